@@ -160,7 +160,7 @@ struct Limit {
 
 #[derive(Deserialize)]
 struct Explanation {
-    route: Option<FoundRoute>,
+    route: Option<MatchedRoute>,
     account: Option<String>,
     limits: Vec<Limit>,
     /// The status of the response, if the gate would respond itself.
@@ -176,7 +176,7 @@ struct NamedAccount {
 }
 
 #[derive(Deserialize)]
-struct FoundRoute {
+struct MatchedRoute {
     path: String,
 }
 
@@ -204,7 +204,7 @@ pub async fn run(command: GateCommand) -> Result<ExitCode, Failure> {
         GateCommand::Delete { name, target } => {
             let client = target.client()?;
             let response = client.send(&ApiRequest::delete(&["v1", "gates", &name])).await?;
-            let pending = if found(&response)?.status == 202 { format!("; {PENDING}") } else { String::new() };
+            let pending = if check_status(&response)?.status == 202 { format!("; {PENDING}") } else { String::new() };
             print(&format!("deleted the gate {name}{pending}"))?;
             inbox::left_waiting(&client, &name).await.iter().try_for_each(|line| print(line))?;
             Ok(ExitCode::SUCCESS)
@@ -223,7 +223,7 @@ pub async fn run(command: GateCommand) -> Result<ExitCode, Failure> {
     }
 }
 
-fn found(response: &ApiResponse) -> Result<&ApiResponse, Failure> {
+fn check_status(response: &ApiResponse) -> Result<&ApiResponse, Failure> {
     if response.is_success() { Ok(response) } else { Err(response.failure().advise("not_found", UNKNOWN)) }
 }
 
@@ -244,7 +244,7 @@ async fn explain(args: ExplainArgs) -> Result<ExitCode, Failure> {
 }
 
 fn explained(response: &ApiResponse) -> Result<(String, ExitCode), Failure> {
-    let said: Explanation = found(response)?.parse()?;
+    let said: Explanation = check_status(response)?.parse()?;
     let outcome = said.status.map(|status| format!("{status}: ")).unwrap_or_default() + &said.detail;
     let text = pairs([
         ("route", said.route.map(|route| route.path)),
@@ -257,7 +257,7 @@ fn explained(response: &ApiResponse) -> Result<(String, ExitCode), Failure> {
 }
 
 fn listed(response: &ApiResponse) -> Result<(String, ExitCode), Failure> {
-    let Gates { gates } = found(response)?.parse()?;
+    let Gates { gates } = check_status(response)?.parse()?;
     if gates.is_empty() {
         return Ok((
             "there are no gates yet. Create one: onceward gate put shop gate.json".to_owned(),
@@ -277,7 +277,7 @@ fn listed(response: &ApiResponse) -> Result<(String, ExitCode), Failure> {
 }
 
 fn described(response: &ApiResponse) -> Result<String, Failure> {
-    let gate: Gate = found(response)?.parse()?;
+    let gate: Gate = check_status(response)?.parse()?;
     let servers = gate.servers();
     let head = pairs([
         ("gate", Some(gate.name)),

@@ -23,7 +23,7 @@ pub(crate) struct Lease {
     clock: Arc<dyn Clock>,
     /// The latest acknowledged append of each member, by member id.
     acknowledged: Mutex<BTreeMap<u64, AppendAck>>,
-    found_lapsed: AtomicU64,
+    expired_count: AtomicU64,
 }
 
 /// The term and the send time of an append that a member acknowledged. Any response but a higher vote counts as an
@@ -36,12 +36,12 @@ struct AppendAck {
 
 impl Lease {
     pub(crate) fn new(clock: Arc<dyn Clock>) -> Lease {
-        Lease { clock, acknowledged: Mutex::default(), found_lapsed: AtomicU64::new(0) }
+        Lease { clock, acknowledged: Mutex::default(), expired_count: AtomicU64::new(0) }
     }
 
     /// Returns how often [`LeaderLease::renewed_us`] has found that the lease had expired.
-    pub(crate) fn found_lapsed(&self) -> u64 {
-        self.found_lapsed.load(Ordering::Relaxed)
+    pub(crate) fn expired_count(&self) -> u64 {
+        self.expired_count.load(Ordering::Relaxed)
     }
 
     /// Reads the lease's clock. Read it before sending an append, and before making a decision that relies on the
@@ -81,7 +81,7 @@ impl Lease {
             Some(earliest.min(by_majority))
         })?;
         if now_us - renewed_us >= LEADER_LEASE_US {
-            self.found_lapsed.fetch_add(1, Ordering::Relaxed);
+            self.expired_count.fetch_add(1, Ordering::Relaxed);
             return None;
         }
         Some(renewed_us)
@@ -116,7 +116,7 @@ mod tests {
         let lease = lease(&[(2, 7, 100), (3, 7, 300), (4, 7, 200), (3, 7, 50)]);
         assert_eq!(lease.renewed_us(1, 7, voters.iter(), 200 + LEADER_LEASE_US - 1), Some(200));
         assert_eq!(lease.renewed_us(1, 7, voters.iter(), 200 + LEADER_LEASE_US), None);
-        assert_eq!((lease.renewed_us(1, 8, voters.iter(), 400), lease.found_lapsed()), (None, 1));
+        assert_eq!((lease.renewed_us(1, 8, voters.iter(), 400), lease.expired_count()), (None, 1));
     }
 
     #[test]

@@ -70,7 +70,7 @@ pub fn replay(
 ///
 /// The term numbers continue from the old group, because rows refer to them. The log is marked as purged, so every
 /// member that is added gets a snapshot.
-pub fn found_alone(state: &mut ShardState, me: MemberId) -> Result<(), ConsensusError> {
+pub fn bootstrap_single_voter(state: &mut ShardState, me: MemberId) -> Result<(), ConsensusError> {
     let (shard, id) = (state.shard(), me.to_u64());
     let (term, index) = applied(state)?.log_id.as_ref().map_or((0, 0), term_and_index);
     let (term, first) = (term + 1, log_id(term + 1, index + 1));

@@ -82,7 +82,7 @@ pub(crate) enum Ended {
 }
 
 /// The stored data that an attempt needs: the endpoint, the delivery and its event.
-struct Found {
+struct DeliveryRows {
     target: Target,
     delivery: PendingDelivery,
     /// The message's event. It is loaded only if the endpoint has a template, a preset or a second signature.
@@ -120,7 +120,7 @@ impl Revealed {
 
 /// An attempt that is fully prepared and only has to be sent.
 struct Ready {
-    found: Found,
+    found: DeliveryRows,
     outgoing: Outgoing,
     /// Whether this is a probe, which is sent before the delivery is due.
     is_probe: bool,
@@ -183,8 +183,8 @@ impl Node {
         Ok(Ready { found, outgoing, is_probe: now < delivery.item.at, occasion, started_wall_ms })
     }
 
-    fn outgoing(&self, message: MessageId, found: &Found, wall_ms: u64) -> Result<Outgoing, String> {
-        let Found { target, delivery: PendingDelivery { payload, .. }, event, .. } = found;
+    fn outgoing(&self, message: MessageId, found: &DeliveryRows, wall_ms: u64) -> Result<Outgoing, String> {
+        let DeliveryRows { target, delivery: PendingDelivery { payload, .. }, event, .. } = found;
         if let Some(inbox) = Inbox::of_url(&target.url) {
             let request = codec::decode(payload).map_err(|why| format!("its request can't be read: {why}"))?;
             return Ok(Outgoing::ToUpstream(inbox, request));
@@ -274,7 +274,7 @@ impl Node {
     async fn send(
         &self,
         Delivery { endpoint, item, began, .. }: Delivery,
-        Ready { found: Found { target, delivery, .. }, outgoing, is_probe, occasion, started_wall_ms }: Ready,
+        Ready { found: DeliveryRows { target, delivery, .. }, outgoing, is_probe, occasion, started_wall_ms }: Ready,
     ) -> (DeliveryOutcome, bool) {
         let span = delivery.trace.map(|trace| Span::part_of(trace, "deliver", SpanKind::Client)).unwrap_or_default();
         let (timestamp_s, is_of_inbox) = (started_wall_ms / 1_000, matches!(outgoing, Outgoing::ToUpstream(..)));
@@ -380,7 +380,7 @@ fn log(DeliveryOutcome { app, endpoint, message, tries_before, answer, verdict, 
     }
 }
 
-fn find(feed: &dyn Feed, delivery: Delivery, now: ShardTime) -> Result<Option<Found>, RowsError> {
+fn find(feed: &dyn Feed, delivery: Delivery, now: ShardTime) -> Result<Option<DeliveryRows>, RowsError> {
     read(feed, |rows| {
         let Some(target) = webhooks::target(rows, delivery.endpoint, now)?.filter(|target| !target.disabled) else {
             return Ok(None);
@@ -391,7 +391,7 @@ fn find(feed: &dyn Feed, delivery: Delivery, now: ShardTime) -> Result<Option<Fo
             true => webhooks::event(rows, delivery.endpoint.app, delivery.item.message)?,
             false => None,
         };
-        Ok(pending.map(|delivery| Found { target, delivery, event, omits_failed_probes }))
+        Ok(pending.map(|delivery| DeliveryRows { target, delivery, event, omits_failed_probes }))
     })
 }
 

@@ -15,7 +15,7 @@ use onceward_cli::local::LocalArgs;
 use onceward_core::cluster::NodeId;
 use onceward_settings as settings;
 use onceward_settings::{Override, Settings, Sources};
-use onceward_shard::{FoundError, Founded, OsEntropy, found};
+use onceward_shard::{BootstrapError, InitializedCluster, OsEntropy, init_cluster};
 use onceward_storage::{RocksStore, StorageError, StoreOptions};
 use onceward_tasks::{os, stderr};
 use rustix::{
@@ -242,19 +242,19 @@ fn init(_sources: Sources, settings: Settings) -> Result<(), Failure> {
     let options =
         StoreOptions { accepts_loss: settings.node.accept_old_copy, ..node::store_options(&settings.storage) };
     let (dir, data_shards) = (&settings.node.data_dir, settings.cluster.data_shards);
-    let founded =
-        RocksStore::open(dir, &options).map(|store| found(NodeId(settings.node.id), &store, data_shards, &OsEntropy));
-    let Founded { cluster_id, data_shards, is_new } = match founded {
+    let bootstrapped = RocksStore::open(dir, &options)
+        .map(|store| init_cluster(NodeId(settings.node.id), &store, data_shards, &OsEntropy));
+    let InitializedCluster { cluster_id, data_shards, is_new } = match bootstrapped {
         // `init` may run before every start, so it must not fail and keep a node from healing.
         Err(error @ StorageError::Corrupt { .. })
-        | Ok(Err(FoundError::Storage(error @ StorageError::Corrupt { .. })))
+        | Ok(Err(BootstrapError::Storage(error @ StorageError::Corrupt { .. })))
             if settings.cluster.self_healing =>
         {
             eprintln!("onceward: the data directory is left as it is, because a start may heal it: {error}");
             return Ok(());
         }
         Err(error) => return Err(Failure::Start(error.to_string())),
-        Ok(founded) => founded.map_err(|error| Failure::Start(format!("{}: {error}", dir.display())))?,
+        Ok(bootstrapped) => bootstrapped.map_err(|error| Failure::Start(format!("{}: {error}", dir.display())))?,
     };
     if !is_new {
         eprintln!("onceward: the data directory already belongs to this cluster, which has {data_shards} data shards");

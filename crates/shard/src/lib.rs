@@ -50,8 +50,8 @@ pub use actor::{
 pub use calls::{ClusterCalls, GateCalls, IdempotencyCalls, LimitCalls, ResponseFuture, Service, WebhookCalls};
 pub use cluster::common_settings::CommonSettings;
 pub use cluster::healing::quarantine::await_order;
-pub use cluster::membership::founding::{FoundError, found};
-pub use cluster::membership::{formats::Upgrade, founding::Founded};
+pub use cluster::membership::bootstrap::{BootstrapError, init_cluster};
+pub use cluster::membership::{bootstrap::InitializedCluster, formats::Upgrade};
 pub use cluster::membership::{
     restoring::{Loading, NewCluster, Restoration, RestoreError},
     salvage::LostRows,

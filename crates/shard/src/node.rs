@@ -12,7 +12,7 @@ use crate::{
     cluster::{
         entering::enter,
         membership::{
-            format1, founding,
+            bootstrap, format1,
             identity::{Identity, Membership},
             local_node::LocalNode,
             serving::Serving,
@@ -34,7 +34,7 @@ pub struct Node {
 impl Node {
     /// Loads the node's identity and opens its links. The node serves once it is a member.
     pub async fn start(config: NodeConfig) -> Result<Node, StartError> {
-        founding::check_nodes(&config).map_err(StartError::Config)?;
+        bootstrap::check_nodes(&config).map_err(StartError::Config)?;
         match config.store.format() {
             Format::ONE => {
                 let config = config.clone();
@@ -66,7 +66,7 @@ impl Node {
         match identity.membership {
             Membership::Member { manifest } => enter(&local, manifest, None).await?,
             Membership::Founder { cluster_id, data_shards } => {
-                local.background.spawn(found_cluster(local.clone(), cluster_id, data_shards));
+                local.background.spawn(bootstrap_cluster(local.clone(), cluster_id, data_shards));
             }
             Membership::Empty => info!(
                 "the data directory is empty: standing by until a founder (`onceward init` on one node) takes this node in"
@@ -134,8 +134,8 @@ fn watch_disk(local: &Arc<LocalNode>) {
 }
 
 /// Bootstraps the cluster once every other node responds, and starts serving as its member.
-async fn found_cluster(local: Arc<LocalNode>, cluster_id: u128, data_shards: u16) {
-    let manifest = founding::gather(&local, cluster_id, data_shards).await;
+async fn bootstrap_cluster(local: Arc<LocalNode>, cluster_id: u128, data_shards: u16) {
+    let manifest = bootstrap::gather(&local, cluster_id, data_shards).await;
     let entered = match manifest {
         Some(manifest) => {
             info!(cluster_id = format!("{cluster_id:032x}"), "the cluster is founded");

@@ -161,7 +161,7 @@ fn is_ready(router: &Router, layout: &Layout, shard: &Shard) -> bool {
     shard.live_leader().is_some_and(|leader| can_call(&router.context, leader))
         && votes_if_required(layout, shard, &status.voters)
         && shard.recovery.is_reached(&status)
-        && has_founding_format(router, shard)
+        && has_initial_format(router, shard)
 }
 
 /// Returns whether this node can call `node`. A link may carry heartbeats although calls over it fail.
@@ -173,9 +173,9 @@ fn can_call(context: &MemberContext, node: NodeId) -> bool {
 /// Returns whether the shard has reached the format with which the cluster was bootstrapped. The shards of a new
 /// cluster upgrade to it a moment after their first election, and until then would act like an older release. A shard
 /// that was converted from format 1 counts as ready, because it upgrades only once all its replicas exist.
-fn has_founding_format(router: &Router, shard: &Shard) -> bool {
-    let founded = router.context.manifest.format;
-    founded <= Format::TWO || shard.group.format().is_ok_and(|format| format >= founded || format == Format::ONE)
+fn has_initial_format(router: &Router, shard: &Shard) -> bool {
+    let initial = router.context.manifest.format;
+    initial <= Format::TWO || shard.group.format().is_ok_and(|format| format >= initial || format == Format::ONE)
 }
 
 /// Returns false if the layout makes this node a voter of the shard, but it isn't yet the only generation of this node

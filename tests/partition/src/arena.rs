@@ -97,7 +97,7 @@ struct Inner {
     /// A key of the probes' policy on every data shard.
     probe_keys: Vec<String>,
     /// The voters of every shard when the cluster was bootstrapped.
-    founding_voters: Vec<Vec<u16>>,
+    initial_voters: Vec<Vec<u16>>,
     /// The nodes that have not been drained, or have joined again.
     members: Mutex<BTreeSet<u16>>,
     program: PathBuf,
@@ -204,7 +204,7 @@ impl Arena {
             direct: cluster.apis(),
             gates: cluster.gates(),
             probe_keys: cluster.key_on_every_shard(PROBE_POLICY),
-            founding_voters: (0..=options.data_shards).map(|shard| cluster.voters(shard)).collect(),
+            initial_voters: (0..=options.data_shards).map(|shard| cluster.voters(shard)).collect(),
             members: Mutex::new(cluster.ids().collect()),
             program,
             fault: options.fault,
@@ -267,7 +267,7 @@ impl Arena {
     /// The nodes that vote in a shard now.
     pub(crate) fn voters(&self, shard: u16) -> Vec<u16> {
         let voters = self.observed(|observed| observed.layouts.voters(shard));
-        voters.unwrap_or_else(|| self.inner.founding_voters[usize::from(shard)].clone())
+        voters.unwrap_or_else(|| self.inner.initial_voters[usize::from(shard)].clone())
     }
 
     /// Returns one sentence for each failure of the cluster that the history doesn't show, such as a process that

@@ -22,7 +22,7 @@ use onceward_http::Edge;
 use onceward_server::{Frontends, dispatch::feeds};
 use onceward_settings as settings;
 use onceward_settings::Settings;
-use onceward_shard::{ClusterCalls, ClusterStatus, Node, NodeConfig, PeerConfig, ShardPort, Tuning, found};
+use onceward_shard::{ClusterCalls, ClusterStatus, Node, NodeConfig, PeerConfig, ShardPort, Tuning, init_cluster};
 use onceward_storage::{LogWriter, MemoryStore, Rounds, Store};
 use tokio::{
     runtime::{Builder, Runtime},
@@ -104,7 +104,7 @@ impl Machine {
         clock.boot(&context.world);
         let entropy = MachineEntropy::new(context.seed, id.0);
         if id == context.nodes[0] {
-            found(id, &disk, context.data_shards, entropy.as_ref()).expect("an empty disk can be founded on");
+            init_cluster(id, &disk, context.data_shards, entropy.as_ref()).expect("an empty disk can be founded on");
             disk.sync().expect("a simulated disk syncs");
         }
         Machine {

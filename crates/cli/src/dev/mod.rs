@@ -87,7 +87,7 @@ struct Site {
     /// A UDP socket that keeps another `onceward dev` from choosing the same ports before the nodes bind them.
     _reservation: UdpSocket,
     /// Whether the cluster has already been bootstrapped.
-    founded: bool,
+    bootstrapped: bool,
 }
 
 pub async fn run(args: DevArgs) -> Result<ExitCode, Failure> {
@@ -156,8 +156,8 @@ impl Site {
         let reservation = reserve(nodes as u16, first).map_err(|port| {
             Failure::new(format!("the cluster in {shown} needs port {port}, but another program uses it"))
         })?;
-        let founded = dir.join("node-1").exists();
-        Ok(Site { dir, temporary: None, ports, _reservation: reservation, founded })
+        let bootstrapped = dir.join("node-1").exists();
+        Ok(Site { dir, temporary: None, ports, _reservation: reservation, bootstrapped })
     }
 
     /// Chooses the ports for a new cluster, and writes its settings to `dir`.
@@ -177,7 +177,7 @@ impl Site {
         };
         local::write(&dir, nodes, first)?;
         let ports = local::ports(nodes, first).collect();
-        Ok(Site { dir, temporary, ports, _reservation: reservation, founded: false })
+        Ok(Site { dir, temporary, ports, _reservation: reservation, bootstrapped: false })
     }
 
     fn urls(&self) -> Vec<String> {
@@ -235,9 +235,9 @@ impl Nodes {
         Ok(command)
     }
 
-    async fn found(&self) -> Result<(), Failure> {
-        let founded = self.command(1, &["init"])?.status().await;
-        match founded {
+    async fn bootstrap(&self) -> Result<(), Failure> {
+        let bootstrapped = self.command(1, &["init"])?.status().await;
+        match bootstrapped {
             Ok(status) if status.success() => Ok(()),
             _ => Err(self.ended(1, "the cluster could not be founded")),
         }
@@ -315,8 +315,8 @@ async fn serve(
     configuration: Option<&Configuration>,
     restarts: bool,
 ) -> Result<Infallible, Failure> {
-    if !location.founded {
-        nodes.found().await?;
+    if !location.bootstrapped {
+        nodes.bootstrap().await?;
     }
     for node in (1..).take(location.ports.len()) {
         nodes.start(node)?;

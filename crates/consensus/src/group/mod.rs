@@ -466,8 +466,8 @@ impl Group {
     }
 
     /// Returns how often [`Group::leading_now`] has refused because the leader lease had expired, for metrics.
-    pub fn lease_found_lapsed(&self) -> u64 {
-        self.inner.lease.found_lapsed()
+    pub fn lease_expired_count(&self) -> u64 {
+        self.inner.lease.expired_count()
     }
 
     /// Returns how long ago this replica last heard from its leader or, if it leads, from a majority. Returns `None` if

@@ -50,7 +50,7 @@ struct AcknowledgedWrites {
 
 async fn survive(nodes: u16, seed: u64, tune: fn(&mut crate::GroupConfig)) {
     let mut dice = Dice(seed);
-    let mut cluster = Cluster::found(nodes, tune).await;
+    let mut cluster = Cluster::bootstrap(nodes, tune).await;
     // A newly installed snapshot is ahead of the log until the log is purged up to it. So tests with snapshots skip the
     // check that the state is behind the log.
     let snapshots = cluster.members[&1].config.snapshot_every_bytes < 1 << 20;

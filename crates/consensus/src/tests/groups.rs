@@ -30,7 +30,7 @@ fn ballast(bytes: usize) -> Command {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_is_acknowledged_is_on_all_members_and_their_states_are_equal() {
-    let cluster = Cluster::found(3, |_| {}).await;
+    let cluster = Cluster::bootstrap(3, |_| {}).await;
     let groups = cluster.groups();
     let writes = (0..64).map(|number| {
         let groups = groups.clone();
@@ -47,7 +47,7 @@ async fn what_is_acknowledged_is_on_all_members_and_their_states_are_equal() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_alone_leads_itself() {
-    let mut cluster = Cluster::found(1, |_| {}).await;
+    let mut cluster = Cluster::bootstrap(1, |_| {}).await;
     assert!(write(&cluster.groups(), "alone").await);
     let leader = cluster.leader().await;
     leader.read_index().await.unwrap();
@@ -61,7 +61,7 @@ async fn a_member_alone_leads_itself() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_isolated_leader_serves_no_read_and_loses_its_leadership_to_the_others() {
-    let cluster = Cluster::found(3, |_| {}).await;
+    let cluster = Cluster::bootstrap(3, |_| {}).await;
     let old = cluster.leader().await;
     old.read_index().await.unwrap();
     let lease = Duration::from_millis(500);
@@ -84,7 +84,7 @@ async fn an_isolated_leader_serves_no_read_and_loses_its_leadership_to_the_other
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_refuses_proposals_for_certain_and_names_the_leader() {
-    let cluster = Cluster::found(3, |_| {}).await;
+    let cluster = Cluster::bootstrap(3, |_| {}).await;
     let leader = cluster.leader().await;
     let follower = cluster.groups().into_iter().find(|group| group.me() != leader.me()).unwrap();
     let hint = until("the follower to hear of the leader", || async {
@@ -100,7 +100,7 @@ async fn a_follower_refuses_proposals_for_certain_and_names_the_leader() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leadership_moves_on_demand_and_the_new_leader_knows_the_time() {
-    let cluster = Cluster::found(3, |_| {}).await;
+    let cluster = Cluster::bootstrap(3, |_| {}).await;
     assert!(write(&cluster.groups(), "before").await);
     cluster.agree().await;
     let old = cluster.leader().await;
@@ -121,7 +121,7 @@ async fn leadership_moves_on_demand_and_the_new_leader_knows_the_time() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leadership_goes_to_nobody_but_those_who_may_have_it() {
-    let cluster = Cluster::found(3, |_| {}).await;
+    let cluster = Cluster::bootstrap(3, |_| {}).await;
     assert!(write(&cluster.groups(), "before").await);
     let old = cluster.leader().await;
     assert!(old.handover_to(&[old.me().node].into()).await.is_err(), "nobody else may");
@@ -133,7 +133,7 @@ async fn leadership_goes_to_nobody_but_those_who_may_have_it() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restarted_member_guesses_the_time_from_what_it_stored() {
-    let mut cluster = Cluster::found(1, |_| {}).await;
+    let mut cluster = Cluster::bootstrap(1, |_| {}).await;
     let leader = cluster.leader().await;
     leader.adopt_clock(ShardTime(50_000_000));
     assert!(write(&cluster.groups(), "stamped").await);
@@ -148,7 +148,7 @@ async fn a_restarted_member_guesses_the_time_from_what_it_stored() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_knows_what_its_log_holds_before_it_runs() {
-    let mut cluster = Cluster::found(1, |_| {}).await;
+    let mut cluster = Cluster::bootstrap(1, |_| {}).await;
     assert!(write(&cluster.groups(), "held").await);
     let last = cluster.leader().await.last_log_index();
     assert!(last > Some(1));
@@ -162,7 +162,7 @@ async fn a_member_knows_what_its_log_holds_before_it_runs() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_lags_is_sent_bounded_pieces_and_too_large_a_batch_is_refused() {
     const BATCH_BYTES: usize = 300 << 10;
-    let cluster = Cluster::found(3, |_| {}).await;
+    let cluster = Cluster::bootstrap(3, |_| {}).await;
     let leader = cluster.leader().await;
     let lagging = cluster.groups().into_iter().find(|group| group.me() != leader.me()).unwrap().me().node.0;
     cluster.wires.isolate(lagging, (1..=3).filter(|node| *node != lagging));
@@ -178,7 +178,7 @@ async fn a_member_that_lags_is_sent_bounded_pieces_and_too_large_a_batch_is_refu
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_failing_disk_is_told_and_acknowledges_nothing() {
-    let cluster = Cluster::found(1, |_| {}).await;
+    let cluster = Cluster::bootstrap(1, |_| {}).await;
     assert!(write(&cluster.groups(), "before").await);
     let member = &cluster.members[&1];
     member.disk.fail_next_sync();
@@ -225,7 +225,7 @@ async fn a_member_whose_disk_hung_for_minutes_goes_on() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn of_an_entry_that_fails_half_way_nothing_reaches_the_disk() {
-    let cluster = Cluster::found(1, |_| {}).await;
+    let cluster = Cluster::bootstrap(1, |_| {}).await;
     assert!(write(&cluster.groups(), "before").await);
     let member = &cluster.members[&1];
     until("it is written behind", || async { (member.group.status().dirty_rows == 0).then_some(()) }).await;

@@ -30,7 +30,7 @@ fn small(config: &mut GroupConfig) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_lags_behind_the_purged_log_gets_a_snapshot() {
-    let mut cluster = Cluster::found(3, small).await;
+    let mut cluster = Cluster::bootstrap(3, small).await;
     assert!(write(&cluster.groups(), "first").await);
     cluster.agree().await;
     let leader = cluster.leader().await;
@@ -61,7 +61,7 @@ async fn a_member_that_lags_behind_the_purged_log_gets_a_snapshot() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_takes_little_at_a_time_does_not_hold_back_the_log_for_ever() {
-    let cluster = Cluster::found(3, small).await;
+    let cluster = Cluster::bootstrap(3, small).await;
     assert!(write(&cluster.groups(), "first").await);
     cluster.agree().await;
     let leader = cluster.leader().await;
@@ -280,7 +280,7 @@ async fn a_new_leaders_snapshot_takes_the_place_of_an_old_ones_and_not_the_other
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_lags_far_behind_does_not_take_over_and_the_leader_goes_on() {
-    let cluster = Cluster::found(3, small).await;
+    let cluster = Cluster::bootstrap(3, small).await;
     assert!(write(&cluster.groups(), "first").await);
     cluster.agree().await;
     let leader = cluster.leader().await;
@@ -299,7 +299,7 @@ async fn a_member_that_lags_far_behind_does_not_take_over_and_the_leader_goes_on
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_snapshot_brings_a_clock_that_ran_slow_meanwhile_and_is_followed() {
-    let mut cluster = Cluster::found(3, small).await;
+    let mut cluster = Cluster::bootstrap(3, small).await;
     assert!(write(&cluster.groups(), "first").await);
     cluster.agree().await;
     cluster.wires.isolate(3, [1, 2]);
@@ -344,7 +344,7 @@ async fn a_snapshot_brings_a_clock_that_ran_slow_meanwhile_and_is_followed() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_whose_disk_is_lost_is_replaced_by_its_next_generation() {
-    let mut cluster = Cluster::found(3, small).await;
+    let mut cluster = Cluster::bootstrap(3, small).await;
     for number in 0..40 {
         assert!(write(&cluster.groups(), &format!("policy-{number}")).await);
     }
@@ -368,7 +368,7 @@ async fn a_member_whose_disk_is_lost_is_replaced_by_its_next_generation() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_learner_follows_and_does_not_vote() {
-    let mut cluster = Cluster::found(3, |_| {}).await;
+    let mut cluster = Cluster::bootstrap(3, |_| {}).await;
     let learner = member(4, 0);
     cluster.start(learner, MemoryStore::new()).await;
     until("the learner", || async { cluster.leader().await.add_learner(learner).await.ok() }).await;
@@ -380,7 +380,7 @@ async fn a_learner_follows_and_does_not_vote() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_that_moves_gets_a_snapshot_although_the_log_is_whole() {
-    let mut cluster = Cluster::found(1, |_| {}).await;
+    let mut cluster = Cluster::bootstrap(1, |_| {}).await;
     for number in 0..20 {
         assert!(write(&cluster.groups(), &format!("policy-{number}")).await);
     }
@@ -396,7 +396,7 @@ async fn a_replica_that_moves_gets_a_snapshot_although_the_log_is_whole() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_is_meant_for_another_generation_or_speaks_for_another_member_is_refused() {
-    let cluster = Cluster::found(1, |_| {}).await;
+    let cluster = Cluster::bootstrap(1, |_| {}).await;
     let group = cluster.leader().await;
     let before = group.status();
     let usurper = member(9, 0);

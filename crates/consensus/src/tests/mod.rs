@@ -255,7 +255,7 @@ pub(crate) struct Cluster {
 
 impl Cluster {
     /// Bootstraps a group of `nodes` members.
-    pub(crate) async fn found(nodes: u16, tune: fn(&mut GroupConfig)) -> Cluster {
+    pub(crate) async fn bootstrap(nodes: u16, tune: fn(&mut GroupConfig)) -> Cluster {
         let mut cluster = Cluster {
             wires: Arc::default(),
             members: BTreeMap::new(),

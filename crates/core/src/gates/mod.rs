@@ -7,7 +7,6 @@
 mod account;
 pub mod bounds;
 mod check;
-mod found;
 mod gate;
 mod guess;
 mod identify;
@@ -20,6 +19,7 @@ mod plan;
 mod policies;
 mod receive;
 mod refusal;
+mod route_match;
 mod values;
 mod warnings;
 
@@ -29,7 +29,6 @@ pub type GateName = crate::limits::PolicyName;
 /// The name of an inbox within its gate. The same names are allowed as for policies.
 pub type InboxName = crate::limits::PolicyName;
 
-pub use found::{Found, Shadows};
 pub use gate::{
     ANY_HOST, ANY_ORIGIN, DEFAULT_KEY_HEADER, GateOptions, GateSpec, HostHeader, JwtKeys, JwtSpec, KeyedSpec,
     RouteSpec, Timeouts,
@@ -44,4 +43,5 @@ pub use plan::{Plan, PlanError};
 pub use policies::Mismatches;
 pub use receive::{Candidates, ReceiveSpec, SignedBy, Succession};
 pub use refusal::{RefusalTemplate, RefusalValues};
+pub use route_match::{RouteMatch, Shadows};
 pub use values::{cookie_value, form_value, is_field, json_value, json_values};

@@ -3,7 +3,8 @@
 use std::{borrow::Cow, ptr};
 
 use super::{
-    Found, HashSecret, KeyTemplate, LimitSpec, Part, Parts, Twice, bounds::LIMITS_MAX, found::Guess, key::Slot,
+    HashSecret, KeyTemplate, LimitSpec, Part, Parts, RouteMatch, Twice, bounds::LIMITS_MAX, key::Slot,
+    route_match::Guess,
 };
 use crate::{
     idempotency::{Account, NameError},
@@ -69,7 +70,7 @@ impl<'g> Plan<'g> {
     }
 }
 
-impl<'g> Found<'g, '_> {
+impl<'g> RouteMatch<'g, '_> {
     /// Works out the request's checks. Each limit bills one key, the first that it reads. Its other possible keys, and
     /// the limits of weak guesses, never raise a cost or charge a quota.
     pub fn plan(

@@ -53,7 +53,7 @@ pub fn cookie_value<'a>(header: &'a str, name: &str) -> Result<Option<&'a str>, 
 /// `items.0` is the first element of a list.
 pub fn json_value(body: &[u8], name: &str) -> Result<Option<String>, Twice> {
     match find(body, name).filter(|_| body.trim_ascii_start().starts_with(b"{")) {
-        Some(Found { members: 2.., .. }) => Err(Twice),
+        Some(JsonMatches { members: 2.., .. }) => Err(Twice),
         found => Ok(found.filter(|found| !found.has_list).and_then(|mut found| found.values.pop())),
     }
 }
@@ -64,7 +64,7 @@ pub fn json_values(body: &[u8], name: &str) -> Option<Vec<String>> {
     Some(find(body, name)?.values)
 }
 
-fn find(body: &[u8], name: &str) -> Option<Found> {
+fn find(body: &[u8], name: &str) -> Option<JsonMatches> {
     let mut json = serde_json::Deserializer::from_slice(body);
     json.deserialize_any(Member(name)).ok().filter(|_| json.end().is_ok())
 }
@@ -73,21 +73,25 @@ fn find(body: &[u8], name: &str) -> Option<Found> {
 struct Member<'n>(&'n str);
 
 #[derive(Default)]
-struct Found {
+struct JsonMatches {
     members: usize,
     values: Vec<String>,
     has_list: bool,
 }
 
-impl Found {
-    fn of(value: impl ToString) -> Found {
-        Found { values: vec![value.to_string()], ..Found::default() }
+impl JsonMatches {
+    fn of(value: impl ToString) -> JsonMatches {
+        JsonMatches { values: vec![value.to_string()], ..JsonMatches::default() }
     }
 
-    fn and(mut self, other: Found) -> Found {
+    fn and(mut self, other: JsonMatches) -> JsonMatches {
         self.values.extend(other.values);
         self.values.truncate(LIMITS_MAX + 1);
-        Found { members: self.members + other.members, values: self.values, has_list: self.has_list || other.has_list }
+        JsonMatches {
+            members: self.members + other.members,
+            values: self.values,
+            has_list: self.has_list || other.has_list,
+        }
     }
 }
 
@@ -113,62 +117,62 @@ impl<'n> Member<'n> {
 }
 
 impl<'de> DeserializeSeed<'de> for Step<'_> {
-    type Value = Found;
+    type Value = JsonMatches;
 
-    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Found, D::Error> {
+    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<JsonMatches, D::Error> {
         match self {
-            Step::Skip => deserializer.deserialize_ignored_any(IgnoredAny).map(|_| Found::default()),
-            Step::Take => deserializer.deserialize_any(Texts).map(|found| Found { members: 1, ..found }),
+            Step::Skip => deserializer.deserialize_ignored_any(IgnoredAny).map(|_| JsonMatches::default()),
+            Step::Take => deserializer.deserialize_any(Texts).map(|found| JsonMatches { members: 1, ..found }),
             Step::Enter(name) => deserializer.deserialize_any(Member(name)),
         }
     }
 }
 
 impl<'de> Visitor<'de> for Member<'_> {
-    type Value = Found;
+    type Value = JsonMatches;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("a value")
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, mut object: A) -> Result<Found, A::Error> {
-        let mut found = Found::default();
+    fn visit_map<A: MapAccess<'de>>(self, mut object: A) -> Result<JsonMatches, A::Error> {
+        let mut found = JsonMatches::default();
         while let Some(name) = object.next_key::<Cow<'_, str>>()? {
             found = found.and(object.next_value_seed(self.step(&name))?);
         }
         Ok(found)
     }
 
-    fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Found, A::Error> {
-        let (mut found, mut index) = (Found::default(), 0_usize);
+    fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<JsonMatches, A::Error> {
+        let (mut found, mut index) = (JsonMatches::default(), 0_usize);
         while let Some(within) = list.next_element_seed(self.step(&index.to_string()))? {
             (found, index) = (found.and(within), index + 1);
         }
         Ok(found)
     }
 
-    fn visit_bool<E: Error>(self, _: bool) -> Result<Found, E> {
-        Ok(Found::default())
+    fn visit_bool<E: Error>(self, _: bool) -> Result<JsonMatches, E> {
+        Ok(JsonMatches::default())
     }
 
-    fn visit_i64<E: Error>(self, _: i64) -> Result<Found, E> {
-        Ok(Found::default())
+    fn visit_i64<E: Error>(self, _: i64) -> Result<JsonMatches, E> {
+        Ok(JsonMatches::default())
     }
 
-    fn visit_u64<E: Error>(self, _: u64) -> Result<Found, E> {
-        Ok(Found::default())
+    fn visit_u64<E: Error>(self, _: u64) -> Result<JsonMatches, E> {
+        Ok(JsonMatches::default())
     }
 
-    fn visit_f64<E: Error>(self, _: f64) -> Result<Found, E> {
-        Ok(Found::default())
+    fn visit_f64<E: Error>(self, _: f64) -> Result<JsonMatches, E> {
+        Ok(JsonMatches::default())
     }
 
-    fn visit_str<E: Error>(self, _: &str) -> Result<Found, E> {
-        Ok(Found::default())
+    fn visit_str<E: Error>(self, _: &str) -> Result<JsonMatches, E> {
+        Ok(JsonMatches::default())
     }
 
-    fn visit_unit<E: Error>(self) -> Result<Found, E> {
-        Ok(Found::default())
+    fn visit_unit<E: Error>(self) -> Result<JsonMatches, E> {
+        Ok(JsonMatches::default())
     }
 }
 
@@ -176,47 +180,47 @@ impl<'de> Visitor<'de> for Member<'_> {
 struct Texts;
 
 impl<'de> Visitor<'de> for Texts {
-    type Value = Found;
+    type Value = JsonMatches;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("a value")
     }
 
-    fn visit_bool<E: Error>(self, value: bool) -> Result<Found, E> {
-        Ok(Found::of(value))
+    fn visit_bool<E: Error>(self, value: bool) -> Result<JsonMatches, E> {
+        Ok(JsonMatches::of(value))
     }
 
-    fn visit_i64<E: Error>(self, value: i64) -> Result<Found, E> {
-        Ok(Found::of(value))
+    fn visit_i64<E: Error>(self, value: i64) -> Result<JsonMatches, E> {
+        Ok(JsonMatches::of(value))
     }
 
-    fn visit_u64<E: Error>(self, value: u64) -> Result<Found, E> {
-        Ok(Found::of(value))
+    fn visit_u64<E: Error>(self, value: u64) -> Result<JsonMatches, E> {
+        Ok(JsonMatches::of(value))
     }
 
-    fn visit_f64<E: Error>(self, value: f64) -> Result<Found, E> {
-        Ok(Found::of(value))
+    fn visit_f64<E: Error>(self, value: f64) -> Result<JsonMatches, E> {
+        Ok(JsonMatches::of(value))
     }
 
-    fn visit_str<E: Error>(self, value: &str) -> Result<Found, E> {
-        Ok(Found::of(value))
+    fn visit_str<E: Error>(self, value: &str) -> Result<JsonMatches, E> {
+        Ok(JsonMatches::of(value))
     }
 
-    fn visit_unit<E: Error>(self) -> Result<Found, E> {
-        Ok(Found::default())
+    fn visit_unit<E: Error>(self) -> Result<JsonMatches, E> {
+        Ok(JsonMatches::default())
     }
 
-    fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Found, A::Error> {
-        let mut found = Found { has_list: true, ..Found::default() };
+    fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<JsonMatches, A::Error> {
+        let mut found = JsonMatches { has_list: true, ..JsonMatches::default() };
         while let Some(element) = list.next_element_seed(Step::Take)? {
             found = found.and(element);
         }
         Ok(found)
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, mut object: A) -> Result<Found, A::Error> {
+    fn visit_map<A: MapAccess<'de>>(self, mut object: A) -> Result<JsonMatches, A::Error> {
         while object.next_entry::<IgnoredAny, IgnoredAny>()?.is_some() {}
-        Ok(Found::default())
+        Ok(JsonMatches::default())
     }
 }
 

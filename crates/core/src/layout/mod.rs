@@ -124,7 +124,7 @@ impl ShardLayout {
 
 impl Layout {
     /// Returns the layout with which the cluster was bootstrapped.
-    pub fn founded(manifest: &Manifest) -> Layout {
+    pub fn initial(manifest: &Manifest) -> Layout {
         let shard = |id| {
             let voters = manifest.voters(id);
             let replica = |(place, node)| Replica {
@@ -151,7 +151,7 @@ impl Layout {
     /// Returns the first layout of a restored cluster. `manifest` names the one node that has the data, and the
     /// `others` join automatically.
     pub fn restored(manifest: &Manifest, replicas: u8, others: BTreeMap<NodeId, String>) -> Layout {
-        Layout { revision: 1, replicas, is_forming: !others.is_empty(), awaited: others, ..Layout::founded(manifest) }
+        Layout { revision: 1, replicas, is_forming: !others.is_empty(), awaited: others, ..Layout::initial(manifest) }
     }
 
     pub fn is_stored(&self) -> bool {

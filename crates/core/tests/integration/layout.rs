@@ -35,7 +35,7 @@ impl Model {
     fn new(nodes: u16, data_shards: u16, zones: u16) -> Model {
         let manifest =
             Manifest { cluster_id: 1, data_shards, nodes: (1..=nodes).map(entry).collect(), format: Format::THREE };
-        let mut layout = Layout { revision: 1, ..Layout::founded(&manifest) };
+        let mut layout = Layout { revision: 1, ..Layout::initial(&manifest) };
         layout.nodes.iter_mut().for_each(|(id, node)| node.zone = (id.0 % zones).to_string());
         let names =
             layout.shard_ids().flat_map(|id| layout.shard(id).replicas.iter().map(move |it| (id, it.node, it.serial)));

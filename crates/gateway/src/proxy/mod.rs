@@ -95,7 +95,7 @@ use keyed::{ApiRequest, Fingerprints, KeyedRequest};
 use leases::{LeaseGuard, Leases, Taken};
 use long_bodies::LateFields;
 use onceward_core::{
-    gates::{Found, HostHeader, RefusalTemplate, RouteSpec},
+    gates::{HostHeader, RefusalTemplate, RouteMatch, RouteSpec},
     idempotency::Account,
     seams::Entropy,
     system::Gate,
@@ -290,39 +290,40 @@ impl ProxyState {
         }
         let sender = Sender::new(&self.gateway.api.frontend.settings, peer, &head);
         let context = RequestContext { gateway: &self.gateway, gates: &gates, gate, head: &head, sender };
-        let mut found = context.find()?;
-        added.route = Some(RouteId::of(&gate.name, found.route));
-        if let Some(spec) = &found.route.receive {
+        let mut matched = context.find()?;
+        added.route = Some(RouteId::of(&gate.name, matched.route));
+        if let Some(spec) = &matched.route.receive {
             let headers = headers::to_api(&head, &[], sender, self.scheme, request_id);
-            return match Box::pin(Reception { context: &context, found: &found, spec }.respond(headers, body)).await {
+            return match Box::pin(Reception { context: &context, found: &matched, spec }.respond(headers, body)).await {
                 Received::Responded(response) => Ok(response),
                 Received::ForUpstream(body) => {
                     let admitted =
                         Admitted { request_id, account: None, body: body.into(), read: None, lease_guard: None };
-                    Box::pin(self.forward(&context, &found, admitted)).await
+                    Box::pin(self.forward(&context, &matched, admitted)).await
                 }
             };
         }
-        let (body, read, late) = self.read_fields(&context, &mut found, body).await?;
-        let is_free = |found: &Found<'_, '_>| found.limits().any(|limit| limit.options.lets_upgrades_go_free());
-        if headers::is_upgrade(&head.headers) && is_free(&found) {
+        let (body, read, late) = self.read_fields(&context, &mut matched, body).await?;
+        let is_free =
+            |matched: &RouteMatch<'_, '_>| matched.limits().any(|limit| limit.options.lets_upgrades_go_free());
+        if headers::is_upgrade(&head.headers) && is_free(&matched) {
             let problem =
                 Problem::invalid("this route is charged by the usage in its answers, so it takes no WebSockets");
-            return Err(blame_guess(!is_free(&found.without_guesses()), problem));
+            return Err(blame_guess(!is_free(&matched.without_guesses()), problem));
         }
         let text = read.as_deref().unwrap_or_default();
-        let mut plan = context.plan(&found, text).await?;
+        let mut plan = context.plan(&matched, text).await?;
         context.record_unread_shadows(&plan);
-        if found.refuses_background() && usage::may_ask_for_background(text) {
+        if matched.refuses_background() && usage::may_ask_for_background(text) {
             let problem = Problem::invalid("this API takes no calls with \"background\": true, and JSON only in UTF-8");
-            return Err(blame_guess(!found.without_guesses().refuses_background(), problem));
+            return Err(blame_guess(!matched.without_guesses().refuses_background(), problem));
         }
-        let mut taken = self.leases.admit(&context, &found, &plan, &mut added.limits).await;
+        let mut taken = self.leases.admit(&context, &matched, &plan, &mut added.limits).await;
         if let Err(refusal) = &taken
-            && let Some(newer) = Box::pin(context.plan_after(refusal, (&found, text), &plan)).await?
+            && let Some(newer) = Box::pin(context.plan_after(refusal, (&matched, text), &plan)).await?
         {
             (plan, added.limits) = (newer, HeaderMap::new());
-            taken = Box::pin(self.leases.admit(&context, &found, &plan, &mut added.limits)).await;
+            taken = Box::pin(self.leases.admit(&context, &matched, &plan, &mut added.limits)).await;
         }
         let Taken { leased, quotas } = taken?;
         let (lease_guard, settlement) = leased.unzip();
@@ -330,9 +331,9 @@ impl ProxyState {
         let answer = match late {
             Some(late) => {
                 let refusal = Box::pin(late.refusal(&context, &mut plan, &mut added.limits).map(Err));
-                select(refusal, Box::pin(self.forward(&context, &found, admitted))).await.factor_first().0
+                select(refusal, Box::pin(self.forward(&context, &matched, admitted))).await.factor_first().0
             }
-            None => self.forward(&context, &found, admitted).await,
+            None => self.forward(&context, &matched, admitted).await,
         };
         if answer.as_ref().is_err_and(|problem| problem.code == Code::Unavailable) {
             Box::pin(self.leases.give_back(&self.gateway, quotas)).await;
@@ -352,40 +353,41 @@ impl ProxyState {
     async fn read_fields(
         &self,
         context: &RequestContext<'_>,
-        found: &mut Found<'_, '_>,
+        matched: &mut RouteMatch<'_, '_>,
         mut body: Body,
     ) -> Result<(Body, Option<Bytes>, Option<LateFields>), Problem> {
         let (frontend, headers) = (&self.gateway.api.frontend, &context.head.headers);
         let (bytes_max, mut read) = ((self.gateway.settings.max_body_bytes as usize).max(KEYS_BODY_BYTES_MIN), None);
-        let reads_method = context.reads_method_field(found);
-        context.follow_method_field(found, &[])?;
+        let reads_method = context.reads_method_field(matched);
+        context.follow_method_field(matched, &[])?;
         let has_fields = !body.is_end_stream()
-            && (reads_method || found.parameters().next().is_some())
+            && (reads_method || matched.parameters().next().is_some())
             && fields::may_be_in_body(headers);
-        let blame = |found: &Found<'_, '_>, problem| blame_guess(!found.without_guesses().reads_body(), problem);
-        if found.reads_body() {
-            let whole = read_whole(body, bytes_max, frontend).await.map_err(|problem| blame(found, problem))?;
+        let blame =
+            |matched: &RouteMatch<'_, '_>, problem| blame_guess(!matched.without_guesses().reads_body(), problem);
+        if matched.reads_body() {
+            let whole = read_whole(body, bytes_max, frontend).await.map_err(|problem| blame(matched, problem))?;
             body = Body::from(read.insert(whole).clone());
         } else if has_fields {
             let Peeked { body: rest, start, is_whole } = Box::pin(peek(body, bytes_max, frontend)).await?;
             if !is_whole {
-                return LateFields::watch(context, found, &start, rest).map(|(body, late)| (body, None, Some(late)));
+                return LateFields::watch(context, matched, &start, rest).map(|(body, late)| (body, None, Some(late)));
             }
             (body, read) = (rest, Some(start));
         }
         if let Some(read) = read.as_ref().filter(|_| has_fields) {
-            context.follow_method_field(found, read)?;
+            context.follow_method_field(matched, read)?;
         }
-        if found.reads_body() {
+        if matched.reads_body() {
             // The fields of an encoded body can't be read, so it would bypass the limits that use them.
-            require_plain(headers).map_err(|problem| blame(found, problem))?;
+            require_plain(headers).map_err(|problem| blame(matched, problem))?;
         }
-        if found.shadows_read_body() && require_plain(headers).is_ok() {
+        if matched.shadows_read_body() && require_plain(headers).is_ok() {
             if read.is_none() {
                 let Peeked { body: rest, start, is_whole } = Box::pin(peek(body, bytes_max, frontend)).await?;
                 (body, read) = (rest, is_whole.then_some(start));
             }
-            found.has_body_for_shadows = read.is_some();
+            matched.has_body_for_shadows = read.is_some();
         }
         Ok((body, read, None))
     }
@@ -393,7 +395,7 @@ impl ProxyState {
     async fn forward(
         &self,
         context: &RequestContext<'_>,
-        found: &Found<'_, '_>,
+        matched: &RouteMatch<'_, '_>,
         admitted: Admitted<'_>,
     ) -> Result<Response, Problem> {
         let (
@@ -401,9 +403,9 @@ impl ProxyState {
             Admitted { request_id, account, mut body, read, mut lease_guard },
         ) = (context, admitted);
         let (frontend, body_bytes_max) = (&self.gateway.api.frontend, self.gateway.settings.max_body_bytes as usize);
-        let target = self.gateway.target(gate, found.route)?;
+        let target = self.gateway.target(gate, matched.route)?;
         let key_header = gate.spec.options.key_header.as_deref().map(str::to_ascii_lowercase);
-        let read_headers = Vec::from_iter(found.headers().chain(key_header.as_deref()));
+        let read_headers = Vec::from_iter(matched.headers().chain(key_header.as_deref()));
         let mut headers = headers::to_api(head, &read_headers, sender, self.scheme, request_id);
         headers.extend(headers::overrides(head).map(|(name, value)| (name.clone(), value.clone())));
         if gate.spec.options.host_header == HostHeader::Upstream {
@@ -413,16 +415,16 @@ impl ProxyState {
             headers.insert(header::ACCEPT_ENCODING, HeaderValue::from_static("identity"));
         }
         headers.extend(account.as_ref().and_then(headers::account_header));
-        if let Some(lease_guard) = lease_guard.as_mut().filter(|_| !body.is_end_stream() && found.asks_for_usage()) {
+        if let Some(lease_guard) = lease_guard.as_mut().filter(|_| !body.is_end_stream() && matched.asks_for_usage()) {
             lease_guard.usage_asked = Some(UsageInjector::default());
         }
         let blame = |problem: Problem| {
             let is_of_key = matches!(problem.status.as_u16(), 400..=499);
-            blame_guess(is_of_key && found.route.idempotency.is_none(), keyed::with_header_of(&gate.spec, problem))
+            blame_guess(is_of_key && matched.route.idempotency.is_none(), keyed::with_header_of(&gate.spec, problem))
         };
         // On a route with idempotency, only a CORS preflight can have no account.
-        if let (Some(spec), Some(account)) = (found.idempotency(), account)
-            && let Some(key) = keyed::key_of(&gate.spec, &head.headers, found.requires_key()).map_err(blame)?
+        if let (Some(spec), Some(account)) = (matched.idempotency(), account)
+            && let Some(key) = keyed::key_of(&gate.spec, &head.headers, matched.requires_key()).map_err(blame)?
         {
             keyed::check_kind(&head.headers).map_err(blame)?;
             let body = match read {
@@ -438,9 +440,9 @@ impl ProxyState {
                 account,
                 key,
                 attempt: secret_id(),
-                fingerprints: Fingerprints::of(gate, &host_of(head), &request, &found.overrides, format),
+                fingerprints: Fingerprints::of(gate, &host_of(head), &request, &matched.overrides, format),
                 target: Target { timeout: Duration::from_millis(spec.timeout_ms), ..target },
-                idle_timeout: Duration::from_millis(found.route.timeouts.idle_ms.unwrap_or(spec.timeout_ms)),
+                idle_timeout: Duration::from_millis(matched.route.timeouts.idle_ms.unwrap_or(spec.timeout_ms)),
                 request,
             };
             return Box::pin(self.run_keyed(request, lease_guard)).await.map_err(blame);
@@ -455,7 +457,7 @@ impl ProxyState {
             };
         }
         headers::frame(&mut headers, &head.method, &body);
-        self.pass_on(target, found.route, request_to(&head.method, &head.uri, headers, body), lease_guard).await
+        self.pass_on(target, matched.route, request_to(&head.method, &head.uri, headers, body), lease_guard).await
     }
 
     /// Runs a request with an idempotency key in its own task, which continues if the client disconnects.

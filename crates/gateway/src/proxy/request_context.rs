@@ -6,7 +6,7 @@ use std::{slice, sync::Arc, time::Duration};
 use axum::http::{HeaderMap, Method, StatusCode, request::Parts as Head};
 use onceward_api::limits::{headers, refusal::refused};
 use onceward_core::{
-    gates::{Found, HashSecret, LimitSpec, Part, Plan, PlanError, bounds::LIMITS_MAX},
+    gates::{HashSecret, LimitSpec, Part, Plan, PlanError, RouteMatch, bounds::LIMITS_MAX},
     idempotency::Account,
     limits::{CheckItem, Decision, ItemResult, Mode, Override, Policy, Reason, Refusal},
     system::Gate,
@@ -52,44 +52,44 @@ impl onceward_core::gates::Shadows for Gateway {
 }
 
 impl<'v> RequestContext<'v> {
-    pub fn find(&self) -> Result<Found<'v, 'v>, Problem> {
+    pub fn find(&self) -> Result<RouteMatch<'v, 'v>, Problem> {
         let (method, path) = (self.head.method.as_str(), self.head.uri.path());
         let find =
             |method| self.gate.spec.find(method, path).map_err(|error| Problem::invalid(format!("the path {error}")));
-        let found = match (find(method)?, cors::preflight_method(self.head)) {
+        let matched = match (find(method)?, cors::preflight_method(self.head)) {
             (None, Some(asked)) => find(asked)?,
-            (found, _) => found,
+            (matched, _) => matched,
         };
-        let mut found = found.ok_or_else(|| {
+        let mut matched = matched.ok_or_else(|| {
             Problem::not_found(format!(
                 "the gate {:?} has no route for this method and path; a last route with the path /** is for all others",
                 self.gate.name.as_str()
             ))
         })?;
-        found.shadows = Some(&**self.gateway);
+        matched.shadows = Some(&**self.gateway);
         // Some upstreams obey a method override header and others don't, so both methods are checked. Servers also
         // differ in whether they read `_` as `-`.
         for (name, value) in overrides(self.head) {
             let method = Method::from_bytes(&value.as_bytes().to_ascii_uppercase()).ok();
             let method = method.filter(|_| !name.as_str().contains('_'));
-            if !method.is_some_and(|method| found.add_override(method.as_str())) {
+            if !method.is_some_and(|method| matched.add_override(method.as_str())) {
                 return Err(Problem::invalid(format!(
                     "{name} names a method that may have another route; send the request with that method"
                 )));
             }
         }
-        Ok(found)
+        Ok(matched)
     }
 
-    pub fn reads_method_field(&self, found: &Found<'_, '_>) -> bool {
-        self.head.method == Method::POST && found.depends_on_method()
+    pub fn reads_method_field(&self, matched: &RouteMatch<'_, '_>) -> bool {
+        self.head.method == Method::POST && matched.depends_on_method()
     }
 
     /// Adds the routes of the methods that the request names in its `_method` field.
-    pub fn follow_method_field(&self, found: &mut Found<'_, '_>, body: &[u8]) -> Result<(), Problem> {
-        let body = match self.reads_method_field(found) {
+    pub fn follow_method_field(&self, matched: &mut RouteMatch<'_, '_>, body: &[u8]) -> Result<(), Problem> {
+        let body = match self.reads_method_field(matched) {
             true => body,
-            false if self.head.method == Method::POST && found.counts_by_method() => &[],
+            false if self.head.method == Method::POST && matched.counts_by_method() => &[],
             false => return Ok(()),
         };
         let named = Readings::of_parameter(self.head, body, METHOD_FIELD);
@@ -97,7 +97,7 @@ impl<'v> RequestContext<'v> {
             return Err(blame_guess(true, Problem::invalid(format!("{METHOD_FIELD} can't be read: {why}"))));
         }
         for method in named.values.iter().map(|method| method.trim().to_uppercase()).filter(|method| method != "POST") {
-            found.add_method(&method);
+            matched.add_method(&method);
         }
         Ok(())
     }
@@ -108,8 +108,8 @@ impl<'v> RequestContext<'v> {
 
     /// Identifies the caller, and builds the limit checks for the matched route. `body` is empty if the route doesn't
     /// read it.
-    pub async fn plan(&self, found: &Found<'v, '_>, body: &[u8]) -> Result<Plan<'v>, Problem> {
-        self.plan_with(found, body, false).await
+    pub async fn plan(&self, matched: &RouteMatch<'v, '_>, body: &[u8]) -> Result<Plan<'v>, Problem> {
+        self.plan_with(matched, body, false).await
     }
 
     /// Returns the caller's account, regardless of the route, or `None` if the credentials are missing or invalid.
@@ -148,37 +148,42 @@ impl<'v> RequestContext<'v> {
     pub async fn plan_after(
         &self,
         refusal: &Problem,
-        (found, body): (&Found<'v, '_>, &[u8]),
+        (matched, body): (&RouteMatch<'v, '_>, &[u8]),
         refused: &Plan<'_>,
     ) -> Result<Option<Plan<'v>>, Problem> {
         let lasts = [Reason::Quota, Reason::NoPlan].iter().any(|reason| refusal.reason == Some(reason.as_str()));
         if !lasts || self.gate.spec.options.identify.is_none() {
             return Ok(None);
         }
-        Ok(Some(self.plan_with(found, body, true).await?).filter(|plan| plan.checks != refused.checks))
+        Ok(Some(self.plan_with(matched, body, true).await?).filter(|plan| plan.checks != refused.checks))
     }
 
-    async fn plan_with(&self, found: &Found<'v, '_>, body: &[u8], is_refused: bool) -> Result<Plan<'v>, Problem> {
+    async fn plan_with(
+        &self,
+        matched: &RouteMatch<'v, '_>,
+        body: &[u8],
+        is_refused: bool,
+    ) -> Result<Plan<'v>, Problem> {
         let is_preflight = cors::preflight_method(self.head).is_some();
-        if is_preflight && !found.route.has_method(self.head.method.as_str()) {
+        if is_preflight && !matched.route.has_method(self.head.method.as_str()) {
             return Ok(self.plan_preflight());
         }
-        let claims = match self.gate.spec.jwt.as_ref().filter(|_| found.reads_claims()) {
+        let claims = match self.gate.spec.jwt.as_ref().filter(|_| matched.reads_claims()) {
             Some(jwt) => Box::pin(self.gateway.tokens.claims(jwt, &self.head.headers))
                 .await
-                .map_err(|problem| blame_guess(!found.without_guesses().reads_claims(), problem))?,
+                .map_err(|problem| blame_guess(!matched.without_guesses().reads_claims(), problem))?,
             None => None,
         };
         let mut parts = RequestParts::new(self.head, self.sender, body, claims.as_ref());
         let credential =
-            if found.needs_account() { self.gate.spec.credential(&parts, self.secret()) } else { Ok(None) };
+            if matched.needs_account() { self.gate.spec.credential(&parts, self.secret()) } else { Ok(None) };
         if let Ok(Some((spec, credential))) = credential.clone() {
             parts.identity = Box::pin(self.gateway.identities.of(self, spec, credential, is_refused))
                 .await
-                .map_err(|problem| blame_guess(!found.without_guesses().needs_account(), problem))?;
+                .map_err(|problem| blame_guess(!matched.without_guesses().needs_account(), problem))?;
         }
-        let plan = |found: &Found<'v, '_>| found.plan(&parts, self.secret(), |check| self.is_quota(check));
-        let problem = match credential.and_then(|_| plan(found)) {
+        let plan = |matched: &RouteMatch<'v, '_>| matched.plan(&parts, self.secret(), |check| self.is_quota(check));
+        let problem = match credential.and_then(|_| plan(matched)) {
             Ok(plan) if plan.unbilled.is_empty() => return Ok(plan),
             Ok(plan) => return Box::pin(self.unless_blocked(plan)).await,
             Err(PlanError::NoAccount) if is_preflight => return Ok(self.plan_preflight()),
@@ -193,7 +198,7 @@ impl<'v> RequestContext<'v> {
                 "the request may mean more than {LIMITS_MAX} limits; write its path plainly, and each field once"
             )),
         };
-        Err(blame_guess(plan(&found.without_guesses()).is_ok(), problem))
+        Err(blame_guess(plan(&matched.without_guesses()).is_ok(), problem))
     }
 
     fn is_quota(&self, check: &CheckItem) -> bool {

@@ -209,7 +209,7 @@ impl ClusterCalls for Node {
                 stats.expiry_late = stats.expiry_late.max(shard.expiry_late().unwrap_or_default());
                 stats.log_kept_bytes += shard.group.log_bytes();
                 stats.replicas_left_behind += shard.group.left_behind();
-                stats.checks_lease_lapsed += shard.group.lease_found_lapsed();
+                stats.checks_lease_lapsed += shard.group.lease_expired_count();
             }
         }
         stats

@@ -82,7 +82,7 @@ impl Cluster {
         for node in 1..=count {
             cluster.dirs.insert(node, tempfile::tempdir().unwrap());
         }
-        found(cluster.dirs[&1].path(), count + 2).unwrap();
+        init_first_node(cluster.dirs[&1].path(), count + 2).unwrap();
         for node in 1..=count {
             cluster.start_node(node).await;
         }
@@ -137,9 +137,12 @@ impl Cluster {
     }
 }
 
-fn found(dir: &std::path::Path, data_shards: u16) -> Result<founding::Founded, founding::FoundError> {
+fn init_first_node(
+    dir: &std::path::Path,
+    data_shards: u16,
+) -> Result<bootstrap::InitializedCluster, bootstrap::BootstrapError> {
     let store = RocksStore::open(dir, &StoreOptions::default())?;
-    founding::found(NodeId(1), &store, data_shards, &OsEntropy)
+    bootstrap::init_cluster(NodeId(1), &store, data_shards, &OsEntropy)
 }
 
 async fn until(condition: impl Fn() -> bool) -> Result<(), ()> {
@@ -380,7 +383,7 @@ async fn a_restarted_node_knows_its_buckets_and_a_directory_is_founded_once() {
     assert_eq!(remaining_after_check(&cluster.nodes[&1], "k").await, 2);
     cluster.stop_node(1).await;
 
-    let again = found(cluster.dirs[&1].path(), 2).unwrap();
+    let again = init_first_node(cluster.dirs[&1].path(), 2).unwrap();
     assert_eq!((again.is_new, again.data_shards), (false, 3));
 
     cluster.start_node(1).await;

@@ -28,14 +28,14 @@ use tokio::time::Instant;
 
 use super::{
     Console, Shown, customers,
-    pages::{self, ErrorPage, bans::FoundBans},
+    pages::{self, ErrorPage, bans::CustomerBans},
     refusals,
     session::Session,
 };
 use crate::page::{Form, duration};
 
 /// The most bans that a customer page shows.
-const FOUND_SHOWN: usize = 20;
+const BANS_SHOWN: usize = 20;
 
 pub async fn list(
     State(console): State<Arc<Console>>,
@@ -53,23 +53,23 @@ pub async fn list(
 }
 
 /// Finds the active bans for a customer page, with the best matches first.
-pub async fn find(app: &App, session: &Session, searches: &[Search], deadline: Instant) -> FoundBans {
+pub async fn find(app: &App, session: &Session, searches: &[Search], deadline: Instant) -> CustomerBans {
     if !session.may(Permission::Policies) && !session.may(Permission::Support) {
-        return FoundBans::default();
+        return CustomerBans::default();
     }
     let texts = searches.iter().flat_map(Search::texts).collect();
     let query = BansQuery { texts, limit: BANS_MAX as u32, ..BansQuery::default() };
     let BansBody { data: mut bans, done, .. } = match ban_list::find(app, query, deadline).await {
         Ok(found) => found,
-        Err(problem) => return FoundBans { bans: Vec::new(), incomplete: Some(problem.detail) },
+        Err(problem) => return CustomerBans { bans: Vec::new(), incomplete: Some(problem.detail) },
     };
     let best_match = |ban: &BannedBody| searches.iter().filter_map(|search| search.match_in(&ban.key)).min();
     bans.retain(|ban| best_match(ban).is_some());
     bans.sort_by_cached_key(best_match);
-    let incomplete = (!done || bans.len() > FOUND_SHOWN)
+    let incomplete = (!done || bans.len() > BANS_SHOWN)
         .then(|| "many banned keys are similar, and the page Bans has all".to_owned());
-    bans.truncate(FOUND_SHOWN);
-    FoundBans { bans, incomplete }
+    bans.truncate(BANS_SHOWN);
+    CustomerBans { bans, incomplete }
 }
 
 /// Bans a key, and redirects back to the page that had the form, or else to the key's customer page.

@@ -29,7 +29,7 @@ use tokio::time::Instant;
 use super::{
     Console, Shown, applications, bans,
     customers::{AT_ONCE, meter, meters},
-    pages::{self, ErrorPage, customers::Found},
+    pages::{self, ErrorPage, customers::OtherSearchResults},
     refusals,
     session::Session,
 };
@@ -82,7 +82,7 @@ pub async fn list(
     // An IPv6 address is counted under the key of its /64.
     let of_address = AddressKeys::of(typed).into_iter().flat_map(|keys| [keys.at_gate, keys.in_middleware]);
     let exact_keys: BTreeSet<String> = of_address.chain([typed.to_owned()]).collect();
-    let mut found = Found { has_unread_names, bans: Default::default(), refusals: None };
+    let mut found = OtherSearchResults { has_unread_names, bans: Default::default(), refusals: None };
     if !text.is_empty() {
         let named = by_key.iter().filter(|(key, customer)| customer.name.is_some() && **key > shown.after);
         let named = Vec::from_iter(named.map(|(key, _)| key.as_str()));

@@ -42,8 +42,8 @@ impl History {
 
     /// Returns the memberships that may have been in force at some time in this interval, the newest first.
     pub(crate) fn memberships(&self, from_us: u64, until_us: u64) -> Vec<Members> {
-        let founded = Members { at_us: 0, count: self.run.as_ref().map(|run| run.nodes) };
-        in_force([founded].into_iter().chain(self.members.iter().copied()), |it| it.at_us, from_us, until_us)
+        let initial = Members { at_us: 0, count: self.run.as_ref().map(|run| run.nodes) };
+        in_force([initial].into_iter().chain(self.members.iter().copied()), |it| it.at_us, from_us, until_us)
     }
 }
 

@@ -89,7 +89,7 @@ pub async fn fsync_error(turn: &mut Turn) -> Bite {
     let loss = turn.lost(Instant::now(), &lost, &turn.nodes_but(node));
     turn.arena.fail(node, |failpoints| failpoints.sync_fails = false).await;
     turn.last().await;
-    turn.found_again(loss).await;
+    turn.record_failover(loss).await;
     turn.arena.start_node(node).await;
     turn.undone().await;
     Turn::bite(format!("node {node}"), [("processes_ended", u64::from(ended))])

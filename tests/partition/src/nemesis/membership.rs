@@ -60,7 +60,7 @@ async fn replace(turn: &mut Turn, damage: Option<Damage>) -> Bite {
     let loss = turn.lost(began, &led, &others);
     turn.arena.wipe(node).await;
     turn.last().await;
-    turn.found_again(loss).await;
+    turn.record_failover(loss).await;
     let asked = request_replacement(turn, node, &others).await;
     turn.arena.start_node(node).await;
     let ready = turn.arena.wait_ready(node).await;

@@ -34,7 +34,7 @@ pub async fn leader_isolated(turn: &mut Turn) -> Bite {
         let shards = turn.arena.shards();
         let asked = turn.wait_probing(time, vec![turn.arena.observer_of(leader).clone()], &shards).await;
         refused += asked.refused();
-        turn.found_again(loss).await;
+        turn.record_failover(loss).await;
         let until_us = turn.recorder.now_us();
         turn.recorder.record(Record::Isolation(Isolation { from_us, until_us, node: leader }));
         turn.arena.lift(turn.layer).await;
@@ -64,7 +64,7 @@ pub async fn random_halves(turn: &mut Turn) -> Bite {
     let loss = turn.lost(began, &led, majority);
     let asked = minority.iter().map(|node| turn.arena.observer_of(*node).clone()).collect();
     let tally = turn.wait_probing(Duration::MAX, asked, &turn.arena.shards()).await;
-    turn.found_again(loss).await;
+    turn.record_failover(loss).await;
     turn.arena.lift(turn.layer).await;
     turn.undone().await;
     let mut effects = turn.since(&before, ["leaders_changed"]).await;

@@ -42,7 +42,7 @@ async fn dead_for(turn: &Turn, node: u16, time: Duration) {
     turn.arena.kill(&[node]).await;
     let loss = turn.lost(began, &led, &turn.nodes_but(node));
     turn.last_for(time).await;
-    turn.found_again(loss).await;
+    turn.record_failover(loss).await;
     turn.arena.start_node(node).await;
     turn.undone().await;
 }
@@ -76,7 +76,7 @@ pub async fn pause_leader(turn: &mut Turn) -> Bite {
         turn.arena.pause(leader).await;
         let loss = turn.lost(began, &led, &turn.nodes_but(leader));
         turn.last_for(time).await;
-        turn.found_again(loss).await;
+        turn.record_failover(loss).await;
         turn.arena.resume(leader).await;
         turn.undone().await;
         paused.push(leader.to_string());

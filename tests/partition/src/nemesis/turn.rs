@@ -176,7 +176,7 @@ impl Turn {
 
     /// Ends a measurement, and records how long each shard took to serve again. For a shard that doesn't serve yet, it
     /// records the time until now. Call this before the fault is undone.
-    pub async fn found_again(&self, loss: Loss) {
+    pub async fn record_failover(&self, loss: Loss) {
         for serving in loss.shards {
             // This changes nothing if the task is finished.
             serving.abort();

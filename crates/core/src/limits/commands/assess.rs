@@ -6,7 +6,7 @@ use crate::limits::counter::{Claim, Counter, Ending, Purpose, Subject};
 use crate::limits::items::{CheckItem, first_items};
 use crate::limits::policy::{EffectiveLimit, PlanChoice, PolicyKind};
 use crate::limits::results::{Beyond, CheckReply, Decision, ItemResult, Mark, Refusal, Usage, Verdict};
-use crate::limits::tx::{AdmittedId, Chains, Expiry, Found, Lease, Leases, LimitsState, LimitsTx, Stop, View};
+use crate::limits::tx::{AdmittedId, Chains, Expiry, Lease, Leases, LimitsState, LimitsTx, LoadedRow, Stop, View};
 use crate::{rows::RowsError, time::ShardTime};
 
 /// The evaluation of all items of a check, before anything is written.
@@ -14,7 +14,7 @@ pub(crate) struct Assessment<'a> {
     items: &'a [CheckItem],
     counters: Vec<Assessed<'a>>,
     /// The existing leases of the `request_id`, for each key whose item asks for a lease.
-    leases: Vec<(&'a str, Found<Leases>)>,
+    leases: Vec<(&'a str, LoadedRow<Leases>)>,
     /// The current time, and the shard's format, which decides which fields the results have.
     at: (ShardTime, Format),
 }
@@ -39,11 +39,11 @@ struct Assessed<'a> {
 pub(super) struct Counted {
     effective_limit: EffectiveLimit,
     verdict: Verdict,
-    counter: Found<Counter>,
+    counter: LoadedRow<Counter>,
     /// Whether the check has moved the counter to another plan.
     is_switched: bool,
     /// The row that will remember the `request_id`, if the check has one and takes no lease.
-    admitted_id: Option<Found<Option<AdmittedId>>>,
+    admitted_id: Option<LoadedRow<Option<AdmittedId>>>,
     /// The index of the key's entry in the assessment's `leases`, and the expiry time of the new lease.
     lease: Option<(usize, ShardTime)>,
 }
@@ -125,7 +125,7 @@ impl<'a> Demand<'a> {
         &self,
         view: View<'_>,
         request_id: Option<&str>,
-        leases: &mut Vec<(&'a str, Found<Leases>)>,
+        leases: &mut Vec<(&'a str, LoadedRow<Leases>)>,
     ) -> Result<Result<Box<Counted>, ItemResult>, Stop> {
         let (of, spec, choice) = (&self.of, self.of.spec(), &self.item.options.plan);
         let assignment = view.assignment(of)?;

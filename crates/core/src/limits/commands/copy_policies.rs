@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::codec::keys::{self, Kind};
 use crate::limits::counter::{Bucket, DEFAULT_KEY, PlanState, ShardDate, Subject};
 use crate::limits::policy::{Policy, PolicyChain, PolicySpec, Zone};
-use crate::limits::tx::{Found, LimitsTx, synced_revision};
+use crate::limits::tx::{LimitsTx, LoadedRow, synced_revision};
 use crate::rows::{RowsError, Table, read};
 
 /// A command with all policy changes whose revisions are in (`from`, `to`]. It is applied only if the shard's revision
@@ -158,7 +158,7 @@ fn keep_debits(tx: &mut LimitsTx<'_>, chain: &Arc<PolicyChain>, next: &Policy) -
         if !value.is_full(counted) {
             value.books.plan = plan.map(str::to_owned);
             let (row, due) = (keys::default_bucket(policy, plan), tx.bucket_due(&value, counted));
-            tx.put_expiring(Found { exists: tx.has_row(&row)?, row, value }, due);
+            tx.put_expiring(LoadedRow { exists: tx.has_row(&row)?, row, value }, due);
         }
     }
     Ok(())

@@ -7,7 +7,7 @@ use super::CheckCommand;
 use crate::limits::bounds::{FENCE_US, OVERDUE_US};
 use crate::limits::items::HoldId;
 use crate::limits::results::{CheckReply, HoldReply};
-use crate::limits::tx::{Found, LimitsTx, Outcome};
+use crate::limits::tx::{LimitsTx, LoadedRow, Outcome};
 use crate::{cluster::ShardId, rows::RowsError};
 
 /// A command that runs the last part of a check over several shards, and so decides it. The `holders` have reserved the
@@ -65,7 +65,7 @@ impl FenceCommand {
 impl ForgetOutcome {
     pub(crate) fn apply(&self, tx: &mut LimitsTx<'_>) -> Result<(), RowsError> {
         match tx.view().outcome(self.attempt)? {
-            Found { row, value: Some(Outcome::Admitted { .. }), .. } => tx.finish(row),
+            LoadedRow { row, value: Some(Outcome::Admitted { .. }), .. } => tx.finish(row),
             _ => Ok(()),
         }
     }

@@ -10,7 +10,7 @@ use super::assess::{TakenBy, Taking};
 use crate::limits::counter::{Counter, Ending, Subject};
 use crate::limits::items::{CheckItem, HoldId, first_items};
 use crate::limits::results::{Decision, HoldReply};
-use crate::limits::tx::{Found, Held, LapsingHoldRow, LeaseKind, LimitsTx, Tentative};
+use crate::limits::tx::{Held, LapsingHoldRow, LeaseKind, LimitsTx, LoadedRow, Tentative};
 use crate::{rows::RowsError, time::ShardTime};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,7 +40,7 @@ impl LapsingHold {
             }
             let decision = held.decision.clone();
             if !held.is_held_by(self.attempt) {
-                self.join(tx, Found { row: found.row, exists: found.exists, value: row })?;
+                self.join(tx, LoadedRow { row: found.row, exists: found.exists, value: row })?;
             }
             return Ok(HoldReply::Decided(decision));
         }
@@ -54,7 +54,7 @@ impl LapsingHold {
         let held = self.held(decision.clone(), now.plus_us(self.lease_us), untaken, tentative);
         let value = LapsingHoldRow { held: Some(held), ..row };
         let due = value.due();
-        tx.put_expiring(Found { row: found.row, exists: found.exists, value }, due);
+        tx.put_expiring(LoadedRow { row: found.row, exists: found.exists, value }, due);
         Ok(HoldReply::Decided(decision))
     }
 
@@ -92,7 +92,7 @@ impl LapsingHold {
     }
 
     /// Adds this attempt to those that share the hold. The hold lasts until the latest of their expiry times.
-    fn join(&self, tx: &mut LimitsTx<'_>, mut found: Found<LapsingHoldRow>) -> Result<(), RowsError> {
+    fn join(&self, tx: &mut LimitsTx<'_>, mut found: LoadedRow<LapsingHoldRow>) -> Result<(), RowsError> {
         let Some(held) = &mut found.value.held else { return Ok(()) };
         let ends_at = held.ends_at.max(tx.now.plus_us(self.lease_us));
         held.ends_at = ends_at;
@@ -140,7 +140,7 @@ impl EndLapsingHold {
             return Ok(EndLapsingHoldReply { settled: false });
         }
         let due = row.due();
-        tx.put_expiring(Found { row: found.row, exists: found.exists, value: row }, due);
+        tx.put_expiring(LoadedRow { row: found.row, exists: found.exists, value: row }, due);
         if let Some(held) = &held {
             self.settle(tx, held)?;
         }

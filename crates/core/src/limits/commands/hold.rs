@@ -9,7 +9,7 @@ use crate::limits::bounds::{HOLD_ATTEMPTS_MAX, HOLD_CLAIM_US, OVERDUE_US};
 use crate::limits::counter::{Claim, Ending, Purpose};
 use crate::limits::items::{CheckItem, HoldId, first_items};
 use crate::limits::results::HoldReply;
-use crate::limits::tx::{Found, HeldClaim, Hold, LimitsTx, View};
+use crate::limits::tx::{HeldClaim, Hold, LimitsTx, LoadedRow, View};
 use crate::rows::{RowsError, Table};
 use crate::{cluster::ShardId, codec::keys};
 
@@ -91,7 +91,7 @@ fn held_ids(hold: &Hold) -> impl Iterator<Item = Bytes> {
 
 impl EndHold {
     pub(crate) fn apply(&self, tx: &mut LimitsTx<'_>) -> Result<bool, RowsError> {
-        let Found { row, value: Some(mut hold), .. } = tx.view().hold(self.id)? else { return Ok(false) };
+        let LoadedRow { row, value: Some(mut hold), .. } = tx.view().hold(self.id)? else { return Ok(false) };
         let Some(at) = hold.attempts.iter().position(|(attempt, _)| *attempt == self.attempt) else { return Ok(false) };
         hold.attempts.remove(at);
         if !self.is_admitted && !hold.attempts.is_empty() {

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::limits::counter::{Counter, Subject};
 use crate::limits::policy::Allowance;
 use crate::limits::results::Refusal;
-use crate::limits::tx::{AdmittedId, Found, LimitsTx, Refunded, Stop, View};
+use crate::limits::tx::{AdmittedId, LimitsTx, LoadedRow, Refunded, Stop, View};
 use crate::{codec::keys, rows::RowsError, time::ShardTime};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -108,7 +108,7 @@ fn refused(stop: Stop) -> Result<RefundReply, RowsError> {
 fn give_back(
     tx: &mut LimitsTx<'_>,
     of: &Subject<'_>,
-    mut counter: Found<Counter>,
+    mut counter: LoadedRow<Counter>,
     taken: (u64, ShardTime),
     cost: u64,
 ) -> Result<Refunded, RowsError> {

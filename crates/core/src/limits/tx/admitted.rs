@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Found, LimitsTx, View};
+use super::{LimitsTx, LoadedRow, View};
 use crate::codec::{self, keys};
 use crate::faults::{self, Fault};
 use crate::limits::bounds::ADMITTED_ID_US;
@@ -53,7 +53,7 @@ impl AdmittedId {
 }
 
 impl View<'_> {
-    pub(crate) fn admitted_id(&self, item: &CheckItem, id: &str) -> Result<Found<Option<AdmittedId>>, RowsError> {
+    pub(crate) fn admitted_id(&self, item: &CheckItem, id: &str) -> Result<LoadedRow<Option<AdmittedId>>, RowsError> {
         self.found(keys::admitted_id(&item.policy, &item.key, id))
     }
 }
@@ -70,7 +70,7 @@ impl LimitsTx<'_> {
     /// Records that a `request_id` is admitted now, with this epoch and this cost.
     pub(crate) fn remember(
         &mut self,
-        found: Found<Option<AdmittedId>>,
+        found: LoadedRow<Option<AdmittedId>>,
         (of, item): (&Subject<'_>, &CheckItem),
         (epoch, cost): (u64, u64),
         result: ItemResult,

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 
-use super::{Found, LimitsTx};
+use super::{LimitsTx, LoadedRow};
 use crate::limits::bounds::BUCKET_RECHECK_US;
 use crate::limits::counter::{Ban, Bucket};
 use crate::rows::{RowsError, Table, corrupt, read};
@@ -14,7 +14,7 @@ impl LimitsTx<'_> {
     pub(crate) fn index_ban(&mut self, policy: &str, key: &str, ban: Ban) -> Result<(), RowsError> {
         let row = keys::ban(policy, key);
         if !self.view().lacks_ban_index()? && !self.has_row(&row)? {
-            self.put_expiring(Found { row, exists: false, value: () }, self.index_due(ban));
+            self.put_expiring(LoadedRow { row, exists: false, value: () }, self.index_due(ban));
         }
         Ok(())
     }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{Found, LimitsTx, View};
+use super::{LimitsTx, LoadedRow, View};
 use crate::limits::bounds::{BUCKET_RECHECK_US, FROZEN_BUCKET_RECHECK_US, FULL_BUCKET_SLACK_US};
 use crate::limits::counter::{Bucket, PlanState, Subject};
 use crate::limits::policy::{Allowance, PolicyChain};
@@ -25,7 +25,7 @@ impl View<'_> {
     }
 
     /// Loads a key's bucket and brings it up to date. If it has no row, it starts under `plan`.
-    pub(crate) fn bucket_under(&self, of: &Subject<'_>, plan: Option<&str>) -> Result<Found<Bucket>, RowsError> {
+    pub(crate) fn bucket_under(&self, of: &Subject<'_>, plan: Option<&str>) -> Result<LoadedRow<Bucket>, RowsError> {
         let row = keys::bucket(of.policy, of.key);
         let stored: Option<Bucket> = match self.memory.and_then(|memory| memory.bucket(&row)) {
             None => read(self.rows, &row)?,
@@ -43,7 +43,7 @@ impl View<'_> {
             None => self.bucket_without_row(of, plan)?,
         };
         value.held = self.held.get(&row).copied().unwrap_or(0);
-        Ok(Found { row, exists, value })
+        Ok(LoadedRow { row, exists, value })
     }
 }
 
@@ -55,7 +55,7 @@ impl LimitsTx<'_> {
         self.state.applied.switched.push(row.clone());
     }
 
-    pub(crate) fn put_bucket(&mut self, of: &Subject<'_>, mut found: Found<Bucket>) {
+    pub(crate) fn put_bucket(&mut self, of: &Subject<'_>, mut found: LoadedRow<Bucket>) {
         let allowance = of.counted(found.value.plan());
         self.prepare(&mut found.value, &of.chain, allowance);
         self.state.applied.buckets.push((found.row.clone(), found.value.clone()));

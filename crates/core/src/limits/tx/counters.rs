@@ -1,6 +1,6 @@
 //! Reads and writes the counters of keys.
 
-use super::{Assignment, Found, LimitsTx, View};
+use super::{Assignment, LimitsTx, LoadedRow, View};
 use crate::limits::bounds::FULL_BUCKET_SLACK_US;
 use crate::limits::counter::{Counter, Quota, Schedule, Slots, Subject};
 use crate::limits::policy::{Allowance, Anchor, PolicyKind};
@@ -9,7 +9,7 @@ use crate::{codec::keys, rows::RowsError};
 impl View<'_> {
     /// Loads a key's counter and brings it up to date, under the plan that it was last counted under. A new counter
     /// gets the assigned plan.
-    pub(crate) fn counter(&self, of: &Subject<'_>) -> Result<Found<Counter>, RowsError> {
+    pub(crate) fn counter(&self, of: &Subject<'_>) -> Result<LoadedRow<Counter>, RowsError> {
         let Assignment { plan, anchor } = self.assignment(of)?;
         self.counter_under(of, of.spec().known_plan(plan.as_deref()), anchor)
     }
@@ -20,7 +20,7 @@ impl View<'_> {
         of: &Subject<'_>,
         plan: Option<&str>,
         anchor: Option<Anchor>,
-    ) -> Result<Found<Counter>, RowsError> {
+    ) -> Result<LoadedRow<Counter>, RowsError> {
         // A row of a policy that was deleted and created again counts as absent.
         let created = of.chain.created_revision;
         Ok(match &of.spec().kind {
@@ -69,18 +69,18 @@ impl View<'_> {
 impl LimitsTx<'_> {
     /// Writes a counter. For a quota, it also publishes the events that are due, and updates its purchases and period
     /// rows.
-    pub(crate) fn put_counter(&mut self, of: &Subject<'_>, mut found: Found<Counter>) -> Result<(), RowsError> {
+    pub(crate) fn put_counter(&mut self, of: &Subject<'_>, mut found: LoadedRow<Counter>) -> Result<(), RowsError> {
         if let Some(quota) = found.value.quota() {
             self.queue_quota_events(of, quota, None);
             self.revise_purchases(of, quota)?;
             self.file_periods(of, quota)?;
         }
-        let (Found { row, exists, value }, now) = (found, self.now);
+        let (LoadedRow { row, exists, value }, now) = (found, self.now);
         let due = value.kept_until(now).unwrap_or(now.plus_us(FULL_BUCKET_SLACK_US));
         match value {
-            Counter::Bucket(value) => self.put_bucket(of, Found { row, exists, value }),
-            Counter::Quota(value) => self.put_expiring(Found { row, exists, value }, due),
-            Counter::Slots(value) => self.put_expiring(Found { row, exists, value }, due),
+            Counter::Bucket(value) => self.put_bucket(of, LoadedRow { row, exists, value }),
+            Counter::Quota(value) => self.put_expiring(LoadedRow { row, exists, value }, due),
+            Counter::Slots(value) => self.put_expiring(LoadedRow { row, exists, value }, due),
         }
         Ok(())
     }
@@ -88,7 +88,7 @@ impl LimitsTx<'_> {
     /// Loads a key's quota, and writes back whatever the date and the policy's edits have changed in its row and its
     /// periods.
     pub(super) fn refresh_quota(&mut self, of: &Subject<'_>) -> Result<Option<Quota>, RowsError> {
-        let Found { row, exists: true, value: Counter::Quota(mut quota) } = self.view().counter(of)? else {
+        let LoadedRow { row, exists: true, value: Counter::Quota(mut quota) } = self.view().counter(of)? else {
             return Ok(None);
         };
         // Credits may have expired, which can cause a shortage event.

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Found, View};
+use super::{LoadedRow, View};
 use crate::limits::counter::{Bucket, Claim, Purpose, Subject};
 use crate::limits::items::{CheckItem, HoldId};
 use crate::limits::results::{Decision, Refusal};
@@ -146,7 +146,7 @@ impl Held {
 
 impl View<'_> {
     /// Loads a key's bucket and brings it up to date. If it has no row, it starts under the assigned plan.
-    pub(crate) fn bucket(&self, of: &Subject<'_>) -> Result<Found<Bucket>, RowsError> {
+    pub(crate) fn bucket(&self, of: &Subject<'_>) -> Result<LoadedRow<Bucket>, RowsError> {
         self.bucket_under(of, of.spec().known_plan(self.assignment(of)?.plan.as_deref()))
     }
 
@@ -162,7 +162,7 @@ impl View<'_> {
         Ok((!held.repeats_refunded(*self)?).then(|| held.decision.clone()))
     }
 
-    pub(crate) fn lapsing_hold(&self, id: HoldId) -> Result<Found<Option<LapsingHoldRow>>, RowsError> {
+    pub(crate) fn lapsing_hold(&self, id: HoldId) -> Result<LoadedRow<Option<LapsingHoldRow>>, RowsError> {
         self.found(keys::lapsing_hold(id))
     }
 }

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 
-use super::{Found, LimitsTx, View};
+use super::{LimitsTx, LoadedRow, View};
 use crate::{
     codec::keys::{self, Kind},
     format::{Capability, Format, RaiseFormat},
@@ -40,7 +40,7 @@ impl LimitsTx<'_> {
         let (before, after) = (self.view().format()?, command.apply(self.rows)?);
         let gets_index = !before.has(Capability::ListedBans) && after.has(Capability::ListedBans);
         if gets_index && before.has(Capability::Bans) {
-            let start = Found { row: keys::BAN_BACKFILL.clone(), exists: false, value: None::<Bytes> };
+            let start = LoadedRow { row: keys::BAN_BACKFILL.clone(), exists: false, value: None::<Bytes> };
             self.put_expiring(start, self.now.plus_us(1));
         }
         Ok(after)

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{Found, LimitsTx, View};
+use super::{LimitsTx, LoadedRow, View};
 use crate::codec::keys::{self, Kind};
 use crate::limits::bounds::{FENCE_US, OVERDUE_US};
 use crate::limits::counter::Claim;
@@ -102,11 +102,11 @@ pub fn holding_attempts(rows: &dyn ReadRows) -> Result<BTreeSet<u128>, RowsError
 }
 
 impl View<'_> {
-    pub(crate) fn hold(&self, id: HoldId) -> Result<Found<Option<Hold>>, RowsError> {
+    pub(crate) fn hold(&self, id: HoldId) -> Result<LoadedRow<Option<Hold>>, RowsError> {
         self.found(keys::hold(id))
     }
 
-    pub(crate) fn outcome(&self, attempt: u128) -> Result<Found<Option<Outcome>>, RowsError> {
+    pub(crate) fn outcome(&self, attempt: u128) -> Result<LoadedRow<Option<Outcome>>, RowsError> {
         self.found(keys::outcome(attempt))
     }
 }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, Serializer};
 
-use super::{Found, LimitsTx, View};
+use super::{LimitsTx, LoadedRow, View};
 use crate::codec::keys;
 use crate::limits::bounds::{ADMITTED_ID_US, LATE_SETTLE_US};
 use crate::limits::counter::{Claim, Counter, Purpose, Subject};
@@ -136,7 +136,7 @@ impl Leases {
 
 impl View<'_> {
     /// Loads the leases of a key and a `request_id`, without those that are too old to be remembered.
-    pub(crate) fn leases(&self, key: &str, request_id: &str) -> Result<Found<Leases>, RowsError> {
+    pub(crate) fn leases(&self, key: &str, request_id: &str) -> Result<LoadedRow<Leases>, RowsError> {
         let mut found = self.found::<Leases>(keys::leases(key, request_id))?.map(Option::unwrap_or_default);
         found.value.0.retain(|lease| lease.forgotten_at() > self.now);
         Ok(found)
@@ -144,7 +144,7 @@ impl View<'_> {
 }
 
 impl LimitsTx<'_> {
-    pub(crate) fn put_leases(&mut self, found: Found<Leases>) {
+    pub(crate) fn put_leases(&mut self, found: LoadedRow<Leases>) {
         let due = found.value.kept_until(self.now).unwrap_or(self.now.plus_us(1));
         self.put_expiring(found, due);
     }

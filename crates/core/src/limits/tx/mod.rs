@@ -102,7 +102,7 @@ pub(crate) struct LimitsTx<'a> {
 /// A value that was loaded for a row key. `exists` says whether the row was stored, and so already has an entry in the
 /// expiry table.
 #[derive(Debug, Clone)]
-pub(crate) struct Found<T> {
+pub(crate) struct LoadedRow<T> {
     pub(crate) row: Bytes,
     pub(crate) exists: bool,
     pub(crate) value: T,
@@ -135,9 +135,9 @@ impl Stop {
     }
 }
 
-impl<T> Found<T> {
-    pub(crate) fn map<U>(self, change: impl FnOnce(T) -> U) -> Found<U> {
-        Found { row: self.row, exists: self.exists, value: change(self.value) }
+impl<T> LoadedRow<T> {
+    pub(crate) fn map<U>(self, change: impl FnOnce(T) -> U) -> LoadedRow<U> {
+        LoadedRow { row: self.row, exists: self.exists, value: change(self.value) }
     }
 }
 
@@ -170,9 +170,9 @@ impl View<'_> {
         Format::of(self.rows)
     }
 
-    pub(crate) fn found<T: DeserializeOwned>(&self, row: Bytes) -> Result<Found<Option<T>>, RowsError> {
+    pub(crate) fn found<T: DeserializeOwned>(&self, row: Bytes) -> Result<LoadedRow<Option<T>>, RowsError> {
         let value: Option<T> = read(self.rows, &row)?;
-        Ok(Found { row, exists: value.is_some(), value })
+        Ok(LoadedRow { row, exists: value.is_some(), value })
     }
 }
 
@@ -202,7 +202,7 @@ impl<'a> LimitsTx<'a> {
 
     /// Writes a row, and schedules it in the expiry table at `due` if it is new. An existing row keeps its scheduled
     /// time, at which `Expire` checks the row and reschedules it.
-    pub(crate) fn put_expiring<T: Serialize>(&mut self, found: Found<T>, due: ShardTime) {
+    pub(crate) fn put_expiring<T: Serialize>(&mut self, found: LoadedRow<T>, due: ShardTime) {
         if !found.exists {
             self.rows.put(Table::Expiry, keys::due(due, &found.row), Bytes::new());
         }

@@ -6,7 +6,7 @@
 
 use std::cmp::Ordering;
 
-use super::json_paths::{Found, Paths, Scalar, each_member};
+use super::json_paths::{ExtractedValue, Paths, Scalar, each_member};
 use crate::webhooks::bounds::{FILTER_BYTES_MAX, FILTER_TERMS_MAX, PATH_DEPTH_MAX};
 
 const OPERATORS: &str = "$eq, $neq, $gt, $gte, $lt, $lte, $in, $nin, $exist, $or, $and and $not";
@@ -60,13 +60,13 @@ impl Filter {
     }
 
     /// Evaluates the filter on a payload that was already parsed. The parse must have included this filter's paths.
-    pub(crate) fn matches(&self, payload: &Found<'_>) -> bool {
+    pub(crate) fn matches(&self, payload: &ExtractedValue<'_>) -> bool {
         self.condition.holds(payload)
     }
 }
 
 impl Condition {
-    fn holds(&self, value: &Found<'_>) -> bool {
+    fn holds(&self, value: &ExtractedValue<'_>) -> bool {
         let order = |other: &Scalar| value.scalar()?.compare(other);
         let equals = |other: &Scalar| order(other) == Some(Ordering::Equal);
         match self {

@@ -14,9 +14,9 @@ use serde_json::value::RawValue;
 pub(crate) struct Paths(BTreeMap<Vec<u8>, Paths>);
 
 /// The text of a JSON value, with those of its members that a [`PathTree`] asked for.
-pub(crate) struct Found<'j> {
+pub(crate) struct ExtractedValue<'j> {
     pub text: &'j str,
-    members: BTreeMap<&'j [u8], Found<'j>>,
+    members: BTreeMap<&'j [u8], ExtractedValue<'j>>,
     scalar: OnceCell<Option<Scalar>>,
 }
 
@@ -38,7 +38,7 @@ impl Paths {
     }
 
     /// Extracts the wanted members from `text`, which must be valid JSON. If a name occurs twice, the last one wins.
-    pub(crate) fn find<'j>(&'j self, text: &'j str) -> Found<'j> {
+    pub(crate) fn find<'j>(&'j self, text: &'j str) -> ExtractedValue<'j> {
         let mut wanted = BTreeMap::new();
         if !self.0.is_empty() {
             each_member(text, |name, value| {
@@ -48,16 +48,16 @@ impl Paths {
             });
         }
         let members = wanted.into_iter().map(|(name, (paths, value))| (name, paths.find(value))).collect();
-        Found { text: text.trim(), members, scalar: OnceCell::new() }
+        ExtractedValue { text: text.trim(), members, scalar: OnceCell::new() }
     }
 }
 
-impl<'j> Found<'j> {
+impl<'j> ExtractedValue<'j> {
     pub(crate) fn is_object(&self) -> bool {
         self.text.starts_with('{')
     }
 
-    pub(crate) fn member(&self, name: &[u8]) -> Option<&Found<'j>> {
+    pub(crate) fn member(&self, name: &[u8]) -> Option<&ExtractedValue<'j>> {
         self.members.get(name)
     }
 

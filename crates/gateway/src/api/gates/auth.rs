@@ -123,36 +123,39 @@ async fn decide(
         added.extend(headers);
         return Ok(());
     }
-    let mut found = context.find()?;
-    context.follow_method_field(&mut found, &[])?;
-    if found.route.receive.is_some() {
-        let path = &found.route.path;
+    let mut matched = context.find()?;
+    context.follow_method_field(&mut matched, &[])?;
+    if matched.route.receive.is_some() {
+        let path = &matched.route.path;
         return Err(Problem::invalid(format!(
             "the route {path} receives webhooks: its requests must pass through the gate"
         )));
     }
-    let has_key = found.idempotency().is_some() && context.head.headers.contains_key(context.gate.spec.key_header());
-    if (found.route.idempotency.is_some() || has_key || found.reads_body())
+    let has_key = matched.idempotency().is_some() && context.head.headers.contains_key(context.gate.spec.key_header());
+    if (matched.route.idempotency.is_some() || has_key || matched.reads_body())
         && cors::preflight_method(context.head).is_none()
     {
         let problem = Problem::invalid(format!(
             "the route {} has idempotency, or a limit by a part of the body: its requests must pass through the gate",
-            found.route.path
+            matched.route.path
         ));
-        return Err(blame_guess(found.route.idempotency.is_none() && !found.without_guesses().reads_body(), problem));
+        return Err(blame_guess(
+            matched.route.idempotency.is_none() && !matched.without_guesses().reads_body(),
+            problem,
+        ));
     }
-    let mut plan = context.plan(&found, &[]).await?;
+    let mut plan = context.plan(&matched, &[]).await?;
     context.record_unread_shadows(&plan);
     // A preflight has no entry in `plan.limits`. Its limit is the gate's own, so it doesn't matter which keys the
     // proxy's API token is bound to.
     for (at, (limit, item)) in plan.limits.iter().zip(&plan.checks).enumerate() {
         let needs_response = limit.options.field_needing_response();
-        if needs_response.is_some() && found.is_shadow(limit) {
+        if needs_response.is_some() && matched.is_shadow(limit) {
             context.list_unreadable(limit);
         } else if let Some(field) = needs_response {
             let problem = Problem::invalid(format!(
                 "the route {} has a limit with {field}, which needs the answer of the API: its requests must pass through the gate",
-                found.route.path
+                matched.route.path
             ));
             return Err(blame_guess(plan.guessed.contains(&at), problem));
         }
@@ -161,7 +164,7 @@ async fn decide(
     let mut limit_headers = HeaderMap::new();
     let mut checked = context.check_for_proxy(&plan, &mut limit_headers).await;
     if let Err(refusal) = &checked
-        && let Some(newer) = context.plan_after(refusal, (&found, &[]), &plan).await?
+        && let Some(newer) = context.plan_after(refusal, (&matched, &[]), &plan).await?
     {
         newer.checks.iter().try_for_each(|item| caller.check_limit_key(&item.key))?;
         (plan, limit_headers) = (newer, HeaderMap::new());

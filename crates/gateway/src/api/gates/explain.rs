@@ -228,18 +228,18 @@ impl Explaining<'_> {
             return Ok("the gate answers this preflight itself".to_owned());
         }
         let context = RequestContext { gateway: self.gateway, gates: self.gates, gate: self.gate, head, sender };
-        let mut found = context.find()?;
-        found.has_body_for_shadows = true;
-        context.follow_method_field(&mut found, body.as_bytes())?;
-        let number = self.gate.spec.routes.iter().position(|route| std::ptr::eq(route, found.route));
-        said.route = number.map(|number| ExplainedRoute { number, path: found.route.path.to_string() });
-        if let Some(receive) = &found.route.receive {
+        let mut matched = context.find()?;
+        matched.has_body_for_shadows = true;
+        context.follow_method_field(&mut matched, body.as_bytes())?;
+        let number = self.gate.spec.routes.iter().position(|route| std::ptr::eq(route, matched.route));
+        said.route = number.map(|number| ExplainedRoute { number, path: matched.route.path.to_string() });
+        if let Some(receive) = &matched.route.receive {
             let inbox = &receive.inbox;
             return Ok(format!(
                 "if its signature is right, the gate stores it in the inbox {inbox}, and hands it to the API later"
             ));
         }
-        let plan = context.plan(&found, body.as_bytes()).await?;
+        let plan = context.plan(&matched, body.as_bytes()).await?;
         said.account = plan.account.as_ref().map(|account| account.as_str().to_owned());
         let options = |at: usize| plan.limits.get(at).map(|limit| &limit.options);
         let limits = plan.checks.iter().enumerate().map(|(at, check)| ExplainedLimit {
@@ -264,10 +264,12 @@ impl Explaining<'_> {
             }
             context.judge(Mode::Peek, &plan, checked, &mut HeaderMap::new())?;
         }
-        match found.idempotency().and(plan.account) {
+        match matched.idempotency().and(plan.account) {
             Some(account) => {
                 let gate = &context.gate.spec;
-                self.key(gate, found.requires_key(), account, head).await.map_err(|it| keyed::with_header_of(gate, it))
+                self.key(gate, matched.requires_key(), account, head)
+                    .await
+                    .map_err(|it| keyed::with_header_of(gate, it))
             }
             None => Ok("the API gets the request".to_owned()),
         }

@@ -22,7 +22,7 @@ use axum::http::HeaderMap;
 pub use guard::{LeaseGuard, Settlement};
 use onceward_core::{
     format::Capability,
-    gates::{Found, LimitSpec, Plan},
+    gates::{LimitSpec, Plan, RouteMatch},
     limits::{CheckItem, ItemResult, Metered, Mode, Refusal},
 };
 use onceward_http::problem::Problem;
@@ -78,7 +78,7 @@ impl Leases {
     pub async fn admit(
         &self,
         context: &RequestContext<'_>,
-        found: &Found<'_, '_>,
+        matched: &RouteMatch<'_, '_>,
         plan: &Plan<'_>,
         told: &mut HeaderMap,
     ) -> Result<Taken, Problem> {
@@ -89,8 +89,10 @@ impl Leases {
         let mut retries = limits.iter();
         loop {
             let (checked, taken) = if limits.iter().any(|limit| self.is_leased(context.gateway, limit)) {
-                let read_on =
-                    ReadOn { time: Duration::from_millis(found.route.read_on_ms()), permits: self.reading_on.clone() };
+                let read_on = ReadOn {
+                    time: Duration::from_millis(matched.route.read_on_ms()),
+                    permits: self.reading_on.clone(),
+                };
                 Box::pin(self.reserve(context, limits, &plan.checks, read_on)).await
             } else {
                 let checked = check_limits(context.gateway, Mode::Enforce, &plan.checks, None).await;

@@ -16,7 +16,7 @@ use futures::stream::try_unfold;
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
 use onceward_core::{
-    gates::{Found, Plan, bounds::LIMITS_MAX},
+    gates::{Plan, RouteMatch, bounds::LIMITS_MAX},
     limits::{CheckItem, PolicyKind},
 };
 use onceward_http::problem::Problem;
@@ -43,7 +43,7 @@ impl LateFields {
     /// as for a short body.
     pub fn watch(
         context: &RequestContext<'_>,
-        found: &mut Found<'_, '_>,
+        found: &mut RouteMatch<'_, '_>,
         start: &[u8],
         body: Body,
     ) -> Result<(Body, LateFields), Problem> {

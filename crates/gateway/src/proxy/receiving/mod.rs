@@ -29,7 +29,7 @@ use bytes::Bytes;
 use inboxes::{Cause, LocalInbox};
 use onceward_core::{
     faults::{self, Fault},
-    gates::{Found, ReceiveSpec},
+    gates::{ReceiveSpec, RouteMatch},
     webhooks::{Action, AppId, Inbox, MessageId, Receive, WebhookReply, bounds::RECEIVED_BYTES_MAX},
 };
 use onceward_http::{
@@ -63,7 +63,7 @@ const EMPTY_TWIML: &str = r#"<?xml version="1.0" encoding="UTF-8"?><Response/>"#
 /// An incoming request on a route that receives webhooks.
 pub(super) struct Reception<'r> {
     pub context: &'r RequestContext<'r>,
-    pub found: &'r Found<'r, 'r>,
+    pub found: &'r RouteMatch<'r, 'r>,
     pub spec: &'r ReceiveSpec,
 }
 

@@ -7,7 +7,7 @@
 
 use onceward_core::{gates::CostSource, limits::bounds::BURST_MAX};
 
-use super::scanner::{Found, Scanner, Value};
+use super::scanner::{ScanEvent, Scanner, Value};
 use crate::bounds::TOKEN_BYTES;
 
 /// The usage fields of each provider. A call's cost is the sum of its provider's fields.
@@ -152,10 +152,10 @@ impl UsageReader {
         let UsageReader { scanner, complete, latest, .. } = self;
         let mut has_ended = false;
         scanner.read(byte, &mut |found| match found {
-            Found::Member(names, value) => latest.record_field(names, value),
-            Found::Word(b"DONE") => (complete.is_last_event, latest.is_last_event) = (true, true),
-            Found::Word(_) => {}
-            Found::End => (*complete, has_ended) = (*latest, true),
+            ScanEvent::Member(names, value) => latest.record_field(names, value),
+            ScanEvent::Word(b"DONE") => (complete.is_last_event, latest.is_last_event) = (true, true),
+            ScanEvent::Word(_) => {}
+            ScanEvent::End => (*complete, has_ended) = (*latest, true),
         });
         if complete.has_usage {
             (complete.has_usage, latest.has_usage, scanner.written) = (false, false, [0; 2]);

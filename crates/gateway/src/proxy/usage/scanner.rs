@@ -41,7 +41,7 @@ enum ScannerState {
 #[derive(Clone, Default)]
 struct Token(Vec<u8>);
 
-pub enum Found<'s> {
+pub enum ScanEvent<'s> {
     /// A field: the path of names that leads to it, and its value.
     Member(&'s [&'s [u8]], Value<'s>),
     /// A bare word outside of any object, such as `DONE`.
@@ -76,7 +76,7 @@ impl Scanner {
         (self.state, self.depth, self.is_after_colon) = (ScannerState::Between, 0, false);
     }
 
-    pub fn read(&mut self, byte: u8, found: &mut impl FnMut(Found<'_>)) {
+    pub fn read(&mut self, byte: u8, found: &mut impl FnMut(ScanEvent<'_>)) {
         let is_in_word = !byte.is_ascii_whitespace() && !b"{}[]:,\"".contains(&byte);
         self.count(byte);
         match (self.state, byte) {
@@ -121,7 +121,7 @@ impl Scanner {
         }
     }
 
-    fn punctuate(&mut self, byte: u8, found: &mut impl FnMut(Found<'_>)) {
+    fn punctuate(&mut self, byte: u8, found: &mut impl FnMut(ScanEvent<'_>)) {
         match (byte, self.depth) {
             (b'"', _) => {
                 self.token.0.clear();
@@ -136,7 +136,7 @@ impl Scanner {
             (b'}' | b']', depth) => {
                 (self.depth, self.is_after_colon) = (depth - 1, false);
                 if self.depth == 0 {
-                    found(Found::End);
+                    found(ScanEvent::End);
                 }
             }
             (b':', depth @ ..=DEPTH_MAX) => {
@@ -147,13 +147,13 @@ impl Scanner {
         }
     }
 
-    fn emit(&self, value: Value<'_>, found: &mut impl FnMut(Found<'_>)) {
+    fn emit(&self, value: Value<'_>, found: &mut impl FnMut(ScanEvent<'_>)) {
         match value {
             _ if self.is_after_colon => {
                 let names = self.names.each_ref().map(|name| name.0.as_slice());
-                found(Found::Member(&names[..self.depth], value));
+                found(ScanEvent::Member(&names[..self.depth], value));
             }
-            Value::Word(word) if self.depth == 0 => found(Found::Word(word)),
+            Value::Word(word) if self.depth == 0 => found(ScanEvent::Word(word)),
             _ => {}
         }
     }

@@ -15,7 +15,7 @@ use crate::routing::router::Router;
 
 /// Returns the newest layout that this node has seen.
 pub(crate) fn load(store: &dyn Store, manifest: &Manifest) -> Result<Layout, StorageError> {
-    let Some(row) = store.get(Family::RaftMeta, &keys::layout())? else { return Ok(Layout::founded(manifest)) };
+    let Some(row) = store.get(Family::RaftMeta, &keys::layout())? else { return Ok(Layout::initial(manifest)) };
     codec::decode(&row).map_err(corrupt)
 }
 

@@ -57,7 +57,7 @@ pub(crate) struct LocalNode {
     pub quarantined: SetOnce<()>,
     pub background: Arc<Background>,
     /// The reason why this node can't bootstrap its cluster yet.
-    pub founding_waits: Mutex<Option<String>>,
+    pub bootstrap_blocker: Mutex<Option<String>>,
     /// The server's handler for requests that another node broadcasts to all nodes.
     pub broadcast_handler: OnceLock<Box<BroadcastHandler>>,
 }
@@ -84,7 +84,7 @@ impl LocalNode {
             verifications: Verifications::default(),
             quarantined: SetOnce::new(),
             background: Arc::default(),
-            founding_waits: Mutex::default(),
+            bootstrap_blocker: Mutex::default(),
             broadcast_handler: OnceLock::new(),
             config,
         }
@@ -163,7 +163,7 @@ impl LocalNode {
                 "standing by with an empty data directory until a founder takes this node in, or `onceward join` names it".to_owned()
             }
             (None, _) => {
-                let why = self.founding_waits.lock().clone();
+                let why = self.bootstrap_blocker.lock().clone();
                 format!("not yet a serving member: {}", why.as_deref().unwrap_or("waiting for the other nodes of the cluster"))
             }
         }

@@ -54,9 +54,9 @@
 //! - [`restoration`] builds a new cluster from a backup, or from [`survivors`], whose damaged replicas [`salvage`]
 //!   combines.
 
+pub(crate) mod bootstrap;
 pub(crate) mod format1;
 pub(crate) mod formats;
-pub(crate) mod founding;
 pub(crate) mod identity;
 pub(crate) mod known_layout;
 pub(crate) mod local_node;

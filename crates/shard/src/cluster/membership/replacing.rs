@@ -24,7 +24,7 @@ use tracing::{info, warn};
 
 use crate::{
     actor::shard_actor::Shard,
-    cluster::membership::founding,
+    cluster::membership::bootstrap,
     context::MemberContext,
     protocol::{
         outcome::{Outcome, ServiceError},
@@ -36,8 +36,8 @@ use crate::{
 const CARE_INTERVAL: Duration = Duration::from_secs(1);
 /// The loop's interval during a node's first seconds. It is short because the nodes of a new cluster wait for each
 /// other.
-const FOUNDING_INTERVAL: Duration = Duration::from_millis(50);
-const FOUNDING_TIME: Duration = Duration::from_secs(5);
+const STARTUP_POLL_INTERVAL: Duration = Duration::from_millis(50);
+const STARTUP_PERIOD: Duration = Duration::from_secs(5);
 pub(crate) const STEP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Reads the registry of nodes from the local replica of the system shard. It is empty until it has first been written.
@@ -179,7 +179,7 @@ pub(crate) async fn take_care(router: Arc<Router>) {
         let mut records = registry(&router);
         let layout = router.context.layout().with_registry(&records);
         records.retain(|record| layout.nodes.contains_key(&record.entry.id));
-        founding::adopt_admitted_nodes(&router.context, &layout, router.cluster_format()).await;
+        bootstrap::adopt_admitted_nodes(&router.context, &layout, router.cluster_format()).await;
         let leads_system = router.local(ShardId::SYSTEM).is_some_and(|shard| shard.leads().is_ok());
         if leads_system && records.is_empty() {
             let manifest = router.context.manifest.clone();
@@ -192,7 +192,7 @@ pub(crate) async fn take_care(router: Arc<Router>) {
         if placing.is_empty() {
             placing.spawn(place(router.clone(), layout, records));
         }
-        sleep(if start.elapsed() < FOUNDING_TIME { FOUNDING_INTERVAL } else { CARE_INTERVAL }).await;
+        sleep(if start.elapsed() < STARTUP_PERIOD { STARTUP_POLL_INTERVAL } else { CARE_INTERVAL }).await;
     }
 }
 

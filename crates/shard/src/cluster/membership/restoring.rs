@@ -7,7 +7,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
-use onceward_consensus::{ConsensusError, restore::found_alone};
+use onceward_consensus::{ConsensusError, restore::bootstrap_single_voter};
 use onceward_core::{
     cluster::{Generation, Manifest, MemberId, NodeEntry, NodeId, ShardId},
     format::{Capability, Format},
@@ -152,10 +152,10 @@ impl Restoration {
                     None => state.flush()?,
                 }
             };
-            found_alone(&mut state, me)?;
+            bootstrap_single_voter(&mut state, me)?;
         }
         restored.store(&mut system);
-        found_alone(&mut system, me)?;
+        bootstrap_single_voter(&mut system, me)?;
 
         known_layout::save(self.store.as_ref(), &layout)?;
         let cluster_id = manifest.cluster_id;

@@ -72,12 +72,12 @@ impl Serving {
     /// Starts the Raft groups. In a new cluster, it also initialises those whose first voter is this node.
     pub(crate) async fn run(&self) -> Result<(), StartError> {
         let MemberContext { me, manifest, background, .. } = self.router.context.as_ref();
-        let is_as_founded = !self.router.context.layout().is_stored();
+        let has_initial_layout = !self.router.context.layout().is_stored();
         for shard in self.router.local_shards() {
             shard.group.run();
             // A node that joins or is replaced never bootstraps a Raft group, because its shards already exist on other
             // nodes.
-            if is_as_founded && me.generation == Generation(0) && manifest.voters(shard.id)[0] == me.node {
+            if has_initial_layout && me.generation == Generation(0) && manifest.voters(shard.id)[0] == me.node {
                 let members =
                     manifest.voters(shard.id).iter().map(|node| MemberId::new(*node, Generation(0))).collect();
                 shard.group.initialize(members).await?;

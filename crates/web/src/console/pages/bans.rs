@@ -42,13 +42,13 @@ pub fn content(found: &BansBody, bannable: &[&str], shown: &Shown) -> Markup {
 
 /// The bans that were found for a customer page.
 #[derive(Default)]
-pub struct FoundBans {
+pub struct CustomerBans {
     pub bans: Vec<BannedBody>,
     /// The reason why the list may be incomplete, if it is.
     pub incomplete: Option<String>,
 }
 
-impl FoundBans {
+impl CustomerBans {
     pub fn is_empty(&self) -> bool {
         self.bans.is_empty() && self.incomplete.is_none()
     }

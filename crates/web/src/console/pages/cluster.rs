@@ -269,7 +269,7 @@ mod tests {
             peer_address: String::new(),
         };
         let nodes = (1..=3).map(entry).collect();
-        let mut layout = Layout::founded(&Manifest {
+        let mut layout = Layout::initial(&Manifest {
             cluster_id: 1,
             data_shards: 1,
             nodes,

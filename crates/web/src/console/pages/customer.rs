@@ -12,7 +12,7 @@ use onceward_http::problem::Problem;
 use onceward_settings::Permission;
 
 use super::{
-    CUSTOMERS, KEYS, bans::FoundBans, customer_path, done, endpoint, key, key_actions, keys::key_of, open_portal,
+    CUSTOMERS, KEYS, bans::CustomerBans, customer_path, done, endpoint, key, key_actions, keys::key_of, open_portal,
     policy_path, refusals::RefusalTable, warning,
 };
 use crate::{
@@ -35,7 +35,7 @@ type Part<T> = Option<Result<T, Problem>>;
 
 pub struct CustomerPage<'p> {
     pub key: &'p str,
-    pub bans: FoundBans,
+    pub bans: CustomerBans,
     pub refusals: Part<RefusalTable>,
     pub usage: Part<Usage>,
     /// The first idempotency keys, and whether there are more.

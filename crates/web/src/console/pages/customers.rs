@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use maud::{Markup, html};
 use onceward_core::{gates::Part, limits::Policy, system::Gate};
 
-use super::{CUSTOMERS, bans::FoundBans, customer_path, done, refusals::RefusalTable};
+use super::{CUSTOMERS, bans::CustomerBans, customer_path, done, refusals::RefusalTable};
 use crate::{
     console::{
         Shown,
@@ -18,17 +18,17 @@ use crate::{
 };
 
 /// The results of a search other than customers.
-pub struct Found {
+pub struct OtherSearchResults {
     /// Whether the search stopped before it reached the oldest applications.
     pub has_unread_names: bool,
-    pub bans: FoundBans,
+    pub bans: CustomerBans,
     pub refusals: Option<RefusalTable>,
 }
 
 /// Renders the page. `gates` are the gates that can identify a customer by an API key.
 pub fn content(
     customers: &Customers<'_>,
-    Found { has_unread_names, bans, refusals }: &Found,
+    OtherSearchResults { has_unread_names, bans, refusals }: &OtherSearchResults,
     policies: &[Policy],
     gates: &[Arc<Gate>],
     shown: &Shown,

@@ -30,7 +30,7 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 const ADOPT_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Debug, thiserror::Error)]
-pub enum FoundError {
+pub enum BootstrapError {
     #[error("{0}")]
     Directory(String),
     #[error("data_shards is {0}, allowed are 1 to {DATA_SHARDS_MAX}")]
@@ -41,7 +41,7 @@ pub enum FoundError {
 
 /// The cluster that `onceward init` has created, or has found in the data directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Founded {
+pub struct InitializedCluster {
     pub cluster_id: u128,
     pub data_shards: u16,
     /// False if the directory belonged to this cluster already.
@@ -50,23 +50,28 @@ pub struct Founded {
 
 /// Implements `onceward init`: marks the data directory as that of the bootstrap node, unless it already belongs to a
 /// cluster.
-pub fn found(node: NodeId, store: &dyn Store, data_shards: u16, entropy: &dyn Entropy) -> Result<Founded, FoundError> {
+pub fn init_cluster(
+    node: NodeId,
+    store: &dyn Store,
+    data_shards: u16,
+    entropy: &dyn Entropy,
+) -> Result<InitializedCluster, BootstrapError> {
     if !(1..=DATA_SHARDS_MAX).contains(&data_shards) {
-        return Err(FoundError::DataShards(data_shards));
+        return Err(BootstrapError::DataShards(data_shards));
     }
     let identity = Identity::load(store, node).map_err(|error| match error {
-        IdentityError::Storage(error) => FoundError::Storage(error),
-        other => FoundError::Directory(other.to_string()),
+        IdentityError::Storage(error) => BootstrapError::Storage(error),
+        other => BootstrapError::Directory(other.to_string()),
     })?;
     match identity.map(|identity| identity.membership) {
         Some(
             Membership::Founder { cluster_id, data_shards }
             | Membership::Member { manifest: Manifest { cluster_id, data_shards, .. } },
-        ) => Ok(Founded { cluster_id, data_shards, is_new: false }),
+        ) => Ok(InitializedCluster { cluster_id, data_shards, is_new: false }),
         Some(Membership::Empty) | None => {
             let cluster_id = entropy.nonce();
             Identity::new(node, Membership::Founder { cluster_id, data_shards }, entropy).save(store)?;
-            Ok(Founded { cluster_id, data_shards, is_new: true })
+            Ok(InitializedCluster { cluster_id, data_shards, is_new: true })
         }
     }
 }
@@ -99,7 +104,7 @@ pub(crate) async fn gather(node: &LocalNode, cluster_id: u128, data_shards: u16)
             responses.iter().filter(|(_, came)| came.is_none()).map(|(node, _)| node.to_string()).collect();
         if !missing.is_empty() {
             info!(waiting_for = missing.join(", "), "founding the cluster once every node answers");
-            *node.founding_waits.lock() =
+            *node.bootstrap_blocker.lock() =
                 Some(format!("waiting for the other nodes of the cluster: {}", missing.join(", ")));
             sleep(PROBE_INTERVAL).await;
             continue;
@@ -117,7 +122,7 @@ pub(crate) async fn gather(node: &LocalNode, cluster_id: u128, data_shards: u16)
             format = format.min(build.max_format);
             nodes.push(probed.entry(id, Generation(0)));
         }
-        node.founding_waits.lock().clone_from(&obstacle);
+        node.bootstrap_blocker.lock().clone_from(&obstacle);
         let Some(why) = obstacle else {
             nodes.sort_by_key(|entry| entry.id);
             return Some(Manifest { cluster_id, data_shards, nodes, format });

@@ -15,7 +15,7 @@ pub trait Shadows: Sync {
 }
 
 /// The route that matches a request, with the guesses of how else the upstream may interpret the request.
-pub struct Found<'g, 'r> {
+pub struct RouteMatch<'g, 'r> {
     pub(super) gate: &'g GateSpec,
     pub route: &'g RouteSpec,
     pub(super) path: RequestPath<'r>,
@@ -46,7 +46,7 @@ pub(super) struct Guess<'g> {
 
 impl GateSpec {
     /// Finds the first route that matches the method and the path.
-    pub fn find<'r>(&self, method: &str, path: &'r str) -> Result<Option<Found<'_, 'r>>, PathError> {
+    pub fn find<'r>(&self, method: &str, path: &'r str) -> Result<Option<RouteMatch<'_, 'r>>, PathError> {
         let path = RequestPath::read(path, self.paths)?;
         // An exempt route must match exactly, because the upstream may treat another spelling as a different path.
         let fits = |route: &RouteSpec| match self.paths == Spelling::Exact || route.exempt {
@@ -54,7 +54,8 @@ impl GateSpec {
             false => route.path.fits(&path),
         };
         let Some(route) = self.first(method, fits) else { return Ok(None) };
-        let mut found = Found { guesses_values: !self.options.never_guesses, ..Found::literal(self, route, path) };
+        let mut found =
+            RouteMatch { guesses_values: !self.options.never_guesses, ..RouteMatch::literal(self, route, path) };
         if found.may_guess() {
             let segments: Vec<&str> = found.path.segments.iter().map(AsRef::as_ref).collect();
             found.guessed_paths = self.guess_paths(&route.path, &segments);
@@ -68,9 +69,9 @@ impl GateSpec {
     }
 }
 
-impl<'g, 'r> Found<'g, 'r> {
-    fn literal(gate: &'g GateSpec, route: &'g RouteSpec, path: RequestPath<'r>) -> Found<'g, 'r> {
-        Found {
+impl<'g, 'r> RouteMatch<'g, 'r> {
+    fn literal(gate: &'g GateSpec, route: &'g RouteSpec, path: RequestPath<'r>) -> RouteMatch<'g, 'r> {
+        RouteMatch {
             gate,
             route,
             path,
@@ -86,8 +87,8 @@ impl<'g, 'r> Found<'g, 'r> {
 
     /// Returns the match with only the request's own route. If a request is refused and this match would not be, a
     /// guess is the cause.
-    pub fn without_guesses(&self) -> Found<'g, 'r> {
-        Found { shadows: self.shadows, ..Found::literal(self.gate, self.route, self.path.clone()) }
+    pub fn without_guesses(&self) -> RouteMatch<'g, 'r> {
+        RouteMatch { shadows: self.shadows, ..RouteMatch::literal(self.gate, self.route, self.path.clone()) }
     }
 
     fn may_guess(&self) -> bool {
