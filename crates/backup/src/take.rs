@@ -21,7 +21,7 @@ use crate::{
     name,
 };
 
-const RETRY_PAUSE: Duration = Duration::from_millis(500);
+const RETRY_BACKOFF: Duration = Duration::from_millis(500);
 /// The time limit for removing the files of a failed backup.
 const CLEAN_UP_MAX: Duration = Duration::from_secs(5);
 
@@ -203,7 +203,7 @@ impl Plan<'_> {
                 }
                 outcome => return outcome,
             }
-            sleep(RETRY_PAUSE).await;
+            sleep(RETRY_BACKOFF).await;
         }
     }
 }

@@ -13,7 +13,7 @@ use crate::{
     target::Target,
 };
 
-const FOLLOW_PAUSE: Duration = Duration::from_secs(1);
+const FOLLOW_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The oldest event comes first. The token needs the permission `cluster`.
 #[derive(Args)]
@@ -52,7 +52,7 @@ pub async fn run(AuditArgs { mut after, section, follow, target }: AuditArgs) ->
                 after = ApiResponse { status: 200, etag: None, text: clean(last) }.parse::<Event>()?.number;
                 print(&page)?;
             }
-            None if follow => tokio::time::sleep(FOLLOW_PAUSE).await,
+            None if follow => tokio::time::sleep(FOLLOW_POLL_INTERVAL).await,
             None => return Ok(ExitCode::SUCCESS),
         }
     }

@@ -39,7 +39,7 @@ const CONNECT_MAX: Duration = Duration::from_secs(2);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long an idempotent request is retried. It is enough for several elections.
 const INSIST_MAX: Duration = Duration::from_secs(30);
-const INSIST_PAUSE: Duration = Duration::from_millis(250);
+const RETRY_BACKOFF: Duration = Duration::from_millis(250);
 
 type Connector = BoxCloneSyncService<Uri, MaybeHttpsStream<TokioIo<TcpStream>>, BoxError>;
 
@@ -231,7 +231,7 @@ impl Client {
                 return node_response;
             }
             skipped += 1;
-            sleep(INSIST_PAUSE).await;
+            sleep(RETRY_BACKOFF).await;
         }
     }
 

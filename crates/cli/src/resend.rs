@@ -19,7 +19,7 @@ use crate::{
     times::past,
 };
 
-const JOB_PAUSE: Duration = Duration::from_millis(200);
+const JOB_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Args)]
 pub struct OneArgs {
@@ -134,7 +134,7 @@ pub async fn wake(client: &Client, account: &str, endpoint: &str) -> Result<Exit
 async fn finish(client: &Client, start: &ApiRequest) -> Result<String, Failure> {
     let mut job: Job = client.send(start).await?.succeeded()?.parse()?;
     while job.status == "running" {
-        tokio::time::sleep(JOB_PAUSE).await;
+        tokio::time::sleep(JOB_POLL_INTERVAL).await;
         let response = client.insist(&ApiRequest::get(&["api", "v1", "background-task", &job.id])).await?;
         // A token that is bound to an account may start a job, but not read it.
         if response.status == 403 {

@@ -236,16 +236,16 @@ impl Tries {
     /// Waits until the next try is due. Fails if that would be after the deadline.
     pub(crate) async fn back_off(&mut self, failed: Failed) -> Result<(), Error> {
         self.number += 1;
-        let mut pause = Duration::ZERO;
+        let mut delay = Duration::ZERO;
         if self.number >= self.servers {
             // Add jitter, so that clients with the same `Retry-After` don't all retry at the same moment.
-            pause = failed.retry_after + random_below(self.backoff.max(failed.retry_after));
+            delay = failed.retry_after + random_below(self.backoff.max(failed.retry_after));
             self.backoff = (self.backoff * 2).min(self.backoff_max);
         }
-        if pause >= self.left() {
+        if delay >= self.left() {
             return Err(Error::Unavailable(failed.reason));
         }
-        tokio::time::sleep(pause).await;
+        tokio::time::sleep(delay).await;
         Ok(())
     }
 }

@@ -344,7 +344,7 @@ impl RaftNetworkV2<Types> for Member {
     }
 
     fn backoff(&self) -> Option<Backoff> {
-        let pauses = std::iter::successors(Some(BACKOFF_MIN), |pause| Some((*pause * 2).min(BACKOFF_MAX)));
-        Some(Backoff::new(pauses))
+        let backoffs = std::iter::successors(Some(BACKOFF_MIN), |delay| Some((*delay * 2).min(BACKOFF_MAX)));
+        Some(Backoff::new(backoffs))
     }
 }

@@ -63,7 +63,7 @@ pub const PROBE_DOUBLINGS_IN_DOUBT: u32 = 4;
 pub const LOAD_PAGE: usize = 256;
 /// The page size, and the delay between pages, when a new leader scans for endpoints whose last attempt failed.
 pub const RECALL_PAGE: usize = 32;
-pub const RECALL_PAUSE: Duration = Duration::from_millis(10);
+pub const FAILURE_SCAN_DELAY: Duration = Duration::from_millis(10);
 /// The most consecutive failures per endpoint that a new leader reads from the stored attempts.
 pub const RECALLED_FAILURES_MAX: usize = 32;
 
@@ -102,7 +102,7 @@ pub const RECORD_AGAIN_MAX: Duration = Duration::from_secs(1);
 /// How long a new leader waits for confirmation that its rows are up to date, before it tries again.
 pub const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a leader that has lost contact with its majority starts no attempts, before it checks again.
-pub const LEAD_PAUSE: Duration = Duration::from_secs(1);
+pub const NO_QUORUM_BACKOFF: Duration = Duration::from_secs(1);
 /// The delay before a leader retries after it failed to read its shard or the shard clock.
 pub const AGAIN: Duration = Duration::from_millis(100);
 /// How long running attempts may take to finish when the node shuts down.

@@ -36,7 +36,8 @@ use tracing::{debug, info};
 use crate::{
     attempt::{Delivery, Ended, Node, Urgency},
     bounds::{
-        AGAIN, CATCH_UP_TIMEOUT, CRASHED_ATTEMPT_BACKOFF, ENDPOINT_IDLE_TIMEOUT, LEAD_PAUSE, LOAD_PAGE, RECALL_PAUSE,
+        AGAIN, CATCH_UP_TIMEOUT, CRASHED_ATTEMPT_BACKOFF, ENDPOINT_IDLE_TIMEOUT, FAILURE_SCAN_DELAY, LOAD_PAGE,
+        NO_QUORUM_BACKOFF,
     },
     endpoint_queue::{EndpointQueue, Rates},
     feed::{Feed, Touched, read},
@@ -270,7 +271,7 @@ impl Dispatcher {
         if self.phase == Phase::Leading(term)
             && let after @ Some(_) = read(&*self.feed, |rows| self.node.failing.recall(rows, after))?
         {
-            myself.send_after(RECALL_PAUSE, move || Signal::Recall { term, after });
+            myself.send_after(FAILURE_SCAN_DELAY, move || Signal::Recall { term, after });
         }
         Ok(())
     }
@@ -355,7 +356,7 @@ impl Dispatcher {
     fn has_majority(&mut self) -> bool {
         let is_anyone_waiting = EndpointHealth::ALL.into_iter().any(|health| self.scheduler.is_anyone_waiting(health));
         if self.paused_until.is_none() && is_anyone_waiting && !self.feed.leads() {
-            self.paused_until = Some(Instant::now() + LEAD_PAUSE);
+            self.paused_until = Some(Instant::now() + NO_QUORUM_BACKOFF);
         }
         self.paused_until.is_none()
     }

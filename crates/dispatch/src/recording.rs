@@ -43,7 +43,7 @@ impl Recording {
             retention_us: micros(node.config.retention),
             wall_ms: node.clock.wall_ms(),
         };
-        let mut pause = RECORD_AGAIN_MIN;
+        let mut backoff = RECORD_AGAIN_MIN;
         while *terms.borrow() == Some(term) {
             match feed.record(report.clone(), Instant::now() + RECORD_TIMEOUT).await {
                 Recorded::Applied => {
@@ -53,9 +53,9 @@ impl Recording {
                     return;
                 }
                 // Retrying is safe, because outcomes that are already recorded are ignored.
-                Recorded::NotApplied | Recorded::Unknown => sleep(pause).await,
+                Recorded::NotApplied | Recorded::Unknown => sleep(backoff).await,
             }
-            pause = (pause * 2).min(RECORD_AGAIN_MAX);
+            backoff = (backoff * 2).min(RECORD_AGAIN_MAX);
         }
     }
 }

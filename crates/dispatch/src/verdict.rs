@@ -49,18 +49,18 @@ pub(crate) fn verdict_in_inbox(response: &AttemptResponse, tries: u16, schedule:
 }
 
 fn after_failure(response: &AttemptResponse, tries: u16, schedule: &[Duration], nonce: u64) -> Verdict {
-    let Some(pause) = schedule.get(usize::from(tries)) else { return Verdict::Exhausted };
+    let Some(delay) = schedule.get(usize::from(tries)) else { return Verdict::Exhausted };
     let asked = response.retry_after.unwrap_or_default().min(RETRY_AFTER_MAX);
-    let pause = jittered(*pause, nonce).max(asked);
-    Verdict::Retry { after_us: u64::try_from(pause.as_micros()).unwrap_or(u64::MAX) }
+    let delay = jittered(*delay, nonce).max(asked);
+    Verdict::Retry { after_us: u64::try_from(delay.as_micros()).unwrap_or(u64::MAX) }
 }
 
 /// Makes a delay longer or shorter by up to [`JITTER_PERCENT`].
-fn jittered(pause: Duration, nonce: u64) -> Duration {
+fn jittered(delay: Duration, nonce: u64) -> Duration {
     const PARTS: u64 = 1 << 20;
-    let spread = pause * JITTER_PERCENT as u32 / 100;
+    let spread = delay * JITTER_PERCENT as u32 / 100;
     let part = (nonce % (2 * PARTS + 1)) as f64 / PARTS as f64;
-    pause - spread + spread.mul_f64(part)
+    delay - spread + spread.mul_f64(part)
 }
 
 #[cfg(test)]
@@ -131,12 +131,12 @@ mod tests {
 
     #[test]
     fn pauses_are_spread_by_a_fifth_in_both_directions() {
-        let pause = Duration::from_secs(10);
-        assert_eq!(jittered(pause, 0), Duration::from_secs(8));
-        assert_eq!(jittered(pause, 1 << 20), pause);
-        assert_eq!(jittered(pause, 1 << 21), Duration::from_secs(12));
+        let delay = Duration::from_secs(10);
+        assert_eq!(jittered(delay, 0), Duration::from_secs(8));
+        assert_eq!(jittered(delay, 1 << 20), delay);
+        assert_eq!(jittered(delay, 1 << 21), Duration::from_secs(12));
         for nonce in [1, u64::MAX, u64::MAX / 3, 123_456_789_123] {
-            assert!((8.0..=12.0).contains(&jittered(pause, nonce).as_secs_f64()));
+            assert!((8.0..=12.0).contains(&jittered(delay, nonce).as_secs_f64()));
         }
     }
 }

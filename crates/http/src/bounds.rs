@@ -27,7 +27,7 @@ pub const BODY_READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// stuck.
 pub const LINGER_BYTES_MAX: usize = 32 << 20;
 pub const LINGER_TIMEOUT: Duration = Duration::from_secs(10);
-pub const LINGER_PAUSE_MAX: Duration = Duration::from_secs(2);
+pub const LINGER_IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The maximum number of overflow connections: those beyond the connection limit, which may make one health request
 /// each. The newest replaces the oldest. Even at ten thousand new connections a second, each has 12 ms to send its
@@ -81,7 +81,7 @@ pub const RETRY_AFTER_S_MAX: u64 = 365 * 86_400;
 pub const AUDIT_WAIT_DIVISOR: u32 = 8;
 /// How long a node keeps trying to replicate an audit event. That is longer than an election or a restart takes.
 pub const AUDIT_RETRY_FOR: Duration = Duration::from_secs(60);
-pub const AUDIT_RETRY_PAUSE: Duration = Duration::from_millis(250);
+pub const AUDIT_RETRY_BACKOFF: Duration = Duration::from_millis(250);
 /// The maximum number of audit events per section that may be queued on a node. Further ones go only to the node's own
 /// log.
 pub const AUDIT_BACKLOG_MAX: usize = 1_024;

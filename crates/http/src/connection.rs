@@ -41,8 +41,8 @@ use tracing::debug;
 
 use crate::{
     bounds::{
-        HEAD_BYTES_HARD_MAX, LINGER_BYTES_MAX, LINGER_PAUSE_MAX, LINGER_TIMEOUT, REFUSED_HTTP2_TIMEOUT, SPARE_TIMEOUT,
-        STREAMS_MAX, TLS_HANDSHAKE_TIMEOUT,
+        HEAD_BYTES_HARD_MAX, LINGER_BYTES_MAX, LINGER_IDLE_TIMEOUT, LINGER_TIMEOUT, REFUSED_HTTP2_TIMEOUT,
+        SPARE_TIMEOUT, STREAMS_MAX, TLS_HANDSHAKE_TIMEOUT,
     },
     connection_slots::{ConnectionSlot, Full},
     metrics::Metrics,
@@ -281,7 +281,7 @@ async fn linger(mut stream: impl AsyncRead + Unpin) {
     let reading = async {
         let mut buffer = vec![0; 16 << 10];
         let mut left = LINGER_BYTES_MAX;
-        while let Ok(Ok(count @ 1..)) = timeout(LINGER_PAUSE_MAX, stream.read(&mut buffer)).await
+        while let Ok(Ok(count @ 1..)) = timeout(LINGER_IDLE_TIMEOUT, stream.read(&mut buffer)).await
             && left >= count
         {
             left -= count;

@@ -21,7 +21,7 @@ use crate::{
 
 const SPARE_CONNECTIONS_MIN: u32 = 16;
 /// The backoff after a failed `accept`. If the process is out of file descriptors, retrying at once would only spin.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 
 /// The minimum interval between warnings about the connection limit, so that a client that keeps retrying can't flood
 /// the log.
@@ -118,7 +118,7 @@ impl Listener {
                 Ok(accepted) => accepted,
                 Err(error) => {
                     warn!(%error, "cannot accept a connection");
-                    sleep(ACCEPT_PAUSE).await;
+                    sleep(ACCEPT_BACKOFF).await;
                     continue;
                 }
             };

@@ -7,7 +7,7 @@ use onceward_core::{
     cluster::CLUSTER_SIZES,
     idempotency::Account,
     layout::REPLICA_COUNTS,
-    webhooks::bounds::{RETRIES_MAX, RETRY_PAUSE_S_MAX},
+    webhooks::bounds::{RETRIES_MAX, RETRY_DELAY_S_MAX},
 };
 use onceward_dispatch::Proxy;
 use url::Url;
@@ -348,7 +348,7 @@ fn check_raft(settings: &Settings, errors: &mut Vec<InvalidSetting>) {
 }
 
 fn check_webhooks(settings: &mut Settings, errors: &mut Vec<InvalidSetting>) {
-    const RETRY_PAUSE_MS_MAX: u64 = RETRY_PAUSE_S_MAX as u64 * 1_000;
+    const RETRY_PAUSE_MS_MAX: u64 = RETRY_DELAY_S_MAX as u64 * 1_000;
     check_pair("webhooks", &settings.webhooks.cert, &settings.webhooks.key, errors);
     if settings.webhooks.proxy.as_ref().is_some_and(|proxy| Proxy::parse(proxy.reveal()).is_none()) {
         errors.push(InvalidSetting(

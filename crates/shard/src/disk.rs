@@ -69,7 +69,7 @@ impl Disk {
     }
 
     /// Returns how long to wait before polling the free space again.
-    pub(crate) fn pause(&self, free_bytes: u64) -> Duration {
+    pub(crate) fn poll_interval(&self, free_bytes: u64) -> Duration {
         if self.is_low() {
             return POLL_INTERVAL_WHILE_LOW;
         }
@@ -117,9 +117,9 @@ mod tests {
     #[test]
     fn the_next_look_comes_before_the_watermark_could_be_reached() {
         let disk = Disk::new(1 << 30);
-        assert_eq!(disk.pause(1 << 40), POLL_INTERVAL_MAX);
-        assert_eq!(disk.pause((1 << 30) + (50 << 20)), Duration::from_millis(200));
-        assert_eq!(disk.pause(1 << 20), POLL_INTERVAL_MIN);
+        assert_eq!(disk.poll_interval(1 << 40), POLL_INTERVAL_MAX);
+        assert_eq!(disk.poll_interval((1 << 30) + (50 << 20)), Duration::from_millis(200));
+        assert_eq!(disk.poll_interval(1 << 20), POLL_INTERVAL_MIN);
     }
 
     #[test]

@@ -26,11 +26,11 @@ const CUT_EVERY: Duration = Duration::from_secs(6);
 
 /// Watches the disk until the node stops. `router` is `None` until the node serves.
 pub(crate) async fn watch(disk: Arc<Disk>, store: Arc<dyn Store>, router: impl Fn() -> Option<Arc<Router>>) {
-    let mut pause = Duration::ZERO;
+    let mut interval = Duration::ZERO;
     let mut cut_at: Option<Instant> = None;
     loop {
-        sleep(pause).await;
-        pause = POLL_INTERVAL_MAX;
+        sleep(interval).await;
+        interval = POLL_INTERVAL_MAX;
         let Some(free_bytes) = poll_free_bytes(&store).await else { continue };
         disk.record_free_bytes(free_bytes);
         let (was_low, is_low) = (disk.is_low(), disk.judge(free_bytes));
@@ -48,7 +48,7 @@ pub(crate) async fn watch(disk: Arc<Disk>, store: Arc<dyn Store>, router: impl F
             (true, false) => info!(free_bytes, "the disk has room again"),
             _ => {}
         }
-        pause = disk.pause(free_bytes);
+        interval = disk.poll_interval(free_bytes);
     }
 }
 

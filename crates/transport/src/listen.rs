@@ -26,7 +26,7 @@ use crate::security::Security;
 use crate::stream::{FrameReader, FrameWriter, ReadHalf, WriteHalf};
 
 /// The backoff after a failure to accept a connection, for example for lack of file descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// Accepts peer connections for as long as this future is polled.
 pub(crate) async fn listen(shared: Arc<LinkContext>, listener: TcpListener) {
@@ -36,7 +36,7 @@ pub(crate) async fn listen(shared: Arc<LinkContext>, listener: TcpListener) {
             Ok(accepted) => accepted,
             Err(error) => {
                 tracing::warn!("cannot accept a peer connection: {error}");
-                sleep(ACCEPT_PAUSE).await;
+                sleep(ACCEPT_BACKOFF).await;
                 continue;
             }
         };

@@ -32,7 +32,7 @@ pub(crate) const DEGRADED_WAIT_MS_MAX: u64 = 1_000;
 pub(crate) const STEP_US: u64 = 5_000;
 
 /// The least time that a node waits before it repeats a command whose outcome it doesn't know.
-pub(crate) const RESEND_PAUSE_US: u64 = 20_000;
+pub(crate) const RESEND_BACKOFF_US: u64 = 20_000;
 
 /// The number of attempts after which a delivery is exhausted. The retry schedule of the test runs has six delays.
 pub(crate) const DELIVERY_ATTEMPTS: u64 = 7;

@@ -7,7 +7,7 @@
 use std::{collections::BTreeMap, marker::PhantomData};
 
 use crate::{
-    bounds::{RESEND_PAUSE_US, at_least_us},
+    bounds::{RESEND_BACKOFF_US, at_least_us},
     history::{Call, History, Message, Operation, Reply, Restore},
     linear::{self, Judgement, Model, Span},
 };
@@ -74,7 +74,7 @@ pub(crate) fn may_be_deleted(operations: &[&Operation]) -> bool {
 fn second_win(operation: &Operation) -> Option<Span<Option<RecordCall<'_>>>> {
     let Call::Begin { .. } = &operation.call else { return None };
     let took_us = operation.returned_us - operation.invoked_us;
-    let may_be_resent = operation.reply().is_none() || took_us >= RESEND_PAUSE_US;
+    let may_be_resent = operation.reply().is_none() || took_us >= RESEND_BACKOFF_US;
     let call = Some(RecordCall { operation, reply: None });
     may_be_resent.then_some(Span { invoked_us: operation.invoked_us, returned_us: None, call })
 }

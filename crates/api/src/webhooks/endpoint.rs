@@ -176,7 +176,8 @@ fn read(validator: &mut Validator, body: &mut EndpointBody, describes: Describes
     let flag = |validator: &mut Validator, field| validator.required(field, || "disabled".to_owned(), "true or false");
     let channels = |validator: &mut Validator, field| fields::labels(validator, field, "channels", check_channel);
     let metadata = |validator: &mut Validator, field| fields::metadata(validator, field, "metadata");
-    let pauses = |validator: &mut Validator, field| fields::pauses(validator, field, "retryScheduleSeconds");
+    let retry_delays =
+        |validator: &mut Validator, field| fields::retry_delays(validator, field, "retryScheduleSeconds");
     let options = OptionsIn {
         filter: std::mem::take(&mut body.filter),
         template: std::mem::take(&mut body.template),
@@ -204,7 +205,7 @@ fn read(validator: &mut Validator, body: &mut EndpointBody, describes: Describes
         channels: removable(std::mem::take(&mut body.channels), |field| channels(validator, field)),
         metadata: describes.kept(std::mem::take(&mut body.metadata), |field| metadata(validator, field)),
         ordering: describes.kept(take(&mut body.ordering), |field| ordering(validator, field)),
-        retry_schedule_s: removable(std::mem::take(&mut body.retry_schedule), |field| pauses(validator, field)),
+        retry_schedule_s: removable(std::mem::take(&mut body.retry_schedule), |field| retry_delays(validator, field)),
         options: options::read(validator, options),
     }
 }

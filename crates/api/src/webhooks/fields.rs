@@ -8,7 +8,7 @@ use std::{
 use axum::http::{HeaderName, HeaderValue};
 use onceward_core::webhooks::{
     LabelError, Name,
-    bounds::{HEADER_BYTES_MAX, HEADERS_MAX, METADATA_BYTES_MAX, METADATA_MAX, RETRIES_MAX, RETRY_PAUSE_S_MAX},
+    bounds::{HEADER_BYTES_MAX, HEADERS_MAX, METADATA_BYTES_MAX, METADATA_MAX, RETRIES_MAX, RETRY_DELAY_S_MAX},
 };
 use onceward_http::json::{ByName, Elements, Field, FromJson, Validator, shown};
 
@@ -127,8 +127,12 @@ fn throttle_rate_of(validator: &mut Validator, field: Field<u64>, path: &str) ->
 }
 
 /// Parses the delays of a retry schedule, in seconds.
-pub fn pauses(validator: &mut Validator, field: Field<Elements<u64, RETRIES_MAX>>, path: &str) -> Option<Vec<u32>> {
-    const _: () = assert!(RETRIES_MAX == 32 && RETRY_PAUSE_S_MAX == 604_800);
+pub fn retry_delays(
+    validator: &mut Validator,
+    field: Field<Elements<u64, RETRIES_MAX>>,
+    path: &str,
+) -> Option<Vec<u32>> {
+    const _: () = assert!(RETRIES_MAX == 32 && RETRY_DELAY_S_MAX == 604_800);
     let allowed = "a list of at most 32 whole numbers from 1 to 604800";
     let list = validator.required(field, || path.to_owned(), allowed)?;
     let count = list.count;
@@ -136,10 +140,10 @@ pub fn pauses(validator: &mut Validator, field: Field<Elements<u64, RETRIES_MAX>
         validator.refuse(path, format!("must be {allowed}, not of {count}"));
         return None;
     };
-    let pauses = list.into_iter().enumerate().filter_map(|(at, pause)| {
+    let pauses = list.into_iter().enumerate().filter_map(|(at, delay)| {
         let allowed = "a whole number from 1 to 604800";
-        let pause = validator.number(pause, || format!("{path}[{at}]"), 1..=RETRY_PAUSE_S_MAX.into(), allowed)?;
-        u32::try_from(pause).ok()
+        let delay = validator.number(delay, || format!("{path}[{at}]"), 1..=RETRY_DELAY_S_MAX.into(), allowed)?;
+        u32::try_from(delay).ok()
     });
     let pauses: Vec<u32> = pauses.collect();
     (pauses.len() == count).then_some(pauses)

@@ -39,11 +39,11 @@ use crate::{
 
 /// How long to wait for the nodes to be ready. They need a second or two, even on a slow machine.
 const READY_MAX: Duration = Duration::from_secs(60);
-const READY_PAUSE: Duration = Duration::from_millis(20);
+const READY_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long nodes may take to shut down gracefully before they are killed.
 const STOP_MAX: Duration = Duration::from_secs(10);
 /// The delay before a killed node is restarted, so that the user can watch how the others react.
-const RESTART_PAUSE: Duration = Duration::from_secs(1);
+const RESTART_DELAY: Duration = Duration::from_secs(1);
 /// The distance between the base ports that are tried for a new cluster.
 const NEXT_PORTS: u16 = 10;
 /// How many of the last log lines are shown when a node exits.
@@ -347,7 +347,7 @@ async fn restart_killed_nodes(nodes: &mut Nodes) -> Result<Infallible, Failure> 
     loop {
         let node = nodes.next_kill().await?;
         print(&format!("Node {node} was killed. It starts again."))?;
-        sleep(RESTART_PAUSE).await;
+        sleep(RESTART_DELAY).await;
         nodes.restart(node)?;
     }
 }
@@ -379,7 +379,7 @@ async fn wait_ready(url: &str) -> Result<(), Failure> {
         if Instant::now() > end {
             return Err(Failure::new(format!("{url} is not ready after {READY_MAX:?}")));
         }
-        sleep(READY_PAUSE).await;
+        sleep(READY_POLL_INTERVAL).await;
     }
     Ok(())
 }

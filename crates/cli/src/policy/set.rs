@@ -25,7 +25,7 @@ use crate::{
 const TRIES_MAX: u32 = 200;
 /// The longest backoff between attempts. The backoff is random, so that commands that have collided don't collide
 /// again.
-const PAUSE_MS_MAX: u32 = 500;
+const BACKOFF_MS_MAX: u32 = 500;
 
 #[derive(Args)]
 pub struct SetArgs {
@@ -65,8 +65,8 @@ pub async fn run(SetArgs { name, change, format, target }: SetArgs) -> Result<Ex
         if response.status != 412 || tries == TRIES_MAX {
             break response.succeeded()?;
         }
-        let pause_ms = getrandom::u32().unwrap_or_default() % (20 * tries).min(PAUSE_MS_MAX);
-        sleep(Duration::from_millis(pause_ms.into())).await;
+        let backoff_ms = getrandom::u32().unwrap_or_default() % (20 * tries).min(BACKOFF_MS_MAX);
+        sleep(Duration::from_millis(backoff_ms.into())).await;
     };
     format.print(&response, &described(&response)?)?;
     Ok(ExitCode::SUCCESS)

@@ -24,9 +24,9 @@ const PLAIN_MISS: u32 = 5;
 const MISSES_KEPT_FOR: Duration = Duration::from_secs(5);
 const PROBES_OPEN_MAX: usize = 8;
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
-const PAUSE: Duration = Duration::from_millis(50);
-const PAUSE_AFTER_REFUSAL: Duration = Duration::from_millis(2);
-const PAUSE_WHILE_DOWN: Duration = Duration::from_millis(500);
+const PROBE_INTERVAL: Duration = Duration::from_millis(50);
+const PROBE_INTERVAL_AFTER_REFUSAL: Duration = Duration::from_millis(2);
+const PROBE_INTERVAL_WHILE_DOWN: Duration = Duration::from_millis(500);
 /// The probes stop if no call has needed the URL for this long.
 const UNUSED_MAX: Duration = Duration::from_secs(10);
 /// The number of sleeps that a timeout is split into. A stall of this process uses up only one of them.
@@ -99,9 +99,9 @@ impl Health {
     /// Returns the timeout of the next probe, and the delay after it.
     fn probe_timing(&self) -> (Duration, Duration) {
         match &self.failure {
-            _ if self.is_down() => (self.silence.max(PROBE_TIMEOUT), PAUSE_WHILE_DOWN),
-            Some((Failure { cause: Cause::Unreachable, .. }, _)) => (PROBE_TIMEOUT, PAUSE_AFTER_REFUSAL),
-            _ => (PROBE_TIMEOUT, PAUSE),
+            _ if self.is_down() => (self.silence.max(PROBE_TIMEOUT), PROBE_INTERVAL_WHILE_DOWN),
+            Some((Failure { cause: Cause::Unreachable, .. }, _)) => (PROBE_TIMEOUT, PROBE_INTERVAL_AFTER_REFUSAL),
+            _ => (PROBE_TIMEOUT, PROBE_INTERVAL),
         }
     }
 }
@@ -157,11 +157,11 @@ impl Node {
                 };
                 continue;
             }
-            let (timeout, pause) = self.health().probe_timing();
+            let (timeout, interval) = self.health().probe_timing();
             if probes.len() < PROBES_OPEN_MAX {
                 probes.push_back(tokio::spawn(self.clone().probe(timeout)));
             }
-            sleep(pause).await;
+            sleep(interval).await;
         }
     }
 }

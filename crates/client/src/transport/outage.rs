@@ -25,15 +25,15 @@ impl Transport {
     pub(crate) async fn outage(self: &Arc<Self>, signs: Signs) -> Option<String> {
         let transport = self.clone();
         self.run(async move {
-            let mut pause = POLL_INTERVAL_FIRST;
+            let mut interval = POLL_INTERVAL_FIRST;
             while transport.signs() == signs {
                 let open: Vec<_> = transport.nodes.iter().filter(|node| !node.health().is_down()).collect();
                 if open.is_empty() {
                     return Some(transport.reasons());
                 }
                 open.into_iter().for_each(|node| node.watch());
-                sleep(pause).await;
-                pause = POLL_INTERVAL_MAX.min(pause * 2);
+                sleep(interval).await;
+                interval = POLL_INTERVAL_MAX.min(interval * 2);
             }
             None
         })

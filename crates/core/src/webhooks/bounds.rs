@@ -30,7 +30,7 @@ pub const MESSAGE_CHANNELS_MAX: usize = 5;
 pub const ORDERING_KEY_BYTES_MAX: usize = 255;
 /// The maximum number of delays in an endpoint's custom retry schedule. Each delay may be up to a week.
 pub const RETRIES_MAX: usize = 32;
-pub const RETRY_PAUSE_S_MAX: u32 = 7 * 86_400;
+pub const RETRY_DELAY_S_MAX: u32 = 7 * 86_400;
 /// The maximum number of consumers that poll one endpoint.
 pub const CONSUMERS_MAX: usize = 100;
 pub const TAGS_MAX: usize = 8;

@@ -25,7 +25,7 @@ use tokio::{
 };
 use tracing::warn;
 
-use crate::bounds::{AUDIT_BACKLOG_MAX, AUDIT_IN_FLIGHT_MAX, AUDIT_RETRY_FOR, AUDIT_RETRY_PAUSE, DEADLINE_MS_MAX};
+use crate::bounds::{AUDIT_BACKLOG_MAX, AUDIT_IN_FLIGHT_MAX, AUDIT_RETRY_BACKOFF, AUDIT_RETRY_FOR, DEADLINE_MS_MAX};
 
 /// A handle to the task that stores an event. The task returns the event's number.
 pub(super) type Storing = JoinHandle<Option<u64>>;
@@ -114,7 +114,7 @@ impl SectionQueue {
             }
             notify = None;
             command.is_resent |= matches!(reply, Err(ServiceError::Unknown));
-            sleep(AUDIT_RETRY_PAUSE).await;
+            sleep(AUDIT_RETRY_BACKOFF).await;
         }
     }
 }

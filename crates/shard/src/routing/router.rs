@@ -480,15 +480,15 @@ impl Router {
                 }
             }
         }
-        let pause = backoff.next_pause(Instant::now()).ok_or(NotApplied::NoQuorum)?;
+        let delay = backoff.next_delay(Instant::now()).ok_or(NotApplied::NoQuorum)?;
         match self.settled(shard) {
             // Wake up early if a new leader is elected. It may need a moment to become ready, so reset the backoff too.
             Some(local) => {
-                if timeout(pause, local.leadership_change()).await.is_ok() {
-                    backoff.pause = BACKOFF_MIN;
+                if timeout(delay, local.leadership_change()).await.is_ok() {
+                    backoff.delay = BACKOFF_MIN;
                 }
             }
-            None => sleep(pause).await,
+            None => sleep(delay).await,
         }
         Ok(())
     }
@@ -516,21 +516,21 @@ impl Leaderless {
 
 struct Backoff {
     number: u32,
-    pause: Duration,
+    delay: Duration,
     deadline: Instant,
 }
 
 impl Backoff {
     fn new(deadline: Instant) -> Backoff {
-        Backoff { number: 0, pause: BACKOFF_MIN, deadline }
+        Backoff { number: 0, delay: BACKOFF_MIN, deadline }
     }
 
     /// Returns the next backoff, or `None` if the deadline leaves no time for another try.
-    fn next_pause(&mut self, now: Instant) -> Option<Duration> {
+    fn next_delay(&mut self, now: Instant) -> Option<Duration> {
         let left = self.deadline.saturating_duration_since(now).checked_sub(BACKOFF_MIN)?;
-        let pause = self.pause.min(left);
-        self.pause = (self.pause * 2).min(BACKOFF_MAX);
-        Some(pause).filter(|pause| !pause.is_zero())
+        let delay = self.delay.min(left);
+        self.delay = (self.delay * 2).min(BACKOFF_MAX);
+        Some(delay).filter(|delay| !delay.is_zero())
     }
 }
 
@@ -614,10 +614,10 @@ mod tests {
     fn tries_pause_ever_longer_and_leave_time_for_a_last_one() {
         let now = Instant::now();
         let mut backoff = Backoff::new(now + Duration::from_secs(60));
-        let pauses: Vec<_> = (0..6).filter_map(|_| backoff.next_pause(now)).map(|pause| pause.as_millis()).collect();
-        assert_eq!(pauses, [20, 40, 80, 160, 320, 320]);
+        let delays: Vec<_> = (0..6).filter_map(|_| backoff.next_delay(now)).map(|delay| delay.as_millis()).collect();
+        assert_eq!(delays, [20, 40, 80, 160, 320, 320]);
         let last = backoff.deadline - Duration::from_millis(50);
-        assert_eq!(backoff.next_pause(last), Some(Duration::from_millis(30)));
-        assert_eq!(backoff.next_pause(backoff.deadline - BACKOFF_MIN), None);
+        assert_eq!(backoff.next_delay(last), Some(Duration::from_millis(30)));
+        assert_eq!(backoff.next_delay(backoff.deadline - BACKOFF_MIN), None);
     }
 }

@@ -29,11 +29,11 @@ use crate::{
 };
 
 /// How often to check whether a replica that started empty has caught up.
-const INFORMED_PAUSE: Duration = Duration::from_millis(20);
+const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// How long a write waits for a broken link before it reports the node as pending. A link is redialled within a second.
 const RELINK_MAX: Duration = Duration::from_millis(1_500);
-const RELINK_PAUSE: Duration = Duration::from_millis(50);
+const RECONNECT_BACKOFF: Duration = Duration::from_millis(50);
 
 /// The result of creating or replacing a gate.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -195,7 +195,7 @@ impl GateView {
     pub(crate) async fn follow(self: Arc<Self>, system: Arc<Shard>) {
         let mut applied = system.group.applied_index();
         while !system.recovery.is_informed(&system.group.status()) {
-            sleep(INFORMED_PAUSE).await;
+            sleep(CATCH_UP_POLL_INTERVAL).await;
         }
         loop {
             let known = self.now();
@@ -232,8 +232,8 @@ async fn wait_for_remote_revision(router: &Router, node: NodeId, revision: u64, 
             timeout: deadline.saturating_duration_since(Instant::now()),
         };
         match router.context.links.call(node, request).await {
-            Err(CallError::NotSent(_) | CallError::Lost(_)) if Instant::now() + RELINK_PAUSE < last_try => {
-                sleep(RELINK_PAUSE).await;
+            Err(CallError::NotSent(_) | CallError::Lost(_)) if Instant::now() + RECONNECT_BACKOFF < last_try => {
+                sleep(RECONNECT_BACKOFF).await;
             }
             answer => return answer.is_ok_and(|body| wire::decode(&body) == Ok(true)),
         }

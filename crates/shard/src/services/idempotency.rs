@@ -284,14 +284,14 @@ impl Idempotency {
     }
 
     async fn poll_leader(&self, shard: ShardId, command: &BeginCommand, token: u64, until: Instant) -> bool {
-        let mut pause = POLL_INTERVAL_MIN;
+        let mut interval = POLL_INTERVAL_MIN;
         loop {
             let left = until.saturating_duration_since(Instant::now());
             if left.is_zero() {
                 return false;
             }
-            sleep(pause.min(left)).await;
-            pause = (pause * 2).min(POLL_INTERVAL_MAX);
+            sleep(interval.min(left)).await;
+            interval = (interval * 2).min(POLL_INTERVAL_MAX);
             // An error means that the shard is unavailable right now, so poll again in the next round.
             if let Ok(true) = self.has_moved_on(shard, command, token, until).await {
                 return true;

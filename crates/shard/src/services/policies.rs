@@ -28,7 +28,7 @@ use crate::{
 const COPY_BYTES_MAX: u32 = 512 << 10;
 /// The backoff before retrying a shard that refuses policy changes, as it does for two seconds after a change of
 /// leaders.
-const REFUSED_PAUSE: Duration = Duration::from_millis(100);
+const REFUSED_BACKOFF: Duration = Duration::from_millis(100);
 /// How many policies one page of a list query has.
 const LIST_PAGE: u32 = 100;
 
@@ -161,10 +161,10 @@ impl Copied for Policies {
                 // The shard has refused the copy, because its previous leader may still be answering checks under the
                 // old policies.
                 Outcome::Applied(synced_revision) if synced_revision <= reached => {
-                    if Instant::now() + REFUSED_PAUSE >= deadline {
+                    if Instant::now() + REFUSED_BACKOFF >= deadline {
                         return Some(reached);
                     }
-                    sleep(REFUSED_PAUSE).await;
+                    sleep(REFUSED_BACKOFF).await;
                 }
                 Outcome::Applied(synced_revision) => reached = synced_revision,
                 Outcome::Unknown if Instant::now() < deadline => {}

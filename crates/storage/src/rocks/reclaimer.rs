@@ -23,7 +23,7 @@ use crate::limits::RECLAIM_BYTES_MIN;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The delay after a round of reclaiming, because each round flushes the memtables.
-const ROUND_PAUSE: Duration = Duration::from_secs(5);
+const ROUND_DELAY: Duration = Duration::from_secs(5);
 /// After each step, the thread sleeps this many times as long as the step took, unless the disk is nearly full.
 const REST_FACTOR: u32 = 4;
 
@@ -61,9 +61,9 @@ struct Worker {
 
 impl Worker {
     fn run(mut self) -> Option<()> {
-        let (mut pause, mut was_short) = (POLL_INTERVAL, false);
+        let (mut delay, mut was_short) = (POLL_INTERVAL, false);
         loop {
-            self.rest(std::mem::replace(&mut pause, POLL_INTERVAL))?;
+            self.rest(std::mem::replace(&mut delay, POLL_INTERVAL))?;
             let (is_short, damaged) = (self.space.is_short(), self.engine.damaged_file());
             // Don't compact while a table file is damaged, because reading it would make the process exit. Damaged blob
             // files don't matter, because compactions don't read them.
@@ -75,11 +75,11 @@ impl Worker {
                 // Overwritten rows are not counted as deleted, so always compact once when the disk becomes low on
                 // space.
                 if is_short && !was_short || self.pays_to_compact(family, is_short) {
-                    pause = ROUND_PAUSE;
+                    delay = ROUND_DELAY;
                     self.compact(family)?;
                 }
                 if (damaged.is_none() || is_short) && self.relocate(family, is_short)? {
-                    pause = ROUND_PAUSE;
+                    delay = ROUND_DELAY;
                     self.compact(family)?;
                 }
             }

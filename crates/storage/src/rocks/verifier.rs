@@ -23,9 +23,9 @@ const STEP_BYTES: usize = 1 << 20;
 /// After each step, the thread sleeps up to this many times as long as the step took. The factor shrinks to 1 as the
 /// round uses up its interval, so that a large store is verified in time, too.
 const REST_FACTOR_MAX: f64 = 49.0;
-const FIRST_PAUSE: Duration = Duration::from_secs(1);
+const INITIAL_DELAY: Duration = Duration::from_secs(1);
 /// The delay between checks for a new round, and after an error.
-const IDLE_PAUSE: Duration = Duration::from_secs(60);
+const IDLE_DELAY: Duration = Duration::from_secs(60);
 
 /// A handle to the verifier thread. Dropping it stops the thread, after its current step.
 pub(super) struct Verifier {
@@ -89,9 +89,9 @@ struct Worker {
 
 impl Worker {
     fn run(mut self, wakes: &Receiver<()>) {
-        let mut pause = FIRST_PAUSE;
-        while wakes.recv_timeout(pause) != Err(RecvTimeoutError::Disconnected) {
-            pause = self.step().unwrap_or(IDLE_PAUSE.min(self.every));
+        let mut delay = INITIAL_DELAY;
+        while wakes.recv_timeout(delay) != Err(RecvTimeoutError::Disconnected) {
+            delay = self.step().unwrap_or(IDLE_DELAY.min(self.every));
         }
     }
 

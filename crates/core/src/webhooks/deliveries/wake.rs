@@ -40,7 +40,7 @@ pub enum WokenBy {
 }
 
 /// Returns how long probes must not wake an event again, after this many of its extra attempts have failed.
-fn wake_pause_us(failures: u16) -> u64 {
+fn wake_backoff_us(failures: u16) -> u64 {
     match failures {
         0..=2 => 0,
         // The backoff doubles from a minute to about an hour.
@@ -78,8 +78,8 @@ impl WebhookTx<'_> {
             (job.reached, job.looked_at) = (keys::delivery_due(endpoint, waiting.item), job.looked_at + 1);
             // A woken delivery that fails again may be rescheduled ahead of the job's cursor, so don't wake it twice.
             let is_wanted = |delivery: &DeliveryRow| {
-                let pause_us = if backs_off { wake_pause_us(delivery.resends.tries) } else { 0 };
-                let has_rested = |at: ShardTime| by != WokenBy::Success && at.plus_us(pause_us) < job.began_at;
+                let backoff_us = if backs_off { wake_backoff_us(delivery.resends.tries) } else { 0 };
+                let has_rested = |at: ShardTime| by != WokenBy::Success && at.plus_us(backoff_us) < job.began_at;
                 waiting.item.message.0.at() <= job.began_at && delivery.resends.woken_at.is_none_or(has_rested)
             };
             if let Some(delivery) = self.delivery(endpoint, waiting.item.message)?.filter(is_wanted) {

@@ -54,7 +54,7 @@ const DEADLINE: Duration = Duration::from_millis(DEADLINE_MS_MAX);
 /// How much of the request's path is stored in the key's record. The query is never stored, because it may hold
 /// secrets.
 const PATH_CHARS_KEPT: usize = 200;
-const REPEAT_PAUSE: Duration = Duration::from_millis(100);
+const RETRY_BACKOFF: Duration = Duration::from_millis(100);
 
 /// A request to the upstream, with its body buffered.
 pub struct ApiRequest {
@@ -167,7 +167,7 @@ impl KeyedRequest {
             if Instant::now() >= until {
                 return Err(ServiceError::Unknown);
             }
-            sleep(REPEAT_PAUSE).await;
+            sleep(RETRY_BACKOFF).await;
         }
     }
 
@@ -194,7 +194,7 @@ impl KeyedRequest {
             match self.gateway.api.service.begin(self.beginning(0)).await {
                 Ok(BeginOutcome::Started { token, .. }) => return self.free(token).await,
                 Ok(_) => return,
-                Err(_) => sleep(REPEAT_PAUSE).await,
+                Err(_) => sleep(RETRY_BACKOFF).await,
             }
         }
     }
@@ -309,7 +309,7 @@ impl KeyedRequest {
         while self.gateway.api.service.abandon(abandon.clone(), Instant::now() + DEADLINE).await.is_err()
             && Instant::now() < until
         {
-            sleep(REPEAT_PAUSE).await;
+            sleep(RETRY_BACKOFF).await;
         }
     }
 
@@ -344,7 +344,7 @@ impl KeyedRequest {
                               Idempotency-Key";
                 notify(Err(Problem::new(Code::OutcomeUnknown, detail)));
             }
-            sleep(REPEAT_PAUSE).await;
+            sleep(RETRY_BACKOFF).await;
         }
         warn!(gate = %self.gate, "the answer of an API could not be stored; its key stays open");
     }

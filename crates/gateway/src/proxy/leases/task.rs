@@ -25,7 +25,7 @@ use crate::{
 const DEADLINE: Duration = Duration::from_millis(DEADLINE_MS_MAX);
 const LEASE: Duration = Duration::from_millis(CALL_LEASE_MS);
 /// The first backoff before a settlement is retried. It doubles each time, up to [`DEADLINE`].
-const PAUSE_MIN: Duration = Duration::from_millis(50);
+const BACKOFF_MIN: Duration = Duration::from_millis(50);
 
 pub struct Task {
     gateway: Arc<Gateway>,
@@ -95,7 +95,7 @@ impl Task {
     }
 
     async fn settle(&self, items: &[LeaseItem], goes_on: bool) -> Vec<LeaseOutcome> {
-        let (mut expires_at, mut pause) = (Some(Instant::now() + LEASE), PAUSE_MIN);
+        let (mut expires_at, mut pause) = (Some(Instant::now() + LEASE), BACKOFF_MIN);
         loop {
             if let Some(outcomes) = self.submit(items).await {
                 return outcomes;

@@ -28,23 +28,23 @@ pub(crate) async fn run(router: Arc<Router>) {
     let mut changes = router.context.layout.subscribe();
     loop {
         let layout = changes.borrow_and_update().clone();
-        let mut pause = IDLE_INTERVAL;
+        let mut interval = IDLE_INTERVAL;
         let differing = router.local_shards().filter(|shard| layout.is_stored() && differs(&layout, shard));
         let (here, led): (Vec<_>, Vec<_>) = differing.partition(|shard| shard.leads().is_err());
         // Poll quickly, because the leader of a moving shard may hand it over to this node at any moment.
         if here.iter().any(|shard| layout.shard(shard.id).is_moving()) {
-            pause = WAITING_INTERVAL;
+            interval = WAITING_INTERVAL;
         }
         for (shard, stepped) in
             led.iter().zip(join_all(led.iter().map(|shard| timeout(STEP_MAX, step(&router, shard)))).await)
         {
             match stepped.unwrap_or_else(|late| Err(late.into())) {
-                Ok(()) => pause = WAITING_INTERVAL,
+                Ok(()) => interval = WAITING_INTERVAL,
                 Err(error) => debug!(shard = %shard.id, %error, "the shard doesn't have its members yet"),
             }
         }
         // Either the layout has changed, or the time is up.
-        let _ = timeout(pause, changes.changed()).await;
+        let _ = timeout(interval, changes.changed()).await;
     }
 }
 

@@ -5,7 +5,7 @@ use futures::future::join_all;
 use onceward_core::limits::{BanCause, BanCommand, BanReply, CheckItem, Decision, ItemResult, Mark, Mode};
 use tokio::time::Instant;
 
-use super::{CheckDecision, CheckRequest, Limits, pause_before};
+use super::{CheckDecision, CheckRequest, Limits, back_off_before};
 use crate::protocol::outcome::ServiceError;
 
 pub(super) fn are_owed(mode: Mode, decision: &Decision) -> bool {
@@ -16,7 +16,7 @@ impl Limits {
     pub(crate) async fn ban(&self, command: &BanCommand, deadline: Instant) -> Result<BanReply, ServiceError> {
         loop {
             let reply = self.submit(command, (&command.policy, &command.key), BanReply::Misplaced, deadline).await?;
-            if reply != BanReply::Waits || !pause_before(deadline).await {
+            if reply != BanReply::Waits || !back_off_before(deadline).await {
                 return Ok(reply);
             }
         }

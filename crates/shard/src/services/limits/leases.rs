@@ -10,7 +10,7 @@ use onceward_core::{
 };
 use tokio::time::Instant;
 
-use super::{DATES_MAX, Limits, date, pause_before, placing::Placing};
+use super::{DATES_MAX, Limits, back_off_before, date, placing::Placing};
 use crate::protocol::outcome::ServiceError;
 
 impl Limits {
@@ -81,7 +81,7 @@ impl Limits {
                         }
                         LeaseOutcome::Refused(Refusal::DebtWaits) => match has_paused {
                             Some(has_time) => has_time,
-                            None => *has_paused.insert(pause_before(deadline).await),
+                            None => *has_paused.insert(back_off_before(deadline).await),
                         },
                         _ => false,
                     };

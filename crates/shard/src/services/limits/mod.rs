@@ -71,7 +71,7 @@ use crate::{
 };
 
 /// The backoff before retrying a refund, a settlement or a ban that its shard has deferred.
-const RETRY_PAUSE: Duration = Duration::from_millis(20);
+const RETRY_BACKOFF: Duration = Duration::from_millis(20);
 /// How long a node tries to commit or release the tokens that a multi-shard check has reserved.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The timeout for a shard's reply if this node knows none of the check's policies yet, and so not their `timeout_ms`.
@@ -235,7 +235,7 @@ impl Limits {
                     reply = found;
                 }
             }
-            if reply != RefundReply::AwaitsHold || !pause_before(deadline).await {
+            if reply != RefundReply::AwaitsHold || !back_off_before(deadline).await {
                 return Ok(reply);
             }
         }
@@ -269,10 +269,10 @@ fn reads_first(request: CheckRequest<'_>, policies: &PolicySnapshot) -> bool {
 }
 
 /// Sleeps briefly before a retry and returns true, or returns false at once if the deadline is too close for one.
-async fn pause_before(deadline: Instant) -> bool {
-    let has_time = Instant::now() + 5 * RETRY_PAUSE < deadline;
+async fn back_off_before(deadline: Instant) -> bool {
+    let has_time = Instant::now() + 5 * RETRY_BACKOFF < deadline;
     if has_time {
-        sleep(RETRY_PAUSE).await;
+        sleep(RETRY_BACKOFF).await;
     }
     has_time
 }

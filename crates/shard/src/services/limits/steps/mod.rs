@@ -252,14 +252,14 @@ impl Coordinator {
                 Verdict::AwaitsHolds => self.awaiting = Some(self.results.clone()),
                 Verdict::Again => {}
             }
-            let Some(pause) = backoff.next(Instant::now(), entropy.as_ref()) else {
+            let Some(delay) = backoff.next(Instant::now(), entropy.as_ref()) else {
                 return if verdict == Verdict::Again {
                     Err(client_error(self.is_all_released, overloaded(false)))
                 } else {
                     self.denied()
                 };
             };
-            sleep(pause).await;
+            sleep(delay).await;
             peeks_first = true;
             self.start_over();
         }
@@ -434,9 +434,9 @@ impl Backoff {
     /// reservations don't all retry at once.
     fn next(&mut self, now: Instant, entropy: &dyn Entropy) -> Option<Duration> {
         let part = (entropy.nonce() % 1_024) as u32;
-        let pause = self.longest / 2 + self.longest / 2 * part / 1_024;
+        let delay = self.longest / 2 + self.longest / 2 * part / 1_024;
         self.longest *= 2;
-        Some(pause.min(self.until.saturating_duration_since(now))).filter(|pause| !pause.is_zero())
+        Some(delay.min(self.until.saturating_duration_since(now))).filter(|delay| !delay.is_zero())
     }
 }
 
@@ -462,8 +462,8 @@ mod tests {
         let (mut now, until) = (began, began + Duration::from_secs(2));
         let mut backoff = Backoff::new(until);
         let mut asked = 0;
-        while let Some(pause) = backoff.next(now, &OsEntropy) {
-            now += pause;
+        while let Some(delay) = backoff.next(now, &OsEntropy) {
+            now += delay;
             asked += 1;
         }
         assert_eq!(now, until);
