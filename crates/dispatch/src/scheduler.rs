@@ -64,8 +64,8 @@ impl EndpointScheduler {
         }
         let next = queue.next_check_at();
         if next != queue.wake {
-            if let Some(former) = std::mem::replace(&mut queue.wake, next) {
-                self.timers.remove(&(former, endpoint));
+            if let Some(previous) = std::mem::replace(&mut queue.wake, next) {
+                self.timers.remove(&(previous, endpoint));
             }
             self.timers.extend(next.map(|at| (at, endpoint)));
         }

@@ -42,7 +42,7 @@ pub(crate) struct Stats {
     pub checks_logged_first: Counter,
     /// Tokens that this node debited from buckets as a new leader, to cover what the previous leader may have admitted
     /// from memory.
-    pub tokens_taken_for_former: Counter,
+    pub tokens_debited: Counter,
     pub commit_times: Durations,
     pub wrong_date: Mutex<Option<WrongDate>>,
     pub failed_backup: Mutex<Option<FailedBackup>>,
@@ -65,7 +65,7 @@ pub struct NodeStats {
     pub checks_logged_first: u64,
     /// Checks that a leader on this node could not answer from memory, because its leader lease had expired.
     pub checks_lease_lapsed: u64,
-    pub tokens_taken_for_former: u64,
+    pub tokens_debited: u64,
     /// How long the oldest expired row has been waiting to be handled, over all shards that this node leads.
     pub expiry_late: Duration,
     /// The number of indeterminate idempotency keys on the shards that this node leads. At most one page is counted per
@@ -134,7 +134,7 @@ impl Stats {
             rows_expired: self.rows_expired.get(),
             checks_answered_ahead: self.checks_answered_ahead.get(),
             checks_logged_first: self.checks_logged_first.get(),
-            tokens_taken_for_former: self.tokens_taken_for_former.get(),
+            tokens_debited: self.tokens_debited.get(),
             commit_times: self.commit_times.clone(),
             is_date_wrong: self.wrong_date.lock().is_some(),
             ..NodeStats::default()

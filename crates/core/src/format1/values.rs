@@ -75,7 +75,7 @@ pub(super) fn endpoint(fields: &mut [Value]) -> Converted {
     endpoint_spec(&mut fields[0])?;
     headers(&mut fields[1])?;
     secret(&mut fields[2])?;
-    list(&mut fields[3])?.iter_mut().try_for_each(|former| secret(&mut self::fields(former, 2)?[0]))
+    list(&mut fields[3])?.iter_mut().try_for_each(|previous| secret(&mut self::fields(previous, 2)?[0]))
 }
 
 /// Wraps the value of each header in a `Sealed`. Nil means that the header is removed, and is left unchanged.

@@ -144,12 +144,12 @@ impl Pattern {
     /// Returns `None` if that leaves a wildcard without a value, or if the path belongs to another handler. That is so
     /// if this pattern is a strict subset of the previous one, or if it has different wildcards and would move or drop
     /// a segment that a wildcard matched.
-    pub fn respell(&self, path: &str, former: Option<&Pattern>) -> Option<String> {
+    pub fn respell(&self, path: &str, previous: Option<&Pattern>) -> Option<String> {
         let fits = RequestPath::read(path, Spelling::Any).is_ok_and(|path| self.fits(&path));
-        if !fits && former.is_some_and(|former| self.is_part_of(former)) {
+        if !fits && previous.is_some_and(|previous| self.is_part_of(previous)) {
             return None;
         }
-        let read_by = if fits { Some(self) } else { former };
+        let read_by = if fits { Some(self) } else { previous };
         let values = read_by.into_iter().flat_map(|pattern| pattern.open_segments(path));
         let (named, others): (Vec<_>, Vec<_>) =
             values.partition(|(name, _)| name.is_some_and(|name| self.position(name).is_some()));
@@ -163,9 +163,9 @@ impl Pattern {
         });
         let mut segments: Vec<&str> = segments.collect::<Option<_>>()?;
         segments.extend(others.filter(|_| self.is_open));
-        if let Some(former) = former.filter(|former| !fits && !self.has_wildcards_of(former)) {
+        if let Some(previous) = previous.filter(|previous| !fits && !self.has_wildcards_of(previous)) {
             let mut given = path.split('/').filter(|segment| !segment.is_empty()).enumerate();
-            let is_literal = |at: usize| matches!(former.segments.get(at), Some(Segment::Literal { .. }));
+            let is_literal = |at: usize| matches!(previous.segments.get(at), Some(Segment::Literal { .. }));
             if !given.all(|(at, segment)| is_literal(at) || segments.get(at) == Some(&segment)) {
                 return None;
             }
@@ -299,7 +299,7 @@ mod tests {
 
     #[test]
     fn a_path_follows_an_edit_of_its_pattern() {
-        for (former, path, edited, expected) in [
+        for (previous, path, edited, expected) in [
             ("/hook", "/hook", "/hook/", Some("/hook/")),
             ("/hook/", "/HOOK/", "/", Some("/")),
             ("/a/{x}/{y}", "/a/B%20c/d", "/é/{y}/{x}/", Some("/%C3%A9/d/B%20c/")),
@@ -316,8 +316,8 @@ mod tests {
             ("/hooks/{name}", "/hooks/github", "/github/deploy", None),
             ("/hooks/{name}", "/hooks/test", "/v2/**", Some("/v2/test")),
         ] {
-            let [former, edited] = [former, edited].map(|text| Pattern::parse(text).unwrap());
-            assert_eq!(edited.respell(path, Some(&former)).as_deref(), expected, "{former} to {edited}");
+            let [previous, edited] = [previous, edited].map(|text| Pattern::parse(text).unwrap());
+            assert_eq!(edited.respell(path, Some(&previous)).as_deref(), expected, "{previous} to {edited}");
         }
     }
 

@@ -92,7 +92,7 @@ pub const SKIPPED_PERIODS_MAX: usize = 366;
 /// How many changes of one key's override a data shard remembers.
 pub const OVERRIDE_CHANGES_MAX: usize = 8;
 /// How many removed overrides a data shard remembers, which is as many as a policy may have.
-pub const FORMER_OVERRIDES_MAX: usize = OVERRIDES_MAX;
+pub const REMOVED_OVERRIDES_MAX: usize = OVERRIDES_MAX;
 
 /// How long an admitted `request_id` is remembered, so that a retry gets the same result and a refund is possible.
 pub const ADMITTED_ID_US: u64 = 60_000_000;
@@ -122,7 +122,7 @@ pub const BANS_SEARCHED_MAX: usize = 4_096;
 pub const LEADER_LEASE_US: u64 = 1_000_000;
 /// How long after its successor's first entry a previous leader is certain to have stopped answering. It covers the
 /// leader lease with clocks that drift by up to 1 %, and as much again as a safety margin.
-pub const FORMER_LEADER_US: u64 = 2 * LEADER_LEASE_US;
+pub const PREVIOUS_LEADER_US: u64 = 2 * LEADER_LEASE_US;
 /// A bucket's advance (the tokens that a leader may admit before it logs them) is at most what the bucket refills in
 /// this time.
 pub const ADVANCE_REFILL_US: u64 = 15_000_000;

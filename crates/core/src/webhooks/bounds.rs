@@ -79,7 +79,7 @@ pub const ED25519_BYTES: usize = 64;
 pub const SECRET_BYTES_DEFAULT: usize = 24;
 /// The maximum number of previous secrets that are still valid after rotations. Every delivery carries a signature for
 /// each of them.
-pub const FORMER_SECRETS_MAX: usize = 10;
+pub const PREVIOUS_SECRETS_MAX: usize = 10;
 pub const GRACE_SECONDS_DEFAULT: u64 = 86_400;
 pub const GRACE_SECONDS_MAX: u64 = 7 * 86_400;
 

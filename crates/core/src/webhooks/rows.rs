@@ -56,13 +56,13 @@ pub(crate) struct EndpointRow {
     pub headers: Headers,
     pub secret: Secret,
     /// The previous signing secrets from rotations, newest first.
-    pub former: Vec<FormerSecret>,
+    pub former: Vec<PreviousSecret>,
     pub created_wall_ms: u64,
     pub updated_wall_ms: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct FormerSecret {
+pub(crate) struct PreviousSecret {
     pub secret: Secret,
     pub ends_at: ShardTime,
 }

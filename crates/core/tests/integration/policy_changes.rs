@@ -130,7 +130,7 @@ fn a_bucket_refills_at_each_rate_for_as_long_as_it_was_in_force() {
 /// them.
 #[test]
 fn overrides_of_other_keys_cost_a_bucket_nothing() {
-    const KEYS: usize = bounds::FORMER_OVERRIDES_MAX / 2;
+    const KEYS: usize = bounds::REMOVED_OVERRIDES_MAX / 2;
     let mut shard = Shard::with("10/d", 1000);
     shard.check(100);
     for round in 0..6 {

@@ -1,7 +1,7 @@
 //! The parameters of one schedule: how often each kind of event happens. Most schedules leave several kinds out, so
 //! that the others reach deeper states.
 
-use onceward_core::limits::bounds::{CACHED_BUCKETS_MAX, FORMER_LEADER_US, LEADER_LEASE_US};
+use onceward_core::limits::bounds::{CACHED_BUCKETS_MAX, LEADER_LEASE_US, PREVIOUS_LEADER_US};
 
 use crate::{dice::Dice, plans::Plans};
 
@@ -53,7 +53,7 @@ impl Plan {
             tick_us: dice.pick(&[20_000, 100_000, 250_000, 250_000, 500_000]),
             is_regular: dice.one_in(2),
             has_drift,
-            lease_us: if has_drift { LEADER_LEASE_US } else { FORMER_LEADER_US },
+            lease_us: if has_drift { LEADER_LEASE_US } else { PREVIOUS_LEADER_US },
             begins_at_format2: dice.one_in(4),
             is_sneaky: dice.one_in(4),
             reshapes,

@@ -120,7 +120,7 @@ impl World {
         }
         self.now_us = then_us;
         let newest = self.newest().term;
-        self.leaders.retain(|leader| leader.term == newest || then_us < leader.renewed_at_us + 2 * FORMER_LEADER_US);
+        self.leaders.retain(|leader| leader.term == newest || then_us < leader.renewed_at_us + 2 * PREVIOUS_LEADER_US);
         if !self.dice.one_in(3) {
             let sent_at_us = then_us.saturating_sub(self.dice.pick(&[0, 0, 0, tick_us, 4 * tick_us]));
             let leader = self.newest();

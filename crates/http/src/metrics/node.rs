@@ -41,7 +41,7 @@ pub fn registry(stats: &NodeStats) -> Registry {
         (
             "tokens_taken_for_former_leaders",
             "Tokens taken off buckets after a leader change, for what the previous leader may have admitted",
-            stats.tokens_taken_for_former,
+            stats.tokens_debited,
         ),
         (
             "apply_store_reads",

@@ -134,7 +134,7 @@ impl Shard {
         group.set_on_moved(Box::new(move |moved| {
             if let Moved::Limits { term, applied } = moved {
                 if changes.borrow().am_leader {
-                    stats.tokens_taken_for_former.add(applied.taken_for_former);
+                    stats.tokens_debited.add(applied.taken_for_former);
                 }
                 let mut led = led.lock();
                 led.entry_applied(term, applied);

@@ -43,10 +43,10 @@ pub(crate) fn admit_to_cluster(router: &Router, peer: &Hello) -> Result<(), Stri
         ));
     }
     let Some(known) = layout.nodes.get(&node).map(|member| &member.entry) else {
-        let former = records.iter().find(|record| record.entry.id == node).filter(|_| layout.is_stored());
+        let previous = records.iter().find(|record| record.entry.id == node).filter(|_| layout.is_stored());
         return match peer.cluster_id {
             None if layout.awaited.contains_key(&node) => Ok(()),
-            Some(_) if former.is_some_and(|former| former.entry.generation >= peer.generation) => {
+            Some(_) if previous.is_some_and(|previous| previous.entry.generation >= peer.generation) => {
                 Err(known_layout::was_drained(node))
             }
             // This node may not have heard yet that the other one has joined.

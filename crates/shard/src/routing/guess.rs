@@ -57,13 +57,13 @@ mod tests {
 
     #[test]
     fn only_news_of_the_leader_itself_replaces_it() {
-        let [former, leader, next] = VOTERS;
+        let [previous, leader, next] = VOTERS;
         let guess = LeaderGuess::default();
         guess.served_by(leader);
-        guess.suspect(former);
-        guess.take_hint(Some(former), None);
-        guess.take_hint(Some(former), Some(next));
-        guess.served_by(former);
+        guess.suspect(previous);
+        guess.take_hint(Some(previous), None);
+        guess.take_hint(Some(previous), Some(next));
+        guess.served_by(previous);
         assert_eq!(guess.leader(), Some(leader));
         guess.take_hint(Some(leader), Some(next));
         assert_eq!(guess.leader(), Some(next));

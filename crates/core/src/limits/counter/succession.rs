@@ -8,7 +8,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::limits::bounds::{DEBITS_MAX, FORMER_LEADER_US, RECENT_DEBITS_MAX, RECENT_DEBITS_US};
+use crate::limits::bounds::{DEBITS_MAX, PREVIOUS_LEADER_US, RECENT_DEBITS_MAX, RECENT_DEBITS_US};
 use crate::time::ShardTime;
 
 /// The current leader's term, and the debits that earlier leaders have left by crashing.
@@ -39,7 +39,7 @@ impl Succession {
     /// Records that the first entry of a new leader is applied at `now`, and adds a debit if the shard was open. A
     /// majority has acknowledged that entry, so the previous leader can't renew its lease any more.
     pub(crate) fn pass_to(&mut self, term: u64, now: ShardTime) {
-        let silent_at = now.plus_us(FORMER_LEADER_US);
+        let silent_at = now.plus_us(PREVIOUS_LEADER_US);
         self.former_silent_at = (self.term > 0).then_some(silent_at);
         self.term = term;
         if let Some(debits) = &mut self.debits

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Allowance, EffectiveLimit, Escrow, PeriodUnit, PlanChoice, Policy, PolicySpec};
 use crate::limits::bounds::{
-    FORMER_OVERRIDES_MAX, LIMIT_CHANGES_MAX, OVERRIDE_CHANGES_MAX, PLANS_MAX, QUOTA_EDITS_MAX,
+    LIMIT_CHANGES_MAX, OVERRIDE_CHANGES_MAX, PLANS_MAX, QUOTA_EDITS_MAX, REMOVED_OVERRIDES_MAX,
 };
 use crate::{
     codec::{self, keys},
@@ -217,7 +217,7 @@ impl PolicyChain {
         let at = Start { revision, stamp };
         self.terms.push(at, spec.effective_limit(), LIMIT_CHANGES_MAX);
         let overrides =
-            push_named(&mut self.overrides, at, &overrides_of(spec), OVERRIDE_CHANGES_MAX, FORMER_OVERRIDES_MAX);
+            push_named(&mut self.overrides, at, &overrides_of(spec), OVERRIDE_CHANGES_MAX, REMOVED_OVERRIDES_MAX);
         let plans = push_named(&mut self.bucket_rules.plans, at, &plans_of(spec), LIMIT_CHANGES_MAX, PLANS_MAX);
         self.forgotten = self.forgotten.max(overrides).max(plans);
         if let Some(known) = &mut self.bucket_rules.for_debits {
@@ -267,7 +267,7 @@ fn push_named(
     at: Start,
     given: &BTreeMap<&str, Allowance>,
     changes_max: usize,
-    former_max: usize,
+    removed_max: usize,
 ) -> Start {
     for name in given.keys() {
         named.entry((*name).to_owned()).or_insert_with(|| Changes(vec![(Start::default(), None)]));
@@ -277,7 +277,7 @@ fn push_named(
     }
     let mut gone: Vec<Start> = named.values().filter_map(Changes::gone_since).collect();
     gone.sort_unstable();
-    let Some(&last) = gone.iter().nth_back(former_max) else { return Start::default() };
+    let Some(&last) = gone.iter().nth_back(removed_max) else { return Start::default() };
     named.retain(|_, changes| changes.gone_since().is_none_or(|at| at > last));
     last
 }

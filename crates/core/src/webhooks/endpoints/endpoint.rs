@@ -23,13 +23,13 @@ use crate::{
     time::ShardTime,
     webhooks::{
         bounds::{
-            ENDPOINTS_MAX, FORMER_SECRETS_MAX, HEADER_BYTES_MAX, HEADERS_MAX, OPERATIONAL_ENDPOINTS_MAX,
+            ENDPOINTS_MAX, HEADER_BYTES_MAX, HEADERS_MAX, OPERATIONAL_ENDPOINTS_MAX, PREVIOUS_SECRETS_MAX,
             RETENTION_DAYS_DEFAULT,
         },
         command::{Changed, Refusal, WebhookReply},
         deliveries::{dispatch::EndpointKey, ordering::Ordering},
         old_formats::format2,
-        rows::{EndpointRow, EndpointState, FormerSecret},
+        rows::{EndpointRow, EndpointState, PreviousSecret},
         transaction::{StoredApp, StoredEndpoint, WebhookTx, endpoint_of_uid},
     },
 };
@@ -351,10 +351,10 @@ impl RotateSecret {
             return Ok(WebhookReply::Done);
         }
         let now = tx.now;
-        let replaced = FormerSecret { secret: found.row.secret, ends_at: now.plus_us(self.grace_us) };
+        let replaced = PreviousSecret { secret: found.row.secret, ends_at: now.plus_us(self.grace_us) };
         let former = std::iter::once(replaced).chain(found.row.former);
         let former: Vec<_> = former.filter(|former| now < former.ends_at && former.secret != self.secret).collect();
-        if former.len() > FORMER_SECRETS_MAX {
+        if former.len() > PREVIOUS_SECRETS_MAX {
             return Err(Refusal::TooManySecrets.into());
         }
         found.row.former = former;

@@ -24,7 +24,7 @@ use crate::{
         deliveries::dispatch::EndpointKey,
         messages::{message::NewMessage, subscribers::Subscribers},
         old_formats::format4,
-        rows::{AppRow, EndpointRow, FormerSecret},
+        rows::{AppRow, EndpointRow, PreviousSecret},
         transaction::WebhookTx,
     },
 };
@@ -80,7 +80,7 @@ impl CopyOperational {
 
 impl OperationalEndpoint {
     fn of(id: EndpointId, row: EndpointRow, now: ShardTime) -> OperationalEndpoint {
-        let still_good = |former: FormerSecret| (former.secret, former.ends_at.since_us(now));
+        let still_good = |former: PreviousSecret| (former.secret, former.ends_at.since_us(now));
         OperationalEndpoint {
             id,
             uid: row.uid,
@@ -100,7 +100,7 @@ impl OperationalEndpoint {
             spec: self.spec.clone(),
             headers: self.headers.clone(),
             secret: self.secret.clone(),
-            former: former.map(|(secret, left_us)| FormerSecret { secret, ends_at: now.plus_us(left_us) }).collect(),
+            former: former.map(|(secret, left_us)| PreviousSecret { secret, ends_at: now.plus_us(left_us) }).collect(),
             created_wall_ms: self.created_wall_ms,
             updated_wall_ms: self.updated_wall_ms,
         }

@@ -538,7 +538,7 @@ fn the_size_of_a_command_of_webhooks_is_never_underestimated_and_the_largest_fit
     let copied = OperationalEndpoint {
         spec: spec.clone(),
         headers: headers.clone(),
-        former: vec![(secret(255), u64::MAX); FORMER_SECRETS_MAX],
+        former: vec![(secret(255), u64::MAX); PREVIOUS_SECRETS_MAX],
         ..operational(FIXTURE_IDS.endpoints[0])
     };
     let endpoints = vec![copied; OPERATIONAL_ENDPOINTS_MAX as usize];

@@ -73,10 +73,10 @@ fn a_full_row_stays_for_a_minute_after_a_reset_and_while_a_leader_may_use_its_ad
 fn a_shard_forgets_the_oldest_of_too_many_former_overrides() {
     let spec = |keys: &[String]| keys.iter().fold(bucket("10/s", &[]), |spec, key| denying(spec, key));
     let mut shard = Shard::dated(spec(&["oldest".into()]));
-    shard.policy("api", spec(&(0..bounds::FORMER_OVERRIDES_MAX).map(|n| format!("later-{n}")).collect::<Vec<_>>()));
+    shard.policy("api", spec(&(0..bounds::REMOVED_OVERRIDES_MAX).map(|n| format!("later-{n}")).collect::<Vec<_>>()));
     shard.policy("api", spec(&[]));
     let row = String::from_utf8_lossy(&shard.rows.state[&keys::policy_chain("api")]);
-    assert_eq!((row.contains("oldest"), row.matches("later-").count()), (false, bounds::FORMER_OVERRIDES_MAX));
+    assert_eq!((row.contains("oldest"), row.matches("later-").count()), (false, bounds::REMOVED_OVERRIDES_MAX));
 }
 
 #[test]

@@ -50,10 +50,10 @@ fn a_rotated_secret_signs_from_its_entry_on_and_the_former_one_until_its_grace_i
     shard.rotate(endpoint, secret(4), 0);
     assert_eq!(shard.secrets_of(endpoint), [secret(4), secret(3)], "without grace it is over at once");
     shard.now += HOUR_US;
-    for n in 0..FORMER_SECRETS_MAX as u8 {
+    for n in 0..PREVIOUS_SECRETS_MAX as u8 {
         assert_eq!(shard.rotate(endpoint, secret(10 + n), HOUR_US), WebhookReply::Done);
     }
-    assert_eq!(shard.secrets_of(endpoint).len(), 1 + FORMER_SECRETS_MAX);
+    assert_eq!(shard.secrets_of(endpoint).len(), 1 + PREVIOUS_SECRETS_MAX);
     let rows = shard.rows.clone();
     let too_many = WebhookReply::Refused(Refusal::TooManySecrets);
     assert_eq!(shard.rotate(endpoint, secret(20), HOUR_US), too_many);

@@ -168,8 +168,8 @@ impl<'r> Written<'r> {
         match Vec::from_iter(self.links.values().copied())[..] {
             [link @ Link { from, .. }] if (Change { link, own: self, all }).replaces_only_secret() => {
                 let earlier = from.secrets.implied.iter().chain(&from.secrets.successors).map(|(secret, _)| *secret);
-                let former = from.secrets.present.iter().copied().chain(earlier);
-                former.filter(|secret| !self.route.has(*secret)).map(|secret| (secret, 0)).collect()
+                let previous = from.secrets.present.iter().copied().chain(earlier);
+                previous.filter(|secret| !self.route.has(*secret)).map(|secret| (secret, 0)).collect()
             }
             _ => self.retired(|from| &from.secrets.implied),
         }

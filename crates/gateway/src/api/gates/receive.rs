@@ -176,8 +176,8 @@ pub(super) fn left_inboxes(before: &GateSpec, after: &GateSpec) -> Vec<String> {
     let is_new =
         |(route, _): &(&RouteSpec, &ReceiveSpec)| before.receiving().all(|(known, _)| known.path != route.path);
     let split_off = after.receiving().filter(is_new).filter_map(|(route, spec)| {
-        let (_, former) = before.receiving().find(|(former, _)| route.path.is_part_of(&former.path))?;
-        let (path, name) = (&route.path, &former.inbox);
+        let (_, previous) = before.receiving().find(|(previous, _)| route.path.is_part_of(&previous.path))?;
+        let (path, name) = (&route.path, &previous.inbox);
         (*name != spec.inbox && after.route_of_inbox(name.as_str()).is_some()).then(|| {
             format!("{path} has left the inbox {name}, so duplicates of its earlier events are not recognized")
         })

@@ -154,8 +154,8 @@ impl<'s> Fingerprints<'s> {
     }
 
     /// Returns the candidates that were added since the route had the `previous` secrets, or all of them if none was.
-    pub(super) fn likeliest(&self, candidates: &[u32], former: &[u32]) -> Vec<u32> {
-        let is_added = |secret: &u32| former.iter().all(|it| self.line(*it).last() != self.line(*secret).last());
+    pub(super) fn likeliest(&self, candidates: &[u32], previous: &[u32]) -> Vec<u32> {
+        let is_added = |secret: &u32| previous.iter().all(|it| self.line(*it).last() != self.line(*secret).last());
         let (added, others): (Vec<_>, Vec<_>) = candidates.iter().copied().partition(is_added);
         if added.is_empty() { others } else { added }
     }

@@ -112,9 +112,10 @@ impl Planner<'_> {
     fn take_reports(&self, layout: &mut Layout, reports: &BTreeMap<NodeId, Report>) {
         for (id, report @ Report { probed, zone, .. }) in reports {
             if let Some(address) = layout.awaited.get(id).filter(|_| probed.cluster_id.is_none()) {
-                let former = replacing::registry(self.router).into_iter().find(|record| record.entry.id == *id);
+                let previous = replacing::registry(self.router).into_iter().find(|record| record.entry.id == *id);
                 // Generation 0 is reserved for the nodes that bootstrap the cluster.
-                let generation = Generation(former.map_or(0, |former| former.entry.generation.0).saturating_add(1));
+                let generation =
+                    Generation(previous.map_or(0, |previous| previous.entry.generation.0).saturating_add(1));
                 let mut entry = probed.entry(*id, generation);
                 entry.peer_address.clone_from(address);
                 layout.admit(entry, zone.clone());
