@@ -307,7 +307,7 @@ fn snapshot(bytes: &[u8]) {
     let expected = loop {
         let Ok(Some(chunk)) = reader.next_chunk(|_, _, _| Ok(())) else { return };
         pieces.push(chunk);
-        if let Some((_, hash)) = reader.whole() {
+        if let Some((_, hash)) = reader.verified_totals() {
             break hash;
         }
     };

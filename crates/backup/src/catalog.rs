@@ -65,8 +65,8 @@ impl Location {
         // Full cluster ids are inserted after the prefixes, so that an error shows the full id if any manifest has it.
         let starts = listed.iter().filter_map(|it| name::parts(it.id())).map(|(_, start)| (start, start));
         let manifests = listed.iter().filter_map(|it| it.manifest.as_ref().ok());
-        let wholes = manifests.filter_map(|it| Some((name::parts(&it.id)?.1, it.cluster_id.as_str())));
-        let clusters: BTreeMap<&str, &str> = starts.chain(wholes).collect();
+        let full_ids = manifests.filter_map(|it| Some((name::parts(&it.id)?.1, it.cluster_id.as_str())));
+        let clusters: BTreeMap<&str, &str> = starts.chain(full_ids).collect();
         let (count, shown) = (clusters.len(), clusters.into_values().collect::<Vec<_>>().join(", "));
         if let Some(cluster_id) = cluster_id {
             listed.retain(|it| it.is_of(cluster_id));

@@ -56,14 +56,14 @@ impl ShardFileReader {
     /// Returns the header, the chunks of rows, the footer and then `None`. The footer is returned only if the complete
     /// file matches the manifest.
     pub async fn next(&mut self) -> Result<Option<Bytes>, Error> {
-        while self.reader.whole().is_none() {
+        while self.reader.verified_totals().is_none() {
             let Some(chunk) = self.reader.next_chunk(|_, _, _| Ok(())).map_err(|why| self.damaged(&why))? else {
                 if !self.read_more().await? {
                     return Err(self.ends_early());
                 }
                 continue;
             };
-            if let Some((rows, hash)) = self.reader.whole() {
+            if let Some((rows, hash)) = self.reader.verified_totals() {
                 self.read_more().await?;
                 let ShardFile { bytes, sha256, .. } = &self.expected;
                 if (self.bytes, &hex(&self.sha256.clone().finalize())) != (*bytes, sha256) {

@@ -184,7 +184,7 @@ impl Plan<'_> {
             bytes += chunk.len() as u64;
             file.write(chunk).await?;
             (self.progress)(Progress::Copying { shard, bytes });
-            if let Some((rows, hash)) = reader.whole() {
+            if let Some((rows, hash)) = reader.verified_totals() {
                 file.finish().await?;
                 let (hash, sha256) = (hash.to_string(), hex(&sha256.finalize()));
                 return Ok((ShardFile { shard, index, term, rows, hash, bytes, sha256 }, secrets));

@@ -173,7 +173,7 @@ impl Download {
         Ok(frame.transpose().map_err(|error| error.to_string())?.and_then(|frame| frame.into_data().ok()))
     }
 
-    pub async fn whole(mut self) -> Result<ApiResponse, String> {
+    pub async fn read_to_end(mut self) -> Result<ApiResponse, String> {
         let mut body = Vec::new();
         while let Some(part) = self.part().await? {
             body.extend_from_slice(&part);
@@ -226,7 +226,7 @@ impl Client {
         let (end, mut skipped) = (Instant::now() + INSIST_MAX, 0);
         loop {
             let node_response =
-                async { self.download(api_request, skipped).await?.whole().await.map_err(Failure::new) }.await;
+                async { self.download(api_request, skipped).await?.read_to_end().await.map_err(Failure::new) }.await;
             if node_response.as_ref().is_ok_and(|node_response| node_response.status < 500) || Instant::now() > end {
                 return node_response;
             }
@@ -262,7 +262,7 @@ impl Client {
     }
 
     async fn send_to_node(&self, node: &Uri, api_request: &ApiRequest) -> Result<ApiResponse, Unanswered> {
-        self.download_from(node, api_request).await?.whole().await.map_err(Unanswered::Lost)
+        self.download_from(node, api_request).await?.read_to_end().await.map_err(Unanswered::Lost)
     }
 
     fn request(&self, node: &Uri, api_request: &ApiRequest) -> Result<Request<Full<Bytes>>, Unanswered> {

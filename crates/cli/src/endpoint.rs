@@ -14,7 +14,7 @@ use crate::{
     failure::Failure,
     message::no_account,
     output::{Reading, pairs, print, print_notice, table, warnings},
-    paging::{Page, whole},
+    paging::{Page, fetch_all_pages},
     resend,
     target::Target,
 };
@@ -180,7 +180,7 @@ async fn write(client: &Client, request: ApiRequest, fields: &Fields) -> Result<
 }
 
 async fn list(client: &Client, account: &str, as_json: bool) -> Result<String, Failure> {
-    let all = whole(client, &["api", "v1", "app", account, "endpoint"]).await;
+    let all = fetch_all_pages(client, &["api", "v1", "app", account, "endpoint"]).await;
     let all = all.map_err(|failure| failure.advise("not_found", no_account(account)))?;
     if as_json {
         return Ok(all.text);

@@ -179,7 +179,7 @@ async fn create(args: CreateArgs) -> Result<ExitCode, Failure> {
 }
 
 async fn import(ImportArgs { file, replace_all, dry_run, format, target }: ImportArgs) -> Result<ExitCode, Failure> {
-    let body = json!({ "specRaw": Lines::open(&file)?.whole()?, "replaceAll": replace_all, "dryRun": dry_run });
+    let body = json!({ "specRaw": Lines::open(&file)?.read_to_end()?, "replaceAll": replace_all, "dryRun": dry_run });
     let request = ApiRequest::post(&["api", "v1", "event-type", "import", "openapi"], body).waits(IMPORT_MAX);
     let response = target.client()?.send(&request).await?.succeeded()?;
     let Imported { data } = response.parse()?;

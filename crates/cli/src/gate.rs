@@ -212,7 +212,7 @@ pub async fn run(command: GateCommand) -> Result<ExitCode, Failure> {
         GateCommand::Explain(args) => explain(args).await,
         GateCommand::Account { name, credential, format, target } => {
             let credential = match credential.as_str() {
-                "-" => input::Lines::open(Path::new("-"))?.whole()?.trim_end_matches(['\r', '\n']).to_owned(),
+                "-" => input::Lines::open(Path::new("-"))?.read_to_end()?.trim_end_matches(['\r', '\n']).to_owned(),
                 _ => credential,
             };
             let api_request = ApiRequest::post(&["v1", "gates", &name, "account"], json!({ "credential": credential }));

@@ -143,7 +143,7 @@ impl Lines {
     }
 
     /// Reads all remaining text. Fails if it is blank or longer than [`DOCUMENT_BYTES_MAX`].
-    pub fn whole(&mut self) -> Result<String, Failure> {
+    pub fn read_to_end(&mut self) -> Result<String, Failure> {
         let mut text = String::new();
         while let Some(line) = self.next(DOCUMENT_BYTES_MAX)? {
             text.push_str(&line);
@@ -163,7 +163,7 @@ impl Lines {
 /// Reads a JSON or YAML file and returns it as JSON. If it is YAML, `prepare` may modify it first.
 pub fn document(path: &Path, prepare: impl FnOnce(&mut Node)) -> Result<Box<RawValue>, Failure> {
     let mut lines = Lines::open(path)?;
-    let text = lines.whole()?;
+    let text = lines.read_to_end()?;
     let not_json = match serde_json::from_str(&text) {
         Ok(json) => return Ok(json),
         Err(error) => Failure::new(format!("{} is not JSON: {error}", lines.name)),

@@ -13,7 +13,7 @@ use crate::{
     failure::Failure,
     input::Lines,
     output::{Format, Reading, duration, shortened, table},
-    paging::{Page, Paging, more, whole},
+    paging::{Page, Paging, fetch_all_pages, more},
     resend,
     target::Target,
 };
@@ -109,7 +109,7 @@ pub async fn run(command: MessageCommand) -> Result<ExitCode, Failure> {
         MessageCommand::Attempts { account, message, reading, target } => {
             let (client, path) = (target.client()?, ["api", "v1", "app", &account, "attempt", "msg", &message]);
             let read = async |as_json: bool| {
-                let all = whole(&client, &path).await?;
+                let all = fetch_all_pages(&client, &path).await?;
                 Ok((if as_json { all.text } else { attempts(all.parse()?) }, ExitCode::SUCCESS))
             };
             reading.repeat(read).await
@@ -130,7 +130,7 @@ pub fn no_account(account: &str) -> String {
 async fn send(args: SendArgs) -> Result<ExitCode, Failure> {
     let SendArgs { account, event_type, payload, event_id, format, target } = args;
     let payload = match payload.as_str() {
-        "-" => Lines::open(Path::new("-"))?.whole()?,
+        "-" => Lines::open(Path::new("-"))?.read_to_end()?,
         _ => payload,
     };
     let payload = serde_json::from_str(&payload).map_err(|error| {

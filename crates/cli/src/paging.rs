@@ -39,12 +39,12 @@ pub struct Page<T> {
 }
 
 /// Reads all pages of a list in the webhooks API. Returns the last response, with the items of all pages in it.
-pub async fn whole(client: &Client, path: &[&str]) -> Result<ApiResponse, Failure> {
-    whole_of(client, || ApiRequest::get(path)).await
+pub async fn fetch_all_pages(client: &Client, path: &[&str]) -> Result<ApiResponse, Failure> {
+    fetch_all_pages_with(client, || ApiRequest::get(path)).await
 }
 
 /// Like [`fetch_all_pages`], for a list whose request has query parameters.
-pub async fn whole_of(client: &Client, list: impl Fn() -> ApiRequest) -> Result<ApiResponse, Failure> {
+pub async fn fetch_all_pages_with(client: &Client, list: impl Fn() -> ApiRequest) -> Result<ApiResponse, Failure> {
     let first = || list().query("limit", PAGE_MAX);
     let (mut all, mut request) = (Vec::new(), first());
     loop {

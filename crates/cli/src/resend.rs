@@ -14,7 +14,7 @@ use crate::{
     escape,
     failure::Failure,
     output::{counted, print},
-    paging::{Page, whole},
+    paging::{Page, fetch_all_pages},
     target::Target,
     times::past,
 };
@@ -164,5 +164,5 @@ async fn enabled(client: &Client, account: &str, is_chosen: impl Fn(&str) -> boo
 }
 
 async fn listed(client: &Client, path: &[&str]) -> Result<Vec<Endpoint>, Failure> {
-    Ok(whole(client, path).await?.parse::<Page<Endpoint>>()?.data)
+    Ok(fetch_all_pages(client, path).await?.parse::<Page<Endpoint>>()?.data)
 }

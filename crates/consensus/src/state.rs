@@ -246,12 +246,12 @@ impl ReplicaState {
     }
 
     fn flush_under(&self, _writing: &MutexGuard<'_, ()>) -> Result<(), StorageError> {
-        self.expect_whole()?;
+        self.check_not_poisoned()?;
         // The rows of a failed flush are not written again, so no later change that builds on them may reach the disk.
         self.rows.flush().inspect_err(|_| self.broken.store(true, Ordering::Release))
     }
 
-    fn expect_whole(&self) -> Result<(), StorageError> {
+    fn check_not_poisoned(&self) -> Result<(), StorageError> {
         if self.broken.load(Ordering::Acquire) {
             let place = format!("the state of shard {}", self.shard);
             let detail = "an entry could not be applied, or not be written, and nothing may follow on it".to_owned();
@@ -317,7 +317,7 @@ impl ReplicaState {
         let (mut moved, mut limits) = (Vec::new(), None);
         let replies = match &batch {
             Some(batch) => {
-                self.expect_whole().map_err(|error| fatal(error.to_string()))?;
+                self.check_not_poisoned().map_err(|error| fatal(error.to_string()))?;
                 let mut expiring_since: Option<Instant> = None;
                 let applied = machine.apply_timed(rows, batch, &mut || match expiring_since.take() {
                     None => expiring_since = Some(Instant::now()),
@@ -410,7 +410,7 @@ impl ReplicaState {
         {
             let _writing = self.writing();
             let mut applying = self.applying();
-            self.expect_whole()?;
+            self.check_not_poisoned()?;
             // After a failure the disk may hold either state, so rows of the old state must not be flushed any more.
             let broken = |_: &StorageError| self.broken.store(true, Ordering::Release);
             applying.rows.flip(loaded).inspect_err(broken)?;

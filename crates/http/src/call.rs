@@ -290,7 +290,7 @@ pub struct Peeked {
     /// The complete body, including the bytes that were read into `start`.
     pub body: Body,
     pub start: Bytes,
-    pub is_whole: bool,
+    pub is_complete: bool,
 }
 
 /// Buffers a body without consuming it. Only its start is buffered if it has more than `max` bytes or arrives too
@@ -310,13 +310,13 @@ pub async fn peek(mut body: Body, max: usize, frontend: &Frontend) -> Result<Pee
     };
     // Wait only briefly for a body of unknown length, because a streaming client may be waiting for the response.
     let wait = if size.exact().is_some() { BODY_READ_TIMEOUT } else { Duration::from_secs(1) };
-    let is_whole = timeout(wait, reading).await.unwrap_or(Ok(false))?;
+    let is_complete = timeout(wait, reading).await.unwrap_or(Ok(false))?;
     let start = CountedBody { bytes: start.freeze(), budget_permit }.into_bytes();
-    if is_whole && trailers.is_none() {
-        return Ok(Peeked { body: start.clone().into(), start, is_whole });
+    if is_complete && trailers.is_none() {
+        return Ok(Peeked { body: start.clone().into(), start, is_complete });
     }
     let first = stream::iter([Frame::data(start.clone())].into_iter().chain(trailers).map(Ok));
-    Ok(Peeked { body: Body::new(StreamBody::new(first.chain(BodyStream::new(body.fuse())))), start, is_whole })
+    Ok(Peeked { body: Body::new(StreamBody::new(first.chain(BodyStream::new(body.fuse())))), start, is_complete })
 }
 
 /// Reads a body of at most `max` bytes.

@@ -90,7 +90,7 @@ fn fill(original: &Path, dir: &Path) -> io::Result<()> {
 }
 
 /// Links the table and blob files into `dir`. With `with_logs`, it also copies the write-ahead logs and the manifests.
-fn link(original: &Path, dir: &Path, is_whole: bool) -> io::Result<()> {
+fn link(original: &Path, dir: &Path, with_logs: bool) -> io::Result<()> {
     for entry in entries(original)? {
         let (from, to, name) = (entry.path(), dir.join(entry.file_name()), entry.file_name());
         let name = name.to_string_lossy();
@@ -101,7 +101,7 @@ fn link(original: &Path, dir: &Path, is_whole: bool) -> io::Result<()> {
                 symlink(from, to)?;
             }
         } else if name == "VERSION"
-            || is_whole
+            || with_logs
                 && (name.ends_with(".log")
                     || name.starts_with("MANIFEST-")
                     || [mark::FILE, LOSS_FILE].contains(&&*name))

@@ -62,7 +62,7 @@ impl NodeAccess for SimulatedAccess {
     fn send_batch<'c>(&'c self, batch: Batch, recorder: &'c Recorder) -> BoxFuture<'c, Result<Received, Outcome>> {
         Box::pin(async move {
             let (status, body) = self.send("POST", batch.path.to_owned(), batch.body).await?;
-            Ok(Received::whole(status, body, recorder.now_us()))
+            Ok(Received::complete(status, body, recorder.now_us()))
         })
     }
 }

@@ -74,12 +74,12 @@ pub(crate) fn to_create(validator: &mut Validator, field: Field<Object<AppBody>>
     };
     let at = format!("{at}application.");
     let object = validator.tolerant_object(object, &at);
-    let (uid, spec) = whole(validator, object, &at)?;
+    let (uid, spec) = read_complete(validator, object, &at)?;
     Some(CreateApp { uid, spec, get_if_exists: true })
 }
 
 /// Parses a complete application. Returns `None` if one of its fields is invalid.
-pub(super) fn whole(validator: &mut Validator, body: AppBody, at: &str) -> Option<(Option<Name>, AppSpec)> {
+pub(super) fn read_complete(validator: &mut Validator, body: AppBody, at: &str) -> Option<(Option<Name>, AppSpec)> {
     let AppPatch { name, uid, rate_limit, metadata } = read(validator, body, Describes::Whole, at);
     let spec = AppSpec { name: name?, rate_limit: rate_limit.flatten(), metadata: metadata.unwrap_or_default() };
     Some((uid.flatten(), spec))
@@ -89,7 +89,7 @@ pub(super) fn whole(validator: &mut Validator, body: AppBody, at: &str) -> Optio
 pub fn parse(body: &[u8]) -> Result<(Option<Name>, AppSpec), Problem> {
     let mut validator = Validator::default();
     let body: AppBody = read_tolerantly(body, &mut validator)?;
-    let app = whole(&mut validator, body, "");
+    let app = read_complete(&mut validator, body, "");
     validator.finish(app)
 }
 

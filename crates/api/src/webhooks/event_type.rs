@@ -133,7 +133,7 @@ pub fn check_schemas(app: &App, schemas: Option<&str>, validates: bool) -> Resul
     validator.finish(Some(()))
 }
 
-fn whole(validator: &mut Validator, body: EventTypeBody, validates: bool) -> Option<EventTypeSpec> {
+fn read_complete(validator: &mut Validator, body: EventTypeBody, validates: bool) -> Option<EventTypeSpec> {
     let read = read(validator, body, Describes::Whole);
     Some(EventTypeSpec {
         description: read.description?,
@@ -151,7 +151,7 @@ pub fn parse(body: &[u8]) -> Result<(Name, EventTypeSpec), Problem> {
     let mut validator = Validator::default();
     let mut body: EventTypeBody = read_tolerantly(body, &mut validator)?;
     let name = fields::name(&mut validator, std::mem::take(&mut body.name), "name");
-    let spec = whole(&mut validator, body, false);
+    let spec = read_complete(&mut validator, body, false);
     validator.finish(name.zip(spec))
 }
 
@@ -164,7 +164,7 @@ pub fn parse_put(body: &[u8]) -> Result<EventTypeSpec, Problem> {
 fn parse_keeping(body: &[u8], validates: bool) -> Result<EventTypeSpec, Problem> {
     let mut validator = Validator::default();
     let body: EventTypeBody = read_tolerantly(body, &mut validator)?;
-    let spec = whole(&mut validator, body, validates);
+    let spec = read_complete(&mut validator, body, validates);
     validator.finish(spec)
 }
 

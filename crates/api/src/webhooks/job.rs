@@ -113,11 +113,11 @@ pub fn parse_bulk(body: &[u8], format: Format) -> Result<(Which, MessageFilter),
     let mut validator = Validator::default();
     let body: BulkBody = read_refusing(body, &mut validator, is_meant_as_filter)?;
     let times = times(&mut validator, body.since, body.until);
-    let whole = Describes::Whole;
-    let event_types = whole.kept(body.event_types, |field| fields::names(&mut validator, field, "eventTypes"));
-    let channel = whole.kept(body.channel, |field| fields::label(&mut validator, field, "channel", check_channel));
-    let tag = whole.kept(body.tag, |field| fields::label(&mut validator, field, "tag", check_tag));
-    let succeeded = whole.kept(body.status, |field| {
+    let complete = Describes::Whole;
+    let event_types = complete.kept(body.event_types, |field| fields::names(&mut validator, field, "eventTypes"));
+    let channel = complete.kept(body.channel, |field| fields::label(&mut validator, field, "channel", check_channel));
+    let tag = complete.kept(body.tag, |field| fields::label(&mut validator, field, "tag", check_tag));
+    let succeeded = complete.kept(body.status, |field| {
         let status = validator.number(field, || "status".to_owned(), 0..=2, "0 or 2")?;
         match status {
             0 => return Some(true),
@@ -126,7 +126,7 @@ pub fn parse_bulk(body: &[u8], format: Format) -> Result<(Which, MessageFilter),
         }
         None
     });
-    let status_code_class = whole.kept(body.status_code_class, |field| {
+    let status_code_class = complete.kept(body.status_code_class, |field| {
         let given = validator.required(field, || "statusCodeClass".to_owned(), STATUS_CODE_CLASS_ALLOWED)?;
         let class = fields::status_code_class(given);
         if class.is_none() {

@@ -83,7 +83,7 @@ impl Configuration {
 
     fn add_file(&mut self, path: &Path, errors: &mut Vec<String>) -> Result<(), Failure> {
         let mut lines = Lines::open(path)?;
-        let (text, file) = (lines.whole()?, lines.name);
+        let (text, file) = (lines.read_to_end()?, lines.name);
         self.size.0 += text.len();
         if self.is_too_large() {
             return Ok(());

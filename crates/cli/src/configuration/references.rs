@@ -111,7 +111,8 @@ pub fn misspelt(node: &Node, found: &mut impl FnMut(u64, &str)) {
 /// secret.
 fn look_up(reference: &str, folder: &Path) -> Result<String, String> {
     if let Some(path) = reference.strip_prefix("file:") {
-        let text = Lines::open(&Path::new(".").join(folder).join(path.trim())).and_then(|mut lines| lines.whole());
+        let text =
+            Lines::open(&Path::new(".").join(folder).join(path.trim())).and_then(|mut lines| lines.read_to_end());
         return Ok(text.map_err(|failure| failure.to_string())?.trim_end_matches(['\r', '\n']).to_owned());
     }
     if reference.is_empty() || !reference.chars().all(|letter| letter.is_ascii_alphanumeric() || letter == '_') {

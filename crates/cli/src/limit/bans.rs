@@ -40,7 +40,7 @@ pub async fn run(BansArgs { text, policy, reading, target }: BansArgs) -> Result
     let given = parameters.iter().filter_map(|(name, value)| Some((*name, value.as_ref()?)));
     let list = || given.clone().fold(ApiRequest::get(&["v1", "bans"]), |list, (name, value)| list.query(name, value));
     let read = async |as_json: bool| {
-        let response = paging::whole_of(&client, list).await?;
+        let response = paging::fetch_all_pages_with(&client, list).await?;
         Ok((if as_json { response.text } else { described(response.parse()?) }, ExitCode::SUCCESS))
     };
     reading.repeat(read).await

@@ -90,8 +90,8 @@ impl Admission {
                 Some(Err(_)) | None => true,
             };
             if is_last {
-                let is_whole = !matches!(frame, Some(Err(_)));
-                let _ = admission.end(is_whole).await;
+                let is_complete = !matches!(frame, Some(Err(_)));
+                let _ = admission.end(is_complete).await;
             }
             Some((frame?, (admission, body, left)))
         });
@@ -99,7 +99,7 @@ impl Admission {
     }
 
     /// Settles the lease, and logs a failure. An incomplete response costs at least its estimate.
-    fn end(&self, is_whole: bool) -> impl Future<Output = Result<(), Error>> + use<> {
+    fn end(&self, is_complete: bool) -> impl Future<Output = Result<(), Error>> + use<> {
         let RateLimit { slots, reserves, counts, timeout, .. } = &*self.limit;
         // A request without a response status counts. Otherwise a client could guess for free by disconnecting.
         let is_counted =
@@ -113,7 +113,7 @@ impl Admission {
             }
             match self.cost.settle(policy, estimate) {
                 _ if self.is_waived.load(Relaxed) => 0,
-                cost if is_whole => cost,
+                cost if is_complete => cost,
                 cost => cost.max(estimate),
             }
         };

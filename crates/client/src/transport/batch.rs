@@ -113,13 +113,13 @@ async fn hand_out(
     while let Some(chunk) = response.chunk().await? {
         transport.nodes[node].health().record_activity();
         unread.extend_from_slice(&chunk);
-        let whole = unread.iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1);
-        for (index, answer) in String::from_utf8_lossy(&unread[..whole]).lines().filter_map(read_line) {
+        let complete_bytes = unread.iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1);
+        for (index, answer) in String::from_utf8_lossy(&unread[..complete_bytes]).lines().filter_map(read_line) {
             if let Some(waiting) = open.get_mut(index).and_then(Option::take) {
                 let _ = waiting.caller.send((node, Ok(answer)));
             }
         }
-        unread.drain(..whole);
+        unread.drain(..complete_bytes);
     }
     if open.iter().any(Option::is_some) {
         return Err(Failure::new(Cause::Broken, "the answer to a batch is incomplete", true));

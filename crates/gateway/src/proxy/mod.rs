@@ -369,7 +369,7 @@ impl ProxyState {
             let whole = read_whole(body, bytes_max, frontend).await.map_err(|problem| blame(matched, problem))?;
             body = Body::from(read.insert(whole).clone());
         } else if has_fields {
-            let Peeked { body: rest, start, is_whole } = Box::pin(peek(body, bytes_max, frontend)).await?;
+            let Peeked { body: rest, start, is_complete: is_whole } = Box::pin(peek(body, bytes_max, frontend)).await?;
             if !is_whole {
                 return LateFields::watch(context, matched, &start, rest).map(|(body, late)| (body, None, Some(late)));
             }
@@ -384,7 +384,8 @@ impl ProxyState {
         }
         if matched.shadows_read_body() && require_plain(headers).is_ok() {
             if read.is_none() {
-                let Peeked { body: rest, start, is_whole } = Box::pin(peek(body, bytes_max, frontend)).await?;
+                let Peeked { body: rest, start, is_complete: is_whole } =
+                    Box::pin(peek(body, bytes_max, frontend)).await?;
                 (body, read) = (rest, is_whole.then_some(start));
             }
             matched.has_body_for_shadows = read.is_some();
@@ -449,7 +450,7 @@ impl ProxyState {
         }
         if let Some(asked) = lease_guard.as_ref().and_then(|lease_guard| lease_guard.usage_asked.clone()) {
             body = match body.size_hint().exact().is_some_and(|length| length <= body_bytes_max as u64) {
-                true => asked.in_whole(read_whole(body, body_bytes_max, frontend).await?).into(),
+                true => asked.edit_buffered(read_whole(body, body_bytes_max, frontend).await?).into(),
                 false => {
                     headers.remove(header::CONTENT_LENGTH);
                     asked.in_passing(body)

@@ -17,10 +17,10 @@ const WAIT_MAX: Duration = Duration::from_secs(2);
 /// Returns the resets that a response with this status triggers. A key in which the client's address replaces a missing
 /// part is never reset.
 pub fn due(plan: &Plan<'_>, status: StatusCode) -> Vec<ResetCommand> {
-    let is_whole = |at: usize| plan.missing.iter().all(|(lacking, _)| *lacking != at);
+    let is_complete = |at: usize| plan.missing.iter().all(|(lacking, _)| *lacking != at);
     let limits = plan.limits.iter().zip(&plan.checks).take(plan.may_reset).enumerate();
     limits
-        .filter(|(at, (limit, _))| limit.options.resets.contains(&status.as_u16()) && is_whole(*at))
+        .filter(|(at, (limit, _))| limit.options.resets.contains(&status.as_u16()) && is_complete(*at))
         .map(|(_, (_, item))| ResetCommand { policy: item.policy.clone(), key: item.key.clone(), only_rates: true })
         .collect()
 }

@@ -43,7 +43,7 @@ impl Remote {
             return Ok(response);
         }
         self.turn.fetch_add(1, Relaxed);
-        let response = response.whole().await.map_err(Error::Unavailable)?;
+        let response = response.read_to_end().await.map_err(Error::Unavailable)?;
         let advice = "A backup needs nodes of this version, and `onceward upgrade finish` after an upgrade.";
         let failure = response.failure().advise("not_found", advice).to_string();
         Err(if response.status >= 500 { Error::Unavailable(failure) } else { Error::Refused(failure) })
@@ -55,7 +55,7 @@ impl Source for Remote {
     async fn cluster(&self) -> Result<Cluster, Error> {
         let response = self.send(ApiRequest::get(&["v1", "cluster", "backup"])).await?;
         response
-            .whole()
+            .read_to_end()
             .await
             .map_err(Error::Unavailable)?
             .parse()

@@ -135,7 +135,7 @@ fn load(
         eprintln!("shard {shard} of {} is loaded", survivors.data_shards);
     }
     let nodes: BTreeSet<NodeId> = survivors.shards.iter().filter_map(|shard| Some(shard.best?.node)).collect();
-    let lossy = survivors.shards.iter().filter(|shard| !shard.is_whole);
+    let lossy = survivors.shards.iter().filter(|shard| !shard.is_complete);
     let lost_from_ms = |shard: &ShardSurvivors| {
         shard.best.filter(|it| it.lost_rows == LostRows::None).map_or(0, |_| written_ms(shard))
     };
@@ -179,7 +179,7 @@ fn report(survivors: &Survivors) -> String {
             Some(best) if best.lost_rows == LostRows::LimitsAndWebhooks => {
                 "all limits and webhooks, and some idempotency keys".to_owned()
             }
-            Some(_) if shard.is_whole => "nothing".to_owned(),
+            Some(_) if shard.is_complete => "nothing".to_owned(),
             Some(best) => {
                 let since = best.wall_ms.map(|ms| format!(", from about {} on", Instant::of_wall_ms(ms)));
                 format!("what came after entry {}{}", best.index, since.unwrap_or_default())

@@ -46,7 +46,7 @@ impl BlobFile {
     }
 
     /// Fails if the file is missing or has the wrong size. RocksDB checks that only for table files.
-    pub(super) fn expect_whole(&self, dir: &Path) -> Result<(), StorageError> {
+    pub(super) fn check_size(&self, dir: &Path) -> Result<(), StorageError> {
         let (file, expected) = (path(dir, self.number), self.bytes + FRAME_BYTES);
         let detail = match fs::metadata(&file) {
             Ok(found) if found.len() == expected => return Ok(()),

@@ -190,7 +190,7 @@ impl RocksStore {
         // Keep files from being deleted during the check, because a compaction may be running already.
         db.disable_file_deletions().map_err(|error| self.error(error))?;
         for file in WITH_BLOBS.into_iter().flat_map(|family| self.engine.blob_files(family)) {
-            file.expect_whole(dir)?;
+            file.check_size(dir)?;
             found.remove(&file.number);
         }
         found.into_iter().for_each(|number| blob_file::remove_if_unfinished(dir, number));

@@ -68,7 +68,7 @@ impl SnapshotReader {
     }
 
     /// Returns the number of rows and their hash, once the footer has confirmed them.
-    pub fn whole(&self) -> Option<(u64, StateHash)> {
+    pub fn verified_totals(&self) -> Option<(u64, StateHash)> {
         self.has_footer.then(|| (self.hasher.rows(), self.hasher.finish()))
     }
 }

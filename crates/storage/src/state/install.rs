@@ -31,7 +31,7 @@ pub struct Install {
     applied: Option<Option<Bytes>>,
     last_row: Option<(Table, Vec<u8>)>,
     hasher: RowHasher,
-    is_whole: bool,
+    is_complete: bool,
     unsynced_bytes: usize,
 }
 
@@ -88,7 +88,7 @@ impl ShardState {
             applied: None,
             last_row: None,
             hasher: RowHasher::new(),
-            is_whole: false,
+            is_complete: false,
             unsynced_bytes: 0,
         }
     }
@@ -139,7 +139,7 @@ impl Install {
         let refused = |detail: &str| Err(StorageError::Snapshot { detail: detail.to_owned() });
         let decoded = format::decode(chunk).map_err(|detail| StorageError::Snapshot { detail })?;
         match (decoded, &self.applied) {
-            _ if self.is_whole => refused("there is something behind its end"),
+            _ if self.is_complete => refused("there is something behind its end"),
             (DecodedChunk::Header { shard, .. }, None) if shard != self.generation.shard => {
                 refused(&format!("it is of shard {shard}, expected shard {}", self.generation.shard))
             }
@@ -153,7 +153,7 @@ impl Install {
                 if (rows, hash) != (self.hasher.rows(), self.hasher.finish()) {
                     return refused("its rows are not those that its footer counts");
                 }
-                self.is_whole = true;
+                self.is_complete = true;
                 Ok(())
             }
         }
@@ -191,7 +191,7 @@ impl Install {
 
     /// Checks that all chunks have arrived, and makes the rows durable.
     pub fn finish(self) -> Result<LoadedState, StorageError> {
-        let Some(applied) = self.applied.filter(|_| self.is_whole) else {
+        let Some(applied) = self.applied.filter(|_| self.is_complete) else {
             return Err(StorageError::Snapshot { detail: "it ends too early".to_owned() });
         };
         self.generation.store.sync()?;

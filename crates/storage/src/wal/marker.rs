@@ -105,7 +105,7 @@ impl Worker {
 
     /// Returns false if another program has truncated the log. RocksDB keeps writing at its own offset, so a truncated
     /// log grows back with zeros in it.
-    fn is_whole(&self, mark: &Mark) -> bool {
+    fn is_log_intact(&self, mark: &Mark) -> bool {
         let begins_with_zeros = |[first, _]: [Vec<u8>; 2]| first.iter().max() == Some(&0);
         let is_changed =
             || self.ends.as_ref().zip(self.last.ends(&self.dir).ok()).is_some_and(|(old, new)| *old != new);
@@ -122,7 +122,7 @@ impl Worker {
     }
 
     fn mark(&mut self) -> Result<(), StorageError> {
-        let written = match Mark::measure(&self.dir).map(|mark| mark.filter(|mark| self.is_whole(mark))) {
+        let written = match Mark::measure(&self.dir).map(|mark| mark.filter(|mark| self.is_log_intact(mark))) {
             Ok(Some(mark)) if mark == self.last => Ok(()),
             Ok(Some(mark)) => {
                 let ends = mark.ends(&self.dir).ok();

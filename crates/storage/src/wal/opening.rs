@@ -169,7 +169,9 @@ impl Log {
     }
 
     fn lacks_synced(&self) -> bool {
-        self.records.as_ref().is_none_or(|records| records.whole < self.marked || records.sound_bytes() < self.synced)
+        self.records
+            .as_ref()
+            .is_none_or(|records| records.complete_bytes < self.marked || records.sound_bytes() < self.synced)
     }
 
     /// Returns a corruption error for the gap in this log, or `None` if a power loss explains the gap.
@@ -177,8 +179,10 @@ impl Log {
         let is_lost = self.lacks_synced() || younger.iter().any(|log| log.synced.max(log.marked) > 0);
         let detail = match self.records {
             None => "this write-ahead log is missing: the *.log files of a data directory hold its data".to_owned(),
-            Some(Records { whole, stopped: Stopped::Damage }) => format!("the record at byte {whole} is damaged"),
-            Some(Records { whole, .. }) => is_lost.then(|| lacks_from(whole))?,
+            Some(Records { complete_bytes: whole, stopped: Stopped::Damage }) => {
+                format!("the record at byte {whole} is damaged")
+            }
+            Some(Records { complete_bytes: whole, .. }) => is_lost.then(|| lacks_from(whole))?,
         };
         Some(corrupt(&log_path(dir, self.number), detail))
     }
@@ -192,7 +196,7 @@ impl Log {
         File::open(dir)?.sync_all()?;
         let Some(records) = &self.records else { return Ok(()) };
         let file = File::options().write(true).open(log_path(dir, self.number))?;
-        file.set_len(records.whole)?;
+        file.set_len(records.complete_bytes)?;
         file.sync_all()
     }
 }

@@ -18,7 +18,7 @@ const LAST: u8 = 4;
 
 pub(super) struct Records {
     /// The offset at which the last complete record ends.
-    pub whole: u64,
+    pub complete_bytes: u64,
     pub stopped: Stopped,
 }
 
@@ -27,7 +27,7 @@ impl Records {
     pub(super) fn sound_bytes(&self) -> u64 {
         match self.stopped {
             Stopped::End(offset) | Stopped::Hole(offset) => offset,
-            Stopped::Damage => self.whole,
+            Stopped::Damage => self.complete_bytes,
         }
     }
 }
@@ -43,7 +43,7 @@ pub(super) enum Stopped {
 /// Reads records up to the end of the file or the first damaged one. `visit` gets the first `keep` bytes of each.
 pub(super) fn read_records(mut file: File, keep: usize, visit: &mut dyn FnMut(&[u8])) -> io::Result<Records> {
     let (mut block, mut begins) = (Vec::with_capacity(BLOCK), 0);
-    let (mut record, mut whole) = (Vec::new(), 0);
+    let (mut record, mut complete_bytes) = (Vec::new(), 0);
     loop {
         block.clear();
         (&mut file).take(BLOCK as u64).read_to_end(&mut block)?;
@@ -58,7 +58,7 @@ pub(super) fn read_records(mut file: File, keep: usize, visit: &mut dyn FnMut(&[
                 } else {
                     Stopped::Damage
                 };
-                return Ok(Records { whole, stopped });
+                return Ok(Records { complete_bytes, stopped });
             }
             let kind = block[at + HEADER - 1];
             if kind == FULL || kind == FIRST {
@@ -68,12 +68,12 @@ pub(super) fn read_records(mut file: File, keep: usize, visit: &mut dyn FnMut(&[
             record.extend_from_slice(&part[..part.len().min(keep - record.len())]);
             if kind == FULL || kind == LAST {
                 visit(&record);
-                whole = begins + end as u64;
+                complete_bytes = begins + end as u64;
             }
             at = end;
         }
         if block.len() < BLOCK {
-            return Ok(Records { whole, stopped: Stopped::End(begins + block.len() as u64) });
+            return Ok(Records { complete_bytes, stopped: Stopped::End(begins + block.len() as u64) });
         }
         begins += BLOCK as u64;
     }

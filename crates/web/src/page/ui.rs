@@ -170,8 +170,8 @@ impl Dialog<'_> {
 
 /// Renders a stacked bar, whose parts are sized as shares of `total`. It is an SVG, because the CSP forbids inline
 /// styles.
-pub fn bar(parts: &[(&str, u64)], whole: u64) -> Markup {
-    let share = |value: u64| (value as f64 * 100.0 / whole.max(1) as f64).min(100.0);
+pub fn bar(parts: &[(&str, u64)], total: u64) -> Markup {
+    let share = |value: u64| (value as f64 * 100.0 / total.max(1) as f64).min(100.0);
     let mut before = 0_u64;
     let placed = parts.iter().map(|&(class, value)| {
         let start = share(before);

@@ -2,6 +2,7 @@
 //! checkers share what they gather from a history: a [`Counter`] for each policy and key, with the requests on it and
 //! the answers about it.
 
+mod atomicity;
 mod counts;
 mod gather;
 mod periods;
@@ -9,14 +10,13 @@ mod plans;
 mod quotas;
 mod reservations;
 mod slots;
-mod whole;
 
+pub(crate) use atomicity::judge_wholeness;
 pub use periods::{Periods, untold_periods};
 pub use plans::Plans;
 pub use quotas::{Quotas, periods_seen, untold_thresholds};
 pub use reservations::Reservations;
 pub use slots::Slots;
-pub(crate) use whole::judge_wholeness;
 
 use std::{collections::BTreeMap, fmt, ptr};
 

@@ -19,7 +19,7 @@ pub struct Received {
 
 impl Received {
     /// Returns an answer that has arrived all at once.
-    pub fn whole(status: u16, body: String, at_us: u64) -> Received {
+    pub fn complete(status: u16, body: String, at_us: u64) -> Received {
         Received { status, chunks: vec![(at_us, body.into_bytes())], is_complete: true }
     }
 
@@ -164,7 +164,7 @@ mod tests {
             (vec![line(0, "a"), line(1, "b"), "{".to_owned()], "something follows the last line"),
             (vec!["\n".to_owned()], "a line is no JSON"),
         ] {
-            let outcomes = Received::whole(200, lines.concat(), 1).outcomes(&calls(), ENDED_US, false);
+            let outcomes = Received::complete(200, lines.concat(), 1).outcomes(&calls(), ENDED_US, false);
             let unexpected = Outcome::Unexpected { status: 200, body: format!("{why}: {}", lines.concat()) };
             assert_eq!(outcomes, vec![(ENDED_US, unexpected); 2]);
         }
@@ -172,7 +172,7 @@ mod tests {
 
     #[test]
     fn only_an_earlier_release_may_lack_the_route() {
-        let first = |is_old| Received::whole(404, String::new(), 1).outcomes(&calls(), ENDED_US, is_old).remove(0).1;
+        let first = |is_old| Received::complete(404, String::new(), 1).outcomes(&calls(), ENDED_US, is_old).remove(0).1;
         assert_eq!(first(true), Outcome::Refused);
         assert!(matches!(first(false), Outcome::Unexpected { status: 404, .. }));
     }

@@ -94,15 +94,15 @@ impl Gate {
     /// Sends a PUT of the gate. `spec` overrides the defaults, which are its own host and upstream, accounts by API
     /// key, and one exempt route.
     pub async fn put(&self, spec: Value) -> ApiResponse {
-        self.put_exactly(&self.whole(spec)).await
+        self.put_exactly(&self.full_spec(spec)).await
     }
 
     /// Repeats the PUT until the gate is in force everywhere.
     pub async fn settle(&self, spec: Value) {
-        self.api.settle(&format!("/v1/gates/{}", self.name), &self.whole(spec)).await;
+        self.api.settle(&format!("/v1/gates/{}", self.name), &self.full_spec(spec)).await;
     }
 
-    pub fn whole(&self, spec: Value) -> Value {
+    pub fn full_spec(&self, spec: Value) -> Value {
         let mut whole =
             json!({"hosts": [self.host()], "account": "{header.x-api-key|hash}", "routes": [exempt("/**")]});
         if spec.get("upstreams").is_none() {

@@ -70,7 +70,7 @@ async fn either_write_warns_of_a_pair_that_does_not_fit(site: &Site) {
         let file = site.cluster.dir().join(format!("{name}.json"));
         for (limit, is_spoiled) in [(&spoiled, true), (&sound, false)] {
             let of_gate = warnings(&gate.put(spec(limit)).await);
-            let both = json!({"policies": {&name: policy}, "gates": {&name: gate.whole(spec(limit))}});
+            let both = json!({"policies": {&name: policy}, "gates": {&name: gate.full_spec(spec(limit))}});
             fs::write(&file, both.to_string()).unwrap();
             let of_file = command(&site.cluster, 1, &["diff", "-f", file.to_str().unwrap()]).1;
             let of_policy = warnings(&api.put_policy(&name, policy.clone()).await);

@@ -42,7 +42,7 @@ async fn store(respond: fn(&str) -> String) -> (Location, Arc<Mutex<Vec<String>>
     (Location::open("s3://backups/prefix", &s3).unwrap(), heads)
 }
 
-fn whole(status: &str, body: &str) -> String {
+fn http_response(status: &str, body: &str) -> String {
     format!("{status}\r\nconnection: close\r\netag: \"1\"\r\ncontent-length: {}\r\n\r\n{body}", body.len())
 }
 
@@ -54,7 +54,7 @@ async fn write(location: &Location) {
 
 #[tokio::test]
 async fn an_upload_goes_through_the_proxy_to_the_host_of_its_bucket_and_has_a_checksum() {
-    let (location, heads) = store(|_| whole("200 OK", "")).await;
+    let (location, heads) = store(|_| http_response("200 OK", "")).await;
     write(&location).await;
     let heads = heads.lock().unwrap();
     assert!(heads[0].starts_with("connect backups.s3.invalid:80 "), "{heads:?}");
@@ -65,8 +65,8 @@ async fn an_upload_goes_through_the_proxy_to_the_host_of_its_bucket_and_has_a_ch
 #[tokio::test]
 async fn a_store_that_refuses_checksums_is_asked_once() {
     let (location, heads) = store(|head| match head.contains("x-amz-checksum") {
-        true => whole("400 Bad Request", "Unsupported header 'x-amz-checksum-sha256'"),
-        false => whole("200 OK", ""),
+        true => http_response("400 Bad Request", "Unsupported header 'x-amz-checksum-sha256'"),
+        false => http_response("200 OK", ""),
     })
     .await;
     write(&location).await;

@@ -93,7 +93,7 @@ fn read(text: &str, amount_min: u64) -> Result<Rate, Mistake> {
         return Err("has the unit M, which can mean two things: write min or month");
     }
     let (amount, windows) = fraction(amount)?;
-    let every = if every.is_empty() { 1 } else { whole(every)? };
+    let every = if every.is_empty() { 1 } else { parse_integer(every)? };
     let every = every.checked_mul(windows).and_then(|every| every.checked_mul(units.into()));
     let every = every.and_then(|every| u32::try_from(every).ok()).ok_or(OUT_OF_BOUNDS)?;
     let rate = Rate { amount, every, unit };
@@ -111,7 +111,7 @@ fn split_number(text: &str) -> (&str, &str) {
     (number, word.trim_start())
 }
 
-fn whole(digits: &str) -> Result<u64, Mistake> {
+fn parse_integer(digits: &str) -> Result<u64, Mistake> {
     if digits.is_empty() || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
         return Err(MALFORMED);
     }
@@ -120,8 +120,8 @@ fn whole(digits: &str) -> Result<u64, Mistake> {
 
 /// Parses a decimal number into a fraction in lowest terms: `1.5` is 3 tokens in 2 windows.
 fn fraction(number: &str) -> Result<(u64, u64), Mistake> {
-    let Some((before, decimals)) = number.split_once('.') else { return Ok((whole(number)?, 1)) };
-    let mut numerator = whole(&format!("{before}{decimals}"))?;
+    let Some((before, decimals)) = number.split_once('.') else { return Ok((parse_integer(number)?, 1)) };
+    let mut numerator = parse_integer(&format!("{before}{decimals}"))?;
     if decimals.len() == 3 && (1..=3).contains(&before.len()) && !before.starts_with('0') {
         return Err("has a point before three digits, which can mean two things: write 1500/h or 1.5/h, not 1.500/h");
     }

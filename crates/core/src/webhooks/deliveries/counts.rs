@@ -202,13 +202,13 @@ impl Counting<'_> {
 
     /// Adds the deliveries of one interval. `is_complete` is true if no earlier page has counted a part of the
     /// interval.
-    fn add_interval(&mut self, row: &CountsRow, ids: Range<Id>, is_whole: bool) -> Result<(), RowsError> {
+    fn add_interval(&mut self, row: &CountsRow, ids: Range<Id>, is_complete: bool) -> Result<(), RowsError> {
         let CountsRow { counts, wall_ms: (earliest, latest), numbers: (lowest, highest) } = *row;
         if latest < self.time.start || earliest >= self.time.end {
             return Ok(());
         }
         let is_within = self.time.contains(&earliest) && self.time.contains(&latest);
-        if !is_whole || !is_within || (lowest..highest).contains(&self.committed) {
+        if !is_complete || !is_within || (lowest..highest).contains(&self.committed) {
             return self.add_messages(ids);
         }
         STATUSES.into_iter().zip(counts).for_each(|(status, count)| self.add(status, highest, count.into()));

@@ -98,7 +98,7 @@ struct Link<'r> {
     to: &'r Route,
     /// Whether `to` keeps the inbox and all handlers of `from`. If so, a secret that `to` lacks was rotated rather than
     /// moved away.
-    is_whole: bool,
+    inherits_all: bool,
 }
 
 /// A route as newly written, with its links to the stored routes whose events it inherits.
@@ -146,7 +146,7 @@ fn link<'r>(stored: &'r [Route], written: &'r [Route]) -> Vec<Written<'r>> {
             // The default inbox name contains the names of the path's wildcards, so renaming a wildcard renames the
             // inbox.
             let is_renamed = has_path && with_inbox.is_none() && from.has_default_inbox() && to.has_default_inbox();
-            links.push(Link { from, to, is_whole: serves_all && (has_inbox || is_renamed) });
+            links.push(Link { from, to, inherits_all: serves_all && (has_inbox || is_renamed) });
         }
     }
     written.iter().map(|route| Written::new(route, &links)).collect()

@@ -23,7 +23,7 @@ impl KeyedRequest {
     fn message(&self, token: u64, event_type: &str, response: &BufferedResponse) -> Result<NewMessage, String> {
         let listed = self.spec.events.iter().find(|listed| listed.as_str() == event_type);
         let event_type = listed.ok_or("the route doesn't list this type in idempotency.events")?.clone();
-        let body = response.whole().ok_or("the answer is too large")?;
+        let body = response.complete_body().ok_or("the answer is too large")?;
         let event_id = match response.headers.get(EVENT_ID) {
             Some(id) => Name::parse(&String::from_utf8_lossy(id.as_bytes()))
                 .map_err(|error| format!("Onceward-Event-Id {error}"))?,

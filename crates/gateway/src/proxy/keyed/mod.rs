@@ -249,7 +249,7 @@ impl KeyedRequest {
         let body = lease_guard
             .as_ref()
             .and_then(|lease_guard| lease_guard.usage_asked.as_ref())
-            .map_or(body.clone(), |it| it.in_whole(body.clone()));
+            .map_or(body.clone(), |it| it.edit_buffered(body.clone()));
         headers.insert(TOKEN, HeaderValue::from(token));
         headers.insert(header::CONTENT_LENGTH, HeaderValue::from(body.len()));
         // A retry may come from a client that doesn't accept compressed responses.

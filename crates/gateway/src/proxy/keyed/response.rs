@@ -124,7 +124,7 @@ impl BufferedResponse {
     }
 
     /// Returns the body if all of it has been read.
-    pub fn whole(&self) -> Option<&[u8]> {
+    pub fn complete_body(&self) -> Option<&[u8]> {
         self.rest.is_none().then_some(&self.read)
     }
 
@@ -132,7 +132,7 @@ impl BufferedResponse {
     /// a marker.
     pub fn stored(&self) -> Stored {
         let status = self.status.as_u16();
-        let stored = self.whole().zip(kept_headers(&self.headers)).map(|(body, headers)| {
+        let stored = self.complete_body().zip(kept_headers(&self.headers)).map(|(body, headers)| {
             let body = match String::from_utf8(body.to_vec()) {
                 Ok(text) => StoredBody::Text(text),
                 Err(binary) => StoredBody::Binary(binary.into_bytes().into()),

@@ -66,12 +66,12 @@ impl LeaseGuard {
         let mut answer =
             answer.inspect_err(|error| self.report.seen().is_sent = !matches!(error, CallError::NotSent))?;
         self.report.seen().record_head(answer.status(), answer.headers());
-        let (reads_body, is_whole) = (self.reads_body(), answer.body().is_end_stream());
-        self.report.seen().is_whole = is_whole;
+        let (reads_body, is_complete) = (self.reads_body(), answer.body().is_end_stream());
+        self.report.seen().is_complete = is_complete;
         if answer.status() == StatusCode::SWITCHING_PROTOCOLS && self.has_slot {
             // The listener keeps the extensions until the tunnel closes.
             answer.extensions_mut().insert(Arc::new(self));
-        } else if !is_whole && (reads_body || self.has_slot) {
+        } else if !is_complete && (reads_body || self.has_slot) {
             answer = answer.map(|body| Body::new(Watched { body, guard: Some(self), reads_body }));
         }
         Ok(answer)
@@ -121,13 +121,13 @@ impl HttpBody for Watched {
         let polled = ready!(Pin::new(&mut *body).poll_frame(context));
         guard.take_if(|guard| {
             let mut seen = guard.report.seen();
-            seen.is_whole = match polled.as_ref().map(|frame| frame.as_ref().map(Frame::data_ref)) {
+            seen.is_complete = match polled.as_ref().map(|frame| frame.as_ref().map(Frame::data_ref)) {
                 Some(Err(_)) => return true,
                 // Some clients hang up at the last event of a stream, and don't wait for the end of the body.
                 Some(Ok(Some(data))) => (*reads_body && seen.body.read(data)) || body.is_end_stream(),
                 Some(Ok(None)) | None => true,
             };
-            seen.is_whole
+            seen.is_complete
         });
         Poll::Ready(polled)
     }

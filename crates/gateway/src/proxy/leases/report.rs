@@ -25,7 +25,7 @@ pub struct Seen {
     /// Whether the upstream may have received the request.
     pub is_sent: bool,
     /// Whether the response was read to its end.
-    pub is_whole: bool,
+    pub is_complete: bool,
     /// Whether the client disconnected and the gate did not read the rest of the response.
     pub is_cut_off: bool,
     status: Option<StatusCode>,
@@ -106,9 +106,9 @@ impl Seen {
             Some(CostSource::Header) => (self.header, 0, self.status.is_some()),
             // The text of an error response is not model output, and may echo the prompt, so it isn't counted.
             Some(source) if self.status.is_some_and(|status| !status.is_success()) => {
-                (self.body.total(source), 0, self.is_whole)
+                (self.body.total(source), 0, self.is_complete)
             }
-            Some(source) => (self.body.total(source), self.body.unreported(), self.is_whole),
+            Some(source) => (self.body.total(source), self.body.unreported(), self.is_complete),
         };
         // Prompt and reasoning tokens appear only in the reported usage. So a call that was cut off costs at least its
         // estimate, or a client could avoid them by disconnecting.

@@ -15,7 +15,7 @@ pub const FIELD_BYTES_MAX: usize = 8 << 10;
 /// One field of a streamed body, wrapped as a complete body so that the usual parsers can read it.
 #[derive(Debug, PartialEq)]
 pub enum Excerpt {
-    Whole(Vec<u8>),
+    Complete(Vec<u8>),
     /// The field was too long, so its value is replaced by a placeholder.
     Cut(Vec<u8>),
     /// Not even the field's name could be read.
@@ -183,7 +183,7 @@ impl Cutter {
         let is_wanted =
             self.names.iter().any(|name| may_mention(if is_cut { head.unwrap_or(field) } else { field }, name));
         match head {
-            _ if !is_cut => is_wanted.then(|| Excerpt::Whole([start, field, end].concat())),
+            _ if !is_cut => is_wanted.then(|| Excerpt::Complete([start, field, end].concat())),
             Some(head) if delimiter.is_empty() && field.get(head.len()) == Some(&b'{') => None,
             _ if delimiter.len() > 1
                 && !self.has_crlf
@@ -235,7 +235,7 @@ fn the_fields_are_the_same_however_the_body_arrives() {
             let mut cutter = Cutter::new(&headers, vec!["id".to_owned()]).unwrap();
             let chunks = body.as_bytes().chunks(size).chain([&b""[..]]);
             let found: Vec<_> = chunks.flat_map(|chunk| cutter.read(chunk, chunk.is_empty())).collect();
-            assert_eq!(found, [Excerpt::Cut(field.into()), Excerpt::Whole(field.into())], "{kind} {size}");
+            assert_eq!(found, [Excerpt::Cut(field.into()), Excerpt::Complete(field.into())], "{kind} {size}");
         }
     }
 }

@@ -55,7 +55,7 @@ impl LateFields {
             })
         };
         for excerpt in cutter(vec![METHOD_FIELD.to_owned()])?.read(start, false).iter().take(LIMITS_MAX) {
-            if let Excerpt::Whole(field) = excerpt {
+            if let Excerpt::Complete(field) = excerpt {
                 context.follow_method_field(found, field)?;
             }
         }
@@ -118,8 +118,8 @@ impl LateFields {
             self.names.iter().any(|name| read(body, name) != read(&[], name))
         };
         match excerpt {
-            Excerpt::Whole(field) | Excerpt::Cut(field) if !is_wanted(&field) => return Ok(()),
-            Excerpt::Whole(field) if self.seen.len() < LIMITS_MAX => self.seen.push(field),
+            Excerpt::Complete(field) | Excerpt::Cut(field) if !is_wanted(&field) => return Ok(()),
+            Excerpt::Complete(field) if self.seen.len() < LIMITS_MAX => self.seen.push(field),
             _ => {
                 return Err(self.invalid(&format!(
                     "must be one plain field of less than {FIELD_BYTES_MAX} bytes, between plain boundaries"

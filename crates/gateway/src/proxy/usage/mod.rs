@@ -32,7 +32,7 @@ pub struct UsageInjector(Arc<OnceLock<bool>>);
 
 impl UsageInjector {
     /// Adds the option to a buffered body. A body that doesn't need it is returned unchanged.
-    pub fn in_whole(&self, body: Bytes) -> Bytes {
+    pub fn edit_buffered(&self, body: Bytes) -> Bytes {
         let mut edited = Vec::with_capacity(body.len() + GROWTH_BYTES_MAX);
         RequestEditor::new(self.0.clone()).edit(&body, &mut edited);
         if self.0.get() == Some(&true) { edited.into() } else { body }
@@ -82,7 +82,7 @@ mod tests {
     async fn edit(text: &str) -> (Value, Option<bool>) {
         let asked = UsageInjector::default();
         let read = |text: &[u8]| serde_json::from_slice(text).unwrap_or(Value::Null);
-        let whole = (read(&asked.in_whole(text.to_owned().into())), asked.0.get().copied());
+        let whole = (read(&asked.edit_buffered(text.to_owned().into())), asked.0.get().copied());
         for body in [in_chunks(text, 1), in_chunks(text, 7), Body::from(text.to_owned())] {
             let asked = UsageInjector::default();
             let body = asked.in_passing(body);

@@ -65,7 +65,7 @@ impl Token {
         }
     }
 
-    fn whole(&self) -> Option<&[u8]> {
+    fn complete(&self) -> Option<&[u8]> {
         (self.0.len() <= TOKEN_BYTES_MAX).then_some(&self.0)
     }
 }
@@ -81,7 +81,7 @@ impl Scanner {
         self.count(byte);
         match (self.state, byte) {
             (ScannerState::Text, b'"') => {
-                self.emit(self.token.whole().map_or(Value::Other, Value::Text), found);
+                self.emit(self.token.complete().map_or(Value::Other, Value::Text), found);
                 (self.state, self.is_after_colon) = (ScannerState::Between, false);
             }
             (ScannerState::Text | ScannerState::Escape, _) => {
@@ -94,7 +94,7 @@ impl Scanner {
             }
             (ScannerState::Word, _) if is_in_word => self.token.push(byte),
             (ScannerState::Word, _) => {
-                self.emit(self.token.whole().map_or(Value::Other, Value::Word), found);
+                self.emit(self.token.complete().map_or(Value::Other, Value::Word), found);
                 (self.state, self.is_after_colon) = (ScannerState::Between, false);
                 self.read(byte, found);
             }

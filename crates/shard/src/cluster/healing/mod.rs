@@ -35,7 +35,7 @@ pub(crate) async fn run(node: Arc<LocalNode>, router: Arc<Router>) {
     let mut may_have_old_files = router.context.me.generation > Generation(0);
     loop {
         sleep(POLL_INTERVAL).await;
-        if may_have_old_files && is_whole(&router) {
+        if may_have_old_files && is_replacement_complete(&router) {
             may_have_old_files = false;
             let store = node.config.store.clone();
             if let Err(error) = blocking(move || store.integrity().delete_quarantined()).await {
@@ -49,7 +49,7 @@ pub(crate) async fn run(node: Arc<LocalNode>, router: Arc<Router>) {
 }
 
 /// Returns whether this generation of the node has replaced its predecessor in all shards.
-fn is_whole(router: &Router) -> bool {
+fn is_replacement_complete(router: &Router) -> bool {
     let me = router.context.me;
     let mut records = replacing::registry(router).into_iter();
     records.any(|it| (it.entry.id, it.entry.generation, it.replace) == (me.node, me.generation, ReplaceState::No))

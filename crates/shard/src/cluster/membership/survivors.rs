@@ -50,7 +50,7 @@ pub struct ShardSurvivors {
     /// The nodes that had a voter of the shard, and whose directories are damaged or didn't survive.
     pub missing: BTreeSet<NodeId>,
     /// Whether the best replica has every acknowledged write. That requires that the missing voters were no majority.
-    pub is_whole: bool,
+    pub is_complete: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -207,7 +207,7 @@ impl ShardSurvivors {
             best: Some(best),
             newer_keys: None,
             missing: voters.iter().flatten().filter(is_missing).map(|voter| voter.node).collect(),
-            is_whole: best.lost_rows == LostRows::None
+            is_complete: best.lost_rows == LostRows::None
                 && voters.iter().all(|set| set.iter().filter(is_missing).count() <= set.len() / 2),
         });
         let newest_with = |lost_max| {
@@ -215,7 +215,7 @@ impl ShardSurvivors {
             fit.max_by_key(|it| it.best.map(|it| (it.term, it.index, Reverse(it.lost_rows), !it.is_damaged)))
         };
         newest_with(LostRows::None)
-            .filter(|it| it.is_whole)
+            .filter(|it| it.is_complete)
             .or_else(|| {
                 let newest = newest_with(LostRows::LimitsAndWebhooks)?.best;
                 newest_with(LostRows::SomeKeys)
@@ -226,7 +226,7 @@ impl ShardSurvivors {
                 best: None,
                 newer_keys: None,
                 missing: layout.voters(shard).into_iter().collect(),
-                is_whole: false,
+                is_complete: false,
             })
     }
 }

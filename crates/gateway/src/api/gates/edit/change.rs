@@ -32,7 +32,7 @@ impl Change<'_> {
     /// Returns whether the edit removes a secret of the stored route in a way that is not a rotation, because the
     /// secret may belong to another handler.
     fn splits_off(&self, secret: u32) -> bool {
-        let Link { from, to, is_whole } = self.link;
+        let Link { from, to, inherits_all: is_whole } = self.link;
         let has_no_candidate =
             self.own.added.is_empty() && from.secrets.candidates(secret).is_some_and(|it| it.is_empty());
         !from.secrets.line(secret).any(|it| to.has(it))
@@ -57,7 +57,7 @@ impl Change<'_> {
     /// Returns the secrets that may later replace one that the route still has. Returns `None` if the stored route has
     /// neither that secret nor a predecessor of it.
     pub(super) fn candidates_of_kept(&self, secret: u32) -> Option<Candidates> {
-        let Link { from, to, is_whole } = self.link;
+        let Link { from, to, inherits_all: is_whole } = self.link;
         let leads_to_it = |it: &u32| to.secrets.line(*it).any(|next| next == secret);
         let known = if from.has(secret) { secret } else { from.secrets.present.iter().copied().find(leads_to_it)? };
         // If another route is given the secret, only those that it gets too belong to the same subscriber.
@@ -69,7 +69,7 @@ impl Change<'_> {
     /// Returns the secrets that may sign in place of one that the route no longer has. Returns `None` if the stored
     /// route doesn't know that secret.
     pub(super) fn candidates_of_lost(&self, secret: u32) -> Option<Candidates> {
-        let Link { from, to, is_whole } = self.link;
+        let Link { from, to, inherits_all: is_whole } = self.link;
         let last = from.secrets.line(secret).last()?;
         let is_taken = || self.takers(last).next().is_some();
         let before = match from.secrets.candidates(last)? {
