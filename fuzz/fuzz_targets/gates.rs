@@ -34,7 +34,7 @@ use onceward_gateway::{
 };
 use onceward_settings::{Override, Sources, load};
 
-static APIS: LazyLock<Upstreams> = LazyLock::new(|| {
+static UPSTREAMS: LazyLock<Upstreams> = LazyLock::new(|| {
     let allowed = Override { name: "gates.upstreams".to_owned(), value: "[\"http://127.0.0.1:*\"]".to_owned() };
     Upstreams::new(&load(&Sources { overrides: vec![allowed], ..Sources::default() }).expect("the settings are right"))
         .expect("they name no file")
@@ -80,11 +80,13 @@ impl Parts for Request<'_> {
 fuzz_target!(|input: &[u8]| {
     let Ok(input) = str::from_utf8(input) else { return };
     let (request, written) = input.split_once("\n\n").unwrap_or((input, ""));
-    LazyLock::force(&APIS);
+    LazyLock::force(&UPSTREAMS);
     assert_bounded(memory_bytes_max(input.as_bytes()), || {
         let request = Request::read(request);
         let secrets = Secrets { vault: &Vault::default(), stored: None, masks: Masks(None), format: Format::NEWEST };
-        if let Ok(gate) = body::parse(&APIS, secrets, &GateName::parse("shop").expect("a name"), written.as_bytes()) {
+        if let Ok(gate) =
+            body::parse(&UPSTREAMS, secrets, &GateName::parse("shop").expect("a name"), written.as_bytes())
+        {
             assert!(gate.check().is_empty());
             assert_eq!(codec::decode::<GateSpec>(&codec::encode(&gate)).as_ref(), Ok(&gate));
             for route in &gate.routes {

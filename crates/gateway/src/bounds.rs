@@ -16,10 +16,10 @@ pub const SERVER_LOGGED_EVERY: Duration = Duration::from_secs(10);
 pub const RESPONSE_HEADERS_MAX: usize = 256;
 
 /// How long an idle connection to an upstream is kept. Common servers close idle connections after 2 s or more.
-pub const API_IDLE_TIMEOUT: Duration = Duration::from_millis(1_500);
+pub const UPSTREAM_IDLE_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// The TCP keepalive time of upstream connections, which detects a host that has disappeared.
-pub const API_KEEPALIVE: Duration = Duration::from_secs(15);
+pub const UPSTREAM_KEEPALIVE: Duration = Duration::from_secs(15);
 
 /// The most bytes of response headers, names and values, that are stored for an idempotency key. A content security
 /// policy alone may take several kB.

@@ -265,11 +265,11 @@ fn holding(body: Body, in_use: Arc<()>) -> impl HttpBody<Data = Bytes, Error = a
 
 /// Copies bytes in both directions after the client and the upstream have switched protocols. `first` holds the bytes
 /// that were already read from the client.
-async fn tunnel(client: &mut (impl AsyncRead + AsyncWrite + Unpin), first: Bytes, api: OnUpgrade) {
+async fn tunnel(client: &mut (impl AsyncRead + AsyncWrite + Unpin), first: Bytes, upstream: OnUpgrade) {
     let passing = async {
-        let mut api = TokioIo::new(api.await.ok()?);
-        api.write_all(&first).await.ok()?;
-        copy_bidirectional(client, &mut api).await.ok()
+        let mut upstream = TokioIo::new(upstream.await.ok()?);
+        upstream.write_all(&first).await.ok()?;
+        copy_bidirectional(client, &mut upstream).await.ok()
     };
     // Ignore the result: either side may end the tunnel at any time, in any way.
     let _ = passing.await;

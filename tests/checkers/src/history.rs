@@ -37,7 +37,7 @@ pub enum Record {
     Recovery(Recovery),
     LastingFault(LastingFault),
     Saturation(Saturation),
-    ApiCall(ApiCall),
+    ApiCall(UpstreamCall),
     Replica(Replica),
     Restore(Restore),
     WallClock(WallClock),
@@ -562,7 +562,7 @@ pub struct Delivery {
 
 /// A request with an idempotency key that reached the upstream of a gate.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ApiCall {
+pub struct UpstreamCall {
     pub at_us: u64,
     pub key: String,
 }
@@ -694,7 +694,7 @@ pub struct History {
     pub recoveries: Vec<Recovery>,
     pub lasting_faults: Vec<LastingFault>,
     pub saturations: Vec<Saturation>,
-    pub api_calls: Vec<ApiCall>,
+    pub upstream_calls: Vec<UpstreamCall>,
     pub replicas: Vec<Replica>,
     pub restores: Vec<Restore>,
     pub wall_clocks: Vec<WallClock>,
@@ -746,7 +746,7 @@ impl History {
             Record::Isolation(isolation) => self.isolations.push(isolation),
             Record::Leader(leader) => self.leaders.push(leader),
             Record::Recovery(recovery) => self.recoveries.push(recovery),
-            Record::ApiCall(call) => self.api_calls.push(call),
+            Record::ApiCall(call) => self.upstream_calls.push(call),
             Record::Replica(replica) => self.replicas.push(replica),
             Record::Restore(restore) => self.restores.push(restore),
             Record::WallClock(clock) => self.wall_clocks.push(clock),

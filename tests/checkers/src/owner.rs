@@ -173,7 +173,7 @@ fn fenced_changes_nothing((account, key): &KeyName<'_>, operations: &[&Operation
 /// that call. Returns the number of keys.
 fn gates_call_once(history: &History, verdict: &mut Verdict) -> usize {
     let mut calls: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
-    for call in &history.api_calls {
+    for call in &history.upstream_calls {
         calls.entry(&call.key).or_default().push(call.at_us);
     }
     for (key, times) in calls.iter().filter(|(_, times)| times.len() > 1) {

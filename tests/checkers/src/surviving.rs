@@ -21,14 +21,14 @@ pub fn surviving(history: &History) -> Cow<'_, History> {
     left.operations.retain_mut(|operation| restores.iter().all(|restore| survives(operation, restore)));
 
     // A gate calls its upstream again for a key that the backup lacks.
-    let (late, early): (Vec<_>, Vec<_>) = history.api_calls.iter().partition(|call| may_be_lost(call.at_us));
+    let (late, early): (Vec<_>, Vec<_>) = history.upstream_calls.iter().partition(|call| may_be_lost(call.at_us));
     let mut forgotten: HashSet<&str> = HashSet::new();
     for call in late {
         if !early.iter().any(|other| other.key == call.key && other.at_us < call.at_us) {
             forgotten.insert(&call.key);
         }
     }
-    left.api_calls.retain(|call| !forgotten.contains(call.key.as_str()));
+    left.upstream_calls.retain(|call| !forgotten.contains(call.key.as_str()));
     left.operations
         .retain(|operation| !matches!(&operation.call, Call::Pay { key } if forgotten.contains(key.as_str())));
 

@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use onceward_checkers::history::{ApiCall, Delivery, Record};
+use onceward_checkers::history::{Delivery, Record, UpstreamCall};
 use onceward_tests::{
     client::{Api, ApiResponse},
     draw::Draw,
@@ -30,7 +30,7 @@ const RECEIVERS: usize = 3;
 /// Deliveries are recorded within this time.
 const POLL: Duration = Duration::from_millis(250);
 /// How long the upstream takes for a request: long enough that nodes die meanwhile.
-const API_TAKES: Duration = Duration::from_millis(50);
+const UPSTREAM_LATENCY: Duration = Duration::from_millis(50);
 /// The longest time for which a receiver misbehaves. It is much shorter than the schedule of retries in these runs.
 const TROUBLE_MS_MAX: u64 = 2_500;
 
@@ -59,7 +59,7 @@ impl Receivers {
         }
         let urls = receivers.iter().map(|receiver| receiver.url("")).collect();
         let api = Receiver::start_on(host).await;
-        api.behave_by_default(Behaviour::Count(API_TAKES));
+        api.behave_by_default(Behaviour::Count(UPSTREAM_LATENCY));
         let (api, operator) = (Arc::new(api), Arc::new(Receiver::start_on(host).await));
         let app = Arc::new(Receiver::start_on(host).await);
         let app_state = Arc::<parking_lot::Mutex<events::App>>::default();
@@ -76,7 +76,7 @@ impl Receivers {
         }
     }
 
-    pub fn api_url(&self) -> String {
+    pub fn upstream_url(&self) -> String {
         self.api.url("")
     }
 
@@ -171,7 +171,7 @@ impl Receivers {
             }
             for call in self.api.news(&mut calls) {
                 let key = call.path.trim_start_matches('/').to_owned();
-                recorder.record(Record::ApiCall(ApiCall { at_us: recorder.at_us(call.at), key }));
+                recorder.record(Record::ApiCall(UpstreamCall { at_us: recorder.at_us(call.at), key }));
             }
             for got in self.app.news(&mut handed) {
                 recorder.record(Record::HandOver(events::hand_over(recorder.at_us(got.at), &got)));

@@ -132,7 +132,7 @@ async fn play_in(
     recorder: &Recorder,
 ) -> Result<Vec<String>> {
     let receivers = Receivers::start(arena.host()).await;
-    arena.create_gate(&receivers.api_url()).await?;
+    arena.create_gate(&receivers.upstream_url()).await?;
     let delivered = CancellationToken::new();
     let deliveries = tokio::spawn(receivers.clone().record(arena.direct(), recorder.clone(), delivered.clone()));
     let consumer = receivers.clone().consume(arena.direct(), recorder.clone(), options.seed, delivered.clone());

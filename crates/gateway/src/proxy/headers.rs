@@ -145,7 +145,13 @@ pub fn account_header(account: &Account) -> Option<(HeaderName, HeaderValue)> {
 
 /// Builds the headers of the request to the upstream. `read` names the headers that the gate has used for keys, whose
 /// look-alikes are dropped.
-pub fn to_api(head: &Head, read: &[&str], sender: Sender, scheme: &'static str, request_id: &HeaderValue) -> HeaderMap {
+pub fn for_upstream(
+    head: &Head,
+    read: &[&str],
+    sender: Sender,
+    scheme: &'static str,
+    request_id: &HeaderValue,
+) -> HeaderMap {
     let given = &head.headers;
     let mut headers = HeaderMap::with_capacity(given.len() + 8);
     for (name, value) in given {
@@ -240,7 +246,7 @@ mod tests {
         let (head, ()) = request.body(()).expect("valid").into_parts();
         let address = |text: &str| text.parse::<IpAddr>().expect("an address");
         let sender = Sender { peer: address(peer), client: address(client), is_trusted_proxy: peer != client };
-        to_api(&head, &["x-user", "api_key"], sender, "http", &HeaderValue::from_static("id"))
+        for_upstream(&head, &["x-user", "api_key"], sender, "http", &HeaderValue::from_static("id"))
     }
 
     fn all(headers: &HeaderMap, name: &str) -> Vec<String> {

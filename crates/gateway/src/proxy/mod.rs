@@ -91,7 +91,7 @@ use futures::{
     future::{BoxFuture, select},
 };
 use head::Sender;
-use keyed::{ApiRequest, Fingerprints, KeyedRequest};
+use keyed::{BufferedRequest, Fingerprints, KeyedRequest};
 use leases::{LeaseGuard, Leases, Taken};
 use long_bodies::LateFields;
 use onceward_core::{
@@ -293,7 +293,7 @@ impl ProxyState {
         let mut matched = context.find()?;
         added.route = Some(RouteId::of(&gate.name, matched.route));
         if let Some(spec) = &matched.route.receive {
-            let headers = headers::to_api(&head, &[], sender, self.scheme, request_id);
+            let headers = headers::for_upstream(&head, &[], sender, self.scheme, request_id);
             return match Box::pin(Reception { context: &context, found: &matched, spec }.respond(headers, body)).await {
                 Received::Responded(response) => Ok(response),
                 Received::ForUpstream(body) => {
@@ -407,7 +407,7 @@ impl ProxyState {
         let target = self.gateway.target(gate, matched.route)?;
         let key_header = gate.spec.options.key_header.as_deref().map(str::to_ascii_lowercase);
         let read_headers = Vec::from_iter(matched.headers().chain(key_header.as_deref()));
-        let mut headers = headers::to_api(head, &read_headers, sender, self.scheme, request_id);
+        let mut headers = headers::for_upstream(head, &read_headers, sender, self.scheme, request_id);
         headers.extend(headers::overrides(head).map(|(name, value)| (name.clone(), value.clone())));
         if gate.spec.options.host_header == HostHeader::Upstream {
             headers.remove(header::HOST);
@@ -432,7 +432,7 @@ impl ProxyState {
                 Some(read) if read.len() <= body_bytes_max => read,
                 _ => read_whole(body, body_bytes_max, frontend).await.map_err(blame)?,
             };
-            let request = ApiRequest { method: head.method.clone(), uri: head.uri.clone(), headers, body };
+            let request = BufferedRequest { method: head.method.clone(), uri: head.uri.clone(), headers, body };
             let format = self.gateway.api.service.format();
             let request = KeyedRequest {
                 gateway: self.gateway.clone(),

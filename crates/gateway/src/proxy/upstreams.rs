@@ -41,7 +41,7 @@ use super::{
     servers::UpstreamServer,
     silence::Moved,
 };
-use crate::bounds::{API_IDLE_TIMEOUT, API_KEEPALIVE};
+use crate::bounds::{UPSTREAM_IDLE_TIMEOUT, UPSTREAM_KEEPALIVE};
 
 /// The HTTP client for upstreams, with its allow list and its connection pool.
 pub struct Upstreams {
@@ -104,7 +104,7 @@ impl Upstreams {
             allowed: RwLock::default(),
             own_ports: settings.own_ports(),
             tls: Arc::new(Trust::Usual.client_with_file("gates.ca", settings.gates.ca.as_deref())?),
-            pool: Pool::new(API_IDLE_TIMEOUT, settings.http.max_connections as usize),
+            pool: Pool::new(UPSTREAM_IDLE_TIMEOUT, settings.http.max_connections as usize),
         })
     }
 
@@ -221,7 +221,7 @@ impl Upstreams {
         // This timeout is divided among the addresses of a host name.
         tcp.set_connect_timeout(Some(limit));
         // TCP keepalive fails the calls to a host that has disappeared.
-        tcp.set_keepalive(Some(API_KEEPALIVE));
+        tcp.set_keepalive(Some(UPSTREAM_KEEPALIVE));
         let address =
             Uri::builder().scheme(server.0.clone()).authority(server.1.clone()).path_and_query("/").build()?;
         let connecting = HttpsConnector::from((tcp, self.tls.clone())).oneshot(address);

@@ -47,7 +47,7 @@ pub async fn serve(app: Router) -> String {
 }
 
 /// Starts a server that returns `answers` in turn, repeats the last one, and records the requests. Probes don't count.
-pub async fn api(answers: Vec<Scripted>) -> (String, Requests) {
+pub async fn scripted_server(answers: Vec<Scripted>) -> (String, Requests) {
     let requests = Requests::default();
     let seen = requests.clone();
     let handler = async move |uri: Uri, headers: HeaderMap, body: Bytes| {
@@ -205,7 +205,7 @@ async fn once_renews_its_lease_and_may_take_a_key_over() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn checks_have_costs_plans_and_leases_and_messages_have_ids() {
     let cluster = Cluster::builder().start().await;
-    let (busy, _) = api(vec![(503, &[("retry-after", "3600")], "")]).await;
+    let (busy, _) = scripted_server(vec![(503, &[("retry-after", "3600")], "")]).await;
     let onceward = Onceward::new([busy].into_iter().chain(urls(&cluster))).unwrap().with_deadline(DEADLINE);
     let limits = [Limit::new("100 per day", "ann"), Limit::new("5/hour", "ann").cost(3)];
     let first = onceward.check_all(&limits, None).await.unwrap();
@@ -259,7 +259,7 @@ async fn keys_that_share_batches_get_their_own_results_also_if_they_are_large() 
 
 #[tokio::test]
 async fn a_check_has_a_request_id_only_if_the_caller_gives_one() {
-    let (url, requests) = api(vec![(200, &[], r#"{"results": [{"allowed": true}]}"#)]).await;
+    let (url, requests) = scripted_server(vec![(200, &[], r#"{"results": [{"allowed": true}]}"#)]).await;
     let onceward = Onceward::new([url]).unwrap();
     onceward.check("api", "ann").await.unwrap();
     onceward.check_request("api", "ann", "r1").await.unwrap();
@@ -326,7 +326,8 @@ async fn a_dropped_once_leaves_no_key_open() {
 
 #[tokio::test]
 async fn each_retry_and_each_run_of_a_job_sends_the_callers_key_and_the_same_bytes() {
-    let (url, requests) = api(vec![(503, &[], ""), (409, &[], ""), (429, &[], ""), (402, &[], "declined")]).await;
+    let (url, requests) =
+        scripted_server(vec![(503, &[], ""), (409, &[], ""), (429, &[], ""), (402, &[], "declined")]).await;
     for boundary in ["drawn-first", "drawn-second"] {
         let stream = reqwest::Body::wrap(Full::new(Bytes::from(format!("--{boundary}\r\n\r\nfile\r\n--{boundary}--"))));
         let request = http().post(&url).header("Idempotency-Key", "job-7").body(stream);
@@ -346,7 +347,7 @@ async fn a_response_that_no_retry_changes_is_final() {
     const REPLAYED: &[(&str, &str)] = &[("idempotent-replayed", "true")];
     let finals: [Scripted; 3] = [(500, REPLAYED, ""), (429, REPLAYED, ""), (409, &[], r#"{"code": "indeterminate"}"#)];
     for last in finals {
-        let (url, requests) = api(vec![(500, &[], ""), last, (201, &[], "")]).await;
+        let (url, requests) = scripted_server(vec![(500, &[], ""), last, (201, &[], "")]).await;
         assert_eq!(send_once(&http(), http().post(url).build().unwrap(), DEADLINE).await.unwrap().status, last.0);
         let keys: Vec<_> =
             requests.lock().unwrap().iter().map(|request| request.1["idempotency-key"].clone()).collect();

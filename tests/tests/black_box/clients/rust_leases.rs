@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 
 use super::{
     eventually, leases,
-    rust::{DEADLINE, api, serve},
+    rust::{DEADLINE, scripted_server, serve},
 };
 
 const HOUR: Duration = Duration::from_secs(3_600);
@@ -181,7 +181,7 @@ async fn lost_responses_leak_no_slot(onceward: &Onceward, node: Api) {
 #[tokio::test]
 async fn a_degraded_admission_has_no_lease_to_wait_for() {
     const DEGRADED: &str = r#"{"results": [{"allowed": true, "degraded": "allowed"}]}"#;
-    let (url, _) = api(vec![(200, &[], DEGRADED), (503, &[("retry-after", "3600")], "")]).await;
+    let (url, _) = scripted_server(vec![(200, &[], DEGRADED), (503, &[("retry-after", "3600")], "")]).await;
     let reservation = Onceward::new([url]).unwrap().reserve(&[Limit::new("slots", "ann")], HOUR).await.unwrap();
     reservation.settle().await.unwrap();
 }

@@ -23,12 +23,12 @@ enum Expect {
     /// The upstream gets nothing, or this target.
     RefusedOrSeenAs(&'static str),
     /// The upstream gets the request and responds with 405, without CORS headers.
-    ApiRefusesPreflight,
+    UpstreamRefusesPreflight,
     /// The preflight allows PUT with an API key.
     AllowsPreflight,
 }
 
-use Expect::{AllowsPreflight, ApiRefusesPreflight, Passes, Refused, RefusedOrSeenAs};
+use Expect::{AllowsPreflight, Passes, Refused, RefusedOrSeenAs, UpstreamRefusesPreflight};
 
 const LIMITED: Expect = Refused(&[429]);
 const BAD: Expect = Refused(&[400]);
@@ -109,7 +109,7 @@ const CASES: &[Case] = &[
     ("OPTIONS /orders", &[LISTED, ASKS_METHOD, ASKS_HEADER], AllowsPreflight),
     ("OPTIONS /own-cors", &[LISTED, ASKS_METHOD, ASKS_HEADER], AllowsPreflight),
     ("OPTIONS /own-cors", &[UNLISTED, ASKS_METHOD, ASKS_HEADER], Passes),
-    ("OPTIONS /orders", &[UNLISTED, ASKS_METHOD, ASKS_HEADER], ApiRefusesPreflight),
+    ("OPTIONS /orders", &[UNLISTED, ASKS_METHOD, ASKS_HEADER], UpstreamRefusesPreflight),
     ("GET /files/a", &[LISTED], Passes),
     ("GET /files/a", &[UNLISTED], Passes),
     ("GET /own-cors", &[LISTED], Passes),
@@ -152,7 +152,7 @@ async fn check(site: &Site, proxy: &Proxy, (line, headers, expect): Case<'_>) ->
         Passes => status == 200 && target == line.split(' ').nth(1),
         Refused(statuses) => statuses.contains(&status) && target.is_none(),
         RefusedOrSeenAs(seen) => target.map_or(status == 400, |target| target == seen),
-        ApiRefusesPreflight => status == 405 && target.is_some(),
+        UpstreamRefusesPreflight => status == 405 && target.is_some(),
         AllowsPreflight => {
             matches!(status, 200 | 204)
                 && response.lists("access-control-allow-methods", "PUT")

@@ -8,7 +8,7 @@ use onceward_core::{
     system::Gate,
 };
 
-use super::{ApiRequest, hex};
+use super::{BufferedRequest, hex};
 use crate::proxy::multipart;
 
 /// A request's fingerprint in both versions. Format 2 hashes only the method, target and body, and later formats add
@@ -21,8 +21,14 @@ pub struct Fingerprints {
 
 impl Fingerprints {
     /// Computes both fingerprints. `overrides` are the methods named in the request's method override headers.
-    pub fn of(gate: &Gate, host: &str, request: &ApiRequest, overrides: &[String], format: Format) -> Fingerprints {
-        let ApiRequest { method, uri, headers, body } = request;
+    pub fn of(
+        gate: &Gate,
+        host: &str,
+        request: &BufferedRequest,
+        overrides: &[String],
+        format: Format,
+    ) -> Fingerprints {
+        let BufferedRequest { method, uri, headers, body } = request;
         let methods = overrides.iter().fold(Cow::Borrowed(method.as_str()), |all, it| format!("{all} {it}").into());
         let (method, target) = (methods.as_bytes(), uri.path_and_query().map_or("/", |target| target.as_str()));
         let of_format_2 = hash([method, target.as_bytes(), body]);

@@ -57,7 +57,7 @@ const PATH_CHARS_KEPT: usize = 200;
 const RETRY_BACKOFF: Duration = Duration::from_millis(100);
 
 /// A request to the upstream, with its body buffered.
-pub struct ApiRequest {
+pub struct BufferedRequest {
     pub method: Method,
     pub uri: Uri,
     pub headers: HeaderMap,
@@ -77,7 +77,7 @@ pub struct KeyedRequest {
     pub(super) target: Target,
     /// The idle timeout within the upstream's response body.
     pub idle_timeout: Duration,
-    pub request: ApiRequest,
+    pub request: BufferedRequest,
 }
 
 type Client = oneshot::Sender<Result<Response, Problem>>;
@@ -244,7 +244,7 @@ impl KeyedRequest {
     }
 
     async fn call(&self, token: u64, lease_guard: Option<LeaseGuard>) -> Result<BufferedResponse, CallError> {
-        let ApiRequest { method, uri, headers, body } = &self.request;
+        let BufferedRequest { method, uri, headers, body } = &self.request;
         let mut headers = headers.clone();
         let body = lease_guard
             .as_ref()
