@@ -248,12 +248,12 @@ mod tests {
     use super::*;
 
     #[derive(Default)]
-    struct Hands {
+    struct ManualClock {
         monotonic_us: AtomicU64,
         wall_ms: AtomicU64,
     }
 
-    impl Clock for Hands {
+    impl Clock for ManualClock {
         fn monotonic_us(&self) -> u64 {
             self.monotonic_us.load(Ordering::Relaxed)
         }
@@ -265,26 +265,26 @@ mod tests {
 
     #[test]
     fn a_clock_lives_by_what_it_receives_and_a_jump_of_the_wall_clock_changes_nothing() {
-        let hands = Arc::new(Hands::default());
-        let clock = GroupClock::new(hands.clone(), None);
+        let manual_clock = Arc::new(ManualClock::default());
+        let clock = GroupClock::new(manual_clock.clone(), None);
         assert_eq!(clock.now(), None);
         clock.received(ShardTime(500));
-        hands.monotonic_us.store(40, Ordering::Relaxed);
-        hands.wall_ms.store(3_600_000, Ordering::Relaxed);
+        manual_clock.monotonic_us.store(40, Ordering::Relaxed);
+        manual_clock.wall_ms.store(3_600_000, Ordering::Relaxed);
         assert_eq!(clock.now(), Some(ShardTime(540)));
         assert_eq!(clock.guess(), ShardTime(540));
     }
 
     #[test]
     fn a_restarted_process_guesses_from_the_pair_and_never_below_the_last_stamp() {
-        let hands = Arc::new(Hands::default());
-        hands.wall_ms.store(10_000, Ordering::Relaxed);
+        let manual_clock = Arc::new(ManualClock::default());
+        manual_clock.wall_ms.store(10_000, Ordering::Relaxed);
         let pair = ClockPair { stamp: ShardTime(1_000_000), wall_ms: 9_000 };
-        let clock = GroupClock::new(hands.clone(), Some(StoredPair { pair, uptime: None }));
+        let clock = GroupClock::new(manual_clock.clone(), Some(StoredPair { pair, uptime: None }));
         assert_eq!(clock.now(), None);
         assert_eq!(clock.guess(), ShardTime(2_000_000 - PAIR_SLACK_MS * 1_000));
         assert_eq!(clock.downtime(), Some(Downtime { since: pair, until_ms: 10_000 - PAIR_SLACK_MS }));
-        hands.wall_ms.store(0, Ordering::Relaxed);
+        manual_clock.wall_ms.store(0, Ordering::Relaxed);
         clock.seen(ShardTime(1_500_000));
         assert_eq!(clock.guess(), ShardTime(1_500_000), "a wall clock set back adds nothing");
         clock.adopt(ShardTime(1_500_000));
@@ -321,14 +321,14 @@ mod tests {
 
     #[test]
     fn pairs_are_taken_once_a_second_and_only_of_a_living_clock() {
-        let hands = Arc::new(Hands::default());
-        let clock = GroupClock::new(hands.clone(), None);
+        let manual_clock = Arc::new(ManualClock::default());
+        let clock = GroupClock::new(manual_clock.clone(), None);
         assert_eq!(clock.due_pair(), None);
         clock.adopt(ShardTime(7));
         assert!(clock.due_pair().is_some());
-        hands.monotonic_us.store(PAIR_EVERY_US - 1, Ordering::Relaxed);
+        manual_clock.monotonic_us.store(PAIR_EVERY_US - 1, Ordering::Relaxed);
         assert_eq!(clock.due_pair(), None);
-        hands.monotonic_us.store(PAIR_EVERY_US, Ordering::Relaxed);
+        manual_clock.monotonic_us.store(PAIR_EVERY_US, Ordering::Relaxed);
         assert_eq!(
             clock.due_pair().map(|it| it.pair),
             Some(ClockPair { stamp: ShardTime(7 + PAIR_EVERY_US), wall_ms: 0 })
@@ -337,8 +337,8 @@ mod tests {
 
     #[test]
     fn a_pair_that_is_ahead_of_what_comes_in_is_replaced_with_it() {
-        let hands = Arc::new(Hands::default());
-        let clock = GroupClock::new(hands.clone(), None);
+        let manual_clock = Arc::new(ManualClock::default());
+        let clock = GroupClock::new(manual_clock.clone(), None);
         clock.received(ShardTime(3_600_000_000));
         assert!(clock.due_pair().is_some());
         clock.received(ShardTime(3_600_000_000 - PAIR_AHEAD_MAX_US));
@@ -349,7 +349,7 @@ mod tests {
 
     #[test]
     fn an_estimate_that_comes_behind_an_entry_changes_nothing() {
-        let clock = GroupClock::new(Arc::new(Hands::default()), None);
+        let clock = GroupClock::new(Arc::new(ManualClock::default()), None);
         clock.received(ShardTime(5));
         clock.adopt(ShardTime(3_600_000_000));
         assert_eq!(clock.now(), Some(ShardTime(5)));

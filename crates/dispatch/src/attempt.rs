@@ -250,10 +250,10 @@ impl Node {
 
     /// Forwards an inbox event to its upstream. Returns the response, and whether the upstream may have received the
     /// event.
-    async fn hand_on(&self, inbox: &Inbox, event: InboxEvent) -> (AttemptResponse, bool) {
+    async fn forward_to_upstream(&self, inbox: &Inbox, event: InboxEvent) -> (AttemptResponse, bool) {
         let began = Instant::now();
         let response = match &self.config.upstreams {
-            Some(upstreams) => upstreams.hand_on(inbox, event).await,
+            Some(upstreams) => upstreams.forward(inbox, event).await,
             None => Err(Unanswered::unsent("this node has no gates")),
         };
         let timed = AttemptResponse { took: began.elapsed(), ..AttemptResponse::default() };
@@ -308,7 +308,7 @@ impl Node {
             Outgoing::ToUpstream(inbox, request) => {
                 drop(delivery.payload);
                 let event = InboxEvent { message: item.message, tries: delivery.tries, request, timestamp_s };
-                span.around(self.hand_on(&inbox, event)).await
+                span.around(self.forward_to_upstream(&inbox, event)).await
             }
         };
         self.stats.record_attempt(&answered);

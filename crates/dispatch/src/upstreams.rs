@@ -15,7 +15,7 @@ pub trait Upstreams: Debug + Send + Sync + 'static {
 
     /// Signs an event and sends it to the upstream. Returns the response with the start of its body, or the reason why
     /// there is none.
-    fn hand_on<'a>(&'a self, inbox: &'a Inbox, event: InboxEvent)
+    fn forward<'a>(&'a self, inbox: &'a Inbox, event: InboxEvent)
     -> BoxFuture<'a, Result<Response<Bytes>, Unanswered>>;
 }
 

@@ -7,7 +7,7 @@ use futures::{FutureExt, future::join_all};
 use onceward_dispatch::{Sender, SystemResolver};
 use onceward_gateway::{
     envoy::{RateLimiter, domains::Domains},
-    proxy::{Proxy, receiving::hand_on::GateUpstreams},
+    proxy::{Proxy, receiving::forward::GateUpstreams},
 };
 use onceward_http::tls::KeyPair;
 use onceward_http::{Frontend, Listener};

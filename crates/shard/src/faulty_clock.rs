@@ -22,12 +22,12 @@ pub struct ClockFaults {
 pub struct FaultyClock<C = SystemClock> {
     true_clock: C,
     wall_offset_ms: AtomicI64,
-    hand: Mutex<Hand>,
+    drift: Mutex<Drift>,
 }
 
 /// The true and the reported monotonic time at the last change of the drift rate, and the rate since then.
 #[derive(Debug, Clone, Copy)]
-struct Hand {
+struct Drift {
     true_us: u64,
     shown_us: u64,
     rate_ppm: i64,
@@ -35,7 +35,7 @@ struct Hand {
 
 const MILLION: u64 = 1_000_000;
 
-impl Hand {
+impl Drift {
     fn at(self, true_us: u64) -> u64 {
         let rate = MILLION.saturating_add_signed(self.rate_ppm);
         let passed = u128::from(true_us.saturating_sub(self.true_us)) * u128::from(rate) / u128::from(MILLION);
@@ -50,24 +50,24 @@ impl<C: Clock> FaultyClock<C> {
 
     pub fn new(true_clock: C) -> FaultyClock<C> {
         let true_us = true_clock.monotonic_us();
-        let hand = Mutex::new(Hand { true_us, shown_us: true_us, rate_ppm: 0 });
-        FaultyClock { true_clock, wall_offset_ms: AtomicI64::new(0), hand }
+        let drift = Mutex::new(Drift { true_us, shown_us: true_us, rate_ppm: 0 });
+        FaultyClock { true_clock, wall_offset_ms: AtomicI64::new(0), drift }
     }
 
     pub fn set(&self, faults: ClockFaults) {
         self.wall_offset_ms.store(faults.wall_offset_ms, Ordering::Relaxed);
         let rate_ppm = faults.monotonic_rate_ppm.clamp(-Self::RATE_PPM_MAX, Self::RATE_PPM_MAX);
-        let mut hand = self.hand.lock();
+        let mut drift = self.drift.lock();
         // Read the time under the lock. With a reading older than another thread's, the clock could go backwards.
         let true_us = self.true_clock.monotonic_us();
-        *hand = Hand { true_us, shown_us: hand.at(true_us), rate_ppm };
+        *drift = Drift { true_us, shown_us: drift.at(true_us), rate_ppm };
     }
 }
 
 impl<C: Clock> Clock for FaultyClock<C> {
     fn monotonic_us(&self) -> u64 {
-        let hand = self.hand.lock();
-        hand.at(self.true_clock.monotonic_us())
+        let drift = self.drift.lock();
+        drift.at(self.true_clock.monotonic_us())
     }
 
     fn wall_ms(&self) -> u64 {
@@ -88,9 +88,9 @@ mod tests {
     use super::*;
 
     #[derive(Clone, Default)]
-    struct Hands(Arc<AtomicU64>);
+    struct ManualClock(Arc<AtomicU64>);
 
-    impl Clock for Hands {
+    impl Clock for ManualClock {
         fn monotonic_us(&self) -> u64 {
             self.0.load(Ordering::Relaxed)
         }
@@ -102,10 +102,10 @@ mod tests {
 
     #[test]
     fn a_rate_holds_from_when_it_is_set_and_the_clock_never_goes_back() {
-        let hands = Hands::default();
-        let clock = FaultyClock::new(hands.clone());
+        let true_clock = ManualClock::default();
+        let clock = FaultyClock::new(true_clock.clone());
         let after = |true_us: u64, monotonic_rate_ppm: i64| {
-            hands.0.store(true_us, Ordering::Relaxed);
+            true_clock.0.store(true_us, Ordering::Relaxed);
             clock.set(ClockFaults { monotonic_rate_ppm, ..ClockFaults::default() });
             clock.monotonic_us()
         };
@@ -118,7 +118,7 @@ mod tests {
 
     #[test]
     fn a_wall_clock_is_off_by_what_it_is_told_and_never_before_its_epoch() {
-        let clock = FaultyClock::new(Hands::default());
+        let clock = FaultyClock::new(ManualClock::default());
         let off = |wall_offset_ms| {
             clock.set(ClockFaults { wall_offset_ms, ..ClockFaults::default() });
             clock.wall_ms()

@@ -45,7 +45,7 @@ pub enum Record {
     Closed(Closed),
     Start(Start),
     Members(Members),
-    HandOver(HandOver),
+    HandOver(ForwardedEvent),
     Founded { format: u64 },
 }
 
@@ -569,7 +569,7 @@ pub struct UpstreamCall {
 
 /// An inbound webhook event that a gate forwarded to its upstream.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct HandOver {
+pub struct ForwardedEvent {
     pub at_us: u64,
     pub event_id: String,
     pub message_id: String,
@@ -702,7 +702,7 @@ pub struct History {
     pub closed: Vec<Closed>,
     pub starts: Vec<Start>,
     pub members: Vec<Members>,
-    pub hand_overs: Vec<HandOver>,
+    pub forwarded_events: Vec<ForwardedEvent>,
 }
 
 impl History {
@@ -754,7 +754,7 @@ impl History {
             Record::Threshold(threshold) => self.thresholds.push(threshold),
             Record::Start(start) => self.starts.push(start),
             Record::Members(members) => self.members.push(members),
-            Record::HandOver(hand_over) => self.hand_overs.push(hand_over),
+            Record::HandOver(hand_over) => self.forwarded_events.push(hand_over),
         }
     }
 

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
-    history::{Call, HandOver, History, Operation, Reply},
+    history::{Call, ForwardedEvent, History, Operation, Reply},
     surviving,
     time::seconds,
     verdict::{Checker, Verdict},
@@ -19,7 +19,7 @@ pub(crate) struct Received;
 struct Event<'h> {
     /// The calls that sent the event, each with the number of its copy and whether the signature was forged.
     sent: Vec<(&'h Operation, u64, bool)>,
-    hand_overs: Vec<&'h HandOver>,
+    forwarded: Vec<&'h ForwardedEvent>,
 }
 
 /// Returns the message id in a 200 response, and whether the response marks the event as a duplicate.
@@ -37,8 +37,8 @@ fn events(history: &History) -> BTreeMap<&str, Event<'_>> {
             events.entry(event_id).or_default().sent.push((operation, *copy, *forged));
         }
     }
-    for hand_over in &history.hand_overs {
-        events.entry(&hand_over.event_id).or_default().hand_overs.push(hand_over);
+    for hand_over in &history.forwarded_events {
+        events.entry(&hand_over.event_id).or_default().forwarded.push(hand_over);
     }
     events
 }
@@ -60,7 +60,7 @@ impl Event<'_> {
     }
 
     fn is_owed(&self) -> bool {
-        self.acknowledged_us().is_some() && !self.hand_overs.iter().any(|it| it.accepted)
+        self.acknowledged_us().is_some() && !self.forwarded.iter().any(|it| it.accepted)
     }
 
     fn violations(&self) -> Vec<String> {
@@ -72,9 +72,9 @@ impl Event<'_> {
                 _ => {}
             }
         }
-        let ids = self.answers().map(|(_, id, _)| id).chain(self.hand_overs.iter().map(|it| &it.message_id));
+        let ids = self.answers().map(|(_, id, _)| id).chain(self.forwarded.iter().map(|it| &it.message_id));
         let (ids, copies): (BTreeSet<_>, BTreeSet<_>) =
-            (ids.collect(), self.hand_overs.iter().map(|it| it.copy).collect());
+            (ids.collect(), self.forwarded.iter().map(|it| it.copy).collect());
         if ids.len() > 1 || copies.len() > 1 {
             wrong.push(format!("stored more than once, as {ids:?} with the copies {copies:?}"));
         }
@@ -83,7 +83,7 @@ impl Event<'_> {
         if let Some((_, (sent, ..))) = new.find(|(nth, (sent, ..))| *nth > 0 || sent.invoked_us > acknowledged_us) {
             wrong.push(format!("called new at {}, although another copy was stored", seconds(sent.returned_us)));
         }
-        for HandOver { at_us, copy, signed, .. } in &self.hand_overs {
+        for ForwardedEvent { at_us, copy, signed, .. } in &self.forwarded {
             let has_sent = |(sent, number, forged): &(&Operation, u64, bool)| {
                 Some(*number) == *copy && !forged && sent.may_have_applied()
             };
@@ -115,7 +115,7 @@ impl Checker for Received {
         let answers = || events.values().flat_map(Event::answers);
         verdict.judged("events", events.values().filter(|event| event.acknowledged_us().is_some()).count());
         verdict.judged("duplicates", answers().filter(|(.., is_duplicate)| *is_duplicate).count());
-        verdict.judged("hand-overs", history.hand_overs.len());
+        verdict.judged("hand-overs", history.forwarded_events.len());
         verdict.truncated()
     }
 }

@@ -38,7 +38,7 @@ pub fn surviving(history: &History) -> Cow<'_, History> {
     // An event that the backup lacks is stored anew when it comes again.
     let known: HashSet<&String> =
         left.operations.iter().filter_map(|it| Some(received::acknowledgement(it)?.0)).collect();
-    left.hand_overs.retain(|it| !may_be_lost(it.at_us) || known.contains(&it.message_id));
+    left.forwarded_events.retain(|it| !may_be_lost(it.at_us) || known.contains(&it.message_id));
 
     let meets = |restore: &Restore, from_us, until_us| from_us <= restore.formed_us && restore.at_us <= until_us;
     left.isolations.retain(|alone| !restores.iter().any(|restore| meets(restore, alone.from_us, alone.until_us)));

@@ -174,7 +174,7 @@ impl Receivers {
                 recorder.record(Record::ApiCall(UpstreamCall { at_us: recorder.at_us(call.at), key }));
             }
             for got in self.app.news(&mut handed) {
-                recorder.record(Record::HandOver(events::hand_over(recorder.at_us(got.at), &got)));
+                recorder.record(Record::HandOver(events::forwarded_event(recorder.at_us(got.at), &got)));
             }
             for told in self.operator.news(&mut thresholds) {
                 recorder.record(notice(recorder.at_us(told.at), told.id(), &told.body));

@@ -50,7 +50,7 @@ fn records(history: &History) -> impl Iterator<Item = Record> {
         .chain(history.lasting_faults.iter().cloned().map(Record::LastingFault))
         .chain(history.saturations.iter().copied().map(Record::Saturation))
         .chain(history.upstream_calls.iter().cloned().map(Record::ApiCall))
-        .chain(history.hand_overs.iter().cloned().map(Record::HandOver))
+        .chain(history.forwarded_events.iter().cloned().map(Record::HandOver))
         .chain(history.replicas.iter().cloned().map(Record::Replica))
         .chain(history.restores.iter().copied().map(Record::Restore))
         .chain(history.wall_clocks.iter().copied().map(Record::WallClock))

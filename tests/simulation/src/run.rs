@@ -56,7 +56,7 @@ pub const WORKLOADS: [(Workload, f64); 16] = [
     (Workload::Bans, 0.05),
 ];
 /// How many nemesis tasks inject faults at the same time.
-const HANDS: u64 = 2;
+const NEMESIS_TASKS: u64 = 2;
 /// How long after the healing all nodes must be ready.
 const READY_MAX: Duration = Duration::from_secs(60);
 /// How long after that every shard must commit.
@@ -196,14 +196,14 @@ async fn scenario(
 /// Disturbs the cluster as the seed decides, and then heals it.
 async fn torment(controls: &Controls, seed: u64, self_healing: bool) -> Result<(), String> {
     let until = Instant::now() + TORMENT;
-    let mut hands = JoinSet::new();
+    let mut tasks = JoinSet::new();
     if self_healing {
-        hands.spawn(nemesis::spoil_disk(controls.clone(), Draw::new(seed, "disk"), TORMENT / 2));
+        tasks.spawn(nemesis::spoil_disk(controls.clone(), Draw::new(seed, "disk"), TORMENT / 2));
     }
-    for hand in 0..HANDS {
-        hands.spawn(nemesis::torment(controls.clone(), Draw::new(seed, &format!("hand {hand}")), until));
+    for hand in 0..NEMESIS_TASKS {
+        tasks.spawn(nemesis::torment(controls.clone(), Draw::new(seed, &format!("hand {hand}")), until));
     }
-    while let Some(ended) = hands.join_next().await {
+    while let Some(ended) = tasks.join_next().await {
         ended.map_err(|error| format!("a nemesis failed: {error}"))?;
     }
     nemesis::heal(controls);

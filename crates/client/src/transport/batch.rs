@@ -83,7 +83,7 @@ pub(super) async fn send(transport: Arc<Transport>, node: usize, batch: Vec<Wait
         if is_single {
             transport.nodes[node].exchange(request).await
         } else {
-            hand_out(&transport, node, request, &mut open).await
+            dispatch_response_lines(&transport, node, request, &mut open).await
         }
     };
     let outcome = transport.nodes[node].supervise(call_options.timeout, exchange).await;
@@ -99,7 +99,7 @@ pub(super) async fn send(transport: Arc<Transport>, node: usize, batch: Vec<Wait
 
 /// Streams a batch response, and removes each request from `open` and responds to it when its line arrives. Returns the
 /// response for the requests that remain.
-async fn hand_out(
+async fn dispatch_response_lines(
     transport: &Transport,
     node: usize,
     request: RequestBuilder,

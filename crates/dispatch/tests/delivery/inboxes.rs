@@ -43,7 +43,7 @@ impl Upstreams for App {
         Some(InboxLimits { rate: Some(RATE), concurrency: 32, gate_revision: 1 })
     }
 
-    fn hand_on<'a>(&'a self, _: &'a Inbox, event: InboxEvent) -> BoxFuture<'a, Result<Response<Bytes>, Unanswered>> {
+    fn forward<'a>(&'a self, _: &'a Inbox, event: InboxEvent) -> BoxFuture<'a, Result<Response<Bytes>, Unanswered>> {
         Box::pin(async move {
             let body = event.request.body;
             if body.starts_with(b"hang") {

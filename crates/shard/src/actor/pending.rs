@@ -112,7 +112,7 @@ impl Queue {
 
     /// Moves a command from the queue into the log entry, unless its deadline has passed or its caller has stopped
     /// waiting.
-    fn hand_over(&mut self, next: QueuedJob, entry: &mut Entry, now: Instant) {
+    fn move_to_entry(&mut self, next: QueuedJob, entry: &mut Entry, now: Instant) {
         self.shares.give_back(next.caller, next.weight());
         let QueuedJob { job, rows, .. } = next;
         if job.deadline <= now {
@@ -168,12 +168,12 @@ impl Pending {
         // Large commands go first, or a steady stream of small ones would starve them. Their own limit leaves space for
         // small ones.
         while let Some(next) = queue.next_large(&entry) {
-            queue.hand_over(next, &mut entry, now);
+            queue.move_to_entry(next, &mut entry, now);
         }
         while entry.jobs.len() < BATCH_COMMANDS_MAX
             && let Some(next) = queue.next_small(&entry)
         {
-            queue.hand_over(next, &mut entry, now);
+            queue.move_to_entry(next, &mut entry, now);
         }
         entry.jobs
     }

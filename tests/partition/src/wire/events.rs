@@ -7,7 +7,7 @@
 
 use std::collections::BTreeSet;
 
-use onceward_checkers::history::{HandOver, Outcome, Reply};
+use onceward_checkers::history::{ForwardedEvent, Outcome, Reply};
 use onceward_tests::{
     client::{Api, ApiResponse, NoResponse},
     providers::{GITHUB_ID, GITHUB_SIGNATURE, github},
@@ -151,11 +151,11 @@ fn event_id(got: &Delivery) -> String {
     [header(got, GITHUB_ID), header(got, SUBSCRIBER)].concat()
 }
 
-pub fn hand_over(at_us: u64, got: &Delivery) -> HandOver {
+pub fn forwarded_event(at_us: u64, got: &Delivery) -> ForwardedEvent {
     let (event_id, text) = (event_id(got), String::from_utf8_lossy(&got.body));
     let copy = text.split(' ').next().and_then(|number| number.parse().ok());
     let is_own = |signature| secrets_of(&event_id).iter().any(|secret| signature == github(secret, &got.body));
-    HandOver {
+    ForwardedEvent {
         at_us,
         message_id: header(got, MESSAGE_ID).to_owned(),
         copy: copy.filter(|copy| text == body(&event_id, *copy)),

@@ -12,9 +12,9 @@
 mod destination;
 mod event;
 mod format5;
+pub mod forward;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
-pub mod hand_on;
 mod handshake;
 pub mod inboxes;
 mod signer;

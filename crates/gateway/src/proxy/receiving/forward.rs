@@ -56,19 +56,19 @@ impl Upstreams for GateUpstreams {
         })
     }
 
-    fn hand_on<'a>(
+    fn forward<'a>(
         &'a self,
         inbox: &'a Inbox,
         event: InboxEvent,
     ) -> BoxFuture<'a, Result<Response<Bytes>, Unanswered>> {
         Box::pin(async move {
             let gateway = self.0.upgrade().ok_or_else(|| Unanswered::unsent("the node is stopping"))?;
-            hand_on(&gateway, inbox, event).await
+            forward(&gateway, inbox, event).await
         })
     }
 }
 
-async fn hand_on(gateway: &Gateway, inbox: &Inbox, event: InboxEvent) -> Result<Response<Bytes>, Unanswered> {
+async fn forward(gateway: &Gateway, inbox: &Inbox, event: InboxEvent) -> Result<Response<Bytes>, Unanswered> {
     let (gates, (gate, name)) = (gateway.api.service.gates_here(), inbox.names());
     let gates = gates.ok_or_else(|| Unanswered::unsent("this node doesn't know its gates yet"))?;
     let gate = gates.named(gate).ok_or_else(|| Unanswered::unsent(format!("there is no gate {gate}")))?;
