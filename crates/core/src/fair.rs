@@ -4,20 +4,20 @@ use std::collections::{BTreeMap, VecDeque};
 
 /// A fair queue: each caller has its own FIFO queue, and the callers are served round robin.
 #[derive(Debug)]
-pub struct Turns<K, T> {
+pub struct FairQueue<K, T> {
     /// The queue of each caller. Empty queues are removed.
     lines: BTreeMap<K, VecDeque<T>>,
     /// The order in which callers are served. Each caller with queued items appears once.
     order: VecDeque<K>,
 }
 
-impl<K, T> Default for Turns<K, T> {
-    fn default() -> Turns<K, T> {
-        Turns { lines: BTreeMap::new(), order: VecDeque::new() }
+impl<K, T> Default for FairQueue<K, T> {
+    fn default() -> FairQueue<K, T> {
+        FairQueue { lines: BTreeMap::new(), order: VecDeque::new() }
     }
 }
 
-impl<K: Ord + Copy, T> Turns<K, T> {
+impl<K: Ord + Copy, T> FairQueue<K, T> {
     pub fn push(&mut self, caller: K, item: T) {
         let line = self.lines.entry(caller).or_default();
         if line.is_empty() {
@@ -26,13 +26,13 @@ impl<K: Ord + Copy, T> Turns<K, T> {
         line.push_back(item);
     }
 
-    pub fn next_turn(&mut self) -> Option<T> {
-        self.next_turn_if(|_, _| true)
+    pub fn pop(&mut self) -> Option<T> {
+        self.pop_if(|_, _| true)
     }
 
     /// Pops the item of the first caller whose next item satisfies `fits`. Callers that are skipped keep their
     /// position.
-    pub fn next_turn_if(&mut self, mut fits: impl FnMut(K, &T) -> bool) -> Option<T> {
+    pub fn pop_if(&mut self, mut fits: impl FnMut(K, &T) -> bool) -> Option<T> {
         let first = |caller: &K| self.lines.get(caller).and_then(VecDeque::front);
         let position = self.order.iter().position(|caller| first(caller).is_some_and(|item| fits(*caller, item)))?;
         let caller = self.order.remove(position)?;
@@ -103,15 +103,15 @@ mod tests {
 
     #[test]
     fn callers_take_turns_and_one_whose_next_does_not_fit_holds_up_nobody_and_keeps_its_turn() {
-        let mut turns = Turns::default();
+        let mut turns = FairQueue::default();
         for (caller, item) in [(1, 10), (1, 11), (1, 12), (2, 20), (3, 30)] {
             turns.push(caller, item);
         }
-        assert_eq!([(); 3].map(|()| turns.next_turn()), [10, 20, 30].map(Some));
+        assert_eq!([(); 3].map(|()| turns.pop()), [10, 20, 30].map(Some));
         turns.push(2, 21);
-        assert_eq!(turns.next_turn_if(|_, item| *item > 20), Some(21));
-        assert_eq!(turns.next_turn_if(|_, item| *item > 20), None);
-        assert_eq!([(); 3].map(|()| turns.next_turn()), [Some(11), Some(12), None]);
+        assert_eq!(turns.pop_if(|_, item| *item > 20), Some(21));
+        assert_eq!(turns.pop_if(|_, item| *item > 20), None);
+        assert_eq!([(); 3].map(|()| turns.pop()), [Some(11), Some(12), None]);
         assert!(turns.is_empty());
     }
 

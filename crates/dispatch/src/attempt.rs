@@ -157,7 +157,7 @@ impl Node {
     }
 
     async fn prepare(&self, feed: &dyn Feed, delivery: Delivery) -> Result<Ready, Ended> {
-        let _turn = self.permits.turn_to_prepare(delivery.payload_bytes).await;
+        let _turn = self.permits.acquire_for_signing(delivery.payload_bytes).await;
         // Read first, then check leadership: if this node still leads, the read was not stale.
         let now = feed.now().ok_or(Ended::NotLeading)?;
         let found = find(feed, delivery, now).map_err(|error| {

@@ -107,7 +107,7 @@ pub(crate) struct Attempted {
 impl Backoffs {
     /// Lets an attempt start if both the endpoint's adaptive rate and `throttles` allow it. Otherwise returns how long
     /// to wait.
-    pub(crate) fn take_turn(
+    pub(crate) fn try_start(
         &self,
         (endpoint, url): (EndpointKey, &str),
         now: Instant,
@@ -118,7 +118,7 @@ impl Backoffs {
             drop(all);
             return throttles();
         };
-        let turn = backoff.next_turn();
+        let turn = backoff.next_start_at();
         if now < turn {
             // Cap the wait, so that a change of the endpoint's URL is noticed during a long pause.
             return Err((turn - now).min(PAUSE_DEFAULT));
@@ -197,7 +197,7 @@ impl Backoff {
         now < self.resumes_at || (now < self.limited_until && self.doublings(now) < DOUBLINGS_MAX)
     }
 
-    fn next_turn(&self) -> Instant {
+    fn next_start_at(&self) -> Instant {
         let spaced = self.last_start.map(|last| last + Duration::from_secs_f64(1.0 / self.rate));
         spaced.map_or(self.resumes_at, |spaced| spaced.max(self.resumes_at))
     }

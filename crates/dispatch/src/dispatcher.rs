@@ -338,8 +338,8 @@ impl Dispatcher {
         for health in EndpointHealth::ALL {
             while may_start && self.scheduler.is_anyone_waiting(health) {
                 let Some(permit) = self.permit(health, myself) else { break };
-                let Some(endpoint) = self.scheduler.next_turn(health) else { break };
-                if let Some(delivery) = self.take_turn(endpoint)? {
+                let Some(endpoint) = self.scheduler.next_ready(health) else { break };
+                if let Some(delivery) = self.try_start_next(endpoint)? {
                     self.start(delivery, permit, myself);
                 }
                 self.scheduler.settle(endpoint);
@@ -379,7 +379,7 @@ impl Dispatcher {
 
     /// Returns the endpoint's next due delivery and marks it as running, unless a concurrency limit or a rate limit
     /// says to wait.
-    fn take_turn(&mut self, endpoint: EndpointKey) -> Result<Option<Delivery>, RowsError> {
+    fn try_start_next(&mut self, endpoint: EndpointKey) -> Result<Option<Delivery>, RowsError> {
         self.refresh(endpoint)?;
         self.follow_route(endpoint);
         self.probe(endpoint)?;
@@ -394,7 +394,7 @@ impl Dispatcher {
         let Some(queue) = self.scheduler.get(endpoint) else { return Ok(None) };
         let url = queue.url.clone();
         let throttles = || throttle(&mut self.apps, queue, endpoint.app, self.leads_since, now);
-        if let Err(wait) = self.node.backoffs.take_turn((endpoint, &url), now, throttles) {
+        if let Err(wait) = self.node.backoffs.try_start((endpoint, &url), now, throttles) {
             queue.pause(now + wait);
             return Ok(None);
         }

@@ -193,8 +193,8 @@ impl EndpointQueue {
         if self.inbox.is_none() || self.due_at.is_none() {
             return false;
         }
-        let is_time = self.probes.take_turn(Instant::now());
-        self.schedule_at(self.probes.turn_at);
+        let is_time = self.probes.try_start(Instant::now());
+        self.schedule_at(self.probes.next_probe_at);
         is_time && self.running_probe().is_none()
     }
 

@@ -86,7 +86,7 @@ impl Permits {
     }
 
     /// Waits until a payload of this size may be read and signed. The caller holds the returned permit while doing so.
-    pub(crate) async fn turn_to_prepare(&self, payload_bytes: usize) -> Option<SemaphorePermit<'_>> {
+    pub(crate) async fn acquire_for_signing(&self, payload_bytes: usize) -> Option<SemaphorePermit<'_>> {
         if payload_bytes <= LARGE_PAYLOAD_BYTES {
             return None;
         }
@@ -147,7 +147,7 @@ mod tests {
     #[test]
     fn large_payloads_are_prepared_one_at_a_time_and_small_ones_meanwhile() {
         let permits = Permits::new(8);
-        let turn = |bytes| permits.turn_to_prepare(bytes).now_or_never();
+        let turn = |bytes| permits.acquire_for_signing(bytes).now_or_never();
         let first = turn(LARGE_PAYLOAD_BYTES + 1).expect("nobody else has it");
         assert!(turn(LARGE_PAYLOAD_BYTES + 1).is_none());
         assert!(turn(LARGE_PAYLOAD_BYTES).is_some());

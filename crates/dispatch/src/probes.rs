@@ -18,7 +18,7 @@ use crate::bounds::{PROBE_DOUBLINGS_IN_DOUBT, PROBE_DOUBLINGS_MAX, PROBE_EVERY};
 #[derive(Debug)]
 pub(crate) struct Probes {
     /// When the next probe may be sent.
-    pub turn_at: Instant,
+    pub next_probe_at: Instant,
     pub last: Option<DueItem>,
     /// The backoff of each event whose probe failed. Each probe adds at most one entry and old ones expire, so there
     /// are only a few hundred.
@@ -36,14 +36,14 @@ struct Backoff {
 
 impl Probes {
     pub(crate) fn new(now: Instant) -> Probes {
-        Probes { turn_at: now + PROBE_EVERY, last: None, backoffs: HashMap::new(), gate_revision: 0 }
+        Probes { next_probe_at: now + PROBE_EVERY, last: None, backoffs: HashMap::new(), gate_revision: 0 }
     }
 
     /// Returns whether it is time for a probe, and if so restarts the interval.
-    pub(crate) fn take_turn(&mut self, now: Instant) -> bool {
-        let is_time = self.turn_at <= now;
+    pub(crate) fn try_start(&mut self, now: Instant) -> bool {
+        let is_time = self.next_probe_at <= now;
         if is_time {
-            self.turn_at = now + PROBE_EVERY;
+            self.next_probe_at = now + PROBE_EVERY;
         }
         is_time
     }

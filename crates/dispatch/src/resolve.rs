@@ -13,7 +13,7 @@ use std::{
 
 use futures::future::BoxFuture;
 use onceward_core::{
-    fair::{Shares, Turns},
+    fair::{FairQueue, Shares},
     webhooks::AppId,
 };
 use parking_lot::Mutex;
@@ -52,12 +52,12 @@ pub(crate) struct Names {
 /// The running and waiting DNS lookups for deliveries, by application.
 struct Slots {
     running: Shares<AppId>,
-    waiting: Turns<AppId, (AppId, oneshot::Sender<Slot>)>,
+    waiting: FairQueue<AppId, (AppId, oneshot::Sender<Slot>)>,
 }
 
 impl Names {
     pub(crate) fn new(resolver: Box<dyn Resolve>) -> Arc<Names> {
-        let slots = Slots { running: Shares::new(LOOKUPS_MAX), waiting: Turns::default() };
+        let slots = Slots { running: Shares::new(LOOKUPS_MAX), waiting: FairQueue::default() };
         let creating = Arc::new(Semaphore::new(CREATE_LOOKUPS_MAX));
         Arc::new(Names { resolver, under_way: Mutex::default(), slots: Mutex::new(slots), creating })
     }
@@ -153,7 +153,7 @@ impl Slots {
         let mut next = Vec::new();
         while running.has_capacity(1) {
             let may_go_on = |app, sender: &oneshot::Sender<Slot>| sender.is_closed() || running.may_take(app, 1);
-            let Some((app, sender)) = waiting.next_turn_if(|app, (_, sender)| may_go_on(app, sender)) else { break };
+            let Some((app, sender)) = waiting.pop_if(|app, (_, sender)| may_go_on(app, sender)) else { break };
             if !sender.is_closed() {
                 running.take(app, 1);
                 next.push((app, sender));

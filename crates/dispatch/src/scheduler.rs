@@ -7,7 +7,7 @@ use std::{
 };
 
 use onceward_core::{
-    fair::Turns,
+    fair::FairQueue,
     webhooks::{AppId, EndpointKey},
 };
 use tokio::time::Instant;
@@ -23,7 +23,7 @@ pub(crate) struct EndpointScheduler {
     by_endpoint: HashMap<EndpointKey, EndpointQueue>,
     timers: BTreeSet<(Instant, EndpointKey)>,
     /// The round-robin queues of ready endpoints, one for each [`EndpointHealth`].
-    queues: [Turns<AppId, EndpointKey>; EndpointHealth::ALL.len()],
+    queues: [FairQueue<AppId, EndpointKey>; EndpointHealth::ALL.len()],
     shares: AppShares,
     node: Arc<Node>,
 }
@@ -76,8 +76,8 @@ impl EndpointScheduler {
     }
 
     /// Dequeues the next ready endpoint. The caller must call `reschedule` for it afterwards.
-    pub(crate) fn next_turn(&mut self, health: EndpointHealth) -> Option<EndpointKey> {
-        let endpoint = self.queues[health as usize].next_turn()?;
+    pub(crate) fn next_ready(&mut self, health: EndpointHealth) -> Option<EndpointKey> {
+        let endpoint = self.queues[health as usize].pop()?;
         if let Some(queue) = self.by_endpoint.get_mut(&endpoint) {
             queue.queued = false;
         }

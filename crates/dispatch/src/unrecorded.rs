@@ -6,7 +6,7 @@
 
 use onceward_core::{
     command::BATCH_ROWS_MAX,
-    fair::{Shares, Turns},
+    fair::{FairQueue, Shares},
     webhooks::{AppId, DeliveryOutcome, Verdict, bounds::OUTCOMES_MAX},
 };
 use tokio::time::Instant;
@@ -24,7 +24,7 @@ const WEIGHT_MIN: usize = UNRECORDED_BYTES_MAX / UNRECORDED_MAX;
 
 #[derive(Debug)]
 pub(crate) struct Unrecorded {
-    waiting: Turns<AppId, (Delivery, DeliveryOutcome)>,
+    waiting: FairQueue<AppId, (Delivery, DeliveryOutcome)>,
     shares: Shares<AppId>,
     /// The deliveries whose outcomes are in the report that is in flight.
     reported: Vec<Reported>,
@@ -36,7 +36,7 @@ pub(crate) struct Unrecorded {
 impl Default for Unrecorded {
     fn default() -> Unrecorded {
         Unrecorded {
-            waiting: Turns::default(),
+            waiting: FairQueue::default(),
             shares: Shares::new(UNRECORDED_BYTES_MAX),
             reported: Vec::new(),
             gathers_until: None,
@@ -78,7 +78,7 @@ impl Unrecorded {
         }
         let (mut outcomes, mut bytes, mut rows) = (Vec::new(), 0, 0);
         while outcomes.len() < OUTCOMES_MAX {
-            let next = self.waiting.next_turn_if(|_, (_, next)| {
+            let next = self.waiting.pop_if(|_, (_, next)| {
                 let fits = bytes + size(next) <= OUTCOME_BYTES_MAX && rows + next.rows_estimate() <= BATCH_ROWS_MAX;
                 fits || outcomes.is_empty()
             });
@@ -101,7 +101,7 @@ impl Unrecorded {
     pub(crate) fn forget(&mut self) -> Vec<Delivery> {
         let Unrecorded { mut waiting, reported, .. } = std::mem::take(self);
         self.reported = reported;
-        std::iter::from_fn(|| waiting.next_turn()).map(|(delivery, _)| delivery).collect()
+        std::iter::from_fn(|| waiting.pop()).map(|(delivery, _)| delivery).collect()
     }
 
     /// Returns whether this application may queue another outcome. If not, at least one of its outcomes is waiting to

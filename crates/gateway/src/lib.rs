@@ -16,7 +16,7 @@ use std::sync::Arc;
 use onceward_api::App;
 use onceward_settings::{GateSettings, Settings};
 use proxy::{
-    Turns, identify::Identities, jwt::JwtVerifier, receiving::inboxes::LocalInboxes, traffic::Traffic,
+    RoundRobin, identify::Identities, jwt::JwtVerifier, receiving::inboxes::LocalInboxes, traffic::Traffic,
     upstreams::Upstreams,
 };
 
@@ -30,7 +30,7 @@ pub struct Gateway {
     /// Verifies the JWTs that identify callers, and caches their key sets.
     tokens: JwtVerifier,
     identities: Identities,
-    turns: Turns,
+    round_robin: RoundRobin,
     pub inboxes: LocalInboxes,
     pub traffic: Traffic,
 }
@@ -49,14 +49,14 @@ impl Gateway {
         let upstreams = Arc::new(Upstreams::new(settings)?);
         let (tokens, inboxes) =
             (JwtVerifier::new(upstreams.clone()), LocalInboxes::new(settings.http.max_buffered_bytes as usize));
-        let (identities, turns) = (Identities::default(), Turns::default());
+        let (identities, round_robin) = (Identities::default(), RoundRobin::default());
         Ok(Arc::new(Gateway {
             api,
             settings: settings.gates.clone(),
             upstreams,
             tokens,
             identities,
-            turns,
+            round_robin,
             inboxes,
             traffic: Traffic::default(),
         }))

@@ -18,7 +18,7 @@ use crate::limits::{TELLING_MAX, WATCHDOG_CHECKS_MAX};
 /// written.
 pub(crate) struct Watchdog {
     /// Incremented when a round begins and when it ends, so it is odd while a round is running.
-    turns: Arc<AtomicU64>,
+    epochs: Arc<AtomicU64>,
     /// Wakes the watchdog's thread when a round begins. It holds at most one signal, however many rounds have begun.
     begun: SyncSender<()>,
 }
@@ -30,9 +30,9 @@ impl Watchdog {
     /// Starts the watchdog, which checks a running round once per `interval`. `place` names the disk in the error
     /// message.
     pub(crate) fn start(place: String, on_fatal: OnFatal, interval: Duration) -> Watchdog {
-        let turns = Arc::<AtomicU64>::default();
+        let epochs = Arc::<AtomicU64>::default();
         let (begun, asked) = sync_channel(1);
-        let watched = Arc::clone(&turns);
+        let watched = Arc::clone(&epochs);
         let watch = move || {
             if hangs(&watched, &asked, interval) {
                 end_process(place, on_fatal, interval * WATCHDOG_CHECKS_MAX);
@@ -40,14 +40,14 @@ impl Watchdog {
         };
         let thread = thread::Builder::new().name("log-watchdog".to_owned()).spawn(watch);
         thread.expect("a process that has just started can start a thread");
-        Watchdog { turns, begun }
+        Watchdog { epochs, begun }
     }
 
     pub(crate) fn round(&self) -> Round<'_> {
-        self.turns.fetch_add(1, Ordering::SeqCst);
+        self.epochs.fetch_add(1, Ordering::SeqCst);
         // If the channel is full, a signal is already waiting.
         let _ = self.begun.try_send(());
-        Round(&self.turns)
+        Round(&self.epochs)
     }
 }
 
@@ -58,16 +58,16 @@ impl Drop for Round<'_> {
 }
 
 /// Blocks until the disk hangs and returns `true`, or until the log writer has exited and returns `false`.
-fn hangs(turns: &AtomicU64, begun: &Receiver<()>, interval: Duration) -> bool {
+fn hangs(epochs: &AtomicU64, begun: &Receiver<()>, interval: Duration) -> bool {
     while begun.recv().is_ok() {
         let mut stalls = StallCounter::default();
         loop {
             thread::sleep(interval);
-            let turn = turns.load(Ordering::SeqCst);
-            if turn.is_multiple_of(2) {
+            let epoch = epochs.load(Ordering::SeqCst);
+            if epoch.is_multiple_of(2) {
                 break;
             }
-            if stalls.too_many(turn) {
+            if stalls.too_many(epoch) {
                 return true;
             }
         }
@@ -79,14 +79,14 @@ fn hangs(turns: &AtomicU64, begun: &Receiver<()>, interval: Duration) -> bool {
 /// clock, because after the process or the machine was suspended, a round looks old although the disk works.
 #[derive(Default)]
 struct StallCounter {
-    turn: u64,
+    epoch: u64,
     again: u32,
 }
 
 impl StallCounter {
-    fn too_many(&mut self, turn: u64) -> bool {
-        self.again = if turn == self.turn { self.again + 1 } else { 0 };
-        self.turn = turn;
+    fn too_many(&mut self, epoch: u64) -> bool {
+        self.again = if epoch == self.epoch { self.again + 1 } else { 0 };
+        self.epoch = epoch;
         self.again >= WATCHDOG_CHECKS_MAX
     }
 }

@@ -111,16 +111,16 @@ struct Inner {
     observer: Mutex<Option<JoinHandle<()>>>,
     /// A nemesis holds `links` while it decides which nodes reach each other, and `processes` while it decides which
     /// processes run.
-    links: Turns,
-    processes: Turns,
+    links: NemesisLock,
+    processes: NemesisLock,
     /// The nemesis that changes the members or deletes their directories holds this.
-    layout: Turns,
+    layout: NemesisLock,
     /// The nemesis that moves wall clocks holds this.
-    wall_clocks: Turns,
+    wall_clocks: NemesisLock,
 }
 
 /// Lets one nemesis at a time act.
-type Turns = Arc<tokio::sync::Mutex<()>>;
+type NemesisLock = Arc<tokio::sync::Mutex<()>>;
 
 /// The faults that are injected at the moment. Network conditions are kept in one layer for each nemesis.
 #[derive(Default)]
@@ -214,10 +214,10 @@ impl Arena {
             faults: Mutex::default(),
             observed: Mutex::default(),
             observer: Mutex::default(),
-            links: Turns::default(),
-            processes: Turns::default(),
-            layout: Turns::default(),
-            wall_clocks: Turns::default(),
+            links: NemesisLock::default(),
+            processes: NemesisLock::default(),
+            layout: NemesisLock::default(),
+            wall_clocks: NemesisLock::default(),
         };
         let arena = Arena { inner: Arc::new(inner) };
         for node in arena.nodes() {

@@ -106,7 +106,7 @@ impl Load {
 
 impl Client {
     /// Waits until the client's next step is due. Returns false if the run is over.
-    pub async fn turn(&mut self) -> bool {
+    pub async fn next_step(&mut self) -> bool {
         self.load.pause.wait_over().await;
         let now = Instant::now();
         if self.next + BEHIND_MAX < now {

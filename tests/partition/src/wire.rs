@@ -102,7 +102,7 @@ impl HttpAccess {
         let mut headers = vec![("content-type", "application/json")];
         // An operational endpoint is copied to the shards until the deadline, and the answer doesn't say if all have
         // it.
-        if self.is_turn_to_hurry() && *call != Call::WatchThresholds {
+        if self.next_has_short_deadline() && *call != Call::WatchThresholds {
             headers.push(("onceward-timeout-ms", HURRY_MS));
         }
         let mut api = &self.api;
@@ -114,7 +114,7 @@ impl HttpAccess {
     }
 
     /// Counts a call, and returns whether it gets the short deadline.
-    fn is_turn_to_hurry(&self) -> bool {
+    fn next_has_short_deadline(&self) -> bool {
         (self.calls.fetch_add(1, Ordering::Relaxed) + 1).is_multiple_of(self.hurry_every)
     }
 }
@@ -140,7 +140,7 @@ impl NodeAccess for HttpAccess {
             if let Some(token) = self.token {
                 request = request.bearer_auth(token);
             }
-            if self.is_turn_to_hurry() {
+            if self.next_has_short_deadline() {
                 request = request.header("onceward-timeout-ms", HURRY_MS);
             }
             match request.send().await {

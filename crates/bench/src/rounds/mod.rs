@@ -7,13 +7,13 @@ mod killed_leader;
 mod plot;
 pub mod ratio;
 pub mod results;
-mod turn;
+mod system_run;
 
 use std::collections::BTreeSet;
 
 use anyhow::{Context, ensure};
 
-use self::{results::Results, turn::Turn};
+use self::{results::Results, system_run::SystemRun};
 use crate::{aims, options::Options, plan::Plan};
 
 /// Runs all rounds. Each measurement is added to `results` at once, so that an interrupted run still has results to
@@ -25,7 +25,7 @@ pub async fn measure(plan: &Plan, options: &Options, results: &mut Results) -> a
             let systems = group.systems.iter().cycle().skip(round.into()).take(group.systems.len());
             for system in systems {
                 eprintln!("Round {} of {}: {}", round + 1, options.rounds(), system.name());
-                Turn::take(*system, group, round, options, results).await.with_context(|| system.name())?;
+                SystemRun::take(*system, group, round, options, results).await.with_context(|| system.name())?;
             }
         }
     }

@@ -100,7 +100,7 @@ pub async fn edge(options: &Options, connections: usize) -> anyhow::Result<()> {
     ways.push(Way { name: "questions as Envoy asks them", addresses: nodes, request: Vec::new(), rounds: Vec::new() });
     let rounds = options.rounds();
     report::heading("edge", &format!("{connections} connections, medians of {rounds} rounds"));
-    take_turns(&mut ways, options, connections).await?;
+    measure_in_rounds(&mut ways, options, connections).await?;
     show(&ways);
     let questions = ways.last().context("there are several ways")?;
     let half = (questions.per_s() / 2.0) as u32;
@@ -113,7 +113,7 @@ pub async fn edge(options: &Options, connections: usize) -> anyhow::Result<()> {
     Ok(())
 }
 
-pub async fn take_turns(ways: &mut [Way], options: &Options, connections: usize) -> anyhow::Result<()> {
+pub async fn measure_in_rounds(ways: &mut [Way], options: &Options, connections: usize) -> anyhow::Result<()> {
     for round in 0..options.rounds() {
         let first = usize::from(round) % ways.len();
         for at in 0..ways.len() {

@@ -6,7 +6,7 @@ use onceward_tests::{cluster::Cluster, ports::free_port};
 use rustix::process::Signal;
 
 use super::{
-    edge::{Way, take_turns},
+    edge::{Way, measure_in_rounds},
     report,
 };
 use crate::{
@@ -41,7 +41,7 @@ pub async fn receipts(options: &Options, connections: usize) -> anyhow::Result<(
         Way { name, addresses: vec![address.clone()], request: request.into_bytes(), rounds: Vec::new() }
     });
     report::heading("receipts", &format!("{connections} connections, medians of {} rounds", options.rounds()));
-    take_turns(&mut ways, options, connections).await?;
+    measure_in_rounds(&mut ways, options, connections).await?;
     println!(
         "\n| with | payments/s | p50 in ms | payments/s over a table of keys | over one with an outbox |\n|---|---|---|---|---|"
     );

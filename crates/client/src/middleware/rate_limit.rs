@@ -231,7 +231,7 @@ impl RateLimit {
         let mut lease = None;
         let decision = match self.decide(&head, &mut lease).await {
             Ok(Some(decision)) if !decision.allowed => {
-                turn_away(&head);
+                notify_outer_layers_of_rejection(&head);
                 let mut response = (self.refusal)(&head, &decision);
                 *response.status_mut() = StatusCode::TOO_MANY_REQUESTS;
                 response.headers_mut().extend(decision.headers);
@@ -239,7 +239,7 @@ impl RateLimit {
             }
             Ok(decision) => decision,
             Err(problem) => {
-                turn_away(&head);
+                notify_outer_layers_of_rejection(&head);
                 return problem.into_response();
             }
         };
@@ -337,7 +337,7 @@ impl RateLimit {
 }
 
 /// Notifies the outer layers that the request won't reach its handler.
-fn turn_away(head: &Parts) {
+fn notify_outer_layers_of_rejection(head: &Parts) {
     waive(&admissions(&head.extensions));
     head.extensions.get::<Attempt>().inspect(|attempt| attempt.release());
 }

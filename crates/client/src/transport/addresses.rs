@@ -44,7 +44,7 @@ struct Lookup {
 pub(super) struct Resolver {
     pub addresses: Arc<Addresses>,
     /// Whether each new connection starts with the next address, round-robin.
-    pub takes_turns: bool,
+    pub is_round_robin: bool,
 }
 
 impl Addresses {
@@ -107,7 +107,7 @@ impl Resolver {
         self.addresses.refresh().await?;
         let mut known = lock(&self.addresses.known);
         let mut addresses = known.addresses.clone();
-        if self.takes_turns {
+        if self.is_round_robin {
             rotate(&mut addresses, known.turns);
             known.turns = known.turns.wrapping_add(1);
         }

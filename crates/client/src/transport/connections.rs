@@ -99,7 +99,7 @@ fn client(addresses: &Arc<Addresses>, is_tls: bool, is_fresh: bool) -> reqwest::
             .no_proxy()
             .user_agent("onceward-client")
             .default_headers([(ACCEPT_ENCODING, HeaderValue::from_static("identity"))].into_iter().collect())
-            .dns_resolver(Resolver { addresses: addresses.clone(), takes_turns: is_fresh })
+            .dns_resolver(Resolver { addresses: addresses.clone(), is_round_robin: is_fresh })
             .connect_timeout(CONNECT_MAX)
             .pool_idle_timeout(IDLE_MAX)
             .pool_max_idle_per_host(if is_fresh { 0 } else { usize::MAX })

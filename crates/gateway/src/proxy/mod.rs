@@ -113,7 +113,7 @@ use onceward_tasks::vital;
 use onceward_trace::{Span, SpanKind};
 use receiving::{Received, Reception};
 use request_context::{RequestContext, blame_guess, gate_of, host_of};
-pub(crate) use servers::Turns;
+pub(crate) use servers::RoundRobin;
 pub use servers::causes;
 use silence::Idling;
 use tokio::{
@@ -256,7 +256,7 @@ impl Gateway {
             let detail = "not applied: this node may not call the API behind this gate; its log says why";
             return Err(Problem::unavailable(detail));
         }
-        self.turns.take(&gate.name, &mut servers);
+        self.round_robin.take(&gate.name, &mut servers);
         let [connect_timeout, timeout] = [route.connect_ms(), route.response_ms()].map(Duration::from_millis);
         Ok(Target { servers, connect_timeout, timeout })
     }

@@ -51,9 +51,9 @@ impl UpstreamServer {
 
 /// The round-robin position of each gate that has several upstream servers.
 #[derive(Default)]
-pub struct Turns(Mutex<BTreeMap<GateName, usize>>);
+pub struct RoundRobin(Mutex<BTreeMap<GateName, usize>>);
 
-impl Turns {
+impl RoundRobin {
     /// Puts the servers into the order in which the gate's next request tries them.
     pub fn take(&self, gate: &GateName, servers: &mut [Arc<UpstreamServer>]) {
         if servers.len() < 2 {

@@ -102,7 +102,7 @@ impl SectionQueue {
     /// Retries until the event is stored, and returns its number. `notify` is signalled only if the first try succeeds.
     async fn store(&self, service: &dyn Service, command: &mut AuditCommand, notify: oneshot::Sender<()>) -> u64 {
         let mut notify = Some(notify);
-        let _turn = self.in_flight.acquire().await.expect("nobody closes it");
+        let _in_flight_permit = self.in_flight.acquire().await.expect("nobody closes it");
         loop {
             let deadline = Instant::now() + Duration::from_millis(DEADLINE_MS_MAX);
             let reply = service.submit(ShardId::SYSTEM, SystemCommand::Audit(command.clone()).into(), deadline).await;

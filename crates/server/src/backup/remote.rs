@@ -20,7 +20,7 @@ pub(super) struct Remote {
     client: Client,
     /// Selects the node that is called first. It advances after an error response, because that node may be cut off
     /// from the others.
-    turn: AtomicUsize,
+    next_node: AtomicUsize,
     /// Whether the first call has been made. If that one reaches no node, the address is probably wrong, so it is not
     /// retried.
     was_reached: AtomicBool,
@@ -28,13 +28,13 @@ pub(super) struct Remote {
 
 impl Remote {
     pub(super) fn new(client: Client) -> Remote {
-        Remote { client, turn: AtomicUsize::new(0), was_reached: AtomicBool::new(false) }
+        Remote { client, next_node: AtomicUsize::new(0), was_reached: AtomicBool::new(false) }
     }
 
     /// Sends a request, and returns the response if it is a success.
     async fn send(&self, request: ApiRequest) -> Result<Download, Error> {
         let is_first = !self.was_reached.swap(true, Relaxed);
-        let response = self.client.download(&request.waits(SILENCE), self.turn.load(Relaxed)).await;
+        let response = self.client.download(&request.waits(SILENCE), self.next_node.load(Relaxed)).await;
         let response = response.map_err(|failure| match is_first {
             true => Error::Refused(failure.to_string()),
             false => Error::Unavailable(failure.to_string().lines().next().unwrap_or_default().to_owned()),
@@ -42,7 +42,7 @@ impl Remote {
         if response.is_success() {
             return Ok(response);
         }
-        self.turn.fetch_add(1, Relaxed);
+        self.next_node.fetch_add(1, Relaxed);
         let response = response.read_to_end().await.map_err(Error::Unavailable)?;
         let advice = "A backup needs nodes of this version, and `onceward upgrade finish` after an upgrade.";
         let failure = response.failure().advise("not_found", advice).to_string();

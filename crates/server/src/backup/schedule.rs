@@ -62,7 +62,7 @@ struct Running {
 impl Running {
     async fn run(self) {
         let stopping = &self.frontend.stopping;
-        while stopping.run_until_cancelled(self.wait_for_turn()).await.is_some() {
+        while stopping.run_until_cancelled(self.wait_for_lease()).await.is_some() {
             match self.back_up().await {
                 Ok(manifest) => _ = stopping.run_until_cancelled(self.prune(&manifest)).await,
                 Err(_) if stopping.is_cancelled() => {}
@@ -81,12 +81,12 @@ impl Running {
         Duration::from_secs(self.schedule.settings.every_s.clamp(LEASE_S_MIN, LEASE_S_MAX).into())
     }
 
-    async fn take_turn(&self) -> Result<BackupReply, Error> {
+    async fn acquire_lease(&self) -> Result<BackupReply, Error> {
         let (every_s, lease_s) = (self.schedule.settings.every_s, self.lease().as_secs() as u32);
         self.submit(BackupCommand::TakeTurn { node: self.schedule.me, every_s, lease_s }).await
     }
 
-    async fn wait_for_turn(&self) {
+    async fn wait_for_lease(&self) {
         let mut has_warned = false;
         loop {
             let is_supported = self.service.format().has(Capability::Backups);
@@ -94,7 +94,7 @@ impl Running {
                 has_warned = true;
                 warn!("scheduled backups begin after `onceward upgrade finish`");
             }
-            match if is_supported { self.take_turn().await.ok() } else { None } {
+            match if is_supported { self.acquire_lease().await.ok() } else { None } {
                 Some(BackupReply::Done) => return,
                 Some(BackupReply::Wait { us }) => sleep(Duration::from_micros(us)).await,
                 None => sleep(RETRY_DELAY).await,
@@ -103,10 +103,10 @@ impl Running {
     }
 
     /// Keeps renewing the lease, and returns if another node has taken it.
-    async fn keep_turn(&self) {
+    async fn renew_lease(&self) {
         loop {
             sleep(self.lease() / 3).await;
-            if let Ok(BackupReply::Wait { .. }) = self.take_turn().await {
+            if let Ok(BackupReply::Wait { .. }) = self.acquire_lease().await {
                 return;
             }
         }
@@ -120,7 +120,7 @@ impl Running {
         };
         let location = &self.schedule.location;
         let plan = Plan { source: self, location, scheduled: true, retry_for: RETRY_FOR, progress: &progress };
-        let stop = async { _ = self.frontend.stopping.run_until_cancelled(self.keep_turn()).await };
+        let stop = async { _ = self.frontend.stopping.run_until_cancelled(self.renew_lease()).await };
         let manifest = take(&plan, stop).await?;
         info!(backup = location.show(&manifest.id), bytes = manifest.bytes(), "a scheduled backup is stored");
         if let Some(warning) = clear_text_warning(&manifest) {

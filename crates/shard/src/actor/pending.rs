@@ -11,7 +11,7 @@ use std::{
 
 use onceward_core::{
     command::{BATCH_BYTES_MAX, BATCH_COMMANDS_MAX, BATCH_ROWS_MAX, Command, Reply},
-    fair::{Shares, Turns},
+    fair::{FairQueue, Shares},
 };
 use parking_lot::Mutex;
 use tokio::{sync::oneshot, time::Instant};
@@ -76,7 +76,7 @@ impl QueuedJob {
 struct Queue {
     /// The small commands of all callers, first in, first out.
     small: VecDeque<QueuedJob>,
-    large: Turns<CallerHash, QueuedJob>,
+    large: FairQueue<CallerHash, QueuedJob>,
     large_count: usize,
     shares: Shares<CallerHash>,
 }
@@ -84,7 +84,7 @@ struct Queue {
 impl Default for Queue {
     fn default() -> Queue {
         let shares = Shares::new(PENDING_BYTES_MAX);
-        Queue { small: VecDeque::new(), large: Turns::default(), large_count: 0, shares }
+        Queue { small: VecDeque::new(), large: FairQueue::default(), large_count: 0, shares }
     }
 }
 
@@ -96,7 +96,7 @@ impl Queue {
     /// Takes the large command of the next caller in turn, if it fits into the log entry. Any command fits into an
     /// empty one.
     fn next_large(&mut self, entry: &Entry) -> Option<QueuedJob> {
-        let next = self.large.next_turn_if(|_, next| {
+        let next = self.large.pop_if(|_, next| {
             let fits = entry.rows + next.rows <= BATCH_ROWS_MAX && entry.bytes + next.job.size <= LARGE_BYTES_MAX;
             entry.jobs.is_empty() || fits
         })?;
@@ -181,7 +181,7 @@ impl Pending {
     /// Empties the queue, and tells each caller that its command was not applied.
     pub(crate) fn refuse_all(&self, why: NotApplied) {
         let Queue { small, mut large, .. } = std::mem::take(&mut *self.queue.lock());
-        for waiting in small.into_iter().chain(std::iter::from_fn(|| large.next_turn())) {
+        for waiting in small.into_iter().chain(std::iter::from_fn(|| large.pop())) {
             waiting.job.refuse(why);
         }
     }

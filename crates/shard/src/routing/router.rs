@@ -563,13 +563,13 @@ async fn read_here(shard: &Shard, query: &Query) -> Outcome<Answer> {
         let buckets = shard.buckets.lock();
         shard.group.read(|rows| peek.answer(rows, &mut policies, Some(&*buckets), now)).map(Answer::Peek)
     } else if query.is_list() {
-        let turn = shard.context.list_readers.clone().acquire_owned().await.expect("nobody closes it");
+        let permit = shard.context.list_readers.clone().acquire_owned().await.expect("nobody closes it");
         let (id, group, query) = (shard.id, shard.group.clone(), query.clone());
         let now = shard.clock_now().unwrap_or_default();
         blocking(move || {
             // Keep the permit until the list has been read, even if the caller has stopped waiting, because the thread
             // stays busy.
-            let _turn = turn;
+            let _permit = permit;
             group.read(|rows| match &query {
                 Query::Purchases(purchases) => purchases.answer(rows, now).map(Answer::Purchases),
                 Query::Bans(bans) => bans.answer(rows, now).map(Answer::Bans),

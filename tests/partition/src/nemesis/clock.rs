@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::turn::{Bite, Turn};
+use super::context::{Bite, NemesisContext};
 use crate::{arena::SLOW_POLICY, month_end::AHEAD_MS};
 
 const HOUR_MS: i64 = 3_600_000;
@@ -26,13 +26,13 @@ const READINGS: usize = 5;
 const ROUNDED_MS: u64 = 2;
 
 /// One node's wall clock is an hour off in either direction. The node may be a leader.
-pub async fn wall_clock(turn: &mut Turn) -> Bite {
-    let _clocks = turn.arena.take_wall_clocks().await;
-    let node = turn.draw_node();
-    let offset_ms = if turn.draw.below(2) == 0 { HOUR_MS } else { -HOUR_MS };
-    turn.arena.fail(node, |failpoints| failpoints.wall_offset_ms = offset_ms).await;
-    let seen = stay_off(turn, node, offset_ms, turn.left()).await;
-    Turn::bite(format!("node {node} by {} min", offset_ms / 60_000), [("seen_by_others", seen)])
+pub async fn wall_clock(ctx: &mut NemesisContext) -> Bite {
+    let _clocks = ctx.arena.take_wall_clocks().await;
+    let node = ctx.draw_node();
+    let offset_ms = if ctx.draw.below(2) == 0 { HOUR_MS } else { -HOUR_MS };
+    ctx.arena.fail(node, |failpoints| failpoints.wall_offset_ms = offset_ms).await;
+    let seen = stay_off(ctx, node, offset_ms, ctx.left()).await;
+    NemesisContext::bite(format!("node {node} by {} min", offset_ms / 60_000), [("seen_by_others", seen)])
 }
 
 /// A month ends while one node's wall clock is a month ahead of the others.
@@ -40,83 +40,83 @@ pub async fn wall_clock(turn: &mut Turn) -> Bite {
 /// If all replicas of a shard restart, an earlier release guesses its clock from wall clocks alone, and one of these
 /// must be right. While such a program runs, no process ends until each shard has logged an entry that relates its
 /// clock to the new date.
-pub async fn month_end(turn: &mut Turn) -> Bite {
-    let _clocks = turn.arena.take_wall_clocks().await;
-    let node = turn.draw_node();
+pub async fn month_end(ctx: &mut NemesisContext) -> Bite {
+    let _clocks = ctx.arena.take_wall_clocks().await;
+    let node = ctx.draw_node();
     let mut processes = None;
-    if turn.arena.has_old_program() && turn.recorder.with(|history| history.began_below_format(4)) {
-        processes = Some(turn.arena.take_processes().await);
-        turn.arena.wait_healed().await;
+    if ctx.arena.has_old_program() && ctx.recorder.with(|history| history.began_below_format(4)) {
+        processes = Some(ctx.arena.take_processes().await);
+        ctx.arena.wait_healed().await;
     }
-    turn.arena.end_month_in(MONTH_LEFT).await;
-    turn.arena.fail(node, |failpoints| failpoints.wall_offset_ms = AHEAD_MS).await;
+    ctx.arena.end_month_in(MONTH_LEFT).await;
+    ctx.arena.fail(node, |failpoints| failpoints.wall_offset_ms = AHEAD_MS).await;
     if let Some(_processes) = processes {
         sleep(CLOCK_PAIR_AFTER).await;
-        turn.arena.wait_healed().await;
+        ctx.arena.wait_healed().await;
     }
-    let seen = stay_off(turn, node, AHEAD_MS, turn.left().max(MONTH_LEFT)).await;
-    Turn::bite(format!("node {node} is a month ahead"), [("seen_by_others", seen)])
+    let seen = stay_off(ctx, node, AHEAD_MS, ctx.left().max(MONTH_LEFT)).await;
+    NemesisContext::bite(format!("node {node} is a month ahead"), [("seen_by_others", seen)])
 }
 
 /// Leaves a node's wall clock wrong for the duration `lasts`, and then corrects it. Returns how often other nodes saw
 /// the offset.
-async fn stay_off(turn: &Turn, node: u16, offset_ms: i64, lasts: Duration) -> u64 {
+async fn stay_off(ctx: &NemesisContext, node: u16, offset_ms: i64, lasts: Duration) -> u64 {
     let (until, mut seen) = (Instant::now() + lasts, 0);
     while Instant::now() < until {
         sleep_until(until.min(Instant::now() + POLL_INTERVAL)).await;
-        seen += u64::from(is_seen(turn, node, offset_ms));
+        seen += u64::from(is_seen(ctx, node, offset_ms));
     }
-    turn.arena.fail(node, |failpoints| failpoints.wall_offset_ms = 0).await;
-    turn.undone().await;
+    ctx.arena.fail(node, |failpoints| failpoints.wall_offset_ms = 0).await;
+    ctx.undone().await;
     seen
 }
 
 /// A wall clock jumps up to an hour to and fro, many times a second.
-pub async fn wall_clock_strobe(turn: &mut Turn) -> Bite {
-    let _clocks = turn.arena.take_wall_clocks().await;
-    let node = turn.draw_node();
+pub async fn wall_clock_strobe(ctx: &mut NemesisContext) -> Bite {
+    let _clocks = ctx.arena.take_wall_clocks().await;
+    let node = ctx.draw_node();
     let mut seen = 0;
-    while !turn.left().is_zero() {
-        let size_ms = turn.draw.between(0, HOUR_MS.unsigned_abs()).cast_signed();
-        let offset_ms = if turn.draw.below(2) == 0 { size_ms } else { -size_ms };
-        turn.arena.fail(node, |failpoints| failpoints.wall_offset_ms = offset_ms).await;
-        let moment = turn.draw_ms(60, 200);
-        turn.last_for(moment).await;
+    while !ctx.left().is_zero() {
+        let size_ms = ctx.draw.between(0, HOUR_MS.unsigned_abs()).cast_signed();
+        let offset_ms = if ctx.draw.below(2) == 0 { size_ms } else { -size_ms };
+        ctx.arena.fail(node, |failpoints| failpoints.wall_offset_ms = offset_ms).await;
+        let moment = ctx.draw_ms(60, 200);
+        ctx.last_for(moment).await;
         // Either of the two values counts.
-        seen += u64::from(is_seen(turn, node, HOUR_MS / 10) || is_seen(turn, node, -HOUR_MS / 10));
+        seen += u64::from(is_seen(ctx, node, HOUR_MS / 10) || is_seen(ctx, node, -HOUR_MS / 10));
     }
-    turn.arena.fail(node, |failpoints| failpoints.wall_offset_ms = 0).await;
-    turn.undone().await;
-    Turn::bite(format!("node {node} within an hour"), [("seen_by_others", seen)])
+    ctx.arena.fail(node, |failpoints| failpoints.wall_offset_ms = 0).await;
+    ctx.undone().await;
+    NemesisContext::bite(format!("node {node} within an hour"), [("seen_by_others", seen)])
 }
 
 /// Whether another node sees the clock off in this direction, by at least half of the offset.
-fn is_seen(turn: &Turn, node: u16, offset_ms: i64) -> bool {
-    let seen_ms = turn.arena.observed(|observed| observed.wall_clock_offsets_ms.get(&node).copied()).unwrap_or(0);
+fn is_seen(ctx: &NemesisContext, node: u16, offset_ms: i64) -> bool {
+    let seen_ms = ctx.arena.observed(|observed| observed.wall_clock_offsets_ms.get(&node).copied()).unwrap_or(0);
     seen_ms.signum() == offset_ms.signum() && seen_ms.abs() >= offset_ms.abs() / 2
 }
 
 /// Every node's monotonic clock runs at its own rate, within the assumed drift.
-pub async fn clock_rate(turn: &mut Turn) -> Bite {
+pub async fn clock_rate(ctx: &mut NemesisContext) -> Bite {
     let mut rates = Vec::new();
-    for node in turn.arena.nodes() {
-        let ppm = turn.draw.between(RATE_PPM.0, RATE_PPM.1).cast_signed();
-        let ppm = if turn.draw.below(2) == 0 { ppm } else { -ppm };
+    for node in ctx.arena.nodes() {
+        let ppm = ctx.draw.between(RATE_PPM.0, RATE_PPM.1).cast_signed();
+        let ppm = if ctx.draw.below(2) == 0 { ppm } else { -ppm };
         rates.push((node, ppm));
-        turn.arena.fail(node, |failpoints| failpoints.monotonic_rate_ppm = ppm).await;
+        ctx.arena.fail(node, |failpoints| failpoints.monotonic_rate_ppm = ppm).await;
     }
-    let key = format!("{:x}", turn.step.seed);
-    turn.arena.reset_after_ms(SLOW_POLICY, &key, SPENT).await;
-    let first = Reading::take(turn, &key).await;
-    turn.last().await;
-    let last = Reading::take(turn, &key).await;
+    let key = format!("{:x}", ctx.step.seed);
+    ctx.arena.reset_after_ms(SLOW_POLICY, &key, SPENT).await;
+    let first = Reading::take(ctx, &key).await;
+    ctx.last().await;
+    let last = Reading::take(ctx, &key).await;
     let off_ms = first.zip(last).map_or(0, |(first, last)| first.off_ms(&last));
-    for node in turn.arena.nodes() {
-        turn.arena.fail(node, |failpoints| failpoints.monotonic_rate_ppm = 0).await;
+    for node in ctx.arena.nodes() {
+        ctx.arena.fail(node, |failpoints| failpoints.monotonic_rate_ppm = 0).await;
     }
-    turn.undone().await;
+    ctx.undone().await;
     let told: Vec<String> = rates.iter().map(|(node, ppm)| format!("node {node} {ppm:+} ppm")).collect();
-    Turn::bite(told.join(", "), [("shard_clock_off_ms", off_ms)])
+    NemesisContext::bite(told.join(", "), [("shard_clock_off_ms", off_ms)])
 }
 
 /// A reading of a shard's clock: how long a bucket needs to be full. It was true at some time between the request and
@@ -128,11 +128,11 @@ struct Reading {
 }
 
 impl Reading {
-    async fn take(turn: &Turn, key: &str) -> Option<Reading> {
+    async fn take(ctx: &NemesisContext, key: &str) -> Option<Reading> {
         let mut readings = Vec::new();
         for _ in 0..READINGS {
             let asked = Instant::now();
-            if let Some(full_after_ms) = turn.arena.reset_after_ms(SLOW_POLICY, key, 0).await {
+            if let Some(full_after_ms) = ctx.arena.reset_after_ms(SLOW_POLICY, key, 0).await {
                 readings.push(Reading { full_after_ms, asked, answered: Instant::now() });
             }
         }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::Result;
 use tokio::time::sleep;
 
-use super::turn::{Bite, REPLICAS_CHANGED, Turn};
+use super::context::{Bite, NemesisContext, REPLICAS_CHANGED};
 use crate::arena::{Arena, REPLICAS};
 
 /// The other number of replicas that a shard can have.
@@ -17,59 +17,59 @@ const DIES_PERCENT: u64 = 25;
 const DEAD: Duration = Duration::from_secs(12);
 
 /// Drains random nodes. They stand by afterwards, so the next nemeses act on a smaller cluster.
-pub async fn drain(turn: &mut Turn) -> Result<Bite> {
-    let _layout = turn.arena.take_layout().await;
-    let before = turn.before().await;
+pub async fn drain(ctx: &mut NemesisContext) -> Result<Bite> {
+    let _layout = ctx.arena.take_layout().await;
+    let before = ctx.before().await;
     let mut drained = Vec::new();
-    while drained.is_empty() || !turn.left().is_zero() {
-        if turn.arena.members().len() == usize::from(REPLICAS) {
-            rejoin(&turn.arena).await?;
+    while drained.is_empty() || !ctx.left().is_zero() {
+        if ctx.arena.members().len() == usize::from(REPLICAS) {
+            rejoin(&ctx.arena).await?;
         }
-        let nodes = draw_spare(turn);
-        let dies = turn.draw.chance(DIES_PERCENT);
+        let nodes = draw_spare(ctx);
+        let dies = ctx.draw.chance(DIES_PERCENT);
         if dies {
-            turn.arena.kill(&nodes[..1]).await;
+            ctx.arena.kill(&nodes[..1]).await;
         }
-        turn.arena.drain(&nodes).await?;
+        ctx.arena.drain(&nodes).await?;
         if dies {
-            turn.arena.start_node(nodes[0]).await;
+            ctx.arena.start_node(nodes[0]).await;
         }
-        turn.arena.wait_settled(REPLICAS).await?;
+        ctx.arena.wait_settled(REPLICAS).await?;
         drained.extend(nodes);
     }
-    turn.undone().await;
-    let mut effects = turn.since(&before, [REPLICAS_CHANGED]).await;
+    ctx.undone().await;
+    let mut effects = ctx.since(&before, [REPLICAS_CHANGED]).await;
     effects.push(("nodes_drained", drained.len() as u64));
-    Ok(Turn::bite(format!("nodes {drained:?}"), effects))
+    Ok(NemesisContext::bite(format!("nodes {drained:?}"), effects))
 }
 
 /// Lets the standby nodes join, after draining some if there are none. Once all are members, the shards get five
 /// replicas and then three again.
-pub async fn join(turn: &mut Turn) -> Result<Bite> {
-    let _layout = turn.arena.take_layout().await;
-    let before = turn.before().await;
-    if turn.arena.outsiders().is_empty() {
-        let nodes = draw_spare(turn);
-        turn.arena.drain(&nodes).await?;
-        turn.arena.wait_settled(REPLICAS).await?;
+pub async fn join(ctx: &mut NemesisContext) -> Result<Bite> {
+    let _layout = ctx.arena.take_layout().await;
+    let before = ctx.before().await;
+    if ctx.arena.outsiders().is_empty() {
+        let nodes = draw_spare(ctx);
+        ctx.arena.drain(&nodes).await?;
+        ctx.arena.wait_settled(REPLICAS).await?;
     }
-    let nodes = turn.arena.outsiders();
-    turn.arena.admit_outsiders().await?;
-    if turn.draw.chance(DIES_PERCENT) {
-        sleep(turn.draw_ms(0, 1_000)).await;
-        turn.arena.kill(&nodes[..1]).await;
+    let nodes = ctx.arena.outsiders();
+    ctx.arena.admit_outsiders().await?;
+    if ctx.draw.chance(DIES_PERCENT) {
+        sleep(ctx.draw_ms(0, 1_000)).await;
+        ctx.arena.kill(&nodes[..1]).await;
         sleep(DEAD).await;
-        turn.arena.start_node(nodes[0]).await;
+        ctx.arena.start_node(nodes[0]).await;
     }
-    turn.arena.wait_settled(REPLICAS).await?;
-    while !turn.left().is_zero() {
-        turn.arena.set_replicas(REPLICAS_MAX).await?;
-        turn.arena.set_replicas(REPLICAS).await?;
+    ctx.arena.wait_settled(REPLICAS).await?;
+    while !ctx.left().is_zero() {
+        ctx.arena.set_replicas(REPLICAS_MAX).await?;
+        ctx.arena.set_replicas(REPLICAS).await?;
     }
-    turn.undone().await;
-    let mut effects = turn.since(&before, [REPLICAS_CHANGED]).await;
+    ctx.undone().await;
+    let mut effects = ctx.since(&before, [REPLICAS_CHANGED]).await;
     effects.push(("nodes_joined", nodes.len() as u64));
-    Ok(Turn::bite(format!("nodes {nodes:?}"), effects))
+    Ok(NemesisContext::bite(format!("nodes {nodes:?}"), effects))
 }
 
 /// Lets the nodes that stand by join, and waits until they have their replicas.
@@ -79,10 +79,10 @@ pub async fn rejoin(arena: &Arena) -> Result<()> {
 }
 
 /// Draws one or more members that the cluster can do without.
-fn draw_spare(turn: &mut Turn) -> Vec<u16> {
-    let mut members = turn.arena.members();
-    turn.draw.shuffle(&mut members);
-    let count = turn.draw.between(1, members.len() as u64 - u64::from(REPLICAS));
+fn draw_spare(ctx: &mut NemesisContext) -> Vec<u16> {
+    let mut members = ctx.arena.members();
+    ctx.draw.shuffle(&mut members);
+    let count = ctx.draw.between(1, members.len() as u64 - u64::from(REPLICAS));
     members.truncate(count as usize);
     members
 }

@@ -4,6 +4,7 @@
 //! current leaders are looked up when a nemesis acts.
 
 mod clock;
+mod context;
 mod disk;
 mod kind;
 mod layout;
@@ -13,7 +14,6 @@ mod network;
 mod process;
 mod restore;
 mod schedule;
-mod turn;
 pub(crate) mod upgrade;
 
 use onceward_checkers::history::{Nemesis, Record, Recovery, RecoveryFrom};
@@ -22,10 +22,10 @@ use tokio::{
     time::{Instant, sleep, sleep_until},
 };
 
+pub use self::context::KILLED_WITH_UNAPPLIED;
+use self::context::{Bite, NemesisContext};
 pub use self::kind::{Kind, parse, settings};
 pub use self::schedule::{Bout, Order, Plan, Planner, Step, mixed_plan, plan, too_short};
-pub use self::turn::KILLED_WITH_UNAPPLIED;
-use self::turn::{Bite, Turn};
 use crate::{arena::Arena, load::Pause, recorder::Recorder};
 
 /// Runs a plan, and leaves the cluster healed and with all its nodes. `progress` is called with a description of each
@@ -39,8 +39,8 @@ pub async fn play(arena: &mut Arena, plan: &Plan, recorder: &Recorder, pause: &P
         for (nth, step) in bout.steps.iter().enumerate() {
             sleep_until(began + step.after).await;
             progress(&step.to_string());
-            let turn = Turn::new(arena.clone(), recorder.clone(), pause.clone(), *step, nth as u64, alone);
-            turns.spawn(act(turn));
+            let ctx = NemesisContext::new(arena.clone(), recorder.clone(), pause.clone(), *step, nth as u64, alone);
+            turns.spawn(act(ctx));
         }
         turns.join_all().await;
         progress("healing");
@@ -67,54 +67,54 @@ pub async fn play(arena: &mut Arena, plan: &Plan, recorder: &Recorder, pause: &P
     arena.record_hashes().await;
 }
 
-async fn act(mut turn: Turn) {
-    let (recorder, name) = (turn.recorder.clone(), turn.step.kind.name());
+async fn act(mut ctx: NemesisContext) {
+    let (recorder, name) = (ctx.recorder.clone(), ctx.step.kind.name());
     let from_us = recorder.now_us();
-    let Bite { target, effects } = match turn.step.kind {
-        Kind::LeaderIsolated => network::leader_isolated(&mut turn).await,
-        Kind::RandomHalves => network::random_halves(&mut turn).await,
-        Kind::OneWay => network::one_way(&mut turn).await,
-        Kind::Bridge => network::bridge(&mut turn).await,
-        Kind::SlowLinks => network::slow_links(&mut turn).await,
-        Kind::FlakyLinks => network::flaky_links(&mut turn).await,
-        Kind::Corrupt => network::corrupt(&mut turn).await,
-        Kind::ClientLinks => network::client_links(&mut turn).await,
-        Kind::CutLink => links::cut_link(&mut turn).await,
-        Kind::WrongMtu => links::wrong_mtu(&mut turn).await,
-        Kind::Firewall => links::firewall(&mut turn).await,
-        Kind::DistantNode => links::distant_node(&mut turn).await,
-        Kind::LoneLink => links::lone_link(&mut turn).await,
-        Kind::DamagedLog => membership::damaged_log(&mut turn).await,
-        Kind::DamagedTable => membership::damaged_table(&mut turn).await,
-        Kind::KillOne => process::kill_one(&mut turn).await,
-        Kind::KillLeader => process::kill_leader(&mut turn).await,
-        Kind::KillAll => process::kill_all(&mut turn).await,
-        Kind::PauseLeader => process::pause_leader(&mut turn).await,
-        Kind::RollingRestart => process::rolling_restart(&mut turn).await,
-        Kind::WallClock => clock::wall_clock(&mut turn).await,
-        Kind::WallClockStrobe => clock::wall_clock_strobe(&mut turn).await,
-        Kind::MonthEnd => clock::month_end(&mut turn).await,
-        Kind::ClockRate => clock::clock_rate(&mut turn).await,
-        Kind::DiskFull => disk::disk_full(&mut turn).await,
-        Kind::SlowFsync => disk::slow_fsync(&mut turn).await,
-        Kind::SlowDisk => disk::slow_disk(&mut turn).await,
-        Kind::FsyncError => disk::fsync_error(&mut turn).await,
-        Kind::Snapshots => disk::snapshots(&mut turn).await,
-        Kind::ReplaceNode => membership::replace_node(&mut turn).await,
-        Kind::Drain => layout::drain(&mut turn).await.unwrap_or_else(|error| failed(&turn, &error)),
-        Kind::Join => layout::join(&mut turn).await.unwrap_or_else(|error| failed(&turn, &error)),
-        Kind::BackupRestore => restore::backup_restore(&mut turn).await.unwrap_or_else(|error| failed(&turn, &error)),
-        Kind::ChangeBuilds => upgrade::change_builds(&mut turn).await,
-        Kind::FinishUpgrade => upgrade::finish_upgrade(&mut turn).await,
+    let Bite { target, effects } = match ctx.step.kind {
+        Kind::LeaderIsolated => network::leader_isolated(&mut ctx).await,
+        Kind::RandomHalves => network::random_halves(&mut ctx).await,
+        Kind::OneWay => network::one_way(&mut ctx).await,
+        Kind::Bridge => network::bridge(&mut ctx).await,
+        Kind::SlowLinks => network::slow_links(&mut ctx).await,
+        Kind::FlakyLinks => network::flaky_links(&mut ctx).await,
+        Kind::Corrupt => network::corrupt(&mut ctx).await,
+        Kind::ClientLinks => network::client_links(&mut ctx).await,
+        Kind::CutLink => links::cut_link(&mut ctx).await,
+        Kind::WrongMtu => links::wrong_mtu(&mut ctx).await,
+        Kind::Firewall => links::firewall(&mut ctx).await,
+        Kind::DistantNode => links::distant_node(&mut ctx).await,
+        Kind::LoneLink => links::lone_link(&mut ctx).await,
+        Kind::DamagedLog => membership::damaged_log(&mut ctx).await,
+        Kind::DamagedTable => membership::damaged_table(&mut ctx).await,
+        Kind::KillOne => process::kill_one(&mut ctx).await,
+        Kind::KillLeader => process::kill_leader(&mut ctx).await,
+        Kind::KillAll => process::kill_all(&mut ctx).await,
+        Kind::PauseLeader => process::pause_leader(&mut ctx).await,
+        Kind::RollingRestart => process::rolling_restart(&mut ctx).await,
+        Kind::WallClock => clock::wall_clock(&mut ctx).await,
+        Kind::WallClockStrobe => clock::wall_clock_strobe(&mut ctx).await,
+        Kind::MonthEnd => clock::month_end(&mut ctx).await,
+        Kind::ClockRate => clock::clock_rate(&mut ctx).await,
+        Kind::DiskFull => disk::disk_full(&mut ctx).await,
+        Kind::SlowFsync => disk::slow_fsync(&mut ctx).await,
+        Kind::SlowDisk => disk::slow_disk(&mut ctx).await,
+        Kind::FsyncError => disk::fsync_error(&mut ctx).await,
+        Kind::Snapshots => disk::snapshots(&mut ctx).await,
+        Kind::ReplaceNode => membership::replace_node(&mut ctx).await,
+        Kind::Drain => layout::drain(&mut ctx).await.unwrap_or_else(|error| failed(&ctx, &error)),
+        Kind::Join => layout::join(&mut ctx).await.unwrap_or_else(|error| failed(&ctx, &error)),
+        Kind::BackupRestore => restore::backup_restore(&mut ctx).await.unwrap_or_else(|error| failed(&ctx, &error)),
+        Kind::ChangeBuilds => upgrade::change_builds(&mut ctx).await,
+        Kind::FinishUpgrade => upgrade::finish_upgrade(&mut ctx).await,
     };
     let until_us = recorder.now_us();
     recorder.record(Record::Nemesis(Nemesis { from_us, until_us, name: name.to_owned(), target, effects }));
 }
 
-fn failed(turn: &Turn, error: &anyhow::Error) -> Bite {
-    let at_s = turn.recorder.now_us() / 1_000_000;
-    turn.arena.give_up(format!("{} failed {at_s} s after the start: {error:#}", turn.step.kind.name()));
-    Turn::bite("failed", [])
+fn failed(ctx: &NemesisContext, error: &anyhow::Error) -> Bite {
+    let at_s = ctx.recorder.now_us() / 1_000_000;
+    ctx.arena.give_up(format!("{} failed {at_s} s after the start: {error:#}", ctx.step.kind.name()));
+    NemesisContext::bite("failed", [])
 }
 
 /// Measures the recovery after many nemeses, each of which has undone itself.

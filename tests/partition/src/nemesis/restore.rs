@@ -6,7 +6,7 @@ use anyhow::Result;
 use onceward_checkers::history::{Record, Restore};
 use tokio::time::sleep;
 
-use super::turn::{Bite, Turn};
+use super::context::{Bite, NemesisContext};
 use crate::arena::REPLICAS;
 
 /// The wait before the backup. The holds of earlier checks are released within this time, so the backup has none of
@@ -21,9 +21,9 @@ const DEAD: Duration = Duration::from_secs(2);
 
 /// Backs the cluster up, destroys it and restores it. Other nemeses may kill nodes during the backup, and while the
 /// restored shards spread to the other nodes.
-pub async fn backup_restore(turn: &mut Turn) -> Result<Bite> {
-    let (node, lost) = (*turn.draw.pick(&turn.arena.nodes()), turn.draw_ms(LOST_MS.0, LOST_MS.1));
-    let Turn { arena, recorder, .. } = &*turn;
+pub async fn backup_restore(ctx: &mut NemesisContext) -> Result<Bite> {
+    let (node, lost) = (*ctx.draw.pick(&ctx.arena.nodes()), ctx.draw_ms(LOST_MS.0, LOST_MS.1));
+    let NemesisContext { arena, recorder, .. } = &*ctx;
     let _layout = arena.take_layout().await;
     sleep(BEFORE).await;
     let backup = arena.back_up().await?;
@@ -39,6 +39,6 @@ pub async fn backup_restore(turn: &mut Turn) -> Result<Bite> {
     recorder.record(Record::Restore(Restore { backup_from_us, backup_until_us, at_us, formed_us: recorder.now_us() }));
     formed?;
     arena.release_deliveries().await?;
-    turn.undone().await;
-    Ok(Turn::bite(format!("on node {node}"), [("clusters_restored", 1)]))
+    ctx.undone().await;
+    Ok(NemesisContext::bite(format!("on node {node}"), [("clusters_restored", 1)]))
 }

@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, time::Duration};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-use super::turn::{Bite, Turn};
+use super::context::{Bite, NemesisContext};
 use crate::arena::Build;
 
 /// The names of the effects.
@@ -32,31 +32,31 @@ struct Changes {
 }
 
 impl Changes {
-    fn new(turn: &mut Turn) -> Changes {
-        Changes { kills_next: turn.draw.below(2) == 0, descriptions: Vec::new(), effects: BTreeMap::new() }
+    fn new(ctx: &mut NemesisContext) -> Changes {
+        Changes { kills_next: ctx.draw.below(2) == 0, descriptions: Vec::new(), effects: BTreeMap::new() }
     }
 
     /// Picks a random node that runs the other build, and restarts it with `build`.
-    async fn make(&mut self, turn: &mut Turn, build: Build) {
+    async fn make(&mut self, ctx: &mut NemesisContext, build: Build) {
         let (other, effect, verb) = match build {
             Build::New => (Build::Old, UPGRADES, "upgraded"),
             Build::Old => (Build::New, STEPS_BACK, "stepped back"),
         };
-        let node = *turn.draw.pick(&turn.arena.running(other));
-        let before = turn.arena.build_seen(node).await;
+        let node = *ctx.draw.pick(&ctx.arena.running(other));
+        let before = ctx.arena.build_seen(node).await;
         let was_killed = if self.kills_next {
-            turn.arena.kill(&[node]).await;
+            ctx.arena.kill(&[node]).await;
             true
         } else {
-            !turn.arena.terminate(node).await
+            !ctx.arena.terminate(node).await
         };
         self.kills_next = !self.kills_next;
-        turn.arena.install(node, build).await;
-        turn.arena.start_node(node).await;
-        turn.undone().await;
+        ctx.arena.install(node, build).await;
+        ctx.arena.start_node(node).await;
+        ctx.undone().await;
         // The change counts only if the node itself says that it now supports a newer format, or an older one. If both
         // builds have the same format, its process must run another program.
-        let after = turn.arena.build_seen(node).await;
+        let after = ctx.arena.build_seen(node).await;
         if before.zip(after).is_some_and(|((format_before, program_before), (format, program))| {
             format.cmp(&format_before) == build.cmp(&other) || (format == format_before && program != program_before)
         }) {
@@ -64,81 +64,81 @@ impl Changes {
             *self.effects.entry(AFTER_KILL).or_default() += u64::from(was_killed);
         }
         self.descriptions.push(format!("node {node} {verb} after {}", if was_killed { "SIGKILL" } else { "SIGTERM" }));
-        turn.arena.wait_ready(node).await;
-        turn.compare_builds().await;
+        ctx.arena.wait_ready(node).await;
+        ctx.compare_builds().await;
     }
 
     /// Returns the nemesis's report. Its effects include the states that were compared in the fault-free pauses since
     /// the last change of builds.
-    fn bite(mut self, turn: &Turn) -> Bite {
-        let data_states = (1..=turn.arena.data_shards()).map(|shard| turn.arena.take_compared(shard)).sum();
+    fn bite(mut self, ctx: &NemesisContext) -> Bite {
+        let data_states = (1..=ctx.arena.data_shards()).map(|shard| ctx.arena.take_compared(shard)).sum();
         self.effects.insert(DATA_STATES_COMPARED, data_states);
-        self.effects.insert(SYSTEM_STATES_COMPARED, turn.arena.take_compared(0));
-        Turn::bite(self.descriptions.join(", "), self.effects)
+        self.effects.insert(SYSTEM_STATES_COMPARED, ctx.arena.take_compared(0));
+        NemesisContext::bite(self.descriptions.join(", "), self.effects)
     }
 }
 
 /// Upgrades a node and rolls one back. Then random nodes change their builds, at least one, until the builds are mixed.
 /// So the cluster is mixed whenever other nemeses stop its processes.
-pub async fn change_builds(turn: &mut Turn) -> Bite {
-    let _processes = turn.arena.take_processes().await;
-    let mut changes = Changes::new(turn);
-    while !turn.arena.has_diverged() {
-        let node = turn.draw_node();
+pub async fn change_builds(ctx: &mut NemesisContext) -> Bite {
+    let _processes = ctx.arena.take_processes().await;
+    let mut changes = Changes::new(ctx);
+    while !ctx.arena.has_diverged() {
+        let node = ctx.draw_node();
         let build = match changes.descriptions.len() {
             0 => Build::New,
             1 => Build::Old,
-            3.. if turn.arena.is_mixed() => break,
-            _ if turn.arena.running(Build::Old).contains(&node) => Build::New,
+            3.. if ctx.arena.is_mixed() => break,
+            _ if ctx.arena.running(Build::Old).contains(&node) => Build::New,
             _ => Build::Old,
         };
-        changes.make(turn, build).await;
+        changes.make(ctx, build).await;
     }
-    changes.bite(turn)
+    changes.bite(ctx)
 }
 
 /// Upgrades the remaining nodes, and then the cluster's format, while the clients keep running.
-pub async fn finish_upgrade(turn: &mut Turn) -> Bite {
-    let _processes = turn.arena.take_processes().await;
-    let mut changes = Changes::new(turn);
-    while let Some(old) = turn.arena.running(Build::Old).first() {
-        if let Some(upgraded) = turn.arena.running(Build::New).first()
-            && !have_same_format(turn, *old, *upgraded).await
-            && finish(turn, *upgraded).await
+pub async fn finish_upgrade(ctx: &mut NemesisContext) -> Bite {
+    let _processes = ctx.arena.take_processes().await;
+    let mut changes = Changes::new(ctx);
+    while let Some(old) = ctx.arena.running(Build::Old).first() {
+        if let Some(upgraded) = ctx.arena.running(Build::New).first()
+            && !have_same_format(ctx, *old, *upgraded).await
+            && finish(ctx, *upgraded).await
         {
-            turn.arena.record_failure(format!("the upgrade was finished although node {old} ran the old build"));
+            ctx.arena.record_failure(format!("the upgrade was finished although node {old} ran the old build"));
         }
-        changes.make(turn, Build::New).await;
+        changes.make(ctx, Build::New).await;
     }
-    let upgraded_replicas = upgrade_format(turn).await.unwrap_or_else(|wrong| {
-        turn.arena.record_failure(wrong);
+    let upgraded_replicas = upgrade_format(ctx).await.unwrap_or_else(|wrong| {
+        ctx.arena.record_failure(wrong);
         0
     });
     changes.effects.insert(REPLICAS_UPGRADED, upgraded_replicas);
-    changes.bite(turn)
+    changes.bite(ctx)
 }
 
 /// If two builds have the same format, there is nothing to finish, and so nothing to refuse.
-async fn have_same_format(turn: &Turn, one: u16, other: u16) -> bool {
-    let (one, other) = (turn.arena.formats(one).await, turn.arena.formats(other).await);
+async fn have_same_format(ctx: &NemesisContext, one: u16, other: u16) -> bool {
+    let (one, other) = (ctx.arena.formats(one).await, ctx.arena.formats(other).await);
     one.zip(other).is_some_and(|(one, other)| one.supported == other.supported)
 }
 
 /// Finishes the upgrade, and waits until all replicas have the newest format. Returns their number.
-async fn upgrade_format(turn: &mut Turn) -> Result<u64, String> {
+async fn upgrade_format(ctx: &mut NemesisContext) -> Result<u64, String> {
     let deadline = Instant::now() + FINISH_MAX;
     let wait_or = async |wrong: String| {
         sleep(POLL_INTERVAL).await;
         if Instant::now() < deadline { Ok(()) } else { Err(format!("{wrong} within {FINISH_MAX:?}")) }
     };
-    let asked = turn.draw_node();
-    while !finish(turn, asked).await {
+    let asked = ctx.draw_node();
+    while !finish(ctx, asked).await {
         wait_or(format!("node {asked} did not finish the upgrade")).await?;
     }
     let mut upgraded_replicas = 0;
-    for node in turn.arena.nodes() {
+    for node in ctx.arena.nodes() {
         loop {
-            match turn.arena.formats(node).await {
+            match ctx.arena.formats(node).await {
                 Some(formats) if formats.replicas.iter().all(|format| *format == formats.supported) => {
                     upgraded_replicas += formats.replicas.len() as u64;
                     break;
@@ -151,11 +151,10 @@ async fn upgrade_format(turn: &mut Turn) -> Result<u64, String> {
 }
 
 /// Asks a node once to finish the upgrade. Returns whether it did.
-async fn finish(turn: &Turn, node: u16) -> bool {
-    let Ok(answer) = turn.arena.observer_of(node).try_json("POST", FINISH_PATH, &json!({})).await else { return false };
+async fn finish(ctx: &NemesisContext, node: u16) -> bool {
+    let Ok(answer) = ctx.arena.observer_of(node).try_json("POST", FINISH_PATH, &json!({})).await else { return false };
     if ![200, 409, 503, 504].contains(&answer.status) {
-        turn.arena
-            .record_failure(format!("node {node} answered {FINISH_PATH} with {}: {}", answer.status, answer.body));
+        ctx.arena.record_failure(format!("node {node} answered {FINISH_PATH} with {}: {}", answer.status, answer.body));
     }
     answer.status == 200
 }

@@ -87,7 +87,7 @@ fn item(policy: &str, key: String) -> Item {
 }
 
 async fn run_client(mut client: Client, shared: Arc<Shared>) {
-    while client.turn().await {
+    while client.next_step().await {
         let changing = changing(shared.changing.load(Ordering::Relaxed));
         let (policy, keys) = match client.draw.below(20) {
             0..9 => (SLOW, &shared.slow),
@@ -125,7 +125,7 @@ fn lasting(client: &mut Client) -> Item {
 /// same, so a token that a change forgets is noticed.
 async fn change(mut client: Client, shared: Arc<Shared>) {
     for count in 0.. {
-        if !client.turn().await {
+        if !client.next_step().await {
             return;
         }
         let mut terms = PolicyLimit { window_us: *client.draw.pick(&[REFILL_US, 14_000_000]), ..slow() };

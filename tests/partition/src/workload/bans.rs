@@ -28,7 +28,7 @@ pub async fn start(load: &Arc<Load>, rate: f64, clients: &mut JoinSet<()>) {
 /// Bans a new key now and then, and checks the earlier ones in between.
 async fn run_client(mut client: Client) {
     let mut banned: Vec<Item> = Vec::new();
-    while client.turn().await {
+    while client.next_step().await {
         if banned.is_empty() || client.draw.chance(20) {
             banned.push(ban(&mut client).await);
         }

@@ -65,7 +65,7 @@ pub async fn start(load: &Arc<Load>, rate: f64, clients: &mut JoinSet<()>, has_f
 
 async fn run_client(mut client: Client, keys: Arc<Keys>, has_format_3: bool) {
     let mut identified = VecDeque::new();
-    while client.turn().await {
+    while client.next_step().await {
         let size = match client.draw.below(100) {
             0..30 => None,
             30..98 => Some(client.draw.between(1, 10)),

@@ -23,7 +23,7 @@ pub async fn start(load: &Arc<Load>, rate: f64, clients: &mut JoinSet<()>) {
 }
 
 async fn act(mut client: Client, keys: Arc<Rotation>) {
-    while client.turn().await {
+    while client.next_step().await {
         let number = keys.number(&mut client.draw, 1);
         let (policy, key, cost) = (POLICY.to_owned(), keys.name(number), client.draw.between(1, 8));
         let item = Charge { policy: policy.clone(), key: key.clone(), cost, plan: None, reserve: false };

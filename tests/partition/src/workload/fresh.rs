@@ -61,7 +61,7 @@ pub async fn start(load: &Arc<Load>, rate: f64, clients: &mut JoinSet<()>) {
 async fn run_client(mut client: Client) {
     let policies = policies();
     let mut waiting: Vec<Begun> = Vec::new();
-    while client.turn().await {
+    while client.next_step().await {
         let begun = match waiting.iter().position(|begun| begun.due <= Instant::now()) {
             Some(at) => waiting.remove(at),
             None => {

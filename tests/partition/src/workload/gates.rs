@@ -22,7 +22,7 @@ pub fn start(load: &Arc<Load>, rate: f64, clients: &mut JoinSet<()>) {
 }
 
 async fn pay(mut client: Client, keys: Arc<Rotation>) {
-    while client.turn().await {
+    while client.next_step().await {
         let key = keys.take(&mut client.draw, 1);
         client.insist(Call::Pay { key }, TRIES).await;
     }

@@ -50,7 +50,7 @@ pub async fn start(load: &Arc<Load>, rate: f64, clients: &mut JoinSet<()>) {
 }
 
 async fn own(mut client: Client, policies: Arc<[Policy; 2]>) {
-    while client.turn().await {
+    while client.next_step().await {
         let policy = client.draw.pick(&policies[..]);
         let key = policy.buckets.take(&mut client.draw, 1);
         client.call(policy.check(&[(&key, 1)])).await;
@@ -58,7 +58,7 @@ async fn own(mut client: Client, policies: Arc<[Policy; 2]>) {
 }
 
 async fn take(mut client: Client, policies: Arc<[Policy; 2]>) {
-    while client.turn().await {
+    while client.next_step().await {
         let policy = client.draw.pick(&policies[..]);
         let key = policy.buckets.take(&mut client.draw, 0);
         client.call(policy.check(&[(&key, policy.cost), (USED_UP, policy.cost)])).await;

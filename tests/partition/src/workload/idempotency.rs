@@ -45,7 +45,7 @@ pub fn start(load: &Arc<Load>, rate: f64, clients: &mut JoinSet<()>, has_batches
 /// and retries that batch's refused or unknown calls once.
 async fn use_keys_in_batches(mut client: Client, keys: Arc<Rotation>) {
     let mut due: Vec<(Attempt, Call, bool)> = Vec::new();
-    while client.turn().await {
+    while client.next_step().await {
         for _ in 0..client.draw.between(1, BATCH_KEYS_MAX) {
             let number = keys.number(&mut client.draw, ATTEMPT_CALLS);
             let attempt = Attempt::at(number, &mut client);
@@ -67,7 +67,7 @@ async fn use_keys_in_batches(mut client: Client, keys: Arc<Rotation>) {
 }
 
 async fn use_keys(mut client: Client, keys: Arc<Rotation>) {
-    while client.turn().await {
+    while client.next_step().await {
         let number = keys.number(&mut client.draw, ATTEMPT_CALLS);
         let attempt = Attempt::at(number, &mut client);
         if number % 5 == 3 && client.draw.chance(15) {

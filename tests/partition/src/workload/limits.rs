@@ -103,7 +103,7 @@ pub async fn start(load: &Arc<Load>, rate: f64, clients: &mut JoinSet<()>) {
 }
 
 async fn run_client(mut client: Client, shared: Arc<Shared>) {
-    while client.turn().await {
+    while client.next_step().await {
         match client.draw.below(100) {
             0..20 => single(&mut client, "fast", "hot").await,
             20..30 => {
@@ -233,7 +233,7 @@ async fn with_id(client: &mut Client, shared: &Shared) {
 async fn change(mut client: Client, shared: Arc<Shared>) {
     let both = changes().into_iter().cycle().zip(window_changes().into_iter().cycle());
     for (count, (terms, window)) in both.enumerate() {
-        if !client.turn().await {
+        if !client.next_step().await {
             return;
         }
         client.call(Call::PutPolicy { policy: CHANGING_WINDOW.to_owned(), terms: window }).await;

@@ -45,7 +45,7 @@ pub async fn start(load: &Arc<Load>, rate: f64, clients: &mut JoinSet<()>, has_f
 }
 
 async fn run_client(mut client: Client, policies: Vec<&str>) {
-    while client.turn().await {
+    while client.next_step().await {
         let policy = *client.draw.pick(&policies);
         let key = if client.draw.chance(50) { client.unique("k") } else { format!("lasting-{}", client.draw.below(3)) };
         let (node, mut cost) = (client.draw.draw() >> 1, 1);
@@ -66,7 +66,7 @@ fn left_of_share(outcome: &Outcome) -> Option<u64> {
 
 async fn change(mut client: Client) {
     for limit in CHANGING_LIMITS.into_iter().cycle() {
-        if !client.turn().await {
+        if !client.next_step().await {
             return;
         }
         let terms = PolicyLimit::window(limit, HOUR_US).with_defaults();

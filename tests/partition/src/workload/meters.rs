@@ -92,7 +92,7 @@ pub(super) async fn read_usage(client: &mut Client, Charge { policy, key, .. }: 
 
 /// Runs a client that mostly makes calls under leases, and sometimes changes a plan or reads a usage.
 pub(super) async fn lease(mut client: Client, checks: &[&[&str]], keys: Arc<Rotation>) {
-    while client.turn().await {
+    while client.next_step().await {
         let mut items = charges(&mut client, checks, &keys);
         match client.draw.below(20) {
             0 => assign(&mut client, items.remove(0)).await,

@@ -32,7 +32,7 @@ pub async fn start(load: &Arc<Load>, rate: f64, clients: &mut JoinSet<()>) {
 }
 
 async fn publish(mut client: Client) {
-    while client.turn().await {
+    while client.next_step().await {
         let app = format!("line-{}", client.draw.below(APPS));
         let message = message(&app, &client.unique("event"));
         client.insist(Call::Publish { app, message }, TRIES).await;
@@ -40,7 +40,7 @@ async fn publish(mut client: Client) {
 }
 
 async fn operate(mut client: Client) {
-    while client.turn().await {
+    while client.next_step().await {
         let app = format!("line-{}", client.draw.below(APPS));
         resend_blocker(&mut client, &app, ENDPOINT).await;
     }

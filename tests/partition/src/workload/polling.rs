@@ -31,7 +31,7 @@ pub async fn start(load: &Arc<Load>, rate: f64, clients: &mut JoinSet<()>, recei
 }
 
 async fn publish(mut client: Client) {
-    while client.turn().await {
+    while client.next_step().await {
         let app = format!("inbox-{}", client.draw.below(APPS));
         let message = message(&app, &client.unique("event"));
         client.insist(Call::Publish { app, message }, TRIES).await;

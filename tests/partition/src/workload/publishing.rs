@@ -37,7 +37,7 @@ pub async fn start(load: &Arc<Load>, rate: f64, clients: &mut JoinSet<()>) {
 }
 
 async fn publish(mut client: Client, keys: Arc<Rotation>) {
-    while client.turn().await {
+    while client.next_step().await {
         let number = keys.number(&mut client.draw, ATTEMPT_CALLS);
         let account = match number % 16 {
             // This account has no application, so its completions with messages are refused as a whole.

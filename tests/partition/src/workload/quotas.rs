@@ -18,7 +18,7 @@ pub async fn start(load: &Arc<Load>, rate: f64, clients: &mut JoinSet<()>) {
 }
 
 async fn run_client(mut client: Client, keys: Arc<Rotation>) {
-    while client.turn().await {
+    while client.next_step().await {
         let mut items = meters::charges(&mut client, CHECKS, &keys);
         match client.draw.below(20) {
             0 => meters::assign(&mut client, items.remove(0)).await,

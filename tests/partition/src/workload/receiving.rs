@@ -40,7 +40,7 @@ pub fn start(load: &Arc<Load>, rate: f64, clients: &mut JoinSet<()>, receivers: 
 async fn send(mut client: Client, events: Arc<Rotation>, receivers: Receivers, format: u64) {
     let subscribers =
         &["", SECOND, THIRD][..1 + usize::from(has_subscribers(format)) + usize::from(has_successors(format))];
-    while client.turn().await {
+    while client.next_step().await {
         let subscriber = *client.draw.pick(subscribers);
         let event_id = events.take(&mut client.draw, 1) + subscriber;
         if client.draw.chance(10) {
@@ -55,7 +55,7 @@ async fn send(mut client: Client, events: Arc<Rotation>, receivers: Receivers, f
 pub async fn edit_route(load: Arc<Load>, nodes: Vec<Api>, receivers: Receivers, format: u64) {
     let mut editor = load.client("editor of the route", EDITS_PER_S);
     loop {
-        let is_last = !editor.turn().await;
+        let is_last = !editor.next_step().await;
         let next = Edits(receivers.app_state.lock().edits.0 + 1);
         let node = editor.draw.pick(&nodes);
         let write = async |has_successors| {

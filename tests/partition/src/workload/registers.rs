@@ -27,7 +27,7 @@ pub async fn start(load: &Arc<Load>, rate: f64, clients: &mut JoinSet<()>) {
 }
 
 async fn use_registers(mut client: Client, policies: Arc<Rotation>, endpoints: Arc<Rotation>) {
-    while client.turn().await {
+    while client.next_step().await {
         let call = if client.draw.chance(40) {
             let name = policies.take(&mut client.draw, 1);
             policy(&mut client, name)

@@ -23,7 +23,7 @@ pub fn start(load: &Arc<Load>, rate: f64, clients: &mut JoinSet<()>) {
 }
 
 async fn replay(mut client: Client) {
-    while client.turn().await {
+    while client.next_step().await {
         // An application is used once. So a call without an answer can't disable its endpoint again later on.
         drop(replay_once(&mut client).await);
     }

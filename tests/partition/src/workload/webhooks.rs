@@ -45,7 +45,7 @@ pub async fn start(load: &Arc<Load>, rate: f64, clients: &mut JoinSet<()>) -> Ve
 }
 
 async fn publish(mut client: Client) {
-    while client.turn().await {
+    while client.next_step().await {
         let app = match client.draw.below(40) {
             0 => GRAVE.to_owned(),
             1..7 => TOGGLED.0.to_owned(),
@@ -68,7 +68,7 @@ async fn publish(mut client: Client) {
 async fn toggle(mut client: Client) {
     let (app, endpoint) = TOGGLED;
     let mut disabled = false;
-    while client.turn().await {
+    while client.next_step().await {
         disabled = !disabled;
         let call = Call::PutEndpoint {
             app: app.to_owned(),

@@ -104,9 +104,9 @@ impl WebhookTx<'_> {
 
     /// Runs the first batch that is due, and further ones as long as they do little work.
     pub(crate) fn run_due_batches(&mut self) -> Result<(), RowsError> {
-        let (turns, mut left) = (Queue::of_shard(), SMALL_BATCHES_MAX);
+        let (apps, mut left) = (Queue::of_shard(), SMALL_BATCHES_MAX);
         while left > 0
-            && let Some(app) = turns.pop(self)?
+            && let Some(app) = apps.pop(self)?
         {
             let tasks = Queue::of_app(app_of(&app)?);
             while left > 0
@@ -122,7 +122,7 @@ impl WebhookTx<'_> {
                 left = if is_enough { 0 } else { left - 1 };
             }
             if let Some(due) = tasks.first_due(self)? {
-                turns.push(self, &app, due)?;
+                apps.push(self, &app, due)?;
             }
         }
         Ok(())

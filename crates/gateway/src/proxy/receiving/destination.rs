@@ -7,7 +7,7 @@ use onceward_shard::Gates;
 
 use super::{
     format5::UnrecordedEdit,
-    signer::{Signer, in_turn},
+    signer::{Signer, rotate_by_attempt},
 };
 
 const NO_SECRET: &str = "no route of the gate has both the event's path and its secret; give that secret to the route \
@@ -83,7 +83,7 @@ impl<'g> Destination<'g> {
                 }
                 .guess(&event.request, inbox, &signer.fingerprints),
             };
-            secrets = in_turn(substitutes, event.tries);
+            secrets = rotate_by_attempt(substitutes, event.tries);
         }
         if secrets.is_empty() {
             return Err(NO_SECRET.to_owned());

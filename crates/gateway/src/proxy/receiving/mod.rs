@@ -191,9 +191,9 @@ impl Reception<'_> {
                 return if is_check { Ok(Taken::Challenge(String::new())) } else { Err(wrong.into()) };
             }
         };
-        let mut turn = None;
+        let mut permit = None;
         if body.len() > BODY_BYTES_UNCOUNTED {
-            turn = local.verifying.acquire().await.ok();
+            permit = local.verifying.acquire().await.ok();
             yield_now().await;
         }
         let content = Content { public_url: self.spec.public_url.as_deref().unwrap_or_default(), target, body: &body };
@@ -213,7 +213,7 @@ impl Reception<'_> {
         }
         let request = self.request(signer, &verified_by, target, headers, body);
         let event = self.event(inbox, signer, signed_id, request);
-        drop(turn);
+        drop(permit);
         Ok(self.store(event).await?)
     }
 

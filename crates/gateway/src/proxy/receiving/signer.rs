@@ -163,7 +163,7 @@ impl<'s> Fingerprints<'s> {
 
 /// Rotates the substitute secrets by the attempt number, so that each comes first in turn. Some SDKs read only the
 /// first signature.
-pub(super) fn in_turn(mut substitutes: Vec<usize>, tries: u16) -> Vec<usize> {
+pub(super) fn rotate_by_attempt(mut substitutes: Vec<usize>, tries: u16) -> Vec<usize> {
     let turn = usize::from(tries) % substitutes.len().max(1);
     substitutes.sort_unstable();
     substitutes.rotate_left(turn);
@@ -208,8 +208,14 @@ mod tests {
             candidates: vec![(20, Candidates::Open(present.iter().copied().collect()))].into(),
         };
         for (present, expected) in [(&[10, 30][..], 1), (&[10], 0)] {
-            assert_eq!([0, 1].map(|tries| in_turn(with(present).substitutes(&then).unwrap(), tries)), [[expected]; 2]);
+            assert_eq!(
+                [0, 1].map(|tries| rotate_by_attempt(with(present).substitutes(&then).unwrap(), tries)),
+                [[expected]; 2]
+            );
         }
-        assert_eq!([0, 1].map(|tries| in_turn(with(&[40, 30]).substitutes(&then).unwrap(), tries)), [[0, 1], [1, 0]]);
+        assert_eq!(
+            [0, 1].map(|tries| rotate_by_attempt(with(&[40, 30]).substitutes(&then).unwrap(), tries)),
+            [[0, 1], [1, 0]]
+        );
     }
 }

@@ -24,7 +24,7 @@ pub const KILLED_WITH_UNAPPLIED: &str = "killed_with_unapplied_checks";
 /// The effect of nodes gaining or losing replicas.
 pub const REPLICAS_CHANGED: &str = "replicas_changed";
 
-pub struct Turn {
+pub struct NemesisContext {
     pub arena: Arena,
     pub recorder: Recorder,
     pub step: Step,
@@ -54,10 +54,10 @@ pub struct Loss {
     shards: Vec<JoinHandle<Duration>>,
 }
 
-impl Turn {
-    pub fn new(arena: Arena, recorder: Recorder, pause: Pause, step: Step, layer: u64, alone: bool) -> Turn {
+impl NemesisContext {
+    pub fn new(arena: Arena, recorder: Recorder, pause: Pause, step: Step, layer: u64, alone: bool) -> NemesisContext {
         let draw = Draw::new(step.seed, step.kind.name());
-        Turn { arena, recorder, step, draw, layer, alone, pause, ends: Instant::now() + step.lasts }
+        NemesisContext { arena, recorder, step, draw, layer, alone, pause, ends: Instant::now() + step.lasts }
     }
 
     pub fn bite(target: impl Into<String>, effects: impl IntoIterator<Item = (&'static str, u64)>) -> Bite {
@@ -79,7 +79,7 @@ impl Turn {
     /// over. The probes may take longer than that. They are skipped if other nemeses are acting or the cluster mixes
     /// versions.
     pub async fn last_probing(&self, links: Vec<(u16, u16)>) {
-        let Turn { arena, recorder, .. } = self;
+        let NemesisContext { arena, recorder, .. } = self;
         if self.alone && !arena.is_mixed() {
             let (from_us, nemesis) = (recorder.now_us(), self.step.kind.name().to_owned());
             let voters = arena.shards().into_iter().map(|shard| arena.voters(shard)).collect();

@@ -31,7 +31,7 @@ const PREPARING: Duration = Duration::from_millis(20);
 /// remembers earlier rounds.
 const KEYS_A_ROUND: u32 = 100_000_000;
 
-pub struct Turn<'a> {
+pub struct SystemRun<'a> {
     system: System,
     /// The app of the last trial. It is declared before `running`, so that it is dropped before its rate limiter is.
     app: Option<App>,
@@ -42,7 +42,7 @@ pub struct Turn<'a> {
     is_warm: bool,
 }
 
-impl Turn<'_> {
+impl SystemRun<'_> {
     pub async fn take(
         system: System,
         group: &Group,
@@ -52,7 +52,7 @@ impl Turn<'_> {
     ) -> anyhow::Result<()> {
         let first_key = u32::from(round) % (KEYS_MAX / KEYS_A_ROUND) * KEYS_A_ROUND;
         let running = system.start(options).await?;
-        let mut turn = Turn { system, app: None, running, options, first_key, is_warm: false };
+        let mut turn = SystemRun { system, app: None, running, options, first_key, is_warm: false };
         for trial in &group.trials {
             let workload = match trial {
                 Trial::Throughput(workload, _) => *workload,
