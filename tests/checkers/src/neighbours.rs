@@ -100,8 +100,8 @@ fn buckets(history: &History) -> BTreeMap<(&str, &str), Bucket<'_>> {
             }
             // A fault may cost a bucket the tokens that were held in a leader's memory. At an older format, it may cost
             // any hold.
-            let may_lapse = from_memory.contains(item.policy.as_str()) || history.is_of_older_format(operation);
-            if items.len() > 1 && *mode != Mode::Peek && may_lapse && !is_calm(operation, history) {
+            let may_expire = from_memory.contains(item.policy.as_str()) || history.is_of_older_format(operation);
+            if items.len() > 1 && *mode != Mode::Peek && may_expire && !is_calm(operation, history) {
                 bucket.taken.push((operation.invoked_us, item.cost));
             }
             if items.len() > 1 {

@@ -110,7 +110,7 @@ struct Holding<'a> {
     fingerprint: &'a str,
     hold: bool,
     /// The earliest time at which the lease may end.
-    lapses_us: u64,
+    lease_end_us: u64,
     ttl_us: u64,
 }
 
@@ -137,7 +137,9 @@ impl<'a> State<'a> {
     fn may_be_gone(&self, until_us: u64) -> bool {
         match &self.record {
             RecordState::Absent => false,
-            RecordState::Held(holding) => !holding.hold && until_us >= holding.lapses_us.saturating_add(holding.ttl_us),
+            RecordState::Held(holding) => {
+                !holding.hold && until_us >= holding.lease_end_us.saturating_add(holding.ttl_us)
+            }
             RecordState::Completed { expires_us, .. } => until_us >= *expires_us,
         }
     }
@@ -145,7 +147,7 @@ impl<'a> State<'a> {
     /// A restore makes a record in progress indeterminate, with a token that nobody has.
     fn restored(mut self) -> State<'a> {
         if let RecordState::Held(holding) = &mut self.record {
-            *holding = Holding { token: Some(u64::MAX), attempt: "", hold: true, lapses_us: 0, ..*holding };
+            *holding = Holding { token: Some(u64::MAX), attempt: "", hold: true, lease_end_us: 0, ..*holding };
         }
         self
     }
@@ -159,8 +161,8 @@ impl<'a> State<'a> {
             }
             Call::Abandon { token, .. } => self.abandon(*token, reply).into_iter().collect(),
             Call::Extend { token, lease_ms, .. } => {
-                let lapses_us = operation.invoked_us.saturating_add(at_least_us(lease_ms * 1_000));
-                self.extend(*token, lapses_us, reply).into_iter().collect()
+                let lease_end_us = operation.invoked_us.saturating_add(at_least_us(lease_ms * 1_000));
+                self.extend(*token, lease_end_us, reply).into_iter().collect()
             }
             Call::DeleteRecord { .. } => self.delete(reply).into_iter().collect(),
             _ => {
@@ -192,7 +194,7 @@ impl<'a> State<'a> {
             }
             (RecordState::Completed { .. }, _) => Vec::new(),
             (RecordState::Held(holding), _) => {
-                let (own, lapsed) = (holding.attempt == attempt_id, until_us >= holding.lapses_us);
+                let (own, lapsed) = (holding.attempt == attempt_id, until_us >= holding.lease_end_us);
                 let hold = holding.hold;
                 let mut states = Vec::new();
                 match reply {
@@ -221,7 +223,7 @@ impl<'a> State<'a> {
             attempt: attempt_id,
             fingerprint,
             hold: *hold,
-            lapses_us: operation.invoked_us.saturating_add(at_least_us(lease_ms * 1_000)),
+            lease_end_us: operation.invoked_us.saturating_add(at_least_us(lease_ms * 1_000)),
             ttl_us: at_least_us(ttl_ms * 1_000),
         });
         Some(State { token_max, record })
@@ -297,14 +299,14 @@ impl<'a> State<'a> {
         }
     }
 
-    fn extend(self, token: u64, lapses_us: u64, reply: Option<&Reply>) -> Option<State<'a>> {
+    fn extend(self, token: u64, lease_end_us: u64, reply: Option<&Reply>) -> Option<State<'a>> {
         match reply {
             Some(Reply::Fenced) => self.fences(token).then_some(self),
             Some(Reply::AlreadyCompleted) => self.is_completed_by(token).then_some(self),
             Some(Reply::Extended) | None => {
                 let State { token_max, record } = self.owned_by(token)?;
                 let RecordState::Held(holding) = record else { return None };
-                Some(State { token_max, record: RecordState::Held(Holding { lapses_us, ..holding }) })
+                Some(State { token_max, record: RecordState::Held(Holding { lease_end_us, ..holding }) })
             }
             Some(_) => None,
         }
@@ -323,7 +325,7 @@ impl<'a> State<'a> {
         match (&self.record, reply) {
             (RecordState::Absent, Some(Reply::NotFound)) => true,
             (RecordState::Held(holding), Some(Reply::Record { state, .. })) => {
-                state == "in_progress" || state == "indeterminate" && holding.hold && until_us >= holding.lapses_us
+                state == "in_progress" || state == "indeterminate" && holding.hold && until_us >= holding.lease_end_us
             }
             (RecordState::Completed { body: stored, .. }, Some(Reply::Record { state, body })) => {
                 state == "completed" && body.as_deref() == Some(stored)

@@ -19,7 +19,7 @@ use crate::{fixed, item};
 
 /// If its coordinator dies, a hold ends by itself after this time. Until then its amount is outstanding, and afterwards
 /// it is spent.
-const HOLDS_LAPSE: Duration = Duration::from_secs(15);
+const HOLD_EXPIRY: Duration = Duration::from_secs(15);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_denied_multi_check_takes_nothing_from_any_bucket() {
@@ -186,7 +186,7 @@ async fn a_coordinator_killed_in_multi_checks_costs_admits_and_never_adds_one() 
         cluster.wait_ready(victim).await;
     }
     assert!(admitted > 0 && unknown > 0, "the coordinator died at work: {admitted} admitted, {unknown} unknown");
-    let deadline = tokio::time::Instant::now() + HOLDS_LAPSE;
+    let deadline = tokio::time::Instant::now() + HOLD_EXPIRY;
     loop {
         cluster.wait_serving("wide").await;
         let spent_wide = BURST - cluster.api(1).remaining("wide", &wide).await;

@@ -18,7 +18,7 @@ enum Holds {
     EndAsDecided,
     /// The cluster has an older format, in which a hold may expire. It then counts as spent, and is not stored under
     /// its request_id.
-    MayLapse,
+    MayExpire,
 }
 
 /// Returns the counters that have credits and an overage too.
@@ -42,7 +42,7 @@ pub(super) fn counters(history: &History) -> Vec<Counter<'_>> {
                 }
             }
             Call::Spend { items, request_id, lease_ms } => {
-                let holds = if history.is_of_older_format(operation) { Holds::MayLapse } else { Holds::EndAsDecided };
+                let holds = if history.is_of_older_format(operation) { Holds::MayExpire } else { Holds::EndAsDecided };
                 let spans = spans_keys(&operation.call).then_some(holds);
                 for (place, charge) in items.iter().enumerate() {
                     let Some(counter) = all.counter(&charge.policy, &charge.key) else { continue };
@@ -147,11 +147,11 @@ impl<'a> Counter<'a> {
         let request = &mut self.requests[at];
         let is_admission = operation.reply().is_some_and(is_accepted);
         let is_degraded = (0..).map_while(|place| count(operation, place)).any(|count| count.degraded);
-        let (may_lapse, is_unknown) =
-            (spans == Some(Holds::MayLapse), operation.reply().is_none() && operation.may_have_applied());
-        if (may_lapse || request.takes_max > 0 && request.may_have_lapsed) && !charge.reserve {
+        let (may_expire, is_unknown) =
+            (spans == Some(Holds::MayExpire), operation.reply().is_none() && operation.may_have_applied());
+        if (may_expire || request.takes_max > 0 && request.may_have_lapsed) && !charge.reserve {
             (request.takes_max, request.may_have_lapsed) = (request.takes_max + 1, true);
-        } else if may_lapse || is_admission || is_degraded || is_unknown {
+        } else if may_expire || is_admission || is_degraded || is_unknown {
             request.takes_max = 1;
         }
         let Some(count) =

@@ -86,9 +86,9 @@ impl Ledger {
         self.reserved.first_end().into_iter().chain(self.held.first_end()).min()
     }
 
-    pub(crate) fn lapse(&mut self, now: ShardTime) {
+    pub(crate) fn expire(&mut self, now: ShardTime) {
         for ending in [&mut self.reserved, &mut self.held, &mut self.held_reserved] {
-            ending.lapse(now);
+            ending.expire(now);
         }
     }
 
@@ -114,7 +114,7 @@ impl Ending {
         ShardTime(now.plus_us(length_us).0.div_ceil(step).saturating_mul(step))
     }
 
-    pub(super) fn lapse(&mut self, now: ShardTime) {
+    pub(super) fn expire(&mut self, now: ShardTime) {
         self.0.retain(|&(end, _)| end > now);
     }
 

@@ -18,7 +18,7 @@ use crate::time::ShardTime;
 pub(super) struct MemoryHold {
     /// The row key of each bucket, with the tokens reserved in it.
     pub(super) costs: Vec<(Bytes, u64)>,
-    lapses_at: ShardTime,
+    expires_at: ShardTime,
 }
 
 /// A shard leader's reply to the request to reserve a check's cost in memory.
@@ -78,7 +78,7 @@ impl LeaderBuckets {
             cached.bucket.held += cost;
             costs.push((row.clone(), cost));
         });
-        self.holds.insert(id, MemoryHold { costs, lapses_at: self.now.plus_us(HOLD_LEASE_US) });
+        self.holds.insert(id, MemoryHold { costs, expires_at: self.now.plus_us(HOLD_LEASE_US) });
         HeldAhead::Held { taken: self.results(), untaken }
     }
 
@@ -89,14 +89,14 @@ impl LeaderBuckets {
         self.holds.swap_remove(&id).map(|hold| self.end_hold(hold, spent)).is_some()
     }
 
-    pub(super) fn lapse_holds(&mut self) {
-        if self.now < self.next_lapse {
+    pub(super) fn expire_holds(&mut self) {
+        if self.now < self.next_hold_expiry {
             return;
         }
-        let lapsed: Vec<_> = self.holds.extract_if(.., |_, hold| hold.lapses_at <= self.now).collect();
+        let lapsed: Vec<_> = self.holds.extract_if(.., |_, hold| hold.expires_at <= self.now).collect();
         lapsed.into_iter().for_each(|(_, hold)| self.end_hold(hold, true));
-        let next = self.holds.values().map(|hold| hold.lapses_at).min();
-        self.next_lapse = next.unwrap_or(self.now.plus_us(HOLD_LEASE_US));
+        let next = self.holds.values().map(|hold| hold.expires_at).min();
+        self.next_hold_expiry = next.unwrap_or(self.now.plus_us(HOLD_LEASE_US));
     }
 
     fn end_hold(&mut self, hold: MemoryHold, spent: bool) {

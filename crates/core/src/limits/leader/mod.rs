@@ -122,7 +122,7 @@ pub struct LeaderBuckets {
     pending_sweeps: usize,
     holds: IndexMap<HoldId, MemoryHold, KeyedHasher>,
     /// A lower bound for the time at which the next hold expires, so that most checks can skip scanning the holds.
-    next_lapse: ShardTime,
+    next_hold_expiry: ShardTime,
     /// The row keys of the buckets whose levels wait to be written to the log.
     flush_queue: Vec<Bytes>,
     /// The deadline for proposing a log entry that flushes the queue.
@@ -215,7 +215,7 @@ impl LeaderBuckets {
     /// Moves the cache's clock forward to `now`, and expires the holds and policy pauses that have run out.
     fn tick(&mut self, now: ShardTime) {
         self.now = self.now.max(now);
-        self.lapse_holds();
+        self.expire_holds();
         if !self.changing.is_empty() {
             self.changing.retain(|_, until| *until > self.now);
         }

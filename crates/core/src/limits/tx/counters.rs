@@ -36,7 +36,7 @@ impl View<'_> {
                 let own = |it: Option<Slots>| it.filter(|it| it.created_revision == created);
                 let found = self.found(keys::slots(of.policy, of.key))?;
                 let mut found = found.map(|it| own(it).unwrap_or_else(|| Slots::new(created, plan, self.now)));
-                found.value.ledger.lapse(self.now);
+                found.value.ledger.expire(self.now);
                 found.map(Counter::Slots)
             }
         })

@@ -26,14 +26,14 @@ pub(super) struct Attempt {
     pub nonce: u128,
     /// Set under older storage formats, where no shard records the decision. A reservation that is never committed or
     /// released then expires, and counts as spent.
-    pub lapses: bool,
+    pub holds_expire: bool,
 }
 
 impl Attempt {
     pub(super) fn new(router: &Router, Check { items, request_id }: Check<'_>) -> Attempt {
         let nonce = router.context.entropy.nonce();
-        let lapses = !router.cluster_format().has(Capability::DecidedHolds);
-        Attempt { hold: request_id.map_or(HoldId(nonce), |id| hold_id(id, items)), nonce, lapses }
+        let holds_expire = !router.cluster_format().has(Capability::DecidedHolds);
+        Attempt { hold: request_id.map_or(HoldId(nonce), |id| hold_id(id, items)), nonce, holds_expire }
     }
 
     pub(super) async fn hold(
@@ -45,7 +45,7 @@ impl Attempt {
         wait: Wait,
     ) -> ShardReply {
         let (id, attempt, CheckCommand { items, request_id }) = (self.hold, self.nonce, owned(check));
-        if self.lapses {
+        if self.holds_expire {
             let hold = LapsingHold { id, attempt, items, request_id, lease_us: HOLD_LEASE_US };
             return limits.call_shard(shard, wait, || limits.router.submit(shard, hold, wait.reply_by)).await;
         }
@@ -69,7 +69,7 @@ impl Attempt {
     /// `None` if the command was refused or its outcome is unknown.
     pub(super) async fn end_hold(self, router: &Router, shard: ShardId, is_admitted: bool) -> Option<bool> {
         let (id, attempt, deadline) = (self.hold, self.nonce, Instant::now() + SETTLE_TIMEOUT);
-        if self.lapses {
+        if self.holds_expire {
             let reply = router.submit(shard, EndLapsingHold { id, attempt, spent: is_admitted }, deadline).await;
             return Some(reply.applied()?.settled);
         }

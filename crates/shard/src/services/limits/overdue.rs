@@ -48,11 +48,13 @@ async fn finish_one(router: &Arc<Router>, shard: ShardId, overdue: Overdue) -> O
                 let (fence, deadline) = (FenceCommand { attempt: nonce }, Instant::now() + SETTLE_TIMEOUT);
                 let is_admitted = router.submit(decider, fence, deadline).await.applied()?;
                 let is_admitted = is_admitted || faults::active(Fault::CommitUnasked);
-                Attempt { hold: id, nonce, lapses: false }.end_hold(router, shard, is_admitted).await?;
+                Attempt { hold: id, nonce, holds_expire: false }.end_hold(router, shard, is_admitted).await?;
             }
         }
         Overdue::Admission { id, attempt, holders } if holders.iter().all(is_up) => {
-            Attempt { hold: id, nonce: attempt, lapses: false }.commit(router.clone(), holders, Some(shard)).await;
+            Attempt { hold: id, nonce: attempt, holds_expire: false }
+                .commit(router.clone(), holders, Some(shard))
+                .await;
         }
         Overdue::Hold { .. } | Overdue::Admission { .. } => {}
     }

@@ -74,7 +74,7 @@ impl Bucket {
         self.grants.first().map(|grant| grant.ends_at)
     }
 
-    pub(super) fn lapse_grants(&mut self) {
+    pub(super) fn expire_grants(&mut self) {
         let ended = self.grants.iter().take_while(|grant| grant.ends_at <= self.as_of).count();
         for grant in self.grants.drain(..ended) {
             self.fill.spend_reserved(self.as_of, self.as_of, grant.outstanding());

@@ -279,7 +279,7 @@ impl Bucket {
             }
         }
         self.elapse_between_debits(allowance, until);
-        self.books.listed.lapse(until);
+        self.books.listed.expire(until);
         let is_forgotten = faults::active(Fault::ForgetBan)
             && allowance.effective_limit().is_some_and(|it| self.full_after_us(&it) == 0);
         self.books.ban.take_if(|ban| ban.until <= self.as_of || is_forgotten);
@@ -361,10 +361,10 @@ impl Bucket {
                 self.fill.refill(&effective_limit, (self.as_of, next), self.outstanding());
             }
             self.as_of = next;
-            self.lapse_grants();
+            self.expire_grants();
             if !self.books.ledger.is_empty() {
                 let before = self.books.ledger.total();
-                self.books.ledger.lapse(next);
+                self.books.ledger.expire(next);
                 self.fill.spend_reserved(next, next, before - self.books.ledger.total());
             }
             if next >= until {

@@ -83,7 +83,7 @@ impl Runs {
 }
 
 impl Withheld {
-    pub(super) fn lapse(&mut self, now: ShardTime) {
+    pub(super) fn expire(&mut self, now: ShardTime) {
         self.0.retain(|it| now.since_us(it.at) < LEASE_MS_MAX * 1_000 + LATE_SETTLE_US);
     }
 

@@ -29,8 +29,8 @@ impl Quota {
     /// caught up under the previous anchor.
     pub(crate) fn catch_up(&mut self, schedule: Schedule<'_>, has_new_anchor: bool) -> Result<(), RowsError> {
         let Schedule { calendar, rows, now, .. } = schedule;
-        self.ledger.lapse(now);
-        self.books.tallies.iter_mut().for_each(|tally| tally.lapse(now));
+        self.ledger.expire(now);
+        self.books.tallies.iter_mut().for_each(|tally| tally.expire(now));
         let format = Format::of(rows)?;
         let lacks_journals = format5::lacks_journals(format);
         self.read = Reading { now, lacks_journals, ..Reading::default() };
@@ -64,7 +64,7 @@ impl Quota {
             ..Reading::default()
         };
         self.read_overage(schedule.of);
-        self.books.prepaid.withheld.lapse(now);
+        self.books.prepaid.withheld.expire(now);
         self.watch_credits();
         if self.read.overage_pays_debts() {
             self.read.has_lagged |= self.pay_debt(self.read.limit);

@@ -138,8 +138,8 @@ impl Tally {
         self.holds > 0
     }
 
-    pub(super) fn lapse(&mut self, now: ShardTime) {
-        self.unsettled.lapse(now);
+    pub(super) fn expire(&mut self, now: ShardTime) {
+        self.unsettled.expire(now);
     }
 
     /// Returns for how long a refund or a settlement may still change the totals. A hold has no known end, so it counts

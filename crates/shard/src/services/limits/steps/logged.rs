@@ -38,7 +38,8 @@ impl Coordinator {
                     None => self.hold_or_decide(part, decider).await,
                 },
             };
-            let is_in_doubt = reply.may_have_counted() && is_last && !self.attempt.lapses && !self.holders().is_empty();
+            let is_in_doubt =
+                reply.may_have_counted() && is_last && !self.attempt.holds_expire && !self.holders().is_empty();
             if reply.may_have_counted() && !is_last {
                 self.unsure.push(part.shard);
             }
@@ -90,7 +91,7 @@ impl Coordinator {
         let (check, holders) = (self.request.check(&part.items), self.holders());
         if part.shard != decider {
             self.attempt.hold(&self.limits, part.shard, check, decider, self.wait()).await
-        } else if holders.is_empty() || self.attempt.lapses {
+        } else if holders.is_empty() || self.attempt.holds_expire {
             self.limits.check_on_shard(decider, check, || self.wait()).await
         } else {
             self.attempt.decide(&self.limits, decider, check, holders, self.wait()).await
@@ -117,7 +118,7 @@ impl Coordinator {
         let ended = join_all(held.iter().chain(&unsure).map(abort)).await;
         let (held, unsure) = ended.split_at(held.len());
         let is_back = held.iter().all(|ended| *ended == Some(true)) && unsure.iter().all(Option::is_some);
-        self.is_all_released &= is_back || !self.attempt.lapses;
+        self.is_all_released &= is_back || !self.attempt.holds_expire;
     }
 
     /// Commits the check's reservations, usually in the background. It waits for the commit in two cases:
@@ -127,13 +128,16 @@ impl Coordinator {
     /// - Under an older storage format, the check has a `request_id`, so a refund may follow and must find it
     ///   committed.
     async fn commit(&mut self, decided_by: Option<ShardId>) {
-        let (holders, lapses) = (self.holders(), self.attempt.lapses);
+        let (holders, holds_expire) = (self.holders(), self.attempt.holds_expire);
         if holders.is_empty() {
             return;
         }
-        let commit =
-            tokio::spawn(self.attempt.commit(self.limits.router.clone(), holders, decided_by.filter(|_| !lapses)));
-        let waits = if lapses { self.request.request_id.is_some() } else { decided_by.is_none() };
+        let commit = tokio::spawn(self.attempt.commit(
+            self.limits.router.clone(),
+            holders,
+            decided_by.filter(|_| !holds_expire),
+        ));
+        let waits = if holds_expire { self.request.request_id.is_some() } else { decided_by.is_none() };
         if waits {
             drop(timeout_at(self.wait().reply_by, commit).await);
         }

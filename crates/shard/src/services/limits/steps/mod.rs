@@ -174,7 +174,7 @@ impl Coordinator {
         let request = Request { mode, items: items.to_vec(), request_id: request_id.map(str::to_owned), deadline };
         let count = request.items.len();
         let attempt = Attempt::new(&limits.router, request.check(&request.items));
-        let (may_hold_ahead, undecided) = (undecided.is_some() && !attempt.lapses, undecided.unwrap_or_default());
+        let (may_hold_ahead, undecided) = (undecided.is_some() && !attempt.holds_expire, undecided.unwrap_or_default());
         Coordinator {
             limits,
             request,
@@ -200,7 +200,7 @@ impl Coordinator {
     /// Runs the check to its end. A multi-shard check always reads its buckets before it takes tokens, and
     /// `peeks_first` makes a check on one shard do that too.
     async fn finish(self, mut parts: Vec<Part>, peeks_first: bool) -> Result<CheckDecision, CheckError> {
-        if !self.attempt.lapses {
+        if !self.attempt.holds_expire {
             // The last shard records the decision, so put a shard with a fail-closed policy last, if there is one. The
             // check can't be admitted while that shard is down, so its admission is then always recorded.
             let policies = self.limits.policies.load();
