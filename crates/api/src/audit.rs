@@ -17,7 +17,7 @@ use onceward_http::{
     audit::Audited::Unaudited,
     auth::Access::Unbound,
     call::Deadline,
-    json::{DUPLICATE, Validator, shown},
+    json::{DUPLICATE, Validator, excerpt},
     openapi::NoQuorum,
     problem::Problem,
     routes,
@@ -102,10 +102,11 @@ fn parse(parameters: &[(String, String)]) -> Result<AuditQuery, Problem> {
     for (at, (name, value)) in parameters.iter().enumerate() {
         // `parse` would also accept a sign.
         let number = value.parse::<u64>().ok().filter(|_| !value.starts_with('+'));
-        let mut must_be = |allowed| validator.refuse(shown(name), format!("must be {allowed}, not {:?}", shown(value)));
+        let mut must_be =
+            |allowed| validator.refuse(excerpt(name), format!("must be {allowed}, not {:?}", excerpt(value)));
         match (name.as_str(), number, Section::parse(value)) {
             _ if parameters[..at].iter().any(|(earlier, _)| earlier == name) => {
-                validator.refuse(shown(name), DUPLICATE)
+                validator.refuse(excerpt(name), DUPLICATE)
             }
             ("after", Some(after), _) => query.from = Cursor::After(after),
             ("after", ..) => must_be("the number of an event"),
@@ -113,7 +114,7 @@ fn parse(parameters: &[(String, String)]) -> Result<AuditQuery, Problem> {
             ("limit", ..) => must_be("a whole number from 1 to 250"),
             ("section", _, Some(section)) => query.section = Some(section),
             ("section", ..) => must_be("cluster, services, tenants or forbidden"),
-            _ => validator.refuse(shown(name), "is unknown; expected one of: after, limit, section"),
+            _ => validator.refuse(excerpt(name), "is unknown; expected one of: after, limit, section"),
         }
     }
     validator.finish(Some(query))

@@ -3,7 +3,7 @@
 use axum::{Json, extract::State};
 use onceward_http::{
     call::{Deadline, JsonBody},
-    json::{Field, Validator, object, read_object, shown},
+    json::{Field, Validator, excerpt, object, read_object},
     openapi::{NotApplied, SafeToRepeat},
     problem::{Code, Problem},
 };
@@ -55,7 +55,7 @@ pub async fn set_date(
     let today = validator.required(body.today, || "today".to_owned(), ALLOWED);
     let noon = today.as_deref().and_then(|today| zones::anchor(&format!("{}T12:00", today.trim()), "UTC"));
     if let (Some(today), None) = (&today, noon) {
-        validator.refuse("today", format!("must be {ALLOWED}, not {:?}", shown(today)));
+        validator.refuse("today", format!("must be {ALLOWED}, not {:?}", excerpt(today)));
     }
     let said_ms = validator.finish(noon)?.wall_ms;
     match app.service.set_date(said_ms, deadline).await? {

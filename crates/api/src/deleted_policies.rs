@@ -16,7 +16,7 @@ use onceward_core::{
 use onceward_http::{
     audit,
     call::{Deadline, PathSegments},
-    json::shown,
+    json::excerpt,
     openapi::{NoQuorum, NotApplied, SafeToRepeat},
     problem::{Problem, policy_not_found},
 };
@@ -147,7 +147,7 @@ pub async fn delete_policy(
             audit::about("purge", "true");
             Removal::Purge
         }
-        Some(other) => return Err(Problem::invalid(format!("purge must be true or false, not {:?}", shown(other)))),
+        Some(other) => return Err(Problem::invalid(format!("purge must be true or false, not {:?}", excerpt(other)))),
     };
     if let Some(condition) = condition
         && !condition.holds_for(Some(&stored(&app, &policy, deadline).await?))

@@ -10,7 +10,7 @@ use onceward_core::{
 use onceward_http::{
     audit,
     call::{Deadline, JsonBody, PathSegments},
-    json::{Elements, Field, Validator, object, read_object, shown},
+    json::{Elements, Field, Validator, excerpt, object, read_object},
     openapi::{NotApplied, SafeToRepeat},
     problem::{Code, Problem},
 };
@@ -97,7 +97,7 @@ pub async fn join_node(
     if let Some(address) =
         address.as_deref().filter(|it| it.len() > ADDRESS_BYTES_MAX || !is_plain(it) || !is_host_port(it))
     {
-        validator.refuse("peer_address", format!("must be {ALLOWED}, not {:?}", shown(address)));
+        validator.refuse("peer_address", format!("must be {ALLOWED}, not {:?}", excerpt(address)));
     }
     let peer_address = validator.finish(address)?;
     audit::about("address", &peer_address);

@@ -20,7 +20,7 @@ use onceward_core::{
 };
 use onceward_http::{
     call::{Deadline, JsonBody, PathSegments},
-    json::{ByName, DUPLICATE, Elements, Field, FromJson, Object, Validator, object, read_object, shown},
+    json::{ByName, DUPLICATE, Elements, Field, FromJson, Object, Validator, excerpt, object, read_object},
     openapi::{NoQuorum, NotApplied, SafeToRepeat},
     problem::{Code, Problem, policy_not_found},
 };
@@ -208,7 +208,7 @@ pub fn parse(name: &PolicyName, body: &[u8]) -> Result<PolicySpec, Problem> {
     if let Some(other) = named.filter(|named| named != name.as_str()) {
         validator.refuse(
             "name",
-            format!("must be {:?} as in the path, or left out, not {:?}", name.as_str(), shown(&other)),
+            format!("must be {:?} as in the path, or left out, not {:?}", name.as_str(), excerpt(&other)),
         );
     }
     validator.optional(body.revision, path("revision"), "a whole number");
@@ -262,7 +262,7 @@ fn time_zone(validator: &mut Validator, field: Field<String>) -> Option<String> 
     let text = validator.optional(field, || "time_zone".to_owned(), ALLOWED)?;
     let name = zones::name(text.trim());
     if name.is_none() {
-        validator.refuse("time_zone", format!("must be {ALLOWED}, not {:?}", shown(&text)));
+        validator.refuse("time_zone", format!("must be {ALLOWED}, not {:?}", excerpt(&text)));
     }
     name
 }
@@ -289,7 +289,7 @@ fn limits(validator: &mut Validator, name: &str, field: Field<OverridesIn>) -> B
         return drafts;
     };
     for (key, value) in given {
-        let at = format!("{name}[{:?}]", shown(&key));
+        let at = format!("{name}[{:?}]", excerpt(&key));
         let Some(value) = validator.required(value, || at.clone(), OverrideBody::WHAT) else { continue };
         let draft = match value {
             OverrideBody::Word(word) => OverrideDraft::Text(word),

@@ -10,7 +10,7 @@ use onceward_core::{
     system::Gate,
     webhooks::{AppRef, EndpointSpec, EndpointView, Page, PageIn, WebhookQuery, bounds::OPERATIONAL_ENDPOINTS_MAX},
 };
-use onceward_http::{bounds::FIELD_ERRORS_MAX, json::shown};
+use onceward_http::{bounds::FIELD_ERRORS_MAX, json::excerpt};
 use onceward_traffic::{Search, Selection};
 use tokio::time::Instant;
 
@@ -55,7 +55,7 @@ pub fn of_spec(spec: &PolicySpec) -> Vec<String> {
             }
             None => return None,
         };
-        Some(format!("the override {:?} {why}", shown(key)))
+        Some(format!("the override {:?} {why}", excerpt(key)))
     });
     let exempt = spec.exempt.patterns().iter().filter_map(|key| {
         let why = match (
@@ -80,7 +80,7 @@ pub fn of_spec(spec: &PolicySpec) -> Vec<String> {
             }
             _ => format!("literally: {}", AddressKeys::advice(key)?),
         };
-        Some(format!("exempt takes {:?} {why}", shown(key)))
+        Some(format!("exempt takes {:?} {why}", excerpt(key)))
     });
     let is_lost = spec.billing().is_some_and(|billing| billing.has_overage() && billing.keep_periods == 0);
     let overage = is_lost.then(|| "the overage of a period is forgotten when it ends: set keep_periods".to_owned());
@@ -114,7 +114,7 @@ pub fn unmet_keys(gates: &[&Gate], policy: &Policy) -> Vec<String> {
     let exempt = spec.exempt.patterns().iter().map(|key| ("exemption", key, Named::Exemption(key)));
     let overrides = spec.overrides.keys().map(|key| ("override", key, Named::Key(key)));
     let warnings = exempt.chain(overrides).filter_map(|(what, key, named)| {
-        Some(format!("the {what} {:?} of {name:?} {}", shown(key), never_met(gates, name, named)?))
+        Some(format!("the {what} {:?} of {name:?} {}", excerpt(key), never_met(gates, name, named)?))
     });
     warnings.take(FIELD_ERRORS_MAX).collect()
 }

@@ -11,7 +11,7 @@ use axum::{
 };
 use onceward_core::{format::Capability, system::Condition};
 use onceward_http::{
-    json::shown,
+    json::excerpt,
     problem::{Code, Problem, RequestPart},
 };
 
@@ -49,7 +49,7 @@ fn parse(if_match: Option<&str>, if_none_match: Option<&str>) -> Result<Option<C
         (Some("*"), None) => Ok(Some(Condition::Present)),
         (Some(tags), None) => match tags.split(',').map(revision).collect::<Option<Vec<u64>>>() {
             Some(revisions) if revisions.len() <= TAGS_MAX => Ok(Some(Condition::Revisions(revisions))),
-            _ => Err(format!("If-Match must be * or up to {TAGS_MAX} ETags like \"7\", not {}", shown(tags))),
+            _ => Err(format!("If-Match must be * or up to {TAGS_MAX} ETags like \"7\", not {}", excerpt(tags))),
         },
     }
 }

@@ -211,11 +211,11 @@ impl Client {
                 Err(Unanswered::NotSent(reason)) => reason,
                 Err(Unanswered::Lost(reason)) if api_request.method == Method::GET => reason,
                 Err(Unanswered::Lost(reason)) => {
-                    let failure = Failure::new(format!("{}: {reason}", shown(node)));
+                    let failure = Failure::new(format!("{}: {reason}", base_url(node)));
                     return Err(failure.with_advice("The node may have done it or not. Look before you repeat it."));
                 }
             };
-            reasons.push(format!("{} ({reason})", shown(node)));
+            reasons.push(format!("{} ({reason})", base_url(node)));
         }
         Err(no_response_error(&reasons))
     }
@@ -244,7 +244,7 @@ impl Client {
             match self.download_from(node, api_request).await {
                 Ok(download) => return Ok(download),
                 Err(Unanswered::NotSent(reason) | Unanswered::Lost(reason)) => {
-                    reasons.push(format!("{} ({reason})", shown(node)));
+                    reasons.push(format!("{} ({reason})", base_url(node)));
                 }
             }
         }
@@ -267,7 +267,7 @@ impl Client {
 
     fn request(&self, node: &Uri, api_request: &ApiRequest) -> Result<Request<Full<Bytes>>, Unanswered> {
         let mut request =
-            Request::builder().method(&api_request.method).uri(format!("{}{}", shown(node), api_request.target));
+            Request::builder().method(&api_request.method).uri(format!("{}{}", base_url(node), api_request.target));
         if let Some(token) = &self.token {
             request = request.header(header::AUTHORIZATION, format!("Bearer {token}").into_bytes());
         }
@@ -298,7 +298,7 @@ fn no_response_error(reasons: &[String]) -> Failure {
 }
 
 /// Formats a node's URL without a trailing slash.
-fn shown(node: &Uri) -> String {
+fn base_url(node: &Uri) -> String {
     node.to_string().trim_end_matches('/').to_owned()
 }
 

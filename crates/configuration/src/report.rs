@@ -8,7 +8,7 @@ use onceward_core::{
     webhooks::bounds::{EVENT_TYPES_MAX, OPERATIONAL_ENDPOINTS_MAX},
 };
 use onceward_http::{
-    json::{RawObject, Validator, shown},
+    json::{RawObject, Validator, excerpt},
     problem::{Code, Problem},
 };
 use onceward_settings::Permission;
@@ -182,7 +182,7 @@ impl Report {
     pub fn refuse_unknown(&mut self, at: &str, entry: &RawObject, known: &[&str]) {
         let names: BTreeMap<String, IgnoredAny> = serde_json::from_str(entry.text()).unwrap_or_default();
         for name in names.keys().filter(|name| !known.contains(&name.as_str())) {
-            self.refuse(at, &shown(name), format!("is unknown; expected one of: {}", known.join(", ")));
+            self.refuse(at, &excerpt(name), format!("is unknown; expected one of: {}", known.join(", ")));
         }
     }
 

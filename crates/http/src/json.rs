@@ -337,7 +337,7 @@ pub fn note_extra(extra: &mut Vec<ExtraMember>, name: &str, known: &'static [&'s
     // Limit unknown and duplicate names separately: unknown ones may be ignored later, and must not crowd out
     // duplicates.
     if extra.iter().filter(|extra| extra.is_twice() == twice).count() < FIELD_ERRORS_MAX {
-        extra.push(ExtraMember { name: shown(name), known });
+        extra.push(ExtraMember { name: excerpt(name), known });
     }
 }
 
@@ -345,7 +345,7 @@ pub fn note_extra(extra: &mut Vec<ExtraMember>, name: &str, known: &'static [&'s
 pub const DUPLICATE: &str = "appears twice";
 
 /// Truncates text from the caller, so that it can be quoted in an error message.
-pub fn shown(text: &str) -> String {
+pub fn excerpt(text: &str) -> String {
     text.chars().take(QUOTED_CHARS_MAX).collect()
 }
 

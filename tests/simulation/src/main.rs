@@ -39,7 +39,7 @@ const REAL_TIME_MAX: Duration = Duration::from_secs(120);
 
 /// The prefix of the line in which a seed reports its coverage: which guarantees were checked and which faults were
 /// injected.
-const SHOWN: &str = "shown: ";
+const COVERAGE_PREFIX: &str = "shown: ";
 
 /// Simulates clusters, one for each seed, and checks that they kept the product's promises.
 ///
@@ -147,7 +147,7 @@ fn alone(options: &Options) -> Result<bool> {
     let (seed, again) = (options.first, options.again(options.first));
     let finished = seeded(seed, || run::run(seed, options.workload, options.phases(seed), again))
         .map_err(|_| anyhow!("the simulation itself failed"))?;
-    println!("{SHOWN}{}", finished.shown().collect::<Vec<_>>().join(" "));
+    println!("{COVERAGE_PREFIX}{}", finished.coverage().collect::<Vec<_>>().join(" "));
     println!("{} operations, {} deliveries", finished.history.operations.len(), finished.history.deliveries.len());
     for verdict in &finished.verdicts {
         verdict.violations.iter().for_each(|violation| println!("  {}: {violation}", verdict.promise));
@@ -226,7 +226,7 @@ async fn all(options: &Options) -> Result<bool> {
             }
         }
     }
-    println!("{SHOWN}{}", shown.into_iter().collect::<Vec<_>>().join(" "));
+    println!("{COVERAGE_PREFIX}{}", shown.into_iter().collect::<Vec<_>>().join(" "));
     let seconds = began.elapsed().as_secs_f64();
     println!("{done} seeds in {seconds:.1} s ({:.1} a second), {failed} failed", f64::from(done) / seconds);
     Ok(failed == 0)
@@ -265,7 +265,8 @@ async fn one(options: &Options, seed: u64) -> Result<Seed> {
 /// crashed or was killed has failed, too.
 fn told(output: &Output) -> (Option<String>, Vec<String>) {
     let text = String::from_utf8_lossy(&output.stdout);
-    let (shown, rest) = text.strip_prefix(SHOWN).and_then(|text| text.split_once('\n')).unwrap_or(("", &text));
+    let (shown, rest) =
+        text.strip_prefix(COVERAGE_PREFIX).and_then(|text| text.split_once('\n')).unwrap_or(("", &text));
     let failure = match output.status.code() {
         Some(0) => None,
         Some(1) => Some(rest.to_owned()),

@@ -88,7 +88,7 @@ impl Finished {
     }
 
     /// Returns the run's coverage: the guarantees that it could check, and the nemeses that had an effect.
-    pub fn shown(&self) -> impl Iterator<Item = &str> {
+    pub fn coverage(&self) -> impl Iterator<Item = &str> {
         let promises = self.verdicts.iter().filter(|verdict| verdict.tested()).map(|verdict| verdict.promise.as_str());
         let bit = |nemesis: &&Nemesis| nemesis.effects.iter().any(|effect| effect.count > 0);
         promises.chain(self.history.nemeses.iter().filter(bit).map(|nemesis| nemesis.name.as_str()))

@@ -17,7 +17,7 @@ use onceward_http::{
     REPLAYED,
     auth::Caller,
     call::{Deadline, JsonBody},
-    json::{Field, Validator, object, read_object, shown},
+    json::{Field, Validator, excerpt, object, read_object},
     openapi::NotApplied,
     problem::{Code, Problem, ProblemMembers},
 };
@@ -114,7 +114,7 @@ fn on_lease_expiry(validator: &mut Validator, field: Field<String>) -> OnLeaseEx
         None | Some("takeover") => OnLeaseExpiry::Takeover,
         Some("hold") => OnLeaseExpiry::Hold,
         Some(other) => {
-            validator.refuse("on_lease_expiry", format!("must be {ALLOWED}, not {:?}", shown(other)));
+            validator.refuse("on_lease_expiry", format!("must be {ALLOWED}, not {:?}", excerpt(other)));
             OnLeaseExpiry::Takeover
         }
     }

@@ -13,7 +13,7 @@ use onceward_core::idempotency::{
 use onceward_http::{
     auth::Caller,
     call::{Deadline, PathSegments},
-    json::{DUPLICATE, Field, Validator, shown},
+    json::{DUPLICATE, Field, Validator, excerpt},
     openapi::NoQuorum,
     problem::Problem,
 };
@@ -40,7 +40,7 @@ fn page(validator: &mut Validator, parameters: Vec<(String, String)>) -> Page {
     let mut seen: Vec<&str> = Vec::new();
     for (name, value) in &parameters {
         if seen.contains(&name.as_str()) {
-            validator.refuse(shown(name), DUPLICATE);
+            validator.refuse(excerpt(name), DUPLICATE);
             continue;
         }
         match name.as_str() {
@@ -48,7 +48,7 @@ fn page(validator: &mut Validator, parameters: Vec<(String, String)>) -> Page {
             "limit" => page.limit = limit(validator, value),
             "iterator" => page.after = after(validator, value),
             unknown => {
-                validator.refuse(shown(unknown), "is unknown; expected one of: state, limit, iterator");
+                validator.refuse(excerpt(unknown), "is unknown; expected one of: state, limit, iterator");
                 continue;
             }
         }
@@ -65,7 +65,7 @@ fn state(validator: &mut Validator, value: &str) -> Option<RecordState> {
         _ => {}
     }
     let allowed = "\"in_progress\", \"completed\" or \"indeterminate\"";
-    validator.refuse("state", format!("must be {allowed}, not {:?}", shown(value)));
+    validator.refuse("state", format!("must be {allowed}, not {:?}", excerpt(value)));
     None
 }
 
@@ -75,7 +75,7 @@ fn limit(validator: &mut Validator, value: &str) -> Option<u32> {
     let digits = value.bytes().all(|byte| byte.is_ascii_digit());
     let limit = value.parse().ok().filter(|limit| digits && (1..=PAGE_MAX).contains(limit));
     if limit.is_none() {
-        validator.refuse("limit", format!("must be a whole number from 1 to 250, not {:?}", shown(value)));
+        validator.refuse("limit", format!("must be a whole number from 1 to 250, not {:?}", excerpt(value)));
     }
     limit
 }

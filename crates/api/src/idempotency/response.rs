@@ -10,7 +10,7 @@ use onceward_core::{
     },
     limits::bounds::QUOTED_CHARS_MAX,
 };
-use onceward_http::json::{Elements, Field, FromJson, Object, Validator, object, shown};
+use onceward_http::json::{Elements, Field, FromJson, Object, Validator, excerpt, object};
 use serde::{
     Serialize, Serializer,
     de::{IgnoredAny, MapAccess, SeqAccess},
@@ -124,7 +124,7 @@ fn headers(validator: &mut Validator, field: Field<Headers>) -> Option<Vec<(Stri
     }
     let (mut headers, mut complete) = (Vec::with_capacity(given.count), true);
     for (name, value) in given.kept {
-        let at = || format!("{path}[{:?}]", shown(&name));
+        let at = || format!("{path}[{:?}]", excerpt(&name));
         let value = match validator.required(value, at, Value::WHAT) {
             Some(Value::One(value)) => Some(HeaderValues::One(value)),
             Some(Value::Many(values)) => many(validator, values.all().unwrap_or_default(), at),
@@ -172,7 +172,7 @@ fn body_in_json(validator: &mut Validator, body: Field<String>, encoding: Field<
             let path = "response.body_encoding";
             let encoding = validator.required(given, || path.to_owned(), ENCODING)?;
             if encoding != "base64" {
-                validator.refuse(path, format!("must be {ENCODING}, not {:?}", shown(&encoding)));
+                validator.refuse(path, format!("must be {ENCODING}, not {:?}", excerpt(&encoding)));
                 return None;
             }
             decode(validator, &text?)

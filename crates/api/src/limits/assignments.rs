@@ -18,7 +18,7 @@ use onceward_core::{
 };
 use onceward_http::{
     call::{Deadline, JsonBody, PathSegments},
-    json::{Elements, Field, FromJson, Object, Validator, object, read_object, shown},
+    json::{Elements, Field, FromJson, Object, Validator, excerpt, object, read_object},
     openapi::{NoQuorum, NotApplied, SafeToRepeat},
     problem::Problem,
 };
@@ -98,7 +98,7 @@ pub(super) fn expect_plan(policy: &Policy, plan: &str) -> Result<(), String> {
         return Ok(());
     }
     let has = if plans.is_empty() { "none".to_owned() } else { plans.join(", ") };
-    Err(format!("the policy {:?} has no plan {:?}; it has {has}", policy.name.as_str(), shown(plan)))
+    Err(format!("the policy {:?} has no plan {:?}; it has {has}", policy.name.as_str(), excerpt(plan)))
 }
 
 fn read_anchor(policy: &Policy, text: &str) -> Result<Anchor, String> {
@@ -106,7 +106,7 @@ fn read_anchor(policy: &Policy, text: &str) -> Result<Anchor, String> {
         return Err("is only for a policy with the algorithm calendar".to_owned());
     };
     let allowed = "an instant like \"2026-01-31T00:00:00Z\" or a date like \"2026-01-31\", from 1970 to 8999";
-    zones::anchor(text.trim(), &calendar.time_zone).ok_or_else(|| format!("must be {allowed}, not {:?}", shown(text)))
+    zones::anchor(text.trim(), &calendar.time_zone).ok_or_else(|| format!("must be {allowed}, not {:?}", excerpt(text)))
 }
 
 /// Parses one assignment. `at` is its JSON path: empty, or ending in a dot.
@@ -227,7 +227,7 @@ impl StoredBody {
         let (name, spec) = (policy.name.as_str(), &policy.spec);
         let warning = |AssignmentChange { key, plan, anchor }: &AssignmentChange| {
             let takes_precedence =
-                |what| Some(format!("{:?} has {what} in {name:?}, which takes precedence over its plan", shown(key)));
+                |what| Some(format!("{:?} has {what} in {name:?}, which takes precedence over its plan", excerpt(key)));
             match (plan, anchor) {
                 (Change::Set(_), _) if spec.overrides.contains_key(key) => takes_precedence("an override"),
                 (Change::Set(_), _) if spec.exempt.contains(key) => takes_precedence("an exemption"),

@@ -12,7 +12,7 @@ use onceward_core::{
 use onceward_http::{
     auth::Caller,
     call::{Deadline, JsonBody},
-    json::{Elements, Field, FromJson, Object, Validator, object, read_object, shown},
+    json::{Elements, Field, FromJson, Object, Validator, excerpt, object, read_object},
     problem::{Code, Problem, ProblemMembers, json_response},
 };
 use onceward_settings::ResetFormat;
@@ -155,7 +155,7 @@ fn mode(validator: &mut Validator, field: Field<String>) -> Mode {
         Some("peek") => Mode::Peek,
         Some("shadow") => Mode::Shadow,
         Some(other) => {
-            validator.refuse("mode", format!("must be {ALLOWED}, not {:?}", shown(other)));
+            validator.refuse("mode", format!("must be {ALLOWED}, not {:?}", excerpt(other)));
             Mode::Enforce
         }
     }

@@ -11,7 +11,7 @@ use onceward_core::{
 use onceward_http::{
     audit,
     call::{Deadline, JsonBody, PathSegments},
-    json::{Field, Validator, object, read_object, shown},
+    json::{Field, Validator, excerpt, object, read_object},
     openapi::{NotApplied, SafeToRepeat},
     problem::{Code, Problem},
 };
@@ -63,7 +63,7 @@ fn command(policy: &Policy, key: String, body: &[u8]) -> Result<AddCredits, Prob
     let expires_ms = validator.optional(body.expires_at, || "expires_at".to_owned(), EXPIRY).and_then(|text| {
         let read = zones::anchor(text.trim(), zone);
         if read.is_none() {
-            validator.refuse("expires_at", format!("must be {EXPIRY}, not {:?}", shown(&text)));
+            validator.refuse("expires_at", format!("must be {EXPIRY}, not {:?}", excerpt(&text)));
         }
         Some(read?.wall_ms)
     });

@@ -9,7 +9,7 @@ use onceward_core::{
     gates::{Named, never_met},
     limits::{AddressKeys, CheckItem, Policy},
 };
-use onceward_http::json::shown;
+use onceward_http::json::excerpt;
 use tracing::warn;
 
 use crate::{App, now_ms};
@@ -22,7 +22,7 @@ pub fn warning(app: &App, policy: &Policy, key: &str) -> Option<String> {
     let gates = app.service.gates_here();
     let gates: Vec<_> = gates.iter().flat_map(|gates| gates.all()).map(Arc::as_ref).collect();
     let at_gate = never_met(&gates, policy.name.as_str(), Named::Key(key));
-    at_gate.map(|why| format!("{:?} {why}", shown(key))).or_else(|| AddressKeys::advice(key))
+    at_gate.map(|why| format!("{:?} {why}", excerpt(key))).or_else(|| AddressKeys::advice(key))
 }
 
 /// Returns a warning if a denied key like `login:10.0.0.1` contains an address that the policy exempts.

@@ -2,7 +2,7 @@
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use onceward_core::limits::bounds::{ASSIGNMENTS_MAX, BANS_MAX, PERIODS_MAX};
-use onceward_http::json::{Validator, shown};
+use onceward_http::json::{Validator, excerpt};
 
 const PAGE_DEFAULT: usize = 100;
 const PAGE_MAX: usize = 1_000;
@@ -38,7 +38,7 @@ impl<T> Paging<T> {
                     Some(format!("is unknown or repeated; expected one of: {own}limit, iterator"))
                 }
             };
-            fault.into_iter().for_each(|fault| validator.refuse(shown(&name), fault));
+            fault.into_iter().for_each(|fault| validator.refuse(excerpt(&name), fault));
         }
         Paging { limit: limit.unwrap_or(PAGE_DEFAULT), after }
     }

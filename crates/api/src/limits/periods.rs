@@ -20,7 +20,7 @@ use onceward_core::{
 use onceward_http::{
     auth::Caller,
     call::{Deadline, PathSegments},
-    json::{Validator, shown},
+    json::{Validator, excerpt},
     openapi::NoQuorum,
     problem::{Code, Problem},
 };
@@ -292,7 +292,7 @@ pub async fn list_periods(
     });
     let span = given.as_deref().and_then(ending_in);
     if span.is_none() {
-        let not = given.map(|text| format!(", not {:?}", shown(&text))).unwrap_or_default();
+        let not = given.map(|text| format!(", not {:?}", excerpt(&text))).unwrap_or_default();
         validator.refuse("period", format!("must be a month like 2026-01 or a day like 2026-01-31{not}"));
     }
     // The list walks the shards in order. An iterator holds a shard and a position in it.

@@ -15,7 +15,7 @@ use onceward_core::{
     limits::{Reason, bounds::KEY_BYTES_MAX},
 };
 use onceward_http::{
-    json::{Validator, shown},
+    json::{Validator, excerpt},
     problem::Problem,
 };
 use onceward_traffic::{REFUSALS_KEPT_MS, REFUSALS_SHOWN, RefusalList, Refused, Search, Selection};
@@ -109,7 +109,7 @@ pub async fn list_refusals(
             "q" if text.is_none() => text = Some(value),
             "policy" if policy.is_none() => policy = Some(value),
             "order" if order.is_none() => order = Some(value),
-            _ => validator.refuse(shown(&name), "is unknown or repeated; expected: q, policy, order"),
+            _ => validator.refuse(excerpt(&name), "is unknown or repeated; expected: q, policy, order"),
         }
     }
     validator.finish(Some(()))?;
@@ -164,7 +164,7 @@ pub async fn list(app: &App, search: &Search) -> Result<RefusalsBody, Problem> {
     }
     let is_unknown = |name: &&String| !name.contains('/') && app.service.policy_here(name).is_none();
     if let Some(name) = search.selection.policy.as_ref().filter(is_unknown).filter(|_| sum.rows.is_empty()) {
-        return Err(Problem::not_found(format!("there is no policy {:?}", shown(name))));
+        return Err(Problem::not_found(format!("there is no policy {:?}", excerpt(name))));
     }
     let missed = |row: &Refused| named_keys::missed_exemption(&*app.service.policy_here(&row.policy)?, &row.key);
     let by_policy = BTreeMap::from_iter(sum.rows.iter().filter_map(|row| Some((&row.policy, missed(row)?))));

@@ -8,7 +8,7 @@ use onceward_core::limits::{CheckItem, Mark, Mode, PlanChoice, Policy, ResetComm
 use onceward_http::{
     auth::Caller,
     call::{Deadline, PathSegments},
-    json::{Field, Validator, shown},
+    json::{Field, Validator, excerpt},
     openapi::NoQuorum,
     problem::{Code, Problem},
 };
@@ -96,7 +96,7 @@ pub async fn get_usage(
     for (name, value) in parameters {
         match name.as_str() {
             "plan" if plan.is_none() => plan = super::plan(&mut validator, Field::Given(value), || name.clone()),
-            _ => validator.refuse(shown(&name), "is unknown or repeated; expected: plan"),
+            _ => validator.refuse(excerpt(&name), "is unknown or repeated; expected: plan"),
         }
     }
     validator.finish(Some(()))?;

@@ -22,7 +22,7 @@ use onceward_http::{
     audit,
     auth::Caller,
     call::Deadline,
-    json::{Elements, Field, Object, RawObject, Validator, object, read_tolerantly, shown},
+    json::{Elements, Field, Object, RawObject, Validator, excerpt, object, read_tolerantly},
     openapi::{NoQuorum, NotApplied, SafeToRepeat},
     problem::{Code, Problem, RequestPart},
 };
@@ -215,7 +215,7 @@ fn ordering(validator: &mut Validator, field: Field<String>) -> Option<Ordering>
     let text = validator.required(field, || "ordering".to_owned(), ALLOWED)?;
     let found = ORDERINGS.into_iter().find(|(name, _)| *name == text);
     if found.is_none() {
-        validator.refuse("ordering", format!("must be {ALLOWED}, not {:?}", shown(&text)));
+        validator.refuse("ordering", format!("must be {ALLOWED}, not {:?}", excerpt(&text)));
     }
     found.map(|(_, ordering)| ordering)
 }
@@ -331,7 +331,7 @@ async fn check_types(
         return Ok(());
     }
     let unknown: Vec<&str> = unknown.iter().map(Name::as_str).collect();
-    let message = format!("has event types that don't exist: {}", shown(&unknown.join(", ")));
+    let message = format!("has event types that don't exist: {}", excerpt(&unknown.join(", ")));
     Err(unprocessable(RequestPart::Body, "eventTypes", message))
 }
 

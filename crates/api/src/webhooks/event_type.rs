@@ -15,7 +15,7 @@ use onceward_http::{
     audit,
     auth::Caller,
     call::Deadline,
-    json::{Field, RawObject, Validator, object, read_tolerantly, shown},
+    json::{Field, RawObject, Validator, excerpt, object, read_tolerantly},
     openapi::{NoQuorum, NotApplied, SafeToRepeat},
     problem::{Code, Problem},
 };
@@ -128,7 +128,7 @@ pub fn check_schemas(app: &App, schemas: Option<&str>, validates: bool) -> Resul
     let mut validator = Validator::default();
     let checked = schemas.filter(|_| validates || app.webhooks.strict_event_types);
     for (version, error) in checked.map(schemas::errors).unwrap_or_default() {
-        validator.refuse(format!("schemas[{:?}]", shown(&version)), format!("is not a JSON schema: {error}"));
+        validator.refuse(format!("schemas[{:?}]", excerpt(&version)), format!("is not a JSON schema: {error}"));
     }
     validator.finish(Some(()))
 }

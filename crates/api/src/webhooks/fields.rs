@@ -10,7 +10,7 @@ use onceward_core::webhooks::{
     LabelError, Name,
     bounds::{HEADER_BYTES_MAX, HEADERS_MAX, METADATA_BYTES_MAX, METADATA_MAX, RETRIES_MAX, RETRY_DELAY_S_MAX},
 };
-use onceward_http::json::{ByName, Elements, Field, FromJson, Validator, shown};
+use onceward_http::json::{ByName, Elements, Field, FromJson, Validator, excerpt};
 
 use super::page::{INSTANT_ALLOWED, wall_ms_of};
 
@@ -213,7 +213,7 @@ pub fn instant(validator: &mut Validator, field: Field<String>, path: &str) -> O
     let text = validator.required(field, || path.to_owned(), INSTANT_ALLOWED)?;
     let wall_ms = wall_ms_of(&text);
     if wall_ms.is_none() {
-        validator.refuse(path, format!("must be {INSTANT_ALLOWED}, not {:?}", shown(&text)));
+        validator.refuse(path, format!("must be {INSTANT_ALLOWED}, not {:?}", excerpt(&text)));
     }
     wall_ms
 }
@@ -290,7 +290,7 @@ fn header_members<T>(
     let mut seen = BTreeSet::new();
     let mut good = true;
     for name in headers.keys() {
-        let at = format!("{path}[{:?}]", shown(name));
+        let at = format!("{path}[{:?}]", excerpt(name));
         if let Err(error) = check_header_name(name) {
             validator.refuse(at, error);
             good = false;
@@ -317,7 +317,7 @@ fn members<T, const MAX: usize>(
         return None;
     };
     for (name, value) in given {
-        let at = format!("{path}[{:?}]", shown(&name));
+        let at = format!("{path}[{:?}]", excerpt(&name));
         if let Some(value) = read(validator, value, &at, what)
             && entries.insert(name, value).is_some()
         {

@@ -8,7 +8,7 @@ use onceward_core::webhooks::{
     has_credentials,
 };
 use onceward_http::{
-    json::{Elements, Field, Object, RawObject, Validator, object, shown},
+    json::{Elements, Field, Object, RawObject, Validator, excerpt, object},
     problem::{Code, Problem, RequestPart},
 };
 use serde::Serialize;
@@ -156,7 +156,7 @@ fn one_of<T: Copy>(validator: &mut Validator, field: Field<String>, path: &str, 
     let text = validator.required(field, || path.to_owned(), &allowed)?;
     let found = choices.iter().find(|(name, _)| *name == text);
     if found.is_none() {
-        validator.refuse(path, format!("must be {allowed}, not {:?}", shown(&text)));
+        validator.refuse(path, format!("must be {allowed}, not {:?}", excerpt(&text)));
     }
     found.map(|(_, choice)| *choice)
 }

@@ -19,7 +19,7 @@ use onceward_core::webhooks::{
     check_channel, check_tag,
 };
 use onceward_http::{
-    json::{DUPLICATE, Validator, shown},
+    json::{DUPLICATE, Validator, excerpt},
     problem::{Problem, RequestPart},
 };
 use serde::Serialize;
@@ -55,7 +55,7 @@ impl FromRequestParts<App> for Parameters {
                 Entry::Vacant(vacant) => {
                     vacant.insert(value);
                 }
-                Entry::Occupied(first) => validator.refuse(shown(first.key()), DUPLICATE),
+                Entry::Occupied(first) => validator.refuse(excerpt(first.key()), DUPLICATE),
             }
         }
         Ok(Parameters { single, event_types, known: Vec::new(), validator })
@@ -74,7 +74,7 @@ impl Parameters {
         let value = self.take(name)?;
         let parsed = parse(&value);
         if parsed.is_none() {
-            self.validator.refuse(name, format!("must be {allowed}, not {:?}", shown(&value)));
+            self.validator.refuse(name, format!("must be {allowed}, not {:?}", excerpt(&value)));
         }
         parsed
     }
@@ -186,7 +186,7 @@ impl Parameters {
         for name in
             unknown.filter(|name| is_meant_as_filter(name)).chain(self.event_types.first().map(|_| "event_types"))
         {
-            self.validator.refuse(shown(name), format!("is unknown; expected one of: {}", self.known.join(", ")));
+            self.validator.refuse(excerpt(name), format!("is unknown; expected one of: {}", self.known.join(", ")));
         }
         self.finish_tolerantly(read)
     }

@@ -13,7 +13,7 @@ use std::{
 use arc_swap::ArcSwap;
 use jsonschema::{PatternOptions, ValidationError, ValidationOptions, Validator};
 use onceward_core::webhooks::{Name, NewMessage};
-use onceward_http::json::shown;
+use onceward_http::json::excerpt;
 use onceward_shard::Service;
 use serde_json::Value;
 
@@ -124,7 +124,7 @@ fn linear() -> ValidationOptions<'static> {
 fn error_message(error: &ValidationError<'_>) -> String {
     let path = error.instance_path().to_string();
     let what: String = error.masked().to_string().chars().take(REASON_CHARS_MAX).collect();
-    if path.is_empty() { what } else { format!("{what}, at {}", shown(&path)) }
+    if path.is_empty() { what } else { format!("{what}, at {}", excerpt(&path)) }
 }
 
 #[cfg(test)]

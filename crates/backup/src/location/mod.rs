@@ -15,7 +15,7 @@ use crate::Error;
 
 #[derive(Clone)]
 pub struct Location {
-    shown: String,
+    display_name: String,
     pub(crate) files: Arc<dyn Files>,
 }
 
@@ -61,17 +61,21 @@ impl Location {
             }
             None => Arc::new(directory::Directory(to.into())),
         };
-        Ok(Location { shown: to.to_owned(), files })
+        Ok(Location { display_name: to.to_owned(), files })
     }
 
     /// Returns the full path or URL of a folder, for messages.
     pub fn show(&self, folder: &str) -> String {
-        if folder.is_empty() { self.shown.clone() } else { format!("{}/{folder}", self.shown.trim_end_matches('/')) }
+        if folder.is_empty() {
+            self.display_name.clone()
+        } else {
+            format!("{}/{folder}", self.display_name.trim_end_matches('/'))
+        }
     }
 }
 
 impl fmt::Display for Location {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.shown)
+        f.write_str(&self.display_name)
     }
 }

@@ -6,7 +6,7 @@ use clap::Args;
 use hyper::Method;
 use serde::Deserialize;
 
-use super::{shown::described, unknown};
+use super::{render::described, unknown};
 use crate::{
     client::{ApiRequest, ApiResponse, Client},
     failure::Failure,

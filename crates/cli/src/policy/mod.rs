@@ -2,8 +2,8 @@
 
 mod change;
 mod deleted;
+mod render;
 mod set;
-mod shown;
 
 pub(crate) use deleted::deleted_ids;
 
@@ -13,7 +13,7 @@ use clap::Subcommand;
 use serde::Deserialize;
 use serde_json::Value;
 
-use self::shown::{described, listed};
+use self::render::{described, listed};
 use crate::{
     client::{ApiRequest, ApiResponse, Client},
     escape::argument,

@@ -10,7 +10,7 @@ use hyper::{
 use serde_json::{Map, Value};
 use tokio::time::sleep;
 
-use super::{change::Change, shown::described};
+use super::{change::Change, render::described};
 use crate::{
     EXIT_NO,
     client::{ApiRequest, ApiResponse, Client},

@@ -14,9 +14,9 @@ pub fn record(row: &[u8]) {
     let Ok(record) = codec::decode::<Record>(row) else { return };
     assert_eq!(codec::decode::<Record>(&codec::encode(&record)).as_ref(), Ok(&record));
     for now in [0, 1, 1 << 40, u64::MAX - 1, u64::MAX].map(ShardTime) {
-        let is_shown = record.state_shown(now).is_some();
+        let is_shown = record.public_state(now).is_some();
         assert_eq!(record.view(now).is_some(), is_shown);
-        let waits_for_a_person = record.state_shown(now) == Some(super::RecordState::Indeterminate);
+        let waits_for_a_person = record.public_state(now) == Some(super::RecordState::Indeterminate);
         assert!(record.due(now).is_some_and(|due| due > now) || !is_shown || waits_for_a_person);
     }
 }

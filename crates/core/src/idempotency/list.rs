@@ -71,7 +71,7 @@ fn summary(key: Key, record: &Record, now: ShardTime) -> Option<RecordSummary> {
     let completion = record.completion();
     Some(RecordSummary {
         key,
-        state: record.state_shown(now)?,
+        state: record.public_state(now)?,
         created_wall_ms: record.created_wall_ms,
         lease_expires_wall_ms: record.attempt().map(|attempt| attempt.lease_ends_wall_ms),
         completed_wall_ms: completion.map(|completion| completion.completed_wall_ms),

@@ -252,7 +252,7 @@ impl Record {
     pub(super) fn view(&self, now: ShardTime) -> Option<RecordView> {
         let completion = self.completion();
         Some(RecordView {
-            state: self.state_shown(now)?,
+            state: self.public_state(now)?,
             created_wall_ms: self.created_wall_ms,
             lease_expires_wall_ms: self.attempt().map(|attempt| attempt.lease_ends_wall_ms),
             completed_wall_ms: completion.map(|completion| completion.completed_wall_ms),
@@ -262,7 +262,7 @@ impl Record {
     }
 
     /// Returns the state that the HTTP API reports, or `None` if the record has expired.
-    pub(super) fn state_shown(&self, now: ShardTime) -> Option<RecordState> {
+    pub(super) fn public_state(&self, now: ShardTime) -> Option<RecordState> {
         match self.phase(now) {
             Phase::Leased | Phase::Lapsed => Some(RecordState::InProgress),
             Phase::Indeterminate => Some(RecordState::Indeterminate),

@@ -22,7 +22,7 @@ use onceward_settings::Permission;
 use tokio::time::Instant;
 
 use super::{
-    Console, Shown,
+    Console, ConsoleQuery,
     pages::{self, ErrorPage},
     session::Session,
 };
@@ -53,7 +53,7 @@ pub async fn list(
     State(console): State<Arc<Console>>,
     session: Session,
     Deadline(deadline): Deadline,
-    Query(shown): Query<Shown>,
+    Query(shown): Query<ConsoleQuery>,
 ) -> Result<Markup, ErrorPage> {
     session.check(Unbound(Permission::Webhooks))?;
     let (mut items, older) = search(&console.api, &shown.q, AppId::parse(&shown.before), deadline).await?;

@@ -11,7 +11,7 @@ use percent_encoding::percent_decode_str;
 use tokio::time::Instant;
 
 use super::{
-    Console, Shown, applications,
+    Console, ConsoleQuery, applications,
     pages::{self, ErrorPage},
     session::Session,
 };
@@ -22,7 +22,7 @@ pub async fn list(
     State(console): State<Arc<Console>>,
     session: Session,
     Deadline(deadline): Deadline,
-    Query(shown): Query<Shown>,
+    Query(shown): Query<ConsoleQuery>,
 ) -> Result<Markup, ErrorPage> {
     session.check(Permission::Cluster)?;
     let (app, text, section) = (&console.api, shown.q.trim(), Section::parse(&shown.section));

@@ -27,7 +27,7 @@ use onceward_traffic::Search;
 use tokio::time::Instant;
 
 use super::{
-    Console, Shown, customers,
+    Console, ConsoleQuery, customers,
     pages::{self, ErrorPage, bans::CustomerBans},
     refusals,
     session::Session,
@@ -41,7 +41,7 @@ pub async fn list(
     State(console): State<Arc<Console>>,
     session: Session,
     Deadline(deadline): Deadline,
-    Query(shown): Query<Shown>,
+    Query(shown): Query<ConsoleQuery>,
 ) -> Result<Markup, ErrorPage> {
     session.check(Either(Permission::Policies, Permission::Support))?;
     let given = [("q", shown.q.trim()), ("policy", &shown.policy), ("iterator", &shown.after)].into_iter();

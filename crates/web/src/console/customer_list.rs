@@ -27,7 +27,7 @@ use onceward_settings::Permission;
 use tokio::time::Instant;
 
 use super::{
-    Console, Shown, applications, bans,
+    Console, ConsoleQuery, applications, bans,
     customers::{AT_ONCE, meter, meters},
     pages::{self, ErrorPage, customers::OtherSearchResults},
     refusals,
@@ -62,7 +62,7 @@ pub async fn list(
     State(console): State<Arc<Console>>,
     session: Session,
     Deadline(deadline): Deadline,
-    Query(shown): Query<Shown>,
+    Query(shown): Query<ConsoleQuery>,
 ) -> Result<Markup, ErrorPage> {
     session.check(OrSupport(Permission::Limits))?;
     let (app, typed, text) = (&console.api, shown.q.trim(), shown.q.trim().to_lowercase());

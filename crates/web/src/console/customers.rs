@@ -30,7 +30,7 @@ use serde_json::{Map, Value};
 use tokio::time::Instant;
 
 use super::{
-    Console, Shown, applications, bans,
+    Console, ConsoleQuery, applications, bans,
     pages::{self, ErrorPage, customer::CustomerPage},
     refusals,
     session::Session,
@@ -50,7 +50,7 @@ pub async fn show(
     State(console): State<Arc<Console>>,
     session: Session,
     Deadline(deadline): Deadline,
-    Query(shown): Query<Shown>,
+    Query(shown): Query<ConsoleQuery>,
 ) -> Result<Markup, ErrorPage> {
     if !session.may(Permission::Keys) && !session.may(Permission::Webhooks) {
         session.check(OrSupport(Permission::Limits))?;

@@ -16,7 +16,7 @@ use onceward_http::{audit, auth::Access::Either, call::Deadline, problem::Proble
 use onceward_settings::Permission;
 
 use super::{
-    Console, Shown,
+    Console, ConsoleQuery,
     pages::{self, ErrorPage, endpoint::EndpointPage},
     session::Session,
 };
@@ -33,7 +33,7 @@ pub async fn show(
     State(console): State<Arc<Console>>,
     session: Session,
     Deadline(deadline): Deadline,
-    Query(shown): Query<Shown>,
+    Query(shown): Query<ConsoleQuery>,
 ) -> Result<Markup, ErrorPage> {
     session.check(Either(Permission::Webhooks, Permission::Support))?;
     let (app, (owner, endpoint)) = (&console.api, names(&shown.app, &shown.endpoint)?);

@@ -26,7 +26,7 @@ use onceward_settings::Permission;
 use tokio::time::Instant;
 
 use super::{
-    Console, Shown, nodes,
+    Console, ConsoleQuery, nodes,
     pages::{self, ErrorPage},
     session::Session,
 };
@@ -69,7 +69,7 @@ pub async fn show(
     session: Session,
     PathSegments((gate, name)): PathSegments<(String, String)>,
     Deadline(deadline): Deadline,
-    Query(shown): Query<Shown>,
+    Query(shown): Query<ConsoleQuery>,
 ) -> Result<Markup, ErrorPage> {
     session.check(Unbound(Permission::Webhooks))?;
     let ((inbox, stored), api) = (find(&console, &gate, &name, deadline).await?, &console.api);
@@ -97,7 +97,7 @@ pub async fn show_event(
     session: Session,
     PathSegments(names): PathSegments<(String, String, String)>,
     Deadline(deadline): Deadline,
-    Query(shown): Query<Shown>,
+    Query(shown): Query<ConsoleQuery>,
 ) -> Result<Markup, ErrorPage> {
     session.check(Unbound(Permission::Webhooks))?;
     let (inbox, endpoint, event) = find_event(&console, &names, deadline).await?;

@@ -18,7 +18,7 @@ use onceward_settings::Permission;
 use serde_json::json;
 
 use super::{
-    Console, Shown,
+    Console, ConsoleQuery,
     pages::{self, ErrorPage},
     session::Session,
 };
@@ -31,7 +31,7 @@ pub async fn list(
     State(console): State<Arc<Console>>,
     session: Session,
     Deadline(deadline): Deadline,
-    Query(shown): Query<Shown>,
+    Query(shown): Query<ConsoleQuery>,
 ) -> Result<Markup, ErrorPage> {
     session.check(OrSupport(Permission::Keys))?;
     let found = console.api.service.unsettled(UNSETTLED_MAX, deadline).await.map_err(Problem::from)?;
@@ -42,7 +42,7 @@ pub async fn show(
     State(console): State<Arc<Console>>,
     session: Session,
     Deadline(deadline): Deadline,
-    Query(Shown { account, key, .. }): Query<Shown>,
+    Query(ConsoleQuery { account, key, .. }): Query<ConsoleQuery>,
 ) -> Result<Markup, ErrorPage> {
     let caller = session.check(OrSupport(Permission::Keys))?;
     let found = match idempotency::read::read(&console.api, &caller, account.clone(), key.clone(), deadline).await {

@@ -130,7 +130,7 @@ async fn root(headers: HeaderMap) -> Result<Redirect, Problem> {
 /// The URL query parameters of the console's pages. Each page uses some of them.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub struct Shown {
+pub struct ConsoleQuery {
     /// A customer, or a key whose usage is shown beside its policy.
     key: String,
     /// The account of an idempotency key.

@@ -25,7 +25,7 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 use super::{
-    Console, Shown,
+    Console, ConsoleQuery,
     customer_list::ASSIGNMENTS_READ,
     customers, nodes,
     pages::{self, ErrorPage, policy::PolicyPage},
@@ -48,7 +48,7 @@ pub async fn list(
     State(console): State<Arc<Console>>,
     session: Session,
     Deadline(deadline): Deadline,
-    Query(shown): Query<Shown>,
+    Query(shown): Query<ConsoleQuery>,
 ) -> Result<Markup, ErrorPage> {
     session.check(Permission::Limits)?;
     let mut found = console.api.service.policies(deadline).await.map_err(Problem::from)?;
@@ -105,7 +105,7 @@ pub async fn show(
     session: Session,
     PathSegments(policy): PathSegments<String>,
     Deadline(deadline): Deadline,
-    Query(shown): Query<Shown>,
+    Query(shown): Query<ConsoleQuery>,
 ) -> Result<Markup, ErrorPage> {
     session.check(Permission::Limits)?;
     let policy = policies::stored(&console.api, &policy, deadline).await?;
@@ -119,7 +119,7 @@ async fn render(
     session: &Session,
     policy: &Policy,
     form: &Form,
-    shown: &Shown,
+    shown: &ConsoleQuery,
     form_feedback: Option<Markup>,
     deadline: Instant,
 ) -> Markup {
@@ -199,7 +199,8 @@ pub async fn change(
         return Ok(Redirect::to(&format!("{back}#main")).into_response());
     };
     let key = if session.may(Permission::Limits) { form.one("key") } else { "" };
-    let (shown, form) = (Shown { key: key.to_owned(), ..Shown::default() }, merged.as_ref().unwrap_or(&form));
+    let (shown, form) =
+        (ConsoleQuery { key: key.to_owned(), ..ConsoleQuery::default() }, merged.as_ref().unwrap_or(&form));
     Ok((refused, render(&console, &session, &policy, form, &shown, Some(form_feedback), deadline).await)
         .into_response())
 }

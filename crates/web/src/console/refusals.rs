@@ -28,7 +28,7 @@ use onceward_traffic::{Search, Selection};
 use tokio::time::Instant;
 
 use super::{
-    Console, Shown,
+    Console, ConsoleQuery,
     pages::{
         self, ErrorPage,
         refusals::{BanState, RefusalTable, RowState},
@@ -44,7 +44,7 @@ pub async fn list(
     State(console): State<Arc<Console>>,
     session: Session,
     Deadline(deadline): Deadline,
-    Query(shown): Query<Shown>,
+    Query(shown): Query<ConsoleQuery>,
 ) -> Result<Markup, ErrorPage> {
     session.check(Unbound(Permission::Support))?;
     let selection = refused::selection(&shown.policy, &shown.order)?;

@@ -83,7 +83,7 @@ pub fn pages() -> Pages<App> {
 async fn endpoints(
     State(app): State<App>,
     session: Session,
-    Query(shown): Query<Shown>,
+    Query(shown): Query<PortalQuery>,
     Deadline(deadline): Deadline,
 ) -> Result<Markup, ErrorPage> {
     let before = EndpointId::parse(&shown.before).map(|id| id.0);
@@ -226,7 +226,7 @@ async fn edit(
 /// The URL query parameters of the portal's pages. Each page uses some of them.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub struct Shown {
+pub struct PortalQuery {
     /// The search text for the list of messages.
     q: String,
     /// If this is `failed`, only failed messages are listed.
@@ -239,7 +239,7 @@ pub struct Shown {
     done: String,
 }
 
-impl Shown {
+impl PortalQuery {
     fn only_failed(&self) -> bool {
         self.status == "failed"
     }
@@ -249,7 +249,7 @@ async fn messages(
     app: &App,
     session: &Session,
     endpoint: &EndpointView,
-    shown: &Shown,
+    shown: &PortalQuery,
     deadline: Instant,
 ) -> Result<Markup, Problem> {
     let deliveries = Deliveries { app, owner: session.app.id, endpoint, deadline };
@@ -267,7 +267,7 @@ async fn messages_part(
     State(app): State<App>,
     session: Session,
     PathSegments(endpoint): PathSegments<String>,
-    Query(shown): Query<Shown>,
+    Query(shown): Query<PortalQuery>,
     Deadline(deadline): Deadline,
 ) -> Result<Markup, ErrorPage> {
     let found = one_endpoint(&app, &session, &endpoint, deadline).await?;
@@ -300,7 +300,7 @@ async fn endpoint_page(
     State(app): State<App>,
     session: Session,
     PathSegments(endpoint): PathSegments<String>,
-    Query(shown): Query<Shown>,
+    Query(shown): Query<PortalQuery>,
     Deadline(deadline): Deadline,
 ) -> Result<Markup, ErrorPage> {
     let found = one_endpoint(&app, &session, &endpoint, deadline).await?;
@@ -374,7 +374,7 @@ async fn message_page(
     State(app): State<App>,
     session: Session,
     PathSegments((endpoint, message)): PathSegments<(String, String)>,
-    Query(shown): Query<Shown>,
+    Query(shown): Query<PortalQuery>,
     Deadline(deadline): Deadline,
 ) -> Result<Markup, ErrorPage> {
     let found = one_endpoint(&app, &session, &endpoint, deadline).await?;

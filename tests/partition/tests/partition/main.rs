@@ -52,14 +52,14 @@ fn nemeses(words: &str) -> Chosen<Kind> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn under_combined_nemeses_every_promise_is_kept_and_every_nemesis_bites() {
-    kept_and_shown(&combined()).await;
+    assert_passes(&combined()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_workload_meets_an_isolated_node_and_every_promise_is_kept() {
     let nemesis = nemeses("kill-leader,leader-isolated,pause-leader");
     let options = Options { nemesis, seed: 543_419_023, out: out().join("isolated"), ..combined() };
-    kept_and_shown_without(&options, never_isolated).await;
+    assert_passes_with(&options, never_isolated).await;
 }
 
 fn never_isolated(history: &History) -> Vec<String> {
@@ -86,12 +86,12 @@ fn combined() -> Options {
     }
 }
 
-async fn kept_and_shown(options: &Options) {
-    kept_and_shown_without(options, |_| Vec::new()).await;
+async fn assert_passes(options: &Options) {
+    assert_passes_with(options, |_| Vec::new()).await;
 }
 
 /// Asserts that a run violates no guarantee and has full coverage. `extra_gaps` returns further gaps in its coverage.
-async fn kept_and_shown_without(options: &Options, lacks: fn(&History) -> Vec<String>) {
+async fn assert_passes_with(options: &Options, lacks: fn(&History) -> Vec<String>) {
     let mut shortcomings = Vec::new();
     for _ in 0..ATTEMPTS {
         let finished = run::run(options, &Progress::new()).await.unwrap();
@@ -142,7 +142,7 @@ async fn wiped_and_damaged_nodes_heal_themselves_while_nodes_are_killed() {
         out: out().join("healing"),
         ..combined()
     };
-    kept_and_shown(&options).await;
+    assert_passes(&options).await;
 }
 
 /// Only root can make network namespaces. If this process can't, the test is skipped, or fails with `CI=true`.
@@ -159,19 +159,19 @@ async fn in_network_namespaces_every_promise_is_kept_too() {
         out: out().join("netns"),
         ..combined()
     };
-    kept_and_shown(&options).await;
+    assert_passes(&options).await;
 }
 
 /// The run is inconclusive unless nodes are both upgraded and rolled back, the builds are compared, and the upgrade is
 /// finished.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn while_nodes_of_the_last_release_are_upgraded_and_stepped_back_every_promise_is_kept() {
-    kept_and_shown(&mixed(LAST_RELEASED_FORMAT, "all")).await;
+    assert_passes(&mixed(LAST_RELEASED_FORMAT, "all")).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn while_nodes_of_format_2_are_upgraded_and_stepped_back_every_promise_is_kept() {
-    kept_and_shown(&mixed(2, MIXED_WORKLOADS)).await;
+    assert_passes(&mixed(2, MIXED_WORKLOADS)).await;
 }
 
 fn mixed(format: u16, workloads: &str) -> Options {
@@ -200,7 +200,7 @@ async fn while_nodes_leave_and_join_and_after_a_restore_every_promise_is_kept() 
         out: out().join("restored"),
         ..combined()
     };
-    kept_and_shown(&options).await;
+    assert_passes(&options).await;
 }
 
 /// The run is inconclusive unless the other nodes see that a clock is ahead, and quotas begin a new period.
@@ -215,7 +215,7 @@ async fn when_a_month_ends_while_one_clock_is_a_month_ahead_every_promise_is_kep
         out: out().join("month-end"),
         ..combined()
     };
-    kept_and_shown(&options).await;
+    assert_passes(&options).await;
 }
 
 /// Checks the history of a run with this workload and command, in which a node was cut off and no call was made.

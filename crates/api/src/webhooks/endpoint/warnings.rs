@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use onceward_core::webhooks::{AppRef, EndpointSpec, EventTypeView, Name, OPERATIONAL_TYPES, Page, WebhookQuery};
 use onceward_http::{
-    json::{Field, Validator, read_object, shown},
+    json::{Field, Validator, excerpt, read_object},
     problem::Problem,
 };
 use serde_json::{Map, Value};
@@ -103,7 +103,7 @@ pub fn of_filter(filter: &str, is_operational: bool) -> Vec<String> {
     let (filter, mut members) = (serde_json::from_str(filter).unwrap_or_default(), BTreeSet::new());
     add_members(&filter, true, &mut members);
     let warn = |(name, is_at_top): (&str, bool)| {
-        let name = shown(name);
+        let name = excerpt(name);
         if name.contains('.') {
             let nested = name.rsplit('.').fold("…".to_owned(), |inner, part| format!("{{{part:?}: {inner}}}"));
             return Some(format!("the filter takes {name:?} as one name; for a nested member, write {nested}"));
@@ -128,7 +128,7 @@ fn add_members<'f>(condition: &'f Value, is_at_top: bool, members: &mut BTreeSet
 
 fn of_operational_template(template: &str) -> Vec<String> {
     let names = template.split("{payload.").skip(1).filter_map(|rest| rest.split(['.', '}']).next()).map(str::trim);
-    let missing = BTreeSet::from_iter(names.filter(|name| !OPERATIONAL_MEMBERS.contains(name)).map(shown));
+    let missing = BTreeSet::from_iter(names.filter(|name| !OPERATIONAL_MEMBERS.contains(name)).map(excerpt));
     let warn = |name| format!("the template names {{payload.{name}}}, but {ONLY_THOSE}; write {{payload.data.{name}}}");
     missing.into_iter().map(warn).collect()
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use onceward_core::webhooks::bounds::SCHEMAS_BYTES_MAX;
-use onceward_http::json::shown;
+use onceward_http::json::excerpt;
 use serde::Serialize;
 use serde_json::{Value, json, value::RawValue};
 
@@ -81,7 +81,7 @@ pub fn content(webhook: &mut Webhook, stored: Option<&str>, must_compile: bool) 
             );
         }
         Some((newest, _)) if newest != VERSION => {
-            let newest = shown(newest);
+            let newest = excerpt(newest);
             warnings.push(format!("is version {VERSION} of its event type, whose version {newest} stays the newest"));
         }
         Some(_) => {}

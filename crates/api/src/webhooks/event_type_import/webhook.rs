@@ -6,7 +6,7 @@ use onceward_core::webhooks::{
     Name,
     bounds::{DESCRIPTION_BYTES_MAX, EVENT_TYPES_MAX},
 };
-use onceward_http::json::shown;
+use onceward_http::json::excerpt;
 use serde_json::{Value, value::RawValue};
 
 use super::{
@@ -57,7 +57,7 @@ pub fn items<'a>(document: &Document<'a>) -> Result<BTreeMap<Name, Item<'a>>, Wr
     }
     let mut items = BTreeMap::new();
     for (key, path_item) in webhooks.iter() {
-        let at = format!("webhooks.{}", shown(key));
+        let at = format!("webhooks.{}", excerpt(key));
         let name = name(key).map_err(|error| (at.clone(), error))?;
         if let Some(other) = items.insert(name.clone(), Item { at: at.clone(), path_item }) {
             return Err((at, format!("and {} both become the event type {}; rename one", other.at, name.as_str())));

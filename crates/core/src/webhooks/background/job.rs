@@ -59,7 +59,7 @@ pub(crate) const RUNNING_MAX: usize = 8;
 /// The maximum total size of the payloads that one batch reads to evaluate the endpoint's filter.
 const BATCH_FILTERED_BYTES_MAX: usize = 1 << 20;
 /// How long a job stays visible in the API after it has ended.
-const SHOWN_US: u64 = 14 * 86_400 * 1_000_000;
+const ENDED_JOB_RETENTION_US: u64 = 14 * 86_400 * 1_000_000;
 
 /// Which messages a job resends. Only `Waiting` selects pending deliveries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -225,7 +225,7 @@ impl WebhookTx<'_> {
             self.keep_running(Bytes::copy_from_slice(row), job)?;
             return Ok(Verdict::Leave);
         }
-        let gone_at = job.updated_at.plus_us(SHOWN_US);
+        let gone_at = job.updated_at.plus_us(ENDED_JOB_RETENTION_US);
         Ok(if gone_at <= self.now { Verdict::Remove } else { Verdict::FileAt(gone_at) })
     }
 
@@ -414,7 +414,7 @@ impl WebhookTx<'_> {
             self.delete(keys::job(id));
             return Ok(job);
         }
-        self.file(&keys::job(id), self.now.plus_us(SHOWN_US));
+        self.file(&keys::job(id), self.now.plus_us(ENDED_JOB_RETENTION_US));
         self.put(keys::job(id), &job);
         Ok(job)
     }

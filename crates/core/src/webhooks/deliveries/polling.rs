@@ -209,7 +209,7 @@ pub(crate) fn poll(
 
 /// Returns the status that the API shows for a delivery. A message on a polled endpoint counts as pending until a
 /// consumer has committed it, and as succeeded afterwards.
-pub(crate) fn shown_status(
+pub(crate) fn public_status(
     rows: &(impl ReadRows + ?Sized),
     endpoint: EndpointKey,
     delivery: &DeliveryRow,

@@ -35,7 +35,7 @@ use crate::{
 };
 
 /// How long a deleted endpoint is still shown in the deliveries of its messages.
-const SHOWN_US: u64 = RETENTION_DAYS_DEFAULT * 86_400 * 1_000_000;
+const DELETED_RETENTION_US: u64 = RETENTION_DAYS_DEFAULT * 86_400 * 1_000_000;
 
 /// The part of an endpoint that callers set. The node that received the request has already validated the URL.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -304,7 +304,7 @@ impl DeleteEndpoint {
         tx.delete(keys::endpoint_state(found.key));
         if app.id != AppId::OPERATIONAL {
             let row = keys::deleted_endpoint(found.key);
-            tx.file(&row, tx.now.plus_us(SHOWN_US));
+            tx.file(&row, tx.now.plus_us(DELETED_RETENTION_US));
             tx.put(row, &found.row.view(found.key.endpoint));
         }
         tx.subscribers.forget(app.id);

@@ -27,7 +27,7 @@ use crate::{
             counts,
             dispatch::EndpointKey,
             outcome::{AttemptStatus, AttemptView, DeliveryStatus},
-            polling::{self, shown_status},
+            polling::{self, public_status},
         },
         endpoints::operational,
         messages::{message::MessageView, payload},
@@ -358,7 +358,7 @@ fn messages_of_endpoint(
             return Ok(None);
         }
         let Some(delivery) = read::<DeliveryRow>(rows, &keys::delivery(endpoint.key, id))? else { return Ok(None) };
-        let shown = shown_status(rows, endpoint.key, &delivery)?;
+        let shown = public_status(rows, endpoint.key, &delivery)?;
         let is_wanted = match status {
             Some(DeliveryStatus::Failed) => matches!(shown, DeliveryStatus::Failed | DeliveryStatus::Withheld),
             status => status.is_none_or(|status| shown == status),
@@ -497,7 +497,7 @@ fn deliveries(
         let view = DeliveryView {
             endpoint,
             endpoint_id,
-            status: shown_status(rows, key, &delivery)?,
+            status: public_status(rows, key, &delivery)?,
             blocks: delivery.blocks(),
             next_attempt_wall_ms: delivery.due.filter(|_| takes_any).map(|due| due.wall_ms),
         };

@@ -42,16 +42,16 @@ pub struct RouteAtArrival {
 }
 
 #[derive(Serialize)]
-struct Shown<'r> {
+struct RequestJson<'r> {
     path: &'r str,
     headers: BTreeMap<&'r str, String>,
     #[serde(flatten)]
-    body: ShownBody<'r>,
+    body: BodyJson<'r>,
 }
 
 #[derive(Serialize)]
 #[serde(rename_all = "lowercase")]
-enum ShownBody<'r> {
+enum BodyJson<'r> {
     Json(&'r RawValue),
     Text(&'r str),
     Base64(String),
@@ -81,10 +81,10 @@ impl ReceivedRequest {
         // send between nodes.
         let is_plain = |text: &&str| !text.contains(|it: char| it.is_ascii_control() && !"\t\r\n".contains(it));
         let body = match str::from_utf8(&self.body).ok().filter(is_plain) {
-            Some(text) => serde_json::from_str(text).map_or(ShownBody::Text(text), ShownBody::Json),
-            None => ShownBody::Base64(BASE64_STANDARD.encode(&self.body)),
+            Some(text) => serde_json::from_str(text).map_or(BodyJson::Text(text), BodyJson::Json),
+            None => BodyJson::Base64(BASE64_STANDARD.encode(&self.body)),
         };
-        serde_json::to_vec(&Shown { path: &self.target, headers, body }).expect("it has only texts").into()
+        serde_json::to_vec(&RequestJson { path: &self.target, headers, body }).expect("it has only texts").into()
     }
 }
 

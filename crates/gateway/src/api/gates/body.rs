@@ -19,7 +19,7 @@ use onceward_core::{
 };
 use onceward_http::{
     REQUEST_ID,
-    json::{Elements, Field, FromJson, Object, RawObject, Validator, object, read_object, shown},
+    json::{Elements, Field, FromJson, Object, RawObject, Validator, excerpt, object, read_object},
     problem::Problem,
 };
 use onceward_settings::origin;
@@ -280,7 +280,7 @@ pub fn parse(upstreams: &Upstreams, secrets: Secrets<'_>, name: &GateName, body:
     let mut reader = Reader { validator: Validator::default(), secrets };
     let body: GateBody = read_object(body, &mut reader.validator)?;
     if let Some(other) = reader.optional(body.name, "name", "a string").filter(|other| other != name.as_str()) {
-        let message = format!("must be {:?} as in the path, or left out, not {:?}", name.as_str(), shown(&other));
+        let message = format!("must be {:?} as in the path, or left out, not {:?}", name.as_str(), excerpt(&other));
         reader.validator.refuse("name", message);
     }
     reader.optional(body.revision, "revision", "a whole number");
@@ -402,7 +402,7 @@ impl Reader<'_> {
         let allowed = Vec::from_iter(choices.iter().map(|(word, _)| format!("{word:?}"))).join(" or ");
         let Some(given) = self.optional(field, at, &allowed) else { return choices[0].1 };
         let chosen = choices.iter().find(|(word, _)| *word == given).map(|(_, choice)| *choice);
-        self.read(at, chosen.ok_or_else(|| format!("must be {allowed}, not {:?}", shown(&given))))
+        self.read(at, chosen.ok_or_else(|| format!("must be {allowed}, not {:?}", excerpt(&given))))
             .unwrap_or(choices[0].1)
     }
 
@@ -530,7 +530,7 @@ impl Reader<'_> {
         let plan = plan.and_then(|text| self.read(&path("plan"), KeyTemplate::parse(&text)));
         let settle = self.optional(limit.settle, &path("settle"), SOURCES).and_then(|word| {
             let source = CostSource::ALL.into_iter().find(|source| source.as_str() == word);
-            self.read(&path("settle"), source.ok_or_else(|| format!("must be {SOURCES}, not {:?}", shown(&word))))
+            self.read(&path("settle"), source.ok_or_else(|| format!("must be {SOURCES}, not {:?}", excerpt(&word))))
         });
         if matches!(&limit.counts, Field::Given(list) if list.count == 0) {
             self.validator.refuse(path("counts"), "must have a status; leave it out if all statuses count");
@@ -579,7 +579,7 @@ impl Reader<'_> {
             "hold" => Some(OnLeaseExpiry::Hold),
             "takeover" => Some(OnLeaseExpiry::Takeover),
             other => {
-                let message = format!("must be {ALLOWED}, not {:?}", shown(other));
+                let message = format!("must be {ALLOWED}, not {:?}", excerpt(other));
                 self.validator.refuse(path("on_lease_expiry"), message);
                 None
             }

@@ -20,7 +20,7 @@ use onceward_core::{
 };
 use onceward_http::{
     call::{Deadline, JsonBody, PathSegments},
-    json::{ByName, Field, Validator, object, read_object, shown},
+    json::{ByName, Field, Validator, excerpt, object, read_object},
     problem::{Code, Problem},
 };
 use onceward_shard::Gates;
@@ -188,7 +188,7 @@ fn parse(body: &[u8]) -> Result<(Head, String, IpAddr), Problem> {
     let headers = validator.optional(body.headers, path("headers"), "an object of strings by name").unwrap_or_default();
     let mut map = HeaderMap::new();
     for (name, value) in headers.all().unwrap_or_default() {
-        let at = || format!("headers[{:?}]", shown(&name));
+        let at = || format!("headers[{:?}]", excerpt(&name));
         let Some(value) = validator.required(value, at, "a string") else { continue };
         match (HeaderName::from_bytes(name.as_bytes()), HeaderValue::from_bytes(value.as_bytes())) {
             (Ok(name), Ok(value)) => drop(map.append(name, value)),

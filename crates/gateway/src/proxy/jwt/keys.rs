@@ -2,7 +2,7 @@
 //! others.
 
 use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, Header};
-use onceward_http::json::shown;
+use onceward_http::json::excerpt;
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -105,7 +105,7 @@ impl Key {
                 let algorithm = named.replace("Ed25519", "EdDSA").parse().ok().filter(|alg| possible.contains(alg));
                 vec![
                     algorithm
-                        .ok_or_else(|| format!("has the alg {:?}; it must be one of {possible:?}", shown(named)))?,
+                        .ok_or_else(|| format!("has the alg {:?}; it must be one of {possible:?}", excerpt(named)))?,
                 ]
             }
         };

@@ -4,7 +4,7 @@ use maud::{Markup, html};
 
 use super::{APPLICATIONS, customer_path, open_portal};
 use crate::{
-    console::{Shown, applications::Listed},
+    console::{ConsoleQuery, applications::Listed},
     page::{
         icon, query,
         text::{number, time},
@@ -12,7 +12,10 @@ use crate::{
     },
 };
 
-pub fn content(Listed { items, first, found, older }: &Listed, Shown { q, before, .. }: &Shown) -> Markup {
+pub fn content(
+    Listed { items, first, found, older }: &Listed,
+    ConsoleQuery { q, before, .. }: &ConsoleQuery,
+) -> Markup {
     let end = first + items.len();
     let path = |before: &str, after: &str| format!("?{}", query(&[("q", q), ("before", before), ("after", after)]));
     let search = ui::search(APPLICATIONS.address, "q", "Name, UID or ID", q, "");

@@ -5,7 +5,7 @@ use onceward_api::limits::ban_list::{BannedBody, BansBody};
 
 use super::{BANS, customer_path, done, key_actions};
 use crate::{
-    console::Shown,
+    console::ConsoleQuery,
     page::{
         icon, query,
         text::{instant, sentence},
@@ -14,8 +14,8 @@ use crate::{
 };
 
 /// Renders the page. `bannable` lists the policies under which the session may ban keys.
-pub fn content(found: &BansBody, bannable: &[&str], shown: &Shown) -> Markup {
-    let Shown { q, policy, after, .. } = shown;
+pub fn content(found: &BansBody, bannable: &[&str], shown: &ConsoleQuery) -> Markup {
+    let ConsoleQuery { q, policy, after, .. } = shown;
     let (text, here) = (q.trim(), path(q, policy, after));
     let about = match policy.as_str() {
         "" => "The keys that are banned now.".to_owned(),

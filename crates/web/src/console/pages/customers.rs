@@ -8,7 +8,7 @@ use onceward_core::{gates::Part, limits::Policy, system::Gate};
 use super::{CUSTOMERS, bans::CustomerBans, customer_path, done, refusals::RefusalTable};
 use crate::{
     console::{
-        Shown,
+        ConsoleQuery,
         customer_list::{Customer, Customers},
     },
     page::{
@@ -31,7 +31,7 @@ pub fn content(
     OtherSearchResults { has_unread_names, bans, refusals }: &OtherSearchResults,
     policies: &[Policy],
     gates: &[Arc<Gate>],
-    shown: &Shown,
+    shown: &ConsoleQuery,
 ) -> Markup {
     let (text, plans) = (shown.q.trim(), policies.iter().flat_map(|it| it.spec.plans.keys()).collect::<BTreeSet<_>>());
     let filter = html! {

@@ -6,7 +6,7 @@ use url::Url;
 
 use super::{customer_path, done};
 use crate::{
-    console::Shown,
+    console::ConsoleQuery,
     page::{
         icon, query,
         text::{NONE, number, time},
@@ -24,7 +24,7 @@ pub struct EndpointPage<'p> {
     pub messages: Page<Delivery>,
     pub attempts: Page<AttemptView>,
     pub health: Health,
-    pub shown: &'p Shown,
+    pub shown: &'p ConsoleQuery,
     pub sees_urls: bool,
 }
 
@@ -63,7 +63,7 @@ impl EndpointPage<'_> {
     }
 
     fn messages(&self) -> Markup {
-        let Shown { app, endpoint, q, .. } = self.shown;
+        let ConsoleQuery { app, endpoint, q, .. } = self.shown;
         html! {
             @if self.messages.items.is_empty() { (ui::empty(icon::SEND, "No messages", "")) } @else {
                 table {
@@ -102,7 +102,7 @@ impl EndpointPage<'_> {
     }
 
     fn attempts(&self) -> Markup {
-        let Shown { app, endpoint, q, before, .. } = self.shown;
+        let ConsoleQuery { app, endpoint, q, before, .. } = self.shown;
         let older = |last: DeliveryAttemptId| {
             path(app, endpoint, &[("q", q), ("before", before), ("after", &last.to_string())]) + "#attempts"
         };

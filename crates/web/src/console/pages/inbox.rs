@@ -9,7 +9,7 @@ use onceward_gateway::proxy::receiving::inboxes::{Cause, Refusals};
 
 use super::{GATES, warning};
 use crate::{
-    console::Shown,
+    console::ConsoleQuery,
     page::{
         icon, query,
         text::{NONE, exact_time, number, sentence, time},
@@ -41,7 +41,7 @@ pub struct InboxPage<'p> {
 }
 
 impl InboxPage<'_> {
-    pub fn content(&self, shown: &Shown) -> Markup {
+    pub fn content(&self, shown: &ConsoleQuery) -> Markup {
         let (stored, waiting) = self.stored.map_or((0, 0), |view| (view.stored, view.waiting));
         let more = if waiting >= WAITING_COUNTED_MAX as u64 { " or more" } else { "" };
         let about = html! {
@@ -90,7 +90,7 @@ impl InboxPage<'_> {
         }
     }
 
-    fn events(&self, shown: &Shown) -> Markup {
+    fn events(&self, shown: &ConsoleQuery) -> Markup {
         html! {
             @if self.events.items.is_empty() {
                 (ui::empty(icon::SEARCH, "No events found", "Each event appears here once its signature is verified."))

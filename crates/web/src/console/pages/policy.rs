@@ -14,7 +14,7 @@ use super::{
     warning,
 };
 use crate::{
-    console::Shown,
+    console::ConsoleQuery,
     page::{
         Form, icon,
         text::{count, duration, number, percent, sentence},
@@ -42,7 +42,7 @@ pub struct PolicyPage<'p> {
     pub form: &'p Form,
     /// The form of the policy as it is stored.
     pub original: &'p Form,
-    pub shown: &'p Shown,
+    pub shown: &'p ConsoleQuery,
     /// The preview of the submitted form, or the reason why it wasn't saved.
     pub form_feedback: Option<Markup>,
     pub may_change: bool,
@@ -175,7 +175,7 @@ impl PolicyPage<'_> {
 
     /// Renders one page of the overrides whose keys contain the search text, ordered by key.
     fn overrides(&self) -> Markup {
-        let (name, spec, Shown { q, after, .. }) = (self.policy.name.as_str(), &self.policy.spec, self.shown);
+        let (name, spec, ConsoleQuery { q, after, .. }) = (self.policy.name.as_str(), &self.policy.spec, self.shown);
         let found: Vec<_> = spec.overrides.iter().filter(|(key, _)| key.contains(q.trim())).collect();
         let first = found.partition_point(|(key, _)| *key <= after);
         let end = found.len().min(first + OVERRIDES_SHOWN);

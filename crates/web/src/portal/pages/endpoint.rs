@@ -15,7 +15,7 @@ use crate::{
         ui::{self, Dialog, Tone},
     },
     portal::{
-        Shown,
+        PortalQuery,
         deliveries::{Health, Stats, has_failed},
     },
     slowed,
@@ -33,7 +33,7 @@ pub struct EndpointPage<'p> {
     pub headers: HeadersOut,
     /// The event types that have an example.
     pub examples: Vec<&'p str>,
-    pub shown: &'p Shown,
+    pub shown: &'p PortalQuery,
     pub messages: Markup,
 }
 
@@ -43,7 +43,7 @@ impl EndpointPage<'_> {
     }
 
     pub fn content(&self) -> Markup {
-        let Shown { status, before, job, q, .. } = self.shown;
+        let PortalQuery { status, before, job, q, .. } = self.shown;
         let list = self
             .path(&format!("/messages?{}", query(&[("status", status), ("before", before), ("job", job), ("q", q)])));
         html! {

@@ -14,7 +14,7 @@ use crate::{
         ui::{self, Tone, badge},
     },
     portal::{
-        Shown,
+        PortalQuery,
         deliveries::{Delivery, has_failed},
     },
 };
@@ -45,7 +45,7 @@ pub fn status(delivery: &Delivery) -> Markup {
 }
 
 /// Renders the messages of an endpoint, newest first, and the progress of a recovery job.
-pub fn list(endpoint: EndpointId, found: &Page<Delivery>, shown: &Shown, job: Option<&JobView>) -> Markup {
+pub fn list(endpoint: EndpointId, found: &Page<Delivery>, shown: &PortalQuery, job: Option<&JobView>) -> Markup {
     html! {
         @if let Some(job) = job {
             (ui::success(html! {
