@@ -66,10 +66,10 @@ struct EventBody<'e> {
     request_id: &'e str,
 }
 
-fn line(Entry { number, section, event }: &Entry) -> String {
+fn json_line(Entry { number, section, event }: &Entry) -> String {
     let body = EventBody {
         number: *number,
-        time: Instant::of_wall_ms(event.wall_ms),
+        time: Instant::from_wall_ms(event.wall_ms),
         section: section.as_str(),
         token: event.actor.token(),
         link: event.actor.link(),
@@ -142,11 +142,11 @@ async fn export_audit_log(
     Deadline(deadline): Deadline,
     Query(parameters): Query<Vec<(String, String)>>,
 ) -> Result<Response, Problem> {
-    let lines: String = page(&app, parse(&parameters)?, deadline).await?.iter().map(line).collect();
+    let lines: String = read_page(&app, parse(&parameters)?, deadline).await?.iter().map(json_line).collect();
     Ok(([(CONTENT_TYPE, "application/x-ndjson")], lines).into_response())
 }
 
-pub async fn page(app: &App, query: AuditQuery, deadline: tokio::time::Instant) -> Result<Vec<Entry>, Problem> {
+pub async fn read_page(app: &App, query: AuditQuery, deadline: tokio::time::Instant) -> Result<Vec<Entry>, Problem> {
     let answer = app.service.query(ShardId::SYSTEM, query::Query::Audit(query), deadline).await?;
     Ok(AuditPage::try_from(answer)?.0)
 }

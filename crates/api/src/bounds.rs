@@ -26,7 +26,7 @@ pub const BATCH_KEYS_IN_FLIGHT_MAX: usize = 8_000;
 pub const BATCH_KEY_LINE_BYTES_MAX: u64 = 16 << 10;
 /// How long the first lines of a batch response wait for the remaining ones. A response in a single chunk is cheaper
 /// for both sides.
-pub const BATCH_FIRST_LINES_WITHIN: Duration = Duration::from_millis(5);
+pub const BATCH_FIRST_LINES_DELAY_MAX: Duration = Duration::from_millis(5);
 
 /// The maximum body size of a call that writes a policy or a gate. `http.max_body_bytes` may be lower.
 pub const POLICY_BODY_BYTES_MAX: usize = 1 << 20;
@@ -39,11 +39,11 @@ pub const COMPLETE_BODY_BYTES_MAX: usize = 6 * BODY_BYTES_MAX
     + 9 * HEADER_BYTES_MAX
     + 16 * 1024
     + COMPLETION_PAYLOAD_BYTES_MAX
-    + COMPLETION_MESSAGES_MAX * MESSAGE_BYTES_BESIDE_MAX;
+    + COMPLETION_MESSAGES_MAX * MESSAGE_OVERHEAD_BYTES_MAX;
 
 /// The maximum encoded size of a message without its payload. Its type, event id, 5 channels and 8 tags are 2 176
 /// characters, each written as a six-byte escape. The rest is for field names.
-const MESSAGE_BYTES_BESIDE_MAX: usize = 14 * 1024;
+const MESSAGE_OVERHEAD_BYTES_MAX: usize = 14 * 1024;
 
 /// The maximum body size of a call that publishes a message: the largest payload, plus an application to create along
 /// with it.

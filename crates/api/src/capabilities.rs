@@ -24,6 +24,6 @@ pub(crate) fn check_format(app: &App, what: &str, needed: Format) -> Result<(), 
 }
 
 /// Returns an error if the cluster's format is too old for plans, quotas, slots and leases.
-pub(crate) fn expect_plans(app: &App, what: &str) -> Result<(), Problem> {
+pub(crate) fn require_plans_capability(app: &App, what: &str) -> Result<(), Problem> {
     check_format(app, what, Capability::Plans.format())
 }

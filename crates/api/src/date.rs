@@ -57,11 +57,11 @@ pub async fn set_date(
     if let (Some(today), None) = (&today, noon) {
         validator.refuse("today", format!("must be {ALLOWED}, not {:?}", excerpt(today)));
     }
-    let said_ms = validator.finish(noon)?.wall_ms;
-    match app.service.set_date(said_ms, deadline).await? {
-        Ok(wall_ms) => Ok(Json(DateAnswerBody { date: Instant::of_wall_ms(wall_ms) })),
+    let requested_ms = validator.finish(noon)?.wall_ms;
+    match app.service.set_date(requested_ms, deadline).await? {
+        Ok(wall_ms) => Ok(Json(DateAnswerBody { date: Instant::from_wall_ms(wall_ms) })),
         Err(wall_ms) => {
-            let clocks = Instant::of_wall_ms(wall_ms);
+            let clocks = Instant::from_wall_ms(wall_ms);
             Err(Problem::new(Code::Conflict, format!("most clocks of the nodes say {clocks}: set them right first")))
         }
     }

@@ -30,7 +30,7 @@ use crate::{
     App,
     capabilities::check_format,
     instant,
-    policies::{PolicyAnswerBody, name, numbers, stored, write_response},
+    policies::{PolicyAnswerBody, name, shard_numbers, stored_policy, write_response},
     preconditions::{self, Precondition},
 };
 
@@ -81,8 +81,8 @@ pub(crate) async fn deleted(
     let all: Vec<DeletedPolicy> = answer.try_into().map_err(|_| ServiceError::Unknown)?;
     let body = |DeletedPolicy { created_revision, deleted_wall_ms, was_replaced, is_last }| DeletedPolicyBody {
         id: created_revision,
-        deleted_at: instant::Instant::of_wall_ms(deleted_wall_ms),
-        restorable_until: instant::Instant::of_wall_ms(deleted_wall_ms + RESTORABLE_US / 1_000),
+        deleted_at: instant::Instant::from_wall_ms(deleted_wall_ms),
+        restorable_until: instant::Instant::from_wall_ms(deleted_wall_ms + RESTORABLE_US / 1_000),
         replaced: was_replaced,
         last: is_last,
     };
@@ -90,7 +90,7 @@ pub(crate) async fn deleted(
 }
 
 /// Returns the warning for a new policy that has the name of a deleted one.
-pub async fn reminder(app: &App, name: &PolicyName, deadline: Instant) -> Option<String> {
+pub async fn reused_name_warning(app: &App, name: &PolicyName, deadline: Instant) -> Option<String> {
     let last = deleted(app, name, deadline).await.ok()?.pop()?;
     Some(format!(
         "this policy starts empty; the counts, credits, periods and assigned plans of the deleted one come back with \
@@ -99,7 +99,7 @@ pub async fn reminder(app: &App, name: &PolicyName, deadline: Instant) -> Option
     ))
 }
 
-pub(crate) fn nothing_to_restore(policy: &str) -> Problem {
+pub(crate) fn deleted_policy_not_found(policy: &str) -> Problem {
     Problem::not_found(format!("there is no such deleted policy {policy:?}: it had no data, or that is purged"))
 }
 
@@ -107,7 +107,9 @@ async fn remove(app: &App, policy: &str, removal: Removal, deadline: Instant) ->
     let pending = app.service.delete_policy(name(policy)?, removal, deadline).await?;
     Ok(pending.inspect(|_| info!(policy, ?removal, "policy deleted")).map(|shards| match shards.is_empty() {
         true => StatusCode::NO_CONTENT.into_response(),
-        false => (StatusCode::ACCEPTED, Json(DeletionAnswerBody { pending_shards: numbers(&shards) })).into_response(),
+        false => {
+            (StatusCode::ACCEPTED, Json(DeletionAnswerBody { pending_shards: shard_numbers(&shards) })).into_response()
+        }
     }))
 }
 
@@ -150,9 +152,9 @@ pub async fn delete_policy(
         Some(other) => return Err(Problem::invalid(format!("purge must be true or false, not {:?}", excerpt(other)))),
     };
     if let Some(condition) = condition
-        && !condition.holds_for(Some(&stored(&app, &policy, deadline).await?))
+        && !condition.holds_for(Some(&stored_policy(&app, &policy, deadline).await?))
     {
-        return Err(preconditions::failed());
+        return Err(preconditions::precondition_failed());
     }
     remove(&app, &policy, removal, deadline).await?.ok_or_else(|| policy_not_found(&policy))
 }
@@ -194,9 +196,10 @@ pub async fn restore_policy(
     Deadline(deadline): Deadline,
     PathSegments((policy, id)): PathSegments<(String, String)>,
 ) -> Result<(StatusCode, Json<PolicyAnswerBody>), Problem> {
-    let (name, id) = (name(&policy)?, id.parse().map_err(|_| nothing_to_restore(&policy))?);
+    let (name, id) = (name(&policy)?, id.parse().map_err(|_| deleted_policy_not_found(&policy))?);
     check_format(&app, "restoring a policy", Capability::DeletedPolicies.format())?;
-    let write = app.service.restore_policy(name, id, deadline).await?.ok_or_else(|| nothing_to_restore(&policy))?;
+    let write =
+        app.service.restore_policy(name, id, deadline).await?.ok_or_else(|| deleted_policy_not_found(&policy))?;
     write_response(&app, write).await.map(|(status, body)| (status, Json(body)))
 }
 
@@ -221,7 +224,7 @@ pub async fn purge_deleted_policies(
     PathSegments(policy): PathSegments<String>,
 ) -> Result<Response, Problem> {
     check_format(&app, "purging a deleted policy", Capability::DeletedPolicies.format())?;
-    remove(&app, &policy, Removal::PurgeDeleted, deadline).await?.ok_or_else(|| nothing_to_restore(&policy))
+    remove(&app, &policy, Removal::PurgeDeleted, deadline).await?.ok_or_else(|| deleted_policy_not_found(&policy))
 }
 
 /// Removes the data of one deleted policy.
@@ -245,7 +248,7 @@ pub async fn purge_deleted_policy(
     Deadline(deadline): Deadline,
     PathSegments((policy, id)): PathSegments<(String, String)>,
 ) -> Result<Response, Problem> {
-    let id = id.parse().map_err(|_| nothing_to_restore(&policy))?;
+    let id = id.parse().map_err(|_| deleted_policy_not_found(&policy))?;
     check_format(&app, "purging one of a name's deleted policies", Capability::Namesakes.format())?;
-    remove(&app, &policy, Removal::PurgeOne(id), deadline).await?.ok_or_else(|| nothing_to_restore(&policy))
+    remove(&app, &policy, Removal::PurgeOne(id), deadline).await?.ok_or_else(|| deleted_policy_not_found(&policy))
 }

@@ -15,7 +15,7 @@ const WALL_MS_MAX: u64 = 253_402_300_799_999;
 pub struct Instant(u64);
 
 impl Instant {
-    pub fn of_wall_ms(wall_ms: u64) -> Instant {
+    pub fn from_wall_ms(wall_ms: u64) -> Instant {
         Instant(wall_ms.min(WALL_MS_MAX))
     }
 
@@ -50,7 +50,7 @@ mod tests {
             (253_402_300_800_000, "9999-12-31T23:59:59.999Z"),
             (u64::MAX, "9999-12-31T23:59:59.999Z"),
         ] {
-            assert_eq!(Instant::of_wall_ms(wall_ms).to_string(), text);
+            assert_eq!(Instant::from_wall_ms(wall_ms).to_string(), text);
         }
     }
 }

@@ -101,7 +101,7 @@ pub async fn join_node(
     }
     let peer_address = validator.finish(address)?;
     audit::about("address", &peer_address);
-    Ok(Json(standing(node, &give(&app, Order::Join { node, peer_address }, deadline).await?)))
+    Ok(Json(membership_body(node, &submit_order(&app, Order::Join { node, peer_address }, deadline).await?)))
 }
 
 /// Moves all replicas off a node, then removes it from the cluster.
@@ -124,7 +124,7 @@ pub async fn drain_node(
     PathSegments(id): PathSegments<String>,
 ) -> Result<Json<StandingBody>, Problem> {
     let node = node_id(&id)?;
-    Ok(Json(standing(node, &give(&app, Order::Drain { nodes: vec![node] }, deadline).await?)))
+    Ok(Json(membership_body(node, &submit_order(&app, Order::Drain { nodes: vec![node] }, deadline).await?)))
 }
 
 /// Drains several nodes, or none of them.
@@ -162,9 +162,9 @@ pub async fn drain_nodes(
     let mut members = named.clone();
     loop {
         match app.service.order(Order::Drain { nodes: members.iter().copied().collect() }, deadline).await? {
-            Ok(layout) => return Ok(Json(named.into_iter().map(|id| standing(id, &layout)).collect())),
+            Ok(layout) => return Ok(Json(named.into_iter().map(|id| membership_body(id, &layout)).collect())),
             Err(OrderRefusal::WasDrained(id)) if members.remove(&id) => {}
-            Err(refusal) => return Err(refused(&refusal)),
+            Err(refusal) => return Err(order_problem(&refusal)),
         }
     }
 }
@@ -196,22 +196,22 @@ pub async fn put_replicas(
     }
     let replicas = validator.finish(replicas)?;
     audit::about("replicas", replicas);
-    let layout = give(&app, Order::Replicas(replicas), deadline).await?;
+    let layout = submit_order(&app, Order::Replicas(replicas), deadline).await?;
     Ok(Json(ReplicasAnswerBody { replicas: layout.replicas }))
 }
 
-async fn give(app: &App, order: Order, deadline: Instant) -> Result<Layout, Problem> {
-    app.service.order(order, deadline).await?.map_err(|refusal| refused(&refusal))
+async fn submit_order(app: &App, order: Order, deadline: Instant) -> Result<Layout, Problem> {
+    app.service.order(order, deadline).await?.map_err(|refusal| order_problem(&refusal))
 }
 
-fn refused(refusal: &OrderRefusal) -> Problem {
+fn order_problem(refusal: &OrderRefusal) -> Problem {
     match refusal {
         OrderRefusal::NoSuchNode(_) | OrderRefusal::WasDrained(_) => Problem::not_found(refusal.to_string()),
         _ => Problem::new(Code::Conflict, refusal.to_string()),
     }
 }
 
-fn standing(id: NodeId, layout: &Layout) -> StandingBody {
+fn membership_body(id: NodeId, layout: &Layout) -> StandingBody {
     let state = match layout.nodes.get(&id) {
         Some(node) if node.is_draining => "draining",
         Some(_) => "member",

@@ -32,7 +32,7 @@ use std::{
 };
 
 use batches::permits::BatchPermits;
-use limits::{named_keys::ExemptionLog, shadows::SHADOW_TASKS_MAX};
+use limits::{key_warnings::ExemptionLog, shadows::SHADOW_TASKS_MAX};
 use onceward_core::{
     format::Capability,
     limits::{CheckItem, ItemResult, Mode, PlanChoice, Reason},
@@ -45,7 +45,7 @@ use onceward_shard::{CheckDecision, Degraded, Service};
 use onceward_traffic::{CheckOutcome, Checked, Traffic};
 pub use routes::routes;
 use tokio::sync::Semaphore;
-use webhooks::{UrlGuard, schemas::Schemas};
+use webhooks::{UrlGuard, schemas::SchemaCache};
 
 /// A cheaply cloned handle to the state that all API handlers share.
 #[derive(Clone)]
@@ -65,7 +65,7 @@ pub struct ApiState {
     exemption_log: ExemptionLog,
     pub webhooks: WebhookSettings,
     /// The JSON schemas against which the messages of some event types are validated.
-    pub schemas: Schemas,
+    pub schemas: SchemaCache,
     /// This node's webhook dispatcher. It is set once the dispatcher has started.
     pub dispatch: Arc<OnceLock<Dispatch>>,
     /// Encrypts and decrypts the confidential parts of endpoints, and the secrets of gates.
@@ -96,7 +96,7 @@ impl App {
             shadow_tasks: Arc::new(Semaphore::new(SHADOW_TASKS_MAX)),
             exemption_log: ExemptionLog::default(),
             webhooks: settings.webhooks.clone(),
-            schemas: Schemas::default(),
+            schemas: SchemaCache::default(),
             dispatch: Arc::default(),
             vault: settings.webhooks.vault(),
             backup_bytes_per_s: settings.backup.bytes_per_s,
@@ -117,7 +117,8 @@ impl App {
         for ((item, _), _) in own.clone().filter(|((_, result), _)| !result.allowed) {
             self.exemption_log.record_denial(self, item);
         }
-        self.traffic.record(own.map(|((item, result), degraded)| checked(item, result, *degraded, mode)), now_ms());
+        self.traffic
+            .record(own.map(|((item, result), degraded)| traffic_record(item, result, *degraded, mode)), now_ms());
     }
 
     /// Records the result of a shadow policy's check. `answer` is `None` if its shard did not reply.
@@ -125,7 +126,8 @@ impl App {
         let outcome = answer.map_or("failed", |it| if it.decision.allowed { "allowed" } else { "would_refuse" });
         self.frontend.metrics.shadowed(&item.policy, outcome);
         if let Some(CheckDecision { decision, degraded }) = answer {
-            self.traffic.record_separate_item(checked(item, &decision.results[0], degraded[0], Mode::Shadow), now_ms());
+            self.traffic
+                .record_separate_item(traffic_record(item, &decision.results[0], degraded[0], Mode::Shadow), now_ms());
         }
     }
 
@@ -147,7 +149,12 @@ impl App {
     }
 }
 
-fn checked<'c>(item: &'c CheckItem, result: &'c ItemResult, degraded: Option<Degraded>, mode: Mode) -> Checked<'c> {
+fn traffic_record<'c>(
+    item: &'c CheckItem,
+    result: &'c ItemResult,
+    degraded: Option<Degraded>,
+    mode: Mode,
+) -> Checked<'c> {
     let outcome = match result.allowed {
         true => CheckOutcome::Allowed,
         false => CheckOutcome::Denied(limits::result::reason(result, degraded)),

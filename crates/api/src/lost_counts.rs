@@ -4,17 +4,17 @@
 use onceward_core::limits::{PolicyKind, PolicySpec};
 
 /// Returns the name of the field whose change discards counts, and a description of those counts.
-pub fn of_edit(before: &PolicySpec, after: &PolicySpec) -> Option<(&'static str, String)> {
+pub fn lost_by_edit(before: &PolicySpec, after: &PolicySpec) -> Option<(&'static str, String)> {
     let counter = |spec: &PolicySpec| (spec.kind.calendar().is_some(), spec.kind == PolicyKind::Slots);
     match after.keep_periods() {
-        _ if counter(before) != counter(after) => Some(("algorithm", all(before))),
+        _ if counter(before) != counter(after) => Some(("algorithm", describe_all_counts(before))),
         kept if kept >= before.keep_periods() => None,
         0 => Some(("keep_periods", "all closed periods".to_owned())),
         kept => Some(("keep_periods", format!("each key's closed periods beyond the latest {kept}"))),
     }
 }
 
-pub fn all(spec: &PolicySpec) -> String {
+pub fn describe_all_counts(spec: &PolicySpec) -> String {
     match (&spec.kind, spec.keep_periods()) {
         (PolicyKind::TokenBucket | PolicyKind::SlidingWindow, _) => "what each key has used of its rate".to_owned(),
         (PolicyKind::Slots, _) => "the slots that keys hold".to_owned(),

@@ -32,7 +32,7 @@ use utoipa::ToSchema;
 
 use crate::{
     App,
-    capabilities::{check_format, expect_plans},
+    capabilities::{check_format, require_plans_capability},
     policy_warnings,
     preconditions::{self, Precondition, etag},
 };
@@ -457,12 +457,12 @@ pub fn policy_body(policy: Policy, pending_shards: &[ShardId]) -> PolicyAnswerBo
         },
         shadow: spec.is_shadow.then_some(true),
         ban_ms: Some(spec.ban_ms).filter(|ms| *ms > 0),
-        pending_shards: numbers(pending_shards),
+        pending_shards: shard_numbers(pending_shards),
         warnings: Vec::new(),
     }
 }
 
-pub(crate) fn numbers(shards: &[ShardId]) -> Vec<u16> {
+pub(crate) fn shard_numbers(shards: &[ShardId]) -> Vec<u16> {
     shards.iter().map(|shard| shard.0).collect()
 }
 
@@ -513,12 +513,12 @@ pub async fn put_policy(
 
 /// Returns an error if the policy uses a feature that the cluster's format lacks. Exempt IP ranges are no error: until
 /// the format supports them, they are treated as literal keys.
-pub fn fit_to_format(app: &App, spec: &mut PolicySpec) -> Result<(), Problem> {
+pub fn adapt_to_format(app: &App, spec: &mut PolicySpec) -> Result<(), Problem> {
     if app.service.format().has(Capability::ExemptRanges) {
         spec.exempt.read_ranges();
     }
     if !spec.is_plain_rate() {
-        expect_plans(app, "a plan, a calendar or concurrency")?;
+        require_plans_capability(app, "a plan, a calendar or concurrency")?;
     }
     if spec.is_shadow {
         check_format(app, "shadow", Capability::Shadows.format())?;
@@ -543,12 +543,12 @@ pub async fn put(
     condition: Option<Condition>,
     deadline: Instant,
 ) -> Result<(StatusCode, PolicyAnswerBody), Problem> {
-    fit_to_format(app, &mut spec)?;
+    adapt_to_format(app, &mut spec)?;
     let write = app.service.put_policy(name.clone(), spec, condition, deadline).await?;
     let is_new = matches!(write, PolicyWrite::Stored { created: true, .. });
     let (status, mut body) = write_response(app, write).await?;
     if is_new {
-        body.warnings.extend(crate::deleted_policies::reminder(app, &name, deadline).await);
+        body.warnings.extend(crate::deleted_policies::reused_name_warning(app, &name, deadline).await);
     }
     Ok((status, body))
 }
@@ -562,13 +562,13 @@ pub(crate) async fn write_response(app: &App, write: PolicyWrite) -> Result<(Sta
                 (true, true) => StatusCode::CREATED,
                 (true, false) => StatusCode::OK,
             };
-            let warnings = policy_warnings::all(app, &policy).await;
+            let warnings = policy_warnings::all_warnings(app, &policy).await;
             Ok((status, PolicyAnswerBody { warnings, ..policy_body(policy, &pending_shards) }))
         }
         PolicyWrite::LimitReached { what, max } => {
             Err(Problem::new(Code::TooLarge, format!("a cluster holds at most {max} {what}; nothing was stored")))
         }
-        PolicyWrite::Changed => Err(preconditions::failed()),
+        PolicyWrite::Changed => Err(preconditions::precondition_failed()),
         PolicyWrite::KeepsPeriods => Err(Problem::new(
             Code::Conflict,
             "this policy keeps periods, which only a calendar has: create another policy, or first set keep_periods to 0",
@@ -598,11 +598,11 @@ pub async fn get_policy(
 
 /// Returns the named policy in its API representation, or a 404 error.
 pub async fn get(app: &App, policy: &str, deadline: Instant) -> Result<PolicyAnswerBody, Problem> {
-    Ok(policy_body(stored(app, policy, deadline).await?, &[]))
+    Ok(policy_body(stored_policy(app, policy, deadline).await?, &[]))
 }
 
 /// Returns the named policy, or a 404 error.
-pub async fn stored(app: &App, policy: &str, deadline: Instant) -> Result<Policy, Problem> {
+pub async fn stored_policy(app: &App, policy: &str, deadline: Instant) -> Result<Policy, Problem> {
     app.service.policy(name(policy)?, deadline).await?.ok_or_else(|| policy_not_found(policy))
 }
 

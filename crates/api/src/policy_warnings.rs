@@ -16,30 +16,30 @@ use tokio::time::Instant;
 
 use crate::{
     App,
-    limits::{named_keys, refused},
-    webhooks::call::run_query,
+    limits::{key_warnings, refusal_list},
+    webhooks::request::run_query,
 };
 
 /// The timeout for reading the operational endpoints. The policy is already stored by then, so a warning is not worth
 /// delaying the response any longer.
-const ENDPOINTS_WAIT: Duration = Duration::from_secs(1);
+const ENDPOINTS_QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Returns all warnings about a stored policy.
-pub async fn all(app: &App, policy: &Policy) -> Vec<String> {
+pub async fn all_warnings(app: &App, policy: &Policy) -> Vec<String> {
     let here = app.service.gates_here();
     let gates: Vec<&Gate> = here.iter().flat_map(|gates| gates.all()).map(Arc::as_ref).collect();
-    let mut warnings = of_spec(&policy.spec);
-    warnings.extend(gates.iter().flat_map(|gate| of_gate(app, gate, policy)));
-    warnings.extend(unmet_keys(&gates, policy));
-    warnings.extend(of_refusals(app, policy).await);
-    warnings.extend(unheard_events(app, &policy.spec, None).await);
+    let mut warnings = spec_warnings(&policy.spec);
+    warnings.extend(gates.iter().flat_map(|gate| gate_warnings(app, gate, policy)));
+    warnings.extend(unmatchable_key_warnings(&gates, policy));
+    warnings.extend(denied_exemption_warning(app, policy).await);
+    warnings.extend(unsubscribed_event_warnings(app, &policy.spec, None).await);
     warnings.truncate(FIELD_ERRORS_MAX);
     warnings
 }
 
 /// Warns about keys that look like patterns but are matched literally, overrides that have no effect, and an overage
 /// that is forgotten before it can be billed.
-pub fn of_spec(spec: &PolicySpec) -> Vec<String> {
+pub fn spec_warnings(spec: &PolicySpec) -> Vec<String> {
     let is_range = |key: &str| {
         let address = key.split_once('/').and_then(|(address, _)| read_range(address));
         address.is_some_and(|address| address.addr().is_ipv4() || !key.ends_with("/64"))
@@ -88,7 +88,7 @@ pub fn of_spec(spec: &PolicySpec) -> Vec<String> {
 }
 
 /// Returns this node's copies of the policies that a gate uses.
-pub fn policies_of(app: &App, gate: &Gate) -> Vec<Policy> {
+pub fn policies_of_gate(app: &App, gate: &Gate) -> Vec<Policy> {
     let mut names: Vec<_> =
         gate.spec.routes.iter().flat_map(|route| &route.limits).map(|it| it.policy.as_str()).collect();
     names.sort_unstable();
@@ -97,19 +97,19 @@ pub fn policies_of(app: &App, gate: &Gate) -> Vec<Policy> {
 }
 
 /// Warns about mismatches between a policy and the limits of a gate that use it.
-fn of_gate(app: &App, gate: &Gate, policy: &Policy) -> Vec<String> {
+fn gate_warnings(app: &App, gate: &Gate, policy: &Policy) -> Vec<String> {
     if !gate.spec.uses(policy.name.as_str()) {
         return Vec::new();
     }
     // The first policy of each name is used. Put the new version first, because this node's copy may be older.
-    let policies = [vec![policy.clone()], policies_of(app, gate)].concat();
+    let policies = [vec![policy.clone()], policies_of_gate(app, gate)].concat();
     let found = gate.spec.mismatches(&policies, |name| name == policy.name.as_str());
     let errors = found.errors.into_iter().map(|error| format!("{} {}", error.field, error.message));
     errors.chain(found.warnings).map(|why| format!("in the gate {:?}, {why}", gate.name.as_str())).collect()
 }
 
 /// Warns about exemptions and overrides whose keys no request at these gates can have.
-pub fn unmet_keys(gates: &[&Gate], policy: &Policy) -> Vec<String> {
+pub fn unmatchable_key_warnings(gates: &[&Gate], policy: &Policy) -> Vec<String> {
     let (name, spec) = (policy.name.as_str(), &policy.spec);
     let exempt = spec.exempt.patterns().iter().map(|key| ("exemption", key, Named::Exemption(key)));
     let overrides = spec.overrides.keys().map(|key| ("override", key, Named::Key(key)));
@@ -121,16 +121,20 @@ pub fn unmet_keys(gates: &[&Gate], policy: &Policy) -> Vec<String> {
 
 /// Warns if the policy has recently denied an exempt address. That happens when middleware adds a scope to its keys,
 /// which only shows in actual checks.
-pub async fn of_refusals(app: &App, policy: &Policy) -> Option<String> {
+pub async fn denied_exemption_warning(app: &App, policy: &Policy) -> Option<String> {
     policy.spec.exempt.patterns().iter().find(|pattern| read_range(pattern).is_some())?;
     let selection = Selection { policy: Some(policy.name.to_string()), ..Selection::default() };
-    let refusals = refused::list(app, &Search { selection, ..Search::default() }).await.ok()?.data;
-    refusals.iter().find_map(|row| named_keys::missed_exemption(policy, &row.key))
+    let refusals = refusal_list::list(app, &Search { selection, ..Search::default() }).await.ok()?.data;
+    refusals.iter().find_map(|row| key_warnings::missed_exemption_warning(policy, &row.key))
 }
 
 /// Warns if no operational endpoint subscribes to the events that a quota is set to send. If the same change also
 /// writes the endpoints, `planned` is used instead of the stored ones.
-pub async fn unheard_events(app: &App, spec: &PolicySpec, planned: Option<&[EndpointSpec]>) -> Vec<String> {
+pub async fn unsubscribed_event_warnings(
+    app: &App,
+    spec: &PolicySpec,
+    planned: Option<&[EndpointSpec]>,
+) -> Vec<String> {
     let has_thresholds = spec.kind.calendar().is_some_and(|calendar| !calendar.notify_at.is_empty());
     let asked = [
         ("notify_at", "limit.threshold.reached", has_thresholds),
@@ -144,12 +148,12 @@ pub async fn unheard_events(app: &App, spec: &PolicySpec, planned: Option<&[Endp
         None => operational_endpoints(app).await,
     };
     let Some(endpoints) = endpoints else { return Vec::new() };
-    let is_heard = |event: &str| {
+    let has_subscriber = |event: &str| {
         let mut types = endpoints.iter().filter(|endpoint| !endpoint.disabled).map(|endpoint| &endpoint.event_types);
         types.any(|types| types.as_ref().is_none_or(|types| types.iter().any(|it| it.as_str() == event)))
     };
-    let unheard = asked.into_iter().filter(|(_, event, is_asked)| *is_asked && !is_heard(event));
-    unheard
+    let unsubscribed = asked.into_iter().filter(|(_, event, is_asked)| *is_asked && !has_subscriber(event));
+    unsubscribed
         .map(|(field, event, _)| {
             format!("{field} tells nobody, because no operational endpoint gets {event}; create or enable one")
         })
@@ -159,6 +163,6 @@ pub async fn unheard_events(app: &App, spec: &PolicySpec, planned: Option<&[Endp
 async fn operational_endpoints(app: &App) -> Option<Vec<EndpointSpec>> {
     let page = PageIn { cursor: None, backwards: false, descending: false, limit: OPERATIONAL_ENDPOINTS_MAX };
     let query = WebhookQuery::Endpoints { app: AppRef::Operational, page };
-    let found: Page<EndpointView> = run_query(app, query, Instant::now() + ENDPOINTS_WAIT).await.ok()?;
+    let found: Page<EndpointView> = run_query(app, query, Instant::now() + ENDPOINTS_QUERY_TIMEOUT).await.ok()?;
     Some(found.items.into_iter().map(|endpoint| endpoint.spec).collect())
 }

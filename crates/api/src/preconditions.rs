@@ -60,7 +60,7 @@ pub(crate) fn etag(app: &App, revision: u64) -> AppendHeaders<Option<(HeaderName
     AppendHeaders(tag.filter(|_| app.service.format().has(Capability::ConditionalPolicies)).map(|tag| (ETAG, tag)))
 }
 
-pub(crate) fn failed() -> Problem {
+pub(crate) fn precondition_failed() -> Problem {
     Problem::new(
         Code::PreconditionFailed,
         "somebody else has changed, created or deleted the policy, so nothing was done; read it again",

@@ -65,8 +65,8 @@ impl From<Restored> for RestoredBody {
             restored: true,
             source: Some(restored.source),
             former_cluster_id: Some(format!("{:032x}", restored.former_cluster_id)),
-            lost_from: Some(Instant::of_wall_ms(restored.lost_from_wall_ms)),
-            restored_at: Some(Instant::of_wall_ms(restored.restored_wall_ms)),
+            lost_from: Some(Instant::from_wall_ms(restored.lost_from_wall_ms)),
+            restored_at: Some(Instant::from_wall_ms(restored.restored_wall_ms)),
             indeterminate_keys: restored.indeterminate,
             deliveries_held: restored.holds_deliveries,
             unknown_keys_doubted: restored.doubts_keys,
@@ -80,7 +80,7 @@ impl From<Restored> for RestoredBody {
     responses((status = 200, description = "the latest restore, if there was one", body = RestoredBody), NotApplied)
 )]
 pub async fn get_restored(State(app): State<App>, Deadline(deadline): Deadline) -> Result<Json<RestoredBody>, Problem> {
-    Ok(Json(read(&app, deadline).await?.map(RestoredBody::from).unwrap_or_default()))
+    Ok(Json(read_restore_state(&app, deadline).await?.map(RestoredBody::from).unwrap_or_default()))
 }
 
 /// Lets a restored cluster send webhooks.
@@ -121,7 +121,7 @@ pub async fn trust_unknown_keys(
     resume(&app, Resume::UnknownKeys, deadline).await
 }
 
-async fn read(app: &App, deadline: tokio::time::Instant) -> Result<Option<Restored>, ServiceError> {
+async fn read_restore_state(app: &App, deadline: tokio::time::Instant) -> Result<Option<Restored>, ServiceError> {
     if !app.service.format().has(Capability::Backups) {
         // A node that isn't serving yet doesn't know the cluster's format. Send it a query anyway, so that it responds
         // with 503.
@@ -133,7 +133,7 @@ async fn read(app: &App, deadline: tokio::time::Instant) -> Result<Option<Restor
 /// Resumes `what` on all shards. The system shard comes last, so it reports `what` as blocked for as long as any shard
 /// may still block it.
 async fn resume(app: &App, what: Resume, deadline: tokio::time::Instant) -> Result<Json<RestoredBody>, Problem> {
-    if read(app, deadline).await?.is_none() {
+    if read_restore_state(app, deadline).await?.is_none() {
         return Err(Problem::new(Code::Conflict, "this cluster was never restored, so it holds nothing back"));
     }
     let send = |shard| app.service.submit(shard, what.into(), deadline);

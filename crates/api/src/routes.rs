@@ -52,7 +52,7 @@ pub fn routes(app: &App) -> Routes {
         limits::reset::reset => Either(Permission::Policies, Permission::Support), Change(Section::Services);
         limits::ban::ban_key => Unbound(Permission::Policies), Change(Section::Services), LIMITS_BODY_BYTES_MAX;
         limits::ban_list::list_bans => Either(Permission::Policies, Permission::Support), Unaudited;
-        limits::refused::list_refusals => Unbound(Permission::Support), Unaudited;
+        limits::refusal_list::list_refusals => Unbound(Permission::Support), Unaudited;
         limits::usage::get_usage => OrSupport(Permission::Limits), Unaudited;
         limits::periods::list_periods_of_key => Permission::Limits, Unaudited;
         limits::periods::list_periods => Unbound(Permission::Limits), Unaudited;
@@ -74,9 +74,9 @@ pub fn routes(app: &App) -> Routes {
     };
     let operations = audit::routes(app).merge(backups::routes(app)).merge(restored::routes(app));
     let others = others.with_snake_case(|path| ["/v1/idempotency/complete", "/v1/idempotency/settle"].contains(&path));
-    let handlers = idempotency::batch::Handlers::new(app, &others);
+    let handlers = idempotency::batch::BatchHandlers::new(app, &others);
     let others = others
         .merge(routes! { handlers; idempotency::batch::batch => Permission::Keys, Unaudited, BATCH_BODY_BYTES_MAX; });
     let webhooks = webhooks::routes(app).with_snake_case(|_| true);
-    check.modified(&limits::headers::Described).merge(others).merge(operations).merge(webhooks)
+    check.modified(&limits::headers::RateLimitHeaderDocs).merge(others).merge(operations).merge(webhooks)
 }

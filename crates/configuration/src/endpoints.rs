@@ -6,13 +6,13 @@ use onceward_api::{
     App,
     bounds::WEBHOOKS_BODY_BYTES_MAX,
     webhooks::{
-        call::{Owner, run_query},
         confidential::{open_client_secret, open_header, open_secret},
         endpoint::{
-            self, Described,
-            warnings::{self, Write},
+            self, ParsedEndpoint,
+            warnings::{self, WriteKind},
         },
         options::OptionsOut,
+        request::{ResourceOwner, run_query},
     },
 };
 use onceward_core::webhooks::{
@@ -79,9 +79,9 @@ pub async fn compare(
         if oauth.as_ref().is_some_and(|oauth| oauth.client_secret.is_none()) {
             report.refuse(&at, "oauth.clientSecret", "is missing");
         }
-        report.checked(&at, endpoint::prepare(app, &Owner(OWNER), &mut wanted.spec, deadline()).await)?;
-        let write = (Write::Post, entry.text().as_bytes());
-        report.warn(&at, warnings::of_write(app, &OWNER, write, &wanted.spec, deadline()).await);
+        report.checked(&at, endpoint::prepare(app, &ResourceOwner(OWNER), &mut wanted.spec, deadline()).await)?;
+        let write = (WriteKind::Post, entry.text().as_bytes());
+        report.warn(&at, warnings::write_warnings(app, &OWNER, write, &wanted.spec, deadline()).await);
         let (mut fields, id) = (None, stored.get(&name).map(|endpoint| endpoint.id.to_string()));
         if let Some(endpoint) = stored.get(&name) {
             let before = described(app, endpoint, wanted.secret.is_some(), deadline()).await?;
@@ -101,7 +101,7 @@ fn name_of(endpoint: &EndpointView) -> String {
     endpoint.uid.as_ref().map_or_else(|| endpoint.id.to_string().replace('_', "-"), |uid| uid.as_str().to_owned())
 }
 
-fn read(name: &str, entry: &RawObject) -> Result<Described, Problem> {
+fn read(name: &str, entry: &RawObject) -> Result<ParsedEndpoint, Problem> {
     Name::parse_uid(name).map_err(|error| Problem::invalid(format!("the name {error}")))?;
     endpoint::parse(within(entry.text(), WEBHOOKS_BODY_BYTES_MAX)?)
 }
@@ -113,7 +113,7 @@ async fn described(
     stored: &EndpointView,
     with_secret: bool,
     deadline: Instant,
-) -> Result<Described, Problem> {
+) -> Result<ParsedEndpoint, Problem> {
     let endpoint = EndpointRef::Id(stored.id);
     let sealed: Headers =
         run_query(app, WebhookQuery::Headers { app: OWNER, endpoint: endpoint.clone() }, deadline).await?;
@@ -130,12 +130,12 @@ async fn described(
         let query = WebhookQuery::ClientSecret { app: OWNER, endpoint: EndpointRef::Id(stored.id) };
         oauth.client_secret = run_query(app, query, deadline).await?;
     }
-    Ok(Described { uid: None, spec, headers, secret })
+    Ok(ParsedEndpoint { uid: None, spec, headers, secret })
 }
 
 fn settings(
     app: &App,
-    Described { spec, headers, secret: key, .. }: &Described,
+    ParsedEndpoint { spec, headers, secret: key, .. }: &ParsedEndpoint,
     hides_url: bool,
 ) -> Result<Value, Problem> {
     let mut options = serde_json::to_value(OptionsOut::from(spec.options.clone())).unwrap_or_default();

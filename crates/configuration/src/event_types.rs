@@ -24,7 +24,7 @@ pub async fn compare(
     deadline: impl Fn() -> Instant,
 ) -> Result<(), Problem> {
     let by_name = |found: EventTypeView| Some((found.name.as_str().to_owned(), found.spec));
-    let stored = BTreeMap::from_iter(event_type::walk(app, true, by_name, deadline).await?);
+    let stored = BTreeMap::from_iter(event_type::collect_event_types(app, true, by_name, deadline).await?);
     for (name, _) in stored.iter().filter(|(name, spec)| !spec.archived && !listed.contains_key(*name)) {
         report.unlisted(Change::delete(SECTION, name));
     }

@@ -71,7 +71,10 @@ pub async fn compare(
     for policy in &policies.after {
         let name = policy.name.as_str();
         if policies.listed.contains(&policy.name) || after[kept..].iter().any(|gate| gate.spec.uses(name)) {
-            report.warn(&Section::Policies.path(name), policy_warnings::unmet_keys(&Vec::from_iter(&after), policy));
+            report.warn(
+                &Section::Policies.path(name),
+                policy_warnings::unmatchable_key_warnings(&Vec::from_iter(&after), policy),
+            );
         }
     }
     report.check_capacity(

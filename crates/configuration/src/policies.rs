@@ -41,7 +41,8 @@ pub async fn compare(
         let name = policy.name.as_str();
         let is_unlisted = listed.as_ref().is_some_and(|listed| !listed.contains_key(name));
         if is_unlisted {
-            let mut loses = format!("{}, and the plans that keys are assigned to", lost_counts::all(&policy.spec));
+            let mut loses =
+                format!("{}, and the plans that keys are assigned to", lost_counts::describe_all_counts(&policy.spec));
             let may_have_data = policy.spec.kind.calendar().is_some() || !policy.spec.plans.is_empty();
             if may_have_data {
                 loses += &match app.service.format().has(Capability::DeletedPolicies) {
@@ -74,11 +75,11 @@ pub async fn compare(
         });
         let loses = stored.and_then(|stored| check_edit(report, &at, &stored.spec, &policy.spec));
         report.writes.extend(Change::write(SECTION, &name, fields).map(|change| Change { loses, ..change }));
-        report.warn(&at, policy_warnings::of_spec(&policy.spec));
-        report.warn(&at, policy_warnings::of_refusals(app, &policy).await);
+        report.warn(&at, policy_warnings::spec_warnings(&policy.spec));
+        report.warn(&at, policy_warnings::denied_exemption_warning(app, &policy).await);
         match stored {
             Some(stored) => report.warn(&at, side_effects(app, stored, &policy.spec, deadline()).await?),
-            None => report.warn(&at, deleted_policies::reminder(app, &policy.name, deadline()).await),
+            None => report.warn(&at, deleted_policies::reused_name_warning(app, &policy.name, deadline()).await),
         }
         new += usize::from(stored.is_none());
         after.push(policy);
@@ -97,7 +98,7 @@ pub async fn warn_of_unheard_events(
     for policy in policies.after.iter().filter(|policy| policies.listed.contains(&policy.name)) {
         report.warn(
             &SECTION.path(policy.name.as_str()),
-            policy_warnings::unheard_events(app, &policy.spec, planned).await,
+            policy_warnings::unsubscribed_event_warnings(app, &policy.spec, planned).await,
         );
     }
 }
@@ -105,7 +106,7 @@ pub async fn warn_of_unheard_events(
 fn read(app: &App, name: &str, entry: &RawObject) -> Result<Policy, Problem> {
     let name = policies::name(name).map_err(about_name)?;
     let mut spec = policies::parse(&name, within(entry.text(), POLICY_BODY_BYTES_MAX)?)?;
-    policies::fit_to_format(app, &mut spec)?;
+    policies::adapt_to_format(app, &mut spec)?;
     Ok(Policy { name, revision: 0, created_revision: 0, spec, placement: Default::default() })
 }
 
@@ -140,7 +141,7 @@ fn check_edit(report: &mut Report, at: &str, before: &PolicySpec, after: &Policy
         report.refuse(at, "algorithm", message);
         return None;
     }
-    let (field, loses) = lost_counts::of_edit(before, after)?;
+    let (field, loses) = lost_counts::lost_by_edit(before, after)?;
     if !report.prunes {
         report.refuse(at, field, format!("would lose {loses}; only a run with --prune does that"));
     }

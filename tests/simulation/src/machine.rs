@@ -378,7 +378,7 @@ fn settings(id: NodeId, context: &ClusterContext) -> Settings {
 struct AnyUrl;
 
 impl UrlGuard for AnyUrl {
-    fn vet<'a>(&'a self, _url: &'a str) -> BoxFuture<'a, Result<(), String>> {
+    fn check<'a>(&'a self, _url: &'a str) -> BoxFuture<'a, Result<(), String>> {
         Box::pin(ready(Ok(())))
     }
 }

@@ -18,34 +18,34 @@ use tokio_util::task::AbortOnDropHandle;
 use tracing::Instrument;
 
 use super::permits::Permit;
-use crate::bounds::BATCH_FIRST_LINES_WITHIN;
+use crate::bounds::BATCH_FIRST_LINES_DELAY_MAX;
 
 const NDJSON: HeaderValue = HeaderValue::from_static("application/x-ndjson");
 
 /// The permits that a batch holds: those for its requests, and the one for its body if that is large. A request's
 /// permit is released when its line is sent, and the body's when the last line is sent.
-type Permits = (Permit, Option<OwnedSemaphorePermit>);
+type HeldPermits = (Permit, Option<OwnedSemaphorePermit>);
 
 /// Returns a response with the lines that `decide` writes. `bytes` is an estimate of their total size.
 pub(crate) async fn respond<F>(
     bytes: usize,
-    (permit, body_permit): Permits,
-    decide: impl FnOnce(Writer) -> F,
+    (permit, body_permit): HeldPermits,
+    decide: impl FnOnce(LineWriter) -> F,
 ) -> Response
 where
     F: Future<Output = ()> + Send + 'static,
 {
-    let written = Mutex::new(Written {
+    let buffer = Mutex::new(LineBuffer {
         bytes: Vec::with_capacity(bytes),
         count: 0,
         permit,
-        is_over: false,
+        is_finished: false,
         headers: HeaderMap::new(),
     });
-    let lines = Arc::new(Lines { written, changed: Notify::new(), _body_permit: body_permit });
-    let mut deciding = Box::pin(decide(Writer(lines.clone())));
-    let body = match timeout(BATCH_FIRST_LINES_WITHIN, &mut deciding).await {
-        Ok(()) => Body::from(std::mem::take(&mut lines.written.lock().bytes)),
+    let lines = Arc::new(SharedLines { buffer, changed: Notify::new(), _body_permit: body_permit });
+    let mut deciding = Box::pin(decide(LineWriter(lines.clone())));
+    let body = match timeout(BATCH_FIRST_LINES_DELAY_MAX, &mut deciding).await {
+        Ok(()) => Body::from(std::mem::take(&mut lines.buffer.lock().bytes)),
         Err(_) => {
             // Decide in a separate task, so that a slow reader delays no decision. A disconnect aborts the task, just
             // as it cancels a single call.
@@ -69,32 +69,32 @@ pub(crate) fn by_name<S: Serializer>(headers: &Option<&HeaderMap>, serializer: S
 }
 
 /// The lines that have been written but not sent yet, shared by the writer and the response body.
-struct Lines {
-    written: Mutex<Written>,
+struct SharedLines {
+    buffer: Mutex<LineBuffer>,
     changed: Notify,
     _body_permit: Option<OwnedSemaphorePermit>,
 }
 
-struct Written {
+struct LineBuffer {
     bytes: Vec<u8>,
     /// The number of lines in `bytes`.
     count: usize,
     permit: Permit,
-    is_over: bool,
+    is_finished: bool,
     /// A scratch map that is reused for each line's headers, to avoid an allocation per line.
     headers: HeaderMap,
 }
 
-impl Lines {
+impl SharedLines {
     /// Waits for further lines. Returns `None` after the last one.
     async fn next(&self) -> Option<Vec<u8>> {
         loop {
-            match &mut *self.written.lock() {
-                Written { bytes, count: count @ 1.., permit, .. } => {
-                    permit.give_back(std::mem::take(count));
+            match &mut *self.buffer.lock() {
+                LineBuffer { bytes, count: count @ 1.., permit, .. } => {
+                    permit.release(std::mem::take(count));
                     return Some(std::mem::take(bytes));
                 }
-                Written { is_over: true, .. } => return None,
+                LineBuffer { is_finished: true, .. } => return None,
                 _ => {}
             }
             self.changed.notified().await;
@@ -103,13 +103,13 @@ impl Lines {
 }
 
 /// Writes the lines of a batch response. The response ends when the writer is dropped.
-pub(crate) struct Writer(Arc<Lines>);
+pub(crate) struct LineWriter(Arc<SharedLines>);
 
-impl Writer {
+impl LineWriter {
     /// Appends a line. `write` writes it without the newline, and may use the map as scratch space for its headers.
     pub(crate) fn line(&self, write: impl FnOnce(&mut Vec<u8>, &mut HeaderMap)) {
-        let mut written = self.0.written.lock();
-        let Written { bytes, count, headers, .. } = &mut *written;
+        let mut buffer = self.0.buffer.lock();
+        let LineBuffer { bytes, count, headers, .. } = &mut *buffer;
         write(bytes, headers);
         bytes.push(b'\n');
         *count += 1;
@@ -119,9 +119,9 @@ impl Writer {
     }
 }
 
-impl Drop for Writer {
+impl Drop for LineWriter {
     fn drop(&mut self) {
-        self.0.written.lock().is_over = true;
+        self.0.buffer.lock().is_finished = true;
         self.0.changed.notify_one();
     }
 }

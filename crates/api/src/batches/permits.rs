@@ -52,7 +52,7 @@ impl BatchPermits {
 }
 
 impl Permit {
-    pub(super) fn give_back(&mut self, count: usize) {
+    pub(super) fn release(&mut self, count: usize) {
         if count > 0 {
             self.count -= count;
             self.shares.lock().give_back(self.caller, count);
@@ -62,7 +62,7 @@ impl Permit {
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        self.give_back(self.count);
+        self.release(self.count);
     }
 }
 

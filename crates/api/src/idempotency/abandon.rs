@@ -12,7 +12,7 @@ use onceward_http::{
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::{Claim, already_completed, claim, fenced};
+use super::{KeyClaim, already_completed, claim, fenced};
 use crate::App;
 
 #[derive(ToSchema)]
@@ -40,7 +40,7 @@ pub fn parse(body: &[u8], caller: &Caller) -> Result<AbandonCommand, Problem> {
     let body: AbandonBody = read_object(body, &mut validator)?;
     let claim = claim(&mut validator, caller, body.account, body.key, body.token)?;
     let retires = validator.optional(body.retire, || "retire".to_owned(), "true or false").unwrap_or(false);
-    validator.finish(claim.map(|Claim { account, key, token }| AbandonCommand { account, key, token, retires }))
+    validator.finish(claim.map(|KeyClaim { account, key, token }| AbandonCommand { account, key, token, retires }))
 }
 
 #[derive(Serialize, ToSchema)]

@@ -28,7 +28,7 @@ use utoipa::ToSchema;
 use super::{begin::BeginBody, complete::CompleteBody};
 use crate::{
     App,
-    batches::lines::{self, Writer, by_name},
+    batches::lines::{self, LineWriter, by_name},
     bounds::{BATCH_KEY_LINE_BYTES_MAX, BATCH_REQUESTS_MAX},
 };
 
@@ -38,12 +38,12 @@ const COMPLETE: &str = "/v1/idempotency/complete";
 const LINE_BYTES: usize = 160;
 
 #[derive(Clone)]
-pub struct Handlers(Arc<(App, InnerCall, InnerCall)>);
+pub struct BatchHandlers(Arc<(App, InnerCall, InnerCall)>);
 
-impl Handlers {
-    pub fn new(app: &App, routes: &Routes) -> Handlers {
+impl BatchHandlers {
+    pub fn new(app: &App, routes: &Routes) -> BatchHandlers {
         let [begin, complete] = [BEGIN, COMPLETE].map(|path| routes.inner(path));
-        Handlers(Arc::new((app.clone(), begin, complete)))
+        BatchHandlers(Arc::new((app.clone(), begin, complete)))
     }
 }
 
@@ -87,13 +87,13 @@ pub struct LineBody<'a> {
     headers: Option<&'a HeaderMap>,
 }
 
-enum Item {
+enum BatchItem {
     Begin(Bytes),
     Complete(Bytes),
 }
 
 /// Parses the list of requests. An invalid request gets its own error, and doesn't fail the batch.
-fn parse(body: &[u8]) -> Result<Vec<Result<Item, Problem>>, Problem> {
+fn parse(body: &[u8]) -> Result<Vec<Result<BatchItem, Problem>>, Problem> {
     const ALLOWED: &str = "a list of 1 to 1000 objects with begin or complete";
     let mut validator = Validator::default();
     let BatchBody { requests } = read_object(body, &mut validator)?;
@@ -101,14 +101,16 @@ fn parse(body: &[u8]) -> Result<Vec<Result<Item, Problem>>, Problem> {
     Ok(validator.finish(requests)?.into_iter().enumerate().map(read_item).collect())
 }
 
-fn read_item((at, item): (usize, Field<Object<ItemBody>>)) -> Result<Item, Problem> {
+fn read_item((at, item): (usize, Field<Object<ItemBody>>)) -> Result<BatchItem, Problem> {
     const ALLOWED: &str = "an object with either begin or complete, which is the body of that call";
     let (mut validator, path) = (Validator::default(), || format!("requests[{at}]"));
     let bytes = |body: RawObject| Bytes::copy_from_slice(body.text().as_bytes());
     let item = validator.required(item, path, ALLOWED).and_then(|item| match validator.object(item, "") {
-        ItemBody { begin: Field::Given(body), complete: Field::Absent | Field::Null } => Some(Item::Begin(bytes(body))),
+        ItemBody { begin: Field::Given(body), complete: Field::Absent | Field::Null } => {
+            Some(BatchItem::Begin(bytes(body)))
+        }
         ItemBody { begin: Field::Absent | Field::Null, complete: Field::Given(body) } => {
-            Some(Item::Complete(bytes(body)))
+            Some(BatchItem::Complete(bytes(body)))
         }
         _ => {
             validator.refuse(path(), format!("must be {ALLOWED}"));
@@ -137,7 +139,7 @@ fn read_item((at, item): (usize, Field<Object<ItemBody>>)) -> Result<Item, Probl
     )
 )]
 pub async fn batch(
-    State(handlers): State<Handlers>,
+    State(handlers): State<BatchHandlers>,
     caller: Caller,
     Extension(context): Extension<Arc<Context>>,
     // All requests get this deadline from the context.
@@ -150,15 +152,20 @@ pub async fn batch(
     Ok(lines::respond(bytes, (permit, budget_permit), |writer| decide(handlers, context, items, writer)).await)
 }
 
-async fn decide(handlers: Handlers, context: Arc<Context>, items: Vec<Result<Item, Problem>>, writer: Writer) {
+async fn decide(
+    handlers: BatchHandlers,
+    context: Arc<Context>,
+    items: Vec<Result<BatchItem, Problem>>,
+    writer: LineWriter,
+) {
     let (app, begin, complete) = &*handlers.0;
     let decide = async |(index, item)| {
         let (path, call, body) = match item {
-            Ok(Item::Begin(body)) => (BEGIN, begin, body),
-            Ok(Item::Complete(body)) => (COMPLETE, complete, body),
+            Ok(BatchItem::Begin(body)) => (BEGIN, begin, body),
+            Ok(BatchItem::Complete(body)) => (COMPLETE, complete, body),
             Err(problem) => return write(&writer, index, Problem::into_response(problem)).await,
         };
-        let response = within_bound(call.call(context.clone(), body).await);
+        let response = reject_oversized_replay(call.call(context.clone(), body).await);
         app.frontend.metrics.record_batch_line(path, response.status());
         write(&writer, index, response).await;
     };
@@ -170,7 +177,7 @@ async fn decide(handlers: Handlers, context: Arc<Context>, items: Vec<Result<Ite
 }
 
 /// Replaces a replay that is too large for a batch with an error. That is safe, because a replay changes nothing.
-fn within_bound(response: Response) -> Response {
+fn reject_oversized_replay(response: Response) -> Response {
     let bytes = axum::body::HttpBody::size_hint(response.body()).lower();
     if response.headers().contains_key(onceward_http::REPLAYED) && bytes > BATCH_KEY_LINE_BYTES_MAX {
         let detail = "the stored response is too large for a batch; send this begin to /v1/idempotency/begin";
@@ -179,7 +186,7 @@ fn within_bound(response: Response) -> Response {
     response
 }
 
-async fn write(writer: &Writer, index: usize, response: Response) {
+async fn write(writer: &LineWriter, index: usize, response: Response) {
     let (mut head, body) = response.into_parts();
     let body = to_bytes(body, usize::MAX).await.expect("these bodies are in memory");
     head.headers.remove(header::CONTENT_TYPE);

@@ -179,7 +179,7 @@ pub async fn begin(
     // Don't keep a large body in memory while the call waits.
     drop(body);
     let answer = app.service.begin(request).await?;
-    app.frontend.metrics.begun(outcome(&answer));
+    app.frontend.metrics.begun(outcome_label(&answer));
     match answer {
         BeginOutcome::Started { token, lease } => {
             let body = StartedBody { state: "started", token, lease: lease.into() };
@@ -189,7 +189,7 @@ pub async fn begin(
             let body = CompletedBody {
                 state: COMPLETED,
                 response: response.into(),
-                completed_at: Instant::of_wall_ms(completed_wall_ms),
+                completed_at: Instant::from_wall_ms(completed_wall_ms),
             };
             Ok(([(REPLAYED, HeaderValue::from_static("true"))], Json(body)).into_response())
         }
@@ -219,7 +219,7 @@ pub async fn begin(
     }
 }
 
-fn outcome(answer: &BeginOutcome) -> &'static str {
+fn outcome_label(answer: &BeginOutcome) -> &'static str {
     match answer {
         BeginOutcome::Started { .. } => "started",
         BeginOutcome::Completed(_) => COMPLETED,

@@ -18,8 +18,8 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::{
-    COMPLETED, Claim, already_completed, claim, fenced,
-    messages::{self, Application, MessagesIn, PublishedOut, check_schemas, published},
+    COMPLETED, KeyClaim, already_completed, claim, fenced,
+    messages::{self, InlineApplication, MessagesIn, PublishedOut, check_schemas, published_body},
     response,
     response::ResponseIn,
 };
@@ -53,13 +53,13 @@ pub fn parse(
     raw: Option<Bytes>,
     caller: &Caller,
     retention_us: u64,
-) -> Result<(CompleteCommand, Option<Application>), Problem> {
+) -> Result<(CompleteCommand, Option<InlineApplication>), Problem> {
     let mut validator = Validator::default();
     let body: CompleteBody = read_object(body, &mut validator)?;
     let claim = claim(&mut validator, caller, body.account, body.key, body.token)?;
     let response = response::read(&mut validator, body.response, raw);
     let (publishing, application) = messages::read(&mut validator, caller, body.messages, retention_us)?;
-    let command = claim.zip(response).map(|(Claim { account, key, token }, response)| CompleteCommand {
+    let command = claim.zip(response).map(|(KeyClaim { account, key, token }, response)| CompleteCommand {
         account,
         key,
         token,
@@ -129,23 +129,23 @@ pub async fn complete(
     }
     // Release the large-body permit only here, because the parsed response was in memory until this point.
     drop(budget_permit);
-    app.frontend.metrics.completed(outcome(&reply));
+    app.frontend.metrics.completed(outcome_label(&reply));
     match reply {
         CompleteReply::Completed { completed_wall_ms, expires_wall_ms, messages } => Ok(Json(CompleteAnswerBody {
             state: COMPLETED,
-            completed_at: Instant::of_wall_ms(completed_wall_ms),
-            expires_at: Instant::of_wall_ms(expires_wall_ms),
-            messages: messages.into_iter().map(published).collect(),
+            completed_at: Instant::from_wall_ms(completed_wall_ms),
+            expires_at: Instant::from_wall_ms(expires_wall_ms),
+            messages: messages.into_iter().map(published_body).collect(),
         })),
         CompleteReply::Fenced => Err(fenced()),
         CompleteReply::AlreadyCompleted => {
             Err(already_completed("this key was completed with another outcome, which stays"))
         }
-        CompleteReply::MessageRefused { index, refusal } => Err(messages::refused(index, &refusal)),
+        CompleteReply::MessageRefused { index, refusal } => Err(messages::message_problem(index, &refusal)),
     }
 }
 
-fn outcome(reply: &CompleteReply) -> &'static str {
+fn outcome_label(reply: &CompleteReply) -> &'static str {
     match reply {
         CompleteReply::Completed { .. } => COMPLETED,
         CompleteReply::Fenced => "fenced",

@@ -38,11 +38,17 @@ pub async fn delete_key(
     PathSegments((account, key)): PathSegments<(String, String)>,
     Deadline(deadline): Deadline,
 ) -> Result<StatusCode, Problem> {
-    free(&app, &caller, account, key, deadline).await.map(|()| StatusCode::NO_CONTENT)
+    free_key(&app, &caller, account, key, deadline).await.map(|()| StatusCode::NO_CONTENT)
 }
 
 /// Deletes the record of a key, whatever its state.
-pub async fn free(app: &App, caller: &Caller, account: String, key: String, deadline: Instant) -> Result<(), Problem> {
+pub async fn free_key(
+    app: &App,
+    caller: &Caller,
+    account: String,
+    key: String,
+    deadline: Instant,
+) -> Result<(), Problem> {
     let (account, key) = account_and_key(caller, account, key)?;
     let command = DeleteRecordCommand { account: account.clone(), key: key.clone() };
     match app.service.delete_record(command, deadline).await? {

@@ -11,7 +11,7 @@ use onceward_http::{
 };
 use utoipa::ToSchema;
 
-use super::{Claim, LeaseBody, already_completed, claim, fenced, lease_ms};
+use super::{KeyClaim, LeaseBody, already_completed, claim, fenced, lease_ms};
 use crate::App;
 
 #[derive(ToSchema)]
@@ -37,7 +37,7 @@ pub fn parse(body: &[u8], caller: &Caller) -> Result<ExtendCommand, Problem> {
     let body: ExtendBody = read_object(body, &mut validator)?;
     let claim = claim(&mut validator, caller, body.account, body.key, body.token)?;
     let lease_ms = lease_ms(&mut validator, body.lease_ms);
-    let command = claim.zip(lease_ms).map(|(Claim { account, key, token }, lease_ms)| ExtendCommand {
+    let command = claim.zip(lease_ms).map(|(KeyClaim { account, key, token }, lease_ms)| ExtendCommand {
         account,
         key,
         token,

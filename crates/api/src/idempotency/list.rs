@@ -28,15 +28,15 @@ const ITERATOR_VERSION: u8 = 1;
 
 /// The filter and pagination parameters of a request to list keys.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Page {
+struct KeyListParams {
     state: Option<RecordState>,
     limit: Option<u32>,
     after: Option<Key>,
 }
 
 /// Parses the query parameters.
-fn page(validator: &mut Validator, parameters: Vec<(String, String)>) -> Page {
-    let mut page = Page::default();
+fn page(validator: &mut Validator, parameters: Vec<(String, String)>) -> KeyListParams {
+    let mut page = KeyListParams::default();
     let mut seen: Vec<&str> = Vec::new();
     for (name, value) in &parameters {
         if seen.contains(&name.as_str()) {
@@ -138,10 +138,10 @@ fn summary(record: RecordSummary) -> RecordSummaryBody {
     RecordSummaryBody {
         key: record.key.to_string(),
         state: state_name(record.state),
-        created_at: Instant::of_wall_ms(record.created_wall_ms),
-        lease_expires_at: record.lease_expires_wall_ms.map(Instant::of_wall_ms),
-        completed_at: record.completed_wall_ms.map(Instant::of_wall_ms),
-        expires_at: record.expires_wall_ms.map(Instant::of_wall_ms),
+        created_at: Instant::from_wall_ms(record.created_wall_ms),
+        lease_expires_at: record.lease_expires_wall_ms.map(Instant::from_wall_ms),
+        completed_at: record.completed_wall_ms.map(Instant::from_wall_ms),
+        expires_at: record.expires_wall_ms.map(Instant::from_wall_ms),
         request: record.request,
     }
 }
@@ -232,7 +232,7 @@ pub async fn list_indeterminate_keys(
     let body = |Unsettled { account, record }| IndeterminateKeyBody {
         account: account.as_str().to_owned(),
         key: record.key.to_string(),
-        created_at: Instant::of_wall_ms(record.created_wall_ms),
+        created_at: Instant::from_wall_ms(record.created_wall_ms),
         request: record.request,
     };
     let mut data: Vec<_> = found.into_iter().map(body).collect();

@@ -29,13 +29,13 @@ use crate::{
 pub(super) type MessagesIn = Elements<Object<MessageBody>, COMPLETION_MESSAGES_MAX>;
 
 /// The first `application` field among the messages. It is validated only if the account has no application yet.
-pub struct Application {
+pub struct InlineApplication {
     field: Field<Object<AppBody>>,
     /// The JSON path of the message that has the field, ending in a dot.
     at: String,
 }
 
-impl Application {
+impl InlineApplication {
     /// Creates the application, as the publish call does. The rejected command has applied nothing, so it can be
     /// submitted again afterwards.
     pub(super) async fn create(
@@ -45,8 +45,8 @@ impl Application {
         account: &Account,
         deadline: Instant,
     ) -> Result<(), Problem> {
-        let (Application { field, at }, mut validator) = (self, Validator::default());
-        let create = app::to_create(&mut validator, field, &at);
+        let (InlineApplication { field, at }, mut validator) = (self, Validator::default());
+        let create = app::parse_inline_app(&mut validator, field, &at);
         if create.as_ref().is_some_and(|it| it.uid.as_ref().is_none_or(|uid| uid.as_str() != account.as_str())) {
             validator.refuse(format!("{at}application.uid"), "must be the account");
         }
@@ -59,7 +59,7 @@ pub(super) fn read(
     caller: &Caller,
     field: Field<MessagesIn>,
     retention_us: u64,
-) -> Result<(Publishing, Option<Application>), Problem> {
+) -> Result<(Publishing, Option<InlineApplication>), Problem> {
     if matches!(&field, Field::Given(messages) if messages.count > 0) {
         caller.check_permission(Permission::Publish)?;
     }
@@ -72,7 +72,7 @@ fn messages(
     validator: &mut Validator,
     field: Field<MessagesIn>,
     retention_us: u64,
-    application: &mut Option<Application>,
+    application: &mut Option<InlineApplication>,
 ) -> Vec<NewMessage> {
     const _: () = assert!(COMPLETION_MESSAGES_MAX == 16 && COMPLETION_PAYLOAD_BYTES_MAX == 1_048_576);
     let allowed = "a list of at most 16 messages";
@@ -91,7 +91,7 @@ fn messages(
         let at = format!("{path}.");
         let mut message = validator.tolerant_object(message, &at);
         if application.is_none() {
-            *application = message.take_application().map(|field| Application { field, at: at.clone() });
+            *application = message.take_application().map(|field| InlineApplication { field, at: at.clone() });
         }
         messages.extend(message::read(validator, message, &at, retention_us));
     }
@@ -120,11 +120,11 @@ pub struct PublishedOut {
     event_id: Option<String>,
 }
 
-pub(super) fn published(message: PublishedMessage) -> PublishedOut {
+pub(super) fn published_body(message: PublishedMessage) -> PublishedOut {
     PublishedOut { id: message.id.to_string(), event_id: message.event_id.map(|id| id.as_str().to_owned()) }
 }
 
-pub(super) fn refused(index: u32, refusal: &Refusal) -> Problem {
+pub(super) fn message_problem(index: u32, refusal: &Refusal) -> Problem {
     let (code, why) = match refusal {
         Refusal::NoApp => {
             (Code::NotFound, "the account has no application; create it, or name it in the message's application")

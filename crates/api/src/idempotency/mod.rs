@@ -65,7 +65,7 @@ fn token(validator: &mut Validator, field: Field<u64>) -> Option<u64> {
 }
 
 /// The account, key and fencing token with which an attempt proves that it owns the key.
-struct Claim {
+struct KeyClaim {
     account: Account,
     key: Key,
     token: u64,
@@ -77,11 +77,11 @@ fn claim(
     account: Field<String>,
     key: Field<String>,
     token: Field<u64>,
-) -> Result<Option<Claim>, Problem> {
+) -> Result<Option<KeyClaim>, Problem> {
     let account = self::account(validator, caller, account)?;
     let key = self::key(validator, key);
     let token = self::token(validator, token);
-    Ok(account.zip(key).zip(token).map(|((account, key), token)| Claim { account, key, token }))
+    Ok(account.zip(key).zip(token).map(|((account, key), token)| KeyClaim { account, key, token }))
 }
 
 fn lease_ms(validator: &mut Validator, field: Field<u64>) -> Option<u64> {
@@ -122,7 +122,7 @@ pub struct LeaseBody {
 impl From<Lease> for LeaseBody {
     fn from(lease: Lease) -> LeaseBody {
         LeaseBody {
-            lease_expires_at: Instant::of_wall_ms(lease.expires_wall_ms),
+            lease_expires_at: Instant::from_wall_ms(lease.expires_wall_ms),
             lease_remaining_ms: lease.remaining_us / 1_000,
         }
     }

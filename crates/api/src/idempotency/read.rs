@@ -41,15 +41,15 @@ pub struct RecordBody {
     pub response: Option<ResponseOut>,
 }
 
-fn body(account: &Account, key: &Key, record: RecordView) -> RecordBody {
+fn record_body(account: &Account, key: &Key, record: RecordView) -> RecordBody {
     RecordBody {
         account: account.as_str().to_owned(),
         key: key.to_string(),
         state: state_name(record.state),
-        created_at: Instant::of_wall_ms(record.created_wall_ms),
-        lease_expires_at: record.lease_expires_wall_ms.map(Instant::of_wall_ms),
-        completed_at: record.completed_wall_ms.map(Instant::of_wall_ms),
-        expires_at: record.expires_wall_ms.map(Instant::of_wall_ms),
+        created_at: Instant::from_wall_ms(record.created_wall_ms),
+        lease_expires_at: record.lease_expires_wall_ms.map(Instant::from_wall_ms),
+        completed_at: record.completed_wall_ms.map(Instant::from_wall_ms),
+        expires_at: record.expires_wall_ms.map(Instant::from_wall_ms),
         response: record.response.map(ResponseOut::from),
     }
 }
@@ -88,7 +88,7 @@ pub async fn read(
 ) -> Result<RecordBody, Problem> {
     let (account, key) = account_and_key(caller, account, key)?;
     match app.service.record(account.clone(), key.clone(), deadline).await? {
-        Some(record) => Ok(body(&account, &key, record)),
+        Some(record) => Ok(record_body(&account, &key, record)),
         None => Err(not_found(&account, &key)),
     }
 }

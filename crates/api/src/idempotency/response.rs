@@ -25,7 +25,7 @@ pub struct ResponseIn {
     status: Field<u64>,
     /// Each value is a string or a list of strings. At most 32 names, and 8 KiB of names and values in all.
     #[schema(value_type = Object, required = false)]
-    headers: Field<Headers>,
+    headers: Field<HeadersIn>,
     /// At most 256 KiB: as UTF-8, or decoded from base64. Default: empty.
     #[schema(value_type = String, required = false)]
     body: Field<String>,
@@ -38,24 +38,24 @@ object!(ResponseIn { status, headers, body, body_encoding });
 
 /// The members of `headers`, in their original order. If there are too many to store, only the counts are kept.
 #[derive(Default)]
-struct Headers {
-    kept: Vec<(String, Field<Value>)>,
+struct HeadersIn {
+    kept: Vec<(String, Field<HeaderValueIn>)>,
     count: usize,
     /// The total number of values in lists. Each counts as at least one byte, even if it is empty.
     values: usize,
 }
 
 /// The value of a header in a response to store: a string or a list of strings.
-enum Value {
+enum HeaderValueIn {
     One(String),
     Many(Elements<String, HEADER_BYTES_MAX>),
 }
 
-impl<'de> FromJson<'de> for Headers {
+impl<'de> FromJson<'de> for HeadersIn {
     const WHAT: &'static str = "an object of strings, or lists of strings, by name";
 
     fn from_object<A: MapAccess<'de>>(mut object: A) -> Result<Option<Self>, A::Error> {
-        let mut headers = Headers::default();
+        let mut headers = HeadersIn::default();
         while let Some(name) = object.next_key::<String>()? {
             headers.count += 1;
             if headers.count > HEADERS_MAX || headers.values > HEADER_BYTES_MAX {
@@ -64,7 +64,7 @@ impl<'de> FromJson<'de> for Headers {
                 continue;
             }
             let value = object.next_value()?;
-            if let Field::Given(Value::Many(values)) = &value {
+            if let Field::Given(HeaderValueIn::Many(values)) = &value {
                 headers.values += values.count;
             }
             headers.kept.push((name, value));
@@ -73,15 +73,15 @@ impl<'de> FromJson<'de> for Headers {
     }
 }
 
-impl<'de> FromJson<'de> for Value {
+impl<'de> FromJson<'de> for HeaderValueIn {
     const WHAT: &'static str = "a string or a list of strings";
 
     fn from_text(text: &str) -> Option<Self> {
-        Some(Value::One(text.to_owned()))
+        Some(HeaderValueIn::One(text.to_owned()))
     }
 
     fn from_list<A: SeqAccess<'de>>(list: A) -> Result<Option<Self>, A::Error> {
-        Ok(Elements::from_list(list)?.map(Value::Many))
+        Ok(Elements::from_list(list)?.map(HeaderValueIn::Many))
     }
 }
 
@@ -107,11 +107,11 @@ fn status(validator: &mut Validator, field: Field<u64>) -> Option<u16> {
     Response::check_status(status).map_err(|error| refuse(validator, path, error)).ok()
 }
 
-fn headers(validator: &mut Validator, field: Field<Headers>) -> Option<Vec<(String, HeaderValues)>> {
+fn headers(validator: &mut Validator, field: Field<HeadersIn>) -> Option<Vec<(String, HeaderValues)>> {
     let path = "response.headers";
     let given = match field {
         Field::Absent | Field::Null => return Some(Vec::new()),
-        given => validator.required(given, || path.to_owned(), Headers::WHAT)?,
+        given => validator.required(given, || path.to_owned(), HeadersIn::WHAT)?,
     };
     if given.count > HEADERS_MAX {
         refuse(validator, path, ResponseError::TooManyHeaders(given.count));
@@ -125,9 +125,9 @@ fn headers(validator: &mut Validator, field: Field<Headers>) -> Option<Vec<(Stri
     let (mut headers, mut complete) = (Vec::with_capacity(given.count), true);
     for (name, value) in given.kept {
         let at = || format!("{path}[{:?}]", excerpt(&name));
-        let value = match validator.required(value, at, Value::WHAT) {
-            Some(Value::One(value)) => Some(HeaderValues::One(value)),
-            Some(Value::Many(values)) => many(validator, values.all().unwrap_or_default(), at),
+        let value = match validator.required(value, at, HeaderValueIn::WHAT) {
+            Some(HeaderValueIn::One(value)) => Some(HeaderValues::One(value)),
+            Some(HeaderValueIn::Many(values)) => header_value_list(validator, values.all().unwrap_or_default(), at),
             None => None,
         };
         match value {
@@ -142,7 +142,11 @@ fn headers(validator: &mut Validator, field: Field<Headers>) -> Option<Vec<(Stri
     complete.then_some(headers)
 }
 
-fn many(validator: &mut Validator, values: Vec<Field<String>>, at: impl Fn() -> String) -> Option<HeaderValues> {
+fn header_value_list(
+    validator: &mut Validator,
+    values: Vec<Field<String>>,
+    at: impl Fn() -> String,
+) -> Option<HeaderValues> {
     let count = values.len();
     let numbered = values.into_iter().enumerate();
     let texts: Vec<String> =

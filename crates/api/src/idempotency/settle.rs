@@ -17,7 +17,7 @@ use utoipa::ToSchema;
 
 use super::{
     COMPLETED, Instant, account, already_completed, key,
-    messages::{self, Application, MessagesIn, PublishedOut, check_schemas, published},
+    messages::{self, InlineApplication, MessagesIn, PublishedOut, check_schemas, published_body},
     not_found, response,
     response::ResponseIn,
 };
@@ -45,7 +45,7 @@ pub fn parse(
     body: &[u8],
     caller: &Caller,
     retention_us: u64,
-) -> Result<(SettleRecordCommand, Option<Application>), Problem> {
+) -> Result<(SettleRecordCommand, Option<InlineApplication>), Problem> {
     let mut validator = Validator::default();
     let body: SettleBody = read_object(body, &mut validator)?;
     let account = account(&mut validator, caller, body.account)?;
@@ -101,17 +101,17 @@ pub async fn settle(
 ) -> Result<Json<SettledBody>, Problem> {
     let parsed = parse(&bytes, &caller, app.webhooks.retention_us())?;
     drop(bytes);
-    let settled = record(&app, &caller, parsed, deadline).await;
+    let settled = record_outcome(&app, &caller, parsed, deadline).await;
     // Release the large-body permit only here, because the parsed response was in memory until this point.
     drop(budget_permit);
     settled.map(Json)
 }
 
 /// Records the response of an indeterminate key.
-pub async fn record(
+pub async fn record_outcome(
     app: &App,
     caller: &Caller,
-    (command, application): (SettleRecordCommand, Option<Application>),
+    (command, application): (SettleRecordCommand, Option<InlineApplication>),
     deadline: tokio::time::Instant,
 ) -> Result<SettledBody, Problem> {
     let (account, key) = (command.account.clone(), command.key.clone());
@@ -131,9 +131,9 @@ pub async fn record(
             info!(account = account.as_str(), key = key.as_str(), "idempotency key settled");
             Ok(SettledBody {
                 state: COMPLETED,
-                completed_at: Instant::of_wall_ms(completed_wall_ms),
-                expires_at: Instant::of_wall_ms(expires_wall_ms),
-                messages: messages.into_iter().map(published).collect(),
+                completed_at: Instant::from_wall_ms(completed_wall_ms),
+                expires_at: Instant::from_wall_ms(expires_wall_ms),
+                messages: messages.into_iter().map(published_body).collect(),
             })
         }
         SettleRecordReply::InProgress { lease_remaining_us } => Err(Problem {
@@ -146,7 +146,7 @@ pub async fn record(
         SettleRecordReply::AlreadyCompleted => {
             Err(already_completed("this key was completed with another outcome, which stays"))
         }
-        SettleRecordReply::MessageRefused { index, refusal } => Err(messages::refused(index, &refusal)),
+        SettleRecordReply::MessageRefused { index, refusal } => Err(messages::message_problem(index, &refusal)),
         SettleRecordReply::NotFound => Err(not_found(&account, &key)),
     }
 }

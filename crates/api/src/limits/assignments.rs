@@ -27,8 +27,8 @@ use serde::Serialize;
 use tokio::time::Instant;
 use utoipa::ToSchema;
 
-use super::{data_shards, named_keys, paging::Paging, shard_of};
-use crate::{App, capabilities::expect_plans, instant, policies};
+use super::{data_shards, key_warnings, paging::Paging, shard_of};
+use crate::{App, capabilities::require_plans_capability, instant, policies};
 
 /// The maximum number of keys that get their own warning in the response to an import.
 const WARNINGS_MAX: usize = 10;
@@ -92,7 +92,7 @@ pub struct PageBody {
 }
 
 /// Checks that the policy has this plan. The error message lists the plans that it does have.
-pub(super) fn expect_plan(policy: &Policy, plan: &str) -> Result<(), String> {
+pub(super) fn check_plan_exists(policy: &Policy, plan: &str) -> Result<(), String> {
     let plans: Vec<&str> = policy.spec.plans.keys().map(String::as_str).collect();
     if plans.contains(&plan) {
         return Ok(());
@@ -126,7 +126,7 @@ fn change(validator: &mut Validator, policy: &Policy, body: AssignBody, at: &str
         }
         Change::Remove
     }
-    let plan = field(validator, body.plan, format!("{at}plan"), |plan| expect_plan(policy, &plan).map(|()| plan));
+    let plan = field(validator, body.plan, format!("{at}plan"), |plan| check_plan_exists(policy, &plan).map(|()| plan));
     let anchor = field(validator, body.anchor, format!("{at}anchor"), |text| read_anchor(policy, &text));
     if plan == Change::Keep && anchor == Change::Keep {
         validator.refuse(format!("{at}plan"), "is missing; give a plan or an anchor, or null to remove one");
@@ -166,7 +166,7 @@ pub async fn put(app: &App, policy: &str, key: String, body: &[u8], deadline: In
     if validator.optional(named.or_digits(), || "key".to_owned(), "a string").is_some_and(|named| named != key) {
         validator.refuse("key", "must be the key in the path, or left out");
     }
-    let policy = policies::stored(app, policy, deadline).await?;
+    let policy = policies::stored_policy(app, policy, deadline).await?;
     let change = change(&mut validator, &policy, body, "");
     store(app, &policy, vec![validator.finish(change)?], deadline).await
 }
@@ -195,7 +195,7 @@ pub async fn import_assignments(
     const ALLOWED: &str = "a list of 1 to 1000 assignments";
     let mut validator = Validator::default();
     let body: ImportBody = read_object(&body, &mut validator)?;
-    let policy = policies::stored(&app, &policy, deadline).await?;
+    let policy = policies::stored_policy(&app, &policy, deadline).await?;
     let given = validator.required(body.assignments, || "assignments".to_owned(), ALLOWED);
     if let Some(count) = given.as_ref().map(|given| given.count).filter(|count| !(1..=ASSIGNMENTS_MAX).contains(count))
     {
@@ -217,13 +217,14 @@ pub async fn import_assignments(
     }
     let changes: Vec<_> = validator.finish(Some(changes.into_values().collect()))?;
     if dry_run == Some(true) {
-        return expect_plans(&app, "an assignment").map(|()| Json(StoredBody::of(&app, &policy, &changes)));
+        return require_plans_capability(&app, "an assignment")
+            .map(|()| Json(StoredBody::new(&app, &policy, &changes)));
     }
     store(&app, &policy, changes, deadline).await.map(Json)
 }
 
 impl StoredBody {
-    fn of(app: &App, policy: &Policy, changes: &[AssignmentChange]) -> StoredBody {
+    fn new(app: &App, policy: &Policy, changes: &[AssignmentChange]) -> StoredBody {
         let (name, spec) = (policy.name.as_str(), &policy.spec);
         let warning = |AssignmentChange { key, plan, anchor }: &AssignmentChange| {
             let takes_precedence =
@@ -231,7 +232,7 @@ impl StoredBody {
             match (plan, anchor) {
                 (Change::Set(_), _) if spec.overrides.contains_key(key) => takes_precedence("an override"),
                 (Change::Set(_), _) if spec.exempt.contains(key) => takes_precedence("an exemption"),
-                (Change::Set(_), _) | (_, Change::Set(_)) => named_keys::warning(app, policy, key),
+                (Change::Set(_), _) | (_, Change::Set(_)) => key_warnings::warning(app, policy, key),
                 _ => None,
             }
         };
@@ -249,8 +250,8 @@ async fn store(
     all: Vec<AssignmentChange>,
     deadline: Instant,
 ) -> Result<StoredBody, Problem> {
-    expect_plans(app, "an assignment")?;
-    let (stored, data_shards, name) = (StoredBody::of(app, policy, &all), data_shards(app), policy.name.as_str());
+    require_plans_capability(app, "an assignment")?;
+    let (stored, data_shards, name) = (StoredBody::new(app, policy, &all), data_shards(app), policy.name.as_str());
     let mut parts: BTreeMap<ShardId, Vec<AssignmentChange>> = BTreeMap::new();
     for change in all {
         parts.entry(policy.placement.shard(name, &change.key, data_shards)).or_default().push(change);
@@ -283,14 +284,14 @@ async fn read(
     let query = query::Query::Assignments(AssignmentsQuery { policy: policy.name.to_string(), which });
     let answer = app.service.query(shard, query, deadline).await?;
     let found: Vec<(String, Assignment)> = answer.try_into().map_err(|_| ServiceError::Unknown)?;
-    let anchor = |anchor: Anchor| instant::Instant::of_wall_ms(anchor.wall_ms);
+    let anchor = |anchor: Anchor| instant::Instant::from_wall_ms(anchor.wall_ms);
     Ok(found
         .into_iter()
         .map(|(key, it)| AssignmentBody { key, plan: it.plan, anchor: it.anchor.map(anchor) })
         .collect())
 }
 
-pub(super) async fn of_key(
+pub(super) async fn assignment_of_key(
     app: &App,
     policy: &Policy,
     key: &str,
@@ -323,7 +324,7 @@ pub async fn list_assignments(
     let mut validator = Validator::default();
     let Paging { limit, after } = Paging::read(&mut validator, parameters, |bytes| String::from_utf8(bytes).ok(), None);
     validator.finish(Some(()))?;
-    let policy = policies::stored(&app, &policy, deadline).await?;
+    let policy = policies::stored_policy(&app, &policy, deadline).await?;
     page(&app, &policy, after, limit, deadline).await.map(Json)
 }
 
@@ -335,7 +336,7 @@ pub async fn page(
     limit: usize,
     deadline: Instant,
 ) -> Result<PageBody, Problem> {
-    expect_plans(app, "an assignment")?;
+    require_plans_capability(app, "an assignment")?;
     let which = WhichAssignments::Page { after, limit: limit as u32 + 1 };
     let shards = (1..=data_shards(app)).map(|shard| read(app, ShardId(shard), policy, which.clone(), deadline));
     let mut data: Vec<AssignmentBody> = try_join_all(shards).await?.into_iter().flatten().collect();

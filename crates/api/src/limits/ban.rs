@@ -20,7 +20,7 @@ use serde::Serialize;
 use tokio::time::Instant;
 use utoipa::ToSchema;
 
-use super::{named_keys, reset, result::to_ms};
+use super::{key_warnings, reset, result::to_ms};
 use crate::{App, capabilities::check_format};
 
 #[derive(ToSchema)]
@@ -87,9 +87,10 @@ pub async fn ban(
 ) -> Result<BanAnswerBody, Problem> {
     check_format(app, "a ban", Capability::Bans.format())?;
     audit::about("ban_ms", ban_ms);
-    let warnings = Vec::from_iter(app.service.policy_here(&policy).and_then(|it| named_keys::warning(app, &it, &key)));
+    let warnings =
+        Vec::from_iter(app.service.policy_here(&policy).and_then(|it| key_warnings::warning(app, &it, &key)));
     let command = BanCommand { policy: policy.clone(), key, cause: BanCause::Person { for_us: ban_ms * 1_000 } };
-    let is_futile = |why: &str| Problem::new(Code::Conflict, format!("{why}, so a ban would refuse nothing"));
+    let no_effect_problem = |why: &str| Problem::new(Code::Conflict, format!("{why}, so a ban would refuse nothing"));
     Err(match app.service.ban(command, deadline).await? {
         BanReply::Banned { left_us } => return Ok(BanAnswerBody { banned_for_ms: to_ms(left_us), warnings }),
         BanReply::PolicyNotFound => policy_not_found(&policy),
@@ -97,8 +98,8 @@ pub async fn ban(
         BanReply::NotARate => Problem::invalid(format!(
             "{policy:?} has a quota or slots, and only a rate has bans; block the key with the override \"deny\""
         )),
-        BanReply::Exempt => is_futile(&format!("the key is exempt from {policy:?}")),
-        BanReply::Shadow => is_futile(&format!("{policy:?} is a shadow")),
+        BanReply::Exempt => no_effect_problem(&format!("the key is exempt from {policy:?}")),
+        BanReply::Shadow => no_effect_problem(&format!("{policy:?} is a shadow")),
         BanReply::Waits => Problem::unavailable("not applied: the key's shard has just changed its leader"),
         BanReply::BansNobody => ServiceError::Unknown.into(),
     })

@@ -49,7 +49,7 @@ pub struct BannedBody {
 impl From<ListedBan> for BannedBody {
     fn from(ListedBan { policy, key, left_us, is_by_person }: ListedBan) -> BannedBody {
         let (by, banned_for_ms) = (if is_by_person { "person" } else { "policy" }, to_ms(left_us));
-        BannedBody { policy, key, by, banned_for_ms, ends_at: Instant::of_wall_ms(now_ms() + banned_for_ms) }
+        BannedBody { policy, key, by, banned_for_ms, ends_at: Instant::from_wall_ms(now_ms() + banned_for_ms) }
     }
 }
 
@@ -99,7 +99,7 @@ pub async fn page(
     validator.finish(Some(()))?;
     let policy = reset::selected_policy(&policy.unwrap_or_default())?;
     if let Some(name) = &policy {
-        reset::named(app, name, deadline).await?;
+        reset::resolve_policy(app, name, deadline).await?;
     }
     let texts = text.map(|text| Search { text, ..Search::default() }.texts()).unwrap_or_default();
     find(app, BansQuery { policy, texts, after, limit: limit as u32 }, deadline).await
@@ -112,7 +112,7 @@ pub async fn find(app: &App, mut query: BansQuery, deadline: tokio::time::Instan
     // A search may scan many bans without a match, so repeat the query until the page is full.
     loop {
         query.limit = (limit - data.len()) as u32;
-        let BansPage { bans, more_after } = of_all_shards(app, &query, deadline).await?;
+        let BansPage { bans, more_after } = query_all_shards(app, &query, deadline).await?;
         data.extend(bans.into_iter().map(BannedBody::from));
         if more_after.is_none() || data.len() == limit {
             let iterator = more_after.map(|row| URL_SAFE_NO_PAD.encode(row));
@@ -122,7 +122,11 @@ pub async fn find(app: &App, mut query: BansQuery, deadline: tokio::time::Instan
     }
 }
 
-async fn of_all_shards(app: &App, query: &BansQuery, deadline: tokio::time::Instant) -> Result<BansPage, ServiceError> {
+async fn query_all_shards(
+    app: &App,
+    query: &BansQuery,
+    deadline: tokio::time::Instant,
+) -> Result<BansPage, ServiceError> {
     let read = async |shard| -> Result<BansPage, ServiceError> {
         let answer = app.service.query(ShardId(shard), query::Query::Bans(query.clone()), deadline).await?;
         answer.try_into().map_err(|_| ServiceError::Unknown)

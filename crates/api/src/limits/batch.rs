@@ -23,7 +23,7 @@ use tokio::time::Instant;
 use utoipa::ToSchema;
 
 use super::{
-    check::{self, Check, CheckBody, Verdict},
+    check::{self, CheckBody, DecidedCheck, ParsedCheck},
     result::CheckResultBody,
     shadows::is_denied_by_shadow,
 };
@@ -82,16 +82,16 @@ pub struct LineBody<'a> {
 }
 
 /// A parsed batch of checks. An invalid request has its own error, and doesn't fail the batch.
-pub struct Batch {
-    pub requests: Vec<Result<Check, Problem>>,
+pub struct CheckBatch {
+    pub requests: Vec<Result<ParsedCheck, Problem>>,
     pub with_headers: bool,
 }
 
 /// Parses and validates the request body.
-pub fn parse(body: &[u8]) -> Result<Batch, Problem> {
+pub fn parse(body: &[u8]) -> Result<CheckBatch, Problem> {
     let mut validator = Validator::default();
     if let Ok(BatchBody { requests, headers }) = read_object(body, &mut validator) {
-        let read = |request, mut validator: Validator| Check::read(validator.object(request, ""), validator);
+        let read = |request, mut validator: Validator| ParsedCheck::read(validator.object(request, ""), validator);
         return read_requests(validator, requests, headers, read);
     }
     // A key with an unpaired surrogate makes the whole body fail to parse. Parse each request separately, so that only
@@ -104,8 +104,8 @@ fn read_requests<T: for<'de> FromJson<'de>>(
     mut validator: Validator,
     requests: Field<Elements<T, BATCH_REQUESTS_MAX>>,
     headers: Field<bool>,
-    read: impl Fn(T, Validator) -> Result<Check, Problem>,
-) -> Result<Batch, Problem> {
+    read: impl Fn(T, Validator) -> Result<ParsedCheck, Problem>,
+) -> Result<CheckBatch, Problem> {
     const ALLOWED: &str = "a list of 1 to 1000 bodies of checks";
     let with_headers = validator.optional(headers, || "headers".to_owned(), "true or false").unwrap_or(false);
     let requests = validator.list(requests, "requests", ALLOWED);
@@ -117,7 +117,7 @@ fn read_requests<T: for<'de> FromJson<'de>>(
         }
     };
     let requests = validator.finish(requests)?.into_iter().enumerate().map(read).collect();
-    Ok(Batch { requests, with_headers })
+    Ok(CheckBatch { requests, with_headers })
 }
 
 /// Checks up to 1000 independent requests.
@@ -145,19 +145,25 @@ pub async fn batch(
     Deadline(deadline): Deadline,
     CountedBody { bytes, budget_permit }: CountedBody,
 ) -> Result<Response, Problem> {
-    let Batch { requests, with_headers } = parse(&bytes)?;
+    let CheckBatch { requests, with_headers } = parse(&bytes)?;
     let permit = app.check_permits.take(&app, &caller, context.client, requests.len())?;
     let bytes = requests.len() * LINE_BYTES * (1 + usize::from(with_headers));
-    let decide = |lines| decide(app.clone(), caller, requests, deadline, Writer { app, lines, with_headers });
+    let decide = |lines| decide(app.clone(), caller, requests, deadline, ResultWriter { app, lines, with_headers });
     Ok(lines::respond(bytes, (permit, budget_permit), decide).await)
 }
 
-async fn decide(app: App, caller: Caller, requests: Vec<Result<Check, Problem>>, deadline: Instant, writer: Writer) {
+async fn decide(
+    app: App,
+    caller: Caller,
+    requests: Vec<Result<ParsedCheck, Problem>>,
+    deadline: Instant,
+    writer: ResultWriter,
+) {
     let mut valid = Vec::with_capacity(requests.len());
     let swapped = usize::from(faults::active(Fault::BatchLinesSwapped) && requests.len() > 1);
     for (index, request) in requests.into_iter().enumerate() {
         let index = if index < 2 { index ^ swapped } else { index };
-        match request.and_then(|check| check.for_caller(&app, &caller)) {
+        match request.and_then(|check| check.authorize(&app, &caller)) {
             Ok(check) => valid.push((index, check)),
             Err(problem) => writer.write(index, Err(&problem)),
         }
@@ -167,7 +173,7 @@ async fn decide(app: App, caller: Caller, requests: Vec<Result<Check, Problem>>,
     let again = Mutex::new(Vec::<usize>::new());
     let on_checked = |at: usize, checked: Checked| match is_denied_by_shadow(&checked) {
         true => again.lock().push(at),
-        false => writer.write(valid[at].0, Verdict::of(&app, &valid[at].1, checked).as_ref()),
+        false => writer.write(valid[at].0, DecidedCheck::new(&app, &valid[at].1, checked).as_ref()),
     };
     tokio::join!(app.service.check_batch(&requests, &on_checked), decide_each(&app, &with_shadows, deadline, &writer));
     let again = Vec::from_iter(again.lock().iter().map(|&at| valid[at].clone()));
@@ -175,25 +181,25 @@ async fn decide(app: App, caller: Caller, requests: Vec<Result<Check, Problem>>,
 }
 
 /// Decides checks that involve a shadow policy. These are sent to their leaders individually, not batched.
-async fn decide_each(app: &App, checks: &[(usize, Check)], deadline: Instant, writer: &Writer) {
+async fn decide_each(app: &App, checks: &[(usize, ParsedCheck)], deadline: Instant, writer: &ResultWriter) {
     let mut all = Vec::new();
     for (index, check) in checks {
         all.push(async move {
             let checked = app.check(check.request(deadline)).await;
-            writer.write(*index, Verdict::of(app, check, checked).as_ref());
+            writer.write(*index, DecidedCheck::new(app, check, checked).as_ref());
         });
     }
     join_all(all).await;
 }
 
-struct Writer {
+struct ResultWriter {
     app: App,
-    lines: lines::Writer,
+    lines: lines::LineWriter,
     with_headers: bool,
 }
 
-impl Writer {
-    fn write(&self, index: usize, outcome: Result<&Verdict<'_>, &Problem>) {
+impl ResultWriter {
+    fn write(&self, index: usize, outcome: Result<&DecidedCheck<'_>, &Problem>) {
         let (verdict, problem) = match outcome {
             Ok(verdict) => (Some(verdict), verdict.refusal.as_ref()),
             Err(problem) => (None, Some(problem)),
@@ -210,8 +216,8 @@ impl Writer {
                 index,
                 status: problem.is_none().then_some(StatusCode::OK.as_u16()),
                 problem: problem.map(Problem::members),
-                allowed: verdict.map(Verdict::is_allowed),
-                results: verdict.map(Verdict::results),
+                allowed: verdict.map(DecidedCheck::is_allowed),
+                results: verdict.map(DecidedCheck::results),
                 headers: self.with_headers.then_some(headers),
             };
             serde_json::to_writer(bytes, &line).expect("strings and numbers are JSON");

@@ -22,17 +22,17 @@ use tokio::time::Instant;
 use utoipa::ToSchema;
 
 use super::{
-    checks, cost, headers, is_tenant, key, lease_us, plan, policy_or_rate, refusal::refused, request_id,
+    checks, cost, denial::denial_problem, headers, is_tenant, key, lease_us, plan, policy_or_rate, request_id,
     result::CheckResultBody,
 };
 use crate::{
     App,
-    capabilities::{check_format, expect_plans},
+    capabilities::{check_format, require_plans_capability},
 };
 
 /// The validated body of a rate-limit check.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Check {
+pub struct ParsedCheck {
     pub mode: Mode,
     pub items: Vec<CheckItem>,
     pub request_id: Option<String>,
@@ -92,13 +92,13 @@ object!(CheckBody { checks, mode, request_id, lease_ms });
 object!(CheckItemBody { policy, key, cost, rate, plan, reserve, cost_if_expired });
 
 /// Parses and validates the request body.
-pub fn parse(body: &[u8]) -> Result<Check, Problem> {
+pub fn parse(body: &[u8]) -> Result<ParsedCheck, Problem> {
     let mut validator = Validator::default();
-    Check::read(read_object(body, &mut validator)?, validator)
+    ParsedCheck::read(read_object(body, &mut validator)?, validator)
 }
 
-impl Check {
-    pub(super) fn read(body: CheckBody, mut validator: Validator) -> Result<Check, Problem> {
+impl ParsedCheck {
+    pub(super) fn read(body: CheckBody, mut validator: Validator) -> Result<ParsedCheck, Problem> {
         let mode = mode(&mut validator, body.mode);
         let lease = match body.lease_ms {
             Field::Absent | Field::Null => None,
@@ -115,15 +115,15 @@ impl Check {
             given => request_id(&mut validator, given),
         };
         let items = items(&mut validator, body.checks, mode, lease);
-        validator.finish(items.map(|items| Check { mode, items, request_id }))
+        validator.finish(items.map(|items| ParsedCheck { mode, items, request_id }))
     }
 
     /// Rejects the check if the caller lacks permission for it, or the cluster's format doesn't support it. If the
     /// caller is a service, marks the costs as guarded, so that its tenants can't refund or settle them.
-    pub(super) fn for_caller(mut self, app: &App, caller: &Caller) -> Result<Check, Problem> {
+    pub(super) fn authorize(mut self, app: &App, caller: &Caller) -> Result<ParsedCheck, Problem> {
         self.items.iter().try_for_each(|item| caller.check_bucket(&item.policy, &item.key))?;
         if self.items.iter().any(|item| item.options != ItemOptions::default()) {
-            expect_plans(app, "a plan or a lease")?;
+            require_plans_capability(app, "a plan or a lease")?;
             if caller.bound_to().is_some() && self.items.iter().any(|item| item.options.plan != PlanChoice::Assigned) {
                 return Err(Problem::new(
                     Code::Forbidden,
@@ -264,8 +264,8 @@ pub async fn check(
     Deadline(deadline): Deadline,
     JsonBody(body): JsonBody,
 ) -> Result<Response, Problem> {
-    let check = parse(&body)?.for_caller(&app, &caller)?;
-    let verdict = Verdict::of(&app, &check, app.check(check.request(deadline)).await)?;
+    let check = parse(&body)?.authorize(&app, &caller)?;
+    let verdict = DecidedCheck::new(&app, &check, app.check(check.request(deadline)).await)?;
     let (allowed, results) = (verdict.is_allowed(), verdict.results());
     let mut response = match &verdict.refusal {
         None => {
@@ -279,7 +279,7 @@ pub async fn check(
 }
 
 /// A decided check, with everything that is needed to build its response.
-pub(super) struct Verdict<'c> {
+pub(super) struct DecidedCheck<'c> {
     items: &'c [CheckItem],
     answer: CheckDecision,
     /// The error response if the check is denied, or `None` for a 200.
@@ -287,9 +287,9 @@ pub(super) struct Verdict<'c> {
     reset_format: ResetFormat,
 }
 
-impl<'c> Verdict<'c> {
+impl<'c> DecidedCheck<'c> {
     /// Records the decision in the statistics. Returns an error if the check produced no decision.
-    pub fn of(app: &App, check: &'c Check, checked: Checked) -> Result<Verdict<'c>, Problem> {
+    pub fn new(app: &App, check: &'c ParsedCheck, checked: Checked) -> Result<DecidedCheck<'c>, Problem> {
         let (answer, unavailable) = match checked {
             Ok(answer) => (answer, false),
             Err(CheckError::DeniedUnavailable(answer)) => (answer, true),
@@ -298,8 +298,8 @@ impl<'c> Verdict<'c> {
         };
         app.record_check(check.mode, &check.items, &answer);
         let refuses = check.mode != Mode::Shadow && (!answer.decision.allowed || unavailable);
-        let refusal = refuses.then(|| refused(&check.items, &answer, unavailable));
-        Ok(Verdict { items: &check.items, answer, refusal, reset_format: app.frontend.settings.reset_format })
+        let refusal = refuses.then(|| denial_problem(&check.items, &answer, unavailable));
+        Ok(DecidedCheck { items: &check.items, answer, refusal, reset_format: app.frontend.settings.reset_format })
     }
 
     pub fn is_allowed(&self) -> bool {

@@ -19,7 +19,7 @@ use onceward_shard::{ServiceError, zones};
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::{cost, named_keys, reset, shard_of};
+use super::{cost, key_warnings, reset, shard_of};
 use crate::{App, capabilities::check_format, policies};
 
 /// The maximum length of a purchase id. It is longer than a request id, because Stripe's payment ids have up to 255
@@ -57,7 +57,7 @@ fn command(policy: &Policy, key: String, body: &[u8]) -> Result<AddCredits, Prob
     const EXPIRY: &str = "an instant like \"2027-01-31T00:00:00Z\" or a date like \"2027-01-31\", from 1970 to 8999";
     let mut validator = Validator::default();
     let body: CreditsBody = read_object(body, &mut validator)?;
-    let zone = &policy.spec.kind.calendar().ok_or_else(|| refused(CreditsRefusal::NoQuota))?.time_zone;
+    let zone = &policy.spec.kind.calendar().ok_or_else(|| not_added_problem(CreditsRefusal::NoQuota))?.time_zone;
     let id = validator.text(body.id, || "id".to_owned(), ID_BYTES_MAX, "a string of 1 to 255 bytes");
     let units = cost(&mut validator, body.amount, || "amount".to_owned(), 1, "a whole number from 1 to 1000000000000");
     let expires_ms = validator.optional(body.expires_at, || "expires_at".to_owned(), EXPIRY).and_then(|text| {
@@ -71,12 +71,12 @@ fn command(policy: &Policy, key: String, body: &[u8]) -> Result<AddCredits, Prob
     validator.finish(id.zip(units).map(|(id, units)| AddCredits { policy, key, id, units, expires_ms }))
 }
 
-fn refused(refusal: CreditsRefusal) -> Problem {
-    let problem = problem_of(refusal);
+fn not_added_problem(refusal: CreditsRefusal) -> Problem {
+    let problem = credits_problem(refusal);
     Problem::new(problem.code, format!("{}; nothing was added", problem.detail))
 }
 
-pub(super) fn problem_of(refusal: CreditsRefusal) -> Problem {
+pub(super) fn credits_problem(refusal: CreditsRefusal) -> Problem {
     let (code, detail) = match refusal {
         CreditsRefusal::NoQuota => (Code::Conflict, "only a policy with the algorithm calendar has credits".to_owned()),
         CreditsRefusal::IdReused => (
@@ -122,8 +122,8 @@ pub async fn add_credits(
     JsonBody(body): JsonBody,
 ) -> Result<(StatusCode, Json<CreditsAnswerBody>), Problem> {
     let ResetCommand { policy, key, .. } = reset::command(policy, key)?;
-    let policy = policies::stored(&app, &policy, deadline).await?;
-    let warnings = Vec::from_iter(named_keys::warning(&app, &policy, &key));
+    let policy = policies::stored_policy(&app, &policy, deadline).await?;
+    let warnings = Vec::from_iter(key_warnings::warning(&app, &policy, &key));
     let command = command(&policy, key, &body)?;
     check_format(&app, "credits", Capability::Billing.format())?;
     audit::about("id", &command.id);
@@ -133,7 +133,7 @@ pub async fn add_credits(
             if is_new { StatusCode::CREATED } else { StatusCode::OK },
             Json(CreditsAnswerBody { credits, warnings }),
         )),
-        CreditsReply::NotAdded(refusal) => Err(refused(refusal)),
+        CreditsReply::NotAdded(refusal) => Err(not_added_problem(refusal)),
         CreditsReply::Refused(refusal) => Err(refusal.into()),
         CreditsReply::Revoked { .. } => Err(ServiceError::Unknown.into()),
     }

@@ -17,7 +17,7 @@ use utoipa::{Modify, PartialSchema, openapi::RefOr};
 use crate::bounds::{INTEGER_MAX, RESET_S_MAX};
 
 /// The numeric headers, each with its description for the OpenAPI document.
-const NUMBERS: [(&str, &str); 3] = [
+const NUMERIC_HEADERS: [(&str, &str); 3] = [
     (
         "RateLimit-Limit",
         "the capacity of one policy: on a 429 the one with the longest wait, otherwise the one with the \
@@ -30,7 +30,7 @@ const NUMBERS: [(&str, &str); 3] = [
          absent for a key with a `deny` override",
     ),
 ];
-const STRUCTURED: [(&str, &str); 2] = [
+const STRUCTURED_HEADERS: [(&str, &str); 2] = [
     ("RateLimit-Policy", "the quota q and the window w in seconds of each policy: \"api\";q=20;w=10"),
     (
         "RateLimit",
@@ -46,18 +46,18 @@ const POLICY: HeaderName = HeaderName::from_static("ratelimit-policy");
 const RATE_LIMIT: HeaderName = HeaderName::from_static("ratelimit");
 
 /// Adds the rate-limit headers to the OpenAPI document, for the responses that carry the results of a check.
-pub(crate) struct Described;
+pub(crate) struct RateLimitHeaderDocs;
 
-impl Modify for Described {
+impl Modify for RateLimitHeaderDocs {
     fn modify(&self, document: &mut utoipa::openapi::OpenApi) {
         let check = document.paths.paths.get_mut("/v1/limits/check").and_then(|item| item.post.as_mut());
         let responses = &mut check.expect("the document describes checks").responses.responses;
         for status in ["200", "429", "503"] {
             let Some(RefOr::T(response)) = responses.get_mut(status) else { continue };
-            for (name, description) in NUMBERS {
+            for (name, description) in NUMERIC_HEADERS {
                 describe(response, name, u64::schema(), description);
             }
-            for (name, description) in STRUCTURED {
+            for (name, description) in STRUCTURED_HEADERS {
                 describe(response, name, String::schema(), description);
             }
         }
@@ -69,55 +69,61 @@ type Precedes = fn(&ItemResult, &ItemResult) -> bool;
 
 /// Adds the rate-limit headers. `results` are in the order of `items`. `is_denial` says whether the response denies the
 /// request.
-pub fn write(headers: &mut HeaderMap, items: &[CheckItem], results: &[ItemResult], refuses: bool, format: ResetFormat) {
-    let precedes: Precedes = if refuses { refuses_longer } else { is_nearer };
+pub fn write(
+    headers: &mut HeaderMap,
+    items: &[CheckItem],
+    results: &[ItemResult],
+    is_denial: bool,
+    format: ResetFormat,
+) {
+    let precedes: Precedes = if is_denial { has_longer_wait } else { is_nearer_to_limit };
     let per_policy = one_per_policy(items, results, precedes);
     let Some((_, reported)) = per_policy.iter().copied().reduce(|a, b| if precedes(b.1, a.1) { b } else { a }) else {
         return;
     };
-    let mut text = Text(BytesMut::with_capacity(32 + 96 * per_policy.len()));
-    headers.insert(LIMIT, text.number("", reported.limit).cut());
-    headers.insert(REMAINING, text.number("", reported.remaining).cut());
-    if !is_denied_by_name(reported) {
-        headers.insert(RESET, text.number("", reset(reported.reset_after_us, format)).cut());
+    let mut text = HeaderValueBuffer(BytesMut::with_capacity(32 + 96 * per_policy.len()));
+    headers.insert(LIMIT, text.number("", reported.limit).take_value());
+    headers.insert(REMAINING, text.number("", reported.remaining).take_value());
+    if !is_denied_by_override(reported) {
+        headers.insert(RESET, text.number("", reset(reported.reset_after_us, format)).take_value());
     }
     for (name, result) in &per_policy {
-        text.item(name).number(";q=", integer(result.limit));
+        text.item(name).number(";q=", clamp_integer(result.limit));
         match result.usage.as_ref().is_some_and(|usage| usage.metered == Metered::Slots) {
             true => text.0.put_slice(b";qu=\"concurrent-requests\""),
-            false => _ = text.number(";w=", integer_seconds(result.window_us)),
+            false => _ = text.number(";w=", clamp_seconds(result.window_us)),
         }
     }
-    headers.insert(POLICY, text.cut());
+    headers.insert(POLICY, text.take_value());
     for (name, result) in &per_policy {
-        text.item(name).number(";r=", integer(result.remaining));
-        if !is_denied_by_name(result) {
-            text.number(";t=", integer_seconds(result.until_more_us()));
+        text.item(name).number(";r=", clamp_integer(result.remaining));
+        if !is_denied_by_override(result) {
+            text.number(";t=", clamp_seconds(result.until_more_us()));
         }
     }
-    headers.insert(RATE_LIMIT, text.cut());
+    headers.insert(RATE_LIMIT, text.take_value());
 }
 
 /// A buffer in which header values are written one after another, so that they share one allocation.
-struct Text(BytesMut);
+struct HeaderValueBuffer(BytesMut);
 
-impl Text {
+impl HeaderValueBuffer {
     /// Begins an item of a structured list. Policy names contain no characters that need escaping.
-    fn item(&mut self, name: &str) -> &mut Text {
+    fn item(&mut self, name: &str) -> &mut HeaderValueBuffer {
         self.0.put_slice(if self.0.is_empty() { b"\"" } else { b", \"" });
         self.0.put_slice(name.as_bytes());
         self.0.put_u8(b'"');
         self
     }
 
-    fn number(&mut self, before: &str, number: u64) -> &mut Text {
+    fn number(&mut self, before: &str, number: u64) -> &mut HeaderValueBuffer {
         self.0.put_slice(before.as_bytes());
         self.0.put_slice(itoa::Buffer::new().format(number).as_bytes());
         self
     }
 
     /// Returns everything written since the last call as a header value.
-    fn cut(&mut self) -> HeaderValue {
+    fn take_value(&mut self) -> HeaderValue {
         HeaderValue::from_maybe_shared(self.0.split().freeze())
             .expect("policy names, digits and punctuation are visible ASCII")
     }
@@ -142,22 +148,22 @@ fn one_per_policy<'a>(
 }
 
 /// Returns whether a `deny` override decided the result. Its limit is 0, and its bucket is never full.
-fn is_denied_by_name(result: &ItemResult) -> bool {
+fn is_denied_by_override(result: &ItemResult) -> bool {
     result.limit == 0
 }
 
 /// Whether `a` has a longer wait than `b`, or the same wait and is nearer to its limit.
-fn refuses_longer(a: &ItemResult, b: &ItemResult) -> bool {
-    let refuses_us = |result: &ItemResult| (!result.allowed).then(|| result.retry_after_us.unwrap_or(u64::MAX));
-    match refuses_us(a).cmp(&refuses_us(b)) {
-        Ordering::Equal => is_nearer(a, b),
+fn has_longer_wait(a: &ItemResult, b: &ItemResult) -> bool {
+    let wait_us = |result: &ItemResult| (!result.allowed).then(|| result.retry_after_us.unwrap_or(u64::MAX));
+    match wait_us(a).cmp(&wait_us(b)) {
+        Ordering::Equal => is_nearer_to_limit(a, b),
         order => order.is_gt(),
     }
 }
 
 /// Returns whether `a` has a smaller fraction of its limit left than `b`, or the same fraction and a later reset. A
 /// limit of 0 (a `deny` override) is always nearest.
-fn is_nearer(a: &ItemResult, b: &ItemResult) -> bool {
+fn is_nearer_to_limit(a: &ItemResult, b: &ItemResult) -> bool {
     if a.limit == 0 || b.limit == 0 {
         return a.limit < b.limit;
     }
@@ -181,12 +187,12 @@ fn seconds(us: u64) -> u64 {
     us.div_ceil(1_000_000)
 }
 
-fn integer(number: u64) -> u64 {
+fn clamp_integer(number: u64) -> u64 {
     number.min(INTEGER_MAX)
 }
 
 /// Converts microseconds to seconds for a structured field. `u64::MAX` stands for a time that overflowed, and is
 /// clamped like any other number that is too large.
-fn integer_seconds(us: u64) -> u64 {
-    if us == u64::MAX { INTEGER_MAX } else { integer(seconds(us)) }
+fn clamp_seconds(us: u64) -> u64 {
+    if us == u64::MAX { INTEGER_MAX } else { clamp_integer(seconds(us)) }
 }

@@ -21,7 +21,7 @@ use utoipa::ToSchema;
 use super::{
     check::CheckAnswerBody, checks, cost, is_tenant, key, lease_us, policy_or_rate, request_id, result::CheckResultBody,
 };
-use crate::{App, capabilities::expect_plans};
+use crate::{App, capabilities::require_plans_capability};
 
 #[derive(ToSchema)]
 #[schema(as = LeaseExtension)]
@@ -155,7 +155,7 @@ pub async fn settle_leases(
 
 async fn submit(app: &App, caller: &Caller, command: LeaseCommand, deadline: Instant) -> Result<Response, Problem> {
     command.items.iter().try_for_each(|item| caller.check_bucket(&item.policy, &item.key))?;
-    expect_plans(app, "a lease")?;
+    require_plans_capability(app, "a lease")?;
     let command = LeaseCommand { by_tenant: is_tenant(app, caller) == Some(true), ..command };
     let outcomes = app.lease(command.clone(), deadline).await?;
     let mut results = Vec::with_capacity(outcomes.len());

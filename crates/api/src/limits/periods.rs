@@ -89,23 +89,23 @@ pub struct PeriodsBody {
 }
 
 /// Identifies the policy whose periods are read. It may be a deleted one.
-struct Source {
+struct PolicyGeneration {
     name: PolicyName,
     id: u64,
     /// The policy revision that a shard must have to serve the query.
     revision: u64,
 }
 
-impl From<&Policy> for Source {
-    fn from(policy: &Policy) -> Source {
-        Source { name: policy.name.clone(), id: policy.created_revision, revision: policy.revision }
+impl From<&Policy> for PolicyGeneration {
+    fn from(policy: &Policy) -> PolicyGeneration {
+        PolicyGeneration { name: policy.name.clone(), id: policy.created_revision, revision: policy.revision }
     }
 }
 
 impl From<ListedPeriod> for KeyPeriodBody {
     fn from(ListedPeriod { key, count, is_final }: ListedPeriod) -> KeyPeriodBody {
         let PeriodCount { start_ms, end_ms, plan, limit, charged, prepaid, overage, .. } = count;
-        let [start, end] = [start_ms, end_ms].map(instant::Instant::of_wall_ms);
+        let [start, end] = [start_ms, end_ms].map(instant::Instant::from_wall_ms);
         let [charged, prepaid, overage] = [charged, prepaid, overage].map(|units| units.min(INTEGER_MAX));
         KeyPeriodBody {
             key,
@@ -134,8 +134,8 @@ impl PeriodsBody {
     }
 }
 
-async fn keeping_periods(app: &App, policy: &str, deadline: Instant) -> Result<Policy, Problem> {
-    let policy = policies::stored(app, policy, deadline).await?;
+async fn policy_with_periods(app: &App, policy: &str, deadline: Instant) -> Result<Policy, Problem> {
+    let policy = policies::stored_policy(app, policy, deadline).await?;
     if policy.spec.keep_periods() == 0 {
         let detail =
             format!("the policy {:?} keeps no periods: that needs a calendar with keep_periods", policy.name.as_str());
@@ -145,21 +145,21 @@ async fn keeping_periods(app: &App, policy: &str, deadline: Instant) -> Result<P
 }
 
 /// Finds the policy of this name and id, which may be deleted.
-async fn with_id(app: &App, policy: &str, id: u64, deadline: Instant) -> Result<Source, Problem> {
+async fn find_generation(app: &App, policy: &str, id: u64, deadline: Instant) -> Result<PolicyGeneration, Problem> {
     check_format(app, "the periods of one of a name's policies", Capability::Namesakes.format())?;
     let name = policies::name(policy)?;
     if deleted_policies::deleted(app, &name, deadline).await?.iter().any(|deleted| deleted.id == id) {
-        return Ok(Source { name, id, revision: 0 });
+        return Ok(PolicyGeneration { name, id, revision: 0 });
     }
     let live = app.service.policy(name, deadline).await?.filter(|live| live.created_revision == id);
-    live.as_ref().map(Source::from).ok_or_else(|| deleted_policies::nothing_to_restore(policy))
+    live.as_ref().map(PolicyGeneration::from).ok_or_else(|| deleted_policies::deleted_policy_not_found(policy))
 }
 
 /// Queries all shards for charges in `span` under other generations of the policy, that is, other policies that have
 /// had its name.
 async fn query_other_generations(
     app: &App,
-    policy: &Source,
+    policy: &PolicyGeneration,
     span: Span,
     deadline: Instant,
 ) -> Result<OtherGenerations, ServiceError> {
@@ -180,7 +180,7 @@ async fn query_other_generations(
 
 async fn read(
     app: &App,
-    (policy, shard): (&Source, ShardId),
+    (policy, shard): (&PolicyGeneration, ShardId),
     which: WhichPeriods,
     Paging { limit, after }: Paging<Bytes>,
     deadline: Instant,
@@ -223,14 +223,14 @@ pub async fn list_periods_of_key(
     let paging = Paging::read(&mut validator, parameters, epoch, None);
     validator.finish(Some(()))?;
     caller.check_bucket(&policy, &key)?;
-    let policy = &keeping_periods(&app, &policy, deadline).await?;
+    let policy = &policy_with_periods(&app, &policy, deadline).await?;
     let position = (&policy.into(), shard_of(&app, policy, &key));
     let page = read(&app, position, WhichPeriods::OfKey(key), paging, deadline).await?;
     Ok(Json(PeriodsBody::new(page.periods, page.next)))
 }
 
 /// Returns the latest periods of a key, which must be valid. The list is empty if the policy retains no periods.
-pub async fn latest(
+pub async fn latest_periods(
     app: &App,
     policy: &Policy,
     key: &str,
@@ -246,7 +246,7 @@ pub async fn latest(
 }
 
 /// Parses a month like `2026-01`, or a day like `2026-01-31`.
-fn ending_in(text: &str) -> Option<Span> {
+fn parse_month_or_day(text: &str) -> Option<Span> {
     let mut parts = text.trim().splitn(3, ['-', '/']);
     let year: u16 = parts.next().filter(|year| year.len() == 4)?.parse().ok()?;
     let (month, day): (u8, Option<u8>) = (parts.next()?.parse().ok()?, parts.next().map(str::parse).transpose().ok()?);
@@ -290,7 +290,7 @@ pub async fn list_periods(
     let accepts_purged = accepts_purged.is_some_and(|given| {
         given.parse().map_err(|_| validator.refuse("accept_purged", "must be true or false")).unwrap_or(false)
     });
-    let span = given.as_deref().and_then(ending_in);
+    let span = given.as_deref().and_then(parse_month_or_day);
     if span.is_none() {
         let not = given.map(|text| format!(", not {:?}", excerpt(&text))).unwrap_or_default();
         validator.refuse("period", format!("must be a month like 2026-01 or a day like 2026-01-31{not}"));
@@ -305,8 +305,8 @@ pub async fn list_periods(
     let span @ Span { year, month, day } = validator.finish(span)?;
     let which = WhichPeriods::EndingIn { year, month, day };
     let policy = &match id {
-        Some(id) => with_id(&app, &policy, id, deadline).await?,
-        None => Source::from(&keeping_periods(&app, &policy, deadline).await?),
+        Some(id) => find_generation(&app, &policy, id, deadline).await?,
+        None => PolicyGeneration::from(&policy_with_periods(&app, &policy, deadline).await?),
     };
     let ((mut shard, mut after), mut periods, mut is_complete) = (after.unwrap_or((1, None)), Vec::new(), true);
     let (last_shard, mut truncated) = (data_shards(&app), false);

@@ -24,7 +24,7 @@ use onceward_shard::ServiceError;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::{credits::problem_of, paging::Paging, reset, shard_of};
+use super::{credits::credits_problem, paging::Paging, reset, shard_of};
 use crate::{App, capabilities::check_format, instant::Instant, policies};
 
 #[derive(Serialize, ToSchema)]
@@ -71,7 +71,7 @@ pub struct RevocationBody {
 impl From<ListedPurchase> for PurchaseBody {
     fn from(ListedPurchase { id, purchase, left }: ListedPurchase) -> PurchaseBody {
         let dates_ms = [purchase.life.added.map(|(_, date_ms)| date_ms), purchase.expires_ms];
-        let [added_at, expires_at] = dates_ms.map(|ms| ms.map(Instant::of_wall_ms));
+        let [added_at, expires_at] = dates_ms.map(|ms| ms.map(Instant::from_wall_ms));
         PurchaseBody { id, amount: purchase.units, left, added_at, expires_at, revoked: purchase.life.revoked }
     }
 }
@@ -105,12 +105,12 @@ pub async fn list_purchases(
     let Paging { limit, after } = Paging::read(&mut validator, parameters, |id| String::from_utf8(id).ok(), None);
     validator.finish(Some(()))?;
     caller.check_bucket(&policy, &key)?;
-    let shard = shard_of(&app, &policies::stored(&app, &policy, deadline).await?, &key);
+    let shard = shard_of(&app, &policies::stored_policy(&app, &policy, deadline).await?, &key);
     check_format(&app, "a list of purchases", Capability::Purchases.format())?;
     let query = query::Query::Purchases(PurchasesQuery { policy, key, after, limit: limit as u32 });
     let answer = app.service.query(shard, query, deadline).await?;
     let page: Result<PurchasesPage, CreditsRefusal> = answer.try_into().map_err(|_| ServiceError::Unknown)?;
-    let PurchasesPage { purchases, has_more, credits } = page.map_err(problem_of)?;
+    let PurchasesPage { purchases, has_more, credits } = page.map_err(credits_problem)?;
     let iterator = purchases.last().filter(|_| has_more).map(|last| URL_SAFE_NO_PAD.encode(&last.id));
     Ok(Json(PurchasesBody {
         data: purchases.into_iter().map(Into::into).collect(),
@@ -146,14 +146,14 @@ pub async fn revoke_credits(
     PathSegments((policy, key, id)): PathSegments<(String, String, String)>,
 ) -> Result<Json<RevocationBody>, Problem> {
     let ResetCommand { policy, key, .. } = reset::command(policy, key)?;
-    let shard = shard_of(&app, &policies::stored(&app, &policy, deadline).await?, &key);
+    let shard = shard_of(&app, &policies::stored_policy(&app, &policy, deadline).await?, &key);
     check_format(&app, "revoking credits", Capability::Purchases.format())?;
     match app.service.revoke_credits(shard, RevokeCredits { policy, key, id }, deadline).await? {
         CreditsReply::Revoked { credits, revoked, is_guessed } => {
             audit::about("amount", revoked.to_string());
             Ok(Json(RevocationBody { revoked, credits, guessed: is_guessed }))
         }
-        CreditsReply::NotAdded(refusal) => Err(problem_of(refusal)),
+        CreditsReply::NotAdded(refusal) => Err(credits_problem(refusal)),
         CreditsReply::Refused(refusal) => Err(refusal.into()),
         CreditsReply::Added { .. } => Err(ServiceError::Unknown.into()),
     }

@@ -13,7 +13,7 @@ use onceward_settings::Permission;
 use tokio::time::Instant;
 use utoipa::ToSchema;
 
-use crate::{App, capabilities::expect_plans, policies};
+use crate::{App, capabilities::require_plans_capability, policies};
 
 /// Returns whether this is the name of an implicit policy for a calendar month, as Envoy's limits have.
 fn is_calendar_month(name: &str) -> bool {
@@ -75,17 +75,23 @@ pub async fn reset(
     Deadline(deadline): Deadline,
     PathSegments((policy, key)): PathSegments<(String, String)>,
 ) -> Result<StatusCode, Problem> {
-    fill(&app, &caller, policy, key, deadline).await.map(|()| StatusCode::NO_CONTENT)
+    reset_bucket(&app, &caller, policy, key, deadline).await.map(|()| StatusCode::NO_CONTENT)
 }
 
 /// Resets a key's bucket to full, if the caller has the permission for this kind of policy.
-pub async fn fill(app: &App, caller: &Caller, policy: String, key: String, deadline: Instant) -> Result<(), Problem> {
+pub async fn reset_bucket(
+    app: &App,
+    caller: &Caller,
+    policy: String,
+    key: String,
+    deadline: Instant,
+) -> Result<(), Problem> {
     if is_calendar_month(&policy) {
-        expect_plans(app, "a calendar month")?;
+        require_plans_capability(app, "a calendar month")?;
     }
     let command = command(policy, key)?;
     if caller.check_permission(Permission::Policies).is_err()
-        && !named(app, &command.policy, deadline).await?.spec.kind.is_rate()
+        && !resolve_policy(app, &command.policy, deadline).await?.spec.kind.is_rate()
     {
         let detail = "the right \"support\" resets only rates; a quota or slots need the right \"policies\"";
         return Err(Problem::new(Code::Forbidden, detail));
@@ -94,10 +100,10 @@ pub async fn fill(app: &App, caller: &Caller, policy: String, key: String, deadl
 }
 
 /// Returns the stored policy with this name, or the implicit policy if the name is a rate.
-pub async fn named(app: &App, policy: &str, deadline: Instant) -> Result<Policy, Problem> {
+pub async fn resolve_policy(app: &App, policy: &str, deadline: Instant) -> Result<Policy, Problem> {
     match Policy::of_rate(policy) {
         Some(policy) => Ok(policy),
-        None => policies::stored(app, policy, deadline).await,
+        None => policies::stored_policy(app, policy, deadline).await,
     }
 }
 

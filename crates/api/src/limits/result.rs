@@ -92,9 +92,9 @@ impl From<Beyond> for BillingBody {
 }
 
 impl PeriodBody {
-    pub(super) fn of(metered: Metered) -> Option<PeriodBody> {
+    pub(super) fn from_metered(metered: Metered) -> Option<PeriodBody> {
         let Metered::Quota(Period { start_ms, end_ms, .. }) = metered else { return None };
-        Some(PeriodBody { start: Instant::of_wall_ms(start_ms), end: Instant::of_wall_ms(end_ms) })
+        Some(PeriodBody { start: Instant::from_wall_ms(start_ms), end: Instant::from_wall_ms(end_ms) })
     }
 }
 
@@ -115,7 +115,7 @@ impl<'a> CheckResultBody<'a> {
             used: usage.map(|usage| usage.used.min(INTEGER_MAX)),
             reserved: usage.map(|usage| usage.reserved.min(INTEGER_MAX)),
             debt: usage.map(|usage| usage.debt.min(INTEGER_MAX)),
-            period: usage.and_then(|usage| PeriodBody::of(usage.metered)),
+            period: usage.and_then(|usage| PeriodBody::from_metered(usage.metered)),
             billing: usage.and_then(|usage| usage.beyond).map(BillingBody::from),
             denied_by: denied.map(|usage| if usage.is_denied_by_reservations { "reservations" } else { "usage" }),
             reason: reason(result, degraded).map(Reason::as_str),

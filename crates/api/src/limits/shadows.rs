@@ -14,18 +14,18 @@ use tracing::Instrument;
 use crate::App;
 
 /// How long a response waits for shadow results after the enforced limits are decided.
-const GRACE: Duration = Duration::from_millis(20);
+const SHADOW_GRACE_PERIOD: Duration = Duration::from_millis(20);
 /// The maximum number of shadow tasks that a node runs at once. Further shadow checks are skipped.
 pub(crate) const SHADOW_TASKS_MAX: usize = 10_000;
 
 /// A handle to the task that calls a shadow policy's shard, or `None` if the task limit was reached. Dropping the
 /// handle doesn't stop the task.
-struct Shadow(Option<JoinHandle<Option<ItemResult>>>);
+struct ShadowTask(Option<JoinHandle<Option<ItemResult>>>);
 
-impl Shadow {
-    fn start(app: &App, ask: impl Future<Output = Option<ItemResult>> + Send + 'static) -> Shadow {
+impl ShadowTask {
+    fn start(app: &App, ask: impl Future<Output = Option<ItemResult>> + Send + 'static) -> ShadowTask {
         let permit = app.shadow_tasks.clone().try_acquire_owned().ok();
-        Shadow(permit.map(|permit| {
+        ShadowTask(permit.map(|permit| {
             let task = async move {
                 let _permit = permit;
                 ask.await
@@ -73,22 +73,22 @@ impl App {
             }
         }
         // Boxed to keep the future small, because most checks have no shadow policy.
-        Box::pin(self.check_apart(request)).await
+        Box::pin(self.check_with_shadows(request)).await
     }
 
     pub(super) fn has_shadow(&self, items: &[CheckItem]) -> bool {
         items.iter().any(|item| self.service.is_shadow(&item.policy))
     }
 
-    async fn check_apart(&self, request: CheckRequest<'_>) -> Checked {
-        let (mut enforced, mut shadows) = (request.items.to_vec(), Vec::<(CheckItem, Shadow)>::new());
+    async fn check_with_shadows(&self, request: CheckRequest<'_>) -> Checked {
+        let (mut enforced, mut shadows) = (request.items.to_vec(), Vec::<(CheckItem, ShadowTask)>::new());
         let mut found: Vec<bool> = enforced.iter().map(|item| self.service.is_shadow(&item.policy)).collect();
         // A denial takes no tokens. So if a shadow policy has caused it, check the other items again without that one.
         let checked = loop {
             let mut is_shadow = found.into_iter();
             for item in Vec::from_iter(enforced.extract_if(.., |_| is_shadow.next() == Some(true))) {
                 if !shadows.iter().any(|(known, _)| known.is_on_counter_of(&item)) {
-                    let shadow = self.start_check(&item, request);
+                    let shadow = self.start_shadow_check(&item, request);
                     shadows.push((item, shadow));
                 }
             }
@@ -106,7 +106,7 @@ impl App {
             Err(CheckError::DeniedUnavailable(answer)) => (answer, true),
             Err(error) => return Err(error),
         };
-        let (by, mut shadow_result) = (Instant::now() + GRACE, Vec::new());
+        let (by, mut shadow_result) = (Instant::now() + SHADOW_GRACE_PERIOD, Vec::new());
         for (item, shadow) in shadows {
             shadow_result.push((shadow.result(self, &item.policy, by).await, item));
         }
@@ -121,11 +121,11 @@ impl App {
 
     /// Starts a task that checks all items with the same counter as `item`. The task records its own decision, so a
     /// late one is counted too.
-    fn start_check(&self, item: &CheckItem, request: CheckRequest<'_>) -> Shadow {
+    fn start_shadow_check(&self, item: &CheckItem, request: CheckRequest<'_>) -> ShadowTask {
         let items = Vec::from_iter(request.items.iter().filter(|other| other.is_on_counter_of(item)).cloned());
         let (app, request_id, deadline) = (self.clone(), request.request_id.map(str::to_owned), request.deadline);
         let mode = if request.mode == Mode::Peek { Mode::Peek } else { Mode::Shadow };
-        Shadow::start(self, async move {
+        ShadowTask::start(self, async move {
             let request = CheckRequest { mode, items: &items, request_id: request_id.as_deref(), deadline };
             let answer: Option<CheckDecision> = match app.service.check(request).await {
                 Ok(answer) | Err(CheckError::DeniedUnavailable(answer)) => Some(answer),
@@ -159,9 +159,9 @@ impl App {
                 continue;
             }
             let (app, policy) = (self.clone(), item.policy.clone());
-            let apart = LeaseCommand { items: vec![item], ..command.clone() };
-            let shadow = Shadow::start(self, async move {
-                let LeaseOutcome::Done(result) = app.service.lease(apart, deadline).await.ok()?.pop()? else {
+            let shadow_command = LeaseCommand { items: vec![item], ..command.clone() };
+            let shadow = ShadowTask::start(self, async move {
+                let LeaseOutcome::Done(result) = app.service.lease(shadow_command, deadline).await.ok()?.pop()? else {
                     return None;
                 };
                 Some(result)
@@ -172,7 +172,7 @@ impl App {
             true => Vec::new(),
             false => self.service.lease(command, deadline).await?,
         };
-        let by = Instant::now() + GRACE;
+        let by = Instant::now() + SHADOW_GRACE_PERIOD;
         for (index, policy, shadow) in shadows {
             let result = shadow.result(self, &policy, by).await;
             let result = ItemResult { mark: Mark::Shadow { would_refuse: None }, ..result };

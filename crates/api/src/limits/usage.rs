@@ -18,10 +18,10 @@ use utoipa::ToSchema;
 
 use super::{
     assignments::{self, AssignmentBody},
-    named_keys, reset,
+    key_warnings, reset,
     result::{BillingBody, PeriodBody, to_ms},
 };
-use crate::{App, bounds::INTEGER_MAX, capabilities::expect_plans};
+use crate::{App, bounds::INTEGER_MAX, capabilities::require_plans_capability};
 
 /// The maximum number of retries of a read whose shard doesn't respond.
 const TRIES_MAX: u32 = 8;
@@ -101,7 +101,7 @@ pub async fn get_usage(
     }
     validator.finish(Some(()))?;
     caller.check_bucket(&policy, &key)?;
-    let policy = reset::named(&app, &policy, deadline).await?;
+    let policy = reset::resolve_policy(&app, &policy, deadline).await?;
     let read = |choice| usage(&app, &policy, &key, choice, deadline);
     if caller.bound_to().is_some() && plan.is_some() && read(PlanChoice::LastUsed).await?.plan != plan {
         let detail = "this token is bound to one account, so it can name only the plan that the key has";
@@ -125,10 +125,10 @@ pub async fn usage(
     let mut item = CheckItem::new(policy.name.as_str(), key, 0);
     let has_options = !policy.spec.is_plain_rate();
     if let Some(name) = plan.name() {
-        assignments::expect_plan(policy, name).map_err(Problem::not_found)?;
+        assignments::check_plan_exists(policy, name).map_err(Problem::not_found)?;
         item.options.plan = plan;
     } else if has_options {
-        expect_plans(app, "a calendar month")?;
+        require_plans_capability(app, "a calendar month")?;
         item.options.plan = plan;
     }
     let items = &[item];
@@ -146,7 +146,7 @@ pub async fn usage(
             Err(CheckError::Service(error)) => return Err(error.into()),
         }
     };
-    let assignment = if has_options { assignments::of_key(app, policy, key, deadline).await? } else { None };
+    let assignment = if has_options { assignments::assignment_of_key(app, policy, key, deadline).await? } else { None };
     let usage = result.usage_or_plain();
     // During a ban, the key's real usage can't be seen.
     let is_unused = (usage.used == 0 && usage.reserved == 0) || matches!(result.mark, Mark::Banned { .. });
@@ -164,9 +164,9 @@ pub async fn usage(
         reset_after_ms: to_ms(result.reset_after_us),
         banned_for_ms: if let Mark::Banned { left_us } = result.mark { Some(to_ms(left_us)) } else { None },
         more_after_ms: result.more_after_us.map(to_ms),
-        period: PeriodBody::of(usage.metered),
+        period: PeriodBody::from_metered(usage.metered),
         billing: usage.beyond.map(BillingBody::from),
         assignment,
-        warnings: Vec::from_iter(named_keys::warning(app, policy, key).filter(|_| is_unused)),
+        warnings: Vec::from_iter(key_warnings::warning(app, policy, key).filter(|_| is_unused)),
     })
 }

@@ -24,12 +24,12 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::{
-    app_filter::Excluded,
-    call::{Call, Owner, change, run_query},
-    described::{AppPath, Invalid, InvalidOrMismatch, IteratorQuery, LimitQuery, NoApp, RepeatWithKey},
+    app_filter::AppExclusions,
     fields,
-    fields::{Describes, MetadataIn, removable},
-    page::{ListBody, Parameters},
+    fields::{BodyKind, MetadataIn, removable},
+    openapi_types::{AppPath, Invalid, InvalidOrMismatch, IteratorQuery, LimitQuery, NoApp, RepeatWithKey},
+    page::{ListBody, QueryParameters},
+    request::{ResourceOwner, WriteRequest, run_query, submit_action},
     unprocessable,
 };
 use crate::{App, instant::Instant};
@@ -56,18 +56,22 @@ pub struct AppBody {
 object!(AppBody { name, uid, throttle_rate: "throttleRate", rate_limit: "rateLimit", metadata });
 
 /// Parses the fields of an application. `at` is its JSON path: empty, or ending in a dot.
-fn read(validator: &mut Validator, body: AppBody, describes: Describes, at: &str) -> AppPatch {
+fn read(validator: &mut Validator, body: AppBody, body_kind: BodyKind, at: &str) -> AppPatch {
     let path = |name: &str| format!("{at}{name}");
     AppPatch {
-        name: describes.needed(body.name, |field| fields::text(validator, field, &path("name"), 1..=TITLE_BYTES_MAX)),
+        name: body_kind.required(body.name, |field| fields::text(validator, field, &path("name"), 1..=TITLE_BYTES_MAX)),
         uid: removable(body.uid, |field| fields::app_uid(validator, field, &path("uid"))),
         rate_limit: fields::throttle(validator, body.throttle_rate, body.rate_limit, at),
-        metadata: describes.kept(body.metadata, |field| fields::metadata(validator, field, &path("metadata"))),
+        metadata: body_kind.optional(body.metadata, |field| fields::metadata(validator, field, &path("metadata"))),
     }
 }
 
 /// Parses the `application` field of a request, which describes an application to create if it doesn't exist.
-pub(crate) fn to_create(validator: &mut Validator, field: Field<Object<AppBody>>, at: &str) -> Option<CreateApp> {
+pub(crate) fn parse_inline_app(
+    validator: &mut Validator,
+    field: Field<Object<AppBody>>,
+    at: &str,
+) -> Option<CreateApp> {
     let object = match field {
         Field::Absent | Field::Null => return None,
         field => validator.required(field, || format!("{at}application"), "an object")?,
@@ -80,7 +84,7 @@ pub(crate) fn to_create(validator: &mut Validator, field: Field<Object<AppBody>>
 
 /// Parses a complete application. Returns `None` if one of its fields is invalid.
 pub(super) fn read_complete(validator: &mut Validator, body: AppBody, at: &str) -> Option<(Option<Name>, AppSpec)> {
-    let AppPatch { name, uid, rate_limit, metadata } = read(validator, body, Describes::Whole, at);
+    let AppPatch { name, uid, rate_limit, metadata } = read(validator, body, BodyKind::Whole, at);
     let spec = AppSpec { name: name?, rate_limit: rate_limit.flatten(), metadata: metadata.unwrap_or_default() };
     Some((uid.flatten(), spec))
 }
@@ -97,7 +101,7 @@ pub fn parse(body: &[u8]) -> Result<(Option<Name>, AppSpec), Problem> {
 pub fn parse_patch(body: &[u8]) -> Result<AppPatch, Problem> {
     let mut validator = Validator::default();
     let body: AppBody = read_tolerantly(body, &mut validator)?;
-    let patch = read(&mut validator, body, Describes::Change, "");
+    let patch = read(&mut validator, body, BodyKind::Change, "");
     validator.finish(Some(patch))
 }
 
@@ -128,12 +132,12 @@ fn out(app: AppView) -> AppOut {
         throttle_rate: app.spec.rate_limit,
         rate_limit: app.spec.rate_limit,
         metadata: app.spec.metadata,
-        created_at: Instant::of_wall_ms(app.created_wall_ms),
-        updated_at: Instant::of_wall_ms(app.updated_wall_ms),
+        created_at: Instant::from_wall_ms(app.created_wall_ms),
+        updated_at: Instant::from_wall_ms(app.updated_wall_ms),
     }
 }
 
-fn stored((app, created): (AppView, bool)) -> Response {
+fn stored_response((app, created): (AppView, bool)) -> Response {
     let status = if created { StatusCode::CREATED } else { StatusCode::OK };
     (status, Json(out(app))).into_response()
 }
@@ -169,15 +173,15 @@ fn stored((app, created): (AppView, bool)) -> Response {
 pub async fn list_apps(
     State(app): State<App>,
     Deadline(deadline): Deadline,
-    mut parameters: Parameters,
+    mut parameters: QueryParameters,
 ) -> Result<Json<ListBody<AppOut>>, Problem> {
     let descending = parameters.descending(false);
     let page = parameters.page(descending, |text| AppId::parse(text).map(|id| id.0));
-    let excluded = Excluded::read(&mut parameters);
+    let excluded = AppExclusions::read(&mut parameters);
     let page = parameters.finish(page)?;
     let found = app.service.apps(page, deadline).await?;
     let mut excluded =
-        excluded.among(&app, found.items.iter().map(|app| app.id).collect(), deadline).await?.into_iter();
+        excluded.evaluate(&app, found.items.iter().map(|app| app.id).collect(), deadline).await?.into_iter();
     let mut list = ListBody::new(found, page.backwards, |id| AppId(id).to_string(), |app| app.id.0, out);
     list.data.retain(|_| excluded.next() == Some(false));
     Ok(Json(list))
@@ -211,8 +215,8 @@ pub async fn create_app(
     State(app): State<App>,
     caller: Caller,
     Deadline(deadline): Deadline,
-    mut parameters: Parameters,
-    call: Call,
+    mut parameters: QueryParameters,
+    call: WriteRequest,
 ) -> Result<Response, Problem> {
     let parsed = parse(&call.body);
     // Check the permission first: an API token that is bound to an account may create only that account's application.
@@ -226,9 +230,9 @@ pub async fn create_app(
     let get_if_exists = parameters.finish_tolerantly(get_if_exists)?;
     let request = call.request(uid.as_ref().map_or("", Name::as_str));
     let action = Action::CreateApp(CreateApp { uid, spec, get_if_exists });
-    let made: (AppView, bool) = change(&app, action, request, deadline).await?;
-    audit::about("application", made.0.id);
-    Ok(stored(made))
+    let created: (AppView, bool) = submit_action(&app, action, request, deadline).await?;
+    audit::about("application", created.0.id);
+    Ok(stored_response(created))
 }
 
 /// Returns an application.
@@ -243,7 +247,7 @@ pub async fn create_app(
 )]
 pub async fn get_app(
     State(app): State<App>,
-    Owner(named): Owner,
+    ResourceOwner(named): ResourceOwner,
     Deadline(deadline): Deadline,
 ) -> Result<Json<AppOut>, Problem> {
     Ok(Json(out(run_query(&app, WebhookQuery::App { app: named }, deadline).await?)))
@@ -264,17 +268,17 @@ pub async fn get_app(
 )]
 pub async fn put_app(
     State(app): State<App>,
-    Owner(named): Owner,
+    ResourceOwner(named): ResourceOwner,
     Deadline(deadline): Deadline,
-    call: Call,
+    call: WriteRequest,
 ) -> Result<Response, Problem> {
     let (uid, spec) = parse(&call.body)?;
     if let AppRef::Uid(named) = &named
         && let Err(error) = Name::parse_app_uid(named.as_str())
     {
-        return Err(unprocessable(RequestPart::Path, Owner::SEGMENT, error.to_string()));
+        return Err(unprocessable(RequestPart::Path, ResourceOwner::SEGMENT, error.to_string()));
     }
-    Ok(stored(change(&app, Action::PutApp(PutApp { app: named, uid, spec }), None, deadline).await?))
+    Ok(stored_response(submit_action(&app, Action::PutApp(PutApp { app: named, uid, spec }), None, deadline).await?))
 }
 
 /// Changes the given fields of an application.
@@ -292,12 +296,12 @@ pub async fn put_app(
 )]
 pub async fn patch_app(
     State(app): State<App>,
-    Owner(named): Owner,
+    ResourceOwner(named): ResourceOwner,
     Deadline(deadline): Deadline,
-    call: Call,
+    call: WriteRequest,
 ) -> Result<Response, Problem> {
     let patch = parse_patch(&call.body)?;
-    Ok(stored(change(&app, Action::PatchApp(PatchApp { app: named, patch }), None, deadline).await?))
+    Ok(stored_response(submit_action(&app, Action::PatchApp(PatchApp { app: named, patch }), None, deadline).await?))
 }
 
 /// Deletes an application with its endpoints and messages.
@@ -315,9 +319,9 @@ pub async fn patch_app(
 )]
 pub async fn delete_app(
     State(app): State<App>,
-    Owner(named): Owner,
+    ResourceOwner(named): ResourceOwner,
     Deadline(deadline): Deadline,
 ) -> Result<StatusCode, Problem> {
-    change::<()>(&app, Action::DeleteApp { app: named }, None, deadline).await?;
+    submit_action::<()>(&app, Action::DeleteApp { app: named }, None, deadline).await?;
     Ok(StatusCode::NO_CONTENT)
 }

@@ -7,25 +7,25 @@ use onceward_http::problem::Problem;
 use tokio::time::Instant;
 use url::Url;
 
-use super::page::Parameters;
+use super::page::QueryParameters;
 use crate::App;
 
 /// The number of applications whose endpoints are read concurrently.
-const AT_ONCE: usize = 8;
+const CONCURRENT_READS: usize = 8;
 /// The host of Svix Play, Svix's service for testing webhooks.
 const PLAY_HOST: &str = "play.svix.com";
 
 /// The `exclude_apps_with_…` filters of the list of applications.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub struct Excluded {
+pub struct AppExclusions {
     without_endpoints: bool,
     only_disabled: bool,
     only_play: bool,
 }
 
-impl Excluded {
-    pub fn read(parameters: &mut Parameters) -> Excluded {
-        Excluded {
+impl AppExclusions {
+    pub fn read(parameters: &mut QueryParameters) -> AppExclusions {
+        AppExclusions {
             without_endpoints: parameters.flag("exclude_apps_with_no_endpoints", false),
             only_disabled: parameters.flag("exclude_apps_with_disabled_endpoints", false),
             only_play: parameters.flag("exclude_apps_with_svix_play_endpoints", false),
@@ -33,14 +33,14 @@ impl Excluded {
     }
 
     /// Returns, for each application, whether the filters exclude it.
-    pub async fn among(self, app: &App, ids: Vec<AppId>, deadline: Instant) -> Result<Vec<bool>, Problem> {
-        if self == Excluded::default() {
+    pub async fn evaluate(self, app: &App, ids: Vec<AppId>, deadline: Instant) -> Result<Vec<bool>, Problem> {
+        if self == AppExclusions::default() {
             return Ok(vec![false; ids.len()]);
         }
-        stream::iter(ids).map(|id| self.has(app, id, deadline)).buffered(AT_ONCE).try_collect().await
+        stream::iter(ids).map(|id| self.excludes(app, id, deadline)).buffered(CONCURRENT_READS).try_collect().await
     }
 
-    async fn has(mut self, app: &App, id: AppId, deadline: Instant) -> Result<bool, Problem> {
+    async fn excludes(mut self, app: &App, id: AppId, deadline: Instant) -> Result<bool, Problem> {
         let mut page = PageIn { cursor: None, backwards: false, descending: false, limit: PAGE_DEFAULT };
         loop {
             let query = WebhookQuery::Endpoints { app: AppRef::Id(id), page };
@@ -52,7 +52,7 @@ impl Excluded {
                 return Ok(self.without_endpoints);
             }
             self.only_disabled &= found.items.iter().all(|endpoint| endpoint.spec.disabled);
-            self.only_play &= found.items.iter().all(|endpoint| is_play(&endpoint.spec));
+            self.only_play &= found.items.iter().all(|endpoint| is_svix_play(&endpoint.spec));
             let is_excluded = self.only_disabled || self.only_play;
             if found.done || !is_excluded {
                 return Ok(is_excluded);
@@ -62,6 +62,6 @@ impl Excluded {
     }
 }
 
-fn is_play(endpoint: &EndpointSpec) -> bool {
+fn is_svix_play(endpoint: &EndpointSpec) -> bool {
     Url::parse(&endpoint.url).is_ok_and(|url| url.host_str() == Some(PLAY_HOST))
 }

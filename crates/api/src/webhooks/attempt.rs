@@ -17,21 +17,21 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::{
-    call::{At, Call, Owner, change, query_page, run_query},
-    delivery::Status,
-    described::{
-        AppPath, EndpointPath, ExpandedStatusesQuery, Invalid, InvalidOrMismatch, IteratorQuery, LimitQuery,
-        MessagePath, NoEndpoint, RepeatWithKey,
-    },
+    delivery::SvixStatus,
     fields::{STATUS_CODE_CLASS_ALLOWED, status_code_class},
     message,
     message::MessageOut,
-    page::{ListBody, Parameters, number},
+    openapi_types::{
+        AppPath, EndpointPath, ExpandedStatusesQuery, Invalid, InvalidOrMismatch, IteratorQuery, LimitQuery,
+        MessagePath, NoEndpoint, RepeatWithKey,
+    },
+    page::{ListBody, QueryParameters, number},
+    request::{PathParam, ResourceOwner, WriteRequest, query_page, run_query, submit_action},
 };
 use crate::{App, instant::Instant};
 
 /// The number of messages that are read concurrently for `with_msg`.
-const AT_ONCE: usize = 16;
+const CONCURRENT_READS: usize = 16;
 
 /// An attempt to deliver a message. Its status is `fail` whether or not another attempt follows. The delivery says when
 /// the next one is due.
@@ -62,8 +62,8 @@ pub struct AttemptOut {
 
 fn out(attempt: AttemptView, with_content: bool) -> AttemptOut {
     let status = match attempt.status {
-        AttemptStatus::Succeeded => Status::SUCCESS,
-        AttemptStatus::Retrying | AttemptStatus::Failed => Status::FAIL,
+        AttemptStatus::Succeeded => SvixStatus::SUCCESS,
+        AttemptStatus::Retrying | AttemptStatus::Failed => SvixStatus::FAIL,
     };
     AttemptOut {
         id: attempt.id.to_string(),
@@ -76,28 +76,28 @@ fn out(attempt: AttemptView, with_content: bool) -> AttemptOut {
         status: status.number,
         status_text: status.text,
         trigger_type: attempt.is_asked.into(),
-        timestamp: Instant::of_wall_ms(attempt.answer.started_wall_ms),
+        timestamp: Instant::from_wall_ms(attempt.answer.started_wall_ms),
         msg: None,
     }
 }
 
 /// The query parameters of a request to list attempts.
-struct ListQuery {
+struct AttemptListQuery {
     page: PageIn,
     filter: AttemptFilter,
     with_content: bool,
     with_msg: bool,
     /// Whether the requested status is one that no attempt ever has, so that the list is empty.
-    never: bool,
+    matches_nothing: bool,
 }
 
-fn list_query(mut parameters: Parameters, endpoint: Option<EndpointRef>) -> Result<ListQuery, Problem> {
+fn list_query(mut parameters: QueryParameters, endpoint: Option<EndpointRef>) -> Result<AttemptListQuery, Problem> {
     let page = parameters.page(true, |text| DeliveryAttemptId::parse(text).map(|id| id.0));
     let status = parameters.parsed("status", "0, 1, 2, 3 or 4", |value| number(value).filter(|status| *status <= 4));
     let class = parameters
         .parsed("status_code_class", STATUS_CODE_CLASS_ALLOWED, |value| status_code_class(number(value)?.into()));
     let filter = AttemptFilter {
-        message: parameters.messages(),
+        message: parameters.message_filter(),
         status: match status {
             Some(0) => Some(AttemptStatus::Succeeded),
             Some(2) => Some(AttemptStatus::Failed),
@@ -109,21 +109,21 @@ fn list_query(mut parameters: Parameters, endpoint: Option<EndpointRef>) -> Resu
     let with_content = parameters.flag("with_content", true);
     let with_msg = parameters.flag("with_msg", false);
     parameters.expanded_statuses();
-    let never = matches!(status, Some(1 | 3 | 4));
-    parameters.finish(ListQuery { page, filter, with_content, with_msg, never })
+    let matches_nothing = matches!(status, Some(1 | 3 | 4));
+    parameters.finish(AttemptListQuery { page, filter, with_content, with_msg, matches_nothing })
 }
 
 async fn list(
     app: &App,
     query: impl Fn(AttemptFilter, PageIn) -> WebhookQuery,
-    list: ListQuery,
+    list: AttemptListQuery,
     deadline: Deadline,
 ) -> Result<Json<ListBody<AttemptOut>>, Problem> {
     let Deadline(deadline) = deadline;
     let query = |page| query(list.filter.clone(), page);
     let owner = query(list.page).app().cloned().filter(|_| list.with_msg);
     let mut found: Page<AttemptView> = query_page(app, list.page, query, deadline).await?;
-    if list.never {
+    if list.matches_nothing {
         found = Page { items: Vec::new(), done: true, cursor: None };
     }
     let messages = match owner {
@@ -152,7 +152,8 @@ async fn messages(
         let query = WebhookQuery::Message { app: owner.clone(), message: MessageRef::Id(id), with_payload: false };
         app.service.webhook_query(query, deadline)
     };
-    let answers: Vec<WebhookAnswer> = stream::iter(ids).map(read).buffer_unordered(AT_ONCE).try_collect().await?;
+    let answers: Vec<WebhookAnswer> =
+        stream::iter(ids).map(read).buffer_unordered(CONCURRENT_READS).try_collect().await?;
     let found = answers.into_iter().filter_map(|answer| match answer {
         WebhookAnswer::Message(found) => Some((found.id, message::out(found, false))),
         _ => None,
@@ -190,10 +191,10 @@ async fn messages(
 )]
 pub async fn list_attempts_of_message(
     State(app): State<App>,
-    Owner(owner): Owner,
-    At(message): At<MessageRef>,
+    ResourceOwner(owner): ResourceOwner,
+    PathParam(message): PathParam<MessageRef>,
     deadline: Deadline,
-    mut parameters: Parameters,
+    mut parameters: QueryParameters,
 ) -> Result<Json<ListBody<AttemptOut>>, Problem> {
     let endpoint = parameters.parsed("endpoint_id", "an endpoint's id or uid", |value| EndpointRef::parse(value).ok());
     let query =
@@ -230,10 +231,10 @@ pub async fn list_attempts_of_message(
 )]
 pub async fn list_attempts_of_endpoint(
     State(app): State<App>,
-    Owner(owner): Owner,
-    At(endpoint): At<EndpointRef>,
+    ResourceOwner(owner): ResourceOwner,
+    PathParam(endpoint): PathParam<EndpointRef>,
     deadline: Deadline,
-    parameters: Parameters,
+    parameters: QueryParameters,
 ) -> Result<Json<ListBody<AttemptOut>>, Problem> {
     let query = |filter, page| WebhookQuery::AttemptsOfEndpoint {
         app: owner.clone(),
@@ -261,9 +262,9 @@ pub async fn list_attempts_of_endpoint(
 )]
 pub async fn get_attempt(
     State(app): State<App>,
-    Owner(owner): Owner,
-    At(message): At<MessageRef>,
-    At(attempt): At<DeliveryAttemptId>,
+    ResourceOwner(owner): ResourceOwner,
+    PathParam(message): PathParam<MessageRef>,
+    PathParam(attempt): PathParam<DeliveryAttemptId>,
     Deadline(deadline): Deadline,
 ) -> Result<Json<AttemptOut>, Problem> {
     let found = run_query(&app, WebhookQuery::Attempt { app: owner, message, attempt }, deadline).await?;
@@ -297,15 +298,15 @@ pub async fn get_attempt(
 )]
 pub async fn resend(
     State(app): State<App>,
-    owner: Owner,
-    At(message): At<MessageRef>,
-    At(endpoint): At<EndpointRef>,
+    owner: ResourceOwner,
+    PathParam(message): PathParam<MessageRef>,
+    PathParam(endpoint): PathParam<EndpointRef>,
     Deadline(deadline): Deadline,
-    call: Call,
+    call: WriteRequest,
 ) -> Result<(StatusCode, Json<EmptyOut>), Problem> {
     let request = call.request(owner.scope());
     let resend = Resend { app: owner.0, message, endpoint };
-    change::<()>(&app, Action::Resend(resend), request, deadline).await?;
+    submit_action::<()>(&app, Action::Resend(resend), request, deadline).await?;
     Ok((StatusCode::ACCEPTED, Json(EmptyOut {})))
 }
 
@@ -327,12 +328,12 @@ pub async fn resend(
 )]
 pub async fn skip(
     State(app): State<App>,
-    Owner(owner): Owner,
-    At(message): At<MessageRef>,
-    At(endpoint): At<EndpointRef>,
+    ResourceOwner(owner): ResourceOwner,
+    PathParam(message): PathParam<MessageRef>,
+    PathParam(endpoint): PathParam<EndpointRef>,
     Deadline(deadline): Deadline,
 ) -> Result<StatusCode, Problem> {
-    change::<()>(&app, Action::Skip(Skip { app: owner, message, endpoint }), None, deadline).await?;
+    submit_action::<()>(&app, Action::Skip(Skip { app: owner, message, endpoint }), None, deadline).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -359,12 +360,12 @@ pub struct EmptyOut {}
 )]
 pub async fn expunge_attempt(
     State(app): State<App>,
-    Owner(owner): Owner,
-    At(message): At<MessageRef>,
-    At(attempt): At<DeliveryAttemptId>,
+    ResourceOwner(owner): ResourceOwner,
+    PathParam(message): PathParam<MessageRef>,
+    PathParam(attempt): PathParam<DeliveryAttemptId>,
     Deadline(deadline): Deadline,
 ) -> Result<StatusCode, Problem> {
     let expunge = ExpungeAttempt { app: owner, message, attempt };
-    change::<()>(&app, Action::ExpungeAttempt(expunge), None, deadline).await?;
+    submit_action::<()>(&app, Action::ExpungeAttempt(expunge), None, deadline).await?;
     Ok(StatusCode::NO_CONTENT)
 }

@@ -25,12 +25,12 @@ pub fn seal_headers(app: &App, headers: BTreeMap<String, String>) -> Headers {
 }
 
 pub fn open_header(app: &App, value: &Sealed) -> Result<String, Problem> {
-    let value = app.vault.open(Use::Header, value).map_err(unreadable)?;
+    let value = app.vault.open(Use::Header, value).map_err(decryption_problem)?;
     Ok(String::from_utf8_lossy(&value).into_owned())
 }
 
 pub fn open_client_secret(app: &App, value: &Sealed) -> Result<Bytes, Problem> {
-    app.vault.open(Use::ClientSecret, value).map_err(unreadable)
+    app.vault.open(Use::ClientSecret, value).map_err(decryption_problem)
 }
 
 pub fn seal_secret(app: &App, SigningKey { kind, key }: &SigningKey) -> Secret {
@@ -38,11 +38,11 @@ pub fn seal_secret(app: &App, SigningKey { kind, key }: &SigningKey) -> Secret {
 }
 
 pub fn open_secret(app: &App, secret: &Secret) -> Result<SigningKey, Problem> {
-    let key = app.vault.open(Use::Signing, secret.key()).map_err(unreadable)?;
+    let key = app.vault.open(Use::Signing, secret.key()).map_err(decryption_problem)?;
     Ok(SigningKey { kind: secret.kind(), key })
 }
 
-fn unreadable(why: VaultError) -> Problem {
+fn decryption_problem(why: VaultError) -> Problem {
     error!(%why, "a confidential value can't be decrypted");
     Problem::unavailable("this node can't decrypt it: its webhooks.keys differ from those of another node")
 }

@@ -15,7 +15,7 @@ use crate::App;
 pub const CONFLICT: &str =
     "would give the endpoint both credentials in its URL and an Authorization header; only one of them can be sent";
 
-pub fn refused(field: &str) -> Problem {
+pub fn conflict_problem(field: &str) -> Problem {
     unprocessable(RequestPart::Body, field, CONFLICT)
 }
 
@@ -34,7 +34,7 @@ pub async fn check_url(
     if has_authorization(headers.keys())
         && stored_url(app, (owner, endpoint), deadline).await?.is_some_and(|stored| stored != url)
     {
-        return Err(refused("url"));
+        return Err(conflict_problem("url"));
     }
     Ok(())
 }
@@ -47,7 +47,7 @@ pub async fn check_headers(
     deadline: Instant,
 ) -> Result<(), Problem> {
     if has_authorization(names) && stored_url(app, of, deadline).await?.is_some_and(|url| has_credentials(&url)) {
-        return Err(refused("headers"));
+        return Err(conflict_problem("headers"));
     }
     Ok(())
 }

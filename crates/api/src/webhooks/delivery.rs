@@ -7,36 +7,36 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::{
-    call::{At, Owner, run_query},
-    described::{AppPath, Invalid, IteratorQuery, LimitQuery, MessagePath},
     endpoint::{EndpointCommonOut, common},
-    page::{ListBody, Parameters},
+    openapi_types::{AppPath, Invalid, IteratorQuery, LimitQuery, MessagePath},
+    page::{ListBody, QueryParameters},
+    request::{PathParam, ResourceOwner, run_query},
 };
 use crate::{App, instant::Instant};
 
 /// The status of a delivery or an attempt, with Svix's number and name for it.
-pub struct Status {
+pub struct SvixStatus {
     pub number: u8,
     pub text: &'static str,
 }
 
-impl Status {
-    pub const SUCCESS: Status = Status { number: 0, text: "success" };
-    pub const FAIL: Status = Status { number: 2, text: "fail" };
+impl SvixStatus {
+    pub const SUCCESS: SvixStatus = SvixStatus { number: 0, text: "success" };
+    pub const FAIL: SvixStatus = SvixStatus { number: 2, text: "fail" };
     /// The delivery is blocked by something other than its retry schedule.
-    pub const PENDING: Status = Status { number: 1, text: "pending" };
+    pub const PENDING: SvixStatus = SvixStatus { number: 1, text: "pending" };
     /// The delivery has a scheduled attempt.
-    pub const SENDING: Status = Status { number: 3, text: "sending" };
+    pub const SENDING: SvixStatus = SvixStatus { number: 3, text: "sending" };
 
     /// Converts a delivery's status. A pending delivery has a next attempt unless its endpoint is disabled or other
     /// deliveries come first.
-    pub fn of(status: DeliveryStatus, next_attempt_wall_ms: Option<u64>) -> Status {
+    pub fn from_delivery(status: DeliveryStatus, next_attempt_wall_ms: Option<u64>) -> SvixStatus {
         match status {
-            DeliveryStatus::Succeeded => Status::SUCCESS,
-            DeliveryStatus::Pending if next_attempt_wall_ms.is_some() => Status::SENDING,
-            DeliveryStatus::Pending | DeliveryStatus::Offered => Status::PENDING,
+            DeliveryStatus::Succeeded => SvixStatus::SUCCESS,
+            DeliveryStatus::Pending if next_attempt_wall_ms.is_some() => SvixStatus::SENDING,
+            DeliveryStatus::Pending | DeliveryStatus::Offered => SvixStatus::PENDING,
             // There will be no further automatic attempt.
-            DeliveryStatus::Failed | DeliveryStatus::Withheld => Status::FAIL,
+            DeliveryStatus::Failed | DeliveryStatus::Withheld => SvixStatus::FAIL,
         }
     }
 }
@@ -63,12 +63,12 @@ pub struct DeliveryOut {
 /// Converts a delivery to its API representation. Returns `None` if its endpoint was deleted so long ago that nothing
 /// is known about it.
 fn out(delivery: DeliveryView) -> Option<DeliveryOut> {
-    let status = Status::of(delivery.status, delivery.next_attempt_wall_ms);
+    let status = SvixStatus::from_delivery(delivery.status, delivery.next_attempt_wall_ms);
     Some(DeliveryOut {
         id: delivery.endpoint_id.to_string(),
         status: status.number,
         status_text: status.text,
-        next_attempt: delivery.next_attempt_wall_ms.map(Instant::of_wall_ms),
+        next_attempt: delivery.next_attempt_wall_ms.map(Instant::from_wall_ms),
         blocking: delivery.blocks,
         common: common(delivery.endpoint?),
     })
@@ -91,10 +91,10 @@ fn out(delivery: DeliveryView) -> Option<DeliveryOut> {
 )]
 pub async fn list_deliveries(
     State(app): State<App>,
-    Owner(owner): Owner,
-    At(message): At<MessageRef>,
+    ResourceOwner(owner): ResourceOwner,
+    PathParam(message): PathParam<MessageRef>,
     Deadline(deadline): Deadline,
-    mut parameters: Parameters,
+    mut parameters: QueryParameters,
 ) -> Result<Json<ListBody<DeliveryOut>>, Problem> {
     let page = parameters.page(false, |text| EndpointId::parse(text).map(|id| id.0));
     let page = parameters.finish(page)?;

@@ -32,16 +32,15 @@ use tokio::time::timeout;
 use url::Url;
 use utoipa::ToSchema;
 
-use self::warnings::Write;
+use self::warnings::WriteKind;
 use super::{
-    call::{At, Call, Owner, Segment, change, run_query},
     confidential::{seal_headers, seal_password, seal_secret},
-    credentials,
-    described::{AppPath, EndpointPath, Invalid, IteratorQuery, LimitQuery, NoApp, NoEndpoint, RepeatWithKey},
-    fields,
-    fields::{Describes, HeadersIn, MetadataIn, Removable, SetIn, removable},
+    credentials, fields,
+    fields::{BodyKind, HeadersIn, MetadataIn, Removable, SetIn, removable},
+    openapi_types::{AppPath, EndpointPath, Invalid, IteratorQuery, LimitQuery, NoApp, NoEndpoint, RepeatWithKey},
     options::{self, OAuthBody, OptionsIn, OptionsOut},
-    page::{ListBody, Parameters},
+    page::{ListBody, QueryParameters},
+    request::{FromPathParam, PathParam, ResourceOwner, WriteRequest, run_query, submit_action},
     second_signature::{self, SecondSignatureBody},
     secret, unprocessable,
 };
@@ -143,7 +142,7 @@ object!(EndpointBody {
 
 /// A complete endpoint, as parsed from a request body. Its URL has not passed the URL guard yet, and may contain a
 /// password.
-pub struct Described {
+pub struct ParsedEndpoint {
     pub uid: Option<Name>,
     pub spec: EndpointSpec,
     pub headers: BTreeMap<String, String>,
@@ -152,9 +151,9 @@ pub struct Described {
 
 /// Parses and normalizes a URL: `HTTP://Example.com:80` becomes `http://example.com/`. Text that isn't a URL, or has
 /// spaces or control characters, is left unchanged for the URL guard to reject.
-pub(super) fn url(validator: &mut Validator, field: Field<String>, path: &str, describes: Describes) -> Option<String> {
+pub(super) fn url(validator: &mut Validator, field: Field<String>, path: &str, body_kind: BodyKind) -> Option<String> {
     const ALLOWED: &str = "a URL of 1 to 2048 bytes";
-    let text = describes.needed(field, |field| validator.text(field, || path.to_owned(), URL_BYTES_MAX, ALLOWED))?;
+    let text = body_kind.required(field, |field| validator.text(field, || path.to_owned(), URL_BYTES_MAX, ALLOWED))?;
     let is_clean = !text.contains(|char: char| char.is_control() || char.is_whitespace());
     let normal = Url::parse(&text).ok().filter(|_| is_clean).map_or(text, String::from);
     if normal.len() > URL_BYTES_MAX {
@@ -165,10 +164,10 @@ pub(super) fn url(validator: &mut Validator, field: Field<String>, path: &str, d
 }
 
 /// Parses the fields of an endpoint, except the URL and those that only POST accepts.
-fn read(validator: &mut Validator, body: &mut EndpointBody, describes: Describes) -> EndpointPatch {
+fn read(validator: &mut Validator, body: &mut EndpointBody, body_kind: BodyKind) -> EndpointPatch {
     let take = std::mem::take::<Field<String>>;
     let version = std::mem::take(&mut body.version);
-    describes.kept(version, |field| {
+    body_kind.optional(version, |field| {
         validator.number(field, || "version".to_owned(), 1..=u64::from(u16::MAX), "a whole number from 1 to 65535")
     });
     let description =
@@ -189,22 +188,22 @@ fn read(validator: &mut Validator, body: &mut EndpointBody, describes: Describes
         uid: removable(take(&mut body.uid), |field| fields::uid(validator, field, "uid")),
         url: None,
         password: None,
-        description: describes.kept(take(&mut body.description), |field| description(validator, field)),
+        description: body_kind.optional(take(&mut body.description), |field| description(validator, field)),
         rate_limit: fields::throttle(
             validator,
             std::mem::take(&mut body.throttle_rate),
             std::mem::take(&mut body.rate_limit),
             "",
         ),
-        disabled: describes.kept(std::mem::take(&mut body.disabled), |field| flag(validator, field)),
+        disabled: body_kind.optional(std::mem::take(&mut body.disabled), |field| flag(validator, field)),
         event_types: event_types(
             validator,
             std::mem::take(&mut body.event_types),
             std::mem::take(&mut body.filter_types),
         ),
         channels: removable(std::mem::take(&mut body.channels), |field| channels(validator, field)),
-        metadata: describes.kept(std::mem::take(&mut body.metadata), |field| metadata(validator, field)),
-        ordering: describes.kept(take(&mut body.ordering), |field| ordering(validator, field)),
+        metadata: body_kind.optional(std::mem::take(&mut body.metadata), |field| metadata(validator, field)),
+        ordering: body_kind.optional(take(&mut body.ordering), |field| ordering(validator, field)),
         retry_schedule_s: removable(std::mem::take(&mut body.retry_schedule), |field| retry_delays(validator, field)),
         options: options::read(validator, options),
     }
@@ -224,7 +223,7 @@ fn ordering(validator: &mut Validator, field: Field<String>) -> Option<Ordering>
 pub(crate) const ORDERINGS: [(&str, Ordering); 3] =
     [("best_effort", Ordering::BestEffort), ("fifo", Ordering::Fifo), ("fifo_by_key", Ordering::FifoByKey)];
 
-pub fn name_of(ordering: Ordering) -> &'static str {
+pub fn ordering_name(ordering: Ordering) -> &'static str {
     ORDERINGS.into_iter().find(|(_, named)| *named == ordering).map_or("", |(name, _)| name)
 }
 
@@ -246,26 +245,26 @@ fn event_types(
 }
 
 /// Parses and validates the body of `POST` and `PUT`.
-pub fn parse(body: &[u8]) -> Result<Described, Problem> {
-    parse_keeping(body, None)
+pub fn parse(body: &[u8]) -> Result<ParsedEndpoint, Problem> {
+    parse_with_existing(body, None)
 }
 
 /// Parses a complete endpoint. Omitted fields that Svix's API doesn't have are taken from `existing`.
-fn parse_keeping(body: &[u8], kept: Option<&EndpointSpec>) -> Result<Described, Problem> {
+fn parse_with_existing(body: &[u8], existing: Option<&EndpointSpec>) -> Result<ParsedEndpoint, Problem> {
     const _: () = assert!(URL_BYTES_MAX == 2_048 && FILTER_MAX == 100 && ENDPOINT_CHANNELS_MAX == 10);
     let mut validator = Validator::default();
     let mut body: EndpointBody = read_tolerantly(body, &mut validator)?;
-    let polled = Describes::Whole.kept(std::mem::take(&mut body.polling), |field| {
+    let polled = BodyKind::Whole.optional(std::mem::take(&mut body.polling), |field| {
         validator.required(field, || "polling".to_owned(), "true or false")
     });
-    let polled = polled.unwrap_or(kept.is_some_and(|kept| kept.polled));
+    let polled = polled.unwrap_or(existing.is_some_and(|existing| existing.polled));
     let given = std::mem::take(&mut body.url);
-    let url = if polled { Some(String::new()) } else { url(&mut validator, given, "url", Describes::Whole) };
-    let read = read(&mut validator, &mut body, Describes::Whole);
-    let headers = Describes::Whole.kept(body.headers, |field| fields::headers(&mut validator, field, "headers"));
+    let url = if polled { Some(String::new()) } else { url(&mut validator, given, "url", BodyKind::Whole) };
+    let read = read(&mut validator, &mut body, BodyKind::Whole);
+    let headers = BodyKind::Whole.optional(body.headers, |field| fields::headers(&mut validator, field, "headers"));
     check_credentials(&mut validator, url.as_deref(), headers.iter().flat_map(BTreeMap::keys));
-    let secret = Describes::Whole.kept(body.secret, |field| secret::read(&mut validator, field, "secret"));
-    let described = url.map(|url| Described {
+    let secret = BodyKind::Whole.optional(body.secret, |field| secret::read(&mut validator, field, "secret"));
+    let parsed = url.map(|url| ParsedEndpoint {
         uid: read.uid.flatten(),
         spec: EndpointSpec {
             url,
@@ -276,23 +275,23 @@ fn parse_keeping(body: &[u8], kept: Option<&EndpointSpec>) -> Result<Described, 
             event_types: read.event_types.flatten(),
             channels: read.channels.flatten(),
             metadata: read.metadata.unwrap_or_default(),
-            ordering: read.ordering.or(kept.map(|kept| kept.ordering)).unwrap_or_default(),
-            retry_schedule_s: read.retry_schedule_s.unwrap_or_else(|| kept?.retry_schedule_s.clone()),
+            ordering: read.ordering.or(existing.map(|existing| existing.ordering)).unwrap_or_default(),
+            retry_schedule_s: read.retry_schedule_s.unwrap_or_else(|| existing?.retry_schedule_s.clone()),
             polled,
-            options: read.options.over(kept.map(|kept| kept.options.clone()).unwrap_or_default()),
+            options: read.options.over(existing.map(|existing| existing.options.clone()).unwrap_or_default()),
         },
         headers: headers.unwrap_or_default(),
         secret,
     });
-    validator.finish(described)
+    validator.finish(parsed)
 }
 
 /// Parses and validates the body of `PATCH`.
 pub fn parse_patch(body: &[u8]) -> Result<EndpointPatch, Problem> {
     let mut validator = Validator::default();
     let mut body: EndpointBody = read_tolerantly(body, &mut validator)?;
-    let url = url(&mut validator, std::mem::take(&mut body.url), "url", Describes::Change);
-    let patch = read(&mut validator, &mut body, Describes::Change);
+    let url = url(&mut validator, std::mem::take(&mut body.url), "url", BodyKind::Change);
+    let patch = read(&mut validator, &mut body, BodyKind::Change);
     if let Field::Given(headers) = body.headers {
         check_credentials(&mut validator, url.as_deref(), headers.all().iter().flatten().map(|(name, _)| name));
     }
@@ -307,17 +306,22 @@ fn check_credentials<'n>(validator: &mut Validator, url: Option<&str>, headers: 
 
 /// Checks that webhooks may be sent to this URL. If the DNS lookup is slow, the URL is accepted, to leave time for
 /// storing the endpoint. The address is checked again before each connection anyway.
-pub(super) async fn vet(app: &App, url: &str, path: &str, deadline: tokio::time::Instant) -> Result<(), Problem> {
+pub(super) async fn check_url_allowed(
+    app: &App,
+    url: &str,
+    path: &str,
+    deadline: tokio::time::Instant,
+) -> Result<(), Problem> {
     let wait_max = deadline.saturating_duration_since(tokio::time::Instant::now()) / 4;
-    let judged = timeout(wait_max, app.url_guard.vet(url)).await;
-    judged.unwrap_or(Ok(())).map_err(|reason| unprocessable(RequestPart::Body, path, reason))
+    let checked = timeout(wait_max, app.url_guard.check(url)).await;
+    checked.unwrap_or(Ok(())).map_err(|reason| unprocessable(RequestPart::Body, path, reason))
 }
 
 /// Rejects unknown event types if `webhooks.strict_event_types` is set, because a misspelled type would never match a
 /// message.
 async fn check_types(
     app: &App,
-    owner: &Owner,
+    owner: &ResourceOwner,
     types: Option<&BTreeSet<Name>>,
     deadline: tokio::time::Instant,
 ) -> Result<(), Problem> {
@@ -395,20 +399,20 @@ pub(super) fn common(endpoint: EndpointView) -> EndpointCommonOut {
         filter_types: event_types.clone(),
         event_types,
         channels: endpoint.spec.channels.map(|channels| channels.into_iter().collect()),
-        ordering: name_of(endpoint.spec.ordering),
+        ordering: ordering_name(endpoint.spec.ordering),
         retry_schedule_seconds: endpoint.spec.retry_schedule_s,
         polling: endpoint.spec.polled,
-        created_at: Instant::of_wall_ms(endpoint.created_wall_ms),
-        updated_at: Instant::of_wall_ms(endpoint.updated_wall_ms),
+        created_at: Instant::from_wall_ms(endpoint.created_wall_ms),
+        updated_at: Instant::from_wall_ms(endpoint.updated_wall_ms),
     }
 }
 
-fn names_second_signature(body: &[u8]) -> Result<bool, Problem> {
+fn has_second_signature_field(body: &[u8]) -> Result<bool, Problem> {
     Ok(!matches!(read_tolerantly::<EndpointBody>(body, &mut Validator::default())?.second_signature, Field::Absent))
 }
 
 fn check_permissions(caller: &Caller, body: &[u8]) -> Result<(), Problem> {
-    if caller.portal_token().is_some() && names_second_signature(body)? {
+    if caller.portal_token().is_some() && has_second_signature_field(body)? {
         return Err(Problem::new(Code::Forbidden, "a portal's token can't change secondSignature"));
     }
     Ok(())
@@ -425,7 +429,7 @@ fn out(caller: &Caller, mut endpoint: EndpointView) -> EndpointOut {
     }
 }
 
-fn stored(caller: &Caller, (endpoint, created): (EndpointView, bool), warnings: Vec<String>) -> Response {
+fn stored_response(caller: &Caller, (endpoint, created): (EndpointView, bool), warnings: Vec<String>) -> Response {
     let status = if created { StatusCode::CREATED } else { StatusCode::OK };
     (status, Json(EndpointOut { warnings, ..out(caller, endpoint) })).into_response()
 }
@@ -449,9 +453,9 @@ fn stored(caller: &Caller, (endpoint, created): (EndpointView, bool), warnings: 
 pub async fn list_endpoints(
     State(app): State<App>,
     caller: Caller,
-    Owner(owner): Owner,
+    ResourceOwner(owner): ResourceOwner,
     Deadline(deadline): Deadline,
-    mut parameters: Parameters,
+    mut parameters: QueryParameters,
 ) -> Result<Json<ListBody<EndpointOut>>, Problem> {
     let descending = parameters.descending(true);
     let page = parameters.page(descending, |text| EndpointId::parse(text).map(|id| id.0));
@@ -488,39 +492,40 @@ pub async fn list_endpoints(
 pub async fn create_endpoint(
     State(app): State<App>,
     caller: Caller,
-    owner: Owner,
+    owner: ResourceOwner,
     Deadline(deadline): Deadline,
-    call: Call,
+    call: WriteRequest,
 ) -> Result<Response, Problem> {
     check_permissions(&caller, &call.body)?;
-    let described = parse(&call.body)?;
+    let parsed = parse(&call.body)?;
     let request = call.request(owner.scope());
-    let made = create(&app, Owner(owner.0.clone()), described, request, deadline).await?;
-    let warnings = warnings::of_write(&app, &owner.0, (Write::Post, &call.body), &made.0.spec, deadline).await;
-    Ok(stored(&caller, made, warnings))
+    let result = create(&app, ResourceOwner(owner.0.clone()), parsed, request, deadline).await?;
+    let warnings =
+        warnings::write_warnings(&app, &owner.0, (WriteKind::Post, &call.body), &result.0.spec, deadline).await;
+    Ok(stored_response(&caller, result, warnings))
 }
 
 /// Validates and stores a new endpoint.
 pub async fn create(
     app: &App,
-    owner: Owner,
-    Described { uid, mut spec, headers, secret }: Described,
+    owner: ResourceOwner,
+    ParsedEndpoint { uid, mut spec, headers, secret }: ParsedEndpoint,
     request: Option<RequestKey>,
     deadline: tokio::time::Instant,
 ) -> Result<(EndpointView, bool), Problem> {
     prepare(app, &owner, &mut spec, deadline).await?;
-    let (headers, secret) = (seal_headers(app, headers), seal_secret(app, &secret.unwrap_or_else(secret::draw)));
+    let (headers, secret) = (seal_headers(app, headers), seal_secret(app, &secret.unwrap_or_else(secret::generate)));
     let retention_us = app.webhooks.retention_us();
     let create = CreateEndpoint { app: owner.0, uid, spec, headers, secret, retention_us };
-    let made: (EndpointView, bool) = change(app, Action::CreateEndpoint(create), request, deadline).await?;
-    audit::about("endpoint", made.0.id);
-    Ok(made)
+    let result: (EndpointView, bool) = submit_action(app, Action::CreateEndpoint(create), request, deadline).await?;
+    audit::about("endpoint", result.0.id);
+    Ok(result)
 }
 
 /// Prepares an endpoint for storing: runs the checks that need the network, and encrypts its password.
 pub async fn prepare(
     app: &App,
-    owner: &Owner,
+    owner: &ResourceOwner,
     spec: &mut EndpointSpec,
     deadline: tokio::time::Instant,
 ) -> Result<(), Problem> {
@@ -533,7 +538,7 @@ pub async fn prepare(
         (spec.channels, spec.ordering) = (None, Ordering::BestEffort);
     }
     if !spec.polled {
-        vet(app, &spec.url, "url", deadline).await?;
+        check_url_allowed(app, &spec.url, "url", deadline).await?;
     }
     check_types(app, owner, spec.event_types.as_ref(), deadline).await?;
     spec.password = seal_password(app, &mut spec.url);
@@ -554,8 +559,8 @@ pub async fn prepare(
 pub async fn get_endpoint(
     State(app): State<App>,
     caller: Caller,
-    Owner(owner): Owner,
-    At(endpoint): At<EndpointRef>,
+    ResourceOwner(owner): ResourceOwner,
+    PathParam(endpoint): PathParam<EndpointRef>,
     Deadline(deadline): Deadline,
 ) -> Result<Json<EndpointOut>, Problem> {
     Ok(Json(out(&caller, run_query(&app, WebhookQuery::Endpoint { app: owner, endpoint }, deadline).await?)))
@@ -584,15 +589,16 @@ pub async fn get_endpoint(
 pub async fn put_endpoint(
     State(app): State<App>,
     caller: Caller,
-    owner: Owner,
-    At(endpoint): At<EndpointRef>,
+    owner: ResourceOwner,
+    PathParam(endpoint): PathParam<EndpointRef>,
     Deadline(deadline): Deadline,
-    call: Call,
+    call: WriteRequest,
 ) -> Result<Response, Problem> {
     check_permissions(&caller, &call.body)?;
     let query = WebhookQuery::Endpoint { app: owner.0.clone(), endpoint: endpoint.clone() };
-    let kept: Option<EndpointView> = call.kept(&app, query.clone(), deadline).await?;
-    let Described { uid, mut spec, secret, .. } = parse_keeping(&call.body, kept.as_ref().map(|kept| &kept.spec))?;
+    let existing: Option<EndpointView> = call.existing_for_svix_sdk(&app, query.clone(), deadline).await?;
+    let ParsedEndpoint { uid, mut spec, secret, .. } =
+        parse_with_existing(&call.body, existing.as_ref().map(|existing| &existing.spec))?;
     if let EndpointRef::Uid(named) = &endpoint
         && let Err(error) = Name::parse_uid(named.as_str())
     {
@@ -600,7 +606,7 @@ pub async fn put_endpoint(
     }
     prepare(&app, &owner, &mut spec, deadline).await?;
     credentials::check_url(&app, (&owner.0, &endpoint), &spec.url, deadline).await?;
-    let keeps_signature = !names_second_signature(&call.body)?;
+    let keeps_signature = !has_second_signature_field(&call.body)?;
     if (spec.polled || keeps_signature)
         && let WebhookAnswer::Endpoint(before) = app.service.webhook_query(query, deadline).await?
     {
@@ -613,12 +619,13 @@ pub async fn put_endpoint(
             spec.options.second_signature = before.spec.options.second_signature;
         }
     }
-    let (secret, retention_us) = (seal_secret(&app, &secret.unwrap_or_else(secret::draw)), app.webhooks.retention_us());
+    let (secret, retention_us) =
+        (seal_secret(&app, &secret.unwrap_or_else(secret::generate)), app.webhooks.retention_us());
     let put = PutEndpoint { app: owner.0.clone(), endpoint, uid, spec, secret, retention_us };
-    let made: (EndpointView, bool) = change(&app, Action::PutEndpoint(put), None, deadline).await?;
-    let write = if made.1 { Write::PutOfNew } else { Write::Change };
-    let warnings = warnings::of_write(&app, &owner.0, (write, &call.body), &made.0.spec, deadline).await;
-    Ok(stored(&caller, made, warnings))
+    let result: (EndpointView, bool) = submit_action(&app, Action::PutEndpoint(put), None, deadline).await?;
+    let write = if result.1 { WriteKind::PutOfNew } else { WriteKind::Change };
+    let warnings = warnings::write_warnings(&app, &owner.0, (write, &call.body), &result.0.spec, deadline).await;
+    Ok(stored_response(&caller, result, warnings))
 }
 
 /// Changes the given fields of an endpoint.
@@ -638,27 +645,28 @@ pub async fn put_endpoint(
 pub async fn patch_endpoint(
     State(app): State<App>,
     caller: Caller,
-    owner: Owner,
-    At(endpoint): At<EndpointRef>,
+    owner: ResourceOwner,
+    PathParam(endpoint): PathParam<EndpointRef>,
     Deadline(deadline): Deadline,
-    call: Call,
+    call: WriteRequest,
 ) -> Result<Response, Problem> {
     check_permissions(&caller, &call.body)?;
-    let made = patch(&app, Owner(owner.0.clone()), endpoint, parse_patch(&call.body)?, deadline).await?;
-    let warnings = warnings::of_write(&app, &owner.0, (Write::Change, &call.body), &made.0.spec, deadline).await;
-    Ok(stored(&caller, made, warnings))
+    let result = patch(&app, ResourceOwner(owner.0.clone()), endpoint, parse_patch(&call.body)?, deadline).await?;
+    let warnings =
+        warnings::write_warnings(&app, &owner.0, (WriteKind::Change, &call.body), &result.0.spec, deadline).await;
+    Ok(stored_response(&caller, result, warnings))
 }
 
 /// Validates and stores changes to an endpoint.
 pub async fn patch(
     app: &App,
-    owner: Owner,
+    owner: ResourceOwner,
     endpoint: EndpointRef,
     mut patch: EndpointPatch,
     deadline: tokio::time::Instant,
 ) -> Result<(EndpointView, bool), Problem> {
     if let Some(url) = &mut patch.url {
-        vet(app, url, "url", deadline).await?;
+        check_url_allowed(app, url, "url", deadline).await?;
         patch.password = seal_password(app, url);
         credentials::check_url(app, (&owner.0, &endpoint), url, deadline).await?;
     }
@@ -669,7 +677,7 @@ pub async fn patch(
         (patch.channels, patch.ordering) = (None, None);
     }
     let patch = PatchEndpoint { app: owner.0, endpoint, patch, retention_us: app.webhooks.retention_us() };
-    change(app, Action::PatchEndpoint(patch), None, deadline).await
+    submit_action(app, Action::PatchEndpoint(patch), None, deadline).await
 }
 
 /// Deletes an endpoint and its pending deliveries.
@@ -685,8 +693,8 @@ pub async fn patch(
 )]
 pub async fn delete_endpoint(
     State(app): State<App>,
-    Owner(owner): Owner,
-    At(endpoint): At<EndpointRef>,
+    ResourceOwner(owner): ResourceOwner,
+    PathParam(endpoint): PathParam<EndpointRef>,
     Deadline(deadline): Deadline,
 ) -> Result<StatusCode, Problem> {
     delete(&app, owner, endpoint, deadline).await?;
@@ -700,5 +708,5 @@ pub async fn delete(
     deadline: tokio::time::Instant,
 ) -> Result<(), Problem> {
     let delete = DeleteEndpoint { app: owner, endpoint, retention_us: app.webhooks.retention_us() };
-    change(app, Action::DeleteEndpoint(delete), None, deadline).await
+    submit_action(app, Action::DeleteEndpoint(delete), None, deadline).await
 }

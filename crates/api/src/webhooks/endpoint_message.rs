@@ -22,16 +22,16 @@ use tokio::time::Instant as Until;
 use utoipa::ToSchema;
 
 use super::{
-    call::{At, Call, Owner, change, query_page, run_query},
-    delivery::Status,
-    described::{
-        AppPath, EndpointPath, ExpandedStatusesQuery, Invalid, IteratorQuery, LimitQuery, NoEndpoint, RepeatWithKey,
-    },
+    delivery::SvixStatus,
     fields,
-    fields::Describes,
+    fields::BodyKind,
     message,
     message::MessageOut,
-    page::{ListBody, Parameters, days_ago_ms, number},
+    openapi_types::{
+        AppPath, EndpointPath, ExpandedStatusesQuery, Invalid, IteratorQuery, LimitQuery, NoEndpoint, RepeatWithKey,
+    },
+    page::{ListBody, QueryParameters, days_ago_ms, number},
+    request::{PathParam, ResourceOwner, WriteRequest, query_page, run_query, submit_action},
     token_renewal, unprocessable,
 };
 use crate::{App, instant::Instant, webhooks::schemas};
@@ -58,12 +58,12 @@ pub struct EndpointMessageOut {
 }
 
 fn out(found: EndpointMessageView, with_content: bool) -> EndpointMessageOut {
-    let status = Status::of(found.status, found.next_attempt_wall_ms);
+    let status = SvixStatus::from_delivery(found.status, found.next_attempt_wall_ms);
     EndpointMessageOut {
         message: message::out(found.message, with_content),
         status: status.number,
         status_text: status.text,
-        next_attempt: found.next_attempt_wall_ms.map(Instant::of_wall_ms),
+        next_attempt: found.next_attempt_wall_ms.map(Instant::from_wall_ms),
         blocking: found.blocks,
     }
 }
@@ -95,14 +95,14 @@ fn out(found: EndpointMessageView, with_content: bool) -> EndpointMessageOut {
 )]
 pub async fn list_endpoint_messages(
     State(app): State<App>,
-    Owner(owner): Owner,
-    At(endpoint): At<EndpointRef>,
+    ResourceOwner(owner): ResourceOwner,
+    PathParam(endpoint): PathParam<EndpointRef>,
     Deadline(deadline): Deadline,
-    mut parameters: Parameters,
+    mut parameters: QueryParameters,
 ) -> Result<Json<ListBody<EndpointMessageOut>>, Problem> {
     let page = parameters.page(true, |text| MessageId::parse(text).map(|id| id.0));
     let requested = parameters.parsed("status", "0, 1, 2 or 3", |value| number(value).filter(|status| *status <= 3));
-    let filter = parameters.messages();
+    let filter = parameters.message_filter();
     let with_payload = parameters.flag("with_content", true);
     parameters.expanded_statuses();
     let (filter, with_payload) = parameters.finish((filter, with_payload))?;
@@ -120,7 +120,7 @@ pub async fn list_endpoint_messages(
     // here.
     found.items.retain(|message| {
         requested.is_none_or(|requested| {
-            requested == u32::from(Status::of(message.status, message.next_attempt_wall_ms).number)
+            requested == u32::from(SvixStatus::from_delivery(message.status, message.next_attempt_wall_ms).number)
         })
     });
     let text = |id| MessageId(id).to_string();
@@ -164,10 +164,10 @@ pub struct StatsOut {
 )]
 pub async fn get_stats(
     State(app): State<App>,
-    Owner(owner): Owner,
-    At(endpoint): At<EndpointRef>,
+    ResourceOwner(owner): ResourceOwner,
+    PathParam(endpoint): PathParam<EndpointRef>,
     Deadline(deadline): Deadline,
-    mut parameters: Parameters,
+    mut parameters: QueryParameters,
 ) -> Result<Json<StatsOut>, Problem> {
     let times = (parameters.instant("since"), parameters.instant("until"));
     let (since, until) = parameters.finish(times)?;
@@ -236,17 +236,17 @@ object!(ExampleBody { event_type: "eventType", example_index: "exampleIndex", pa
 )]
 pub async fn send_example(
     State(app): State<App>,
-    owner: Owner,
+    owner: ResourceOwner,
     caller: Caller,
-    At(endpoint): At<EndpointRef>,
+    PathParam(endpoint): PathParam<EndpointRef>,
     Deadline(deadline): Deadline,
-    call: Call,
+    call: WriteRequest,
 ) -> Result<Json<MessageOut>, Problem> {
     let mut validator = Validator::default();
     let body: ExampleBody = read_tolerantly(&call.body, &mut validator)?;
     let event_type = fields::name(&mut validator, body.event_type, "eventType");
     let index = validator.optional(body.example_index, || "exampleIndex".to_owned(), "a whole number");
-    let payload = Describes::Whole.kept(body.payload, |field| message::payload(&mut validator, field, "payload"));
+    let payload = BodyKind::Whole.optional(body.payload, |field| message::payload(&mut validator, field, "payload"));
     let event_type = validator.finish(event_type)?;
     let message = match payload {
         Some(payload) => {
@@ -291,10 +291,10 @@ async fn publish_to(
     request: Option<RequestKey>,
     deadline: Until,
 ) -> Result<MessageView, Problem> {
-    token_renewal::allow(app, &owner, &endpoint, deadline).await?;
+    token_renewal::allow_renewal(app, &owner, &endpoint, deadline).await?;
     let (payload, retention_us) = (message.payload.clone(), app.webhooks.retention_us());
     let publish = Publish { app: owner, message, retention_us, only: Some(endpoint) };
-    let (message, _): (MessageView, bool) = change(app, Action::Publish(publish), request, deadline).await?;
+    let (message, _): (MessageView, bool) = submit_action(app, Action::Publish(publish), request, deadline).await?;
     Ok(MessageView { payload: Some(payload), ..message })
 }
 

@@ -26,13 +26,13 @@ use tokio::time::Instant as Until;
 use utoipa::ToSchema;
 
 use super::{
-    call::{At, Call, EVENT_TYPE_SCOPE, change, run_query},
-    described::{Invalid, InvalidOrMismatch, IteratorQuery, LimitQuery, RepeatWithKey},
     fields,
-    fields::{Describes, Removable, SetIn, removable},
+    fields::{BodyKind, Removable, SetIn, removable},
     missing,
-    page::{ListBody, Parameters},
-    refused,
+    openapi_types::{Invalid, InvalidOrMismatch, IteratorQuery, LimitQuery, RepeatWithKey},
+    page::{ListBody, QueryParameters},
+    refusal_problem,
+    request::{EVENT_TYPE_SCOPE, PathParam, WriteRequest, run_query, submit_action},
 };
 use crate::{App, bounds::PAYLOAD_DEPTH_MAX, instant::Instant, webhooks::schemas};
 
@@ -76,18 +76,19 @@ object!(EventTypeBody {
 });
 
 /// Parses the fields of an event type, except its name.
-fn read(validator: &mut Validator, body: EventTypeBody, describes: Describes) -> EventTypePatch {
+fn read(validator: &mut Validator, body: EventTypeBody, body_kind: BodyKind) -> EventTypePatch {
     let flag =
         |validator: &mut Validator, field, path: &str| validator.required(field, || path.to_owned(), "true or false");
     EventTypePatch {
-        description: describes
-            .needed(body.description, |field| fields::text(validator, field, "description", 0..=DESCRIPTION_BYTES_MAX)),
-        archived: describes.kept(body.archived, |field| flag(validator, field, "archived")),
-        deprecated: describes.kept(body.deprecated, |field| flag(validator, field, "deprecated")),
+        description: body_kind.required(body.description, |field| {
+            fields::text(validator, field, "description", 0..=DESCRIPTION_BYTES_MAX)
+        }),
+        archived: body_kind.optional(body.archived, |field| flag(validator, field, "archived")),
+        deprecated: body_kind.optional(body.deprecated, |field| flag(validator, field, "deprecated")),
         feature_flag: feature_flag(validator, body.feature_flag, body.feature_flags),
         group_name: removable(body.group_name, |field| fields::name(validator, field, "groupName")),
         schemas: removable(body.schemas, |field| read_schemas(validator, field)),
-        validates: describes.kept(body.validate_payloads, |field| flag(validator, field, "validatePayloads")),
+        validates: body_kind.optional(body.validate_payloads, |field| flag(validator, field, "validatePayloads")),
     }
 }
 
@@ -134,7 +135,7 @@ pub fn check_schemas(app: &App, schemas: Option<&str>, validates: bool) -> Resul
 }
 
 fn read_complete(validator: &mut Validator, body: EventTypeBody, validates: bool) -> Option<EventTypeSpec> {
-    let read = read(validator, body, Describes::Whole);
+    let read = read(validator, body, BodyKind::Whole);
     Some(EventTypeSpec {
         description: read.description?,
         archived: read.archived.unwrap_or_default(),
@@ -157,11 +158,11 @@ pub fn parse(body: &[u8]) -> Result<(Name, EventTypeSpec), Problem> {
 
 /// Parses and validates the body of `PUT`.
 pub fn parse_put(body: &[u8]) -> Result<EventTypeSpec, Problem> {
-    parse_keeping(body, false)
+    parse_with_default(body, false)
 }
 
 /// Parses a complete event type. `validates` is the default if the body omits `validatePayloads`.
-fn parse_keeping(body: &[u8], validates: bool) -> Result<EventTypeSpec, Problem> {
+fn parse_with_default(body: &[u8], validates: bool) -> Result<EventTypeSpec, Problem> {
     let mut validator = Validator::default();
     let body: EventTypeBody = read_tolerantly(body, &mut validator)?;
     let spec = read_complete(&mut validator, body, validates);
@@ -172,7 +173,7 @@ fn parse_keeping(body: &[u8], validates: bool) -> Result<EventTypeSpec, Problem>
 pub fn parse_patch(body: &[u8]) -> Result<EventTypePatch, Problem> {
     let mut validator = Validator::default();
     let body: EventTypeBody = read_tolerantly(body, &mut validator)?;
-    let patch = read(&mut validator, body, Describes::Change);
+    let patch = read(&mut validator, body, BodyKind::Change);
     validator.finish(Some(patch))
 }
 
@@ -212,12 +213,12 @@ fn out(found: EventTypeView, with_content: bool) -> EventTypeOut {
         group_name: spec.group_name.map(text),
         feature_flags: feature_flag.clone().map(|flag| vec![flag]),
         feature_flag,
-        created_at: Instant::of_wall_ms(created_wall_ms),
-        updated_at: Instant::of_wall_ms(updated_wall_ms),
+        created_at: Instant::from_wall_ms(created_wall_ms),
+        updated_at: Instant::from_wall_ms(updated_wall_ms),
     }
 }
 
-fn stored((event_type, created): (EventTypeView, bool)) -> Response {
+fn stored_response((event_type, created): (EventTypeView, bool)) -> Response {
     let status = if created { StatusCode::CREATED } else { StatusCode::OK };
     (status, Json(out(event_type, true))).into_response()
 }
@@ -242,9 +243,10 @@ pub async fn list_event_types(
     State(app): State<App>,
     caller: Caller,
     Deadline(deadline): Deadline,
-    mut parameters: Parameters,
+    mut parameters: QueryParameters,
 ) -> Result<Json<ListBody<EventTypeOut>>, Problem> {
-    let (cursor, backwards) = parameters.iterator(|text| Name::parse(text.strip_prefix(BEHIND).unwrap_or(text)).ok());
+    let (cursor, backwards) =
+        parameters.iterator(|text| Name::parse(text.strip_prefix(CURSOR_ESCAPE).unwrap_or(text)).ok());
     let descending = parameters.descending(false);
     let include_archived = parameters.flag("include_archived", false);
     let with_content = parameters.flag("with_content", false);
@@ -252,7 +254,7 @@ pub async fn list_event_types(
     let query = WebhookQuery::EventTypes { cursor, backwards, descending, include_archived, limit };
     let mut found: Page<EventTypeView, Name> = run_query(&app, parameters.finish(query)?, deadline).await?;
     found.items.retain(|event_type| caller.sees(&event_type.spec));
-    let text = |name: Name| behind(name.as_str());
+    let text = |name: Name| escape_cursor(name.as_str());
     let out = |found| out(found, with_content);
     Ok(Json(ListBody::new(found, backwards, text, |found| found.name.clone(), out)))
 }
@@ -263,11 +265,11 @@ pub async fn all<T>(
     take: impl FnMut(EventTypeView) -> Option<T>,
     deadline: Until,
 ) -> Result<Vec<T>, Problem> {
-    walk(app, false, take, || deadline).await
+    collect_event_types(app, false, take, || deadline).await
 }
 
 /// Applies the filter-map function `take` to the event types, in name order. `deadline` is called once for each page.
-pub async fn walk<T>(
+pub async fn collect_event_types<T>(
     app: &App,
     include_archived: bool,
     mut take: impl FnMut(EventTypeView) -> Option<T>,
@@ -288,10 +290,10 @@ pub async fn walk<T>(
 
 /// The prefix that escapes a name beginning with `-` in an iterator, where `-` means "backwards". No name contains this
 /// character.
-const BEHIND: char = '=';
+const CURSOR_ESCAPE: char = '=';
 
-fn behind(name: &str) -> String {
-    if name.starts_with('-') { format!("{BEHIND}{name}") } else { name.to_owned() }
+fn escape_cursor(name: &str) -> String {
+    if name.starts_with('-') { format!("{CURSOR_ESCAPE}{name}") } else { name.to_owned() }
 }
 
 /// Creates an event type, or replaces an archived one.
@@ -317,7 +319,7 @@ fn behind(name: &str) -> String {
 pub async fn create_event_type(
     State(app): State<App>,
     Deadline(deadline): Deadline,
-    call: Call,
+    call: WriteRequest,
 ) -> Result<Response, Problem> {
     let (name, spec) = parse(&call.body)?;
     audit::about("name", name.as_str());
@@ -328,7 +330,7 @@ pub async fn create_event_type(
         WebhookReply::Refused(Refusal::Taken) => {
             Err(Problem::new(Code::EventTypeExists, "an event type with this name exists already"))
         }
-        WebhookReply::Refused(refusal) => Err(refused(refusal)),
+        WebhookReply::Refused(refusal) => Err(refusal_problem(refusal)),
         reply => {
             let (event_type, _) = reply.try_into()?;
             Ok((StatusCode::CREATED, Json(out(event_type, true))).into_response())
@@ -349,7 +351,7 @@ pub async fn create_event_type(
 pub async fn get_event_type(
     State(app): State<App>,
     caller: Caller,
-    At(name): At<Name>,
+    PathParam(name): PathParam<Name>,
     Deadline(deadline): Deadline,
 ) -> Result<Json<EventTypeOut>, Problem> {
     let found: EventTypeView = run_query(&app, WebhookQuery::EventType { name }, deadline).await?;
@@ -377,14 +379,17 @@ pub async fn get_event_type(
 )]
 pub async fn put_event_type(
     State(app): State<App>,
-    At(name): At<Name>,
+    PathParam(name): PathParam<Name>,
     Deadline(deadline): Deadline,
-    call: Call,
+    call: WriteRequest,
 ) -> Result<Response, Problem> {
-    let kept: Option<EventTypeView> = call.kept(&app, WebhookQuery::EventType { name: name.clone() }, deadline).await?;
-    let spec = parse_keeping(&call.body, kept.is_some_and(|kept| kept.spec.validates))?;
+    let existing: Option<EventTypeView> =
+        call.existing_for_svix_sdk(&app, WebhookQuery::EventType { name: name.clone() }, deadline).await?;
+    let spec = parse_with_default(&call.body, existing.is_some_and(|existing| existing.spec.validates))?;
     check_schemas(&app, spec.schemas.as_deref(), spec.validates)?;
-    Ok(stored(change(&app, Action::EventType(EventTypeChange::Put { name, spec }), None, deadline).await?))
+    Ok(stored_response(
+        submit_action(&app, Action::EventType(EventTypeChange::Put { name, spec }), None, deadline).await?,
+    ))
 }
 
 /// Changes the given fields of an event type.
@@ -402,9 +407,9 @@ pub async fn put_event_type(
 )]
 pub async fn patch_event_type(
     State(app): State<App>,
-    At(name): At<Name>,
+    PathParam(name): PathParam<Name>,
     Deadline(deadline): Deadline,
-    call: Call,
+    call: WriteRequest,
 ) -> Result<Response, Problem> {
     let patch = parse_patch(&call.body)?;
     match (&patch.schemas, patch.validates) {
@@ -417,7 +422,9 @@ pub async fn patch_event_type(
         }
         _ => {}
     }
-    Ok(stored(change(&app, Action::EventType(EventTypeChange::Patch { name, patch }), None, deadline).await?))
+    Ok(stored_response(
+        submit_action(&app, Action::EventType(EventTypeChange::Patch { name, patch }), None, deadline).await?,
+    ))
 }
 
 /// Archives an event type, or removes it with `expunge`.
@@ -437,12 +444,12 @@ pub async fn patch_event_type(
 )]
 pub async fn delete_event_type(
     State(app): State<App>,
-    At(name): At<Name>,
+    PathParam(name): PathParam<Name>,
     Deadline(deadline): Deadline,
-    mut parameters: Parameters,
+    mut parameters: QueryParameters,
 ) -> Result<StatusCode, Problem> {
     let expunge = parameters.flag("expunge", false);
     let expunge = parameters.finish(expunge)?;
-    change::<()>(&app, Action::EventType(EventTypeChange::Delete { name, expunge }), None, deadline).await?;
+    submit_action::<()>(&app, Action::EventType(EventTypeChange::Delete { name, expunge }), None, deadline).await?;
     Ok(StatusCode::NO_CONTENT)
 }

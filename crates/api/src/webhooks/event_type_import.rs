@@ -33,11 +33,13 @@ use serde_json::value::RawValue;
 use tokio::{sync::Mutex, task::spawn_blocking, time::Instant};
 use utoipa::ToSchema;
 
-use self::{content::content, document::Document, webhook::Wrong};
+use self::{content::content, document::LazyDocument, webhook::DocumentError};
 use super::{
-    call::{Call, EVENT_TYPE_SCOPE},
-    described::InvalidOrMismatch,
-    event_type, refused, unprocessable,
+    event_type,
+    openapi_types::InvalidOrMismatch,
+    refusal_problem,
+    request::{EVENT_TYPE_SCOPE, WriteRequest},
+    unprocessable,
 };
 use crate::App;
 
@@ -50,14 +52,14 @@ const IMPORTED_SCHEMA_BYTES_MAX: usize = 960 << 10;
 /// that it refers to.
 const IMPORTED_BYTES_MAX: usize = 32 << 20;
 /// The number of event types that are written concurrently.
-const AT_ONCE: usize = 8;
+const CONCURRENT_WRITES: usize = 8;
 /// The maximum number of warnings about one webhook in the response.
 const WARNINGS_MAX: usize = 4;
 /// The maximum length of a parse error's message, which may quote the document.
 const REASON_CHARS_MAX: usize = 300;
 
 /// Lets a node run only one import at a time, because an import takes a whole core and a lot of memory.
-static IMPORTING: Mutex<()> = Mutex::const_new(());
+static IMPORT_LOCK: Mutex<()> = Mutex::const_new(());
 
 #[derive(ToSchema)]
 #[schema(as = EventTypeImportOpenApiIn)]
@@ -113,20 +115,20 @@ pub struct ImportedOut {
 }
 
 /// The unparsed OpenAPI document of an import request: a JSON object, or YAML or JSON text.
-enum Source {
+enum RawDocument {
     Object(RawObject),
     Text(String),
 }
 
 /// The writes that an import will make, and its warnings.
-struct Plan {
-    writes: Vec<Write>,
+struct ImportPlan {
+    writes: Vec<EventTypeWrite>,
     /// The stored event types that are neither archived nor in the document.
     others: Vec<Name>,
     warnings: Vec<String>,
 }
 
-struct Write {
+struct EventTypeWrite {
     name: Name,
     patch: EventTypePatch,
     /// The schema of version 1. It is set only in a dry run.
@@ -157,11 +159,11 @@ struct Write {
 )]
 pub async fn import_openapi(
     State(app): State<App>,
-    Timeout(timeout): Timeout,
-    call: Call,
+    StepTimeout(timeout): StepTimeout,
+    call: WriteRequest,
 ) -> Result<Json<ImportOut>, Problem> {
     let deadline = || Instant::now() + timeout;
-    let importing = IMPORTING.lock().await;
+    let importing = IMPORT_LOCK.lock().await;
     let mut validator = Validator::default();
     let body: ImportBody = read_tolerantly(&call.body, &mut validator)?;
     let mut flag = |field, name: &str| validator.optional(field, || name.to_owned(), "true or false") == Some(true);
@@ -170,56 +172,58 @@ pub async fn import_openapi(
     let source = validator.finish(source)?;
 
     let by_name = |found: EventTypeView| Some((found.name, found.spec));
-    let stored = BTreeMap::from_iter(event_type::walk(&app, true, by_name, deadline).await?);
+    let stored = BTreeMap::from_iter(event_type::collect_event_types(&app, true, by_name, deadline).await?);
     let (count, is_strict) = (stored.len(), app.webhooks.strict_event_types);
     // Move the lock into the blocking task, which keeps running even if the caller disconnects.
     let planning = spawn_blocking(move || (source.plan(stored, is_strict, dry_run), importing));
     let (plan, _importing) = planning.await.map_err(|_| Problem::unavailable("not applied: the import was stopped"))?;
-    let Plan { writes, others, warnings } = plan.map_err(|(at, error)| unprocessable(RequestPart::Body, &at, error))?;
+    let ImportPlan { writes, others, warnings } =
+        plan.map_err(|(at, error)| unprocessable(RequestPart::Body, &at, error))?;
     if count + writes.iter().filter(|write| write.before.is_none()).count() > EVENT_TYPES_MAX as usize {
-        return Err(refused(Refusal::TooMany { max: EVENT_TYPES_MAX }));
+        return Err(refusal_problem(Refusal::TooMany { max: EVENT_TYPES_MAX }));
     }
     let others = if replace_all { others } else { Vec::new() };
     let archived = others.iter().map(|name| name.as_str().to_owned()).collect();
     if dry_run {
-        let to_modify = Some(writes.into_iter().map(Write::preview).collect());
+        let to_modify = Some(writes.into_iter().map(EventTypeWrite::preview).collect());
         return Ok(Json(ImportOut { data: ImportData { modified: Vec::new(), to_modify, archived, warnings } }));
     }
 
     let modified = writes.iter().map(|write| write.name.as_str().to_owned()).collect();
-    let send =
-        |(at, write): (usize, Write)| write.send(&app, call.request(format!("{EVENT_TYPE_SCOPE}/{at}")), deadline);
+    let send = |(at, write): (usize, EventTypeWrite)| {
+        write.send(&app, call.request(format!("{EVENT_TYPE_SCOPE}/{at}")), deadline)
+    };
     let mut writes = writes.into_iter().enumerate();
     // Send the first write alone, to find out whether the idempotency key was used for another document.
     if let Some(first) = writes.next() {
         send(first).await?;
     }
-    stream::iter(writes).map(send).buffer_unordered(AT_ONCE).try_collect::<()>().await?;
+    stream::iter(writes).map(send).buffer_unordered(CONCURRENT_WRITES).try_collect::<()>().await?;
     let archiving = stream::iter(others).map(|name| archive(&app, name, deadline()));
-    archiving.buffer_unordered(AT_ONCE).try_collect::<()>().await?;
+    archiving.buffer_unordered(CONCURRENT_WRITES).try_collect::<()>().await?;
     Ok(Json(ImportOut { data: ImportData { modified, to_modify: None, archived, warnings } }))
 }
 
 /// An extractor for the request's timeout. Importing a large document takes longer, so the timeout applies to each read
 /// and each write separately.
-pub struct Timeout(pub Duration);
+pub struct StepTimeout(pub Duration);
 
-impl FromRequestParts<App> for Timeout {
+impl FromRequestParts<App> for StepTimeout {
     type Rejection = Problem;
 
-    async fn from_request_parts(parts: &mut Parts, app: &App) -> Result<Timeout, Problem> {
+    async fn from_request_parts(parts: &mut Parts, app: &App) -> Result<StepTimeout, Problem> {
         let Deadline(deadline) = Deadline::from_request_parts(parts, app).await?;
-        Ok(Timeout(deadline.saturating_duration_since(Instant::now())))
+        Ok(StepTimeout(deadline.saturating_duration_since(Instant::now())))
     }
 }
 
-fn source(validator: &mut Validator, spec: Field<RawObject>, spec_raw: Field<String>) -> Option<Source> {
+fn source(validator: &mut Validator, spec: Field<RawObject>, spec_raw: Field<String>) -> Option<RawDocument> {
     match (spec, spec_raw) {
         (spec @ (Field::Given(_) | Field::Wrong(_)), Field::Absent | Field::Null) => {
-            validator.required(spec, || "spec".to_owned(), "an OpenAPI document").map(Source::Object)
+            validator.required(spec, || "spec".to_owned(), "an OpenAPI document").map(RawDocument::Object)
         }
         (Field::Absent | Field::Null, text @ (Field::Given(_) | Field::Wrong(_))) => {
-            validator.required(text, || "specRaw".to_owned(), "an OpenAPI document as text").map(Source::Text)
+            validator.required(text, || "specRaw".to_owned(), "an OpenAPI document as text").map(RawDocument::Text)
         }
         _ => {
             validator.refuse("spec", "or specRaw must be given, and not both");
@@ -228,11 +232,16 @@ fn source(validator: &mut Validator, spec: Field<RawObject>, spec_raw: Field<Str
     }
 }
 
-impl Source {
-    fn plan(self, stored: BTreeMap<Name, EventTypeSpec>, is_strict: bool, dry_run: bool) -> Result<Plan, Wrong> {
+impl RawDocument {
+    fn plan(
+        self,
+        stored: BTreeMap<Name, EventTypeSpec>,
+        is_strict: bool,
+        dry_run: bool,
+    ) -> Result<ImportPlan, DocumentError> {
         let (field, text) = match &self {
-            Source::Object(object) => ("spec", object.text()),
-            Source::Text(text) => ("specRaw", text.trim_start_matches('\u{feff}')),
+            RawDocument::Object(object) => ("spec", object.text()),
+            RawDocument::Text(text) => ("specRaw", text.trim_start_matches('\u{feff}')),
         };
         let unreadable = |why: &str| {
             (field.to_owned(), format!("can't be read: {}", why.chars().take(REASON_CHARS_MAX).collect::<String>()))
@@ -245,19 +254,19 @@ impl Source {
                 serde_json::from_str(&converted).map_err(|error| unreadable(&error.to_string()))?
             }
         };
-        let document = Document::new(root);
-        let plan = Plan::new(&document, stored, is_strict, dry_run);
+        let document = LazyDocument::new(root);
+        let plan = ImportPlan::new(&document, stored, is_strict, dry_run);
         document.failure().map_or(plan, |why| Err(unreadable(why)))
     }
 }
 
-impl Plan {
+impl ImportPlan {
     fn new(
-        document: &Document<'_>,
+        document: &LazyDocument<'_>,
         mut stored: BTreeMap<Name, EventTypeSpec>,
         is_strict: bool,
         dry_run: bool,
-    ) -> Result<Plan, Wrong> {
+    ) -> Result<ImportPlan, DocumentError> {
         let (mut writes, mut warnings, mut bytes) = (Vec::new(), Vec::new(), 0);
         for (name, item) in webhook::items(document)? {
             let wrong = |error| (item.at.clone(), error);
@@ -275,8 +284,8 @@ impl Plan {
             }
             webhook.warnings.dedup();
             // Keep the last warnings, which are about the result. The first ones are only about individual examples.
-            let passed = webhook.warnings.len().saturating_sub(WARNINGS_MAX);
-            warnings.extend(webhook.warnings.iter().skip(passed).map(|warning| format!("{} {warning}", item.at)));
+            let skipped = webhook.warnings.len().saturating_sub(WARNINGS_MAX);
+            warnings.extend(webhook.warnings.iter().skip(skipped).map(|warning| format!("{} {warning}", item.at)));
             let patch = EventTypePatch {
                 description: webhook.description,
                 archived: Some(false),
@@ -286,14 +295,14 @@ impl Plan {
                 schemas: schemas.map(Some),
                 validates: None,
             };
-            writes.push(Write { name, patch, schema: schema.filter(|_| dry_run), before });
+            writes.push(EventTypeWrite { name, patch, schema: schema.filter(|_| dry_run), before });
         }
         let others = stored.into_iter().filter(|(_, spec)| !spec.archived).map(|(name, _)| name).collect();
-        Ok(Plan { writes, others, warnings })
+        Ok(ImportPlan { writes, others, warnings })
     }
 }
 
-impl Write {
+impl EventTypeWrite {
     /// Returns the event type as it will be after this write.
     fn after(&self) -> EventTypeSpec {
         let (patch, before) = (self.patch.clone(), self.before.as_ref());
@@ -336,7 +345,7 @@ impl Write {
             let call = WebhookCall { action: Action::EventType(change), request: request.clone() };
             match app.service.webhook(call, deadline()).await? {
                 WebhookReply::Refused(Refusal::Taken | Refusal::NoEventType) => exists = !exists,
-                WebhookReply::Refused(refusal) => return Err(refused(refusal)),
+                WebhookReply::Refused(refusal) => return Err(refusal_problem(refusal)),
                 _ => return Ok(()),
             }
         }
@@ -347,7 +356,7 @@ impl Write {
 async fn archive(app: &App, name: Name, deadline: Instant) -> Result<(), Problem> {
     let action = Action::EventType(EventTypeChange::Delete { name, expunge: false });
     match app.service.webhook(WebhookCall { action, request: None }, deadline).await? {
-        WebhookReply::Refused(refusal) if refusal != Refusal::NoEventType => Err(refused(refusal)),
+        WebhookReply::Refused(refusal) if refusal != Refusal::NoEventType => Err(refusal_problem(refusal)),
         _ => Ok(()),
     }
 }

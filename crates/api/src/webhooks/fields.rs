@@ -12,7 +12,7 @@ use onceward_core::webhooks::{
 };
 use onceward_http::json::{ByName, Elements, Field, FromJson, Validator, excerpt};
 
-use super::page::{INSTANT_ALLOWED, wall_ms_of};
+use super::page::{INSTANT_ALLOWED, parse_wall_ms};
 
 pub type MetadataIn = ByName<String, METADATA_MAX>;
 pub type HeadersIn = ByName<String, HEADERS_MAX>;
@@ -27,27 +27,27 @@ pub const STATUS_CODE_CLASS_ALLOWED: &str = "0, 100, 200, 300, 400 or 500";
 
 /// Whether a request body describes a complete resource (POST, PUT) or changes to one (PATCH).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Describes {
+pub enum BodyKind {
     Whole,
     Change,
 }
 
-impl Describes {
+impl BodyKind {
     /// Reads a field that is required in a complete resource, and optional in a patch. `read` reports the error if it
     /// is missing.
-    pub fn needed<T, U>(self, field: Field<T>, read: impl FnOnce(Field<T>) -> Option<U>) -> Option<U> {
+    pub fn required<T, U>(self, field: Field<T>, read: impl FnOnce(Field<T>) -> Option<U>) -> Option<U> {
         match field {
-            Field::Absent if self == Describes::Change => None,
+            Field::Absent if self == BodyKind::Change => None,
             given => read(given),
         }
     }
 
     /// Reads an optional field that has a default and cannot be removed. In a complete resource, `null` means the
     /// default.
-    pub fn kept<T, U>(self, field: Field<T>, read: impl FnOnce(Field<T>) -> Option<U>) -> Option<U> {
+    pub fn optional<T, U>(self, field: Field<T>, read: impl FnOnce(Field<T>) -> Option<U>) -> Option<U> {
         match field {
             Field::Absent => None,
-            Field::Null if self == Describes::Whole => None,
+            Field::Null if self == BodyKind::Whole => None,
             given => read(given),
         }
     }
@@ -86,19 +86,19 @@ pub fn text(
 
 /// Validates the uid of an application, which is also the name of an account.
 pub fn app_uid(validator: &mut Validator, field: Field<String>, path: &str) -> Option<Name> {
-    named(validator, field, path, "1 to 255 bytes without control characters", Name::parse_app_uid)
+    parse_name_with(validator, field, path, "1 to 255 bytes without control characters", Name::parse_app_uid)
 }
 
 /// Validates the uid of an endpoint.
 pub fn uid(validator: &mut Validator, field: Field<String>, path: &str) -> Option<Name> {
-    named(validator, field, path, UID_ALLOWED, Name::parse_uid)
+    parse_name_with(validator, field, path, UID_ALLOWED, Name::parse_uid)
 }
 
 pub fn name(validator: &mut Validator, field: Field<String>, path: &str) -> Option<Name> {
-    named(validator, field, path, NAME_ALLOWED, Name::parse)
+    parse_name_with(validator, field, path, NAME_ALLOWED, Name::parse)
 }
 
-fn named<E: Display>(
+fn parse_name_with<E: Display>(
     validator: &mut Validator,
     field: Field<String>,
     path: &str,
@@ -116,12 +116,13 @@ pub fn throttle(
     rate_limit: Field<u64>,
     at: &str,
 ) -> Removable<u32> {
-    let mut read = |field, name| removable(field, |field| throttle_rate_of(validator, field, &format!("{at}{name}")));
+    let mut read =
+        |field, name| removable(field, |field| parse_throttle_rate(validator, field, &format!("{at}{name}")));
     let older = read(rate_limit, "rateLimit");
     read(throttle_rate, "throttleRate").or(older)
 }
 
-fn throttle_rate_of(validator: &mut Validator, field: Field<u64>, path: &str) -> Option<u32> {
+fn parse_throttle_rate(validator: &mut Validator, field: Field<u64>, path: &str) -> Option<u32> {
     let rate = validator.number(field, || path.to_owned(), 1..=u64::from(u16::MAX), THROTTLE_ALLOWED)?;
     u32::try_from(rate).ok()
 }
@@ -211,7 +212,7 @@ pub fn status_code_class(class: u64) -> Option<u8> {
 /// Parses a timestamp, and returns it as wall-clock time in milliseconds since 1970.
 pub fn instant(validator: &mut Validator, field: Field<String>, path: &str) -> Option<u64> {
     let text = validator.required(field, || path.to_owned(), INSTANT_ALLOWED)?;
-    let wall_ms = wall_ms_of(&text);
+    let wall_ms = parse_wall_ms(&text);
     if wall_ms.is_none() {
         validator.refuse(path, format!("must be {INSTANT_ALLOWED}, not {:?}", excerpt(&text)));
     }
@@ -329,7 +330,7 @@ fn members<T, const MAX: usize>(
 
 /// Headers that an endpoint may not set, because deliveries set them, they control the connection, or they name another
 /// sender.
-const RESERVED: [&str; 16] = [
+const RESERVED_HEADERS: [&str; 16] = [
     "connection",
     "content-encoding",
     "content-length",
@@ -354,7 +355,7 @@ pub(super) fn check_header_name(name: &str) -> Result<(), String> {
         return Err("is not a header's name: letters, digits and any of !#$%&'*+-.^_`|~".to_owned());
     }
     let lower = name.to_ascii_lowercase();
-    if RESERVED.contains(&lower.as_str()) || RESERVED_PREFIXES.iter().any(|prefix| lower.starts_with(prefix)) {
+    if RESERVED_HEADERS.contains(&lower.as_str()) || RESERVED_PREFIXES.iter().any(|prefix| lower.starts_with(prefix)) {
         return Err("is a header that deliveries or connections use themselves; choose another name".to_owned());
     }
     Ok(())

@@ -22,14 +22,14 @@ const FILTERS: [&str; 13] = [
 const MISSPELT_LETTERS_MIN: usize = 5;
 
 /// Removes the differences between spellings of a name: case, separators, an index, and the plural.
-fn plain(name: &str) -> String {
+fn normalize(name: &str) -> String {
     let letters: String = name.chars().filter(char::is_ascii_alphabetic).collect();
     letters.to_ascii_lowercase().trim_end_matches('s').to_owned()
 }
 
 /// Returns whether this is the name of a filter, in any spelling or with one wrong letter.
 pub fn is_meant_as_filter(name: &str) -> bool {
-    let name = plain(name);
+    let name = normalize(name);
     let is_near = |filter: &str| filter.len().abs_diff(name.len()) <= 1 && strsim::osa_distance(filter, &name) <= 1;
     name.starts_with("exclude")
         || FILTERS.iter().any(|&filter| filter == name || filter.len() >= MISSPELT_LETTERS_MIN && is_near(filter))

@@ -15,12 +15,11 @@ use tokio::time::Instant;
 use utoipa::ToSchema;
 
 use super::{
-    call::{At, Call, Owner, change, run_query},
     confidential::{open_header, seal_headers},
-    credentials,
-    described::{AppPath, EndpointPath, Invalid, NoEndpoint},
-    fields,
+    credentials, fields,
     fields::HeadersIn,
+    openapi_types::{AppPath, EndpointPath, Invalid, NoEndpoint},
+    request::{PathParam, ResourceOwner, WriteRequest, run_query, submit_action},
 };
 use crate::App;
 
@@ -112,7 +111,7 @@ pub async fn set(
     let given = seal_headers(app, given).into_iter().map(|(name, value)| (name, Some(value)));
     let headers = removed.into_keys().map(|name| (name, None)).chain(given).collect();
     let set = SetHeaders { app: owner, endpoint, patch, headers };
-    change::<()>(app, Action::SetHeaders(set), None, deadline).await?;
+    submit_action::<()>(app, Action::SetHeaders(set), None, deadline).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -129,8 +128,8 @@ pub async fn set(
 )]
 pub async fn get_headers(
     State(app): State<App>,
-    Owner(owner): Owner,
-    At(endpoint): At<EndpointRef>,
+    ResourceOwner(owner): ResourceOwner,
+    PathParam(endpoint): PathParam<EndpointRef>,
     Deadline(deadline): Deadline,
 ) -> Result<Json<HeadersOut>, Problem> {
     read(&app, owner, endpoint, deadline).await.map(Json)
@@ -151,10 +150,10 @@ pub async fn get_headers(
 )]
 pub async fn put_headers(
     State(app): State<App>,
-    Owner(owner): Owner,
-    At(endpoint): At<EndpointRef>,
+    ResourceOwner(owner): ResourceOwner,
+    PathParam(endpoint): PathParam<EndpointRef>,
     Deadline(deadline): Deadline,
-    call: Call,
+    call: WriteRequest,
 ) -> Result<StatusCode, Problem> {
     set(&app, (owner, endpoint), false, parse(&call.body)?, deadline).await
 }
@@ -174,10 +173,10 @@ pub async fn put_headers(
 )]
 pub async fn patch_headers(
     State(app): State<App>,
-    Owner(owner): Owner,
-    At(endpoint): At<EndpointRef>,
+    ResourceOwner(owner): ResourceOwner,
+    PathParam(endpoint): PathParam<EndpointRef>,
     Deadline(deadline): Deadline,
-    call: Call,
+    call: WriteRequest,
 ) -> Result<StatusCode, Problem> {
     set(&app, (owner, endpoint), true, parse_patch(&call.body)?, deadline).await
 }

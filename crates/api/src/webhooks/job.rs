@@ -19,15 +19,15 @@ use tokio::time::Instant as Until;
 use utoipa::ToSchema;
 
 use super::{
-    call::{At, Call, Owner, Segment, change, run_query},
-    described::{
-        AppPath, EndpointPath, Invalid, InvalidOrMismatch, IteratorQuery, LimitQuery, NoEndpoint, RepeatWithKey,
-    },
     fields,
-    fields::{Describes, STATUS_CODE_CLASS_ALLOWED, SetIn},
+    fields::{BodyKind, STATUS_CODE_CLASS_ALLOWED, SetIn},
     filter_names::is_meant_as_filter,
     missing,
-    page::{ListBody, Parameters, days_ago_ms},
+    openapi_types::{
+        AppPath, EndpointPath, Invalid, InvalidOrMismatch, IteratorQuery, LimitQuery, NoEndpoint, RepeatWithKey,
+    },
+    page::{ListBody, QueryParameters, days_ago_ms},
+    request::{FromPathParam, PathParam, ResourceOwner, WriteRequest, run_query, submit_action},
 };
 use crate::{App, instant::Instant};
 
@@ -113,11 +113,12 @@ pub fn parse_bulk(body: &[u8], format: Format) -> Result<(Which, MessageFilter),
     let mut validator = Validator::default();
     let body: BulkBody = read_refusing(body, &mut validator, is_meant_as_filter)?;
     let times = times(&mut validator, body.since, body.until);
-    let complete = Describes::Whole;
-    let event_types = complete.kept(body.event_types, |field| fields::names(&mut validator, field, "eventTypes"));
-    let channel = complete.kept(body.channel, |field| fields::label(&mut validator, field, "channel", check_channel));
-    let tag = complete.kept(body.tag, |field| fields::label(&mut validator, field, "tag", check_tag));
-    let succeeded = complete.kept(body.status, |field| {
+    let complete = BodyKind::Whole;
+    let event_types = complete.optional(body.event_types, |field| fields::names(&mut validator, field, "eventTypes"));
+    let channel =
+        complete.optional(body.channel, |field| fields::label(&mut validator, field, "channel", check_channel));
+    let tag = complete.optional(body.tag, |field| fields::label(&mut validator, field, "tag", check_tag));
+    let succeeded = complete.optional(body.status, |field| {
         let status = validator.number(field, || "status".to_owned(), 0..=2, "0 or 2")?;
         match status {
             0 => return Some(true),
@@ -126,7 +127,7 @@ pub fn parse_bulk(body: &[u8], format: Format) -> Result<(Which, MessageFilter),
         }
         None
     });
-    let status_code_class = complete.kept(body.status_code_class, |field| {
+    let status_code_class = complete.optional(body.status_code_class, |field| {
         let given = validator.required(field, || "statusCodeClass".to_owned(), STATUS_CODE_CLASS_ALLOWED)?;
         let class = fields::status_code_class(given);
         if class.is_none() {
@@ -148,7 +149,7 @@ pub fn parse_bulk(body: &[u8], format: Format) -> Result<(Which, MessageFilter),
 
 fn times(validator: &mut Validator, since: Field<String>, until: Field<String>) -> MessageFilter {
     let after_wall_ms = fields::instant(validator, since, "since");
-    let before_wall_ms = Describes::Whole.kept(until, |field| fields::instant(validator, field, "until"));
+    let before_wall_ms = BodyKind::Whole.optional(until, |field| fields::instant(validator, field, "until"));
     MessageFilter { after_wall_ms, before_wall_ms, ..MessageFilter::default() }
 }
 
@@ -203,23 +204,23 @@ fn out(job: JobView) -> JobOut {
             messages_looked_at: job.looked_at,
             messages_sent: job.sent,
             cancelled: job.state == JobState::Cancelled,
-            created_at: Instant::of_wall_ms(job.created_wall_ms),
+            created_at: Instant::from_wall_ms(job.created_wall_ms),
         },
-        updated_at: Instant::of_wall_ms(job.updated_wall_ms),
+        updated_at: Instant::from_wall_ms(job.updated_wall_ms),
     }
 }
 
 async fn start(
     app: &App,
-    owner: Owner,
+    owner: ResourceOwner,
     endpoint: EndpointRef,
     (which, filter): (Which, MessageFilter),
-    call: &Call,
+    call: &WriteRequest,
     deadline: Until,
 ) -> Result<(StatusCode, Json<JobOut>), Problem> {
     let request = call.request(owner.scope());
     let start = StartJob { app: owner.0, endpoint, which, filter };
-    Ok((StatusCode::ACCEPTED, Json(out(change(app, Action::StartJob(start), request, deadline).await?))))
+    Ok((StatusCode::ACCEPTED, Json(out(submit_action(app, Action::StartJob(start), request, deadline).await?))))
 }
 
 /// Redelivers an endpoint's failed messages.
@@ -249,10 +250,10 @@ async fn start(
 )]
 pub async fn recover(
     State(app): State<App>,
-    owner: Owner,
-    At(endpoint): At<EndpointRef>,
+    owner: ResourceOwner,
+    PathParam(endpoint): PathParam<EndpointRef>,
     Deadline(deadline): Deadline,
-    call: Call,
+    call: WriteRequest,
 ) -> Result<(StatusCode, Json<JobOut>), Problem> {
     let filter = parse(&call.body)?;
     start(&app, owner, endpoint, (Which::Failed, filter), &call, deadline).await
@@ -277,10 +278,10 @@ pub async fn recover(
 )]
 pub async fn wake(
     State(app): State<App>,
-    owner: Owner,
-    At(endpoint): At<EndpointRef>,
+    owner: ResourceOwner,
+    PathParam(endpoint): PathParam<EndpointRef>,
     Deadline(deadline): Deadline,
-    call: Call,
+    call: WriteRequest,
 ) -> Result<(StatusCode, Json<JobOut>), Problem> {
     let what = (Which::Waiting(WokenBy::Person), MessageFilter::default());
     start(&app, owner, endpoint, what, &call, deadline).await
@@ -312,10 +313,10 @@ pub async fn wake(
 )]
 pub async fn replay_missing(
     State(app): State<App>,
-    owner: Owner,
-    At(endpoint): At<EndpointRef>,
+    owner: ResourceOwner,
+    PathParam(endpoint): PathParam<EndpointRef>,
     Deadline(deadline): Deadline,
-    call: Call,
+    call: WriteRequest,
 ) -> Result<(StatusCode, Json<JobOut>), Problem> {
     let filter = parse(&call.body)?;
     start(&app, owner, endpoint, (Which::Missing, filter), &call, deadline).await
@@ -345,16 +346,16 @@ pub async fn replay_missing(
 )]
 pub async fn bulk_replay(
     State(app): State<App>,
-    owner: Owner,
-    At(endpoint): At<EndpointRef>,
+    owner: ResourceOwner,
+    PathParam(endpoint): PathParam<EndpointRef>,
     Deadline(deadline): Deadline,
-    call: Call,
+    call: WriteRequest,
 ) -> Result<(StatusCode, Json<JobOut>), Problem> {
     let what = parse_bulk(&call.body, app.service.format())?;
     start(&app, owner, endpoint, what, &call, deadline).await
 }
 
-impl Segment for JobId {
+impl FromPathParam for JobId {
     const NAME: &'static str = "task_id";
 
     fn parse(text: &str) -> Result<JobId, Problem> {
@@ -383,7 +384,7 @@ impl Segment for JobId {
 pub async fn list_jobs(
     State(app): State<App>,
     Deadline(deadline): Deadline,
-    mut parameters: Parameters,
+    mut parameters: QueryParameters,
 ) -> Result<Json<ListBody<JobOut>>, Problem> {
     let descending = parameters.descending(true);
     let page = parameters.page(descending, |text| JobId::parse(text).map(|id| id.0));
@@ -409,7 +410,7 @@ pub async fn list_jobs(
 )]
 pub async fn get_job(
     State(app): State<App>,
-    At(job): At<JobId>,
+    PathParam(job): PathParam<JobId>,
     Deadline(deadline): Deadline,
 ) -> Result<Json<JobOut>, Problem> {
     Ok(Json(out(run_query(&app, WebhookQuery::Job { job }, deadline).await?)))
@@ -428,11 +429,11 @@ pub async fn get_job(
 )]
 pub async fn cancel_job(
     State(app): State<App>,
-    At(job): At<JobId>,
+    PathParam(job): PathParam<JobId>,
     Deadline(deadline): Deadline,
 ) -> Result<Json<JobOut>, Problem> {
     let action = Action::ChangeJob(ChangeJob { job, cancel: true });
-    Ok(Json(out(change(&app, action, None, deadline).await?)))
+    Ok(Json(out(submit_action(&app, action, None, deadline).await?)))
 }
 
 /// Resumes a cancelled job.
@@ -449,9 +450,9 @@ pub async fn cancel_job(
 )]
 pub async fn resume_job(
     State(app): State<App>,
-    At(job): At<JobId>,
+    PathParam(job): PathParam<JobId>,
     Deadline(deadline): Deadline,
 ) -> Result<Json<JobOut>, Problem> {
     let action = Action::ChangeJob(ChangeJob { job, cancel: false });
-    Ok(Json(out(change(&app, action, None, deadline).await?)))
+    Ok(Json(out(submit_action(&app, action, None, deadline).await?)))
 }

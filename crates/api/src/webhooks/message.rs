@@ -31,12 +31,13 @@ use utoipa::ToSchema;
 use super::{
     app,
     app::AppBody,
-    call::{At, Call, Owner, change, query_page, run_query},
-    described::{AppPath, Invalid, InvalidOrMismatch, IteratorQuery, LimitQuery, MessagePath, NoApp},
     fields,
     fields::SetIn,
-    page::{ListBody, Parameters},
-    refused, unprocessable,
+    openapi_types::{AppPath, Invalid, InvalidOrMismatch, IteratorQuery, LimitQuery, MessagePath, NoApp},
+    page::{ListBody, QueryParameters},
+    refusal_problem,
+    request::{PathParam, ResourceOwner, WriteRequest, query_page, run_query, submit_action},
+    unprocessable,
 };
 use crate::{App, bounds::PAYLOAD_DEPTH_MAX, instant::Instant};
 
@@ -212,18 +213,18 @@ impl MessageBody {
 }
 
 /// A parsed publish request: the message, and an application to create if it doesn't exist.
-pub struct Published {
+pub struct PublishRequest {
     pub message: NewMessage,
     pub application: Option<CreateApp>,
 }
 
 /// Parses and validates the body of `POST`.
-pub fn parse(body: &[u8], retention_us: u64) -> Result<Published, Problem> {
+pub fn parse(body: &[u8], retention_us: u64) -> Result<PublishRequest, Problem> {
     let mut validator = Validator::default();
     let mut body: MessageBody = read_tolerantly(body, &mut validator)?;
-    let application = app::to_create(&mut validator, std::mem::take(&mut body.application), "");
+    let application = app::parse_inline_app(&mut validator, std::mem::take(&mut body.application), "");
     let message = read(&mut validator, body, "", retention_us);
-    validator.finish(message.map(|message| Published { message, application }))
+    validator.finish(message.map(|message| PublishRequest { message, application }))
 }
 
 /// A message.
@@ -269,7 +270,7 @@ pub(super) fn out(message: MessageView, with_content: bool) -> MessageOut {
         channels: given(message.channels),
         tags: given(message.tags),
         ordering_key: message.ordering_key,
-        timestamp: Instant::of_wall_ms(message.created_wall_ms),
+        timestamp: Instant::from_wall_ms(message.created_wall_ms),
         duplicates: message.arrivals.map(|arrivals| arrivals.duplicates),
     }
 }
@@ -300,14 +301,14 @@ pub(super) fn out(message: MessageView, with_content: bool) -> MessageOut {
 )]
 pub async fn create_message(
     State(app): State<App>,
-    owner: Owner,
+    owner: ResourceOwner,
     caller: Caller,
     Deadline(deadline): Deadline,
-    mut parameters: Parameters,
-    call: Call,
+    mut parameters: QueryParameters,
+    call: WriteRequest,
 ) -> Result<Response, Problem> {
     let retention_us = app.webhooks.retention_us();
-    let Published { message, application } = parse(&call.body, retention_us)?;
+    let PublishRequest { message, application } = parse(&call.body, retention_us)?;
     app.schemas
         .check(app.service.as_ref(), &message)
         .map_err(|why| unprocessable(RequestPart::Body, "payload", why))?;
@@ -322,12 +323,12 @@ pub async fn create_message(
     if reply == WebhookReply::Refused(Refusal::NoApp)
         && let Some(create) = application
     {
-        make(&app, &caller, create, &named, deadline).await?;
+        create_inline_application(&app, &caller, create, &named, deadline).await?;
         reply = app.service.webhook(publishing, deadline).await?;
     }
-    app.frontend.metrics.published(outcome(&reply));
+    app.frontend.metrics.published(outcome_label(&reply));
     match reply {
-        WebhookReply::Refused(refusal) => Err(refused(refusal)),
+        WebhookReply::Refused(refusal) => Err(refusal_problem(refusal)),
         reply => {
             let (message, _): (MessageView, bool) = reply.try_into()?;
             let message = MessageView { payload, ..message };
@@ -336,7 +337,7 @@ pub async fn create_message(
     }
 }
 
-fn outcome(reply: &WebhookReply) -> &'static str {
+fn outcome_label(reply: &WebhookReply) -> &'static str {
     match reply {
         WebhookReply::Published { repeated: false, .. } => "published",
         WebhookReply::Published { repeated: true, .. } => "repeated",
@@ -345,7 +346,7 @@ fn outcome(reply: &WebhookReply) -> &'static str {
 }
 
 /// Creates the application that is included in a request, if it doesn't exist. It must be the one that the path names.
-pub(super) async fn make(
+pub(super) async fn create_inline_application(
     app: &App,
     caller: &Caller,
     create: CreateApp,
@@ -367,7 +368,7 @@ pub(crate) async fn create_application(
 ) -> Result<(), Problem> {
     caller.check_permission(Permission::Webhooks)?;
     caller.check_account(create.uid.as_ref().map_or("", Name::as_str))?;
-    change::<(AppView, bool)>(app, Action::CreateApp(create), None, deadline).await.map(drop)
+    submit_action::<(AppView, bool)>(app, Action::CreateApp(create), None, deadline).await.map(drop)
 }
 
 /// Lists messages, newest first.
@@ -393,12 +394,12 @@ pub(crate) async fn create_application(
 )]
 pub async fn list_messages(
     State(app): State<App>,
-    Owner(owner): Owner,
+    ResourceOwner(owner): ResourceOwner,
     Deadline(deadline): Deadline,
-    mut parameters: Parameters,
+    mut parameters: QueryParameters,
 ) -> Result<Json<ListBody<MessageOut>>, Problem> {
     let page = parameters.page(true, |text| MessageId::parse(text).map(|id| id.0));
-    let filter = parameters.messages();
+    let filter = parameters.message_filter();
     let with_payload = parameters.flag("with_content", true);
     let (filter, with_payload) = parameters.finish((filter, with_payload))?;
     let query = |page| WebhookQuery::Messages { app: owner.clone(), filter: filter.clone(), with_payload, page };
@@ -425,10 +426,10 @@ pub async fn list_messages(
 )]
 pub async fn get_message(
     State(app): State<App>,
-    Owner(owner): Owner,
-    At(message): At<MessageRef>,
+    ResourceOwner(owner): ResourceOwner,
+    PathParam(message): PathParam<MessageRef>,
     Deadline(deadline): Deadline,
-    mut parameters: Parameters,
+    mut parameters: QueryParameters,
 ) -> Result<Json<MessageOut>, Problem> {
     let with_payload = parameters.flag("with_content", true);
     let with_payload = parameters.finish_tolerantly(with_payload)?;
@@ -452,11 +453,11 @@ pub async fn get_message(
 )]
 pub async fn expunge_message(
     State(app): State<App>,
-    Owner(owner): Owner,
-    At(message): At<MessageRef>,
+    ResourceOwner(owner): ResourceOwner,
+    PathParam(message): PathParam<MessageRef>,
     Deadline(deadline): Deadline,
 ) -> Result<StatusCode, Problem> {
     let expunge = ExpungeMessage { app: owner, message };
-    change::<()>(&app, Action::ExpungeMessage(expunge), None, deadline).await?;
+    submit_action::<()>(&app, Action::ExpungeMessage(expunge), None, deadline).await?;
     Ok(StatusCode::NO_CONTENT)
 }

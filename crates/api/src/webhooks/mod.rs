@@ -8,11 +8,9 @@
 pub mod app;
 mod app_filter;
 pub mod attempt;
-pub mod call;
 pub mod confidential;
 mod credentials;
 pub mod delivery;
-mod described;
 pub mod endpoint;
 pub mod endpoint_message;
 pub mod event_type;
@@ -23,11 +21,13 @@ pub mod headers;
 pub mod health;
 pub mod job;
 pub mod message;
+mod openapi_types;
 pub mod options;
 mod page;
 pub mod poller;
 pub mod portal_access;
 pub mod portal_token;
+pub mod request;
 mod routes;
 pub mod schemas;
 mod second_signature;
@@ -58,7 +58,7 @@ fn missing(missing: Missing) -> Problem {
 }
 
 /// Converts a shard's rejection of a command to an error response.
-fn refused(refusal: Refusal) -> Problem {
+fn refusal_problem(refusal: Refusal) -> Problem {
     match refusal {
         Refusal::NoApp => missing(Missing::App),
         Refusal::NoEndpoint => missing(Missing::Endpoint),
@@ -91,16 +91,16 @@ fn refused(refusal: Refusal) -> Problem {
         Refusal::EventIdTaken => {
             Problem::new(Code::Conflict, "this eventId was published with other content, which stays as it is")
         }
-        Refusal::TwoCredentials => credentials::refused("url"),
+        Refusal::TwoCredentials => credentials::conflict_problem("url"),
         Refusal::OfInbox => Problem::new(
             Code::Forbidden,
             "this application is the inbox of a gate: its events come only from their provider, and go only to the gate's upstream",
         ),
-        Refusal::Options(refusal) => options::refused(refusal),
+        Refusal::Options(refusal) => options::options_problem(refusal),
         Refusal::NotRisen => Problem::unavailable("not applied: the upgrade has not reached this shard yet"),
         Refusal::RequestMismatch => {
             let message = "was used for another request; repeat that one, or choose a new key";
-            let errors = vec![FieldError { field: call::IDEMPOTENCY_KEY.to_string(), message: message.to_owned() }];
+            let errors = vec![FieldError { field: request::IDEMPOTENCY_KEY.to_string(), message: message.to_owned() }];
             let detail = format!("this idempotency-key {message}");
             Problem { errors, ..Problem::new(Code::FingerprintMismatch, detail) }.in_part(RequestPart::Header)
         }

@@ -17,8 +17,8 @@ use tokio::time::Instant;
 use utoipa::ToSchema;
 
 use super::{
-    endpoint::{url, vet},
-    fields::{Describes, removable},
+    endpoint::{check_url_allowed, url},
+    fields::{BodyKind, removable},
     second_signature::{self, SecondSignatureBody, SecondSignatureOut},
     unprocessable,
 };
@@ -78,19 +78,19 @@ pub(super) fn read(
     OptionsPatch {
         filter: removable(filter, |field| {
             let filter = validator.required(field, || "filter".to_owned(), "an object")?;
-            let parsed = Filter::parse(filter.text()).and_then(|_| readable(filter.text()));
+            let parsed = Filter::parse(filter.text()).and_then(|_| check_portable_json(filter.text()));
             parsed.map_err(|why| validator.refuse("filter", why)).ok().map(|()| filter.text().to_owned())
         }),
         template: removable(template, |field| {
             let template = validator.required(field, || "template".to_owned(), "an object or a list")?;
-            let parsed = Template::parse(template.get()).and_then(|_| readable(template.get()));
+            let parsed = Template::parse(template.get()).and_then(|_| check_portable_json(template.get()));
             parsed.map_err(|why| validator.refuse("template", why)).ok().map(|()| template.get().to_owned())
         }),
         preset: removable(preset, |field| one_of(validator, field, "preset", &Preset::ALL.map(|it| (it.name(), it)))),
         oauth: removable(oauth, |field| {
             let body = validator.required(field, || "oauth".to_owned(), "an object")?;
             let body = validator.object(body, "oauth.");
-            client(validator, body).map(Box::new)
+            parse_oauth_client(validator, body).map(Box::new)
         }),
         second_signature: removable(second_signature, |field| {
             let body = validator.required(field, || second_signature::FIELD.to_owned(), "an object")?;
@@ -102,15 +102,15 @@ pub(super) fn read(
 
 /// Checks that any JSON parser can read this text. A customer's JSON is embedded in the endpoint's, which the
 /// provider's programs must be able to parse.
-fn readable(json: &str) -> Result<(), String> {
+fn check_portable_json(json: &str) -> Result<(), String> {
     serde_json::from_str::<Value>(json)
         .map(drop)
         .map_err(|error| format!("must be JSON that any program can read: {error}"))
 }
 
-fn client(validator: &mut Validator, body: OAuthBody) -> Option<OAuth> {
+fn parse_oauth_client(validator: &mut Validator, body: OAuthBody) -> Option<OAuth> {
     const _: () = assert!(OAUTH_TEXT_BYTES_MAX == 2_048);
-    let token_url = url(validator, body.token_url, TOKEN_URL, Describes::Whole);
+    let token_url = url(validator, body.token_url, TOKEN_URL, BodyKind::Whole);
     if token_url.as_deref().is_some_and(has_credentials) {
         validator.refuse(TOKEN_URL, "must have no user or password; give them as clientId and clientSecret");
     }
@@ -118,13 +118,13 @@ fn client(validator: &mut Validator, body: OAuthBody) -> Option<OAuth> {
         validator.text(field.or_digits(), || format!("oauth.{name}"), OAUTH_TEXT_BYTES_MAX, "a text of 1 to 2048 bytes")
     };
     let client_id = text(body.client_id, "clientId");
-    let secret = Describes::Whole.kept(body.client_secret, |field| text(field, "clientSecret"));
-    let audience = Describes::Whole.kept(body.audience, |field| text(field, "audience"));
-    let resource = Describes::Whole.kept(body.resource, |field| text(field, "resource"));
+    let secret = BodyKind::Whole.optional(body.client_secret, |field| text(field, "clientSecret"));
+    let audience = BodyKind::Whole.optional(body.audience, |field| text(field, "audience"));
+    let resource = BodyKind::Whole.optional(body.resource, |field| text(field, "resource"));
     let auth_methods = [("basic", false), ("body", true)];
     let in_body =
-        Describes::Whole.kept(body.client_auth, |field| one_of(validator, field, "oauth.clientAuth", &auth_methods));
-    let scopes = Describes::Whole.kept(body.scopes, |field| scopes(validator, field));
+        BodyKind::Whole.optional(body.client_auth, |field| one_of(validator, field, "oauth.clientAuth", &auth_methods));
+    let scopes = BodyKind::Whole.optional(body.scopes, |field| scopes(validator, field));
     Some(OAuth {
         token_url: token_url?,
         client_id: client_id?,
@@ -167,10 +167,10 @@ pub(super) async fn prepare(app: &App, oauth: Option<&mut OAuth>, deadline: Inst
     if let Some(Sealed::Clear(secret)) = &oauth.client_secret {
         oauth.client_secret = Some(app.vault.seal(Use::ClientSecret, secret));
     }
-    vet(app, &oauth.token_url, TOKEN_URL, deadline).await
+    check_url_allowed(app, &oauth.token_url, TOKEN_URL, deadline).await
 }
 
-pub fn refused(refusal: OptionsRefusal) -> Problem {
+pub fn options_problem(refusal: OptionsRefusal) -> Problem {
     let (field, message) = match refusal {
         OptionsRefusal::TemplateAndPreset => ("template", "can't stand beside a preset; set one of them to null"),
         OptionsRefusal::Polled => {

@@ -29,7 +29,7 @@ use super::filter_names::is_meant_as_filter;
 use crate::App;
 
 /// An extractor for the query parameters of a webhook API request. It collects validation errors as they are read.
-pub struct Parameters {
+pub struct QueryParameters {
     single: BTreeMap<String, String>,
     /// The values of `event_types`, which may be a comma-separated list, or repeated.
     event_types: Vec<String>,
@@ -38,10 +38,10 @@ pub struct Parameters {
     pub validator: Validator,
 }
 
-impl FromRequestParts<App> for Parameters {
+impl FromRequestParts<App> for QueryParameters {
     type Rejection = Problem;
 
-    async fn from_request_parts(parts: &mut Parts, app: &App) -> Result<Parameters, Problem> {
+    async fn from_request_parts(parts: &mut Parts, app: &App) -> Result<QueryParameters, Problem> {
         let query = Query::<Vec<(String, String)>>::from_request_parts(parts, app).await;
         let Query(given) = query.map_err(|_| Problem::invalid("the query cannot be read"))?;
         let mut validator = Validator::of(RequestPart::Query);
@@ -58,11 +58,11 @@ impl FromRequestParts<App> for Parameters {
                 Entry::Occupied(first) => validator.refuse(excerpt(first.key()), DUPLICATE),
             }
         }
-        Ok(Parameters { single, event_types, known: Vec::new(), validator })
+        Ok(QueryParameters { single, event_types, known: Vec::new(), validator })
     }
 }
 
-impl Parameters {
+impl QueryParameters {
     /// Removes a parameter and returns its value. An empty value counts as absent.
     pub fn take(&mut self, name: &'static str) -> Option<String> {
         self.known.push(name);
@@ -134,7 +134,7 @@ impl Parameters {
     }
 
     /// Parses the filter parameters for a list of messages or of delivery attempts.
-    pub fn messages(&mut self) -> MessageFilter {
+    pub fn message_filter(&mut self) -> MessageFilter {
         MessageFilter {
             event_types: self.event_types(),
             channel: self.label("channel", check_channel),
@@ -173,9 +173,9 @@ impl Parameters {
     /// in a query becomes one.
     pub fn instant(&mut self, name: &'static str) -> Option<u64> {
         self.parsed(name, INSTANT_ALLOWED, |value| {
-            wall_ms_of(value).or_else(|| {
+            parse_wall_ms(value).or_else(|| {
                 let (time, offset) = value.rsplit_once(' ')?;
-                wall_ms_of(&format!("{time}+{offset}"))
+                parse_wall_ms(&format!("{time}+{offset}"))
             })
         })
     }
@@ -191,7 +191,7 @@ impl Parameters {
         self.finish_tolerantly(read)
     }
 
-    /// Like [`Parameters::finish`], but ignores all unknown parameters. It is for operations on a single object.
+    /// Like [`QueryParameters::finish`], but ignores all unknown parameters. It is for operations on a single object.
     pub fn finish_tolerantly<T>(self, read: T) -> Result<T, Problem> {
         self.validator.finish(Some(read))
     }
@@ -200,7 +200,7 @@ impl Parameters {
 pub const INSTANT_ALLOWED: &str = "an instant like 2026-01-02T03:04:05Z";
 
 /// Parses a timestamp as Svix does: RFC 3339, but also with spaces, with `UTC`, or without the colon in the offset.
-pub fn wall_ms_of(text: &str) -> Option<u64> {
+pub fn parse_wall_ms(text: &str) -> Option<u64> {
     let at: DateTime<Utc> = text.parse().ok()?;
     // Clamp times before 1970 to 0, because nothing stored is that old.
     Some(u64::try_from(at.timestamp_millis()).unwrap_or(0))

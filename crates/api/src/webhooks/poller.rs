@@ -26,25 +26,27 @@ use tokio::time::Instant as Until;
 use utoipa::ToSchema;
 
 use super::{
-    call::{At, Call, Owner, Segment, change},
     confidential::open_secret,
-    described::{AppPath, EndpointPath, Invalid, InvalidOrMismatch, LimitQuery},
     fields, message,
     message::MessageOut,
     missing,
-    page::{Parameters, number},
+    openapi_types::{AppPath, EndpointPath, Invalid, InvalidOrMismatch, LimitQuery},
+    page::{QueryParameters, number},
+    request::{FromPathParam, PathParam, ResourceOwner, WriteRequest, submit_action},
     unprocessable,
 };
 use crate::App;
 
 /// A consumer's name, parsed from the path.
-pub struct Consumer(Name);
+pub struct ConsumerName(Name);
 
-impl Segment for Consumer {
+impl FromPathParam for ConsumerName {
     const NAME: &'static str = "consumer_id";
 
-    fn parse(text: &str) -> Result<Consumer, Problem> {
-        Name::parse(text).map(Consumer).map_err(|error| unprocessable(RequestPart::Path, Self::NAME, error.to_string()))
+    fn parse(text: &str) -> Result<ConsumerName, Problem> {
+        Name::parse(text)
+            .map(ConsumerName)
+            .map_err(|error| unprocessable(RequestPart::Path, Self::NAME, error.to_string()))
     }
 }
 
@@ -96,7 +98,7 @@ fn with_headers(app: &App, found: PolledMessage, keys: &[SigningKey], timestamp_
 }
 
 /// The query parameters that all polling requests share.
-struct Wanted {
+struct PollParams {
     iterator: Option<u64>,
     limit: u32,
     wait: Duration,
@@ -106,13 +108,13 @@ fn offset(text: &str) -> Option<u64> {
     text.bytes().all(|byte| byte.is_ascii_digit()).then(|| text.parse().ok()).flatten()
 }
 
-fn wanted(parameters: &mut Parameters) -> Wanted {
+fn poll_params(parameters: &mut QueryParameters) -> PollParams {
     const _: () = assert!(WAIT_MS_MAX == 30_000);
     let iterator = parameters.parsed("iterator", "the iterator of an earlier answer", offset);
     let wait_ms = parameters.parsed("wait_ms", "a whole number from 0 to 30000", |value| {
         number(value).map(u64::from).filter(|wait_ms| *wait_ms <= WAIT_MS_MAX)
     });
-    Wanted { iterator, limit: parameters.limit(), wait: Duration::from_millis(wait_ms.unwrap_or(0)) }
+    PollParams { iterator, limit: parameters.limit(), wait: Duration::from_millis(wait_ms.unwrap_or(0)) }
 }
 
 async fn read(
@@ -120,7 +122,7 @@ async fn read(
     (owner, endpoint): (AppRef, EndpointRef),
     from: ReadFrom,
     filter: MessageFilter,
-    Wanted { limit, wait, .. }: Wanted,
+    PollParams { limit, wait, .. }: PollParams,
     deadline: Until,
 ) -> Result<PolledMessages, Problem> {
     let query = WebhookQuery::Poll { app: owner, endpoint, from, filter, limit };
@@ -155,12 +157,12 @@ async fn read(
 )]
 pub async fn poll(
     State(app): State<App>,
-    Owner(owner): Owner,
-    At(endpoint): At<EndpointRef>,
+    ResourceOwner(owner): ResourceOwner,
+    PathParam(endpoint): PathParam<EndpointRef>,
     Deadline(deadline): Deadline,
-    mut parameters: Parameters,
+    mut parameters: QueryParameters,
 ) -> Result<Json<PolledOut>, Problem> {
-    let wanted = wanted(&mut parameters);
+    let wanted = poll_params(&mut parameters);
     let after = parameters.instant("after");
     let event_type = parameters.parsed("event_type", "an event type", |text| Name::parse(text).ok());
     let channel = parameters.parsed("channel", "a channel", |text| check_channel(text).ok().map(|()| text.to_owned()));
@@ -204,38 +206,38 @@ pub async fn poll(
 )]
 pub async fn poll_as_consumer(
     State(app): State<App>,
-    Owner(owner): Owner,
-    At(endpoint): At<EndpointRef>,
-    At(Consumer(consumer)): At<Consumer>,
+    ResourceOwner(owner): ResourceOwner,
+    PathParam(endpoint): PathParam<EndpointRef>,
+    PathParam(ConsumerName(consumer)): PathParam<ConsumerName>,
     Deadline(deadline): Deadline,
-    mut parameters: Parameters,
+    mut parameters: QueryParameters,
 ) -> Result<Json<PolledOut>, Problem> {
-    let wanted = wanted(&mut parameters);
+    let wanted = poll_params(&mut parameters);
     parameters.finish(())?;
     let of = (owner, endpoint);
     let from = match wanted.iterator {
         Some(number) => {
-            go(&app, of.clone(), consumer.clone(), MoveTo::Committed(number), deadline).await?;
+            move_consumer(&app, of.clone(), consumer.clone(), MoveTo::Committed(number), deadline).await?;
             ReadFrom::Number(number)
         }
         None => ReadFrom::Consumer(consumer.clone()),
     };
     let polled = read(&app, of.clone(), from, MessageFilter::default(), wanted, deadline).await?;
     if faults::active(Fault::CommitOnRead) {
-        go(&app, of, consumer, MoveTo::Committed(polled.reached), deadline).await?;
+        move_consumer(&app, of, consumer, MoveTo::Committed(polled.reached), deadline).await?;
     }
     Ok(Json(out(&app, polled)?))
 }
 
 /// Moves a consumer's offset. Returns the sequence number after which it continues reading.
-async fn go(
+async fn move_consumer(
     app: &App,
     (owner, endpoint): (AppRef, EndpointRef),
     consumer: Name,
     to: MoveTo,
     deadline: Until,
 ) -> Result<u64, Problem> {
-    change(app, Action::MoveConsumer(MoveConsumer { app: owner, endpoint, consumer, to }), None, deadline).await
+    submit_action(app, Action::MoveConsumer(MoveConsumer { app: owner, endpoint, consumer, to }), None, deadline).await
 }
 
 #[derive(ToSchema)]
@@ -268,17 +270,17 @@ object!(CommitBody { offset });
 )]
 pub async fn commit(
     State(app): State<App>,
-    Owner(owner): Owner,
-    At(endpoint): At<EndpointRef>,
-    At(Consumer(consumer)): At<Consumer>,
+    ResourceOwner(owner): ResourceOwner,
+    PathParam(endpoint): PathParam<EndpointRef>,
+    PathParam(ConsumerName(consumer)): PathParam<ConsumerName>,
     Deadline(deadline): Deadline,
-    call: Call,
+    call: WriteRequest,
 ) -> Result<StatusCode, Problem> {
     let mut validator = Validator::default();
     let body: CommitBody = read_tolerantly(&call.body, &mut validator)?;
     let number = validator.number(body.offset, || "offset".to_owned(), 0..=u64::MAX, "a whole number");
     let number = validator.finish(number)?;
-    go(&app, (owner, endpoint), consumer, MoveTo::Committed(number), deadline).await?;
+    move_consumer(&app, (owner, endpoint), consumer, MoveTo::Committed(number), deadline).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -345,15 +347,15 @@ pub struct SeekOut {
 )]
 pub async fn seek(
     State(app): State<App>,
-    owner: Owner,
-    At(endpoint): At<EndpointRef>,
-    At(Consumer(consumer)): At<Consumer>,
+    owner: ResourceOwner,
+    PathParam(endpoint): PathParam<EndpointRef>,
+    PathParam(ConsumerName(consumer)): PathParam<ConsumerName>,
     Deadline(deadline): Deadline,
-    call: Call,
+    call: WriteRequest,
 ) -> Result<Json<SeekOut>, Problem> {
     let to = parse_seek(&call.body)?;
     let request = call.request(owner.scope());
     let seek = Action::MoveConsumer(MoveConsumer { app: owner.0, endpoint, consumer, to });
-    let number: u64 = change(&app, seek, request, deadline).await?;
+    let number: u64 = submit_action(&app, seek, request, deadline).await?;
     Ok(Json(SeekOut { iterator: number.to_string() }))
 }

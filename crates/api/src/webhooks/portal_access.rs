@@ -20,11 +20,11 @@ use utoipa::ToSchema;
 use super::{
     app,
     app::AppBody,
-    call::{Call, Owner, change},
-    described::{AppPath, Invalid, NoApp},
     fields,
-    fields::{Describes, SetIn},
-    message::make,
+    fields::{BodyKind, SetIn},
+    message::create_inline_application,
+    openapi_types::{AppPath, Invalid, NoApp},
+    request::{ResourceOwner, WriteRequest, submit_action},
 };
 use crate::{App, webhooks::portal_token as token};
 
@@ -75,22 +75,22 @@ pub fn parse(body: &[u8]) -> Result<PortalAccess, Problem> {
     const _: () = assert!(FILTER_MAX == 100 && WEEK_S == 604_800);
     let mut validator = Validator::default();
     let body: PortalAccessBody = read_tolerantly(body, &mut validator)?;
-    for (name, limits_it) in [
+    for (name, restricts_link) in [
         ("capabilities", !matches!(body.capabilities, Field::Absent | Field::Null)),
         ("readOnly", !matches!(body.read_only, Field::Absent | Field::Null | Field::Given(false))),
     ] {
-        if limits_it {
+        if restricts_link {
             validator.refuse(name, "is not supported: a link always allows everything that the portal can do");
         }
     }
     validator.optional(body.session_id, || "sessionId".to_owned(), "a string");
-    let application = app::to_create(&mut validator, body.application, "");
+    let application = app::parse_inline_app(&mut validator, body.application, "");
     let flags = match body.feature_flags {
         // Accept an empty list, because Svix's SDKs send one.
         Field::Given(flags) if flags.count == 0 => None,
-        given => Describes::Whole.kept(given, |field| fields::names(&mut validator, field, "featureFlags")),
+        given => BodyKind::Whole.optional(given, |field| fields::names(&mut validator, field, "featureFlags")),
     };
-    let expiry_s = Describes::Whole.kept(body.expiry, |field| {
+    let expiry_s = BodyKind::Whole.optional(body.expiry, |field| {
         validator.number(field, || "expiry".to_owned(), HOUR_S..=WEEK_S, "a whole number from 3600 to 604800")
     });
     let feature_flags = flags.into_iter().flatten().collect();
@@ -123,18 +123,18 @@ pub struct PortalAccessOut {
 )]
 pub async fn app_portal_access(
     State(app): State<App>,
-    Owner(owner): Owner,
+    ResourceOwner(owner): ResourceOwner,
     caller: Caller,
     Deadline(deadline): Deadline,
     headers: HeaderMap,
-    call: Call,
+    call: WriteRequest,
 ) -> Result<Json<PortalAccessOut>, Problem> {
     let PortalAccess { application, feature_flags, expiry_s } = parse(&call.body)?;
     if let Some(application) = application
         && let WebhookAnswer::NotFound(_) =
             app.service.webhook_query(WebhookQuery::App { app: owner.clone() }, deadline).await?
     {
-        make(&app, &caller, application, &owner, deadline).await?;
+        create_inline_application(&app, &caller, application, &owner, deadline).await?;
     }
     let token = token::create(&app, owner, feature_flags, Duration::from_secs(expiry_s), deadline).await?;
     Ok(link(&app, &headers, token))
@@ -155,7 +155,7 @@ pub async fn app_portal_access(
 )]
 pub async fn dashboard_access(
     State(app): State<App>,
-    Owner(owner): Owner,
+    ResourceOwner(owner): ResourceOwner,
     Deadline(deadline): Deadline,
     headers: HeaderMap,
 ) -> Result<Json<PortalAccessOut>, Problem> {
@@ -164,12 +164,12 @@ pub async fn dashboard_access(
 }
 
 fn link(app: &App, headers: &HeaderMap, token: String) -> Json<PortalAccessOut> {
-    Json(PortalAccessOut { url: format!("{}/portal#{token}", base(app, headers)), token })
+    Json(PortalAccessOut { url: format!("{}/portal#{token}", portal_base_url(app, headers)), token })
 }
 
 /// Returns the base URL at which customers reach this cluster: the configured one, or else the host that this request
 /// was sent to.
-fn base(app: &App, headers: &HeaderMap) -> String {
+fn portal_base_url(app: &App, headers: &HeaderMap) -> String {
     if let Some(url) = &app.webhooks.portal_url {
         return url.trim_end_matches('/').to_owned();
     }
@@ -196,6 +196,6 @@ pub async fn logout(
     let Some(token) = caller.portal_token() else {
         return Err(Problem::invalid("only tokens of the portal can be withdrawn; others are in the configuration"));
     };
-    change::<()>(&app, Action::DeletePortalToken { token }, None, deadline).await?;
+    submit_action::<()>(&app, Action::DeletePortalToken { token }, None, deadline).await?;
     Ok(StatusCode::NO_CONTENT)
 }

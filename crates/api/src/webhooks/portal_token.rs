@@ -15,11 +15,11 @@ use onceward_http::{
 use onceward_shard::OsEntropy;
 use tokio::time::Instant;
 
-use super::call::change;
+use super::request::submit_action;
 use crate::App;
 
 /// Generates the random secret part of a new token.
-fn draw() -> String {
+fn generate_secret() -> String {
     BASE64_URL_SAFE_NO_PAD.encode([OsEntropy.nonce(), OsEntropy.nonce()].map(u128::to_le_bytes).concat())
 }
 
@@ -31,10 +31,10 @@ pub async fn create(
     ttl: Duration,
     deadline: Instant,
 ) -> Result<String, Problem> {
-    let secret = draw();
+    let secret = generate_secret();
     let ttl_us = u64::try_from(ttl.as_micros()).unwrap_or(u64::MAX);
     let create = CreatePortalToken { app: owner, hash: hash(&secret), ttl_us, feature_flags };
-    let id: PortalTokenId = change(app, Action::CreatePortalToken(create), None, deadline).await?;
+    let id: PortalTokenId = submit_action(app, Action::CreatePortalToken(create), None, deadline).await?;
     audit::about("link", link_name(id));
     Ok(format!("{id}.{secret}"))
 }

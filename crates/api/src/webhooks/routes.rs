@@ -90,8 +90,8 @@ pub(crate) fn routes(state: &App) -> Routes {
     };
     let of_apps = endpoints(state, Customer(Webhooks), Section::Services);
     let of_cluster = endpoints(state, Unbound(Cluster), Section::Cluster)
-        .moved(|path| operational(path).expect("all paths are listed"));
-    others.merge(of_apps).merge(of_cluster.modified(&OperationalEndpoints))
+        .moved(|path| operational_path(path).expect("all paths are listed"));
+    others.merge(of_apps).merge(of_cluster.modified(&OperationalEndpointDocs))
 }
 
 /// Returns the routes for endpoints. They are mounted both for applications and for the cluster's operational
@@ -113,19 +113,19 @@ fn endpoints(state: &App, access: Access, section: Section) -> Routes {
 }
 
 /// Maps the path of an application's endpoint to the corresponding path for operational endpoints, if there is one.
-fn operational(path: &str) -> Option<&'static str> {
+fn operational_path(path: &str) -> Option<&'static str> {
     let rest = path.strip_prefix("/api/v1/app/{app_id}/endpoint")?;
     OPERATIONAL_ENDPOINTS.into_iter().find(|path| path.strip_prefix(OPERATIONAL_ENDPOINTS[0]) == Some(rest))
 }
 
 /// Copies the OpenAPI descriptions of the endpoint operations to the paths of operational endpoints, which have no
 /// application parameter.
-struct OperationalEndpoints;
+struct OperationalEndpointDocs;
 
-impl Modify for OperationalEndpoints {
+impl Modify for OperationalEndpointDocs {
     fn modify(&self, document: &mut utoipa::openapi::OpenApi) {
         let paths = &mut document.paths.paths;
-        let repeated = paths.iter().filter_map(|(path, item)| Some((operational(path)?, item.clone())));
+        let repeated = paths.iter().filter_map(|(path, item)| Some((operational_path(path)?, item.clone())));
         for (path, mut item) in repeated.collect::<Vec<_>>() {
             operations(&mut item).into_iter().flatten().for_each(of_cluster);
             paths.insert(path.to_owned(), item);

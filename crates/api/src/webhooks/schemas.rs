@@ -26,37 +26,37 @@ const REASON_CHARS_MAX: usize = 200;
 
 /// This node's cache of event type schemas. Each is compiled when the first message needs it.
 #[derive(Default)]
-pub struct Schemas(ArcSwap<SchemaSnapshot>);
+pub struct SchemaCache(ArcSwap<SchemaSnapshot>);
 
 #[derive(Default)]
 struct SchemaSnapshot {
     /// The revision of the event types in this snapshot, or `None` if they were never read.
     revision: Option<u64>,
-    types: HashMap<Name, Schema>,
+    types: HashMap<Name, CachedSchema>,
 }
 
-struct Schema {
+struct CachedSchema {
     versions: String,
     /// The compiled newest version, or `None` if there is nothing to validate against.
-    compiled: OnceLock<Option<Compiled>>,
+    compiled: OnceLock<Option<CompiledSchema>>,
 }
 
-impl Schemas {
+impl SchemaCache {
     /// Validates a message's payload. The error text continues a sentence that begins with "the payload".
     pub fn check(&self, service: &dyn Service, message: &NewMessage) -> Result<(), String> {
-        let snapshot = self.now(service);
+        let snapshot = self.current_snapshot(service);
         let Some(schema) = snapshot.types.get(&message.event_type) else { return Ok(()) };
-        let newest = || Compiled::new(&versions(&schema.versions).into_iter().next()?.1).ok();
+        let newest = || CompiledSchema::new(&versions(&schema.versions).into_iter().next()?.1).ok();
         let Some(compiled) = schema.compiled.get_or_init(newest) else { return Ok(()) };
         let payload: Value = serde_json::from_slice(&message.payload).map_err(|error| error.to_string())?;
         let event_type = message.event_type.as_str();
         compiled.check(&payload).map_err(|why| format!("does not match the schema of {event_type}: {why}"))
     }
 
-    fn now(&self, service: &dyn Service) -> Arc<SchemaSnapshot> {
+    fn current_snapshot(&self, service: &dyn Service) -> Arc<SchemaSnapshot> {
         let snapshot = self.0.load_full();
         let Some(newer) = service.validated_types(snapshot.revision) else { return snapshot };
-        let schema = |versions| Schema { versions, compiled: OnceLock::new() };
+        let schema = |versions| CachedSchema { versions, compiled: OnceLock::new() };
         let types = newer.types.into_iter().map(|(name, versions)| (name, schema(versions))).collect();
         let newer = Arc::new(SchemaSnapshot { revision: Some(newer.revision), types });
         self.0.store(newer.clone());
@@ -75,11 +75,11 @@ pub fn versions(schemas: &str) -> Vec<(String, Value)> {
 /// Returns the compile errors of an event type's schemas, each with its version.
 pub fn errors(schemas: &str) -> Vec<(String, String)> {
     let versions = versions(schemas).into_iter();
-    versions.filter_map(|(version, schema)| Some((version, Compiled::new(&schema).err()?))).collect()
+    versions.filter_map(|(version, schema)| Some((version, CompiledSchema::new(&schema).err()?))).collect()
 }
 
 /// A compiled JSON schema.
-pub struct Compiled {
+pub struct CompiledSchema {
     validator: Validator,
     /// Whether one of its patterns needs the backtracking engine.
     backtracks: bool,
@@ -87,22 +87,22 @@ pub struct Compiled {
     depth_max: usize,
 }
 
-impl Compiled {
+impl CompiledSchema {
     /// Compiles a schema, or returns what is wrong with it.
-    pub fn new(schema: &Value) -> Result<Compiled, String> {
+    pub fn new(schema: &Value) -> Result<CompiledSchema, String> {
         let mut standard = schema.clone();
         dialect::standardize(&mut standard);
         // A `$ref` may point at a keyword that standardizing has moved. In that case, use the schema as it was written.
-        Compiled::as_written(&standard).or_else(|error| Compiled::as_written(schema).map_err(|_| error))
+        CompiledSchema::as_written(&standard).or_else(|error| CompiledSchema::as_written(schema).map_err(|_| error))
     }
 
-    fn as_written(schema: &Value) -> Result<Compiled, String> {
+    fn as_written(schema: &Value) -> Result<CompiledSchema, String> {
         let depth_max = nesting::payload_depth_max(schema)?;
-        if let Ok(validator) = linear().build(schema) {
-            return Ok(Compiled { validator, backtracks: false, depth_max });
+        if let Ok(validator) = linear_time_options().build(schema) {
+            return Ok(CompiledSchema { validator, backtracks: false, depth_max });
         }
         let validator = backtracking::options().build(schema).map_err(|error| error_message(&error))?;
-        Ok(Compiled { validator, backtracks: true, depth_max })
+        Ok(CompiledSchema { validator, backtracks: true, depth_max })
     }
 
     /// Validates a value, or returns why it doesn't match.
@@ -111,12 +111,12 @@ impl Compiled {
             return Err(format!("the schema is nested so deeply that it can check only {} levels", self.depth_max));
         }
         let validate = || self.validator.validate(value).map_err(|error| error_message(&error));
-        if self.backtracks { backtracking::bounded(validate)? } else { validate() }
+        if self.backtracks { backtracking::with_limits(validate)? } else { validate() }
     }
 }
 
 /// Returns validator options that match patterns in linear time and never fetch remote schemas.
-fn linear() -> ValidationOptions<'static> {
+fn linear_time_options() -> ValidationOptions<'static> {
     jsonschema::options().with_pattern_options(PatternOptions::regex().size_limit(PATTERN_BYTES_MAX)).offline()
 }
 
@@ -147,7 +147,7 @@ mod tests {
     fn a_reason_is_a_whole_sentence_unless_it_lists_long_names() {
         let (_, reason) = errors(r#"{"1": {"type": 7}}"#).remove(0);
         assert!(reason.ends_with("listed in the 'anyOf' keyword, at /type"), "{reason}");
-        let schema = Compiled::new(&serde_json::json!({ "required": ["a".repeat(1_000)] })).unwrap();
+        let schema = CompiledSchema::new(&serde_json::json!({ "required": ["a".repeat(1_000)] })).unwrap();
         assert_eq!(schema.check(&serde_json::json!({})).unwrap_err().len(), REASON_CHARS_MAX);
     }
 }

@@ -16,7 +16,7 @@ use serde_json::Value;
 use utoipa::ToSchema;
 
 use super::{
-    fields::{Describes, check_header_name},
+    fields::{BodyKind, check_header_name},
     unprocessable,
 };
 use crate::App;
@@ -46,7 +46,7 @@ object!(SecondSignatureBody { provider, scheme, secret });
 pub(super) fn read(validator: &mut Validator, body: SecondSignatureBody) -> Option<SecondSignature> {
     let provider = validator.optional(body.provider, || format!("{FIELD}.provider"), "a name like \"stripe\"");
     let scheme = validator.optional(body.scheme, || format!("{FIELD}.scheme"), "an object");
-    let secret = Describes::Whole.kept(body.secret, |field| {
+    let secret = BodyKind::Whole.optional(body.secret, |field| {
         validator.text(field, || SECRET.to_owned(), SECRET_BYTES_MAX, "a text of 1 to 512 bytes")
     });
     let signed_by = match (provider, scheme) {
@@ -61,7 +61,7 @@ pub(super) fn read(validator: &mut Validator, body: SecondSignatureBody) -> Opti
             return None;
         }
     };
-    let scheme = usable(&signed_by).map_err(|why| validator.refuse(path(&signed_by), why)).ok()?;
+    let scheme = validated_scheme(&signed_by).map_err(|why| validator.refuse(path(&signed_by), why)).ok()?;
     if let Some(secret) = &secret {
         // Reject a trailing newline from a file: the receiver's copy of the secret doesn't have it.
         let has_control = secret.contains(char::is_control).then_some("must have no line end or control character");
@@ -74,13 +74,13 @@ fn path(signed_by: &SignedBy) -> String {
     format!("{FIELD}.{}", if matches!(signed_by, SignedBy::Provider(_)) { "provider" } else { "scheme" })
 }
 
-fn usable(signed_by: &SignedBy) -> Result<Scheme, String> {
+fn validated_scheme(signed_by: &SignedBy) -> Result<Scheme, String> {
     let scheme = Scheme::of(signed_by)?.into_owned();
     scheme.check_for_sending(signed_by)?;
     let names = Vec::from_iter(scheme.sent_names());
     for (at, name) in names.iter().enumerate() {
         if check_header_name(name.as_str()).is_err() || name == "authorization" || name == "traceparent" {
-            return Err(is_taken(name.as_str()));
+            return Err(reserved_header_error(name.as_str()));
         }
         if names[..at].contains(name) {
             return Err(format!("has the header {name} twice"));
@@ -89,7 +89,7 @@ fn usable(signed_by: &SignedBy) -> Result<Scheme, String> {
     Ok(scheme)
 }
 
-fn is_taken(name: &str) -> String {
+fn reserved_header_error(name: &str) -> String {
     format!("would replace {name}, a header that deliveries or connections use themselves")
 }
 
@@ -105,7 +105,7 @@ pub(super) fn prepare(app: &App, owner: &AppRef, signature: Option<&mut SecondSi
         split.is_some_and(|(prefix, _)| app.webhooks.header_prefixes.0.iter().any(|own| own == prefix))
     };
     if let Some(name) = scheme.sent_names().find(|name| is_standard(name.as_str())) {
-        return Err(unprocessable(RequestPart::Body, &path(signed_by), is_taken(name.as_str())));
+        return Err(unprocessable(RequestPart::Body, &path(signed_by), reserved_header_error(name.as_str())));
     }
     if let Some(Sealed::Clear(clear)) = secret {
         *secret = Some(app.vault.seal(Use::SecondSignature, clear));

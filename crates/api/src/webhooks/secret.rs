@@ -26,15 +26,15 @@ use tokio::time::Instant;
 use utoipa::ToSchema;
 
 use super::{
-    call::{At, Call, Owner, change, run_query},
     confidential::{open_secret, seal_secret},
-    described::{AppPath, EndpointPath, InvalidOrMismatch, NoEndpoint, RepeatWithKey},
-    fields::Describes,
+    fields::BodyKind,
+    openapi_types::{AppPath, EndpointPath, InvalidOrMismatch, NoEndpoint, RepeatWithKey},
+    request::{PathParam, ResourceOwner, WriteRequest, run_query, submit_action},
 };
 use crate::App;
 
 /// The prefix of an HMAC secret (<https://www.standardwebhooks.com>).
-const PREFIX: &str = "whsec_";
+const HMAC_PREFIX: &str = "whsec_";
 /// The prefixes of an Ed25519 private key and of its public key.
 const PRIVATE_PREFIX: &str = "whsk_";
 const PUBLIC_PREFIX: &str = "whpk_";
@@ -62,7 +62,7 @@ pub(super) fn read(validator: &mut Validator, field: Field<String>, path: &str) 
         }
         return Some(SigningKey { kind: SecretKind::Ed25519, key: key?.into() });
     }
-    let Ok(key) = BASE64.decode(text.strip_prefix(PREFIX).unwrap_or(&text)) else {
+    let Ok(key) = BASE64.decode(text.strip_prefix(HMAC_PREFIX).unwrap_or(&text)) else {
         validator.refuse(path, format!("must be {allowed}; other kinds of secrets are not supported"));
         return None;
     };
@@ -75,7 +75,7 @@ pub(super) fn read(validator: &mut Validator, field: Field<String>, path: &str) 
 }
 
 /// Generates a random HMAC secret.
-pub fn draw() -> SigningKey {
+pub fn generate() -> SigningKey {
     let bytes = [OsEntropy.nonce(), OsEntropy.nonce()].map(u128::to_le_bytes).concat();
     SigningKey { kind: SecretKind::Hmac, key: Bytes::copy_from_slice(&bytes[..SECRET_BYTES_DEFAULT]) }
 }
@@ -98,8 +98,8 @@ pub fn parse(body: &[u8]) -> Result<(Option<SigningKey>, u64), Problem> {
     const _: () = assert!(GRACE_SECONDS_MAX == 604_800);
     let mut validator = Validator::default();
     let body: RotateBody = read_tolerantly(body, &mut validator)?;
-    let key = Describes::Whole.kept(body.key, |field| read(&mut validator, field, "key"));
-    let grace = Describes::Whole.kept(body.grace_period_seconds, |field| {
+    let key = BodyKind::Whole.optional(body.key, |field| read(&mut validator, field, "key"));
+    let grace = BodyKind::Whole.optional(body.grace_period_seconds, |field| {
         let path = || "gracePeriodSeconds".to_owned();
         validator.number(field, path, 0..=GRACE_SECONDS_MAX, "a whole number from 0 to 604800")
     });
@@ -126,19 +126,24 @@ pub struct SecretOut {
 )]
 pub async fn get_secret(
     State(app): State<App>,
-    Owner(owner): Owner,
-    At(endpoint): At<EndpointRef>,
+    ResourceOwner(owner): ResourceOwner,
+    PathParam(endpoint): PathParam<EndpointRef>,
     Deadline(deadline): Deadline,
 ) -> Result<Json<SecretOut>, Problem> {
-    Ok(Json(SecretOut { key: newest(&app, owner, endpoint, deadline).await? }))
+    Ok(Json(SecretOut { key: newest_secret(&app, owner, endpoint, deadline).await? }))
 }
 
 /// Returns an endpoint's newest secret, in the form that its receiver needs to verify signatures.
-pub async fn newest(app: &App, owner: AppRef, endpoint: EndpointRef, deadline: Instant) -> Result<String, Problem> {
+pub async fn newest_secret(
+    app: &App,
+    owner: AppRef,
+    endpoint: EndpointRef,
+    deadline: Instant,
+) -> Result<String, Problem> {
     let secret = run_query(app, WebhookQuery::Secret { app: owner, endpoint }, deadline).await?;
     let SigningKey { kind, key } = open_secret(app, &secret)?;
     let (prefix, key) = match kind {
-        SecretKind::Hmac => (PREFIX, &key[..]),
+        SecretKind::Hmac => (HMAC_PREFIX, &key[..]),
         // The receiver needs only the public key.
         SecretKind::Ed25519 => (PUBLIC_PREFIX, &key[ED25519_BYTES / 2..]),
     };
@@ -171,14 +176,14 @@ pub async fn newest(app: &App, owner: AppRef, endpoint: EndpointRef, deadline: I
 )]
 pub async fn rotate_secret(
     State(app): State<App>,
-    owner: Owner,
-    At(endpoint): At<EndpointRef>,
+    owner: ResourceOwner,
+    PathParam(endpoint): PathParam<EndpointRef>,
     Deadline(deadline): Deadline,
-    call: Call,
+    call: WriteRequest,
 ) -> Result<Json<SecretOut>, Problem> {
     let (secret, grace_s) = parse(&call.body)?;
     let request = call.request(owner.scope());
-    let secret = secret.unwrap_or_else(draw);
+    let secret = secret.unwrap_or_else(generate);
     Ok(Json(SecretOut { key: rotate(&app, owner.0, endpoint, (secret, grace_s), request, deadline).await? }))
 }
 
@@ -194,9 +199,9 @@ pub async fn rotate(
     let (of, secret) = (owner.clone(), seal_secret(app, &secret));
     let (grace_us, retention_us) = (grace_s * 1_000_000, app.webhooks.retention_us());
     let rotate = RotateSecret { app: of, endpoint: endpoint.clone(), secret, grace_us, retention_us };
-    change::<()>(app, Action::RotateSecret(rotate), request, deadline).await?;
+    submit_action::<()>(app, Action::RotateSecret(rotate), request, deadline).await?;
     // Read the secret back, because a retried call doesn't store the one that it generated. If the read fails, the
     // rotation has still happened, so don't respond with 503.
-    let read = newest(app, owner, endpoint, deadline).await;
+    let read = newest_secret(app, owner, endpoint, deadline).await;
     read.map_err(|_| Problem::new(Code::OutcomeUnknown, "it is rotated, and could not be read; read it again"))
 }

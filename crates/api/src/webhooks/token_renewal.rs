@@ -11,26 +11,31 @@ use onceward_core::{
 use onceward_http::problem::Problem;
 use tokio::time::Instant;
 
-use super::call::run_query;
+use super::request::run_query;
 use crate::App;
 
 /// The prefix of the notification to the nodes, which is followed by the encoded endpoint. Nodes of older releases
 /// ignore it.
-const ALLOW: &[u8] = b"renew token!";
+const NOTIFICATION_PREFIX: &[u8] = b"renew token!";
 
-pub(super) async fn allow(app: &App, owner: &AppRef, endpoint: &EndpointRef, until: Instant) -> Result<(), Problem> {
+pub(super) async fn allow_renewal(
+    app: &App,
+    owner: &AppRef,
+    endpoint: &EndpointRef,
+    until: Instant,
+) -> Result<(), Problem> {
     let query = WebhookQuery::Endpoint { app: owner.clone(), endpoint: endpoint.clone() };
     let endpoint: EndpointView = run_query(app, query, until).await?;
     if endpoint.spec.options.oauth.is_some() {
         let owner: AppView = run_query(app, WebhookQuery::App { app: owner.clone() }, until).await?;
         let key = codec::encode(&EndpointKey { app: owner.id, endpoint: endpoint.id });
-        app.service.query_all_nodes([ALLOW, &key[..]].concat().into()).await;
+        app.service.query_all_nodes([NOTIFICATION_PREFIX, &key[..]].concat().into()).await;
     }
     Ok(())
 }
 
 /// Handles a renewal notification from a node. Returns `None` if the message is of another kind.
 pub fn handle_peer_request(app: &App, message: &[u8]) -> Option<Bytes> {
-    app.dispatch.get()?.end_token_cooldown(codec::decode(message.strip_prefix(ALLOW)?).ok()?);
+    app.dispatch.get()?.end_token_cooldown(codec::decode(message.strip_prefix(NOTIFICATION_PREFIX)?).ok()?);
     Some(Bytes::new())
 }

@@ -8,12 +8,12 @@ use onceward_dispatch::Sender;
 pub trait UrlGuard: Send + Sync + 'static {
     /// Checks whether webhooks may be sent to `url`. The error is a message for users, and continues a sentence that
     /// begins with "the url".
-    fn vet<'a>(&'a self, url: &'a str) -> BoxFuture<'a, Result<(), String>>;
+    fn check<'a>(&'a self, url: &'a str) -> BoxFuture<'a, Result<(), String>>;
 }
 
 /// Delegates to the webhook sender, which has the rules for allowed destinations.
 impl UrlGuard for Sender {
-    fn vet<'a>(&'a self, url: &'a str) -> BoxFuture<'a, Result<(), String>> {
+    fn check<'a>(&'a self, url: &'a str) -> BoxFuture<'a, Result<(), String>> {
         Box::pin(async move { self.check_url(url).await.map(drop).map_err(|error| error.to_string()) })
     }
 }

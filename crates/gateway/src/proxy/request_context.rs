@@ -4,7 +4,7 @@
 use std::{slice, sync::Arc, time::Duration};
 
 use axum::http::{HeaderMap, Method, StatusCode, request::Parts as Head};
-use onceward_api::limits::{headers, refusal::refused};
+use onceward_api::limits::{denial::denial_problem, headers};
 use onceward_core::{
     gates::{HashSecret, LimitSpec, Part, Plan, PlanError, RouteMatch, bounds::LIMITS_MAX},
     idempotency::Account,
@@ -211,7 +211,7 @@ impl<'v> RequestContext<'v> {
             if self.is_blocked(check).await {
                 // A default result, which has no limit, represents a blocked key.
                 let answer = Decision { allowed: false, results: vec![ItemResult::default()] }.into();
-                return Err(blame_guess(true, refused(slice::from_ref(check), &answer, false)));
+                return Err(blame_guess(true, denial_problem(slice::from_ref(check), &answer, false)));
             }
         }
         Ok(plan)
@@ -293,7 +293,7 @@ impl<'v> RequestContext<'v> {
         }
         let is_guessed = |(at, result): (usize, &ItemResult)| result.allowed || plan.guessed.contains(&at);
         let is_guessed = !unavailable && answer.decision.results.iter().enumerate().all(is_guessed);
-        Err(blame_guess(is_guessed, refused(items, &answer, unavailable)))
+        Err(blame_guess(is_guessed, denial_problem(items, &answer, unavailable)))
     }
 }
 

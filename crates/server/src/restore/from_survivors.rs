@@ -181,7 +181,7 @@ fn report(survivors: &Survivors) -> String {
             }
             Some(_) if shard.is_complete => "nothing".to_owned(),
             Some(best) => {
-                let since = best.wall_ms.map(|ms| format!(", from about {} on", Instant::of_wall_ms(ms)));
+                let since = best.wall_ms.map(|ms| format!(", from about {} on", Instant::from_wall_ms(ms)));
                 format!("what came after entry {}{}", best.index, since.unwrap_or_default())
             }
         };

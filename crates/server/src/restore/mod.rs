@@ -68,7 +68,7 @@ fn begin(dir: &Unfinished, settings: &Settings, data_shards: u16) -> Result<Rest
 fn now_ms(old_cluster_ms: u64) -> Result<u64, Failure> {
     let now_ms = node::clock().wall_ms();
     if now_ms.saturating_add(CLOCK_BEHIND_MAX_MS) < old_cluster_ms || now_ms > Restored::WALL_MS_MAX {
-        let (now, then) = (Instant::of_wall_ms(now_ms), Instant::of_wall_ms(old_cluster_ms));
+        let (now, then) = (Instant::from_wall_ms(now_ms), Instant::from_wall_ms(old_cluster_ms));
         return Err(failed(format!(
             "this machine's clock says {now}, and the data is from {then}. Fencing tokens go on from the time of the restore, so \
              set the clock first"
@@ -134,7 +134,7 @@ fn finish(
     } else if restored.lost_from_wall_ms < restored.restored_wall_ms {
         eprintln!(
             "What the old cluster did from {} on may be missing.",
-            Instant::of_wall_ms(restored.lost_from_wall_ms)
+            Instant::from_wall_ms(restored.lost_from_wall_ms)
         );
     }
     eprintln!("Idempotency keys that had no outcome, and are indeterminate now: {}.", restored.indeterminate);

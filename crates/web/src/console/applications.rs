@@ -9,7 +9,7 @@ use axum::{
 use maud::Markup;
 use onceward_api::{
     App,
-    webhooks::{call::run_query, portal_token},
+    webhooks::{portal_token, request::run_query},
 };
 use onceward_core::webhooks::{AppId, AppRef, AppView, EndpointView, Page, PageIn, WebhookQuery, bounds::PAGE_MAX};
 use onceward_http::{

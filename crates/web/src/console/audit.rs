@@ -36,7 +36,7 @@ pub async fn list(
     let (mut entries, mut older) = (Vec::new(), shown.before.parse().ok());
     loop {
         let query = AuditQuery { section, from: older.map_or(Cursor::NEWEST, Cursor::Before), limit: PAGE_MAX };
-        let page = onceward_api::audit::page(app, query, deadline).await?;
+        let page = onceward_api::audit::read_page(app, query, deadline).await?;
         older = page.last().filter(|_| page.len() == PAGE_MAX as usize).map(|last| last.number);
         entries.extend(page.into_iter().filter(|entry| mentions(&entry.event, &texts)));
         if older.is_none() || entries.len() > EVENTS_SHOWN || Instant::now() >= half_time {

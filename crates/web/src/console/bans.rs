@@ -85,7 +85,7 @@ pub async fn ban(
     audit::about("key", key);
     let ResetCommand { policy, key, .. } = reset::command(form.one("policy").to_owned(), key.to_owned())?;
     let (app, ban_ms) = (&console.api, duration::read_ban(form.one("for"))?);
-    let before = customers::meter(app, &reset::named(app, &policy, deadline).await?, &key, deadline).await;
+    let before = customers::meter(app, &reset::resolve_policy(app, &policy, deadline).await?, &key, deadline).await;
     ban::ban(app, policy.clone(), key.clone(), ban_ms, deadline).await?;
     let is_unused = before.is_ok_and(|meter| !meter.is_used()) && !refusals::has_refused(app, &policy, &key).await;
     Ok(pages::key_actions::go_back(&form, &key, if is_unused { "banned-unused" } else { "banned" }))

@@ -6,7 +6,7 @@
 use std::{collections::HashSet, time::Duration};
 
 use futures::future::join_all;
-use onceward_api::{App, webhooks::call::run_query};
+use onceward_api::{App, webhooks::request::run_query};
 use onceward_core::webhooks::{
     AppId, AppRef, AppView, AttemptFilter, AttemptStatus, AttemptView, EndpointId, EndpointRef, EndpointView, Inbox,
     Page, PageIn, WebhookQuery,

@@ -7,7 +7,7 @@ use axum::{
     response::Redirect,
 };
 use maud::Markup;
-use onceward_api::webhooks::call::{change, run_query};
+use onceward_api::webhooks::request::{run_query, submit_action};
 use onceward_core::{
     gates::GateName,
     webhooks::{
@@ -126,6 +126,6 @@ pub async fn act(
         _ => return Err(Problem::invalid("the action must be resend or skip").into()),
     };
     audit::about("action", form.one("action"));
-    change::<()>(&console.api, action, None, deadline).await?;
+    submit_action::<()>(&console.api, action, None, deadline).await?;
     Ok(Redirect::to(&format!("{}/{event}?done={done}", pages::inbox::path(&inbox))))
 }

@@ -72,7 +72,7 @@ pub async fn settle(
             let response =
                 json!({ "status": status, "headers": { "content-type": form.one("type") }, "body": form.one("body") });
             let body = json!({ "account": account, "key": key, "response": response }).to_string();
-            idempotency::settle::record(
+            idempotency::settle::record_outcome(
                 &console.api,
                 &caller,
                 idempotency::settle::parse(body.as_bytes(), &caller, console.api.webhooks.retention_us())?,
@@ -82,7 +82,7 @@ pub async fn settle(
             Ok(Redirect::to("/console/keys?done=settled"))
         }
         "free" => {
-            idempotency::delete::free(&console.api, &caller, account, key, deadline).await?;
+            idempotency::delete::free_key(&console.api, &caller, account, key, deadline).await?;
             Ok(Redirect::to("/console/keys?done=freed"))
         }
         _ => Err(Problem::not_found("there is no such button").into()),

@@ -7,7 +7,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use onceward_api::{limits::refused, now_ms, webhooks::token_renewal};
+use onceward_api::{limits::refusal_list, now_ms, webhooks::token_renewal};
 use onceward_core::{cluster::NodeId, codec, format::Capability, webhooks::Inbox};
 use onceward_dispatch::{Backlog, Dispatch, FailingEndpoint};
 use onceward_gateway::proxy::{
@@ -85,7 +85,7 @@ pub struct ResponseCache(Mutex<HashMap<Bytes, (Instant, NodeResponses)>>);
 
 /// Returns this node's response to a console's query. It is empty if the query is unknown.
 pub fn response(console: &Console, query: &[u8]) -> Bytes {
-    let answerers = [refused::answer, slowed::handle_peer_request, token_renewal::handle_peer_request];
+    let answerers = [refusal_list::answer, slowed::handle_peer_request, token_renewal::handle_peer_request];
     if let Some(answer) = answerers.into_iter().find_map(|answer| answer(&console.api, query)) {
         return answer;
     }

@@ -108,7 +108,7 @@ pub async fn show(
     Query(shown): Query<ConsoleQuery>,
 ) -> Result<Markup, ErrorPage> {
     session.check(Permission::Limits)?;
-    let policy = policies::stored(&console.api, &policy, deadline).await?;
+    let policy = policies::stored_policy(&console.api, &policy, deadline).await?;
     let form = policy_form::of_policy(&as_json(&policy));
     Ok(render(&console, &session, &policy, &form, &shown, None, deadline).await)
 }
@@ -139,7 +139,7 @@ async fn render(
     let (hour, refusals, warnings, meter, assignments) = tokio::join!(
         nodes::hour(console, policy.name.as_str()),
         session.with(Permission::Support, refusals::of_policy(&console.api, session, policy, deadline)),
-        policy_warnings::all(&console.api, policy),
+        policy_warnings::all_warnings(&console.api, policy),
         meter,
         assignments
     );
@@ -174,7 +174,7 @@ pub async fn change(
     session.check(Unbound(Permission::Policies))?;
     let form = Form::read(request, FORM_BYTES_MAX).await?;
     let (policy, merged, form_feedback, refused) = loop {
-        let before = policies::stored(&console.api, &name, deadline).await?;
+        let before = policies::stored_policy(&console.api, &name, deadline).await?;
         if let Some((merged, changes)) = stale_form::merge(&form, &policy_form::of_policy(&as_json(&before))) {
             audit::about("saved", "no");
             break (before, Some(merged), pages::policy::stale_warning(&changes), None);
@@ -230,7 +230,7 @@ async fn instead_of_saving(
         return Ok(Some(pages::policy::estimate(hour.estimate(&before.spec, now_ms), hour.estimate(wanted, now_ms))));
     }
     let plans = dropped_plans(console, before, wanted, deadline).await?;
-    let counts = lost_counts::of_edit(&before.spec, wanted).map(|(_, counts)| counts);
+    let counts = lost_counts::lost_by_edit(&before.spec, wanted).map(|(_, counts)| counts);
     let all = Vec::from_iter([plans.as_deref(), counts.as_deref()].into_iter().flatten()).join("; ");
     let is_confirmed = all.is_empty() || all == form.one("drops");
     Ok((!is_confirmed).then(|| pages::policy::drop_warning(plans.as_deref(), counts.as_deref(), &all)))

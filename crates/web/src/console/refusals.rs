@@ -11,7 +11,7 @@ use maud::Markup;
 use onceward_api::{
     App,
     limits::{
-        refused::{self, RefusalsBody, RefusedBody},
+        refusal_list::{self, RefusalsBody, RefusedBody},
         reset,
         usage::usage,
     },
@@ -47,9 +47,9 @@ pub async fn list(
     Query(shown): Query<ConsoleQuery>,
 ) -> Result<Markup, ErrorPage> {
     session.check(Unbound(Permission::Support))?;
-    let selection = refused::selection(&shown.policy, &shown.order)?;
+    let selection = refusal_list::selection(&shown.policy, &shown.order)?;
     let search = Search { text: shown.q.trim().to_owned(), only_parts: false, selection };
-    let table = table(&console.api, &session, refused::list(&console.api, &search).await?, deadline).await;
+    let table = table(&console.api, &session, refusal_list::list(&console.api, &search).await?, deadline).await;
     Ok(session.page(pages::REFUSALS, pages::refusals::content(&table, &search, &shown.done)))
 }
 
@@ -66,7 +66,7 @@ pub async fn find(
     searches: &[Search],
     deadline: Instant,
 ) -> Result<RefusalTable, Problem> {
-    let lists = try_join_all(searches.iter().map(|search| refused::list(app, search))).await?;
+    let lists = try_join_all(searches.iter().map(|search| refusal_list::list(app, search))).await?;
     let mut all = RefusalsBody::default();
     for RefusalsBody { data, incomplete, warnings } in lists {
         add_new(&mut all.data, data, |row| (row.policy.clone(), row.key.clone(), row.shadow));
@@ -91,7 +91,7 @@ pub async fn of_policy(
     // For a shadow policy, leave out the real refusals from before it became one.
     let selection =
         Selection { policy: Some(policy.name.to_string()), by_count: true, only_shadow: policy.spec.is_shadow };
-    let mut found = refused::list(app, &Search { selection, ..Search::default() }).await?;
+    let mut found = refusal_list::list(app, &Search { selection, ..Search::default() }).await?;
     let has_more = found.data.len() > OF_POLICY_SHOWN;
     found.data.truncate(OF_POLICY_SHOWN);
     // The policy's page already shows these among the policy's own warnings.
@@ -102,7 +102,7 @@ pub async fn of_policy(
 /// Returns whether a limit has refused exactly this key in the last day.
 pub async fn has_refused(app: &App, policy: &str, key: &str) -> bool {
     let selection = Selection { policy: Some(policy.to_owned()), ..Selection::default() };
-    let found = refused::list(app, &Search { text: key.to_owned(), only_parts: true, selection }).await;
+    let found = refusal_list::list(app, &Search { text: key.to_owned(), only_parts: true, selection }).await;
     found.is_ok_and(|found| found.data.iter().any(|row| row.key == key))
 }
 
@@ -136,6 +136,6 @@ pub async fn reset(
     let caller = session.check(Either(Permission::Policies, Permission::Support))?;
     let key = form.one("key");
     audit::about("key", key);
-    reset::fill(&console.api, &caller, policy, key.to_owned(), deadline).await?;
+    reset::reset_bucket(&console.api, &caller, policy, key.to_owned(), deadline).await?;
     Ok(pages::key_actions::go_back(&form, key, "filled"))
 }

@@ -14,7 +14,7 @@ pub fn sentence(text: &str) -> String {
 }
 
 pub fn time(wall_ms: u64) -> Markup {
-    instant(Instant::of_wall_ms(wall_ms))
+    instant(Instant::from_wall_ms(wall_ms))
 }
 
 /// Renders an instant as a relative time like "3 min ago", with the exact time in a tooltip. `live.js` keeps the text
@@ -29,7 +29,7 @@ pub fn exact_instant(at: Instant) -> Markup {
 }
 
 pub fn exact_time(wall_ms: u64) -> Markup {
-    exact_instant(Instant::of_wall_ms(wall_ms))
+    exact_instant(Instant::from_wall_ms(wall_ms))
 }
 
 /// Renders an instant as the local time in a time zone.

@@ -77,7 +77,7 @@ impl Meter {
             if app.service.format().has(Capability::Support) { PlanChoice::Counted } else { PlanChoice::LastUsed };
         let (usage, periods) = tokio::try_join!(
             usage(app, policy, key, plan, deadline),
-            periods::latest(app, policy, key, PERIODS_MAX, deadline)
+            periods::latest_periods(app, policy, key, PERIODS_MAX, deadline)
         )?;
         let (spec, overage_cap) = (&policy.spec, policy.spec.overage(key, usage.plan.as_deref()));
         let own = spec.overrides.get(&usage.key).or_else(|| spec.plans.get(usage.plan.as_deref()?));

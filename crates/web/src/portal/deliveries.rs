@@ -5,7 +5,7 @@
 use futures::future::try_join_all;
 use onceward_api::{
     App, now_ms,
-    webhooks::call::{query_page, run_query},
+    webhooks::request::{query_page, run_query},
 };
 use onceward_core::webhooks::{
     AppId, AppRef, AttemptFilter, AttemptStatus, AttemptView, DeliveryAttemptId, DeliveryStatus, DeliveryView,

@@ -27,7 +27,7 @@ impl Form {
         let texts = [
             field("url", &endpoint.spec.url),
             field("description", &endpoint.spec.description),
-            field("ordering", endpoint::name_of(endpoint.spec.ordering)),
+            field("ordering", endpoint::ordering_name(endpoint.spec.ordering)),
             field("throttleRate", &endpoint.spec.rate_limit.map(|rate| rate.to_string()).unwrap_or_default()),
             field("polling", if endpoint.spec.polled { "true" } else { "" }),
         ];

@@ -22,8 +22,9 @@ use maud::Markup;
 use onceward_api::{
     App,
     webhooks::{
-        call::{Owner, change, run_query},
-        endpoint, endpoint_message, event_type, headers, secret,
+        endpoint, endpoint_message, event_type, headers,
+        request::{ResourceOwner, run_query, submit_action},
+        secret,
     },
 };
 use onceward_core::webhooks::{
@@ -131,7 +132,7 @@ async fn create_endpoint(
     form: Form,
 ) -> Result<Response, ErrorPage> {
     let made = match form.endpoint().and_then(|body| endpoint::parse(&body)) {
-        Ok(described) => endpoint::create(&app, Owner(session.owner()), described, None, deadline).await,
+        Ok(described) => endpoint::create(&app, ResourceOwner(session.owner()), described, None, deadline).await,
         Err(problem) => Err(problem),
     };
     match made {
@@ -208,7 +209,7 @@ async fn edit(
     form: Form,
 ) -> Result<Response, ErrorPage> {
     let changed = match form.endpoint().and_then(|body| endpoint::parse_patch(&body)) {
-        Ok(patch) => endpoint::patch(&app, Owner(session.owner()), named(&endpoint)?, patch, deadline).await,
+        Ok(patch) => endpoint::patch(&app, ResourceOwner(session.owner()), named(&endpoint)?, patch, deadline).await,
         Err(problem) => Err(problem),
     };
     match changed {
@@ -311,7 +312,7 @@ async fn endpoint_page(
         endpoint: &found,
         health: deliveries.health().await?,
         stats: deliveries.stats().await?,
-        secret: secret::newest(&app, session.owner(), EndpointRef::Id(found.id), deadline).await?,
+        secret: secret::newest_secret(&app, session.owner(), EndpointRef::Id(found.id), deadline).await?,
         headers: headers::read(&app, session.owner(), EndpointRef::Id(found.id), deadline).await?,
         messages: messages(&app, &session, &found, &shown, deadline).await?,
         examples: types.iter().filter(|found| with_example(found)).map(|found| found.name.as_str()).collect(),
@@ -333,7 +334,7 @@ async fn act(
     let done = match action.as_str() {
         "enable" | "disable" => {
             let patch = EndpointPatch { disabled: Some(action == "disable"), ..EndpointPatch::default() };
-            endpoint::patch(&app, Owner(owner), endpoint, patch, deadline).await?;
+            endpoint::patch(&app, ResourceOwner(owner), endpoint, patch, deadline).await?;
             format!("?done={action}d")
         }
         "delete" => {
@@ -341,7 +342,7 @@ async fn act(
             return Ok(Redirect::to("/portal"));
         }
         "rotate" => {
-            let drawn = (secret::draw(), GRACE_SECONDS_DEFAULT);
+            let drawn = (secret::generate(), GRACE_SECONDS_DEFAULT);
             secret::rotate(&app, owner, endpoint, drawn, None, deadline).await?;
             "?done=rotated".to_owned()
         }
@@ -362,7 +363,7 @@ async fn act(
             let which = if form.one("which") == "missing" { Which::Missing } else { Which::Failed };
             let filter = MessageFilter { after_wall_ms: Some(form.since_wall_ms()), ..MessageFilter::default() };
             let start = StartJob { app: owner, endpoint, which, filter };
-            let job: JobView = change(&app, Action::StartJob(start), None, deadline).await?;
+            let job: JobView = submit_action(&app, Action::StartJob(start), None, deadline).await?;
             format!("?job={}", job.id)
         }
         _ => return Err(Problem::not_found("there is no such button").into()),
@@ -397,7 +398,7 @@ async fn resend(
 ) -> Result<Redirect, ErrorPage> {
     let back = format!("/portal/endpoint/{endpoint}/message/{message}?done=resent");
     let resend = Resend { app: session.owner(), message: one_message(&message)?, endpoint: named(&endpoint)? };
-    change::<()>(&app, Action::Resend(resend), None, deadline).await?;
+    submit_action::<()>(&app, Action::Resend(resend), None, deadline).await?;
     Ok(Redirect::to(&back))
 }
 
@@ -409,6 +410,6 @@ async fn skip(
 ) -> Result<Redirect, ErrorPage> {
     let back = format!("/portal/endpoint/{endpoint}/message/{message}?done=skipped");
     let skip = Skip { app: session.owner(), message: one_message(&message)?, endpoint: named(&endpoint)? };
-    change::<()>(&app, Action::Skip(skip), None, deadline).await?;
+    submit_action::<()>(&app, Action::Skip(skip), None, deadline).await?;
     Ok(Redirect::to(&back))
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use onceward_api::{
     App,
-    webhooks::{call::query_page, endpoint},
+    webhooks::{endpoint, request::query_page},
 };
 use onceward_core::webhooks::{
     AppRef, EndpointOptions, Event, Filter, MessageFilter, MessageView, OptionsRefusal, Page, PageIn, WebhookQuery,
@@ -34,7 +34,7 @@ pub async fn of(
     let patch = endpoint::parse_patch(&form.previewed()?)?;
     let options = patch.options.over(EndpointOptions::default());
     if options.template.is_some() && options.preset.is_some() {
-        return Err(onceward_api::webhooks::options::refused(OptionsRefusal::TemplateAndPreset));
+        return Err(onceward_api::webhooks::options::options_problem(OptionsRefusal::TemplateAndPreset));
     }
     let (event_types, mut latest) = (patch.event_types.flatten().map(Vec::from_iter), BTreeMap::new());
     for channel in channels.map_or(vec![None], |all| all.into_iter().map(Some).collect()) {

@@ -8,7 +8,7 @@ use axum::{
     http::{StatusCode, Uri, header::SET_COOKIE, request::Parts},
     response::{IntoResponse, Redirect, Response},
 };
-use onceward_api::{App, webhooks::call::change};
+use onceward_api::{App, webhooks::request::submit_action};
 use onceward_core::webhooks::{Action, AppRef, AppView, EventTypeSpec, PortalTokenId};
 use onceward_http::{
     audit,
@@ -120,7 +120,7 @@ pub async fn close(
     session: Session,
     Deadline(deadline): Deadline,
 ) -> Result<Response, ErrorPage> {
-    change::<()>(&app, Action::DeletePortalToken { token: session.token }, None, deadline).await?;
+    submit_action::<()>(&app, Action::DeletePortalToken { token: session.token }, None, deadline).await?;
     Ok(enter(&app, "")?)
 }
 

@@ -12,16 +12,16 @@ use serde_json::{Map, Value};
 use tokio::time::Instant;
 
 use super::EndpointBody;
-use crate::{App, webhooks::call::run_query};
+use crate::{App, webhooks::request::run_query};
 
 /// Fields that only responses have. They get no warning, because a program may send back what it has read.
 const READ_ONLY: [&str; 4] = ["id", "createdAt", "updatedAt", "warnings"];
 /// The top-level members of every operational event's payload. It has no others.
 const OPERATIONAL_MEMBERS: [&str; 2] = ["type", "data"];
-const ONLY_THOSE: &str = "an operational event has only type and data";
+const OPERATIONAL_MEMBERS_HINT: &str = "an operational event has only type and data";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Write {
+pub enum WriteKind {
     Post,
     PutOfNew,
     /// `PUT` or `PATCH` of an endpoint that exists.
@@ -29,28 +29,28 @@ pub enum Write {
 }
 
 /// Returns warnings for an accepted write, by comparing its body with the resulting endpoint.
-pub async fn of_write(
+pub async fn write_warnings(
     app: &App,
     owner: &AppRef,
-    (write, body): (Write, &[u8]),
+    (write, body): (WriteKind, &[u8]),
     spec: &EndpointSpec,
     deadline: Instant,
 ) -> Vec<String> {
     let (mut validator, is_operational) = (Validator::default(), *owner == AppRef::Operational);
     let Ok(body) = read_object::<EndpointBody>(body, &mut validator) else { return Vec::new() };
-    let mut warnings = ignored(&body, write, spec, is_operational);
+    let mut warnings = ignored_field_warnings(&body, write, spec, is_operational);
     if let Field::Given(filter) = &body.filter {
-        warnings.extend(of_filter(filter.text(), is_operational));
+        warnings.extend(filter_warnings(filter.text(), is_operational));
     }
     if let (Field::Given(template), true) = (&body.template, is_operational) {
-        warnings.extend(of_operational_template(template.get()));
+        warnings.extend(operational_template_warnings(template.get()));
     }
     if let Some(types) =
         spec.event_types.as_ref().filter(|_| is_given(&body.event_types) || is_given(&body.filter_types))
     {
         // The endpoint is already stored, so a slow lookup of event types must not fail the call.
         let soon = Instant::now() + deadline.saturating_duration_since(Instant::now()) / 4;
-        warnings.extend(of_types(app, types, is_operational, soon).await.unwrap_or_default());
+        warnings.extend(event_type_warnings(app, types, is_operational, soon).await.unwrap_or_default());
     }
     let unknown = validator.finish(Some(())).err().into_iter().flat_map(|problem| problem.errors);
     let unknown = unknown.filter(|error| !READ_ONLY.contains(&error.field.as_str()));
@@ -63,7 +63,12 @@ fn is_given<T>(field: &Field<T>) -> bool {
 }
 
 /// Warns about fields that this kind of write, or this kind of endpoint, ignores.
-fn ignored(body: &EndpointBody, write: Write, spec: &EndpointSpec, is_operational: bool) -> Vec<String> {
+fn ignored_field_warnings(
+    body: &EndpointBody,
+    write: WriteKind,
+    spec: &EndpointSpec,
+    is_operational: bool,
+) -> Vec<String> {
     const POLLS: &str = "a polling endpoint sends no requests; remove it, or create an endpoint without polling";
     let has_url = matches!(&body.url, Field::Given(url) if !url.is_empty());
     let has_headers = matches!(&body.headers, Field::Given(headers) if headers.count > 0);
@@ -77,12 +82,12 @@ fn ignored(body: &EndpointBody, write: Write, spec: &EndpointSpec, is_operationa
         ("retryScheduleSeconds", spec.polled && is_given(&body.retry_schedule), POLLS),
         (
             "headers",
-            !spec.polled && has_headers && write != Write::Post,
+            !spec.polled && has_headers && write != WriteKind::Post,
             "only POST takes them; send them to the endpoint's /headers",
         ),
         (
             "secret",
-            is_given(&body.secret) && write == Write::Change,
+            is_given(&body.secret) && write == WriteKind::Change,
             "the endpoint exists; change it at the endpoint's /secret/rotate",
         ),
         (
@@ -99,7 +104,7 @@ fn ignored(body: &EndpointBody, write: Write, spec: &EndpointSpec, is_operationa
 }
 
 /// Warns about members that a valid filter names but a payload is unlikely to have.
-pub fn of_filter(filter: &str, is_operational: bool) -> Vec<String> {
+pub fn filter_warnings(filter: &str, is_operational: bool) -> Vec<String> {
     let (filter, mut members) = (serde_json::from_str(filter).unwrap_or_default(), BTreeSet::new());
     add_members(&filter, true, &mut members);
     let warn = |(name, is_at_top): (&str, bool)| {
@@ -108,8 +113,9 @@ pub fn of_filter(filter: &str, is_operational: bool) -> Vec<String> {
             let nested = name.rsplit('.').fold("…".to_owned(), |inner, part| format!("{{{part:?}: {inner}}}"));
             return Some(format!("the filter takes {name:?} as one name; for a nested member, write {nested}"));
         }
-        (is_operational && is_at_top && !OPERATIONAL_MEMBERS.contains(&name.as_str()))
-            .then(|| format!("the filter names {name:?}, but {ONLY_THOSE}; write {{\"data\": {{{name:?}: …}}}}"))
+        (is_operational && is_at_top && !OPERATIONAL_MEMBERS.contains(&name.as_str())).then(|| {
+            format!("the filter names {name:?}, but {OPERATIONAL_MEMBERS_HINT}; write {{\"data\": {{{name:?}: …}}}}")
+        })
     };
     members.into_iter().filter_map(warn).collect()
 }
@@ -126,16 +132,18 @@ fn add_members<'f>(condition: &'f Value, is_at_top: bool, members: &mut BTreeSet
     }
 }
 
-fn of_operational_template(template: &str) -> Vec<String> {
+fn operational_template_warnings(template: &str) -> Vec<String> {
     let names = template.split("{payload.").skip(1).filter_map(|rest| rest.split(['.', '}']).next()).map(str::trim);
     let missing = BTreeSet::from_iter(names.filter(|name| !OPERATIONAL_MEMBERS.contains(name)).map(excerpt));
-    let warn = |name| format!("the template names {{payload.{name}}}, but {ONLY_THOSE}; write {{payload.data.{name}}}");
+    let warn = |name| {
+        format!("the template names {{payload.{name}}}, but {OPERATIONAL_MEMBERS_HINT}; write {{payload.data.{name}}}")
+    };
     missing.into_iter().map(warn).collect()
 }
 
 /// Warns about event types that no message is likely to have. If the cluster has no event types defined, unknown names
 /// get no warning.
-async fn of_types(
+async fn event_type_warnings(
     app: &App,
     types: &BTreeSet<Name>,
     is_operational: bool,

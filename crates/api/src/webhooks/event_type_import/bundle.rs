@@ -10,15 +10,15 @@ use serde_json::{Map, Value, json, value::RawValue};
 
 use super::{
     IMPORTED_SCHEMA_BYTES_MAX,
-    document::{Document, Identity, compact, identity},
+    document::{LazyDocument, ValueId, compact, value_id},
 };
 use crate::webhooks::schemas::dialect::{standardize, subschemas};
 
 /// The maximum depth of schemas and references to which targets are inlined. Each level adds up to four levels of JSON.
-const COPIED_DEPTH_MAX: usize = 28;
+const INLINE_DEPTH_MAX: usize = 28;
 /// Keywords that determine how references resolve in the document. They are removed, because they mean nothing once the
 /// references are rewritten.
-const SCOPING: [&str; 5] = ["$id", "$schema", "$anchor", "$defs", "definitions"];
+const SCOPING_KEYWORDS: [&str; 5] = ["$id", "$schema", "$anchor", "$defs", "definitions"];
 /// Keywords next to a `$ref` that override those of its target.
 const ANNOTATIONS: [&str; 10] = [
     "title",
@@ -35,13 +35,13 @@ const ANNOTATIONS: [&str; 10] = [
 
 /// Returns `schema` with all its references resolved. The error text continues a sentence that begins with "the
 /// webhook".
-pub fn bundle<'a>(document: &Document<'a>, schema: &'a RawValue) -> Result<Value, String> {
+pub fn bundle<'a>(document: &LazyDocument<'a>, schema: &'a RawValue) -> Result<Value, String> {
     Bundler::new(document, true).bundle(schema).or_else(|_| Bundler::new(document, false).bundle(schema))
 }
 
 /// A schema in the OpenAPI document, with the scope of its references.
 #[derive(Clone, Copy)]
-struct Source<'a> {
+struct ScopedSchema<'a> {
     schema: &'a RawValue,
     /// The schema against which references are resolved if the document's root has no such path, as with
     /// `#/$defs/Item`.
@@ -49,28 +49,28 @@ struct Source<'a> {
 }
 
 struct Bundler<'d, 'a> {
-    document: &'d Document<'a>,
-    copies_targets: bool,
+    document: &'d LazyDocument<'a>,
+    inlines_targets: bool,
     /// Whether keywords next to a `$ref` are ignored, as OpenAPI 3.0 requires.
     ignores_siblings: bool,
     bytes_left: usize,
     /// The ancestors of the schema that is being copied, for detecting recursion.
-    enclosing: Vec<Identity>,
+    enclosing: Vec<ValueId>,
     /// The name in `$defs` of each target that has one.
-    names: HashMap<Identity, String>,
+    names: HashMap<ValueId, String>,
     taken: HashSet<String>,
     /// The targets that have been given a name in `$defs`, but are not copied there yet.
-    pending: Vec<(String, Source<'a>)>,
+    pending: Vec<(String, ScopedSchema<'a>)>,
 }
 
 impl<'d, 'a> Bundler<'d, 'a> {
-    fn new(document: &'d Document<'a>, copies_targets: bool) -> Bundler<'d, 'a> {
+    fn new(document: &'d LazyDocument<'a>, inlines_targets: bool) -> Bundler<'d, 'a> {
         let version = document.read::<String>(document.root, "openapi");
         Bundler {
             document,
-            copies_targets,
+            inlines_targets,
             ignores_siblings: version.is_some_and(|version| version.starts_with("3.0")),
-            bytes_left: if copies_targets { SCHEMAS_BYTES_MAX } else { IMPORTED_SCHEMA_BYTES_MAX },
+            bytes_left: if inlines_targets { SCHEMAS_BYTES_MAX } else { IMPORTED_SCHEMA_BYTES_MAX },
             enclosing: Vec::new(),
             names: HashMap::new(),
             taken: HashSet::new(),
@@ -79,7 +79,7 @@ impl<'d, 'a> Bundler<'d, 'a> {
     }
 
     fn bundle(mut self, schema: &'a RawValue) -> Result<Value, String> {
-        let mut root = object(self.copy(Source { schema, scope: schema }, 0)?);
+        let mut root = into_keywords(self.copy(ScopedSchema { schema, scope: schema }, 0)?);
         let mut definitions = Map::new();
         while let Some((name, source)) = self.pending.pop() {
             definitions.insert(name, self.copy(source, 1)?);
@@ -98,7 +98,7 @@ impl<'d, 'a> Bundler<'d, 'a> {
         Ok(root)
     }
 
-    fn copy(&mut self, source: Source<'a>, depth: usize) -> Result<Value, String> {
+    fn copy(&mut self, source: ScopedSchema<'a>, depth: usize) -> Result<Value, String> {
         let text = compact(source.schema);
         // Charge a little for whitespace too, because skipping it takes time.
         let bytes = text.len().max(source.schema.get().len() / 16);
@@ -107,7 +107,7 @@ impl<'d, 'a> Bundler<'d, 'a> {
         })?;
         let mut schema =
             serde_json::from_str(&text).map_err(|error| format!("has a schema that can't be read: {error}"))?;
-        self.enclosing.push(identity(source.schema));
+        self.enclosing.push(value_id(source.schema));
         self.resolve(&mut schema, source.scope, depth)?;
         self.enclosing.pop();
         Ok(schema)
@@ -115,18 +115,18 @@ impl<'d, 'a> Bundler<'d, 'a> {
 
     fn resolve(&mut self, schema: &mut Value, scope: &'a RawValue, depth: usize) -> Result<(), String> {
         let Value::Object(keywords) = schema else { return Ok(()) };
-        if self.copies_targets && depth > COPIED_DEPTH_MAX {
+        if self.inlines_targets && depth > INLINE_DEPTH_MAX {
             return Err("is too deep to copy what it refers to".to_owned());
         }
         let reference = keywords.get("$ref").and_then(Value::as_str).map(str::to_owned);
         let is_annotation = |keyword: &str| ANNOTATIONS.contains(&keyword) || keyword.starts_with("x-");
         keywords.retain(|keyword, _| match reference {
             Some(_) if self.ignores_siblings || keyword == "$ref" => is_annotation(keyword),
-            _ => !SCOPING.contains(&keyword.as_str()),
+            _ => !SCOPING_KEYWORDS.contains(&keyword.as_str()),
         });
         // Authors often write the `examples` of a schema like those of a media type.
         if let Some(examples @ Value::Object(_)) = keywords.get_mut("examples") {
-            let by_name = object(examples.take()).into_iter();
+            let by_name = into_keywords(examples.take()).into_iter();
             *examples = by_name.map(|(_, example)| example.get("value").cloned().unwrap_or(example)).collect();
         }
         for subschema in subschemas(keywords) {
@@ -134,15 +134,15 @@ impl<'d, 'a> Bundler<'d, 'a> {
         }
         let Some(reference) = reference else { return Ok(()) };
         let source = self.source(&reference, scope)?;
-        let contains_itself = self.enclosing.contains(&identity(source.schema));
-        if contains_itself || !(self.copies_targets || depth == 0) {
+        let contains_itself = self.enclosing.contains(&value_id(source.schema));
+        if contains_itself || !(self.inlines_targets || depth == 0) {
             let name = self.define(&reference, source);
             keywords.insert("$ref".to_owned(), Value::String(format!("#/$defs/{name}")));
             return Ok(());
         }
         let target = self.copy(source, depth + 1)?;
         if keywords.keys().all(|keyword| is_annotation(keyword)) {
-            let mut merged = object(target);
+            let mut merged = into_keywords(target);
             merged.append(keywords);
             *keywords = merged;
         } else if let Value::Array(all) = keywords.entry("allOf").or_insert(json!([])) {
@@ -151,18 +151,18 @@ impl<'d, 'a> Bundler<'d, 'a> {
         Ok(())
     }
 
-    fn source(&self, reference: &str, scope: &'a RawValue) -> Result<Source<'a>, String> {
-        let in_scope = || self.document.target(scope, reference).map(|schema| Source { schema, scope });
+    fn source(&self, reference: &str, scope: &'a RawValue) -> Result<ScopedSchema<'a>, String> {
+        let in_scope = || self.document.target(scope, reference).map(|schema| ScopedSchema { schema, scope });
         match self.document.target(self.document.root, reference) {
-            Ok(schema) if reference != "#" => Ok(Source { schema, scope: schema }),
+            Ok(schema) if reference != "#" => Ok(ScopedSchema { schema, scope: schema }),
             _ => in_scope(),
         }
     }
 
     /// Returns a target's name in `$defs`: the last segment of its reference, with a number appended if that name is
     /// taken.
-    fn define(&mut self, reference: &str, source: Source<'a>) -> String {
-        let name = self.names.entry(identity(source.schema)).or_insert_with(|| {
+    fn define(&mut self, reference: &str, source: ScopedSchema<'a>) -> String {
+        let name = self.names.entry(value_id(source.schema)).or_insert_with(|| {
             let last = reference.rsplit('/').next().unwrap_or_default();
             let plain = last.chars().filter(|char| char.is_ascii_alphanumeric() || "-_.".contains(*char));
             let mut name: String = plain.take(64).collect();
@@ -177,7 +177,7 @@ impl<'d, 'a> Bundler<'d, 'a> {
 }
 
 /// Converts a schema, which may also be `true` or `false`, to an equivalent object of keywords.
-fn object(schema: Value) -> Map<String, Value> {
+fn into_keywords(schema: Value) -> Map<String, Value> {
     match schema {
         Value::Object(keywords) => keywords,
         Value::Bool(true) => Map::new(),

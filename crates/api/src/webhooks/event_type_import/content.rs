@@ -10,17 +10,17 @@ use serde_json::{Value, json, value::RawValue};
 use super::{
     IMPORTED_SCHEMA_BYTES_MAX,
     sample::sample,
-    webhook::{EXAMPLES_MAX, Webhook},
+    webhook::{EXAMPLES_MAX, ParsedWebhook},
 };
 use crate::webhooks::{
     message::check_payload,
-    schemas::{self, Compiled},
+    schemas::{self, CompiledSchema},
 };
 
 /// The version that an import writes.
 const VERSION: &str = "1";
 
-pub struct Content {
+pub struct ImportedSchemas {
     /// The imported schema with its examples.
     pub schema: Box<RawValue>,
     /// All versions of the event type's schema, as they are stored.
@@ -38,8 +38,12 @@ struct WithExamples<'a> {
 
 /// Takes the schema and the examples out of a webhook, and fills in what is missing from the `stored` schemas. Returns
 /// `None` if the webhook has neither. The error text continues a sentence that begins with "the webhook".
-pub fn content(webhook: &mut Webhook, stored: Option<&str>, must_compile: bool) -> Result<Option<Content>, String> {
-    let Webhook { schema, examples, warnings, .. } = webhook;
+pub fn content(
+    webhook: &mut ParsedWebhook,
+    stored: Option<&str>,
+    must_compile: bool,
+) -> Result<Option<ImportedSchemas>, String> {
+    let ParsedWebhook { schema, examples, warnings, .. } = webhook;
     if schema.is_none() && examples.is_empty() {
         return Ok(None);
     }
@@ -53,12 +57,12 @@ pub fn content(webhook: &mut Webhook, stored: Option<&str>, must_compile: bool) 
     let mut given = std::mem::take(examples);
     given.extend(take_examples(&mut schema).iter().map(Value::to_string));
     // Keep examples that a person wrote. Regenerate one that an earlier import generated, so that it shows new fields.
-    let is_outdated = || before != schema && examples_before == Vec::from_iter(made(&before, None));
+    let is_outdated = || before != schema && examples_before == Vec::from_iter(generate_example(&before, None));
     if given.is_empty() && !examples_before.is_empty() && !is_outdated() {
         given =
             raw_examples(versions[VERSION]).unwrap_or_else(|| examples_before.iter().map(Value::to_string).collect());
     }
-    let compiled = match Compiled::new(&schema) {
+    let compiled = match CompiledSchema::new(&schema) {
         Ok(compiled) => Some(compiled),
         Err(why) if must_compile => return Err(format!("has a schema that is not a JSON schema: {why}")),
         Err(why) => {
@@ -66,7 +70,7 @@ pub fn content(webhook: &mut Webhook, stored: Option<&str>, must_compile: bool) 
             None
         }
     };
-    let examples = choose(&schema, compiled.as_ref(), given, warnings);
+    let examples = choose_examples(&schema, compiled.as_ref(), given, warnings);
 
     let schema = serde_json::value::to_raw_value(&WithExamples { schema: &schema, examples }).expect("it is JSON");
     versions.insert(VERSION.to_owned(), &schema);
@@ -86,7 +90,7 @@ pub fn content(webhook: &mut Webhook, stored: Option<&str>, must_compile: bool) 
         }
         Some(_) => {}
     }
-    Ok(Some(Content { schema, schemas }))
+    Ok(Some(ImportedSchemas { schema, schemas }))
 }
 
 /// Removes `examples` from a schema and returns them, followed by its `example`.
@@ -108,9 +112,9 @@ fn raw_examples(schema: &RawValue) -> Option<Vec<String>> {
 }
 
 /// Returns the given examples that can be sent and match the schema. If there are none, generates one from the schema.
-fn choose(
+fn choose_examples(
     schema: &Value,
-    compiled: Option<&Compiled>,
+    compiled: Option<&CompiledSchema>,
     given: Vec<String>,
     warnings: &mut Vec<String>,
 ) -> Vec<Box<RawValue>> {
@@ -133,7 +137,7 @@ fn choose(
         }
     }
     if chosen.is_empty() {
-        match made(schema, mismatched.as_ref()) {
+        match generate_example(schema, mismatched.as_ref()) {
             Some(example) => chosen.push(example.to_string()),
             None => warnings.push("has no example, and none could be made that matches its schema".to_owned()),
         }
@@ -142,7 +146,7 @@ fn choose(
 }
 
 /// Generates an example that matches the schema, and keeps as much of `model` as possible.
-fn made(schema: &Value, model: Option<&Value>) -> Option<Value> {
-    let compiled = Compiled::new(schema).ok()?;
+fn generate_example(schema: &Value, model: Option<&Value>) -> Option<Value> {
+    let compiled = CompiledSchema::new(schema).ok()?;
     sample(schema, model, |example| example.is_object() && compiled.check(example).is_ok())
 }

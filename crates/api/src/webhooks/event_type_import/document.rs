@@ -25,23 +25,28 @@ const HOPS_MAX: usize = 32;
 /// The members of an object in their order, or the elements of a list by their indexes.
 pub type Members<'a> = IndexMap<String, &'a RawValue>;
 
-pub struct Document<'a> {
+pub struct LazyDocument<'a> {
     pub root: &'a RawValue,
-    opened: RefCell<HashMap<Identity, Rc<Members<'a>>>>,
+    parsed: RefCell<HashMap<ValueId, Rc<Members<'a>>>>,
     members_left: Cell<usize>,
     failure: OnceCell<String>,
 }
 
 /// Identifies a value within a document by the address of its text.
-pub type Identity = *const u8;
+pub type ValueId = *const u8;
 
-pub fn identity(value: &RawValue) -> Identity {
+pub fn value_id(value: &RawValue) -> ValueId {
     value.get().as_ptr()
 }
 
-impl<'a> Document<'a> {
-    pub fn new(root: &'a RawValue) -> Document<'a> {
-        Document { root, opened: RefCell::default(), members_left: Cell::new(MEMBERS_MAX), failure: OnceCell::new() }
+impl<'a> LazyDocument<'a> {
+    pub fn new(root: &'a RawValue) -> LazyDocument<'a> {
+        LazyDocument {
+            root,
+            parsed: RefCell::default(),
+            members_left: Cell::new(MEMBERS_MAX),
+            failure: OnceCell::new(),
+        }
     }
 
     /// Returns the error if some part could not be parsed. That part was treated as empty, so nothing that was read can
@@ -56,11 +61,11 @@ impl<'a> Document<'a> {
             return Rc::default();
         }
         let open = || {
-            let members =
-                serde_json::Deserializer::from_str(value.get()).deserialize_any(Opener { left: &self.members_left });
+            let members = serde_json::Deserializer::from_str(value.get())
+                .deserialize_any(MembersVisitor { left: &self.members_left });
             Rc::new(members.map_err(|error| self.failure.get_or_init(|| error.to_string())).unwrap_or_default())
         };
-        self.opened.borrow_mut().entry(identity(value)).or_insert_with(open).clone()
+        self.parsed.borrow_mut().entry(value_id(value)).or_insert_with(open).clone()
     }
 
     /// Returns a member, unless it is absent or `null`.
@@ -113,11 +118,11 @@ pub fn compact(value: &RawValue) -> String {
     String::from_utf8(bytes).expect("only ASCII was removed")
 }
 
-struct Opener<'d> {
+struct MembersVisitor<'d> {
     left: &'d Cell<usize>,
 }
 
-impl Opener<'_> {
+impl MembersVisitor<'_> {
     fn count<E: Error>(&self) -> Result<(), E> {
         let too_many = || E::custom(format!("the parts that describe webhooks have more than {MEMBERS_MAX} members"));
         self.left.set(self.left.get().checked_sub(1).ok_or_else(too_many)?);
@@ -125,7 +130,7 @@ impl Opener<'_> {
     }
 }
 
-impl<'a> Visitor<'a> for Opener<'_> {
+impl<'a> Visitor<'a> for MembersVisitor<'_> {
     type Value = Members<'a>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -11,7 +11,7 @@ use std::{collections::HashMap, ptr};
 
 use serde_json::{Map, Value, json};
 
-use crate::webhooks::schemas::Compiled;
+use crate::webhooks::schemas::CompiledSchema;
 
 /// How many levels of an example include their optional members. If the example gets too large, the next number is
 /// tried.
@@ -27,7 +27,7 @@ const STEP_BYTES: usize = 16;
 /// The maximum total size of the schemas that are compiled for one example.
 const COMPILED_BYTES_MAX: usize = 4 << 20;
 /// Keywords that need no check, because building a value satisfies them, or because they assert nothing.
-const NOT_CHECKED: [&str; 11] = [
+const UNCHECKED_KEYWORDS: [&str; 11] = [
     "$ref",
     "$defs",
     "allOf",
@@ -43,7 +43,7 @@ const NOT_CHECKED: [&str; 11] = [
 
 /// Generates an example for which `accepts` returns true. It keeps as much of `model` as the schema allows.
 pub fn sample(schema: &Value, model: Option<&Value>, accepts: impl Fn(&Value) -> bool) -> Option<Value> {
-    let mut search = Search {
+    let mut search = ExampleSearch {
         root: schema,
         checks: HashMap::new(),
         compiled_bytes_left: COMPILED_BYTES_MAX,
@@ -55,14 +55,14 @@ pub fn sample(schema: &Value, model: Option<&Value>, accepts: impl Fn(&Value) ->
     let close_to_model = model.map(|model| (Some(model), FULL_LEVELS[0]));
     close_to_model.into_iter().chain(FULL_LEVELS.map(|levels| (None, levels))).find_map(|(model, full_levels)| {
         (search.bytes_left, search.full_levels) = (CANDIDATE_BYTES_MAX, full_levels);
-        search.value(vec![schema], Wanted { model, depth: 0, is_minimal: false, nth: 0 }).filter(&accepts)
+        search.value(vec![schema], ValueRequest { model, depth: 0, is_minimal: false, nth: 0 }).filter(&accepts)
     })
 }
 
-struct Search<'a> {
+struct ExampleSearch<'a> {
     root: &'a Value,
     /// A cache of each schema's compiled keywords, with `None` for those that don't compile.
-    checks: HashMap<*const Value, Option<Compiled>>,
+    checks: HashMap<*const Value, Option<CompiledSchema>>,
     compiled_bytes_left: usize,
     bytes_left: usize,
     full_levels: usize,
@@ -73,7 +73,7 @@ struct Search<'a> {
 
 /// The requirements for a generated value, other than its schemas.
 #[derive(Clone, Copy)]
-struct Wanted<'a> {
+struct ValueRequest<'a> {
     /// A value that the result should resemble as far as possible.
     model: Option<&'a Value>,
     depth: usize,
@@ -83,9 +83,9 @@ struct Wanted<'a> {
     nth: usize,
 }
 
-impl<'a> Search<'a> {
+impl<'a> ExampleSearch<'a> {
     /// Generates a value that matches all of these schemas.
-    fn value(&mut self, schemas: Vec<&'a Value>, wanted: Wanted<'a>) -> Option<Value> {
+    fn value(&mut self, schemas: Vec<&'a Value>, wanted: ValueRequest<'a>) -> Option<Value> {
         let schemas = self.expanded(Vec::new(), schemas)?;
         (wanted.depth <= DEPTH_MAX).then(|| self.choose(schemas, 0, wanted))?
     }
@@ -109,7 +109,7 @@ impl<'a> Search<'a> {
 
     /// Tries each branch of the next `oneOf` or `anyOf`. For the first `decided` of these keywords, `schemas` already
     /// contains a branch.
-    fn choose(&mut self, schemas: Vec<&'a Value>, decided: usize, wanted: Wanted<'a>) -> Option<Value> {
+    fn choose(&mut self, schemas: Vec<&'a Value>, decided: usize, wanted: ValueRequest<'a>) -> Option<Value> {
         let choices = schemas.iter().flat_map(|schema| [list(schema, "oneOf"), list(schema, "anyOf")]);
         let Some(branches) = choices.filter(|branches| !branches.is_empty()).nth(decided) else {
             return self.build(&schemas, wanted);
@@ -134,42 +134,44 @@ impl<'a> Search<'a> {
         found
     }
 
-    fn build(&mut self, schemas: &[&'a Value], mut wanted: Wanted<'a>) -> Option<Value> {
+    fn build(&mut self, schemas: &[&'a Value], mut wanted: ValueRequest<'a>) -> Option<Value> {
         let is_recursion = schemas.iter().any(|schema| self.enclosing.iter().any(|outer| ptr::eq(*outer, *schema)));
         wanted.is_minimal |= is_recursion || wanted.depth >= self.full_levels;
         let outside = self.enclosing.len();
         self.enclosing.extend(schemas);
-        let found = self.given(schemas, wanted).or_else(|| self.made_up(schemas, Wanted { model: None, ..wanted }));
+        let found = self
+            .explicit_value(schemas, wanted)
+            .or_else(|| self.synthesize(schemas, ValueRequest { model: None, ..wanted }));
         self.enclosing.truncate(outside);
         found
     }
 
     /// Returns a value based on the model, or else on one that the schemas give as a constant, example, default or enum
     /// member.
-    fn given(&mut self, schemas: &[&'a Value], wanted: Wanted<'a>) -> Option<Value> {
+    fn explicit_value(&mut self, schemas: &[&'a Value], wanted: ValueRequest<'a>) -> Option<Value> {
         let single = |keyword: &'static str| schemas.iter().filter_map(move |schema| schema.get(keyword));
         let listed = |keyword: &'static str| schemas.iter().flat_map(move |schema| list(schema, keyword));
         let named = single("const").chain(listed("examples")).chain(single("example")).chain(single("default"));
         let named = named.chain(listed("enum")).filter(|value| !value.is_null());
-        let mut passed: Vec<Value> = Vec::new();
+        let mut skipped: Vec<Value> = Vec::new();
         for model in wanted.model.into_iter().chain(named) {
-            let wanted = Wanted { model: Some(model), ..wanted };
+            let wanted = ValueRequest { model: Some(model), ..wanted };
             let found = match model {
                 _ if schemas.is_empty() => self.checked(schemas, model.clone()),
                 Value::Object(_) => self.object(schemas, wanted),
                 Value::Array(_) => self.array(schemas, wanted),
                 scalar => self.checked(schemas, scalar.clone()),
             };
-            match found.filter(|found| !passed.contains(found)) {
-                Some(found) if passed.len() == wanted.nth => return Some(found),
-                found => passed.extend(found),
+            match found.filter(|found| !skipped.contains(found)) {
+                Some(found) if skipped.len() == wanted.nth => return Some(found),
+                found => skipped.extend(found),
             }
         }
         None
     }
 
-    fn made_up(&mut self, schemas: &[&'a Value], wanted: Wanted<'a>) -> Option<Value> {
-        let minimal = Wanted { is_minimal: true, ..wanted };
+    fn synthesize(&mut self, schemas: &[&'a Value], wanted: ValueRequest<'a>) -> Option<Value> {
+        let minimal = ValueRequest { is_minimal: true, ..wanted };
         kinds(schemas, wanted).into_iter().find_map(|kind| match kind {
             "object" if wanted.is_minimal => self.object(schemas, wanted),
             "object" => self.object(schemas, wanted).or_else(|| self.object(schemas, minimal)),
@@ -182,7 +184,7 @@ impl<'a> Search<'a> {
         })
     }
 
-    fn object(&mut self, schemas: &[&'a Value], wanted: Wanted<'a>) -> Option<Value> {
+    fn object(&mut self, schemas: &[&'a Value], wanted: ValueRequest<'a>) -> Option<Value> {
         let required = schemas.iter().flat_map(|schema| list(schema, "required")).filter_map(Value::as_str);
         let required: Vec<&str> = required.collect();
         let declared = schemas.iter().filter_map(|schema| schema["properties"].as_object()).flat_map(Map::keys);
@@ -197,7 +199,7 @@ impl<'a> Search<'a> {
                 object.insert((*name).to_owned(), self.member(schemas, name, wanted)?);
             }
         }
-        let (min, max) = (greatest(schemas, "minProperties"), least(schemas, "maxProperties"));
+        let (min, max) = (lower_bound(schemas, "minProperties"), upper_bound(schemas, "maxProperties"));
         let further = declared.cloned().chain((1..=min.min(64)).map(|number| format!("key{number}")));
         for (name, up_to) in optional.into_iter().map(|name| (name.clone(), max)).chain(further.map(|name| (name, min)))
         {
@@ -211,30 +213,30 @@ impl<'a> Search<'a> {
         self.checked(schemas, Value::Object(object))
     }
 
-    fn member(&mut self, schemas: &[&'a Value], name: &str, object: Wanted<'a>) -> Option<Value> {
+    fn member(&mut self, schemas: &[&'a Value], name: &str, object: ValueRequest<'a>) -> Option<Value> {
         self.spend(STEP_BYTES + name.len())?;
         let of_member = schemas.iter().filter_map(|schema| {
             let has_patterns = schema.get("patternProperties").is_some();
             schema["properties"].get(name).or(schema.get("additionalProperties").filter(|_| !has_patterns))
         });
         let model = object.model.and_then(|model| model.get(name));
-        let wanted = Wanted { model, depth: object.depth + 1, ..object };
+        let wanted = ValueRequest { model, depth: object.depth + 1, ..object };
         let of_member: Vec<&Value> = of_member.collect();
         match self.value(of_member.clone(), wanted) {
             // Objects differ as long as one member does, so this member may repeat its first value.
-            None if wanted.nth > 0 => self.value(of_member, Wanted { nth: 0, ..wanted }),
+            None if wanted.nth > 0 => self.value(of_member, ValueRequest { nth: 0, ..wanted }),
             found => found,
         }
     }
 
-    fn array(&mut self, schemas: &[&'a Value], wanted: Wanted<'a>) -> Option<Value> {
+    fn array(&mut self, schemas: &[&'a Value], wanted: ValueRequest<'a>) -> Option<Value> {
         let model = wanted.model.and_then(Value::as_array);
         let prefix = |schema: &'a Value| {
             if schema["items"].is_array() { list(schema, "items") } else { list(schema, "prefixItems") }
         };
         let shown = schemas.iter().map(|schema| prefix(schema).len()).max().unwrap_or_default().max(1);
         let length = model.map_or(if wanted.is_minimal { 0 } else { shown }, Vec::len);
-        let length = length.max(greatest(schemas, "minItems")).min(least(schemas, "maxItems"));
+        let length = length.max(lower_bound(schemas, "minItems")).min(upper_bound(schemas, "maxItems"));
         let is_unique = schemas.iter().any(|schema| schema["uniqueItems"] == true);
         let mut elements = Vec::new();
         for at in 0..length {
@@ -247,7 +249,7 @@ impl<'a> Search<'a> {
                 of_element.extend(schemas.iter().filter_map(|schema| schema.get("contains")));
             }
             let nth = if is_unique && model.is_none() { at } else { 0 };
-            elements.push(self.value(of_element, Wanted { model, depth: wanted.depth + 1, nth, ..wanted })?);
+            elements.push(self.value(of_element, ValueRequest { model, depth: wanted.depth + 1, nth, ..wanted })?);
         }
         self.checked(schemas, Value::Array(elements))
     }
@@ -270,7 +272,7 @@ impl<'a> Search<'a> {
     }
 
     /// Compiles a part of the root schema on its own.
-    fn compiled(&mut self, part: Value) -> Option<Compiled> {
+    fn compiled(&mut self, part: Value) -> Option<CompiledSchema> {
         if self.compiled_bytes_left == 0 {
             return None;
         }
@@ -282,7 +284,7 @@ impl<'a> Search<'a> {
             }
         }
         self.compiled_bytes_left = self.compiled_bytes_left.saturating_sub(schema.to_string().len());
-        Compiled::new(&schema).ok()
+        CompiledSchema::new(&schema).ok()
     }
 
     fn spend(&mut self, bytes: usize) -> Option<()> {
@@ -295,7 +297,7 @@ impl<'a> Search<'a> {
 /// Returns a schema without its constraints on a value's members, and without the schemas that it includes.
 fn own_keywords(schema: &Value) -> Value {
     let Some(keywords) = schema.as_object() else { return schema.clone() };
-    let checked = keywords.iter().filter(|(keyword, _)| !NOT_CHECKED.contains(&keyword.as_str()));
+    let checked = keywords.iter().filter(|(keyword, _)| !UNCHECKED_KEYWORDS.contains(&keyword.as_str()));
     let own = checked.filter(|(keyword, _)| !keyword.starts_with("unevaluated")).map(|(keyword, value)| {
         let own = match (keyword.as_str(), value) {
             ("properties", Value::Object(members)) => members.keys().map(|name| (name.clone(), true)).collect(),
@@ -308,7 +310,7 @@ fn own_keywords(schema: &Value) -> Value {
 }
 
 /// Returns the JSON types to try, in order: those that the schemas name, or else those that their keywords suggest.
-fn kinds<'a>(schemas: &[&'a Value], wanted: Wanted<'_>) -> Vec<&'a str> {
+fn kinds<'a>(schemas: &[&'a Value], wanted: ValueRequest<'_>) -> Vec<&'a str> {
     let mut kinds = Vec::new();
     for schema in schemas {
         let named = list(schema, "type").iter().chain([&schema["type"]]).filter_map(Value::as_str);
@@ -336,11 +338,11 @@ fn counts(schemas: &[&Value], keyword: &str) -> impl Iterator<Item = usize> {
 }
 
 /// Returns the strictest lower bound that the schemas set with this keyword.
-fn greatest(schemas: &[&Value], keyword: &str) -> usize {
+fn lower_bound(schemas: &[&Value], keyword: &str) -> usize {
     counts(schemas, keyword).max().unwrap_or(0)
 }
 
 /// Returns the strictest upper bound that the schemas set with this keyword.
-fn least(schemas: &[&Value], keyword: &str) -> usize {
+fn upper_bound(schemas: &[&Value], keyword: &str) -> usize {
     counts(schemas, keyword).min().unwrap_or(usize::MAX)
 }

@@ -12,7 +12,7 @@ use serde_json::{Value, value::RawValue};
 use super::{
     IMPORTED_SCHEMA_BYTES_MAX,
     bundle::bundle,
-    document::{Document, compact},
+    document::{LazyDocument, compact},
 };
 use crate::webhooks::fields::{NAME_ALLOWED, Removable};
 
@@ -21,10 +21,10 @@ const METHODS: [&str; 5] = ["post", "put", "patch", "get", "delete"];
 pub const EXAMPLES_MAX: usize = 32;
 
 /// An error in the document: its JSON path, and the message.
-pub type Wrong = (String, String);
+pub type DocumentError = (String, String);
 
 /// A webhook in the document that is not parsed yet.
-pub struct Item<'a> {
+pub struct UnparsedWebhook<'a> {
     /// The webhook's JSON path, for error messages.
     pub at: String,
     path_item: &'a RawValue,
@@ -32,7 +32,7 @@ pub struct Item<'a> {
 
 /// The fields of an event type that a webhook in the document states. `None` means that it doesn't state the field.
 #[derive(Default)]
-pub struct Webhook {
+pub struct ParsedWebhook {
     pub description: Option<String>,
     pub deprecated: Option<bool>,
     pub feature_flag: Removable<Name>,
@@ -45,7 +45,7 @@ pub struct Webhook {
 }
 
 /// Returns the webhooks of a document, keyed by the names of their event types.
-pub fn items<'a>(document: &Document<'a>) -> Result<BTreeMap<Name, Item<'a>>, Wrong> {
+pub fn items<'a>(document: &LazyDocument<'a>) -> Result<BTreeMap<Name, UnparsedWebhook<'a>>, DocumentError> {
     let section = |name| document.get(document.root, name).filter(|found| found.get().starts_with('{'));
     let Some(webhooks) = section("webhooks").or_else(|| section("x-webhooks")) else {
         let error = "is missing: it must be an object with a webhook for each event type";
@@ -59,7 +59,7 @@ pub fn items<'a>(document: &Document<'a>) -> Result<BTreeMap<Name, Item<'a>>, Wr
     for (key, path_item) in webhooks.iter() {
         let at = format!("webhooks.{}", excerpt(key));
         let name = name(key).map_err(|error| (at.clone(), error))?;
-        if let Some(other) = items.insert(name.clone(), Item { at: at.clone(), path_item }) {
+        if let Some(other) = items.insert(name.clone(), UnparsedWebhook { at: at.clone(), path_item }) {
             return Err((at, format!("and {} both become the event type {}; rename one", other.at, name.as_str())));
         }
     }
@@ -72,9 +72,9 @@ fn name(key: &str) -> Result<Name, String> {
     Name::parse(&name).map_err(|error| error.to_string())
 }
 
-impl<'a> Item<'a> {
+impl<'a> UnparsedWebhook<'a> {
     /// Parses the webhook. The error text continues a sentence that begins with "the webhook".
-    pub fn read(&self, document: &Document<'a>) -> Result<Webhook, String> {
+    pub fn read(&self, document: &LazyDocument<'a>) -> Result<ParsedWebhook, String> {
         let item = document.follow(self.path_item)?;
         let operation = METHODS.iter().find_map(|method| document.get(item, method));
         let operation = operation.map(|operation| document.follow(operation)).transpose()?.unwrap_or(item);
@@ -93,12 +93,12 @@ impl<'a> Item<'a> {
             let found = candidates.find_map(|(object, name)| Some((name, *document.members(object).get(*name)?)));
             found.map(|(name, value)| one_name(value).ok_or_else(|| wrong_extension(name))).transpose()
         };
-        let mut webhook = Webhook {
+        let mut webhook = ParsedWebhook {
             description: texts.find(|text| !text.trim().is_empty()).map(description),
             deprecated: document.read(operation, "deprecated"),
             feature_flag: extension(&["x-svix-feature-flags", "x-svix-feature-flag"])?,
             group_name: extension(&["x-svix-group-name"])?,
-            ..Webhook::default()
+            ..ParsedWebhook::default()
         };
         match body.and_then(|body| json_media_type(document, body)) {
             Some(media_type) => webhook.read_payload(document, document.follow(media_type)?)?,
@@ -108,8 +108,8 @@ impl<'a> Item<'a> {
     }
 }
 
-impl Webhook {
-    fn read_payload<'a>(&mut self, document: &Document<'a>, media_type: &'a RawValue) -> Result<(), String> {
+impl ParsedWebhook {
+    fn read_payload<'a>(&mut self, document: &LazyDocument<'a>, media_type: &'a RawValue) -> Result<(), String> {
         self.schema = document.get(media_type, "schema").map(|schema| bundle(document, schema)).transpose()?;
         let several = document.get(media_type, "examples").map(|examples| document.members(examples));
         let several = several.iter().flat_map(|examples| examples.values().copied());
@@ -128,7 +128,7 @@ impl Webhook {
 
 /// Returns the payload of an example as JSON text. An OpenAPI Example Object has it in `value`. The error text
 /// continues a sentence that begins with "the example".
-fn payload<'a>(document: &Document<'a>, example: &'a RawValue, is_example_object: bool) -> Result<String, String> {
+fn payload<'a>(document: &LazyDocument<'a>, example: &'a RawValue, is_example_object: bool) -> Result<String, String> {
     let mut found = document.follow(example)?;
     let reference = document.read::<String>(example, "$ref");
     if is_example_object || reference.is_some_and(|reference| reference.starts_with("#/components/examples/")) {
@@ -149,7 +149,7 @@ fn payload<'a>(document: &Document<'a>, example: &'a RawValue, is_example_object
 }
 
 /// Returns the request body's `application/json` entry, or else the first other media type that can be JSON.
-fn json_media_type<'a>(document: &Document<'a>, body: &'a RawValue) -> Option<&'a RawValue> {
+fn json_media_type<'a>(document: &LazyDocument<'a>, body: &'a RawValue) -> Option<&'a RawValue> {
     let content = document.members(document.get(body, "content")?);
     let is_json = |name: &str| {
         let name = name.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();

@@ -3,10 +3,10 @@
 use serde_json::{Map, Value, json};
 
 /// Keywords whose value maps names to schemas.
-const BY_NAME: [&str; 6] =
+const SCHEMA_MAP_KEYWORDS: [&str; 6] =
     ["properties", "patternProperties", "dependentSchemas", "dependencies", "$defs", "definitions"];
 /// Keywords whose values are data, even if they look like schemas.
-const DATA: [&str; 5] = ["const", "enum", "default", "example", "examples"];
+const DATA_KEYWORDS: [&str; 5] = ["const", "enum", "default", "example", "examples"];
 /// Keywords that can reject `null`, regardless of `type`.
 const APPLICATORS: [&str; 9] = ["$ref", "allOf", "anyOf", "oneOf", "not", "const", "if", "then", "else"];
 
@@ -15,10 +15,10 @@ const APPLICATORS: [&str; 9] = ["$ref", "allOf", "anyOf", "oneOf", "not", "const
 pub fn subschemas(schema: &mut Map<String, Value>) -> Vec<&mut Value> {
     let mut found = Vec::new();
     for (keyword, value) in schema {
-        if DATA.contains(&keyword.as_str()) || keyword.starts_with("x-") {
+        if DATA_KEYWORDS.contains(&keyword.as_str()) || keyword.starts_with("x-") {
             continue;
         }
-        match (BY_NAME.contains(&keyword.as_str()), value) {
+        match (SCHEMA_MAP_KEYWORDS.contains(&keyword.as_str()), value) {
             (true, Value::Object(by_name)) => found.extend(by_name.values_mut()),
             (_, Value::Array(list)) => found.extend(list),
             (_, single) => found.push(single),
@@ -41,9 +41,9 @@ fn rewrite(schema: &mut Value, names_draft: bool) {
         rewrite(subschema, names_draft);
     }
     if !names_draft {
-        exclusive_bound(schema, "exclusiveMinimum", "minimum");
-        exclusive_bound(schema, "exclusiveMaximum", "maximum");
-        tuple(schema);
+        rewrite_exclusive_bound(schema, "exclusiveMinimum", "minimum");
+        rewrite_exclusive_bound(schema, "exclusiveMaximum", "maximum");
+        rewrite_tuple_items(schema);
     }
     if schema.get("nullable") == Some(&Value::Bool(true)) {
         schema.remove("nullable");
@@ -51,7 +51,7 @@ fn rewrite(schema: &mut Value, names_draft: bool) {
     }
 }
 
-fn exclusive_bound(schema: &mut Map<String, Value>, exclusive: &str, inclusive: &str) {
+fn rewrite_exclusive_bound(schema: &mut Map<String, Value>, exclusive: &str, inclusive: &str) {
     let Some(is_exclusive) = schema.get(exclusive).and_then(Value::as_bool) else { return };
     schema.remove(exclusive);
     if is_exclusive && let Some(bound) = schema.remove(inclusive) {
@@ -59,7 +59,7 @@ fn exclusive_bound(schema: &mut Map<String, Value>, exclusive: &str, inclusive: 
     }
 }
 
-fn tuple(schema: &mut Map<String, Value>) {
+fn rewrite_tuple_items(schema: &mut Map<String, Value>) {
     if !schema.get("items").is_some_and(Value::is_array) {
         return;
     }

@@ -8,7 +8,7 @@ use percent_encoding::percent_decode_str;
 use serde_json::Value;
 
 /// The maximum number of schemas on the validator's call stack. A thread's stack can hold about twice as many.
-const ENTERED_MAX: usize = 2_560;
+const STACK_SCHEMAS_MAX: usize = 2_560;
 /// The maximum number of nested schemas that apply to the same value. Real schemas have fewer than ten.
 const CHAIN_MAX: usize = 256;
 /// Keywords whose schemas apply to the same value as the schema that has them.
@@ -21,7 +21,7 @@ pub fn payload_depth_max(root: &Value) -> Result<usize, String> {
     while let Some(value) = open.pop() {
         match value {
             Value::Object(members) => {
-                longest = longest.max(chain(root, value, CHAIN_MAX, &mut lengths));
+                longest = longest.max(longest_chain(root, value, CHAIN_MAX, &mut lengths));
                 open.extend(members.values());
             }
             Value::Array(elements) => open.extend(elements),
@@ -31,12 +31,12 @@ pub fn payload_depth_max(root: &Value) -> Result<usize, String> {
             return Err(format!("more than {CHAIN_MAX} schemas apply to one value, one inside the other"));
         }
     }
-    Ok(ENTERED_MAX / longest)
+    Ok(STACK_SCHEMAS_MAX / longest)
 }
 
 /// Returns the length of the longest chain of schemas that begins at `schema`, following it for at most `left` more
 /// steps.
-fn chain(root: &Value, schema: &Value, left: usize, lengths: &mut HashMap<*const Value, usize>) -> usize {
+fn longest_chain(root: &Value, schema: &Value, left: usize, lengths: &mut HashMap<*const Value, usize>) -> usize {
     let key = ptr::from_ref(schema);
     if let Some(length) = lengths.get(&key) {
         return *length;
@@ -53,7 +53,7 @@ fn chain(root: &Value, schema: &Value, left: usize, lengths: &mut HashMap<*const
     }
     let mut length = 1;
     for schema in inner {
-        length = length.max(1 + chain(root, schema, left - 1, lengths));
+        length = length.max(1 + longest_chain(root, schema, left - 1, lengths));
     }
     lengths.insert(key, length);
     length

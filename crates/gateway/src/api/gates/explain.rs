@@ -11,7 +11,7 @@ use axum::{
     extract::State,
     http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, Uri, request::Parts as Head},
 };
-use onceward_api::policy_warnings::policies_of;
+use onceward_api::policy_warnings::policies_of_gate;
 use onceward_core::{
     gates::{CostSource, GateSpec},
     idempotency::{Account, RecordState},
@@ -154,7 +154,7 @@ pub async fn explanation(
     let gate = gates.named(gate).ok_or_else(|| not_found(gate))?;
     let sender = Sender::new(&gateway.api.frontend.settings, client, &head);
     let mut said = ExplanationBody { warnings: warnings(&gate.spec), ..ExplanationBody::default() };
-    let used = policies_of(&gateway.api, gate);
+    let used = policies_of_gate(&gateway.api, gate);
     said.warnings.extend(gate.spec.mismatches(&used, |_| true).warnings);
     said.warnings.extend(policies::unmet_keys(gateway, gate, &used));
     said.warnings.extend(policies::untrusted_plan(gateway, &gate.spec));

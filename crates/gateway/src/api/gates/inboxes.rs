@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use axum::{Json, extract::State};
-use onceward_api::{App, webhooks::call::run_query};
+use onceward_api::{App, webhooks::request::run_query};
 use onceward_core::{
     format::Capability,
     gates::GateName,

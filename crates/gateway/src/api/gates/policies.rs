@@ -22,7 +22,7 @@ pub fn unmet_keys(gateway: &Gateway, gate: &Gate, policies: &[Policy]) -> Vec<St
     let others = here.iter().flat_map(|gates| gates.all()).map(Arc::as_ref).filter(|other| other.name != gate.name);
     let gates: Vec<&Gate> = [gate].into_iter().chain(others).collect();
     let used = policies.iter().filter(|policy| gate.spec.uses(policy.name.as_str()));
-    used.flat_map(|policy| policy_warnings::unmet_keys(&gates, policy)).collect()
+    used.flat_map(|policy| policy_warnings::unmatchable_key_warnings(&gates, policy)).collect()
 }
 
 /// Returns a warning if a limit takes its plan from a header, but this node trusts no proxy to set that header.

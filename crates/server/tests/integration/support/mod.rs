@@ -707,7 +707,7 @@ fn api_over(settings: &Settings, guard: Arc<dyn UrlGuard>) -> Api {
 struct WithoutNames(Guard);
 
 impl UrlGuard for WithoutNames {
-    fn vet<'a>(&'a self, url: &'a str) -> BoxFuture<'a, Result<(), String>> {
+    fn check<'a>(&'a self, url: &'a str) -> BoxFuture<'a, Result<(), String>> {
         Box::pin(ready(self.0.check_url(url).map(drop).map_err(|error| error.to_string())))
     }
 }
@@ -715,7 +715,7 @@ impl UrlGuard for WithoutNames {
 struct SlowNames;
 
 impl UrlGuard for SlowNames {
-    fn vet<'a>(&'a self, _: &'a str) -> BoxFuture<'a, Result<(), String>> {
+    fn check<'a>(&'a self, _: &'a str) -> BoxFuture<'a, Result<(), String>> {
         Box::pin(std::future::pending())
     }
 }

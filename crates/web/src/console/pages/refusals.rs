@@ -1,7 +1,7 @@
 //! The *Refusals* page, and its table, which the customer pages also show.
 
 use maud::{Markup, html};
-use onceward_api::limits::refused::{RefusalsBody, RefusedBody};
+use onceward_api::limits::refusal_list::{RefusalsBody, RefusedBody};
 use onceward_core::limits::Policy;
 use onceward_http::problem::Problem;
 use onceward_traffic::Search;

@@ -15,7 +15,7 @@ const CHARACTERS: &str =
 /// different ones.
 pub fn candidates(pattern: &str, min_chars: usize, nth: usize) -> Vec<String> {
     let guess = |spare, writes_lookaheads| {
-        Writer { pattern: pattern.chars().peekable(), spare, writes_lookaheads, nth }.alternatives(0)
+        MatchGenerator { pattern: pattern.chars().peekable(), spare, writes_lookaheads, nth }.alternatives(0)
     };
     let mut found = Vec::new();
     for writes_lookaheads in [false, true] {
@@ -31,7 +31,7 @@ pub fn candidates(pattern: &str, min_chars: usize, nth: usize) -> Vec<String> {
     found
 }
 
-struct Writer<'p> {
+struct MatchGenerator<'p> {
     pattern: Peekable<Chars<'p>>,
     /// How many characters repetitions may still add to the shortest match.
     spare: usize,
@@ -42,9 +42,9 @@ struct Writer<'p> {
 }
 
 /// A character class: its ranges, and whether it is negated.
-type Class = (Vec<(char, char)>, bool);
+type CharClass = (Vec<(char, char)>, bool);
 
-impl Writer<'_> {
+impl MatchGenerator<'_> {
     /// Reads up to the end of the group, and returns a string for its first alternative.
     fn alternatives(&mut self, depth: usize) -> Option<String> {
         let (mut text, mut is_first) = (String::new(), true);
@@ -113,7 +113,7 @@ impl Writer<'_> {
         Some(min + more)
     }
 
-    fn class(&mut self) -> Option<Class> {
+    fn class(&mut self) -> Option<CharClass> {
         let is_negated = self.pattern.next_if_eq(&'^').is_some();
         let mut ranges: Vec<(char, char)> = Vec::new();
         loop {
@@ -138,7 +138,7 @@ impl Writer<'_> {
         }
     }
 
-    fn escape(&mut self) -> Option<Class> {
+    fn escape(&mut self) -> Option<CharClass> {
         let letter = self.pattern.next()?;
         let single = |char| Some((vec![(char, char)], false));
         let ranges = match letter {
@@ -164,13 +164,13 @@ impl Writer<'_> {
     }
 
     /// Returns one character of the class, or an empty string for the empty class that represents `\b`.
-    fn member(&self, class: &Class) -> String {
+    fn member(&self, class: &CharClass) -> String {
         let common = members(class).cycle().nth(self.nth);
         common.or(class.0.first().map(|(first, _)| *first)).map(String::from).unwrap_or_default()
     }
 }
 
-fn members((ranges, is_negated): &Class) -> impl Iterator<Item = char> + Clone {
+fn members((ranges, is_negated): &CharClass) -> impl Iterator<Item = char> + Clone {
     CHARACTERS
         .chars()
         .filter(move |char| ranges.iter().any(|(first, last)| (first..=last).contains(&char)) != *is_negated)

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::{greatest, least, pattern};
+use super::{lower_bound, pattern, upper_bound};
 
 /// The maximum length of a generated string.
 pub const STRING_CHARS_MAX: usize = 4_096;
@@ -39,7 +39,7 @@ pub fn candidates(kind: &str, schemas: &[&Value], nth: usize) -> Vec<Value> {
 
 fn strings(schemas: &[&Value], nth: usize) -> Vec<String> {
     let texts = |keyword: &'static str| schemas.iter().filter_map(move |schema| schema[keyword].as_str());
-    let (min, max) = (greatest(schemas, "minLength").min(STRING_CHARS_MAX), least(schemas, "maxLength"));
+    let (min, max) = (lower_bound(schemas, "minLength").min(STRING_CHARS_MAX), upper_bound(schemas, "maxLength"));
     let formatted = texts("format").filter_map(|format| FORMATS.iter().find(|(names, _)| names.contains(&format)));
     let mut strings: Vec<String> = formatted.filter(|_| nth == 0).map(|(_, text)| (*text).to_owned()).collect();
     let word = if nth == 0 { "string".to_owned() } else { format!("{nth}string") };

@@ -8,21 +8,21 @@ use onceward_shard::CheckDecision;
 use super::result::{PeriodBody, to_ms};
 
 /// Returns the error for a denied check. The limit with the longest wait provides the reason.
-pub fn refused(items: &[CheckItem], answer: &CheckDecision, unavailable: bool) -> Problem {
+pub fn denial_problem(items: &[CheckItem], answer: &CheckDecision, unavailable: bool) -> Problem {
     let denied = items.iter().zip(&answer.decision.results).filter_map(|(item, it)| Some((item, it, it.reason()?)));
     let longest = denied.rev().max_by_key(|(_, result, _)| result.retry_after_us.unwrap_or(u64::MAX));
     let Some((item, result, reason)) = longest.filter(|_| !unavailable) else {
         return Problem::unavailable("not applied: a policy denies while its shard is unavailable");
     };
     let retry_after_ms = result.retry_after_us.map(to_ms);
-    let advice =
-        retry_after_ms.map_or("asking again does not help".to_owned(), |ms| format!("ask again in {}", span(ms)));
-    let detail = format!("{}; {advice}", cause(&item.policy, item.cost_among(items), result, reason));
+    let advice = retry_after_ms
+        .map_or("asking again does not help".to_owned(), |ms| format!("ask again in {}", format_duration(ms)));
+    let detail = format!("{}; {advice}", describe_cause(&item.policy, item.cost_among(items), result, reason));
     let limit = Some(Box::new((item.policy.trim_start_matches('=').to_owned(), result.limit)));
     Problem { retry_after_ms, reason: Some(reason.as_str()), limit, ..Problem::new(Code::RateLimited, detail) }
 }
 
-fn cause(policy: &str, cost: u64, result: &ItemResult, reason: Reason) -> String {
+fn describe_cause(policy: &str, cost: u64, result: &ItemResult, reason: Reason) -> String {
     let (limit, usage, name) = (result.limit, result.usage.as_deref(), policy.trim_start_matches('='));
     let is_prepaid = usage.and_then(|it| it.beyond).is_some_and(|it| it.allowance == Some(0) && it.overage_cap == 0);
     let debt = usage.filter(|it| !it.is_denied_by_reservations).map_or(0, |it| it.debt);
@@ -46,9 +46,10 @@ fn cause(policy: &str, cost: u64, result: &ItemResult, reason: Reason) -> String
             );
         }
         Reason::Quota => format!("the quota {name:?} of {limit}"),
-        Reason::Rate => format!("the rate limit {name:?} of {limit} in {}", span(to_ms(result.window_us))),
+        Reason::Rate => format!("the rate limit {name:?} of {limit} in {}", format_duration(to_ms(result.window_us))),
     };
-    let until = usage.and_then(|usage| PeriodBody::of(usage.metered)).map(|period| format!(" until {}", period.end));
+    let until =
+        usage.and_then(|usage| PeriodBody::from_metered(usage.metered)).map(|period| format!(" until {}", period.end));
     match (result.retry_after_us, result.remaining) {
         (None, _) => format!("a cost of {cost} never fits into {what}"),
         _ if usage.is_some_and(|usage| usage.is_denied_by_reservations) => {
@@ -60,7 +61,7 @@ fn cause(policy: &str, cost: u64, result: &ItemResult, reason: Reason) -> String
 }
 
 /// Formats a duration in the largest unit that fits into it at least twice.
-fn span(ms: u64) -> String {
+fn format_duration(ms: u64) -> String {
     let units = [(86_400_000, "days"), (3_600_000, "hours"), (60_000, "minutes")];
     match units.into_iter().find(|(unit_ms, _)| ms >= 2 * unit_ms) {
         Some((unit_ms, unit)) if ms.is_multiple_of(unit_ms) => format!("{} {unit}", ms / unit_ms),
@@ -73,6 +74,6 @@ fn span(ms: u64) -> String {
 
 #[test]
 fn times_are_written_as_people_say_them() {
-    let times = [250, 1_000, 1_001, 60_000, 3_600_000, 441_529_463].map(span);
+    let times = [250, 1_000, 1_001, 60_000, 3_600_000, 441_529_463].map(format_duration);
     assert_eq!(times, ["250 ms", "1 second", "2 seconds", "60 seconds", "60 minutes", "about 5 days"]);
 }

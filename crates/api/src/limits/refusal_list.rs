@@ -22,14 +22,14 @@ use onceward_traffic::{REFUSALS_KEPT_MS, REFUSALS_SHOWN, RefusalList, Refused, S
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::{named_keys, reset};
+use super::{key_warnings, reset};
 use crate::{App, instant::Instant, now_ms};
 
 /// The prefix of the request to other nodes, which is followed by an encoded [`Search`]. No other request between nodes
 /// starts with it.
 const REQUEST_PREFIX: &[u8] = b"refusals?";
 /// The maximum number of limits that a warning lists by name.
-const LIMITS_NAMED: usize = 5;
+const NAMED_LIMITS_MAX: usize = 5;
 
 #[derive(Serialize, Deserialize)]
 struct NodeRefusals {
@@ -77,7 +77,7 @@ pub struct RefusedBody {
 impl From<Refused> for RefusedBody {
     fn from(refused: Refused) -> RefusedBody {
         let Refused { policy, key, is_shadow, plan, names_plan, reason, count, first_ms, last_ms } = refused;
-        let [first_at, last_at] = [first_ms, last_ms].map(Instant::of_wall_ms);
+        let [first_at, last_at] = [first_ms, last_ms].map(Instant::from_wall_ms);
         let reason = reason.map_or("unavailable", Reason::as_str);
         RefusedBody { policy, key, plan, names_plan, reason, shadow: is_shadow, count, first_at, last_at }
     }
@@ -143,7 +143,7 @@ pub async fn list(app: &App, search: &Search) -> Result<RefusalsBody, Problem> {
     let mut late_starts = Vec::new();
     for (node, answer) in query_nodes(app, search, &mut incomplete).await {
         if answer.started_ms + REFUSALS_KEPT_MS > now_ms() {
-            late_starts.push(format!("node {node} at {}", Instant::of_wall_ms(answer.started_ms)));
+            late_starts.push(format!("node {node} at {}", Instant::from_wall_ms(answer.started_ms)));
         }
         sum.add(answer.list, search);
     }
@@ -151,12 +151,13 @@ pub async fn list(app: &App, search: &Search) -> Result<RefusalsBody, Problem> {
         incomplete.push(format!("a node knows no refusal from before its start: {}", late_starts.join(", ")));
     }
     if let Some(&latest) = sum.forgotten.values().max() {
-        let mut names = Vec::from_iter(sum.forgotten.keys().take(LIMITS_NAMED).map(|it| it.trim_start_matches('=')));
-        names.extend((sum.forgotten.len() > LIMITS_NAMED).then_some("others"));
-        let (names, latest) = (names.join(", "), Instant::of_wall_ms(latest));
+        let mut names =
+            Vec::from_iter(sum.forgotten.keys().take(NAMED_LIMITS_MAX).map(|it| it.trim_start_matches('=')));
+        names.extend((sum.forgotten.len() > NAMED_LIMITS_MAX).then_some("others"));
+        let (names, latest) = (names.join(", "), Instant::from_wall_ms(latest));
         incomplete.push(format!("too many keys were refused under {names}, so some up to {latest} are forgotten"));
     }
-    if let Some(latest) = sum.limits_forgotten_ms.map(Instant::of_wall_ms) {
+    if let Some(latest) = sum.limits_forgotten_ms.map(Instant::from_wall_ms) {
         incomplete.push(format!("too many limits have refused keys, so some up to {latest} are forgotten"));
     }
     if sum.has_more {
@@ -166,7 +167,8 @@ pub async fn list(app: &App, search: &Search) -> Result<RefusalsBody, Problem> {
     if let Some(name) = search.selection.policy.as_ref().filter(is_unknown).filter(|_| sum.rows.is_empty()) {
         return Err(Problem::not_found(format!("there is no policy {:?}", excerpt(name))));
     }
-    let missed = |row: &Refused| named_keys::missed_exemption(&*app.service.policy_here(&row.policy)?, &row.key);
+    let missed =
+        |row: &Refused| key_warnings::missed_exemption_warning(&*app.service.policy_here(&row.policy)?, &row.key);
     let by_policy = BTreeMap::from_iter(sum.rows.iter().filter_map(|row| Some((&row.policy, missed(row)?))));
     let warnings = by_policy.into_values().collect();
     Ok(RefusalsBody { data: sum.rows.into_iter().map(RefusedBody::from).collect(), incomplete, warnings })
@@ -185,7 +187,7 @@ async fn query_nodes(app: &App, search: &Search, incomplete: &mut Vec<String>) -
     let request = Bytes::from([REQUEST_PREFIX, &codec::encode(&search)[..]].concat());
     let (answers, status) = tokio::join!(app.service.query_all_nodes(request), app.service.cluster(false));
     let answers = BTreeMap::from_iter(answers.iter().filter_map(|(node, it)| Some((*node, codec::decode(it).ok()?))));
-    let silent = status.nodes.iter().filter(|node| !answers.contains_key(&node.id));
-    incomplete.extend(silent.map(|node| format!("node {} did not answer", node.id)));
+    let unresponsive = status.nodes.iter().filter(|node| !answers.contains_key(&node.id));
+    incomplete.extend(unresponsive.map(|node| format!("node {} did not answer", node.id)));
     answers
 }

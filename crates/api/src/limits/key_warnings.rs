@@ -26,7 +26,7 @@ pub fn warning(app: &App, policy: &Policy, key: &str) -> Option<String> {
 }
 
 /// Returns a warning if a denied key like `login:10.0.0.1` contains an address that the policy exempts.
-pub fn missed_exemption(policy: &Policy, key: &str) -> Option<String> {
+pub fn missed_exemption_warning(policy: &Policy, key: &str) -> Option<String> {
     let address = policy.spec.exempt.address_inside(key)?;
     Some(format!(
         "{:?} has refused {address} although it is exempt, because the address is only a part of the key; an exemption \
@@ -48,7 +48,7 @@ impl ExemptionLog {
             && let Some(policy) =
                 app.service.policy_here(&item.policy).filter(|it| !it.spec.exempt.patterns().is_empty())
             && now_ms() >= self.next_ms.load(Ordering::Relaxed)
-            && let Some(warning) = missed_exemption(&policy, &item.key)
+            && let Some(warning) = missed_exemption_warning(&policy, &item.key)
         {
             self.next_ms.store(now_ms() + LOG_EVERY_MS, Ordering::Relaxed);
             warn!("{warning}");

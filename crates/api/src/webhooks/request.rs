@@ -24,7 +24,7 @@ use onceward_http::{
 use onceward_shard::WebhookCall;
 use tokio::{sync::OwnedSemaphorePermit, time::Instant};
 
-use super::{missing, refused, unprocessable};
+use super::{missing, refusal_problem, unprocessable};
 use crate::{App, capabilities::check_format};
 
 pub const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
@@ -36,13 +36,14 @@ const CLUSTER_SCOPE: &str = "operational-webhook";
 pub const EVENT_TYPE_SCOPE: &str = "event-type";
 
 /// Describes, for error messages, the uids that need format 3.
-const ANY_UID: &str = "a uid that reads like an id, or has other characters than letters, digits, '-', '_' and '.',";
+const EXTENDED_UID_DESCRIPTION: &str =
+    "a uid that reads like an id, or has other characters than letters, digits, '-', '_' and '.',";
 
 /// An extractor for the owner of the endpoints or messages in a path: an application that the caller may access, or the
 /// cluster.
-pub struct Owner(pub AppRef);
+pub struct ResourceOwner(pub AppRef);
 
-impl Owner {
+impl ResourceOwner {
     pub const SEGMENT: &str = "app_id";
 
     /// The scope in which an `idempotency-key` is unique.
@@ -55,11 +56,13 @@ impl Owner {
     }
 }
 
-impl FromRequestParts<App> for Owner {
+impl FromRequestParts<App> for ResourceOwner {
     type Rejection = Problem;
 
-    async fn from_request_parts(parts: &mut Parts, app: &App) -> Result<Owner, Problem> {
-        let Some(text) = segment(parts, app, Owner::SEGMENT).await? else { return Ok(Owner(AppRef::Operational)) };
+    async fn from_request_parts(parts: &mut Parts, app: &App) -> Result<ResourceOwner, Problem> {
+        let Some(text) = segment(parts, app, ResourceOwner::SEGMENT).await? else {
+            return Ok(ResourceOwner(AppRef::Operational));
+        };
         let parsed = AppRef::parse(&text);
         let Ok(caller) = Caller::from_request_parts(parts, app).await;
         match &parsed {
@@ -69,14 +72,15 @@ impl FromRequestParts<App> for Owner {
             }
             _ => caller.check_account(&text)?,
         }
-        let named = parsed.map_err(|error| unprocessable(RequestPart::Path, Owner::SEGMENT, error.to_string()))?;
-        check_format(app, ANY_UID, named.format()).map_err(|problem| match problem.code {
+        let named =
+            parsed.map_err(|error| unprocessable(RequestPart::Path, ResourceOwner::SEGMENT, error.to_string()))?;
+        check_format(app, EXTENDED_UID_DESCRIPTION, named.format()).map_err(|problem| match problem.code {
             // Respond with 404, because no such application can exist yet, and a publisher would take a 409 to mean
             // that the message was already published.
             Code::Conflict => Problem::not_found(problem.detail),
             _ => problem,
         })?;
-        Ok(Owner(named))
+        Ok(ResourceOwner(named))
     }
 }
 
@@ -91,13 +95,13 @@ async fn account_of(app: &App, id: AppId, deadline: Instant) -> Result<String, P
 }
 
 /// A type that can be parsed from a named path parameter.
-pub trait Segment: Sized {
+pub trait FromPathParam: Sized {
     const NAME: &'static str;
 
     fn parse(text: &str) -> Result<Self, Problem>;
 }
 
-impl Segment for EndpointRef {
+impl FromPathParam for EndpointRef {
     const NAME: &'static str = "endpoint_id";
 
     fn parse(text: &str) -> Result<EndpointRef, Problem> {
@@ -105,7 +109,7 @@ impl Segment for EndpointRef {
     }
 }
 
-impl Segment for MessageRef {
+impl FromPathParam for MessageRef {
     const NAME: &'static str = "msg_id";
 
     fn parse(text: &str) -> Result<MessageRef, Problem> {
@@ -113,7 +117,7 @@ impl Segment for MessageRef {
     }
 }
 
-impl Segment for DeliveryAttemptId {
+impl FromPathParam for DeliveryAttemptId {
     const NAME: &'static str = "attempt_id";
 
     fn parse(text: &str) -> Result<DeliveryAttemptId, Problem> {
@@ -121,7 +125,7 @@ impl Segment for DeliveryAttemptId {
     }
 }
 
-impl Segment for Name {
+impl FromPathParam for Name {
     const NAME: &'static str = "event_type_name";
 
     fn parse(text: &str) -> Result<Name, Problem> {
@@ -130,14 +134,14 @@ impl Segment for Name {
 }
 
 /// An extractor for the path parameter of type `T`.
-pub struct At<T>(pub T);
+pub struct PathParam<T>(pub T);
 
-impl<T: Segment> FromRequestParts<App> for At<T> {
+impl<T: FromPathParam> FromRequestParts<App> for PathParam<T> {
     type Rejection = Problem;
 
-    async fn from_request_parts(parts: &mut Parts, app: &App) -> Result<At<T>, Problem> {
+    async fn from_request_parts(parts: &mut Parts, app: &App) -> Result<PathParam<T>, Problem> {
         let text = segment(parts, app, T::NAME).await?.expect("the operation's path has it");
-        T::parse(&text).map(At)
+        T::parse(&text).map(PathParam)
     }
 }
 
@@ -149,7 +153,7 @@ async fn segment(parts: &mut Parts, app: &App, name: &str) -> Result<Option<Stri
 
 /// An extractor for a webhook API request that changes something: its unparsed body, its idempotency key and its
 /// fingerprint.
-pub struct Call {
+pub struct WriteRequest {
     pub body: Bytes,
     is_from_svix_sdk: bool,
     /// The permit for a large body, held as long as any part of the body is in memory.
@@ -158,10 +162,15 @@ pub struct Call {
     fingerprint: [u8; 32],
 }
 
-impl Call {
+impl WriteRequest {
     /// Returns the stored object that a PUT replaces, if the request comes from one of Svix's SDKs. Their models lack
     /// Onceward's own fields, so those must keep their values.
-    pub async fn kept<A>(&self, app: &App, query: WebhookQuery, deadline: Instant) -> Result<Option<A>, Problem>
+    pub async fn existing_for_svix_sdk<A>(
+        &self,
+        app: &App,
+        query: WebhookQuery,
+        deadline: Instant,
+    ) -> Result<Option<A>, Problem>
     where
         A: TryFrom<WebhookAnswer>,
     {
@@ -178,10 +187,10 @@ impl Call {
     }
 }
 
-impl FromRequest<App> for Call {
+impl FromRequest<App> for WriteRequest {
     type Rejection = Problem;
 
-    async fn from_request(request: Request, app: &App) -> Result<Call, Problem> {
+    async fn from_request(request: Request, app: &App) -> Result<WriteRequest, Problem> {
         let key = match *request.method() {
             Method::POST => idempotency_key(request.headers())?,
             _ => None,
@@ -192,7 +201,7 @@ impl FromRequest<App> for Call {
         let CountedBody { bytes: body, budget_permit: _body_permit } = CountedBody::from_request(request, app).await?;
         // Use a keyed digest, because the body may contain a secret that a plain hash would expose to brute force.
         let fingerprint = if key.is_some() { app.vault.digest(fingerprint(&method, &uri, &body)) } else { [0; 32] };
-        Ok(Call { body, is_from_svix_sdk, _body_permit, key, fingerprint })
+        Ok(WriteRequest { body, is_from_svix_sdk, _body_permit, key, fingerprint })
     }
 }
 
@@ -220,7 +229,12 @@ fn fingerprint(method: &Method, uri: &Uri, body: &[u8]) -> [u8; 32] {
 }
 
 /// Submits `action`, and returns its reply. A rejection is converted to an error response.
-pub async fn change<R>(app: &App, action: Action, request: Option<RequestKey>, deadline: Instant) -> Result<R, Problem>
+pub async fn submit_action<R>(
+    app: &App,
+    action: Action,
+    request: Option<RequestKey>,
+    deadline: Instant,
+) -> Result<R, Problem>
 where
     R: TryFrom<WebhookReply, Error = OtherReply>,
 {
@@ -230,11 +244,11 @@ where
             "an endpoint's secondSignature or oauth.resource"
         }
         _ if action.has_options() => "an endpoint's filter, template, preset or oauth",
-        _ => ANY_UID,
+        _ => EXTENDED_UID_DESCRIPTION,
     };
     check_format(app, what, action.format())?;
     match app.service.webhook(WebhookCall { action, request }, deadline).await? {
-        WebhookReply::Refused(refusal) => Err(refused(refusal)),
+        WebhookReply::Refused(refusal) => Err(refusal_problem(refusal)),
         reply => Ok(reply.try_into()?),
     }
 }
