@@ -12,7 +12,7 @@ pub enum Error {
     #[error("{location}: {detail}")]
     Store { location: String, detail: String },
     #[error("the backup {backup} is cut off: {detail}")]
-    CutOff { backup: String, detail: String },
+    Incomplete { backup: String, detail: String },
     #[error("the backup {backup} is damaged: {detail}")]
     Damaged { backup: String, detail: String },
 }
@@ -20,6 +20,6 @@ pub enum Error {
 impl Error {
     /// Returns whether the backup itself is incomplete or damaged.
     pub fn is_damage(&self) -> bool {
-        matches!(self, Error::CutOff { .. } | Error::Damaged { .. })
+        matches!(self, Error::Incomplete { .. } | Error::Damaged { .. })
     }
 }

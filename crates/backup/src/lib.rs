@@ -16,9 +16,9 @@ mod take;
 #[cfg(test)]
 mod tests;
 
-pub use catalog::Listed;
+pub use catalog::CatalogEntry;
 pub use error::Error;
 pub use location::{Location, S3};
 pub use manifest::{Manifest, ShardFile};
 pub use read::{Backup, ShardFileReader};
-pub use take::{Cluster, Plan, Progress, ShardStream, Source, take};
+pub use take::{BackupJob, BackupProgress, BackupSource, Cluster, ShardStream, take};

@@ -13,7 +13,7 @@ use crate::{Error, name};
 
 /// Stands in for the checksum while that is computed: the checksum is the SHA-256 of the file with these zeros in the
 /// checksum field.
-const BLANK: &str = "0000000000000000000000000000000000000000000000000000000000000000";
+const CHECKSUM_PLACEHOLDER: &str = "0000000000000000000000000000000000000000000000000000000000000000";
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
@@ -52,7 +52,7 @@ pub struct ShardFile {
 }
 
 #[derive(Serialize)]
-struct Stored<'a> {
+struct ChecksummedManifest<'a> {
     checksum: &'a str,
     #[serde(flatten)]
     manifest: &'a Manifest,
@@ -60,7 +60,7 @@ struct Stored<'a> {
 
 /// The fields that a manifest has in every format version.
 #[derive(Deserialize)]
-struct Head {
+struct ManifestHeader {
     checksum: String,
     format: Format,
     version: String,
@@ -78,9 +78,9 @@ impl Manifest {
     }
 
     pub(crate) fn encode(&self) -> String {
-        let stored = Stored { checksum: BLANK, manifest: self };
+        let stored = ChecksummedManifest { checksum: CHECKSUM_PLACEHOLDER, manifest: self };
         let text = serde_json::to_string_pretty(&stored).expect("strings and numbers are JSON") + "\n";
-        text.replacen(BLANK, &hex(&Sha256::of([text.as_bytes()])), 1)
+        text.replacen(CHECKSUM_PLACEHOLDER, &hex(&Sha256::of([text.as_bytes()])), 1)
     }
 
     /// Parses and validates a manifest. `backup` names the backup in error messages.
@@ -90,8 +90,9 @@ impl Manifest {
             detail: format!("{}: {detail}", name::MANIFEST),
         };
         let text = str::from_utf8(bytes).map_err(|error| damaged(&error))?;
-        let Head { checksum, format, version } = serde_json::from_str(text).map_err(|error| damaged(&error))?;
-        if hex(&Sha256::of([text.replacen(&checksum, BLANK, 1).as_bytes()])) != checksum {
+        let ManifestHeader { checksum, format, version } =
+            serde_json::from_str(text).map_err(|error| damaged(&error))?;
+        if hex(&Sha256::of([text.replacen(&checksum, CHECKSUM_PLACEHOLDER, 1).as_bytes()])) != checksum {
             return Err(damaged(&"its checksum is wrong"));
         }
         if format > Format::NEWEST {
@@ -106,7 +107,7 @@ impl Manifest {
         if !has_all || !(1..=DATA_SHARDS_MAX).contains(&manifest.data_shards) {
             return Err(damaged(&"it doesn't name each shard once"));
         }
-        if name::parts(&manifest.id).is_none() || !is_cluster_id(&manifest.cluster_id) {
+        if name::parse_id(&manifest.id).is_none() || !is_cluster_id(&manifest.cluster_id) {
             return Err(damaged(&"it has an id that is none"));
         }
         Ok(manifest)

@@ -14,7 +14,7 @@ pub(crate) fn shard_file(shard: ShardId) -> String {
 }
 
 /// Returns whether this is the name of a file that a backup writes.
-pub(crate) fn is_own_file(name: &str) -> bool {
+pub(crate) fn is_backup_file(name: &str) -> bool {
     name.starts_with(MANIFEST) || (name.starts_with("shard-") && name.contains(".rows"))
 }
 
@@ -23,7 +23,7 @@ pub(crate) fn new_id(began_ms: u64, cluster_id: &str, random: u32) -> String {
 }
 
 /// Splits a backup id into its time and its prefix of the cluster id. Returns `None` if `id` is not a backup id.
-pub(crate) fn parts(id: &str) -> Option<(&str, &str)> {
+pub(crate) fn parse_id(id: &str) -> Option<(&str, &str)> {
     let [time, cluster, random] = id.split('-').collect::<Vec<_>>()[..] else { return None };
     let is_hex = |text: &str, digits| text.len() == digits && text.bytes().all(|byte| byte.is_ascii_hexdigit());
     let is_time = time.replace(|letter: char| letter.is_ascii_digit(), "0") == "00000000T000000Z";

@@ -5,7 +5,7 @@ use futures::TryStreamExt;
 use onceward_core::{cluster::ShardId, sha256::Sha256};
 use onceward_storage::SnapshotReader;
 
-use crate::{Error, Location, Manifest, ShardFile, location::Parts, manifest::hex, name};
+use crate::{Error, Location, Manifest, ShardFile, location::ByteStream, manifest::hex, name};
 
 /// A backup with a valid manifest. Its shard files are verified as they are read.
 pub struct Backup {
@@ -26,10 +26,10 @@ impl Backup {
 
     /// Opens a shard's snapshot file for reading.
     pub async fn chunks(&self, shard: ShardId) -> Result<ShardFileReader, Error> {
-        let (backup, name) = (self.location.show(&self.folder), name::shard_file(shard));
+        let (backup, name) = (self.location.display_path(&self.folder), name::shard_file(shard));
         let expected = self.manifest.shards.get(usize::from(shard.0)).cloned();
         let (Some(expected), Some(parts)) = (expected, self.location.files.read(&self.folder, &name).await?) else {
-            return Err(Error::CutOff { backup, detail: format!("{name} is missing") });
+            return Err(Error::Incomplete { backup, detail: format!("{name} is missing") });
         };
         Ok(ShardFileReader {
             backup,
@@ -46,7 +46,7 @@ impl Backup {
 pub struct ShardFileReader {
     backup: String,
     expected: ShardFile,
-    parts: Parts,
+    parts: ByteStream,
     reader: SnapshotReader,
     sha256: Sha256,
     bytes: u64,
@@ -59,7 +59,7 @@ impl ShardFileReader {
         while self.reader.verified_totals().is_none() {
             let Some(chunk) = self.reader.next_chunk(|_, _, _| Ok(())).map_err(|why| self.damaged(&why))? else {
                 if !self.read_more().await? {
-                    return Err(self.ends_early());
+                    return Err(self.truncation_error());
                 }
                 continue;
             };
@@ -87,13 +87,13 @@ impl ShardFileReader {
         Ok(true)
     }
 
-    fn ends_early(&self) -> Error {
+    fn truncation_error(&self) -> Error {
         let ShardFile { shard, bytes, .. } = self.expected;
         if self.bytes >= bytes {
             return self.damaged("a piece is longer than the file");
         }
         let detail = format!("{} has {} of its {bytes} bytes", name::shard_file(shard), self.bytes);
-        Error::CutOff { backup: self.backup.clone(), detail }
+        Error::Incomplete { backup: self.backup.clone(), detail }
     }
 
     fn damaged(&self, why: &str) -> Error {

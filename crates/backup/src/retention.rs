@@ -16,7 +16,7 @@ impl Location {
             let Ok(manifest) = listed.manifest else { continue };
             let is_candidate =
                 manifest.scheduled && manifest.cluster_id == newest.cluster_id && manifest.id != newest.id;
-            if !is_candidate || self.expect_files(&listed.folder, &manifest).await.is_err() {
+            if !is_candidate || self.check_file_sizes(&listed.folder, &manifest).await.is_err() {
                 continue;
             }
             kept += 1;
@@ -28,11 +28,11 @@ impl Location {
     }
 
     /// Deletes the files that interrupted backups of this cluster have left behind.
-    pub(crate) async fn sweep(&self, cluster_id: &str, now_ms: u64) -> Result<(), Error> {
+    pub(crate) async fn delete_abandoned(&self, cluster_id: &str, now_ms: u64) -> Result<(), Error> {
         let before = name::compact_time(now_ms.saturating_sub(RUNNING_MS_MAX));
         for listed in self.list().await? {
-            let is_old = name::parts(&listed.folder).is_some_and(|(time, _)| time < before.as_str());
-            if listed.is_cut_off() && listed.is_of(cluster_id) && is_old {
+            let is_old = name::parse_id(&listed.folder).is_some_and(|(time, _)| time < before.as_str());
+            if listed.is_incomplete() && listed.belongs_to(cluster_id) && is_old {
                 self.try_delete(&listed.folder).await;
             }
         }
@@ -50,7 +50,7 @@ impl Location {
     pub(crate) async fn delete(&self, folder: &str) -> Result<(), Error> {
         self.files.remove(folder, name::MANIFEST).await?;
         for file in self.files.list(folder).await?.files.into_keys() {
-            if name::is_own_file(&file) {
+            if name::is_backup_file(&file) {
                 self.files.remove(folder, &file).await?;
             }
         }

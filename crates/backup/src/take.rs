@@ -23,11 +23,11 @@ use crate::{
 
 const RETRY_BACKOFF: Duration = Duration::from_millis(500);
 /// The time limit for removing the files of a failed backup.
-const CLEAN_UP_MAX: Duration = Duration::from_secs(5);
+const CLEAN_UP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The cluster to back up. A call that fails with [`Error::Unavailable`] is retried.
 #[async_trait]
-pub trait Source: Sync {
+pub trait BackupSource: Sync {
     async fn cluster(&self) -> Result<Cluster, Error>;
     /// Starts to stream a shard's snapshot, which includes every write that was acknowledged before the call.
     async fn shard(&self, shard: ShardId) -> Result<ShardStream, Error>;
@@ -52,7 +52,7 @@ pub struct ShardStream {
     pub parts: BoxStream<'static, Result<Bytes, String>>,
 }
 
-pub enum Progress<'a> {
+pub enum BackupProgress<'a> {
     /// A shard is being copied, and `bytes` of it have been written.
     Copying { shard: ShardId, bytes: u64 },
     /// A shard's file is complete. That makes `done` of `all` shards.
@@ -61,25 +61,25 @@ pub enum Progress<'a> {
     Retrying(&'a Error),
 }
 
-pub struct Plan<'a> {
-    pub source: &'a dyn Source,
+pub struct BackupJob<'a> {
+    pub source: &'a dyn BackupSource,
     pub location: &'a Location,
     pub scheduled: bool,
     /// How long a step is retried while the cluster is unavailable, counted from its first failure.
     pub retry_for: Duration,
-    pub progress: &'a (dyn Fn(Progress<'_>) + Sync),
+    pub progress: &'a (dyn Fn(BackupProgress<'_>) + Sync),
 }
 
 /// Takes a backup, which is cancelled if `stop` completes first. A backup that fails or is cancelled tries to remove
 /// its files.
-pub async fn take(plan: &Plan<'_>, stop: impl Future<Output = ()>) -> Result<Manifest, Error> {
+pub async fn take(plan: &BackupJob<'_>, stop: impl Future<Output = ()>) -> Result<Manifest, Error> {
     let mut stop = std::pin::pin!(stop);
     let stopped = || Error::Refused("the backup was stopped before its end".to_owned());
     let cluster = tokio::select! {
         cluster = plan.with_retries(|| plan.source.cluster()) => cluster?,
         () = &mut stop => return Err(stopped()),
     };
-    check(&cluster)?;
+    validate_cluster(&cluster)?;
     let random = getrandom::u32().map_err(|error| Error::Refused(format!("no random numbers: {error}")))?;
     let id = name::new_id(cluster.now_ms, &cluster.cluster_id, random);
     let written = tokio::select! {
@@ -88,7 +88,7 @@ pub async fn take(plan: &Plan<'_>, stop: impl Future<Output = ()>) -> Result<Man
     };
     if written.is_err() {
         // If the clean-up fails, the remaining files either have no manifest or are a complete backup.
-        let _ = timeout(CLEAN_UP_MAX, plan.location.delete(&id)).await;
+        let _ = timeout(CLEAN_UP_TIMEOUT, plan.location.delete(&id)).await;
     }
     let manifest = written?;
     let recorded = tokio::select! {
@@ -96,11 +96,12 @@ pub async fn take(plan: &Plan<'_>, stop: impl Future<Output = ()>) -> Result<Man
         recorded = plan.with_retries(|| plan.source.record_backup(&manifest)) => recorded,
         () = &mut stop => Err(Error::Refused("the command was stopped".to_owned())),
     };
-    let unnoted = |error| format!("{} is complete, but the cluster has not noted it: {error}", plan.location.show(&id));
-    recorded.map(|()| manifest).map_err(|error| Error::Unavailable(unnoted(error)))
+    let not_recorded =
+        |error| format!("{} is complete, but the cluster has not noted it: {error}", plan.location.display_path(&id));
+    recorded.map(|()| manifest).map_err(|error| Error::Unavailable(not_recorded(error)))
 }
 
-fn check(cluster: &Cluster) -> Result<(), Error> {
+fn validate_cluster(cluster: &Cluster) -> Result<(), Error> {
     if cluster.format > Format::NEWEST {
         return Err(Error::Refused(format!(
             "the cluster has format {}, and this program knows formats up to {}: use the version that the nodes run",
@@ -112,20 +113,20 @@ fn check(cluster: &Cluster) -> Result<(), Error> {
     if is_possible { Ok(()) } else { Err(Error::Refused("the answer describes no cluster of Onceward".to_owned())) }
 }
 
-impl Plan<'_> {
+impl BackupJob<'_> {
     async fn write(&self, cluster: &Cluster, id: &str) -> Result<Manifest, Error> {
         let began = Instant::now();
         // Fail before reading any shard if the location can't be listed. A location that only refuses deletions is
         // still usable.
         self.location.files.list("").await?;
-        if let Err(error) = self.location.sweep(&cluster.cluster_id, cluster.now_ms).await {
+        if let Err(error) = self.location.delete_abandoned(&cluster.cluster_id, cluster.now_ms).await {
             warn!(%error, "the files of interrupted backups were not removed");
         }
         let (mut shards, mut secrets) = (Vec::new(), Secrets::default());
         for shard in (1..=cluster.data_shards).chain([0]).map(ShardId) {
             let (file, found) = self.with_retries(|| self.copy(cluster, id, shard)).await?;
             let (done, all) = (shards.len() + 1, usize::from(cluster.data_shards) + 1);
-            (self.progress)(Progress::Stored { file: &file, done, all });
+            (self.progress)(BackupProgress::Stored { file: &file, done, all });
             shards.push(file);
             secrets.key_ids.extend(found.key_ids);
             secrets.clear += found.clear;
@@ -147,10 +148,10 @@ impl Plan<'_> {
             clear_secrets: secrets.clear,
             shards,
         };
-        if let Err(error) = self.location.expect_files(id, &manifest).await {
+        if let Err(error) = self.location.check_file_sizes(id, &manifest).await {
             let detail = "files of the backup were removed or changed while it was taken".to_owned();
             return Err(if error.is_damage() {
-                Error::Store { location: self.location.show(id), detail }
+                Error::Store { location: self.location.display_path(id), detail }
             } else {
                 error
             });
@@ -183,7 +184,7 @@ impl Plan<'_> {
             sha256.update(&chunk);
             bytes += chunk.len() as u64;
             file.write(chunk).await?;
-            (self.progress)(Progress::Copying { shard, bytes });
+            (self.progress)(BackupProgress::Copying { shard, bytes });
             if let Some((rows, hash)) = reader.verified_totals() {
                 file.finish().await?;
                 let (hash, sha256) = (hash.to_string(), hex(&sha256.finalize()));
@@ -199,7 +200,7 @@ impl Plan<'_> {
                 Err(error @ Error::Unavailable(_))
                     if first_failure.get_or_insert_with(Instant::now).elapsed() < self.retry_for =>
                 {
-                    (self.progress)(Progress::Retrying(&error));
+                    (self.progress)(BackupProgress::Retrying(&error));
                 }
                 outcome => return outcome,
             }

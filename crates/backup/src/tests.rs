@@ -21,14 +21,14 @@ use onceward_storage::{MemoryStore, ShardState};
 use tempfile::TempDir;
 use tokio::sync::Notify;
 
-use crate::location::{Contents, Files, NewFile, Parts};
-use crate::{Cluster, Error, Location, Manifest, Plan, S3, ShardStream, Source, take};
+use crate::location::{ByteStream, FileStore, FolderListing, NewFile};
+use crate::{BackupJob, BackupSource, Cluster, Error, Location, Manifest, S3, ShardStream, take};
 
 const HOUR_MS: u64 = 3_600_000;
 
 /// A fault to inject into the next snapshot stream of shard 2.
 #[derive(Clone, Copy)]
-enum Mishap {
+enum StreamFault {
     EndsEarly,
     FlipsABit,
     LacksItsRows,
@@ -37,10 +37,10 @@ enum Mishap {
 }
 
 #[derive(Default)]
-struct Fake {
+struct FakeCluster {
     cluster: u128,
     hour: u64,
-    mishaps: Mutex<Vec<Mishap>>,
+    faults: Mutex<Vec<StreamFault>>,
     hangs: Notify,
     calls: Mutex<Vec<String>>,
 }
@@ -54,7 +54,7 @@ fn chunks(shard: ShardId) -> Vec<Vec<u8>> {
 }
 
 #[async_trait]
-impl Source for Fake {
+impl BackupSource for FakeCluster {
     async fn cluster(&self) -> Result<Cluster, Error> {
         let cluster_id = format!("{:032x}", self.cluster.reverse_bits());
         Ok(Cluster { cluster_id, format: Format::THREE, data_shards: 2, now_ms: self.hour * HOUR_MS })
@@ -63,13 +63,13 @@ impl Source for Fake {
     async fn shard(&self, shard: ShardId) -> Result<ShardStream, Error> {
         self.calls.lock().unwrap().push(shard.to_string());
         let (mut cluster_id, mut pieces) = (self.cluster().await?.cluster_id, chunks(shard));
-        let mishap = if shard.0 == 2 { self.mishaps.lock().unwrap().pop() } else { None };
-        match mishap {
-            Some(Mishap::EndsEarly) => _ = pieces.pop(),
-            Some(Mishap::FlipsABit) => pieces[1][12] ^= 1,
-            Some(Mishap::LacksItsRows) => _ = pieces.remove(1),
-            Some(Mishap::OtherCluster) => cluster_id = "f".repeat(32),
-            Some(Mishap::Hangs) => {
+        let fault = if shard.0 == 2 { self.faults.lock().unwrap().pop() } else { None };
+        match fault {
+            Some(StreamFault::EndsEarly) => _ = pieces.pop(),
+            Some(StreamFault::FlipsABit) => pieces[1][12] ^= 1,
+            Some(StreamFault::LacksItsRows) => _ = pieces.remove(1),
+            Some(StreamFault::OtherCluster) => cluster_id = "f".repeat(32),
+            Some(StreamFault::Hangs) => {
                 self.hangs.notify_one();
                 pending().await
             }
@@ -85,25 +85,25 @@ impl Source for Fake {
     }
 }
 
-struct Store {
+struct TestLocation {
     dir: PathBuf,
     location: Location,
     _temporary: TempDir,
 }
 
-impl Store {
-    fn new() -> Store {
+impl TestLocation {
+    fn new() -> TestLocation {
         let temporary = tempfile::tempdir().unwrap();
         let dir = temporary.path().join("not/there/yet");
-        Store { location: open(&dir), dir, _temporary: temporary }
+        TestLocation { location: open(&dir), dir, _temporary: temporary }
     }
 
-    fn plan<'a>(&'a self, source: &'a Fake) -> Plan<'a> {
-        Plan { source, location: &self.location, scheduled: true, retry_for: Duration::MAX, progress: &|_| {} }
+    fn plan<'a>(&'a self, source: &'a FakeCluster) -> BackupJob<'a> {
+        BackupJob { source, location: &self.location, scheduled: true, retry_for: Duration::MAX, progress: &|_| {} }
     }
 
     async fn take(&self, cluster: u128, hour: u64) -> Manifest {
-        take(&self.plan(&Fake { cluster, hour, ..Fake::default() }), pending()).await.unwrap()
+        take(&self.plan(&FakeCluster { cluster, hour, ..FakeCluster::default() }), pending()).await.unwrap()
     }
 
     fn file(&self, of: &Manifest, name: &str) -> PathBuf {
@@ -119,7 +119,7 @@ impl Store {
         backup.verify().await.map(|()| backup.manifest)
     }
 
-    async fn refusal(&self, id: Option<&str>) -> String {
+    async fn verify_error(&self, id: Option<&str>) -> String {
         self.verify(id).await.unwrap_err().to_string()
     }
 }
@@ -130,9 +130,9 @@ fn open(dir: &Path) -> Location {
 
 #[tokio::test(start_paused = true)]
 async fn a_shard_that_arrives_broken_is_read_again_and_the_system_shard_comes_last() {
-    let store = Store::new();
-    let mishaps = vec![Mishap::EndsEarly, Mishap::FlipsABit, Mishap::LacksItsRows].into();
-    let source = Fake { mishaps, ..Fake::default() };
+    let store = TestLocation::new();
+    let faults = vec![StreamFault::EndsEarly, StreamFault::FlipsABit, StreamFault::LacksItsRows].into();
+    let source = FakeCluster { faults, ..FakeCluster::default() };
     let manifest = take(&store.plan(&source), pending()).await.unwrap();
     assert_eq!(source.calls.lock().unwrap().join(" "), "1 2 2 2 2 0 note");
 
@@ -152,17 +152,19 @@ async fn a_shard_that_arrives_broken_is_read_again_and_the_system_shard_comes_la
 
 #[tokio::test]
 async fn a_backup_that_fails_or_is_stopped_leaves_nothing_and_disturbs_no_other() {
-    let store = Store::new();
-    for (mishap, cause) in [(Mishap::EndsEarly, "stopped sending"), (Mishap::OtherCluster, "different clusters")] {
-        let source = Fake { mishaps: vec![mishap].into(), ..Fake::default() };
-        let error = take(&Plan { retry_for: Duration::ZERO, ..store.plan(&source) }, pending()).await.unwrap_err();
+    let store = TestLocation::new();
+    for (fault, cause) in
+        [(StreamFault::EndsEarly, "stopped sending"), (StreamFault::OtherCluster, "different clusters")]
+    {
+        let source = FakeCluster { faults: vec![fault].into(), ..FakeCluster::default() };
+        let error = take(&BackupJob { retry_for: Duration::ZERO, ..store.plan(&source) }, pending()).await.unwrap_err();
         assert!(error.to_string().contains(cause), "{error}");
         assert_eq!(source.calls.lock().unwrap().join(" "), "1 2");
         assert_eq!(fs::read_dir(&store.dir).unwrap().count(), 0);
     }
 
     // While this backup is half done, another one that began in the same second runs to completion.
-    let (source, mut other) = (Fake { mishaps: vec![Mishap::Hangs].into(), ..Fake::default() }, None);
+    let (source, mut other) = (FakeCluster { faults: vec![StreamFault::Hangs].into(), ..FakeCluster::default() }, None);
     let stop = async {
         source.hangs.notified().await;
         other = Some(store.take(0, 0).await);
@@ -175,7 +177,7 @@ async fn a_backup_that_fails_or_is_stopped_leaves_nothing_and_disturbs_no_other(
 
 #[tokio::test]
 async fn every_changed_missing_or_added_byte_is_noticed() {
-    let store = Store::new();
+    let store = TestLocation::new();
     let manifest = store.take(1, 1).await;
     for name in ["manifest.json", "shard-01.rows"] {
         let file = store.file(&manifest, name);
@@ -189,7 +191,7 @@ async fn every_changed_missing_or_added_byte_is_noticed() {
             assert!(error.is_damage() && error.to_string().contains(name), "{error}");
         }
         fs::remove_file(&file).unwrap();
-        assert!(store.refusal(None).await.contains("is cut off"));
+        assert!(store.verify_error(None).await.contains("is cut off"));
         fs::write(&file, whole).unwrap();
     }
     assert_eq!(store.verify(None).await, Ok(manifest.clone()));
@@ -204,37 +206,37 @@ async fn every_changed_missing_or_added_byte_is_noticed() {
         let mut changed = manifest.clone();
         change(&mut changed);
         fs::write(store.file(&manifest, "manifest.json"), changed.encode()).unwrap();
-        assert!(store.refusal(None).await.contains(cause), "{cause}");
+        assert!(store.verify_error(None).await.contains(cause), "{cause}");
     }
 }
 
 #[tokio::test]
 async fn the_newest_backup_is_chosen_unless_that_would_be_a_guess() {
-    let store = Store::new();
-    assert!(store.refusal(None).await.contains("there is no backup in"));
+    let store = TestLocation::new();
+    assert!(store.verify_error(None).await.contains("there is no backup in"));
     let (newer, older, cut_off) = (store.take(1, 2).await, store.take(1, 1).await, store.take(1, 3).await);
     fs::remove_file(store.file(&cut_off, "manifest.json")).unwrap();
     assert_eq!(store.verify(None).await, Ok(newer.clone()));
-    assert!(store.refusal(Some(&cut_off.id)).await.contains("is cut off"));
-    assert!(store.refusal(Some("../other")).await.contains("there is no backup ../other"));
+    assert!(store.verify_error(Some(&cut_off.id)).await.contains("is cut off"));
+    assert!(store.verify_error(Some("../other")).await.contains("there is no backup ../other"));
 
     fs::write(store.file(&newer, "manifest.json"), "{}").unwrap();
-    assert!(store.refusal(None).await.contains("is damaged"));
+    assert!(store.verify_error(None).await.contains("is damaged"));
     let (other, newest) = (store.take(2, 4).await, store.take(1, 5).await);
     for of in [&other, &newest] {
         assert_eq!(&store.location.choose(None, Some(&of.cluster_id)).await.unwrap().manifest, of);
-        assert!(store.refusal(None).await.contains(&of.cluster_id));
+        assert!(store.verify_error(None).await.contains(&of.cluster_id));
     }
-    assert!(store.refusal(None).await.contains("backups of 2 clusters"));
+    assert!(store.verify_error(None).await.contains("backups of 2 clusters"));
     assert_eq!(store.verify(Some(&older.id)).await, Ok(older));
 }
 
 #[tokio::test]
 async fn retention_counts_only_whole_scheduled_backups_of_its_own_cluster() {
-    let store = Store::new();
+    let store = TestLocation::new();
     let (foreign, foreign_cut_off) = (store.take(2, 1).await, store.take(2, 2).await);
-    let source = Fake { cluster: 1, hour: 3, ..Fake::default() };
-    let by_hand = take(&Plan { scheduled: false, ..store.plan(&source) }, pending()).await.unwrap();
+    let source = FakeCluster { cluster: 1, hour: 3, ..FakeCluster::default() };
+    let by_hand = take(&BackupJob { scheduled: false, ..store.plan(&source) }, pending()).await.unwrap();
     let (killed, oldest, older) = (store.take(1, 4).await, store.take(1, 5).await, store.take(1, 6).await);
     let (broken, running) = (store.take(1, 7).await, store.take(1, 8).await);
     for backup in [&foreign_cut_off, &killed, &running] {
@@ -258,15 +260,15 @@ async fn retention_counts_only_whole_scheduled_backups_of_its_own_cluster() {
 }
 
 /// A location in which one folder's files can't be deleted, as under S3 Object Lock.
-struct Locked(Arc<dyn Files>, String);
+struct LockedFolder(Arc<dyn FileStore>, String);
 
 #[async_trait]
-impl Files for Locked {
-    async fn list(&self, folder: &str) -> Result<Contents, Error> {
+impl FileStore for LockedFolder {
+    async fn list(&self, folder: &str) -> Result<FolderListing, Error> {
         self.0.list(folder).await
     }
 
-    async fn read(&self, folder: &str, name: &str) -> Result<Option<Parts>, Error> {
+    async fn read(&self, folder: &str, name: &str) -> Result<Option<ByteStream>, Error> {
         self.0.read(folder, name).await
     }
 
@@ -285,21 +287,21 @@ impl Files for Locked {
 
 #[tokio::test]
 async fn retention_goes_on_past_a_backup_that_cannot_be_deleted() {
-    let mut store = Store::new();
+    let mut store = TestLocation::new();
     let (oldest, locked, newest) = (store.take(1, 1).await, store.take(1, 2).await, store.take(1, 3).await);
-    store.location.files = Arc::new(Locked(store.location.files.clone(), locked.id.clone()));
+    store.location.files = Arc::new(LockedFolder(store.location.files.clone(), locked.id.clone()));
     assert_eq!(store.location.prune(&newest, 1).await, Ok(vec![oldest.id]));
     assert_eq!(store.verify(Some(&locked.id)).await, Ok(locked));
 }
 
 #[tokio::test]
 async fn a_backup_that_cannot_be_read_is_in_the_way_of_no_other() {
-    let store = Store::new();
+    let store = TestLocation::new();
     let (oldest, unreadable) = (store.take(1, 1).await, store.take(1, 3).await);
     // File permissions don't stop root, but reading a directory as a file fails for every user.
     fs::remove_file(store.file(&unreadable, "manifest.json")).unwrap();
     fs::create_dir(store.file(&unreadable, "manifest.json")).unwrap();
-    assert!(store.refusal(None).await.contains(&unreadable.id), "no older one is taken unasked");
+    assert!(store.verify_error(None).await.contains(&unreadable.id), "no older one is taken unasked");
     assert_eq!(store.verify(Some(&oldest.id)).await, Ok(oldest.clone()));
 
     let newest = store.take(1, 4).await;

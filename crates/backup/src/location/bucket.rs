@@ -22,7 +22,7 @@ use onceward_dispatch::Proxy;
 use tokio::runtime::Handle;
 use url::Url;
 
-use super::{Contents, Files, NewFile, Parts, http::Connector};
+use super::{ByteStream, FileStore, FolderListing, NewFile, http::Connector};
 use crate::Error;
 
 /// Files are uploaded in parts of this size, one at a time. S3 allows 10,000 parts, so a shard's file can have up to
@@ -90,7 +90,7 @@ impl S3 {
             builder = builder.with_token(token);
         }
         if let Some(region) = &self.region {
-            builder = builder.with_region(Some(region).filter(|it| is_name(it)).ok_or("the region is no name")?);
+            builder = builder.with_region(Some(region).filter(|it| is_valid_name(it)).ok_or("the region is no name")?);
         }
         if let Some(endpoint) = &self.endpoint {
             let url = Url::parse(endpoint).ok().filter(|url| matches!(url.scheme(), "http" | "https"));
@@ -108,7 +108,7 @@ impl S3 {
     }
 }
 
-fn is_name(text: &str) -> bool {
+fn is_valid_name(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte))
 }
 
@@ -116,7 +116,7 @@ fn is_name(text: &str) -> bool {
 pub(super) struct Bucket {
     store: AmazonS3,
     /// A client that sends a checksum with each upload, which a bucket with Object Lock requires.
-    summing: AmazonS3,
+    store_with_checksums: AmazonS3,
     refuses_checksums: Arc<AtomicBool>,
     name: String,
     prefix: Path,
@@ -127,7 +127,7 @@ impl Bucket {
     pub(super) fn open(location: &str, s3: &S3) -> Result<Bucket, Error> {
         let refused = |why: &dyn std::fmt::Display| Error::Refused(format!("s3://{location}: {why}"));
         let (name, prefix) = location.split_once('/').unwrap_or((location, ""));
-        if !is_name(name) {
+        if !is_valid_name(name) {
             return Err(refused(&"it must be like s3://bucket/prefix"));
         }
         let prefix = Path::parse(prefix).map_err(|error| refused(&error))?;
@@ -138,10 +138,10 @@ impl Bucket {
         let retry = RetryConfig { max_retries: 1_000, retry_timeout: RETRY_TIMEOUT, ..RetryConfig::default() };
         // Not every S3 server supports bulk deletes.
         let builder = builder.with_http_connector(connector).with_retry(retry).with_disable_bulk_delete(true);
-        let summing =
+        let store_with_checksums =
             builder.clone().with_checksum_algorithm(Checksum::SHA256).build().map_err(|error| refused(&error))?;
         let store = builder.build().map_err(|error| refused(&error))?;
-        Ok(Bucket { store, summing, refuses_checksums: Arc::default(), name: name.to_owned(), prefix })
+        Ok(Bucket { store, store_with_checksums, refuses_checksums: Arc::default(), name: name.to_owned(), prefix })
     }
 
     /// Sends the first request of an upload with a checksum. If the server rejects checksums, it retries without one,
@@ -155,7 +155,7 @@ impl Bucket {
         }
         let is_about_checksums =
             |text: String| text.to_lowercase().contains("checksum") || text.contains("NotImplemented");
-        match send(self.summing.clone()).await {
+        match send(self.store_with_checksums.clone()).await {
             Err(error) if is_about_checksums(error.to_string()) => {
                 let sent = send(self.store.clone()).await.map_err(|_| error)?;
                 self.refuses_checksums.store(true, Ordering::Relaxed);
@@ -166,7 +166,7 @@ impl Bucket {
     }
 
     /// Streams a file from the byte offset `from`. Returns `None` if the file doesn't exist.
-    async fn download(&self, path: &Path, from: u64) -> Result<Option<Parts>, Error> {
+    async fn download(&self, path: &Path, from: u64) -> Result<Option<ByteStream>, Error> {
         let options = GetOptions { range: (from > 0).then_some(GetRange::Offset(from)), ..GetOptions::default() };
         let (bucket, path) = (self.clone(), path.clone());
         match self.store.get_opts(&path, options).await {
@@ -186,22 +186,22 @@ impl Bucket {
 }
 
 #[async_trait]
-impl Files for Bucket {
-    async fn list(&self, folder: &str) -> Result<Contents, Error> {
+impl FileStore for Bucket {
+    async fn list(&self, folder: &str) -> Result<FolderListing, Error> {
         let path = self.path(&[folder]);
         let listed = self.store.list_with_delimiter(Some(&path)).await.map_err(|error| self.failed(&path, error))?;
         let name = |path: &Path| path.filename().map(str::to_owned);
-        Ok(Contents {
+        Ok(FolderListing {
             folders: listed.common_prefixes.iter().filter_map(name).collect(),
             files: listed.objects.iter().filter_map(|object| Some((name(&object.location)?, object.size))).collect(),
         })
     }
 
-    async fn read(&self, folder: &str, name: &str) -> Result<Option<Parts>, Error> {
+    async fn read(&self, folder: &str, name: &str) -> Result<Option<ByteStream>, Error> {
         let path = self.path(&[folder, name]);
         let Some(parts) = self.download(&path, 0).await? else { return Ok(None) };
-        let download = Download { bucket: self.clone(), path, parts, offset: 0, breaks: 0 };
-        Ok(Some(stream::try_unfold(download, Download::next).boxed()))
+        let download = ResumableDownload { bucket: self.clone(), path, parts, offset: 0, failures: 0 };
+        Ok(Some(stream::try_unfold(download, ResumableDownload::next).boxed()))
     }
 
     async fn create(&self, folder: &str, name: &str) -> Result<Box<dyn NewFile>, Error> {
@@ -226,29 +226,29 @@ impl Files for Bucket {
 
 /// A download that resumes after a broken connection at any time. `object_store` itself resumes only within
 /// [`RETRY_TIMEOUT`] of the start.
-struct Download {
+struct ResumableDownload {
     bucket: Bucket,
     path: Path,
-    parts: Parts,
+    parts: ByteStream,
     offset: u64,
     /// The number of connection failures since the last byte arrived.
-    breaks: u8,
+    failures: u8,
 }
 
-impl Download {
-    const BREAKS_MAX: u8 = 3;
+impl ResumableDownload {
+    const FAILURES_MAX: u8 = 3;
 
-    async fn next(mut self) -> Result<Option<(Bytes, Download)>, Error> {
+    async fn next(mut self) -> Result<Option<(Bytes, ResumableDownload)>, Error> {
         loop {
             match self.parts.try_next().await {
                 Ok(None) => return Ok(None),
                 Ok(Some(part)) => {
-                    (self.offset, self.breaks) = (self.offset + part.len() as u64, 0);
+                    (self.offset, self.failures) = (self.offset + part.len() as u64, 0);
                     return Ok(Some((part, self)));
                 }
-                Err(error) if self.breaks == Download::BREAKS_MAX => return Err(error),
+                Err(error) if self.failures == ResumableDownload::FAILURES_MAX => return Err(error),
                 Err(error) => {
-                    self.breaks += 1;
+                    self.failures += 1;
                     self.parts = self.bucket.download(&self.path, self.offset).await?.ok_or(error)?;
                 }
             }

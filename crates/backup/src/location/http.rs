@@ -33,7 +33,7 @@ use tower::Service;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout for sending a request and receiving the response headers, and again for each frame of the response body.
-const SILENCE_MAX: Duration = Duration::from_secs(60);
+const READ_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Clone)]
 pub(super) struct Connector(Client<HttpsConnector<Dialer>, HttpRequestBody>);
@@ -68,7 +68,7 @@ impl Service<Uri> for Dialer {
     fn call(&mut self, to: Uri) -> Self::Future {
         let (Dialer { mut tcp, proxy }, host) = (self.clone(), to.host().unwrap_or_default().to_owned());
         Box::pin(async move {
-            let Some(proxy) = proxy.filter(|_| !is_of_this_machine(&host)) else { return Ok(tcp.call(to).await?) };
+            let Some(proxy) = proxy.filter(|_| !is_metadata_address(&host)) else { return Ok(tcp.call(to).await?) };
             // Give the port explicitly, because a tunnel defaults to 443.
             let port = to.port_u16().unwrap_or(if to.scheme_str() == Some("http") { 80 } else { 443 });
             let tunnel = timeout(CONNECT_TIMEOUT, proxy.tunnel(format!("https://{host}:{port}").parse()?)).await?;
@@ -79,7 +79,7 @@ impl Service<Uri> for Dialer {
 
 /// Returns whether `host` is in an address range of the cloud metadata services. These requests must bypass the proxy,
 /// which would get the credentials of its own machine.
-fn is_of_this_machine(host: &str) -> bool {
+fn is_metadata_address(host: &str) -> bool {
     match host.trim_matches(['[', ']']).parse() {
         Ok(IpAddr::V4(address)) => address.is_link_local(),
         Ok(IpAddr::V6(address)) => address.segments().starts_with(&[0xfd00, 0xec2]),
@@ -96,27 +96,27 @@ impl HttpConnector for Connector {
 #[async_trait]
 impl HttpService for Connector {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let response = timeout(SILENCE_MAX, self.0.request(request)).await;
-        let response = response.map_err(|error| failure(HttpErrorKind::Timeout, &error))?;
+        let response = timeout(READ_TIMEOUT, self.0.request(request)).await;
+        let response = response.map_err(|error| http_error(HttpErrorKind::Timeout, &error))?;
         // `object_store` retries after both kinds of error, and all our requests are safe to retry.
         let response = response.map_err(|error| {
-            failure(if error.is_connect() { HttpErrorKind::Connect } else { HttpErrorKind::Request }, &error)
+            http_error(if error.is_connect() { HttpErrorKind::Connect } else { HttpErrorKind::Request }, &error)
         })?;
-        Ok(response.map(timed))
+        Ok(response.map(with_read_timeout))
     }
 }
 
-fn timed(body: Incoming) -> HttpResponseBody {
+fn with_read_timeout(body: Incoming) -> HttpResponseBody {
     HttpResponseBody::new(StreamBody::new(stream::try_unfold(body, |mut body| async move {
         let frame =
-            timeout(SILENCE_MAX, body.frame()).await.map_err(|error| failure(HttpErrorKind::Timeout, &error))?;
-        let frame = frame.transpose().map_err(|error| failure(HttpErrorKind::Interrupted, &error))?;
+            timeout(READ_TIMEOUT, body.frame()).await.map_err(|error| http_error(HttpErrorKind::Timeout, &error))?;
+        let frame = frame.transpose().map_err(|error| http_error(HttpErrorKind::Interrupted, &error))?;
         Ok::<_, HttpError>(frame.map(|frame| (frame, body)))
     })))
 }
 
 /// Converts an error, and appends its chain of causes, which the HTTP client's own message omits.
-fn failure(kind: HttpErrorKind, error: &(dyn Error + 'static)) -> HttpError {
+fn http_error(kind: HttpErrorKind, error: &(dyn Error + 'static)) -> HttpError {
     let causes: Vec<String> = successors(Some(error), |&error| error.source()).map(ToString::to_string).collect();
     HttpError::new(kind, io::Error::other(causes.join(": ")))
 }
@@ -124,5 +124,5 @@ fn failure(kind: HttpErrorKind, error: &(dyn Error + 'static)) -> HttpError {
 #[test]
 fn only_the_addresses_of_a_role_pass_by_the_proxy() {
     let hosts = ["169.254.170.2", "[fd00:ec2::23]", "10.0.0.1", "[fd00::1]", "s3.example.com"];
-    assert_eq!(hosts.map(is_of_this_machine), [true, true, false, false, false]);
+    assert_eq!(hosts.map(is_metadata_address), [true, true, false, false, false]);
 }

@@ -16,15 +16,15 @@ use crate::Error;
 #[derive(Clone)]
 pub struct Location {
     display_name: String,
-    pub(crate) files: Arc<dyn Files>,
+    pub(crate) files: Arc<dyn FileStore>,
 }
 
 /// A file's contents as a stream of byte chunks.
-pub(crate) type Parts = BoxStream<'static, Result<Bytes, Error>>;
+pub(crate) type ByteStream = BoxStream<'static, Result<Bytes, Error>>;
 
 /// The subfolders and files of a folder.
 #[derive(Default)]
-pub(crate) struct Contents {
+pub(crate) struct FolderListing {
     pub folders: Vec<String>,
     /// The size in bytes of each file, by name.
     pub files: BTreeMap<String, u64>,
@@ -33,11 +33,11 @@ pub(crate) struct Contents {
 /// The file operations that backups need from a directory or a bucket. An empty folder name means the root of the
 /// location.
 #[async_trait]
-pub(crate) trait Files: Send + Sync {
+pub(crate) trait FileStore: Send + Sync {
     /// Lists a folder. One that doesn't exist is listed as empty.
-    async fn list(&self, folder: &str) -> Result<Contents, Error>;
+    async fn list(&self, folder: &str) -> Result<FolderListing, Error>;
     /// Opens a file for reading. Returns `None` if it doesn't exist.
-    async fn read(&self, folder: &str, name: &str) -> Result<Option<Parts>, Error>;
+    async fn read(&self, folder: &str, name: &str) -> Result<Option<ByteStream>, Error>;
     async fn create(&self, folder: &str, name: &str) -> Result<Box<dyn NewFile>, Error>;
     /// Deletes a file, and succeeds if it doesn't exist. Deleting a folder's last file also deletes the folder.
     async fn remove(&self, folder: &str, name: &str) -> Result<(), Error>;
@@ -54,7 +54,7 @@ pub(crate) trait NewFile: Send {
 impl Location {
     /// Opens the location `to`, which is a directory path or `s3://bucket/prefix`. Nothing is read or written yet.
     pub fn open(to: &str, s3: &S3) -> Result<Location, Error> {
-        let files: Arc<dyn Files> = match to.strip_prefix("s3://") {
+        let files: Arc<dyn FileStore> = match to.strip_prefix("s3://") {
             Some(rest) => Arc::new(bucket::Bucket::open(rest, s3)?),
             None if to.is_empty() || to.contains("://") => {
                 return Err(Error::Refused(format!("{to:?} is neither a directory nor like s3://bucket/prefix")));
@@ -65,7 +65,7 @@ impl Location {
     }
 
     /// Returns the full path or URL of a folder, for messages.
-    pub fn show(&self, folder: &str) -> String {
+    pub fn display_path(&self, folder: &str) -> String {
         if folder.is_empty() {
             self.display_name.clone()
         } else {

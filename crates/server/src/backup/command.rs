@@ -9,7 +9,7 @@ use std::{
 };
 
 use clap::{Args, Subcommand};
-use onceward_backup::{Error, Listed, Location, Plan, Progress, S3, take};
+use onceward_backup::{BackupJob, BackupProgress, CatalogEntry, Error, Location, S3, take};
 use onceward_cli::{
     output::{print, table},
     target::Target,
@@ -98,23 +98,23 @@ async fn back_up(store: StoreArgs, to: &str, json: bool, target: Target) -> Resu
     let location = store.open(to).map_err(failed)?;
     let source = Remote::new(target.client().map_err(failed)?);
     let printed_at = Mutex::new(Instant::now());
-    let progress = |progress: Progress<'_>| {
+    let progress = |progress: BackupProgress<'_>| {
         let Ok(mut printed_at) = printed_at.lock() else { return };
         print_status(&match progress {
-            Progress::Stored { file, done, all } => {
+            BackupProgress::Stored { file, done, all } => {
                 format!("{done}/{all}: shard {} has {} rows in {}", file.shard, file.rows, size(file.bytes))
             }
             _ if printed_at.elapsed() < PROGRESS_EVERY => return,
-            Progress::Copying { shard, bytes } => format!("shard {shard}: {} so far", size(bytes)),
-            Progress::Retrying(error) => format!("trying again: {error}"),
+            BackupProgress::Copying { shard, bytes } => format!("shard {shard}: {} so far", size(bytes)),
+            BackupProgress::Retrying(error) => format!("trying again: {error}"),
         });
         *printed_at = Instant::now();
     };
     let mut signals = StopSignals::new().map_err(failed)?;
     let plan =
-        Plan { source: &source, location: &location, scheduled: false, retry_for: RETRY_FOR, progress: &progress };
+        BackupJob { source: &source, location: &location, scheduled: false, retry_for: RETRY_FOR, progress: &progress };
     let manifest = take(&plan, signals.next()).await.map_err(failed)?;
-    let (location, began) = (location.show(&manifest.id), manifest.began());
+    let (location, began) = (location.display_path(&manifest.id), manifest.began());
     print_status(&format!("{location} has everything from before {began}, in {}.", size(manifest.bytes())));
     if !manifest.key_ids.is_empty() {
         let ids: Vec<String> = manifest.key_ids.iter().map(u32::to_string).collect();
@@ -130,24 +130,23 @@ async fn list(store: StoreArgs, from: &str, json: bool) -> Result<String, Error>
     let (location, mut listed) = (store.open(from)?, Vec::new());
     for backup in location.list().await? {
         let soundness = match &backup.manifest {
-            Ok(manifest) => location.expect_files(&backup.folder, manifest).await,
+            Ok(manifest) => location.check_file_sizes(&backup.folder, manifest).await,
             Err(error) => Err(error.clone()),
         };
         let state = match &soundness {
             Ok(()) => "complete",
-            Err(Error::CutOff { .. }) => "incomplete",
+            Err(Error::Incomplete { .. }) => "incomplete",
             Err(Error::Damaged { .. }) => "damaged",
             Err(Error::Refused(_)) => "too_new",
             Err(Error::Store { .. } | Error::Unavailable(_)) => "unreadable",
         };
-        if let Some(error) = soundness.err().filter(|_| !backup.is_cut_off()) {
+        if let Some(error) = soundness.err().filter(|_| !backup.is_incomplete()) {
             print_status(&format!("onceward: warning: {error}"));
         }
         listed.push((backup, state));
     }
     if json {
-        let entry =
-            |(it, state): &(Listed, _)| json!({ "id": it.id(), "state": state, "manifest": it.manifest.as_ref().ok() });
+        let entry = |(it, state): &(CatalogEntry, _)| json!({ "id": it.id(), "state": state, "manifest": it.manifest.as_ref().ok() });
         return Ok(listed.iter().map(entry).collect::<Value>().to_string());
     }
     let rows = listed.iter().map(|(it, state)| {

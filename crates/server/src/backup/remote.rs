@@ -7,7 +7,7 @@ use std::{
 
 use axum::http::Method;
 use futures::{StreamExt, stream};
-use onceward_backup::{Cluster, Error, Manifest, ShardStream, Source};
+use onceward_backup::{BackupSource, Cluster, Error, Manifest, ShardStream};
 use onceward_cli::client::{ApiRequest, Client, Download};
 use onceward_core::cluster::ShardId;
 use serde_json::json;
@@ -51,7 +51,7 @@ impl Remote {
 }
 
 #[async_trait::async_trait]
-impl Source for Remote {
+impl BackupSource for Remote {
     async fn cluster(&self) -> Result<Cluster, Error> {
         let response = self.send(ApiRequest::get(&["v1", "cluster", "backup"])).await?;
         response

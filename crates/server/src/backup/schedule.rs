@@ -4,7 +4,7 @@
 use std::{sync::Arc, time::Duration};
 
 use onceward_api::now_ms;
-use onceward_backup::{Cluster, Error, Location, Manifest, Plan, Progress, ShardStream, Source, take};
+use onceward_backup::{BackupJob, BackupProgress, BackupSource, Cluster, Error, Location, Manifest, ShardStream, take};
 use onceward_core::{
     backup::{BackupCommand, BackupReply, GoodBackup},
     cluster::{NodeId, ShardId},
@@ -113,16 +113,16 @@ impl Running {
     }
 
     async fn back_up(&self) -> Result<Manifest, Error> {
-        let progress = |progress: Progress<'_>| {
-            if let Progress::Retrying(error) = progress {
+        let progress = |progress: BackupProgress<'_>| {
+            if let BackupProgress::Retrying(error) = progress {
                 debug!(%error, "a step of the backup is repeated");
             }
         };
         let location = &self.schedule.location;
-        let plan = Plan { source: self, location, scheduled: true, retry_for: RETRY_FOR, progress: &progress };
+        let plan = BackupJob { source: self, location, scheduled: true, retry_for: RETRY_FOR, progress: &progress };
         let stop = async { _ = self.frontend.stopping.run_until_cancelled(self.renew_lease()).await };
         let manifest = take(&plan, stop).await?;
-        info!(backup = location.show(&manifest.id), bytes = manifest.bytes(), "a scheduled backup is stored");
+        info!(backup = location.display_path(&manifest.id), bytes = manifest.bytes(), "a scheduled backup is stored");
         if let Some(warning) = clear_text_warning(&manifest) {
             warn!("{warning}");
         }
@@ -158,7 +158,7 @@ fn unavailable(error: ServiceError) -> Error {
 }
 
 #[async_trait::async_trait]
-impl Source for Running {
+impl BackupSource for Running {
     async fn cluster(&self) -> Result<Cluster, Error> {
         let BackupStatus { cluster_id, data_shards, .. } =
             self.service.backup_status(deadline()).await.map_err(unavailable)?;

@@ -13,7 +13,7 @@ use crate::{Location, S3};
 
 /// Starts a mock S3 server that passes each request's head, in lower case, to `respond`, and closes the connection
 /// after the response. Returns its location and the request heads that it receives.
-async fn store(respond: fn(&str) -> String) -> (Location, Arc<Mutex<Vec<String>>>) {
+async fn mock_s3(respond: fn(&str) -> String) -> (Location, Arc<Mutex<Vec<String>>>) {
     let (listener, heads) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), Arc::new(Mutex::new(Vec::new())));
     let s3 = S3 {
         endpoint: Some("http://s3.invalid".to_owned()),
@@ -54,7 +54,7 @@ async fn write(location: &Location) {
 
 #[tokio::test]
 async fn an_upload_goes_through_the_proxy_to_the_host_of_its_bucket_and_has_a_checksum() {
-    let (location, heads) = store(|_| http_response("200 OK", "")).await;
+    let (location, heads) = mock_s3(|_| http_response("200 OK", "")).await;
     write(&location).await;
     let heads = heads.lock().unwrap();
     assert!(heads[0].starts_with("connect backups.s3.invalid:80 "), "{heads:?}");
@@ -64,7 +64,7 @@ async fn an_upload_goes_through_the_proxy_to_the_host_of_its_bucket_and_has_a_ch
 
 #[tokio::test]
 async fn a_store_that_refuses_checksums_is_asked_once() {
-    let (location, heads) = store(|head| match head.contains("x-amz-checksum") {
+    let (location, heads) = mock_s3(|head| match head.contains("x-amz-checksum") {
         true => http_response("400 Bad Request", "Unsupported header 'x-amz-checksum-sha256'"),
         false => http_response("200 OK", ""),
     })
@@ -85,8 +85,8 @@ async fn a_download_goes_on_after_each_break_while_bytes_arrive() {
         format!("{status}\r\ncontent-range: bytes {from}-11/12\r\ncontent-length: {length}\r\n\r\n{body}")
     }
     let read = async |location: Location| location.files.read("", "file").await?.unwrap().try_collect::<Vec<_>>().await;
-    assert_eq!(read(store(|head| two_bytes(head, 12)).await.0).await.unwrap().concat(), b"0123456789ab");
-    assert!(read(store(|head| two_bytes(head, 4)).await.0).await.is_err());
+    assert_eq!(read(mock_s3(|head| two_bytes(head, 12)).await.0).await.unwrap().concat(), b"0123456789ab");
+    assert!(read(mock_s3(|head| two_bytes(head, 4)).await.0).await.is_err());
 }
 
 /// Opening a bucket sends no request, so this test contacts no address even if the validation is broken.
