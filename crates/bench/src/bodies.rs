@@ -4,7 +4,7 @@ use std::sync::LazyLock;
 
 use serde_json::json;
 
-use crate::{idempotency::noise, keys::Draw};
+use crate::{idempotency::random_text, keys::Xorshift};
 
 const LINES: u32 = 1 << 14;
 const ID: &[u8] = b"0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
@@ -12,22 +12,22 @@ const EMPTY: &str = r#"{"lines":[],"id":""}"#;
 
 /// Pregenerated invoice lines, each in plain and in escaped form. They are built once, because the load generator
 /// shares its cores with the system under test.
-static PREPARED: LazyLock<Vec<[String; 2]>> =
+static INVOICE_LINES: LazyLock<Vec<[String; 2]>> =
     LazyLock::new(|| (0..LINES).map(line).map(|line| [line.clone(), line.replace('"', "\\\"")]).collect());
 
 fn line(number: u32) -> String {
-    let mut draw = Draw::new(u64::from(number));
+    let mut draw = Xorshift::new(u64::from(number));
     let (currency, start) = (["usd", "eur", "gbp"][draw.below(3) as usize], 1_700_000_000 + draw.below(1 << 25));
     let line = json!({
-        "id": format!("il_{}", noise(number, 24, ID)),
+        "id": format!("il_{}", random_text(number, 24, ID)),
         "object": "line_item",
         "amount": draw.below(100_000),
         "currency": currency,
-        "description": noise(LINES + number, 20, b"etaoin shrdlu "),
+        "description": random_text(LINES + number, 20, b"etaoin shrdlu "),
         "discountable": draw.below(2) == 0,
         "metadata": {},
         "period": {"start": start, "end": start + 2_592_000},
-        "price": {"id": format!("price_{}", noise(draw.below(20), 24, ID)), "type": "recurring"},
+        "price": {"id": format!("price_{}", random_text(draw.below(20), 24, ID)), "type": "recurring"},
         "quantity": 1 + draw.below(20),
     });
     line.to_string()
@@ -35,7 +35,7 @@ fn line(number: u32) -> String {
 
 /// Returns a deterministic body, escaped for use in a JSON string. Unescaped, it is exactly `bytes` long.
 pub fn escaped(number: u32, bytes: usize) -> String {
-    if bytes < EMPTY.len() { noise(number, bytes, ID) } else { invoice(number, bytes, true) }
+    if bytes < EMPTY.len() { random_text(number, bytes, ID) } else { invoice(number, bytes, true) }
 }
 
 /// Returns the same invoice as [`escaped`], but as plain JSON.
@@ -44,15 +44,16 @@ pub fn plain(number: u32, bytes: usize) -> String {
 }
 
 fn invoice(number: u32, bytes: usize, is_escaped: bool) -> String {
-    let (mut left, mut draw, mut lines) = (bytes.saturating_sub(EMPTY.len()), Draw::new(u64::from(number)), Vec::new());
+    let (mut left, mut draw, mut lines) =
+        (bytes.saturating_sub(EMPTY.len()), Xorshift::new(u64::from(number)), Vec::new());
     loop {
-        let [plain, escaped] = &PREPARED[draw.below(LINES) as usize];
+        let [plain, escaped] = &INVOICE_LINES[draw.below(LINES) as usize];
         let Some(rest) = left.checked_sub(plain.len() + usize::from(!lines.is_empty())) else { break };
         lines.push(if is_escaped { escaped } else { plain }.as_str());
         left = rest;
     }
     let q = if is_escaped { "\\\"" } else { "\"" };
-    format!("{{{q}lines{q}:[{}],{q}id{q}:{q}{}{q}}}", lines.join(","), noise(number, left, ID))
+    format!("{{{q}lines{q}:[{}],{q}id{q}:{q}{}{q}}}", lines.join(","), random_text(number, left, ID))
 }
 
 #[cfg(test)]

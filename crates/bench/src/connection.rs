@@ -14,14 +14,14 @@ const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
 /// A parser for the response at the start of a buffer. It returns the equivalent HTTP status and the total length of
 /// the response, or `None` if it needs more bytes.
-pub type StatusAndLength = fn(&[u8]) -> io::Result<Option<(u16, usize)>>;
+pub type ResponseParser = fn(&[u8]) -> io::Result<Option<(u16, usize)>>;
 
 /// The protocol-specific parts of a request-response connection.
 #[derive(Clone)]
 pub struct Protocol {
     /// The requests to send first on every new connection.
     pub greeting: Vec<Vec<u8>>,
-    pub status_and_length: StatusAndLength,
+    pub status_and_length: ResponseParser,
     /// Appends the status of each operation in a response, given the response's status and bytes. Only a batch has
     /// several operations.
     pub statuses: fn(u16, &[u8], &mut Vec<u16>),
@@ -31,7 +31,7 @@ impl Protocol {
     pub const HTTP: Protocol = Protocol::new(Vec::new(), parse_http_response);
 
     /// Creates a protocol with one operation in each response.
-    pub const fn new(greeting: Vec<Vec<u8>>, status_and_length: StatusAndLength) -> Protocol {
+    pub const fn new(greeting: Vec<Vec<u8>>, status_and_length: ResponseParser) -> Protocol {
         Protocol { greeting, status_and_length, statuses: |status, _, statuses| statuses.push(status) }
     }
 }
@@ -39,7 +39,7 @@ impl Protocol {
 pub struct Connection {
     stream: TcpStream,
     buffer: Vec<u8>,
-    status_and_length: StatusAndLength,
+    status_and_length: ResponseParser,
 }
 
 impl Connection {

@@ -13,11 +13,11 @@ use tokio::task::{JoinHandle, LocalSet, spawn_local};
 use crate::connection::{Connection, Protocol};
 
 /// The delay before reconnecting to a node that is down.
-const RECONNECT: Duration = Duration::from_millis(20);
+const RECONNECT_DELAY: Duration = Duration::from_millis(20);
 const FIRST_RESULT_MAX: Duration = Duration::from_secs(30);
 
 /// Generates the requests of one connection. Each request reuses the buffer of the previous one.
-pub trait Requests: 'static {
+pub trait RequestGenerator: 'static {
     /// Returns the protocol that the requests are written in.
     fn protocol(&self) -> Protocol {
         Protocol::HTTP
@@ -32,7 +32,7 @@ pub trait Requests: 'static {
     }
 }
 
-impl Requests for Box<dyn Requests> {
+impl RequestGenerator for Box<dyn RequestGenerator> {
     fn protocol(&self) -> Protocol {
         (**self).protocol()
     }
@@ -47,7 +47,7 @@ impl Requests for Box<dyn Requests> {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Phase {
+enum LoadPhase {
     WarmUp,
     /// Measuring has started, but no operation has finished yet.
     Await,
@@ -57,15 +57,15 @@ enum Phase {
 
 /// A closed-loop load that runs until it is stopped.
 pub struct Load {
-    phase: Rc<Cell<Phase>>,
+    phase: Rc<Cell<LoadPhase>>,
     /// The number of connections opened so far, including reconnects.
     opened: Rc<Cell<usize>>,
-    connections: Vec<JoinHandle<Measured>>,
+    connections: Vec<JoinHandle<LoadStats>>,
     local: LocalSet,
 }
 
 /// The latencies, status counts and lost connections of a load.
-pub struct Measured {
+pub struct LoadStats {
     /// The latency in microseconds of the operations whose status was 200, 201 or 429.
     pub latency_us: Histogram<u64>,
     pub statuses: BTreeMap<u16, u64>,
@@ -74,8 +74,8 @@ pub struct Measured {
 
 impl Load {
     /// Opens a connection for each request generator, spreads the connections over the addresses, and starts sending.
-    pub fn start(addresses: &[String], requests: impl IntoIterator<Item = impl Requests>) -> Load {
-        let phase = Rc::new(Cell::new(Phase::WarmUp));
+    pub fn start(addresses: &[String], requests: impl IntoIterator<Item = impl RequestGenerator>) -> Load {
+        let phase = Rc::new(Cell::new(LoadPhase::WarmUp));
         let opened = Rc::<Cell<usize>>::default();
         let local = LocalSet::new();
         let entered = local.enter();
@@ -90,22 +90,22 @@ impl Load {
     pub async fn connected(&self) {
         let all_open = async {
             while self.opened.get() < self.connections.len() {
-                tokio::time::sleep(RECONNECT).await;
+                tokio::time::sleep(RECONNECT_DELAY).await;
             }
         };
         self.during(all_open).await;
     }
 
     pub fn begin_measuring(&self) {
-        self.phase.set(Phase::Await);
+        self.phase.set(LoadPhase::Await);
     }
 
     /// Waits until the first operation has been measured. On a busy machine, one operation can take longer than a short
     /// measurement.
     pub async fn first_result(&self) {
         let end = Instant::now() + FIRST_RESULT_MAX;
-        while self.phase.get() == Phase::Await && !self.connections.is_empty() && Instant::now() < end {
-            self.during(tokio::time::sleep(RECONNECT)).await;
+        while self.phase.get() == LoadPhase::Await && !self.connections.is_empty() && Instant::now() < end {
+            self.during(tokio::time::sleep(RECONNECT_DELAY)).await;
         }
     }
 
@@ -114,9 +114,9 @@ impl Load {
         self.local.run_until(other).await
     }
 
-    pub async fn stop(self) -> Measured {
-        self.phase.set(Phase::Stop);
-        let mut total = Measured::new();
+    pub async fn stop(self) -> LoadStats {
+        self.phase.set(LoadPhase::Stop);
+        let mut total = LoadStats::new();
         self.local
             .run_until(async {
                 for connection in self.connections {
@@ -130,16 +130,16 @@ impl Load {
 
 async fn run(
     address: String,
-    mut requests: impl Requests,
-    phase: Rc<Cell<Phase>>,
+    mut requests: impl RequestGenerator,
+    phase: Rc<Cell<LoadPhase>>,
     opened: Rc<Cell<usize>>,
-) -> Measured {
-    let mut measured = Measured::new();
+) -> LoadStats {
+    let mut measured = LoadStats::new();
     let protocol = requests.protocol();
     let mut connection = None;
     let mut operation_began = None;
     let mut statuses = Vec::new();
-    while phase.get() != Phase::Stop {
+    while phase.get() != LoadPhase::Stop {
         let open = match &mut connection {
             Some(open) => open,
             None => match Connection::open_with(&address, &protocol).await {
@@ -148,14 +148,14 @@ async fn run(
                     connection.insert(open)
                 }
                 Err(_) => {
-                    tokio::time::sleep(RECONNECT).await;
+                    tokio::time::sleep(RECONNECT_DELAY).await;
                     continue;
                 }
             },
         };
         let began = *operation_began.get_or_insert_with(Instant::now);
         let response = open.call(requests.next()).await;
-        let measuring = matches!(phase.get(), Phase::Await | Phase::Measure);
+        let measuring = matches!(phase.get(), LoadPhase::Await | LoadPhase::Measure);
         match response {
             Ok(status) => {
                 if requests.on_response(status, open.response()) {
@@ -174,16 +174,16 @@ async fn run(
             }
         }
         if measuring && operation_began.is_none() {
-            phase.set(Phase::Measure);
+            phase.set(LoadPhase::Measure);
         }
     }
     measured
 }
 
-impl Measured {
-    pub fn new() -> Measured {
+impl LoadStats {
+    pub fn new() -> LoadStats {
         let latency_us = Histogram::new_with_bounds(1, 60_000_000, 3).expect("bounds in order");
-        Measured { latency_us, statuses: BTreeMap::new(), lost: 0 }
+        LoadStats { latency_us, statuses: BTreeMap::new(), lost: 0 }
     }
 
     pub fn on_response(&mut self, status: u16, after: Duration) {
@@ -193,7 +193,7 @@ impl Measured {
         }
     }
 
-    pub fn add(&mut self, other: Measured) {
+    pub fn add(&mut self, other: LoadStats) {
         self.latency_us.add(other.latency_us).expect("the same bounds");
         for (status, count) in other.statuses {
             *self.statuses.entry(status).or_default() += count;
@@ -201,8 +201,8 @@ impl Measured {
         self.lost += other.lost;
     }
 
-    pub fn sum(parts: Vec<Measured>) -> Measured {
-        let mut total = Measured::new();
+    pub fn sum(parts: Vec<LoadStats>) -> LoadStats {
+        let mut total = LoadStats::new();
         parts.into_iter().for_each(|part| total.add(part));
         total
     }

@@ -9,8 +9,8 @@ use std::{
 use crate::{
     bodies,
     connection::{post, post_as},
-    generator::{Load, Requests},
-    keys::Draw,
+    generator::{Load, RequestGenerator},
+    keys::Xorshift,
     options::Options,
 };
 
@@ -23,7 +23,7 @@ pub const BODY_BYTES: usize = 100;
 /// The largest body that the client libraries send inside JSON. They send longer ones as raw bytes.
 const JSON_BODY_BYTES_MAX: usize = 16 << 10;
 /// The number of connections that create records during setup, when their creation isn't being measured.
-const MAKERS: usize = 512;
+const SETUP_CONNECTIONS: usize = 512;
 
 /// Returns an id that makes the keys of this run unique, so that the same cluster can be measured twice.
 pub fn run_id() -> u64 {
@@ -32,7 +32,7 @@ pub fn run_id() -> u64 {
 
 /// The settings that all records of one measurement share.
 #[derive(Clone, Copy)]
-pub struct Run {
+pub struct RecordSettings {
     pub id: u64,
     pub body_bytes: usize,
     pub accounts: u32,
@@ -40,9 +40,9 @@ pub struct Run {
     pub takes_raw: bool,
 }
 
-impl Run {
-    pub fn new(options: &Options) -> Run {
-        Run { id: run_id(), body_bytes: options.body_bytes, accounts: ACCOUNTS, takes_raw: false }
+impl RecordSettings {
+    pub fn new(options: &Options) -> RecordSettings {
+        RecordSettings { id: run_id(), body_bytes: options.body_bytes, accounts: ACCOUNTS, takes_raw: false }
     }
 }
 
@@ -55,13 +55,13 @@ pub struct Record {
 }
 
 impl Record {
-    pub fn new(run: Run, number: u32) -> Record {
+    pub fn new(run: RecordSettings, number: u32) -> Record {
         let (account, key) = (format!("account-{}", number % run.accounts), format!("{:x}-{number:09}", run.id));
         Record { account, key, number, body_bytes: run.body_bytes }
     }
 
     pub fn fingerprint(&self) -> String {
-        noise(self.number, FINGERPRINT_BYTES, b"0123456789abcdef")
+        random_text(self.number, FINGERPRINT_BYTES, b"0123456789abcdef")
     }
 
     /// Returns the response to store, as JSON.
@@ -70,29 +70,29 @@ impl Record {
         format!("{{\"status\":201,\"headers\":{{\"content-type\":\"application/json\"}},\"body\":\"{body}\"}}")
     }
 
-    fn names(&self) -> String {
+    fn account_and_key_fields(&self) -> String {
         format!("\"account\":\"{}\",\"key\":\"{}\"", self.account, self.key)
     }
 
     pub fn begin_body(&self, more: &str) -> String {
-        format!("{{{},\"fingerprint\":\"{}\"{more}}}", self.names(), self.fingerprint())
+        format!("{{{},\"fingerprint\":\"{}\"{more}}}", self.account_and_key_fields(), self.fingerprint())
     }
 
     pub fn complete_body(&self, token: u64) -> String {
-        format!("{{{},\"token\":{token},\"response\":{}}}", self.names(), self.response())
+        format!("{{{},\"token\":{token},\"response\":{}}}", self.account_and_key_fields(), self.response())
     }
 
     pub fn raw_completion(&self, token: u64) -> Vec<u8> {
         let response = r#"{"status":201,"headers":{"content-type":"application/json"}}"#;
-        let (names, body) = (self.names(), bodies::plain(self.number, self.body_bytes));
+        let (names, body) = (self.account_and_key_fields(), bodies::plain(self.number, self.body_bytes));
         let body = format!("{{{names},\"token\":{token},\"response\":{response}}}\n{body}");
         post_as("application/octet-stream", "/v1/idempotency/complete", &body)
     }
 }
 
 /// Returns deterministic pseudo-random text that hardly compresses.
-pub fn noise(number: u32, bytes: usize, alphabet: &[u8]) -> String {
-    let mut draw = Draw::new(u64::from(number) + 1);
+pub fn random_text(number: u32, bytes: usize, alphabet: &[u8]) -> String {
+    let mut draw = Xorshift::new(u64::from(number) + 1);
     let letter = |byte| char::from(alphabet[(usize::from(byte) * alphabet.len()) >> 8]);
     let mut text = String::with_capacity(bytes + 4);
     while text.len() < bytes {
@@ -113,8 +113,8 @@ pub fn number_after(name: &str, text: &str) -> Option<u64> {
 }
 
 /// A request generator that begins a key, completes it, and moves on to the next key.
-struct Pairs<F> {
-    run: Run,
+struct BeginCompleteRequests<F> {
+    run: RecordSettings,
     request: Vec<u8>,
     number: u32,
     /// Returns the number of the next key, and extra JSON fields for its `begin`. `None` means that the keys have run
@@ -123,13 +123,13 @@ struct Pairs<F> {
     token: Option<u64>,
 }
 
-impl<F: FnMut() -> Option<(u32, String)> + 'static> Pairs<F> {
-    fn new(run: Run, next: F) -> Pairs<F> {
-        Pairs { run, request: Vec::new(), number: 0, next, token: None }
+impl<F: FnMut() -> Option<(u32, String)> + 'static> BeginCompleteRequests<F> {
+    fn new(run: RecordSettings, next: F) -> BeginCompleteRequests<F> {
+        BeginCompleteRequests { run, request: Vec::new(), number: 0, next, token: None }
     }
 }
 
-impl<F: FnMut() -> Option<(u32, String)> + 'static> Requests for Pairs<F> {
+impl<F: FnMut() -> Option<(u32, String)> + 'static> RequestGenerator for BeginCompleteRequests<F> {
     fn next(&mut self) -> &[u8] {
         self.request = match self.token {
             Some(token) if self.run.takes_raw && self.run.body_bytes > JSON_BODY_BYTES_MAX => {
@@ -164,13 +164,13 @@ pub fn counter() -> Rc<Cell<u32>> {
     Rc::default()
 }
 
-pub fn take(counter: &Cell<u32>) -> u32 {
+pub fn next_number(counter: &Cell<u32>) -> u32 {
     counter.replace(counter.get() + 1)
 }
 
 /// How a connection chooses the keys that it begins. It completes every key that it acquires.
 #[derive(Clone, Copy)]
-pub enum Pattern {
+pub enum KeyPattern {
     /// Keys that haven't been used before.
     New,
     /// Unused keys with the given TTL.
@@ -182,48 +182,62 @@ pub enum Pattern {
     Shared,
 }
 
-impl Pattern {
-    pub fn requests(self, run: Run, numbers: Rc<Cell<u32>>) -> Box<dyn Requests> {
+impl KeyPattern {
+    pub fn requests(self, run: RecordSettings, numbers: Rc<Cell<u32>>) -> Box<dyn RequestGenerator> {
         match self {
-            Pattern::New => Box::new(Pairs::new(run, move || Some((take(&numbers), String::new())))),
-            Pattern::Expiring { ttl_ms } => {
-                Box::new(Pairs::new(run, move || Some((take(&numbers), format!(",\"ttl_ms\":{ttl_ms}")))))
+            KeyPattern::New => {
+                Box::new(BeginCompleteRequests::new(run, move || Some((next_number(&numbers), String::new()))))
             }
-            Pattern::Completed { count, seed } => {
-                let mut draw = Draw::new(seed);
-                Box::new(Pairs::new(run, move || Some((draw.below(count), String::new()))))
+            KeyPattern::Expiring { ttl_ms } => Box::new(BeginCompleteRequests::new(run, move || {
+                Some((next_number(&numbers), format!(",\"ttl_ms\":{ttl_ms}")))
+            })),
+            KeyPattern::Completed { count, seed } => {
+                let mut draw = Xorshift::new(seed);
+                Box::new(BeginCompleteRequests::new(run, move || Some((draw.below(count), String::new()))))
             }
-            Pattern::Shared => {
+            KeyPattern::Shared => {
                 let own = counter();
-                Box::new(Pairs::new(run, move || Some((take(&own), ",\"wait_ms\":10000".to_owned()))))
+                Box::new(BeginCompleteRequests::new(run, move || {
+                    Some((next_number(&own), ",\"wait_ms\":10000".to_owned()))
+                }))
             }
         }
     }
 }
 
 /// Returns a generator that begins and completes new keys, only for the accounts that `fits` accepts.
-pub fn pairs_of(run: Run, numbers: Rc<Cell<u32>>, fits: impl Fn(&str) -> bool) -> Box<dyn Requests> {
+pub fn pairs_for_accounts(
+    run: RecordSettings,
+    numbers: Rc<Cell<u32>>,
+    fits: impl Fn(&str) -> bool,
+) -> Box<dyn RequestGenerator> {
     let is_fit: Vec<bool> = (0..run.accounts).map(|number| fits(&Record::new(run, number).account)).collect();
     let next = move || {
-        let number = std::iter::repeat_with(|| take(&numbers)).find(|number| is_fit[*number as usize % is_fit.len()]);
+        let number =
+            std::iter::repeat_with(|| next_number(&numbers)).find(|number| is_fit[*number as usize % is_fit.len()]);
         Some((number?, String::new()))
     };
-    Box::new(Pairs::new(run, next))
+    Box::new(BeginCompleteRequests::new(run, next))
 }
 
 /// Creates `count` completed records. `more` returns extra JSON fields for the `begin` of each.
-pub async fn make(addresses: &[String], run: Run, count: u32, more: impl Fn(u32) -> String + Clone + 'static) {
+pub async fn create_records(
+    addresses: &[String],
+    run: RecordSettings,
+    count: u32,
+    more: impl Fn(u32) -> String + Clone + 'static,
+) {
     let counter = counter();
     let maker = |_| {
         let (counter, more) = (counter.clone(), more.clone());
-        Pairs::new(run, move || {
-            let number = take(&counter);
+        BeginCompleteRequests::new(run, move || {
+            let number = next_number(&counter);
             (number < count).then(|| (number, more(number)))
         })
     };
-    let load = Load::start(addresses, (0..MAKERS).map(maker));
+    let load = Load::start(addresses, (0..SETUP_CONNECTIONS).map(maker));
     load.during(async {
-        while counter.get() < count + MAKERS as u32 {
+        while counter.get() < count + SETUP_CONNECTIONS as u32 {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     })

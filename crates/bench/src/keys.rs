@@ -5,7 +5,7 @@ pub const KEY_BYTES: usize = 10;
 /// The number of distinct nine-digit keys. Larger key numbers wrap around.
 pub const KEYS_MAX: u32 = 1_000_000_000;
 /// The placeholder that marks where keys are written into a request.
-pub const KEY_SLOT: &str = "k000000000";
+pub const KEY_PLACEHOLDER: &str = "k000000000";
 
 /// Writes the same bytes as [`key`] returns to the start of `into`.
 pub fn write_key(number: u32, into: &mut [u8]) {
@@ -22,11 +22,11 @@ pub fn key(number: u32) -> String {
 }
 
 /// A xorshift random generator, which is very cheap and random enough to spread keys.
-pub struct Draw(u64);
+pub struct Xorshift(u64);
 
-impl Draw {
-    pub fn new(seed: u64) -> Draw {
-        Draw(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1)
+impl Xorshift {
+    pub fn new(seed: u64) -> Xorshift {
+        Xorshift(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1)
     }
 
     pub fn below(&mut self, bound: u32) -> u32 {
@@ -51,12 +51,12 @@ impl Draw {
 /// [rejection-inversion]: https://doi.org/10.1145/235025.235029
 pub struct Zipf {
     count: u32,
-    draw: Draw,
+    draw: Xorshift,
 }
 
 impl Zipf {
     /// Creates a generator of numbers below `count`, which must be coprime to [`Zipf::SCATTER`].
-    pub fn new(count: u32, draw: Draw) -> Zipf {
+    pub fn new(count: u32, draw: Xorshift) -> Zipf {
         Zipf { count, draw }
     }
 
@@ -100,7 +100,7 @@ mod tests {
     fn frequencies_of_zipf_fall_with_the_rank() {
         const COUNT: u32 = 1_000;
         const DRAWS: u32 = 1_000_000;
-        let mut zipf = Zipf::new(COUNT, Draw::new(1));
+        let mut zipf = Zipf::new(COUNT, Xorshift::new(1));
         let mut drawn = vec![0_u32; COUNT as usize + 1];
         (0..DRAWS).for_each(|_| drawn[zipf.rank() as usize] += 1);
         let first = f64::from(DRAWS) / (1..=COUNT).map(|rank| 1.0 / f64::from(rank)).sum::<f64>();

@@ -7,13 +7,13 @@
 //! The load generator ([`generator`], [`open_loop`]) shares the machine with the system under test, so it uses one
 //! thread and does as little as possible.
 
-mod aims;
 mod bodies;
 mod connection;
 mod generator;
+mod goals;
 mod idempotency;
 mod keys;
-mod measuring;
+mod measurement;
 mod open_loop;
 mod options;
 mod plan;
@@ -30,19 +30,19 @@ use tokio::{
     signal::unix::{SignalKind, signal},
 };
 
-use crate::{options::Options, plan::Plan, rounds::results::Results};
+use crate::{options::Options, plan::BenchmarkPlan, rounds::results::BenchmarkResults};
 
 fn main() -> anyhow::Result<()> {
     let options = Options::parse();
     if let Some(port) = options.serve_nothing {
         return systems::nothing::serve(port);
     }
-    let plan = Plan::new(&options, systems::System::is_installed)?;
+    let plan = BenchmarkPlan::new(&options, systems::System::is_installed)?;
     Builder::new_current_thread().enable_all().build()?.block_on(run(&plan, &options))
 }
 
 /// Runs the plan. On Ctrl-C or SIGTERM, it still stops the processes that it started and prints the results so far.
-async fn run(plan: &Plan, options: &Options) -> anyhow::Result<()> {
+async fn run(plan: &BenchmarkPlan, options: &Options) -> anyhow::Result<()> {
     let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
     let mut interrupted = async || {
         tokio::select! {
@@ -50,7 +50,7 @@ async fn run(plan: &Plan, options: &Options) -> anyhow::Result<()> {
             _ = terminate.recv() => Err(anyhow!("interrupted")),
         }
     };
-    let (conditions, mut results) = (rounds::conditions(plan, options), Results::default());
+    let (conditions, mut results) = (rounds::conditions(plan, options), BenchmarkResults::default());
     let outcome = tokio::select! {
         outcome = rounds::measure(plan, options, &mut results) => outcome,
         outcome = interrupted() => outcome,

@@ -18,7 +18,7 @@ use tokio::{
 
 use crate::{
     connection::Connection,
-    generator::{Measured, Requests},
+    generator::{LoadStats, RequestGenerator},
 };
 
 /// If a request can only be sent this long after its scheduled time, the server is not keeping up with the rate.
@@ -62,7 +62,7 @@ struct RequestScheduler {
 }
 
 #[derive(Debug, PartialEq)]
-struct Due {
+struct DueRequest {
     at: Instant,
     /// The second of the measurement that the request belongs to, counted from 0. It is `None` during the warm-up.
     second: Option<u32>,
@@ -75,7 +75,7 @@ impl RequestScheduler {
 
     /// Starts a thread that adds a permit whenever a request is due. Tokio's timers can be a millisecond late, which is
     /// as long as a response takes.
-    fn keep_time(&self, connections: usize) {
+    fn start_timer_thread(&self, connections: usize) {
         let (schedule, due) = (self.schedule, self.due.clone());
         thread::spawn(move || {
             for number in 0..schedule.total {
@@ -91,12 +91,12 @@ impl RequestScheduler {
     }
 
     /// Waits until a request is due. Returns `None` after the last request, or if the server doesn't keep up.
-    async fn next(&self) -> Option<Due> {
+    async fn next(&self) -> Option<DueRequest> {
         self.due.acquire().await.ok()?.forget();
         self.take(Instant::now())
     }
 
-    fn take(&self, now: Instant) -> Option<Due> {
+    fn take(&self, now: Instant) -> Option<DueRequest> {
         let number = self.next.get();
         if number == self.schedule.total {
             return None;
@@ -109,31 +109,31 @@ impl RequestScheduler {
         }
         self.next.set(number + 1);
         let second = number.checked_sub(self.schedule.warm_up).map(|measured| measured / self.schedule.rate_per_s);
-        Some(Due { at, second })
+        Some(DueRequest { at, second })
     }
 }
 
 /// The statistics for each second of a schedule.
-pub struct Series {
-    pub seconds: Vec<Measured>,
+pub struct PerSecondStats {
+    pub seconds: Vec<LoadStats>,
     kept_up: bool,
 }
 
 /// Sends requests at a constant rate, and counts each as one operation. Returns `None` if the server didn't keep up.
-pub async fn measure<R: Requests>(
+pub async fn measure<R: RequestGenerator>(
     addresses: &[String],
     requests: Vec<R>,
     rate_per_s: u32,
     warm_up: Duration,
     length: Duration,
-) -> io::Result<Option<Measured>> {
+) -> io::Result<Option<LoadStats>> {
     let connections = connect(addresses, requests).await?;
     let series = send(connections, Schedule::new(Instant::now(), rate_per_s, warm_up, length)).await?;
-    Ok(series.kept_up.then(|| Measured::sum(series.seconds)))
+    Ok(series.kept_up.then(|| LoadStats::sum(series.seconds)))
 }
 
 /// Opens a connection for each request generator, and spreads the connections over the addresses.
-pub async fn connect<R: Requests>(addresses: &[String], requests: Vec<R>) -> io::Result<Vec<(Connection, R)>> {
+pub async fn connect<R: RequestGenerator>(addresses: &[String], requests: Vec<R>) -> io::Result<Vec<(Connection, R)>> {
     let mut open = Vec::new();
     for (address, requests) in addresses.iter().cycle().zip(requests) {
         open.push((Connection::open_with(address, &requests.protocol()).await?, requests));
@@ -142,11 +142,14 @@ pub async fn connect<R: Requests>(addresses: &[String], requests: Vec<R>) -> io:
 }
 
 /// Sends each request at its scheduled time over an idle connection.
-pub async fn send<R: Requests>(connections: Vec<(Connection, R)>, schedule: Schedule) -> io::Result<Series> {
+pub async fn send<R: RequestGenerator>(
+    connections: Vec<(Connection, R)>,
+    schedule: Schedule,
+) -> io::Result<PerSecondStats> {
     let seconds = (schedule.total - schedule.warm_up).div_ceil(schedule.rate_per_s.max(1));
-    let seconds = Rc::new(RefCell::new((0..seconds).map(|_| Measured::new()).collect::<Vec<_>>()));
+    let seconds = Rc::new(RefCell::new((0..seconds).map(|_| LoadStats::new()).collect::<Vec<_>>()));
     let scheduler = Rc::new(RequestScheduler::new(schedule));
-    scheduler.keep_time(connections.len());
+    scheduler.start_timer_thread(connections.len());
     let local = LocalSet::new();
     local
         .run_until(async {
@@ -156,16 +159,16 @@ pub async fn send<R: Requests>(connections: Vec<(Connection, R)>, schedule: Sche
             for connection in running {
                 connection.await.expect("connections do not panic")?;
             }
-            Ok(Series { seconds: seconds.take(), kept_up: scheduler.kept_up.get() })
+            Ok(PerSecondStats { seconds: seconds.take(), kept_up: scheduler.kept_up.get() })
         })
         .await
 }
 
 async fn run(
     mut connection: Connection,
-    mut requests: impl Requests,
+    mut requests: impl RequestGenerator,
     scheduler: Rc<RequestScheduler>,
-    seconds: Rc<RefCell<Vec<Measured>>>,
+    seconds: Rc<RefCell<Vec<LoadStats>>>,
 ) -> io::Result<()> {
     while let Some(due) = scheduler.next().await {
         let status = connection.call(requests.next()).await?;
@@ -180,14 +183,14 @@ async fn run(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::measuring::WARM_UP;
+    use crate::measurement::WARM_UP;
 
     #[test]
     fn requests_are_due_evenly_however_late_they_are_taken() {
         let began = Instant::now();
         let scheduler = RequestScheduler::new(Schedule::new(began, 100, WARM_UP, Duration::from_secs(2)));
         let late = began + Duration::from_millis(500);
-        let due: Vec<Due> = std::iter::from_fn(|| scheduler.take(late)).collect();
+        let due: Vec<DueRequest> = std::iter::from_fn(|| scheduler.take(late)).collect();
         assert_eq!(due.len(), 300);
         for (number, due) in due.iter().enumerate() {
             assert_eq!(due.at, began + Duration::from_millis(10) * number as u32);
@@ -209,7 +212,7 @@ mod tests {
     #[tokio::test]
     async fn no_request_is_handed_out_before_it_is_due_and_all_are() {
         let scheduler = RequestScheduler::new(Schedule::new(Instant::now(), 2_000, WARM_UP, Duration::ZERO));
-        scheduler.keep_time(1);
+        scheduler.start_timer_thread(1);
         let mut taken = 0;
         while let Some(due) = scheduler.next().await {
             assert!(Instant::now() >= due.at);

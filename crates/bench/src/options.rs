@@ -11,7 +11,7 @@ use clap::{
 use crate::{
     idempotency::{ACCOUNTS, BODY_BYTES},
     keys::KEYS_MAX,
-    measuring::WARM_UP,
+    measurement::WARM_UP,
     plan::Rate,
     scenarios::Scenario,
     systems::System,
@@ -29,7 +29,7 @@ use crate::{
 pub struct Options {
     /// Workloads and scenarios [default: many-keys one-key two-shards]
     #[arg(value_enum, value_name = "NAME")]
-    pub names: Vec<Name>,
+    pub names: Vec<BenchmarkName>,
     /// Further workloads, with commas between them
     #[arg(long, value_enum, value_delimiter = ',', hide_possible_values = true)]
     pub workloads: Vec<Workload>,
@@ -92,7 +92,7 @@ pub struct Options {
     #[arg(long, default_value_t = 8, help_heading = "The cluster")]
     pub data_shards: u16,
     /// A setting of the nodes that are started, like `storage.block_cache_bytes=67108864`
-    #[arg(long, value_name = "NAME=VALUE", value_parser = setting, help_heading = "The cluster")]
+    #[arg(long, value_name = "NAME=VALUE", value_parser = parse_setting, help_heading = "The cluster")]
     pub set: Vec<(String, toml::Value)>,
 
     /// How many buckets `buckets`, `restart` and `backlog` create, and how many keys `plans` and `month-end` have
@@ -170,7 +170,7 @@ pub fn distinct<T: PartialEq>(values: impl IntoIterator<Item = T>) -> Vec<T> {
 
 /// A positional argument, which names a workload or a scenario.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub enum Name {
+pub enum BenchmarkName {
     Workload(Workload),
     Scenario(Scenario),
     All,
@@ -178,33 +178,33 @@ pub enum Name {
     Compare,
 }
 
-impl ValueEnum for Name {
-    fn value_variants<'a>() -> &'a [Name] {
-        static NAMES: LazyLock<Vec<Name>> = LazyLock::new(|| {
-            let workloads = Workload::value_variants().iter().copied().map(Name::Workload);
-            let scenarios = Scenario::value_variants().iter().copied().map(Name::Scenario);
-            workloads.chain(scenarios).chain([Name::All, Name::Compare]).collect()
+impl ValueEnum for BenchmarkName {
+    fn value_variants<'a>() -> &'a [BenchmarkName] {
+        static NAMES: LazyLock<Vec<BenchmarkName>> = LazyLock::new(|| {
+            let workloads = Workload::value_variants().iter().copied().map(BenchmarkName::Workload);
+            let scenarios = Scenario::value_variants().iter().copied().map(BenchmarkName::Scenario);
+            workloads.chain(scenarios).chain([BenchmarkName::All, BenchmarkName::Compare]).collect()
         });
         &NAMES
     }
 
     fn to_possible_value(&self) -> Option<PossibleValue> {
         match self {
-            Name::Workload(workload) => workload.to_possible_value(),
-            Name::Scenario(scenario) => scenario.to_possible_value(),
-            Name::All => Some(PossibleValue::new("all").help("Everything above")),
-            Name::Compare => Some(PossibleValue::new("compare").hide(true)),
+            BenchmarkName::Workload(workload) => workload.to_possible_value(),
+            BenchmarkName::Scenario(scenario) => scenario.to_possible_value(),
+            BenchmarkName::All => Some(PossibleValue::new("all").help("Everything above")),
+            BenchmarkName::Compare => Some(PossibleValue::new("compare").hide(true)),
         }
     }
 }
 
 /// Returns the name that a value has on the command line.
-pub fn spelling(value: &impl ValueEnum) -> String {
+pub fn cli_name(value: &impl ValueEnum) -> String {
     value.to_possible_value().expect("every value has a name").get_name().to_owned()
 }
 
 /// Parses `name=value`. The value is TOML, or else text.
-fn setting(text: &str) -> Result<(String, toml::Value), String> {
+fn parse_setting(text: &str) -> Result<(String, toml::Value), String> {
     let (name, value) = text.split_once('=').ok_or("write NAME=VALUE")?;
     let table = toml::from_str::<toml::Table>(&format!("value = {value}"));
     let value = table.ok().and_then(|mut table| table.remove("value")).unwrap_or_else(|| value.into());

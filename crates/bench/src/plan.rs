@@ -7,8 +7,8 @@ use anyhow::{bail, ensure};
 use clap::ValueEnum;
 
 use crate::{
-    aims::{AIMS, Aim},
-    options::{Name, Options, distinct, spelling},
+    goals::{GOALS, PerformanceGoal},
+    options::{BenchmarkName, Options, cli_name, distinct},
     scenarios::Scenario,
     systems::System,
     workloads::Workload,
@@ -17,17 +17,17 @@ use crate::{
 /// The default of `--connections`.
 pub const CONNECTIONS: usize = 256;
 
-pub struct Plan {
+pub struct BenchmarkPlan {
     /// Each round measures all groups, one after the other.
-    pub groups: Vec<Group>,
+    pub groups: Vec<TrialGroup>,
     /// The rows of the `--aims` table: a goal and a connection count each.
-    pub aims: Vec<(&'static Aim, usize)>,
+    pub aims: Vec<(&'static PerformanceGoal, usize)>,
     pub plot: Option<PathBuf>,
     pub scenarios: Vec<Scenario>,
 }
 
 /// A group of systems that take turns at the same trials. Each is started, runs the trials, and is stopped again.
-pub struct Group {
+pub struct TrialGroup {
     pub systems: Vec<System>,
     pub trials: Vec<Trial>,
     /// Whether a system runs only the workloads that are [its default](Workload::is_default_for).
@@ -66,25 +66,25 @@ impl FromStr for Rate {
     }
 }
 
-impl Plan {
+impl BenchmarkPlan {
     /// Builds the plan and leaves out the systems that aren't installed. `is_installed` is called once for each system.
-    pub fn new(options: &Options, is_installed: fn(System) -> bool) -> anyhow::Result<Plan> {
-        let compare = options.compare || options.names.contains(&Name::Compare);
+    pub fn new(options: &Options, is_installed: fn(System) -> bool) -> anyhow::Result<BenchmarkPlan> {
+        let compare = options.compare || options.names.contains(&BenchmarkName::Compare);
         let (workloads, scenarios) = named(options);
         if let Some(scenario) = scenarios.first() {
             ensure!(
                 !(compare || options.aims || options.other.is_some() || !options.systems.is_empty()),
                 "`{}` is a scenario of Onceward alone: --compare, --aims, --systems and --other take only workloads",
-                spelling(scenario)
+                cli_name(scenario)
             );
         }
         let plot = options.plot.clone().or_else(|| compare.then(|| "comparison.svg".into()));
-        let mut plan = Plan { groups: Vec::new(), aims: Vec::new(), plot, scenarios };
+        let mut plan = BenchmarkPlan { groups: Vec::new(), aims: Vec::new(), plot, scenarios };
         if options.aims {
             ensure!(!compare, "--aims and --compare exclude each other");
-            plan.add_aims(&workloads, options)?;
+            plan.add_goals(&workloads, options)?;
         } else if !workloads.is_empty() || plan.scenarios.is_empty() {
-            plan.groups.push(Group::new(workloads, compare, options));
+            plan.groups.push(TrialGroup::new(workloads, compare, options));
         } else {
             ensure!(options.rates.is_empty() && plan.plot.is_none(), "--rates and --plot need a workload");
         }
@@ -99,34 +99,34 @@ impl Plan {
 
     /// Adds a group for each goal, so that both figures of a ratio are measured back to back, on freshly started
     /// systems.
-    fn add_aims(&mut self, workloads: &[Workload], options: &Options) -> anyhow::Result<()> {
-        if let Some(workload) = workloads.iter().find(|workload| AIMS.iter().all(|aim| aim.workload != **workload)) {
-            let known: Vec<String> = AIMS.iter().map(|aim| spelling(&aim.workload)).collect();
-            bail!("`{}` has no aim; these have one: {}", spelling(workload), known.join(", "));
+    fn add_goals(&mut self, workloads: &[Workload], options: &Options) -> anyhow::Result<()> {
+        if let Some(workload) = workloads.iter().find(|workload| GOALS.iter().all(|aim| aim.workload != **workload)) {
+            let known: Vec<String> = GOALS.iter().map(|aim| cli_name(&aim.workload)).collect();
+            bail!("`{}` has no aim; these have one: {}", cli_name(workload), known.join(", "));
         }
-        for aim in AIMS.iter().filter(|aim| workloads.is_empty() || workloads.contains(&aim.workload)) {
+        for aim in GOALS.iter().filter(|aim| workloads.is_empty() || workloads.contains(&aim.workload)) {
             let connections = options.connections_or(&aim.connections());
             ensure!(
                 aim.rate.is_none() || connections.len() == 1,
                 "the aim of `{}` takes one number of --connections",
-                spelling(&aim.workload)
+                cli_name(&aim.workload)
             );
             let mut systems = aim.systems();
             systems.retain(|system| options.systems.is_empty() || options.systems.contains(system));
             let mut trials: Vec<Trial> = connections.iter().map(|n| Trial::Throughput(aim.workload, *n)).collect();
             trials.extend(aim.rate.map(|rate| Trial::Latency(rate, connections[0])));
-            self.groups.push(Group { systems: with_other(systems, options), trials, only_defaults: false });
+            self.groups.push(TrialGroup { systems: with_other_build(systems, options), trials, only_defaults: false });
             self.aims.extend(connections.into_iter().map(|connections| (aim, connections)));
         }
         if let Some(system) = options.systems.iter().find(|system| !self.systems().contains(system)) {
-            bail!("none of these aims has the system `{}`; name it without --aims", spelling(system));
+            bail!("none of these aims has the system `{}`; name it without --aims", cli_name(system));
         }
         Ok(())
     }
 }
 
-impl Group {
-    fn new(named: Vec<Workload>, compare: bool, options: &Options) -> Group {
+impl TrialGroup {
+    fn new(named: Vec<Workload>, compare: bool, options: &Options) -> TrialGroup {
         let only_defaults = compare && named.is_empty();
         let workloads = match (named.is_empty(), compare) {
             (false, _) => named,
@@ -163,19 +163,20 @@ impl Group {
         if compares_many_keys && !options.no_kill && options.nodes >= 3 {
             trials.push(Trial::Kill(most));
         }
-        Group { systems: with_other(systems, options), trials: distinct(trials), only_defaults }
+        TrialGroup { systems: with_other_build(systems, options), trials: distinct(trials), only_defaults }
     }
 }
 
 /// The workloads and the scenarios that the command line names.
 fn named(options: &Options) -> (Vec<Workload>, Vec<Scenario>) {
-    let names = if options.names.contains(&Name::All) { Name::value_variants() } else { &options.names };
+    let names =
+        if options.names.contains(&BenchmarkName::All) { BenchmarkName::value_variants() } else { &options.names };
     let (mut workloads, mut scenarios) = (Vec::new(), Vec::new());
     for name in names {
         match name {
-            Name::Workload(workload) => workloads.push(*workload),
-            Name::Scenario(scenario) => scenarios.push(*scenario),
-            Name::All | Name::Compare => {}
+            BenchmarkName::Workload(workload) => workloads.push(*workload),
+            BenchmarkName::Scenario(scenario) => scenarios.push(*scenario),
+            BenchmarkName::All | BenchmarkName::Compare => {}
         }
     }
     workloads.extend(&options.workloads);
@@ -183,7 +184,7 @@ fn named(options: &Options) -> (Vec<Workload>, Vec<Scenario>) {
 }
 
 /// Inserts the build of `--other` right after Onceward, so that both run while the machine is in the same state.
-fn with_other(mut systems: Vec<System>, options: &Options) -> Vec<System> {
+fn with_other_build(mut systems: Vec<System>, options: &Options) -> Vec<System> {
     systems.retain(|system| *system != System::OncewardOther);
     if options.other.is_some() {
         let index = systems.iter().position(|system| *system == System::Onceward).map_or(0, |index| index + 1);
@@ -199,9 +200,9 @@ mod tests {
     use super::{Trial::*, *};
     use crate::{systems::System::*, workloads::Workload::*};
 
-    fn plan(arguments: &str) -> anyhow::Result<Plan> {
+    fn plan(arguments: &str) -> anyhow::Result<BenchmarkPlan> {
         let options = Options::try_parse_from(std::iter::once("bench").chain(arguments.split_whitespace()))?;
-        Plan::new(&options, |system| system != Throttlecrab)
+        BenchmarkPlan::new(&options, |system| system != Throttlecrab)
     }
 
     fn groups(arguments: &str) -> Vec<(Vec<System>, Vec<Trial>)> {

@@ -8,11 +8,11 @@ use onceward_tests::{
     process_stats::{cpu_time, resident_bytes},
 };
 
-use crate::systems::{onceward::Target, process::cpu_time_with_children};
+use crate::systems::{onceward::TargetCluster, process::cpu_time_with_children};
 
 /// The processes and nodes whose resource usage is read.
 #[derive(Default)]
-pub struct Meter {
+pub struct ResourceMeter {
     /// The system's processes, if they were started here.
     pub pids: Vec<u32>,
     /// The process of an app in front of the system.
@@ -21,13 +21,13 @@ pub struct Meter {
     pub nodes: Vec<Api>,
 }
 
-pub struct Reading {
+pub struct MeterReading {
     at: Instant,
-    so_far: Spent,
+    so_far: ResourceUsage,
 }
 
 /// The resources used between two readings. A value that the meter can't read is NaN.
-pub struct Spent {
+pub struct ResourceUsage {
     pub elapsed: Duration,
     /// The CPU time of all of the system's processes, including the app.
     pub cpu_us: f64,
@@ -40,12 +40,12 @@ pub struct Spent {
     pub log_bytes: f64,
 }
 
-impl Meter {
-    pub fn of(pids: impl IntoIterator<Item = u32>) -> Meter {
-        Meter { pids: pids.into_iter().collect(), ..Meter::default() }
+impl ResourceMeter {
+    pub fn of(pids: impl IntoIterator<Item = u32>) -> ResourceMeter {
+        ResourceMeter { pids: pids.into_iter().collect(), ..ResourceMeter::default() }
     }
 
-    pub async fn read(&self) -> Reading {
+    pub async fn read(&self) -> MeterReading {
         let mut pages = Vec::new();
         for api in &self.nodes {
             pages.push(api.try_get("/metrics").await.ok().filter(|response| response.status == 200));
@@ -54,7 +54,7 @@ impl Meter {
             |name| sum(pages.iter().map(|page| page.as_ref().map_or(f64::NAN, |page| metric(&page.body, name))));
         let cpu_us = |pids: &[u32]| sum(pids.iter().map(|pid| cpu_time_with_children(*pid).as_secs_f64() * 1e6));
         let app_cpu_us = cpu_us(self.app.as_slice());
-        let so_far = Spent {
+        let so_far = ResourceUsage {
             elapsed: Duration::ZERO,
             cpu_us: cpu_us(&self.pids) + self.app.map_or(0.0, |_| app_cpu_us),
             app_cpu_us,
@@ -63,7 +63,7 @@ impl Meter {
             entries: counted("onceward_entries_proposed_total"),
             log_bytes: counted("onceward_log_bytes_total"),
         };
-        Reading { at: Instant::now(), so_far }
+        MeterReading { at: Instant::now(), so_far }
     }
 }
 
@@ -72,10 +72,10 @@ fn sum(values: impl Iterator<Item = f64>) -> f64 {
     values.reduce(|sum, value| sum + value).unwrap_or(f64::NAN)
 }
 
-impl Reading {
-    pub fn until(&self, later: &Reading) -> Spent {
-        let more = |of: fn(&Spent) -> f64| of(&later.so_far) - of(&self.so_far);
-        Spent {
+impl MeterReading {
+    pub fn until(&self, later: &MeterReading) -> ResourceUsage {
+        let more = |of: fn(&ResourceUsage) -> f64| of(&later.so_far) - of(&self.so_far);
+        ResourceUsage {
             elapsed: later.at - self.at,
             cpu_us: more(|spent| spent.cpu_us),
             app_cpu_us: more(|spent| spent.app_cpu_us),
@@ -88,6 +88,6 @@ impl Reading {
 }
 
 /// The resident memory of each node in MiB, if they were started here.
-pub fn resident_mib(target: &Target) -> Option<Vec<u64>> {
+pub fn resident_mib(target: &TargetCluster) -> Option<Vec<u64>> {
     target.own().map(|cluster| cluster.pids().into_iter().map(|pid| resident_bytes(pid) >> 20).collect())
 }

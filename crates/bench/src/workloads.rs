@@ -5,21 +5,21 @@ use std::{cell::Cell, rc::Rc};
 use clap::ValueEnum;
 
 use crate::{
-    generator::Requests,
-    idempotency::{Pattern, Run, pairs_of, take},
-    keys::{Draw, Zipf},
-    measuring::Drawn,
+    generator::RequestGenerator,
+    idempotency::{KeyPattern, RecordSettings, next_number, pairs_for_accounts},
+    keys::{Xorshift, Zipf},
+    measurement::RandomKeyRequests,
     options::Options,
     systems::{
         System,
         apps::Framework,
-        running::{AMPLE, Limit, Running, SCARCE, SECOND, USUAL},
+        running_system::{Limit, RunningSystem, SECOND_LIMIT, SMALL_LIMIT, TYPICAL_LIMIT, UNREACHABLE_LIMIT},
     },
 };
 
 const DENIED_KEYS: u32 = 100;
 /// The number of checks needed to use up the limits of all [`DENIED_KEYS`].
-const TAKEN_UNTIL_DENIED: u32 = DENIED_KEYS * SCARCE.burst as u32;
+const CHECKS_UNTIL_DENIED: u32 = DENIED_KEYS * SMALL_LIMIT.burst as u32;
 /// The most draws when looking for a key on a given shard. With very few keys, the shard may have none.
 const DRAWS_MAX: usize = 1_000;
 
@@ -69,10 +69,10 @@ pub enum Workload {
 }
 
 /// The key range of one measurement, which no other measurement of the same system uses.
-pub struct Keys {
+pub struct WorkloadKeys {
     pub first: u32,
     pub count: u32,
-    pub run: Run,
+    pub run: RecordSettings,
     /// A counter shared by all connections, for workloads that number their operations.
     pub numbers: Rc<Cell<u32>>,
     /// The leader of each data shard if the workload sends requests straight to the leaders, and otherwise empty.
@@ -142,7 +142,7 @@ impl Workload {
     pub fn is_default_for(self, system: System) -> bool {
         match self {
             Workload::TenMillionKeys | Workload::TwoLimits | Workload::TwoShards | Workload::Batches => {
-                system.is_build() || matches!(system, System::Redis | System::RedisReplicated)
+                system.is_default_onceward() || matches!(system, System::Redis | System::RedisReplicated)
             }
             Workload::SentToLeader | Workload::PairsToLeader => system != System::OncewardLogged,
             _ => true,
@@ -166,53 +166,60 @@ impl Workload {
     }
 
     /// Returns whether the warm-up has sent enough requests for measuring to start.
-    pub fn is_prepared(self, keys: &Keys, connections: usize) -> bool {
+    pub fn is_prepared(self, keys: &WorkloadKeys, connections: usize) -> bool {
         // Each connection may still have one of these checks in flight.
-        self != Workload::AllDenied || keys.numbers.get() as usize > TAKEN_UNTIL_DENIED as usize + connections
+        self != Workload::AllDenied || keys.numbers.get() as usize > CHECKS_UNTIL_DENIED as usize + connections
     }
 
     /// Returns a request generator for each connection. Returns `None` if the system doesn't support the workload, or
     /// if the requests go to an app.
-    pub fn requests(self, system: &dyn Running, keys: &Keys, connections: usize) -> Option<Vec<Box<dyn Requests>>> {
-        let (&Keys { first, count, ref leaders, .. }, shards) = (keys, system.shards());
+    pub fn requests(
+        self,
+        system: &dyn RunningSystem,
+        keys: &WorkloadKeys,
+        connections: usize,
+    ) -> Option<Vec<Box<dyn RequestGenerator>>> {
+        let (&WorkloadKeys { first, count, ref leaders, .. }, shards) = (keys, system.shards());
         let connection = |n: usize| {
             let seed = n as u64 + 1;
-            let (mut draw, mut zipf) = (Draw::new(seed), Zipf::new(count, Draw::new(seed)));
+            let (mut draw, mut zipf) = (Xorshift::new(seed), Zipf::new(count, Xorshift::new(seed)));
             let mut many = move || first + zipf.next();
-            let both = || system.check_both([&USUAL, &SECOND]);
+            let both = || system.check_both([&TYPICAL_LIMIT, &SECOND_LIMIT]);
             let idempotency = |pattern| system.idempotency(pattern, keys.run, keys.numbers.clone());
             // For each shard, whether this connection's node is its leader.
             let led: Vec<bool> = leaders.iter().map(|node| *node == leaders[n % leaders.len()]).collect();
             Some(match self {
-                Workload::SentToLeader if !leaders.is_empty() => {
-                    checks(system, &USUAL, move || first_that(&mut many, |key| led[shards.of(&USUAL, key)]))
-                }
-                Workload::ManyKeys | Workload::SentToLeader => checks(system, &USUAL, many),
-                Workload::ColdKeys | Workload::TenMillionKeys => {
-                    checks(system, &USUAL, move || first + draw.below(count))
-                }
-                Workload::TwoLimits => drawn(system, both()?, move |keys| keys.fill(many())),
-                Workload::TwoShards => drawn(system, both()?, move |keys| {
-                    keys[0] = many();
-                    let taken = shards.of(&USUAL, keys[0]);
-                    keys[1] = first_that(&mut many, |key| shards.count == 1 || shards.of(&SECOND, key) != taken);
+                Workload::SentToLeader if !leaders.is_empty() => checks(system, &TYPICAL_LIMIT, move || {
+                    draw_matching(&mut many, |key| led[shards.shard_of_key(&TYPICAL_LIMIT, key)])
                 }),
-                Workload::OneKey => checks(system, &AMPLE, move || first),
+                Workload::ManyKeys | Workload::SentToLeader => checks(system, &TYPICAL_LIMIT, many),
+                Workload::ColdKeys | Workload::TenMillionKeys => {
+                    checks(system, &TYPICAL_LIMIT, move || first + draw.below(count))
+                }
+                Workload::TwoLimits => random_key_requests(system, both()?, move |keys| keys.fill(many())),
+                Workload::TwoShards => random_key_requests(system, both()?, move |keys| {
+                    keys[0] = many();
+                    let taken = shards.shard_of_key(&TYPICAL_LIMIT, keys[0]);
+                    keys[1] = draw_matching(&mut many, |key| {
+                        shards.count == 1 || shards.shard_of_key(&SECOND_LIMIT, key) != taken
+                    });
+                }),
+                Workload::OneKey => checks(system, &UNREACHABLE_LIMIT, move || first),
                 Workload::AllDenied => {
                     let used_up = keys.numbers.clone();
-                    checks(system, &SCARCE, move || first + denied_key(&used_up, &mut draw))
+                    checks(system, &SMALL_LIMIT, move || first + denied_key(&used_up, &mut draw))
                 }
                 Workload::Batches => {
-                    let (protocol, request) = system.batch(&USUAL)?;
-                    Box::new(Drawn::new(protocol, request, move |keys| keys.fill_with(&mut many)))
+                    let (protocol, request) = system.batch(&TYPICAL_LIMIT)?;
+                    Box::new(RandomKeyRequests::new(protocol, request, move |keys| keys.fill_with(&mut many)))
                 }
                 Workload::PairsToLeader if !leaders.is_empty() => {
-                    pairs_of(keys.run, keys.numbers.clone(), |account| led[shards.of_account(account)])
+                    pairs_for_accounts(keys.run, keys.numbers.clone(), |account| led[shards.shard_of_account(account)])
                 }
-                Workload::Pairs | Workload::PairsToLeader => idempotency(Pattern::New)?,
+                Workload::Pairs | Workload::PairsToLeader => idempotency(KeyPattern::New)?,
                 Workload::PairBatches => system.pair_batches(keys.run, keys.numbers.clone())?,
-                Workload::Replays => idempotency(Pattern::Completed { count, seed })?,
-                Workload::HotKey => idempotency(Pattern::Shared)?,
+                Workload::Replays => idempotency(KeyPattern::Completed { count, seed })?,
+                Workload::HotKey => idempotency(KeyPattern::Shared)?,
                 Workload::Fastapi
                 | Workload::Express
                 | Workload::Flask
@@ -225,23 +232,31 @@ impl Workload {
     }
 }
 
-fn checks(system: &dyn Running, limit: &Limit, mut key: impl FnMut() -> u32 + 'static) -> Box<dyn Requests> {
-    drawn(system, system.check(limit), move |keys| keys[0] = key())
+fn checks(
+    system: &dyn RunningSystem,
+    limit: &Limit,
+    mut key: impl FnMut() -> u32 + 'static,
+) -> Box<dyn RequestGenerator> {
+    random_key_requests(system, system.check(limit), move |keys| keys[0] = key())
 }
 
-fn drawn(system: &dyn Running, request: Vec<u8>, draw: impl FnMut(&mut [u32]) + 'static) -> Box<dyn Requests> {
-    Box::new(Drawn::new(system.protocol(), request, draw))
+fn random_key_requests(
+    system: &dyn RunningSystem,
+    request: Vec<u8>,
+    draw: impl FnMut(&mut [u32]) + 'static,
+) -> Box<dyn RequestGenerator> {
+    Box::new(RandomKeyRequests::new(system.protocol(), request, draw))
 }
 
 /// Draws keys until one satisfies `fits`. After [`DRAWS_MAX`] tries, it returns any key.
-fn first_that(mut draw: impl FnMut() -> u32, fits: impl Fn(u32) -> bool) -> u32 {
+fn draw_matching(mut draw: impl FnMut() -> u32, fits: impl Fn(u32) -> bool) -> u32 {
     std::iter::repeat_with(&mut draw).take(DRAWS_MAX).find(|key| fits(*key)).unwrap_or_else(draw)
 }
 
 /// Returns the next key: round-robin until every key's limit is used up, and then uniformly at random.
-fn denied_key(used_up: &Rc<Cell<u32>>, draw: &mut Draw) -> u32 {
-    match take(used_up) {
-        first if first < TAKEN_UNTIL_DENIED => first % DENIED_KEYS,
+fn denied_key(used_up: &Rc<Cell<u32>>, draw: &mut Xorshift) -> u32 {
+    match next_number(used_up) {
+        first if first < CHECKS_UNTIL_DENIED => first % DENIED_KEYS,
         _ => draw.below(DENIED_KEYS),
     }
 }
@@ -251,18 +266,21 @@ mod tests {
     use onceward_core::placement::Placement;
 
     use super::*;
-    use crate::{connection::Protocol, idempotency::counter, keys::KEY_SLOT, systems::running::Shards, usage::Meter};
+    use crate::{
+        connection::Protocol, idempotency::counter, keys::KEY_PLACEHOLDER, systems::running_system::ShardMap,
+        usage::ResourceMeter,
+    };
 
     /// A fake system whose requests consist only of their keys.
-    struct OnlyKeys(Placement);
+    struct KeysOnlySystem(Placement);
 
-    impl Running for OnlyKeys {
+    impl RunningSystem for KeysOnlySystem {
         fn addresses(&self) -> Vec<String> {
             Vec::new()
         }
 
-        fn meter(&self) -> Meter {
-            Meter::default()
+        fn meter(&self) -> ResourceMeter {
+            ResourceMeter::default()
         }
 
         fn protocol(&self) -> Protocol {
@@ -270,15 +288,15 @@ mod tests {
         }
 
         fn check(&self, _limit: &Limit) -> Vec<u8> {
-            KEY_SLOT.into()
+            KEY_PLACEHOLDER.into()
         }
 
         fn check_both(&self, _limits: [&Limit; 2]) -> Option<Vec<u8>> {
-            Some(format!("{KEY_SLOT} {KEY_SLOT}").into())
+            Some(format!("{KEY_PLACEHOLDER} {KEY_PLACEHOLDER}").into())
         }
 
-        fn shards(&self) -> Shards {
-            Shards { placement: self.0, count: 8 }
+        fn shards(&self) -> ShardMap {
+            ShardMap { placement: self.0, count: 8 }
         }
     }
 
@@ -287,19 +305,24 @@ mod tests {
         let leaders = [1, 2, 3, 1, 2, 3, 1, 2];
         for placement in [Placement::Key, Placement::PolicyAndKey] {
             let sent = |workload: Workload| {
-                let run = Run { id: 0, body_bytes: 0, accounts: 1, takes_raw: false };
-                let keys =
-                    Keys { first: 1_000_000, count: 1_000_000, run, numbers: counter(), leaders: leaders.to_vec() };
-                let mut requests = workload.requests(&OnlyKeys(placement), &keys, 3).unwrap();
+                let run = RecordSettings { id: 0, body_bytes: 0, accounts: 1, takes_raw: false };
+                let keys = WorkloadKeys {
+                    first: 1_000_000,
+                    count: 1_000_000,
+                    run,
+                    numbers: counter(),
+                    leaders: leaders.to_vec(),
+                };
+                let mut requests = workload.requests(&KeysOnlySystem(placement), &keys, 3).unwrap();
                 (0..100).map(|_| String::from_utf8(requests[2].next().to_vec()).unwrap()).collect::<Vec<_>>()
             };
             let shard = |limit: &Limit, key: &str| usize::from(placement.shard(limit.name, key, 8).0);
             for key in sent(Workload::SentToLeader) {
-                assert_eq!(leaders[shard(&USUAL, &key) - 1], 3);
+                assert_eq!(leaders[shard(&TYPICAL_LIMIT, &key) - 1], 3);
             }
             for keys in sent(Workload::TwoShards) {
                 let (first, second) = keys.split_once(' ').unwrap();
-                assert_ne!(shard(&USUAL, first), shard(&SECOND, second));
+                assert_ne!(shard(&TYPICAL_LIMIT, first), shard(&SECOND_LIMIT, second));
             }
             for keys in sent(Workload::TwoLimits) {
                 let (first, second) = keys.split_once(' ').unwrap();
@@ -311,14 +334,14 @@ mod tests {
     #[test]
     fn pairs_are_new_and_go_to_the_leader_of_their_account() {
         let (leaders, run) =
-            (vec![1, 2, 3, 1, 2, 3, 1, 2], Run { id: 0, body_bytes: 0, accounts: 100, takes_raw: false });
-        let keys = Keys { first: 0, count: 0, run, numbers: counter(), leaders: leaders.clone() };
-        let (system, mut seen) = (OnlyKeys(Placement::Key), std::collections::BTreeSet::new());
+            (vec![1, 2, 3, 1, 2, 3, 1, 2], RecordSettings { id: 0, body_bytes: 0, accounts: 100, takes_raw: false });
+        let keys = WorkloadKeys { first: 0, count: 0, run, numbers: counter(), leaders: leaders.clone() };
+        let (system, mut seen) = (KeysOnlySystem(Placement::Key), std::collections::BTreeSet::new());
         for (at, mut requests) in Workload::PairsToLeader.requests(&system, &keys, 8).unwrap().into_iter().enumerate() {
             for _ in 0..100 {
                 let request = String::from_utf8(requests.next().to_vec()).unwrap();
                 let begin: serde_json::Value = serde_json::from_str(request.split_once("\r\n\r\n").unwrap().1).unwrap();
-                assert_eq!(leaders[system.shards().of_account(begin["account"].as_str().unwrap())], leaders[at]);
+                assert_eq!(leaders[system.shards().shard_of_account(begin["account"].as_str().unwrap())], leaders[at]);
                 assert!(seen.insert(begin["key"].to_string()));
             }
         }
@@ -326,9 +349,9 @@ mod tests {
 
     #[test]
     fn every_limit_is_used_up_before_keys_are_drawn() {
-        let (used_up, mut draw) = (counter(), Draw::new(1));
+        let (used_up, mut draw) = (counter(), Xorshift::new(1));
         let mut taken = [0; DENIED_KEYS as usize];
-        (0..TAKEN_UNTIL_DENIED).for_each(|_| taken[denied_key(&used_up, &mut draw) as usize] += 1);
-        assert_eq!(taken, [SCARCE.burst; DENIED_KEYS as usize]);
+        (0..CHECKS_UNTIL_DENIED).for_each(|_| taken[denied_key(&used_up, &mut draw) as usize] += 1);
+        assert_eq!(taken, [SMALL_LIMIT.burst; DENIED_KEYS as usize]);
     }
 }

@@ -5,12 +5,12 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use rustix::process::Signal;
 
-use super::results::{markdown, thousands};
+use super::results::{format_thousands, markdown_table};
 use crate::{
-    generator::{Measured, Requests},
-    measuring::WARM_UP,
+    generator::{LoadStats, RequestGenerator},
+    measurement::WARM_UP,
     open_loop::{self, Schedule},
-    systems::{System, onceward::Target},
+    systems::{System, onceward::TargetCluster},
 };
 
 const SECONDS_BEFORE: usize = 2;
@@ -20,27 +20,31 @@ const KILL_DELAY: Duration = Duration::from_millis(20);
 /// How long requests may queue while shards have no leader.
 const LATE_MAX: Duration = Duration::from_secs(10);
 /// A second counts as normal if it has no errors and its p99 is at most this multiple of the p99 before the kill.
-const USUAL_FACTOR: f64 = 2.0;
+const NORMAL_P99_FACTOR: f64 = 2.0;
 /// The number of consecutive normal seconds after which the cluster counts as recovered.
-const USUAL_SECONDS: usize = 3;
+const NORMAL_SECONDS: usize = 3;
 
 /// The latency and errors around one leader kill.
-pub struct Recovery {
+pub struct KillRecovery {
     per_s: u32,
     shards_led: usize,
     usual_p99_ms: f64,
-    after: Vec<Second>,
+    after: Vec<SecondStats>,
 }
 
 /// The statistics of the requests that were scheduled in one second.
-struct Second {
+struct SecondStats {
     /// The p99 latency, which is infinite if no request got a decision.
     p99_ms: f64,
     errors: u64,
 }
 
 /// Kills the node that leads the most shards, while the requests go to the others. That node stays down.
-pub async fn measure(target: &mut Target, per_s: u32, requests: Vec<Box<dyn Requests>>) -> anyhow::Result<Recovery> {
+pub async fn measure(
+    target: &mut TargetCluster,
+    per_s: u32,
+    requests: Vec<Box<dyn RequestGenerator>>,
+) -> anyhow::Result<KillRecovery> {
     let (leaders, mut others) = (target.leaders().await?, target.addresses.clone());
     let cluster = target.own_mut().context("this needs a cluster of its own")?;
     let led = |node: &u16| leaders.iter().filter(|index| **index + 1 == usize::from(*node)).count();
@@ -58,33 +62,34 @@ pub async fn measure(target: &mut Target, per_s: u32, requests: Vec<Box<dyn Requ
     let mut seconds = series?.seconds;
     let after = seconds.split_off(SECONDS_BEFORE);
     let after =
-        after.iter().map(|second| Second { p99_ms: p99_ms(second), errors: u64::from(per_s) - second.decided() });
-    Ok(Recovery {
+        after.iter().map(|second| SecondStats { p99_ms: p99_ms(second), errors: u64::from(per_s) - second.decided() });
+    Ok(KillRecovery {
         per_s,
         shards_led: led(&victim),
-        usual_p99_ms: p99_ms(&Measured::sum(seconds)),
+        usual_p99_ms: p99_ms(&LoadStats::sum(seconds)),
         after: after.collect(),
     })
 }
 
-fn p99_ms(measured: &Measured) -> f64 {
+fn p99_ms(measured: &LoadStats) -> f64 {
     match measured.decided() {
         0 => f64::INFINITY,
         _ => measured.ms(0.99),
     }
 }
 
-impl Recovery {
+impl KillRecovery {
     /// Returns the seconds from the kill until the cluster recovered, or `None` if it didn't during the measurement.
     fn seconds(&self) -> Option<usize> {
-        let usual = |second: &Second| second.errors == 0 && second.p99_ms <= USUAL_FACTOR * self.usual_p99_ms;
-        self.after.windows(USUAL_SECONDS).position(|seconds| seconds.iter().all(usual))
+        let usual = |second: &SecondStats| second.errors == 0 && second.p99_ms <= NORMAL_P99_FACTOR * self.usual_p99_ms;
+        self.after.windows(NORMAL_SECONDS).position(|seconds| seconds.iter().all(usual))
     }
 
     fn cells(&self) -> Vec<Option<String>> {
         let ms = |ms: f64| ms.is_finite().then(|| format!("{ms:.1}"));
         let back = self.seconds().map_or("not seen".to_owned(), |seconds| format!("{seconds} s"));
-        let load = [Some(thousands(self.per_s.into())), Some(self.shards_led.to_string()), ms(self.usual_p99_ms)];
+        let load =
+            [Some(format_thousands(self.per_s.into())), Some(self.shards_led.to_string()), ms(self.usual_p99_ms)];
         let after = self
             .after
             .iter()
@@ -94,14 +99,15 @@ impl Recovery {
 }
 
 /// Returns a table in Markdown, with a row for each kill.
-pub fn table(kills: &[(System, Recovery)]) -> Option<String> {
+pub fn table(kills: &[(System, KillRecovery)]) -> Option<String> {
     let columns = ["checks/s", "shards led", "before"].map(str::to_owned).into_iter();
     let columns = columns.chain((1..=SECONDS_AFTER).map(|second| format!("second {second}")));
     let rows = kills.iter().map(|(system, recovery)| (system.name(), recovery.cells()));
-    let table = markdown("a leader is killed: p99 in ms (errors)", columns.chain(["usual after".to_owned()]), rows)?;
+    let table =
+        markdown_table("a leader is killed: p99 in ms (errors)", columns.chain(["usual after".to_owned()]), rows)?;
     Some(format!(
         "{table}\nEach row is one round. A request belongs to the second in which it was due. The p99 is usual again when \
-         {USUAL_SECONDS} seconds in a row have no error and at most {USUAL_FACTOR} times the p99 before the kill.\n"
+         {NORMAL_SECONDS} seconds in a row have no error and at most {NORMAL_P99_FACTOR} times the p99 before the kill.\n"
     ))
 }
 
@@ -112,8 +118,8 @@ mod tests {
     #[test]
     fn a_cluster_has_recovered_when_three_seconds_in_a_row_are_fast_and_without_errors() {
         let seconds = |after: &[(f64, u64)]| {
-            let after = after.iter().map(|&(p99_ms, errors)| Second { p99_ms, errors }).collect();
-            Recovery { per_s: 100, shards_led: 3, usual_p99_ms: 2.0, after }.seconds()
+            let after = after.iter().map(|&(p99_ms, errors)| SecondStats { p99_ms, errors }).collect();
+            KillRecovery { per_s: 100, shards_led: 3, usual_p99_ms: 2.0, after }.seconds()
         };
         let (usual, slow, failing) = ((4.0, 0), (4.1, 0), (1.0, 1));
         assert_eq!(seconds(&[slow, failing, usual, usual, usual, slow]), Some(2));

@@ -13,19 +13,19 @@ use std::collections::BTreeSet;
 
 use anyhow::{Context, ensure};
 
-use self::{results::Results, system_run::SystemRun};
-use crate::{aims, options::Options, plan::Plan};
+use self::{results::BenchmarkResults, system_run::SystemRun};
+use crate::{goals, options::Options, plan::BenchmarkPlan};
 
 /// Runs all rounds. Each measurement is added to `results` at once, so that an interrupted run still has results to
 /// show.
-pub async fn measure(plan: &Plan, options: &Options, results: &mut Results) -> anyhow::Result<()> {
+pub async fn measure(plan: &BenchmarkPlan, options: &Options, results: &mut BenchmarkResults) -> anyhow::Result<()> {
     for round in 0..options.rounds() {
         for group in &plan.groups {
             // Rotate the order, so that no system always goes first.
             let systems = group.systems.iter().cycle().skip(round.into()).take(group.systems.len());
             for system in systems {
                 eprintln!("Round {} of {}: {}", round + 1, options.rounds(), system.name());
-                SystemRun::take(*system, group, round, options, results).await.with_context(|| system.name())?;
+                SystemRun::execute(*system, group, round, options, results).await.with_context(|| system.name())?;
             }
         }
     }
@@ -37,7 +37,7 @@ pub async fn measure(plan: &Plan, options: &Options, results: &mut Results) -> a
 }
 
 /// Describes the conditions of the run: arguments, CPU, versions and load average. Call it before anything is started.
-pub fn conditions(plan: &Plan, options: &Options) -> String {
+pub fn conditions(plan: &BenchmarkPlan, options: &Options) -> String {
     let processors = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     let model = processors.lines().find_map(|line| line.strip_prefix("model name")?.split_once(':'));
     let model = model.map_or("unknown", |(_, model)| model.trim());
@@ -57,11 +57,11 @@ pub fn conditions(plan: &Plan, options: &Options) -> String {
 }
 
 /// Prints the tables and draws the plot, if anything was measured.
-pub fn show(conditions: &str, results: &Results, plan: &Plan) -> anyhow::Result<()> {
+pub fn show(conditions: &str, results: &BenchmarkResults, plan: &BenchmarkPlan) -> anyhow::Result<()> {
     if results.is_empty() {
         return Ok(());
     }
-    println!("{conditions}\n\n{}", aims::table(&plan.aims, results).unwrap_or_else(|| results.tables()));
+    println!("{conditions}\n\n{}", goals::table(&plan.aims, results).unwrap_or_else(|| results.tables()));
     if let Some(file) = &plan.plot {
         std::fs::write(file, plot::draw(results)).with_context(|| file.display().to_string())?;
         eprintln!("The plot is {}", file.display());

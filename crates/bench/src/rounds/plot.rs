@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use maud::{Markup, PreEscaped, html};
 
-use super::results::{Results, Sample, median, thousands};
+use super::results::{BenchmarkResults, Sample, format_thousands, median};
 use crate::{plan::Rate, systems::System, workloads::Workload};
 
 const WIDTH: f64 = 820.0;
@@ -16,7 +16,7 @@ const TITLE: f64 = 28.0;
 const ROW: f64 = 28.0;
 const GAP: f64 = 14.0;
 
-type BySystem = BTreeMap<System, Vec<Sample>>;
+type SamplesBySystem = BTreeMap<System, Vec<Sample>>;
 
 /// One section of the plot. Its y coordinates start at 0 and grow downwards.
 struct Panel {
@@ -25,7 +25,7 @@ struct Panel {
 }
 
 /// Returns the plot as an SVG document.
-pub fn draw(results: &Results) -> String {
+pub fn draw(results: &BenchmarkResults) -> String {
     let workloads: BTreeSet<Workload> = results.throughput.keys().map(|(workload, _)| *workload).collect();
     let throughput = workloads.into_iter().map(|workload| throughput(results, workload));
     let latency = results.latency.iter().map(|(rate, systems)| latency(*rate, systems));
@@ -46,8 +46,8 @@ pub fn draw(results: &Results) -> String {
     document.into_string()
 }
 
-fn throughput(results: &Results, workload: Workload) -> Panel {
-    let by_connections: Vec<(usize, &BySystem)> = results
+fn throughput(results: &BenchmarkResults, workload: Workload) -> Panel {
+    let by_connections: Vec<(usize, &SamplesBySystem)> = results
         .throughput
         .iter()
         .filter(|((of, _), _)| *of == workload)
@@ -65,9 +65,9 @@ fn throughput(results: &Results, workload: Workload) -> Panel {
         let (least, most) = ends.fold((WIDTH, 0.0), |(least, most): (f64, f64), x| (least.min(x), most.max(x)));
         let middle = top + thickness / 2.0;
         html! {
-            rect .bar x=(LEFT) y=(tenth(top)) width=(tenth(place(per_s) - LEFT)) height=(tenth(thickness - 1.0)) {}
-            path .spread d={ "M" (tenth(least)) " " (tenth(middle)) "H" (tenth(most)) } {}
-            text .value x=(tenth(most + 5.0)) y=(tenth(middle + 4.0)) { (thousands(per_s)) }
+            rect .bar x=(LEFT) y=(round_to_tenth(top)) width=(round_to_tenth(place(per_s) - LEFT)) height=(round_to_tenth(thickness - 1.0)) {}
+            path .spread d={ "M" (round_to_tenth(least)) " " (round_to_tenth(middle)) "H" (round_to_tenth(most)) } {}
+            text .value x=(round_to_tenth(most + 5.0)) y=(round_to_tenth(middle + 4.0)) { (format_thousands(per_s)) }
         }
     };
     let title = format!("{}: operations/s", workload.name());
@@ -81,13 +81,13 @@ fn throughput(results: &Results, workload: Workload) -> Panel {
     })
 }
 
-fn latency(rate: Rate, systems: &BySystem) -> Panel {
+fn latency(rate: Rate, systems: &SamplesBySystem) -> Panel {
     /// The logarithmic axis spans four powers of ten, from 0.1 ms to 1 s.
     const DECADES: f64 = 4.0;
     let place = |ms: f64| LEFT + (RIGHT - LEFT) * ((ms.max(0.1) * 10.0).log10() / DECADES).min(1.0);
     let row = |samples: &[Sample]| {
         let latencies = [|s: &Sample| s.p50_ms, |s: &Sample| s.p99_ms, |s: &Sample| s.p999_ms];
-        let places = latencies.map(|latency| tenth(place(median(samples, latency))));
+        let places = latencies.map(|latency| round_to_tenth(place(median(samples, latency))));
         html! {
             @if median(samples, |sample| sample.p999_ms).is_finite() {
                 path .range d={ "M" (places[0]) " 9H" (places[2]) } {}
@@ -102,7 +102,7 @@ fn latency(rate: Rate, systems: &BySystem) -> Panel {
     let mut panel = rows(&title, note, systems.keys().copied(), |system| row(&systems[&system]));
     let bottom = panel.height;
     panel.shapes = html! {
-        @for ms in [1.0, 10.0, 100.0] { path .grid d={ "M" (tenth(place(ms))) " " (TITLE) "V" (bottom) } {} }
+        @for ms in [1.0, 10.0, 100.0] { path .grid d={ "M" (round_to_tenth(place(ms))) " " (TITLE) "V" (bottom) } {} }
         (panel.shapes)
     };
     panel
@@ -124,6 +124,6 @@ fn rows(title: &str, note: &str, systems: impl IntoIterator<Item = System>, row:
     Panel { height: TITLE + systems.len() as f64 * ROW, shapes }
 }
 
-fn tenth(value: f64) -> f64 {
+fn round_to_tenth(value: f64) -> f64 {
     (value * 10.0).round() / 10.0
 }

@@ -17,17 +17,17 @@ pub struct Ratio {
 
 impl Ratio {
     /// Returns the ratio of the throughputs of `over` and `under`.
-    pub fn of(over: &[Sample], under: &[Sample]) -> Ratio {
-        Ratio::of_figure(over, under, |sample| sample.per_s)
+    pub fn from_throughput(over: &[Sample], under: &[Sample]) -> Ratio {
+        Ratio::from_figure(over, under, |sample| sample.per_s)
     }
 
     /// Returns the ratio of `figure` between `over` and `under`. Each must have at least one round.
-    pub fn of_figure(over: &[Sample], under: &[Sample], figure: fn(&Sample) -> f64) -> Ratio {
-        Ratio::of_rounds(over.iter().zip(under).map(|(over, under)| figure(over) / figure(under)).collect())
+    pub fn from_figure(over: &[Sample], under: &[Sample], figure: fn(&Sample) -> f64) -> Ratio {
+        Ratio::from_rounds(over.iter().zip(under).map(|(over, under)| figure(over) / figure(under)).collect())
     }
 
     /// Summarizes the ratios of the individual rounds. There must be at least one.
-    pub fn of_rounds(mut ratios: Vec<f64>) -> Ratio {
+    pub fn from_rounds(mut ratios: Vec<f64>) -> Ratio {
         ratios.sort_by(f64::total_cmp);
         let range = if let [lowest, .., highest] = ratios[..] { Some((lowest, highest)) } else { None };
         Ratio { median: median(&ratios, |ratio| *ratio), range }
@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     fn shown<const N: usize>(over: [f64; N], under: [f64; N]) -> String {
-        Ratio::of(&over.map(Sample::too_slow), &under.map(Sample::too_slow)).to_string()
+        Ratio::from_throughput(&over.map(Sample::too_slow), &under.map(Sample::too_slow)).to_string()
     }
 
     #[test]

@@ -6,14 +6,14 @@ use std::{
 };
 
 use super::{
-    killed_leader::{self, Recovery},
+    killed_leader::{self, KillRecovery},
     ratio::Ratio,
 };
-use crate::{generator::Measured, plan::Rate, systems::System, usage::Spent, workloads::Workload};
+use crate::{generator::LoadStats, plan::Rate, systems::System, usage::ResourceUsage, workloads::Workload};
 
 /// Pairs of workloads to compare on the same system. The tables show the first one's throughput divided by the second
 /// one's.
-const OWN_RATIOS: [(Workload, Workload); 7] = [
+const WORKLOAD_RATIOS: [(Workload, Workload); 7] = [
     (Workload::ManyKeys, Workload::OneKey),
     (Workload::ColdKeys, Workload::OneKey),
     (Workload::SentToLeader, Workload::ManyKeys),
@@ -45,15 +45,15 @@ pub struct Sample {
 }
 
 #[derive(Default)]
-pub struct Results {
+pub struct BenchmarkResults {
     /// The throughput samples, keyed by workload and connection count.
     pub throughput: BTreeMap<(Workload, usize), BTreeMap<System, Vec<Sample>>>,
     pub latency: BTreeMap<Rate, BTreeMap<System, Vec<Sample>>>,
-    pub kills: Vec<(System, Recovery)>,
+    pub kills: Vec<(System, KillRecovery)>,
 }
 
 impl Sample {
-    pub fn of_throughput(measured: &Measured, spent: &Spent) -> Sample {
+    pub fn from_throughput(measured: &LoadStats, spent: &ResourceUsage) -> Sample {
         let operations = measured.decided() as f64;
         Sample {
             cpu_us: spent.cpu_us / operations,
@@ -63,11 +63,11 @@ impl Sample {
             entries: spent.entries / operations,
             log_bytes: spent.log_bytes / operations,
             denied_percent: measured.statuses.get(&429).map_or(0.0, |denied| *denied as f64 * 100.0 / operations),
-            ..Sample::of_latency(operations / spent.elapsed.as_secs_f64(), measured)
+            ..Sample::from_latency(operations / spent.elapsed.as_secs_f64(), measured)
         }
     }
 
-    pub fn of_latency(per_s: f64, measured: &Measured) -> Sample {
+    pub fn from_latency(per_s: f64, measured: &LoadStats) -> Sample {
         let [p50_ms, p99_ms, p999_ms, max_ms] = [0.5, 0.99, 0.999, 1.0].map(|quantile| measured.ms(quantile));
         Sample { p50_ms, p99_ms, p999_ms, max_ms, ..Sample::too_slow(per_s) }
     }
@@ -101,7 +101,7 @@ pub fn median<T>(samples: &[T], of: fn(&T) -> f64) -> f64 {
     if values.len() % 2 == 1 { values[middle] } else { (values[middle - 1] + values[middle]) / 2.0 }
 }
 
-impl Results {
+impl BenchmarkResults {
     pub fn is_empty(&self) -> bool {
         self.throughput.is_empty() && self.latency.is_empty()
     }
@@ -111,7 +111,7 @@ impl Results {
         let connections = self.connections().iter().map(usize::to_string).collect::<Vec<_>>().join(" / ");
         let operations =
             self.table(&format!("operations/s at {connections} connections"), |workload, connections, system| {
-                Some(thousands(median(self.samples(workload, connections, system)?, |sample| sample.per_s)))
+                Some(format_thousands(median(self.samples(workload, connections, system)?, |sample| sample.per_s)))
             });
         let ratios = self.table("Onceward's operations/s over theirs", |workload, connections, system| {
             Some(self.ratio(workload, connections, system)?.to_string())
@@ -131,7 +131,7 @@ impl Results {
         let tables = [
             operations,
             ratios,
-            self.own_ratios_table(),
+            self.workload_ratios_table(),
             under_load,
             medians("µs of CPU an operation, all processes", 1, |sample| sample.cpu_us),
             medians("µs of CPU a request, the app", 0, |sample| sample.app_cpu_us),
@@ -154,7 +154,10 @@ impl Results {
     /// Returns Onceward's throughput divided by that of `system`.
     fn ratio(&self, workload: Workload, connections: usize, system: System) -> Option<Ratio> {
         let samples = |system| self.samples(workload, connections, system);
-        Some(Ratio::of(samples(System::Onceward).filter(|_| system != System::Onceward)?, samples(system)?))
+        Some(Ratio::from_throughput(
+            samples(System::Onceward).filter(|_| system != System::Onceward)?,
+            samples(system)?,
+        ))
     }
 
     fn connections(&self) -> BTreeSet<usize> {
@@ -184,19 +187,19 @@ impl Results {
             .systems()
             .into_iter()
             .map(|system| (system.name(), workloads.iter().map(|workload| cell(*workload, system)).collect()));
-        markdown(what, workloads.iter().map(|workload| workload.name().to_owned()), rows)
+        markdown_table(what, workloads.iter().map(|workload| workload.name().to_owned()), rows)
     }
 
-    fn own_ratios_table(&self) -> Option<String> {
+    fn workload_ratios_table(&self) -> Option<String> {
         let workloads = self.workloads();
-        let pairs: Vec<_> = OWN_RATIOS
+        let pairs: Vec<_> = WORKLOAD_RATIOS
             .into_iter()
             .filter(|(over, under)| workloads.contains(over) && workloads.contains(under))
             .collect();
         let cell = |(over, under): (Workload, Workload), system| {
             self.cell(|connections| {
                 let samples = |workload| self.samples(workload, connections, system);
-                Some(Ratio::of(samples(over)?, samples(under)?).to_string())
+                Some(Ratio::from_throughput(samples(over)?, samples(under)?).to_string())
             })
         };
         let rows = self
@@ -204,7 +207,7 @@ impl Results {
             .into_iter()
             .map(|system| (system.name(), pairs.iter().map(|pair| cell(*pair, system)).collect()));
         let columns = pairs.iter().map(|(over, under)| format!("{} over {}", over.name(), under.name()));
-        markdown("operations/s over its own", columns, rows)
+        markdown_table("operations/s over its own", columns, rows)
     }
 
     fn latency_table(&self) -> Option<String> {
@@ -220,28 +223,28 @@ impl Results {
             Some(match rate {
                 Rate::PerSecond(_) => latencies,
                 Rate::HalfOfMaximum => {
-                    format!("{latencies} at {}/s", thousands(median(samples, |sample| sample.per_s)))
+                    format!("{latencies} at {}/s", format_thousands(median(samples, |sample| sample.per_s)))
                 }
             })
         };
         let rows = systems
             .into_iter()
             .map(|system| (system.name(), self.latency.iter().map(|entry| cell(entry, system)).collect()));
-        markdown("p50 / p99 / p99.9 in ms", self.latency.keys().map(Rate::to_string), rows)
+        markdown_table("p50 / p99 / p99.9 in ms", self.latency.keys().map(Rate::to_string), rows)
     }
 }
 
 impl fmt::Display for Rate {
     fn fmt(&self, formatter: &mut fmt::Formatter) -> fmt::Result {
         match self {
-            Rate::PerSecond(rate) => write!(formatter, "{}/s", thousands(f64::from(*rate))),
+            Rate::PerSecond(rate) => write!(formatter, "{}/s", format_thousands(f64::from(*rate))),
             Rate::HalfOfMaximum => formatter.write_str("half of its maximum"),
         }
     }
 }
 
 /// Renders a Markdown table, leaving out rows without any value. Returns `None` if no row remains.
-pub fn markdown(
+pub fn markdown_table(
     what: &str,
     columns: impl Iterator<Item = String>,
     rows: impl Iterator<Item = (impl fmt::Display, Vec<Option<String>>)>,
@@ -264,7 +267,7 @@ fn or_dash(value: Option<String>) -> String {
 }
 
 /// Formats a number with three significant digits, and spaces as thousands separators.
-pub fn thousands(value: f64) -> String {
+pub fn format_thousands(value: f64) -> String {
     let unit = 10_f64.powi((value.max(1.0).log10().floor() as i32 - 2).max(0));
     let digits = format!("{:.0}", (value / unit).round() * unit);
     let groups: Vec<&str> =
@@ -296,13 +299,13 @@ mod tests {
 
     #[test]
     fn numbers_have_three_digits() {
-        let written = [0.0, 7.4, 1_234.0, 12_345.0, 999_900.0, 1_234_567.0].map(thousands);
+        let written = [0.0, 7.4, 1_234.0, 12_345.0, 999_900.0, 1_234_567.0].map(format_thousands);
         assert_eq!(written, ["0", "7", "1 230", "12 300", "1 000 000", "1 230 000"]);
     }
 
     #[test]
     fn tables_show_a_workload_over_another_one_of_the_same_system() {
-        let mut results = Results::default();
+        let mut results = BenchmarkResults::default();
         for (workload, per_s) in [(Workload::ColdKeys, 20_000.0), (Workload::TenMillionKeys, 18_000.0)] {
             results.throughput.entry((workload, 64)).or_default().insert(System::Onceward, samples(&[per_s]));
         }
@@ -312,7 +315,7 @@ mod tests {
 
     #[test]
     fn tables_show_medians_ratios_and_what_did_not_keep_up() {
-        let mut results = Results::default();
+        let mut results = BenchmarkResults::default();
         for connections in [64, 256] {
             let of = results.throughput.entry((Workload::OneKey, connections)).or_default();
             of.insert(System::Onceward, samples(&[30_000.0, 1.0, 31_000.0]));

@@ -6,36 +6,36 @@ use anyhow::{Context, ensure};
 
 use super::{
     killed_leader,
-    results::{Results, Sample, thousands},
+    results::{BenchmarkResults, Sample, format_thousands},
 };
 use crate::{
-    generator::{Load, Measured, Requests},
-    idempotency::{self, Run, counter},
+    generator::{Load, LoadStats, RequestGenerator},
+    idempotency::{self, RecordSettings, counter},
     keys::KEYS_MAX,
-    measuring::{WARM_UP, measure, wait},
+    measurement::{WARM_UP, measure, wait},
     open_loop,
     options::Options,
-    plan::{Group, Rate, Trial},
+    plan::{Rate, Trial, TrialGroup},
     systems::{
         System,
-        apps::{App, Framework, Limiter},
-        running::Running,
+        apps::{AppMiddleware, Framework, SampleApp},
+        running_system::RunningSystem,
     },
-    usage::{Meter, resident_mib},
-    workloads::{Keys, Workload},
+    usage::{ResourceMeter, resident_mib},
+    workloads::{Workload, WorkloadKeys},
 };
 
 /// How often to poll whether a workload is ready to be measured.
-const PREPARING: Duration = Duration::from_millis(20);
+const PREPARED_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The distance between the key ranges of successive rounds. They must not overlap, because a cluster at `--url`
 /// remembers earlier rounds.
-const KEYS_A_ROUND: u32 = 100_000_000;
+const KEYS_PER_ROUND: u32 = 100_000_000;
 
 pub struct SystemRun<'a> {
     system: System,
     /// The app of the last trial. It is declared before `running`, so that it is dropped before its rate limiter is.
-    app: Option<App>,
-    running: Box<dyn Running>,
+    app: Option<SampleApp>,
+    running: Box<dyn RunningSystem>,
     options: &'a Options,
     /// The first key number of the current trial. No earlier trial has used keys from here on.
     first_key: u32,
@@ -43,14 +43,14 @@ pub struct SystemRun<'a> {
 }
 
 impl SystemRun<'_> {
-    pub async fn take(
+    pub async fn execute(
         system: System,
-        group: &Group,
+        group: &TrialGroup,
         round: u16,
         options: &Options,
-        results: &mut Results,
+        results: &mut BenchmarkResults,
     ) -> anyhow::Result<()> {
-        let first_key = u32::from(round) % (KEYS_MAX / KEYS_A_ROUND) * KEYS_A_ROUND;
+        let first_key = u32::from(round) % (KEYS_MAX / KEYS_PER_ROUND) * KEYS_PER_ROUND;
         let running = system.start(options).await?;
         let mut turn = SystemRun { system, app: None, running, options, first_key, is_warm: false };
         for trial in &group.trials {
@@ -66,7 +66,7 @@ impl SystemRun<'_> {
         Ok(())
     }
 
-    async fn run(&mut self, trial: Trial, results: &mut Results) -> anyhow::Result<()> {
+    async fn run(&mut self, trial: Trial, results: &mut BenchmarkResults) -> anyhow::Result<()> {
         let system = self.system;
         let latest = |workload, connections| results.samples(workload, connections, system)?.last().copied();
         let half = |connections| {
@@ -87,19 +87,19 @@ impl SystemRun<'_> {
                     eprintln!("  {}: this system has no such thing", workload.name());
                     return Ok(());
                 };
-                eprintln!("  {} at {connections} connections: {}/s", workload.name(), thousands(sample.per_s));
+                eprintln!("  {} at {connections} connections: {}/s", workload.name(), format_thousands(sample.per_s));
                 results.throughput.entry((workload, connections)).or_default().entry(system).or_default().push(sample);
             }
             Trial::Latency(rate, connections) => {
                 let per_s = if let Rate::PerSecond(per_s) = rate { per_s } else { half(connections) };
                 let sample = self.latency(per_s, connections).await?;
-                eprintln!("  many keys at {}/s: p99 {:.1} ms", thousands(sample.per_s), sample.p99_ms);
+                eprintln!("  many keys at {}/s: p99 {:.1} ms", format_thousands(sample.per_s), sample.p99_ms);
                 results.latency.entry(rate).or_default().entry(system).or_default().push(sample);
             }
             Trial::Kill(connections) => {
                 let (per_s, requests) = (half(connections), self.many_keys(connections));
                 if let Some(target) =
-                    self.running.onceward().filter(|target| system.is_build() && target.own().is_some())
+                    self.running.onceward().filter(|target| system.is_default_onceward() && target.own().is_some())
                 {
                     results.kills.push((system, killed_leader::measure(target, per_s, requests).await?));
                 }
@@ -111,19 +111,19 @@ impl SystemRun<'_> {
     /// Measures the maximum throughput. Returns `None` if the system doesn't support the workload.
     async fn throughput(&mut self, workload: Workload, connections: usize) -> anyhow::Result<Option<Sample>> {
         self.app = None;
-        let mut keys = Keys { leaders: self.leaders(workload).await?, ..self.keys(workload) };
+        let mut keys = WorkloadKeys { leaders: self.leaders(workload).await?, ..self.keys(workload) };
         keys.run.takes_raw = self.running.onceward().is_some_and(|target| target.takes_raw);
         let Some(requests) = workload.requests(&*self.running, &keys, connections) else { return Ok(None) };
         let mut addresses = self.running.addresses();
         if workload == Workload::Replays {
-            idempotency::make(&addresses, keys.run, keys.count, |_| String::new()).await;
+            idempotency::create_records(&addresses, keys.run, keys.count, |_| String::new()).await;
         }
         if !keys.leaders.is_empty() {
             addresses = keys.leaders.iter().map(|leader| addresses[*leader].clone()).collect();
         }
         let load = Load::start(&addresses, requests);
         while !workload.is_prepared(&keys, connections) {
-            load.during(wait(PREPARING)).await;
+            load.during(wait(PREPARED_POLL_INTERVAL)).await;
         }
         let warm_up = self.warm_up();
         let (measured, spent) = measure(load, &self.running.meter(), warm_up, wait(self.options.length())).await;
@@ -133,7 +133,7 @@ impl SystemRun<'_> {
         }
         let resident = self.running.onceward().and_then(|target| resident_mib(target)?.into_iter().max());
         let resident_mib = resident.map_or(f64::NAN, |mib| mib as f64);
-        Ok(Some(Sample { resident_mib, ..Sample::of_throughput(&measured, &spent) }))
+        Ok(Some(Sample { resident_mib, ..Sample::from_throughput(&measured, &spent) }))
     }
 
     /// Measures the throughput of an app that uses this system as its limiter. Returns `None` if the system can't serve
@@ -145,8 +145,8 @@ impl SystemRun<'_> {
         connections: usize,
     ) -> anyhow::Result<Option<Sample>> {
         let limiter = match (workload, self.running.limiter()) {
-            (Workload::FastapiKeys | Workload::ExpressKeys, Some(Limiter::Onceward)) => Limiter::Keys,
-            (Workload::FastapiKeys | Workload::ExpressKeys | Workload::Go, Some(Limiter::Redis)) | (_, None) => {
+            (Workload::FastapiKeys | Workload::ExpressKeys, Some(AppMiddleware::Onceward)) => AppMiddleware::Keys,
+            (Workload::FastapiKeys | Workload::ExpressKeys | Workload::Go, Some(AppMiddleware::Redis)) | (_, None) => {
                 return Ok(None);
             }
             (_, Some(limiter)) => limiter,
@@ -157,7 +157,7 @@ impl SystemRun<'_> {
             None => {
                 // A new process needs a longer warm-up, to compile its code and open its connections.
                 warm_up *= 2;
-                App::start(framework, limiter, &self.running.addresses()).await?
+                SampleApp::start(framework, limiter, &self.running.addresses()).await?
             }
         };
         let app = self.app.insert(app);
@@ -166,10 +166,10 @@ impl SystemRun<'_> {
             _ => app.requests(&keys, connections),
         };
         let load = Load::start(std::slice::from_ref(&app.address), requests);
-        let meter = Meter { app: Some(app.pid()), ..self.running.meter() };
+        let meter = ResourceMeter { app: Some(app.pid()), ..self.running.meter() };
         let (measured, spent) = measure(load, &meter, warm_up, wait(self.options.length())).await;
         app.check_responses(&measured)?;
-        Ok(Some(Sample::of_throughput(&measured, &spent)))
+        Ok(Some(Sample::from_throughput(&measured, &spent)))
     }
 
     /// Measures the latency under an open-loop load of `per_s` requests a second.
@@ -180,17 +180,17 @@ impl SystemRun<'_> {
             open_loop::measure(&self.running.addresses(), requests, per_s, warm_up, self.options.length()).await?;
         let Some(measured) = measured else { return Ok(Sample::too_slow(per_s.into())) };
         check_statuses(Workload::ManyKeys, &measured)?;
-        Ok(Sample::of_latency(per_s.into(), &measured))
+        Ok(Sample::from_latency(per_s.into(), &measured))
     }
 
-    fn many_keys(&self, connections: usize) -> Vec<Box<dyn Requests>> {
+    fn many_keys(&self, connections: usize) -> Vec<Box<dyn RequestGenerator>> {
         let requests = Workload::ManyKeys.requests(&*self.running, &self.keys(Workload::ManyKeys), connections);
         requests.expect("every system has limits")
     }
 
-    fn keys(&self, workload: Workload) -> Keys {
-        let (count, run) = (workload.keys(self.options), Run::new(self.options));
-        Keys { first: self.first_key, count, run, numbers: counter(), leaders: Vec::new() }
+    fn keys(&self, workload: Workload) -> WorkloadKeys {
+        let (count, run) = (workload.keys(self.options), RecordSettings::new(self.options));
+        WorkloadKeys { first: self.first_key, count, run, numbers: counter(), leaders: Vec::new() }
     }
 
     /// Returns the leader of each data shard if the workload is sent to the leaders, and otherwise an empty list.
@@ -210,7 +210,7 @@ impl SystemRun<'_> {
 
 /// Warns about unexpected statuses, because a system that returns them isn't doing the same work as the others. Fails
 /// if no operation was decided, unless the system was merely overloaded.
-fn check_statuses(workload: Workload, measured: &Measured) -> anyhow::Result<()> {
+fn check_statuses(workload: Workload, measured: &LoadStats) -> anyhow::Result<()> {
     let is_only_busy = measured.lost == 0 && measured.statuses.keys().all(|status| matches!(status, 503 | 504));
     ensure!(measured.decided() > 0 || is_only_busy, "nothing was decided; answers by status: {}", measured.summary());
     if measured.lost > 0 || measured.statuses.keys().any(|status| !workload.expects(*status)) {

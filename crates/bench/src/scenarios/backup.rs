@@ -7,19 +7,19 @@ use tokio::time::sleep;
 
 use super::{command::run, records::light_checks, report};
 use crate::{
-    idempotency::{Run, make},
-    measuring::{SETTLE, wait},
+    idempotency::{RecordSettings, create_records},
+    measurement::{SETTLE_TIME, wait},
     options::Options,
-    systems::onceward::{Target, Variant, builder},
+    systems::onceward::{ClusterVariant, TargetCluster, builder},
     usage::resident_mib,
 };
 
-pub async fn backup(target: &mut Target, options: &Options) {
+pub async fn backup(target: &mut TargetCluster, options: &Options) {
     report::heading("backup", &format!("{} records with bodies of {} bytes", options.records, options.body_bytes));
     let Some(cluster) = target.own() else { return report::line("left out", "needs a cluster of its own") };
     let path = |name: &str| cluster.dir().join(name).display().to_string();
-    make(&target.addresses, Run::new(options), options.records, |_| String::new()).await;
-    sleep(SETTLE).await;
+    create_records(&target.addresses, RecordSettings::new(options), options.records, |_| String::new()).await;
+    sleep(SETTLE_TIME).await;
 
     let before = p99_ms(target, options, wait(options.length())).await;
     report::resident(resident_mib(target));
@@ -43,7 +43,7 @@ pub async fn backup(target: &mut Target, options: &Options) {
 async fn restore(old: &mut Cluster, options: &Options, backups: &str) {
     old.kill_all();
     old.ids().for_each(|id| old.node(id).wipe());
-    let mut new = builder(options, Variant::Usual).prepare();
+    let mut new = builder(options, ClusterVariant::Usual).prepare();
     run("restore", &["restore", "--from", backups, "--config", &new.node(1).config_file.display().to_string()]).await;
     let began = Instant::now();
     new.start_all();
@@ -61,6 +61,6 @@ async fn restore(old: &mut Cluster, options: &Options, backups: &str) {
 }
 
 /// Returns the p99 of checks that are made while `work` runs.
-async fn p99_ms(target: &Target, options: &Options, work: impl Future<Output = ()>) -> f64 {
+async fn p99_ms(target: &TargetCluster, options: &Options, work: impl Future<Output = ()>) -> f64 {
     light_checks(target, options, work).await.0.ms(0.99)
 }

@@ -13,13 +13,13 @@ use super::{records::live_bytes, report};
 use crate::{
     connection::check_request,
     generator::Load,
-    idempotency::{self, Run},
+    idempotency::{self, RecordSettings},
     keys::key,
-    measuring::{SETTLE, WARM_UP, even_checks},
+    measurement::{SETTLE_TIME, WARM_UP, uniform_checks},
     options::Options,
     systems::{
-        onceward::{Target, check_body},
-        running::{ENDLESS, Running},
+        onceward::{TargetCluster, check_body},
+        running_system::{NEVER_FULL_LIMIT, RunningSystem},
     },
     usage::resident_mib,
 };
@@ -30,9 +30,9 @@ const KILLS: u16 = 10;
 /// The most items that one check may have. Full checks create the buckets with few requests.
 const ITEMS_MAX: usize = 16;
 
-pub async fn idle(target: &Target, options: &Options) {
+pub async fn idle(target: &TargetCluster, options: &Options) {
     report::heading("idle", &format!("{} s without requests", options.seconds));
-    tokio::time::sleep(SETTLE).await;
+    tokio::time::sleep(SETTLE_TIME).await;
     let before = target.meter().read().await;
     let sent_before = loopback_bytes();
     tokio::time::sleep(options.length()).await;
@@ -58,20 +58,20 @@ fn loopback_bytes() -> Option<u64> {
 
 /// Runs the `buckets` scenario, which reports the disk space and memory that buckets take. Each request creates 16
 /// buckets on one shard with one command.
-pub async fn buckets(target: &Target, options: &Options) {
+pub async fn buckets(target: &TargetCluster, options: &Options) {
     report::heading("buckets", &format!("{} buckets", options.buckets));
     let Some(cluster) = target.own() else { return report::line("left out", "needs a cluster of its own") };
     let disk = || cluster.ids().map(|id| disk_bytes(&cluster.dir().join(id.to_string()))).collect::<Vec<u64>>();
     let (disk_before, resident_before) = (disk(), resident_mib(target));
     report::resident(resident_before);
-    let batches = batches(target, 0..options.buckets);
+    let batches = batches_by_shard(target, 0..options.buckets);
     let total = batches.len();
     let began = Instant::now();
     let failed = make_buckets(target, batches).await;
     report::line("made in", format!("{:.1} s, {failed} of {total} requests failed", began.elapsed().as_secs_f64()));
     report::resident(resident_mib(target));
     // Wait for the log to be truncated and the rows to be compacted in the background.
-    tokio::time::sleep(SETTLE).await;
+    tokio::time::sleep(SETTLE_TIME).await;
     for (id, (before, after)) in disk_before.into_iter().zip(disk()).enumerate() {
         let grown = after.saturating_sub(before);
         let each = grown / u64::from(options.buckets);
@@ -82,11 +82,11 @@ pub async fn buckets(target: &Target, options: &Options) {
 
 /// Groups the keys into batches that each belong to one shard. The batches of different shards are interleaved like the
 /// keys.
-pub fn batches(target: &Target, numbers: Range<u32>) -> Vec<Vec<u32>> {
+pub fn batches_by_shard(target: &TargetCluster, numbers: Range<u32>) -> Vec<Vec<u32>> {
     let mut open: BTreeMap<usize, Vec<u32>> = BTreeMap::new();
     let mut batches = Vec::new();
     for number in numbers {
-        let batch = open.entry(target.shards().of(&ENDLESS, number)).or_default();
+        let batch = open.entry(target.shards().shard_of_key(&NEVER_FULL_LIMIT, number)).or_default();
         batch.push(number);
         if batch.len() == ITEMS_MAX {
             batches.push(std::mem::take(batch));
@@ -97,7 +97,7 @@ pub fn batches(target: &Target, numbers: Range<u32>) -> Vec<Vec<u32>> {
 }
 
 /// Creates buckets by sending the batches over a few connections. Returns the number of requests that didn't get a 200.
-pub async fn make_buckets(target: &Target, batches: Vec<Vec<u32>>) -> usize {
+pub async fn make_buckets(target: &TargetCluster, batches: Vec<Vec<u32>>) -> usize {
     const CONNECTIONS: usize = 32;
     let shared = std::sync::Arc::new(std::sync::Mutex::new(batches));
     let mut tasks = tokio::task::JoinSet::new();
@@ -108,7 +108,7 @@ pub async fn make_buckets(target: &Target, batches: Vec<Vec<u32>>) -> usize {
             let mut failed = 0;
             loop {
                 let Some(batch) = shared.lock().expect("nobody panics with it").pop() else { return failed };
-                let request = check_request(&check_body(batch.iter().map(|number| (&ENDLESS, key(*number)))));
+                let request = check_request(&check_body(batch.iter().map(|number| (&NEVER_FULL_LIMIT, key(*number)))));
                 failed += usize::from(!matches!(connection.call(&request).await, Ok(200)));
             }
         });
@@ -116,13 +116,14 @@ pub async fn make_buckets(target: &Target, batches: Vec<Vec<u32>>) -> usize {
     tasks.join_all().await.into_iter().sum()
 }
 
-pub async fn restart(target: &mut Target, options: &Options) {
+pub async fn restart(target: &mut TargetCluster, options: &Options) {
     report::heading("restart", &format!("{} buckets and {} records", options.buckets, options.records));
     if target.own().is_none() {
         return report::line("left out", "needs a cluster of its own");
     }
-    let failed = make_buckets(target, batches(target, 0..options.buckets)).await;
-    idempotency::make(&target.addresses, Run::new(options), options.records, |_| String::new()).await;
+    let failed = make_buckets(target, batches_by_shard(target, 0..options.buckets)).await;
+    idempotency::create_records(&target.addresses, RecordSettings::new(options), options.records, |_| String::new())
+        .await;
     report::line("requests that failed", failed);
     let bytes = live_bytes(target).await / target.apis.len() as f64;
     report::line("disk of each node, log excluded", format!("{:.0} MB", bytes / 1e6));
@@ -137,24 +138,24 @@ pub async fn restart(target: &mut Target, options: &Options) {
             }
         }
         report::line("every node is ready after", format!("{:.2} s", began.elapsed().as_secs_f64()));
-        tokio::time::sleep(SETTLE).await;
+        tokio::time::sleep(SETTLE_TIME).await;
     }
     report::resident(resident_mib(target));
 }
 
-pub async fn failover(target: &mut Target, options: &Options, connections: usize) {
+pub async fn failover(target: &mut TargetCluster, options: &Options, connections: usize) {
     let (kills, addresses) = (options.rounds.unwrap_or(KILLS), target.addresses.clone());
     report::heading("failover", &format!("{kills} times, {connections} connections"));
     let Some(cluster) = target.own_mut() else { return report::line("left out", "needs a cluster of its own") };
-    let data_shards = cluster.key_on_every_shard(ENDLESS.name).len() as u16;
+    let data_shards = cluster.key_on_every_shard(NEVER_FULL_LIMIT.name).len() as u16;
     let (mut outages, mut elections, mut shards_led, mut false_elections) = (Vec::new(), 0, 0, 0);
     for round in 0..kills {
-        let load = Load::start(&addresses, even_checks(&ENDLESS, options.scenario_keys(), connections));
+        let load = Load::start(&addresses, uniform_checks(&NEVER_FULL_LIMIT, options.scenario_keys(), connections));
         let result = load
             .during(async {
                 tokio::time::sleep(WARM_UP).await;
                 let victim = cluster.leader_of_shard(1 + round % data_shards).await;
-                let result = outage::measure(cluster, ENDLESS.name, victim).await;
+                let result = outage::measure(cluster, NEVER_FULL_LIMIT.name, victim).await;
                 cluster.node(victim).start();
                 cluster.wait_ready(victim).await;
                 result

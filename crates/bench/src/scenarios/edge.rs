@@ -14,9 +14,9 @@ use super::{
 };
 use crate::{
     connection::Protocol,
-    generator::{Load, Requests},
-    keys::{KEY_SLOT, KEYS_MAX},
-    measuring::{Drawn, WARM_UP, measure, wait},
+    generator::{Load, RequestGenerator},
+    keys::{KEY_PLACEHOLDER, KEYS_MAX},
+    measurement::{RandomKeyRequests, WARM_UP, measure, wait},
     open_loop,
     options::Options,
     rounds::{
@@ -25,16 +25,16 @@ use crate::{
     },
     systems::{
         nothing,
-        process::{Home, Process, find},
-        running::{AMPLE, Running},
+        process::{Process, WorkDir, find_program},
+        running_system::{RunningSystem, UNREACHABLE_LIMIT},
     },
-    usage::Meter,
+    usage::ResourceMeter,
 };
 
 const NGINX: &str = "nginx";
 
 /// One way of reaching the upstream, and its samples.
-pub struct Way {
+pub struct RequestPath {
     pub name: &'static str,
     pub addresses: Vec<String>,
     /// The request template. It is empty if the load calls the Envoy rate limit service directly.
@@ -64,21 +64,25 @@ pub async fn edge(options: &Options, connections: usize) -> anyhow::Result<()> {
         ("apart", json!({"path": "/**", "limits": [limit(warm(0)), limit(cluster.key_on(2, "ample", 0))]})),
         ("keyed", json!({"path": "/**", "idempotency": keyed})),
     ] {
-        put(&cluster, host, &url, route).await?;
+        put_gate(&cluster, host, &url, route).await?;
     }
     let path = format!("/v1/envoy/domains/{}", envoy::DOMAIN);
     let stored = cluster.api(1).send("PUT", &path, &[], envoy::LIMITS.into()).await;
     ensure!(stored.as_ref().is_ok_and(|stored| stored.status == 201), "the limits could not be written: {stored:?}");
     let nginx = Nginx::start(&api.addresses()[0]).await?;
-    let proxy =
-        envoy::Proxy::start(&api.addresses()[0], &asked, &way("", Vec::new(), "a", envoy::LIMITED).request).await?;
+    let proxy = envoy::EnvoyProcess::start(
+        &api.addresses()[0],
+        &asked,
+        &request_path("", Vec::new(), "a", envoy::LIMITED_HEADER).request,
+    )
+    .await?;
 
-    let mut ways = vec![way("the API itself", api.addresses(), "plain", "")];
+    let mut request_paths = vec![request_path("the API itself", api.addresses(), "plain", "")];
     match &nginx {
-        Some(nginx) => ways.push(way(NGINX, vec![nginx.address.clone()], "plain", "")),
+        Some(nginx) => request_paths.push(request_path(NGINX, vec![nginx.address.clone()], "plain", "")),
         None => eprintln!("nginx is left out. To compare it too: apt-get install nginx-light"),
     }
-    let key = format!("x-api-key: a\r\nidempotency-key: {KEY_SLOT}\r\n");
+    let key = format!("x-api-key: a\r\nidempotency-key: {KEY_PLACEHOLDER}\r\n");
     for (name, host, headers) in [
         ("a gate", "plain", ""),
         ("a gate, one limit", "one", ""),
@@ -86,23 +90,28 @@ pub async fn edge(options: &Options, connections: usize) -> anyhow::Result<()> {
         ("a gate, two limits on two shards", "apart", ""),
         ("a gate, idempotency keys", "keyed", key.as_str()),
     ] {
-        ways.push(way(name, gates.clone(), host, headers));
+        request_paths.push(request_path(name, gates.clone(), host, headers));
     }
     match &proxy {
         Some(proxy) => {
-            for (name, headers) in [("Envoy", ""), ("Envoy, one limit of Onceward", envoy::LIMITED)] {
-                ways.push(way(name, vec![proxy.address.clone()], "a", headers));
+            for (name, headers) in [("Envoy", ""), ("Envoy, one limit of Onceward", envoy::LIMITED_HEADER)] {
+                request_paths.push(request_path(name, vec![proxy.address.clone()], "a", headers));
             }
         }
         None => eprintln!("Envoy is left out: it is not installed"),
     }
     let nodes = asked.map(|port| format!("127.0.0.1:{port}")).to_vec();
-    ways.push(Way { name: "questions as Envoy asks them", addresses: nodes, request: Vec::new(), rounds: Vec::new() });
+    request_paths.push(RequestPath {
+        name: "questions as Envoy asks them",
+        addresses: nodes,
+        request: Vec::new(),
+        rounds: Vec::new(),
+    });
     let rounds = options.rounds();
     report::heading("edge", &format!("{connections} connections, medians of {rounds} rounds"));
-    measure_in_rounds(&mut ways, options, connections).await?;
-    show(&ways);
-    let questions = ways.last().context("there are several ways")?;
+    measure_in_rounds(&mut request_paths, options, connections).await?;
+    print_table(&request_paths);
+    let questions = request_paths.last().context("there are several ways")?;
     let half = (questions.per_s() / 2.0) as u32;
     let addresses = &questions.addresses;
     let requests = (0..connections).map(|_| RateLimitCalls::new()).collect();
@@ -113,19 +122,23 @@ pub async fn edge(options: &Options, connections: usize) -> anyhow::Result<()> {
     Ok(())
 }
 
-pub async fn measure_in_rounds(ways: &mut [Way], options: &Options, connections: usize) -> anyhow::Result<()> {
+pub async fn measure_in_rounds(
+    request_paths: &mut [RequestPath],
+    options: &Options,
+    connections: usize,
+) -> anyhow::Result<()> {
     for round in 0..options.rounds() {
-        let first = usize::from(round) % ways.len();
-        for at in 0..ways.len() {
-            let place = (first + at) % ways.len();
-            let way = &mut ways[place];
+        let first = usize::from(round) % request_paths.len();
+        for at in 0..request_paths.len() {
+            let place = (first + at) % request_paths.len();
+            let way = &mut request_paths[place];
             way.rounds.push(way.measure(options, connections, u32::from(round)).await?);
         }
     }
     Ok(())
 }
 
-async fn put(cluster: &Cluster, host: &str, upstream: &str, route: Value) -> anyhow::Result<()> {
+async fn put_gate(cluster: &Cluster, host: &str, upstream: &str, route: Value) -> anyhow::Result<()> {
     let policy = json!({"rate": "1000000/s", "burst": 1_000_000_000, "on_unavailable": "deny", "timeout_ms": 2000});
     let written = cluster.api(1).put_policy("ample", policy).await;
     ensure!(matches!(written.status, 200 | 201), "the policy could not be written: {}", written.body);
@@ -136,31 +149,32 @@ async fn put(cluster: &Cluster, host: &str, upstream: &str, route: Value) -> any
     Ok(())
 }
 
-fn way(name: &'static str, addresses: Vec<String>, host: &str, headers: &str) -> Way {
+fn request_path(name: &'static str, addresses: Vec<String>, host: &str, headers: &str) -> RequestPath {
     let body = "{}";
     let request = format!(
         "POST /{} HTTP/1.1\r\nhost: {host}\r\ncontent-type: application/json\r\ncontent-length: {}\r\n{headers}\r\n{body}",
-        AMPLE.name,
+        UNREACHABLE_LIMIT.name,
         body.len()
     );
-    Way { name, addresses, request: request.into_bytes(), rounds: Vec::new() }
+    RequestPath { name, addresses, request: request.into_bytes(), rounds: Vec::new() }
 }
 
-impl Way {
+impl RequestPath {
     /// Measures one round. If the request template has an idempotency key, each request gets a new one.
     async fn measure(&self, options: &Options, connections: usize, round: u32) -> anyhow::Result<Sample> {
-        let requests = (0..connections).map(|n| -> Box<dyn Requests> {
+        let requests = (0..connections).map(|n| -> Box<dyn RequestGenerator> {
             if self.request.is_empty() {
                 return Box::new(RateLimitCalls::new());
             }
             let mut numbers = (round * (KEYS_MAX / u32::from(options.rounds())) + n as u32..).step_by(connections);
             let next = move |keys: &mut [u32]| keys.fill(numbers.next().expect("the numbers never end"));
-            Box::new(Drawn::new(Protocol::HTTP, self.request.clone(), next))
+            Box::new(RandomKeyRequests::new(Protocol::HTTP, self.request.clone(), next))
         });
         let load = Load::start(&self.addresses, requests);
-        let (measured, spent) = measure(load, &Meter::default(), options.warm_up(), wait(options.length())).await;
+        let (measured, spent) =
+            measure(load, &ResourceMeter::default(), options.warm_up(), wait(options.length())).await;
         ensure!(measured.statuses.keys().eq([&200]), "{}: answers by status: {}", self.name, measured.summary());
-        Ok(Sample::of_throughput(&measured, &spent))
+        Ok(Sample::from_throughput(&measured, &spent))
     }
 
     pub fn per_s(&self) -> f64 {
@@ -168,15 +182,16 @@ impl Way {
     }
 }
 
-fn show(ways: &[Way]) {
+fn print_table(request_paths: &[RequestPath]) {
     println!(
         "\n| behind | requests/s | p50 / p99 in ms | requests/s over the API alone | over nginx |\n|---|---|---|---|---|"
     );
-    let nginx = ways.iter().find(|way| way.name == NGINX);
-    for way in ways {
+    let nginx = request_paths.iter().find(|way| way.name == NGINX);
+    for way in request_paths {
         let (per_s, p50, p99) = (way.per_s(), median(&way.rounds, |it| it.p50_ms), median(&way.rounds, |it| it.p99_ms));
-        let over_nginx = nginx.map_or("–".to_owned(), |nginx| Ratio::of(&way.rounds, &nginx.rounds).to_string());
-        let over_alone = Ratio::of(&way.rounds, &ways[0].rounds);
+        let over_nginx =
+            nginx.map_or("–".to_owned(), |nginx| Ratio::from_throughput(&way.rounds, &nginx.rounds).to_string());
+        let over_alone = Ratio::from_throughput(&way.rounds, &request_paths[0].rounds);
         println!("| {} | {per_s:.0} | {p50:.2} / {p99:.1} | {over_alone} | {over_nginx} |", way.name);
     }
 }
@@ -185,14 +200,14 @@ fn show(ways: &[Way]) {
 struct Nginx {
     address: String,
     _process: Process,
-    _home: Home,
+    _home: WorkDir,
 }
 
 impl Nginx {
     /// Starts nginx. Returns `None` if it is not installed.
     async fn start(api: &str) -> anyhow::Result<Option<Nginx>> {
-        let Some(program) = find("nginx", &[PathBuf::from("/usr/sbin")]) else { return Ok(None) };
-        let home = Home::new()?;
+        let Some(program) = find_program("nginx", &[PathBuf::from("/usr/sbin")]) else { return Ok(None) };
+        let home = WorkDir::new()?;
         let address = format!("127.0.0.1:{}", free_port());
         let dir = home.path("");
         let dir = dir.to_str().context("a path without letters of its own")?;
@@ -209,7 +224,7 @@ impl Nginx {
         let mut command = home.command(&program);
         command.arg("-e").arg(home.path("errors")).arg("-c").arg(home.path("nginx.conf"));
         let mut process = home.start("nginx", &mut command, Signal::TERM)?;
-        process.wait_ready(&address, &Protocol::HTTP, &way("", Vec::new(), "localhost", "").request).await?;
+        process.wait_ready(&address, &Protocol::HTTP, &request_path("", Vec::new(), "localhost", "").request).await?;
         Ok(Some(Nginx { address, _process: process, _home: home }))
     }
 }

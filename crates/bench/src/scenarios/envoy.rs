@@ -9,10 +9,10 @@ use serde_json::json;
 
 use crate::{
     connection::Protocol,
-    generator::Requests,
+    generator::RequestGenerator,
     systems::{
-        process::{Home, Process, find},
-        running::AMPLE,
+        process::{Process, WorkDir, find_program},
+        running_system::UNREACHABLE_LIMIT,
     },
 };
 
@@ -22,7 +22,7 @@ pub const LIMITS: &str =
     "{domain: bench, descriptors: [{key: k, rate_limit: {unit: hour, requests_per_unit: 4000000000}}]}";
 
 /// Envoy calls the rate limit service only for requests with this header.
-pub const LIMITED: &str = "x-limited: x\r\n";
+pub const LIMITED_HEADER: &str = "x-limited: x\r\n";
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// The HTTP/2 frame types: <https://www.rfc-editor.org/rfc/rfc9113#section-6>.
@@ -35,28 +35,28 @@ const ACK: u8 = 1;
 const END_HEADERS: u8 = 4;
 const FRAME_HEAD: usize = 9;
 
-pub struct Proxy {
+pub struct EnvoyProcess {
     pub address: String,
     _process: Process,
-    _home: Home,
+    _home: WorkDir,
 }
 
-impl Proxy {
+impl EnvoyProcess {
     /// Starts Envoy, and waits until it forwards `request`, which has the [`LIMITED_HEADER`]. Returns `None` if Envoy
     /// is not installed.
-    pub async fn start(api: &str, nodes: &[u16], request: &[u8]) -> anyhow::Result<Option<Proxy>> {
-        let Some(program) = find("envoy", &[]) else { return Ok(None) };
-        let (home, port) = (Home::new()?, free_port());
+    pub async fn start(api: &str, nodes: &[u16], request: &[u8]) -> anyhow::Result<Option<EnvoyProcess>> {
+        let Some(program) = find_program("envoy", &[]) else { return Ok(None) };
+        let (home, port) = (WorkDir::new()?, free_port());
         let api = api.rsplit(':').next().and_then(|port| port.parse().ok()).context("an address without a port")?;
         let limit = json!({"actions": [{"request_headers": {"header_name": "x-limited", "descriptor_key": "k"}}]});
-        let routes = vec![envoy::route(&format!("/{}", AMPLE.name), DOMAIN, vec![limit])];
+        let routes = vec![envoy::route(&format!("/{}", UNREACHABLE_LIMIT.name), DOMAIN, vec![limit])];
         fs::write(home.path("envoy.json"), envoy::settings(port, api, nodes, routes))?;
         let mut command = home.command(&program);
         command.args(["--disable-hot-restart", "--log-level", "error", "-c"]).arg(home.path("envoy.json"));
         let mut process = home.start("envoy", &mut command, Signal::TERM)?;
         let address = format!("127.0.0.1:{port}");
         process.wait_ready(&address, &Protocol::HTTP, request).await?;
-        Ok(Some(Proxy { address, _process: process, _home: home }))
+        Ok(Some(EnvoyProcess { address, _process: process, _home: home }))
     }
 }
 
@@ -88,7 +88,7 @@ impl RateLimitCalls {
     }
 }
 
-impl Requests for RateLimitCalls {
+impl RequestGenerator for RateLimitCalls {
     fn protocol(&self) -> Protocol {
         // Open the flow-control window as far as possible.
         let window = (i32::MAX as u32 - 65_535).to_be_bytes();

@@ -19,19 +19,19 @@ use tokio::{
 };
 
 use super::{
-    publishing::{Apps, OUTSTANDING_MAX, Publisher, Through, drain},
-    receiver::{self, Board},
+    publishing::{OUTSTANDING_MAX, PublishRoute, Publisher, WebhookApps, wait_for_deliveries},
+    receiver::{self, DeliveryTracker},
     report,
 };
-use crate::{options::Options, systems::onceward::Target};
+use crate::{options::Options, systems::onceward::TargetCluster};
 
 const STEPS: u32 = 10;
 /// How many days to move the clocks forward, which is longer than any retention period.
-pub const DAYS_OFF: u64 = 3_700;
+pub const CLOCK_JUMP_DAYS: u64 = 3_700;
 /// The disks count as settled when they have not shrunk for this many times `--seconds`.
 const SETTLED_AFTER: u32 = 10;
 
-pub async fn growth(target: &mut Target, options: &Options, connections: usize) -> anyhow::Result<()> {
+pub async fn growth(target: &mut TargetCluster, options: &Options, connections: usize) -> anyhow::Result<()> {
     target.own().context("it needs a cluster of its own, without --url")?;
     let Options { messages, message_bytes, .. } = *options;
     report::heading(
@@ -41,22 +41,23 @@ pub async fn growth(target: &mut Target, options: &Options, connections: usize) 
     println!("| stored | messages/s | p99 ms | µs of CPU each | kB written each | peak MiB of memory | MB on disk |");
     println!("|---|---|---|---|---|---|---|");
     let measuring = async {
-        let board = Rc::new(Board::new(1));
-        let mut apps = Apps::make(target, options.endpoints, 1, &receiver::listen(board.clone()).await?).await;
+        let tracker = Rc::new(DeliveryTracker::new(1));
+        let mut apps =
+            WebhookApps::create(target, options.endpoints, 1, &receiver::listen(tracker.clone()).await?).await;
         apps.invoice_bytes = Some(message_bytes);
         let (apps, count) = (Rc::new(apps), messages.div_ceil(STEPS));
         for step in 1..=STEPS {
-            println!("| {} | {} |", step * count, publish(target, connections, &apps, &board, count).await);
+            println!("| {} | {} |", step * count, publish(target, connections, &apps, &tracker, count).await);
         }
         let (clocks, cluster) = (WallClocks::new(), target.own_mut().expect("it has one"));
-        if !clocks.pass_days(cluster, DAYS_OFF).await {
+        if !clocks.pass_days(cluster, CLOCK_JUMP_DAYS).await {
             report::line("their expiry is left out", "it needs faketime, and root or user namespaces");
             return Ok(());
         }
         let (expired, shrunk) = expire(cluster, STEPS * count, options.length() * SETTLED_AFTER).await;
-        let written_kb = most(cluster, written_bytes) as f64 / 1e3 / f64::from(STEPS * count);
-        println!("| all expired | – | – | – | {written_kb:.1} | {} |", sizes(cluster));
-        println!("| {count} again | {} |", publish(target, connections, &apps, &board, count).await);
+        let written_kb = max_of_nodes(cluster, written_bytes) as f64 / 1e3 / f64::from(STEPS * count);
+        println!("| all expired | – | – | – | {written_kb:.1} | {} |", memory_and_disk_cells(cluster));
+        println!("| {count} again | {} |", publish(target, connections, &apps, &tracker, count).await);
         report::line(
             "expired, disks settled",
             format!("after {:.0} s, {:.0} s", expired.as_secs_f64(), shrunk.as_secs_f64()),
@@ -68,22 +69,28 @@ pub async fn growth(target: &mut Target, options: &Options, connections: usize) 
 }
 
 /// Publishes `count` messages as fast as they are delivered, and returns the cells of a table row.
-pub async fn publish(target: &Target, connections: usize, apps: &Rc<Apps>, board: &Rc<Board>, count: u32) -> String {
+pub async fn publish(
+    target: &TargetCluster,
+    connections: usize,
+    apps: &Rc<WebhookApps>,
+    tracker: &Rc<DeliveryTracker>,
+    count: u32,
+) -> String {
     let cluster = target.own().expect("it has one");
     let used =
         || Vec::from_iter(cluster.pids().into_iter().map(|pid| [cpu_time(pid).as_micros() as u64, written_bytes(pid)]));
     let latency_us = Rc::new(RefCell::new(Histogram::<u64>::new(3).expect("three digits are allowed")));
     let (before, began, left, mut publishers) = (used(), Instant::now(), Rc::new(Cell::new(count)), JoinSet::new());
     for _ in 0..connections {
-        let (apps, board, left, latency_us) = (apps.clone(), board.clone(), left.clone(), latency_us.clone());
-        let mut publisher = Publisher::open(target, Through::Leader).await;
+        let (apps, tracker, left, latency_us) = (apps.clone(), tracker.clone(), left.clone(), latency_us.clone());
+        let mut publisher = Publisher::open(target, PublishRoute::Leader).await;
         publishers.spawn_local(async move {
             while left.replace(left.get().saturating_sub(1)) > 0 {
-                while board.outstanding() >= OUTSTANDING_MAX {
-                    board.progress().await;
+                while tracker.outstanding() >= OUTSTANDING_MAX {
+                    tracker.progress().await;
                 }
                 let sent = Instant::now();
-                while !publisher.publish(&apps, &board).await {
+                while !publisher.publish(&apps, &tracker).await {
                     assert!(sent.elapsed() < Duration::from_secs(60), "the cluster accepts no message");
                 }
                 *latency_us.borrow_mut() += sent.elapsed().as_micros() as u64;
@@ -91,14 +98,14 @@ pub async fn publish(target: &Target, connections: usize, apps: &Rc<Apps>, board
         });
     }
     publishers.join_all().await;
-    drain(board).await;
+    wait_for_deliveries(tracker).await;
     let (rate, after) = (f64::from(count) / began.elapsed().as_secs_f64(), used());
     let [cpu_us, written] = [0, 1].map(|what| {
         before.iter().zip(&after).map(|(before, after)| after[what] - before[what]).max().unwrap_or(0) as f64
             / f64::from(count)
     });
     let p99_ms = latency_us.borrow().value_at_quantile(0.99) as f64 / 1e3;
-    format!("{rate:.0} | {p99_ms:.0} | {cpu_us:.0} | {:.1} | {}", written / 1e3, sizes(cluster))
+    format!("{rate:.0} | {p99_ms:.0} | {cpu_us:.0} | {:.1} | {}", written / 1e3, memory_and_disk_cells(cluster))
 }
 
 /// Returns how long it took until the messages had expired, and until the disks shrank for the last time.
@@ -124,11 +131,11 @@ async fn expire(cluster: &Cluster, messages: u32, settled_after: Duration) -> (D
 }
 
 /// Returns the table cells for the peak memory and the disk space.
-pub fn sizes(cluster: &Cluster) -> String {
-    format!("{} | {}", most(cluster, peak_resident_bytes) >> 20, disk_mb(cluster))
+pub fn memory_and_disk_cells(cluster: &Cluster) -> String {
+    format!("{} | {}", max_of_nodes(cluster, peak_resident_bytes) >> 20, disk_mb(cluster))
 }
 
-fn most(cluster: &Cluster, of_process: fn(u32) -> u64) -> u64 {
+fn max_of_nodes(cluster: &Cluster, of_process: fn(u32) -> u64) -> u64 {
     cluster.pids().into_iter().map(of_process).max().unwrap_or(0)
 }
 

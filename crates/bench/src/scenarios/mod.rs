@@ -25,9 +25,9 @@ use anyhow::Context;
 use clap::ValueEnum;
 
 use crate::{
-    options::{Options, spelling},
+    options::{Options, cli_name},
     plan::CONNECTIONS,
-    systems::onceward::{Target, Variant},
+    systems::onceward::{ClusterVariant, TargetCluster},
 };
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -82,7 +82,7 @@ pub enum Scenario {
 pub async fn run(scenarios: &[Scenario], options: &Options) -> anyhow::Result<()> {
     for scenario in scenarios {
         for connections in options.connections_or(&[CONNECTIONS]) {
-            scenario.run(options, connections).await.with_context(|| spelling(scenario))?;
+            scenario.run(options, connections).await.with_context(|| cli_name(scenario))?;
         }
     }
     Ok(())
@@ -90,7 +90,7 @@ pub async fn run(scenarios: &[Scenario], options: &Options) -> anyhow::Result<()
 
 impl Scenario {
     async fn run(self, options: &Options, connections: usize) -> anyhow::Result<()> {
-        let target = async || Target::reach(options, Variant::Usual).await;
+        let target = async || TargetCluster::start_or_connect(options, ClusterVariant::Usual).await;
         match self {
             Scenario::Plans => plans::plans(&target().await?, options, connections).await?,
             Scenario::MonthEnd => month_end::month_end(&target().await?, options).await?,
@@ -108,7 +108,12 @@ impl Scenario {
             Scenario::WebhooksPending => webhooks::pending(&target().await?, options, connections).await,
             Scenario::WebhooksReplay => webhooks::replay(&target().await?, options, connections).await,
             Scenario::WebhooksReceived => {
-                webhooks::received(&Target::reach(options, Variant::WithGates).await?, options, connections).await?;
+                webhooks::received(
+                    &TargetCluster::start_or_connect(options, ClusterVariant::WithGates).await?,
+                    options,
+                    connections,
+                )
+                .await?;
             }
             Scenario::Growth => growth::growth(&mut target().await?, options, connections).await?,
             Scenario::Backlog => backlog::backlog(options, connections).await?,

@@ -10,9 +10,9 @@ use tokio::{task::JoinSet, time::sleep};
 use super::{command::run, records::light_checks, report};
 use crate::{
     keys::key,
-    measuring::{WARM_UP, wait},
+    measurement::{WARM_UP, wait},
     options::Options,
-    systems::onceward::Target,
+    systems::onceward::TargetCluster,
     usage::resident_mib,
 };
 
@@ -23,7 +23,7 @@ const TIME_FACTOR: u32 = 24;
 /// many keys cover all shards.
 const WATCHED_KEYS: u32 = 100;
 
-pub async fn month_end(target: &Target, options: &Options) -> anyhow::Result<()> {
+pub async fn month_end(target: &TargetCluster, options: &Options) -> anyhow::Result<()> {
     let quotas = [("bench-tenth", options.buckets / 10), ("bench-whole", options.buckets)];
     report::heading("month-end", &format!("quotas with {} and {} keys", quotas[0].1, quotas[1].1));
     let policy = json!({"algorithm": "calendar", "rate": "100000/month", "keep_periods": 12, "timeout_ms": 2_000});
@@ -32,7 +32,7 @@ pub async fn month_end(target: &Target, options: &Options) -> anyhow::Result<()>
     }
     let charge = async |(name, keys): (&str, u32)| {
         let (began, check) = (Instant::now(), |key| json!({"checks": [{"policy": name, "key": key}]}));
-        in_batches(target, ("/v1/limits/batch", "requests"), keys, check).await?;
+        post_in_batches(target, ("/v1/limits/batch", "requests"), keys, check).await?;
         report::line(&format!("charged {keys} keys in"), format!("{:.1} s", began.elapsed().as_secs_f64()));
         anyhow::Ok(began.elapsed())
     };
@@ -45,7 +45,7 @@ pub async fn month_end(target: &Target, options: &Options) -> anyhow::Result<()>
     let left = || Duration::try_from(end.duration_since(Timestamp::now())).unwrap_or_default();
     for (name, keys) in quotas {
         let path = format!("/v1/policies/{name}/assignments");
-        in_batches(target, (&path, "assignments"), keys, |key| json!({"key": key, "anchor": anchor})).await?;
+        post_in_batches(target, (&path, "assignments"), keys, |key| json!({"key": key, "anchor": anchor})).await?;
     }
     charge(quotas[1]).await?;
     if left() < quiet {
@@ -81,8 +81,8 @@ pub async fn month_end(target: &Target, options: &Options) -> anyhow::Result<()>
 }
 
 /// Posts one JSON element for each key to `path`, in batches. `member` is the name of the array in the request body.
-async fn in_batches(
-    target: &Target,
+async fn post_in_batches(
+    target: &TargetCluster,
     (path, member): (&str, &str),
     keys: u32,
     element: impl Fn(String) -> Value,
@@ -104,7 +104,7 @@ async fn in_batches(
     calls.join_all().await.into_iter().collect()
 }
 
-async fn until_closed(target: &Target, (name, keys): (&str, u32)) {
+async fn until_closed(target: &TargetCluster, (name, keys): (&str, u32)) {
     for number in keys.saturating_sub(WATCHED_KEYS)..keys {
         let path = format!("/v1/limits/{name}/{}/periods", key(number));
         while !target.apis[0].try_get(&path).await.is_ok_and(|response| response.json()["data"][0]["final"] != false) {

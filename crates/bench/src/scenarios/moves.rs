@@ -8,29 +8,29 @@ use tokio::{task::spawn_blocking, time::sleep};
 
 use super::report;
 use crate::{
-    generator::Measured,
-    idempotency::{Run, make},
-    measuring::{SETTLE, WARM_UP, even_checks},
+    generator::LoadStats,
+    idempotency::{RecordSettings, create_records},
+    measurement::{SETTLE_TIME, WARM_UP, uniform_checks},
     open_loop::{self, Schedule},
     options::Options,
-    systems::{onceward::Target, running::USUAL},
+    systems::{onceward::TargetCluster, running_system::TYPICAL_LIMIT},
 };
 
 const RATE_PER_S: u32 = 2_000;
 const CONNECTIONS: usize = 64;
 const LATE_MAX: Duration = Duration::from_secs(10);
 
-pub async fn moves(target: &mut Target, options: &Options) -> anyhow::Result<()> {
+pub async fn moves(target: &mut TargetCluster, options: &Options) -> anyhow::Result<()> {
     report::heading("moves", &format!("{RATE_PER_S} checks/s, {} records", options.records));
     let addresses = target.addresses.clone();
     let Some(cluster) = target.own_mut() else {
         report::line("left out", "needs a cluster of its own");
         return Ok(());
     };
-    make(&addresses, Run::new(options), options.records, |_| String::new()).await;
-    sleep(SETTLE).await;
+    create_records(&addresses, RecordSettings::new(options), options.records, |_| String::new()).await;
+    sleep(SETTLE_TIME).await;
     let (node, length) = (cluster.add_node(), options.length());
-    let (mut quiet, mut moving, mut cycles) = (Measured::new(), Measured::new(), 0);
+    let (mut quiet, mut moving, mut cycles) = (LoadStats::new(), LoadStats::new(), 0);
     for _ in 0..options.rounds() {
         quiet.add(checks(&addresses, options).await?);
         let until = Instant::now() + WARM_UP + length;
@@ -50,10 +50,11 @@ pub async fn moves(target: &mut Target, options: &Options) -> anyhow::Result<()>
     Ok(())
 }
 
-async fn checks(addresses: &[String], options: &Options) -> anyhow::Result<Measured> {
-    let connections = open_loop::connect(addresses, even_checks(&USUAL, options.scenario_keys(), CONNECTIONS)).await?;
+async fn checks(addresses: &[String], options: &Options) -> anyhow::Result<LoadStats> {
+    let connections =
+        open_loop::connect(addresses, uniform_checks(&TYPICAL_LIMIT, options.scenario_keys(), CONNECTIONS)).await?;
     let schedule = Schedule::new(Instant::now(), RATE_PER_S, WARM_UP, options.length());
-    Ok(Measured::sum(open_loop::send(connections, schedule.late_max(LATE_MAX)).await?.seconds))
+    Ok(LoadStats::sum(open_loop::send(connections, schedule.late_max(LATE_MAX)).await?.seconds))
 }
 
 async fn join_and_drain(cluster: &mut Cluster, node: u16) -> anyhow::Result<()> {

@@ -11,19 +11,19 @@ use super::report;
 use crate::options::Options;
 
 /// The pause after each attack, long enough for all work that the hostile account started to finish.
-const REST: Duration = Duration::from_secs(6);
+const COOLDOWN: Duration = Duration::from_secs(6);
 
 /// The normal account's latencies in µs, and the number of its operations that were refused or had a wrong result.
-struct Felt {
+struct NormalAccountStats {
     calls: Histogram<u64>,
     arrivals: Histogram<u64>,
     wrong: usize,
 }
 
-impl Felt {
-    fn new() -> Felt {
+impl NormalAccountStats {
+    fn new() -> NormalAccountStats {
         let histogram = || Histogram::new_with_bounds(1, 60_000_000, 3).expect("bounds in order");
-        Felt { calls: histogram(), arrivals: histogram(), wrong: 0 }
+        NormalAccountStats { calls: histogram(), arrivals: histogram(), wrong: 0 }
     }
 
     async fn work(&mut self, normal: &Normal, length: Duration) {
@@ -58,7 +58,7 @@ pub async fn neighbours(options: &Options) {
     };
     let hostile = moving_in.await.expect("it does not panic");
     for worst in Worst::ALL.into_iter().filter(|worst| worst.name().contains(&options.attack)) {
-        let (mut beside_harmless, mut beside_hostile) = (Felt::new(), Felt::new());
+        let (mut beside_harmless, mut beside_hostile) = (NormalAccountStats::new(), NormalAccountStats::new());
         // Harmless and hostile accounts take turns, so that both run under the same conditions.
         for _ in 0..turns {
             let other = hostile.clone();
@@ -69,7 +69,7 @@ pub async fn neighbours(options: &Options) {
             let harm = runtime.spawn(async move { other.do_worst(worst, turn).await });
             beside_hostile.work(&normal, turn).await;
             harm.await.expect("it does not panic");
-            tokio::time::sleep(REST).await;
+            tokio::time::sleep(COOLDOWN).await;
         }
         compare(worst.name(), "calls", &beside_harmless.calls, &beside_hostile.calls);
         compare("", "deliveries", &beside_harmless.arrivals, &beside_hostile.arrivals);

@@ -10,17 +10,17 @@ use super::report;
 use crate::{
     connection::{Protocol, check_request},
     generator::Load,
-    keys::{Draw, KEY_SLOT, key},
-    measuring::{Drawn, SETTLE, measure, wait},
+    keys::{KEY_PLACEHOLDER, Xorshift, key},
+    measurement::{RandomKeyRequests, SETTLE_TIME, measure, wait},
     options::Options,
     rounds::results::median,
-    systems::onceward::Target,
-    usage::{Meter, resident_mib},
+    systems::onceward::TargetCluster,
+    usage::{ResourceMeter, resident_mib},
 };
 
 const BATCH: u32 = 1_000;
 
-pub async fn plans(target: &Target, options: &Options, connections: usize) -> anyhow::Result<()> {
+pub async fn plans(target: &TargetCluster, options: &Options, connections: usize) -> anyhow::Result<()> {
     report::heading(
         "plans",
         &format!("{} assignments, {} keys, {connections} connections", options.buckets, options.scenario_keys()),
@@ -38,8 +38,8 @@ pub async fn plans(target: &Target, options: &Options, connections: usize) -> an
     }
     assign(target, options).await?;
 
-    let item = |policy: &str| json!({"policy": format!("bench-{policy}"), "key": KEY_SLOT});
-    let named = json!({"policy": "bench-planned", "key": KEY_SLOT, "plan": "pro"});
+    let item = |policy: &str| json!({"policy": format!("bench-{policy}"), "key": KEY_PLACEHOLDER});
+    let named = json!({"policy": "bench-planned", "key": KEY_PLACEHOLDER, "plan": "pro"});
     let ahead = [
         ("a rate without a plan", json!({"checks": [item("plain")]})),
         ("with an assigned plan", json!({"checks": [item("planned")]})),
@@ -48,15 +48,15 @@ pub async fn plans(target: &Target, options: &Options, connections: usize) -> an
     compare(target, options, connections, &ahead).await;
     let all = [item("plain"), item("monthly"), item("slots")];
     let logged = [
-        ("a logged check with an id", json!({"request_id": KEY_SLOT, "checks": [item("logged")]})),
+        ("a logged check with an id", json!({"request_id": KEY_PLACEHOLDER, "checks": [item("logged")]})),
         ("without an id", json!({"checks": [item("logged")]})),
-        ("a rate, a quota and a slot", json!({"request_id": KEY_SLOT, "lease_ms": 1_000, "checks": all})),
+        ("a rate, a quota and a slot", json!({"request_id": KEY_PLACEHOLDER, "lease_ms": 1_000, "checks": all})),
     ];
     compare(target, options, connections, &logged).await;
     Ok(())
 }
 
-async fn assign(target: &Target, options: &Options) -> anyhow::Result<()> {
+async fn assign(target: &TargetCluster, options: &Options) -> anyhow::Result<()> {
     report::resident(resident_mib(target));
     let began = Instant::now();
     for first in (0..options.buckets).step_by(BATCH as usize) {
@@ -70,30 +70,31 @@ async fn assign(target: &Target, options: &Options) -> anyhow::Result<()> {
         );
     }
     report::line("imported in", format!("{:.1} s", began.elapsed().as_secs_f64()));
-    sleep(SETTLE.min(began.elapsed())).await;
+    sleep(SETTLE_TIME.min(began.elapsed())).await;
     report::resident(resident_mib(target));
     Ok(())
 }
 
 /// Reports the median admissions a second of each kind of check, and their ratio to the first kind's.
-async fn compare(target: &Target, options: &Options, connections: usize, kinds: &[(&str, Value)]) {
+async fn compare(target: &TargetCluster, options: &Options, connections: usize, kinds: &[(&str, Value)]) {
     let (mut rounds, mut turn) = (vec![Vec::new(); kinds.len()], 0);
     for _ in 0..options.rounds() {
         for ((_, body), rounds) in kinds.iter().zip(&mut rounds) {
             turn += 1;
             let requests = (0..connections as u64).map(|n| {
-                let (mut draw, keys) = (Draw::new(turn << 32 | n), options.scenario_keys());
+                let (mut draw, keys) = (Xorshift::new(turn << 32 | n), options.scenario_keys());
                 let request = check_request(&body.to_string());
                 // The request id goes into the first placeholder after the text `request_id`.
                 let text = String::from_utf8_lossy(&request);
-                let id = text.find("request_id").map(|at| text[..at].matches(KEY_SLOT).count());
-                Drawn::new(Protocol::HTTP, request, move |slots: &mut [u32]| {
+                let id = text.find("request_id").map(|at| text[..at].matches(KEY_PLACEHOLDER).count());
+                RandomKeyRequests::new(Protocol::HTTP, request, move |slots: &mut [u32]| {
                     slots.fill(draw.below(keys));
                     id.into_iter().for_each(|id| slots[id] = draw.below(u32::MAX));
                 })
             });
             let load = Load::start(&target.addresses, requests);
-            let (measured, spent) = measure(load, &Meter::default(), options.warm_up(), wait(options.length())).await;
+            let (measured, spent) =
+                measure(load, &ResourceMeter::default(), options.warm_up(), wait(options.length())).await;
             rounds.push(measured.statuses.get(&200).map_or(0.0, |count| *count as f64) / spent.elapsed.as_secs_f64());
         }
     }

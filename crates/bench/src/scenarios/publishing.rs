@@ -7,14 +7,14 @@ use reqwest::Method;
 use serde_json::{Value, json};
 
 use super::{
-    receiver::{Board, NUMBER_MARK},
+    receiver::{DeliveryTracker, NUMBER_PREFIX},
     report,
 };
 use crate::{
     bodies,
     connection::{Connection, post},
-    idempotency::{noise, run_id},
-    systems::onceward::Target,
+    idempotency::{random_text, run_id},
+    systems::onceward::TargetCluster,
 };
 
 /// The most deliveries that may be outstanding while the sustained rate is measured. Publishing faster would only build
@@ -28,7 +28,7 @@ pub const SECRET: &str = "whsec_bench";
 
 /// How a publisher chooses the node for a message.
 #[derive(Clone, Copy, PartialEq)]
-pub enum Through {
+pub enum PublishRoute {
     /// The leader of the application's shard, as the client libraries do.
     Leader,
     /// Each node in turn, as a load balancer does.
@@ -38,7 +38,7 @@ pub enum Through {
 }
 
 /// The webhook applications that messages are published to, round-robin.
-pub struct Apps {
+pub struct WebhookApps {
     run: u64,
     pub count: u32,
     payload: String,
@@ -53,37 +53,37 @@ pub struct Publisher {
     /// Each connection with the time of its last use.
     connections: Vec<(Connection, Instant)>,
     addresses: Vec<String>,
-    through: Through,
+    through: PublishRoute,
 }
 
-impl Apps {
+impl WebhookApps {
     pub fn path(&self, turn: usize) -> String {
         format!("bench-{:x}-{}", self.run, turn as u32 % self.count)
     }
 
     /// Creates `count` applications with `endpoints` endpoints each.
-    pub async fn make(target: &Target, count: u32, endpoints: u32, url: &str) -> Apps {
-        let payload = noise(1, PAYLOAD_BYTES, b"0123456789abcdefghijklmnopqrstuvwxyz");
-        let mut apps = Apps { run: run_id(), count, payload, invoice_bytes: None, leaders: Vec::new() };
+    pub async fn create(target: &TargetCluster, count: u32, endpoints: u32, url: &str) -> WebhookApps {
+        let payload = random_text(1, PAYLOAD_BYTES, b"0123456789abcdefghijklmnopqrstuvwxyz");
+        let mut apps = WebhookApps { run: run_id(), count, payload, invoice_bytes: None, leaders: Vec::new() };
         for turn in 0..count as usize {
             let app = apps.path(turn);
-            call(target, Method::POST, "/app", &json!({ "name": app, "uid": app })).await;
+            setup_request(target, Method::POST, "/app", &json!({ "name": app, "uid": app })).await;
             for copy in 0..endpoints {
                 let body = json!({ "url": format!("{url}{copy}") });
-                call(target, Method::POST, &format!("/app/{app}/endpoint"), &body).await;
+                setup_request(target, Method::POST, &format!("/app/{app}/endpoint"), &body).await;
             }
-            apps.leaders.push(leader(target, &app).await);
+            apps.leaders.push(leader_index(target, &app).await);
         }
         apps
     }
 
-    fn message(&self, number: usize, through: Through) -> Vec<u8> {
+    fn message(&self, number: usize, through: PublishRoute) -> Vec<u8> {
         let (content, event_id) = match self.invoice_bytes {
             Some(bytes) => (bodies::plain(number as u32, bytes), format!(",\"eventId\":\"evt_{number}\"")),
             None => (format!("\"{}\"", self.payload), String::new()),
         };
-        let payload = format!("{NUMBER_MARK}{number:09}\",\"text\":{content}}}");
-        if through == Through::AnyGate {
+        let payload = format!("{NUMBER_PREFIX}{number:09}\",\"text\":{content}}}");
+        if through == PublishRoute::AnyGate {
             let event = format!("{{\"id\":\"evt_{number}\",\"type\":\"bench\",\"data\":{payload}}}");
             let now_s = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
             let (host, signature) = (self.path(number), stripe(SECRET, now_s, event.as_bytes()));
@@ -97,7 +97,7 @@ impl Apps {
 }
 
 /// Returns the index of the node that leads this application's shard.
-async fn leader(target: &Target, app: &str) -> usize {
+async fn leader_index(target: &TargetCluster, app: &str) -> usize {
     for (index, api) in target.apis.iter().enumerate() {
         let response = api.webhooks_get(&format!("/app/{app}")).await.expect_status(200);
         if response.header("onceward-leader").is_none() {
@@ -112,9 +112,9 @@ async fn connect(address: &str) -> (Connection, Instant) {
 }
 
 impl Publisher {
-    pub async fn open(target: &Target, through: Through) -> Publisher {
+    pub async fn open(target: &TargetCluster, through: PublishRoute) -> Publisher {
         let addresses = match (through, target.own()) {
-            (Through::AnyGate, Some(cluster)) => {
+            (PublishRoute::AnyGate, Some(cluster)) => {
                 cluster.gates().iter().map(|gate| gate.url.trim_start_matches("http://").to_owned()).collect()
             }
             _ => target.addresses.clone(),
@@ -127,11 +127,11 @@ impl Publisher {
     }
 
     /// Publishes the next message, and returns whether it was accepted.
-    pub async fn publish(&mut self, apps: &Apps, board: &Board) -> bool {
-        let number = board.publish();
+    pub async fn publish(&mut self, apps: &WebhookApps, tracker: &DeliveryTracker) -> bool {
+        let number = tracker.publish();
         let index = match self.through {
-            Through::Leader => apps.leaders[number % apps.leaders.len()],
-            Through::AnyNode | Through::AnyGate => number % self.connections.len(),
+            PublishRoute::Leader => apps.leaders[number % apps.leaders.len()],
+            PublishRoute::AnyNode | PublishRoute::AnyGate => number % self.connections.len(),
         };
         if self.connections[index].1.elapsed() > IDLE_MAX {
             self.connections[index] = connect(&self.addresses[index]).await;
@@ -140,31 +140,31 @@ impl Publisher {
         *used = Instant::now();
         let accepted = matches!(connection.call(&apps.message(number, self.through)).await, Ok(200 | 202));
         if !accepted {
-            board.withdraw(number);
+            tracker.withdraw(number);
         }
         accepted
     }
 }
 
 /// Sends a setup request to the webhooks API, and panics if it fails.
-pub async fn call(target: &Target, method: Method, path: &str, body: &Value) {
+pub async fn setup_request(target: &TargetCluster, method: Method, path: &str, body: &Value) {
     let response = target.client.request(method, &format!("/api/v1{path}"), Some(body)).await;
     response.and_then(|response| response.expect(&[200, 201, 202])).unwrap_or_else(|error| panic!("{path}: {error}"));
 }
 
 /// Waits until no delivery is outstanding, or until their number stops falling. New messages may be published and
 /// delivered meanwhile.
-pub async fn drain(board: &Board) {
+pub async fn wait_for_deliveries(tracker: &DeliveryTracker) {
     const SILENCE_MAX: Duration = Duration::from_secs(10);
-    while board.outstanding() > 0 {
-        let before = board.outstanding();
+    while tracker.outstanding() > 0 {
+        let before = tracker.outstanding();
         let gets_less = async {
-            while board.outstanding() >= before {
-                board.progress().await;
+            while tracker.outstanding() >= before {
+                tracker.progress().await;
             }
         };
         if tokio::time::timeout(SILENCE_MAX, gets_less).await.is_err() {
-            return report::line("never delivered", board.outstanding());
+            return report::line("never delivered", tracker.outstanding());
         }
     }
 }

@@ -17,14 +17,14 @@ use tokio::{
 };
 
 /// The text before the number of a message in its payload. The number has nine digits.
-pub const NUMBER_MARK: &str = "{\"number\":\"";
+pub const NUMBER_PREFIX: &str = "{\"number\":\"";
 const NUMBER_DIGITS: usize = 9;
 const OK_RESPONSE: &[u8] = b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n";
 
 /// Tracks each message from its publish to its deliveries. The publishers and the receiver share it.
-pub struct Board {
+pub struct DeliveryTracker {
     /// All published messages, indexed by message number.
-    published: RefCell<Vec<Published>>,
+    published: RefCell<Vec<PublishedMessage>>,
     /// How many endpoints get each message.
     copies: u32,
     outstanding: Cell<usize>,
@@ -33,29 +33,29 @@ pub struct Board {
     /// The number of the first message that is measured.
     measured_from: Cell<Option<usize>>,
     delivered: Cell<u64>,
-    repeated: Cell<u64>,
+    duplicates: Cell<u64>,
     /// Wakes a publisher that is waiting for the number of outstanding deliveries to fall.
     progress: Notify,
 }
 
-struct Published {
+struct PublishedMessage {
     at: Instant,
     /// A bit for each endpoint that has not received the message yet.
     missing: u32,
 }
 
-impl Board {
+impl DeliveryTracker {
     /// Creates a tracker for messages that each go to `copies` endpoints, at most 32.
-    pub fn new(copies: u32) -> Board {
+    pub fn new(copies: u32) -> DeliveryTracker {
         assert!((1..=u32::BITS).contains(&copies), "{copies} endpoints");
-        Board {
+        DeliveryTracker {
             published: RefCell::default(),
             copies,
             outstanding: Cell::new(0),
             latency_us: RefCell::new(Histogram::new_with_bounds(1, 600_000_000, 3).expect("bounds in order")),
             measured_from: Cell::new(None),
             delivered: Cell::new(0),
-            repeated: Cell::new(0),
+            duplicates: Cell::new(0),
             progress: Notify::new(),
         }
     }
@@ -63,7 +63,7 @@ impl Board {
     /// Records the start of a publish, and returns the new message's number.
     pub fn publish(&self) -> usize {
         let mut published = self.published.borrow_mut();
-        published.push(Published { at: Instant::now(), missing: u32::MAX >> (u32::BITS - self.copies) });
+        published.push(PublishedMessage { at: Instant::now(), missing: u32::MAX >> (u32::BITS - self.copies) });
         self.outstanding.set(self.outstanding.get() + self.copies as usize);
         published.len() - 1
     }
@@ -84,8 +84,8 @@ impl Board {
         self.delivered.get()
     }
 
-    pub fn repeated(&self) -> u64 {
-        self.repeated.get()
+    pub fn duplicates(&self) -> u64 {
+        self.duplicates.get()
     }
 
     /// Waits until another message is delivered. Each delivery wakes one waiter.
@@ -114,7 +114,7 @@ impl Board {
         let mut published = self.published.borrow_mut();
         let (message, bit) = (&mut published[number], 1 << copy);
         if message.missing & bit == 0 {
-            return self.repeated.set(self.repeated.get() + 1);
+            return self.duplicates.set(self.duplicates.get() + 1);
         }
         message.missing &= !bit;
         if self.measured_from.get().is_some_and(|from| number >= from) {
@@ -129,15 +129,15 @@ impl Board {
 
 /// Starts a receiver on loopback in the current `LocalSet`, and returns its URL. Each endpoint appends its number to
 /// that URL.
-pub async fn listen(board: Rc<Board>) -> io::Result<String> {
+pub async fn listen(tracker: Rc<DeliveryTracker>) -> io::Result<String> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let url = format!("http://{}/", listener.local_addr()?);
     spawn_local(async move {
         while let Ok((stream, _)) = listener.accept().await {
             // An error means that the node has hung up.
             spawn_local({
-                let board = board.clone();
-                async move { drop(receive(stream, &board).await) }
+                let tracker = tracker.clone();
+                async move { drop(receive(stream, &tracker).await) }
             });
         }
     });
@@ -145,7 +145,7 @@ pub async fn listen(board: Rc<Board>) -> io::Result<String> {
 }
 
 /// Starts a receiver that accepts connections and never responds, and returns its URL.
-pub async fn listen_dead() -> io::Result<String> {
+pub async fn listen_unresponsive() -> io::Result<String> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let url = format!("http://{}/", listener.local_addr()?);
     spawn_local(async move {
@@ -159,7 +159,7 @@ pub async fn listen_dead() -> io::Result<String> {
     Ok(url)
 }
 
-async fn receive(mut stream: TcpStream, board: &Board) -> io::Result<()> {
+async fn receive(mut stream: TcpStream, tracker: &DeliveryTracker) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let mut buffer = Vec::with_capacity(4 << 10);
     loop {
@@ -175,9 +175,9 @@ async fn receive(mut stream: TcpStream, board: &Board) -> io::Result<()> {
             }
             first_byte.get_or_insert_with(Instant::now);
         };
-        let (copy, number) =
-            numbers(&buffer[..length]).ok_or_else(|| io::Error::other("a delivery without a number"))?;
-        board.deliver(number, copy, first_byte.unwrap_or_else(Instant::now));
+        let (copy, number) = endpoint_and_message_numbers(&buffer[..length])
+            .ok_or_else(|| io::Error::other("a delivery without a number"))?;
+        tracker.deliver(number, copy, first_byte.unwrap_or_else(Instant::now));
         buffer.drain(..length);
         stream.write_all(OK_RESPONSE).await?;
     }
@@ -196,9 +196,9 @@ fn request_length(bytes: &[u8]) -> io::Result<Option<usize>> {
 }
 
 /// Extracts the endpoint number and the message number from a delivery.
-fn numbers(request: &[u8]) -> Option<(u32, usize)> {
+fn endpoint_and_message_numbers(request: &[u8]) -> Option<(u32, usize)> {
     let path = request.strip_prefix(b"POST /")?.split(|byte| *byte == b' ').next()?;
-    let mark = NUMBER_MARK.as_bytes();
+    let mark = NUMBER_PREFIX.as_bytes();
     let at = request.windows(mark.len()).position(|window| window == mark)? + mark.len();
     let number = std::str::from_utf8(request.get(at..at + NUMBER_DIGITS)?).ok()?;
     Some((std::str::from_utf8(path).ok()?.parse().ok()?, number.parse().ok()?))

@@ -6,19 +6,19 @@ use onceward_tests::client::metric;
 
 use super::report;
 use crate::{
-    generator::{Load, Measured},
-    idempotency::{Run, make},
-    measuring::{SETTLE, WARM_UP, even_checks, measure, wait},
+    generator::{Load, LoadStats},
+    idempotency::{RecordSettings, create_records},
+    measurement::{SETTLE_TIME, WARM_UP, measure, uniform_checks, wait},
     options::Options,
     systems::{
-        onceward::Target,
-        running::{ENDLESS, Running},
+        onceward::TargetCluster,
+        running_system::{NEVER_FULL_LIMIT, RunningSystem},
     },
-    usage::{Spent, resident_mib},
+    usage::{ResourceUsage, resident_mib},
 };
 
 /// Returns the size of the live rows on all nodes together, without the log.
-pub async fn live_bytes(target: &Target) -> f64 {
+pub async fn live_bytes(target: &TargetCluster) -> f64 {
     let mut sum = 0.0;
     for api in &target.apis {
         let text = api.get("/metrics").await.expect_status(200).body;
@@ -28,20 +28,20 @@ pub async fn live_bytes(target: &Target) -> f64 {
     sum
 }
 
-pub async fn records(target: &Target, options: &Options) {
+pub async fn records(target: &TargetCluster, options: &Options) {
     let count = options.records;
     report::heading("records", &format!("{count} completed records with bodies of {} bytes", options.body_bytes));
     let before = live_bytes(target).await;
     report::resident(resident_mib(target));
-    let (run, began) = (Run::new(options), Instant::now());
+    let (run, began) = (RecordSettings::new(options), Instant::now());
     // The lifetime is longer than creating the records takes, so that all exist before the first one expires.
     let lifetime = Duration::from_secs(60) + Duration::from_micros(250) * count;
-    make(&target.addresses, run, count, move |_| {
+    create_records(&target.addresses, run, count, move |_| {
         format!(",\"ttl_ms\":{}", (lifetime.saturating_sub(began.elapsed())).as_millis().max(1_000))
     })
     .await;
     report::line("made in", format!("{:.1} s", began.elapsed().as_secs_f64()));
-    tokio::time::sleep(SETTLE).await;
+    tokio::time::sleep(SETTLE_TIME).await;
     let bytes = (live_bytes(target).await - before) / target.apis.len() as f64;
     report::line("disk a record and node, log excluded", format!("{:.0} bytes", bytes / f64::from(count)));
     report::resident(resident_mib(target));
@@ -63,10 +63,10 @@ pub async fn records(target: &Target, options: &Options) {
 /// Measures a light load of checks while `meanwhile` runs. It uses few connections, and stays far below the cluster's
 /// capacity.
 pub async fn light_checks(
-    target: &Target,
+    target: &TargetCluster,
     options: &Options,
     meanwhile: impl Future<Output = ()>,
-) -> (Measured, Spent) {
-    let load = Load::start(&target.addresses, even_checks(&ENDLESS, options.scenario_keys(), 16));
+) -> (LoadStats, ResourceUsage) {
+    let load = Load::start(&target.addresses, uniform_checks(&NEVER_FULL_LIMIT, options.scenario_keys(), 16));
     measure(load, &target.meter(), WARM_UP, meanwhile).await
 }

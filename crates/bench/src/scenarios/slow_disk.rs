@@ -13,10 +13,10 @@ use tokio::{task::JoinSet, time::interval};
 
 use super::report;
 use crate::{
-    generator::Measured,
-    idempotency::{Record, Run},
+    generator::LoadStats,
+    idempotency::{Record, RecordSettings},
     options::Options,
-    systems::onceward::{Variant, builder},
+    systems::onceward::{ClusterVariant, builder},
 };
 
 const RATE_PER_S: u32 = 20;
@@ -36,7 +36,7 @@ pub async fn slow_disk(options: &Options) -> anyhow::Result<()> {
             &format!("syncs of {delay_ms} ms; {RATE_PER_S} keys/s through a healthy node | the slow one"),
         );
         let delay_file = path(&delay_ms.to_string());
-        let builder = builder(options, Variant::Usual).env(1, "LD_PRELOAD", &library);
+        let builder = builder(options, ClusterVariant::Usual).env(1, "LD_PRELOAD", &library);
         let cluster = builder.env(1, "SYNC_DELAY_FILE", &delay_file).start().await;
         let measure = async |when: &str| {
             let (healthy, slow) =
@@ -56,9 +56,9 @@ pub async fn slow_disk(options: &Options) -> anyhow::Result<()> {
 
 /// Begins new keys at a fixed rate, without waiting for earlier calls. A call that gets no response is counted as
 /// status 0.
-async fn begin_keys(api: Api, options: &Options) -> Measured {
+async fn begin_keys(api: Api, options: &Options) -> LoadStats {
     let (run, mut ticks, mut calls) =
-        (Run::new(options), interval(Duration::from_secs(1) / RATE_PER_S), JoinSet::new());
+        (RecordSettings::new(options), interval(Duration::from_secs(1) / RATE_PER_S), JoinSet::new());
     for number in 0..(options.length() * RATE_PER_S).as_secs() as u32 {
         ticks.tick().await;
         let (api, Record { account, key, .. }) = (api.clone(), Record::new(run, number));
@@ -69,7 +69,7 @@ async fn begin_keys(api: Api, options: &Options) -> Measured {
             (response.map_or(0, |response| response.status), began.elapsed())
         });
     }
-    let mut measured = Measured::new();
+    let mut measured = LoadStats::new();
     calls.join_all().await.into_iter().for_each(|(status, took)| measured.on_response(status, took));
     measured
 }

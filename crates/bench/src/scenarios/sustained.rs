@@ -4,20 +4,20 @@ use std::time::Instant;
 
 use anyhow::Context;
 
-use super::{growth::sizes, report};
+use super::{growth::memory_and_disk_cells, report};
 use crate::{
     generator::Load,
-    idempotency::{Pattern, Run, counter},
-    measuring::wait,
+    idempotency::{KeyPattern, RecordSettings, counter},
+    measurement::wait,
     options::Options,
-    systems::onceward::{Target, Variant},
+    systems::onceward::{ClusterVariant, TargetCluster},
 };
 
 const LIFETIMES: u32 = 10;
 
 pub async fn sustained(options: &Options, connections: usize) -> anyhow::Result<()> {
     for &accounts in &options.accounts {
-        let target = Target::reach(options, Variant::Usual).await?;
+        let target = TargetCluster::start_or_connect(options, ClusterVariant::Usual).await?;
         let cluster = target.own().context("it needs a cluster of its own, without --url")?;
         report::heading(
             "sustained",
@@ -25,8 +25,8 @@ pub async fn sustained(options: &Options, connections: usize) -> anyhow::Result<
         );
         println!("| lifetimes | keys/s | expiry is late by s | peak MiB of memory | MB on disk |");
         println!("|---|---|---|---|---|");
-        let (run, keys) = (Run { accounts, ..Run::new(options) }, counter());
-        let pattern = Pattern::Expiring { ttl_ms: options.seconds * 1_000 };
+        let (run, keys) = (RecordSettings { accounts, ..RecordSettings::new(options) }, counter());
+        let pattern = KeyPattern::Expiring { ttl_ms: options.seconds * 1_000 };
         let load = Load::start(&target.addresses, (0..connections).map(|_| pattern.requests(run, keys.clone())));
         load.connected().await;
         load.begin_measuring();
@@ -37,7 +37,7 @@ pub async fn sustained(options: &Options, connections: usize) -> anyhow::Result<
             for api in &target.apis {
                 late_s = late_s.max(load.during(api.metric("onceward_expiry_late_seconds")).await);
             }
-            println!("| {lifetime} | {rate:.0} | {late_s:.1} | {} |", sizes(cluster));
+            println!("| {lifetime} | {rate:.0} | {late_s:.1} | {} |", memory_and_disk_cells(cluster));
         }
         report::line("all keys", load.stop().await.summary());
     }

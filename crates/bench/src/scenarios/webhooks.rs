@@ -18,74 +18,79 @@ use tokio::{
 };
 
 use super::{
-    publishing::{Apps, OUTSTANDING_MAX, PAYLOAD_BYTES, Publisher, SECRET, Through, call, drain},
-    receiver::{self, Board},
+    publishing::{
+        OUTSTANDING_MAX, PAYLOAD_BYTES, PublishRoute, Publisher, SECRET, WebhookApps, setup_request,
+        wait_for_deliveries,
+    },
+    receiver::{self, DeliveryTracker},
     report,
 };
 use crate::{
     connection::{Connection, post},
-    measuring::{SETTLE, WARM_UP, wait},
+    measurement::{SETTLE_TIME, WARM_UP, wait},
     options::Options,
     rounds::{ratio::Ratio, results::median},
-    systems::{onceward::Target, running::Running},
+    systems::{onceward::TargetCluster, running_system::RunningSystem},
     usage::resident_mib,
 };
 
 /// The steady loads to measure: messages per second, and how they are routed.
-const STEADY: [(u32, Through); 3] = [(40, Through::Leader), (200, Through::Leader), (40, Through::AnyNode)];
+const STEADY_LOADS: [(u32, PublishRoute); 3] =
+    [(40, PublishRoute::Leader), (200, PublishRoute::Leader), (40, PublishRoute::AnyNode)];
 const DAY: Duration = Duration::from_secs(86_400);
 /// The number of endpoints that each message goes to in the fan-out measurements.
-const COPIES: u32 = 10;
+const FAN_OUT: u32 = 10;
 
-pub async fn webhooks(target: &Target, options: &Options, connections: usize) {
+pub async fn webhooks(target: &TargetCluster, options: &Options, connections: usize) {
     report::heading("webhooks", &format!("{} endpoints, payloads of {PAYLOAD_BYTES} bytes", options.endpoints));
     let local = LocalSet::new();
     local
         .run_until(async {
-            let board = Rc::new(Board::new(1));
-            let url = receiver::listen(board.clone()).await.expect("a port on loopback");
-            let apps = Rc::new(Apps::make(target, options.endpoints, 1, &url).await);
-            for (rate, through) in STEADY {
-                let latency_us = at_rate(target, &apps, &board, rate, through, wait(options.length())).await;
-                let detour = if through == Through::AnyNode { ", any node" } else { "" };
+            let tracker = Rc::new(DeliveryTracker::new(1));
+            let url = receiver::listen(tracker.clone()).await.expect("a port on loopback");
+            let apps = Rc::new(WebhookApps::create(target, options.endpoints, 1, &url).await);
+            for (rate, through) in STEADY_LOADS {
+                let latency_us = publish_at_rate(target, &apps, &tracker, rate, through, wait(options.length())).await;
+                let detour = if through == PublishRoute::AnyNode { ", any node" } else { "" };
                 report::latency(&format!("at {rate}/s{detour}: p50 / p99 / max ms"), &latency_us);
             }
-            sustained(target, options, connections, &apps, &board, Through::Leader).await;
+            sustained(target, options, connections, &apps, &tracker, PublishRoute::Leader).await;
 
-            report::line("each message to", format!("{COPIES} endpoints"));
-            let board = Rc::new(Board::new(COPIES));
-            let url = receiver::listen(board.clone()).await.expect("a port on loopback");
-            let apps = Rc::new(Apps::make(target, options.endpoints, COPIES, &url).await);
-            sustained(target, options, connections, &apps, &board, Through::Leader).await;
+            report::line("each message to", format!("{FAN_OUT} endpoints"));
+            let tracker = Rc::new(DeliveryTracker::new(FAN_OUT));
+            let url = receiver::listen(tracker.clone()).await.expect("a port on loopback");
+            let apps = Rc::new(WebhookApps::create(target, options.endpoints, FAN_OUT, &url).await);
+            sustained(target, options, connections, &apps, &tracker, PublishRoute::Leader).await;
         })
         .await;
 }
 
 /// Compares webhooks received by gates with published messages. Both go to each node in turn, because a provider
 /// doesn't know the leaders.
-pub async fn received(target: &Target, options: &Options, connections: usize) -> anyhow::Result<()> {
+pub async fn received(target: &TargetCluster, options: &Options, connections: usize) -> anyhow::Result<()> {
     target.own().context("it needs a cluster of its own, without --url")?;
     report::heading("webhooks-received", &format!("{} endpoints and as many inboxes", options.endpoints));
     let measuring = async {
-        let board = Rc::new(Board::new(1));
-        let url = receiver::listen(board.clone()).await?;
-        let apps = Rc::new(Apps::make(target, options.endpoints, 1, &url).await);
+        let tracker = Rc::new(DeliveryTracker::new(1));
+        let url = receiver::listen(tracker.clone()).await?;
+        let apps = Rc::new(WebhookApps::create(target, options.endpoints, 1, &url).await);
         for name in (0..apps.count as usize).map(|turn| apps.path(turn)) {
             let route = json!({ "path": "/0", "receive": { "provider": "stripe", "secrets": [SECRET] } });
             let gate = json!({ "upstream": url, "hosts": [name], "routes": [route] });
             target.client.request(Method::PUT, &format!("/v1/gates/{name}"), Some(&gate)).await?.expect(&[201])?;
         }
-        let mut ways = [("published", Through::AnyNode, Vec::new()), ("received", Through::AnyGate, Vec::new())];
+        let mut ways =
+            [("published", PublishRoute::AnyNode, Vec::new()), ("received", PublishRoute::AnyGate, Vec::new())];
         for round in 0..usize::from(options.rounds()) {
             for turn in [round, round + 1] {
                 let (name, through, rates) = &mut ways[turn % 2];
                 report::line(&format!("round {}", round + 1), &name);
-                rates.push(sustained(target, options, connections, &apps, &board, *through).await);
+                rates.push(sustained(target, options, connections, &apps, &tracker, *through).await);
             }
         }
         let [published, received] = ways.map(|(.., rates)| rates);
         let ratios = received.iter().zip(&published).map(|(received, published)| received / published.max(1.0));
-        let ratio = Ratio::of_rounds(ratios.collect());
+        let ratio = Ratio::from_rounds(ratios.collect());
         let [published, received] = [published, received].map(|rates| median(&rates, |per_s| *per_s));
         report::line("medians: published/s, received/s", format!("{published:.0}, {received:.0}"));
         report::line("received over published", ratio);
@@ -96,12 +101,12 @@ pub async fn received(target: &Target, options: &Options, connections: usize) ->
 
 /// Publishes messages at a steady rate, however long the responses take. After a warm-up, it measures them while
 /// `meanwhile` runs. Returns their delivery latency in µs.
-async fn at_rate(
-    target: &Target,
-    apps: &Rc<Apps>,
-    board: &Rc<Board>,
+async fn publish_at_rate(
+    target: &TargetCluster,
+    apps: &Rc<WebhookApps>,
+    tracker: &Rc<DeliveryTracker>,
     rate: u32,
-    through: Through,
+    through: PublishRoute,
     meanwhile: impl Future<Output = ()>,
 ) -> Histogram<u64> {
     const PUBLISHERS: usize = 32;
@@ -110,7 +115,7 @@ async fn at_rate(
     let stop = Rc::<Cell<bool>>::default();
     let mut publishers = JoinSet::new();
     for _ in 0..PUBLISHERS {
-        let (apps, board, ticks, refused) = (apps.clone(), board.clone(), ticks.clone(), refused.clone());
+        let (apps, tracker, ticks, refused) = (apps.clone(), tracker.clone(), ticks.clone(), refused.clone());
         let stop = stop.clone();
         let mut publisher = Publisher::open(target, through).await;
         publishers.spawn_local(async move {
@@ -120,83 +125,83 @@ async fn at_rate(
                 if stop.get() {
                     return;
                 }
-                refused.set(refused.get() + u64::from(!publisher.publish(&apps, &board).await));
+                refused.set(refused.get() + u64::from(!publisher.publish(&apps, &tracker).await));
             }
         });
     }
     tokio::time::sleep(WARM_UP).await;
-    board.measure(true);
+    tracker.measure(true);
     meanwhile.await;
     stop.set(true);
     publishers.join_all().await;
-    drain(board).await;
-    board.measure(false);
+    wait_for_deliveries(tracker).await;
+    tracker.measure(false);
     if refused.get() > 0 {
         report::line("publishes that were not accepted", refused.get());
     }
-    board.take_latency_us()
+    tracker.take_latency_us()
 }
 
 /// Publishes messages as fast as they are delivered, and no faster. Returns the deliveries per second.
 async fn sustained(
-    target: &Target,
+    target: &TargetCluster,
     options: &Options,
     connections: usize,
-    apps: &Rc<Apps>,
-    board: &Rc<Board>,
-    through: Through,
+    apps: &Rc<WebhookApps>,
+    tracker: &Rc<DeliveryTracker>,
+    through: PublishRoute,
 ) -> f64 {
     let (stop, refused) = (Rc::<Cell<bool>>::default(), Rc::<Cell<u64>>::default());
     let mut publishers = JoinSet::new();
     for _ in 0..connections {
-        let (apps, board, stop, refused) = (apps.clone(), board.clone(), stop.clone(), refused.clone());
+        let (apps, tracker, stop, refused) = (apps.clone(), tracker.clone(), stop.clone(), refused.clone());
         let mut publisher = Publisher::open(target, through).await;
         publishers.spawn_local(async move {
             while !stop.get() {
-                if board.outstanding() >= OUTSTANDING_MAX {
-                    board.progress().await;
-                } else if !publisher.publish(&apps, &board).await {
+                if tracker.outstanding() >= OUTSTANDING_MAX {
+                    tracker.progress().await;
+                } else if !publisher.publish(&apps, &tracker).await {
                     refused.set(refused.get() + 1);
                 }
             }
         });
     }
     tokio::time::sleep(WARM_UP).await;
-    let (before, delivered_before) = (target.meter().read().await, board.delivered());
-    board.measure(true);
+    let (before, delivered_before) = (target.meter().read().await, tracker.delivered());
+    tracker.measure(true);
     wait(options.length()).await;
-    board.measure(false);
-    let (spent, delivered) = (before.until(&target.meter().read().await), board.delivered() - delivered_before);
-    let latency_us = board.take_latency_us();
+    tracker.measure(false);
+    let (spent, delivered) = (before.until(&target.meter().read().await), tracker.delivered() - delivered_before);
+    let latency_us = tracker.take_latency_us();
     stop.set(true);
-    board.wake_all();
+    tracker.wake_all();
     publishers.join_all().await;
-    drain(board).await;
+    wait_for_deliveries(tracker).await;
     let per_s = delivered as f64 / spent.elapsed.as_secs_f64();
     report::line("sustained: published and delivered/s", format!("{per_s:.0}"));
     report::latency(&format!("with {OUTSTANDING_MAX} outstanding: p50 / p99 / max ms"), &latency_us);
-    report::spent("delivery", delivered, &spent);
-    report::line("refused, delivered twice", format!("{}, {}", refused.get(), board.repeated()));
+    report::resource_usage("delivery", delivered, &spent);
+    report::line("refused, delivered twice", format!("{}, {}", refused.get(), tracker.duplicates()));
     report::resident(resident_mib(target));
     per_s
 }
 
-pub async fn pending(target: &Target, options: &Options, connections: usize) {
-    let messages = options.pending.div_ceil(COPIES);
-    let deliveries = u64::from(messages) * u64::from(COPIES);
+pub async fn pending(target: &TargetCluster, options: &Options, connections: usize) {
+    let messages = options.pending.div_ceil(FAN_OUT);
+    let deliveries = u64::from(messages) * u64::from(FAN_OUT);
     report::heading("webhooks-pending", &format!("{deliveries} deliveries to endpoints that never answer"));
     let local = LocalSet::new();
     local
         .run_until(async {
-            let url = receiver::listen_dead().await.expect("a port on loopback");
-            let apps = Rc::new(Apps::make(target, options.endpoints, COPIES, &url).await);
-            let (disk_before, board, began) = (disk(target), Rc::new(Board::new(1)), Instant::now());
+            let url = receiver::listen_unresponsive().await.expect("a port on loopback");
+            let apps = Rc::new(WebhookApps::create(target, options.endpoints, FAN_OUT, &url).await);
+            let (disk_before, tracker, began) = (disk(target), Rc::new(DeliveryTracker::new(1)), Instant::now());
             report::resident(resident_mib(target));
-            publish_all(target, connections, &apps, &board, messages as usize).await;
+            publish_all(target, connections, &apps, &tracker, messages as usize).await;
             let took = began.elapsed().as_secs_f64();
             report::line("made in", format!("{took:.1} s, {:.0} deliveries/s", deliveries as f64 / took));
             report::resident(resident_mib(target));
-            tokio::time::sleep(SETTLE).await;
+            tokio::time::sleep(SETTLE_TIME).await;
             let disk_each = (disk(target).saturating_sub(disk_before)) as f64 / deliveries as f64;
             report::line("disk a delivery, all nodes, with the log", format!("{disk_each:.0} bytes"));
             report::resident(resident_mib(target));
@@ -206,7 +211,7 @@ pub async fn pending(target: &Target, options: &Options, connections: usize) {
 
 /// Measures a job that redelivers the messages that a disabled endpoint missed, while new messages are published to it
 /// and to other endpoints.
-pub async fn replay(target: &Target, options: &Options, connections: usize) {
+pub async fn replay(target: &TargetCluster, options: &Options, connections: usize) {
     const LIVE_PER_S: u32 = 40;
     const SAME_PER_S: u32 = 7;
     let messages = options.pending as usize;
@@ -214,39 +219,40 @@ pub async fn replay(target: &Target, options: &Options, connections: usize) {
     let local = LocalSet::new();
     local
         .run_until(async {
-            let (live, missed) = (Rc::new(Board::new(1)), Rc::new(Board::new(1)));
+            let (live, missed) = (Rc::new(DeliveryTracker::new(1)), Rc::new(DeliveryTracker::new(1)));
             let url = receiver::listen(live.clone()).await.expect("a port on loopback");
-            let apps = Rc::new(Apps::make(target, options.endpoints, 1, &url).await);
+            let apps = Rc::new(WebhookApps::create(target, options.endpoints, 1, &url).await);
             let url = receiver::listen(missed.clone()).await.expect("a port on loopback");
-            let late = Rc::new(Apps::make(target, 1, 1, &url).await);
+            let late = Rc::new(WebhookApps::create(target, 1, 1, &url).await);
             let endpoints = format!("/app/{}/endpoint", late.path(0));
             let listed = target.apis[0].webhooks_get(&endpoints).await.expect_status(200).json();
             let endpoint = format!("{endpoints}/{}", listed["data"][0]["id"].as_str().expect("an id"));
-            call(target, Method::PATCH, &endpoint, &json!({ "disabled": true })).await;
+            setup_request(target, Method::PATCH, &endpoint, &json!({ "disabled": true })).await;
             publish_all(target, connections, &late, &missed, messages).await;
-            call(target, Method::PATCH, &endpoint, &json!({ "disabled": false })).await;
+            setup_request(target, Method::PATCH, &endpoint, &json!({ "disabled": false })).await;
             report::resident(resident_mib(target));
-            let _expiring = let_keys_expire(target, &late, options.expiring).await;
+            let _expiring = spawn_expiring_keys(target, &late, options.expiring).await;
             // Wait until the disks are no longer busy with the published messages. Otherwise the baseline would be
             // slow, and the replay would look harmless.
-            tokio::time::sleep(SETTLE).await;
-            let before_us = at_rate(target, &apps, &live, LIVE_PER_S, Through::Leader, wait(options.length())).await;
+            tokio::time::sleep(SETTLE_TIME).await;
+            let before_us =
+                publish_at_rate(target, &apps, &live, LIVE_PER_S, PublishRoute::Leader, wait(options.length())).await;
 
             let since = json!({ "since": (Timestamp::now() - DAY).to_string() });
             let ended = Notify::new();
             let replaying = async {
                 let before = target.meter().read().await;
-                call(target, Method::POST, &format!("{endpoint}/recover"), &since).await;
-                drain(&missed).await;
+                setup_request(target, Method::POST, &format!("{endpoint}/recover"), &since).await;
+                wait_for_deliveries(&missed).await;
                 ended.notify_one();
                 let spent = before.until(&target.meter().read().await);
                 let (sent, took) = (messages.saturating_sub(missed.outstanding()), spent.elapsed.as_secs_f64());
                 report::line("replayed", format!("in {took:.1} s, {:.0}/s", sent as f64 / took));
-                report::spent("message", sent as u64, &spent);
+                report::resource_usage("message", sent as u64, &spent);
             };
             let (same_us, during_us) = tokio::join!(
-                at_rate(target, &late, &missed, SAME_PER_S, Through::Leader, replaying),
-                at_rate(target, &apps, &live, LIVE_PER_S, Through::Leader, ended.notified()),
+                publish_at_rate(target, &late, &missed, SAME_PER_S, PublishRoute::Leader, replaying),
+                publish_at_rate(target, &apps, &live, LIVE_PER_S, PublishRoute::Leader, ended.notified()),
             );
             report::latency("others before: p50 / p99 / max ms", &before_us);
             report::latency("others meanwhile: p50 / p99 / max ms", &during_us);
@@ -260,7 +266,7 @@ pub async fn replay(target: &Target, options: &Options, connections: usize) {
 
 /// Keeps beginning short-lived idempotency keys in the first application's account, until the returned tasks are
 /// dropped.
-async fn let_keys_expire(target: &Target, apps: &Apps, per_s: u32) -> JoinSet<()> {
+async fn spawn_expiring_keys(target: &TargetCluster, apps: &WebhookApps, per_s: u32) -> JoinSet<()> {
     let (mut tasks, callers) = (JoinSet::new(), per_s.min(32));
     for caller in 0..callers {
         let mut connection = Connection::open(&target.addresses[apps.leaders[0]]).await.expect("every node listens");
@@ -281,21 +287,27 @@ async fn let_keys_expire(target: &Target, apps: &Apps, per_s: u32) -> JoinSet<()
 }
 
 /// Publishes this many messages as fast as possible.
-async fn publish_all(target: &Target, connections: usize, apps: &Rc<Apps>, board: &Rc<Board>, messages: usize) {
+async fn publish_all(
+    target: &TargetCluster,
+    connections: usize,
+    apps: &Rc<WebhookApps>,
+    tracker: &Rc<DeliveryTracker>,
+    messages: usize,
+) {
     let mut publishers = JoinSet::new();
     for _ in 0..connections {
-        let (apps, board) = (apps.clone(), board.clone());
-        let mut publisher = Publisher::open(target, Through::Leader).await;
+        let (apps, tracker) = (apps.clone(), tracker.clone());
+        let mut publisher = Publisher::open(target, PublishRoute::Leader).await;
         publishers.spawn_local(async move {
-            while board.outstanding() < messages {
-                publisher.publish(&apps, &board).await;
+            while tracker.outstanding() < messages {
+                publisher.publish(&apps, &tracker).await;
             }
         });
     }
     publishers.join_all().await;
 }
 
-fn disk(target: &Target) -> u64 {
+fn disk(target: &TargetCluster) -> u64 {
     let own = target.own();
     own.map_or(0, |cluster| cluster.ids().map(|id| disk_bytes(&cluster.dir().join(id.to_string()))).sum())
 }

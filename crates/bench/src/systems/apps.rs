@@ -10,14 +10,14 @@ use anyhow::{Context, bail, ensure};
 use onceward_tests::ports::free_port;
 use rustix::process::Signal;
 
-use super::process::{Home, Process};
+use super::process::{Process, WorkDir};
 use crate::{
     connection::{Protocol, header},
-    generator::{Measured, Requests},
-    idempotency::{ACCOUNTS, take},
-    keys::{Draw, KEY_SLOT},
-    measuring::Drawn,
-    workloads::Keys,
+    generator::{LoadStats, RequestGenerator},
+    idempotency::{ACCOUNTS, next_number},
+    keys::{KEY_PLACEHOLDER, Xorshift},
+    measurement::RandomKeyRequests,
+    workloads::WorkloadKeys,
 };
 
 pub const APPS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/apps");
@@ -34,7 +34,7 @@ pub enum Framework {
 }
 
 #[derive(Clone, Copy, PartialEq)]
-pub enum Limiter {
+pub enum AppMiddleware {
     /// Onceward's rate-limit middleware from this checkout, with its default options.
     Onceward,
     /// Onceward's idempotency middleware.
@@ -54,9 +54,9 @@ impl Framework {
         }
     }
 
-    fn server(self, home: &Home, port: &str) -> anyhow::Result<Command> {
+    fn server(self, home: &WorkDir, port: &str) -> anyhow::Result<Command> {
         let python = || {
-            let mut python = home.command(Path::new(&installed("python")?));
+            let mut python = home.command(Path::new(&dependencies_path("python")?));
             python.env("PYTHONPATH", format!("{APPS}:{PYTHON_CLIENT}")).args(["-B", "-m"]);
             anyhow::Ok(python)
         };
@@ -77,7 +77,7 @@ impl Framework {
             Framework::Express => {
                 server = home.command(Path::new("node"));
                 server.env("NODE_ENV", "production");
-                server.args([&format!("{APPS}/express_app.mjs"), port, &installed("javascript")?]);
+                server.args([&format!("{APPS}/express_app.mjs"), port, &dependencies_path("javascript")?]);
             }
             Framework::Go => {
                 let go = std::env::var_os("ONCEWARD_GO").context("the app needs Go: run `scripts/setup bench`")?;
@@ -96,7 +96,7 @@ impl Framework {
 }
 
 /// Returns the Python interpreter that has the apps' packages, or the directory that has their `node_modules`.
-pub fn installed(language: &str) -> anyhow::Result<String> {
+pub fn dependencies_path(language: &str) -> anyhow::Result<String> {
     let variable = format!("ONCEWARD_BENCH_{}", language.to_uppercase());
     let path = std::env::var(&variable)
         .with_context(|| format!("the apps need {variable}, which scripts/bench sets after `scripts/setup bench`"))?;
@@ -104,30 +104,34 @@ pub fn installed(language: &str) -> anyhow::Result<String> {
 }
 
 /// A running sample app, which is stopped when dropped.
-pub struct App {
+pub struct SampleApp {
     pub framework: Framework,
     pub address: String,
-    pub limiter: Limiter,
+    pub limiter: AppMiddleware,
     /// The first unexpected response, including during the warm-up.
     wrong: Rc<OnceCell<String>>,
     process: Process,
-    _home: Home,
+    _home: WorkDir,
 }
 
-impl App {
-    pub async fn start(framework: Framework, limiter: Limiter, addresses: &[String]) -> anyhow::Result<App> {
-        let (home, port) = (Home::new()?, free_port().to_string());
+impl SampleApp {
+    pub async fn start(
+        framework: Framework,
+        limiter: AppMiddleware,
+        addresses: &[String],
+    ) -> anyhow::Result<SampleApp> {
+        let (home, port) = (WorkDir::new()?, free_port().to_string());
         let name = match limiter {
-            Limiter::Onceward => "onceward",
-            Limiter::Keys => "keys",
-            Limiter::Redis => "redis",
-            Limiter::None => "none",
+            AppMiddleware::Onceward => "onceward",
+            AppMiddleware::Keys => "keys",
+            AppMiddleware::Redis => "redis",
+            AppMiddleware::None => "none",
         };
         let mut server = framework.server(&home, &port)?;
         server.env("LIMITER", name).env("ADDRESSES", addresses.join(",")).env("RATE", RATE);
         let (address, mut process) = (format!("127.0.0.1:{port}"), home.start("app", &mut server, Signal::TERM)?);
         process.wait_ready(&address, &Protocol::HTTP, &request()).await?;
-        Ok(App { framework, address, limiter, wrong: Rc::default(), process, _home: home })
+        Ok(SampleApp { framework, address, limiter, wrong: Rc::default(), process, _home: home })
     }
 
     pub fn pid(&self) -> u32 {
@@ -135,34 +139,36 @@ impl App {
     }
 
     /// Returns a generator for each connection, which sends requests of uniformly random users.
-    pub fn requests(&self, keys: &Keys, connections: usize) -> Vec<Box<dyn Requests>> {
+    pub fn requests(&self, keys: &WorkloadKeys, connections: usize) -> Vec<Box<dyn RequestGenerator>> {
         let (first, count) = (keys.first, keys.count);
-        let connection = |mut draw: Draw| -> Box<dyn Requests> {
-            let users = Drawn::new(Protocol::HTTP, request(), move |users| users[0] = first + draw.below(count));
-            Box::new(Judged { requests: users, limiter: self.limiter, wrong: self.wrong.clone() })
+        let connection = |mut draw: Xorshift| -> Box<dyn RequestGenerator> {
+            let users =
+                RandomKeyRequests::new(Protocol::HTTP, request(), move |users| users[0] = first + draw.below(count));
+            Box::new(ValidatedRequests { requests: users, limiter: self.limiter, wrong: self.wrong.clone() })
         };
-        (1..=connections as u64).map(Draw::new).map(connection).collect()
+        (1..=connections as u64).map(Xorshift::new).map(connection).collect()
     }
 
     /// Returns a generator for each connection, which sends requests with new idempotency keys for a thousand users in
     /// turn.
-    pub fn requests_with_keys(&self, keys: &Keys, connections: usize) -> Vec<Box<dyn Requests>> {
-        let key = format!("idempotency-key: {:x}-{KEY_SLOT}", keys.run.id);
-        let request =
-            format!("POST / HTTP/1.1\r\nhost: localhost\r\nx-user: {KEY_SLOT}\r\n{key}\r\ncontent-length: 0\r\n\r\n");
-        let connection = |_| -> Box<dyn Requests> {
+    pub fn requests_with_keys(&self, keys: &WorkloadKeys, connections: usize) -> Vec<Box<dyn RequestGenerator>> {
+        let key = format!("idempotency-key: {:x}-{KEY_PLACEHOLDER}", keys.run.id);
+        let request = format!(
+            "POST / HTTP/1.1\r\nhost: localhost\r\nx-user: {KEY_PLACEHOLDER}\r\n{key}\r\ncontent-length: 0\r\n\r\n"
+        );
+        let connection = |_| -> Box<dyn RequestGenerator> {
             let numbers = keys.numbers.clone();
-            let requests = Drawn::new(Protocol::HTTP, request.clone().into_bytes(), move |slots| {
-                let number = take(&numbers);
+            let requests = RandomKeyRequests::new(Protocol::HTTP, request.clone().into_bytes(), move |slots| {
+                let number = next_number(&numbers);
                 slots.copy_from_slice(&[number % ACCOUNTS, number]);
             });
-            Box::new(Judged { requests, limiter: self.limiter, wrong: self.wrong.clone() })
+            Box::new(ValidatedRequests { requests, limiter: self.limiter, wrong: self.wrong.clone() })
         };
         (0..connections).map(connection).collect()
     }
 
     /// Fails unless the limiter has admitted every request. Otherwise an app that fails open would look fast.
-    pub fn check_responses(&self, measured: &Measured) -> anyhow::Result<()> {
+    pub fn check_responses(&self, measured: &LoadStats) -> anyhow::Result<()> {
         let problem = match self.wrong.get() {
             Some(response) => format!("an answer is not 200, or lacks the limit's headers:\n{response}"),
             None if measured.lost > 0 || measured.decided() == 0 => {
@@ -175,17 +181,17 @@ impl App {
 }
 
 fn request() -> Vec<u8> {
-    format!("GET / HTTP/1.1\r\nhost: localhost\r\nx-user: {KEY_SLOT}\r\n\r\n").into_bytes()
+    format!("GET / HTTP/1.1\r\nhost: localhost\r\nx-user: {KEY_PLACEHOLDER}\r\n\r\n").into_bytes()
 }
 
 /// A wrapper around a request generator that records the first unexpected response.
-struct Judged<R> {
+struct ValidatedRequests<R> {
     requests: R,
-    limiter: Limiter,
+    limiter: AppMiddleware,
     wrong: Rc<OnceCell<String>>,
 }
 
-impl<R: Requests> Requests for Judged<R> {
+impl<R: RequestGenerator> RequestGenerator for ValidatedRequests<R> {
     fn next(&mut self) -> &[u8] {
         self.requests.next()
     }
@@ -193,7 +199,7 @@ impl<R: Requests> Requests for Judged<R> {
     fn on_response(&mut self, status: u16, response: &[u8]) -> bool {
         let is_checked =
             ["ratelimit-remaining", "x-ratelimit-remaining"].iter().any(|name| header(response, name).is_some());
-        if status != 200 || !(is_checked || matches!(self.limiter, Limiter::Keys | Limiter::None)) {
+        if status != 200 || !(is_checked || matches!(self.limiter, AppMiddleware::Keys | AppMiddleware::None)) {
             self.wrong.get_or_init(|| String::from_utf8_lossy(response).into_owned());
         }
         true
@@ -207,15 +213,15 @@ mod tests {
     #[test]
     fn an_answer_is_wrong_unless_the_limiter_has_admitted_it() {
         for (limiter, status, rest, is_wrong) in [
-            (Limiter::Onceward, 200, "RateLimit-Remaining: 9\r\n\r\n", false),
-            (Limiter::Redis, 200, "x-ratelimit-remaining: 9\r\n\r\n", false),
-            (Limiter::None, 200, "\r\n", false),
-            (Limiter::Onceward, 200, "\r\nratelimit-remaining: 9\r\n", true),
-            (Limiter::Redis, 429, "ratelimit-remaining: 0\r\n\r\n", true),
-            (Limiter::None, 500, "\r\n", true),
+            (AppMiddleware::Onceward, 200, "RateLimit-Remaining: 9\r\n\r\n", false),
+            (AppMiddleware::Redis, 200, "x-ratelimit-remaining: 9\r\n\r\n", false),
+            (AppMiddleware::None, 200, "\r\n", false),
+            (AppMiddleware::Onceward, 200, "\r\nratelimit-remaining: 9\r\n", true),
+            (AppMiddleware::Redis, 429, "ratelimit-remaining: 0\r\n\r\n", true),
+            (AppMiddleware::None, 500, "\r\n", true),
         ] {
-            let requests = Drawn::new(Protocol::HTTP, request(), |_| {});
-            let mut judged = Judged { requests, limiter, wrong: Rc::default() };
+            let requests = RandomKeyRequests::new(Protocol::HTTP, request(), |_| {});
+            let mut judged = ValidatedRequests { requests, limiter, wrong: Rc::default() };
             judged.on_response(status, format!("HTTP/1.1 {status} \r\n{rest}").as_bytes());
             assert_eq!(judged.wrong.get().is_some(), is_wrong, "{status} {rest}");
         }

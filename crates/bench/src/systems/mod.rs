@@ -8,16 +8,16 @@ mod postgres_protocol;
 pub mod process;
 mod redis;
 mod resp;
-pub mod running;
+pub mod running_system;
 mod throttlecrab;
 
 use anyhow::Context;
 use clap::ValueEnum;
 
 use self::{
-    onceward::{Target, Variant},
+    onceward::{ClusterVariant, TargetCluster},
     process::version,
-    running::Running,
+    running_system::RunningSystem,
 };
 use crate::options::Options;
 
@@ -59,7 +59,7 @@ impl System {
     }
 
     /// Returns whether this is a build of Onceward with its default settings.
-    pub fn is_build(self) -> bool {
+    pub fn is_default_onceward(self) -> bool {
         matches!(self, System::Onceward | System::OncewardOther)
     }
 
@@ -67,9 +67,9 @@ impl System {
     pub fn is_installed(self) -> bool {
         let missing = match self {
             System::Onceward | System::OncewardOther | System::OncewardLogged | System::Nothing => None,
-            System::Redis | System::RedisReplicated => redis::missing(),
-            System::Postgres | System::PostgresReplicated => postgres::missing(),
-            System::Throttlecrab => throttlecrab::missing(),
+            System::Redis | System::RedisReplicated => redis::install_hint_if_missing(),
+            System::Postgres | System::PostgresReplicated => postgres::install_hint_if_missing(),
+            System::Throttlecrab => throttlecrab::install_hint_if_missing(),
         };
         if let Some(install) = missing {
             eprintln!("{} is left out. To compare it too: {install}", self.name());
@@ -88,17 +88,17 @@ impl System {
         Some(format!("{name} {}", version(&program?)?))
     }
 
-    pub async fn start(self, options: &Options) -> anyhow::Result<Box<dyn Running>> {
+    pub async fn start(self, options: &Options) -> anyhow::Result<Box<dyn RunningSystem>> {
         Ok(match self {
-            System::Onceward => Box::new(Target::reach(options, Variant::Usual).await?),
+            System::Onceward => Box::new(TargetCluster::start_or_connect(options, ClusterVariant::Usual).await?),
             System::OncewardOther => {
                 let program = options.other.as_deref().context("--other is missing")?;
-                Box::new(Target::reach(options, Variant::Other(program)).await?)
+                Box::new(TargetCluster::start_or_connect(options, ClusterVariant::Other(program)).await?)
             }
-            System::OncewardLogged => Box::new(Target::reach(options, Variant::Logged).await?),
+            System::OncewardLogged => Box::new(TargetCluster::start_or_connect(options, ClusterVariant::Logged).await?),
             System::Redis => Box::new(redis::in_memory().await?),
             System::RedisReplicated => Box::new(redis::replicated().await?),
-            System::Postgres => Box::new(postgres::alone().await?),
+            System::Postgres => Box::new(postgres::standalone().await?),
             System::PostgresReplicated => Box::new(postgres::replicated().await?),
             System::Throttlecrab => Box::new(throttlecrab::start().await?),
             System::Nothing => Box::new(nothing::start().await?),

@@ -9,15 +9,15 @@ use rustix::process::Signal;
 use tokio::{net::TcpListener, runtime::Runtime};
 
 use super::{
-    apps::Limiter,
+    apps::AppMiddleware,
     onceward::check_body,
-    process::{Home, Process},
-    running::{AMPLE, Limit, Running, SCARCE, USUAL},
+    process::{Process, WorkDir},
+    running_system::{Limit, RunningSystem, SMALL_LIMIT, TYPICAL_LIMIT, UNREACHABLE_LIMIT},
 };
 use crate::{
     connection::{Protocol, post as post_request},
-    keys::KEY_SLOT,
-    usage::Meter,
+    keys::KEY_PLACEHOLDER,
+    usage::ResourceMeter,
 };
 
 const ALLOWED: &str = r#"{"allowed":true,"results":[{"policy":"bench-ample","key":"k000000000","allowed":true,"limit":1000000,"remaining":999999,"retry_after_ms":0,"reset_after_ms":1,"degraded":null}]}"#;
@@ -29,9 +29,9 @@ pub fn serve(port: u16) -> anyhow::Result<()> {
         post(move |_request: Bytes| async move { (status, [(CONTENT_TYPE, "application/json")], body) })
     };
     let routes = Router::new()
-        .route(&path(&AMPLE), response(StatusCode::OK, ALLOWED))
-        .route(&path(&USUAL), response(StatusCode::OK, ALLOWED))
-        .route(&path(&SCARCE), response(StatusCode::TOO_MANY_REQUESTS, DENIED));
+        .route(&path(&UNREACHABLE_LIMIT), response(StatusCode::OK, ALLOWED))
+        .route(&path(&TYPICAL_LIMIT), response(StatusCode::OK, ALLOWED))
+        .route(&path(&SMALL_LIMIT), response(StatusCode::TOO_MANY_REQUESTS, DENIED));
     Runtime::new()?.block_on(async {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await?;
         let listener = listener.tap_io(|stream| drop(stream.set_nodelay(true)));
@@ -43,31 +43,31 @@ fn path(limit: &Limit) -> String {
     format!("/{}", limit.name)
 }
 
-pub struct Nothing {
+pub struct NoopServer {
     address: String,
     process: Process,
-    _home: Home,
+    _home: WorkDir,
 }
 
-pub async fn start() -> anyhow::Result<Nothing> {
-    let home = Home::new()?;
+pub async fn start() -> anyhow::Result<NoopServer> {
+    let home = WorkDir::new()?;
     let port = free_port().to_string();
     let address = format!("127.0.0.1:{port}");
     // Run this same executable again, whatever its file name is.
     let mut server = home.command(Path::new("/proc/self/exe"));
     server.args(["--serve-nothing", &port]);
     let mut process = home.start("nothing", &mut server, Signal::TERM)?;
-    process.wait_ready(&address, &Protocol::HTTP, &post_request(&path(&AMPLE), "{}")).await?;
-    Ok(Nothing { address, process, _home: home })
+    process.wait_ready(&address, &Protocol::HTTP, &post_request(&path(&UNREACHABLE_LIMIT), "{}")).await?;
+    Ok(NoopServer { address, process, _home: home })
 }
 
-impl Running for Nothing {
+impl RunningSystem for NoopServer {
     fn addresses(&self) -> Vec<String> {
         vec![self.address.clone()]
     }
 
-    fn meter(&self) -> Meter {
-        Meter::of([self.process.pid()])
+    fn meter(&self) -> ResourceMeter {
+        ResourceMeter::of([self.process.pid()])
     }
 
     fn protocol(&self) -> Protocol {
@@ -75,10 +75,10 @@ impl Running for Nothing {
     }
 
     fn check(&self, limit: &Limit) -> Vec<u8> {
-        post_request(&path(limit), &check_body([(limit, KEY_SLOT)]))
+        post_request(&path(limit), &check_body([(limit, KEY_PLACEHOLDER)]))
     }
 
-    fn limiter(&self) -> Option<Limiter> {
-        Some(Limiter::None)
+    fn limiter(&self) -> Option<AppMiddleware> {
+        Some(AppMiddleware::None)
     }
 }

@@ -18,16 +18,19 @@ use onceward_tests::{
 use serde_json::json;
 
 use super::{
-    apps::Limiter,
-    running::{AMPLE, BATCH, ENDLESS, Limit, Running, SCARCE, SECOND, Shards, USUAL},
+    apps::AppMiddleware,
+    running_system::{
+        BATCH, Limit, NEVER_FULL_LIMIT, RunningSystem, SECOND_LIMIT, SMALL_LIMIT, ShardMap, TYPICAL_LIMIT,
+        UNREACHABLE_LIMIT,
+    },
 };
 use crate::{
     connection::{Connection, Protocol, body, check_request, post},
-    generator::Requests,
-    idempotency::{Pattern, Record, Run, number_after, take},
-    keys::KEY_SLOT,
+    generator::RequestGenerator,
+    idempotency::{KeyPattern, Record, RecordSettings, next_number, number_after},
+    keys::KEY_PLACEHOLDER,
     options::Options,
-    usage::Meter,
+    usage::ResourceMeter,
 };
 
 const KEY_BATCH: &str = "/v1/idempotency-batch";
@@ -36,7 +39,7 @@ const PROBES: usize = 32;
 /// How long to wait for every shard to have a leader. An election takes far less.
 const LEADERLESS_MAX: Duration = Duration::from_secs(60);
 
-pub struct Target {
+pub struct TargetCluster {
     /// The client for setup calls. The load itself doesn't use it, because it must be cheaper than a client library.
     pub client: Onceward,
     /// A client for each node, to read its status and metrics.
@@ -44,7 +47,7 @@ pub struct Target {
     /// `host:port` of every node.
     pub addresses: Vec<String>,
     own: Option<Cluster>,
-    shards: Shards,
+    shards: ShardMap,
     has_batches: bool,
     has_key_batches: bool,
     pub takes_raw: bool,
@@ -53,7 +56,7 @@ pub struct Target {
 
 /// How a cluster differs from this build with the default policies.
 #[derive(Clone, Copy, PartialEq)]
-pub enum Variant<'a> {
+pub enum ClusterVariant<'a> {
     Usual,
     /// Escrow is off, so no check is answered from memory.
     Logged,
@@ -63,10 +66,10 @@ pub enum Variant<'a> {
     Other(&'a Path),
 }
 
-impl Target {
+impl TargetCluster {
     /// Starts a cluster unless there is one at `--url`, and writes the policies.
-    pub async fn reach(options: &Options, variant: Variant<'_>) -> anyhow::Result<Target> {
-        let is_other = matches!(variant, Variant::Other(_));
+    pub async fn start_or_connect(options: &Options, variant: ClusterVariant<'_>) -> anyhow::Result<TargetCluster> {
+        let is_other = matches!(variant, ClusterVariant::Other(_));
         let own = if options.url.is_empty() || is_other { Some(builder(options, variant).start().await) } else { None };
         let apis = match &own {
             Some(cluster) => cluster.apis(),
@@ -78,8 +81,8 @@ impl Target {
             addresses.push(address.to_owned());
             ensure!(api.is_ready().await, "{} is not ready", api.url);
         }
-        let is_logged = variant == Variant::Logged;
-        for limit in [USUAL, SECOND, AMPLE, SCARCE, ENDLESS] {
+        let is_logged = variant == ClusterVariant::Logged;
+        for limit in [TYPICAL_LIMIT, SECOND_LIMIT, UNREACHABLE_LIMIT, SMALL_LIMIT, NEVER_FULL_LIMIT] {
             // Fail closed, because degraded decisions would make the systems incomparable.
             let policy = json!({
                 "rate": format!("{}/{}s", limit.tokens, limit.period_s), "burst": limit.burst,
@@ -88,18 +91,18 @@ impl Target {
             apis[0].settle(&format!("/v1/policies/{}", limit.name), &policy).await;
         }
         let count = apis[0].cluster().await.shards.len() as u16 - 1;
-        let placement = if is_other && count > 1 { observe_placement(&apis[0], count).await? } else { Placement::Key };
-        let has_batches = Connection::open(&addresses[0]).await?.call(&batch(&AMPLE)).await? != 404;
+        let placement = if is_other && count > 1 { detect_placement(&apis[0], count).await? } else { Placement::Key };
+        let has_batches = Connection::open(&addresses[0]).await?.call(&batch(&UNREACHABLE_LIMIT)).await? != 404;
         let has_key_batches = Connection::open(&addresses[0]).await?.call(&post(KEY_BATCH, "{}")).await? != 404;
-        let fenced = Record::new(Run::new(options), 0).raw_completion(1);
+        let fenced = Record::new(RecordSettings::new(options), 0).raw_completion(1);
         let takes_raw = Connection::open(&addresses[0]).await?.call(&fenced).await? != 415;
         let client = Onceward::new(apis.iter().map(|api| api.url.clone()))?;
-        Ok(Target {
+        Ok(TargetCluster {
             client,
             apis,
             addresses,
             own,
-            shards: Shards { placement, count },
+            shards: ShardMap { placement, count },
             has_batches,
             has_key_batches,
             takes_raw,
@@ -136,13 +139,13 @@ impl Target {
     }
 }
 
-pub fn builder(options: &Options, variant: Variant<'_>) -> Builder {
+pub fn builder(options: &Options, variant: ClusterVariant<'_>) -> Builder {
     let mut builder = Cluster::builder().nodes(options.nodes).data_shards(options.data_shards);
-    if variant == Variant::WithGates {
+    if variant == ClusterVariant::WithGates {
         builder = builder.with_gates();
     }
     builder = match variant {
-        Variant::Other(program) => {
+        ClusterVariant::Other(program) => {
             (1..=options.nodes).fold(builder, |builder, node| builder.program(node, program.into()))
         }
         // The receiver of the webhook scenarios is on loopback.
@@ -156,7 +159,7 @@ pub fn builder(options: &Options, variant: Variant<'_>) -> Builder {
 
 /// Detects how a build assigns buckets to shards, which the API doesn't report. It checks keys that one placement puts
 /// on shard 1 and the other on shard 2, and sees which of the two logs grows.
-async fn observe_placement(api: &Api, data_shards: u16) -> anyhow::Result<Placement> {
+async fn detect_placement(api: &Api, data_shards: u16) -> anyhow::Result<Placement> {
     let lead_of_first = async || {
         let shards = api.cluster().await.shards;
         let applied = |id: u16| shards.iter().find(|shard| shard.id == id).and_then(|shard| shard.applied_index);
@@ -164,11 +167,11 @@ async fn observe_placement(api: &Api, data_shards: u16) -> anyhow::Result<Placem
         anyhow::Ok(first as i64 - second as i64)
     };
     let shards =
-        |key: &str| [Placement::Key, Placement::PolicyAndKey].map(|by| by.shard(SCARCE.name, key, data_shards).0);
+        |key: &str| [Placement::Key, Placement::PolicyAndKey].map(|by| by.shard(SMALL_LIMIT.name, key, data_shards).0);
     let before = lead_of_first().await?;
     let mut connection = Connection::open(api.url.trim_start_matches("http://")).await?;
     for key in (0_u32..).map(|n| format!("probe-{n}")).filter(|key| shards(key) == [1, 2]).take(PROBES) {
-        connection.call(&check_request(&check_body([(&SCARCE, key)]))).await?;
+        connection.call(&check_request(&check_body([(&SMALL_LIMIT, key)]))).await?;
     }
     let gained = lead_of_first().await? - before;
     ensure!(gained.unsigned_abs() as usize >= PROBES / 2, "the placement of its buckets is unknown");
@@ -183,7 +186,7 @@ pub fn check_body<'a>(buckets: impl IntoIterator<Item = (&'a Limit, impl AsRef<s
 }
 
 fn batch(limit: &Limit) -> Vec<u8> {
-    let requests = vec![check_body([(limit, KEY_SLOT)]); BATCH].join(",");
+    let requests = vec![check_body([(limit, KEY_PLACEHOLDER)]); BATCH].join(",");
     post("/v1/limits/batch", &format!(r#"{{"requests":[{requests}]}}"#))
 }
 
@@ -197,8 +200,8 @@ fn batch_statuses(status: u16, response: &[u8], statuses: &mut Vec<u16>) {
     statuses.resize(BATCH, if matches!(status, 200 | 429) { 500 } else { status });
 }
 
-struct PairBatches {
-    run: Run,
+struct BeginCompleteBatches {
+    run: RecordSettings,
     numbers: Rc<Cell<u32>>,
     records: Vec<Record>,
     /// The fencing tokens of the current batch, set between its `begin` and its `complete`. A failed `begin` has 0, so
@@ -207,7 +210,7 @@ struct PairBatches {
     request: Vec<u8>,
 }
 
-impl Requests for PairBatches {
+impl RequestGenerator for BeginCompleteBatches {
     fn protocol(&self) -> Protocol {
         Protocol { statuses: batch_statuses, ..Protocol::HTTP }
     }
@@ -219,7 +222,7 @@ impl Requests for PairBatches {
                 bodies.map(|body| format!(r#"{{"complete":{body}}}"#)).collect()
             }
             None => {
-                self.records = (0..BATCH).map(|_| Record::new(self.run, take(&self.numbers))).collect();
+                self.records = (0..BATCH).map(|_| Record::new(self.run, next_number(&self.numbers))).collect();
                 self.records.iter().map(|record| format!(r#"{{"begin":{}}}"#, record.begin_body(""))).collect()
             }
         };
@@ -241,13 +244,13 @@ impl Requests for PairBatches {
     }
 }
 
-impl Running for Target {
+impl RunningSystem for TargetCluster {
     fn addresses(&self) -> Vec<String> {
         self.addresses.clone()
     }
 
-    fn meter(&self) -> Meter {
-        Meter { nodes: self.apis.clone(), ..Meter::of(self.own.iter().flat_map(Cluster::pids)) }
+    fn meter(&self) -> ResourceMeter {
+        ResourceMeter { nodes: self.apis.clone(), ..ResourceMeter::of(self.own.iter().flat_map(Cluster::pids)) }
     }
 
     fn protocol(&self) -> Protocol {
@@ -255,37 +258,42 @@ impl Running for Target {
     }
 
     fn check(&self, limit: &Limit) -> Vec<u8> {
-        check_request(&check_body([(limit, KEY_SLOT)]))
+        check_request(&check_body([(limit, KEY_PLACEHOLDER)]))
     }
 
     fn check_both(&self, limits: [&Limit; 2]) -> Option<Vec<u8>> {
-        Some(check_request(&check_body(limits.map(|limit| (limit, KEY_SLOT)))))
+        Some(check_request(&check_body(limits.map(|limit| (limit, KEY_PLACEHOLDER)))))
     }
 
     fn batch(&self, limit: &Limit) -> Option<(Protocol, Vec<u8>)> {
         self.has_batches.then(|| (Protocol { statuses: batch_statuses, ..Protocol::HTTP }, batch(limit)))
     }
 
-    fn shards(&self) -> Shards {
+    fn shards(&self) -> ShardMap {
         self.shards
     }
 
-    fn onceward(&mut self) -> Option<&mut Target> {
+    fn onceward(&mut self) -> Option<&mut TargetCluster> {
         Some(self)
     }
 
-    fn idempotency(&self, pattern: Pattern, run: Run, numbers: Rc<Cell<u32>>) -> Option<Box<dyn Requests>> {
+    fn idempotency(
+        &self,
+        pattern: KeyPattern,
+        run: RecordSettings,
+        numbers: Rc<Cell<u32>>,
+    ) -> Option<Box<dyn RequestGenerator>> {
         Some(pattern.requests(run, numbers))
     }
 
-    fn pair_batches(&self, run: Run, numbers: Rc<Cell<u32>>) -> Option<Box<dyn Requests>> {
-        let pairs = PairBatches { run, numbers, records: Vec::new(), tokens: None, request: Vec::new() };
+    fn pair_batches(&self, run: RecordSettings, numbers: Rc<Cell<u32>>) -> Option<Box<dyn RequestGenerator>> {
+        let pairs = BeginCompleteBatches { run, numbers, records: Vec::new(), tokens: None, request: Vec::new() };
         self.has_key_batches.then(|| Box::new(pairs) as _)
     }
 
     /// The apps name a rate and no policy, so their checks can't be forced into the log.
-    fn limiter(&self) -> Option<Limiter> {
-        (!self.is_logged).then_some(Limiter::Onceward)
+    fn limiter(&self) -> Option<AppMiddleware> {
+        (!self.is_logged).then_some(AppMiddleware::Onceward)
     }
 }
 

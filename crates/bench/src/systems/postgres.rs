@@ -10,15 +10,15 @@ use rustix::process::Signal;
 
 use super::{
     postgres_protocol::{execute, protocol, query},
-    process::{Home, Process, find},
-    running::{AMPLE, BATCH, Limit, Running, SCARCE, USUAL},
+    process::{Process, WorkDir, find_program},
+    running_system::{BATCH, Limit, RunningSystem, SMALL_LIMIT, TYPICAL_LIMIT, UNREACHABLE_LIMIT},
 };
 use crate::{
     connection::{Connection, Protocol},
-    generator::Requests,
-    idempotency::{Pattern, Record, Run, take},
-    keys::KEY_SLOT,
-    usage::Meter,
+    generator::RequestGenerator,
+    idempotency::{KeyPattern, Record, RecordSettings, next_number},
+    keys::KEY_PLACEHOLDER,
+    usage::ResourceMeter,
 };
 
 /// The schema. The low fill factor leaves free space on each page, so that an update needn't touch the index.
@@ -68,7 +68,7 @@ fn token_bucket(limit: &Limit) -> String {
 pub struct Postgres {
     address: String,
     processes: Vec<Process>,
-    _home: Home,
+    _home: WorkDir,
 }
 
 pub fn program(name: &str) -> Option<PathBuf> {
@@ -76,15 +76,15 @@ pub fn program(name: &str) -> Option<PathBuf> {
     let mut versions: Vec<PathBuf> = versions.map(|version| version.path()).collect();
     versions.sort_by_key(|path| path.file_name().and_then(|name| name.to_str()?.parse::<u32>().ok()));
     let newest_first: Vec<PathBuf> = versions.iter().rev().map(|path| path.join("bin")).collect();
-    find(name, &newest_first)
+    find_program(name, &newest_first)
 }
 
-pub fn missing() -> Option<&'static str> {
+pub fn install_hint_if_missing() -> Option<&'static str> {
     let all = ["initdb", "postgres", "pg_basebackup"].into_iter().all(|name| program(name).is_some());
     (!all).then_some("sudo apt-get install postgresql (its service is not needed)")
 }
 
-pub async fn alone() -> anyhow::Result<Postgres> {
+pub async fn standalone() -> anyhow::Result<Postgres> {
     start(0).await
 }
 
@@ -94,7 +94,7 @@ pub async fn replicated() -> anyhow::Result<Postgres> {
 
 async fn start(standbys: usize) -> anyhow::Result<Postgres> {
     let find = |name| program(name).with_context(|| format!("there is no {name}"));
-    let home = Home::of_user("postgres")?;
+    let home = WorkDir::for_user("postgres")?;
     let port = free_port().to_string();
     let address = format!("127.0.0.1:{port}");
     let mut init = home.command(&find("initdb")?);
@@ -127,7 +127,7 @@ async fn start(standbys: usize) -> anyhow::Result<Postgres> {
 
 /// Builds the server command. Its settings allow enough connections, cache a million rows, avoid checkpoints during a
 /// measurement, and use the faster compression.
-fn server(home: &Home, program: &std::path::Path, data: &str, port: &str) -> Command {
+fn server(home: &WorkDir, program: &std::path::Path, data: &str, port: &str) -> Command {
     let mut server = home.command(program);
     server.args(["-D", data, "-p", port, "-h", "127.0.0.1", "-k", ""]);
     for setting in [
@@ -142,53 +142,60 @@ fn server(home: &Home, program: &std::path::Path, data: &str, port: &str) -> Com
     server
 }
 
-impl Running for Postgres {
+impl RunningSystem for Postgres {
     fn addresses(&self) -> Vec<String> {
         vec![self.address.clone()]
     }
 
-    fn meter(&self) -> Meter {
-        Meter::of(self.processes.iter().map(Process::pid))
+    fn meter(&self) -> ResourceMeter {
+        ResourceMeter::of(self.processes.iter().map(Process::pid))
     }
 
     fn protocol(&self) -> Protocol {
-        let [usual, ample, scarce] = [&USUAL, &AMPLE, &SCARCE].map(token_bucket);
-        protocol(&[(USUAL.name, &usual), (AMPLE.name, &ample), (SCARCE.name, &scarce)])
+        let [usual, ample, scarce] = [&TYPICAL_LIMIT, &UNREACHABLE_LIMIT, &SMALL_LIMIT].map(token_bucket);
+        protocol(&[(TYPICAL_LIMIT.name, &usual), (UNREACHABLE_LIMIT.name, &ample), (SMALL_LIMIT.name, &scarce)])
     }
 
     fn check(&self, limit: &Limit) -> Vec<u8> {
-        execute(limit.name, &[KEY_SLOT])
+        execute(limit.name, &[KEY_PLACEHOLDER])
     }
 
-    fn idempotency(&self, pattern: Pattern, run: Run, numbers: Rc<Cell<u32>>) -> Option<Box<dyn Requests>> {
+    fn idempotency(
+        &self,
+        pattern: KeyPattern,
+        run: RecordSettings,
+        numbers: Rc<Cell<u32>>,
+    ) -> Option<Box<dyn RequestGenerator>> {
         match pattern {
-            Pattern::New => Some(Box::new(Pairs { run, numbers, number: 0, begun: false, request: Vec::new() })),
-            Pattern::Expiring { .. } | Pattern::Completed { .. } | Pattern::Shared => None,
+            KeyPattern::New => {
+                Some(Box::new(BeginCompleteStatements { run, numbers, number: 0, begun: false, request: Vec::new() }))
+            }
+            KeyPattern::Expiring { .. } | KeyPattern::Completed { .. } | KeyPattern::Shared => None,
         }
     }
 
-    fn pair_batches(&self, run: Run, numbers: Rc<Cell<u32>>) -> Option<Box<dyn Requests>> {
-        Some(Box::new(PairBatches { run, numbers, records: Vec::new(), begun: false, request: Vec::new() }))
+    fn pair_batches(&self, run: RecordSettings, numbers: Rc<Cell<u32>>) -> Option<Box<dyn RequestGenerator>> {
+        Some(Box::new(BeginCompleteBatches { run, numbers, records: Vec::new(), begun: false, request: Vec::new() }))
     }
 }
 
 /// A request generator that begins a key, completes it, and moves on to the next key.
-struct Pairs {
-    run: Run,
+struct BeginCompleteStatements {
+    run: RecordSettings,
     numbers: Rc<Cell<u32>>,
     number: u32,
     begun: bool,
     request: Vec<u8>,
 }
 
-impl Requests for Pairs {
+impl RequestGenerator for BeginCompleteStatements {
     fn protocol(&self) -> Protocol {
         protocol(&[("begin", BEGIN), ("complete", COMPLETE)])
     }
 
     fn next(&mut self) -> &[u8] {
         if !self.begun {
-            self.number = take(&self.numbers);
+            self.number = next_number(&self.numbers);
         }
         let record = Record::new(self.run, self.number);
         let (account, key) = (&record.account, &record.key);
@@ -206,15 +213,15 @@ impl Requests for Pairs {
     }
 }
 
-struct PairBatches {
-    run: Run,
+struct BeginCompleteBatches {
+    run: RecordSettings,
     numbers: Rc<Cell<u32>>,
     records: Vec<Record>,
     begun: bool,
     request: Vec<u8>,
 }
 
-impl Requests for PairBatches {
+impl RequestGenerator for BeginCompleteBatches {
     fn protocol(&self) -> Protocol {
         // The query plan is made while the table is empty, and must still use the index when the table has grown.
         let mut protocol = protocol(&[("begin", BEGIN_MANY), ("complete", COMPLETE_MANY)]);
@@ -226,7 +233,7 @@ impl Requests for PairBatches {
 
     fn next(&mut self) -> &[u8] {
         if !self.begun {
-            self.records = (0..BATCH).map(|_| Record::new(self.run, take(&self.numbers))).collect();
+            self.records = (0..BATCH).map(|_| Record::new(self.run, next_number(&self.numbers))).collect();
         }
         let lines = |value: fn(&Record) -> String| Vec::from_iter(self.records.iter().map(value)).join("\n");
         let (accounts, keys) = (lines(|it| it.account.clone()), lines(|it| it.key.clone()));

@@ -24,7 +24,7 @@ const STOP_MAX: Duration = Duration::from_secs(10);
 const LOG_LINES_SHOWN: usize = 10;
 
 /// Looks for a program in the directories `more`, then on the `PATH`, then in cargo's `bin` directory.
-pub fn find(program: &str, more: &[PathBuf]) -> Option<PathBuf> {
+pub fn find_program(program: &str, more: &[PathBuf]) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let cargo = std::env::var_os("CARGO_HOME").map(PathBuf::from);
     let cargo = cargo.or_else(|| Some(PathBuf::from(std::env::var_os("HOME")?).join(".cargo")));
@@ -45,21 +45,21 @@ fn version_in(text: &str) -> Option<&str> {
 }
 
 /// The temporary directory in which a system under test keeps its files and runs its processes.
-pub struct Home {
+pub struct WorkDir {
     dir: TempDir,
     /// The uid and gid to run the processes as, if they differ from ours.
     owner: Option<(u32, u32)>,
 }
 
-impl Home {
-    pub fn new() -> anyhow::Result<Home> {
+impl WorkDir {
+    pub fn new() -> anyhow::Result<WorkDir> {
         let dir = tempfile::Builder::new().prefix("onceward-bench-").tempdir()?;
-        Ok(Home { dir, owner: None })
+        Ok(WorkDir { dir, owner: None })
     }
 
     /// Creates a directory for programs that refuse to run as root. If we are root, they run as `user`.
-    pub fn of_user(user: &str) -> anyhow::Result<Home> {
-        let mut home = Home::new()?;
+    pub fn for_user(user: &str) -> anyhow::Result<WorkDir> {
+        let mut home = WorkDir::new()?;
         if getuid().is_root() {
             let owner = user_and_group(&fs::read_to_string("/etc/passwd")?, user);
             let owner = owner.with_context(|| format!("there is no user {user:?} to run as instead of root"))?;
@@ -201,7 +201,7 @@ mod tests {
 
     #[test]
     fn a_dropped_process_is_gone_and_its_files_too() {
-        let home = Home::new().unwrap();
+        let home = WorkDir::new().unwrap();
         let dir = home.path("");
         let process = home.start("sleep", home.command(Path::new("sleep")).arg("600"), Signal::TERM).unwrap();
         let proc = PathBuf::from(format!("/proc/{}", process.pid()));

@@ -7,15 +7,15 @@ use onceward_tests::ports::free_port;
 use rustix::process::Signal;
 
 use super::{
-    apps::Limiter,
-    process::{Home, Process, find},
+    apps::AppMiddleware,
+    process::{Process, WorkDir, find_program},
     resp::{PIPELINED, RESP, command},
-    running::{BATCH, Limit, Running},
+    running_system::{BATCH, Limit, RunningSystem},
 };
 use crate::{
     connection::{Connection, Protocol},
-    keys::KEY_SLOT,
-    usage::Meter,
+    keys::KEY_PLACEHOLDER,
+    usage::ResourceMeter,
 };
 
 /// The Lua script for one check. A bucket is stored as the time in µs at which it will be full again, so a check is one
@@ -58,14 +58,14 @@ pub struct Redis {
     token_bucket: String,
     all_or_nothing: String,
     processes: Vec<Process>,
-    _home: Home,
+    _home: WorkDir,
 }
 
 pub fn program() -> Option<PathBuf> {
-    find("redis-server", &[])
+    find_program("redis-server", &[])
 }
 
-pub fn missing() -> Option<&'static str> {
+pub fn install_hint_if_missing() -> Option<&'static str> {
     program().is_none().then_some("sudo apt-get install redis-server (its service is not needed)")
 }
 
@@ -79,7 +79,7 @@ pub async fn replicated() -> anyhow::Result<Redis> {
 
 async fn start(options: &[&str], replicas: usize) -> anyhow::Result<Redis> {
     let program = program().context("there is no redis-server")?;
-    let home = Home::new()?;
+    let home = WorkDir::new()?;
     let primary_port = free_port().to_string();
     let address = format!("127.0.0.1:{primary_port}");
     let mut processes = Vec::new();
@@ -100,26 +100,26 @@ async fn start(options: &[&str], replicas: usize) -> anyhow::Result<Redis> {
     let in_time = connection.call(&command(&["WAIT", &replicas.to_string(), REPLICATED_MAX_MS])).await?;
     let replicating = String::from_utf8_lossy(connection.response());
     ensure!(in_time == 200 && replicating == format!(":{replicas}\r\n"), "replicas did not follow: {replicating}");
-    let token_bucket = load(&mut connection, TOKEN_BUCKET).await?;
-    let all_or_nothing = load(&mut connection, ALL_OR_NOTHING).await?;
+    let token_bucket = load_script(&mut connection, TOKEN_BUCKET).await?;
+    let all_or_nothing = load_script(&mut connection, ALL_OR_NOTHING).await?;
     Ok(Redis { address, token_bucket, all_or_nothing, processes, _home: home })
 }
 
 /// Loads a script, and returns the hash by which it is called.
-async fn load(connection: &mut Connection, script: &str) -> anyhow::Result<String> {
+async fn load_script(connection: &mut Connection, script: &str) -> anyhow::Result<String> {
     let loaded = connection.call(&command(&["SCRIPT", "LOAD", script])).await?;
     let response = String::from_utf8_lossy(connection.response());
     ensure!(loaded == 200, "the script was refused: {response}");
     Ok(response.lines().nth(1).context("an answer without the name of the script")?.to_owned())
 }
 
-impl Running for Redis {
+impl RunningSystem for Redis {
     fn addresses(&self) -> Vec<String> {
         vec![self.address.clone()]
     }
 
-    fn meter(&self) -> Meter {
-        Meter::of(self.processes.iter().map(Process::pid))
+    fn meter(&self) -> ResourceMeter {
+        ResourceMeter::of(self.processes.iter().map(Process::pid))
     }
 
     fn protocol(&self) -> Protocol {
@@ -128,11 +128,11 @@ impl Running for Redis {
 
     fn check(&self, limit: &Limit) -> Vec<u8> {
         let (interval_us, burst) = (limit.interval_us().to_string(), limit.burst.to_string());
-        command(&["EVALSHA", &self.token_bucket, "1", KEY_SLOT, &interval_us, &burst])
+        command(&["EVALSHA", &self.token_bucket, "1", KEY_PLACEHOLDER, &interval_us, &burst])
     }
 
     fn check_both(&self, limits: [&Limit; 2]) -> Option<Vec<u8>> {
-        let keys = limits.map(|limit| format!("{}:{KEY_SLOT}", limit.name));
+        let keys = limits.map(|limit| format!("{}:{KEY_PLACEHOLDER}", limit.name));
         let numbers = limits.map(|limit| [limit.interval_us().to_string(), limit.burst.to_string()]);
         let mut words = vec!["EVALSHA", &self.all_or_nothing, "2"];
         words.extend(keys.iter().chain(numbers.as_flattened()).map(String::as_str));
@@ -143,7 +143,7 @@ impl Running for Redis {
         Some((PIPELINED, self.check(limit).repeat(BATCH)))
     }
 
-    fn limiter(&self) -> Option<Limiter> {
-        Some(Limiter::Redis)
+    fn limiter(&self) -> Option<AppMiddleware> {
+        Some(AppMiddleware::Redis)
     }
 }

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use super::running::BATCH;
+use super::running_system::BATCH;
 use crate::connection::Protocol;
 
 pub const RESP: Protocol = Protocol::new(Vec::new(), status_and_length);

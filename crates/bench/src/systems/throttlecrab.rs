@@ -8,23 +8,23 @@ use onceward_tests::ports::free_port;
 use rustix::process::Signal;
 
 use super::{
-    process::{Home, Process, find},
+    process::{Process, WorkDir, find_program},
     resp::{RESP, command},
-    running::{Limit, Running},
+    running_system::{Limit, RunningSystem},
 };
-use crate::{connection::Protocol, keys::KEY_SLOT, usage::Meter};
+use crate::{connection::Protocol, keys::KEY_PLACEHOLDER, usage::ResourceMeter};
 
 pub struct Throttlecrab {
     address: String,
     process: Process,
-    _home: Home,
+    _home: WorkDir,
 }
 
 pub fn program() -> Option<PathBuf> {
-    find("throttlecrab-server", &[])
+    find_program("throttlecrab-server", &[])
 }
 
-pub fn missing() -> Option<&'static str> {
+pub fn install_hint_if_missing() -> Option<&'static str> {
     program()
         .is_none()
         .then_some("sudo apt-get install protobuf-compiler && cargo install --locked throttlecrab-server")
@@ -32,7 +32,7 @@ pub fn missing() -> Option<&'static str> {
 
 pub async fn start() -> anyhow::Result<Throttlecrab> {
     let program = program().context("there is no throttlecrab-server")?;
-    let home = Home::new()?;
+    let home = WorkDir::new()?;
     let port = free_port().to_string();
     let mut server = home.command(&program);
     server.args(["--redis", "--redis-host", "127.0.0.1", "--redis-port", &port, "--log-level", "error"]);
@@ -43,13 +43,13 @@ pub async fn start() -> anyhow::Result<Throttlecrab> {
     Ok(Throttlecrab { address, process, _home: home })
 }
 
-impl Running for Throttlecrab {
+impl RunningSystem for Throttlecrab {
     fn addresses(&self) -> Vec<String> {
         vec![self.address.clone()]
     }
 
-    fn meter(&self) -> Meter {
-        Meter::of([self.process.pid()])
+    fn meter(&self) -> ResourceMeter {
+        ResourceMeter::of([self.process.pid()])
     }
 
     fn protocol(&self) -> Protocol {
@@ -58,6 +58,6 @@ impl Running for Throttlecrab {
 
     fn check(&self, limit: &Limit) -> Vec<u8> {
         let [burst, tokens, period_s] = [limit.burst, limit.tokens, limit.period_s].map(|number| number.to_string());
-        command(&["THROTTLE", KEY_SLOT, &burst, &tokens, &period_s])
+        command(&["THROTTLE", KEY_PLACEHOLDER, &burst, &tokens, &period_s])
     }
 }

@@ -5,13 +5,13 @@ use crate::{
     plan::Rate,
     rounds::{
         ratio::Ratio,
-        results::{Results, Sample, markdown, median, thousands},
+        results::{BenchmarkResults, Sample, format_thousands, markdown_table, median},
     },
     systems::System,
     workloads::Workload,
 };
 
-pub struct Aim {
+pub struct PerformanceGoal {
     pub workload: Workload,
     /// If set, the goal is for the p99 latency at this request rate. Otherwise it is for throughput.
     pub rate: Option<Rate>,
@@ -20,13 +20,13 @@ pub struct Aim {
     ratios: &'static [(usize, f64)],
 }
 
-pub static AIMS: [Aim; 6] = [
-    Aim { workload: Workload::Fastapi, rate: None, rival: System::Redis, ratios: &[(64, 2.5), (1, 1.5)] },
-    Aim { workload: Workload::Express, rate: None, rival: System::Redis, ratios: &[(64, 1.1), (1, 0.85)] },
-    Aim { workload: Workload::Flask, rate: None, rival: System::Redis, ratios: &[(64, 1.0), (1, 1.0)] },
-    Aim { workload: Workload::Batches, rate: None, rival: System::Redis, ratios: &[(64, 1.0)] },
-    Aim { workload: Workload::Pairs, rate: None, rival: System::PostgresReplicated, ratios: &[(64, 1.3)] },
-    Aim {
+pub static GOALS: [PerformanceGoal; 6] = [
+    PerformanceGoal { workload: Workload::Fastapi, rate: None, rival: System::Redis, ratios: &[(64, 2.5), (1, 1.5)] },
+    PerformanceGoal { workload: Workload::Express, rate: None, rival: System::Redis, ratios: &[(64, 1.1), (1, 0.85)] },
+    PerformanceGoal { workload: Workload::Flask, rate: None, rival: System::Redis, ratios: &[(64, 1.0), (1, 1.0)] },
+    PerformanceGoal { workload: Workload::Batches, rate: None, rival: System::Redis, ratios: &[(64, 1.0)] },
+    PerformanceGoal { workload: Workload::Pairs, rate: None, rival: System::PostgresReplicated, ratios: &[(64, 1.3)] },
+    PerformanceGoal {
         workload: Workload::ManyKeys,
         rate: Some(Rate::HalfOfMaximum),
         rival: System::RedisReplicated,
@@ -34,7 +34,7 @@ pub static AIMS: [Aim; 6] = [
     },
 ];
 
-impl Aim {
+impl PerformanceGoal {
     pub fn connections(&self) -> Vec<usize> {
         self.ratios.iter().map(|(connections, _)| *connections).collect()
     }
@@ -44,7 +44,7 @@ impl Aim {
         [System::Onceward, self.rival].into_iter().chain(self.workload.framework().map(|_| System::Nothing)).collect()
     }
 
-    fn row(&self, connections: usize, results: &Results) -> (String, Vec<Option<String>>) {
+    fn row(&self, connections: usize, results: &BenchmarkResults) -> (String, Vec<Option<String>>) {
         let samples = |system| match self.rate {
             Some(rate) => Some(&results.latency.get(&rate)?.get(&system)?[..]),
             None => results.samples(self.workload, connections, system),
@@ -53,7 +53,7 @@ impl Aim {
             |system, figure: fn(&Sample) -> f64| Some(median(samples(system)?, figure)).filter(|value| !value.is_nan());
         let figure: fn(&Sample) -> f64 = if self.rate.is_some() { |it| it.p99_ms } else { |it| it.per_s };
         let written = |system| {
-            let per_s = thousands(of(system, |sample| sample.per_s)?);
+            let per_s = format_thousands(of(system, |sample| sample.per_s)?);
             Some(match of(system, figure)? {
                 _ if self.rate.is_none() => format!("{per_s}/s"),
                 ms if ms.is_finite() => format!("{ms:.1} ms at {per_s}/s"),
@@ -61,7 +61,7 @@ impl Aim {
             })
         };
         let over = |system| {
-            let ratio = Ratio::of_figure(samples(System::Onceward)?, samples(system)?, figure);
+            let ratio = Ratio::from_figure(samples(System::Onceward)?, samples(system)?, figure);
             ratio.median.is_normal().then(|| ratio.to_string())
         };
         let app_cpu = [System::Onceward, self.rival, System::Nothing]
@@ -91,14 +91,14 @@ impl Aim {
 }
 
 /// Returns a Markdown table with a row for each goal and connection count.
-pub fn table(rows: &[(&Aim, usize)], results: &Results) -> Option<String> {
+pub fn table(rows: &[(&PerformanceGoal, usize)], results: &BenchmarkResults) -> Option<String> {
     let mut columns = vec!["connections", "Onceward", "compared with", "its figure", "ratio", "aim", "no limit"];
     columns.push("µs of the app's CPU a request: Onceward / library / no limit");
     if results.systems().contains(&System::OncewardOther) {
         columns.extend(["the other build", "ratio to it"]);
     }
     let rows = rows.iter().map(|(aim, connections)| aim.row(*connections, results));
-    markdown("workload", columns.into_iter().map(str::to_owned), rows)
+    markdown_table("workload", columns.into_iter().map(str::to_owned), rows)
 }
 
 #[cfg(test)]
@@ -107,7 +107,7 @@ mod tests {
 
     #[test]
     fn the_table_has_ratios_of_medians_and_a_dash_for_what_is_missing() {
-        let mut results = Results::default();
+        let mut results = BenchmarkResults::default();
         let app = |per_s, app_cpu_us| Sample { app_cpu_us, ..Sample::too_slow(per_s) };
         let fastapi = results.throughput.entry((Workload::Fastapi, 64)).or_default();
         fastapi.insert(System::Onceward, vec![app(5_000.0, 190.0), app(1.0, 900.0), app(6_000.0, 170.0)]);
@@ -117,7 +117,7 @@ mod tests {
         let half = results.latency.entry(Rate::HalfOfMaximum).or_default();
         half.insert(System::Onceward, vec![Sample { p99_ms: 6.0, ..Sample::too_slow(13_000.0) }]);
         half.insert(System::RedisReplicated, vec![Sample { p99_ms: 12.0, ..Sample::too_slow(20_000.0) }]);
-        let table = table(&[(&AIMS[0], 64), (&AIMS[4], 8), (&AIMS[5], 256)], &results).unwrap();
+        let table = table(&[(&GOALS[0], 64), (&GOALS[4], 8), (&GOALS[5], 256)], &results).unwrap();
         assert_eq!(
             table.lines().skip(2).collect::<Vec<_>>(),
             [

@@ -4,18 +4,18 @@ use std::time::Duration;
 
 use crate::{
     connection::{Protocol, check_request},
-    generator::{Load, Measured, Requests},
-    keys::{Draw, KEY_BYTES, KEY_SLOT, write_key},
-    systems::{onceward::check_body, running::Limit},
-    usage::{Meter, Spent},
+    generator::{Load, LoadStats, RequestGenerator},
+    keys::{KEY_BYTES, KEY_PLACEHOLDER, Xorshift, write_key},
+    systems::{onceward::check_body, running_system::Limit},
+    usage::{ResourceMeter, ResourceUsage},
 };
 
 pub const WARM_UP: Duration = Duration::from_secs(1);
 /// How long to wait for the elections, snapshots and compactions of earlier work to finish.
-pub const SETTLE: Duration = Duration::from_secs(5);
+pub const SETTLE_TIME: Duration = Duration::from_secs(5);
 
 /// A request generator that writes random keys into a prebuilt request.
-pub struct Drawn<F> {
+pub struct RandomKeyRequests<F> {
     protocol: Protocol,
     request: Vec<u8>,
     slots: Vec<usize>,
@@ -23,16 +23,16 @@ pub struct Drawn<F> {
     draw: F,
 }
 
-impl<F: FnMut(&mut [u32]) + 'static> Drawn<F> {
+impl<F: FnMut(&mut [u32]) + 'static> RandomKeyRequests<F> {
     /// Creates a generator that writes a key wherever `request` has a [`KEY_PLACEHOLDER`].
-    pub fn new(protocol: Protocol, request: Vec<u8>, draw: F) -> Drawn<F> {
-        let slots = request.windows(KEY_BYTES).enumerate().filter(|(_, bytes)| *bytes == KEY_SLOT.as_bytes());
+    pub fn new(protocol: Protocol, request: Vec<u8>, draw: F) -> RandomKeyRequests<F> {
+        let slots = request.windows(KEY_BYTES).enumerate().filter(|(_, bytes)| *bytes == KEY_PLACEHOLDER.as_bytes());
         let slots: Vec<usize> = slots.map(|(at, _)| at).collect();
-        Drawn { protocol, request, keys: vec![0; slots.len()], slots, draw }
+        RandomKeyRequests { protocol, request, keys: vec![0; slots.len()], slots, draw }
     }
 }
 
-impl<F: FnMut(&mut [u32]) + 'static> Requests for Drawn<F> {
+impl<F: FnMut(&mut [u32]) + 'static> RequestGenerator for RandomKeyRequests<F> {
     fn protocol(&self) -> Protocol {
         self.protocol.clone()
     }
@@ -47,20 +47,21 @@ impl<F: FnMut(&mut [u32]) + 'static> Requests for Drawn<F> {
 }
 
 /// Returns a generator for each connection of a scenario's background load: checks of uniformly random keys.
-pub fn even_checks(limit: &Limit, keys: u32, connections: usize) -> Vec<impl Requests + use<>> {
-    let request = check_request(&check_body([(limit, KEY_SLOT)]));
-    let connection =
-        |mut draw: Draw| Drawn::new(Protocol::HTTP, request.clone(), move |slots| slots[0] = draw.below(keys));
-    (1..=connections as u64).map(Draw::new).map(connection).collect()
+pub fn uniform_checks(limit: &Limit, keys: u32, connections: usize) -> Vec<impl RequestGenerator + use<>> {
+    let request = check_request(&check_body([(limit, KEY_PLACEHOLDER)]));
+    let connection = |mut draw: Xorshift| {
+        RandomKeyRequests::new(Protocol::HTTP, request.clone(), move |slots| slots[0] = draw.below(keys))
+    };
+    (1..=connections as u64).map(Xorshift::new).map(connection).collect()
 }
 
 /// Warms up, measures the load while `meanwhile` runs, and stops it.
 pub async fn measure(
     load: Load,
-    meter: &Meter,
+    meter: &ResourceMeter,
     warm_up: Duration,
     meanwhile: impl Future<Output = ()>,
-) -> (Measured, Spent) {
+) -> (LoadStats, ResourceUsage) {
     load.connected().await;
     load.during(wait(warm_up)).await;
     let before = load.during(meter.read()).await;

@@ -4,13 +4,13 @@ use std::{cell::Cell, rc::Rc};
 
 use onceward_core::placement::Placement;
 
-use super::{apps::Limiter, onceward::Target};
+use super::{apps::AppMiddleware, onceward::TargetCluster};
 use crate::{
     connection::Protocol,
-    generator::Requests,
-    idempotency::{Pattern, Run},
+    generator::RequestGenerator,
+    idempotency::{KeyPattern, RecordSettings},
     keys::{KEY_BYTES, write_key},
-    usage::Meter,
+    usage::ResourceMeter,
 };
 
 /// How many checks a batch or a pipeline has.
@@ -27,15 +27,15 @@ pub struct Limit {
 }
 
 /// A typical limit of 100 requests a minute.
-pub const USUAL: Limit = Limit { name: "bench-usual", burst: 100, tokens: 100, period_s: 60 };
+pub const TYPICAL_LIMIT: Limit = Limit { name: "bench-usual", burst: 100, tokens: 100, period_s: 60 };
 /// The second limit in a check of two limits. The first is [`TYPICAL_LIMIT`].
-pub const SECOND: Limit = Limit { name: "bench-second", ..USUAL };
+pub const SECOND_LIMIT: Limit = Limit { name: "bench-second", ..TYPICAL_LIMIT };
 /// A limit that no key reaches, however fast the machine is.
-pub const AMPLE: Limit = Limit { name: "bench-ample", burst: 1_000_000, tokens: 100_000, period_s: 1 };
+pub const UNREACHABLE_LIMIT: Limit = Limit { name: "bench-ample", burst: 1_000_000, tokens: 100_000, period_s: 1 };
 /// A small limit that refills so slowly that a key stays denied once it has used it up.
-pub const SCARCE: Limit = Limit { name: "bench-scarce", burst: 10, tokens: 10, period_s: 365 * 24 * 3600 };
+pub const SMALL_LIMIT: Limit = Limit { name: "bench-scarce", burst: 10, tokens: 10, period_s: 365 * 24 * 3600 };
 /// A limit whose buckets never run out, and never become full again during a scenario.
-pub const ENDLESS: Limit = Limit { name: "bench", burst: 1_000_000_000_000, tokens: 1, ..SCARCE };
+pub const NEVER_FULL_LIMIT: Limit = Limit { name: "bench", burst: 1_000_000_000_000, tokens: 1, ..SMALL_LIMIT };
 
 impl Limit {
     /// Returns the time that it takes to refill one token.
@@ -46,15 +46,15 @@ impl Limit {
 
 /// Maps keys to shards, so that a workload can choose its keys by shard.
 #[derive(Clone, Copy)]
-pub struct Shards {
+pub struct ShardMap {
     pub placement: Placement,
     /// The number of data shards.
     pub count: u16,
 }
 
-impl Shards {
+impl ShardMap {
     /// Returns the index of a bucket's shard among the data shards, from 0.
-    pub fn of(self, limit: &Limit, number: u32) -> usize {
+    pub fn shard_of_key(self, limit: &Limit, number: u32) -> usize {
         let mut key = [0; KEY_BYTES];
         write_key(number, &mut key);
         let key = str::from_utf8(&key).expect("a letter and digits");
@@ -62,17 +62,17 @@ impl Shards {
     }
 
     /// Returns the index of the data shard that has an account's idempotency keys, from 0.
-    pub fn of_account(self, account: &str) -> usize {
+    pub fn shard_of_account(self, account: &str) -> usize {
         usize::from(Placement::Key.shard("", account, self.count).0) - 1
     }
 }
 
 /// A running system under test, which is stopped when dropped.
-pub trait Running {
+pub trait RunningSystem {
     /// Returns the addresses over which connections are spread.
     fn addresses(&self) -> Vec<String>;
 
-    fn meter(&self) -> Meter;
+    fn meter(&self) -> ResourceMeter;
 
     fn protocol(&self) -> Protocol;
 
@@ -93,28 +93,33 @@ pub trait Running {
     }
 
     /// Returns the mapping of keys to shards. A system without shards gets the same keys as a default Onceward cluster.
-    fn shards(&self) -> Shards {
-        Shards { placement: Placement::Key, count: 8 }
+    fn shards(&self) -> ShardMap {
+        ShardMap { placement: Placement::Key, count: 8 }
     }
 
     /// Returns the cluster if the system is Onceward.
-    fn onceward(&mut self) -> Option<&mut Target> {
+    fn onceward(&mut self) -> Option<&mut TargetCluster> {
         None
     }
 
     /// Returns a generator that begins and completes idempotency keys. New keys get their numbers from the counter.
     /// Returns `None` if the system doesn't support the pattern.
-    fn idempotency(&self, _pattern: Pattern, _run: Run, _numbers: Rc<Cell<u32>>) -> Option<Box<dyn Requests>> {
+    fn idempotency(
+        &self,
+        _pattern: KeyPattern,
+        _run: RecordSettings,
+        _numbers: Rc<Cell<u32>>,
+    ) -> Option<Box<dyn RequestGenerator>> {
         None
     }
 
     /// Returns a generator that begins [`BATCH`] new keys in one request, and completes them in the next.
-    fn pair_batches(&self, _run: Run, _numbers: Rc<Cell<u32>>) -> Option<Box<dyn Requests>> {
+    fn pair_batches(&self, _run: RecordSettings, _numbers: Rc<Cell<u32>>) -> Option<Box<dyn RequestGenerator>> {
         None
     }
 
     /// Returns the middleware with which a sample app uses this system, if there is one.
-    fn limiter(&self) -> Option<Limiter> {
+    fn limiter(&self) -> Option<AppMiddleware> {
         None
     }
 }
