@@ -7,10 +7,10 @@ use serde::Deserialize;
 
 use crate::{
     client::{ApiRequest, ApiResponse},
-    failure::Failure,
-    output::{Reading, table},
-    paging::{Page, Paging, more},
-    target::Target,
+    error::CliError,
+    output::{ReadOptions, table},
+    paging::{ListPage, PagingArgs, with_next_page_hint},
+    target::ClusterOptions,
 };
 
 #[derive(Subcommand)]
@@ -18,11 +18,11 @@ pub enum ApplicationCommand {
     /// Lists the applications with their accounts.
     List {
         #[command(flatten)]
-        paging: Paging,
+        paging: PagingArgs,
         #[command(flatten)]
-        reading: Reading,
+        reading: ReadOptions,
         #[command(flatten)]
-        target: Target,
+        target: ClusterOptions,
     },
 }
 
@@ -35,17 +35,20 @@ struct Application {
     created_at: String,
 }
 
-pub async fn run(command: ApplicationCommand) -> Result<ExitCode, Failure> {
+pub async fn run(command: ApplicationCommand) -> Result<ExitCode, CliError> {
     let ApplicationCommand::List { paging, reading, target } = command;
-    reading.show(&target.client()?, paging.of(ApiRequest::get(&["api", "v1", "app"])), listed).await
+    reading.show(&target.client()?, paging.apply_to(ApiRequest::get(&["api", "v1", "app"])), render_list).await
 }
 
-fn listed(response: &ApiResponse) -> Result<(String, ExitCode), Failure> {
+fn render_list(response: &ApiResponse) -> Result<(String, ExitCode), CliError> {
     if !response.is_success() {
         return Err(response.failure());
     }
-    let Page::<Application> { data, iterator, done } = response.parse()?;
+    let ListPage::<Application> { data, iterator, done } = response.parse()?;
     let rows =
         data.into_iter().map(|app| [app.uid.unwrap_or_else(|| app.id.clone()), app.name, app.id, app.created_at]);
-    Ok((more(table(["ACCOUNT", "NAME", "ID", "CREATED"], rows), iterator.filter(|_| !done)), ExitCode::SUCCESS))
+    Ok((
+        with_next_page_hint(table(["ACCOUNT", "NAME", "ID", "CREATED"], rows), iterator.filter(|_| !done)),
+        ExitCode::SUCCESS,
+    ))
 }

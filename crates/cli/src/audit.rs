@@ -7,10 +7,10 @@ use serde::Deserialize;
 
 use crate::{
     client::{ApiRequest, ApiResponse},
-    escape::clean,
-    failure::Failure,
+    error::CliError,
+    escape::escape_multiline,
     output::print,
-    target::Target,
+    target::ClusterOptions,
 };
 
 const FOLLOW_POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -28,15 +28,15 @@ pub struct AuditArgs {
     #[arg(long)]
     follow: bool,
     #[command(flatten)]
-    target: Target,
+    target: ClusterOptions,
 }
 
 #[derive(Deserialize)]
-struct Event {
+struct AuditEvent {
     number: u64,
 }
 
-pub async fn run(AuditArgs { mut after, section, follow, target }: AuditArgs) -> Result<ExitCode, Failure> {
+pub async fn run(AuditArgs { mut after, section, follow, target }: AuditArgs) -> Result<ExitCode, CliError> {
     let client = target.client()?;
     let mut is_following = false;
     loop {
@@ -44,12 +44,13 @@ pub async fn run(AuditArgs { mut after, section, follow, target }: AuditArgs) ->
         let request = section.iter().fold(request, |request, section| request.query("section", section));
         let page = match client.send(&request).await {
             Err(_) | Ok(ApiResponse { status: 500.., .. }) if is_following => String::new(),
-            response => response?.succeeded()?.text,
+            response => response?.error_for_status()?.text,
         };
         is_following = follow;
         match page.lines().last() {
             Some(last) => {
-                after = ApiResponse { status: 200, etag: None, text: clean(last) }.parse::<Event>()?.number;
+                after =
+                    ApiResponse { status: 200, etag: None, text: escape_multiline(last) }.parse::<AuditEvent>()?.number;
                 print(&page)?;
             }
             None if follow => tokio::time::sleep(FOLLOW_POLL_INTERVAL).await,

@@ -31,14 +31,14 @@ use tower::{
     util::BoxCloneSyncService,
 };
 
-use crate::failure::Failure;
+use crate::error::CliError;
 
 /// The connect timeout. Nodes are on a nearby network, so one that takes longer is down or behind a firewall.
-const CONNECT_MAX: Duration = Duration::from_secs(2);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The response timeout, which is twice the deadline that nodes set for their own work.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long an idempotent request is retried. It is enough for several elections.
-const INSIST_MAX: Duration = Duration::from_secs(30);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_BACKOFF: Duration = Duration::from_millis(250);
 
 type Connector = BoxCloneSyncService<Uri, MaybeHttpsStream<TokioIo<TcpStream>>, BoxError>;
@@ -59,7 +59,7 @@ pub struct ApiRequest {
     /// `If-Match` or `If-None-Match`, with its value.
     condition: Option<(HeaderName, String)>,
     /// How long the node may wait before it responds, which is added to the usual timeout.
-    waits: Duration,
+    extra_timeout: Duration,
 }
 
 pub struct ApiResponse {
@@ -69,14 +69,14 @@ pub struct ApiResponse {
 }
 
 /// A response whose body has not been read yet.
-pub struct Download {
+pub struct StreamingResponse {
     response: Response<Incoming>,
     /// The longest wait for the next chunk of the body.
-    silence_max: Duration,
+    read_timeout: Duration,
 }
 
 /// The reason why a request got no response.
-enum Unanswered {
+enum SendError {
     /// The request was not sent, so it is safe to try another node.
     NotSent(String),
     /// The request may have been processed.
@@ -86,9 +86,16 @@ enum Unanswered {
 impl ApiRequest {
     /// Creates a request. `path` has the segments of the path, which this function percent-encodes.
     pub fn new(method: Method, path: &[&str], body: Option<Value>) -> ApiRequest {
-        let target = path.iter().map(|segment| format!("/{}", encoded(segment))).collect();
+        let target = path.iter().map(|segment| format!("/{}", percent_encoded(segment))).collect();
         let body = body.map(|body| body.to_string().into());
-        ApiRequest { method, target, body, media_type: "application/json", condition: None, waits: Duration::ZERO }
+        ApiRequest {
+            method,
+            target,
+            body,
+            media_type: "application/json",
+            condition: None,
+            extra_timeout: Duration::ZERO,
+        }
     }
 
     pub fn get(path: &[&str]) -> ApiRequest {
@@ -105,8 +112,8 @@ impl ApiRequest {
 
     /// Serializes `body` directly, so that raw JSON in it stays as the user wrote it. A `Value` would sort the fields,
     /// and drop a duplicate one.
-    pub fn with_body(self, body: &impl Serialize) -> Result<ApiRequest, Failure> {
-        let body = serde_json::to_vec(body).map_err(|error| Failure::new(error.to_string()))?;
+    pub fn with_body(self, body: &impl Serialize) -> Result<ApiRequest, CliError> {
+        let body = serde_json::to_vec(body).map_err(|error| CliError::new(error.to_string()))?;
         Ok(ApiRequest { body: Some(body.into()), ..self })
     }
 
@@ -120,18 +127,18 @@ impl ApiRequest {
 
     pub fn query(mut self, name: &str, value: impl Display) -> ApiRequest {
         let separator = if self.target.contains('?') { '&' } else { '?' };
-        self.target.push_str(&format!("{separator}{name}={}", encoded(&value.to_string())));
+        self.target.push_str(&format!("{separator}{name}={}", percent_encoded(&value.to_string())));
         self
     }
 
-    pub fn waits(self, waits: Duration) -> ApiRequest {
-        ApiRequest { waits, ..self }
+    pub fn extra_timeout(self, extra_timeout: Duration) -> ApiRequest {
+        ApiRequest { extra_timeout, ..self }
     }
 }
 
 /// Percent-encodes everything except letters, digits and hyphens. That includes dots, so that the key `..` isn't taken
 /// for the parent directory. Hyphens stay, because route names contain them.
-fn encoded(text: &str) -> String {
+fn percent_encoded(text: &str) -> String {
     const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-');
     utf8_percent_encode(text, ENCODED).to_string()
 }
@@ -142,21 +149,21 @@ impl ApiResponse {
     }
 
     /// Returns the response if its status is 2xx, and otherwise an error.
-    pub fn succeeded(self) -> Result<ApiResponse, Failure> {
+    pub fn error_for_status(self) -> Result<ApiResponse, CliError> {
         if self.is_success() { Ok(self) } else { Err(self.failure()) }
     }
 
-    pub fn failure(&self) -> Failure {
-        Failure::from_response(self.status, &self.text)
+    pub fn failure(&self) -> CliError {
+        CliError::from_response(self.status, &self.text)
     }
 
-    pub fn parse<T: DeserializeOwned>(&self) -> Result<T, Failure> {
+    pub fn parse<T: DeserializeOwned>(&self) -> Result<T, CliError> {
         let parsed = serde_json::from_str(&self.text);
-        parsed.map_err(|error| Failure::new(format!("cannot read the answer ({error}): {}", self.text)))
+        parsed.map_err(|error| CliError::new(format!("cannot read the answer ({error}): {}", self.text)))
     }
 }
 
-impl Download {
+impl StreamingResponse {
     pub fn is_success(&self) -> bool {
         self.response.status().is_success()
     }
@@ -166,16 +173,16 @@ impl Download {
     }
 
     /// Returns the next chunk of the body, or `None` at its end.
-    pub async fn part(&mut self) -> Result<Option<Bytes>, String> {
-        let silence_max = self.silence_max;
-        let frame = timeout(silence_max, self.response.body_mut().frame()).await;
-        let frame = frame.map_err(|_| format!("the node was silent for {silence_max:?}"))?;
+    pub async fn next_chunk(&mut self) -> Result<Option<Bytes>, String> {
+        let read_timeout = self.read_timeout;
+        let frame = timeout(read_timeout, self.response.body_mut().frame()).await;
+        let frame = frame.map_err(|_| format!("the node was silent for {read_timeout:?}"))?;
         Ok(frame.transpose().map_err(|error| error.to_string())?.and_then(|frame| frame.into_data().ok()))
     }
 
     pub async fn read_to_end(mut self) -> Result<ApiResponse, String> {
         let mut body = Vec::new();
-        while let Some(part) = self.part().await? {
+        while let Some(part) = self.next_chunk().await? {
             body.extend_from_slice(&part);
         }
         let (status, etag) = (self.response.status().as_u16(), self.header("etag").map(str::to_owned));
@@ -184,7 +191,7 @@ impl Download {
 }
 
 impl Client {
-    pub fn new(nodes: Vec<Uri>, token: Option<String>, ca: Option<PathBuf>) -> Result<Client, Failure> {
+    pub fn new(nodes: Vec<Uri>, token: Option<String>, ca: Option<PathBuf>) -> Result<Client, CliError> {
         let needs_usual = ca.is_none() && nodes.iter().any(|node| node.scheme_str() == Some("https"));
         if needs_usual {
             onceward_tls::warnings()
@@ -192,26 +199,26 @@ impl Client {
                 .for_each(|warning| crate::output::print_notice(&format!("warning: {warning}")));
         }
         let trust = if needs_usual { Trust::Usual } else { Trust::OnlyGiven };
-        let tls = trust.client_with_file("--ca", ca.as_deref()).map_err(Failure::new)?;
+        let tls = trust.client_with_file("--ca", ca.as_deref()).map_err(CliError::new)?;
         let connector = HttpsConnectorBuilder::new().with_tls_config(tls).https_or_http().enable_http1().build();
         // Use a new connection for each request. If a pooled one broke, we couldn't tell whether the request was sent.
         let http = legacy::Client::builder(TokioExecutor::new())
             .pool_max_idle_per_host(0)
-            .build(Connector::new(Timeout::new(connector, CONNECT_MAX)));
+            .build(Connector::new(Timeout::new(connector, CONNECT_TIMEOUT)));
         Ok(Client { nodes, token, http })
     }
 
     /// Sends the request to the first node that responds. A request that may have been processed is tried on another
     /// node only if it is a GET.
-    pub async fn send(&self, api_request: &ApiRequest) -> Result<ApiResponse, Failure> {
+    pub async fn send(&self, api_request: &ApiRequest) -> Result<ApiResponse, CliError> {
         let mut reasons = Vec::new();
         for node in &self.nodes {
             let reason = match self.send_to_node(node, api_request).await {
                 Ok(node_response) => return Ok(node_response),
-                Err(Unanswered::NotSent(reason)) => reason,
-                Err(Unanswered::Lost(reason)) if api_request.method == Method::GET => reason,
-                Err(Unanswered::Lost(reason)) => {
-                    let failure = Failure::new(format!("{}: {reason}", base_url(node)));
+                Err(SendError::NotSent(reason)) => reason,
+                Err(SendError::Lost(reason)) if api_request.method == Method::GET => reason,
+                Err(SendError::Lost(reason)) => {
+                    let failure = CliError::new(format!("{}: {reason}", base_url(node)));
                     return Err(failure.with_advice("The node may have done it or not. Look before you repeat it."));
                 }
             };
@@ -222,11 +229,11 @@ impl Client {
 
     /// Sends an idempotent request. While the cluster is unavailable, it retries on one node after the other, for up to
     /// [`RETRY_TIMEOUT`].
-    pub async fn insist(&self, api_request: &ApiRequest) -> Result<ApiResponse, Failure> {
-        let (end, mut skipped) = (Instant::now() + INSIST_MAX, 0);
+    pub async fn send_with_retries(&self, api_request: &ApiRequest) -> Result<ApiResponse, CliError> {
+        let (end, mut skipped) = (Instant::now() + RETRY_TIMEOUT, 0);
         loop {
             let node_response =
-                async { self.download(api_request, skipped).await?.read_to_end().await.map_err(Failure::new) }.await;
+                async { self.download(api_request, skipped).await?.read_to_end().await.map_err(CliError::new) }.await;
             if node_response.as_ref().is_ok_and(|node_response| node_response.status < 500) || Instant::now() > end {
                 return node_response;
             }
@@ -237,13 +244,13 @@ impl Client {
 
     /// Sends an idempotent request whose response is streamed, because it may be long. The first `skipped` nodes are
     /// tried last.
-    pub async fn download(&self, api_request: &ApiRequest, skipped: usize) -> Result<Download, Failure> {
+    pub async fn download(&self, api_request: &ApiRequest, skipped: usize) -> Result<StreamingResponse, CliError> {
         let mut reasons = Vec::new();
         for at in 0..self.nodes.len() {
             let node = &self.nodes[(skipped + at) % self.nodes.len()];
             match self.download_from(node, api_request).await {
                 Ok(download) => return Ok(download),
-                Err(Unanswered::NotSent(reason) | Unanswered::Lost(reason)) => {
+                Err(SendError::NotSent(reason) | SendError::Lost(reason)) => {
                     reasons.push(format!("{} ({reason})", base_url(node)));
                 }
             }
@@ -251,21 +258,21 @@ impl Client {
         Err(no_response_error(&reasons))
     }
 
-    async fn download_from(&self, node: &Uri, api_request: &ApiRequest) -> Result<Download, Unanswered> {
-        let silence_max = RESPONSE_TIMEOUT + api_request.waits;
-        match timeout(silence_max, self.http.request(self.request(node, api_request)?)).await {
-            Ok(Ok(response)) => Ok(Download { response, silence_max }),
-            Ok(Err(error)) if error.is_connect() => Err(Unanswered::NotSent(root_cause(&error))),
-            Ok(Err(error)) => Err(Unanswered::Lost(root_cause(&error))),
-            Err(_) => Err(Unanswered::Lost(format!("no answer after {silence_max:?}"))),
+    async fn download_from(&self, node: &Uri, api_request: &ApiRequest) -> Result<StreamingResponse, SendError> {
+        let read_timeout = RESPONSE_TIMEOUT + api_request.extra_timeout;
+        match timeout(read_timeout, self.http.request(self.request(node, api_request)?)).await {
+            Ok(Ok(response)) => Ok(StreamingResponse { response, read_timeout }),
+            Ok(Err(error)) if error.is_connect() => Err(SendError::NotSent(root_cause(&error))),
+            Ok(Err(error)) => Err(SendError::Lost(root_cause(&error))),
+            Err(_) => Err(SendError::Lost(format!("no answer after {read_timeout:?}"))),
         }
     }
 
-    async fn send_to_node(&self, node: &Uri, api_request: &ApiRequest) -> Result<ApiResponse, Unanswered> {
-        self.download_from(node, api_request).await?.read_to_end().await.map_err(Unanswered::Lost)
+    async fn send_to_node(&self, node: &Uri, api_request: &ApiRequest) -> Result<ApiResponse, SendError> {
+        self.download_from(node, api_request).await?.read_to_end().await.map_err(SendError::Lost)
     }
 
-    fn request(&self, node: &Uri, api_request: &ApiRequest) -> Result<Request<Full<Bytes>>, Unanswered> {
+    fn request(&self, node: &Uri, api_request: &ApiRequest) -> Result<Request<Full<Bytes>>, SendError> {
         let mut request =
             Request::builder().method(&api_request.method).uri(format!("{}{}", base_url(node), api_request.target));
         if let Some(token) = &self.token {
@@ -281,11 +288,11 @@ impl Client {
             }
             None => Bytes::new(),
         };
-        request.body(Full::new(body)).map_err(|error| Unanswered::NotSent(error.to_string()))
+        request.body(Full::new(body)).map_err(|error| SendError::NotSent(error.to_string()))
     }
 }
 
-fn no_response_error(reasons: &[String]) -> Failure {
+fn no_response_error(reasons: &[String]) -> CliError {
     let says = |words: &[&str]| reasons.iter().any(|reason| words.iter().any(|word| reason.contains(word)));
     let advice = if says(&["peer certificate"]) {
         "Name the node as its certificate does, and give its CA with --ca or SSL_CERT_FILE."
@@ -294,7 +301,7 @@ fn no_response_error(reasons: &[String]) -> Failure {
     } else {
         "Start a cluster with `onceward dev`, or name a node with --url or ONCEWARD_URL."
     };
-    Failure::new(format!("no node answers: {}", reasons.join(", "))).with_advice(advice)
+    CliError::new(format!("no node answers: {}", reasons.join(", "))).with_advice(advice)
 }
 
 /// Formats a node's URL without a trailing slash.
@@ -305,7 +312,7 @@ fn base_url(node: &Uri) -> String {
 /// Describes the innermost cause of an error. hyper's outer errors say only which step failed.
 fn root_cause(error: &(dyn Error + 'static)) -> String {
     match successors(Some(error), |error| (*error).source()).last().unwrap_or(error) {
-        cause if cause.is::<Elapsed>() => format!("no connection after {CONNECT_MAX:?}"),
+        cause if cause.is::<Elapsed>() => format!("no connection after {CONNECT_TIMEOUT:?}"),
         cause => cause.to_string(),
     }
 }

@@ -9,18 +9,18 @@ use serde_json::{Value, json};
 
 use crate::{
     client::{ApiRequest, Client},
-    endpoint_options::{Fields, OptionFlags, raw},
-    escape::argument,
-    failure::Failure,
-    message::no_account,
-    output::{Reading, pairs, print, print_notice, table, warnings},
-    paging::{Page, fetch_all_pages},
+    endpoint_options::{EndpointOptionFlags, RawFields, raw_json},
+    error::CliError,
+    escape::shell_argument,
+    message::no_application_advice,
+    output::{ReadOptions, pairs, print, print_notice, table, warnings},
+    paging::{ListPage, fetch_all_pages},
     resend,
-    target::Target,
+    target::ClusterOptions,
 };
 
 /// The option names that `--remove` accepts, each with its field in the API.
-const OPTIONS: [(&str, &str); 6] = [
+const REMOVABLE_OPTIONS: [(&str, &str); 6] = [
     ("filter", "filter"),
     ("template", "template"),
     ("preset", "preset"),
@@ -40,45 +40,45 @@ pub enum EndpointCommand {
         #[arg(long = "type", value_name = "EVENT_TYPE")]
         types: Vec<String>,
         #[command(flatten)]
-        options: Box<OptionFlags>,
+        options: Box<EndpointOptionFlags>,
         #[command(flatten)]
-        target: Target,
+        target: ClusterOptions,
     },
     /// Changes an endpoint's filter, body, OAuth client, second signature or throttle. What you don't name stays.
     Set {
         #[command(flatten)]
-        one: OneEndpoint,
+        one: EndpointSelector,
         #[command(flatten)]
-        options: Box<OptionFlags>,
+        options: Box<EndpointOptionFlags>,
         /// Removes this option. Can be repeated.
-        #[arg(long, value_name = "OPTION", value_parser = OPTIONS.map(|(name, _)| name))]
+        #[arg(long, value_name = "OPTION", value_parser = REMOVABLE_OPTIONS.map(|(name, _)| name))]
         remove: Vec<String>,
     },
     /// Lists the endpoints of an account.
     List {
         account: String,
         #[command(flatten)]
-        reading: Reading,
+        reading: ReadOptions,
         #[command(flatten)]
-        target: Target,
+        target: ClusterOptions,
     },
     /// Re-enables a disabled endpoint.
-    Enable(OneEndpoint),
+    Enable(EndpointSelector),
     /// Stops the deliveries to an endpoint.
-    Disable(OneEndpoint),
+    Disable(EndpointSelector),
     /// Immediately retries the messages that are in backoff. This uses up none of their attempts.
-    Wake(OneEndpoint),
+    Wake(EndpointSelector),
     /// Deletes an endpoint and its pending deliveries.
-    Delete(OneEndpoint),
+    Delete(EndpointSelector),
 }
 
 #[derive(Args)]
-pub struct OneEndpoint {
+pub struct EndpointSelector {
     account: String,
     /// The id of the endpoint.
     endpoint: String,
     #[command(flatten)]
-    target: Target,
+    target: ClusterOptions,
 }
 
 #[derive(Deserialize)]
@@ -99,24 +99,27 @@ struct Secret {
     key: String,
 }
 
-pub async fn run(command: EndpointCommand) -> Result<ExitCode, Failure> {
+pub async fn run(command: EndpointCommand) -> Result<ExitCode, CliError> {
     match command {
         EndpointCommand::Add { account, url, types, options, target } => {
             let mut fields = options.fields(None)?;
-            fields.extend([("url", raw(url)), ("eventTypes", raw(Some(types).filter(|types| !types.is_empty())))]);
+            fields.extend([
+                ("url", raw_json(url)),
+                ("eventTypes", raw_json(Some(types).filter(|types| !types.is_empty()))),
+            ]);
             add(&account, &fields, target).await
         }
         EndpointCommand::Set { one, options, remove } => set(one, &options, &remove).await,
         EndpointCommand::List { account, reading, target } => {
             let client = target.client()?;
-            reading.repeat(async |json| Ok((list(&client, &account, json).await?, ExitCode::SUCCESS))).await
+            reading.print_or_watch(async |json| Ok((list(&client, &account, json).await?, ExitCode::SUCCESS))).await
         }
         EndpointCommand::Enable(one) => {
-            let OneEndpoint { account, endpoint, .. } = &one;
+            let EndpointSelector { account, endpoint, .. } = &one;
             let resend = format!(
                 "onceward message resend-failed {} --since 1d --endpoint {}",
-                argument(account),
-                argument(endpoint)
+                shell_argument(account),
+                shell_argument(endpoint)
             );
             let done = format!("enabled the endpoint {endpoint}\nTo send what it has missed: {resend}");
             set_disabled(one, false, &done).await
@@ -126,33 +129,33 @@ pub async fn run(command: EndpointCommand) -> Result<ExitCode, Failure> {
             set_disabled(one, true, &done).await
         }
         EndpointCommand::Wake(one) => resend::wake(&one.target.client()?, &one.account, &one.endpoint).await,
-        EndpointCommand::Delete(OneEndpoint { account, endpoint, target }) => {
+        EndpointCommand::Delete(EndpointSelector { account, endpoint, target }) => {
             let api_request = ApiRequest::delete(&["api", "v1", "app", &account, "endpoint", &endpoint]);
-            target.client()?.send(&api_request).await?.succeeded()?;
+            target.client()?.send(&api_request).await?.error_for_status()?;
             print(&format!("deleted the endpoint {endpoint}"))?;
             Ok(ExitCode::SUCCESS)
         }
     }
 }
 
-async fn set_disabled(one: OneEndpoint, disabled: bool, done: &str) -> Result<ExitCode, Failure> {
+async fn set_disabled(one: EndpointSelector, disabled: bool, done: &str) -> Result<ExitCode, CliError> {
     let path = ["api", "v1", "app", &one.account, "endpoint", &one.endpoint];
     let api_request = ApiRequest::new(Method::PATCH, &path, Some(json!({ "disabled": disabled })));
-    one.target.client()?.send(&api_request).await?.succeeded()?;
+    one.target.client()?.send(&api_request).await?.error_for_status()?;
     print(done).map(|()| ExitCode::SUCCESS)
 }
 
-async fn set(one: OneEndpoint, options: &OptionFlags, remove: &[String]) -> Result<ExitCode, Failure> {
+async fn set(one: EndpointSelector, options: &EndpointOptionFlags, remove: &[String]) -> Result<ExitCode, CliError> {
     let (client, path) = (one.target.client()?, ["api", "v1", "app", &one.account, "endpoint", &one.endpoint]);
-    let stored: Endpoint = client.send(&ApiRequest::get(&path)).await?.succeeded()?.parse()?;
+    let stored: Endpoint = client.send(&ApiRequest::get(&path)).await?.error_for_status()?.parse()?;
     let mut fields = options.fields(stored.oauth)?;
-    for (name, field) in OPTIONS.into_iter().filter(|(name, _)| remove.iter().any(|it| it == name)) {
-        if fields.insert(field, raw(())).is_some() {
-            return Err(Failure::new(format!("give the {name} or remove it, but not both")));
+    for (name, field) in REMOVABLE_OPTIONS.into_iter().filter(|(name, _)| remove.iter().any(|it| it == name)) {
+        if fields.insert(field, raw_json(())).is_some() {
+            return Err(CliError::new(format!("give the {name} or remove it, but not both")));
         }
     }
     if fields.is_empty() {
-        return Err(Failure::new(
+        return Err(CliError::new(
             "name what to change: --filter, --template, --preset, --oauth-…, --second-signature, --throttle-rate or --remove",
         ));
     }
@@ -160,32 +163,32 @@ async fn set(one: OneEndpoint, options: &OptionFlags, remove: &[String]) -> Resu
     print(&format!("changed the endpoint {}", one.endpoint)).map(|()| ExitCode::SUCCESS)
 }
 
-async fn add(account: &str, fields: &Fields, target: Target) -> Result<ExitCode, Failure> {
+async fn add(account: &str, fields: &RawFields, target: ClusterOptions) -> Result<ExitCode, CliError> {
     let client = target.client()?;
     let application = ApiRequest::post(&["api", "v1", "app"], json!({ "name": account, "uid": account }));
-    client.send(&application.query("get_if_exists", true)).await?.succeeded()?;
+    client.send(&application.query("get_if_exists", true)).await?.error_for_status()?;
     let endpoints = ["api", "v1", "app", account, "endpoint"];
     let Endpoint { id, url, .. } = write(&client, ApiRequest::new(Method::POST, &endpoints, None), fields).await?;
     let secret = ApiRequest::get(&["api", "v1", "app", account, "endpoint", &id, "secret"]);
-    let Secret { key } = client.send(&secret).await?.succeeded()?.parse()?;
+    let Secret { key } = client.send(&secret).await?.error_for_status()?.parse()?;
     print(&pairs([("endpoint", Some(id)), ("url", Some(url)), ("secret", Some(key))]))?;
     Ok(ExitCode::SUCCESS)
 }
 
 /// Sends the request with these fields as its body, and prints the node's warnings about them.
-async fn write(client: &Client, request: ApiRequest, fields: &Fields) -> Result<Endpoint, Failure> {
-    let written: Endpoint = client.send(&request.with_body(fields)?).await?.succeeded()?.parse()?;
+async fn write(client: &Client, request: ApiRequest, fields: &RawFields) -> Result<Endpoint, CliError> {
+    let written: Endpoint = client.send(&request.with_body(fields)?).await?.error_for_status()?.parse()?;
     warnings(&written.warnings).lines().for_each(print_notice);
     Ok(written)
 }
 
-async fn list(client: &Client, account: &str, as_json: bool) -> Result<String, Failure> {
+async fn list(client: &Client, account: &str, as_json: bool) -> Result<String, CliError> {
     let all = fetch_all_pages(client, &["api", "v1", "app", account, "endpoint"]).await;
-    let all = all.map_err(|failure| failure.advise("not_found", no_account(account)))?;
+    let all = all.map_err(|failure| failure.with_advice_for_code("not_found", no_application_advice(account)))?;
     if as_json {
         return Ok(all.text);
     }
-    let rows = all.parse::<Page<Endpoint>>()?.data.into_iter().map(|endpoint| {
+    let rows = all.parse::<ListPage<Endpoint>>()?.data.into_iter().map(|endpoint| {
         let types = endpoint.event_types.map_or("all".to_owned(), |types| types.join(", "));
         let types = if endpoint.filter.is_some() { types + " (filtered)" } else { types };
         let state = if endpoint.disabled { "disabled" } else { "enabled" };

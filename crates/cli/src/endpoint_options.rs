@@ -10,7 +10,7 @@ use serde_json::{
     value::{RawValue, to_raw_value},
 };
 
-use crate::{failure::Failure, input::document};
+use crate::{error::CliError, input::read_document};
 
 /// The environment variable with the OAuth client secret. Secrets aren't flags, because other users can see a command
 /// line.
@@ -18,10 +18,10 @@ const OAUTH_SECRET: &str = "ONCEWARD_OAUTH_SECRET";
 const SIGNATURE_SECRET: &str = "ONCEWARD_SIGNATURE_SECRET";
 
 /// The fields of a JSON request body. The values stay raw text, so that numbers keep their exact digits.
-pub type Fields = BTreeMap<&'static str, Box<RawValue>>;
+pub type RawFields = BTreeMap<&'static str, Box<RawValue>>;
 
 #[derive(Args)]
-pub struct OptionFlags {
+pub struct EndpointOptionFlags {
     /// Sends only messages whose payloads match, like '{"severity": {"$gte": 3}}'. Give JSON, or @FILE.
     #[arg(long, value_name = "JSON")]
     filter: Option<String>,
@@ -58,21 +58,21 @@ pub struct OptionFlags {
     throttle_rate: Option<u16>,
 }
 
-impl OptionFlags {
+impl EndpointOptionFlags {
     /// Returns the request fields for the flags that were given. OAuth settings without a flag keep their values from
     /// `stored_oauth`.
-    pub fn fields(&self, stored_oauth: Option<Value>) -> Result<Fields, Failure> {
-        let mut fields = Fields::new();
+    pub fn fields(&self, stored_oauth: Option<Value>) -> Result<RawFields, CliError> {
+        let mut fields = RawFields::new();
         for (name, given) in [("filter", &self.filter), ("template", &self.template)] {
             if let Some(given) = given {
                 fields.insert(name, json_or_file(given).map_err(|failure| failure.at(format_args!("--{name}")))?);
             }
         }
-        fields.extend(self.preset.as_ref().map(|preset| ("preset", raw(preset))));
-        fields.extend(self.throttle_rate.map(|rate| ("throttleRate", raw(rate))));
+        fields.extend(self.preset.as_ref().map(|preset| ("preset", raw_json(preset))));
+        fields.extend(self.throttle_rate.map(|rate| ("throttleRate", raw_json(rate))));
         if let Some(given) = &self.second_signature {
             let signature = second_signature(given).map_err(|failure| failure.at("--second-signature"))?;
-            fields.insert("secondSignature", raw(signature));
+            fields.insert("secondSignature", raw_json(signature));
         }
         let scopes = Vec::from_iter(self.oauth_scopes.iter().flat_map(|scopes| scopes.split_whitespace()));
         let text = |flag: &Option<String>| flag.as_ref().map(|text| json!(Some(text).filter(|it| !it.is_empty())));
@@ -90,30 +90,30 @@ impl OptionFlags {
             for (name, value) in given.into_iter().filter_map(|(name, value)| Some((name, value?))) {
                 oauth[name] = value;
             }
-            fields.insert("oauth", raw(oauth));
+            fields.insert("oauth", raw_json(oauth));
         }
         Ok(fields)
     }
 }
 
-fn second_signature(given: &str) -> Result<Fields, Failure> {
+fn second_signature(given: &str) -> Result<RawFields, CliError> {
     let secret = std::env::var(SIGNATURE_SECRET).ok().filter(|secret| !secret.is_empty());
-    let secret = secret.ok_or_else(|| Failure::new(format!("set {SIGNATURE_SECRET} to the receiver's secret")))?;
+    let secret = secret.ok_or_else(|| CliError::new(format!("set {SIGNATURE_SECRET} to the receiver's secret")))?;
     let signed_by = if given.trim_start().starts_with(['{', '@']) {
         ("scheme", json_or_file(given)?)
     } else {
-        ("provider", raw(given))
+        ("provider", raw_json(given))
     };
-    Ok([signed_by, ("secret", raw(secret))].into())
+    Ok([signed_by, ("secret", raw_json(secret))].into())
 }
 
-pub fn raw(value: impl Serialize) -> Box<RawValue> {
+pub fn raw_json(value: impl Serialize) -> Box<RawValue> {
     to_raw_value(&value).expect("it is JSON")
 }
 
-fn json_or_file(given: &str) -> Result<Box<RawValue>, Failure> {
+fn json_or_file(given: &str) -> Result<Box<RawValue>, CliError> {
     match given.strip_prefix('@') {
-        Some(path) => document(Path::new(path), |_| ()),
-        None => serde_json::from_str(given).map_err(|error| Failure::new(format!("must be JSON or @FILE: {error}"))),
+        Some(path) => read_document(Path::new(path), |_| ()),
+        None => serde_json::from_str(given).map_err(|error| CliError::new(format!("must be JSON or @FILE: {error}"))),
     }
 }

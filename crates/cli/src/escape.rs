@@ -4,14 +4,14 @@ use std::borrow::Cow;
 
 /// Returns whether a character controls the terminal, starts a new line, or changes the direction of the following
 /// text.
-fn is_command(character: char) -> bool {
+fn is_terminal_control(character: char) -> bool {
     character.is_control() || matches!(character, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
 fn escaped(text: &str, kept: &[char], escape: impl Fn(char) -> String) -> String {
     let mut escaped = String::with_capacity(text.len());
     for character in text.chars() {
-        match is_command(character) && !kept.contains(&character) {
+        match is_terminal_control(character) && !kept.contains(&character) {
             true => escaped.push_str(&escape(character)),
             false => escaped.push(character),
         }
@@ -20,7 +20,7 @@ fn escaped(text: &str, kept: &[char], escape: impl Fn(char) -> String) -> String
 }
 
 /// Escapes control characters, except for newlines and tabs.
-pub fn clean(text: &str) -> String {
+pub fn escape_multiline(text: &str) -> String {
     escaped(text, &['\n', '\t'], |character| character.escape_default().to_string())
 }
 
@@ -36,7 +36,7 @@ pub fn json(json: &str) -> String {
 }
 
 /// Quotes an argument of a command that the user may copy into a shell.
-pub fn argument(text: &str) -> Cow<'_, str> {
+pub fn shell_argument(text: &str) -> Cow<'_, str> {
     let is_plain = |character: char| character.is_alphanumeric() || "-_.:/@".contains(character);
     match !text.is_empty() && text.chars().all(is_plain) {
         true => text.into(),

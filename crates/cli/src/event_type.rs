@@ -9,20 +9,20 @@ use serde_json::{json, value::RawValue};
 
 use crate::{
     client::{ApiRequest, ApiResponse},
-    endpoint_options::{Fields, raw},
+    endpoint_options::{RawFields, raw_json},
+    error::CliError,
     escape,
-    failure::Failure,
-    input::{self, Lines},
-    output::{Format, Reading, counted, joined, print, print_notice, shortened, table, warnings},
-    paging::{Page, more},
-    target::Target,
+    input::{self, LineReader},
+    output::{OutputFormat, ReadOptions, joined, pluralize, print, print_notice, single_line_excerpt, table, warnings},
+    paging::{ListPage, with_next_page_hint},
+    target::ClusterOptions,
 };
 
 /// How much of a description a table shows.
 const DESCRIPTION_CHARS_MAX: usize = 80;
 /// The extra timeout for an import. A node may have to parse a large document and write thousands of event types before
 /// it responds.
-const IMPORT_MAX: Duration = Duration::from_secs(300);
+const IMPORT_TIMEOUT: Duration = Duration::from_secs(300);
 
 #[derive(Subcommand)]
 pub enum EventTypeCommand {
@@ -38,9 +38,9 @@ pub enum EventTypeCommand {
         #[arg(long, value_name = "ITERATOR")]
         after: Option<String>,
         #[command(flatten)]
-        reading: Reading,
+        reading: ReadOptions,
         #[command(flatten)]
-        target: Target,
+        target: ClusterOptions,
     },
     /// Creates an event type, or restores an archived one. That keeps what you don't name.
     Create(CreateArgs),
@@ -50,7 +50,7 @@ pub enum EventTypeCommand {
     Archive {
         name: String,
         #[command(flatten)]
-        target: Target,
+        target: ClusterOptions,
     },
 }
 
@@ -73,9 +73,9 @@ pub struct CreateArgs {
     #[arg(long, value_name = "FLAG")]
     feature_flag: Option<String>,
     #[command(flatten)]
-    format: Format,
+    format: OutputFormat,
     #[command(flatten)]
-    target: Target,
+    target: ClusterOptions,
 }
 
 #[derive(Args)]
@@ -89,9 +89,9 @@ pub struct ImportArgs {
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
-    format: Format,
+    format: OutputFormat,
     #[command(flatten)]
-    target: Target,
+    target: ClusterOptions,
 }
 
 #[derive(Deserialize)]
@@ -108,12 +108,12 @@ struct EventType {
 }
 
 #[derive(Deserialize)]
-struct Imported {
-    data: Changes,
+struct ImportResponse {
+    data: ImportChanges,
 }
 
 #[derive(Deserialize)]
-struct Changes {
+struct ImportChanges {
     modified: Vec<String>,
     /// The event types that would be written. It is set only for a dry run.
     to_modify: Option<Vec<EventType>>,
@@ -121,53 +121,55 @@ struct Changes {
     warnings: Vec<String>,
 }
 
-pub async fn run(command: EventTypeCommand) -> Result<ExitCode, Failure> {
+pub async fn run(command: EventTypeCommand) -> Result<ExitCode, CliError> {
     match command {
         EventTypeCommand::List { archived, limit, after, reading, target } => {
             let request = ApiRequest::get(&["api", "v1", "event-type"]).query("include_archived", archived);
             let request = after.iter().fold(request, |request, after| request.query("iterator", after));
-            reading.show(&target.client()?, request.query("limit", limit), listed).await
+            reading.show(&target.client()?, request.query("limit", limit), render_list).await
         }
         EventTypeCommand::Create(args) => create(args).await,
         EventTypeCommand::Import(args) => import(args).await,
         EventTypeCommand::Archive { name, target } => {
             let response = target.client()?.send(&ApiRequest::delete(&["api", "v1", "event-type", &name])).await?;
             let advice = "`onceward event-type list` shows all event types.";
-            response.succeeded().map_err(|failure| failure.advise("not_found", advice))?;
+            response.error_for_status().map_err(|failure| failure.with_advice_for_code("not_found", advice))?;
             print(&format!("archived the event type {name}"))?;
             Ok(ExitCode::SUCCESS)
         }
     }
 }
 
-async fn create(args: CreateArgs) -> Result<ExitCode, Failure> {
+async fn create(args: CreateArgs) -> Result<ExitCode, CliError> {
     let CreateArgs { name, description, schema, validate, group, feature_flag, format, target } = args;
-    let schema = schema.map(|file| input::document(&file, |_| ())).transpose()?;
+    let schema = schema.map(|file| input::read_document(&file, |_| ())).transpose()?;
     let (client, path) = (target.client()?, ["api", "v1", "event-type", &name]);
     // An invalid name (422) is rejected by the request below. An empty name makes this call return the list, which
     // fails to parse.
     let archived = match client.send(&ApiRequest::get(&path)).await? {
         ApiResponse { status: 404 | 422, .. } => None,
-        stored => stored.succeeded()?.parse::<EventType>().ok().filter(|stored| stored.archived),
+        stored => stored.error_for_status()?.parse::<EventType>().ok().filter(|stored| stored.archived),
     };
     let (request, done, mut fields) = match archived {
-        Some(_) => (ApiRequest::new(Method::PATCH, &path, None), "restored", Fields::from([("archived", raw(false))])),
+        Some(_) => {
+            (ApiRequest::new(Method::PATCH, &path, None), "restored", RawFields::from([("archived", raw_json(false))]))
+        }
         None => {
-            let required = Fields::from([("name", raw(&name)), ("description", raw(""))]);
+            let required = RawFields::from([("name", raw_json(&name)), ("description", raw_json(""))]);
             (ApiRequest::new(Method::POST, &path[..3], None), "created", required)
         }
     };
     let texts = [("description", description), ("groupName", group), ("featureFlag", feature_flag)];
-    fields.extend(texts.into_iter().filter_map(|(field, text)| Some((field, raw(text?)))));
-    fields.extend(validate.then(|| ("validatePayloads", raw(true))));
+    fields.extend(texts.into_iter().filter_map(|(field, text)| Some((field, raw_json(text?)))));
+    fields.extend(validate.then(|| ("validatePayloads", raw_json(true))));
     let mut newest = None;
     if let Some(schema) = schema {
         let mut schemas = archived.and_then(|stored| stored.schemas).unwrap_or_default();
         schemas.insert("1".to_owned(), schema);
         newest = schemas.keys().filter_map(|version| version.parse::<u64>().ok()).max();
-        fields.insert("schemas", raw(schemas));
+        fields.insert("schemas", raw_json(schemas));
     }
-    let response = client.send(&request.with_body(&fields)?).await?.succeeded()?;
+    let response = client.send(&request.with_body(&fields)?).await?.error_for_status()?;
     if let Some(version @ 2..) = newest {
         let remedy = "change it with `onceward apply`";
         print_notice(&format!(
@@ -178,15 +180,17 @@ async fn create(args: CreateArgs) -> Result<ExitCode, Failure> {
     Ok(ExitCode::SUCCESS)
 }
 
-async fn import(ImportArgs { file, replace_all, dry_run, format, target }: ImportArgs) -> Result<ExitCode, Failure> {
-    let body = json!({ "specRaw": Lines::open(&file)?.read_to_end()?, "replaceAll": replace_all, "dryRun": dry_run });
-    let request = ApiRequest::post(&["api", "v1", "event-type", "import", "openapi"], body).waits(IMPORT_MAX);
-    let response = target.client()?.send(&request).await?.succeeded()?;
-    let Imported { data } = response.parse()?;
+async fn import(ImportArgs { file, replace_all, dry_run, format, target }: ImportArgs) -> Result<ExitCode, CliError> {
+    let body =
+        json!({ "specRaw": LineReader::open(&file)?.read_to_end()?, "replaceAll": replace_all, "dryRun": dry_run });
+    let request =
+        ApiRequest::post(&["api", "v1", "event-type", "import", "openapi"], body).extra_timeout(IMPORT_TIMEOUT);
+    let response = target.client()?.send(&request).await?.error_for_status()?;
+    let ImportResponse { data } = response.parse()?;
     let written = data.to_modify.map_or(data.modified, |types| types.into_iter().map(|found| found.name).collect());
     let line = |verb: &str, names: &[String]| {
         let list = joined(names, ", ").map(|list| format!(": {}", escape::line(&list))).unwrap_or_default();
-        format!("{verb} {}{list}\n", counted(names.len() as u64, "event type"))
+        format!("{verb} {}{list}\n", pluralize(names.len() as u64, "event type"))
     };
     let mut text = line(if dry_run { "would write" } else { "wrote" }, &written);
     if replace_all {
@@ -196,11 +200,11 @@ async fn import(ImportArgs { file, replace_all, dry_run, format, target }: Impor
     Ok(ExitCode::SUCCESS)
 }
 
-fn listed(response: &ApiResponse) -> Result<(String, ExitCode), Failure> {
+fn render_list(response: &ApiResponse) -> Result<(String, ExitCode), CliError> {
     if !response.is_success() {
         return Err(response.failure());
     }
-    let Page::<EventType> { data, iterator, done } = response.parse()?;
+    let ListPage::<EventType> { data, iterator, done } = response.parse()?;
     if data.is_empty() && done {
         let text = "there are no event types. Create one: onceward event-type create order.paid 'An order was paid.'";
         return Ok((text.to_owned(), ExitCode::SUCCESS));
@@ -211,9 +215,9 @@ fn listed(response: &ApiResponse) -> Result<(String, ExitCode), Failure> {
             (false, true) => "deprecated",
             (false, false) => "active",
         };
-        let description = shortened(&found.description, DESCRIPTION_CHARS_MAX);
+        let description = single_line_excerpt(&found.description, DESCRIPTION_CHARS_MAX);
         [found.name, found.group_name.unwrap_or_else(|| "–".to_owned()), state.to_owned(), description]
     });
     let list = table(["NAME", "GROUP", "STATE", "DESCRIPTION"], rows);
-    Ok((more(list, iterator.filter(|_| !done)), ExitCode::SUCCESS))
+    Ok((with_next_page_hint(list, iterator.filter(|_| !done)), ExitCode::SUCCESS))
 }

@@ -15,32 +15,32 @@ use serde_json::{Map, Value, json};
 use crate::{
     EXIT_NO,
     client::{ApiRequest, ApiResponse},
-    failure::Failure,
+    error::CliError,
     inbox, input,
-    output::{Format, Reading, joined, pairs, print, table, warnings},
-    target::Target,
+    output::{OutputFormat, ReadOptions, joined, pairs, print, table, warnings},
+    target::ClusterOptions,
 };
 
-const UNKNOWN: &str = "`onceward gate list` shows all gates.";
-const PENDING: &str = "some nodes can't be reached, and learn of it later";
+const NOT_FOUND_ADVICE: &str = "`onceward gate list` shows all gates.";
+const PENDING_NODES_NOTICE: &str = "some nodes can't be reached, and learn of it later";
 
 #[derive(Subcommand)]
 pub enum GateCommand {
     /// Lists all gates.
     List {
         #[command(flatten)]
-        reading: Reading,
+        reading: ReadOptions,
         #[command(flatten)]
-        target: Target,
+        target: ClusterOptions,
     },
     /// Shows a gate with its routes. With --json, it prints what `put` reads.
     #[command(alias = "show")]
     Get {
         name: String,
         #[command(flatten)]
-        reading: Reading,
+        reading: ReadOptions,
         #[command(flatten)]
-        target: Target,
+        target: ClusterOptions,
     },
     /// Creates or replaces a gate.
     Put {
@@ -50,15 +50,15 @@ pub enum GateCommand {
         #[arg(default_value = "-")]
         file: PathBuf,
         #[command(flatten)]
-        format: Format,
+        format: OutputFormat,
         #[command(flatten)]
-        target: Target,
+        target: ClusterOptions,
     },
     /// Deletes a gate, and reports how many received events are still pending.
     Delete {
         name: String,
         #[command(flatten)]
-        target: Target,
+        target: ClusterOptions,
     },
     /// Shows what would happen to a request. It charges no limit and calls only the gate's `identify` URL. The exit
     /// status is 1 if the gate would refuse the request.
@@ -71,9 +71,9 @@ pub enum GateCommand {
         #[arg(default_value = "-")]
         credential: String,
         #[command(flatten)]
-        format: Format,
+        format: OutputFormat,
         #[command(flatten)]
-        target: Target,
+        target: ClusterOptions,
     },
 }
 
@@ -94,13 +94,13 @@ pub struct ExplainArgs {
     #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1")]
     client: String,
     #[command(flatten)]
-    reading: Reading,
+    reading: ReadOptions,
     #[command(flatten)]
-    target: Target,
+    target: ClusterOptions,
 }
 
 #[derive(Deserialize)]
-struct Gates {
+struct GateList {
     gates: Vec<Gate>,
 }
 
@@ -134,23 +134,23 @@ struct Route {
     path: String,
     methods: Vec<String>,
     exempt: bool,
-    limits: Vec<Limit>,
-    idempotency: Option<Idempotency>,
-    receive: Option<Receive>,
+    limits: Vec<RouteLimit>,
+    idempotency: Option<IdempotencySettings>,
+    receive: Option<ReceiveSettings>,
 }
 
 #[derive(Deserialize)]
-struct Receive {
+struct ReceiveSettings {
     inbox: String,
 }
 
 #[derive(Deserialize)]
-struct Idempotency {
+struct IdempotencySettings {
     required: bool,
 }
 
 #[derive(Deserialize)]
-struct Limit {
+struct RouteLimit {
     policy: String,
     key: String,
     /// The remaining fields: the cost and the options, which are printed by name.
@@ -162,7 +162,7 @@ struct Limit {
 struct Explanation {
     route: Option<MatchedRoute>,
     account: Option<String>,
-    limits: Vec<Limit>,
+    limits: Vec<RouteLimit>,
     /// The status of the response, if the gate would respond itself.
     status: Option<u16>,
     detail: String,
@@ -171,7 +171,7 @@ struct Explanation {
 }
 
 #[derive(Deserialize)]
-struct NamedAccount {
+struct AccountResponse {
     account: String,
 }
 
@@ -185,49 +185,59 @@ fn header(text: &str) -> Result<(String, String), String> {
     Ok((name.trim().to_ascii_lowercase(), value.trim().to_owned()))
 }
 
-pub async fn run(command: GateCommand) -> Result<ExitCode, Failure> {
+pub async fn run(command: GateCommand) -> Result<ExitCode, CliError> {
     match command {
         GateCommand::List { reading, target } => {
-            reading.show(&target.client()?, ApiRequest::get(&["v1", "gates"]), listed).await
+            reading.show(&target.client()?, ApiRequest::get(&["v1", "gates"]), render_list).await
         }
         GateCommand::Get { name, reading, target } => {
-            let text = |response: &ApiResponse| Ok((described(response)?, ExitCode::SUCCESS));
+            let text = |response: &ApiResponse| Ok((render_gate(response)?, ExitCode::SUCCESS));
             reading.show(&target.client()?, ApiRequest::get(&["v1", "gates", &name]), text).await
         }
         GateCommand::Put { name, file, format, target } => {
-            let gate = input::document(&file, Node::restore_templates)?;
+            let gate = input::read_document(&file, Node::restore_templates)?;
             let api_request = ApiRequest::new(Method::PUT, &["v1", "gates", &name], None).with_body(&gate)?;
             let response = target.client()?.send(&api_request).await?;
-            format.print(&response, &described(&response)?)?;
+            format.print(&response, &render_gate(&response)?)?;
             Ok(ExitCode::SUCCESS)
         }
         GateCommand::Delete { name, target } => {
             let client = target.client()?;
             let response = client.send(&ApiRequest::delete(&["v1", "gates", &name])).await?;
-            let pending = if check_status(&response)?.status == 202 { format!("; {PENDING}") } else { String::new() };
+            let pending = if check_status(&response)?.status == 202 {
+                format!("; {PENDING_NODES_NOTICE}")
+            } else {
+                String::new()
+            };
             print(&format!("deleted the gate {name}{pending}"))?;
-            inbox::left_waiting(&client, &name).await.iter().try_for_each(|line| print(line))?;
+            inbox::undelivered_event_notices(&client, &name).await.iter().try_for_each(|line| print(line))?;
             Ok(ExitCode::SUCCESS)
         }
         GateCommand::Explain(args) => explain(args).await,
         GateCommand::Account { name, credential, format, target } => {
             let credential = match credential.as_str() {
-                "-" => input::Lines::open(Path::new("-"))?.read_to_end()?.trim_end_matches(['\r', '\n']).to_owned(),
+                "-" => {
+                    input::LineReader::open(Path::new("-"))?.read_to_end()?.trim_end_matches(['\r', '\n']).to_owned()
+                }
                 _ => credential,
             };
             let api_request = ApiRequest::post(&["v1", "gates", &name, "account"], json!({ "credential": credential }));
-            let response = target.client()?.send(&api_request).await?.succeeded()?;
-            format.print(&response, &response.parse::<NamedAccount>()?.account)?;
+            let response = target.client()?.send(&api_request).await?.error_for_status()?;
+            format.print(&response, &response.parse::<AccountResponse>()?.account)?;
             Ok(ExitCode::SUCCESS)
         }
     }
 }
 
-fn check_status(response: &ApiResponse) -> Result<&ApiResponse, Failure> {
-    if response.is_success() { Ok(response) } else { Err(response.failure().advise("not_found", UNKNOWN)) }
+fn check_status(response: &ApiResponse) -> Result<&ApiResponse, CliError> {
+    if response.is_success() {
+        Ok(response)
+    } else {
+        Err(response.failure().with_advice_for_code("not_found", NOT_FOUND_ADVICE))
+    }
 }
 
-async fn explain(args: ExplainArgs) -> Result<ExitCode, Failure> {
+async fn explain(args: ExplainArgs) -> Result<ExitCode, CliError> {
     let ExplainArgs { name, path, method, headers: given, body, client, reading, target } = args;
     let mut headers: BTreeMap<String, String> = BTreeMap::new();
     for (name, value) in given {
@@ -240,24 +250,26 @@ async fn explain(args: ExplainArgs) -> Result<ExitCode, Failure> {
     let path = path.path_and_query().map_or_else(|| path.to_string(), ToString::to_string);
     let request =
         json!({ "method": method.to_uppercase(), "path": path, "headers": headers, "body": body, "client": client });
-    reading.show(&target.client()?, ApiRequest::post(&["v1", "gates", &name, "explain"], request), explained).await
+    reading
+        .show(&target.client()?, ApiRequest::post(&["v1", "gates", &name, "explain"], request), render_explanation)
+        .await
 }
 
-fn explained(response: &ApiResponse) -> Result<(String, ExitCode), Failure> {
+fn render_explanation(response: &ApiResponse) -> Result<(String, ExitCode), CliError> {
     let said: Explanation = check_status(response)?.parse()?;
     let outcome = said.status.map(|status| format!("{status}: ")).unwrap_or_default() + &said.detail;
     let text = pairs([
         ("route", said.route.map(|route| route.path)),
         ("account", said.account),
-        ("limits", joined(said.limits.iter().map(Limit::text), "; ")),
+        ("limits", joined(said.limits.iter().map(RouteLimit::text), "; ")),
         ("outcome", Some(outcome)),
     ]);
     let is_refused = said.status.is_some_and(|status| status >= 400);
     Ok((text + &warnings(&said.warnings), if is_refused { ExitCode::from(EXIT_NO) } else { ExitCode::SUCCESS }))
 }
 
-fn listed(response: &ApiResponse) -> Result<(String, ExitCode), Failure> {
-    let Gates { gates } = check_status(response)?.parse()?;
+fn render_list(response: &ApiResponse) -> Result<(String, ExitCode), CliError> {
+    let GateList { gates } = check_status(response)?.parse()?;
     if gates.is_empty() {
         return Ok((
             "there are no gates yet. Create one: onceward gate put shop gate.json".to_owned(),
@@ -276,7 +288,7 @@ fn listed(response: &ApiResponse) -> Result<(String, ExitCode), Failure> {
     Ok((table(["NAME", "HOSTS", "UPSTREAM", "ROUTES", "WARNINGS"], rows), ExitCode::SUCCESS))
 }
 
-fn described(response: &ApiResponse) -> Result<String, Failure> {
+fn render_gate(response: &ApiResponse) -> Result<String, CliError> {
     let gate: Gate = check_status(response)?.parse()?;
     let servers = gate.servers();
     let head = pairs([
@@ -288,13 +300,13 @@ fn described(response: &ApiResponse) -> Result<String, Failure> {
         ("origins", joined(gate.cors_origins, ", ")),
         ("key header", gate.key_header),
         ("refusal", gate.refusal.map(|template| template.to_string())),
-        ("pending", (!gate.pending_nodes.is_empty()).then(|| PENDING.to_owned())),
+        ("pending", (!gate.pending_nodes.is_empty()).then(|| PENDING_NODES_NOTICE.to_owned())),
     ]);
     let routes = gate.routes.into_iter().flat_map(|route| {
         let methods = joined(route.methods, ", ").unwrap_or_else(|| "all".to_owned());
         let idempotency = route.idempotency.map_or("–", |keys| if keys.required { "required" } else { "optional" });
         let none = match route.receive {
-            Some(Receive { inbox }) => format!("receives into the inbox {inbox}"),
+            Some(ReceiveSettings { inbox }) => format!("receives into the inbox {inbox}"),
             None => if route.exempt { "exempt" } else { "–" }.to_owned(),
         };
         let mut limits = route.limits.into_iter().map(|limit| limit.text());
@@ -311,7 +323,7 @@ impl Gate {
     }
 }
 
-impl Limit {
+impl RouteLimit {
     /// Formats the limit like `tokens for {account}, cost 4000, settle openai`.
     fn text(&self) -> String {
         let more = self.more.iter().filter(|(name, value)| (name.as_str(), value.as_u64()) != ("cost", Some(1)));

@@ -7,12 +7,12 @@ use serde::Deserialize;
 
 use crate::{
     client::{ApiRequest, ApiResponse, Client},
-    escape::argument,
-    failure::Failure,
-    output::{Reading, counted, table},
-    paging::{Page, Paging, more},
+    error::CliError,
+    escape::shell_argument,
+    output::{ReadOptions, pluralize, table},
+    paging::{ListPage, PagingArgs, with_next_page_hint},
     resend,
-    target::Target,
+    target::ClusterOptions,
 };
 
 /// The API stops counting waiting events at this number.
@@ -24,20 +24,20 @@ pub enum InboxCommand {
     List {
         gate: String,
         #[command(flatten)]
-        reading: Reading,
+        reading: ReadOptions,
         #[command(flatten)]
-        target: Target,
+        target: ClusterOptions,
     },
     /// Lists the events of an inbox, with the newest first.
     Events {
         gate: String,
         inbox: String,
         #[command(flatten)]
-        paging: Paging,
+        paging: PagingArgs,
         #[command(flatten)]
-        reading: Reading,
+        reading: ReadOptions,
         #[command(flatten)]
-        target: Target,
+        target: ClusterOptions,
     },
     /// Redelivers an event to the upstream, even if it was already delivered.
     Resend {
@@ -46,19 +46,19 @@ pub enum InboxCommand {
         /// The provider's id of the event, or the id of its message.
         event: String,
         #[command(flatten)]
-        target: Target,
+        target: ClusterOptions,
     },
     /// Immediately retries the events that are in backoff. This uses up none of their attempts.
     Wake {
         gate: String,
         inbox: String,
         #[command(flatten)]
-        target: Target,
+        target: ClusterOptions,
     },
 }
 
 #[derive(Deserialize)]
-struct Inboxes {
+struct InboxList {
     inboxes: Vec<Inbox>,
 }
 
@@ -74,7 +74,7 @@ struct Inbox {
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Event {
+struct InboxEvent {
     event_id: String,
     event_type: String,
     timestamp: String,
@@ -84,19 +84,21 @@ struct Event {
     blocking: bool,
 }
 
-pub async fn run(command: InboxCommand) -> Result<ExitCode, Failure> {
+pub async fn run(command: InboxCommand) -> Result<ExitCode, CliError> {
     match command {
-        InboxCommand::List { gate, reading, target } => reading.show(&target.client()?, of_gate(&gate), inboxes).await,
+        InboxCommand::List { gate, reading, target } => {
+            reading.show(&target.client()?, list_inboxes_request(&gate), inboxes).await
+        }
         InboxCommand::Events { gate, inbox, paging, reading, target } => {
             let client = target.client()?;
             let (app, endpoint) = find(&client, &gate, &inbox).await?;
-            let request = paging.of(ApiRequest::get(&["api", "v1", "app", &app, "endpoint", &endpoint, "msg"]));
+            let request = paging.apply_to(ApiRequest::get(&["api", "v1", "app", &app, "endpoint", &endpoint, "msg"]));
             reading.show(&client, request, events).await
         }
         InboxCommand::Resend { gate, inbox, event, target } => {
             let client = target.client()?;
             let (app, endpoint) = find(&client, &gate, &inbox).await?;
-            resend::to(&client, &app, &event, &endpoint).await?;
+            resend::resend_to_endpoint(&client, &app, &event, &endpoint).await?;
             Ok(ExitCode::SUCCESS)
         }
         InboxCommand::Wake { gate, inbox, target } => {
@@ -108,43 +110,46 @@ pub async fn run(command: InboxCommand) -> Result<ExitCode, Failure> {
 }
 
 /// Returns a line for each inbox of a deleted gate that still has undelivered events.
-pub async fn left_waiting(client: &Client, gate: &str) -> Vec<String> {
-    let listed = client.send(&of_gate(gate)).await.and_then(|response| match response.status {
-        404 => Ok(Inboxes { inboxes: Vec::new() }),
-        _ => response.succeeded()?.parse(),
+pub async fn undelivered_event_notices(client: &Client, gate: &str) -> Vec<String> {
+    let listed = client.send(&list_inboxes_request(gate)).await.and_then(|response| match response.status {
+        404 => Ok(InboxList { inboxes: Vec::new() }),
+        _ => response.error_for_status()?.parse(),
     });
-    let Ok(Inboxes { inboxes }) = listed else {
+    let Ok(InboxList { inboxes }) = listed else {
         return vec![format!(
             "its inboxes can't be read now. `onceward inbox list {}` shows what waits.",
-            argument(gate)
+            shell_argument(gate)
         )];
     };
     let describe = |Inbox { name, waiting, .. }| {
         let (least, events) =
-            (if waiting >= WAITING_COUNTED_MAX { "at least " } else { "" }, counted(waiting, "event"));
+            (if waiting >= WAITING_COUNTED_MAX { "at least " } else { "" }, pluralize(waiting, "event"));
         format!("the inbox {name} has {least}{events} waiting. Put the gate back, or their attempts fail.")
     };
     inboxes.into_iter().filter(|inbox| inbox.waiting > 0).map(describe).collect()
 }
 
-fn of_gate(gate: &str) -> ApiRequest {
+fn list_inboxes_request(gate: &str) -> ApiRequest {
     ApiRequest::get(&["v1", "gates", gate, "inboxes"])
 }
 
 /// Returns the ids of an inbox's application and endpoint.
-async fn find(client: &Client, gate: &str, name: &str) -> Result<(String, String), Failure> {
-    let Inboxes { inboxes } = client.send(&of_gate(gate)).await?.succeeded()?.parse()?;
+async fn find(client: &Client, gate: &str, name: &str) -> Result<(String, String), CliError> {
+    let InboxList { inboxes } = client.send(&list_inboxes_request(gate)).await?.error_for_status()?.parse()?;
     let inbox = inboxes.into_iter().find(|inbox| inbox.name == name).ok_or_else(|| {
-        Failure::new(format!("there is no inbox {name}. `onceward inbox list {}` shows all inboxes.", argument(gate)))
+        CliError::new(format!(
+            "there is no inbox {name}. `onceward inbox list {}` shows all inboxes.",
+            shell_argument(gate)
+        ))
     })?;
-    inbox.app_id.zip(inbox.endpoint_id).ok_or_else(|| Failure::new(format!("the inbox {name} has no events yet")))
+    inbox.app_id.zip(inbox.endpoint_id).ok_or_else(|| CliError::new(format!("the inbox {name} has no events yet")))
 }
 
-fn inboxes(response: &ApiResponse) -> Result<(String, ExitCode), Failure> {
+fn inboxes(response: &ApiResponse) -> Result<(String, ExitCode), CliError> {
     if !response.is_success() {
         return Err(response.failure());
     }
-    let Inboxes { inboxes } = response.parse()?;
+    let InboxList { inboxes } = response.parse()?;
     if inboxes.is_empty() {
         return Ok(("no route of this gate has `receive`".to_owned(), ExitCode::SUCCESS));
     }
@@ -160,11 +165,11 @@ fn inboxes(response: &ApiResponse) -> Result<(String, ExitCode), Failure> {
     Ok((table(["INBOX", "PATH", "STORED", "WAITING", "APPLICATION"], rows), ExitCode::SUCCESS))
 }
 
-fn events(response: &ApiResponse) -> Result<(String, ExitCode), Failure> {
+fn events(response: &ApiResponse) -> Result<(String, ExitCode), CliError> {
     if !response.is_success() {
         return Err(response.failure());
     }
-    let Page::<Event> { data, iterator, done } = response.parse()?;
+    let ListPage::<InboxEvent> { data, iterator, done } = response.parse()?;
     let rows = data.into_iter().map(|event| {
         let status = match (event.status_text.as_str(), event.next_attempt) {
             (_, Some(at)) => format!("waits until {at}"),
@@ -176,5 +181,5 @@ fn events(response: &ApiResponse) -> Result<(String, ExitCode), Failure> {
         [event.event_id, event.event_type, event.timestamp, event.duplicates.to_string(), status]
     });
     let list = table(["EVENT ID", "TYPE", "RECEIVED", "DUPLICATES", "STATUS"], rows);
-    Ok((more(list, iterator.filter(|_| !done)), ExitCode::SUCCESS))
+    Ok((with_next_page_hint(list, iterator.filter(|_| !done)), ExitCode::SUCCESS))
 }

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use onceward_yaml::Node;
 use serde_json::value::RawValue;
 
-use crate::{failure::Failure, output::print_notice};
+use crate::{error::CliError, output::print_notice};
 
 /// The largest document that a node accepts.
 pub const DOCUMENT_BYTES_MAX: usize = 8 << 20;
@@ -28,83 +28,83 @@ pub fn is_confirmed(question: &str) -> bool {
 }
 
 /// Opens a file, and returns its name for messages and its reader. The path `-` means standard input.
-fn open(path: &Path) -> Result<(String, Box<dyn Read>), Failure> {
+fn open(path: &Path) -> Result<(String, Box<dyn Read>), CliError> {
     if path == Path::new("-") {
         return Ok(("standard input".to_owned(), Box::new(io::stdin())));
     }
     let name = path.display().to_string();
-    let file = File::open(path).map_err(|error| Failure::new(error.to_string()).at(&name))?;
+    let file = File::open(path).map_err(|error| CliError::new(error.to_string()).at(&name))?;
     Ok((name, Box::new(file)))
 }
 
 /// The contents of a file or of standard input, held in memory so that they can be read more than once.
-pub struct Buffered {
+pub struct BufferedInput {
     name: String,
     bytes: Bytes,
 }
 
-impl Buffered {
-    pub fn read(path: &Path, bytes_max: u64) -> Result<Buffered, Failure> {
+impl BufferedInput {
+    pub fn read(path: &Path, bytes_max: u64) -> Result<BufferedInput, CliError> {
         let ((name, source), mut bytes) = (open(path)?, Vec::new());
         source
             .take(bytes_max + 1)
             .read_to_end(&mut bytes)
-            .map_err(|error| Failure::new(error.to_string()).at(&name))?;
+            .map_err(|error| CliError::new(error.to_string()).at(&name))?;
         if bytes.len() as u64 > bytes_max {
-            return Err(Failure::new(format!("{name} has more than {bytes_max} bytes, so split it")));
+            return Err(CliError::new(format!("{name} has more than {bytes_max} bytes, so split it")));
         }
-        Ok(Buffered { name, bytes: bytes.into() })
+        Ok(BufferedInput { name, bytes: bytes.into() })
     }
 
-    pub fn lines(&self) -> Result<Lines, Failure> {
-        Lines::new(self.name.clone(), Cursor::new(self.bytes.clone()))
+    pub fn lines(&self) -> Result<LineReader, CliError> {
+        LineReader::new(self.name.clone(), Cursor::new(self.bytes.clone()))
     }
 }
 
 /// A line reader for UTF-8 or UTF-16 text.
-pub struct Lines {
+pub struct LineReader {
     pub name: String,
     reader: Box<dyn BufRead>,
     /// For UTF-16, the function that decodes two bytes into a code unit. It is `None` for UTF-8.
-    wide: Option<fn([u8; 2]) -> u16>,
+    decode_utf16: Option<fn([u8; 2]) -> u16>,
     /// The code unit that was read after a lone CR, and that begins the next line.
-    ahead: Option<u16>,
+    lookahead: Option<u16>,
     /// The number of the last line that was read.
     pub number: u64,
 }
 
-impl Lines {
+impl LineReader {
     /// Opens a file. The path `-` means standard input.
-    pub fn open(path: &Path) -> Result<Lines, Failure> {
+    pub fn open(path: &Path) -> Result<LineReader, CliError> {
         let (name, source) = open(path)?;
-        Lines::new(name, source)
+        LineReader::new(name, source)
     }
 
-    pub fn new(name: String, mut source: impl Read + 'static) -> Result<Lines, Failure> {
+    pub fn new(name: String, mut source: impl Read + 'static) -> Result<LineReader, CliError> {
         let mut start = Vec::new();
-        source.by_ref().take(2).read_to_end(&mut start).map_err(|error| Failure::new(error.to_string()).at(&name))?;
-        let wide: Option<fn([u8; 2]) -> u16> = match start[..] {
+        source.by_ref().take(2).read_to_end(&mut start).map_err(|error| CliError::new(error.to_string()).at(&name))?;
+        let decode_utf16: Option<fn([u8; 2]) -> u16> = match start[..] {
             [0xff, 0xfe] | [1..=255, 0] => Some(u16::from_le_bytes),
             [0xfe, 0xff] | [0, 1..=255] => Some(u16::from_be_bytes),
             _ => None,
         };
         let reader = Box::new(BufReader::new(Cursor::new(start).chain(source)));
-        Ok(Lines { name, reader, wide, ahead: None, number: 0 })
+        Ok(LineReader { name, reader, decode_utf16, lookahead: None, number: 0 })
     }
 
     /// Returns an error that names this file and the given line.
-    pub fn failure(&self, line: u64, what: impl Display) -> Failure {
-        Failure::new(what.to_string()).at(format_args!("{}, line {line}", self.name))
+    pub fn failure(&self, line: u64, what: impl Display) -> CliError {
+        CliError::new(what.to_string()).at(format_args!("{}, line {line}", self.name))
     }
 
     /// Returns the next line including its line ending, or `None` at the end of the input.
-    pub fn next(&mut self, length_max: usize) -> Result<Option<String>, Failure> {
+    pub fn next(&mut self, length_max: usize) -> Result<Option<String>, CliError> {
         let units = self.units(length_max).map_err(|error| self.failure(self.number + 1, error))?;
         if units.is_empty() {
             return Ok(None);
         }
         self.number += 1;
-        let line = match self.wide {
+        let line = match self.decode_utf16 {
             Some(_) => String::from_utf16(&units).ok(),
             None => String::from_utf8(units.into_iter().map(|unit| unit as u8).collect()).ok(),
         };
@@ -117,7 +117,7 @@ impl Lines {
         let mut units = Vec::new();
         while let Some(unit) = self.unit()? {
             if units.last() == Some(&CR) && unit != LF {
-                self.ahead = Some(unit);
+                self.lookahead = Some(unit);
                 break;
             }
             units.push(unit);
@@ -132,46 +132,46 @@ impl Lines {
     }
 
     fn unit(&mut self) -> io::Result<Option<u16>> {
-        if let Some(unit) = self.ahead.take() {
+        if let Some(unit) = self.lookahead.take() {
             return Ok(Some(unit));
         }
         let mut bytes = self.reader.by_ref().bytes();
         let Some(first) = bytes.next().transpose()? else { return Ok(None) };
-        let Some(wide) = self.wide else { return Ok(Some(first.into())) };
+        let Some(decode_utf16) = self.decode_utf16 else { return Ok(Some(first.into())) };
         let second = bytes.next().ok_or_else(|| io::Error::other("the file ends within a character of UTF-16"))??;
-        Ok(Some(wide([first, second])))
+        Ok(Some(decode_utf16([first, second])))
     }
 
     /// Reads all remaining text. Fails if it is blank or longer than [`DOCUMENT_BYTES_MAX`].
-    pub fn read_to_end(&mut self) -> Result<String, Failure> {
+    pub fn read_to_end(&mut self) -> Result<String, CliError> {
         let mut text = String::new();
         while let Some(line) = self.next(DOCUMENT_BYTES_MAX)? {
             text.push_str(&line);
             if text.len() > DOCUMENT_BYTES_MAX {
-                return Err(Failure::new(format!("{} has more than {DOCUMENT_BYTES_MAX} bytes", self.name)));
+                return Err(CliError::new(format!("{} has more than {DOCUMENT_BYTES_MAX} bytes", self.name)));
             }
         }
-        if text.trim().is_empty() { Err(self.empty()) } else { Ok(text) }
+        if text.trim().is_empty() { Err(self.empty_input_error()) } else { Ok(text) }
     }
 
     /// Returns the error for an empty input. That is an error because a program that fails often leaves an empty file.
-    pub fn empty(&self) -> Failure {
-        Failure::new(format!("{} is empty", self.name))
+    pub fn empty_input_error(&self) -> CliError {
+        CliError::new(format!("{} is empty", self.name))
     }
 }
 
 /// Reads a JSON or YAML file and returns it as JSON. If it is YAML, `prepare` may modify it first.
-pub fn document(path: &Path, prepare: impl FnOnce(&mut Node)) -> Result<Box<RawValue>, Failure> {
-    let mut lines = Lines::open(path)?;
+pub fn read_document(path: &Path, prepare: impl FnOnce(&mut Node)) -> Result<Box<RawValue>, CliError> {
+    let mut lines = LineReader::open(path)?;
     let text = lines.read_to_end()?;
     let not_json = match serde_json::from_str(&text) {
         Ok(json) => return Ok(json),
-        Err(error) => Failure::new(format!("{} is not JSON: {error}", lines.name)),
+        Err(error) => CliError::new(format!("{} is not JSON: {error}", lines.name)),
     };
     let mut node = match Node::read(&text) {
         Ok(node) if !node.members().is_empty() => node,
         Err(why) if !text.trim_start().starts_with('{') => {
-            return Err(Failure::new(format!("{} is not YAML: {why}", lines.name)));
+            return Err(CliError::new(format!("{} is not YAML: {why}", lines.name)));
         }
         _ => return Err(not_json),
     };

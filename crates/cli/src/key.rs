@@ -13,11 +13,11 @@ use serde_json::{
 use crate::{
     EXIT_NO,
     client::{ApiRequest, ApiResponse},
-    escape::argument,
-    failure::Failure,
-    output::{Format, Reading, pairs, print, table},
-    paging::{Page, more},
-    target::Target,
+    error::CliError,
+    escape::shell_argument,
+    output::{OutputFormat, ReadOptions, pairs, print, table},
+    paging::{ListPage, with_next_page_hint},
+    target::ClusterOptions,
     times::duration_within,
 };
 
@@ -28,63 +28,63 @@ pub enum KeyCommand {
     /// Stores the outcome of the work. Every retry gets it.
     Complete {
         #[command(flatten)]
-        key: Key,
+        key: AccountAndKey,
         /// The fencing token from `begin`.
         #[arg(long, value_name = "N")]
         fencing_token: u64,
         #[command(flatten)]
-        response: Response,
+        response: StoredResponseArgs,
         #[command(flatten)]
-        target: Target,
+        target: ClusterOptions,
     },
     /// Frees a key, because its work had no effect.
     Abandon {
         #[command(flatten)]
-        key: Key,
+        key: AccountAndKey,
         /// The fencing token from `begin`.
         #[arg(long, value_name = "N")]
         fencing_token: u64,
         #[command(flatten)]
-        target: Target,
+        target: ClusterOptions,
     },
     /// Shows a key's record.
     Get {
         #[command(flatten)]
-        key: Key,
+        key: AccountAndKey,
         #[command(flatten)]
-        reading: Reading,
+        reading: ReadOptions,
         #[command(flatten)]
-        target: Target,
+        target: ClusterOptions,
     },
     /// Lists the keys of an account, or the indeterminate keys of all accounts.
     List(ListArgs),
     /// Stores the outcome of an indeterminate key whose work was done.
     Settle {
         #[command(flatten)]
-        key: Key,
+        key: AccountAndKey,
         #[command(flatten)]
-        response: Response,
+        response: StoredResponseArgs,
         #[command(flatten)]
-        target: Target,
+        target: ClusterOptions,
     },
     /// Deletes a key's record. The next retry does the work again.
     Free {
         #[command(flatten)]
-        key: Key,
+        key: AccountAndKey,
         #[command(flatten)]
-        target: Target,
+        target: ClusterOptions,
     },
 }
 
 #[derive(Args)]
-pub struct Key {
+pub struct AccountAndKey {
     /// On whose behalf the work is done. Accounts never see each other's keys.
     account: String,
     key: String,
 }
 
 #[derive(Args)]
-pub struct Response {
+pub struct StoredResponseArgs {
     /// The HTTP status that retries get.
     #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u16).range(100..=599))]
     status: u16,
@@ -100,7 +100,7 @@ pub struct Response {
 #[derive(Args)]
 pub struct BeginArgs {
     #[command(flatten)]
-    key: Key,
+    key: AccountAndKey,
     /// A hash of the request. The same key with another one is refused.
     #[arg(long, value_name = "HASH", default_value = "-", allow_hyphen_values = true)]
     fingerprint: String,
@@ -111,9 +111,9 @@ pub struct BeginArgs {
     #[arg(long, value_name = "DURATION", default_value = "0", value_parser = duration_within("0s", "30s"))]
     wait: u64,
     #[command(flatten)]
-    format: Format,
+    format: OutputFormat,
     #[command(flatten)]
-    target: Target,
+    target: ClusterOptions,
 }
 
 #[derive(Args)]
@@ -130,9 +130,9 @@ pub struct ListArgs {
     #[arg(long, value_name = "ITERATOR", requires = "account")]
     after: Option<String>,
     #[command(flatten)]
-    reading: Reading,
+    reading: ReadOptions,
     #[command(flatten)]
-    target: Target,
+    target: ClusterOptions,
 }
 
 #[derive(Clone, Copy, ValueEnum)]
@@ -146,32 +146,32 @@ enum KeyState {
 
 #[derive(Deserialize)]
 #[serde(tag = "state", rename_all = "snake_case")]
-enum Begun {
+enum BeginResponse {
     Started { token: u64 },
-    Completed { response: Stored },
+    Completed { response: StoredResponse },
 }
 
 #[derive(Deserialize)]
-struct Stored {
+struct StoredResponse {
     status: u16,
     #[serde(default)]
     body: String,
 }
 
 #[derive(Deserialize)]
-struct Record {
+struct KeyRecord {
     key: String,
     state: String,
     created_at: String,
     lease_expires_at: Option<String>,
     completed_at: Option<String>,
     expires_at: Option<String>,
-    response: Option<Stored>,
+    response: Option<StoredResponse>,
 }
 
 #[derive(Deserialize)]
-struct Records {
-    data: Vec<Record>,
+struct KeyRecordPage {
+    data: Vec<KeyRecord>,
     iterator: Option<String>,
 }
 
@@ -184,11 +184,11 @@ struct Indeterminate {
     request: String,
 }
 
-impl Response {
+impl StoredResponseArgs {
     /// Builds the request to `/v1/idempotency/<name>`, with this response and its messages added to `fields`.
-    fn sent_with(self, name: &str, mut fields: Value) -> Result<ApiRequest, Failure> {
+    fn into_request(self, name: &str, mut fields: Value) -> Result<ApiRequest, CliError> {
         #[derive(Serialize)]
-        struct Outcome {
+        struct CompletionBody {
             #[serde(flatten)]
             fields: Value,
             #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -196,7 +196,7 @@ impl Response {
         }
         fields["response"] = json!({ "status": self.status, "body": self.body });
         ApiRequest::new(Method::POST, &["v1", "idempotency", name], None)
-            .with_body(&Outcome { fields, messages: self.message })
+            .with_body(&CompletionBody { fields, messages: self.message })
     }
 }
 
@@ -218,46 +218,47 @@ fn normalized(json: &str) -> serde_json::Result<Box<RawValue>> {
     }
 }
 
-pub async fn run(command: KeyCommand) -> Result<ExitCode, Failure> {
+pub async fn run(command: KeyCommand) -> Result<ExitCode, CliError> {
     let (api_request, target, done) = match command {
         KeyCommand::Begin(args) => return begin(args).await,
         KeyCommand::List(args) => return list(args).await,
-        KeyCommand::Get { key: Key { account, key }, reading, target } => {
+        KeyCommand::Get { key: AccountAndKey { account, key }, reading, target } => {
             let api_request = ApiRequest::get(&["v1", "idempotency", &account, &key]);
-            return reading.show(&target.client()?, api_request, described).await;
+            return reading.show(&target.client()?, api_request, render_record).await;
         }
-        KeyCommand::Complete { key: Key { account, key }, fencing_token, response, target } => {
+        KeyCommand::Complete { key: AccountAndKey { account, key }, fencing_token, response, target } => {
             let fields = json!({ "account": account, "key": key, "token": fencing_token });
-            (response.sent_with("complete", fields)?, target, format!("completed {key}"))
+            (response.into_request("complete", fields)?, target, format!("completed {key}"))
         }
-        KeyCommand::Abandon { key: Key { account, key }, fencing_token, target } => {
+        KeyCommand::Abandon { key: AccountAndKey { account, key }, fencing_token, target } => {
             let body = json!({ "account": account, "key": key, "token": fencing_token });
             (ApiRequest::post(&["v1", "idempotency", "abandon"], body), target, format!("{key} is free again"))
         }
-        KeyCommand::Settle { key: Key { account, key }, response, target } => {
+        KeyCommand::Settle { key: AccountAndKey { account, key }, response, target } => {
             let fields = json!({ "account": account, "key": key });
-            (response.sent_with("settle", fields)?, target, format!("completed {key}"))
+            (response.into_request("settle", fields)?, target, format!("completed {key}"))
         }
-        KeyCommand::Free { key: Key { account, key }, target } => {
+        KeyCommand::Free { key: AccountAndKey { account, key }, target } => {
             let api_request = ApiRequest::new(Method::DELETE, &["v1", "idempotency", &account, &key], None);
             (api_request, target, format!("{key} is free again"))
         }
     };
-    target.client()?.send(&api_request).await?.succeeded()?;
+    target.client()?.send(&api_request).await?.error_for_status()?;
     print(&done)?;
     Ok(ExitCode::SUCCESS)
 }
 
-async fn begin(args: BeginArgs) -> Result<ExitCode, Failure> {
-    let BeginArgs { key: Key { account, key }, fingerprint, lease, wait, format, target } = args;
+async fn begin(args: BeginArgs) -> Result<ExitCode, CliError> {
+    let BeginArgs { key: AccountAndKey { account, key }, fingerprint, lease, wait, format, target } = args;
     let body =
         json!({ "account": account, "key": key, "fingerprint": fingerprint, "lease_ms": lease, "wait_ms": wait });
-    let api_request = ApiRequest::post(&["v1", "idempotency", "begin"], body).waits(Duration::from_millis(wait));
+    let api_request =
+        ApiRequest::post(&["v1", "idempotency", "begin"], body).extra_timeout(Duration::from_millis(wait));
     let api_response = target.client()?.send(&api_request).await?;
     let (text, code) = match api_response.status {
         200 | 201 => match api_response.parse()? {
-            Begun::Started { token } => {
-                let (account, key) = (argument(&account), argument(&key));
+            BeginResponse::Started { token } => {
+                let (account, key) = (shell_argument(&account), shell_argument(&key));
                 (
                     format!(
                         "started: do the work. Then: onceward key complete {account} {key} --fencing-token {token}"
@@ -265,7 +266,7 @@ async fn begin(args: BeginArgs) -> Result<ExitCode, Failure> {
                     0,
                 )
             }
-            Begun::Completed { response } => {
+            BeginResponse::Completed { response } => {
                 (format!("done already, with status {}\n{}", response.status, response.body), EXIT_NO)
             }
         },
@@ -276,14 +277,14 @@ async fn begin(args: BeginArgs) -> Result<ExitCode, Failure> {
     Ok(ExitCode::from(code))
 }
 
-async fn list(args: ListArgs) -> Result<ExitCode, Failure> {
+async fn list(args: ListArgs) -> Result<ExitCode, CliError> {
     let Some(account) = args.account else {
         if !matches!(args.state, None | Some(KeyState::Indeterminate)) {
-            return Err(Failure::new("only indeterminate keys can be listed without an account"));
+            return Err(CliError::new("only indeterminate keys can be listed without an account"));
         }
         return args
             .reading
-            .show(&args.target.client()?, ApiRequest::get(&["v1", "idempotency"]), of_all_accounts)
+            .show(&args.target.client()?, ApiRequest::get(&["v1", "idempotency"]), render_indeterminate_keys)
             .await;
     };
     let mut api_request = ApiRequest::get(&["v1", "idempotency", &account]).query("limit", args.limit);
@@ -298,26 +299,26 @@ async fn list(args: ListArgs) -> Result<ExitCode, Failure> {
     if let Some(after) = args.after {
         api_request = api_request.query("iterator", after);
     }
-    args.reading.show(&args.target.client()?, api_request, listed).await
+    args.reading.show(&args.target.client()?, api_request, render_list).await
 }
 
-fn listed(api_response: &ApiResponse) -> Result<(String, ExitCode), Failure> {
+fn render_list(api_response: &ApiResponse) -> Result<(String, ExitCode), CliError> {
     if !api_response.is_success() {
         return Err(api_response.failure());
     }
-    let Records { data, iterator } = api_response.parse()?;
+    let KeyRecordPage { data, iterator } = api_response.parse()?;
     let rows = data.into_iter().map(|record| {
         let until = record.expires_at.or(record.lease_expires_at).unwrap_or_default();
         [record.key, record.state.replace('_', " "), record.created_at, until]
     });
-    Ok((more(table(["KEY", "STATE", "BEGUN", "UNTIL"], rows), iterator), ExitCode::SUCCESS))
+    Ok((with_next_page_hint(table(["KEY", "STATE", "BEGUN", "UNTIL"], rows), iterator), ExitCode::SUCCESS))
 }
 
-fn of_all_accounts(api_response: &ApiResponse) -> Result<(String, ExitCode), Failure> {
+fn render_indeterminate_keys(api_response: &ApiResponse) -> Result<(String, ExitCode), CliError> {
     if !api_response.is_success() {
         return Err(api_response.failure());
     }
-    let Page::<Indeterminate> { data, done, .. } = api_response.parse()?;
+    let ListPage::<Indeterminate> { data, done, .. } = api_response.parse()?;
     if data.is_empty() && done {
         return Ok(("no key is indeterminate".to_owned(), ExitCode::SUCCESS));
     }
@@ -326,11 +327,11 @@ fn of_all_accounts(api_response: &ApiResponse) -> Result<(String, ExitCode), Fai
     Ok((table(["ACCOUNT", "KEY", "BEGUN", "REQUEST"], rows) + more, ExitCode::SUCCESS))
 }
 
-fn described(api_response: &ApiResponse) -> Result<(String, ExitCode), Failure> {
+fn render_record(api_response: &ApiResponse) -> Result<(String, ExitCode), CliError> {
     if !api_response.is_success() {
         return Err(api_response.failure());
     }
-    let record: Record = api_response.parse()?;
+    let record: KeyRecord = api_response.parse()?;
     let text = pairs([
         ("key", Some(record.key)),
         ("state", Some(record.state.replace('_', " "))),

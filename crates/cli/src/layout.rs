@@ -10,10 +10,10 @@ use tokio::time::sleep;
 
 use crate::{
     client::{ApiRequest, Client},
-    failure::Failure,
+    error::CliError,
     output::print,
-    status::{Cluster, changes},
-    target::Target,
+    status::{ClusterStatus, layout_changes},
+    target::ClusterOptions,
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
@@ -64,15 +64,15 @@ struct LayoutChangeOptions {
     #[arg(long)]
     no_wait: bool,
     #[command(flatten)]
-    target: Target,
+    target: ClusterOptions,
 }
 
-pub async fn join(JoinArgs { node, peer_address, asking }: JoinArgs) -> Result<ExitCode, Failure> {
+pub async fn join(JoinArgs { node, peer_address, asking }: JoinArgs) -> Result<ExitCode, CliError> {
     let (client, waits) = (asking.target.client()?, !asking.no_wait);
     let body = json!({ "peer_address": peer_address });
-    order(&client, ApiRequest::post(&["v1", "cluster", "nodes", &node.to_string(), "join"], body)).await?;
+    submit_change(&client, ApiRequest::post(&["v1", "cluster", "nodes", &node.to_string(), "join"], body)).await?;
     let polls_down = Cell::new(0);
-    let outcome = |cluster: &Cluster| {
+    let outcome = |cluster: &ClusterStatus| {
         cluster.nodes.iter().find(|it| it.id == node && !it.draining && it.reachable)?;
         if cluster.settled {
             return Some(format!("Node {node} is a member, and has its share of the replicas."));
@@ -88,21 +88,22 @@ pub async fn join(JoinArgs { node, peer_address, asking }: JoinArgs) -> Result<E
     wait(waits.then_some(&client), outcome).await
 }
 
-pub async fn drain(DrainArgs { nodes, asking }: DrainArgs) -> Result<ExitCode, Failure> {
+pub async fn drain(DrainArgs { nodes, asking }: DrainArgs) -> Result<ExitCode, CliError> {
     let (client, waits) = (asking.target.client()?, !asking.no_wait);
-    let cluster: Cluster = client.send(&ApiRequest::get(&["v1", "cluster"])).await?.succeeded()?.parse()?;
+    let cluster: ClusterStatus =
+        client.send(&ApiRequest::get(&["v1", "cluster"])).await?.error_for_status()?.parse()?;
     if waits && nodes.contains(&cluster.node_id) {
         let why =
             format!("node {} can't tell how its own draining ends: ask a node that stays, with --url", cluster.node_id);
-        return Err(Failure::new(why));
+        return Err(CliError::new(why));
     }
     // Nodes of version 0.2.0 only have the API call that drains one node.
     let has_call_for_all = cluster.nodes.iter().any(|it| it.id == cluster.node_id && it.max_format > Some(3));
     if has_call_for_all && nodes.len() > 1 {
-        order(&client, ApiRequest::post(&["v1", "cluster", "drain"], json!({ "nodes": nodes }))).await?;
+        submit_change(&client, ApiRequest::post(&["v1", "cluster", "drain"], json!({ "nodes": nodes }))).await?;
     } else {
         for node in &nodes {
-            order(
+            submit_change(
                 &client,
                 ApiRequest::new(Method::POST, &["v1", "cluster", "nodes", &node.to_string(), "drain"], None),
             )
@@ -120,15 +121,18 @@ pub async fn drain(DrainArgs { nodes, asking }: DrainArgs) -> Result<ExitCode, F
     wait(waits.then_some(&client), |cluster| cluster.nodes.iter().all(|it| !nodes.contains(&it.id)).then(done)).await
 }
 
-pub async fn replicas(ReplicasArgs { replicas, asking }: ReplicasArgs) -> Result<ExitCode, Failure> {
+pub async fn replicas(ReplicasArgs { replicas, asking }: ReplicasArgs) -> Result<ExitCode, CliError> {
     let (client, waits) = (asking.target.client()?, !asking.no_wait);
-    order(&client, ApiRequest::new(Method::PUT, &["v1", "cluster", "replicas"], Some(json!({ "replicas": replicas }))))
-        .await?;
+    submit_change(
+        &client,
+        ApiRequest::new(Method::PUT, &["v1", "cluster", "replicas"], Some(json!({ "replicas": replicas }))),
+    )
+    .await?;
     let done = || format!("Each data shard has {replicas} replicas, if there are that many nodes.");
     wait(waits.then_some(&client), |cluster| (cluster.settled && cluster.replicas == Some(replicas)).then(done)).await
 }
 
-async fn order(client: &Client, request: ApiRequest) -> Result<(), Failure> {
+async fn submit_change(client: &Client, request: ApiRequest) -> Result<(), CliError> {
     let mut response = client.send(&request).await?;
     for _ in 1..TRIES_MAX {
         if !matches!(response.status, 503 | 504) && !response.text.contains("are down") {
@@ -143,13 +147,16 @@ async fn order(client: &Client, request: ApiRequest) -> Result<(), Failure> {
         404 if response.text.contains("there is no node") => Err(response.failure()),
         _ => Err(response
             .failure()
-            .advise("not_found", "The node that was asked has an older version. Upgrade it first.")),
+            .with_advice_for_code("not_found", "The node that was asked has an older version. Upgrade it first.")),
     }
 }
 
 /// Polls the cluster and prints each change as it begins, until `outcome` returns a final message. Without a client, it
 /// returns at once.
-async fn wait(client: Option<&Client>, outcome: impl Fn(&Cluster) -> Option<String>) -> Result<ExitCode, Failure> {
+async fn wait(
+    client: Option<&Client>,
+    outcome: impl Fn(&ClusterStatus) -> Option<String>,
+) -> Result<ExitCode, CliError> {
     let Some(client) = client else {
         print("The cluster has the order. `onceward status` shows how it goes on.")?;
         return Ok(ExitCode::SUCCESS);
@@ -157,12 +164,12 @@ async fn wait(client: Option<&Client>, outcome: impl Fn(&Cluster) -> Option<Stri
     let (mut printed, mut silent) = (Vec::new(), 0);
     loop {
         let response = client.send(&ApiRequest::get(&["v1", "cluster"])).await;
-        match response.and_then(|response| response.succeeded()?.parse::<Cluster>()) {
+        match response.and_then(|response| response.error_for_status()?.parse::<ClusterStatus>()) {
             Ok(cluster) => {
                 if let Some(outcome) = outcome(&cluster) {
                     return print(&outcome).map(|()| ExitCode::SUCCESS);
                 }
-                let now = changes(&cluster);
+                let now = layout_changes(&cluster);
                 now.iter().filter(|change| !printed.contains(*change)).try_for_each(|change| print(change))?;
                 (printed, silent) = (now, 0);
             }

@@ -12,11 +12,12 @@ mod audit;
 pub mod client;
 mod configuration;
 mod dev;
+mod dev_state;
 mod endpoint;
 mod endpoint_options;
+pub mod error;
 mod escape;
 mod event_type;
-pub mod failure;
 mod gate;
 mod inbox;
 mod input;
@@ -33,7 +34,6 @@ mod reencrypt;
 mod replace;
 mod resend;
 mod restored;
-mod running;
 mod set_date;
 mod status;
 pub mod target;
@@ -44,7 +44,7 @@ use std::{pin::Pin, process::ExitCode};
 
 use clap::Subcommand;
 
-use failure::Failure;
+use error::CliError;
 
 /// The warning that a debug build prints when it starts a node. It is `None` in a release build.
 pub const DEBUG_BUILD_WARNING: Option<&str> = match cfg!(debug_assertions) {
@@ -121,11 +121,11 @@ pub enum Command {
 /// Runs a command. The exit code is 0 or [`EXIT_NO`].
 ///
 /// The future is boxed, so that it is compiled in this crate, which is optimised less than the caller's.
-pub fn run(command: Command) -> Pin<Box<dyn Future<Output = Result<ExitCode, Failure>>>> {
+pub fn run(command: Command) -> Pin<Box<dyn Future<Output = Result<ExitCode, CliError>>>> {
     Box::pin(dispatch(command))
 }
 
-async fn dispatch(command: Command) -> Result<ExitCode, Failure> {
+async fn dispatch(command: Command) -> Result<ExitCode, CliError> {
     match command {
         Command::Dev(args) => dev::run(args).await,
         Command::Status(args) => status::run(args).await,

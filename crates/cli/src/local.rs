@@ -9,14 +9,14 @@ use std::{
 
 use clap::Args;
 
-use crate::failure::Failure;
+use crate::error::CliError;
 
 /// The default HTTP port of the first node. The other nodes use the following ports.
 pub const PORT: u16 = 4001;
 /// The offsets from a node's HTTP port to its ports for peers, gates and Envoy.
-const TO_PEER_PORT: u16 = 100;
-pub(crate) const TO_GATE_PORT: u16 = 200;
-pub(crate) const TO_ENVOY_PORT: u16 = 300;
+const PEER_PORT_OFFSET: u16 = 100;
+pub(crate) const GATE_PORT_OFFSET: u16 = 200;
+pub(crate) const ENVOY_PORT_OFFSET: u16 = 300;
 
 /// Writes the settings of a cluster on this machine: DIR/node-1.toml, DIR/node-2.toml and so on.
 #[derive(Args)]
@@ -33,7 +33,7 @@ pub struct LocalArgs {
 }
 
 impl LocalArgs {
-    pub fn write(&self) -> Result<(), Failure> {
+    pub fn write(&self) -> Result<(), CliError> {
         write(&self.dir, self.nodes, self.port).map(|_| ())
     }
 }
@@ -57,9 +57,9 @@ pub fn ports(nodes: u16, first: u16) -> impl Iterator<Item = u16> {
 }
 
 /// Returns a port that the cluster needs and that is already in use, if there is one.
-pub fn taken(nodes: u16, first: u16) -> Option<u16> {
-    let needed =
-        ports(nodes, first).flat_map(|port| [0, TO_PEER_PORT, TO_GATE_PORT, TO_ENVOY_PORT].map(|more| port + more));
+pub fn port_in_use(nodes: u16, first: u16) -> Option<u16> {
+    let needed = ports(nodes, first)
+        .flat_map(|port| [0, PEER_PORT_OFFSET, GATE_PORT_OFFSET, ENVOY_PORT_OFFSET].map(|more| port + more));
     needed.into_iter().find(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).is_err())
 }
 
@@ -68,15 +68,15 @@ pub fn settings_file(dir: &Path, node: u16) -> PathBuf {
 }
 
 /// Returns 128 random bits in hex.
-pub(crate) fn new_secret() -> Result<String, Failure> {
+pub(crate) fn new_secret() -> Result<String, CliError> {
     let mut secret = [0; 16];
-    getrandom::fill(&mut secret).map_err(|error| Failure::new(format!("cannot make a secret: {error}")))?;
+    getrandom::fill(&mut secret).map_err(|error| CliError::new(format!("cannot make a secret: {error}")))?;
     Ok(secret.iter().map(|byte| format!("{byte:02x}")).collect())
 }
 
 /// Writes a settings file for each node, and returns their paths. The data directories will be next to them.
-pub fn write(dir: &Path, nodes: u16, first: u16) -> Result<Vec<PathBuf>, Failure> {
-    let error = |error: &dyn std::fmt::Display| Failure::new(format!("{}: {error}", dir.display()));
+pub fn write(dir: &Path, nodes: u16, first: u16) -> Result<Vec<PathBuf>, CliError> {
+    let error = |error: &dyn std::fmt::Display| CliError::new(format!("{}: {error}", dir.display()));
     fs::create_dir_all(dir).map_err(|e| error(&e))?;
     let dir = dir.canonicalize().map_err(|e| error(&e))?;
     let secret = new_secret()?;
@@ -120,12 +120,12 @@ listen = "127.0.0.1:{}"
 [storage]
 min_free_bytes = 0
 "#,
-        port + TO_PEER_PORT,
-        port + TO_GATE_PORT,
-        port + TO_ENVOY_PORT
+        port + PEER_PORT_OFFSET,
+        port + GATE_PORT_OFFSET,
+        port + ENVOY_PORT_OFFSET
     );
     for (node, port) in (1..).zip(ports(nodes, first)) {
-        let peer_port = port + TO_PEER_PORT;
+        let peer_port = port + PEER_PORT_OFFSET;
         text.push_str(&format!(
             "\n[[cluster.nodes]]\nid = {node}\nhttp_address = \"127.0.0.1:{port}\"\n\
              peer_address = \"127.0.0.1:{peer_port}\"\n"
@@ -135,14 +135,14 @@ min_free_bytes = 0
 }
 
 /// Returns the HTTP ports of the cluster whose settings are in `dir`, or an empty list if there is no cluster.
-pub fn read_ports(dir: &Path) -> Result<Vec<u16>, Failure> {
+pub fn read_ports(dir: &Path) -> Result<Vec<u16>, CliError> {
     let files = (1..).map(|node| settings_file(dir, node)).take_while(|file| file.exists());
     let port = |file: PathBuf| {
         let settings: toml::Table = fs::read_to_string(&file).ok()?.parse().ok()?;
         settings.get("http")?.get("listen")?.as_str()?.rsplit_once(':')?.1.parse().ok()
     };
     files
-        .map(|file| port(file.clone()).ok_or_else(|| Failure::new(format!("{} has no http.listen", file.display()))))
+        .map(|file| port(file.clone()).ok_or_else(|| CliError::new(format!("{} has no http.listen", file.display()))))
         .collect()
 }
 

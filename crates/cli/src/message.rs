@@ -9,13 +9,13 @@ use serde_json::value::RawValue;
 
 use crate::{
     client::{ApiRequest, ApiResponse},
-    escape::argument,
-    failure::Failure,
-    input::Lines,
-    output::{Format, Reading, duration, shortened, table},
-    paging::{Page, Paging, fetch_all_pages, more},
+    error::CliError,
+    escape::shell_argument,
+    input::LineReader,
+    output::{OutputFormat, ReadOptions, duration, single_line_excerpt, table},
+    paging::{ListPage, PagingArgs, fetch_all_pages, with_next_page_hint},
     resend,
-    target::Target,
+    target::ClusterOptions,
 };
 
 /// How many characters of a receiver's response a table shows.
@@ -29,11 +29,11 @@ pub enum MessageCommand {
     List {
         account: String,
         #[command(flatten)]
-        paging: Paging,
+        paging: PagingArgs,
         #[command(flatten)]
-        reading: Reading,
+        reading: ReadOptions,
         #[command(flatten)]
-        target: Target,
+        target: ClusterOptions,
     },
     /// Shows every attempt to deliver a message, with the newest first.
     Attempts {
@@ -41,14 +41,14 @@ pub enum MessageCommand {
         /// The id or the event id of the message.
         message: String,
         #[command(flatten)]
-        reading: Reading,
+        reading: ReadOptions,
         #[command(flatten)]
-        target: Target,
+        target: ClusterOptions,
     },
     /// Redelivers a message to the endpoints that have not received it. The exit status is 1 if there are none.
-    Resend(resend::OneArgs),
+    Resend(resend::ResendArgs),
     /// Redelivers all of an account's messages whose retries are exhausted, and waits until they are queued.
-    ResendFailed(resend::FailedArgs),
+    ResendFailed(resend::ResendFailedArgs),
 }
 
 #[derive(Args)]
@@ -63,9 +63,9 @@ pub struct SendArgs {
     #[arg(long, value_name = "ID")]
     event_id: Option<String>,
     #[command(flatten)]
-    format: Format,
+    format: OutputFormat,
     #[command(flatten)]
-    target: Target,
+    target: ClusterOptions,
 }
 
 /// The body of a publish request. The payload stays raw JSON, to keep the digits of its numbers and the order of its
@@ -99,67 +99,71 @@ struct Attempt {
     timestamp: String,
 }
 
-pub async fn run(command: MessageCommand) -> Result<ExitCode, Failure> {
+pub async fn run(command: MessageCommand) -> Result<ExitCode, CliError> {
     match command {
         MessageCommand::Send(args) => send(args).await,
         MessageCommand::List { account, paging, reading, target } => {
-            let request = paging.of(ApiRequest::get(&["api", "v1", "app", &account, "msg"]));
-            reading.show(&target.client()?, request, |api_response| messages(api_response, &account)).await
+            let request = paging.apply_to(ApiRequest::get(&["api", "v1", "app", &account, "msg"]));
+            reading.show(&target.client()?, request, |api_response| render_messages(api_response, &account)).await
         }
         MessageCommand::Attempts { account, message, reading, target } => {
             let (client, path) = (target.client()?, ["api", "v1", "app", &account, "attempt", "msg", &message]);
             let read = async |as_json: bool| {
                 let all = fetch_all_pages(&client, &path).await?;
-                Ok((if as_json { all.text } else { attempts(all.parse()?) }, ExitCode::SUCCESS))
+                Ok((if as_json { all.text } else { render_attempts(all.parse()?) }, ExitCode::SUCCESS))
             };
-            reading.repeat(read).await
+            reading.print_or_watch(read).await
         }
-        MessageCommand::Resend(args) => resend::one(args).await,
-        MessageCommand::ResendFailed(args) => resend::failed(args).await,
+        MessageCommand::Resend(args) => resend::resend_message(args).await,
+        MessageCommand::ResendFailed(args) => resend::resend_failed(args).await,
     }
 }
 
 /// Returns the advice for an account that has no application yet.
-pub fn no_account(account: &str) -> String {
-    let account = argument(account);
+pub fn no_application_advice(account: &str) -> String {
+    let account = shell_argument(account);
     format!(
         "An account gets messages once it has an endpoint: onceward endpoint add {account} https://example.com/hook"
     )
 }
 
-async fn send(args: SendArgs) -> Result<ExitCode, Failure> {
+async fn send(args: SendArgs) -> Result<ExitCode, CliError> {
     let SendArgs { account, event_type, payload, event_id, format, target } = args;
     let payload = match payload.as_str() {
-        "-" => Lines::open(Path::new("-"))?.read_to_end()?,
+        "-" => LineReader::open(Path::new("-"))?.read_to_end()?,
         _ => payload,
     };
     let payload = serde_json::from_str(&payload).map_err(|error| {
-        Failure::new(format!("the payload is not JSON: {error}")).with_advice("It must be like '{\"order\": 17}'.")
+        CliError::new(format!("the payload is not JSON: {error}")).with_advice("It must be like '{\"order\": 17}'.")
     })?;
     let request = ApiRequest::new(Method::POST, &["api", "v1", "app", &account, "msg"], None);
     let api_response =
         target.client()?.send(&request.with_body(&NewMessage { event_type, event_id, payload })?).await?;
-    let api_response = api_response.succeeded().map_err(|failure| failure.advise("not_found", no_account(&account)))?;
+    let api_response = api_response
+        .error_for_status()
+        .map_err(|failure| failure.with_advice_for_code("not_found", no_application_advice(&account)))?;
     let Message { id, .. } = api_response.parse()?;
-    let text =
-        format!("accepted: {id}\nTo see whether it arrived: onceward message attempts {} {id}", argument(&account));
+    let text = format!(
+        "accepted: {id}\nTo see whether it arrived: onceward message attempts {} {id}",
+        shell_argument(&account)
+    );
     format.print(&api_response, &text)?;
     Ok(ExitCode::SUCCESS)
 }
 
-fn messages(api_response: &ApiResponse, account: &str) -> Result<(String, ExitCode), Failure> {
+fn render_messages(api_response: &ApiResponse, account: &str) -> Result<(String, ExitCode), CliError> {
     if !api_response.is_success() {
-        return Err(api_response.failure().advise("not_found", no_account(account)));
+        return Err(api_response.failure().with_advice_for_code("not_found", no_application_advice(account)));
     }
-    let Page::<Message> { data, iterator, done } = api_response.parse()?;
+    let ListPage::<Message> { data, iterator, done } = api_response.parse()?;
     let rows = data
         .into_iter()
         .map(|message| [message.id, message.event_type, message.event_id.unwrap_or_default(), message.timestamp]);
     let list = table(["ID", "TYPE", "EVENT ID", "PUBLISHED"], rows);
-    Ok((more(list, iterator.filter(|_| !done)), ExitCode::SUCCESS))
+    Ok((with_next_page_hint(list, iterator.filter(|_| !done)), ExitCode::SUCCESS))
 }
 
-fn attempts(Page { data, .. }: Page<Attempt>) -> String {
+fn render_attempts(ListPage { data, .. }: ListPage<Attempt>) -> String {
     if data.is_empty() {
         return "there was no attempt yet".to_owned();
     }
@@ -168,7 +172,7 @@ fn attempts(Page { data, .. }: Page<Attempt>) -> String {
             0 => attempt.status_text,
             code => format!("{} ({code})", attempt.status_text),
         };
-        let response = shortened(&attempt.response, RESPONSE_CHARS_MAX);
+        let response = single_line_excerpt(&attempt.response, RESPONSE_CHARS_MAX);
         [attempt.timestamp, attempt.url, status, duration(attempt.response_duration_ms), response]
     });
     table(["SENT", "TO", "RESULT", "TOOK", "ANSWER"], rows)

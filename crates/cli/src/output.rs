@@ -12,13 +12,13 @@ use comfy_table::{Table, presets::NOTHING};
 
 use crate::{
     client::{ApiRequest, ApiResponse, Client},
-    escape::{self, clean, line},
-    failure::Failure,
+    error::CliError,
+    escape::{self, escape_multiline, line},
     times::duration_within,
 };
 
 #[derive(Args)]
-pub struct Format {
+pub struct OutputFormat {
     /// Prints the node's response as JSON.
     #[arg(long)]
     pub json: bool,
@@ -26,9 +26,9 @@ pub struct Format {
 
 /// The options of commands that only read.
 #[derive(Args)]
-pub struct Reading {
+pub struct ReadOptions {
     #[command(flatten)]
-    format: Format,
+    format: OutputFormat,
     /// Refreshes the output every DURATION, until Ctrl-C. Default: 2s.
     #[arg(long, value_name = "DURATION", num_args = 0..=1, require_equals = true, default_missing_value = "2")]
     #[arg(value_parser = pause)]
@@ -36,22 +36,22 @@ pub struct Reading {
 }
 
 /// Moves the cursor to the top left corner and clears the screen.
-const CLEAR: &str = "\x1b[H\x1b[2J";
+const CLEAR_SCREEN: &str = "\x1b[H\x1b[2J";
 
 fn pause(text: &str) -> Result<Duration, String> {
     duration_within("100ms", "1h")(text).map(Duration::from_millis)
 }
 
-impl Reading {
+impl ReadOptions {
     /// Sends the request and prints the response, as JSON or as `text` renders it. The exit code is the one that `text`
     /// returns.
     pub async fn show(
         &self,
         client: &Client,
         request: ApiRequest,
-        text: impl Fn(&ApiResponse) -> Result<(String, ExitCode), Failure>,
-    ) -> Result<ExitCode, Failure> {
-        self.repeat(async |json| {
+        text: impl Fn(&ApiResponse) -> Result<(String, ExitCode), CliError>,
+    ) -> Result<ExitCode, CliError> {
+        self.print_or_watch(async |json| {
             let response = client.send(&request).await?;
             let (text, code) = text(&response)?;
             Ok((if json { response.text } else { text }, code))
@@ -60,71 +60,75 @@ impl Reading {
     }
 
     /// Prints what `read` returns, once or until Ctrl-C. Its argument says whether JSON is wanted.
-    pub async fn repeat(
+    pub async fn print_or_watch(
         &self,
-        read: impl AsyncFn(bool) -> Result<(String, ExitCode), Failure>,
-    ) -> Result<ExitCode, Failure> {
-        let escape = if self.format.json { escape::json } else { clean };
+        read: impl AsyncFn(bool) -> Result<(String, ExitCode), CliError>,
+    ) -> Result<ExitCode, CliError> {
+        let escape = if self.format.json { escape::json } else { escape_multiline };
         let read = async || read(self.format.json).await.map(|(text, code)| (escape(&text), code));
         let Some(pause) = self.watch else {
             let (text, code) = read().await?;
-            print_exactly(&text)?;
+            print_unescaped(&text)?;
             return Ok(code);
         };
-        let clear = if io::stdout().is_terminal() && !self.format.json { CLEAR } else { "" };
+        let clear = if io::stdout().is_terminal() && !self.format.json { CLEAR_SCREEN } else { "" };
         loop {
             // Print an error and keep watching, because the next call may succeed.
-            let text = read().await.map_or_else(|failure: Failure| failure.to_string(), |(text, _)| text);
-            print_exactly(&format!("{clear}{text}"))?;
+            let text = read().await.map_or_else(|failure: CliError| failure.to_string(), |(text, _)| text);
+            print_unescaped(&format!("{clear}{text}"))?;
             tokio::time::sleep(pause).await;
         }
     }
 }
 
-impl Format {
+impl OutputFormat {
     /// Prints the response body with `--json`, and otherwise `text`. If the response has no body, it always prints
     /// `text`.
-    pub fn print(&self, response: &ApiResponse, text: &str) -> Result<(), Failure> {
-        if self.json && !response.text.is_empty() { print_exactly(&escape::json(&response.text)) } else { print(text) }
+    pub fn print(&self, response: &ApiResponse, text: &str) -> Result<(), CliError> {
+        if self.json && !response.text.is_empty() {
+            print_unescaped(&escape::json(&response.text))
+        } else {
+            print(text)
+        }
     }
 }
 
 /// Prints a line of text, with its control characters escaped.
-pub fn print(text: &str) -> Result<(), Failure> {
-    print_exactly(&clean(text))
+pub fn print(text: &str) -> Result<(), CliError> {
+    print_unescaped(&escape_multiline(text))
 }
 
 /// Prints text that the caller has already escaped. If the pipe is closed (`onceward … | head`), the process exits.
-pub fn print_exactly(text: &str) -> Result<(), Failure> {
+pub fn print_unescaped(text: &str) -> Result<(), CliError> {
     let mut stdout = io::stdout().lock();
     match writeln!(stdout, "{}", text.trim_end()).and_then(|()| stdout.flush()) {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => exit(0),
-        printed => printed.map_err(|error| Failure::new(format!("cannot print: {error}"))),
+        printed => printed.map_err(|error| CliError::new(format!("cannot print: {error}"))),
     }
 }
 
 /// Prints a message to standard error, so that it doesn't mix with output that a program may be parsing.
 pub fn print_notice(text: &str) {
     // A failure to write to standard error doesn't stop the command.
-    let _ = writeln!(io::stderr(), "{}", clean(text));
+    let _ = writeln!(io::stderr(), "{}", escape_multiline(text));
 }
 
 /// A progress counter for a long command. On a terminal it shows every update, and otherwise a line for every ten
 /// thousand items.
-pub struct Progress {
+pub struct ProgressCounter {
     noun: &'static str,
     pub count: u64,
 }
 
-impl Progress {
-    pub fn new(noun: &'static str) -> Progress {
-        Progress { noun, count: 0 }
+impl ProgressCounter {
+    pub fn new(noun: &'static str) -> ProgressCounter {
+        ProgressCounter { noun, count: 0 }
     }
 
     pub fn add(&mut self, count: u64) {
         let is_round = (self.count + count) / 10_000 > self.count / 10_000;
         self.count += count;
-        let progress = format!("{} so far", counted(self.count, self.noun));
+        let progress = format!("{} so far", pluralize(self.count, self.noun));
         if io::stderr().is_terminal() {
             // The next line overwrites it.
             let _ = write!(io::stderr(), "{progress}\r");
@@ -154,17 +158,17 @@ pub fn joined<T: ToString>(items: impl IntoIterator<Item = T>, separator: &str) 
 }
 
 /// Collapses a text to one line, and [truncates](truncate_chars) it to fit into a table.
-pub fn shortened(text: &str, chars_max: usize) -> String {
-    cut(&Vec::from_iter(text.split_whitespace()).join(" "), chars_max)
+pub fn single_line_excerpt(text: &str, chars_max: usize) -> String {
+    truncate_chars(&Vec::from_iter(text.split_whitespace()).join(" "), chars_max)
 }
 
 /// Returns the first `chars_max` characters of a text, followed by `…` if there are more.
-pub fn cut(text: &str, chars_max: usize) -> String {
+pub fn truncate_chars(text: &str, chars_max: usize) -> String {
     text.char_indices().nth(chars_max).map_or_else(|| text.to_owned(), |(end, _)| format!("{}…", &text[..end]))
 }
 
 /// Formats a number with its noun: `1 key`, `2 keys`.
-pub fn counted(count: u64, noun: &str) -> String {
+pub fn pluralize(count: u64, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 

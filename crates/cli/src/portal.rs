@@ -6,7 +6,9 @@ use clap::Subcommand;
 use serde::Deserialize;
 use serde_json::json;
 
-use crate::{client::ApiRequest, failure::Failure, output::Format, target::Target, times::duration_within};
+use crate::{
+    client::ApiRequest, error::CliError, output::OutputFormat, target::ClusterOptions, times::duration_within,
+};
 
 #[derive(Subcommand)]
 pub enum PortalCommand {
@@ -23,14 +25,14 @@ pub enum PortalCommand {
         #[arg(long)]
         create: bool,
         #[command(flatten)]
-        format: Format,
+        format: OutputFormat,
         #[command(flatten)]
-        target: Target,
+        target: ClusterOptions,
     },
 }
 
 #[derive(Deserialize)]
-struct Link {
+struct PortalLink {
     url: String,
 }
 
@@ -38,16 +40,17 @@ fn expiry_s(text: &str) -> Result<u64, String> {
     Ok(duration_within("1h", "7d")(text)? / 1_000)
 }
 
-pub async fn run(command: PortalCommand) -> Result<ExitCode, Failure> {
+pub async fn run(command: PortalCommand) -> Result<ExitCode, CliError> {
     let PortalCommand::Link { account, expiry, feature_flags, create, format, target } = command;
     let mut body = json!({ "expiry": expiry, "featureFlags": feature_flags });
     if create {
         body["application"] = json!({ "name": account, "uid": account });
     }
     let request = ApiRequest::post(&["api", "v1", "auth", "app-portal-access", &account], body);
-    let response = target.client()?.send(&request).await?.succeeded();
-    let response = response.map_err(|failure| failure.advise("not_found", "For a new customer, add --create."))?;
-    let Link { url } = response.parse()?;
+    let response = target.client()?.send(&request).await?.error_for_status();
+    let response =
+        response.map_err(|failure| failure.with_advice_for_code("not_found", "For a new customer, add --create."))?;
+    let PortalLink { url } = response.parse()?;
     format.print(&response, &url)?;
     Ok(ExitCode::SUCCESS)
 }

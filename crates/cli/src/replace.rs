@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use clap::Args;
 use hyper::Method;
 
-use crate::{client::ApiRequest, failure::Failure, output::print, target::Target};
+use crate::{client::ApiRequest, error::CliError, output::print, target::ClusterOptions};
 
 /// The token needs the permission `cluster`. It is refused unless the other nodes that are up are a majority in each
 /// shard.
@@ -19,16 +19,16 @@ pub struct ReplaceArgs {
     #[arg(long)]
     cancel: bool,
     #[command(flatten)]
-    target: Target,
+    target: ClusterOptions,
 }
 
-pub async fn run(ReplaceArgs { node, cancel, target }: ReplaceArgs) -> Result<ExitCode, Failure> {
+pub async fn run(ReplaceArgs { node, cancel, target }: ReplaceArgs) -> Result<ExitCode, CliError> {
     let (method, done) = match cancel {
         true => (Method::DELETE, "no longer awaits a replacement"),
         false => (Method::POST, "can come back: start it with an empty data directory"),
     };
     let request = ApiRequest::new(method, &["v1", "cluster", "nodes", &node.to_string(), "replace"], None);
-    let response = target.client()?.send(&request).await?.succeeded()?;
+    let response = target.client()?.send(&request).await?.error_for_status()?;
     print(&format!("node {node} {done}. {}", response.text))?;
     Ok(ExitCode::SUCCESS)
 }

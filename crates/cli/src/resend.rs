@@ -11,18 +11,18 @@ use serde_json::json;
 use crate::{
     EXIT_NO,
     client::{ApiRequest, Client},
+    error::CliError,
     escape,
-    failure::Failure,
-    output::{counted, print},
-    paging::{Page, fetch_all_pages},
-    target::Target,
-    times::past,
+    output::{pluralize, print},
+    paging::{ListPage, fetch_all_pages},
+    target::ClusterOptions,
+    times::parse_past_instant,
 };
 
 const JOB_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Args)]
-pub struct OneArgs {
+pub struct ResendArgs {
     account: String,
     /// The id or the event id of the message.
     message: String,
@@ -30,24 +30,24 @@ pub struct OneArgs {
     #[arg(long = "endpoint", value_name = "ID")]
     endpoints: Vec<String>,
     #[command(flatten)]
-    target: Target,
+    target: ClusterOptions,
 }
 
 #[derive(Args)]
-pub struct FailedArgs {
+pub struct ResendFailedArgs {
     account: String,
     /// Only messages that were published since then, at most 14 days ago: 2h (ago), 2026-12-24 (in UTC) or
     /// 2026-12-24T18:00:00+01:00.
-    #[arg(long, value_name = "TIME", value_parser = past)]
+    #[arg(long, value_name = "TIME", value_parser = parse_past_instant)]
     since: Timestamp,
     /// Only messages that were published before then. Default: now.
-    #[arg(long, value_name = "TIME", value_parser = past)]
+    #[arg(long, value_name = "TIME", value_parser = parse_past_instant)]
     until: Option<Timestamp>,
     /// Only to this endpoint. Can be repeated. Default: to all enabled endpoints.
     #[arg(long = "endpoint", value_name = "ID")]
     endpoints: Vec<String>,
     #[command(flatten)]
-    target: Target,
+    target: ClusterOptions,
 }
 
 /// An endpoint. When it is listed for a message, it also has the status of that delivery.
@@ -63,49 +63,53 @@ struct Endpoint {
 struct Job {
     id: String,
     status: String,
-    data: Progress,
+    data: JobProgress,
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Progress {
+struct JobProgress {
     messages_sent: u64,
 }
 
-pub async fn one(OneArgs { account, message, mut endpoints, target }: OneArgs) -> Result<ExitCode, Failure> {
+pub async fn resend_message(
+    ResendArgs { account, message, mut endpoints, target }: ResendArgs,
+) -> Result<ExitCode, CliError> {
     let client = target.client()?;
     if endpoints.is_empty() {
-        let mut deliveries = listed(&client, &["api", "v1", "app", &account, "msg", &message, "endpoint"]).await?;
+        let mut deliveries =
+            list_endpoints(&client, &["api", "v1", "app", &account, "msg", &message, "endpoint"]).await?;
         deliveries.retain(|delivery| delivery.status_text.as_deref() != Some("success"));
         // A message's endpoint list still includes deleted endpoints.
-        endpoints = enabled(&client, &account, |id| deliveries.iter().any(|delivery| delivery.id == id)).await?;
+        endpoints =
+            enabled_endpoints(&client, &account, |id| deliveries.iter().any(|delivery| delivery.id == id)).await?;
     }
     if endpoints.is_empty() {
         print("no enabled endpoint lacks this message. To send it anyway, name one with --endpoint.")?;
         return Ok(ExitCode::from(EXIT_NO));
     }
     for endpoint in endpoints {
-        to(&client, &account, &message, &endpoint).await?;
+        resend_to_endpoint(&client, &account, &message, &endpoint).await?;
     }
     Ok(ExitCode::SUCCESS)
 }
 
 /// Redelivers a message to one endpoint.
-pub async fn to(client: &Client, account: &str, message: &str, endpoint: &str) -> Result<(), Failure> {
+pub async fn resend_to_endpoint(client: &Client, account: &str, message: &str, endpoint: &str) -> Result<(), CliError> {
     let path = ["api", "v1", "app", account, "msg", message, "endpoint", endpoint, "resend"];
     client
         .send(&ApiRequest::new(Method::POST, &path, None))
         .await?
-        .succeeded()
+        .error_for_status()
         .map_err(|failure| failure.at(endpoint))?;
     print(&escape::line(&format!("{endpoint}: queued {message} again")))
 }
 
-pub async fn failed(args: FailedArgs) -> Result<ExitCode, Failure> {
-    let FailedArgs { account, since, until, mut endpoints, target } = args;
+pub async fn resend_failed(args: ResendFailedArgs) -> Result<ExitCode, CliError> {
+    let ResendFailedArgs { account, since, until, mut endpoints, target } = args;
     let client = target.client()?;
     if endpoints.is_empty() {
-        endpoints = enabled(&client, &account, |_| true).await?;
+        endpoints = enabled_endpoints(&client, &account, |_| true).await?;
     }
     if endpoints.is_empty() {
         print("the account has no enabled endpoint")?;
@@ -118,42 +122,46 @@ pub async fn failed(args: FailedArgs) -> Result<ExitCode, Failure> {
     for endpoint in endpoints {
         let recover =
             ApiRequest::post(&["api", "v1", "app", &account, "endpoint", &endpoint, "recover"], times.clone());
-        let sent = finish(&client, &recover).await.map_err(|failure| failure.at(&endpoint))?;
+        let sent = run_job(&client, &recover).await.map_err(|failure| failure.at(&endpoint))?;
         print(&escape::line(&format!("{endpoint}: {sent}")))?;
     }
     Ok(ExitCode::SUCCESS)
 }
 
 /// Immediately retries an endpoint's messages that are in backoff.
-pub async fn wake(client: &Client, account: &str, endpoint: &str) -> Result<ExitCode, Failure> {
+pub async fn wake(client: &Client, account: &str, endpoint: &str) -> Result<ExitCode, CliError> {
     let wake = ApiRequest::new(Method::POST, &["api", "v1", "app", account, "endpoint", endpoint, "wake"], None);
-    print(&finish(client, &wake).await?).map(|()| ExitCode::SUCCESS)
+    print(&run_job(client, &wake).await?).map(|()| ExitCode::SUCCESS)
 }
 
 /// Starts a background job, waits for it to finish, and returns a summary of what it did.
-async fn finish(client: &Client, start: &ApiRequest) -> Result<String, Failure> {
-    let mut job: Job = client.send(start).await?.succeeded()?.parse()?;
+async fn run_job(client: &Client, start: &ApiRequest) -> Result<String, CliError> {
+    let mut job: Job = client.send(start).await?.error_for_status()?.parse()?;
     while job.status == "running" {
         tokio::time::sleep(JOB_POLL_INTERVAL).await;
-        let response = client.insist(&ApiRequest::get(&["api", "v1", "background-task", &job.id])).await?;
+        let response = client.send_with_retries(&ApiRequest::get(&["api", "v1", "background-task", &job.id])).await?;
         // A token that is bound to an account may start a job, but not read it.
         if response.status == 403 {
             return Ok(format!("the job {} queues the messages again", job.id));
         }
-        job = response.succeeded()?.parse()?;
+        job = response.error_for_status()?.parse()?;
     }
-    let sent = counted(job.data.messages_sent, "message");
+    let sent = pluralize(job.data.messages_sent, "message");
     match job.status.as_str() {
         "finished" => Ok(format!("queued {sent} again")),
-        _ => Err(Failure::new(format!("the job {} was cancelled or has failed, after {sent}", job.id))),
+        _ => Err(CliError::new(format!("the job {} was cancelled or has failed, after {sent}", job.id))),
     }
 }
 
 /// Returns the ids of the account's enabled endpoints that `is_chosen` accepts. Prints a line for each chosen one that
 /// is disabled.
-async fn enabled(client: &Client, account: &str, is_chosen: impl Fn(&str) -> bool) -> Result<Vec<String>, Failure> {
+async fn enabled_endpoints(
+    client: &Client,
+    account: &str,
+    is_chosen: impl Fn(&str) -> bool,
+) -> Result<Vec<String>, CliError> {
     let mut ids = Vec::new();
-    for Endpoint { id, disabled, .. } in listed(client, &["api", "v1", "app", account, "endpoint"]).await? {
+    for Endpoint { id, disabled, .. } in list_endpoints(client, &["api", "v1", "app", account, "endpoint"]).await? {
         match (is_chosen(&id), disabled) {
             (true, true) => print(&escape::line(&format!("{id}: skipped, because it is disabled")))?,
             (true, false) => ids.push(id),
@@ -163,6 +171,6 @@ async fn enabled(client: &Client, account: &str, is_chosen: impl Fn(&str) -> boo
     Ok(ids)
 }
 
-async fn listed(client: &Client, path: &[&str]) -> Result<Vec<Endpoint>, Failure> {
-    Ok(fetch_all_pages(client, path).await?.parse::<Page<Endpoint>>()?.data)
+async fn list_endpoints(client: &Client, path: &[&str]) -> Result<Vec<Endpoint>, CliError> {
+    Ok(fetch_all_pages(client, path).await?.parse::<ListPage<Endpoint>>()?.data)
 }

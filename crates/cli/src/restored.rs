@@ -9,24 +9,24 @@ use serde::Deserialize;
 
 use crate::{
     client::ApiRequest,
-    failure::Failure,
-    output::{Format, pairs},
-    target::Target,
+    error::CliError,
+    output::{OutputFormat, pairs},
+    target::ClusterOptions,
 };
 
 /// The token needs the permission `cluster`. It is safe to repeat.
 #[derive(Args)]
 pub struct RestoredArgs {
     /// Without one, it only shows the state.
-    action: Option<Action>,
+    action: Option<RestoredAction>,
     #[command(flatten)]
-    format: Format,
+    format: OutputFormat,
     #[command(flatten)]
-    target: Target,
+    target: ClusterOptions,
 }
 
 #[derive(Clone, Copy, ValueEnum)]
-enum Action {
+enum RestoredAction {
     /// Resumes webhook deliveries, including those that the old cluster may have sent.
     ReleaseDeliveries,
     /// Lets idempotency keys begin that have no record. Lost keys that were not settled then run again.
@@ -34,7 +34,7 @@ enum Action {
 }
 
 #[derive(Deserialize)]
-struct Restored {
+struct RestoreStatus {
     restored: bool,
     source: Option<String>,
     former_cluster_id: Option<String>,
@@ -45,19 +45,19 @@ struct Restored {
     unknown_keys_doubted: bool,
 }
 
-pub async fn run(RestoredArgs { action, format, target }: RestoredArgs) -> Result<ExitCode, Failure> {
+pub async fn run(RestoredArgs { action, format, target }: RestoredArgs) -> Result<ExitCode, CliError> {
     let post = |name| ApiRequest::new(Method::POST, &["v1", "cluster", "restored", name], None);
     let request = match action {
         None => ApiRequest::get(&["v1", "cluster", "restored"]),
-        Some(Action::ReleaseDeliveries) => post("release-deliveries"),
-        Some(Action::TrustUnknownKeys) => post("trust-unknown-keys"),
+        Some(RestoredAction::ReleaseDeliveries) => post("release-deliveries"),
+        Some(RestoredAction::TrustUnknownKeys) => post("trust-unknown-keys"),
     };
-    let response = target.client()?.send(&request).await?.succeeded()?;
-    format.print(&response, &text(response.parse()?))?;
+    let response = target.client()?.send(&request).await?.error_for_status()?;
+    format.print(&response, &render_status(response.parse()?))?;
     Ok(ExitCode::SUCCESS)
 }
 
-fn text(restored: Restored) -> String {
+fn render_status(restored: RestoreStatus) -> String {
     if !restored.restored {
         return "This cluster was never restored.".to_owned();
     }

@@ -9,9 +9,9 @@ use serde_json::json;
 
 use crate::{
     client::{ApiRequest, ApiResponse},
-    failure::Failure,
-    output::Reading,
-    target::Target,
+    error::CliError,
+    output::ReadOptions,
+    target::ClusterOptions,
 };
 
 /// Keys keep what they have used. The token needs the permission `cluster`. It is safe to repeat.
@@ -20,24 +20,26 @@ pub struct SetDateArgs {
     /// Today's date, like 2026-01-31. Nothing is changed unless the clocks of most nodes agree with it.
     today: String,
     #[command(flatten)]
-    reading: Reading,
+    reading: ReadOptions,
     #[command(flatten)]
-    target: Target,
+    target: ClusterOptions,
 }
 
 #[derive(Deserialize)]
-struct Set {
+struct SetDateResponse {
     date: String,
 }
 
-pub async fn run(SetDateArgs { today, reading, target }: SetDateArgs) -> Result<ExitCode, Failure> {
+pub async fn run(SetDateArgs { today, reading, target }: SetDateArgs) -> Result<ExitCode, CliError> {
     let request = ApiRequest::new(Method::POST, &["v1", "cluster", "date"], Some(json!({ "today": today })));
-    reading.show(&target.client()?, request, text).await
+    reading.show(&target.client()?, request, render_date).await
 }
 
-fn text(response: &ApiResponse) -> Result<(String, ExitCode), Failure> {
+fn render_date(response: &ApiResponse) -> Result<(String, ExitCode), CliError> {
     if !response.is_success() {
-        return Err(response.failure().advise("not_found", "The node that was asked has an older version."));
+        return Err(response
+            .failure()
+            .with_advice_for_code("not_found", "The node that was asked has an older version."));
     }
-    Ok((format!("Quotas have the date {}.", response.parse::<Set>()?.date), ExitCode::SUCCESS))
+    Ok((format!("Quotas have the date {}.", response.parse::<SetDateResponse>()?.date), ExitCode::SUCCESS))
 }

@@ -8,9 +8,9 @@ use serde::Deserialize;
 use crate::{
     EXIT_NO,
     client::{ApiRequest, ApiResponse},
-    failure::Failure,
-    output::{Reading, table},
-    target::Target,
+    error::CliError,
+    output::{ReadOptions, table},
+    target::ClusterOptions,
 };
 
 /// The exit status is 1 if a node is unreachable, refused or not ready, a disk is slow, a file is damaged, a link is broken, a
@@ -18,13 +18,13 @@ use crate::{
 #[derive(Args)]
 pub struct StatusArgs {
     #[command(flatten)]
-    reading: Reading,
+    reading: ReadOptions,
     #[command(flatten)]
-    target: Target,
+    target: ClusterOptions,
 }
 
 #[derive(Deserialize)]
-pub struct Cluster {
+pub struct ClusterStatus {
     /// The node that responded.
     pub node_id: u16,
     version: String,
@@ -35,30 +35,30 @@ pub struct Cluster {
     notices: Vec<String>,
     #[serde(default)]
     broken_links: Vec<String>,
-    pub nodes: Vec<Node>,
-    shards: Vec<Shard>,
+    pub nodes: Vec<NodeStatus>,
+    shards: Vec<ShardStatus>,
     pub replicas: Option<u8>,
     #[serde(default)]
     pub settled: bool,
     #[serde(default)]
-    pub awaited: Vec<Awaited>,
+    pub awaited: Vec<AwaitedNode>,
 }
 
 #[derive(Deserialize)]
-pub struct Awaited {
+pub struct AwaitedNode {
     pub id: u16,
     peer_address: String,
     detail: String,
 }
 
 #[derive(Deserialize)]
-struct Replica {
+struct ReplicaStatus {
     node: u16,
     role: String,
 }
 
 #[derive(Deserialize)]
-pub struct Node {
+pub struct NodeStatus {
     pub id: u16,
     http_address: String,
     pub reachable: bool,
@@ -76,24 +76,24 @@ pub struct Node {
 }
 
 #[derive(Deserialize)]
-struct Shard {
+struct ShardStatus {
     id: u16,
     leader: Option<u16>,
     format: Option<u16>,
     #[serde(default)]
-    replicas: Vec<Replica>,
+    replicas: Vec<ReplicaStatus>,
 }
 
-pub async fn run(args: StatusArgs) -> Result<ExitCode, Failure> {
+pub async fn run(args: StatusArgs) -> Result<ExitCode, CliError> {
     let request = ApiRequest::get(&["v1", "cluster"]);
     args.reading.show(&args.target.client()?, request, text).await
 }
 
-fn text(response: &ApiResponse) -> Result<(String, ExitCode), Failure> {
+fn text(response: &ApiResponse) -> Result<(String, ExitCode), CliError> {
     if !response.is_success() {
         return Err(response.failure());
     }
-    let cluster: Cluster = response.parse()?;
+    let cluster: ClusterStatus = response.parse()?;
     if cluster.nodes.is_empty() {
         let text = format!(
             "Node {} is not a member of a cluster yet. It waits for the other nodes, or for `onceward init` on exactly one of them. Its /readyz says more.",
@@ -133,7 +133,7 @@ fn text(response: &ApiResponse) -> Result<(String, ExitCode), Failure> {
         .chain(cluster.warnings.iter().map(|warning| format!("Settings: {warning}.")))
         .collect();
     let notes: Vec<String> =
-        describe_format(&cluster).into_iter().chain(changes(&cluster)).chain(problems.iter().cloned()).collect();
+        describe_format(&cluster).into_iter().chain(layout_changes(&cluster)).chain(problems.iter().cloned()).collect();
     if !notes.is_empty() {
         text = format!("{}\n\n{}", text.trim_end(), notes.join("\n"));
     }
@@ -145,7 +145,7 @@ fn text(response: &ApiResponse) -> Result<(String, ExitCode), Failure> {
 
 /// Describes the layout changes in progress: nodes that are joining or draining, replicas that are moving, and anything
 /// that needs an operator.
-pub fn changes(cluster: &Cluster) -> Vec<String> {
+pub fn layout_changes(cluster: &ClusterStatus) -> Vec<String> {
     let awaited =
         cluster.awaited.iter().map(|it| format!("Node {} is awaited at {}: {}.", it.id, it.peer_address, it.detail));
     let draining =
@@ -165,17 +165,17 @@ pub fn changes(cluster: &Cluster) -> Vec<String> {
     awaited.chain(draining).chain(moves).chain(down).chain(cluster.notices.iter().cloned()).collect()
 }
 
-fn replicas_on(node: u16, cluster: &Cluster) -> usize {
+fn replicas_on(node: u16, cluster: &ClusterStatus) -> usize {
     cluster.shards.iter().filter(|shard| shard.replicas.iter().any(|replica| replica.node == node)).count()
 }
 
 /// Describes the cluster's format and the progress of an upgrade. Returns `None` for version 0.1.0, which reports no
 /// format.
-fn describe_format(cluster: &Cluster) -> Option<String> {
+fn describe_format(cluster: &ClusterStatus) -> Option<String> {
     let format = cluster.format?;
-    let rising = cluster.shards.iter().filter(|shard| shard.format.is_some_and(|own| own < format)).count();
-    Some(if rising > 0 {
-        format!("The cluster is rising to format {format}. Shards that have yet to rise: {rising}.")
+    let upgrading = cluster.shards.iter().filter(|shard| shard.format.is_some_and(|own| own < format)).count();
+    Some(if upgrading > 0 {
+        format!("The cluster is rising to format {format}. Shards that have yet to rise: {upgrading}.")
     } else if cluster.nodes.iter().all(|node| node.max_format > Some(format)) {
         format!("The cluster has format {format}. All nodes support a newer one: `onceward upgrade finish` raises it.")
     } else {
@@ -183,7 +183,7 @@ fn describe_format(cluster: &Cluster) -> Option<String> {
     })
 }
 
-fn row(node: &Node, cluster: &Cluster) -> [String; 8] {
+fn row(node: &NodeStatus, cluster: &ClusterStatus) -> [String; 8] {
     let leads = cluster.shards.iter().filter(|shard| shard.leader == Some(node.id)).count();
     let clock = match node.wall_clock_offset_ms {
         _ if node.id == cluster.node_id => "–".to_owned(),

@@ -7,17 +7,17 @@ use hyper::Uri;
 
 use crate::{
     client::{ApiRequest, Client},
-    failure::Failure,
-    running,
+    dev_state,
+    error::CliError,
 };
 
 /// The default node URLs, which `scripts/cluster` and normally `onceward dev` use.
-const LOCAL: [&str; 3] = ["http://127.0.0.1:4001", "http://127.0.0.1:4002", "http://127.0.0.1:4003"];
+const DEFAULT_URLS: [&str; 3] = ["http://127.0.0.1:4001", "http://127.0.0.1:4002", "http://127.0.0.1:4003"];
 
 // This has no Debug, because it may contain a token.
 #[derive(Args)]
 #[command(next_help_heading = "Which cluster")]
-pub struct Target {
+pub struct ClusterOptions {
     /// A node, such as http://10.0.0.1:4001. Can be repeated: the first node that responds is used. Default:
     /// ONCEWARD_URL (comma-separated), or else the nodes on this machine.
     #[arg(long, value_name = "URL", value_parser = node_url)]
@@ -31,16 +31,16 @@ pub struct Target {
     ca: Option<PathBuf>,
 }
 
-impl Target {
-    pub fn client(self) -> Result<Client, Failure> {
+impl ClusterOptions {
+    pub fn client(self) -> Result<Client, CliError> {
         let token = self.token.or_else(|| env::var("ONCEWARD_TOKEN").ok().filter(|token| !token.is_empty()));
-        let (nodes, dev_token) = if self.url.is_empty() { by_default()? } else { (self.url, None) };
+        let (nodes, dev_token) = if self.url.is_empty() { default_nodes()? } else { (self.url, None) };
         Client::new(nodes, token.or(dev_token), self.ca)
     }
 
     /// Returns a client after checking that a node responds. Without that check, a retried call would fail only after
     /// its last attempt.
-    pub async fn reached(self) -> Result<Client, Failure> {
+    pub async fn checked_client(self) -> Result<Client, CliError> {
         let client = self.client()?;
         client.send(&ApiRequest::get(&["livez"])).await?;
         Ok(client)
@@ -49,13 +49,13 @@ impl Target {
 
 /// Returns the default nodes, and the token of `onceward dev` if they are its nodes. That token must not be sent to any
 /// other node.
-fn by_default() -> Result<(Vec<Uri>, Option<String>), Failure> {
+fn default_nodes() -> Result<(Vec<Uri>, Option<String>), CliError> {
     if let Ok(urls) = env::var("ONCEWARD_URL") {
         let urls: Result<_, _> = urls.split(',').map(|url| node_url(url.trim())).collect();
-        return Ok((urls.map_err(|error| Failure::new(format!("ONCEWARD_URL: {error}")))?, None));
+        return Ok((urls.map_err(|error| CliError::new(format!("ONCEWARD_URL: {error}")))?, None));
     }
-    let (running, token) = running::cluster().map(|cluster| (cluster.urls, cluster.token)).unwrap_or_default();
-    let local = LOCAL.map(str::to_owned).into_iter().filter(|url| token.is_none() && !running.contains(url));
+    let (running, token) = dev_state::cluster().map(|cluster| (cluster.urls, cluster.token)).unwrap_or_default();
+    let local = DEFAULT_URLS.map(str::to_owned).into_iter().filter(|url| token.is_none() && !running.contains(url));
     let nodes = running.iter().cloned().chain(local).filter_map(|url| node_url(&url).ok()).collect();
     Ok((nodes, token))
 }

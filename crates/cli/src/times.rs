@@ -30,7 +30,7 @@ pub fn duration_within(least: &'static str, most: &'static str) -> impl Fn(&str)
 }
 
 /// Parses an RFC 3339 instant, a date in UTC, or a duration that means "that long ago".
-pub fn past(text: &str) -> Result<Timestamp, String> {
+pub fn parse_past_instant(text: &str) -> Result<Timestamp, String> {
     // Reject ambiguous input. A bare number could be a year or a Unix time, and a time without an offset could be in
     // any zone.
     let ago = || {
@@ -64,10 +64,10 @@ mod tests {
             assert_eq!(duration_ms(wrong), None, "{wrong}");
         }
         for text in ["2026-12-24", "2026-12-24T01:00:00+01:00"] {
-            assert_eq!(past(text).unwrap().to_string(), "2026-12-24T00:00:00Z");
+            assert_eq!(parse_past_instant(text).unwrap().to_string(), "2026-12-24T00:00:00Z");
         }
         for wrong in ["2026", "20261224", "2026-12-24T18:00", "12/11/2026", "99999999d"] {
-            assert!(past(wrong).is_err(), "{wrong}");
+            assert!(parse_past_instant(wrong).is_err(), "{wrong}");
         }
     }
 }

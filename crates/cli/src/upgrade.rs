@@ -8,9 +8,9 @@ use serde::Deserialize;
 
 use crate::{
     client::{ApiRequest, ApiResponse},
-    failure::Failure,
-    output::Reading,
-    target::Target,
+    error::CliError,
+    output::ReadOptions,
+    target::ClusterOptions,
 };
 
 #[derive(Subcommand)]
@@ -19,30 +19,30 @@ pub enum UpgradeCommand {
     /// `cluster`.
     Finish {
         #[command(flatten)]
-        reading: Reading,
+        reading: ReadOptions,
         #[command(flatten)]
-        target: Target,
+        target: ClusterOptions,
     },
 }
 
 #[derive(Deserialize)]
-struct Finished {
+struct UpgradeResponse {
     former_format: u16,
     format: u16,
 }
 
-pub async fn run(UpgradeCommand::Finish { reading, target }: UpgradeCommand) -> Result<ExitCode, Failure> {
+pub async fn run(UpgradeCommand::Finish { reading, target }: UpgradeCommand) -> Result<ExitCode, CliError> {
     let request = ApiRequest::new(Method::POST, &["v1", "cluster", "upgrade", "finish"], None);
     reading.show(&target.client()?, request, text).await
 }
 
-fn text(response: &ApiResponse) -> Result<(String, ExitCode), Failure> {
+fn text(response: &ApiResponse) -> Result<(String, ExitCode), CliError> {
     if !response.is_success() {
         return Err(response
             .failure()
-            .advise("not_found", "The node that was asked has an older version. Upgrade it first."));
+            .with_advice_for_code("not_found", "The node that was asked has an older version. Upgrade it first."));
     }
-    let Finished { former_format, format } = response.parse()?;
+    let UpgradeResponse { former_format, format } = response.parse()?;
     let text = match former_format == format {
         true => format!("The cluster has format {format} already."),
         false => format!("The cluster has risen from format {former_format} to format {format}."),

@@ -9,26 +9,26 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{
-    files::{Configuration, Entry, refused},
+    files::{Configuration, ConfigurationEntry, invalid_configuration_error},
     references::has_reference,
     section::Section,
 };
 use crate::{
     client::{ApiRequest, Client},
+    error::CliError,
     escape::line,
-    failure::Failure,
-    output::{cut, joined, print, print_notice},
+    output::{joined, print, print_notice, truncate_chars},
 };
 
 /// The extra timeout for a comparison. A node may have to read a thousand event types and compile their schemas.
-const COMPARISON_MAX: Duration = Duration::from_secs(120);
+const COMPARISON_TIMEOUT: Duration = Duration::from_secs(120);
 /// How many characters of each old and new value are shown for an update.
 const VALUE_CHARS_MAX: usize = 200;
 /// The most errors that a node reports.
 const ERRORS_MAX: usize = 16;
 
 #[derive(Serialize)]
-struct Request<'c> {
+struct DiffRequest<'c> {
     #[serde(flatten)]
     sections: BTreeMap<Section, BTreeMap<&'c str, &'c Node>>,
     prune: bool,
@@ -37,23 +37,23 @@ struct Request<'c> {
 }
 
 #[derive(Deserialize)]
-pub struct Comparison {
-    pub changes: Vec<Change>,
-    unlisted: Vec<Change>,
-    warnings: Vec<Finding>,
+pub struct ConfigurationDiff {
+    pub changes: Vec<EntryChange>,
+    unlisted: Vec<EntryChange>,
+    warnings: Vec<ValidationFinding>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Action {
+pub enum ChangeAction {
     Create,
     Update,
     Delete,
 }
 
 #[derive(Deserialize)]
-pub struct Change {
-    pub action: Action,
+pub struct EntryChange {
+    pub action: ChangeAction,
     pub section: Section,
     pub name: String,
     /// The id of the endpoint, if the entry is an endpoint that already exists.
@@ -73,71 +73,74 @@ pub struct FieldChange {
 
 /// An error or a warning about one field of the configuration.
 #[derive(Deserialize)]
-struct Finding {
+struct ValidationFinding {
     /// A path like `policies["api"].rate`.
     field: String,
     message: String,
 }
 
 #[derive(Deserialize)]
-struct Refusal {
-    errors: Vec<Finding>,
+struct ValidationErrors {
+    errors: Vec<ValidationFinding>,
 }
 
-impl Comparison {
+impl ConfigurationDiff {
     pub async fn fetch(
         client: &Client,
         configuration: &Configuration,
         prune: bool,
         only_reads: bool,
-    ) -> Result<Comparison, Failure> {
+    ) -> Result<ConfigurationDiff, CliError> {
         let sections = configuration.sections.iter().map(|(section, entries)| {
             (*section, entries.iter().map(|(name, entry)| (name.as_str(), &entry.body)).collect())
         });
-        let diff_call = ApiRequest::new(Method::POST, &["v1", "configuration", "diff"], None).waits(COMPARISON_MAX);
+        let diff_call =
+            ApiRequest::new(Method::POST, &["v1", "configuration", "diff"], None).extra_timeout(COMPARISON_TIMEOUT);
         let owners = Some(&configuration.owners).filter(|owners| owners.keys().any(|owner| !owner.is_empty()));
-        let request = Request { sections: sections.collect(), prune, owners };
-        let response = client.insist(&diff_call.query("read_only", only_reads).with_body(&request)?).await?;
+        let request = DiffRequest { sections: sections.collect(), prune, owners };
+        let response = client.send_with_retries(&diff_call.query("read_only", only_reads).with_body(&request)?).await?;
         if response.is_success() {
             return response.parse();
         }
-        let Ok(Refusal { errors }) = response.parse() else {
+        let Ok(ValidationErrors { errors }) = response.parse() else {
             return Err(response
                 .failure()
-                .advise("not_found", "This node is older than the command. Upgrade it first."));
+                .with_advice_for_code("not_found", "This node is older than the command. Upgrade it first."));
         };
         let more =
             (errors.len() >= ERRORS_MAX).then(|| "There may be more. They appear when these are fixed.".to_owned());
-        Err(refused(&errors.iter().map(|error| error.text(configuration, " ")).chain(more).collect::<Vec<_>>()))
+        Err(invalid_configuration_error(
+            &errors.iter().map(|error| error.text(configuration, " ")).chain(more).collect::<Vec<_>>(),
+        ))
     }
 
     /// Prints the changes to standard output, and the warnings and notices to standard error.
-    pub fn print(&self, configuration: &Configuration) -> Result<(), Failure> {
+    pub fn print(&self, configuration: &Configuration) -> Result<(), CliError> {
         self.warnings
             .iter()
             .for_each(|warning| print_notice(&format!("warning: {}", warning.text(configuration, ": "))));
-        if let Some(titles) = joined(self.unlisted.iter().map(Change::title), ", ") {
+        if let Some(titles) = joined(self.unlisted.iter().map(EntryChange::title), ", ") {
             print_notice(&format!("Only the cluster has these, and --prune would delete them: {titles}"));
         }
         self.changes.iter().try_for_each(|change| print(&change.text(configuration)))
     }
 }
 
-impl Change {
+impl EntryChange {
     pub fn title(&self) -> String {
         format!("{} {}", self.section.noun(), line(&self.name))
     }
 
     pub fn deletes(&self) -> bool {
-        self.action == Action::Delete || self.loses.is_some()
+        self.action == ChangeAction::Delete || self.loses.is_some()
     }
 
     fn text(&self, configuration: &Configuration) -> String {
         let verb = match (self.action, self.section) {
-            (Action::Create, _) => "create",
-            (Action::Update, _) => "update",
-            (Action::Delete, Section::EventTypes) => "archive",
-            (Action::Delete, _) => "delete",
+            (ChangeAction::Create, _) => "create",
+            (ChangeAction::Update, _) => "update",
+            (ChangeAction::Delete, Section::EventTypes) => "archive",
+            (ChangeAction::Delete, _) => "delete",
         };
         let mut lines = vec![format!("{verb} {}", self.title())];
         let written = configuration.entry(self.section, &self.name).map(|entry| &entry.written);
@@ -146,9 +149,10 @@ impl Change {
             let is_secret =
                 field != "owner" && written.is_some_and(|it| has_reference(it.nearest(&format!(".{field}"))));
             let shown = |value: &Option<Value>| match value {
-                Some(value) => {
-                    cut(&configuration.secrets.hide(&cut(&value.to_string(), 2 * VALUE_CHARS_MAX)), VALUE_CHARS_MAX)
-                }
+                Some(value) => truncate_chars(
+                    &configuration.secrets.redact(&truncate_chars(&value.to_string(), 2 * VALUE_CHARS_MAX)),
+                    VALUE_CHARS_MAX,
+                ),
                 None => "nothing".to_owned(),
             };
             lines.push(line(&match is_secret || change.before == change.after {
@@ -161,7 +165,7 @@ impl Change {
     }
 }
 
-impl Finding {
+impl ValidationFinding {
     /// Formats the finding with its file and line. `separator` goes between the field and the message.
     fn text(&self, configuration: &Configuration, separator: &str) -> String {
         let mut entries = configuration
@@ -175,14 +179,14 @@ impl Finding {
         let node = entry.written.nearest(path);
         let (number, message) = line_in_domain(entry, &self.message).unwrap_or((node.line, &self.message));
         let (separator, message) =
-            (if path.is_empty() { ": " } else { separator }, configuration.secrets.hide(message));
+            (if path.is_empty() { ": " } else { separator }, configuration.secrets.redact(message));
         line(&format!("{}:{number}: {title}{path}{separator}{message}", entry.file))
     }
 }
 
 /// Maps the position at the end of a message about an Envoy domain back to the source file. Returns that line number,
 /// and the message without the position.
-fn line_in_domain<'m>(entry: &Entry, message: &'m str) -> Option<(u64, &'m str)> {
+fn line_in_domain<'m>(entry: &ConfigurationEntry, message: &'m str) -> Option<(u64, &'m str)> {
     let (message, position) = message.rsplit_once(" at line ")?;
     let number: usize = position.split(',').next()?.parse().ok()?;
     Some((*entry.domain_lines.get(number.checked_sub(1)?)?, message))

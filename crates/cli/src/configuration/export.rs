@@ -9,10 +9,10 @@ use onceward_yaml::{Content, Node, Scalar};
 use super::{references::escape, section::Section};
 use crate::{
     client::{ApiRequest, Client},
+    error::CliError,
     escape::json,
-    failure::Failure,
-    output::{joined, print_exactly, print_notice},
-    target::Target,
+    output::{joined, print_notice, print_unescaped},
+    target::ClusterOptions,
 };
 
 /// The page size for lists. This many event types fit into one document, even with the largest schemas.
@@ -27,25 +27,26 @@ pub struct ExportArgs {
     #[arg(long)]
     json: bool,
     #[command(flatten)]
-    target: Target,
+    target: ClusterOptions,
 }
 
-struct Export {
+struct Exporter {
     client: Client,
     /// The names of the environment variables that replace secrets.
     variables: Vec<String>,
 }
 
-pub async fn run(ExportArgs { sections, json: as_json, target }: ExportArgs) -> Result<ExitCode, Failure> {
-    let (mut export, mut file) = (Export { client: target.reached().await?, variables: Vec::new() }, Vec::new());
+pub async fn run(ExportArgs { sections, json: as_json, target }: ExportArgs) -> Result<ExitCode, CliError> {
+    let (mut export, mut file) =
+        (Exporter { client: target.checked_client().await?, variables: Vec::new() }, Vec::new());
     for section in Section::ALL.into_iter().filter(|section| sections.is_empty() || sections.contains(section)) {
         let entries = export.section(section).await.map_err(|failure| failure.at(section.name()))?;
         file.push((section.name().to_owned(), Node::map(entries)));
     }
     let file = Node::map(file);
-    print_exactly(&match as_json {
+    print_unescaped(&match as_json {
         true => json(&serde_json::to_string_pretty(&file).expect("names are strings")),
-        false => match file.to_yaml().map_err(Failure::new)? {
+        false => match file.to_yaml().map_err(CliError::new)? {
             // Printing trims trailing white space. Add YAML's end-of-document marker, so that the last value keeps its
             // own.
             yaml if yaml.trim_end().len() + 1 < yaml.len() => yaml + "...",
@@ -58,8 +59,8 @@ pub async fn run(ExportArgs { sections, json: as_json, target }: ExportArgs) -> 
     Ok(ExitCode::SUCCESS)
 }
 
-impl Export {
-    async fn section(&mut self, section: Section) -> Result<Vec<(String, Node)>, Failure> {
+impl Exporter {
+    async fn section(&mut self, section: Section) -> Result<Vec<(String, Node)>, CliError> {
         let mut entries = Vec::new();
         for mut entry in self.list(section).await? {
             let text = |name: &str| entry.get(name).and_then(Node::as_text).map(str::to_owned);
@@ -67,8 +68,13 @@ impl Export {
             let name = entry.as_text().map(str::to_owned).or_else(|| text("name")).or_else(|| text("uid"));
             let name = name.unwrap_or_else(|| id.replace('_', "-"));
             if section == Section::EnvoyDomains {
-                entry =
-                    Node::text(self.client.insist(&ApiRequest::get(&section.path(&[&name]))).await?.succeeded()?.text);
+                entry = Node::text(
+                    self.client
+                        .send_with_retries(&ApiRequest::get(&section.path(&[&name])))
+                        .await?
+                        .error_for_status()?
+                        .text,
+                );
             }
             escape(&mut entry);
             match section {
@@ -84,13 +90,13 @@ impl Export {
         Ok(entries)
     }
 
-    async fn get(&self, request: &ApiRequest) -> Result<Node, Failure> {
-        let response = self.client.insist(request).await?.succeeded()?;
+    async fn get(&self, request: &ApiRequest) -> Result<Node, CliError> {
+        let response = self.client.send_with_retries(request).await?.error_for_status()?;
         // Escape control characters, which JSON allows and YAML doesn't.
-        Node::read(&json(&response.text)).map_err(|why| Failure::new(format!("cannot read the answer: {why}")))
+        Node::read(&json(&response.text)).map_err(|why| CliError::new(format!("cannot read the answer: {why}")))
     }
 
-    async fn list(&self, section: Section) -> Result<Vec<Node>, Failure> {
+    async fn list(&self, section: Section) -> Result<Vec<Node>, CliError> {
         let (mut all, mut iterator) = (Vec::new(), None::<String>);
         loop {
             let request = ApiRequest::get(&section.path(&[]));
@@ -122,12 +128,19 @@ impl Export {
     fn tidy_gate(&mut self, name: &str, gate: &mut Node) {
         let has_several = gate.get("upstreams").is_some();
         gate.retain(|field, _| field != "upstream" || !has_several);
-        tidy(gate, &["name", "revision", "warnings"], &["cors_origins"]);
+        remove_redundant_fields(gate, &["name", "revision", "warnings"], &["cors_origins"]);
         for route in gate.get_mut("routes").map(Node::children_mut).unwrap_or_default() {
             // A route with `idempotency` or `receive` has different default methods, so an empty list must be kept.
             let has_own_default = route.get("idempotency").or(route.get("receive")).is_some();
-            tidy(route, &[], if has_own_default { &["exempt", "limits"] } else { &["exempt", "limits", "methods"] });
-            route.get_mut("idempotency").into_iter().for_each(|keys| tidy(keys, &[], &["required", "events"]));
+            remove_redundant_fields(
+                route,
+                &[],
+                if has_own_default { &["exempt", "limits"] } else { &["exempt", "limits", "methods"] },
+            );
+            route
+                .get_mut("idempotency")
+                .into_iter()
+                .for_each(|keys| remove_redundant_fields(keys, &[], &["required", "events"]));
             let Some(receive) = route.get_mut("receive") else { continue };
             let inbox = receive.get("inbox").and_then(Node::as_text).unwrap_or_default().to_owned();
             let mut references = Vec::new();
@@ -148,12 +161,12 @@ impl Export {
         }
     }
 
-    async fn tidy_endpoint(&mut self, name: &str, id: &str, endpoint: &mut Node) -> Result<(), Failure> {
+    async fn tidy_endpoint(&mut self, name: &str, id: &str, endpoint: &mut Node) -> Result<(), CliError> {
         let response_only = ["id", "uid", "version", "createdAt", "updatedAt", "rateLimit", "filterTypes", "ordering"];
-        tidy(endpoint, &response_only, &["description", "disabled", "metadata", "polling"]);
+        remove_redundant_fields(endpoint, &response_only, &["description", "disabled", "metadata", "polling"]);
         endpoint.set("secret", Node::text(self.variable(&["endpoint", name, "secret"])));
         if let Some(oauth) = endpoint.get_mut("oauth") {
-            tidy(oauth, &[], &["scopes"]);
+            remove_redundant_fields(oauth, &[], &["scopes"]);
             oauth.set("clientSecret", Node::text(self.variable(&["endpoint", name, "client", "secret"])));
         }
         let response = self.get(&ApiRequest::get(&Section::OperationalEndpoints.path(&[id, "headers"]))).await?;
@@ -184,16 +197,16 @@ impl Export {
 
 fn tidy_policy(policy: &mut Node) {
     policy.retain(|field, value| (field, value.as_text()) != ("rate", Some("none")));
-    tidy(policy, &["name", "revision"], &["exempt", "overrides"]);
+    remove_redundant_fields(policy, &["name", "revision"], &["exempt", "overrides"]);
 }
 
 fn tidy_event_type(event_type: &mut Node) {
     let response_only = ["name", "createdAt", "updatedAt", "featureFlags"];
-    tidy(event_type, &response_only, &["archived", "deprecated", "validatePayloads"]);
+    remove_redundant_fields(event_type, &response_only, &["archived", "deprecated", "validatePayloads"]);
 }
 
 /// Removes the members that are null, those in `response_only`, and those in `by_default` whose value is empty.
-fn tidy(entry: &mut Node, response_only: &[&str], by_default: &[&str]) {
+fn remove_redundant_fields(entry: &mut Node, response_only: &[&str], by_default: &[&str]) {
     entry.retain(|field, value| {
         !(value.is_null() || response_only.contains(&field) || by_default.contains(&field) && is_empty(value))
     });

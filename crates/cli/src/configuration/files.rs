@@ -9,15 +9,15 @@ use std::{
 use onceward_yaml::{Content, Node, SyntaxError, no_break_space};
 
 use super::{
-    domain::DomainText,
+    coercion,
+    envoy_domain::DomainText,
     folders::{EXTENSIONS, files_in},
-    references::{Secrets, misspelt},
+    references::{Secrets, find_misspelt_references},
     section::Section,
-    types,
 };
 use crate::{
-    failure::Failure,
-    input::{DOCUMENT_BYTES_MAX, Lines},
+    error::CliError,
+    input::{DOCUMENT_BYTES_MAX, LineReader},
     output::print_notice,
 };
 
@@ -27,7 +27,7 @@ const VALUES_MAX: usize = 1_000_000;
 #[derive(Default)]
 pub struct Configuration {
     /// The entries of each section that appears in the files, including sections without entries.
-    pub(super) sections: BTreeMap<Section, BTreeMap<String, Entry>>,
+    pub(super) sections: BTreeMap<Section, BTreeMap<String, ConfigurationEntry>>,
     /// For each owner, the sections and entry names in its files. The empty name means no owner.
     pub(super) owners: BTreeMap<String, BTreeMap<Section, Vec<String>>>,
     pub(super) secrets: Secrets,
@@ -36,7 +36,7 @@ pub struct Configuration {
     has_bare_section: bool,
 }
 
-pub(super) struct Entry {
+pub(super) struct ConfigurationEntry {
     pub file: String,
     /// The entry as it is written in the file, with its references unresolved.
     pub written: Node,
@@ -48,7 +48,7 @@ pub(super) struct Entry {
 
 impl Configuration {
     /// Reads the files and folders. The error lists the mistakes in all of them.
-    pub fn read(paths: &[PathBuf], prunes: bool) -> Result<Configuration, Failure> {
+    pub fn read(paths: &[PathBuf], prunes: bool) -> Result<Configuration, CliError> {
         let (mut configuration, mut errors, mut seen) = (Configuration::default(), Vec::new(), BTreeSet::new());
         for path in paths {
             let mut files =
@@ -74,22 +74,22 @@ impl Configuration {
         if errors.is_empty() && configuration.sections.is_empty() && !configuration.has_bare_section {
             errors.push(format!("the files have no section; expected one of: {}", section_names()));
         }
-        if errors.is_empty() { Ok(configuration) } else { Err(refused(&errors)) }
+        if errors.is_empty() { Ok(configuration) } else { Err(invalid_configuration_error(&errors)) }
     }
 
     fn is_too_large(&self) -> bool {
         self.size.0 + self.secrets.bytes > DOCUMENT_BYTES_MAX || self.size.1 > VALUES_MAX
     }
 
-    fn add_file(&mut self, path: &Path, errors: &mut Vec<String>) -> Result<(), Failure> {
-        let mut lines = Lines::open(path)?;
+    fn add_file(&mut self, path: &Path, errors: &mut Vec<String>) -> Result<(), CliError> {
+        let mut lines = LineReader::open(path)?;
         let (text, file) = (lines.read_to_end()?, lines.name);
         self.size.0 += text.len();
         if self.is_too_large() {
             return Ok(());
         }
         let failure = |SyntaxError { line, message }| {
-            Failure::new(message).at(line.map_or(file.clone(), |line| format!("{file}:{line}")))
+            CliError::new(message).at(line.map_or(file.clone(), |line| format!("{file}:{line}")))
         };
         if let Some(space) = no_break_space(&text) {
             print_notice(&format!("warning: {}", failure(space)));
@@ -159,35 +159,38 @@ impl Configuration {
         if section == Section::Gates {
             body.restore_templates();
         }
-        types::complete(section, &mut body);
-        misspelt(&written, &mut |line, name| {
+        coercion::fill_defaults(section, &mut body);
+        find_misspelt_references(&written, &mut |line, name| {
             print_notice(&format!(
                 "warning: {file}:{line}: ${name} is taken as it stands; write ${{{name}}} for the variable"
             ));
         });
         self.secrets.resolve(&mut body, &at, folder_of(path), refuse);
         if section == Section::EnvoyDomains && matches!(body.content, Content::Map(_)) {
-            let DomainText { text, lines } = DomainText::of(name, &body);
+            let DomainText { text, lines } = DomainText::from_node(name, &body);
             (body, domain_lines) = (Node::text(text), lines);
         }
-        let (line, entry) = (written.line, Entry { file: file.to_owned(), written, body, domain_lines });
+        let (line, entry) = (written.line, ConfigurationEntry { file: file.to_owned(), written, body, domain_lines });
         if let Some(other) = self.sections.entry(section).or_default().insert(name.to_owned(), entry) {
             refuse(line, format!("{at} is also at {}:{}", other.file, other.written.line));
         }
     }
 
-    pub(super) fn entry(&self, section: Section, name: &str) -> Option<&Entry> {
+    pub(super) fn entry(&self, section: Section, name: &str) -> Option<&ConfigurationEntry> {
         self.sections.get(&section)?.get(name)
     }
 }
 
-pub(super) fn refused(errors: &[String]) -> Failure {
-    Failure::new(format!("the configuration is refused, and nothing was changed:\n{}", errors.join("\n")))
+pub(super) fn invalid_configuration_error(errors: &[String]) -> CliError {
+    CliError::new(format!("the configuration is refused, and nothing was changed:\n{}", errors.join("\n")))
 }
 
-fn too_large(path: &Path) -> Failure {
+fn too_large(path: &Path) -> CliError {
     let mib = DOCUMENT_BYTES_MAX >> 20;
-    refused(&[format!("{}: all files together may have {mib} MiB and {VALUES_MAX} values", path.display())])
+    invalid_configuration_error(&[format!(
+        "{}: all files together may have {mib} MiB and {VALUES_MAX} values",
+        path.display()
+    )])
 }
 
 fn folder_of(file: &Path) -> &Path {

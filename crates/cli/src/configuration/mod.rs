@@ -8,29 +8,29 @@
 //! No state is kept between runs. Each run compares the files with the cluster again, so it continues where an
 //! interrupted run stopped.
 
-mod calls;
+mod apply_change;
+mod coercion;
 mod comparison;
-mod domain;
+mod envoy_domain;
 pub mod export;
 mod files;
 mod folders;
 mod references;
 mod section;
-mod types;
 
 use std::{path::PathBuf, process::ExitCode};
 
 use clap::Args;
-use comparison::Comparison;
+use comparison::ConfigurationDiff;
 pub use files::Configuration;
 
 use crate::{
     EXIT_NO,
     client::Client,
-    failure::Failure,
+    error::CliError,
     input::is_confirmed,
-    output::{counted, print},
-    target::Target,
+    output::{pluralize, print},
+    target::ClusterOptions,
 };
 
 const NO_DIFFERENCE: &str = "The cluster has this configuration already.";
@@ -44,12 +44,12 @@ pub struct FileArgs {
     #[arg(long)]
     prune: bool,
     #[command(flatten)]
-    target: Target,
+    target: ClusterOptions,
 }
 
-pub async fn diff(FileArgs { files, prune, target }: FileArgs) -> Result<ExitCode, Failure> {
+pub async fn diff(FileArgs { files, prune, target }: FileArgs) -> Result<ExitCode, CliError> {
     let configuration = Configuration::read(&files, prune)?;
-    let comparison = Comparison::fetch(&target.reached().await?, &configuration, prune, true).await?;
+    let comparison = ConfigurationDiff::fetch(&target.checked_client().await?, &configuration, prune, true).await?;
     comparison.print(&configuration)?;
     if comparison.changes.is_empty() {
         print(NO_DIFFERENCE)?;
@@ -58,28 +58,29 @@ pub async fn diff(FileArgs { files, prune, target }: FileArgs) -> Result<ExitCod
     Ok(ExitCode::from(EXIT_NO))
 }
 
-pub async fn run_apply(FileArgs { files, prune, target }: FileArgs) -> Result<ExitCode, Failure> {
+pub async fn run_apply(FileArgs { files, prune, target }: FileArgs) -> Result<ExitCode, CliError> {
     let configuration = Configuration::read(&files, prune)?;
-    apply(&target.reached().await?, &configuration, prune).await
+    apply(&target.checked_client().await?, &configuration, prune).await
 }
 
-pub async fn apply(client: &Client, configuration: &Configuration, prune: bool) -> Result<ExitCode, Failure> {
-    let comparison = Comparison::fetch(client, configuration, prune, false).await?;
+pub async fn apply(client: &Client, configuration: &Configuration, prune: bool) -> Result<ExitCode, CliError> {
+    let comparison = ConfigurationDiff::fetch(client, configuration, prune, false).await?;
     comparison.print(configuration)?;
     let changes = &comparison.changes;
     if changes.is_empty() {
         print(NO_DIFFERENCE)?;
         return Ok(ExitCode::SUCCESS);
     }
-    if changes.iter().any(comparison::Change::deletes) && !is_confirmed("Type yes to delete this:") {
+    if changes.iter().any(comparison::EntryChange::deletes) && !is_confirmed("Type yes to delete this:") {
         print("Nothing was changed.")?;
         return Ok(ExitCode::from(EXIT_NO));
     }
-    let all = counted(changes.len() as u64, "change");
+    let all = pluralize(changes.len() as u64, "change");
     for (made, change) in changes.iter().enumerate() {
-        calls::make(client, change, configuration).await.map_err(|failure| {
-            let failure = Failure::new(configuration.secrets.hide(&failure.to_string())).at(change.title());
-            failure.after(format_args!("This run has made {made} of {all}. The next one goes on from there."))
+        apply_change::apply_change(client, change, configuration).await.map_err(|failure| {
+            let failure = CliError::new(configuration.secrets.redact(&failure.to_string())).at(change.title());
+            failure
+                .with_progress_note(format_args!("This run has made {made} of {all}. The next one goes on from there."))
         })?;
     }
     print(&format!("Applied {all}."))?;

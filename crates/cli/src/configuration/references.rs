@@ -4,17 +4,17 @@ use std::{collections::BTreeMap, env, path::Path};
 
 use onceward_yaml::{Content, Node};
 
-use super::types;
-use crate::input::{DOCUMENT_BYTES_MAX, Lines};
+use super::coercion;
+use crate::input::{DOCUMENT_BYTES_MAX, LineReader};
 
 const OPENING: &str = "${";
 /// The escape sequence for a literal [`OPENING`].
 const ESCAPED: &str = "$${";
-const ALLOWED: &str = "a reference is ${NAME} or ${file:PATH}; write $${ for the two characters themselves";
+const SYNTAX_HINT: &str = "a reference is ${NAME} or ${file:PATH}; write $${ for the two characters themselves";
 /// The shortest value that is redacted. A shorter one is no real secret, and would match unrelated text by chance.
-const HIDDEN_BYTES_MIN: usize = 4;
+const REDACTED_BYTES_MIN: usize = 4;
 /// The shortest prefix of a secret that is redacted. A node that truncates a value quotes at least this much of it.
-const BEGINNING_BYTES_MIN: usize = 24;
+const REDACTED_PREFIX_BYTES_MIN: usize = 24;
 
 #[derive(Default)]
 pub struct Secrets {
@@ -50,7 +50,7 @@ impl Secrets {
             }
             Content::Scalar(..) => {}
         }
-        types::convert(node, at);
+        coercion::convert(node, at);
     }
 
     pub fn resolved(&mut self, mut rest: &str, folder: &Path) -> Result<String, String> {
@@ -61,7 +61,7 @@ impl Secrets {
                 rest = behind;
                 continue;
             }
-            let (reference, behind) = behind.split_once('}').ok_or(ALLOWED)?;
+            let (reference, behind) = behind.split_once('}').ok_or(SYNTAX_HINT)?;
             if self.bytes > DOCUMENT_BYTES_MAX {
                 return Err("the references are too large".to_owned());
             }
@@ -76,15 +76,16 @@ impl Secrets {
 
     /// Replaces each resolved value in `text` with its reference. It also finds values that a node's message quotes
     /// with escapes, or truncates.
-    pub fn hide(&self, text: &str) -> String {
-        let mut secrets: Vec<_> = self.references.iter().filter(|(value, _)| value.len() >= HIDDEN_BYTES_MIN).collect();
+    pub fn redact(&self, text: &str) -> String {
+        let mut secrets: Vec<_> =
+            self.references.iter().filter(|(value, _)| value.len() >= REDACTED_BYTES_MIN).collect();
         secrets.sort_by_key(|(value, _)| std::cmp::Reverse(value.len()));
         let forms = secrets.into_iter().flat_map(|(value, reference)| {
             let quoted = format!("{value:?}");
             [(value.clone(), reference), (quoted[1..quoted.len() - 1].to_owned(), reference)]
         });
         forms.fold(text.to_owned(), |text, (value, reference)| {
-            let lengths = (BEGINNING_BYTES_MIN.min(value.len())..=value.len().min(text.len())).rev();
+            let lengths = (REDACTED_PREFIX_BYTES_MIN.min(value.len())..=value.len().min(text.len())).rev();
             match lengths.filter_map(|length| value.get(..length)).find(|beginning| text.contains(beginning)) {
                 Some(beginning) => text.replace(beginning, reference),
                 None => text,
@@ -95,7 +96,7 @@ impl Secrets {
 
 /// Finds words that look like a misspelt reference (`$NAME` or `$(NAME)`), and passes the line and name of each to
 /// `found`.
-pub fn misspelt(node: &Node, found: &mut impl FnMut(u64, &str)) {
+pub fn find_misspelt_references(node: &Node, found: &mut impl FnMut(u64, &str)) {
     let words = node.as_text().unwrap_or_default().split([' ', '/', ':', '=', '&', '@']);
     for name in words.filter_map(|word| Some(word.strip_prefix('$')?.trim_matches(['(', ')']))) {
         let is_in_capitals = name.starts_with(|letter: char| letter.is_ascii_uppercase())
@@ -104,7 +105,10 @@ pub fn misspelt(node: &Node, found: &mut impl FnMut(u64, &str)) {
             found(node.line, name);
         }
     }
-    node.elements().iter().chain(node.members().iter().map(|(_, it)| it)).for_each(|child| misspelt(child, found));
+    node.elements()
+        .iter()
+        .chain(node.members().iter().map(|(_, it)| it))
+        .for_each(|child| find_misspelt_references(child, found));
 }
 
 /// Returns the value of a reference. An empty value is an error, because CI pipelines often supply one for a missing
@@ -112,11 +116,11 @@ pub fn misspelt(node: &Node, found: &mut impl FnMut(u64, &str)) {
 fn look_up(reference: &str, folder: &Path) -> Result<String, String> {
     if let Some(path) = reference.strip_prefix("file:") {
         let text =
-            Lines::open(&Path::new(".").join(folder).join(path.trim())).and_then(|mut lines| lines.read_to_end());
+            LineReader::open(&Path::new(".").join(folder).join(path.trim())).and_then(|mut lines| lines.read_to_end());
         return Ok(text.map_err(|failure| failure.to_string())?.trim_end_matches(['\r', '\n']).to_owned());
     }
     if reference.is_empty() || !reference.chars().all(|letter| letter.is_ascii_alphanumeric() || letter == '_') {
-        return Err(ALLOWED.to_owned());
+        return Err(SYNTAX_HINT.to_owned());
     }
     match env::var(reference).map(|value| value.trim_end_matches(['\r', '\n']).to_owned()) {
         Ok(value) if !value.is_empty() => Ok(value),
@@ -149,7 +153,7 @@ fn references_are_resolved_once_and_escaped_text_stays() {
     std::fs::write(folder.path().join("key"), "\u{feff}se${cret}\r\n").unwrap();
     let mut secrets = Secrets::default();
     assert_eq!(secrets.resolved("Bearer ${file:key}, $5", folder.path()).unwrap(), "Bearer se${cret}, $5");
-    assert_eq!(secrets.hide("it is se${cret}."), "it is ${file:key}.");
+    assert_eq!(secrets.redact("it is se${cret}."), "it is ${file:key}.");
     for wrong in ["${", "${}", "${A:-b}", "${file:missing}", "${ONCEWARD_TEST_UNSET}"] {
         assert!(secrets.resolved(wrong, folder.path()).is_err(), "{wrong}");
     }

@@ -18,7 +18,7 @@ impl Section {
         [Section::Policies, Section::Gates, Section::EventTypes, Section::EnvoyDomains, Section::OperationalEndpoints];
 
     /// Returns the section's name in a file, the noun for one of its entries, and its API path.
-    fn described(self) -> (&'static str, &'static str, &'static [&'static str]) {
+    fn names_and_path(self) -> (&'static str, &'static str, &'static [&'static str]) {
         match self {
             Section::Policies => ("policies", "policy", &["v1", "policies"]),
             Section::Gates => ("gates", "gate", &["v1", "gates"]),
@@ -31,15 +31,15 @@ impl Section {
     }
 
     pub fn name(self) -> &'static str {
-        self.described().0
+        self.names_and_path().0
     }
 
     pub fn noun(self) -> &'static str {
-        self.described().1
+        self.names_and_path().1
     }
 
     /// Returns the section's API path, followed by the segments `below`.
     pub fn path<'p>(self, below: &[&'p str]) -> Vec<&'p str> {
-        [self.described().2, below].concat()
+        [self.names_and_path().2, below].concat()
     }
 }

@@ -2,24 +2,24 @@
 
 use std::{env, fs, io, path::Path};
 
-use crate::{failure::Failure, local};
+use crate::{error::CliError, local};
 
 /// The shortest API token that nodes accept.
 const TOKEN_BYTES_MIN: usize = 8;
 
 /// The API token of an exposed cluster. It is also stored in a file in the cluster's directory.
-pub struct Exposed {
+pub struct ExposedAccess {
     pub token: String,
     /// Whether the user has chosen the token, so that it need not be printed.
     is_chosen: bool,
     file: String,
 }
 
-impl Exposed {
+impl ExposedAccess {
     /// Takes the token from `ONCEWARD_TOKEN`, or from an earlier run in `dir`, or generates one.
-    pub fn new(dir: &Path) -> Result<Exposed, Failure> {
+    pub fn new(dir: &Path) -> Result<ExposedAccess, CliError> {
         let file = dir.join("token");
-        let error = |error: io::Error| Failure::new(format!("{}: {error}", file.display()));
+        let error = |error: io::Error| CliError::new(format!("{}: {error}", file.display()));
         // Docker Compose passes an unset variable as an empty one.
         let chosen = env::var_os("ONCEWARD_TOKEN").filter(|token| !token.is_empty());
         let (token, source) = match &chosen {
@@ -29,10 +29,12 @@ impl Exposed {
         };
         let token = token.trim().to_owned();
         if token.len() < TOKEN_BYTES_MIN || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
-            return Err(Failure::new(format!("{source} must have {TOKEN_BYTES_MIN} or more visible ASCII characters")));
+            return Err(CliError::new(format!(
+                "{source} must have {TOKEN_BYTES_MIN} or more visible ASCII characters"
+            )));
         }
         fs::write(&file, &token).map_err(error)?;
-        Ok(Exposed { token, is_chosen: chosen.is_some(), file: file.display().to_string() })
+        Ok(ExposedAccess { token, is_chosen: chosen.is_some(), file: file.display().to_string() })
     }
 
     /// Returns the options of `onceward start` for the node with this HTTP port. The settings file isn't changed, so a
@@ -41,8 +43,8 @@ impl Exposed {
         let file = toml::Value::from(self.file.as_str());
         vec![
             format!("--set=http.listen=0.0.0.0:{port}"),
-            format!("--set=gates.listen=0.0.0.0:{}", port + local::TO_GATE_PORT),
-            format!("--set=envoy.listen=0.0.0.0:{}", port + local::TO_ENVOY_PORT),
+            format!("--set=gates.listen=0.0.0.0:{}", port + local::GATE_PORT_OFFSET),
+            format!("--set=envoy.listen=0.0.0.0:{}", port + local::ENVOY_PORT_OFFSET),
             format!(r#"--set=auth.tokens=[{{ name = "dev", role = "admin", secret_file = {file} }}]"#),
         ]
     }

@@ -12,7 +12,7 @@ use tokio::sync::mpsc;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Returns a channel that gets a message for each line of standard input.
-pub fn presses() -> mpsc::Receiver<()> {
+pub fn enter_presses() -> mpsc::Receiver<()> {
     let (sender, presses) = mpsc::channel(1);
     // Use a plain thread, because a pending read through tokio would keep the process from exiting.
     thread::spawn(move || while read_line() && sender.blocking_send(()).is_ok() {});

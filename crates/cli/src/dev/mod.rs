@@ -25,15 +25,15 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use self::{exposed::Exposed, settings::Setting};
+use self::{exposed::ExposedAccess, settings::SettingOverride};
 use crate::{
     DEBUG_BUILD_WARNING,
     client::{ApiRequest, Client},
     configuration::{self, Configuration},
-    failure::Failure,
+    dev_state::StateFileGuard,
+    error::CliError,
     local,
     output::{print, print_notice},
-    running::StateFileGuard,
     target::node_url,
 };
 
@@ -45,7 +45,7 @@ const STOP_MAX: Duration = Duration::from_secs(10);
 /// The delay before a killed node is restarted, so that the user can watch how the others react.
 const RESTART_DELAY: Duration = Duration::from_secs(1);
 /// The distance between the base ports that are tried for a new cluster.
-const NEXT_PORTS: u16 = 10;
+const PORT_STEP: u16 = 10;
 /// How many of the last log lines are shown when a node exits.
 const LOG_LINES: usize = 10;
 
@@ -67,8 +67,8 @@ pub struct DevArgs {
     apply: Vec<PathBuf>,
     /// Gives all nodes a setting for this run, e.g. --set webhooks.ca=ca.pem. Can be repeated. Variables like
     /// ONCEWARD_SECTION__NAME are ignored.
-    #[arg(long, value_name = "KEY=VALUE", value_parser = Setting::parse)]
-    set: Vec<Setting>,
+    #[arg(long, value_name = "KEY=VALUE", value_parser = SettingOverride::parse)]
+    set: Vec<SettingOverride>,
     /// Listens on all IPv4 addresses, so that a container's published ports reach the nodes. Calls then need a token:
     /// ONCEWARD_TOKEN, or else one that is made and printed.
     #[arg(long)]
@@ -79,7 +79,7 @@ pub struct DevArgs {
 }
 
 /// The cluster's directory and ports.
-struct Site {
+struct ClusterLocation {
     dir: PathBuf,
     /// The guard that deletes the directory on exit, if it is temporary.
     temporary: Option<TempDir>,
@@ -90,36 +90,40 @@ struct Site {
     bootstrapped: bool,
 }
 
-pub async fn run(args: DevArgs) -> Result<ExitCode, Failure> {
-    let mut stop = Stop::new()?;
+pub async fn run(args: DevArgs) -> Result<ExitCode, CliError> {
+    let mut stop = StopSignals::new()?;
     let configuration = (!args.apply.is_empty()).then(|| Configuration::read(&args.apply, false)).transpose()?;
     let (is_exposed, restarts, settings) = (args.expose, !args.no_restart, args.set.clone());
-    if is_exposed && settings.iter().any(Setting::is_about_tokens) {
-        let failure = Failure::new("--expose replaces auth.tokens with one token");
+    if is_exposed && settings.iter().any(SettingOverride::is_about_tokens) {
+        let failure = CliError::new("--expose replaces auth.tokens with one token");
         return Err(failure.with_advice("Choose that with ONCEWARD_TOKEN, or leave out --expose."));
     }
     settings::ignored_variables(&settings).iter().for_each(|warning| print_notice(&format!("warning: {warning}")));
-    let location = Site::choose(args)?;
-    let exposed = is_exposed.then(|| Exposed::new(&location.dir)).transpose()?;
-    let mut nodes = Nodes::new(&location, exposed, settings)?;
+    let location = ClusterLocation::choose(args)?;
+    let exposed = is_exposed.then(|| ExposedAccess::new(&location.dir)).transpose()?;
+    let mut nodes = NodeProcesses::new(&location, exposed, settings)?;
     let outcome = tokio::select! {
         Err(failure) = serve(&location, &mut nodes, configuration.as_ref(), restarts) => Err(failure),
         () = stop.wait_for_signal() => Ok(ExitCode::SUCCESS),
     };
     nodes.stop().await;
     if let Some(dir) = location.temporary {
-        dir.close().map_err(|error| Failure::new(format!("cannot delete the temporary data: {error}")))?;
+        dir.close().map_err(|error| CliError::new(format!("cannot delete the temporary data: {error}")))?;
     }
     outcome
 }
 
 /// Listeners for the signals that stop the command.
-struct Stop([tokio::signal::unix::Signal; 3]);
+struct StopSignals([tokio::signal::unix::Signal; 3]);
 
-impl Stop {
-    fn new() -> Result<Stop, Failure> {
-        let listen = |kind| signal(kind).map_err(|error| Failure::new(format!("cannot handle signals: {error}")));
-        Ok(Stop([listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?, listen(SignalKind::hangup())?]))
+impl StopSignals {
+    fn new() -> Result<StopSignals, CliError> {
+        let listen = |kind| signal(kind).map_err(|error| CliError::new(format!("cannot handle signals: {error}")));
+        Ok(StopSignals([
+            listen(SignalKind::interrupt())?,
+            listen(SignalKind::terminate())?,
+            listen(SignalKind::hangup())?,
+        ]))
     }
 
     async fn wait_for_signal(&mut self) {
@@ -132,52 +136,57 @@ impl Stop {
     }
 }
 
-impl Site {
-    fn choose(args: DevArgs) -> Result<Site, Failure> {
+impl ClusterLocation {
+    fn choose(args: DevArgs) -> Result<ClusterLocation, CliError> {
         let Some(dir) = args.data else {
             let temporary = tempfile::Builder::new().prefix("onceward-dev-").tempdir();
             let temporary =
-                temporary.map_err(|error| Failure::new(format!("cannot make a temporary directory: {error}")))?;
+                temporary.map_err(|error| CliError::new(format!("cannot make a temporary directory: {error}")))?;
             let dir = temporary.path().to_owned();
-            return Site::new(dir, Some(temporary), args.nodes, args.port);
+            return ClusterLocation::new(dir, Some(temporary), args.nodes, args.port);
         };
         let ports = local::read_ports(&dir)?;
         let Some(first) = ports.first().copied() else {
-            return Site::new(dir, None, args.nodes, args.port);
+            return ClusterLocation::new(dir, None, args.nodes, args.port);
         };
         let shown = dir.display();
         let nodes = ports.len();
         let other =
             args.nodes.is_some_and(|asked| usize::from(asked) != nodes) || args.port.is_some_and(|port| port != first);
         if other {
-            let failure = Failure::new(format!("the cluster in {shown} has {nodes} nodes, from port {first}"));
+            let failure = CliError::new(format!("the cluster in {shown} has {nodes} nodes, from port {first}"));
             return Err(failure.with_advice("Leave out --nodes and --port, or choose another --data."));
         }
         let reservation = reserve(nodes as u16, first).map_err(|port| {
-            Failure::new(format!("the cluster in {shown} needs port {port}, but another program uses it"))
+            CliError::new(format!("the cluster in {shown} needs port {port}, but another program uses it"))
         })?;
         let bootstrapped = dir.join("node-1").exists();
-        Ok(Site { dir, temporary: None, ports, _reservation: reservation, bootstrapped })
+        Ok(ClusterLocation { dir, temporary: None, ports, _reservation: reservation, bootstrapped })
     }
 
     /// Chooses the ports for a new cluster, and writes its settings to `dir`.
-    fn new(dir: PathBuf, temporary: Option<TempDir>, nodes: Option<u16>, port: Option<u16>) -> Result<Site, Failure> {
+    fn new(
+        dir: PathBuf,
+        temporary: Option<TempDir>,
+        nodes: Option<u16>,
+        port: Option<u16>,
+    ) -> Result<ClusterLocation, CliError> {
         let nodes = nodes.unwrap_or(3);
         let (first, reservation) = match port {
             Some(port) => match reserve(nodes, port) {
                 Ok(reservation) => (port, reservation),
-                Err(taken) => return Err(Failure::new(format!("another program uses port {taken}"))),
+                Err(taken) => return Err(CliError::new(format!("another program uses port {taken}"))),
             },
             None => (local::PORT..local::PORT + 100)
-                .step_by(NEXT_PORTS.into())
+                .step_by(PORT_STEP.into())
                 .find_map(|port| Some((port, reserve(nodes, port).ok()?)))
                 .ok_or_else(|| {
-                    Failure::new("all ports from 4001 are in use").with_advice("Choose others with --port.")
+                    CliError::new("all ports from 4001 are in use").with_advice("Choose others with --port.")
                 })?,
         };
         local::write(&dir, nodes, first)?;
         let ports = local::ports(nodes, first).collect();
-        Ok(Site { dir, temporary, ports, _reservation: reservation, bootstrapped: false })
+        Ok(ClusterLocation { dir, temporary, ports, _reservation: reservation, bootstrapped: false })
     }
 
     fn urls(&self) -> Vec<String> {
@@ -189,25 +198,30 @@ impl Site {
 /// would both find the TCP ports free, but only one of them can bind the UDP port, which no node uses.
 fn reserve(nodes: u16, first: u16) -> Result<UdpSocket, u16> {
     let reservation = UdpSocket::bind((Ipv4Addr::LOCALHOST, first)).map_err(|_| first)?;
-    local::taken(nodes, first).map_or(Ok(reservation), Err)
+    local::port_in_use(nodes, first).map_or(Ok(reservation), Err)
 }
 
 /// The child processes that run the nodes.
-struct Nodes {
+struct NodeProcesses {
     program: PathBuf,
     dir: PathBuf,
     ports: Vec<u16>,
-    exposed: Option<Exposed>,
-    settings: Vec<Setting>,
+    exposed: Option<ExposedAccess>,
+    settings: Vec<SettingOverride>,
     /// A task for each process, which returns the node's id and exit status.
     running: JoinSet<(u16, io::Result<ExitStatus>)>,
     pids: Vec<(u16, Pid)>,
 }
 
-impl Nodes {
-    fn new(location: &Site, exposed: Option<Exposed>, settings: Vec<Setting>) -> Result<Nodes, Failure> {
-        let program = env::current_exe().map_err(|error| Failure::new(format!("cannot find this program: {error}")))?;
-        Ok(Nodes {
+impl NodeProcesses {
+    fn new(
+        location: &ClusterLocation,
+        exposed: Option<ExposedAccess>,
+        settings: Vec<SettingOverride>,
+    ) -> Result<NodeProcesses, CliError> {
+        let program =
+            env::current_exe().map_err(|error| CliError::new(format!("cannot find this program: {error}")))?;
+        Ok(NodeProcesses {
             program,
             dir: location.dir.clone(),
             ports: location.ports.clone(),
@@ -218,12 +232,12 @@ impl Nodes {
         })
     }
 
-    fn command(&self, node: u16, args: &[&str]) -> Result<Command, Failure> {
-        let error = |error: io::Error| Failure::new(format!("{}: {error}", self.log(node).display()));
+    fn command(&self, node: u16, args: &[&str]) -> Result<Command, CliError> {
+        let error = |error: io::Error| CliError::new(format!("{}: {error}", self.log(node).display()));
         let log = File::options().create(true).append(true).open(self.log(node)).map_err(error)?;
         let mut command = Command::new(&self.program);
         command.args(args).arg("--config").arg(local::settings_file(&self.dir, node));
-        command.args(self.settings.iter().map(Setting::option));
+        command.args(self.settings.iter().map(SettingOverride::option));
         // Don't pass on `ONCEWARD_*` variables, which may be meant for another node.
         for (name, _) in env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"ONCEWARD_")) {
             command.env_remove(name);
@@ -235,7 +249,7 @@ impl Nodes {
         Ok(command)
     }
 
-    async fn bootstrap(&self) -> Result<(), Failure> {
+    async fn bootstrap(&self) -> Result<(), CliError> {
         let bootstrapped = self.command(1, &["init"])?.status().await;
         match bootstrapped {
             Ok(status) if status.success() => Ok(()),
@@ -243,11 +257,12 @@ impl Nodes {
         }
     }
 
-    fn start(&mut self, node: u16) -> Result<(), Failure> {
+    fn start(&mut self, node: u16) -> Result<(), CliError> {
         let parent = std::process::id().to_string();
         let options = self.exposed.iter().flat_map(|exposed| exposed.options(self.ports[usize::from(node) - 1]));
         let spawned = self.command(node, &["start", "--parent", &parent])?.args(options).spawn();
-        let mut process: Child = spawned.map_err(|error| Failure::new(format!("cannot start node {node}: {error}")))?;
+        let mut process: Child =
+            spawned.map_err(|error| CliError::new(format!("cannot start node {node}: {error}")))?;
         let pid = process.id().and_then(|id| Pid::from_raw(id.cast_signed()));
         self.pids.extend(pid.map(|pid| (node, pid)));
         self.running.spawn(async move { (node, process.wait().await) });
@@ -255,7 +270,7 @@ impl Nodes {
     }
 
     /// Waits until a node exits, and returns its id and exit status.
-    async fn next_end(&mut self) -> (u16, Option<ExitStatus>) {
+    async fn next_exit(&mut self) -> (u16, Option<ExitStatus>) {
         let (node, status) = match self.running.join_next().await {
             Some(Ok((node, status))) => (node, status.ok()),
             Some(Err(_)) => (0, None),
@@ -267,21 +282,21 @@ impl Nodes {
 
     /// Waits until a node is killed or stopped by a signal, and returns its id. Returns an error if a node fails
     /// instead.
-    async fn next_kill(&mut self) -> Result<u16, Failure> {
-        match self.next_end().await {
+    async fn next_kill(&mut self) -> Result<u16, CliError> {
+        match self.next_exit().await {
             (node, Some(status)) if status.code().is_none_or(|code| code == 0) => Ok(node),
             (node, _) => Err(self.ended(node, &format!("node {node} has ended"))),
         }
     }
 
-    fn restart(&mut self, node: u16) -> Result<(), Failure> {
+    fn restart(&mut self, node: u16) -> Result<(), CliError> {
         self.start(node)?;
         self.pids.last().map_or(Ok(()), |process| print(&self.describe(process)))
     }
 
     fn describe(&self, &(node, pid): &(u16, Pid)) -> String {
         let port = self.ports[usize::from(node) - 1];
-        format!("  Node {node}: API port {port}, gate port {}, process {pid}", port + local::TO_GATE_PORT)
+        format!("  Node {node}: API port {port}, gate port {}, process {pid}", port + local::GATE_PORT_OFFSET)
     }
 
     async fn stop(&mut self) {
@@ -300,21 +315,21 @@ impl Nodes {
     }
 
     /// Builds an error that includes the last lines of a node's log, because the log may be deleted soon.
-    fn ended(&self, node: u16, what: &str) -> Failure {
+    fn ended(&self, node: u16, what: &str) -> CliError {
         let log = fs::read_to_string(self.log(node)).unwrap_or_default();
         let lines: Vec<&str> = log.lines().collect();
         let last = lines[lines.len().saturating_sub(LOG_LINES)..].join("\n");
-        Failure::new(format!("{what}. The last lines of its log:\n{last}"))
+        CliError::new(format!("{what}. The last lines of its log:\n{last}"))
     }
 }
 
 /// Runs the cluster until it fails.
 async fn serve(
-    location: &Site,
-    nodes: &mut Nodes,
+    location: &ClusterLocation,
+    nodes: &mut NodeProcesses,
     configuration: Option<&Configuration>,
     restarts: bool,
-) -> Result<Infallible, Failure> {
+) -> Result<Infallible, CliError> {
     if !location.bootstrapped {
         nodes.bootstrap().await?;
     }
@@ -322,7 +337,8 @@ async fn serve(
         nodes.start(node)?;
     }
     let (urls, token) = (location.urls(), nodes.exposed.as_ref().map(|exposed| exposed.token.clone()));
-    let own_token = env::var("ONCEWARD_TOKEN").ok().filter(|_| nodes.settings.iter().any(Setting::is_about_tokens));
+    let own_token =
+        env::var("ONCEWARD_TOKEN").ok().filter(|_| nodes.settings.iter().any(SettingOverride::is_about_tokens));
     let (client, settings) = (client_of(&urls[0], token.clone().or(own_token))?, nodes.settings.clone());
     let ready = async {
         for url in &urls {
@@ -332,18 +348,18 @@ async fn serve(
         if let Some(configuration) = configuration {
             configuration::apply(&client, configuration, false).await?;
         }
-        Ok::<(), Failure>(())
+        Ok::<(), CliError>(())
     };
     tokio::select! {
         ready = ready => ready?,
-        (node, _) = nodes.next_end() => return Err(nodes.ended(node, &format!("node {node} has ended"))),
+        (node, _) = nodes.next_exit() => return Err(nodes.ended(node, &format!("node {node} has ended"))),
     }
     let _state_file = StateFileGuard::write(urls.clone(), token)?;
-    print(&welcome(&urls, nodes, location.temporary.is_some()))?;
+    print(&welcome_message(&urls, nodes, location.temporary.is_some()))?;
     if restarts { restart_killed_nodes(nodes).await } else { restart_on_enter(nodes).await }
 }
 
-async fn restart_killed_nodes(nodes: &mut Nodes) -> Result<Infallible, Failure> {
+async fn restart_killed_nodes(nodes: &mut NodeProcesses) -> Result<Infallible, CliError> {
     loop {
         let node = nodes.next_kill().await?;
         print(&format!("Node {node} was killed. It starts again."))?;
@@ -352,8 +368,8 @@ async fn restart_killed_nodes(nodes: &mut Nodes) -> Result<Infallible, Failure> 
     }
 }
 
-async fn restart_on_enter(nodes: &mut Nodes) -> Result<Infallible, Failure> {
-    let mut presses = keyboard::presses();
+async fn restart_on_enter(nodes: &mut NodeProcesses) -> Result<Infallible, CliError> {
+    let mut presses = keyboard::enter_presses();
     let mut down = Vec::new();
     loop {
         tokio::select! {
@@ -368,26 +384,26 @@ async fn restart_on_enter(nodes: &mut Nodes) -> Result<Infallible, Failure> {
     }
 }
 
-fn client_of(url: &str, token: Option<String>) -> Result<Client, Failure> {
-    Client::new(vec![node_url(url).map_err(Failure::new)?], token, None)
+fn client_of(url: &str, token: Option<String>) -> Result<Client, CliError> {
+    Client::new(vec![node_url(url).map_err(CliError::new)?], token, None)
 }
 
-async fn wait_ready(url: &str) -> Result<(), Failure> {
+async fn wait_ready(url: &str) -> Result<(), CliError> {
     let client = client_of(url, None)?;
     let end = Instant::now() + READY_MAX;
     while !client.send(&ApiRequest::get(&["readyz"])).await.is_ok_and(|response| response.is_success()) {
         if Instant::now() > end {
-            return Err(Failure::new(format!("{url} is not ready after {READY_MAX:?}")));
+            return Err(CliError::new(format!("{url} is not ready after {READY_MAX:?}")));
         }
         sleep(READY_POLL_INTERVAL).await;
     }
     Ok(())
 }
 
-fn welcome(urls: &[String], nodes: &Nodes, temporary: bool) -> String {
+fn welcome_message(urls: &[String], nodes: &NodeProcesses, temporary: bool) -> String {
     let (dir, exposed) = (nodes.dir.display(), nodes.exposed.as_ref());
     let processes: String = nodes.pids.iter().map(|process| nodes.describe(process) + "\n").collect();
-    let needs_token = exposed.is_some() || nodes.settings.iter().any(Setting::is_about_tokens);
+    let needs_token = exposed.is_some() || nodes.settings.iter().any(SettingOverride::is_about_tokens);
     let (first, last) = (&urls[0], &urls[urls.len() - 1]);
     let nodes = if urls.len() == 1 { "node is" } else { "nodes are" };
     let end = if temporary {
@@ -395,7 +411,7 @@ fn welcome(urls: &[String], nodes: &Nodes, temporary: bool) -> String {
     } else {
         format!("Ctrl-C stops the nodes. Their data and logs are in {dir}.")
     };
-    let notice = exposed.map(Exposed::notice).unwrap_or_default();
+    let notice = exposed.map(ExposedAccess::notice).unwrap_or_default();
     let curl = if needs_token { r#"curl --oauth2-bearer "$ONCEWARD_TOKEN""# } else { "curl" };
     let warning = DEBUG_BUILD_WARNING.map(|warning| format!("{warning}\n")).unwrap_or_default();
     format!(

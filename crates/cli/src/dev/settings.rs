@@ -6,8 +6,8 @@ use serde::{Deserialize, de::IgnoredAny};
 
 use crate::{
     client::{ApiRequest, Client},
+    error::CliError,
     escape::line,
-    failure::Failure,
 };
 
 /// The variable and value that the container image sets for `onceward start`. The user didn't set it, so it gets no
@@ -15,17 +15,17 @@ use crate::{
 const SET_BY_IMAGE: (&str, &str) = ("ONCEWARD_NODE__DATA_DIR", "/var/lib/onceward");
 
 #[derive(Clone)]
-pub struct Setting {
+pub struct SettingOverride {
     name: String,
     value: String,
 }
 
-impl Setting {
+impl SettingOverride {
     /// Parses `KEY=VALUE`.
-    pub fn parse(text: &str) -> Result<Setting, String> {
+    pub fn parse(text: &str) -> Result<SettingOverride, String> {
         let (name, value) = text.split_once('=').ok_or("it must be KEY=VALUE, e.g. webhooks.ca=ca.pem")?;
         let (name, value) = (name.trim().to_owned(), value.to_owned());
-        obstacle(&name).map_or(Ok(Setting { name, value }), |why| Err(why.to_owned()))
+        unsupported_reason(&name).map_or(Ok(SettingOverride { name, value }), |why| Err(why.to_owned()))
     }
 
     /// Returns the option for `onceward init` and `onceward start`.
@@ -39,7 +39,7 @@ impl Setting {
 }
 
 /// If `onceward dev` doesn't allow this setting, returns why, and what to do instead.
-fn obstacle(name: &str) -> Option<&'static str> {
+fn unsupported_reason(name: &str) -> Option<&'static str> {
     Some(match Vec::from_iter(name.split('.'))[..] {
         ["node", "data_dir"] => "each node has its own directory; choose their place with --data",
         ["node", "id"] | ["cluster", "nodes", ..] => "the nodes are numbered from 1; choose how many with --nodes",
@@ -54,12 +54,13 @@ fn obstacle(name: &str) -> Option<&'static str> {
 
 /// Returns a warning for each setting in the environment that `--set` doesn't override. The warnings omit the values,
 /// which may be secrets.
-pub fn ignored_variables(given: &[Setting]) -> Vec<String> {
+pub fn ignored_variables(given: &[SettingOverride]) -> Vec<String> {
     let variables = env::vars_os().filter(|(variable, value)| variable != SET_BY_IMAGE.0 || value != SET_BY_IMAGE.1);
     let warn = |variable: String| {
         let name =
             variable.strip_prefix("ONCEWARD_").filter(|rest| rest.contains("__"))?.to_lowercase().replace("__", ".");
-        let remedy = obstacle(&name).map_or_else(|| format!("pass --set {name}=\"${variable}\""), str::to_owned);
+        let remedy =
+            unsupported_reason(&name).map_or_else(|| format!("pass --set {name}=\"${variable}\""), str::to_owned);
         given.iter().all(|it| it.name != name).then(|| line(&format!("`onceward dev` ignores {variable}: {remedy}")))
     };
     variables.filter_map(|(variable, _)| warn(variable.into_string().ok()?)).collect()
@@ -67,7 +68,7 @@ pub fn ignored_variables(given: &[Setting]) -> Vec<String> {
 
 /// Fails if `--set` gives a different number of shards than the cluster has. A node reads that setting only to
 /// bootstrap a cluster.
-pub async fn check_shards(given: &[Setting], client: &Client) -> Result<(), Failure> {
+pub async fn check_shards(given: &[SettingOverride], client: &Client) -> Result<(), CliError> {
     #[derive(Deserialize)]
     struct Cluster {
         shards: Vec<IgnoredAny>,
@@ -76,12 +77,12 @@ pub async fn check_shards(given: &[Setting], client: &Client) -> Result<(), Fail
     let wanted =
         given.iter().rfind(|it| it.name == "cluster.data_shards").and_then(|it| it.value.trim().parse::<usize>().ok());
     let Some(wanted) = wanted else { return Ok(()) };
-    let Cluster { shards } = client.send(&ApiRequest::get(&["v1", "cluster"])).await?.succeeded()?.parse()?;
+    let Cluster { shards } = client.send(&ApiRequest::get(&["v1", "cluster"])).await?.error_for_status()?.parse()?;
     // One of them is the system shard.
     match shards.len().saturating_sub(1) {
         has if has == wanted => Ok(()),
         has => {
-            Err(Failure::new(format!("this cluster was founded with cluster.data_shards={has}, which can't change"))
+            Err(CliError::new(format!("this cluster was founded with cluster.data_shards={has}, which can't change"))
                 .with_advice("Leave out that --set, or choose another --data."))
         }
     }

@@ -14,11 +14,11 @@ use super::{
 };
 use crate::{
     client::{ApiRequest, Client},
+    error::CliError,
     escape,
-    failure::Failure,
     output::{joined, print, print_notice},
     policy::{self, Policy},
-    target::Target,
+    target::ClusterOptions,
 };
 
 const KEY_BYTES_MAX: usize = 512;
@@ -41,13 +41,13 @@ pub struct AssignArgs {
     #[arg(long, group = "change", conflicts_with = "anchor")]
     no_anchor: bool,
     #[command(flatten)]
-    only: Only,
+    only: PolicyFilter,
     #[command(flatten)]
-    target: Target,
+    target: ClusterOptions,
 }
 
 #[derive(Args)]
-pub struct Only {
+pub struct PolicyFilter {
     /// Changes only this policy. Can be repeated. Default: all policies that have the plan.
     #[arg(long = "policy", value_name = "NAME")]
     policies: Vec<String>,
@@ -57,19 +57,19 @@ pub struct Only {
 #[derive(Debug, PartialEq, Eq)]
 pub struct Assignment {
     pub key: String,
-    pub plan: Change,
-    pub anchor: Change,
+    pub plan: FieldUpdate,
+    pub anchor: FieldUpdate,
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub enum Change {
+pub enum FieldUpdate {
     Keep,
     Remove,
     Set(String),
 }
 
 /// The policies that assignments may be written to.
-pub struct Policies {
+pub struct AssignablePolicies {
     all: Vec<Policy>,
     /// Whether the user has named these policies explicitly, in which case each must have the plan.
     are_named: bool,
@@ -78,15 +78,17 @@ pub struct Policies {
 }
 
 /// The fields of an assignment that are sent to one policy.
-pub type Fields = Map<String, Value>;
+pub type AssignmentFields = Map<String, Value>;
 
-pub async fn run(args: AssignArgs) -> Result<ExitCode, Failure> {
+pub async fn run(args: AssignArgs) -> Result<ExitCode, CliError> {
     let AssignArgs { key, plan, no_plan, anchor, no_anchor, only, target } = args;
-    let change =
-        |given: Option<String>, remove| given.map_or(if remove { Change::Remove } else { Change::Keep }, Change::Set);
+    let change = |given: Option<String>, remove| {
+        given.map_or(if remove { FieldUpdate::Remove } else { FieldUpdate::Keep }, FieldUpdate::Set)
+    };
     let mut assignment = Assignment { key, plan: change(plan, no_plan), anchor: change(anchor, no_anchor) };
     let client = target.client()?;
-    let parts = Policies::read(&client, only).await?.divide(&mut assignment, None).map_err(Failure::new)?;
+    let parts =
+        AssignablePolicies::read(&client, only).await?.split_by_policy(&mut assignment, None).map_err(CliError::new)?;
     let mut warnings = BTreeSet::new();
     for (policy, fields) in parts {
         let changes = fields.iter().map(|(field, value)| match value.as_str() {
@@ -95,21 +97,22 @@ pub async fn run(args: AssignArgs) -> Result<ExitCode, Failure> {
         });
         let done = format!("{policy}: {} has {}", assignment.key, joined(changes, " and ").unwrap_or_default());
         let request = ApiRequest::new(Method::PUT, &["v1", "limits", &policy, &assignment.key], Some(fields.into()));
-        let response =
-            async { client.insist(&request).await?.succeeded() }.await.map_err(|failure| failure.at(&policy))?;
+        let response = async { client.send_with_retries(&request).await?.error_for_status() }
+            .await
+            .map_err(|failure| failure.at(&policy))?;
         print(&escape::line(&done))?;
-        warnings.extend(key_warnings::of(&response));
+        warnings.extend(key_warnings::from_response(&response));
     }
     key_warnings::show(&Vec::from_iter(warnings));
     Ok(ExitCode::SUCCESS)
 }
 
-impl Change {
+impl FieldUpdate {
     fn value(&self) -> Option<Value> {
         match self {
-            Change::Keep => None,
-            Change::Remove => Some(Value::Null),
-            Change::Set(text) => Some(text.as_str().into()),
+            FieldUpdate::Keep => None,
+            FieldUpdate::Remove => Some(Value::Null),
+            FieldUpdate::Set(text) => Some(text.as_str().into()),
         }
     }
 }
@@ -141,55 +144,61 @@ fn read_anchor(text: &str, order: Option<DateOrder>) -> Result<String, String> {
     })
 }
 
-impl Policies {
-    pub async fn read(client: &Client, Only { policies: names }: Only) -> Result<Policies, Failure> {
-        let mut all = policy::all(client).await?;
+impl AssignablePolicies {
+    pub async fn read(
+        client: &Client,
+        PolicyFilter { policies: names }: PolicyFilter,
+    ) -> Result<AssignablePolicies, CliError> {
+        let mut all = policy::fetch_all(client).await?;
         if let Some(name) = names.iter().find(|name| all.iter().all(|policy| policy.name != **name)) {
-            return Err(Failure::new(format!("there is no policy {name:?}")).with_advice(policy::unknown(name)));
+            return Err(
+                CliError::new(format!("there is no policy {name:?}")).with_advice(policy::not_found_advice(name))
+            );
         }
         all.retain(|policy| names.is_empty() || names.contains(&policy.name));
-        Ok(Policies { all, are_named: !names.is_empty(), seen: BTreeSet::new() })
+        Ok(AssignablePolicies { all, are_named: !names.is_empty(), seen: BTreeSet::new() })
     }
 
     /// Returns the policies that the assignment changes, each with the fields that it gets. Only calendar policies get
     /// the anchor.
-    pub fn divide(
+    pub fn split_by_policy(
         &mut self,
         assignment: &mut Assignment,
         order: Option<DateOrder>,
-    ) -> Result<Vec<(String, Fields)>, String> {
-        if let Change::Set(anchor) = &mut assignment.anchor {
+    ) -> Result<Vec<(String, AssignmentFields)>, String> {
+        if let FieldUpdate::Set(anchor) = &mut assignment.anchor {
             *anchor = read_anchor(anchor, order)?;
         }
         // Plan names are always lower case, so accept any capitalization.
-        if let Change::Set(plan) = &mut assignment.plan
-            && self.expect(&plan.to_ascii_lowercase()).is_ok()
+        if let FieldUpdate::Set(plan) = &mut assignment.plan
+            && self.require_plan(&plan.to_ascii_lowercase()).is_ok()
         {
             plan.make_ascii_lowercase();
         }
         assignment.check()?;
-        let plan = if let Change::Set(plan) = &assignment.plan { Some(plan) } else { None };
+        let plan = if let FieldUpdate::Set(plan) = &assignment.plan { Some(plan) } else { None };
         if let Some(plan) = plan {
-            self.expect(plan)?;
-            self.warn(plan, matches!(assignment.anchor, Change::Set(_)));
+            self.require_plan(plan)?;
+            self.warn(plan, matches!(assignment.anchor, FieldUpdate::Set(_)));
         }
         let chosen = self.all.iter().filter(|policy| plan.is_none_or(|plan| policy.plans.contains_key(plan)));
         let parts = chosen.filter_map(|policy| {
             let plan = assignment.plan.value().filter(|_| self.are_named || !policy.plans.is_empty());
             let anchor = assignment.anchor.value().filter(|_| policy.is_calendar());
             let given = [("plan", plan), ("anchor", anchor)].into_iter();
-            let fields: Fields = given.filter_map(|(field, value)| Some((field.to_owned(), value?))).collect();
+            let fields: AssignmentFields =
+                given.filter_map(|(field, value)| Some((field.to_owned(), value?))).collect();
             (!fields.is_empty()).then(|| (policy.name.clone(), fields))
         });
         let parts: Vec<_> = parts.collect();
         match assignment.plan {
             _ if !parts.is_empty() => Ok(parts),
-            Change::Keep => Err("an anchor is only for a policy with the algorithm calendar".to_owned()),
+            FieldUpdate::Keep => Err("an anchor is only for a policy with the algorithm calendar".to_owned()),
             _ => Err("no policy has plans".to_owned()),
         }
     }
 
-    fn expect(&self, plan: &str) -> Result<(), String> {
+    fn require_plan(&self, plan: &str) -> Result<(), String> {
         let has_it = |policy: &&Policy| policy.plans.contains_key(plan);
         let list = |plans: BTreeSet<&String>| joined(plans, ", ").unwrap_or_else(|| "none".to_owned());
         if let Some(policy) = self.all.iter().find(|policy| self.are_named && !has_it(policy)) {

@@ -12,12 +12,12 @@ use serde_json::json;
 use super::spreadsheet;
 use crate::{
     client::ApiRequest,
+    error::CliError,
     escape,
-    failure::Failure,
-    output::{print, print_exactly},
-    paging::Page,
+    output::{print, print_unescaped},
+    paging::ListPage,
     policy,
-    target::Target,
+    target::ClusterOptions,
 };
 
 const PAGE_LENGTH: u32 = 1_000;
@@ -29,13 +29,13 @@ pub struct AssignmentsArgs {
     #[arg(long)]
     json: bool,
     #[command(flatten)]
-    target: Target,
+    target: ClusterOptions,
 }
 
 /// One key's assignment. Missing fields are omitted, because an import would take null to mean removing them from other
 /// policies.
 #[derive(Deserialize, Serialize)]
-struct Listed {
+struct ListedAssignment {
     key: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     plan: Option<String>,
@@ -43,29 +43,31 @@ struct Listed {
     anchor: Option<String>,
 }
 
-pub async fn run(AssignmentsArgs { policy, json, target }: AssignmentsArgs) -> Result<ExitCode, Failure> {
+pub async fn run(AssignmentsArgs { policy, json, target }: AssignmentsArgs) -> Result<ExitCode, CliError> {
     let client = target.client()?;
     let first = || ApiRequest::get(&["v1", "policies", &policy, "assignments"]).query("limit", PAGE_LENGTH);
-    let response = client.send(&first()).await?.succeeded();
-    let mut response = response.map_err(|failure| failure.advise("not_found", policy::unknown(&policy)))?;
+    let response = client.send(&first()).await?.error_for_status();
+    let mut response =
+        response.map_err(|failure| failure.with_advice_for_code("not_found", policy::not_found_advice(&policy)))?;
     if !json {
         print("key,plan,anchor")?;
     }
     let is_terminal = io::stdout().is_terminal();
     loop {
-        let Page::<Listed> { data, iterator, done } = response.parse()?;
-        let line =
-            |listed: &Listed| if json { escape::json(&json!(listed).to_string()) } else { listed.csv(is_terminal) };
+        let ListPage::<ListedAssignment> { data, iterator, done } = response.parse()?;
+        let line = |listed: &ListedAssignment| {
+            if json { escape::json(&json!(listed).to_string()) } else { listed.csv(is_terminal) }
+        };
         if !data.is_empty() {
-            print_exactly(&data.iter().map(line).collect::<Vec<_>>().join("\n"))?;
+            print_unescaped(&data.iter().map(line).collect::<Vec<_>>().join("\n"))?;
         }
         let Some(iterator) = iterator.filter(|_| !done) else { return Ok(ExitCode::SUCCESS) };
-        let next = async { client.insist(&first().query("iterator", iterator)).await?.succeeded() };
-        response = next.await.map_err(|failure| failure.after("The list is not complete."))?;
+        let next = async { client.send_with_retries(&first().query("iterator", iterator)).await?.error_for_status() };
+        response = next.await.map_err(|failure| failure.with_progress_note("The list is not complete."))?;
     }
 }
 
-impl Listed {
+impl ListedAssignment {
     fn csv(&self, is_terminal: bool) -> String {
         let [plan, anchor] = [&self.plan, &self.anchor].map(|field| field.as_deref().unwrap_or_default());
         spreadsheet::line(&self.key, &format!("{plan},{anchor}"), is_terminal)
@@ -78,7 +80,7 @@ mod tests {
 
     #[test]
     fn a_key_gives_no_commands_to_the_terminal() {
-        let listed = Listed { key: "\x1b[2J".to_owned(), plan: Some("pro".to_owned()), anchor: None };
+        let listed = ListedAssignment { key: "\x1b[2J".to_owned(), plan: Some("pro".to_owned()), anchor: None };
         assert_eq!([listed.csv(true), listed.csv(false)], ["\"\\u{1b}[2J\",pro,", "\"\x1b[2J\",pro,"]);
     }
 }

@@ -7,10 +7,10 @@ use serde::Deserialize;
 
 use crate::{
     client::ApiRequest,
-    failure::Failure,
-    output::{Reading, duration, table},
-    paging::{self, Page},
-    target::Target,
+    error::CliError,
+    output::{ReadOptions, duration, table},
+    paging::{self, ListPage},
+    target::ClusterOptions,
 };
 
 #[derive(Args)]
@@ -21,33 +21,33 @@ pub struct BansArgs {
     #[arg(long)]
     policy: Option<String>,
     #[command(flatten)]
-    reading: Reading,
+    reading: ReadOptions,
     #[command(flatten)]
-    target: Target,
+    target: ClusterOptions,
 }
 
 #[derive(Deserialize)]
-struct Banned {
+struct BannedKey {
     policy: String,
     key: String,
     by: String,
     banned_for_ms: u64,
 }
 
-pub async fn run(BansArgs { text, policy, reading, target }: BansArgs) -> Result<ExitCode, Failure> {
+pub async fn run(BansArgs { text, policy, reading, target }: BansArgs) -> Result<ExitCode, CliError> {
     let client = target.client()?;
     let parameters = [("q", text), ("policy", policy)];
     let given = parameters.iter().filter_map(|(name, value)| Some((*name, value.as_ref()?)));
     let list = || given.clone().fold(ApiRequest::get(&["v1", "bans"]), |list, (name, value)| list.query(name, value));
     let read = async |as_json: bool| {
         let response = paging::fetch_all_pages_with(&client, list).await?;
-        Ok((if as_json { response.text } else { described(response.parse()?) }, ExitCode::SUCCESS))
+        Ok((if as_json { response.text } else { render_bans(response.parse()?) }, ExitCode::SUCCESS))
     };
-    reading.repeat(read).await
+    reading.print_or_watch(read).await
 }
 
-fn described(Page { data, .. }: Page<Banned>) -> String {
-    let row = |it: Banned| [it.policy.trim_start_matches('=').to_owned(), it.key, it.by, duration(it.banned_for_ms)];
+fn render_bans(ListPage { data, .. }: ListPage<BannedKey>) -> String {
+    let row = |it: BannedKey| [it.policy.trim_start_matches('=').to_owned(), it.key, it.by, duration(it.banned_for_ms)];
     match data.is_empty() {
         true => "no such key is banned".to_owned(),
         false => table(["LIMIT", "KEY", "BY", "ENDS IN"], data.into_iter().map(row)),

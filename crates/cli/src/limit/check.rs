@@ -6,32 +6,32 @@ use clap::Args;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::{Bucket, is_rate, key_warnings};
+use super::{PolicyAndKey, is_rate, key_warnings};
 use crate::{
     EXIT_NO,
     client::{ApiRequest, ApiResponse},
+    error::CliError,
     escape,
-    failure::Failure,
-    output::{Format, Reading, duration},
+    output::{OutputFormat, ReadOptions, duration},
     policy,
-    target::Target,
+    target::ClusterOptions,
     times::duration_within,
 };
 
 /// The limits of one key that a call is about.
 #[derive(Args)]
-struct Limits {
+struct LimitSelection {
     #[command(flatten)]
-    bucket: Bucket,
+    bucket: PolicyAndKey,
     /// Another policy for the same key, optionally with a cost: slots, or tokens=4000. Can be repeated.
-    #[arg(long, value_name = "POLICY[=COST]", value_parser = further)]
+    #[arg(long, value_name = "POLICY[=COST]", value_parser = parse_policy_and_cost)]
     and: Vec<(String, Option<u64>)>,
 }
 
 #[derive(Args)]
 pub struct CheckArgs {
     #[command(flatten)]
-    limits: Limits,
+    limits: LimitSelection,
     /// How many tokens to take from the bucket.
     #[arg(long, value_name = "N", default_value_t = 1)]
     cost: u64,
@@ -45,28 +45,28 @@ pub struct CheckArgs {
     #[arg(long, value_name = "ID")]
     request_id: Option<String>,
     #[command(flatten)]
-    format: Format,
+    format: OutputFormat,
     #[command(flatten)]
-    target: Target,
+    target: ClusterOptions,
 }
 
 #[derive(Args)]
 pub struct PeekArgs {
     #[command(flatten)]
-    limits: Limits,
+    limits: LimitSelection,
     /// Uses this plan, instead of the assigned one.
     #[arg(long, value_name = "NAME")]
     plan: Option<String>,
     #[command(flatten)]
-    reading: Reading,
+    reading: ReadOptions,
     #[command(flatten)]
-    target: Target,
+    target: ClusterOptions,
 }
 
 #[derive(Args)]
 pub struct ExtendArgs {
     #[command(flatten)]
-    limits: Limits,
+    limits: LimitSelection,
     /// The id of the check.
     #[arg(long, value_name = "ID")]
     request_id: String,
@@ -74,15 +74,15 @@ pub struct ExtendArgs {
     #[arg(long, value_name = "DURATION", value_parser = duration_within("100ms", "24h"))]
     lease: u64,
     #[command(flatten)]
-    format: Format,
+    format: OutputFormat,
     #[command(flatten)]
-    target: Target,
+    target: ClusterOptions,
 }
 
 #[derive(Args)]
 pub struct SettleArgs {
     #[command(flatten)]
-    limits: Limits,
+    limits: LimitSelection,
     /// The id of the check.
     #[arg(long, value_name = "ID")]
     request_id: String,
@@ -90,13 +90,13 @@ pub struct SettleArgs {
     #[arg(long, value_name = "N")]
     cost: Option<u64>,
     #[command(flatten)]
-    format: Format,
+    format: OutputFormat,
     #[command(flatten)]
-    target: Target,
+    target: ClusterOptions,
 }
 
 #[derive(Deserialize)]
-struct Checked {
+struct CheckResponse {
     results: Vec<CheckResult>,
 }
 
@@ -122,57 +122,61 @@ struct CheckResult {
     would_refuse: Option<bool>,
 }
 
-fn further(text: &str) -> Result<(String, Option<u64>), String> {
+fn parse_policy_and_cost(text: &str) -> Result<(String, Option<u64>), String> {
     let Some((policy, cost)) = text.split_once('=') else { return Ok((text.to_owned(), None)) };
     let cost = cost.parse().map_err(|_| format!("the cost {cost:?} must be a whole number"))?;
     Ok((policy.to_owned(), Some(cost)))
 }
 
 /// Removes the null fields from a JSON object. The API wants optional fields to be omitted, and not null.
-fn given(mut object: Value) -> Value {
+fn without_nulls(mut object: Value) -> Value {
     if let Value::Object(fields) = &mut object {
         fields.retain(|_, value| !value.is_null());
     }
     object
 }
 
-pub async fn check(args: CheckArgs) -> Result<ExitCode, Failure> {
+pub async fn check(args: CheckArgs) -> Result<ExitCode, CliError> {
     let CheckArgs { limits, cost, plan, lease, request_id, format, target } = args;
     let checks = limits.items(Some(cost), plan.as_deref());
-    let check = given(json!({ "checks": checks, "lease_ms": lease, "request_id": request_id }));
+    let check = without_nulls(json!({ "checks": checks, "lease_ms": lease, "request_id": request_id }));
     let client = target.client()?;
     key_warnings::before_check(&client, &limits.bucket.policy, &limits.bucket.key).await;
     let response = client.send(&ApiRequest::post(&["v1", "limits", "check"], check)).await?;
-    let (text, code) = limits.checked(&response, plan.is_some())?;
+    let (text, code) = limits.render_check(&response, plan.is_some())?;
     format.print(&response, &text)?;
     Ok(code)
 }
 
-pub async fn peek(PeekArgs { limits, plan, reading, target }: PeekArgs) -> Result<ExitCode, Failure> {
+pub async fn peek(PeekArgs { limits, plan, reading, target }: PeekArgs) -> Result<ExitCode, CliError> {
     let check = json!({ "mode": "peek", "checks": limits.items(Some(1), plan.as_deref()) });
     let request = ApiRequest::post(&["v1", "limits", "check"], check);
     let client = target.client()?;
     key_warnings::before_check(&client, &limits.bucket.policy, &limits.bucket.key).await;
-    reading.show(&client, request, |response| limits.checked(response, plan.is_some())).await
+    reading.show(&client, request, |response| limits.render_check(response, plan.is_some())).await
 }
 
-pub async fn extend(ExtendArgs { limits, request_id, lease, format, target }: ExtendArgs) -> Result<ExitCode, Failure> {
+pub async fn extend(
+    ExtendArgs { limits, request_id, lease, format, target }: ExtendArgs,
+) -> Result<ExitCode, CliError> {
     let body = json!({ "request_id": request_id, "lease_ms": lease, "checks": limits.items(None, None) });
-    let response = target.client()?.send(&ApiRequest::post(&["v1", "limits", "extend"], body)).await?.succeeded()?;
-    let Checked { results } = response.parse()?;
+    let response =
+        target.client()?.send(&ApiRequest::post(&["v1", "limits", "extend"], body)).await?.error_for_status()?;
+    let CheckResponse { results } = response.parse()?;
     format.print(&response, &limits.lines(&results, |result| format!("extended: {}", result.left())))?;
     Ok(ExitCode::SUCCESS)
 }
 
-pub async fn settle(SettleArgs { limits, request_id, cost, format, target }: SettleArgs) -> Result<ExitCode, Failure> {
+pub async fn settle(SettleArgs { limits, request_id, cost, format, target }: SettleArgs) -> Result<ExitCode, CliError> {
     let body = json!({ "request_id": request_id, "checks": limits.items(cost, None) });
-    let response = target.client()?.send(&ApiRequest::post(&["v1", "limits", "settle"], body)).await?.succeeded()?;
-    let Checked { results } = response.parse()?;
+    let response =
+        target.client()?.send(&ApiRequest::post(&["v1", "limits", "settle"], body)).await?.error_for_status()?;
+    let CheckResponse { results } = response.parse()?;
     format.print(&response, &limits.lines(&results, |result| format!("settled: {}", result.left())))?;
     Ok(ExitCode::SUCCESS)
 }
 
-impl Limits {
+impl LimitSelection {
     /// Returns each policy with its cost. `cost` applies to the first one.
     fn policies(&self, cost: Option<u64>) -> impl Iterator<Item = (&String, Option<u64>)> {
         [(&self.bucket.policy, cost)].into_iter().chain(self.and.iter().map(|(policy, cost)| (policy, *cost)))
@@ -181,7 +185,7 @@ impl Limits {
     fn items(&self, cost: Option<u64>, plan: Option<&str>) -> Vec<Value> {
         let item = |(policy, cost): (&String, Option<u64>)| {
             let field = if is_rate(policy) { "rate" } else { "policy" };
-            given(json!({ field: policy, "key": self.bucket.key, "cost": cost, "plan": plan }))
+            without_nulls(json!({ field: policy, "key": self.bucket.key, "cost": cost, "plan": plan }))
         };
         self.policies(cost).map(item).collect()
     }
@@ -195,19 +199,19 @@ impl Limits {
         self.policies(None).zip(results).map(line).map(|line| escape::line(&line)).collect::<Vec<_>>().join("\n")
     }
 
-    fn checked(&self, response: &ApiResponse, has_plan: bool) -> Result<(String, ExitCode), Failure> {
+    fn render_check(&self, response: &ApiResponse, has_plan: bool) -> Result<(String, ExitCode), CliError> {
         // A denied check (429) has a normal response body.
         if !response.is_success() && response.status != 429 {
             // With a plan or several policies, a 404 may not be about this policy, so the advice could mislead.
             let is_plain = self.and.is_empty() && !has_plan;
             let failure = response.failure();
             return Err(if is_plain {
-                failure.advise("not_found", policy::unknown(&self.bucket.policy))
+                failure.with_advice_for_code("not_found", policy::not_found_advice(&self.bucket.policy))
             } else {
                 failure
             });
         }
-        let Checked { results } = response.parse()?;
+        let CheckResponse { results } = response.parse()?;
         let policy = if self.and.is_empty() { format!("the policy {}", self.bucket.policy) } else { "it".to_owned() };
         let mut text = self.lines(&results, |result| result.decision(&policy, &self.bucket.key));
         if results.iter().all(|result| result.allowed) {
@@ -264,9 +268,9 @@ mod tests {
     use super::*;
 
     fn shown(status: u16, result: serde_json::Value) -> (String, ExitCode) {
-        let bucket = Bucket { policy: "api".to_owned(), key: "alice".to_owned() };
-        Limits { bucket, and: Vec::new() }
-            .checked(&ApiResponse { status, etag: None, text: json!({ "results": [result] }).to_string() }, false)
+        let bucket = PolicyAndKey { policy: "api".to_owned(), key: "alice".to_owned() };
+        LimitSelection { bucket, and: Vec::new() }
+            .render_check(&ApiResponse { status, etag: None, text: json!({ "results": [result] }).to_string() }, false)
             .unwrap()
     }
 

@@ -9,11 +9,11 @@ use serde_json::json;
 use super::key_warnings;
 use crate::{
     client::ApiRequest,
+    error::CliError,
     escape,
-    failure::Failure,
-    output::{Format, counted},
+    output::{OutputFormat, pluralize},
     policy,
-    target::Target,
+    target::ClusterOptions,
 };
 
 #[derive(Args)]
@@ -30,27 +30,33 @@ pub struct CreditArgs {
     #[arg(long, value_name = "DATE")]
     expires: Option<String>,
     #[command(flatten)]
-    format: Format,
+    format: OutputFormat,
     #[command(flatten)]
-    target: Target,
+    target: ClusterOptions,
 }
 
 #[derive(Deserialize)]
-struct Added {
+struct CreditResponse {
     credits: u64,
 }
 
 pub async fn run(
     CreditArgs { policy, key, amount, id, expires, format, target }: CreditArgs,
-) -> Result<ExitCode, Failure> {
+) -> Result<ExitCode, CliError> {
     let body = json!({ "id": id, "amount": amount, "expires_at": expires });
-    let response =
-        target.client()?.insist(&ApiRequest::post(&["v1", "limits", &policy, &key, "credits"], body)).await?;
-    let response = response.succeeded().map_err(|failure| failure.advise("not_found", policy::unknown(&policy)))?;
+    let response = target
+        .client()?
+        .send_with_retries(&ApiRequest::post(&["v1", "limits", &policy, &key, "credits"], body))
+        .await?;
+    let response = response
+        .error_for_status()
+        .map_err(|failure| failure.with_advice_for_code("not_found", policy::not_found_advice(&policy)))?;
     let done = if response.status == 201 { "added" } else { "this id has already added" };
-    let Added { credits } = response.parse()?;
-    format
-        .print(&response, &format!("{done} {}; {} has {credits} now", counted(amount, "credit"), escape::line(&key)))?;
-    key_warnings::show(&key_warnings::of(&response));
+    let CreditResponse { credits } = response.parse()?;
+    format.print(
+        &response,
+        &format!("{done} {}; {} has {credits} now", pluralize(amount, "credit"), escape::line(&key)),
+    )?;
+    key_warnings::show(&key_warnings::from_response(&response));
     Ok(ExitCode::SUCCESS)
 }

@@ -11,17 +11,17 @@ use serde::Deserialize;
 use serde_json::json;
 
 use super::{
-    assign::{Fields, Only, Policies},
+    assign::{AssignablePolicies, AssignmentFields, PolicyFilter},
+    assignment_reader::AssignmentReader,
     key_warnings,
-    rows::Rows,
     spreadsheet::DateOrder,
 };
 use crate::{
     client::{ApiRequest, Client},
-    failure::Failure,
-    input::Buffered,
-    output::{Progress, counted, joined, print},
-    target::Target,
+    error::CliError,
+    input::BufferedInput,
+    output::{ProgressCounter, joined, pluralize, print},
+    target::ClusterOptions,
 };
 
 /// The most assignments that a node accepts in one call.
@@ -38,7 +38,7 @@ pub struct ImportArgs {
     /// {"key": "ann", "plan": "pro"}, where null removes.
     file: PathBuf,
     #[command(flatten)]
-    only: Only,
+    only: PolicyFilter,
     /// How to read a date like 04/03/2026. Without this, it is refused.
     #[arg(long, value_name = "ORDER")]
     date_order: Option<DateOrder>,
@@ -46,13 +46,13 @@ pub struct ImportArgs {
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
-    target: Target,
+    target: ClusterOptions,
 }
 
-struct Import {
+struct Importer {
     client: Client,
-    policies: Policies,
-    rows: Rows,
+    policies: AssignablePolicies,
+    rows: AssignmentReader,
     date_order: Option<DateOrder>,
     /// The number of assignments for each policy in the rows read so far.
     by_policy: BTreeMap<String, u64>,
@@ -61,10 +61,10 @@ struct Import {
 }
 
 #[derive(Default)]
-struct Batch {
+struct ImportBatch {
     /// The changes by policy and key, each with the last line that affected it. They are merged, because a node accepts
     /// each key only once in a call.
-    parts: BTreeMap<String, BTreeMap<String, (u64, Fields)>>,
+    parts: BTreeMap<String, BTreeMap<String, (u64, AssignmentFields)>>,
     rows: u64,
     key_bytes: usize,
     first_line: u64,
@@ -72,7 +72,7 @@ struct Batch {
 }
 
 #[derive(Deserialize)]
-struct Refusal {
+struct ValidationErrors {
     errors: Vec<FieldError>,
 }
 
@@ -83,41 +83,41 @@ struct FieldError {
     message: String,
 }
 
-pub async fn run(ImportArgs { file, only, date_order, dry_run, target }: ImportArgs) -> Result<ExitCode, Failure> {
+pub async fn run(ImportArgs { file, only, date_order, dry_run, target }: ImportArgs) -> Result<ExitCode, CliError> {
     let client = target.client()?;
-    let policies = Policies::read(&client, only).await?;
-    let text = Buffered::read(&file, FILE_BYTES_MAX)?;
-    let mut import = Import {
+    let policies = AssignablePolicies::read(&client, only).await?;
+    let text = BufferedInput::read(&file, FILE_BYTES_MAX)?;
+    let mut import = Importer {
         client,
         policies,
-        rows: Rows::new(text.lines()?),
+        rows: AssignmentReader::new(text.lines()?),
         date_order,
         by_policy: BTreeMap::new(),
         warned: BTreeSet::new(),
     };
-    let mut checked = Progress::new("checked row");
+    let mut checked = ProgressCounter::new("checked row");
     let outcome = import.check(&mut checked).await;
     let checked = checked.end();
-    outcome.map_err(|failure| failure.after("Nothing was stored."))?;
+    outcome.map_err(|failure| failure.with_progress_note("Nothing was stored."))?;
     let counts = joined(import.by_policy.iter().map(|(policy, count)| format!("{count} in {policy}")), ", ");
     let counts = counts.map(|counts| format!(": {counts}")).unwrap_or_default();
     if !dry_run {
         import.rows.restart(text.lines()?);
-        let mut stored = Progress::new("assignment");
+        let mut stored = ProgressCounter::new("assignment");
         let outcome = import.store(&mut stored).await;
         stored.end();
         outcome?;
     }
     let verb = if dry_run { "would store" } else { "stored" };
-    print(&format!("{verb} {}{counts}", counted(checked, "assignment")))?;
+    print(&format!("{verb} {}{counts}", pluralize(checked, "assignment")))?;
     Ok(ExitCode::SUCCESS)
 }
 
-impl Import {
+impl Importer {
     /// Validates all rows, locally and with a dry run on a node. The error names the first bad row.
-    async fn check(&mut self, checked: &mut Progress) -> Result<(), Failure> {
+    async fn check(&mut self, checked: &mut ProgressCounter) -> Result<(), CliError> {
         loop {
-            let mut batch = Batch::default();
+            let mut batch = ImportBatch::default();
             let has_more = self.fill(&mut batch);
             // Send the batch before reporting a local error, because the node may reject an earlier row.
             self.send(&batch, true).await?;
@@ -129,13 +129,14 @@ impl Import {
     }
 
     /// Stores the validated rows. That can still fail if the cluster is unavailable, or if a policy changes.
-    async fn store(&mut self, stored: &mut Progress) -> Result<(), Failure> {
+    async fn store(&mut self, stored: &mut ProgressCounter) -> Result<(), CliError> {
         loop {
-            let mut batch = Batch::default();
+            let mut batch = ImportBatch::default();
             let has_more = self.fill(&mut batch)?;
             if let Err(failure) = self.send(&batch, false).await {
-                let (Batch { first_line, last_line, .. }, stored) = (batch, counted(stored.count, "assignment"));
-                return Err(failure.after(format!(
+                let (ImportBatch { first_line, last_line, .. }, stored) =
+                    (batch, pluralize(stored.count, "assignment"));
+                return Err(failure.with_progress_note(format!(
                     "Stored: {stored}, all before line {first_line}. Lines {first_line} to {last_line} may be stored in \
                      part, and later ones are not. It is safe to import the whole file again."
                 )));
@@ -148,11 +149,13 @@ impl Import {
     }
 
     /// Reads rows until the batch is full, and returns whether more may follow.
-    fn fill(&mut self, batch: &mut Batch) -> Result<bool, Failure> {
+    fn fill(&mut self, batch: &mut ImportBatch) -> Result<bool, CliError> {
         while batch.rows < BATCH_ROWS_MAX && batch.key_bytes < BATCH_KEY_BYTES_MAX {
             let Some((line, mut assignment)) = self.rows.next()? else { return Ok(false) };
-            let parts =
-                self.policies.divide(&mut assignment, self.date_order).map_err(|why| self.rows.failure(line, why))?;
+            let parts = self
+                .policies
+                .split_by_policy(&mut assignment, self.date_order)
+                .map_err(|why| self.rows.failure(line, why))?;
             for (policy, fields) in parts {
                 *self.by_policy.entry(policy.clone()).or_default() += 1;
                 let (last_line, all) =
@@ -170,26 +173,32 @@ impl Import {
         Ok(true)
     }
 
-    async fn send(&mut self, batch: &Batch, is_dry_run: bool) -> Result<(), Failure> {
+    async fn send(&mut self, batch: &ImportBatch, is_dry_run: bool) -> Result<(), CliError> {
         for (policy, changes) in &batch.parts {
-            let with_key = |(key, (_, fields)): (&String, &(u64, Fields))| {
-                fields.clone().into_iter().chain([("key".to_owned(), key.as_str().into())]).collect::<Fields>()
+            let with_key = |(key, (_, fields)): (&String, &(u64, AssignmentFields))| {
+                fields
+                    .clone()
+                    .into_iter()
+                    .chain([("key".to_owned(), key.as_str().into())])
+                    .collect::<AssignmentFields>()
             };
             let mut body = json!({ "assignments": changes.iter().map(with_key).collect::<Vec<_>>() });
             if is_dry_run {
                 body["dry_run"] = true.into();
             }
-            let response =
-                self.client.insist(&ApiRequest::post(&["v1", "policies", policy, "assignments"], body)).await?;
+            let response = self
+                .client
+                .send_with_retries(&ApiRequest::post(&["v1", "policies", policy, "assignments"], body))
+                .await?;
             if response.is_success() {
-                let mut warnings = key_warnings::of(&response);
+                let mut warnings = key_warnings::from_response(&response);
                 if !warnings.is_empty() && self.warned.insert(policy.clone()) {
                     warnings.push(format!("these are the warnings for {policy} up to line {}", batch.last_line));
                     key_warnings::show(&warnings);
                 }
                 continue;
             }
-            let errors = response.parse().map_or(Vec::new(), |Refusal { errors }| errors);
+            let errors = response.parse().map_or(Vec::new(), |ValidationErrors { errors }| errors);
             let by_line = errors.iter().filter_map(|FieldError { field, message }| {
                 let (at, field) = field.strip_prefix("assignments[")?.split_once("].")?;
                 let (line, _) = changes.values().nth(at.parse().ok()?)?;

@@ -4,21 +4,21 @@ use std::net::Ipv6Addr;
 
 use serde::Deserialize;
 
-use super::in_path;
+use super::policy_path_segment;
 use crate::{
     client::{ApiRequest, ApiResponse, Client},
     output::{print_notice, warnings},
 };
 
 #[derive(Default, Deserialize)]
-struct Warned {
+struct WarningsBody {
     #[serde(default)]
     warnings: Vec<String>,
 }
 
 /// Returns the warnings in a response.
-pub fn of(response: &ApiResponse) -> Vec<String> {
-    response.parse::<Warned>().unwrap_or_default().warnings
+pub fn from_response(response: &ApiResponse) -> Vec<String> {
+    response.parse::<WarningsBody>().unwrap_or_default().warnings
 }
 
 pub fn show(found: &[String]) {
@@ -30,8 +30,8 @@ pub fn show(found: &[String]) {
 /// Fetches and prints the warnings from the key's usage, for a call whose own response has none. Errors are ignored,
 /// because the API token may lack the permission.
 pub async fn fetch_and_show(client: &Client, policy: &str, key: &str) {
-    if let Ok(response) = client.send(&ApiRequest::get(&["v1", "limits", &in_path(policy), key])).await {
-        show(&of(&response));
+    if let Ok(response) = client.send(&ApiRequest::get(&["v1", "limits", &policy_path_segment(policy), key])).await {
+        show(&from_response(&response));
     }
 }
 

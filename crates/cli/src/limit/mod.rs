@@ -1,19 +1,19 @@
 //! `onceward limit`: checks and manages the limits of individual keys.
 
 mod assign;
+mod assignment_reader;
 mod assignments;
 mod ban;
 mod bans;
-mod cells;
 mod check;
 mod credit;
+mod csv_cells;
 mod import;
 mod key_warnings;
 mod periods;
 mod purchases;
 mod refused;
 mod reset;
-mod rows;
 mod spreadsheet;
 mod usage;
 
@@ -21,7 +21,7 @@ use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 
-use crate::failure::Failure;
+use crate::error::CliError;
 
 #[derive(Subcommand)]
 pub enum LimitCommand {
@@ -62,7 +62,7 @@ pub enum LimitCommand {
 }
 
 #[derive(Args)]
-pub struct Bucket {
+pub struct PolicyAndKey {
     /// The name of a policy, or a rate like 100/min.
     policy: String,
     /// The key to limit: a customer, a login, an address.
@@ -75,11 +75,11 @@ fn is_rate(policy: &str) -> bool {
 }
 
 /// Returns the URL path segment for a policy name or an inline rate.
-fn in_path(policy: &str) -> String {
+fn policy_path_segment(policy: &str) -> String {
     if is_rate(policy) { format!("={policy}") } else { policy.to_owned() }
 }
 
-pub async fn run(command: LimitCommand) -> Result<ExitCode, Failure> {
+pub async fn run(command: LimitCommand) -> Result<ExitCode, CliError> {
     match command {
         LimitCommand::Check(args) => check::check(args).await,
         LimitCommand::Peek(args) => check::peek(args).await,

@@ -12,12 +12,12 @@ use super::key_warnings;
 use super::spreadsheet;
 use crate::{
     client::{ApiRequest, Client},
+    error::CliError,
     escape,
-    failure::Failure,
-    output::{Format, Progress, counted, print, print_exactly, print_notice, table},
-    paging::{Paging, more},
+    output::{OutputFormat, ProgressCounter, pluralize, print, print_notice, print_unescaped, table},
+    paging::{PagingArgs, with_next_page_hint},
     policy,
-    target::Target,
+    target::ClusterOptions,
 };
 
 const PAGE_LENGTH: u32 = 1_000;
@@ -28,26 +28,26 @@ pub struct HistoryArgs {
     policy: String,
     key: String,
     #[command(flatten)]
-    paging: Paging,
+    paging: PagingArgs,
     #[command(flatten)]
-    format: Format,
+    format: OutputFormat,
     #[command(flatten)]
-    target: Target,
+    target: ClusterOptions,
 }
 
 #[derive(Args)]
 pub struct ExportArgs {
     #[command(flatten)]
-    selection: Selection,
+    selection: PeriodSelection,
     /// Prints JSON lines instead of CSV.
     #[arg(long)]
     json: bool,
     #[command(flatten)]
-    target: Target,
+    target: ClusterOptions,
 }
 
 #[derive(Args)]
-struct Selection {
+struct PeriodSelection {
     policy: String,
     /// Lists the periods whose last day is in this month, such as 2026-01, or is this day, such as 2026-01-31.
     #[arg(long, value_name = "MONTH|DAY")]
@@ -64,7 +64,7 @@ struct Selection {
 }
 
 #[derive(Deserialize)]
-struct Page {
+struct PeriodPage {
     data: Vec<Period>,
     iterator: Option<String>,
     #[serde(default)]
@@ -111,25 +111,27 @@ impl Period {
     }
 }
 
-pub async fn history(HistoryArgs { policy, key, paging, format, target }: HistoryArgs) -> Result<ExitCode, Failure> {
+pub async fn history(HistoryArgs { policy, key, paging, format, target }: HistoryArgs) -> Result<ExitCode, CliError> {
     let client = target.client()?;
-    let response = client.send(&paging.of(ApiRequest::get(&["v1", "limits", &policy, &key, "periods"]))).await?;
-    let response = response.succeeded().map_err(|failure| failure.advise("not_found", policy::unknown(&policy)))?;
+    let response = client.send(&paging.apply_to(ApiRequest::get(&["v1", "limits", &policy, &key, "periods"]))).await?;
+    let response = response
+        .error_for_status()
+        .map_err(|failure| failure.with_advice_for_code("not_found", policy::not_found_advice(&policy)))?;
     key_warnings::fetch_and_show(&client, &policy, &key).await;
-    let Page { data, iterator, .. } = response.parse()?;
+    let PeriodPage { data, iterator, .. } = response.parse()?;
     let header = ["START", "END", "PLAN", "LIMIT", "CHARGED", "PREPAID", "OVERAGE", "FINAL", "CARRIED DEBT"];
     let text = match data.is_empty() {
         true => format!("{} was not charged in any period that is kept", escape::line(&key)),
         false => table(header, data.iter().map(|period| period.cells("–"))),
     };
-    format.print(&response, &more(text, iterator))?;
+    format.print(&response, &with_next_page_hint(text, iterator))?;
     Ok(ExitCode::SUCCESS)
 }
 
-pub async fn export(ExportArgs { selection, json, target }: ExportArgs) -> Result<ExitCode, Failure> {
-    let Selection { period, must_be_final, .. } = &selection;
+pub async fn export(ExportArgs { selection, json, target }: ExportArgs) -> Result<ExitCode, CliError> {
+    let PeriodSelection { period, must_be_final, .. } = &selection;
     let (client, is_terminal) = (target.client()?, io::stdout().is_terminal());
-    let mut response = match client.insist(&selection.request()).await?.succeeded() {
+    let mut response = match client.send_with_retries(&selection.request()).await?.error_for_status() {
         Ok(response) => response,
         Err(failure) => return Err(selection.explain(failure, &client).await),
     };
@@ -137,40 +139,42 @@ pub async fn export(ExportArgs { selection, json, target }: ExportArgs) -> Resul
         true => escape::json(&serde_json::to_string(period).expect("strings and numbers are JSON")),
         false => spreadsheet::line(&period.key, &period.cells("").join(","), is_terminal),
     };
-    let (mut progress, mut open, mut is_complete) = (Progress::new("period"), 0, true);
+    let (mut progress, mut open, mut is_complete) = (ProgressCounter::new("period"), 0, true);
     let (mut header, mut lack) = ((!json).then_some(COLUMNS), None);
     loop {
-        let Page { data, iterator, complete, truncated, namesakes } = response.parse()?;
-        lack = lack.or(selection.lack(truncated, &namesakes));
+        let PeriodPage { data, iterator, complete, truncated, namesakes } = response.parse()?;
+        lack = lack.or(selection.missing_data(truncated, &namesakes));
         if let Some((why, advice)) = lack.take_if(|_| *must_be_final) {
-            return Err(Failure::new(why).with_advice(advice));
+            return Err(CliError::new(why).with_advice(advice));
         }
         open += data.iter().filter(|period| !period.is_final).count() as u64;
         is_complete &= complete;
-        if let Some(doubt) = doubt(period, open, is_complete).filter(|_| *must_be_final) {
+        if let Some(doubt) = not_final_reason(period, open, is_complete).filter(|_| *must_be_final) {
             return Err(
-                Failure::new(doubt).with_advice("Try again later, or leave out --final to see the counts so far.")
+                CliError::new(doubt).with_advice("Try again later, or leave out --final to see the counts so far.")
             );
         }
         header.take().map(print).transpose()?;
         if !data.is_empty() {
-            print_exactly(&data.iter().map(line).collect::<Vec<_>>().join("\n"))?;
+            print_unescaped(&data.iter().map(line).collect::<Vec<_>>().join("\n"))?;
         }
         progress.add(data.len() as u64);
         let Some(iterator) = iterator else { break };
-        let next = async { client.insist(&selection.request().query("iterator", iterator)).await?.succeeded() };
-        response = next.await.map_err(|failure| failure.after("The list is not complete."))?;
+        let next = async {
+            client.send_with_retries(&selection.request().query("iterator", iterator)).await?.error_for_status()
+        };
+        response = next.await.map_err(|failure| failure.with_progress_note("The list is not complete."))?;
     }
-    let doubt = lack.map(|(why, _)| why).or(doubt(period, open, is_complete));
+    let doubt = lack.map(|(why, _)| why).or(not_final_reason(period, open, is_complete));
     print_notice(&format!(
         "exported {}; {}",
-        counted(progress.end(), "period"),
+        pluralize(progress.end(), "period"),
         doubt.as_deref().unwrap_or("all are final")
     ));
     Ok(ExitCode::SUCCESS)
 }
 
-impl Selection {
+impl PeriodSelection {
     fn request(&self) -> ApiRequest {
         let request = ApiRequest::get(&["v1", "policies", &self.policy, "periods"]);
         let request = request.query("period", &self.period).query("limit", PAGE_LENGTH);
@@ -191,19 +195,21 @@ impl Selection {
 
     /// Adds advice to an error. If the name has no live policy that keeps periods, the advice lists its deleted
     /// policies.
-    async fn explain(&self, failure: Failure, client: &Client) -> Failure {
+    async fn explain(&self, failure: CliError, client: &Client) -> CliError {
         let commands = self.commands(policy::deleted_ids(client, &self.policy).await);
         let advice = format!("These commands export the deleted policies of this name:{commands}");
         match (commands.is_empty(), self.id) {
-            (true, None) => failure.advise("not_found", policy::unknown(&self.policy)),
+            (true, None) => failure.with_advice_for_code("not_found", policy::not_found_advice(&self.policy)),
             (true, Some(_)) => failure,
-            (false, None) => failure.advise("not_found", &advice).advise("conflict", advice),
-            (false, Some(_)) => failure.advise("not_found", advice),
+            (false, None) => {
+                failure.with_advice_for_code("not_found", &advice).with_advice_for_code("conflict", advice)
+            }
+            (false, Some(_)) => failure.with_advice_for_code("not_found", advice),
         }
     }
 
     /// If the export is permanently incomplete, returns the reason and advice.
-    fn lack(&self, is_truncated: bool, namesakes: &EarlierGenerations) -> Option<(String, String)> {
+    fn missing_data(&self, is_truncated: bool, namesakes: &EarlierGenerations) -> Option<(String, String)> {
         let (EarlierGenerations { policy_id, deleted, purged }, period) = (namesakes, escape::line(&self.period));
         if !deleted.is_empty() {
             let commands = self.commands(deleted.iter().copied().chain([*policy_id]));
@@ -223,7 +229,7 @@ impl Selection {
 }
 
 /// Returns why the export may still change, or `None` if it is final.
-fn doubt(period: &str, open: u64, is_complete: bool) -> Option<String> {
+fn not_final_reason(period: &str, open: u64, is_complete: bool) -> Option<String> {
     match open {
         _ if !is_complete => Some(format!(
             "{} is not over, or its policy was just edited or keeps too few periods, so the list may not be complete",

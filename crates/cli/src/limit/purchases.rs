@@ -8,11 +8,11 @@ use serde::Deserialize;
 use super::key_warnings;
 use crate::{
     client::ApiRequest,
+    error::CliError,
     escape,
-    failure::Failure,
-    output::{Format, counted, print_notice, table},
-    paging::{Page, Paging, more},
-    target::Target,
+    output::{OutputFormat, pluralize, print_notice, table},
+    paging::{ListPage, PagingArgs, with_next_page_hint},
+    target::ClusterOptions,
 };
 
 #[derive(Args)]
@@ -20,11 +20,11 @@ pub struct ListArgs {
     policy: String,
     key: String,
     #[command(flatten)]
-    paging: Paging,
+    paging: PagingArgs,
     #[command(flatten)]
-    format: Format,
+    format: OutputFormat,
     #[command(flatten)]
-    target: Target,
+    target: ClusterOptions,
 }
 
 #[derive(Args)]
@@ -35,9 +35,9 @@ pub struct RevokeArgs {
     #[arg(long)]
     id: String,
     #[command(flatten)]
-    format: Format,
+    format: OutputFormat,
     #[command(flatten)]
-    target: Target,
+    target: ClusterOptions,
 }
 
 #[derive(Deserialize)]
@@ -58,12 +58,12 @@ struct Revocation {
     guessed: bool,
 }
 
-pub async fn list(ListArgs { policy, key, paging, format, target }: ListArgs) -> Result<ExitCode, Failure> {
-    let request = paging.of(ApiRequest::get(&["v1", "limits", &policy, &key, "credits"]));
+pub async fn list(ListArgs { policy, key, paging, format, target }: ListArgs) -> Result<ExitCode, CliError> {
+    let request = paging.apply_to(ApiRequest::get(&["v1", "limits", &policy, &key, "credits"]));
     let client = target.client()?;
-    let response = client.send(&request).await?.succeeded()?;
+    let response = client.send(&request).await?.error_for_status()?;
     key_warnings::fetch_and_show(&client, &policy, &key).await;
-    let Page::<Purchase> { data, iterator, .. } = response.parse()?;
+    let ListPage::<Purchase> { data, iterator, .. } = response.parse()?;
     let row = |it: Purchase| {
         let [revoked, added, expires] = [it.revoked.map(|units| units.to_string()), it.added_at, it.expires_at]
             .map(|cell| cell.map_or("–".to_owned(), |text| text.replace(".000Z", "Z")));
@@ -73,13 +73,13 @@ pub async fn list(ListArgs { policy, key, paging, format, target }: ListArgs) ->
         true => format!("{} has bought no credits", escape::line(&key)),
         false => table(["ID", "AMOUNT", "LEFT", "REVOKED", "EXPIRES", "ADDED"], data.into_iter().map(row)),
     };
-    format.print(&response, &more(text, iterator))?;
+    format.print(&response, &with_next_page_hint(text, iterator))?;
     Ok(ExitCode::SUCCESS)
 }
 
-pub async fn revoke(RevokeArgs { policy, key, id, format, target }: RevokeArgs) -> Result<ExitCode, Failure> {
+pub async fn revoke(RevokeArgs { policy, key, id, format, target }: RevokeArgs) -> Result<ExitCode, CliError> {
     let request = ApiRequest::delete(&["v1", "limits", &policy, &key, "credits", &id]);
-    let response = target.reached().await?.insist(&request).await?.succeeded()?;
+    let response = target.checked_client().await?.send_with_retries(&request).await?.error_for_status()?;
     let Revocation { revoked, credits, guessed } = response.parse()?;
     if guessed {
         print_notice(
@@ -88,7 +88,7 @@ pub async fn revoke(RevokeArgs { policy, key, id, format, target }: RevokeArgs) 
     }
     format.print(
         &response,
-        &format!("took back {}; {} has {credits} now", counted(revoked, "credit"), escape::line(&key)),
+        &format!("took back {}; {} has {credits} now", pluralize(revoked, "credit"), escape::line(&key)),
     )?;
     Ok(ExitCode::SUCCESS)
 }

@@ -7,10 +7,10 @@ use serde::Deserialize;
 
 use crate::{
     client::ApiRequest,
+    error::CliError,
     escape,
-    failure::Failure,
-    output::{self, Reading, table},
-    target::Target,
+    output::{self, ReadOptions, table},
+    target::ClusterOptions,
 };
 
 #[derive(Args)]
@@ -24,21 +24,21 @@ pub struct RefusedArgs {
     #[arg(long)]
     by_count: bool,
     #[command(flatten)]
-    reading: Reading,
+    reading: ReadOptions,
     #[command(flatten)]
-    target: Target,
+    target: ClusterOptions,
 }
 
 #[derive(Deserialize)]
-struct Refusals {
-    data: Vec<Refused>,
+struct RefusedKeyList {
+    data: Vec<RefusedKey>,
     incomplete: Vec<String>,
     #[serde(default)]
     warnings: Vec<String>,
 }
 
 #[derive(Deserialize)]
-struct Refused {
+struct RefusedKey {
     policy: String,
     key: String,
     plan: Option<String>,
@@ -49,21 +49,21 @@ struct Refused {
     last_at: String,
 }
 
-pub async fn run(RefusedArgs { text, policy, by_count, reading, target }: RefusedArgs) -> Result<ExitCode, Failure> {
+pub async fn run(RefusedArgs { text, policy, by_count, reading, target }: RefusedArgs) -> Result<ExitCode, CliError> {
     let client = target.client()?;
     let parameters = [("q", text), ("policy", policy), ("order", by_count.then(|| "count".to_owned()))];
     let given = parameters.into_iter().filter_map(|(name, value)| Some((name, value?)));
     let request = given.fold(ApiRequest::get(&["v1", "refusals"]), |request, (name, value)| request.query(name, value));
     let read = async |as_json: bool| {
-        let response = client.send(&request).await?.succeeded()?;
-        let text = if as_json { response.text } else { described(response.parse()?) };
+        let response = client.send(&request).await?.error_for_status()?;
+        let text = if as_json { response.text } else { render_refusals(response.parse()?) };
         Ok((text, ExitCode::SUCCESS))
     };
-    reading.repeat(read).await
+    reading.print_or_watch(read).await
 }
 
-fn described(Refusals { data, incomplete, warnings }: Refusals) -> String {
-    let row = |it: Refused| {
+fn render_refusals(RefusedKeyList { data, incomplete, warnings }: RefusedKeyList) -> String {
+    let row = |it: RefusedKey| {
         let reason = it.reason + if it.shadow { " (shadow)" } else { "" };
         let (limit, plan) = (it.policy.trim_start_matches('=').to_owned(), it.plan.unwrap_or_else(|| "–".to_owned()));
         [limit, it.key, plan, reason, it.count.to_string(), it.first_at, it.last_at]

@@ -67,7 +67,7 @@ pub fn iso_date(text: &str, order: Option<DateOrder>) -> String {
     let converted = || {
         let end = text.find(':').map_or(Some(text.len()), |colon| text[..colon].rfind([' ', 'T']))?;
         let (date, time) = text.split_at(end);
-        let [year, month, day] = numbers_of(&date.to_lowercase(), order)?;
+        let [year, month, day] = parse_date_parts(&date.to_lowercase(), order)?;
         let time = if time.find(':') == Some(2) { format!(" 0{}", &time[1..]) } else { time.to_owned() };
         let time = time.replace(" +0000 UTC", "Z").replace(" UTC", "Z").replace(" GMT", "Z");
         let time = time.replace(" +", "+").replace(" -", "-");
@@ -77,7 +77,7 @@ pub fn iso_date(text: &str, order: Option<DateOrder>) -> String {
 }
 
 /// Parses a date into year, month and day. Without an `order`, a date with dots has the day first.
-fn numbers_of(date: &str, order: Option<DateOrder>) -> Option<[usize; 3]> {
+fn parse_date_parts(date: &str, order: Option<DateOrder>) -> Option<[usize; 3]> {
     let words = date.split(|it: char| it.is_whitespace() || "-/.,".contains(it)).filter(|word| !word.is_empty());
     let words: [&str; 3] = words.collect::<Vec<_>>().try_into().ok()?;
     let named = |word: &str| Some(MONTHS.iter().position(|month| word.len() >= 3 && month.starts_with(word))? + 1);

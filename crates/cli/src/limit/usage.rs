@@ -6,13 +6,13 @@ use clap::Args;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::{in_path, key_warnings};
+use super::{key_warnings, policy_path_segment};
 use crate::{
     client::{ApiRequest, Client},
-    failure::Failure,
-    output::{Reading, duration, table, warnings},
+    error::CliError,
+    output::{ReadOptions, duration, table, warnings},
     policy,
-    target::Target,
+    target::ClusterOptions,
 };
 
 /// The `remaining` value that a node reports for a quota with unlimited overage.
@@ -28,13 +28,13 @@ pub struct UsageArgs {
     #[arg(long, value_name = "NAME")]
     plan: Option<String>,
     #[command(flatten)]
-    reading: Reading,
+    reading: ReadOptions,
     #[command(flatten)]
-    target: Target,
+    target: ClusterOptions,
 }
 
 #[derive(Deserialize)]
-struct Usage {
+struct PolicyUsage {
     policy: String,
     plan: Option<String>,
     exempt: bool,
@@ -51,7 +51,7 @@ struct Usage {
     assignment: Value,
 }
 
-impl Usage {
+impl PolicyUsage {
     fn assigned_plan(&self) -> Option<&str> {
         self.assignment["plan"].as_str()
     }
@@ -74,23 +74,27 @@ struct Period {
     end: String,
 }
 
-pub async fn run(UsageArgs { key, policies, plan, reading, target }: UsageArgs) -> Result<ExitCode, Failure> {
+pub async fn run(UsageArgs { key, policies, plan, reading, target }: UsageArgs) -> Result<ExitCode, CliError> {
     let client = target.client()?;
     let read = async |as_json: bool| {
-        let policies = if policies.is_empty() { with_plan(&client, plan.as_deref()).await? } else { policies.clone() };
+        let policies =
+            if policies.is_empty() { policies_with_plan(&client, plan.as_deref()).await? } else { policies.clone() };
         let (mut responses, mut rows, mut parts) = (Vec::<Value>::new(), Vec::new(), String::new());
         let ask = async |policy: &str, plan: Option<&str>| {
-            let request = ApiRequest::get(&["v1", "limits", &in_path(policy), &key]);
-            client.send(&plan.iter().fold(request, |request, plan| request.query("plan", plan))).await?.succeeded()
+            let request = ApiRequest::get(&["v1", "limits", &policy_path_segment(policy), &key]);
+            client
+                .send(&plan.iter().fold(request, |request, plan| request.query("plan", plan)))
+                .await?
+                .error_for_status()
         };
         let (mut first, mut named, mut is_unsure) = (Vec::new(), None, false);
         for policy in policies {
             let response = ask(&policy, plan.as_deref()).await?;
-            let usage: Usage = response.parse()?;
+            let usage: PolicyUsage = response.parse()?;
             named = named.or(usage.plan.clone().filter(|_| usage.assigned_plan().is_none()));
             first.push((policy, response, usage.lacks_plan()));
         }
-        let (mut is_used, mut doubts) = (false, BTreeSet::new());
+        let (mut is_used, mut unused_key_warnings) = (false, BTreeSet::new());
         for (policy, mut response, lacks_plan) in first {
             // Rate and concurrency policies forget the plan that checks name as soon as the key is idle. So retry with
             // the plan that another policy reports.
@@ -98,10 +102,10 @@ pub async fn run(UsageArgs { key, policies, plan, reading, target }: UsageArgs) 
                 response = ask(&policy, named.as_deref()).await.unwrap_or(response);
             }
             responses.push(response.parse()?);
-            let usage: Usage = response.parse()?;
-            let of_key = key_warnings::of(&response);
+            let usage: PolicyUsage = response.parse()?;
+            let of_key = key_warnings::from_response(&response);
             is_used |= usage.used > 0 && of_key.is_empty();
-            doubts.extend(of_key);
+            unused_key_warnings.extend(of_key);
             if let Some(Billing { credits, prepaid, overage, .. }) = usage.billing {
                 parts +=
                     &format!("\n{policy}: {credits} credits left, {prepaid} spent in this period, {overage} overage");
@@ -117,7 +121,7 @@ pub async fn run(UsageArgs { key, policies, plan, reading, target }: UsageArgs) 
                 "\nThe key has no plan where it is denied. If its checks or identify name one, give that with --plan.";
         }
         if !is_used {
-            parts += &format!("\n{}", warnings(&Vec::from_iter(doubts)));
+            parts += &format!("\n{}", warnings(&Vec::from_iter(unused_key_warnings)));
         }
         let text = match as_json {
             true => json!({ "usage": responses }).to_string(),
@@ -127,20 +131,20 @@ pub async fn run(UsageArgs { key, policies, plan, reading, target }: UsageArgs) 
         };
         Ok((text, ExitCode::SUCCESS))
     };
-    reading.repeat(read).await
+    reading.print_or_watch(read).await
 }
 
 /// Returns the names of all policies, or of those that have the plan.
-async fn with_plan(client: &Client, plan: Option<&str>) -> Result<Vec<String>, Failure> {
-    let mut policies = policy::all(client).await?;
+async fn policies_with_plan(client: &Client, plan: Option<&str>) -> Result<Vec<String>, CliError> {
+    let mut policies = policy::fetch_all(client).await?;
     policies.retain(|policy| plan.is_none_or(|plan| policy.plans.contains_key(plan)));
     match plan {
-        Some(plan) if policies.is_empty() => Err(Failure::new(format!("no policy has the plan {plan:?}"))),
+        Some(plan) if policies.is_empty() => Err(CliError::new(format!("no policy has the plan {plan:?}"))),
         _ => Ok(policies.into_iter().map(|policy| policy.name).collect()),
     }
 }
 
-fn row(usage: Usage) -> [String; 8] {
+fn row(usage: PolicyUsage) -> [String; 8] {
     let has_billing = usage.billing.is_some();
     let limit = match (usage.billing.and_then(|billing| billing.allowance), usage.limit) {
         _ if usage.exempt => "exempt".to_owned(),

@@ -7,7 +7,7 @@ use crate::times::duration_within;
 
 /// What to change in a policy.
 #[derive(Args, Clone, Default)]
-pub struct Change {
+pub struct PolicyChange {
     /// The rate, such as 2/s, 100/min, "1000 per day" or 5000/15min. A calendar counts per day, week or month. A new
     /// policy needs this, --limit or --default.
     rate: Option<String>,
@@ -26,7 +26,7 @@ pub struct Change {
     /// Adds or replaces a plan: pro=50/s, pro=50/s:500 with a burst, pro=5 for concurrency, or unpaid=deny. For a
     /// calendar, pro=1000/month+500 or pro=1000/month+unlimited has an overage, and prepaid=0/month only credits. Can
     /// be repeated.
-    #[arg(long = "plan", value_name = "NAME=LIMIT", value_parser = own_limit)]
+    #[arg(long = "plan", value_name = "NAME=LIMIT", value_parser = parse_named_limit)]
     plans: Vec<(String, Value)>,
     /// Removes a plan. Its keys get the default.
     #[arg(long, value_name = "NAME")]
@@ -80,7 +80,7 @@ pub struct Change {
     deny: Vec<String>,
     /// Gives one key a limit of its own: alice=50/s, alice=50/s:500 with a burst, or alice=5 for concurrency. Can be
     /// repeated.
-    #[arg(long = "override", value_name = "KEY=RATE[:BURST]", value_parser = own_limit)]
+    #[arg(long = "override", value_name = "KEY=RATE[:BURST]", value_parser = parse_named_limit)]
     overrides: Vec<(String, Value)>,
     /// Undoes --deny or --override for this key.
     #[arg(long, value_name = "KEY")]
@@ -113,7 +113,7 @@ fn overage(text: &str) -> Result<Value, String> {
     units.ok_or_else(|| format!("the overage {text:?} must be a whole number, or unlimited"))
 }
 
-fn own_limit(text: &str) -> Result<(String, Value), String> {
+fn parse_named_limit(text: &str) -> Result<(String, Value), String> {
     let (key, limit) = text.rsplit_once('=').ok_or("it must be like NAME=50/s, NAME=50/s:500, NAME=5 or NAME=deny")?;
     if let Some((rate, units)) = limit.split_once('+').filter(|_| !limit.contains(':') && !limit.starts_with('+')) {
         return Ok((key.to_owned(), json!({ "rate": rate.trim(), "overage": overage(units.trim())? })));
@@ -129,7 +129,7 @@ fn own_limit(text: &str) -> Result<(String, Value), String> {
     Ok((key.to_owned(), limit))
 }
 
-impl Change {
+impl PolicyChange {
     /// Returns whether the options set the limit for keys without a plan.
     pub fn has_limit(&self) -> bool {
         self.rate.is_some() || self.limit.is_some() || self.default.is_some()
@@ -143,7 +143,7 @@ impl Change {
             Algorithm::Concurrency => "concurrency",
         });
         if let Some(algorithm) = algorithm {
-            prepare_for(algorithm, policy);
+            prepare_for_algorithm(algorithm, policy);
         }
         // If the burst equals the old rate's amount, it is the default. Remove it, so that it follows the new rate.
         let amount = policy.get("rate").and_then(|rate| rate.as_str()?.split('/').next()?.parse::<u64>().ok());
@@ -204,7 +204,7 @@ impl Change {
 }
 
 /// Removes the fields that the new algorithm doesn't support, and the defaults of the old one.
-fn prepare_for(algorithm: &str, policy: &mut Map<String, Value>) {
+fn prepare_for_algorithm(algorithm: &str, policy: &mut Map<String, Value>) {
     let is_rate = |algorithm: &str| matches!(algorithm, "token_bucket" | "sliding_window");
     let was_rate = policy.get("algorithm").and_then(Value::as_str).is_none_or(is_rate);
     if was_rate != is_rate(algorithm) {
@@ -241,15 +241,15 @@ mod tests {
 
     #[test]
     fn own_limits_have_a_key_a_rate_and_perhaps_a_burst() {
-        assert_eq!(own_limit("a=b=50/s:500"), Ok(("a=b".to_owned(), json!({ "rate": "50/s", "burst": 500 }))));
-        assert_eq!(own_limit("alice=50/s"), Ok(("alice".to_owned(), json!({ "rate": "50/s" }))));
-        assert!(own_limit("alice").is_err() && own_limit("alice=50/s:many").is_err());
+        assert_eq!(parse_named_limit("a=b=50/s:500"), Ok(("a=b".to_owned(), json!({ "rate": "50/s", "burst": 500 }))));
+        assert_eq!(parse_named_limit("alice=50/s"), Ok(("alice".to_owned(), json!({ "rate": "50/s" }))));
+        assert!(parse_named_limit("alice").is_err() && parse_named_limit("alice=50/s:many").is_err());
     }
 
     #[test]
     fn a_default_burst_follows_its_rate() {
         let Value::Object(mut policy) = json!({ "rate": "2/s", "burst": 2 }) else { unreachable!() };
-        Change { rate: Some("200/s".to_owned()), ..Change::default() }.apply(&mut policy);
+        PolicyChange { rate: Some("200/s".to_owned()), ..PolicyChange::default() }.apply(&mut policy);
         assert_eq!(policy.get("burst"), None);
     }
 
@@ -258,19 +258,19 @@ mod tests {
         let policy = json!({ "algorithm": "token_bucket", "rate": "10/min", "burst": 20, "exempt": ["health", "probe"],
             "overrides": { "bad": "deny", "big": { "rate": "50/s" } } });
         let Value::Object(mut policy) = policy else { unreachable!() };
-        let change = Change {
+        let change = PolicyChange {
             rate: Some("5/min".to_owned()),
             exempt: vec!["health".to_owned()],
             remove_exempt: vec!["probe".to_owned()],
             deny: vec!["big".to_owned()],
             remove_override: vec!["bad".to_owned()],
-            ..Change::default()
+            ..PolicyChange::default()
         };
         change.apply(&mut policy);
         let expected = json!({ "algorithm": "token_bucket", "rate": "5/min", "burst": 20, "exempt": ["health"],
             "overrides": { "big": "deny" } });
         assert_eq!(Value::Object(policy.clone()), expected);
-        Change { algorithm: Some(Algorithm::SlidingWindow), ..Change::default() }.apply(&mut policy);
+        PolicyChange { algorithm: Some(Algorithm::SlidingWindow), ..PolicyChange::default() }.apply(&mut policy);
         assert_eq!((policy.get("burst"), &policy["algorithm"]), (None, &json!("sliding_window")));
     }
 }

@@ -6,12 +6,12 @@ use clap::Args;
 use hyper::Method;
 use serde::Deserialize;
 
-use super::{render::described, unknown};
+use super::{not_found_advice, render::render_policy};
 use crate::{
     client::{ApiRequest, ApiResponse, Client},
-    failure::Failure,
-    output::{Format, print, print_notice, table},
-    target::Target,
+    error::CliError,
+    output::{OutputFormat, print, print_notice, table},
+    target::ClusterOptions,
 };
 
 #[derive(Args)]
@@ -24,7 +24,7 @@ pub struct DeleteArgs {
     #[arg(long, requires = "purge")]
     id: Option<u64>,
     #[command(flatten)]
-    target: Target,
+    target: ClusterOptions,
 }
 
 #[derive(Args)]
@@ -34,20 +34,20 @@ pub struct RestoreArgs {
     #[arg(long)]
     id: Option<u64>,
     #[command(flatten)]
-    format: Format,
+    format: OutputFormat,
     #[command(flatten)]
-    target: Target,
+    target: ClusterOptions,
 }
 
 #[derive(Default, Deserialize)]
-struct List {
-    deleted: Vec<Deleted>,
+struct DeletedPolicyList {
+    deleted: Vec<DeletedPolicy>,
     #[serde(default)]
     deletions_are_final: bool,
 }
 
 #[derive(Deserialize)]
-struct Deleted {
+struct DeletedPolicy {
     id: u64,
     deleted_at: String,
     restorable_until: String,
@@ -56,8 +56,8 @@ struct Deleted {
     last: bool,
 }
 
-async fn list(client: &Client, name: &str) -> Result<List, Failure> {
-    client.insist(&ApiRequest::get(&["v1", "policies", name, "deleted"])).await?.succeeded()?.parse()
+async fn list(client: &Client, name: &str) -> Result<DeletedPolicyList, CliError> {
+    client.send_with_retries(&ApiRequest::get(&["v1", "policies", name, "deleted"])).await?.error_for_status()?.parse()
 }
 
 /// Returns the ids of the deleted policies with this name, or an empty list if they can't be fetched.
@@ -65,7 +65,7 @@ pub(crate) async fn deleted_ids(client: &Client, name: &str) -> Vec<u64> {
     list(client, name).await.unwrap_or_default().deleted.iter().map(|it| it.id).collect()
 }
 
-pub async fn delete(DeleteArgs { name, purge, id, target }: DeleteArgs) -> Result<ExitCode, Failure> {
+pub async fn delete(DeleteArgs { name, purge, id, target }: DeleteArgs) -> Result<ExitCode, CliError> {
     let client = target.client()?;
     let mut response = match id {
         Some(id) => purge_deleted(&client, &name, Some(id)).await?,
@@ -74,11 +74,13 @@ pub async fn delete(DeleteArgs { name, purge, id, target }: DeleteArgs) -> Resul
     if purge && id.is_none() && response.status == 404 {
         response = purge_deleted(&client, &name, None).await?;
     }
-    response.succeeded().map_err(|failure| failure.advise("not_found", unknown(&name)))?;
+    response
+        .error_for_status()
+        .map_err(|failure| failure.with_advice_for_code("not_found", not_found_advice(&name)))?;
     print(&id.map_or(format!("deleted the policy {name}"), |id| format!("purged the deleted policy {id} of {name}")))?;
     // Ignore errors, because an older node doesn't have this list.
-    let List { deleted, deletions_are_final } = list(&client, &name).await.unwrap_or_default();
-    if let Some(Deleted { id, deleted_at, restorable_until: until, replaced, .. }) = deleted.last() {
+    let DeletedPolicyList { deleted, deletions_are_final } = list(&client, &name).await.unwrap_or_default();
+    if let Some(DeletedPolicy { id, deleted_at, restorable_until: until, replaced, .. }) = deleted.last() {
         let choice = if deleted.len() > 1 || *replaced { format!(" --id {id}") } else { String::new() };
         print_notice(&format!(
             "Until {until}, `onceward policy restore {name}{choice}` brings back the one deleted at {deleted_at}."
@@ -92,7 +94,7 @@ pub async fn delete(DeleteArgs { name, purge, id, target }: DeleteArgs) -> Resul
 
 /// Purges a deleted policy. Without an id, it only purges the last policy that had the name, so that repeating the
 /// command doesn't purge earlier ones.
-async fn purge_deleted(client: &Client, name: &str, id: Option<u64>) -> Result<ApiResponse, Failure> {
+async fn purge_deleted(client: &Client, name: &str, id: Option<u64>) -> Result<ApiResponse, CliError> {
     let all = list(client, name).await?.deleted;
     let meant: Vec<_> = all.iter().filter(|it| id.map_or(it.last, |id| it.id == id)).collect();
     match (&meant[..], all.len()) {
@@ -106,25 +108,25 @@ async fn purge_deleted(client: &Client, name: &str, id: Option<u64>) -> Result<A
             );
             if response.status == 409 { Err(response.failure().with_advice(advice)) } else { Ok(response) }
         }
-        (_, 0) if id.is_some() => Err(Failure::new(format!("nothing was purged: {name} has no deleted policy"))),
-        (_, 0) => Err(Failure::new(format!("there is no policy {name}")).with_advice(unknown(name))),
+        (_, 0) if id.is_some() => Err(CliError::new(format!("nothing was purged: {name} has no deleted policy"))),
+        (_, 0) => Err(CliError::new(format!("there is no policy {name}")).with_advice(not_found_advice(name))),
         _ => {
             let why =
                 id.map_or("is known to be the last that had the name".to_owned(), |id| format!("has the id {id}"));
-            Err(Failure::new(format!("nothing was purged: no deleted policy {name} {why}; {}", choice(&all))))
+            Err(CliError::new(format!("nothing was purged: no deleted policy {name} {why}; {}", choice(&all))))
         }
     }
 }
 
-pub async fn restore(RestoreArgs { name, id, format, target }: RestoreArgs) -> Result<ExitCode, Failure> {
-    let client = target.reached().await?;
+pub async fn restore(RestoreArgs { name, id, format, target }: RestoreArgs) -> Result<ExitCode, CliError> {
+    let client = target.checked_client().await?;
     let before = list(&client, &name).await?.deleted;
-    let id = id.map_or_else(|| only_one(&name, &before), Ok)?.to_string();
+    let id = id.map_or_else(|| sole_restore_candidate(&name, &before), Ok)?.to_string();
     let path = ["v1", "policies", &name, "deleted", &id, "restore"];
-    let response = client.insist(&ApiRequest::new(Method::POST, &path, None)).await?.succeeded()?;
-    format.print(&response, &described(&response)?)?;
+    let response = client.send_with_retries(&ApiRequest::new(Method::POST, &path, None)).await?.error_for_status()?;
+    format.print(&response, &render_policy(&response)?)?;
     let after = list(&client, &name).await.unwrap_or_default().deleted;
-    if let Some(Deleted { id, .. }) = after.iter().find(|it| before.iter().all(|known| known.id != it.id)) {
+    if let Some(DeletedPolicy { id, .. }) = after.iter().find(|it| before.iter().all(|known| known.id != it.id)) {
         print_notice(&format!(
             "The policy that had this name meanwhile is deleted, and its counts and credits are not merged. \
              `onceward policy restore {name} --id {id}` brings it back."
@@ -135,17 +137,17 @@ pub async fn restore(RestoreArgs { name, id, format, target }: RestoreArgs) -> R
 
 /// Returns the id of the only candidate for a restore. A policy that an earlier restore replaced is never chosen, so
 /// that repeating the command doesn't undo that restore.
-fn only_one(name: &str, all: &[Deleted]) -> Result<u64, Failure> {
+fn sole_restore_candidate(name: &str, all: &[DeletedPolicy]) -> Result<u64, CliError> {
     match all.iter().filter(|it| !it.replaced).collect::<Vec<_>>()[..] {
         [only] => Ok(only.id),
         _ if all.is_empty() => {
-            Err(Failure::new(format!("no deleted policy {name} can be restored: it had no data, or that is purged")))
+            Err(CliError::new(format!("no deleted policy {name} can be restored: it had no data, or that is purged")))
         }
-        _ => Err(Failure::new(choice(all))),
+        _ => Err(CliError::new(choice(all))),
     }
 }
 
-fn choice(all: &[Deleted]) -> String {
+fn choice(all: &[DeletedPolicy]) -> String {
     let rows = all.iter().map(|it| [it.id.to_string(), it.deleted_at.clone(), it.restorable_until.clone()]);
     format!("choose one with --id:\n{}", table(["ID", "DELETED", "RESTORABLE UNTIL"], rows))
 }

@@ -13,13 +13,13 @@ use clap::Subcommand;
 use serde::Deserialize;
 use serde_json::Value;
 
-use self::render::{described, listed};
+use self::render::{render_list, render_policy};
 use crate::{
     client::{ApiRequest, ApiResponse, Client},
-    escape::argument,
-    failure::Failure,
-    output::Reading,
-    target::Target,
+    error::CliError,
+    escape::shell_argument,
+    output::ReadOptions,
+    target::ClusterOptions,
 };
 
 #[derive(Subcommand)]
@@ -27,17 +27,17 @@ pub enum PolicyCommand {
     /// Lists all policies.
     List {
         #[command(flatten)]
-        reading: Reading,
+        reading: ReadOptions,
         #[command(flatten)]
-        target: Target,
+        target: ClusterOptions,
     },
     /// Shows a policy.
     Get {
         name: String,
         #[command(flatten)]
-        reading: Reading,
+        reading: ReadOptions,
         #[command(flatten)]
-        target: Target,
+        target: ClusterOptions,
     },
     /// Creates a policy, or changes the given options and keeps the rest. On a terminal, it asks before it loses counts.
     Set(Box<set::SetArgs>),
@@ -48,7 +48,7 @@ pub enum PolicyCommand {
 }
 
 #[derive(Deserialize)]
-struct Policies {
+struct PolicyList {
     policies: Vec<Policy>,
 }
 
@@ -57,7 +57,7 @@ pub struct Policy {
     pub name: String,
     algorithm: String,
     #[serde(flatten)]
-    own: Limit,
+    own: LimitSettings,
     time_zone: Option<String>,
     #[serde(default)]
     notify_at: Vec<u8>,
@@ -81,7 +81,7 @@ pub struct Policy {
 
 /// The limit of a policy, a plan or an override. A policy without a rate has the rate `none`.
 #[derive(Default, Deserialize)]
-struct Limit {
+struct LimitSettings {
     rate: Option<String>,
     burst: Option<u64>,
     limit: Option<u64>,
@@ -95,25 +95,25 @@ impl Policy {
 }
 
 /// Fetches all policies.
-pub async fn all(client: &Client) -> Result<Vec<Policy>, Failure> {
+pub async fn fetch_all(client: &Client) -> Result<Vec<Policy>, CliError> {
     let request = ApiRequest::get(&["v1", "policies"]);
     // Retry only if a node has responded. A reachable cluster gets time for an election, but a wrong address fails at
     // once.
     let response = client.send(&request).await?;
-    let response = if response.status < 500 { response } else { client.insist(&request).await? };
-    let Policies { policies } = response.succeeded()?.parse()?;
+    let response = if response.status < 500 { response } else { client.send_with_retries(&request).await? };
+    let PolicyList { policies } = response.error_for_status()?.parse()?;
     Ok(policies)
 }
 
-pub async fn run(command: PolicyCommand) -> Result<ExitCode, Failure> {
+pub async fn run(command: PolicyCommand) -> Result<ExitCode, CliError> {
     match command {
         PolicyCommand::List { reading, target } => {
-            reading.show(&target.client()?, ApiRequest::get(&["v1", "policies"]), listed).await
+            reading.show(&target.client()?, ApiRequest::get(&["v1", "policies"]), render_list).await
         }
         PolicyCommand::Get { name, reading, target } => {
             let text = |response: &ApiResponse| match response.is_success() {
-                true => Ok((described(response)?, ExitCode::SUCCESS)),
-                false => Err(response.failure().advise("not_found", unknown(&name))),
+                true => Ok((render_policy(response)?, ExitCode::SUCCESS)),
+                false => Err(response.failure().with_advice_for_code("not_found", not_found_advice(&name))),
             };
             reading.show(&target.client()?, ApiRequest::get(&["v1", "policies", &name]), text).await
         }
@@ -124,9 +124,9 @@ pub async fn run(command: PolicyCommand) -> Result<ExitCode, Failure> {
 }
 
 /// Returns the advice for a policy that doesn't exist.
-pub fn unknown(name: &str) -> String {
+pub fn not_found_advice(name: &str) -> String {
     format!(
         "`onceward policy list` shows all policies. To create this one: onceward policy set {} 10/min",
-        argument(name)
+        shell_argument(name)
     )
 }

@@ -5,14 +5,14 @@ use std::{collections::BTreeMap, process::ExitCode};
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::{Limit, Policies, Policy};
+use super::{LimitSettings, Policy, PolicyList};
 use crate::{
     client::ApiResponse,
-    failure::Failure,
-    output::{counted, duration, joined, pairs, table, warnings},
+    error::CliError,
+    output::{duration, joined, pairs, pluralize, table, warnings},
 };
 
-impl Limit {
+impl LimitSettings {
     fn rate(&self) -> Option<String> {
         self.rate.clone().filter(|rate| rate != "none")
     }
@@ -28,11 +28,11 @@ impl Limit {
     }
 }
 
-pub fn listed(response: &ApiResponse) -> Result<(String, ExitCode), Failure> {
+pub fn render_list(response: &ApiResponse) -> Result<(String, ExitCode), CliError> {
     if !response.is_success() {
         return Err(response.failure());
     }
-    let Policies { policies } = response.parse()?;
+    let PolicyList { policies } = response.parse()?;
     if policies.is_empty() {
         let text = "there are no policies yet. Create one: onceward policy set api 10/min --burst 20";
         return Ok((text.to_owned(), ExitCode::SUCCESS));
@@ -48,9 +48,9 @@ pub fn listed(response: &ApiResponse) -> Result<(String, ExitCode), Failure> {
     Ok((table(header, rows), ExitCode::SUCCESS))
 }
 
-pub fn described(response: &ApiResponse) -> Result<String, Failure> {
+pub fn render_policy(response: &ApiResponse) -> Result<String, CliError> {
     let policy: Policy = response.parse()?;
-    let (rate, Limit { burst, limit, .. }) = (policy.own.rate(), &policy.own);
+    let (rate, LimitSettings { burst, limit, .. }) = (policy.own.rate(), &policy.own);
     let default = (rate.is_none() && limit.is_none()).then(|| "keys without a plan are denied".to_owned());
     let pending =
         (!policy.pending_shards.is_empty()).then(|| "some shards have no quorum, and get it later".to_owned());
@@ -65,8 +65,8 @@ pub fn described(response: &ApiResponse) -> Result<String, Failure> {
         ("plans", limits(&policy.plans)),
         ("time zone", policy.time_zone),
         ("notify at", joined(policy.notify_at.iter().map(|percent| format!("{percent} %")), ", ")),
-        ("notify below", policy.notify_below.map(|credits| counted(credits, "credit"))),
-        ("keeps", policy.keep_periods.map(|periods| counted(periods, "period"))),
+        ("notify below", policy.notify_below.map(|credits| pluralize(credits, "credit"))),
+        ("keeps", policy.keep_periods.map(|periods| pluralize(periods, "period"))),
         ("shadow", policy.shadow.then(|| "it counts, but refuses nothing".to_owned())),
         ("bans for", policy.ban_ms.map(duration)),
         ("if unavailable", Some(policy.on_unavailable)),
@@ -82,7 +82,7 @@ pub fn described(response: &ApiResponse) -> Result<String, Failure> {
 /// Formats the plans or the overrides of a policy.
 fn limits(by_name: &BTreeMap<String, Value>) -> Option<String> {
     let limits = by_name.iter().map(|(name, value)| {
-        let limit = Limit::deserialize(value).unwrap_or_default();
+        let limit = LimitSettings::deserialize(value).unwrap_or_default();
         let burst = limit.burst.map(|burst| format!(", burst {burst}")).unwrap_or_default();
         let overage = limit.overage().map(|units| format!(", overage {units}")).unwrap_or_default();
         format!("{name}: {}{burst}{overage}", limit.text())

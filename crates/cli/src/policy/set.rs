@@ -10,15 +10,15 @@ use hyper::{
 use serde_json::{Map, Value};
 use tokio::time::sleep;
 
-use super::{change::Change, render::described};
+use super::{change::PolicyChange, render::render_policy};
 use crate::{
     EXIT_NO,
     client::{ApiRequest, ApiResponse, Client},
-    escape::argument,
-    failure::Failure,
+    error::CliError,
+    escape::shell_argument,
     input::is_confirmed,
-    output::{Format, print_notice},
-    target::Target,
+    output::{OutputFormat, print_notice},
+    target::ClusterOptions,
 };
 
 /// The most attempts. Each conflict means that another write has succeeded, so this many commands can run at once.
@@ -31,25 +31,25 @@ const BACKOFF_MS_MAX: u32 = 500;
 pub struct SetArgs {
     name: String,
     #[command(flatten)]
-    change: Change,
+    change: PolicyChange,
     #[command(flatten)]
-    format: Format,
+    format: OutputFormat,
     #[command(flatten)]
-    target: Target,
+    target: ClusterOptions,
 }
 
-pub async fn run(SetArgs { name, change, format, target }: SetArgs) -> Result<ExitCode, Failure> {
+pub async fn run(SetArgs { name, change, format, target }: SetArgs) -> Result<ExitCode, CliError> {
     let (client, path) = (target.client()?, ["v1", "policies", name.as_str()]);
     let (mut tries, mut confirmed) = (0, None);
     let response = loop {
         let stored = client.send(&ApiRequest::get(&path)).await?;
         let (before, etag) = match stored.status {
             404 => (Map::new(), None),
-            _ => stored.succeeded().and_then(|stored| Ok((stored.parse()?, stored.etag)))?,
+            _ => stored.error_for_status().and_then(|stored| Ok((stored.parse()?, stored.etag)))?,
         };
         if before.is_empty() && !change.has_limit() {
-            let example = format!("onceward policy set {} 10/min --burst 20", argument(&name));
-            return Err(Failure::new(format!("the policy {name} is new and needs a rate")).with_advice(example));
+            let example = format!("onceward policy set {} 10/min --burst 20", shell_argument(&name));
+            return Err(CliError::new(format!("the policy {name} is new and needs a rate")).with_advice(example));
         }
         let mut after = before.clone();
         change.clone().apply(&mut after);
@@ -63,12 +63,12 @@ pub async fn run(SetArgs { name, change, format, target }: SetArgs) -> Result<Ex
         let response = write(&client, &path, after, etag, before.is_empty()).await?;
         tries += 1;
         if response.status != 412 || tries == TRIES_MAX {
-            break response.succeeded()?;
+            break response.error_for_status()?;
         }
         let backoff_ms = getrandom::u32().unwrap_or_default() % (20 * tries).min(BACKOFF_MS_MAX);
         sleep(Duration::from_millis(backoff_ms.into())).await;
     };
-    format.print(&response, &described(&response)?)?;
+    format.print(&response, &render_policy(&response)?)?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -80,7 +80,7 @@ async fn write(
     policy: Map<String, Value>,
     etag: Option<String>,
     is_new: bool,
-) -> Result<ApiResponse, Failure> {
+) -> Result<ApiResponse, CliError> {
     let condition = if is_new { Some((IF_NONE_MATCH, "*".to_owned())) } else { etag.map(|etag| (IF_MATCH, etag)) };
     let put = ApiRequest::new(Method::PUT, path, Some(policy.into())).only_if(condition);
     match client.send(&put).await? {

@@ -12,7 +12,7 @@ use clap::{Args, Subcommand};
 use onceward_backup::{BackupJob, BackupProgress, CatalogEntry, Error, Location, S3, take};
 use onceward_cli::{
     output::{print, table},
-    target::Target,
+    target::ClusterOptions,
 };
 use serde_json::{Value, json};
 
@@ -41,7 +41,7 @@ pub(crate) struct BackupArgs {
     #[command(flatten)]
     store: StoreArgs,
     #[command(flatten)]
-    target: Target,
+    target: ClusterOptions,
 }
 
 #[derive(Args)]
@@ -94,7 +94,7 @@ fn print_status(line: &str) {
     let _ = writeln!(io::stderr(), "{line}");
 }
 
-async fn back_up(store: StoreArgs, to: &str, json: bool, target: Target) -> Result<String, Failure> {
+async fn back_up(store: StoreArgs, to: &str, json: bool, target: ClusterOptions) -> Result<String, Failure> {
     let location = store.open(to).map_err(failed)?;
     let source = Remote::new(target.client().map_err(failed)?);
     let printed_at = Mutex::new(Instant::now());

@@ -8,7 +8,7 @@ use std::{
 use axum::http::Method;
 use futures::{StreamExt, stream};
 use onceward_backup::{BackupSource, Cluster, Error, Manifest, ShardStream};
-use onceward_cli::client::{ApiRequest, Client, Download};
+use onceward_cli::client::{ApiRequest, Client, StreamingResponse};
 use onceward_core::cluster::ShardId;
 use serde_json::json;
 
@@ -32,9 +32,9 @@ impl Remote {
     }
 
     /// Sends a request, and returns the response if it is a success.
-    async fn send(&self, request: ApiRequest) -> Result<Download, Error> {
+    async fn send(&self, request: ApiRequest) -> Result<StreamingResponse, Error> {
         let is_first = !self.was_reached.swap(true, Relaxed);
-        let response = self.client.download(&request.waits(SILENCE), self.next_node.load(Relaxed)).await;
+        let response = self.client.download(&request.extra_timeout(SILENCE), self.next_node.load(Relaxed)).await;
         let response = response.map_err(|failure| match is_first {
             true => Error::Refused(failure.to_string()),
             false => Error::Unavailable(failure.to_string().lines().next().unwrap_or_default().to_owned()),
@@ -45,7 +45,7 @@ impl Remote {
         self.next_node.fetch_add(1, Relaxed);
         let response = response.read_to_end().await.map_err(Error::Unavailable)?;
         let advice = "A backup needs nodes of this version, and `onceward upgrade finish` after an upgrade.";
-        let failure = response.failure().advise("not_found", advice).to_string();
+        let failure = response.failure().with_advice_for_code("not_found", advice).to_string();
         Err(if response.status >= 500 { Error::Unavailable(failure) } else { Error::Refused(failure) })
     }
 }
@@ -73,7 +73,7 @@ impl BackupSource for Remote {
             return Err(Error::Refused("the answer lacks Onceward's headers: does a proxy remove them?".to_owned()));
         };
         let parts = stream::try_unfold(response, |mut response| async move {
-            Ok::<_, String>(response.part().await?.map(|part| (part, response)))
+            Ok::<_, String>(response.next_chunk().await?.map(|part| (part, response)))
         });
         Ok(ShardStream { cluster_id, term, index, parts: parts.boxed() })
     }

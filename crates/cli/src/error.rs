@@ -4,12 +4,12 @@ use std::fmt;
 
 use serde::Deserialize;
 
-use crate::escape::clean;
+use crate::escape::escape_multiline;
 
 /// An error message for the user, optionally with advice such as a command to run.
 #[derive(Debug)]
-pub struct Failure {
-    what: String,
+pub struct CliError {
+    message: String,
     /// The error code in the node's response, if there was one.
     code: Option<String>,
     advice: Option<String>,
@@ -19,12 +19,12 @@ pub struct Failure {
 #[derive(Deserialize)]
 struct ErrorBody {
     code: Option<String>,
-    detail: Details,
+    detail: ErrorDetail,
 }
 
 #[derive(Deserialize)]
 #[serde(untagged)]
-enum Details {
+enum ErrorDetail {
     One(String),
     Fields(Vec<FieldDetail>),
 }
@@ -35,52 +35,52 @@ struct FieldDetail {
     msg: String,
 }
 
-impl Failure {
-    pub fn new(what: impl Into<String>) -> Failure {
-        Failure { what: what.into(), code: None, advice: None }
+impl CliError {
+    pub fn new(message: impl Into<String>) -> CliError {
+        CliError { message: message.into(), code: None, advice: None }
     }
 
     /// Builds the error from a node's error response.
-    pub fn from_response(status: u16, body: &str) -> Failure {
+    pub fn from_response(status: u16, body: &str) -> CliError {
         let Ok(ErrorBody { code, detail }) = serde_json::from_str(body) else {
-            return Failure::new(format!("the answer has status {status}: {body}"));
+            return CliError::new(format!("the answer has status {status}: {body}"));
         };
-        let what = match detail {
-            Details::One(detail) => detail,
-            Details::Fields(fields) => {
+        let message = match detail {
+            ErrorDetail::One(detail) => detail,
+            ErrorDetail::Fields(fields) => {
                 let fields = fields.iter().map(|field| format!("{}: {}", field.loc.join("."), field.msg));
                 fields.collect::<Vec<_>>().join("; ")
             }
         };
-        let failure = Failure { what, code, advice: None };
-        failure.advise("unauthorized", "give a token with --token, or set ONCEWARD_TOKEN")
+        let failure = CliError { message, code, advice: None };
+        failure.with_advice_for_code("unauthorized", "give a token with --token, or set ONCEWARD_TOKEN")
     }
 
     /// Adds the advice only if the node responded with this error code.
-    pub fn advise(self, code: &str, advice: impl Into<String>) -> Failure {
+    pub fn with_advice_for_code(self, code: &str, advice: impl Into<String>) -> CliError {
         if self.code.as_deref() == Some(code) { self.with_advice(advice) } else { self }
     }
 
     /// Prefixes the message with a location, such as a file and line.
-    pub fn at(self, location: impl fmt::Display) -> Failure {
-        Failure { what: format!("{location}: {}", self.what), ..self }
+    pub fn at(self, location: impl fmt::Display) -> CliError {
+        CliError { message: format!("{location}: {}", self.message), ..self }
     }
 
     /// Appends a line that says what was done before the error.
-    pub fn after(self, done: impl fmt::Display) -> Failure {
-        Failure { what: format!("{}\n{done}", self.what), ..self }
+    pub fn with_progress_note(self, done: impl fmt::Display) -> CliError {
+        CliError { message: format!("{}\n{done}", self.message), ..self }
     }
 
-    pub fn with_advice(self, advice: impl Into<String>) -> Failure {
-        Failure { advice: Some(advice.into()), ..self }
+    pub fn with_advice(self, advice: impl Into<String>) -> CliError {
+        CliError { advice: Some(advice.into()), ..self }
     }
 }
 
-impl fmt::Display for Failure {
+impl fmt::Display for CliError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&clean(&self.what))?;
+        f.write_str(&escape_multiline(&self.message))?;
         match &self.advice {
-            Some(advice) => write!(f, "\n{}", clean(advice)),
+            Some(advice) => write!(f, "\n{}", escape_multiline(advice)),
             None => Ok(()),
         }
     }
@@ -94,14 +94,14 @@ mod tests {
     fn both_forms_of_errors_are_told_in_words() {
         let problem = r#"{"type":"about:blank","status":404,"detail":"there is no policy apii","code":"not_found"}"#;
         let advice = "onceward policy list shows all policies";
-        let told = Failure::from_response(404, problem).advise("not_found", advice).to_string();
+        let told = CliError::from_response(404, problem).with_advice_for_code("not_found", advice).to_string();
         assert_eq!(told, format!("there is no policy apii\n{advice}"));
         let fields =
             r#"{"code":"validation","detail":[{"loc":["body","url"],"msg":"must be a URL","type":"value_error"}]}"#;
         assert_eq!(
-            Failure::from_response(422, fields).advise("not_found", advice).to_string(),
+            CliError::from_response(422, fields).with_advice_for_code("not_found", advice).to_string(),
             "body.url: must be a URL"
         );
-        assert_eq!(Failure::from_response(502, "<html>").to_string(), "the answer has status 502: <html>");
+        assert_eq!(CliError::from_response(502, "<html>").to_string(), "the answer has status 502: <html>");
     }
 }

@@ -5,80 +5,87 @@ use onceward_yaml::Node;
 use serde_json::json;
 
 use super::{
-    comparison::{Action, Change},
+    comparison::{ChangeAction, EntryChange},
     files::Configuration,
     section::Section,
 };
 use crate::{
     client::{ApiRequest, Client},
-    failure::Failure,
+    error::CliError,
     output::print_notice,
 };
 
 /// Applies a change. An entry's owner is set before the entry is written, and cleared after it is deleted, so that
 /// another owner's run can't prune it in between.
-pub async fn make(client: &Client, change: &Change, configuration: &Configuration) -> Result<(), Failure> {
-    if change.action == Action::Delete {
+pub async fn apply_change(
+    client: &Client,
+    change: &EntryChange,
+    configuration: &Configuration,
+) -> Result<(), CliError> {
+    if change.action == ChangeAction::Delete {
         write(client, change, configuration).await?;
     }
     if let Some(owner) = &change.owner {
         let path = ["v1", "configuration", "owners", change.section.name(), &change.name];
-        client.insist(&ApiRequest::new(Method::PUT, &path, Some(json!({ "owner": owner })))).await?.succeeded()?;
+        client
+            .send_with_retries(&ApiRequest::new(Method::PUT, &path, Some(json!({ "owner": owner }))))
+            .await?
+            .error_for_status()?;
     }
-    if change.action == Action::Create || change.fields.iter().any(|it| it.field != "owner") {
+    if change.action == ChangeAction::Create || change.fields.iter().any(|it| it.field != "owner") {
         write(client, change, configuration).await?;
     }
     Ok(())
 }
 
-async fn write(client: &Client, change: &Change, configuration: &Configuration) -> Result<(), Failure> {
+async fn write(client: &Client, change: &EntryChange, configuration: &Configuration) -> Result<(), CliError> {
     let path = change.section.path(&[change.id.as_ref().unwrap_or(&change.name)]);
     let put = ApiRequest::new(Method::PUT, &path, None);
     let response = match configuration.entry(change.section, &change.name).map(|entry| &entry.body) {
-        None => client.insist(&ApiRequest::delete(&path)).await?,
+        None => client.send_with_retries(&ApiRequest::delete(&path)).await?,
         Some(endpoint) if change.section == Section::OperationalEndpoints => {
             return write_endpoint(client, change, endpoint).await;
         }
         Some(body) => match body.as_text() {
-            Some(domain) => client.insist(&put.with_yaml(domain)).await?,
-            None => client.insist(&put.with_body(body)?).await?,
+            Some(domain) => client.send_with_retries(&put.with_yaml(domain)).await?,
+            None => client.send_with_retries(&put.with_body(body)?).await?,
         },
     };
     match response.status {
         202 => print_notice(&format!("{}: some nodes can't be reached, and learn of the change later", change.title())),
         // An earlier attempt has already deleted the entry.
-        404 if change.action == Action::Delete => {}
-        _ => drop(response.succeeded()?),
+        404 if change.action == ChangeAction::Delete => {}
+        _ => drop(response.error_for_status()?),
     }
     Ok(())
 }
 
 /// Creates or updates an operational endpoint. An update needs separate calls for the secret and the headers, which
 /// only a creation accepts inline.
-async fn write_endpoint(client: &Client, change: &Change, entry: &Node) -> Result<(), Failure> {
+async fn write_endpoint(client: &Client, change: &EntryChange, entry: &Node) -> Result<(), CliError> {
     let call = async |method: Method, below: &[&str], body: &Node| {
-        client.insist(&ApiRequest::new(method, &change.section.path(below), None).with_body(body)?).await
+        client.send_with_retries(&ApiRequest::new(method, &change.section.path(below), None).with_body(body)?).await
     };
     let mut endpoint = entry.clone();
     endpoint.set("uid", Node::text(&change.name));
-    if change.action == Action::Create {
+    if change.action == ChangeAction::Create {
         let response = call(Method::POST, &[], &endpoint).await?;
         // A 409 means that an earlier attempt or another run has created the endpoint, so fall through and update it.
         if response.status != 409 {
-            return response.succeeded().map(drop);
+            return response.error_for_status().map(drop);
         }
     }
     let id = change.id.as_ref().unwrap_or(&change.name).as_str();
     let differs = |name: &str| change.fields.is_empty() || change.fields.iter().any(|it| it.field.starts_with(name));
     let given = |name: &str| entry.get(name).filter(|node| !node.is_null()).cloned();
     let object = |name: &str, node: Node| Node::map(vec![(name.to_owned(), node)]);
-    call(Method::PUT, &[id], &endpoint).await?.succeeded()?;
+    call(Method::PUT, &[id], &endpoint).await?.error_for_status()?;
     if differs("headers") {
         let headers = given("headers").unwrap_or(Node::map(Vec::new()));
-        call(Method::PUT, &[id, "headers"], &object("headers", headers)).await?.succeeded()?;
+        call(Method::PUT, &[id, "headers"], &object("headers", headers)).await?.error_for_status()?;
     }
     if let Some(secret) = given("secret").filter(|_| differs("secret")) {
-        call(Method::POST, &[id, "secret", "rotate"], &object("key", secret)).await?.succeeded()?;
+        call(Method::POST, &[id, "secret", "rotate"], &object("key", secret)).await?.error_for_status()?;
     }
     Ok(())
 }

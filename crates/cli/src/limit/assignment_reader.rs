@@ -6,11 +6,11 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 
 use super::{
-    assign::{Assignment, Change},
-    cells::{self, ROW_BYTES_MAX},
+    assign::{Assignment, FieldUpdate},
+    csv_cells::{self, ROW_BYTES_MAX},
     spreadsheet,
 };
-use crate::{failure::Failure, input::Lines, output::print_notice};
+use crate::{error::CliError, input::LineReader, output::print_notice};
 
 /// A file without a header has its columns in this order.
 const COLUMNS: [&str; 3] = ["key", "plan", "anchor"];
@@ -19,35 +19,42 @@ const KEY_NAMES: [&str; 5] = ["customer", "account", "tenant", "user", ""];
 /// The most unknown columns to warn about.
 const WARNINGS_MAX: usize = 10;
 
-pub struct Rows {
-    pub lines: Lines,
+pub struct AssignmentReader {
+    pub lines: LineReader,
     is_json: Option<bool>,
     separator: Option<char>,
-    columns: Option<Columns>,
+    columns: Option<ColumnLayout>,
     /// The line number of the first row, if the file is CSV without a header.
     first_row: Option<u64>,
     /// The unknown columns or fields that have been warned about.
     ignored: BTreeSet<String>,
 }
 
-struct Columns {
+struct ColumnLayout {
     /// The index in the file of each of the [`COLUMNS`].
     indexes: [Option<usize>; 3],
     count: usize,
 }
 
-impl Rows {
-    pub fn new(lines: Lines) -> Rows {
-        Rows { lines, is_json: None, separator: None, columns: None, first_row: None, ignored: BTreeSet::new() }
+impl AssignmentReader {
+    pub fn new(lines: LineReader) -> AssignmentReader {
+        AssignmentReader {
+            lines,
+            is_json: None,
+            separator: None,
+            columns: None,
+            first_row: None,
+            ignored: BTreeSet::new(),
+        }
     }
 
     /// Starts over with a new reader of the same text, without repeating its warnings.
-    pub fn restart(&mut self, lines: Lines) {
-        *self = Rows { ignored: std::mem::take(&mut self.ignored), ..Rows::new(lines) };
+    pub fn restart(&mut self, lines: LineReader) {
+        *self = AssignmentReader { ignored: std::mem::take(&mut self.ignored), ..AssignmentReader::new(lines) };
     }
 
     /// Returns the next assignment, with the number of the line in which it begins.
-    pub fn next(&mut self) -> Result<Option<(u64, Assignment)>, Failure> {
+    pub fn next(&mut self) -> Result<Option<(u64, Assignment)>, CliError> {
         while let Some(line) = self.lines.next(ROW_BYTES_MAX)? {
             let (number, text) = (self.lines.number, line.trim());
             if text.is_empty() {
@@ -55,11 +62,11 @@ impl Rows {
             }
             let is_json = *self.is_json.get_or_insert_with(|| text.starts_with(['{', '[']));
             let read = match is_json {
-                true => self.of_json(text).map(Some),
-                false => self.cells(line).map(|cells| self.of_cells(cells))?,
+                true => self.parse_json_line(text).map(Some),
+                false => self.cells(line).map(|cells| self.parse_cells(cells))?,
             };
             match read.map_err(|why| self.lines.failure(number, why))? {
-                Some(Assignment { plan: Change::Keep, anchor: Change::Keep, key }) => {
+                Some(Assignment { plan: FieldUpdate::Keep, anchor: FieldUpdate::Keep, key }) => {
                     let (start, remove) =
                         (key.chars().take(40).collect::<String>(), if is_json { "null" } else { "-" });
                     let why = format!("{start:?} has neither a plan nor an anchor; to remove a plan, write {remove}");
@@ -69,12 +76,12 @@ impl Rows {
                 None => {}
             }
         }
-        if self.is_json.is_none() { Err(self.lines.empty()) } else { Ok(None) }
+        if self.is_json.is_none() { Err(self.lines.empty_input_error()) } else { Ok(None) }
     }
 
     /// Builds the error for a bad assignment. For the first row of a file without a known header, it adds that the row
     /// may be an unrecognized header.
-    pub fn failure(&self, line: u64, why: String) -> Failure {
+    pub fn failure(&self, line: u64, why: String) -> CliError {
         let failure = self.lines.failure(line, why);
         match self.first_row == Some(line) {
             true => failure.with_advice("If this line is a header, name its columns key, plan and anchor."),
@@ -88,7 +95,7 @@ impl Rows {
         }
     }
 
-    fn of_json(&mut self, line: &str) -> Result<Assignment, String> {
+    fn parse_json_line(&mut self, line: &str) -> Result<Assignment, String> {
         const FORM: &str = r#"each line must be one object, like {"key": "ann", "plan": "pro"}"#;
         if line.starts_with('[') {
             return Err(format!("this is a list, but {FORM}; jq -c '.[]' converts it"));
@@ -101,9 +108,9 @@ impl Rows {
             _ => return Err(format!("the key is missing, or no string: {FORM}")),
         };
         let mut change = |name: &str| match fields.remove(name) {
-            None => Ok(Change::Keep),
-            Some(Value::Null) => Ok(Change::Remove),
-            Some(Value::String(text)) => Ok(Change::Set(text)),
+            None => Ok(FieldUpdate::Keep),
+            Some(Value::Null) => Ok(FieldUpdate::Remove),
+            Some(Value::String(text)) => Ok(FieldUpdate::Set(text)),
             Some(_) => Err(format!("the {name} must be a string, or null to remove it")),
         };
         let assignment = Assignment { key, plan: change("plan")?, anchor: change("anchor")? };
@@ -112,19 +119,19 @@ impl Rows {
     }
 
     /// Splits the row that begins with this line. It reads more lines while a quote is open.
-    fn cells(&mut self, line: String) -> Result<Vec<String>, Failure> {
+    fn cells(&mut self, line: String) -> Result<Vec<String>, CliError> {
         // Excel names the separator in a first line like `sep=;`.
         if let (None, Some(named)) = (self.separator, line.strip_prefix("sep=")) {
             self.separator = named.chars().next();
             return Ok(Vec::new());
         }
-        let separator = *self.separator.get_or_insert_with(|| cells::separator(&line));
+        let separator = *self.separator.get_or_insert_with(|| csv_cells::separator(&line));
         let (number, lines) = (self.lines.number, &mut self.lines);
-        cells::split(line, separator, || lines.next(ROW_BYTES_MAX))?.map_err(|why| self.lines.failure(number, why))
+        csv_cells::split(line, separator, || lines.next(ROW_BYTES_MAX))?.map_err(|why| self.lines.failure(number, why))
     }
 
     /// Converts a row's cells to an assignment. Returns `None` for the header and for an empty row.
-    fn of_cells(&mut self, mut cells: Vec<String>) -> Result<Option<Assignment>, String> {
+    fn parse_cells(&mut self, mut cells: Vec<String>) -> Result<Option<Assignment>, String> {
         let Some(last) = cells.iter().rposition(|cell| !cell.is_empty()) else { return Ok(None) };
         if self.columns.is_none() && self.read_header(&cells)? {
             return Ok(None);
@@ -136,7 +143,7 @@ impl Rows {
             self.first_row = Some(self.lines.number);
         }
         let columns =
-            self.columns.get_or_insert(Columns { indexes: [Some(0), Some(1), Some(2)], count: COLUMNS.len() });
+            self.columns.get_or_insert(ColumnLayout { indexes: [Some(0), Some(1), Some(2)], count: COLUMNS.len() });
         if last >= columns.count {
             let (found, count) = (last + 1, columns.count);
             return Err(format!("it has {found} fields instead of {count}; put a key with a separator in quotes"));
@@ -144,9 +151,9 @@ impl Rows {
         let [key, plan, anchor] =
             columns.indexes.map(|index| index.and_then(|at| cells.get_mut(at)).map(std::mem::take).unwrap_or_default());
         let change = |cell: String| match cell.trim() {
-            "" => Change::Keep,
-            "-" => Change::Remove,
-            text => Change::Set(text.to_owned()),
+            "" => FieldUpdate::Keep,
+            "-" => FieldUpdate::Remove,
+            text => FieldUpdate::Set(text.to_owned()),
         };
         if spreadsheet::is_rounded(&key) {
             return Err(format!(
@@ -162,7 +169,7 @@ impl Rows {
     fn read_header(&mut self, cells: &[String]) -> Result<bool, String> {
         let names: Vec<String> = cells.iter().map(|cell| cell.trim().to_lowercase()).collect();
         let mut indexes = COLUMNS.map(|column| names.iter().position(|name| name == column));
-        let mut keys = (0..names.len()).filter(|&at| is_name_of_keys(&names[at]));
+        let mut keys = (0..names.len()).filter(|&at| is_key_column_name(&names[at]));
         // Accept another name for the key column only if there is exactly one candidate.
         if let (None, Some(at), None) = (indexes[0], keys.next(), keys.next()) {
             indexes[0] = Some(at);
@@ -184,12 +191,12 @@ impl Rows {
             }
             self.ignore(&cells[at]);
         }
-        self.columns = Some(Columns { indexes, count: cells.len() });
+        self.columns = Some(ColumnLayout { indexes, count: cells.len() });
         Ok(true)
     }
 }
 
-fn is_name_of_keys(name: &str) -> bool {
+fn is_key_column_name(name: &str) -> bool {
     !name.is_empty() && KEY_NAMES.contains(&name.strip_suffix("id").unwrap_or(name).trim_end_matches([' ', '_', '-']))
 }
 
@@ -200,17 +207,17 @@ mod tests {
     use super::*;
 
     fn read(file: impl Into<Vec<u8>>) -> Result<Vec<Assignment>, String> {
-        let mut rows = Rows::new(Lines::new("file".to_owned(), Cursor::new(file.into())).unwrap());
+        let mut rows = AssignmentReader::new(LineReader::new("file".to_owned(), Cursor::new(file.into())).unwrap());
         let all = std::iter::from_fn(|| rows.next().transpose());
         all.map(|row| row.map(|(_, assignment)| assignment).map_err(|failure| failure.to_string())).collect()
     }
 
     #[test]
     fn every_way_to_write_a_file_gives_the_same_assignments() {
-        let set = |text: &str| Change::Set(text.to_owned());
+        let set = |text: &str| FieldUpdate::Set(text.to_owned());
         let expected = vec![
             Assignment { key: "007".to_owned(), plan: set("pro"), anchor: set("2026-01-31") },
-            Assignment { key: "Müller, \"Bo\"".to_owned(), plan: Change::Remove, anchor: Change::Keep },
+            Assignment { key: "Müller, \"Bo\"".to_owned(), plan: FieldUpdate::Remove, anchor: FieldUpdate::Keep },
         ];
         let files = [
             "key,plan,anchor\n007,pro,2026-01-31\n\"Müller, \"\"Bo\"\"\",-,\n",

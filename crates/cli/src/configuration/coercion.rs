@@ -6,14 +6,14 @@ use super::section::Section;
 
 /// The fields that take numbers or booleans, or lists of them. So do all fields that end in `_ms`. In any other field,
 /// a reference resolves to a string, whatever it contains.
-const NO_STRINGS: &str = "archived background burst concurrency cost counts deprecated disabled frees guesses \
+const NON_STRING_FIELDS: &str = "archived background burst concurrency cost counts deprecated disabled frees guesses \
     include_usage keep_periods limit max min notify_at notify_below overage rate_limit requests_per_unit required \
     resets retryScheduleSeconds shadow shadow_mode throttleRate tolerance_s unlimited validatePayloads";
 /// The fields whose members have user-chosen names.
-const FREE_FIELDS: [&str; 3] = [".headers.", ".metadata.", ".schemas."];
+const FREE_FORM_FIELDS: [&str; 3] = [".headers.", ".metadata.", ".schemas."];
 
 /// The fields that take strings which often look like numbers.
-const STRINGS: [&str; 8] =
+const STRING_FIELDS: [&str; 8] =
     ["audience", "channels", "description", "exempt", "featureFlag", "groupName", "plan", "policy"];
 
 /// Converts a quoted number or boolean where the field takes no string, and a number to its text where the field takes
@@ -26,12 +26,13 @@ pub fn convert(node: &mut Node, at: &str) {
         return;
     }
     let takes_string = || {
-        let is_own = STRINGS.contains(&field_of(at)) || field_of(at) == "key";
-        let is_free = at.starts_with("operational_endpoints.") && FREE_FIELDS.iter().any(|free| at.contains(free));
-        is_free || (is_own && !takes_no_string(at) && !at.contains(".schemas.") && !at.starts_with("envoy_domains."))
+        let is_own = STRING_FIELDS.contains(&field_of(at)) || field_of(at) == "key";
+        let is_free = at.starts_with("operational_endpoints.") && FREE_FORM_FIELDS.iter().any(|free| at.contains(free));
+        is_free
+            || (is_own && !is_non_string_field(at) && !at.contains(".schemas.") && !at.starts_with("envoy_domains."))
     };
     match &node.content {
-        Content::Text(text) if takes_no_string(at) => {
+        Content::Text(text) if is_non_string_field(at) => {
             if let Ok(Node { content: content @ Content::Scalar(..), .. }) = Node::read(text) {
                 node.content = content;
             }
@@ -44,7 +45,7 @@ pub fn convert(node: &mut Node, at: &str) {
 }
 
 /// Adds an empty description to an event type that has none, so that a name alone is a valid entry.
-pub fn complete(section: Section, entry: &mut Node) {
+pub fn fill_defaults(section: Section, entry: &mut Node) {
     if section == Section::EventTypes && entry.get("description").is_none_or(Node::is_null) {
         if entry.is_null() {
             entry.content = Content::Map(Vec::new());
@@ -57,11 +58,11 @@ fn field_of(at: &str) -> &str {
     at.rsplit('.').next().and_then(|last| last.split('[').next()).unwrap_or(at)
 }
 
-fn takes_no_string(at: &str) -> bool {
+fn is_non_string_field(at: &str) -> bool {
     let field = field_of(at);
     // A route's `exempt` is a boolean, but a policy's is a list of keys.
-    (at.ends_with(".exempt") || field.ends_with("_ms") || NO_STRINGS.split(' ').any(|name| name == field))
-        && !FREE_FIELDS.iter().any(|free| at.contains(free))
+    (at.ends_with(".exempt") || field.ends_with("_ms") || NON_STRING_FIELDS.split(' ').any(|name| name == field))
+        && !FREE_FORM_FIELDS.iter().any(|free| at.contains(free))
 }
 
 #[test]
@@ -73,8 +74,8 @@ fn a_reference_is_a_number_or_a_flag_wherever_the_schema_has_one() {
         let (at, value) = field.get("items").map_or((name.clone(), field), |item| (format!("{name}[0]"), item));
         let has = |kind: &str| value["type"].to_string().contains(kind);
         if has("string") || has("integer") || has("boolean") {
-            assert_eq!(takes_no_string(&format!("gates.shop.{at}")), !has("string"), "{at}");
+            assert_eq!(is_non_string_field(&format!("gates.shop.{at}")), !has("string"), "{at}");
         }
     }
-    assert!(!takes_no_string("operational_endpoints.ops.headers.limit"));
+    assert!(!is_non_string_field("operational_endpoints.ops.headers.limit"));
 }

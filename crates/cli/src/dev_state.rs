@@ -5,10 +5,10 @@ use std::{env, fs, path::PathBuf, process};
 use rustix::process::{Pid, test_kill_process};
 use serde::{Deserialize, Serialize};
 
-use crate::failure::Failure;
+use crate::error::CliError;
 
 #[derive(Serialize, Deserialize)]
-pub struct Running {
+pub struct DevCluster {
     pid: i32,
     pub urls: Vec<String>,
     /// The API token, if the cluster runs with `--expose`.
@@ -27,22 +27,22 @@ fn file() -> Option<PathBuf> {
     Some(state.join("onceward/dev.json"))
 }
 
-fn read() -> Option<Running> {
+fn read() -> Option<DevCluster> {
     serde_json::from_slice(&fs::read(file()?).ok()?).ok()
 }
 
 /// Returns the cluster of the most recently started `onceward dev`, if that is still running.
-pub fn cluster() -> Option<Running> {
-    let runs = |recorded: &Running| Pid::from_raw(recorded.pid).is_some_and(|pid| test_kill_process(pid).is_ok());
+pub fn cluster() -> Option<DevCluster> {
+    let runs = |recorded: &DevCluster| Pid::from_raw(recorded.pid).is_some_and(|pid| test_kill_process(pid).is_ok());
     read().filter(runs)
 }
 
 impl StateFileGuard {
     /// Writes the state file with the URLs of this process's nodes.
-    pub fn write(urls: Vec<String>, token: Option<String>) -> Result<StateFileGuard, Failure> {
-        let running = Running { pid: process::id().cast_signed(), urls, token };
+    pub fn write(urls: Vec<String>, token: Option<String>) -> Result<StateFileGuard, CliError> {
+        let running = DevCluster { pid: process::id().cast_signed(), urls, token };
         if let Some(file) = file() {
-            let error = |error: &dyn std::fmt::Display| Failure::new(format!("{}: {error}", file.display()));
+            let error = |error: &dyn std::fmt::Display| CliError::new(format!("{}: {error}", file.display()));
             fs::create_dir_all(file.parent().expect("it is in a directory")).map_err(|e| error(&e))?;
             fs::write(&file, serde_json::to_vec(&running).map_err(|e| error(&e))?).map_err(|e| error(&e))?;
         }

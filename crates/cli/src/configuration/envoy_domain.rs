@@ -13,7 +13,7 @@ pub struct DomainText {
 }
 
 impl DomainText {
-    pub fn of(name: &str, domain: &Node) -> DomainText {
+    pub fn from_node(name: &str, domain: &Node) -> DomainText {
         let mut written = DomainText::default();
         if domain.get("domain").is_none() {
             written.write("domain:", &Node { line: domain.line, ..Node::text(name) }, 0);

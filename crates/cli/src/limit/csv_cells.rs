@@ -5,14 +5,14 @@
 
 use csv_core::{ReadFieldResult, ReaderBuilder};
 
-use crate::failure::Failure;
+use crate::error::CliError;
 
 /// The longest row. It is generous, because a row may have unused columns, and it stops a row whose quote is never
 /// closed.
 pub const ROW_BYTES_MAX: usize = 1 << 20;
 /// The ASCII unit separator. The parser only supports a one-byte delimiter, so this character and the file's separator
 /// are swapped while it parses.
-const UNIT: char = '\u{1f}';
+const UNIT_SEPARATOR: char = '\u{1f}';
 
 /// Detects the separator from the first row. Tabs and semicolons win over commas, because such a file may have unquoted
 /// commas in its fields.
@@ -26,14 +26,14 @@ pub fn separator(line: &str) -> char {
 pub fn split(
     line: String,
     separator: char,
-    mut next_line: impl FnMut() -> Result<Option<String>, Failure>,
-) -> Result<Result<Vec<String>, &'static str>, Failure> {
+    mut next_line: impl FnMut() -> Result<Option<String>, CliError>,
+) -> Result<Result<Vec<String>, &'static str>, CliError> {
     let swapped = |text: &str| -> String {
         text.chars()
             .map(|it| {
                 if it == separator {
-                    UNIT
-                } else if it == UNIT {
+                    UNIT_SEPARATOR
+                } else if it == UNIT_SEPARATOR {
                     separator
                 } else {
                     it
@@ -42,7 +42,7 @@ pub fn split(
             .collect()
     };
     let ended = |line: String| swapped(&line) + if line.ends_with(['\r', '\n']) { "" } else { "\n" };
-    let mut parser = ReaderBuilder::new().delimiter(UNIT as u8).build();
+    let mut parser = ReaderBuilder::new().delimiter(UNIT_SEPARATOR as u8).build();
     let (mut row, mut at, mut cells) = (ended(line), 0, Vec::new());
     loop {
         at =
