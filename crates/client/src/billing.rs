@@ -5,7 +5,7 @@ use reqwest::Method;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use crate::{Error, Onceward, SEGMENT, calls::Call};
+use crate::{Error, Onceward, PATH_SEGMENT, calls::ApiCall};
 
 /// The largest page size for a list of periods.
 const PERIODS_MAX: u32 = 1_000;
@@ -66,29 +66,29 @@ impl<'a> Credits<'a> {
 }
 
 pub(crate) fn key_path(policy: &str, key: &str) -> String {
-    format!("/v1/limits/{}/{}", utf8_percent_encode(policy, SEGMENT), utf8_percent_encode(key, SEGMENT))
+    format!("/v1/limits/{}/{}", utf8_percent_encode(policy, PATH_SEGMENT), utf8_percent_encode(key, PATH_SEGMENT))
 }
 
 impl Onceward {
     /// Adds prepaid units to a key. Returns the credits that the key has now.
     pub async fn add_credits(&self, policy: &str, key: &str, credits: Credits<'_>) -> Result<u64, Error> {
         #[derive(Deserialize)]
-        struct Added {
+        struct CreditResponse {
             credits: u64,
         }
         let path = format!("{}/credits", key_path(policy, key));
-        let answer = self.call(&Call::post(&format!("{policy}\n{key}"), &path, &json!(credits))).await?;
-        Ok(answer.expect(&[200, 201])?.parse::<Added>()?.credits)
+        let answer = self.call(&ApiCall::post(&format!("{policy}\n{key}"), &path, &json!(credits))).await?;
+        Ok(answer.expect(&[200, 201])?.parse::<CreditResponse>()?.credits)
     }
 
     /// Returns what a key was charged in each of its latest 1000 periods, newest first.
     pub async fn history(&self, policy: &str, key: &str) -> Result<Vec<ChargedPeriod>, Error> {
         #[derive(Deserialize)]
-        struct Page {
+        struct PeriodPage {
             data: Vec<ChargedPeriod>,
         }
         let path = format!("{}/periods?limit={PERIODS_MAX}", key_path(policy, key));
-        let answer = self.call(&Call::new(&format!("{policy}\n{key}"), Method::GET, &path, None)).await?;
-        Ok(answer.expect(&[200])?.parse::<Page>()?.data)
+        let answer = self.call(&ApiCall::new(&format!("{policy}\n{key}"), Method::GET, &path, None)).await?;
+        Ok(answer.expect(&[200])?.parse::<PeriodPage>()?.data)
     }
 }

@@ -14,33 +14,36 @@ use tokio::sync::watch;
 
 use crate::{
     Answer, Error, Onceward,
-    leaders::Leaders,
+    leaders::LeaderCache,
     lock,
-    transport::{BEGIN, CHECK, COMPLETE, CallOptions, Failed, Failure, Kind, Request, Route, TrafficClass, Tried},
+    transport::{
+        BEGIN, BatchKind, BatchableRequest, CHECK, COMPLETE, CallOptions, NodeChoice, RetryableError, TrafficClass,
+        TransportFailure, TryOutcome,
+    },
 };
 
 /// The content type of a completion that has JSON in its first line, followed by the raw response body.
-pub(crate) const RAW: &str = "application/octet-stream";
+pub(crate) const RAW_CONTENT_TYPE: &str = "application/octet-stream";
 /// The size limit for batching. A longer completion is sent in its own call, and a longer response body is sent raw.
 pub(crate) const BATCHED_BYTES_MAX: usize = 16 << 10;
 /// The timeout of one try on one node, which may be frozen or cut off.
-pub(crate) const TRY_MAX: Duration = Duration::from_millis(2_500);
+pub(crate) const TRY_TIMEOUT: Duration = Duration::from_millis(2_500);
 /// The backoff before a retry is random, up to a limit that starts here and doubles.
 const BACKOFF_FIRST: Duration = Duration::from_millis(20);
 /// The highest backoff limit for calls to nodes. A cluster elects new leaders within seconds.
 const NODE_BACKOFF_MAX: Duration = Duration::from_secs(2);
 
-pub(crate) struct Call<'a> {
+pub(crate) struct ApiCall<'a> {
     /// The account or limit key that the call is for, by which it is routed to the leader. It is empty if the call has
     /// none.
-    about: &'a str,
+    routing_key: &'a str,
     method: Method,
     path: &'a str,
     body: Option<String>,
     content_type: &'static str,
     /// How long the node should wait for another attempt to finish. Each try's timeout is extended by that much.
     pub wait: Duration,
-    pub doubt: Option<&'a Doubt>,
+    pub tracker: Option<&'a OutcomeTracker>,
     /// Whether to fail at once, instead of waiting again, at a node that has already been silent for the check's whole
     /// timeout.
     pub skips_silent: bool,
@@ -49,36 +52,36 @@ pub(crate) struct Call<'a> {
 
 /// Tracks whether a call's tries may have taken effect, for cleaning up after its caller is cancelled.
 #[derive(Default)]
-pub(crate) struct Doubt {
+pub(crate) struct OutcomeTracker {
     /// Whether a try may have taken effect without a final response.
     pub is_unclear: AtomicBool,
     /// Has a receiver for each try that is queued or in flight.
     pub in_flight: watch::Sender<()>,
 }
 
-impl<'a> Call<'a> {
-    pub(crate) fn new(about: &'a str, method: Method, path: &'a str, body: Option<&'a Value>) -> Call<'a> {
+impl<'a> ApiCall<'a> {
+    pub(crate) fn new(routing_key: &'a str, method: Method, path: &'a str, body: Option<&'a Value>) -> ApiCall<'a> {
         let (body, tries) = (body.map(Value::to_string), AtomicUsize::new(0));
-        Call {
-            about,
+        ApiCall {
+            routing_key,
             method,
             path,
             body,
             content_type: "application/json",
             wait: Duration::ZERO,
-            doubt: None,
+            tracker: None,
             skips_silent: false,
             tries,
         }
     }
 
-    pub(crate) fn post(about: &'a str, path: &'a str, body: &'a Value) -> Call<'a> {
-        Call::new(about, Method::POST, path, Some(body))
+    pub(crate) fn post(routing_key: &'a str, path: &'a str, body: &'a Value) -> ApiCall<'a> {
+        ApiCall::new(routing_key, Method::POST, path, Some(body))
     }
 
     /// Appends raw text to the JSON body, after a newline.
-    pub(crate) fn append(self, raw: &str) -> Call<'a> {
-        Call { body: self.body.map(|json| [&json, "\n", raw].concat()), content_type: RAW, ..self }
+    pub(crate) fn append(self, raw: &str) -> ApiCall<'a> {
+        ApiCall { body: self.body.map(|json| [&json, "\n", raw].concat()), content_type: RAW_CONTENT_TYPE, ..self }
     }
 
     /// Returns the number of tries that may have reached a node.
@@ -87,14 +90,14 @@ impl<'a> Call<'a> {
     }
 
     /// Returns the kind of batch that the call can join, or `None` if it must be sent alone.
-    fn kind(&self) -> Option<Kind> {
+    fn kind(&self) -> Option<BatchKind> {
         match self.path {
             // A call from `Onceward::request` has no routing key. It isn't batched, so that the user gets the node's
             // response unchanged.
-            _ if self.about.is_empty() => None,
-            CHECK => Some(Kind::Check),
-            BEGIN if self.wait.is_zero() => Some(Kind::Begin),
-            COMPLETE if self.body.as_ref()?.len() <= BATCHED_BYTES_MAX => Some(Kind::Complete),
+            _ if self.routing_key.is_empty() => None,
+            CHECK => Some(BatchKind::Check),
+            BEGIN if self.wait.is_zero() => Some(BatchKind::Begin),
+            COMPLETE if self.body.as_ref()?.len() <= BATCHED_BYTES_MAX => Some(BatchKind::Complete),
             _ => None,
         }
     }
@@ -110,7 +113,7 @@ impl<'a> Call<'a> {
     }
 
     fn set_unclear(&self, is_unclear: bool) -> bool {
-        self.doubt.is_some_and(|doubt| doubt.is_unclear.swap(is_unclear, Relaxed))
+        self.tracker.is_some_and(|tracker| tracker.is_unclear.swap(is_unclear, Relaxed))
     }
 }
 
@@ -118,26 +121,26 @@ impl<'a> Call<'a> {
 pub(crate) struct Overloaded;
 
 impl Onceward {
-    pub(crate) async fn call(&self, call: &Call<'_>) -> Result<Answer, Error> {
+    pub(crate) async fn call(&self, call: &ApiCall<'_>) -> Result<Answer, Error> {
         // Fail at once if the request can't be built, for example because its token has a line break.
-        self.transport.request(0, call.method.clone(), call.path, &self.call_options(TRY_MAX)).build()?;
+        self.transport.request(0, call.method.clone(), call.path, &self.call_options(TRY_TIMEOUT)).build()?;
         let mut tries =
-            Tries::new(self.deadline.saturating_add(call.wait), NODE_BACKOFF_MAX, self.transport.node_count());
+            RetryState::new(self.deadline.saturating_add(call.wait), NODE_BACKOFF_MAX, self.transport.node_count());
         let mut last_node = None;
         loop {
             let was_unclear = call.set_unclear(true);
             // Only requests with the same timeout share a batch, so a batchable call's timeout doesn't shrink as its
             // deadline approaches.
             let left = if call.kind().is_some() { self.deadline } else { tries.left().saturating_sub(call.wait) };
-            let tried = self.try_next(&mut last_node, call, left.min(TRY_MAX));
-            let failed = match self.transport.within(tries.left(), tried).await {
+            let tried = self.try_next(&mut last_node, call, left.min(TRY_TIMEOUT));
+            let failed = match self.transport.timeout_after(tries.left(), tried).await {
                 Some(Ok(Ok(answer))) if answer.status < 500 => {
                     call.set_unclear(false);
                     return Ok(answer);
                 }
                 Some(Ok(Ok(answer))) => {
                     call.set_unclear(was_unclear || answer.status != 503);
-                    Failed::from(&answer)
+                    RetryableError::from(&answer)
                 }
                 Some(Ok(Err(failure))) => {
                     call.set_unclear(was_unclear || failure.may_have_arrived);
@@ -155,19 +158,19 @@ impl Onceward {
     pub(crate) async fn try_next(
         &self,
         last_node: &mut Option<usize>,
-        call: &Call<'_>,
+        call: &ApiCall<'_>,
         timeout: Duration,
-    ) -> Result<Result<Answer, Failure>, Overloaded> {
+    ) -> Result<Result<Answer, TransportFailure>, Overloaded> {
         let (nodes, terms) = (self.transport.node_count(), self.call_options(timeout));
         let route = match *last_node {
-            None => Route::Preferably(self.leaders().first(call.about, nodes)),
-            Some(last) => Route::Exactly((last + 1) % nodes),
+            None => NodeChoice::Preferably(self.leaders().first(call.routing_key, nodes)),
+            Some(last) => NodeChoice::Exactly((last + 1) % nodes),
         };
         call.tries.fetch_add(1, Relaxed);
         let tried = match (call.kind(), &call.body) {
             (Some(kind), Some(body)) => {
-                let _in_flight = call.doubt.map(|doubt| doubt.in_flight.subscribe());
-                let request = Request {
+                let _in_flight = call.tracker.map(|tracker| tracker.in_flight.subscribe());
+                let request = BatchableRequest {
                     kind,
                     body: body.clone(),
                     route,
@@ -177,7 +180,7 @@ impl Onceward {
                 };
                 match self.transport.enqueue(request).await {
                     // A large stored response doesn't fit into a line of a batch, so fetch it with a single call.
-                    Some((node, Ok(Answer { status: 413, .. }))) if kind == Kind::Begin => {
+                    Some((node, Ok(Answer { status: 413, .. }))) if kind == BatchKind::Begin => {
                         Some(self.send_alone(node, call, timeout).await)
                     }
                     tried => tried,
@@ -185,18 +188,18 @@ impl Onceward {
             }
             _ => Some(self.send_alone(self.transport.node_of(route), call, timeout).await),
         };
-        if matches!(tried, None | Some((_, Err(Failure { may_have_arrived: false, .. })))) {
+        if matches!(tried, None | Some((_, Err(TransportFailure { may_have_arrived: false, .. })))) {
             call.tries.fetch_sub(1, Relaxed);
         }
         let (node, outcome) = tried.ok_or(Overloaded)?;
         *last_node = Some(node);
         if let Ok(answer @ Answer { status: ..500, .. }) = &outcome {
-            self.leaders().learn(call.about, node, &answer.headers);
+            self.leaders().learn(call.routing_key, node, &answer.headers);
         }
         Ok(outcome)
     }
 
-    async fn send_alone(&self, node: usize, call: &Call<'_>, timeout: Duration) -> Tried {
+    async fn send_alone(&self, node: usize, call: &ApiCall<'_>, timeout: Duration) -> TryOutcome {
         let mut request = self.transport.request(node, call.method.clone(), call.path, &self.call_options(timeout));
         if let Some(body) = call.body.clone() {
             request = request.header(CONTENT_TYPE, call.content_type).body(body);
@@ -208,13 +211,13 @@ impl Onceward {
         CallOptions { token: self.token.clone(), timeout }
     }
 
-    fn leaders(&self) -> MutexGuard<'_, Leaders> {
+    fn leaders(&self) -> MutexGuard<'_, LeaderCache> {
         lock(&self.leaders)
     }
 }
 
 /// The retry state of one request: its deadline and its exponential backoff.
-pub(crate) struct Tries {
+pub(crate) struct RetryState {
     number: usize,
     end: Instant,
     backoff: Duration,
@@ -222,11 +225,11 @@ pub(crate) struct Tries {
     servers: usize,
 }
 
-impl Tries {
+impl RetryState {
     /// Creates the state. Each of the `servers` is tried once before the first backoff, because one server's failure
     /// says nothing about the next.
-    pub(crate) fn new(deadline: Duration, backoff_max: Duration, servers: usize) -> Tries {
-        Tries { number: 0, end: Instant::now() + deadline, backoff: BACKOFF_FIRST, backoff_max, servers }
+    pub(crate) fn new(deadline: Duration, backoff_max: Duration, servers: usize) -> RetryState {
+        RetryState { number: 0, end: Instant::now() + deadline, backoff: BACKOFF_FIRST, backoff_max, servers }
     }
 
     pub(crate) fn left(&self) -> Duration {
@@ -234,7 +237,7 @@ impl Tries {
     }
 
     /// Waits until the next try is due. Fails if that would be after the deadline.
-    pub(crate) async fn back_off(&mut self, failed: Failed) -> Result<(), Error> {
+    pub(crate) async fn back_off(&mut self, failed: RetryableError) -> Result<(), Error> {
         self.number += 1;
         let mut delay = Duration::ZERO;
         if self.number >= self.servers {

@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::{
-    Answer, Error, Onceward, Refusal,
-    calls::{BATCHED_BYTES_MAX, Call},
+    Answer, Error, ErrorBody, Onceward,
+    calls::{ApiCall, BATCHED_BYTES_MAX},
     lock,
     transport::{BEGIN, COMPLETE},
 };
@@ -48,7 +48,7 @@ pub enum OnLeaseExpiry {
 #[derive(Debug)]
 pub enum Begun {
     /// The key is acquired. Do the work, then complete the key with this fencing token.
-    Started {
+    StartedBody {
         token: i64,
     },
     Completed(StoredResponse),
@@ -99,27 +99,27 @@ impl Onceward {
     /// Tries to acquire the key. If it can't, the result says why.
     pub async fn begin(&self, begin: &Begin<'_>) -> Result<Begun, Error> {
         #[derive(Deserialize)]
-        struct Replay {
+        struct ReplayBody {
             response: StoredResponse,
         }
-        let answer = self.call(&Call::post(begin.account, BEGIN, &begin.body())).await?;
-        let Refusal { code, retry_after_ms, .. } = answer.refusal();
+        let answer = self.call(&ApiCall::post(begin.account, BEGIN, &begin.body())).await?;
+        let ErrorBody { code, retry_after_ms, .. } = answer.error_body();
         match (answer.status, code.as_str()) {
-            (201, _) => Ok(Begun::Started { token: answer.token()? }),
-            (200, _) => Ok(Begun::Completed(answer.parse::<Replay>()?.response)),
+            (201, _) => Ok(Begun::StartedBody { token: answer.token()? }),
+            (200, _) => Ok(Begun::Completed(answer.parse::<ReplayBody>()?.response)),
             (409, "in_progress") => {
                 Ok(Begun::InProgress { retry_after: Duration::from_millis(retry_after_ms.unwrap_or(1_000)) })
             }
             (409, "indeterminate") => Ok(Begun::Indeterminate),
             (422, "fingerprint_mismatch") => Ok(Begun::OtherRequest),
-            _ => Err(answer.refused()),
+            _ => Err(answer.to_error()),
         }
     }
 
     /// Renews the lease, so that it ends `lease` from now.
     pub async fn extend(&self, account: &str, key: &str, token: i64, lease: Duration) -> Result<Ended, Error> {
         let body = json!({ "account": account, "key": key, "token": token, "lease_ms": lease.as_millis() as u64 });
-        self.call(&Call::post(account, "/v1/idempotency/extend", &body)).await?.ended()
+        self.call(&ApiCall::post(account, "/v1/idempotency/extend", &body)).await?.ended()
     }
 
     /// Stores the response and publishes the message to the account's endpoints. Either both happen or neither does.
@@ -159,19 +159,19 @@ impl Onceward {
         {
             let mut head = without(body, "response");
             head["response"] = without(response, "body");
-            let answer = self.call(&Call::post(account, COMPLETE, &head).append(text)).await?;
+            let answer = self.call(&ApiCall::post(account, COMPLETE, &head).append(text)).await?;
             if answer.status < 400 || (answer.headers.contains_key("onceward-node") && answer.status != 415) {
                 return Ok(answer);
             }
             *lock(&self.raw_refused_at) = Some(Instant::now());
         }
-        self.call(&Call::post(account, COMPLETE, body)).await
+        self.call(&ApiCall::post(account, COMPLETE, body)).await
     }
 
     /// Frees the key, because the work was certainly not done.
     pub async fn abandon(&self, account: &str, key: &str, token: i64) -> Result<Ended, Error> {
         let body = json!({ "account": account, "key": key, "token": token });
-        self.call(&Call::post(account, "/v1/idempotency/abandon", &body)).await?.ended()
+        self.call(&ApiCall::post(account, "/v1/idempotency/abandon", &body)).await?.ended()
     }
 }
 
@@ -185,18 +185,18 @@ impl Answer {
     /// Returns the fencing token in a 201 response to `begin`.
     pub(crate) fn token(&self) -> Result<i64, Error> {
         #[derive(Deserialize)]
-        struct Started {
+        struct StartedBody {
             token: i64,
         }
-        Ok(self.parse::<Started>()?.token)
+        Ok(self.parse::<StartedBody>()?.token)
     }
 
     /// Interprets the response to a `complete`, `abandon` or `extend` call.
     pub(crate) fn ended(&self) -> Result<Ended, Error> {
-        match (self.status, self.refusal().code.as_str()) {
+        match (self.status, self.error_body().code.as_str()) {
             (200, _) => Ok(Ended::Done),
             (409, "fenced" | "already_completed") => Ok(Ended::Fenced),
-            _ => Err(self.refused()),
+            _ => Err(self.to_error()),
         }
     }
 }

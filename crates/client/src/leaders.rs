@@ -9,7 +9,7 @@ use reqwest::header::HeaderMap;
 const CACHED_KEYS_MAX: usize = 10_000;
 
 #[derive(Default)]
-pub(crate) struct Leaders {
+pub(crate) struct LeaderCache {
     /// The index of the node that responded last.
     last: usize,
     /// The index of each node in the client's list of URLs, by its node id.
@@ -18,27 +18,27 @@ pub(crate) struct Leaders {
     known: HashMap<String, String>,
 }
 
-impl Leaders {
+impl LeaderCache {
     /// Returns the index of the node to call first. `nodes` is the number of URLs.
-    pub(crate) fn first(&self, about: &str, nodes: usize) -> usize {
-        let Some(leader) = self.known.get(about) else { return self.last };
+    pub(crate) fn first(&self, routing_key: &str, nodes: usize) -> usize {
+        let Some(leader) = self.known.get(routing_key) else { return self.last };
         // If the leader's index is unknown, it must be one of the nodes that haven't responded yet.
         let is_new = |index: &usize| !self.indexes.values().any(|known| known == index);
         self.indexes.get(leader).copied().or_else(|| (0..nodes).find(is_new)).unwrap_or(self.last)
     }
 
-    pub(crate) fn learn(&mut self, about: &str, index: usize, headers: &HeaderMap) {
+    pub(crate) fn learn(&mut self, routing_key: &str, index: usize, headers: &HeaderMap) {
         self.last = index;
         let number = |name| headers.get(name).and_then(|value| value.to_str().ok()).map(str::to_owned);
         let Some(own) = number("onceward-node") else { return };
         self.indexes.insert(own.clone(), index);
-        if about.is_empty() {
+        if routing_key.is_empty() {
             return;
         }
         if self.known.len() >= CACHED_KEYS_MAX {
             self.known.clear();
         }
-        self.known.insert(about.to_owned(), number("onceward-leader").unwrap_or(own));
+        self.known.insert(routing_key.to_owned(), number("onceward-leader").unwrap_or(own));
     }
 }
 
@@ -57,7 +57,7 @@ mod tests {
 
     #[test]
     fn a_leader_is_found_among_the_nodes_and_then_asked_first() {
-        let mut leaders = Leaders::default();
+        let mut leaders = LeaderCache::default();
         assert_eq!(leaders.first("a", 3), 0);
         leaders.learn("a", 0, &response_headers("7", Some("9")));
         assert_eq!(leaders.first("a", 3), 1, "9 is another node");
@@ -70,7 +70,7 @@ mod tests {
 
     #[test]
     fn behind_a_load_balancer_there_is_one_node() {
-        let mut leaders = Leaders::default();
+        let mut leaders = LeaderCache::default();
         leaders.learn("a", 0, &response_headers("7", Some("9")));
         assert_eq!(leaders.first("a", 1), 0);
     }

@@ -14,29 +14,29 @@ use tracing::{error, warn};
 
 use crate::{
     Answer, Error, Limit, Onceward,
-    attempts::BACKGROUND_MAX,
-    calls::{Call, TRY_MAX},
+    attempts::BACKGROUND_RETRY_MAX,
+    calls::{ApiCall, TRY_TIMEOUT},
     limits::{SETTLE, check_body, lease_body},
     new_id,
 };
 
 /// The most unconfirmed leases that are being released at once. During an outage, every request has one.
-pub(crate) const DOUBTS_MAX: usize = 100;
+pub(crate) const UNCONFIRMED_LEASES_MAX: usize = 100;
 
 /// The lease on a check's slots and reservations. If it is dropped before it is settled, it is released at no cost.
-pub(crate) struct Lease {
+pub(crate) struct CheckLease {
     onceward: Onceward,
     request_id: String,
     length: Duration,
-    held: Vec<Item>,
+    held: Vec<LeasedItem>,
     /// The items that no shard has confirmed. A shard may still have taken them and responded too late.
-    doubtful: Vec<Item>,
+    unconfirmed: Vec<LeasedItem>,
     renewal: Option<AbortHandle>,
 }
 
 /// One reserved bucket of a lease. Limits with the same policy and key are merged into one.
 #[derive(Clone)]
-struct Item {
+struct LeasedItem {
     /// The index of its first limit in the check.
     at: usize,
     policy: String,
@@ -44,36 +44,46 @@ struct Item {
     cost: u64,
 }
 
-impl Lease {
+impl CheckLease {
     /// Creates the lease for a check, and returns it with the check's routing key and body. All tries of the check have
     /// the same request id.
-    pub(crate) fn new(onceward: &Onceward, limits: &[Limit<'_>], length: Duration) -> (Lease, String, Value) {
-        let mut doubtful: Vec<Item> = Vec::new();
+    pub(crate) fn new(onceward: &Onceward, limits: &[Limit<'_>], length: Duration) -> (CheckLease, String, Value) {
+        let mut unconfirmed: Vec<LeasedItem> = Vec::new();
         for (at, limit) in limits.iter().enumerate().filter(|(_, limit)| limit.reserve) {
             let cost = limit.cost.unwrap_or(1);
-            match doubtful.iter_mut().find(|item| item.policy == limit.policy && item.key == limit.key) {
+            match unconfirmed.iter_mut().find(|item| item.policy == limit.policy && item.key == limit.key) {
                 Some(item) => item.cost = item.cost.saturating_add(cost),
-                None => doubtful.push(Item { at, policy: limit.policy.to_owned(), key: limit.key.to_owned(), cost }),
+                None => unconfirmed.push(LeasedItem {
+                    at,
+                    policy: limit.policy.to_owned(),
+                    key: limit.key.to_owned(),
+                    cost,
+                }),
             }
         }
         let (onceward, request_id) = (onceward.clone(), new_id());
-        let (about, body) = check_body(limits, Some(&request_id), Some(length));
-        (Lease { onceward, request_id, length, held: Vec::new(), doubtful, renewal: None }, about, body)
+        let (routing_key, body) = check_body(limits, Some(&request_id), Some(length));
+        (CheckLease { onceward, request_id, length, held: Vec::new(), unconfirmed, renewal: None }, routing_key, body)
     }
 
     /// Returns the lease if the check was admitted, and renews it for up to `renew_for`. Otherwise, anything that may
     /// have been taken is released.
-    pub(crate) fn admitted(mut self, check: &Call<'_>, answer: Option<&Answer>, renew_for: Duration) -> Option<Lease> {
+    pub(crate) fn admitted(
+        mut self,
+        check: &ApiCall<'_>,
+        answer: Option<&Answer>,
+        renew_for: Duration,
+    ) -> Option<CheckLease> {
         let results = answer.and_then(Answer::decision).map(|decision| decision.results).unwrap_or_default();
         if answer.is_none_or(|answer| answer.status != 200) {
             let is_clear = answer.is_some() && results.iter().all(|result| result.degraded.is_none());
             if check.tries() == 0 || (check.tries() == 1 && is_clear) {
-                self.doubtful.clear();
+                self.unconfirmed.clear();
             }
             return None;
         }
-        let is_held = |item: &Item| results.get(item.at).is_some_and(|result| result.degraded.is_none());
-        (self.held, self.doubtful) = take(&mut self.doubtful).into_iter().partition(is_held);
+        let is_held = |item: &LeasedItem| results.get(item.at).is_some_and(|result| result.degraded.is_none());
+        (self.held, self.unconfirmed) = take(&mut self.unconfirmed).into_iter().partition(is_held);
         if !self.held.is_empty() {
             let (onceward, request_id) = (self.onceward.clone(), self.request_id.clone());
             let renewal = renew(onceward, request_id, self.held.clone(), self.length, renew_for);
@@ -92,19 +102,19 @@ impl Lease {
         if let Some(renewal) = self.renewal.take() {
             renewal.abort();
         }
-        let [held, doubtful] = [take(&mut self.held), take(&mut self.doubtful)].map(|items| {
+        let [held, unconfirmed] = [take(&mut self.held), take(&mut self.unconfirmed)].map(|items| {
             let limits = items.iter().map(|item| item.limit().cost(cost_of(&item.policy, item.cost)));
             (!items.is_empty()).then(|| lease_body(&limits.collect::<Vec<_>>(), &self.request_id, None))
         });
         let transport = self.onceward.transport.clone();
-        let later = || self.onceward.clone().with_deadline(BACKGROUND_MAX);
-        if let Some((about, body)) = doubtful {
-            self.onceward.give_back(settle_doubtful(later(), about, body));
+        let later = || self.onceward.clone().with_deadline(BACKGROUND_RETRY_MAX);
+        if let Some((routing_key, body)) = unconfirmed {
+            self.onceward.spawn_release(settle_unconfirmed(later(), routing_key, body));
         }
-        let task = held.map(|(about, body)| self.onceward.record(settle_held(later(), about, body)));
+        let task = held.map(|(routing_key, body)| self.onceward.spawn_tracked(settle_held(later(), routing_key, body)));
         async move {
             let Some(task) = task else { return Ok(()) };
-            match transport.within(deadline, task).await {
+            match transport.timeout_after(deadline, task).await {
                 Some(Ok(settled)) => settled,
                 _ => Err(Error::Unavailable("the settlement goes on in the background".to_owned())),
             }
@@ -112,13 +122,13 @@ impl Lease {
     }
 }
 
-impl Drop for Lease {
+impl Drop for CheckLease {
     fn drop(&mut self) {
         drop(self.settle(&|_, _| 0, Duration::ZERO));
     }
 }
 
-impl Item {
+impl LeasedItem {
     fn limit(&self) -> Limit<'_> {
         Limit::new(&self.policy, &self.key)
     }
@@ -126,8 +136,8 @@ impl Item {
 
 /// Renews the lease at every third of its length. It continues after an error, because the node renews each item
 /// independently.
-async fn renew(onceward: Onceward, request_id: String, items: Vec<Item>, length: Duration, renew_for: Duration) {
-    let (started, limits) = (Instant::now(), items.iter().map(Item::limit).collect::<Vec<_>>());
+async fn renew(onceward: Onceward, request_id: String, items: Vec<LeasedItem>, length: Duration, renew_for: Duration) {
+    let (started, limits) = (Instant::now(), items.iter().map(LeasedItem::limit).collect::<Vec<_>>());
     while started.elapsed() < renew_for {
         sleep(length / 3).await;
         if let Err(error) = onceward.extend_lease(&limits, &request_id, length).await {
@@ -136,17 +146,18 @@ async fn renew(onceward: Onceward, request_id: String, items: Vec<Item>, length:
     }
 }
 
-async fn settle_held(onceward: Onceward, about: String, body: Value) -> Result<(), Error> {
-    let answer = onceward.call(&Call::post(&about, SETTLE, &body)).await.and_then(|answer| answer.expect(&[200]));
+async fn settle_held(onceward: Onceward, routing_key: String, body: Value) -> Result<(), Error> {
+    let answer =
+        onceward.call(&ApiCall::post(&routing_key, SETTLE, &body)).await.and_then(|answer| answer.expect(&[200]));
     answer.map(drop).inspect_err(|error| error!(%error, "the lease of a limit was not settled"))
 }
 
-async fn settle_doubtful(onceward: Onceward, about: String, body: Value) {
-    let Ok(_permit) = onceward.doubts.try_acquire() else { return };
-    let call = Call::post(&about, SETTLE, &body);
+async fn settle_unconfirmed(onceward: Onceward, routing_key: String, body: Value) {
+    let Ok(_permit) = onceward.unconfirmed_lease_permits.try_acquire() else { return };
+    let call = ApiCall::post(&routing_key, SETTLE, &body);
     if onceward.call(&call).await.is_ok_and(|answer| answer.status == 404) {
         // The check may still be in flight, so try once more after it has timed out.
-        sleep(TRY_MAX).await;
+        sleep(TRY_TIMEOUT).await;
         let _ = onceward.call(&call).await;
     }
 }

@@ -27,9 +27,9 @@ use std::{
 };
 
 pub use billing::{Billing, ChargedPeriod, Credits};
-use calls::Call;
+use calls::ApiCall;
 pub use keys::{Begin, Begun, Ended, OnLeaseExpiry, StoredResponse};
-use leaders::Leaders;
+use leaders::LeaderCache;
 pub use limits::{Decision, Limit, LimitResult, Period};
 pub use once::{OnceError, OnceOptions, Outcome};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
@@ -44,11 +44,11 @@ use transport::Transport;
 pub use webhooks::{Webhook, WebhookError};
 
 /// The characters that are percent-encoded in a path segment: all but the unreserved ones of RFC 3986.
-const SEGMENT: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+const PATH_SEGMENT: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 /// The header that marks responses from the fake cluster. The middleware never caches such a denial, because a test may
 /// reset the buckets at any time.
 #[cfg(any(test, feature = "axum", feature = "testing"))]
-const FAKE: &str = "onceward-fake";
+const FAKE_HEADER: &str = "onceward-fake";
 
 /// A client for an Onceward cluster. Its calls can run concurrently and in any runtime. All clients of a process share
 /// their connections.
@@ -57,11 +57,11 @@ pub struct Onceward {
     transport: Arc<Transport>,
     token: Option<Arc<str>>,
     deadline: Duration,
-    leaders: Arc<Mutex<Leaders>>,
+    leaders: Arc<Mutex<LeaderCache>>,
     /// When a node or a proxy last rejected a completion with a raw response body.
     raw_refused_at: Arc<Mutex<Option<Instant>>>,
-    doubts: Arc<Semaphore>,
-    tasks: tasks::Tasks,
+    unconfirmed_lease_permits: Arc<Semaphore>,
+    tasks: tasks::TaskTracker,
 }
 
 /// Shows no token and no password.
@@ -101,14 +101,14 @@ impl Onceward {
         let nodes: Vec<String> = nodes.into_iter().map(Into::into).collect();
         assert!(!nodes.is_empty(), "a cluster has at least one node");
         let transport = Transport::new(&nodes)?;
-        let doubts = Arc::new(Semaphore::new(leases::DOUBTS_MAX));
+        let unconfirmed_lease_permits = Arc::new(Semaphore::new(leases::UNCONFIRMED_LEASES_MAX));
         Ok(Onceward {
             transport,
             token: None,
             deadline: Duration::from_secs(5),
             leaders: Arc::default(),
             raw_refused_at: Arc::default(),
-            doubts,
+            unconfirmed_lease_permits,
             tasks: Default::default(),
         })
     }
@@ -155,14 +155,14 @@ impl Onceward {
             id: String,
         }
         let body = json!({ "eventType": event_type, "eventId": event_id, "payload": payload });
-        let path = format!("/api/v1/app/{}/msg", utf8_percent_encode(app, SEGMENT));
-        let answer = self.call(&Call::post(app, &path, &body)).await?;
+        let path = format!("/api/v1/app/{}/msg", utf8_percent_encode(app, PATH_SEGMENT));
+        let answer = self.call(&ApiCall::post(app, &path, &body)).await?;
         Ok(answer.expect(&[202])?.parse::<Published>()?.id)
     }
 
     /// Creates or replaces a policy.
     pub async fn put_policy(&self, name: &str, policy: &Value) -> Result<(), Error> {
-        let path = format!("/v1/policies/{}", utf8_percent_encode(name, SEGMENT));
+        let path = format!("/v1/policies/{}", utf8_percent_encode(name, PATH_SEGMENT));
         self.request(Method::PUT, &path, Some(policy)).await?.expect(&[200, 201, 202])?;
         Ok(())
     }
@@ -170,14 +170,14 @@ impl Onceward {
     /// Makes an arbitrary API call. It may be retried, so a request that changes something needs an id in its body that
     /// makes it idempotent.
     pub async fn request(&self, method: Method, path: &str, body: Option<&Value>) -> Result<Answer, Error> {
-        self.call(&Call::new("", method, path, body)).await
+        self.call(&ApiCall::new("", method, path, body)).await
     }
 }
 
 /// The body of an error response from the API.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-struct Refusal {
+struct ErrorBody {
     code: String,
     detail: Value,
     retry_after_ms: Option<u64>,
@@ -197,7 +197,7 @@ impl Answer {
 
     /// Returns the response if it has one of these statuses, and otherwise [`Error::Refused`].
     pub fn expect(self, statuses: &[u16]) -> Result<Answer, Error> {
-        if statuses.contains(&self.status) { Ok(self) } else { Err(self.refused()) }
+        if statuses.contains(&self.status) { Ok(self) } else { Err(self.to_error()) }
     }
 
     pub fn parse<T: for<'a> Deserialize<'a>>(&self) -> Result<T, Error> {
@@ -208,12 +208,12 @@ impl Answer {
         })
     }
 
-    fn refusal(&self) -> Refusal {
+    fn error_body(&self) -> ErrorBody {
         serde_json::from_str(&self.body).unwrap_or_default()
     }
 
-    fn refused(&self) -> Error {
-        let Refusal { code, detail, .. } = self.refusal();
+    fn to_error(&self) -> Error {
+        let ErrorBody { code, detail, .. } = self.error_body();
         // In some responses, `detail` is a list of validation errors.
         let detail = detail.as_str().map_or_else(|| detail.to_string(), str::to_owned);
         Error::Refused { status: self.status, code, detail }
@@ -278,7 +278,7 @@ mod tests {
         let (second, asked_second) = node(vec![(503, "{}"), (201, r#"{"state": "started", "token": 7}"#)]).await;
         let onceward = client(&["http://127.0.0.1:1", &first, &second]);
         let begun = onceward.begin(&BEGIN).await.unwrap();
-        assert!(matches!(begun, Begun::Started { token: 7 }), "{begun:?}");
+        assert!(matches!(begun, Begun::StartedBody { token: 7 }), "{begun:?}");
         let all = [asked_first.lock().unwrap().clone(), asked_second.lock().unwrap().clone()].concat();
         assert_eq!(all.len(), 4, "each once, then the first two again until the last answered: {all:?}");
         assert!(all.iter().all(|body| *body == all[0] && body.contains(r#""attempt_id":"a1""#)), "{all:?}");

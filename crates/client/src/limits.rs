@@ -6,7 +6,7 @@ use reqwest::header::HeaderMap;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::{Answer, Error, Onceward, calls::Call, transport::CHECK};
+use crate::{Answer, Error, Onceward, calls::ApiCall, transport::CHECK};
 
 const EXTEND: &str = "/v1/limits/extend";
 pub(crate) const SETTLE: &str = "/v1/limits/settle";
@@ -167,25 +167,34 @@ pub(crate) fn is_rate(name: &str) -> bool {
 /// Returns the routing key and the body of a check.
 pub(crate) fn check_body(limits: &[Limit<'_>], request_id: Option<&str>, lease: Option<Duration>) -> (String, Value) {
     let item = |limit: &Limit<'_>| {
-        let item = with(limit.bucket(), "cost", limit.cost.or(Some(1)));
-        with(with(item, "plan", limit.plan), "reserve", (lease.is_some() && !limit.reserve).then_some(false))
+        let item = with_optional_field(limit.bucket(), "cost", limit.cost.or(Some(1)));
+        with_optional_field(
+            with_optional_field(item, "plan", limit.plan),
+            "reserve",
+            (lease.is_some() && !limit.reserve).then_some(false),
+        )
     };
     body(limits, limits.iter().map(item).collect(), request_id, lease)
 }
 
 /// Returns the routing key and the body of a call that extends a lease by `extension`, or settles it if that is `None`.
 pub(crate) fn lease_body(limits: &[Limit<'_>], request_id: &str, extension: Option<Duration>) -> (String, Value) {
-    let item = |limit: &Limit<'_>| with(limit.bucket(), "cost", limit.cost.filter(|_| extension.is_none()));
+    let item =
+        |limit: &Limit<'_>| with_optional_field(limit.bucket(), "cost", limit.cost.filter(|_| extension.is_none()));
     body(limits, limits.iter().filter(|limit| limit.reserve).map(item).collect(), Some(request_id), extension)
 }
 
 fn body(limits: &[Limit<'_>], checks: Value, request_id: Option<&str>, lease: Option<Duration>) -> (String, Value) {
     let lease_ms = lease.map(|lease| u64::try_from(lease.as_millis()).unwrap_or(u64::MAX));
-    let body = with(with(json!({ "checks": checks }), "request_id", request_id), "lease_ms", lease_ms);
+    let body = with_optional_field(
+        with_optional_field(json!({ "checks": checks }), "request_id", request_id),
+        "lease_ms",
+        lease_ms,
+    );
     (limits.first().map(|limit| format!("{}\n{}", limit.policy, limit.key)).unwrap_or_default(), body)
 }
 
-fn with(mut object: Value, name: &str, value: Option<impl Into<Value>>) -> Value {
+fn with_optional_field(mut object: Value, name: &str, value: Option<impl Into<Value>>) -> Value {
     if let Some(value) = value {
         object[name] = value.into();
     }
@@ -236,9 +245,9 @@ impl Onceward {
         self.decide(SETTLE, lease_body(limits, request_id, None)).await
     }
 
-    async fn decide(&self, path: &str, (about, body): (String, Value)) -> Result<Decision, Error> {
-        let answer = self.call(&Call::post(&about, path, &body)).await?;
-        answer.decision().ok_or_else(|| answer.refused())
+    async fn decide(&self, path: &str, (routing_key, body): (String, Value)) -> Result<Decision, Error> {
+        let answer = self.call(&ApiCall::post(&routing_key, path, &body)).await?;
+        answer.decision().ok_or_else(|| answer.to_error())
     }
 }
 
@@ -246,10 +255,10 @@ impl Answer {
     /// Parses the response to a check. Returns `None` if it contains no decision.
     pub(crate) fn decision(&self) -> Option<Decision> {
         #[derive(Deserialize)]
-        struct Checked {
+        struct CheckResponse {
             results: Vec<LimitResult>,
         }
-        let Checked { results } = self.parse().ok()?;
+        let CheckResponse { results } = self.parse().ok()?;
         let share = |result: &&LimitResult| result.remaining as f64 / result.limit.max(1) as f64;
         let denied = results.iter().filter(|result| !result.allowed);
         let reported = denied.max_by_key(|result| result.retry_after.unwrap_or(Duration::MAX));

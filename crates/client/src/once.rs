@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::{
     Answer, Begin, Error, OnLeaseExpiry, Onceward, StoredResponse,
-    attempts::{Completed, Held, NOT_KEPT, not_kept},
+    attempts::{CompletionOutcome, HeldKey, NOT_KEPT_HEADER, not_kept_placeholder},
     new_id,
 };
 
@@ -109,7 +109,7 @@ impl Onceward {
     {
         let (onceward, account, key, options) = (self.clone(), account.to_owned(), key.to_owned(), options.clone());
         let once = async move { onceward.once_or_free(&account, &key, &options, not_done, work).await };
-        self.uninterrupted(once).await.ok_or_else(|| Error::Unavailable("the runtime has ended".to_owned()))?
+        self.run_uncancellable(once).await.ok_or_else(|| Error::Unavailable("the runtime has ended".to_owned()))?
     }
 
     /// Like [`Onceward::once_outcome`], but frees the key if the work fails and `not_done` says that it certainly had
@@ -144,7 +144,7 @@ impl Onceward {
         key: &str,
         options: &OnceOptions,
         work: impl FnOnce() -> W,
-        failed: &mut Option<Held>,
+        failed: &mut Option<HeldKey>,
     ) -> Result<Outcome<T>, OnceError<E>>
     where
         T: Serialize + DeserializeOwned,
@@ -154,12 +154,12 @@ impl Onceward {
         let attempt_id = &new_id();
         let begin = Begin { account, key, fingerprint, attempt_id, lease, ttl, on_lease_expiry };
         let answer = self.acquire(&begin, Duration::MAX).await?;
-        let held = match (answer.status, answer.refusal().code.as_str()) {
+        let held = match (answer.status, answer.error_body().code.as_str()) {
             (201, _) => self.held(&begin, answer.token()?),
             (200, _) => return Ok(Outcome { value: replay(&answer)?, replayed: true }),
             (409, "indeterminate") => return Err(OnceError::Indeterminate),
             (422, "fingerprint_mismatch") => return Err(OnceError::OtherRequest),
-            _ => return Err(answer.refused().into()),
+            _ => return Err(answer.to_error().into()),
         };
         let _renewal = held.renew(lease, renew_for);
         let written = serde_json::to_string(&work().await.map_err(|error| {
@@ -168,13 +168,13 @@ impl Onceward {
         })?);
         let (response, value) = match written.and_then(|body| Ok((serde_json::from_str(&body)?, body))) {
             Ok((value, body)) => (json!(StoredResponse::new(200, "application/json", body)), Ok(value)),
-            Err(error) => (not_kept(200), Err(error)),
+            Err(error) => (not_kept_placeholder(200), Err(error)),
         };
         match (held.complete(response, Vec::new()).await?, value) {
-            (Completed::Fenced, _) => Err(OnceError::Fenced),
-            (Completed::NotKept, _) => Err(result_not_kept().into()),
-            (Completed::Stored, Ok(value)) => Ok(Outcome { value, replayed: false }),
-            (Completed::Stored, Err(error)) => {
+            (CompletionOutcome::Fenced, _) => Err(OnceError::Fenced),
+            (CompletionOutcome::NotKept, _) => Err(result_not_kept().into()),
+            (CompletionOutcome::Stored, Ok(value)) => Ok(Outcome { value, replayed: false }),
+            (CompletionOutcome::Stored, Err(error)) => {
                 let detail = format!("the work is done, but its result can't be stored as JSON: {error}");
                 Err(Error::Refused { status: 0, code: "not_json".to_owned(), detail }.into())
             }
@@ -184,7 +184,7 @@ impl Onceward {
 
 fn replay<T: DeserializeOwned>(answer: &Answer) -> Result<T, Error> {
     let response = &answer.parse::<Value>()?["response"];
-    if response["headers"].get(NOT_KEPT).is_some() {
+    if response["headers"].get(NOT_KEPT_HEADER).is_some() {
         return Err(result_not_kept());
     }
     let body = response["body"].as_str().unwrap_or_default().to_owned();

@@ -7,7 +7,7 @@ use reqwest::Method;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::json;
 
-use crate::{Billing, Error, Onceward, Period, SEGMENT, billing::key_path, calls::Call};
+use crate::{Billing, Error, Onceward, PATH_SEGMENT, Period, billing::key_path, calls::ApiCall};
 
 /// A change to a key's plan or anchor. Fields that aren't set stay as they are.
 #[derive(Debug, Clone, Copy, Serialize)]
@@ -80,14 +80,14 @@ impl Onceward {
     /// Returns a key's usage of its limit, without taking any tokens. With a `plan`, it reports the usage under that
     /// plan, as a check that names it would.
     pub async fn usage(&self, policy: &str, key: &str, plan: Option<&str>) -> Result<Usage, Error> {
-        let query = plan.map(|plan| format!("?plan={}", utf8_percent_encode(plan, SEGMENT))).unwrap_or_default();
-        let (about, path) = (format!("{policy}\n{key}"), key_path(policy, key) + &query);
-        self.call(&Call::new(&about, Method::GET, &path, None)).await?.expect(&[200])?.parse()
+        let query = plan.map(|plan| format!("?plan={}", utf8_percent_encode(plan, PATH_SEGMENT))).unwrap_or_default();
+        let (routing_key, path) = (format!("{policy}\n{key}"), key_path(policy, key) + &query);
+        self.call(&ApiCall::new(&routing_key, Method::GET, &path, None)).await?.expect(&[200])?.parse()
     }
 
     /// Gives up to 1000 keys a plan or an anchor.
     pub async fn assign(&self, policy: &str, assignments: &[Assign<'_>]) -> Result<(), Error> {
-        let path = format!("/v1/policies/{}/assignments", utf8_percent_encode(policy, SEGMENT));
+        let path = format!("/v1/policies/{}/assignments", utf8_percent_encode(policy, PATH_SEGMENT));
         self.request(Method::POST, &path, Some(&json!({ "assignments": assignments }))).await?.expect(&[200])?;
         Ok(())
     }

@@ -8,14 +8,14 @@ use std::{
 
 use tracing::warn;
 
-use crate::{Decision, Error, Limit, Onceward, calls::Call, leases::Lease, lock, transport::CHECK};
+use crate::{Decision, Error, Limit, Onceward, calls::ApiCall, leases::CheckLease, lock, transport::CHECK};
 
 const COST_MAX: u64 = 1_000_000_000_000;
 
 /// A guard that holds slots and estimated costs. It settles them in the background when it is dropped.
 #[must_use = "a reservation is settled when it is dropped"]
 pub struct Reservation {
-    lease: Lease,
+    lease: CheckLease,
     decision: Decision,
     cost: Cost,
     deadline: Duration,
@@ -37,13 +37,13 @@ pub enum ReserveError {
 /// A handle through which work reports its real cost. Until that is set, the estimates apply. Clones share the same
 /// value.
 #[derive(Debug, Clone, Default)]
-pub struct Cost(Arc<Mutex<Amounts>>);
+pub struct Cost(Arc<Mutex<ReportedCosts>>);
 
 #[derive(Debug, Default)]
-struct Amounts {
+struct ReportedCosts {
     /// An entry for each reserved policy, with its cost if one was set.
     by_policy: HashMap<String, Option<u64>>,
-    of_others: Option<u64>,
+    default_cost: Option<u64>,
     is_settled: bool,
 }
 
@@ -63,14 +63,14 @@ impl Onceward {
         if !limits.iter().any(|limit| limit.reserve) {
             return Err(ReserveError::NothingToReserve);
         }
-        let (lease, about, body) = Lease::new(self, limits, lease);
-        let call = Call::post(&about, CHECK, &body);
+        let (lease, routing_key, body) = CheckLease::new(self, limits, lease);
+        let call = ApiCall::post(&routing_key, CHECK, &body);
         let answer = self.call(&call).await?;
         let lease = lease.admitted(&call, Some(&answer), Duration::MAX);
-        let decision = answer.decision().ok_or_else(|| answer.refused())?;
+        let decision = answer.decision().ok_or_else(|| answer.to_error())?;
         let Some(lease) = lease else { return Err(ReserveError::RateLimited(Box::new(decision))) };
         let cost = Cost::default();
-        limits.iter().filter(|limit| limit.reserve).for_each(|limit| cost.expect(limit.policy));
+        limits.iter().filter(|limit| limit.reserve).for_each(|limit| cost.register_policy(limit.policy));
         Ok(Reservation { lease, decision, cost, deadline: self.deadline })
     }
 }
@@ -87,46 +87,46 @@ impl Reservation {
     /// Settles the reservation and waits for that, so that the next call finds the slots free. After
     /// [`Error::Unavailable`], a background task keeps retrying for a minute.
     pub async fn settle(mut self) -> Result<(), Error> {
-        self.begin_to_settle().await
+        self.start_settlement().await
     }
 
-    fn begin_to_settle(&mut self) -> impl Future<Output = Result<(), Error>> + use<> {
+    fn start_settlement(&mut self) -> impl Future<Output = Result<(), Error>> + use<> {
         self.lease.settle(&|policy, estimate| self.cost.settle(policy, estimate), self.deadline)
     }
 }
 
 impl Drop for Reservation {
     fn drop(&mut self) {
-        drop(self.begin_to_settle());
+        drop(self.start_settlement());
     }
 }
 
 impl Cost {
     /// Sets the cost for all reserved policies that have no cost from [`Cost::set_for`]. The last call wins.
     pub fn set(&self, cost: u64) -> Result<(), InvalidCost> {
-        self.accepting(cost)?.of_others = Some(cost);
+        self.lock_for_update(cost)?.default_cost = Some(cost);
         Ok(())
     }
 
     /// Sets the cost under one policy.
     pub fn set_for(&self, policy: &str, cost: u64) -> Result<(), InvalidCost> {
-        let mut amounts = self.accepting(cost)?;
+        let mut amounts = self.lock_for_update(cost)?;
         *amounts.by_policy.get_mut(policy).ok_or_else(|| InvalidCost::NotReserved(policy.to_owned()))? = Some(cost);
         Ok(())
     }
 
     /// Registers a policy under which something is reserved.
-    pub(crate) fn expect(&self, policy: &str) {
+    pub(crate) fn register_policy(&self, policy: &str) {
         self.amounts().by_policy.entry(policy.to_owned()).or_default();
     }
 
     pub(crate) fn settle(&self, policy: &str, estimate: u64) -> u64 {
         let mut amounts = self.amounts();
         amounts.is_settled = true;
-        amounts.by_policy.get(policy).copied().flatten().or(amounts.of_others).unwrap_or(estimate)
+        amounts.by_policy.get(policy).copied().flatten().or(amounts.default_cost).unwrap_or(estimate)
     }
 
-    fn accepting(&self, cost: u64) -> Result<MutexGuard<'_, Amounts>, InvalidCost> {
+    fn lock_for_update(&self, cost: u64) -> Result<MutexGuard<'_, ReportedCosts>, InvalidCost> {
         if cost > COST_MAX {
             return Err(InvalidCost::TooLarge(cost));
         }
@@ -137,7 +137,7 @@ impl Cost {
         Ok(amounts)
     }
 
-    fn amounts(&self) -> MutexGuard<'_, Amounts> {
+    fn amounts(&self) -> MutexGuard<'_, ReportedCosts> {
         lock(&self.0)
     }
 }

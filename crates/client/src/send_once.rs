@@ -8,7 +8,7 @@ use reqwest::{
     header::{CONTENT_LENGTH, CONTENT_TYPE, HeaderMap, HeaderValue},
 };
 
-use crate::{Answer, Error, calls::Tries, multipart, new_id, transport::Failed};
+use crate::{Answer, Error, calls::RetryState, multipart, new_id, transport::RetryableError};
 
 /// The timeout of one try, unless the request has its own.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -59,15 +59,15 @@ async fn send(http: &reqwest::Client, mut request: Request, deadline: Duration) 
     request.headers_mut().entry("idempotency-key").or_insert(key);
     buffer_body(&mut request).await?;
     let timeout = request.timeout().copied().unwrap_or(RESPONSE_TIMEOUT);
-    let mut tries = Tries::new(deadline, BACKOFF_MAX, 1);
+    let mut tries = RetryState::new(deadline, BACKOFF_MAX, 1);
     loop {
         let request = request.try_clone().expect("the body is in memory");
         let exchange = async { read(http.execute(request).await?).await };
         let failed = match tokio::time::timeout(tries.left().min(timeout), exchange).await {
             Ok(Ok(answer)) if is_final(&answer.0) => return Ok(answer),
-            Ok(Ok((answer, _))) => Failed::from(&answer),
-            Ok(Err(error)) => Failed::try_from(error)?,
-            Err(_) => Failed { retry_after: Duration::ZERO, reason: "no answer in time".to_owned() },
+            Ok(Ok((answer, _))) => RetryableError::from(&answer),
+            Ok(Err(error)) => RetryableError::try_from(error)?,
+            Err(_) => RetryableError { retry_after: Duration::ZERO, reason: "no answer in time".to_owned() },
         };
         tries.back_off(failed).await?;
     }
@@ -77,7 +77,7 @@ fn is_final(answer: &Answer) -> bool {
     let is_replay = answer.headers.get("idempotent-replayed").is_some_and(|value| value != "false");
     is_replay
         || match answer.status {
-            409 => matches!(answer.refusal().code.as_str(), "indeterminate" | "answer_not_kept"),
+            409 => matches!(answer.error_body().code.as_str(), "indeterminate" | "answer_not_kept"),
             425 | 429 | 500.. => false,
             _ => true,
         }
@@ -88,10 +88,10 @@ fn is_final(answer: &Answer) -> bool {
 async fn buffer_body(request: &mut Request) -> Result<(), Error> {
     let Some(stream) = request.body_mut().take_if(|body| body.as_bytes().is_none()) else { return Ok(()) };
     let mut body = stream.collect().await?.to_bytes();
-    if let Some(drawn) = multipart::boundary(request.headers()) {
-        let parts = multipart::split(&body, drawn);
+    if let Some(random_boundary) = multipart::boundary(request.headers()) {
+        let parts = multipart::split(&body, random_boundary);
         let boundary = multipart::digest(&parts);
-        let kind = request.headers()[CONTENT_TYPE].to_str().unwrap_or_default().replace(drawn, &boundary);
+        let kind = request.headers()[CONTENT_TYPE].to_str().unwrap_or_default().replace(random_boundary, &boundary);
         body = parts.join(format!("--{boundary}").as_bytes()).into();
         request.headers_mut().insert(CONTENT_TYPE, kind.parse().expect("it was a header, and has gained hex digits"));
         request.headers_mut().remove(CONTENT_LENGTH);

@@ -9,10 +9,10 @@ use tokio::{
 };
 use tracing::Instrument;
 
-use crate::{Onceward, calls::TRY_MAX};
+use crate::{Onceward, calls::TRY_TIMEOUT};
 
 /// Tracks the running background tasks. Each of them holds a receiver of this channel.
-pub(crate) type Tasks = watch::Sender<()>;
+pub(crate) type TaskTracker = watch::Sender<()>;
 
 impl Onceward {
     /// Waits for the handlers whose callers have disconnected, and until their keys are completed and their leases
@@ -27,7 +27,7 @@ impl Onceward {
 
     /// Runs the future in a task on the caller's runtime, so that it survives the caller's cancellation. A panic is
     /// propagated. Returns `None` if that runtime shuts down.
-    pub(crate) async fn uninterrupted<T: Send + 'static>(
+    pub(crate) async fn run_uncancellable<T: Send + 'static>(
         &self,
         future: impl Future<Output = T> + Send + 'static,
     ) -> Option<T> {
@@ -44,7 +44,10 @@ impl Onceward {
     }
 
     /// Spawns a step that records finished work on the client's thread. A shutdown waits for it.
-    pub(crate) fn record<T: Send + 'static>(&self, step: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
+    pub(crate) fn spawn_tracked<T: Send + 'static>(
+        &self,
+        step: impl Future<Output = T> + Send + 'static,
+    ) -> JoinHandle<T> {
         let running = self.tasks.subscribe();
         self.transport.spawn(async move {
             let _running = running;
@@ -54,11 +57,11 @@ impl Onceward {
 
     /// Spawns a step that releases a key or lease that may never have been acquired. A shutdown waits only for its
     /// first try.
-    pub(crate) fn give_back(&self, step: impl Future<Output = ()> + Send + 'static) {
+    pub(crate) fn spawn_release(&self, step: impl Future<Output = ()> + Send + 'static) {
         let running = self.tasks.subscribe();
         self.transport.spawn(async move {
             let mut step = pin!(step);
-            if timeout(TRY_MAX, &mut step).await.is_err() {
+            if timeout(TRY_TIMEOUT, &mut step).await.is_err() {
                 drop(running);
                 step.await;
             }

@@ -123,7 +123,7 @@ impl Onceward {
         let held = match answer.status {
             201 => self.held(&begin, answer.token()?),
             200 => return Ok(false),
-            _ => return Err(answer.refused().into()),
+            _ => return Err(answer.to_error().into()),
         };
         let _renewal = held.renew(webhook.lease, Some(webhook.renew_for));
         if let Err(error) = handler(event).await {

@@ -20,14 +20,14 @@ use axum::{
 use futures::{FutureExt, StreamExt, stream};
 use http_body_util::{BodyExt, StreamBody};
 
-use super::{Next, RateLimit, run};
-use crate::{Cost, Error, leases::Lease, lock};
+use super::{InnerService, RateLimit, call_inner};
+use crate::{Cost, Error, leases::CheckLease, lock};
 
 /// A guard for an admitted request's lease. If it is dropped before the response has ended, the client has
 /// disconnected.
 pub(super) struct Admission {
     limit: Arc<RateLimit>,
-    lease: Mutex<Lease>,
+    lease: Mutex<CheckLease>,
     cost: Cost,
     status: OnceLock<StatusCode>,
     /// Whether an inner layer has responded instead of the handler.
@@ -36,29 +36,29 @@ pub(super) struct Admission {
 
 /// A request extension with the admissions of the outer rate-limit layers.
 #[derive(Clone, Default)]
-struct Outer(Vec<Weak<Admission>>);
+struct OuterAdmissions(Vec<Weak<Admission>>);
 
 /// Returns the admissions of a request. Their slots stay taken for as long as the caller keeps them.
 pub(super) fn admissions(extensions: &Extensions) -> Vec<Arc<Admission>> {
-    extensions.get::<Outer>().iter().flat_map(|outer| &outer.0).filter_map(Weak::upgrade).collect()
+    extensions.get::<OuterAdmissions>().iter().flat_map(|outer| &outer.0).filter_map(Weak::upgrade).collect()
 }
 
 /// Records that the request won't reach its handler, so that its estimates are refunded.
-pub(super) fn waive(admissions: &[Arc<Admission>]) {
+pub(super) fn waive_estimates(admissions: &[Arc<Admission>]) {
     admissions.iter().for_each(|admission| admission.is_waived.store(true, Relaxed));
 }
 
 impl Admission {
-    pub(super) fn new(limit: Arc<RateLimit>, lease: Lease, cost: Cost) -> Arc<Admission> {
+    pub(super) fn new(limit: Arc<RateLimit>, lease: CheckLease, cost: Cost) -> Arc<Admission> {
         let (lease, status, is_waived) = (Mutex::new(lease), OnceLock::new(), AtomicBool::new(false));
         Arc::new(Admission { limit, lease, cost, status, is_waived })
     }
 
     /// Runs the handler. The response body keeps the admission alive.
-    pub(super) async fn run(self: Arc<Self>, next: Next, mut request: Request) -> Response {
-        request.extensions_mut().get_or_insert_default::<Outer>().0.push(Arc::downgrade(&self));
+    pub(super) async fn run(self: Arc<Self>, next: InnerService, mut request: Request) -> Response {
+        request.extensions_mut().get_or_insert_default::<OuterAdmissions>().0.push(Arc::downgrade(&self));
         let is_head = request.method() == Method::HEAD;
-        let (mut head, body) = match AssertUnwindSafe(run(next, request)).catch_unwind().await {
+        let (mut head, body) = match AssertUnwindSafe(call_inner(next, request)).catch_unwind().await {
             Ok(response) => response.into_parts(),
             Err(panic) => {
                 self.status.get_or_init(|| StatusCode::INTERNAL_SERVER_ERROR);
@@ -76,10 +76,10 @@ impl Admission {
         }
         // Set `Content-Length` explicitly, because the wrapped body has no size hint.
         head.headers.extend(length.map(|length| (CONTENT_LENGTH, length.into())));
-        Response::from_parts(head, self.watch(body, length))
+        Response::from_parts(head, self.settle_at_end_of_body(body, length))
     }
 
-    fn watch(self: Arc<Self>, body: Body, length: Option<u64>) -> Body {
+    fn settle_at_end_of_body(self: Arc<Self>, body: Body, length: Option<u64>) -> Body {
         let frames = stream::unfold((self, body, length), |(admission, mut body, mut left)| async move {
             let frame = body.frame().await;
             let is_last = match &frame {

@@ -8,11 +8,11 @@ use std::{
 
 use tracing::{error, warn};
 
-use super::{problem::Problem, refusals::Refusals};
+use super::{denial_cache::DenialCache, problem::Problem};
 use crate::{
     Answer, Limit, Onceward,
-    calls::{Call, Overloaded},
-    leases::Lease,
+    calls::{ApiCall, Overloaded},
+    leases::CheckLease,
     limits::check_body,
     lock,
     transport::CHECK,
@@ -25,15 +25,15 @@ const ROUNDS_MAX: usize = 3;
 /// The shortest interval between two log messages of the same kind.
 const LOG_EVERY: Duration = Duration::from_secs(5);
 
-pub(super) struct Checker {
+pub(super) struct LimitChecker {
     onceward: Onceward,
-    refusals: Mutex<Refusals>,
-    outages: Throttle,
-    overloads: Throttle,
-    mistakes: Throttle,
+    refusals: Mutex<DenialCache>,
+    outages: LogThrottle,
+    overloads: LogThrottle,
+    mistakes: LogThrottle,
 }
 
-pub(super) enum Checked {
+pub(super) enum CheckOutcome {
     Answered(Answer),
     /// No node responds at all.
     Outage,
@@ -42,22 +42,22 @@ pub(super) enum Checked {
 }
 
 #[derive(Default)]
-struct Throttle(Mutex<Option<Instant>>);
+struct LogThrottle(Mutex<Option<Instant>>);
 
-impl Checker {
-    pub(super) fn new(onceward: &Onceward) -> Checker {
+impl LimitChecker {
+    pub(super) fn new(onceward: &Onceward) -> LimitChecker {
         let (refusals, outages, overloads, mistakes) = Default::default();
-        Checker { onceward: onceward.clone(), refusals, outages, overloads, mistakes }
+        LimitChecker { onceward: onceward.clone(), refusals, outages, overloads, mistakes }
     }
 
-    pub(super) async fn check(&self, limits: &[Limit<'_>], timeout: Duration) -> Checked {
-        let (about, body) = check_body(limits, None, None);
+    pub(super) async fn check(&self, limits: &[Limit<'_>], timeout: Duration) -> CheckOutcome {
+        let (routing_key, body) = check_body(limits, None, None);
         let (text, asked) = (body.to_string(), Instant::now());
-        if let Some(refusal) = lock(&self.refusals).repeat(&text, asked) {
-            return Checked::Answered(refusal);
+        if let Some(refusal) = lock(&self.refusals).cached_denial(&text, asked) {
+            return CheckOutcome::Answered(refusal);
         }
-        let checked = self.send_check(&mut Call::post(&about, CHECK, &body), timeout).await;
-        if let Checked::Answered(answer) = &checked {
+        let checked = self.send_check(&mut ApiCall::post(&routing_key, CHECK, &body), timeout).await;
+        if let CheckOutcome::Answered(answer) = &checked {
             lock(&self.refusals).record(text, answer, asked, Instant::now());
         }
         checked
@@ -69,12 +69,12 @@ impl Checker {
         limits: &[Limit<'_>],
         length: Duration,
         timeout: Duration,
-        lease: &mut Option<Lease>,
-    ) -> Checked {
-        let (asked, about, body) = Lease::new(&self.onceward, limits, length);
-        let mut call = Call::post(&about, CHECK, &body);
+        lease: &mut Option<CheckLease>,
+    ) -> CheckOutcome {
+        let (asked, routing_key, body) = CheckLease::new(&self.onceward, limits, length);
+        let mut call = ApiCall::post(&routing_key, CHECK, &body);
         let checked = self.send_check(&mut call, timeout).await;
-        let answer = if let Checked::Answered(answer) = &checked { Some(answer) } else { None };
+        let answer = if let CheckOutcome::Answered(answer) = &checked { Some(answer) } else { None };
         *lease = asked.admitted(&call, answer, RENEW_MAX);
         checked
     }
@@ -83,7 +83,7 @@ impl Checker {
     pub(super) async fn reset(&self, policies: &[String], key: &str, timeout: Duration) {
         let onceward = self.onceward.clone().with_deadline(timeout);
         for policy in policies {
-            let answer = onceward.call(&Call::post("", "/v1/limits/reset", &Limit::new(policy, key).bucket())).await;
+            let answer = onceward.call(&ApiCall::post("", "/v1/limits/reset", &Limit::new(policy, key).bucket())).await;
             if let Err(error) = answer.and_then(|answer| answer.expect(&[204])) {
                 warn!(%error, "a limit was not reset");
             }
@@ -92,18 +92,18 @@ impl Checker {
 
     /// Tries each node once. If none responds although one of them is alive, it tries them all again, for up to
     /// [`ROUNDS_MAX`] rounds.
-    async fn send_check(&self, call: &mut Call<'_>, timeout: Duration) -> Checked {
+    async fn send_check(&self, call: &mut ApiCall<'_>, timeout: Duration) -> CheckOutcome {
         call.skips_silent = true;
         let (transport, mut reason) = (&self.onceward.transport, String::new());
-        let signs = transport.signs();
+        let liveness = transport.liveness();
         for _ in 0..ROUNDS_MAX {
             let (mut last_node, mut is_busy, mut has_retry_after, mut denial) = (None, false, false, None);
             for _ in 0..transport.node_count() {
                 match self.onceward.try_next(&mut last_node, call, timeout).await {
-                    Ok(Ok(answer)) if answer.status < 500 => return Checked::Answered(answer),
+                    Ok(Ok(answer)) if answer.status < 500 => return CheckOutcome::Answered(answer),
                     // The policy fails closed, and this node has no quorum. Another node may still reach one.
                     Ok(Ok(answer)) if answer.decision().is_some() => denial = Some(answer),
-                    Ok(Ok(answer)) => (is_busy, reason) = (true, answer.refused().to_string()),
+                    Ok(Ok(answer)) => (is_busy, reason) = (true, answer.to_error().to_string()),
                     Ok(Err(failure)) if !is_busy => {
                         has_retry_after |= !failure.failed.retry_after.is_zero();
                         reason = failure.failed.reason;
@@ -113,16 +113,16 @@ impl Checker {
                 }
             }
             if let Some(denial) = denial {
-                return Checked::Answered(denial);
+                return CheckOutcome::Answered(denial);
             }
             if is_busy {
                 break;
             }
-            if let Some(nodes) = transport.outage(signs).await {
+            if let Some(nodes) = transport.outage(liveness).await {
                 if self.outages.is_due() {
                     warn!(nodes, "no node of Onceward answers, so requests pass unchecked unless fail_open is off");
                 }
-                return Checked::Outage;
+                return CheckOutcome::Outage;
             }
             if has_retry_after {
                 break;
@@ -131,11 +131,11 @@ impl Checker {
         self.undecided(&reason)
     }
 
-    fn undecided(&self, reason: &str) -> Checked {
+    fn undecided(&self, reason: &str) -> CheckOutcome {
         if self.overloads.is_due() {
             warn!(reason, "no node of Onceward decides about a limit, so requests get 503");
         }
-        Checked::Undecided
+        CheckOutcome::Undecided
     }
 
     /// Logs a misconfigured limit and returns a 503. A limit that can never be checked must not let everything pass.
@@ -147,7 +147,7 @@ impl Checker {
     }
 }
 
-impl Throttle {
+impl LogThrottle {
     fn is_due(&self) -> bool {
         let mut last = lock(&self.0);
         let is_due = last.is_none_or(|last| last.elapsed() >= LOG_EVERY);

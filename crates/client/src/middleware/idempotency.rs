@@ -19,15 +19,15 @@ use serde_json::{Value, json};
 use tracing::{error, warn};
 
 use super::{
-    Next, OfRequest,
-    admission::{Admission, admissions, waive},
-    is_status,
+    InnerService, RequestFn,
+    admission::{Admission, admissions, waive_estimates},
+    call_inner, is_status,
     problem::Problem,
-    run, stored,
+    stored_response,
 };
 use crate::{
     Answer, Begin, Error, OnLeaseExpiry, Onceward,
-    attempts::{Completed, Held, RENEW_MAX, not_kept},
+    attempts::{CompletionOutcome, HeldKey, RENEW_MAX, not_kept_placeholder},
     lock, multipart, new_id,
 };
 
@@ -40,13 +40,13 @@ use crate::{
 #[derive(Clone)]
 pub struct Idempotency {
     onceward: Onceward,
-    account: OfRequest<Option<String>>,
-    when: OfRequest<bool>,
+    account: RequestFn<Option<String>>,
+    when: RequestFn<bool>,
     scope: String,
     required: bool,
     /// The name of the key's header in the user's spelling. It has been validated.
     key_header: String,
-    fingerprint: Option<Fingerprint>,
+    fingerprint: Option<FingerprintFn>,
     lease: Duration,
     ttl: Duration,
     wait: Duration,
@@ -58,12 +58,12 @@ pub struct Idempotency {
     warning: Arc<Once>,
 }
 
-type Fingerprint = Arc<dyn Fn(&Parts, &[u8]) -> Option<Vec<u8>> + Send + Sync>;
+type FingerprintFn = Arc<dyn Fn(&Parts, &[u8]) -> Option<Vec<u8>> + Send + Sync>;
 
 /// The attempt that holds the request's key. A handler takes it as `Option<Extension<Attempt>>`.
 #[derive(Clone)]
 pub struct Attempt {
-    held: Held,
+    held: HeldKey,
     layer: Arc<Idempotency>,
     state: Arc<Mutex<AttemptState>>,
 }
@@ -144,7 +144,7 @@ impl Idempotency {
     /// Sets the name of this API. It is part of the fingerprint, so that APIs that share accounts never replay each
     /// other's responses.
     pub fn scope(self, scope: impl Into<String>) -> Idempotency {
-        Idempotency { scope: scope.into(), ..self.giving("scope") }
+        Idempotency { scope: scope.into(), ..self.mark_option_set("scope") }
     }
 
     /// Sets whether a request without a key gets 400. By default, it passes.
@@ -160,37 +160,37 @@ impl Idempotency {
         let is_plain =
             !key_header.is_empty() && key_header.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
         assert!(is_plain, "key_header must be a name of letters, digits and hyphens, like X-Idempotency-Key");
-        Idempotency { key_header, ..self.giving("key_header") }
+        Idempotency { key_header, ..self.mark_option_set("key_header") }
     }
 
     /// Sets a function that returns the bytes that must match in a retry, instead of the query and the body. The method
     /// and the path must always match. If it returns `None`, the query and the body are compared as usual.
     pub fn fingerprint(self, of: impl Fn(&Parts, &[u8]) -> Option<Vec<u8>> + Send + Sync + 'static) -> Idempotency {
-        Idempotency { fingerprint: Some(Arc::new(of)), ..self.giving("fingerprint") }
+        Idempotency { fingerprint: Some(Arc::new(of)), ..self.mark_option_set("fingerprint") }
     }
 
     /// Sets how long the key stays held after this process dies. Default: 30 s.
     #[track_caller]
     pub fn lease(self, lease: Duration) -> Idempotency {
         assert!((100..=3_600_000).contains(&lease.as_millis()), "lease must be 100 ms to 1 hour");
-        Idempotency { lease, ..self.giving("lease") }
+        Idempotency { lease, ..self.mark_option_set("lease") }
     }
 
     /// Sets how long a response is kept. Default: a day.
     #[track_caller]
     pub fn ttl(self, ttl: Duration) -> Idempotency {
         assert!((1_000..=365 * 86_400_000).contains(&ttl.as_millis()), "ttl must be 1 s to 365 days");
-        Idempotency { ttl, ..self.giving("ttl") }
+        Idempotency { ttl, ..self.mark_option_set("ttl") }
     }
 
     /// Sets how long a retry waits for the first request before it gets 409. Default: 5 s.
     pub fn wait(self, wait: Duration) -> Idempotency {
-        Idempotency { wait, ..self.giving("wait") }
+        Idempotency { wait, ..self.mark_option_set("wait") }
     }
 
     /// Sets what happens to a key whose lease expires without an outcome. Default: [`OnLeaseExpiry::Hold`].
     pub fn on_lease_expiry(self, on_lease_expiry: OnLeaseExpiry) -> Idempotency {
-        Idempotency { on_lease_expiry, ..self.giving("on_lease_expiry") }
+        Idempotency { on_lease_expiry, ..self.mark_option_set("on_lease_expiry") }
     }
 
     /// Sets the statuses which mean that the handler had no effect, and which therefore free the key. Default: 401 and
@@ -199,15 +199,15 @@ impl Idempotency {
     pub fn frees(self, statuses: impl IntoIterator<Item = u16>) -> Idempotency {
         let frees: Vec<u16> = statuses.into_iter().collect();
         assert!(frees.iter().all(is_status), "frees must be a list of statuses, like [401, 429]");
-        Idempotency { frees, ..self.giving("frees") }
+        Idempotency { frees, ..self.mark_option_set("frees") }
     }
 
     /// Sets the largest body of a request with a key. A larger one gets 413. Default: 1 MiB.
     pub fn max_body_bytes(self, max_body_bytes: usize) -> Idempotency {
-        Idempotency { max_body_bytes, ..self.giving("max_body_bytes") }
+        Idempotency { max_body_bytes, ..self.mark_option_set("max_body_bytes") }
     }
 
-    fn giving(mut self, option: &'static str) -> Idempotency {
+    fn mark_option_set(mut self, option: &'static str) -> Idempotency {
         self.given.push(option);
         Idempotency { warning: Arc::new(Once::new()), ..self }
     }
@@ -247,16 +247,16 @@ impl Idempotency {
         }
     }
 
-    pub(super) async fn answer(self: Arc<Self>, request: Request, next: Next) -> Response {
+    pub(super) async fn answer(self: Arc<Self>, request: Request, next: InnerService) -> Response {
         let (head, body) = request.into_parts();
         let outer = admissions(&head.extensions);
         let refuse = |problem: Problem| {
-            waive(&outer);
+            waive_estimates(&outer);
             problem.into_response()
         };
         let (account, key) = match self.names(&head) {
             Ok(Some(names)) => names,
-            Ok(None) => return run(next, Request::from_parts(head, body)).await,
+            Ok(None) => return call_inner(next, Request::from_parts(head, body)).await,
             Err(problem) => return refuse(problem),
         };
         let body = match self.read(body).await {
@@ -266,7 +266,7 @@ impl Idempotency {
         // The server drops this future if the client disconnects. The task continues, and keeps its slots.
         let onceward = self.onceward.clone();
         let task = async move { self.run_once(&account, &key, head, body, next, &outer).await.into_response() };
-        onceward.uninterrupted(task).await.unwrap_or_else(|| Problem::handler_failed().into_response())
+        onceward.run_uncancellable(task).await.unwrap_or_else(|| Problem::handler_failed().into_response())
     }
 
     /// Returns the account and the key of a request, or `None` if the layer should just pass it on.
@@ -331,7 +331,7 @@ impl Idempotency {
         key: &str,
         mut head: Parts,
         body: Bytes,
-        next: Next,
+        next: InnerService,
         outer: &[Arc<Admission>],
     ) -> Result<Response, Problem> {
         let (fingerprint, attempt_id) = (&self.fingerprint_of(&head, &body), &new_id());
@@ -339,11 +339,14 @@ impl Idempotency {
         let begin = Begin { account, key, fingerprint, attempt_id, lease, ttl, on_lease_expiry };
         let answer = self.onceward.acquire(&begin, self.wait).await;
         if !answer.as_ref().is_ok_and(|answer| answer.status == 201) {
-            waive(outer);
+            waive_estimates(outer);
         }
-        let answer = answer.map_err(not_begun)?;
+        let answer = answer.map_err(begin_failed)?;
         if answer.status == 200 {
-            return Ok(stored::replay(&answer.parse::<Value>().map_err(not_begun)?["response"], &head.headers));
+            return Ok(stored_response::replay(
+                &answer.parse::<Value>().map_err(begin_failed)?["response"],
+                &head.headers,
+            ));
         }
         let held = self.onceward.held(&begin, answer.token().map_err(|_| refusal(&answer))?);
         let renewal = held.renew(lease, Some(RENEW_MAX));
@@ -351,14 +354,15 @@ impl Idempotency {
         head.extensions.insert(attempt.clone());
         // Ask for an uncompressed response, because a retry may come from a client that can't decompress it.
         head.headers.insert(header::ACCEPT_ENCODING, HeaderValue::from_static("identity"));
-        let handled = async { stored::capture(run(next, Request::from_parts(head, body.into())).await).await };
+        let handled =
+            async { stored_response::capture(call_inner(next, Request::from_parts(head, body.into())).await).await };
         let mut panic = None;
         let (stored, response) = match AssertUnwindSafe(handled).catch_unwind().await {
             Ok(Ok(captured)) => captured,
             outcome => {
                 panic = outcome.err();
                 let failed = || Problem::handler_failed().into_response();
-                stored::capture(failed()).await.unwrap_or_else(|_| (not_kept(500), failed()))
+                stored_response::capture(failed()).await.unwrap_or_else(|_| (not_kept_placeholder(500), failed()))
             }
         };
         let finished = self.finish(attempt, response.status(), stored).await;
@@ -385,9 +389,9 @@ impl Idempotency {
             return Ok(());
         }
         match attempt.held.complete(stored, messages).await {
-            Ok(Completed::Stored | Completed::NotKept) => Ok(()),
+            Ok(CompletionOutcome::Stored | CompletionOutcome::NotKept) => Ok(()),
             // Another attempt took over, or a person settled the key. Their response is the valid one.
-            Ok(Completed::Fenced) => Err(Problem::in_progress()),
+            Ok(CompletionOutcome::Fenced) => Err(Problem::in_progress()),
             Err(error) => {
                 warn!(%error, "the response of an idempotency key is not stored yet");
                 let detail = "the request was handled, but its answer is not stored yet: send it again with the same \
@@ -398,14 +402,14 @@ impl Idempotency {
     }
 }
 
-fn not_begun(error: Error) -> Problem {
+fn begin_failed(error: Error) -> Problem {
     error!(%error, "an idempotency key can't be checked");
     Problem::unavailable("the Idempotency-Key can't be checked now")
 }
 
 /// Converts the response to a `begin` that didn't acquire the key into an error response for the client.
 fn refusal(answer: &Answer) -> Problem {
-    let refusal = answer.refusal();
+    let refusal = answer.error_body();
     match refusal.code.as_str() {
         "in_progress" => Problem::in_progress(),
         "indeterminate" => Problem::new(
@@ -422,6 +426,6 @@ fn refusal(answer: &Answer) -> Problem {
         _ if refusal.errors.iter().any(|error| matches!(error.field.as_str(), "key" | "account")) => {
             Problem::invalid("Idempotency-Key and account must each be 1 to 255 bytes without control characters")
         }
-        _ => not_begun(answer.refused()),
+        _ => begin_failed(answer.to_error()),
     }
 }

@@ -3,12 +3,12 @@
 mod address;
 mod admission;
 mod checker;
+mod denial_cache;
 mod idempotency;
 mod policies;
 mod problem;
 mod rate_limit;
-mod refusals;
-mod stored;
+mod stored_response;
 
 use std::{
     convert::Infallible,
@@ -28,19 +28,19 @@ pub use rate_limit::RateLimit;
 use tower::{Layer, Service, ServiceExt, util::BoxCloneService};
 
 /// A user-supplied function that computes a value from a request's head.
-type OfRequest<T> = Arc<dyn Fn(&Parts) -> T + Send + Sync>;
+type RequestFn<T> = Arc<dyn Fn(&Parts) -> T + Send + Sync>;
 /// The inner service that a layer wraps.
-type Next = BoxCloneService<Request, Response, Infallible>;
+type InnerService = BoxCloneService<Request, Response, Infallible>;
 
 /// The service that the [`RateLimit`] and [`Idempotency`] layers wrap around an inner service.
 #[derive(Clone)]
 pub struct Guarded<S> {
-    guard: Guard,
+    guard: LayerKind,
     inner: S,
 }
 
 #[derive(Clone)]
-enum Guard {
+enum LayerKind {
     RateLimit(Arc<RateLimit>),
     Idempotency(Arc<Idempotency>),
 }
@@ -50,7 +50,7 @@ impl<S> Layer<S> for RateLimit {
 
     fn layer(&self, inner: S) -> Guarded<S> {
         self.check_setup();
-        Guarded { guard: Guard::RateLimit(Arc::new(self.clone())), inner }
+        Guarded { guard: LayerKind::RateLimit(Arc::new(self.clone())), inner }
     }
 }
 
@@ -58,7 +58,7 @@ impl<S> Layer<S> for Idempotency {
     type Service = Guarded<S>;
 
     fn layer(&self, inner: S) -> Guarded<S> {
-        Guarded { guard: Guard::Idempotency(Arc::new(self.clone())), inner }
+        Guarded { guard: LayerKind::Idempotency(Arc::new(self.clone())), inner }
     }
 }
 
@@ -80,17 +80,17 @@ where
 
     fn call(&mut self, request: Request) -> Self::Future {
         let (guard, next) =
-            (self.guard.clone(), Next::new(self.inner.clone().map_response(IntoResponse::into_response)));
+            (self.guard.clone(), InnerService::new(self.inner.clone().map_response(IntoResponse::into_response)));
         Box::pin(async move {
             Ok(match guard {
-                Guard::RateLimit(limit) => limit.answer(request, next).await,
-                Guard::Idempotency(idempotency) => idempotency.answer(request, next).await,
+                LayerKind::RateLimit(limit) => limit.answer(request, next).await,
+                LayerKind::Idempotency(idempotency) => idempotency.answer(request, next).await,
             })
         })
     }
 }
 
-async fn run(next: Next, request: Request) -> Response {
+async fn call_inner(next: InnerService, request: Request) -> Response {
     let Ok(response) = next.oneshot(request).await;
     response
 }

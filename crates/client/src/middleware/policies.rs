@@ -20,17 +20,17 @@ const AMOUNT_PER_MS_MAX: u128 = 1_000_000;
 /// Splits a text into its policies: one name or rate, or several rates separated by `;`, `,` or `|`. Panics if it is
 /// invalid.
 #[track_caller]
-pub(super) fn list(text: &str) -> Vec<String> {
+pub(super) fn parse_list(text: &str) -> Vec<String> {
     let parts: Vec<&str> = text.split([';', ',', '|']).map(str::trim).collect();
     // Only rates may form a list. Otherwise `1,500/hour` would parse as the policy `1` and a rate.
     if parts.len() > 1 && parts.iter().all(|part| is_valid_rate(part)) {
         return parts.into_iter().map(str::to_owned).collect();
     }
-    vec![one(text.to_owned())]
+    vec![validated(text.to_owned())]
 }
 
 #[track_caller]
-pub(super) fn one(text: String) -> String {
+pub(super) fn validated(text: String) -> String {
     assert!(
         is_valid_name(&text) || is_valid_rate(&text),
         "{text:?} is neither the name of a policy (1 to 63 of a-z, 0-9, '_', '.' and '-') nor a rate like 2/s, 100/min, 1000 \

@@ -14,15 +14,15 @@ use axum::{
 use tracing::warn;
 
 use super::{
-    Attempt, Next, OfRequest,
+    Attempt, InnerService, RequestFn,
     address::key_of_address,
-    admission::{Admission, admissions, waive},
-    checker::{Checked, Checker},
+    admission::{Admission, admissions, waive_estimates},
+    call_inner,
+    checker::{CheckOutcome, LimitChecker},
     is_status, policies,
     problem::Problem,
-    run,
 };
-use crate::{Cost, Decision, Limit, Onceward, leases::Lease, limits::is_rate, multipart::digest};
+use crate::{Cost, Decision, Limit, Onceward, leases::CheckLease, limits::is_rate, multipart::digest};
 
 /// The longest key of a bucket. A longer one is replaced by its hash.
 const KEY_BYTES_MAX: usize = 512;
@@ -30,29 +30,29 @@ const LEASE_DEFAULT: Duration = Duration::from_secs(30);
 const CHECKS_MAX: usize = 16;
 
 /// A function that builds the response to a denied request.
-type Refusal = Arc<dyn Fn(&Parts, &Decision) -> Response + Send + Sync>;
+type DenialResponseFn = Arc<dyn Fn(&Parts, &Decision) -> Response + Send + Sync>;
 
 /// A layer that responds with 429 to requests over a limit, and adds the `RateLimit` headers to all responses.
 ///
 /// Invalid options cause a panic, at the latest when the layer is applied to a service.
 #[derive(Clone)]
 pub struct RateLimit {
-    checker: Arc<Checker>,
+    checker: Arc<LimitChecker>,
     policies: Vec<String>,
-    key: Option<OfRequest<Option<String>>>,
-    cost: Option<OfRequest<u64>>,
-    when: OfRequest<bool>,
+    key: Option<RequestFn<Option<String>>>,
+    cost: Option<RequestFn<u64>>,
+    when: RequestFn<bool>,
     scope: Option<String>,
     fail_open: bool,
     pub(super) timeout: Duration,
-    plan: Option<OfRequest<Option<String>>>,
+    plan: Option<RequestFn<Option<String>>>,
     pub(super) slots: Vec<String>,
     /// The policies whose cost is only known after the request, each with its estimator.
-    pub(super) reserves: Vec<(String, OfRequest<u64>)>,
+    pub(super) reserves: Vec<(String, RequestFn<u64>)>,
     pub(super) counts: Option<Vec<u16>>,
     resets: Option<Vec<u16>>,
     lease: Option<Duration>,
-    refusal: Refusal,
+    refusal: DenialResponseFn,
     /// Makes sure that the setup warning is logged only once, although a router applies the layer to each of its
     /// routes.
     warning: Arc<Once>,
@@ -71,7 +71,7 @@ impl RateLimit {
     /// Creates a layer without a rate, for use with [`RateLimit::slots`] and [`RateLimit::reserve`].
     pub fn empty(onceward: &Onceward) -> RateLimit {
         RateLimit {
-            checker: Arc::new(Checker::new(onceward)),
+            checker: Arc::new(LimitChecker::new(onceward)),
             policies: Vec::new(),
             key: None,
             cost: None,
@@ -94,7 +94,7 @@ impl RateLimit {
     /// Adds another policy or rate to the same check. A request takes tokens from all of them or from none.
     #[track_caller]
     pub fn and(mut self, policy: impl Into<String>) -> RateLimit {
-        self.policies.extend(policies::list(&policy.into()));
+        self.policies.extend(policies::parse_list(&policy.into()));
         self
     }
 
@@ -149,7 +149,7 @@ impl RateLimit {
     /// Makes each request hold one slot of this policy until its response ends.
     #[track_caller]
     pub fn slots(mut self, policy: impl Into<String>) -> RateLimit {
-        self.slots.push(policies::one(policy.into()));
+        self.slots.push(policies::validated(policy.into()));
         self
     }
 
@@ -161,7 +161,7 @@ impl RateLimit {
         policy: impl Into<String>,
         estimate: impl Fn(&Parts) -> u64 + Send + Sync + 'static,
     ) -> RateLimit {
-        self.reserves.push((policies::one(policy.into()), Arc::new(estimate)));
+        self.reserves.push((policies::validated(policy.into()), Arc::new(estimate)));
         self
     }
 
@@ -223,10 +223,10 @@ impl RateLimit {
         }
     }
 
-    pub(super) async fn answer(self: Arc<Self>, request: Request, next: Next) -> Response {
+    pub(super) async fn answer(self: Arc<Self>, request: Request, next: InnerService) -> Response {
         let (mut head, body) = request.into_parts();
         for (policy, _) in &self.reserves {
-            head.extensions.get_or_insert_default::<Cost>().expect(policy);
+            head.extensions.get_or_insert_default::<Cost>().register_policy(policy);
         }
         let mut lease = None;
         let decision = match self.decide(&head, &mut lease).await {
@@ -246,7 +246,7 @@ impl RateLimit {
         let resets = self.resets.as_ref().filter(|_| decision.is_some());
         let resettable = resets.and_then(|_| self.own_key(&head)).and_then(|_| self.key_of(&head).ok());
         let mut response = match lease {
-            None => run(next, Request::from_parts(head, body)).await,
+            None => call_inner(next, Request::from_parts(head, body)).await,
             Some(lease) => {
                 let cost = head.extensions.get::<Cost>().cloned().unwrap_or_default();
                 Admission::new(self.clone(), lease, cost).run(next, Request::from_parts(head, body)).await
@@ -287,7 +287,7 @@ impl RateLimit {
 
     /// Checks the request's limits. Returns `None` if it passes unchecked. If it is admitted with something to settle,
     /// `lease` is set.
-    async fn decide(&self, head: &Parts, lease: &mut Option<Lease>) -> Result<Option<Decision>, Problem> {
+    async fn decide(&self, head: &Parts, lease: &mut Option<CheckLease>) -> Result<Option<Decision>, Problem> {
         let costs = self.costs(head);
         if costs.is_empty() {
             return Ok(None);
@@ -305,16 +305,18 @@ impl RateLimit {
             self.checker.check(&limits, self.timeout).await
         };
         let answer = match checked {
-            Checked::Answered(answer) => answer,
-            Checked::Outage if self.fail_open => return Ok(None),
-            Checked::Outage | Checked::Undecided => return Err(Problem::unavailable("the limit can't be checked now")),
+            CheckOutcome::Answered(answer) => answer,
+            CheckOutcome::Outage if self.fail_open => return Ok(None),
+            CheckOutcome::Outage | CheckOutcome::Undecided => {
+                return Err(Problem::unavailable("the limit can't be checked now"));
+            }
         };
         match answer.decision() {
             Some(_) if answer.status == 503 => {
                 Err(Problem::unavailable("a policy denies while its shard is unavailable"))
             }
             Some(decision) => Ok(Some(decision)),
-            None => Err(self.checker.misconfigured(&answer.refused().to_string())),
+            None => Err(self.checker.misconfigured(&answer.to_error().to_string())),
         }
     }
 
@@ -338,6 +340,6 @@ impl RateLimit {
 
 /// Notifies the outer layers that the request won't reach its handler.
 fn notify_outer_layers_of_rejection(head: &Parts) {
-    waive(&admissions(&head.extensions));
+    waive_estimates(&admissions(&head.extensions));
     head.extensions.get::<Attempt>().inspect(|attempt| attempt.release());
 }

@@ -7,30 +7,30 @@ use std::{
 
 use serde_json::{Value, json};
 
-use super::{Reply, list, problem, text};
+use super::{FakeResponse, list, problem, text};
 
 #[derive(Default)]
-pub(super) struct Keys {
-    records: HashMap<(String, String), Record>,
+pub(super) struct FakeKeys {
+    records: HashMap<(String, String), KeyRecord>,
     tokens: HashMap<(String, String), u64>,
 }
 
-struct Record {
+struct KeyRecord {
     begin: Value,
     completion: Option<Value>,
     /// When the lease expires, or the stored result if the key is completed.
     ends_at: Instant,
 }
 
-impl Keys {
-    pub(super) fn begin(&mut self, body: &Value) -> Reply {
+impl FakeKeys {
+    pub(super) fn begin(&mut self, body: &Value) -> FakeResponse {
         let (name, now) = (name(text(&body["account"]), text(&body["key"])), Instant::now());
         let token = self.tokens.entry(name.clone()).or_default();
         match self.records.get(&name).filter(|known| known.completion.is_none() || now < known.ends_at) {
             Some(known) if known.begin["fingerprint"] != body["fingerprint"] => {
                 return problem(422, "fingerprint_mismatch", "the key was used for another request");
             }
-            Some(Record { completion: Some(completion), .. }) => {
+            Some(KeyRecord { completion: Some(completion), .. }) => {
                 return (200, json!({ "state": "completed", "response": completion["response"] }));
             }
             Some(known) if now < known.ends_at => {
@@ -44,14 +44,14 @@ impl Keys {
             _ => {
                 *token += 1;
                 let ends_at = after(&body["lease_ms"], 30_000);
-                self.records.insert(name, Record { begin: body.clone(), completion: None, ends_at });
+                self.records.insert(name, KeyRecord { begin: body.clone(), completion: None, ends_at });
             }
         }
         (201, json!({ "state": "started", "token": token }))
     }
 
     /// Handles `extend`, `abandon` or `complete`. Returns the response, and the messages to publish.
-    pub(super) fn end<'b>(&mut self, call: &str, body: &'b Value) -> (Reply, &'b [Value]) {
+    pub(super) fn end<'b>(&mut self, call: &str, body: &'b Value) -> (FakeResponse, &'b [Value]) {
         let name = name(text(&body["account"]), text(&body["key"]));
         let Some(known) = self.records.get_mut(&name).filter(|_| body["token"] == self.tokens[&name]) else {
             return (problem(409, "fenced", "this token doesn't hold the key"), &[]);
@@ -76,7 +76,7 @@ impl Keys {
         (reply, &[])
     }
 
-    pub(super) fn delete(&mut self, account: &str, key: &str) -> Reply {
+    pub(super) fn delete(&mut self, account: &str, key: &str) -> FakeResponse {
         self.records.remove(&name(account, key));
         (204, Value::Null)
     }

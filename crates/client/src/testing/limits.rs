@@ -5,22 +5,22 @@ use std::collections::HashMap;
 use serde_json::{Value, json};
 
 use super::{
-    Reply, list, number,
-    policies::{Bucket, Name, Policies},
+    FakeResponse, list, number,
+    policies::{BucketId, FakePolicies, ResolvedBucket},
     problem,
 };
 
 #[derive(Default)]
-pub(super) struct Limits {
-    used: HashMap<Name, u64>,
+pub(super) struct FakeLimits {
+    used: HashMap<BucketId, u64>,
     /// The admitted checks of each bucket, by their request id and whether they have a lease.
-    admitted: HashMap<Name, HashMap<(String, bool), Admitted>>,
+    admitted: HashMap<BucketId, HashMap<(String, bool), AdmittedCheck>>,
     /// The length of each ban in milliseconds. No time passes in the fake, so a ban lasts until a reset.
-    bans: HashMap<Name, u64>,
+    bans: HashMap<BucketId, u64>,
 }
 
 #[derive(Default)]
-struct Admitted {
+struct AdmittedCheck {
     result: Value,
     cost: u64,
     is_leased: bool,
@@ -28,12 +28,12 @@ struct Admitted {
     ended: Option<u64>,
 }
 
-impl Limits {
+impl FakeLimits {
     /// Handles a check (`settles` is `None`), a settlement (`true`) or an extension (`false`). Each shadow policy is
     /// evaluated separately, and its result is merged into the response for the other limits.
-    pub(super) fn ask(&mut self, policies: &Policies, body: &Value, settles: Option<bool>) -> Reply {
+    pub(super) fn ask(&mut self, policies: &FakePolicies, body: &Value, settles: Option<bool>) -> FakeResponse {
         let buckets: Vec<_> = list(&body["checks"]).iter().map(|item| policies.bucket(item)).collect();
-        let mut ask = |shadow: Option<&Name>| {
+        let mut ask = |shadow: Option<&BucketId>| {
             let items = list(&body["checks"]).iter().zip(&buckets);
             let mut part = body.clone();
             part["checks"] =
@@ -44,7 +44,7 @@ impl Limits {
             }
         };
         let mut shadows = HashMap::new();
-        for Bucket { name, .. } in buckets.iter().filter(|it| it.is_shadow) {
+        for ResolvedBucket { name, .. } in buckets.iter().filter(|it| it.is_shadow) {
             shadows.entry(name).or_insert_with(|| ask(Some(name)).1["results"][0].clone());
         }
         let (status, mut answer) = ask(None);
@@ -64,13 +64,14 @@ impl Limits {
         (status, answer)
     }
 
-    fn check(&mut self, policies: &Policies, body: &Value) -> Reply {
+    fn check(&mut self, policies: &FakePolicies, body: &Value) -> FakeResponse {
         let has_lease = !body["lease_ms"].is_null();
         let read =
             |it: &Value| (policies.bucket(it), it["cost"].as_u64().unwrap_or(1), has_lease && it["reserve"] != false);
         let items: Vec<_> = list(&body["checks"]).iter().map(read).collect();
-        let total =
-            |of: &Bucket| items.iter().filter(|it| it.0.name == of.name).fold(0, |sum, it| it.1.saturating_add(sum));
+        let total = |of: &ResolvedBucket| {
+            items.iter().filter(|it| it.0.name == of.name).fold(0, |sum, it| it.1.saturating_add(sum))
+        };
         let mut results = HashMap::new();
         for (bucket, _, is_leased) in &items {
             match self.known(bucket, body, *is_leased) {
@@ -79,8 +80,9 @@ impl Limits {
                 known => results.extend(known.map(|known| (&bucket.name, known.result.clone()))),
             }
         }
-        let peek =
-            |it: &Bucket| results.get(&it.name).cloned().unwrap_or_else(|| self.result(it, Some(total(it)), has_lease));
+        let peek = |it: &ResolvedBucket| {
+            results.get(&it.name).cloned().unwrap_or_else(|| self.result(it, Some(total(it)), has_lease))
+        };
         let peeked = decision(items.iter().map(|item| peek(&item.0)));
         if body["mode"] == "peek" {
             return peeked;
@@ -95,7 +97,7 @@ impl Limits {
     }
 
     /// Bans the key if its own spending caused this denial, and returns the updated result.
-    fn ban(&mut self, bucket: &Bucket, cost: u64, mut result: Value) -> Value {
+    fn ban(&mut self, bucket: &ResolvedBucket, cost: u64, mut result: Value) -> Value {
         let spent = self.used.get(&bucket.name).copied().unwrap_or(0);
         let is_used_up = number(&result["limit"]).checked_sub(cost).is_some_and(|spare| spare < spent);
         if is_used_up && result["reason"] == "rate" && bucket.ban_ms > 0 && !bucket.is_shadow {
@@ -105,10 +107,10 @@ impl Limits {
         result
     }
 
-    fn admit(&mut self, bucket: &Bucket, body: &Value, cost: u64, is_leased: bool) -> Value {
+    fn admit(&mut self, bucket: &ResolvedBucket, body: &Value, cost: u64, is_leased: bool) -> Value {
         self.charge(bucket, if is_leased { 0 } else { cost });
         if let Some(id) = body["request_id"].as_str() {
-            let admitted = Admitted { cost, is_leased, ..Admitted::default() };
+            let admitted = AdmittedCheck { cost, is_leased, ..AdmittedCheck::default() };
             self.admitted.entry(bucket.name.clone()).or_default().insert((id.to_owned(), is_leased), admitted);
         }
         let result = self.result(bucket, None, !body["lease_ms"].is_null());
@@ -119,8 +121,9 @@ impl Limits {
     }
 
     /// Creates or replaces a policy. The keys of a token bucket keep their remaining tokens.
-    pub(super) fn put(&mut self, policies: &mut Policies, policy: &str, spec: &Value) -> Reply {
-        let bucket = |policies: &Policies, name: &Name| policies.bucket(&json!({ "policy": policy, "key": name.1 }));
+    pub(super) fn put(&mut self, policies: &mut FakePolicies, policy: &str, spec: &Value) -> FakeResponse {
+        let bucket =
+            |policies: &FakePolicies, name: &BucketId| policies.bucket(&json!({ "policy": policy, "key": name.1 }));
         let used = self.used.iter_mut().filter(|(name, used)| name.0 == policy && **used > 0);
         let before: Vec<_> = used.map(|(name, used)| (bucket(policies, name), used)).collect();
         let status = policies.specs.insert(policy.to_owned(), spec.clone()).map_or(201, |_| 200);
@@ -133,7 +136,7 @@ impl Limits {
         (status, spec.clone())
     }
 
-    fn lease(&mut self, policies: &Policies, body: &Value, settles: bool) -> Reply {
+    fn lease(&mut self, policies: &FakePolicies, body: &Value, settles: bool) -> FakeResponse {
         let (mut refusal, mut results) = (None, Vec::new());
         for item in list(&body["checks"]) {
             let bucket = policies.bucket(item);
@@ -156,8 +159,8 @@ impl Limits {
         refusal.unwrap_or_else(|| decision(results.into_iter()))
     }
 
-    pub(super) fn refund(&mut self, bucket: &Bucket, body: &Value) -> Reply {
-        let mut of_shadow = bucket.is_shadow.then(Admitted::default);
+    pub(super) fn refund(&mut self, bucket: &ResolvedBucket, body: &Value) -> FakeResponse {
+        let mut of_shadow = bucket.is_shadow.then(AdmittedCheck::default);
         let Some(known) = self.known(bucket, body, false).or(of_shadow.as_mut()) else {
             return problem(404, "not_found", "no check with this request_id was admitted");
         };
@@ -170,14 +173,14 @@ impl Limits {
         (200, json!({ "credited": credited, "limit": usage["limit"], "remaining": usage["remaining"] }))
     }
 
-    pub(super) fn reset(&mut self, bucket: &Bucket) -> Reply {
+    pub(super) fn reset(&mut self, bucket: &ResolvedBucket) -> FakeResponse {
         self.used.remove(&bucket.name);
         self.admitted.remove(&bucket.name);
         self.bans.remove(&bucket.name);
         (204, Value::Null)
     }
 
-    pub(super) fn usage(&self, bucket: &Bucket) -> Value {
+    pub(super) fn usage(&self, bucket: &ResolvedBucket) -> Value {
         let leases = self.admitted.get(&bucket.name).into_iter().flat_map(HashMap::values);
         let held: u64 =
             leases.filter(|it| it.is_leased && it.ended.is_none() && !bucket.is_exempt).map(|it| it.cost).sum();
@@ -191,17 +194,17 @@ impl Limits {
         })
     }
 
-    fn known(&mut self, bucket: &Bucket, body: &Value, is_leased: bool) -> Option<&mut Admitted> {
+    fn known(&mut self, bucket: &ResolvedBucket, body: &Value, is_leased: bool) -> Option<&mut AdmittedCheck> {
         self.admitted.get_mut(&bucket.name)?.get_mut(&(body["request_id"].as_str()?.to_owned(), is_leased))
     }
 
-    fn charge(&mut self, bucket: &Bucket, cost: u64) {
+    fn charge(&mut self, bucket: &ResolvedBucket, cost: u64) {
         let used = self.used.entry(bucket.name.clone()).or_default();
         *used = used.saturating_add(if bucket.is_exempt { 0 } else { cost });
     }
 
     /// Builds the result for one bucket. With a `cost`, the result says whether that fits.
-    fn result(&self, bucket: &Bucket, cost: Option<u64>, has_lease: bool) -> Value {
+    fn result(&self, bucket: &ResolvedBucket, cost: Option<u64>, has_lease: bool) -> Value {
         let usage = self.usage(bucket);
         let [limit, remaining, used] = ["limit", "remaining", "used"].map(|name| number(&usage[name]));
         let refused = cost.filter(|cost| !bucket.is_exempt && (*cost > remaining || bucket.limit.is_none()));
@@ -242,7 +245,7 @@ fn mark_banned(result: &mut Value, ban_ms: u64) {
     (result["reason"], result["retry_after_ms"]) = ("banned".into(), ban_ms.into());
 }
 
-fn decision(results: impl Iterator<Item = Value>) -> Reply {
+fn decision(results: impl Iterator<Item = Value>) -> FakeResponse {
     let results: Vec<_> = results.collect();
     match results.iter().find_map(|result| result.get("reason")) {
         Some(reason) => {
@@ -252,10 +255,10 @@ fn decision(results: impl Iterator<Item = Value>) -> Reply {
     }
 }
 
-fn mismatch() -> Reply {
+fn mismatch() -> FakeResponse {
     problem(422, "fingerprint_mismatch", "this request_id was used with other costs")
 }
 
-fn ended() -> Reply {
+fn ended() -> FakeResponse {
     problem(409, "conflict", "the lease of this request_id has ended")
 }

@@ -2,8 +2,8 @@
 
 mod keys;
 mod limits;
-mod mistakes;
 mod policies;
+mod validation;
 
 use std::{
     collections::{HashMap, HashSet},
@@ -23,8 +23,8 @@ use percent_encoding::percent_decode_str;
 use serde_json::{Value, json};
 use tokio::{net::TcpListener, task::AbortHandle};
 
-use self::{keys::Keys, limits::Limits, policies::Policies};
-use crate::{calls::RAW, lock};
+use self::{keys::FakeKeys, limits::FakeLimits, policies::FakePolicies};
+use crate::{calls::RAW_CONTENT_TYPE, lock};
 
 /// A fake cluster that handles limits, idempotency keys and messages like a node, except that its buckets don't refill.
 /// If it accepts a request that a real node would reject, it warns on standard error. It stops when it is dropped.
@@ -37,15 +37,15 @@ pub struct FakeCluster {
 
 #[derive(Default)]
 struct FakeState {
-    policies: Policies,
+    policies: FakePolicies,
     apps: HashSet<String>,
-    limits: Limits,
-    keys: Keys,
+    limits: FakeLimits,
+    keys: FakeKeys,
     messages: Vec<(String, Value)>,
 }
 
 /// The status and JSON body of a response.
-type Reply = (u16, Value);
+type FakeResponse = (u16, Value);
 
 impl FakeCluster {
     pub async fn start() -> std::io::Result<FakeCluster> {
@@ -91,7 +91,7 @@ async fn handle_request(
     headers: HeaderMap,
     body: Bytes,
 ) -> Response {
-    if headers.get(CONTENT_TYPE).is_some_and(|it| it == RAW) {
+    if headers.get(CONTENT_TYPE).is_some_and(|it| it == RAW_CONTENT_TYPE) {
         return StatusCode::UNSUPPORTED_MEDIA_TYPE.into_response();
     }
     let decoded: Vec<_> =
@@ -99,9 +99,9 @@ async fn handle_request(
     let path: Vec<&str> = decoded.iter().map(AsRef::as_ref).collect();
     let body = serde_json::from_slice(&body).ok().filter(Value::is_object).unwrap_or_else(|| json!(query));
     let mut state = lock(&state);
-    let mistake = mistakes::find(&state, method.as_str(), &path, &body);
+    let mistake = validation::find(&state, method.as_str(), &path, &body);
     let (status, body) = state.handle_request(method.as_str(), &path, &body);
-    let mut headers = vec![(crate::FAKE, 1)];
+    let mut headers = vec![(crate::FAKE_HEADER, 1)];
     if let Some(mistake) = mistake {
         eprintln!("onceward: a real node would refuse {method} {uri}: {mistake}");
         headers.push(("onceward-warning", 1));
@@ -120,7 +120,7 @@ async fn handle_request(
 }
 
 impl FakeState {
-    fn handle_request(&mut self, method: &str, path: &[&str], body: &Value) -> Reply {
+    fn handle_request(&mut self, method: &str, path: &[&str], body: &Value) -> FakeResponse {
         let FakeState { policies, limits, keys, .. } = self;
         let bucket = |policy, key| policies.bucket(&json!({ "policy": policy, "key": key, "plan": body["plan"] }));
         match (method, path) {
@@ -154,7 +154,7 @@ impl FakeState {
         }
     }
 
-    fn publish(&mut self, app: &str, message: &Value) -> Reply {
+    fn publish(&mut self, app: &str, message: &Value) -> FakeResponse {
         let id = &message["eventId"];
         let found = self.messages.iter().position(|(of, state)| of == app && !id.is_null() && state["eventId"] == *id);
         let index = found.unwrap_or_else(|| {
@@ -168,7 +168,7 @@ impl FakeState {
     }
 }
 
-fn problem(status: u16, code: &str, detail: &str) -> Reply {
+fn problem(status: u16, code: &str, detail: &str) -> FakeResponse {
     (status, json!({ "status": status, "code": code, "detail": detail }))
 }
 

@@ -4,19 +4,19 @@ use std::collections::HashMap;
 
 use serde_json::{Value, json};
 
-use super::{Reply, list, number, text};
+use super::{FakeResponse, list, number, text};
 
 /// Identifies a bucket: a policy name or a rate, and a key.
-pub(super) type Name = (String, String);
+pub(super) type BucketId = (String, String);
 
 #[derive(Default)]
-pub(super) struct Policies {
+pub(super) struct FakePolicies {
     pub specs: HashMap<String, Value>,
-    pub assignments: HashMap<Name, Value>,
+    pub assignments: HashMap<BucketId, Value>,
 }
 
-pub(super) struct Bucket {
-    pub name: Name,
+pub(super) struct ResolvedBucket {
+    pub name: BucketId,
     pub algorithm: String,
     /// The key's limit, or `None` if the key is denied.
     pub limit: Option<u64>,
@@ -30,8 +30,8 @@ pub(super) struct Bucket {
     pub ban_ms: u64,
 }
 
-impl Policies {
-    pub(super) fn bucket(&self, item: &Value) -> Bucket {
+impl FakePolicies {
+    pub(super) fn bucket(&self, item: &Value) -> ResolvedBucket {
         let (key, given) = (text(&item["key"]), item["rate"].as_str());
         let policy = given.map_or(text(&item["policy"]).to_owned(), |it| rate(it).map_or(it.to_owned(), |rate| rate.1));
         let spec = if given.is_some() { item } else { self.specs.get(&policy).unwrap_or(&Value::Null) };
@@ -52,10 +52,10 @@ impl Policies {
         let is_plain = ["plans", "keep_periods", "overage"].iter().all(|field| spec[field].is_null());
         let (is_shadow, ban_ms) = (spec["shadow"] == true, number(&spec["ban_ms"]));
         let is_refused = is_plain && !is_exempt && !is_shadow && limit > Some(0) && item["cost"].as_u64() > limit;
-        Bucket { name, algorithm, limit, plan, is_exempt, assignment, is_refused, is_shadow, ban_ms }
+        ResolvedBucket { name, algorithm, limit, plan, is_exempt, assignment, is_refused, is_shadow, ban_ms }
     }
 
-    pub(super) fn assign(&mut self, policy: &str, changes: &[Value]) -> Reply {
+    pub(super) fn assign(&mut self, policy: &str, changes: &[Value]) -> FakeResponse {
         for change in changes {
             let name = (policy.to_owned(), text(&change["key"]).to_owned());
             let old = self.assignments.remove(&name).unwrap_or_default();

@@ -9,7 +9,7 @@ use reqwest::{
 };
 use serde::Deserialize;
 
-use super::{Cause, Failure, Transport, queue::Waiting};
+use super::{FailureCause, Transport, TransportFailure, queue::QueuedRequest};
 use crate::Answer;
 
 pub(crate) const CHECK: &str = "/v1/limits/check";
@@ -23,16 +23,16 @@ pub(super) const WRAPPING_BYTES_MAX: usize = 16;
 
 /// The kinds of requests that can be batched. Each kind has its own queue, so that new work doesn't delay completions.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum BatchKind {
     Check,
     Begin,
     Complete,
 }
 
-impl Kind {
+impl BatchKind {
     /// Returns the most calls of this kind that may be in flight. Each takes a connection.
     pub(super) fn in_flight_max(self) -> u32 {
-        if self == Kind::Check { 32 } else { 64 }
+        if self == BatchKind::Check { 32 } else { 64 }
     }
 
     /// Returns the path and the body of the call for these requests.
@@ -42,28 +42,28 @@ impl Kind {
             ("/v1/idempotency-batch", format!(r#"{{"requests":[{{"{name}":{items}}}]}}"#))
         };
         match (self, bodies) {
-            (Kind::Check, [body]) => (CHECK, (*body).to_owned()),
-            (Kind::Begin, [body]) => (BEGIN, (*body).to_owned()),
-            (Kind::Complete, [body]) => (COMPLETE, (*body).to_owned()),
-            (Kind::Check, _) => {
+            (BatchKind::Check, [body]) => (CHECK, (*body).to_owned()),
+            (BatchKind::Begin, [body]) => (BEGIN, (*body).to_owned()),
+            (BatchKind::Complete, [body]) => (COMPLETE, (*body).to_owned()),
+            (BatchKind::Check, _) => {
                 ("/v1/limits/batch", format!(r#"{{"headers":true,"requests":[{}]}}"#, bodies.join(",")))
             }
-            (Kind::Begin, _) => of_keys("begin"),
-            (Kind::Complete, _) => of_keys("complete"),
+            (BatchKind::Begin, _) => of_keys("begin"),
+            (BatchKind::Complete, _) => of_keys("complete"),
         }
     }
 }
 
 /// A batch that a node rejected as a whole. None of its requests had any effect.
-pub(super) struct Refusal {
+pub(super) struct RejectedBatch {
     pub node: usize,
     pub status: u16,
-    pub batch: Vec<Waiting>,
+    pub batch: Vec<QueuedRequest>,
 }
 
 /// The fields that a line of a batch response has in addition to the body of a single response.
 #[derive(Deserialize)]
-struct Line {
+struct BatchLine {
     index: usize,
     status: u16,
     #[serde(default)]
@@ -72,7 +72,7 @@ struct Line {
 
 /// Sends requests that have the same kind and options, and passes each response to its caller. If the node rejects the
 /// whole batch, returns it instead.
-pub(super) async fn send(transport: Arc<Transport>, node: usize, batch: Vec<Waiting>) -> Option<Refusal> {
+pub(super) async fn send(transport: Arc<Transport>, node: usize, batch: Vec<QueuedRequest>) -> Option<RejectedBatch> {
     let (call_options, is_single) = (batch[0].request.call_options.clone(), batch.len() == 1);
     let bodies: Vec<_> = batch.iter().map(|waiting| waiting.request.body.as_str()).collect();
     let (path, body) = batch[0].request.kind.call(&bodies);
@@ -90,7 +90,7 @@ pub(super) async fn send(transport: Arc<Transport>, node: usize, batch: Vec<Wait
     let batch = open.into_iter().flatten();
     match outcome {
         Ok(Answer { status: status @ ..500, .. }) if !is_single && status != 200 => {
-            return Some(Refusal { node, status, batch: batch.collect() });
+            return Some(RejectedBatch { node, status, batch: batch.collect() });
         }
         _ => batch.for_each(|waiting| drop(waiting.caller.send((node, outcome.clone())))),
     }
@@ -103,8 +103,8 @@ async fn dispatch_response_lines(
     transport: &Transport,
     node: usize,
     request: RequestBuilder,
-    open: &mut [Option<Waiting>],
-) -> Result<Answer, Failure> {
+    open: &mut [Option<QueuedRequest>],
+) -> Result<Answer, TransportFailure> {
     let mut response = transport.nodes[node].send(request).await?;
     if response.status() != 200 {
         return Ok(Answer::read(response).await?);
@@ -122,13 +122,13 @@ async fn dispatch_response_lines(
         unread.drain(..complete_bytes);
     }
     if open.iter().any(Option::is_some) {
-        return Err(Failure::new(Cause::Broken, "the answer to a batch is incomplete", true));
+        return Err(TransportFailure::new(FailureCause::Broken, "the answer to a batch is incomplete", true));
     }
     Ok(Answer { status: 200, headers: Default::default(), body: String::new() })
 }
 
 fn read_line(text: &str) -> Option<(usize, Answer)> {
-    let Line { index, status, headers } = serde_json::from_str(text).ok()?;
+    let BatchLine { index, status, headers } = serde_json::from_str(text).ok()?;
     let header = |(name, value): (String, String)| Some((HeaderName::try_from(name).ok()?, value.try_into().ok()?));
     Some((index, Answer { status, headers: headers.into_iter().filter_map(header).collect(), body: text.to_owned() }))
 }

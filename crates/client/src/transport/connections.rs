@@ -11,23 +11,23 @@ use reqwest::{
     header::{ACCEPT_ENCODING, HeaderValue},
 };
 
-use super::addresses::{Addresses, Resolver};
+use super::dns::{CachingResolver, DnsCache};
 use crate::lock;
 
 /// How long an idle connection is kept. Nodes, load balancers and firewalls keep theirs longer.
-const IDLE_MAX: Duration = Duration::from_secs(15);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 /// The connect timeout, which is shared among all addresses of a host name.
-const CONNECT_MAX: Duration = Duration::from_secs(2);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The shortest time before switching away from an address that responds with errors, so that overload doesn't cause a
 /// flood of new connections.
-const STAY_MIN: Duration = Duration::from_secs(1);
+const SWITCH_INTERVAL_MIN: Duration = Duration::from_secs(1);
 
 pub(super) struct Connections {
     /// A client without a pool, which opens a connection for each request and rotates through the addresses. If the
     /// user supplied a client, it is that one.
     pub fresh: Client,
     /// The DNS cache. It is `None` for a user-supplied client, which resolves names itself.
-    addresses: Option<Arc<Addresses>>,
+    addresses: Option<Arc<DnsCache>>,
     is_tls: bool,
     pool: Mutex<Pool>,
 }
@@ -39,8 +39,8 @@ struct Pool {
 }
 
 impl Connections {
-    pub(super) fn to(url: &Url) -> reqwest::Result<Connections> {
-        let (addresses, is_tls) = (Addresses::of(url.host_str().unwrap_or_default()), url.scheme() == "https");
+    pub(super) fn for_url(url: &Url) -> reqwest::Result<Connections> {
+        let (addresses, is_tls) = (DnsCache::for_host(url.host_str().unwrap_or_default()), url.scheme() == "https");
         Ok(Connections {
             fresh: client(&addresses, is_tls, true)?,
             addresses: Some(addresses),
@@ -49,12 +49,12 @@ impl Connections {
         })
     }
 
-    pub(super) fn of(http: Client) -> Connections {
+    pub(super) fn from_client(http: Client) -> Connections {
         Connections { fresh: http, addresses: None, is_tls: false, pool: Mutex::default() }
     }
 
     /// Returns the client that pools its connections.
-    pub(super) fn kept(&self) -> reqwest::Result<Client> {
+    pub(super) fn pooled(&self) -> reqwest::Result<Client> {
         let Some(addresses) = &self.addresses else { return Ok(self.fresh.clone()) };
         let http = &mut lock(&self.pool).http;
         if let Some(http) = http {
@@ -68,7 +68,7 @@ impl Connections {
     }
 
     /// Switches to the next address with a new pool, unless that has already happened since the failed call was `sent`.
-    pub(super) fn leave(&self, sent: Instant) {
+    pub(super) fn switch_address(&self, sent: Instant) {
         let is_current = lock(&self.pool).closed_at.is_none_or(|at| at <= sent);
         if is_current && let Some(addresses) = &self.addresses {
             addresses.rotate();
@@ -79,9 +79,9 @@ impl Connections {
     /// Like [`Connections::switch_address`], for an address that has responded with an error. It switches at most once
     /// in [`SWITCH_INTERVAL_MIN`].
     pub(super) fn try_another_address(&self, sent: Instant) {
-        let has_stayed = lock(&self.pool).closed_at.is_none_or(|at| at.elapsed() >= STAY_MIN);
+        let has_stayed = lock(&self.pool).closed_at.is_none_or(|at| at.elapsed() >= SWITCH_INTERVAL_MIN);
         if has_stayed && self.addresses.as_ref().is_some_and(|addresses| addresses.count() > 1) {
-            self.leave(sent);
+            self.switch_address(sent);
         }
     }
 
@@ -93,15 +93,15 @@ impl Connections {
     }
 }
 
-fn client(addresses: &Arc<Addresses>, is_tls: bool, is_fresh: bool) -> reqwest::Result<Client> {
+fn client(addresses: &Arc<DnsCache>, is_tls: bool, is_fresh: bool) -> reqwest::Result<Client> {
     let builder = || {
         Client::builder()
             .no_proxy()
             .user_agent("onceward-client")
             .default_headers([(ACCEPT_ENCODING, HeaderValue::from_static("identity"))].into_iter().collect())
-            .dns_resolver(Resolver { addresses: addresses.clone(), is_round_robin: is_fresh })
-            .connect_timeout(CONNECT_MAX)
-            .pool_idle_timeout(IDLE_MAX)
+            .dns_resolver(CachingResolver { addresses: addresses.clone(), is_round_robin: is_fresh })
+            .connect_timeout(CONNECT_TIMEOUT)
+            .pool_idle_timeout(IDLE_TIMEOUT)
             .pool_max_idle_per_host(if is_fresh { 0 } else { usize::MAX })
     };
     // Building a client with TLS support fails on a system without CA certificates. Plain HTTP doesn't need any.

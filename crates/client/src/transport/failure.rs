@@ -13,7 +13,7 @@ use reqwest::header::RETRY_AFTER;
 use crate::Answer;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Cause {
+pub(super) enum FailureCause {
     /// The node refuses connections, or there is no route to it.
     Unreachable,
     /// A connection closed without a response. Another connection may work.
@@ -26,69 +26,80 @@ pub(super) enum Cause {
 }
 
 #[derive(Clone)]
-pub(crate) struct Failure {
-    pub(super) cause: Cause,
-    pub failed: Failed,
+pub(crate) struct TransportFailure {
+    pub(super) cause: FailureCause,
+    pub failed: RetryableError,
     /// Whether the call may have taken effect.
     pub may_have_arrived: bool,
 }
 
-impl Failure {
-    pub(super) fn new(cause: Cause, reason: impl Into<String>, may_have_arrived: bool) -> Failure {
-        Failure { cause, failed: Failed { retry_after: Duration::ZERO, reason: reason.into() }, may_have_arrived }
+impl TransportFailure {
+    pub(super) fn new(cause: FailureCause, reason: impl Into<String>, may_have_arrived: bool) -> TransportFailure {
+        TransportFailure {
+            cause,
+            failed: RetryableError { retry_after: Duration::ZERO, reason: reason.into() },
+            may_have_arrived,
+        }
     }
 
-    pub(super) fn timed_out(timeout: Duration) -> Failure {
-        Failure::new(Cause::TimedOut, format!("no answer within {timeout:?}"), true)
+    pub(super) fn timed_out(timeout: Duration) -> TransportFailure {
+        TransportFailure::new(FailureCause::TimedOut, format!("no answer within {timeout:?}"), true)
     }
 
-    pub(super) fn of_proxy(answer: &Answer) -> Failure {
-        let failed = Failed { reason: format!("status {} from a proxy", answer.status), ..Failed::from(answer) };
-        Failure { cause: Cause::Proxy, failed, may_have_arrived: answer.status != 503 }
+    pub(super) fn from_proxy_response(answer: &Answer) -> TransportFailure {
+        let failed =
+            RetryableError { reason: format!("status {} from a proxy", answer.status), ..RetryableError::from(answer) };
+        TransportFailure { cause: FailureCause::Proxy, failed, may_have_arrived: answer.status != 503 }
     }
 
-    pub(super) fn at(mut self, node: &str) -> Failure {
+    pub(super) fn at(mut self, node: &str) -> TransportFailure {
         self.failed.reason = format!("{node}: {}", self.failed.reason);
         self
     }
 }
 
-impl From<reqwest::Error> for Failure {
-    fn from(error: reqwest::Error) -> Failure {
+impl From<reqwest::Error> for TransportFailure {
+    fn from(error: reqwest::Error) -> TransportFailure {
         let first: &(dyn Error + 'static) = &error;
-        let chain = || successors(Some(first), |&error| behind(error));
+        let chain = || successors(Some(first), |&error| next_source(error));
         let io = chain().filter_map(|error| error.downcast_ref::<io::Error>()).last();
         let reason = chain().last().unwrap_or(first).to_string();
         // Count an error against the node only if it is known to come from the remote side.
         let cause = match io.map(io::Error::kind) {
-            _ if error.is_connect() && error.is_timeout() => Cause::TimedOut,
+            _ if error.is_connect() && error.is_timeout() => FailureCause::TimedOut,
             // The peer responds, but not in HTTP. A node with TLS does that if the URL has `http://`.
             _ if chain().filter_map(|error| error.downcast_ref()).any(hyper::Error::is_parse) => {
-                return Failure::new(Cause::Own, format!("{reason}; a node with TLS needs https://"), true);
+                return TransportFailure::new(
+                    FailureCause::Own,
+                    format!("{reason}; a node with TLS needs https://"),
+                    true,
+                );
             }
             // A resolver that can't open a socket may report that the name doesn't exist.
             _ if error.is_dns() => match io.and_then(io::Error::raw_os_error) {
-                None if UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).is_ok() => Cause::Unreachable,
-                _ => Cause::Own,
+                None if UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).is_ok() => FailureCause::Unreachable,
+                _ => FailureCause::Own,
             },
             Some(ErrorKind::ConnectionRefused | ErrorKind::HostUnreachable | ErrorKind::NetworkUnreachable) => {
-                Cause::Unreachable
+                FailureCause::Unreachable
             }
-            Some(ErrorKind::ConnectionReset | ErrorKind::ConnectionAborted | ErrorKind::BrokenPipe) => Cause::Broken,
-            Some(ErrorKind::UnexpectedEof | ErrorKind::TimedOut | ErrorKind::NotConnected) => Cause::Broken,
-            Some(_) => Cause::Own,
+            Some(ErrorKind::ConnectionReset | ErrorKind::ConnectionAborted | ErrorKind::BrokenPipe) => {
+                FailureCause::Broken
+            }
+            Some(ErrorKind::UnexpectedEof | ErrorKind::TimedOut | ErrorKind::NotConnected) => FailureCause::Broken,
+            Some(_) => FailureCause::Own,
             // The error of a proxy that refuses a tunnel has no public type.
-            None if error.is_timeout() || reason.starts_with("tunnel error") => Cause::Broken,
-            None if error.is_connect() || error.is_builder() || error.is_redirect() => Cause::Own,
-            None => Cause::Broken,
+            None if error.is_timeout() || reason.starts_with("tunnel error") => FailureCause::Broken,
+            None if error.is_connect() || error.is_builder() || error.is_redirect() => FailureCause::Own,
+            None => FailureCause::Broken,
         };
-        Failure::new(cause, reason, !(error.is_connect() || error.is_builder()))
+        TransportFailure::new(cause, reason, !(error.is_connect() || error.is_builder()))
     }
 }
 
 /// Returns the next error in the chain. It unwraps an `io::Error` explicitly, because its `source` skips the error that
 /// it wraps.
-fn behind<'e>(error: &'e (dyn Error + 'static)) -> Option<&'e (dyn Error + 'static)> {
+fn next_source<'e>(error: &'e (dyn Error + 'static)) -> Option<&'e (dyn Error + 'static)> {
     match error.downcast_ref::<io::Error>() {
         Some(io) => Some(io.get_ref()?),
         None => error.source(),
@@ -97,27 +108,27 @@ fn behind<'e>(error: &'e (dyn Error + 'static)) -> Option<&'e (dyn Error + 'stat
 
 /// A failed try that may be retried, with the delay that the server asked for.
 #[derive(Clone)]
-pub(crate) struct Failed {
+pub(crate) struct RetryableError {
     pub retry_after: Duration,
     pub reason: String,
 }
 
-impl From<&Answer> for Failed {
-    fn from(answer: &Answer) -> Failed {
+impl From<&Answer> for RetryableError {
+    fn from(answer: &Answer) -> RetryableError {
         let seconds = answer.headers.get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse::<u32>().ok());
         let retry_after = Duration::from_secs(seconds.unwrap_or(0).into());
-        Failed { retry_after, reason: format!("status {}", answer.status) }
+        RetryableError { retry_after, reason: format!("status {}", answer.status) }
     }
 }
 
 /// Converts a transport error to a retryable one, unless the request couldn't be built.
-impl TryFrom<reqwest::Error> for Failed {
+impl TryFrom<reqwest::Error> for RetryableError {
     type Error = crate::Error;
 
-    fn try_from(error: reqwest::Error) -> Result<Failed, crate::Error> {
+    fn try_from(error: reqwest::Error) -> Result<RetryableError, crate::Error> {
         if error.is_builder() {
             return Err(error.into());
         }
-        Ok(Failed { retry_after: Duration::ZERO, reason: format!("{error:?}") })
+        Ok(RetryableError { retry_after: Duration::ZERO, reason: format!("{error:?}") })
     }
 }

@@ -4,9 +4,9 @@
 //! All connections and timeouts run on the client's own thread. So an application runtime that is blocked, idle or shut
 //! down neither delays other callers nor makes a node look unresponsive.
 
-mod addresses;
 mod batch;
 mod connections;
+mod dns;
 mod failure;
 mod health;
 mod node;
@@ -21,12 +21,12 @@ use std::{
     time::Duration,
 };
 
-pub(crate) use batch::{BEGIN, CHECK, COMPLETE, Kind};
-use failure::Cause;
-pub(crate) use failure::{Failed, Failure};
+pub(crate) use batch::{BEGIN, BatchKind, CHECK, COMPLETE};
+use failure::FailureCause;
+pub(crate) use failure::{RetryableError, TransportFailure};
 use node::Node;
 pub(crate) use node::TrafficClass;
-pub(crate) use queue::{Request, Route, Tried};
+pub(crate) use queue::{BatchableRequest, NodeChoice, TryOutcome};
 use reqwest::{Method, RequestBuilder};
 use tokio::{
     runtime::{Builder, Handle},
@@ -40,7 +40,7 @@ use crate::{Answer, Error, lock};
 pub(crate) struct Transport {
     runtime: Handle,
     nodes: Vec<Arc<Node>>,
-    queues: [OnceLock<queue::Queue>; 3],
+    queues: [OnceLock<queue::BatchQueue>; 3],
 }
 
 /// The API token and the timeout of a call. Only requests with equal options share a batch.
@@ -93,7 +93,7 @@ impl Transport {
         request: RequestBuilder,
         timeout: Duration,
         traffic_class: TrafficClass,
-    ) -> Result<Answer, Failure> {
+    ) -> Result<Answer, TransportFailure> {
         self.run(self.nodes[node].clone().call(request, timeout, traffic_class)).await
     }
 
@@ -110,7 +110,7 @@ impl Transport {
     }
 
     /// Awaits the future with a timeout that runs on the client's thread. Returns `None` if it times out.
-    pub(crate) async fn within<T>(&self, time: Duration, future: impl Future<Output = T>) -> Option<T> {
+    pub(crate) async fn timeout_after<T>(&self, time: Duration, future: impl Future<Output = T>) -> Option<T> {
         let limited = {
             let _entered = self.runtime.enter();
             tokio::time::timeout(time, future)

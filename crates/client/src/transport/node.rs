@@ -14,9 +14,9 @@ use reqwest::{
 use tokio::sync::Semaphore;
 
 use super::{
-    CallOptions, Cause, Failure,
+    CallOptions, FailureCause, TransportFailure,
     connections::Connections,
-    health::{Health, listen},
+    health::{UrlHealth, stall_tolerant_sleep},
 };
 use crate::{Answer, Error, lock};
 
@@ -32,7 +32,7 @@ pub(super) struct Node {
     url: String,
     /// The URL without a password, for messages.
     pub name: String,
-    pub health: Mutex<Health>,
+    pub health: Mutex<UrlHealth>,
     pub connections: Connections,
     class_permits: [Semaphore; 4],
 }
@@ -60,13 +60,13 @@ impl Node {
         if shared.len() >= SHARED_MAX {
             shared.retain(|_, node| Arc::strong_count(node) > 1);
         }
-        let connections = Connections::to(&url)?;
+        let connections = Connections::for_url(&url)?;
         let node = Node::new(url.as_str().trim_end_matches('/'), url.origin().ascii_serialization(), connections);
         Ok(shared.entry(url).or_insert(node).clone())
     }
 
     pub(super) fn with_http(&self, http: reqwest::Client) -> Arc<Node> {
-        Node::new(&self.url, self.name.clone(), Connections::of(http))
+        Node::new(&self.url, self.name.clone(), Connections::from_client(http))
     }
 
     fn new(url: &str, name: String, connections: Connections) -> Arc<Node> {
@@ -95,47 +95,48 @@ impl Node {
         request: RequestBuilder,
         timeout: Duration,
         traffic_class: TrafficClass,
-    ) -> Result<Answer, Failure> {
+    ) -> Result<Answer, TransportFailure> {
         let silences = self.health().silences;
         let _permit = self.class_permits[traffic_class as usize].acquire().await;
         if self.health().silences != silences {
-            return Err(Failure::new(Cause::Own, "the calls before this one got no answer", false).at(&self.name));
+            return Err(TransportFailure::new(FailureCause::Own, "the calls before this one got no answer", false)
+                .at(&self.name));
         }
         self.supervise(timeout, self.exchange(request)).await
     }
 
-    pub(super) async fn exchange(&self, request: RequestBuilder) -> Result<Answer, Failure> {
+    pub(super) async fn exchange(&self, request: RequestBuilder) -> Result<Answer, TransportFailure> {
         Ok(Answer::read(self.send(request).await?).await?)
     }
 
     /// Sends the request, and returns the response as soon as its head has arrived.
-    pub(super) async fn send(&self, request: RequestBuilder) -> Result<Response, Failure> {
-        let (http, sent) = (self.connections.kept()?, Instant::now());
+    pub(super) async fn send(&self, request: RequestBuilder) -> Result<Response, TransportFailure> {
+        let (http, sent) = (self.connections.pooled()?, Instant::now());
         let response = http.execute(request.build()?).await?;
         if response.status().is_server_error() {
             self.connections.try_another_address(sent);
         }
-        self.hear(response).await
+        self.record_response(response).await
     }
 
     /// Calls `/livez` on a new connection, to find out whether any node behind the URL is alive.
-    pub(super) async fn probe(self: Arc<Self>, timeout: Duration) -> Result<(), Failure> {
+    pub(super) async fn probe(self: Arc<Self>, timeout: Duration) -> Result<(), TransportFailure> {
         let asking = async {
             let response = self.request(Method::GET, "/livez", &CallOptions { token: None, timeout }).send().await?;
-            self.connections.prefer(self.hear(response).await?.remote_addr());
+            self.connections.prefer(self.record_response(response).await?.remote_addr());
             Ok(())
         };
         tokio::select! {
             biased;
             outcome = asking => outcome,
-            () = listen(timeout) => Err(Failure::timed_out(timeout)),
+            () = stall_tolerant_sleep(timeout) => Err(TransportFailure::timed_out(timeout)),
         }
     }
 
     /// Records a response as a sign of life. A 5xx from a proxy in front of the node is a failure instead.
-    async fn hear(&self, response: Response) -> Result<Response, Failure> {
+    async fn record_response(&self, response: Response) -> Result<Response, TransportFailure> {
         if response.status().is_server_error() && !response.headers().contains_key("onceward-node") {
-            return Err(Failure::of_proxy(&Answer::read(response).await?));
+            return Err(TransportFailure::from_proxy_response(&Answer::read(response).await?));
         }
         self.health().record_activity();
         Ok(response)
@@ -145,17 +146,17 @@ impl Node {
     pub(super) async fn supervise<T>(
         self: &Arc<Self>,
         timeout: Duration,
-        exchange: impl Future<Output = Result<T, Failure>>,
-    ) -> Result<T, Failure> {
-        let (heard, sent) = (self.health().heard, Instant::now());
-        let is_silent = || self.health().heard == heard;
+        exchange: impl Future<Output = Result<T, TransportFailure>>,
+    ) -> Result<T, TransportFailure> {
+        let (activity_count, sent) = (self.health().activity_count, Instant::now());
+        let is_silent = || self.health().activity_count == activity_count;
         let silence = async {
             let until_probe = PROBE_AFTER.min(timeout / 2);
-            listen(until_probe).await;
+            stall_tolerant_sleep(until_probe).await;
             if is_silent() {
-                self.watch();
+                self.start_probing();
             }
-            listen(timeout - until_probe).await;
+            stall_tolerant_sleep(timeout - until_probe).await;
         };
         let failure = tokio::select! {
             biased;
@@ -163,12 +164,12 @@ impl Node {
                 Ok(value) => return Ok(value),
                 Err(failure) => failure,
             },
-            () = silence => Failure::timed_out(timeout),
+            () = silence => TransportFailure::timed_out(timeout),
         };
-        if matches!(failure.cause, Cause::TimedOut | Cause::Broken) {
-            self.connections.leave(sent);
+        if matches!(failure.cause, FailureCause::TimedOut | FailureCause::Broken) {
+            self.connections.switch_address(sent);
         }
-        if failure.cause == Cause::TimedOut && is_silent() {
+        if failure.cause == FailureCause::TimedOut && is_silent() {
             self.health().record_silence(timeout);
         }
         self.health().record_failure(&failure);

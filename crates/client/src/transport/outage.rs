@@ -13,25 +13,27 @@ const POLL_INTERVAL_MAX: Duration = Duration::from_millis(250);
 /// A counter that changes with any evidence against an outage: a response from a node, or a failure that this process
 /// caused.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Signs(u64);
+pub(crate) struct LivenessCounter(u64);
 
 impl Transport {
-    pub(crate) fn signs(&self) -> Signs {
-        Signs(self.nodes.iter().map(|node| node.health()).map(|health| health.heard + health.own_failures).sum())
+    pub(crate) fn liveness(&self) -> LivenessCounter {
+        LivenessCounter(
+            self.nodes.iter().map(|node| node.health()).map(|health| health.activity_count + health.own_failures).sum(),
+        )
     }
 
     /// Waits until every URL is down, and returns the URLs with their reasons. Returns `None` as soon as the counter
     /// differs from `liveness`.
-    pub(crate) async fn outage(self: &Arc<Self>, signs: Signs) -> Option<String> {
+    pub(crate) async fn outage(self: &Arc<Self>, signs: LivenessCounter) -> Option<String> {
         let transport = self.clone();
         self.run(async move {
             let mut interval = POLL_INTERVAL_FIRST;
-            while transport.signs() == signs {
+            while transport.liveness() == signs {
                 let open: Vec<_> = transport.nodes.iter().filter(|node| !node.health().is_down()).collect();
                 if open.is_empty() {
                     return Some(transport.reasons());
                 }
-                open.into_iter().for_each(|node| node.watch());
+                open.into_iter().for_each(|node| node.start_probing());
                 sleep(interval).await;
                 interval = POLL_INTERVAL_MAX.min(interval * 2);
             }

@@ -14,8 +14,8 @@ use tokio::{
 };
 
 use super::{
-    CallOptions, Cause, Failure, Transport,
-    batch::{self, Kind, Refusal},
+    CallOptions, FailureCause, Transport, TransportFailure,
+    batch::{self, BatchKind, RejectedBatch},
 };
 use crate::Answer;
 
@@ -25,14 +25,14 @@ const WAITING_MAX: usize = 10_000;
 /// even if every call contains a slow request.
 const LINGER: Duration = Duration::from_millis(2);
 /// How long a node that rejected a batch gets smaller batches, or single requests.
-const REFUSAL_KEPT_FOR: Duration = Duration::from_secs(60);
+const BATCH_LIMIT_TTL: Duration = Duration::from_secs(60);
 
 /// One try of a request that can be batched.
-pub(crate) struct Request {
-    pub kind: Kind,
+pub(crate) struct BatchableRequest {
+    pub kind: BatchKind,
     /// The body that the request would have as a single call.
     pub body: String,
-    pub route: Route,
+    pub route: NodeChoice,
     pub call_options: CallOptions,
     /// Whether to fail at once at a node that has already been silent for the whole timeout.
     pub skips_silent: bool,
@@ -42,23 +42,23 @@ pub(crate) struct Request {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Route {
+pub(crate) enum NodeChoice {
     /// This node, unless it has failed recently. The request may also join a batch for another node.
     Preferably(usize),
     Exactly(usize),
 }
 
 /// The index of the node that a request was sent to, and the result.
-pub(crate) type Tried = (usize, Result<Answer, Failure>);
+pub(crate) type TryOutcome = (usize, Result<Answer, TransportFailure>);
 
-pub(super) struct Queue {
-    sender: mpsc::UnboundedSender<(Arc<Transport>, Waiting)>,
+pub(super) struct BatchQueue {
+    sender: mpsc::UnboundedSender<(Arc<Transport>, QueuedRequest)>,
     capacity: Arc<Semaphore>,
 }
 
-pub(super) struct Waiting {
-    pub request: Request,
-    pub caller: oneshot::Sender<Tried>,
+pub(super) struct QueuedRequest {
+    pub request: BatchableRequest,
+    pub caller: oneshot::Sender<TryOutcome>,
     since: Instant,
     /// Whether to send the request unbatched. It is set after its batch was rejected as a whole, so that each request
     /// gets its own response.
@@ -68,9 +68,9 @@ pub(super) struct Waiting {
 
 /// Groups the queued requests into batches and sends them. It runs on the client's thread.
 #[derive(Default)]
-struct Dispatcher {
-    waiting: VecDeque<Waiting>,
-    calls: JoinSet<Option<Refusal>>,
+struct BatchDispatcher {
+    waiting: VecDeque<QueuedRequest>,
+    calls: JoinSet<Option<RejectedBatch>>,
     /// When each call in flight began.
     begun: HashMap<Id, Instant>,
     /// For each node that rejected a batch, the most requests that it accepts in one call, and when that was learned.
@@ -79,46 +79,52 @@ struct Dispatcher {
 
 impl Transport {
     /// Queues a request, and waits for its result. Returns `None` if the queue of checks is full.
-    pub(crate) async fn enqueue(self: &Arc<Self>, request: Request) -> Option<Tried> {
+    pub(crate) async fn enqueue(self: &Arc<Self>, request: BatchableRequest) -> Option<TryOutcome> {
         let queue = self.queues[request.kind as usize].get_or_init(|| {
             let (sender, receiver) = mpsc::unbounded_channel();
             self.runtime.spawn(dispatch(receiver));
-            Queue { sender, capacity: Arc::new(Semaphore::new(WAITING_MAX)) }
+            BatchQueue { sender, capacity: Arc::new(Semaphore::new(WAITING_MAX)) }
         });
         let (node, permit) = match request.route {
-            Route::Preferably(node) if request.kind == Kind::Check => {
+            NodeChoice::Preferably(node) if request.kind == BatchKind::Check => {
                 (node, Some(queue.capacity.clone().try_acquire_owned().ok()?))
             }
             // These are never rejected for capacity. A retry was already admitted with its first try, and a request for
             // an idempotency key waits until its deadline.
-            Route::Preferably(node) | Route::Exactly(node) => (node, queue.capacity.clone().try_acquire_owned().ok()),
+            NodeChoice::Preferably(node) | NodeChoice::Exactly(node) => {
+                (node, queue.capacity.clone().try_acquire_owned().ok())
+            }
         };
         let (caller, outcome) = oneshot::channel();
-        let waiting = Waiting { request, caller, since: Instant::now(), goes_alone: false, permit };
+        let waiting = QueuedRequest { request, caller, since: Instant::now(), goes_alone: false, permit };
         let _ = queue.sender.send((self.clone(), waiting));
-        Some(outcome.await.unwrap_or_else(|_| (node, Err(Failure::new(Cause::Own, "the client failed", true)))))
+        Some(
+            outcome
+                .await
+                .unwrap_or_else(|_| (node, Err(TransportFailure::new(FailureCause::Own, "the client failed", true)))),
+        )
     }
 
-    pub(crate) fn node_of(&self, route: Route) -> usize {
+    pub(crate) fn node_of(&self, route: NodeChoice) -> usize {
         match route {
-            Route::Preferably(node) => {
+            NodeChoice::Preferably(node) => {
                 let mut in_turn = (node..self.nodes.len()).chain(0..node);
                 in_turn.find(|node| !self.nodes[*node].health().is_avoided()).unwrap_or(node)
             }
-            Route::Exactly(node) => node,
+            NodeChoice::Exactly(node) => node,
         }
     }
 }
 
 /// Runs the dispatcher of one queue. It holds the transport only while it has work, so it exits when the client is
 /// dropped.
-async fn dispatch(mut arrivals: mpsc::UnboundedReceiver<(Arc<Transport>, Waiting)>) {
-    let mut dispatcher = Dispatcher::default();
+async fn dispatch(mut arrivals: mpsc::UnboundedReceiver<(Arc<Transport>, QueuedRequest)>) {
+    let mut dispatcher = BatchDispatcher::default();
     while let Some((transport, first)) = arrivals.recv().await {
         dispatcher.waiting.push_back(first);
         loop {
             dispatcher.waiting.extend(std::iter::from_fn(|| Some(arrivals.try_recv().ok()?.1)));
-            let due = dispatcher.send_what_is_due(&transport);
+            let due = dispatcher.send_due_batches(&transport);
             if dispatcher.calls.is_empty() {
                 break;
             }
@@ -129,7 +135,7 @@ async fn dispatch(mut arrivals: mpsc::UnboundedReceiver<(Arc<Transport>, Waiting
                 Some(ended) = dispatcher.calls.join_next_with_id() => {
                     let (id, refusal) = ended.unwrap_or_else(|panic| (panic.id(), None));
                     dispatcher.begun.remove(&id);
-                    refusal.into_iter().for_each(|refusal| dispatcher.take_back(refusal));
+                    refusal.into_iter().for_each(|refusal| dispatcher.requeue_rejected(refusal));
                 }
                 () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => {}
             }
@@ -137,10 +143,10 @@ async fn dispatch(mut arrivals: mpsc::UnboundedReceiver<(Arc<Transport>, Waiting
     }
 }
 
-impl Dispatcher {
+impl BatchDispatcher {
     /// Sends all batches that are due. Returns when the next one is due, or `None` if that depends on a call finishing
     /// or a request arriving.
-    fn send_what_is_due(&mut self, transport: &Arc<Transport>) -> Option<Instant> {
+    fn send_due_batches(&mut self, transport: &Arc<Transport>) -> Option<Instant> {
         while let Some(first) = self.waiting.pop_front() {
             if first.caller.is_closed() {
                 continue;
@@ -170,20 +176,20 @@ impl Dispatcher {
     }
 
     fn requests_max(&self, node: usize) -> usize {
-        let known = self.batch_max.get(&node).filter(|(_, since)| since.elapsed() < REFUSAL_KEPT_FOR);
+        let known = self.batch_max.get(&node).filter(|(_, since)| since.elapsed() < BATCH_LIMIT_TTL);
         known.map_or(batch::REQUESTS_MAX, |(requests_max, _)| *requests_max)
     }
 
     /// Removes the requests that can share a call with `first` from the queue, and returns the batch.
-    fn batch_with(&mut self, first: Waiting, requests_max: usize) -> Vec<Waiting> {
-        let item_bytes = |request: &Request| request.body.len() + batch::WRAPPING_BYTES_MAX;
+    fn batch_with(&mut self, first: QueuedRequest, requests_max: usize) -> Vec<QueuedRequest> {
+        let item_bytes = |request: &BatchableRequest| request.body.len() + batch::WRAPPING_BYTES_MAX;
         let (mut bytes, mut batch, mut others) = (item_bytes(&first.request), vec![first], Vec::new());
         while batch.len() < requests_max
             && let Some(next) = self.waiting.pop_front()
         {
             let (first, request) = (&batch[0].request, &next.request);
             let is_on_the_way = first.route == request.route
-                || matches!((first.route, request.route), (Route::Preferably(_), Route::Preferably(_)));
+                || matches!((first.route, request.route), (NodeChoice::Preferably(_), NodeChoice::Preferably(_)));
             let fits = bytes + item_bytes(request) <= batch::ITEMS_BYTES_MAX;
             if next.caller.is_closed() {
                 continue;
@@ -199,7 +205,7 @@ impl Dispatcher {
         batch
     }
 
-    fn take_back(&mut self, Refusal { node, status, batch }: Refusal) {
+    fn requeue_rejected(&mut self, RejectedBatch { node, status, batch }: RejectedBatch) {
         let requests_max = match status {
             404 | 405 => Some(1),
             413 => Some(self.requests_max(node).min(batch.len() / 2)),
@@ -208,7 +214,7 @@ impl Dispatcher {
         };
         self.batch_max.extend(requests_max.map(|requests_max| (node, (requests_max, Instant::now()))));
         for waiting in batch.into_iter().rev() {
-            self.waiting.push_front(Waiting { goes_alone: requests_max.is_none(), ..waiting });
+            self.waiting.push_front(QueuedRequest { goes_alone: requests_max.is_none(), ..waiting });
         }
     }
 }

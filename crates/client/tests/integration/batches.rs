@@ -8,7 +8,7 @@ use tokio::{runtime::Builder, time::timeout};
 
 use crate::{
     WAIT_MAX, app, client, eventually, limit,
-    mock::{Mode, Node},
+    mock::{MockMode, MockNode},
     status,
 };
 
@@ -24,8 +24,13 @@ async fn begun<F: Future>(futures: impl IntoIterator<Item = F>) -> Vec<Pin<Box<F
 }
 
 /// Checks the keys concurrently. The node is frozen until all checks are queued, and then switches to `mode`.
-async fn together(onceward: &Onceward, node: &Node, mode: Mode, keys: &[String]) -> Vec<Result<Decision, Error>> {
-    node.set(Mode::Frozen);
+async fn check_concurrently(
+    onceward: &Onceward,
+    node: &MockNode,
+    mode: MockMode,
+    keys: &[String],
+) -> Vec<Result<Decision, Error>> {
+    node.set(MockMode::Frozen);
     let checks = begun(keys.iter().map(|key| onceward.check("api", key))).await;
     node.set(mode);
     join_all(checks).await
@@ -50,29 +55,32 @@ fn assert_each_key_got_its_own_response(keys: &[String], answers: Vec<Result<Dec
 
 #[tokio::test]
 async fn a_lone_check_goes_singly_and_a_crowd_shares_a_few_calls() {
-    let node = Node::start(Mode::Healthy);
+    let node = MockNode::start(MockMode::Healthy);
     let onceward = client(&[&node.url]);
     assert!(onceward.check("api", "ann").await.unwrap().allowed);
     assert_eq!(node.calls()[0].path, "/v1/limits/check");
     let keys = keys(3_000, &["ann", "empty", "unknown"]);
-    assert_each_key_got_its_own_response(&keys, together(&onceward, &node, Mode::Healthy, &keys).await);
+    assert_each_key_got_its_own_response(&keys, check_concurrently(&onceward, &node, MockMode::Healthy, &keys).await);
     let calls = node.calls();
     assert!(calls.len() < 300 && calls.iter().all(|call| call.keys.len() <= 1_000), "{}", calls.len());
 }
 
 #[tokio::test]
 async fn a_batch_has_at_most_a_mebibyte_and_a_larger_check_goes_alone() {
-    let node = Node::start(Mode::Healthy);
+    let node = MockNode::start(MockMode::Healthy);
     let mut keys: Vec<_> = keys(150, &["ann"]).into_iter().map(|key| key + &"x".repeat(30_000)).collect();
     keys[100] = "x".repeat(1_100_000);
-    assert_each_key_got_its_own_response(&keys, together(&client(&[&node.url]), &node, Mode::Healthy, &keys).await);
+    assert_each_key_got_its_own_response(
+        &keys,
+        check_concurrently(&client(&[&node.url]), &node, MockMode::Healthy, &keys).await,
+    );
     let batches: Vec<_> = node.calls().into_iter().filter(|call| call.path.ends_with("batch")).collect();
     assert!(!batches.is_empty() && batches.iter().all(|call| call.bytes <= 1 << 20));
 }
 
 #[tokio::test]
 async fn a_slow_check_or_a_caller_that_leaves_holds_up_no_other() {
-    let node = Node::start(Mode::Frozen);
+    let node = MockNode::start(MockMode::Frozen);
     let app = app(limit(&client(&[&node.url])).timeout(10 * WAIT_MAX));
     let keys = keys(300, &["slow", "ann", "gone"]);
     let mut requests = begun(keys.iter().map(|key| status(&app, key))).await.into_iter();
@@ -81,7 +89,7 @@ async fn a_slow_check_or_a_caller_that_leaves_holds_up_no_other() {
         slow.push(first);
         quick.push(second);
     }
-    node.set(Mode::Healthy);
+    node.set(MockMode::Healthy);
     assert_eq!(timeout(WAIT_MAX, join_all(quick)).await.unwrap(), [200; 100]);
     node.release();
     assert_eq!(join_all(slow).await, [200; 100]);
@@ -90,8 +98,8 @@ async fn a_slow_check_or_a_caller_that_leaves_holds_up_no_other() {
 
 #[tokio::test]
 async fn only_the_undecided_checks_of_a_batch_go_to_the_next_node() {
-    for mode in [Mode::Flaky, Mode::BreaksOff] {
-        let (first, second) = (Node::start(Mode::Frozen), Node::start(Mode::Healthy));
+    for mode in [MockMode::Flaky, MockMode::BreaksOff] {
+        let (first, second) = (MockNode::start(MockMode::Frozen), MockNode::start(MockMode::Healthy));
         let app = app(limit(&client(&[&first.url, &second.url])).timeout(WAIT_MAX));
         let keys = keys(200, &["ann", "flaky"]);
         let requests = begun(keys.iter().map(|key| status(&app, key))).await;
@@ -99,7 +107,7 @@ async fn only_the_undecided_checks_of_a_batch_go_to_the_next_node() {
         assert_eq!(join_all(requests).await, [200; 200]);
         let batch = first.calls().into_iter().find(|call| call.keys.len() > 1).expect("a batch");
         for (index, key) in batch.keys.iter().enumerate() {
-            let is_decided = if mode == Mode::Flaky { key.starts_with("ann") } else { index == 0 };
+            let is_decided = if mode == MockMode::Flaky { key.starts_with("ann") } else { index == 0 };
             assert_eq!(second.checks_of(key), usize::from(!is_decided), "{mode:?}: {key}");
         }
     }
@@ -108,11 +116,11 @@ async fn only_the_undecided_checks_of_a_batch_go_to_the_next_node() {
 #[tokio::test]
 async fn checks_go_singly_or_in_smaller_batches_over_few_connections_if_a_batch_is_refused() {
     for (most, refusal) in [(0, 404), (0, 405), (0, 403), (5, 413)] {
-        let node = Node::start(Mode::Frozen);
+        let node = MockNode::start(MockMode::Frozen);
         let app = app(limit(&client(&[&node.url])).timeout(WAIT_MAX));
         let keys = keys(300, &["empty"]);
         let requests = begun(keys.iter().map(|key| status(&app, key))).await;
-        node.set(Mode::RefusesBatches(most, refusal));
+        node.set(MockMode::RefusesBatches(most, refusal));
         assert_eq!(join_all(requests).await, [429; 300], "{refusal}");
         let calls = node.calls();
         // The pool may open a connection just before another one is free again.
@@ -127,12 +135,12 @@ async fn checks_go_singly_or_in_smaller_batches_over_few_connections_if_a_batch_
 
 #[tokio::test]
 async fn a_check_is_sent_with_the_token_of_its_own_caller() {
-    let node = Node::start(Mode::Frozen);
+    let node = MockNode::start(MockMode::Frozen);
     let onceward = client(&[&node.url]);
     let tenants = ["ann", "bob"].map(|name| onceward.clone().with_token(Some(name.to_owned())));
     let keys = keys(200, &["ann", "bob"]);
     let checks = begun(keys.iter().enumerate().map(|(n, key)| tenants[n % 2].check("api", key))).await;
-    node.set(Mode::Healthy);
+    node.set(MockMode::Healthy);
     assert_each_key_got_its_own_response(&keys, join_all(checks).await);
     let calls = node.calls();
     assert!(calls.iter().any(|call| call.keys.len() > 1));
@@ -145,7 +153,7 @@ async fn a_check_is_sent_with_the_token_of_its_own_caller() {
 
 #[tokio::test]
 async fn what_exceeds_the_queue_is_refused() {
-    let node = Node::start(Mode::Frozen);
+    let node = MockNode::start(MockMode::Frozen);
     let app = app(limit(&client(&[&node.url])).timeout(10 * WAIT_MAX));
     // Each of these checks holds one of the connections.
     let mut waiting = Vec::new();
@@ -156,14 +164,14 @@ async fn what_exceeds_the_queue_is_refused() {
     waiting.extend(begun((0..10_000).map(|_| status(&app, "ann"))).await);
     assert_eq!(poll!(Box::pin(status(&app, "ann"))), Poll::Ready(503));
     drop(waiting);
-    node.set(Mode::Healthy);
+    node.set(MockMode::Healthy);
     eventually("there is room again", async || status(&app, "bob").await == 200).await;
     assert_eq!(node.checks_of("ann"), 32, "the checks of callers that have left are not sent");
 }
 
 #[tokio::test]
 async fn a_flood_of_begins_holds_up_neither_checks_nor_the_end_of_an_attempt() {
-    let node = Node::start(Mode::Frozen);
+    let node = MockNode::start(MockMode::Frozen);
     let onceward = client(&[&node.url]);
     let _begins = begun((0..1_000).map(|_| onceward.once("ann", "k", async || Ok::<_, &str>(1)))).await;
     let _others = (begun([onceward.check("api", "ann")]).await, begun([onceward.abandon("ann", "k", 1)]).await);
@@ -174,7 +182,7 @@ async fn a_flood_of_begins_holds_up_neither_checks_nor_the_end_of_an_attempt() {
 
 #[test]
 fn a_client_depends_on_no_runtime_that_has_used_it() {
-    let node = Node::start(Mode::Healthy);
+    let node = MockNode::start(MockMode::Healthy);
     let onceward = client(&[&node.url]);
     let runtime = || Builder::new_current_thread().enable_all().build().unwrap();
     let app = app(limit(&onceward));
@@ -190,7 +198,7 @@ fn a_client_depends_on_no_runtime_that_has_used_it() {
 
 #[test]
 fn a_reservation_is_settled_after_its_runtime_has_ended() {
-    let node = Node::start(Mode::Healthy);
+    let node = MockNode::start(MockMode::Healthy);
     let (onceward, limits) = (client(&[&node.url]), [onceward_client::Limit::new("slots", "ann")]);
     let runtime = || Builder::new_current_thread().enable_all().build().unwrap();
     let reservation = runtime().block_on(onceward.reserve(&limits, Duration::from_secs(3_600))).unwrap();

@@ -31,7 +31,7 @@ use tower_http::cors::CorsLayer;
 
 use crate::{
     WAIT_MAX, app, client, eventually, limit,
-    mock::{Mode, Node},
+    mock::{MockMode, MockNode},
     ping, status,
 };
 
@@ -43,7 +43,7 @@ async fn pay(app: &Router, path: &str, key: &str, origin: &str) -> Response {
     app.clone().oneshot(request.body(Body::empty()).unwrap()).await.unwrap()
 }
 
-fn keys(cluster: &FakeCluster) -> Idempotency {
+fn idempotency_layer(cluster: &FakeCluster) -> Idempotency {
     Idempotency::new(&client(&[&cluster.url]), |_| Some("ann".to_owned()))
 }
 
@@ -85,7 +85,7 @@ async fn a_redirect_that_keeps_the_method_frees_its_key_whatever_frees_says() {
         counted.fetch_add(1, Relaxed);
         uri.path()[1..].parse::<StatusCode>().unwrap()
     };
-    let app = Router::new().fallback(handler).layer(keys(&cluster).frees([]));
+    let app = Router::new().fallback(handler).layer(idempotency_layer(&cluster).frees([]));
     for (redirect, then) in [("/307", 201), ("/308", 201), ("/303", 422)] {
         pay(&app, redirect, redirect, SHOP).await;
         assert_eq!(pay(&app, "/201", redirect, SHOP).await.status(), then, "{redirect}");
@@ -96,7 +96,7 @@ async fn a_redirect_that_keeps_the_method_frees_its_key_whatever_frees_says() {
 #[tokio::test]
 async fn a_replay_keeps_the_headers_of_an_inner_cors_layer_for_the_same_origin() {
     let cluster = FakeCluster::start().await.unwrap();
-    let app = Router::new().route("/", post(async || ())).layer(cors()).layer(keys(&cluster));
+    let app = Router::new().route("/", post(async || ())).layer(cors()).layer(idempotency_layer(&cluster));
     pay(&app, "/", "k", SHOP).await;
     let (same, other) = (pay(&app, "/", "k", SHOP).await, pay(&app, "/", "k", "https://other.example").await);
     assert!(same.headers().contains_key("idempotent-replayed") && other.headers().contains_key("idempotent-replayed"));
@@ -109,7 +109,7 @@ async fn a_replay_keeps_the_headers_of_an_inner_cors_layer_for_the_same_origin()
 async fn an_outer_cors_layer_makes_replays_and_refusals_readable() {
     let cluster = FakeCluster::start().await.unwrap();
     let limit = RateLimit::new(&client(&[&cluster.url]), "2/hour").key(|_| Some("ann".to_owned()));
-    let app = Router::new().route("/", post(async || ())).layer(keys(&cluster)).layer(limit).layer(cors());
+    let app = Router::new().route("/", post(async || ())).layer(idempotency_layer(&cluster)).layer(limit).layer(cors());
     for status in [200, 200, 429] {
         let response = pay(&app, "/", "k", SHOP).await;
         assert_eq!(response.status(), status);
@@ -119,7 +119,7 @@ async fn an_outer_cors_layer_makes_replays_and_refusals_readable() {
 
 #[tokio::test]
 async fn a_check_that_was_just_refused_ten_times_is_refused_without_a_call_for_a_moment() {
-    let node = Node::start(Mode::Healthy);
+    let node = MockNode::start(MockMode::Healthy);
     let (app, mut requests) = (app(limit(&client(&[&node.url])).timeout(WAIT_MAX)), 0);
     let is_refused_locally = async || {
         assert_eq!(status(&app, "empty").await, 429);
@@ -136,7 +136,7 @@ async fn a_check_that_was_just_refused_ten_times_is_refused_without_a_call_for_a
 
 #[tokio::test]
 async fn admissions_degraded_refusals_leases_and_waits_that_are_over_always_go_to_a_node() {
-    let node = Node::start(Mode::Healthy);
+    let node = MockNode::start(MockMode::Healthy);
     let plain = limit(&client(&[&node.url])).timeout(WAIT_MAX);
     let (leased, plain) = (app(plain.clone().slots("slots")), app(plain));
     for (app, key) in [(&plain, "ann"), (&plain, "empty-degraded"), (&plain, "empty-no-wait"), (&leased, "empty")] {
@@ -192,7 +192,7 @@ async fn after_a_hang_up_an_empty_or_streamed_response_is_stored_and_its_slot_is
         if uri == "/empty" { StatusCode::NO_CONTENT.into_response() } else { chunks.into_response() }
     };
     let slots = RateLimit::empty(&onceward).slots("slots").key(|_| Some("ann".to_owned())).timeout(WAIT_MAX);
-    let app = Router::new().fallback(handler).layer(slots).layer(keys(&cluster).wait(WAIT_MAX));
+    let app = Router::new().fallback(handler).layer(slots).layer(idempotency_layer(&cluster).wait(WAIT_MAX));
     for (path, status, body) in [("/empty", 204, ""), ("/stream", 200, "ab")] {
         tokio::select! {
             response = pay(&app, path, path, SHOP) => panic!("{response:?}"),
@@ -211,7 +211,7 @@ async fn an_api_keeps_its_own_header_and_says_what_a_retry_must_repeat() {
     let amount = |_: &Parts, body: &[u8]| {
         Some(serde_json::from_slice::<serde_json::Value>(body).ok()?["amount"].to_string().into_bytes())
     };
-    let keys = keys(&cluster).key_header("X-Request-Key").required(true).fingerprint(amount);
+    let keys = idempotency_layer(&cluster).key_header("X-Request-Key").required(true).fingerprint(amount);
     let app = Router::new().fallback(async move || runs.fetch_add(1, Relaxed).to_string()).layer(keys);
     for (header, key, method, target, body, status, told) in [
         ("x-request-key", "k", "POST", "/pay?trace=1", r#"{"amount": 1, "trace": 1}"#, 200, "0"),

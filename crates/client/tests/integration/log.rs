@@ -8,9 +8,9 @@ use std::{
 use tracing::subscriber::{DefaultGuard, set_default};
 
 #[derive(Clone, Default)]
-pub struct Log(pub Arc<Mutex<Vec<u8>>>);
+pub struct CapturedLog(pub Arc<Mutex<Vec<u8>>>);
 
-impl Write for Log {
+impl Write for CapturedLog {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         Write::write(&mut *self.0.lock().unwrap(), bytes)
     }
@@ -20,9 +20,9 @@ impl Write for Log {
     }
 }
 
-impl Log {
-    pub fn of_this_thread() -> (Log, DefaultGuard) {
-        let log = Log::default();
+impl CapturedLog {
+    pub fn for_this_thread() -> (CapturedLog, DefaultGuard) {
+        let log = CapturedLog::default();
         let writer = log.clone();
         (log, set_default(tracing_subscriber::fmt().with_ansi(false).with_writer(move || writer.clone()).finish()))
     }

@@ -27,11 +27,11 @@ use tokio::{
 };
 
 /// A URL on which nothing listens.
-pub const DEAD: &str = "http://127.0.0.1:1";
+pub const DEAD_URL: &str = "http://127.0.0.1:1";
 const FROM_NODE: [(&str, &str); 1] = [("onceward-node", "1")];
 
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub enum Mode {
+pub enum MockMode {
     Healthy,
     Flaky,
     /// The node responds to everything with 503.
@@ -47,7 +47,7 @@ pub enum Mode {
 }
 
 #[derive(Debug, Clone)]
-pub struct Call {
+pub struct RecordedCall {
     pub path: String,
     pub keys: Vec<String>,
     pub bytes: usize,
@@ -56,28 +56,29 @@ pub struct Call {
 }
 
 #[derive(Clone)]
-struct Shared {
-    mode: watch::Sender<Mode>,
+struct MockState {
+    mode: watch::Sender<MockMode>,
     is_released: watch::Sender<bool>,
-    calls: Arc<Mutex<Vec<Call>>>,
+    calls: Arc<Mutex<Vec<RecordedCall>>>,
 }
 
 /// A running mock node, which stops when it is dropped.
-pub struct Node {
+pub struct MockNode {
     pub url: String,
-    shared: Shared,
+    shared: MockState,
     _stop: oneshot::Sender<()>,
 }
 
-impl Node {
-    pub fn start(mode: Mode) -> Node {
-        Node::on(std::net::TcpListener::bind("127.0.0.1:0").unwrap(), mode)
+impl MockNode {
+    pub fn start(mode: MockMode) -> MockNode {
+        MockNode::on(std::net::TcpListener::bind("127.0.0.1:0").unwrap(), mode)
     }
 
-    pub fn on(listener: std::net::TcpListener, mode: Mode) -> Node {
+    pub fn on(listener: std::net::TcpListener, mode: MockMode) -> MockNode {
         listener.set_nonblocking(true).unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
-        let shared = Shared { mode: watch::Sender::new(mode), is_released: Default::default(), calls: Arc::default() };
+        let shared =
+            MockState { mode: watch::Sender::new(mode), is_released: Default::default(), calls: Arc::default() };
         let routes =
             Router::new().fallback(handle_request).layer(DefaultBodyLimit::disable()).with_state(shared.clone());
         let (runtime, (stop, stopped)) =
@@ -87,10 +88,10 @@ impl Node {
             axum::serve(TcpListener::from_std(listener).unwrap(), routes).await
         });
         thread::spawn(move || runtime.block_on(stopped));
-        Node { url, shared, _stop: stop }
+        MockNode { url, shared, _stop: stop }
     }
 
-    pub fn set(&self, mode: Mode) {
+    pub fn set(&self, mode: MockMode) {
         self.shared.mode.send_replace(mode);
     }
 
@@ -99,7 +100,7 @@ impl Node {
     }
 
     /// Returns the recorded calls that had a body.
-    pub fn calls(&self) -> Vec<Call> {
+    pub fn calls(&self) -> Vec<RecordedCall> {
         self.shared.calls.lock().unwrap().clone()
     }
 
@@ -110,7 +111,7 @@ impl Node {
 }
 
 async fn handle_request(
-    State(shared): State<Shared>,
+    State(shared): State<MockState>,
     ConnectInfo(peer): ConnectInfo<SocketAddr>,
     uri: Uri,
     headers: HeaderMap,
@@ -122,20 +123,21 @@ async fn handle_request(
         requests.iter().filter_map(|check| Some(check["checks"][0]["key"].as_str()?.to_owned())).collect();
     if !bytes.is_empty() {
         let token = headers.get("authorization").map(|token| token.to_str().unwrap().to_owned());
-        let call = Call { path: uri.path().to_owned(), keys: keys.clone(), bytes: bytes.len(), token, peer };
+        let call = RecordedCall { path: uri.path().to_owned(), keys: keys.clone(), bytes: bytes.len(), token, peer };
         shared.calls.lock().unwrap().push(call);
     }
-    let mode = *shared.mode.subscribe().wait_for(|mode| *mode != Mode::Frozen).await.unwrap();
+    let mode = *shared.mode.subscribe().wait_for(|mode| *mode != MockMode::Frozen).await.unwrap();
     let status = |status: u16| StatusCode::from_u16(status).unwrap();
     match (mode, uri.path()) {
-        (Mode::Gone, _) => status(502).into_response(),
-        (Mode::Overloaded, _) => (status(503), FROM_NODE).into_response(),
-        (Mode::RefusesBatches(most, refusal), "/v1/limits/batch") if keys.len() > most => {
+        (MockMode::Gone, _) => status(502).into_response(),
+        (MockMode::Overloaded, _) => (status(503), FROM_NODE).into_response(),
+        (MockMode::RefusesBatches(most, refusal), "/v1/limits/batch") if keys.len() > most => {
             (status(refusal), FROM_NODE).into_response()
         }
         (_, "/v1/limits/batch") => {
             let lines = keys.into_iter().enumerate().map(|(index, key)| decide(shared.clone(), mode, index, key));
-            let lines = lines.collect::<FuturesUnordered<_>>().take(if mode == Mode::BreaksOff { 1 } else { 1_000 });
+            let lines =
+                lines.collect::<FuturesUnordered<_>>().take(if mode == MockMode::BreaksOff { 1 } else { 1_000 });
             // Each line arrives in two chunks.
             let halves = lines.map(|line| line.to_string()).flat_map(|line| {
                 futures::stream::iter([line[..9].to_owned(), format!("{}\n", &line[9..])].map(Ok::<_, Infallible>))
@@ -153,14 +155,14 @@ async fn handle_request(
 
 /// Builds the result of one check. Its limit is the length of the key, so that a test can tell which check a result
 /// belongs to.
-async fn decide(shared: Shared, mode: Mode, index: usize, key: String) -> Value {
+async fn decide(shared: MockState, mode: MockMode, index: usize, key: String) -> Value {
     if key.starts_with("slow") {
         shared.is_released.subscribe().wait_for(|is_released| *is_released).await.unwrap();
     }
     let mut line = json!({ "index": index, "status": 200, "headers": { "ratelimit-limit": key.len().to_string() } });
     if key.starts_with("unknown") {
         (line["status"], line["code"]) = (json!(404), json!("not_found"));
-    } else if key.starts_with("flaky") && mode == Mode::Flaky {
+    } else if key.starts_with("flaky") && mode == MockMode::Flaky {
         line["status"] = json!(503);
     } else {
         let allowed = !key.starts_with("empty");

@@ -12,17 +12,17 @@ use onceward_client::{
 };
 use onceward_core::limits::{PolicyName, Rate, bounds::BURST_MAX};
 
-use crate::{app, client, mock::DEAD, status};
+use crate::{app, client, mock::DEAD_URL, status};
 
 /// Runs `set_up`, and returns its panic message if it panics.
-fn mistake<T>(set_up: impl FnOnce() -> T) -> Option<String> {
+fn panic_message<T>(set_up: impl FnOnce() -> T) -> Option<String> {
     let panic = catch_unwind(AssertUnwindSafe(set_up)).err()?;
     panic.downcast_ref::<String>().cloned().or(panic.downcast_ref::<&str>().map(|text| (*text).to_owned()))
 }
 
 #[test]
 fn a_limit_is_accepted_exactly_if_a_node_accepts_it() {
-    let onceward = client(&[DEAD]);
+    let onceward = client(&[DEAD_URL]);
     let amounts =
         ["1", " 010 ", "0", "1.5", ".5", "5.", "1.500", "0.500", "1000.500", "1.2.3", "-1", "10r", "9 Requests"];
     let large =
@@ -39,25 +39,25 @@ fn a_limit_is_accepted_exactly_if_a_node_accepts_it() {
     for text in texts {
         let is_rate = text.parse::<Rate>().is_ok_and(|rate| rate.amount <= BURST_MAX);
         let is_valid = PolicyName::parse(&text).is_ok() || is_rate;
-        assert_eq!(mistake(|| app(RateLimit::new(&onceward, &text))).is_none(), is_valid, "{text:?}");
+        assert_eq!(panic_message(|| app(RateLimit::new(&onceward, &text))).is_none(), is_valid, "{text:?}");
     }
 }
 
 #[test]
 fn a_wrong_option_says_what_is_allowed() {
-    let onceward = client(&[DEAD]);
+    let onceward = client(&[DEAD_URL]);
     let (limit, keys) = (|text| RateLimit::new(&onceward, text), || Idempotency::new(&onceward, |_| None));
     for (message, allowed) in [
-        (mistake(|| limit("100/mintue")), "100/min"),
-        (mistake(|| limit("1/s").and("My Policy")), "100/min"),
-        (mistake(|| limit("1,500/hour")), "100/min"),
-        (mistake(|| limit("1/s;")), "100/min"),
-        (mistake(|| limit("1/s").slots("Slots")), "a-z"),
-        (mistake(|| limit("1/s").reserve("1/fortnight", |_| 1)), "100/min"),
-        (mistake(|| limit("1/s").timeout(Duration::ZERO)), "1 ms"),
-        (mistake(|| keys().frees([42])), "list of statuses"),
-        (mistake(|| keys().lease(Duration::from_secs(3_601))), "100 ms to 1 hour"),
-        (mistake(|| keys().ttl(Duration::from_millis(999))), "1 s to 365 days"),
+        (panic_message(|| limit("100/mintue")), "100/min"),
+        (panic_message(|| limit("1/s").and("My Policy")), "100/min"),
+        (panic_message(|| limit("1,500/hour")), "100/min"),
+        (panic_message(|| limit("1/s;")), "100/min"),
+        (panic_message(|| limit("1/s").slots("Slots")), "a-z"),
+        (panic_message(|| limit("1/s").reserve("1/fortnight", |_| 1)), "100/min"),
+        (panic_message(|| limit("1/s").timeout(Duration::ZERO)), "1 ms"),
+        (panic_message(|| keys().frees([42])), "list of statuses"),
+        (panic_message(|| keys().lease(Duration::from_secs(3_601))), "100 ms to 1 hour"),
+        (panic_message(|| keys().ttl(Duration::from_millis(999))), "1 s to 365 days"),
     ] {
         assert!(message.as_ref().is_some_and(|message| message.contains(allowed)), "{allowed}: {message:?}");
     }

@@ -10,18 +10,18 @@ use tokio::{
 
 use crate::{
     WAIT_MAX, app, client, eventually, limit,
-    log::Log,
-    mock::{DEAD, Mode, Node},
+    log::CapturedLog,
+    mock::{DEAD_URL, MockMode, MockNode},
     ping, status,
 };
 
 /// A short timeout for nodes that never respond, so that a test needn't wait long for them.
-const SHORT: Duration = Duration::from_millis(100);
+const SHORT_TIMEOUT: Duration = Duration::from_millis(100);
 
 #[tokio::test]
 async fn an_overloaded_node_opens_no_door() {
-    let node = Node::start(Mode::Overloaded);
-    let app = app(limit(&client(&[DEAD, &node.url])).timeout(WAIT_MAX));
+    let node = MockNode::start(MockMode::Overloaded);
+    let app = app(limit(&client(&[DEAD_URL, &node.url])).timeout(WAIT_MAX));
     for refused in join_all((0..50).map(|_| ping(&app, "ann"))).await {
         assert_eq!((refused.status().as_u16(), refused.headers()["retry-after"].as_bytes()), (503, &b"1"[..]));
     }
@@ -29,13 +29,13 @@ async fn an_overloaded_node_opens_no_door() {
 
 #[tokio::test]
 async fn a_node_that_answers_other_calls_is_not_silent() {
-    let node = Node::start(Mode::Healthy);
+    let node = MockNode::start(MockMode::Healthy);
     assert_eq!(status(&app(limit(&client(&[&node.url]))), "slow").await, 503);
 }
 
 #[tokio::test]
 async fn a_stalled_runtime_opens_no_door() {
-    let node = Node::start(Mode::Healthy);
+    let node = MockNode::start(MockMode::Healthy);
     let app = app(limit(&client(&[&node.url])));
     let keys: Vec<_> = (0..20).map(|n| format!("empty-{n}")).collect();
     let stall = async { thread::sleep(Duration::from_secs(2)) };
@@ -88,7 +88,7 @@ async fn a_process_without_descriptors_opens_no_door() {
         assert!(said.contains("1 passed"), "{said}");
         return;
     }
-    let node = Node::start(Mode::Healthy);
+    let node = MockNode::start(MockMode::Healthy);
     let apps = [node.url.clone(), node.url.replace("127.0.0.1", "localhost")].map(|url| app(limit(&client(&[&url]))));
     let files: Vec<_> = std::iter::from_fn(|| File::open("/dev/null").ok()).collect();
     for app in &apps {
@@ -102,9 +102,12 @@ async fn a_process_without_descriptors_opens_no_door() {
 
 #[tokio::test]
 async fn requests_pass_if_every_node_is_dead_frozen_or_gone_behind_a_proxy() {
-    let (frozen, gone, broken) = (Node::start(Mode::Frozen), Node::start(Mode::Gone), node_that_closes(0).await);
-    for urls in [&[DEAD][..], &[&frozen.url], &[&gone.url], &[&broken], &[&frozen.url, DEAD, &gone.url, &broken]] {
-        let limit = limit(&client(urls)).timeout(SHORT);
+    let (frozen, gone, broken) =
+        (MockNode::start(MockMode::Frozen), MockNode::start(MockMode::Gone), node_that_closes(0).await);
+    for urls in
+        [&[DEAD_URL][..], &[&frozen.url], &[&gone.url], &[&broken], &[&frozen.url, DEAD_URL, &gone.url, &broken]]
+    {
+        let limit = limit(&client(urls)).timeout(SHORT_TIMEOUT);
         let (open, closed) = (app(limit.clone()), app(limit.fail_open(false)));
         assert_eq!(join_all((0..200).map(|_| status(&open, "empty"))).await, [200; 200], "{urls:?}");
         assert_eq!(status(&closed, "ann").await, 503, "{urls:?}");
@@ -118,13 +121,13 @@ async fn the_first_request_after_an_outage_is_checked() {
     socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
     let app = app(limit(&client(&[&format!("http://{}", socket.local_addr().unwrap())])).timeout(WAIT_MAX));
     assert_eq!(status(&app, "empty").await, 200);
-    let _node = Node::on(socket.listen(128).unwrap().into_std().unwrap(), Mode::Healthy);
+    let _node = MockNode::on(socket.listen(128).unwrap().into_std().unwrap(), MockMode::Healthy);
     assert_eq!(status(&app, "empty").await, 429);
 }
 
 #[tokio::test]
 async fn the_checks_of_a_node_that_dies_in_a_batch_go_to_the_next_one() {
-    let (first, second) = (Node::start(Mode::Frozen), Node::start(Mode::Healthy));
+    let (first, second) = (MockNode::start(MockMode::Frozen), MockNode::start(MockMode::Healthy));
     let app = app(limit(&client(&[&first.url, &second.url])).timeout(WAIT_MAX));
     let keys: Vec<_> = (0..500).map(|n| format!("empty-{n}")).collect();
     let kill = async {
@@ -136,14 +139,14 @@ async fn the_checks_of_a_node_that_dies_in_a_batch_go_to_the_next_one() {
 
 #[tokio::test]
 async fn nobody_waits_for_a_frozen_node_until_it_answers_again() {
-    let node = Node::start(Mode::Frozen);
+    let node = MockNode::start(MockMode::Frozen);
     let onceward = client(&[&node.url]);
-    let (hasty, patient) = (app(limit(&onceward).timeout(SHORT)), app(limit(&onceward).timeout(WAIT_MAX)));
+    let (hasty, patient) = (app(limit(&onceward).timeout(SHORT_TIMEOUT)), app(limit(&onceward).timeout(WAIT_MAX)));
     assert_eq!((status(&hasty, "empty-1").await, status(&hasty, "empty-2").await), (200, 200));
     // The node has been silent for less than this layer's timeout, so the layer still calls it.
     let thaw = async {
         eventually("the patient limit asks", async || node.checks_of("empty-3") > 0).await;
-        node.set(Mode::Healthy);
+        node.set(MockMode::Healthy);
     };
     assert_eq!(join(status(&patient, "empty-3"), thaw).await.0, 429);
     assert_eq!(node.checks_of("empty-2"), 0);
@@ -152,10 +155,10 @@ async fn nobody_waits_for_a_frozen_node_until_it_answers_again() {
 
 #[tokio::test]
 async fn checks_avoid_a_frozen_node_that_leads_their_key() {
-    let (leader, other) = (Node::start(Mode::Healthy), Node::start(Mode::Overloaded));
+    let (leader, other) = (MockNode::start(MockMode::Healthy), MockNode::start(MockMode::Overloaded));
     let app = app(limit(&client(&[&leader.url, &other.url])));
     assert_eq!(status(&app, "ann").await, 200);
-    leader.set(Mode::Frozen);
+    leader.set(MockMode::Frozen);
     for _ in 0..3 {
         assert_eq!(status(&app, "ann").await, 503);
     }
@@ -165,7 +168,7 @@ async fn checks_avoid_a_frozen_node_that_leads_their_key() {
 #[tokio::test]
 async fn the_log_names_the_nodes_and_the_reason_of_an_outage_but_not_each_request() {
     const ONLY_HERE: &str = "127.0.0.1:2";
-    let log = Log::default();
+    let log = CapturedLog::default();
     let writer = log.clone();
     tracing_subscriber::fmt().with_writer(move || writer.clone()).init();
     let app = app(limit(&client(&[&format!("http://ann:secret@{ONLY_HERE}")])));

@@ -15,7 +15,7 @@ use onceward_client::{
 };
 use tower::ServiceExt;
 
-use crate::{WAIT_MAX, app, client, limit, log::Log, mock::DEAD, status};
+use crate::{WAIT_MAX, app, client, limit, log::CapturedLog, mock::DEAD_URL, status};
 
 #[tokio::test]
 async fn an_inner_layer_names_its_ignored_options_once() {
@@ -38,7 +38,7 @@ async fn an_inner_layer_names_its_ignored_options_once() {
     .enumerate()
     {
         let app = Router::new().route("/", post(async || ()).route_layer(inner)).layer(of("ann").ttl(minute));
-        let (log, _guard) = Log::of_this_thread();
+        let (log, _guard) = CapturedLog::for_this_thread();
         for key in ["a", "b"] {
             let request = Request::post("/").header("idempotency-key", format!("{key}{case}"));
             assert_eq!(app.clone().oneshot(request.body(Body::empty()).unwrap()).await.unwrap().status(), 200);
@@ -51,14 +51,14 @@ async fn an_inner_layer_names_its_ignored_options_once() {
 
 #[test]
 fn a_scope_before_the_addresses_of_a_stored_policy_warns_once() {
-    let onceward = client(&[DEAD]);
+    let onceward = client(&[DEAD_URL]);
     for (layer, count) in [
         (RateLimit::new(&onceward, "api").scope("shop"), 1),
         (RateLimit::new(&onceward, "api"), 0),
         (RateLimit::new(&onceward, "1/s").scope("shop"), 0),
         (limit(&onceward).scope("shop"), 0),
     ] {
-        let (log, _guard) = Log::of_this_thread();
+        let (log, _guard) = CapturedLog::for_this_thread();
         drop([app(layer.clone()), app(layer)]);
         assert_eq!(log.lines_with("exempt").len(), count);
     }
@@ -72,7 +72,7 @@ async fn resets_warns_once_of_a_login_without_a_key() {
         let layer = RateLimit::new(&onceward, "9/hour").key(move |_| key.map(str::to_owned));
         let address = MockConnectInfo(SocketAddr::from(([192, 0, 2, 1], 1)));
         let app = app(layer.resets([resets]).timeout(WAIT_MAX)).layer(address);
-        let (log, _guard) = Log::of_this_thread();
+        let (log, _guard) = CapturedLog::for_this_thread();
         assert_eq!([status(&app, "ann").await, status(&app, "ann").await], [200, 200]);
         assert_eq!(log.lines_with("resets has cleared nothing").len(), count);
     }

@@ -20,7 +20,7 @@ use crate::lock;
 /// How long a connection waits for a lookup before it uses the cached addresses.
 const LOOKUP_WAIT_MAX: Duration = Duration::from_millis(250);
 
-pub(super) struct Addresses {
+pub(super) struct DnsCache {
     host: String,
     known: Mutex<DnsCacheState>,
 }
@@ -30,26 +30,26 @@ struct DnsCacheState {
     /// The cached addresses. Calls go to the first one that accepts a connection.
     addresses: Vec<IpAddr>,
     turns: usize,
-    lookup: Option<Lookup>,
+    lookup: Option<PendingLookup>,
 }
 
 /// A DNS lookup in progress. Its channel delivers the error, or is closed on success.
 #[derive(Clone)]
-struct Lookup {
+struct PendingLookup {
     begun: Instant,
     ended: watch::Receiver<Option<io::Error>>,
 }
 
 #[derive(Clone)]
-pub(super) struct Resolver {
-    pub addresses: Arc<Addresses>,
+pub(super) struct CachingResolver {
+    pub addresses: Arc<DnsCache>,
     /// Whether each new connection starts with the next address, round-robin.
     pub is_round_robin: bool,
 }
 
-impl Addresses {
-    pub(super) fn of(host: &str) -> Arc<Addresses> {
-        Arc::new(Addresses { host: host.to_owned(), known: Mutex::default() })
+impl DnsCache {
+    pub(super) fn for_host(host: &str) -> Arc<DnsCache> {
+        Arc::new(DnsCache { host: host.to_owned(), known: Mutex::default() })
     }
 
     pub(super) fn count(&self) -> usize {
@@ -69,7 +69,8 @@ impl Addresses {
     }
 
     async fn refresh(self: &Arc<Self>) -> io::Result<()> {
-        let Lookup { begun, mut ended } = lock(&self.known).lookup.get_or_insert_with(|| self.begin_lookup()).clone();
+        let PendingLookup { begun, mut ended } =
+            lock(&self.known).lookup.get_or_insert_with(|| self.begin_lookup()).clone();
         if self.count() > 0 {
             let _ = timeout_at(begun + LOOKUP_WAIT_MAX, ended.changed()).await;
             return Ok(());
@@ -79,7 +80,7 @@ impl Addresses {
         Err(error.raw_os_error().map_or_else(|| io::Error::other(error.to_string()), io::Error::from_raw_os_error))
     }
 
-    fn begin_lookup(self: &Arc<Self>) -> Lookup {
+    fn begin_lookup(self: &Arc<Self>) -> PendingLookup {
         let (this, (failed, ended)) = (self.clone(), watch::channel(None));
         tokio::spawn(async move {
             let found = look_up(&this.host).await;
@@ -94,11 +95,11 @@ impl Addresses {
                 Err(error) => drop(failed.send(Some(error))),
             }
         });
-        Lookup { begun: Instant::now(), ended }
+        PendingLookup { begun: Instant::now(), ended }
     }
 }
 
-impl Resolver {
+impl CachingResolver {
     async fn find(&self, host: &str) -> io::Result<Vec<IpAddr>> {
         // A redirect may lead to another host.
         if host != self.addresses.host {
@@ -115,7 +116,7 @@ impl Resolver {
     }
 }
 
-impl Resolve for Resolver {
+impl Resolve for CachingResolver {
     fn resolve(&self, name: Name) -> Resolving {
         let this = self.clone();
         Box::pin(async move {

@@ -6,37 +6,37 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::{Answer, FAKE};
+use crate::{Answer, FAKE_HEADER};
 
 /// The number of consecutive denials within [`STREAK_WITHIN`] after which the last one is cached.
 const STREAK_MIN: u32 = 10;
 const STREAK_WITHIN: Duration = Duration::from_secs(1);
 /// The longest time that a denial is cached. It is never cached beyond its retry time.
-const REPEAT_FOR: Duration = Duration::from_millis(100);
+const CACHE_TTL: Duration = Duration::from_millis(100);
 /// The most checks that are tracked. When the map is full, it is cleared.
 const STREAKS_MAX: usize = 1_000;
 
 /// The streaks of denials, keyed by the body of their check.
 #[derive(Default)]
-pub(super) struct Refusals(HashMap<String, Streak>);
+pub(super) struct DenialCache(HashMap<String, DenialStreak>);
 
-struct Streak {
+struct DenialStreak {
     begun: Instant,
     length: u32,
     /// The cached denial, and when it expires.
-    repeated: Option<(Answer, Instant)>,
+    cached: Option<(Answer, Instant)>,
 }
 
-impl Refusals {
-    pub(super) fn repeat(&self, check: &str, now: Instant) -> Option<Answer> {
-        let (answer, until) = self.0.get(check)?.repeated.as_ref()?;
+impl DenialCache {
+    pub(super) fn cached_denial(&self, check: &str, now: Instant) -> Option<Answer> {
+        let (answer, until) = self.0.get(check)?.cached.as_ref()?;
         (now < *until).then(|| answer.clone())
     }
 
     /// Records a node's response to a check that was sent at `sent_at`.
     pub(super) fn record(&mut self, check: String, answer: &Answer, sent_at: Instant, now: Instant) {
         let decision =
-            (answer.status == 429 && !answer.headers.contains_key(FAKE)).then(|| answer.decision()).flatten();
+            (answer.status == 429 && !answer.headers.contains_key(FAKE_HEADER)).then(|| answer.decision()).flatten();
         let Some(decision) = decision.filter(|it| it.results.iter().all(|result| result.degraded.is_none())) else {
             self.0.remove(&check);
             return;
@@ -44,7 +44,7 @@ impl Refusals {
         if self.0.len() >= STREAKS_MAX && !self.0.contains_key(&check) {
             self.0.clear();
         }
-        let new = || Streak { begun: now, length: 0, repeated: None };
+        let new = || DenialStreak { begun: now, length: 0, cached: None };
         let streak = self.0.entry(check).or_insert_with(new);
         if now.duration_since(streak.begun) > STREAK_WITHIN {
             *streak = new();
@@ -52,8 +52,8 @@ impl Refusals {
         streak.length += 1;
         if streak.length >= STREAK_MIN {
             let wait_end = decision.retry_after.and_then(|wait| sent_at.checked_add(wait));
-            let until = wait_end.map_or(now + REPEAT_FOR, |end| end.min(now + REPEAT_FOR));
-            streak.repeated = Some((answer.clone(), until));
+            let until = wait_end.map_or(now + CACHE_TTL, |end| end.min(now + CACHE_TTL));
+            streak.cached = Some((answer.clone(), until));
         }
     }
 }
@@ -80,19 +80,19 @@ mod tests {
             (vec![429; 10], 120, 5_000, 0),
             ([vec![429; 10], vec![200], vec![429; 9]].concat(), 1, 5_000, 0),
         ] {
-            let (mut refusals, mut now_ms) = (Refusals::default(), 0);
+            let (mut refusals, mut now_ms) = (DenialCache::default(), 0);
             for status in &statuses {
                 now_ms += every_ms;
                 refusals.record("a".to_owned(), &answer(*status, wait_ms), at(now_ms), at(now_ms));
             }
-            let repeated = (now_ms..now_ms + 200).filter(|ms| refusals.repeat("a", at(*ms)).is_some());
-            assert_eq!(repeated.count(), repeated_ms, "{statuses:?} every {every_ms} ms");
+            let cached = (now_ms..now_ms + 200).filter(|ms| refusals.cached_denial("a", at(*ms)).is_some());
+            assert_eq!(cached.count(), repeated_ms, "{statuses:?} every {every_ms} ms");
         }
     }
 
     #[test]
     fn the_memory_is_bounded() {
-        let (mut refusals, now) = (Refusals::default(), Instant::now());
+        let (mut refusals, now) = (DenialCache::default(), Instant::now());
         (0..3 * STREAKS_MAX).for_each(|key| refusals.record(key.to_string(), &answer(429, 1), now, now));
         assert!(refusals.0.len() <= STREAKS_MAX);
     }

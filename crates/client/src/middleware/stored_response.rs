@@ -12,7 +12,7 @@ use hyper::body::Frame;
 use serde_json::{Map, Value, json};
 
 use super::problem::Problem;
-use crate::attempts::{NOT_KEPT, not_kept};
+use crate::attempts::{NOT_KEPT_HEADER, not_kept_placeholder};
 
 /// The largest response body that a cluster stores.
 const BODY_BYTES_MAX: usize = 256 << 10;
@@ -20,7 +20,7 @@ const BODY_BYTES_MAX: usize = 256 << 10;
 const HEADERS_MAX: usize = 32;
 const HEADER_BYTES_MAX: usize = 8 << 10;
 /// The headers that are never stored, because they are specific to one client, one connection or one moment.
-const UNKEPT: [&str; 10] = [
+const UNSTORED_HEADERS: [&str; 10] = [
     "connection",
     "content-length",
     "date",
@@ -32,7 +32,7 @@ const UNKEPT: [&str; 10] = [
     "transfer-encoding",
     "x-request-id",
 ];
-const UNKEPT_PREFIXES: [&str; 2] = ["onceward-", "ratelimit"];
+const UNSTORED_HEADER_PREFIXES: [&str; 2] = ["onceward-", "ratelimit"];
 const CORS_PREFIX: &str = "access-control-";
 
 /// Buffers the body, up to the size that can be stored. Returns the value to store, and the response for the client.
@@ -47,11 +47,11 @@ pub(super) async fn capture(response: Response) -> Result<(Value, Response), axu
             Err(other) => trailers = other.into_trailers().ok(),
         }
         if first.len() > BODY_BYTES_MAX {
-            return Ok((not_kept(status), Response::from_parts(head, joined(first, rest))));
+            return Ok((not_kept_placeholder(status), Response::from_parts(head, prepend_to_stream(first, rest))));
         }
     }
     let stored = match (kept_headers(&head.headers), str::from_utf8(&first)) {
-        (None, _) => not_kept(status),
+        (None, _) => not_kept_placeholder(status),
         (Some(headers), Ok(text)) => json!({ "status": status, "headers": headers, "body": text }),
         (Some(headers), Err(_)) => {
             json!({ "status": status, "headers": headers, "body": STANDARD.encode(&first), "body_encoding": "base64" })
@@ -61,12 +61,15 @@ pub(super) async fn capture(response: Response) -> Result<(Value, Response), axu
         None => first.into(),
         Some(trailers) if is_sized => Body::new(Body::from(first).with_trailers(async { Some(Ok(trailers)) })),
         // HTTP/1.1 sends trailers only after a body of unknown length.
-        Some(trailers) => joined(first, stream::iter([Ok(Frame::trailers(trailers))])),
+        Some(trailers) => prepend_to_stream(first, stream::iter([Ok(Frame::trailers(trailers))])),
     };
     Ok((stored, Response::from_parts(head, body)))
 }
 
-fn joined(first: Vec<u8>, rest: impl Stream<Item = Result<Frame<Bytes>, axum::Error>> + Send + 'static) -> Body {
+fn prepend_to_stream(
+    first: Vec<u8>,
+    rest: impl Stream<Item = Result<Frame<Bytes>, axum::Error>> + Send + 'static,
+) -> Body {
     Body::new(StreamBody::new(stream::iter([Ok(Frame::data(first.into()))]).chain(rest)))
 }
 
@@ -76,7 +79,8 @@ fn kept_headers(headers: &HeaderMap) -> Option<Map<String, Value>> {
     // Drop the CORS headers if they might exceed the limits. A replay without them is better than no replay.
     let keeps_cors = headers.len() <= HEADERS_MAX && bytes <= HEADER_BYTES_MAX;
     let is_kept = |name: &str| {
-        let is_unkept = UNKEPT.contains(&name) || UNKEPT_PREFIXES.iter().any(|start| name.starts_with(start));
+        let is_unkept =
+            UNSTORED_HEADERS.contains(&name) || UNSTORED_HEADER_PREFIXES.iter().any(|start| name.starts_with(start));
         !is_unkept && (keeps_cors || !name.starts_with(CORS_PREFIX))
     };
     let kept = headers.keys().filter(|name| is_kept(name.as_str())).map(|name| {
@@ -89,7 +93,7 @@ fn kept_headers(headers: &HeaderMap) -> Option<Map<String, Value>> {
 /// Builds the replayed response for a retry that has the headers `retry`. The stored CORS headers are included only if
 /// they allow the retry's origin.
 pub(super) fn replay(stored: &Value, retry: &HeaderMap) -> Response {
-    if stored["headers"].get(NOT_KEPT).is_some() {
+    if stored["headers"].get(NOT_KEPT_HEADER).is_some() {
         let detail = "the first request with this Idempotency-Key was answered, and its answer could not be kept";
         return Problem::new(StatusCode::CONFLICT, "answer_not_kept", detail).into_response();
     }

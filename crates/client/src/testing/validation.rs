@@ -13,7 +13,7 @@ pub(super) fn find(state: &FakeState, method: &str, path: &[&str], body: &Value)
     let of_item = |policy: &str, item: &Value| {
         let spec = state.policies.specs.get(policy);
         let has_plan = |plan| spec.is_some_and(|spec| spec["plans"].get(plan).is_some());
-        first([
+        first_broken_rule([
             (
                 item["rate"].as_str().map_or(spec.is_some(), |it| rate(it).is_some_and(|rate| rate.0 > 0)),
                 "the policy or the rate must exist",
@@ -27,7 +27,7 @@ pub(super) fn find(state: &FakeState, method: &str, path: &[&str], body: &Value)
         ("POST", ["v1", "limits", "check"]) => {
             let (items, has_lease, is_peek) =
                 (list(&body["checks"]), !body["lease_ms"].is_null(), body["mode"] == "peek");
-            items.iter().find_map(|item| of_item(text(&item["policy"]), item)).or(first([
+            items.iter().find_map(|item| of_item(text(&item["policy"]), item)).or(first_broken_rule([
                 ((1..=16).contains(&items.len()), "a check has 1 to 16 limits"),
                 (
                     items.iter().all(|it| is_within(&it["cost"], u64::from(!is_peek), 1_000_000_000_000)),
@@ -40,19 +40,19 @@ pub(super) fn find(state: &FakeState, method: &str, path: &[&str], body: &Value)
                 (has_lease || is_peek || items.iter().all(|it| algorithm(it) != "concurrency"), "slots need a lease"),
             ]))
         }
-        ("POST", ["v1", "limits", "settle"]) => first([(
+        ("POST", ["v1", "limits", "settle"]) => first_broken_rule([(
             list(&body["checks"]).iter().all(|it| is_within(&it["cost"], 0, 1_000_000_000_000)),
             "a cost is 0 to 10^12",
         )]),
         ("GET", ["v1", "limits", policy, key]) => of_item(policy, &json!({ "key": key, "plan": body["plan"] })),
         ("POST", ["v1", "limits", "reset"]) => {
             let is_rate = !["calendar", "concurrency"].contains(&algorithm(body).as_str());
-            of_item(text(&body["policy"]), body).or(first([(is_rate, "this call resets only rates")]))
+            of_item(text(&body["policy"]), body).or(first_broken_rule([(is_rate, "this call resets only rates")]))
         }
         ("POST", ["v1", "policies", policy, "assignments"]) => {
             list(&body["assignments"]).iter().find_map(|it| of_item(policy, it))
         }
-        ("PUT", ["v1", "policies", name]) => first([
+        ("PUT", ["v1", "policies", name]) => first_broken_rule([
             (is_word(name, 63) && name.to_lowercase() == *name, "a name has 1 to 63 of a-z, 0-9, _, . and -"),
             (
                 body.as_object()?.keys().all(|field| FIELDS.split(' ').any(|it| it == field)),
@@ -74,7 +74,7 @@ pub(super) fn find(state: &FakeState, method: &str, path: &[&str], body: &Value)
             let is_name = |name: &str| (1..=255).contains(&name.len()) && !name.contains(char::is_control);
             let response = &body["response"];
             let bytes = text(&response["body"]).len() * if response["body_encoding"] == "base64" { 3 } else { 4 } / 4;
-            list(&body["messages"]).iter().find_map(of_message).or(first([
+            list(&body["messages"]).iter().find_map(broken_message_rule).or(first_broken_rule([
                 (
                     is_name(text(&body["account"])) && is_name(text(&body["key"])),
                     "an account and a key have 1 to 255 bytes of text",
@@ -85,9 +85,8 @@ pub(super) fn find(state: &FakeState, method: &str, path: &[&str], body: &Value)
                 (bytes <= 256 << 10, "a response has at most 256 KiB"),
             ]))
         }
-        ("POST", ["api", "v1", "app", app, "msg"]) => {
-            of_message(body).or(first([(state.apps.contains(*app), "the application must be created first")]))
-        }
+        ("POST", ["api", "v1", "app", app, "msg"]) => broken_message_rule(body)
+            .or(first_broken_rule([(state.apps.contains(*app), "the application must be created first")])),
         _ => None,
     }
 }
@@ -106,17 +105,17 @@ fn is_text(value: &Value, bytes_max: usize) -> bool {
     value.is_null() || (1..=bytes_max).contains(&text(value).len())
 }
 
-fn of_message(message: &Value) -> Option<&'static str> {
+fn broken_message_rule(message: &Value) -> Option<&'static str> {
     let are_words =
         is_word(text(&message["eventType"]), 256) && message["eventId"].as_str().is_none_or(|id| is_word(id, 256));
     let payload = &message["payload"];
-    first([
+    first_broken_rule([
         (payload.is_object() && payload.to_string().len() <= 1 << 20, "a payload is an object of at most 1 MiB"),
         (are_words, "an event's type and id have 1 to 256 letters, digits, _, . and -"),
     ])
 }
 
-fn first<const N: usize>(rules: [(bool, &'static str); N]) -> Option<&'static str> {
+fn first_broken_rule<const N: usize>(rules: [(bool, &'static str); N]) -> Option<&'static str> {
     rules.into_iter().find(|(holds, _)| !holds).map(|(_, rule)| rule)
 }
 
