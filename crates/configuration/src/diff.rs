@@ -24,14 +24,14 @@ use crate::{
     domains, endpoints, event_types, gates,
     owners::Owners,
     policies,
-    report::{DiffOut, Listed, Report, Section},
+    report::{DiffOut, DiffReport, Section, SectionEntries},
 };
 
 /// An upper bound on the number of entries in any section of a configuration.
 const ENTRIES_MAX: usize = 1_000;
 
 /// Lets a node run only one comparison at a time, because each loads the cluster's whole configuration into memory.
-static COMPARING: Mutex<()> = Mutex::const_new(());
+static COMPARISON_LOCK: Mutex<()> = Mutex::const_new(());
 
 #[derive(Clone)]
 pub struct DiffState {
@@ -116,9 +116,9 @@ pub async fn diff_configuration(
     let (mut head, body) = request.into_parts();
     let StepTimeout(timeout) = StepTimeout::from_request_parts(&mut head, &app).await?;
     let JsonBody(body) = JsonBody::from_request(Request::from_parts(head, body), &()).await?;
-    let _comparing = COMPARING.lock().await;
+    let _comparing = COMPARISON_LOCK.lock().await;
 
-    let mut reader = Reader { validator: Validator::default(), sections: Vec::new() };
+    let mut reader = SectionReader { validator: Validator::default(), sections: Vec::new() };
     let body: DiffBody = read_object(&body, &mut reader.validator)?;
     let prunes = reader.validator.optional(body.prune, || "prune".to_owned(), "true or false").unwrap_or_default();
     let listed_policies = reader.section(Section::Policies, body.policies);
@@ -131,7 +131,7 @@ pub async fn diff_configuration(
     let deadline = || Instant::now() + timeout;
     let owners = reader.validator.optional(body.owners, || "owners".to_owned(), "an object");
     let owners = Owners::read(&app, owners, &reader.sections, deadline()).await?;
-    let mut report = Report::new(reader.validator, prunes, owners);
+    let mut report = DiffReport::new(reader.validator, prunes, owners);
     let (mut compared_policies, mut planned_endpoints) = (None, None);
     if listed_policies.is_some() || listed_gates.is_some() {
         let (stored, stored_gates) = (app.service.policies(deadline()).await?, app.service.gates(deadline()).await?);
@@ -149,19 +149,23 @@ pub async fn diff_configuration(
         planned_endpoints = Some(endpoints::compare(&mut report, &app, listed, deadline).await?);
     }
     if let Some(policies) = compared_policies {
-        policies::warn_of_unheard_events(&mut report, &app, &policies, planned_endpoints.as_deref()).await;
+        policies::warn_of_unsubscribed_events(&mut report, &app, &policies, planned_endpoints.as_deref()).await;
     }
     report.finish().map(Json)
 }
 
-struct Reader {
+struct SectionReader {
     validator: Validator,
     /// The sections that are present in the request body.
     sections: Vec<Section>,
 }
 
-impl Reader {
-    fn section<T: for<'de> FromJson<'de>>(&mut self, section: Section, field: Field<Entries<T>>) -> Option<Listed<T>> {
+impl SectionReader {
+    fn section<T: for<'de> FromJson<'de>>(
+        &mut self,
+        section: Section,
+        field: Field<Entries<T>>,
+    ) -> Option<SectionEntries<T>> {
         let validator = &mut self.validator;
         let given = validator.optional(field, || section.name().to_owned(), Entries::<T>::WHAT)?;
         self.sections.push(section);
@@ -169,7 +173,7 @@ impl Reader {
             validator.refuse(section.name(), format!("must have at most {} entries", section.entries_max()));
             return None;
         };
-        let mut listed = Listed::new();
+        let mut listed = SectionEntries::new();
         for (name, entry) in given {
             let (at, entry) = (section.path(&name), validator.required(entry, || section.path(&name), T::WHAT));
             if listed.insert(name, entry).is_some() {

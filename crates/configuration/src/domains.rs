@@ -8,12 +8,12 @@ use serde_json::{Value, json};
 
 use crate::{
     fields::changes,
-    report::{Change, Listed, Report, Section, within},
+    report::{Change, DiffReport, Section, SectionEntries, check_size},
 };
 
 const SECTION: Section = Section::EnvoyDomains;
 
-pub fn compare(report: &mut Report, app: &App, listed: Listed<String>) -> Result<(), Problem> {
+pub fn compare(report: &mut DiffReport, app: &App, listed: SectionEntries<String>) -> Result<(), Problem> {
     let here = domains::stored(app)?;
     for domain in here.domains.iter().filter(|domain| !listed.contains_key(&domain.name)) {
         let loses = Some("what Envoy's descriptors have used of their limits".to_owned());
@@ -23,8 +23,8 @@ pub fn compare(report: &mut Report, app: &App, listed: Listed<String>) -> Result
     report.check_capacity(SECTION, here.domains.len(), listed.keys().filter(|name| stored(name).is_none()).count());
     for (name, text) in listed {
         let (at, Some(text)) = (SECTION.path(&name), text) else { continue };
-        let read = within(&text, DOMAIN_BODY_BYTES_MAX).and_then(|_| domains::read(app, &name, &text));
-        let Some(domain) = report.checked(&at, read)? else { continue };
+        let read = check_size(&text, DOMAIN_BODY_BYTES_MAX).and_then(|_| domains::read(app, &name, &text));
+        let Some(domain) = report.ok_or_record(&at, read)? else { continue };
         report.warn(&at, domain.warnings);
         let fields = stored(&name).map(|stored| changes(&lines(&stored.text), &lines(&text)));
         report.writes.extend(Change::write(SECTION, &name, fields));

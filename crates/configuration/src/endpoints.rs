@@ -25,7 +25,7 @@ use tokio::time::Instant;
 
 use crate::{
     fields::{changes, secret},
-    report::{Change, Listed, Report, Section, within},
+    report::{Change, DiffReport, Section, SectionEntries, check_size},
 };
 
 const SECTION: Section = Section::OperationalEndpoints;
@@ -48,14 +48,14 @@ pub const FIELDS: [&str; 13] = [
 
 /// Adds this section's changes to `report`, and returns the endpoints as they will be after those changes.
 pub async fn compare(
-    report: &mut Report,
+    report: &mut DiffReport,
     app: &App,
-    listed: Listed<RawObject>,
+    listed: SectionEntries<RawObject>,
     deadline: impl Fn() -> Instant,
 ) -> Result<Vec<EndpointSpec>, Problem> {
     let page = PageIn { cursor: None, backwards: false, descending: false, limit: OPERATIONAL_ENDPOINTS_MAX };
     let found: Page<EndpointView> = run_query(app, WebhookQuery::Endpoints { app: OWNER, page }, deadline()).await?;
-    let stored: BTreeMap<_, _> = found.items.into_iter().map(|endpoint| (name_of(&endpoint), endpoint)).collect();
+    let stored: BTreeMap<_, _> = found.items.into_iter().map(|endpoint| (entry_name(&endpoint), endpoint)).collect();
     let mut after = Vec::new();
     for (name, endpoint) in stored.iter().filter(|(name, _)| !listed.contains_key(*name)) {
         let (id, loses) = (Some(endpoint.id.to_string()), Some("the events that it has not got yet".to_owned()));
@@ -66,7 +66,7 @@ pub async fn compare(
     for (name, entry) in listed {
         let (at, Some(entry)) = (SECTION.path(&name), entry) else { continue };
         report.refuse_unknown(&at, &entry, &FIELDS);
-        let Some(mut wanted) = report.checked(&at, read(&name, &entry))? else { continue };
+        let Some(mut wanted) = report.ok_or_record(&at, read(&name, &entry))? else { continue };
         if has_credentials(&wanted.spec.url) {
             // The API never returns a stored password, so the diff couldn't detect that it has changed.
             report.refuse(&at, "url", "must have no user or password; send them in the header Authorization");
@@ -79,12 +79,12 @@ pub async fn compare(
         if oauth.as_ref().is_some_and(|oauth| oauth.client_secret.is_none()) {
             report.refuse(&at, "oauth.clientSecret", "is missing");
         }
-        report.checked(&at, endpoint::prepare(app, &ResourceOwner(OWNER), &mut wanted.spec, deadline()).await)?;
+        report.ok_or_record(&at, endpoint::prepare(app, &ResourceOwner(OWNER), &mut wanted.spec, deadline()).await)?;
         let write = (WriteKind::Post, entry.text().as_bytes());
         report.warn(&at, warnings::write_warnings(app, &OWNER, write, &wanted.spec, deadline()).await);
         let (mut fields, id) = (None, stored.get(&name).map(|endpoint| endpoint.id.to_string()));
         if let Some(endpoint) = stored.get(&name) {
-            let before = described(app, endpoint, wanted.secret.is_some(), deadline()).await?;
+            let before = load_settings(app, endpoint, wanted.secret.is_some(), deadline()).await?;
             // The webhook URL of a chat service is itself a credential, so it is masked.
             let hides_url = [&before, &wanted].iter().any(|it| it.spec.options.has_own_body());
             fields = Some(changes(&settings(app, &before, hides_url)?, &settings(app, &wanted, hides_url)?));
@@ -97,18 +97,18 @@ pub async fn compare(
 
 /// Returns the endpoint's entry name: its uid, or else its id. The id is written with a hyphen, because an entry name
 /// must be a valid uid, and a uid must not look like an id.
-fn name_of(endpoint: &EndpointView) -> String {
+fn entry_name(endpoint: &EndpointView) -> String {
     endpoint.uid.as_ref().map_or_else(|| endpoint.id.to_string().replace('_', "-"), |uid| uid.as_str().to_owned())
 }
 
 fn read(name: &str, entry: &RawObject) -> Result<ParsedEndpoint, Problem> {
     Name::parse_uid(name).map_err(|error| Problem::invalid(format!("the name {error}")))?;
-    endpoint::parse(within(entry.text(), WEBHOOKS_BODY_BYTES_MAX)?)
+    endpoint::parse(check_size(entry.text(), WEBHOOKS_BODY_BYTES_MAX)?)
 }
 
 /// Loads and decrypts the settings of a stored endpoint for comparison. The signing secret is read only if
 /// `with_secret` is set, because an entry that omits it keeps the stored one.
-async fn described(
+async fn load_settings(
     app: &App,
     stored: &EndpointView,
     with_secret: bool,

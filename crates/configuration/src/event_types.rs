@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use crate::{
     fields::{FieldChange, changes},
-    report::{Change, Listed, Report, Section, within},
+    report::{Change, DiffReport, Section, SectionEntries, check_size},
 };
 
 const SECTION: Section = Section::EventTypes;
@@ -18,9 +18,9 @@ pub const FIELDS: [&str; 7] =
     ["description", "archived", "deprecated", "schemas", "validatePayloads", "groupName", "featureFlag"];
 
 pub async fn compare(
-    report: &mut Report,
+    report: &mut DiffReport,
     app: &App,
-    listed: Listed<RawObject>,
+    listed: SectionEntries<RawObject>,
     deadline: impl Fn() -> Instant,
 ) -> Result<(), Problem> {
     let by_name = |found: EventTypeView| Some((found.name.as_str().to_owned(), found.spec));
@@ -32,10 +32,10 @@ pub async fn compare(
     for (name, entry) in listed {
         let (at, Some(entry)) = (SECTION.path(&name), entry) else { continue };
         report.refuse_unknown(&at, &entry, &FIELDS);
-        let Some(spec) = report.checked(&at, read(&name, &entry))? else { continue };
+        let Some(spec) = report.ok_or_record(&at, read(&name, &entry))? else { continue };
         let fields = stored.get(&name).map(|stored| differences(stored, &spec));
         let Some(change) = Change::write(SECTION, &name, fields) else { continue };
-        report.checked(&at, event_type::check_schemas(app, spec.schemas.as_deref(), spec.validates))?;
+        report.ok_or_record(&at, event_type::check_schemas(app, spec.schemas.as_deref(), spec.validates))?;
         report.writes.push(change);
         // Compiling a JSON Schema is slow, so let other tasks run between entries.
         tokio::task::yield_now().await;
@@ -45,7 +45,7 @@ pub async fn compare(
 
 fn read(name: &str, entry: &RawObject) -> Result<EventTypeSpec, Problem> {
     Name::parse(name).map_err(|error| Problem::invalid(format!("the name {error}")))?;
-    event_type::parse_put(within(entry.text(), WEBHOOKS_BODY_BYTES_MAX)?)
+    event_type::parse_put(check_size(entry.text(), WEBHOOKS_BODY_BYTES_MAX)?)
 }
 
 fn differences(before: &EventTypeSpec, after: &EventTypeSpec) -> Vec<FieldChange> {

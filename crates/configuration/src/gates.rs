@@ -15,23 +15,23 @@ use serde_json::{Value, json};
 
 use crate::{
     fields::{changes, secret, settings_of},
-    policies::Policies,
-    report::{Action, Change, Listed, Report, Section, about_name, within},
+    policies::ComparedPolicies,
+    report::{Action, Change, DiffReport, Section, SectionEntries, check_size, entry_name_error},
 };
 
 const SECTION: Section = Section::Gates;
 
 /// A change to a gate, and the hosts that the gate has after it.
-type Step = (Change, Vec<String>);
+type GateChange = (Change, Vec<String>);
 
 pub async fn compare(
-    report: &mut Report,
+    report: &mut DiffReport,
     (app, gateway): (&App, &Gateway),
     stored: &[Gate],
-    listed: Option<Listed<RawObject>>,
-    policies: &Policies,
+    listed: Option<SectionEntries<RawObject>>,
+    policies: &ComparedPolicies,
 ) -> Result<(), Problem> {
-    let (mut steps, mut after) = (Vec::<Step>::new(), Vec::new());
+    let (mut steps, mut after) = (Vec::<GateChange>::new(), Vec::new());
     for gate in
         stored.iter().filter(|gate| listed.as_ref().is_none_or(|listed| !listed.contains_key(gate.name.as_str())))
     {
@@ -46,18 +46,18 @@ pub async fn compare(
             Some(_) => report.unlisted(deletion),
             None => {}
         }
-        check_kept(report, gate, policies);
+        check_unlisted_gate(report, gate, policies);
         after.push(gate.clone());
     }
     let kept = after.len();
     for (name, entry) in listed.unwrap_or_default() {
         let (at, before) = (SECTION.path(&name), stored.iter().find(|gate| gate.name.as_str() == name));
         let Some(entry) = entry else { continue };
-        let Some(gate) = report.checked(&at, read(gateway, &name, before, &entry))? else { continue };
+        let Some(gate) = report.ok_or_record(&at, read(gateway, &name, before, &entry))? else { continue };
         // Skip this check if the gate uses an invalid policy. That error is already reported, and each of the gate's
         // limits would repeat it.
         if !policies.refused.iter().any(|name| gate.spec.uses(name)) {
-            let warnings = report.checked(&at, gates::policies::check(&gate.spec, &policies.after))?;
+            let warnings = report.ok_or_record(&at, gates::policies::check(&gate.spec, &policies.after))?;
             report.warn(&at, warnings.unwrap_or_default());
         }
         report.warn(&at, gates::warnings(&gate.spec));
@@ -82,18 +82,18 @@ pub async fn compare(
         stored.len(),
         steps.iter().filter(|(change, _)| change.action == Action::Create).count(),
     );
-    order(report, stored, steps);
+    order_changes(report, stored, steps);
     Ok(())
 }
 
 fn read(gateway: &Gateway, name: &str, stored: Option<&Gate>, entry: &RawObject) -> Result<Gate, Problem> {
-    let (name, json) = (gates::name(name).map_err(about_name)?, within(entry.text(), POLICY_BODY_BYTES_MAX)?);
+    let (name, json) = (gates::name(name).map_err(entry_name_error)?, check_size(entry.text(), POLICY_BODY_BYTES_MAX)?);
     Ok(Gate { spec: gates::read(gateway, &name, stored.map(|gate| &gate.spec), json)?, name, revision: 0 })
 }
 
 /// Checks the policy changes against a gate that the configuration doesn't list. Reports the errors and warnings that
 /// they would newly cause for the gate.
-fn check_kept(report: &mut Report, gate: &Gate, policies: &Policies) {
+fn check_unlisted_gate(report: &mut DiffReport, gate: &Gate, policies: &ComparedPolicies) {
     if !policies.refused.is_empty() {
         return;
     }
@@ -128,16 +128,16 @@ fn settings(app: &App, gate: &Gate) -> Value {
 }
 
 /// Orders the steps so that each host is free when a gate takes it. A gate is deleted early only to free a host.
-fn order(report: &mut Report, stored: &[Gate], mut steps: Vec<Step>) {
+fn order_changes(report: &mut DiffReport, stored: &[Gate], mut steps: Vec<GateChange>) {
     let mut hosts: BTreeMap<String, Vec<String>> =
         stored.iter().map(|gate| (gate.name.to_string(), gate.spec.hosts.clone())).collect();
     loop {
-        let blocker = |(change, wanted): &Step| {
+        let blocker = |(change, wanted): &GateChange| {
             let mut others = hosts.iter().filter(|(name, _)| **name != change.name);
             others.find_map(|(name, held)| Some((name, wanted.iter().find(|host| held.contains(host))?.clone())))
         };
-        let is_deletion = |step: &Step| step.0.action == Action::Delete;
-        let blocks = |step: &Step| steps.iter().filter_map(blocker).any(|(name, _)| *name == step.0.name);
+        let is_deletion = |step: &GateChange| step.0.action == Action::Delete;
+        let blocks = |step: &GateChange| steps.iter().filter_map(blocker).any(|(name, _)| *name == step.0.name);
         let free = steps.iter().position(|step| !is_deletion(step) && blocker(step).is_none());
         let Some(next) = free.or_else(|| steps.iter().position(|step| is_deletion(step) && blocks(step))) else {
             for step in steps {

@@ -49,7 +49,7 @@ impl Owners {
         if let Some(given) = given {
             let wrong = |_| Problem::invalid("owners must have each owner's sections, with the names of their entries");
             owners.listed = serde_json::from_str(given.text()).map_err(wrong)?;
-            owners.listed.keys().try_for_each(|owner| check(app, owner))?;
+            owners.listed.keys().try_for_each(|owner| check_owner(app, owner))?;
         }
         for &section in sections.iter().filter(|_| format.has(Capability::Owners)) {
             let query = Query::Owners { section: section.name().to_owned() };
@@ -74,7 +74,7 @@ impl Owners {
     }
 
     /// Returns the owner that the files declare for each entry, leaving out files without an owner.
-    pub fn claims(&self) -> BTreeMap<(Section, &str), &str> {
+    pub fn declared_owners(&self) -> BTreeMap<(Section, &str), &str> {
         let mut claims = BTreeMap::new();
         for (owner, sections) in self.listed.iter().filter(|(owner, _)| !owner.is_empty()) {
             for (section, names) in sections {
@@ -86,7 +86,7 @@ impl Owners {
     }
 }
 
-fn check(app: &App, owner: &str) -> Result<(), Problem> {
+fn check_owner(app: &App, owner: &str) -> Result<(), Problem> {
     if !owner.is_empty() {
         PolicyName::parse(owner).map_err(|error| Problem::invalid(format!("an owner {error}")))?;
     }
@@ -138,7 +138,7 @@ pub async fn put_owner(
     }
     let owner = validator.required(body.owner, || "owner".to_owned(), "a string");
     let owner = validator.finish(owner)?;
-    check(&app, &owner)?;
+    check_owner(&app, &owner)?;
     audit::about("owner", &owner);
     let command = SystemCommand::SetOwner(SetOwner { section, name, owner: Some(owner).filter(|it| !it.is_empty()) });
     match app.service.submit(ShardId::SYSTEM, command.into(), deadline).await? {

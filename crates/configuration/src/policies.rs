@@ -14,13 +14,13 @@ use tokio::time::Instant;
 
 use crate::{
     fields::{FieldChange, changes, settings_of},
-    report::{Change, Listed, Report, Section, about_name, within},
+    report::{Change, DiffReport, Section, SectionEntries, check_size, entry_name_error},
 };
 
 const SECTION: Section = Section::Policies;
 
 /// The policies before and after the changes, against which gates are validated.
-pub struct Policies {
+pub struct ComparedPolicies {
     pub before: Vec<Policy>,
     pub after: Vec<Policy>,
     /// The names of the configuration's valid policy entries.
@@ -30,12 +30,12 @@ pub struct Policies {
 }
 
 pub async fn compare(
-    report: &mut Report,
+    report: &mut DiffReport,
     app: &App,
     before: Vec<Policy>,
-    listed: Option<Listed<RawObject>>,
+    listed: Option<SectionEntries<RawObject>>,
     deadline: impl Fn() -> Instant,
-) -> Result<Policies, Problem> {
+) -> Result<ComparedPolicies, Problem> {
     let (mut after, mut refused, mut new) = (Vec::new(), Vec::new(), 0);
     for policy in &before {
         let name = policy.name.as_str();
@@ -59,7 +59,7 @@ pub async fn compare(
     let kept = after.len();
     for (name, entry) in listed.unwrap_or_default() {
         let at = SECTION.path(&name);
-        let policy = entry.map(|entry| report.checked(&at, read(app, &name, &entry))).transpose()?.flatten();
+        let policy = entry.map(|entry| report.ok_or_record(&at, read(app, &name, &entry))).transpose()?.flatten();
         let Some(policy) = policy else {
             refused.push(name);
             continue;
@@ -78,7 +78,7 @@ pub async fn compare(
         report.warn(&at, policy_warnings::spec_warnings(&policy.spec));
         report.warn(&at, policy_warnings::denied_exemption_warning(app, &policy).await);
         match stored {
-            Some(stored) => report.warn(&at, side_effects(app, stored, &policy.spec, deadline()).await?),
+            Some(stored) => report.warn(&at, edit_warnings(app, stored, &policy.spec, deadline()).await?),
             None => report.warn(&at, deleted_policies::reused_name_warning(app, &policy.name, deadline()).await),
         }
         new += usize::from(stored.is_none());
@@ -86,13 +86,13 @@ pub async fn compare(
     }
     report.check_capacity(SECTION, before.len(), new);
     let listed = after[kept..].iter().map(|policy| policy.name.clone()).collect();
-    Ok(Policies { before, after, listed, refused })
+    Ok(ComparedPolicies { before, after, listed, refused })
 }
 
-pub async fn warn_of_unheard_events(
-    report: &mut Report,
+pub async fn warn_of_unsubscribed_events(
+    report: &mut DiffReport,
     app: &App,
-    policies: &Policies,
+    policies: &ComparedPolicies,
     planned: Option<&[EndpointSpec]>,
 ) {
     for policy in policies.after.iter().filter(|policy| policies.listed.contains(&policy.name)) {
@@ -104,14 +104,14 @@ pub async fn warn_of_unheard_events(
 }
 
 fn read(app: &App, name: &str, entry: &RawObject) -> Result<Policy, Problem> {
-    let name = policies::name(name).map_err(about_name)?;
-    let mut spec = policies::parse(&name, within(entry.text(), POLICY_BODY_BYTES_MAX)?)?;
+    let name = policies::name(name).map_err(entry_name_error)?;
+    let mut spec = policies::parse(&name, check_size(entry.text(), POLICY_BODY_BYTES_MAX)?)?;
     policies::adapt_to_format(app, &mut spec)?;
     Ok(Policy { name, revision: 0, created_revision: 0, spec, placement: Default::default() })
 }
 
 /// Returns warnings about a policy edit that removes a plan which keys are assigned to, or that stops denying a key.
-async fn side_effects(
+async fn edit_warnings(
     app: &App,
     before: &Policy,
     after: &PolicySpec,
@@ -135,7 +135,7 @@ async fn side_effects(
 
 /// Returns a description of the usage counts that a policy edit would lose. Such an edit is reported as an error unless
 /// the run prunes.
-fn check_edit(report: &mut Report, at: &str, before: &PolicySpec, after: &PolicySpec) -> Option<String> {
+fn check_edit(report: &mut DiffReport, at: &str, before: &PolicySpec, after: &PolicySpec) -> Option<String> {
     if before.keep_periods() > 0 && after.kind.calendar().is_none() {
         let message = "must stay calendar while the policy keeps periods; first apply keep_periods: 0";
         report.refuse(at, "algorithm", message);

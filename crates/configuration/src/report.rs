@@ -19,7 +19,7 @@ use crate::{fields::FieldChange, owners::Owners};
 
 /// The entries of one configuration section, by name. An entry of the wrong JSON type is `None`, and its error has
 /// already been reported.
-pub type Listed<T> = BTreeMap<String, Option<T>>;
+pub type SectionEntries<T> = BTreeMap<String, Option<T>>;
 
 /// The sections are in the order in which they are written. Deletions come last, in the opposite order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize, ToSchema)]
@@ -134,7 +134,7 @@ pub struct DiffOut {
     warnings: Vec<Warning>,
 }
 
-pub struct Report {
+pub struct DiffReport {
     pub prunes: bool,
     pub owners: Owners,
     /// All changes except the deletions that run last. Within a section, they are in the order in which to apply them.
@@ -144,9 +144,9 @@ pub struct Report {
     validator: Validator,
 }
 
-impl Report {
-    pub fn new(validator: Validator, prunes: bool, owners: Owners) -> Report {
-        Report { prunes, owners, writes: Vec::new(), deletions: Vec::new(), warnings: Vec::new(), validator }
+impl DiffReport {
+    pub fn new(validator: Validator, prunes: bool, owners: Owners) -> DiffReport {
+        DiffReport { prunes, owners, writes: Vec::new(), deletions: Vec::new(), warnings: Vec::new(), validator }
     }
 
     /// Records the deletion of an entry that is in the cluster but not in the configuration, unless it belongs to
@@ -167,7 +167,7 @@ impl Report {
 
     /// Returns the value of `outcome`, or records its validation errors for the entry at `at` and returns `None`. Only
     /// a server error aborts the comparison.
-    pub fn checked<T>(&mut self, at: &str, outcome: Result<T, Problem>) -> Result<Option<T>, Problem> {
+    pub fn ok_or_record<T>(&mut self, at: &str, outcome: Result<T, Problem>) -> Result<Option<T>, Problem> {
         match outcome {
             Ok(value) => return Ok(Some(value)),
             Err(problem) if problem.status.is_server_error() => return Err(problem),
@@ -200,7 +200,7 @@ impl Report {
     /// its stored owner.
     fn change_owners(&mut self) {
         let owners = std::mem::take(&mut self.owners);
-        let claims = owners.claims();
+        let claims = owners.declared_owners();
         for change in self.writes.iter_mut().chain(&mut self.deletions).filter(|it| it.action != Action::Update) {
             let wanted = claims.get(&(change.section, change.name.as_str())).copied().unwrap_or_default();
             change.owner = (wanted != owners.stored(change.section, &change.name)).then(|| wanted.to_owned());
@@ -246,7 +246,7 @@ impl Report {
 
 /// Returns an entry's bytes, or an error if they exceed `bytes_max`, the body limit of the API call that would write
 /// the entry.
-pub fn within(text: &str, bytes_max: usize) -> Result<&[u8], Problem> {
+pub fn check_size(text: &str, bytes_max: usize) -> Result<&[u8], Problem> {
     match text.len() {
         bytes if bytes <= bytes_max => Ok(text.as_bytes()),
         bytes => Err(Problem::new(Code::TooLarge, format!("has {bytes} bytes; at most {bytes_max} are allowed"))),
@@ -254,7 +254,7 @@ pub fn within(text: &str, bytes_max: usize) -> Result<&[u8], Problem> {
 }
 
 /// Rewords an error about a name in a URL path as an error about the name of a configuration entry.
-pub fn about_name(problem: Problem) -> Problem {
+pub fn entry_name_error(problem: Problem) -> Problem {
     let messages: Vec<String> = problem.errors.into_iter().map(|error| error.message).collect();
     Problem::invalid(format!("the name {}", messages.join("; ")))
 }

@@ -19,10 +19,10 @@ const RESPONSE_ONLY_FIELDS: [&str; 5] = ["name", "revision", "pending_shards", "
 
 #[derive(OpenApi)]
 #[openapi(components(schemas(PolicyBody, GateBody, EventTypeBody, EndpointBody)))]
-struct Bodies;
+struct BodySchemas;
 
 pub static SCHEMA: LazyLock<Value> = LazyLock::new(|| {
-    let bodies = json!(Bodies::openapi())["components"]["schemas"].to_string();
+    let bodies = json!(BodySchemas::openapi())["components"]["schemas"].to_string();
     let mut bodies: Map<String, Value> =
         serde_json::from_str(&bodies.replace("#/components/schemas/", "#/definitions/"))
             .expect("the schemas are an object");
