@@ -4,35 +4,35 @@
 use bytes::{BufMut, Bytes};
 
 use crate::{
-    encoding::{Malformed, Reader, VERSION, members, put_maybe_log_id, put_members},
+    encoding::{FieldReader, MalformedError, VERSION, members, put_maybe_log_id, put_members},
     types::{LogId, Members, SnapshotMeta, StoredMembers},
 };
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Applied {
+pub(crate) struct AppliedPosition {
     pub(crate) log_id: Option<LogId>,
     pub(crate) members: StoredMembers,
     /// The members are kept in encoded form because they rarely change, while the position is encoded for every entry.
     members_encoded: Vec<u8>,
 }
 
-impl Default for Applied {
+impl Default for AppliedPosition {
     /// Returns the position of a state to which no entry has been applied.
-    fn default() -> Applied {
-        Applied::new(None, StoredMembers::default())
+    fn default() -> AppliedPosition {
+        AppliedPosition::new(None, StoredMembers::default())
     }
 }
 
-impl Applied {
-    pub(crate) fn new(log_id: Option<LogId>, members: StoredMembers) -> Applied {
+impl AppliedPosition {
+    pub(crate) fn new(log_id: Option<LogId>, members: StoredMembers) -> AppliedPosition {
         let mut encoded = Vec::new();
         put_maybe_log_id(&mut encoded, members.log_id().as_ref());
         put_members(&mut encoded, members.membership());
-        Applied { log_id, members, members_encoded: encoded }
+        AppliedPosition { log_id, members, members_encoded: encoded }
     }
 
     pub(crate) fn set_members(&mut self, log_id: LogId, members: Members) {
-        *self = Applied::new(self.log_id, StoredMembers::new(Some(log_id), members));
+        *self = AppliedPosition::new(self.log_id, StoredMembers::new(Some(log_id), members));
     }
 
     /// Encodes the version, the last applied log id, the log id of the membership entry and the members, in this order.
@@ -44,13 +44,13 @@ impl Applied {
         Bytes::from(bytes)
     }
 
-    pub(crate) fn decode(bytes: &Bytes) -> Result<Applied, Malformed> {
-        let mut reader = Reader::versioned(bytes.clone())?;
+    pub(crate) fn decode(bytes: &Bytes) -> Result<AppliedPosition, MalformedError> {
+        let mut reader = FieldReader::versioned(bytes.clone())?;
         let log_id = reader.maybe_log_id()?;
         let members_log_id = reader.maybe_log_id()?;
         let members = members(&mut reader)?;
         reader.end("applied position")?;
-        Ok(Applied::new(log_id, StoredMembers::new(members_log_id, members)))
+        Ok(AppliedPosition::new(log_id, StoredMembers::new(members_log_id, members)))
     }
 
     pub(crate) fn snapshot_meta(&self) -> SnapshotMeta {
@@ -66,7 +66,7 @@ mod tests {
     #[test]
     fn the_applied_position_on_disk_is_pinned() {
         let members = Members::new_with_defaults(vec![[1, 0x1_0002].into()], []);
-        let applied = Applied::new(Some(log_id(3, 9)), StoredMembers::new(Some(log_id(1, 0)), members));
+        let applied = AppliedPosition::new(Some(log_id(3, 9)), StoredMembers::new(Some(log_id(1, 0)), members));
         let expected = [
             &[VERSION, 1][..],
             &3u64.to_be_bytes(),
@@ -82,9 +82,9 @@ mod tests {
             &0x1_0002u64.to_be_bytes(),
         ];
         assert_eq!(applied.encode(), expected.concat());
-        assert_eq!(Applied::decode(&applied.encode()).unwrap(), applied);
-        let initial = Applied::default();
-        assert_eq!(Applied::decode(&initial.encode()).unwrap(), initial);
-        assert!(Applied::decode(&applied.encode().slice(..20)).is_err());
+        assert_eq!(AppliedPosition::decode(&applied.encode()).unwrap(), applied);
+        let initial = AppliedPosition::default();
+        assert_eq!(AppliedPosition::decode(&initial.encode()).unwrap(), initial);
+        assert!(AppliedPosition::decode(&applied.encode().slice(..20)).is_err());
     }
 }

@@ -18,7 +18,7 @@ pub async fn spawn_blocking_or_inline<T: Send + 'static>(
 
 /// Runs blocking `work` that borrows from the caller, with Tokio's `block_in_place`. The calling task waits, and the
 /// thread's other tasks move to another thread. On a single-threaded runtime, the work runs inline.
-pub(crate) fn in_place<T>(work: impl FnOnce() -> T) -> T {
+pub(crate) fn block_in_place_or_inline<T>(work: impl FnOnce() -> T) -> T {
     match Handle::current().runtime_flavor() {
         RuntimeFlavor::CurrentThread => work(),
         _ => block_in_place(work),

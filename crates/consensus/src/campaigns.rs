@@ -16,15 +16,15 @@ use crate::config::Timing;
 const RESIGNED_TIMEOUTS: u32 = 5;
 
 #[derive(Default)]
-pub(crate) struct Campaigns {
-    stands_back: AtomicBool,
+pub(crate) struct CampaignDelay {
+    defers_to_others: AtomicBool,
     /// The last term in which this member resigned as leader, and the time at which it did.
     resigned: Mutex<Option<(u64, Instant)>>,
 }
 
-impl Campaigns {
-    pub(crate) fn stand_back(&self, stands_back: bool) {
-        self.stands_back.store(stands_back, Ordering::Relaxed);
+impl CampaignDelay {
+    pub(crate) fn set_defers_to_others(&self, defers_to_others: bool) {
+        self.defers_to_others.store(defers_to_others, Ordering::Relaxed);
     }
 
     pub(crate) fn resign(&self, term: u64) {
@@ -39,7 +39,7 @@ impl Campaigns {
     pub(crate) fn delay(&self, term: u64, timing: &Timing) -> Duration {
         let resigned = self.resigned().filter(|(resigned, _)| resigned + 1 == term);
         let rest = resigned.map(|(_, at)| (RESIGNED_TIMEOUTS * timing.election_max).saturating_sub(at.elapsed()));
-        rest.max(self.stands_back.load(Ordering::Relaxed).then_some(timing.election_max)).unwrap_or_default()
+        rest.max(self.defers_to_others.load(Ordering::Relaxed).then_some(timing.election_max)).unwrap_or_default()
     }
 
     fn resigned(&self) -> MutexGuard<'_, Option<(u64, Instant)>> {

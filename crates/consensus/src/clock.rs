@@ -71,7 +71,7 @@ impl StoredPair {
 
     /// Estimates the current shard time from the wall-clock time since the pair was taken. If the machine has not
     /// rebooted, the elapsed uptime caps that, in case the wall clock is ahead.
-    fn guess(self, wall_ms: u64, uptime: Option<Uptime>, last_stamp: ShardTime) -> ShardTime {
+    fn estimate(self, wall_ms: u64, uptime: Option<Uptime>, last_stamp: ShardTime) -> ShardTime {
         let latest_ms = self.age_us(uptime).map_or(u64::MAX, |us| self.pair.wall_ms.saturating_add(us / 1_000));
         self.pair.guess(wall_ms.min(latest_ms).saturating_sub(PAIR_SLACK_MS), last_stamp)
     }
@@ -92,12 +92,12 @@ impl StoredPair {
 pub(crate) struct GroupClock {
     clock: Arc<dyn Clock>,
     state: Mutex<ClockState>,
-    stamp_wanted: Notify,
+    stamp_requested: Notify,
 }
 
 #[derive(Default)]
 struct ClockState {
-    living: ShardClock,
+    running: ShardClock,
     /// The last pair that was stored, by this process or the previous one.
     pair: Option<StoredPair>,
     pair_taken_us: Option<u64>,
@@ -109,8 +109,8 @@ struct ClockState {
 }
 
 impl ClockState {
-    fn pair_to_guess_from(&self, now_us: u64) -> Option<StoredPair> {
-        match self.living.now(now_us) {
+    fn pair_for_estimate(&self, now_us: u64) -> Option<StoredPair> {
+        match self.running.now(now_us) {
             Some(_) => self.pair_before_catching_up,
             None => self.pair,
         }
@@ -121,25 +121,25 @@ impl GroupClock {
     pub(crate) fn new(clock: Arc<dyn Clock>, pair: Option<StoredPair>) -> GroupClock {
         GroupClock {
             clock,
-            stamp_wanted: Notify::new(),
+            stamp_requested: Notify::new(),
             state: Mutex::new(ClockState { pair, ..ClockState::default() }),
         }
     }
 
     /// Sets the clock from the timestamp of another leader's entry or of a snapshot. Any delay between the timestamp's
     /// arrival and this call puts the clock behind.
-    pub(crate) fn received(&self, stamp: ShardTime) {
+    pub(crate) fn set_from_stamp(&self, stamp: ShardTime) {
         let now_us = self.monotonic_us();
         let mut state = self.lock();
         let state = &mut *state;
         if let (Some(StoredPair { pair, .. }), Some(taken_us)) = (state.pair, state.pair_taken_us) {
-            let says = pair.stamp.plus_us(now_us.saturating_sub(taken_us));
+            let pair_time = pair.stamp.plus_us(now_us.saturating_sub(taken_us));
             // If the stored pair is ahead of the log, a restarted process would estimate too late a time. So store a
             // new pair at once in that case, and also if the pair is far behind.
-            let fits = says.since_us(stamp) <= PAIR_AHEAD_MAX_US && stamp.since_us(says) <= STAMP_AGE_MAX_US;
+            let fits = pair_time.since_us(stamp) <= PAIR_AHEAD_MAX_US && stamp.since_us(pair_time) <= STAMP_AGE_MAX_US;
             state.pair_taken_us = state.pair_taken_us.filter(|_| fits);
         }
-        state.living.observe(stamp, now_us);
+        state.running.observe(stamp, now_us);
         state.last_stamp = state.last_stamp.max(stamp);
     }
 
@@ -153,60 +153,60 @@ impl GroupClock {
     /// Returns whether `stamp` is the log's last timestamp, and too old to set a follower's clock from.
     pub(crate) fn is_outdated(&self, stamp: ShardTime) -> bool {
         let (now_us, state) = (self.monotonic_us(), self.lock());
-        stamp >= state.last_stamp && state.living.now(now_us).is_some_and(|now| now.since_us(stamp) > STAMP_AGE_MAX_US)
+        stamp >= state.last_stamp && state.running.now(now_us).is_some_and(|now| now.since_us(stamp) > STAMP_AGE_MAX_US)
     }
 
-    pub(crate) fn want_stamp(&self) {
-        self.stamp_wanted.notify_one();
+    pub(crate) fn request_stamp(&self) {
+        self.stamp_requested.notify_one();
     }
 
-    pub(crate) async fn stamp_wanted(&self) {
-        self.stamp_wanted.notified().await;
+    pub(crate) async fn stamp_requested(&self) {
+        self.stamp_requested.notified().await;
     }
 
     /// Records a timestamp that is in the log or in the state, from any leader. This does not set the running clock.
-    pub(crate) fn seen(&self, stamp: ShardTime) {
+    pub(crate) fn record_stamp(&self, stamp: ShardTime) {
         let mut state = self.lock();
         state.last_stamp = state.last_stamp.max(stamp);
     }
 
     /// Starts the clock from the estimate that the members agreed on. If an entry has started the clock in the
     /// meantime, the estimate is ignored, because that entry's timestamp may be earlier.
-    pub(crate) fn adopt(&self, stamp: ShardTime) {
+    pub(crate) fn start_from_estimate(&self, stamp: ShardTime) {
         let now_us = self.monotonic_us();
         let mut state = self.lock();
-        if state.living.now(now_us).is_none() {
+        if state.running.now(now_us).is_none() {
             let stamp = stamp.max(state.last_stamp);
-            state.living.observe(stamp, now_us);
+            state.running.observe(stamp, now_us);
         }
     }
 
     pub(crate) fn now(&self) -> Option<ShardTime> {
-        self.lock().living.now(self.monotonic_us())
+        self.lock().running.now(self.monotonic_us())
     }
 
     /// Converts a reading of this machine's monotonic clock to shard time.
     pub(crate) fn at(&self, monotonic_us: u64) -> Option<ShardTime> {
-        if faults::active(Fault::ClockFollowsWall) { self.now() } else { self.lock().living.now(monotonic_us) }
+        if faults::active(Fault::ClockFollowsWall) { self.now() } else { self.lock().running.now(monotonic_us) }
     }
 
     /// Returns the shard time if the clock is running and was set from a leader's own timestamp. Otherwise it estimates
     /// the time from a stored pair.
-    pub(crate) fn guess(&self) -> ShardTime {
+    pub(crate) fn estimate(&self) -> ShardTime {
         let (now_us, wall_ms, uptime) = (self.monotonic_us(), self.clock.wall_ms(), self.clock.uptime());
         let state = self.lock();
-        let least = state.living.now(now_us).unwrap_or_default().max(state.last_stamp);
-        state.pair_to_guess_from(now_us).map_or(least, |pair| pair.guess(wall_ms, uptime, least))
+        let least = state.running.now(now_us).unwrap_or_default().max(state.last_stamp);
+        state.pair_for_estimate(now_us).map_or(least, |pair| pair.estimate(wall_ms, uptime, least))
     }
 
     /// Returns the downtime that [`GroupClock::estimate`] assumes, if only the wall clock supports it.
     pub(crate) fn downtime(&self) -> Option<Downtime> {
         let (now_us, wall_ms, uptime) = (self.monotonic_us(), self.clock.wall_ms(), self.clock.uptime());
-        self.lock().pair_to_guess_from(now_us)?.downtime(wall_ms, uptime)
+        self.lock().pair_for_estimate(now_us)?.downtime(wall_ms, uptime)
     }
 
     /// Returns a new pair to store, unless the last one is still fresh.
-    pub(crate) fn due_pair(&self) -> Option<StoredPair> {
+    pub(crate) fn take_pair_if_due(&self) -> Option<StoredPair> {
         let now_us = self.monotonic_us();
         let fresh = |taken_us: u64| now_us.saturating_sub(taken_us) < PAIR_EVERY_US;
         if self.lock().pair_taken_us.is_some_and(fresh) { None } else { self.take_pair() }
@@ -222,7 +222,7 @@ impl GroupClock {
     pub(crate) fn take_pair(&self) -> Option<StoredPair> {
         let (now_us, wall_ms, uptime) = (self.monotonic_us(), self.clock.wall_ms(), self.clock.uptime());
         let mut state = self.lock();
-        let pair = StoredPair { pair: ClockPair { stamp: state.living.now(now_us)?, wall_ms }, uptime };
+        let pair = StoredPair { pair: ClockPair { stamp: state.running.now(now_us)?, wall_ms }, uptime };
         state.pair = Some(pair);
         state.pair_taken_us = Some(now_us);
         Some(pair)
@@ -268,11 +268,11 @@ mod tests {
         let manual_clock = Arc::new(ManualClock::default());
         let clock = GroupClock::new(manual_clock.clone(), None);
         assert_eq!(clock.now(), None);
-        clock.received(ShardTime(500));
+        clock.set_from_stamp(ShardTime(500));
         manual_clock.monotonic_us.store(40, Ordering::Relaxed);
         manual_clock.wall_ms.store(3_600_000, Ordering::Relaxed);
         assert_eq!(clock.now(), Some(ShardTime(540)));
-        assert_eq!(clock.guess(), ShardTime(540));
+        assert_eq!(clock.estimate(), ShardTime(540));
     }
 
     #[test]
@@ -282,12 +282,12 @@ mod tests {
         let pair = ClockPair { stamp: ShardTime(1_000_000), wall_ms: 9_000 };
         let clock = GroupClock::new(manual_clock.clone(), Some(StoredPair { pair, uptime: None }));
         assert_eq!(clock.now(), None);
-        assert_eq!(clock.guess(), ShardTime(2_000_000 - PAIR_SLACK_MS * 1_000));
+        assert_eq!(clock.estimate(), ShardTime(2_000_000 - PAIR_SLACK_MS * 1_000));
         assert_eq!(clock.downtime(), Some(Downtime { since: pair, until_ms: 10_000 - PAIR_SLACK_MS }));
         manual_clock.wall_ms.store(0, Ordering::Relaxed);
-        clock.seen(ShardTime(1_500_000));
-        assert_eq!(clock.guess(), ShardTime(1_500_000), "a wall clock set back adds nothing");
-        clock.adopt(ShardTime(1_500_000));
+        clock.record_stamp(ShardTime(1_500_000));
+        assert_eq!(clock.estimate(), ShardTime(1_500_000), "a wall clock set back adds nothing");
+        clock.start_from_estimate(ShardTime(1_500_000));
         assert_eq!(clock.downtime(), None);
     }
 
@@ -296,7 +296,7 @@ mod tests {
         let pair = ClockPair { stamp: ShardTime(1_000_000), wall_ms: 9_000 };
         let stored = StoredPair { pair, uptime: Some(Uptime { boot: 1, us: 5_000_000 }) };
         let passed_ms = |wall_ms, boot, us| {
-            stored.guess(wall_ms, Some(Uptime { boot, us }), ShardTime::ZERO).since_us(pair.stamp) / 1_000
+            stored.estimate(wall_ms, Some(Uptime { boot, us }), ShardTime::ZERO).since_us(pair.stamp) / 1_000
                 + PAIR_SLACK_MS
         };
         assert_eq!(passed_ms(69_000, 1, 7_000_000), 2_000);
@@ -323,14 +323,14 @@ mod tests {
     fn pairs_are_taken_once_a_second_and_only_of_a_living_clock() {
         let manual_clock = Arc::new(ManualClock::default());
         let clock = GroupClock::new(manual_clock.clone(), None);
-        assert_eq!(clock.due_pair(), None);
-        clock.adopt(ShardTime(7));
-        assert!(clock.due_pair().is_some());
+        assert_eq!(clock.take_pair_if_due(), None);
+        clock.start_from_estimate(ShardTime(7));
+        assert!(clock.take_pair_if_due().is_some());
         manual_clock.monotonic_us.store(PAIR_EVERY_US - 1, Ordering::Relaxed);
-        assert_eq!(clock.due_pair(), None);
+        assert_eq!(clock.take_pair_if_due(), None);
         manual_clock.monotonic_us.store(PAIR_EVERY_US, Ordering::Relaxed);
         assert_eq!(
-            clock.due_pair().map(|it| it.pair),
+            clock.take_pair_if_due().map(|it| it.pair),
             Some(ClockPair { stamp: ShardTime(7 + PAIR_EVERY_US), wall_ms: 0 })
         );
     }
@@ -339,19 +339,19 @@ mod tests {
     fn a_pair_that_is_ahead_of_what_comes_in_is_replaced_with_it() {
         let manual_clock = Arc::new(ManualClock::default());
         let clock = GroupClock::new(manual_clock.clone(), None);
-        clock.received(ShardTime(3_600_000_000));
-        assert!(clock.due_pair().is_some());
-        clock.received(ShardTime(3_600_000_000 - PAIR_AHEAD_MAX_US));
-        assert_eq!(clock.due_pair(), None, "delays vary");
-        clock.received(ShardTime(5));
-        assert_eq!(clock.due_pair().map(|it| it.pair), Some(ClockPair { stamp: ShardTime(5), wall_ms: 0 }));
+        clock.set_from_stamp(ShardTime(3_600_000_000));
+        assert!(clock.take_pair_if_due().is_some());
+        clock.set_from_stamp(ShardTime(3_600_000_000 - PAIR_AHEAD_MAX_US));
+        assert_eq!(clock.take_pair_if_due(), None, "delays vary");
+        clock.set_from_stamp(ShardTime(5));
+        assert_eq!(clock.take_pair_if_due().map(|it| it.pair), Some(ClockPair { stamp: ShardTime(5), wall_ms: 0 }));
     }
 
     #[test]
     fn an_estimate_that_comes_behind_an_entry_changes_nothing() {
         let clock = GroupClock::new(Arc::new(ManualClock::default()), None);
-        clock.received(ShardTime(5));
-        clock.adopt(ShardTime(3_600_000_000));
+        clock.set_from_stamp(ShardTime(5));
+        clock.start_from_estimate(ShardTime(3_600_000_000));
         assert_eq!(clock.now(), Some(ShardTime(5)));
     }
 }

@@ -18,7 +18,9 @@ const COMMIT_WAIT: Duration = Duration::from_millis(2);
 /// Filters the appends to one follower: an empty append is dropped if another append follows soon. This is safe because
 /// the later append starts at the same log position and carries the same commit or a later one, and openraft takes its
 /// response for both.
-pub(crate) fn with_next_entry(appends: impl Stream<Item = AppendRequest> + Unpin) -> impl Stream<Item = AppendRequest> {
+pub(crate) fn piggyback_commits(
+    appends: impl Stream<Item = AppendRequest> + Unpin,
+) -> impl Stream<Item = AppendRequest> {
     stream::unfold(appends.fuse(), |mut appends| async move {
         let mut append = appends.next().await?;
         let until = Instant::now() + COMMIT_WAIT;
@@ -56,7 +58,7 @@ mod tests {
         let seen = |append: AppendRequest| {
             (began.elapsed().as_millis() as u64, append.leader_commit.unwrap().index, append.entries.len())
         };
-        with_next_entry(Box::pin(made)).map(seen).collect().await
+        piggyback_commits(Box::pin(made)).map(seen).collect().await
     }
 
     #[tokio::test(start_paused = true)]

@@ -18,10 +18,10 @@ pub const KEEP_BYTES: u64 = 64 << 20;
 /// A purge keeps only this many bytes of the log when the disk is nearly full.
 pub(crate) const KEEP_BYTES_LOW: u64 = 1 << 20;
 /// A log counts as idle if it grows by less than [`KEEP_BYTES_LOW`] in this time.
-pub(crate) const LOG_RESTS_AFTER: Duration = Duration::from_secs(20);
+pub(crate) const LOG_IDLE_AFTER: Duration = Duration::from_secs(20);
 /// For a member that lags or is down, the leader keeps extra log up to this multiple of the bytes that a purge keeps
 /// anyway. Beyond that the log is purged, and the member gets a snapshot.
-pub(crate) const HELD_BACK_MAX: u64 = 4;
+pub(crate) const LAGGING_KEEP_FACTOR: u64 = 4;
 /// A state of up to this many bytes is quick to send as a snapshot, so no extra log is kept to avoid sending it.
 pub(crate) const SMALL_STATE_BYTES: u64 = 16 << 20;
 /// The overlay of changed rows in memory is flushed when it holds this many rows. The number is small because log
@@ -29,7 +29,7 @@ pub(crate) const SMALL_STATE_BYTES: u64 = 16 << 20;
 const FLUSH_ROWS: usize = 4096;
 /// Applying entries waits for a flush when the overlay holds this multiple of the row limit. The margin is wide because
 /// a single entry may change thousands of rows.
-pub(crate) const FLUSHES_BEHIND_MAX: usize = 4;
+pub(crate) const FLUSH_BACKLOG_FACTOR: usize = 4;
 /// The overlay of changed rows in memory is flushed when it holds this many bytes. At twice as many, applying entries
 /// waits for the flush.
 const FLUSH_BYTES: usize = 2 << 20;
@@ -43,7 +43,7 @@ const APPEND_ENTRIES_MAX: u64 = 512;
 const WRITE_ENTRIES_MAX: u64 = 512;
 /// The capacity of the queue of calls into openraft, for one group. The shard's admission control keeps the real number
 /// far lower.
-const CALLS_MAX: u64 = 4096;
+const QUEUED_CALLS_MAX: u64 = 4096;
 /// A follower accepts no new entries while more than this many bytes are committed but not yet applied.
 const UNAPPLIED_BYTES_MAX: u64 = 16 << 20;
 
@@ -127,7 +127,7 @@ pub struct GroupConfig {
     pub flush_after: Duration,
     pub unapplied_bytes_max: u64,
     /// Whether the member keeps running after it finds that it has lost entries that it had acknowledged.
-    pub accepts_loss: bool,
+    pub accepts_log_loss: bool,
 }
 
 impl GroupConfig {
@@ -148,7 +148,7 @@ impl GroupConfig {
             flush_bytes: FLUSH_BYTES,
             flush_after: FLUSH_AFTER,
             unapplied_bytes_max: UNAPPLIED_BYTES_MAX,
-            accepts_loss: false,
+            accepts_log_loss: false,
         }
     }
 
@@ -173,7 +173,7 @@ impl GroupConfig {
             // openraft uses this only to tell when a learner has caught up. `replace_member` has its own, stricter
             // rule.
             replication_lag_threshold: self.snapshot_every_entries,
-            api_channel_size: Some(CALLS_MAX),
+            api_channel_size: Some(QUEUED_CALLS_MAX),
             // A member that was partitioned, or restarted with an old log, must not depose a working leader.
             enable_pre_vote: Some(true),
             // A restarted leader would campaign without a pre-vote, and so could depose its successor.

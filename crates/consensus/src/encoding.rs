@@ -12,7 +12,7 @@ use crate::types::{Batch, LogId, Members, Payload, Vote, log_id, term_and_index}
 /// A decoding error, with the name of the field that is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("malformed {0}")]
-pub(crate) struct Malformed(pub(crate) &'static str);
+pub(crate) struct MalformedError(pub(crate) &'static str);
 
 /// The version of all encodings in this crate. Decoding rejects any other.
 pub(crate) const VERSION: u8 = 1;
@@ -22,44 +22,44 @@ const NORMAL: u8 = 1;
 const MEMBERS: u8 = 2;
 
 /// Decodes the fields of a frame or a stored value in order.
-pub(crate) struct Reader {
+pub(crate) struct FieldReader {
     rest: Bytes,
 }
 
-impl Reader {
+impl FieldReader {
     /// Checks the leading version byte and returns a reader of the rest.
-    pub(crate) fn versioned(bytes: Bytes) -> Result<Reader, Malformed> {
-        let mut reader = Reader { rest: bytes };
+    pub(crate) fn versioned(bytes: Bytes) -> Result<FieldReader, MalformedError> {
+        let mut reader = FieldReader { rest: bytes };
         match reader.u8("version")? {
             VERSION => Ok(reader),
-            _ => Err(Malformed("version")),
+            _ => Err(MalformedError("version")),
         }
     }
 
-    pub(crate) fn u8(&mut self, what: &'static str) -> Result<u8, Malformed> {
-        self.rest.try_get_u8().map_err(|_| Malformed(what))
+    pub(crate) fn u8(&mut self, what: &'static str) -> Result<u8, MalformedError> {
+        self.rest.try_get_u8().map_err(|_| MalformedError(what))
     }
 
-    pub(crate) fn u32(&mut self, what: &'static str) -> Result<u32, Malformed> {
-        self.rest.try_get_u32().map_err(|_| Malformed(what))
+    pub(crate) fn u32(&mut self, what: &'static str) -> Result<u32, MalformedError> {
+        self.rest.try_get_u32().map_err(|_| MalformedError(what))
     }
 
-    pub(crate) fn u64(&mut self, what: &'static str) -> Result<u64, Malformed> {
-        self.rest.try_get_u64().map_err(|_| Malformed(what))
+    pub(crate) fn u64(&mut self, what: &'static str) -> Result<u64, MalformedError> {
+        self.rest.try_get_u64().map_err(|_| MalformedError(what))
     }
 
-    pub(crate) fn flag(&mut self, what: &'static str) -> Result<bool, Malformed> {
+    pub(crate) fn flag(&mut self, what: &'static str) -> Result<bool, MalformedError> {
         match self.u8(what)? {
             0 => Ok(false),
             1 => Ok(true),
-            _ => Err(Malformed(what)),
+            _ => Err(MalformedError(what)),
         }
     }
 
     /// Takes the next `len` bytes without copying them.
-    pub(crate) fn bytes(&mut self, len: usize, what: &'static str) -> Result<Bytes, Malformed> {
+    pub(crate) fn bytes(&mut self, len: usize, what: &'static str) -> Result<Bytes, MalformedError> {
         if len > self.rest.len() {
-            return Err(Malformed(what));
+            return Err(MalformedError(what));
         }
         Ok(self.rest.split_to(len))
     }
@@ -73,20 +73,20 @@ impl Reader {
     }
 
     /// Fails if any bytes are left.
-    pub(crate) fn end(self, what: &'static str) -> Result<(), Malformed> {
-        if self.rest.is_empty() { Ok(()) } else { Err(Malformed(what)) }
+    pub(crate) fn end(self, what: &'static str) -> Result<(), MalformedError> {
+        if self.rest.is_empty() { Ok(()) } else { Err(MalformedError(what)) }
     }
 
-    pub(crate) fn vote(&mut self) -> Result<Vote, Malformed> {
+    pub(crate) fn vote(&mut self) -> Result<Vote, MalformedError> {
         let (term, member) = (self.u64("vote")?, self.u64("vote")?);
         Ok(if self.flag("vote")? { Vote::new_committed(term, member) } else { Vote::new(term, member) })
     }
 
-    pub(crate) fn log_id(&mut self) -> Result<LogId, Malformed> {
+    pub(crate) fn log_id(&mut self) -> Result<LogId, MalformedError> {
         Ok(log_id(self.u64("log id")?, self.u64("log id")?))
     }
 
-    pub(crate) fn maybe_log_id(&mut self) -> Result<Option<LogId>, Malformed> {
+    pub(crate) fn maybe_log_id(&mut self) -> Result<Option<LogId>, MalformedError> {
         Ok(if self.flag("log id")? { Some(self.log_id()?) } else { None })
     }
 }
@@ -136,8 +136,8 @@ pub(crate) fn put_payload(to: &mut Vec<u8>, payload: &Payload) {
 }
 
 /// Decodes all of `bytes` as an entry's payload.
-pub(crate) fn payload(bytes: Bytes) -> Result<Payload, Malformed> {
-    let mut reader = Reader { rest: bytes };
+pub(crate) fn payload(bytes: Bytes) -> Result<Payload, MalformedError> {
+    let mut reader = FieldReader { rest: bytes };
     match reader.u8("payload")? {
         BLANK => {
             reader.end("payload")?;
@@ -152,7 +152,7 @@ pub(crate) fn payload(bytes: Bytes) -> Result<Payload, Malformed> {
             reader.end("payload")?;
             Ok(Payload::Membership(members))
         }
-        _ => Err(Malformed("payload")),
+        _ => Err(MalformedError("payload")),
     }
 }
 
@@ -169,18 +169,18 @@ pub(crate) fn put_members(to: &mut Vec<u8>, members: &Members) {
     nodes.iter().for_each(|id| to.put_u64(*id));
 }
 
-pub(crate) fn members(reader: &mut Reader) -> Result<Members, Malformed> {
-    let ids = |reader: &mut Reader| -> Result<Vec<u64>, Malformed> {
+pub(crate) fn members(reader: &mut FieldReader) -> Result<Members, MalformedError> {
+    let ids = |reader: &mut FieldReader| -> Result<Vec<u64>, MalformedError> {
         let count = reader.u32("members")? as usize;
         // The count is checked against the input's length before any memory is allocated for the ids.
         if count * size_of::<u64>() > reader.remaining() {
-            return Err(Malformed("members"));
+            return Err(MalformedError("members"));
         }
         (0..count).map(|_| reader.u64("members")).collect()
     };
     let sets = reader.u32("members")?;
     if sets as usize * size_of::<u32>() > reader.remaining() {
-        return Err(Malformed("members"));
+        return Err(MalformedError("members"));
     }
     let mut voters = Vec::new();
     for _ in 0..sets {
@@ -191,5 +191,5 @@ pub(crate) fn members(reader: &mut Reader) -> Result<Members, Malformed> {
     if voters.is_empty() && nodes.is_empty() {
         return Ok(Members::default());
     }
-    Members::new(voters, nodes).map_err(|_| Malformed("members"))
+    Members::new(voters, nodes).map_err(|_| MalformedError("members"))
 }

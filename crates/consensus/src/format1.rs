@@ -17,7 +17,7 @@ use openraft::{ServerState, async_runtime::watch::WatchReceiver};
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::{
-    applied::Applied,
+    applied::AppliedPosition,
     error::ConsensusError,
     log::value::{decode_entry, encode_entry, encode_purged, read_positions},
     network::Network,
@@ -35,7 +35,7 @@ pub fn convert_log(store: &dyn Store, shard: ShardId, applied: Option<&[u8]>) ->
         what: format!("the log of shard {shard}"),
         detail: error.to_string(),
     };
-    let applied = applied.map(|applied| Applied::decode(&applied.to_vec().into())).transpose();
+    let applied = applied.map(|applied| AppliedPosition::decode(&applied.to_vec().into())).transpose();
     let applied = applied.map_err(|error| corrupt(&error))?.and_then(|applied| applied.log_id);
     let at = read_positions(store, shard)?;
     let (mut set, mut next) = (WriteSet::new(), at.first);
@@ -71,23 +71,23 @@ pub fn convert_log(store: &dyn Store, shard: ShardId, applied: Option<&[u8]>) ->
 
 /// Sends the leader's state to the other members after a conversion from format 1, and records which of them have
 /// received it in which term.
-pub(crate) struct Equalizer {
+pub(crate) struct PostMigrationSync {
     state: Arc<ReplicaState>,
-    equal: Mutex<BTreeSet<(u64, MemberId)>>,
+    synced: Mutex<BTreeSet<(u64, MemberId)>>,
 }
 
-impl Equalizer {
-    pub(crate) fn new(state: Arc<ReplicaState>) -> Equalizer {
-        Equalizer { state, equal: Mutex::default() }
+impl PostMigrationSync {
+    pub(crate) fn new(state: Arc<ReplicaState>) -> PostMigrationSync {
+        PostMigrationSync { state, synced: Mutex::default() }
     }
 
-    fn equal(&self) -> MutexGuard<'_, BTreeSet<(u64, MemberId)>> {
-        self.equal.lock()
+    fn synced(&self) -> MutexGuard<'_, BTreeSet<(u64, MemberId)>> {
+        self.synced.lock()
     }
 
     /// Returns whether the leader of `term` has yet to send its state to a member.
-    pub(crate) fn awaits(&self, term: u64, member: MemberId) -> bool {
-        self.state.is_converted() && !self.equal().contains(&(term, member))
+    pub(crate) fn needs_snapshot(&self, term: u64, member: MemberId) -> bool {
+        self.state.is_converted() && !self.synced().contains(&(term, member))
     }
 
     /// Sends the state to the members that lack it, and returns whether all have it now. The caller must have applied
@@ -99,7 +99,7 @@ impl Equalizer {
         if metrics.current_term != term {
             return false;
         }
-        let others = progress.iter().filter(|(id, _)| **id != metrics.id && self.awaits(term, member(**id)));
+        let others = progress.iter().filter(|(id, _)| **id != metrics.id && self.needs_snapshot(term, member(**id)));
         let sent = others.map(|(&id, matched)| async move {
             // A member that lags may be getting a snapshot from openraft, and it accepts only one at a time.
             if matched.is_none_or(|matched| matched.leader_id.term != term) {
@@ -107,7 +107,7 @@ impl Equalizer {
             }
             let is_installed = network.push_snapshot(id, metrics.vote, Arc::clone(&self.state)).await;
             if is_installed {
-                self.equal().insert((term, member(id)));
+                self.synced().insert((term, member(id)));
             }
             is_installed
         });

@@ -8,7 +8,9 @@ use onceward_core::cluster::MemberId;
 use openraft::raft::{AppendError, TransferLeaderError};
 
 use crate::{
-    encoding::{self, Malformed, Reader, VERSION, payload_bytes, put_log_id, put_maybe_log_id, put_payload, put_vote},
+    encoding::{
+        self, FieldReader, MalformedError, VERSION, payload_bytes, put_log_id, put_maybe_log_id, put_payload, put_vote,
+    },
     types::{
         AppendRequest, AppendResult, Entry, LogId, TransferRequest, TransferResponse, Vote, VoteRequest, VoteResponse,
     },
@@ -20,7 +22,7 @@ pub const METHODS: std::ops::RangeInclusive<u8> = 1..=31;
 /// The kinds of Raft request that one member sends to another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
-pub(crate) enum Method {
+pub(crate) enum RaftMethod {
     /// The request carries entries. Without entries it is a heartbeat or announces a commit.
     Append = 1,
     Vote = 2,
@@ -35,9 +37,9 @@ pub(crate) enum Method {
     SnapshotOffer = 7,
 }
 
-impl Method {
-    pub(crate) fn from_u8(number: u8) -> Option<Method> {
-        use Method::*;
+impl RaftMethod {
+    pub(crate) fn from_u8(number: u8) -> Option<RaftMethod> {
+        use RaftMethod::*;
         [Append, Vote, PreVote, Transfer, SnapshotChunk, SnapshotInstall, SnapshotOffer]
             .into_iter()
             .find(|method| *method as u8 == number)
@@ -67,30 +69,34 @@ impl AppendResponse {
 
     /// Converts the response to openraft's result. Fails if it is impossible as a response to `rpc`, because openraft
     /// assumes that this never happens.
-    pub(crate) fn into_result(self, rpc: &AppendRequest) -> Result<AppendResult, Malformed> {
+    pub(crate) fn into_result(self, rpc: &AppendRequest) -> Result<AppendResult, MalformedError> {
         let (prev, last) = (rpc.prev_log_id, rpc.last_log_id());
         match (self, prev) {
             (AppendResponse::Success, _) => Ok(Ok(last)),
             (AppendResponse::PartialSuccess(through), _) if (prev..=last).contains(&through) => Ok(Ok(through)),
             (AppendResponse::Conflict, Some(log_id)) => Ok(Err(AppendError::Conflict { log_id, hint: None })),
             (AppendResponse::HigherVote(vote), _) => Ok(Err(AppendError::HigherVote(vote))),
-            _ => Err(Malformed("append response")),
+            _ => Err(MalformedError("append response")),
         }
     }
 }
 
 /// A request for a vote or a pre-vote.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Candidacy {
+pub(crate) struct WireVoteRequest {
     pub(crate) vote: Vote,
     last_log_id: Option<LogId>,
     /// Whether the leader of the previous term has asked the candidate to take over.
     is_handover: bool,
 }
 
-impl Candidacy {
-    pub(crate) fn of(rpc: &VoteRequest) -> Candidacy {
-        Candidacy { vote: rpc.vote, last_log_id: rpc.last_log_id, is_handover: rpc.leadership_transfer_from.is_some() }
+impl WireVoteRequest {
+    pub(crate) fn of(rpc: &VoteRequest) -> WireVoteRequest {
+        WireVoteRequest {
+            vote: rpc.vote,
+            last_log_id: rpc.last_log_id,
+            is_handover: rpc.leadership_transfer_from.is_some(),
+        }
     }
 
     /// Converts this to openraft's request, for a voter whose current vote is `own`. In a handover, openraft overrides
@@ -123,8 +129,8 @@ pub(crate) struct Transfer {
 }
 
 /// Checks a request's version, and returns its target member and a reader of the rest.
-pub(crate) fn open(body: Bytes) -> Result<(MemberId, Reader), Malformed> {
-    let mut reader = Reader::versioned(body)?;
+pub(crate) fn read_request_header(body: Bytes) -> Result<(MemberId, FieldReader), MalformedError> {
+    let mut reader = FieldReader::versioned(body)?;
     let target = MemberId::from_u64(reader.u64("member")?);
     Ok((target, reader))
 }
@@ -154,7 +160,7 @@ pub(crate) fn append_request(to: MemberId, rpc: &AppendRequest) -> Bytes {
     Bytes::from(body)
 }
 
-pub(crate) fn read_append_request(mut reader: Reader) -> Result<AppendRequest, Malformed> {
+pub(crate) fn read_append_request(mut reader: FieldReader) -> Result<AppendRequest, MalformedError> {
     let vote = reader.vote()?;
     let prev_log_id = reader.maybe_log_id()?;
     let leader_commit = reader.maybe_log_id()?;
@@ -162,14 +168,14 @@ pub(crate) fn read_append_request(mut reader: Reader) -> Result<AppendRequest, M
     // openraft assumes that a leader's vote is committed and that its entries are consecutive, so both are checked
     // here.
     if !vote.committed {
-        return Err(Malformed("vote"));
+        return Err(MalformedError("vote"));
     }
     let mut entries = Vec::new();
     let mut next = prev_log_id.map_or(0, |id| id.index.saturating_add(1));
     for _ in 0..count {
         let log_id = reader.log_id()?;
         if log_id.index != next {
-            return Err(Malformed("entries"));
+            return Err(MalformedError("entries"));
         }
         next = next.saturating_add(1);
         let length = reader.u32("entry")? as usize;
@@ -196,20 +202,20 @@ pub(crate) fn append_response(response: &AppendResponse) -> Bytes {
     Bytes::from(body)
 }
 
-pub(crate) fn read_append_response(body: Bytes) -> Result<AppendResponse, Malformed> {
-    let mut reader = Reader::versioned(body)?;
+pub(crate) fn read_append_response(body: Bytes) -> Result<AppendResponse, MalformedError> {
+    let mut reader = FieldReader::versioned(body)?;
     let response = match reader.u8("append response")? {
         0 => AppendResponse::Success,
         1 => AppendResponse::PartialSuccess(reader.maybe_log_id()?),
         2 => AppendResponse::Conflict,
         3 => AppendResponse::HigherVote(reader.vote()?),
-        _ => return Err(Malformed("append response")),
+        _ => return Err(MalformedError("append response")),
     };
     reader.end("append response")?;
     Ok(response)
 }
 
-pub(crate) fn vote_request(to: MemberId, rpc: &Candidacy) -> Bytes {
+pub(crate) fn vote_request(to: MemberId, rpc: &WireVoteRequest) -> Bytes {
     let mut body = request(to, 64);
     put_vote(&mut body, &rpc.vote);
     put_maybe_log_id(&mut body, rpc.last_log_id.as_ref());
@@ -217,8 +223,8 @@ pub(crate) fn vote_request(to: MemberId, rpc: &Candidacy) -> Bytes {
     Bytes::from(body)
 }
 
-pub(crate) fn read_vote_request(mut reader: Reader) -> Result<Candidacy, Malformed> {
-    let rpc = Candidacy {
+pub(crate) fn read_vote_request(mut reader: FieldReader) -> Result<WireVoteRequest, MalformedError> {
+    let rpc = WireVoteRequest {
         vote: reader.vote()?,
         last_log_id: reader.maybe_log_id()?,
         is_handover: reader.flag("vote request")?,
@@ -235,8 +241,8 @@ pub(crate) fn vote_response(response: &VoteResponse) -> Bytes {
     Bytes::from(body)
 }
 
-pub(crate) fn read_vote_response(body: Bytes) -> Result<VoteResponse, Malformed> {
-    let mut reader = Reader::versioned(body)?;
+pub(crate) fn read_vote_response(body: Bytes) -> Result<VoteResponse, MalformedError> {
+    let mut reader = FieldReader::versioned(body)?;
     let vote = reader.vote()?;
     let last_log_id = reader.maybe_log_id()?;
     let granted = reader.flag("vote response")?;
@@ -252,7 +258,7 @@ pub(crate) fn transfer_request(to: MemberId, rpc: &TransferRequest) -> Bytes {
     Bytes::from(body)
 }
 
-pub(crate) fn read_transfer_request(mut reader: Reader) -> Result<TransferRequest, Malformed> {
+pub(crate) fn read_transfer_request(mut reader: FieldReader) -> Result<TransferRequest, MalformedError> {
     let rpc = TransferRequest::new(reader.vote()?, reader.u64("member")?, reader.maybe_log_id()?);
     reader.end("transfer request")?;
     Ok(rpc)
@@ -276,15 +282,15 @@ pub(crate) fn transfer_response(response: &TransferResponse) -> Bytes {
     Bytes::from(body)
 }
 
-pub(crate) fn read_transfer_response(body: Bytes) -> Result<TransferResponse, Malformed> {
-    let mut reader = Reader::versioned(body)?;
+pub(crate) fn read_transfer_response(body: Bytes) -> Result<TransferResponse, MalformedError> {
+    let mut reader = FieldReader::versioned(body)?;
     let response = match reader.u8("transfer response")? {
         0 => Ok(()),
         1 => Err(TransferLeaderError::VoteChanged { expected: reader.vote()?, actual: reader.vote()? }),
         2 => {
             Err(TransferLeaderError::LogNotFlushed { expected: reader.maybe_log_id()?, actual: reader.maybe_log_id()? })
         }
-        _ => return Err(Malformed("transfer response")),
+        _ => return Err(MalformedError("transfer response")),
     };
     reader.end("transfer response")?;
     Ok(response)
@@ -296,7 +302,7 @@ fn put_transfer(to: &mut Vec<u8>, transfer: &Transfer) {
     to.put_u64(transfer.bytes);
 }
 
-fn read_transfer(reader: &mut Reader) -> Result<Transfer, Malformed> {
+fn read_transfer(reader: &mut FieldReader) -> Result<Transfer, MalformedError> {
     Ok(Transfer { vote: reader.vote()?, number: reader.u64("transfer")?, bytes: reader.u64("transfer")? })
 }
 
@@ -308,7 +314,7 @@ pub(crate) fn snapshot_chunk(to: MemberId, chunk: &SnapshotChunk) -> Bytes {
     Bytes::from(body)
 }
 
-pub(crate) fn read_snapshot_chunk(mut reader: Reader) -> Result<SnapshotChunk, Malformed> {
+pub(crate) fn read_snapshot_chunk(mut reader: FieldReader) -> Result<SnapshotChunk, MalformedError> {
     let transfer = read_transfer(&mut reader)?;
     Ok(SnapshotChunk { transfer, offset: reader.u64("offset")?, bytes: reader.rest() })
 }
@@ -319,7 +325,7 @@ pub(crate) fn snapshot_install(to: MemberId, transfer: &Transfer) -> Bytes {
     Bytes::from(body)
 }
 
-pub(crate) fn read_snapshot_install(mut reader: Reader) -> Result<Transfer, Malformed> {
+pub(crate) fn read_snapshot_install(mut reader: FieldReader) -> Result<Transfer, MalformedError> {
     let transfer = read_transfer(&mut reader)?;
     reader.end("install request")?;
     Ok(transfer)
@@ -332,7 +338,7 @@ pub(crate) fn snapshot_offer(to: MemberId, bytes: &u64) -> Bytes {
     Bytes::from(body)
 }
 
-pub(crate) fn read_snapshot_offer(mut reader: Reader) -> Result<u64, Malformed> {
+pub(crate) fn read_snapshot_offer(mut reader: FieldReader) -> Result<u64, MalformedError> {
     let bytes = reader.u64("offer")?;
     reader.end("offer")?;
     Ok(bytes)
@@ -345,8 +351,8 @@ pub(crate) fn snapshot_response(vote: &Vote) -> Bytes {
     Bytes::from(body)
 }
 
-pub(crate) fn read_snapshot_response(body: Bytes) -> Result<Vote, Malformed> {
-    let mut reader = Reader::versioned(body)?;
+pub(crate) fn read_snapshot_response(body: Bytes) -> Result<Vote, MalformedError> {
+    let mut reader = FieldReader::versioned(body)?;
     let vote = reader.vote()?;
     reader.end("install response")?;
     Ok(vote)
@@ -387,33 +393,33 @@ mod tests {
         let vote = Vote::new(4, 1);
         let transfer = Transfer { vote: Vote::new_committed(4, 1), number: 3, bytes: 9 };
         let chunk = SnapshotChunk { transfer, offset: 4, bytes: Bytes::from_static(b"piece") };
-        let vote_rpc = Candidacy { vote, last_log_id: Some(log_id(3, 7)), is_handover: true };
+        let vote_rpc = WireVoteRequest { vote, last_log_id: Some(log_id(3, 7)), is_handover: true };
         let refused = Err(TransferLeaderError::LogNotFlushed { expected: Some(log_id(3, 7)), actual: None });
         vec![
             ("append_request", append_request(TARGET, &append()), |b| {
-                open(b).and_then(|(_, reader)| read_append_request(reader)).is_ok()
+                read_request_header(b).and_then(|(_, reader)| read_append_request(reader)).is_ok()
             }),
             ("append_response", append_response(&AppendResponse::PartialSuccess(Some(log_id(3, 7)))), |b| {
                 read_append_response(b).is_ok()
             }),
             ("vote_request", vote_request(TARGET, &vote_rpc), |b| {
-                open(b).and_then(|(_, reader)| read_vote_request(reader)).is_ok()
+                read_request_header(b).and_then(|(_, reader)| read_vote_request(reader)).is_ok()
             }),
             ("vote_response", vote_response(&VoteResponse::new(vote, None, true)), |b| read_vote_response(b).is_ok()),
             (
                 "transfer_request",
                 transfer_request(TARGET, &TransferRequest::new(Vote::new_committed(4, 1), 2, Some(log_id(3, 7)))),
-                |b| open(b).and_then(|(_, reader)| read_transfer_request(reader)).is_ok(),
+                |b| read_request_header(b).and_then(|(_, reader)| read_transfer_request(reader)).is_ok(),
             ),
             ("transfer_response", transfer_response(&refused), |b| read_transfer_response(b).is_ok()),
             ("snapshot_piece", snapshot_chunk(TARGET, &chunk), |b| {
-                open(b).and_then(|(_, reader)| read_snapshot_chunk(reader)).is_ok()
+                read_request_header(b).and_then(|(_, reader)| read_snapshot_chunk(reader)).is_ok()
             }),
             ("snapshot_install", snapshot_install(TARGET, &transfer), |b| {
-                open(b).and_then(|(_, reader)| read_snapshot_install(reader)).is_ok()
+                read_request_header(b).and_then(|(_, reader)| read_snapshot_install(reader)).is_ok()
             }),
             ("snapshot_offer", snapshot_offer(TARGET, &9), |b| {
-                open(b).and_then(|(_, reader)| read_snapshot_offer(reader)).is_ok()
+                read_request_header(b).and_then(|(_, reader)| read_snapshot_offer(reader)).is_ok()
             }),
             ("snapshot_response", snapshot_response(&vote), |b| read_snapshot_response(b).is_ok()),
         ]
@@ -427,7 +433,7 @@ mod tests {
 
     #[test]
     fn frames_come_back_as_they_were_sent() {
-        let (target, reader) = open(append_request(TARGET, &append())).unwrap();
+        let (target, reader) = read_request_header(append_request(TARGET, &append())).unwrap();
         let read = read_append_request(reader).unwrap();
         assert_eq!(target, TARGET);
         assert_eq!(read.entries, append().entries);
@@ -464,10 +470,10 @@ mod tests {
         let leader = Vote::new_committed(4, 1);
         let plain = VoteRequest::new(Vote::new(5, 2), None);
         let handover = VoteRequest { leadership_transfer_from: Some(leader), ..plain.clone() };
-        assert_eq!(Candidacy::of(&plain).into_request(leader), plain);
-        assert_eq!(Candidacy::of(&handover).into_request(leader), handover);
+        assert_eq!(WireVoteRequest::of(&plain).into_request(leader), plain);
+        assert_eq!(WireVoteRequest::of(&handover).into_request(leader), handover);
         for other in [Vote::new_committed(3, 1), Vote::new_committed(5, 3), Vote::new(4, 3)] {
-            assert_eq!(Candidacy::of(&handover).into_request(other), plain, "{other}");
+            assert_eq!(WireVoteRequest::of(&handover).into_request(other), plain, "{other}");
         }
     }
 
@@ -484,7 +490,7 @@ mod tests {
     fn entries_that_do_not_follow_one_another_are_refused() {
         let mut rpc = append();
         rpc.entries.remove(1);
-        let (_, reader) = open(append_request(TARGET, &rpc)).unwrap();
+        let (_, reader) = read_request_header(append_request(TARGET, &rpc)).unwrap();
         assert!(read_append_request(reader).is_err());
     }
 }

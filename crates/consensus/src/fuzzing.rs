@@ -13,11 +13,11 @@ use onceward_storage::{LogWriter, MemoryStore, Store};
 use openraft::{RaftLogReader, storage::RaftLogStorage};
 
 use crate::{
-    applied::Applied,
+    applied::AppliedPosition,
     clock::GroupClock,
-    encoding::{Malformed, Reader},
+    encoding::{FieldReader, MalformedError},
     frames,
-    log::Log,
+    log::RaftLog,
 };
 
 /// The shard whose log [`open_log`] reads.
@@ -29,16 +29,16 @@ pub const SHARD: ShardId = ShardId(1);
 /// Panics if the new encoding decodes to a different value.
 pub fn peer_messages(body: &[u8]) {
     let body = Bytes::copy_from_slice(body);
-    assert_request_survives(&body, frames::read_append_request, frames::append_request);
-    assert_request_survives(&body, frames::read_vote_request, frames::vote_request);
-    assert_request_survives(&body, frames::read_transfer_request, frames::transfer_request);
-    assert_request_survives(&body, frames::read_snapshot_chunk, frames::snapshot_chunk);
-    assert_request_survives(&body, frames::read_snapshot_install, frames::snapshot_install);
-    assert_request_survives(&body, frames::read_snapshot_offer, frames::snapshot_offer);
-    assert_survives(&body, frames::read_append_response, frames::append_response);
-    assert_survives(&body, frames::read_vote_response, frames::vote_response);
-    assert_survives(&body, frames::read_transfer_response, frames::transfer_response);
-    assert_survives(&body, frames::read_snapshot_response, frames::snapshot_response);
+    assert_request_round_trip(&body, frames::read_append_request, frames::append_request);
+    assert_request_round_trip(&body, frames::read_vote_request, frames::vote_request);
+    assert_request_round_trip(&body, frames::read_transfer_request, frames::transfer_request);
+    assert_request_round_trip(&body, frames::read_snapshot_chunk, frames::snapshot_chunk);
+    assert_request_round_trip(&body, frames::read_snapshot_install, frames::snapshot_install);
+    assert_request_round_trip(&body, frames::read_snapshot_offer, frames::snapshot_offer);
+    assert_round_trip(&body, frames::read_append_response, frames::append_response);
+    assert_round_trip(&body, frames::read_vote_response, frames::vote_response);
+    assert_round_trip(&body, frames::read_transfer_response, frames::transfer_response);
+    assert_round_trip(&body, frames::read_snapshot_response, frames::snapshot_response);
 }
 
 /// Decodes `bytes` as the applied position that is stored beside a shard's rows, and encodes it again.
@@ -46,7 +46,7 @@ pub fn peer_messages(body: &[u8]) {
 /// # Panics
 /// Panics if the new encoding decodes to a different value.
 pub fn applied_position(bytes: &[u8]) {
-    assert_survives(&Bytes::copy_from_slice(bytes), |bytes| Applied::decode(&bytes), Applied::encode);
+    assert_round_trip(&Bytes::copy_from_slice(bytes), |bytes| AppliedPosition::decode(&bytes), AppliedPosition::encode);
 }
 
 /// Opens the log of [`SHARD`] as a starting node does, and reads all of it. Returns an error if the log is corrupt.
@@ -54,8 +54,9 @@ pub fn open_log(store: Arc<dyn Store>) -> Result<(), String> {
     // Nothing is written here, so all calls can share one writer on an empty store.
     static WRITER: OnceLock<LogWriter> = OnceLock::new();
     let writer = WRITER.get_or_init(|| LogWriter::start(Arc::new(MemoryStore::new()), Arc::new(|_| {}))).clone();
-    let clock = Arc::new(GroupClock::new(Arc::new(NoTime), None));
-    let mut log = Log::open(SHARD, MemberId::from_u64(1), store, writer, clock).map_err(|error| error.to_string())?;
+    let clock = Arc::new(GroupClock::new(Arc::new(ZeroClock), None));
+    let mut log =
+        RaftLog::open(SHARD, MemberId::from_u64(1), store, writer, clock).map_err(|error| error.to_string())?;
     let entries = block_on(async { log.get_log_reader().await.try_get_log_entries(..).await });
     let text = |error: std::io::Error| error.to_string();
     for entry in entries.map_err(text)? {
@@ -65,18 +66,18 @@ pub fn open_log(store: Arc<dyn Store>) -> Result<(), String> {
     Ok(())
 }
 
-fn assert_request_survives<T>(
+fn assert_request_round_trip<T>(
     body: &Bytes,
-    read: impl Fn(Reader) -> Result<T, Malformed>,
+    read: impl Fn(FieldReader) -> Result<T, MalformedError>,
     write: impl Fn(MemberId, &T) -> Bytes,
 ) {
-    let read = |body| frames::open(body).and_then(|(target, reader)| Ok((target, read(reader)?)));
-    assert_survives(body, read, |(target, request)| write(*target, request));
+    let read = |body| frames::read_request_header(body).and_then(|(target, reader)| Ok((target, read(reader)?)));
+    assert_round_trip(body, read, |(target, request)| write(*target, request));
 }
 
 /// Asserts that a value survives a round trip. It compares encodings, because some of openraft's types can't be
 /// compared.
-fn assert_survives<T>(bytes: &Bytes, read: impl Fn(Bytes) -> Result<T, Malformed>, write: impl Fn(&T) -> Bytes) {
+fn assert_round_trip<T>(bytes: &Bytes, read: impl Fn(Bytes) -> Result<T, MalformedError>, write: impl Fn(&T) -> Bytes) {
     if let Ok(value) = read(bytes.clone()) {
         let written = write(&value);
         let again = read(written.clone()).expect("what was written is readable");
@@ -84,9 +85,9 @@ fn assert_survives<T>(bytes: &Bytes, read: impl Fn(Bytes) -> Result<T, Malformed
     }
 }
 
-struct NoTime;
+struct ZeroClock;
 
-impl Clock for NoTime {
+impl Clock for ZeroClock {
     fn monotonic_us(&self) -> u64 {
         0
     }
@@ -111,7 +112,7 @@ mod tests {
             assert!(!bytes.is_empty(), "{name}");
             peer_messages(&bytes);
         }
-        applied_position(&Applied::default().encode());
+        applied_position(&AppliedPosition::default().encode());
     }
 
     #[test]

@@ -29,38 +29,38 @@ use crate::{
 };
 
 /// A transfer is dropped if the leader sends nothing for this long. The leader stops retrying sooner than that.
-const SILENCE_MAX: Duration = Duration::from_secs(90);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
 
-pub(crate) struct Incoming {
+pub(crate) struct SnapshotReceiver {
     state: Arc<ReplicaState>,
-    transfer: Arc<Mutex<Option<Arc<Receiving>>>>,
+    transfer: Arc<Mutex<Option<Arc<IncomingSnapshot>>>>,
 }
 
 /// A snapshot transfer that this member is receiving.
-pub(crate) struct Receiving {
+pub(crate) struct IncomingSnapshot {
     from: MemberId,
     transfer: Transfer,
-    loading: Mutex<Loading>,
+    loading: Mutex<LoadState>,
     is_installing: AtomicBool,
     installed: SetOnce<Result<Bytes, String>>,
 }
 
-struct Loading {
+struct LoadState {
     /// The byte offset at which the next chunk must begin.
     offset: u64,
     /// Writes the chunks to the store. It is `None` once the transfer has failed or finished.
     install: Option<Install>,
-    heard: Instant,
+    last_chunk_at: Instant,
 }
 
-impl Receiving {
-    fn loading(&self) -> MutexGuard<'_, Loading> {
+impl IncomingSnapshot {
+    fn loading(&self) -> MutexGuard<'_, LoadState> {
         self.loading.lock()
     }
 
-    fn take(&self, offset: u64, piece: &Bytes) -> Result<(), String> {
+    fn load_chunk(&self, offset: u64, piece: &Bytes) -> Result<(), String> {
         let mut loading = self.loading();
-        loading.heard = Instant::now();
+        loading.last_chunk_at = Instant::now();
         let end = offset.saturating_add(piece.len() as u64);
         if end == loading.offset {
             return Ok(());
@@ -102,19 +102,19 @@ impl Receiving {
     }
 }
 
-impl Incoming {
-    pub(crate) fn new(state: Arc<ReplicaState>) -> Incoming {
-        Incoming { state, transfer: Arc::default() }
+impl SnapshotReceiver {
+    pub(crate) fn new(state: Arc<ReplicaState>) -> SnapshotReceiver {
+        SnapshotReceiver { state, transfer: Arc::default() }
     }
 
     /// Loads a chunk. After an error the leader has to start the transfer again.
     pub(crate) async fn chunk(&self, from: MemberId, chunk: SnapshotChunk) -> Result<(), String> {
-        let receiving = match self.expected(from, &chunk.transfer) {
+        let receiving = match self.matching_transfer(from, &chunk.transfer) {
             Err(_) if chunk.offset == 0 => self.begin(from, chunk.transfer)?,
             expected => expected?,
         };
         // Loading may block on the disk, and it continues if the leader stops waiting.
-        spawn_blocking_or_inline(move || receiving.take(chunk.offset, &chunk.bytes))
+        spawn_blocking_or_inline(move || receiving.load_chunk(chunk.offset, &chunk.bytes))
             .await
             .map_err(|error| error.to_string())?
     }
@@ -125,20 +125,20 @@ impl Incoming {
     }
 
     /// Returns the transfer in progress if its sender is `from` and it matches `sent`.
-    pub(crate) fn expected(&self, from: MemberId, sent: &Transfer) -> Result<Arc<Receiving>, String> {
+    pub(crate) fn matching_transfer(&self, from: MemberId, sent: &Transfer) -> Result<Arc<IncomingSnapshot>, String> {
         let transfer = lock(&self.transfer);
         let receiving = transfer.as_ref().filter(|receiving| receiving.from == from && receiving.transfer == *sent);
         receiving.cloned().ok_or_else(|| "this transfer of a snapshot isn't under way".to_owned())
     }
 
     /// Begins a transfer. It replaces the current one, unless that comes from the leader of a later term.
-    fn begin(&self, from: MemberId, transfer: Transfer) -> Result<Arc<Receiving>, String> {
+    fn begin(&self, from: MemberId, transfer: Transfer) -> Result<Arc<IncomingSnapshot>, String> {
         let term = |transfer: &Transfer| transfer.vote.leader_id.term;
         if lock(&self.transfer).as_ref().is_some_and(|current| term(&current.transfer) > term(&transfer)) {
             return Err("a later leader sends a snapshot".to_owned());
         }
-        let loading = Loading { offset: 0, install: Some(self.state.begin_install()), heard: Instant::now() };
-        let receiving = Arc::new(Receiving {
+        let loading = LoadState { offset: 0, install: Some(self.state.begin_install()), last_chunk_at: Instant::now() };
+        let receiving = Arc::new(IncomingSnapshot {
             from,
             transfer,
             loading: Mutex::new(loading),
@@ -146,22 +146,23 @@ impl Incoming {
             installed: SetOnce::new(),
         });
         *lock(&self.transfer) = Some(Arc::clone(&receiving));
-        tokio::spawn(forget_when_silent(Arc::clone(&self.transfer), transfer));
+        tokio::spawn(drop_when_idle(Arc::clone(&self.transfer), transfer));
         Ok(receiving)
     }
 }
 
-fn lock(transfer: &Mutex<Option<Arc<Receiving>>>) -> MutexGuard<'_, Option<Arc<Receiving>>> {
+fn lock(transfer: &Mutex<Option<Arc<IncomingSnapshot>>>) -> MutexGuard<'_, Option<Arc<IncomingSnapshot>>> {
     transfer.lock()
 }
 
-async fn forget_when_silent(current: Arc<Mutex<Option<Arc<Receiving>>>>, transfer: Transfer) {
+async fn drop_when_idle(current: Arc<Mutex<Option<Arc<IncomingSnapshot>>>>, transfer: Transfer) {
     loop {
-        sleep(SILENCE_MAX).await;
+        sleep(IDLE_TIMEOUT).await;
         let receiving = lock(&current).clone().filter(|receiving| receiving.transfer == transfer);
         let Some(receiving) = receiving else { return };
         // If the lock is taken, a chunk is being loaded, so the leader isn't silent.
-        let is_silent = receiving.loading.try_lock().is_some_and(|loading| loading.heard.elapsed() >= SILENCE_MAX);
+        let is_silent =
+            receiving.loading.try_lock().is_some_and(|loading| loading.last_chunk_at.elapsed() >= IDLE_TIMEOUT);
         if is_silent {
             lock(&current).take_if(|receiving| receiving.transfer == transfer);
             return;

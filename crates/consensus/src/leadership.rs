@@ -25,7 +25,7 @@ pub struct Leadership {
 
 /// Publishes the sender of an append as the leader, and returns whether it is the newest known leader. openraft reports
 /// a new leader only after two disk syncs, and requests through a node with a slow disk must not wait for those.
-pub(crate) fn hear(leadership: &watch::Sender<Leadership>, vote: &Vote) -> bool {
+pub(crate) fn observe_leader(leadership: &watch::Sender<Leadership>, vote: &Vote) -> bool {
     let heard =
         Leadership { leader: Some(member(vote.leader_id.voted_for)), term: vote.leader_id.term, am_leader: false };
     if *leadership.borrow() != heard {
@@ -44,11 +44,11 @@ fn publish(leadership: &watch::Sender<Leadership>, now: Leadership) {
 }
 
 /// Keeps `leadership` up to date until openraft stops, which happens only on request or after a fatal error.
-pub(crate) async fn follow(
+pub(crate) async fn track_leadership(
     raft: Raft,
     mut applied_term: watch::Receiver<u64>,
     leadership: Arc<watch::Sender<Leadership>>,
-    on_end: impl FnOnce(String),
+    on_stop: impl FnOnce(String),
 ) {
     let mut server = raft.server_metrics();
     loop {
@@ -67,11 +67,11 @@ pub(crate) async fn follow(
         }
     }
     leadership.send_modify(|last| last.am_leader = false);
-    on_end(end_of(&raft));
+    on_stop(stop_reason(&raft));
 }
 
 /// Returns the reason that openraft gives for having stopped.
-pub(crate) fn end_of(raft: &Raft) -> String {
+pub(crate) fn stop_reason(raft: &Raft) -> String {
     match &raft.metrics().borrow_watched().running_state {
         Ok(()) => "its task ended without a word".to_owned(),
         Err(fatal) => fatal.to_string(),

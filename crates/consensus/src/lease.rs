@@ -19,7 +19,7 @@ use onceward_core::{
 };
 use parking_lot::Mutex;
 
-pub(crate) struct Lease {
+pub(crate) struct LeaderLease {
     clock: Arc<dyn Clock>,
     /// The latest acknowledged append of each member, by member id.
     acknowledged: Mutex<BTreeMap<u64, AppendAck>>,
@@ -34,9 +34,9 @@ struct AppendAck {
     sent_us: u64,
 }
 
-impl Lease {
-    pub(crate) fn new(clock: Arc<dyn Clock>) -> Lease {
-        Lease { clock, acknowledged: Mutex::default(), expired_count: AtomicU64::new(0) }
+impl LeaderLease {
+    pub(crate) fn new(clock: Arc<dyn Clock>) -> LeaderLease {
+        LeaderLease { clock, acknowledged: Mutex::default(), expired_count: AtomicU64::new(0) }
     }
 
     /// Returns how often [`LeaderLease::renewed_us`] has found that the lease had expired.
@@ -92,9 +92,9 @@ impl Lease {
 mod tests {
     use super::*;
 
-    struct Still;
+    struct ZeroClock;
 
-    impl Clock for Still {
+    impl Clock for ZeroClock {
         fn monotonic_us(&self) -> u64 {
             0
         }
@@ -104,8 +104,8 @@ mod tests {
         }
     }
 
-    fn lease(acks: &[(u64, u64, u64)]) -> Lease {
-        let lease = Lease::new(Arc::new(Still));
+    fn lease(acks: &[(u64, u64, u64)]) -> LeaderLease {
+        let lease = LeaderLease::new(Arc::new(ZeroClock));
         acks.iter().for_each(|&(member, term, sent_us)| lease.acknowledged(member, term, sent_us));
         lease
     }

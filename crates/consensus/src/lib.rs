@@ -38,6 +38,6 @@ pub use blocking::spawn_blocking_or_inline;
 pub use config::{GroupConfig, KEEP_BYTES, KEEP_ENTRIES, SNAPSHOT_EVERY_BYTES, SNAPSHOT_EVERY_ENTRIES, Timing};
 pub use error::{ConsensusError, ProposeError, ReadError};
 pub use frames::METHODS;
-pub use group::{Group, GroupStatus, Operation, StateHash};
+pub use group::{Group, GroupFuture, GroupStatus, StateHash};
 pub use leadership::Leadership;
-pub use state::{ApplyStats, Moved, OnMoved};
+pub use state::{ApplyStats, OnStateChange, StateChange};

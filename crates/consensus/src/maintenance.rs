@@ -13,9 +13,9 @@ use tokio::{
 
 use crate::{
     blocking::spawn_blocking_or_inline,
-    config::{GroupConfig, HELD_BACK_MAX, KEEP_BYTES_LOW, LOG_RESTS_AFTER, SMALL_STATE_BYTES},
-    lagging::Lagging,
-    log::{Extent, Log},
+    config::{GroupConfig, KEEP_BYTES_LOW, LAGGING_KEEP_FACTOR, LOG_IDLE_AFTER, SMALL_STATE_BYTES},
+    lagging::LaggingFollowers,
+    log::{LogOffset, RaftLog},
     state::{Raft, ReplicaState},
     types::member,
 };
@@ -38,20 +38,20 @@ pub(crate) async fn write_behind(state: Arc<ReplicaState>, after: Duration) -> S
 
 /// A purge waits at most this long for its checkpoint. Flushing the applied rows is quick, but a member without a
 /// majority applies nothing, so it gets no new checkpoint and has nothing to purge.
-const CHECKPOINT_MAX: Duration = Duration::from_secs(1);
+const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Returns whether the log has grown enough for another purge. `cut` is where the log ended at the last purge.
-fn is_enough(cut: Extent, now: Extent, config: &GroupConfig) -> bool {
+fn is_purge_due(cut: LogOffset, now: LogOffset, config: &GroupConfig) -> bool {
     now.bytes.saturating_sub(cut.bytes) >= config.snapshot_every_bytes
         || now.index.saturating_sub(cut.index) >= config.snapshot_every_entries
 }
 
 /// Waits until the log has almost stopped growing and is far larger than the rows, for example after the rows have
 /// expired. A snapshot is then cheaper than the log. Returns how many bytes of the log are worth keeping.
-async fn outgrown(log: &Log, state: &Arc<ReplicaState>) -> u64 {
+async fn wait_until_log_outgrows_state(log: &RaftLog, state: &Arc<ReplicaState>) -> u64 {
     loop {
         let before = log.bytes();
-        sleep(LOG_RESTS_AFTER).await;
+        sleep(LOG_IDLE_AFTER).await;
         if (2 * KEEP_BYTES_LOW..before + KEEP_BYTES_LOW).contains(&log.bytes()) {
             let state = Arc::clone(state);
             let worth_bytes =
@@ -65,22 +65,22 @@ async fn outgrown(log: &Log, state: &Arc<ReplicaState>) -> u64 {
 
 /// Purges the log whenever it has grown enough, is far larger than the rows, or `requested` is notified. Returns `None`
 /// when the group stops, or an error, which is fatal.
-pub(crate) async fn bound_log(
+pub(crate) async fn purge_log_loop(
     raft: Raft,
-    log: Log,
+    log: RaftLog,
     state: Arc<ReplicaState>,
-    lagging: Arc<Lagging>,
+    lagging: Arc<LaggingFollowers>,
     requested: Arc<Notify>,
     config: GroupConfig,
 ) -> Option<String> {
-    let mut grown = log.grown();
+    let mut grown = log.watch_end();
     let mut cut = log.beginning();
     loop {
         let mut keep_bytes = config.keep_bytes;
         tokio::select! {
-            now = grown.wait_for(|now| is_enough(cut, *now, &config)) => cut = *now.ok()?,
+            now = grown.wait_for(|now| is_purge_due(cut, *now, &config)) => cut = *now.ok()?,
             () = requested.notified() => {}
-            worth_bytes = outgrown(&log, &state) => keep_bytes = keep_bytes.min(worth_bytes),
+            worth_bytes = wait_until_log_outgrows_state(&log, &state) => keep_bytes = keep_bytes.min(worth_bytes),
         }
         // openraft purges only what a snapshot covers. Building a snapshot here merely flushes the applied rows.
         let mut metrics = raft.metrics();
@@ -92,10 +92,10 @@ pub(crate) async fn bound_log(
             }
             Some(())
         };
-        if let Ok(ended) = timeout(CHECKPOINT_MAX, written).await {
+        if let Ok(ended) = timeout(CHECKPOINT_TIMEOUT, written).await {
             ended?;
         }
-        let Some((written, matched)) = positions(&raft, config.me) else { continue };
+        let Some((written, matched)) = replication_positions(&raft, config.me) else { continue };
         let through = {
             let (log, state) = (log.clone(), Arc::clone(&state));
             let (lagging, config) = (Arc::clone(&lagging), config.clone());
@@ -115,7 +115,7 @@ pub(crate) async fn bound_log(
 
 /// Returns the index up to which this member's rows are flushed. On a leader it also returns the index up to which each
 /// other member is known to have the log.
-fn positions(raft: &Raft, me: MemberId) -> Option<(u64, Vec<(MemberId, u64)>)> {
+fn replication_positions(raft: &Raft, me: MemberId) -> Option<(u64, Vec<(MemberId, u64)>)> {
     let metrics = raft.metrics();
     let metrics = metrics.borrow_watched();
     let others = metrics.replication.iter().flatten().filter(|(id, _)| **id != me.to_u64());
@@ -126,9 +126,9 @@ fn positions(raft: &Raft, me: MemberId) -> Option<(u64, Vec<(MemberId, u64)>)> {
 /// Returns the last index that can be purged: its rows are flushed here, and every other member either has the entry or
 /// has been waited for long enough.
 fn purge_through(
-    log: &Log,
+    log: &RaftLog,
     state: &ReplicaState,
-    lagging: &Lagging,
+    lagging: &LaggingFollowers,
     config: &GroupConfig,
     keep_bytes: u64,
     written: u64,
@@ -139,12 +139,12 @@ fn purge_through(
     let by_entries = written.checked_sub(config.keep_entries);
     let Some(wanted) = by_entries.max(log.index_before(written, keep_bytes)?) else { return Ok(None) };
     let purged = log.purged().map_or(0, |id| id.index);
-    let through = lagging.cut(purged, wanted, matched, |needed| {
+    let through = lagging.purge_cutoff(purged, wanted, matched, |needed| {
         let held_back = log.bytes_through(Some(wanted))?.saturating_sub(log.bytes_through(Some(needed))?);
         // Sending a snapshot costs as many bytes as the state takes, so it pays to keep as much log to avoid one. About
         // as much new log may also arrive while a snapshot is being sent.
         let state_bytes = Some(state.bytes_on_disk()).filter(|bytes| *bytes > SMALL_STATE_BYTES).unwrap_or_default();
-        let bound = config.keep_bytes.saturating_mul(HELD_BACK_MAX).max(state_bytes);
+        let bound = config.keep_bytes.saturating_mul(LAGGING_KEEP_FACTOR).max(state_bytes);
         Ok::<_, io::Error>(held_back <= bound && !disk_space.is_short())
     })?;
     Ok(Some(through))
@@ -161,7 +161,8 @@ mod tests {
         let member = MemberId::new(NodeId(1), Generation(0));
         let mut config = GroupConfig::new(ShardId(1), member);
         (config.snapshot_every_bytes, config.snapshot_every_entries) = (1_000, 10);
-        let enough = |bytes, index| is_enough(Extent { bytes: 500, index: 5 }, Extent { bytes, index }, &config);
+        let enough =
+            |bytes, index| is_purge_due(LogOffset { bytes: 500, index: 5 }, LogOffset { bytes, index }, &config);
         assert!(!enough(1_499, 14));
         assert!(enough(1_500, 14) && enough(1_499, 15));
     }

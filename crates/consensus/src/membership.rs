@@ -15,26 +15,26 @@ use tokio::{
 };
 
 use crate::{
-    campaigns::Campaigns,
+    campaigns::CampaignDelay,
     error::ConsensusError,
     leadership::Leadership,
     state::Raft,
-    types::{Types, member},
+    types::{RaftTypes, member},
 };
 
 /// A member counts as caught up if it is at most this many entries behind, which it gets within a round trip or two.
 /// Only then may it become a voter or take over leadership.
 const CAUGHT_UP_ENTRIES: u64 = 64;
 /// A replacement times out if the new member makes no progress for this long. It can be retried.
-const NO_PROGRESS_MAX: Duration = Duration::from_secs(60);
+const CATCH_UP_STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a replica's move waits for the beginning of the log to be purged.
-const CUT_MAX: Duration = Duration::from_secs(2);
+const PURGE_TIMEOUT: Duration = Duration::from_secs(2);
 const PURGE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// A handover times out after this time. It takes one election, which is a few milliseconds on a quiet node.
-const HANDOVER_MAX: Duration = Duration::from_secs(5);
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns the voters and the learners of the effective membership, and whether a membership change is under way.
-pub(crate) fn members(metrics: &RaftMetrics<Types>) -> (BTreeSet<MemberId>, BTreeSet<MemberId>, bool) {
+pub(crate) fn members(metrics: &RaftMetrics<RaftTypes>) -> (BTreeSet<MemberId>, BTreeSet<MemberId>, bool) {
     let membership = metrics.membership_config.membership();
     let voters: BTreeSet<MemberId> = membership.voter_ids().map(member).collect();
     let learners = membership.non_write_voter_ids().map(member).collect();
@@ -47,7 +47,7 @@ pub(crate) async fn add_learner(raft: &Raft, new: MemberId) -> Result<(), Consen
     if voters.contains(&new) || learners.contains(&new) {
         return Ok(());
     }
-    raft.add_learner(new.to_u64(), EmptyNode {}, false).await.map(drop).map_err(change_failed)
+    raft.add_learner(new.to_u64(), EmptyNode {}, false).await.map(drop).map_err(membership_error)
 }
 
 /// Replaces `old` with `new` and removes `old` from the group. If `old` was a voter, `new` becomes a voter after it has
@@ -60,7 +60,7 @@ pub(crate) async fn replace(raft: &Raft, old: MemberId, new: MemberId) -> Result
     }
     add_learner(raft, new).await?;
     let change = if voters.contains(&old) {
-        catch_up(raft, new).await?;
+        wait_until_caught_up(raft, new).await?;
         let (voters, _, _) = members(&raft.metrics().borrow_watched());
         let wanted = voters.into_iter().filter(|voter| *voter != old).chain([new]);
         ChangeMembers::ReplaceAllVoters(wanted.map(MemberId::to_u64).collect())
@@ -69,13 +69,13 @@ pub(crate) async fn replace(raft: &Raft, old: MemberId, new: MemberId) -> Result
     } else {
         return Ok(());
     };
-    raft.change_membership(change, false).await.map(drop).map_err(change_failed)
+    raft.change_membership(change, false).await.map(drop).map_err(membership_error)
 }
 
 /// Changes the membership toward `voters` and `learners`, as far as it can without waiting for a replica, and returns
 /// whether that membership is committed. The voters change only when the new ones have caught up, and a majority of
 /// `voters` has responded within `lease`. Fails unless this member leads in `term`.
-pub(crate) async fn approach(
+pub(crate) async fn reconcile_members(
     raft: &Raft,
     term: u64,
     (voters, learners): (&BTreeSet<MemberId>, &BTreeSet<MemberId>),
@@ -86,7 +86,7 @@ pub(crate) async fn approach(
         let metrics = metrics.borrow_watched();
         match metrics.state == ServerState::Leader && metrics.current_term == term {
             true => {
-                Ok((members(&metrics), followers_in_step(&metrics, TokioInstant::now() - lease), member(metrics.id)))
+                Ok((members(&metrics), caught_up_followers(&metrics, TokioInstant::now() - lease), member(metrics.id)))
             }
             false => Err(ConsensusError::NotLeader { hint: metrics.current_leader.map(member) }),
         }
@@ -94,27 +94,27 @@ pub(crate) async fn approach(
     for new in voters.iter().chain(learners) {
         let ((voting, learning, _), ..) = present()?;
         if !voting.contains(new) && !learning.contains(new) {
-            cut_beginning(raft).await;
+            purge_first_entries(raft).await;
             present()?;
         }
         add_learner(raft, *new).await?;
     }
-    let ((voting, _, joint), in_step, me) = present()?;
+    let ((voting, _, joint), caught_up, me) = present()?;
     if voting != *voters || joint {
-        let is_in_step = |voter: &&MemberId| **voter == me || in_step.iter().any(|(_, _, other)| other == *voter);
-        if !voters.difference(&voting).all(|new| is_in_step(&new))
-            || voters.iter().filter(is_in_step).count() <= voters.len() / 2
+        let is_caught_up = |voter: &&MemberId| **voter == me || caught_up.iter().any(|(_, _, other)| other == *voter);
+        if !voters.difference(&voting).all(|new| is_caught_up(&new))
+            || voters.iter().filter(is_caught_up).count() <= voters.len() / 2
         {
             return Ok(false);
         }
         let change = ChangeMembers::ReplaceAllVoters(voters.iter().map(|voter| voter.to_u64()).collect());
-        raft.change_membership(change, true).await.map_err(change_failed)?;
+        raft.change_membership(change, true).await.map_err(membership_error)?;
     }
     let ((voting, learning, joint), ..) = present()?;
     let unwanted: BTreeSet<u64> =
         learning.difference(learners).filter(|it| !voters.contains(it)).map(|it| it.to_u64()).collect();
     if !unwanted.is_empty() {
-        raft.change_membership(ChangeMembers::RemoveNodes(unwanted), false).await.map_err(change_failed)?;
+        raft.change_membership(ChangeMembers::RemoveNodes(unwanted), false).await.map_err(membership_error)?;
     }
     let metrics = raft.metrics();
     let metrics = metrics.borrow_watched();
@@ -125,7 +125,7 @@ pub(crate) async fn approach(
 /// Purges the first entries of a log that has never been purged. A new replica then gets a snapshot, which is
 /// rate-limited and loaded in the background, instead of applying all entries at full speed. If the purge takes too
 /// long, the replica gets the entries after all.
-async fn cut_beginning(raft: &Raft) {
+async fn purge_first_entries(raft: &Raft) {
     let metrics = raft.metrics();
     let cut = async {
         while metrics.borrow_watched().purged.is_none() {
@@ -138,26 +138,26 @@ async fn cut_beginning(raft: &Raft) {
         }
         Some(())
     };
-    let _ = timeout(CUT_MAX, cut).await;
+    let _ = timeout(PURGE_TIMEOUT, cut).await;
 }
 
 /// Returns the members that are caught up and have responded since `responded_since`, each as its last log index, the
 /// time of its last response, and its id.
-fn followers_in_step(
-    metrics: &RaftMetrics<Types>,
+fn caught_up_followers(
+    metrics: &RaftMetrics<RaftTypes>,
     responded_since: TokioInstant,
 ) -> Vec<(u64, TokioInstant, MemberId)> {
     let needed = metrics.last_log_index.unwrap_or(0).saturating_sub(CAUGHT_UP_ENTRIES);
-    let in_step = |id: u64| {
+    let caught_up = |id: u64| {
         let matched = metrics.replication.as_ref()?.get(&id)?.as_ref()?.index;
         let responded = *(*metrics.heartbeat.as_ref()?.get(&id)?)?;
         (matched >= needed && responded >= responded_since).then_some((matched, responded, member(id)))
     };
-    metrics.membership_config.membership().nodes().filter_map(|(id, _)| in_step(*id)).collect()
+    metrics.membership_config.membership().nodes().filter_map(|(id, _)| caught_up(*id)).collect()
 }
 
 /// Waits until `new` is at most [`CAUGHT_UP_ENTRIES`] behind.
-async fn catch_up(raft: &Raft, new: MemberId) -> Result<(), ConsensusError> {
+async fn wait_until_caught_up(raft: &Raft, new: MemberId) -> Result<(), ConsensusError> {
     let mut metrics = raft.metrics();
     let mut best = None;
     let mut progressed = Instant::now();
@@ -168,8 +168,8 @@ async fn catch_up(raft: &Raft, new: MemberId) -> Result<(), ConsensusError> {
                 return Err(ConsensusError::NotLeader { hint: now.current_leader.map(member) });
             };
             let matched = replication.get(&new.to_u64()).and_then(|matched| matched.as_ref().map(|id| id.index));
-            let lacks = now.last_log_index.unwrap_or(0).saturating_sub(matched.unwrap_or(0));
-            if matched.is_some() && lacks <= CAUGHT_UP_ENTRIES {
+            let behind = now.last_log_index.unwrap_or(0).saturating_sub(matched.unwrap_or(0));
+            if matched.is_some() && behind <= CAUGHT_UP_ENTRIES {
                 return Ok(());
             }
             if matched > best {
@@ -177,17 +177,17 @@ async fn catch_up(raft: &Raft, new: MemberId) -> Result<(), ConsensusError> {
                 progressed = Instant::now();
             }
         }
-        if progressed.elapsed() > NO_PROGRESS_MAX {
+        if progressed.elapsed() > CATCH_UP_STALL_TIMEOUT {
             return Err(ConsensusError::TimedOut(format!("member {new} makes no progress in catching up")));
         }
         // The metrics change at least with every heartbeat. The timeout only guards against their updates stopping.
-        if let Ok(Err(_)) = timeout(NO_PROGRESS_MAX, metrics.changed()).await {
-            return Err(ConsensusError::Stopped(crate::leadership::end_of(raft)));
+        if let Ok(Err(_)) = timeout(CATCH_UP_STALL_TIMEOUT, metrics.changed()).await {
+            return Err(ConsensusError::Stopped(crate::leadership::stop_reason(raft)));
         }
     }
 }
 
-fn change_failed(error: RaftError<Types, ClientWriteError<Types>>) -> ConsensusError {
+fn membership_error(error: RaftError<RaftTypes, ClientWriteError<RaftTypes>>) -> ConsensusError {
     match error {
         RaftError::Fatal(fatal) => ConsensusError::Stopped(fatal.to_string()),
         RaftError::APIError(ClientWriteError::ForwardToLeader(forward)) => {
@@ -218,35 +218,36 @@ pub(crate) async fn handover(
     let best = best_follower(&metrics, me, TokioInstant::now() - lease, may_lead);
     let best = best.ok_or_else(|| ConsensusError::Unavailable("no follower can take over leadership".to_owned()))?;
     raft.trigger().transfer_leader(best.to_u64()).await.map_err(|fatal| ConsensusError::Stopped(fatal.to_string()))?;
-    match timeout(HANDOVER_MAX, leadership.wait_for(|now| now.term > term && now.leader.is_some())).await {
+    match timeout(HANDOVER_TIMEOUT, leadership.wait_for(|now| now.term > term && now.leader.is_some())).await {
         Ok(Ok(now)) if now.leader != Some(me) => Ok(()),
         _ => Err(ConsensusError::TimedOut("handing over leadership".to_owned())),
     }
 }
 
 /// Begins a handover even if no follower can complete it. The heartbeats stop either way, so the others elect a leader.
-pub(crate) async fn resign(raft: &Raft, campaigns: &Campaigns, lease: Duration, heirs: &[NodeId]) {
+pub(crate) async fn resign(raft: &Raft, campaigns: &CampaignDelay, lease: Duration, successors: &[NodeId]) {
     let metrics = raft.metrics().borrow_watched().clone();
     let (me, since, (voters, ..)) = (member(metrics.id), TokioInstant::now() - lease, members(&metrics));
-    let in_step = heirs.iter().find_map(|heir| best_follower(&metrics, me, since, |member| member.node == *heir));
-    if let Some(heir) = in_step.or_else(|| voters.into_iter().find(|voter| heirs.contains(&voter.node)))
+    let caught_up =
+        successors.iter().find_map(|successor| best_follower(&metrics, me, since, |member| member.node == *successor));
+    if let Some(successor) = caught_up.or_else(|| voters.into_iter().find(|voter| successors.contains(&voter.node)))
         && metrics.state == ServerState::Leader
     {
         campaigns.resign(metrics.current_term);
         // Ignore the error: a group that has stopped reports that itself.
-        drop(raft.trigger().transfer_leader(heir.to_u64()).await);
+        drop(raft.trigger().transfer_leader(successor.to_u64()).await);
     }
 }
 
 fn best_follower(
-    metrics: &RaftMetrics<Types>,
+    metrics: &RaftMetrics<RaftTypes>,
     me: MemberId,
     responded_since: TokioInstant,
     may_lead: impl Fn(MemberId) -> bool,
 ) -> Option<MemberId> {
     let (voters, ..) = members(metrics);
-    let in_step = followers_in_step(metrics, responded_since).into_iter();
-    let followers = in_step.filter(|(_, _, it)| *it != me && voters.contains(it) && may_lead(*it));
+    let caught_up = caught_up_followers(metrics, responded_since).into_iter();
+    let followers = caught_up.filter(|(_, _, it)| *it != me && voters.contains(it) && may_lead(*it));
     followers.max().map(|(_, _, best)| best)
 }
 
@@ -266,7 +267,7 @@ mod tests {
         let voters = [me, near, far].map(MemberId::to_u64);
         let responded = TokioInstant::now();
         let best = |near_at: u64, far_at: u64, responded_since: TokioInstant| {
-            let mut metrics = RaftMetrics::<Types>::new_initial(me.to_u64());
+            let mut metrics = RaftMetrics::<RaftTypes>::new_initial(me.to_u64());
             metrics.last_log_index = Some(1000);
             let members = Members::new_with_defaults(vec![voters.into()], []);
             metrics.membership_config = Arc::new(StoredMembers::new(None, members));

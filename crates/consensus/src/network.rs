@@ -22,20 +22,20 @@ use openraft::{
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::{
-    blocking::in_place,
-    campaigns::Campaigns,
+    blocking::block_in_place_or_inline,
+    campaigns::CampaignDelay,
     clock::GroupClock,
     commits,
     config::Timing,
-    encoding::Malformed,
-    format1::Equalizer,
-    frames::{self, AppendResponse, Candidacy, Method, SnapshotChunk, Transfer},
-    lagging::Lagging,
-    lease::Lease,
-    outgoing::Outgoing,
+    encoding::MalformedError,
+    format1::PostMigrationSync,
+    frames::{self, AppendResponse, RaftMethod, SnapshotChunk, Transfer, WireVoteRequest},
+    lagging::LaggingFollowers,
+    lease::LeaderLease,
+    outgoing::OutgoingSnapshots,
     state::{RaftSnapshot, ReplicaState, SnapshotRows},
     types::{
-        AppendRequest, AppendResult, LogId, Payload, TransferRequest, TransferResponse, Types, Vote, VoteRequest,
+        AppendRequest, AppendResult, LogId, Payload, RaftTypes, TransferRequest, TransferResponse, Vote, VoteRequest,
         VoteResponse, member,
     },
 };
@@ -48,17 +48,17 @@ const BACKOFF_MAX: Duration = Duration::from_millis(400);
 
 /// The timeout of a vote request. It is long because a vote waits for the voter's disk, and openraft counts a late vote
 /// for as long as the election runs.
-const VOTE_MAX: Duration = Duration::from_secs(20);
+const VOTE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A transfer fails if the retries of one request get no response for this long. The member is then sent a new
 /// snapshot.
-const SNAPSHOT_STALLED: Duration = Duration::from_secs(60);
+const SNAPSHOT_STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// The leader waits this long before it retries a snapshot that it had to postpone, for example because the member had
 /// no disk space.
 const SNAPSHOT_RETRY_BACKOFF: Duration = Duration::from_secs(5);
 
 /// The counter that gives each attempt to send a snapshot a unique number.
-static TRANSFERS: AtomicU64 = AtomicU64::new(1);
+static NEXT_TRANSFER_NUMBER: AtomicU64 = AtomicU64::new(1);
 
 /// The factory for the clients through which one group reaches its other members.
 #[derive(Clone)]
@@ -67,41 +67,41 @@ pub(crate) struct Network {
     pub me: MemberId,
     pub links: Arc<dyn Links>,
     pub timing: Timing,
-    pub lagging: Arc<Lagging>,
-    pub outgoing: Arc<Outgoing>,
-    pub lease: Arc<Lease>,
-    pub equalizer: Arc<Equalizer>,
+    pub lagging: Arc<LaggingFollowers>,
+    pub outgoing: Arc<OutgoingSnapshots>,
+    pub lease: Arc<LeaderLease>,
+    pub post_migration_sync: Arc<PostMigrationSync>,
     pub clock: Arc<GroupClock>,
-    pub campaigns: Arc<Campaigns>,
+    pub campaign_delay: Arc<CampaignDelay>,
 }
 
 impl Network {
     /// Sends a snapshot that openraft has not requested, and returns whether the member accepted it from this leader.
     pub(crate) async fn push_snapshot(&self, target: u64, vote: Vote, state: Arc<ReplicaState>) -> bool {
-        let sent = self.member(target, Appends::Entries).send_snapshot(vote, state, false).await;
+        let sent = self.member(target, AppendKind::Entries).send_snapshot(vote, state, false).await;
         sent.is_ok_and(|response| response.vote == vote)
     }
 
-    fn member(&self, target: u64, appends: Appends) -> Member {
-        Member { network: self.clone(), target: member(target), appends, acknowledged: None }
+    fn member(&self, target: u64, appends: AppendKind) -> MemberClient {
+        MemberClient { network: self.clone(), target: member(target), appends, acknowledged: None }
     }
 }
 
-impl RaftNetworkFactory<Types> for Network {
-    type Network = Member;
+impl RaftNetworkFactory<RaftTypes> for Network {
+    type Network = MemberClient;
 
-    async fn new_client(&mut self, target: u64, _: &openraft::EmptyNode) -> Member {
-        self.member(target, Appends::Entries)
+    async fn new_client(&mut self, target: u64, _: &openraft::EmptyNode) -> MemberClient {
+        self.member(target, AppendKind::Entries)
     }
 
-    async fn new_heartbeat_client(&mut self, target: u64, _: &openraft::EmptyNode) -> Member {
-        self.member(target, Appends::Heartbeats)
+    async fn new_heartbeat_client(&mut self, target: u64, _: &openraft::EmptyNode) -> MemberClient {
+        self.member(target, AppendKind::Heartbeats)
     }
 }
 
 /// The kind of append requests that a client sends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Appends {
+enum AppendKind {
     /// Appends that may be large, and may wait for the receiver's disk.
     Entries,
     /// Empty appends, which never queue behind entries, because a late heartbeat is useless.
@@ -109,19 +109,19 @@ enum Appends {
 }
 
 /// The client for one other member of the group.
-pub(crate) struct Member {
+pub(crate) struct MemberClient {
     network: Network,
     target: MemberId,
-    appends: Appends,
+    appends: AppendKind,
     /// The last entry that the member has acknowledged to this client. A client lives for one term at most.
     acknowledged: Option<LogId>,
 }
 
-impl Member {
+impl MemberClient {
     async fn call(
         &self,
         class: TrafficClass,
-        method: Method,
+        method: RaftMethod,
         body: Bytes,
         timeout: Duration,
     ) -> Result<Bytes, CallError> {
@@ -131,7 +131,7 @@ impl Member {
 
     /// Converts a failed call to openraft's error. Only `Unreachable` makes openraft back off before the next call. A
     /// lost connection or a timeout has already cost time, and the next call may well succeed.
-    fn failed(&self, action: RPCTypes, timeout: Duration, error: CallError) -> RPCError<Types> {
+    fn rpc_error(&self, action: RPCTypes, timeout: Duration, error: CallError) -> RPCError<RaftTypes> {
         match error {
             CallError::NotSent(_) | CallError::Refused { .. } => RPCError::Unreachable(Unreachable::new(&error)),
             CallError::Lost(_) => RPCError::Network(NetworkError::new(&error)),
@@ -144,28 +144,28 @@ impl Member {
         }
     }
 
-    async fn append(&self, appends: Appends, rpc: &AppendRequest) -> Result<AppendResponse, RPCError<Types>> {
+    async fn append(&self, appends: AppendKind, rpc: &AppendRequest) -> Result<AppendResponse, RPCError<RaftTypes>> {
         let (class, timeout) = match appends {
-            Appends::Entries => (TrafficClass::Log, self.network.timing.append),
+            AppendKind::Entries => (TrafficClass::Log, self.network.timing.append),
             // The next heartbeat waits for this one, and must arrive before the member starts an election.
-            Appends::Heartbeats => (TrafficClass::Control, self.network.timing.election_min),
+            AppendKind::Heartbeats => (TrafficClass::Control, self.network.timing.election_min),
         };
         let body = frames::append_request(self.target, rpc);
         let sent_us = self.network.lease.now_us();
-        let response = self.call(class, Method::Append, body, timeout).await;
-        let response = response.map_err(|error| self.failed(RPCTypes::AppendEntries, timeout, error))?;
-        let response = frames::read_append_response(response).map_err(unreadable)?;
+        let response = self.call(class, RaftMethod::Append, body, timeout).await;
+        let response = response.map_err(|error| self.rpc_error(RPCTypes::AppendEntries, timeout, error))?;
+        let response = frames::read_append_response(response).map_err(malformed_response)?;
         if !matches!(response, AppendResponse::HigherVote(_)) {
             self.network.lease.acknowledged(self.target.to_u64(), rpc.vote.leader_id.term, sent_us);
         }
         Ok(response)
     }
 
-    async fn vote_by(&self, method: Method, rpc: VoteRequest) -> Result<VoteResponse, RPCError<Types>> {
-        let body = frames::vote_request(self.target, &Candidacy::of(&rpc));
-        let response = self.call(TrafficClass::Control, method, body, VOTE_MAX).await;
-        let response = response.map_err(|error| self.failed(RPCTypes::Vote, VOTE_MAX, error))?;
-        frames::read_vote_response(response).map_err(unreadable)
+    async fn request_vote(&self, method: RaftMethod, rpc: VoteRequest) -> Result<VoteResponse, RPCError<RaftTypes>> {
+        let body = frames::vote_request(self.target, &WireVoteRequest::of(&rpc));
+        let response = self.call(TrafficClass::Control, method, body, VOTE_TIMEOUT).await;
+        let response = response.map_err(|error| self.rpc_error(RPCTypes::Vote, VOTE_TIMEOUT, error))?;
+        frames::read_vote_response(response).map_err(malformed_response)
     }
 
     /// Sends the current rows of `state` as a snapshot. They are read only after the member has confirmed that it has
@@ -174,47 +174,51 @@ impl Member {
         &self,
         vote: Vote,
         state: Arc<ReplicaState>,
-        is_paced: bool,
-    ) -> Result<SnapshotResponse<Types>, RPCError<Types>> {
+        is_throttled: bool,
+    ) -> Result<SnapshotResponse<RaftTypes>, RPCError<RaftTypes>> {
         let timeout = self.network.timing.snapshot_chunk;
-        let failed = |error| self.failed(RPCTypes::InstallSnapshot, timeout, error);
-        let transfer =
-            Transfer { vote, number: TRANSFERS.fetch_add(1, Ordering::Relaxed), bytes: state.bytes_on_disk() };
+        let failed = |error| self.rpc_error(RPCTypes::InstallSnapshot, timeout, error);
+        let transfer = Transfer {
+            vote,
+            number: NEXT_TRANSFER_NUMBER.fetch_add(1, Ordering::Relaxed),
+            bytes: state.bytes_on_disk(),
+        };
         let offer = frames::snapshot_offer(self.target, &transfer.bytes);
-        let refusal = self.call(TrafficClass::Snapshot, Method::SnapshotOffer, offer, timeout).await.map_err(failed)?;
+        let refusal =
+            self.call(TrafficClass::Snapshot, RaftMethod::SnapshotOffer, offer, timeout).await.map_err(failed)?;
         if !refusal.is_empty() {
-            return Err(self.postponed(&String::from_utf8_lossy(&refusal)).await);
+            return Err(self.postpone_snapshot(&String::from_utf8_lossy(&refusal)).await);
         }
-        let mut chunks = match in_place(|| state.snapshot_chunks()) {
+        let mut chunks = match block_in_place_or_inline(|| state.snapshot_chunks()) {
             Ok(chunks) => chunks,
-            Err(error) => return Err(self.postponed(&error).await),
+            Err(error) => return Err(self.postpone_snapshot(&error).await),
         };
         let (mut offset, mut due, sending) = (0, Instant::now(), self.network.outgoing.begin(self.target));
-        while let Some(chunk) = in_place(|| chunks.next()) {
+        while let Some(chunk) = block_in_place_or_inline(|| chunks.next()) {
             let bytes = match chunk {
                 Ok((bytes, _)) => Bytes::from(bytes),
-                Err(error) => return Err(self.postponed(&error).await),
+                Err(error) => return Err(self.postpone_snapshot(&error).await),
             };
             let length = bytes.len() as u64;
             let body = frames::snapshot_chunk(self.target, &SnapshotChunk { transfer, offset, bytes });
-            self.insist(Method::SnapshotChunk, body).await.map_err(failed)?;
+            self.call_with_retries(RaftMethod::SnapshotChunk, body).await.map_err(failed)?;
             offset += length;
-            sending.reach(offset);
-            if is_paced {
-                due += self.network.outgoing.paced(length);
+            sending.set_offset(offset);
+            if is_throttled {
+                due += self.network.outgoing.min_duration(length);
                 sleep_until(due).await;
             }
         }
         drop(chunks);
         let body = frames::snapshot_install(self.target, &transfer);
-        let response = self.insist(Method::SnapshotInstall, body).await.map_err(failed)?;
-        self.network.clock.want_stamp();
-        Ok(SnapshotResponse::new(frames::read_snapshot_response(response).map_err(unreadable)?))
+        let response = self.call_with_retries(RaftMethod::SnapshotInstall, body).await.map_err(failed)?;
+        self.network.clock.request_stamp();
+        Ok(SnapshotResponse::new(frames::read_snapshot_response(response).map_err(malformed_response)?))
     }
 
     /// Retries one request of a snapshot transfer until it gets a response, so that a broken connection costs only that
     /// request. It gives up after [`SNAPSHOT_STALL_TIMEOUT`].
-    async fn insist(&self, method: Method, body: Bytes) -> Result<Bytes, CallError> {
+    async fn call_with_retries(&self, method: RaftMethod, body: Bytes) -> Result<Bytes, CallError> {
         let since = Instant::now();
         loop {
             let response =
@@ -225,7 +229,7 @@ impl Member {
                     | CallError::Lost(_)
                     | CallError::TimedOut
                     | CallError::Refused { code: RefusalCode::Overloaded, .. },
-                ) if since.elapsed() < SNAPSHOT_STALLED => sleep(BACKOFF_MAX).await,
+                ) if since.elapsed() < SNAPSHOT_STALL_TIMEOUT => sleep(BACKOFF_MAX).await,
                 response => return response,
             }
         }
@@ -233,31 +237,39 @@ impl Member {
 
     /// Logs and records why a snapshot can't be read here or stored on the member, then backs off, because only waiting
     /// can help. Returns the error for openraft.
-    async fn postponed(&self, why: &impl std::fmt::Display) -> RPCError<Types> {
+    async fn postpone_snapshot(&self, why: &impl std::fmt::Display) -> RPCError<RaftTypes> {
         tracing::warn!(shard = %self.network.shard, member = %self.target, %why, "a replica has to wait for a snapshot");
-        self.network.lagging.postpone(self.target, why.to_string(), Instant::now() + 2 * SNAPSHOT_RETRY_BACKOFF);
+        self.network.lagging.postpone_snapshot(
+            self.target,
+            why.to_string(),
+            Instant::now() + 2 * SNAPSHOT_RETRY_BACKOFF,
+        );
         sleep(SNAPSHOT_RETRY_BACKOFF).await;
         RPCError::Unreachable(Unreachable::from_string(why.to_string()))
     }
 }
 
 /// Reports a malformed response as `Unreachable`, so that openraft backs off instead of retrying at once.
-fn unreadable(error: Malformed) -> RPCError<Types> {
+fn malformed_response(error: MalformedError) -> RPCError<RaftTypes> {
     RPCError::Unreachable(Unreachable::new(&error))
 }
 
 /// A member's responses, in the order of the appends.
-type AppendResponses<'s> = BoxStream<'s, Result<AppendResult, RPCError<Types>>>;
+type AppendResponses<'s> = BoxStream<'s, Result<AppendResult, RPCError<RaftTypes>>>;
 
-impl RaftNetworkV2<Types> for Member {
+impl RaftNetworkV2<RaftTypes> for MemberClient {
     type SnapshotData = SnapshotRows;
 
-    async fn append_entries(&mut self, mut rpc: AppendRequest, _: RPCOption) -> Result<AppendResult, RPCError<Types>> {
+    async fn append_entries(
+        &mut self,
+        mut rpc: AppendRequest,
+        _: RPCOption,
+    ) -> Result<AppendResult, RPCError<RaftTypes>> {
         let prev = rpc.prev_log_id.as_ref().map(|id| id.index);
-        if self.appends == Appends::Entries && self.network.lagging.is_cut_behind(prev) {
+        if self.appends == AppendKind::Entries && self.network.lagging.is_next_entry_purged(prev) {
             return Err(RPCError::Unreachable(Unreachable::from_string("the log is cut before what it needs")));
         }
-        if self.network.equalizer.awaits(rpc.vote.leader_id.term, self.target) {
+        if self.network.post_migration_sync.needs_snapshot(rpc.vote.leader_id.term, self.target) {
             rpc.leader_commit = None;
         }
         let stamp = rpc.entries.iter().rev().find_map(|entry| match &entry.payload {
@@ -270,44 +282,46 @@ impl RaftNetworkV2<Types> for Member {
             AppendResponse::Success => {
                 self.acknowledged = self.acknowledged.max(rpc.last_log_id());
                 if is_outdated {
-                    self.network.clock.want_stamp();
+                    self.network.clock.request_stamp();
                 }
             }
             // The member has lost entries that it had acknowledged. Send a heartbeat so that it detects the loss,
             // before openraft sends the entries again.
             AppendResponse::Conflict if rpc.prev_log_id <= self.acknowledged => {
-                self.append(Appends::Heartbeats, &AppendRequest { entries: Vec::new(), ..rpc }).await?;
+                self.append(AppendKind::Heartbeats, &AppendRequest { entries: Vec::new(), ..rpc }).await?;
                 self.acknowledged = None;
             }
             _ => {}
         }
-        response.into_result(&rpc).map_err(unreadable)
+        response.into_result(&rpc).map_err(malformed_response)
     }
 
     fn stream_append<'s, S>(
         &'s mut self,
         appends: S,
         option: RPCOption,
-    ) -> BoxFuture<'s, Result<AppendResponses<'s>, RPCError<Types>>>
+    ) -> BoxFuture<'s, Result<AppendResponses<'s>, RPCError<RaftTypes>>>
     where
         S: Stream<Item = AppendRequest> + OptionalSend + Unpin + 'static,
     {
         match self.appends {
-            Appends::Entries => stream_append_sequential(self, Box::pin(commits::with_next_entry(appends)), option),
-            Appends::Heartbeats => stream_append_sequential(self, appends, option),
+            AppendKind::Entries => {
+                stream_append_sequential(self, Box::pin(commits::piggyback_commits(appends)), option)
+            }
+            AppendKind::Heartbeats => stream_append_sequential(self, appends, option),
         }
     }
 
-    async fn vote(&mut self, rpc: VoteRequest, _: RPCOption) -> Result<VoteResponse, RPCError<Types>> {
-        self.vote_by(Method::Vote, rpc).await
+    async fn vote(&mut self, rpc: VoteRequest, _: RPCOption) -> Result<VoteResponse, RPCError<RaftTypes>> {
+        self.request_vote(RaftMethod::Vote, rpc).await
     }
 
-    async fn pre_vote(&mut self, rpc: VoteRequest, _: RPCOption) -> Result<VoteResponse, RPCError<Types>> {
-        let delay = self.network.campaigns.delay(rpc.vote.leader_id.term, &self.network.timing);
+    async fn pre_vote(&mut self, rpc: VoteRequest, _: RPCOption) -> Result<VoteResponse, RPCError<RaftTypes>> {
+        let delay = self.network.campaign_delay.delay(rpc.vote.leader_id.term, &self.network.timing);
         if !delay.is_zero() {
             sleep(delay).await;
         }
-        self.vote_by(Method::PreVote, rpc).await
+        self.request_vote(RaftMethod::PreVote, rpc).await
     }
 
     async fn full_snapshot(
@@ -316,11 +330,11 @@ impl RaftNetworkV2<Types> for Member {
         snapshot: RaftSnapshot,
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _: RPCOption,
-    ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
-        let SnapshotRows::In(state) = snapshot.snapshot else {
+    ) -> Result<SnapshotResponse<RaftTypes>, StreamingError<RaftTypes>> {
+        let SnapshotRows::Live(state) = snapshot.snapshot else {
             return Err(StreamingError::Unreachable(Unreachable::from_string("the rows are not in a state yet")));
         };
-        self.network.lagging.sent(self.target, snapshot.meta.last_log_id.map_or(0, |id| id.index));
+        self.network.lagging.snapshot_sent(self.target, snapshot.meta.last_log_id.map_or(0, |id| id.index));
         // Limit the bandwidth only for a moving replica. A voter that lags may be needed for the majority, and so may a
         // voter's replacement.
         let votes = snapshot.meta.last_membership.voter_ids().any(|voter| member(voter).node == self.target.node);
@@ -335,12 +349,12 @@ impl RaftNetworkV2<Types> for Member {
         &mut self,
         rpc: TransferRequest,
         option: RPCOption,
-    ) -> Result<TransferResponse, RPCError<Types>> {
+    ) -> Result<TransferResponse, RPCError<RaftTypes>> {
         let timeout = option.hard_ttl();
         let body = frames::transfer_request(self.target, &rpc);
-        let response = self.call(TrafficClass::Control, Method::Transfer, body, timeout).await;
-        let response = response.map_err(|error| self.failed(RPCTypes::TransferLeader, timeout, error))?;
-        frames::read_transfer_response(response).map_err(unreadable)
+        let response = self.call(TrafficClass::Control, RaftMethod::Transfer, body, timeout).await;
+        let response = response.map_err(|error| self.rpc_error(RPCTypes::TransferLeader, timeout, error))?;
+        frames::read_transfer_response(response).map_err(malformed_response)
     }
 
     fn backoff(&self) -> Option<Backoff> {

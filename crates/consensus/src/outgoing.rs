@@ -9,20 +9,20 @@ use std::{
 use onceward_core::cluster::MemberId;
 use parking_lot::{Mutex, MutexGuard};
 
-pub(crate) struct Outgoing {
+pub(crate) struct OutgoingSnapshots {
     move_bytes_per_s: AtomicU64,
     sent_bytes: Mutex<BTreeMap<MemberId, u64>>,
 }
 
 /// A guard for one snapshot that is being sent. Its progress is reported until the guard is dropped.
-pub(crate) struct Sending<'o> {
-    outgoing: &'o Outgoing,
+pub(crate) struct SendProgress<'o> {
+    outgoing: &'o OutgoingSnapshots,
     to: MemberId,
 }
 
-impl Outgoing {
-    pub(crate) fn new(move_bytes_per_s: u64) -> Outgoing {
-        Outgoing { move_bytes_per_s: move_bytes_per_s.into(), sent_bytes: Mutex::default() }
+impl OutgoingSnapshots {
+    pub(crate) fn new(move_bytes_per_s: u64) -> OutgoingSnapshots {
+        OutgoingSnapshots { move_bytes_per_s: move_bytes_per_s.into(), sent_bytes: Mutex::default() }
     }
 
     pub(crate) fn set_rate_limit(&self, move_bytes_per_s: u64) {
@@ -30,12 +30,12 @@ impl Outgoing {
     }
 
     /// Returns how long sending `bytes` must take under the bandwidth limit for moving replicas.
-    pub(crate) fn paced(&self, bytes: u64) -> Duration {
+    pub(crate) fn min_duration(&self, bytes: u64) -> Duration {
         Duration::from_secs_f64(bytes as f64 / self.move_bytes_per_s.load(Ordering::Relaxed) as f64)
     }
 
-    pub(crate) fn begin(&self, to: MemberId) -> Sending<'_> {
-        Sending { outgoing: self, to }
+    pub(crate) fn begin(&self, to: MemberId) -> SendProgress<'_> {
+        SendProgress { outgoing: self, to }
     }
 
     pub(crate) fn sent_bytes(&self) -> MutexGuard<'_, BTreeMap<MemberId, u64>> {
@@ -43,13 +43,13 @@ impl Outgoing {
     }
 }
 
-impl Sending<'_> {
-    pub(crate) fn reach(&self, offset: u64) {
+impl SendProgress<'_> {
+    pub(crate) fn set_offset(&self, offset: u64) {
         self.outgoing.sent_bytes().insert(self.to, offset);
     }
 }
 
-impl Drop for Sending<'_> {
+impl Drop for SendProgress<'_> {
     fn drop(&mut self) {
         self.outgoing.sent_bytes().remove(&self.to);
     }

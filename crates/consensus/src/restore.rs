@@ -9,7 +9,7 @@ use onceward_core::{
 use onceward_storage::{Family, ShardState, Store, WriteSet, keys};
 
 use crate::{
-    applied::Applied,
+    applied::AppliedPosition,
     clock::StoredPair,
     error::ConsensusError,
     log::value::{decode_entry, encode_committed, encode_purged, encode_vote, read_positions},
@@ -21,7 +21,7 @@ const FLUSH_BYTES: usize = 2 << 20;
 
 /// The end of a stopped replica's log, including the entries that it has not applied.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Reached {
+pub struct ReplicaLogEnd {
     /// The term and the index of the last entry. Raft elects the replica with the greatest pair.
     pub last: (u64, u64),
     /// The voters as of the last entry. There are two sets during a membership change.
@@ -32,13 +32,13 @@ pub struct Reached {
 
 /// Returns the end of this replica's log, or `None` if the replica is empty. If `is_damaged`, the log ends before the
 /// first entry that can't be read.
-pub fn reached(state: &ShardState, is_damaged: bool) -> Result<Option<Reached>, ConsensusError> {
+pub fn log_end(state: &ShardState, is_damaged: bool) -> Result<Option<ReplicaLogEnd>, ConsensusError> {
     let (store, shard) = (state.rows().store(), state.shard());
     let applied = visit_log(store, shard, is_damaged, applied(state)?, |_, _| Ok(()))?;
     let wall_ms = StoredPair::read(store.as_ref(), shard)?.map(|stored| stored.pair.wall_ms);
     let sets = applied.members.membership().get_joint_config();
     let voters = sets.iter().map(|set| set.iter().copied().map(member).collect()).collect();
-    Ok(applied.log_id.map(|last| Reached { last: term_and_index(&last), voters, wall_ms }))
+    Ok(applied.log_id.map(|last| ReplicaLogEnd { last: term_and_index(&last), voters, wall_ms }))
 }
 
 /// Applies the unapplied entries of the log in `from` to `state`, which is a copy of that store's rows. That includes
@@ -75,7 +75,7 @@ pub fn bootstrap_single_voter(state: &mut ShardState, me: MemberId) -> Result<()
     let (term, index) = applied(state)?.log_id.as_ref().map_or((0, 0), term_and_index);
     let (term, first) = (term + 1, log_id(term + 1, index + 1));
     let members = Members::new_with_defaults(vec![BTreeSet::from([id])], []);
-    state.set_applied(Applied::new(Some(first), StoredMembers::new(Some(first), members)).encode());
+    state.set_applied(AppliedPosition::new(Some(first), StoredMembers::new(Some(first), members)).encode());
     state.flush()?;
     let mut set = WriteSet::new();
     set.put(Family::RaftMeta, keys::vote(shard), encode_vote(&Vote::new_committed(term, id)));
@@ -90,9 +90,9 @@ fn visit_log(
     store: &Arc<dyn Store>,
     shard: ShardId,
     is_damaged: bool,
-    mut applied: Applied,
-    mut visit: impl FnMut(&Entry, &Applied) -> Result<(), ConsensusError>,
-) -> Result<Applied, ConsensusError> {
+    mut applied: AppliedPosition,
+    mut visit: impl FnMut(&Entry, &AppliedPosition) -> Result<(), ConsensusError>,
+) -> Result<AppliedPosition, ConsensusError> {
     let next = |applied: Option<LogId>| applied.map_or(0, |id| id.index + 1);
     let read = |index| -> Result<Entry, ConsensusError> {
         let value = store.get(Family::RaftLog, &keys::log_entry(shard, index))?;
@@ -116,8 +116,8 @@ fn visit_log(
     Ok(applied)
 }
 
-fn applied(state: &ShardState) -> Result<Applied, ConsensusError> {
-    let applied = state.applied().map(|applied| Applied::decode(&applied.to_vec().into()));
+fn applied(state: &ShardState) -> Result<AppliedPosition, ConsensusError> {
+    let applied = state.applied().map(|applied| AppliedPosition::decode(&applied.to_vec().into()));
     Ok(applied.transpose().map_err(corrupt(state.shard()))?.unwrap_or_default())
 }
 

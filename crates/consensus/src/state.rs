@@ -44,23 +44,23 @@ use tokio::{
 };
 
 use crate::{
-    applied::Applied,
-    config::{FLUSHES_BEHIND_MAX, GroupConfig},
+    applied::AppliedPosition,
+    config::{FLUSH_BACKLOG_FACTOR, GroupConfig},
     error::ConsensusError,
-    log::Log,
-    types::{Entry, LogId, Payload, SnapshotMeta, StoredMembers, Types},
+    log::RaftLog,
+    types::{Entry, LogId, Payload, RaftTypes, SnapshotMeta, StoredMembers},
 };
 
 /// The source of a snapshot's rows.
 pub(crate) enum SnapshotRows {
     /// The rows are in a live state, which keeps applying entries. They are read only when a member needs them, so they
     /// may be at a later position than the snapshot's metadata says.
-    In(Arc<ReplicaState>),
+    Live(Arc<ReplicaState>),
     /// The rows came from another member and are loaded beside the current state.
     Loaded(LoadedState),
 }
 
-pub(crate) type RaftSnapshot = openraft::type_config::alias::SnapshotOf<Types, SnapshotRows>;
+pub(crate) type RaftSnapshot = openraft::type_config::alias::SnapshotOf<RaftTypes, SnapshotRows>;
 
 /// A shard's replicated state on this member.
 pub(crate) struct ReplicaState {
@@ -68,13 +68,13 @@ pub(crate) struct ReplicaState {
     data_shards: u16,
     rows: Arc<ShardRows>,
     /// Locked while an entry is applied or a snapshot replaces the state. Readers don't take this lock.
-    applying: Mutex<Applying>,
-    applied: Mutex<Applied>,
+    applying: Mutex<ApplyState>,
+    applied: Mutex<AppliedPosition>,
     /// Set when an operation has failed halfway. From then on, the rows in memory must not reach the disk.
-    broken: AtomicBool,
+    poisoned: AtomicBool,
     /// Whether the rows have [`Format::ONE`].
     is_converted: AtomicBool,
-    work: Work,
+    work: ApplyCounters,
     /// The check for free disk space, which limits incoming snapshots.
     disk_space: DiskSpace,
     flush_rows: usize,
@@ -89,12 +89,12 @@ pub(crate) struct ReplicaState {
     applied_term: watch::Sender<u64>,
     /// Publishes the index of the last applied entry.
     applied_index: watch::Sender<u64>,
-    on_moved: OnceLock<OnMoved>,
+    on_change: OnceLock<OnStateChange>,
 }
 
 /// A change that this replica has applied and that other tasks may be waiting for.
 #[derive(Debug)]
-pub enum Moved {
+pub enum StateChange {
     /// The keys of the idempotency records whose attempt ended, and of the state rows of endpoints that have new work
     /// or were changed.
     Rows(Vec<Bytes>),
@@ -106,16 +106,16 @@ pub enum Moved {
 
 /// A callback that runs after each entry that caused a [`StateChange`], in log order, and before the entry's proposer
 /// gets its replies. It must return quickly.
-pub type OnMoved = Box<dyn Fn(Moved) + Send + Sync>;
+pub type OnStateChange = Box<dyn Fn(StateChange) + Send + Sync>;
 
-struct Applying {
+struct ApplyState {
     rows: ShardState,
     machine: Machine,
 }
 
 /// The counters behind [`ApplyStats`].
 #[derive(Debug, Default)]
-struct Work {
+struct ApplyCounters {
     us: AtomicU64,
     expiry_us: AtomicU64,
     engine_reads: AtomicU64,
@@ -138,7 +138,7 @@ impl ReplicaState {
         let rows = ShardState::open(store, shard)?;
         let applied = match rows.applied() {
             Some(applied) => decode_applied(shard, applied)?,
-            None => Applied::default(),
+            None => AppliedPosition::default(),
         };
         Ok(ReplicaState {
             shard,
@@ -153,13 +153,13 @@ impl ReplicaState {
             full: Notify::new(),
             applied_term: watch::Sender::new(applied.log_id.map_or(0, |id| id.leader_id.term)),
             applied_index: watch::Sender::new(applied.log_id.map_or(0, |id| id.index)),
-            on_moved: OnceLock::new(),
+            on_change: OnceLock::new(),
             is_converted: AtomicBool::new(is_converted(&rows)),
             rows: Arc::clone(rows.rows()),
-            applying: Mutex::new(Applying { rows, machine: Machine::new(shard).among(config.data_shards) }),
+            applying: Mutex::new(ApplyState { rows, machine: Machine::new(shard).among(config.data_shards) }),
             applied: Mutex::new(applied),
-            broken: AtomicBool::new(false),
-            work: Work::default(),
+            poisoned: AtomicBool::new(false),
+            work: ApplyCounters::default(),
         })
     }
 
@@ -214,15 +214,15 @@ impl ReplicaState {
     }
 
     /// Sets the callback for applied changes. Call this once, before the group runs.
-    pub(crate) fn set_on_moved(&self, on_moved: OnMoved) {
-        if self.on_moved.set(on_moved).is_err() {
+    pub(crate) fn set_on_change(&self, on_change: OnStateChange) {
+        if self.on_change.set(on_change).is_err() {
             unreachable!("a group is given one listener");
         }
     }
 
-    fn notify_change(&self, moved: Moved) {
-        if let Some(on_moved) = self.on_moved.get() {
-            on_moved(moved);
+    fn notify_change(&self, changed: StateChange) {
+        if let Some(on_change) = self.on_change.get() {
+            on_change(changed);
         }
     }
 
@@ -242,17 +242,17 @@ impl ReplicaState {
 
     /// Writes the applied rows to the store without syncing. Entries can be applied and rows read in the meantime.
     pub(crate) fn flush(&self) -> Result<(), StorageError> {
-        self.flush_under(&self.writing())
+        self.flush_locked(&self.writing())
     }
 
-    fn flush_under(&self, _writing: &MutexGuard<'_, ()>) -> Result<(), StorageError> {
+    fn flush_locked(&self, _writing: &MutexGuard<'_, ()>) -> Result<(), StorageError> {
         self.check_not_poisoned()?;
         // The rows of a failed flush are not written again, so no later change that builds on them may reach the disk.
-        self.rows.flush().inspect_err(|_| self.broken.store(true, Ordering::Release))
+        self.rows.flush().inspect_err(|_| self.poisoned.store(true, Ordering::Release))
     }
 
     fn check_not_poisoned(&self) -> Result<(), StorageError> {
-        if self.broken.load(Ordering::Acquire) {
+        if self.poisoned.load(Ordering::Acquire) {
             let place = format!("the state of shard {}", self.shard);
             let detail = "an entry could not be applied, or not be written, and nothing may follow on it".to_owned();
             return Err(StorageError::Failed { place, detail });
@@ -263,7 +263,7 @@ impl ReplicaState {
     /// Flushes the applied rows and returns an immutable view of the state in the store.
     fn freeze(&self) -> Result<FrozenState<'_>, StorageError> {
         let writing = self.writing();
-        self.flush_under(&writing)?;
+        self.flush_locked(&writing)?;
         self.rows.freeze()
     }
 
@@ -273,12 +273,12 @@ impl ReplicaState {
 
     /// Returns the applied index and the hash of the rows at that index. It blocks while it reads all rows.
     pub(crate) fn hash(&self) -> Result<(u64, String), ConsensusError> {
-        let (_, index, frozen) = self.freeze_at()?;
+        let (_, index, frozen) = self.freeze_with_position()?;
         Ok((index, frozen.hash()?.to_string()))
     }
 
     /// Works like [`ReplicaState::freeze`], and also returns the term and the index of the last entry in the view.
-    pub(crate) fn freeze_at(&self) -> Result<(u64, u64, FrozenState<'_>), ConsensusError> {
+    pub(crate) fn freeze_with_position(&self) -> Result<(u64, u64, FrozenState<'_>), ConsensusError> {
         let frozen = self.freeze()?;
         let applied = frozen.applied().map(|applied| decode_applied(self.shard, applied)).transpose()?;
         let (term, index) =
@@ -288,11 +288,11 @@ impl ReplicaState {
 
     /// Returns the replies that applying `batch` would give now, and changes nothing.
     #[cfg(feature = "faults")]
-    pub(crate) fn foresee(&self, batch: &EntryBatch) -> Result<Vec<Reply>, RowsError> {
+    pub(crate) fn dry_run(&self, batch: &EntryBatch) -> Result<Vec<Reply>, RowsError> {
         let rows = &mut self.applying().rows;
-        let foreseen = Machine::new(self.shard).among(self.data_shards).apply(rows, batch);
+        let replies = Machine::new(self.shard).among(self.data_shards).apply(rows, batch);
         rows.undo();
-        foreseen
+        replies
     }
 
     /// Applies one entry. An error is fatal: the rows may be half changed, but those changes are neither read nor
@@ -307,14 +307,14 @@ impl ReplicaState {
             _ => None,
         };
         let mut applying = self.applying();
-        let Applying { rows, machine } = &mut *applying;
+        let ApplyState { rows, machine } = &mut *applying;
         #[cfg(feature = "faults")]
         if faults::active(Fault::RefillOnLeaderChange)
             && self.applied().log_id.is_some_and(|last| last.leader_id != entry.log_id.leader_id)
         {
             faults::forget_buckets(rows).map_err(|error| fatal(error.to_string()))?;
         }
-        let (mut moved, mut limits) = (Vec::new(), None);
+        let (mut changed, mut limits) = (Vec::new(), None);
         let replies = match &batch {
             Some(batch) => {
                 self.check_not_poisoned().map_err(|error| fatal(error.to_string()))?;
@@ -326,11 +326,11 @@ impl ReplicaState {
                     }
                 });
                 let replies = applied.map_err(|error| {
-                    self.broken.store(true, Ordering::Release);
+                    self.poisoned.store(true, Ordering::Release);
                     fatal(error.to_string())
                 })?;
-                moved = machine.take_moved();
-                limits = Some(Moved::Limits { term: batch.term, applied: machine.take_applied_limits() });
+                changed = machine.take_moved();
+                limits = Some(StateChange::Limits { term: batch.term, applied: machine.take_applied_limits() });
                 replies
             }
             None => Vec::new(),
@@ -351,8 +351,8 @@ impl ReplicaState {
         if let Some(limits) = limits {
             self.notify_change(limits);
         }
-        if !moved.is_empty() {
-            self.notify_change(Moved::Rows(moved));
+        if !changed.is_empty() {
+            self.notify_change(StateChange::Rows(changed));
         }
         let took = started.elapsed();
         self.work.us.fetch_add(took.as_micros() as u64, Ordering::Relaxed);
@@ -360,8 +360,8 @@ impl ReplicaState {
         if rows >= self.flush_rows || bytes >= self.flush_bytes {
             self.full.notify_one();
         }
-        let is_too_full = rows >= FLUSHES_BEHIND_MAX * self.flush_rows || bytes >= 2 * self.flush_bytes;
-        Ok(AppliedEntry { replies, is_too_full, was_slow: took >= SLOW_APPLY })
+        let needs_flush = rows >= FLUSH_BACKLOG_FACTOR * self.flush_rows || bytes >= 2 * self.flush_bytes;
+        Ok(AppliedEntry { replies, needs_flush, was_slow: took >= SLOW_APPLY })
     }
 
     fn publish_applied(&self, log_id: LogId) {
@@ -375,7 +375,7 @@ impl ReplicaState {
     fn checkpoint(&self) -> Result<SnapshotMeta, StorageError> {
         let writing = self.writing();
         let meta = self.snapshot_meta();
-        self.flush_under(&writing)?;
+        self.flush_locked(&writing)?;
         Ok(meta)
     }
 
@@ -399,7 +399,7 @@ impl ReplicaState {
         Ok(Snapshot { meta, snapshot: SnapshotRows::Loaded(loaded) })
     }
 
-    fn decode(&self, loaded: &LoadedState) -> Result<Applied, ConsensusError> {
+    fn decode(&self, loaded: &LoadedState) -> Result<AppliedPosition, ConsensusError> {
         Ok(loaded.applied().map(|applied| decode_applied(self.shard, applied)).transpose()?.unwrap_or_default())
     }
 
@@ -412,18 +412,18 @@ impl ReplicaState {
             let mut applying = self.applying();
             self.check_not_poisoned()?;
             // After a failure the disk may hold either state, so rows of the old state must not be flushed any more.
-            let broken = |_: &StorageError| self.broken.store(true, Ordering::Release);
-            applying.rows.flip(loaded).inspect_err(broken)?;
+            let poisoned = |_: &StorageError| self.poisoned.store(true, Ordering::Release);
+            applying.rows.flip(loaded).inspect_err(poisoned)?;
             applying.machine = Machine::new(self.shard).among(self.data_shards);
             self.is_converted.store(is_converted(&applying.rows), Ordering::Release);
             *self.applied() = applied;
             drop(applying);
-            self.rows.store().sync().inspect_err(broken)?;
+            self.rows.store().sync().inspect_err(poisoned)?;
         }
         if let Some(log_id) = log_id {
             self.publish_applied(log_id);
         }
-        self.notify_change(Moved::All);
+        self.notify_change(StateChange::All);
         Ok(())
     }
 
@@ -436,11 +436,11 @@ impl ReplicaState {
         install.finish()
     }
 
-    fn applying(&self) -> MutexGuard<'_, Applying> {
+    fn applying(&self) -> MutexGuard<'_, ApplyState> {
         self.applying.lock().expect("a panic while applying ends the process")
     }
 
-    fn applied(&self) -> MutexGuard<'_, Applied> {
+    fn applied(&self) -> MutexGuard<'_, AppliedPosition> {
         self.applied.lock().expect("no code panics while it holds the applied position")
     }
 }
@@ -453,7 +453,7 @@ const SLOW_APPLY: Duration = Duration::from_millis(1);
 pub(crate) struct AppliedEntry {
     replies: Vec<Reply>,
     /// Whether too many rows are waiting to be flushed, so that the next entry has to wait for a flush.
-    is_too_full: bool,
+    needs_flush: bool,
     was_slow: bool,
 }
 
@@ -461,8 +461,8 @@ fn is_converted(rows: &ShardState) -> bool {
     Format::of(rows).is_ok_and(|format| format == Format::ONE)
 }
 
-fn decode_applied(shard: ShardId, applied: &[u8]) -> Result<Applied, ConsensusError> {
-    Applied::decode(&bytes::Bytes::copy_from_slice(applied)).map_err(|error| ConsensusError::Corrupt {
+fn decode_applied(shard: ShardId, applied: &[u8]) -> Result<AppliedPosition, ConsensusError> {
+    AppliedPosition::decode(&bytes::Bytes::copy_from_slice(applied)).map_err(|error| ConsensusError::Corrupt {
         what: format!("the applied position of shard {shard}"),
         detail: error.to_string(),
     })
@@ -481,12 +481,12 @@ async fn run_blocking_on_state<T: Send + 'static>(
 }
 
 /// openraft's handle to a group that applies its entries to a [`StateMachine`].
-pub(crate) type Raft = openraft::Raft<Types, StateMachine>;
+pub(crate) type Raft = openraft::Raft<RaftTypes, StateMachine>;
 
 /// The state machine that openraft drives.
 pub(crate) struct StateMachine {
     state: Arc<ReplicaState>,
-    log: Log,
+    log: RaftLog,
     on_fatal: Arc<dyn Fn(String) + Send + Sync>,
     /// Whether the last entry was slow to apply. The next one may be slow too, so it is applied on the blocking pool,
     /// where it doesn't occupy one of the runtime's few worker threads.
@@ -494,7 +494,11 @@ pub(crate) struct StateMachine {
 }
 
 impl StateMachine {
-    pub(crate) fn new(state: Arc<ReplicaState>, log: Log, on_fatal: Arc<dyn Fn(String) + Send + Sync>) -> StateMachine {
+    pub(crate) fn new(
+        state: Arc<ReplicaState>,
+        log: RaftLog,
+        on_fatal: Arc<dyn Fn(String) + Send + Sync>,
+    ) -> StateMachine {
         StateMachine { state, log, on_fatal, is_slow: false }
     }
 }
@@ -509,7 +513,7 @@ impl Drop for StateMachine {
     }
 }
 
-impl RaftStateMachine<Types> for StateMachine {
+impl RaftStateMachine<RaftTypes> for StateMachine {
     type SnapshotData = SnapshotRows;
     type SnapshotBuilder = SnapshotBuilder;
 
@@ -520,13 +524,13 @@ impl RaftStateMachine<Types> for StateMachine {
 
     async fn apply<S>(&mut self, mut entries: S) -> io::Result<()>
     where
-        S: Stream<Item = Result<EntryResponder<Types>, io::Error>> + Unpin + OptionalSend,
+        S: Stream<Item = Result<EntryResponder<RaftTypes>, io::Error>> + Unpin + OptionalSend,
     {
         let mut last = None;
         while let Some(next) = entries.next().await {
-            let (entry, port) = next?;
+            let (entry, responder) = next?;
             last = Some(entry.log_id);
-            self.log.flushed(entry.log_id.index).await?;
+            self.log.wait_durable(entry.log_id.index).await?;
             let applied = if self.is_slow {
                 let state = Arc::clone(&self.state);
                 crate::spawn_blocking_or_inline(move || state.apply(entry)).await.map_err(io::Error::other)??
@@ -534,10 +538,10 @@ impl RaftStateMachine<Types> for StateMachine {
                 self.state.apply(entry)?
             };
             self.is_slow = applied.was_slow;
-            if let Some(port) = port {
-                port.send(applied.replies);
+            if let Some(responder) = responder {
+                responder.send(applied.replies);
             }
-            if applied.is_too_full {
+            if applied.needs_flush {
                 run_blocking_on_state(&self.state, |state| Ok(state.flush()?)).await?;
             }
             // Yield, so that a long catch-up doesn't starve the other groups' heartbeats on this thread.
@@ -562,19 +566,19 @@ impl RaftStateMachine<Types> for StateMachine {
         run_blocking_on_state(&self.state, move |state| {
             let loaded = match snapshot {
                 SnapshotRows::Loaded(loaded) => loaded,
-                SnapshotRows::In(other) => state.load(&other)?,
+                SnapshotRows::Live(other) => state.load(&other)?,
             };
             state.install(loaded)
         })
         .await?;
         let stamp = self.state.clock().map_err(|error| io::Error::other(error.to_string()))?;
-        self.log.installed(stamp).await.map_err(failed)
+        self.log.on_snapshot_installed(stamp).await.map_err(failed)
     }
 
     /// Returns the snapshot for a member that the log can't bring up to date.
     async fn get_current_snapshot(&mut self) -> io::Result<Option<RaftSnapshot>> {
         let meta = self.state.snapshot_meta();
-        Ok(meta.last_log_id.is_some().then(|| Snapshot { meta, snapshot: SnapshotRows::In(Arc::clone(&self.state)) }))
+        Ok(meta.last_log_id.is_some().then(|| Snapshot { meta, snapshot: SnapshotRows::Live(Arc::clone(&self.state)) }))
     }
 }
 
@@ -582,12 +586,12 @@ pub(crate) struct SnapshotBuilder {
     state: Arc<ReplicaState>,
 }
 
-impl RaftSnapshotBuilder<Types> for SnapshotBuilder {
+impl RaftSnapshotBuilder<RaftTypes> for SnapshotBuilder {
     type SnapshotData = SnapshotRows;
 
     /// Builds a snapshot by flushing the applied rows. That is cheap, because all other rows are already in the engine.
     async fn build_snapshot(&mut self) -> io::Result<RaftSnapshot> {
         let meta = run_blocking_on_state(&self.state, |state| Ok(state.checkpoint()?)).await?;
-        Ok(Snapshot { meta, snapshot: SnapshotRows::In(Arc::clone(&self.state)) })
+        Ok(Snapshot { meta, snapshot: SnapshotRows::Live(Arc::clone(&self.state)) })
     }
 }

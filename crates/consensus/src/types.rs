@@ -14,9 +14,9 @@ use tokio::sync::oneshot;
 
 /// openraft's type configuration for a shard's group.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Types;
+pub(crate) struct RaftTypes;
 
-impl openraft::RaftTypeConfig for Types {
+impl openraft::RaftTypeConfig for RaftTypes {
     type D = Batch;
     /// An entry yields one reply per command of its batch. An entry without a batch yields none.
     type R = Vec<Reply>;
@@ -31,7 +31,7 @@ impl openraft::RaftTypeConfig for Types {
     type Payload = Payload;
     type Entry = Entry;
     type Responder<T>
-        = ReplyPort<T>
+        = ReplySender<T>
     where
         T: OptionalSend + 'static;
     type Batch<T>
@@ -53,12 +53,12 @@ pub(crate) type Members = openraft::Membership<u64, openraft::EmptyNode>;
 pub(crate) type StoredMembers = openraft::StoredMembership<CommittedLeaderId, Members>;
 pub(crate) type SnapshotMeta = openraft::SnapshotMeta<CommittedLeaderId, Members>;
 
-pub(crate) type AppendRequest = openraft::raft::AppendEntriesRequest<Types>;
-pub(crate) type AppendResult = openraft::raft::AppendResult<Types>;
-pub(crate) type VoteRequest = openraft::raft::VoteRequest<Types>;
-pub(crate) type VoteResponse = openraft::raft::VoteResponse<Types>;
-pub(crate) type TransferRequest = openraft::raft::TransferLeaderRequest<Types>;
-pub(crate) type TransferResponse = openraft::raft::TransferLeaderResponse<Types>;
+pub(crate) type AppendRequest = openraft::raft::AppendEntriesRequest<RaftTypes>;
+pub(crate) type AppendResult = openraft::raft::AppendResult<RaftTypes>;
+pub(crate) type VoteRequest = openraft::raft::VoteRequest<RaftTypes>;
+pub(crate) type VoteResponse = openraft::raft::VoteResponse<RaftTypes>;
+pub(crate) type TransferRequest = openraft::raft::TransferLeaderRequest<RaftTypes>;
+pub(crate) type TransferResponse = openraft::raft::TransferLeaderResponse<RaftTypes>;
 
 /// Builds a log id from a term and an index.
 pub(crate) fn log_id(term: u64, index: u64) -> LogId {
@@ -107,16 +107,16 @@ impl fmt::Display for Batch {
 
 /// The channel through which openraft sends the result of a proposal. If openraft drops it instead, the outcome is
 /// unknown.
-pub(crate) struct ReplyPort<T>(oneshot::Sender<T>);
+pub(crate) struct ReplySender<T>(oneshot::Sender<T>);
 
-impl<T> ReplyPort<T> {
-    pub(crate) fn new() -> (ReplyPort<T>, oneshot::Receiver<T>) {
+impl<T> ReplySender<T> {
+    pub(crate) fn new() -> (ReplySender<T>, oneshot::Receiver<T>) {
         let (sender, receiver) = oneshot::channel();
-        (ReplyPort(sender), receiver)
+        (ReplySender(sender), receiver)
     }
 }
 
-impl<T: OptionalSend + 'static> Responder<Types, T> for ReplyPort<T> {
+impl<T: OptionalSend + 'static> Responder<RaftTypes, T> for ReplySender<T> {
     fn on_complete(self, result: T) {
         // Sending fails only if the proposer has stopped waiting because its deadline passed.
         let _ = self.0.send(result);

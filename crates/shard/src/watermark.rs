@@ -38,7 +38,7 @@ pub(crate) async fn watch(disk: Arc<Disk>, store: Arc<dyn Store>, router: impl F
             // Hand over before refusing any command. If other nodes have free space, clients then notice nothing.
             hand_over(&router).await;
             if cut_at.is_none_or(|at| at.elapsed() >= CUT_EVERY) {
-                router.local_shards().for_each(|shard| shard.group.cut_log());
+                router.local_shards().for_each(|shard| shard.group.request_log_purge());
                 cut_at = Some(Instant::now());
             }
         }

@@ -25,7 +25,7 @@
 //! - A replica that finds that it has lost acknowledged entries exits the process, and marks its data directory so that
 //!   it can't start and vote again ([`handlers`]). An operator can turn that off with `node.accept_old_copy`.
 
-mod answering;
+mod handlers;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -68,24 +68,24 @@ use crate::{
     clock::{GroupClock, StoredPair},
     config::GroupConfig,
     error::{ConsensusError, ProposeError, ReadError},
-    format1::Equalizer,
-    incoming::Incoming,
-    lagging::Lagging,
+    format1::PostMigrationSync,
+    incoming::SnapshotReceiver,
+    lagging::LaggingFollowers,
     leadership::{self, Leadership},
-    lease::Lease,
-    log::Log,
+    lease::LeaderLease,
+    log::RaftLog,
     maintenance, membership,
     network::Network,
-    outgoing::Outgoing,
-    state::{ApplyStats, OnMoved, Raft, ReplicaState, StateMachine},
-    types::{Batch, ReplyPort, Types, member},
+    outgoing::OutgoingSnapshots,
+    state::{ApplyStats, OnStateChange, Raft, ReplicaState, StateMachine},
+    types::{Batch, RaftTypes, ReplySender, member},
 };
 
 type OnFatal = Arc<dyn Fn(String) + Send + Sync>;
 
 /// The boxed future that a group's asynchronous methods return. An `async fn` would be compiled again in every crate
 /// that awaits it, and openraft's generic code would then be almost half of those crates.
-pub type Operation<'a, T> = BoxFuture<'a, T>;
+pub type GroupFuture<'a, T> = BoxFuture<'a, T>;
 
 /// The largest encoded log entry. It must fit into one frame between nodes, together with the other entries of its
 /// append request.
@@ -135,19 +135,19 @@ struct Inner {
     me: MemberId,
     raft: Raft,
     store: Arc<dyn Store>,
-    log: Log,
+    log: RaftLog,
     state: Arc<ReplicaState>,
     clock: Arc<GroupClock>,
-    incoming: Incoming,
-    lagging: Arc<Lagging>,
-    outgoing: Arc<Outgoing>,
-    lease: Arc<Lease>,
+    incoming: SnapshotReceiver,
+    lagging: Arc<LaggingFollowers>,
+    outgoing: Arc<OutgoingSnapshots>,
+    lease: Arc<LeaderLease>,
     network: Network,
-    equalizer: Arc<Equalizer>,
-    cut_log: Arc<Notify>,
+    post_migration_sync: Arc<PostMigrationSync>,
+    request_log_purge: Arc<Notify>,
     leadership: Arc<watch::Sender<Leadership>>,
     /// When this replica last received an append or a heartbeat from the current leader.
-    heard: Mutex<Option<Instant>>,
+    last_heard: Mutex<Option<Instant>>,
     started: AtomicBool,
     stopping: Arc<AtomicBool>,
     on_fatal: OnFatal,
@@ -183,17 +183,17 @@ impl Group {
         links: Arc<dyn Links>,
         clock: Arc<dyn Clock>,
         on_fatal: OnFatal,
-    ) -> Operation<'static, Result<Group, ConsensusError>> {
+    ) -> GroupFuture<'static, Result<Group, ConsensusError>> {
         Box::pin(async move {
             let (shard, me) = (config.shard, config.me);
             let pair = StoredPair::read(store.as_ref(), shard)?;
-            let lease = Arc::new(Lease::new(Arc::clone(&clock)));
+            let lease = Arc::new(LeaderLease::new(Arc::clone(&clock)));
             let clock = Arc::new(GroupClock::new(clock, pair));
-            let log = Log::open(shard, me, Arc::clone(&store), writer, Arc::clone(&clock))?;
+            let log = RaftLog::open(shard, me, Arc::clone(&store), writer, Arc::clone(&clock))?;
             let state = Arc::new(ReplicaState::open(&config, Arc::clone(&store))?);
-            let lagging = Arc::<Lagging>::default();
-            let outgoing = Arc::new(Outgoing::new(config.timing.move_bytes_per_s));
-            let equalizer = Arc::new(Equalizer::new(Arc::clone(&state)));
+            let lagging = Arc::<LaggingFollowers>::default();
+            let outgoing = Arc::new(OutgoingSnapshots::new(config.timing.move_bytes_per_s));
+            let post_migration_sync = Arc::new(PostMigrationSync::new(Arc::clone(&state)));
             let network = Network {
                 shard,
                 me,
@@ -202,9 +202,9 @@ impl Group {
                 lagging: Arc::clone(&lagging),
                 outgoing: Arc::clone(&outgoing),
                 lease: Arc::clone(&lease),
-                equalizer: Arc::clone(&equalizer),
+                post_migration_sync: Arc::clone(&post_migration_sync),
                 clock: Arc::clone(&clock),
-                campaigns: Arc::default(),
+                campaign_delay: Arc::default(),
             };
             let raft = Raft::build(
                 me.to_u64(),
@@ -220,24 +220,24 @@ impl Group {
             // disk. So write the changed rows now.
             let written = Arc::clone(&state);
             spawn_blocking_or_inline(move || written.flush()).await.map_err(|error| opening(error.to_string()))??;
-            clock.seen(state.clock().map_err(|error| opening(error.to_string()))?);
+            clock.record_stamp(state.clock().map_err(|error| opening(error.to_string()))?);
             let inner = Inner {
                 shard,
                 me,
-                incoming: Incoming::new(Arc::clone(&state)),
+                incoming: SnapshotReceiver::new(Arc::clone(&state)),
                 lagging,
                 outgoing,
                 lease,
                 network,
-                equalizer,
-                cut_log: Arc::default(),
+                post_migration_sync,
+                request_log_purge: Arc::default(),
                 raft,
                 store,
                 log,
                 state,
                 clock,
                 leadership: Arc::default(),
-                heard: Mutex::default(),
+                last_heard: Mutex::default(),
                 started: AtomicBool::new(false),
                 stopping: Arc::default(),
                 on_fatal,
@@ -250,8 +250,8 @@ impl Group {
 
     /// Sets the callback for applied changes that other tasks may be waiting for, which
     /// [`StateChange`](crate::StateChange) lists. Call this once, before the group runs.
-    pub fn set_on_moved(&self, on_moved: OnMoved) {
-        self.inner.state.set_on_moved(on_moved);
+    pub fn set_on_change(&self, on_change: OnStateChange) {
+        self.inner.state.set_on_change(on_change);
     }
 
     pub fn shard(&self) -> ShardId {
@@ -281,14 +281,15 @@ impl Group {
             let fatal = fatal.clone();
             move |end| fatal(format!("Raft has ended: {end}"))
         };
-        let follow = leadership::follow(raft.clone(), state.applied_term(), Arc::clone(&inner.leadership), on_end);
+        let follow =
+            leadership::track_leadership(raft.clone(), state.applied_term(), Arc::clone(&inner.leadership), on_end);
         let lagging = Arc::clone(&inner.lagging);
-        let bound = maintenance::bound_log(
+        let bound = maintenance::purge_log_loop(
             raft,
             log,
             Arc::clone(&state),
             lagging,
-            Arc::clone(&inner.cut_log),
+            Arc::clone(&inner.request_log_purge),
             inner.config.clone(),
         );
         let behind = maintenance::write_behind(state, inner.config.flush_after);
@@ -307,10 +308,10 @@ impl Group {
 
     /// Bootstraps a new Raft group with these voters. It is enough to call this on one of them, and it does nothing if
     /// the group exists.
-    pub fn initialize(&self, members: BTreeSet<MemberId>) -> Operation<'_, Result<(), ConsensusError>> {
+    pub fn initialize(&self, members: BTreeSet<MemberId>) -> GroupFuture<'_, Result<(), ConsensusError>> {
         Box::pin(async move {
             self.expect_started()?;
-            let stopped = |fatal: openraft::errors::Fatal<Types>| ConsensusError::Stopped(fatal.to_string());
+            let stopped = |fatal: openraft::errors::Fatal<RaftTypes>| ConsensusError::Stopped(fatal.to_string());
             if self.inner.raft.is_initialized().await.map_err(stopped)? {
                 return Ok(());
             }
@@ -332,7 +333,7 @@ impl Group {
     /// [`Group::shard_clock`].
     ///
     /// There is no timeout here. If the caller stops waiting, the entry may still be applied.
-    pub fn propose(&self, batch: EntryBatch) -> Operation<'_, Result<Vec<Reply>, ProposeError>> {
+    pub fn propose(&self, batch: EntryBatch) -> GroupFuture<'_, Result<Vec<Reply>, ProposeError>> {
         Box::pin(async move {
             let (inner, term) = (&self.inner, batch.term);
             let leadership = *inner.leadership.borrow();
@@ -346,10 +347,10 @@ impl Group {
             if faults::refuses_entry() {
                 return Err(ProposeError::NotLeader { hint: None });
             }
-            let (port, outcome) = ReplyPort::new();
+            let (responder, outcome) = ReplySender::new();
             // Let openraft refuse the write if the term has changed. Another leader may have added entries since, and
             // this entry's timestamp could be too far ahead of theirs.
-            if let Err(fatal) = inner.raft.write(data).with_leader(term).responder(port).await {
+            if let Err(fatal) = inner.raft.write(data).with_leader(term).responder(responder).await {
                 return Err(ProposeError::Unknown(fatal.to_string()));
             }
             // Only `ForwardToLeader` guarantees that the entry will never be applied. `LogEntryDiscarded` also names a
@@ -373,14 +374,14 @@ impl Group {
     /// Returns the replies that these commands would get if they were applied next, without changing anything. Tests
     /// use it to inject the bug of answering before the commit.
     #[cfg(feature = "faults")]
-    pub fn foresee(&self, commands: Vec<onceward_core::command::Command>) -> Option<Vec<Reply>> {
+    pub fn dry_run(&self, commands: Vec<onceward_core::command::Command>) -> Option<Vec<Reply>> {
         let (stamp, term) = (self.inner.clock.now()?, self.inner.leadership.borrow().term);
-        self.inner.state.foresee(&EntryBatch { stamp, commands, term }).ok()
+        self.inner.state.dry_run(&EntryBatch { stamp, commands, term }).ok()
     }
 
     /// Makes the next read linearizable (Raft's ReadIndex). It confirms with a majority that this replica still leads,
     /// and waits until it has applied every write that was acknowledged before the call.
-    pub fn read_index(&self) -> Operation<'_, Result<(), ReadError>> {
+    pub fn read_index(&self) -> GroupFuture<'_, Result<(), ReadError>> {
         Box::pin(async move {
             let inner = &self.inner;
             if !inner.started() {
@@ -445,7 +446,7 @@ impl Group {
     /// Returns whether the shard had a working leader within the last `lease`. A follower judges by the last append
     /// that it received, and the leader by the last acknowledgement from a majority.
     pub fn heard_from_leader_within(&self, lease: Duration) -> bool {
-        self.silence().is_some_and(|silence| silence <= lease)
+        self.time_since_contact().is_some_and(|silence| silence <= lease)
     }
 
     /// Returns the term and the current shard time if this replica leads and its leader lease is valid, so that it may
@@ -472,7 +473,7 @@ impl Group {
 
     /// Returns how long ago this replica last heard from its leader or, if it leads, from a majority. Returns `None` if
     /// that hasn't happened since it was opened.
-    pub fn silence(&self) -> Option<Duration> {
+    pub fn time_since_contact(&self) -> Option<Duration> {
         let newest_term = self.inner.leadership.borrow().term;
         let metrics = self.inner.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -486,8 +487,8 @@ impl Group {
                 metrics.last_quorum_acked.map(|acked| acked.elapsed())
             };
         }
-        let heard = *self.inner.heard.lock();
-        heard.map(|heard| heard.elapsed())
+        let last_heard = *self.inner.last_heard.lock();
+        last_heard.map(|last_heard| last_heard.elapsed())
     }
 
     /// Returns the term of the last entry in this replica's log. A reading of the shard clock that is taken afterwards
@@ -512,8 +513,8 @@ impl Group {
     /// while it catches up from a snapshot or from entries of previous leaders, it estimates from the shard time and
     /// wall-clock time that it had stored before. A clock set from old entries would lack the time since they were
     /// written.
-    pub fn clock_guess(&self) -> ShardTime {
-        self.inner.clock.guess()
+    pub fn estimate_clock(&self) -> ShardTime {
+        self.inner.clock.estimate()
     }
 
     /// Returns the stored and the current times behind [`Group::estimate_clock`], if that estimate rests on the wall
@@ -524,14 +525,14 @@ impl Group {
 
     /// Waits until a follower needs a fresh log entry from this leader to set its shard clock by. That happens when it
     /// has caught up from old entries or from a snapshot, whose timestamps are behind.
-    pub async fn stamp_wanted(&self) {
-        self.inner.clock.stamp_wanted().await;
+    pub async fn stamp_requested(&self) {
+        self.inner.clock.stamp_requested().await;
     }
 
     /// Starts the shard clock on a leader that has none after a restart. It starts at `stamp`, or at the last log
     /// entry's timestamp if that is later.
     pub fn adopt_clock(&self, stamp: ShardTime) {
-        self.inner.clock.adopt(stamp);
+        self.inner.clock.start_from_estimate(stamp);
     }
 
     /// Returns the storage format that this replica's rows have.
@@ -541,17 +542,17 @@ impl Group {
 
     /// Finishes the migration from storage format 1, in which each replica [converts](crate::format1) its own rows. The
     /// leader sends its rows to the other replicas so that all are identical. Returns whether all have them now.
-    pub fn equalize(&self) -> Operation<'_, bool> {
+    pub fn sync_after_migration(&self) -> GroupFuture<'_, bool> {
         Box::pin(async move {
             let inner = &self.inner;
             let Leadership { am_leader, term, .. } = *inner.leadership.borrow();
-            am_leader && inner.equalizer.send(&inner.raft, &inner.network, term).await
+            am_leader && inner.post_migration_sync.send(&inner.raft, &inner.network, term).await
         })
     }
 
     /// Transfers leadership to the best follower on one of these nodes, and waits until another replica leads. It does
     /// nothing if this replica isn't the leader.
-    pub fn handover_to<'a>(&'a self, nodes: &'a BTreeSet<NodeId>) -> Operation<'a, Result<(), ConsensusError>> {
+    pub fn handover_to<'a>(&'a self, nodes: &'a BTreeSet<NodeId>) -> GroupFuture<'a, Result<(), ConsensusError>> {
         Box::pin(async move {
             self.expect_started()?;
             let lease = self.inner.config.timing.election_max;
@@ -561,28 +562,28 @@ impl Group {
     }
 
     /// Sets whether this replica delays standing for election, so that a healthier one is likely to win first.
-    pub fn stand_back(&self, stands_back: bool) {
-        self.inner.network.campaigns.stand_back(stands_back);
+    pub fn set_defers_to_others(&self, defers: bool) {
+        self.inner.network.campaign_delay.set_defers_to_others(defers);
     }
 
     /// Returns whether this replica won the latest election that it knows of, and hasn't resigned. It may still be
     /// unable to serve, for example without a majority.
-    pub fn holds_office(&self) -> bool {
+    pub fn is_elected(&self) -> bool {
         let Leadership { leader, term, .. } = *self.inner.leadership.borrow();
-        leader == Some(self.inner.me) && !self.inner.network.campaigns.has_resigned(term)
+        leader == Some(self.inner.me) && !self.inner.network.campaign_delay.has_resigned(term)
     }
 
     /// Gives up the leadership, even if no follower can take over at once. It passes to the first of `successors` whose
     /// replica is up to date. If there is none, the other replicas hold an election. It does nothing if this replica
     /// isn't the leader, or if none of `successors` is a voter.
-    pub fn resign<'a>(&'a self, heirs: &'a [NodeId]) -> Operation<'a, ()> {
+    pub fn resign<'a>(&'a self, successors: &'a [NodeId]) -> GroupFuture<'a, ()> {
         let Inner { raft, network, .. } = &*self.inner;
-        Box::pin(membership::resign(raft, &network.campaigns, network.timing.election_max, heirs))
+        Box::pin(membership::resign(raft, &network.campaign_delay, network.timing.election_max, successors))
     }
 
     /// Adds `new` as a learner, which receives all entries but doesn't vote. Only the leader can do this, and repeating
     /// it is harmless.
-    pub fn add_learner(&self, new: MemberId) -> Operation<'_, Result<(), ConsensusError>> {
+    pub fn add_learner(&self, new: MemberId) -> GroupFuture<'_, Result<(), ConsensusError>> {
         Box::pin(async move {
             self.expect_started()?;
             membership::add_learner(&self.inner.raft, new).await
@@ -592,7 +593,7 @@ impl Group {
     /// Replaces the replica `old` with `new`, in the same role. A new voter gets its vote only after it has caught up,
     /// which may take as long as sending a snapshot. Only the leader can do this, and calling it again resumes an
     /// interrupted replacement.
-    pub fn replace_member(&self, old: MemberId, new: MemberId) -> Operation<'_, Result<(), ConsensusError>> {
+    pub fn replace_member(&self, old: MemberId, new: MemberId) -> GroupFuture<'_, Result<(), ConsensusError>> {
         Box::pin(async move {
             self.expect_started()?;
             membership::replace(&self.inner.raft, old, new).await
@@ -602,16 +603,21 @@ impl Group {
     /// Changes the membership toward these `voters` and `learners`, as far as it can without waiting for a replica to
     /// catch up. Returns whether that membership is committed. Only the leader of `term` can do this, and it must be
     /// among the `voters`.
-    pub fn approach<'a>(
+    pub fn reconcile_members<'a>(
         &'a self,
         term: u64,
         voters: &'a BTreeSet<MemberId>,
         learners: &'a BTreeSet<MemberId>,
-    ) -> Operation<'a, Result<bool, ConsensusError>> {
+    ) -> GroupFuture<'a, Result<bool, ConsensusError>> {
         Box::pin(async move {
             self.expect_started()?;
-            membership::approach(&self.inner.raft, term, (voters, learners), self.inner.config.timing.election_max)
-                .await
+            membership::reconcile_members(
+                &self.inner.raft,
+                term,
+                (voters, learners),
+                self.inner.config.timing.election_max,
+            )
+            .await
         })
     }
 
@@ -672,7 +678,7 @@ impl Group {
     /// Returns the term and the index of the last applied entry, with a view of the rows at that point that later
     /// entries don't change. It blocks its thread while it writes the cached rows to RocksDB.
     pub fn freeze(&self) -> Result<(u64, u64, FrozenState<'_>), ConsensusError> {
-        self.inner.state.freeze_at()
+        self.inner.state.freeze_with_position()
     }
 
     /// Returns the total size of the entries that this replica's log still keeps.
@@ -682,17 +688,17 @@ impl Group {
 
     /// Returns how often this leader has purged log entries that a slow follower still needed, so that it had to get a
     /// snapshot.
-    pub fn left_behind(&self) -> u64 {
-        self.inner.lagging.left_behind()
+    pub fn forced_purges(&self) -> u64 {
+        self.inner.lagging.forced_purges()
     }
 
     /// Returns the replicas to which this leader has recently been unable to send a snapshot, each with the reason.
-    pub fn postponed(&self) -> Vec<(MemberId, String)> {
-        self.inner.lagging.postponed()
+    pub fn postponed_snapshots(&self) -> Vec<(MemberId, String)> {
+        self.inner.lagging.postponed_snapshots()
     }
 
     /// Returns the replicas that are receiving a snapshot from this leader, each with the bytes sent so far.
-    pub fn sent_bytes(&self) -> Vec<(MemberId, u64)> {
+    pub fn snapshot_bytes_sent(&self) -> Vec<(MemberId, u64)> {
         Vec::from_iter(self.inner.outgoing.sent_bytes().clone())
     }
 
@@ -704,12 +710,12 @@ impl Group {
     }
 
     /// Asks for old log entries to be purged now, to free disk space. If the disk is nearly full, very few are kept.
-    pub fn cut_log(&self) {
-        self.inner.cut_log.notify_one();
+    pub fn request_log_purge(&self) {
+        self.inner.request_log_purge.notify_one();
     }
 
     /// Asks Raft to take a snapshot of the applied state, which allows the log before it to be purged.
-    pub fn snapshot_now(&self) -> Operation<'_, Result<(), ConsensusError>> {
+    pub fn snapshot_now(&self) -> GroupFuture<'_, Result<(), ConsensusError>> {
         Box::pin(async move {
             self.expect_started()?;
             let asked = self.inner.raft.trigger().snapshot().await;
@@ -719,7 +725,7 @@ impl Group {
 
     /// Stops Raft, and writes the cached rows to disk so that the next start has little to replay. A leader should hand
     /// over first.
-    pub fn stop(&self) -> Operation<'_, ()> {
+    pub fn stop(&self) -> GroupFuture<'_, ()> {
         Box::pin(async move {
             let inner = &self.inner;
             inner.stopping.store(true, Ordering::Relaxed);

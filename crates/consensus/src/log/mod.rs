@@ -26,13 +26,13 @@ pub(crate) use self::reader::LogReader;
 #[cfg(test)]
 pub(crate) use self::{reader::READ_BYTES_MAX, value::read_positions as positions_on_disk};
 use self::{
-    tail::{Tail, entry_bytes},
-    value::{Positions, encode_committed, encode_entry, encode_purged, encode_vote},
+    tail::{LogTail, entry_bytes},
+    value::{LogPositions, encode_committed, encode_entry, encode_purged, encode_vote},
 };
 use crate::{
     clock::{GroupClock, StoredPair},
     error::ConsensusError,
-    types::{Entry, LogId, Payload, Types, Vote},
+    types::{Entry, LogId, Payload, RaftTypes, Vote},
 };
 
 /// Appends wait while more than this many bytes are not yet durable. This limits the memory that a slow disk costs.
@@ -40,22 +40,22 @@ const IN_FLIGHT_BYTES_MAX: usize = 16 << 20;
 
 /// A position in the log: an entry's index, and the total size of all entries ever appended up to it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Extent {
+pub(crate) struct LogOffset {
     pub(crate) bytes: u64,
     pub(crate) index: u64,
 }
 
-fn extent(at: &Positions) -> Extent {
-    Extent { bytes: at.last_bytes, index: at.last.map_or(0, |last| last.index) }
+fn end_offset(positions: &LogPositions) -> LogOffset {
+    LogOffset { bytes: positions.last_bytes, index: positions.last.map_or(0, |last| last.index) }
 }
 
 /// A handle to the log of one group. Clones share the same log.
 #[derive(Clone)]
-pub(crate) struct Log {
-    shared: Arc<Shared>,
+pub(crate) struct RaftLog {
+    shared: Arc<LogShared>,
 }
 
-struct Shared {
+struct LogShared {
     shard: ShardId,
     me: MemberId,
     store: Arc<dyn Store>,
@@ -65,35 +65,35 @@ struct Shared {
     /// Changes whenever an append becomes durable or fails. It holds the number of durable appends, or the error.
     progress: watch::Sender<Result<u64, String>>,
     /// Publishes the end of the log to the task that purges it.
-    grown: watch::Sender<Extent>,
+    watch_end: watch::Sender<LogOffset>,
 }
 
 struct LogMemory {
-    at: Positions,
+    positions: LogPositions,
     /// Whether `positions.committed` has changed and has not been submitted to the writer yet.
     committed_changed: bool,
-    tail: Tail,
+    tail: LogTail,
 }
 
-impl Log {
+impl RaftLog {
     pub(crate) fn open(
         shard: ShardId,
         me: MemberId,
         store: Arc<dyn Store>,
         writer: LogWriter,
         clock: Arc<GroupClock>,
-    ) -> Result<Log, ConsensusError> {
-        let at = value::read_positions(&*store, shard)?;
-        let log = Log {
-            shared: Arc::new(Shared {
+    ) -> Result<RaftLog, ConsensusError> {
+        let positions = value::read_positions(&*store, shard)?;
+        let log = RaftLog {
+            shared: Arc::new(LogShared {
                 shard,
                 me,
                 store,
                 writer,
                 clock,
                 progress: watch::Sender::new(Ok(0)),
-                grown: watch::Sender::new(extent(&at)),
-                state: Mutex::new(LogMemory { at, committed_changed: false, tail: Tail::default() }),
+                watch_end: watch::Sender::new(end_offset(&positions)),
+                state: Mutex::new(LogMemory { positions, committed_changed: false, tail: LogTail::default() }),
             }),
         };
         log.find_last_stamp()?;
@@ -104,46 +104,46 @@ impl Log {
     /// from an earlier time, which is safe.
     fn find_last_stamp(&self) -> Result<(), ConsensusError> {
         const ENTRIES: u64 = 16;
-        let Some(last) = self.shared.lock().at.last else { return Ok(()) };
+        let Some(last) = self.shared.lock().positions.last else { return Ok(()) };
         let entries = self.shared.read(last.index.saturating_sub(ENTRIES), last.index + 1, usize::MAX);
         let entries = entries.map_err(|error| self.shared.corrupt(&error))?;
         for entry in entries {
             if let Payload::Normal(batch) = entry.payload {
-                self.shared.clock.seen(batch.stamp);
+                self.shared.clock.record_stamp(batch.stamp);
             }
         }
         Ok(())
     }
 
     /// Waits until the entry is on disk here, so that the state never gets ahead of the log.
-    pub(crate) async fn flushed(&self, index: u64) -> io::Result<()> {
-        if self.shared.lock().tail.is_flushed(index) {
+    pub(crate) async fn wait_durable(&self, index: u64) -> io::Result<()> {
+        if self.shared.lock().tail.is_durable(index) {
             return Ok(());
         }
-        self.shared.until(|state| state.tail.is_flushed(index)).await
+        self.shared.wait_until(|state| state.tail.is_durable(index)).await
     }
 
     /// Returns the id of the last purged entry.
     pub(crate) fn purged(&self) -> Option<LogId> {
-        self.shared.lock().at.purged
+        self.shared.lock().positions.purged
     }
 
     /// Returns how many bytes the entries in the log take.
     pub(crate) fn bytes(&self) -> u64 {
         let state = self.shared.lock();
-        state.at.last_bytes - state.at.purged_bytes
+        state.positions.last_bytes - state.positions.purged_bytes
     }
 
     /// Returns the total size of all entries ever appended up to and including `index`. If the log doesn't have that
     /// entry, it returns the total up to the last purged entry.
     pub(crate) fn bytes_through(&self, index: Option<u64>) -> io::Result<u64> {
         let found = index.map(|index| self.shared.find(index)).transpose()?.flatten();
-        Ok(found.map_or_else(|| self.shared.lock().at.purged_bytes, |(_, bytes)| bytes))
+        Ok(found.map_or_else(|| self.shared.lock().positions.purged_bytes, |(_, bytes)| bytes))
     }
 
     /// Returns how many bytes the committed entries after `index` take.
     pub(crate) fn committed_bytes_after(&self, index: u64) -> io::Result<u64> {
-        let committed = self.shared.lock().at.committed.map(|id| id.index);
+        let committed = self.shared.lock().positions.committed.map(|id| id.index);
         if committed <= Some(index) {
             return Ok(0);
         }
@@ -151,23 +151,23 @@ impl Log {
     }
 
     /// Returns the position of the last purged entry, after which the log now begins.
-    pub(crate) fn beginning(&self) -> Extent {
-        let at = &self.shared.lock().at;
-        Extent { bytes: at.purged_bytes, index: at.purged.map_or(0, |purged| purged.index) }
+    pub(crate) fn beginning(&self) -> LogOffset {
+        let positions = &self.shared.lock().positions;
+        LogOffset { bytes: positions.purged_bytes, index: positions.purged.map_or(0, |purged| purged.index) }
     }
 
     /// Returns a watch on the end of the log. Don't call the log while you borrow the watch's value: the watch is
     /// updated under the log's lock, so that could deadlock.
-    pub(crate) fn grown(&self) -> watch::Receiver<Extent> {
-        self.shared.grown.subscribe()
+    pub(crate) fn watch_end(&self) -> watch::Receiver<LogOffset> {
+        self.shared.watch_end.subscribe()
     }
 
     /// Returns the greatest index such that the entries after it, up to and including `through`, take at least `bytes`.
     /// Returns `None` if the log is shorter than that.
     pub(crate) fn index_before(&self, through: u64, bytes: u64) -> io::Result<Option<u64>> {
         let (first, last) = {
-            let at = &self.shared.lock().at;
-            (at.first, at.last.map_or(0, |last| last.index))
+            let positions = &self.shared.lock().positions;
+            (positions.first, positions.last.map_or(0, |last| last.index))
         };
         let through = through.min(last);
         let bytes_through = |index| Ok::<u64, io::Error>(self.shared.find(index)?.map_or(0, |(_, bytes)| bytes));
@@ -184,7 +184,7 @@ impl Log {
     /// Returns the id of the last entry. A reading of the shard clock after this call takes that entry's timestamp into
     /// account.
     pub(crate) fn last(&self) -> Option<LogId> {
-        self.shared.lock().at.last
+        self.shared.lock().positions.last
     }
 
     /// Deletes the stored clock pair. The deletion reaches the disk before anything that is written later.
@@ -197,8 +197,8 @@ impl Log {
     }
 
     /// Sets the clock from the timestamp of a snapshot that was just installed, and stores a new clock pair.
-    pub(crate) async fn installed(&self, stamp: ShardTime) -> Result<(), StorageError> {
-        self.shared.clock.received(stamp);
+    pub(crate) async fn on_snapshot_installed(&self, stamp: ShardTime) -> Result<(), StorageError> {
+        self.shared.clock.set_from_stamp(stamp);
         self.sync().await
     }
 
@@ -210,7 +210,7 @@ impl Log {
     }
 }
 
-impl Shared {
+impl LogShared {
     fn lock(&self) -> MutexGuard<'_, LogMemory> {
         self.state.lock()
     }
@@ -220,7 +220,7 @@ impl Shared {
     }
 
     /// Waits until `reached` returns true. It is checked again each time an append becomes durable.
-    async fn until(&self, mut reached: impl FnMut(&LogMemory) -> bool) -> io::Result<()> {
+    async fn wait_until(&self, mut reached: impl FnMut(&LogMemory) -> bool) -> io::Result<()> {
         let mut progress = self.progress.subscribe();
         loop {
             if let Err(error) = &*progress.borrow_and_update() {
@@ -245,17 +245,17 @@ impl Shared {
     }
 
     fn put_pair(&self, set: &mut WriteSet, now: bool) {
-        let pair = if now { self.clock.take_pair() } else { self.clock.due_pair() };
+        let pair = if now { self.clock.take_pair() } else { self.clock.take_pair_if_due() };
         if let Some(pair) = pair {
             pair.put(self.shard, set);
         }
     }
 
     /// Records that the oldest pending append has become durable or has failed.
-    fn appended(&self, outcome: &Result<(), StorageError>) {
+    fn on_append_done(&self, outcome: &Result<(), StorageError>) {
         match outcome {
             Ok(()) => {
-                self.lock().tail.flushed();
+                self.lock().tail.mark_durable();
                 self.progress.send_modify(|progress| {
                     if let Ok(count) = progress {
                         *count += 1;
@@ -270,34 +270,39 @@ impl Shared {
     fn stage(&self, entries: impl Iterator<Item = Entry>) -> WriteSet {
         let state = &mut *self.lock();
         // If the committed vote names this member, it is the leader and has stamped these entries itself.
-        let mine = state.at.vote.is_some_and(|vote| vote.committed && vote.leader_id.voted_for == self.me.to_u64());
+        let is_own_entry =
+            state.positions.vote.is_some_and(|vote| vote.committed && vote.leader_id.voted_for == self.me.to_u64());
         let mut set = WriteSet::new();
         let mut first = None;
         for entry in entries {
             let index = entry.log_id.index;
-            if state.at.last == state.at.purged {
-                state.at.first = index;
+            if state.positions.last == state.positions.purged {
+                state.positions.first = index;
             }
-            state.at.last = Some(entry.log_id);
-            state.at.last_bytes += entry_bytes(&entry) as u64;
-            set.put(Family::RaftLog, keys::log_entry(self.shard, index), encode_entry(&entry, state.at.last_bytes));
+            state.positions.last = Some(entry.log_id);
+            state.positions.last_bytes += entry_bytes(&entry) as u64;
+            set.put(
+                Family::RaftLog,
+                keys::log_entry(self.shard, index),
+                encode_entry(&entry, state.positions.last_bytes),
+            );
             if let Payload::Normal(batch) = &entry.payload {
                 self.clock.set_catching_up(
-                    state.at.vote.is_some_and(|vote| entry.log_id.leader_id.term < vote.leader_id.term),
+                    state.positions.vote.is_some_and(|vote| entry.log_id.leader_id.term < vote.leader_id.term),
                 );
-                if mine { self.clock.seen(batch.stamp) } else { self.clock.received(batch.stamp) }
+                if is_own_entry { self.clock.record_stamp(batch.stamp) } else { self.clock.set_from_stamp(batch.stamp) }
             }
-            let bytes_through = state.at.last_bytes;
+            let bytes_through = state.positions.last_bytes;
             first.get_or_insert(index);
             state.tail.push(entry, bytes_through);
         }
-        if let Some(committed) = state.at.committed.filter(|_| state.committed_changed) {
+        if let Some(committed) = state.positions.committed.filter(|_| state.committed_changed) {
             set.put(Family::RaftMeta, keys::committed(self.shard), encode_committed(&committed));
             state.committed_changed = false;
         }
         self.put_pair(&mut set, false);
-        state.tail.depart(first.unwrap_or(u64::MAX), set.bytes());
-        self.grown.send_replace(extent(&state.at));
+        state.tail.begin_write(first.unwrap_or(u64::MAX), set.bytes());
+        self.watch_end.send_replace(end_offset(&state.positions));
         set
     }
 }
@@ -306,12 +311,12 @@ fn io_error(error: StorageError) -> io::Error {
     io::Error::other(error.to_string())
 }
 
-impl RaftLogStorage<Types> for Log {
+impl RaftLogStorage<RaftTypes> for RaftLog {
     type LogReader = LogReader;
 
-    async fn get_log_state(&mut self) -> io::Result<LogState<Types>> {
-        let at = &self.shared.lock().at;
-        Ok(LogState { last_purged_log_id: at.purged, last_log_id: at.last })
+    async fn get_log_state(&mut self) -> io::Result<LogState<RaftTypes>> {
+        let positions = &self.shared.lock().positions;
+        Ok(LogState { last_purged_log_id: positions.purged, last_log_id: positions.last })
     }
 
     async fn get_log_reader(&mut self) -> LogReader {
@@ -322,33 +327,33 @@ impl RaftLogStorage<Types> for Log {
         let mut set = WriteSet::new();
         set.put(Family::RaftMeta, keys::vote(self.shared.shard), encode_vote(vote));
         self.shared.write(set, true).await.map_err(io_error)?;
-        self.shared.lock().at.vote = Some(*vote);
+        self.shared.lock().positions.vote = Some(*vote);
         Ok(())
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
         let mut state = self.shared.lock();
-        state.at.committed = committed;
+        state.positions.committed = committed;
         state.committed_changed = true;
         Ok(())
     }
 
     async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
-        Ok(self.shared.lock().at.committed)
+        Ok(self.shared.lock().positions.committed)
     }
 
-    async fn append<I>(&mut self, entries: I, callback: IOFlushed<Types>) -> io::Result<()>
+    async fn append<I>(&mut self, entries: I, callback: IOFlushed<RaftTypes>) -> io::Result<()>
     where
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
         if self.shared.lock().tail.in_flight_bytes() > IN_FLIGHT_BYTES_MAX {
-            self.shared.until(|state| state.tail.in_flight_bytes() <= IN_FLIGHT_BYTES_MAX).await?;
+            self.shared.wait_until(|state| state.tail.in_flight_bytes() <= IN_FLIGHT_BYTES_MAX).await?;
         }
         let set = self.shared.stage(entries.into_iter());
         let shared = Arc::clone(&self.shared);
         let done = Box::new(move |outcome: Result<(), StorageError>| {
-            shared.appended(&outcome);
+            shared.on_append_done(&outcome);
             callback.io_completed(outcome.map_err(io_error));
         });
         self.shared.writer.submit(LogWrite { set, synced: true, done: Some(done) });
@@ -358,20 +363,20 @@ impl RaftLogStorage<Types> for Log {
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
         let set = {
             let state = &mut *self.shared.lock();
-            if state.at.last <= last {
+            if state.positions.last <= last {
                 return Ok(());
             }
             let (last, last_bytes) = match last {
-                Some(last) if Some(last) > state.at.purged => self
+                Some(last) if Some(last) > state.positions.purged => self
                     .shared
                     .find_in(state, last.index)?
                     .ok_or_else(|| io::Error::other(format!("no entry {} to cut the log after", last.index)))
                     .map(|(id, bytes)| (Some(id), bytes))?,
-                _ => (state.at.purged, state.at.purged_bytes),
+                _ => (state.positions.purged, state.positions.purged_bytes),
             };
-            state.at.last = last;
-            state.at.last_bytes = last_bytes;
-            state.tail.cut_after(last.map(|last| last.index));
+            state.positions.last = last;
+            state.positions.last_bytes = last_bytes;
+            state.tail.truncate_after(last.map(|last| last.index));
             let cut = keys::log_from(self.shared.shard, last.map_or(0, |last| last.index + 1));
             let mut set = WriteSet::new();
             set.delete_range(Family::RaftLog, cut.from, cut.to);
@@ -385,22 +390,22 @@ impl RaftLogStorage<Types> for Log {
     async fn purge(&mut self, through: LogId) -> io::Result<()> {
         let set = {
             let state = &mut *self.shared.lock();
-            if state.at.purged >= Some(through) {
+            if state.positions.purged >= Some(through) {
                 return Ok(());
             }
             // A snapshot may reach beyond the end of the log. In that case the whole log is purged.
             let bytes = match self.shared.find_in(state, through.index)? {
                 Some((_, bytes)) => bytes,
-                None => state.at.last_bytes,
+                None => state.positions.last_bytes,
             };
-            let from = state.at.first;
-            state.at.first = through.index + 1;
-            state.at.purged = Some(through);
-            state.at.purged_bytes = bytes;
+            let from = state.positions.first;
+            state.positions.first = through.index + 1;
+            state.positions.purged = Some(through);
+            state.positions.purged_bytes = bytes;
             state.tail.drop_through(through.index);
-            if state.at.last < Some(through) {
-                state.at.last = Some(through);
-                state.at.last_bytes = bytes;
+            if state.positions.last < Some(through) {
+                state.positions.last = Some(through);
+                state.positions.last_bytes = bytes;
             }
             let gone = keys::log_between(self.shared.shard, from, through.index);
             let mut set = WriteSet::new();

@@ -16,18 +16,18 @@ use openraft::{
     storage::{LeaderBoundedStreamError, LeaderBoundedStreamResult},
 };
 
-use super::{LogMemory, Shared, tail::entry_bytes, value};
-use crate::types::{Entry, LeaderId, LogId, Types, Vote};
+use super::{LogMemory, LogShared, tail::entry_bytes, value};
+use crate::types::{Entry, LeaderId, LogId, RaftTypes, Vote};
 
 /// A read stops after the entry that brings it to this many bytes. This limits the size of an append request.
 pub(crate) const READ_BYTES_MAX: usize = 1 << 20;
 
 pub(crate) struct LogReader {
-    shared: Arc<Shared>,
+    shared: Arc<LogShared>,
 }
 
 impl LogReader {
-    pub(super) fn new(shared: Arc<Shared>) -> LogReader {
+    pub(super) fn new(shared: Arc<LogShared>) -> LogReader {
         LogReader { shared }
     }
 }
@@ -39,7 +39,7 @@ enum EntrySource {
     Disk { to: u64 },
 }
 
-impl Shared {
+impl LogShared {
     /// Returns the entries of `from..to` that the log has. It stops once it has gathered `bytes_max` bytes.
     pub(super) fn read(&self, mut from: u64, to: u64, bytes_max: usize) -> io::Result<Vec<Entry>> {
         let mut entries = Vec::new();
@@ -47,14 +47,14 @@ impl Shared {
         loop {
             let source = {
                 let state = self.lock();
-                if from < state.at.first {
+                if from < state.positions.first {
                     // The entries were purged before or during this read. The result may lack its beginning but must
                     // have no gap, so the read starts again.
-                    from = state.at.first;
+                    from = state.positions.first;
                     entries.clear();
                     bytes = 0;
                 }
-                let to = to.min(state.at.last.map_or(0, |last| last.index + 1));
+                let to = to.min(state.positions.last.map_or(0, |last| last.index + 1));
                 match state.tail.first() {
                     _ if from >= to || bytes >= bytes_max => EntrySource::Nowhere,
                     Some(kept) if kept <= from => {
@@ -72,7 +72,7 @@ impl Shared {
                         from += found.len() as u64;
                         entries.extend(found);
                     }
-                    None => self.expect_gone(from)?,
+                    None => self.check_removed(from)?,
                 },
             }
         }
@@ -98,10 +98,10 @@ impl Shared {
 
     /// Checks that an entry that wasn't found on disk was purged or truncated in the meantime, so that the read can
     /// continue. Otherwise the log has a gap, which is an error.
-    fn expect_gone(&self, index: u64) -> io::Result<()> {
+    fn check_removed(&self, index: u64) -> io::Result<()> {
         let state = self.lock();
         let in_memory = state.tail.first().is_some_and(|first| first <= index);
-        if (state.at.first..=state.at.last.map_or(0, |last| last.index)).contains(&index) && !in_memory {
+        if (state.positions.first..=state.positions.last.map_or(0, |last| last.index)).contains(&index) && !in_memory {
             return Err(io::Error::other(format!("entry {index} of shard {} is missing from the log", self.shard)));
         }
         Ok(())
@@ -114,13 +114,13 @@ impl Shared {
     }
 
     pub(super) fn find_in(&self, state: &LogMemory, index: u64) -> io::Result<Option<(LogId, u64)>> {
-        if let Some(purged) = state.at.purged.filter(|purged| purged.index == index) {
-            return Ok(Some((purged, state.at.purged_bytes)));
+        if let Some(purged) = state.positions.purged.filter(|purged| purged.index == index) {
+            return Ok(Some((purged, state.positions.purged_bytes)));
         }
         if let Some(found) = state.tail.find(index) {
             return Ok(Some(found));
         }
-        if state.at.last.is_none_or(|last| last.index < index) {
+        if state.positions.last.is_none_or(|last| last.index < index) {
             return Ok(None);
         }
         let row = self.store.get(Family::RaftLog, &keys::log_entry(self.shard, index)).map_err(super::io_error)?;
@@ -129,8 +129,8 @@ impl Shared {
         Ok(stored.map(|stored| (crate::types::log_id(stored.term, index), stored.bytes_through)))
     }
 
-    fn leads(&self, leader: &LeaderId) -> Result<(), LeaderChanged<Types>> {
-        let vote = self.lock().at.vote;
+    fn check_leader(&self, leader: &LeaderId) -> Result<(), LeaderChanged<RaftTypes>> {
+        let vote = self.lock().positions.vote;
         match vote {
             Some(vote) if vote.committed && vote.leader_id == *leader => Ok(()),
             vote => Err(LeaderChanged::new(*leader, vote)),
@@ -176,22 +176,22 @@ fn read_in_batches<E>(
     })
 }
 
-impl RaftLogReader<Types> for LogReader {
+impl RaftLogReader<RaftTypes> for LogReader {
     async fn leader_bounded_stream<RB>(
         &mut self,
         leader: LeaderId,
         range: RB,
-    ) -> impl Stream<Item = LeaderBoundedStreamResult<Types>> + OptionalSend
+    ) -> impl Stream<Item = LeaderBoundedStreamResult<RaftTypes>> + OptionalSend
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
         let shared = Arc::clone(&self.shared);
         let (from, to) = bounds(&range);
         stream::iter(read_in_batches(from, to, move |from, to| {
-            shared.leads(&leader)?;
+            shared.check_leader(&leader)?;
             let entries = shared.read(from, to, READ_BYTES_MAX)?;
-            shared.leads(&leader)?;
-            Ok::<_, LeaderBoundedStreamError<Types>>(entries)
+            shared.check_leader(&leader)?;
+            Ok::<_, LeaderBoundedStreamError<RaftTypes>>(entries)
         }))
     }
 
@@ -204,7 +204,7 @@ impl RaftLogReader<Types> for LogReader {
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
-        Ok(self.shared.lock().at.vote)
+        Ok(self.shared.lock().positions.vote)
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {

@@ -24,42 +24,42 @@ pub(crate) fn entry_bytes(entry: &Entry) -> usize {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Tail {
+pub(crate) struct LogTail {
     /// Consecutive entries that end with the log's last entry.
-    entries: VecDeque<Kept>,
+    entries: VecDeque<CachedEntry>,
     bytes: usize,
     /// The appends that are not yet durable, in the order in which they will be.
-    in_flight: VecDeque<InFlight>,
+    in_flight: VecDeque<PendingAppend>,
     in_flight_bytes: usize,
 }
 
 #[derive(Debug)]
-struct Kept {
+struct CachedEntry {
     entry: Entry,
     bytes_through: u64,
 }
 
 #[derive(Debug, Clone, Copy)]
-struct InFlight {
+struct PendingAppend {
     first: u64,
     bytes: usize,
 }
 
-impl Tail {
+impl LogTail {
     /// Records that an append is being written to disk. Its entries, from index `first`, have been pushed already. Call
     /// [`LogTail::mark_durable`] when it is durable.
-    pub(crate) fn depart(&mut self, first: u64, bytes: usize) {
-        self.in_flight.push_back(InFlight { first, bytes });
+    pub(crate) fn begin_write(&mut self, first: u64, bytes: usize) {
+        self.in_flight.push_back(PendingAppend { first, bytes });
         self.in_flight_bytes += bytes;
     }
 
     pub(crate) fn push(&mut self, entry: Entry, bytes_through: u64) {
         self.bytes += entry_bytes(&entry);
-        self.entries.push_back(Kept { entry, bytes_through });
+        self.entries.push_back(CachedEntry { entry, bytes_through });
     }
 
     /// Records that the oldest pending append is durable, and evicts entries that exceed the limit.
-    pub(crate) fn flushed(&mut self) {
+    pub(crate) fn mark_durable(&mut self) {
         if let Some(append) = self.in_flight.pop_front() {
             self.in_flight_bytes -= append.bytes;
         }
@@ -75,7 +75,7 @@ impl Tail {
 
     /// Returns whether every append that covers this index is durable. If an entry was truncated and its index appended
     /// again, both appends must be durable.
-    pub(crate) fn is_flushed(&self, index: u64) -> bool {
+    pub(crate) fn is_durable(&self, index: u64) -> bool {
         self.in_flight.iter().all(|append| append.first > index)
     }
 
@@ -84,22 +84,22 @@ impl Tail {
     }
 
     /// Drops the entries after `last`, or all entries if `last` is `None`.
-    pub(crate) fn cut_after(&mut self, last: Option<u64>) {
-        while self.entries.back().is_some_and(|kept| last.is_none_or(|last| kept.entry.log_id.index > last)) {
-            self.bytes -= self.entries.pop_back().map_or(0, |kept| entry_bytes(&kept.entry));
+    pub(crate) fn truncate_after(&mut self, last: Option<u64>) {
+        while self.entries.back().is_some_and(|cached| last.is_none_or(|last| cached.entry.log_id.index > last)) {
+            self.bytes -= self.entries.pop_back().map_or(0, |cached| entry_bytes(&cached.entry));
         }
     }
 
     /// Drops the entries up to and including `index`.
     pub(crate) fn drop_through(&mut self, index: u64) {
-        while self.entries.front().is_some_and(|kept| kept.entry.log_id.index <= index) {
-            self.bytes -= self.entries.pop_front().map_or(0, |kept| entry_bytes(&kept.entry));
+        while self.entries.front().is_some_and(|cached| cached.entry.log_id.index <= index) {
+            self.bytes -= self.entries.pop_front().map_or(0, |cached| entry_bytes(&cached.entry));
         }
     }
 
     /// Returns the index of the oldest entry in the tail.
     pub(crate) fn first(&self) -> Option<u64> {
-        self.entries.front().map(|kept| kept.entry.log_id.index)
+        self.entries.front().map(|cached| cached.entry.log_id.index)
     }
 
     /// Copies the entries of `from..to` into `into` and returns their bytes. It copies nothing if the tail lacks the
@@ -107,20 +107,20 @@ impl Tail {
     pub(crate) fn read(&self, from: u64, to: u64, bytes_max: usize, into: &mut Vec<Entry>) -> usize {
         let Some(skip) = self.first().and_then(|first| from.checked_sub(first)) else { return 0 };
         let mut bytes = 0;
-        for kept in self.entries.iter().skip(skip as usize) {
-            if kept.entry.log_id.index >= to || bytes >= bytes_max {
+        for cached in self.entries.iter().skip(skip as usize) {
+            if cached.entry.log_id.index >= to || bytes >= bytes_max {
                 break;
             }
-            bytes += entry_bytes(&kept.entry);
-            into.push(kept.entry.clone());
+            bytes += entry_bytes(&cached.entry);
+            into.push(cached.entry.clone());
         }
         bytes
     }
 
     /// Returns an entry's id and the total size of all entries up to and including it.
     pub(crate) fn find(&self, index: u64) -> Option<(LogId, u64)> {
-        let kept = self.entries.get(usize::try_from(index.checked_sub(self.first()?)?).ok()?)?;
-        Some((kept.entry.log_id, kept.bytes_through))
+        let cached = self.entries.get(usize::try_from(index.checked_sub(self.first()?)?).ok()?)?;
+        Some((cached.entry.log_id, cached.bytes_through))
     }
 }
 
@@ -137,27 +137,27 @@ mod tests {
         Entry { log_id: log_id(term, index), payload: Payload::Normal(Batch { stamp: ShardTime(index), encoded }) }
     }
 
-    fn append(tail: &mut Tail, term: u64, indexes: std::ops::Range<u64>, bytes: usize) {
+    fn append(tail: &mut LogTail, term: u64, indexes: std::ops::Range<u64>, bytes: usize) {
         let first = indexes.start;
         indexes.for_each(|index| tail.push(entry(term, index, bytes), index));
-        tail.depart(first, bytes);
+        tail.begin_write(first, bytes);
     }
 
     #[test]
     fn what_is_in_flight_stays_and_the_rest_is_bounded_in_bytes() {
-        let mut tail = Tail::default();
+        let mut tail = LogTail::default();
         for index in 0..64 {
             append(&mut tail, 1, index..index + 1, 128 << 10);
         }
         assert_eq!(tail.first(), Some(0), "all of it is in flight");
-        (0..63).for_each(|_| tail.flushed());
+        (0..63).for_each(|_| tail.mark_durable());
         assert!(tail.bytes <= TAIL_BYTES_MAX);
         assert!(tail.first().unwrap() > 40 && tail.find(63).is_some());
     }
 
     #[test]
     fn reads_are_bounded_in_bytes_and_make_progress() {
-        let mut tail = Tail::default();
+        let mut tail = LogTail::default();
         append(&mut tail, 1, 5..9, 1000);
         let read = |from, to, bytes_max| {
             let mut entries = Vec::new();
@@ -173,15 +173,15 @@ mod tests {
 
     #[test]
     fn an_entry_written_anew_after_a_cut_is_flushed_when_its_own_append_is() {
-        let mut tail = Tail::default();
+        let mut tail = LogTail::default();
         append(&mut tail, 1, 5..11, 10);
-        tail.cut_after(Some(7));
+        tail.truncate_after(Some(7));
         append(&mut tail, 2, 8..10, 10);
-        assert!(tail.is_flushed(4) && !tail.is_flushed(8));
-        tail.flushed();
-        assert!(tail.is_flushed(7) && !tail.is_flushed(8));
-        tail.flushed();
-        assert!(tail.is_flushed(9));
+        assert!(tail.is_durable(4) && !tail.is_durable(8));
+        tail.mark_durable();
+        assert!(tail.is_durable(7) && !tail.is_durable(8));
+        tail.mark_durable();
+        assert!(tail.is_durable(9));
         assert_eq!(tail.find(8).unwrap().0, log_id(2, 8));
         assert_eq!(tail.find(10), None);
     }

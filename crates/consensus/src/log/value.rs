@@ -5,14 +5,14 @@ use onceward_core::cluster::ShardId;
 use onceward_storage::{Family, Store, keys};
 
 use crate::{
-    encoding::{self, Malformed, Reader, VERSION, put_log_id, put_payload, put_vote},
+    encoding::{self, FieldReader, MalformedError, VERSION, put_log_id, put_payload, put_vote},
     error::ConsensusError,
     types::{Entry, LogId, Vote, log_id},
 };
 
 /// A log entry as it is stored on disk.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Stored {
+pub(crate) struct StoredEntry {
     pub(crate) term: u64,
     /// The total size of all entries ever appended up to and including this one. The difference between two totals is
     /// the size of the log between their entries.
@@ -30,13 +30,13 @@ pub(crate) fn encode_entry(entry: &Entry, bytes_through: u64) -> Vec<u8> {
     value
 }
 
-pub(crate) fn decode_entry(value: Bytes) -> Result<Stored, Malformed> {
-    let mut reader = Reader::versioned(value)?;
-    Ok(Stored { term: reader.u64("term")?, bytes_through: reader.u64("bytes")?, payload: reader.rest() })
+pub(crate) fn decode_entry(value: Bytes) -> Result<StoredEntry, MalformedError> {
+    let mut reader = FieldReader::versioned(value)?;
+    Ok(StoredEntry { term: reader.u64("term")?, bytes_through: reader.u64("bytes")?, payload: reader.rest() })
 }
 
-impl Stored {
-    pub(crate) fn into_entry(self, index: u64) -> Result<Entry, Malformed> {
+impl StoredEntry {
+    pub(crate) fn into_entry(self, index: u64) -> Result<Entry, MalformedError> {
         Ok(Entry { log_id: log_id(self.term, index), payload: encoding::payload(self.payload)? })
     }
 }
@@ -48,8 +48,8 @@ pub(crate) fn encode_vote(vote: &Vote) -> Vec<u8> {
     value
 }
 
-fn decode_vote(value: Bytes) -> Result<Vote, Malformed> {
-    let mut reader = Reader::versioned(value)?;
+fn decode_vote(value: Bytes) -> Result<Vote, MalformedError> {
+    let mut reader = FieldReader::versioned(value)?;
     let vote = reader.vote()?;
     reader.end("vote")?;
     Ok(vote)
@@ -62,8 +62,8 @@ pub(crate) fn encode_committed(committed: &LogId) -> Vec<u8> {
     value
 }
 
-fn decode_committed(value: Bytes) -> Result<LogId, Malformed> {
-    let mut reader = Reader::versioned(value)?;
+fn decode_committed(value: Bytes) -> Result<LogId, MalformedError> {
+    let mut reader = FieldReader::versioned(value)?;
     let committed = reader.log_id()?;
     reader.end("committed position")?;
     Ok(committed)
@@ -77,8 +77,8 @@ pub(crate) fn encode_purged(purged: &LogId, bytes_through: u64) -> Vec<u8> {
     value
 }
 
-fn decode_purged(value: Bytes) -> Result<(LogId, u64), Malformed> {
-    let mut reader = Reader::versioned(value)?;
+fn decode_purged(value: Bytes) -> Result<(LogId, u64), MalformedError> {
+    let mut reader = FieldReader::versioned(value)?;
     let purged = (reader.log_id()?, reader.u64("purged position")?);
     reader.end("purged position")?;
     Ok(purged)
@@ -88,13 +88,13 @@ fn decode_purged(value: Bytes) -> Result<(LogId, u64), Malformed> {
 /// thousand years. Incrementing any accepted index doesn't overflow.
 const INDEX_MAX: u64 = 1 << 62;
 
-fn expect_index(index: u64) -> Result<(), Malformed> {
-    if index <= INDEX_MAX { Ok(()) } else { Err(Malformed("index")) }
+fn check_index(index: u64) -> Result<(), MalformedError> {
+    if index <= INDEX_MAX { Ok(()) } else { Err(MalformedError("index")) }
 }
 
 /// A log's vote and positions, which are read from disk when the log is opened.
 #[derive(Debug, Default)]
-pub(crate) struct Positions {
+pub(crate) struct LogPositions {
     pub(crate) vote: Option<Vote>,
     pub(crate) committed: Option<LogId>,
     pub(crate) purged: Option<LogId>,
@@ -107,21 +107,21 @@ pub(crate) struct Positions {
 }
 
 /// Reads the positions from disk. Fails if they are inconsistent with the stored entries.
-pub(crate) fn read_positions(store: &dyn Store, shard: ShardId) -> Result<Positions, ConsensusError> {
+pub(crate) fn read_positions(store: &dyn Store, shard: ShardId) -> Result<LogPositions, ConsensusError> {
     let corrupt =
         |what: &str, detail: String| ConsensusError::Corrupt { what: format!("{what} of shard {shard}"), detail };
     let meta = |key: &[u8]| store.get(Family::RaftMeta, key);
-    let read = |what: &'static str| move |error: Malformed| corrupt(what, error.to_string());
+    let read = |what: &'static str| move |error: MalformedError| corrupt(what, error.to_string());
 
     let vote = meta(&keys::vote(shard))?.map(decode_vote).transpose().map_err(read("the vote"))?;
     let committed = meta(&keys::committed(shard))?.map(decode_committed).transpose();
     let committed = committed.map_err(read("the committed position"))?;
     let purged = meta(&keys::purged(shard))?.map(decode_purged).transpose().map_err(read("the purged position"))?;
     let (purged, purged_bytes) = purged.map_or((None, 0), |(purged, bytes)| (Some(purged), bytes));
-    purged.map_or(Ok(()), |purged| expect_index(purged.index)).map_err(read("the purged position"))?;
+    purged.map_or(Ok(()), |purged| check_index(purged.index)).map_err(read("the purged position"))?;
     let first = purged.map_or(0, |purged| purged.index + 1);
     let mut positions =
-        Positions { vote, committed, purged, purged_bytes, first, last: purged, last_bytes: purged_bytes };
+        LogPositions { vote, committed, purged, purged_bytes, first, last: purged, last_bytes: purged_bytes };
 
     let log = keys::log(shard);
     let index =
@@ -134,7 +134,7 @@ pub(crate) fn read_positions(store: &dyn Store, shard: ShardId) -> Result<Positi
         if first != positions.first {
             return Err(corrupt("the log", format!("it begins at entry {first} and should at {}", positions.first)));
         }
-        expect_index(last).map_err(read("the log"))?;
+        check_index(last).map_err(read("the log"))?;
         if stored.bytes_through < purged_bytes {
             let (bytes, of) = (stored.bytes_through, purged_bytes);
             return Err(corrupt("the log", format!("its {bytes} bytes are fewer than the {of} that were purged")));

@@ -13,16 +13,16 @@ use onceward_core::cluster::ShardId;
 use onceward_storage::{MemoryStore, ShardState};
 use tokio::time::sleep;
 
-use super::{Cluster, policy, put, write};
-use crate::{applied::Applied, log::positions_on_disk};
+use super::{TestCluster, policy, put, write};
+use crate::{applied::AppliedPosition, log::positions_on_disk};
 
 /// A test runs this many rounds of load, and each ends with a power cut.
 const ROUNDS: u64 = 30;
 
 /// A small seeded random number generator.
-struct Dice(u64);
+struct TestRng(u64);
 
-impl Dice {
+impl TestRng {
     fn roll(&mut self, sides: u64) -> u64 {
         self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (self.0 >> 33) % sides
@@ -33,7 +33,8 @@ impl Dice {
 fn assert_state_behind_log(disk: &MemoryStore) {
     let last = positions_on_disk(disk, ShardId::SYSTEM).unwrap().last;
     let state = ShardState::open(Arc::new(disk.clone()), ShardId::SYSTEM).unwrap();
-    let applied = state.applied().map(|applied| Applied::decode(&bytes::Bytes::copy_from_slice(applied)).unwrap());
+    let applied =
+        state.applied().map(|applied| AppliedPosition::decode(&bytes::Bytes::copy_from_slice(applied)).unwrap());
     let applied = applied.and_then(|applied| applied.log_id);
     assert!(applied <= last, "the state is at {applied:?}, the log ends at {last:?}");
 }
@@ -48,9 +49,9 @@ struct AcknowledgedWrites {
     last: BTreeMap<String, u64>,
 }
 
-async fn survive(nodes: u16, seed: u64, tune: fn(&mut crate::GroupConfig)) {
-    let mut dice = Dice(seed);
-    let mut cluster = Cluster::bootstrap(nodes, tune).await;
+async fn run_with_power_cuts(nodes: u16, seed: u64, tune: fn(&mut crate::GroupConfig)) {
+    let mut rng = TestRng(seed);
+    let mut cluster = TestCluster::bootstrap(nodes, tune).await;
     // A newly installed snapshot is ahead of the log until the log is purged up to it. So tests with snapshots skip the
     // check that the state is behind the log.
     let snapshots = cluster.members[&1].config.snapshot_every_bytes < 1 << 20;
@@ -61,19 +62,20 @@ async fn survive(nodes: u16, seed: u64, tune: fn(&mut crate::GroupConfig)) {
         let load = (0..4).map(|client| {
             let (groups, stop, acknowledged) = (cluster.groups(), Arc::clone(&stop), Arc::clone(&acknowledged));
             tokio::spawn(async move {
-                load(&groups, &format!("policy-{client}"), round * 1_000_000 + 1, &stop, &acknowledged).await
+                write_until_stopped(&groups, &format!("policy-{client}"), round * 1_000_000 + 1, &stop, &acknowledged)
+                    .await
             })
         });
         let load: Vec<_> = load.collect();
-        sleep(Duration::from_millis(dice.roll(80))).await;
+        sleep(Duration::from_millis(rng.roll(80))).await;
         // The power cut hits either one member or all of them at once.
-        let victims = match dice.roll(3) {
+        let victims = match rng.roll(3) {
             0 => (1..=nodes).collect(),
-            _ => vec![1 + dice.roll(u64::from(nodes)) as u16],
+            _ => vec![1 + rng.roll(u64::from(nodes)) as u16],
         };
         let mut disks = Vec::new();
         for victim in victims {
-            disks.push(cluster.kill(victim, dice.roll(u64::MAX)).await);
+            disks.push(cluster.kill(victim, rng.roll(u64::MAX)).await);
         }
         stop.store(true, Ordering::Relaxed);
         for client in load {
@@ -87,7 +89,7 @@ async fn survive(nodes: u16, seed: u64, tune: fn(&mut crate::GroupConfig)) {
         }
     }
     assert!(write(&cluster.groups(), "the-end").await);
-    cluster.agree().await;
+    cluster.wait_until_converged().await;
     let acknowledged = acknowledged.lock().unwrap();
     assert!(
         acknowledged.revisions.len() > ROUNDS as usize,
@@ -104,7 +106,7 @@ async fn survive(nodes: u16, seed: u64, tune: fn(&mut crate::GroupConfig)) {
 }
 
 /// Writes the policy `name` with increasing `burst` values, until `stop` is set or an outcome is unknown.
-async fn load(
+async fn write_until_stopped(
     groups: &[crate::Group],
     name: &str,
     from: u64,
@@ -130,12 +132,12 @@ async fn load(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_members_lose_nothing_acknowledged_however_often_their_power_is_cut() {
-    survive(3, 1, |config| config.flush_rows = 1).await;
+    run_with_power_cuts(3, 1, |config| config.flush_rows = 1).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nor_while_they_snapshot_and_purge_all_the_time() {
-    survive(3, 2, |config| {
+    run_with_power_cuts(3, 2, |config| {
         config.snapshot_every_bytes = 8 << 10;
         config.keep_bytes = 2 << 10;
         config.flush_rows = 4;
@@ -145,5 +147,5 @@ async fn nor_while_they_snapshot_and_purge_all_the_time() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nor_does_a_member_alone() {
-    survive(1, 3, |config| config.flush_rows = 1).await;
+    run_with_power_cuts(1, 3, |config| config.flush_rows = 1).await;
 }

@@ -19,18 +19,20 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use super::{Cluster, RealClock, WAIT_MAX, Wire, config, has_policy, member, propose, put_policy, until, write};
+use super::{
+    TestCluster, TestLinks, TokioClock, WAIT_TIMEOUT, config, has_policy, member, propose, put_policy, wait_for, write,
+};
 use crate::{Group, ProposeError, ReadError, log::READ_BYTES_MAX};
 
 /// Returns a command of about `bytes` bytes. It changes nothing on the system shard, because it is meant for a data
 /// shard.
-fn ballast(bytes: usize) -> Command {
+fn filler_command(bytes: usize) -> Command {
     Command::Check(CheckCommand { items: Vec::new(), request_id: Some("x".repeat(bytes)) })
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_is_acknowledged_is_on_all_members_and_their_states_are_equal() {
-    let cluster = Cluster::bootstrap(3, |_| {}).await;
+    let cluster = TestCluster::bootstrap(3, |_| {}).await;
     let groups = cluster.groups();
     let writes = (0..64).map(|number| {
         let groups = groups.clone();
@@ -39,7 +41,7 @@ async fn what_is_acknowledged_is_on_all_members_and_their_states_are_equal() {
     for write in writes.collect::<Vec<_>>() {
         assert!(write.await.unwrap());
     }
-    cluster.agree().await;
+    cluster.wait_until_converged().await;
     for group in &groups {
         assert!((0..64).all(|number| has_policy(group, &format!("policy-{number}"))));
     }
@@ -47,7 +49,7 @@ async fn what_is_acknowledged_is_on_all_members_and_their_states_are_equal() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_alone_leads_itself() {
-    let mut cluster = Cluster::bootstrap(1, |_| {}).await;
+    let mut cluster = TestCluster::bootstrap(1, |_| {}).await;
     assert!(write(&cluster.groups(), "alone").await);
     let leader = cluster.leader().await;
     leader.read_index().await.unwrap();
@@ -61,33 +63,33 @@ async fn a_member_alone_leads_itself() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_isolated_leader_serves_no_read_and_loses_its_leadership_to_the_others() {
-    let cluster = Cluster::bootstrap(3, |_| {}).await;
+    let cluster = TestCluster::bootstrap(3, |_| {}).await;
     let old = cluster.leader().await;
     old.read_index().await.unwrap();
     let lease = Duration::from_millis(500);
-    assert!(old.heard_from_leader_within(WAIT_MAX));
-    cluster.wires.isolate(old.me().node.0, (1..=3).filter(|node| *node != old.me().node.0));
+    assert!(old.heard_from_leader_within(WAIT_TIMEOUT));
+    cluster.network.isolate(old.me().node.0, (1..=3).filter(|node| *node != old.me().node.0));
 
-    let refused = until("a refused read", || async { old.read_index().await.err() }).await;
+    let refused = wait_for("a refused read", || async { old.read_index().await.err() }).await;
     assert!(matches!(refused, ReadError::Unavailable(_) | ReadError::NotLeader { .. }));
-    until("the lease of the old leader to end", || async { (!old.heard_from_leader_within(lease)).then_some(()) })
+    wait_for("the lease of the old leader to end", || async { (!old.heard_from_leader_within(lease)).then_some(()) })
         .await;
 
     let others: Vec<_> = cluster.groups().into_iter().filter(|group| group.me() != old.me()).collect();
     assert!(write(&others, "after").await);
     assert!(!has_policy(&old, "after"));
     assert!(old.read_index().await.is_err());
-    cluster.wires.heal();
-    cluster.agree().await;
+    cluster.network.heal();
+    cluster.wait_until_converged().await;
     assert!(has_policy(&old, "after"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_refuses_proposals_for_certain_and_names_the_leader() {
-    let cluster = Cluster::bootstrap(3, |_| {}).await;
+    let cluster = TestCluster::bootstrap(3, |_| {}).await;
     let leader = cluster.leader().await;
     let follower = cluster.groups().into_iter().find(|group| group.me() != leader.me()).unwrap();
-    let hint = until("the follower to hear of the leader", || async {
+    let hint = wait_for("the follower to hear of the leader", || async {
         match propose(&follower, put_policy("elsewhere", 1)).await {
             Err(ProposeError::NotLeader { hint }) => hint,
             other => panic!("{other:?}"),
@@ -100,13 +102,13 @@ async fn a_follower_refuses_proposals_for_certain_and_names_the_leader() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leadership_moves_on_demand_and_the_new_leader_knows_the_time() {
-    let cluster = Cluster::bootstrap(3, |_| {}).await;
+    let cluster = TestCluster::bootstrap(3, |_| {}).await;
     assert!(write(&cluster.groups(), "before").await);
-    cluster.agree().await;
+    cluster.wait_until_converged().await;
     let old = cluster.leader().await;
     let then = old.shard_clock().unwrap();
     old.handover_to(&cluster.groups().iter().map(|group| group.me().node).collect()).await.unwrap();
-    let new = until("another leader", || async {
+    let new = wait_for("another leader", || async {
         let leader = cluster.leader().await;
         (leader.me() != old.me()).then_some(leader)
     })
@@ -114,26 +116,26 @@ async fn leadership_moves_on_demand_and_the_new_leader_knows_the_time() {
     let now = new.shard_clock().expect("a follower's clock lives by the entries it received");
     // The new leader's clock may be slow by the entry's time in transit, but it is never ahead of the old leader's.
     assert!(now <= old.shard_clock().unwrap());
-    assert!(now.plus_us(WAIT_MAX.as_micros() as u64) >= then);
+    assert!(now.plus_us(WAIT_TIMEOUT.as_micros() as u64) >= then);
     assert!(write(&cluster.groups(), "after").await);
-    cluster.agree().await;
+    cluster.wait_until_converged().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leadership_goes_to_nobody_but_those_who_may_have_it() {
-    let cluster = Cluster::bootstrap(3, |_| {}).await;
+    let cluster = TestCluster::bootstrap(3, |_| {}).await;
     assert!(write(&cluster.groups(), "before").await);
     let old = cluster.leader().await;
     assert!(old.handover_to(&[old.me().node].into()).await.is_err(), "nobody else may");
-    let heir = cluster.groups().iter().map(Group::me).find(|member| *member != old.me()).unwrap();
-    let nodes = [heir.node].into();
-    until("the heir is heard of", || async { old.handover_to(&nodes).await.ok() }).await;
-    until("the heir leads", || async { (cluster.leader().await.me() == heir).then_some(()) }).await;
+    let successor = cluster.groups().iter().map(Group::me).find(|member| *member != old.me()).unwrap();
+    let nodes = [successor.node].into();
+    wait_for("the heir is heard of", || async { old.handover_to(&nodes).await.ok() }).await;
+    wait_for("the heir leads", || async { (cluster.leader().await.me() == successor).then_some(()) }).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restarted_member_guesses_the_time_from_what_it_stored() {
-    let mut cluster = Cluster::bootstrap(1, |_| {}).await;
+    let mut cluster = TestCluster::bootstrap(1, |_| {}).await;
     let leader = cluster.leader().await;
     leader.adopt_clock(ShardTime(50_000_000));
     assert!(write(&cluster.groups(), "stamped").await);
@@ -143,12 +145,12 @@ async fn a_restarted_member_guesses_the_time_from_what_it_stored() {
     cluster.start(member.me, member.disk).await;
     let group = &cluster.members[&1].group;
     assert_eq!(group.shard_clock(), None);
-    assert!(group.clock_guess() >= before.max(group.state_clock().unwrap()));
+    assert!(group.estimate_clock() >= before.max(group.state_clock().unwrap()));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_knows_what_its_log_holds_before_it_runs() {
-    let mut cluster = Cluster::bootstrap(1, |_| {}).await;
+    let mut cluster = TestCluster::bootstrap(1, |_| {}).await;
     assert!(write(&cluster.groups(), "held").await);
     let last = cluster.leader().await.last_log_index();
     assert!(last > Some(1));
@@ -162,33 +164,35 @@ async fn a_member_knows_what_its_log_holds_before_it_runs() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_lags_is_sent_bounded_pieces_and_too_large_a_batch_is_refused() {
     const BATCH_BYTES: usize = 300 << 10;
-    let cluster = Cluster::bootstrap(3, |_| {}).await;
+    let cluster = TestCluster::bootstrap(3, |_| {}).await;
     let leader = cluster.leader().await;
     let lagging = cluster.groups().into_iter().find(|group| group.me() != leader.me()).unwrap().me().node.0;
-    cluster.wires.isolate(lagging, (1..=3).filter(|node| *node != lagging));
+    cluster.network.isolate(lagging, (1..=3).filter(|node| *node != lagging));
     for _ in 0..24 {
-        propose(&leader, ballast(BATCH_BYTES)).await.unwrap();
+        propose(&leader, filler_command(BATCH_BYTES)).await.unwrap();
     }
-    cluster.wires.heal();
-    cluster.agree().await;
-    let largest = cluster.wires.largest_append.load(Ordering::Relaxed);
+    cluster.network.heal();
+    cluster.wait_until_converged().await;
+    let largest = cluster.network.largest_append.load(Ordering::Relaxed);
     assert!(largest > BATCH_BYTES && largest < READ_BYTES_MAX + BATCH_BYTES + 4096, "{largest} bytes");
-    assert!(matches!(propose(&leader, ballast(5 << 20)).await, Err(ProposeError::TooLarge { .. })));
+    assert!(matches!(propose(&leader, filler_command(5 << 20)).await, Err(ProposeError::TooLarge { .. })));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_failing_disk_is_told_and_acknowledges_nothing() {
-    let cluster = Cluster::bootstrap(1, |_| {}).await;
+    let cluster = TestCluster::bootstrap(1, |_| {}).await;
     assert!(write(&cluster.groups(), "before").await);
     let member = &cluster.members[&1];
     member.disk.fail_next_sync();
     let doomed = super::propose(&member.group, put_policy("doomed", 1));
     tokio::select! {
         answered = doomed => assert!(matches!(answered, Err(ProposeError::Unknown(_))), "{answered:?}"),
-        () = sleep(WAIT_MAX) => panic!("neither answered nor given up"),
+        () = sleep(WAIT_TIMEOUT) => panic!("neither answered nor given up"),
     }
-    until("the fatal error of writer and group", || async { (member.fatal.lock().unwrap().len() >= 2).then_some(()) })
-        .await;
+    wait_for("the fatal error of writer and group", || async {
+        (member.fatal.lock().unwrap().len() >= 2).then_some(())
+    })
+    .await;
     let told = member.fatal.lock().unwrap().clone();
     assert!(told.iter().any(|what| what.contains("shard 0")), "{told:?}");
     assert!(!has_policy(&member.group, "doomed"));
@@ -203,8 +207,8 @@ async fn a_member_whose_disk_hung_for_minutes_goes_on() {
     let told = Arc::clone(&queued);
     let on_error = Arc::new(|error| panic!("{error}"));
     let (writer, mut rounds) = LogWriter::stepwise(Arc::clone(&store), on_error, Box::new(move || told.notify_one()));
-    let links = Arc::new(Wire { me, wires: Arc::default() });
-    let clock = Arc::new(RealClock(Instant::now()));
+    let links = Arc::new(TestLinks { me, network: Arc::default() });
+    let clock = Arc::new(TokioClock(Instant::now()));
     let on_fatal = Arc::new(|what| panic!("{what}"));
     let group = Group::open(config(me), store, writer, links, clock, on_fatal).await.unwrap();
     group.run();
@@ -219,16 +223,16 @@ async fn a_member_whose_disk_hung_for_minutes_goes_on() {
             queued.notified().await;
         }
     });
-    until("it leads", || async { group.leadership().borrow().am_leader.then_some(()) }).await;
+    wait_for("it leads", || async { group.leadership().borrow().am_leader.then_some(()) }).await;
     founding.await.unwrap().unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn of_an_entry_that_fails_half_way_nothing_reaches_the_disk() {
-    let cluster = Cluster::bootstrap(1, |_| {}).await;
+    let cluster = TestCluster::bootstrap(1, |_| {}).await;
     assert!(write(&cluster.groups(), "before").await);
     let member = &cluster.members[&1];
-    until("it is written behind", || async { (member.group.status().dirty_rows == 0).then_some(()) }).await;
+    wait_for("it is written behind", || async { (member.group.status().dirty_rows == 0).then_some(()) }).await;
     // Write a corrupt row into the first generation of the system shard's state.
     let mut damage = WriteSet::new();
     damage.put(Family::State, [&[0; 6][..], &keys::policy("damaged")].concat(), b"garbage");
@@ -236,7 +240,7 @@ async fn of_an_entry_that_fails_half_way_nothing_reaches_the_disk() {
 
     let failed = super::propose_all(&member.group, vec![put_policy("first-half", 1), put_policy("damaged", 1)]).await;
     assert!(matches!(failed, Err(ProposeError::Unknown(_))), "{failed:?}");
-    until("the fatal error", || async { (!member.fatal.lock().unwrap().is_empty()).then_some(()) }).await;
+    wait_for("the fatal error", || async { (!member.fatal.lock().unwrap().is_empty()).then_some(()) }).await;
     member.group.stop().await;
 
     let state = ShardState::open(Arc::new(member.disk.clone()), ShardId::SYSTEM).unwrap();

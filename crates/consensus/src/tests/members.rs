@@ -13,31 +13,31 @@ use onceward_storage::{LogWriter, MemoryStore, Store};
 use onceward_transport::TrafficClass;
 use tokio::time::{Instant, timeout};
 
-use super::{Cluster, RealClock, SlowDisk, Wire, config, has_policy, member, until, write};
+use super::{SlowDisk, TestCluster, TestLinks, TokioClock, config, has_policy, member, wait_for, write};
 use crate::{
     ConsensusError, Group, GroupConfig,
-    frames::{self, Method, SnapshotChunk, Transfer},
-    group::Operation,
+    frames::{self, RaftMethod, SnapshotChunk, Transfer},
+    group::GroupFuture,
     state::ReplicaState,
     types::{AppendRequest, Entry, Payload, Vote, log_id},
 };
 
 /// Lowers the byte limits for snapshots and purges, so that a test doesn't need thousands of entries.
-fn small(config: &mut GroupConfig) {
+fn small_log_limits(config: &mut GroupConfig) {
     config.snapshot_every_bytes = 16 << 10;
     config.keep_bytes = 4 << 10;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_lags_behind_the_purged_log_gets_a_snapshot() {
-    let mut cluster = Cluster::bootstrap(3, small).await;
+    let mut cluster = TestCluster::bootstrap(3, small_log_limits).await;
     assert!(write(&cluster.groups(), "first").await);
-    cluster.agree().await;
+    cluster.wait_until_converged().await;
     let leader = cluster.leader().await;
     let lagging = cluster.groups().into_iter().find(|group| group.me() != leader.me()).unwrap();
     let node = lagging.me().node.0;
     let stopped_at = lagging.status().last_log_index;
-    cluster.wires.isolate(node, (1..=3).filter(|other| *other != node));
+    cluster.network.isolate(node, (1..=3).filter(|other| *other != node));
     let others: Vec<_> = cluster.groups().into_iter().filter(|group| group.me() != lagging.me()).collect();
     let mut written = 0;
     while others.iter().any(|group| group.status().purged_index <= stopped_at) {
@@ -45,9 +45,9 @@ async fn a_member_that_lags_behind_the_purged_log_gets_a_snapshot() {
         written += 1;
         assert!(written < 10_000, "the log is never purged");
     }
-    cluster.wires.heal();
-    cluster.agree().await;
-    until("a snapshot, not entries only", || async { (lagging.status().purged_index > stopped_at).then_some(()) })
+    cluster.network.heal();
+    cluster.wait_until_converged().await;
+    wait_for("a snapshot, not entries only", || async { (lagging.status().purged_index > stopped_at).then_some(()) })
         .await;
     assert!((0..written).all(|number| has_policy(&lagging, &format!("policy-{number}"))));
     assert!(lagging.status().log_bytes < 64 << 10);
@@ -56,18 +56,18 @@ async fn a_member_that_lags_behind_the_purged_log_gets_a_snapshot() {
     let (me, disk) = cluster.kill(node, 1).await;
     cluster.start(me, disk).await;
     assert!(write(&cluster.groups(), "last").await);
-    cluster.agree().await;
+    cluster.wait_until_converged().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_takes_little_at_a_time_does_not_hold_back_the_log_for_ever() {
-    let cluster = Cluster::bootstrap(3, small).await;
+    let cluster = TestCluster::bootstrap(3, small_log_limits).await;
     assert!(write(&cluster.groups(), "first").await);
-    cluster.agree().await;
+    cluster.wait_until_converged().await;
     let leader = cluster.leader().await;
     let slow = cluster.groups().into_iter().find(|group| group.me() != leader.me()).unwrap();
     // Each append arrives, although late, so openraft sees nothing wrong.
-    *cluster.wires.slow.lock().unwrap() = Some((slow.me().node, Duration::from_secs(3)));
+    *cluster.network.slow.lock().unwrap() = Some((slow.me().node, Duration::from_secs(3)));
     for written in 0.. {
         if leader.status().purged_index > slow.status().last_log_index {
             break;
@@ -76,9 +76,9 @@ async fn a_member_that_takes_little_at_a_time_does_not_hold_back_the_log_for_eve
         // The names repeat because the number of policies is limited.
         assert!(write(&cluster.groups(), &format!("policy-{}", written % 500)).await);
     }
-    assert!(leader.left_behind() > 0);
-    *cluster.wires.slow.lock().unwrap() = None;
-    cluster.agree().await;
+    assert!(leader.forced_purges() > 0);
+    *cluster.network.slow.lock().unwrap() = None;
+    cluster.wait_until_converged().await;
 }
 
 fn blank(index: u64) -> Entry {
@@ -100,7 +100,8 @@ impl Follower {
         let me = member(3, 0);
         let store: Arc<dyn Store> = Arc::new(disk);
         let writer = LogWriter::start(Arc::clone(&store), Arc::new(|error| panic!("{error}")));
-        let (links, clock) = (Arc::new(Wire { me, wires: Arc::default() }), Arc::new(RealClock(Instant::now())));
+        let (links, clock) =
+            (Arc::new(TestLinks { me, network: Arc::default() }), Arc::new(TokioClock(Instant::now())));
         let fatal: Arc<Mutex<Vec<String>>> = Arc::default();
         let told = Arc::clone(&fatal);
         let on_fatal = Arc::new(move |what: String| told.lock().unwrap().push(what));
@@ -115,12 +116,12 @@ impl Follower {
         follower
     }
 
-    fn call(&self, leader: u16, method: Method, body: Bytes) -> Operation<'_, Result<Bytes, String>> {
+    fn call(&self, leader: u16, method: RaftMethod, body: Bytes) -> GroupFuture<'_, Result<Bytes, String>> {
         self.group.handle(member(leader, 0), TrafficClass::Log, method as u8, body)
     }
 
     /// Sends an append from `leader`, whose term equals its node number.
-    fn append(&self, leader: u16, prev: Option<u64>, entries: Range<u64>) -> Operation<'_, Result<Bytes, String>> {
+    fn append(&self, leader: u16, prev: Option<u64>, entries: Range<u64>) -> GroupFuture<'_, Result<Bytes, String>> {
         self.append_committed(leader, prev, entries, 2)
     }
 
@@ -130,28 +131,28 @@ impl Follower {
         prev: Option<u64>,
         entries: Range<u64>,
         committed: u64,
-    ) -> Operation<'_, Result<Bytes, String>> {
+    ) -> GroupFuture<'_, Result<Bytes, String>> {
         let rpc = AppendRequest {
             vote: Vote::new_committed(leader.into(), member(leader, 0).to_u64()),
             prev_log_id: prev.map(|index| log_id(1, index)),
             entries: entries.map(blank).collect(),
             leader_commit: Some(log_id(1, committed)),
         };
-        self.call(leader, Method::Append, frames::append_request(self.group.me(), &rpc))
+        self.call(leader, RaftMethod::Append, frames::append_request(self.group.me(), &rpc))
     }
 
     async fn send(&self, leader: u16, chunk: &SnapshotChunk) -> Result<(), String> {
         let body = frames::snapshot_chunk(self.group.me(), chunk);
-        self.call(leader, Method::SnapshotChunk, body).await.map(drop)
+        self.call(leader, RaftMethod::SnapshotChunk, body).await.map(drop)
     }
 
-    fn install(&self, leader: u16, transfer: &Transfer) -> Operation<'_, Result<Bytes, String>> {
-        self.call(leader, Method::SnapshotInstall, frames::snapshot_install(self.group.me(), transfer))
+    fn install(&self, leader: u16, transfer: &Transfer) -> GroupFuture<'_, Result<Bytes, String>> {
+        self.call(leader, RaftMethod::SnapshotInstall, frames::snapshot_install(self.group.me(), transfer))
     }
 
     async fn until_applied(&self, index: u64) {
         let applied = || async { (self.group.status().applied_index == Some(index)).then_some(()) };
-        until("the entries applied", applied).await;
+        wait_for("the entries applied", applied).await;
     }
 
     async fn stop(self) {
@@ -280,29 +281,29 @@ async fn a_new_leaders_snapshot_takes_the_place_of_an_old_ones_and_not_the_other
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_lags_far_behind_does_not_take_over_and_the_leader_goes_on() {
-    let cluster = Cluster::bootstrap(3, small).await;
+    let cluster = TestCluster::bootstrap(3, small_log_limits).await;
     assert!(write(&cluster.groups(), "first").await);
-    cluster.agree().await;
+    cluster.wait_until_converged().await;
     let leader = cluster.leader().await;
     let lagging = cluster.groups().into_iter().find(|group| group.me() != leader.me()).unwrap();
     let node = lagging.me().node;
-    cluster.wires.isolate(node.0, (1..=3).filter(|other| *other != node.0));
+    cluster.network.isolate(node.0, (1..=3).filter(|other| *other != node.0));
     let stopped_at = lagging.status().last_log_index;
     while leader.status().purged_index <= stopped_at {
         assert!(write(std::slice::from_ref(&leader), "policy").await);
     }
     let refused = leader.handover_to(&[node].into()).await;
     assert!(matches!(refused, Err(ConsensusError::Unavailable(_))), "{refused:?}");
-    until("a read", || async { leader.read_index().await.ok() }).await;
+    wait_for("a read", || async { leader.read_index().await.ok() }).await;
     assert!(write(std::slice::from_ref(&leader), "last").await);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_snapshot_brings_a_clock_that_ran_slow_meanwhile_and_is_followed() {
-    let mut cluster = Cluster::bootstrap(3, small).await;
+    let mut cluster = TestCluster::bootstrap(3, small_log_limits).await;
     assert!(write(&cluster.groups(), "first").await);
-    cluster.agree().await;
-    cluster.wires.isolate(3, [1, 2]);
+    cluster.wait_until_converged().await;
+    cluster.network.isolate(3, [1, 2]);
     // The other two members restart, so their clocks, and with them the shard's, lose the time in which both are down.
     // The isolated member cannot correct them.
     for node in [1, 2] {
@@ -311,7 +312,7 @@ async fn a_snapshot_brings_a_clock_that_ran_slow_meanwhile_and_is_followed() {
     }
     let lagging = cluster.members[&3].group.clone();
     let others: Vec<_> = [1, 2].iter().map(|node| cluster.members[node].group.clone()).collect();
-    let leader = until("a leader without the third", || async {
+    let leader = wait_for("a leader without the third", || async {
         others.iter().find(|group| group.leadership().borrow().am_leader).cloned()
     })
     .await;
@@ -320,16 +321,16 @@ async fn a_snapshot_brings_a_clock_that_ran_slow_meanwhile_and_is_followed() {
     while others.iter().any(|group| group.status().purged_index <= stopped_at) {
         assert!(write(&others, "policy").await && write(&others, &"y".repeat(60)).await);
     }
-    until("a snapshot of everything", || async {
+    wait_for("a snapshot of everything", || async {
         leader.snapshot_now().await.unwrap();
         let status = leader.status();
         (status.snapshot_index == status.last_log_index).then_some(())
     })
     .await;
     assert!(lagging.shard_clock() > leader.shard_clock(), "it has lost nothing yet");
-    cluster.wires.heal();
-    cluster.agree().await;
-    until("a snapshot, not entries only", || async { (lagging.status().purged_index > stopped_at).then_some(()) })
+    cluster.network.heal();
+    cluster.wait_until_converged().await;
+    wait_for("a snapshot, not entries only", || async { (lagging.status().purged_index > stopped_at).then_some(()) })
         .await;
     let (followed, led) = (lagging.shard_clock().unwrap(), leader.shard_clock().unwrap());
     assert!(followed <= led, "as a leader it would run {} µs fast", followed.since_us(led));
@@ -338,13 +339,13 @@ async fn a_snapshot_brings_a_clock_that_ran_slow_meanwhile_and_is_followed() {
     let (me, disk) = cluster.kill(3, 0).await;
     cluster.start(me, disk).await;
     let group = &cluster.members[&3].group;
-    let (guess, led) = (group.clock_guess(), leader.shard_clock().unwrap());
+    let (guess, led) = (group.estimate_clock(), leader.shard_clock().unwrap());
     assert!(guess <= led, "it guesses {} µs too much", guess.since_us(led));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_whose_disk_is_lost_is_replaced_by_its_next_generation() {
-    let mut cluster = Cluster::bootstrap(3, small).await;
+    let mut cluster = TestCluster::bootstrap(3, small_log_limits).await;
     for number in 0..40 {
         assert!(write(&cluster.groups(), &format!("policy-{number}")).await);
     }
@@ -352,35 +353,35 @@ async fn a_member_whose_disk_is_lost_is_replaced_by_its_next_generation() {
     let (old, new) = (member(3, 0), member(3, 1));
     cluster.start(new, MemoryStore::new()).await;
     for attempt in ["replaced", "replaced again"] {
-        until(attempt, || async { cluster.leader().await.replace_member(old, new).await.ok() }).await;
+        wait_for(attempt, || async { cluster.leader().await.replace_member(old, new).await.ok() }).await;
     }
     let leader = cluster.leader().await;
     let status = leader.status();
     assert_eq!(status.voters, [member(1, 0), member(2, 0), new].into());
     assert!(status.learners.is_empty() && !status.joint);
-    cluster.agree().await;
+    cluster.wait_until_converged().await;
     // The new member's vote counts: with one of the others down, there is still a majority.
     let other = [1, 2].into_iter().find(|node| *node != leader.me().node.0).unwrap();
     cluster.kill(other, 0).await;
     assert!(write(&cluster.groups(), "with-the-new-one").await);
-    cluster.agree().await;
+    cluster.wait_until_converged().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_learner_follows_and_does_not_vote() {
-    let mut cluster = Cluster::bootstrap(3, |_| {}).await;
+    let mut cluster = TestCluster::bootstrap(3, |_| {}).await;
     let learner = member(4, 0);
     cluster.start(learner, MemoryStore::new()).await;
-    until("the learner", || async { cluster.leader().await.add_learner(learner).await.ok() }).await;
+    wait_for("the learner", || async { cluster.leader().await.add_learner(learner).await.ok() }).await;
     assert!(write(&cluster.groups(), "seen-by-all").await);
-    cluster.agree().await;
+    cluster.wait_until_converged().await;
     let status = cluster.members[&4].group.status();
     assert_eq!((status.learners, status.voters.contains(&learner)), ([learner].into(), false));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_that_moves_gets_a_snapshot_although_the_log_is_whole() {
-    let mut cluster = Cluster::bootstrap(1, |_| {}).await;
+    let mut cluster = TestCluster::bootstrap(1, |_| {}).await;
     for number in 0..20 {
         assert!(write(&cluster.groups(), &format!("policy-{number}")).await);
     }
@@ -389,14 +390,17 @@ async fn a_replica_that_moves_gets_a_snapshot_although_the_log_is_whole() {
     assert_eq!(before.purged_index.unwrap_or(0), 0);
     cluster.start(new, MemoryStore::new()).await;
     let (voters, learners) = ([leader.me(), new].into(), [].into());
-    until("the move", || async { leader.approach(before.term, &voters, &learners).await.unwrap().then_some(()) }).await;
-    cluster.agree().await;
+    wait_for("the move", || async {
+        leader.reconcile_members(before.term, &voters, &learners).await.unwrap().then_some(())
+    })
+    .await;
+    cluster.wait_until_converged().await;
     assert!(cluster.members[&2].group.status().purged_index >= before.last_log_index);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_is_meant_for_another_generation_or_speaks_for_another_member_is_refused() {
-    let cluster = Cluster::bootstrap(1, |_| {}).await;
+    let cluster = TestCluster::bootstrap(1, |_| {}).await;
     let group = cluster.leader().await;
     let before = group.status();
     let usurper = member(9, 0);
@@ -406,12 +410,12 @@ async fn what_is_meant_for_another_generation_or_speaks_for_another_member_is_re
         entries: Vec::new(),
         leader_commit: None,
     };
-    let append = Method::Append as u8;
+    let append = RaftMethod::Append as u8;
     let old_generation = frames::append_request(member(1, 7), &rpc);
     assert!(group.handle(usurper, TrafficClass::Log, append, old_generation).await.unwrap_err().contains("1.7"));
     let for_another = frames::append_request(group.me(), &rpc);
     assert!(group.handle(member(8, 0), TrafficClass::Log, append, for_another).await.unwrap_err().contains("9.0"));
-    for (method, body) in [(append, &b"garbage"[..]), (append, b""), (Method::Vote as u8, b"\x01"), (77, b"\x01")] {
+    for (method, body) in [(append, &b"garbage"[..]), (append, b""), (RaftMethod::Vote as u8, b"\x01"), (77, b"\x01")] {
         assert!(group.handle(usurper, TrafficClass::Log, method, Bytes::from_static(body)).await.is_err());
     }
     assert_eq!(group.status().term, before.term);

@@ -33,15 +33,15 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::{Group, GroupConfig, ProposeError, StateHash, Timing};
 
 /// Every wait in these tests times out after this long, which is far more than a busy machine needs.
-const WAIT_MAX: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) fn member(node: u16, generation: u32) -> MemberId {
     MemberId::new(NodeId(node), Generation(generation))
 }
 
 /// Polls `condition` until it returns a value.
-pub(crate) async fn until<T, F: Future<Output = Option<T>>>(what: &str, mut condition: impl FnMut() -> F) -> T {
-    let deadline = Instant::now() + WAIT_MAX;
+pub(crate) async fn wait_for<T, F: Future<Output = Option<T>>>(what: &str, mut condition: impl FnMut() -> F) -> T {
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         if let Some(value) = condition().await {
             return value;
@@ -52,9 +52,9 @@ pub(crate) async fn until<T, F: Future<Output = Option<T>>>(what: &str, mut cond
 }
 
 /// A monotonic clock and a wall clock that both follow Tokio's time.
-pub(crate) struct RealClock(pub(crate) Instant);
+pub(crate) struct TokioClock(pub(crate) Instant);
 
-impl Clock for RealClock {
+impl Clock for TokioClock {
     fn monotonic_us(&self) -> u64 {
         self.0.elapsed().as_micros() as u64
     }
@@ -152,7 +152,7 @@ impl Store for SlowDisk {
 
 /// The simulated network: the group that runs on each node, and the links that are cut.
 #[derive(Default)]
-pub(crate) struct Wires {
+pub(crate) struct TestNetwork {
     nodes: Mutex<BTreeMap<NodeId, Group>>,
     cut: Mutex<BTreeSet<(NodeId, NodeId)>>,
     /// A node to which appends with entries are delayed, and the delay.
@@ -161,7 +161,7 @@ pub(crate) struct Wires {
     pub(crate) largest_append: AtomicUsize,
 }
 
-impl Wires {
+impl TestNetwork {
     pub(crate) fn isolate(&self, node: u16, others: impl IntoIterator<Item = u16>) {
         let mut cut = self.cut.lock().unwrap();
         for other in others {
@@ -182,20 +182,20 @@ impl Wires {
     }
 }
 
-pub(crate) struct Wire {
+pub(crate) struct TestLinks {
     pub(crate) me: MemberId,
-    pub(crate) wires: Arc<Wires>,
+    pub(crate) network: Arc<TestNetwork>,
 }
 
-impl Links for Wire {
+impl Links for TestLinks {
     fn call(&self, to: NodeId, request: Request) -> BoxFuture<'static, Result<Bytes, CallError>> {
-        let (me, wires) = (self.me, Arc::clone(&self.wires));
+        let (me, network) = (self.me, Arc::clone(&self.network));
         Box::pin(async move {
             let group =
-                wires.reachable_group(me.node, to).ok_or_else(|| CallError::NotSent("the wire is cut".to_owned()))?;
+                network.reachable_group(me.node, to).ok_or_else(|| CallError::NotSent("the wire is cut".to_owned()))?;
             if request.class == TrafficClass::Log {
-                wires.largest_append.fetch_max(request.body.len(), Ordering::Relaxed);
-                let slow = *wires.slow.lock().unwrap();
+                network.largest_append.fetch_max(request.body.len(), Ordering::Relaxed);
+                let slow = *network.slow.lock().unwrap();
                 if let Some((_, delay)) = slow.filter(|(node, _)| *node == to) {
                     sleep(delay).await;
                 }
@@ -203,7 +203,7 @@ impl Links for Wire {
             let answered =
                 timeout(request.timeout, group.handle(me, request.class, request.method, request.body)).await;
             // The response is lost if the link was cut in the meantime.
-            wires.reachable_group(me.node, to).ok_or_else(|| CallError::Lost("the wire is cut".to_owned()))?;
+            network.reachable_group(me.node, to).ok_or_else(|| CallError::Lost("the wire is cut".to_owned()))?;
             match answered {
                 Ok(Ok(body)) => Ok(body),
                 Ok(Err(message)) => Err(CallError::Refused { code: RefusalCode::WrongMember, message }),
@@ -213,7 +213,7 @@ impl Links for Wire {
     }
 
     fn connected(&self, to: NodeId) -> bool {
-        self.wires.reachable_group(self.me.node, to).is_some()
+        self.network.reachable_group(self.me.node, to).is_some()
     }
 }
 
@@ -237,7 +237,7 @@ pub(crate) fn config(me: MemberId) -> GroupConfig {
 }
 
 /// One member of a test cluster, with its disk, its configuration and the fatal errors that it has reported.
-pub(crate) struct Member {
+pub(crate) struct TestMember {
     pub(crate) me: MemberId,
     pub(crate) group: Group,
     pub(crate) disk: MemoryStore,
@@ -246,20 +246,20 @@ pub(crate) struct Member {
 }
 
 /// A test cluster, which runs only the system shard's group.
-pub(crate) struct Cluster {
-    pub(crate) wires: Arc<Wires>,
-    pub(crate) members: BTreeMap<u16, Member>,
-    clock: Arc<RealClock>,
+pub(crate) struct TestCluster {
+    pub(crate) network: Arc<TestNetwork>,
+    pub(crate) members: BTreeMap<u16, TestMember>,
+    clock: Arc<TokioClock>,
     tune: fn(&mut GroupConfig),
 }
 
-impl Cluster {
+impl TestCluster {
     /// Bootstraps a group of `nodes` members.
-    pub(crate) async fn bootstrap(nodes: u16, tune: fn(&mut GroupConfig)) -> Cluster {
-        let mut cluster = Cluster {
-            wires: Arc::default(),
+    pub(crate) async fn bootstrap(nodes: u16, tune: fn(&mut GroupConfig)) -> TestCluster {
+        let mut cluster = TestCluster {
+            network: Arc::default(),
             members: BTreeMap::new(),
-            clock: Arc::new(RealClock(Instant::now())),
+            clock: Arc::new(TokioClock(Instant::now())),
             tune,
         };
         for node in 1..=nodes {
@@ -277,8 +277,8 @@ impl Cluster {
         let fatal: Arc<Mutex<Vec<String>>> = Arc::default();
         let group = self.open(me, &disk, &config, &fatal).await;
         group.run();
-        self.wires.nodes.lock().unwrap().insert(me.node, group.clone());
-        self.members.insert(me.node.0, Member { me, group, disk, config, fatal });
+        self.network.nodes.lock().unwrap().insert(me.node, group.clone());
+        self.members.insert(me.node.0, TestMember { me, group, disk, config, fatal });
     }
 
     /// Opens a group on `disk` without running it.
@@ -295,7 +295,7 @@ impl Cluster {
             Arc::clone(&store),
             Arc::new(move |error: StorageError| of_writer.lock().unwrap().push(error.to_string())),
         );
-        let links = Arc::new(Wire { me, wires: Arc::clone(&self.wires) });
+        let links = Arc::new(TestLinks { me, network: Arc::clone(&self.network) });
         let on_fatal = Arc::new(move |what: String| of_group.lock().unwrap().push(what));
         let opened = Group::open(config.clone(), store, writer, links, self.clock.clone(), on_fatal).await;
         opened.unwrap_or_else(|error| panic!("member {me} doesn't start: {error}"))
@@ -306,7 +306,7 @@ impl Cluster {
     pub(crate) async fn kill(&mut self, node: u16, seed: u64) -> (MemberId, MemoryStore) {
         let member = self.members.remove(&node).unwrap();
         assert_eq!(*member.fatal.lock().unwrap(), [""; 0], "of member {}", member.me);
-        self.wires.nodes.lock().unwrap().remove(&NodeId(node));
+        self.network.nodes.lock().unwrap().remove(&NodeId(node));
         // The member runs until it is stopped, and must not acknowledge what it syncs after the cut.
         member.disk.fail_after(0);
         let disk = member.disk.crash_seeded(seed);
@@ -325,9 +325,9 @@ impl Cluster {
     }
 
     /// Waits until all members have applied the same entries, and asserts that their states are equal.
-    pub(crate) async fn agree(&self) -> StateHash {
+    pub(crate) async fn wait_until_converged(&self) -> StateHash {
         let groups = self.groups();
-        until("all members at the same index", || async {
+        wait_for("all members at the same index", || async {
             let leader = leader_of(&groups).await;
             let last = leader.status().last_log_index;
             groups.iter().all(|group| group.status().applied_index == last).then_some(())
@@ -343,7 +343,7 @@ impl Cluster {
 }
 
 async fn leader_of(groups: &[Group]) -> Group {
-    until("a leader", || async { groups.iter().find(|group| group.leadership().borrow().am_leader).cloned() }).await
+    wait_for("a leader", || async { groups.iter().find(|group| group.leadership().borrow().am_leader).cloned() }).await
 }
 
 pub(crate) fn put_policy(name: &str, burst: u64) -> Command {
@@ -371,16 +371,16 @@ pub(crate) async fn propose(group: &Group, command: Command) -> Result<Vec<Reply
 
 pub(crate) async fn propose_all(group: &Group, commands: Vec<Command>) -> Result<Vec<Reply>, ProposeError> {
     if group.shard_clock().is_none() {
-        group.adopt_clock(group.clock_guess());
+        group.adopt_clock(group.estimate_clock());
     }
     let term = group.leadership().borrow().term;
-    group.propose(onceward_core::command::EntryBatch { stamp: group.clock_guess(), commands, term }).await
+    group.propose(onceward_core::command::EntryBatch { stamp: group.estimate_clock(), commands, term }).await
 }
 
 /// Writes a policy through whichever member accepts it, and retries after every definite refusal. Returns the policy's
 /// revision, or `None` if the outcome is unknown.
 pub(crate) async fn put(groups: &[Group], name: &str, burst: u64) -> Option<u64> {
-    until("a leader that takes a write", || async {
+    wait_for("a leader that takes a write", || async {
         for group in groups {
             match timeout(Duration::from_secs(5), propose(group, put_policy(name, burst))).await {
                 Ok(Ok(replies)) => match &replies[..] {

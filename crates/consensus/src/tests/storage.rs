@@ -22,40 +22,42 @@ use openraft::{
 use tempfile::TempDir;
 use tokio::time::Instant;
 
-use super::{RealClock, SlowDisk, config, member, put_policy};
+use super::{SlowDisk, TokioClock, config, member, put_policy};
 use crate::{
     clock::GroupClock,
     error::ConsensusError,
-    log::{Log, positions_on_disk},
+    log::{RaftLog, positions_on_disk},
     state::{ReplicaState, StateMachine},
-    types::{Batch, Entry, Payload, Types, Vote, log_id},
+    types::{Batch, Entry, Payload, RaftTypes, Vote, log_id},
 };
 
 struct Builder<S>(S);
 
 const SHARD: ShardId = ShardId(1);
 
-impl<S: Fn(&TempDir) -> Arc<dyn Store> + Send + Sync> StoreBuilder<Types, Log, StateMachine, TempDir> for Builder<S> {
-    async fn build(&self) -> Result<(TempDir, Log, StateMachine), StorageError<Types>> {
+impl<S: Fn(&TempDir) -> Arc<dyn Store> + Send + Sync> StoreBuilder<RaftTypes, RaftLog, StateMachine, TempDir>
+    for Builder<S>
+{
+    async fn build(&self) -> Result<(TempDir, RaftLog, StateMachine), StorageError<RaftTypes>> {
         let dir = tempfile::tempdir().unwrap();
         let (log, machine) = open((self.0)(&dir));
         Ok((dir, log, machine))
     }
 }
 
-fn open(store: Arc<dyn Store>) -> (Log, StateMachine) {
+fn open(store: Arc<dyn Store>) -> (RaftLog, StateMachine) {
     let (log, state) = open_state(store);
     let machine = StateMachine::new(state, log.clone(), Arc::new(|what| panic!("{what}")));
     (log, machine)
 }
 
-fn open_state(store: Arc<dyn Store>) -> (Log, Arc<ReplicaState>) {
+fn open_state(store: Arc<dyn Store>) -> (RaftLog, Arc<ReplicaState>) {
     let writer = LogWriter::start(Arc::clone(&store), Arc::new(|error| panic!("{error}")));
-    let clock = Arc::new(GroupClock::new(Arc::new(RealClock(Instant::now())), None));
+    let clock = Arc::new(GroupClock::new(Arc::new(TokioClock(Instant::now())), None));
     // openraft's suite uses the node id 0.
     let mut config = config(member(0, 0));
     config.shard = SHARD;
-    let log = Log::open(SHARD, config.me, Arc::clone(&store), writer, clock).unwrap();
+    let log = RaftLog::open(SHARD, config.me, Arc::clone(&store), writer, clock).unwrap();
     (log, Arc::new(ReplicaState::open(&config, store).unwrap()))
 }
 
@@ -64,8 +66,8 @@ fn blank(term: u64, index: u64) -> Entry {
 }
 
 /// Appends entries and waits until they are durable.
-async fn append(log: &mut Log, entries: Vec<Entry>) {
-    let (sender, receiver) = Types::oneshot();
+async fn append(log: &mut RaftLog, entries: Vec<Entry>) {
+    let (sender, receiver) = RaftTypes::oneshot();
     log.append(entries, IOFlushed::signal(sender)).await.unwrap();
     receiver.await.unwrap().unwrap();
 }
@@ -98,7 +100,7 @@ async fn an_entry_is_applied_only_when_it_is_on_disk_here() {
 }
 
 /// Returns an entry whose timestamp equals its index.
-fn stamped(index: u64, commands: Vec<Command>) -> Entry {
+fn stamped_entry(index: u64, commands: Vec<Command>) -> Entry {
     let batch = EntryBatch { stamp: ShardTime(index), commands, term: 1 };
     Entry { log_id: log_id(1, index), payload: Payload::Normal(Batch::new(&batch)) }
 }
@@ -106,10 +108,10 @@ fn stamped(index: u64, commands: Vec<Command>) -> Entry {
 #[test]
 fn a_read_that_takes_its_time_holds_up_no_entry_and_sees_nothing_of_it() {
     let state = ReplicaState::open(&config(member(1, 0)), Arc::new(MemoryStore::new())).unwrap();
-    state.apply(stamped(1, Vec::new())).unwrap();
+    state.apply(stamped_entry(1, Vec::new())).unwrap();
     // If the read held a lock that applying or flushing needs, this would deadlock.
     state.read(|rows| {
-        state.apply(stamped(2, Vec::new())).unwrap();
+        state.apply(stamped_entry(2, Vec::new())).unwrap();
         state.flush().unwrap();
         assert_eq!(Machine::new(SHARD).clock(rows).unwrap(), ShardTime(1));
     });
@@ -122,11 +124,11 @@ fn rows_are_read_and_written_behind_while_an_entry_waits_for_the_disk() {
     let (reads, begun) = (Arc::clone(&disk.reads), Arc::clone(&disk.reads_begun));
     let state = ReplicaState::open(&config(member(1, 0)), Arc::new(disk)).unwrap();
     let state = &state;
-    state.apply(stamped(1, Vec::new())).unwrap();
+    state.apply(stamped_entry(1, Vec::new())).unwrap();
     std::thread::scope(|scope| {
         let stalled = reads.write().unwrap();
         let before = begun.load(Ordering::SeqCst);
-        let applying = scope.spawn(|| state.apply(stamped(2, vec![put_policy("cold", 1)])));
+        let applying = scope.spawn(|| state.apply(stamped_entry(2, vec![put_policy("cold", 1)])));
         while begun.load(Ordering::SeqCst) == before {
             std::thread::yield_now();
         }
@@ -147,14 +149,14 @@ fn rows_are_applied_and_read_while_the_engine_stalls_a_write_of_rows() {
     let stall = Arc::clone(&disk.rows);
     let state = ReplicaState::open(&config(member(1, 0)), Arc::new(disk)).unwrap();
     let state = &state;
-    state.apply(stamped(1, Vec::new())).unwrap();
+    state.apply(stamped_entry(1, Vec::new())).unwrap();
     std::thread::scope(|scope| {
         let stalled = stall.write().unwrap();
         let writing = scope.spawn(|| state.flush());
         while state.dirty_rows() > 0 {
             std::thread::yield_now();
         }
-        state.apply(stamped(2, Vec::new())).unwrap();
+        state.apply(stamped_entry(2, Vec::new())).unwrap();
         assert_eq!(state.clock().unwrap(), ShardTime(2));
         assert!(!writing.is_finished());
         drop(stalled);
@@ -170,7 +172,7 @@ async fn nothing_is_written_behind_a_snapshot_that_may_not_have_reached_the_disk
     let disk = MemoryStore::new();
     let (log, state) = open_state(Arc::new(disk.clone()));
     let (_, elsewhere) = open_state(Arc::new(MemoryStore::new()));
-    elsewhere.apply(stamped(1, Vec::new())).unwrap();
+    elsewhere.apply(stamped_entry(1, Vec::new())).unwrap();
     let snapshot = state.loaded(state.load(&elsewhere).unwrap()).unwrap();
     let mut machine = StateMachine::new(Arc::clone(&state), log, Arc::new(|what| panic!("{what}")));
     disk.fail_next_sync();

@@ -79,7 +79,7 @@ pub(crate) async fn recover(group: &Group, shard: ShardId, context: &MemberConte
 pub(crate) fn reading(group: &Group) -> ClockReading {
     // Read the term first, so that the clocks read afterwards reflect at least that term's last entry.
     let log_term = group.last_log_term();
-    ClockReading { log_term, living: group.shard_clock(), guess: group.clock_guess(), downtime: group.downtime() }
+    ClockReading { log_term, living: group.shard_clock(), guess: group.estimate_clock(), downtime: group.downtime() }
 }
 
 /// Encodes a clock reading as the response to `request`. A leader of an older release sends an empty request, and gets

@@ -110,7 +110,7 @@ impl Replicas {
         group.snapshot_every_bytes = tuning.snapshot_every_bytes;
         group.keep_entries = tuning.keep_entries;
         group.keep_bytes = tuning.keep_bytes;
-        group.accepts_loss = tuning.accepts_old_copy;
+        group.accepts_log_loss = tuning.accepts_old_copy;
         group.min_free_bytes = tuning.min_free_bytes;
         let (links, clock) = (context.links.clone(), context.clock.clone());
         Group::open(group, config.store.clone(), config.log_writer.clone(), links, clock, config.on_fatal.clone()).await

@@ -16,7 +16,7 @@ use std::{
 
 use arc_swap::ArcSwapOption;
 use futures::future::join_all;
-use onceward_consensus::{ConsensusError, Group, Leadership, Moved, ProposeError};
+use onceward_consensus::{ConsensusError, Group, Leadership, ProposeError, StateChange};
 use onceward_core::{
     cluster::{MemberId, NodeId, ShardId},
     command::{Command, Reply},
@@ -131,8 +131,8 @@ impl Shard {
         let seat = Seat { shard: id, data_shards: context.manifest.data_shards };
         let buckets = Arc::new(Mutex::new(LeaderBuckets::new(context.entropy.nonce(), seat)));
         let (led, changes) = (buckets.clone(), leadership.clone());
-        group.set_on_moved(Box::new(move |moved| {
-            if let Moved::Limits { term, applied } = moved {
+        group.set_on_change(Box::new(move |moved| {
+            if let StateChange::Limits { term, applied } = moved {
                 if changes.borrow().am_leader {
                     stats.tokens_debited.add(applied.taken_for_former);
                 }
@@ -142,7 +142,7 @@ impl Shard {
                 crate::actor::unapplied::record(id, &led);
                 return;
             }
-            stats.snapshots_installed.add(u64::from(matches!(moved, Moved::All)));
+            stats.snapshots_installed.add(u64::from(matches!(moved, StateChange::All)));
             wake.wake(&moved);
             touch.record(&moved);
         }));
@@ -187,7 +187,7 @@ impl Shard {
 
     pub(crate) fn set_settled(&self, is_settled: bool) {
         if self.is_settled.swap(is_settled, Ordering::Relaxed) && !is_settled {
-            self.waiting.wake(&Moved::All);
+            self.waiting.wake(&StateChange::All);
         }
     }
 
@@ -401,7 +401,7 @@ impl Actor for ShardActor {
             loop {
                 let message = tokio::select! {
                     Ok(()) = leadership.changed() => Message::Leadership,
-                    () = group.stamp_wanted() => Message::StampWanted,
+                    () = group.stamp_requested() => Message::StampWanted,
                 };
                 if myself.cast(message).is_err() {
                     return;
@@ -660,7 +660,7 @@ async fn propose(in_flight: InFlight, jobs: Vec<Job>) {
     stats.commands_proposed.add(commands.len() as u64);
     #[cfg(feature = "faults")]
     if faults::active(Fault::AnswerBeforeApply)
-        && let Some(foreseen) = shard.group.foresee(commands.clone())
+        && let Some(foreseen) = shard.group.dry_run(commands.clone())
     {
         for (reply, foreseen) in replies.drain(..).zip(foreseen) {
             let _ = reply.send(Outcome::Applied(foreseen));

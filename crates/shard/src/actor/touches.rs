@@ -3,7 +3,7 @@
 
 use std::collections::HashSet;
 
-use onceward_consensus::Moved;
+use onceward_consensus::StateChange;
 use onceward_core::{
     codec::keys::{self, Kind},
     webhooks::{AppId, EndpointId, EndpointKey},
@@ -39,15 +39,15 @@ impl Default for Touched {
 impl Touches {
     /// Records the endpoints among the changed rows, and wakes the dispatcher. It runs after every applied log entry,
     /// so it must be quick.
-    pub(crate) fn record(&self, moved: &Moved) {
+    pub(crate) fn record(&self, moved: &StateChange) {
         let mut gathered = self.gathered.lock();
         match moved {
-            Moved::Limits { .. } => {}
-            Moved::All => *gathered = Touched::All,
+            StateChange::Limits { .. } => {}
+            StateChange::All => *gathered = Touched::All,
             // This row changes when an operator releases the deliveries that a restore has held back, which affects
             // every endpoint.
-            Moved::Rows(rows) if rows.contains(&keys::RESTORED) => *gathered = Touched::All,
-            Moved::Rows(rows) => gathered.add(rows.iter().filter_map(|row| endpoint_of(row))),
+            StateChange::Rows(rows) if rows.contains(&keys::RESTORED) => *gathered = Touched::All,
+            StateChange::Rows(rows) => gathered.add(rows.iter().filter_map(|row| endpoint_of(row))),
         }
         if !gathered.is_empty() {
             self.came.notify_one();
@@ -100,14 +100,14 @@ mod tests {
         EndpointKey { app, endpoint: EndpointId::parse(&format!("ep_{number:027}")).unwrap() }
     }
 
-    fn moved(endpoints: impl Iterator<Item = usize>) -> Moved {
-        Moved::Rows(endpoints.map(|number| keys::endpoint_state(endpoint(number))).collect())
+    fn moved(endpoints: impl Iterator<Item = usize>) -> StateChange {
+        StateChange::Rows(endpoints.map(|number| keys::endpoint_state(endpoint(number))).collect())
     }
 
     #[test]
     fn touched_endpoints_are_told_once_and_other_rows_are_none() {
         let touches = Touches::default();
-        touches.record(&Moved::Rows(vec![keys::record("a", "k"), Bytes::new()]));
+        touches.record(&StateChange::Rows(vec![keys::record("a", "k"), Bytes::new()]));
         assert_eq!(touches.next().now_or_never(), None);
         touches.record(&moved([1, 2].into_iter()));
         touches.record(&moved([2, 3].into_iter()));
@@ -122,7 +122,7 @@ mod tests {
         touches.record(&moved(0..TOUCHED_MAX + 1));
         touches.record(&moved(0..1));
         assert_eq!(touches.next().now_or_never(), Some(Touched::All));
-        touches.record(&Moved::All);
+        touches.record(&StateChange::All);
         assert_eq!(touches.next().now_or_never(), Some(Touched::All));
     }
 }

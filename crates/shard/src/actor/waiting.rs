@@ -7,7 +7,7 @@
 use std::collections::HashMap;
 
 use bytes::Bytes;
-use onceward_consensus::Moved;
+use onceward_consensus::StateChange;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -29,15 +29,15 @@ impl Waiting {
         Waiter { waiting: self, row, woken: Some(woken) }
     }
 
-    pub(crate) fn wake(&self, moved: &Moved) {
+    pub(crate) fn wake(&self, moved: &StateChange) {
         let waiting = self.0.lock();
         match moved {
             _ if waiting.is_empty() => {}
-            Moved::Limits { .. } => {}
-            Moved::Rows(rows) => {
+            StateChange::Limits { .. } => {}
+            StateChange::Rows(rows) => {
                 rows.iter().filter_map(|row| waiting.get(row)).for_each(|sender| sender.send_replace(()));
             }
-            Moved::All => waiting.values().for_each(|sender| sender.send_replace(())),
+            StateChange::All => waiting.values().for_each(|sender| sender.send_replace(())),
         }
     }
 }
@@ -75,12 +75,12 @@ mod tests {
         let mut first = waiting.join(row("a"));
         let mut second = waiting.join(row("a"));
         let mut other = waiting.join(row("b"));
-        waiting.wake(&Moved::Rows(vec![row("a"), row("c")]));
+        waiting.wake(&StateChange::Rows(vec![row("a"), row("c")]));
         assert!(first.woken().now_or_never().is_some(), "also when it was not listening at that moment");
         assert!(second.woken().now_or_never().is_some());
         assert!(first.woken().now_or_never().is_none(), "once");
         assert!(other.woken().now_or_never().is_none());
-        waiting.wake(&Moved::All);
+        waiting.wake(&StateChange::All);
         assert!(other.woken().now_or_never().is_some());
         drop(first);
         assert_eq!(waiting.0.lock().len(), 2);

@@ -208,7 +208,7 @@ impl ClusterCalls for Node {
                 stats.apply_engine_reads += applying.engine_reads;
                 stats.expiry_late = stats.expiry_late.max(shard.expiry_late().unwrap_or_default());
                 stats.log_kept_bytes += shard.group.log_bytes();
-                stats.replicas_left_behind += shard.group.left_behind();
+                stats.replicas_left_behind += shard.group.forced_purges();
                 stats.checks_lease_lapsed += shard.group.lease_expired_count();
             }
         }

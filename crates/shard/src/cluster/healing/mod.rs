@@ -64,5 +64,5 @@ pub(crate) fn healed_lately(router: &Router) -> Vec<NodeId> {
 /// Returns the time of the system shard, against which healing permits expire.
 fn now(router: &Router) -> ShardTime {
     let system = router.local(ShardId::SYSTEM);
-    system.map_or(ShardTime::ZERO, |it| it.group.shard_clock().unwrap_or_else(|| it.group.clock_guess()))
+    system.map_or(ShardTime::ZERO, |it| it.group.shard_clock().unwrap_or_else(|| it.group.estimate_clock()))
 }

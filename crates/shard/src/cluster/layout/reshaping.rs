@@ -82,7 +82,7 @@ async fn step(router: &Router, shard: &Shard) -> Result<(), Box<dyn Error + Send
         voters.insert(me);
         learners.remove(&me);
     }
-    if group.approach(term, &voters, &learners).await? && stays && layout.shard(shard.id).is_moving() {
+    if group.reconcile_members(term, &voters, &learners).await? && stays && layout.shard(shard.id).is_moving() {
         layout.finish_move(shard.id);
         if put(router, layout, Instant::now() + STEP_TIMEOUT).await? {
             info!(shard = %shard.id, "a replica has moved");

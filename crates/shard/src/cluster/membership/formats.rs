@@ -66,7 +66,7 @@ pub(crate) async fn follow(router: Arc<Router>, store: Arc<dyn Store>) {
         let led: Vec<_> = router.local_shards().filter(|shard| shard.leads().is_ok() && lags(shard, target)).collect();
         // Upgrade one shard at a time, because each snapshot takes disk space on both the sender and the receiver.
         for shard in led {
-            if lags(&shard, Format::TWO) && !shard.group.equalize().await {
+            if lags(&shard, Format::TWO) && !shard.group.sync_after_migration().await {
                 continue;
             }
             if let Outcome::Applied(format) =

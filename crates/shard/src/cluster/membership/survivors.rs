@@ -4,7 +4,7 @@ use std::{cmp::Reverse, collections::BTreeSet, sync::Arc};
 
 use onceward_consensus::{
     ConsensusError,
-    restore::{self, Reached},
+    restore::{self, ReplicaLogEnd},
 };
 use onceward_core::{
     cluster::{Manifest, MemberId, NodeId, ShardId},
@@ -68,7 +68,7 @@ pub struct BestReplica {
 struct Replica {
     member: MemberId,
     state: ShardState,
-    reached: Reached,
+    reached: ReplicaLogEnd,
     /// Set if the log is damaged. It is then used only up to the first unreadable entry.
     log_damage: Option<RestoreError>,
 }
@@ -193,7 +193,7 @@ impl ShardSurvivors {
             let Ok(lost_rows) = (if *is_damaged { salvager.lost_rows() } else { Ok(LostRows::None) }) else {
                 continue;
             };
-            let (&Reached { last: (term, index), wall_ms, .. }, is_damaged) = (reached, *is_damaged);
+            let (&ReplicaLogEnd { last: (term, index), wall_ms, .. }, is_damaged) = (reached, *is_damaged);
             if lost_rows == LostRows::None || shard != ShardId::SYSTEM {
                 left.push((
                     BestReplica { node: member.node, term, index, wall_ms, is_damaged, lost_rows },
@@ -268,7 +268,7 @@ impl Directory {
         let serial = serial.map_err(|error| RestoreError::Refused(error.to_string()))?;
         let state = ShardState::open_to_read(self.store.clone(), shard)?;
         let reached = |is_damaged| {
-            restore::reached(&state, is_damaged).map_err(|error| match error {
+            restore::log_end(&state, is_damaged).map_err(|error| match error {
                 ConsensusError::Storage(error) => RestoreError::from(error),
                 error => error.into(),
             })

@@ -21,7 +21,7 @@ pub(crate) async fn run(router: Arc<Router>, store: Arc<dyn Store>) {
         for shard in router.local_shards() {
             let mut heirs = Vec::from_iter(shard.better_leaders(context.me.node));
             let sound = if is_damaged { shard.sound_leaders() } else { BTreeSet::new() };
-            shard.group.stand_back(!heirs.is_empty() || !sound.is_empty() || context.speeds.is_slow_now());
+            shard.group.set_defers_to_others(!heirs.is_empty() || !sound.is_empty() || context.speeds.is_slow_now());
             if !sound.is_empty() && shard.leads().is_ok() {
                 handing_over.push(hand_over(shard, sound));
                 continue;
@@ -31,7 +31,7 @@ pub(crate) async fn run(router: Arc<Router>, store: Arc<dyn Store>) {
                 continue;
             }
             context.mesh.mark_unfit();
-            if shard.group.holds_office() {
+            if shard.group.is_elected() {
                 // Rotate the successors, so that the shards are spread among them.
                 let first = resigning.len() % heirs.len();
                 heirs.rotate_left(first);

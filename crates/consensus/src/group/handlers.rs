@@ -10,10 +10,10 @@ use onceward_transport::TrafficClass;
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::Instant;
 
-use super::{Group, Inner, Operation};
+use super::{Group, GroupFuture, Inner};
 use crate::{
-    blocking::in_place,
-    frames::{self, AppendResponse, Method},
+    blocking::block_in_place_or_inline,
+    frames::{self, AppendResponse, RaftMethod},
     leadership,
     types::{AppendRequest, LogId, Vote, member},
 };
@@ -27,57 +27,57 @@ impl Group {
         class: TrafficClass,
         method: u8,
         body: Bytes,
-    ) -> Operation<'_, Result<Bytes, String>> {
+    ) -> GroupFuture<'_, Result<Bytes, String>> {
         Box::pin(async move {
             let inner = &self.inner;
             self.expect_started().map_err(|error| error.to_string())?;
-            let method = Method::from_u8(method).ok_or_else(|| format!("method {method} is unknown"))?;
-            let (target, reader) = frames::open(body).map_err(text)?;
+            let method = RaftMethod::from_u8(method).ok_or_else(|| format!("method {method} is unknown"))?;
+            let (target, reader) = frames::read_request_header(body).map_err(error_text)?;
             if target != inner.me {
                 return Err(format!("this is member {}, the request is for {target}", inner.me));
             }
             match method {
-                Method::Append => {
-                    let rpc = frames::read_append_request(reader).map_err(text)?;
-                    expect_sender(from, &rpc.vote)?;
+                RaftMethod::Append => {
+                    let rpc = frames::read_append_request(reader).map_err(error_text)?;
+                    check_sender(from, &rpc.vote)?;
                     // A heartbeat refers only to an entry that this replica has acknowledged. So a conflict with one
                     // means that the replica has lost durable data.
                     let acknowledged =
-                        rpc.prev_log_id.filter(|_| class == TrafficClass::Control && !inner.config.accepts_loss);
+                        rpc.prev_log_id.filter(|_| class == TrafficClass::Control && !inner.config.accepts_log_loss);
                     match (self.append(rpc).await?, acknowledged) {
                         (AppendResponse::Conflict, Some(entry)) => Err(self.report_loss(entry, from)),
                         (response, _) => Ok(frames::append_response(&response)),
                     }
                 }
-                Method::Vote | Method::PreVote => {
-                    let rpc = frames::read_vote_request(reader).map_err(text)?;
-                    expect_sender(from, &rpc.vote)?;
+                RaftMethod::Vote | RaftMethod::PreVote => {
+                    let rpc = frames::read_vote_request(reader).map_err(error_text)?;
+                    check_sender(from, &rpc.vote)?;
                     let rpc = rpc.into_request(inner.raft.server_metrics().borrow_watched().vote);
                     let response = match method {
-                        Method::Vote => inner.raft.vote(rpc).await,
+                        RaftMethod::Vote => inner.raft.vote(rpc).await,
                         _ => inner.raft.pre_vote(rpc).await,
                     };
-                    Ok(frames::vote_response(&response.map_err(text)?))
+                    Ok(frames::vote_response(&response.map_err(error_text)?))
                 }
-                Method::Transfer => {
-                    let rpc = frames::read_transfer_request(reader).map_err(text)?;
-                    expect_sender(from, rpc.from_leader())?;
-                    let response = inner.raft.handle_transfer_leader(rpc).await.map_err(text)?;
+                RaftMethod::Transfer => {
+                    let rpc = frames::read_transfer_request(reader).map_err(error_text)?;
+                    check_sender(from, rpc.from_leader())?;
+                    let response = inner.raft.handle_transfer_leader(rpc).await.map_err(error_text)?;
                     Ok(frames::transfer_response(&response))
                 }
-                Method::SnapshotChunk => {
-                    let chunk = frames::read_snapshot_chunk(reader).map_err(text)?;
-                    expect_sender(from, &chunk.transfer.vote)?;
+                RaftMethod::SnapshotChunk => {
+                    let chunk = frames::read_snapshot_chunk(reader).map_err(error_text)?;
+                    check_sender(from, &chunk.transfer.vote)?;
                     inner.incoming.chunk(from, chunk).await?;
                     Ok(Bytes::new())
                 }
-                Method::SnapshotInstall => {
-                    let transfer = frames::read_snapshot_install(reader).map_err(text)?;
-                    expect_sender(from, &transfer.vote)?;
+                RaftMethod::SnapshotInstall => {
+                    let transfer = frames::read_snapshot_install(reader).map_err(error_text)?;
+                    check_sender(from, &transfer.vote)?;
                     self.install(from, transfer).await
                 }
-                Method::SnapshotOffer => {
-                    let bytes = frames::read_snapshot_offer(reader).map_err(text)?;
+                RaftMethod::SnapshotOffer => {
+                    let bytes = frames::read_snapshot_offer(reader).map_err(error_text)?;
                     // An empty response tells the leader to send its snapshot. Any other response says why this disk
                     // can't take it.
                     Ok(inner
@@ -91,14 +91,14 @@ impl Group {
     }
 
     async fn append(&self, rpc: AppendRequest) -> Result<AppendResponse, String> {
-        if leadership::hear(&self.inner.leadership, &rpc.vote) {
-            *self.inner.heard.lock() = Some(Instant::now());
+        if leadership::observe_leader(&self.inner.leadership, &rpc.vote) {
+            *self.inner.last_heard.lock() = Some(Instant::now());
         }
         if !rpc.entries.is_empty() {
             self.wait_for_apply().await?;
         }
         let last = rpc.last_log_id();
-        Ok(AppendResponse::of(self.inner.raft.append_entries(rpc).await.map_err(text)?, last))
+        Ok(AppendResponse::of(self.inner.raft.append_entries(rpc).await.map_err(error_text)?, last))
     }
 
     /// Handles the discovery that this replica lacks an entry that it had acknowledged. It makes the process exit, and
@@ -111,7 +111,7 @@ impl Group {
              has lost its end, or this is an old copy",
             entry.index, leader.node
         );
-        if let Err(error) = in_place(|| store.record_loss(&detail)) {
+        if let Err(error) = block_in_place_or_inline(|| store.record_loss(&detail)) {
             tracing::error!(%error, "the next start won't know of the loss");
         }
         let message = StorageError::Corrupt { place: store.location(), detail }.to_string();
@@ -125,25 +125,25 @@ impl Group {
         let (log, mut applied) = (&self.inner.log, self.applied_index());
         loop {
             let index = *applied.borrow_and_update();
-            if log.committed_bytes_after(index).map_err(text)? <= self.inner.config.unapplied_bytes_max {
+            if log.committed_bytes_after(index).map_err(error_text)? <= self.inner.config.unapplied_bytes_max {
                 return Ok(());
             }
-            applied.changed().await.map_err(text)?;
+            applied.changed().await.map_err(error_text)?;
         }
     }
 
     /// Replaces this replica's state with a snapshot, after all of its chunks have been received.
     async fn install(&self, from: MemberId, transfer: frames::Transfer) -> Result<Bytes, String> {
-        let receiving = self.inner.incoming.expected(from, &transfer)?;
+        let receiving = self.inner.incoming.matching_transfer(from, &transfer)?;
         let inner = Arc::clone(&self.inner);
         let install = move |loaded| async move {
-            let snapshot = inner.state.loaded(loaded).map_err(text)?;
+            let snapshot = inner.state.loaded(loaded).map_err(error_text)?;
             // openraft assumes, without checking, that a snapshot is never from a later term than the leader that sends
             // it.
             if snapshot.meta.last_log_id.is_some_and(|id| id.leader_id.term > transfer.vote.leader_id.term) {
                 return Err("the snapshot is of a later term than its leader".to_owned());
             }
-            let response = inner.raft.install_full_snapshot(transfer.vote, snapshot).await.map_err(text)?;
+            let response = inner.raft.install_full_snapshot(transfer.vote, snapshot).await.map_err(error_text)?;
             Ok(frames::snapshot_response(&response.vote))
         };
         receiving.install(install).await
@@ -152,13 +152,13 @@ impl Group {
 
 /// Checks that a request comes from the candidate or leader that its vote names, so that no node can speak for another.
 /// A connection identifies only a node and its generation, so the replica's serial number is ignored.
-fn expect_sender(from: MemberId, vote: &Vote) -> Result<(), String> {
+fn check_sender(from: MemberId, vote: &Vote) -> Result<(), String> {
     if member(vote.leader_id.voted_for).with_serial(0) == from {
         return Ok(());
     }
     Err(format!("member {from} sends what is member {}'s", member(vote.leader_id.voted_for)))
 }
 
-fn text(error: impl std::fmt::Display) -> String {
+fn error_text(error: impl std::fmt::Display) -> String {
     error.to_string()
 }
