@@ -17,8 +17,8 @@ use onceward_core::{
     codec,
     format::Format,
     gates::{
-        GateName, GateSpec, HashSecret, Part, Parts, Pattern, PlanError, Spelling, Twice, bounds::LIMITS_MAX,
-        form_value, json_value,
+        DuplicatePart, GateName, GateSpec, HashSecret, KeyPart, PathMatching, PathPattern, PlanError,
+        RequestPartLookup, bounds::LIMITS_MAX, form_value, json_value,
     },
     limits::{Policy, bounds::KEY_BYTES_MAX},
 };
@@ -59,11 +59,11 @@ impl<'r> Request<'r> {
     }
 }
 
-impl Parts for Request<'_> {
-    fn value(&self, part: &Part) -> Result<Option<Cow<'_, str>>, Twice> {
+impl RequestPartLookup for Request<'_> {
+    fn value(&self, part: &KeyPart) -> Result<Option<Cow<'_, str>>, DuplicatePart> {
         match self.parts.get(part.to_string().as_str()).map(Vec::as_slice) {
             Some([value]) => Ok(Some(Cow::Borrowed(value))),
-            Some(_) => Err(Twice),
+            Some(_) => Err(DuplicatePart),
             None => Ok(None),
         }
     }
@@ -90,7 +90,7 @@ fuzz_target!(|input: &[u8]| {
             assert!(gate.check().is_empty());
             assert_eq!(codec::decode::<GateSpec>(&codec::encode(&gate)).as_ref(), Ok(&gate));
             for route in &gate.routes {
-                assert_eq!(Pattern::parse(route.path.as_str()).as_ref(), Ok(&route.path));
+                assert_eq!(PathPattern::parse(route.path.as_str()).as_ref(), Ok(&route.path));
             }
             pass(&gate, &request);
         }
@@ -128,7 +128,7 @@ fn pass(gate: &GateSpec, request: &Request<'_>) {
             | PlanError::TooManyReadings,
         ) => {}
     }
-    if gate.paths == Spelling::Any && !found.route.exempt {
+    if gate.paths == PathMatching::Any && !found.route.exempt {
         let other = spelled_otherwise(request.path);
         let again = gate.find(request.method, &other).expect("it says the same").expect("a route");
         assert_eq!(again.route, found.route, "{other}");
@@ -155,6 +155,6 @@ fn envoy_lookup(written: &str, request: &Request<'_>) {
     let descriptor: Vec<(&str, &str)> = request.parts.iter().map(|(name, values)| (*name, values[0])).collect();
     if let Some((limit, key)) = domain.find(&descriptor) {
         assert!((1..=KEY_BYTES_MAX).contains(&key.len()), "{key}");
-        assert!(limit.rate.is_none_or(|rate| Policy::of_rate(&rate.policy()).is_some()));
+        assert!(limit.rate.is_none_or(|rate| Policy::from_rate_name(&rate.policy()).is_some()));
     }
 }

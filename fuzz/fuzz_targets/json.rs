@@ -22,7 +22,7 @@ use onceward_core::{
         },
     },
     limits::{
-        Algorithm, Allowance, CheckItem, EffectiveLimit, Mode, Override, Policy, PolicyName, PolicySpec, Rate,
+        Algorithm, CheckItem, CheckMode, EffectiveLimit, EffectiveRule, Override, Policy, PolicyName, PolicySpec, Rate,
         bounds::{
             BURST_MAX, CHECKS_MAX, EXEMPT_MAX, KEY_BYTES_MAX, OVERRIDES_MAX, REQUEST_ID_BYTES_MAX, SPEC_BYTES_MAX,
             TIMEOUT_MS_MAX, TIMEOUT_MS_MIN, TOKENS_PER_US_MAX, WINDOW_US_MAX,
@@ -78,7 +78,7 @@ fn check(body: &[u8]) {
     assert!((1..=CHECKS_MAX).contains(&check.items.len()));
     for CheckItem { policy, key, cost, .. } in &check.items {
         assert_bucket(policy, key);
-        let least = if check.mode == Mode::Peek { 0 } else { 1 };
+        let least = if check.mode == CheckMode::Peek { 0 } else { 1 };
         assert!((least..=BURST_MAX).contains(cost));
     }
     if let Some(id) = &check.request_id {
@@ -107,7 +107,7 @@ fn policy(body: &[u8]) {
     assert!(spec.exempt.patterns().len() <= EXEMPT_MAX);
     for pattern in spec.exempt.patterns() {
         assert_key(pattern);
-        assert_eq!(spec.resolve(pattern, None), Allowance::Exempt);
+        assert_eq!(spec.resolve(pattern, None), EffectiveRule::Exempt);
     }
     assert!(spec.overrides.len() <= OVERRIDES_MAX);
     for (key, given) in &spec.overrides {
@@ -326,7 +326,7 @@ fn accepted<T>(parsed: Result<T, Problem>) -> Option<T> {
 }
 
 fn assert_bucket(policy: &str, key: &str) {
-    assert!(PolicyName::parse(policy).is_ok() || Policy::of_rate(policy).is_some());
+    assert!(PolicyName::parse(policy).is_ok() || Policy::from_rate_name(policy).is_some());
     assert_key(key);
 }
 

@@ -15,7 +15,9 @@ use onceward_core::{
     },
     command::{EntryBatch, Reply},
     idempotency::{self, Account, Key, RecordState},
-    limits::{Bucket, CheckItem, Fill, HoldId, PeekQuery, Policy, PolicyChain, PolicyName, PolicySpec, Succession},
+    limits::{
+        Bucket, CheckItem, Fill, HoldId, LeaderSuccession, PeekQuery, Policy, PolicyChain, PolicyName, PolicySpec,
+    },
     machine::Machine,
     query::{Answer, Query, answer},
     rows::{Rows, Table},
@@ -23,8 +25,8 @@ use onceward_core::{
     time::{ClockPair, ShardTime},
     webhooks::{
         self, AppId, AppRef, AttemptFilter, DeliveryAttemptId, DueItem, EndpointId, EndpointKey, EndpointRef,
-        MessageFilter, MessageId, MessageRef, Name, PageIn, WebhookQuery, due, pending_delivery, pending_endpoints,
-        target,
+        MessageFilter, MessageId, MessageRef, Name, PageRequest, WebhookQuery, due, pending_delivery,
+        pending_endpoints, target,
     },
 };
 use onceward_fuzz::{assert_bounded, assert_survives, dispatch, memory_bytes_max};
@@ -52,7 +54,7 @@ fn values(bytes: &[u8]) {
     assert_survives::<PolicyChain>(bytes);
     assert_survives::<Bucket>(bytes);
     assert_survives::<Fill>(bytes);
-    assert_survives::<Succession>(bytes);
+    assert_survives::<LeaderSuccession>(bytes);
     assert_survives::<PolicyName>(bytes);
     assert_survives::<PolicySpec>(bytes);
     assert_survives::<Policy>(bytes);
@@ -255,7 +257,7 @@ fn queries_of_webhooks() -> [WebhookQuery; 17] {
     let (app, by_id) = (AppRef::Uid(name("acme")), AppRef::Id(ids().0.app));
     let (endpoint, hook) = (EndpointRef::Id(endpoint), EndpointRef::Uid(name("hook")));
     let (by_event, message) = (MessageRef::EventId(name("evt-1")), MessageRef::Id(message));
-    let page = PageIn { cursor: None, backwards: false, descending: true, limit: 9 };
+    let page = PageRequest { cursor: None, backwards: false, descending: true, limit: 9 };
     let filter = || MessageFilter { event_types: Some(vec![name("invoice.paid")]), ..MessageFilter::default() };
     let attempts = || AttemptFilter { message: filter(), ..AttemptFilter::default() };
     let with_payload = true;

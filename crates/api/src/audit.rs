@@ -8,7 +8,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use onceward_core::{
-    audit::{AuditPage, AuditQuery, Cursor, Entry, PAGE_MAX, Section},
+    audit::{AuditCursor, AuditEntry, AuditPage, AuditQuery, AuditSection, PAGE_MAX},
     cluster::ShardId,
     query,
 };
@@ -66,7 +66,7 @@ struct EventBody<'e> {
     request_id: &'e str,
 }
 
-fn json_line(Entry { number, section, event }: &Entry) -> String {
+fn json_line(AuditEntry { number, section, event }: &AuditEntry) -> String {
     let body = EventBody {
         number: *number,
         time: Instant::from_wall_ms(event.wall_ms),
@@ -98,17 +98,17 @@ fn json_line(Entry { number, section, event }: &Entry) -> String {
 fn parse(parameters: &[(String, String)]) -> Result<AuditQuery, Problem> {
     const _: () = assert!(PAGE_MAX == 250);
     let mut validator = Validator::default();
-    let mut query = AuditQuery { section: None, from: Cursor::After(0), limit: PAGE_MAX };
+    let mut query = AuditQuery { section: None, from: AuditCursor::After(0), limit: PAGE_MAX };
     for (at, (name, value)) in parameters.iter().enumerate() {
         // `parse` would also accept a sign.
         let number = value.parse::<u64>().ok().filter(|_| !value.starts_with('+'));
         let mut must_be =
             |allowed| validator.refuse(excerpt(name), format!("must be {allowed}, not {:?}", excerpt(value)));
-        match (name.as_str(), number, Section::parse(value)) {
+        match (name.as_str(), number, AuditSection::parse(value)) {
             _ if parameters[..at].iter().any(|(earlier, _)| earlier == name) => {
                 validator.refuse(excerpt(name), DUPLICATE)
             }
-            ("after", Some(after), _) => query.from = Cursor::After(after),
+            ("after", Some(after), _) => query.from = AuditCursor::After(after),
             ("after", ..) => must_be("the number of an event"),
             ("limit", Some(limit @ 1..=250), _) => query.limit = limit as u32,
             ("limit", ..) => must_be("a whole number from 1 to 250"),
@@ -146,7 +146,11 @@ async fn export_audit_log(
     Ok(([(CONTENT_TYPE, "application/x-ndjson")], lines).into_response())
 }
 
-pub async fn read_page(app: &App, query: AuditQuery, deadline: tokio::time::Instant) -> Result<Vec<Entry>, Problem> {
+pub async fn read_page(
+    app: &App,
+    query: AuditQuery,
+    deadline: tokio::time::Instant,
+) -> Result<Vec<AuditEntry>, Problem> {
     let answer = app.service.query(ShardId::SYSTEM, query::Query::Audit(query), deadline).await?;
     Ok(AuditPage::try_from(answer)?.0)
 }

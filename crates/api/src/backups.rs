@@ -11,7 +11,7 @@ use axum::{
 };
 use futures::StreamExt;
 use onceward_core::{
-    backup::{BackupCommand, GoodBackup},
+    backup::{BackupCommand, CompletedBackup},
     cluster::ShardId,
     command::Command,
     system::SystemCommand,
@@ -19,8 +19,8 @@ use onceward_core::{
 use onceward_http::{
     Routes,
     audit::{
+        AuditSection,
         Audited::{Change, Secret, Unaudited},
-        Section,
     },
     auth::Access::Unbound,
     call::{Deadline, JsonBody, PathSegments},
@@ -41,8 +41,8 @@ const ID_BYTES_MAX: usize = 64;
 pub(crate) fn routes(app: &App) -> Routes {
     routes! { app;
         backup_status => Unbound(Permission::Backups), Unaudited;
-        export_shard => Unbound(Permission::Backups), Secret(Section::Cluster);
-        note_backup => Unbound(Permission::Backups), Change(Section::Cluster), LIMITS_BODY_BYTES_MAX;
+        export_shard => Unbound(Permission::Backups), Secret(AuditSection::Cluster);
+        note_backup => Unbound(Permission::Backups), Change(AuditSection::Cluster), LIMITS_BODY_BYTES_MAX;
     }
 }
 
@@ -88,7 +88,7 @@ pub async fn backup_status(State(app): State<App>, Deadline(deadline): Deadline)
         format: app.service.format().0,
         data_shards,
         now_ms: now_ms(),
-        last: last.map(|GoodBackup { id, began_ms, bytes }| BackupBody { id, began_ms, bytes }),
+        last: last.map(|CompletedBackup { id, began_ms, bytes }| BackupBody { id, began_ms, bytes }),
     }))
 }
 
@@ -153,7 +153,7 @@ pub async fn note_backup(
         ))
     })?;
     // A time in the future would silence the alert about an overdue backup.
-    let backup = GoodBackup { id, began_ms: began_ms.min(now_ms()), bytes };
+    let backup = CompletedBackup { id, began_ms: began_ms.min(now_ms()), bytes };
     let note = SystemCommand::Backup(BackupCommand::Note { backup, scheduled_by: None });
     app.service.submit(ShardId::SYSTEM, Command::System(note), deadline).await?;
     Ok(StatusCode::NO_CONTENT)

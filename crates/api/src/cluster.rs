@@ -6,7 +6,7 @@ use axum::{
 };
 use onceward_core::{
     cluster::NodeId,
-    layout::{Layout, Replica, Role},
+    layout::{Layout, Replica, ReplicaRole},
     system::{NodeReply, ReplaceState},
 };
 use onceward_http::{
@@ -183,10 +183,10 @@ fn cluster_body(status: ClusterStatus) -> ClusterBody {
 
 fn replica_body(replica: &Replica) -> ReplicaBody {
     let role = match replica.role {
-        Role::Voter => "voter",
-        Role::Joining => "joining",
-        Role::Leaving => "leaving",
-        Role::Learner => "learner",
+        ReplicaRole::Voter => "voter",
+        ReplicaRole::Joining => "joining",
+        ReplicaRole::Leaving => "leaving",
+        ReplicaRole::Learner => "learner",
     };
     ReplicaBody { node: replica.node.0, serial: replica.serial, role }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use axum::{Json, extract::State};
 use onceward_core::{
     cluster::NodeId,
-    layout::{Layout, NODES_MAX, Order, OrderRefusal, REPLICA_COUNTS},
+    layout::{Layout, LayoutChange, LayoutChangeError, NODES_MAX, REPLICA_COUNTS},
 };
 use onceward_http::{
     audit,
@@ -101,7 +101,7 @@ pub async fn join_node(
     }
     let peer_address = validator.finish(address)?;
     audit::about("address", &peer_address);
-    Ok(Json(membership_body(node, &submit_order(&app, Order::Join { node, peer_address }, deadline).await?)))
+    Ok(Json(membership_body(node, &submit_order(&app, LayoutChange::Join { node, peer_address }, deadline).await?)))
 }
 
 /// Moves all replicas off a node, then removes it from the cluster.
@@ -124,7 +124,7 @@ pub async fn drain_node(
     PathSegments(id): PathSegments<String>,
 ) -> Result<Json<StandingBody>, Problem> {
     let node = node_id(&id)?;
-    Ok(Json(membership_body(node, &submit_order(&app, Order::Drain { nodes: vec![node] }, deadline).await?)))
+    Ok(Json(membership_body(node, &submit_order(&app, LayoutChange::Drain { nodes: vec![node] }, deadline).await?)))
 }
 
 /// Drains several nodes, or none of them.
@@ -161,9 +161,9 @@ pub async fn drain_nodes(
     audit::about("nodes", named.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", "));
     let mut members = named.clone();
     loop {
-        match app.service.order(Order::Drain { nodes: members.iter().copied().collect() }, deadline).await? {
+        match app.service.order(LayoutChange::Drain { nodes: members.iter().copied().collect() }, deadline).await? {
             Ok(layout) => return Ok(Json(named.into_iter().map(|id| membership_body(id, &layout)).collect())),
-            Err(OrderRefusal::WasDrained(id)) if members.remove(&id) => {}
+            Err(LayoutChangeError::WasDrained(id)) if members.remove(&id) => {}
             Err(refusal) => return Err(order_problem(&refusal)),
         }
     }
@@ -196,17 +196,17 @@ pub async fn put_replicas(
     }
     let replicas = validator.finish(replicas)?;
     audit::about("replicas", replicas);
-    let layout = submit_order(&app, Order::Replicas(replicas), deadline).await?;
+    let layout = submit_order(&app, LayoutChange::Replicas(replicas), deadline).await?;
     Ok(Json(ReplicasAnswerBody { replicas: layout.replicas }))
 }
 
-async fn submit_order(app: &App, order: Order, deadline: Instant) -> Result<Layout, Problem> {
+async fn submit_order(app: &App, order: LayoutChange, deadline: Instant) -> Result<Layout, Problem> {
     app.service.order(order, deadline).await?.map_err(|refusal| order_problem(&refusal))
 }
 
-fn order_problem(refusal: &OrderRefusal) -> Problem {
+fn order_problem(refusal: &LayoutChangeError) -> Problem {
     match refusal {
-        OrderRefusal::NoSuchNode(_) | OrderRefusal::WasDrained(_) => Problem::not_found(refusal.to_string()),
+        LayoutChangeError::NoSuchNode(_) | LayoutChangeError::WasDrained(_) => Problem::not_found(refusal.to_string()),
         _ => Problem::new(Code::Conflict, refusal.to_string()),
     }
 }

@@ -35,7 +35,7 @@ use batches::permits::BatchPermits;
 use limits::{key_warnings::ExemptionLog, shadows::SHADOW_TASKS_MAX};
 use onceward_core::{
     format::Capability,
-    limits::{CheckItem, ItemResult, Mode, PlanChoice, Reason},
+    limits::{CheckItem, CheckMode, DenialReason, ItemResult, PlanChoice},
     seams::Clock,
 };
 use onceward_dispatch::{Dispatch, DispatchStats, Vault};
@@ -107,13 +107,13 @@ impl App {
 
     /// Records the result of a check in the metrics and, unless it is a peek, in the traffic statistics. Items of
     /// shadow policies are recorded separately, by `record_shadow_check`.
-    pub fn record_check(&self, mode: Mode, items: &[CheckItem], answer: &CheckDecision) {
+    pub fn record_check(&self, mode: CheckMode, items: &[CheckItem], answer: &CheckDecision) {
         self.frontend.metrics.checked(answer);
-        if mode == Mode::Peek {
+        if mode == CheckMode::Peek {
             return;
         }
         let all = items.iter().zip(&answer.decision.results).zip(&answer.degraded);
-        let own = all.filter(|((_, result), _)| !result.is_of_shadow());
+        let own = all.filter(|((_, result), _)| !result.is_shadow_result());
         for ((item, _), _) in own.clone().filter(|((_, result), _)| !result.allowed) {
             self.exemption_log.record_denial(self, item);
         }
@@ -126,14 +126,16 @@ impl App {
         let outcome = answer.map_or("failed", |it| if it.decision.allowed { "allowed" } else { "would_refuse" });
         self.frontend.metrics.shadowed(&item.policy, outcome);
         if let Some(CheckDecision { decision, degraded }) = answer {
-            self.traffic
-                .record_separate_item(traffic_record(item, &decision.results[0], degraded[0], Mode::Shadow), now_ms());
+            self.traffic.record_separate_item(
+                traffic_record(item, &decision.results[0], degraded[0], CheckMode::Shadow),
+                now_ms(),
+            );
         }
     }
 
     /// Records a request that could not be checked as a denial by the shadow policy. Once the policy is enforced, such
     /// a request gets an error.
-    pub fn record_unchecked_shadow(&self, item: &CheckItem, reason: Reason) {
+    pub fn record_unchecked_shadow(&self, item: &CheckItem, reason: DenialReason) {
         // Older nodes can't read these reasons, so until the upgrade is finished the denial is recorded like an outage.
         let outcome =
             CheckOutcome::Denied(Some(reason).filter(|_| self.service.format().has(Capability::UncheckedShadows)));
@@ -153,14 +155,15 @@ fn traffic_record<'c>(
     item: &'c CheckItem,
     result: &'c ItemResult,
     degraded: Option<Degraded>,
-    mode: Mode,
+    mode: CheckMode,
 ) -> Checked<'c> {
     let outcome = match result.allowed {
         true => CheckOutcome::Allowed,
         false => CheckOutcome::Denied(limits::result::reason(result, degraded)),
     };
     let plan = result.usage.as_ref().and_then(|usage| usage.plan.as_deref());
-    let (names_plan, is_shadow) = (item.options.plan != PlanChoice::Assigned && plan.is_some(), mode == Mode::Shadow);
+    let (names_plan, is_shadow) =
+        (item.options.plan != PlanChoice::Assigned && plan.is_some(), mode == CheckMode::Shadow);
     Checked { policy: &item.policy, key: &item.key, plan, names_plan, cost: item.cost, outcome, is_shadow }
 }
 

@@ -16,7 +16,7 @@ use onceward_core::{
         PolicySpec, UNLIMITED,
         bounds::{BURST_MAX, EXEMPT_MAX, OVERRIDES_MAX, PLANS_MAX, THRESHOLDS_MAX},
     },
-    system::Condition,
+    system::WriteCondition,
 };
 use onceward_http::{
     call::{Deadline, JsonBody, PathSegments},
@@ -515,7 +515,7 @@ pub async fn put_policy(
 /// the format supports them, they are treated as literal keys.
 pub fn adapt_to_format(app: &App, spec: &mut PolicySpec) -> Result<(), Problem> {
     if app.service.format().has(Capability::ExemptRanges) {
-        spec.exempt.read_ranges();
+        spec.exempt.enable_ranges();
     }
     if !spec.is_plain_rate() {
         require_plans_capability(app, "a plan, a calendar or concurrency")?;
@@ -540,7 +540,7 @@ pub async fn put(
     app: &App,
     name: PolicyName,
     mut spec: PolicySpec,
-    condition: Option<Condition>,
+    condition: Option<WriteCondition>,
     deadline: Instant,
 ) -> Result<(StatusCode, PolicyAnswerBody), Problem> {
     adapt_to_format(app, &mut spec)?;

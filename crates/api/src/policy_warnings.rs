@@ -5,10 +5,12 @@ use std::{sync::Arc, time::Duration};
 
 use ipnet::IpNet;
 use onceward_core::{
-    gates::{Named, never_met},
-    limits::{AddressKeys, Override, Policy, PolicySpec, read_range},
+    gates::{EnteredKey, unmatched_key_warning},
+    limits::{AddressKeys, Override, Policy, PolicySpec, parse_range},
     system::Gate,
-    webhooks::{AppRef, EndpointSpec, EndpointView, Page, PageIn, WebhookQuery, bounds::OPERATIONAL_ENDPOINTS_MAX},
+    webhooks::{
+        AppRef, EndpointSpec, EndpointView, ListPage, PageRequest, WebhookQuery, bounds::OPERATIONAL_ENDPOINTS_MAX,
+    },
 };
 use onceward_http::{bounds::FIELD_ERRORS_MAX, json::excerpt};
 use onceward_traffic::{Search, Selection};
@@ -41,11 +43,11 @@ pub async fn all_warnings(app: &App, policy: &Policy) -> Vec<String> {
 /// that is forgotten before it can be billed.
 pub fn spec_warnings(spec: &PolicySpec) -> Vec<String> {
     let is_range = |key: &str| {
-        let address = key.split_once('/').and_then(|(address, _)| read_range(address));
+        let address = key.split_once('/').and_then(|(address, _)| parse_range(address));
         address.is_some_and(|address| address.addr().is_ipv4() || !key.ends_with("/64"))
     };
     let overrides = spec.overrides.iter().filter_map(|(key, given)| {
-        let why = match AddressKeys::advice(key) {
+        let why = match AddressKeys::spelling_hint(key) {
             Some(advice) => format!("holds only for the key with exactly this text: {advice}"),
             None if key.contains('*') || is_range(key) => {
                 "holds only for the key with exactly this text: overrides have no patterns".to_owned()
@@ -60,7 +62,7 @@ pub fn spec_warnings(spec: &PolicySpec) -> Vec<String> {
     let exempt = spec.exempt.patterns().iter().filter_map(|key| {
         let why = match (
             key.parse::<IpNet>(),
-            read_range(key).and_then(|_| AddressKeys::of(key)).filter(|it| it.in_middleware != *key),
+            parse_range(key).and_then(|_| AddressKeys::parse(key)).filter(|it| it.in_middleware != *key),
         ) {
             (Ok(_), _) if !spec.exempt.has_ranges() => {
                 "literally: write the policy again after `onceward upgrade finish`".to_owned()
@@ -78,7 +80,7 @@ pub fn spec_warnings(spec: &PolicySpec) -> Vec<String> {
             (Err(_), None) if is_range(key) || key.strip_suffix('*').unwrap_or(key).contains('*') => {
                 "literally: its only patterns are one * at the end, and a range like 10.0.0.0/8".to_owned()
             }
-            _ => format!("literally: {}", AddressKeys::advice(key)?),
+            _ => format!("literally: {}", AddressKeys::spelling_hint(key)?),
         };
         Some(format!("exempt takes {:?} {why}", excerpt(key)))
     });
@@ -111,10 +113,10 @@ fn gate_warnings(app: &App, gate: &Gate, policy: &Policy) -> Vec<String> {
 /// Warns about exemptions and overrides whose keys no request at these gates can have.
 pub fn unmatchable_key_warnings(gates: &[&Gate], policy: &Policy) -> Vec<String> {
     let (name, spec) = (policy.name.as_str(), &policy.spec);
-    let exempt = spec.exempt.patterns().iter().map(|key| ("exemption", key, Named::Exemption(key)));
-    let overrides = spec.overrides.keys().map(|key| ("override", key, Named::Key(key)));
+    let exempt = spec.exempt.patterns().iter().map(|key| ("exemption", key, EnteredKey::Exemption(key)));
+    let overrides = spec.overrides.keys().map(|key| ("override", key, EnteredKey::Key(key)));
     let warnings = exempt.chain(overrides).filter_map(|(what, key, named)| {
-        Some(format!("the {what} {:?} of {name:?} {}", excerpt(key), never_met(gates, name, named)?))
+        Some(format!("the {what} {:?} of {name:?} {}", excerpt(key), unmatched_key_warning(gates, name, named)?))
     });
     warnings.take(FIELD_ERRORS_MAX).collect()
 }
@@ -122,7 +124,7 @@ pub fn unmatchable_key_warnings(gates: &[&Gate], policy: &Policy) -> Vec<String>
 /// Warns if the policy has recently denied an exempt address. That happens when middleware adds a scope to its keys,
 /// which only shows in actual checks.
 pub async fn denied_exemption_warning(app: &App, policy: &Policy) -> Option<String> {
-    policy.spec.exempt.patterns().iter().find(|pattern| read_range(pattern).is_some())?;
+    policy.spec.exempt.patterns().iter().find(|pattern| parse_range(pattern).is_some())?;
     let selection = Selection { policy: Some(policy.name.to_string()), ..Selection::default() };
     let refusals = refusal_list::list(app, &Search { selection, ..Search::default() }).await.ok()?.data;
     refusals.iter().find_map(|row| key_warnings::missed_exemption_warning(policy, &row.key))
@@ -161,8 +163,8 @@ pub async fn unsubscribed_event_warnings(
 }
 
 async fn operational_endpoints(app: &App) -> Option<Vec<EndpointSpec>> {
-    let page = PageIn { cursor: None, backwards: false, descending: false, limit: OPERATIONAL_ENDPOINTS_MAX };
+    let page = PageRequest { cursor: None, backwards: false, descending: false, limit: OPERATIONAL_ENDPOINTS_MAX };
     let query = WebhookQuery::Endpoints { app: AppRef::Operational, page };
-    let found: Page<EndpointView> = run_query(app, query, Instant::now() + ENDPOINTS_QUERY_TIMEOUT).await.ok()?;
+    let found: ListPage<EndpointView> = run_query(app, query, Instant::now() + ENDPOINTS_QUERY_TIMEOUT).await.ok()?;
     Some(found.items.into_iter().map(|endpoint| endpoint.spec).collect())
 }

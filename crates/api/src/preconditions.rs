@@ -9,7 +9,7 @@ use axum::{
     },
     response::AppendHeaders,
 };
-use onceward_core::{format::Capability, system::Condition};
+use onceward_core::{format::Capability, system::WriteCondition};
 use onceward_http::{
     json::excerpt,
     problem::{Code, Problem, RequestPart},
@@ -20,7 +20,7 @@ use crate::{App, capabilities::check_format};
 const TAGS_MAX: usize = 16;
 
 /// An extractor for the condition in the `If-Match` or `If-None-Match` header.
-pub struct Precondition(pub Option<Condition>);
+pub struct Precondition(pub Option<WriteCondition>);
 
 impl FromRequestParts<App> for Precondition {
     type Rejection = Problem;
@@ -39,16 +39,16 @@ impl FromRequestParts<App> for Precondition {
     }
 }
 
-fn parse(if_match: Option<&str>, if_none_match: Option<&str>) -> Result<Option<Condition>, String> {
+fn parse(if_match: Option<&str>, if_none_match: Option<&str>) -> Result<Option<WriteCondition>, String> {
     // A proxy that compresses a response makes its tag weak, and a shell may drop the quotes.
     let revision = |tag: &str| tag.trim().trim_start_matches("W/").trim_matches('"').parse().ok();
     match (if_match, if_none_match) {
         (None, None) => Ok(None),
-        (None, Some("*")) => Ok(Some(Condition::Absent)),
+        (None, Some("*")) => Ok(Some(WriteCondition::Absent)),
         (_, Some(_)) => Err("If-None-Match must be *, and can't be sent with If-Match".to_owned()),
-        (Some("*"), None) => Ok(Some(Condition::Present)),
+        (Some("*"), None) => Ok(Some(WriteCondition::Present)),
         (Some(tags), None) => match tags.split(',').map(revision).collect::<Option<Vec<u64>>>() {
-            Some(revisions) if revisions.len() <= TAGS_MAX => Ok(Some(Condition::Revisions(revisions))),
+            Some(revisions) if revisions.len() <= TAGS_MAX => Ok(Some(WriteCondition::Revisions(revisions))),
             _ => Err(format!("If-Match must be * or up to {TAGS_MAX} ETags like \"7\", not {}", excerpt(tags))),
         },
     }
@@ -70,9 +70,9 @@ pub(crate) fn precondition_failed() -> Problem {
 #[test]
 fn tags_are_read_as_proxies_and_shells_leave_them() {
     for tags in [r#""7""#, r#"W/"7""#, "7", r#" "7" "#] {
-        assert_eq!(parse(Some(tags), None), Ok(Some(Condition::Revisions(vec![7]))), "{tags}");
+        assert_eq!(parse(Some(tags), None), Ok(Some(WriteCondition::Revisions(vec![7]))), "{tags}");
     }
-    assert_eq!(parse(Some(r#""7", "8""#), None), Ok(Some(Condition::Revisions(vec![7, 8]))));
+    assert_eq!(parse(Some(r#""7", "8""#), None), Ok(Some(WriteCondition::Revisions(vec![7, 8]))));
     for (if_match, if_none_match) in [(Some(""), None), (Some("a"), None), (None, Some("7")), (Some("7"), Some("*"))] {
         assert!(parse(if_match, if_none_match).is_err(), "{if_match:?} {if_none_match:?}");
     }

@@ -9,7 +9,7 @@ use axum::{
 };
 use onceward_core::{
     cluster::ShardId,
-    webhooks::{AppId, EndpointId, EndpointKey, Sealed, Use},
+    webhooks::{AppId, EndpointId, EndpointKey, SealedSecret, SecretPurpose},
 };
 use onceward_http::{
     call::Deadline,
@@ -67,7 +67,7 @@ pub async fn reencrypt(
         || Problem::new(Code::Conflict, "this node has no key to encrypt with: set webhooks.keys on all nodes");
     let key = app.vault.current_key().ok_or_else(no_key)?;
     let unreadable = AtomicU32::new(0);
-    let encrypt = |of: Use, value: &Sealed| {
+    let encrypt = |of: SecretPurpose, value: &SealedSecret| {
         if app.vault.is_current(value) {
             return None;
         }

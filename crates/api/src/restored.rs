@@ -8,13 +8,13 @@ use onceward_core::{
     format::Capability,
     operation::Operation,
     query::Query,
-    restore::{Restored, Resume},
+    restore::{RestoreRecord, Resume},
 };
 use onceward_http::{
     Routes,
     audit::{
+        AuditSection,
         Audited::{Change, Unaudited},
-        Section,
     },
     auth::Access::Unbound,
     call::Deadline,
@@ -32,8 +32,8 @@ use crate::{App, instant::Instant};
 pub(crate) fn routes(app: &App) -> Routes {
     routes! { app;
         get_restored => Unbound(Permission::Cluster), Unaudited;
-        release_deliveries => Unbound(Permission::Cluster), Change(Section::Cluster);
-        trust_unknown_keys => Unbound(Permission::Cluster), Change(Section::Cluster);
+        release_deliveries => Unbound(Permission::Cluster), Change(AuditSection::Cluster);
+        trust_unknown_keys => Unbound(Permission::Cluster), Change(AuditSection::Cluster);
     }
 }
 
@@ -59,8 +59,8 @@ pub struct RestoredBody {
     unknown_keys_doubted: bool,
 }
 
-impl From<Restored> for RestoredBody {
-    fn from(restored: Restored) -> RestoredBody {
+impl From<RestoreRecord> for RestoredBody {
+    fn from(restored: RestoreRecord) -> RestoredBody {
         RestoredBody {
             restored: true,
             source: Some(restored.source),
@@ -121,7 +121,7 @@ pub async fn trust_unknown_keys(
     resume(&app, Resume::UnknownKeys, deadline).await
 }
 
-async fn read_restore_state(app: &App, deadline: tokio::time::Instant) -> Result<Option<Restored>, ServiceError> {
+async fn read_restore_state(app: &App, deadline: tokio::time::Instant) -> Result<Option<RestoreRecord>, ServiceError> {
     if !app.service.format().has(Capability::Backups) {
         // A node that isn't serving yet doesn't know the cluster's format. Send it a query anyway, so that it responds
         // with 503.

@@ -3,8 +3,8 @@
 use onceward_http::{
     Routes,
     audit::{
+        AuditSection,
         Audited::{Change, Unaudited},
-        Section,
     },
     auth::Access::{Either, Open, OrSupport, Unbound},
     routes,
@@ -27,50 +27,50 @@ pub fn routes(app: &App) -> Routes {
         health::readyz => Open, Unaudited;
         health::metrics => Permission::Metrics, Unaudited;
         cluster::cluster => Unbound(Permission::Cluster), Unaudited;
-        cluster::replace_node => Unbound(Permission::Cluster), Change(Section::Cluster);
-        cluster::cancel_replacement => Unbound(Permission::Cluster), Change(Section::Cluster);
-        cluster::finish_upgrade => Unbound(Permission::Cluster), Change(Section::Cluster);
-        date::set_date => Unbound(Permission::Cluster), Change(Section::Cluster), LIMITS_BODY_BYTES_MAX;
-        layout::join_node => Unbound(Permission::Cluster), Change(Section::Cluster), LIMITS_BODY_BYTES_MAX;
-        layout::drain_node => Unbound(Permission::Cluster), Change(Section::Cluster);
-        layout::drain_nodes => Unbound(Permission::Cluster), Change(Section::Cluster), LIMITS_BODY_BYTES_MAX;
-        layout::put_replicas => Unbound(Permission::Cluster), Change(Section::Cluster), LIMITS_BODY_BYTES_MAX;
-        reencrypt::reencrypt => Unbound(Permission::Cluster), Change(Section::Cluster);
+        cluster::replace_node => Unbound(Permission::Cluster), Change(AuditSection::Cluster);
+        cluster::cancel_replacement => Unbound(Permission::Cluster), Change(AuditSection::Cluster);
+        cluster::finish_upgrade => Unbound(Permission::Cluster), Change(AuditSection::Cluster);
+        date::set_date => Unbound(Permission::Cluster), Change(AuditSection::Cluster), LIMITS_BODY_BYTES_MAX;
+        layout::join_node => Unbound(Permission::Cluster), Change(AuditSection::Cluster), LIMITS_BODY_BYTES_MAX;
+        layout::drain_node => Unbound(Permission::Cluster), Change(AuditSection::Cluster);
+        layout::drain_nodes => Unbound(Permission::Cluster), Change(AuditSection::Cluster), LIMITS_BODY_BYTES_MAX;
+        layout::put_replicas => Unbound(Permission::Cluster), Change(AuditSection::Cluster), LIMITS_BODY_BYTES_MAX;
+        reencrypt::reencrypt => Unbound(Permission::Cluster), Change(AuditSection::Cluster);
         policies::list_policies => Either(Permission::Limits, Permission::Policies), Unaudited;
         policies::get_policy => Either(Permission::Limits, Permission::Policies), Unaudited;
-        policies::put_policy => Unbound(Permission::Policies), Change(Section::Cluster), POLICY_BODY_BYTES_MAX;
-        deleted_policies::delete_policy => Unbound(Permission::Policies), Change(Section::Cluster);
+        policies::put_policy => Unbound(Permission::Policies), Change(AuditSection::Cluster), POLICY_BODY_BYTES_MAX;
+        deleted_policies::delete_policy => Unbound(Permission::Policies), Change(AuditSection::Cluster);
         deleted_policies::list_deleted_policies => Either(Permission::Limits, Permission::Policies), Unaudited;
-        deleted_policies::restore_policy => Unbound(Permission::Policies), Change(Section::Cluster);
-        deleted_policies::purge_deleted_policies => Unbound(Permission::Policies), Change(Section::Cluster);
-        deleted_policies::purge_deleted_policy => Unbound(Permission::Policies), Change(Section::Cluster);
+        deleted_policies::restore_policy => Unbound(Permission::Policies), Change(AuditSection::Cluster);
+        deleted_policies::purge_deleted_policies => Unbound(Permission::Policies), Change(AuditSection::Cluster);
+        deleted_policies::purge_deleted_policy => Unbound(Permission::Policies), Change(AuditSection::Cluster);
         limits::batch::batch => Permission::Limits, Unaudited, BATCH_BODY_BYTES_MAX;
         limits::refund::refund => Permission::Limits, Unaudited, LIMITS_BODY_BYTES_MAX;
         limits::leases::extend_leases => Permission::Limits, Unaudited, LIMITS_BODY_BYTES_MAX;
         limits::leases::settle_leases => Permission::Limits, Unaudited, LIMITS_BODY_BYTES_MAX;
         limits::reset::reset_rate => Unbound(Permission::Limits), Unaudited, LIMITS_BODY_BYTES_MAX;
-        limits::reset::reset => Either(Permission::Policies, Permission::Support), Change(Section::Services);
-        limits::ban::ban_key => Unbound(Permission::Policies), Change(Section::Services), LIMITS_BODY_BYTES_MAX;
+        limits::reset::reset => Either(Permission::Policies, Permission::Support), Change(AuditSection::Services);
+        limits::ban::ban_key => Unbound(Permission::Policies), Change(AuditSection::Services), LIMITS_BODY_BYTES_MAX;
         limits::ban_list::list_bans => Either(Permission::Policies, Permission::Support), Unaudited;
         limits::refusal_list::list_refusals => Unbound(Permission::Support), Unaudited;
         limits::usage::get_usage => OrSupport(Permission::Limits), Unaudited;
         limits::periods::list_periods_of_key => Permission::Limits, Unaudited;
         limits::periods::list_periods => Unbound(Permission::Limits), Unaudited;
-        limits::credits::add_credits => Unbound(Permission::Policies), Change(Section::Services), LIMITS_BODY_BYTES_MAX;
+        limits::credits::add_credits => Unbound(Permission::Policies), Change(AuditSection::Services), LIMITS_BODY_BYTES_MAX;
         limits::purchases::list_purchases => Permission::Limits, Unaudited;
-        limits::purchases::revoke_credits => Unbound(Permission::Policies), Change(Section::Services);
-        limits::assignments::assign => Unbound(Permission::Policies), Change(Section::Services), LIMITS_BODY_BYTES_MAX;
-        limits::assignments::import_assignments => Unbound(Permission::Policies), Change(Section::Services), POLICY_BODY_BYTES_MAX;
+        limits::purchases::revoke_credits => Unbound(Permission::Policies), Change(AuditSection::Services);
+        limits::assignments::assign => Unbound(Permission::Policies), Change(AuditSection::Services), LIMITS_BODY_BYTES_MAX;
+        limits::assignments::import_assignments => Unbound(Permission::Policies), Change(AuditSection::Services), POLICY_BODY_BYTES_MAX;
         limits::assignments::list_assignments => Unbound(Permission::Limits), Unaudited;
         idempotency::begin::begin => Permission::Keys, Unaudited, LIMITS_BODY_BYTES_MAX;
         idempotency::complete::complete => Permission::Keys, Unaudited, COMPLETE_BODY_BYTES_MAX;
         idempotency::abandon::abandon => Permission::Keys, Unaudited, LIMITS_BODY_BYTES_MAX;
         idempotency::extend::extend => Permission::Keys, Unaudited, LIMITS_BODY_BYTES_MAX;
-        idempotency::settle::settle => Unbound(Permission::Policies), Change(Section::Services), COMPLETE_BODY_BYTES_MAX;
+        idempotency::settle::settle => Unbound(Permission::Policies), Change(AuditSection::Services), COMPLETE_BODY_BYTES_MAX;
         idempotency::list::list_indeterminate_keys => Unbound(Permission::Keys), Unaudited;
         idempotency::list::list_keys => Permission::Keys, Unaudited;
         idempotency::read::read_key => Permission::Keys, Unaudited;
-        idempotency::delete::delete_key => Unbound(Permission::Policies), Change(Section::Services);
+        idempotency::delete::delete_key => Unbound(Permission::Policies), Change(AuditSection::Services);
     };
     let operations = audit::routes(app).merge(backups::routes(app)).merge(restored::routes(app));
     let others = others.with_snake_case(|path| ["/v1/idempotency/complete", "/v1/idempotency/settle"].contains(&path));

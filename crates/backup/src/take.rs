@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::{TryStreamExt, stream::BoxStream};
 use onceward_core::{
-    backup::Secrets,
+    backup::SecretsSummary,
     cluster::{DATA_SHARDS_MAX, ShardId},
     format::Format,
     sha256::Sha256,
@@ -122,7 +122,7 @@ impl BackupJob<'_> {
         if let Err(error) = self.location.delete_abandoned(&cluster.cluster_id, cluster.now_ms).await {
             warn!(%error, "the files of interrupted backups were not removed");
         }
-        let (mut shards, mut secrets) = (Vec::new(), Secrets::default());
+        let (mut shards, mut secrets) = (Vec::new(), SecretsSummary::default());
         for shard in (1..=cluster.data_shards).chain([0]).map(ShardId) {
             let (file, found) = self.with_retries(|| self.copy(cluster, id, shard)).await?;
             let (done, all) = (shards.len() + 1, usize::from(cluster.data_shards) + 1);
@@ -164,14 +164,14 @@ impl BackupJob<'_> {
 
     /// Copies a shard's snapshot into its file. Each chunk is verified as it passes, and the file is finished only if
     /// the snapshot is complete.
-    async fn copy(&self, cluster: &Cluster, id: &str, shard: ShardId) -> Result<(ShardFile, Secrets), Error> {
+    async fn copy(&self, cluster: &Cluster, id: &str, shard: ShardId) -> Result<(ShardFile, SecretsSummary), Error> {
         let ShardStream { cluster_id, term, index, mut parts } = self.source.shard(shard).await?;
         if cluster_id != cluster.cluster_id {
             return Err(Error::Refused("the nodes that were asked belong to different clusters".to_owned()));
         }
         let broken = |why: String| Error::Unavailable(format!("shard {shard} did not arrive whole: {why}"));
         let mut file = self.location.files.create(id, &name::shard_file(shard)).await?;
-        let (mut reader, mut secrets) = (SnapshotReader::new(shard), Secrets::default());
+        let (mut reader, mut secrets) = (SnapshotReader::new(shard), SecretsSummary::default());
         let (mut sha256, mut bytes) = (Sha256::default(), 0);
         loop {
             let chunk =

@@ -16,8 +16,8 @@ use onceward_api::{
     },
 };
 use onceward_core::webhooks::{
-    AppRef, EndpointOptions, EndpointRef, EndpointSpec, EndpointView, Headers, Name, Page, PageIn, WebhookQuery,
-    bounds::OPERATIONAL_ENDPOINTS_MAX, has_credentials,
+    AppRef, EndpointOptions, EndpointRef, EndpointSpec, EndpointView, Headers, ListPage, Name, PageRequest,
+    WebhookQuery, bounds::OPERATIONAL_ENDPOINTS_MAX, has_credentials,
 };
 use onceward_http::{json::RawObject, problem::Problem};
 use serde_json::{Value, json};
@@ -53,8 +53,9 @@ pub async fn compare(
     listed: SectionEntries<RawObject>,
     deadline: impl Fn() -> Instant,
 ) -> Result<Vec<EndpointSpec>, Problem> {
-    let page = PageIn { cursor: None, backwards: false, descending: false, limit: OPERATIONAL_ENDPOINTS_MAX };
-    let found: Page<EndpointView> = run_query(app, WebhookQuery::Endpoints { app: OWNER, page }, deadline()).await?;
+    let page = PageRequest { cursor: None, backwards: false, descending: false, limit: OPERATIONAL_ENDPOINTS_MAX };
+    let found: ListPage<EndpointView> =
+        run_query(app, WebhookQuery::Endpoints { app: OWNER, page }, deadline()).await?;
     let stored: BTreeMap<_, _> = found.items.into_iter().map(|endpoint| (entry_name(&endpoint), endpoint)).collect();
     let mut after = Vec::new();
     for (name, endpoint) in stored.iter().filter(|(name, _)| !listed.contains_key(*name)) {
@@ -86,7 +87,7 @@ pub async fn compare(
         if let Some(endpoint) = stored.get(&name) {
             let before = load_settings(app, endpoint, wanted.secret.is_some(), deadline()).await?;
             // The webhook URL of a chat service is itself a credential, so it is masked.
-            let hides_url = [&before, &wanted].iter().any(|it| it.spec.options.has_own_body());
+            let hides_url = [&before, &wanted].iter().any(|it| it.spec.options.has_custom_body());
             fields = Some(changes(&settings(app, &before, hides_url)?, &settings(app, &wanted, hides_url)?));
         }
         report.writes.extend(Change::write(SECTION, &name, fields).map(|change| Change { id, ..change }));

@@ -35,7 +35,7 @@ pub async fn compare(
     for gate in
         stored.iter().filter(|gate| listed.as_ref().is_none_or(|listed| !listed.contains_key(gate.name.as_str())))
     {
-        let inboxes = gate.spec.receiving().next();
+        let inboxes = gate.spec.receiving_routes().next();
         let loses = inboxes.map(|_| "the received events that still wait for the upstream".to_owned());
         let deletion = Change { loses, ..Change::delete(SECTION, gate.name.as_str()) };
         match listed {

@@ -24,8 +24,8 @@ use onceward_gateway::Gateway;
 use onceward_http::{
     Routes,
     audit::{
+        AuditSection,
         Audited::{Change, Unaudited},
-        Section,
     },
     auth::Access::{AnyToken, Open},
     bounds::DOCUMENT_BYTES_MAX,
@@ -36,6 +36,6 @@ pub fn routes(app: &App, gateway: &Arc<Gateway>) -> Routes {
     let diff = routes! { diff::DiffState { app: app.clone(), gateway: gateway.clone() };
         diff::diff_configuration => AnyToken, Unaudited, DOCUMENT_BYTES_MAX;
     };
-    let owners = routes! { app; owners::put_owner => AnyToken, Change(Section::Cluster), LIMITS_BODY_BYTES_MAX; };
+    let owners = routes! { app; owners::put_owner => AnyToken, Change(AuditSection::Cluster), LIMITS_BODY_BYTES_MAX; };
     diff.merge(owners).merge(routes! { (); schema::get_schema => Open, Unaudited; })
 }

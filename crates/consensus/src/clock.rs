@@ -73,7 +73,7 @@ impl StoredPair {
     /// rebooted, the elapsed uptime caps that, in case the wall clock is ahead.
     fn estimate(self, wall_ms: u64, uptime: Option<Uptime>, last_stamp: ShardTime) -> ShardTime {
         let latest_ms = self.age_us(uptime).map_or(u64::MAX, |us| self.pair.wall_ms.saturating_add(us / 1_000));
-        self.pair.guess(wall_ms.min(latest_ms).saturating_sub(PAIR_SLACK_MS), last_stamp)
+        self.pair.estimate(wall_ms.min(latest_ms).saturating_sub(PAIR_SLACK_MS), last_stamp)
     }
 
     /// Returns the downtime that the estimate assumes from the wall clock alone, or `None` if the machine's uptime

@@ -50,12 +50,12 @@ pub fn replay(
     is_damaged: bool,
 ) -> Result<(), ConsensusError> {
     let shard = state.shard();
-    let mut machine = Machine::new(shard).among(data_shards);
+    let mut machine = Machine::new(shard).with_data_shards(data_shards);
     visit_log(from, shard, is_damaged, applied(state)?, |entry, applied| {
         if let Payload::Normal(batch) = &entry.payload {
             machine.apply(state, &batch.decode().map_err(corrupt(shard))?).map_err(corrupt(shard))?;
             // Discard the change notifications, which have no listener here and would pile up.
-            drop((machine.take_moved(), machine.take_applied_limits()));
+            drop((machine.take_changed_keys(), machine.take_applied_limits()));
         }
         state.set_applied(applied.encode());
         if state.rows().dirty_bytes() >= FLUSH_BYTES {

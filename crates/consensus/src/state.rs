@@ -156,7 +156,10 @@ impl ReplicaState {
             on_change: OnceLock::new(),
             is_converted: AtomicBool::new(is_converted(&rows)),
             rows: Arc::clone(rows.rows()),
-            applying: Mutex::new(ApplyState { rows, machine: Machine::new(shard).among(config.data_shards) }),
+            applying: Mutex::new(ApplyState {
+                rows,
+                machine: Machine::new(shard).with_data_shards(config.data_shards),
+            }),
             applied: Mutex::new(applied),
             poisoned: AtomicBool::new(false),
             work: ApplyCounters::default(),
@@ -290,7 +293,7 @@ impl ReplicaState {
     #[cfg(feature = "faults")]
     pub(crate) fn dry_run(&self, batch: &EntryBatch) -> Result<Vec<Reply>, RowsError> {
         let rows = &mut self.applying().rows;
-        let replies = Machine::new(self.shard).among(self.data_shards).apply(rows, batch);
+        let replies = Machine::new(self.shard).with_data_shards(self.data_shards).apply(rows, batch);
         rows.undo();
         replies
     }
@@ -329,7 +332,7 @@ impl ReplicaState {
                     self.poisoned.store(true, Ordering::Release);
                     fatal(error.to_string())
                 })?;
-                changed = machine.take_moved();
+                changed = machine.take_changed_keys();
                 limits = Some(StateChange::Limits { term: batch.term, applied: machine.take_applied_limits() });
                 replies
             }
@@ -414,7 +417,7 @@ impl ReplicaState {
             // After a failure the disk may hold either state, so rows of the old state must not be flushed any more.
             let poisoned = |_: &StorageError| self.poisoned.store(true, Ordering::Release);
             applying.rows.flip(loaded).inspect_err(poisoned)?;
-            applying.machine = Machine::new(self.shard).among(self.data_shards);
+            applying.machine = Machine::new(self.shard).with_data_shards(self.data_shards);
             self.is_converted.store(is_converted(&applying.rows), Ordering::Release);
             *self.applied() = applied;
             drop(applying);

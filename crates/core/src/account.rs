@@ -30,7 +30,7 @@ pub enum NameError {
     Quoting,
 }
 
-fn check(text: &str, bytes_max: usize) -> Result<(), NameError> {
+fn validate_name(text: &str, bytes_max: usize) -> Result<(), NameError> {
     if text.is_empty() || text.len() > bytes_max {
         return Err(NameError::Length(text.len()));
     }
@@ -43,7 +43,7 @@ fn check(text: &str, bytes_max: usize) -> Result<(), NameError> {
 impl Account {
     pub fn parse(text: &str) -> Result<Account, NameError> {
         const _: () = assert!(ACCOUNT_BYTES_MAX == 255);
-        check(text, ACCOUNT_BYTES_MAX)?;
+        validate_name(text, ACCOUNT_BYTES_MAX)?;
         Ok(Account(text.to_owned()))
     }
 
@@ -61,7 +61,7 @@ impl Key {
             Some(quoted) => unquote(quoted)?,
             None => text.to_owned(),
         };
-        check(&bare, KEY_BYTES_MAX)?;
+        validate_name(&bare, KEY_BYTES_MAX)?;
         Ok(Key(bare))
     }
 
@@ -71,7 +71,7 @@ impl Key {
     }
 
     /// Wraps a key that was read from a row, without validating it again.
-    pub(crate) fn stored(bare: &str) -> Key {
+    pub(crate) fn from_stored(bare: &str) -> Key {
         Key(bare.to_owned())
     }
 }
@@ -82,7 +82,7 @@ impl TryFrom<String> for Account {
     type Error = NameError;
 
     fn try_from(text: String) -> Result<Account, NameError> {
-        check(&text, ACCOUNT_BYTES_MAX)?;
+        validate_name(&text, ACCOUNT_BYTES_MAX)?;
         Ok(Account(text))
     }
 }
@@ -92,7 +92,7 @@ impl TryFrom<String> for Key {
     type Error = NameError;
 
     fn try_from(bare: String) -> Result<Key, NameError> {
-        check(&bare, KEY_BYTES_MAX)?;
+        validate_name(&bare, KEY_BYTES_MAX)?;
         Ok(Key(bare))
     }
 }

@@ -8,7 +8,7 @@ use crate::{
     cluster::NodeId,
     codec::{self, keys},
     rows::{ReadRows, Rows, RowsError, Table, decode, read},
-    sealed::Sealed,
+    sealed::SealedSecret,
     system::Gate,
     time::ShardTime,
     webhooks::sealed_values,
@@ -18,8 +18,8 @@ const US_PER_S: u64 = 1_000_000;
 
 /// The state of the cluster's backups, stored as one row of the system shard.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Backups {
-    pub last: Option<GoodBackup>,
+pub struct BackupState {
+    pub last: Option<CompletedBackup>,
     /// When the last successful scheduled backup began.
     scheduled_at: Option<ShardTime>,
     turn: Option<BackupLease>,
@@ -27,7 +27,7 @@ pub struct Backups {
 
 /// A backup that was stored completely.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct GoodBackup {
+pub struct CompletedBackup {
     pub id: String,
     /// When the backup began, in Unix milliseconds. It contains every write that was acknowledged before then.
     pub began_ms: u64,
@@ -49,7 +49,7 @@ pub enum BackupCommand {
     TakeTurn { node: NodeId, every_s: u32, lease_s: u32 },
     /// Records a successful backup. A scheduled backup also releases its node's lease, and the next one is due one
     /// interval after this one began.
-    Note { backup: GoodBackup, scheduled_by: Option<NodeId> },
+    Note { backup: CompletedBackup, scheduled_by: Option<NodeId> },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -87,21 +87,21 @@ impl BackupCommand {
     }
 }
 
-pub fn backups(rows: &(impl ReadRows + ?Sized)) -> Result<Backups, RowsError> {
+pub fn backups(rows: &(impl ReadRows + ?Sized)) -> Result<BackupState, RowsError> {
     Ok(read(rows, &keys::BACKUPS)?.unwrap_or_default())
 }
 
 /// A summary of how the secrets in a set of rows are protected: the secrets of gates, and the secrets, headers and
 /// passwords of endpoints.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Secrets {
+pub struct SecretsSummary {
     /// The ids of the encryption keys that are needed to decrypt the secrets.
     pub key_ids: BTreeSet<u32>,
     /// The number of secrets that are stored unencrypted.
     pub clear: u64,
 }
 
-impl Secrets {
+impl SecretsSummary {
     /// Adds the secrets of a row to the summary. Rows that can't contain secrets are ignored.
     pub fn add_row(&mut self, table: Table, key: &[u8], value: &[u8]) -> Result<(), RowsError> {
         let values = match keys::Kind::of(key).filter(|_| table == Table::State) {
@@ -111,8 +111,8 @@ impl Secrets {
         };
         for value in values {
             match value {
-                Sealed::Clear(_) => self.clear += 1,
-                Sealed::Encrypted { key, .. } => _ = self.key_ids.insert(key),
+                SealedSecret::Clear(_) => self.clear += 1,
+                SealedSecret::Encrypted { key, .. } => _ = self.key_ids.insert(key),
             }
         }
         Ok(())

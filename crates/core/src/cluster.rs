@@ -123,7 +123,7 @@ impl Manifest {
 
     /// Returns the nodes that initially hold a replica of a shard: the voters, and for the system shard all other nodes
     /// as learners.
-    pub fn holders(&self, shard: ShardId) -> Vec<NodeId> {
+    pub fn replica_nodes(&self, shard: ShardId) -> Vec<NodeId> {
         let mut holders = self.voters(shard);
         if shard.is_system() {
             holders
@@ -136,7 +136,7 @@ impl Manifest {
     /// id.
     pub fn account_shard(&self, account: &str) -> ShardId {
         match AppId::parse(account).map(|id| id.shard()) {
-            Some(shard) if self.holds_data(shard) => shard,
+            Some(shard) if self.is_data_shard(shard) => shard,
             _ => self.shard_for(&[account.as_bytes()]),
         }
     }
@@ -158,10 +158,10 @@ impl Manifest {
 
     /// Returns the data shard that created an id, or `None` if the id is not from this cluster.
     pub fn id_shard(&self, id: &Id) -> Option<ShardId> {
-        Some(id.shard()).filter(|shard| self.holds_data(*shard))
+        Some(id.shard()).filter(|shard| self.is_data_shard(*shard))
     }
 
-    fn holds_data(&self, shard: ShardId) -> bool {
+    fn is_data_shard(&self, shard: ShardId) -> bool {
         !shard.is_system() && shard.0 <= self.data_shards
     }
 
@@ -192,7 +192,7 @@ mod tests {
         assert_eq!(keys.map(|account| manifest.account_shard(account).0), [8, 6, 5, 1]);
         let voters = |shard| manifest.voters(ShardId(shard)).iter().map(|node| node.0).collect::<Vec<_>>();
         assert_eq!([voters(0), voters(1), voters(4)], [[1, 2, 3], [2, 3, 4], [5, 1, 2]]);
-        assert_eq!(manifest.holders(ShardId::SYSTEM).len(), 5);
+        assert_eq!(manifest.replica_nodes(ShardId::SYSTEM).len(), 5);
     }
 
     #[test]

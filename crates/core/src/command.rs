@@ -15,20 +15,20 @@ use crate::{
     },
     limits::{
         AddCredits, AheadCommand, AssignCommand, BanCommand, BanReply, CheckCommand, CheckItem, CheckReply,
-        CopyPolicies, CreditsReply, DecideCommand, EndHold, EndLapsingHold, EndLapsingHoldReply, FenceCommand,
-        ForgetOutcome, GiveBackCommand, HoldCommand, HoldReply, LapsingHold, LeaseCommand, LeaseOutcome,
-        RecordRefusalCommand, RefundCommand, RefundReply, Refusal, ResetCommand, ResetReply, RevokeCredits, SetDate,
+        CopyPolicies, CreditsReply, DecideCommand, EndHold, EndLegacyHold, EndLegacyHoldReply, FenceCommand,
+        ForgetOutcome, GiveBackCommand, HoldCommand, HoldReply, LeaseCommand, LeaseOutcome, LegacyHold, LimitRefusal,
+        RecordRefusalCommand, RefundCommand, RefundReply, ResetCommand, ResetReply, RevokeCredits, SetDate,
         SpendCommand,
     },
     names::AppRef,
     operation::operations,
     restore::Resume,
-    restored::Restored,
+    restore_record::RestoreRecord,
     system::{SystemCommand, SystemReply},
     time::ShardTime,
     webhooks::{
-        Action, BATCH_WORK_MAX, CopyOperational, DeliveryOutcome, NOTICE_ROWS, NewMessage, RecordOutcomes, Reencrypt,
-        WebhookCommand, WebhookReply,
+        BATCH_WORK_MAX, CopyOperational, DeliveryOutcome, NewMessage, OPERATIONAL_EVENT_ROWS, RecordOutcomes,
+        Reencrypt, WebhookAction, WebhookCommand, WebhookReply,
     },
 };
 
@@ -61,9 +61,9 @@ pub struct EntryBatch {
 pub enum Command {
     Check(CheckCommand),
     #[serde(rename = "Hold")]
-    LapsingHold(LapsingHold),
+    LapsingHold(LegacyHold),
     #[serde(rename = "Settle")]
-    EndLapsingHold(EndLapsingHold),
+    EndLapsingHold(EndLegacyHold),
     Refund(RefundCommand),
     Reset(ResetCommand),
     CopyPolicies(CopyPolicies),
@@ -113,7 +113,7 @@ pub enum Reply {
     Check(CheckReply),
     Hold(HoldReply),
     #[serde(rename = "Settle")]
-    EndLapsingHold(EndLapsingHoldReply),
+    EndLapsingHold(EndLegacyHoldReply),
     Refund(RefundReply),
     Reset(ResetReply),
     /// This shard now has every policy up to this revision of the system shard.
@@ -152,10 +152,10 @@ pub enum Reply {
     Reencrypt(Option<u32>),
     Ahead,
     /// The record of the shard's restore, or `None` if the shard was never restored from a backup.
-    Resume(Option<Box<Restored>>),
+    Resume(Option<Box<RestoreRecord>>),
     Lease(Vec<LeaseOutcome>),
     /// Why the plan assignments were rejected, or `None` if they were stored.
-    Assign(Option<Refusal>),
+    Assign(Option<LimitRefusal>),
     Noted,
     /// Whether the hold belonged to the attempt that the command named.
     EndHold(bool),
@@ -174,8 +174,8 @@ operations! {
     EndHold(EndHold) -> bool { Reply::EndHold(had_attempt) => had_attempt }
     Fence(FenceCommand) -> bool { Reply::Fence(is_admitted) => is_admitted }
     ForgetOutcome(ForgetOutcome) -> () { Reply::Noted => () }
-    LapsingHold(LapsingHold) -> HoldReply { Reply::Hold(reply) => reply }
-    EndLapsingHold(EndLapsingHold) -> EndLapsingHoldReply { Reply::EndLapsingHold(reply) => reply }
+    LapsingHold(LegacyHold) -> HoldReply { Reply::Hold(reply) => reply }
+    EndLapsingHold(EndLegacyHold) -> EndLegacyHoldReply { Reply::EndLapsingHold(reply) => reply }
     Refund(RefundCommand) -> RefundReply { Reply::Refund(reply) => reply }
     GiveBack(GiveBackCommand) -> RefundReply { Reply::Refund(reply) => reply }
     Reset(ResetCommand) -> ResetReply { Reply::Reset(reply) => reply }
@@ -194,12 +194,12 @@ operations! {
     RaiseFormat(RaiseFormat) -> Format { Reply::RaiseFormat(format) => format }
     Reencrypt(Reencrypt) -> Option<u32> { Reply::Reencrypt(replaced) => replaced }
     Lease(LeaseCommand) -> Vec<LeaseOutcome> { Reply::Lease(outcomes) => outcomes }
-    Assign(AssignCommand) -> Option<Refusal> { Reply::Assign(refusal) => refusal }
+    Assign(AssignCommand) -> Option<LimitRefusal> { Reply::Assign(refusal) => refusal }
     AddCredits(AddCredits) -> CreditsReply { Reply::AddCredits(reply) => reply }
     RevokeCredits(RevokeCredits) -> CreditsReply { Reply::AddCredits(reply) => reply }
     SetDate(SetDate) -> () { Reply::Noted => () }
     NoteRefusal(RecordRefusalCommand) -> () { Reply::Noted => () }
-    Resume(Resume) -> Option<Restored> { Reply::Resume(restored) => restored.map(|restored| *restored) }
+    Resume(Resume) -> Option<RestoreRecord> { Reply::Resume(restored) => restored.map(|restored| *restored) }
 }
 
 /// An upper bound on the encoded size of a command or item without its strings: tags, lengths and integers.
@@ -217,7 +217,7 @@ const OUTCOME_BYTES: usize = 256;
 const ROWS_PER_MESSAGE: usize = 6;
 const ROWS_PER_DELIVERY: usize = 4;
 /// The estimated number of rows written by a command that has no estimate of its own.
-const ROWS_OF_OTHERS: usize = 4;
+const DEFAULT_ROWS_ESTIMATE: usize = 4;
 
 /// The caller of a command. Shared resources are divided fairly between callers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -230,7 +230,7 @@ pub enum Caller<'c> {
 }
 
 impl<'c> Caller<'c> {
-    fn of_app(app: &'c AppRef) -> Caller<'c> {
+    fn from_app(app: &'c AppRef) -> Caller<'c> {
         match app {
             AppRef::Uid(uid) => Caller::Account(uid.as_str()),
             AppRef::Id(id) => Caller::App(*id),
@@ -238,13 +238,13 @@ impl<'c> Caller<'c> {
         }
     }
 
-    fn of_items(items: &'c [CheckItem]) -> Caller<'c> {
-        items.first().map_or(Caller::Cluster, |item| Caller::of_bucket(&item.key))
+    fn from_items(items: &'c [CheckItem]) -> Caller<'c> {
+        items.first().map_or(Caller::Cluster, |item| Caller::from_bucket_key(&item.key))
     }
 
     /// Returns the account that owns a bucket. The bucket's key is the account's name, or begins with that name and a
     /// colon.
-    fn of_bucket(key: &'c str) -> Caller<'c> {
+    fn from_bucket_key(key: &'c str) -> Caller<'c> {
         Caller::Account(key.split(':').next().unwrap_or(key))
     }
 }
@@ -268,7 +268,7 @@ impl Command {
             | Command::Reencrypt(_)
             | Command::Resume(_) => true,
             Command::System(_) => shard.is_system(),
-            Command::Webhook(command) => command.action.is_of_system() == shard.is_system(),
+            Command::Webhook(command) => command.action.is_for_system_shard() == shard.is_system(),
             Command::Check(_)
             | Command::LapsingHold(_)
             | Command::EndLapsingHold(_)
@@ -304,7 +304,7 @@ impl Command {
     /// Returns whether a caller can use this command to add data. A node refuses such commands while its disk is nearly
     /// full. Commands that remove data, return tokens or finish an operation are always accepted, and so are those that
     /// nodes send on their own.
-    pub fn grows(&self) -> bool {
+    pub fn may_add_data(&self) -> bool {
         match self {
             Command::Check(_)
             | Command::LapsingHold(_)
@@ -354,19 +354,23 @@ impl Command {
 
     pub fn caller(&self) -> Caller<'_> {
         match self {
-            Command::Check(check) => Caller::of_items(&check.items),
-            Command::LapsingHold(hold) => Caller::of_items(&hold.items),
-            Command::Hold(hold) => Caller::of_items(&hold.items),
-            Command::Decide(decide) => Caller::of_items(&decide.check.items),
-            Command::NoteRefusal(note) => Caller::of_items(&note.items),
-            Command::Lease(lease) => lease.items.first().map_or(Caller::Cluster, |item| Caller::of_bucket(&item.key)),
-            Command::Assign(assign) => assign.changes.first().map_or(Caller::Cluster, |it| Caller::of_bucket(&it.key)),
-            Command::Refund(refund) => Caller::of_bucket(&refund.key),
-            Command::GiveBack(gift) => Caller::of_bucket(&gift.key),
-            Command::AddCredits(add) => Caller::of_bucket(&add.key),
-            Command::RevokeCredits(revoke) => Caller::of_bucket(&revoke.key),
-            Command::Ban(ban) => Caller::of_bucket(&ban.key),
-            Command::Reset(reset) => Caller::of_bucket(&reset.key),
+            Command::Check(check) => Caller::from_items(&check.items),
+            Command::LapsingHold(hold) => Caller::from_items(&hold.items),
+            Command::Hold(hold) => Caller::from_items(&hold.items),
+            Command::Decide(decide) => Caller::from_items(&decide.check.items),
+            Command::NoteRefusal(note) => Caller::from_items(&note.items),
+            Command::Lease(lease) => {
+                lease.items.first().map_or(Caller::Cluster, |item| Caller::from_bucket_key(&item.key))
+            }
+            Command::Assign(assign) => {
+                assign.changes.first().map_or(Caller::Cluster, |it| Caller::from_bucket_key(&it.key))
+            }
+            Command::Refund(refund) => Caller::from_bucket_key(&refund.key),
+            Command::GiveBack(gift) => Caller::from_bucket_key(&gift.key),
+            Command::AddCredits(add) => Caller::from_bucket_key(&add.key),
+            Command::RevokeCredits(revoke) => Caller::from_bucket_key(&revoke.key),
+            Command::Ban(ban) => Caller::from_bucket_key(&ban.key),
+            Command::Reset(reset) => Caller::from_bucket_key(&reset.key),
             Command::Begin(begin) => Caller::Account(begin.account.as_str()),
             Command::Complete(complete) => Caller::Account(complete.account.as_str()),
             Command::Abandon(abandon) => Caller::Account(abandon.account.as_str()),
@@ -374,11 +378,11 @@ impl Command {
             Command::DeleteRecord(delete) => Caller::Account(delete.account.as_str()),
             Command::SettleRecord(settle) => Caller::Account(settle.account.as_str()),
             Command::Webhook(command) => match &command.action {
-                Action::CreateApp(create) => {
+                WebhookAction::CreateApp(create) => {
                     create.uid.as_ref().map_or(Caller::Cluster, |uid| Caller::Account(uid.as_str()))
                 }
-                Action::Receive(receive) => Caller::Account(receive.inbox.as_str()),
-                other => other.app().map_or(Caller::Cluster, Caller::of_app),
+                WebhookAction::Receive(receive) => Caller::Account(receive.inbox.as_str()),
+                other => other.app().map_or(Caller::Cluster, Caller::from_app),
             },
             Command::EndLapsingHold(_)
             | Command::CopyPolicies(_)
@@ -403,7 +407,7 @@ impl Command {
     pub fn publishes_to(&self) -> Option<AppRef> {
         match self {
             Command::Webhook(command) => match &command.action {
-                Action::Publish(publish) => Some(publish.app.clone()),
+                WebhookAction::Publish(publish) => Some(publish.app.clone()),
                 _ => None,
             },
             Command::Complete(CompleteCommand { account, publishing, .. })
@@ -421,27 +425,27 @@ impl Command {
     pub fn rows_estimate(&self, endpoints: usize) -> usize {
         let fan_out = |messages: usize| messages * (ROWS_PER_MESSAGE + ROWS_PER_DELIVERY * endpoints);
         match self {
-            Command::Webhook(command) if matches!(command.action, Action::Publish(_)) => fan_out(1),
-            Command::Webhook(command) if matches!(command.action, Action::Receive(_)) => {
-                ROWS_PER_MESSAGE + ROWS_PER_DELIVERY + command.action.marks()
+            Command::Webhook(command) if matches!(command.action, WebhookAction::Publish(_)) => fan_out(1),
+            Command::Webhook(command) if matches!(command.action, WebhookAction::Receive(_)) => {
+                ROWS_PER_MESSAGE + ROWS_PER_DELIVERY + command.action.marker_rows()
             }
             Command::Complete(CompleteCommand { publishing, .. })
             | Command::SettleRecord(SettleRecordCommand { publishing, .. }) => {
-                ROWS_OF_OTHERS + fan_out(publishing.all().count())
+                DEFAULT_ROWS_ESTIMATE + fan_out(publishing.all().count())
             }
             Command::RecordOutcomes(record) => record.outcomes.iter().map(DeliveryOutcome::rows_estimate).sum(),
             // Changing an endpoint may also publish an event to the operational endpoints.
             Command::Webhook(command)
-                if matches!(command.action, Action::PutEndpoint(_) | Action::PatchEndpoint(_)) =>
+                if matches!(command.action, WebhookAction::PutEndpoint(_) | WebhookAction::PatchEndpoint(_)) =>
             {
-                ROWS_OF_OTHERS + NOTICE_ROWS
+                DEFAULT_ROWS_ESTIMATE + OPERATIONAL_EVENT_ROWS
             }
             Command::Expire { limit, .. } => *limit as usize,
             Command::RunPieces => BATCH_WORK_MAX,
             Command::Spend(spend) => spend.items.len(),
             Command::Assign(assign) => 2 * assign.changes.len(),
             Command::Reencrypt(reencrypt) => reencrypt.endpoints.len(),
-            _ => ROWS_OF_OTHERS,
+            _ => DEFAULT_ROWS_ESTIMATE,
         }
     }
 

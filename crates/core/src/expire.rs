@@ -19,9 +19,9 @@ const CHUNK_ROWS: u32 = 256;
 
 /// What to do with a row whose entry in the expiry table is due.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum ExpiryAction {
     /// Keep the row, and check it again at this time.
-    FileAt(ShardTime),
+    RecheckAt(ShardTime),
     Remove,
     /// Do nothing: the row is already gone, or it is still needed and no longer expires.
     Leave,
@@ -33,30 +33,30 @@ pub(crate) fn expire(
     rows: &mut dyn Rows,
     up_to: ShardTime,
     limit: u32,
-    mut process_due_row: impl FnMut(&mut dyn Rows, &Bytes) -> Result<(Verdict, usize), RowsError>,
+    mut process_due_row: impl FnMut(&mut dyn Rows, &Bytes) -> Result<(ExpiryAction, usize), RowsError>,
 ) -> Result<u32, RowsError> {
     let limit = limit.min(ROWS_MAX);
     let (mut done, mut work) = (0, 0);
     while done < limit {
         let wanted = (limit - done).min(CHUNK_ROWS) as usize;
-        let filed = rows.scan(Table::Expiry, &[], None, wanted)?;
-        let last_chunk = filed.len() < wanted;
-        let due = filed.iter().map_while(|(key, _)| keys::parse_due(key).filter(|(due, _)| *due <= up_to));
+        let scheduled = rows.scan(Table::Expiry, &[], None, wanted)?;
+        let last_chunk = scheduled.len() < wanted;
+        let due = scheduled.iter().map_while(|(key, _)| keys::parse_due(key).filter(|(due, _)| *due <= up_to));
         rows.read_ahead(&Vec::from_iter(due.map(|(_, row)| row)));
-        for (key, _) in filed {
+        for (key, _) in scheduled {
             let (due, row) = keys::parse_due(&key).ok_or_else(|| corrupt(Table::Expiry, &key, "no due time"))?;
             if due > up_to {
                 return Ok(done);
             }
             rows.delete(Table::Expiry, key);
-            let (verdict, did) = process_due_row(rows, &row)?;
-            match verdict {
-                Verdict::FileAt(at) => rows.put(Table::Expiry, keys::due(at, &row), Bytes::new()),
-                Verdict::Remove => rows.delete(Table::State, row),
-                Verdict::Leave => {}
+            let (action, work_done) = process_due_row(rows, &row)?;
+            match action {
+                ExpiryAction::RecheckAt(at) => rows.put(Table::Expiry, keys::due(at, &row), Bytes::new()),
+                ExpiryAction::Remove => rows.delete(Table::State, row),
+                ExpiryAction::Leave => {}
             }
             done += 1;
-            work += did;
+            work += work_done;
             if work >= WORK_MAX {
                 return Ok(done);
             }

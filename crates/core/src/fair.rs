@@ -6,24 +6,24 @@ use std::collections::{BTreeMap, VecDeque};
 #[derive(Debug)]
 pub struct FairQueue<K, T> {
     /// The queue of each caller. Empty queues are removed.
-    lines: BTreeMap<K, VecDeque<T>>,
+    queues: BTreeMap<K, VecDeque<T>>,
     /// The order in which callers are served. Each caller with queued items appears once.
     order: VecDeque<K>,
 }
 
 impl<K, T> Default for FairQueue<K, T> {
     fn default() -> FairQueue<K, T> {
-        FairQueue { lines: BTreeMap::new(), order: VecDeque::new() }
+        FairQueue { queues: BTreeMap::new(), order: VecDeque::new() }
     }
 }
 
 impl<K: Ord + Copy, T> FairQueue<K, T> {
     pub fn push(&mut self, caller: K, item: T) {
-        let line = self.lines.entry(caller).or_default();
-        if line.is_empty() {
+        let queue = self.queues.entry(caller).or_default();
+        if queue.is_empty() {
             self.order.push_back(caller);
         }
-        line.push_back(item);
+        queue.push_back(item);
     }
 
     pub fn pop(&mut self) -> Option<T> {
@@ -33,13 +33,13 @@ impl<K: Ord + Copy, T> FairQueue<K, T> {
     /// Pops the item of the first caller whose next item satisfies `fits`. Callers that are skipped keep their
     /// position.
     pub fn pop_if(&mut self, mut fits: impl FnMut(K, &T) -> bool) -> Option<T> {
-        let first = |caller: &K| self.lines.get(caller).and_then(VecDeque::front);
+        let first = |caller: &K| self.queues.get(caller).and_then(VecDeque::front);
         let position = self.order.iter().position(|caller| first(caller).is_some_and(|item| fits(*caller, item)))?;
         let caller = self.order.remove(position)?;
-        let line = self.lines.get_mut(&caller)?;
-        let item = line.pop_front();
-        if line.is_empty() {
-            self.lines.remove(&caller);
+        let queue = self.queues.get_mut(&caller)?;
+        let item = queue.pop_front();
+        if queue.is_empty() {
+            self.queues.remove(&caller);
         } else {
             self.order.push_back(caller);
         }
@@ -54,15 +54,15 @@ impl<K: Ord + Copy, T> FairQueue<K, T> {
 /// A budget that callers share fairly. A caller may hold at most as much as remains free afterwards. So a single caller
 /// gets half, two callers get a third each, and some is always left for a new caller.
 #[derive(Debug)]
-pub struct Shares<K> {
+pub struct FairBudget<K> {
     max: usize,
     used: usize,
     by_caller: BTreeMap<K, usize>,
 }
 
-impl<K: Ord + Copy> Shares<K> {
-    pub fn new(max: usize) -> Shares<K> {
-        Shares { max, used: 0, by_caller: BTreeMap::new() }
+impl<K: Ord + Copy> FairBudget<K> {
+    pub fn new(max: usize) -> FairBudget<K> {
+        FairBudget { max, used: 0, by_caller: BTreeMap::new() }
     }
 
     /// Returns whether a caller stays within its fair share if it takes `amount` more. A caller that holds nothing
@@ -81,7 +81,7 @@ impl<K: Ord + Copy> Shares<K> {
         *self.by_caller.entry(caller).or_default() += amount;
     }
 
-    pub fn give_back(&mut self, caller: K, amount: usize) {
+    pub fn release(&mut self, caller: K, amount: usize) {
         self.used = self.used.saturating_sub(amount);
         if let Some(own) = self.by_caller.get_mut(&caller) {
             *own = own.saturating_sub(amount);
@@ -117,7 +117,7 @@ mod tests {
 
     #[test]
     fn a_caller_alone_takes_half_and_the_next_one_half_of_what_is_left() {
-        let mut shares = Shares::new(120);
+        let mut shares = FairBudget::new(120);
         let mut take_all = |caller| {
             let mut taken = 0;
             while shares.may_take(caller, 1) && shares.has_capacity(1) {
@@ -127,7 +127,7 @@ mod tests {
             taken
         };
         assert_eq!([1, 2, 3].map(&mut take_all), [60, 30, 15]);
-        shares.give_back(1, 60);
+        shares.release(1, 60);
         assert!(shares.may_take(1, 500) && !shares.has_capacity(500), "the first is judged by the room alone");
         assert!(shares.may_take(2, 1));
     }

@@ -81,7 +81,7 @@ pub enum Capability {
     /// Settling an idempotency key can publish webhook messages.
     SettledMessages,
     /// An inbox keeps a copy of an event for each subscriber, and records its route and its secret. Routes support the
-    /// fields that `ReceiveSpec::needs_subscribers` checks for.
+    /// fields that `ReceiveSpec::exceeds_format4` checks for.
     Subscribers,
     /// An inbox identifies subscribers by their secrets, and orders each subscriber's events separately. A secret can
     /// have a successor.

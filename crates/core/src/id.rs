@@ -20,7 +20,7 @@ pub type Nonce = [u8; 6];
 /// The non-deterministic inputs for creating rows. A command carries them, because `apply` has no clock and no
 /// randomness.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Stamp {
+pub(crate) struct CreationContext {
     pub nonce: Nonce,
     /// The wall-clock time in Unix milliseconds, only for display.
     pub wall_ms: u64,

@@ -19,15 +19,15 @@ use crate::{
         keys::{self, Kind},
     },
     command::{Command, EntryBatch, Reply},
-    expire::{Verdict, expire},
+    expire::{ExpiryAction, expire},
     faults::{self, Fault},
     format::Format,
     idempotency::RecordTx,
     limits::{AppliedLimits, LimitsState, LimitsTx},
-    placement::Seat,
+    placement::ShardPosition,
     rows::{ReadRows, Rows, RowsError, Table, read_clock},
     time::ShardTime,
-    webhooks::{Subscribers, WebhookTx},
+    webhooks::{EndpointCache, WebhookTx},
 };
 
 /// The state machine of one shard. It caches decoded rows, so it must be replaced when a snapshot replaces the rows.
@@ -39,9 +39,9 @@ pub struct Machine {
     /// The storage format after the last applied entry. It only increases, and is only tracked on data shards.
     format: Format,
     limits: LimitsState,
-    subscribers: Subscribers,
+    endpoint_cache: EndpointCache,
     /// The keys of changed rows that some task may be waiting for. [`Machine::take_changed_keys`] collects them.
-    moved: Vec<Bytes>,
+    changed_keys: Vec<Bytes>,
 }
 
 impl Machine {
@@ -51,15 +51,15 @@ impl Machine {
             clock: None,
             format: Format::default(),
             limits: LimitsState::default(),
-            subscribers: Subscribers::default(),
-            moved: Vec::new(),
+            endpoint_cache: EndpointCache::default(),
+            changed_keys: Vec::new(),
         }
     }
 
     /// Tells the machine how many data shards there are, so that it can refuse rate-limit buckets that hash to another
     /// shard.
-    pub fn among(mut self, data_shards: u16) -> Machine {
-        self.limits.seat = Seat { shard: self.shard, data_shards };
+    pub fn with_data_shards(mut self, data_shards: u16) -> Machine {
+        self.limits.seat = ShardPosition { shard: self.shard, data_shards };
         self
     }
 
@@ -148,15 +148,15 @@ impl Machine {
             Command::System(command) => Reply::System(command.apply(rows, now)?),
             Command::Begin(command) => Reply::Begin(command.apply(&mut self.record_tx(rows, now))?),
             Command::Complete(command) => {
-                let mut tx = RecordTx::new(rows, now, &mut self.moved);
-                Reply::Complete(command.apply(&mut tx, self.shard, &mut self.subscribers)?)
+                let mut tx = RecordTx::new(rows, now, &mut self.changed_keys);
+                Reply::Complete(command.apply(&mut tx, self.shard, &mut self.endpoint_cache)?)
             }
             Command::Abandon(command) => Reply::Abandon(command.apply(&mut self.record_tx(rows, now))?),
             Command::Extend(command) => Reply::Extend(command.apply(&mut self.record_tx(rows, now))?),
             Command::DeleteRecord(command) => Reply::DeleteRecord(command.apply(&mut self.record_tx(rows, now))?),
             Command::SettleRecord(command) => {
-                let mut tx = RecordTx::new(rows, now, &mut self.moved);
-                Reply::SettleRecord(command.apply(&mut tx, self.shard, &mut self.subscribers)?)
+                let mut tx = RecordTx::new(rows, now, &mut self.changed_keys);
+                Reply::SettleRecord(command.apply(&mut tx, self.shard, &mut self.endpoint_cache)?)
             }
             Command::Webhook(command) => Reply::Webhook(Box::new(command.apply(&mut self.webhook_tx(rows, now))?)),
             Command::RecordOutcomes(command) => {
@@ -165,7 +165,7 @@ impl Machine {
             Command::CopyOperational(command) => {
                 Reply::CopyOperational { revision: command.apply(&mut self.webhook_tx(rows, now))? }
             }
-            Command::Resume(command) => Reply::Resume(command.apply(rows, &mut self.moved)?.map(Box::new)),
+            Command::Resume(command) => Reply::Resume(command.apply(rows, &mut self.changed_keys)?.map(Box::new)),
             Command::RaiseFormat(command) => Reply::RaiseFormat(self.limits_tx(rows, now).upgrade_format(command)?),
             Command::Reencrypt(command) => Reply::Reencrypt(command.apply(&mut self.webhook_tx(rows, now))?),
             Command::Lease(command) => Reply::Lease(command.apply(&mut self.limits_tx(rows, now))?),
@@ -186,26 +186,26 @@ impl Machine {
     }
 
     fn record_tx<'a>(&'a mut self, rows: &'a mut dyn Rows, now: ShardTime) -> RecordTx<'a> {
-        RecordTx::new(rows, now, &mut self.moved)
+        RecordTx::new(rows, now, &mut self.changed_keys)
     }
 
     fn webhook_tx<'a>(&'a mut self, rows: &'a mut dyn Rows, now: ShardTime) -> WebhookTx<'a> {
-        WebhookTx::new(rows, now, self.shard, &mut self.moved, &mut self.subscribers)
+        WebhookTx::new(rows, now, self.shard, &mut self.changed_keys, &mut self.endpoint_cache)
     }
 
     fn expire(&mut self, rows: &mut dyn Rows, now: ShardTime, up_to: ShardTime, limit: u32) -> Result<u32, RowsError> {
-        let Machine { shard, limits, subscribers, moved, .. } = self;
+        let Machine { shard, limits, endpoint_cache, changed_keys, .. } = self;
         expire(rows, up_to.min(now), limit, |rows, row| match Kind::of(row) {
-            Some(Kind::Record) => Ok((RecordTx::new(rows, now, moved).process_due_row(row)?, 0)),
+            Some(Kind::Record) => Ok((RecordTx::new(rows, now, changed_keys).process_due_row(row)?, 0)),
             Some(
                 Kind::Message | Kind::Request | Kind::Clearing | Kind::Job | Kind::PortalToken | Kind::DeletedEndpoint,
             ) => {
-                let mut tx = WebhookTx::new(rows, now, *shard, moved, subscribers);
+                let mut tx = WebhookTx::new(rows, now, *shard, changed_keys, endpoint_cache);
                 Ok((tx.process_due_row(row)?, tx.work()))
             }
             Some(Kind::DeletedPolicy) => Ok((crate::system::expire_deleted_policy(rows, row)?, 0)),
-            Some(kind) if Kind::GO_WITH_POLICY.contains(&kind) => {
-                Ok((Verdict::Leave, LimitsTx::new(rows, limits, now).purge_batch(row)?))
+            Some(kind) if Kind::DELETED_WITH_POLICY.contains(&kind) => {
+                Ok((ExpiryAction::Leave, LimitsTx::new(rows, limits, now).purge_batch(row)?))
             }
             _ => Ok((LimitsTx::new(rows, limits, now).process_due_row(row)?, 0)),
         })
@@ -216,8 +216,8 @@ impl Machine {
     /// - idempotency records whose attempt has ended;
     /// - webhook endpoints whose target or due deliveries have changed;
     /// - the row of a restore, when its held-back deliveries are released.
-    pub fn take_moved(&mut self) -> Vec<Bytes> {
-        std::mem::take(&mut self.moved)
+    pub fn take_changed_keys(&mut self) -> Vec<Bytes> {
+        std::mem::take(&mut self.changed_keys)
     }
 
     /// Returns what has changed in buckets and policies since the last call, so that the leader can update its cache.

@@ -36,7 +36,7 @@ pub enum NameError {
 impl Name {
     /// Parses an event type or an event id. Unlike a uid, it may look like a generated id.
     pub fn parse(text: &str) -> Result<Name, NameError> {
-        Name::parse_within(text, NAME_BYTES_MAX)
+        Name::parse_with_max_len(text, NAME_BYTES_MAX)
     }
 
     /// Parses the uid of an application, which may be any valid account name.
@@ -45,22 +45,22 @@ impl Name {
     }
 
     /// Returns the oldest storage format in which an application can have this uid.
-    pub fn format_as_app_uid(&self) -> Format {
-        if is_id(&self.0) { Capability::AccountsAsUids.format() } else { self.format() }
+    pub fn required_format_as_app_uid(&self) -> Format {
+        if is_id(&self.0) { Capability::AccountsAsUids.format() } else { self.required_format() }
     }
 
     /// Returns the oldest storage format in which nodes can decode this name.
-    fn format(&self) -> Format {
+    fn required_format(&self) -> Format {
         if has_svix_charset(&self.0) { Format::TWO } else { Capability::AccountsAsUids.format() }
     }
 
     /// Parses the uid of an endpoint. Before format 3, the uids of applications follow the same rules.
     pub fn parse_uid(text: &str) -> Result<Name, NameError> {
-        let uid = Name::parse_within(text, APP_UID_BYTES_MAX)?;
+        let uid = Name::parse_with_max_len(text, APP_UID_BYTES_MAX)?;
         if is_id(text) { Err(NameError::IsId) } else { Ok(uid) }
     }
 
-    fn parse_within(text: &str, max: usize) -> Result<Name, NameError> {
+    fn parse_with_max_len(text: &str, max: usize) -> Result<Name, NameError> {
         if text.is_empty() || text.len() > max {
             return Err(NameError::Length { len: text.len(), max });
         }
@@ -107,13 +107,13 @@ pub enum LabelError {
     Charset(&'static str),
 }
 
-fn check_label(text: &str, marks: &'static str) -> Result<(), LabelError> {
+fn check_label(text: &str, punctuation: &'static str) -> Result<(), LabelError> {
     if text.is_empty() || text.len() > LABEL_BYTES_MAX {
         return Err(LabelError::Length(text.len()));
     }
-    match text.bytes().all(|byte| byte.is_ascii_alphanumeric() || marks.as_bytes().contains(&byte)) {
+    match text.bytes().all(|byte| byte.is_ascii_alphanumeric() || punctuation.as_bytes().contains(&byte)) {
         true => Ok(()),
-        false => Err(LabelError::Charset(marks)),
+        false => Err(LabelError::Charset(punctuation)),
     }
 }
 
@@ -145,9 +145,9 @@ impl AppRef {
     }
 
     /// Returns the oldest storage format in which nodes can decode this reference.
-    pub fn format(&self) -> Format {
+    pub fn required_format(&self) -> Format {
         match self {
-            AppRef::Uid(uid) => uid.format(),
+            AppRef::Uid(uid) => uid.required_format(),
             AppRef::Id(_) | AppRef::Operational => Format::TWO,
         }
     }
@@ -193,9 +193,9 @@ mod tests {
     fn the_uid_of_an_application_is_any_account_from_format_3_on() {
         let id = MessageId(Id::new(ShardTime(1), 0, ShardId(1), [9; 6])).to_string();
         for account in ["auth0|123", "ann@example.com", "a/b %2F ü", id.as_str()] {
-            assert_eq!(Name::parse_app_uid(account).map(|uid| uid.format_as_app_uid()), Ok(Format::THREE));
+            assert_eq!(Name::parse_app_uid(account).map(|uid| uid.required_format_as_app_uid()), Ok(Format::THREE));
         }
-        assert_eq!(Name::parse_app_uid("acme").map(|uid| uid.format_as_app_uid()), Ok(Format::TWO));
+        assert_eq!(Name::parse_app_uid("acme").map(|uid| uid.required_format_as_app_uid()), Ok(Format::TWO));
         for bad in ["", "a\n", &"ü".repeat(128)] {
             assert!(Name::parse_app_uid(bad).is_err() && AppRef::parse(bad).is_err(), "{bad}");
         }

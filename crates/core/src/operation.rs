@@ -8,14 +8,14 @@ pub trait Operation: Into<Command> {
     type Reply;
 
     /// Extracts this command's reply from the [`Reply`] enum that `apply` returned.
-    fn reply(reply: Reply) -> Result<Self::Reply, OtherReply>;
+    fn reply(reply: Reply) -> Result<Self::Reply, UnexpectedReply>;
 }
 
 /// The error when a reply doesn't match the type of its request. That is a bug, and the effect of the request is
 /// unknown. The error doesn't include the reply, which may contain secrets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("a request was answered by the reply to another one")]
-pub struct OtherReply;
+pub struct UnexpectedReply;
 
 /// Implements [`Operation`] for each variant of [`Command`], given the type that the variant wraps and the type of its
 /// reply.
@@ -30,10 +30,10 @@ macro_rules! operations {
         impl $crate::operation::Operation for $command {
             type Reply = $reply;
 
-            fn reply(reply: Reply) -> Result<$reply, $crate::operation::OtherReply> {
+            fn reply(reply: Reply) -> Result<$reply, $crate::operation::UnexpectedReply> {
                 match reply {
                     $pattern => Ok($value),
-                    _ => Err($crate::operation::OtherReply),
+                    _ => Err($crate::operation::UnexpectedReply),
                 }
             }
         }
@@ -45,12 +45,12 @@ macro_rules! operations {
 macro_rules! answers {
     ($answer:ident: $($type:ty { $pattern:pat => $value:expr })*) => {$(
         impl TryFrom<$answer> for $type {
-            type Error = $crate::operation::OtherReply;
+            type Error = $crate::operation::UnexpectedReply;
 
-            fn try_from(answer: $answer) -> Result<$type, $crate::operation::OtherReply> {
+            fn try_from(answer: $answer) -> Result<$type, $crate::operation::UnexpectedReply> {
                 match answer {
                     $pattern => Ok($value),
-                    _ => Err($crate::operation::OtherReply),
+                    _ => Err($crate::operation::UnexpectedReply),
                 }
             }
         }

@@ -13,20 +13,20 @@ pub const PAGE_READS_MAX: usize = 2_000;
 pub const PAGE_READ_BYTES_MAX: usize = 4 << 20;
 
 /// Counts the rows and bytes that are read, so that a page ends after enough work.
-pub(crate) struct CountedRows<'r> {
+pub(crate) struct CountingReader<'r> {
     rows: &'r dyn ReadRows,
     reads: Cell<usize>,
     bytes: Cell<usize>,
 }
 
-impl<'r> CountedRows<'r> {
-    pub(crate) fn new(rows: &'r dyn ReadRows) -> CountedRows<'r> {
-        CountedRows { rows, reads: Cell::new(0), bytes: Cell::new(0) }
+impl<'r> CountingReader<'r> {
+    pub(crate) fn new(rows: &'r dyn ReadRows) -> CountingReader<'r> {
+        CountingReader { rows, reads: Cell::new(0), bytes: Cell::new(0) }
     }
 
     /// Returns whether the page has used up its read budget. Check this after a batch of rows, so that each page makes
     /// progress.
-    pub(crate) fn are_enough(&self) -> bool {
+    pub(crate) fn is_budget_exhausted(&self) -> bool {
         self.reads.get() >= PAGE_READS_MAX || self.bytes.get() >= PAGE_READ_BYTES_MAX
     }
 
@@ -36,7 +36,7 @@ impl<'r> CountedRows<'r> {
     }
 }
 
-impl ReadRows for CountedRows<'_> {
+impl ReadRows for CountingReader<'_> {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, RowsError> {
         let value = self.rows.get(table, key)?;
         self.reads.set(self.reads.get() + 1);

@@ -38,21 +38,21 @@ impl Placement {
 
 /// A shard's id and the number of data shards. The shard needs both to reject buckets that hash to another shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Seat {
+pub struct ShardPosition {
     pub shard: ShardId,
     pub data_shards: u16,
 }
 
-impl Seat {
-    pub(crate) fn has(self, placement: Placement, policy: &str, key: &str) -> bool {
+impl ShardPosition {
+    pub(crate) fn owns_bucket(self, placement: Placement, policy: &str, key: &str) -> bool {
         placement.shard(policy, key, self.data_shards) == self.shard
     }
 }
 
-impl Default for Seat {
+impl Default for ShardPosition {
     /// Returns the position of the only data shard in a cluster that has just one.
-    fn default() -> Seat {
-        Seat { shard: ShardId(1), data_shards: 1 }
+    fn default() -> ShardPosition {
+        ShardPosition { shard: ShardId(1), data_shards: 1 }
     }
 }
 

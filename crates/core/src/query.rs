@@ -7,23 +7,23 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     audit::{AuditPage, AuditQuery},
-    backup::{self, Backups},
+    backup::{self, BackupState},
     cluster::ShardId,
     codec::compile_codec_here,
     gates::GateName,
-    idempotency::{self, Account, Key, RecordPage, RecordState, RecordView, Replay, Unsettled},
+    idempotency::{self, Account, Key, RecordPage, RecordState, RecordView, Replay, UnsettledRecord},
     layout::Layout,
     limits::{
-        self, Assignment, AssignmentsQuery, CheckReply, CopyPolicies, DecodedPolicies, Holdings, PeekQuery,
-        PeriodsPage, PeriodsQuery, Policy, PolicyChange, PolicyName, PurchasesPage, PurchasesQuery,
+        self, Assignment, AssignmentsQuery, CheckReply, CopyPolicies, DecodedPolicies, PeekQuery, PeriodsPage,
+        PeriodsQuery, Policy, PolicyChange, PolicyDataSummary, PolicyName, PurchasesPage, PurchasesQuery,
     },
     machine,
     operation::answers,
-    restored::Restored,
+    restore_record::RestoreRecord,
     rows::{ReadRows, RowsError, read_clock},
     system::{self, DeletedPolicy, GatePage, GatesHead, NodeRecord},
     time::ShardTime,
-    webhooks::{self, ConfidentialPage, EndpointKey, WebhookAnswer, WebhookQuery},
+    webhooks::{self, EndpointKey, SecretsPage, WebhookAnswer, WebhookQuery},
 };
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -229,17 +229,17 @@ pub enum Answer {
     /// The header row of the gate configuration, or `None` if no gate was ever created.
     GatesHead(Option<GatesHead>),
     Gates(GatePage),
-    Unsettled(Vec<Unsettled>),
-    Confidential(ConfidentialPage),
+    Unsettled(Vec<UnsettledRecord>),
+    Confidential(SecretsPage),
     Layout(Option<Box<Layout>>, Vec<NodeRecord>),
     Audit(AuditPage),
-    Backups(Box<Backups>),
-    Restored(Option<Box<Restored>>),
+    Backups(Box<BackupState>),
+    Restored(Option<Box<RestoreRecord>>),
     Assignments(Vec<(String, Assignment)>),
     /// A page of quota periods, or `None` if the shard doesn't have the requested revision of the policy.
     Periods(Option<PeriodsPage>),
     Purchases(Result<PurchasesPage, limits::CreditsRefusal>),
-    Holdings(Holdings),
+    Holdings(PolicyDataSummary),
     DeletedPolicies(Vec<DeletedPolicy>),
     Owners(BTreeMap<String, String>),
     Namesakes(limits::OtherGenerations),
@@ -263,20 +263,20 @@ answers! {
     CheckReply { Answer::Peek(reply) => reply }
     Option<GatesHead> { Answer::GatesHead(head) => head }
     GatePage { Answer::Gates(page) => page }
-    Vec<Unsettled> { Answer::Unsettled(records) => records }
-    ConfidentialPage { Answer::Confidential(page) => page }
+    Vec<UnsettledRecord> { Answer::Unsettled(records) => records }
+    SecretsPage { Answer::Confidential(page) => page }
     (Option<Box<Layout>>, Vec<NodeRecord>) { Answer::Layout(layout, records) => (layout, records) }
     Vec<(String, Assignment)> { Answer::Assignments(found) => found }
     Option<PeriodsPage> { Answer::Periods(page) => page }
     Result<PurchasesPage, limits::CreditsRefusal> { Answer::Purchases(page) => page }
-    Holdings { Answer::Holdings(holdings) => holdings }
+    PolicyDataSummary { Answer::Holdings(holdings) => holdings }
     Vec<DeletedPolicy> { Answer::DeletedPolicies(deleted) => deleted }
     BTreeMap<String, String> { Answer::Owners(owners) => owners }
     limits::OtherGenerations { Answer::Namesakes(found) => found }
     limits::BansPage { Answer::Bans(page) => page }
     AuditPage { Answer::Audit(page) => page }
-    Backups { Answer::Backups(backups) => *backups }
-    Option<Restored> { Answer::Restored(restored) => restored.map(|restored| *restored) }
+    BackupState { Answer::Backups(backups) => *backups }
+    Option<RestoreRecord> { Answer::Restored(restored) => restored.map(|restored| *restored) }
 }
 
 /// Answers a query from a shard's rows.
@@ -301,7 +301,7 @@ pub fn answer(shard: ShardId, rows: &dyn ReadRows, query: &Query) -> Result<Answ
         Query::Assignments(query) => Answer::Assignments(query.answer(rows)?),
         Query::Audit(query) => Answer::Audit(query.answer(rows)?),
         Query::Backups => Answer::Backups(Box::new(backup::backups(rows)?)),
-        Query::Restored => Answer::Restored(Restored::of(rows)?.map(Box::new)),
+        Query::Restored => Answer::Restored(RestoreRecord::load(rows)?.map(Box::new)),
         Query::GatesHead => Answer::GatesHead(system::gates_head(rows)?),
         Query::Gates { after } => Answer::Gates(system::gates(rows, after.as_ref())?),
         Query::Record { account, key } => Answer::Record(idempotency::read_record(rows, account, key)?),
@@ -309,13 +309,13 @@ pub fn answer(shard: ShardId, rows: &dyn ReadRows, query: &Query) -> Result<Answ
             Answer::Replay(idempotency::replay(rows, account, key, fingerprint)?)
         }
         Query::HasMovedOn { account, key, token } => {
-            Answer::HasMovedOn(idempotency::has_moved_on(rows, account, key, *token)?)
+            Answer::HasMovedOn(idempotency::has_attempt_ended(rows, account, key, *token)?)
         }
         Query::Records { account, state, after, limit } => {
             Answer::Records(idempotency::list(rows, account, *state, after.as_ref(), *limit)?)
         }
         Query::Unsettled { limit } => Answer::Unsettled(idempotency::unsettled(rows, *limit)?),
-        Query::Holdings { policy } => Answer::Holdings(Holdings::of(rows, policy.as_str())?),
+        Query::Holdings { policy } => Answer::Holdings(PolicyDataSummary::scan(rows, policy.as_str())?),
         Query::DeletedPolicies { name } => Answer::DeletedPolicies(system::deleted_policies(rows, name.as_str())?),
         Query::Owners { section } => Answer::Owners(system::owners(rows, section)?),
         Query::Namesakes(query) => Answer::Namesakes(query.answer(rows)?),
@@ -327,7 +327,7 @@ pub fn answer(shard: ShardId, rows: &dyn ReadRows, query: &Query) -> Result<Answ
         Query::Peek(peek) => Answer::Peek(peek.answer(rows, &mut DecodedPolicies::default(), None, ShardTime::ZERO)?),
         Query::Purchases(purchases) => Answer::Purchases(purchases.answer(rows, ShardTime::ZERO)?),
         Query::Bans(bans) => Answer::Bans(bans.answer(rows, ShardTime::ZERO)?),
-        Query::Confidential { after } => Answer::Confidential(webhooks::confidential(rows, *after)?),
+        Query::Confidential { after } => Answer::Confidential(webhooks::list_secrets(rows, *after)?),
         Query::Webhook(query) => Answer::Webhook(webhooks::answer(rows, query)?),
     })
 }

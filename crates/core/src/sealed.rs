@@ -14,7 +14,7 @@ const TAG_BYTES: usize = 16;
 /// A confidential value, encrypted if the node had a key. Encryption is deterministic: equal values under the same key
 /// have equal ciphertexts, so that a retried request is recognised.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Sealed {
+pub enum SealedSecret {
     /// The plaintext, because the node that received the value had no encryption key.
     Clear(Bytes),
     Encrypted {
@@ -29,7 +29,7 @@ pub enum Sealed {
 /// What a secret is used for. A value that was encrypted for one purpose can't be decrypted for another. So an attacker
 /// who can edit a node's files can't make it reveal a signing key as a header value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Use {
+pub enum SecretPurpose {
     Signing,
     Header,
     Password,
@@ -42,23 +42,23 @@ pub enum Use {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Replacement {
-    pub of: Use,
-    pub old: Sealed,
-    pub new: Sealed,
+pub struct SecretReplacement {
+    pub of: SecretPurpose,
+    pub old: SealedSecret,
+    pub new: SealedSecret,
 }
 
-impl Sealed {
+impl SealedSecret {
     /// Returns the length of the plaintext in bytes.
     pub fn value_len(&self) -> usize {
         match self {
-            Sealed::Clear(value) => value.len(),
-            Sealed::Encrypted { text, .. } => text.len().saturating_sub(TAG_BYTES),
+            SealedSecret::Clear(value) => value.len(),
+            SealedSecret::Encrypted { text, .. } => text.len().saturating_sub(TAG_BYTES),
         }
     }
 }
 
-impl fmt::Debug for Sealed {
+impl fmt::Debug for SealedSecret {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Sealed(…)")
     }

@@ -37,7 +37,7 @@ pub fn utc(wall_ms: u64) -> Option<DateTime> {
 /// The reference point of a replica's shard clock: an entry's timestamp, and the monotonic clock's reading when the
 /// entry arrived.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Anchor {
+struct ClockAnchor {
     stamp: ShardTime,
     monotonic_us: u64,
 }
@@ -48,14 +48,14 @@ struct Anchor {
 /// be used to timestamp entries.
 #[derive(Debug, Clone, Default)]
 pub struct ShardClock {
-    anchor: Option<Anchor>,
+    anchor: Option<ClockAnchor>,
 }
 
 impl ShardClock {
     /// Sets the clock to the timestamp of an entry from another leader. From then on it reads that timestamp plus the
     /// monotonic time since this call. A leader doesn't pass its own entries, so that rounding errors don't add up.
     pub fn observe(&mut self, stamp: ShardTime, monotonic_us: u64) {
-        self.anchor = Some(Anchor { stamp, monotonic_us });
+        self.anchor = Some(ClockAnchor { stamp, monotonic_us });
     }
 
     /// Returns the current shard time, or `None` if the clock has not been set yet.
@@ -76,7 +76,7 @@ pub struct ClockPair {
 impl ClockPair {
     /// Estimates the shard clock at `wall_now_ms`. The result is at least `last_stamp`, and no time is added if the
     /// wall clock was set back.
-    pub fn guess(self, wall_now_ms: u64, last_stamp: ShardTime) -> ShardTime {
+    pub fn estimate(self, wall_now_ms: u64, last_stamp: ShardTime) -> ShardTime {
         let passed_us = wall_now_ms.saturating_sub(self.wall_ms).saturating_mul(1000);
         self.stamp.plus_us(passed_us).max(last_stamp)
     }

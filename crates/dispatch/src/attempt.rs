@@ -10,8 +10,8 @@ use onceward_core::{
     seams::{Clock, Entropy},
     time::ShardTime,
     webhooks::{
-        self, DeliveryOutcome, DueItem, EndpointKey, Event, Inbox, MessageId, OAuth, PendingDelivery, ReceivedRequest,
-        ReceiverResponse, Sealed, Secret, Target, Verdict,
+        self, DeliveryOutcome, DeliveryTarget, DeliveryVerdict, DueItem, EndpointKey, Inbox, MessageId,
+        MessageMetadata, OAuth, PendingDelivery, ReceivedRequest, ReceiverResponse, SealedSecret, Secret,
     },
 };
 use onceward_schemes::sending::Sent;
@@ -32,7 +32,7 @@ use crate::{
     stats::Stats,
     tokens::{Grant, NoToken, Occasion, Token, Tokens},
     upstreams::{self, InboxEvent, Unanswered},
-    vault::{Use, Vault, VaultError},
+    vault::{SecretPurpose, Vault, VaultError},
     verdict::{as_chat_means_it, verdict, verdict_in_inbox},
 };
 
@@ -83,10 +83,10 @@ pub(crate) enum Ended {
 
 /// The stored data that an attempt needs: the endpoint, the delivery and its event.
 struct DeliveryRows {
-    target: Target,
+    target: DeliveryTarget,
     delivery: PendingDelivery,
     /// The message's event. It is loaded only if the endpoint has a template, a preset or a second signature.
-    event: Option<Event>,
+    event: Option<MessageMetadata>,
     omits_failed_probes: bool,
 }
 
@@ -99,15 +99,18 @@ struct Revealed {
 }
 
 impl Revealed {
-    fn of(target: &Target, vault: &Vault) -> Result<Revealed, VaultError> {
-        let key =
-            |secret: &Secret| Ok(SigningKey { kind: secret.kind(), key: vault.open(Use::Signing, secret.key())? });
-        let header = |(name, value): (&String, &Sealed)| Ok((name.clone(), vault.open(Use::Header, value)?));
-        let password = target.password.as_ref().map(|password| vault.open(Use::Password, password)).transpose()?;
+    fn of(target: &DeliveryTarget, vault: &Vault) -> Result<Revealed, VaultError> {
+        let key = |secret: &Secret| {
+            Ok(SigningKey { kind: secret.kind(), key: vault.open(SecretPurpose::Signing, secret.key())? })
+        };
+        let header =
+            |(name, value): (&String, &SealedSecret)| Ok((name.clone(), vault.open(SecretPurpose::Header, value)?));
+        let password =
+            target.password.as_ref().map(|password| vault.open(SecretPurpose::Password, password)).transpose()?;
         let url = password.as_deref().and_then(|password| str::from_utf8(password).ok());
         let client = target.options.oauth.as_deref().and_then(|client| Some((client, client.client_secret.as_ref()?)));
-        let grant = |(client, secret): (&OAuth, &Sealed)| {
-            Ok(Box::new(Grant::new(client, vault.open(Use::ClientSecret, secret)?, &target.url)))
+        let grant = |(client, secret): (&OAuth, &SealedSecret)| {
+            Ok(Box::new(Grant::new(client, vault.open(SecretPurpose::ClientSecret, secret)?, &target.url)))
         };
         Ok(Revealed {
             grant: client.map(grant).transpose()?,
@@ -146,7 +149,7 @@ impl Node {
             Ok(ready) => {
                 let (is_ordered, is_omitted) = (ready.found.delivery.is_ordered, ready.found.omits_failed_probes);
                 let (outcome, was_sent) = self.send(delivery, ready).await;
-                if outcome.verdict == Verdict::Probed && (is_omitted || !was_sent) {
+                if outcome.verdict == DeliveryVerdict::Probed && (is_omitted || !was_sent) {
                     return Ended::Probed { was_sent, status: outcome.answer.status_code };
                 }
                 let urgency = Urgency::of(outcome.verdict, is_ordered);
@@ -185,7 +188,7 @@ impl Node {
 
     fn outgoing(&self, message: MessageId, found: &DeliveryRows, wall_ms: u64) -> Result<Outgoing, String> {
         let DeliveryRows { target, delivery: PendingDelivery { payload, .. }, event, .. } = found;
-        if let Some(inbox) = Inbox::of_url(&target.url) {
+        if let Some(inbox) = Inbox::from_url(&target.url) {
             let request = codec::decode(payload).map_err(|why| format!("its request can't be read: {why}"))?;
             return Ok(Outgoing::ToUpstream(inbox, request));
         }
@@ -333,7 +336,7 @@ impl Node {
             asked: delivery.asked,
             nonce: for_ids[..6].try_into().expect("six of eight bytes"),
             verdict: match verdict(&answered, tries, schedule, jitter) {
-                failure if is_probe && failure != Verdict::Succeeded => Verdict::Probed,
+                failure if is_probe && failure != DeliveryVerdict::Succeeded => DeliveryVerdict::Probed,
                 verdict => verdict,
             },
             answer: stored_response(answered, started_wall_ms, target.url),
@@ -372,11 +375,11 @@ fn log(DeliveryOutcome { app, endpoint, message, tries_before, answer, verdict, 
         };
     }
     match verdict {
-        Verdict::Succeeded => line!(debug, "succeeded"),
-        Verdict::Retry { .. } | Verdict::Probed => line!(debug, "failed, will be tried again"),
-        Verdict::Exhausted => line!(info, "failed, given up"),
-        Verdict::Refused => line!(info, "refused by the receiver, given up"),
-        Verdict::Gone => line!(info, "gone, the endpoint is disabled"),
+        DeliveryVerdict::Succeeded => line!(debug, "succeeded"),
+        DeliveryVerdict::Retry { .. } | DeliveryVerdict::Probed => line!(debug, "failed, will be tried again"),
+        DeliveryVerdict::Exhausted => line!(info, "failed, given up"),
+        DeliveryVerdict::Refused => line!(info, "refused by the receiver, given up"),
+        DeliveryVerdict::Gone => line!(info, "gone, the endpoint is disabled"),
     }
 }
 
@@ -387,7 +390,7 @@ fn find(feed: &dyn Feed, delivery: Delivery, now: ShardTime) -> Result<Option<De
         };
         let pending = webhooks::pending_delivery(rows, delivery.endpoint, delivery.item.message)?;
         let omits_failed_probes = now < delivery.item.at && webhooks::format5::omits_failed_probes(rows)?;
-        let event = match target.options.has_own_body() || target.options.second_signature.is_some() {
+        let event = match target.options.has_custom_body() || target.options.second_signature.is_some() {
             true => webhooks::event(rows, delivery.endpoint.app, delivery.item.message)?,
             false => None,
         };
@@ -415,7 +418,7 @@ pub(crate) enum Urgency {
 }
 
 impl Urgency {
-    pub(crate) fn of(verdict: Verdict, is_ordered: bool) -> Urgency {
-        if verdict == Verdict::Succeeded && !is_ordered { Urgency::Soon } else { Urgency::Now }
+    pub(crate) fn of(verdict: DeliveryVerdict, is_ordered: bool) -> Urgency {
+        if verdict == DeliveryVerdict::Succeeded && !is_ordered { Urgency::Soon } else { Urgency::Now }
     }
 }

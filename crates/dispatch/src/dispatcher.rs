@@ -22,7 +22,7 @@ use onceward_core::{
     machine::Machine,
     rows::RowsError,
     time::ShardTime,
-    webhooks::{self, AppId, DeliveryOutcome, EndpointKey, Inbox, Target, Verdict},
+    webhooks::{self, AppId, DeliveryOutcome, DeliveryTarget, DeliveryVerdict, EndpointKey, Inbox},
 };
 use onceward_tasks::vital;
 use ractor::{Actor, ActorProcessingErr, ActorRef};
@@ -294,7 +294,7 @@ impl Dispatcher {
         }
         for (endpoint, due) in page {
             let queue = self.scheduler.get_or_open(endpoint);
-            if due <= now || read(&*self.feed, |rows| webhooks::is_of_inbox(rows, endpoint))? {
+            if due <= now || read(&*self.feed, |rows| webhooks::is_inbox_endpoint(rows, endpoint))? {
                 queue.touch()
             } else {
                 queue.schedule_at(instant(due, now))
@@ -434,11 +434,12 @@ impl Dispatcher {
             let due = |(after, limit)| webhooks::due(rows, endpoint, now, after, limit).map(|due| (due, limit, clock));
             Ok((target, webhooks::has_jobs(rows, endpoint)?, wanted.map(due).transpose()?))
         })?;
-        let Some(Target { url, rate_limit, app_rate_limit, .. }) = target.filter(|target| !target.disabled) else {
+        let Some(DeliveryTarget { url, rate_limit, app_rate_limit, .. }) = target.filter(|target| !target.disabled)
+        else {
             queue.close();
             return Ok(());
         };
-        (queue.changed, queue.has_jobs, queue.inbox) = (false, has_jobs, Inbox::of_url(&url));
+        (queue.changed, queue.has_jobs, queue.inbox) = (false, has_jobs, Inbox::from_url(&url));
         queue.url = url.into();
         queue.rates = Rates { endpoint: rate_limit, app: app_rate_limit };
         if let Some(((mut due, next), limit, clock)) = found {
@@ -506,8 +507,10 @@ impl Dispatcher {
         }
         if let Some(queue) = self.scheduler.get(delivery.endpoint) {
             match outcome.verdict {
-                Verdict::Probed => queue.probes.back_off(outcome.message, outcome.answer.status_code, Instant::now()),
-                Verdict::Succeeded => {
+                DeliveryVerdict::Probed => {
+                    queue.probes.back_off(outcome.message, outcome.answer.status_code, Instant::now())
+                }
+                DeliveryVerdict::Succeeded => {
                     queue.probes.record_success();
                     queue.learn(true);
                 }

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use onceward_core::{
     time::ShardTime,
-    webhooks::{AHEAD_MAX, DueDelivery, DueItem, Inbox},
+    webhooks::{BACKLOG_MAX, DueDelivery, DueItem, Inbox},
 };
 use tokio::time::Instant;
 
@@ -157,7 +157,7 @@ impl EndpointQueue {
 
     /// Returns the position from which to read due deliveries and how many to read, or `None` if no read is needed.
     pub(crate) fn wants_rows(&self) -> Option<(Option<DueItem>, usize)> {
-        let ahead = if self.seeks_new() { AHEAD_MAX + READ_AHEAD } else { READ_AHEAD };
+        let ahead = if self.seeks_new() { BACKLOG_MAX + READ_AHEAD } else { READ_AHEAD };
         (self.unread && (self.ahead.is_empty() || self.seeks_new())).then(|| (self.floor, self.marks.len() + ahead))
     }
 
@@ -376,7 +376,7 @@ mod tests {
             rows.retain(|due| *due != started);
             Some(started.item.is_new())
         };
-        let (mut queue, mut rows) = (touched(), (0..AHEAD_MAX as u64).map(again).collect());
+        let (mut queue, mut rows) = (touched(), (0..BACKLOG_MAX as u64).map(again).collect());
         assert_eq!([(); 3].map(|()| deliver(&mut queue, &mut rows)), [Some(false); 3]);
         rows.extend(dues(2_000..2_000 + 20 * OVERTAKING_MAX as u64));
         queue.touch();

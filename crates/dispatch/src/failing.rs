@@ -5,7 +5,7 @@ use std::collections::HashMap;
 
 use onceward_core::{
     rows::{ReadRows, RowsError},
-    webhooks::{self, AppId, DeliveryOutcome, EndpointId, EndpointKey, ReceiverResponse, Verdict},
+    webhooks::{self, AppId, DeliveryOutcome, DeliveryVerdict, EndpointId, EndpointKey, ReceiverResponse},
 };
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -40,7 +40,7 @@ pub(crate) struct Failing(Mutex<HashMap<EndpointKey, FailingEndpoint>>);
 impl Failing {
     pub(crate) fn record_outcome(&self, outcome: &DeliveryOutcome) {
         let endpoint = EndpointKey { app: outcome.app, endpoint: outcome.endpoint };
-        if outcome.verdict == Verdict::Succeeded {
+        if outcome.verdict == DeliveryVerdict::Succeeded {
             self.0.lock().remove(&endpoint);
         } else {
             self.record_failure(endpoint, &outcome.answer);
@@ -104,7 +104,7 @@ mod tests {
 
     use super::*;
 
-    fn outcome(endpoint: u64, at: u64, status_code: u16, verdict: Verdict) -> DeliveryOutcome {
+    fn outcome(endpoint: u64, at: u64, status_code: u16, verdict: DeliveryVerdict) -> DeliveryOutcome {
         let answer = ReceiverResponse {
             status_code,
             body: "what it said".to_owned(),
@@ -128,16 +128,16 @@ mod tests {
     #[test]
     fn an_endpoint_is_listed_from_its_first_failure_until_a_success() {
         let failing = Failing::default();
-        let retry = Verdict::Retry { after_us: 1 };
+        let retry = DeliveryVerdict::Retry { after_us: 1 };
         failing.record_outcome(&outcome(1, 5, 500, retry));
-        failing.record_outcome(&outcome(2, 3, 0, Verdict::Exhausted));
+        failing.record_outcome(&outcome(2, 3, 0, DeliveryVerdict::Exhausted));
         failing.record_outcome(&outcome(1, 9, 503, retry));
         let told = |known: &FailingEndpoint| {
             (known.since_wall_ms, known.last_wall_ms, known.failures, known.status_code, known.error.clone())
         };
         let listed: Vec<_> = failing.list().iter().map(told).collect();
         assert_eq!(listed, [(3, 3, 1, 0, "what it said".to_owned()), (5, 9, 2, 503, String::new())]);
-        failing.record_outcome(&outcome(2, 10, 200, Verdict::Succeeded));
+        failing.record_outcome(&outcome(2, 10, 200, DeliveryVerdict::Succeeded));
         assert_eq!(failing.list().len(), 1);
         (0..2 * ENDPOINTS_MAX as u64).for_each(|n| failing.record_outcome(&outcome(n + 10, n, 500, retry)));
         assert_eq!(failing.list().len(), ENDPOINTS_MAX);

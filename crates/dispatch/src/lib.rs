@@ -65,4 +65,4 @@ pub use signature::{SigningKey, is_ed25519_pair, sign};
 pub use stats::{DispatchStats, LAG_BOUNDS_MS};
 pub use transport::{DirectHosts, Proxy, Transport};
 pub use upstreams::{InboxEvent, InboxLimits, Unanswered, Upstreams};
-pub use vault::{Use, Vault, VaultError};
+pub use vault::{SecretPurpose, Vault, VaultError};

@@ -13,7 +13,7 @@ use std::{
 
 use futures::future::BoxFuture;
 use onceward_core::{
-    fair::{FairQueue, Shares},
+    fair::{FairBudget, FairQueue},
     webhooks::AppId,
 };
 use parking_lot::Mutex;
@@ -51,13 +51,13 @@ pub(crate) struct Names {
 
 /// The running and waiting DNS lookups for deliveries, by application.
 struct Slots {
-    running: Shares<AppId>,
+    running: FairBudget<AppId>,
     waiting: FairQueue<AppId, (AppId, oneshot::Sender<Slot>)>,
 }
 
 impl Names {
     pub(crate) fn new(resolver: Box<dyn Resolve>) -> Arc<Names> {
-        let slots = Slots { running: Shares::new(LOOKUPS_MAX), waiting: FairQueue::default() };
+        let slots = Slots { running: FairBudget::new(LOOKUPS_MAX), waiting: FairQueue::default() };
         let creating = Arc::new(Semaphore::new(CREATE_LOOKUPS_MAX));
         Arc::new(Names { resolver, under_way: Mutex::default(), slots: Mutex::new(slots), creating })
     }
@@ -136,7 +136,7 @@ impl Drop for Slot {
     fn drop(&mut self) {
         let next = {
             let mut slots = self.names.slots.lock();
-            slots.running.give_back(self.app, 1);
+            slots.running.release(self.app, 1);
             slots.next()
         };
         for (app, waiting) in next {

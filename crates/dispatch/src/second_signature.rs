@@ -8,7 +8,7 @@ use onceward_schemes::{
 };
 use url::{Position, Url};
 
-use crate::vault::{Use, Vault};
+use crate::vault::{SecretPurpose, Vault};
 
 /// Adds the headers of the second signature. They replace custom `headers` of the same names, because a customer can
 /// set those.
@@ -19,7 +19,7 @@ pub(crate) fn add_second_signature(
     vault: &Vault,
 ) -> Result<(), String> {
     let secret = secret.as_ref().ok_or("it has no secret")?;
-    let secret = vault.open(Use::SecondSignature, secret).map_err(|why| why.to_string())?;
+    let secret = vault.open(SecretPurpose::SecondSignature, secret).map_err(|why| why.to_string())?;
     let added = Scheme::of(signed_by)?.headers_of(sent, &secret)?;
     headers.retain(|(name, _)| !added.contains_key(name));
     headers.extend(added.iter().map(|(name, it)| (spelled(name, signed_by), Bytes::copy_from_slice(it.as_bytes()))));

@@ -24,7 +24,7 @@ use hyper::{
 use onceward_core::{
     seams::Clock,
     trace::TraceContext,
-    webhooks::{AppId, Skipped, bounds::RESPONSE_BYTES_MAX},
+    webhooks::{AppId, SequenceGap, bounds::RESPONSE_BYTES_MAX},
 };
 use onceward_pool::Pool;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -74,7 +74,7 @@ pub struct Post<'p> {
     pub signature: &'p str,
     pub sequence: Option<u64>,
     /// The sequence numbers before `sequence` that were skipped by a restore from backup.
-    pub skipped: Option<Skipped>,
+    pub skipped: Option<SequenceGap>,
     /// The trace context of the attempt, if it is traced.
     pub trace: Option<TraceContext>,
     /// The endpoint's own headers. Those with reserved names are not sent.
@@ -412,7 +412,7 @@ fn headers(url: &Url, post: &Post<'_>, names: &[SignedNames]) -> Result<HeaderMa
     if let Some(sequence) = post.sequence {
         headers.insert(SEQUENCE, HeaderValue::from(sequence));
     }
-    if let Some(Skipped { first, last }) = post.skipped {
+    if let Some(SequenceGap { first, last }) = post.skipped {
         headers.insert(SKIPPED, value(&format!("{first}-{last}"))?);
     }
     if let Some(trace) = post.trace {

@@ -6,8 +6,8 @@
 
 use onceward_core::{
     command::BATCH_ROWS_MAX,
-    fair::{FairQueue, Shares},
-    webhooks::{AppId, DeliveryOutcome, Verdict, bounds::OUTCOMES_MAX},
+    fair::{FairBudget, FairQueue},
+    webhooks::{AppId, DeliveryOutcome, DeliveryVerdict, bounds::OUTCOMES_MAX},
 };
 use tokio::time::Instant;
 
@@ -25,7 +25,7 @@ const WEIGHT_MIN: usize = UNRECORDED_BYTES_MAX / UNRECORDED_MAX;
 #[derive(Debug)]
 pub(crate) struct Unrecorded {
     waiting: FairQueue<AppId, (Delivery, DeliveryOutcome)>,
-    shares: Shares<AppId>,
+    shares: FairBudget<AppId>,
     /// The deliveries whose outcomes are in the report that is in flight.
     reported: Vec<Reported>,
     /// The earliest start of the next report. `None` means at once, because an outcome is urgent or the last report was
@@ -37,7 +37,7 @@ impl Default for Unrecorded {
     fn default() -> Unrecorded {
         Unrecorded {
             waiting: FairQueue::default(),
-            shares: Shares::new(UNRECORDED_BYTES_MAX),
+            shares: FairBudget::new(UNRECORDED_BYTES_MAX),
             reported: Vec::new(),
             gathers_until: None,
         }
@@ -83,9 +83,9 @@ impl Unrecorded {
                 fits || outcomes.is_empty()
             });
             let Some((delivery, outcome)) = next else { break };
-            self.shares.give_back(outcome.app, weight(&outcome));
+            self.shares.release(outcome.app, weight(&outcome));
             (bytes, rows) = (bytes + size(&outcome), rows + outcome.rows_estimate());
-            self.reported.push(Reported { delivery, again: matches!(outcome.verdict, Verdict::Retry { .. }) });
+            self.reported.push(Reported { delivery, again: matches!(outcome.verdict, DeliveryVerdict::Retry { .. }) });
             outcomes.push(outcome);
         }
         self.gathers_until = self.waiting.is_empty().then(|| now + REPORT_EVERY);
@@ -152,7 +152,7 @@ mod tests {
         let (endpoint_key, item) = (EndpointKey { app, endpoint }, DueItem { at: ShardTime(number), message });
         let (health, began) = (EndpointHealth::Proven, Instant::now());
         let delivery = Delivery { endpoint: endpoint_key, item, payload_bytes: 9, health, began };
-        let verdict = Verdict::Succeeded;
+        let verdict = DeliveryVerdict::Succeeded;
         (
             delivery,
             DeliveryOutcome { app, endpoint, message, tries_before: 0, asked: None, nonce: [0; 6], answer, verdict },
@@ -193,11 +193,11 @@ mod tests {
             unrecorded.end_report();
             unrecorded
         };
-        let mut success = behind_a_report(Verdict::Succeeded, false);
+        let mut success = behind_a_report(DeliveryVerdict::Succeeded, false);
         assert_eq!((success.next_report(now), success.next_report_at()), (None, Some(now + REPORT_EVERY)));
         assert!(success.next_report(now + REPORT_EVERY).is_some());
-        assert!(behind_a_report(Verdict::Succeeded, true).next_report(now).is_some());
-        assert!(behind_a_report(Verdict::Gone, false).next_report(now).is_some());
+        assert!(behind_a_report(DeliveryVerdict::Succeeded, true).next_report(now).is_some());
+        assert!(behind_a_report(DeliveryVerdict::Gone, false).next_report(now).is_some());
         let mut many = with(OUTCOMES_MAX as u64 + 1, 0);
         many.next_report(now).unwrap();
         many.end_report();
@@ -212,7 +212,7 @@ mod tests {
         let report = large.next_report(Instant::now()).unwrap();
         let bytes: usize = report.iter().map(size).sum();
         assert!(bytes <= OUTCOME_BYTES_MAX && report.len() >= 30, "{}", report.len());
-        let given_up = |(delivery, made)| (delivery, DeliveryOutcome { verdict: Verdict::Exhausted, ..made });
+        let given_up = |(delivery, made)| (delivery, DeliveryOutcome { verdict: DeliveryVerdict::Exhausted, ..made });
         let mut given_up_all = Unrecorded::default();
         (0..256)
             .map(|number| given_up(outcome(number, 0)))

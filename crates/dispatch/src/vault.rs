@@ -11,19 +11,19 @@ use chacha20poly1305::{
     aead::{Aead, Payload},
 };
 use hmac::{Hmac, Mac};
-use onceward_core::webhooks::Sealed;
-pub use onceward_core::webhooks::Use;
+use onceward_core::webhooks::SealedSecret;
+pub use onceward_core::webhooks::SecretPurpose;
 use sha2::Sha256;
 
 /// Returns the associated data that binds a ciphertext to its purpose.
-fn name(of: Use) -> &'static [u8] {
+fn name(of: SecretPurpose) -> &'static [u8] {
     match of {
-        Use::Signing => b"signing",
-        Use::Header => b"header",
-        Use::Password => b"password",
-        Use::Receiving => b"receiving",
-        Use::ClientSecret => b"client secret",
-        Use::SecondSignature => b"second signature",
+        SecretPurpose::Signing => b"signing",
+        SecretPurpose::Header => b"header",
+        SecretPurpose::Password => b"password",
+        SecretPurpose::Receiving => b"receiving",
+        SecretPurpose::ClientSecret => b"client secret",
+        SecretPurpose::SecondSignature => b"second signature",
     }
 }
 
@@ -89,20 +89,20 @@ impl Vault {
         Vault { keys: keys.into_iter().map(|(id, secret)| Key::new(id, secret)).collect() }
     }
 
-    pub fn seal(&self, of: Use, value: &[u8]) -> Sealed {
+    pub fn seal(&self, of: SecretPurpose, value: &[u8]) -> SealedSecret {
         let Some(Key { id, cipher, for_nonces, .. }) = self.keys.first() else {
-            return Sealed::Clear(Bytes::copy_from_slice(value));
+            return SealedSecret::Clear(Bytes::copy_from_slice(value));
         };
         let mut nonce = [0; 24];
         nonce.copy_from_slice(&mac(for_nonces, &[name(of), value])[..24]);
         let text = cipher.encrypt(&nonce.into(), Payload { msg: value, aad: name(of) });
-        Sealed::Encrypted { key: *id, nonce, text: text.expect("values are short").into() }
+        SealedSecret::Encrypted { key: *id, nonce, text: text.expect("values are short").into() }
     }
 
-    pub fn open(&self, of: Use, sealed: &Sealed) -> Result<Bytes, VaultError> {
+    pub fn open(&self, of: SecretPurpose, sealed: &SealedSecret) -> Result<Bytes, VaultError> {
         let (id, nonce, text) = match sealed {
-            Sealed::Clear(value) => return Ok(value.clone()),
-            Sealed::Encrypted { key, nonce, text } => (*key, *nonce, text),
+            SealedSecret::Clear(value) => return Ok(value.clone()),
+            SealedSecret::Encrypted { key, nonce, text } => (*key, *nonce, text),
         };
         let key = self.keys.iter().find(|key| key.id == id).ok_or(VaultError::UnknownKey(id))?;
         let value = key.cipher.decrypt(&nonce.into(), Payload { msg: text, aad: name(of) });
@@ -110,8 +110,8 @@ impl Vault {
     }
 
     /// Returns whether `sealed` was encrypted with the key that encrypts new values.
-    pub fn is_current(&self, sealed: &Sealed) -> bool {
-        matches!((sealed, self.keys.first()), (Sealed::Encrypted { key, .. }, Some(first)) if *key == first.id)
+    pub fn is_current(&self, sealed: &SealedSecret) -> bool {
+        matches!((sealed, self.keys.first()), (SealedSecret::Encrypted { key, .. }, Some(first)) if *key == first.id)
     }
 
     /// Returns the id of the key that encrypts new values.
@@ -148,44 +148,50 @@ mod tests {
     #[test]
     fn a_value_comes_back_by_its_key_for_its_use_alone() {
         let vault = Vault::new([OLD]);
-        let sealed = vault.seal(Use::Header, b"Bearer abc");
-        assert_eq!((vault.open(Use::Header, &sealed).as_deref(), sealed.value_len()), (Ok(&b"Bearer abc"[..]), 10));
-        assert_eq!(vault.open(Use::Signing, &sealed), Err(VaultError::Damaged));
-        assert_eq!(Vault::new([(1, NEW.1)]).open(Use::Header, &sealed), Err(VaultError::Damaged));
-        assert_eq!(Vault::new([NEW]).open(Use::Header, &sealed), Err(VaultError::UnknownKey(1)));
-        let Sealed::Encrypted { key, nonce, text } = sealed else { panic!("it is in clear text") };
+        let sealed = vault.seal(SecretPurpose::Header, b"Bearer abc");
+        assert_eq!(
+            (vault.open(SecretPurpose::Header, &sealed).as_deref(), sealed.value_len()),
+            (Ok(&b"Bearer abc"[..]), 10)
+        );
+        assert_eq!(vault.open(SecretPurpose::Signing, &sealed), Err(VaultError::Damaged));
+        assert_eq!(Vault::new([(1, NEW.1)]).open(SecretPurpose::Header, &sealed), Err(VaultError::Damaged));
+        assert_eq!(Vault::new([NEW]).open(SecretPurpose::Header, &sealed), Err(VaultError::UnknownKey(1)));
+        let SealedSecret::Encrypted { key, nonce, text } = sealed else { panic!("it is in clear text") };
         assert!(!text.windows(3).any(|part| part == b"abc"));
-        let changed = Sealed::Encrypted { key, nonce, text: text.iter().map(|byte| byte ^ 1).collect() };
-        assert_eq!(vault.open(Use::Header, &changed), Err(VaultError::Damaged));
+        let changed = SealedSecret::Encrypted { key, nonce, text: text.iter().map(|byte| byte ^ 1).collect() };
+        assert_eq!(vault.open(SecretPurpose::Header, &changed), Err(VaultError::Damaged));
     }
 
     #[test]
     fn equal_values_look_alike_and_others_do_not() {
         let vault = Vault::new([OLD]);
         let seal = |of, value: &[u8]| vault.seal(of, value);
-        assert_eq!(seal(Use::Signing, b"a"), seal(Use::Signing, b"a"));
-        assert_ne!(seal(Use::Signing, b"a"), seal(Use::Signing, b"b"));
-        assert_ne!(seal(Use::Signing, b"a"), seal(Use::Password, b"a"));
-        assert_eq!(vault.seal(Use::Password, b"").value_len(), 0);
+        assert_eq!(seal(SecretPurpose::Signing, b"a"), seal(SecretPurpose::Signing, b"a"));
+        assert_ne!(seal(SecretPurpose::Signing, b"a"), seal(SecretPurpose::Signing, b"b"));
+        assert_ne!(seal(SecretPurpose::Signing, b"a"), seal(SecretPurpose::Password, b"a"));
+        assert_eq!(vault.seal(SecretPurpose::Password, b"").value_len(), 0);
     }
 
     #[test]
     fn a_key_is_added_without_losing_what_the_old_one_encrypted() {
         let (before, between, after) = (Vault::new([OLD]), Vault::new([OLD, NEW]), Vault::new([NEW, OLD]));
-        let sealed = before.seal(Use::Password, b"x");
-        assert_eq!(between.seal(Use::Password, b"x"), sealed);
+        let sealed = before.seal(SecretPurpose::Password, b"x");
+        assert_eq!(between.seal(SecretPurpose::Password, b"x"), sealed);
         for vault in [&between, &after] {
-            assert_eq!(vault.open(Use::Password, &sealed).as_deref(), Ok(&b"x"[..]));
-            assert_eq!(vault.open(Use::Password, &after.seal(Use::Password, b"y")).as_deref(), Ok(&b"y"[..]));
+            assert_eq!(vault.open(SecretPurpose::Password, &sealed).as_deref(), Ok(&b"x"[..]));
+            assert_eq!(
+                vault.open(SecretPurpose::Password, &after.seal(SecretPurpose::Password, b"y")).as_deref(),
+                Ok(&b"y"[..])
+            );
         }
-        assert_ne!(after.seal(Use::Password, b"x"), sealed);
+        assert_ne!(after.seal(SecretPurpose::Password, b"x"), sealed);
         assert!(before.digest([7; 32]) == after.digest([7; 32]) && before.digest([7; 32]) != [7; 32]);
     }
 
     #[test]
     fn without_keys_values_stay_as_they_are() {
         let vault = Vault::default();
-        assert_eq!(vault.seal(Use::Header, b"v"), Sealed::Clear(Bytes::from_static(b"v")));
+        assert_eq!(vault.seal(SecretPurpose::Header, b"v"), SealedSecret::Clear(Bytes::from_static(b"v")));
         assert_eq!(vault.digest([7; 32]), [7; 32]);
     }
 }

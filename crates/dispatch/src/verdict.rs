@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use onceward_core::webhooks::{Preset, Verdict};
+use onceward_core::webhooks::{DeliveryVerdict, Preset};
 
 use crate::{
     bounds::{JITTER_PERCENT, PAUSE_MAX, RETRY_AFTER_MAX},
@@ -27,32 +27,37 @@ pub(crate) fn as_chat_means_it(mut response: AttemptResponse, preset: Option<Pre
 
 /// Decides whether a delivery has succeeded, is retried or has failed for good. `tries` is the number of scheduled
 /// attempts before this one.
-pub(crate) fn verdict(response: &AttemptResponse, tries: u16, schedule: &[Duration], nonce: u64) -> Verdict {
+pub(crate) fn verdict(response: &AttemptResponse, tries: u16, schedule: &[Duration], nonce: u64) -> DeliveryVerdict {
     let complete = response.failure.is_none();
     match response.status {
-        _ if complete && response.directive == Some(Directive::Disable) => Verdict::Gone,
-        200..300 if complete => Verdict::Succeeded,
-        GONE if complete => Verdict::Gone,
-        _ if complete && response.directive == Some(Directive::Abort) => Verdict::Refused,
+        _ if complete && response.directive == Some(Directive::Disable) => DeliveryVerdict::Gone,
+        200..300 if complete => DeliveryVerdict::Succeeded,
+        GONE if complete => DeliveryVerdict::Gone,
+        _ if complete && response.directive == Some(Directive::Abort) => DeliveryVerdict::Refused,
         _ => after_failure(response, tries, schedule, nonce),
     }
 }
 
 /// Like [`verdict`], but for an inbox event. The upstream was written for the provider's webhooks, so 410 and
 /// `webhook-delivery` don't stop the retries.
-pub(crate) fn verdict_in_inbox(response: &AttemptResponse, tries: u16, schedule: &[Duration], nonce: u64) -> Verdict {
+pub(crate) fn verdict_in_inbox(
+    response: &AttemptResponse,
+    tries: u16,
+    schedule: &[Duration],
+    nonce: u64,
+) -> DeliveryVerdict {
     if (200..300).contains(&response.status) {
-        Verdict::Succeeded
+        DeliveryVerdict::Succeeded
     } else {
         after_failure(response, tries, schedule, nonce)
     }
 }
 
-fn after_failure(response: &AttemptResponse, tries: u16, schedule: &[Duration], nonce: u64) -> Verdict {
-    let Some(delay) = schedule.get(usize::from(tries)) else { return Verdict::Exhausted };
+fn after_failure(response: &AttemptResponse, tries: u16, schedule: &[Duration], nonce: u64) -> DeliveryVerdict {
+    let Some(delay) = schedule.get(usize::from(tries)) else { return DeliveryVerdict::Exhausted };
     let asked = response.retry_after.unwrap_or_default().min(RETRY_AFTER_MAX);
     let delay = jittered(*delay, nonce).max(asked);
-    Verdict::Retry { after_us: u64::try_from(delay.as_micros()).unwrap_or(u64::MAX) }
+    DeliveryVerdict::Retry { after_us: u64::try_from(delay.as_micros()).unwrap_or(u64::MAX) }
 }
 
 /// Makes a delay longer or shorter by up to [`JITTER_PERCENT`].
@@ -70,7 +75,7 @@ mod tests {
 
     const SECOND_US: u64 = 1_000_000;
 
-    fn of(status: u16, tries: u16, retry_after_s: Option<u64>) -> Verdict {
+    fn of(status: u16, tries: u16, retry_after_s: Option<u64>) -> DeliveryVerdict {
         let response = AttemptResponse {
             status,
             retry_after: retry_after_s.map(Duration::from_secs),
@@ -80,8 +85,8 @@ mod tests {
         verdict(&response, tries, &DispatchConfig::default().schedule, 1 << 20)
     }
 
-    fn retry_s(seconds: u64) -> Verdict {
-        Verdict::Retry { after_us: seconds * SECOND_US }
+    fn retry_s(seconds: u64) -> DeliveryVerdict {
+        DeliveryVerdict::Retry { after_us: seconds * SECOND_US }
     }
 
     /// A delivery that always fails must not be retried for ever.
@@ -92,22 +97,22 @@ mod tests {
             assert_eq!(of(500, tries, None), retry_s(pause_s));
         }
         for tries in [9, 10, u16::MAX] {
-            assert_eq!(of(500, tries, None), Verdict::Exhausted);
+            assert_eq!(of(500, tries, None), DeliveryVerdict::Exhausted);
         }
     }
 
     #[test]
     fn success_is_a_complete_answer_with_2xx_and_gone_is_410() {
         for status in [200, 204, 299] {
-            assert_eq!(of(status, 9, None), Verdict::Succeeded);
+            assert_eq!(of(status, 9, None), DeliveryVerdict::Succeeded);
         }
-        assert_eq!(of(410, 0, None), Verdict::Gone);
+        assert_eq!(of(410, 0, None), DeliveryVerdict::Gone);
         for status in [0, 100, 199, 300, 301, 302, 304, 307, 400, 404, 409, 429, 500, 503] {
             assert_eq!(of(status, 0, None), retry_s(5), "{status}");
         }
         for status in [200, 410] {
             let cut = AttemptResponse { status, failure: Some(Failure::Closed), ..AttemptResponse::default() };
-            assert_eq!(verdict(&cut, 9, &DispatchConfig::default().schedule, 0), Verdict::Exhausted);
+            assert_eq!(verdict(&cut, 9, &DispatchConfig::default().schedule, 0), DeliveryVerdict::Exhausted);
         }
     }
 
@@ -116,7 +121,7 @@ mod tests {
         assert_eq!(of(503, 0, Some(60)), retry_s(60));
         assert_eq!(of(429, 1, Some(60)), retry_s(300));
         assert_eq!(of(503, 0, Some(u64::MAX)), retry_s(86_400));
-        assert_eq!(of(503, 9, Some(60)), Verdict::Exhausted);
+        assert_eq!(of(503, 9, Some(60)), DeliveryVerdict::Exhausted);
     }
 
     #[test]
@@ -125,8 +130,11 @@ mod tests {
             let response = AttemptResponse { status, directive: Some(directive), ..AttemptResponse::default() };
             verdict(&response, 0, &DispatchConfig::default().schedule, 0)
         };
-        assert_eq!([200, 500].map(|status| of(status, Directive::Disable)), [Verdict::Gone; 2]);
-        assert_eq!([200, 500].map(|status| of(status, Directive::Abort)), [Verdict::Succeeded, Verdict::Refused]);
+        assert_eq!([200, 500].map(|status| of(status, Directive::Disable)), [DeliveryVerdict::Gone; 2]);
+        assert_eq!(
+            [200, 500].map(|status| of(status, Directive::Abort)),
+            [DeliveryVerdict::Succeeded, DeliveryVerdict::Refused]
+        );
     }
 
     #[test]

@@ -8,8 +8,8 @@ use axum::{
 };
 use onceward_core::{
     format::Format,
-    limits::{FieldError, Refusal},
-    operation::OtherReply,
+    limits::{FieldError, LimitRefusal},
+    operation::UnexpectedReply,
 };
 use onceward_shard::ServiceError;
 use serde::Serialize;
@@ -294,8 +294,8 @@ impl From<ServiceError> for Problem {
     }
 }
 
-impl From<OtherReply> for Problem {
-    fn from(error: OtherReply) -> Problem {
+impl From<UnexpectedReply> for Problem {
+    fn from(error: UnexpectedReply) -> Problem {
         error!("{error}");
         ServiceError::Unknown.into()
     }
@@ -308,34 +308,34 @@ pub fn policy_is_replaced(policy: &str) -> Problem {
     ))
 }
 
-impl From<Refusal> for Problem {
-    fn from(refusal: Refusal) -> Problem {
+impl From<LimitRefusal> for Problem {
+    fn from(refusal: LimitRefusal) -> Problem {
         match refusal {
-            Refusal::PolicyNotFound { policy } => policy_not_found(&policy),
-            Refusal::Misplaced { policy } => policy_is_replaced(&policy),
-            Refusal::PlanNotFound { policy, plan } => {
+            LimitRefusal::PolicyNotFound { policy } => policy_not_found(&policy),
+            LimitRefusal::Misplaced { policy } => policy_is_replaced(&policy),
+            LimitRefusal::PlanNotFound { policy, plan } => {
                 Problem::not_found(format!("the policy {policy:?} has no plan {plan:?}"))
             }
-            Refusal::NeedsLease { policy } => Problem::invalid(format!(
+            LimitRefusal::NeedsLease { policy } => Problem::invalid(format!(
                 "the policy {policy:?} counts slots, so a check needs request_id and lease_ms, and must reserve"
             )),
-            Refusal::RequestIdSpent { policy, key } => Problem::new(
+            LimitRefusal::RequestIdSpent { policy, key } => Problem::new(
                 Code::Conflict,
                 format!("this request_id has had its lease on policy {policy:?} and key {key:?}: use a new request_id"),
             ),
-            Refusal::DebtWaits => {
+            LimitRefusal::DebtWaits => {
                 Problem::unavailable("not applied: the shard has a new leader, and makes no debt for two seconds")
             }
-            Refusal::NoDate { .. } => {
+            LimitRefusal::NoDate { .. } => {
                 Problem::unavailable("not applied: a quota needs the date, and no majority of nodes has told it")
             }
-            Refusal::CostExceedsBurst { policy, key, cost, burst } => Problem::new(
+            LimitRefusal::CostExceedsBurst { policy, key, cost, burst } => Problem::new(
                 Code::CostExceedsBurst,
                 format!(
                     "a cost of {cost} on policy {policy:?} and key {key:?} can never be admitted: its capacity is {burst}"
                 ),
             ),
-            Refusal::RequestIdReused { policy, key, admitted_cost } => Problem::new(
+            LimitRefusal::RequestIdReused { policy, key, admitted_cost } => Problem::new(
                 Code::FingerprintMismatch,
                 format!(
                     "this request_id was admitted on policy {policy:?} and key {key:?} with a cost of {admitted_cost}; \

@@ -47,7 +47,7 @@ impl Disk {
 
     /// Checks whether the node may log this command. Fails if the disk is nearly full and the command adds data.
     pub(crate) fn admit(&self, command: &Command) -> Result<(), NotApplied> {
-        if self.is_low() && command.grows() { Err(NotApplied::DiskLow) } else { Ok(()) }
+        if self.is_low() && command.may_add_data() { Err(NotApplied::DiskLow) } else { Ok(()) }
     }
 
     pub(crate) fn describe(&self) -> String {

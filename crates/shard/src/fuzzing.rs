@@ -4,7 +4,7 @@
 
 use std::fmt::Debug;
 
-use onceward_core::limits::{CheckItem, HeldAhead, HoldId};
+use onceward_core::limits::{CheckItem, HoldId, MemoryHoldReply};
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
@@ -36,7 +36,7 @@ pub fn peer_messages(body: &[u8]) {
     assert_survives::<Vec<Rumour>>(body);
     assert_survives::<Relay>(body);
     assert_survives::<Relayed>(body);
-    assert_survives::<HeldAhead>(body);
+    assert_survives::<MemoryHoldReply>(body);
     assert_survives::<(HoldId, bool)>(body);
 }
 

@@ -11,8 +11,8 @@ use futures::future::{join, join_all, join5};
 use onceward_core::backup::backups;
 use onceward_core::cluster::{MemberId, NodeEntry, NodeId, ShardId};
 use onceward_core::format::Format;
-use onceward_core::layout::{Layout, Role};
-use onceward_core::restore::Restored;
+use onceward_core::layout::{Layout, ReplicaRole};
+use onceward_core::restore::RestoreRecord;
 use onceward_core::system::ReplaceState;
 use onceward_transport::{Build, CallError, Request, TrafficClass};
 use serde::de::DeserializeOwned;
@@ -183,7 +183,8 @@ fn has_initial_format(router: &Router, shard: &Shard) -> bool {
 /// majority.
 fn votes_if_required(layout: &Layout, shard: &Shard, voters: &BTreeSet<MemberId>) -> bool {
     let me = shard.group.me();
-    layout.shard(shard.id).on(me.node).is_none_or(|replica| replica.role != Role::Voter) || votes_alone(me, voters)
+    layout.shard(shard.id).replica_on(me.node).is_none_or(|replica| replica.role != ReplicaRole::Voter)
+        || votes_alone(me, voters)
 }
 
 /// Whether this generation of the node votes and no earlier one does. While both vote, both count for the majority.
@@ -368,11 +369,16 @@ fn vital_zones(layout: &Layout) -> Vec<String> {
         let shards = shards.iter().map(ShardId::to_string).collect::<Vec<_>>().join(", ");
         format!("The loss of the zone {zone:?} would stop these shards: {shards}.")
     };
-    layout.vital_zones().into_iter().filter(|(zone, _)| !zone.is_empty() && layout.is_settled()).map(describe).collect()
+    layout
+        .critical_zones()
+        .into_iter()
+        .filter(|(zone, _)| !zone.is_empty() && layout.is_settled())
+        .map(describe)
+        .collect()
 }
 
-pub(crate) fn restored(router: &Router) -> Option<Restored> {
-    router.local(ShardId::SYSTEM)?.group.read(|rows| Restored::of(rows)).ok()?
+pub(crate) fn restored(router: &Router) -> Option<RestoreRecord> {
+    router.local(ShardId::SYSTEM)?.group.read(|rows| RestoreRecord::load(rows)).ok()?
 }
 
 fn held_back(router: &Router) -> Vec<&'static str> {

@@ -1,7 +1,7 @@
 //! Time zones. The program has its own copy of the IANA database, and doesn't read that of the machine.
 
 use jiff::{SignedDuration, Timestamp, civil::DateTime, tz::TimeZone};
-use onceward_core::limits::{Anchor, Zone, bounds::DATE_MS_MAX};
+use onceward_core::limits::{PeriodAnchor, ZoneOffsets, bounds::DATE_MS_MAX};
 
 /// How far before and after a given date the UTC offsets of a zone are computed for a shard.
 const REACH: SignedDuration = SignedDuration::from_hours(400 * 24);
@@ -13,7 +13,7 @@ pub fn name(text: &str) -> Option<String> {
 
 /// Parses a quota's anchor: an RFC 3339 timestamp, or a date with an optional time in the given time zone. Fractions of
 /// a second are dropped. `UTC` or the offset may follow after a space, as in database exports.
-pub fn anchor(text: &str, zone: &str) -> Option<Anchor> {
+pub fn anchor(text: &str, zone: &str) -> Option<PeriodAnchor> {
     let text = match text.rsplit_once(' ') {
         Some((time, word)) if ["UTC", "GMT", "Z"].contains(&word.to_uppercase().as_str()) => {
             format!("{}Z", time.strip_suffix(" +0000").unwrap_or(time))
@@ -27,7 +27,7 @@ pub fn anchor(text: &str, zone: &str) -> Option<Anchor> {
         Err(_) => text.parse::<DateTime>().and_then(|local| Ok((zone.to_timestamp(local)?, local))).ok()?,
     };
     let wall_ms = u64::try_from(instant.as_second()).ok().map(|s| s * 1_000).filter(|ms| *ms <= DATE_MS_MAX)?;
-    Some(Anchor { wall_ms, local_s: TimeZone::UTC.to_timestamp(local).ok()?.as_second() })
+    Some(PeriodAnchor { wall_ms, local_s: TimeZone::UTC.to_timestamp(local).ok()?.as_second() })
 }
 
 /// Formats an RFC 3339 timestamp as the local date and time in the given zone.
@@ -36,11 +36,11 @@ pub fn local(instant: &str, zone: &str) -> Option<String> {
 }
 
 /// Returns the UTC offsets of a time zone within [`OFFSETS_RANGE`] of `wall_ms`.
-pub(crate) fn offsets(name: &str, wall_ms: u64) -> Option<Zone> {
+pub(crate) fn offsets(name: &str, wall_ms: u64) -> Option<ZoneOffsets> {
     let (zone, now) = (TimeZone::get(name).ok()?, Timestamp::from_millisecond(wall_ms.min(DATE_MS_MAX) as i64).ok()?);
     let changes = zone.following(now - REACH).take_while(|change| change.timestamp() < now + REACH);
     let changes = changes.map(|change| (change.timestamp().as_second(), change.offset().seconds())).collect();
-    Some(Zone { name: name.to_owned(), first_offset_s: zone.to_offset(now - REACH).seconds(), changes })
+    Some(ZoneOffsets { name: name.to_owned(), first_offset_s: zone.to_offset(now - REACH).seconds(), changes })
 }
 
 #[cfg(test)]
@@ -67,7 +67,7 @@ mod tests {
             assert_eq!(name(wrong), None, "{wrong}");
         }
         let midnight = anchor("2026-01-31", "Europe/Berlin");
-        assert_eq!(midnight, Some(Anchor { wall_ms: 1_769_814_000_000, local_s: 1_769_817_600 }));
+        assert_eq!(midnight, Some(PeriodAnchor { wall_ms: 1_769_814_000_000, local_s: 1_769_817_600 }));
         for text in ["2026-01-30T23:00:00Z", "2026-01-31T00:00:00.250+01:00", "2026-01-31 00:00"] {
             assert_eq!(anchor(text, "Europe/Berlin"), midnight, "{text}");
         }

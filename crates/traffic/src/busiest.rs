@@ -8,7 +8,7 @@ use std::{
 };
 
 use heavykeeper::CuckooTopK;
-use onceward_core::limits::Reason;
+use onceward_core::limits::DenialReason;
 use serde::{Deserialize, Serialize};
 
 use crate::CheckOutcome;
@@ -26,8 +26,14 @@ const WINDOW_MS: u64 = 10_000;
 const BUCKETS: usize = 1_024;
 const SLOTS_PER_BUCKET: usize = 4;
 const DECAY: f64 = 0.9;
-const REASONS: [Option<Reason>; 6] =
-    [Some(Reason::Rate), Some(Reason::Quota), Some(Reason::Slots), Some(Reason::NoPlan), Some(Reason::Banned), None];
+const REASONS: [Option<DenialReason>; 6] = [
+    Some(DenialReason::Rate),
+    Some(DenialReason::Quota),
+    Some(DenialReason::Slots),
+    Some(DenialReason::NoPlan),
+    Some(DenialReason::Banned),
+    None,
+];
 
 /// A key, and how many times per second it was checked or denied.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -37,7 +43,7 @@ pub struct KeyRate {
     pub per_s: f64,
     /// The reason for the denials. It is set only in the list of denied keys.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub reason: Option<Reason>,
+    pub reason: Option<DenialReason>,
 }
 
 #[derive(Default)]
@@ -142,7 +148,7 @@ pub(crate) fn add(sum: &mut Vec<KeyRate>, other: Vec<KeyRate>) {
 mod tests {
     use super::*;
 
-    const DENIED: CheckOutcome = CheckOutcome::Denied(Some(Reason::Rate));
+    const DENIED: CheckOutcome = CheckOutcome::Denied(Some(DenialReason::Rate));
     const AT: u64 = 1_800_000_000_000;
 
     fn names(rates: &[KeyRate]) -> Vec<&str> {

@@ -19,7 +19,7 @@ mod sample;
 
 use std::collections::{BTreeMap, HashMap};
 
-use onceward_core::limits::{PolicySpec, Reason};
+use onceward_core::limits::{DenialReason, PolicySpec};
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use thread_local::ThreadLocal;
@@ -84,7 +84,7 @@ pub struct Now {
 pub enum CheckOutcome {
     Allowed,
     /// The check was denied. The reason is `None` if the policy failed closed while its shard was unavailable.
-    Denied(Option<Reason>),
+    Denied(Option<DenialReason>),
 }
 
 /// One item of a rate-limit check, with its outcome.
@@ -292,8 +292,8 @@ mod tests {
         let (one, other) = (Traffic::default(), Traffic::default());
         let at = 1_800_000_000_000;
         one.record([checked("api", "a/b", CheckOutcome::Allowed)], at);
-        one.record([checked("api", "a/b", CheckOutcome::Denied(Some(Reason::Quota)))], at + 1);
-        other.record([checked("api", "a/b", CheckOutcome::Denied(Some(Reason::Quota)))], at + 500);
+        one.record([checked("api", "a/b", CheckOutcome::Denied(Some(DenialReason::Quota)))], at + 1);
+        other.record([checked("api", "a/b", CheckOutcome::Denied(Some(DenialReason::Quota)))], at + 500);
         other.record([checked("login", "x", CheckOutcome::Allowed)], at + 1_000);
         let mut now = one.now(at + 1_000);
         now.add(other.now(at + 1_000));
@@ -313,7 +313,7 @@ mod tests {
         let (traffic, items) = (Traffic::default(), ["a", "b", "c", "d"]);
         let answers = [
             CheckOutcome::Allowed,
-            CheckOutcome::Denied(Some(Reason::Slots)),
+            CheckOutcome::Denied(Some(DenialReason::Slots)),
             CheckOutcome::Denied(None),
             CheckOutcome::Allowed,
         ];
@@ -322,7 +322,7 @@ mod tests {
         assert_eq!(now.seconds.into_iter().sum::<Tally>(), Tally { allowed: 0, refused: 1 });
         assert_eq!(
             now.refused.iter().map(|it| (&*it.policy, it.reason)).collect::<Vec<_>>(),
-            [("b", Some(Reason::Slots)), ("c", None)]
+            [("b", Some(DenialReason::Slots)), ("c", None)]
         );
     }
 

@@ -8,7 +8,7 @@ use std::{
     collections::{BTreeMap, HashMap},
 };
 
-use onceward_core::limits::{AddressKeys, Reason};
+use onceward_core::limits::{AddressKeys, DenialReason};
 use serde::{Deserialize, Serialize};
 
 use crate::Checked;
@@ -34,7 +34,7 @@ pub struct Refused {
     /// The key's plan at its last denial. `reason` is from that denial too, and is `None` if an outage caused it.
     pub plan: Option<String>,
     pub names_plan: bool,
-    pub reason: Option<Reason>,
+    pub reason: Option<DenialReason>,
     pub count: u64,
     pub first_ms: u64,
     pub last_ms: u64,
@@ -129,7 +129,7 @@ struct Share {
 struct Row {
     plan: Option<Box<str>>,
     names_plan: bool,
-    reason: Option<Reason>,
+    reason: Option<DenialReason>,
     count: u64,
     first_ms: u64,
     last_ms: u64,
@@ -144,7 +144,7 @@ fn bytes_of(key: &str, plan: Option<&str>) -> usize {
 }
 
 impl Refusals {
-    pub(crate) fn record(&mut self, checked: Checked<'_>, reason: Option<Reason>, now_ms: u64) {
+    pub(crate) fn record(&mut self, checked: Checked<'_>, reason: Option<DenialReason>, now_ms: u64) {
         let side = usize::from(checked.is_shadow);
         let share = match self.shares[side].get_mut(checked.policy) {
             Some(share) => share,
@@ -209,7 +209,12 @@ impl Refusals {
 }
 
 impl Share {
-    fn record(&mut self, Checked { key, plan, names_plan, .. }: Checked<'_>, reason: Option<Reason>, now_ms: u64) {
+    fn record(
+        &mut self,
+        Checked { key, plan, names_plan, .. }: Checked<'_>,
+        reason: Option<DenialReason>,
+        now_ms: u64,
+    ) {
         self.last_ms = self.last_ms.max(now_ms);
         let Some(row) = self.rows.get_mut(key) else {
             let row =
@@ -259,7 +264,7 @@ struct Texts {
 
 impl Texts {
     fn of(search: &Search) -> Texts {
-        let keys = AddressKeys::of(&search.text).into_iter();
+        let keys = AddressKeys::parse(&search.text).into_iter();
         let of_client = keys.flat_map(|it| [it.at_gate.replace(':', "%3A"), it.at_gate, it.in_middleware]);
         Texts { given: search.text.to_lowercase(), of_client: of_client.map(|key| key.to_lowercase()).collect() }
     }
@@ -327,7 +332,11 @@ mod tests {
     const AT: u64 = 1_800_000_000_000;
 
     fn refuse(refusals: &mut Refusals, policy: &str, key: &str, at_ms: u64) {
-        refusals.record(checked(policy, key, CheckOutcome::Denied(Some(Reason::Rate))), Some(Reason::Rate), at_ms);
+        refusals.record(
+            checked(policy, key, CheckOutcome::Denied(Some(DenialReason::Rate))),
+            Some(DenialReason::Rate),
+            at_ms,
+        );
     }
 
     fn search(text: &str) -> Search {

@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeMap, mem::size_of};
 
-use onceward_core::limits::{Allowance, EffectiveLimit, LocalBucket, PolicySpec};
+use onceward_core::limits::{EffectiveLimit, EffectiveRule, LocalBucket, PolicySpec};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -127,9 +127,9 @@ impl Sample {
             estimate.keys += u64::from(checks > 0);
             estimate.checks += checks;
             estimate.refused += match policy.resolve(&requests.key, None) {
-                Allowance::Exempt => 0,
-                Allowance::Deny => checks,
-                Allowance::Limit(effective_limit) => refused(&effective_limit, &recent),
+                EffectiveRule::Exempt => 0,
+                EffectiveRule::Deny => checks,
+                EffectiveRule::Limit(effective_limit) => refused(&effective_limit, &recent),
             };
         }
         let part = self.up_to as f64 / u64::MAX as f64;

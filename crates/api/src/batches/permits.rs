@@ -9,27 +9,27 @@ use std::{
     sync::Arc,
 };
 
-use onceward_core::fair::Shares;
+use onceward_core::fair::FairBudget;
 use onceward_http::{auth::Caller, client::network, problem::Problem};
 use parking_lot::Mutex;
 
 use crate::App;
 
 pub(crate) struct BatchPermits {
-    shares: Arc<Mutex<Shares<u64>>>,
+    shares: Arc<Mutex<FairBudget<u64>>>,
     hasher: RandomState,
 }
 
 /// The permits of one batch, one for each request. Any that remain are released on drop.
 pub(crate) struct Permit {
-    shares: Arc<Mutex<Shares<u64>>>,
+    shares: Arc<Mutex<FairBudget<u64>>>,
     caller: u64,
     count: usize,
 }
 
 impl BatchPermits {
     pub(crate) fn new(count: usize) -> BatchPermits {
-        BatchPermits { shares: Arc::new(Mutex::new(Shares::new(count))), hasher: RandomState::new() }
+        BatchPermits { shares: Arc::new(Mutex::new(FairBudget::new(count))), hasher: RandomState::new() }
     }
 
     pub(crate) fn take(&self, app: &App, caller: &Caller, client: IpAddr, count: usize) -> Result<Permit, Problem> {
@@ -55,7 +55,7 @@ impl Permit {
     pub(super) fn release(&mut self, count: usize) {
         if count > 0 {
             self.count -= count;
-            self.shares.lock().give_back(self.caller, count);
+            self.shares.lock().release(self.caller, count);
         }
     }
 }

@@ -5,7 +5,7 @@ use axum::{Json, extract::State};
 use bytes::Bytes;
 use onceward_core::{
     idempotency::{CompleteCommand, CompleteReply},
-    webhooks::Refusal,
+    webhooks::WebhookRefusal,
 };
 use onceward_http::{
     auth::Caller,
@@ -121,7 +121,7 @@ pub async fn complete(
     check_schemas(&app, &command.publishing)?;
     let second_try = application.map(|application| (application, command.clone()));
     let mut reply = app.service.complete(command, deadline).await?;
-    if let (CompleteReply::MessageRefused { refusal: Refusal::NoApp, .. }, Some((application, command))) =
+    if let (CompleteReply::MessageRefused { refusal: WebhookRefusal::NoApp, .. }, Some((application, command))) =
         (&reply, second_try)
     {
         application.create(&app, &caller, &command.account, deadline).await?;

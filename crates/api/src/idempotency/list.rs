@@ -7,7 +7,7 @@ use axum::{
 };
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use onceward_core::idempotency::{
-    Key, RecordState, RecordSummary, Unsettled,
+    Key, RecordState, RecordSummary, UnsettledRecord,
     bounds::{PAGE_DEFAULT, PAGE_MAX},
 };
 use onceward_http::{
@@ -229,7 +229,7 @@ pub async fn list_indeterminate_keys(
         return Err(Problem::invalid("this list has no parameters; /v1/idempotency/{account} has them"));
     }
     let found = app.service.unsettled(PAGE_MAX, deadline).await?;
-    let body = |Unsettled { account, record }| IndeterminateKeyBody {
+    let body = |UnsettledRecord { account, record }| IndeterminateKeyBody {
         account: account.as_str().to_owned(),
         key: record.key.to_string(),
         created_at: Instant::from_wall_ms(record.created_wall_ms),

@@ -1,10 +1,10 @@
 //! Parses the webhook messages that `complete` and `settle` publish atomically with an outcome.
 
 use onceward_core::{
-    idempotency::{Account, PublishedMessage, Publishing},
+    idempotency::{Account, Outbox, PublishedMessage},
     limits::FieldError,
     webhooks::{
-        NewMessage, Refusal,
+        NewMessage, WebhookRefusal,
         bounds::{COMPLETION_MESSAGES_MAX, COMPLETION_PAYLOAD_BYTES_MAX},
     },
 };
@@ -59,13 +59,13 @@ pub(super) fn read(
     caller: &Caller,
     field: Field<MessagesIn>,
     retention_us: u64,
-) -> Result<(Publishing, Option<InlineApplication>), Problem> {
+) -> Result<(Outbox, Option<InlineApplication>), Problem> {
     if matches!(&field, Field::Given(messages) if messages.count > 0) {
         caller.check_permission(Permission::Publish)?;
     }
     let mut application = None;
     let messages = messages(validator, field, retention_us, &mut application);
-    Ok((Publishing { messages, retention_us, ..Publishing::default() }, application))
+    Ok((Outbox { messages, retention_us, ..Outbox::default() }, application))
 }
 
 fn messages(
@@ -103,7 +103,7 @@ fn messages(
     messages
 }
 
-pub(super) fn check_schemas(app: &App, publishing: &Publishing) -> Result<(), Problem> {
+pub(super) fn check_schemas(app: &App, publishing: &Outbox) -> Result<(), Problem> {
     for (at, message) in publishing.messages.iter().enumerate() {
         let wrong = |why| FieldError { field: format!("messages[{at}].payload"), message: why };
         app.schemas.check(app.service.as_ref(), message).map_err(|why| Problem::invalid_fields(vec![wrong(why)]))?;
@@ -124,13 +124,13 @@ pub(super) fn published_body(message: PublishedMessage) -> PublishedOut {
     PublishedOut { id: message.id.to_string(), event_id: message.event_id.map(|id| id.as_str().to_owned()) }
 }
 
-pub(super) fn message_problem(index: u32, refusal: &Refusal) -> Problem {
+pub(super) fn message_problem(index: u32, refusal: &WebhookRefusal) -> Problem {
     let (code, why) = match refusal {
-        Refusal::NoApp => {
+        WebhookRefusal::NoApp => {
             (Code::NotFound, "the account has no application; create it, or name it in the message's application")
         }
-        Refusal::EventIdTaken => (Code::Conflict, "its eventId was published with other content"),
-        Refusal::TooManyDeliveries { .. } => (
+        WebhookRefusal::EventIdTaken => (Code::Conflict, "its eventId was published with other content"),
+        WebhookRefusal::TooManyDeliveries { .. } => (
             Code::Conflict,
             "all messages together would go to more than 4000 endpoints; publish some of them separately",
         ),

@@ -2,7 +2,7 @@
 
 use axum::{Json, extract::State};
 use onceward_core::idempotency::{SettleRecordCommand, SettleRecordReply};
-use onceward_core::webhooks::Refusal;
+use onceward_core::webhooks::WebhookRefusal;
 use onceward_http::{
     audit,
     auth::Caller,
@@ -120,7 +120,7 @@ pub async fn record_outcome(
     check_schemas(app, &command.publishing)?;
     let second_try = application.map(|application| (application, command.clone()));
     let mut reply = app.service.settle_record(command, deadline).await?;
-    if let (SettleRecordReply::MessageRefused { refusal: Refusal::NoApp, .. }, Some((application, command))) =
+    if let (SettleRecordReply::MessageRefused { refusal: WebhookRefusal::NoApp, .. }, Some((application, command))) =
         (&reply, second_try)
     {
         application.create(app, caller, &account, deadline).await?;

@@ -11,8 +11,8 @@ use futures::future::{join_all, try_join_all};
 use onceward_core::{
     cluster::ShardId,
     limits::{
-        Anchor, AssignCommand, Assignment, AssignmentChange, AssignmentsQuery, Change, Policy, Refusal,
-        WhichAssignments, bounds::ASSIGNMENTS_MAX,
+        AssignCommand, Assignment, AssignmentChange, AssignmentSelector, AssignmentUpdate, AssignmentsQuery,
+        LimitRefusal, PeriodAnchor, Policy, bounds::ASSIGNMENTS_MAX,
     },
     query,
 };
@@ -101,7 +101,7 @@ pub(super) fn check_plan_exists(policy: &Policy, plan: &str) -> Result<(), Strin
     Err(format!("the policy {:?} has no plan {:?}; it has {has}", policy.name.as_str(), excerpt(plan)))
 }
 
-fn read_anchor(policy: &Policy, text: &str) -> Result<Anchor, String> {
+fn read_anchor(policy: &Policy, text: &str) -> Result<PeriodAnchor, String> {
     let Some(calendar) = policy.spec.kind.calendar() else {
         return Err("is only for a policy with the algorithm calendar".to_owned());
     };
@@ -116,19 +116,19 @@ fn change(validator: &mut Validator, policy: &Policy, body: AssignBody, at: &str
         given: Field<String>,
         path: String,
         read: impl FnOnce(String) -> Result<T, String>,
-    ) -> Change<T> {
+    ) -> AssignmentUpdate<T> {
         let is_absent = matches!(given, Field::Absent);
         match validator.optional(given, || path.clone(), "a string or null").map(read) {
-            None if is_absent => return Change::Keep,
-            Some(Ok(value)) => return Change::Set(value),
+            None if is_absent => return AssignmentUpdate::Keep,
+            Some(Ok(value)) => return AssignmentUpdate::Set(value),
             Some(Err(why)) => validator.refuse(path, why),
             None => {}
         }
-        Change::Remove
+        AssignmentUpdate::Remove
     }
     let plan = field(validator, body.plan, format!("{at}plan"), |plan| check_plan_exists(policy, &plan).map(|()| plan));
     let anchor = field(validator, body.anchor, format!("{at}anchor"), |text| read_anchor(policy, &text));
-    if plan == Change::Keep && anchor == Change::Keep {
+    if plan == AssignmentUpdate::Keep && anchor == AssignmentUpdate::Keep {
         validator.refuse(format!("{at}plan"), "is missing; give a plan or an anchor, or null to remove one");
     }
     Some(AssignmentChange { key: super::key(validator, body.key, || format!("{at}key"))?, plan, anchor })
@@ -230,9 +230,11 @@ impl StoredBody {
             let takes_precedence =
                 |what| Some(format!("{:?} has {what} in {name:?}, which takes precedence over its plan", excerpt(key)));
             match (plan, anchor) {
-                (Change::Set(_), _) if spec.overrides.contains_key(key) => takes_precedence("an override"),
-                (Change::Set(_), _) if spec.exempt.contains(key) => takes_precedence("an exemption"),
-                (Change::Set(_), _) | (_, Change::Set(_)) => key_warnings::warning(app, policy, key),
+                (AssignmentUpdate::Set(_), _) if spec.overrides.contains_key(key) => takes_precedence("an override"),
+                (AssignmentUpdate::Set(_), _) if spec.exempt.contains(key) => takes_precedence("an exemption"),
+                (AssignmentUpdate::Set(_), _) | (_, AssignmentUpdate::Set(_)) => {
+                    key_warnings::warning(app, policy, key)
+                }
                 _ => None,
             }
         };
@@ -261,7 +263,7 @@ async fn store(
         app.service.assign(shard, command, deadline)
     }))
     .await;
-    let is_stored = |reply: &Result<Option<Refusal>, ServiceError>| *reply == Ok(None);
+    let is_stored = |reply: &Result<Option<LimitRefusal>, ServiceError>| *reply == Ok(None);
     if replies.iter().all(is_stored) {
         return Ok(stored);
     }
@@ -269,7 +271,7 @@ async fn store(
     Err(match replies.into_iter().find(|reply| !is_stored(reply)) {
         _ if has_effect => ServiceError::Unknown.into(),
         Some(Err(error)) => error.into(),
-        Some(Ok(Some(refusal @ Refusal::NoDate { .. }))) => refusal.into(),
+        Some(Ok(Some(refusal @ LimitRefusal::NoDate { .. }))) => refusal.into(),
         _ => Problem::unavailable("not applied: a shard has not got the newest revision of the policy yet"),
     })
 }
@@ -278,13 +280,13 @@ async fn read(
     app: &App,
     shard: ShardId,
     policy: &Policy,
-    which: WhichAssignments,
+    which: AssignmentSelector,
     deadline: Instant,
 ) -> Result<Vec<AssignmentBody>, Problem> {
     let query = query::Query::Assignments(AssignmentsQuery { policy: policy.name.to_string(), which });
     let answer = app.service.query(shard, query, deadline).await?;
     let found: Vec<(String, Assignment)> = answer.try_into().map_err(|_| ServiceError::Unknown)?;
-    let anchor = |anchor: Anchor| instant::Instant::from_wall_ms(anchor.wall_ms);
+    let anchor = |anchor: PeriodAnchor| instant::Instant::from_wall_ms(anchor.wall_ms);
     Ok(found
         .into_iter()
         .map(|(key, it)| AssignmentBody { key, plan: it.plan, anchor: it.anchor.map(anchor) })
@@ -297,7 +299,7 @@ pub(super) async fn assignment_of_key(
     key: &str,
     deadline: Instant,
 ) -> Result<Option<AssignmentBody>, Problem> {
-    Ok(read(app, shard_of(app, policy, key), policy, WhichAssignments::Key(key.to_owned()), deadline).await?.pop())
+    Ok(read(app, shard_of(app, policy, key), policy, AssignmentSelector::Key(key.to_owned()), deadline).await?.pop())
 }
 
 /// Lists the assignments of a policy, in the order of their keys' bytes.
@@ -337,7 +339,7 @@ pub async fn page(
     deadline: Instant,
 ) -> Result<PageBody, Problem> {
     require_plans_capability(app, "an assignment")?;
-    let which = WhichAssignments::Page { after, limit: limit as u32 + 1 };
+    let which = AssignmentSelector::Page { after, limit: limit as u32 + 1 };
     let shards = (1..=data_shards(app)).map(|shard| read(app, ShardId(shard), policy, which.clone(), deadline));
     let mut data: Vec<AssignmentBody> = try_join_all(shards).await?.into_iter().flatten().collect();
     data.sort_unstable_by(|one, other| one.key.cmp(&other.key));

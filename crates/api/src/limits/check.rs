@@ -7,7 +7,7 @@ use axum::{
 };
 use onceward_core::{
     format::Capability,
-    limits::{CheckItem, ItemOptions, Mode, PlanChoice, bounds::CHECKS_MAX},
+    limits::{CheckItem, CheckMode, ItemOptions, PlanChoice, bounds::CHECKS_MAX},
 };
 use onceward_http::{
     auth::Caller,
@@ -33,7 +33,7 @@ use crate::{
 /// The validated body of a rate-limit check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ParsedCheck {
-    pub mode: Mode,
+    pub mode: CheckMode,
     pub items: Vec<CheckItem>,
     pub request_id: Option<String>,
 }
@@ -148,25 +148,30 @@ impl ParsedCheck {
     }
 }
 
-fn mode(validator: &mut Validator, field: Field<String>) -> Mode {
+fn mode(validator: &mut Validator, field: Field<String>) -> CheckMode {
     const ALLOWED: &str = "\"enforce\", \"peek\" or \"shadow\"";
     match validator.optional(field, || "mode".to_owned(), ALLOWED).as_deref() {
-        None | Some("enforce") => Mode::Enforce,
-        Some("peek") => Mode::Peek,
-        Some("shadow") => Mode::Shadow,
+        None | Some("enforce") => CheckMode::Enforce,
+        Some("peek") => CheckMode::Peek,
+        Some("shadow") => CheckMode::Shadow,
         Some(other) => {
             validator.refuse("mode", format!("must be {ALLOWED}, not {:?}", excerpt(other)));
-            Mode::Enforce
+            CheckMode::Enforce
         }
     }
 }
 
-fn items(validator: &mut Validator, field: Field<ChecksIn>, mode: Mode, lease: Option<u64>) -> Option<Vec<CheckItem>> {
+fn items(
+    validator: &mut Validator,
+    field: Field<ChecksIn>,
+    mode: CheckMode,
+    lease: Option<u64>,
+) -> Option<Vec<CheckItem>> {
     let checks = checks(validator, field)?;
     let mut items: Vec<CheckItem> = Vec::with_capacity(checks.len());
     for (at, check) in checks.into_iter().enumerate() {
         let Some(item) = item(validator, at, check, mode, lease) else { continue };
-        if items.iter().any(|other| other.options != item.options && other.is_on_counter_of(&item)) {
+        if items.iter().any(|other| other.options != item.options && other.shares_counter_with(&item)) {
             validator.refuse(
                 format!("checks[{at}]"),
                 "repeats a policy and key with another plan or reserve, or another cost_if_expired",
@@ -181,7 +186,7 @@ fn item(
     validator: &mut Validator,
     at: usize,
     check: Field<Object<CheckItemBody>>,
-    mode: Mode,
+    mode: CheckMode,
     lease: Option<u64>,
 ) -> Option<CheckItem> {
     let check = validator.required(check, || format!("checks[{at}]"), Object::<CheckItemBody>::WHAT)?;
@@ -190,7 +195,7 @@ fn item(
     let policy = policy_or_rate(validator, check.policy, check.rate, |name| format!("checks[{at}].{name}"));
     let key = key(validator, check.key, path("key"));
     let (cost_min, cost_allowed) = match mode {
-        Mode::Peek => (0, "a whole number from 0 to 1000000000000"),
+        CheckMode::Peek => (0, "a whole number from 0 to 1000000000000"),
         _ => (1, "a whole number from 1 to 1000000000000 (0 only with mode \"peek\")"),
     };
     let cost = match check.cost {
@@ -297,7 +302,7 @@ impl<'c> DecidedCheck<'c> {
             Err(CheckError::Service(error)) => return Err(error.into()),
         };
         app.record_check(check.mode, &check.items, &answer);
-        let refuses = check.mode != Mode::Shadow && (!answer.decision.allowed || unavailable);
+        let refuses = check.mode != CheckMode::Shadow && (!answer.decision.allowed || unavailable);
         let refusal = refuses.then(|| denial_problem(&check.items, &answer, unavailable));
         Ok(DecidedCheck { items: &check.items, answer, refusal, reset_format: app.frontend.settings.reset_format })
     }

@@ -1,7 +1,7 @@
 //! Builds the error response that explains why a check was denied. It names no key, because a gate's clients read it
 //! too.
 
-use onceward_core::limits::{CheckItem, ItemResult, Reason};
+use onceward_core::limits::{CheckItem, DenialReason, ItemResult};
 use onceward_http::problem::{Code, Problem};
 use onceward_shard::CheckDecision;
 
@@ -22,31 +22,33 @@ pub fn denial_problem(items: &[CheckItem], answer: &CheckDecision, unavailable: 
     Problem { retry_after_ms, reason: Some(reason.as_str()), limit, ..Problem::new(Code::RateLimited, detail) }
 }
 
-fn describe_cause(policy: &str, cost: u64, result: &ItemResult, reason: Reason) -> String {
+fn describe_cause(policy: &str, cost: u64, result: &ItemResult, reason: DenialReason) -> String {
     let (limit, usage, name) = (result.limit, result.usage.as_deref(), policy.trim_start_matches('='));
     let is_prepaid = usage.and_then(|it| it.beyond).is_some_and(|it| it.allowance == Some(0) && it.overage_cap == 0);
     let debt = usage.filter(|it| !it.is_denied_by_reservations).map_or(0, |it| it.debt);
     let what = match reason {
-        Reason::Quota if debt > 0 && result.remaining == 0 => {
+        DenialReason::Quota if debt > 0 && result.remaining == 0 => {
             return format!("the quota {name:?} is used up, and the key owes another {debt} for earlier calls");
         }
         // A check result never has the reasons `UnknownPlan` and `Unreadable`.
-        Reason::NoPlan | Reason::UnknownPlan | Reason::Unreadable => {
+        DenialReason::NoPlan | DenialReason::UnknownPlan | DenialReason::Unreadable => {
             return format!("the key has no plan under the policy {name:?}, or is blocked");
         }
-        Reason::Banned => return format!("the key is banned under the rate limit {name:?}"),
-        Reason::Slots if result.remaining == 0 => {
+        DenialReason::Banned => return format!("the key is banned under the rate limit {name:?}"),
+        DenialReason::Slots if result.remaining == 0 => {
             return format!("all {limit} slots of the policy {name:?} are in use");
         }
-        Reason::Slots => format!("the limit {name:?} of {limit} slots"),
-        Reason::Quota if is_prepaid && !usage.is_some_and(|usage| usage.is_denied_by_reservations) => {
+        DenialReason::Slots => format!("the limit {name:?} of {limit} slots"),
+        DenialReason::Quota if is_prepaid && !usage.is_some_and(|usage| usage.is_denied_by_reservations) => {
             return format!(
                 "the key has {} credits left under the policy {name:?}, and the cost is {cost}",
                 result.remaining
             );
         }
-        Reason::Quota => format!("the quota {name:?} of {limit}"),
-        Reason::Rate => format!("the rate limit {name:?} of {limit} in {}", format_duration(to_ms(result.window_us))),
+        DenialReason::Quota => format!("the quota {name:?} of {limit}"),
+        DenialReason::Rate => {
+            format!("the rate limit {name:?} of {limit} in {}", format_duration(to_ms(result.window_us)))
+        }
     };
     let until =
         usage.and_then(|usage| PeriodBody::from_metered(usage.metered)).map(|period| format!(" until {}", period.end));

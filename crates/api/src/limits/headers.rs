@@ -9,7 +9,7 @@ use std::{
 
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
 use bytes::{BufMut, BytesMut};
-use onceward_core::limits::{CheckItem, ItemResult, Metered};
+use onceward_core::limits::{CheckItem, ItemResult, UsageKind};
 use onceward_http::openapi::describe;
 use onceward_settings::ResetFormat;
 use utoipa::{Modify, PartialSchema, openapi::RefOr};
@@ -89,7 +89,7 @@ pub fn write(
     }
     for (name, result) in &per_policy {
         text.item(name).number(";q=", clamp_integer(result.limit));
-        match result.usage.as_ref().is_some_and(|usage| usage.metered == Metered::Slots) {
+        match result.usage.as_ref().is_some_and(|usage| usage.metered == UsageKind::Slots) {
             true => text.0.put_slice(b";qu=\"concurrent-requests\""),
             false => _ = text.number(";w=", clamp_seconds(result.window_us)),
         }
@@ -137,7 +137,7 @@ fn one_per_policy<'a>(
     precedes: Precedes,
 ) -> Vec<(&'a str, &'a ItemResult)> {
     let mut reported: Vec<(&str, &ItemResult)> = Vec::with_capacity(items.len());
-    for (item, result) in items.iter().zip(results).filter(|(_, result)| !result.is_of_shadow()) {
+    for (item, result) in items.iter().zip(results).filter(|(_, result)| !result.is_shadow_result()) {
         match reported.iter_mut().find(|(name, _)| *name == item.policy) {
             Some((_, known)) if precedes(result, known) => *known = result,
             Some(_) => {}

@@ -6,7 +6,7 @@ use std::sync::{
 };
 
 use onceward_core::{
-    gates::{Named, never_met},
+    gates::{EnteredKey, unmatched_key_warning},
     limits::{AddressKeys, CheckItem, Policy},
 };
 use onceward_http::json::excerpt;
@@ -21,13 +21,13 @@ const LOG_EVERY_MS: u64 = 600_000;
 pub fn warning(app: &App, policy: &Policy, key: &str) -> Option<String> {
     let gates = app.service.gates_here();
     let gates: Vec<_> = gates.iter().flat_map(|gates| gates.all()).map(Arc::as_ref).collect();
-    let at_gate = never_met(&gates, policy.name.as_str(), Named::Key(key));
-    at_gate.map(|why| format!("{:?} {why}", excerpt(key))).or_else(|| AddressKeys::advice(key))
+    let at_gate = unmatched_key_warning(&gates, policy.name.as_str(), EnteredKey::Key(key));
+    at_gate.map(|why| format!("{:?} {why}", excerpt(key))).or_else(|| AddressKeys::spelling_hint(key))
 }
 
 /// Returns a warning if a denied key like `login:10.0.0.1` contains an address that the policy exempts.
 pub fn missed_exemption_warning(policy: &Policy, key: &str) -> Option<String> {
-    let address = policy.spec.exempt.address_inside(key)?;
+    let address = policy.spec.exempt.trailing_exempt_address(key)?;
     Some(format!(
         "{:?} has refused {address} although it is exempt, because the address is only a part of the key; an exemption \
          holds for whole keys, so limit by the address alone, without a scope",

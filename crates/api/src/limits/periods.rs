@@ -12,8 +12,8 @@ use onceward_core::{
     cluster::ShardId,
     format::Capability,
     limits::{
-        ListedPeriod, OtherGenerations, OtherGenerationsQuery, PeriodCount, PeriodsPage, PeriodsQuery, Policy,
-        PolicyName, ResetCommand, Span, WhichPeriods,
+        CalendarSpan, ListedPeriod, OtherGenerations, OtherGenerationsQuery, PeriodCount, PeriodSelector, PeriodsPage,
+        PeriodsQuery, Policy, PolicyName, ResetCommand,
     },
     query,
 };
@@ -160,7 +160,7 @@ async fn find_generation(app: &App, policy: &str, id: u64, deadline: Instant) ->
 async fn query_other_generations(
     app: &App,
     policy: &PolicyGeneration,
-    span: Span,
+    span: CalendarSpan,
     deadline: Instant,
 ) -> Result<OtherGenerations, ServiceError> {
     if !app.service.format().has(Capability::Namesakes) {
@@ -175,13 +175,13 @@ async fn query_other_generations(
     Ok(try_join_all((1..=data_shards(app)).map(ask))
         .await?
         .into_iter()
-        .fold(OtherGenerations::default(), OtherGenerations::and))
+        .fold(OtherGenerations::default(), OtherGenerations::merge))
 }
 
 async fn read(
     app: &App,
     (policy, shard): (&PolicyGeneration, ShardId),
-    which: WhichPeriods,
+    which: PeriodSelector,
     Paging { limit, after }: Paging<Bytes>,
     deadline: Instant,
 ) -> Result<PeriodsPage, Problem> {
@@ -225,7 +225,7 @@ pub async fn list_periods_of_key(
     caller.check_bucket(&policy, &key)?;
     let policy = &policy_with_periods(&app, &policy, deadline).await?;
     let position = (&policy.into(), shard_of(&app, policy, &key));
-    let page = read(&app, position, WhichPeriods::OfKey(key), paging, deadline).await?;
+    let page = read(&app, position, PeriodSelector::OfKey(key), paging, deadline).await?;
     Ok(Json(PeriodsBody::new(page.periods, page.next)))
 }
 
@@ -240,18 +240,18 @@ pub async fn latest_periods(
     if policy.spec.keep_periods() == 0 {
         return Ok(Vec::new());
     }
-    let (which, paging) = (WhichPeriods::OfKey(key.to_owned()), Paging { limit, after: None });
+    let (which, paging) = (PeriodSelector::OfKey(key.to_owned()), Paging { limit, after: None });
     let page = read(app, (&policy.into(), shard_of(app, policy, key)), which, paging, deadline).await?;
     Ok(page.periods.into_iter().map(KeyPeriodBody::from).collect())
 }
 
 /// Parses a month like `2026-01`, or a day like `2026-01-31`.
-fn parse_month_or_day(text: &str) -> Option<Span> {
+fn parse_month_or_day(text: &str) -> Option<CalendarSpan> {
     let mut parts = text.trim().splitn(3, ['-', '/']);
     let year: u16 = parts.next().filter(|year| year.len() == 4)?.parse().ok()?;
     let (month, day): (u8, Option<u8>) = (parts.next()?.parse().ok()?, parts.next().map(str::parse).transpose().ok()?);
     Date::new(year.try_into().ok()?, i8::try_from(month).ok()?, i8::try_from(day.unwrap_or(1)).ok()?).ok()?;
-    Some(Span { year, month, day })
+    Some(CalendarSpan { year, month, day })
 }
 
 /// Lists the periods of all keys that end in a month, or on a day.
@@ -302,8 +302,8 @@ pub async fn list_periods(
         Some((shard, Some(Bytes::copy_from_slice(after)).filter(|after| !after.is_empty())))
     };
     let Paging { limit, after } = Paging::read(&mut validator, parameters, position, Some("period, id, accept_purged"));
-    let span @ Span { year, month, day } = validator.finish(span)?;
-    let which = WhichPeriods::EndingIn { year, month, day };
+    let span @ CalendarSpan { year, month, day } = validator.finish(span)?;
+    let which = PeriodSelector::EndingIn { year, month, day };
     let policy = &match id {
         Some(id) => find_generation(&app, &policy, id, deadline).await?,
         None => PolicyGeneration::from(&policy_with_periods(&app, &policy, deadline).await?),

@@ -12,7 +12,7 @@ use onceward_core::{
     cluster::NodeId,
     codec,
     format::Capability,
-    limits::{Reason, bounds::KEY_BYTES_MAX},
+    limits::{DenialReason, bounds::KEY_BYTES_MAX},
 };
 use onceward_http::{
     json::{Validator, excerpt},
@@ -78,7 +78,7 @@ impl From<Refused> for RefusedBody {
     fn from(refused: Refused) -> RefusedBody {
         let Refused { policy, key, is_shadow, plan, names_plan, reason, count, first_ms, last_ms } = refused;
         let [first_at, last_at] = [first_ms, last_ms].map(Instant::from_wall_ms);
-        let reason = reason.map_or("unavailable", Reason::as_str);
+        let reason = reason.map_or("unavailable", DenialReason::as_str);
         RefusedBody { policy, key, plan, names_plan, reason, shadow: is_shadow, count, first_at, last_at }
     }
 }

@@ -17,7 +17,7 @@ use crate::{App, capabilities::require_plans_capability, policies};
 
 /// Returns whether this is the name of an implicit policy for a calendar month, as Envoy's limits have.
 fn is_calendar_month(name: &str) -> bool {
-    Policy::of_rate(name).is_some_and(|policy| !policy.spec.is_plain_rate())
+    Policy::from_rate_name(name).is_some_and(|policy| !policy.spec.is_plain_rate())
 }
 
 /// Parses the name of a policy, or a rate like `=100/min`.
@@ -101,7 +101,7 @@ pub async fn reset_bucket(
 
 /// Returns the stored policy with this name, or the implicit policy if the name is a rate.
 pub async fn resolve_policy(app: &App, policy: &str, deadline: Instant) -> Result<Policy, Problem> {
-    match Policy::of_rate(policy) {
+    match Policy::from_rate_name(policy) {
         Some(policy) => Ok(policy),
         None => policies::stored_policy(app, policy, deadline).await,
     }

@@ -1,6 +1,6 @@
 //! The JSON result for one policy and key, as checks, extensions and settlements return it.
 
-use onceward_core::limits::{Beyond, ItemResult, Mark, Metered, Period, Reason};
+use onceward_core::limits::{DenialReason, EnforcementMark, ItemResult, Period, QuotaBreakdown, UsageKind};
 use onceward_shard::Degraded;
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -84,16 +84,16 @@ pub struct BillingBody {
     pub overage: u64,
 }
 
-impl From<Beyond> for BillingBody {
-    fn from(Beyond { allowance, credits, prepaid, overage, .. }: Beyond) -> BillingBody {
+impl From<QuotaBreakdown> for BillingBody {
+    fn from(QuotaBreakdown { allowance, credits, prepaid, overage, .. }: QuotaBreakdown) -> BillingBody {
         let [credits, prepaid, overage] = [credits, prepaid, overage].map(|units| units.min(INTEGER_MAX));
         BillingBody { allowance, credits, prepaid, overage }
     }
 }
 
 impl PeriodBody {
-    pub(super) fn from_metered(metered: Metered) -> Option<PeriodBody> {
-        let Metered::Quota(Period { start_ms, end_ms, .. }) = metered else { return None };
+    pub(super) fn from_metered(metered: UsageKind) -> Option<PeriodBody> {
+        let UsageKind::Quota(Period { start_ms, end_ms, .. }) = metered else { return None };
         Some(PeriodBody { start: Instant::from_wall_ms(start_ms), end: Instant::from_wall_ms(end_ms) })
     }
 }
@@ -118,15 +118,15 @@ impl<'a> CheckResultBody<'a> {
             period: usage.and_then(|usage| PeriodBody::from_metered(usage.metered)),
             billing: usage.and_then(|usage| usage.beyond).map(BillingBody::from),
             denied_by: denied.map(|usage| if usage.is_denied_by_reservations { "reservations" } else { "usage" }),
-            reason: reason(result, degraded).map(Reason::as_str),
-            shadow: result.is_of_shadow(),
-            would_refuse: if let Mark::Shadow { would_refuse } = result.mark { would_refuse } else { None },
+            reason: reason(result, degraded).map(DenialReason::as_str),
+            shadow: result.is_shadow_result(),
+            would_refuse: if let EnforcementMark::Shadow { would_refuse } = result.mark { would_refuse } else { None },
         }
     }
 }
 
 /// Returns which limit was exhausted, or `None` if the policy denied only because its shard is unavailable.
-pub(crate) fn reason(result: &ItemResult, degraded: Option<Degraded>) -> Option<Reason> {
+pub(crate) fn reason(result: &ItemResult, degraded: Option<Degraded>) -> Option<DenialReason> {
     result.reason().filter(|_| degraded != Some(Degraded::Denied))
 }
 

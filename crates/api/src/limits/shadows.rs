@@ -3,7 +3,9 @@
 
 use std::time::Duration;
 
-use onceward_core::limits::{CheckItem, Decision, ItemResult, LeaseCommand, LeaseOutcome, Mark, Mode, Reason, Refusal};
+use onceward_core::limits::{
+    CheckItem, CheckMode, Decision, DenialReason, EnforcementMark, ItemResult, LeaseCommand, LeaseOutcome, LimitRefusal,
+};
 use onceward_shard::{CheckDecision, CheckError, CheckRequest, Checked, ServiceError};
 use tokio::{
     task::JoinHandle,
@@ -40,7 +42,7 @@ impl ShadowTask {
             Some(task) => timeout_at(by, task).await.ok().and_then(Result::ok).flatten(),
             None => None,
         };
-        let mark = Mark::Shadow { would_refuse: shadow_result.as_ref().map(|result| !result.allowed) };
+        let mark = EnforcementMark::Shadow { would_refuse: shadow_result.as_ref().map(|result| !result.allowed) };
         let result = shadow_result.unwrap_or_else(|| {
             let limit = app.service.policy_here(policy).map_or(0, |policy| policy.spec.burst);
             ItemResult { limit, remaining: limit, ..ItemResult::default() }
@@ -60,7 +62,7 @@ fn results_of(checked: &Checked) -> &[ItemResult] {
 /// Returns whether a shadow policy has denied the check. That can happen while this node doesn't know yet that the
 /// policy is a shadow.
 pub(super) fn is_denied_by_shadow(checked: &Checked) -> bool {
-    results_of(checked).iter().any(ItemResult::is_of_shadow)
+    results_of(checked).iter().any(ItemResult::is_shadow_result)
 }
 
 impl App {
@@ -87,7 +89,7 @@ impl App {
         let checked = loop {
             let mut is_shadow = found.into_iter();
             for item in Vec::from_iter(enforced.extract_if(.., |_| is_shadow.next() == Some(true))) {
-                if !shadows.iter().any(|(known, _)| known.is_on_counter_of(&item)) {
+                if !shadows.iter().any(|(known, _)| known.shares_counter_with(&item)) {
                     let shadow = self.start_shadow_check(&item, request);
                     shadows.push((item, shadow));
                 }
@@ -96,7 +98,7 @@ impl App {
                 true => Ok(Decision { allowed: true, results: Vec::new() }.into()),
                 false => self.service.check(CheckRequest { items: &enforced, ..request }).await,
             };
-            found = results_of(&checked).iter().map(ItemResult::is_of_shadow).collect();
+            found = results_of(&checked).iter().map(ItemResult::is_shadow_result).collect();
             if !found.contains(&true) {
                 break checked;
             }
@@ -111,7 +113,7 @@ impl App {
             shadow_result.push((shadow.result(self, &item.policy, by).await, item));
         }
         for (index, item) in request.items.iter().enumerate() {
-            if let Some((result, _)) = shadow_result.iter().find(|(_, shadow)| shadow.is_on_counter_of(item)) {
+            if let Some((result, _)) = shadow_result.iter().find(|(_, shadow)| shadow.shares_counter_with(item)) {
                 answer.decision.results.insert(index, result.clone());
                 answer.degraded.insert(index, None);
             }
@@ -122,27 +124,27 @@ impl App {
     /// Starts a task that checks all items with the same counter as `item`. The task records its own decision, so a
     /// late one is counted too.
     fn start_shadow_check(&self, item: &CheckItem, request: CheckRequest<'_>) -> ShadowTask {
-        let items = Vec::from_iter(request.items.iter().filter(|other| other.is_on_counter_of(item)).cloned());
+        let items = Vec::from_iter(request.items.iter().filter(|other| other.shares_counter_with(item)).cloned());
         let (app, request_id, deadline) = (self.clone(), request.request_id.map(str::to_owned), request.deadline);
-        let mode = if request.mode == Mode::Peek { Mode::Peek } else { Mode::Shadow };
+        let mode = if request.mode == CheckMode::Peek { CheckMode::Peek } else { CheckMode::Shadow };
         ShadowTask::start(self, async move {
             let request = CheckRequest { mode, items: &items, request_id: request_id.as_deref(), deadline };
             let answer: Option<CheckDecision> = match app.service.check(request).await {
                 Ok(answer) | Err(CheckError::DeniedUnavailable(answer)) => Some(answer),
-                Err(CheckError::Refused(Refusal::CostExceedsBurst { burst, .. })) => {
+                Err(CheckError::Refused(LimitRefusal::CostExceedsBurst { burst, .. })) => {
                     let results = vec![ItemResult { limit: burst, ..ItemResult::default() }];
                     Some(Decision { allowed: false, results }.into())
                 }
-                Err(CheckError::Refused(Refusal::PlanNotFound { .. })) => {
-                    if mode != Mode::Peek {
+                Err(CheckError::Refused(LimitRefusal::PlanNotFound { .. })) => {
+                    if mode != CheckMode::Peek {
                         app.frontend.metrics.shadowed(&items[0].policy, "would_refuse");
-                        app.record_unchecked_shadow(&items[0], Reason::UnknownPlan);
+                        app.record_unchecked_shadow(&items[0], DenialReason::UnknownPlan);
                     }
                     return Some(ItemResult::default());
                 }
                 Err(CheckError::Refused(_) | CheckError::Service(_)) => None,
             };
-            if mode != Mode::Peek {
+            if mode != CheckMode::Peek {
                 app.record_shadow_check(&items[0], answer.as_ref());
             }
             answer?.decision.results.into_iter().next()
@@ -175,7 +177,7 @@ impl App {
         let by = Instant::now() + SHADOW_GRACE_PERIOD;
         for (index, policy, shadow) in shadows {
             let result = shadow.result(self, &policy, by).await;
-            let result = ItemResult { mark: Mark::Shadow { would_refuse: None }, ..result };
+            let result = ItemResult { mark: EnforcementMark::Shadow { would_refuse: None }, ..result };
             outcomes.insert(index, LeaseOutcome::Done(result));
         }
         Ok(outcomes)

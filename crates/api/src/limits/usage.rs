@@ -4,7 +4,7 @@ use axum::{
     Json,
     extract::{Query, State},
 };
-use onceward_core::limits::{CheckItem, Mark, Mode, PlanChoice, Policy, ResetCommand};
+use onceward_core::limits::{CheckItem, CheckMode, EnforcementMark, PlanChoice, Policy, ResetCommand};
 use onceward_http::{
     auth::Caller,
     call::{Deadline, PathSegments},
@@ -136,7 +136,7 @@ pub async fn usage(
     // election.
     let mut tries = 0..TRIES_MAX;
     let result = loop {
-        match app.service.check(CheckRequest { mode: Mode::Peek, items, request_id: None, deadline }).await {
+        match app.service.check(CheckRequest { mode: CheckMode::Peek, items, request_id: None, deadline }).await {
             Ok(mut answer) if answer.degraded == [None] => break answer.decision.results.remove(0),
             Ok(_) | Err(CheckError::DeniedUnavailable(_)) if tries.next().is_some() => {}
             Ok(_) | Err(CheckError::DeniedUnavailable(_)) => {
@@ -147,9 +147,9 @@ pub async fn usage(
         }
     };
     let assignment = if has_options { assignments::assignment_of_key(app, policy, key, deadline).await? } else { None };
-    let usage = result.usage_or_plain();
+    let usage = result.usage_or_derived();
     // During a ban, the key's real usage can't be seen.
-    let is_unused = (usage.used == 0 && usage.reserved == 0) || matches!(result.mark, Mark::Banned { .. });
+    let is_unused = (usage.used == 0 && usage.reserved == 0) || matches!(result.mark, EnforcementMark::Banned { .. });
     Ok(UsageBody {
         policy: policy.name.to_string(),
         key: key.to_owned(),
@@ -162,7 +162,7 @@ pub async fn usage(
         reserved: usage.reserved.min(INTEGER_MAX),
         debt: usage.debt.min(INTEGER_MAX),
         reset_after_ms: to_ms(result.reset_after_us),
-        banned_for_ms: if let Mark::Banned { left_us } = result.mark { Some(to_ms(left_us)) } else { None },
+        banned_for_ms: if let EnforcementMark::Banned { left_us } = result.mark { Some(to_ms(left_us)) } else { None },
         more_after_ms: result.more_after_us.map(to_ms),
         period: PeriodBody::from_metered(usage.metered),
         billing: usage.beyond.map(BillingBody::from),

@@ -9,7 +9,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use onceward_core::webhooks::{
-    Action, AppId, AppPatch, AppRef, AppSpec, AppView, CreateApp, Name, PatchApp, PutApp, WebhookQuery,
+    AppId, AppPatch, AppRef, AppSpec, AppView, CreateApp, Name, PatchApp, PutApp, WebhookAction, WebhookQuery,
     bounds::TITLE_BYTES_MAX,
 };
 use onceward_http::{
@@ -229,7 +229,7 @@ pub async fn create_app(
     let get_if_exists = parameters.flag("get_if_exists", false);
     let get_if_exists = parameters.finish_tolerantly(get_if_exists)?;
     let request = call.request(uid.as_ref().map_or("", Name::as_str));
-    let action = Action::CreateApp(CreateApp { uid, spec, get_if_exists });
+    let action = WebhookAction::CreateApp(CreateApp { uid, spec, get_if_exists });
     let created: (AppView, bool) = submit_action(&app, action, request, deadline).await?;
     audit::about("application", created.0.id);
     Ok(stored_response(created))
@@ -278,7 +278,9 @@ pub async fn put_app(
     {
         return Err(unprocessable(RequestPart::Path, ResourceOwner::SEGMENT, error.to_string()));
     }
-    Ok(stored_response(submit_action(&app, Action::PutApp(PutApp { app: named, uid, spec }), None, deadline).await?))
+    Ok(stored_response(
+        submit_action(&app, WebhookAction::PutApp(PutApp { app: named, uid, spec }), None, deadline).await?,
+    ))
 }
 
 /// Changes the given fields of an application.
@@ -301,7 +303,9 @@ pub async fn patch_app(
     call: WriteRequest,
 ) -> Result<Response, Problem> {
     let patch = parse_patch(&call.body)?;
-    Ok(stored_response(submit_action(&app, Action::PatchApp(PatchApp { app: named, patch }), None, deadline).await?))
+    Ok(stored_response(
+        submit_action(&app, WebhookAction::PatchApp(PatchApp { app: named, patch }), None, deadline).await?,
+    ))
 }
 
 /// Deletes an application with its endpoints and messages.
@@ -322,6 +326,6 @@ pub async fn delete_app(
     ResourceOwner(named): ResourceOwner,
     Deadline(deadline): Deadline,
 ) -> Result<StatusCode, Problem> {
-    submit_action::<()>(&app, Action::DeleteApp { app: named }, None, deadline).await?;
+    submit_action::<()>(&app, WebhookAction::DeleteApp { app: named }, None, deadline).await?;
     Ok(StatusCode::NO_CONTENT)
 }

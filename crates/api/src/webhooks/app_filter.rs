@@ -2,7 +2,9 @@
 //! the shards need no index for it.
 
 use futures::{StreamExt, TryStreamExt, stream};
-use onceward_core::webhooks::{AppId, AppRef, EndpointSpec, PageIn, WebhookAnswer, WebhookQuery, bounds::PAGE_DEFAULT};
+use onceward_core::webhooks::{
+    AppId, AppRef, EndpointSpec, PageRequest, WebhookAnswer, WebhookQuery, bounds::PAGE_DEFAULT,
+};
 use onceward_http::problem::Problem;
 use tokio::time::Instant;
 use url::Url;
@@ -41,7 +43,7 @@ impl AppExclusions {
     }
 
     async fn excludes(mut self, app: &App, id: AppId, deadline: Instant) -> Result<bool, Problem> {
-        let mut page = PageIn { cursor: None, backwards: false, descending: false, limit: PAGE_DEFAULT };
+        let mut page = PageRequest { cursor: None, backwards: false, descending: false, limit: PAGE_DEFAULT };
         loop {
             let query = WebhookQuery::Endpoints { app: AppRef::Id(id), page };
             // The application may have been deleted since it was listed.

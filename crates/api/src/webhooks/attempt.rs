@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use axum::{Json, extract::State, http::StatusCode};
 use futures::{StreamExt, TryStreamExt, stream};
 use onceward_core::webhooks::{
-    Action, AppRef, AttemptFilter, AttemptStatus, AttemptView, DeliveryAttemptId, EndpointRef, ExpungeAttempt,
-    MessageId, MessageRef, Page, PageIn, Resend, Skip, WebhookAnswer, WebhookQuery,
+    AppRef, AttemptFilter, AttemptStatus, AttemptView, DeliveryAttemptId, EndpointRef, ExpungeAttempt, ListPage,
+    MessageId, MessageRef, PageRequest, Resend, SkipDelivery, WebhookAction, WebhookAnswer, WebhookQuery,
 };
 use onceward_http::{
     call::Deadline,
@@ -83,7 +83,7 @@ fn out(attempt: AttemptView, with_content: bool) -> AttemptOut {
 
 /// The query parameters of a request to list attempts.
 struct AttemptListQuery {
-    page: PageIn,
+    page: PageRequest,
     filter: AttemptFilter,
     with_content: bool,
     with_msg: bool,
@@ -115,16 +115,16 @@ fn list_query(mut parameters: QueryParameters, endpoint: Option<EndpointRef>) ->
 
 async fn list(
     app: &App,
-    query: impl Fn(AttemptFilter, PageIn) -> WebhookQuery,
+    query: impl Fn(AttemptFilter, PageRequest) -> WebhookQuery,
     list: AttemptListQuery,
     deadline: Deadline,
 ) -> Result<Json<ListBody<AttemptOut>>, Problem> {
     let Deadline(deadline) = deadline;
     let query = |page| query(list.filter.clone(), page);
     let owner = query(list.page).app().cloned().filter(|_| list.with_msg);
-    let mut found: Page<AttemptView> = query_page(app, list.page, query, deadline).await?;
+    let mut found: ListPage<AttemptView> = query_page(app, list.page, query, deadline).await?;
     if list.matches_nothing {
-        found = Page { items: Vec::new(), done: true, cursor: None };
+        found = ListPage { items: Vec::new(), done: true, cursor: None };
     }
     let messages = match owner {
         Some(owner) => {
@@ -306,7 +306,7 @@ pub async fn resend(
 ) -> Result<(StatusCode, Json<EmptyOut>), Problem> {
     let request = call.request(owner.scope());
     let resend = Resend { app: owner.0, message, endpoint };
-    submit_action::<()>(&app, Action::Resend(resend), request, deadline).await?;
+    submit_action::<()>(&app, WebhookAction::Resend(resend), request, deadline).await?;
     Ok((StatusCode::ACCEPTED, Json(EmptyOut {})))
 }
 
@@ -333,7 +333,8 @@ pub async fn skip(
     PathParam(endpoint): PathParam<EndpointRef>,
     Deadline(deadline): Deadline,
 ) -> Result<StatusCode, Problem> {
-    submit_action::<()>(&app, Action::Skip(Skip { app: owner, message, endpoint }), None, deadline).await?;
+    submit_action::<()>(&app, WebhookAction::Skip(SkipDelivery { app: owner, message, endpoint }), None, deadline)
+        .await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -366,6 +367,6 @@ pub async fn expunge_attempt(
     Deadline(deadline): Deadline,
 ) -> Result<StatusCode, Problem> {
     let expunge = ExpungeAttempt { app: owner, message, attempt };
-    submit_action::<()>(&app, Action::ExpungeAttempt(expunge), None, deadline).await?;
+    submit_action::<()>(&app, WebhookAction::ExpungeAttempt(expunge), None, deadline).await?;
     Ok(StatusCode::NO_CONTENT)
 }

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use onceward_core::webhooks::{Headers, Sealed, Secret, split_password};
-use onceward_dispatch::{SigningKey, Use, VaultError};
+use onceward_core::webhooks::{Headers, SealedSecret, Secret, split_password};
+use onceward_dispatch::{SecretPurpose, SigningKey, VaultError};
 use onceward_http::problem::Problem;
 use tracing::error;
 
@@ -13,32 +13,33 @@ use crate::App;
 
 /// Masks the password in a URL, and returns it encrypted. Returns `None` if the URL has no password, or an already
 /// masked one.
-pub fn seal_password(app: &App, url: &mut String) -> Option<Sealed> {
+pub fn seal_password(app: &App, url: &mut String) -> Option<SealedSecret> {
     let (shown, password) = split_password(url);
-    let sealed = app.vault.seal(Use::Password, password?.as_bytes());
+    let sealed = app.vault.seal(SecretPurpose::Password, password?.as_bytes());
     *url = shown.into_owned();
     Some(sealed)
 }
 
 pub fn seal_headers(app: &App, headers: BTreeMap<String, String>) -> Headers {
-    headers.into_iter().map(|(name, value)| (name, app.vault.seal(Use::Header, value.as_bytes()))).collect()
+    headers.into_iter().map(|(name, value)| (name, app.vault.seal(SecretPurpose::Header, value.as_bytes()))).collect()
 }
 
-pub fn open_header(app: &App, value: &Sealed) -> Result<String, Problem> {
-    let value = app.vault.open(Use::Header, value).map_err(decryption_problem)?;
+pub fn open_header(app: &App, value: &SealedSecret) -> Result<String, Problem> {
+    let value = app.vault.open(SecretPurpose::Header, value).map_err(decryption_problem)?;
     Ok(String::from_utf8_lossy(&value).into_owned())
 }
 
-pub fn open_client_secret(app: &App, value: &Sealed) -> Result<Bytes, Problem> {
-    app.vault.open(Use::ClientSecret, value).map_err(decryption_problem)
+pub fn open_client_secret(app: &App, value: &SealedSecret) -> Result<Bytes, Problem> {
+    app.vault.open(SecretPurpose::ClientSecret, value).map_err(decryption_problem)
 }
 
 pub fn seal_secret(app: &App, SigningKey { kind, key }: &SigningKey) -> Secret {
-    Secret::new(*kind, app.vault.seal(Use::Signing, key)).expect("the key was checked when it was read or drawn")
+    Secret::new(*kind, app.vault.seal(SecretPurpose::Signing, key))
+        .expect("the key was checked when it was read or drawn")
 }
 
 pub fn open_secret(app: &App, secret: &Secret) -> Result<SigningKey, Problem> {
-    let key = app.vault.open(Use::Signing, secret.key()).map_err(decryption_problem)?;
+    let key = app.vault.open(SecretPurpose::Signing, secret.key()).map_err(decryption_problem)?;
     Ok(SigningKey { kind: secret.kind(), key })
 }
 

@@ -1,7 +1,7 @@
 //! Handlers for deliveries. A delivery is the state of one message at one endpoint that it matched.
 
 use axum::{Json, extract::State};
-use onceward_core::webhooks::{DeliveryStatus, DeliveryView, EndpointId, MessageRef, Page, WebhookQuery};
+use onceward_core::webhooks::{DeliveryStatus, DeliveryView, EndpointId, ListPage, MessageRef, WebhookQuery};
 use onceward_http::{call::Deadline, openapi::NoQuorum, problem::Problem};
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -98,7 +98,7 @@ pub async fn list_deliveries(
 ) -> Result<Json<ListBody<DeliveryOut>>, Problem> {
     let page = parameters.page(false, |text| EndpointId::parse(text).map(|id| id.0));
     let page = parameters.finish(page)?;
-    let found: Page<DeliveryView> =
+    let found: ListPage<DeliveryView> =
         run_query(&app, WebhookQuery::Deliveries { app: owner, message, page }, deadline).await?;
     let text = |id| EndpointId(id).to_string();
     let list = ListBody::new(found, page.backwards, text, |delivery| delivery.endpoint_id.0, out);

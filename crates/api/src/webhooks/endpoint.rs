@@ -12,8 +12,9 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use onceward_core::webhooks::{
-    Action, AppRef, CreateEndpoint, DeleteEndpoint, EndpointId, EndpointPatch, EndpointRef, EndpointSpec, EndpointView,
-    Name, OPERATIONAL_TYPES, Ordering, Page, PatchEndpoint, PutEndpoint, RequestKey, WebhookAnswer, WebhookQuery,
+    AppRef, CreateEndpoint, DeleteEndpoint, DeliveryOrder, EndpointId, EndpointPatch, EndpointRef, EndpointSpec,
+    EndpointView, ListPage, Name, OPERATIONAL_TYPES, PatchEndpoint, PutEndpoint, RequestKey, WebhookAction,
+    WebhookAnswer, WebhookQuery,
     bounds::{DESCRIPTION_BYTES_MAX, ENDPOINT_CHANNELS_MAX, FILTER_MAX, RETRIES_MAX, URL_BYTES_MAX},
     check_channel, has_authorization, has_credentials,
 };
@@ -209,7 +210,7 @@ fn read(validator: &mut Validator, body: &mut EndpointBody, body_kind: BodyKind)
     }
 }
 
-fn ordering(validator: &mut Validator, field: Field<String>) -> Option<Ordering> {
+fn ordering(validator: &mut Validator, field: Field<String>) -> Option<DeliveryOrder> {
     const ALLOWED: &str = "\"best_effort\", \"fifo\" or \"fifo_by_key\"";
     let text = validator.required(field, || "ordering".to_owned(), ALLOWED)?;
     let found = ORDERINGS.into_iter().find(|(name, _)| *name == text);
@@ -220,10 +221,13 @@ fn ordering(validator: &mut Validator, field: Field<String>) -> Option<Ordering>
 }
 
 /// The delivery orderings of an endpoint, with their names in the API.
-pub(crate) const ORDERINGS: [(&str, Ordering); 3] =
-    [("best_effort", Ordering::BestEffort), ("fifo", Ordering::Fifo), ("fifo_by_key", Ordering::FifoByKey)];
+pub(crate) const ORDERINGS: [(&str, DeliveryOrder); 3] = [
+    ("best_effort", DeliveryOrder::BestEffort),
+    ("fifo", DeliveryOrder::Fifo),
+    ("fifo_by_key", DeliveryOrder::FifoByKey),
+];
 
-pub fn ordering_name(ordering: Ordering) -> &'static str {
+pub fn ordering_name(ordering: DeliveryOrder) -> &'static str {
     ORDERINGS.into_iter().find(|(_, named)| *named == ordering).map_or("", |(name, _)| name)
 }
 
@@ -278,7 +282,7 @@ fn parse_with_existing(body: &[u8], existing: Option<&EndpointSpec>) -> Result<P
             ordering: read.ordering.or(existing.map(|existing| existing.ordering)).unwrap_or_default(),
             retry_schedule_s: read.retry_schedule_s.unwrap_or_else(|| existing?.retry_schedule_s.clone()),
             polled,
-            options: read.options.over(existing.map(|existing| existing.options.clone()).unwrap_or_default()),
+            options: read.options.apply_to(existing.map(|existing| existing.options.clone()).unwrap_or_default()),
         },
         headers: headers.unwrap_or_default(),
         secret,
@@ -460,7 +464,7 @@ pub async fn list_endpoints(
     let descending = parameters.descending(true);
     let page = parameters.page(descending, |text| EndpointId::parse(text).map(|id| id.0));
     let page = parameters.finish(page)?;
-    let found: Page<EndpointView> = run_query(&app, WebhookQuery::Endpoints { app: owner, page }, deadline).await?;
+    let found: ListPage<EndpointView> = run_query(&app, WebhookQuery::Endpoints { app: owner, page }, deadline).await?;
     let text = |id| EndpointId(id).to_string();
     Ok(Json(ListBody::new(found, page.backwards, text, |endpoint| endpoint.id.0, |it| out(&caller, it))))
 }
@@ -517,7 +521,8 @@ pub async fn create(
     let (headers, secret) = (seal_headers(app, headers), seal_secret(app, &secret.unwrap_or_else(secret::generate)));
     let retention_us = app.webhooks.retention_us();
     let create = CreateEndpoint { app: owner.0, uid, spec, headers, secret, retention_us };
-    let result: (EndpointView, bool) = submit_action(app, Action::CreateEndpoint(create), request, deadline).await?;
+    let result: (EndpointView, bool) =
+        submit_action(app, WebhookAction::CreateEndpoint(create), request, deadline).await?;
     audit::about("endpoint", result.0.id);
     Ok(result)
 }
@@ -535,7 +540,7 @@ pub async fn prepare(
         if spec.polled {
             return Err(unprocessable(RequestPart::Body, "polling", "is only for applications; give a url instead"));
         }
-        (spec.channels, spec.ordering) = (None, Ordering::BestEffort);
+        (spec.channels, spec.ordering) = (None, DeliveryOrder::BestEffort);
     }
     if !spec.polled {
         check_url_allowed(app, &spec.url, "url", deadline).await?;
@@ -622,7 +627,7 @@ pub async fn put_endpoint(
     let (secret, retention_us) =
         (seal_secret(&app, &secret.unwrap_or_else(secret::generate)), app.webhooks.retention_us());
     let put = PutEndpoint { app: owner.0.clone(), endpoint, uid, spec, secret, retention_us };
-    let result: (EndpointView, bool) = submit_action(&app, Action::PutEndpoint(put), None, deadline).await?;
+    let result: (EndpointView, bool) = submit_action(&app, WebhookAction::PutEndpoint(put), None, deadline).await?;
     let write = if result.1 { WriteKind::PutOfNew } else { WriteKind::Change };
     let warnings = warnings::write_warnings(&app, &owner.0, (write, &call.body), &result.0.spec, deadline).await;
     Ok(stored_response(&caller, result, warnings))
@@ -677,7 +682,7 @@ pub async fn patch(
         (patch.channels, patch.ordering) = (None, None);
     }
     let patch = PatchEndpoint { app: owner.0, endpoint, patch, retention_us: app.webhooks.retention_us() };
-    submit_action(app, Action::PatchEndpoint(patch), None, deadline).await
+    submit_action(app, WebhookAction::PatchEndpoint(patch), None, deadline).await
 }
 
 /// Deletes an endpoint and its pending deliveries.
@@ -708,5 +713,5 @@ pub async fn delete(
     deadline: tokio::time::Instant,
 ) -> Result<(), Problem> {
     let delete = DeleteEndpoint { app: owner, endpoint, retention_us: app.webhooks.retention_us() };
-    submit_action(app, Action::DeleteEndpoint(delete), None, deadline).await
+    submit_action(app, WebhookAction::DeleteEndpoint(delete), None, deadline).await
 }

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use axum::{Json, extract::State};
 use bytes::Bytes;
 use onceward_core::webhooks::{
-    Action, AppRef, DeliveryStatus, EndpointMessageView, EndpointRef, EndpointView, EventTypeView, MessageId,
-    MessageView, Name, NewMessage, PING, Page, Publish, RequestKey, Tally, WebhookQuery,
+    AppRef, DeliveryStatus, EndpointMessageView, EndpointRef, EndpointView, EventTypeView, ListPage, MessageId,
+    MessageView, Name, NewMessage, PING, Publish, RequestKey, Tally, WebhookAction, WebhookQuery,
 };
 use onceward_http::{
     auth::Caller,
@@ -115,7 +115,7 @@ pub async fn list_endpoint_messages(
         let (app, endpoint, filter) = (owner.clone(), endpoint.clone(), filter.clone());
         WebhookQuery::MessagesOfEndpoint { app, endpoint, filter, status, with_payload, page }
     };
-    let mut found: Page<EndpointMessageView> = query_page(&app, page, query, deadline).await?;
+    let mut found: ListPage<EndpointMessageView> = query_page(&app, page, query, deadline).await?;
     // The shard can't tell "pending" from "sending" by its filter, because that depends only on the endpoint. So filter
     // here.
     found.items.retain(|message| {
@@ -294,7 +294,8 @@ async fn publish_to(
     token_renewal::allow_renewal(app, &owner, &endpoint, deadline).await?;
     let (payload, retention_us) = (message.payload.clone(), app.webhooks.retention_us());
     let publish = Publish { app: owner, message, retention_us, only: Some(endpoint) };
-    let (message, _): (MessageView, bool) = submit_action(app, Action::Publish(publish), request, deadline).await?;
+    let (message, _): (MessageView, bool) =
+        submit_action(app, WebhookAction::Publish(publish), request, deadline).await?;
     Ok(MessageView { payload: Some(payload), ..message })
 }
 

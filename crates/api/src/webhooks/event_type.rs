@@ -7,8 +7,8 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use onceward_core::webhooks::{
-    Action, EventTypeChange, EventTypePatch, EventTypeSpec, EventTypeView, Missing, Name, Page, Refusal, WebhookQuery,
-    WebhookReply,
+    EventTypeChange, EventTypePatch, EventTypeSpec, EventTypeView, ListPage, MissingObject, Name, WebhookAction,
+    WebhookQuery, WebhookRefusal, WebhookReply,
     bounds::{DESCRIPTION_BYTES_MAX, PAGE_MAX, SCHEMAS_BYTES_MAX},
 };
 use onceward_http::{
@@ -252,7 +252,7 @@ pub async fn list_event_types(
     let with_content = parameters.flag("with_content", false);
     let limit = parameters.limit();
     let query = WebhookQuery::EventTypes { cursor, backwards, descending, include_archived, limit };
-    let mut found: Page<EventTypeView, Name> = run_query(&app, parameters.finish(query)?, deadline).await?;
+    let mut found: ListPage<EventTypeView, Name> = run_query(&app, parameters.finish(query)?, deadline).await?;
     found.items.retain(|event_type| caller.sees(&event_type.spec));
     let text = |name: Name| escape_cursor(name.as_str());
     let out = |found| out(found, with_content);
@@ -279,7 +279,7 @@ pub async fn collect_event_types<T>(
     loop {
         let query =
             WebhookQuery::EventTypes { cursor, backwards: false, descending: false, include_archived, limit: PAGE_MAX };
-        let page: Page<EventTypeView, Name> = run_query(app, query, deadline()).await?;
+        let page: ListPage<EventTypeView, Name> = run_query(app, query, deadline()).await?;
         all.extend(page.items.into_iter().filter_map(&mut take));
         cursor = page.cursor;
         if page.done || cursor.is_none() {
@@ -325,9 +325,9 @@ pub async fn create_event_type(
     audit::about("name", name.as_str());
     check_schemas(&app, spec.schemas.as_deref(), spec.validates)?;
     let request = call.request(EVENT_TYPE_SCOPE);
-    let action = Action::EventType(EventTypeChange::Create { name, spec });
+    let action = WebhookAction::EventType(EventTypeChange::Create { name, spec });
     match app.service.webhook(WebhookCall { action, request }, deadline).await? {
-        WebhookReply::Refused(Refusal::Taken) => {
+        WebhookReply::Refused(WebhookRefusal::Taken) => {
             Err(Problem::new(Code::EventTypeExists, "an event type with this name exists already"))
         }
         WebhookReply::Refused(refusal) => Err(refusal_problem(refusal)),
@@ -357,7 +357,7 @@ pub async fn get_event_type(
     let found: EventTypeView = run_query(&app, WebhookQuery::EventType { name }, deadline).await?;
     match caller.sees(&found.spec) {
         true => Ok(Json(out(found, true))),
-        false => Err(missing(Missing::EventType)),
+        false => Err(missing(MissingObject::EventType)),
     }
 }
 
@@ -388,7 +388,7 @@ pub async fn put_event_type(
     let spec = parse_with_default(&call.body, existing.is_some_and(|existing| existing.spec.validates))?;
     check_schemas(&app, spec.schemas.as_deref(), spec.validates)?;
     Ok(stored_response(
-        submit_action(&app, Action::EventType(EventTypeChange::Put { name, spec }), None, deadline).await?,
+        submit_action(&app, WebhookAction::EventType(EventTypeChange::Put { name, spec }), None, deadline).await?,
     ))
 }
 
@@ -423,7 +423,7 @@ pub async fn patch_event_type(
         _ => {}
     }
     Ok(stored_response(
-        submit_action(&app, Action::EventType(EventTypeChange::Patch { name, patch }), None, deadline).await?,
+        submit_action(&app, WebhookAction::EventType(EventTypeChange::Patch { name, patch }), None, deadline).await?,
     ))
 }
 
@@ -450,6 +450,7 @@ pub async fn delete_event_type(
 ) -> Result<StatusCode, Problem> {
     let expunge = parameters.flag("expunge", false);
     let expunge = parameters.finish(expunge)?;
-    submit_action::<()>(&app, Action::EventType(EventTypeChange::Delete { name, expunge }), None, deadline).await?;
+    submit_action::<()>(&app, WebhookAction::EventType(EventTypeChange::Delete { name, expunge }), None, deadline)
+        .await?;
     Ok(StatusCode::NO_CONTENT)
 }

@@ -18,8 +18,8 @@ use axum::{
 };
 use futures::{StreamExt, TryStreamExt, stream};
 use onceward_core::webhooks::{
-    Action, EventTypeChange, EventTypePatch, EventTypeSpec, EventTypeView, Name, Refusal, RequestKey, WebhookReply,
-    bounds::EVENT_TYPES_MAX,
+    EventTypeChange, EventTypePatch, EventTypeSpec, EventTypeView, Name, RequestKey, WebhookAction, WebhookRefusal,
+    WebhookReply, bounds::EVENT_TYPES_MAX,
 };
 use onceward_http::{
     bounds::DOCUMENT_BYTES_MAX,
@@ -180,7 +180,7 @@ pub async fn import_openapi(
     let ImportPlan { writes, others, warnings } =
         plan.map_err(|(at, error)| unprocessable(RequestPart::Body, &at, error))?;
     if count + writes.iter().filter(|write| write.before.is_none()).count() > EVENT_TYPES_MAX as usize {
-        return Err(refusal_problem(Refusal::TooMany { max: EVENT_TYPES_MAX }));
+        return Err(refusal_problem(WebhookRefusal::TooMany { max: EVENT_TYPES_MAX }));
     }
     let others = if replace_all { others } else { Vec::new() };
     let archived = others.iter().map(|name| name.as_str().to_owned()).collect();
@@ -342,9 +342,9 @@ impl EventTypeWrite {
                 true => EventTypeChange::Patch { name, patch: self.patch.clone() },
                 false => EventTypeChange::Create { name, spec: self.after() },
             };
-            let call = WebhookCall { action: Action::EventType(change), request: request.clone() };
+            let call = WebhookCall { action: WebhookAction::EventType(change), request: request.clone() };
             match app.service.webhook(call, deadline()).await? {
-                WebhookReply::Refused(Refusal::Taken | Refusal::NoEventType) => exists = !exists,
+                WebhookReply::Refused(WebhookRefusal::Taken | WebhookRefusal::NoEventType) => exists = !exists,
                 WebhookReply::Refused(refusal) => return Err(refusal_problem(refusal)),
                 _ => return Ok(()),
             }
@@ -354,9 +354,9 @@ impl EventTypeWrite {
 }
 
 async fn archive(app: &App, name: Name, deadline: Instant) -> Result<(), Problem> {
-    let action = Action::EventType(EventTypeChange::Delete { name, expunge: false });
+    let action = WebhookAction::EventType(EventTypeChange::Delete { name, expunge: false });
     match app.service.webhook(WebhookCall { action, request: None }, deadline).await? {
-        WebhookReply::Refused(refusal) if refusal != Refusal::NoEventType => Err(refusal_problem(refusal)),
+        WebhookReply::Refused(refusal) if refusal != WebhookRefusal::NoEventType => Err(refusal_problem(refusal)),
         _ => Ok(()),
     }
 }

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use axum::{Json, extract::State, http::StatusCode};
-use onceward_core::webhooks::{Action, AppRef, EndpointRef, Headers, SetHeaders, WebhookQuery, bounds::HEADERS_MAX};
+use onceward_core::webhooks::{
+    AppRef, EndpointRef, Headers, SetHeaders, WebhookAction, WebhookQuery, bounds::HEADERS_MAX,
+};
 use onceward_http::{
     call::Deadline,
     json::{Elements, Field, Validator, object, read_tolerantly},
@@ -111,7 +113,7 @@ pub async fn set(
     let given = seal_headers(app, given).into_iter().map(|(name, value)| (name, Some(value)));
     let headers = removed.into_keys().map(|name| (name, None)).chain(given).collect();
     let set = SetHeaders { app: owner, endpoint, patch, headers };
-    submit_action::<()>(app, Action::SetHeaders(set), None, deadline).await?;
+    submit_action::<()>(app, WebhookAction::SetHeaders(set), None, deadline).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 

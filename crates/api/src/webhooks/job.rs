@@ -4,8 +4,8 @@ use axum::{Json, extract::State, http::StatusCode};
 use onceward_core::{
     format::{Capability, Format},
     webhooks::{
-        Action, ChangeJob, EndpointRef, JobId, JobState, JobView, MessageFilter, Missing, Page, StartJob, WebhookQuery,
-        Which, WokenBy, bounds::FILTER_MAX, check_channel, check_tag,
+        ChangeJob, EndpointRef, JobId, JobSelection, JobState, JobView, ListPage, MessageFilter, MissingObject,
+        StartJob, WakeTrigger, WebhookAction, WebhookQuery, bounds::FILTER_MAX, check_channel, check_tag,
     },
 };
 use onceward_http::{
@@ -109,7 +109,7 @@ pub fn parse(body: &[u8]) -> Result<MessageFilter, Problem> {
 }
 
 /// Parses and validates the body of `bulk-replay`. `format` is the cluster's current format.
-pub fn parse_bulk(body: &[u8], format: Format) -> Result<(Which, MessageFilter), Problem> {
+pub fn parse_bulk(body: &[u8], format: Format) -> Result<(JobSelection, MessageFilter), Problem> {
     let mut validator = Validator::default();
     let body: BulkBody = read_refusing(body, &mut validator, is_meant_as_filter)?;
     let times = times(&mut validator, body.since, body.until);
@@ -136,12 +136,12 @@ pub fn parse_bulk(body: &[u8], format: Format) -> Result<(Which, MessageFilter),
         class
     });
     let which = match (succeeded, status_code_class) {
-        (None, None) => Which::Sent,
-        (Some(true), None) => Which::Succeeded,
+        (None, None) => JobSelection::Sent,
+        (Some(true), None) => JobSelection::Succeeded,
         // Fall back to a job kind that older formats have. It sends the same messages, but is shown as
         // `endpoint.recover`.
-        (Some(false), None) if !format.has(Capability::ChosenMessages) => Which::Failed,
-        _ => Which::Chosen { succeeded, status_code_class },
+        (Some(false), None) if !format.has(Capability::ChosenMessages) => JobSelection::Failed,
+        _ => JobSelection::Chosen { succeeded, status_code_class },
     };
     let event_types = event_types.map(|types| types.into_iter().collect());
     validator.finish(Some((which, MessageFilter { event_types, channel, tag, ..times })))
@@ -194,9 +194,9 @@ fn out(job: JobView) -> JobOut {
         },
         task: match job.which {
             // Reuse one of Svix's kinds, because its SDKs reject a list with a kind that they don't know.
-            Which::Failed | Which::Waiting(_) => "endpoint.recover",
-            Which::Missing => "endpoint.replay",
-            Which::Succeeded | Which::Sent | Which::Chosen { .. } => "endpoint.bulk-replay",
+            JobSelection::Failed | JobSelection::Waiting(_) => "endpoint.recover",
+            JobSelection::Missing => "endpoint.replay",
+            JobSelection::Succeeded | JobSelection::Sent | JobSelection::Chosen { .. } => "endpoint.bulk-replay",
         },
         data: JobData {
             app_id: job.app.to_string(),
@@ -214,13 +214,13 @@ async fn start(
     app: &App,
     owner: ResourceOwner,
     endpoint: EndpointRef,
-    (which, filter): (Which, MessageFilter),
+    (which, filter): (JobSelection, MessageFilter),
     call: &WriteRequest,
     deadline: Until,
 ) -> Result<(StatusCode, Json<JobOut>), Problem> {
     let request = call.request(owner.scope());
     let start = StartJob { app: owner.0, endpoint, which, filter };
-    Ok((StatusCode::ACCEPTED, Json(out(submit_action(app, Action::StartJob(start), request, deadline).await?))))
+    Ok((StatusCode::ACCEPTED, Json(out(submit_action(app, WebhookAction::StartJob(start), request, deadline).await?))))
 }
 
 /// Redelivers an endpoint's failed messages.
@@ -256,7 +256,7 @@ pub async fn recover(
     call: WriteRequest,
 ) -> Result<(StatusCode, Json<JobOut>), Problem> {
     let filter = parse(&call.body)?;
-    start(&app, owner, endpoint, (Which::Failed, filter), &call, deadline).await
+    start(&app, owner, endpoint, (JobSelection::Failed, filter), &call, deadline).await
 }
 
 /// Immediately retries the messages that are in backoff.
@@ -283,7 +283,7 @@ pub async fn wake(
     Deadline(deadline): Deadline,
     call: WriteRequest,
 ) -> Result<(StatusCode, Json<JobOut>), Problem> {
-    let what = (Which::Waiting(WokenBy::Person), MessageFilter::default());
+    let what = (JobSelection::Waiting(WakeTrigger::Person), MessageFilter::default());
     start(&app, owner, endpoint, what, &call, deadline).await
 }
 
@@ -319,7 +319,7 @@ pub async fn replay_missing(
     call: WriteRequest,
 ) -> Result<(StatusCode, Json<JobOut>), Problem> {
     let filter = parse(&call.body)?;
-    start(&app, owner, endpoint, (Which::Missing, filter), &call, deadline).await
+    start(&app, owner, endpoint, (JobSelection::Missing, filter), &call, deadline).await
 }
 
 /// Redelivers an endpoint's past messages, including successful ones.
@@ -359,7 +359,7 @@ impl FromPathParam for JobId {
     const NAME: &'static str = "task_id";
 
     fn parse(text: &str) -> Result<JobId, Problem> {
-        JobId::parse(text).ok_or_else(|| missing(Missing::Job))
+        JobId::parse(text).ok_or_else(|| missing(MissingObject::Job))
     }
 }
 
@@ -391,7 +391,7 @@ pub async fn list_jobs(
     let status = parameters.one_of("status", &STATUSES);
     let task = parameters.one_of("task", &TASKS);
     let page = parameters.finish(page)?;
-    let found: Page<JobView> = run_query(&app, WebhookQuery::Jobs { page }, deadline).await?;
+    let found: ListPage<JobView> = run_query(&app, WebhookQuery::Jobs { page }, deadline).await?;
     let mut list = ListBody::new(found, page.backwards, |id| JobId(id).to_string(), |job| job.id.0, out);
     list.data
         .retain(|job| status.is_none_or(|status| job.status == status) && task.is_none_or(|task| job.task == task));
@@ -432,7 +432,7 @@ pub async fn cancel_job(
     PathParam(job): PathParam<JobId>,
     Deadline(deadline): Deadline,
 ) -> Result<Json<JobOut>, Problem> {
-    let action = Action::ChangeJob(ChangeJob { job, cancel: true });
+    let action = WebhookAction::ChangeJob(ChangeJob { job, cancel: true });
     Ok(Json(out(submit_action(&app, action, None, deadline).await?)))
 }
 
@@ -453,6 +453,6 @@ pub async fn resume_job(
     PathParam(job): PathParam<JobId>,
     Deadline(deadline): Deadline,
 ) -> Result<Json<JobOut>, Problem> {
-    let action = Action::ChangeJob(ChangeJob { job, cancel: false });
+    let action = WebhookAction::ChangeJob(ChangeJob { job, cancel: false });
     Ok(Json(out(submit_action(&app, action, None, deadline).await?)))
 }

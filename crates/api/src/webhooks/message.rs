@@ -9,8 +9,8 @@ use axum::{
 };
 use bytes::Bytes;
 use onceward_core::webhooks::{
-    Action, AppRef, AppView, CreateApp, ExpungeMessage, MessageId, MessageRef, MessageView, Name, NewMessage, Page,
-    Publish, Refusal, WebhookQuery, WebhookReply,
+    AppRef, AppView, CreateApp, ExpungeMessage, ListPage, MessageId, MessageRef, MessageView, Name, NewMessage,
+    Publish, WebhookAction, WebhookQuery, WebhookRefusal, WebhookReply,
     bounds::{MESSAGE_CHANNELS_MAX, ORDERING_KEY_BYTES_MAX, PAYLOAD_BYTES_MAX, TAGS_MAX},
     check_channel, check_tag,
 };
@@ -318,9 +318,9 @@ pub async fn create_message(
     let payload = with_content.then(|| message.payload.clone());
     let named = owner.0.clone();
     let publish = Publish { app: owner.0, message, retention_us, only: None };
-    let publishing = WebhookCall { action: Action::Publish(publish), request };
+    let publishing = WebhookCall { action: WebhookAction::Publish(publish), request };
     let mut reply = app.service.webhook(publishing.clone(), deadline).await?;
-    if reply == WebhookReply::Refused(Refusal::NoApp)
+    if reply == WebhookReply::Refused(WebhookRefusal::NoApp)
         && let Some(create) = application
     {
         create_inline_application(&app, &caller, create, &named, deadline).await?;
@@ -368,7 +368,7 @@ pub(crate) async fn create_application(
 ) -> Result<(), Problem> {
     caller.check_permission(Permission::Webhooks)?;
     caller.check_account(create.uid.as_ref().map_or("", Name::as_str))?;
-    submit_action::<(AppView, bool)>(app, Action::CreateApp(create), None, deadline).await.map(drop)
+    submit_action::<(AppView, bool)>(app, WebhookAction::CreateApp(create), None, deadline).await.map(drop)
 }
 
 /// Lists messages, newest first.
@@ -403,7 +403,7 @@ pub async fn list_messages(
     let with_payload = parameters.flag("with_content", true);
     let (filter, with_payload) = parameters.finish((filter, with_payload))?;
     let query = |page| WebhookQuery::Messages { app: owner.clone(), filter: filter.clone(), with_payload, page };
-    let found: Page<MessageView> = query_page(&app, page, query, deadline).await?;
+    let found: ListPage<MessageView> = query_page(&app, page, query, deadline).await?;
     let text = |id| MessageId(id).to_string();
     let out = |message| out(message, with_payload);
     Ok(Json(ListBody::new(found, page.backwards, text, |message| message.id.0, out)))
@@ -458,6 +458,6 @@ pub async fn expunge_message(
     Deadline(deadline): Deadline,
 ) -> Result<StatusCode, Problem> {
     let expunge = ExpungeMessage { app: owner, message };
-    submit_action::<()>(&app, Action::ExpungeMessage(expunge), None, deadline).await?;
+    submit_action::<()>(&app, WebhookAction::ExpungeMessage(expunge), None, deadline).await?;
     Ok(StatusCode::NO_CONTENT)
 }

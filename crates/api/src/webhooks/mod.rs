@@ -37,68 +37,72 @@ mod url_guard;
 
 use onceward_core::{
     limits::FieldError,
-    webhooks::{Missing, Refusal},
+    webhooks::{MissingObject, WebhookRefusal},
 };
 use onceward_http::problem::{Code, Problem, RequestPart};
 pub(crate) use routes::routes;
 pub use url_guard::UrlGuard;
 
 /// Returns the 404 error for an object that a query did not find.
-fn missing(missing: Missing) -> Problem {
+fn missing(missing: MissingObject) -> Problem {
     Problem::not_found(match missing {
-        Missing::App => "there is no such application",
-        Missing::Endpoint => "there is no such endpoint",
-        Missing::PolledEndpoint => "the messages of this endpoint are sent; create one with `polling` to read them",
-        Missing::Message => "there is no such message",
-        Missing::Attempt => "there is no such attempt",
-        Missing::EventType => "there is no such event type",
-        Missing::Job => "there is no such task",
-        Missing::PortalToken => "there is no such token",
+        MissingObject::App => "there is no such application",
+        MissingObject::Endpoint => "there is no such endpoint",
+        MissingObject::PolledEndpoint => {
+            "the messages of this endpoint are sent; create one with `polling` to read them"
+        }
+        MissingObject::Message => "there is no such message",
+        MissingObject::Attempt => "there is no such attempt",
+        MissingObject::EventType => "there is no such event type",
+        MissingObject::Job => "there is no such task",
+        MissingObject::PortalToken => "there is no such token",
     })
 }
 
 /// Converts a shard's rejection of a command to an error response.
-fn refusal_problem(refusal: Refusal) -> Problem {
+fn refusal_problem(refusal: WebhookRefusal) -> Problem {
     match refusal {
-        Refusal::NoApp => missing(Missing::App),
-        Refusal::NoEndpoint => missing(Missing::Endpoint),
-        Refusal::NoEventType => missing(Missing::EventType),
-        Refusal::NoMessage => missing(Missing::Message),
-        Refusal::NoAttempt => missing(Missing::Attempt),
-        Refusal::NoJob => missing(Missing::Job),
-        Refusal::NoPayload => Problem::new(Code::MissingPayload, "the payload of this message is no longer kept"),
-        Refusal::Taken => Problem::new(Code::Conflict, "this id or uid is taken"),
-        Refusal::UidFixed => unprocessable(
+        WebhookRefusal::NoApp => missing(MissingObject::App),
+        WebhookRefusal::NoEndpoint => missing(MissingObject::Endpoint),
+        WebhookRefusal::NoEventType => missing(MissingObject::EventType),
+        WebhookRefusal::NoMessage => missing(MissingObject::Message),
+        WebhookRefusal::NoAttempt => missing(MissingObject::Attempt),
+        WebhookRefusal::NoJob => missing(MissingObject::Job),
+        WebhookRefusal::NoPayload => {
+            Problem::new(Code::MissingPayload, "the payload of this message is no longer kept")
+        }
+        WebhookRefusal::Taken => Problem::new(Code::Conflict, "this id or uid is taken"),
+        WebhookRefusal::UidFixed => unprocessable(
             RequestPart::Body,
             "uid",
             "cannot be changed: an application's uid is the name of its account, which never changes",
         ),
-        Refusal::TooMany { max } => {
+        WebhookRefusal::TooMany { max } => {
             Problem::new(Code::LimitReached, format!("at most {max} of these are allowed; nothing was stored"))
         }
-        Refusal::PasswordHidden => {
+        WebhookRefusal::PasswordHidden => {
             unprocessable(RequestPart::Body, "url", "has **** instead of its password; write the password again")
         }
-        Refusal::NotPolled => missing(Missing::PolledEndpoint),
-        Refusal::TooManyDeliveries { max } => {
+        WebhookRefusal::NotPolled => missing(MissingObject::PolledEndpoint),
+        WebhookRefusal::TooManyDeliveries { max } => {
             Problem::new(Code::LimitReached, format!("the messages would go to more than {max} endpoints in all"))
         }
-        Refusal::HeadersTooLarge => unprocessable(RequestPart::Body, "headers", fields::HEADERS_ALLOWED),
-        Refusal::TooManySecrets => Problem::new(
+        WebhookRefusal::HeadersTooLarge => unprocessable(RequestPart::Body, "headers", fields::HEADERS_ALLOWED),
+        WebhookRefusal::TooManySecrets => Problem::new(
             Code::LimitReached,
             "too many former secrets are still valid; wait until their grace periods end",
         ),
-        Refusal::EventIdTaken => {
+        WebhookRefusal::EventIdTaken => {
             Problem::new(Code::Conflict, "this eventId was published with other content, which stays as it is")
         }
-        Refusal::TwoCredentials => credentials::conflict_problem("url"),
-        Refusal::OfInbox => Problem::new(
+        WebhookRefusal::TwoCredentials => credentials::conflict_problem("url"),
+        WebhookRefusal::OfInbox => Problem::new(
             Code::Forbidden,
             "this application is the inbox of a gate: its events come only from their provider, and go only to the gate's upstream",
         ),
-        Refusal::Options(refusal) => options::options_problem(refusal),
-        Refusal::NotRisen => Problem::unavailable("not applied: the upgrade has not reached this shard yet"),
-        Refusal::RequestMismatch => {
+        WebhookRefusal::Options(refusal) => options::options_problem(refusal),
+        WebhookRefusal::NotRisen => Problem::unavailable("not applied: the upgrade has not reached this shard yet"),
+        WebhookRefusal::RequestMismatch => {
             let message = "was used for another request; repeat that one, or choose a new key";
             let errors = vec![FieldError { field: request::IDEMPOTENCY_KEY.to_string(), message: message.to_owned() }];
             let detail = format!("this idempotency-key {message}");

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use onceward_core::webhooks::{
-    EndpointOptions, Filter, OAuth, OptionsPatch, OptionsRefusal, Preset, Sealed, Template, Use,
+    EndpointOptions, Filter, OAuth, OptionsPatch, OptionsRefusal, Preset, SealedSecret, SecretPurpose, Template,
     bounds::{APP_FILTER_TERMS_MAX, OAUTH_TEXT_BYTES_MAX},
     has_credentials,
 };
@@ -128,7 +128,7 @@ fn parse_oauth_client(validator: &mut Validator, body: OAuthBody) -> Option<OAut
     Some(OAuth {
         token_url: token_url?,
         client_id: client_id?,
-        client_secret: secret.map(|secret| Sealed::Clear(Bytes::from(secret))),
+        client_secret: secret.map(|secret| SealedSecret::Clear(Bytes::from(secret))),
         authenticates_in_body: in_body.unwrap_or_default(),
         scopes: scopes.unwrap_or_default(),
         audience,
@@ -164,8 +164,8 @@ fn one_of<T: Copy>(validator: &mut Validator, field: Field<String>, path: &str, 
 /// Checks the token URL with the URL guard, and encrypts the client secret.
 pub(super) async fn prepare(app: &App, oauth: Option<&mut OAuth>, deadline: Instant) -> Result<(), Problem> {
     let Some(oauth) = oauth else { return Ok(()) };
-    if let Some(Sealed::Clear(secret)) = &oauth.client_secret {
-        oauth.client_secret = Some(app.vault.seal(Use::ClientSecret, secret));
+    if let Some(SealedSecret::Clear(secret)) = &oauth.client_secret {
+        oauth.client_secret = Some(app.vault.seal(SecretPurpose::ClientSecret, secret));
     }
     check_url_allowed(app, &oauth.token_url, TOKEN_URL, deadline).await
 }

@@ -14,7 +14,7 @@ use axum::{
 };
 use chrono::{DateTime, Utc};
 use onceward_core::webhooks::{
-    Id, LabelError, MessageFilter, Name, Page, PageIn,
+    Id, LabelError, ListPage, MessageFilter, Name, PageRequest,
     bounds::{FILTER_MAX, PAGE_DEFAULT, PAGE_MAX},
     check_channel, check_tag,
 };
@@ -128,9 +128,9 @@ impl QueryParameters {
     }
 
     /// Parses the pagination parameters of a list whose items have ids.
-    pub fn page(&mut self, descending: bool, parse: impl FnOnce(&str) -> Option<Id>) -> PageIn {
+    pub fn page(&mut self, descending: bool, parse: impl FnOnce(&str) -> Option<Id>) -> PageRequest {
         let (cursor, backwards) = self.iterator(parse);
-        PageIn { cursor, backwards, descending, limit: self.limit() }
+        PageRequest { cursor, backwards, descending, limit: self.limit() }
     }
 
     /// Parses the filter parameters for a list of messages or of delivery attempts.
@@ -236,7 +236,7 @@ impl<T> ListBody<T> {
     /// Wraps a page in the response envelope. `id` returns an item's position, `text` formats a position as an
     /// iterator, and `body` converts an item to its JSON form.
     pub fn new<V, Cursor: Clone>(
-        page: Page<V, Cursor>,
+        page: ListPage<V, Cursor>,
         backwards: bool,
         text: impl Fn(Cursor) -> String,
         id: impl Fn(&V) -> Cursor,
@@ -271,7 +271,7 @@ mod tests {
     fn an_empty_page_leads_on_and_back() {
         let MessageId(id) = MessageId::parse("msg_0000000000000000000000000Ab").unwrap();
         for backwards in [false, true] {
-            let page = Page { items: Vec::new(), done: false, cursor: Some(id) };
+            let page = ListPage { items: Vec::new(), done: false, cursor: Some(id) };
             let body: ListBody<Id> = ListBody::new(page, backwards, |_| "here".to_owned(), |id| *id, |id| id);
             assert_eq!((body.iterator.as_deref(), body.prev_iterator.as_deref()), (Some("here"), Some("-here")));
         }

@@ -10,8 +10,8 @@ use onceward_core::{
     faults::{self, Fault},
     idempotency::bounds::WAIT_MS_MAX,
     webhooks::{
-        Action, AppRef, EndpointRef, MessageFilter, MoveConsumer, MoveTo, Name, PolledMessage, PolledMessages,
-        ReadFrom, WebhookAnswer, WebhookQuery, check_channel,
+        AppRef, ConsumerPosition, EndpointRef, MessageFilter, MoveConsumer, Name, PollStart, PolledMessage,
+        PolledMessages, WebhookAction, WebhookAnswer, WebhookQuery, check_channel,
     },
 };
 use onceward_dispatch::{SigningKey, sign};
@@ -120,7 +120,7 @@ fn poll_params(parameters: &mut QueryParameters) -> PollParams {
 async fn read(
     app: &App,
     (owner, endpoint): (AppRef, EndpointRef),
-    from: ReadFrom,
+    from: PollStart,
     filter: MessageFilter,
     PollParams { limit, wait, .. }: PollParams,
     deadline: Until,
@@ -169,8 +169,8 @@ pub async fn poll(
     let filter = MessageFilter { event_types: event_type.map(|name| vec![name]), channel, ..MessageFilter::default() };
     let filter = parameters.finish(filter)?;
     let from = match (wanted.iterator, after) {
-        (None, Some(wall_ms)) => ReadFrom::Time(wall_ms),
-        (iterator, _) => ReadFrom::Number(iterator.unwrap_or(0)),
+        (None, Some(wall_ms)) => PollStart::Time(wall_ms),
+        (iterator, _) => PollStart::Number(iterator.unwrap_or(0)),
     };
     Ok(Json(out(&app, read(&app, (owner, endpoint), from, filter, wanted, deadline).await?)?))
 }
@@ -217,14 +217,14 @@ pub async fn poll_as_consumer(
     let of = (owner, endpoint);
     let from = match wanted.iterator {
         Some(number) => {
-            move_consumer(&app, of.clone(), consumer.clone(), MoveTo::Committed(number), deadline).await?;
-            ReadFrom::Number(number)
+            move_consumer(&app, of.clone(), consumer.clone(), ConsumerPosition::Committed(number), deadline).await?;
+            PollStart::Number(number)
         }
-        None => ReadFrom::Consumer(consumer.clone()),
+        None => PollStart::Consumer(consumer.clone()),
     };
     let polled = read(&app, of.clone(), from, MessageFilter::default(), wanted, deadline).await?;
     if faults::active(Fault::CommitOnRead) {
-        move_consumer(&app, of, consumer, MoveTo::Committed(polled.reached), deadline).await?;
+        move_consumer(&app, of, consumer, ConsumerPosition::Committed(polled.reached), deadline).await?;
     }
     Ok(Json(out(&app, polled)?))
 }
@@ -234,10 +234,11 @@ async fn move_consumer(
     app: &App,
     (owner, endpoint): (AppRef, EndpointRef),
     consumer: Name,
-    to: MoveTo,
+    to: ConsumerPosition,
     deadline: Until,
 ) -> Result<u64, Problem> {
-    submit_action(app, Action::MoveConsumer(MoveConsumer { app: owner, endpoint, consumer, to }), None, deadline).await
+    submit_action(app, WebhookAction::MoveConsumer(MoveConsumer { app: owner, endpoint, consumer, to }), None, deadline)
+        .await
 }
 
 #[derive(ToSchema)]
@@ -280,7 +281,7 @@ pub async fn commit(
     let body: CommitBody = read_tolerantly(&call.body, &mut validator)?;
     let number = validator.number(body.offset, || "offset".to_owned(), 0..=u64::MAX, "a whole number");
     let number = validator.finish(number)?;
-    move_consumer(&app, (owner, endpoint), consumer, MoveTo::Committed(number), deadline).await?;
+    move_consumer(&app, (owner, endpoint), consumer, ConsumerPosition::Committed(number), deadline).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -297,16 +298,16 @@ pub struct SeekBody {
 
 object!(SeekBody { after, offset });
 
-fn parse_seek(body: &[u8]) -> Result<MoveTo, Problem> {
+fn parse_seek(body: &[u8]) -> Result<ConsumerPosition, Problem> {
     let mut validator = Validator::default();
     let body: SeekBody = read_tolerantly(body, &mut validator)?;
     let has_time = !matches!(body.after, Field::Absent | Field::Null);
     let has_number = !matches!(body.offset, Field::Absent | Field::Null);
     let to = match (has_time, has_number) {
-        (true, false) => fields::instant(&mut validator, body.after, "after").map(MoveTo::Time),
+        (true, false) => fields::instant(&mut validator, body.after, "after").map(ConsumerPosition::Time),
         (false, true) => {
             let number = validator.number(body.offset, || "offset".to_owned(), 0..=u64::MAX, "a whole number");
-            number.map(MoveTo::Number)
+            number.map(ConsumerPosition::Number)
         }
         _ => {
             validator.refuse("after", "or offset must be given, and not both");
@@ -355,7 +356,7 @@ pub async fn seek(
 ) -> Result<Json<SeekOut>, Problem> {
     let to = parse_seek(&call.body)?;
     let request = call.request(owner.scope());
-    let seek = Action::MoveConsumer(MoveConsumer { app: owner.0, endpoint, consumer, to });
+    let seek = WebhookAction::MoveConsumer(MoveConsumer { app: owner.0, endpoint, consumer, to });
     let number: u64 = submit_action(&app, seek, request, deadline).await?;
     Ok(Json(SeekOut { iterator: number.to_string() }))
 }

@@ -7,7 +7,7 @@ use axum::{
     extract::State,
     http::{HeaderMap, StatusCode, header},
 };
-use onceward_core::webhooks::{Action, CreateApp, Name, WebhookAnswer, WebhookQuery, bounds::FILTER_MAX};
+use onceward_core::webhooks::{CreateApp, Name, WebhookAction, WebhookAnswer, WebhookQuery, bounds::FILTER_MAX};
 use onceward_http::{
     auth::Caller,
     call::Deadline,
@@ -196,6 +196,6 @@ pub async fn logout(
     let Some(token) = caller.portal_token() else {
         return Err(Problem::invalid("only tokens of the portal can be withdrawn; others are in the configuration"));
     };
-    submit_action::<()>(&app, Action::DeletePortalToken { token }, None, deadline).await?;
+    submit_action::<()>(&app, WebhookAction::DeletePortalToken { token }, None, deadline).await?;
     Ok(StatusCode::NO_CONTENT)
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
 use onceward_core::{
     seams::Entropy,
-    webhooks::{Action, AppRef, CreatePortalToken, Name, PortalTokenId},
+    webhooks::{AppRef, CreatePortalToken, Name, PortalTokenId, WebhookAction},
 };
 use onceward_http::{
     audit,
@@ -34,7 +34,7 @@ pub async fn create(
     let secret = generate_secret();
     let ttl_us = u64::try_from(ttl.as_micros()).unwrap_or(u64::MAX);
     let create = CreatePortalToken { app: owner, hash: hash(&secret), ttl_us, feature_flags };
-    let id: PortalTokenId = submit_action(app, Action::CreatePortalToken(create), None, deadline).await?;
+    let id: PortalTokenId = submit_action(app, WebhookAction::CreatePortalToken(create), None, deadline).await?;
     audit::about("link", link_name(id));
     Ok(format!("{id}.{secret}"))
 }

@@ -9,11 +9,11 @@ use bytes::Bytes;
 use onceward_core::{
     format::Capability,
     idempotency::Key,
-    operation::OtherReply,
+    operation::UnexpectedReply,
     sha256::Sha256,
     webhooks::{
-        Action, AppId, AppRef, DeliveryAttemptId, EndpointRef, MessageRef, Missing, Name, Page, PageIn, RequestKey,
-        WebhookAnswer, WebhookQuery, WebhookReply,
+        AppId, AppRef, DeliveryAttemptId, EndpointRef, ListPage, MessageRef, MissingObject, Name, PageRequest,
+        RequestKey, WebhookAction, WebhookAnswer, WebhookQuery, WebhookReply,
     },
 };
 use onceward_http::{
@@ -74,7 +74,7 @@ impl FromRequestParts<App> for ResourceOwner {
         }
         let named =
             parsed.map_err(|error| unprocessable(RequestPart::Path, ResourceOwner::SEGMENT, error.to_string()))?;
-        check_format(app, EXTENDED_UID_DESCRIPTION, named.format()).map_err(|problem| match problem.code {
+        check_format(app, EXTENDED_UID_DESCRIPTION, named.required_format()).map_err(|problem| match problem.code {
             // Respond with 404, because no such application can exist yet, and a publisher would take a 409 to mean
             // that the message was already published.
             Code::Conflict => Problem::not_found(problem.detail),
@@ -121,7 +121,7 @@ impl FromPathParam for DeliveryAttemptId {
     const NAME: &'static str = "attempt_id";
 
     fn parse(text: &str) -> Result<DeliveryAttemptId, Problem> {
-        DeliveryAttemptId::parse(text).ok_or_else(|| missing(Missing::Attempt))
+        DeliveryAttemptId::parse(text).ok_or_else(|| missing(MissingObject::Attempt))
     }
 }
 
@@ -231,22 +231,22 @@ fn fingerprint(method: &Method, uri: &Uri, body: &[u8]) -> [u8; 32] {
 /// Submits `action`, and returns its reply. A rejection is converted to an error response.
 pub async fn submit_action<R>(
     app: &App,
-    action: Action,
+    action: WebhookAction,
     request: Option<RequestKey>,
     deadline: Instant,
 ) -> Result<R, Problem>
 where
-    R: TryFrom<WebhookReply, Error = OtherReply>,
+    R: TryFrom<WebhookReply, Error = UnexpectedReply>,
 {
     let what = match action {
-        Action::StartJob(_) => "this filter",
-        _ if action.has_options() && action.format() == Capability::SecondSignatures.format() => {
+        WebhookAction::StartJob(_) => "this filter",
+        _ if action.has_options() && action.required_format() == Capability::SecondSignatures.format() => {
             "an endpoint's secondSignature or oauth.resource"
         }
         _ if action.has_options() => "an endpoint's filter, template, preset or oauth",
         _ => EXTENDED_UID_DESCRIPTION,
     };
-    check_format(app, what, action.format())?;
+    check_format(app, what, action.required_format())?;
     match app.service.webhook(WebhookCall { action, request }, deadline).await? {
         WebhookReply::Refused(refusal) => Err(refusal_problem(refusal)),
         reply => Ok(reply.try_into()?),
@@ -256,7 +256,7 @@ where
 /// Runs a query. A missing object is converted to a 404 error.
 pub async fn run_query<A>(app: &App, query: WebhookQuery, deadline: Instant) -> Result<A, Problem>
 where
-    A: TryFrom<WebhookAnswer, Error = OtherReply>,
+    A: TryFrom<WebhookAnswer, Error = UnexpectedReply>,
 {
     match app.service.webhook_query(query, deadline).await? {
         WebhookAnswer::NotFound(what) => Err(missing(what)),
@@ -268,15 +268,15 @@ where
 /// while nothing has matched, for up to half of the remaining time.
 pub async fn query_page<T>(
     app: &App,
-    mut page: PageIn,
-    query: impl Fn(PageIn) -> WebhookQuery,
+    mut page: PageRequest,
+    query: impl Fn(PageRequest) -> WebhookQuery,
     deadline: Instant,
-) -> Result<Page<T>, Problem>
+) -> Result<ListPage<T>, Problem>
 where
-    Page<T>: TryFrom<WebhookAnswer, Error = OtherReply>,
+    ListPage<T>: TryFrom<WebhookAnswer, Error = UnexpectedReply>,
 {
     let until = Instant::now() + deadline.saturating_duration_since(Instant::now()) / 2;
-    let mut found: Page<T> = run_query(app, query(page), deadline).await?;
+    let mut found: ListPage<T> = run_query(app, query(page), deadline).await?;
     while !found.done && found.items.is_empty() && Instant::now() < until {
         page.cursor = found.cursor;
         // An empty page is a valid response, so don't fail if the shard is too busy for another query.

@@ -3,8 +3,8 @@
 use onceward_http::{
     Routes,
     audit::{
+        AuditSection,
         Audited::{Change, Secret, Unaudited},
-        Section,
     },
     auth::Access::{self, AnyToken, Customer, Open, Unbound},
     routes,
@@ -42,61 +42,61 @@ pub(crate) fn routes(state: &App) -> Routes {
         health::ping => Open, Unaudited;
 
         app::list_apps => Unbound(Webhooks), Unaudited;
-        app::create_app => Webhooks, Change(Section::Services), BODY;
+        app::create_app => Webhooks, Change(AuditSection::Services), BODY;
         app::get_app => Customer(Webhooks), Unaudited;
-        app::put_app => Webhooks, Change(Section::Services), BODY;
-        app::patch_app => Webhooks, Change(Section::Services), BODY;
-        app::delete_app => Webhooks, Change(Section::Services);
-        portal_access::app_portal_access => Webhooks, Change(Section::Services), BODY;
-        portal_access::dashboard_access => Webhooks, Change(Section::Services), BODY;
-        portal_access::logout => AnyToken, Change(Section::Tenants);
+        app::put_app => Webhooks, Change(AuditSection::Services), BODY;
+        app::patch_app => Webhooks, Change(AuditSection::Services), BODY;
+        app::delete_app => Webhooks, Change(AuditSection::Services);
+        portal_access::app_portal_access => Webhooks, Change(AuditSection::Services), BODY;
+        portal_access::dashboard_access => Webhooks, Change(AuditSection::Services), BODY;
+        portal_access::logout => AnyToken, Change(AuditSection::Tenants);
 
         message::list_messages => Customer(Publish), Unaudited;
         message::create_message => Publish, Unaudited, MESSAGE_BODY_BYTES_MAX;
         message::get_message => Customer(Publish), Unaudited;
-        message::expunge_message => Webhooks, Change(Section::Services);
+        message::expunge_message => Webhooks, Change(AuditSection::Services);
         delivery::list_deliveries => Customer(Publish), Unaudited;
         attempt::get_attempt => Customer(Publish), Unaudited;
         attempt::list_attempts_of_message => Customer(Publish), Unaudited;
         attempt::list_attempts_of_endpoint => Customer(Publish), Unaudited;
-        attempt::expunge_attempt => Webhooks, Change(Section::Services);
-        attempt::resend => Customer(Webhooks), Change(Section::Services);
-        attempt::skip => Customer(Webhooks), Change(Section::Services);
+        attempt::expunge_attempt => Webhooks, Change(AuditSection::Services);
+        attempt::resend => Customer(Webhooks), Change(AuditSection::Services);
+        attempt::skip => Customer(Webhooks), Change(AuditSection::Services);
         endpoint_message::list_endpoint_messages => Customer(Publish), Unaudited;
         endpoint_message::get_stats => Customer(Publish), Unaudited;
         endpoint_message::send_example => Webhooks, Unaudited, MESSAGE_BODY_BYTES_MAX;
 
-        job::recover => Customer(Webhooks), Change(Section::Services), BODY;
-        job::wake => Customer(Webhooks), Change(Section::Services);
-        job::replay_missing => Customer(Webhooks), Change(Section::Services), BODY;
-        job::bulk_replay => Customer(Webhooks), Change(Section::Services), BODY;
+        job::recover => Customer(Webhooks), Change(AuditSection::Services), BODY;
+        job::wake => Customer(Webhooks), Change(AuditSection::Services);
+        job::replay_missing => Customer(Webhooks), Change(AuditSection::Services), BODY;
+        job::bulk_replay => Customer(Webhooks), Change(AuditSection::Services), BODY;
         job::list_jobs => Unbound(Webhooks), Unaudited;
         job::get_job => Unbound(Webhooks), Unaudited;
-        job::cancel_job => Unbound(Webhooks), Change(Section::Services);
-        job::resume_job => Unbound(Webhooks), Change(Section::Services);
+        job::cancel_job => Unbound(Webhooks), Change(AuditSection::Services);
+        job::resume_job => Unbound(Webhooks), Change(AuditSection::Services);
 
         poller::poll => Customer(Publish), Unaudited;
         poller::poll_as_consumer => Customer(Publish), Unaudited;
         poller::commit => Customer(Publish), Unaudited, BODY;
-        poller::seek => Customer(Publish), Change(Section::Services), BODY;
+        poller::seek => Customer(Publish), Change(AuditSection::Services), BODY;
 
         event_type::list_event_types => Customer(Webhooks), Unaudited;
-        event_type::create_event_type => Unbound(Webhooks), Change(Section::Services), BODY;
+        event_type::create_event_type => Unbound(Webhooks), Change(AuditSection::Services), BODY;
         event_type::get_event_type => Customer(Webhooks), Unaudited;
-        event_type::put_event_type => Unbound(Webhooks), Change(Section::Services), BODY;
-        event_type::patch_event_type => Unbound(Webhooks), Change(Section::Services), BODY;
-        event_type::delete_event_type => Unbound(Webhooks), Change(Section::Services);
-        event_type_import::import_openapi => Unbound(Webhooks), Change(Section::Services), event_type_import::IMPORT_BODY_BYTES_MAX;
+        event_type::put_event_type => Unbound(Webhooks), Change(AuditSection::Services), BODY;
+        event_type::patch_event_type => Unbound(Webhooks), Change(AuditSection::Services), BODY;
+        event_type::delete_event_type => Unbound(Webhooks), Change(AuditSection::Services);
+        event_type_import::import_openapi => Unbound(Webhooks), Change(AuditSection::Services), event_type_import::IMPORT_BODY_BYTES_MAX;
     };
-    let of_apps = endpoints(state, Customer(Webhooks), Section::Services);
-    let of_cluster = endpoints(state, Unbound(Cluster), Section::Cluster)
+    let of_apps = endpoints(state, Customer(Webhooks), AuditSection::Services);
+    let of_cluster = endpoints(state, Unbound(Cluster), AuditSection::Cluster)
         .moved(|path| operational_path(path).expect("all paths are listed"));
     others.merge(of_apps).merge(of_cluster.modified(&OperationalEndpointDocs))
 }
 
 /// Returns the routes for endpoints. They are mounted both for applications and for the cluster's operational
 /// endpoints.
-fn endpoints(state: &App, access: Access, section: Section) -> Routes {
+fn endpoints(state: &App, access: Access, section: AuditSection) -> Routes {
     routes! { state;
         endpoint::list_endpoints => access, Unaudited;
         endpoint::create_endpoint => access, Change(section), BODY;

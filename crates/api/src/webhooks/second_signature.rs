@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use onceward_core::{
     gates::SignedBy,
-    webhooks::{AppRef, Sealed, SecondSignature, Use},
+    webhooks::{AppRef, SealedSecret, SecondSignature, SecretPurpose},
 };
 use onceward_http::{
     json::{Field, RawObject, Validator, object},
@@ -67,7 +67,7 @@ pub(super) fn read(validator: &mut Validator, body: SecondSignatureBody) -> Opti
         let has_control = secret.contains(char::is_control).then_some("must have no line end or control character");
         has_control.or(scheme.key(secret.as_bytes()).err()).into_iter().for_each(|why| validator.refuse(SECRET, why));
     }
-    Some(SecondSignature { signed_by, secret: secret.map(|secret| Sealed::Clear(Bytes::from(secret))) })
+    Some(SecondSignature { signed_by, secret: secret.map(|secret| SealedSecret::Clear(Bytes::from(secret))) })
 }
 
 fn path(signed_by: &SignedBy) -> String {
@@ -107,8 +107,8 @@ pub(super) fn prepare(app: &App, owner: &AppRef, signature: Option<&mut SecondSi
     if let Some(name) = scheme.sent_names().find(|name| is_standard(name.as_str())) {
         return Err(unprocessable(RequestPart::Body, &path(signed_by), reserved_header_error(name.as_str())));
     }
-    if let Some(Sealed::Clear(clear)) = secret {
-        *secret = Some(app.vault.seal(Use::SecondSignature, clear));
+    if let Some(SealedSecret::Clear(clear)) = secret {
+        *secret = Some(app.vault.seal(SecretPurpose::SecondSignature, clear));
     }
     Ok(())
 }

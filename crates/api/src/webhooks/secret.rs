@@ -9,7 +9,7 @@ use bytes::Bytes;
 use onceward_core::{
     seams::Entropy,
     webhooks::{
-        Action, AppRef, EndpointRef, RequestKey, RotateSecret, Sealed, Secret, SecretKind, WebhookQuery,
+        AppRef, EndpointRef, RequestKey, RotateSecret, SealedSecret, Secret, SecretKind, WebhookAction, WebhookQuery,
         bounds::{ED25519_BYTES, GRACE_SECONDS_DEFAULT, GRACE_SECONDS_MAX, SECRET_BYTES_DEFAULT},
     },
 };
@@ -68,7 +68,7 @@ pub(super) fn read(validator: &mut Validator, field: Field<String>, path: &str) 
     };
     let key = Bytes::from(key);
     // This call only validates the length.
-    Secret::new(SecretKind::Hmac, Sealed::Clear(key.clone()))
+    Secret::new(SecretKind::Hmac, SealedSecret::Clear(key.clone()))
         .map_err(|error| validator.refuse(path, error.to_string()))
         .ok()?;
     Some(SigningKey { kind: SecretKind::Hmac, key })
@@ -199,7 +199,7 @@ pub async fn rotate(
     let (of, secret) = (owner.clone(), seal_secret(app, &secret));
     let (grace_us, retention_us) = (grace_s * 1_000_000, app.webhooks.retention_us());
     let rotate = RotateSecret { app: of, endpoint: endpoint.clone(), secret, grace_us, retention_us };
-    submit_action::<()>(app, Action::RotateSecret(rotate), request, deadline).await?;
+    submit_action::<()>(app, WebhookAction::RotateSecret(rotate), request, deadline).await?;
     // Read the secret back, because a retried call doesn't store the one that it generated. If the read fails, the
     // rotation has still happened, so don't respond with 503.
     let read = newest_secret(app, owner, endpoint, deadline).await;

@@ -43,7 +43,7 @@ use onceward_core::{
     command::{EntryBatch, Reply},
     faults::{self, Fault},
     format::Format,
-    limits::Leading,
+    limits::LeadershipProof,
     rows::{ReadRows, RowsError},
     seams::Clock,
     time::{Downtime, ShardTime},
@@ -452,7 +452,7 @@ impl Group {
     /// Returns the term and the current shard time if this replica leads and its leader lease is valid, so that it may
     /// answer from memory. One reading of the local clock decides both, so a pause of the process can't separate the
     /// check from the time. On `None`, the caller must go through a majority.
-    pub fn leading_now(&self) -> Option<Leading> {
+    pub fn leading_now(&self) -> Option<LeadershipProof> {
         let inner = &self.inner;
         let now_us = inner.lease.now_us();
         let metrics = inner.raft.metrics();
@@ -463,7 +463,7 @@ impl Group {
         let (term, voters) = (metrics.current_term, metrics.membership_config.membership().get_joint_config());
         let renewed_us = inner.lease.renewed_us(inner.me.to_u64(), term, voters.iter(), now_us)?;
         let now = inner.clock.at(now_us)?;
-        Some(Leading { term, now, renewed: ShardTime(now.0.saturating_sub(now_us - renewed_us)) })
+        Some(LeadershipProof { term, now, renewed: ShardTime(now.0.saturating_sub(now_us - renewed_us)) })
     }
 
     /// Returns how often [`Group::leading_now`] has refused because the leader lease had expired, for metrics.

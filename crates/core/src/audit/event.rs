@@ -7,7 +7,7 @@ use crate::cluster::NodeId;
 /// One API request in the audit log. It includes nothing from the body or the query string, because those may contain
 /// secrets.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Event {
+pub struct AuditEvent {
     /// The wall-clock time of the node that handled the request, in Unix milliseconds.
     pub wall_ms: u64,
     pub node: NodeId,
@@ -41,7 +41,7 @@ pub enum Actor {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Outcome {
+pub enum AuditOutcome {
     Started,
     Done,
     Refused,
@@ -50,14 +50,14 @@ pub enum Outcome {
     Unknown,
 }
 
-impl Event {
-    pub fn outcome(&self) -> Outcome {
+impl AuditEvent {
+    pub fn outcome(&self) -> AuditOutcome {
         match self.status {
-            None => Outcome::Started,
-            Some(..400) => Outcome::Done,
-            Some(400..500) => Outcome::Refused,
-            Some(503) => Outcome::Unavailable,
-            Some(_) => Outcome::Unknown,
+            None => AuditOutcome::Started,
+            Some(..400) => AuditOutcome::Done,
+            Some(400..500) => AuditOutcome::Refused,
+            Some(503) => AuditOutcome::Unavailable,
+            Some(_) => AuditOutcome::Unknown,
         }
     }
 }
@@ -88,14 +88,14 @@ impl Actor {
     }
 }
 
-impl Outcome {
+impl AuditOutcome {
     pub const fn as_str(self) -> &'static str {
         match self {
-            Outcome::Started => "started",
-            Outcome::Done => "done",
-            Outcome::Refused => "refused",
-            Outcome::Unavailable => "unavailable",
-            Outcome::Unknown => "unknown",
+            AuditOutcome::Started => "started",
+            AuditOutcome::Done => "done",
+            AuditOutcome::Refused => "refused",
+            AuditOutcome::Unavailable => "unavailable",
+            AuditOutcome::Unknown => "unknown",
         }
     }
 }

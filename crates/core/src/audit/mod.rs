@@ -6,14 +6,14 @@
 
 mod event;
 
-pub use event::{Actor, Event, Outcome};
+pub use event::{Actor, AuditEvent, AuditOutcome};
 use serde::{Deserialize, Serialize};
 
 use crate::{
     cluster::NodeId,
     codec::{self, keys},
     format::Format,
-    restored::Restored,
+    restore_record::RestoreRecord,
     rows::{ReadRows, Row, Rows, RowsError, Table, corrupt, decode, read},
 };
 
@@ -27,7 +27,7 @@ const RESENT_SEARCH_MAX: usize = 256;
 
 /// A partition of the audit log with its own size limit. Its discriminant is part of its row keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Section {
+pub enum AuditSection {
     /// Actions of operators: on policies, gates, nodes and backups.
     Cluster = 0,
     /// Routine actions of backend services, such as creating applications.
@@ -38,20 +38,21 @@ pub enum Section {
     Forbidden = 3,
 }
 
-impl Section {
-    pub const ALL: [Section; 4] = [Section::Cluster, Section::Services, Section::Tenants, Section::Forbidden];
+impl AuditSection {
+    pub const ALL: [AuditSection; 4] =
+        [AuditSection::Cluster, AuditSection::Services, AuditSection::Tenants, AuditSection::Forbidden];
 
     pub const fn as_str(self) -> &'static str {
         match self {
-            Section::Cluster => "cluster",
-            Section::Services => "services",
-            Section::Tenants => "tenants",
-            Section::Forbidden => "forbidden",
+            AuditSection::Cluster => "cluster",
+            AuditSection::Services => "services",
+            AuditSection::Tenants => "tenants",
+            AuditSection::Forbidden => "forbidden",
         }
     }
 
-    pub fn parse(text: &str) -> Option<Section> {
-        Section::ALL.into_iter().find(|section| section.as_str() == text)
+    pub fn parse(text: &str) -> Option<AuditSection> {
+        AuditSection::ALL.into_iter().find(|section| section.as_str() == text)
     }
 
     fn key(self, number: u64) -> bytes::Bytes {
@@ -59,30 +60,30 @@ impl Section {
     }
 
     /// Returns at most `limit` rows of this section, starting just after or before the cursor `from`.
-    fn scan(self, rows: &dyn ReadRows, from: Cursor, limit: usize) -> Result<Vec<Row>, RowsError> {
+    fn scan(self, rows: &dyn ReadRows, from: AuditCursor, limit: usize) -> Result<Vec<Row>, RowsError> {
         let prefix = &self.key(0)[..2];
         match from {
-            Cursor::After(number) => rows.scan(Table::State, prefix, Some(&self.key(number)), limit),
-            Cursor::Before(number) => rows.scan_back(Table::State, prefix, Some(&self.key(number)), limit),
+            AuditCursor::After(number) => rows.scan(Table::State, prefix, Some(&self.key(number)), limit),
+            AuditCursor::Before(number) => rows.scan_back(Table::State, prefix, Some(&self.key(number)), limit),
         }
     }
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
-struct Head {
+struct AuditHead {
     last_number: u64,
-    sections: [Totals; Section::ALL.len()],
+    sections: [SectionTotals; AuditSection::ALL.len()],
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
-struct Totals {
+struct SectionTotals {
     events: u64,
     bytes: u64,
     /// All events up to this number have been evicted, so scans can skip their tombstones.
     dropped_through: u64,
 }
 
-impl Totals {
+impl SectionTotals {
     fn remove(&mut self, rows: &mut dyn Rows, (key, value): Row) {
         self.events = self.events.saturating_sub(1);
         self.bytes = self.bytes.saturating_sub(value.len() as u64);
@@ -93,8 +94,8 @@ impl Totals {
 /// A command that appends an event to the audit log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditCommand {
-    pub section: Section,
-    pub event: Box<Event>,
+    pub section: AuditSection,
+    pub event: Box<AuditEvent>,
     /// The number of the event that recorded the start of this request, and that the new event replaces.
     pub replaces: Option<u64>,
     /// Whether this is a retry, so that an earlier copy of the command may already have been applied.
@@ -112,12 +113,12 @@ impl AuditCommand {
         }
         let (section, value) = (self.section, codec::encode(&self.event));
         if self.is_resent {
-            let newest = section.scan(rows, Cursor::NEWEST, RESENT_SEARCH_MAX)?;
+            let newest = section.scan(rows, AuditCursor::NEWEST, RESENT_SEARCH_MAX)?;
             if let Some((key, _)) = newest.iter().find(|(_, stored)| *stored == value) {
-                return Ok(AuditReply(Some(number_in(key)?)));
+                return Ok(AuditReply(Some(event_number_from_key(key)?)));
             }
         }
-        let mut head: Head = read(rows, &keys::AUDIT_HEAD)?.unwrap_or_default();
+        let mut head: AuditHead = read(rows, &keys::AUDIT_HEAD)?.unwrap_or_default();
         let totals = &mut head.sections[section as usize];
         if let Some(key) = self.replaces.map(|number| section.key(number))
             && let Some(started) = rows.get(Table::State, &key)?
@@ -127,8 +128,8 @@ impl AuditCommand {
         totals.events = totals.events.saturating_add(1);
         totals.bytes = totals.bytes.saturating_add(value.len() as u64);
         while totals.events > SECTION_EVENTS_MAX || totals.bytes > SECTION_BYTES_MAX {
-            let Some(oldest) = section.scan(rows, Cursor::After(totals.dropped_through), 1)?.pop() else { break };
-            totals.dropped_through = number_in(&oldest.0)?;
+            let Some(oldest) = section.scan(rows, AuditCursor::After(totals.dropped_through), 1)?.pop() else { break };
+            totals.dropped_through = event_number_from_key(&oldest.0)?;
             totals.remove(rows, oldest);
         }
         head.last_number = head.last_number.saturating_add(1);
@@ -140,11 +141,11 @@ impl AuditCommand {
 
 /// Appends an event for a restore. The event numbers jump ahead, so that a reader whose cursor is from the old cluster
 /// misses no new events.
-pub fn record_restore(rows: &mut dyn Rows, node: NodeId, restored: &Restored) -> Result<(), RowsError> {
-    let head: Head = read(rows, &keys::AUDIT_HEAD)?.unwrap_or_default();
-    let head = Head { last_number: head.last_number.max(restored.floor()), ..head };
+pub fn record_restore(rows: &mut dyn Rows, node: NodeId, restored: &RestoreRecord) -> Result<(), RowsError> {
+    let head: AuditHead = read(rows, &keys::AUDIT_HEAD)?.unwrap_or_default();
+    let head = AuditHead { last_number: head.last_number.max(restored.floor()), ..head };
     rows.put(Table::State, keys::AUDIT_HEAD.clone(), codec::encode(&head));
-    let event = Box::new(Event {
+    let event = Box::new(AuditEvent {
         wall_ms: restored.restored_wall_ms,
         node,
         request_id: String::new(),
@@ -155,10 +156,10 @@ pub fn record_restore(rows: &mut dyn Rows, node: NodeId, restored: &Restored) ->
         about: vec![("source".to_owned(), restored.source.clone())],
         status: Some(200),
     });
-    AuditCommand { section: Section::Cluster, event, replaces: None, is_resent: false }.apply(rows).map(drop)
+    AuditCommand { section: AuditSection::Cluster, event, replaces: None, is_resent: false }.apply(rows).map(drop)
 }
 
-fn number_in(key: &[u8]) -> Result<u64, RowsError> {
+fn event_number_from_key(key: &[u8]) -> Result<u64, RowsError> {
     let number = key.get(2..).and_then(|bytes| bytes.try_into().ok()).map(u64::from_be_bytes);
     number.ok_or_else(|| corrupt(Table::State, key, "this is not the key of an audit event"))
 }
@@ -167,45 +168,51 @@ fn number_in(key: &[u8]) -> Result<u64, RowsError> {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditQuery {
     /// The section to list, or `None` for all sections.
-    pub section: Option<Section>,
-    pub from: Cursor,
+    pub section: Option<AuditSection>,
+    pub from: AuditCursor,
     pub limit: u32,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Cursor {
+pub enum AuditCursor {
     /// Lists the events after this number, oldest first.
     After(u64),
     /// Lists the events before this number, newest first.
     Before(u64),
 }
 
-impl Cursor {
-    pub const NEWEST: Cursor = Cursor::Before(u64::MAX);
+impl AuditCursor {
+    pub const NEWEST: AuditCursor = AuditCursor::Before(u64::MAX);
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct AuditPage(pub Vec<Entry>);
+pub struct AuditPage(pub Vec<AuditEntry>);
 
 /// An audit event with its number and section.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Entry {
+pub struct AuditEntry {
     pub number: u64,
-    pub section: Section,
-    pub event: Event,
+    pub section: AuditSection,
+    pub event: AuditEvent,
 }
 
 impl AuditQuery {
     pub(crate) fn answer(&self, rows: &dyn ReadRows) -> Result<AuditPage, RowsError> {
         let limit = self.limit.min(PAGE_MAX) as usize;
         let mut entries = Vec::new();
-        for section in Section::ALL.into_iter().filter(|section| self.section.is_none_or(|asked| asked == *section)) {
+        for section in
+            AuditSection::ALL.into_iter().filter(|section| self.section.is_none_or(|asked| asked == *section))
+        {
             for (key, value) in section.scan(rows, self.from, limit)? {
-                entries.push(Entry { number: number_in(&key)?, section, event: decode(&key, &value)? });
+                entries.push(AuditEntry {
+                    number: event_number_from_key(&key)?,
+                    section,
+                    event: decode(&key, &value)?,
+                });
             }
         }
         entries.sort_by_key(|entry| entry.number);
-        if matches!(self.from, Cursor::Before(_)) {
+        if matches!(self.from, AuditCursor::Before(_)) {
             entries.reverse();
         }
         entries.truncate(limit);

@@ -14,7 +14,7 @@ use serde::{
 
 use super::{
     DEPTH_MAX,
-    parser::{self, Error, Head, Parser},
+    parser::{self, Error, Parser, ValueHeader},
 };
 
 pub(super) struct Decoder<'de> {
@@ -36,25 +36,27 @@ impl<'de> Decoder<'de> {
         parser::finish(self.parser)
     }
 
-    fn open(&mut self, unread: usize) -> Result<Items<'_, 'de>, Error> {
+    fn open(&mut self, unread: usize) -> Result<CollectionReader<'_, 'de>, Error> {
         self.depth += 1;
         if self.depth >= DEPTH_MAX {
             return Err(decode::Error::DepthLimitExceeded.into());
         }
-        Ok(Items { decoder: self, unread })
+        Ok(CollectionReader { decoder: self, unread })
     }
 
     #[inline(never)]
-    fn array(&mut self) -> Result<Items<'_, 'de>, Error> {
-        let Head::Array(length) = parser::head(&mut self.parser)? else {
+    fn array(&mut self) -> Result<CollectionReader<'_, 'de>, Error> {
+        let ValueHeader::Array(length) = parser::head(&mut self.parser)? else {
             return Err(Error::custom("expected an array"));
         };
         self.open(length)
     }
 
     #[inline(never)]
-    fn map(&mut self) -> Result<Items<'_, 'de>, Error> {
-        let Head::Map(length) = parser::head(&mut self.parser)? else { return Err(Error::custom("expected a map")) };
+    fn map(&mut self) -> Result<CollectionReader<'_, 'de>, Error> {
+        let ValueHeader::Map(length) = parser::head(&mut self.parser)? else {
+            return Err(Error::custom("expected a map"));
+        };
         self.open(length)
     }
 
@@ -62,9 +64,9 @@ impl<'de> Decoder<'de> {
     #[inline(never)]
     fn variant(&mut self) -> Result<Variant<'_, 'de>, Error> {
         let (name, has_content) = match parser::head(&mut self.parser)? {
-            Head::Name(name) => (name, false),
-            Head::Map(1) => (<&str>::deserialize(&mut self.parser)?, true),
-            Head::Map(_) | Head::Array(_) => return Err(Error::custom("expected a variant")),
+            ValueHeader::Name(name) => (name, false),
+            ValueHeader::Map(1) => (<&str>::deserialize(&mut self.parser)?, true),
+            ValueHeader::Map(_) | ValueHeader::Array(_) => return Err(Error::custom("expected a variant")),
         };
         Ok(Variant { decoder: self, name, has_content })
     }
@@ -98,7 +100,11 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
     }
 
     fn deserialize_unit_struct<V: Visitor<'de>>(self, _: &str, visitor: V) -> Result<V::Value, Error> {
-        if parser::skip_nil(&mut self.parser)? || self.array()?.close() { visitor.visit_unit() } else { Err(excess()) }
+        if parser::skip_nil(&mut self.parser)? || self.array()?.close() {
+            visitor.visit_unit()
+        } else {
+            Err(too_many_items_error())
+        }
     }
 
     fn deserialize_newtype_struct<V: Visitor<'de>>(self, _: &str, visitor: V) -> Result<V::Value, Error> {
@@ -109,13 +115,13 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
     fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         let mut items = self.array()?;
         let value = visitor.visit_seq(&mut items);
-        if items.close() || value.is_err() { value } else { Err(excess()) }
+        if items.close() || value.is_err() { value } else { Err(too_many_items_error()) }
     }
 
     fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         let mut entries = self.map()?;
         let value = visitor.visit_map(&mut entries);
-        if entries.close() || value.is_err() { value } else { Err(excess()) }
+        if entries.close() || value.is_err() { value } else { Err(too_many_items_error()) }
     }
 
     fn deserialize_tuple<V: Visitor<'de>>(self, _: usize, visitor: V) -> Result<V::Value, Error> {
@@ -137,12 +143,12 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
 }
 
 /// An array or map that is being read.
-struct Items<'a, 'de> {
+struct CollectionReader<'a, 'de> {
     decoder: &'a mut Decoder<'de>,
     unread: usize,
 }
 
-impl Items<'_, '_> {
+impl CollectionReader<'_, '_> {
     /// Leaves the array or map, and returns whether all its items were read.
     #[inline]
     fn close(self) -> bool {
@@ -152,11 +158,11 @@ impl Items<'_, '_> {
 }
 
 #[cold]
-fn excess() -> Error {
+fn too_many_items_error() -> Error {
     Error::custom("more items than the type has")
 }
 
-impl<'de> SeqAccess<'de> for &mut Items<'_, 'de> {
+impl<'de> SeqAccess<'de> for &mut CollectionReader<'_, 'de> {
     type Error = Error;
 
     fn next_element_seed<T: DeserializeSeed<'de>>(&mut self, seed: T) -> Result<Option<T::Value>, Error> {
@@ -172,7 +178,7 @@ impl<'de> SeqAccess<'de> for &mut Items<'_, 'de> {
     }
 }
 
-impl<'de> MapAccess<'de> for &mut Items<'_, 'de> {
+impl<'de> MapAccess<'de> for &mut CollectionReader<'_, 'de> {
     type Error = Error;
 
     fn next_key_seed<K: DeserializeSeed<'de>>(&mut self, seed: K) -> Result<Option<K::Value>, Error> {

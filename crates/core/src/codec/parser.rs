@@ -31,15 +31,15 @@ impl de::Error for Error {
 }
 
 /// The header of a MessagePack value: a string, or the length of an array or map whose items follow.
-pub(super) enum Head<'de> {
+pub(super) enum ValueHeader<'de> {
     Name(&'de str),
     Array(usize),
     Map(usize),
 }
 
 #[inline]
-pub(super) fn head<'de>(parser: &mut Parser<'de>) -> Result<Head<'de>, Error> {
-    let mut head = Head::Array(0);
+pub(super) fn head<'de>(parser: &mut Parser<'de>) -> Result<ValueHeader<'de>, Error> {
+    let mut head = ValueHeader::Array(0);
     match parser.deserialize_any(&mut head) {
         // The parser reports the items of an array or map as unread, and continues with the first of them.
         Ok(()) | Err(decode::Error::LengthMismatch(_)) => Ok(head),
@@ -47,7 +47,7 @@ pub(super) fn head<'de>(parser: &mut Parser<'de>) -> Result<Head<'de>, Error> {
     }
 }
 
-impl<'de> Visitor<'de> for &mut Head<'de> {
+impl<'de> Visitor<'de> for &mut ValueHeader<'de> {
     type Value = ();
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -55,17 +55,17 @@ impl<'de> Visitor<'de> for &mut Head<'de> {
     }
 
     fn visit_borrowed_str<E>(self, name: &'de str) -> Result<(), E> {
-        *self = Head::Name(name);
+        *self = ValueHeader::Name(name);
         Ok(())
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, items: A) -> Result<(), A::Error> {
-        *self = Head::Array(items.size_hint().expect("MessagePack states the length"));
+        *self = ValueHeader::Array(items.size_hint().expect("MessagePack states the length"));
         Ok(())
     }
 
     fn visit_map<A: MapAccess<'de>>(self, entries: A) -> Result<(), A::Error> {
-        *self = Head::Map(entries.size_hint().expect("MessagePack states the length"));
+        *self = ValueHeader::Map(entries.size_hint().expect("MessagePack states the length"));
         Ok(())
     }
 }

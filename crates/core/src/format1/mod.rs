@@ -18,11 +18,11 @@ use crate::{
     format::Format,
     limits,
     rows::{Rows, RowsError},
-    webhooks::Verdict,
+    webhooks::DeliveryVerdict,
 };
 
 /// The only operational event types of format 1. That format stored them whenever any operational endpoint existed.
-pub(crate) const NOTICES: [&str; 2] = ["endpoint.disabled", "message.attempt.exhausted"];
+pub(crate) const OPERATIONAL_EVENT_TYPES: [&str; 2] = ["endpoint.disabled", "message.attempt.exhausted"];
 
 /// Returns whether the entry being applied was converted from format 1. Converted entries have term 0, while all others
 /// carry their leader's term.
@@ -32,6 +32,10 @@ pub(crate) fn is_replaying(rows: &dyn Rows) -> Result<bool, RowsError> {
 
 /// Returns how an attempt's result counts for the health of its endpoint. In format 1, every failed attempt counted
 /// towards disabling the endpoint.
-pub(crate) fn verdict_on_endpoint(rows: &dyn Rows, verdict: Verdict) -> Result<Verdict, RowsError> {
-    Ok(if matches!(verdict, Verdict::Retry { .. }) && is_replaying(rows)? { Verdict::Exhausted } else { verdict })
+pub(crate) fn verdict_on_endpoint(rows: &dyn Rows, verdict: DeliveryVerdict) -> Result<DeliveryVerdict, RowsError> {
+    Ok(if matches!(verdict, DeliveryVerdict::Retry { .. }) && is_replaying(rows)? {
+        DeliveryVerdict::Exhausted
+    } else {
+        verdict
+    })
 }

@@ -8,7 +8,8 @@ use rmpv::Value;
 use serde::{Deserialize, de::IgnoredAny};
 
 use super::values::{
-    Converted, append, endpoint, endpoint_spec, event_type_spec, fields, list, malformed, parse, variant, write,
+    ConversionResult, append, convert_endpoint, convert_endpoint_spec, convert_event_type_spec, fields, list,
+    malformed, parse, variant, write,
 };
 use crate::{
     codec::{
@@ -17,7 +18,7 @@ use crate::{
     },
     format::Format,
     id::{AppId, MessageId},
-    limits::{Allowance, Policy, PolicyChain, PolicyName, PolicySpec},
+    limits::{EffectiveRule, Policy, PolicyChain, PolicyName, PolicySpec},
     placement::Placement,
     rows::{ReadRows, Row, Rows, RowsError, Table, corrupt, read},
     time::ShardTime,
@@ -108,30 +109,30 @@ fn next_batch(rows: &dyn ReadRows, after: Option<&[u8]>) -> Result<Vec<Row>, Row
 
 struct Converter<'a> {
     rows: &'a dyn ReadRows,
-    chains: BTreeMap<String, Option<Chain>>,
+    chains: BTreeMap<String, Option<Format1PolicyChain>>,
 }
 
 impl Converter<'_> {
     fn row(&mut self, kind: Kind, key: &[u8], old: &[u8]) -> Result<Bytes, RowsError> {
         let converted = match kind {
-            Kind::PolicyChain => codec::decode::<Chain>(old).and_then(|chain| chain.convert(key)),
+            Kind::PolicyChain => codec::decode::<Format1PolicyChain>(old).and_then(|chain| chain.convert(key)),
             Kind::Due => Ok(codec::encode(&self.payload_bytes(key)?.unwrap_or(0))),
             Kind::Bucket => {
                 let (policy, name) = keys::parse_bucket(key).ok_or_else(|| corrupt(Table::State, key, "no bucket"))?;
                 let chain = self.chain(policy)?;
-                edit(old, |row| bucket(row, chain, name))
+                edit(old, |row| convert_bucket(row, chain, name))
             }
             Kind::Message => {
                 // Append two fields to the message: its ordering key and the size of its payload.
                 let payload_bytes = self.payload_bytes(key)?.map_or(Value::Nil, Value::from);
                 edit(old, |row| append(row, 7, [Value::Nil, payload_bytes]))
             }
-            _ => edit(old, |row| other(kind, row)),
+            _ => edit(old, |row| convert_other_row(kind, row)),
         };
         converted.map_err(|error| corrupt(Table::State, key, &error.to_string()))
     }
 
-    fn chain(&mut self, policy: &str) -> Result<Option<&Chain>, RowsError> {
+    fn chain(&mut self, policy: &str) -> Result<Option<&Format1PolicyChain>, RowsError> {
         let chain = match self.chains.entry(policy.to_owned()) {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(place) => place.insert(read(self.rows, &keys::policy_chain(policy))?),
@@ -151,15 +152,15 @@ impl Converter<'_> {
     }
 }
 
-fn edit(old: &[u8], change: impl FnOnce(&mut Value) -> Converted) -> Converted<Bytes> {
+fn edit(old: &[u8], change: impl FnOnce(&mut Value) -> ConversionResult) -> ConversionResult<Bytes> {
     let mut row = parse(old)?;
     change(&mut row)?;
     Ok(write(&row))
 }
 
-fn other(kind: Kind, row: &mut Value) -> Converted {
+fn convert_other_row(kind: Kind, row: &mut Value) -> ConversionResult {
     match kind {
-        Kind::Endpoint => endpoint(&mut fields(row, 7)?[1..]),
+        Kind::Endpoint => convert_endpoint(&mut fields(row, 7)?[1..]),
         // Append the endpoint's jobs, its number of queued messages, and the position that a consumer has committed.
         Kind::EndpointState => append(row, 2, [Value::Array(Vec::new()), 0.into(), 0.into()]),
         // Append `asked_from`, `asked` and the delivery's position in an ordering queue.
@@ -167,13 +168,13 @@ fn other(kind: Kind, row: &mut Value) -> Converted {
         // Insert the field `is_asked`.
         Kind::Attempt => fields(row, 3).map(|attempt| attempt.insert(2, false.into())),
         Kind::Request => match variant(&mut fields(row, 3)?[2]) {
-            Some(("Endpoint", reply)) => endpoint_spec(&mut fields(&mut fields(reply, 2)?[0], 5)?[2]),
-            Some(("EventType", reply)) => event_type_spec(&mut fields(&mut fields(reply, 2)?[0], 4)?[1]),
+            Some(("Endpoint", reply)) => convert_endpoint_spec(&mut fields(&mut fields(reply, 2)?[0], 5)?[2]),
+            Some(("EventType", reply)) => convert_event_type_spec(&mut fields(&mut fields(reply, 2)?[0], 4)?[1]),
             // Append the message's ordering key field.
             Some(("Published", reply)) => append(&mut fields(reply, 2)?[0], 7, [Value::Nil]),
             _ => Ok(()),
         },
-        Kind::EventType => event_type_spec(&mut fields(row, 3)?[0]),
+        Kind::EventType => convert_event_type_spec(&mut fields(row, 3)?[0]),
         // The plain count of event types becomes a pair of the count and a revision.
         Kind::EventTypes if row.is_u64() => {
             *row = Value::Array(vec![row.clone(), 0.into()]);
@@ -184,7 +185,7 @@ fn other(kind: Kind, row: &mut Value) -> Converted {
 }
 
 /// Converts a bucket: adds its advance, adds the capacity to its token state, and removes the epoch from its grants.
-fn bucket(row: &mut Value, chain: Option<&Chain>, key: &str) -> Converted {
+fn convert_bucket(row: &mut Value, chain: Option<&Format1PolicyChain>, key: &str) -> ConversionResult {
     let old = fields(row, 6)?;
     let burst = chain.map_or(1, |chain| chain.burst(old[1].as_u64().unwrap_or(0), key));
     if let Some(("t", tokens)) = variant(&mut old[4]) {
@@ -198,42 +199,42 @@ fn bucket(row: &mut Value, chain: Option<&Chain>, key: &str) -> Converted {
 
 /// A policy with its latest revisions, as format 1 stored it.
 #[derive(Deserialize)]
-struct Chain {
+struct Format1PolicyChain {
     created_revision: u64,
     /// A summary of the revisions before `earlier`. It is ignored, because format 2 refills no tokens for a time whose
     /// limit it doesn't know.
     _past: IgnoredAny,
-    newest: Link,
-    earlier: Vec<Link>,
+    newest: Format1Revision,
+    earlier: Vec<Format1Revision>,
 }
 
 #[derive(Deserialize)]
-struct Link {
+struct Format1Revision {
     revision: u64,
     stamp: ShardTime,
     spec: PolicySpec,
 }
 
-impl Chain {
-    fn links(&self) -> impl DoubleEndedIterator<Item = &Link> {
+impl Format1PolicyChain {
+    fn revisions(&self) -> impl DoubleEndedIterator<Item = &Format1Revision> {
         self.earlier.iter().chain([&self.newest])
     }
 
     /// Returns the capacity that a key had at a revision. If the key had no limit then, returns its last capacity
     /// before that.
     fn burst(&self, revision: u64, key: &str) -> u64 {
-        let known = self.links().rev().filter(|link| link.revision <= revision);
-        let burst = known.chain(self.links()).find_map(|link| match link.spec.counted(key, None) {
-            Allowance::Limit(terms) => Some(terms.burst()),
-            Allowance::Deny | Allowance::Exempt => None,
+        let known = self.revisions().rev().filter(|link| link.revision <= revision);
+        let burst = known.chain(self.revisions()).find_map(|link| match link.spec.counter_rule(key, None) {
+            EffectiveRule::Limit(terms) => Some(terms.burst()),
+            EffectiveRule::Deny | EffectiveRule::Exempt => None,
         });
         burst.unwrap_or(self.newest.spec.burst)
     }
 
-    fn convert(&self, key: &[u8]) -> Converted<Bytes> {
+    fn convert(&self, key: &[u8]) -> ConversionResult<Bytes> {
         let name = PolicyName::parse(str::from_utf8(&key[1..]).map_err(malformed)?).map_err(malformed)?;
         let mut chain: Option<PolicyChain> = None;
-        for &Link { revision, stamp, ref spec } in self.links() {
+        for &Format1Revision { revision, stamp, ref spec } in self.revisions() {
             let policy = Policy {
                 name: name.clone(),
                 revision,

@@ -5,13 +5,13 @@ use rmpv::Value;
 
 use crate::codec::{DEPTH_MAX, DecodeError, FORMAT_VERSION};
 
-pub(super) type Converted<T = ()> = Result<T, DecodeError>;
+pub(super) type ConversionResult<T = ()> = Result<T, DecodeError>;
 
 pub(super) fn malformed(what: impl std::fmt::Display) -> DecodeError {
     DecodeError::Malformed(format!("not of format 1: {what}"))
 }
 
-pub(super) fn parse(bytes: &[u8]) -> Converted<Value> {
+pub(super) fn parse(bytes: &[u8]) -> ConversionResult<Value> {
     let (&version, mut body) = bytes.split_first().ok_or(DecodeError::Empty)?;
     if version != FORMAT_VERSION {
         return Err(DecodeError::UnknownVersion(version));
@@ -27,7 +27,7 @@ pub(super) fn write(value: &Value) -> Bytes {
     bytes.into()
 }
 
-pub(super) fn list(value: &mut Value) -> Converted<&mut Vec<Value>> {
+pub(super) fn list(value: &mut Value) -> ConversionResult<&mut Vec<Value>> {
     match value {
         Value::Array(items) => Ok(items),
         _ => Err(malformed("an array is expected")),
@@ -35,7 +35,7 @@ pub(super) fn list(value: &mut Value) -> Converted<&mut Vec<Value>> {
 }
 
 /// Returns the fields of a struct, which must have `count` of them.
-pub(super) fn fields(value: &mut Value, count: usize) -> Converted<&mut Vec<Value>> {
+pub(super) fn fields(value: &mut Value, count: usize) -> ConversionResult<&mut Vec<Value>> {
     let fields = list(value)?;
     if fields.len() == count {
         Ok(fields)
@@ -52,46 +52,46 @@ pub(super) fn variant(value: &mut Value) -> Option<(&str, &mut Value)> {
 }
 
 /// Appends fields to a struct that has `count` of them.
-pub(super) fn append<const N: usize>(value: &mut Value, count: usize, added: [Value; N]) -> Converted {
+pub(super) fn append<const N: usize>(value: &mut Value, count: usize, added: [Value; N]) -> ConversionResult {
     fields(value, count)?.extend(added);
     Ok(())
 }
 
 /// Converts an `EndpointSpec`: inserts a password after its URL, and appends an ordering, a retry schedule and
 /// `polled`.
-pub(super) fn endpoint_spec(spec: &mut Value) -> Converted {
+pub(super) fn convert_endpoint_spec(spec: &mut Value) -> ConversionResult {
     append(spec, 7, ["BestEffort".into(), Value::Nil, false.into()])?;
     list(spec)?.insert(1, Value::Nil);
     Ok(())
 }
 
 /// Converts an `EventTypeSpec` by appending the field `validates`.
-pub(super) fn event_type_spec(spec: &mut Value) -> Converted {
+pub(super) fn convert_event_type_spec(spec: &mut Value) -> ConversionResult {
     append(spec, 6, [false.into()])
 }
 
 /// Converts four consecutive fields of an endpoint: its spec, headers, secret and previous secrets.
-pub(super) fn endpoint(fields: &mut [Value]) -> Converted {
-    endpoint_spec(&mut fields[0])?;
+pub(super) fn convert_endpoint(fields: &mut [Value]) -> ConversionResult {
+    convert_endpoint_spec(&mut fields[0])?;
     headers(&mut fields[1])?;
-    secret(&mut fields[2])?;
-    list(&mut fields[3])?.iter_mut().try_for_each(|previous| secret(&mut self::fields(previous, 2)?[0]))
+    convert_secret(&mut fields[2])?;
+    list(&mut fields[3])?.iter_mut().try_for_each(|previous| convert_secret(&mut self::fields(previous, 2)?[0]))
 }
 
-/// Wraps the value of each header in a `Sealed`. Nil means that the header is removed, and is left unchanged.
-pub(super) fn headers(headers: &mut Value) -> Converted {
+/// Wraps the value of each header in a `SealedSecret`. Nil means that the header is removed, and is left unchanged.
+pub(super) fn headers(headers: &mut Value) -> ConversionResult {
     let Value::Map(entries) = headers else { return Err(malformed("headers are expected")) };
     entries.iter_mut().filter(|(_, value)| !value.is_nil()).try_for_each(|(_, value)| seal(value))
 }
 
 /// Wraps the raw bytes of a signing key in a `Secret`.
-pub(super) fn secret(key: &mut Value) -> Converted {
+pub(super) fn convert_secret(key: &mut Value) -> ConversionResult {
     seal(key)?;
     *key = Value::Array(vec!["Hmac".into(), key.clone()]);
     Ok(())
 }
 
-fn seal(value: &mut Value) -> Converted {
+fn seal(value: &mut Value) -> ConversionResult {
     let bytes = value.as_slice().ok_or_else(|| malformed("text or bytes are expected"))?;
     *value = Value::Map(vec![("Clear".into(), Value::Binary(bytes.to_vec()))]);
     Ok(())

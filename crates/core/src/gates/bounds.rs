@@ -31,7 +31,7 @@ pub const INBOXES_MAX: usize = 50;
 pub const SECRETS_MAX: usize = 8;
 /// The maximum number of removed secrets that a route remembers, counted separately for those with and without a
 /// successor. It allows two rotations of each secret.
-pub const RETIRED_MAX: usize = 2 * SECRETS_MAX;
+pub const RETIRED_SECRETS_MAX: usize = 2 * SECRETS_MAX;
 /// The maximum number of an inbox's events that the upstream gets at once. The dispatcher sends no endpoint more than
 /// this.
 pub const CONCURRENCY_MAX: u32 = 32;
@@ -48,7 +48,7 @@ pub const CALL_MS_MAX: u64 = 600_000;
 pub const CALL_MS_DEFAULT: u64 = 30_000;
 
 /// The longest timeout of a route. Reports and long polls take minutes.
-pub const SILENCE_MS_MAX: u64 = 3_600_000;
+pub const ROUTE_TIMEOUT_MS_MAX: u64 = 3_600_000;
 /// The default of how long an upstream may be silent after a request without an idempotency key. Other proxies wait as
 /// long.
 pub const RESPONSE_MS_DEFAULT: u64 = 60_000;

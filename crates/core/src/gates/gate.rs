@@ -5,9 +5,10 @@ use std::iter;
 use serde::{Deserialize, Serialize, Serializer};
 
 use super::{
-    IdentifySpec, KeyTemplate, LimitOptions, LimitSpec, Part, Pattern, ReceiveSpec, RefusalTemplate, Spelling,
+    IdentifySpec, KeyPart, KeyTemplate, LimitOptions, LimitSpec, PathMatching, PathPattern, ReceiveSpec,
+    RefusalTemplate,
     bounds::{CONNECT_MS_DEFAULT, RESPONSE_MS_DEFAULT},
-    key::{Filter, Slot},
+    key::{Filter, KeyPlaceholder},
 };
 use crate::{
     format::{Capability, Format},
@@ -34,7 +35,7 @@ pub struct GateSpec {
     pub account: Option<KeyTemplate>,
     /// How to verify the JWTs whose claims are used in keys.
     pub jwt: Option<JwtSpec>,
-    pub paths: Spelling,
+    pub paths: PathMatching,
     /// The origins whose web pages may read the responses that the gate itself generates.
     pub cors_origins: Vec<String>,
     /// The routes in order. The first one that matches a request applies.
@@ -112,16 +113,16 @@ pub enum JwtKeys {
 /// A gate's rule for the requests that match a path pattern and a list of methods.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 pub struct RouteSpec {
-    pub path: Pattern,
+    pub path: PathPattern,
     /// The HTTP methods, in upper case. An empty list matches all methods.
     pub methods: Vec<String>,
     /// Whether the requests count against no limit.
     pub exempt: bool,
     pub limits: Vec<LimitSpec>,
-    pub idempotency: Option<KeyedSpec>,
+    pub idempotency: Option<IdempotencySpec>,
     /// The route's own timeouts, from format 3 on.
     #[serde(default)]
-    pub timeouts: Timeouts,
+    pub timeouts: RouteTimeouts,
     /// From format 4 on: the settings for receiving webhooks, if this route does so.
     #[serde(default)]
     pub receive: Option<Box<ReceiveSpec>>,
@@ -144,7 +145,7 @@ impl Serialize for RouteSpec {
 
 /// The timeouts that a route sets.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Timeouts {
+pub struct RouteTimeouts {
     /// How long the upstream may be silent before the head of its response.
     pub response_ms: Option<u64>,
     /// How long connecting to one server may take.
@@ -159,7 +160,7 @@ pub struct Timeouts {
 
 /// A route's settings for requests with an `Idempotency-Key`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct KeyedSpec {
+pub struct IdempotencySpec {
     /// Whether a request without an idempotency key is refused.
     pub required: bool,
     pub on_lease_expiry: OnLeaseExpiry,
@@ -173,7 +174,7 @@ pub struct KeyedSpec {
     pub ttl_ms: u64,
 }
 
-impl KeyedSpec {
+impl IdempotencySpec {
     /// Returns whether a response with this status releases the idempotency key. 307 and 308 always do: they ask for
     /// the same request at another URL, which would not match the key's fingerprint.
     pub fn is_freed_by(&self, status: u16) -> bool {
@@ -183,13 +184,14 @@ impl KeyedSpec {
 
 impl GateSpec {
     /// Finds the first route that accepts `method` and satisfies `path_matches`.
-    pub(super) fn first(&self, method: &str, fits: impl Fn(&RouteSpec) -> bool) -> Option<&RouteSpec> {
+    pub(super) fn first_route(&self, method: &str, path_matches: impl Fn(&RouteSpec) -> bool) -> Option<&RouteSpec> {
         // Servers handle HEAD by doing the work of GET, so HEAD matches a GET route unless the path has a HEAD route.
         let is_head_as_get = |route: &RouteSpec| {
-            let is_for_head = |other: &RouteSpec| other.path == route.path && other.names("HEAD") && fits(other);
-            method == "HEAD" && route.names("GET") && !self.routes.iter().any(is_for_head)
+            let is_for_head =
+                |other: &RouteSpec| other.path == route.path && other.lists_method("HEAD") && path_matches(other);
+            method == "HEAD" && route.lists_method("GET") && !self.routes.iter().any(is_for_head)
         };
-        self.routes.iter().find(|route| (route.has_method(method) || is_head_as_get(route)) && fits(route))
+        self.routes.iter().find(|route| (route.has_method(method) || is_head_as_get(route)) && path_matches(route))
     }
 
     /// Returns the URLs of the upstream's servers.
@@ -210,21 +212,25 @@ impl GateSpec {
     }
 
     /// Returns a feature of this gate that needs a newer format than 2, together with that format.
-    pub fn needs(&self) -> Option<(&'static str, Format)> {
-        let has_credential = |slot: &Slot| slot.filters.contains(&Filter::Credential);
+    pub fn required_format(&self) -> Option<(&'static str, Format)> {
+        let has_credential = |slot: &KeyPlaceholder| slot.filters.contains(&Filter::Credential);
         let has_filter = |filter: Filter| {
             let credential = self.options.identify.iter().map(|spec| &spec.credential);
-            let ordering_keys = self.receiving().filter_map(|(_, spec)| spec.ordering_key.as_ref());
-            let mut slots = self.templates().chain(credential).chain(ordering_keys).flat_map(KeyTemplate::slots);
+            let ordering_keys = self.receiving_routes().filter_map(|(_, spec)| spec.ordering_key.as_ref());
+            let mut slots = self.templates().chain(credential).chain(ordering_keys).flat_map(KeyTemplate::placeholders);
             slots.any(|slot| slot.filters.contains(&filter))
         };
         let newest = [
             ("key_header", self.options.key_header.is_some(), Capability::GateContracts),
             ("refusal", self.options.refusal.is_some(), Capability::GateContracts),
             ("guesses", self.options.never_guesses, Capability::StatedReadings),
-            ("rails in paths", self.paths == Spelling::Rails, Capability::StatedReadings),
+            ("rails in paths", self.paths == PathMatching::Rails, Capability::StatedReadings),
             ("the filter stem", has_filter(Filter::Stem), Capability::StatedReadings),
-            ("successors", self.receiving().any(|(_, it)| !it.succession.is_empty()), Capability::SubscriberSecrets),
+            (
+                "successors",
+                self.receiving_routes().any(|(_, it)| !it.succession.is_empty()),
+                Capability::SubscriberSecrets,
+            ),
             ("resets in a limit", self.limits().any(|limit| !limit.options.resets.is_empty()), Capability::Logins),
             (
                 "background in a limit",
@@ -234,14 +240,14 @@ impl GateSpec {
             ("the filter nfkc", has_filter(Filter::Nfkc), Capability::Logins),
             (
                 "a third secret, or this provider or scheme",
-                self.receiving().any(|(_, spec)| spec.needs_subscribers()),
+                self.receiving_routes().any(|(_, spec)| spec.exceeds_format4()),
                 Capability::Subscribers,
             ),
-            ("receive", self.receiving().next().is_some(), Capability::Inboxes),
+            ("receive", self.receiving_routes().next().is_some(), Capability::Inboxes),
             ("identify", self.options.identify.is_some(), Capability::PaidGates),
             (
                 "the filter credential",
-                self.templates().flat_map(KeyTemplate::slots).any(has_credential),
+                self.templates().flat_map(KeyTemplate::placeholders).any(has_credential),
                 Capability::PaidGates,
             ),
             (
@@ -276,15 +282,15 @@ impl GateSpec {
 
 impl RouteSpec {
     pub fn has_method(&self, method: &str) -> bool {
-        self.methods.is_empty() || self.names(method)
+        self.methods.is_empty() || self.lists_method(method)
     }
 
-    fn names(&self, method: &str) -> bool {
+    fn lists_method(&self, method: &str) -> bool {
         self.methods.iter().any(|named| named == method)
     }
 
     pub(super) fn needs_account(&self) -> bool {
-        self.idempotency.is_some() || self.limits.iter().any(|limit| limit.key.has(&Part::Account))
+        self.idempotency.is_some() || self.limits.iter().any(|limit| limit.key.has(&KeyPart::Account))
     }
 
     /// Returns how long the upstream may be silent after a request without an idempotency key.
@@ -302,17 +308,17 @@ impl RouteSpec {
     }
 }
 
-impl Slot {
+impl KeyPlaceholder {
     pub(super) fn needs_trusted_proxy(&self) -> bool {
-        matches!(self.part, Part::Header(_)) && !self.filters.contains(&Filter::Hash)
+        matches!(self.part, KeyPart::Header(_)) && !self.filters.contains(&Filter::Hash)
     }
 
     /// Returns whether the placeholder can identify an account: its value is stable for one account, and no other
     /// caller can send it.
     pub(super) fn is_identity(&self) -> bool {
         match self.part {
-            Part::Header(_) | Part::Claim(_) => true,
-            Part::Query(_) => self.filters.contains(&Filter::Hash),
+            KeyPart::Header(_) | KeyPart::Claim(_) => true,
+            KeyPart::Query(_) => self.filters.contains(&Filter::Hash),
             _ => false,
         }
     }
@@ -325,7 +331,7 @@ mod tests {
     use super::*;
     use crate::{
         gates::{
-            HashSecret, Parts, Plan, PlanError, Twice,
+            DuplicatePart, HashSecret, PlanError, RequestPartLookup, RequestPlan,
             bounds::{HOST_BYTES_MAX, LIMITS_MAX},
         },
         idempotency::{Account, NameError},
@@ -339,14 +345,14 @@ mod tests {
 
     fn route(methods: &[&str], path: &str, limits: Vec<LimitSpec>) -> RouteSpec {
         let methods = methods.iter().map(|method| (*method).to_owned()).collect();
-        let path = Pattern::parse(path).expect(path);
+        let path = PathPattern::parse(path).expect(path);
         RouteSpec {
             path,
             methods,
             exempt: limits.is_empty(),
             limits,
             idempotency: None,
-            timeouts: Timeouts::default(),
+            timeouts: RouteTimeouts::default(),
             receive: None,
         }
     }
@@ -354,7 +360,7 @@ mod tests {
     /// Returns a gate with a login route, a payments route with idempotency keys, and a catch-all route.
     fn gate() -> GateSpec {
         let login = vec![limit("login-by-user", "{body.email|lower}"), limit("login-by-address", "{client}")];
-        let keyed = KeyedSpec {
+        let keyed = IdempotencySpec {
             required: true,
             on_lease_expiry: OnLeaseExpiry::Hold,
             events: Vec::new(),
@@ -372,7 +378,7 @@ mod tests {
             hosts: vec!["api.example.com".to_owned()],
             account: Some(KeyTemplate::parse("{header.x-api-key|hash}").expect("valid")),
             jwt: None,
-            paths: Spelling::Any,
+            paths: PathMatching::Any,
             cors_origins: Vec::new(),
             routes: vec![
                 route(&[], "/healthz", Vec::new()),
@@ -387,11 +393,11 @@ mod tests {
     /// A request with an optional header value, and whether a trusted proxy sent it.
     struct Request(Option<&'static str>, bool);
 
-    impl Parts for Request {
-        fn value(&self, part: &Part) -> Result<Option<Cow<'_, str>>, Twice> {
+    impl RequestPartLookup for Request {
+        fn value(&self, part: &KeyPart) -> Result<Option<Cow<'_, str>>, DuplicatePart> {
             match (part, self.0) {
-                (_, Some("twice")) => Err(Twice),
-                (Part::Header(_), value) => Ok(value.map(Cow::Borrowed)),
+                (_, Some("twice")) => Err(DuplicatePart),
+                (KeyPart::Header(_), value) => Ok(value.map(Cow::Borrowed)),
                 _ => Ok(None),
             }
         }
@@ -405,7 +411,7 @@ mod tests {
         }
     }
 
-    fn plan<'g>(gate: &'g GateSpec, path: &str, request: &Request) -> Result<Plan<'g>, PlanError> {
+    fn plan<'g>(gate: &'g GateSpec, path: &str, request: &Request) -> Result<RequestPlan<'g>, PlanError> {
         let found = gate.find("POST", path).expect("a path").expect("a route");
         found.plan(request, &HashSecret::new([7; 32]), |_| false)
     }
@@ -422,7 +428,7 @@ mod tests {
         assert_eq!(pattern("POST", "/LOGIN/"), "/login");
         assert_eq!(pattern("GET", "/login"), "/**");
         assert!(gate.find("GET", "/a/../login").is_err());
-        let exact = GateSpec { paths: Spelling::Exact, ..gate.clone() };
+        let exact = GateSpec { paths: PathMatching::Exact, ..gate.clone() };
         assert_eq!(exact.find("POST", "/LOGIN").expect("a path").expect("a route").route.path.as_str(), "/**");
     }
 
@@ -438,7 +444,7 @@ mod tests {
         for path in ["/login.json", "/LOGIN%2Ex/", "/index.php/login", "/a/index.php/login.xml", "/index.phplogin"] {
             assert_eq!(checks(&gate, path), (3, 1), "{path}");
             assert_eq!(plan(&gate, path, &Request(None, false)), Err(PlanError::NoAccount));
-            assert_eq!(checks(&GateSpec { paths: Spelling::Exact, ..gate.clone() }, path), (1, 1));
+            assert_eq!(checks(&GateSpec { paths: PathMatching::Exact, ..gate.clone() }, path), (1, 1));
         }
         for (path, count) in [("/login.css", 0), ("/login", 2), ("/healthz.json", 1), ("/a.b", 1), ("/a.b/login", 1)] {
             assert_eq!(checks(&gate, path), (count, count), "{path}");
@@ -508,7 +514,7 @@ mod tests {
         let mut gate = gate();
         assert_eq!(plan(&gate, "/a", &Request(None, true)), Err(PlanError::NoAccount));
         assert_eq!(plan(&gate, "/a", &Request(Some(""), true)), Err(PlanError::NoAccount));
-        let header = Part::Header("x-api-key".to_owned());
+        let header = KeyPart::Header("x-api-key".to_owned());
         assert_eq!(plan(&gate, "/a", &Request(Some("twice"), true)), Err(PlanError::Twice(header)));
 
         gate.account = Some(KeyTemplate::parse("{header.x-user}").expect("valid"));
@@ -534,7 +540,8 @@ mod tests {
             assert_eq!(chosen("{header.x-plan}", request), PlanChoice::Assigned);
         }
 
-        let refused = |text: &str| wrong(|gate| gate.routes[3].limits[0].options.plan = KeyTemplate::parse(text).ok());
+        let refused =
+            |text: &str| invalid_fields(|gate| gate.routes[3].limits[0].options.plan = KeyTemplate::parse(text).ok());
         for text in ["{query.plan}", "{body.plan}", "{cookie.plan}", "{header.x|hash}", "a{header.x}", "Pro"] {
             assert_eq!(refused(text), ["routes[3].limits[0].plan"], "{text}");
         }
@@ -542,7 +549,7 @@ mod tests {
         assert!(refused("{header.x-plan}").is_empty() && refused("pro").is_empty());
     }
 
-    fn wrong(change: impl FnOnce(&mut GateSpec)) -> Vec<String> {
+    fn invalid_fields(change: impl FnOnce(&mut GateSpec)) -> Vec<String> {
         let mut gate = gate();
         change(&mut gate);
         gate.check().into_iter().map(|error| error.field).collect()
@@ -551,48 +558,58 @@ mod tests {
     #[test]
     fn a_gate_that_would_not_do_what_it_says_is_refused() {
         let template = |text: &str| Some(KeyTemplate::parse(text).expect(text));
-        assert_eq!(wrong(|gate| gate.account = None), ["account"]);
+        assert_eq!(invalid_fields(|gate| gate.account = None), ["account"]);
         for account in
             ["{client}", "{cookie.session}", "{query.key}", "{header.a}:{header.b}", "shop", "{body.user|hash}"]
         {
-            assert_eq!(wrong(|gate| gate.account = template(account)), ["account"], "{account}");
+            assert_eq!(invalid_fields(|gate| gate.account = template(account)), ["account"], "{account}");
         }
-        assert_eq!(wrong(|gate| gate.account = template("{claim.sub}")), ["jwt"]);
+        assert_eq!(invalid_fields(|gate| gate.account = template("{claim.sub}")), ["jwt"]);
         for host in
             ["", "API.example.com", "a:80", "a/b", "*.", "a.*.com", "[::1", "[1]", &"a".repeat(HOST_BYTES_MAX + 1)]
         {
-            assert_eq!(wrong(|gate| gate.hosts.push(host.to_owned())), ["hosts[1]"], "{host}");
+            assert_eq!(invalid_fields(|gate| gate.hosts.push(host.to_owned())), ["hosts[1]"], "{host}");
         }
         for host in ["localhost", "127.0.0.1", "[::1]", "*.example.com", ANY_HOST] {
-            assert!(wrong(|gate| gate.hosts.push(host.to_owned())).is_empty(), "{host}");
+            assert!(invalid_fields(|gate| gate.hosts.push(host.to_owned())).is_empty(), "{host}");
         }
-        assert_eq!(wrong(|gate| gate.hosts.push("api.example.com".to_owned())), ["hosts[1]"]);
-        assert_eq!(wrong(|gate| gate.hosts.clear()), ["hosts"]);
-        assert_eq!(wrong(|gate| gate.routes.clear()), ["routes"]);
+        assert_eq!(invalid_fields(|gate| gate.hosts.push("api.example.com".to_owned())), ["hosts[1]"]);
+        assert_eq!(invalid_fields(|gate| gate.hosts.clear()), ["hosts"]);
+        assert_eq!(invalid_fields(|gate| gate.routes.clear()), ["routes"]);
         let long = route(&[], "/", vec![limit("api", &"a".repeat(500)); LIMITS_MAX]);
-        assert_eq!(wrong(|gate| gate.routes.extend(vec![long; 100])), ["routes"]);
+        assert_eq!(invalid_fields(|gate| gate.routes.extend(vec![long; 100])), ["routes"]);
         for path in ["/a/:id", "/a/<id>", "/a/<int:id>/b", "/a/[id]", "/a/([0-9]+)"] {
-            assert_eq!(wrong(|gate| gate.routes[0].path = Pattern::parse(path).expect(path)), ["routes[0].path"]);
+            assert_eq!(
+                invalid_fields(|gate| gate.routes[0].path = PathPattern::parse(path).expect(path)),
+                ["routes[0].path"]
+            );
         }
-        assert!(wrong(|gate| gate.routes[0].path = Pattern::parse("/items:batch/$all").expect("valid")).is_empty());
-        assert_eq!(wrong(|gate| gate.account = template("{header.a(b|hash}")), ["account"]);
-        assert_eq!(wrong(|gate| gate.routes[0].timeouts.idle_ms = Some(0)), ["routes[0].idle_timeout_ms"]);
-        assert_eq!(wrong(|gate| gate.routes[0].exempt = false), ["routes[0].exempt"]);
-        assert_eq!(wrong(|gate| gate.routes[1].exempt = true), ["routes[1].exempt"]);
+        assert!(
+            invalid_fields(|gate| gate.routes[0].path = PathPattern::parse("/items:batch/$all").expect("valid"))
+                .is_empty()
+        );
+        assert_eq!(invalid_fields(|gate| gate.account = template("{header.a(b|hash}")), ["account"]);
+        assert_eq!(invalid_fields(|gate| gate.routes[0].timeouts.idle_ms = Some(0)), ["routes[0].idle_timeout_ms"]);
+        assert_eq!(invalid_fields(|gate| gate.routes[0].exempt = false), ["routes[0].exempt"]);
+        assert_eq!(invalid_fields(|gate| gate.routes[1].exempt = true), ["routes[1].exempt"]);
         // A client can send a different e-mail address with each request.
-        assert_eq!(wrong(|gate| gate.routes[1].limits.truncate(1)), ["routes[1].limits[0].key"]);
+        assert_eq!(invalid_fields(|gate| gate.routes[1].limits.truncate(1)), ["routes[1].limits[0].key"]);
         assert_eq!(
-            wrong(|gate| gate.routes[1].limits[1].key = template("{client}{query.a}").expect("valid")),
+            invalid_fields(|gate| gate.routes[1].limits[1].key = template("{client}{query.a}").expect("valid")),
             ["routes[1].limits[0].key"]
         );
-        assert_eq!(wrong(|gate| gate.routes[1].limits[1].options.counts.push(600)), ["routes[1].limits[1].counts"]);
-        assert_eq!(wrong(|gate| gate.routes[1].limits[1].cost = 0), ["routes[1].limits[1].cost"]);
         assert_eq!(
-            wrong(|gate| gate.routes[2].path = Pattern::parse("/*").expect("valid")),
+            invalid_fields(|gate| gate.routes[1].limits[1].options.counts.push(600)),
+            ["routes[1].limits[1].counts"]
+        );
+        assert_eq!(invalid_fields(|gate| gate.routes[1].limits[1].cost = 0), ["routes[1].limits[1].cost"]);
+        assert_eq!(
+            invalid_fields(|gate| gate.routes[2].path = PathPattern::parse("/*").expect("valid")),
             ["routes[2].limits[0].key"]
         );
-        let keyed =
-            |change: fn(&mut KeyedSpec)| wrong(|gate| change(gate.routes[2].idempotency.as_mut().expect("keyed")));
+        let keyed = |change: fn(&mut IdempotencySpec)| {
+            invalid_fields(|gate| change(gate.routes[2].idempotency.as_mut().expect("keyed")))
+        };
         assert_eq!(keyed(|keyed| keyed.frees.push(504)), ["routes[2].idempotency.frees"]);
         assert_eq!(keyed(|keyed| keyed.timeout_ms = 0), ["routes[2].idempotency.timeout_ms"]);
         assert_eq!(keyed(|keyed| keyed.ttl_ms = 0), ["routes[2].idempotency.ttl_ms"]);

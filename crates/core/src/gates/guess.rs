@@ -1,15 +1,15 @@
 //! Guesses the other paths to which a web framework may route a request, such as `/login` for `/login.json`.
 
-use super::{GateSpec, Pattern, Spelling};
+use super::{GateSpec, PathMatching, PathPattern};
 
-const INDEX: &str = "index.php";
+const INDEX_PHP: &str = "index.php";
 /// The suffixes that count as response formats: a path with one is billed as the route without it. Other suffixes may
 /// be the end of a name, as in `gpt-4.1`.
-const FORMATS: &[&str] =
+const FORMAT_SUFFIXES: &[&str] =
     &["api", "atom", "csv", "html", "ics", "js", "json", "pdf", "rss", "txt", "xlsx", "xml", "zip"];
 /// The suffixes that count as response formats in a path parameter. They are fewer, because a parameter is often a file
 /// name.
-pub(super) const FORMATS_OF_PARAMETERS: &[&str] = &["json", "xml"];
+pub(super) const PARAMETER_FORMAT_SUFFIXES: &[&str] = &["json", "xml"];
 
 /// Another path to which a framework may route a request.
 #[derive(Debug)]
@@ -24,19 +24,22 @@ pub(super) struct GuessedPath {
 impl GateSpec {
     /// Returns the other paths that a framework may read in `path`. `own` is the pattern that `path` matches as
     /// written; a segment that is a literal in `own` is not reinterpreted.
-    pub(super) fn guess_paths(&self, own: &Pattern, path: &[&str]) -> Vec<GuessedPath> {
-        let mut paths = Vec::from_iter(with_other_script(own, path).into_iter().map(|path| (path, false)));
+    pub(super) fn guess_paths(&self, own: &PathPattern, path: &[&str]) -> Vec<GuessedPath> {
+        let mut paths = Vec::from_iter(php_script_paths(own, path).into_iter().map(|path| (path, false)));
         let is_named = own.literal(path.len().saturating_sub(1)).is_some();
         if !is_named {
-            let formats =
-                if own.has_parameter_at(path.len().saturating_sub(1)) { FORMATS_OF_PARAMETERS } else { FORMATS };
-            let is_weak = |suffix| self.paths != Spelling::Rails && !formats.contains(&suffix);
+            let formats = if own.has_parameter_at(path.len().saturating_sub(1)) {
+                PARAMETER_FORMAT_SUFFIXES
+            } else {
+                FORMAT_SUFFIXES
+            };
+            let is_weak = |suffix| self.paths != PathMatching::Rails && !formats.contains(&suffix);
             let all = paths.iter().map(|(path, _)| path.as_slice()).chain([path]).flat_map(without_suffix);
             let stems = Vec::from_iter(all.map(|(stem, suffix)| (stem, is_weak(suffix))));
             paths.extend(stems);
         }
-        let names = |pattern: &Pattern, path: &[&str]| {
-            pattern.literal(path.len().saturating_sub(1)).is_some() && pattern.fits_plain(path)
+        let names = |pattern: &PathPattern, path: &[&str]| {
+            pattern.literal(path.len().saturating_sub(1)).is_some() && pattern.matches_normalized(path)
         };
         let patterns = || self.routes.iter().map(|route| &route.path);
         if !is_named && !paths.iter().any(|(path, _)| patterns().any(|pattern| names(pattern, path))) {
@@ -45,7 +48,7 @@ impl GateSpec {
                 for (path, is_weak) in paths.iter().map(|(path, is_weak)| (&path[..], *is_weak)).chain([(path, false)])
                 {
                     let adds_suffix = |longer: &[&str]| longer.len() == path.len();
-                    longer.extend(as_named_by(pattern, path).map(|it| (is_weak || adds_suffix(&it), it)));
+                    longer.extend(extend_to_match(pattern, path).map(|it| (is_weak || adds_suffix(&it), it)));
                 }
             }
             paths.extend(longer.into_iter().map(|(is_weak, path)| (path, is_weak)));
@@ -57,14 +60,14 @@ impl GateSpec {
 
 /// Returns the paths that PHP may read. PHP runs the first script in a path and passes it the rest, and Symfony also
 /// finds `index.php` anywhere.
-fn with_other_script<'p>(own: &Pattern, path: &[&'p str]) -> Vec<Vec<&'p str>> {
+fn php_script_paths<'p>(own: &PathPattern, path: &[&'p str]) -> Vec<Vec<&'p str>> {
     let mut paths = Vec::new();
     let find = |is_script: fn(&&str) -> bool| path.iter().position(is_script).filter(|at| own.literal(*at).is_none());
-    if let Some(at) = find(|it| it.ends_with(".php")).filter(|at| at + 1 < path.len() || path[*at] == INDEX) {
+    if let Some(at) = find(|it| it.ends_with(".php")).filter(|at| at + 1 < path.len() || path[*at] == INDEX_PHP) {
         paths.extend([path[..=at].to_vec(), [&path[..at], &path[at + 1..]].concat()]);
     }
-    if let Some(at) = find(|it| it.contains(INDEX)) {
-        let attached = path[at].split_once(INDEX).map(|(_, rest)| rest).filter(|rest| !rest.is_empty());
+    if let Some(at) = find(|it| it.contains(INDEX_PHP)) {
+        let attached = path[at].split_once(INDEX_PHP).map(|(_, rest)| rest).filter(|rest| !rest.is_empty());
         let rest: Vec<_> = attached.into_iter().chain(path[at + 1..].iter().copied()).collect();
         paths.extend(Some(rest).filter(|rest| !rest.is_empty()));
     }
@@ -80,9 +83,9 @@ fn without_suffix<'p>(path: &[&'p str]) -> impl Iterator<Item = (Vec<&'p str>, &
 }
 
 /// Returns the path extended by the `index.php` or the suffix that `pattern` has, if the pattern then matches it.
-fn as_named_by<'p>(pattern: &'p Pattern, path: &[&'p str]) -> Option<Vec<&'p str>> {
-    let longer = match (0..=path.len()).find(|at| pattern.literal(*at) == Some(INDEX)) {
-        Some(at) => [&path[..at], &[INDEX], &path[at..]].concat(),
+fn extend_to_match<'p>(pattern: &'p PathPattern, path: &[&'p str]) -> Option<Vec<&'p str>> {
+    let longer = match (0..=path.len()).find(|at| pattern.literal(*at) == Some(INDEX_PHP)) {
+        Some(at) => [&path[..at], &[INDEX_PHP], &path[at..]].concat(),
         None => {
             let (last, before) = path.split_last()?;
             let named = pattern.literal(before.len())?;
@@ -90,5 +93,5 @@ fn as_named_by<'p>(pattern: &'p Pattern, path: &[&'p str]) -> Option<Vec<&'p str
             suffix.starts_with(char::is_alphabetic).then(|| [before, &[named]].concat())?
         }
     };
-    pattern.fits_plain(&longer).then_some(longer)
+    pattern.matches_normalized(&longer).then_some(longer)
 }

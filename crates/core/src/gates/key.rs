@@ -24,19 +24,19 @@ pub struct KeyTemplate {
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum TemplateSegment {
     Text(String),
-    Slot(Slot),
+    KeyPlaceholder(KeyPlaceholder),
 }
 
 /// A placeholder in a key template, written `{part|filter|filter}`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Slot {
-    pub part: Part,
+pub(super) struct KeyPlaceholder {
+    pub part: KeyPart,
     pub filters: Vec<Filter>,
 }
 
 /// A part of a request that can be in a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Part {
+pub enum KeyPart {
     /// The account, as the gate determines it.
     Account,
     /// The client's address. All addresses of an IPv6 /64 are one client.
@@ -80,7 +80,7 @@ pub enum TemplateError {
         "has the part {0:?}; it must be account, client, method, route, or one of path, header, query, cookie, body and claim with a \
          name, like header.x-api-key"
     )]
-    Part(String),
+    KeyPart(String),
     #[error("has the filter {0:?}; it must be credential, hash, lower, nfkc, stem or trim, and each at most once")]
     Filter(String),
     #[error("must have credential as the first filter of its part, like {{header.authorization|credential|hash}}")]
@@ -91,15 +91,15 @@ pub enum TemplateError {
 
 /// The error for a request that has a part more than once, so that the upstream may use another value than the gate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Twice;
+pub struct DuplicatePart;
 
 /// Access to the parts of a request, except the account, the route and the path. A lookup gives `None` if the request
 /// doesn't have the part.
-pub trait Parts {
-    fn value(&self, part: &Part) -> Result<Option<Cow<'_, str>>, Twice>;
+pub trait RequestPartLookup {
+    fn value(&self, part: &KeyPart) -> Result<Option<Cow<'_, str>>, DuplicatePart>;
     /// Returns all values that some framework may read for a part. The error tells the client how to write a request
     /// that the gate can read.
-    fn readings(&self, _part: &Part) -> Result<Vec<String>, &'static str> {
+    fn possible_values(&self, _part: &KeyPart) -> Result<Vec<String>, &'static str> {
         Ok(Vec::new())
     }
     /// Returns the client's address.
@@ -152,7 +152,7 @@ impl KeyTemplate {
             }
             let inner = from_brace.strip_prefix('{').and_then(|inner| inner.split_once('}'));
             let (slot, behind) = inner.ok_or(TemplateError::Brace)?;
-            pieces.push(TemplateSegment::Slot(Slot::parse(slot)?));
+            pieces.push(TemplateSegment::KeyPlaceholder(KeyPlaceholder::parse(slot)?));
             rest = behind;
         }
         Ok(KeyTemplate { text: text.to_owned(), pieces })
@@ -162,10 +162,10 @@ impl KeyTemplate {
         &self.text
     }
 
-    pub(super) fn slots(&self) -> impl Iterator<Item = &Slot> {
+    pub(super) fn placeholders(&self) -> impl Iterator<Item = &KeyPlaceholder> {
         self.pieces.iter().filter_map(|piece| match piece {
             TemplateSegment::Text(_) => None,
-            TemplateSegment::Slot(slot) => Some(slot),
+            TemplateSegment::KeyPlaceholder(slot) => Some(slot),
         })
     }
 
@@ -173,40 +173,41 @@ impl KeyTemplate {
     pub(super) fn literals(&self) -> impl Iterator<Item = &str> {
         self.pieces.iter().filter_map(|piece| match piece {
             TemplateSegment::Text(text) => Some(text.as_str()),
-            TemplateSegment::Slot(_) => None,
+            TemplateSegment::KeyPlaceholder(_) => None,
         })
     }
 
     /// Returns whether the template has a placeholder, and reads only the body, the headers and the query, which a
     /// provider's webhook has on any route.
-    pub fn is_of_event(&self) -> bool {
-        let is_of_event = |slot: &Slot| matches!(slot.part, Part::Body(_) | Part::Header(_) | Part::Query(_));
-        self.slots().next().is_some() && self.slots().all(is_of_event)
+    pub fn reads_event_parts(&self) -> bool {
+        let is_of_event =
+            |slot: &KeyPlaceholder| matches!(slot.part, KeyPart::Body(_) | KeyPart::Header(_) | KeyPart::Query(_));
+        self.placeholders().next().is_some() && self.placeholders().all(is_of_event)
     }
 
-    pub fn has(&self, part: &Part) -> bool {
-        self.slots().any(|slot| slot.part == *part)
+    pub fn has(&self, part: &KeyPart) -> bool {
+        self.placeholders().any(|slot| slot.part == *part)
     }
 
     /// Returns the names of the headers that the template reads.
     pub fn headers(&self) -> impl Iterator<Item = &str> {
-        self.slots().filter_map(|slot| match &slot.part {
-            Part::Header(name) => Some(name.as_str()),
+        self.placeholders().filter_map(|slot| match &slot.part {
+            KeyPart::Header(name) => Some(name.as_str()),
             _ => None,
         })
     }
 
     /// Returns the placeholder, if the template consists of exactly one.
-    pub(super) fn only_slot(&self) -> Option<&Slot> {
+    pub(super) fn only_placeholder(&self) -> Option<&KeyPlaceholder> {
         match &self.pieces[..] {
-            [TemplateSegment::Slot(slot)] => Some(slot),
+            [TemplateSegment::KeyPlaceholder(slot)] => Some(slot),
             _ => None,
         }
     }
 
     /// Returns the header's name, if the template consists of exactly one header placeholder.
     pub fn only_header(&self) -> Option<&str> {
-        if let Part::Header(name) = &self.only_slot()?.part { Some(name) } else { None }
+        if let KeyPart::Header(name) = &self.only_placeholder()?.part { Some(name) } else { None }
     }
 
     /// Builds the key of a bucket. `value` gives the value of each placeholder.
@@ -216,16 +217,16 @@ impl KeyTemplate {
     pub(super) fn fill<'v, E>(
         &self,
         secret: &HashSecret,
-        mut value: impl FnMut(&Slot) -> Result<Cow<'v, str>, E>,
+        mut value: impl FnMut(&KeyPlaceholder) -> Result<Cow<'v, str>, E>,
     ) -> Result<String, E> {
-        let mut key = match self.only_slot() {
+        let mut key = match self.only_placeholder() {
             Some(slot) => value(slot)?.into_owned(),
             None => {
                 let mut key = String::new();
                 for piece in &self.pieces {
                     match piece {
                         TemplateSegment::Text(text) => key.push_str(text),
-                        TemplateSegment::Slot(slot) => {
+                        TemplateSegment::KeyPlaceholder(slot) => {
                             key.push_str(&value(slot)?.replace('%', "%25").replace(':', "%3A"));
                         }
                     }
@@ -240,11 +241,11 @@ impl KeyTemplate {
     }
 }
 
-impl Slot {
-    fn parse(text: &str) -> Result<Slot, TemplateError> {
+impl KeyPlaceholder {
+    fn parse(text: &str) -> Result<KeyPlaceholder, TemplateError> {
         let mut words = text.split('|').map(str::trim);
         let part = words.next().unwrap_or_default();
-        let part = Part::parse(part).ok_or_else(|| TemplateError::Part(part.to_owned()))?;
+        let part = KeyPart::parse(part).ok_or_else(|| TemplateError::KeyPart(part.to_owned()))?;
         let mut filters = Vec::new();
         for word in words {
             match Filter::parse(word).filter(|filter| !filters.contains(filter)) {
@@ -255,10 +256,10 @@ impl Slot {
         if filters.iter().skip(1).any(|filter| *filter == Filter::Credential) {
             return Err(TemplateError::CredentialNotFirst);
         }
-        if filters.contains(&Filter::Stem) && !matches!(part, Part::Path(_)) {
+        if filters.contains(&Filter::Stem) && !matches!(part, KeyPart::Path(_)) {
             return Err(TemplateError::StemOutsidePath);
         }
-        Ok(Slot { part, filters })
+        Ok(KeyPlaceholder { part, filters })
     }
 
     fn is_bearer(&self) -> bool {
@@ -266,7 +267,7 @@ impl Slot {
     }
 
     pub(super) fn is_authorization(&self) -> bool {
-        matches!(&self.part, Part::Header(name) if name == "authorization")
+        matches!(&self.part, KeyPart::Header(name) if name == "authorization")
     }
 
     /// Returns whether the name of the header, query parameter or cookie suggests that it carries a secret.
@@ -275,7 +276,7 @@ impl Slot {
             let endings = ["authorization", "key", "secret", "session", "token"];
             name != "idempotency-key" && endings.iter().any(|it| name.to_lowercase().ends_with(it))
         };
-        matches!(&self.part, Part::Header(name) | Part::Query(name) | Part::Cookie(name) if is_secret(name))
+        matches!(&self.part, KeyPart::Header(name) | KeyPart::Query(name) | KeyPart::Cookie(name) if is_secret(name))
     }
 
     pub(super) fn is_hashed(&self) -> bool {
@@ -283,14 +284,14 @@ impl Slot {
     }
 
     /// Returns the forms that a value takes in frameworks that decode, trim or fold case more than the filters do.
-    pub(super) fn cleaned(&self, value: &str) -> Vec<String> {
+    pub(super) fn normalized_variants(&self, value: &str) -> Vec<String> {
         let mut steps: Vec<String> = Vec::new();
         let mut step = |applies: bool, clean: fn(&str) -> String| {
             if applies {
                 steps.push(clean(steps.last().map_or(value, String::as_str)));
             }
         };
-        step(matches!(self.part, Part::Cookie(_)), |it| percent_decode_str(it).decode_utf8_lossy().into_owned());
+        step(matches!(self.part, KeyPart::Cookie(_)), |it| percent_decode_str(it).decode_utf8_lossy().into_owned());
         step(self.filters.contains(&Filter::Trim), |it| it.trim_matches(is_invisible).to_owned());
         // In upper case, `ſ` becomes `S` and `ı` becomes `I`.
         step(self.filters.contains(&Filter::Lower) && !value.is_ascii(), str::to_uppercase);
@@ -346,52 +347,55 @@ impl Filter {
     }
 }
 
-impl Part {
-    fn parse(text: &str) -> Option<Part> {
+impl KeyPart {
+    fn parse(text: &str) -> Option<KeyPart> {
         let Some((kind, name)) = text.split_once('.') else {
             return match text {
-                "account" => Some(Part::Account),
-                "client" => Some(Part::Client),
-                "method" => Some(Part::Method),
-                "route" => Some(Part::Route),
+                "account" => Some(KeyPart::Account),
+                "client" => Some(KeyPart::Client),
+                "method" => Some(KeyPart::Method),
+                "route" => Some(KeyPart::Route),
                 _ => None,
             };
         };
         if name.is_empty() || name.contains([' ', '"']) {
             return None;
         }
-        let of: fn(String) -> Part = match kind {
-            "path" => Part::Path,
+        let of: fn(String) -> KeyPart = match kind {
+            "path" => KeyPart::Path,
             // Header names are case-insensitive.
-            "header" => return Some(Part::Header(name.to_ascii_lowercase())),
-            "query" => Part::Query,
-            "cookie" => Part::Cookie,
-            "body" => Part::Body,
-            "claim" => Part::Claim,
+            "header" => return Some(KeyPart::Header(name.to_ascii_lowercase())),
+            "query" => KeyPart::Query,
+            "cookie" => KeyPart::Cookie,
+            "body" => KeyPart::Body,
+            "claim" => KeyPart::Claim,
             _ => return None,
         };
         Some(of(name.to_owned()))
     }
 
     /// Returns whether a client can choose this part's value freely, and so get a new bucket for each value.
-    pub(super) fn is_free(&self) -> bool {
-        matches!(self, Part::Path(_) | Part::Header(_) | Part::Query(_) | Part::Cookie(_) | Part::Body(_))
+    pub(super) fn is_client_controlled(&self) -> bool {
+        matches!(
+            self,
+            KeyPart::Path(_) | KeyPart::Header(_) | KeyPart::Query(_) | KeyPart::Cookie(_) | KeyPart::Body(_)
+        )
     }
 }
 
-impl fmt::Display for Part {
+impl fmt::Display for KeyPart {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (kind, name) = match self {
-            Part::Account => return f.write_str("account"),
-            Part::Client => return f.write_str("client"),
-            Part::Method => return f.write_str("method"),
-            Part::Route => return f.write_str("route"),
-            Part::Path(name) => ("path", name),
-            Part::Header(name) => ("header", name),
-            Part::Query(name) => ("query", name),
-            Part::Cookie(name) => ("cookie", name),
-            Part::Body(name) => ("body", name),
-            Part::Claim(name) => ("claim", name),
+            KeyPart::Account => return f.write_str("account"),
+            KeyPart::Client => return f.write_str("client"),
+            KeyPart::Method => return f.write_str("method"),
+            KeyPart::Route => return f.write_str("route"),
+            KeyPart::Path(name) => ("path", name),
+            KeyPart::Header(name) => ("header", name),
+            KeyPart::Query(name) => ("query", name),
+            KeyPart::Cookie(name) => ("cookie", name),
+            KeyPart::Body(name) => ("body", name),
+            KeyPart::Claim(name) => ("claim", name),
         };
         write!(f, "{kind}.{name}")
     }
@@ -426,7 +430,8 @@ mod tests {
     fn fill(template: &str, value: &str) -> String {
         let template = KeyTemplate::parse(template).expect(template);
         let secret = HashSecret::new([7; 32]);
-        let value = |slot: &Slot| Ok::<_, Infallible>(slot.filter(Cow::Borrowed(value), &secret).unwrap_or_default());
+        let value =
+            |slot: &KeyPlaceholder| Ok::<_, Infallible>(slot.filter(Cow::Borrowed(value), &secret).unwrap_or_default());
         template.fill(&secret, value).expect("infallible")
     }
 
@@ -494,7 +499,7 @@ mod tests {
         for text in
             ["account", "client", "method", "route", "path.a", "header.b", "query.c", "cookie.d", "body.e", "claim.f"]
         {
-            assert_eq!(Part::parse(text).expect(text).to_string(), text);
+            assert_eq!(KeyPart::parse(text).expect(text).to_string(), text);
         }
     }
 }

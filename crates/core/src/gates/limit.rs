@@ -2,7 +2,9 @@
 
 use serde::{Deserialize, Serialize, Serializer};
 
-use super::{HashSecret, KeyTemplate, Part, Parts, PlanError, gate::is_default, plan::find};
+use super::{
+    HashSecret, KeyPart, KeyTemplate, PlanError, RequestPartLookup, gate::is_default, request_plan::find_part,
+};
 use crate::limits::{Override, PlanChoice, PolicyName, PolicySpec};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,7 +48,7 @@ impl Serialize for LimitOptions {
 /// The options for metering LLM tokens, for a limit with [`LimitOptions::settle`].
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TokenOptions {
-    pub estimate: Option<Estimate>,
+    pub estimate: Option<CostEstimate>,
     /// Whether the gate asks the upstream to include the usage in a stream. With `None`, it asks only on the paths of
     /// completions.
     pub include_usage: Option<bool>,
@@ -58,16 +60,16 @@ pub struct TokenOptions {
 
 /// How to estimate a request's cost: the greatest number in the parts `from`, clamped to `min` and `max`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Estimate {
+pub struct CostEstimate {
     pub from: Vec<KeyTemplate>,
     pub min: u64,
     pub max: u64,
 }
 
-impl Estimate {
+impl CostEstimate {
     /// Parses one value into an estimate. Servers read 0, -1 and unparsable values as unlimited, so those get the
     /// maximum.
-    fn of(&self, text: &str) -> u64 {
+    fn parse_cost(&self, text: &str) -> u64 {
         let number = text.trim().parse::<f64>().ok().filter(|number| *number > 0.0);
         number.map_or(self.max, |number| (number.ceil() as u64).min(self.max).max(self.min))
     }
@@ -103,7 +105,7 @@ impl LimitOptions {
     }
 
     /// Makes the statuses in `resets` cost nothing, for a check whose key must not be reset.
-    pub(super) fn spare_successes(&mut self) {
+    pub(super) fn make_reset_statuses_free(&mut self) {
         let counts = |status: &u16| self.counts.is_empty() || self.counts.contains(status);
         self.counts = (100..600).filter(counts).filter(|status| !self.resets.contains(status)).collect();
     }
@@ -124,13 +126,13 @@ impl LimitOptions {
     }
 
     /// Returns whether an upgrade to a WebSocket would evade the cost that the response should report.
-    pub fn lets_upgrades_go_free(&self) -> bool {
+    pub fn websocket_evades_cost(&self) -> bool {
         self.reads_usage() || (self.settle.is_some() && !self.counts.is_empty() && !self.counts.contains(&101))
     }
 
     /// Returns the plan if it is the same for all requests.
     pub fn fixed_plan(&self) -> Option<&str> {
-        self.plan.as_ref().filter(|plan| plan.slots().next().is_none()).map(KeyTemplate::as_str)
+        self.plan.as_ref().filter(|plan| plan.placeholders().next().is_none()).map(KeyTemplate::as_str)
     }
 }
 
@@ -143,18 +145,18 @@ impl LimitSpec {
     }
 
     /// Returns what a request costs, or its estimate.
-    pub(super) fn cost(&self, parts: &impl Parts) -> Result<u64, PlanError> {
+    pub(super) fn cost(&self, parts: &impl RequestPartLookup) -> Result<u64, PlanError> {
         let Some(estimate) = &self.options.tokens.estimate else { return Ok(self.cost) };
         let mut greatest = None;
-        for slot in estimate.from.iter().flat_map(KeyTemplate::slots) {
-            greatest = greatest.max(find(parts, &slot.part)?.map(|text| estimate.of(&text)));
+        for slot in estimate.from.iter().flat_map(KeyTemplate::placeholders) {
+            greatest = greatest.max(find_part(parts, &slot.part)?.map(|text| estimate.parse_cost(&text)));
         }
         Ok(greatest.unwrap_or(self.cost))
     }
 
     /// Returns a warning, to follow "the cost", for the default limit and for each plan that is too small to ever admit
     /// this cost. Credits may still pay for any cost.
-    pub(super) fn never_admitted(&self, policy: &PolicySpec) -> Vec<String> {
+    pub(super) fn never_admitted_warnings(&self, policy: &PolicySpec) -> Vec<String> {
         let (name, fixed) = (self.policy.as_str(), self.options.fixed_plan());
         let word = if policy.kind.is_rate() { "burst" } else { "limit" };
         let default = Override::Limit { rate: policy.rate, burst: policy.burst };
@@ -173,15 +175,15 @@ impl LimitSpec {
     }
 
     /// Returns the plan for a request. It comes only from sources that a client can't choose.
-    pub(super) fn plan(&self, parts: &impl Parts, secret: &HashSecret) -> Result<PlanChoice, PlanError> {
+    pub(super) fn plan(&self, parts: &impl RequestPartLookup, secret: &HashSecret) -> Result<PlanChoice, PlanError> {
         let Some(template) = &self.options.plan else {
-            let reported = parts.identity().filter(|_| self.key.has(&Part::Account)).and_then(|it| it.plan.as_ref());
+            let reported = parts.identity().filter(|_| self.key.has(&KeyPart::Account)).and_then(|it| it.plan.as_ref());
             return Ok(reported.map_or(PlanChoice::Assigned, |plan| PlanChoice::IfKnown(plan.to_string())));
         };
-        let name = match template.only_slot() {
+        let name = match template.only_placeholder() {
             None => Some(template.as_str().into()),
-            Some(slot) if matches!(slot.part, Part::Claim(_)) || parts.is_from_trusted_proxy() => {
-                find(parts, &slot.part)?.and_then(|value| slot.filter(value, secret))
+            Some(slot) if matches!(slot.part, KeyPart::Claim(_)) || parts.is_from_trusted_proxy() => {
+                find_part(parts, &slot.part)?.and_then(|value| slot.filter(value, secret))
             }
             Some(_) => None,
         };

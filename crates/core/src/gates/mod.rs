@@ -6,21 +6,21 @@
 
 mod account;
 pub mod bounds;
-mod check;
 mod gate;
 mod guess;
 mod identify;
 mod key;
 mod limit;
-mod named_keys;
 mod path;
 mod pattern;
-mod plan;
 mod policies;
 mod receive;
 mod refusal;
+mod request_plan;
+mod request_values;
 mod route_match;
-mod values;
+mod unmatched_keys;
+mod validation;
 mod warnings;
 
 /// A gate's name. The same names are allowed as for policies.
@@ -30,18 +30,18 @@ pub type GateName = crate::limits::PolicyName;
 pub type InboxName = crate::limits::PolicyName;
 
 pub use gate::{
-    ANY_HOST, ANY_ORIGIN, DEFAULT_KEY_HEADER, GateOptions, GateSpec, HostHeader, JwtKeys, JwtSpec, KeyedSpec,
-    RouteSpec, Timeouts,
+    ANY_HOST, ANY_ORIGIN, DEFAULT_KEY_HEADER, GateOptions, GateSpec, HostHeader, IdempotencySpec, JwtKeys, JwtSpec,
+    RouteSpec, RouteTimeouts,
 };
 pub use identify::{IdentifySpec, Identity};
-pub use key::{HashSecret, KeyTemplate, Part, Parts, TemplateError, Twice};
-pub use limit::{CostSource, Estimate, LimitOptions, LimitSpec, TokenOptions};
-pub use named_keys::{Named, never_met};
-pub use path::{PathError, Spelling};
-pub use pattern::{Pattern, PatternError};
-pub use plan::{Plan, PlanError};
-pub use policies::Mismatches;
-pub use receive::{Candidates, ReceiveSpec, SignedBy, Succession};
+pub use key::{DuplicatePart, HashSecret, KeyPart, KeyTemplate, RequestPartLookup, TemplateError};
+pub use limit::{CostEstimate, CostSource, LimitOptions, LimitSpec, TokenOptions};
+pub use path::{PathError, PathMatching};
+pub use pattern::{PathPattern, PatternError};
+pub use policies::PolicyMismatches;
+pub use receive::{ReceiveSpec, SecretSuccession, SignedBy, SuccessorCandidates};
 pub use refusal::{RefusalTemplate, RefusalValues};
-pub use route_match::{RouteMatch, Shadows};
-pub use values::{cookie_value, form_value, is_field, json_value, json_values};
+pub use request_plan::{PlanError, RequestPlan};
+pub use request_values::{cookie_value, form_value, is_field, json_value, json_values};
+pub use route_match::{RouteMatch, ShadowLookup};
+pub use unmatched_keys::{EnteredKey, unmatched_key_warning};

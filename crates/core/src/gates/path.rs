@@ -13,7 +13,7 @@ const DECODINGS_MAX: usize = 3;
 
 /// How a gate compares paths.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Spelling {
+pub enum PathMatching {
     /// All spellings of a path are the same, except for routes that limit nothing.
     #[default]
     Any,
@@ -43,12 +43,12 @@ pub(super) struct RequestPath<'a> {
 }
 
 impl<'a> RequestPath<'a> {
-    pub fn read(raw: &'a str, spelling: Spelling) -> Result<RequestPath<'a>, PathError> {
+    pub fn read(raw: &'a str, spelling: PathMatching) -> Result<RequestPath<'a>, PathError> {
         let rest = raw.strip_prefix('/').ok_or(PathError::Start)?;
         let segments = rest.split('/').filter(|segment| !segment.is_empty());
         let segments = match spelling {
-            Spelling::Any | Spelling::Rails => segments.map(plain).collect::<Result<_, _>>()?,
-            Spelling::Exact => segments.map(Cow::Borrowed).collect(),
+            PathMatching::Any | PathMatching::Rails => segments.map(normalize_segment).collect::<Result<_, _>>()?,
+            PathMatching::Exact => segments.map(Cow::Borrowed).collect(),
         };
         Ok(RequestPath { raw, segments })
     }
@@ -56,7 +56,7 @@ impl<'a> RequestPath<'a> {
 
 /// Decodes a segment and puts it in lower case. Some servers decode a path more than once, so the result of each round
 /// must be unambiguous, and the last one is returned.
-fn plain(segment: &str) -> Result<Cow<'_, str>, PathError> {
+fn normalize_segment(segment: &str) -> Result<Cow<'_, str>, PathError> {
     let mut decoded = percent_decode_str(segment).decode_utf8().map_err(|_| PathError::Encoding)?;
     for _ in 0..DECODINGS_MAX {
         if let Some(what) = ambiguity(&decoded) {
@@ -101,10 +101,10 @@ mod tests {
     #[test]
     fn all_spellings_of_a_path_are_the_same() {
         for raw in ["/a/b", "/a/b/", "//a///b", "/A/%62", "/%61/%42/", "/%2561/b"] {
-            assert_eq!(RequestPath::read(raw, Spelling::Any).expect(raw).segments, ["a", "b"], "{raw}");
+            assert_eq!(RequestPath::read(raw, PathMatching::Any).expect(raw).segments, ["a", "b"], "{raw}");
         }
-        assert_eq!(RequestPath::read("/%C3%84", Spelling::Any).expect("UTF-8").segments, ["ä"]);
-        assert!(RequestPath::read("/", Spelling::Any).expect("a path").segments.is_empty());
+        assert_eq!(RequestPath::read("/%C3%84", PathMatching::Any).expect("UTF-8").segments, ["ä"]);
+        assert!(RequestPath::read("/", PathMatching::Any).expect("a path").segments.is_empty());
     }
 
     #[test]
@@ -133,17 +133,17 @@ mod tests {
             "/a%0a",
             "/a%7f",
         ] {
-            assert!(RequestPath::read(raw, Spelling::Any).is_err(), "{raw}");
+            assert!(RequestPath::read(raw, PathMatching::Any).is_err(), "{raw}");
         }
         for raw in
             ["/...", "/a.b", "/.well-known", "/a%20b", "/a+b", "/~a", "/50%25%20off", "/100%25Baumwolle", "/%", "/%zz"]
         {
-            assert!(RequestPath::read(raw, Spelling::Any).is_ok(), "{raw}");
+            assert!(RequestPath::read(raw, PathMatching::Any).is_ok(), "{raw}");
         }
     }
 
     #[test]
     fn an_exact_path_is_left_as_it_is() {
-        assert_eq!(RequestPath::read("/A;b/..%2f", Spelling::Exact).expect("a path").segments, ["A;b", "..%2f"]);
+        assert_eq!(RequestPath::read("/A;b/..%2f", PathMatching::Exact).expect("a path").segments, ["A;b", "..%2f"]);
     }
 }

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     bounds::PATTERN_BYTES_MAX,
-    path::{RequestPath, Spelling},
+    path::{PathMatching, RequestPath},
 };
 
 /// The characters that clients percent-encode in a path (<https://url.spec.whatwg.org/#path-percent-encode-set>). The
@@ -17,7 +17,7 @@ const ENCODED: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'<').add(b'>').add
 /// A path pattern. `{name}` and `*` match one segment, and `**` at the end matches any number of segments.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub struct Pattern {
+pub struct PathPattern {
     text: String,
     segments: Vec<Segment>,
     /// Whether the pattern ends in `**`, which matches any further segments.
@@ -28,7 +28,7 @@ pub struct Pattern {
 enum Segment {
     Literal {
         /// The segment, percent-decoded and in lower case.
-        plain: String,
+        normalized: String,
         /// The segment as clients send it, percent-encoded and in its original case.
         exact: String,
     },
@@ -52,8 +52,8 @@ pub enum PatternError {
     Twice(String),
 }
 
-impl Pattern {
-    pub fn parse(text: &str) -> Result<Pattern, PatternError> {
+impl PathPattern {
+    pub fn parse(text: &str) -> Result<PathPattern, PatternError> {
         let rest = text.strip_prefix('/').filter(|_| text.len() <= PATTERN_BYTES_MAX).ok_or(PatternError::Start)?;
         if let Some(char) = rest.chars().find(|char| char.is_control() || "%;\\?#".contains(*char)) {
             return Err(PatternError::Char(char));
@@ -70,7 +70,7 @@ impl Pattern {
                 segments.push(Segment::parse(segment, &segments)?);
             }
         }
-        Ok(Pattern { text: text.to_owned(), segments, is_open })
+        Ok(PathPattern { text: text.to_owned(), segments, is_open })
     }
 
     pub fn as_str(&self) -> &str {
@@ -78,19 +78,19 @@ impl Pattern {
     }
 
     /// Returns whether the path matches after normalisation.
-    pub(super) fn fits(&self, path: &RequestPath<'_>) -> bool {
-        self.fits_plain(&path.segments)
+    pub(super) fn matches(&self, path: &RequestPath<'_>) -> bool {
+        self.matches_normalized(&path.segments)
     }
 
-    pub(super) fn fits_plain(&self, segments: &[impl AsRef<str>]) -> bool {
-        self.fits_segments(segments.iter().map(AsRef::as_ref), |plain, _| plain)
+    pub(super) fn matches_normalized(&self, segments: &[impl AsRef<str>]) -> bool {
+        self.matches_segments(segments.iter().map(AsRef::as_ref), |normalized, _| normalized)
     }
 
     /// Returns the literal segment at this index in lower case, or `None` if the pattern has a wildcard or no segment
     /// there.
     pub(super) fn literal(&self, at: usize) -> Option<&str> {
         match self.segments.get(at)? {
-            Segment::Literal { plain, .. } => Some(plain),
+            Segment::Literal { normalized, .. } => Some(normalized),
             Segment::Any { .. } => None,
         }
     }
@@ -101,7 +101,7 @@ impl Pattern {
     }
 
     /// Returns whether the path matches exactly as it is written.
-    pub(super) fn fits_exactly(&self, path: &RequestPath<'_>) -> bool {
+    pub(super) fn matches_exactly(&self, path: &RequestPath<'_>) -> bool {
         let Some(rest) = path.raw.strip_prefix('/') else { return false };
         let rest = match self.text.strip_suffix('/') {
             // A trailing slash must match, except in the pattern `/`, where the slash ends no segment.
@@ -112,16 +112,16 @@ impl Pattern {
             _ => rest,
         };
         let segments = rest.split('/').skip(usize::from(rest.is_empty()));
-        self.fits_segments(segments, |_, exact| exact)
+        self.matches_segments(segments, |_, exact| exact)
     }
 
-    fn fits_segments<'a>(
+    fn matches_segments<'a>(
         &self,
         mut given: impl Iterator<Item = &'a str>,
         literal: for<'b> fn(&'b str, &'b str) -> &'b str,
     ) -> bool {
         let fits = self.segments.iter().all(|segment| match (segment, given.next()) {
-            (Segment::Literal { plain, exact }, Some(given)) => literal(plain, exact) == given,
+            (Segment::Literal { normalized, exact }, Some(given)) => literal(normalized, exact) == given,
             (Segment::Any { .. }, Some(given)) => !given.is_empty(),
             (_, None) => false,
         });
@@ -129,7 +129,7 @@ impl Pattern {
     }
 
     /// Returns the raw segments of a matching path that the wildcards match, each with its wildcard's name.
-    pub(super) fn open_segments<'p>(&self, path: &'p str) -> impl Iterator<Item = (Option<&str>, &'p str)> {
+    pub(super) fn wildcard_segments<'p>(&self, path: &'p str) -> impl Iterator<Item = (Option<&str>, &'p str)> {
         let given = path.split('/').filter(|segment| !segment.is_empty()).enumerate();
         given.filter_map(|(at, segment)| match self.segments.get(at) {
             Some(Segment::Literal { .. }) => None,
@@ -144,13 +144,13 @@ impl Pattern {
     /// Returns `None` if that leaves a wildcard without a value, or if the path belongs to another handler. That is so
     /// if this pattern is a strict subset of the previous one, or if it has different wildcards and would move or drop
     /// a segment that a wildcard matched.
-    pub fn respell(&self, path: &str, previous: Option<&Pattern>) -> Option<String> {
-        let fits = RequestPath::read(path, Spelling::Any).is_ok_and(|path| self.fits(&path));
-        if !fits && previous.is_some_and(|previous| self.is_part_of(previous)) {
+    pub fn respell(&self, path: &str, previous: Option<&PathPattern>) -> Option<String> {
+        let fits = RequestPath::read(path, PathMatching::Any).is_ok_and(|path| self.matches(&path));
+        if !fits && previous.is_some_and(|previous| self.is_strict_subset_of(previous)) {
             return None;
         }
         let read_by = if fits { Some(self) } else { previous };
-        let values = read_by.into_iter().flat_map(|pattern| pattern.open_segments(path));
+        let values = read_by.into_iter().flat_map(|pattern| pattern.wildcard_segments(path));
         let (named, others): (Vec<_>, Vec<_>) =
             values.partition(|(name, _)| name.is_some_and(|name| self.position(name).is_some()));
         let mut others = others.into_iter().map(|(_, value)| value);
@@ -163,7 +163,7 @@ impl Pattern {
         });
         let mut segments: Vec<&str> = segments.collect::<Option<_>>()?;
         segments.extend(others.filter(|_| self.is_open));
-        if let Some(previous) = previous.filter(|previous| !fits && !self.has_wildcards_of(previous)) {
+        if let Some(previous) = previous.filter(|previous| !fits && !self.has_same_wildcards(previous)) {
             let mut given = path.split('/').filter(|segment| !segment.is_empty()).enumerate();
             let is_literal = |at: usize| matches!(previous.segments.get(at), Some(Segment::Literal { .. }));
             if !given.all(|(at, segment)| is_literal(at) || segments.get(at) == Some(&segment)) {
@@ -179,37 +179,38 @@ impl Pattern {
 
     /// Returns whether each handler that this pattern matches has a counterpart under `other`: this pattern has no
     /// wildcards, or the same ones.
-    pub fn may_move_to(&self, other: &Pattern) -> bool {
+    pub fn may_move_to(&self, other: &PathPattern) -> bool {
         let is_literal = !self.is_open && self.segments.iter().all(|it| matches!(it, Segment::Literal { .. }));
-        is_literal || self.has_wildcards_of(other)
+        is_literal || self.has_same_wildcards(other)
     }
 
     /// Returns whether both patterns have the same number of wildcards of each kind, so that they match equally many
     /// handlers.
-    fn has_wildcards_of(&self, other: &Pattern) -> bool {
-        let single = |it: &Pattern| it.segments.iter().filter(|segment| matches!(segment, Segment::Any { .. })).count();
+    fn has_same_wildcards(&self, other: &PathPattern) -> bool {
+        let single =
+            |it: &PathPattern| it.segments.iter().filter(|segment| matches!(segment, Segment::Any { .. })).count();
         (single(self), self.is_open) == (single(other), other.is_open)
     }
 
     /// Returns whether two patterns differ at most in case, in a trailing slash and in the names of wildcards.
-    pub fn is_spelling_of(&self, other: &Pattern) -> bool {
-        self.covers_a_spelling_of(other) && other.covers_a_spelling_of(self)
+    pub fn is_spelling_of(&self, other: &PathPattern) -> bool {
+        self.covers_ignoring_spelling(other) && other.covers_ignoring_spelling(self)
     }
 
     /// Like [`covers`](Self::covers), but regardless of case and a final slash.
-    pub fn covers_a_spelling_of(&self, other: &Pattern) -> bool {
+    pub fn covers_ignoring_spelling(&self, other: &PathPattern) -> bool {
         let (own, others) = (self.segments.len(), other.segments.len());
         (if self.is_open { own <= others } else { own == others && !other.is_open })
             && (0..own).all(|at| self.literal(at).is_none_or(|literal| other.literal(at) == Some(literal)))
     }
 
     /// Returns whether this pattern matches a strict subset of the paths that `other` matches.
-    pub fn is_part_of(&self, other: &Pattern) -> bool {
+    pub fn is_strict_subset_of(&self, other: &PathPattern) -> bool {
         other.covers(self) && !self.covers(other)
     }
 
     /// Returns whether every path that matches `other` also matches this pattern.
-    pub fn covers(&self, other: &Pattern) -> bool {
+    pub fn covers(&self, other: &PathPattern) -> bool {
         let has_length = match self.is_open {
             true => self.segments.len() <= other.segments.len(),
             false => {
@@ -260,25 +261,25 @@ impl Segment {
         if matches!(text, "" | "." | "..") {
             return Err(PatternError::Segment);
         }
-        Ok(Segment::Literal { plain: text.to_lowercase(), exact: utf8_percent_encode(text, ENCODED).to_string() })
+        Ok(Segment::Literal { normalized: text.to_lowercase(), exact: utf8_percent_encode(text, ENCODED).to_string() })
     }
 }
 
-impl TryFrom<String> for Pattern {
+impl TryFrom<String> for PathPattern {
     type Error = PatternError;
 
-    fn try_from(text: String) -> Result<Pattern, PatternError> {
-        Pattern::parse(&text)
+    fn try_from(text: String) -> Result<PathPattern, PatternError> {
+        PathPattern::parse(&text)
     }
 }
 
-impl From<Pattern> for String {
-    fn from(pattern: Pattern) -> String {
+impl From<PathPattern> for String {
+    fn from(pattern: PathPattern) -> String {
         pattern.text
     }
 }
 
-impl fmt::Display for Pattern {
+impl fmt::Display for PathPattern {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.text)
     }
@@ -289,12 +290,12 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::gates::Spelling;
+    use crate::gates::PathMatching;
 
-    fn fits(pattern: &str, path: &str) -> (bool, bool) {
-        let pattern = Pattern::parse(pattern).expect(pattern);
-        let path = RequestPath::read(path, Spelling::Any).expect(path);
-        (pattern.fits(&path), pattern.fits_exactly(&path))
+    fn matches(pattern: &str, path: &str) -> (bool, bool) {
+        let pattern = PathPattern::parse(pattern).expect(pattern);
+        let path = RequestPath::read(path, PathMatching::Any).expect(path);
+        (pattern.matches(&path), pattern.matches_exactly(&path))
     }
 
     #[test]
@@ -316,7 +317,7 @@ mod tests {
             ("/hooks/{name}", "/hooks/github", "/github/deploy", None),
             ("/hooks/{name}", "/hooks/test", "/v2/**", Some("/v2/test")),
         ] {
-            let [previous, edited] = [previous, edited].map(|text| Pattern::parse(text).unwrap());
+            let [previous, edited] = [previous, edited].map(|text| PathPattern::parse(text).unwrap());
             assert_eq!(edited.respell(path, Some(&previous)).as_deref(), expected, "{previous} to {edited}");
         }
     }
@@ -350,7 +351,7 @@ mod tests {
             ("/Ü b", "/%C3%9C%20b", (true, true)),
             ("/Ü b", "/%C3%BC%20B", (true, false)),
         ] {
-            assert_eq!(fits(pattern, path), expected, "{pattern} {path}");
+            assert_eq!(matches(pattern, path), expected, "{pattern} {path}");
         }
     }
 
@@ -360,10 +361,10 @@ mod tests {
             "", "a", "*", "//", "/a//b", "/a//", "/./a", "/..", "/a%20b", "/a;b", "/a\\b", "/a?b", "/a#b", "/a\n",
             "/a*", "/***", "/**/a", "/a**", "/{}", "/{a-b}", "/{a}b", "/{a", "/a}", "/{a}/{a}",
         ] {
-            assert!(Pattern::parse(text).is_err(), "{text}");
+            assert!(PathPattern::parse(text).is_err(), "{text}");
         }
-        assert!(Pattern::parse(&format!("/{}", "a".repeat(PATTERN_BYTES_MAX))).is_err());
-        let pattern = Pattern::parse("/a/{b}/*/{c}/**").expect("valid");
+        assert!(PathPattern::parse(&format!("/{}", "a".repeat(PATTERN_BYTES_MAX))).is_err());
+        let pattern = PathPattern::parse("/a/{b}/*/{c}/**").expect("valid");
         assert_eq!((pattern.position("b"), pattern.position("c"), pattern.position("d")), (Some(1), Some(3), None));
     }
 
@@ -386,19 +387,19 @@ mod tests {
             path in "(/[abü]{1,2}){0,4}/?",
             ways in prop::collection::vec(0_u8..4, 1..12),
         ) {
-            let Ok(pattern) = Pattern::parse(&pattern) else { return Ok(()) };
+            let Ok(pattern) = PathPattern::parse(&pattern) else { return Ok(()) };
             let path = format!("/{}", path.trim_start_matches('/'));
             let other = respell(&path, &ways);
-            let fits = |path: &str| pattern.fits(&RequestPath::read(path, Spelling::Any).expect("a path"));
+            let fits = |path: &str| pattern.matches(&RequestPath::read(path, PathMatching::Any).expect("a path"));
             prop_assert_eq!(fits(&path), fits(&other), "{} {}", path, other);
         }
 
         #[test]
         fn any_text_is_a_pattern_and_a_path_or_an_error(pattern in "/\\PC{0,12}", path in "/[a-c%/.;*0-9F]{0,12}") {
-            let (Ok(pattern), Ok(path)) = (Pattern::parse(&pattern), RequestPath::read(&path, Spelling::Any)) else {
+            let (Ok(pattern), Ok(path)) = (PathPattern::parse(&pattern), RequestPath::read(&path, PathMatching::Any)) else {
                 return Ok(());
             };
-            prop_assert!(pattern.fits(&path) || !pattern.fits_exactly(&path));
+            prop_assert!(pattern.matches(&path) || !pattern.matches_exactly(&path));
         }
     }
 }

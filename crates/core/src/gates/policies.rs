@@ -1,12 +1,12 @@
 //! Validates the limits of a gate against their policies. Gates and policies are written separately, so a write to
 //! either can cause a mismatch.
 
-use super::{GateSpec, LimitSpec, Part, RouteSpec, key::Slot};
+use super::{GateSpec, KeyPart, LimitSpec, RouteSpec, key::KeyPlaceholder};
 use crate::limits::{FieldError, Policy, PolicyKind, PolicySpec};
 
 /// The conflicts between a gate's limits and their policies.
 #[derive(Debug, Default)]
-pub struct Mismatches {
+pub struct PolicyMismatches {
     /// The conflicts that keep the gate from being stored.
     pub errors: Vec<FieldError>,
     /// The other conflicts. Each is a sentence that begins with the path of its field.
@@ -16,8 +16,8 @@ pub struct Mismatches {
 impl GateSpec {
     /// Returns the conflicts of the limits whose policy name satisfies `is_chosen`. `policies` must list all existing
     /// policies.
-    pub fn mismatches(&self, policies: &[Policy], is_chosen: impl Fn(&str) -> bool) -> Mismatches {
-        let mut found = Mismatches::default();
+    pub fn mismatches(&self, policies: &[Policy], is_chosen: impl Fn(&str) -> bool) -> PolicyMismatches {
+        let mut found = PolicyMismatches::default();
         let policy_of = |limit: &LimitSpec| policies.iter().find(|it| it.name == limit.policy).map(|it| &it.spec);
         for (number, route) in self.routes.iter().enumerate() {
             let all: Vec<_> = route.limits.iter().filter_map(|limit| Some((limit, policy_of(limit)?))).collect();
@@ -30,7 +30,10 @@ impl GateSpec {
                     continue;
                 };
                 found.errors.extend(limit.errors(policy).into_iter().map(error));
-                let of_route = [route.locked_by(limit, policy, &all), shorter_timeout(limit, policy, &all)];
+                let of_route = [
+                    route.shadow_credentials_warning(limit, policy, &all),
+                    shorter_timeout_warning(limit, policy, &all),
+                ];
                 let warnings = limit.warnings(policy).into_iter().chain(of_route.into_iter().flatten());
                 found.warnings.extend(warnings.map(|why| format!("{at}.{why}")));
             }
@@ -70,14 +73,18 @@ impl LimitSpec {
     /// Returns the warnings about using this limit with this policy. Each begins with the name of its field.
     fn warnings(&self, policy: &PolicySpec) -> Vec<String> {
         let name = self.policy.as_str();
-        let mut warnings: Vec<_> = self.never_admitted(policy).into_iter().map(|why| format!("cost {why}")).collect();
+        let mut warnings: Vec<_> =
+            self.never_admitted_warnings(policy).into_iter().map(|why| format!("cost {why}")).collect();
         if self.options.plan.is_some() && self.options.fixed_plan().is_none() && policy.plans.is_empty() {
             warnings.push(format!("plan has no effect, because {name:?} has no plans; give it some"));
         }
         // Only its owner can send an API key or a token, but anybody can send someone else's user name.
-        let is_of_sender =
-            |slot: &Slot| matches!(slot.part, Part::Client | Part::Account | Part::Claim(_)) || slot.is_secret();
-        if policy.ban_ms > 0 && self.key.slots().any(|slot| slot.part.is_free()) && !self.key.slots().any(is_of_sender)
+        let is_of_sender = |slot: &KeyPlaceholder| {
+            matches!(slot.part, KeyPart::Client | KeyPart::Account | KeyPart::Claim(_)) || slot.is_secret()
+        };
+        if policy.ban_ms > 0
+            && self.key.placeholders().any(|slot| slot.part.is_client_controlled())
+            && !self.key.placeholders().any(is_of_sender)
         {
             warnings.push(format!(
                 "key lets a stranger ban anybody whose name they know, because {name:?} has ban_ms; write {}:{{client}}",
@@ -91,10 +98,15 @@ impl LimitSpec {
 impl RouteSpec {
     /// Returns a warning if the route requires credentials only because of shadow limits. Shadows require them too, so
     /// that editing a policy never opens a route.
-    fn locked_by(&self, limit: &LimitSpec, policy: &PolicySpec, all: &[(&LimitSpec, &PolicySpec)]) -> Option<String> {
+    fn shadow_credentials_warning(
+        &self,
+        limit: &LimitSpec,
+        policy: &PolicySpec,
+        all: &[(&LimitSpec, &PolicySpec)],
+    ) -> Option<String> {
         let is_locked = self.idempotency.is_some()
-            || all.iter().any(|(it, policy)| it.key.has(&Part::Account) && !policy.is_shadow);
-        (policy.is_shadow && limit.key.has(&Part::Account) && !is_locked).then(|| {
+            || all.iter().any(|(it, policy)| it.key.has(&KeyPart::Account) && !policy.is_shadow);
+        (policy.is_shadow && limit.key.has(&KeyPart::Account) && !is_locked).then(|| {
             format!(
                 "key has {{account}}, so requests without credentials get 401, although {:?} is a shadow; if the route \
                  is for anonymous callers, write {{client}}",
@@ -106,7 +118,11 @@ impl RouteSpec {
 
 /// Returns a warning if another limit of the route has a shorter timeout. A route's limits form one check, which uses
 /// the shortest timeout. Shadows are checked separately.
-fn shorter_timeout(limit: &LimitSpec, policy: &PolicySpec, all: &[(&LimitSpec, &PolicySpec)]) -> Option<String> {
+fn shorter_timeout_warning(
+    limit: &LimitSpec,
+    policy: &PolicySpec,
+    all: &[(&LimitSpec, &PolicySpec)],
+) -> Option<String> {
     let (other, shortest) = all.iter().filter(|(_, it)| !it.is_shadow).min_by_key(|(_, it)| it.timeout_ms)?;
     (!policy.is_shadow && shortest.timeout_ms < policy.timeout_ms).then(|| {
         format!(

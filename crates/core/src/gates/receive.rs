@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize, de::IgnoredAny};
 
 use super::{GateSpec, KeyTemplate, RouteSpec};
-use crate::{gates::InboxName, sealed::Sealed};
+use crate::{gates::InboxName, sealed::SealedSecret};
 
 /// The number of secrets, the providers and the scheme fields that nodes of format 4 support.
 const FORMAT_4_SECRETS: usize = 2;
@@ -19,9 +19,9 @@ const FORMAT_4_FIELDS: &str = "signature_header separator signature_prefix times
 pub struct ReceiveSpec {
     pub inbox: InboxName,
     pub signed_by: SignedBy,
-    pub secrets: Vec<Sealed>,
+    pub secrets: Vec<SealedSecret>,
     /// The token that Meta sends in its subscription handshake.
-    pub verify_token: Option<Sealed>,
+    pub verify_token: Option<SealedSecret>,
     /// The part before the request's path in the URL that the provider signs.
     pub public_url: Option<String>,
     /// The upstream gets at most this many events a second.
@@ -31,27 +31,27 @@ pub struct ReceiveSpec {
     /// The template of the ordering key. A subscriber's events with the same key are forwarded one at a time.
     pub ordering_key: Option<KeyTemplate>,
     /// The rotation history of the secrets, from format 6 on.
-    #[serde(default, skip_serializing_if = "Succession::is_empty")]
-    pub succession: Succession,
+    #[serde(default, skip_serializing_if = "SecretSuccession::is_empty")]
+    pub succession: SecretSuccession,
 }
 
 /// The rotation history of a route's secrets: which secret replaces which. A secret and its successor belong to one
 /// subscriber, and the successor signs the events of both. Current secrets are identified by their indexes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Succession {
+pub struct SecretSuccession {
     /// Pairs of a secret and its successor, as the owner has written them.
     pub named: Vec<(usize, usize)>,
     /// The fingerprints of removed secrets, each with the index of its successor, most recently removed first.
     pub retired: Vec<(u32, usize)>,
     /// The possible replacements for each secret, by fingerprint. A current secret has no entry if any other secret may
     /// replace it.
-    pub candidates: Vec<(u32, Candidates)>,
+    pub candidates: Vec<(u32, SuccessorCandidates)>,
 }
 
 /// The fingerprints of the secrets that may sign in place of one that is removed without a successor. Some of them may
 /// have moved to other routes since.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Candidates {
+pub enum SuccessorCandidates {
     /// Secrets that are added to the route also become candidates.
     Open(BTreeSet<u32>),
     /// Some secrets moved to another route. New secrets may then belong to another handler, so they don't become
@@ -64,11 +64,11 @@ pub enum Candidates {
     InDoubt(u64),
 }
 
-impl Candidates {
+impl SuccessorCandidates {
     pub fn secrets(&self) -> impl Iterator<Item = u32> {
         let list = match self {
-            Candidates::Open(list) | Candidates::Closed(list) => Some(list),
-            Candidates::SplitOff | Candidates::InDoubt(_) => None,
+            SuccessorCandidates::Open(list) | SuccessorCandidates::Closed(list) => Some(list),
+            SuccessorCandidates::SplitOff | SuccessorCandidates::InDoubt(_) => None,
         };
         list.into_iter().flatten().copied()
     }
@@ -78,24 +78,26 @@ impl Candidates {
     }
 
     /// Combines the candidates of two routes that are merged into one.
-    pub fn merge(self, other: Candidates) -> Candidates {
+    pub fn merge(self, other: SuccessorCandidates) -> SuccessorCandidates {
         let all = self.secrets().chain(other.secrets()).collect();
         match (self, other) {
-            (Candidates::Closed(_), _) | (_, Candidates::Closed(_)) => Candidates::Closed(all),
-            (Candidates::Open(_), _) | (_, Candidates::Open(_)) => Candidates::Open(all),
-            (first @ Candidates::InDoubt(_), Candidates::InDoubt(_)) => first,
-            _ => Candidates::SplitOff,
+            (SuccessorCandidates::Closed(_), _) | (_, SuccessorCandidates::Closed(_)) => {
+                SuccessorCandidates::Closed(all)
+            }
+            (SuccessorCandidates::Open(_), _) | (_, SuccessorCandidates::Open(_)) => SuccessorCandidates::Open(all),
+            (first @ SuccessorCandidates::InDoubt(_), SuccessorCandidates::InDoubt(_)) => first,
+            _ => SuccessorCandidates::SplitOff,
         }
     }
 }
 
-impl Succession {
+impl SecretSuccession {
     pub fn is_empty(&self) -> bool {
-        *self == Succession::default()
+        *self == SecretSuccession::default()
     }
 
     /// Returns the successor of one of the route's secrets.
-    pub(super) fn after(&self, secret: usize) -> Option<usize> {
+    pub(super) fn successor_of(&self, secret: usize) -> Option<usize> {
         self.named.iter().find(|(named, _)| *named == secret).map(|(_, successor)| *successor)
     }
 }
@@ -116,13 +118,13 @@ impl SignedBy {
 }
 
 impl ReceiveSpec {
-    pub fn all_secrets(&self) -> impl Iterator<Item = &Sealed> {
+    pub fn all_secrets(&self) -> impl Iterator<Item = &SealedSecret> {
         self.secrets.iter().chain(&self.verify_token)
     }
 
     /// Returns whether the route has more secrets than format 4 allows, or a provider or a scheme field that format 4
     /// doesn't know.
-    pub(super) fn needs_subscribers(&self) -> bool {
+    pub(super) fn exceeds_format4(&self) -> bool {
         let lacks = |list: &str, name: &str| !list.split(' ').any(|known| known == name);
         self.secrets.len() > FORMAT_4_SECRETS
             || match &self.signed_by {
@@ -135,19 +137,19 @@ impl ReceiveSpec {
 
 impl GateSpec {
     /// Returns the routes that receive webhooks.
-    pub fn receiving(&self) -> impl Iterator<Item = (&RouteSpec, &ReceiveSpec)> {
+    pub fn receiving_routes(&self) -> impl Iterator<Item = (&RouteSpec, &ReceiveSpec)> {
         self.routes.iter().filter_map(|route| Some((route, route.receive.as_deref()?)))
     }
 
     pub fn route_of_inbox(&self, name: &str) -> Option<(&RouteSpec, &ReceiveSpec)> {
-        self.receiving().find(|(_, receive)| receive.inbox.as_str() == name)
+        self.receiving_routes().find(|(_, receive)| receive.inbox.as_str() == name)
     }
 
-    pub fn secrets(&self) -> impl Iterator<Item = &Sealed> {
-        self.receiving().flat_map(|(_, receive)| receive.all_secrets())
+    pub fn secrets(&self) -> impl Iterator<Item = &SealedSecret> {
+        self.receiving_routes().flat_map(|(_, receive)| receive.all_secrets())
     }
 
-    pub(crate) fn secrets_mut(&mut self) -> impl Iterator<Item = &mut Sealed> {
+    pub(crate) fn secrets_mut(&mut self) -> impl Iterator<Item = &mut SealedSecret> {
         let receiving = self.routes.iter_mut().filter_map(|route| route.receive.as_deref_mut());
         receiving.flat_map(|receive| receive.secrets.iter_mut().chain(&mut receive.verify_token))
     }

@@ -29,7 +29,7 @@ pub struct RefusalValues<'a> {
 }
 
 /// The names of the placeholders. A parsed placeholder is an index into this list.
-const NAMES: [&str; 6] = ["policy", "limit", "reason", "detail", "retry_after", "retry_after_ms"];
+const PLACEHOLDER_NAMES: [&str; 6] = ["policy", "limit", "reason", "detail", "retry_after", "retry_after_ms"];
 
 struct RefusalPlaceholders;
 
@@ -41,7 +41,7 @@ impl Placeholders for RefusalPlaceholders {
     const PREFIXES: &[&str] = &["refusal."];
 
     fn parse(&mut self, name: &str) -> Result<Option<usize>, String> {
-        Ok(NAMES.iter().position(|known| name.strip_prefix("refusal.") == Some(known)))
+        Ok(PLACEHOLDER_NAMES.iter().position(|known| name.strip_prefix("refusal.") == Some(known)))
     }
 }
 
@@ -62,7 +62,7 @@ impl RefusalTemplate {
 
     pub fn render(&self, values: RefusalValues<'_>) -> String {
         let RefusalValues { policy, limit, reason, detail, retry_after, retry_after_ms } = values;
-        let values: [Value; NAMES.len()] =
+        let values: [Value; PLACEHOLDER_NAMES.len()] =
             [json!(policy), json!(limit), json!(reason), json!(detail), json!(retry_after), json!(retry_after_ms)];
         let values = values.map(|value| value.to_string());
         self.json.render(|&index| &values[index]).collect()

@@ -3,14 +3,14 @@
 use std::{iter, ptr};
 
 use super::{
-    CostSource, GateSpec, KeyTemplate, KeyedSpec, LimitSpec, Part, PathError, RouteSpec, Spelling,
-    guess::{FORMATS_OF_PARAMETERS, GuessedPath},
-    key::Slot,
+    CostSource, GateSpec, IdempotencySpec, KeyPart, KeyTemplate, LimitSpec, PathError, PathMatching, RouteSpec,
+    guess::{GuessedPath, PARAMETER_FORMAT_SUFFIXES},
+    key::KeyPlaceholder,
     path::RequestPath,
 };
 
 /// A lookup of whether a policy is a shadow, which counts requests but never denies them.
-pub trait Shadows: Sync {
+pub trait ShadowLookup: Sync {
     fn is_shadow(&self, policy: &str) -> bool;
 }
 
@@ -20,14 +20,14 @@ pub struct RouteMatch<'g, 'r> {
     pub route: &'g RouteSpec,
     pub(super) path: RequestPath<'r>,
     guessed_paths: Vec<GuessedPath>,
-    pub(super) guesses: Vec<Guess<'g>>,
+    pub(super) guesses: Vec<GuessedRoute<'g>>,
     /// Whether the gate also counts the other values that frameworks may read for the parts of its keys.
     pub(super) guesses_values: bool,
     pub(super) has_other_method: bool,
     /// The other methods that the request's method-override headers name.
     pub overrides: Vec<String>,
     /// The lookup of shadow policies. With `None`, all limits are enforced.
-    pub shadows: Option<&'r dyn Shadows>,
+    pub shadows: Option<&'r dyn ShadowLookup>,
     /// Whether the whole body is available in a readable form. If not, the plan skips the shadow limits that need the
     /// body.
     pub has_body_for_shadows: bool,
@@ -35,7 +35,7 @@ pub struct RouteMatch<'g, 'r> {
 
 /// Another way in which the upstream may route a request. The limits and the idempotency of that route apply too.
 #[derive(Debug)]
-pub(super) struct Guess<'g> {
+pub(super) struct GuessedRoute<'g> {
     pub route: &'g RouteSpec,
     pub method: String,
     /// The index in [`RouteMatch::guessed_paths`], or `None` for the request's own path.
@@ -49,11 +49,11 @@ impl GateSpec {
     pub fn find<'r>(&self, method: &str, path: &'r str) -> Result<Option<RouteMatch<'_, 'r>>, PathError> {
         let path = RequestPath::read(path, self.paths)?;
         // An exempt route must match exactly, because the upstream may treat another spelling as a different path.
-        let fits = |route: &RouteSpec| match self.paths == Spelling::Exact || route.exempt {
-            true => route.path.fits_exactly(&path),
-            false => route.path.fits(&path),
+        let fits = |route: &RouteSpec| match self.paths == PathMatching::Exact || route.exempt {
+            true => route.path.matches_exactly(&path),
+            false => route.path.matches(&path),
         };
-        let Some(route) = self.first(method, fits) else { return Ok(None) };
+        let Some(route) = self.first_route(method, fits) else { return Ok(None) };
         let mut found =
             RouteMatch { guesses_values: !self.options.never_guesses, ..RouteMatch::literal(self, route, path) };
         if found.may_guess() {
@@ -92,49 +92,61 @@ impl<'g, 'r> RouteMatch<'g, 'r> {
     }
 
     fn may_guess(&self) -> bool {
-        self.gate.paths != Spelling::Exact && !self.gate.options.never_guesses && self.route.receive.is_none()
+        self.gate.paths != PathMatching::Exact && !self.gate.options.never_guesses && self.route.receive.is_none()
     }
 
     fn paths(&self) -> impl Iterator<Item = Option<usize>> + use<> {
         iter::once(None).chain((0..self.guessed_paths.len()).map(Some))
     }
 
-    fn fits(&self, route: &RouteSpec, path: Option<usize>) -> bool {
-        path.map_or_else(|| route.path.fits(&self.path), |at| route.path.fits_plain(&self.guessed_paths[at].segments))
+    fn path_matches(&self, route: &RouteSpec, path: Option<usize>) -> bool {
+        path.map_or_else(
+            || route.path.matches(&self.path),
+            |at| route.path.matches_normalized(&self.guessed_paths[at].segments),
+        )
     }
 
-    fn guess(&self, method: &str, path: Option<usize>) -> Option<Guess<'g>> {
-        let route = self.gate.first(method, |route| self.fits(route, path))?;
+    fn guess(&self, method: &str, path: Option<usize>) -> Option<GuessedRoute<'g>> {
+        let route = self.gate.first_route(method, |route| self.path_matches(route, path))?;
         let is_weak = path.is_some_and(|at| self.guessed_paths[at].is_weak);
-        (!route.exempt && route.receive.is_none()).then(|| Guess { route, method: method.to_owned(), path, is_weak })
+        (!route.exempt && route.receive.is_none()).then(|| GuessedRoute {
+            route,
+            method: method.to_owned(),
+            path,
+            is_weak,
+        })
     }
 
     /// Returns the methods that are listed by the routes that match this path or a guessed one.
-    fn named_methods(&self) -> impl Iterator<Item = &'g str> {
+    fn listed_methods(&self) -> impl Iterator<Item = &'g str> {
         let named = self.gate.routes.iter().filter(|route| !route.methods.is_empty());
-        named.filter(|it| self.paths().any(|path| self.fits(it, path))).flat_map(|it| &it.methods).map(String::as_str)
+        named
+            .filter(|it| self.paths().any(|path| self.path_matches(it, path)))
+            .flat_map(|it| &it.methods)
+            .map(String::as_str)
     }
 
     /// Returns whether a method override would matter: another method's route adds a limit or idempotency, or a limit
     /// with `resets` could be cleared without a successful login.
     pub fn depends_on_method(&self) -> bool {
-        let is_of_route = |slot: &Slot| matches!(slot.part, Part::Route | Part::Path(_) | Part::Method);
+        let is_of_route =
+            |slot: &KeyPlaceholder| matches!(slot.part, KeyPart::Route | KeyPart::Path(_) | KeyPart::Method);
         let is_new = |limit: &LimitSpec| {
-            (limit.key.slots().any(is_of_route) || !self.route.limits.contains(limit)) && !self.is_shadow(limit)
+            (limit.key.placeholders().any(is_of_route) || !self.route.limits.contains(limit)) && !self.is_shadow(limit)
         };
-        let is_stricter = |Guess { route, .. }: Guess<'_>| {
+        let is_stricter = |GuessedRoute { route, .. }: GuessedRoute<'_>| {
             self.routes().all(|known| !ptr::eq(known, route))
                 && (route.limits.iter().any(is_new) || (route.idempotency.is_some() && self.idempotency().is_none()))
         };
         let adds_route = |method| self.paths().filter_map(|path| self.guess(method, path)).any(is_stricter);
         let resets = |limit: &LimitSpec| !limit.options.resets.is_empty();
         // The empty method stands for all methods that no route lists.
-        self.may_guess() && (self.limits().any(resets) || self.named_methods().chain([""]).any(adds_route))
+        self.may_guess() && (self.limits().any(resets) || self.listed_methods().chain([""]).any(adds_route))
     }
 
     /// Returns whether a limit has the method in its key, so that a method override would count against another key.
     pub fn counts_by_method(&self) -> bool {
-        self.may_guess() && self.limits().any(|limit| limit.key.has(&Part::Method))
+        self.may_guess() && self.limits().any(|limit| limit.key.has(&KeyPart::Method))
     }
 
     /// Records that the upstream may treat the request as having this method, and adds that method's routes as guesses.
@@ -159,14 +171,14 @@ impl<'g, 'r> RouteMatch<'g, 'r> {
     }
 
     /// Returns the value of a path parameter, under the request's own route or under a guess.
-    pub(super) fn segment(&self, guess: Option<&Guess<'_>>, name: &str) -> Option<&str> {
+    pub(super) fn segment(&self, guess: Option<&GuessedRoute<'_>>, name: &str) -> Option<&str> {
         let at = guess.map_or(self.route, |guess| guess.route).path.position(name)?;
         let Some(path) = guess.and_then(|guess| guess.path) else { return Some(self.path.segments.get(at)?) };
         let segments = &self.guessed_paths[path].segments;
         let (stem, last) = (segments.get(at)?, self.path.segments.last()?);
         let suffix = last.strip_prefix(stem.as_str()).and_then(|rest| rest.strip_prefix('.'));
         let is_cut_in_name =
-            at + 1 == segments.len() && suffix.is_some_and(|suffix| !FORMATS_OF_PARAMETERS.contains(&suffix));
+            at + 1 == segments.len() && suffix.is_some_and(|suffix| !PARAMETER_FORMAT_SUFFIXES.contains(&suffix));
         Some(if is_cut_in_name { last } else { stem })
     }
 
@@ -188,7 +200,7 @@ impl<'g, 'r> RouteMatch<'g, 'r> {
         self.route.limits.iter().any(|limit| limit.reads_body() && self.is_shadow(limit))
     }
 
-    pub fn idempotency(&self) -> Option<&'g KeyedSpec> {
+    pub fn idempotency(&self) -> Option<&'g IdempotencySpec> {
         self.routes().find_map(|route| route.idempotency.as_ref())
     }
 
@@ -206,9 +218,9 @@ impl<'g, 'r> RouteMatch<'g, 'r> {
         self.routes().flat_map(|route| &route.limits).flat_map(LimitSpec::templates)
     }
 
-    fn slots(&self) -> impl Iterator<Item = &'g Slot> {
+    fn slots(&self) -> impl Iterator<Item = &'g KeyPlaceholder> {
         let account = self.gate.account.iter().filter(|_| self.needs_account());
-        account.chain(self.templates()).flat_map(KeyTemplate::slots)
+        account.chain(self.templates()).flat_map(KeyTemplate::placeholders)
     }
 
     /// Returns whether the request's body is needed to plan its checks.
@@ -221,13 +233,13 @@ impl<'g, 'r> RouteMatch<'g, 'r> {
     /// Returns the names of the query parameters in the limits' keys. Many frameworks also look for them in the body.
     pub fn parameters(&self) -> impl Iterator<Item = &'g str> {
         let limits = self.limits().filter(|_| self.guesses_values);
-        let parts = limits.flat_map(|limit| limit.key.slots()).map(|slot| &slot.part);
-        parts.filter_map(|part| if let Part::Query(name) = part { Some(name.as_str()) } else { None })
+        let parts = limits.flat_map(|limit| limit.key.placeholders()).map(|slot| &slot.part);
+        parts.filter_map(|part| if let KeyPart::Query(name) = part { Some(name.as_str()) } else { None })
     }
 
     /// Returns whether the claims of the request's JWT are needed to plan its checks.
     pub fn reads_claims(&self) -> bool {
-        self.slots().any(|slot| matches!(slot.part, Part::Claim(_)))
+        self.slots().any(|slot| matches!(slot.part, KeyPart::Claim(_)))
     }
 
     pub fn refuses_background(&self) -> bool {
@@ -250,8 +262,8 @@ impl<'g, 'r> RouteMatch<'g, 'r> {
     }
 
     /// Returns the segments of the path that the route's wildcards match.
-    pub fn open_segments(&self) -> impl Iterator<Item = &str> {
-        self.route.path.open_segments(self.path.raw).map(|(_, segment)| segment)
+    pub fn wildcard_segments(&self) -> impl Iterator<Item = &str> {
+        self.route.path.wildcard_segments(self.path.raw).map(|(_, segment)| segment)
     }
 }
 
@@ -263,6 +275,6 @@ impl LimitSpec {
 
 impl KeyTemplate {
     fn reads_body(&self) -> bool {
-        self.slots().any(|slot| matches!(slot.part, Part::Body(_)))
+        self.placeholders().any(|slot| matches!(slot.part, KeyPart::Body(_)))
     }
 }

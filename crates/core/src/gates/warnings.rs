@@ -1,22 +1,22 @@
 //! Warnings about gate settings that are valid, but probably not what their owner intended.
 
 use super::{
-    CostSource, GateSpec, KeyTemplate, Part, RouteSpec,
-    key::{Filter, Slot},
+    CostSource, GateSpec, KeyPart, KeyTemplate, RouteSpec,
+    key::{Filter, KeyPlaceholder},
 };
 
 impl GateSpec {
     /// Returns a sentence for each setting that is valid, but probably not intended.
     pub fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
-        if let Some(Slot { part, .. }) = self.account_slot().filter(|it| it.needs_trusted_proxy()) {
+        if let Some(KeyPlaceholder { part, .. }) = self.account_slot().filter(|it| it.needs_trusted_proxy()) {
             warnings.push(format!(
                 "account counts only from the proxies in http.trusted_proxies, and all other requests get 401; if it is the client's \
                  API key, write {{{part}|hash}}"
             ));
         }
-        let has_scheme = |slot: &Slot| slot.is_authorization() && slot.filters == [Filter::Hash];
-        if self.account.iter().flat_map(KeyTemplate::slots).any(has_scheme) {
+        let has_scheme = |slot: &KeyPlaceholder| slot.is_authorization() && slot.filters == [Filter::Hash];
+        if self.account.iter().flat_map(KeyTemplate::placeholders).any(has_scheme) {
             warnings.push(
                 "account differs for \"Bearer KEY\" and \"bearer KEY\"; write {header.authorization|credential|hash}, which keeps the \
                  accounts of the first spelling"
@@ -28,7 +28,7 @@ impl GateSpec {
                 "jwt has no audience, so this gate also accepts tokens that were made for other services".to_owned(),
             );
         }
-        warnings.extend(self.unused_credentials());
+        warnings.extend(self.unused_credentials_warning());
         if self.options.key_header.is_some() && self.routes.iter().all(|route| route.idempotency.is_none()) {
             warnings.push("key_header has no effect, because no route has idempotency".to_owned());
         }
@@ -36,12 +36,12 @@ impl GateSpec {
             warnings.push("refusal has no effect, because no route has limits".to_owned());
         }
         for (at, route) in self.routes.iter().enumerate() {
-            if let Some(earlier) = self.routes[..at].iter().position(|earlier| earlier.hides(route)) {
+            if let Some(earlier) = self.routes[..at].iter().position(|earlier| earlier.makes_unreachable(route)) {
                 warnings.push(format!("routes[{at}] never counts, because routes[{earlier}] fits all its requests"));
             }
-            warnings.extend(route.foreign_parameter().map(|problem| format!("routes[{at}].path {problem}")));
+            warnings.extend(route.foreign_parameter_error().map(|problem| format!("routes[{at}].path {problem}")));
             for (number, limit) in route.limits.iter().enumerate() {
-                warnings.extend(limit.key.slots().find(|slot| slot.is_secret() && !slot.is_hashed()).map(|Slot { part, .. }| {
+                warnings.extend(limit.key.placeholders().find(|slot| slot.is_secret() && !slot.is_hashed()).map(|KeyPlaceholder { part, .. }| {
                     format!(
                         "routes[{at}].limits[{number}].key is stored and shown to support as it is; if it is a secret, write \
                          {{{part}|hash}}"
@@ -74,12 +74,12 @@ impl GateSpec {
 
     /// Returns a warning if `jwt` or `account` is configured but never used. A gate reads credentials only for the
     /// routes that need them.
-    fn unused_credentials(&self) -> Option<String> {
+    fn unused_credentials_warning(&self) -> Option<String> {
         const REMEDY: &str = "give a route idempotency, or a limit with {account} in its key";
         let needs_account = self.routes.iter().any(RouteSpec::needs_account);
-        let of_limits = self.limits().flat_map(|limit| limit.templates()).flat_map(KeyTemplate::slots);
+        let of_limits = self.limits().flat_map(|limit| limit.templates()).flat_map(KeyTemplate::placeholders);
         let mut read = of_limits.chain(self.account_slot().filter(|_| needs_account));
-        if self.jwt.is_some() && !read.any(|slot| matches!(slot.part, Part::Claim(_))) {
+        if self.jwt.is_some() && !read.any(|slot| matches!(slot.part, KeyPart::Claim(_))) {
             return Some(format!(
                 "jwt verifies no token, because no route needs a claim; let account be {{claim.sub}}, and {REMEDY}"
             ));
@@ -91,7 +91,7 @@ impl GateSpec {
 
 impl RouteSpec {
     /// Returns whether this route matches every request that `later` matches.
-    fn hides(&self, later: &RouteSpec) -> bool {
+    fn makes_unreachable(&self, later: &RouteSpec) -> bool {
         let has_methods = !later.methods.is_empty() && later.methods.iter().all(|method| self.methods.contains(method));
         (self.methods.is_empty() || has_methods) && self.path.covers(&later.path)
     }

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     Account, Key, RecordTx,
     bounds::{RETIRED_ATTEMPTS_MAX, RETIRED_FOR_US_MAX},
-    record::{Phase, Record, StoredState},
+    record::{Record, RecordPhase, StoredState},
 };
 use crate::rows::RowsError;
 
@@ -31,10 +31,10 @@ pub enum AbandonReply {
 impl AbandonCommand {
     pub(crate) fn apply(&self, tx: &mut RecordTx<'_>) -> Result<AbandonReply, RowsError> {
         let found = tx.find(&self.account, &self.key)?;
-        match found.present() {
+        match found.live_record() {
             Some((record, _)) if !record.is_owned_by(self.token) => Ok(AbandonReply::Fenced),
             None => Ok(AbandonReply::Fenced),
-            Some((_, Phase::Completed)) => Ok(AbandonReply::AlreadyCompleted),
+            Some((_, RecordPhase::Completed)) => Ok(AbandonReply::AlreadyCompleted),
             Some((record, _)) => {
                 let mut retired = record.retired.clone();
                 retired.extend(record.attempt().filter(|_| self.retires).map(|attempt| attempt.id.clone()));

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Account, Key, RecordTx,
-    record::{Attempt, AttemptId, Lease, OnLeaseExpiry, Phase, Record, StoredState},
+    record::{Attempt, AttemptId, Lease, OnLeaseExpiry, Record, RecordPhase, StoredState},
 };
 use crate::rows::RowsError;
 
@@ -52,12 +52,12 @@ pub enum BeginReply {
 impl BeginCommand {
     pub(crate) fn apply(&self, tx: &mut RecordTx<'_>) -> Result<BeginReply, RowsError> {
         let found = tx.find(&self.account, &self.key)?;
-        if let Some((record, phase)) = found.present() {
+        if let Some((record, phase)) = found.live_record() {
             if !record.matches_fingerprint(&self.fingerprint) {
                 return Ok(BeginReply::FingerprintMismatch);
             }
             match (phase, record.attempt()) {
-                (Phase::Leased, Some(attempt)) => {
+                (RecordPhase::Leased, Some(attempt)) => {
                     let lease = attempt.lease(tx.now);
                     return Ok(if attempt.id == self.attempt {
                         BeginReply::Started { token: record.token, lease }
@@ -65,25 +65,25 @@ impl BeginCommand {
                         BeginReply::InProgress { token: record.token, lease_remaining_us: lease.remaining_us }
                     });
                 }
-                (Phase::Indeterminate, Some(attempt)) => {
+                (RecordPhase::Indeterminate, Some(attempt)) => {
                     if matches!(record.state, StoredState::InProgress(_)) {
                         let record = Record { state: StoredState::Indeterminate(attempt.clone()), ..record.clone() };
                         tx.put(found, &record);
                     }
                     return Ok(BeginReply::Indeterminate);
                 }
-                (Phase::Completed, _) => return Ok(BeginReply::Completed),
+                (RecordPhase::Completed, _) => return Ok(BeginReply::Completed),
                 // The lease has ended, so start a new attempt with a new token, even if the caller repeats its old
                 // `attempt_id`.
                 _ => {}
             }
-        } else if tx.doubts_unknown_keys()? {
+        } else if tx.unknown_keys_are_indeterminate()? {
             return Ok(BeginReply::Indeterminate);
         }
         if found.retired().contains(&self.attempt) {
             return Ok(BeginReply::Retired);
         }
-        let created_wall_ms = found.present().map_or(self.wall_ms, |(record, _)| record.created_wall_ms);
+        let created_wall_ms = found.live_record().map_or(self.wall_ms, |(record, _)| record.created_wall_ms);
         let attempt = Attempt {
             id: self.attempt.clone(),
             on_lease_expiry: self.on_lease_expiry,

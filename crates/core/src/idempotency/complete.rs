@@ -4,23 +4,23 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Account, Key, RecordTx,
-    record::{Completion, Phase, PublishedMessage},
+    record::{Completion, PublishedMessage, RecordPhase},
     response::Digest,
     stored::StoredResponse,
-    transaction::RecordSlot,
+    transaction::RecordLookup,
 };
 use crate::{
     cluster::ShardId,
+    early_exit::EarlyExit,
     faults::{self, Fault},
-    id::{Nonce, Stamp},
+    id::{CreationContext, Nonce},
     names::AppRef,
     rows::RowsError,
     sha256::Sha256,
-    stop::Stop,
     trace::TraceContext,
     webhooks::{
-        Earlier, GateEvent, NewMessage, Refusal, Subscribers, WebhookTx, bounds::COMPLETION_DELIVERIES_MAX,
-        endpoints_of,
+        EndpointCache, EventIdMatch, GateEvent, NewMessage, WebhookRefusal, WebhookTx,
+        bounds::COMPLETION_DELIVERIES_MAX, endpoint_count,
     },
 };
 
@@ -36,7 +36,7 @@ pub struct CompleteCommand {
     /// Webhook messages to publish atomically with the completion: either both happen, or neither does. The exception
     /// is a gate's event, whose refusal doesn't prevent the completion.
     #[serde(default)]
-    pub publishing: Publishing,
+    pub publishing: Outbox,
     /// The OpenTelemetry context of the call, which the deliveries of its messages continue.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trace: Option<TraceContext>,
@@ -44,7 +44,7 @@ pub struct CompleteCommand {
 
 /// The webhook messages that are published in the same log entry that completes an idempotency key.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Publishing {
+pub struct Outbox {
     /// The messages. They are published in the webhook application that belongs to the key's account.
     pub messages: Vec<NewMessage>,
     pub retention_us: u64,
@@ -56,7 +56,7 @@ pub struct Publishing {
     pub event: Option<Box<GateEvent>>,
 }
 
-impl Publishing {
+impl Outbox {
     /// Returns all messages to publish, including the one made from a gate's `event`.
     pub fn all(&self) -> impl Iterator<Item = &NewMessage> {
         self.messages.iter().chain(self.event.as_ref().and_then(|event| event.message.as_ref().ok()))
@@ -68,8 +68,8 @@ impl Publishing {
 
     /// Compresses the messages' payloads that are large enough to gain from it.
     pub fn compress(&mut self) {
-        let of_event = self.event.as_mut().and_then(|event| event.message.as_mut().ok());
-        self.messages.iter_mut().chain(of_event).for_each(|message| message.compress(true));
+        let event_message = self.event.as_mut().and_then(|event| event.message.as_mut().ok());
+        self.messages.iter_mut().chain(event_message).for_each(|message| message.compress(true));
     }
 
     /// Publishes all of `messages` or none, but not the gate's `event`. If one is refused, the error has its index.
@@ -77,23 +77,23 @@ impl Publishing {
         &self,
         tx: &mut WebhookTx<'_>,
         account: &Account,
-        stamp: Stamp,
-    ) -> Result<Vec<PublishedMessage>, Stop<(u32, Refusal)>> {
+        stamp: CreationContext,
+    ) -> Result<Vec<PublishedMessage>, EarlyExit<(u32, WebhookRefusal)>> {
         let messages = &self.messages;
-        let refused = |index: usize, refusal| Stop::Refused((index as u32, refusal));
+        let refused = |index: usize, refusal| EarlyExit::Refused((index as u32, refusal));
         if messages.is_empty() || faults::active(Fault::CompleteWithoutMessages) {
             return Ok(Vec::new());
         }
-        let app = tx.find_account(account.as_str())?.ok_or_else(|| refused(0, Refusal::NoApp))?;
-        let endpoints = endpoints_of(tx.reads(), &AppRef::Id(app))?;
+        let app = tx.find_account(account.as_str())?.ok_or_else(|| refused(0, WebhookRefusal::NoApp))?;
+        let endpoints = endpoint_count(tx.reads(), &AppRef::Id(app))?;
         if endpoints * messages.len() > COMPLETION_DELIVERIES_MAX {
-            return Err(refused(0, Refusal::TooManyDeliveries { max: COMPLETION_DELIVERIES_MAX as u64 }));
+            return Err(refused(0, WebhookRefusal::TooManyDeliveries { max: COMPLETION_DELIVERIES_MAX as u64 }));
         }
         for (index, message) in messages.iter().enumerate() {
             let differs = |other: &NewMessage| other.event_id == message.event_id && other.digest() != message.digest();
             let is_taken = message.event_id.is_some() && messages[..index].iter().any(differs);
-            if is_taken || message.earlier(tx, app)? == Earlier::Other {
-                return Err(refused(index, Refusal::EventIdTaken));
+            if is_taken || message.find_by_event_id(tx, app)? == EventIdMatch::Conflict {
+                return Err(refused(index, WebhookRefusal::EventIdTaken));
             }
         }
         let mut published = Vec::with_capacity(messages.len());
@@ -110,14 +110,14 @@ impl Publishing {
     pub(super) fn is_retry_of(
         &self,
         tx: &RecordTx<'_>,
-        (found, completion): (&RecordSlot, &Completion),
+        (found, completion): (&RecordLookup, &Completion),
         response: &StoredResponse,
     ) -> Result<bool, RowsError> {
         if !response.is_unhashed() && completion.digest == self.digest(response) {
             return Ok(true);
         }
         let stored = tx.response(found)?;
-        Ok(stored.is_some_and(|stored| stored.has_content_of(response) && completion.digest == self.digest(&stored)))
+        Ok(stored.is_some_and(|stored| stored.has_same_content(response) && completion.digest == self.digest(&stored)))
     }
 
     /// Returns a hash of the response and the messages. The record stores it to recognise a retry of the same
@@ -149,7 +149,7 @@ pub enum CompleteReply {
     /// The key has already been completed with a different response or different messages.
     AlreadyCompleted,
     /// The message at this index can't be published, so the key was not completed and nothing was published.
-    MessageRefused { index: u32, refusal: Refusal },
+    MessageRefused { index: u32, refusal: WebhookRefusal },
 }
 
 impl CompleteCommand {
@@ -157,13 +157,13 @@ impl CompleteCommand {
         &self,
         tx: &mut RecordTx<'_>,
         shard: ShardId,
-        subscribers: &mut Subscribers,
+        endpoint_cache: &mut EndpointCache,
     ) -> Result<CompleteReply, RowsError> {
         let found = tx.find(&self.account, &self.key)?;
-        let Some((record, phase)) = found.present().filter(|(record, _)| record.is_owned_by(self.token)) else {
+        let Some((record, phase)) = found.live_record().filter(|(record, _)| record.is_owned_by(self.token)) else {
             return Ok(CompleteReply::Fenced);
         };
-        if let (Phase::Completed, Some(completion)) = (phase, record.completion()) {
+        if let (RecordPhase::Completed, Some(completion)) = (phase, record.completion()) {
             return Ok(if self.publishing.is_retry_of(tx, (&found, completion), &self.response)? {
                 CompleteReply::Completed {
                     completed_wall_ms: completion.completed_wall_ms,
@@ -174,15 +174,15 @@ impl CompleteCommand {
                 CompleteReply::AlreadyCompleted
             });
         }
-        let messages = match self.publishing.publish(&mut tx.webhooks(shard, subscribers), &self.account, self.stamp())
-        {
-            Ok(messages) => messages,
-            Err(stop) => {
-                return stop.refusal().map(|(index, refusal)| CompleteReply::MessageRefused { index, refusal });
-            }
-        };
+        let messages =
+            match self.publishing.publish(&mut tx.webhooks(shard, endpoint_cache), &self.account, self.stamp()) {
+                Ok(messages) => messages,
+                Err(stop) => {
+                    return stop.refusal().map(|(index, refusal)| CompleteReply::MessageRefused { index, refusal });
+                }
+            };
         if let Some(event) = &self.publishing.event {
-            let mut tx = tx.webhooks(shard, subscribers);
+            let mut tx = tx.webhooks(shard, endpoint_cache);
             event.publish(&mut tx, self.account.as_str(), self.stamp(), self.publishing.retention_us)?;
         }
         let digest = self.publishing.digest(&self.response);
@@ -197,7 +197,7 @@ impl CompleteCommand {
         Ok(reply)
     }
 
-    fn stamp(&self) -> Stamp {
-        Stamp { nonce: self.publishing.nonce, wall_ms: self.wall_ms, trace: self.trace }
+    fn stamp(&self) -> CreationContext {
+        CreationContext { nonce: self.publishing.nonce, wall_ms: self.wall_ms, trace: self.trace }
     }
 }

@@ -20,7 +20,7 @@ pub enum DeleteRecordReply {
 impl DeleteRecordCommand {
     pub(crate) fn apply(&self, tx: &mut RecordTx<'_>) -> Result<DeleteRecordReply, RowsError> {
         let found = tx.find(&self.account, &self.key)?;
-        if found.present().is_none() {
+        if found.live_record().is_none() {
             return Ok(DeleteRecordReply::NotFound);
         }
         tx.remove(found);

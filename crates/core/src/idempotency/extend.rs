@@ -30,7 +30,7 @@ pub enum ExtendReply {
 impl ExtendCommand {
     pub(crate) fn apply(&self, tx: &mut RecordTx<'_>) -> Result<ExtendReply, RowsError> {
         let found = tx.find(&self.account, &self.key)?;
-        let Some((record, _)) = found.present().filter(|(record, _)| record.is_owned_by(self.token)) else {
+        let Some((record, _)) = found.live_record().filter(|(record, _)| record.is_owned_by(self.token)) else {
             return Ok(ExtendReply::Fenced);
         };
         let Some(attempt) = record.attempt() else { return Ok(ExtendReply::AlreadyCompleted) };

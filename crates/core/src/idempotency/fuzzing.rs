@@ -17,7 +17,7 @@ pub fn record(row: &[u8]) {
         let is_shown = record.public_state(now).is_some();
         assert_eq!(record.view(now).is_some(), is_shown);
         let waits_for_a_person = record.public_state(now) == Some(super::RecordState::Indeterminate);
-        assert!(record.due(now).is_some_and(|due| due > now) || !is_shown || waits_for_a_person);
+        assert!(record.next_deadline(now).is_some_and(|due| due > now) || !is_shown || waits_for_a_person);
     }
 }
 

@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{
     codec::keys,
-    paging::CountedRows,
+    paging::CountingReader,
     rows::{ReadRows, RowsError, Table, corrupt, decode, read, read_clock},
     time::ShardTime,
 };
@@ -41,13 +41,13 @@ pub struct RecordPage {
 
 /// A record whose attempt ended with an unknown outcome, together with its account. A person has to settle it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Unsettled {
+pub struct UnsettledRecord {
     pub account: Account,
     pub record: RecordSummary,
 }
 
 /// Returns up to `limit` of the shard's records whose outcome is unknown, ordered by account and key.
-pub fn unsettled(rows: &dyn ReadRows, limit: u32) -> Result<Vec<Unsettled>, RowsError> {
+pub fn unsettled(rows: &dyn ReadRows, limit: u32) -> Result<Vec<UnsettledRecord>, RowsError> {
     let (now, limit) = (read_clock(rows)?, limit.clamp(1, PAGE_MAX) as usize);
     let prefix = keys::indeterminate(b"");
     let mut found = Vec::new();
@@ -55,12 +55,12 @@ pub fn unsettled(rows: &dyn ReadRows, limit: u32) -> Result<Vec<Unsettled>, Rows
         let row = &indexed[prefix.len()..];
         let names = keys::parse_record(row).and_then(|(account, key)| {
             let account = Account::try_from(account.to_owned()).ok()?;
-            Some((account, Key::stored(key)))
+            Some((account, Key::from_stored(key)))
         });
         let (account, key) = names.ok_or_else(|| corrupt(Table::State, &indexed, "not a record's key"))?;
         let Some(record) = read::<Record>(rows, row)? else { continue };
         if let Some(record) = summary(key, &record, now).filter(|found| found.state == RecordState::Indeterminate) {
-            found.push(Unsettled { account, record });
+            found.push(UnsettledRecord { account, record });
         }
     }
     Ok(found)
@@ -89,25 +89,25 @@ pub(crate) fn list(
     after: Option<&Key>,
     limit: u32,
 ) -> Result<RecordPage, RowsError> {
-    let rows = &CountedRows::new(rows);
+    let rows = &CountingReader::new(rows);
     let limit = limit.clamp(1, PAGE_MAX) as usize;
-    let mut page = Page { now: read_clock(rows)?, state, limit, records: Vec::new() };
+    let mut page = PageBuilder { now: read_clock(rows)?, state, limit, records: Vec::new() };
     let next = if state == Some(RecordState::Indeterminate) {
-        indeterminate(rows, account, after, &mut page)?
+        list_indeterminate(rows, account, after, &mut page)?
     } else {
-        all(rows, account, after, &mut page)?
+        list_all(rows, account, after, &mut page)?
     };
     Ok(RecordPage { records: page.records, next })
 }
 
-struct Page {
+struct PageBuilder {
     now: ShardTime,
     state: Option<RecordState>,
     limit: usize,
     records: Vec<RecordSummary>,
 }
 
-impl Page {
+impl PageBuilder {
     fn add(&mut self, key: Key, record: &Record) {
         let found = summary(key, record, self.now);
         self.records.extend(found.filter(|found| self.state.is_none_or(|wanted| wanted == found.state)));
@@ -121,13 +121,13 @@ impl Page {
 /// How many rows one scan of the store reads while a page is being filled.
 const CHUNK_ROWS: usize = 256;
 
-fn all(
-    rows: &CountedRows<'_>,
+fn list_all(
+    rows: &CountingReader<'_>,
     account: &Account,
     after: Option<&Key>,
-    page: &mut Page,
+    page: &mut PageBuilder,
 ) -> Result<Option<Key>, RowsError> {
-    let prefix = keys::records_of(account.as_str());
+    let prefix = keys::records_prefix(account.as_str());
     let mut last = after.map(|key| keys::record(account.as_str(), key.as_str()));
     loop {
         let chunk = rows.scan(Table::State, &prefix, last.as_deref(), CHUNK_ROWS)?;
@@ -143,19 +143,19 @@ fn all(
         if is_end {
             return Ok(None);
         }
-        if rows.are_enough() {
+        if rows.is_budget_exhausted() {
             return last.map(|row| key_of(&row, prefix.len())).transpose();
         }
     }
 }
 
-fn indeterminate(
-    rows: &CountedRows<'_>,
+fn list_indeterminate(
+    rows: &CountingReader<'_>,
     account: &Account,
     after: Option<&Key>,
-    page: &mut Page,
+    page: &mut PageBuilder,
 ) -> Result<Option<Key>, RowsError> {
-    let prefix = keys::indeterminate(&keys::records_of(account.as_str()));
+    let prefix = keys::indeterminate(&keys::records_prefix(account.as_str()));
     let after = after.map(|key| keys::indeterminate(&keys::record(account.as_str(), key.as_str())));
     let indexed = rows.scan(Table::State, &prefix, after.as_deref(), page.limit)?;
     let is_end = indexed.len() < page.limit;
@@ -172,5 +172,5 @@ fn indeterminate(
 
 fn key_of(row: &[u8], prefix_len: usize) -> Result<Key, RowsError> {
     let key = row.get(prefix_len..).and_then(|key| str::from_utf8(key).ok());
-    key.map(Key::stored).ok_or_else(|| corrupt(Table::State, row, "not a record's key"))
+    key.map(Key::from_stored).ok_or_else(|| corrupt(Table::State, row, "not a record's key"))
 }

@@ -65,12 +65,12 @@ mod transaction;
 
 pub use abandon::{AbandonCommand, AbandonReply};
 pub use begin::{BeginCommand, BeginReply};
-pub use complete::{CompleteCommand, CompleteReply, Publishing};
+pub use complete::{CompleteCommand, CompleteReply, Outbox};
 pub use delete::{DeleteRecordCommand, DeleteRecordReply};
 pub use extend::{ExtendCommand, ExtendReply};
 pub(crate) use list::list;
-pub use list::{RecordPage, RecordSummary, Unsettled, unsettled};
-pub use read::{completed_bytes, has_moved_on};
+pub use list::{RecordPage, RecordSummary, UnsettledRecord, unsettled};
+pub use read::{completed_response_size, has_attempt_ended};
 pub(crate) use read::{read_record, replay};
 pub use record::{AttemptId, Lease, OnLeaseExpiry, PublishedMessage, RecordState, RecordView, Replay};
 pub use response::{Body, HeaderValues, Response, ResponseError};

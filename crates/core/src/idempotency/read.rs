@@ -5,7 +5,7 @@ use bytes::Bytes;
 
 use super::{
     Account, Key, Response, StoredResponse,
-    record::{Completion, Phase, Record, RecordView, Replay},
+    record::{Completion, Record, RecordPhase, RecordView, Replay},
 };
 use crate::{
     codec::keys,
@@ -58,24 +58,24 @@ pub(crate) fn replay(
 
 /// Returns the size of the stored response if this replica has the key as completed. The replica may lag, so this is
 /// only a hint that a replay will succeed without a log entry, and how large it will be.
-pub fn completed_bytes(rows: &dyn ReadRows, account: &Account, key: &Key) -> Result<Option<u32>, RowsError> {
+pub fn completed_response_size(rows: &dyn ReadRows, account: &Account, key: &Key) -> Result<Option<u32>, RowsError> {
     let Some((_, record)) = find(rows, account, key)? else { return Ok(None) };
     Ok(completion(&record, read_clock(rows)?).map(|completion| completion.response_bytes))
 }
 
 /// Returns whether this replica knows that the attempt with `token` has ended or lost its lease. A lagging replica that
 /// hasn't seen the attempt begin returns false.
-pub fn has_moved_on(rows: &dyn ReadRows, account: &Account, key: &Key, token: u64) -> Result<bool, RowsError> {
+pub fn has_attempt_ended(rows: &dyn ReadRows, account: &Account, key: &Key, token: u64) -> Result<bool, RowsError> {
     if read::<u64>(rows, &keys::TOKENS)?.unwrap_or_default() < token {
         return Ok(false);
     }
     let now = read_clock(rows)?;
     let held = find(rows, account, key)?
-        .is_some_and(|(_, record)| record.token == token && record.phase(now) == Phase::Leased);
+        .is_some_and(|(_, record)| record.token == token && record.phase(now) == RecordPhase::Leased);
     Ok(!held)
 }
 
 /// Returns the record's completion, or `None` if it isn't completed or has expired.
 fn completion(record: &Record, now: ShardTime) -> Option<&Completion> {
-    record.completion().filter(|_| record.phase(now) == Phase::Completed)
+    record.completion().filter(|_| record.phase(now) == RecordPhase::Completed)
 }

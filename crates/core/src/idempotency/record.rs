@@ -104,11 +104,11 @@ pub struct Lease {
 /// The effective state of a record at a given time. Unlike the stored state, it reflects the end of the lease and the
 /// record's expiry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Phase {
+pub(super) enum RecordPhase {
     /// An attempt is running, and its lease is valid.
     Leased,
     /// The attempt's lease has ended, and the next `begin` may take the key over.
-    Lapsed,
+    LeaseExpired,
     Indeterminate,
     Completed,
     /// The record has expired or was freed. It is treated as absent, although its row may not be deleted yet.
@@ -135,7 +135,7 @@ const NEVER_BEGUN: u64 = 0;
 impl Record {
     /// Builds a completed record for a key whose original record was lost in a restore. Its fingerprint is unknown, so
     /// it matches any request.
-    pub(super) fn never_begun(completion: Completion) -> Record {
+    pub(super) fn completed_without_begin(completion: Completion) -> Record {
         Record {
             token: NEVER_BEGUN,
             fingerprint: String::new(),
@@ -169,25 +169,27 @@ impl Record {
         self.token == token || faults::active(Fault::ForgetToken)
     }
 
-    pub(super) fn phase(&self, now: ShardTime) -> Phase {
+    pub(super) fn phase(&self, now: ShardTime) -> RecordPhase {
         match &self.state {
             StoredState::Completed(completion) if now < completion.completed_at.plus_us(self.ttl_us) => {
-                Phase::Completed
+                RecordPhase::Completed
             }
-            StoredState::Completed(_) | StoredState::Freed(_) => Phase::Gone,
-            StoredState::Indeterminate(_) => Phase::Indeterminate,
-            StoredState::InProgress(attempt) if now < attempt.lease_ends_at => Phase::Leased,
+            StoredState::Completed(_) | StoredState::Freed(_) => RecordPhase::Gone,
+            StoredState::Indeterminate(_) => RecordPhase::Indeterminate,
+            StoredState::InProgress(attempt) if now < attempt.lease_ends_at => RecordPhase::Leased,
             StoredState::InProgress(attempt) => match attempt.on_lease_expiry {
-                OnLeaseExpiry::Hold => Phase::Indeterminate,
-                OnLeaseExpiry::Takeover if now < attempt.lease_ends_at.plus_us(self.ttl_us) => Phase::Lapsed,
-                OnLeaseExpiry::Takeover => Phase::Gone,
+                OnLeaseExpiry::Hold => RecordPhase::Indeterminate,
+                OnLeaseExpiry::Takeover if now < attempt.lease_ends_at.plus_us(self.ttl_us) => {
+                    RecordPhase::LeaseExpired
+                }
+                OnLeaseExpiry::Takeover => RecordPhase::Gone,
             },
         }
     }
 
     /// Returns when the record must be checked again, because its lease ends or it expires. That time may have passed.
     /// Returns `None` once the record is stored as indeterminate, because it then never expires.
-    pub(super) fn due(&self, now: ShardTime) -> Option<ShardTime> {
+    pub(super) fn next_deadline(&self, now: ShardTime) -> Option<ShardTime> {
         match &self.state {
             StoredState::Completed(completion) => Some(completion.completed_at.plus_us(self.ttl_us)),
             StoredState::Indeterminate(_) => None,
@@ -264,10 +266,10 @@ impl Record {
     /// Returns the state that the HTTP API reports, or `None` if the record has expired.
     pub(super) fn public_state(&self, now: ShardTime) -> Option<RecordState> {
         match self.phase(now) {
-            Phase::Leased | Phase::Lapsed => Some(RecordState::InProgress),
-            Phase::Indeterminate => Some(RecordState::Indeterminate),
-            Phase::Completed => Some(RecordState::Completed),
-            Phase::Gone => None,
+            RecordPhase::Leased | RecordPhase::LeaseExpired => Some(RecordState::InProgress),
+            RecordPhase::Indeterminate => Some(RecordState::Indeterminate),
+            RecordPhase::Completed => Some(RecordState::Completed),
+            RecordPhase::Gone => None,
         }
     }
 }

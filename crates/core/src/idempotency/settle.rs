@@ -3,15 +3,15 @@
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Account, Key, Publishing, RecordTx, StoredResponse,
-    record::{Completion, Phase, PublishedMessage, Record},
+    Account, Key, Outbox, RecordTx, StoredResponse,
+    record::{Completion, PublishedMessage, Record, RecordPhase},
     response::Response,
 };
 use crate::{
     cluster::ShardId,
-    id::Stamp,
+    id::CreationContext,
     rows::RowsError,
-    webhooks::{Refusal, Subscribers},
+    webhooks::{EndpointCache, WebhookRefusal},
 };
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -23,8 +23,8 @@ pub struct SettleRecordCommand {
     /// creation time of its messages. The record's expiry doesn't depend on it.
     pub wall_ms: u64,
     /// Webhook messages to publish atomically with the completion. They need storage format 5.
-    #[serde(default, skip_serializing_if = "Publishing::is_empty")]
-    pub publishing: Publishing,
+    #[serde(default, skip_serializing_if = "Outbox::is_empty")]
+    pub publishing: Outbox,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,7 +47,7 @@ pub enum SettleRecordReply {
     /// The message at this index can't be published, so the key was not completed and nothing was published.
     MessageRefused {
         index: u32,
-        refusal: Refusal,
+        refusal: WebhookRefusal,
     },
 }
 
@@ -58,33 +58,33 @@ impl SettleRecordCommand {
         &self,
         tx: &mut RecordTx<'_>,
         shard: ShardId,
-        subscribers: &mut Subscribers,
+        endpoint_cache: &mut EndpointCache,
     ) -> Result<SettleRecordReply, RowsError> {
         let found = tx.find(&self.account, &self.key)?;
         let response = StoredResponse::from(self.response.clone());
-        if let Some((record, phase)) = found.present() {
+        if let Some((record, phase)) = found.live_record() {
             if let Some(completion) = record.completion() {
                 let is_same = self.publishing.is_retry_of(tx, (&found, completion), &response)?;
                 return Ok(if is_same { completed(record, completion) } else { SettleRecordReply::AlreadyCompleted });
             }
-            if phase != Phase::Indeterminate {
+            if phase != RecordPhase::Indeterminate {
                 let ends_at = record.attempt().map_or(tx.now, |attempt| attempt.lease_ends_at);
                 return Ok(SettleRecordReply::InProgress { lease_remaining_us: ends_at.since_us(tx.now) });
             }
-        } else if !tx.doubts_unknown_keys()? {
+        } else if !tx.unknown_keys_are_indeterminate()? {
             return Ok(SettleRecordReply::NotFound);
         }
-        let stamp = Stamp { nonce: self.publishing.nonce, wall_ms: self.wall_ms, trace: None };
-        let messages = match self.publishing.publish(&mut tx.webhooks(shard, subscribers), &self.account, stamp) {
+        let stamp = CreationContext { nonce: self.publishing.nonce, wall_ms: self.wall_ms, trace: None };
+        let messages = match self.publishing.publish(&mut tx.webhooks(shard, endpoint_cache), &self.account, stamp) {
             Ok(messages) => messages,
             Err(stop) => {
                 return stop.refusal().map(|(index, refusal)| SettleRecordReply::MessageRefused { index, refusal });
             }
         };
         let completion = Completion::new(tx.now, self.wall_ms, self.publishing.digest(&response), &response, messages);
-        let record = match found.present() {
+        let record = match found.live_record() {
             Some((record, _)) => record.completed(completion.clone()),
-            None => Record::never_begun(completion.clone()),
+            None => Record::completed_without_begin(completion.clone()),
         };
         tx.put_completed(found, &record, &response);
         Ok(completed(&record, &completion))

@@ -95,7 +95,7 @@ impl StoredResponse {
     }
 
     /// Returns whether both hold the same response, whether or not either is compressed.
-    pub(super) fn has_content_of(&self, other: &StoredResponse) -> bool {
+    pub(super) fn has_same_content(&self, other: &StoredResponse) -> bool {
         let plain = |stored: &StoredResponse| stored.clone().into_plain().ok();
         self == other
             || plain(self)
@@ -118,13 +118,13 @@ impl StoredResponse {
 // again.
 impl<'de> Deserialize<'de> for StoredResponse {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_any(ByShape)
+        deserializer.deserialize_any(StoredResponseVisitor)
     }
 }
 
-struct ByShape;
+struct StoredResponseVisitor;
 
-impl<'de> Visitor<'de> for ByShape {
+impl<'de> Visitor<'de> for StoredResponseVisitor {
     type Value = StoredResponse;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

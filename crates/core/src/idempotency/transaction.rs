@@ -8,39 +8,39 @@ use bytes::Bytes;
 use super::{
     Account, Key, StoredResponse,
     bounds::TOKEN_MAX,
-    record::{Attempt, AttemptId, Completion, OnLeaseExpiry, Phase, Record, StoredState},
+    record::{Attempt, AttemptId, Completion, OnLeaseExpiry, Record, RecordPhase, StoredState},
 };
 use crate::{
     cluster::ShardId,
     codec::{self, keys},
-    expire::Verdict,
-    restored::Restored,
+    expire::ExpiryAction,
+    restore_record::RestoreRecord,
     rows::{ReadRows, Rows, RowsError, Table, corrupt, decode, read},
     time::ShardTime,
-    webhooks::{Subscribers, WebhookTx},
+    webhooks::{EndpointCache, WebhookTx},
 };
 
 pub(crate) struct RecordTx<'a> {
     pub(super) rows: &'a mut dyn Rows,
     pub(super) now: ShardTime,
     /// Collects the storage keys of records whose attempt has ended, so that calls waiting for them can be woken.
-    moved: &'a mut Vec<Bytes>,
+    changed_keys: &'a mut Vec<Bytes>,
 }
 
 /// The result of looking up an idempotency key: its storage key, and its record if there is one.
-pub(super) struct RecordSlot {
+pub(super) struct RecordLookup {
     row: Bytes,
     /// The record as it is stored. It may have expired without being deleted yet.
     stored: Option<Record>,
     now: ShardTime,
 }
 
-impl RecordSlot {
+impl RecordLookup {
     /// Returns the record and its current state, or `None` if there is none or it has expired.
-    pub(super) fn present(&self) -> Option<(&Record, Phase)> {
+    pub(super) fn live_record(&self) -> Option<(&Record, RecordPhase)> {
         let record = self.stored.as_ref()?;
         match record.phase(self.now) {
-            Phase::Gone => None,
+            RecordPhase::Gone => None,
             phase => Some((record, phase)),
         }
     }
@@ -52,18 +52,18 @@ impl RecordSlot {
 }
 
 impl<'a> RecordTx<'a> {
-    pub(crate) fn new(rows: &'a mut dyn Rows, now: ShardTime, moved: &'a mut Vec<Bytes>) -> RecordTx<'a> {
-        RecordTx { rows, now, moved }
+    pub(crate) fn new(rows: &'a mut dyn Rows, now: ShardTime, changed_keys: &'a mut Vec<Bytes>) -> RecordTx<'a> {
+        RecordTx { rows, now, changed_keys }
     }
 
     /// Returns a transaction on the shard's webhooks, whose writes are atomic with those of this one.
-    pub(super) fn webhooks<'b>(&'b mut self, shard: ShardId, subscribers: &'b mut Subscribers) -> WebhookTx<'b> {
-        WebhookTx::new(self.rows, self.now, shard, self.moved, subscribers)
+    pub(super) fn webhooks<'b>(&'b mut self, shard: ShardId, endpoint_cache: &'b mut EndpointCache) -> WebhookTx<'b> {
+        WebhookTx::new(self.rows, self.now, shard, self.changed_keys, endpoint_cache)
     }
 
-    pub(super) fn find(&self, account: &Account, key: &Key) -> Result<RecordSlot, RowsError> {
+    pub(super) fn find(&self, account: &Account, key: &Key) -> Result<RecordLookup, RowsError> {
         let row = keys::record(account.as_str(), key.as_str());
-        Ok(RecordSlot { stored: read(self.rows, &row)?, row, now: self.now })
+        Ok(RecordLookup { stored: read(self.rows, &row)?, row, now: self.now })
     }
 
     /// Allocates a fencing token that is greater than all earlier ones of this shard.
@@ -78,16 +78,17 @@ impl<'a> RecordTx<'a> {
     /// Returns whether keys without a record count as indeterminate. An operator asks for that with
     /// `--doubt-unknown-keys`, because a restore loses the records that were written after its backup. Otherwise such
     /// keys run as new ones.
-    pub(super) fn doubts_unknown_keys(&self) -> Result<bool, RowsError> {
-        Ok(Restored::of(self.rows)?.is_some_and(|restored| restored.doubts_keys))
+    pub(super) fn unknown_keys_are_indeterminate(&self) -> Result<bool, RowsError> {
+        Ok(RestoreRecord::load(self.rows)?.is_some_and(|restored| restored.doubts_keys))
     }
 
     /// Makes a record from a backup indeterminate unless it is completed or has expired, and returns whether it did.
     /// The record gets `token`, which no attempt has, because its owner may have lost the key to a retry after the
     /// backup was taken.
     pub(crate) fn restore(&mut self, row: &Bytes, value: &[u8], token: u64) -> Result<bool, RowsError> {
-        let found = RecordSlot { row: row.clone(), stored: Some(decode(row, value)?), now: self.now };
-        let Some((record, attempt)) = found.present().and_then(|(record, _)| Some((record, record.attempt()?))) else {
+        let found = RecordLookup { row: row.clone(), stored: Some(decode(row, value)?), now: self.now };
+        let Some((record, attempt)) = found.live_record().and_then(|(record, _)| Some((record, record.attempt()?)))
+        else {
             return Ok(false);
         };
         let record = Record { token, state: StoredState::Indeterminate(attempt.clone()), ..record.clone() };
@@ -97,15 +98,15 @@ impl<'a> RecordTx<'a> {
 
     /// Returns whether a record is stored under the key `row`, and has not expired at `now`.
     pub(crate) fn is_alive(rows: &dyn ReadRows, row: &[u8], now: ShardTime) -> Result<bool, RowsError> {
-        Ok(read::<Record>(rows, row)?.is_some_and(|record| record.phase(now) != Phase::Gone))
+        Ok(read::<Record>(rows, row)?.is_some_and(|record| record.phase(now) != RecordPhase::Gone))
     }
 
     /// Repairs a key that has lost one of its two rows to disk damage, so that its work can't run again. A response
     /// without a record gets a completed record. A completed record without a response becomes indeterminate.
-    pub(crate) fn mend(&mut self, row: &Bytes, wall_ms: u64) -> Result<(), RowsError> {
+    pub(crate) fn repair(&mut self, row: &Bytes, wall_ms: u64) -> Result<(), RowsError> {
         let response = read::<StoredResponse>(self.rows, &keys::response(row))?;
         let record = match (read::<Record>(self.rows, row)?, response) {
-            (Some(record), _) if record.phase(self.now) == Phase::Gone => return Ok(()),
+            (Some(record), _) if record.phase(self.now) == RecordPhase::Gone => return Ok(()),
             (Some(record), None) if record.completion().is_some() => {
                 let attempt = Attempt {
                     id: AttemptId::Drawn(0),
@@ -117,9 +118,13 @@ impl<'a> RecordTx<'a> {
                 Record { state: StoredState::Indeterminate(attempt), ..record }
             }
             (Some(record), _) => record,
-            (None, Some(response)) => {
-                Record::never_begun(Completion::new(self.now, wall_ms, response.digest(), &response, Vec::new()))
-            }
+            (None, Some(response)) => Record::completed_without_begin(Completion::new(
+                self.now,
+                wall_ms,
+                response.digest(),
+                &response,
+                Vec::new(),
+            )),
             (None, None) => return Ok(()),
         };
         // The counter of fencing tokens may be lost too. Raise it, so that replaying the rest of the log hands out the
@@ -129,25 +134,25 @@ impl<'a> RecordTx<'a> {
         }
         // Write the record as if it were new, because its entries in the expiry table and the index of indeterminate
         // records may be lost too.
-        self.put(RecordSlot { row: row.clone(), stored: None, now: self.now }, &record);
+        self.put(RecordLookup { row: row.clone(), stored: None, now: self.now }, &record);
         Ok(())
     }
 
     /// Writes a completed record and its response.
-    pub(super) fn put_completed(&mut self, found: RecordSlot, record: &Record, response: &StoredResponse) {
+    pub(super) fn put_completed(&mut self, found: RecordLookup, record: &Record, response: &StoredResponse) {
         self.rows.put(Table::State, keys::response(&found.row), codec::encode(response));
         self.put(found, record);
     }
 
-    pub(super) fn response(&self, found: &RecordSlot) -> Result<Option<StoredResponse>, RowsError> {
+    pub(super) fn response(&self, found: &RecordLookup) -> Result<Option<StoredResponse>, RowsError> {
         read(self.rows, &keys::response(&found.row))
     }
 
     /// Writes a record and updates its indexes. It adds an entry to the expiry table, unless an existing one comes due
     /// at least as early.
-    pub(super) fn put(&mut self, found: RecordSlot, record: &Record) {
-        let scheduled_at = found.stored.as_ref().and_then(|stored| stored.due(self.now));
-        if let Some(due) = record.due(self.now)
+    pub(super) fn put(&mut self, found: RecordLookup, record: &Record) {
+        let scheduled_at = found.stored.as_ref().and_then(|stored| stored.next_deadline(self.now));
+        if let Some(due) = record.next_deadline(self.now)
             && scheduled_at.is_none_or(|scheduled| due < scheduled)
         {
             self.schedule_expiry(&found.row, due);
@@ -160,31 +165,31 @@ impl<'a> RecordTx<'a> {
         let continues =
             |stored: &Record| stored.token == record.token && matches!(record.state, StoredState::InProgress(_));
         if found.stored.as_ref().is_some_and(|stored| stored.attempt().is_some() && !continues(stored)) {
-            self.moved.push(found.row.clone());
+            self.changed_keys.push(found.row.clone());
         }
         self.rows.put(Table::State, found.row, codec::encode(record));
     }
 
     /// Deletes a record and its response. Its entry in the expiry table stays, and is dropped when it comes due.
-    pub(super) fn remove(&mut self, found: RecordSlot) {
+    pub(super) fn remove(&mut self, found: RecordLookup) {
         if matches!(found.stored, Some(Record { state: StoredState::Indeterminate(_), .. })) {
             self.rows.delete(Table::State, keys::indeterminate(&found.row));
         }
         self.remove_response(&found);
         if found.stored.is_some_and(|stored| stored.attempt().is_some()) {
-            self.moved.push(found.row.clone());
+            self.changed_keys.push(found.row.clone());
         }
         self.rows.delete(Table::State, found.row);
     }
 
-    fn remove_response(&mut self, found: &RecordSlot) {
+    fn remove_response(&mut self, found: &RecordLookup) {
         if found.stored.as_ref().is_some_and(|stored| stored.completion().is_some()) {
             self.rows.delete(Table::State, keys::response(&found.row));
         }
     }
 
     /// Updates the index of indeterminate records, through which they are listed without scanning all records.
-    fn update_indeterminate_index(&mut self, found: &RecordSlot, record: &Record) {
+    fn update_indeterminate_index(&mut self, found: &RecordLookup, record: &Record) {
         let is = |record: &Record| matches!(record.state, StoredState::Indeterminate(_));
         match (found.stored.as_ref().is_some_and(is), is(record)) {
             (false, true) => self.rows.put(Table::State, keys::indeterminate(&found.row), Bytes::new()),
@@ -201,29 +206,29 @@ impl<'a> RecordTx<'a> {
 
     /// Handles a record whose entry in the expiry table has come due. It deletes the record if it has expired, marks it
     /// indeterminate if its lease requires that, or returns when to check it again.
-    pub(crate) fn process_due_row(&mut self, row: &Bytes) -> Result<Verdict, RowsError> {
+    pub(crate) fn process_due_row(&mut self, row: &Bytes) -> Result<ExpiryAction, RowsError> {
         // The record was abandoned or deleted after its expiry was scheduled.
-        let Some(bytes) = self.rows.get(Table::State, row)? else { return Ok(Verdict::Leave) };
+        let Some(bytes) = self.rows.get(Table::State, row)? else { return Ok(ExpiryAction::Leave) };
         let stored: Record = decode(row, &bytes)?;
-        let found = RecordSlot { row: row.clone(), stored: Some(stored), now: self.now };
+        let found = RecordLookup { row: row.clone(), stored: Some(stored), now: self.now };
         let record = found.stored.as_ref().expect("just put there");
-        let verdict = match (record.phase(self.now), &record.state) {
-            (_, StoredState::Freed(until)) if self.now < *until => Verdict::FileAt(*until),
-            (Phase::Gone, _) => {
+        let action = match (record.phase(self.now), &record.state) {
+            (_, StoredState::Freed(until)) if self.now < *until => ExpiryAction::RecheckAt(*until),
+            (RecordPhase::Gone, _) => {
                 self.remove(found);
-                Verdict::Leave
+                ExpiryAction::Leave
             }
-            (Phase::Indeterminate, StoredState::InProgress(attempt)) => {
+            (RecordPhase::Indeterminate, StoredState::InProgress(attempt)) => {
                 let record = Record { state: StoredState::Indeterminate(attempt.clone()), ..record.clone() };
                 self.put(found, &record);
-                Verdict::Leave
+                ExpiryAction::Leave
             }
-            (Phase::Lapsed, _) => {
-                self.moved.push(row.clone());
-                record.due(self.now).map_or(Verdict::Leave, Verdict::FileAt)
+            (RecordPhase::LeaseExpired, _) => {
+                self.changed_keys.push(row.clone());
+                record.next_deadline(self.now).map_or(ExpiryAction::Leave, ExpiryAction::RecheckAt)
             }
-            _ => record.due(self.now).map_or(Verdict::Leave, Verdict::FileAt),
+            _ => record.next_deadline(self.now).map_or(ExpiryAction::Leave, ExpiryAction::RecheckAt),
         };
-        Ok(verdict)
+        Ok(action)
     }
 }

@@ -4,13 +4,13 @@
 //! and [`plan`] chooses the replica moves that follow. A cluster whose layout never changed has no such row, and
 //! derives its layout from the manifest.
 
-mod orders;
+mod changes;
 mod plan;
 
 use std::collections::BTreeMap;
 
-pub use orders::{Order, OrderRefusal};
-pub use plan::{Move, Survey};
+pub use changes::{LayoutChange, LayoutChangeError};
+pub use plan::{ClusterSurvey, ReplicaMove};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -71,11 +71,11 @@ pub struct Replica {
     pub serial: u16,
     /// The replica's election priority. Voters campaign in ascending order of this number.
     pub place: u8,
-    pub role: Role,
+    pub role: ReplicaRole,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Role {
+pub enum ReplicaRole {
     Voter,
     /// The replica is being added, and becomes a voter once it has caught up.
     Joining,
@@ -85,39 +85,39 @@ pub enum Role {
     Learner,
 }
 
-impl Role {
+impl ReplicaRole {
     /// Returns whether the replica votes after the move that is under way.
     pub fn will_vote(self) -> bool {
-        matches!(self, Role::Voter | Role::Joining)
+        matches!(self, ReplicaRole::Voter | ReplicaRole::Joining)
     }
 }
 
 impl ShardLayout {
-    pub fn on(&self, node: NodeId) -> Option<Replica> {
+    pub fn replica_on(&self, node: NodeId) -> Option<Replica> {
         self.replicas.iter().copied().find(|replica| replica.node == node)
     }
 
     /// Returns the nodes whose replicas have this role.
-    pub fn with_role(&self, role: Role) -> impl Iterator<Item = NodeId> {
+    pub fn with_role(&self, role: ReplicaRole) -> impl Iterator<Item = NodeId> {
         self.replicas.iter().filter(move |replica| replica.role == role).map(|replica| replica.node)
     }
 
     pub fn is_moving(&self) -> bool {
-        self.replicas.iter().any(|replica| matches!(replica.role, Role::Joining | Role::Leaving))
+        self.replicas.iter().any(|replica| matches!(replica.role, ReplicaRole::Joining | ReplicaRole::Leaving))
     }
 
     /// Adds a replica with a new serial and the first free election priority.
-    fn add(&mut self, node: NodeId, role: Role) {
+    fn add(&mut self, node: NodeId, role: ReplicaRole) {
         if !faults::active(Fault::ReuseReplicaName) {
             self.last_serial += 1;
         }
         let is_free =
-            |place: &u8| self.replicas.iter().all(|other| other.place != *place || other.role == Role::Leaving);
+            |place: &u8| self.replicas.iter().all(|other| other.place != *place || other.role == ReplicaRole::Leaving);
         let place = (0..u8::MAX).find(is_free).expect("there are few replicas");
         self.replicas.push(Replica { node, serial: self.last_serial, place, role });
     }
 
-    fn has_names_left(&self) -> bool {
+    fn has_serials_left(&self) -> bool {
         self.last_serial < u16::MAX
     }
 }
@@ -131,9 +131,9 @@ impl Layout {
                 node,
                 serial: 0,
                 place,
-                role: if voters.contains(&node) { Role::Voter } else { Role::Learner },
+                role: if voters.contains(&node) { ReplicaRole::Voter } else { ReplicaRole::Learner },
             };
-            ShardLayout { replicas: (0..).zip(manifest.holders(id)).map(replica).collect(), last_serial: 0 }
+            ShardLayout { replicas: (0..).zip(manifest.replica_nodes(id)).map(replica).collect(), last_serial: 0 }
         };
         let node = |entry: &NodeEntry| {
             (entry.id, LayoutNode { entry: entry.clone(), zone: String::new(), is_draining: false, has_joined: false })
@@ -169,12 +169,12 @@ impl Layout {
     /// Returns the nodes that may lead a shard now.
     pub fn voters(&self, shard: ShardId) -> Vec<NodeId> {
         let replicas = self.shard(shard).replicas.iter();
-        replicas.filter(|replica| replica.role != Role::Learner).map(|replica| replica.node).collect()
+        replicas.filter(|replica| replica.role != ReplicaRole::Learner).map(|replica| replica.node).collect()
     }
 
     /// Returns how many replicas of data shards a node has.
-    pub fn load(&self, node: NodeId) -> usize {
-        self.shards[1..].iter().filter(|shard| shard.on(node).is_some()).count()
+    pub fn data_replica_count(&self, node: NodeId) -> usize {
+        self.shards[1..].iter().filter(|shard| shard.replica_on(node).is_some()).count()
     }
 
     /// Returns a copy of the layout in which each node has its newest generation from the node registry.
@@ -193,7 +193,7 @@ impl Layout {
     /// Returns the Raft members that a shard should have after the move that is under way: its voters, and its
     /// learners.
     pub fn members(&self, shard: ShardId) -> (Vec<MemberId>, Vec<MemberId>) {
-        let named = |wanted: &dyn Fn(Role) -> bool| {
+        let named = |wanted: &dyn Fn(ReplicaRole) -> bool| {
             let replicas = self.shard(shard).replicas.iter().filter(|replica| wanted(replica.role));
             let name = |replica: &Replica| {
                 Some(
@@ -203,19 +203,21 @@ impl Layout {
             };
             replicas.filter_map(name).collect()
         };
-        (named(&Role::will_vote), named(&|role| shard.is_system() && !role.will_vote()))
+        (named(&ReplicaRole::will_vote), named(&|role| shard.is_system() && !role.will_vote()))
     }
 
     /// Makes a node that was expected to join a member, and gives it a replica of the system shard.
     pub fn admit(&mut self, entry: NodeEntry, zone: String) {
         self.awaited.remove(&entry.id);
-        self.shards[0].add(entry.id, Role::Learner);
+        self.shards[0].add(entry.id, ReplicaRole::Learner);
         self.nodes.insert(entry.id, LayoutNode { entry, zone, is_draining: false, has_joined: true });
     }
 
     /// Removes the draining nodes that no longer vote in any shard, and returns their ids.
-    pub fn release_drained(&mut self) -> Vec<NodeId> {
-        let votes = |node| self.shards.iter().any(|shard| shard.on(node).is_some_and(|it| it.role != Role::Learner));
+    pub fn remove_drained_nodes(&mut self) -> Vec<NodeId> {
+        let votes = |node| {
+            self.shards.iter().any(|shard| shard.replica_on(node).is_some_and(|it| it.role != ReplicaRole::Learner))
+        };
         let drained = self.nodes.iter().filter(|(id, node)| node.is_draining && !votes(**id));
         let drained: Vec<NodeId> = drained.map(|(id, _)| *id).collect();
         self.nodes.retain(|id, _| !drained.contains(id));
@@ -223,17 +225,17 @@ impl Layout {
         drained
     }
 
-    pub fn begin_move(&mut self, Move { shard: id, from, to }: Move) {
+    pub fn begin_move(&mut self, ReplicaMove { shard: id, from, to }: ReplicaMove) {
         let shard = &mut self.shards[usize::from(id.0)];
         for replica in &mut shard.replicas {
             if Some(replica.node) == from {
-                replica.role = Role::Leaving;
+                replica.role = ReplicaRole::Leaving;
             } else if Some(replica.node) == to {
-                replica.role = Role::Joining;
+                replica.role = ReplicaRole::Joining;
             }
         }
-        if let Some(to) = to.filter(|to| shard.on(*to).is_none()) {
-            shard.add(to, Role::Joining);
+        if let Some(to) = to.filter(|to| shard.replica_on(*to).is_none()) {
+            shard.add(to, ReplicaRole::Joining);
         }
     }
 
@@ -242,8 +244,8 @@ impl Layout {
     pub fn reverse_move(&mut self, shard: ShardId) {
         for replica in &mut self.shards[usize::from(shard.0)].replicas {
             replica.role = match replica.role {
-                Role::Joining => Role::Leaving,
-                Role::Leaving => Role::Joining,
+                ReplicaRole::Joining => ReplicaRole::Leaving,
+                ReplicaRole::Leaving => ReplicaRole::Joining,
                 other => other,
             };
         }
@@ -254,12 +256,12 @@ impl Layout {
         let replicas = &mut self.shards[usize::from(shard.0)].replicas;
         replicas.retain(|replica| shard.is_system() || replica.role.will_vote());
         for replica in replicas {
-            replica.role = if replica.role.will_vote() { Role::Voter } else { Role::Learner };
+            replica.role = if replica.role.will_vote() { ReplicaRole::Voter } else { ReplicaRole::Learner };
         }
     }
 
     /// Returns the nodes that are not being drained.
-    fn staying(&self) -> impl Iterator<Item = NodeId> {
+    fn non_draining_nodes(&self) -> impl Iterator<Item = NodeId> {
         self.nodes.iter().filter(|(_, node)| !node.is_draining).map(|(id, _)| *id)
     }
 }

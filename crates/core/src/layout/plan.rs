@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Layout, Role, ShardLayout, VOTERS_MAX};
+use super::{Layout, ReplicaRole, ShardLayout, VOTERS_MAX};
 use crate::cluster::{NodeId, ShardId};
 
 /// The maximum number of replicas that are copied at once after a restore. Each copy keeps up to one core of its sender
@@ -14,7 +14,7 @@ const PARALLEL_COPIES_MAX: usize = 8;
 
 /// The health, leaders and shard sizes that the nodes report at one moment.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Survey {
+pub struct ClusterSurvey {
     /// The nodes that respond and have free disk space.
     pub healthy: BTreeSet<NodeId>,
     /// The nodes whose disks are full. They respond and vote, but get no new replicas.
@@ -25,7 +25,7 @@ pub struct Survey {
     pub bytes: BTreeMap<ShardId, u64>,
 }
 
-impl Survey {
+impl ClusterSurvey {
     pub fn is_up(&self, node: NodeId) -> bool {
         self.healthy.contains(&node) || self.full.contains(&node)
     }
@@ -33,7 +33,7 @@ impl Survey {
 
 /// A membership change in which a shard gains a voter, loses one, or both.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Move {
+pub struct ReplicaMove {
     pub shard: ShardId,
     pub from: Option<NodeId>,
     pub to: Option<NodeId>,
@@ -41,11 +41,11 @@ pub struct Move {
 
 /// The priority of a candidate move. Fields are compared in order, and the lowest rank is chosen first.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Rank {
+struct MoveRank {
     only_balances: bool,
-    gives_up_staying: bool,
-    gives_up_live: bool,
-    gives_up_healthy: bool,
+    leaves_non_draining_node: bool,
+    leaves_live_node: bool,
+    leaves_healthy_node: bool,
     /// `zones` and `load` measure how the move changes two sums of squares: of the shard's voters in each zone, and of
     /// the replicas on each node. Negative values improve the balance.
     zones: i64,
@@ -57,7 +57,7 @@ struct Rank {
 impl Layout {
     /// Returns the next move to begin, if any. Only one shard moves at a time, but a shard without a leader doesn't
     /// block the others.
-    pub fn next_move(&self, survey: &Survey) -> Option<Move> {
+    pub fn next_move(&self, survey: &ClusterSurvey) -> Option<ReplicaMove> {
         let led = || self.shard_ids().filter(|shard| survey.leaders.contains_key(shard));
         if led().any(|shard| self.shard(shard).is_moving()) {
             return None;
@@ -71,7 +71,7 @@ impl Layout {
 
     /// Returns a further replica to copy in parallel with the running moves. Only a restored cluster does this, while
     /// it is still forming and so isn't ready yet.
-    pub fn next_parallel_copy(&self, survey: &Survey) -> Option<Move> {
+    pub fn next_parallel_copy(&self, survey: &ClusterSurvey) -> Option<ReplicaMove> {
         if !self.is_forming || self.shards.iter().filter(|shard| shard.is_moving()).count() >= PARALLEL_COPIES_MAX {
             return None;
         }
@@ -82,57 +82,61 @@ impl Layout {
 
     /// Returns the total number of voters in all shards, and the number needed once all expected nodes have joined.
     pub fn copies(&self) -> (usize, usize) {
-        let wanted = (self.staying().count() + self.awaited.len()).min(self.replicas.into());
-        let present = self
-            .shards
-            .iter()
-            .map(|shard| shard.replicas.iter().filter(|it| matches!(it.role, Role::Voter | Role::Leaving)));
+        let wanted = (self.non_draining_nodes().count() + self.awaited.len()).min(self.replicas.into());
+        let present = self.shards.iter().map(|shard| {
+            shard.replicas.iter().filter(|it| matches!(it.role, ReplicaRole::Voter | ReplicaRole::Leaving))
+        });
         (present.map(|voters| voters.count().min(wanted)).sum(), wanted * self.shards.len())
     }
 
     /// Returns a data shard whose leader leads too many shards, and the voter that should take it over.
-    pub fn next_handover(&self, survey: &Survey) -> Option<(ShardId, NodeId)> {
+    pub fn next_handover(&self, survey: &ClusterSurvey) -> Option<(ShardId, NodeId)> {
         let led = || survey.leaders.iter().filter(|(shard, _)| !shard.is_system());
         let leads = |node: NodeId| led().filter(|(_, leader)| **leader == node).count();
         if !self.nodes.keys().all(|node| survey.healthy.contains(node)) || led().count() + 1 < self.shards.len() {
             return None;
         }
         led().find_map(|(shard, leader)| {
-            let heirs = self.shard(*shard).with_role(Role::Voter).filter(|node| !survey.on_probation.contains(node));
-            let least = heirs.min_by_key(|node| leads(*node))?;
+            let candidates =
+                self.shard(*shard).with_role(ReplicaRole::Voter).filter(|node| !survey.on_probation.contains(node));
+            let least = candidates.min_by_key(|node| leads(*node))?;
             (leads(least) + 1 < leads(*leader)).then_some((*shard, least))
         })
     }
 
     /// Returns whether no node is joining or draining, and no replica has to move.
     pub fn is_settled(&self) -> bool {
-        let all_well = Survey {
+        let all_healthy = ClusterSurvey {
             healthy: self.nodes.keys().copied().collect(),
             leaders: self.shard_ids().map(|shard| (shard, NodeId(0))).collect(),
-            ..Survey::default()
+            ..ClusterSurvey::default()
         };
         !self.is_stored()
             || (self.awaited.is_empty()
-                && self.staying().count() == self.nodes.len()
+                && self.non_draining_nodes().count() == self.nodes.len()
                 && !self.shards.iter().any(ShardLayout::is_moving)
-                && self.next_move(&all_well).is_none())
+                && self.next_move(&all_healthy).is_none())
     }
 
     /// Returns the shards that would lose their quorum without `node`, given which other nodes are `live`. During a
     /// move, both the old and the new set of voters need a majority.
-    pub fn shards_that_need(&self, node: NodeId, live: &BTreeSet<NodeId>) -> Vec<ShardId> {
-        let needs = |shard: ShardId, moving: Role| {
-            let voters = || self.shard(shard).with_role(Role::Voter).chain(self.shard(shard).with_role(moving));
+    pub fn shards_losing_quorum_without(&self, node: NodeId, live: &BTreeSet<NodeId>) -> Vec<ShardId> {
+        let needs = |shard: ShardId, moving: ReplicaRole| {
+            let voters = || self.shard(shard).with_role(ReplicaRole::Voter).chain(self.shard(shard).with_role(moving));
             let left = voters().filter(|voter| *voter != node && live.contains(voter)).count();
             voters().any(|voter| voter == node) && left <= voters().count() / 2
         };
-        self.shard_ids().filter(|shard| needs(*shard, Role::Leaving) || needs(*shard, Role::Joining)).collect()
+        self.shard_ids()
+            .filter(|shard| needs(*shard, ReplicaRole::Leaving) || needs(*shard, ReplicaRole::Joining))
+            .collect()
     }
 
     /// Returns the shards in which `node` votes, and none of the `others` does.
     pub fn shards_only_on(&self, node: NodeId, others: &BTreeSet<NodeId>) -> Vec<ShardId> {
         let votes = |shard: ShardId, node: NodeId| {
-            self.shard(shard).on(node).is_some_and(|it| matches!(it.role, Role::Voter | Role::Leaving))
+            self.shard(shard)
+                .replica_on(node)
+                .is_some_and(|it| matches!(it.role, ReplicaRole::Voter | ReplicaRole::Leaving))
         };
         self.shard_ids()
             .filter(|shard| votes(*shard, node) && !others.iter().any(|other| votes(*shard, *other)))
@@ -140,7 +144,7 @@ impl Layout {
     }
 
     /// Returns the zones whose loss would leave some shard without a majority, each with those shards.
-    pub fn vital_zones(&self) -> BTreeMap<&str, Vec<ShardId>> {
+    pub fn critical_zones(&self) -> BTreeMap<&str, Vec<ShardId>> {
         let mut vital = BTreeMap::<_, Vec<_>>::new();
         for shard in self.shard_ids() {
             let zones: Vec<&str> = self.voters(shard).iter().map(|node| self.nodes[node].zone.as_str()).collect();
@@ -156,7 +160,7 @@ impl Layout {
     /// gets five if there are enough nodes, unless five voters couldn't survive the loss of any one zone while the
     /// replication factor of the data shards could.
     fn voters_wanted(&self, shard: ShardId) -> usize {
-        let (nodes, replicas) = (self.staying().count(), usize::from(self.replicas));
+        let (nodes, replicas) = (self.non_draining_nodes().count(), usize::from(self.replicas));
         let has_five =
             shard.is_system() && nodes >= VOTERS_MAX && (self.can_spread(VOTERS_MAX) || !self.can_spread(replicas));
         nodes.min(if has_five { VOTERS_MAX } else { replicas })
@@ -165,46 +169,46 @@ impl Layout {
     /// Returns whether this odd number of voters can be placed so that no zone has a majority.
     fn can_spread(&self, voters: usize) -> bool {
         let mut sizes = BTreeMap::<&str, usize>::new();
-        self.staying().for_each(|node| *sizes.entry(&self.nodes[&node].zone).or_default() += 1);
+        self.non_draining_nodes().for_each(|node| *sizes.entry(&self.nodes[&node].zone).or_default() += 1);
         sizes.values().map(|size| *size.min(&(voters / 2))).sum::<usize>() >= voters
     }
 
     /// Returns the moves that keep a shard's number of voters or bring it closer to the target, and that leave a
     /// majority of its voters up.
-    fn possible_moves(&self, id: ShardId, survey: &Survey) -> Vec<Move> {
+    fn possible_moves(&self, id: ShardId, survey: &ClusterSurvey) -> Vec<ReplicaMove> {
         let shard = self.shard(id);
-        let voters: Vec<NodeId> = shard.with_role(Role::Voter).collect();
+        let voters: Vec<NodeId> = shard.with_role(ReplicaRole::Voter).collect();
         let wanted = self.voters_wanted(id);
-        let free = self.staying().filter(|node| survey.healthy.contains(node) && !voters.contains(node));
-        let free = free.filter(|_| shard.has_names_left());
+        let free = self.non_draining_nodes().filter(|node| survey.healthy.contains(node) && !voters.contains(node));
+        let free = free.filter(|_| shard.has_serials_left());
         let tos: Vec<_> = if voters.len() > wanted { vec![None] } else { free.map(Some).collect() };
         let froms: Vec<_> = if voters.len() < wanted { vec![None] } else { voters.iter().copied().map(Some).collect() };
-        let moves = froms.iter().flat_map(|&from| tos.iter().map(move |&to| Move { shard: id, from, to }));
-        let keeps_majority = |Move { from, to, .. }: &Move| {
+        let moves = froms.iter().flat_map(|&from| tos.iter().map(move |&to| ReplicaMove { shard: id, from, to }));
+        let keeps_majority = |ReplicaMove { from, to, .. }: &ReplicaMove| {
             let after = || voters.iter().filter(|node| Some(**node) != *from).chain(to);
             after().filter(|node| survey.is_up(**node)).count() > after().count() / 2
         };
         moves.filter(keeps_majority).collect()
     }
 
-    fn rank(&self, Move { shard, from, to }: Move, survey: &Survey) -> Rank {
+    fn rank(&self, ReplicaMove { shard, from, to }: ReplicaMove, survey: &ClusterSurvey) -> MoveRank {
         let zone = |node: NodeId| &self.nodes[&node].zone;
-        let others = || self.shard(shard).with_role(Role::Voter).filter(|node| Some(*node) != from);
+        let others = || self.shard(shard).with_role(ReplicaRole::Voter).filter(|node| Some(*node) != from);
         let in_zone = |node: NodeId| others().filter(|other| zone(*other) == zone(node)).count() as i64;
         let load = |node: NodeId| match shard.is_system() {
             true => 0,
-            false => self.load(node) as i64 - i64::from(Some(node) == from),
+            false => self.data_replica_count(node) as i64 - i64::from(Some(node) == from),
         };
         let bytes = |node: NodeId| -> i128 {
-            let held = survey.bytes.iter().filter(|(shard, _)| self.shard(**shard).on(node).is_some());
+            let held = survey.bytes.iter().filter(|(shard, _)| self.shard(**shard).replica_on(node).is_some());
             held.map(|(_, bytes)| i128::from(*bytes)).sum()
         };
-        let gives_up_staying = from.is_some_and(|node| !self.nodes[&node].is_draining);
-        Rank {
-            only_balances: gives_up_staying && to.is_some(),
-            gives_up_staying,
-            gives_up_live: from.is_some_and(|node| survey.is_up(node)),
-            gives_up_healthy: from.is_some_and(|node| survey.healthy.contains(&node)),
+        let leaves_non_draining_node = from.is_some_and(|node| !self.nodes[&node].is_draining);
+        MoveRank {
+            only_balances: leaves_non_draining_node && to.is_some(),
+            leaves_non_draining_node,
+            leaves_live_node: from.is_some_and(|node| survey.is_up(node)),
+            leaves_healthy_node: from.is_some_and(|node| survey.healthy.contains(&node)),
             zones: to.map_or(0, in_zone) - from.map_or(0, in_zone),
             load: to.map_or(0, load) - from.map_or(0, load),
             bytes: to.map_or(0, bytes) - from.map_or(0, bytes),

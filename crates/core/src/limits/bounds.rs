@@ -73,7 +73,7 @@ pub const LATE_SETTLE_US: u64 = 3_600_000_000;
 pub const LEASES_OF_ID_MAX: usize = 64;
 /// The retry delay that a denied caller gets when slots or reservations are in the way, which may be released at any
 /// moment.
-pub const RETURN_RETRY_US: u64 = 1_000_000;
+pub const RESERVATION_RETRY_US: u64 = 1_000_000;
 
 /// How many characters of an invalid input an error message quotes, which is enough to find it.
 pub const QUOTED_CHARS_MAX: usize = 64;
@@ -144,7 +144,7 @@ const _: () = assert!((DEBITS_MAX / RECENT_DEBITS_MAX - 2) as u64 * RECENT_DEBIT
 pub const CACHED_BUCKETS_MAX: usize = 32_768;
 /// The maximum number of queued bucket levels that one log entry flushes, besides those of the buckets that its
 /// commands use.
-pub const DUE_FILLS_MAX: usize = 1_024;
+pub const FLUSH_BATCH_MAX: usize = 1_024;
 /// How long a hold in the leader's memory, or a hold of format 3, lasts before it counts as spent. It is longer than
 /// the deadline of any request.
 pub const HOLD_LEASE_US: u64 = 5_000_000;
@@ -156,7 +156,7 @@ pub const CACHED_HOLDS_MAX: usize = 8_192;
 pub const RESTORABLE_US: u64 = 30 * 86_400_000_000;
 pub const RESTORABLE_MAX: usize = 16;
 /// The maximum number of rows of each kind that a shard reads to find out which plans are in use.
-pub const HOLDINGS_ROWS_MAX: usize = 10_000;
+pub const PLAN_SCAN_ROWS_MAX: usize = 10_000;
 
 /// The maximum number of policies, and of their tombstones. Every shard keeps all policies decoded in memory.
 pub const POLICIES_MAX: u64 = 1_000;

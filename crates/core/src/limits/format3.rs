@@ -4,7 +4,7 @@ use crate::format::{Capability, Format};
 
 impl Format {
     /// Returns whether this format charges a lease's estimate to a bucket at once, instead of reserving it.
-    pub(super) fn lists_claims(self) -> bool {
+    pub(super) fn charges_leases_at_once(self) -> bool {
         !self.has(Capability::Ledger)
     }
 
@@ -16,7 +16,7 @@ impl Format {
 
     /// Returns whether the debit for a crashed leader is charged under a bucket's current plan, and again at each
     /// change of plan.
-    pub(super) fn has_rough_debits(self) -> bool {
+    pub(super) fn has_inexact_debits(self) -> bool {
         !self.has(Capability::ExactDebits)
     }
 

@@ -7,7 +7,7 @@ use crate::limits::policy::PlanChoice;
 
 /// Whether a check is enforced, only simulated, or counted without being enforced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Mode {
+pub enum CheckMode {
     Enforce,
     /// Returns what `Enforce` would return, and changes nothing. See [`super::PeekQuery`].
     Peek,
@@ -61,25 +61,31 @@ impl CheckItem {
         CheckItem { policy: policy.into(), key: key.into(), cost, options: ItemOptions::default() }
     }
 
-    pub fn is_on_counter_of(&self, other: &CheckItem) -> bool {
+    pub fn shares_counter_with(&self, other: &CheckItem) -> bool {
         self.policy == other.policy && self.key == other.key
     }
 
     /// Returns the total expiry cost of those `items` that use this item's counter, or `None` if it isn't below their
     /// total estimate.
     pub(crate) fn expiry_cost_among(&self, items: &[CheckItem]) -> Option<u64> {
-        let own = items.iter().filter(|other| other.is_on_counter_of(self));
+        let own = items.iter().filter(|other| other.shares_counter_with(self));
         let costs = own.map(|it| it.options.expiry_cost.unwrap_or(it.cost));
         Some(costs.fold(0, u64::saturating_add)).filter(|sum| *sum < self.cost_among(items))
     }
 
     /// Returns the total cost of those `items` that use this item's counter.
     pub fn cost_among(&self, items: &[CheckItem]) -> u64 {
-        items.iter().filter(|other| other.is_on_counter_of(self)).fold(0, |sum, other| sum.saturating_add(other.cost))
+        items
+            .iter()
+            .filter(|other| other.shares_counter_with(self))
+            .fold(0, |sum, other| sum.saturating_add(other.cost))
     }
 }
 
 /// Returns the first item on each distinct counter, with its index.
-pub(crate) fn first_items(items: &[CheckItem]) -> impl Iterator<Item = (usize, &CheckItem)> {
-    items.iter().enumerate().filter(|(index, item)| !items[..*index].iter().any(|other| other.is_on_counter_of(item)))
+pub(crate) fn first_item_per_counter(items: &[CheckItem]) -> impl Iterator<Item = (usize, &CheckItem)> {
+    items
+        .iter()
+        .enumerate()
+        .filter(|(index, item)| !items[..*index].iter().any(|other| other.shares_counter_with(item)))
 }

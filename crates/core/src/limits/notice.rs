@@ -1,7 +1,7 @@
 //! The events of quotas, which become operational webhooks.
 
 use super::{Period, PeriodCount};
-use crate::id::Stamp;
+use crate::id::CreationContext;
 
 /// An event about one key of a quota, waiting to be published as an operational webhook.
 #[derive(Debug)]
@@ -9,7 +9,7 @@ pub(crate) struct LimitNotice {
     pub policy: String,
     pub key: String,
     pub event: LimitEvent,
-    pub stamp: Stamp,
+    pub stamp: CreationContext,
     pub retention_us: u64,
 }
 

@@ -4,20 +4,20 @@
 //! [`rewrite`] changes the rows once, before any node runs on them. Afterwards each shard has a [`RestoreRecord`],
 //! which says which activities stay suspended until an operator sends [`Resume`].
 
-pub mod holes;
 mod rewrite;
+pub mod salvage;
 
-pub use rewrite::{Copies, DataRewrite, Revisions, rewrite_system};
+pub use rewrite::{CopiedRevisions, DataRewrite, SystemConfig, rewrite_system};
 use serde::{Deserialize, Serialize};
 
-pub use crate::restored::Restored;
+pub use crate::restore_record::RestoreRecord;
 use crate::{
     codec::keys,
     idempotency::bounds::TOKEN_MAX,
     rows::{Rows, RowsError},
 };
 
-const _: () = assert!(Restored::WALL_MS_MAX == TOKEN_MAX / 2 / 1_000);
+const _: () = assert!(RestoreRecord::WALL_MS_MAX == TOKEN_MAX / 2 / 1_000);
 
 /// A command that lifts one of the restrictions of a restored shard. Sending it again has no further effect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,11 +32,13 @@ impl Resume {
     pub(crate) fn apply(
         self,
         rows: &mut dyn Rows,
-        moved: &mut Vec<bytes::Bytes>,
-    ) -> Result<Option<Restored>, RowsError> {
-        let Some(mut restored) = Restored::of(rows)? else { return Ok(None) };
+        changed_keys: &mut Vec<bytes::Bytes>,
+    ) -> Result<Option<RestoreRecord>, RowsError> {
+        let Some(mut restored) = RestoreRecord::load(rows)? else { return Ok(None) };
         match self {
-            Resume::Deliveries if std::mem::take(&mut restored.holds_deliveries) => moved.push(keys::RESTORED.clone()),
+            Resume::Deliveries if std::mem::take(&mut restored.holds_deliveries) => {
+                changed_keys.push(keys::RESTORED.clone())
+            }
             Resume::Deliveries => {}
             Resume::UnknownKeys => restored.doubts_keys = false,
         }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::Restored;
+use super::RestoreRecord;
 use crate::{
     audit,
     cluster::Manifest,
@@ -19,27 +19,27 @@ use crate::{
     idempotency::RecordTx,
     layout::Layout,
     limits::{self, LimitsState, LimitsTx, Policy},
-    placement::Seat,
+    placement::ShardPosition,
     rows::{ReadRows, Rows, RowsError, Table, read, read_clock},
     system::{self, SystemCommand},
     time::ShardTime,
-    webhooks::{self, CopyOperational, Subscribers, WebhookTx},
+    webhooks::{self, CopyOperational, EndpointCache, WebhookTx},
 };
 
 /// The kinds of rows that are rewritten one by one.
-const VISITED: [Kind; 4] = [Kind::Record, Kind::Endpoint, Kind::PortalToken, Kind::Request];
+const KINDS_TO_REWRITE: [Kind; 4] = [Kind::Record, Kind::Endpoint, Kind::PortalToken, Kind::Request];
 /// The number of rows that one batch reads. Endpoints and stored replies may have a few kilobytes each.
 const BATCH_ROWS: usize = 1_024;
 
 /// The highest revisions of the policies and operational endpoints that any data shard has copied from the system
 /// shard.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Revisions {
+pub struct CopiedRevisions {
     policies: u64,
     operational: u64,
 }
 
-impl Revisions {
+impl CopiedRevisions {
     /// Raises the revisions to at least those of this data shard.
     pub fn include(&mut self, rows: &dyn ReadRows) -> Result<(), RowsError> {
         self.policies = self.policies.max(limits::synced_revision(rows)?);
@@ -50,7 +50,7 @@ impl Revisions {
 
 /// The configuration that data shards copy from the system shard: the policies and the operational endpoints.
 #[derive(Debug)]
-pub struct Copies {
+pub struct SystemConfig {
     revision: u64,
     policies: Vec<Policy>,
     restorable: BTreeMap<String, Vec<u64>>,
@@ -63,9 +63,9 @@ pub fn rewrite_system(
     rows: &mut dyn Rows,
     manifest: &Manifest,
     layout: &Layout,
-    copied: Revisions,
-    restored: &Restored,
-) -> Result<Copies, RowsError> {
+    copied: CopiedRevisions,
+    restored: &RestoreRecord,
+) -> Result<SystemConfig, RowsError> {
     RaiseFormat { to: Capability::Backups.format() }.apply(rows)?;
     for kind in [Kind::Manifest, Kind::Node, Kind::Layout, Kind::Backups] {
         for (key, _) in rows.scan(Table::State, &kind.prefix(), None, usize::MAX)? {
@@ -78,7 +78,7 @@ pub fn rewrite_system(
 
     restored.store(rows);
     audit::record_restore(rows, manifest.nodes[0].id, restored)?;
-    let (revision, policies) = system::policies_beyond(rows, copied.policies)?;
+    let (revision, policies) = system::policies_for_restore(rows, copied.policies)?;
     if copied.operational > webhooks::operational_revision(rows)? {
         rows.put(
             Table::State,
@@ -86,7 +86,7 @@ pub fn rewrite_system(
             codec::encode(&copied.operational.saturating_add(1)),
         );
     }
-    Ok(Copies {
+    Ok(SystemConfig {
         revision,
         policies,
         restorable: system::all_restorable(rows)?,
@@ -97,9 +97,9 @@ pub fn rewrite_system(
 /// The rewrite of one data shard. It runs in batches, so that the caller can flush the rows in between.
 #[derive(Debug)]
 pub struct DataRewrite {
-    seat: Seat,
+    position: ShardPosition,
     now: ShardTime,
-    restored: Restored,
+    restored: RestoreRecord,
     /// The cursor: the current index in [`KINDS_TO_REWRITE`], and the last row of that kind that has been rewritten.
     kind: usize,
     after: Option<Bytes>,
@@ -110,9 +110,9 @@ impl DataRewrite {
     /// configuration.
     pub fn begin(
         rows: &mut dyn Rows,
-        seat: Seat,
-        restored: &Restored,
-        copies: &Copies,
+        position: ShardPosition,
+        restored: &RestoreRecord,
+        config: &SystemConfig,
     ) -> Result<DataRewrite, RowsError> {
         let now = read_clock(rows)?;
         RaiseFormat { to: Capability::Backups.format() }.apply(rows)?;
@@ -121,35 +121,42 @@ impl DataRewrite {
             rows.put(Table::State, keys::TOKENS.clone(), codec::encode(&newest.max(restored.floor())));
         }
         let mut state = LimitsState::default();
-        state.seat = seat;
+        state.seat = position;
         // Term 0 doesn't count as a change of leader. So the first real leader charges a debit if the shard was open
         // for answers from memory.
         state.begin_entry(rows, 0, now)?;
-        limits::copy_anew(
+        limits::replace_all_policies(
             &mut LimitsTx::new(rows, &mut state, now),
-            copies.revision,
-            &copies.policies,
-            &copies.restorable,
+            config.revision,
+            &config.policies,
+            &config.restorable,
         )?;
-        let (mut touched, mut subscribers) = (Vec::new(), Subscribers::default());
-        copies.operational.apply(&mut WebhookTx::new(rows, now, seat.shard, &mut touched, &mut subscribers))?;
-        Ok(DataRewrite { seat, now, restored: Restored { indeterminate: 0, ..restored.clone() }, kind: 0, after: None })
+        let (mut touched, mut endpoint_cache) = (Vec::new(), EndpointCache::default());
+        config.operational.apply(&mut WebhookTx::new(rows, now, position.shard, &mut touched, &mut endpoint_cache))?;
+        Ok(DataRewrite {
+            position,
+            now,
+            restored: RestoreRecord { indeterminate: 0, ..restored.clone() },
+            kind: 0,
+            after: None,
+        })
     }
 
     /// Rewrites the next batch of rows. After the last batch, it stores and returns the shard's [`RestoreRecord`].
-    pub fn next_batch(&mut self, rows: &mut dyn Rows) -> Result<Option<Restored>, RowsError> {
-        let Some(&kind) = VISITED.get(self.kind) else {
+    pub fn next_batch(&mut self, rows: &mut dyn Rows) -> Result<Option<RestoreRecord>, RowsError> {
+        let Some(&kind) = KINDS_TO_REWRITE.get(self.kind) else {
             self.restored.store(rows);
             return Ok(Some(self.restored.clone()));
         };
         let found = rows.scan(Table::State, &kind.prefix(), self.after.as_deref(), BATCH_ROWS)?;
-        let (floor, mut moved, mut subscribers) = (self.restored.floor(), Vec::new(), Subscribers::default());
+        let (floor, mut changed_keys, mut endpoint_cache) =
+            (self.restored.floor(), Vec::new(), EndpointCache::default());
         for (key, value) in &found {
             if kind == Kind::Record {
-                let is_doubted = RecordTx::new(rows, self.now, &mut moved).restore(key, value, floor)?;
-                self.restored.indeterminate += u64::from(is_doubted);
+                let is_indeterminate = RecordTx::new(rows, self.now, &mut changed_keys).restore(key, value, floor)?;
+                self.restored.indeterminate += u64::from(is_indeterminate);
             } else {
-                WebhookTx::new(rows, self.now, self.seat.shard, &mut moved, &mut subscribers)
+                WebhookTx::new(rows, self.now, self.position.shard, &mut changed_keys, &mut endpoint_cache)
                     .restore(key, value, floor)?;
             }
         }

@@ -12,7 +12,7 @@ use crate::{
         self,
         keys::{self, Kind},
     },
-    expire::Verdict,
+    expire::ExpiryAction,
     limits::{
         Policy, PolicyName,
         bounds::{RESTORABLE_MAX, RESTORABLE_US},
@@ -22,7 +22,7 @@ use crate::{
 };
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Deletion {
+pub enum PolicyDeletionCommand {
     /// Soft-deletes a policy, so that it can be restored.
     Begin { name: PolicyName, wall_ms: u64 },
     /// Restores a deleted policy. If another policy has taken its name, that one is soft-deleted and can be restored in
@@ -46,7 +46,7 @@ pub struct DeletedPolicy {
 }
 
 #[derive(Serialize, Deserialize)]
-struct Row {
+struct DeletedPolicyRow {
     deleted: DeletedPolicy,
     policy: Policy,
     until: ShardTime,
@@ -58,30 +58,33 @@ struct Row {
 /// The configuration section under which the owners of policies are stored.
 const SECTION: &str = "policies";
 
-impl Deletion {
+impl PolicyDeletionCommand {
     pub(super) fn apply(&self, rows: &mut dyn Rows, now: ShardTime) -> Result<PolicyReply, RowsError> {
-        let (Deletion::Begin { name, .. }
-        | Deletion::Undo { name, .. }
-        | Deletion::Finish { name }
-        | Deletion::Purge { name, .. }) = self;
+        let (PolicyDeletionCommand::Begin { name, .. }
+        | PolicyDeletionCommand::Undo { name, .. }
+        | PolicyDeletionCommand::Finish { name }
+        | PolicyDeletionCommand::Purge { name, .. }) = self;
         match (self, policies::policy(rows, name.as_str())?) {
-            (Deletion::Begin { .. }, None) => Ok(PolicyReply::NotFound),
-            (&Deletion::Begin { wall_ms, .. }, Some(policy)) => {
+            (PolicyDeletionCommand::Begin { .. }, None) => Ok(PolicyReply::NotFound),
+            (&PolicyDeletionCommand::Begin { wall_ms, .. }, Some(policy)) => {
                 clear_last_flag(rows, name)?;
-                keep(rows, policy, (wall_ms, now), false)?;
+                keep_restorable(rows, policy, (wall_ms, now), false)?;
                 policies::delete(rows, name)
             }
-            (&Deletion::Undo { created_revision, .. }, Some(policy)) if policy.created_revision == created_revision => {
+            (&PolicyDeletionCommand::Undo { created_revision, .. }, Some(policy))
+                if policy.created_revision == created_revision =>
+            {
                 Ok(PolicyReply::Stored { policy, created: false })
             }
-            (&Deletion::Undo { created_revision, wall_ms, .. }, live) => {
-                let Some(row) = read::<Row>(rows, &keys::deleted_policy(name.as_str(), created_revision))? else {
+            (&PolicyDeletionCommand::Undo { created_revision, wall_ms, .. }, live) => {
+                let Some(row) = read::<DeletedPolicyRow>(rows, &keys::deleted_policy(name.as_str(), created_revision))?
+                else {
                     return Ok(PolicyReply::NotFound);
                 };
                 let reply = policies::store(rows, row.policy.clone())?;
                 if matches!(reply, PolicyReply::Stored { .. }) {
                     row.remove(rows);
-                    live.into_iter().try_for_each(|policy| keep(rows, policy, (wall_ms, now), true))?;
+                    live.into_iter().try_for_each(|policy| keep_restorable(rows, policy, (wall_ms, now), true))?;
                     if let Some(owner) = row.owner {
                         let owner = Some(owner).filter(|owner| !owner.is_empty());
                         SetOwner { section: SECTION.to_owned(), name: name.to_string(), owner }.apply(rows)?;
@@ -89,22 +92,22 @@ impl Deletion {
                 }
                 Ok(reply)
             }
-            (Deletion::Finish { .. } | Deletion::Purge { .. }, _) => {
-                let mut all = of_name(rows, name.as_str())?;
-                if let &Deletion::Purge { created_revision, .. } = self {
+            (PolicyDeletionCommand::Finish { .. } | PolicyDeletionCommand::Purge { .. }, _) => {
+                let mut all = rows_for_name(rows, name.as_str())?;
+                if let &PolicyDeletionCommand::Purge { created_revision, .. } = self {
                     all.retain(|row| row.deleted.created_revision == created_revision);
                 }
                 if all.is_empty() {
                     return Ok(PolicyReply::NotFound);
                 }
                 all.iter().for_each(|row| row.remove(rows));
-                Ok(PolicyReply::Deleted { revision: policies::announce(rows, name)? })
+                Ok(PolicyReply::Deleted { revision: policies::bump_revision(rows, name)? })
             }
         }
     }
 }
 
-impl Row {
+impl DeletedPolicyRow {
     fn key(&self) -> Bytes {
         keys::deleted_policy(self.policy.name.as_str(), self.policy.created_revision)
     }
@@ -117,14 +120,19 @@ impl Row {
 
 /// Stores a deleted policy so that it can be restored. If the name already has too many, the newest of them is dropped.
 /// So a script that repeatedly creates and deletes a policy never loses the original.
-fn keep(rows: &mut dyn Rows, policy: Policy, at: (u64, ShardTime), was_replaced: bool) -> Result<(), RowsError> {
-    of_name(rows, policy.name.as_str())?.iter().skip(RESTORABLE_MAX - 1).for_each(|row| row.remove(rows));
+fn keep_restorable(
+    rows: &mut dyn Rows,
+    policy: Policy,
+    at: (u64, ShardTime),
+    was_replaced: bool,
+) -> Result<(), RowsError> {
+    rows_for_name(rows, policy.name.as_str())?.iter().skip(RESTORABLE_MAX - 1).for_each(|row| row.remove(rows));
     let (created_revision, deleted_wall_ms) = (policy.created_revision, at.0);
     let owner = owners(rows, SECTION)?.remove(policy.name.as_str()).unwrap_or_default();
     let (is_last, owner) =
-        if format5::forgets_order_and_owners(rows)? { (false, None) } else { (!was_replaced, Some(owner)) };
+        if format5::lacks_deletion_order_and_owners(rows)? { (false, None) } else { (!was_replaced, Some(owner)) };
     let deleted = DeletedPolicy { created_revision, deleted_wall_ms, was_replaced, is_last };
-    let row = Row { deleted, policy, until: at.1.plus_us(RESTORABLE_US), owner };
+    let row = DeletedPolicyRow { deleted, policy, until: at.1.plus_us(RESTORABLE_US), owner };
     rows.put(Table::Expiry, keys::due(row.until, &row.key()), Bytes::new());
     rows.put(Table::State, row.key(), codec::encode(&row));
     Ok(())
@@ -140,7 +148,7 @@ pub(super) fn purge_live(rows: &mut dyn Rows, name: &PolicyName) -> Result<Polic
 
 /// Clears `is_last` on the deleted policies of this name, because the live policy of that name is about to be deleted.
 fn clear_last_flag(rows: &mut dyn Rows, name: &PolicyName) -> Result<(), RowsError> {
-    for mut row in of_name(rows, name.as_str())?.into_iter().filter(|row| row.deleted.is_last) {
+    for mut row in rows_for_name(rows, name.as_str())?.into_iter().filter(|row| row.deleted.is_last) {
         row.deleted.is_last = false;
         rows.put(Table::State, row.key(), codec::encode(&row));
     }
@@ -148,30 +156,30 @@ fn clear_last_flag(rows: &mut dyn Rows, name: &PolicyName) -> Result<(), RowsErr
 }
 
 /// Removes a deleted policy whose restore period has ended, and has the change copied to the data shards.
-pub(crate) fn expire_deleted_policy(rows: &mut dyn Rows, key: &Bytes) -> Result<Verdict, RowsError> {
-    if let Some(Row { policy, .. }) = read(rows, key)? {
-        policies::announce(rows, &policy.name)?;
+pub(crate) fn expire_deleted_policy(rows: &mut dyn Rows, key: &Bytes) -> Result<ExpiryAction, RowsError> {
+    if let Some(DeletedPolicyRow { policy, .. }) = read(rows, key)? {
+        policies::bump_revision(rows, &policy.name)?;
     }
-    Ok(Verdict::Remove)
+    Ok(ExpiryAction::Remove)
 }
 
-fn scan(rows: &dyn ReadRows, prefix: &[u8]) -> Result<Vec<Row>, RowsError> {
+fn scan(rows: &dyn ReadRows, prefix: &[u8]) -> Result<Vec<DeletedPolicyRow>, RowsError> {
     rows.scan(Table::State, prefix, None, usize::MAX)?.iter().map(|(key, value)| decode(key, value)).collect()
 }
 
-fn of_name(rows: &dyn ReadRows, name: &str) -> Result<Vec<Row>, RowsError> {
-    scan(rows, &keys::of_any_creation(Kind::DeletedPolicy, name))
+fn rows_for_name(rows: &dyn ReadRows, name: &str) -> Result<Vec<DeletedPolicyRow>, RowsError> {
+    scan(rows, &keys::all_generations_prefix(Kind::DeletedPolicy, name))
 }
 
 /// Returns the restorable deleted policies of a name, in the order in which they were created.
 pub fn deleted_policies(rows: &dyn ReadRows, name: &str) -> Result<Vec<DeletedPolicy>, RowsError> {
-    Ok(of_name(rows, name)?.into_iter().map(|row| row.deleted).collect())
+    Ok(rows_for_name(rows, name)?.into_iter().map(|row| row.deleted).collect())
 }
 
 /// Returns the `created_revision` of every restorable policy, grouped by name.
 pub(crate) fn all_restorable(rows: &dyn ReadRows) -> Result<BTreeMap<String, Vec<u64>>, RowsError> {
     let mut all = BTreeMap::<_, Vec<_>>::new();
-    for Row { policy, .. } in scan(rows, &Kind::DeletedPolicy.prefix())? {
+    for DeletedPolicyRow { policy, .. } in scan(rows, &Kind::DeletedPolicy.prefix())? {
         all.entry(policy.name.to_string()).or_default().push(policy.created_revision);
     }
     Ok(all)

@@ -18,7 +18,7 @@ use crate::{
 
 /// The stored configuration of one Envoy rate-limit domain.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Domain {
+pub struct EnvoyDomain {
     pub name: String,
     /// The revision of this domain's last write. Gates and domains share one counter.
     pub revision: u64,
@@ -29,7 +29,7 @@ pub struct Domain {
 /// Creates or replaces a domain. `secret` becomes the cluster's hashing secret if there is none yet.
 pub(super) fn put(rows: &mut dyn Rows, name: &str, text: &str, secret: &HashSecret) -> Result<GateReply, RowsError> {
     let key = keys::domain(name);
-    let before: Option<Domain> = read(rows, &key)?;
+    let before: Option<EnvoyDomain> = read(rows, &key)?;
     if let Some(domain) = before.as_ref().filter(|domain| domain.text == text) {
         return Ok(GateReply::DomainStored { revision: domain.revision, created: false });
     }
@@ -38,7 +38,7 @@ pub(super) fn put(rows: &mut dyn Rows, name: &str, text: &str, secret: &HashSecr
         return Ok(GateReply::TooMany { max: DOMAINS_MAX });
     }
     let revision = next_revision(rows, secret)?;
-    let domain = Domain { name: name.to_owned(), revision, text: text.to_owned() };
+    let domain = EnvoyDomain { name: name.to_owned(), revision, text: text.to_owned() };
     rows.put(Table::State, key, codec::encode(&domain));
     Ok(GateReply::DomainStored { revision, created })
 }
@@ -51,7 +51,7 @@ pub(super) fn delete(rows: &mut dyn Rows, name: &str) -> Result<GateReply, RowsE
 }
 
 /// Returns all domains, sorted by name.
-pub(super) fn all(rows: &(impl ReadRows + ?Sized)) -> Result<Vec<Domain>, RowsError> {
+pub(super) fn all(rows: &(impl ReadRows + ?Sized)) -> Result<Vec<EnvoyDomain>, RowsError> {
     let rows = rows.scan(Table::State, &Kind::Domain.prefix(), None, DOMAINS_MAX as usize)?;
     rows.iter().map(|(key, value)| decode(key, value)).collect()
 }

@@ -1,7 +1,7 @@
 //! A consistent view of all gates and Envoy domains. A node reads them together, because they share one revision.
 
 use super::{
-    Domain, Gate, GatesHead, domains,
+    EnvoyDomain, Gate, GatesHead, domains,
     gates::{self, head},
 };
 use crate::rows::{ReadRows, RowsError};
@@ -11,11 +11,11 @@ use crate::rows::{ReadRows, RowsError};
 pub struct GateSet {
     pub head: GatesHead,
     pub gates: Vec<Gate>,
-    pub domains: Vec<Domain>,
+    pub domains: Vec<EnvoyDomain>,
 }
 
 /// Returns all gates and Envoy domains if their revision is greater than `than`, and `None` otherwise.
-pub fn gates_newer(rows: &dyn ReadRows, than: u64) -> Result<Option<GateSet>, RowsError> {
+pub fn gate_set_if_newer(rows: &dyn ReadRows, than: u64) -> Result<Option<GateSet>, RowsError> {
     match head(rows)?.filter(|head| head.revision > than) {
         Some(head) => Ok(Some(GateSet { head, gates: gates::all(rows)?, domains: domains::all(rows)? })),
         None => Ok(None),

@@ -10,7 +10,7 @@ use crate::{
     },
     gates::{GateName, GateSpec, HashSecret, bounds::GATES_MAX},
     rows::{ReadRows, Rows, RowsError, Table, decode, read},
-    sealed::{Replacement, Use},
+    sealed::{SecretPurpose, SecretReplacement},
 };
 
 /// The maximum size of one page of gates, so that the answer fits into a frame between nodes.
@@ -109,13 +109,13 @@ pub(super) fn delete(rows: &mut dyn Rows, name: &GateName) -> Result<GateReply, 
 pub(crate) fn replace_secrets(
     rows: &mut dyn Rows,
     name: &GateName,
-    replacements: &[Replacement],
+    replacements: &[SecretReplacement],
 ) -> Result<u32, RowsError> {
     let key = keys::gate(name.as_str());
     let (Some(mut gate), Some(head)) = (read::<Gate>(rows, &key)?, head(rows)?) else { return Ok(0) };
     let mut replaced = 0;
     for secret in gate.spec.secrets_mut() {
-        if let Some(replacement) = replacements.iter().find(|it| it.fits(Use::Receiving, secret)) {
+        if let Some(replacement) = replacements.iter().find(|it| it.applies_to(SecretPurpose::Receiving, secret)) {
             *secret = replacement.new.clone();
             replaced += 1;
         }

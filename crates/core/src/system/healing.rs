@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{NodeRecord, NodeReply, ReplaceState, layout, nodes};
 use crate::{
-    audit::{AuditCommand, Event, Section},
+    audit::{AuditCommand, AuditEvent, AuditSection},
     cluster::NodeId,
     rows::{Rows, RowsError},
     time::ShardTime,
@@ -16,15 +16,15 @@ pub const PERMIT_US: u64 = 600_000_000;
 
 /// The self-healing state of one node in the node registry.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Healing {
-    pub permit: Option<Permit>,
+pub struct HealingState {
+    pub permit: Option<HealingPermit>,
     /// When a permit was last used to admit a new data directory.
     pub used_at: Option<ShardTime>,
 }
 
-impl Healing {
+impl HealingState {
     pub(super) fn is_unused(&self) -> bool {
-        *self == Healing::default()
+        *self == HealingState::default()
     }
 
     pub fn was_used_within(&self, us: u64, now: ShardTime) -> bool {
@@ -33,14 +33,14 @@ impl Healing {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Permit {
+pub struct HealingPermit {
     /// The data directory that the permit is for: an empty one that may be admitted, or a damaged one that may be
     /// quarantined.
     pub incarnation: u128,
     pub until: ShardTime,
 }
 
-impl Permit {
+impl HealingPermit {
     pub fn allows(&self, incarnation: u128, now: ShardTime) -> bool {
         self.incarnation == incarnation && now < self.until
     }
@@ -48,23 +48,23 @@ impl Permit {
 
 /// Why the node registry refuses to grant a healing permit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum NoPermit {
+pub enum PermitRefusal {
     /// The given node is being replaced. It is either another node, or the requesting node if an operator started its
     /// replacement.
     BeingReplaced(NodeId),
-    HealedLately,
+    HealedRecently,
 }
 
-impl NoPermit {
+impl PermitRefusal {
     /// Returns why the node of `record` can't get a permit now, if it can't. `members` has the records of all nodes
     /// that have not been drained.
-    pub fn of(record: &NodeRecord, members: &[NodeRecord], every_us: u64, now: ShardTime) -> Option<NoPermit> {
-        let is_in_the_way = |other: &&NodeRecord| match other.entry.id == record.entry.id {
+    pub fn check(record: &NodeRecord, members: &[NodeRecord], every_us: u64, now: ShardTime) -> Option<PermitRefusal> {
+        let is_blocking = |other: &&NodeRecord| match other.entry.id == record.entry.id {
             true => other.replace == ReplaceState::Awaited && other.healing.permit.is_none(),
             false => other.replace != ReplaceState::No,
         };
-        let replaced = members.iter().find(is_in_the_way).map(|other| NoPermit::BeingReplaced(other.entry.id));
-        replaced.or(record.healing.was_used_within(every_us, now).then_some(NoPermit::HealedLately))
+        let replaced = members.iter().find(is_blocking).map(|other| PermitRefusal::BeingReplaced(other.entry.id));
+        replaced.or(record.healing.was_used_within(every_us, now).then_some(PermitRefusal::HealedRecently))
     }
 }
 
@@ -76,11 +76,11 @@ pub struct GrantPermit {
     /// The node's current incarnation as the sender read it from the registry. The command is refused if that has
     /// changed.
     pub former: u128,
-    /// See [`Permit::incarnation`].
+    /// See [`HealingPermit::incarnation`].
     pub incarnation: u128,
     /// The minimum time between two healings of the node.
     pub every_us: u64,
-    pub event: Box<Event>,
+    pub event: Box<AuditEvent>,
 }
 
 impl GrantPermit {
@@ -90,16 +90,23 @@ impl GrantPermit {
         let Some(found) = members.iter().find(|member| member.entry.id == self.node).cloned() else {
             return Ok(NodeReply::NotFound);
         };
-        if found.entry.incarnation != self.former || NoPermit::of(&found, &members, self.every_us, now).is_some() {
+        if found.entry.incarnation != self.former
+            || PermitRefusal::check(&found, &members, self.every_us, now).is_some()
+        {
             return Ok(NodeReply::NotAwaited(found));
         }
         // A damaged directory is followed by an empty one. Both permits belong to one healing, so audit only the first.
         if found.healing.permit.is_none() {
-            AuditCommand { section: Section::Cluster, event: self.event.clone(), replaces: None, is_resent: false }
-                .apply(rows)?;
+            AuditCommand {
+                section: AuditSection::Cluster,
+                event: self.event.clone(),
+                replaces: None,
+                is_resent: false,
+            }
+            .apply(rows)?;
         }
-        let permit = Some(Permit { incarnation: self.incarnation, until: now.plus_us(PERMIT_US) });
-        let healing = Healing { permit, ..found.healing };
+        let permit = Some(HealingPermit { incarnation: self.incarnation, until: now.plus_us(PERMIT_US) });
+        let healing = HealingState { permit, ..found.healing };
         Ok(nodes::record(rows, NodeRecord { replace: ReplaceState::Awaited, healing, ..found }))
     }
 }

@@ -13,21 +13,21 @@ mod owners;
 mod policies;
 
 pub use crate::limits::bounds::POLICIES_MAX;
-pub use deleted_policies::{DeletedPolicy, Deletion, deleted_policies};
+pub use deleted_policies::{DeletedPolicy, PolicyDeletionCommand, deleted_policies};
 pub(crate) use deleted_policies::{all_restorable, expire_deleted_policy};
-pub use domains::Domain;
-pub use gate_set::{GateSet, gates_newer};
+pub use domains::EnvoyDomain;
+pub use gate_set::{GateSet, gate_set_if_newer};
 pub(crate) use gates::replace_secrets as replace_gate_secrets;
 pub use gates::{Gate, GatePage, GateReply, GatesHead};
 pub(crate) use gates::{gates, head as gates_head};
-pub use healing::{GrantPermit, Healing, NoPermit, PERMIT_US, Permit};
+pub use healing::{GrantPermit, HealingPermit, HealingState, PERMIT_US, PermitRefusal};
 pub(crate) use layout::layout;
 pub(crate) use nodes::nodes;
 pub use nodes::{NodeRecord, NodeReply, ReplaceState};
 pub(crate) use owners::owners;
 pub use owners::{OWNED_MAX, SetOwner};
-pub use policies::{Condition, POLICIES_BYTES_MAX, PolicyReply};
-pub(crate) use policies::{policies, policies_beyond, policy, policy_changes};
+pub use policies::{POLICIES_BYTES_MAX, PolicyReply, WriteCondition};
+pub(crate) use policies::{policies, policies_for_restore, policy, policy_changes};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -101,14 +101,14 @@ pub enum SystemCommand {
     /// Schedules or records a backup. Requires format 3.
     Backup(BackupCommand),
     /// Deletes, restores or purges a policy. Requires format 5.
-    Deletion(Deletion),
+    Deletion(PolicyDeletionCommand),
     /// Records who owns an item of the configuration. Requires format 5.
     SetOwner(SetOwner),
     /// Writes a policy only if `condition` holds. Requires format 7.
     PutPolicyIf {
         name: PolicyName,
         spec: PolicySpec,
-        condition: Condition,
+        condition: WriteCondition,
     },
     /// Permits a node to replace its own data directory. Requires format 7.
     GrantPermit(GrantPermit),

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::Healing;
+use super::HealingState;
 use crate::{
     cluster::{Generation, Manifest, NodeEntry, NodeId},
     codec::{self, keys, keys::Kind},
@@ -15,18 +15,18 @@ pub struct NodeRecord {
     pub entry: NodeEntry,
     pub replace: ReplaceState,
     /// The node's self-healing state. It is stored from format 7 on.
-    #[serde(default, skip_serializing_if = "Healing::is_unused")]
-    pub healing: Healing,
+    #[serde(default, skip_serializing_if = "HealingState::is_unused")]
+    pub healing: HealingState,
 }
 
 impl NodeRecord {
     pub fn new(entry: NodeEntry, replace: ReplaceState) -> NodeRecord {
-        NodeRecord { entry, replace, healing: Healing::default() }
+        NodeRecord { entry, replace, healing: HealingState::default() }
     }
 
     /// Returns the record with the given replacement state, and with any healing permit removed.
-    fn in_state(self, replace: ReplaceState) -> NodeRecord {
-        NodeRecord { replace, healing: Healing { permit: None, ..self.healing }, ..self }
+    fn with_state(self, replace: ReplaceState) -> NodeRecord {
+        NodeRecord { replace, healing: HealingState { permit: None, ..self.healing }, ..self }
     }
 }
 
@@ -65,7 +65,7 @@ pub(super) fn record_manifest(rows: &mut dyn Rows, manifest: &Manifest) -> Resul
 /// may lose its disk too.
 pub(super) fn begin_replace(rows: &mut dyn Rows, node: NodeId) -> Result<NodeReply, RowsError> {
     let Some(found) = read::<NodeRecord>(rows, &keys::node(node))? else { return Ok(NodeReply::NotFound) };
-    Ok(record(rows, found.in_state(ReplaceState::Awaited)))
+    Ok(record(rows, found.with_state(ReplaceState::Awaited)))
 }
 
 /// Admits a data directory as the replacement of a node. It assigns the next generation, and ignores the one in
@@ -82,7 +82,7 @@ pub(super) fn admit_replacement(
         (ReplaceState::No | ReplaceState::Filling, false) => NodeReply::NotAwaited(found),
         // The node came back with its existing directory, which keeps its generation. This is how a replacement is
         // cancelled.
-        (ReplaceState::Awaited, true) => record(rows, found.in_state(ReplaceState::Filling)),
+        (ReplaceState::Awaited, true) => record(rows, found.with_state(ReplaceState::Filling)),
         (ReplaceState::Awaited, false) if found.healing.permit.is_some_and(|it| !it.allows(entry.incarnation, now)) => {
             NodeReply::NotAwaited(found)
         }
@@ -92,7 +92,7 @@ pub(super) fn admit_replacement(
             let used_at = found.healing.permit.map(|_| now).or(found.healing.used_at);
             record(
                 rows,
-                NodeRecord { entry, replace: ReplaceState::Filling, healing: Healing { permit: None, used_at } },
+                NodeRecord { entry, replace: ReplaceState::Filling, healing: HealingState { permit: None, used_at } },
             )
         }
     })
@@ -107,7 +107,7 @@ pub(super) fn finish_replace(
     if found.entry.generation != generation || found.replace == ReplaceState::Awaited {
         return Ok(NodeReply::NotAwaited(found));
     }
-    Ok(record(rows, found.in_state(ReplaceState::No)))
+    Ok(record(rows, found.with_state(ReplaceState::No)))
 }
 
 pub(super) fn record(rows: &mut dyn Rows, record: NodeRecord) -> NodeReply {

@@ -46,19 +46,19 @@ pub enum PolicyReply {
 
 /// The precondition of a conditional write, on the policy that it replaces.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Condition {
+pub enum WriteCondition {
     Absent,
     Present,
     /// The policy exists, and has one of these revisions.
     Revisions(Vec<u64>),
 }
 
-impl Condition {
+impl WriteCondition {
     pub fn holds_for(&self, stored: Option<&Policy>) -> bool {
         match self {
-            Condition::Absent => stored.is_none(),
-            Condition::Present => stored.is_some(),
-            Condition::Revisions(revisions) => stored.is_some_and(|policy| revisions.contains(&policy.revision)),
+            WriteCondition::Absent => stored.is_none(),
+            WriteCondition::Present => stored.is_some(),
+            WriteCondition::Revisions(revisions) => stored.is_some_and(|policy| revisions.contains(&policy.revision)),
         }
     }
 }
@@ -71,7 +71,7 @@ enum PolicyRow {
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct Totals {
+struct PolicyTotals {
     /// The newest revision.
     revision: u64,
     live: u64,
@@ -80,8 +80,8 @@ struct Totals {
     bytes: u64,
 }
 
-impl Totals {
-    fn read(rows: &(impl ReadRows + ?Sized)) -> Result<Totals, RowsError> {
+impl PolicyTotals {
+    fn read(rows: &(impl ReadRows + ?Sized)) -> Result<PolicyTotals, RowsError> {
         Ok(read(rows, &keys::POLICY_TOTALS)?.unwrap_or_default())
     }
 
@@ -90,7 +90,7 @@ impl Totals {
     }
 
     /// Removes a row from the totals, and its revision from the index.
-    fn forget(&mut self, rows: &mut dyn Rows, row: &PolicyRow) {
+    fn remove_row(&mut self, rows: &mut dyn Rows, row: &PolicyRow) {
         rows.delete(Table::State, keys::revision(row.revision()));
         match row {
             PolicyRow::Live(policy) => {
@@ -102,7 +102,7 @@ impl Totals {
     }
 
     /// Stores a row by name and by revision, and adds it to the totals.
-    fn remember(&mut self, rows: &mut dyn Rows, name: &PolicyName, row: &PolicyRow) {
+    fn add_row(&mut self, rows: &mut dyn Rows, name: &PolicyName, row: &PolicyRow) {
         match row {
             PolicyRow::Live(policy) => {
                 self.live = self.live.saturating_add(1);
@@ -130,7 +130,7 @@ fn size_of_policy(policy: &Policy) -> u64 {
 
 pub(super) fn put(rows: &mut dyn Rows, name: &PolicyName, spec: &PolicySpec) -> Result<PolicyReply, RowsError> {
     let before: Option<PolicyRow> = read(rows, &keys::policy(name.as_str()))?;
-    let revision = Totals::read(rows)?.revision.saturating_add(1);
+    let revision = PolicyTotals::read(rows)?.revision.saturating_add(1);
     let (created_revision, placement) = match &before {
         Some(PolicyRow::Live(policy)) if policy.spec == *spec => {
             return Ok(PolicyReply::Stored { policy: policy.clone(), created: false });
@@ -149,7 +149,7 @@ pub(super) fn put_if(
     rows: &mut dyn Rows,
     name: &PolicyName,
     spec: &PolicySpec,
-    condition: &Condition,
+    condition: &WriteCondition,
 ) -> Result<PolicyReply, RowsError> {
     let stored = policy(rows, name.as_str())?;
     match condition.holds_for(stored.as_ref()) || stored.is_some_and(|policy| policy.spec == *spec) {
@@ -160,38 +160,38 @@ pub(super) fn put_if(
 
 /// Stores a policy under the next revision.
 pub(super) fn store(rows: &mut dyn Rows, mut policy: Policy) -> Result<PolicyReply, RowsError> {
-    let mut totals = Totals::read(rows)?;
+    let mut totals = PolicyTotals::read(rows)?;
     let before: Option<PolicyRow> = read(rows, &keys::policy(policy.name.as_str()))?;
     policy.revision = totals.revision.saturating_add(1);
     if let Some(limit) = limit_reached(&totals, before.as_ref(), &policy) {
         return Ok(limit);
     }
     if let Some(row) = &before {
-        totals.forget(rows, row);
+        totals.remove_row(rows, row);
     }
     totals.revision = policy.revision;
     let row = PolicyRow::Live(policy.clone());
-    totals.remember(rows, &policy.name, &row);
+    totals.add_row(rows, &policy.name, &row);
     totals.write(rows);
     Ok(PolicyReply::Stored { created: policy.created_revision == policy.revision, policy })
 }
 
 /// Assigns the next revision to a policy name, so that it is copied to the data shards again. Returns that revision.
-pub(super) fn announce(rows: &mut dyn Rows, name: &PolicyName) -> Result<u64, RowsError> {
-    let mut totals = Totals::read(rows)?;
+pub(super) fn bump_revision(rows: &mut dyn Rows, name: &PolicyName) -> Result<u64, RowsError> {
+    let mut totals = PolicyTotals::read(rows)?;
     let before: Option<PolicyRow> = read(rows, &keys::policy(name.as_str()))?;
-    before.iter().for_each(|row| totals.forget(rows, row));
+    before.iter().for_each(|row| totals.remove_row(rows, row));
     totals.revision = totals.revision.saturating_add(1);
     let row = match before {
         Some(PolicyRow::Live(policy)) => PolicyRow::Live(Policy { revision: totals.revision, ..policy }),
         _ => PolicyRow::Deleted { revision: totals.revision },
     };
-    totals.remember(rows, name, &row);
+    totals.add_row(rows, name, &row);
     totals.write(rows);
     Ok(totals.revision)
 }
 
-fn limit_reached(totals: &Totals, before: Option<&PolicyRow>, policy: &Policy) -> Option<PolicyReply> {
+fn limit_reached(totals: &PolicyTotals, before: Option<&PolicyRow>, policy: &Policy) -> Option<PolicyReply> {
     let (live, bytes) = match before {
         Some(PolicyRow::Live(old)) => (totals.live, totals.bytes.saturating_sub(size_of_policy(old))),
         _ => (totals.live.saturating_add(1), totals.bytes),
@@ -214,27 +214,27 @@ pub(super) fn delete(rows: &mut dyn Rows, name: &PolicyName) -> Result<PolicyRep
     let Some(row @ PolicyRow::Live(_)) = read(rows, &keys::policy(name.as_str()))? else {
         return Ok(PolicyReply::NotFound);
     };
-    let mut totals = Totals::read(rows)?;
-    totals.forget(rows, &row);
+    let mut totals = PolicyTotals::read(rows)?;
+    totals.remove_row(rows, &row);
     totals.revision = totals.revision.saturating_add(1);
-    totals.remember(rows, name, &PolicyRow::Deleted { revision: totals.revision });
+    totals.add_row(rows, name, &PolicyRow::Deleted { revision: totals.revision });
     totals.write(rows);
     Ok(PolicyReply::Deleted { revision: totals.revision })
 }
 
 /// Drops the tombstones up to revision `through`.
 pub(super) fn forget_deleted(rows: &mut dyn Rows, through: u64) -> Result<(), RowsError> {
-    let mut totals = Totals::read(rows)?;
+    let mut totals = PolicyTotals::read(rows)?;
     if totals.deleted == 0 {
         return Ok(());
     }
-    let mut changes = Changes::after(0);
+    let mut changes = RevisionCursor::after(0);
     while let Some((revision, name)) = changes.next(rows)? {
         if revision > through {
             break;
         }
         if let Some(row @ PolicyRow::Deleted { .. }) = read(rows, &keys::policy(name.as_str()))? {
-            totals.forget(rows, &row);
+            totals.remove_row(rows, &row);
             rows.delete(Table::State, keys::policy(name.as_str()));
         }
     }
@@ -244,17 +244,17 @@ pub(super) fn forget_deleted(rows: &mut dyn Rows, through: u64) -> Result<(), Ro
 
 /// Returns the newest revision and all policies, for a restore. If a data shard has `copied` revisions that the system
 /// shard has lost, the policies first get new revisions above those.
-pub(crate) fn policies_beyond(rows: &mut dyn Rows, copied: u64) -> Result<(u64, Vec<Policy>), RowsError> {
+pub(crate) fn policies_for_restore(rows: &mut dyn Rows, copied: u64) -> Result<(u64, Vec<Policy>), RowsError> {
     let (_, changes, _) = policy_changes(rows, 0, u32::MAX)?;
     let mut policies: Vec<Policy> = changes.into_iter().filter_map(|change| change.policy).collect();
-    let mut totals = Totals::read(rows)?;
+    let mut totals = PolicyTotals::read(rows)?;
     if copied > totals.revision {
         totals.revision = copied;
         for policy in &mut policies {
-            totals.forget(rows, &PolicyRow::Live(policy.clone()));
+            totals.remove_row(rows, &PolicyRow::Live(policy.clone()));
             totals.revision = totals.revision.saturating_add(1);
             policy.revision = totals.revision;
-            totals.remember(rows, &policy.name, &PolicyRow::Live(policy.clone()));
+            totals.add_row(rows, &policy.name, &PolicyRow::Live(policy.clone()));
         }
         totals.write(rows);
     }
@@ -262,14 +262,14 @@ pub(crate) fn policies_beyond(rows: &mut dyn Rows, copied: u64) -> Result<(u64, 
 }
 
 /// A cursor that reads the revision index in order, one batch at a time.
-struct Changes {
+struct RevisionCursor {
     after: bytes::Bytes,
     chunk: std::vec::IntoIter<crate::rows::Row>,
 }
 
-impl Changes {
-    fn after(revision: u64) -> Changes {
-        Changes { after: keys::revision(revision), chunk: Vec::new().into_iter() }
+impl RevisionCursor {
+    fn after(revision: u64) -> RevisionCursor {
+        RevisionCursor { after: keys::revision(revision), chunk: Vec::new().into_iter() }
     }
 
     fn next(&mut self, rows: &(impl ReadRows + ?Sized)) -> Result<Option<(u64, PolicyName)>, RowsError> {
@@ -331,10 +331,10 @@ pub(crate) fn policy_changes(
     since: u64,
     bytes_max: u32,
 ) -> Result<(u64, Vec<PolicyChange>, u64), RowsError> {
-    let head = Totals::read(rows)?.revision;
+    let head = PolicyTotals::read(rows)?.revision;
     let mut changes: Vec<PolicyChange> = Vec::new();
     let mut bytes = 0;
-    let mut index = Changes::after(since);
+    let mut index = RevisionCursor::after(since);
     while let Some((revision, name)) = index.next(rows)? {
         let name = name.as_str().to_owned();
         let restorable = super::deleted_policies(rows, &name)?.iter().map(|it| it.created_revision).collect();

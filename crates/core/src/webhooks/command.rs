@@ -11,9 +11,9 @@ use super::{
         event_type::{EventTypeChange, EventTypeView},
         portal::{self, CreatePortalToken},
     },
-    background::job::{ChangeJob, JobView, StartJob, Which},
+    background::job::{ChangeJob, JobSelection, JobView, StartJob},
     bounds::REQUEST_TTL_US,
-    deliveries::{ordering::Skip, polling::MoveConsumer, resend::Resend},
+    deliveries::{ordering::SkipDelivery, polling::MoveConsumer, resend::Resend},
     endpoints::{
         endpoint::{
             CreateEndpoint, DeleteEndpoint, EndpointView, PatchEndpoint, PutEndpoint, RotateSecret, SetHeaders,
@@ -21,7 +21,7 @@ use super::{
         options::OptionsRefusal,
     },
     messages::message::{ExpungeAttempt, ExpungeMessage, MessageView, NewMessage, Publish},
-    receiving::{inbox, receive::Receive},
+    receiving::{inbox, receive::ReceiveEvent},
     rows::RequestRow,
     transaction::{WebhookTx, find_app_id},
 };
@@ -29,18 +29,18 @@ use crate::{
     account::Key,
     codec::is_default,
     codec::keys,
+    early_exit::EarlyExit,
     format::{Capability, Format},
-    id::{Nonce, PortalTokenId, Stamp},
+    id::{CreationContext, Nonce, PortalTokenId},
     names::{AppRef, Name},
     operation::answers,
     rows::{RowsError, read},
-    stop::Stop,
     trace::TraceContext,
 };
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WebhookCommand {
-    pub action: Action,
+    pub action: WebhookAction,
     /// The request's `idempotency-key`, if it has one.
     pub request: Option<RequestKey>,
     /// The random part of any id that the command creates.
@@ -65,7 +65,7 @@ pub struct RequestKey {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Action {
+pub enum WebhookAction {
     CreateApp(CreateApp),
     PutApp(PutApp),
     PatchApp(PatchApp),
@@ -82,7 +82,7 @@ pub enum Action {
     ExpungeMessage(ExpungeMessage),
     ExpungeAttempt(ExpungeAttempt),
     Resend(Resend),
-    Skip(Skip),
+    Skip(SkipDelivery),
     MoveConsumer(MoveConsumer),
     StartJob(StartJob),
     ChangeJob(ChangeJob),
@@ -92,7 +92,7 @@ pub enum Action {
     },
     /// Changes the catalogue of event types, which is on the system shard.
     EventType(EventTypeChange),
-    Receive(Receive),
+    Receive(ReceiveEvent),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -123,7 +123,7 @@ pub enum WebhookReply {
     },
     /// The action succeeded and has no result, such as a deletion, a secret rotation, a skip or a resend.
     Done,
-    Refused(Refusal),
+    Refused(WebhookRefusal),
 }
 
 answers! {
@@ -140,7 +140,7 @@ answers! {
 
 /// Why a webhook command was refused. A refused command changes nothing.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Refusal {
+pub enum WebhookRefusal {
     NoApp,
     NoEndpoint,
     NoEventType,
@@ -185,20 +185,20 @@ pub enum Refusal {
 
 impl WebhookCommand {
     pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>) -> Result<WebhookReply, RowsError> {
-        let needed = self.action.format();
+        let needed = self.action.required_format();
         if needed > Format::TWO && needed > tx.format()? {
-            return Ok(WebhookReply::Refused(Refusal::NotRisen));
+            return Ok(WebhookReply::Refused(WebhookRefusal::NotRisen));
         }
-        let Some(request) = &self.request else { return self.act(tx) };
+        let Some(request) = &self.request else { return self.apply_action(tx) };
         let row = keys::request(&self.scope(tx, request)?, request.key.as_str());
         if let Some(stored) = read::<RequestRow>(tx.rows, &row)?.filter(|stored| tx.now < stored.expires_at) {
             return Ok(if stored.fingerprint == request.fingerprint {
                 stored.reply
             } else {
-                WebhookReply::Refused(Refusal::RequestMismatch)
+                WebhookReply::Refused(WebhookRefusal::RequestMismatch)
             });
         }
-        let reply = self.act(tx)?;
+        let reply = self.apply_action(tx)?;
         // A refused request changed nothing, so its reply is not stored, and it may be retried with the same key.
         if !matches!(reply, WebhookReply::Refused(_)) {
             let expires_at = tx.now.plus_us(REQUEST_TTL_US);
@@ -212,128 +212,134 @@ impl WebhookCommand {
     /// new application that reuses a uid never gets the old one's replies.
     fn scope(&self, tx: &WebhookTx<'_>, request: &RequestKey) -> Result<String, RowsError> {
         let within = match &self.action {
-            Action::CreateEndpoint(CreateEndpoint { app, .. })
-            | Action::RotateSecret(RotateSecret { app, .. })
-            | Action::Resend(Resend { app, .. })
-            | Action::Skip(Skip { app, .. })
-            | Action::MoveConsumer(MoveConsumer { app, .. })
-            | Action::StartJob(StartJob { app, .. })
-            | Action::Publish(Publish { app, .. }) => find_app_id(tx.rows, app)?,
+            WebhookAction::CreateEndpoint(CreateEndpoint { app, .. })
+            | WebhookAction::RotateSecret(RotateSecret { app, .. })
+            | WebhookAction::Resend(Resend { app, .. })
+            | WebhookAction::Skip(SkipDelivery { app, .. })
+            | WebhookAction::MoveConsumer(MoveConsumer { app, .. })
+            | WebhookAction::StartJob(StartJob { app, .. })
+            | WebhookAction::Publish(Publish { app, .. }) => find_app_id(tx.rows, app)?,
             _ => None,
         };
         Ok(within.map_or_else(|| request.scope.clone(), |app| app.to_string()))
     }
 
-    fn act(&self, tx: &mut WebhookTx<'_>) -> Result<WebhookReply, RowsError> {
-        let stamp = Stamp { nonce: self.nonce, wall_ms: self.wall_ms, trace: self.trace };
-        let done = inbox::expect_allowed(tx, &self.action).and_then(|()| match &self.action {
-            Action::CreateApp(create) => create.apply(tx, stamp),
-            Action::PutApp(put) => put.apply(tx, stamp),
-            Action::PatchApp(patch) => patch.apply(tx, stamp),
-            Action::DeleteApp { app } => app::delete(tx, app),
-            Action::CreateEndpoint(create) => create.apply(tx, stamp),
-            Action::PutEndpoint(put) => put.apply(tx, stamp),
-            Action::PatchEndpoint(patch) => patch.apply(tx, stamp),
-            Action::DeleteEndpoint(delete) => delete.apply(tx, stamp),
-            Action::SetHeaders(set) => set.apply(tx, stamp),
-            Action::RotateSecret(rotate) => rotate.apply(tx, stamp),
-            Action::Publish(publish) => publish.apply(tx, stamp),
-            Action::ExpungeMessage(expunge) => expunge.apply(tx),
-            Action::ExpungeAttempt(expunge) => expunge.apply(tx),
-            Action::Resend(resend) => resend.apply(tx, stamp),
-            Action::Skip(skip) => skip.apply(tx),
-            Action::MoveConsumer(change) => change.apply(tx),
-            Action::StartJob(start) => start.apply(tx, stamp),
-            Action::ChangeJob(change) => change.apply(tx),
-            Action::CreatePortalToken(create) => create.apply(tx, stamp),
-            Action::DeletePortalToken { token } => portal::delete(tx, *token),
-            Action::EventType(change) => change.apply(tx, stamp),
-            Action::Receive(receive) => receive.apply(tx, stamp),
+    fn apply_action(&self, tx: &mut WebhookTx<'_>) -> Result<WebhookReply, RowsError> {
+        let stamp = CreationContext { nonce: self.nonce, wall_ms: self.wall_ms, trace: self.trace };
+        let done = inbox::check_action_allowed(tx, &self.action).and_then(|()| match &self.action {
+            WebhookAction::CreateApp(create) => create.apply(tx, stamp),
+            WebhookAction::PutApp(put) => put.apply(tx, stamp),
+            WebhookAction::PatchApp(patch) => patch.apply(tx, stamp),
+            WebhookAction::DeleteApp { app } => app::delete(tx, app),
+            WebhookAction::CreateEndpoint(create) => create.apply(tx, stamp),
+            WebhookAction::PutEndpoint(put) => put.apply(tx, stamp),
+            WebhookAction::PatchEndpoint(patch) => patch.apply(tx, stamp),
+            WebhookAction::DeleteEndpoint(delete) => delete.apply(tx, stamp),
+            WebhookAction::SetHeaders(set) => set.apply(tx, stamp),
+            WebhookAction::RotateSecret(rotate) => rotate.apply(tx, stamp),
+            WebhookAction::Publish(publish) => publish.apply(tx, stamp),
+            WebhookAction::ExpungeMessage(expunge) => expunge.apply(tx),
+            WebhookAction::ExpungeAttempt(expunge) => expunge.apply(tx),
+            WebhookAction::Resend(resend) => resend.apply(tx, stamp),
+            WebhookAction::Skip(skip) => skip.apply(tx),
+            WebhookAction::MoveConsumer(change) => change.apply(tx),
+            WebhookAction::StartJob(start) => start.apply(tx, stamp),
+            WebhookAction::ChangeJob(change) => change.apply(tx),
+            WebhookAction::CreatePortalToken(create) => create.apply(tx, stamp),
+            WebhookAction::DeletePortalToken { token } => portal::delete(tx, *token),
+            WebhookAction::EventType(change) => change.apply(tx, stamp),
+            WebhookAction::Receive(receive) => receive.apply(tx, stamp),
         });
         done.or_else(|stop| Ok(WebhookReply::Refused(stop.refusal()?)))
     }
 }
 
-impl Action {
+impl WebhookAction {
     /// Returns the application that the action refers to. It is `None` for creating an application, changing event
     /// types or jobs, receiving into an inbox, and revoking a portal token.
     pub fn app(&self) -> Option<&AppRef> {
         Some(match self {
-            Action::CreateApp(_)
-            | Action::Receive(_)
-            | Action::EventType(_)
-            | Action::ChangeJob(_)
-            | Action::DeletePortalToken { .. } => {
+            WebhookAction::CreateApp(_)
+            | WebhookAction::Receive(_)
+            | WebhookAction::EventType(_)
+            | WebhookAction::ChangeJob(_)
+            | WebhookAction::DeletePortalToken { .. } => {
                 return None;
             }
-            Action::PutApp(PutApp { app, .. })
-            | Action::PatchApp(PatchApp { app, .. })
-            | Action::DeleteApp { app }
-            | Action::CreateEndpoint(CreateEndpoint { app, .. })
-            | Action::PutEndpoint(PutEndpoint { app, .. })
-            | Action::PatchEndpoint(PatchEndpoint { app, .. })
-            | Action::DeleteEndpoint(DeleteEndpoint { app, .. })
-            | Action::SetHeaders(SetHeaders { app, .. })
-            | Action::RotateSecret(RotateSecret { app, .. })
-            | Action::Publish(Publish { app, .. })
-            | Action::ExpungeMessage(ExpungeMessage { app, .. })
-            | Action::ExpungeAttempt(ExpungeAttempt { app, .. })
-            | Action::Resend(Resend { app, .. })
-            | Action::Skip(Skip { app, .. })
-            | Action::MoveConsumer(MoveConsumer { app, .. })
-            | Action::StartJob(StartJob { app, .. })
-            | Action::CreatePortalToken(CreatePortalToken { app, .. }) => app,
+            WebhookAction::PutApp(PutApp { app, .. })
+            | WebhookAction::PatchApp(PatchApp { app, .. })
+            | WebhookAction::DeleteApp { app }
+            | WebhookAction::CreateEndpoint(CreateEndpoint { app, .. })
+            | WebhookAction::PutEndpoint(PutEndpoint { app, .. })
+            | WebhookAction::PatchEndpoint(PatchEndpoint { app, .. })
+            | WebhookAction::DeleteEndpoint(DeleteEndpoint { app, .. })
+            | WebhookAction::SetHeaders(SetHeaders { app, .. })
+            | WebhookAction::RotateSecret(RotateSecret { app, .. })
+            | WebhookAction::Publish(Publish { app, .. })
+            | WebhookAction::ExpungeMessage(ExpungeMessage { app, .. })
+            | WebhookAction::ExpungeAttempt(ExpungeAttempt { app, .. })
+            | WebhookAction::Resend(Resend { app, .. })
+            | WebhookAction::Skip(SkipDelivery { app, .. })
+            | WebhookAction::MoveConsumer(MoveConsumer { app, .. })
+            | WebhookAction::StartJob(StartJob { app, .. })
+            | WebhookAction::CreatePortalToken(CreatePortalToken { app, .. }) => app,
         })
     }
 
     /// The format that the cluster must have before the action is sent.
-    pub fn format(&self) -> Format {
+    pub fn required_format(&self) -> Format {
         let uid = match self {
-            Action::StartJob(StartJob { which: Which::Chosen { .. }, .. }) => {
+            WebhookAction::StartJob(StartJob { which: JobSelection::Chosen { .. }, .. }) => {
                 return Capability::ChosenMessages.format();
             }
-            Action::StartJob(StartJob { which: Which::Waiting(_), .. }) => return Capability::Waking.format(),
-            Action::Receive(Receive { subscriber: Some(_), .. }) => return Capability::SubscriberSecrets.format(),
-            Action::Receive(Receive { digest: Some(_), .. }) => return Capability::Subscribers.format(),
-            Action::Receive(_) => return Capability::Inboxes.format(),
-            Action::CreateEndpoint(CreateEndpoint { spec, .. }) | Action::PutEndpoint(PutEndpoint { spec, .. })
+            WebhookAction::StartJob(StartJob { which: JobSelection::Waiting(_), .. }) => {
+                return Capability::Waking.format();
+            }
+            WebhookAction::Receive(ReceiveEvent { subscriber: Some(_), .. }) => {
+                return Capability::SubscriberSecrets.format();
+            }
+            WebhookAction::Receive(ReceiveEvent { digest: Some(_), .. }) => return Capability::Subscribers.format(),
+            WebhookAction::Receive(_) => return Capability::Inboxes.format(),
+            WebhookAction::CreateEndpoint(CreateEndpoint { spec, .. })
+            | WebhookAction::PutEndpoint(PutEndpoint { spec, .. })
                 if self.has_options() =>
             {
-                return spec.options.needs();
+                return spec.options.required_format();
             }
-            Action::PatchEndpoint(PatchEndpoint { patch, .. }) if self.has_options() => return patch.options.needs(),
-            Action::PutApp(PutApp { app: AppRef::Uid(uid), uid: None, .. }) => Some(uid),
-            Action::CreateApp(CreateApp { uid, .. }) | Action::PutApp(PutApp { uid, .. }) => uid.as_ref(),
-            Action::PatchApp(PatchApp { patch, .. }) => patch.uid.as_ref().and_then(Option::as_ref),
-            Action::DeleteApp { .. }
-            | Action::DeletePortalToken { .. }
-            | Action::CreateEndpoint(_)
-            | Action::PutEndpoint(_)
-            | Action::PatchEndpoint(_)
-            | Action::DeleteEndpoint(_)
-            | Action::SetHeaders(_)
-            | Action::RotateSecret(_)
-            | Action::Publish(_)
-            | Action::ExpungeMessage(_)
-            | Action::ExpungeAttempt(_)
-            | Action::Resend(_)
-            | Action::Skip(_)
-            | Action::MoveConsumer(_)
-            | Action::StartJob(_)
-            | Action::ChangeJob(_)
-            | Action::CreatePortalToken(_)
-            | Action::EventType(_) => None,
+            WebhookAction::PatchEndpoint(PatchEndpoint { patch, .. }) if self.has_options() => {
+                return patch.options.required_format();
+            }
+            WebhookAction::PutApp(PutApp { app: AppRef::Uid(uid), uid: None, .. }) => Some(uid),
+            WebhookAction::CreateApp(CreateApp { uid, .. }) | WebhookAction::PutApp(PutApp { uid, .. }) => uid.as_ref(),
+            WebhookAction::PatchApp(PatchApp { patch, .. }) => patch.uid.as_ref().and_then(Option::as_ref),
+            WebhookAction::DeleteApp { .. }
+            | WebhookAction::DeletePortalToken { .. }
+            | WebhookAction::CreateEndpoint(_)
+            | WebhookAction::PutEndpoint(_)
+            | WebhookAction::PatchEndpoint(_)
+            | WebhookAction::DeleteEndpoint(_)
+            | WebhookAction::SetHeaders(_)
+            | WebhookAction::RotateSecret(_)
+            | WebhookAction::Publish(_)
+            | WebhookAction::ExpungeMessage(_)
+            | WebhookAction::ExpungeAttempt(_)
+            | WebhookAction::Resend(_)
+            | WebhookAction::Skip(_)
+            | WebhookAction::MoveConsumer(_)
+            | WebhookAction::StartJob(_)
+            | WebhookAction::ChangeJob(_)
+            | WebhookAction::CreatePortalToken(_)
+            | WebhookAction::EventType(_) => None,
         };
-        uid.map(Name::format_as_app_uid).max(self.app().map(AppRef::format)).unwrap_or_default()
+        uid.map(Name::required_format_as_app_uid).max(self.app().map(AppRef::required_format)).unwrap_or_default()
     }
 
     /// Returns whether the action sets or removes an option of an endpoint.
     pub fn has_options(&self) -> bool {
         match self {
-            Action::CreateEndpoint(CreateEndpoint { spec, .. }) | Action::PutEndpoint(PutEndpoint { spec, .. }) => {
-                !is_default(&spec.options)
-            }
-            Action::PatchEndpoint(PatchEndpoint { patch, .. }) => !is_default(&patch.options),
+            WebhookAction::CreateEndpoint(CreateEndpoint { spec, .. })
+            | WebhookAction::PutEndpoint(PutEndpoint { spec, .. }) => !is_default(&spec.options),
+            WebhookAction::PatchEndpoint(PatchEndpoint { patch, .. }) => !is_default(&patch.options),
             _ => false,
         }
     }
@@ -341,7 +347,9 @@ impl Action {
     /// Returns the message that the action stores, if any.
     pub fn message(&self) -> Option<&NewMessage> {
         match self {
-            Action::Publish(Publish { message, .. }) | Action::Receive(Receive { message, .. }) => Some(message),
+            WebhookAction::Publish(Publish { message, .. }) | WebhookAction::Receive(ReceiveEvent { message, .. }) => {
+                Some(message)
+            }
             _ => None,
         }
     }
@@ -349,16 +357,16 @@ impl Action {
     /// Compresses the payload of the action's message if it is large.
     pub fn compress(&mut self) {
         match self {
-            Action::Publish(Publish { message, .. }) => message.compress(message.event_id.is_some()),
-            Action::Receive(Receive { message, .. }) => message.compress(false),
+            WebhookAction::Publish(Publish { message, .. }) => message.compress(message.event_id.is_some()),
+            WebhookAction::Receive(ReceiveEvent { message, .. }) => message.compress(false),
             _ => {}
         }
     }
 
     /// Returns how many subscriber marker rows the action stores for an incoming webhook.
-    pub(crate) fn marks(&self) -> usize {
+    pub(crate) fn marker_rows(&self) -> usize {
         match self {
-            Action::Receive(Receive { subscriber: Some(subscriber), .. }) => subscriber.marks(),
+            WebhookAction::Receive(ReceiveEvent { subscriber: Some(subscriber), .. }) => subscriber.marks(),
             _ => 0,
         }
     }
@@ -367,27 +375,27 @@ impl Action {
     pub fn is_removal(&self) -> bool {
         matches!(
             self,
-            Action::DeleteApp { .. }
-                | Action::DeleteEndpoint(_)
-                | Action::ExpungeMessage(_)
-                | Action::ExpungeAttempt(_)
-                | Action::Skip(_)
-                | Action::DeletePortalToken { .. }
-                | Action::EventType(EventTypeChange::Delete { .. })
+            WebhookAction::DeleteApp { .. }
+                | WebhookAction::DeleteEndpoint(_)
+                | WebhookAction::ExpungeMessage(_)
+                | WebhookAction::ExpungeAttempt(_)
+                | WebhookAction::Skip(_)
+                | WebhookAction::DeletePortalToken { .. }
+                | WebhookAction::EventType(EventTypeChange::Delete { .. })
         )
     }
 
     /// Returns whether the action is applied on the system shard.
-    pub fn is_of_system(&self) -> bool {
-        matches!(self, Action::EventType(_)) || self.app() == Some(&AppRef::Operational)
+    pub fn is_for_system_shard(&self) -> bool {
+        matches!(self, WebhookAction::EventType(_)) || self.app() == Some(&AppRef::Operational)
     }
 }
 
 /// The result of applying a webhook action: its reply, a refusal or a storage error.
-pub(crate) type Changed<T = WebhookReply> = Result<T, Stop<Refusal>>;
+pub(crate) type ActionResult<T = WebhookReply> = Result<T, EarlyExit<WebhookRefusal>>;
 
-impl From<Refusal> for Stop<Refusal> {
-    fn from(refusal: Refusal) -> Self {
-        Stop::Refused(refusal)
+impl From<WebhookRefusal> for EarlyExit<WebhookRefusal> {
+    fn from(refusal: WebhookRefusal) -> Self {
+        EarlyExit::Refused(refusal)
     }
 }

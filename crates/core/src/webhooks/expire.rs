@@ -2,14 +2,14 @@
 //! finished jobs when their lifetime ends.
 
 use super::{
-    background::scheduler::app_of,
+    background::scheduler::app_id_from_key,
     deliveries::{dispatch::EndpointKey, outcome::DeliveryStatus},
     rows::{DeliveryRow, MessageRow, RequestRow},
     transaction::WebhookTx,
 };
 use crate::{
     codec::keys::{self, Kind},
-    expire::Verdict,
+    expire::ExpiryAction,
     id::{AppId, EndpointId, MessageId},
     rows::{RowsError, Table, corrupt, decode},
 };
@@ -20,41 +20,41 @@ const DELIVERIES_MAX: usize = 1 << 16;
 /// The work budget for one step of removing a message, in the units of [`WebhookTx::work`].
 const MESSAGE_WORK_MAX: usize = 1_024;
 /// How often to recheck a message that is kept beyond its retention because it still has to be delivered.
-const PINNED_US: u64 = 3_600_000_000;
+const PINNED_RECHECK_US: u64 = 3_600_000_000;
 
 impl WebhookTx<'_> {
     /// Decides what happens to a webhook row whose entry in the expiry table is due.
-    pub(crate) fn process_due_row(&mut self, row: &[u8]) -> Result<Verdict, RowsError> {
-        let Some(value) = self.rows.get(Table::State, row)? else { return Ok(Verdict::Leave) };
+    pub(crate) fn process_due_row(&mut self, row: &[u8]) -> Result<ExpiryAction, RowsError> {
+        let Some(value) = self.rows.get(Table::State, row)? else { return Ok(ExpiryAction::Leave) };
         self.count_read(&value);
         match Kind::of(row) {
             Some(Kind::Message) => self.expire_message(row, &decode(row, &value)?),
             Some(Kind::Request) => {
                 let request: RequestRow = decode(row, &value)?;
                 let is_over = request.expires_at <= self.now;
-                Ok(if is_over { Verdict::Remove } else { Verdict::FileAt(request.expires_at) })
+                Ok(if is_over { ExpiryAction::Remove } else { ExpiryAction::RecheckAt(request.expires_at) })
             }
             Some(Kind::Job) => self.expire_job(row, decode(row, &value)?),
             // These rows have a single expiry entry, at the end of their lifetime.
-            Some(Kind::PortalToken | Kind::DeletedEndpoint) => Ok(Verdict::Remove),
+            Some(Kind::PortalToken | Kind::DeletedEndpoint) => Ok(ExpiryAction::Remove),
             // A bulk deletion that an older release scheduled through the expiry table. Move it to the background task
             // queue.
-            _ => self.schedule_task(app_of(row)?, row).map(|()| Verdict::Leave),
+            _ => self.schedule_task(app_id_from_key(row)?, row).map(|()| ExpiryAction::Leave),
         }
     }
 
-    fn expire_message(&mut self, row: &[u8], message: &MessageRow) -> Result<Verdict, RowsError> {
+    fn expire_message(&mut self, row: &[u8], message: &MessageRow) -> Result<ExpiryAction, RowsError> {
         if self.now < message.next_expiry() {
-            return Ok(Verdict::FileAt(message.next_expiry()));
+            return Ok(ExpiryAction::RecheckAt(message.next_expiry()));
         }
         let ids: Vec<_> = keys::ids(row).collect();
         let [app, id] = ids[..] else { return Err(corrupt(Table::State, row, "not a message's key")) };
         let (app, id) = (AppId(app), MessageId(id));
         if self.is_pinned(app, id)? {
-            return Ok(Verdict::FileAt(self.now.plus_us(PINNED_US)));
+            return Ok(ExpiryAction::RecheckAt(self.now.plus_us(PINNED_RECHECK_US)));
         }
         for (endpoint, delivery) in self.deliveries(app, id)? {
-            self.give_up(endpoint, id, delivery)?;
+            self.cancel_delivery(endpoint, id, delivery)?;
         }
         self.delete(keys::payload(app, id));
         if self.now < message.expires_at {
@@ -62,30 +62,30 @@ impl WebhookTx<'_> {
                 keys::message(app, id),
                 &MessageRow { payload_expires_at: None, payload_bytes: None, ..message.clone() },
             );
-            return Ok(Verdict::FileAt(message.expires_at));
+            return Ok(ExpiryAction::RecheckAt(message.expires_at));
         }
         // Each step scans from the beginning, because a message has few of these rows.
-        for prefix in [keys::attempts_of(app, id), keys::deliveries_of(app, id)] {
+        for prefix in [keys::message_attempts_prefix(app, id), keys::deliveries_prefix(app, id)] {
             if !self.remove_rows(&prefix, &mut None, MESSAGE_WORK_MAX)? {
-                return Ok(Verdict::FileAt(self.now.plus_us(1)));
+                return Ok(ExpiryAction::RecheckAt(self.now.plus_us(1)));
             }
         }
         if let Some(event_id) = &message.event_id {
             self.delete(keys::event_id(app, event_id.as_str()));
         }
         if let Some(filing) = &message.filing {
-            filing.delete_marks(self, app);
+            filing.delete_markers(self, app);
         }
-        Ok(Verdict::Remove)
+        Ok(ExpiryAction::Remove)
     }
 
     /// Returns whether a message still has to be delivered to an enabled endpoint.
     fn is_pinned(&mut self, app: AppId, id: MessageId) -> Result<bool, RowsError> {
-        let subscribers = self.subscribers.of(self.rows, app)?;
+        let cached_endpoints = self.endpoint_cache.get_or_load(self.rows, app)?;
         let deliveries = self.deliveries(app, id)?;
         Ok(deliveries.iter().any(|(endpoint, delivery)| {
-            let takes_any = |id| subscribers.iter().any(|known| known.id == id && !known.row.spec.disabled);
-            delivery.status == DeliveryStatus::Pending && takes_any(endpoint.endpoint)
+            let is_enabled = |id| cached_endpoints.iter().any(|known| known.id == id && !known.row.spec.disabled);
+            delivery.status == DeliveryStatus::Pending && is_enabled(endpoint.endpoint)
         }))
     }
 
@@ -95,7 +95,7 @@ impl WebhookTx<'_> {
         app: AppId,
         message: MessageId,
     ) -> Result<Vec<(EndpointKey, DeliveryRow)>, RowsError> {
-        let prefix = keys::deliveries_of(app, message);
+        let prefix = keys::deliveries_prefix(app, message);
         let found = self.rows.scan(Table::State, &prefix, None, DELIVERIES_MAX)?;
         found
             .into_iter()

@@ -11,7 +11,7 @@ use super::{
     deliveries::outcome::DeliveryStatus,
     endpoints::endpoint::EndpointView,
     rows::{
-        AppRow, AttemptRow, ClearedTo, DeliveryRow, EndpointRow, EndpointState, EventIdRow, EventTypeRow,
+        AppRow, AttemptRow, DeletionCursor, DeliveryRow, EndpointRow, EndpointState, EventIdRow, EventTypeRow,
         EventTypesRow, LastId, MessageRow, QueueRow, QueuedRow, RequestRow,
     },
 };
@@ -27,47 +27,49 @@ use crate::{
 /// If the round trip changes the row, or if a cancelled delivery is still pending.
 pub fn row(kind: Kind, row: &[u8]) -> bool {
     match kind {
-        Kind::Ids => survives::<LastId>(row).is_some(),
-        Kind::App => survives::<AppRow>(row).is_some(),
-        Kind::AppUid => survives::<AppId>(row).is_some(),
-        Kind::Inbox => survives::<super::EndpointKey>(row).is_some(),
-        Kind::Endpoint => survives::<EndpointRow>(row).is_some(),
-        Kind::EndpointUid | Kind::AttemptOfEndpoint | Kind::Numbered => survives::<MessageId>(row).is_some(),
-        Kind::EndpointState => survives::<EndpointState>(row).is_some(),
-        Kind::EventId => survives::<EventIdRow>(row).is_some(),
-        Kind::Attempt => survives::<AttemptRow>(row).is_some(),
-        Kind::Request => survives::<RequestRow>(row).is_some(),
-        Kind::EventType => survives::<EventTypeRow>(row).is_some(),
-        Kind::Clearing => survives::<ClearedTo>(row).is_some(),
-        Kind::Job => survives::<JobRow>(row).is_some(),
-        Kind::PortalToken => survives::<PortalTokenRow>(row).is_some(),
-        Kind::DeletedEndpoint => survives::<EndpointView>(row).is_some(),
-        Kind::Queue => survives::<QueueRow>(row).is_some(),
-        Kind::Queued => survives::<QueuedRow>(row).is_some(),
-        Kind::EventTypes => survives::<EventTypesRow>(row).is_some(),
-        Kind::OperationalRevision | Kind::Consumer | Kind::NextTurn | Kind::NextPiece => survives::<u64>(row).is_some(),
+        Kind::Ids => round_trip::<LastId>(row).is_some(),
+        Kind::App => round_trip::<AppRow>(row).is_some(),
+        Kind::AppUid => round_trip::<AppId>(row).is_some(),
+        Kind::Inbox => round_trip::<super::EndpointKey>(row).is_some(),
+        Kind::Endpoint => round_trip::<EndpointRow>(row).is_some(),
+        Kind::EndpointUid | Kind::AttemptOfEndpoint | Kind::Numbered => round_trip::<MessageId>(row).is_some(),
+        Kind::EndpointState => round_trip::<EndpointState>(row).is_some(),
+        Kind::EventId => round_trip::<EventIdRow>(row).is_some(),
+        Kind::Attempt => round_trip::<AttemptRow>(row).is_some(),
+        Kind::Request => round_trip::<RequestRow>(row).is_some(),
+        Kind::EventType => round_trip::<EventTypeRow>(row).is_some(),
+        Kind::Clearing => round_trip::<DeletionCursor>(row).is_some(),
+        Kind::Job => round_trip::<JobRow>(row).is_some(),
+        Kind::PortalToken => round_trip::<PortalTokenRow>(row).is_some(),
+        Kind::DeletedEndpoint => round_trip::<EndpointView>(row).is_some(),
+        Kind::Queue => round_trip::<QueueRow>(row).is_some(),
+        Kind::Queued => round_trip::<QueuedRow>(row).is_some(),
+        Kind::EventTypes => round_trip::<EventTypesRow>(row).is_some(),
+        Kind::OperationalRevision | Kind::Consumer | Kind::NextTurn | Kind::NextPiece => {
+            round_trip::<u64>(row).is_some()
+        }
         Kind::Message => {
-            let Some(message) = survives::<MessageRow>(row) else { return false };
+            let Some(message) = round_trip::<MessageRow>(row) else { return false };
             assert!(message.payload_expires_at.is_some() || message.next_expiry() == message.expires_at);
             true
         }
         Kind::Delivery => {
-            let Some(delivery) = survives::<DeliveryRow>(row) else { return false };
+            let Some(delivery) = round_trip::<DeliveryRow>(row) else { return false };
             let was_due = delivery.due.is_some() || delivery.status == DeliveryStatus::Pending;
-            let given_up = delivery.given_up();
+            let given_up = delivery.cancelled();
             let is_settled = matches!(given_up.status, DeliveryStatus::Failed | DeliveryStatus::Succeeded);
             assert!(given_up.due.is_none() && (!was_due || is_settled));
             true
         }
-        Kind::DeliveryCounts => survives::<super::deliveries::counts::CountsRow>(row).is_some(),
-        Kind::Due => survives::<u32>(row).is_some(),
+        Kind::DeliveryCounts => round_trip::<super::deliveries::counts::CountsRow>(row).is_some(),
+        Kind::Due => round_trip::<u32>(row).is_some(),
         Kind::Payload => super::messages::payload::plain(&row.to_vec().into()).is_some(),
         Kind::Turn | Kind::Piece => row.is_empty(),
         _ => false,
     }
 }
 
-fn survives<T: Serialize + DeserializeOwned + PartialEq + Debug>(bytes: &[u8]) -> Option<T> {
+fn round_trip<T: Serialize + DeserializeOwned + PartialEq + Debug>(bytes: &[u8]) -> Option<T> {
     let value = codec::decode::<T>(bytes).ok()?;
     assert_eq!(codec::decode::<T>(&codec::encode(&value)).as_ref(), Ok(&value));
     Some(value)

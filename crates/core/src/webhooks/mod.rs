@@ -77,22 +77,22 @@ pub use apps::event_type::{
     EventTypeChange, EventTypePatch, EventTypeSpec, EventTypeView, ValidatedTypes, validated_types,
 };
 pub use apps::portal::{CreatePortalToken, PortalTokenView, TokenHash};
-pub(crate) use background::clearing::BATCH_WORK_MAX;
-pub use background::job::{AHEAD_MAX, BATCH_SENT_MAX, ChangeJob, JobState, JobView, StartJob, Which};
+pub(crate) use background::bulk_delete::BATCH_WORK_MAX;
+pub use background::job::{BACKLOG_MAX, BATCH_SENT_MAX, ChangeJob, JobSelection, JobState, JobView, StartJob};
 pub use background::scheduler::next_batch_due;
-pub use command::{Action, Refusal, RequestKey, WebhookCommand, WebhookReply};
+pub use command::{RequestKey, WebhookAction, WebhookCommand, WebhookRefusal, WebhookReply};
 pub use deliveries::dispatch::{
-    DueDelivery, DueItem, EndpointKey, PendingDelivery, Target, due, endpoints_after, event, has_jobs, is_of_inbox,
-    last_failures, pending_delivery, pending_endpoints, target,
+    DeliveryTarget, DueDelivery, DueItem, EndpointKey, PendingDelivery, due, endpoints_after, event, has_jobs,
+    is_inbox_endpoint, last_failures, pending_delivery, pending_endpoints, target,
 };
-pub use deliveries::ordering::{Ordering, Skip};
-pub(crate) use deliveries::outcome::NOTICE_ROWS;
+pub use deliveries::ordering::{DeliveryOrder, SkipDelivery};
+pub(crate) use deliveries::outcome::OPERATIONAL_EVENT_ROWS;
 pub use deliveries::outcome::{
-    AttemptStatus, AttemptView, DeliveryOutcome, DeliveryStatus, ReceiverResponse, RecordOutcomes, Verdict,
+    AttemptStatus, AttemptView, DeliveryOutcome, DeliveryStatus, DeliveryVerdict, ReceiverResponse, RecordOutcomes,
 };
-pub use deliveries::polling::{MoveConsumer, MoveTo, PolledMessage, PolledMessages, ReadFrom};
+pub use deliveries::polling::{ConsumerPosition, MoveConsumer, PollStart, PolledMessage, PolledMessages};
 pub use deliveries::resend::Resend;
-pub use deliveries::wake::WokenBy;
+pub use deliveries::wake::WakeTrigger;
 pub use endpoints::endpoint::{
     CreateEndpoint, DeleteEndpoint, EndpointPatch, EndpointSpec, EndpointView, Headers, PatchEndpoint, PutEndpoint,
     RotateSecret, SetHeaders, has_authorization, has_credentials, origin, reveal_password, split_password,
@@ -100,32 +100,32 @@ pub use endpoints::endpoint::{
 pub use endpoints::filter::Filter;
 pub use endpoints::operational::{CopyOperational, OPERATIONAL_TYPES, OperationalEndpoint};
 pub(crate) use endpoints::operational::{all as all_operational, revision as operational_revision};
-pub use endpoints::options::{EndpointOptions, Event, OAuth, OptionsPatch, OptionsRefusal, SecondSignature};
+pub use endpoints::options::{EndpointOptions, MessageMetadata, OAuth, OptionsPatch, OptionsRefusal, SecondSignature};
 pub use endpoints::preset::{PING, Preset};
 pub(crate) use endpoints::reencrypt::sealed_values;
-pub use endpoints::reencrypt::{ConfidentialPage, Reencrypt, confidential};
-pub use endpoints::secret::{Secret, SecretKind, SecretLength};
+pub use endpoints::reencrypt::{Reencrypt, SecretsPage, list_secrets};
+pub use endpoints::secret::{Secret, SecretKind, SecretLengthError};
 pub use endpoints::template::Template;
+pub(crate) use messages::endpoint_cache::EndpointCache;
 pub use messages::gate_event::GateEvent;
-pub(crate) use messages::message::Earlier;
-pub use messages::message::{ExpungeAttempt, ExpungeMessage, MessageView, NewMessage, Publish, endpoints_of};
-pub(crate) use messages::subscribers::Subscribers;
+pub(crate) use messages::message::EventIdMatch;
+pub use messages::message::{ExpungeAttempt, ExpungeMessage, MessageView, NewMessage, Publish, endpoint_count};
 pub use old_formats::format5;
 pub use queries::query::{
-    AttemptFilter, DeliveryView, EndpointMessageView, MessageFilter, Missing, Page, PageIn, Tally, WebhookAnswer,
-    WebhookQuery,
+    AttemptFilter, DeliveryView, EndpointMessageView, ListPage, MessageFilter, MissingObject, PageRequest, Tally,
+    WebhookAnswer, WebhookQuery,
 };
 pub(crate) use queries::read::answer;
 pub use receiving::inbox::{Arrivals, Inbox, InboxView, inboxes, waiting_events};
 pub use receiving::inbox_subscriber::InboxSubscriber;
-pub use receiving::receive::Receive;
+pub use receiving::receive::ReceiveEvent;
 pub use receiving::received_request::{ReceivedRequest, RouteAtArrival};
-pub use restore::Skipped;
+pub use restore::SequenceGap;
 pub(crate) use transaction::WebhookTx;
 
 pub use crate::{
     gates::InboxName,
     id::{AppId, DeliveryAttemptId, EndpointId, Id, JobId, MessageId, Nonce, PortalTokenId},
     names::{AppRef, EndpointRef, LabelError, MessageRef, Name, NameError, check_channel, check_tag},
-    sealed::{Replacement, Sealed, Use},
+    sealed::{SealedSecret, SecretPurpose, SecretReplacement},
 };

@@ -17,14 +17,14 @@ use crate::{
 
 /// The number of restores for which an endpoint remembers its gap in sequence numbers. Only deliveries from before all
 /// of those restores are no longer told of a gap.
-const SKIPPED_MAX: usize = 4;
+const GAPS_MAX: usize = 4;
 /// A sequence number that counting from 1 never reaches. Every restore continues above it, so smaller numbers can't
 /// follow a gap.
 const COUNTED_MAX: u64 = 1 << 40;
 
 /// An inclusive range of an endpoint's sequence numbers that a restore skipped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Skipped {
+pub struct SequenceGap {
     pub first: u64,
     pub last: u64,
 }
@@ -37,7 +37,7 @@ impl WebhookTx<'_> {
                 let [app, endpoint] = keys::ids(row).collect::<Vec<_>>()[..] else {
                     return Err(corrupt(Table::State, row, "not an endpoint's key"));
                 };
-                self.jump(EndpointKey { app: AppId(app), endpoint: EndpointId(endpoint) }, floor)?;
+                self.raise_sequence_to(EndpointKey { app: AppId(app), endpoint: EndpointId(endpoint) }, floor)?;
             }
             // Delete the token, because it may have been revoked after the backup was taken.
             Some(Kind::PortalToken) => self.delete(row.clone()),
@@ -50,26 +50,28 @@ impl WebhookTx<'_> {
         Ok(())
     }
 
-    fn jump(&mut self, endpoint: EndpointKey, floor: u64) -> Result<(), RowsError> {
+    fn raise_sequence_to(&mut self, endpoint: EndpointKey, floor: u64) -> Result<(), RowsError> {
         let mut state = self.endpoint_state(endpoint)?;
         if endpoint.app == AppId::OPERATIONAL || state.sequence >= floor {
             return Ok(());
         }
         // If no message was published since the last gap, no receiver has seen that gap, so merge it into the new one.
         let unseen = state.skipped.pop_if(|skipped| skipped.last == state.sequence);
-        state.skipped.push(Skipped { first: unseen.map_or(state.sequence + 1, |unseen| unseen.first), last: floor });
-        state.skipped.drain(..state.skipped.len().saturating_sub(SKIPPED_MAX));
+        state
+            .skipped
+            .push(SequenceGap { first: unseen.map_or(state.sequence + 1, |unseen| unseen.first), last: floor });
+        state.skipped.drain(..state.skipped.len().saturating_sub(GAPS_MAX));
         self.put(keys::endpoint_state(endpoint), &EndpointState { sequence: floor, ..state });
         Ok(())
     }
 }
 
 /// Returns the latest gap that a restore left before this sequence number.
-pub(super) fn skipped_before(
+pub(super) fn gap_before(
     rows: &dyn ReadRows,
     endpoint: EndpointKey,
     sequence: u64,
-) -> Result<Option<Skipped>, RowsError> {
+) -> Result<Option<SequenceGap>, RowsError> {
     if sequence < COUNTED_MAX {
         return Ok(None);
     }

@@ -16,9 +16,9 @@ use super::{
     },
     receiving::{
         inbox::{Arrivals, Inbox},
-        inbox_subscriber::Filing,
+        inbox_subscriber::SubscriberIndex,
     },
-    restore::Skipped,
+    restore::SequenceGap,
 };
 use crate::{
     id::{EndpointId, JobId, MessageId},
@@ -72,7 +72,7 @@ pub(crate) struct EndpointState {
     /// The sequence number of the endpoint's newest message.
     pub sequence: u64,
     /// When the current run of exhausted deliveries began. A successful delivery clears it.
-    pub failing: Option<Failing>,
+    pub failing: Option<FailingSince>,
     /// The redelivery jobs of this endpoint.
     pub jobs: Vec<JobId>,
     /// The number of messages that are waiting behind others in an ordering queue.
@@ -81,17 +81,17 @@ pub(crate) struct EndpointState {
     pub committed: u64,
     /// The ranges of sequence numbers that restores have skipped, in ascending order.
     #[serde(default)]
-    pub skipped: Vec<Skipped>,
+    pub skipped: Vec<SequenceGap>,
     /// The state for waking retries early. Only inboxes use it, from format 5 on.
     #[serde(default)]
-    pub waking: Waking,
+    pub waking: WakeState,
 }
 
 /// Omits trailing fields that have their default values.
 impl Serialize for EndpointState {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let EndpointState { sequence, failing, jobs, queued, committed, skipped, waking } = self;
-        if *waking != Waking::default() {
+        if *waking != WakeState::default() {
             (sequence, failing, jobs, queued, committed, skipped, waking).serialize(serializer)
         } else if !skipped.is_empty() {
             (sequence, failing, jobs, queued, committed, skipped).serialize(serializer)
@@ -103,7 +103,7 @@ impl Serialize for EndpointState {
 
 /// The state that decides whether a successful delivery wakes an inbox's other events for an early retry.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Waking {
+pub(crate) struct WakeState {
     /// The last wake job that a successful delivery started.
     pub job: Option<JobId>,
     /// Whether a scheduled attempt has failed since that job started.
@@ -111,7 +111,7 @@ pub(crate) struct Waking {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Failing {
+pub(crate) struct FailingSince {
     pub since: ShardTime,
     /// The same moment by the wall clock, only for display.
     pub since_wall_ms: u64,
@@ -136,7 +136,7 @@ pub(crate) struct MessageRow {
     pub arrivals: Option<Arrivals>,
     /// The subscriber under which an inbox indexed this event. Requires format 6.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub filing: Option<Filing>,
+    pub filing: Option<SubscriberIndex>,
 }
 
 /// The index row that maps an event id to its message.
@@ -156,7 +156,7 @@ pub(crate) struct DeliveryRow {
     pub tries: u16,
     pub status: DeliveryStatus,
     /// When the next attempt is due. It is `None` unless the delivery is pending and not queued behind another message.
-    pub due: Option<Due>,
+    pub due: Option<DueTime>,
     /// The status before a manual resend was requested. It is set only until that attempt is recorded.
     pub asked_from: Option<DeliveryStatus>,
     /// The number of manual resends that have been requested.
@@ -168,7 +168,7 @@ pub(crate) struct DeliveryRow {
     pub trace: Option<TraceContext>,
     /// The attempts made outside the retry schedule. They are tracked from format 3 on.
     #[serde(default)]
-    pub resends: Resends,
+    pub resends: ExtraAttempts,
 }
 
 /// Omits trailing fields that have their default values. A derived implementation would skip an empty `trace` even when
@@ -176,7 +176,7 @@ pub(crate) struct DeliveryRow {
 impl Serialize for DeliveryRow {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let DeliveryRow { sequence, tries, status, due, asked_from, asked, place, trace, resends } = self;
-        if *resends != Resends::default() {
+        if *resends != ExtraAttempts::default() {
             (sequence, tries, status, due, asked_from, asked, place, trace, resends).serialize(serializer)
         } else if trace.is_some() {
             (sequence, tries, status, due, asked_from, asked, place, trace).serialize(serializer)
@@ -188,11 +188,11 @@ impl Serialize for DeliveryRow {
 
 /// The state that preserves a delivery's retry schedule while manual resends and wakes add extra attempts.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Resends {
+pub(crate) struct ExtraAttempts {
     /// How many of the delivery's attempts were outside the schedule.
     pub tries: u16,
     /// The time of the next scheduled attempt, saved while an extra attempt is due.
-    pub scheduled: Option<Due>,
+    pub scheduled: Option<DueTime>,
     /// When the delivery was last woken, if no scheduled attempt was made since. It is stored from format 5 on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub woken_at: Option<ShardTime>,
@@ -201,18 +201,18 @@ pub(crate) struct Resends {
 impl DeliveryRow {
     /// Creates a delivery with no attempts.
     pub(crate) fn new(sequence: u64, status: DeliveryStatus) -> DeliveryRow {
-        let (trace, resends) = (None, Resends::default());
+        let (trace, resends) = (None, ExtraAttempts::default());
         DeliveryRow { sequence, tries: 0, status, due: None, asked_from: None, asked: 0, place: None, trace, resends }
     }
 
     /// Returns the delivery with any pending attempt cancelled, because it was skipped or because its endpoint or
     /// payload was removed.
-    pub(crate) fn given_up(self) -> DeliveryRow {
+    pub(crate) fn cancelled(self) -> DeliveryRow {
         let status = match self.due.is_some() || self.status == DeliveryStatus::Pending {
-            true => self.settled_before().unwrap_or(DeliveryStatus::Failed),
+            true => self.final_status_before_resend().unwrap_or(DeliveryStatus::Failed),
             false => self.status,
         };
-        DeliveryRow { due: None, asked_from: None, place: None, status, resends: Resends::default(), ..self }
+        DeliveryRow { due: None, asked_from: None, place: None, status, resends: ExtraAttempts::default(), ..self }
     }
 
     /// Returns whether this delivery blocks its ordering queue until a person intervenes.
@@ -222,13 +222,13 @@ impl DeliveryRow {
 
     /// Returns the final status that the delivery had before a manual resend was requested. Returns `None` if it had
     /// not succeeded or been exhausted by then.
-    pub(crate) fn settled_before(&self) -> Option<DeliveryStatus> {
+    pub(crate) fn final_status_before_resend(&self) -> Option<DeliveryStatus> {
         self.asked_from.filter(|status| matches!(status, DeliveryStatus::Succeeded | DeliveryStatus::Failed))
     }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Due {
+pub(crate) struct DueTime {
     pub at: ShardTime,
     /// The same moment by the wall clock, only for display.
     pub wall_ms: u64,
@@ -256,7 +256,7 @@ pub(crate) struct QueueRow {
 pub(crate) struct QueuedRow {
     pub message: MessageId,
     pub payload_bytes: u32,
-    pub since: Due,
+    pub since: DueTime,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -271,7 +271,7 @@ pub(crate) struct AttemptRow {
 /// The cursor of a bulk deletion: the rows up to and including this key have been deleted. It is `None` if no position
 /// is known.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct ClearedTo(pub Option<Bytes>);
+pub(crate) struct DeletionCursor(pub Option<Bytes>);
 
 /// The stored reply to a request with an `idempotency-key`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

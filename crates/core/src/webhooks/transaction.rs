@@ -6,7 +6,7 @@ use serde::Serialize;
 use super::{
     apps::app::{AppSpec, AppView},
     deliveries::dispatch::EndpointKey,
-    messages::subscribers::Subscribers,
+    messages::endpoint_cache::EndpointCache,
     rows::{AppRow, DeliveryRow, EndpointRow, EndpointState, EventIdRow, LastId, MessageRow},
 };
 use crate::{
@@ -24,8 +24,8 @@ pub(crate) struct WebhookTx<'a> {
     pub(super) now: ShardTime,
     shard: ShardId,
     /// Collects the keys of the state rows of endpoints that the dispatcher must check again.
-    touched: &'a mut Vec<Bytes>,
-    pub(super) subscribers: &'a mut Subscribers,
+    changed_keys: &'a mut Vec<Bytes>,
+    pub(super) endpoint_cache: &'a mut EndpointCache,
     /// The approximate number of rows written or deleted.
     changes: usize,
     /// The total size of the rows that were read in order to remove them.
@@ -48,7 +48,7 @@ pub(super) struct StoredEndpoint {
 
 impl StoredApp {
     /// Returns whether this application belongs to the account.
-    pub(super) fn is_of(&self, account: &str) -> bool {
+    pub(super) fn belongs_to(&self, account: &str) -> bool {
         match &self.row.uid {
             Some(uid) => uid.as_str() == account,
             None => self.row.inbox.is_none() && AppId::parse(account) == Some(self.id),
@@ -71,10 +71,10 @@ impl<'a> WebhookTx<'a> {
         rows: &'a mut dyn Rows,
         now: ShardTime,
         shard: ShardId,
-        touched: &'a mut Vec<Bytes>,
-        subscribers: &'a mut Subscribers,
+        changed_keys: &'a mut Vec<Bytes>,
+        endpoint_cache: &'a mut EndpointCache,
     ) -> WebhookTx<'a> {
-        WebhookTx { rows, now, shard, touched, subscribers, changes: 0, read_bytes: 0, first_counted: None }
+        WebhookTx { rows, now, shard, changed_keys, endpoint_cache, changes: 0, read_bytes: 0, first_counted: None }
     }
 
     pub(crate) fn reads(&self) -> &dyn Rows {
@@ -85,7 +85,7 @@ impl<'a> WebhookTx<'a> {
         Format::of(self.rows)
     }
 
-    pub(super) fn is_of_system(&self) -> bool {
+    pub(super) fn is_system_shard(&self) -> bool {
         self.shard.is_system()
     }
 
@@ -123,8 +123,8 @@ impl<'a> WebhookTx<'a> {
     }
 
     /// Records that the dispatcher must check this endpoint again.
-    pub(super) fn touch(&mut self, endpoint: EndpointKey) {
-        self.touched.push(keys::endpoint_state(endpoint));
+    pub(super) fn notify_dispatcher(&mut self, endpoint: EndpointKey) {
+        self.changed_keys.push(keys::endpoint_state(endpoint));
     }
 
     /// Returns the id of an account's application, if it has one.
@@ -147,8 +147,8 @@ impl<'a> WebhookTx<'a> {
     /// Writes an endpoint's row, and reports the change to the dispatcher.
     pub(super) fn put_endpoint(&mut self, endpoint: EndpointKey, row: &EndpointRow) {
         self.put(keys::endpoint(endpoint), row);
-        self.subscribers.forget(endpoint.app);
-        self.touch(endpoint);
+        self.endpoint_cache.invalidate(endpoint.app);
+        self.notify_dispatcher(endpoint);
     }
 
     pub(super) fn endpoint_state(&self, endpoint: EndpointKey) -> Result<EndpointState, RowsError> {
@@ -164,7 +164,7 @@ impl<'a> WebhookTx<'a> {
 pub(super) fn find_owner(rows: &(impl ReadRows + ?Sized), app: &AppRef) -> Result<Option<StoredApp>, RowsError> {
     match app {
         AppRef::Operational => {
-            let row = read(rows, &keys::app(AppId::OPERATIONAL))?.unwrap_or_else(cluster_itself);
+            let row = read(rows, &keys::app(AppId::OPERATIONAL))?.unwrap_or_else(operational_app_row);
             Ok(Some(StoredApp { id: AppId::OPERATIONAL, row }))
         }
         _ => find_app(rows, app),
@@ -172,18 +172,18 @@ pub(super) fn find_owner(rows: &(impl ReadRows + ?Sized), app: &AppRef) -> Resul
 }
 
 pub(super) fn find_app(rows: &(impl ReadRows + ?Sized), app: &AppRef) -> Result<Option<StoredApp>, RowsError> {
-    let of_uid = |uid: &str| read(rows, &keys::app_uid(uid))?.map_or(Ok(None), |id| app_of_id(rows, id));
+    let by_uid = |uid: &str| read(rows, &keys::app_uid(uid))?.map_or(Ok(None), |id| find_app_by_id(rows, id));
     match app {
-        AppRef::Id(id) => match app_of_id(rows, *id)? {
-            None => of_uid(&id.to_string()),
+        AppRef::Id(id) => match find_app_by_id(rows, *id)? {
+            None => by_uid(&id.to_string()),
             found => Ok(found),
         },
-        AppRef::Uid(uid) => of_uid(uid.as_str()),
+        AppRef::Uid(uid) => by_uid(uid.as_str()),
         AppRef::Operational => Ok(None),
     }
 }
 
-pub(super) fn app_of_id(rows: &(impl ReadRows + ?Sized), id: AppId) -> Result<Option<StoredApp>, RowsError> {
+pub(super) fn find_app_by_id(rows: &(impl ReadRows + ?Sized), id: AppId) -> Result<Option<StoredApp>, RowsError> {
     if id == AppId::OPERATIONAL {
         return Ok(None);
     }
@@ -201,7 +201,7 @@ pub(super) fn find_app_id(rows: &(impl ReadRows + ?Sized), app: &AppRef) -> Resu
 
 /// Returns the initial row of the built-in application that owns the operational endpoints. The row only serves to
 /// count them.
-fn cluster_itself() -> AppRow {
+fn operational_app_row() -> AppRow {
     let spec = AppSpec { name: String::new(), rate_limit: None, metadata: Default::default() };
     AppRow { uid: None, spec, created_wall_ms: 0, updated_wall_ms: 0, endpoints: 0, inbox: None }
 }
@@ -210,7 +210,7 @@ fn cluster_itself() -> AppRow {
 /// uid.
 fn find_account(rows: &(impl ReadRows + ?Sized), account: &str) -> Result<Option<AppId>, RowsError> {
     let Ok(app) = AppRef::parse(account) else { return Ok(None) };
-    Ok(find_app(rows, &app)?.filter(|found| found.is_of(account)).map(|found| found.id))
+    Ok(find_app(rows, &app)?.filter(|found| found.belongs_to(account)).map(|found| found.id))
 }
 
 pub(super) fn find_endpoint(
@@ -220,7 +220,7 @@ pub(super) fn find_endpoint(
 ) -> Result<Option<StoredEndpoint>, RowsError> {
     let endpoint = match name {
         EndpointRef::Id(id) => *id,
-        EndpointRef::Uid(uid) => match endpoint_of_uid(rows, app, uid)? {
+        EndpointRef::Uid(uid) => match find_endpoint_id_by_uid(rows, app, uid)? {
             Some(id) => id,
             None => return Ok(None),
         },
@@ -236,21 +236,21 @@ pub(super) fn find_message(
     app: AppId,
     message: &MessageRef,
 ) -> Result<Option<(MessageId, MessageRow)>, RowsError> {
-    let of_id = |id| Ok(read(rows, &keys::message(app, id))?.map(|row| (id, row)));
-    let of_event_id = |event_id: &str| match read::<EventIdRow>(rows, &keys::event_id(app, event_id))? {
-        Some(known) => of_id(known.message),
+    let by_id = |id| Ok(read(rows, &keys::message(app, id))?.map(|row| (id, row)));
+    let by_event_id = |event_id: &str| match read::<EventIdRow>(rows, &keys::event_id(app, event_id))? {
+        Some(known) => by_id(known.message),
         None => Ok(None),
     };
     match message {
-        MessageRef::EventId(event_id) => of_event_id(event_id.as_str()),
-        MessageRef::Id(id) => match of_id(*id)? {
-            None => of_event_id(&id.to_string()),
+        MessageRef::EventId(event_id) => by_event_id(event_id.as_str()),
+        MessageRef::Id(id) => match by_id(*id)? {
+            None => by_event_id(&id.to_string()),
             found => Ok(found),
         },
     }
 }
 
-pub(super) fn endpoint_of_uid(
+pub(super) fn find_endpoint_id_by_uid(
     rows: &(impl ReadRows + ?Sized),
     app: AppId,
     uid: &Name,

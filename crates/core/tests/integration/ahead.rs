@@ -14,13 +14,13 @@ use onceward_core::{
         bounds::{BURST_MAX, DEBITS_MAX, LIMIT_CHANGES_MAX},
         *,
     },
-    placement::Seat,
+    placement::ShardPosition,
 };
 use serde::de::IgnoredAny;
 
 use crate::kit::{
     Shard,
-    ahead::{SECOND, usual},
+    ahead::{SECOND, standard_bucket},
     denying, items_of, sliding_window, token_bucket,
 };
 
@@ -38,7 +38,7 @@ fn overriding(mut spec: PolicySpec, overrides: &[(&str, &str, u64)]) -> PolicySp
 }
 
 fn is_open(shard: &mut Shard) -> bool {
-    let mut memory = LeaderBuckets::new(0, Seat::default());
+    let mut memory = LeaderBuckets::new(0, ShardPosition::default());
     memory.entry_applied(shard.term, shard.machine.take_applied_limits());
     !memory.is_closed()
 }
@@ -92,7 +92,7 @@ fn a_crash_costs_a_key_the_advance_of_its_policy() {
 
 #[test]
 fn a_debit_is_kept_back_until_the_former_leader_is_silent_and_is_taken_then() {
-    let mut shard = Shard::opened(usual());
+    let mut shard = Shard::opened(standard_bucket());
     shard.check(40);
     shard.change_leader();
     assert!(!is_open(&mut shard));
@@ -108,7 +108,7 @@ fn a_debit_is_kept_back_until_the_former_leader_is_silent_and_is_taken_then() {
 
 #[test]
 fn debits_to_come_add_up_and_take_no_more_than_there_is() {
-    let mut shard = Shard::opened(usual());
+    let mut shard = Shard::opened(standard_bucket());
     shard.check(80);
     shard.change_leader();
     shard.ahead(Open);
@@ -120,7 +120,7 @@ fn debits_to_come_add_up_and_take_no_more_than_there_is() {
 
 #[test]
 fn the_successor_on_a_closed_shard_adds_no_debit() {
-    let mut shard = Shard::opened(usual());
+    let mut shard = Shard::opened(standard_bucket());
     shard.check(40);
     shard.ahead(Close);
     shard.change_leader();
@@ -133,7 +133,7 @@ fn the_successor_on_a_closed_shard_adds_no_debit() {
 
 #[test]
 fn four_debits_keep_a_shard_closed_until_the_first_is_two_minutes_old() {
-    let mut shard = Shard::opened(usual());
+    let mut shard = Shard::opened(standard_bucket());
     let first_debit = shard.now + 2 * SECOND;
     for _ in 0..4 {
         assert!(is_open(&mut shard));
@@ -148,7 +148,7 @@ fn four_debits_keep_a_shard_closed_until_the_first_is_two_minutes_old() {
 
 #[test]
 fn each_debit_takes_the_advance_of_its_time() {
-    let mut shard = Shard::opened(usual());
+    let mut shard = Shard::opened(standard_bucket());
     shard.check(40);
     shard.crash_and_recover();
     shard.policy("api", token_bucket("1/s", 160));
@@ -204,7 +204,7 @@ fn a_debit_under_forgotten_terms_empties_a_row() {
     for (command, changes, tokens) in
         [(Open, LIMIT_CHANGES_MAX - 1, 32), (Open, LIMIT_CHANGES_MAX, 0), (Close, LIMIT_CHANGES_MAX, 40)]
     {
-        let mut shard = Shard::opened(usual());
+        let mut shard = Shard::opened(standard_bucket());
         shard.check(40);
         shard.ahead(command);
         shard.crash_and_recover();
@@ -215,7 +215,7 @@ fn a_debit_under_forgotten_terms_empties_a_row() {
 
 #[test]
 fn no_policy_changes_before_the_former_leader_is_silent() {
-    let mut shard = Shard::opened(usual());
+    let mut shard = Shard::opened(standard_bucket());
     shard.change_leader();
     let changes = vec![PolicyChange { name: "api".into(), revision: 2, policy: None, restorable: Vec::new() }];
     let copy = Command::CopyPolicies(CopyPolicies { from: 1, to: 2, changes });
@@ -227,7 +227,7 @@ fn no_policy_changes_before_the_former_leader_is_silent() {
 
 #[test]
 fn keys_without_a_row_keep_their_debit_when_the_rate_changes() {
-    let mut shard = Shard::opened(usual());
+    let mut shard = Shard::opened(standard_bucket());
     shard.policy("api", token_bucket("2/s", 80));
     assert_eq!(shard.rows_of(Kind::DefaultBucket), 0, "a full default bucket needs no row");
     shard.crash_and_recover();
@@ -239,23 +239,23 @@ fn keys_without_a_row_keep_their_debit_when_the_rate_changes() {
     assert_eq!(shard.reopened().tokens("no row"), 71);
 
     shard.copy("api", None);
-    shard.policy_of_creation("api", usual(), shard.revision + 1);
+    shard.policy_of_creation("api", standard_bucket(), shard.revision + 1);
     assert_eq!(["k", "no row"].map(|key| shard.tokens(key)), [80, 80], "a new policy begins with full buckets");
 }
 
 #[test]
 fn a_change_writes_the_buckets_of_keys_that_have_or_get_an_override_unless_they_are_full() {
     let kept = [("keeps", "1/s", 40), ("slow", "1/h", 90)];
-    let mut shard = Shard::opened(overriding(overriding(usual(), &kept), &[("loses", "1/s", 40)]));
+    let mut shard = Shard::opened(overriding(overriding(standard_bucket(), &kept), &[("loses", "1/s", 40)]));
     shard.crash_and_recover();
-    shard.policy("api", overriding(overriding(usual(), &kept), &[("gets", "1/h", 1_000)]));
+    shard.policy("api", overriding(overriding(standard_bucket(), &kept), &[("gets", "1/h", 1_000)]));
     assert_eq!(["keeps", "loses", "gets", "slow", "other"].map(|key| shard.tokens(key)), [35, 35, 70, 90, 70]);
     assert_eq!(shard.rows_of(Kind::Bucket), 3);
 }
 
 #[test]
 fn a_logged_fill_replaces_that_of_the_row_as_of_its_entry() {
-    let mut shard = Shard::opened(denying(usual(), "denied"));
+    let mut shard = Shard::opened(denying(standard_bucket(), "denied"));
     shard.ahead(set_fill("gone", "k", 3, 0));
     shard.ahead(set_fill("api", "denied", 3, 0));
     assert_eq!(shard.rows_of(Kind::Bucket), 0);
@@ -273,7 +273,7 @@ fn a_logged_fill_replaces_that_of_the_row_as_of_its_entry() {
 
 #[test]
 fn the_holds_in_a_logged_fill_count_for_its_entry_alone() {
-    let mut shard = Shard::opened(usual());
+    let mut shard = Shard::opened(standard_bucket());
     let check = |cost| Command::Check(CheckCommand { items: items_of(&[("api", "k", cost)]), request_id: None });
     let replies = shard.apply_all(vec![Command::Ahead(set_fill("api", "k", 5, 3)), check(6), check(3), check(2)]);
     assert!(
@@ -311,7 +311,7 @@ fn expiry_writes_a_row_anew_that_lags_behind_a_debit_and_removes_it_when_it_is_f
 
 #[test]
 fn expiry_writes_the_default_bucket_anew_after_a_change_and_removes_it_when_it_is_full() {
-    let mut shard = Shard::opened(usual());
+    let mut shard = Shard::opened(standard_bucket());
     shard.crash_and_recover();
     shard.policy("api", token_bucket("1/h", 80));
     let row = keys::default_bucket("api", None);
@@ -326,7 +326,7 @@ fn expiry_writes_the_default_bucket_anew_after_a_change_and_removes_it_when_it_i
 
 #[test]
 fn the_waits_in_a_result_are_long_enough_while_debits_are_to_come() {
-    let specs = [usual(), token_bucket("50/s", 80), sliding_window("80/s"), sliding_window("80/min")];
+    let specs = [standard_bucket(), token_bucket("50/s", 80), sliding_window("80/s"), sliding_window("80/min")];
     for (spec, taken, debits) in specs.iter().flat_map(|spec| [(spec, 1, 1), (spec, 60, 2), (spec, 80, 1)]) {
         let mut shard = Shard::opened(spec.clone());
         shard.check(taken);
@@ -342,7 +342,7 @@ fn the_waits_in_a_result_are_long_enough_while_debits_are_to_come() {
             assert_eq!(after(result.reset_after_us).tokens("k"), 80, "{spec:?}: {result:?}");
         }
     }
-    let mut shard = Shard::opened(usual());
+    let mut shard = Shard::opened(standard_bucket());
     shard.check(80);
     shard.change_leader();
     assert_eq!(shard.check(1).retry_after_us, Some(3 * SECOND), "the debit takes all that came until then");
@@ -350,7 +350,7 @@ fn the_waits_in_a_result_are_long_enough_while_debits_are_to_come() {
 
 #[test]
 fn the_commands_of_a_leader_do_nothing_at_format_2() {
-    let mut shard = Shard::led(usual());
+    let mut shard = Shard::with_leader(standard_bucket());
     let before = shard.rows.clone();
     for command in [Open, set_fill("api", "k", 3, 0), Close] {
         shard.ahead(command);
@@ -369,10 +369,10 @@ fn at_format_2_a_row_gets_the_advance_that_replicas_of_that_format_give_it() {
         (sliding_window("1000/s"), Some(62)),
         (sliding_window("1000/day"), Some(1)),
         (sliding_window("15/s"), None),
-        (without_escrow(usual()), None),
+        (without_escrow(standard_bucket()), None),
     ];
     for (spec, tokens) in advances {
-        let mut shard = Shard::led(spec.clone());
+        let mut shard = Shard::with_leader(spec.clone());
         let advance_after = |shard: &mut Shard, wait, key| {
             shard.now += wait;
             shard.checks(&[("api", key, 1)]);
@@ -388,7 +388,7 @@ fn at_format_2_a_row_gets_the_advance_that_replicas_of_that_format_give_it() {
 #[test]
 fn the_advance_in_a_row_is_paid_once_and_none_is_given_after_the_shard_was_opened() {
     // Rows of this policy get an advance of 1, and debits cost it nothing.
-    let mut shard = Shard::led(token_bucket("1/day", 80));
+    let mut shard = Shard::with_leader(token_bucket("1/day", 80));
     shard.checks(&[("api", "k", 1), ("api", "idle", 5)]);
     shard.change_leader();
     shard.upgrade_to_format_3();
@@ -411,10 +411,10 @@ fn the_advance_in_a_row_is_paid_once_and_none_is_given_after_the_shard_was_opene
 #[test]
 fn a_change_that_comes_again_with_the_next_one_is_not_made_twice() {
     let [once, twice] = [1, 0].map(|from| {
-        let mut shard = Shard::opened(usual());
+        let mut shard = Shard::opened(standard_bucket());
         shard.now += HOUR;
         let change = |name: &str, revision| {
-            let policy = Some(Policy { revision, ..shard.next_policy(name, usual()) });
+            let policy = Some(Policy { revision, ..shard.next_policy(name, standard_bucket()) });
             PolicyChange { name: name.into(), revision, policy, restorable: Vec::new() }
         };
         let changes = [change("api", 1), change("other", 2)][from..].to_vec();

@@ -8,7 +8,7 @@ use onceward_core::{
     format::Capability,
     format::RaiseFormat,
     query::{Answer, Query, answer},
-    restore::Restored,
+    restore::RestoreRecord,
     system::{SystemCommand, SystemReply},
 };
 
@@ -23,8 +23,8 @@ fn shard_with_audit_log() -> Shard {
     shard
 }
 
-fn command(section: Section, path: &str, status: Option<u16>) -> AuditCommand {
-    let event = Event {
+fn command(section: AuditSection, path: &str, status: Option<u16>) -> AuditCommand {
+    let event = AuditEvent {
         wall_ms: 1_767_323_045_006,
         node: NodeId(2),
         request_id: "r".into(),
@@ -45,72 +45,72 @@ fn append(shard: &mut Shard, command: AuditCommand) -> Option<u64> {
     }
 }
 
-fn page(shard: &Shard, section: Option<Section>, from: Cursor, limit: u32) -> Vec<Entry> {
+fn page(shard: &Shard, section: Option<AuditSection>, from: AuditCursor, limit: u32) -> Vec<AuditEntry> {
     let answer = answer(shard.id, &shard.rows, &Query::Audit(AuditQuery { section, from, limit })).unwrap();
     AuditPage::try_from(answer).unwrap().0
 }
 
-fn numbers(shard: &Shard, section: Option<Section>, from: Cursor, limit: u32) -> Vec<u64> {
+fn numbers(shard: &Shard, section: Option<AuditSection>, from: AuditCursor, limit: u32) -> Vec<u64> {
     page(shard, section, from, limit).iter().map(|entry| entry.number).collect()
 }
 
 #[test]
 fn nothing_is_stored_before_the_rise() {
     let mut shard = Shard::system();
-    assert_eq!(append(&mut shard, command(Section::Cluster, "/a", None)), None);
+    assert_eq!(append(&mut shard, command(AuditSection::Cluster, "/a", None)), None);
     assert!(shard.rows.state.keys().all(|key| !key.starts_with(&keys::AUDIT_HEAD)));
 }
 
 #[test]
 fn an_outcome_replaces_its_start_and_a_resent_event_is_stored_once() {
     let mut shard = shard_with_audit_log();
-    let started = append(&mut shard, command(Section::Cluster, "/a", None));
-    append(&mut shard, command(Section::Cluster, "/killed", None));
-    let ended = AuditCommand { replaces: started, is_resent: true, ..command(Section::Cluster, "/a", Some(200)) };
+    let started = append(&mut shard, command(AuditSection::Cluster, "/a", None));
+    append(&mut shard, command(AuditSection::Cluster, "/killed", None));
+    let ended = AuditCommand { replaces: started, is_resent: true, ..command(AuditSection::Cluster, "/a", Some(200)) };
     assert_eq!([append(&mut shard, ended.clone()), append(&mut shard, ended)], [Some(3); 2]);
-    let entries = page(&shard, None, Cursor::After(0), 10);
+    let entries = page(&shard, None, AuditCursor::After(0), 10);
     let told: Vec<_> = entries.iter().map(|entry| (entry.event.path.as_str(), entry.event.outcome())).collect();
-    assert_eq!(told, [("/killed", Outcome::Started), ("/a", Outcome::Done)]);
+    assert_eq!(told, [("/killed", AuditOutcome::Started), ("/a", AuditOutcome::Done)]);
 }
 
 #[test]
 fn pages_merge_the_sections_in_both_directions() {
     let mut shard = shard_with_audit_log();
-    for section in Section::ALL.into_iter().cycle().take(300) {
+    for section in AuditSection::ALL.into_iter().cycle().take(300) {
         append(&mut shard, command(section, "/a", Some(200)));
     }
-    assert_eq!(numbers(&shard, None, Cursor::After(2), 4), [3, 4, 5, 6]);
-    assert_eq!(numbers(&shard, None, Cursor::NEWEST, 3), [300, 299, 298]);
-    assert_eq!(numbers(&shard, Some(Section::Services), Cursor::Before(10), 9), [6, 2]);
-    assert_eq!(numbers(&shard, None, Cursor::After(0), u32::MAX).len(), PAGE_MAX as usize);
-    assert!(numbers(&shard, None, Cursor::After(u64::MAX), 9).is_empty());
+    assert_eq!(numbers(&shard, None, AuditCursor::After(2), 4), [3, 4, 5, 6]);
+    assert_eq!(numbers(&shard, None, AuditCursor::NEWEST, 3), [300, 299, 298]);
+    assert_eq!(numbers(&shard, Some(AuditSection::Services), AuditCursor::Before(10), 9), [6, 2]);
+    assert_eq!(numbers(&shard, None, AuditCursor::After(0), u32::MAX).len(), PAGE_MAX as usize);
+    assert!(numbers(&shard, None, AuditCursor::After(u64::MAX), 9).is_empty());
 }
 
 #[test]
 fn a_full_section_drops_its_own_oldest_events_and_no_others() {
     let mut shard = shard_with_audit_log();
-    append(&mut shard, command(Section::Cluster, "/first", Some(200)));
+    append(&mut shard, command(AuditSection::Cluster, "/first", Some(200)));
     // A call counts once, although it has two events. Each flood of calls is one log entry, because the test kit checks
     // all rows after each entry.
     let calls = (1..=SECTION_EVENTS_MAX + 2).flat_map(|call| {
-        let ended = AuditCommand { replaces: Some(2 * call), ..command(Section::Tenants, "/small", Some(200)) };
-        [command(Section::Tenants, "/small", None), ended]
+        let ended = AuditCommand { replaces: Some(2 * call), ..command(AuditSection::Tenants, "/small", Some(200)) };
+        [command(AuditSection::Tenants, "/small", None), ended]
     });
     shard.apply_all(calls.map(|append| SystemCommand::Audit(append).into()).collect());
-    assert_eq!(numbers(&shard, None, Cursor::After(0), 3), [1, 7, 9]);
+    assert_eq!(numbers(&shard, None, AuditCursor::After(0), 3), [1, 7, 9]);
 
-    let large = command(Section::Tenants, &"x".repeat(2_000), Some(200));
+    let large = command(AuditSection::Tenants, &"x".repeat(2_000), Some(200));
     let fit = SECTION_BYTES_MAX / codec::encode(&large.event).len() as u64;
     shard.apply_all(vec![SystemCommand::Audit(large.clone()).into(); fit as usize]);
     let last = append(&mut shard, large).unwrap();
-    assert_eq!(numbers(&shard, None, Cursor::After(0), 2), [1, last - fit + 1]);
+    assert_eq!(numbers(&shard, None, AuditCursor::After(0), 2), [1, last - fit + 1]);
 }
 
 #[test]
 fn a_restore_is_recorded_above_all_numbers_of_the_old_cluster() {
     let mut shard = shard_with_audit_log();
-    append(&mut shard, command(Section::Tenants, "/before", Some(200)));
-    let restored = Restored {
+    append(&mut shard, command(AuditSection::Tenants, "/before", Some(200)));
+    let restored = RestoreRecord {
         source: "backup 7".into(),
         former_cluster_id: 1,
         lost_from_wall_ms: 4,
@@ -120,9 +120,9 @@ fn a_restore_is_recorded_above_all_numbers_of_the_old_cluster() {
         doubts_keys: false,
     };
     record_restore(&mut shard.rows, NodeId(1), &restored).unwrap();
-    append(&mut shard, command(Section::Tenants, "/after", Some(200)));
-    assert_eq!(numbers(&shard, None, Cursor::After(0), 9), [1, 5_001, 5_002]);
-    assert_eq!(page(&shard, Some(Section::Cluster), Cursor::NEWEST, 1)[0].event.about[0].1, "backup 7");
+    append(&mut shard, command(AuditSection::Tenants, "/after", Some(200)));
+    assert_eq!(numbers(&shard, None, AuditCursor::After(0), 9), [1, 5_001, 5_002]);
+    assert_eq!(page(&shard, Some(AuditSection::Cluster), AuditCursor::NEWEST, 1)[0].event.about[0].1, "backup 7");
 }
 
 #[test]
@@ -134,14 +134,14 @@ fn the_bytes_of_format_3_are_pinned() {
         Actor::Customer { link: "7".into(), account: "shop".into() },
     ];
     let (mut shard, mut lines) = (shard_with_audit_log(), Vec::new());
-    for (section, actor) in Section::ALL.into_iter().zip(actors) {
+    for (section, actor) in AuditSection::ALL.into_iter().zip(actors) {
         let mut append = AuditCommand { replaces: Some(9), is_resent: true, ..command(section, "/a", Some(201)) };
         append.event.actor = actor;
         let command = Command::from(SystemCommand::Audit(append));
         lines.push(("command".to_owned(), bytes_of(&command)));
         lines.push(("reply".to_owned(), bytes_of(&shard.apply(command))));
     }
-    for (section, from) in [(None, Cursor::After(3)), (Some(Section::Cluster), Cursor::Before(2))] {
+    for (section, from) in [(None, AuditCursor::After(3)), (Some(AuditSection::Cluster), AuditCursor::Before(2))] {
         let query = Query::Audit(AuditQuery { section, from, limit: 7 });
         lines.push(("query".to_owned(), bytes_of(&query)));
         lines.push(("answer".to_owned(), bytes_of::<Answer>(&answer(shard.id, &shard.rows, &query).unwrap())));

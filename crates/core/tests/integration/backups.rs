@@ -2,7 +2,7 @@
 //! postpones the next one.
 
 use onceward_core::{
-    backup::{BackupCommand, BackupReply, GoodBackup, backups},
+    backup::{BackupCommand, BackupReply, CompletedBackup, backups},
     cluster::NodeId,
     codec,
     command::{Command, Reply},
@@ -13,17 +13,17 @@ use crate::{golden::assert_golden, kit::Shard};
 
 const S: u64 = 1_000_000;
 
-fn turn(node: u16) -> BackupCommand {
+fn take_turn(node: u16) -> BackupCommand {
     BackupCommand::TakeTurn { node: NodeId(node), every_s: 100, lease_s: 10 }
 }
 
 fn record_backup(id: &str, scheduled_by: Option<u16>) -> BackupCommand {
-    let backup = GoodBackup { id: id.to_owned(), began_ms: 1_800_000_000_000, bytes: 5_000 };
+    let backup = CompletedBackup { id: id.to_owned(), began_ms: 1_800_000_000_000, bytes: 5_000 };
     BackupCommand::Note { backup, scheduled_by: scheduled_by.map(NodeId) }
 }
 
 /// Applies `command` at the given second, and returns how many seconds its sender must wait.
-fn at(shard: &mut Shard, second: u64, command: BackupCommand) -> u64 {
+fn apply_at(shard: &mut Shard, second: u64, command: BackupCommand) -> u64 {
     shard.now = second * S;
     match shard.apply(Command::System(SystemCommand::Backup(command))) {
         Reply::System(SystemReply::Backup(BackupReply::Done)) => 0,
@@ -35,26 +35,40 @@ fn at(shard: &mut Shard, second: u64, command: BackupCommand) -> u64 {
 #[test]
 fn a_turn_is_one_nodes_until_it_runs_out_and_the_interval_counts_from_the_start_of_a_good_backup() {
     let shard = &mut Shard::system();
-    assert_eq!([at(shard, 10, turn(1)), at(shard, 11, turn(2))], [0, 9]);
-    assert_eq!([at(shard, 15, turn(1)), at(shard, 21, turn(2))], [0, 4], "node 1 has extended its turn");
-    assert_eq!([at(shard, 25, turn(2)), at(shard, 26, turn(1))], [0, 9], "node 1 was silent for too long");
+    assert_eq!([apply_at(shard, 10, take_turn(1)), apply_at(shard, 11, take_turn(2))], [0, 9]);
+    assert_eq!(
+        [apply_at(shard, 15, take_turn(1)), apply_at(shard, 21, take_turn(2))],
+        [0, 4],
+        "node 1 has extended its turn"
+    );
+    assert_eq!(
+        [apply_at(shard, 25, take_turn(2)), apply_at(shard, 26, take_turn(1))],
+        [0, 9],
+        "node 1 was silent for too long"
+    );
 
-    at(shard, 27, record_backup("late", Some(1)));
-    at(shard, 28, record_backup("by-hand", None));
+    apply_at(shard, 27, record_backup("late", Some(1)));
+    apply_at(shard, 28, record_backup("by-hand", None));
     assert_eq!(backups(&shard.rows).unwrap().last.unwrap().id, "by-hand");
-    assert_eq!(at(shard, 30, turn(2)), 0, "neither has ended the turn or moved the schedule");
+    assert_eq!(apply_at(shard, 30, take_turn(2)), 0, "neither has ended the turn or moved the schedule");
 
-    at(shard, 33, record_backup("scheduled", Some(2)));
-    assert_eq!([at(shard, 34, turn(2)), at(shard, 35, turn(1)), at(shard, 125, turn(3))], [91, 90, 0]);
+    apply_at(shard, 33, record_backup("scheduled", Some(2)));
+    assert_eq!(
+        [apply_at(shard, 34, take_turn(2)), apply_at(shard, 35, take_turn(1)), apply_at(shard, 125, take_turn(3))],
+        [91, 90, 0]
+    );
 }
 
 #[test]
 fn the_commands_and_the_row_are_as_the_golden_file_has_them() {
     let mut shard = Shard::system();
     let mut lines = Vec::new();
-    for (second, name, command) in
-        [(1, "turn", turn(1)), (2, "note", record_backup("id", Some(1))), (3, "early", turn(2)), (200, "due", turn(2))]
-    {
+    for (second, name, command) in [
+        (1, "turn", take_turn(1)),
+        (2, "note", record_backup("id", Some(1))),
+        (3, "early", take_turn(2)),
+        (200, "due", take_turn(2)),
+    ] {
         shard.now = second * S;
         let command = Command::System(SystemCommand::Backup(command));
         lines.push((format!("{name}-command"), codec::encode(&command)));

@@ -19,8 +19,8 @@ fn costs_on_the_same_bucket_add_up() {
     let decision = shard.checks(&[("api", "k", 2), ("api", "k", 2), ("api", "other", 5)]);
     assert!(decision.allowed);
     assert_eq!(decision.results.iter().map(|result| result.remaining).collect::<Vec<_>>(), [1, 1, 0]);
-    let reply = shard.check_as(Mode::Enforce, &[("api", "x", 3), ("api", "x", 3)], None);
-    let exceeds = Refusal::CostExceedsBurst { policy: "api".into(), key: "x".into(), cost: 6, burst: 5 };
+    let reply = shard.check_as(CheckMode::Enforce, &[("api", "x", 3), ("api", "x", 3)], None);
+    let exceeds = LimitRefusal::CostExceedsBurst { policy: "api".into(), key: "x".into(), cost: 6, burst: 5 };
     assert_eq!(reply, CheckReply::Refused(exceeds));
 }
 
@@ -28,8 +28,8 @@ fn costs_on_the_same_bucket_add_up() {
 fn an_unknown_policy_refuses_the_whole() {
     let mut shard = Shard::with("1/h", 5);
     let before = shard.rows.clone();
-    let reply = shard.check_as(Mode::Enforce, &[("api", "k", 1), ("nope", "k", 1)], None);
-    assert_eq!(reply, CheckReply::Refused(Refusal::PolicyNotFound { policy: "nope".into() }));
+    let reply = shard.check_as(CheckMode::Enforce, &[("api", "k", 1), ("nope", "k", 1)], None);
+    assert_eq!(reply, CheckReply::Refused(LimitRefusal::PolicyNotFound { policy: "nope".into() }));
     assert_eq!(shard.rows, before);
 }
 
@@ -64,7 +64,7 @@ fn a_peek_says_what_enforce_would_and_what_is_there_now() {
     shard.now += SECOND_US;
     assert_eq!((shard.peek(3).allowed, shard.peek(3).remaining), (true, 3));
     let admitted = decided(shard.check_with_id(3, "id"));
-    assert_eq!(decided(shard.check_as(Mode::Peek, &[("api", "k", 3)], Some("id"))), admitted);
+    assert_eq!(decided(shard.check_as(CheckMode::Peek, &[("api", "k", 3)], Some("id"))), admitted);
 }
 
 #[test]
@@ -97,7 +97,7 @@ fn a_check_is_denied_only_if_it_would_be_without_the_holds_of_others() {
             (vec![("api", "k", 2), ("api", "other", 1)], true),
             (vec![("api", "k", 2), ("api", "bad", 1)], false),
         ] {
-            for mode in [Mode::Enforce, Mode::Peek] {
+            for mode in [CheckMode::Enforce, CheckMode::Peek] {
                 let reply = shard.check_as(mode, &items, None);
                 assert_eq!(matches!(reply, CheckReply::AwaitsHolds(_)), awaits, "{mode:?} {items:?}: {reply:?}");
                 assert!(!crate::kit::decision(reply).allowed);
@@ -128,7 +128,7 @@ fn an_admitted_request_id_counts_once_for_sixty_seconds() {
     let first = shard.check_with_id(2, "a");
     shard.now += 60 * SECOND_US - 1;
     assert_eq!(shard.check_with_id(2, "a"), first);
-    let reused = Refusal::RequestIdReused { policy: "api".into(), key: "k".into(), admitted_cost: 2 };
+    let reused = LimitRefusal::RequestIdReused { policy: "api".into(), key: "k".into(), admitted_cost: 2 };
     assert_eq!(shard.check_with_id(1, "a"), CheckReply::Refused(reused));
     assert_eq!(shard.peek(0).remaining, 3);
     // The request id has expired although its row is still there. Its new use is remembered for another sixty seconds.
@@ -147,7 +147,7 @@ fn denials_are_not_remembered_and_half_remembered_checks_count_the_rest() {
     assert!(!decided(shard.check_with_id(1, "a")).allowed);
     shard.now += SECOND_US;
     assert!(decided(shard.check_with_id(1, "a")).allowed);
-    let both = shard.check_as(Mode::Enforce, &[("api", "k", 1), ("ip", "x", 1)], Some("a"));
+    let both = shard.check_as(CheckMode::Enforce, &[("api", "k", 1), ("ip", "x", 1)], Some("a"));
     let both = decided(both);
     assert!(both.allowed, "api's bucket is empty, but the id was admitted there");
     assert_eq!(both.results[1].remaining, 1);
@@ -356,7 +356,7 @@ fn a_hold_of_other_items_under_the_same_id_is_refused() {
     let mut shard = Shard::with("1/h", 5);
     shard.hold_with_id(1, 1, &[("api", "k", 2)], SECOND_US, Some("a"));
     let reply = shard.hold_with_id(1, 2, &[("api", "k", 3)], SECOND_US, Some("a"));
-    assert!(matches!(reply, HoldReply::Refused(Refusal::RequestIdReused { admitted_cost: 2, .. })));
+    assert!(matches!(reply, HoldReply::Refused(LimitRefusal::RequestIdReused { admitted_cost: 2, .. })));
 }
 
 #[test]
@@ -395,7 +395,7 @@ fn a_policy_made_anew_starts_with_full_buckets_and_forgets_ids() {
     let mut shard = Shard::with("1/h", 5);
     shard.check_with_id(5, "a");
     shard.copy("api", None);
-    assert!(matches!(shard.check_with_id(5, "a"), CheckReply::Refused(Refusal::PolicyNotFound { .. })));
+    assert!(matches!(shard.check_with_id(5, "a"), CheckReply::Refused(LimitRefusal::PolicyNotFound { .. })));
     assert_eq!(shard.reset(), ResetReply::PolicyNotFound { policy: "api".into() });
     assert!(matches!(shard.refund(1, "a"), RefundReply::PolicyNotFound { .. }));
     shard.policy_of_creation("api", token_bucket("1/h", 5), 3);
@@ -497,7 +497,7 @@ fn the_clock_never_goes_back() {
 #[test]
 fn a_name_that_says_its_rate_is_a_policy_that_nobody_stores() {
     let mut shard = Shard::data();
-    let mut check = |policy: &str, cost| match shard.check_as(Mode::Enforce, &[(policy, "k", cost)], None) {
+    let mut check = |policy: &str, cost| match shard.check_as(CheckMode::Enforce, &[(policy, "k", cost)], None) {
         CheckReply::Decided(decision) => Some((decision.allowed, decision.results[0].limit)),
         _ => None,
     };

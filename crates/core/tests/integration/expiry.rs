@@ -17,15 +17,15 @@ const KINDS: [Kind; 3] = [Kind::Record, Kind::Bucket, Kind::Message];
 const EACH: usize = 200;
 
 /// A row store that panics if a row of `KINDS` is read without having been prefetched.
-struct SlowRows<'a> {
+struct PrefetchCheckingRows<'a> {
     rows: &'a mut MemoryRows,
-    announced: RefCell<Vec<Vec<Bytes>>>,
+    prefetched: RefCell<Vec<Vec<Bytes>>>,
 }
 
-impl ReadRows for SlowRows<'_> {
+impl ReadRows for PrefetchCheckingRows<'_> {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, RowsError> {
         if table == Table::State && Kind::of(key).is_some_and(|kind| KINDS.contains(&kind)) {
-            assert!(self.announced.borrow().iter().flatten().any(|row| row == key), "{:?}", Kind::of(key));
+            assert!(self.prefetched.borrow().iter().flatten().any(|row| row == key), "{:?}", Kind::of(key));
         }
         self.rows.get(table, key)
     }
@@ -39,7 +39,7 @@ impl ReadRows for SlowRows<'_> {
     }
 }
 
-impl Rows for SlowRows<'_> {
+impl Rows for PrefetchCheckingRows<'_> {
     fn put(&mut self, table: Table, key: Bytes, value: Bytes) {
         self.rows.put(table, key, value);
     }
@@ -49,7 +49,7 @@ impl Rows for SlowRows<'_> {
     }
 
     fn read_ahead(&self, keys: &[Bytes]) {
-        self.announced.borrow_mut().push(keys.to_vec());
+        self.prefetched.borrow_mut().push(keys.to_vec());
     }
 }
 
@@ -58,7 +58,7 @@ fn keys_buckets_and_messages_are_announced_in_large_groups_before_expiry_reads_t
     let mut shard = Shard::with_acme();
     shard.policy("api", token_bucket("1/h", 10));
     for name in (0..EACH).map(|number| number.to_string()) {
-        shard.start(BeginCommand { key: key(&name), ..shard.beginning("a") });
+        shard.start(BeginCommand { key: key(&name), ..shard.begin_command("a") });
         shard.checks(&[("api", &name, 1)]);
         shard.publish(message("{}"));
     }
@@ -66,9 +66,9 @@ fn keys_buckets_and_messages_are_announced_in_large_groups_before_expiry_reads_t
 
     let now = ShardTime(shard.now + 100 * RETENTION_US);
     let batch = EntryBatch { stamp: now, commands: vec![Command::Expire { up_to: now, limit: 1_024 }], term: 0 };
-    let mut rows = SlowRows { rows: &mut shard.rows, announced: RefCell::default() };
+    let mut rows = PrefetchCheckingRows { rows: &mut shard.rows, prefetched: RefCell::default() };
     shard.machine.apply(&mut rows, &batch).unwrap();
-    let groups = rows.announced.into_inner().len();
+    let groups = rows.prefetched.into_inner().len();
     assert!(groups < 10, "{groups}");
     assert_eq!(KINDS.map(|kind| shard.rows_of(kind)), [0; 3]);
 }

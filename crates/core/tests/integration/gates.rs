@@ -3,7 +3,8 @@
 use onceward_core::{
     command::{Command, Reply},
     gates::{
-        GateName, GateSpec, HashSecret, KeyTemplate, KeyedSpec, LimitSpec, Pattern, RouteSpec, Spelling, bounds::*,
+        GateName, GateSpec, HashSecret, IdempotencySpec, KeyTemplate, LimitSpec, PathMatching, PathPattern, RouteSpec,
+        bounds::*,
     },
     idempotency::OnLeaseExpiry,
     limits::PolicyName,
@@ -21,7 +22,7 @@ fn spec(host: &str) -> GateSpec {
         cost: 1,
         options: Default::default(),
     };
-    let keyed = KeyedSpec {
+    let keyed = IdempotencySpec {
         required: true,
         on_lease_expiry: OnLeaseExpiry::Hold,
         events: vec![Name::parse("payment.created").unwrap()],
@@ -30,7 +31,7 @@ fn spec(host: &str) -> GateSpec {
         ttl_ms: 86_400_000,
     };
     let route = RouteSpec {
-        path: Pattern::parse("/payments/{id}").unwrap(),
+        path: PathPattern::parse("/payments/{id}").unwrap(),
         methods: vec!["POST".into()],
         exempt: false,
         limits: vec![limit],
@@ -43,7 +44,7 @@ fn spec(host: &str) -> GateSpec {
         hosts: vec![host.into()],
         account: Some(KeyTemplate::parse("{header.x-api-key|hash}").unwrap()),
         jwt: None,
-        paths: Spelling::Any,
+        paths: PathMatching::Any,
         cors_origins: vec!["https://example.com".into()],
         routes: vec![route],
         options: Default::default(),
@@ -113,10 +114,10 @@ fn domains_share_their_revisions_with_gates() {
     assert_eq!(apply(&mut shard, put_domain("a", "1")), stored(1, false));
     assert_eq!(revision(apply(&mut shard, put("a", "one"))), (2, true));
     assert_eq!(apply(&mut shard, put_domain("a", "2")), stored(3, false));
-    let domain = Domain { name: "a".into(), revision: 3, text: "2".into() };
-    let GateSet { head, gates, domains } = gates_newer(&shard.rows, 2).unwrap().unwrap();
+    let domain = EnvoyDomain { name: "a".into(), revision: 3, text: "2".into() };
+    let GateSet { head, gates, domains } = gate_set_if_newer(&shard.rows, 2).unwrap().unwrap();
     assert_eq!((head.revision, gates.len(), domains), (3, 1, vec![domain]));
-    assert_eq!(gates_newer(&shard.rows, 3).unwrap(), None);
+    assert_eq!(gate_set_if_newer(&shard.rows, 3).unwrap(), None);
 
     let delete = || SystemCommand::DeleteDomain { name: "a".into() };
     assert_eq!(apply(&mut shard, delete()), GateReply::Deleted { revision: 4 });

@@ -5,27 +5,27 @@ use bytes::Bytes;
 use onceward_core::{
     codec::keys,
     idempotency::{BeginCommand, BeginReply, RecordState},
-    restore::holes::{fits_from_other_time, mend},
+    restore::salvage::{can_fill_from_other_copy, repair_batch},
     rows::Table,
 };
 
 use crate::kit::{MemoryRows, Shard, idempotency::*};
 
 fn pay(shard: &mut Shard, body: &str) -> u64 {
-    let token = shard.start(shard.beginning(body));
+    let token = shard.start(shard.begin_command(body));
     shard.complete(token, response(body));
     token
 }
 
-fn lose_and_mend(shard: &mut Shard, row: &Bytes, older: &MemoryRows) {
+fn lose_and_salvage_row(shard: &mut Shard, row: &Bytes, older: &MemoryRows) {
     shard.rows.state.remove(row).unwrap();
     if let Some(value) = older.state.get(row)
-        && fits_from_other_time(&shard.rows, older, Table::State, row).unwrap()
+        && can_fill_from_other_copy(&shard.rows, older, Table::State, row).unwrap()
     {
         shard.rows.state.insert(row.clone(), value.clone());
     }
     let (mut after, wall_ms) = (None, shard.wall_ms());
-    while let Some(last) = mend(&mut shard.rows, after.as_deref(), wall_ms).unwrap() {
+    while let Some(last) = repair_batch(&mut shard.rows, after.as_deref(), wall_ms).unwrap() {
         after = Some(last);
     }
 }
@@ -42,10 +42,10 @@ fn rows_of_an_earlier_use_fill_no_hole_of_a_key() {
         shard.now += if has_expired { TTL_US } else { TTL_US - 1 };
         shard.delete();
         pay(&mut shard, "second");
-        lose_and_mend(&mut shard, &lost, &older);
+        lose_and_salvage_row(&mut shard, &lost, &older);
         shard.now += 2;
         if lost == record {
-            assert_eq!(shard.begin(shard.beginning("retry")), BeginReply::Completed);
+            assert_eq!(shard.begin(shard.begin_command("retry")), BeginReply::Completed);
             assert_eq!(shard.replay("f").unwrap().response, response("second"));
         } else {
             assert_eq!(shard.state(), Some(RecordState::Indeterminate));
@@ -56,13 +56,13 @@ fn rows_of_an_earlier_use_fill_no_hole_of_a_key() {
 #[test]
 fn the_rest_of_the_log_gets_the_same_tokens_although_their_row_is_lost() {
     let mut shard = Shard::data();
-    let other = |shard: &mut Shard, name| shard.start(BeginCommand { key: key(name), ..shard.beginning("1") });
+    let other = |shard: &mut Shard, name| shard.start(BeginCommand { key: key(name), ..shard.begin_command("1") });
     other(&mut shard, "z");
     let stale = shard.rows.clone();
     let newest = pay(&mut shard, "paid");
     for older in [stale, MemoryRows::default()] {
         let mut damaged = shard.reopened();
-        lose_and_mend(&mut damaged, &keys::TOKENS, &older);
+        lose_and_salvage_row(&mut damaged, &keys::TOKENS, &older);
         assert_eq!(other(&mut damaged, "next"), newest + 1);
     }
 }

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use onceward_core::{
     cluster::{Generation, Manifest, NodeEntry, NodeId, ShardId},
     format::Format,
-    layout::{Layout, NODES_MAX, Order, OrderRefusal, Role, Survey},
+    layout::{ClusterSurvey, Layout, LayoutChange, LayoutChangeError, NODES_MAX, ReplicaRole},
 };
 use proptest::{collection::vec, prelude::*};
 
@@ -15,12 +15,12 @@ fn entry(id: u16) -> NodeEntry {
     NodeEntry { id: NodeId(id), generation: Generation(0), incarnation: id.into(), http_address, peer_address }
 }
 
-fn join(id: u16) -> Order {
-    Order::Join { node: NodeId(id), peer_address: entry(id).peer_address }
+fn join(id: u16) -> LayoutChange {
+    LayoutChange::Join { node: NodeId(id), peer_address: entry(id).peer_address }
 }
 
-fn drain(id: u16) -> Order {
-    Order::Drain { nodes: vec![NodeId(id)] }
+fn drain(id: u16) -> LayoutChange {
+    LayoutChange::Drain { nodes: vec![NodeId(id)] }
 }
 
 /// A model of the planner and of the shards' leaders.
@@ -42,23 +42,27 @@ impl Model {
         Model { names: names.collect(), layout, zones, down: BTreeSet::new() }
     }
 
-    fn survey(&self) -> Survey {
+    fn survey(&self) -> ClusterSurvey {
         let healthy: BTreeSet<NodeId> =
             self.layout.nodes.keys().copied().filter(|id| !self.down.contains(id)).collect();
         let leader = |shard| {
             let (up, down): (Vec<_>, Vec<_>) = self.voters(shard).into_iter().partition(|id| healthy.contains(id));
             (up.len() > down.len()).then(|| (shard, up[0]))
         };
-        Survey { leaders: self.layout.shard_ids().filter_map(leader).collect(), healthy, ..Survey::default() }
+        ClusterSurvey {
+            leaders: self.layout.shard_ids().filter_map(leader).collect(),
+            healthy,
+            ..ClusterSurvey::default()
+        }
     }
 
     fn voters(&self, shard: ShardId) -> Vec<NodeId> {
-        self.layout.shard(shard).with_role(Role::Voter).collect()
+        self.layout.shard(shard).with_role(ReplicaRole::Voter).collect()
     }
 
-    fn order(&mut self, order: &Order) -> Result<(), OrderRefusal> {
+    fn order(&mut self, order: &LayoutChange) -> Result<(), LayoutChangeError> {
         let healthy = self.survey().healthy;
-        self.layout.obey(order, &healthy)?;
+        self.layout.apply_change(order, &healthy)?;
         for id in self.layout.awaited.clone().into_keys() {
             self.layout.admit(entry(id.0), (id.0 % self.zones).to_string());
         }
@@ -67,14 +71,14 @@ impl Model {
 
     /// Makes one move, or begins it and reverses it. Returns whether there was a move to make.
     fn step(&mut self, reverses: bool) -> bool {
-        self.layout.release_drained();
+        self.layout.remove_drained_nodes();
         let survey = self.survey();
         let Some(chosen) = self.layout.next_move(&survey) else { return false };
         let (shard, before) = (chosen.shard, self.voters(chosen.shard));
         self.layout.begin_move(chosen);
         assert_eq!(self.layout.next_move(&survey).filter(|it| it.shard == shard), None);
         if let Some(to) = chosen.to.filter(|_| !shard.is_system()) {
-            let name = (shard, to, self.layout.shard(shard).on(to).unwrap().serial);
+            let name = (shard, to, self.layout.shard(shard).replica_on(to).unwrap().serial);
             assert!(self.names.insert(name), "{name:?} is used twice");
         }
         if reverses {
@@ -94,13 +98,13 @@ impl Model {
     }
 
     fn loads(&self) -> Vec<usize> {
-        self.layout.nodes.keys().map(|id| self.layout.load(*id)).collect()
+        self.layout.nodes.keys().map(|id| self.layout.data_replica_count(*id)).collect()
     }
 }
 
 #[derive(Debug, Clone)]
 enum Event {
-    Order(Order),
+    Order(LayoutChange),
     Toggle(u16),
     Step { reverses: bool },
 }
@@ -109,7 +113,7 @@ fn event() -> impl Strategy<Value = Event> {
     prop_oneof![
         3 => (1..=9_u16).prop_map(|id| Event::Order(join(id))),
         2 => (1..=9_u16).prop_map(|id| Event::Order(drain(id))),
-        1 => prop_oneof![Just(3), Just(5)].prop_map(|replicas| Event::Order(Order::Replicas(replicas))),
+        1 => prop_oneof![Just(3), Just(5)].prop_map(|replicas| Event::Order(LayoutChange::Replicas(replicas))),
         1 => (1..=9_u16).prop_map(Event::Toggle),
         12 => proptest::bool::weighted(0.2).prop_map(|reverses| Event::Step { reverses }),
     ]
@@ -149,7 +153,7 @@ prop_assert!(has_its_number);
             prop_assert_eq!(places.len(), layout.shard(shard).replicas.len());
         }
         prop_assert_eq!(layout.shard(ShardId::SYSTEM).replicas.len(), nodes);
-        prop_assert!(zones < 3 || replicas == 5 || layout.vital_zones().is_empty(), "{:?}", layout.vital_zones());
+        prop_assert!(zones < 3 || replicas == 5 || layout.critical_zones().is_empty(), "{:?}", layout.critical_zones());
         let loads = model.loads();
         prop_assert!(zones > 1 || loads.iter().max().unwrap() - loads.iter().min().unwrap() <= 1, "{:?}", loads);
     }
@@ -179,7 +183,7 @@ fn the_system_shard_has_five_voters_unless_that_lets_a_zone_stop_it() {
         model.layout.nodes.values_mut().zip(zones.chars()).for_each(|(node, zone)| node.zone = zone.into());
         model.settle();
         assert_eq!(model.voters(ShardId::SYSTEM).len(), voters, "{zones}");
-        assert_eq!(model.layout.vital_zones().into_keys().collect::<String>(), vital, "{zones}");
+        assert_eq!(model.layout.critical_zones().into_keys().collect::<String>(), vital, "{zones}");
     }
 }
 
@@ -188,18 +192,21 @@ fn full_nodes_give_replicas_away_and_get_none() {
     let mut model = Model::new(3, 4, 1);
     (4..=6).for_each(|id| model.order(&join(id)).unwrap());
     let (full, healthy) = ([1, 2, 3].map(NodeId).into(), [4, 5, 6].map(NodeId).into());
-    let survey = Survey { full, healthy, ..model.survey() };
+    let survey = ClusterSurvey { full, healthy, ..model.survey() };
     let settle = |layout: &mut Layout| {
         while let Some(chosen) = layout.next_move(&survey) {
             assert!(chosen.to.is_none_or(|to| survey.healthy.contains(&to)));
             layout.begin_move(chosen);
             layout.finish_move(chosen.shard);
         }
-        layout.release_drained();
+        layout.remove_drained_nodes();
     };
     settle(&mut model.layout);
     assert_eq!(model.loads(), [2; 6]);
-    model.layout.obey(&Order::Drain { nodes: survey.full.iter().copied().collect() }, &survey.healthy).unwrap();
+    model
+        .layout
+        .apply_change(&LayoutChange::Drain { nodes: survey.full.iter().copied().collect() }, &survey.healthy)
+        .unwrap();
     settle(&mut model.layout);
     assert_eq!(model.loads(), [4; 3]);
 }
@@ -210,36 +217,39 @@ fn of_equal_nodes_the_one_with_the_most_bytes_gives_a_replica() {
     model.settle();
     model.order(&join(6)).unwrap();
     let heavy = ShardId(3);
-    let survey = Survey { bytes: [(heavy, 1 << 30)].into(), ..model.survey() };
+    let survey = ClusterSurvey { bytes: [(heavy, 1 << 30)].into(), ..model.survey() };
     assert!(model.voters(heavy).contains(&model.layout.next_move(&survey).unwrap().from.unwrap()));
 }
 
 #[test]
 fn orders_that_would_cost_replicas_or_a_majority_are_refused_and_change_nothing() {
     let mut model = Model::new(3, 4, 1);
-    let refused = |model: &mut Model, order: Order| {
+    let refused = |model: &mut Model, order: LayoutChange| {
         let before = model.layout.clone();
         let refusal = model.order(&order).unwrap_err();
         assert_eq!(model.layout, before);
         refusal
     };
-    assert_eq!(refused(&mut model, drain(3)), OrderRefusal::TooFewLeft { needed: 3, left: 2 });
-    assert_eq!(refused(&mut model, drain(7)), OrderRefusal::NoSuchNode(NodeId(7)));
-    assert_eq!(refused(&mut model, Order::Replicas(5)), OrderRefusal::TooFewNodes { replicas: 5, nodes: 3 });
-    let at = |id, address: &str| Order::Join { node: NodeId(id), peer_address: address.to_owned() };
-    assert_eq!(refused(&mut model, at(4, "n1:4101")), OrderRefusal::AddressTaken(NodeId(1)));
-    assert!(matches!(refused(&mut model, at(1, "other:1")), OrderRefusal::IsMember { .. }));
+    assert_eq!(refused(&mut model, drain(3)), LayoutChangeError::TooFewLeft { needed: 3, left: 2 });
+    assert_eq!(refused(&mut model, drain(7)), LayoutChangeError::NoSuchNode(NodeId(7)));
+    assert_eq!(
+        refused(&mut model, LayoutChange::Replicas(5)),
+        LayoutChangeError::TooFewNodes { replicas: 5, nodes: 3 }
+    );
+    let at = |id, address: &str| LayoutChange::Join { node: NodeId(id), peer_address: address.to_owned() };
+    assert_eq!(refused(&mut model, at(4, "n1:4101")), LayoutChangeError::AddressTaken(NodeId(1)));
+    assert!(matches!(refused(&mut model, at(1, "other:1")), LayoutChangeError::IsMember { .. }));
     model.order(&join(4)).unwrap();
-    let both = Order::Drain { nodes: vec![NodeId(3), NodeId(4)] };
-    assert_eq!(refused(&mut model, both), OrderRefusal::TooFewLeft { needed: 3, left: 2 });
+    let both = LayoutChange::Drain { nodes: vec![NodeId(3), NodeId(4)] };
+    assert_eq!(refused(&mut model, both), LayoutChangeError::TooFewLeft { needed: 3, left: 2 });
     model.down.insert(NodeId(2));
-    assert_eq!(refused(&mut model, drain(3)), OrderRefusal::TooFewHealthy { needed: 3, down: vec![NodeId(2)] });
+    assert_eq!(refused(&mut model, drain(3)), LayoutChangeError::TooFewHealthy { needed: 3, down: vec![NodeId(2)] });
     model.order(&drain(2)).unwrap();
     model.settle();
     assert_eq!(model.layout.nodes.keys().map(|id| id.0).collect::<Vec<_>>(), [1, 3, 4], "a dead node can be drained");
     (5..).take(NODES_MAX - 3).for_each(|id| model.order(&join(id)).unwrap());
-    assert_eq!(refused(&mut model, join(99)), OrderRefusal::TooManyNodes);
-    assert_eq!(refused(&mut Model::new(1, 1, 1), drain(1)), OrderRefusal::TooFewLeft { needed: 1, left: 0 });
+    assert_eq!(refused(&mut model, join(99)), LayoutChangeError::TooManyNodes);
+    assert_eq!(refused(&mut Model::new(1, 1, 1), drain(1)), LayoutChangeError::TooFewLeft { needed: 1, left: 0 });
 }
 
 #[test]

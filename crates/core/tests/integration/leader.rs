@@ -5,17 +5,17 @@ use onceward_core::{
     codec::keys::Kind,
     command::{Command, EntryBatch, Reply},
     limits::{
-        bounds::{CACHED_BUCKETS_MAX, DUE_FILLS_MAX, HOLD_LEASE_US},
+        bounds::{CACHED_BUCKETS_MAX, FLUSH_BATCH_MAX, HOLD_LEASE_US},
         *,
     },
-    placement::Seat,
+    placement::ShardPosition,
     time::ShardTime,
 };
 use proptest::{collection::vec, prelude::*};
 
 use crate::kit::{
     Shard,
-    ahead::{SECOND, usual},
+    ahead::{SECOND, standard_bucket},
     decision, items_of,
     plans::*,
     sliding_window, token_bucket,
@@ -31,7 +31,7 @@ struct Leader {
 
 impl Leader {
     fn of(shard: Shard) -> Leader {
-        let mut leader = Leader { shard, memory: LeaderBuckets::new(1, Seat::default()), fills: Vec::new() };
+        let mut leader = Leader { shard, memory: LeaderBuckets::new(1, ShardPosition::default()), fills: Vec::new() };
         leader.entry(Vec::new());
         leader
     }
@@ -60,13 +60,13 @@ impl Leader {
         }
     }
 
-    fn leading(&self) -> Leading {
+    fn leading(&self) -> LeadershipProof {
         let now = ShardTime(self.shard.now);
-        Leading { term: self.shard.term, now, renewed: ShardTime(now.0 - SECOND / 4) }
+        LeadershipProof { term: self.shard.term, now, renewed: ShardTime(now.0 - SECOND / 4) }
     }
 
     fn answer(&mut self, key: &str, cost: u64) -> Option<CheckReply> {
-        self.memory.answer(&items_of(&[("api", key, cost)]), Mode::Enforce, self.leading(), &self.shard.rows)
+        self.memory.answer(&items_of(&[("api", key, cost)]), CheckMode::Enforce, self.leading(), &self.shard.rows)
     }
 
     /// Returns whether a check is admitted, or `None` if it has to wait for its entry.
@@ -76,7 +76,9 @@ impl Leader {
 
     /// Returns the result of a check of the key `k`, if it can be answered from memory.
     fn answer_under(&mut self, plan: Option<&str>, cost: u64) -> Option<ItemResult> {
-        self.memory.answer(&[item(cost, plan, None)], Mode::Enforce, self.leading(), &self.shard.rows).map(result_of)
+        self.memory
+            .answer(&[item(cost, plan, None)], CheckMode::Enforce, self.leading(), &self.shard.rows)
+            .map(result_of)
     }
 
     fn check_in_log(&mut self, cost: u64) -> CheckReply {
@@ -88,10 +90,10 @@ impl Leader {
     }
 
     fn holds(&mut self, id: u128, cost: u64) -> bool {
-        matches!(self.hold(id, cost, Others::Unknown), HeldAhead::Held { .. })
+        matches!(self.hold(id, cost, OtherShardsStatus::Unknown), MemoryHoldReply::Held { .. })
     }
 
-    fn hold(&mut self, id: u128, cost: u64, others: Others) -> HeldAhead {
+    fn hold(&mut self, id: u128, cost: u64, others: OtherShardsStatus) -> MemoryHoldReply {
         self.memory.hold(HoldId(id), &items_of(&[("api", "k", cost)]), others, self.leading(), &self.shard.rows)
     }
 
@@ -107,7 +109,7 @@ impl Leader {
 
 #[test]
 fn a_leader_admits_the_advance_from_memory_and_more_once_that_is_logged() {
-    let mut leader = Leader::with(usual());
+    let mut leader = Leader::with(standard_bucket());
     for round in 1..=8 {
         assert_eq!(leader.admits("k", 10), Some(true));
         assert_eq!(leader.admits("k", 1), (round == 8).then_some(false));
@@ -119,7 +121,7 @@ fn a_leader_admits_the_advance_from_memory_and_more_once_that_is_logged() {
 
 #[test]
 fn a_leader_only_denies_from_memory_until_it_can_open_its_shard() {
-    let mut leader = Leader::of(Shard::led(usual()));
+    let mut leader = Leader::of(Shard::with_leader(standard_bucket()));
     leader.check_in_log(75);
     assert_eq!([6, 5].map(|cost| leader.admits("k", cost)), [Some(false), None]);
     assert_eq!(leader.memory.entry_due(), None);
@@ -148,7 +150,7 @@ fn windows_beyond_the_room_are_logged_and_leave_the_memory() {
 
 #[test]
 fn a_change_of_policy_waits_until_its_buckets_are_logged_in_pieces() {
-    let (mut leader, keys) = (Leader::with(usual()), 2 * DUE_FILLS_MAX + 5);
+    let (mut leader, keys) = (Leader::with(standard_bucket()), 2 * FLUSH_BATCH_MAX + 5);
     leader.admit_new_keys(keys, 0);
     let policy = Some(leader.shard.next_policy("api", token_bucket("2/s", 80)));
     let changes = vec![PolicyChange { name: "api".into(), revision: 2, policy, restorable: Vec::new() }];
@@ -157,13 +159,13 @@ fn a_change_of_policy_waits_until_its_buckets_are_logged_in_pieces() {
         assert_eq!(leader.entry(vec![copy.clone()]), Some(Reply::CopyPolicies { synced_revision }));
         assert_eq!(leader.admits("k", 1), admits);
     }
-    assert_eq!(leader.fills, [DUE_FILLS_MAX, DUE_FILLS_MAX, 5]);
+    assert_eq!(leader.fills, [FLUSH_BATCH_MAX, FLUSH_BATCH_MAX, 5]);
     assert!((0..keys).all(|key| leader.shard.tokens(&key.to_string()) == 79));
 }
 
 #[test]
 fn a_shard_closes_after_its_buckets_are_logged_in_pieces() {
-    let (mut leader, keys) = (Leader::with(usual()), 2 * DUE_FILLS_MAX + 5);
+    let (mut leader, keys) = (Leader::with(standard_bucket()), 2 * FLUSH_BATCH_MAX + 5);
     leader.admit_new_keys(keys, 0);
     leader.memory.set_closing(true);
     assert_eq!(leader.admits("k", 1), None);
@@ -171,7 +173,7 @@ fn a_shard_closes_after_its_buckets_are_logged_in_pieces() {
         leader.wait(0);
         assert_eq!(leader.memory.is_closed(), is_closed);
     }
-    assert_eq!(leader.fills, [DUE_FILLS_MAX, DUE_FILLS_MAX, 5]);
+    assert_eq!(leader.fills, [FLUSH_BATCH_MAX, FLUSH_BATCH_MAX, 5]);
     leader.shard.change_leader();
     assert!((0..keys).all(|key| leader.shard.tokens(&key.to_string()) == 79));
 }
@@ -191,7 +193,7 @@ fn a_shard_stays_open_until_its_holds_have_ended_and_a_lapsed_hold_is_spent() {
 
 #[test]
 fn a_wait_counts_the_holds_in_memory_as_spent() {
-    let mut leader = Leader::with(usual());
+    let mut leader = Leader::with(standard_bucket());
     assert!(leader.holds(1, 4));
     assert_eq!(leader.answer_under(None, 1).unwrap().reset_after_us, 5 * SECOND);
 }
@@ -203,7 +205,7 @@ proptest! {
         is_window: bool,
         steps in vec((0..HOLD_LEASE_US / 12, 0..3_usize, 1..=3_u64, any::<bool>()), 1..12),
     ) {
-        let spec = || if is_window { sliding_window("160/3s") } else { usual() };
+        let spec = || if is_window { sliding_window("160/3s") } else { standard_bucket() };
         let (mut leader, mut log, mut held) = (Leader::with(spec()), Shard::opened(spec()), [None; 3]);
         for (number, (wait_us, at, cost, is_spent)) in (0..).zip(steps) {
             (leader.shard.now, log.now) = (log.now + wait_us, log.now + wait_us);
@@ -217,7 +219,7 @@ proptest! {
                 log.apply(holding(number, 1, item(cost, None, None)));
                 held[at] = Some(number);
             }
-            let peeked = leader.memory.answer(&[item(0, None, None)], Mode::Peek, leader.leading(), &leader.shard.rows);
+            let peeked = leader.memory.answer(&[item(0, None, None)], CheckMode::Peek, leader.leading(), &leader.shard.rows);
             prop_assert_eq!(result_of(peeked.unwrap()).remaining, log.tokens("k"));
         }
     }
@@ -226,7 +228,7 @@ proptest! {
 #[test]
 fn a_check_that_waits_for_holds_pauses_new_ones_for_a_second() {
     for is_in_log in [false, true] {
-        let mut leader = Leader::with(usual());
+        let mut leader = Leader::with(standard_bucket());
         leader.check_in_log(75);
         assert!(leader.holds(1, 2) && leader.holds(2, 1));
         let reply = if is_in_log { leader.check_in_log(3) } else { leader.answer("k", 3).unwrap() };
@@ -243,14 +245,16 @@ fn a_check_that_waits_for_holds_pauses_new_ones_for_a_second() {
 
 #[test]
 fn a_check_that_has_looked_is_held_in_a_pause_and_told_of_holds_in_its_way() {
-    let mut leader = Leader::with(usual());
+    let mut leader = Leader::with(standard_bucket());
     leader.check_in_log(75);
     assert!(leader.holds(1, 2));
-    assert_eq!(leader.hold(2, 4, Others::Unknown), HeldAhead::AskTheLog);
-    assert!(matches!(leader.hold(2, 4, Others::HadRoom), HeldAhead::AwaitsHolds(decision) if !decision.allowed));
-    assert!(matches!(leader.hold(2, 6, Others::HadRoom), HeldAhead::Denied(_)));
+    assert_eq!(leader.hold(2, 4, OtherShardsStatus::Unknown), MemoryHoldReply::AskTheLog);
+    assert!(
+        matches!(leader.hold(2, 4, OtherShardsStatus::HadRoom), MemoryHoldReply::AwaitsHolds(decision) if !decision.allowed)
+    );
+    assert!(matches!(leader.hold(2, 6, OtherShardsStatus::HadRoom), MemoryHoldReply::Denied(_)));
     assert!(!leader.holds(2, 1));
-    assert!(matches!(leader.hold(2, 1, Others::HadRoom), HeldAhead::Held { .. }));
+    assert!(matches!(leader.hold(2, 1, OtherShardsStatus::HadRoom), MemoryHoldReply::Held { .. }));
 }
 
 #[test]
@@ -262,7 +266,7 @@ fn a_key_with_a_plan_is_answered_from_memory_and_only_a_switch_needs_the_log() {
     leader.check_in_log(5);
     assert_eq!([None, Some("pro")].map(|plan| left(&mut leader, plan)), [Some(60), None]);
     assert!(leader.holds(1, 3));
-    leader.entry(vec![assigning(Change::Set("pro".into()), Change::Keep).into()]);
+    leader.entry(vec![assigning(AssignmentUpdate::Set("pro".into()), AssignmentUpdate::Keep).into()]);
     assert_eq!([None, Some("pro")].map(|plan| left(&mut leader, plan)), [Some(132), Some(127)]);
 }
 
@@ -286,11 +290,11 @@ fn a_switch_is_noticed_although_the_row_comes_up_for_expiry_in_the_same_entry() 
 
 #[test]
 fn a_debt_waits_for_the_holds_in_memory() {
-    let mut leader = Leader::with(usual());
+    let mut leader = Leader::with(standard_bucket());
     leader.entry(vec![checking(vec![item(1, None, Some(SECOND))], Some("r"))]);
     assert!(leader.holds(1, 10));
     let settling = || vec![leasing("r", LeaseAction::Settle { cost: Some(77) })];
-    assert_eq!(leader.entry(settling()), Some(Reply::Lease(vec![LeaseOutcome::Refused(Refusal::DebtWaits)])));
+    assert_eq!(leader.entry(settling()), Some(Reply::Lease(vec![LeaseOutcome::Refused(LimitRefusal::DebtWaits)])));
     assert!(leader.memory.settle(HoldId(1), true, ShardTime(leader.shard.now)));
     leader.entry(settling());
     assert_eq!(leader.answer_under(None, 1).unwrap().retry_after_us, Some(8 * SECOND));
@@ -309,13 +313,13 @@ fn a_crash_gives_nothing_to_a_key_without_a_row_that_names_another_plan() {
 #[test]
 fn a_peek_under_a_plan_leaves_the_key_without_it() {
     let mut leader = Leader::with(bucket("1/s:80", &[("pro", "100/s:160")]));
-    leader.memory.answer(&[item(0, Some("pro"), None)], Mode::Peek, leader.leading(), &leader.shard.rows);
+    leader.memory.answer(&[item(0, Some("pro"), None)], CheckMode::Peek, leader.leading(), &leader.shard.rows);
     assert_eq!(leader.answer_under(None, 1).map(|result| result.limit), Some(80));
 }
 
 #[test]
 fn a_peek_in_the_rows_sees_the_memory_of_their_term_alone() {
-    let mut leader = Leader::with(usual());
+    let mut leader = Leader::with(standard_bucket());
     leader.admits("k", 4);
     let peek = |Leader { shard, memory, .. }: &mut Leader| {
         let query = PeekQuery { items: vec![item(0, None, None)], request_id: None, hold: None };
@@ -328,7 +332,7 @@ fn a_peek_in_the_rows_sees_the_memory_of_their_term_alone() {
 
 #[test]
 fn a_memory_answers_only_in_its_own_term() {
-    let mut leader = Leader::with(usual());
+    let mut leader = Leader::with(standard_bucket());
     leader.shard.term += 1;
     assert_eq!(leader.admits("k", 1), None);
 }

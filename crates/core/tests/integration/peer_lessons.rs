@@ -9,7 +9,8 @@ use onceward_core::{
     limits::{bounds, *},
     time::ShardTime,
     webhooks::{
-        self, DeliveryStatus, EndpointSpec, NewMessage, Verdict, WebhookReply, pending_delivery, pending_endpoints,
+        self, DeliveryStatus, DeliveryVerdict, EndpointSpec, NewMessage, WebhookReply, pending_delivery,
+        pending_endpoints,
     },
 };
 
@@ -17,7 +18,7 @@ use crate::kit::{
     Shard,
     idempotency::*,
     sliding_window, token_bucket,
-    webhooks::{everything, message, message_with_id, publishing, secret},
+    webhooks::{catch_all_endpoint, message, message_with_id, publishing, secret},
 };
 
 const SECOND_US: u64 = 1_000_000;
@@ -217,9 +218,9 @@ fn there_are_only_units_of_fixed_length() {
 #[test]
 fn a_slow_handler_does_not_overwrite_the_newer_result_of_the_one_that_took_over() {
     let mut shard = Shard::data();
-    let slow = shard.start(shard.beginning("slow"));
+    let slow = shard.start(shard.begin_command("slow"));
     shard.now += LEASE_US;
-    let newer = shard.start(shard.beginning("newer"));
+    let newer = shard.start(shard.begin_command("newer"));
     assert!(newer > slow);
     for completed in [false, true] {
         if completed {
@@ -237,19 +238,19 @@ fn a_slow_handler_does_not_overwrite_the_newer_result_of_the_one_that_took_over(
 #[test]
 fn abandon_does_not_delete_a_completed_key() {
     let mut shard = Shard::data();
-    let token = shard.start(shard.beginning("1"));
+    let token = shard.start(shard.begin_command("1"));
     shard.complete(token, response("ok"));
     let rows = shard.rows.clone();
     assert_eq!(shard.abandon(token), AbandonReply::AlreadyCompleted);
     assert_eq!(shard.rows, rows);
-    assert_eq!(shard.begin(shard.beginning("2")), BeginReply::Completed);
+    assert_eq!(shard.begin(shard.begin_command("2")), BeginReply::Completed);
 }
 
 #[test]
 fn an_orphaned_lease_does_not_block_a_key_for_as_long_as_a_record_is_kept() {
     let mut shard = Shard::data();
     let ttl_us = 3 * 86_400 * SECOND_US;
-    let lasting = |shard: &Shard, attempt: &str| BeginCommand { ttl_us, ..shard.beginning(attempt) };
+    let lasting = |shard: &Shard, attempt: &str| BeginCommand { ttl_us, ..shard.begin_command(attempt) };
     let orphan = shard.start(lasting(&shard, "1"));
     shard.now += LEASE_US - 1;
     assert!(matches!(shard.begin(lasting(&shard, "2")), BeginReply::InProgress { lease_remaining_us: 1, .. }));
@@ -266,15 +267,15 @@ fn an_orphaned_lease_does_not_block_a_key_for_as_long_as_a_record_is_kept() {
     shard.start(shard.holding("1"));
     shard.now += 30 * ttl_us;
     shard.expire();
-    assert_eq!(shard.begin(shard.beginning("2")), BeginReply::Indeterminate);
+    assert_eq!(shard.begin(shard.begin_command("2")), BeginReply::Indeterminate);
     assert_eq!(shard.delete(), DeleteRecordReply::Deleted);
-    shard.start(shard.beginning("2"));
+    shard.start(shard.begin_command("2"));
 }
 
 #[test]
 fn of_a_thousand_concurrent_first_requests_one_executes() {
     let mut shard = Shard::data();
-    let begins: Vec<Command> = (0..1_000).map(|n| Command::Begin(shard.beginning(&n.to_string()))).collect();
+    let begins: Vec<Command> = (0..1_000).map(|n| Command::Begin(shard.begin_command(&n.to_string()))).collect();
     let mut replies = Vec::new();
     // Some of the commands share a log entry, and some don't.
     for entry in begins.chunks(300) {
@@ -290,8 +291,8 @@ fn of_a_thousand_concurrent_first_requests_one_executes() {
 #[test]
 fn the_same_key_with_another_body_is_refused_in_every_state() {
     let mut shard = Shard::data();
-    let other = |shard: &Shard| BeginCommand { fingerprint: "another body".into(), ..shard.beginning("1") };
-    let token = shard.start(shard.beginning("1"));
+    let other = |shard: &Shard| BeginCommand { fingerprint: "another body".into(), ..shard.begin_command("1") };
+    let token = shard.start(shard.begin_command("1"));
     assert_eq!(shard.begin(other(&shard)), BeginReply::FingerprintMismatch, "in progress");
     shard.now += LEASE_US;
     assert_eq!(shard.begin(other(&shard)), BeginReply::FingerprintMismatch, "its lease is over");
@@ -332,7 +333,7 @@ fn a_stored_response_keeps_its_status_its_headers_and_every_byte_of_its_body() {
     for status in [100, 201, 204, 304, 409, 503, 599] {
         for body in &bodies {
             let mut shard = Shard::data();
-            let token = shard.start(shard.beginning("1"));
+            let token = shard.start(shard.begin_command("1"));
             let response = Response { status, headers: headers.clone(), body: body.clone() };
             shard.complete(token, response.clone());
             shard.now += SECOND_US;
@@ -346,7 +347,7 @@ fn a_stored_response_keeps_its_status_its_headers_and_every_byte_of_its_body() {
 #[test]
 fn a_message_and_its_due_deliveries_are_stored_in_one_entry_and_its_retry_is_the_same_message() {
     let mut shard = Shard::with_acme();
-    let endpoints = [(); 3].map(|()| shard.endpoint(everything()));
+    let endpoints = [(); 3].map(|()| shard.endpoint(catch_all_endpoint()));
     let id = shard.publish(message_with_id("evt", "{}"));
     // The next leader has only the stored rows.
     let mut shard = shard.reopened();
@@ -359,14 +360,14 @@ fn a_message_and_its_due_deliveries_are_stored_in_one_entry_and_its_retry_is_the
     assert!(endpoints.iter().all(|&endpoint| shard.due_now(endpoint) == [id]));
     assert_eq!(shard.publish_again(message_with_id("evt", "{}")), (id, true));
     let refusal = shard.refused(publishing(message_with_id("evt", "[]")));
-    assert_eq!(refusal, webhooks::Refusal::EventIdTaken);
+    assert_eq!(refusal, webhooks::WebhookRefusal::EventIdTaken);
     assert!(endpoints.iter().all(|&endpoint| shard.due_now(endpoint) == [id]), "and it is delivered once");
 }
 
 #[test]
 fn a_payload_is_delivered_byte_for_byte_as_it_came_in() {
     let mut shard = Shard::with_acme();
-    let endpoint = shard.endpoint(everything());
+    let endpoint = shard.endpoint(catch_all_endpoint());
     let every_byte: Vec<u8> = (0..=255).collect();
     for payload in [
         Bytes::from_static(b"{ \"b\":1,\r\n\"a\":1.0, \"\\u00fc\": \"\xc3\xbc\"}"),
@@ -382,11 +383,11 @@ fn a_payload_is_delivered_byte_for_byte_as_it_came_in() {
 #[test]
 fn retries_never_stop_silently_what_is_pending_is_in_the_due_index_of_whoever_leads() {
     let mut shard = Shard::with_acme();
-    let endpoint = shard.endpoint(everything());
+    let endpoint = shard.endpoint(catch_all_endpoint());
     let id = shard.publish(message("{}"));
     for tries in 0..10 {
         let after_us = 1 << (2 * tries);
-        shard.report_one(endpoint, id, tries, Verdict::Retry { after_us });
+        shard.report_one(endpoint, id, tries, DeliveryVerdict::Retry { after_us });
         // Simulate a new leader, or the same one after a restart.
         shard = shard.reopened();
         let next = pending_endpoints(&shard.rows, None, 10).expect("sound rows");
@@ -401,10 +402,10 @@ fn retries_never_stop_silently_what_is_pending_is_in_the_due_index_of_whoever_le
 #[test]
 fn a_permanently_failing_delivery_ends_and_is_seen_to_have_failed() {
     let mut shard = Shard::with_acme();
-    let endpoint = shard.endpoint(everything());
+    let endpoint = shard.endpoint(catch_all_endpoint());
     let id = shard.publish(message("{}"));
-    shard.report_one(endpoint, id, 0, Verdict::Retry { after_us: SECOND_US });
-    shard.report_one(endpoint, id, 1, Verdict::Exhausted);
+    shard.report_one(endpoint, id, 0, DeliveryVerdict::Retry { after_us: SECOND_US });
+    shard.report_one(endpoint, id, 1, DeliveryVerdict::Exhausted);
     assert!(pending_endpoints(&shard.rows, None, 10).expect("sound rows").is_empty(), "nobody tries it again");
     assert_eq!(shard.deliveries_of(id)[0].status, DeliveryStatus::Failed);
     assert_eq!(shard.attempts_of(id).len(), 2);
@@ -414,9 +415,9 @@ fn a_permanently_failing_delivery_ends_and_is_seen_to_have_failed() {
 #[test]
 fn a_receiver_that_answers_410_is_left_alone() {
     let mut shard = Shard::with_acme();
-    let (endpoint, other) = (shard.endpoint(everything()), shard.endpoint(everything()));
+    let (endpoint, other) = (shard.endpoint(catch_all_endpoint()), shard.endpoint(catch_all_endpoint()));
     let (first, second) = (shard.publish(message("1")), shard.publish(message("2")));
-    shard.report_one(endpoint, first, 0, Verdict::Gone);
+    shard.report_one(endpoint, first, 0, DeliveryVerdict::Gone);
     assert!(shard.target_of(endpoint).expect("a target").disabled);
     assert_eq!(shard.status(endpoint, first), Some(DeliveryStatus::Failed));
     let third = shard.publish(message("3"));
@@ -427,7 +428,7 @@ fn a_receiver_that_answers_410_is_left_alone() {
 #[test]
 fn events_of_a_disabled_endpoint_are_kept_and_numbered() {
     let mut shard = Shard::with_acme();
-    let endpoint = shard.endpoint(EndpointSpec { disabled: true, ..everything() });
+    let endpoint = shard.endpoint(EndpointSpec { disabled: true, ..catch_all_endpoint() });
     let withheld = [(); 3].map(|()| shard.publish(message("{}")));
     shard.set_disabled(endpoint, false);
     let next = shard.publish(message("{}"));
@@ -443,13 +444,13 @@ fn events_of_a_disabled_endpoint_are_kept_and_numbered() {
 #[test]
 fn a_rotated_secret_signs_from_its_log_index_on_though_traffic_keeps_the_cache_warm() {
     let mut shard = Shard::with_acme();
-    let endpoint = shard.endpoint(everything());
+    let endpoint = shard.endpoint(catch_all_endpoint());
     for n in 2..6 {
         shard.publish(message("{}"));
         assert_eq!(shard.secrets_of(endpoint)[0], secret(n - 1));
         assert_eq!(shard.rotate(endpoint, secret(n), 60 * SECOND_US), WebhookReply::Done);
         let due = shard.due_now(endpoint)[0];
-        shard.report_one(endpoint, due, 0, Verdict::Succeeded);
+        shard.report_one(endpoint, due, 0, DeliveryVerdict::Succeeded);
         assert_eq!(shard.secrets_of(endpoint)[..2], [secret(n), secret(n - 1)], "both, while the grace runs");
     }
     shard.now += 60 * SECOND_US;

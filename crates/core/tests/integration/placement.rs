@@ -4,12 +4,12 @@ use onceward_core::{
     command::{Command, Reply},
     limits::*,
     machine::Machine,
-    placement::{Placement, Seat},
+    placement::{Placement, ShardPosition},
     system::{PolicyReply, SystemCommand, SystemReply},
     time::ShardTime,
 };
 
-use crate::kit::{Shard, ahead::usual, items_of, token_bucket};
+use crate::kit::{Shard, ahead::standard_bucket, items_of, token_bucket};
 
 #[test]
 fn a_policy_keeps_the_placement_of_the_format_at_which_it_was_created() {
@@ -36,11 +36,11 @@ fn a_policy_keeps_the_placement_of_the_format_at_which_it_was_created() {
 fn a_shard_refuses_a_bucket_that_only_the_other_placement_puts_on_it() {
     for placement in [Placement::Key, Placement::PolicyAndKey] {
         let mut shard = Shard { term: 1, ..Shard::data() };
-        let seat = Seat { shard: shard.id, data_shards: 8 };
-        shard.machine = Machine::new(seat.shard).among(seat.data_shards);
+        let seat = ShardPosition { shard: shard.id, data_shards: 8 };
+        shard.machine = Machine::new(seat.shard).with_data_shards(seat.data_shards);
         shard.upgrade_to_format_3();
         shard.ahead(AheadCommand::Open);
-        for spec in [token_bucket("2/s", 80), usual()] {
+        for spec in [token_bucket("2/s", 80), standard_bucket()] {
             shard.copy("api", Some(Policy { placement, ..shard.next_policy("api", spec) }));
         }
         let [own, other] = [placement, placement.other()].map(|by| {
@@ -49,9 +49,9 @@ fn a_shard_refuses_a_bucket_that_only_the_other_placement_puts_on_it() {
         });
         let (items, before) = ([("api", own.as_str(), 1), ("api", other.as_str(), 1)], shard.rows.clone());
         let (policy, key) = (|| "api".to_owned(), || other.clone());
-        let misplaced = || Refusal::Misplaced { policy: policy() };
+        let misplaced = || LimitRefusal::Misplaced { policy: policy() };
 
-        assert_eq!(shard.check_as(Mode::Enforce, &items, Some("id")), CheckReply::Refused(misplaced()));
+        assert_eq!(shard.check_as(CheckMode::Enforce, &items, Some("id")), CheckReply::Refused(misplaced()));
         assert_eq!(shard.hold(1, 1, &items, 1_000), HoldReply::Refused(misplaced()));
         let refund = RefundCommand { policy: policy(), key: key(), cost: 1, request_id: "id".into(), by_tenant: false };
         let credit = GiveBackCommand { policy: policy(), key: key(), cost: 1 };
@@ -66,11 +66,14 @@ fn a_shard_refuses_a_bucket_that_only_the_other_placement_puts_on_it() {
         let peek = PeekQuery { items: items_of(&items), request_id: None, hold: None };
         let peeked = peek.answer(&shard.rows, &mut shard.policies, Some(&memory), now).unwrap();
         assert_eq!(peeked, CheckReply::Refused(misplaced()));
-        let leading = Leading { term: shard.term, now, renewed: now };
-        assert_eq!(memory.answer(&peek.items, Mode::Enforce, leading, &shard.rows), None);
-        assert_eq!(memory.hold(HoldId(2), &peek.items, Others::Unknown, leading, &shard.rows), HeldAhead::AskTheLog);
+        let leading = LeadershipProof { term: shard.term, now, renewed: now };
+        assert_eq!(memory.answer(&peek.items, CheckMode::Enforce, leading, &shard.rows), None);
+        assert_eq!(
+            memory.hold(HoldId(2), &peek.items, OtherShardsStatus::Unknown, leading, &shard.rows),
+            MemoryHoldReply::AskTheLog
+        );
 
-        assert!(memory.answer(&peek.items[..1], Mode::Enforce, leading, &shard.rows).is_some());
+        assert!(memory.answer(&peek.items[..1], CheckMode::Enforce, leading, &shard.rows).is_some());
         assert!(shard.checks(&items[..1]).allowed);
     }
 }

@@ -8,10 +8,10 @@ use onceward_core::{
     idempotency::{bounds::TOKEN_MAX, *},
     layout::Layout,
     limits::{self, *},
-    placement::Seat,
+    placement::ShardPosition,
     query::{Answer, Query},
     restore::*,
-    system::{Deletion, NodeRecord, SystemCommand},
+    system::{NodeRecord, PolicyDeletionCommand, SystemCommand},
     webhooks::*,
 };
 
@@ -19,19 +19,19 @@ use crate::{
     golden::{assert_golden, bytes_of},
     kit::{
         Shard,
-        ahead::{SECOND, usual},
+        ahead::{SECOND, standard_bucket},
         idempotency::{TTL_US, key, response},
         plans::{self, DATE_MS, item},
         token_bucket,
-        webhooks::{acme, everything, message, publishing},
+        webhooks::{acme, catch_all_endpoint, message, publishing},
     },
 };
 
 const RESTORED_MS: u64 = 1_800_000_000_000;
 const FLOOR: u64 = RESTORED_MS * 1_000;
 
-fn restored_at(restored_wall_ms: u64) -> Restored {
-    Restored {
+fn restored_at(restored_wall_ms: u64) -> RestoreRecord {
+    RestoreRecord {
         source: "the backup b".to_owned(),
         former_cluster_id: 7,
         lost_from_wall_ms: RESTORED_MS - 60_000,
@@ -54,18 +54,18 @@ fn manifest(cluster_id: u128, nodes: &[u16]) -> Manifest {
 }
 
 /// Rewrites both shards for a new cluster that consists of node 2, and returns the data shard's record of the restore.
-fn restore_with(system: &mut Shard, data: &mut Shard, restored: &Restored) -> Restored {
-    let (manifest, mut copied) = (manifest(8, &[2]), Revisions::default());
+fn restore_with(system: &mut Shard, data: &mut Shard, restored: &RestoreRecord) -> RestoreRecord {
+    let (manifest, mut copied) = (manifest(8, &[2]), CopiedRevisions::default());
     copied.include(&data.rows).unwrap();
     let layout = Layout::restored(&manifest, 3, Default::default());
     let copies = rewrite_system(&mut system.rows, &manifest, &layout, copied, restored).unwrap();
-    let mut rewrite = DataRewrite::begin(&mut data.rows, Seat::default(), restored, &copies).unwrap();
+    let mut rewrite = DataRewrite::begin(&mut data.rows, ShardPosition::default(), restored, &copies).unwrap();
     let done = std::iter::repeat_with(|| rewrite.next_batch(&mut data.rows).unwrap()).flatten().next().unwrap();
     (*system, *data) = (system.reopened(), data.reopened());
     done
 }
 
-fn restore(data: &mut Shard, restored: &Restored) -> Restored {
+fn restore(data: &mut Shard, restored: &RestoreRecord) -> RestoreRecord {
     restore_with(&mut Shard::system(), data, restored)
 }
 
@@ -87,7 +87,7 @@ fn copy(system: &Shard, data: &mut Shard) {
 
 /// Returns the limit of a policy on a data shard, if it has the policy.
 fn limit(data: &mut Shard, policy: &str) -> Option<u64> {
-    match data.check_as(Mode::Peek, &[(policy, "k", 0)], None) {
+    match data.check_as(CheckMode::Peek, &[(policy, "k", 0)], None) {
         CheckReply::Decided(decision) => Some(decision.results[0].limit),
         _ => None,
     }
@@ -96,10 +96,10 @@ fn limit(data: &mut Shard, policy: &str) -> Option<u64> {
 #[test]
 fn attempts_become_indeterminate_and_their_owners_are_fenced() {
     let mut shard = Shard::data();
-    let named = |shard: &Shard, name: &str| BeginCommand { key: key(name), ..shard.beginning("1") };
+    let named = |shard: &Shard, name: &str| BeginCommand { key: key(name), ..shard.begin_command("1") };
     shard.start(named(&shard, "expired"));
     shard.now += 2 * TTL_US;
-    let token = shard.start(shard.beginning("1"));
+    let token = shard.start(shard.begin_command("1"));
     // These records take more than one batch.
     shard.apply_all((0..2_500).map(|number| named(&shard, &number.to_string()).into()).collect());
     let mut completed = shard.reopened();
@@ -107,13 +107,13 @@ fn attempts_become_indeterminate_and_their_owners_are_fenced() {
 
     assert_eq!(restore(&mut shard, &restored_at(RESTORED_MS)).indeterminate, 2_501);
     assert_eq!(shard.list("acme", Some(RecordState::Indeterminate), 250).len(), 2_501);
-    assert_eq!(shard.begin(shard.beginning("1")), BeginReply::Indeterminate);
+    assert_eq!(shard.begin(shard.begin_command("1")), BeginReply::Indeterminate);
     assert_eq!(shard.abandon(token), AbandonReply::Fenced);
     assert_eq!(shard.extend(token, SECOND), ExtendReply::Fenced);
     assert_eq!(shard.complete(token, response("late")), CompleteReply::Fenced);
     shard.now += 2 * TTL_US;
     shard.expire();
-    assert_eq!(shard.begin(shard.beginning("2")), BeginReply::Indeterminate);
+    assert_eq!(shard.begin(shard.begin_command("2")), BeginReply::Indeterminate);
     assert!(matches!(shard.settle_record(response("paid")), SettleRecordReply::Completed { .. }));
 
     assert_eq!(restore(&mut completed, &restored_at(RESTORED_MS)).indeterminate, 2_500);
@@ -123,42 +123,42 @@ fn attempts_become_indeterminate_and_their_owners_are_fenced() {
 #[test]
 fn two_restores_of_the_same_rows_give_no_token_twice() {
     let mut backup = Shard::data();
-    let token = backup.start(backup.beginning("1"));
+    let token = backup.start(backup.begin_command("1"));
     backup.abandon(token);
     for (restored_ms, first) in [(RESTORED_MS, FLOOR + 1), (RESTORED_MS + 1, FLOOR + 1_001)] {
         let mut shard = backup.reopened();
         restore(&mut shard, &restored_at(restored_ms));
-        assert_eq!(shard.start(shard.beginning("2")), first);
+        assert_eq!(shard.start(shard.begin_command("2")), first);
     }
     restore(&mut backup, &restored_at(u64::MAX));
-    assert!(backup.start(backup.beginning("2")) <= TOKEN_MAX / 2);
+    assert!(backup.start(backup.begin_command("2")) <= TOKEN_MAX / 2);
 }
 
 #[test]
 fn unknown_keys_are_indeterminate_until_they_are_settled_or_trusted() {
     let mut shard = Shard::data();
     assert_eq!(shard.apply(Resume::UnknownKeys.into()), Reply::Resume(None));
-    restore(&mut shard, &Restored { doubts_keys: true, ..restored_at(RESTORED_MS) });
+    restore(&mut shard, &RestoreRecord { doubts_keys: true, ..restored_at(RESTORED_MS) });
     shard.apply(Resume::Deliveries.into());
-    assert_eq!(shard.begin(shard.beginning("1")), BeginReply::Indeterminate);
+    assert_eq!(shard.begin(shard.begin_command("1")), BeginReply::Indeterminate);
     assert_eq!(shard.record(), None);
 
     let mut trusting = shard.reopened();
     trusting.apply(Resume::UnknownKeys.into());
     assert_eq!(trusting.settle_record(response("paid")), SettleRecordReply::NotFound);
-    trusting.start(trusting.beginning("1"));
+    trusting.start(trusting.begin_command("1"));
 
     assert!(matches!(shard.settle_record(response("paid")), SettleRecordReply::Completed { .. }));
     assert_eq!(shard.settle_record(response("other")), SettleRecordReply::AlreadyCompleted);
     shard.apply(Resume::UnknownKeys.into());
-    assert_eq!(shard.begin(shard.beginning("1")), BeginReply::Completed);
+    assert_eq!(shard.begin(shard.begin_command("1")), BeginReply::Completed);
     assert_eq!(shard.replay("any fingerprint").unwrap().response, response("paid"));
 }
 
 #[test]
 fn deliveries_are_held_and_their_numbers_jump_with_a_mark() {
     let mut shard = Shard::with_acme();
-    let endpoint = shard.endpoint(everything());
+    let endpoint = shard.endpoint(catch_all_endpoint());
     let numbers = |shard: &Shard, message| {
         let pending = pending_delivery(&shard.rows, endpoint, message).unwrap().unwrap();
         (pending.sequence.unwrap(), pending.skipped.map(|skipped| (skipped.first, skipped.last)))
@@ -176,9 +176,9 @@ fn deliveries_are_held_and_their_numbers_jump_with_a_mark() {
 
     shard.apply(Resume::UnknownKeys.into());
     assert_eq!(shard.target_of(endpoint), None);
-    shard.machine.take_moved();
+    shard.machine.take_changed_keys();
     shard.apply(Resume::Deliveries.into());
-    assert_eq!(shard.machine.take_moved(), std::slice::from_ref(&keys::RESTORED));
+    assert_eq!(shard.machine.take_changed_keys(), std::slice::from_ref(&keys::RESTORED));
     assert!(shard.target_of(endpoint).is_some());
     assert_eq!(shard.due_now(endpoint).len(), 4);
 }
@@ -187,7 +187,7 @@ fn deliveries_are_held_and_their_numbers_jump_with_a_mark() {
 fn portal_tokens_are_dropped_with_the_replies_that_name_them() {
     let mut shard = Shard::with_acme();
     let create = CreatePortalToken { app: acme(), hash: [1; 32], ttl_us: SECOND, feature_flags: Vec::new() };
-    shard.act_once("portal", "1", 1, Action::CreatePortalToken(create));
+    shard.act_once("portal", "1", 1, WebhookAction::CreatePortalToken(create));
     shard.act_once("publish", "1", 1, publishing(message("{}")));
     restore(&mut shard, &restored_at(RESTORED_MS));
     assert_eq!((shard.rows_of(Kind::PortalToken), shard.rows_of(Kind::Request)), (0, 1));
@@ -201,7 +201,7 @@ fn a_data_shard_gets_the_policies_and_operational_endpoints_whichever_shard_is_o
     for name in ["api", "changed", "deleted"] {
         put_policy(&mut system, name, token_bucket("1/h", 10));
     }
-    system.endpoint_of(AppRef::Operational, None, everything());
+    system.endpoint_of(AppRef::Operational, None, catch_all_endpoint());
     copy(&system, &mut data);
     data.check(4);
     let (mut old_system, mut old_data) = (system.reopened(), data.reopened());
@@ -235,12 +235,14 @@ fn a_deleted_policy_can_be_restored_whichever_shard_has_missed_its_deletion() {
         put_policy(&mut old_system, "api", spec);
         data.add_credits("a", 7, None);
         let mut system = old_system.reopened();
-        system.apply(SystemCommand::Deletion(Deletion::Begin { name: name.clone(), wall_ms: 0 }).into());
+        system.apply(SystemCommand::Deletion(PolicyDeletionCommand::Begin { name: name.clone(), wall_ms: 0 }).into());
         copy(if data_knows { &system } else { &old_system }, &mut data);
         let mut system = if system_knows { system } else { old_system };
         restore_with(&mut system, &mut data, &restored_at(RESTORED_MS));
         data.idle(72 * plans::HOUR_US);
-        system.apply(SystemCommand::Deletion(Deletion::Undo { name, created_revision: 1, wall_ms: 0 }).into());
+        system.apply(
+            SystemCommand::Deletion(PolicyDeletionCommand::Undo { name, created_revision: 1, wall_ms: 0 }).into(),
+        );
         copy(&system, &mut data);
         assert_eq!(data.add_credits("a", 7, None), CreditsReply::Added { credits: 7, is_new: false });
     }
@@ -248,8 +250,8 @@ fn a_deleted_policy_can_be_restored_whichever_shard_has_missed_its_deletion() {
 
 #[test]
 fn the_first_leader_takes_what_the_old_one_may_have_admitted_from_memory() {
-    let (mut system, mut data) = (Shard::system(), Shard::opened(usual()));
-    put_policy(&mut system, "api", usual());
+    let (mut system, mut data) = (Shard::system(), Shard::opened(standard_bucket()));
+    put_policy(&mut system, "api", standard_bucket());
     restore_with(&mut system, &mut data, &restored_at(RESTORED_MS));
     data.change_leader();
     assert_eq!(data.tokens("k"), 70);
@@ -266,7 +268,7 @@ fn assignments_quotas_and_leases_are_kept_and_a_quota_waits_for_the_date() {
     let mut without_policy = data.reopened();
     restore_with(&mut system, &mut data, &restored_at(RESTORED_MS));
     data.change_leader();
-    assert!(matches!(data.peek_item(item(1, None, None)), CheckReply::Refused(limits::Refusal::NoDate { .. })));
+    assert!(matches!(data.peek_item(item(1, None, None)), CheckReply::Refused(limits::LimitRefusal::NoDate { .. })));
     data.set_date(DATE_MS + 1_000);
     assert_eq!([data.peek(0).remaining, data.settle_at("r", 5).remaining], [50, 75]);
 
@@ -296,8 +298,8 @@ fn the_system_shard_forgets_the_old_nodes_and_backups() {
 #[test]
 fn the_bytes_of_a_restore_are_pinned() {
     let mut shard = Shard::with_acme();
-    let endpoint = shard.endpoint(everything());
-    let restored = Box::new(restore(&mut shard, &Restored { doubts_keys: true, ..restored_at(RESTORED_MS) }));
+    let endpoint = shard.endpoint(catch_all_endpoint());
+    let restored = Box::new(restore(&mut shard, &RestoreRecord { doubts_keys: true, ..restored_at(RESTORED_MS) }));
     shard.settle_record(response("paid"));
     let row = |key| shard.rows.state[&key].clone();
     let lines = [

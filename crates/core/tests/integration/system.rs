@@ -2,7 +2,7 @@
 //! of a node once.
 
 use onceward_core::{
-    audit::{Actor, AuditQuery, Cursor, Event},
+    audit::{Actor, AuditCursor, AuditEvent, AuditQuery},
     cluster::{Generation, Manifest, NodeEntry, NodeId},
     command::{Command, Reply},
     format::{Format, RaiseFormat},
@@ -224,7 +224,7 @@ fn a_node_comes_back_under_the_next_generation_and_every_step_can_be_repeated() 
 const DAY_US: u64 = 86_400_000_000;
 
 pub fn permit(node: u16, former: u128, incarnation: u128) -> SystemCommand {
-    let event = Box::new(Event {
+    let event = Box::new(AuditEvent {
         wall_ms: 1,
         node: NodeId(1),
         request_id: String::new(),
@@ -272,7 +272,7 @@ fn permits_to_heal_are_granted_one_at_a_time_for_one_directory_and_once_a_day() 
         shard.now += after_us;
         assert_eq!(matches!(node(&mut shard, command), NodeReply::Recorded(_)), is_accepted, "step {step}");
     }
-    let audited = query_shard(&shard, Query::Audit(AuditQuery { section: None, from: Cursor::NEWEST, limit: 10 }));
+    let audited = query_shard(&shard, Query::Audit(AuditQuery { section: None, from: AuditCursor::NEWEST, limit: 10 }));
     assert!(matches!(&audited, Answer::Audit(page) if page.0.len() == 3), "{audited:?}");
 }
 

@@ -14,7 +14,7 @@ use crate::{
     plans::LEASE_US,
     policies::{BUCKETS, bucket_of, item},
     replica::Cache,
-    story::{Event, Seen, counted_costs},
+    story::{CoverageCase, Event, counted_costs},
     world::World,
 };
 
@@ -24,7 +24,7 @@ const QUEUE_MAX: usize = 24;
 const SETTLE_US: u64 = 400_000;
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-enum Mood {
+enum TrafficPattern {
     #[default]
     Idle,
     /// Occasionally requests a whole advance.
@@ -44,10 +44,10 @@ enum Mood {
 
 #[derive(Default)]
 pub struct Callers {
-    moods: [Mood; BUCKETS.len()],
+    patterns: [TrafficPattern; BUCKETS.len()],
     holds: u128,
     settlements: Vec<Settlement>,
-    waiting: Vec<Waiting>,
+    waiting: Vec<WaitingCheck>,
 }
 
 /// A message that ends a hold in a leader's memory.
@@ -59,7 +59,7 @@ struct Settlement {
 }
 
 /// A check that has to wait for holds.
-struct Waiting {
+struct WaitingCheck {
     term: u64,
     items: Vec<CheckItem>,
     since_us: u64,
@@ -68,7 +68,7 @@ struct Waiting {
 impl World {
     pub fn call(&mut self) {
         for bucket in 0..BUCKETS.len() {
-            self.change_mood(bucket);
+            self.change_pattern(bucket);
             let mut order: Vec<usize> = (0..self.leaders.len()).collect();
             if self.dice.one_in(2) {
                 order.reverse();
@@ -90,14 +90,14 @@ impl World {
         let end = |&id: &HoldId| {
             let (attempt, spent) = (1, is_admitted_elsewhere(id));
             // The hold may be of an earlier format.
-            [EndLapsingHold { id, attempt, spent }.into(), EndHold { id, attempt, is_admitted: spent }.into()]
+            [EndLegacyHold { id, attempt, spent }.into(), EndHold { id, attempt, is_admitted: spent }.into()]
         };
         self.leaders.last_mut().unwrap().queue.extend(ended.flat_map::<[Command; 2], _>(end));
     }
 
-    fn change_mood(&mut self, bucket: usize) {
-        use Mood::*;
-        let mood = &mut self.callers.moods[bucket];
+    fn change_pattern(&mut self, bucket: usize) {
+        use TrafficPattern::*;
+        let mood = &mut self.callers.patterns[bucket];
         let ticks = match mood {
             Greedy => 5,
             Sneaky => 40,
@@ -120,31 +120,33 @@ impl World {
         {
             return;
         }
-        let mood = self.callers.moods[bucket];
+        let mood = self.callers.patterns[bucket];
         match mood {
-            Mood::Rare if self.dice.one_in(8) => self.use_advance(at, bucket),
-            Mood::Sneaky | Mood::Greedy if is_former => self.use_advance(at, bucket),
-            Mood::Idle | Mood::Rare | Mood::Sneaky => {}
-            Mood::Trickle => {
+            TrafficPattern::Rare if self.dice.one_in(8) => self.use_advance(at, bucket),
+            TrafficPattern::Sneaky | TrafficPattern::Greedy if is_former => self.use_advance(at, bucket),
+            TrafficPattern::Idle | TrafficPattern::Rare | TrafficPattern::Sneaky => {}
+            TrafficPattern::Trickle => {
                 let terms = self.log.rules[bucket].and_then(|rule| rule.terms);
                 if terms.is_none_or(|terms| self.dice.below(terms.window_us()) < terms.amount() * self.plan.tick_us) {
                     self.check(at, vec![self.item(at, bucket, 1)]);
                 }
             }
-            Mood::Busy => {
+            TrafficPattern::Busy => {
                 for _ in 0..self.dice.below(4) {
                     let items = self.small_items(at, bucket);
                     self.check(at, items);
                 }
             }
-            Mood::Greedy => self.take_all(at, bucket),
-            Mood::Holding => {
+            TrafficPattern::Greedy => self.take_all(at, bucket),
+            TrafficPattern::Holding => {
                 let is_admitted = !self.dice.one_in(3);
                 self.hold(at, bucket, is_admitted);
             }
-            Mood::Flooding => self.hold(at, bucket, false),
+            TrafficPattern::Flooding => self.hold(at, bucket, false),
         }
-        if matches!(mood, Mood::Trickle | Mood::Holding | Mood::Flooding) && self.dice.one_in(8) {
+        if matches!(mood, TrafficPattern::Trickle | TrafficPattern::Holding | TrafficPattern::Flooding)
+            && self.dice.one_in(8)
+        {
             self.take_all(at, bucket);
         }
     }
@@ -211,36 +213,38 @@ impl World {
             let bucket = bucket_of(policy, key);
             memory.admit(bucket, *cost, leading, &mut leader.replica).then_some(())?;
             self.story.record(bucket, moment, Event::AdmittedAhead(*cost));
-            self.story.tally.add(Seen::AdmittedByFormerFormat2Leader, is_former.into());
+            self.story.tally.add(CoverageCase::AdmittedByFormerFormat2Leader, is_former.into());
             return Some(true);
         }
         let cache = Cache { rows: &leader.replica.rows, is_cold: self.dice.one_in(self.plan.cache_misses) };
         let size = leader.memory.size();
-        let reply = leader.memory.answer(items, Mode::Enforce, leading, &cache);
-        self.story.tally.add(Seen::Eviction, (leader.memory.size() < size).into());
+        let reply = leader.memory.answer(items, CheckMode::Enforce, leading, &cache);
+        self.story.tally.add(CoverageCase::Eviction, (leader.memory.size() < size).into());
         self.story.require(leader.memory.size() <= self.plan.room, "the memory has more buckets than it has room for");
         let CheckReply::Decided(decision) = reply? else {
             // Only a policy change or a hold in the log can overtake a waiting check.
             let is_first = self.plan.is_calm() && self.plan.changes == 0 && !self.plan.holds_in_log && items.len() == 1;
             self.story.require(!is_first || self.now_us <= since_us + SETTLE_US, "new holds starve a check");
-            self.story.count(Seen::WaitForHolds);
-            self.callers.waiting.push(Waiting { term: leader.term, items: items.to_vec(), since_us });
+            self.story.count(CoverageCase::WaitForHolds);
+            self.callers.waiting.push(WaitingCheck { term: leader.term, items: items.to_vec(), since_us });
             return Some(false);
         };
         // A denial may be ordered before a reset or refund in the entry in flight.
         if decision.allowed || !leader.sends(gives_back) {
             self.story.record_decision(items, &decision, moment, Event::AdmittedAhead);
         }
-        let seen = if is_former { Seen::AdmittedByFormerLeader } else { Seen::AdmittedFromMemory };
+        let seen = if is_former { CoverageCase::AdmittedByFormerLeader } else { CoverageCase::AdmittedFromMemory };
         self.story.tally.add(seen, decision.allowed.into());
         let has_plan = decision.results[0].usage.as_ref().is_some_and(|usage| usage.plan.is_some());
-        self.story.tally.add(Seen::AdmittedFromMemoryUnderPlan, (decision.allowed && has_plan).into());
+        self.story.tally.add(CoverageCase::AdmittedFromMemoryUnderPlan, (decision.allowed && has_plan).into());
         Some(decision.allowed)
     }
 
     /// Retries the checks that wait for holds.
     pub fn retry_waiting_checks(&mut self) {
-        for Waiting { term, items, since_us } in std::mem::take(&mut self.callers.waiting).into_iter().take(QUEUE_MAX) {
+        for WaitingCheck { term, items, since_us } in
+            std::mem::take(&mut self.callers.waiting).into_iter().take(QUEUE_MAX)
+        {
             if let Some(at) = self.leader_of(term)
                 && self.answer(at, &items, since_us).is_none()
             {
@@ -264,28 +268,30 @@ impl World {
         // Only a caller that continues to the log peeks first. A flooding caller is denied by another shard, so its
         // peek never finds capacity there.
         let has_looked = self.plan.holds_in_log && is_admitted && self.callers.holds.is_multiple_of(4);
-        let others = if has_looked { Others::HadRoom } else { Others::Unknown };
-        match leading.map_or(HeldAhead::AskTheLog, |leading| leader.memory.hold(id, &items, others, leading, &cache)) {
-            HeldAhead::Held { taken, .. } => {
+        let others = if has_looked { OtherShardsStatus::HadRoom } else { OtherShardsStatus::Unknown };
+        match leading
+            .map_or(MemoryHoldReply::AskTheLog, |leading| leader.memory.hold(id, &items, others, leading, &cache))
+        {
+            MemoryHoldReply::Held { taken, .. } => {
                 let decision = Decision { allowed: true, results: taken };
                 if is_admitted {
                     self.story.record_decision(&items, &decision, moment, Event::Promised);
                 }
-                self.story.count(Seen::HoldInMemory);
+                self.story.count(CoverageCase::HoldInMemory);
                 let delay_us = if self.dice.one_in(self.plan.losses) { 2 * HOLD_LEASE_US } else { SETTLE_US };
                 let (costs, due_us) = (counted_costs(&items, &decision), self.now_us + self.dice.below(delay_us));
                 self.callers.settlements.push(Settlement { term: leader.term, id, costs, due_us });
             }
-            HeldAhead::Denied(decision) if !leader.sends(gives_back) => {
+            MemoryHoldReply::Denied(decision) if !leader.sends(gives_back) => {
                 self.story.record_decision(&items, &decision, moment, Event::Promised);
             }
-            HeldAhead::AskTheLog if self.plan.holds_in_log => {
+            MemoryHoldReply::AskTheLog if self.plan.holds_in_log => {
                 let (attempt, request_id) = (1, None);
                 let hold = if Format::of(&self.log.replica.rows).unwrap().has(Capability::DecidedHolds) {
                     HoldCommand { id, attempt, decider: ShardId(2), items, request_id }.into()
                 } else {
                     let lease_us = self.dice.pick(&[SECOND_US, HOLD_LEASE_US]);
-                    LapsingHold { id, attempt, items, request_id, lease_us }.into()
+                    LegacyHold { id, attempt, items, request_id, lease_us }.into()
                 };
                 self.enqueue(at, hold);
             }
@@ -313,7 +319,7 @@ impl World {
         let leader = self.leaders.last_mut().unwrap();
         let cache = Cache { rows: &leader.replica.rows, is_cold: self.dice.one_in(self.plan.cache_misses) };
         let leading = leader.leading(self.now_us, self.plan.lease_us);
-        let found = match leading.and_then(|leading| leader.memory.answer(&peeked, Mode::Peek, leading, &cache)) {
+        let found = match leading.and_then(|leading| leader.memory.answer(&peeked, CheckMode::Peek, leading, &cache)) {
             Some(CheckReply::Decided(mut decision)) => decision.results.pop(),
             _ => leader.replica.peek(
                 CheckItem { cost: 0, ..peeked[0].clone() },

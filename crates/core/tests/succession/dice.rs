@@ -2,14 +2,14 @@
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-pub struct Dice {
+pub struct SeededRng {
     seed: u64,
     throws: u64,
 }
 
-impl Dice {
-    pub fn new(seed: u64) -> Dice {
-        Dice { seed: xxh3_64_with_seed(b"dice", seed), throws: 0 }
+impl SeededRng {
+    pub fn new(seed: u64) -> SeededRng {
+        SeededRng { seed: xxh3_64_with_seed(b"dice", seed), throws: 0 }
     }
 
     pub fn below(&mut self, bound: u64) -> u64 {

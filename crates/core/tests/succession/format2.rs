@@ -4,7 +4,7 @@
 use onceward_core::{
     codec::keys,
     command::{Command, EntryBatch},
-    limits::{Bucket, CheckCommand, LapsingHold, Leading, ROW_ADVANCE_AGE_US, SpendCommand},
+    limits::{Bucket, CheckCommand, LeadershipProof, LegacyHold, ROW_ADVANCE_AGE_US, SpendCommand},
     time::ShardTime,
 };
 
@@ -33,7 +33,7 @@ struct Spends {
 }
 
 impl Format2Memory {
-    pub fn admit(&mut self, bucket: usize, cost: u64, leading: Leading, replica: &mut Replica) -> bool {
+    pub fn admit(&mut self, bucket: usize, cost: u64, leading: LeadershipProof, replica: &mut Replica) -> bool {
         let ((policy, key), spends) = (BUCKETS[bucket], &mut self.buckets[bucket]);
         let row = replica.fields::<Bucket>(&keys::bucket(policy, key));
         if self.changes_policies || row["advance"]["term"].as_u64() != Some(leading.term) {
@@ -61,8 +61,7 @@ impl Format2Memory {
     pub fn begin_entry(&mut self, commands: &mut Vec<Command>) {
         for command in &*commands {
             self.changes_policies |= matches!(command, Command::CopyPolicies(_));
-            if let Command::Check(CheckCommand { items, .. }) | Command::LapsingHold(LapsingHold { items, .. }) =
-                command
+            if let Command::Check(CheckCommand { items, .. }) | Command::LapsingHold(LegacyHold { items, .. }) = command
             {
                 items.iter().for_each(|item| self.buckets[bucket_of(&item.policy, &item.key)].undecided += item.cost);
             }

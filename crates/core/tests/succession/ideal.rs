@@ -17,7 +17,7 @@ pub enum Bound {
 }
 
 #[derive(Debug)]
-pub struct Ideal {
+pub struct IdealBucket {
     bound: Bound,
     /// The latest effective limit. It is kept while the key is denied.
     terms: Option<EffectiveLimit>,
@@ -33,12 +33,21 @@ pub struct Ideal {
     debt: u64,
 }
 
-impl Ideal {
-    pub fn full(bound: Bound, now_us: u64) -> Ideal {
-        Ideal { bound, terms: None, is_denied: false, now_us, missing: 0, may_owe: false, counted: Vec::new(), debt: 0 }
+impl IdealBucket {
+    pub fn full(bound: Bound, now_us: u64) -> IdealBucket {
+        IdealBucket {
+            bound,
+            terms: None,
+            is_denied: false,
+            now_us,
+            missing: 0,
+            may_owe: false,
+            counted: Vec::new(),
+            debt: 0,
+        }
     }
 
-    pub fn pass(&mut self, now_us: u64, reserved: u64) {
+    pub fn advance_to(&mut self, now_us: u64, reserved: u64) {
         let mut at_us = std::mem::replace(&mut self.now_us, now_us);
         let passed_us = now_us - at_us;
         let Some(terms) = self.terms else { return };

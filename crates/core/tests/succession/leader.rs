@@ -3,7 +3,7 @@
 
 use onceward_core::{
     command::{Command, EntryBatch},
-    limits::{AppliedLimits, LeaderBuckets, Leading},
+    limits::{AppliedLimits, LeaderBuckets, LeadershipProof},
     time::ShardTime,
 };
 
@@ -11,7 +11,7 @@ use crate::{
     format2::Format2Memory,
     log::{Entry, Log},
     replica::{Cache, Replica},
-    story::{Moment, Story},
+    story::{History, Moment},
 };
 
 /// A leader's clock. It shows `stamp` at the true time `set_at_us`, and runs at `per_mille` thousandths of the true
@@ -23,7 +23,7 @@ pub struct Clock {
     pub per_mille: u64,
 }
 
-pub enum Stage {
+pub enum EntryStage {
     Sent,
     Committed,
     /// The entry is applied to the leader's rows, but its memory has not been notified yet.
@@ -43,7 +43,7 @@ pub struct Leader {
     /// The memory of a format 2 leader, which doesn't use `memory`.
     pub format2: Option<Format2Memory>,
     pub queue: Vec<Command>,
-    pub flight: Option<(Entry, Stage)>,
+    pub flight: Option<(Entry, EntryStage)>,
     next_index: usize,
 }
 
@@ -55,7 +55,7 @@ impl Clock {
 
 impl Leader {
     pub fn new(term: u64, clock: Clock, log: &Log, mut memory: LeaderBuckets) -> Leader {
-        memory.enter(term);
+        memory.enter_term(term);
         memory.set_closing(false);
         Leader {
             term,
@@ -73,9 +73,9 @@ impl Leader {
         }
     }
 
-    pub fn leading(&self, now_us: u64, lease_us: u64) -> Option<Leading> {
+    pub fn leading(&self, now_us: u64, lease_us: u64) -> Option<LeadershipProof> {
         let (now, renewed) = (self.clock.read(now_us), self.clock.read(self.renewed_at_us));
-        (!self.is_down && now.since_us(renewed) < lease_us).then_some(Leading { term: self.term, now, renewed })
+        (!self.is_down && now.since_us(renewed) < lease_us).then_some(LeadershipProof { term: self.term, now, renewed })
     }
 
     pub fn set_closing(&mut self, since_us: Option<u64>) {
@@ -104,7 +104,7 @@ impl Leader {
             }
         }
         let batch = EntryBatch { stamp, commands, term: self.term };
-        self.flight = Some((Entry { batch, made, index: self.next_index }, Stage::Sent));
+        self.flight = Some((Entry { batch, made, index: self.next_index }, EntryStage::Sent));
     }
 
     pub fn refuse_entry(&mut self) {
@@ -116,23 +116,23 @@ impl Leader {
     }
 
     /// Takes the entry in flight one stage further.
-    pub fn advance_entry(&mut self, log: &mut Log, story: &mut Story) {
+    pub fn advance_entry(&mut self, log: &mut Log, story: &mut History) {
         let Some((entry, stage)) = self.flight.take() else { return };
         let next = match stage {
-            Stage::Sent => {
+            EntryStage::Sent => {
                 assert_eq!(entry.index, log.length);
                 log.commit(&entry, story);
-                Stage::Committed
+                EntryStage::Committed
             }
-            Stage::Committed => {
+            EntryStage::Committed => {
                 let (replies, applied) = self.replica.apply(&entry.batch);
                 self.next_index += 1;
                 if self.next_index == log.length {
                     story.require(replies == log.replies && self.replica.rows == log.replica.rows, "replicas differ");
                 }
-                Stage::Applied(applied)
+                EntryStage::Applied(applied)
             }
-            Stage::Applied(applied) => {
+            EntryStage::Applied(applied) => {
                 self.has_begun = true;
                 return match &mut self.format2 {
                     Some(memory) => memory.end_entry(Some(&entry.batch)),

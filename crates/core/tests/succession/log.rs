@@ -11,10 +11,10 @@ use onceward_core::{
 };
 
 use crate::{
-    plan::Plan,
+    plan::ScheduleParams,
     policies::{BUCKETS, bucket_of},
     replica::{Replica, Tables},
-    story::{Event, Moment, Rule, Seen, Story, counted_costs},
+    story::{CoverageCase, Event, History, KeyRule, Moment, counted_costs},
 };
 
 #[derive(Clone)]
@@ -41,13 +41,13 @@ pub struct Log {
     pub made_at_us: u64,
     pub replies: Vec<Reply>,
     pub synced_revision: u64,
-    pub rules: [Option<Rule>; BUCKETS.len()],
+    pub rules: [Option<KeyRule>; BUCKETS.len()],
     pub admissions: BTreeMap<(usize, String), Admission>,
     /// The holds that were granted and have not ended.
     pub holds: BTreeMap<HoldId, Vec<(usize, u64)>>,
     /// The unsettled leases, each with its bucket and its estimate.
     pub leases: BTreeMap<String, (usize, u64)>,
-    plan: Plan,
+    plan: ScheduleParams,
 }
 
 /// Simulates the other shards of a check, which admit it if the hold's id is even.
@@ -56,7 +56,7 @@ pub fn is_admitted_elsewhere(id: HoldId) -> bool {
 }
 
 impl Log {
-    pub fn new(plan: Plan) -> Log {
+    pub fn new(plan: ScheduleParams) -> Log {
         Log {
             replica: Replica::open(Tables::default()),
             length: 0,
@@ -72,7 +72,7 @@ impl Log {
         }
     }
 
-    pub fn commit(&mut self, entry: &Entry, story: &mut Story) {
+    pub fn commit(&mut self, entry: &Entry, story: &mut History) {
         story.require(entry.batch.stamp >= self.stamp, "a stamp is earlier than the one before");
         (self.length, self.stamp, self.made_at_us) = (self.length + 1, entry.batch.stamp, entry.made.at_us);
         self.admissions.retain(|_, admission| self.stamp.since_us(admission.stamp) < ADMITTED_ID_US);
@@ -89,20 +89,20 @@ impl Log {
         self.replies = replies;
     }
 
-    fn record_reply(&mut self, command: &Command, reply: &Reply, made: Moment, story: &mut Story) {
+    fn record_reply(&mut self, command: &Command, reply: &Reply, made: Moment, story: &mut History) {
         match (command, reply) {
             (Command::Check(check), Reply::Check(CheckReply::Decided(decision))) => {
                 self.record_check(check, decision, made, story)
             }
             (
-                Command::LapsingHold(LapsingHold { id, items, .. }) | Command::Hold(HoldCommand { id, items, .. }),
+                Command::LapsingHold(LegacyHold { id, items, .. }) | Command::Hold(HoldCommand { id, items, .. }),
                 Reply::Hold(HoldReply::Decided(decision)),
             ) => {
                 if !decision.allowed || is_admitted_elsewhere(*id) {
                     story.record_decision(items, decision, made, Event::Promised);
                 }
                 if decision.allowed {
-                    story.count(Seen::HoldInLog);
+                    story.count(CoverageCase::HoldInLog);
                     self.holds.insert(*id, counted_costs(items, decision));
                 }
             }
@@ -115,7 +115,7 @@ impl Log {
                 let admission = self.admissions.get_mut(&(bucket, refund.request_id.clone()));
                 if let Some(admission) = admission.filter(|admission| !admission.is_refunded) {
                     admission.is_refunded = true;
-                    story.count(Seen::Refund);
+                    story.count(CoverageCase::Refund);
                     story.record(bucket, made, Event::Returned { tokens: credited, taken_at_us: admission.at_us });
                 }
             }
@@ -129,27 +129,27 @@ impl Log {
                 self.leases.retain(|_, (bucket, _)| *bucket != bucket_of(&reset.policy, &reset.key));
                 story.record(bucket_of(&reset.policy, &reset.key), made, Event::Reset);
             }
-            (_, Reply::Assign(None)) => story.count(Seen::Assignment),
-            (Command::CopyPolicies(copy), _) if copy.changes.is_empty() => story.count(Seen::DeferredChange),
+            (_, Reply::Assign(None)) => story.count(CoverageCase::Assignment),
+            (Command::CopyPolicies(copy), _) if copy.changes.is_empty() => story.count(CoverageCase::DeferredChange),
             (Command::CopyPolicies(copy), &Reply::CopyPolicies { synced_revision }) => {
                 let before = std::mem::replace(&mut self.synced_revision, synced_revision);
                 let is_new = |change: &&PolicyChange| before < change.revision && before < synced_revision;
                 copy.changes.iter().filter(is_new).for_each(|change| self.record_policy_change(change, made, story));
             }
-            (_, &Reply::Expire { removed }) => story.tally.add(Seen::Expiry, removed.into()),
-            (Command::Ahead(AheadCommand::Close), _) => story.count(Seen::Close),
+            (_, &Reply::Expire { removed }) => story.tally.add(CoverageCase::Expiry, removed.into()),
+            (Command::Ahead(AheadCommand::Close), _) => story.count(CoverageCase::Close),
             _ => {}
         }
     }
 
     /// Records a check in the history. A check with a `request_id` always has one item.
-    fn record_check(&mut self, check: &CheckCommand, decision: &Decision, made: Moment, story: &mut Story) {
+    fn record_check(&mut self, check: &CheckCommand, decision: &Decision, made: Moment, story: &mut History) {
         if let Some(id) = check.request_id.clone().filter(|_| !decision.results[0].exempt) {
             let CheckItem { policy, key, cost, options } = &check.items[0];
             let name = (bucket_of(policy, key), id);
             if let Some(admission) = self.admissions.get(&name).filter(|admission| !admission.is_refunded) {
                 story.require(decision.allowed && admission.cost == *cost, "a repeated request_id got another answer");
-                return story.count(Seen::RepeatedId);
+                return story.count(CoverageCase::RepeatedId);
             }
             if decision.allowed && options.lease_us.is_some() {
                 self.leases.insert(name.1, (name.0, *cost));
@@ -159,13 +159,13 @@ impl Log {
                 self.admissions.insert(name, admission);
             }
         }
-        story.tally.add(Seen::AdmittedByLog, decision.allowed.into());
+        story.tally.add(CoverageCase::AdmittedByLog, decision.allowed.into());
         story.record_decision(&check.items, decision, made, Event::Admitted);
     }
 
-    fn record_settlement(&mut self, lease: &LeaseCommand, outcome: &LeaseOutcome, made: Moment, story: &mut Story) {
-        if *outcome == LeaseOutcome::Refused(Refusal::DebtWaits) {
-            return story.count(Seen::WaitingDebt);
+    fn record_settlement(&mut self, lease: &LeaseCommand, outcome: &LeaseOutcome, made: Moment, story: &mut History) {
+        if *outcome == LeaseOutcome::Refused(LimitRefusal::DebtWaits) {
+            return story.count(CoverageCase::WaitingDebt);
         }
         let Some((bucket, estimate)) = self.leases.remove(&lease.request_id) else { return };
         let LeaseAction::Settle { cost: Some(cost) } = lease.items[0].action else { unreachable!("callers settle") };
@@ -177,9 +177,9 @@ impl Log {
         }
     }
 
-    fn record_policy_change(&mut self, change: &PolicyChange, made: Moment, story: &mut Story) {
+    fn record_policy_change(&mut self, change: &PolicyChange, made: Moment, story: &mut History) {
         for (bucket, _) in BUCKETS.iter().enumerate().filter(|(_, (policy, _))| *policy == change.name) {
-            let rule = change.policy.as_ref().map(|policy| Rule::of(policy, bucket, self.plan.plans));
+            let rule = change.policy.as_ref().map(|policy| KeyRule::of(policy, bucket, self.plan.plans));
             if rule.map(|rule| rule.created_revision) != self.rules[bucket].map(|rule| rule.created_revision) {
                 self.admissions.retain(|(other, _), _| *other != bucket);
             }

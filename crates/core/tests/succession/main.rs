@@ -20,42 +20,42 @@ mod replica;
 mod story;
 mod world;
 
-use plans::Plans;
-use story::{Seen, Tally};
+use plans::PlanMode;
+use story::{Coverage, CoverageCase};
 use world::World;
 
 const SCHEDULES: u64 = 1_500;
 const LONG_SCHEDULES: u64 = 25_000;
 
 /// The minimum number of times that the schedules must exercise each case, or else they prove nothing.
-const EXERCISED: [(Seen, u64); 27] = [
-    (Seen::AdmittedFromMemory, 50_000),
-    (Seen::AdmittedByFormerLeader, 50_000),
-    (Seen::AdmittedByFormerFormat2Leader, 200),
-    (Seen::AdmittedByLog, 50_000),
-    (Seen::Exempt, 10_000),
-    (Seen::RepeatedId, 1_000),
-    (Seen::Refund, 1_000),
-    (Seen::HoldInMemory, 20_000),
-    (Seen::HoldInLog, 10_000),
-    (Seen::WaitForHolds, 10_000),
-    (Seen::Eviction, 5_000),
-    (Seen::Expiry, 10_000),
-    (Seen::Debit, 5_000),
-    (Seen::ForgottenDebit, 10),
-    (Seen::Close, 2_000),
-    (Seen::AbortedClosing, 500),
-    (Seen::RefusedEntry, 10_000),
-    (Seen::InheritedEntry, 1_000),
-    (Seen::DeferredChange, 500),
-    (Seen::ForgottenTerms, 100),
-    (Seen::JudgedDenial, 30_000),
-    (Seen::JudgedPeek, 10_000),
-    (Seen::AdmittedFromMemoryUnderPlan, 20_000),
-    (Seen::Assignment, 2_000),
-    (Seen::Overshoot, 2_000),
-    (Seen::Debt, 2_000),
-    (Seen::WaitingDebt, 100),
+const EXERCISED: [(CoverageCase, u64); 27] = [
+    (CoverageCase::AdmittedFromMemory, 50_000),
+    (CoverageCase::AdmittedByFormerLeader, 50_000),
+    (CoverageCase::AdmittedByFormerFormat2Leader, 200),
+    (CoverageCase::AdmittedByLog, 50_000),
+    (CoverageCase::Exempt, 10_000),
+    (CoverageCase::RepeatedId, 1_000),
+    (CoverageCase::Refund, 1_000),
+    (CoverageCase::HoldInMemory, 20_000),
+    (CoverageCase::HoldInLog, 10_000),
+    (CoverageCase::WaitForHolds, 10_000),
+    (CoverageCase::Eviction, 5_000),
+    (CoverageCase::Expiry, 10_000),
+    (CoverageCase::Debit, 5_000),
+    (CoverageCase::ForgottenDebit, 10),
+    (CoverageCase::Close, 2_000),
+    (CoverageCase::AbortedClosing, 500),
+    (CoverageCase::RefusedEntry, 10_000),
+    (CoverageCase::InheritedEntry, 1_000),
+    (CoverageCase::DeferredChange, 500),
+    (CoverageCase::ForgottenTerms, 100),
+    (CoverageCase::JudgedDenial, 30_000),
+    (CoverageCase::JudgedPeek, 10_000),
+    (CoverageCase::AdmittedFromMemoryUnderPlan, 20_000),
+    (CoverageCase::Assignment, 2_000),
+    (CoverageCase::Overshoot, 2_000),
+    (CoverageCase::Debt, 2_000),
+    (CoverageCase::WaitingDebt, 100),
 ];
 
 // This is a single test, because an injected fault applies to the whole process.
@@ -63,10 +63,10 @@ const EXERCISED: [(Seen, u64); 27] = [
 fn no_succession_of_leaders_admits_too_much_and_each_rule_is_needed() {
     let is_long = std::env::var_os("ONCEWARD_LONG").is_some_and(|value| value == "1");
     let schedules = if is_long { LONG_SCHEDULES } else { SCHEDULES };
-    let mut tally = Tally::default();
-    let with_plans = [Plans::Constant, Plans::Switching].map(|plans| (plans, schedules / 4));
-    let all = [(Plans::None, schedules)].into_iter().chain(with_plans);
-    let all: Vec<(u64, Plans)> = all.flat_map(|(plans, seeds)| (0..seeds).map(move |seed| (seed, plans))).collect();
+    let mut tally = Coverage::default();
+    let with_plans = [PlanMode::Constant, PlanMode::Switching].map(|plans| (plans, schedules / 4));
+    let all = [(PlanMode::None, schedules)].into_iter().chain(with_plans);
+    let all: Vec<(u64, PlanMode)> = all.flat_map(|(plans, seeds)| (0..seeds).map(move |seed| (seed, plans))).collect();
     let flaws: Vec<(u64, String)> =
         all.iter().filter_map(|&(seed, plans)| Some((seed, World::new(seed, plans).run(&mut tally).err()?))).collect();
     let schedules = all.len();
@@ -85,10 +85,13 @@ fn each_fault_admits_too_much() {
     use onceward_core::faults::{Fault, choose};
     let is_missed = |fault: &Fault| {
         choose(*fault);
-        let plans =
-            if matches!(fault, Fault::SwitchRefills | Fault::ForgetDebt) { Plans::Switching } else { Plans::None };
+        let plans = if matches!(fault, Fault::SwitchRefills | Fault::ForgetDebt) {
+            PlanMode::Switching
+        } else {
+            PlanMode::None
+        };
         let admits_too_much = |seed: &u64| {
-            World::new(*seed, plans).run(&mut Tally::default()).is_err_and(|flaw| flaw.starts_with(judge::G1))
+            World::new(*seed, plans).run(&mut Coverage::default()).is_err_and(|flaw| flaw.starts_with(judge::G1))
         };
         let seed = (0..SCHEDULES).find(admits_too_much);
         println!("{fault:?} shows with seed {seed:?}");

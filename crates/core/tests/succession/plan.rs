@@ -3,13 +3,13 @@
 
 use onceward_core::limits::bounds::{CACHED_BUCKETS_MAX, LEADER_LEASE_US, PREVIOUS_LEADER_US};
 
-use crate::{dice::Dice, plans::Plans};
+use crate::{dice::SeededRng, plans::PlanMode};
 
 pub const SECOND_US: u64 = 1_000_000;
 
 /// The parameters of a schedule. A frequency of `n` means one in `n` chances, and 0 means never.
 #[derive(Debug, Clone, Copy)]
-pub struct Plan {
+pub struct ScheduleParams {
     /// The longest time that an entry is in flight. It is set only in a schedule without faults, whose denials and
     /// peeks are checked too.
     pub calm_flight_us: Option<u64>,
@@ -39,16 +39,16 @@ pub struct Plan {
     /// The frequency of runs of more crashes than a shard remembers. `change_storms` is the same for policy changes.
     pub crash_storms: u64,
     pub change_storms: u64,
-    pub plans: Plans,
+    pub plans: PlanMode,
     pub switches: u64,
     /// The frequency of checks that reserve their costs, which are settled later.
     pub leases: u64,
 }
 
-impl Plan {
-    pub fn draw(plans: Plans, dice: &mut Dice) -> Plan {
+impl ScheduleParams {
+    pub fn draw(plans: PlanMode, dice: &mut SeededRng) -> ScheduleParams {
         let (has_drift, reshapes) = (dice.one_in(4), dice.one_in(2));
-        let plan = Plan {
+        let plan = ScheduleParams {
             calm_flight_us: None,
             tick_us: dice.pick(&[20_000, 100_000, 250_000, 250_000, 500_000]),
             is_regular: dice.one_in(2),
@@ -75,24 +75,24 @@ impl Plan {
             leases: 0,
         };
         let plan = if dice.one_in(5) { plan.calm(dice) } else { plan };
-        if plans == Plans::None { plan } else { plan.with_plans(dice) }
+        if plans == PlanMode::None { plan } else { plan.with_plans(dice) }
     }
 
-    fn with_plans(self, dice: &mut Dice) -> Plan {
-        let plan = Plan { begins_at_format2: false, leases: dice.pick(&[0, 3, 10]), ..self };
+    fn with_plans(self, dice: &mut SeededRng) -> ScheduleParams {
+        let plan = ScheduleParams { begins_at_format2: false, leases: dice.pick(&[0, 3, 10]), ..self };
         match self.plans {
-            Plans::Switching => Plan { calm_flight_us: None, switches: dice.pick(&[1, 3, 10]), ..plan },
+            PlanMode::Switching => ScheduleParams { calm_flight_us: None, switches: dice.pick(&[1, 3, 10]), ..plan },
             // The checker's lower bound doesn't track a debt through policy changes, resets and refunds.
-            _ if plan.is_calm() && plan.leases > 0 => Plan { changes: 0, gifts: 0, ..plan },
+            _ if plan.is_calm() && plan.leases > 0 => ScheduleParams { changes: 0, gifts: 0, ..plan },
             _ => plan,
         }
     }
 
-    fn calm(self, dice: &mut Dice) -> Plan {
+    fn calm(self, dice: &mut SeededRng) -> ScheduleParams {
         // A bucket that is nearly full at a policy change loses much compared with a full one. So the checker can
         // follow changes only if entries take no time, and no hold in the log keeps a bucket from being full.
         let is_exact = self.changes > 0 && dice.one_in(2);
-        Plan {
+        ScheduleParams {
             calm_flight_us: Some(if is_exact { 0 } else { dice.pick(&[0, self.tick_us]) }),
             changes: if is_exact { self.changes } else { 0 },
             holds_in_log: self.holds_in_log && !is_exact,

@@ -17,7 +17,7 @@ const ASSIGNED: usize = 1;
 
 /// How the keys of a schedule use plans.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Plans {
+pub enum PlanMode {
     None,
     /// Each key keeps its plan, whose limit may change. It is checked like a key without a plan.
     Constant,
@@ -25,10 +25,10 @@ pub enum Plans {
     Switching,
 }
 
-impl Plans {
+impl PlanMode {
     /// Returns the plan that a bucket has at first.
     pub fn of(self, bucket: usize) -> Option<&'static str> {
-        [Some(PLANS[0]), Some(PLANS[1]), None, Some(PLANS[0])][bucket].filter(|_| self != Plans::None)
+        [Some(PLANS[0]), Some(PLANS[1]), None, Some(PLANS[0])][bucket].filter(|_| self != PlanMode::None)
     }
 
     pub fn named(self, bucket: usize) -> Option<&'static str> {
@@ -42,7 +42,7 @@ impl Plans {
 
     /// Returns the limit that the checker enforces for a bucket, or `None` if the key is denied.
     pub fn effective_limit(self, spec: &PolicySpec, bucket: usize) -> Option<EffectiveLimit> {
-        if self != Plans::Switching {
+        if self != PlanMode::Switching {
             return limit_under(spec, bucket, self.of(bucket));
         }
         let all = || limits_by_plan(spec, bucket).into_iter().flatten();
@@ -60,14 +60,18 @@ pub fn limits_by_plan(spec: &PolicySpec, bucket: usize) -> [Option<EffectiveLimi
 
 fn limit_under(spec: &PolicySpec, bucket: usize, plan: Option<&str>) -> Option<EffectiveLimit> {
     let counted = PolicySpec { exempt: Exemptions::default(), ..spec.clone() };
-    if let Allowance::Limit(terms) = counted.resolve(BUCKETS[bucket].1, plan) { Some(terms) } else { None }
+    if let EffectiveRule::Limit(terms) = counted.resolve(BUCKETS[bucket].1, plan) { Some(terms) } else { None }
 }
 
 fn assigning(bucket: usize, plan: Option<&str>, created_revision: u64) -> Command {
     let (CheckItem { policy, key, .. }, plan) =
-        (item(bucket, 0), plan.map_or(Change::Remove, |plan| Change::Set(plan.into())));
-    AssignCommand { policy, created_revision, changes: vec![AssignmentChange { key, plan, anchor: Change::Keep }] }
-        .into()
+        (item(bucket, 0), plan.map_or(AssignmentUpdate::Remove, |plan| AssignmentUpdate::Set(plan.into())));
+    AssignCommand {
+        policy,
+        created_revision,
+        changes: vec![AssignmentChange { key, plan, anchor: AssignmentUpdate::Keep }],
+    }
+    .into()
 }
 
 impl World {

@@ -9,8 +9,8 @@ use onceward_core::{
 };
 
 use crate::{
-    dice::Dice,
-    plans::{PLANS, Plans},
+    dice::SeededRng,
+    plans::{PLANS, PlanMode},
 };
 
 /// The policies and keys that callers check. Elsewhere, a bucket is identified by its index in this list.
@@ -30,11 +30,11 @@ pub struct Policies {
     /// Each policy's latest change, and its number of changes since it was created.
     latest: BTreeMap<&'static str, (PolicyChange, usize)>,
     reshapes: bool,
-    plans: Plans,
+    plans: PlanMode,
 }
 
 impl Policies {
-    pub fn new(reshapes: bool, plans: Plans, dice: &mut Dice) -> Policies {
+    pub fn new(reshapes: bool, plans: PlanMode, dice: &mut SeededRng) -> Policies {
         let mut policies = Policies { revision: 0, latest: BTreeMap::new(), reshapes, plans };
         policies.create("api", dice);
         policies.create("web", dice);
@@ -54,7 +54,7 @@ impl Policies {
         [CopyPolicies { from: synced, to: self.revision, changes }.into()].into_iter().chain(assignment).collect()
     }
 
-    pub fn change_anything(&mut self, dice: &mut Dice) {
+    pub fn change_anything(&mut self, dice: &mut SeededRng) {
         let (name, key) = dice.pick(&BUCKETS);
         let Some(mut spec) = self.spec(name) else { return self.create(name, dice) };
         // A bucket skips the limits that its shard has forgotten. The checker doesn't, which matters only if the
@@ -64,7 +64,7 @@ impl Policies {
         }
         let (rate, burst) = self.numbers_for(&spec, dice);
         match dice.below(13) {
-            roll @ (10 | 11) if self.plans != Plans::None => {
+            roll @ (10 | 11) if self.plans != PlanMode::None => {
                 let given = if roll == 11 && dice.one_in(4) { Override::Deny } else { Override::Limit { rate, burst } };
                 spec.plans.insert(dice.pick(&PLANS).to_owned(), given);
             }
@@ -82,7 +82,7 @@ impl Policies {
     }
 
     /// Changes a policy's rate or burst for the keys without an override.
-    pub fn change_limit(&mut self, name: &'static str, dice: &mut Dice) {
+    pub fn change_limit(&mut self, name: &'static str, dice: &mut SeededRng) {
         let Some(mut spec) = self.spec(name) else { return self.create(name, dice) };
         let before = (spec.rate, spec.burst);
         while (spec.rate, spec.burst) == before {
@@ -91,7 +91,7 @@ impl Policies {
         self.put(name, Some(spec));
     }
 
-    fn numbers_for(&self, spec: &PolicySpec, dice: &mut Dice) -> (Rate, u64) {
+    fn numbers_for(&self, spec: &PolicySpec, dice: &mut SeededRng) -> (Rate, u64) {
         let (mut rate, burst) = draw_numbers(spec.kind.algorithm(), dice);
         if spec.kind.algorithm() == Algorithm::SlidingWindow && (!self.reshapes || dice.one_in(2)) {
             rate.every = spec.rate.every;
@@ -103,13 +103,13 @@ impl Policies {
         self.latest[name].0.policy.as_ref().map(|policy| policy.spec.clone())
     }
 
-    fn create(&mut self, name: &'static str, dice: &mut Dice) {
+    fn create(&mut self, name: &'static str, dice: &mut SeededRng) {
         self.put(name, Some(self.draw(dice)));
     }
 
-    fn draw(&self, dice: &mut Dice) -> PolicySpec {
+    fn draw(&self, dice: &mut SeededRng) -> PolicySpec {
         let mut spec = draw_spec(dice);
-        for plan in PLANS.into_iter().filter(|_| self.plans != Plans::None) {
+        for plan in PLANS.into_iter().filter(|_| self.plans != PlanMode::None) {
             let (rate, burst) = draw_numbers(spec.kind.algorithm(), dice);
             spec.plans.insert(plan.to_owned(), Override::Limit { rate, burst });
         }
@@ -145,7 +145,7 @@ fn with_one_window(mut spec: PolicySpec) -> PolicySpec {
     spec
 }
 
-fn draw_spec(dice: &mut Dice) -> PolicySpec {
+fn draw_spec(dice: &mut SeededRng) -> PolicySpec {
     let algorithm = if dice.one_in(3) { Algorithm::SlidingWindow } else { Algorithm::TokenBucket };
     let (rate, burst) = draw_numbers(algorithm, dice);
     PolicySpec {
@@ -165,7 +165,7 @@ fn draw_spec(dice: &mut Dice) -> PolicySpec {
 }
 
 /// Returns a rate and a burst. Every window divides a day.
-fn draw_numbers(algorithm: Algorithm, dice: &mut Dice) -> (Rate, u64) {
+fn draw_numbers(algorithm: Algorithm, dice: &mut SeededRng) -> (Rate, u64) {
     let ((amount, every), burst) = match algorithm {
         Algorithm::TokenBucket => {
             let rates = [(1_000, 86_400), (4, 60), (20, 60), (1, 1), (1, 1), (3, 2), (4, 1), (10, 1), (40, 1)];

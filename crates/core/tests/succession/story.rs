@@ -3,10 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use onceward_core::limits::{Allowance, CheckItem, Decision, EffectiveLimit, Escrow, Policy};
+use onceward_core::limits::{CheckItem, Decision, EffectiveLimit, EffectiveRule, Escrow, Policy};
 
 use crate::{
-    plans::{Plans, limits_by_plan},
+    plans::{PlanMode, limits_by_plan},
     policies::{BUCKETS, bucket_of},
 };
 
@@ -21,7 +21,7 @@ pub struct Moment {
 
 /// The settings of a policy as they apply to one key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Rule {
+pub struct KeyRule {
     pub created_revision: u64,
     /// The effective limit, or `None` if the key is denied.
     pub terms: Option<EffectiveLimit>,
@@ -34,7 +34,7 @@ pub struct Rule {
 #[derive(Debug, Clone, Copy)]
 pub enum Event {
     /// The key's rule has changed. `None` means that the policy was deleted.
-    Ruled(Option<Rule>),
+    Ruled(Option<KeyRule>),
     Admitted(u64),
     AdmittedAhead(u64),
     /// A hold began for a check that is admitted.
@@ -58,7 +58,7 @@ pub enum Event {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Seen {
+pub enum CoverageCase {
     AdmittedFromMemory,
     AdmittedByFormerLeader,
     AdmittedByFormerFormat2Leader,
@@ -89,43 +89,43 @@ pub enum Seen {
 }
 
 #[derive(Debug, Default)]
-pub struct Tally(BTreeMap<Seen, u64>);
+pub struct Coverage(BTreeMap<CoverageCase, u64>);
 
 #[derive(Default)]
-pub struct Story {
+pub struct History {
     pub events: [Vec<(Moment, Event)>; BUCKETS.len()],
     /// The first violation that was detected directly, without the checker.
     pub flaw: Option<String>,
-    pub tally: Tally,
+    pub tally: Coverage,
 }
 
-impl Rule {
-    pub fn of(policy: &Policy, bucket: usize, plans: Plans) -> Rule {
-        Rule {
+impl KeyRule {
+    pub fn of(policy: &Policy, bucket: usize, plans: PlanMode) -> KeyRule {
+        KeyRule {
             created_revision: policy.created_revision,
             terms: plans.effective_limit(&policy.spec, bucket),
-            by_plan: (plans == Plans::Switching).then(|| limits_by_plan(&policy.spec, bucket)),
-            is_exempt: policy.spec.resolve(BUCKETS[bucket].1, None) == Allowance::Exempt,
+            by_plan: (plans == PlanMode::Switching).then(|| limits_by_plan(&policy.spec, bucket)),
+            is_exempt: policy.spec.resolve(BUCKETS[bucket].1, None) == EffectiveRule::Exempt,
             escrow: policy.spec.escrow,
         }
     }
 }
 
-impl Tally {
-    pub fn add(&mut self, seen: Seen, times: u64) {
+impl Coverage {
+    pub fn add(&mut self, seen: CoverageCase, times: u64) {
         *self.0.entry(seen).or_default() += times;
     }
 
-    pub fn add_all(&mut self, other: &Tally) {
+    pub fn add_all(&mut self, other: &Coverage) {
         other.0.iter().for_each(|(&seen, &times)| self.add(seen, times));
     }
 
-    pub fn of(&self, seen: Seen) -> u64 {
+    pub fn of(&self, seen: CoverageCase) -> u64 {
         self.0.get(&seen).copied().unwrap_or(0)
     }
 }
 
-impl Story {
+impl History {
     pub fn record(&mut self, bucket: usize, moment: Moment, event: Event) {
         self.events[bucket].push((moment, event));
     }
@@ -150,7 +150,7 @@ impl Story {
         }
     }
 
-    pub fn count(&mut self, seen: Seen) {
+    pub fn count(&mut self, seen: CoverageCase) {
         self.tally.add(seen, 1);
     }
 

@@ -8,35 +8,35 @@ use onceward_core::{
     command::Command,
     format::{Format, RaiseFormat},
     limits::{bounds::*, *},
-    placement::Seat,
+    placement::ShardPosition,
     time::ShardTime,
 };
 
 use crate::{
     callers::Callers,
-    dice::Dice,
+    dice::SeededRng,
     format2::Format2Memory,
     judge::judge,
-    leader::{Clock, Leader, Stage},
+    leader::{Clock, EntryStage, Leader},
     log::Log,
-    plan::{Plan, SECOND_US},
-    plans::Plans,
+    plan::{SECOND_US, ScheduleParams},
+    plans::PlanMode,
     policies::{BUCKETS, Policies, item},
     replica::Replica,
-    story::{Moment, Seen, Story, Tally},
+    story::{Coverage, CoverageCase, History, Moment},
 };
 
 const TICKS: usize = 250;
 
 pub struct World {
-    pub dice: Dice,
-    pub plan: Plan,
+    pub dice: SeededRng,
+    pub plan: ScheduleParams,
     pub now_us: u64,
     pub log: Log,
     /// All leaders, with the newest last.
     pub leaders: Vec<Leader>,
     pub callers: Callers,
-    pub story: Story,
+    pub story: History,
     /// For each bucket, the plan that callers name now and the one that they named before.
     pub named: [[Option<&'static str>; 2]; BUCKETS.len()],
     policies: Policies,
@@ -47,9 +47,9 @@ pub struct World {
 }
 
 impl World {
-    pub fn new(seed: u64, plans: Plans) -> World {
-        let mut dice = Dice::new(seed);
-        let plan = Plan::draw(plans, &mut dice);
+    pub fn new(seed: u64, plans: PlanMode) -> World {
+        let mut dice = SeededRng::new(seed);
+        let plan = ScheduleParams::draw(plans, &mut dice);
         let policies = Policies::new(plan.reshapes, plans, &mut dice);
         let mut world = World {
             dice,
@@ -58,7 +58,7 @@ impl World {
             log: Log::new(plan),
             leaders: Vec::new(),
             callers: Callers::default(),
-            story: Story::default(),
+            story: History::default(),
             named: std::array::from_fn(|bucket| [plans.named(bucket); 2]),
             policies,
             moments: 0,
@@ -72,7 +72,7 @@ impl World {
     }
 
     /// Runs the schedule, and returns its first violation.
-    pub fn run(mut self, tally: &mut Tally) -> Result<(), String> {
+    pub fn run(mut self, tally: &mut Coverage) -> Result<(), String> {
         for _ in 0..TICKS {
             self.pass_time();
             self.retry_waiting_checks();
@@ -84,9 +84,9 @@ impl World {
             self.move_entries();
         }
         self.close();
-        let debits = &self.log.replica.fields::<Succession>(&keys::SUCCESSION)["debits"];
-        tally.add(Seen::Debit, debits["due"].as_array().map_or(0, Vec::len) as u64);
-        tally.add(Seen::ForgottenDebit, (debits["forgotten"].as_u64() > Some(0)).into());
+        let debits = &self.log.replica.fields::<LeaderSuccession>(&keys::SUCCESSION)["debits"];
+        tally.add(CoverageCase::Debit, debits["due"].as_array().map_or(0, Vec::len) as u64);
+        tally.add(CoverageCase::ForgottenDebit, (debits["forgotten"].as_u64() > Some(0)).into());
         tally.add_all(&self.story.tally);
         let mut stories = self.story.events.iter_mut();
         let verdict = stories.try_for_each(|events| judge(events, self.plan.calm_flight_us, tally));
@@ -103,7 +103,7 @@ impl World {
     }
 
     fn pass_time(&mut self) {
-        let Plan { tick_us, is_regular, .. } = self.plan;
+        let ScheduleParams { tick_us, is_regular, .. } = self.plan;
         // After four debits a shard stays closed for two minutes, in which little can go wrong.
         let pauses = if self.newest().memory.is_closed() && !self.has_old_nodes { 15 } else { 50 };
         let step_us = match self.dice.one_in(pauses) {
@@ -116,7 +116,7 @@ impl World {
         if let Some(flight_us) = self.plan.calm_flight_us
             && self.newest().flight.as_ref().is_some_and(|(entry, _)| then_us > entry.made.at_us + flight_us)
         {
-            self.land();
+            self.finish_entry();
         }
         self.now_us = then_us;
         let newest = self.newest().term;
@@ -143,11 +143,11 @@ impl World {
                         // without faults has none.
                         leader.begin_entry(made, !self.plan.is_calm() && self.dice.one_in(self.plan.cache_misses));
                     }
-                    Some((_, Stage::Sent)) if self.dice.one_in(self.plan.losses) => {
+                    Some((_, EntryStage::Sent)) if self.dice.one_in(self.plan.losses) => {
                         leader.refuse_entry();
-                        self.story.count(Seen::RefusedEntry);
+                        self.story.count(CoverageCase::RefusedEntry);
                     }
-                    Some((_, Stage::Sent)) if at != newest => break,
+                    Some((_, EntryStage::Sent)) if at != newest => break,
                     Some(_) if !is_stalled => leader.advance_entry(&mut self.log, &mut self.story),
                     _ => break,
                 }
@@ -156,7 +156,7 @@ impl World {
     }
 
     /// Takes the newest leader's entry in flight through all its stages.
-    fn land(&mut self) {
+    fn finish_entry(&mut self) {
         let leader = self.leaders.last_mut().unwrap();
         while leader.flight.is_some() {
             leader.advance_entry(&mut self.log, &mut self.story);
@@ -165,14 +165,14 @@ impl World {
 
     /// Commits and applies the entries that the newest leader wants now. A few are always enough.
     fn flush(&mut self) {
-        self.land();
+        self.finish_entry();
         for _ in 0..5 {
             let made = self.moment();
             if !self.newest().wants_entry(made.at_us) {
                 return;
             }
             self.newest().begin_entry(made, false);
-            self.land();
+            self.finish_entry();
         }
         self.story.require(false, "a leader makes entries without end");
     }
@@ -221,7 +221,7 @@ impl World {
             return self.newest().set_closing(since_us);
         };
         if self.dice.one_in(5) {
-            self.story.count(Seen::AbortedClosing);
+            self.story.count(CoverageCase::AbortedClosing);
             self.newest().set_closing(None);
         } else if self.newest().memory.is_closed() || !is_calm && now_us >= since_us + SECOND_US {
             // The node stops closing when the handover is done, but its lease may last longer.
@@ -249,11 +249,11 @@ impl World {
 
     fn elect(&mut self) {
         for leader in &mut self.leaders {
-            if matches!(&leader.flight, Some((entry, Stage::Sent)) if entry.index == self.log.length)
+            if matches!(&leader.flight, Some((entry, EntryStage::Sent)) if entry.index == self.log.length)
                 && self.dice.one_in(2)
             {
                 leader.advance_entry(&mut self.log, &mut self.story);
-                self.story.count(Seen::InheritedEntry);
+                self.story.count(CoverageCase::InheritedEntry);
             }
         }
         // The successor's clock goes on from the last stamp, but it may have received that late.
@@ -261,7 +261,7 @@ impl World {
         let lag_us = if !self.plan.is_calm() && self.dice.one_in(4) { self.dice.below(passed_us + 1) } else { 0 };
         let per_mille = if self.plan.has_drift { self.dice.pick(&[990, 997, 1_000]) } else { 1_000 };
         let clock = Clock { stamp: self.log.stamp.plus_us(passed_us - lag_us), set_at_us: self.now_us, per_mille };
-        let mut memory = LeaderBuckets::with_capacity(7, Seat::default(), self.plan.room);
+        let mut memory = LeaderBuckets::with_capacity(7, ShardPosition::default(), self.plan.room);
         // A node that has led before may lead again.
         if let Some(former) = self.leaders.last_mut().filter(|former| former.is_down && self.dice.one_in(2)) {
             std::mem::swap(&mut memory, &mut former.memory);
@@ -303,13 +303,13 @@ impl World {
             self.flush();
             applied += usize::from(self.log.synced_revision > before);
         }
-        self.story.tally.add(Seen::ForgottenTerms, (applied > LIMIT_CHANGES_MAX).into());
+        self.story.tally.add(CoverageCase::ForgottenTerms, (applied > LIMIT_CHANGES_MAX).into());
     }
 
     /// Checks that, after any schedule, an undisturbed leader flushes everything and closes its shard.
     fn close(&mut self) {
         self.settle_holds(u64::MAX);
-        self.land();
+        self.finish_entry();
         self.now_us += 2 * HOLD_LEASE_US;
         let made = self.moment();
         self.newest().set_closing(Some(made.at_us));

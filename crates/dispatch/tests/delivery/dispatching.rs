@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use onceward_core::webhooks::{Action, AttemptStatus, EndpointPatch, EndpointRef, RotateSecret, SecretKind};
+use onceward_core::webhooks::{AttemptStatus, EndpointPatch, EndpointRef, RotateSecret, SecretKind, WebhookAction};
 use onceward_dispatch::{DispatchConfig, SigningKey, sign};
 use tokio::time::{Instant, sleep};
 
@@ -69,7 +69,7 @@ async fn a_rotated_secret_signs_at_once_and_the_former_one_beside_it_for_its_gra
     assert!(signed_with(&next().await, &[1]));
     let (app, endpoint) = (acme(), EndpointRef::Id(endpoint));
     let (secret, grace_us) = (secret(2), 3_600_000_000);
-    shard.act(Action::RotateSecret(RotateSecret { app, endpoint, secret, grace_us, retention_us: 1 }));
+    shard.act(WebhookAction::RotateSecret(RotateSecret { app, endpoint, secret, grace_us, retention_us: 1 }));
     assert!(signed_with(&next().await, &[2, 1]));
     shard.set_forward(3_600);
     assert!(signed_with(&next().await, &[2]));

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use onceward_core::webhooks::{Action, AppPatch, PatchApp};
+use onceward_core::webhooks::{AppPatch, PatchApp, WebhookAction};
 use onceward_dispatch::DispatchConfig;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -128,7 +128,7 @@ async fn a_rate_limit_of_an_application_holds_over_its_endpoints_and_one_at_rest
     let (one, other) = (Receiver::always(ok(200)).await, Receiver::always(ok(200)).await);
     let shard = Shard::leading();
     let patch = AppPatch { rate_limit: Some(Some(10)), ..AppPatch::default() };
-    shard.act(Action::PatchApp(PatchApp { app: acme(), patch }));
+    shard.act(WebhookAction::PatchApp(PatchApp { app: acme(), patch }));
     shard.endpoint(&one.url());
     shard.endpoint(&other.url());
     let _dispatch = dispatch(&shard, config()).await;

@@ -10,8 +10,8 @@ use onceward_core::cluster::NodeId;
 use onceward_http::{
     Routes,
     audit::{
+        AuditSection,
         Audited::{Change, Unaudited},
-        Section,
     },
     auth::Access::{Either, Proxy, Unbound},
     routes,
@@ -24,8 +24,8 @@ pub fn routes(gateway: &Arc<Gateway>) -> Routes {
     let gates = routes! { gateway;
         gates::list_gates => Unbound(Permission::Gates), Unaudited;
         gates::get_gate => Unbound(Permission::Gates), Unaudited;
-        gates::put_gate => Unbound(Permission::Gates), Change(Section::Cluster), POLICY_BODY_BYTES_MAX;
-        gates::delete_gate => Unbound(Permission::Gates), Change(Section::Cluster);
+        gates::put_gate => Unbound(Permission::Gates), Change(AuditSection::Cluster), POLICY_BODY_BYTES_MAX;
+        gates::delete_gate => Unbound(Permission::Gates), Change(AuditSection::Cluster);
         gates::explain::explain => Unbound(Permission::Gates), Unaudited, EXPLAIN_BODY_BYTES_MAX;
         gates::account::name_account => Either(Permission::Limits, Permission::Gates), Unaudited, LIMITS_BODY_BYTES_MAX;
         gates::inboxes::list_inboxes => Unbound(Permission::Gates), Unaudited;
@@ -34,8 +34,8 @@ pub fn routes(gateway: &Arc<Gateway>) -> Routes {
     gates.merge(routes! { gateway.api;
         domains::list_domains => Either(Permission::Limits, Permission::Policies), Unaudited;
         domains::get_domain => Either(Permission::Limits, Permission::Policies), Unaudited;
-        domains::put_domain => Unbound(Permission::Policies), Change(Section::Cluster), domains::DOMAIN_BODY_BYTES_MAX;
-        domains::delete_domain => Unbound(Permission::Policies), Change(Section::Cluster);
+        domains::put_domain => Unbound(Permission::Policies), Change(AuditSection::Cluster), domains::DOMAIN_BODY_BYTES_MAX;
+        domains::delete_domain => Unbound(Permission::Policies), Change(AuditSection::Cluster);
     })
 }
 

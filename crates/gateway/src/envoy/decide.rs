@@ -7,7 +7,7 @@ use futures::future::join_all;
 use onceward_api::App;
 use onceward_core::{
     format::Capability,
-    limits::{CheckItem, GiveBackCommand, ItemResult, Mode, Policy},
+    limits::{CheckItem, CheckMode, GiveBackCommand, ItemResult, Policy},
 };
 use onceward_http::{
     auth::Caller,
@@ -227,7 +227,7 @@ impl Limits {
             // possible errors are a full queue, or a calendar month on a shard that doesn't know the date.
             let mut answer = self.app.service.check(request).await.map_err(|_| Overloaded)?;
             self.app.record_check(
-                if counted.is_shadow && mode == Mode::Enforce { Mode::Shadow } else { mode },
+                if counted.is_shadow && mode == CheckMode::Enforce { CheckMode::Shadow } else { mode },
                 &items,
                 &answer,
             );
@@ -240,9 +240,9 @@ impl Limits {
         }
         if counted.gives_back || hits == 0 {
             // A caller that reports its hits after the request first checks with zero hits whether any tokens are left.
-            return check(Mode::Peek, 1).await;
+            return check(CheckMode::Peek, 1).await;
         }
-        let first = check(Mode::Enforce, hits.min(limit)).await?;
+        let first = check(CheckMode::Enforce, hits.min(limit)).await?;
         if hits == 1 || (first.allowed && hits <= limit) {
             return Ok(first);
         }
@@ -253,7 +253,7 @@ impl Limits {
             if last.allowed || last.remaining == 0 {
                 break;
             }
-            last = check(Mode::Enforce, last.remaining).await?;
+            last = check(CheckMode::Enforce, last.remaining).await?;
         }
         let wait_us = last.retry_after_us.max(Some(last.reset_after_us));
         Ok(ItemResult { allowed: false, retry_after_us: wait_us, ..last })

@@ -93,7 +93,7 @@ impl Domains {
     }
 }
 
-fn parse_stored(stored: &system::Domain) -> Option<(String, Arc<Domain>)> {
+fn parse_stored(stored: &system::EnvoyDomain) -> Option<(String, Arc<Domain>)> {
     match Domain::parse(&stored.text) {
         Ok(domain) => Some((stored.name.clone(), Arc::new(domain))),
         // Unexpected, because the text was validated when it was stored.

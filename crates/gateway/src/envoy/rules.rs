@@ -457,6 +457,6 @@ mod tests {
             "4294967295/365d",
         ];
         assert_eq!(names, expected.map(|rate| format!("={rate}")));
-        assert!(names.iter().all(|name| Policy::of_rate(name).is_some()));
+        assert!(names.iter().all(|name| Policy::from_rate_name(name).is_some()));
     }
 }

@@ -4,7 +4,7 @@
 use std::{borrow::Cow, net::IpAddr};
 
 use axum::http::{HeaderName, header, request::Parts as Head};
-use onceward_core::gates::{Identity, Part, Parts, Twice, cookie_value, form_value, json_value};
+use onceward_core::gates::{DuplicatePart, Identity, KeyPart, RequestPartLookup, cookie_value, form_value, json_value};
 use onceward_http::client::{is_trusted, network, of_request};
 use onceward_settings::HttpSettings;
 use serde_json::Value;
@@ -55,21 +55,21 @@ impl<'r> RequestParts<'r> {
         }
     }
 
-    fn header(&self, name: &str) -> Result<Option<Cow<'_, str>>, Twice> {
+    fn header(&self, name: &str) -> Result<Option<Cow<'_, str>>, DuplicatePart> {
         let Ok(name) = HeaderName::from_bytes(name.as_bytes()) else { return Ok(None) };
         let mut values = self.head.headers.get_all(name).iter();
         let value = values.next().map(|value| String::from_utf8_lossy(value.as_bytes()));
-        if values.next().is_some() { Err(Twice) } else { Ok(value) }
+        if values.next().is_some() { Err(DuplicatePart) } else { Ok(value) }
     }
 
-    fn cookie(&self, name: &str) -> Result<Option<Cow<'_, str>>, Twice> {
+    fn cookie(&self, name: &str) -> Result<Option<Cow<'_, str>>, DuplicatePart> {
         let mut found = None;
         for header in self.head.headers.get_all(header::COOKIE) {
             // Browsers send cookies in any encoding.
             if let Some(value) = cookie_value(&String::from_utf8_lossy(header.as_bytes()), name)?
                 && found.replace(value.to_owned()).is_some()
             {
-                return Err(Twice);
+                return Err(DuplicatePart);
             }
         }
         Ok(found.map(Cow::Owned))
@@ -77,7 +77,7 @@ impl<'r> RequestParts<'r> {
 
     /// Returns a field of the body. The format is detected from the content, because frameworks differ in whether they
     /// trust `Content-Type`.
-    fn member(&self, name: &str) -> Result<Option<Cow<'_, str>>, Twice> {
+    fn member(&self, name: &str) -> Result<Option<Cow<'_, str>>, DuplicatePart> {
         if let Some(value) = json_value(self.body, name)? {
             return Ok(Some(Cow::Owned(value)));
         }
@@ -110,29 +110,29 @@ fn nested<'v>(value: &'v Value, name: &str) -> Option<&'v Value> {
     member(name).or_else(|| name.match_indices('.').find_map(|(at, _)| nested(member(&name[..at])?, &name[at + 1..])))
 }
 
-impl Parts for RequestParts<'_> {
+impl RequestPartLookup for RequestParts<'_> {
     fn identity(&self) -> Option<&Identity> {
         self.identity.as_ref()
     }
 
-    fn value(&self, part: &Part) -> Result<Option<Cow<'_, str>>, Twice> {
+    fn value(&self, part: &KeyPart) -> Result<Option<Cow<'_, str>>, DuplicatePart> {
         let value = match part {
-            Part::Method => Some(Cow::Borrowed(self.head.method.as_str())),
-            Part::Header(name) => self.header(name)?,
-            Part::Query(name) => form_value(self.head.uri.query().unwrap_or_default(), name)?,
-            Part::Cookie(name) => self.cookie(name)?,
-            Part::Body(name) => self.member(name)?,
-            Part::Claim(name) => self.claim(name),
-            Part::Account | Part::Client | Part::Route | Part::Path(_) => None,
+            KeyPart::Method => Some(Cow::Borrowed(self.head.method.as_str())),
+            KeyPart::Header(name) => self.header(name)?,
+            KeyPart::Query(name) => form_value(self.head.uri.query().unwrap_or_default(), name)?,
+            KeyPart::Cookie(name) => self.cookie(name)?,
+            KeyPart::Body(name) => self.member(name)?,
+            KeyPart::Claim(name) => self.claim(name),
+            KeyPart::Account | KeyPart::Client | KeyPart::Route | KeyPart::Path(_) => None,
         };
         // Treat an empty value as missing. Otherwise all clients that leave it empty would share a bucket.
         Ok(value.filter(|value| !value.is_empty()))
     }
 
-    fn readings(&self, part: &Part) -> Result<Vec<String>, &'static str> {
+    fn possible_values(&self, part: &KeyPart) -> Result<Vec<String>, &'static str> {
         let found = match part {
-            Part::Query(name) => Readings::of_parameter(self.head, self.body, name),
-            Part::Body(name) => Readings::of(self.head, self.body, name),
+            KeyPart::Query(name) => Readings::of_parameter(self.head, self.body, name),
+            KeyPart::Body(name) => Readings::of(self.head, self.body, name),
             _ => return Ok(Vec::new()),
         };
         found.doubt.map_or(Ok(found.values), Err)
@@ -155,7 +155,7 @@ mod tests {
 
     use super::*;
 
-    fn value(part: &Part, body: &str) -> Result<Option<String>, Twice> {
+    fn value(part: &KeyPart, body: &str) -> Result<Option<String>, DuplicatePart> {
         let request = Request::builder()
             .uri("/login?a=1&b=2&b=3")
             .header("x-key", "k")
@@ -176,20 +176,20 @@ mod tests {
     fn each_part_is_found_once_or_refused() {
         let text = |text: &str| text.to_owned();
         for (part, expected) in [
-            (Part::Method, Ok(Some("GET"))),
-            (Part::Header(text("x-key")), Ok(Some("k"))),
-            (Part::Header(text("x-two")), Err(Twice)),
-            (Part::Header(text("x-empty")), Ok(None)),
-            (Part::Header(text("no header")), Ok(None)),
-            (Part::Query(text("a")), Ok(Some("1"))),
-            (Part::Query(text("b")), Err(Twice)),
-            (Part::Cookie(text("s")), Ok(Some("1"))),
-            (Part::Cookie(text("t")), Err(Twice)),
-            (Part::Cookie(text("u")), Ok(Some("4"))),
-            (Part::Claim(text("sub")), Ok(Some("ann"))),
-            (Part::Claim(text("n")), Ok(Some("17"))),
-            (Part::Claim(text("a.example/org.ids.0")), Ok(Some("7"))),
-            (Part::Claim(text("list")), Ok(None)),
+            (KeyPart::Method, Ok(Some("GET"))),
+            (KeyPart::Header(text("x-key")), Ok(Some("k"))),
+            (KeyPart::Header(text("x-two")), Err(DuplicatePart)),
+            (KeyPart::Header(text("x-empty")), Ok(None)),
+            (KeyPart::Header(text("no header")), Ok(None)),
+            (KeyPart::Query(text("a")), Ok(Some("1"))),
+            (KeyPart::Query(text("b")), Err(DuplicatePart)),
+            (KeyPart::Cookie(text("s")), Ok(Some("1"))),
+            (KeyPart::Cookie(text("t")), Err(DuplicatePart)),
+            (KeyPart::Cookie(text("u")), Ok(Some("4"))),
+            (KeyPart::Claim(text("sub")), Ok(Some("ann"))),
+            (KeyPart::Claim(text("n")), Ok(Some("17"))),
+            (KeyPart::Claim(text("a.example/org.ids.0")), Ok(Some("7"))),
+            (KeyPart::Claim(text("list")), Ok(None)),
         ] {
             assert_eq!(value(&part, ""), expected.map(|value| value.map(str::to_owned)), "{part}");
         }
@@ -197,12 +197,12 @@ mod tests {
 
     #[test]
     fn a_body_is_read_as_what_it_is() {
-        let email = Part::Body("email".to_owned());
+        let email = KeyPart::Body("email".to_owned());
         for (body, expected) in [
             (r#"{"email": "ann@example.com"}"#, Ok(Some("ann@example.com"))),
             ("email=ann%40example.com&password=x", Ok(Some("ann@example.com"))),
-            (r#" {"email": "a", "Email": "b"}"#, Err(Twice)),
-            ("email=a&email=b", Err(Twice)),
+            (r#" {"email": "a", "Email": "b"}"#, Err(DuplicatePart)),
+            ("email=a&email=b", Err(DuplicatePart)),
             (r#"{"other": "email=a"}"#, Ok(None)),
             ("\u{1}", Ok(None)),
         ] {

@@ -305,7 +305,7 @@ impl ProxyState {
         }
         let (body, read, late) = self.read_fields(&context, &mut matched, body).await?;
         let is_free =
-            |matched: &RouteMatch<'_, '_>| matched.limits().any(|limit| limit.options.lets_upgrades_go_free());
+            |matched: &RouteMatch<'_, '_>| matched.limits().any(|limit| limit.options.websocket_evades_cost());
         if headers::is_upgrade(&head.headers) && is_free(&matched) {
             let problem =
                 Problem::invalid("this route is charged by the usage in its answers, so it takes no WebSockets");

@@ -2,7 +2,7 @@
 
 use axum::http::{HeaderMap, header::CONTENT_TYPE};
 use memchr::memmem;
-use onceward_core::gates::{Twice, is_field};
+use onceward_core::gates::{DuplicatePart, is_field};
 
 /// Splits a body at its boundaries, including the preamble and the epilogue. Returns `None` if it isn't multipart.
 pub fn split<'b>(headers: &HeaderMap, body: &'b [u8]) -> Option<impl Iterator<Item = &'b [u8]> + use<'b>> {
@@ -24,7 +24,7 @@ pub fn split<'b>(headers: &HeaderMap, body: &'b [u8]) -> Option<impl Iterator<It
 }
 
 /// Returns the content of the form field `name`, or an error if it occurs twice.
-pub fn field<'b>(parts: impl Iterator<Item = &'b [u8]>, name: &str) -> Result<Option<&'b [u8]>, Twice> {
+pub fn field<'b>(parts: impl Iterator<Item = &'b [u8]>, name: &str) -> Result<Option<&'b [u8]>, DuplicatePart> {
     let mut contents = parts.skip(1).filter_map(|part| {
         let end = memmem::find(part, b"\r\n\r\n")?;
         let head = String::from_utf8_lossy(&part[..end]);
@@ -33,7 +33,7 @@ pub fn field<'b>(parts: impl Iterator<Item = &'b [u8]>, name: &str) -> Result<Op
         is_field(parameter(disposition, "name")?, name).then(|| &part[end + 4..])
     });
     match (contents.next(), contents.next()) {
-        (_, Some(_)) => Err(Twice),
+        (_, Some(_)) => Err(DuplicatePart),
         (content, None) => Ok(content),
     }
 }
@@ -102,7 +102,7 @@ mod tests {
             |name: &str, value: &str| format!("--x\r\nContent-Disposition: form-data; name={name}\r\n\r\n{value}\r\n");
         let body = [part("\"model\"", "a--x"), part("b", "1"), part("b", "2"), "--x--".to_owned()].concat();
         let field = |name: &str| field(split(&headers, body.as_bytes()).expect("multipart"), name);
-        assert_eq!((field("model"), field("b"), field("c")), (Ok(Some(&b"a--x"[..])), Err(Twice), Ok(None)));
+        assert_eq!((field("model"), field("b"), field("c")), (Ok(Some(&b"a--x"[..])), Err(DuplicatePart), Ok(None)));
         assert!(split(&HeaderMap::new(), body.as_bytes()).is_none());
     }
 }

@@ -6,9 +6,9 @@ use std::{slice, sync::Arc, time::Duration};
 use axum::http::{HeaderMap, Method, StatusCode, request::Parts as Head};
 use onceward_api::limits::{denial::denial_problem, headers};
 use onceward_core::{
-    gates::{HashSecret, LimitSpec, Part, Plan, PlanError, RouteMatch, bounds::LIMITS_MAX},
+    gates::{HashSecret, KeyPart, LimitSpec, PlanError, RequestPlan, RouteMatch, bounds::LIMITS_MAX},
     idempotency::Account,
-    limits::{CheckItem, Decision, ItemResult, Mode, Override, Policy, Reason, Refusal},
+    limits::{CheckItem, CheckMode, Decision, DenialReason, ItemResult, LimitRefusal, Override, Policy},
     system::Gate,
 };
 use onceward_http::{
@@ -45,7 +45,7 @@ pub struct RequestContext<'v> {
     pub sender: Sender,
 }
 
-impl onceward_core::gates::Shadows for Gateway {
+impl onceward_core::gates::ShadowLookup for Gateway {
     fn is_shadow(&self, policy: &str) -> bool {
         self.api.service.is_shadow(policy)
     }
@@ -108,14 +108,14 @@ impl<'v> RequestContext<'v> {
 
     /// Identifies the caller, and builds the limit checks for the matched route. `body` is empty if the route doesn't
     /// read it.
-    pub async fn plan(&self, matched: &RouteMatch<'v, '_>, body: &[u8]) -> Result<Plan<'v>, Problem> {
+    pub async fn plan(&self, matched: &RouteMatch<'v, '_>, body: &[u8]) -> Result<RequestPlan<'v>, Problem> {
         self.plan_with(matched, body, false).await
     }
 
     /// Returns the caller's account, regardless of the route, or `None` if the credentials are missing or invalid.
     pub async fn account(&self) -> Result<Option<Account>, Problem> {
         let (spec, secret) = (&self.gate.spec, self.secret());
-        let claims = match spec.jwt.as_ref().filter(|_| matches!(spec.credential_part(), Some(Part::Claim(_)))) {
+        let claims = match spec.jwt.as_ref().filter(|_| matches!(spec.credential_part(), Some(KeyPart::Claim(_)))) {
             Some(jwt) => self.gateway.tokens.claims(jwt, &self.head.headers).await?,
             None => None,
         };
@@ -127,7 +127,7 @@ impl<'v> RequestContext<'v> {
     }
 
     /// Records the shadow limits that the plan left out because their keys couldn't be read.
-    pub fn record_unread_shadows(&self, plan: &Plan<'_>) {
+    pub fn record_unread_shadows(&self, plan: &RequestPlan<'_>) {
         for limit in &plan.unread_shadows {
             self.gateway.api.frontend.metrics.shadowed(limit.policy.as_str(), "failed");
             self.list_unreadable(limit);
@@ -138,9 +138,10 @@ impl<'v> RequestContext<'v> {
     /// template and the client's address are shown instead.
     pub fn list_unreadable(&self, shadow: &LimitSpec) {
         let key = format!("{} from {}", shadow.key, network(self.sender.client));
-        self.gateway
-            .api
-            .record_unchecked_shadow(&CheckItem::new(shadow.policy.as_str(), key, shadow.cost), Reason::Unreadable);
+        self.gateway.api.record_unchecked_shadow(
+            &CheckItem::new(shadow.policy.as_str(), key, shadow.cost),
+            DenialReason::Unreadable,
+        );
     }
 
     /// Plans again with a fresh `identify` call after a denial by a quota or for lack of a plan, because the customer
@@ -149,9 +150,10 @@ impl<'v> RequestContext<'v> {
         &self,
         refusal: &Problem,
         (matched, body): (&RouteMatch<'v, '_>, &[u8]),
-        refused: &Plan<'_>,
-    ) -> Result<Option<Plan<'v>>, Problem> {
-        let lasts = [Reason::Quota, Reason::NoPlan].iter().any(|reason| refusal.reason == Some(reason.as_str()));
+        refused: &RequestPlan<'_>,
+    ) -> Result<Option<RequestPlan<'v>>, Problem> {
+        let lasts =
+            [DenialReason::Quota, DenialReason::NoPlan].iter().any(|reason| refusal.reason == Some(reason.as_str()));
         if !lasts || self.gate.spec.options.identify.is_none() {
             return Ok(None);
         }
@@ -163,7 +165,7 @@ impl<'v> RequestContext<'v> {
         matched: &RouteMatch<'v, '_>,
         body: &[u8],
         is_refused: bool,
-    ) -> Result<Plan<'v>, Problem> {
+    ) -> Result<RequestPlan<'v>, Problem> {
         let is_preflight = cors::preflight_method(self.head).is_some();
         if is_preflight && !matched.route.has_method(self.head.method.as_str()) {
             return Ok(self.plan_preflight());
@@ -206,7 +208,7 @@ impl<'v> RequestContext<'v> {
     }
 
     /// Rejects the request if the key of any check that the plan doesn't charge is blocked.
-    async fn unless_blocked(&self, plan: Plan<'v>) -> Result<Plan<'v>, Problem> {
+    async fn unless_blocked(&self, plan: RequestPlan<'v>) -> Result<RequestPlan<'v>, Problem> {
         for check in &plan.unbilled {
             if self.is_blocked(check).await {
                 // A default result, which has no limit, represents a blocked key.
@@ -226,9 +228,9 @@ impl<'v> RequestContext<'v> {
             Some(own) => denies(own),
             None if policy.spec.plans.values().any(denies) => {
                 let peeked =
-                    check_limits(self.gateway, Mode::Peek, &[CheckItem { cost: 0, ..check.clone() }], None).await;
+                    check_limits(self.gateway, CheckMode::Peek, &[CheckItem { cost: 0, ..check.clone() }], None).await;
                 let mut results = peeked.iter().flat_map(|answer| &answer.decision.results);
-                results.any(|it| it.reason() == Some(Reason::NoPlan) && it.usage_or_plain().plan.is_some())
+                results.any(|it| it.reason() == Some(DenialReason::NoPlan) && it.usage_or_derived().plan.is_some())
             }
             None => false,
         }
@@ -236,23 +238,23 @@ impl<'v> RequestContext<'v> {
 
     /// Returns the plan for a CORS preflight. Browsers send no credentials with one, so it has its own limit per client
     /// address.
-    pub fn plan_preflight(&self) -> Plan<'v> {
+    pub fn plan_preflight(&self) -> RequestPlan<'v> {
         let policy = Policy::name_of_rate(PREFLIGHTS_RATE.parse().expect("a rate"));
         let key = format!("preflight:{}:{}", self.gate.name, network(self.sender.client));
-        Plan { checks: vec![CheckItem::new(policy, key, 1)], ..Plan::default() }
+        RequestPlan { checks: vec![CheckItem::new(policy, key, 1)], ..RequestPlan::default() }
     }
 
     /// Checks limits without leases, for callers like a forward-auth proxy that never report the end of a request. The
     /// rate limit headers are written to `limit_headers`, whether or not the request is allowed.
-    pub async fn check_for_proxy(&self, plan: &Plan<'_>, limit_headers: &mut HeaderMap) -> Result<(), Problem> {
+    pub async fn check_for_proxy(&self, plan: &RequestPlan<'_>, limit_headers: &mut HeaderMap) -> Result<(), Problem> {
         if plan.checks.is_empty() {
             return Ok(());
         }
-        match check_limits(self.gateway, Mode::Enforce, &plan.checks, None).await {
-            Err(CheckError::Refused(Refusal::NeedsLease { policy })) => Err(Problem::invalid(format!(
+        match check_limits(self.gateway, CheckMode::Enforce, &plan.checks, None).await {
+            Err(CheckError::Refused(LimitRefusal::NeedsLease { policy })) => Err(Problem::invalid(format!(
                 "the policy {policy:?} counts slots, which a proxy can't free: its requests must pass through the gate"
             ))),
-            checked => self.judge(Mode::Enforce, plan, checked, limit_headers),
+            checked => self.judge(CheckMode::Enforce, plan, checked, limit_headers),
         }
     }
 
@@ -260,8 +262,8 @@ impl<'v> RequestContext<'v> {
     /// `limit_headers` in both cases.
     pub fn judge(
         &self,
-        mode: Mode,
-        plan: &Plan<'_>,
+        mode: CheckMode,
+        plan: &RequestPlan<'_>,
         checked: Checked,
         limit_headers: &mut HeaderMap,
     ) -> Result<(), Problem> {
@@ -297,7 +299,12 @@ impl<'v> RequestContext<'v> {
     }
 }
 
-pub async fn check_limits(gateway: &Gateway, mode: Mode, items: &[CheckItem], request_id: Option<&str>) -> Checked {
+pub async fn check_limits(
+    gateway: &Gateway,
+    mode: CheckMode,
+    items: &[CheckItem],
+    request_id: Option<&str>,
+) -> Checked {
     let deadline = Instant::now() + Duration::from_millis(DEADLINE_MS_MAX);
     gateway.api.check(CheckRequest { mode, items, request_id, deadline }).await
 }

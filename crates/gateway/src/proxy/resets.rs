@@ -5,7 +5,7 @@ use std::time::Duration;
 use axum::http::StatusCode;
 use futures::future::join_all;
 use onceward_api::limits::reset::submit;
-use onceward_core::{gates::Plan, limits::ResetCommand};
+use onceward_core::{gates::RequestPlan, limits::ResetCommand};
 use tokio::time::Instant;
 use tracing::warn;
 
@@ -16,7 +16,7 @@ const WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// Returns the resets that a response with this status triggers. A key in which the client's address replaces a missing
 /// part is never reset.
-pub fn due(plan: &Plan<'_>, status: StatusCode) -> Vec<ResetCommand> {
+pub fn due(plan: &RequestPlan<'_>, status: StatusCode) -> Vec<ResetCommand> {
     let is_complete = |at: usize| plan.missing.iter().all(|(lacking, _)| *lacking != at);
     let limits = plan.limits.iter().zip(&plan.checks).take(plan.may_reset).enumerate();
     limits

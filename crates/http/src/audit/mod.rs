@@ -14,9 +14,9 @@ use axum::{
     middleware::Next,
     response::Response,
 };
-pub use onceward_core::audit::Section;
+pub use onceward_core::audit::AuditSection;
 use onceward_core::{
-    audit::{Actor, Event},
+    audit::{Actor, AuditEvent},
     cluster::NodeId,
 };
 use parking_lot::{Mutex, MutexGuard};
@@ -37,8 +37,8 @@ use crate::{
 pub enum Audited {
     /// The call is data traffic, or it neither changes anything nor reveals a secret.
     Unaudited,
-    Change(Section),
-    Secret(Section),
+    Change(AuditSection),
+    Secret(AuditSection),
 }
 
 tokio::task_local! {
@@ -55,10 +55,10 @@ struct Call {
 }
 
 struct Draft {
-    event: Event,
+    event: AuditEvent,
     /// The log section, or `None` until the caller is identified. Unauthenticated calls aren't logged, because anybody
     /// could flood the log with them.
-    section: Option<Section>,
+    section: Option<AuditSection>,
     started: Option<Storing>,
 }
 
@@ -66,7 +66,7 @@ impl Call {
     fn new(audited: Audited, request: &Request) -> Call {
         let context = context(request.extensions());
         let request_id = request_id::with_serial(request.headers(), context.serial);
-        let event = Event {
+        let event = AuditEvent {
             wall_ms: 0,
             node: NodeId(context.frontend.node),
             request_id: request_id.to_str().unwrap_or_default().to_owned(),
@@ -129,9 +129,9 @@ pub async fn identified(caller: &Caller, has_permission: bool) {
     let Ok(call) = CALL.try_with(Arc::clone) else { return };
     let (Audited::Change(usual) | Audited::Secret(usual)) = call.audited else { return };
     let section = match caller.bound_to() {
-        Some(_) => Section::Tenants,
+        Some(_) => AuditSection::Tenants,
         None if has_permission => usual,
-        None => Section::Forbidden,
+        None => AuditSection::Forbidden,
     };
     {
         let mut draft = call.draft();

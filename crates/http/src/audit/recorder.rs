@@ -10,7 +10,7 @@ use std::{
 };
 
 use onceward_core::{
-    audit::{AuditCommand, AuditReply, Event, Section},
+    audit::{AuditCommand, AuditEvent, AuditReply, AuditSection},
     cluster::ShardId,
     command::Reply,
     format::Capability,
@@ -33,7 +33,7 @@ pub(super) type Storing = JoinHandle<Option<u64>>;
 pub(crate) struct Recorder {
     service: Arc<dyn Service>,
     /// One queue for each section, so that tenants' events don't delay those of operators.
-    queues: [Arc<SectionQueue>; Section::ALL.len()],
+    queues: [Arc<SectionQueue>; AuditSection::ALL.len()],
 }
 
 struct SectionQueue {
@@ -53,15 +53,15 @@ impl Recorder {
                 is_late: AtomicBool::new(false),
             })
         };
-        Recorder { service, queues: Section::ALL.map(queue) }
+        Recorder { service, queues: AuditSection::ALL.map(queue) }
     }
 
     /// Records an event. Returns when it is replicated or, after `wait` at the latest, written to this node's log. The
     /// event replaces the one that the task `started` stores.
     pub(super) async fn record(
         &self,
-        section: Section,
-        event: Event,
+        section: AuditSection,
+        event: AuditEvent,
         started: Option<Storing>,
         wait: Duration,
     ) -> Option<Storing> {
@@ -121,7 +121,7 @@ impl SectionQueue {
 
 /// Writes the event to this node's log, and waits until the line is flushed, unless standard error stalls. The logger
 /// quotes and escapes each field, so none can forge a line.
-async fn log(section: Section, event: &Event, why: &str) {
+async fn log(section: AuditSection, event: &AuditEvent, why: &str) {
     warn!(
         why,
         section = section.as_str(),

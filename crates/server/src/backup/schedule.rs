@@ -6,7 +6,7 @@ use std::{sync::Arc, time::Duration};
 use onceward_api::now_ms;
 use onceward_backup::{BackupJob, BackupProgress, BackupSource, Cluster, Error, Location, Manifest, ShardStream, take};
 use onceward_core::{
-    backup::{BackupCommand, BackupReply, GoodBackup},
+    backup::{BackupCommand, BackupReply, CompletedBackup},
     cluster::{NodeId, ShardId},
     command::{Command, Reply},
     format::Capability,
@@ -174,7 +174,7 @@ impl BackupSource for Running {
     }
 
     async fn record_backup(&self, manifest: &Manifest) -> Result<(), Error> {
-        let backup = GoodBackup { id: manifest.id.clone(), began_ms: manifest.began_ms, bytes: manifest.bytes() };
+        let backup = CompletedBackup { id: manifest.id.clone(), began_ms: manifest.began_ms, bytes: manifest.bytes() };
         self.submit(BackupCommand::Note { backup, scheduled_by: Some(self.schedule.me) }).await.map(drop)
     }
 }

@@ -9,7 +9,7 @@ use std::{
 
 use clap::Args;
 use onceward_backup::{Backup, Location};
-use onceward_core::restore::Restored;
+use onceward_core::restore::RestoreRecord;
 use onceward_settings::Settings;
 use onceward_shard::{OsEntropy, Restoration};
 use onceward_storage::Unfinished;
@@ -82,7 +82,7 @@ pub fn restore(args: RestoreArgs) -> Result<ExitCode, Failure> {
         return Ok(ExitCode::SUCCESS);
     };
     let (restoration, restored) = until_stopped(load(&args.source, &dir, &settings, true))?;
-    finish(restoration, dir, &settings, Restored { doubts_keys: args.doubt_unknown_keys, ..restored })
+    finish(restoration, dir, &settings, RestoreRecord { doubts_keys: args.doubt_unknown_keys, ..restored })
 }
 
 pub fn verify(args: VerifyArgs) -> Result<ExitCode, Failure> {
@@ -125,7 +125,7 @@ async fn load(
     dir: &Unfinished,
     settings: &Settings,
     checks_keys: bool,
-) -> Result<(Restoration, Restored), Failure> {
+) -> Result<(Restoration, RestoreRecord), Failure> {
     let location = Location::open(&source.from, &crate::backup::s3(&settings.backup)).map_err(failed)?;
     let of_cluster = source.cluster_id.map(|id| format!("{id:032x}"));
     let backup = location.choose(source.backup.as_deref(), of_cluster.as_deref()).await.map_err(failed)?;
@@ -136,7 +136,7 @@ async fn load(
     if checks_keys {
         expect_keys(&backup, settings)?;
     }
-    let restored = Restored {
+    let restored = RestoreRecord {
         source: format!("the backup {}", manifest.id),
         former_cluster_id,
         lost_from_wall_ms: manifest.began_ms,
@@ -152,7 +152,7 @@ async fn load(
         check_secrets(&restoration, shard, settings)?;
     }
     // Take the restore time again, because the old cluster may have kept serving while the rows were loaded.
-    Ok((restoration, Restored { restored_wall_ms: now_ms(manifest.ended_ms)?, ..restored }))
+    Ok((restoration, RestoreRecord { restored_wall_ms: now_ms(manifest.ended_ms)?, ..restored }))
 }
 
 fn expect_keys(backup: &Backup, settings: &Settings) -> Result<(), Failure> {

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, path::PathBuf, process::ExitCode, sync::Arc};
 use clap::Args;
 use onceward_api::instant::Instant;
 use onceward_cli::{EXIT_NO, output::table};
-use onceward_core::{cluster::NodeId, restore::Restored};
+use onceward_core::{cluster::NodeId, restore::RestoreRecord};
 use onceward_settings::Settings;
 use onceward_shard::{LostRows, OldDirectory, Restoration, RestoreError, ShardSurvivors, Survivors};
 use onceward_storage::{StorageError, Store, StoreOptions, Unfinished, open_sound_tables, open_stand_in, quarantine};
@@ -114,7 +114,7 @@ pub fn recover(args: RecoverArgs) -> Result<ExitCode, Failure> {
         }
     }
     let (restoration, restored) = load(survivors, sound_tables, &dir, &settings)?;
-    finish(restoration, dir, &settings, Restored { doubts_keys: doubt_unknown_keys, ..restored })
+    finish(restoration, dir, &settings, RestoreRecord { doubts_keys: doubt_unknown_keys, ..restored })
 }
 
 /// Loads the best replica of each shard, and closes the stand-ins through which the old directories were opened.
@@ -123,7 +123,7 @@ fn load(
     sound_tables: Vec<Arc<dyn Store>>,
     dir: &Unfinished,
     settings: &Settings,
-) -> Result<(Restoration, Restored), Failure> {
+) -> Result<(Restoration, RestoreRecord), Failure> {
     let written_ms = |shard: &ShardSurvivors| shard.best.and_then(|best| best.wall_ms).unwrap_or(0);
     let restored_wall_ms = now_ms(survivors.shards.iter().map(written_ms).max().unwrap_or(0))?;
     let restoration = begin(dir, settings, survivors.data_shards)?;
@@ -139,7 +139,7 @@ fn load(
     let lost_from_ms = |shard: &ShardSurvivors| {
         shard.best.filter(|it| it.lost_rows == LostRows::None).map_or(0, |_| written_ms(shard))
     };
-    let restored = Restored {
+    let restored = RestoreRecord {
         source: format!("the replicas of the old {}", named(&nodes)),
         former_cluster_id: survivors.cluster_id,
         lost_from_wall_ms: lossy.map(lost_from_ms).min().unwrap_or(restored_wall_ms),

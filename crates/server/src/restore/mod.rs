@@ -13,9 +13,9 @@ use onceward_api::instant::Instant;
 use onceward_core::{
     cluster::{NodeId, ShardId},
     format::{Capability, Format},
-    restore::Restored,
+    restore::RestoreRecord,
 };
-use onceward_dispatch::Use;
+use onceward_dispatch::SecretPurpose;
 use onceward_settings::Settings;
 use onceward_shard::{NewCluster, OsEntropy, PeerConfig, Restoration};
 use onceward_storage::{Store, Unfinished};
@@ -67,7 +67,7 @@ fn begin(dir: &Unfinished, settings: &Settings, data_shards: u16) -> Result<Rest
 /// Returns the time of the restore. Fencing tokens continue from it, so this fails if the clock is obviously wrong.
 fn now_ms(old_cluster_ms: u64) -> Result<u64, Failure> {
     let now_ms = node::clock().wall_ms();
-    if now_ms.saturating_add(CLOCK_BEHIND_MAX_MS) < old_cluster_ms || now_ms > Restored::WALL_MS_MAX {
+    if now_ms.saturating_add(CLOCK_BEHIND_MAX_MS) < old_cluster_ms || now_ms > RestoreRecord::WALL_MS_MAX {
         let (now, then) = (Instant::from_wall_ms(now_ms), Instant::from_wall_ms(old_cluster_ms));
         return Err(failed(format!(
             "this machine's clock says {now}, and the data is from {then}. Fencing tokens go on from the time of the restore, so \
@@ -82,7 +82,7 @@ fn now_ms(old_cluster_ms: u64) -> Result<u64, Failure> {
 fn check_secrets(restoration: &Restoration, shard: ShardId, settings: &Settings) -> Result<(), Failure> {
     let (vault, mut after) = (settings.webhooks.vault(), None);
     for gate in if shard.is_system() { restoration.gates().map_err(failed)? } else { Vec::new() } {
-        if let Some(why) = gate.spec.secrets().find_map(|secret| vault.open(Use::Receiving, secret).err()) {
+        if let Some(why) = gate.spec.secrets().find_map(|secret| vault.open(SecretPurpose::Receiving, secret).err()) {
             return Err(failed(format!("webhooks.keys can't decrypt a secret of the gate {}: {why}", gate.name)));
         }
     }
@@ -118,7 +118,7 @@ fn finish(
     restoration: Restoration,
     dir: Unfinished,
     settings: &Settings,
-    restored: Restored,
+    restored: RestoreRecord,
 ) -> Result<ExitCode, Failure> {
     let cluster = new_cluster(settings);
     let (cluster_id, restored) = restoration.finish(&cluster, restored, &OsEntropy).map_err(failed)?;

@@ -8,7 +8,7 @@ use std::{
 use axum::http::Request;
 use onceward_core::{
     cluster::ShardId,
-    limits::{ItemResult, RefundReply, Refusal, ResetReply},
+    limits::{ItemResult, LimitRefusal, RefundReply, ResetReply},
 };
 use onceward_http::{Operation, audit::Audited, auth::Access};
 use onceward_settings::{ResetFormat, Settings};
@@ -189,14 +189,14 @@ async fn refused_checks_have_their_codes() {
     let api = api();
     let (policy, key) = ("api".to_owned(), "k".to_owned());
     for (refusal, status, code, names) in [
-        (Refusal::PolicyNotFound { policy: policy.clone() }, 404, "not_found", "\"api\""),
+        (LimitRefusal::PolicyNotFound { policy: policy.clone() }, 404, "not_found", "\"api\""),
         (
-            Refusal::CostExceedsBurst { policy: policy.clone(), key: key.clone(), cost: 21, burst: 20 },
+            LimitRefusal::CostExceedsBurst { policy: policy.clone(), key: key.clone(), cost: 21, burst: 20 },
             400,
             "cost_exceeds_burst",
             "20",
         ),
-        (Refusal::RequestIdReused { policy, key, admitted_cost: 3 }, 422, "fingerprint_mismatch", "3"),
+        (LimitRefusal::RequestIdReused { policy, key, admitted_cost: 3 }, 422, "fingerprint_mismatch", "3"),
     ] {
         api.fake.set(|script| script.check = Err(CheckError::Refused(refusal)));
         let answer = api.check(ONE).await;

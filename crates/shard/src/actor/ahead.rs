@@ -9,7 +9,10 @@ use std::{sync::atomic::Ordering, time::Duration};
 use bytes::Bytes;
 use onceward_core::{
     command::{Command, EntryBatch},
-    limits::{CheckItem, CheckReply, HeldAhead, HoldId, LeaderBuckets, LeaderRows, Leading, Mode, Others},
+    limits::{
+        CheckItem, CheckMode, CheckReply, HoldId, LeaderBuckets, LeaderRows, LeadershipProof, MemoryHoldReply,
+        OtherShardsStatus,
+    },
     rows::{ReadRows, RowsError},
 };
 use tokio::time::timeout;
@@ -34,17 +37,17 @@ impl LeaderRows for Shard {
 impl Shard {
     /// Tries to decide a check that has no `request_id` from memory, without a log entry. Returns `None` if this node
     /// isn't the leader with a valid lease, or if the cache can't decide.
-    pub(crate) fn answer_ahead(&self, items: &[CheckItem], mode: Mode) -> Option<CheckReply> {
+    pub(crate) fn answer_ahead(&self, items: &[CheckItem], mode: CheckMode) -> Option<CheckReply> {
         let reply = self.while_leading(|memory, leading| memory.answer(items, mode, leading, self))??;
-        self.context.stats.checks_answered_ahead.add((mode != Mode::Peek).into());
+        self.context.stats.checks_answered_ahead.add((mode != CheckMode::Peek).into());
         Some(reply)
     }
 
     /// Tries to reserve, in the leader's memory, this shard's part of a check that spans several shards.
-    pub(crate) fn hold_ahead(&self, id: HoldId, items: &[CheckItem], others: Others) -> HeldAhead {
+    pub(crate) fn hold_ahead(&self, id: HoldId, items: &[CheckItem], others: OtherShardsStatus) -> MemoryHoldReply {
         let held = self.while_leading(|memory, leading| memory.hold(id, items, others, leading, self));
-        let held = held.unwrap_or(HeldAhead::AskTheLog);
-        self.context.stats.checks_answered_ahead.add((held != HeldAhead::AskTheLog).into());
+        let held = held.unwrap_or(MemoryHoldReply::AskTheLog);
+        self.context.stats.checks_answered_ahead.add((held != MemoryHoldReply::AskTheLog).into());
         held
     }
 
@@ -75,7 +78,7 @@ impl Shard {
         closing
     }
 
-    fn while_leading<R>(&self, act: impl FnOnce(&mut LeaderBuckets, Leading) -> R) -> Option<R> {
+    fn while_leading<R>(&self, act: impl FnOnce(&mut LeaderBuckets, LeadershipProof) -> R) -> Option<R> {
         if self.context.disk.is_low() || !self.leadership.borrow().am_leader {
             return None;
         }

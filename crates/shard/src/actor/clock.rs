@@ -114,7 +114,7 @@ fn choose_time(leader: ClockReading, others: &[ClockReading], voters: usize) -> 
     let least_living = up_to_date().filter_map(|reading| reading.living).min();
     let downtimes = || readings().filter_map(|reading| reading.downtime);
     let combined =
-        downtimes().flat_map(|one| downtimes().map(move |other| one.since.guess(other.until_ms, ShardTime::ZERO)));
+        downtimes().flat_map(|one| downtimes().map(move |other| one.since.estimate(other.until_ms, ShardTime::ZERO)));
     let guess = readings().map(|reading| reading.guess).chain(combined).min()?;
     let is_confirmed = leader.downtime.is_none() || leader.guess.since_us(guess) <= GUESSES_APART_MAX_US;
     Some(match least_living {

@@ -11,7 +11,7 @@ use std::{
 
 use onceward_core::{
     command::{BATCH_BYTES_MAX, BATCH_COMMANDS_MAX, BATCH_ROWS_MAX, Command, Reply},
-    fair::{FairQueue, Shares},
+    fair::{FairBudget, FairQueue},
 };
 use parking_lot::Mutex;
 use tokio::{sync::oneshot, time::Instant};
@@ -78,12 +78,12 @@ struct Queue {
     small: VecDeque<QueuedJob>,
     large: FairQueue<CallerHash, QueuedJob>,
     large_count: usize,
-    shares: Shares<CallerHash>,
+    shares: FairBudget<CallerHash>,
 }
 
 impl Default for Queue {
     fn default() -> Queue {
-        let shares = Shares::new(PENDING_BYTES_MAX);
+        let shares = FairBudget::new(PENDING_BYTES_MAX);
         Queue { small: VecDeque::new(), large: FairQueue::default(), large_count: 0, shares }
     }
 }
@@ -113,7 +113,7 @@ impl Queue {
     /// Moves a command from the queue into the log entry, unless its deadline has passed or its caller has stopped
     /// waiting.
     fn move_to_entry(&mut self, next: QueuedJob, entry: &mut Entry, now: Instant) {
-        self.shares.give_back(next.caller, next.weight());
+        self.shares.release(next.caller, next.weight());
         let QueuedJob { job, rows, .. } = next;
         if job.deadline <= now {
             job.refuse(NotApplied::DeadlinePassed);

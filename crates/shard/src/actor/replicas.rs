@@ -7,7 +7,7 @@ use onceward_consensus::{ConsensusError, Group, GroupConfig};
 use onceward_core::{
     cluster::ShardId,
     codec,
-    layout::{Layout, Replica, Role, VOTERS_MAX},
+    layout::{Layout, Replica, ReplicaRole, VOTERS_MAX},
 };
 use onceward_storage::{Family, StorageError, Store, WriteSet, erase_shard, keys};
 use parking_lot::Mutex;
@@ -58,7 +58,7 @@ impl Replicas {
     /// moved here.
     pub(crate) async fn follow(&self, layout: &Layout) -> Result<(), StartError> {
         for (id, slot) in layout.shard_ids().zip(&self.slots) {
-            let (wanted, present) = (layout.shard(id).on(self.context.me.node), slot.get());
+            let (wanted, present) = (layout.shard(id).replica_on(self.context.me.node), slot.get());
             if let Some(shard) = &present {
                 shard.set_settled(is_settled(id, wanted));
             }
@@ -85,7 +85,7 @@ impl Replicas {
     }
 
     async fn open_one(&self, layout: &Layout, id: ShardId) -> Result<Option<Arc<Shard>>, StartError> {
-        let wanted = layout.shard(id).on(self.context.me.node);
+        let wanted = layout.shard(id).replica_on(self.context.me.node);
         if layout.is_stored() {
             let store = self.config.store.clone();
             blocking(move || keep_only(store.as_ref(), id, wanted.map(|replica| replica.serial))).await?;
@@ -129,7 +129,7 @@ impl Replicas {
 /// Returns whether a replica is a stable member of its shard. One that is moving in or out may hear nothing from the
 /// leader although the shard is healthy.
 fn is_settled(shard: ShardId, replica: Option<Replica>) -> bool {
-    shard.is_system() || replica.is_some_and(|replica| replica.role == Role::Voter)
+    shard.is_system() || replica.is_some_and(|replica| replica.role == ReplicaRole::Voter)
 }
 
 /// Erases a shard's data from the store unless it belongs to the replica numbered `serial`. So a replica that moves

@@ -22,10 +22,10 @@ use onceward_core::{
     command::{Command, Reply},
     faults::{self, Fault},
     limits::{DecodedPolicies, LeaderBuckets},
-    placement::Seat,
+    placement::ShardPosition,
     rows::RowsError,
     time::ShardTime,
-    webhooks::{bounds::ENDPOINTS_MAX, endpoints_of, next_batch_due},
+    webhooks::{bounds::ENDPOINTS_MAX, endpoint_count, next_batch_due},
 };
 use onceward_trace::{Span, SpanKind};
 use parking_lot::Mutex;
@@ -128,7 +128,7 @@ impl Shard {
         let leadership = group.leadership();
         let (waiting, touches) = (Arc::<Waiting>::default(), Arc::<Touches>::default());
         let (wake, touch, stats) = (waiting.clone(), touches.clone(), context.stats.clone());
-        let seat = Seat { shard: id, data_shards: context.manifest.data_shards };
+        let seat = ShardPosition { shard: id, data_shards: context.manifest.data_shards };
         let buckets = Arc::new(Mutex::new(LeaderBuckets::new(context.entropy.nonce(), seat)));
         let (led, changes) = (buckets.clone(), leadership.clone());
         group.set_on_change(Box::new(move |moved| {
@@ -319,7 +319,7 @@ impl Shard {
             return 0;
         }
         let endpoints = command.publishes_to().map_or(0, |app| {
-            let found = self.group.read(|rows| endpoints_of(rows, &app));
+            let found = self.group.read(|rows| endpoint_count(rows, &app));
             // If the endpoints can't be counted, assume the maximum. Applying the command will report the error.
             found.unwrap_or(ENDPOINTS_MAX as usize)
         });
@@ -447,7 +447,7 @@ impl Actor for ShardActor {
             }
             Message::Leadership => {
                 let term = state.shard.leadership.borrow().term;
-                state.shard.buckets.lock().enter(term);
+                state.shard.buckets.lock().enter_term(term);
                 state.flush(&myself);
                 state.next_scan.within(SCAN_DELAY, &myself);
             }

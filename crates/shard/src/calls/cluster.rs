@@ -9,7 +9,7 @@ use onceward_core::{
     command::{Command, Reply},
     format::Format,
     idempotency::{bounds::PAGE_MAX, unsettled},
-    layout::{Layout, Order, OrderRefusal},
+    layout::{Layout, LayoutChange, LayoutChangeError},
     query::{Answer, Query},
     system::NodeReply,
 };
@@ -48,7 +48,7 @@ pub trait ClusterCalls {
     /// Cancels the replacement of `node`, unless it has already rejoined with an empty data directory.
     fn cancel_replacement(&self, node: NodeId, deadline: Instant) -> ResponseFuture<'_, NodeReply>;
     /// Changes the nodes or replicas that the cluster should have, and returns the layout. The moves follow later.
-    fn order(&self, order: Order, deadline: Instant) -> ResponseFuture<'_, Result<Layout, OrderRefusal>>;
+    fn order(&self, order: LayoutChange, deadline: Instant) -> ResponseFuture<'_, Result<Layout, LayoutChangeError>>;
     /// Sends one command to the leader of a shard.
     fn submit(&self, shard: ShardId, command: Command, deadline: Instant) -> ResponseFuture<'_, Reply>;
     /// Sends a query to the leader of a shard.
@@ -103,7 +103,7 @@ impl ClusterCalls for Node {
         Box::pin(async move { replacing::cancel(&self.serving()?.router, node, deadline).await })
     }
 
-    fn order(&self, order: Order, deadline: Instant) -> ResponseFuture<'_, Result<Layout, OrderRefusal>> {
+    fn order(&self, order: LayoutChange, deadline: Instant) -> ResponseFuture<'_, Result<Layout, LayoutChangeError>> {
         Box::pin(async move { orders::give(&self.local, &self.serving()?.router, &order, deadline).await })
     }
 

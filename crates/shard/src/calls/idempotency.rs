@@ -3,7 +3,7 @@
 use onceward_core::idempotency::{
     AbandonCommand, AbandonReply, Account, CompleteCommand, CompleteReply, DeleteRecordCommand, DeleteRecordReply,
     ExtendCommand, ExtendReply, Key, RecordPage, RecordState, RecordView, SettleRecordCommand, SettleRecordReply,
-    Unsettled,
+    UnsettledRecord,
 };
 use tokio::time::Instant;
 
@@ -31,7 +31,7 @@ pub trait IdempotencyCalls {
         deadline: Instant,
     ) -> ResponseFuture<'_, RecordPage>;
     /// Returns the indeterminate records of all accounts, at most `limit` per shard.
-    fn unsettled(&self, limit: u32, deadline: Instant) -> ResponseFuture<'_, Vec<Unsettled>>;
+    fn unsettled(&self, limit: u32, deadline: Instant) -> ResponseFuture<'_, Vec<UnsettledRecord>>;
     fn delete_record(&self, command: DeleteRecordCommand, deadline: Instant) -> ResponseFuture<'_, DeleteRecordReply>;
     /// Completes an indeterminate record, after a person found out that the work was done.
     fn settle_record(&self, command: SettleRecordCommand, deadline: Instant) -> ResponseFuture<'_, SettleRecordReply>;
@@ -69,7 +69,7 @@ impl IdempotencyCalls for Node {
         Box::pin(async move { self.serving()?.idempotency.records(account, state, after, limit, deadline).await })
     }
 
-    fn unsettled(&self, limit: u32, deadline: Instant) -> ResponseFuture<'_, Vec<Unsettled>> {
+    fn unsettled(&self, limit: u32, deadline: Instant) -> ResponseFuture<'_, Vec<UnsettledRecord>> {
         Box::pin(async move { self.serving()?.idempotency.unsettled(limit, deadline).await })
     }
 

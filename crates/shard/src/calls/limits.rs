@@ -6,11 +6,11 @@ use futures::future::BoxFuture;
 use onceward_core::{
     cluster::ShardId,
     limits::{
-        AddCredits, AssignCommand, BanCommand, BanReply, CreditsReply, GiveBackCommand, Holdings, LeaseCommand,
-        LeaseOutcome, Policy, PolicyName, PolicySpec, RefundCommand, RefundReply, Refusal, ResetCommand, ResetReply,
-        RevokeCredits,
+        AddCredits, AssignCommand, BanCommand, BanReply, CreditsReply, GiveBackCommand, LeaseCommand, LeaseOutcome,
+        LimitRefusal, Policy, PolicyDataSummary, PolicyName, PolicySpec, RefundCommand, RefundReply, ResetCommand,
+        ResetReply, RevokeCredits,
     },
-    system::{Condition, Deletion, SystemCommand},
+    system::{PolicyDeletionCommand, SystemCommand, WriteCondition},
 };
 use tokio::time::Instant;
 
@@ -37,7 +37,12 @@ pub trait LimitCalls {
     /// Extends or settles leases, and returns an outcome for each item.
     fn lease(&self, command: LeaseCommand, deadline: Instant) -> ResponseFuture<'_, Vec<LeaseOutcome>>;
     /// Changes which plans are assigned to keys on one shard. Returns the reason if the command is rejected.
-    fn assign(&self, shard: ShardId, command: AssignCommand, deadline: Instant) -> ResponseFuture<'_, Option<Refusal>>;
+    fn assign(
+        &self,
+        shard: ShardId,
+        command: AssignCommand,
+        deadline: Instant,
+    ) -> ResponseFuture<'_, Option<LimitRefusal>>;
     /// Adds prepaid units to a key on this shard.
     fn add_credits(&self, shard: ShardId, command: AddCredits, deadline: Instant) -> ResponseFuture<'_, CreditsReply>;
     fn revoke_credits(
@@ -50,7 +55,7 @@ pub trait LimitCalls {
         &self,
         name: PolicyName,
         spec: PolicySpec,
-        condition: Option<Condition>,
+        condition: Option<WriteCondition>,
         deadline: Instant,
     ) -> ResponseFuture<'_, PolicyWrite>;
     /// Deletes a policy. Returns the shards that may briefly go on using it, or `None` if there was no such policy.
@@ -69,7 +74,7 @@ pub trait LimitCalls {
     ) -> ResponseFuture<'_, Option<PolicyWrite>>;
     /// Returns whether any key has stored state under a policy, such as an assignment or credits, and which of its
     /// plans are in use.
-    fn holdings(&self, name: PolicyName, deadline: Instant) -> ResponseFuture<'_, Holdings>;
+    fn holdings(&self, name: PolicyName, deadline: Instant) -> ResponseFuture<'_, PolicyDataSummary>;
     /// Returns this node's cached copy of a policy, which may be slightly stale.
     fn policy_here(&self, name: &str) -> Option<Arc<Policy>>;
     /// Returns whether the named policy is in shadow mode. It is cheap enough to call for every check.
@@ -131,7 +136,12 @@ impl LimitCalls for Node {
         Box::pin(async move { self.serving()?.limits.lease(&command, deadline).await })
     }
 
-    fn assign(&self, shard: ShardId, command: AssignCommand, deadline: Instant) -> ResponseFuture<'_, Option<Refusal>> {
+    fn assign(
+        &self,
+        shard: ShardId,
+        command: AssignCommand,
+        deadline: Instant,
+    ) -> ResponseFuture<'_, Option<LimitRefusal>> {
         Box::pin(
             async move { self.serving()?.limits.submit_with_date(shard, &command, Option::as_ref, deadline).await },
         )
@@ -158,7 +168,7 @@ impl LimitCalls for Node {
         &self,
         name: PolicyName,
         spec: PolicySpec,
-        condition: Option<Condition>,
+        condition: Option<WriteCondition>,
         deadline: Instant,
     ) -> ResponseFuture<'_, PolicyWrite> {
         Box::pin(async move {
@@ -189,12 +199,16 @@ impl LimitCalls for Node {
         deadline: Instant,
     ) -> ResponseFuture<'_, Option<PolicyWrite>> {
         Box::pin(async move {
-            let undo = Deletion::Undo { name, created_revision: revision, wall_ms: self.local.config.clock.wall_ms() };
+            let undo = PolicyDeletionCommand::Undo {
+                name,
+                created_revision: revision,
+                wall_ms: self.local.config.clock.wall_ms(),
+            };
             policies::store(&self.serving()?.router, SystemCommand::Deletion(undo), deadline).await
         })
     }
 
-    fn holdings(&self, name: PolicyName, deadline: Instant) -> ResponseFuture<'_, Holdings> {
+    fn holdings(&self, name: PolicyName, deadline: Instant) -> ResponseFuture<'_, PolicyDataSummary> {
         Box::pin(async move { Ok(policies::holdings(&self.serving()?.router, &name, deadline).await) })
     }
 

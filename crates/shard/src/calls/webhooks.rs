@@ -2,7 +2,9 @@
 
 use onceward_core::{
     cluster::ShardId,
-    webhooks::{AppView, Page, PageIn, ValidatedTypes, WebhookAnswer, WebhookQuery, WebhookReply, validated_types},
+    webhooks::{
+        AppView, ListPage, PageRequest, ValidatedTypes, WebhookAnswer, WebhookQuery, WebhookReply, validated_types,
+    },
 };
 use tokio::time::Instant;
 use tracing::warn;
@@ -26,7 +28,7 @@ pub trait WebhookCalls {
     /// has changed since the revision `known`, or if the replica can't be read.
     fn validated_types(&self, known: Option<u64>) -> Option<ValidatedTypes>;
     /// Returns a page of all applications, ordered by creation time.
-    fn apps(&self, page: PageIn, deadline: Instant) -> ResponseFuture<'_, Page<AppView>>;
+    fn apps(&self, page: PageRequest, deadline: Instant) -> ResponseFuture<'_, ListPage<AppView>>;
     /// Re-encrypts the secret values of the next page of endpoints with `encrypt`, starting at the cursor `from`.
     fn reencrypt<'a>(
         &'a self,
@@ -58,7 +60,7 @@ impl WebhookCalls for Node {
         })
     }
 
-    fn apps(&self, page: PageIn, deadline: Instant) -> ResponseFuture<'_, Page<AppView>> {
+    fn apps(&self, page: PageRequest, deadline: Instant) -> ResponseFuture<'_, ListPage<AppView>> {
         Box::pin(async move { self.serving()?.webhooks.apps(page, deadline).await })
     }
 

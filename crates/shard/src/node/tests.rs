@@ -9,9 +9,9 @@ use bytes::Bytes;
 use onceward_core::{
     cluster::{Generation, MemberId, NodeId},
     command::Command,
-    gates::{GateName, GateSpec, Pattern, RouteSpec, Spelling},
+    gates::{GateName, GateSpec, PathMatching, PathPattern, RouteSpec},
     limits::{
-        CheckCommand, CheckItem, EndLapsingHold, FenceCommand, HoldCommand, HoldId, HoldReply, LapsingHold, Mode,
+        CheckCommand, CheckItem, CheckMode, EndLegacyHold, FenceCommand, HoldCommand, HoldId, HoldReply, LegacyHold,
         PolicyDraft, PolicyName, holding_attempts,
     },
     placement::Placement,
@@ -19,9 +19,9 @@ use onceward_core::{
     system::ReplaceState,
     time::ShardTime,
     webhooks::{
-        self, Action, AppRef, AppSpec, AppView, CreateApp, CreateEndpoint, DeliveryOutcome, EndpointKey, EndpointSpec,
-        Name, NewMessage, PageIn, Publish, ReceiverResponse, RecordOutcomes, Sealed, Secret, SecretKind, Verdict,
-        WebhookAnswer, WebhookQuery, WebhookReply,
+        self, AppRef, AppSpec, AppView, CreateApp, CreateEndpoint, DeliveryOutcome, DeliveryVerdict, EndpointKey,
+        EndpointSpec, Name, NewMessage, PageRequest, Publish, ReceiverResponse, RecordOutcomes, SealedSecret, Secret,
+        SecretKind, WebhookAction, WebhookAnswer, WebhookQuery, WebhookReply,
     },
 };
 use onceward_storage::{LogWriter, RocksStore, Store, StoreOptions};
@@ -170,7 +170,7 @@ async fn put_policy(node: &Node) {
 
 async fn check(node: &Node, key: &str) -> CheckDecision {
     let items = vec![CheckItem::new("p", key, 1)];
-    let request = CheckRequest { mode: Mode::Enforce, items: &items, request_id: None, deadline: deadline() };
+    let request = CheckRequest { mode: CheckMode::Enforce, items: &items, request_id: None, deadline: deadline() };
     node.check(request).await.unwrap()
 }
 
@@ -191,12 +191,12 @@ async fn hold(node: &Node, key: &str, ends: Option<bool>) {
     let shard = Placement::Key.shard("p", key, serving.router.context.manifest.data_shards);
     match ends {
         None => {
-            let hold = LapsingHold { id, attempt, items, request_id: None, lease_us: 60_000_000 };
+            let hold = LegacyHold { id, attempt, items, request_id: None, lease_us: 60_000_000 };
             let reply = serving.router.submit(shard, hold, deadline()).await.into_result().unwrap();
             assert!(matches!(reply, HoldReply::Decided(decision) if decision.allowed));
         }
         Some(spent) => {
-            let settle = EndLapsingHold { id, attempt, spent };
+            let settle = EndLegacyHold { id, attempt, spent };
             let reply = serving.router.submit(shard, settle, deadline()).await.into_result().unwrap();
             assert!(reply.settled);
         }
@@ -221,7 +221,7 @@ async fn a_check_waits_for_the_holds_of_others_without_writing_and_is_denied_onl
     let is_allowed = async |keys: &[String]| {
         let item = |key: &String| CheckItem::new("p", key, 1);
         let items: Vec<_> = keys.iter().map(item).collect();
-        let request = CheckRequest { mode: Mode::Enforce, items: &items, request_id: None, deadline: deadline() };
+        let request = CheckRequest { mode: CheckMode::Enforce, items: &items, request_id: None, deadline: deadline() };
         let answer = node.check(request).await.unwrap();
         assert!(answer.degraded.iter().all(Option::is_none), "the shards answered: {answer:?}");
         answer.decision.allowed
@@ -395,7 +395,7 @@ async fn a_restarted_node_knows_its_buckets_and_a_directory_is_founded_once() {
 /// Stores a gate for `host` that exempts every request from limits.
 async fn put_gate(node: &Node, host: &str) -> GateWrite {
     let route = RouteSpec {
-        path: Pattern::parse("/**").unwrap(),
+        path: PathPattern::parse("/**").unwrap(),
         methods: Vec::new(),
         exempt: true,
         limits: Vec::new(),
@@ -408,7 +408,7 @@ async fn put_gate(node: &Node, host: &str) -> GateWrite {
         hosts: vec![host.to_owned()],
         account: None,
         jwt: None,
-        paths: Spelling::Any,
+        paths: PathMatching::Any,
         cors_origins: Vec::new(),
         routes: vec![route],
         options: Default::default(),
@@ -551,7 +551,7 @@ fn create_app(uid: Option<&str>) -> WebhookCall {
     let spec = AppSpec { name: "an application".to_owned(), rate_limit: None, metadata: BTreeMap::new() };
     let uid = uid.map(|uid| Name::parse_uid(uid).unwrap());
     let create = CreateApp { uid, spec, get_if_exists: false };
-    WebhookCall { action: Action::CreateApp(create), request: None }
+    WebhookCall { action: WebhookAction::CreateApp(create), request: None }
 }
 
 fn create_endpoint(app: AppRef, url: &str) -> WebhookCall {
@@ -564,14 +564,14 @@ fn create_endpoint(app: AppRef, url: &str) -> WebhookCall {
         event_types: None,
         channels: None,
         metadata: BTreeMap::new(),
-        ordering: onceward_core::webhooks::Ordering::BestEffort,
+        ordering: onceward_core::webhooks::DeliveryOrder::BestEffort,
         retry_schedule_s: None,
         polled: false,
         options: Default::default(),
     };
-    let secret = Secret::new(SecretKind::Hmac, Sealed::Clear(vec![7; 24].into())).unwrap();
+    let secret = Secret::new(SecretKind::Hmac, SealedSecret::Clear(vec![7; 24].into())).unwrap();
     let create = CreateEndpoint { app, uid: None, spec, headers: BTreeMap::new(), secret, retention_us: 1 };
-    WebhookCall { action: Action::CreateEndpoint(create), request: None }
+    WebhookCall { action: WebhookAction::CreateEndpoint(create), request: None }
 }
 
 fn publish(app: AppRef, event_id: Option<&str>) -> WebhookCall {
@@ -586,7 +586,7 @@ fn publish(app: AppRef, event_id: Option<&str>) -> WebhookCall {
         plain_digest: None,
     };
     WebhookCall {
-        action: Action::Publish(Publish { app, message, retention_us: 1_000_000, only: None }),
+        action: WebhookAction::Publish(Publish { app, message, retention_us: 1_000_000, only: None }),
         request: None,
     }
 }
@@ -611,7 +611,7 @@ async fn the_list_of_applications_is_one_over_all_shards_and_its_iterator_outliv
     assert_eq!(shards.len(), 3, "every data shard has some: {shards:?}");
     expected.sort_by_key(|app| app.id);
 
-    let mut page = PageIn { cursor: None, backwards: false, descending: false, limit: 5 };
+    let mut page = PageRequest { cursor: None, backwards: false, descending: false, limit: 5 };
     let first = cluster.nodes[&1].apps(page, deadline()).await.unwrap();
     assert_eq!((first.items.as_slice(), first.done), (&expected[..5], false));
     cluster.stop_node(1).await;
@@ -664,7 +664,7 @@ async fn a_call_that_is_sent_again_does_not_undo_what_came_in_between() {
     let first = app(node, create_app(Some("tenant"))).await;
     let named = AppRef::Uid(first.uid.clone().unwrap());
 
-    let call = WebhookCall { action: Action::DeleteApp { app: named.clone() }, request: None };
+    let call = WebhookCall { action: WebhookAction::DeleteApp { app: named.clone() }, request: None };
     let Prepared { shard, command, lands_once } = serving.webhooks.prepare(call).unwrap();
     assert!(lands_once);
     let deleted = serving.router.submit(shard, command.clone(), deadline()).await.into_result().unwrap();
@@ -720,7 +720,7 @@ async fn a_dispatcher_hears_of_what_came_due_on_its_shard_and_reports_what_came_
         asked: None,
         nonce: [0; 6],
         answer,
-        verdict: Verdict::Succeeded,
+        verdict: DeliveryVerdict::Succeeded,
     };
     let report = RecordOutcomes { outcomes: vec![outcome], disable_after_us: 1, retention_us: 1, wall_ms: 1 };
     assert_eq!(port.record(report.clone(), deadline()).await, Recorded::Applied { changed: 1 });

@@ -8,7 +8,7 @@ use onceward_core::{
     cluster::ShardId,
     command::{Command, Reply},
     faults::{self, Fault},
-    limits::{CheckCommand, Mode},
+    limits::{CheckCommand, CheckMode},
 };
 use onceward_transport::Inbound;
 use tokio::time::Instant;
@@ -56,7 +56,7 @@ pub(crate) async fn execute(router: &Router, request: Inbound) -> Result<Bytes, 
 pub(super) fn answer_ahead(router: &Router, shard: ShardId, command: &Command) -> Option<WireOutcome> {
     let Command::Check(CheckCommand { items, request_id: None }) = command else { return None };
     let shard = router.local(shard).filter(|_| !faults::active(Fault::ApplyForwardedTwice))?;
-    Some(WireOutcome::Applied(Reply::Check(shard.answer_ahead(items, Mode::Enforce)?)))
+    Some(WireOutcome::Applied(Reply::Check(shard.answer_ahead(items, CheckMode::Enforce)?)))
 }
 
 pub(super) async fn execute_here(

@@ -17,7 +17,7 @@ use futures::future::BoxFuture;
 use onceward_core::{
     cluster::{MemberId, NodeId, ShardId},
     command::Command,
-    limits::{CheckCommand, CheckItem, HoldId, Others},
+    limits::{CheckCommand, CheckItem, HoldId, OtherShardsStatus},
 };
 use onceward_trace::{Span, SpanKind};
 use onceward_transport::{Doorkeeper, Handler, Hello, Inbound, Refusal, RefusalCode};
@@ -72,7 +72,8 @@ impl Handler for PeerPort {
                 Some(wire::encode(&answer_ahead(router, shard, &Command::Check(wire::decode(body).ok()?))?))
             }
             Method::HoldAhead | Method::HoldAfterPrecheck => {
-                let others = if method == Method::HoldAhead { Others::Unknown } else { Others::HadRoom };
+                let others =
+                    if method == Method::HoldAhead { OtherShardsStatus::Unknown } else { OtherShardsStatus::HadRoom };
                 let (id, items): (HoldId, Vec<CheckItem>) = wire::decode(body).ok()?;
                 Some(wire::encode(&router.local(shard)?.hold_ahead(id, &items, others)))
             }

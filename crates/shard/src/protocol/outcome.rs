@@ -14,7 +14,7 @@ use onceward_core::{
     command::Reply,
     faults::{self, Fault},
     format::Format,
-    operation::{Operation, OtherReply},
+    operation::{Operation, UnexpectedReply},
 };
 use tracing::error;
 
@@ -112,7 +112,7 @@ impl<T> Outcome<T> {
             Outcome::Applied(reply) => take(reply).map_or_else(
                 |_| {
                     // Log only the expected type, because the reply itself may contain secrets.
-                    error!(expected = type_name::<R>(), "{OtherReply}");
+                    error!(expected = type_name::<R>(), "{UnexpectedReply}");
                     Outcome::Unknown
                 },
                 Outcome::Applied,

@@ -54,7 +54,7 @@ pub(crate) enum Method {
     Readiness,
     /// Makes the receiver mark its data directory with a format, which locks out older builds: `Format` → no body.
     Mark,
-    /// Holds tokens in the memory of a shard's leader: (`HoldId`, `Vec<CheckItem>`) → `HeldAhead`. Needs format 3.
+    /// Holds tokens in the memory of a shard's leader: (`HoldId`, `Vec<CheckItem>`) → `MemoryHoldReply`. Needs format 3.
     HoldAhead,
     /// Ends a hold in the leader's memory: (`HoldId`, whether its tokens are spent) → whether the hold existed. Needs
     /// format 3.
@@ -323,7 +323,7 @@ pub(crate) async fn call_with(
 mod tests {
     use std::fmt::Write;
 
-    use onceward_core::limits::{CheckCommand, CheckItem, Decision, HeldAhead, HoldId, ItemResult};
+    use onceward_core::limits::{CheckCommand, CheckItem, Decision, HoldId, ItemResult, MemoryHoldReply};
 
     use super::*;
     use crate::routing::forward::Check;
@@ -423,13 +423,13 @@ mod tests {
             more_after_us: Some(500_000),
             ..ItemResult::default()
         };
-        let held = HeldAhead::Held { taken: vec![result(18)], untaken: vec![result(19)] };
+        let held = MemoryHoldReply::Held { taken: vec![result(18)], untaken: vec![result(19)] };
         let denied = Decision { allowed: false, results: vec![ItemResult { allowed: false, ..result(0) }] };
         let bodies = [
             (Method::HoldAhead, "request", encode(&(HoldId(5), check().items))),
             (Method::HoldAhead, "held", encode(&held)),
-            (Method::HoldAhead, "denied", encode(&HeldAhead::Denied(denied))),
-            (Method::HoldAhead, "ask the log", encode(&HeldAhead::AskTheLog)),
+            (Method::HoldAhead, "denied", encode(&MemoryHoldReply::Denied(denied))),
+            (Method::HoldAhead, "ask the log", encode(&MemoryHoldReply::AskTheLog)),
             (Method::SettleAhead, "request", encode(&(HoldId(5), true))),
             (Method::SettleAhead, "answer", encode(&true)),
         ];
@@ -464,7 +464,7 @@ mod tests {
 
     #[test]
     fn format_4_adds_holds_after_a_look() {
-        let awaits = HeldAhead::AwaitsHolds(Decision { allowed: false, results: Vec::new() });
+        let awaits = MemoryHoldReply::AwaitsHolds(Decision { allowed: false, results: Vec::new() });
         let bodies = [("request", encode(&(HoldId(5), check().items))), ("awaits holds", encode(&awaits))];
         let named = bodies.map(|(what, body)| (format!("{} {what}", Method::HoldAfterPrecheck.code()), body));
         assert_golden("golden/format-4/wire.txt", named.into());

@@ -17,7 +17,7 @@ use onceward_core::{
     command::{Command, Reply},
     faults::{self, Fault},
     format::Format,
-    limits::{CheckCommand, CheckItem, CheckReply, Mode},
+    limits::{CheckCommand, CheckItem, CheckMode, CheckReply},
     operation::Operation,
     query::{self, Answer, Query},
     rows::RowsError,
@@ -98,8 +98,8 @@ enum Sent<'a> {
 impl Sent<'_> {
     fn needs(self) -> Format {
         match self {
-            Sent::Command(command) => command.needs(),
-            Sent::Check(check) => CheckItem::all_need(check.items),
+            Sent::Command(command) => command.required_format(),
+            Sent::Check(check) => CheckItem::required_format_for_all(check.items),
         }
     }
 
@@ -304,7 +304,7 @@ impl Router {
 
     /// Works like [`Router::query`], and returns the untyped answer.
     pub(crate) async fn query_any(&self, shard: ShardId, query: Query, deadline: Instant) -> Outcome<Answer> {
-        if let Err(why) = self.expect_format(query.needs()) {
+        if let Err(why) = self.expect_format(query.required_format()) {
             return Outcome::NotApplied(why);
         }
         if faults::active(Fault::ReadWithoutReadIndex)
@@ -538,7 +538,7 @@ impl Backoff {
 pub(crate) async fn query_local(shard: &Shard, query: &Query) -> Outcome<Answer> {
     if let Query::Peek(peek) = query
         && peek.request_id.is_none()
-        && let Some(reply) = shard.answer_ahead(&peek.items, Mode::Peek)
+        && let Some(reply) = shard.answer_ahead(&peek.items, CheckMode::Peek)
     {
         return Outcome::Applied(Answer::Peek(reply));
     }

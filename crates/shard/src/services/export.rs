@@ -15,7 +15,7 @@ use bytes::Bytes;
 use futures::stream::{self, BoxStream, StreamExt};
 use onceward_consensus::Group;
 use onceward_core::{
-    backup::{Backups, GoodBackup},
+    backup::{BackupState, CompletedBackup},
     cluster::{NodeId, ShardId},
     format::Capability,
     limits::holding_attempts,
@@ -58,7 +58,7 @@ const MOVED: &str = "the shard has moved to another node";
 pub struct BackupStatus {
     pub cluster_id: u128,
     pub data_shards: u16,
-    pub last: Option<GoodBackup>,
+    pub last: Option<CompletedBackup>,
 }
 
 /// A running export of one shard's rows. It includes every write that was acknowledged before it began.
@@ -94,7 +94,7 @@ type Demand = oneshot::Sender<Result<Exported, String>>;
 pub(crate) struct Exports(Mutex<BTreeMap<u128, mpsc::Sender<Demand>>>);
 
 pub(crate) async fn status(router: &Router, deadline: Instant) -> Result<BackupStatus, ServiceError> {
-    let Backups { last, .. } = router.query(ShardId::SYSTEM, Query::Backups, deadline).await.into_result()?;
+    let BackupState { last, .. } = router.query(ShardId::SYSTEM, Query::Backups, deadline).await.into_result()?;
     let manifest = &router.context.manifest;
     Ok(BackupStatus { cluster_id: manifest.cluster_id, data_shards: manifest.data_shards, last })
 }

@@ -12,7 +12,7 @@ use std::{
 
 use onceward_core::{
     faults::{self, Fault},
-    limits::{Allowance, CheckItem, EffectiveLimit, ItemResult, LocalBucket, OnUnavailable, Policy},
+    limits::{CheckItem, EffectiveLimit, EffectiveRule, ItemResult, LocalBucket, OnUnavailable, Policy},
     seams::Clock,
 };
 use parking_lot::Mutex;
@@ -113,31 +113,40 @@ impl LocalBuckets {
         let mut drafts: HashMap<BucketKey, BucketInCheck> = HashMap::new();
         let mut results = Vec::with_capacity(items.len());
         for (item, policy) in items.iter().zip(policies) {
-            results.push(match (policy.spec.guess(&item.key, &item.options.plan), policy.spec.on_unavailable) {
-                (Allowance::Exempt, _) => {
-                    ItemResult { exempt: true, ..untouched(&policy.spec.effective_limit(), true) }
-                }
-                (Allowance::Deny, _) => {
-                    let result = untouched(&policy.spec.effective_limit(), false);
-                    ItemResult { limit: 0, retry_after_us: None, reset_after_us: 0, ..result }
-                }
-                (Allowance::Limit(effective_limit), OnUnavailable::Allow) => untouched(&effective_limit, true),
-                (Allowance::Limit(effective_limit), OnUnavailable::Deny) => untouched(&effective_limit, false),
-                // A plan that includes no units leaves nothing to share among the nodes, so deny.
-                (Allowance::Limit(effective_limit), OnUnavailable::Local) if effective_limit.limit() == 0 => {
-                    untouched(&effective_limit, false)
-                }
-                (Allowance::Limit(effective_limit), OnUnavailable::Local) => {
-                    let draft = drafts.entry(bucket_key(item)).or_insert_with_key(|key| {
-                        let share = effective_limit.share(nodes);
-                        if let Some(at_us) = self.exhausted.take(self.seed.hash(&item.policy, &item.key)) {
-                            buckets.keep(key, LocalBucket::new(&share, at_us), now_us);
-                        }
-                        BucketInCheck { bucket: buckets.find(key, &share, now_us), share, cost: item.cost_among(items) }
-                    });
-                    with_short_waits(draft.bucket.peek(&draft.share, draft.cost, now_us))
-                }
-            });
+            results.push(
+                match (
+                    policy.spec.resolve_without_assignment(&item.key, &item.options.plan),
+                    policy.spec.on_unavailable,
+                ) {
+                    (EffectiveRule::Exempt, _) => {
+                        ItemResult { exempt: true, ..untouched(&policy.spec.effective_limit(), true) }
+                    }
+                    (EffectiveRule::Deny, _) => {
+                        let result = untouched(&policy.spec.effective_limit(), false);
+                        ItemResult { limit: 0, retry_after_us: None, reset_after_us: 0, ..result }
+                    }
+                    (EffectiveRule::Limit(effective_limit), OnUnavailable::Allow) => untouched(&effective_limit, true),
+                    (EffectiveRule::Limit(effective_limit), OnUnavailable::Deny) => untouched(&effective_limit, false),
+                    // A plan that includes no units leaves nothing to share among the nodes, so deny.
+                    (EffectiveRule::Limit(effective_limit), OnUnavailable::Local) if effective_limit.limit() == 0 => {
+                        untouched(&effective_limit, false)
+                    }
+                    (EffectiveRule::Limit(effective_limit), OnUnavailable::Local) => {
+                        let draft = drafts.entry(bucket_key(item)).or_insert_with_key(|key| {
+                            let share = effective_limit.share(nodes);
+                            if let Some(at_us) = self.exhausted.take(self.seed.hash(&item.policy, &item.key)) {
+                                buckets.keep(key, LocalBucket::new(&share, at_us), now_us);
+                            }
+                            BucketInCheck {
+                                bucket: buckets.find(key, &share, now_us),
+                                share,
+                                cost: item.cost_among(items),
+                            }
+                        });
+                        with_short_waits(draft.bucket.peek(&draft.share, draft.cost, now_us))
+                    }
+                },
+            );
         }
         if take && results.iter().all(|result| result.allowed) {
             let take = |(key, BucketInCheck { mut bucket, share, cost }): (BucketKey, BucketInCheck)| {
@@ -181,10 +190,10 @@ impl Buckets {
             return bucket;
         }
         let Some(trace) = self.traces.get(&self.slot(key)).filter(|trace| trace.ends_us > now_us) else {
-            return LocalBucket::after(share, 0, now_us);
+            return LocalBucket::full_minus(share, 0, now_us);
         };
         let missing = (trace.missing_parts * u128::from(share.burst())).div_ceil(PARTS);
-        LocalBucket::after(share, missing as u64, trace.at_us)
+        LocalBucket::full_minus(share, missing as u64, trace.at_us)
     }
 
     fn keep(&mut self, key: &BucketKey, bucket: LocalBucket, now_us: u64) {
@@ -284,7 +293,7 @@ mod tests {
     }
 
     fn hourly() -> Arc<Policy> {
-        Arc::new(Policy::of_rate("=1000/h").unwrap())
+        Arc::new(Policy::from_rate_name("=1000/h").unwrap())
     }
 
     fn take(local: &LocalBuckets, policy: &Arc<Policy>, item: CheckItem) -> ItemResult {

@@ -9,7 +9,7 @@ use onceward_core::{
     gates::{ANY_HOST, GateName, GateSpec, HashSecret},
     query::Query,
     seams::Entropy,
-    system::{Domain, Gate, GatePage, GateReply, GateSet, GatesHead, SystemCommand, gates_newer},
+    system::{EnvoyDomain, Gate, GatePage, GateReply, GateSet, GatesHead, SystemCommand, gate_set_if_newer},
     webhooks::Inbox,
 };
 use onceward_transport::{CallError, Request, TrafficClass};
@@ -64,7 +64,7 @@ pub struct Gates {
     /// The gates with wildcard hosts, keyed by suffix: `*.example.com` is stored as `.example.com`.
     by_suffix: BTreeMap<String, Arc<Gate>>,
     /// The rate-limit configurations of Envoy's domains, sorted by name.
-    pub domains: Vec<Domain>,
+    pub domains: Vec<EnvoyDomain>,
 }
 
 impl Gates {
@@ -84,7 +84,7 @@ impl Gates {
 
     pub fn inboxes(&self) -> impl Iterator<Item = Inbox> {
         let gates = self.by_name.values();
-        gates.flat_map(|gate| gate.spec.receiving().map(|(_, spec)| Inbox::new(&gate.name, &spec.inbox)))
+        gates.flat_map(|gate| gate.spec.receiving_routes().map(|(_, spec)| Inbox::new(&gate.name, &spec.inbox)))
     }
 
     pub fn named(&self, name: &str) -> Option<&Arc<Gate>> {
@@ -199,7 +199,8 @@ impl GateView {
         }
         loop {
             let known = self.now();
-            match system.group.read(|rows| gates_newer(rows, known.as_ref().map_or(0, |gates| gates.revision()))) {
+            match system.group.read(|rows| gate_set_if_newer(rows, known.as_ref().map_or(0, |gates| gates.revision())))
+            {
                 Ok(Some(set)) => drop(self.0.send_replace(Some(Arc::new(Gates::new(set))))),
                 Ok(None) if known.is_none() => drop(self.0.send_replace(Some(Arc::default()))),
                 Ok(None) => {}

@@ -14,8 +14,8 @@ use onceward_core::{
     idempotency::{
         AbandonCommand, AbandonReply, Account, AttemptId, BeginCommand, BeginReply, CompleteCommand, CompleteReply,
         DeleteRecordCommand, DeleteRecordReply, ExtendCommand, ExtendReply, Key, Lease, OnLeaseExpiry, RecordPage,
-        RecordState, RecordView, Replay, SettleRecordCommand, SettleRecordReply, Unsettled, completed_bytes,
-        has_moved_on,
+        RecordState, RecordView, Replay, SettleRecordCommand, SettleRecordReply, UnsettledRecord,
+        completed_response_size, has_attempt_ended,
     },
     query::{Answer, Query},
 };
@@ -231,7 +231,7 @@ impl Idempotency {
     /// lag.
     fn completed_bytes_here(&self, shard: ShardId, account: &Account, key: &Key) -> Option<u32> {
         let replica = self.router.settled(shard)?;
-        replica.group.read(|rows| completed_bytes(rows, account, key)).unwrap_or_else(|error| {
+        replica.group.read(|rows| completed_response_size(rows, account, key)).unwrap_or_else(|error| {
             error!(%shard, %error, "a record cannot be read");
             None
         })
@@ -412,10 +412,11 @@ impl Idempotency {
     }
 
     /// Returns the indeterminate records of all accounts, at most `limit` per shard.
-    pub(crate) async fn unsettled(&self, limit: u32, deadline: Instant) -> Result<Vec<Unsettled>, ServiceError> {
+    pub(crate) async fn unsettled(&self, limit: u32, deadline: Instant) -> Result<Vec<UnsettledRecord>, ServiceError> {
         let shards = self.context.manifest.shards().filter(|shard| !shard.is_system());
         let of_shard = |shard| async move {
-            let found: Outcome<Vec<Unsettled>> = self.router.query(shard, Query::Unsettled { limit }, deadline).await;
+            let found: Outcome<Vec<UnsettledRecord>> =
+                self.router.query(shard, Query::Unsettled { limit }, deadline).await;
             found.into_result()
         };
         Ok(try_join_all(shards.map(of_shard)).await?.into_iter().flatten().collect())
@@ -432,7 +433,7 @@ async fn wait_here(replica: &Shard, command: &BeginCommand, token: u64, until: I
     let (account, key) = (&command.account, &command.key);
     let mut waiter = replica.waiting.join(keys::record(account.as_str(), key.as_str()));
     loop {
-        match replica.group.read(|rows| has_moved_on(rows, account, key, token)) {
+        match replica.group.read(|rows| has_attempt_ended(rows, account, key, token)) {
             Ok(false) if replica.is_settled() => {}
             // After a read error, or if the replica is leaving this node, stop waiting. The caller then retries with
             // the leader, which reports any error.

@@ -7,9 +7,9 @@ use futures::future::join_all;
 use onceward_core::{
     cluster::ShardId,
     format::Capability,
-    limits::{CopyPolicies, Holdings, Policy, PolicyName},
+    limits::{CopyPolicies, Policy, PolicyDataSummary, PolicyName},
     query::{self, Answer, Query},
-    system::{Deletion, PolicyReply, SystemCommand},
+    system::{PolicyDeletionCommand, PolicyReply, SystemCommand},
 };
 use tokio::time::{Instant, sleep};
 use tracing::{debug, warn};
@@ -78,10 +78,15 @@ pub(crate) async fn store(
 }
 
 /// Queries all data shards for whether any key has stored state under a policy, and which plans are in use.
-pub(crate) async fn holdings(router: &Router, policy: &PolicyName, deadline: Instant) -> Holdings {
+pub(crate) async fn holdings(router: &Router, policy: &PolicyName, deadline: Instant) -> PolicyDataSummary {
     let shards = router.context.manifest.shards().filter(|shard| !shard.is_system());
-    let query_shard = |shard| router.query::<Holdings>(shard, Query::Holdings { policy: policy.clone() }, deadline);
-    join_all(shards.map(query_shard)).await.into_iter().map(Outcome::applied).fold(Holdings::default(), Holdings::and)
+    let query_shard =
+        |shard| router.query::<PolicyDataSummary>(shard, Query::Holdings { policy: policy.clone() }, deadline);
+    join_all(shards.map(query_shard))
+        .await
+        .into_iter()
+        .map(Outcome::applied)
+        .fold(PolicyDataSummary::default(), PolicyDataSummary::merge)
 }
 
 /// Deletes a policy. Returns the shards that still have it, or `None` if there was no such policy.
@@ -95,11 +100,13 @@ pub(crate) async fn delete(
     let can_restore = router.cluster_format().has(Capability::DeletedPolicies);
     let command = match removal {
         Removal::Restorable if can_restore && holdings(router, &name, soon).await.has_data => {
-            SystemCommand::Deletion(Deletion::Begin { name, wall_ms: router.context.clock.wall_ms() })
+            SystemCommand::Deletion(PolicyDeletionCommand::Begin { name, wall_ms: router.context.clock.wall_ms() })
         }
         Removal::Restorable | Removal::Purge => SystemCommand::DeletePolicy { name },
-        Removal::PurgeDeleted => SystemCommand::Deletion(Deletion::Finish { name }),
-        Removal::PurgeOne(created_revision) => SystemCommand::Deletion(Deletion::Purge { name, created_revision }),
+        Removal::PurgeDeleted => SystemCommand::Deletion(PolicyDeletionCommand::Finish { name }),
+        Removal::PurgeOne(created_revision) => {
+            SystemCommand::Deletion(PolicyDeletionCommand::Purge { name, created_revision })
+        }
     };
     match write(router, command, deadline).await? {
         PolicyReply::Deleted { revision } => Ok(Some(copy_to_all::<Policies>(router, revision, deadline).await)),
@@ -194,7 +201,7 @@ pub(crate) struct PolicySnapshot(Arc<BTreeMap<String, Arc<Policy>>>);
 
 impl PolicySnapshot {
     pub(crate) fn get(&self, name: &str) -> Option<Arc<Policy>> {
-        self.0.get(name).cloned().or_else(|| Policy::of_rate(name).map(Arc::new))
+        self.0.get(name).cloned().or_else(|| Policy::from_rate_name(name).map(Arc::new))
     }
 
     /// Returns a stored policy. Unlike `get`, it doesn't make one from a name that is itself a rate.

@@ -5,14 +5,14 @@ use onceward_core::{
     cluster::ShardId,
     format::Capability,
     query::Query,
-    webhooks::{ConfidentialPage, EndpointKey, Reencrypt, Replacement, Sealed, Use},
+    webhooks::{EndpointKey, Reencrypt, SealedSecret, SecretPurpose, SecretReplacement, SecretsPage},
 };
 use tokio::time::Instant;
 
 use crate::{protocol::outcome::ServiceError, routing::router::Router, services::gates};
 
 /// A callback that returns the re-encrypted form of a secret value, or `None` if the value needs no change.
-pub type Encrypt<'a> = &'a (dyn Fn(Use, &Sealed) -> Option<Sealed> + Send + Sync);
+pub type Encrypt<'a> = &'a (dyn Fn(SecretPurpose, &SealedSecret) -> Option<SealedSecret> + Send + Sync);
 
 /// A position in the scan over the endpoints of all shards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,12 +37,12 @@ pub(crate) async fn page(
     if shard.0 > router.context.manifest.data_shards {
         return Ok(Reencrypted { replaced: 0, next: None });
     }
-    let page: ConfidentialPage = router.query(shard, Query::Confidential { after }, deadline).await.into_result()?;
+    let page: SecretsPage = router.query(shard, Query::Confidential { after }, deadline).await.into_result()?;
     let next = match page.endpoints.last() {
         Some((last, _)) => Cursor { shard, after: Some(*last) },
         None => Cursor { shard: ShardId(shard.0 + 1), after: None },
     };
-    let replacement = |(of, old)| Some(Replacement { of, new: encrypt(of, &old)?, old });
+    let replacement = |(of, old)| Some(SecretReplacement { of, new: encrypt(of, &old)?, old });
     let endpoints =
         page.endpoints.into_iter().map(|(key, values)| (key, values.into_iter().filter_map(replacement).collect()));
     let endpoints = endpoints.filter(|(_, values): &(_, Vec<_>)| !values.is_empty()).collect();
@@ -50,7 +50,7 @@ pub(crate) async fn page(
     if shard.is_system() && after.is_none() {
         for gate in gates::list(router, deadline).await? {
             let values: Vec<_> =
-                gate.spec.secrets().filter_map(|it| replacement((Use::Receiving, it.clone()))).collect();
+                gate.spec.secrets().filter_map(|it| replacement((SecretPurpose::Receiving, it.clone()))).collect();
             commands
                 .push(Reencrypt { endpoints: Vec::new(), gate: (!values.is_empty()).then_some((gate.name, values)) });
         }

@@ -17,8 +17,8 @@ use onceward_core::{
     idempotency::Key,
     query::Query,
     webhooks::{
-        Action, AppRef, AppView, EndpointKey, Id, InboxView, JobView, Missing, Page, PageIn, Refusal, RequestKey,
-        WebhookAnswer, WebhookCommand, WebhookQuery, WebhookReply,
+        AppRef, AppView, EndpointKey, Id, InboxView, JobView, ListPage, MissingObject, PageRequest, RequestKey,
+        WebhookAction, WebhookAnswer, WebhookCommand, WebhookQuery, WebhookRefusal, WebhookReply,
     },
 };
 use tokio::{
@@ -50,7 +50,7 @@ const DRAWN_SCOPE: &str = "\u{1}drawn";
 /// A validated request that changes webhook data.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WebhookCall {
-    pub action: Action,
+    pub action: WebhookAction,
     /// The request's `idempotency-key` header, if it has one.
     pub request: Option<RequestKey>,
 }
@@ -126,9 +126,9 @@ impl Webhooks {
 
     pub(crate) async fn call(&self, call: WebhookCall, deadline: Instant) -> Result<WebhookReply, ServiceError> {
         let nowhere = match call.action {
-            Action::ChangeJob(_) => WebhookReply::Refused(Refusal::NoJob),
-            Action::DeletePortalToken { .. } => WebhookReply::Done,
-            _ => WebhookReply::Refused(Refusal::NoApp),
+            WebhookAction::ChangeJob(_) => WebhookReply::Refused(WebhookRefusal::NoJob),
+            WebhookAction::DeletePortalToken { .. } => WebhookReply::Done,
+            _ => WebhookReply::Refused(WebhookRefusal::NoApp),
         };
         let Some(Prepared { shard, command, lands_once }) = self.prepare(call) else {
             return Ok(nowhere);
@@ -140,7 +140,7 @@ impl Webhooks {
             false => (self.router.submit(shard, command, deadline).await, Resent(false)),
         };
         let reply = outcome.into_result()?;
-        if !keyed && resent.0 && reply == WebhookReply::Refused(Refusal::NoApp) {
+        if !keyed && resent.0 && reply == WebhookReply::Refused(WebhookRefusal::NoApp) {
             // An earlier copy may have been applied, and the application deleted since.
             return Err(ServiceError::Unknown);
         }
@@ -176,7 +176,7 @@ impl Webhooks {
     /// Generates a request key for a call that has none, so that it is safe to retry. Otherwise a duplicate deletion
     /// could delete what was created in between, and a duplicate update could undo another one. Messages get no key,
     /// because each key costs a row.
-    fn draw_request(&self, action: &Action) -> Option<RequestKey> {
+    fn draw_request(&self, action: &WebhookAction) -> Option<RequestKey> {
         if action.message().is_some() {
             return None;
         }
@@ -185,18 +185,18 @@ impl Webhooks {
         Some(RequestKey { scope: DRAWN_SCOPE.to_owned(), key, fingerprint: [0; 32] })
     }
 
-    fn shard_of(&self, action: &Action, request: Option<&RequestKey>) -> Option<ShardId> {
+    fn shard_of(&self, action: &WebhookAction, request: Option<&RequestKey>) -> Option<ShardId> {
         let manifest = &self.context.manifest;
         match action {
-            Action::CreateApp(create) => Some(match &create.uid {
+            WebhookAction::CreateApp(create) => Some(match &create.uid {
                 Some(uid) => manifest.account_shard(uid.as_str()),
                 // Choose the shard by the request key, so that a retry goes to the same one.
                 None => manifest.unnamed_app_shard(request?.key.as_str().as_bytes()),
             }),
-            Action::Receive(receive) => Some(manifest.account_shard(receive.inbox.as_str())),
-            Action::EventType(_) => Some(ShardId::SYSTEM),
-            Action::ChangeJob(change) => manifest.id_shard(&change.job.0),
-            Action::DeletePortalToken { token } => manifest.id_shard(&token.0),
+            WebhookAction::Receive(receive) => Some(manifest.account_shard(receive.inbox.as_str())),
+            WebhookAction::EventType(_) => Some(ShardId::SYSTEM),
+            WebhookAction::ChangeJob(change) => manifest.id_shard(&change.job.0),
+            WebhookAction::DeletePortalToken { token } => manifest.id_shard(&token.0),
             other => self.app_shard(other.app()?),
         }
     }
@@ -226,9 +226,9 @@ impl Webhooks {
                 let lists = shards.map(|shard| self.query_shard::<Vec<InboxView>>(shard, query.clone(), deadline));
                 return Ok(WebhookAnswer::Inboxes(try_join_all(lists).await?.concat()));
             }
-            WebhookQuery::Job { job } => (manifest.id_shard(&job.0), Missing::Job),
-            WebhookQuery::PortalToken { token } => (manifest.id_shard(&token.0), Missing::PortalToken),
-            of_app => (of_app.app().map_or(Some(ShardId::SYSTEM), |app| self.app_shard(app)), Missing::App),
+            WebhookQuery::Job { job } => (manifest.id_shard(&job.0), MissingObject::Job),
+            WebhookQuery::PortalToken { token } => (manifest.id_shard(&token.0), MissingObject::PortalToken),
+            of_app => (of_app.app().map_or(Some(ShardId::SYSTEM), |app| self.app_shard(app)), MissingObject::App),
         };
         match shard {
             Some(shard) => self.query_shard(shard, query, deadline).await,
@@ -250,7 +250,7 @@ impl Webhooks {
     }
 
     /// Returns a page of all applications, ordered by creation time.
-    pub(crate) async fn apps(&self, page: PageIn, deadline: Instant) -> Result<Page<AppView>, ServiceError> {
+    pub(crate) async fn apps(&self, page: PageRequest, deadline: Instant) -> Result<ListPage<AppView>, ServiceError> {
         self.of_all_shards(|page| WebhookQuery::Apps { page }, page, |app: &AppView| app.id.0, deadline).await
     }
 
@@ -258,16 +258,16 @@ impl Webhooks {
     /// page would be incomplete.
     async fn of_all_shards<T>(
         &self,
-        query: impl Fn(PageIn) -> WebhookQuery,
-        page: PageIn,
+        query: impl Fn(PageRequest) -> WebhookQuery,
+        page: PageRequest,
         id: impl Fn(&T) -> Id,
         deadline: Instant,
-    ) -> Result<Page<T>, ServiceError>
+    ) -> Result<ListPage<T>, ServiceError>
     where
-        Page<T>: TryFrom<WebhookAnswer>,
+        ListPage<T>: TryFrom<WebhookAnswer>,
     {
         let shards = self.context.manifest.shards().filter(|shard| !shard.is_system());
-        let pages = shards.map(|shard| self.query_shard::<Page<T>>(shard, query(page), deadline));
+        let pages = shards.map(|shard| self.query_shard::<ListPage<T>>(shard, query(page), deadline));
         Ok(merge(try_join_all(pages).await?, page, id))
     }
 }
@@ -279,7 +279,7 @@ fn is_large(query: &WebhookQuery) -> bool {
 
 /// Merges one page from each shard. If a shard has more items than its page, the merged page ends where that page does,
 /// because the next items may come from that shard.
-fn merge<T>(pages: Vec<Page<T>>, asked: PageIn, id: impl Fn(&T) -> Id) -> Page<T> {
+fn merge<T>(pages: Vec<ListPage<T>>, asked: PageRequest, id: impl Fn(&T) -> Id) -> ListPage<T> {
     // Whether ids fall in the order of reading. Paging backwards reverses the list's order.
     let falling = asked.descending != asked.backwards;
     let order = |one: &Id, other: &Id| if falling { other.cmp(one) } else { one.cmp(other) };
@@ -295,7 +295,7 @@ fn merge<T>(pages: Vec<Page<T>>, asked: PageIn, id: impl Fn(&T) -> Id) -> Page<T
     if asked.backwards {
         items.reverse();
     }
-    Page { items, done: end.is_none() && !cut, cursor: end.filter(|end| !cut && reached != Some(*end)) }
+    ListPage { items, done: end.is_none() && !cut, cursor: end.filter(|end| !cut && reached != Some(*end)) }
 }
 
 #[cfg(test)]
@@ -313,7 +313,7 @@ mod tests {
     }
 
     /// Simulates the page that a shard with these ids returns. It has at most `short` items.
-    fn page_of(shard: &[Id], asked: PageIn, short: usize) -> Page<Id> {
+    fn page_of(shard: &[Id], asked: PageRequest, short: usize) -> ListPage<Id> {
         let falling = asked.descending != asked.backwards;
         let mut all = shard.to_vec();
         all.sort();
@@ -327,7 +327,7 @@ mod tests {
         if asked.backwards {
             all.reverse();
         }
-        Page { items: all, done, cursor: None }
+        ListPage { items: all, done, cursor: None }
     }
 
     #[test]
@@ -343,7 +343,7 @@ mod tests {
             if descending {
                 expected.reverse();
             }
-            let mut asked = PageIn { cursor: None, backwards: false, descending, limit: LIMIT as u32 };
+            let mut asked = PageRequest { cursor: None, backwards: false, descending, limit: LIMIT as u32 };
             let read =
                 |asked| merge(shards.iter().map(|shard| page_of(shard, asked, short)).collect(), asked, |id| *id);
             let mut seen = Vec::new();

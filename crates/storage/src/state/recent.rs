@@ -38,7 +38,7 @@ impl Recent {
     /// Returns a row as it was on disk after flush number `flush`, if the cache knows that. The applier passes
     /// `u64::MAX` to get the latest value.
     pub(super) fn get(&mut self, key: &[u8], flush: u64) -> Option<Option<Bytes>> {
-        if !Kind::is_read_again(key) {
+        if !Kind::is_likely_read_again(key) {
             return None;
         }
         if let Some(kept) = self.young.get(key) {
@@ -60,7 +60,7 @@ impl Recent {
 
     /// Adds a row of the current flush.
     pub(super) fn put(&mut self, key: &[u8], value: Option<&Bytes>) {
-        if !Kind::is_read_again(key) {
+        if !Kind::is_likely_read_again(key) {
             return;
         }
         match value {
@@ -77,7 +77,7 @@ impl Recent {
     /// them all the time.
     pub(super) fn put_read(&mut self, key: &[u8], value: Option<&Bytes>, flush: u64) {
         let is_worth_it = value.map_or(key.len() == 1, |value| value.len() <= RECENT_VALUE_BYTES_MAX);
-        if flush >= self.flush && is_worth_it && Kind::is_read_again(key) {
+        if flush >= self.flush && is_worth_it && Kind::is_likely_read_again(key) {
             self.keep(key, value.cloned());
         }
     }

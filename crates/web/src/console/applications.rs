@@ -11,7 +11,9 @@ use onceward_api::{
     App,
     webhooks::{portal_token, request::run_query},
 };
-use onceward_core::webhooks::{AppId, AppRef, AppView, EndpointView, Page, PageIn, WebhookQuery, bounds::PAGE_MAX};
+use onceward_core::webhooks::{
+    AppId, AppRef, AppView, EndpointView, ListPage, PageRequest, WebhookQuery, bounds::PAGE_MAX,
+};
 use onceward_http::{
     audit,
     auth::Access::Unbound,
@@ -80,7 +82,7 @@ pub async fn search(
     let half_time = deadline - deadline.saturating_duration_since(Instant::now()) / 2;
     let goes_on = |found: usize| !text.is_empty() && found <= APPLICATIONS_SHOWN && Instant::now() < half_time;
     for pages in 1..=PAGES_SEARCHED {
-        let page = PageIn { cursor: older.map(|id| id.0), backwards: false, descending: true, limit: PAGE_MAX };
+        let page = PageRequest { cursor: older.map(|id| id.0), backwards: false, descending: true, limit: PAGE_MAX };
         let found = app.service.apps(page, deadline).await?;
         older = found.cursor.map(AppId).or(found.items.last().map(|last| last.id)).filter(|_| !found.done);
         items.extend(found.items.into_iter().filter(matches));
@@ -92,7 +94,7 @@ pub async fn search(
 }
 
 pub async fn find(app: &App, name: &str, deadline: Instant) -> Result<Option<AppView>, Problem> {
-    let Some(owner) = AppRef::parse(name).ok().filter(|owner| owner.format() <= app.service.format()) else {
+    let Some(owner) = AppRef::parse(name).ok().filter(|owner| owner.required_format() <= app.service.format()) else {
         return Ok(None);
     };
     match run_query(app, WebhookQuery::App { app: owner }, deadline).await {
@@ -104,7 +106,7 @@ pub async fn find(app: &App, name: &str, deadline: Instant) -> Result<Option<App
 /// An application with its newest endpoints, and the health of each.
 pub struct Application {
     pub view: AppView,
-    pub endpoints: Page<EndpointView>,
+    pub endpoints: ListPage<EndpointView>,
     pub health: Vec<Health>,
 }
 

@@ -152,7 +152,7 @@ mod tests {
         let worries = |cause, [refused_ago, verified_ago]: [u64; 2]| {
             let at_ms = |minutes_ago: u64| (1_000 - minutes_ago) * 60_000;
             let refusals = [(cause, Refused { last_wall_ms: at_ms(refused_ago), ..Refused::default() })].into();
-            let (inbox, last_verified_wall_ms) = (Inbox::of_url("inbox:a/b").unwrap(), at_ms(verified_ago));
+            let (inbox, last_verified_wall_ms) = (Inbox::from_url("inbox:a/b").unwrap(), at_ms(verified_ago));
             worrying_refusal(&[&Verifications { inbox, last_verified_wall_ms, refusals }], at_ms(0)).is_some()
         };
         let times = [[5, 1], [5, 900], [300, 900], [300, 200]];

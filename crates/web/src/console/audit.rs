@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use axum::extract::{Query, State};
 use maud::Markup;
-use onceward_core::audit::{AuditQuery, Cursor, Event, PAGE_MAX, Section};
+use onceward_core::audit::{AuditCursor, AuditEvent, AuditQuery, AuditSection, PAGE_MAX};
 use onceward_http::call::Deadline;
 use onceward_settings::Permission;
 use percent_encoding::percent_decode_str;
@@ -25,7 +25,7 @@ pub async fn list(
     Query(shown): Query<ConsoleQuery>,
 ) -> Result<Markup, ErrorPage> {
     session.check(Permission::Cluster)?;
-    let (app, text, section) = (&console.api, shown.q.trim(), Section::parse(&shown.section));
+    let (app, text, section) = (&console.api, shown.q.trim(), AuditSection::parse(&shown.section));
     // An audit event may refer to an application by its id or by its uid, so search for both.
     let application = applications::find(app, text, deadline).await.ok().flatten();
     let names = application.into_iter().flat_map(|found| [found.id.to_string(), found.account()]);
@@ -35,7 +35,8 @@ pub async fn list(
     let half_time = deadline - deadline.saturating_duration_since(Instant::now()) / 2;
     let (mut entries, mut older) = (Vec::new(), shown.before.parse().ok());
     loop {
-        let query = AuditQuery { section, from: older.map_or(Cursor::NEWEST, Cursor::Before), limit: PAGE_MAX };
+        let query =
+            AuditQuery { section, from: older.map_or(AuditCursor::NEWEST, AuditCursor::Before), limit: PAGE_MAX };
         let page = onceward_api::audit::read_page(app, query, deadline).await?;
         older = page.last().filter(|_| page.len() == PAGE_MAX as usize).map(|last| last.number);
         entries.extend(page.into_iter().filter(|entry| mentions(&entry.event, &texts)));
@@ -52,7 +53,7 @@ pub async fn list(
 }
 
 /// Returns whether the event's path, subjects or actor contain one of the lower-case `texts`.
-fn mentions(event: &Event, texts: &[String]) -> bool {
+fn mentions(event: &AuditEvent, texts: &[String]) -> bool {
     let path = percent_decode_str(&event.path).decode_utf8_lossy();
     let names = event.about.iter().map(|(_, value)| value.as_str());
     let own = names.chain([&*path]).chain(event.actor.account()).chain(event.actor.token());

@@ -80,7 +80,7 @@ pub async fn list(
         }
     }
     // An IPv6 address is counted under the key of its /64.
-    let of_address = AddressKeys::of(typed).into_iter().flat_map(|keys| [keys.at_gate, keys.in_middleware]);
+    let of_address = AddressKeys::parse(typed).into_iter().flat_map(|keys| [keys.at_gate, keys.in_middleware]);
     let exact_keys: BTreeSet<String> = of_address.chain([typed.to_owned()]).collect();
     let mut found = OtherSearchResults { has_unread_names, bans: Default::default(), refusals: None };
     if !text.is_empty() {

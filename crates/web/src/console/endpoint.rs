@@ -10,7 +10,7 @@ use axum::{
 use maud::Markup;
 use onceward_api::webhooks::request::{run_query, submit_action};
 use onceward_core::webhooks::{
-    Action, AppId, AppRef, AppView, EndpointRef, EndpointView, MessageId, MessageRef, Resend, WebhookQuery,
+    AppId, AppRef, AppView, EndpointRef, EndpointView, MessageId, MessageRef, Resend, WebhookAction, WebhookQuery,
 };
 use onceward_http::{audit, auth::Access::Either, call::Deadline, problem::Problem};
 use onceward_settings::Permission;
@@ -68,6 +68,6 @@ pub async fn resend(
     let back = pages::endpoint::path(owner, endpoint, &[("done", "resent")]);
     let (app, endpoint) = names(owner, endpoint)?;
     let message = MessageRef::parse(message).map_err(|_| Problem::not_found("there is no such message"))?;
-    submit_action::<()>(&console.api, Action::Resend(Resend { app, message, endpoint }), None, deadline).await?;
+    submit_action::<()>(&console.api, WebhookAction::Resend(Resend { app, message, endpoint }), None, deadline).await?;
     Ok(Redirect::to(&back))
 }

@@ -9,7 +9,7 @@ use futures::future::join_all;
 use onceward_api::{App, webhooks::request::run_query};
 use onceward_core::webhooks::{
     AppId, AppRef, AppView, AttemptFilter, AttemptStatus, AttemptView, EndpointId, EndpointRef, EndpointView, Inbox,
-    Page, PageIn, WebhookQuery,
+    ListPage, PageRequest, WebhookQuery,
 };
 use onceward_dispatch::{FailingEndpoint, SlowedEndpoint};
 use onceward_http::problem::{Code, Problem};
@@ -80,7 +80,7 @@ pub async fn list(console: &Console) -> FailingList {
             match answer {
                 Ok(Some(row)) => rows.push(row),
                 Err(problem) if problem.code != Code::NotFound => {
-                    let is_of_inbox = Inbox::of_url(&report.url).is_some();
+                    let is_of_inbox = Inbox::from_url(&report.url).is_some();
                     let address = if is_of_inbox { report.url.clone() } else { origin(&report.url) };
                     rows.push(FailingRow { reported: report.clone(), address, account: None, is_disabled: false });
                 }
@@ -105,9 +105,9 @@ async fn check(api: &App, report: &FailingEndpoint, deadline: Instant) -> Result
     let endpoint = EndpointRef::Id(report.endpoint);
     let query = WebhookQuery::Endpoint { app: app.clone(), endpoint: endpoint.clone() };
     let found: EndpointView = run_query(api, query, deadline).await?;
-    let page = PageIn { cursor: None, backwards: false, descending: true, limit: 1 };
+    let page = PageRequest { cursor: None, backwards: false, descending: true, limit: 1 };
     let query = WebhookQuery::AttemptsOfEndpoint { app: app.clone(), endpoint, filter: AttemptFilter::default(), page };
-    let last: Page<AttemptView> = run_query(api, query, deadline).await?;
+    let last: ListPage<AttemptView> = run_query(api, query, deadline).await?;
     let has_recovered = last.items.first().is_some_and(|attempt| {
         attempt.status == AttemptStatus::Succeeded && attempt.answer.started_wall_ms > report.last_wall_ms
     });

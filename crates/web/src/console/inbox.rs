@@ -11,8 +11,8 @@ use onceward_api::webhooks::request::{run_query, submit_action};
 use onceward_core::{
     gates::GateName,
     webhooks::{
-        Action, AppRef, EndpointKey, EndpointRef, EndpointView, Id, Inbox, InboxName, InboxView, MessageId, MessageRef,
-        MessageView, Page, Resend, Skip, WebhookQuery,
+        AppRef, EndpointKey, EndpointRef, EndpointView, Id, Inbox, InboxName, InboxView, ListPage, MessageId,
+        MessageRef, MessageView, Resend, SkipDelivery, WebhookAction, WebhookQuery,
     },
 };
 use onceward_gateway::api::gates::inboxes;
@@ -83,7 +83,7 @@ pub async fn show(
             let deliveries = Deliveries { app: api, owner: *app, endpoint: &endpoint, deadline };
             deliveries.list(shown.q.trim(), shown.status == "failed", before).await?
         }
-        None if route.is_some() => Page { items: Vec::new(), done: true, cursor: None },
+        None if route.is_some() => ListPage { items: Vec::new(), done: true, cursor: None },
         None => return Err(no_inbox().into()),
     };
     let refusals = nodes::refusals(&console, &inbox).await;
@@ -121,8 +121,8 @@ pub async fn act(
     let (inbox, EndpointKey { app, endpoint }, event) = find_event(&console, &names, deadline).await?;
     let (app, message, endpoint) = (AppRef::Id(app), MessageRef::Id(event), EndpointRef::Id(endpoint));
     let (action, done) = match form.one("action") {
-        "resend" => (Action::Resend(Resend { app, message, endpoint }), "resent"),
-        "skip" => (Action::Skip(Skip { app, message, endpoint }), "skipped"),
+        "resend" => (WebhookAction::Resend(Resend { app, message, endpoint }), "resent"),
+        "skip" => (WebhookAction::Skip(SkipDelivery { app, message, endpoint }), "skipped"),
         _ => return Err(Problem::invalid("the action must be resend or skip").into()),
     };
     audit::about("action", form.one("action"));

@@ -12,7 +12,7 @@ use onceward_api::{limits, lost_counts, now_ms, policies, policy_warnings};
 use onceward_core::{
     format::Capability,
     limits::{Policy, PolicyName, PolicySpec, bounds::SPEC_BYTES_MAX},
-    system::Condition,
+    system::WriteCondition,
 };
 use onceward_http::{
     audit,
@@ -88,7 +88,7 @@ async fn store_new(console: &Console, name: &str, form: &Form, deadline: Instant
     if console.api.service.policy(name.clone(), deadline).await?.is_some() {
         return Err(Problem::new(Code::Conflict, "a policy with this name exists already"));
     }
-    policies::put(&console.api, name, spec, condition(console, Condition::Absent), deadline).await.map(drop)
+    policies::put(&console.api, name, spec, condition(console, WriteCondition::Absent), deadline).await.map(drop)
 }
 
 /// Builds the policy that a form describes, and validates it as the API validates a request body.
@@ -189,7 +189,7 @@ pub async fn change(
             audit::about("saved", "no");
             break (before, None, form_feedback, None);
         }
-        let unchanged = condition(&console, Condition::Revisions(vec![before.revision]));
+        let unchanged = condition(&console, WriteCondition::Revisions(vec![before.revision]));
         match policies::put(&console.api, before.name, wanted, unchanged, deadline).await {
             Err(problem) if problem.code == Code::PreconditionFailed => continue,
             stored => stored?,
@@ -207,7 +207,7 @@ pub async fn change(
 
 /// Returns the condition if the cluster's format supports conditional writes, which it doesn't until the upgrade is
 /// finished.
-fn condition(console: &Console, condition: Condition) -> Option<Condition> {
+fn condition(console: &Console, condition: WriteCondition) -> Option<WriteCondition> {
     console.api.service.format().has(Capability::ConditionalPolicies).then_some(condition)
 }
 

@@ -9,8 +9,8 @@ use onceward_api::{
 };
 use onceward_core::webhooks::{
     AppId, AppRef, AttemptFilter, AttemptStatus, AttemptView, DeliveryAttemptId, DeliveryStatus, DeliveryView,
-    EndpointKey, EndpointMessageView, EndpointRef, EndpointView, Id, MessageFilter, MessageId, MessageRef, MessageView,
-    Name, Page, PageIn, Tally, WebhookQuery,
+    EndpointKey, EndpointMessageView, EndpointRef, EndpointView, Id, ListPage, MessageFilter, MessageId, MessageRef,
+    MessageView, Name, PageRequest, Tally, WebhookQuery,
     bounds::{PAGE_DEFAULT, PAGE_MAX},
 };
 use onceward_dispatch::SlowedEndpoint;
@@ -89,7 +89,7 @@ impl Deliveries<'_> {
     }
 
     /// Returns a page of the endpoint's attempts, newest first. `before` is the id of an attempt, or empty.
-    pub async fn attempts_before(self, before: &str, count: u32) -> Result<Page<AttemptView>, Problem> {
+    pub async fn attempts_before(self, before: &str, count: u32) -> Result<ListPage<AttemptView>, Problem> {
         self.attempts(AttemptFilter::default(), newest(DeliveryAttemptId::parse(before).map(|id| id.0), count)).await
     }
 
@@ -127,16 +127,21 @@ impl Deliveries<'_> {
     /// Returns a page of messages, newest first. `search` is empty, or the id or event id of a message, a status code,
     /// or an event type. With `only_failed`, the page has only the messages that are exhausted, were withheld, or are
     /// waiting for a retry.
-    pub async fn list(self, search: &str, only_failed: bool, before: Option<Id>) -> Result<Page<Delivery>, Problem> {
+    pub async fn list(
+        self,
+        search: &str,
+        only_failed: bool,
+        before: Option<Id>,
+    ) -> Result<ListPage<Delivery>, Problem> {
         let status_code = search.parse::<u16>().ok().filter(|code| (100..600).contains(code));
         let named = match MessageRef::parse(search) {
             Ok(message) => self.one(message).await?,
             Err(_) => None,
         };
         let mut found = match (named, status_code, Name::parse(search)) {
-            (Some(delivery), ..) => Page { items: vec![delivery], done: true, cursor: None },
+            (Some(delivery), ..) => ListPage { items: vec![delivery], done: true, cursor: None },
             (None, Some(code), _) => self.with_status_code(code, before).await?,
-            (None, None, Err(_)) if !search.is_empty() => Page { items: Vec::new(), done: true, cursor: None },
+            (None, None, Err(_)) if !search.is_empty() => ListPage { items: Vec::new(), done: true, cursor: None },
             (None, None, name) => {
                 let filter =
                     MessageFilter { event_types: name.ok().map(|name| vec![name]), ..MessageFilter::default() };
@@ -152,14 +157,14 @@ impl Deliveries<'_> {
         filter: MessageFilter,
         only_failed: bool,
         before: Option<Id>,
-    ) -> Result<Page<Delivery>, Problem> {
-        let mut found = Page { items: Vec::new(), done: false, cursor: before };
+    ) -> Result<ListPage<Delivery>, Problem> {
+        let mut found = ListPage { items: Vec::new(), done: false, cursor: before };
         for _ in 0..QUERIES_MAX {
             let ((app, endpoint), filter) = (self.names(), filter.clone());
             let page = newest(found.cursor, if only_failed { PAGE_MAX } else { MESSAGES });
             let query =
                 WebhookQuery::MessagesOfEndpoint { app, endpoint, filter, status: None, with_payload: false, page };
-            let Page::<EndpointMessageView> { mut items, done, cursor } =
+            let ListPage::<EndpointMessageView> { mut items, done, cursor } =
                 run_query(self.app, query, self.deadline).await?;
             items.retain(|message| !only_failed || has_ended_undelivered(message) || self.may_be_retrying(message));
             found.items.append(&mut items);
@@ -179,20 +184,20 @@ impl Deliveries<'_> {
             Some(_) => Vec::new(),
         };
         let items = try_join_all(found.items.into_iter().map(|message| self.with_attempt(message, &recent))).await?;
-        Ok(Page { items, done: found.done, cursor: found.cursor })
+        Ok(ListPage { items, done: found.done, cursor: found.cursor })
     }
 
     /// Returns a page of the messages whose last attempt got this status code. The cursor is an attempt id.
-    async fn with_status_code(self, code: u16, before: Option<Id>) -> Result<Page<Delivery>, Problem> {
+    async fn with_status_code(self, code: u16, before: Option<Id>) -> Result<ListPage<Delivery>, Problem> {
         let filter = AttemptFilter { status_code_class: Some((code / 100) as u8), ..AttemptFilter::default() };
-        let Page { items: attempts, done, cursor } = self.attempts(filter, newest(before, MESSAGES)).await?;
+        let ListPage { items: attempts, done, cursor } = self.attempts(filter, newest(before, MESSAGES)).await?;
         let mut items = Vec::new();
         for attempt in attempts.into_iter().filter(|attempt| attempt.answer.status_code == code) {
             let delivery = self.one(MessageRef::Id(attempt.message)).await?;
             items
                 .extend(delivery.filter(|found| found.last_attempt.as_ref().is_some_and(|last| last.id == attempt.id)));
         }
-        Ok(Page { items, done, cursor })
+        Ok(ListPage { items, done, cursor })
     }
 
     /// Returns the delivery of one message, or `None` if there is no such message or it was not for this endpoint.
@@ -206,7 +211,7 @@ impl Deliveries<'_> {
         loop {
             let query =
                 WebhookQuery::Deliveries { app: AppRef::Id(self.owner), message: MessageRef::Id(message.id), page };
-            let found: Page<DeliveryView> = run_query(self.app, query, self.deadline).await?;
+            let found: ListPage<DeliveryView> = run_query(self.app, query, self.deadline).await?;
             if let Some(own) = found.items.iter().find(|delivery| delivery.endpoint_id == self.endpoint.id) {
                 let DeliveryView { status, next_attempt_wall_ms, blocks, .. } = *own;
                 let message = EndpointMessageView { message, status, next_attempt_wall_ms, blocks };
@@ -245,11 +250,11 @@ impl Deliveries<'_> {
         let filter = AttemptFilter { endpoint: Some(endpoint), ..AttemptFilter::default() };
         let (id, page) = (MessageRef::Id(message.message.id), newest(None, 1));
         let query = WebhookQuery::AttemptsOfMessage { app, message: id, filter, page };
-        let mut found: Page<AttemptView> = run_query(self.app, query, self.deadline).await?;
+        let mut found: ListPage<AttemptView> = run_query(self.app, query, self.deadline).await?;
         Ok(Delivery { message, last_attempt: found.items.pop() })
     }
 
-    async fn attempts(self, filter: AttemptFilter, page: PageIn) -> Result<Page<AttemptView>, Problem> {
+    async fn attempts(self, filter: AttemptFilter, page: PageRequest) -> Result<ListPage<AttemptView>, Problem> {
         let (app, endpoint) = self.names();
         run_query(self.app, WebhookQuery::AttemptsOfEndpoint { app, endpoint, filter, page }, self.deadline).await
     }
@@ -261,11 +266,11 @@ pub async fn endpoints(
     owner: AppId,
     before: Option<Id>,
     deadline: Instant,
-) -> Result<(Page<EndpointView>, Vec<Health>), Problem> {
+) -> Result<(ListPage<EndpointView>, Vec<Health>), Problem> {
     /// The page size. Each endpoint takes one more query.
     const ENDPOINTS: u32 = 50;
     let query = WebhookQuery::Endpoints { app: AppRef::Id(owner), page: newest(before, ENDPOINTS) };
-    let found: Page<EndpointView> = run_query(app, query, deadline).await?;
+    let found: ListPage<EndpointView> = run_query(app, query, deadline).await?;
     let all = Vec::from_iter(found.items.iter().map(|endpoint| Deliveries { app, owner, endpoint, deadline }));
     let (attempts, slowed) =
         tokio::join!(try_join_all(all.iter().map(|it| it.last_attempt())), slowed::find(app, Some(owner)));
@@ -282,7 +287,7 @@ pub async fn attempts_of_message(
     (key, message): (EndpointKey, MessageId),
     before: &str,
     deadline: Instant,
-) -> Result<Page<AttemptView>, Problem> {
+) -> Result<ListPage<AttemptView>, Problem> {
     let query = |page| {
         let filter = AttemptFilter { endpoint: Some(EndpointRef::Id(key.endpoint)), ..AttemptFilter::default() };
         WebhookQuery::AttemptsOfMessage { app: AppRef::Id(key.app), message: MessageRef::Id(message), filter, page }
@@ -298,6 +303,6 @@ fn has_ended_undelivered(message: &EndpointMessageView) -> bool {
     matches!(message.status, DeliveryStatus::Failed | DeliveryStatus::Withheld)
 }
 
-fn newest(cursor: Option<Id>, limit: u32) -> PageIn {
-    PageIn { cursor, backwards: false, descending: true, limit }
+fn newest(cursor: Option<Id>, limit: u32) -> PageRequest {
+    PageRequest { cursor, backwards: false, descending: true, limit }
 }

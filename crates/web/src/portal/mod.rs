@@ -28,16 +28,15 @@ use onceward_api::{
     },
 };
 use onceward_core::webhooks::{
-    Action, EndpointId, EndpointKey, EndpointPatch, EndpointRef, EndpointView, EventTypeView, JobId, JobView,
-    MessageFilter, MessageId, MessageRef, MessageView, Name, Resend, Skip, StartJob, WebhookQuery, Which,
-    bounds::GRACE_SECONDS_DEFAULT,
+    EndpointId, EndpointKey, EndpointPatch, EndpointRef, EndpointView, EventTypeView, JobId, JobSelection, JobView,
+    MessageFilter, MessageId, MessageRef, MessageView, Name, Resend, SkipDelivery, StartJob, WebhookAction,
+    WebhookQuery, bounds::GRACE_SECONDS_DEFAULT,
 };
 use onceward_http::{
     Pages,
     audit::{
-        self,
+        self, AuditSection,
         Audited::{Change, Secret, Unaudited},
-        Section,
     },
     call::{Deadline, PathSegments},
     problem::Problem,
@@ -59,24 +58,24 @@ use crate::{page, page::Form};
 pub fn pages() -> Pages<App> {
     Pages::default()
         .route("/portal", get(endpoints), Unaudited)
-        .route("/portal/session", post(session::open), Change(Section::Cluster))
-        .route("/portal/sign-out", post(session::close), Change(Section::Cluster))
+        .route("/portal/session", post(session::open), Change(AuditSection::Cluster))
+        .route("/portal/sign-out", post(session::close), Change(AuditSection::Cluster))
         .route("/portal/new", get(new_endpoint), Unaudited)
-        .route("/portal/new", post(create_endpoint), Change(Section::Cluster))
+        .route("/portal/new", post(create_endpoint), Change(AuditSection::Cluster))
         .route("/portal/new/preview", post(preview_page), Unaudited)
         .route("/portal/event-types", get(event_types), Unaudited)
         .route("/portal/usage", get(usage_page), Unaudited)
-        .route("/portal/endpoint/{endpoint}", get(endpoint_page), Secret(Section::Cluster))
+        .route("/portal/endpoint/{endpoint}", get(endpoint_page), Secret(AuditSection::Cluster))
         .route("/portal/endpoint/{endpoint}/state", get(state_part), Unaudited)
         .route("/portal/endpoint/{endpoint}/stats", get(stats_part), Unaudited)
         .route("/portal/endpoint/{endpoint}/messages", get(messages_part), Unaudited)
         .route("/portal/endpoint/{endpoint}/edit", get(edit_page), Unaudited)
-        .route("/portal/endpoint/{endpoint}/edit", post(edit), Change(Section::Cluster))
+        .route("/portal/endpoint/{endpoint}/edit", post(edit), Change(AuditSection::Cluster))
         .route("/portal/endpoint/{endpoint}/edit/preview", post(preview_page), Unaudited)
-        .route("/portal/endpoint/{endpoint}/{action}", post(act), Change(Section::Cluster))
+        .route("/portal/endpoint/{endpoint}/{action}", post(act), Change(AuditSection::Cluster))
         .route("/portal/endpoint/{endpoint}/message/{message}", get(message_page), Unaudited)
-        .route("/portal/endpoint/{endpoint}/message/{message}/resend", post(resend), Change(Section::Cluster))
-        .route("/portal/endpoint/{endpoint}/message/{message}/skip", post(skip), Change(Section::Cluster))
+        .route("/portal/endpoint/{endpoint}/message/{message}/resend", post(resend), Change(AuditSection::Cluster))
+        .route("/portal/endpoint/{endpoint}/message/{message}/skip", post(skip), Change(AuditSection::Cluster))
         .guarded_by(page::protect)
         .route("/portal/assets/{file}", get(page::asset), Unaudited)
 }
@@ -360,10 +359,10 @@ async fn act(
             "?done=example".to_owned()
         }
         "recover" => {
-            let which = if form.one("which") == "missing" { Which::Missing } else { Which::Failed };
+            let which = if form.one("which") == "missing" { JobSelection::Missing } else { JobSelection::Failed };
             let filter = MessageFilter { after_wall_ms: Some(form.since_wall_ms()), ..MessageFilter::default() };
             let start = StartJob { app: owner, endpoint, which, filter };
-            let job: JobView = submit_action(&app, Action::StartJob(start), None, deadline).await?;
+            let job: JobView = submit_action(&app, WebhookAction::StartJob(start), None, deadline).await?;
             format!("?job={}", job.id)
         }
         _ => return Err(Problem::not_found("there is no such button").into()),
@@ -398,7 +397,7 @@ async fn resend(
 ) -> Result<Redirect, ErrorPage> {
     let back = format!("/portal/endpoint/{endpoint}/message/{message}?done=resent");
     let resend = Resend { app: session.owner(), message: one_message(&message)?, endpoint: named(&endpoint)? };
-    submit_action::<()>(&app, Action::Resend(resend), None, deadline).await?;
+    submit_action::<()>(&app, WebhookAction::Resend(resend), None, deadline).await?;
     Ok(Redirect::to(&back))
 }
 
@@ -409,7 +408,7 @@ async fn skip(
     Deadline(deadline): Deadline,
 ) -> Result<Redirect, ErrorPage> {
     let back = format!("/portal/endpoint/{endpoint}/message/{message}?done=skipped");
-    let skip = Skip { app: session.owner(), message: one_message(&message)?, endpoint: named(&endpoint)? };
-    submit_action::<()>(&app, Action::Skip(skip), None, deadline).await?;
+    let skip = SkipDelivery { app: session.owner(), message: one_message(&message)?, endpoint: named(&endpoint)? };
+    submit_action::<()>(&app, WebhookAction::Skip(skip), None, deadline).await?;
     Ok(Redirect::to(&back))
 }

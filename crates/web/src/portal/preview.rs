@@ -7,7 +7,8 @@ use onceward_api::{
     webhooks::{endpoint, request::query_page},
 };
 use onceward_core::webhooks::{
-    AppRef, EndpointOptions, Event, Filter, MessageFilter, MessageView, OptionsRefusal, Page, PageIn, WebhookQuery,
+    AppRef, EndpointOptions, Filter, ListPage, MessageFilter, MessageMetadata, MessageView, OptionsRefusal,
+    PageRequest, WebhookQuery,
 };
 use onceward_http::problem::Problem;
 use tokio::time::Instant;
@@ -32,23 +33,27 @@ pub async fn of(
     deadline: Instant,
 ) -> Result<Vec<Previewed>, Problem> {
     let patch = endpoint::parse_patch(&form.previewed()?)?;
-    let options = patch.options.over(EndpointOptions::default());
+    let options = patch.options.apply_to(EndpointOptions::default());
     if options.template.is_some() && options.preset.is_some() {
         return Err(onceward_api::webhooks::options::options_problem(OptionsRefusal::TemplateAndPreset));
     }
     let (event_types, mut latest) = (patch.event_types.flatten().map(Vec::from_iter), BTreeMap::new());
     for channel in channels.map_or(vec![None], |all| all.into_iter().map(Some).collect()) {
         let filter = MessageFilter { event_types: event_types.clone(), channel, ..Default::default() };
-        let page = PageIn { cursor: None, backwards: false, descending: true, limit: MESSAGES_SHOWN };
+        let page = PageRequest { cursor: None, backwards: false, descending: true, limit: MESSAGES_SHOWN };
         let query =
             |page| WebhookQuery::Messages { app: owner.clone(), filter: filter.clone(), with_payload: true, page };
-        let found: Page<MessageView> = query_page(app, page, query, deadline).await?;
+        let found: ListPage<MessageView> = query_page(app, page, query, deadline).await?;
         latest.extend(found.items.into_iter().map(|message| (message.id, message)));
     }
     let filter = options.filter.as_ref().and_then(|text| Filter::parse(text).ok());
     let previewed = |mut message: MessageView| {
         let payload = message.payload.take()?;
-        let event = Event { id: message.id, event_type: message.event_type.clone(), wall_ms: message.created_wall_ms };
+        let event = MessageMetadata {
+            id: message.id,
+            event_type: message.event_type.clone(),
+            wall_ms: message.created_wall_ms,
+        };
         let is_matched = filter.as_ref().is_none_or(|filter| filter.matches_payload(&payload));
         let body = if is_matched { options.body(&event, &payload) } else { Ok(payload) };
         Some(Previewed { message, is_matched, body: body.map(Vec::from) })

@@ -9,7 +9,7 @@ use axum::{
     response::{IntoResponse, Redirect, Response},
 };
 use onceward_api::{App, webhooks::request::submit_action};
-use onceward_core::webhooks::{Action, AppRef, AppView, EventTypeSpec, PortalTokenId};
+use onceward_core::webhooks::{AppRef, AppView, EventTypeSpec, PortalTokenId, WebhookAction};
 use onceward_http::{
     audit,
     auth::{Caller, customer},
@@ -120,7 +120,7 @@ pub async fn close(
     session: Session,
     Deadline(deadline): Deadline,
 ) -> Result<Response, ErrorPage> {
-    submit_action::<()>(&app, Action::DeletePortalToken { token: session.token }, None, deadline).await?;
+    submit_action::<()>(&app, WebhookAction::DeletePortalToken { token: session.token }, None, deadline).await?;
     Ok(enter(&app, "")?)
 }
 

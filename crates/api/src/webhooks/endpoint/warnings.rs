@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use onceward_core::webhooks::{AppRef, EndpointSpec, EventTypeView, Name, OPERATIONAL_TYPES, Page, WebhookQuery};
+use onceward_core::webhooks::{AppRef, EndpointSpec, EventTypeView, ListPage, Name, OPERATIONAL_TYPES, WebhookQuery};
 use onceward_http::{
     json::{Field, Validator, excerpt, read_object},
     problem::Problem,
@@ -163,7 +163,7 @@ async fn event_type_warnings(
         include_archived: true,
         limit: 1,
     };
-    let (unknown, described): (Vec<Name>, Page<EventTypeView, Name>) = tokio::try_join!(
+    let (unknown, described): (Vec<Name>, ListPage<EventTypeView, Name>) = tokio::try_join!(
         run_query(app, WebhookQuery::UnknownEventTypes { names }, deadline),
         run_query(app, first, deadline)
     )?;

@@ -2,10 +2,10 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::{Kind, open};
+use super::{Kind, start_key};
 
 pub fn record(account: &str, key: &str) -> Bytes {
-    let mut bytes = open_records(account, key.len());
+    let mut bytes = start_record_key(account, key.len());
     bytes.put_slice(key.as_bytes());
     bytes.freeze()
 }
@@ -18,29 +18,29 @@ pub fn parse_record(row: &[u8]) -> Option<(&str, &str)> {
 }
 
 /// Returns the key prefix of all idempotency records of an account.
-pub fn records_of(account: &str) -> Bytes {
-    open_records(account, 0).freeze()
+pub fn records_prefix(account: &str) -> Bytes {
+    start_record_key(account, 0).freeze()
 }
 
 /// Returns the key of the index row that marks a record as indeterminate. `record` is the record's row key, or a prefix
 /// of it.
 pub fn indeterminate(record: &[u8]) -> Bytes {
-    of_record(Kind::Indeterminate, record)
+    record_scoped_key(Kind::Indeterminate, record)
 }
 
 /// Returns the key of the row that stores a record's response. `record` is the record's row key.
 pub fn response(record: &[u8]) -> Bytes {
-    of_record(Kind::Response, record)
+    record_scoped_key(Kind::Response, record)
 }
 
-fn of_record(kind: Kind, record: &[u8]) -> Bytes {
-    let mut bytes = open(kind, record.len());
+fn record_scoped_key(kind: Kind, record: &[u8]) -> Bytes {
+    let mut bytes = start_key(kind, record.len());
     bytes.put_slice(record);
     bytes.freeze()
 }
 
-fn open_records(account: &str, capacity: usize) -> BytesMut {
-    let mut bytes = open(Kind::Record, 1 + account.len() + capacity);
+fn start_record_key(account: &str, capacity: usize) -> BytesMut {
+    let mut bytes = start_key(Kind::Record, 1 + account.len() + capacity);
     bytes.put_u8(u8::try_from(account.len()).expect("an account's name has 255 bytes at most"));
     bytes.put_slice(account.as_bytes());
     bytes

@@ -166,12 +166,12 @@ pub enum Kind {
 
 impl Kind {
     /// Rows of these kinds are not in the expiry table, and are removed with their policy.
-    pub const GO_WITH_POLICY: [Kind; 5] =
+    pub const DELETED_WITH_POLICY: [Kind; 5] =
         [Kind::Assignment, Kind::Period, Kind::PeriodOfKey, Kind::CreditsId, Kind::LostPeriods];
 
     /// Returns whether a row is likely to be read again soon after it was written to disk. The rows of messages and
     /// deliveries are not, because most deliveries have ended by then.
-    pub fn is_read_again(row: &[u8]) -> bool {
+    pub fn is_likely_read_again(row: &[u8]) -> bool {
         use Kind::{Attempt, AttemptOfEndpoint, Delivery, Due, Message, Payload};
         !matches!(Kind::of(row), Some(Message | Payload | Delivery | Due | Attempt | AttemptOfEndpoint))
     }

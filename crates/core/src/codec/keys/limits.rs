@@ -2,11 +2,11 @@
 
 use bytes::{BufMut, Bytes};
 
-use super::{HOLD_LEN, Kind, named, of_policy, open, put_policy};
+use super::{HOLD_LEN, Kind, name_key, policy_scoped_key, put_policy, start_key};
 use crate::limits::HoldId;
 
 pub fn policy_chain(name: &str) -> Bytes {
-    named(Kind::PolicyChain, name)
+    name_key(Kind::PolicyChain, name)
 }
 
 pub fn bucket(policy: &str, key: &str) -> Bytes {
@@ -24,29 +24,29 @@ pub fn write_bucket(bytes: &mut Vec<u8>, policy: &str, key: &str) {
 
 pub fn default_bucket(policy: &str, plan: Option<&str>) -> Bytes {
     match plan {
-        None => named(Kind::DefaultBucket, policy),
-        Some(plan) => named(Kind::DefaultBucket, &format!("{policy}/{plan}")),
+        None => name_key(Kind::DefaultBucket, policy),
+        Some(plan) => name_key(Kind::DefaultBucket, &format!("{policy}/{plan}")),
     }
 }
 
 /// Returns the key of a row in the ban index. With an empty `key`, it is the prefix of all the policy's bans.
 pub fn ban(policy: &str, key: &str) -> Bytes {
-    of_policy(Kind::Ban, policy, key)
+    policy_scoped_key(Kind::Ban, policy, key)
 }
 
 pub fn slots(policy: &str, key: &str) -> Bytes {
-    of_policy(Kind::Slots, policy, key)
+    policy_scoped_key(Kind::Slots, policy, key)
 }
 
 /// Returns the row key of a plan assignment. With an empty `key`, it is the prefix of all the policy's assignments.
 pub fn assignment(policy: &str, created_revision: u64, key: &str) -> Bytes {
-    of_creation(Kind::Assignment, policy, created_revision, &[key.as_bytes()])
+    generation_key(Kind::Assignment, policy, created_revision, &[key.as_bytes()])
 }
 
 /// Returns the key of a row that belongs to one generation of a policy's name: the policy that `created_revision`
 /// created.
-pub fn of_creation(kind: Kind, policy: &str, created_revision: u64, parts: &[&[u8]]) -> Bytes {
-    let mut bytes = open(kind, 9 + policy.len() + parts.iter().map(|part| part.len()).sum::<usize>());
+pub fn generation_key(kind: Kind, policy: &str, created_revision: u64, parts: &[&[u8]]) -> Bytes {
+    let mut bytes = start_key(kind, 9 + policy.len() + parts.iter().map(|part| part.len()).sum::<usize>());
     put_policy(&mut bytes, policy);
     bytes.put_u64(created_revision);
     parts.iter().for_each(|part| bytes.put_slice(part));
@@ -54,26 +54,26 @@ pub fn of_creation(kind: Kind, policy: &str, created_revision: u64, parts: &[&[u
 }
 
 /// Returns the key prefix of the rows of this kind for all generations of a policy's name.
-pub fn of_any_creation(kind: Kind, policy: &str) -> Bytes {
-    of_policy(kind, policy, "")
+pub fn all_generations_prefix(kind: Kind, policy: &str) -> Bytes {
+    policy_scoped_key(kind, policy, "")
 }
 
 /// Returns the name of the policy in a [`generation_key`].
-pub fn policy_of_creation(row: &[u8]) -> Option<&str> {
+pub fn parse_generation_policy(row: &[u8]) -> Option<&str> {
     str::from_utf8(row.get(2..2 + usize::from(*row.get(1)?))?).ok()
 }
 
 pub fn deleted_chain(policy: &str, created_revision: u64) -> Bytes {
-    of_creation(Kind::DeletedChain, policy, created_revision, &[])
+    generation_key(Kind::DeletedChain, policy, created_revision, &[])
 }
 
 /// Returns the prefix of a [`generation_key`] that consists of its kind, its policy and its creating revision.
-pub fn creation_of(row: &[u8]) -> Option<&[u8]> {
+pub fn generation_prefix(row: &[u8]) -> Option<&[u8]> {
     row.get(..2 + usize::from(*row.get(1)?) + size_of::<u64>())
 }
 
 pub fn leases(key: &str, request_id: &str) -> Bytes {
-    let mut bytes = open(Kind::Leases, 4 + key.len() + request_id.len());
+    let mut bytes = start_key(Kind::Leases, 4 + key.len() + request_id.len());
     bytes.put_u32(u32::try_from(key.len()).expect("a log entry is far smaller than 4 GiB"));
     bytes.put_slice(key.as_bytes());
     bytes.put_slice(request_id.as_bytes());
@@ -87,15 +87,15 @@ pub fn parse_leases(row: &[u8]) -> Option<&str> {
 }
 
 pub fn admitted_id(policy: &str, key: &str, request_id: &str) -> Bytes {
-    id_on_counter(Kind::AdmittedId, policy, key, request_id)
+    request_id_key(Kind::AdmittedId, policy, key, request_id)
 }
 
 pub fn held_id(policy: &str, key: &str, request_id: &str) -> Bytes {
-    id_on_counter(Kind::HeldId, policy, key, request_id)
+    request_id_key(Kind::HeldId, policy, key, request_id)
 }
 
-fn id_on_counter(kind: Kind, policy: &str, key: &str, request_id: &str) -> Bytes {
-    let mut bytes = open(kind, 5 + policy.len() + key.len() + request_id.len());
+fn request_id_key(kind: Kind, policy: &str, key: &str, request_id: &str) -> Bytes {
+    let mut bytes = start_key(kind, 5 + policy.len() + key.len() + request_id.len());
     put_policy(&mut bytes, policy);
     bytes.put_u32(u32::try_from(key.len()).expect("a log entry is far smaller than 4 GiB"));
     bytes.put_slice(key.as_bytes());
@@ -103,24 +103,24 @@ fn id_on_counter(kind: Kind, policy: &str, key: &str, request_id: &str) -> Bytes
     bytes.freeze()
 }
 
-pub fn lapsing_hold(id: HoldId) -> Bytes {
-    with_number(Kind::LapsingHold, id.0)
+pub fn legacy_hold(id: HoldId) -> Bytes {
+    u128_key(Kind::LapsingHold, id.0)
 }
 
 pub fn hold(id: HoldId) -> Bytes {
-    with_number(Kind::Hold, id.0)
+    u128_key(Kind::Hold, id.0)
 }
 
 pub fn outcome(attempt: u128) -> Bytes {
-    with_number(Kind::Outcome, attempt)
+    u128_key(Kind::Outcome, attempt)
 }
 
 pub fn overdue(row: &[u8]) -> Bytes {
     [&Kind::Overdue.prefix(), row].concat().into()
 }
 
-fn with_number(kind: Kind, number: u128) -> Bytes {
-    let mut bytes = open(kind, HOLD_LEN - 1);
+fn u128_key(kind: Kind, number: u128) -> Bytes {
+    let mut bytes = start_key(kind, HOLD_LEN - 1);
     bytes.put_u128(number);
     bytes.freeze()
 }

@@ -68,20 +68,20 @@ pub fn due_in(prefix: &[u8], at: ShardTime, row: &[u8]) -> Bytes {
     [prefix, &due(at, row)].concat().into()
 }
 
-fn open(kind: Kind, capacity: usize) -> BytesMut {
+fn start_key(kind: Kind, capacity: usize) -> BytesMut {
     let mut bytes = BytesMut::with_capacity(1 + capacity);
     bytes.put_u8(kind as u8);
     bytes
 }
 
-fn named(kind: Kind, name: &str) -> Bytes {
-    let mut bytes = open(kind, name.len());
+fn name_key(kind: Kind, name: &str) -> Bytes {
+    let mut bytes = start_key(kind, name.len());
     bytes.put_slice(name.as_bytes());
     bytes.freeze()
 }
 
-fn of_policy(kind: Kind, policy: &str, key: &str) -> Bytes {
-    let mut bytes = open(kind, 1 + policy.len() + key.len());
+fn policy_scoped_key(kind: Kind, policy: &str, key: &str) -> Bytes {
+    let mut bytes = start_key(kind, 1 + policy.len() + key.len());
     put_policy(&mut bytes, policy);
     bytes.put_slice(key.as_bytes());
     bytes.freeze()
@@ -105,8 +105,8 @@ mod tests {
         assert_ne!(admitted_id("a", "b", "cd"), admitted_id("a", "bc", "d"));
         assert_ne!(policy("a"), policy_chain("a"));
         assert_ne!(record("a_b", "c"), record("a", "b_c"));
-        assert!(!record("ab", "c").starts_with(&records_of("a")));
-        assert!(indeterminate(&record("a", "b")).starts_with(&indeterminate(&records_of("a"))));
+        assert!(!record("ab", "c").starts_with(&records_prefix("a")));
+        assert!(indeterminate(&record("a", "b")).starts_with(&indeterminate(&records_prefix("a"))));
     }
 
     #[test]

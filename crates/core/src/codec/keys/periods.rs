@@ -2,43 +2,43 @@
 
 use bytes::Bytes;
 
-use super::{DAY_LEN, DUE_LEN, Kind, named, of_creation, of_policy};
+use super::{DAY_LEN, DUE_LEN, Kind, generation_key, name_key, policy_scoped_key};
 use crate::limits::Day;
 
 pub fn quota(policy: &str, key: &str) -> Bytes {
-    of_policy(Kind::Quota, policy, key)
+    policy_scoped_key(Kind::Quota, policy, key)
 }
 
 /// Returns the key of a quota row that includes the creating revision. A policy uses it if it was created while a
 /// deleted policy of the same name could still be restored.
-pub fn quota_apart(policy: &str, created_revision: u64, key: &str) -> Bytes {
+pub fn quota_with_revision(policy: &str, created_revision: u64, key: &str) -> Bytes {
     quota(&format!("{policy}#{created_revision}"), key)
 }
 
 /// Returns the key of format 5's record of lost periods. The trailing byte sorts it after the policy's prefix, where
 /// the removal of a policy's rows starts scanning.
 pub fn lost_periods(policy: &str, created_revision: u64) -> Bytes {
-    of_creation(Kind::LostPeriods, policy, created_revision, &[&[0]])
+    generation_key(Kind::LostPeriods, policy, created_revision, &[&[0]])
 }
 
 /// Returns the key of the record of lost periods that replaces [`lost_periods`] from format 6 on.
 pub fn losses(policy: &str, created_revision: u64) -> Bytes {
-    of_creation(Kind::LostPeriods, policy, created_revision, &[&[1]])
+    generation_key(Kind::LostPeriods, policy, created_revision, &[&[1]])
 }
 
 pub fn purged_periods(policy: &str) -> Bytes {
-    named(Kind::PurgedPeriods, policy)
+    name_key(Kind::PurgedPeriods, policy)
 }
 
 pub fn period(policy: &str, created_revision: u64, last_day: Day, key: &str, epoch: u64) -> Bytes {
     let Day { year, month, day } = last_day;
     let parts: [&[u8]; 4] = [&year.to_be_bytes(), &[month, day], key.as_bytes(), &epoch.to_be_bytes()];
-    of_creation(Kind::Period, policy, created_revision, &parts)
+    generation_key(Kind::Period, policy, created_revision, &parts)
 }
 
 /// Returns the key prefix of the periods that end in a month, or on one day of it.
 pub fn periods_in(policy: &str, created_revision: u64, year: u16, month: u8, day: Option<u8>) -> Bytes {
-    of_creation(Kind::Period, policy, created_revision, &[&year.to_be_bytes(), &[month], day.as_slice()])
+    generation_key(Kind::Period, policy, created_revision, &[&year.to_be_bytes(), &[month], day.as_slice()])
 }
 
 /// The decoded parts of a [`period`] key.
@@ -63,7 +63,7 @@ pub fn parse_period(row: &[u8]) -> Option<PeriodKey<'_>> {
 }
 
 pub fn period_of_key(policy: &str, created_revision: u64, key: &str, epoch: u64) -> Bytes {
-    on_key(Kind::PeriodOfKey, (policy, created_revision), key, &epoch.to_be_bytes())
+    generation_and_key(Kind::PeriodOfKey, (policy, created_revision), key, &epoch.to_be_bytes())
 }
 
 /// Returns the epoch at the end of a [`period_of_key`].
@@ -73,29 +73,29 @@ pub fn parse_epoch(row: &[u8]) -> Option<u64> {
 
 /// Returns the prefix of all [`period_of_key`] rows of this key.
 pub fn periods_of_key(policy: &str, created_revision: u64, key: &str) -> Bytes {
-    on_key(Kind::PeriodOfKey, (policy, created_revision), key, &[])
+    generation_and_key(Kind::PeriodOfKey, (policy, created_revision), key, &[])
 }
 
 pub fn credits_id(policy: &str, created_revision: u64, key: &str, id: &str) -> Bytes {
-    on_key(Kind::CreditsId, (policy, created_revision), key, id.as_bytes())
+    generation_and_key(Kind::CreditsId, (policy, created_revision), key, id.as_bytes())
 }
 
-fn on_key(kind: Kind, (policy, created_revision): (&str, u64), key: &str, rest: &[u8]) -> Bytes {
+fn generation_and_key(kind: Kind, (policy, created_revision): (&str, u64), key: &str, rest: &[u8]) -> Bytes {
     let len = u32::try_from(key.len()).expect("a log entry is far smaller than 4 GiB");
-    of_creation(kind, policy, created_revision, &[&len.to_be_bytes(), key.as_bytes(), rest])
+    generation_key(kind, policy, created_revision, &[&len.to_be_bytes(), key.as_bytes(), rest])
 }
 
 pub fn due_period(date_ms: u64, row: &[u8]) -> Bytes {
     [&Kind::DuePeriod.prefix()[..], &date_ms.to_be_bytes(), row].concat().into()
 }
 
-pub fn parse_due_period(filed: &Bytes) -> Option<(u64, Bytes)> {
-    let date_ms = u64::from_be_bytes(filed.get(1..1 + DUE_LEN)?.try_into().ok()?);
-    Some((date_ms, filed.slice(1 + DUE_LEN..)))
+pub fn parse_due_period(index_key: &Bytes) -> Option<(u64, Bytes)> {
+    let date_ms = u64::from_be_bytes(index_key.get(1..1 + DUE_LEN)?.try_into().ok()?);
+    Some((date_ms, index_key.slice(1 + DUE_LEN..)))
 }
 
 pub fn review(policy: &str) -> Bytes {
-    named(Kind::Review, policy)
+    name_key(Kind::Review, policy)
 }
 
 /// Returns the key of the review row of a deleted policy, from format 6 on. It can't collide with [`review`], because
@@ -111,5 +111,5 @@ pub fn parse_review(row: &[u8]) -> Option<(&str, Option<u64>)> {
 }
 
 pub fn zone(name: &str) -> Bytes {
-    named(Kind::Zone, name)
+    name_key(Kind::Zone, name)
 }

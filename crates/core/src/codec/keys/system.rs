@@ -2,23 +2,23 @@
 
 use bytes::{BufMut, Bytes};
 
-use super::{Kind, NODE_LEN, REVISION_LEN, named, of_creation, open};
+use super::{Kind, NODE_LEN, REVISION_LEN, generation_key, name_key, start_key};
 use crate::cluster::NodeId;
 
 pub fn policy(name: &str) -> Bytes {
-    named(Kind::Policy, name)
+    name_key(Kind::Policy, name)
 }
 
 pub fn deleted_policy(policy: &str, created_revision: u64) -> Bytes {
-    of_creation(Kind::DeletedPolicy, policy, created_revision, &[])
+    generation_key(Kind::DeletedPolicy, policy, created_revision, &[])
 }
 
 pub fn owners(section: &str) -> Bytes {
-    named(Kind::Owners, section)
+    name_key(Kind::Owners, section)
 }
 
 pub fn revision(revision: u64) -> Bytes {
-    let mut bytes = open(Kind::Revision, REVISION_LEN - 1);
+    let mut bytes = start_key(Kind::Revision, REVISION_LEN - 1);
     bytes.put_u64(revision);
     debug_assert_eq!(bytes.len(), REVISION_LEN);
     bytes.freeze()
@@ -30,18 +30,18 @@ pub fn audit_event(section: u8, number: u64) -> Bytes {
 }
 
 pub fn node(id: NodeId) -> Bytes {
-    let mut bytes = open(Kind::Node, NODE_LEN - 1);
+    let mut bytes = start_key(Kind::Node, NODE_LEN - 1);
     bytes.put_u16(id.0);
     debug_assert_eq!(bytes.len(), NODE_LEN);
     bytes.freeze()
 }
 
 pub fn domain(name: &str) -> Bytes {
-    named(Kind::Domain, name)
+    name_key(Kind::Domain, name)
 }
 
 pub fn gate(name: &str) -> Bytes {
-    named(Kind::Gate, name)
+    name_key(Kind::Gate, name)
 }
 
 /// Returns the revision in the key of a [`Kind::Revision`] row.

@@ -2,7 +2,7 @@
 
 use bytes::{BufMut, Bytes};
 
-use super::{DELIVERY_DUE_LEN, Kind, named, open};
+use super::{DELIVERY_DUE_LEN, Kind, name_key, start_key};
 use crate::{
     id::{AppId, DeliveryAttemptId, EndpointId, Id, JobId, MessageId, PortalTokenId},
     time::ShardTime,
@@ -10,71 +10,71 @@ use crate::{
 };
 
 pub fn app(app: AppId) -> Bytes {
-    of_ids(Kind::App, &[app.0], b"")
+    ids_key(Kind::App, &[app.0], b"")
 }
 
 pub fn app_uid(uid: &str) -> Bytes {
-    named(Kind::AppUid, uid)
+    name_key(Kind::AppUid, uid)
 }
 
 pub fn inbox(name: &str) -> Bytes {
-    named(Kind::Inbox, name)
+    name_key(Kind::Inbox, name)
 }
 
 /// Returns the name in a key that consists only of a tag and a name.
-pub fn name_in(key: &[u8]) -> &[u8] {
+pub fn parse_name(key: &[u8]) -> &[u8] {
     key.get(1..).unwrap_or_default()
 }
 
 /// Returns the key prefix of an application's rows of this kind.
 pub fn rows_of_app(kind: Kind, app: AppId) -> Bytes {
-    of_ids(kind, &[app.0], b"")
+    ids_key(kind, &[app.0], b"")
 }
 
 pub fn endpoint(endpoint: EndpointKey) -> Bytes {
-    of_ids(Kind::Endpoint, &[endpoint.app.0, endpoint.endpoint.0], b"")
+    ids_key(Kind::Endpoint, &[endpoint.app.0, endpoint.endpoint.0], b"")
 }
 
 pub fn endpoint_uid(app: AppId, uid: &str) -> Bytes {
-    of_ids(Kind::EndpointUid, &[app.0], uid.as_bytes())
+    ids_key(Kind::EndpointUid, &[app.0], uid.as_bytes())
 }
 
 pub fn endpoint_state(endpoint: EndpointKey) -> Bytes {
-    of_ids(Kind::EndpointState, &[endpoint.app.0, endpoint.endpoint.0], b"")
+    ids_key(Kind::EndpointState, &[endpoint.app.0, endpoint.endpoint.0], b"")
 }
 
 pub fn message(app: AppId, message: MessageId) -> Bytes {
-    of_ids(Kind::Message, &[app.0, message.0], b"")
+    ids_key(Kind::Message, &[app.0, message.0], b"")
 }
 
 pub fn payload(app: AppId, message: MessageId) -> Bytes {
-    of_ids(Kind::Payload, &[app.0, message.0], b"")
+    ids_key(Kind::Payload, &[app.0, message.0], b"")
 }
 
 /// Returns the row key of a message's payload. `message` is the message's row key.
 pub fn payload_of(message: &[u8]) -> Bytes {
-    of_ids(Kind::Payload, &[], message.get(1..).unwrap_or_default())
+    ids_key(Kind::Payload, &[], message.get(1..).unwrap_or_default())
 }
 
 pub fn event_id(app: AppId, event_id: &str) -> Bytes {
-    of_ids(Kind::EventId, &[app.0], event_id.as_bytes())
+    ids_key(Kind::EventId, &[app.0], event_id.as_bytes())
 }
 
 pub fn delivery(endpoint: EndpointKey, message: MessageId) -> Bytes {
-    of_ids(Kind::Delivery, &[endpoint.app.0, message.0, endpoint.endpoint.0], b"")
+    ids_key(Kind::Delivery, &[endpoint.app.0, message.0, endpoint.endpoint.0], b"")
 }
 
 pub fn delivery_counts(endpoint: EndpointKey, interval_start: Id) -> Bytes {
-    of_ids(Kind::DeliveryCounts, &[endpoint.app.0, endpoint.endpoint.0, interval_start], b"")
+    ids_key(Kind::DeliveryCounts, &[endpoint.app.0, endpoint.endpoint.0, interval_start], b"")
 }
 
 /// Returns the key prefix of a message's deliveries.
-pub fn deliveries_of(app: AppId, message: MessageId) -> Bytes {
-    of_ids(Kind::Delivery, &[app.0, message.0], b"")
+pub fn deliveries_prefix(app: AppId, message: MessageId) -> Bytes {
+    ids_key(Kind::Delivery, &[app.0, message.0], b"")
 }
 
 pub fn delivery_due(endpoint: EndpointKey, item: DueItem) -> Bytes {
-    let mut bytes = open(Kind::Due, DELIVERY_DUE_LEN - 1);
+    let mut bytes = start_key(Kind::Due, DELIVERY_DUE_LEN - 1);
     bytes.put_slice(endpoint.app.0.bytes());
     bytes.put_slice(endpoint.endpoint.0.bytes());
     bytes.put_u64(item.at.0);
@@ -84,41 +84,41 @@ pub fn delivery_due(endpoint: EndpointKey, item: DueItem) -> Bytes {
 }
 
 /// Returns the key prefix of an endpoint's pending deliveries.
-pub fn due_of(endpoint: EndpointKey) -> Bytes {
-    of_ids(Kind::Due, &[endpoint.app.0, endpoint.endpoint.0], b"")
+pub fn pending_deliveries_prefix(endpoint: EndpointKey) -> Bytes {
+    ids_key(Kind::Due, &[endpoint.app.0, endpoint.endpoint.0], b"")
 }
 
 /// Returns a key that sorts after all pending deliveries of this endpoint, and before those of the next endpoint.
-pub fn due_end(endpoint: EndpointKey) -> Bytes {
-    of_ids(Kind::Due, &[endpoint.app.0, endpoint.endpoint.0], &[0xff; DELIVERY_DUE_LEN])
+pub fn pending_deliveries_end(endpoint: EndpointKey) -> Bytes {
+    ids_key(Kind::Due, &[endpoint.app.0, endpoint.endpoint.0], &[0xff; DELIVERY_DUE_LEN])
 }
 
 /// Returns the row key of one queue of an ordered endpoint.
 pub fn queue(endpoint: EndpointKey, queue: &[u8]) -> Bytes {
-    of_ids(Kind::Queue, &[endpoint.app.0, endpoint.endpoint.0], queue)
+    ids_key(Kind::Queue, &[endpoint.app.0, endpoint.endpoint.0], queue)
 }
 
 /// Returns the row key of a message that waits in a queue. `ticket` gives its position in the queue.
 pub fn queued(endpoint: EndpointKey, queue: &[u8], ticket: u64) -> Bytes {
-    of_ids(Kind::Queued, &[endpoint.app.0, endpoint.endpoint.0], &[queue, &ticket.to_be_bytes()].concat())
+    ids_key(Kind::Queued, &[endpoint.app.0, endpoint.endpoint.0], &[queue, &ticket.to_be_bytes()].concat())
 }
 
 /// Returns the key prefix of the messages that wait in a queue.
-pub fn queued_in(endpoint: EndpointKey, queue: &[u8]) -> Bytes {
-    of_ids(Kind::Queued, &[endpoint.app.0, endpoint.endpoint.0], queue)
+pub fn queued_prefix(endpoint: EndpointKey, queue: &[u8]) -> Bytes {
+    ids_key(Kind::Queued, &[endpoint.app.0, endpoint.endpoint.0], queue)
 }
 
 pub fn numbered(endpoint: EndpointKey, number: u64) -> Bytes {
-    of_ids(Kind::Numbered, &[endpoint.app.0, endpoint.endpoint.0], &number.to_be_bytes())
+    ids_key(Kind::Numbered, &[endpoint.app.0, endpoint.endpoint.0], &number.to_be_bytes())
 }
 
 pub fn consumer(endpoint: EndpointKey, name: &str) -> Bytes {
-    of_ids(Kind::Consumer, &[endpoint.app.0, endpoint.endpoint.0], name.as_bytes())
+    ids_key(Kind::Consumer, &[endpoint.app.0, endpoint.endpoint.0], name.as_bytes())
 }
 
 /// Returns the key prefix of an endpoint's rows of this kind.
 pub fn rows_of_endpoint(kind: Kind, endpoint: EndpointKey) -> Bytes {
-    of_ids(kind, &[endpoint.app.0, endpoint.endpoint.0], b"")
+    ids_key(kind, &[endpoint.app.0, endpoint.endpoint.0], b"")
 }
 
 /// Returns the id at the end of a key.
@@ -132,25 +132,25 @@ pub fn last_number(key: &[u8]) -> Option<u64> {
 }
 
 pub fn attempt(app: AppId, message: MessageId, attempt: DeliveryAttemptId) -> Bytes {
-    of_ids(Kind::Attempt, &[app.0, message.0, attempt.0], b"")
+    ids_key(Kind::Attempt, &[app.0, message.0, attempt.0], b"")
 }
 
 /// Returns the key prefix of a message's delivery attempts.
-pub fn attempts_of(app: AppId, message: MessageId) -> Bytes {
-    of_ids(Kind::Attempt, &[app.0, message.0], b"")
+pub fn message_attempts_prefix(app: AppId, message: MessageId) -> Bytes {
+    ids_key(Kind::Attempt, &[app.0, message.0], b"")
 }
 
 pub fn attempt_of_endpoint(endpoint: EndpointKey, attempt: DeliveryAttemptId) -> Bytes {
-    of_ids(Kind::AttemptOfEndpoint, &[endpoint.app.0, endpoint.endpoint.0, attempt.0], b"")
+    ids_key(Kind::AttemptOfEndpoint, &[endpoint.app.0, endpoint.endpoint.0, attempt.0], b"")
 }
 
 /// Returns the key prefix of an endpoint's delivery attempts.
-pub fn attempts_of_endpoint(endpoint: EndpointKey) -> Bytes {
-    of_ids(Kind::AttemptOfEndpoint, &[endpoint.app.0, endpoint.endpoint.0], b"")
+pub fn endpoint_attempts_prefix(endpoint: EndpointKey) -> Bytes {
+    ids_key(Kind::AttemptOfEndpoint, &[endpoint.app.0, endpoint.endpoint.0], b"")
 }
 
 pub fn request(scope: &str, key: &str) -> Bytes {
-    let mut bytes = open(Kind::Request, 4 + scope.len() + key.len());
+    let mut bytes = start_key(Kind::Request, 4 + scope.len() + key.len());
     bytes.put_u32(u32::try_from(scope.len()).expect("a log entry is far smaller than 4 GiB"));
     bytes.put_slice(scope.as_bytes());
     bytes.put_slice(key.as_bytes());
@@ -158,27 +158,27 @@ pub fn request(scope: &str, key: &str) -> Bytes {
 }
 
 pub fn clearing_app(app: AppId) -> Bytes {
-    of_ids(Kind::Clearing, &[app.0], b"")
+    ids_key(Kind::Clearing, &[app.0], b"")
 }
 
 pub fn clearing_endpoint(endpoint: EndpointKey) -> Bytes {
-    of_ids(Kind::Clearing, &[endpoint.app.0, endpoint.endpoint.0], b"")
+    ids_key(Kind::Clearing, &[endpoint.app.0, endpoint.endpoint.0], b"")
 }
 
 pub fn job(job: JobId) -> Bytes {
-    of_ids(Kind::Job, &[job.0], b"")
+    ids_key(Kind::Job, &[job.0], b"")
 }
 
 pub fn portal_token(token: PortalTokenId) -> Bytes {
-    of_ids(Kind::PortalToken, &[token.0], b"")
+    ids_key(Kind::PortalToken, &[token.0], b"")
 }
 
 pub fn deleted_endpoint(endpoint: EndpointKey) -> Bytes {
-    of_ids(Kind::DeletedEndpoint, &[endpoint.app.0, endpoint.endpoint.0], b"")
+    ids_key(Kind::DeletedEndpoint, &[endpoint.app.0, endpoint.endpoint.0], b"")
 }
 
 pub fn event_type(name: &str) -> Bytes {
-    named(Kind::EventType, name)
+    name_key(Kind::EventType, name)
 }
 
 /// Returns the ids that follow the tag of a row key, in order.
@@ -200,8 +200,8 @@ pub fn parse_delivery_due(key: &[u8]) -> Option<(EndpointKey, DueItem)> {
     Some((key, DueItem { at, message: MessageId(Id::from_slice(message)?) }))
 }
 
-fn of_ids(kind: Kind, ids: &[Id], rest: &[u8]) -> Bytes {
-    let mut bytes = open(kind, ids.len() * Id::LEN + rest.len());
+fn ids_key(kind: Kind, ids: &[Id], rest: &[u8]) -> Bytes {
+    let mut bytes = start_key(kind, ids.len() * Id::LEN + rest.len());
     ids.iter().for_each(|id| bytes.put_slice(id.bytes()));
     bytes.put_slice(rest);
     bytes.freeze()

@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::limits::counter::Fill;
-use crate::limits::policy::Allowance;
+use crate::limits::policy::EffectiveRule;
 use crate::limits::tx::LimitsTx;
 use crate::rows::RowsError;
 
@@ -52,8 +52,8 @@ impl LeaderFill {
     fn apply(&self, tx: &mut LimitsTx<'_>) -> Result<(), RowsError> {
         // If the policy was deleted, the bucket is gone too.
         let (of, plan) = (tx.subject(&self.policy, &self.key)?, self.plan.as_deref());
-        let Some(of) = &of.filter(|of| of.counted(plan) != Allowance::Deny) else { return Ok(()) };
-        let mut bucket = tx.view().bucket_under(of, plan)?;
+        let Some(of) = &of.filter(|of| of.counter_rule(plan) != EffectiveRule::Deny) else { return Ok(()) };
+        let mut bucket = tx.view().bucket_with_plan(of, plan)?;
         bucket.value.fill = self.fill.clone();
         if self.held > 0 {
             tx.state.held.insert(bucket.row.clone(), self.held);

@@ -2,17 +2,22 @@
 
 use crate::format::Format;
 use crate::limits::bounds::LEASES_OF_ID_MAX;
-use crate::limits::counter::{Claim, Counter, Ending, Purpose, Subject};
-use crate::limits::items::{CheckItem, first_items};
+use crate::limits::counter::{Claim, ClaimPurpose, Counter, ExpiringAmounts, LimitSubject};
+use crate::limits::items::{CheckItem, first_item_per_counter};
 use crate::limits::policy::{EffectiveLimit, PlanChoice, PolicyKind};
-use crate::limits::results::{Beyond, CheckReply, Decision, ItemResult, Mark, Refusal, Usage, Verdict};
-use crate::limits::tx::{AdmittedId, Chains, Expiry, Lease, Leases, LimitsState, LimitsTx, LoadedRow, Stop, View};
+use crate::limits::results::{
+    CheckReply, CheckVerdict, Decision, EnforcementMark, ItemResult, LimitRefusal, QuotaBreakdown, Usage,
+};
+use crate::limits::tx::{
+    AdmittedId, Lease, LeaseExpiryCost, Leases, LimitsState, LimitsTx, LimitsTxError, LimitsView, LoadedRow,
+    PolicyChainCache,
+};
 use crate::{rows::RowsError, time::ShardTime};
 
 /// The evaluation of all items of a check, before anything is written.
 pub(crate) struct Assessment<'a> {
     items: &'a [CheckItem],
-    counters: Vec<Assessed<'a>>,
+    counters: Vec<AssessedDemand<'a>>,
     /// The existing leases of the `request_id`, for each key whose item asks for a lease.
     leases: Vec<(&'a str, LoadedRow<Leases>)>,
     /// The current time, and the shard's format, which decides which fields the results have.
@@ -20,8 +25,8 @@ pub(crate) struct Assessment<'a> {
 }
 
 /// The items of a check that use one counter, with their costs added up.
-struct Demand<'a> {
-    of: Subject<'a>,
+struct CounterDemand<'a> {
+    of: LimitSubject<'a>,
     /// The first of these items, and its index in the check.
     item: &'a CheckItem,
     item_index: usize,
@@ -29,16 +34,16 @@ struct Demand<'a> {
     lease_us: Option<u64>,
 }
 
-struct Assessed<'a> {
-    demand: Demand<'a>,
+struct AssessedDemand<'a> {
+    demand: CounterDemand<'a>,
     /// The counter's evaluation. It is `Err` with a ready result if the key is exempt or denied, or was already
     /// admitted under the same `request_id`.
-    standing: Result<Box<Counted>, ItemResult>,
+    evaluation: Result<Box<EvaluatedCounter>, ItemResult>,
 }
 
-pub(super) struct Counted {
+pub(super) struct EvaluatedCounter {
     effective_limit: EffectiveLimit,
-    verdict: Verdict,
+    verdict: CheckVerdict,
     counter: LoadedRow<Counter>,
     /// Whether the check has moved the counter to another plan.
     is_switched: bool,
@@ -49,14 +54,14 @@ pub(super) struct Counted {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum TakenBy {
+pub(crate) enum ChargeOrigin {
     Check,
     Hold,
     LapsingHold,
 }
 
 /// A cost that is about to be taken from a counter.
-pub(crate) struct Taking<'a> {
+pub(crate) struct PendingCharge<'a> {
     /// The index of the first item that uses the counter.
     pub(crate) item_index: usize,
     pub(crate) counter: &'a mut Counter,
@@ -75,15 +80,15 @@ impl LimitsTx<'_> {
         items: &'i [CheckItem],
         id: Option<&str>,
     ) -> Result<Result<Assessment<'i>, CheckReply>, RowsError> {
-        Ok(match self.assess(items, id).and_then(Assessment::expect_leases) {
+        Ok(match self.assess(items, id).and_then(Assessment::require_leases_for_slots) {
             Err(stop) => Err(CheckReply::Refused(stop.refusal()?)),
-            Ok(assessment) if assessment.verdict() == Verdict::Fits => match id {
+            Ok(assessment) if assessment.verdict() == CheckVerdict::Fits => match id {
                 // A lease has changed, so the assessment's copy of the leases is stale. Start over.
-                Some(id) if assessment.guard_repeats(self, id)? => return self.admit(items, Some(id)),
+                Some(id) if assessment.guard_earlier_admissions(self, id)? => return self.admit(items, Some(id)),
                 _ => Ok(assessment),
             },
             Ok(assessment) => {
-                let reply = assessment.untaken();
+                let reply = assessment.reply_without_taking();
                 assessment.store_refusal(self)?;
                 Err(reply)
             }
@@ -91,42 +96,47 @@ impl LimitsTx<'_> {
     }
 
     /// Evaluates every item, and changes nothing.
-    pub(crate) fn assess<'i>(&mut self, items: &'i [CheckItem], id: Option<&str>) -> Result<Assessment<'i>, Stop> {
+    pub(crate) fn assess<'i>(
+        &mut self,
+        items: &'i [CheckItem],
+        id: Option<&str>,
+    ) -> Result<Assessment<'i>, LimitsTxError> {
         let LimitsTx { rows, now, succession, state: LimitsState { seat, chains, held, .. } } = self;
-        assess(View { rows: &**rows, now: *now, seat: *seat, succession, held, memory: None }, chains, items, id)
+        assess(LimitsView { rows: &**rows, now: *now, seat: *seat, succession, held, memory: None }, chains, items, id)
     }
 }
 
 /// Loads and evaluates the counter of every item. Returns a refusal if the check can't be decided at all.
 pub(crate) fn assess<'a>(
-    view: View<'_>,
-    chains: &mut Chains,
+    view: LimitsView<'_>,
+    chains: &mut PolicyChainCache,
     items: &'a [CheckItem],
     request_id: Option<&str>,
-) -> Result<Assessment<'a>, Stop> {
+) -> Result<Assessment<'a>, LimitsTxError> {
     let mut demands = Vec::with_capacity(items.len());
-    for (item_index, item) in first_items(items) {
-        let of = chains.own_subject(view.rows, view.seat, &item.policy, &item.key)?;
+    for (item_index, item) in first_item_per_counter(items) {
+        let of = chains.local_subject(view.rows, view.seat, &item.policy, &item.key)?;
         if let Some(plan) = of.chain.unknown_plan(&item.options.plan) {
-            return Err(Refusal::PlanNotFound { policy: item.policy.clone(), plan: plan.to_owned() }.into());
+            return Err(LimitRefusal::PlanNotFound { policy: item.policy.clone(), plan: plan.to_owned() }.into());
         }
-        let lease_us = items.iter().filter(|it| it.is_on_counter_of(item)).filter_map(|it| it.options.lease_us).max();
-        demands.push(Demand { of, item, item_index, cost: item.cost_among(items), lease_us });
+        let lease_us =
+            items.iter().filter(|it| it.shares_counter_with(item)).filter_map(|it| it.options.lease_us).max();
+        demands.push(CounterDemand { of, item, item_index, cost: item.cost_among(items), lease_us });
     }
     let (mut counters, mut leases) = (Vec::with_capacity(demands.len()), Vec::new());
     for demand in demands {
-        counters.push(Assessed { standing: demand.assess(view, request_id, &mut leases)?, demand });
+        counters.push(AssessedDemand { evaluation: demand.assess(view, request_id, &mut leases)?, demand });
     }
     Ok(Assessment { items, counters, leases, at: (view.now, view.format()?) })
 }
 
-impl<'a> Demand<'a> {
+impl<'a> CounterDemand<'a> {
     fn assess(
         &self,
-        view: View<'_>,
+        view: LimitsView<'_>,
         request_id: Option<&str>,
         leases: &mut Vec<(&'a str, LoadedRow<Leases>)>,
-    ) -> Result<Result<Box<Counted>, ItemResult>, Stop> {
+    ) -> Result<Result<Box<EvaluatedCounter>, ItemResult>, LimitsTxError> {
         let (of, spec, choice) = (&self.of, self.of.spec(), &self.item.options.plan);
         let assignment = view.assignment(of)?;
         let mut plan = spec.plan(choice, assignment.plan.as_deref());
@@ -134,7 +144,7 @@ impl<'a> Demand<'a> {
             let counter = view.counter(of)?.value;
             plan = spec.known_plan(counter.plan()).filter(|_| !counter.has_lost_plan()).or(plan);
         }
-        let effective_limit = match ItemResult::unless_counted(spec, of.key, plan) {
+        let effective_limit = match ItemResult::limit_or_fixed_result(spec, of.key, plan) {
             Err(result) if result.exempt => return Ok(Err(result)),
             effective_limit => effective_limit,
         };
@@ -145,8 +155,8 @@ impl<'a> Demand<'a> {
                 if at == leases.len() {
                     leases.push((of.key, view.leases(of.key, id)?));
                 }
-                lease = Some((at, Ending::end(view.now, lease_us)));
-                self.leased_earlier(view, &leases[at].1.value)?
+                lease = Some((at, ExpiringAmounts::end(view.now, lease_us)));
+                self.existing_lease(view, &leases[at].1.value)?
             }
             (Some(id), None) => {
                 let found = admitted_id.insert(view.admitted_id(self.item, id)?);
@@ -159,76 +169,87 @@ impl<'a> Demand<'a> {
         let effective_limit = match (earlier, effective_limit) {
             (Some((cost, result)), _) if cost == self.cost => return Ok(Err(result)),
             (Some((admitted_cost, _)), _) => {
-                return Err(Refusal::RequestIdReused { policy: policy(), key: key(), admitted_cost }.into());
+                return Err(LimitRefusal::RequestIdReused { policy: policy(), key: key(), admitted_cost }.into());
             }
             (None, Err(denied)) if self.cost == 0 => return Ok(Err(self.with_usage(denied, view, plan)?)),
             (None, Err(denied)) => return Ok(Err(denied)),
             (None, Ok(effective_limit)) => effective_limit,
         };
-        let mut counter = view.counter_under(of, plan, assignment.anchor)?;
+        let mut counter = view.counter_with_plan(of, plan, assignment.anchor)?;
         let has_credits = counter.value.quota().is_some_and(|quota| quota.books.has_credits());
         if spec.never_admits(&effective_limit, self.cost) && !has_credits {
             let (cost, burst) = (self.cost, effective_limit.burst());
-            return Err(Refusal::CostExceedsBurst { policy: policy(), key: key(), cost, burst }.into());
+            return Err(LimitRefusal::CostExceedsBurst { policy: policy(), key: key(), cost, burst }.into());
         }
-        counter.value.expect_current(of)?;
+        counter.value.require_current_period(of)?;
         let is_switched = counter.value.plan() != plan || counter.value.has_lost_plan();
         if is_switched {
-            view.switch(of, &mut counter.value, plan)?;
+            view.switch_plan(of, &mut counter.value, plan)?;
         }
         let verdict = counter.value.verdict(&effective_limit, self.cost);
-        Ok(Ok(Box::new(Counted { effective_limit, verdict, counter, is_switched, admitted_id, lease })))
+        Ok(Ok(Box::new(EvaluatedCounter { effective_limit, verdict, counter, is_switched, admitted_id, lease })))
     }
 
     /// Adds the key's usage to the result of a denied key. A peek without a cost asks for the usage, which a key keeps
     /// while it is denied.
-    fn with_usage(&self, denied: ItemResult, view: View<'_>, plan: Option<&str>) -> Result<ItemResult, Stop> {
+    fn with_usage(
+        &self,
+        denied: ItemResult,
+        view: LimitsView<'_>,
+        plan: Option<&str>,
+    ) -> Result<ItemResult, LimitsTxError> {
         let counter = view.counter(&self.of)?.value;
-        counter.expect_current(&self.of)?;
+        counter.require_current_period(&self.of)?;
         let usage = counter
             .report(&self.of.effective_limit(counter.plan()), 0, true, (view.now, view.format()?))
-            .usage_or_plain();
-        let beyond = usage.beyond.map(|beyond| Beyond { allowance: None, overage_cap: 0, ..beyond });
+            .usage_or_derived();
+        let beyond = usage.beyond.map(|beyond| QuotaBreakdown { allowance: None, overage_cap: 0, ..beyond });
         Ok(ItemResult { usage: Some(Box::new(Usage { plan: plan.map(str::to_owned), beyond, ..usage })), ..denied })
     }
 
     /// Returns the cost and the result of the live lease that the `request_id` already has under this policy.
-    fn leased_earlier(&self, view: View<'_>, leases: &Leases) -> Result<Option<(u64, ItemResult)>, Stop> {
+    fn existing_lease(
+        &self,
+        view: LimitsView<'_>,
+        leases: &Leases,
+    ) -> Result<Option<(u64, ItemResult)>, LimitsTxError> {
         let of = &self.of;
         match leases.position(of).map(|at| &leases.0[at]) {
             Some(it) if it.is_live(&view.counter(of)?.value, view.now) => Ok(Some((it.cost, it.result.clone()))),
             None if leases.0.len() < LEASES_OF_ID_MAX => Ok(None),
-            _ => Err(Refusal::RequestIdSpent { policy: of.policy.to_owned(), key: of.key.to_owned() }.into()),
+            _ => Err(LimitRefusal::RequestIdSpent { policy: of.policy.to_owned(), key: of.key.to_owned() }.into()),
         }
     }
 }
 
-impl Counted {
-    fn result(&self, Demand { of, cost, .. }: &Demand<'_>, at: (ShardTime, Format)) -> ItemResult {
-        let mut result = self.counter.value.report(&self.effective_limit, *cost, self.verdict == Verdict::Fits, at);
-        if of.spec().begins_bans()
-            && (self.verdict, result.mark) == (Verdict::Denied, Mark::None)
+impl EvaluatedCounter {
+    fn result(&self, CounterDemand { of, cost, .. }: &CounterDemand<'_>, at: (ShardTime, Format)) -> ItemResult {
+        let mut result =
+            self.counter.value.report(&self.effective_limit, *cost, self.verdict == CheckVerdict::Fits, at);
+        if of.spec().bans_on_denial()
+            && (self.verdict, result.mark) == (CheckVerdict::Denied, EnforcementMark::None)
             && matches!(&self.counter.value, Counter::Bucket(bucket) if bucket.is_used_up_for(&self.effective_limit, *cost))
         {
-            result.mark = Mark::OwesBan;
+            result.mark = EnforcementMark::OwesBan;
         }
-        result.under(of.spec())
+        result.mark_if_shadow(of.spec())
     }
 }
 
 impl<'a> Assessment<'a> {
-    fn verdict(&self) -> Verdict {
-        let verdict = |it: &Assessed<'_>| it.standing.as_ref().map_or_else(ItemResult::verdict, |it| it.verdict);
-        self.counters.iter().map(verdict).fold(Verdict::Fits, Verdict::max)
+    fn verdict(&self) -> CheckVerdict {
+        let verdict =
+            |it: &AssessedDemand<'_>| it.evaluation.as_ref().map_or_else(ItemResult::verdict, |it| it.verdict);
+        self.counters.iter().map(verdict).fold(CheckVerdict::Fits, CheckVerdict::max)
     }
 
     /// Guards the earlier admissions of this `request_id` against the tenant, for the items that ask for it. A tenant
     /// may have used the id before a service did, and that cost then pays for the service's call. Returns whether a
     /// lease has changed.
-    fn guard_repeats(&self, tx: &mut LimitsTx<'_>, id: &str) -> Result<bool, RowsError> {
+    fn guard_earlier_admissions(&self, tx: &mut LimitsTx<'_>, id: &str) -> Result<bool, RowsError> {
         let mut has_changed = false;
-        let repeats = self.counters.iter().filter(|it| it.standing.is_err() && it.demand.item.options.is_guarded);
-        for Assessed { demand, .. } in repeats {
+        let retries = self.counters.iter().filter(|it| it.evaluation.is_err() && it.demand.item.options.is_guarded);
+        for AssessedDemand { demand, .. } in retries {
             match demand.lease_us {
                 Some(_) => has_changed |= tx.guard_lease(&demand.of, id)?,
                 None => tx.guard_admitted_id(demand.item, id)?,
@@ -238,35 +259,35 @@ impl<'a> Assessment<'a> {
     }
 
     /// Refuses a check that takes a slot without a lease, because nothing would free the slot. A peek needs no lease.
-    fn expect_leases(self) -> Result<Self, Stop> {
-        let lacks_lease = |it: &&Assessed<'_>| {
-            it.demand.of.spec().kind == PolicyKind::Slots && it.standing.as_ref().is_ok_and(|it| it.lease.is_none())
+    fn require_leases_for_slots(self) -> Result<Self, LimitsTxError> {
+        let lacks_lease = |it: &&AssessedDemand<'_>| {
+            it.demand.of.spec().kind == PolicyKind::Slots && it.evaluation.as_ref().is_ok_and(|it| it.lease.is_none())
         };
         match self.counters.iter().find(lacks_lease) {
-            Some(assessed) => Err(Refusal::NeedsLease { policy: assessed.demand.item.policy.clone() }.into()),
+            Some(assessed) => Err(LimitRefusal::NeedsLease { policy: assessed.demand.item.policy.clone() }.into()),
             None => Ok(self),
         }
     }
 
     /// Returns the evaluation and the total cost of each item's counter.
-    pub(super) fn of_items(&self) -> impl Iterator<Item = (&Result<Box<Counted>, ItemResult>, u64)> {
-        self.assessed_items().map(|it| (&it.standing, it.demand.cost))
+    pub(super) fn item_evaluations(&self) -> impl Iterator<Item = (&Result<Box<EvaluatedCounter>, ItemResult>, u64)> {
+        self.assessed_items().map(|it| (&it.evaluation, it.demand.cost))
     }
 
-    fn assessed_items(&self) -> impl Iterator<Item = &Assessed<'a>> {
-        self.items.iter().flat_map(|item| self.counters.iter().find(|it| it.demand.item.is_on_counter_of(item)))
+    fn assessed_items(&self) -> impl Iterator<Item = &AssessedDemand<'a>> {
+        self.items.iter().flat_map(|item| self.counters.iter().find(|it| it.demand.item.shares_counter_with(item)))
     }
 
     /// Returns a result for each item, from the counters' current state.
     fn results(&self) -> Vec<ItemResult> {
-        let result = |Assessed { demand, standing }: &Assessed<'_>| {
-            standing.as_ref().map_or_else(Clone::clone, |counted| counted.result(demand, self.at))
+        let result = |AssessedDemand { demand, evaluation }: &AssessedDemand<'_>| {
+            evaluation.as_ref().map_or_else(Clone::clone, |counted| counted.result(demand, self.at))
         };
         self.assessed_items().map(result).collect()
     }
 
     /// Returns the check's reply without taking any cost.
-    pub(crate) fn untaken(&self) -> CheckReply {
+    pub(crate) fn reply_without_taking(&self) -> CheckReply {
         self.verdict().reply(self.results())
     }
 
@@ -275,17 +296,17 @@ impl<'a> Assessment<'a> {
     pub(crate) fn take(
         mut self,
         tx: &mut LimitsTx<'_>,
-        by: TakenBy,
-        mut take: impl FnMut(Taking<'_>),
+        by: ChargeOrigin,
+        mut take: impl FnMut(PendingCharge<'_>),
     ) -> Result<Decision, RowsError> {
-        let (taken_at, is_listed) = (tx.now, self.at.1.lists_claims());
-        for Assessed { demand: Demand { of, item_index, cost, .. }, standing } in &mut self.counters {
-            let (Ok(counted), cost @ 1..) = (standing, *cost) else { continue };
+        let (taken_at, is_listed) = (tx.now, self.at.1.charges_leases_at_once());
+        for AssessedDemand { demand: CounterDemand { of, item_index, cost, .. }, evaluation } in &mut self.counters {
+            let (Ok(counted), cost @ 1..) = (evaluation, *cost) else { continue };
             let (counter, effective_limit, purpose) =
-                (&mut counted.counter.value, &counted.effective_limit, Purpose::Lease);
+                (&mut counted.counter.value, &counted.effective_limit, ClaimPurpose::Lease);
             let claim = |(_, ends_at)| Claim { purpose, epoch: counter.epoch(), taken_at, ends_at, cost, is_listed };
             let lease = counted.lease.map(claim).inspect(|lease| counter.reserve(effective_limit, lease));
-            take(Taking {
+            take(PendingCharge {
                 item_index: *item_index,
                 counter,
                 effective_limit,
@@ -295,20 +316,21 @@ impl<'a> Assessment<'a> {
             });
         }
         let (results, mut changed) = (self.results(), Vec::new());
-        for Assessed { demand: Demand { of, item, item_index, cost, .. }, standing } in self.counters {
-            let Ok(Counted { mut counter, admitted_id, lease, is_switched, .. }) = standing.map(|it| *it) else {
+        for AssessedDemand { demand: CounterDemand { of, item, item_index, cost, .. }, evaluation } in self.counters {
+            let Ok(EvaluatedCounter { mut counter, admitted_id, lease, is_switched, .. }) = evaluation.map(|it| *it)
+            else {
                 continue;
             };
             let epoch = counter.value.epoch();
-            if let Some(found) = admitted_id.filter(|_| by == TakenBy::Check) {
-                tx.remember(found, (&of, item), (epoch, cost), results[item_index].clone());
-                counter.value.quota().into_iter().for_each(|quota| quota.await_refund(epoch, taken_at));
+            if let Some(found) = admitted_id.filter(|_| by == ChargeOrigin::Check) {
+                tx.record_admission(found, (&of, item), (epoch, cost), results[item_index].clone());
+                counter.value.quota().into_iter().for_each(|quota| quota.keep_open_for_refund(epoch, taken_at));
             }
             if let Some((at, ends_at)) = lease {
-                let claim = Claim { purpose: Purpose::Lease, epoch, taken_at, ends_at, cost, is_listed };
-                let lease = Lease::new((&of, item), claim, by == TakenBy::Hold, &results[item_index]);
+                let claim = Claim { purpose: ClaimPurpose::Lease, epoch, taken_at, ends_at, cost, is_listed };
+                let lease = Lease::new((&of, item), claim, by == ChargeOrigin::Hold, &results[item_index]);
                 let expiry = item.expiry_cost_among(self.items).filter(|_| counter.value.quota().is_some());
-                self.leases[at].1.value.0.push(Lease { expiry: expiry.map(Expiry::Costs), ..lease });
+                self.leases[at].1.value.0.push(Lease { expiry: expiry.map(LeaseExpiryCost::Costs), ..lease });
                 changed.push(of.key);
             }
             if is_switched {
@@ -325,10 +347,10 @@ impl<'a> Assessment<'a> {
     /// Stores the side effects of a denial: a bucket refills under its new plan from now on, and a quota publishes that
     /// it is used up.
     pub(crate) fn store_refusal(self, tx: &mut LimitsTx<'_>) -> Result<(), RowsError> {
-        for Assessed { demand, standing } in self.counters {
-            let Ok(mut counted) = standing else { continue };
+        for AssessedDemand { demand, evaluation } in self.counters {
+            let Ok(mut counted) = evaluation else { continue };
             let (counter, limit) = (&mut counted.counter.value, counted.effective_limit.limit());
-            let owes_notice = matches!(counter, Counter::Quota(quota) if quota.owes_notice(limit, demand.cost));
+            let owes_notice = matches!(counter, Counter::Quota(quota) if quota.denial_needs_event(limit, demand.cost));
             if let Some(quota) = counter.quota().filter(|_| owes_notice) {
                 tx.queue_quota_events(&demand.of, quota, Some(demand.cost));
             }

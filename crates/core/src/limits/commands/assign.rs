@@ -3,10 +3,10 @@
 use serde::{Deserialize, Serialize};
 
 use crate::codec::keys;
-use crate::limits::counter::{Counter, PlanState, Subject};
-use crate::limits::policy::{Allowance, Anchor};
-use crate::limits::results::Refusal;
-use crate::limits::tx::{Assignment, LimitsTx, Stop};
+use crate::limits::counter::{Counter, LimitSubject, PlanState};
+use crate::limits::policy::{EffectiveRule, PeriodAnchor};
+use crate::limits::results::LimitRefusal;
+use crate::limits::tx::{Assignment, LimitsTx, LimitsTxError};
 use crate::rows::{RowsError, Table, read};
 
 /// Changes the assignments of keys on this shard, all or none.
@@ -21,42 +21,44 @@ pub struct AssignCommand {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AssignmentChange {
     pub key: String,
-    pub plan: Change<String>,
-    pub anchor: Change<Anchor>,
+    pub plan: AssignmentUpdate<String>,
+    pub anchor: AssignmentUpdate<PeriodAnchor>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Change<T> {
+pub enum AssignmentUpdate<T> {
     Keep,
     Remove,
     Set(T),
 }
 
-impl<T: Clone> Change<T> {
+impl<T: Clone> AssignmentUpdate<T> {
     fn apply(&self, value: &mut Option<T>) {
         match self {
-            Change::Keep => {}
-            Change::Remove => *value = None,
-            Change::Set(new) => *value = Some(new.clone()),
+            AssignmentUpdate::Keep => {}
+            AssignmentUpdate::Remove => *value = None,
+            AssignmentUpdate::Set(new) => *value = Some(new.clone()),
         }
     }
 }
 
 impl AssignCommand {
     /// Applies all changes, or returns the reason why none was applied.
-    pub(crate) fn apply(&self, tx: &mut LimitsTx<'_>) -> Result<Option<Refusal>, RowsError> {
-        self.assign(tx).err().map(Stop::refusal).transpose()
+    pub(crate) fn apply(&self, tx: &mut LimitsTx<'_>) -> Result<Option<LimitRefusal>, RowsError> {
+        self.assign(tx).err().map(LimitsTxError::refusal).transpose()
     }
 
-    fn assign(&self, tx: &mut LimitsTx<'_>) -> Result<(), Stop> {
+    fn assign(&self, tx: &mut LimitsTx<'_>) -> Result<(), LimitsTxError> {
         let (policy, mut subjects) = (|| self.policy.clone(), Vec::new());
-        tx.chain(&self.policy)?.ok_or_else(|| Refusal::PolicyNotFound { policy: policy() })?;
+        tx.chain(&self.policy)?.ok_or_else(|| LimitRefusal::PolicyNotFound { policy: policy() })?;
         for change in &self.changes {
-            let of = tx.own_subject(&self.policy, &change.key)?;
+            let of = tx.local_subject(&self.policy, &change.key)?;
             match &change.plan {
-                _ if of.chain.created_revision != self.created_revision => Err(Refusal::Misplaced { policy: policy() }),
-                Change::Set(plan) if !of.spec().plans.contains_key(plan) => {
-                    Err(Refusal::PlanNotFound { policy: policy(), plan: plan.clone() })
+                _ if of.chain.created_revision != self.created_revision => {
+                    Err(LimitRefusal::Misplaced { policy: policy() })
+                }
+                AssignmentUpdate::Set(plan) if !of.spec().plans.contains_key(plan) => {
+                    Err(LimitRefusal::PlanNotFound { policy: policy(), plan: plan.clone() })
                 }
                 _ => Ok(()),
             }?;
@@ -64,14 +66,14 @@ impl AssignCommand {
         }
         // A quota's count moves to the new plan and anchor as of today, so the shard must know the date.
         if let (Some(of), false) = (subjects.first(), tx.view().format()?.has_undated_edits()) {
-            tx.view().counter(of)?.value.expect_current(of)?;
+            tx.view().counter(of)?.value.require_current_period(of)?;
         }
         Ok(self.changes.iter().zip(&subjects).try_for_each(|(change, of)| change.apply(tx, of))?)
     }
 }
 
 impl AssignmentChange {
-    fn apply(&self, tx: &mut LimitsTx<'_>, of: &Subject<'_>) -> Result<(), RowsError> {
+    fn apply(&self, tx: &mut LimitsTx<'_>, of: &LimitSubject<'_>) -> Result<(), RowsError> {
         let row = keys::assignment(of.policy, of.chain.created_revision, of.key);
         let before: Assignment = read(tx.rows, &row)?.unwrap_or_default();
         let mut after = before.clone();
@@ -80,7 +82,7 @@ impl AssignmentChange {
         if after == before {
             return Ok(());
         }
-        let mut found = tx.view().counter_under(of, of.spec().known_plan(before.plan.as_deref()), before.anchor)?;
+        let mut found = tx.view().counter_with_plan(of, of.spec().known_plan(before.plan.as_deref()), before.anchor)?;
         match after == Assignment::default() {
             true => tx.rows.delete(Table::State, row),
             false => tx.put(row, &after),
@@ -88,14 +90,14 @@ impl AssignmentChange {
         let plan = of.spec().known_plan(after.plan.as_deref());
         // If the new plan denies the key, its bucket keeps refilling under the previous plan. Changing only the anchor
         // also leaves the counter's plan alone.
-        let is_denied = of.counted(plan) == Allowance::Deny && matches!(found.value, Counter::Bucket(_));
+        let is_denied = of.counter_rule(plan) == EffectiveRule::Deny && matches!(found.value, Counter::Bucket(_));
         let plan = if is_denied || after.plan == before.plan { found.value.plan() } else { plan }.map(str::to_owned);
-        tx.view().switch(of, &mut found.value, plan.as_deref())?;
+        tx.view().switch_plan(of, &mut found.value, plan.as_deref())?;
         match &mut found.value {
-            Counter::Bucket(bucket) if is_denied && !tx.view().format()?.has_rough_debits() => {
+            Counter::Bucket(bucket) if is_denied && !tx.view().format()?.has_inexact_debits() => {
                 bucket.books.plan_state = PlanState::Withdrawn;
             }
-            Counter::Quota(quota) => tx.view().date(of, quota, after.anchor, true)?,
+            Counter::Quota(quota) => tx.view().catch_up_quota(of, quota, after.anchor, true)?,
             Counter::Bucket(_) | Counter::Slots(_) => {}
         }
         let effective_limit = of.effective_limit(plan.as_deref());

@@ -3,9 +3,9 @@
 use serde::{Deserialize, Serialize};
 
 use crate::limits::counter::{Ban, Counter};
-use crate::limits::policy::{Allowance, Escrow};
-use crate::limits::results::Refusal;
-use crate::limits::tx::{LimitsTx, Stop};
+use crate::limits::policy::{EffectiveRule, Escrow};
+use crate::limits::results::LimitRefusal;
+use crate::limits::tx::{LimitsTx, LimitsTxError};
 use crate::rows::RowsError;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -45,17 +45,17 @@ pub enum BanReply {
 
 impl BanCommand {
     pub(crate) fn apply(&self, tx: &mut LimitsTx<'_>) -> Result<BanReply, RowsError> {
-        let of = &match tx.own_subject(&self.policy, &self.key).map_err(Stop::refusal) {
+        let of = &match tx.local_subject(&self.policy, &self.key).map_err(LimitsTxError::refusal) {
             Ok(of) => of,
-            Err(Ok(Refusal::PolicyNotFound { .. })) => return Ok(BanReply::PolicyNotFound),
+            Err(Ok(LimitRefusal::PolicyNotFound { .. })) => return Ok(BanReply::PolicyNotFound),
             Err(other) => return other.map(|_| BanReply::Misplaced),
         };
         let (spec, mut found) = (of.spec(), tx.view().counter(of)?);
         let Counter::Bucket(bucket) = &mut found.value else { return Ok(BanReply::NotARate) };
         let for_us = match (self.cause, bucket.ban_left_us()) {
             _ if spec.is_shadow => return Ok(BanReply::Shadow),
-            _ if spec.resolve(of.key, None) == Allowance::Exempt => return Ok(BanReply::Exempt),
-            _ if spec.escrow_in_effect() == Escrow::Auto && tx.succession.is_under_way(tx.now) => {
+            _ if spec.resolve(of.key, None) == EffectiveRule::Exempt => return Ok(BanReply::Exempt),
+            _ if spec.escrow_in_effect() == Escrow::Auto && tx.succession.previous_leader_may_answer(tx.now) => {
                 return Ok(BanReply::Waits);
             }
             (BanCause::Refusal, Some(left_us)) => return Ok(BanReply::Banned { left_us }),

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::assess::{TakenBy, Taking};
+use super::assess::{ChargeOrigin, PendingCharge};
 use crate::limits::items::CheckItem;
 use crate::limits::results::CheckReply;
 use crate::limits::tx::LimitsTx;
@@ -26,13 +26,13 @@ pub struct RecordRefusalCommand {
 
 impl CheckCommand {
     pub(crate) fn apply(&self, tx: &mut LimitsTx<'_>) -> Result<CheckReply, RowsError> {
-        let take = |Taking { counter, effective_limit, cost, lease, .. }: Taking<'_>| {
+        let take = |PendingCharge { counter, effective_limit, cost, lease, .. }: PendingCharge<'_>| {
             if lease.is_none() {
                 counter.take(effective_limit, cost);
             }
         };
         Ok(match tx.admit(&self.items, self.request_id.as_deref())? {
-            Ok(assessment) => CheckReply::Decided(assessment.take(tx, TakenBy::Check, take)?),
+            Ok(assessment) => CheckReply::Decided(assessment.take(tx, ChargeOrigin::Check, take)?),
             Err(reply) => reply,
         })
     }

@@ -9,8 +9,8 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use crate::codec::keys::{self, Kind};
-use crate::limits::counter::{Bucket, DEFAULT_KEY, PlanState, ShardDate, Subject};
-use crate::limits::policy::{Policy, PolicyChain, PolicySpec, Zone};
+use crate::limits::counter::{Bucket, DEFAULT_KEY, LimitSubject, PlanState, ShardDate};
+use crate::limits::policy::{Policy, PolicyChain, PolicySpec, ZoneOffsets};
 use crate::limits::tx::{LimitsTx, LoadedRow, synced_revision};
 use crate::rows::{RowsError, Table, read};
 
@@ -40,11 +40,11 @@ impl CopyPolicies {
     pub(crate) fn apply(&self, tx: &mut LimitsTx<'_>) -> Result<u64, RowsError> {
         let synced = synced_revision(tx.rows)?;
         // Policies must not change while a previous leader may still answer by the old ones. The sender retries.
-        if self.from > synced || self.to <= synced || tx.succession.is_under_way(tx.now) {
+        if self.from > synced || self.to <= synced || tx.succession.previous_leader_may_answer(tx.now) {
             return Ok(synced);
         }
         for change in self.changes.iter().filter(|change| change.revision > synced) {
-            copy(tx, &change.name, change.policy.as_ref(), &change.restorable)?;
+            apply_policy_change(tx, &change.name, change.policy.as_ref(), &change.restorable)?;
         }
         tx.put(keys::SYNCED_REVISION.clone(), &self.to);
         Ok(self.to)
@@ -53,7 +53,7 @@ impl CopyPolicies {
 
 /// Replaces the policies of a restored shard with those that the system shard has at `revision`. An incremental copy is
 /// impossible, because the system shard drops tombstones and may no longer know the missed changes.
-pub(crate) fn copy_anew(
+pub(crate) fn replace_all_policies(
     tx: &mut LimitsTx<'_>,
     revision: u64,
     policies: &[Policy],
@@ -64,20 +64,25 @@ pub(crate) fn copy_anew(
         wanted.insert(String::from_utf8_lossy(&row[1..]).into_owned(), None);
     }
     for (row, _) in tx.rows.scan(Table::State, &Kind::DeletedChain.prefix(), None, usize::MAX)? {
-        wanted.extend(keys::policy_of_creation(&row).map(|name| (name.to_owned(), None)));
+        wanted.extend(keys::parse_generation_policy(&row).map(|name| (name.to_owned(), None)));
     }
     wanted.extend(policies.iter().map(|policy| (policy.name.to_string(), Some(policy))));
     for (name, policy) in wanted {
         if policy.is_none() || tx.chain(&name)?.map(|chain| chain.revision()) != policy.map(|it| it.revision) {
-            copy(tx, &name, policy, restorable.get(&name).map_or(&[], Vec::as_slice))?;
+            apply_policy_change(tx, &name, policy, restorable.get(&name).map_or(&[], Vec::as_slice))?;
         }
     }
     tx.put(keys::SYNCED_REVISION.clone(), &revision);
     Ok(())
 }
 
-fn copy(tx: &mut LimitsTx<'_>, name: &str, policy: Option<&Policy>, restorable: &[u64]) -> Result<(), RowsError> {
-    let restored = tx.sort_chains(name, policy.map(|policy| policy.created_revision), restorable)?;
+fn apply_policy_change(
+    tx: &mut LimitsTx<'_>,
+    name: &str,
+    policy: Option<&Policy>,
+    restorable: &[u64],
+) -> Result<(), RowsError> {
+    let restored = tx.reconcile_generations(name, policy.map(|policy| policy.created_revision), restorable)?;
     match policy {
         None => tx.delete_chain(name),
         Some(policy) => put_policy(tx, policy, restored, !restorable.is_empty())?,
@@ -91,18 +96,21 @@ fn put_policy(
     tx: &mut LimitsTx<'_>,
     policy: &Policy,
     restored: Option<Arc<PolicyChain>>,
-    is_apart: bool,
+    has_separate_rows: bool,
 ) -> Result<(), RowsError> {
     let (name, is_restored) = (policy.name.as_str(), restored.is_some());
     let earlier = restored.or(tx.chain(name)?.filter(|chain| chain.created_revision == policy.created_revision));
-    let mut chain = earlier.as_deref().cloned().unwrap_or_else(|| PolicyChain::new(policy, tx.now).apart(is_apart));
+    let mut chain = earlier
+        .as_deref()
+        .cloned()
+        .unwrap_or_else(|| PolicyChain::new(policy, tx.now).with_separate_rows(has_separate_rows));
     if tx.succession.was_ever_open() {
         if let Some(earlier) = earlier.as_ref().filter(|_| !is_restored) {
-            keep_debits(tx, earlier, policy)?;
+            preserve_debits(tx, earlier, policy)?;
         }
         chain.record_change_for_debits(tx.now);
     }
-    tx.guess_before_edit(policy, earlier.as_deref())?;
+    tx.record_losses_before_edit(policy, earlier.as_deref())?;
     // A new policy has lost no periods, so discard the estimate of earlier losses.
     if policy.spec.kind.calendar().or(chain.spec().kind.calendar()).is_some() {
         tx.update_losses((name, &chain), |losses| {
@@ -116,7 +124,8 @@ fn put_policy(
         // A restored policy needs a review too, because its deletion may have cut one short.
         if moves_periods(chain.spec(), &policy.spec)
             || is_restored && policy.spec.keep_periods() > 0
-            || [chain.spec(), &policy.spec].into_iter().any(pays_debts_unread) && !tx.view().forgets_overage_caps()?
+            || [chain.spec(), &policy.spec].into_iter().any(pays_debts_while_idle)
+                && !tx.view().forgets_overage_caps()?
         {
             tx.begin_review(name, &chain)?;
         }
@@ -136,25 +145,25 @@ fn moves_periods(before: &PolicySpec, after: &PolicySpec) -> bool {
 }
 
 /// Returns whether the policy's overage may pay off a debt in periods in which the key's row is never read.
-fn pays_debts_unread(spec: &PolicySpec) -> bool {
+fn pays_debts_while_idle(spec: &PolicySpec) -> bool {
     spec.keep_periods() == 0 && spec.billing().is_some_and(|billing| billing.has_overage())
 }
 
 /// Preserves the debits for crashed leaders across a policy change. Buckets without a row count as full at their
 /// policy's last change, so those that have not refilled a debit get a row first: the default buckets of the policy and
 /// its plans, and the buckets of keys that have or get an override.
-fn keep_debits(tx: &mut LimitsTx<'_>, chain: &Arc<PolicyChain>, next: &Policy) -> Result<(), RowsError> {
+fn preserve_debits(tx: &mut LimitsTx<'_>, chain: &Arc<PolicyChain>, next: &Policy) -> Result<(), RowsError> {
     let (policy, spec) = (next.name.as_str(), chain.spec());
-    let subject = |key| Subject { chain: Arc::clone(chain), policy, key };
+    let subject = |key| LimitSubject { chain: Arc::clone(chain), policy, key };
     for key in spec.overrides.keys().chain(next.spec.overrides.keys()).collect::<BTreeSet<_>>() {
-        if tx.state.seat.has(chain.placement(), policy, key) {
-            keep_debit_of_key(tx, &subject(key.as_str()), &next.spec)?;
+        if tx.state.seat.owns_bucket(chain.placement(), policy, key) {
+            preserve_key_debit(tx, &subject(key.as_str()), &next.spec)?;
         }
     }
     // The policy's own default bucket comes last, because those of new plans start as copies of it.
     for plan in next.spec.plans_and_default() {
         let (of, known) = (subject(DEFAULT_KEY), spec.known_plan(plan));
-        let (mut value, counted) = (tx.view().bucket_without_row(&of, known)?, of.counted(known));
+        let (mut value, counted) = (tx.view().bucket_without_row(&of, known)?, of.counter_rule(known));
         if !value.is_full(counted) {
             value.books.plan = plan.map(str::to_owned);
             let (row, due) = (keys::default_bucket(policy, plan), tx.bucket_due(&value, counted));
@@ -166,17 +175,17 @@ fn keep_debits(tx: &mut LimitsTx<'_>, chain: &Arc<PolicyChain>, next: &Policy) -
 
 /// Stores the bucket of one key that has not refilled a debit. The checks of a key without a row may have named any
 /// plan, so it gets the plan that leaves it the fewest tokens.
-fn keep_debit_of_key(tx: &mut LimitsTx<'_>, of: &Subject<'_>, next: &PolicySpec) -> Result<(), RowsError> {
+fn preserve_key_debit(tx: &mut LimitsTx<'_>, of: &LimitSubject<'_>, next: &PolicySpec) -> Result<(), RowsError> {
     let (view, spec) = (tx.view(), of.spec());
     let mut plans = vec![spec.known_plan(view.assignment(of)?.plan.as_deref())];
-    if !view.format()?.has_rough_debits() && spec.kind.is_rate() {
+    if !view.format()?.has_inexact_debits() && spec.kind.is_rate() {
         plans.extend(spec.plans.keys().map(|plan| Some(plan.as_str())));
     }
     let mut owing = Vec::new();
     for &plan in &plans {
         let bucket = view.bucket_without_row(of, plan)?;
-        if !bucket.is_full(of.counted(plan)) {
-            let effective_limit = next.counted(of.key, plan).effective_limit().unwrap_or(next.effective_limit());
+        if !bucket.is_full(of.counter_rule(plan)) {
+            let effective_limit = next.counter_rule(of.key, plan).effective_limit().unwrap_or(next.effective_limit());
             owing.push((bucket.left_under(&effective_limit), Reverse(bucket.deficit(&of.effective_limit(plan))), plan));
         }
     }
@@ -185,7 +194,7 @@ fn keep_debit_of_key(tx: &mut LimitsTx<'_>, of: &Subject<'_>, next: &PolicySpec)
     let is_used = |bucket: Bucket| {
         bucket.created_revision == of.chain.created_revision && bucket.books.plan_state != PlanState::Unknown
     };
-    let mut found = view.bucket_under(of, plan)?;
+    let mut found = view.bucket_with_plan(of, plan)?;
     if plans.len() > 1 && !stored.is_some_and(is_used) {
         found.value.books.plan_state = PlanState::Unknown;
     }
@@ -199,7 +208,7 @@ fn local_times_s(tx: &LimitsTx<'_>, specs: [&PolicySpec; 2]) -> Result<Option<([
     let Some(date) = ShardDate::of(tx.rows)? else { return Ok(None) };
     let dates_ms = [date.now_ms(tx.now), date.set_back.unwrap_or_default().to_ms];
     for calendar in specs.into_iter().filter_map(|spec| spec.kind.calendar()) {
-        if let Some(zone) = read::<Zone>(tx.rows, &keys::zone(&calendar.time_zone))? {
+        if let Some(zone) = read::<ZoneOffsets>(tx.rows, &keys::zone(&calendar.time_zone))? {
             let times_s = dates_ms.map(|ms| zone.reached_local_s(ms));
             return Ok(Some((times_s, (times_s[0] - (dates_ms[0] / 1_000) as i64) as i32)));
         }

@@ -2,12 +2,12 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::purchases::{ListedPurchase, purchases_of};
+use super::purchases::{ListedPurchase, read_purchases};
 use crate::codec::{self, keys};
 use crate::faults::{self, Fault};
 use crate::limits::counter::{NEVER_MS, Revocation};
-use crate::limits::results::{CreditsRefusal, Refusal};
-use crate::limits::tx::{LimitsTx, Purchase, PurchaseLife, PurchaseOrder, Stop};
+use crate::limits::results::{CreditsRefusal, LimitRefusal};
+use crate::limits::tx::{LimitsTx, LimitsTxError, Purchase, PurchaseHistory, PurchaseOrder};
 use crate::rows::{RowsError, read};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,7 +28,7 @@ pub enum CreditsReply {
         is_new: bool,
     },
     NotAdded(CreditsRefusal),
-    Refused(Refusal),
+    Refused(LimitRefusal),
     /// The purchase is revoked. `credits` is the key's balance, and `revoked` is how many were taken back.
     Revoked {
         credits: u64,
@@ -48,7 +48,7 @@ pub struct RevokeCredits {
 }
 
 impl CreditsReply {
-    pub fn refusal(&self) -> Option<&Refusal> {
+    pub fn refusal(&self) -> Option<&LimitRefusal> {
         if let CreditsReply::Refused(refusal) = self { Some(refusal) } else { None }
     }
 }
@@ -58,16 +58,16 @@ impl AddCredits {
         self.add(tx).or_else(|stop| stop.refusal().map(CreditsReply::Refused))
     }
 
-    fn add(&self, tx: &mut LimitsTx<'_>) -> Result<CreditsReply, Stop> {
-        let of = &tx.own_subject(&self.policy, &self.key)?;
+    fn add(&self, tx: &mut LimitsTx<'_>) -> Result<CreditsReply, LimitsTxError> {
+        let of = &tx.local_subject(&self.policy, &self.key)?;
         let mut found = tx.view().counter(of)?;
-        found.value.expect_current(of)?;
+        found.value.require_current_period(of)?;
         let limit = of.effective_limit(found.value.plan()).limit();
         let (Some(quota), Some(calendar)) = (found.value.quota(), of.spec().kind.calendar()) else {
             return Ok(CreditsReply::NotAdded(CreditsRefusal::NoQuota));
         };
         if tx.view().format()?.lacks_credits() {
-            return Err(Refusal::NoDate { time_zone: calendar.time_zone.clone() }.into());
+            return Err(LimitRefusal::NoDate { time_zone: calendar.time_zone.clone() }.into());
         }
         let row = keys::credits_id(of.policy, of.chain.created_revision, of.key, &self.id);
         match read::<Purchase>(tx.rows, &row)?.filter(|_| !faults::active(Fault::AddCreditsTwice)) {
@@ -81,7 +81,7 @@ impl AddCredits {
             return Ok(CreditsReply::NotAdded(refusal));
         }
         let credits = quota.credits();
-        let mut life = PurchaseLife::default();
+        let mut life = PurchaseHistory::default();
         if !tx.view().has_undated_purchases()? {
             life.added = quota.date().map(|(_, date_ms)| (tx.now, date_ms));
         }
@@ -99,12 +99,12 @@ impl RevokeCredits {
         self.revoke(tx).or_else(|stop| stop.refusal().map(CreditsReply::Refused))
     }
 
-    fn revoke(&self, tx: &mut LimitsTx<'_>) -> Result<CreditsReply, Stop> {
-        let of = &tx.own_subject(&self.policy, &self.key)?;
+    fn revoke(&self, tx: &mut LimitsTx<'_>) -> Result<CreditsReply, LimitsTxError> {
+        let of = &tx.local_subject(&self.policy, &self.key)?;
         let mut found = tx.view().counter(of)?;
-        found.value.expect_current(of)?;
+        found.value.require_current_period(of)?;
         let Some(quota) = found.value.quota() else { return Ok(CreditsReply::NotAdded(CreditsRefusal::NoQuota)) };
-        let Some(all) = purchases_of(tx.rows, of, quota)? else {
+        let Some(all) = read_purchases(tx.rows, of, quota)? else {
             return Ok(CreditsReply::NotAdded(CreditsRefusal::TooManyPurchases));
         };
         let Some(at) = all.iter().position(|listed| listed.id == self.id) else {
@@ -113,7 +113,7 @@ impl RevokeCredits {
         let (mut purchase, left) = (all[at].purchase, all[at].left);
         if purchase.life.revoked.is_none() {
             let later = all[..at].iter().filter(|it| it.purchase.expires_ms == purchase.expires_ms);
-            let later = later.map(|it| it.purchase.in_force()).fold(0, u64::saturating_add);
+            let later = later.map(|it| it.purchase.unrevoked_units()).fold(0, u64::saturating_add);
             let (id, expires_ms) = (self.id.clone(), purchase.expires_ms.unwrap_or(NEVER_MS));
             quota.revoke_credits(Revocation { id, expires_ms, units: purchase.units, later, revoked: left });
             if !quota.lacks_journal() && depends_on_order(&purchase, &all) {
@@ -132,6 +132,6 @@ fn depends_on_order(purchase: &Purchase, all: &[ListedPurchase]) -> bool {
     let is_alike =
         |it: &&ListedPurchase| it.purchase.life.added.is_none() && it.purchase.expires_ms == purchase.expires_ms;
     let sum = |part: fn(&ListedPurchase) -> u64| all.iter().filter(is_alike).map(part).fold(0, u64::saturating_add);
-    let (bought, left) = (sum(|it| it.purchase.in_force()), sum(|it| it.left));
+    let (bought, left) = (sum(|it| it.purchase.unrevoked_units()), sum(|it| it.left));
     purchase.life.added.is_none() && purchase.units < bought && 0 < left && left < bought
 }

@@ -7,7 +7,7 @@ use super::CheckCommand;
 use crate::limits::bounds::{FENCE_US, OVERDUE_US};
 use crate::limits::items::HoldId;
 use crate::limits::results::{CheckReply, HoldReply};
-use crate::limits::tx::{LimitsTx, LoadedRow, Outcome};
+use crate::limits::tx::{CheckAttemptOutcome, LimitsTx, LoadedRow};
 use crate::{cluster::ShardId, rows::RowsError};
 
 /// A command that runs the last part of a check over several shards, and so decides it. The `holders` have reserved the
@@ -44,7 +44,7 @@ impl DecideCommand {
         }
         let reply = self.check.apply(tx)?;
         if matches!(&reply, CheckReply::Decided(decision) if decision.allowed) {
-            let admitted = Outcome::Admitted { id: self.id, holders: self.holders.clone(), at: tx.now };
+            let admitted = CheckAttemptOutcome::Admitted { id: self.id, holders: self.holders.clone(), at: tx.now };
             tx.put_expiring(found.map(|_| admitted), tx.now.plus_us(OVERDUE_US));
         }
         Ok(reply.into())
@@ -54,9 +54,9 @@ impl DecideCommand {
 impl FenceCommand {
     pub(crate) fn apply(&self, tx: &mut LimitsTx<'_>) -> Result<bool, RowsError> {
         let (found, at) = (tx.view().outcome(self.attempt)?, tx.now);
-        let is_admitted = matches!(found.value, Some(Outcome::Admitted { .. }));
+        let is_admitted = matches!(found.value, Some(CheckAttemptOutcome::Admitted { .. }));
         if !found.exists {
-            tx.put_expiring(found.map(|_| Outcome::Fenced { at }), at.plus_us(FENCE_US));
+            tx.put_expiring(found.map(|_| CheckAttemptOutcome::Fenced { at }), at.plus_us(FENCE_US));
         }
         Ok(is_admitted)
     }
@@ -65,7 +65,7 @@ impl FenceCommand {
 impl ForgetOutcome {
     pub(crate) fn apply(&self, tx: &mut LimitsTx<'_>) -> Result<(), RowsError> {
         match tx.view().outcome(self.attempt)? {
-            LoadedRow { row, value: Some(Outcome::Admitted { .. }), .. } => tx.finish(row),
+            LoadedRow { row, value: Some(CheckAttemptOutcome::Admitted { .. }), .. } => tx.delete_hold_or_outcome(row),
             _ => Ok(()),
         }
     }

@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::limits::items::CheckItem;
-use crate::limits::policy::Allowance;
+use crate::limits::policy::EffectiveRule;
 use crate::limits::tx::LimitsTx;
 use crate::rows::RowsError;
 
@@ -21,7 +21,7 @@ impl SpendCommand {
             // If the policy was deleted, the bucket is gone too.
             let Some(of) = &tx.subject(&item.policy, &item.key)? else { continue };
             let mut bucket = tx.view().bucket(of)?;
-            if let Allowance::Limit(effective_limit) = of.counted(None) {
+            if let EffectiveRule::Limit(effective_limit) = of.counter_rule(None) {
                 bucket.value.take(&effective_limit, item.cost);
                 tx.put_bucket(of, bucket);
             }

@@ -6,15 +6,15 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::assess::{TakenBy, Taking};
-use crate::limits::counter::{Counter, Ending, Subject};
-use crate::limits::items::{CheckItem, HoldId, first_items};
+use super::assess::{ChargeOrigin, PendingCharge};
+use crate::limits::counter::{Counter, ExpiringAmounts, LimitSubject};
+use crate::limits::items::{CheckItem, HoldId, first_item_per_counter};
 use crate::limits::results::{Decision, HoldReply};
-use crate::limits::tx::{Held, LapsingHoldRow, LeaseKind, LimitsTx, LoadedRow, Tentative};
+use crate::limits::tx::{LeaseKind, LegacyHoldRow, LimitsTx, LoadedRow, OpenLegacyHold, TentativeCharge};
 use crate::{rows::RowsError, time::ShardTime};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LapsingHold {
+pub struct LegacyHold {
     pub id: HoldId,
     /// The coordinator's attempt. Attempts with the same id share the hold: the first commit spends it for all, and it
     /// is released only when all of them have aborted.
@@ -25,18 +25,18 @@ pub struct LapsingHold {
     pub lease_us: u64,
 }
 
-impl LapsingHold {
+impl LegacyHold {
     pub(crate) fn apply(&self, tx: &mut LimitsTx<'_>) -> Result<HoldReply, RowsError> {
-        let found = tx.view().lapsing_hold(self.id)?;
+        let found = tx.view().legacy_hold(self.id)?;
         let row = found.value.unwrap_or_default();
         if row.aborted.contains(&self.attempt) {
             return Ok(HoldReply::Aborted);
         }
         if let Some(held) = row.live(tx.now)
-            && !held.repeats_refunded(tx.view())?
+            && !held.relies_on_refunded_admission(tx.view())?
         {
-            if !held.is_of(&self.items, self.request_id.as_deref()) {
-                return Ok(HoldReply::Refused(held.other_items()));
+            if !held.matches_check(&self.items, self.request_id.as_deref()) {
+                return Ok(HoldReply::Refused(held.id_reused_refusal()));
             }
             let decision = held.decision.clone();
             if !held.is_held_by(self.attempt) {
@@ -48,11 +48,12 @@ impl LapsingHold {
             Ok(assessment) => assessment,
             Err(reply) => return Ok(reply.into()),
         };
-        let untaken = (0..).zip(assessment.of_items()).filter(|(_, (standing, _))| standing.is_err());
+        let untaken = (0..).zip(assessment.item_evaluations()).filter(|(_, (standing, _))| standing.is_err());
         let (untaken, mut tentative, now) = (untaken.map(|(item_index, _)| item_index).collect(), Vec::new(), tx.now);
-        let decision = assessment.take(tx, TakenBy::LapsingHold, |taking| tentative.extend(self.take(taking, now)))?;
+        let decision =
+            assessment.take(tx, ChargeOrigin::LapsingHold, |taking| tentative.extend(self.take(taking, now)))?;
         let held = self.held(decision.clone(), now.plus_us(self.lease_us), untaken, tentative);
-        let value = LapsingHoldRow { held: Some(held), ..row };
+        let value = LegacyHoldRow { held: Some(held), ..row };
         let due = value.due();
         tx.put_expiring(LoadedRow { row: found.row, exists: found.exists, value }, due);
         Ok(HoldReply::Decided(decision))
@@ -60,8 +61,8 @@ impl LapsingHold {
 
     /// Reserves one cost. Without a lease, a bucket records it as a grant. Any other cost is taken as for a check, and
     /// returned as a tentative charge that an abort undoes.
-    fn take(&self, taking: Taking<'_>, now: ShardTime) -> Option<Tentative> {
-        let Taking { item_index, counter, effective_limit, cost, lease, .. } = taking;
+    fn take(&self, taking: PendingCharge<'_>, now: ShardTime) -> Option<TentativeCharge> {
+        let PendingCharge { item_index, counter, effective_limit, cost, lease, .. } = taking;
         let is_leased = lease.is_some();
         match counter {
             _ if is_leased => {}
@@ -71,15 +72,22 @@ impl LapsingHold {
             }
             _ => counter.take(effective_limit, cost),
         }
-        let until = Ending::end(now, self.lease_us);
-        let tentative = Tentative { place: item_index as u32, epoch: counter.epoch(), taken_at: now, until, is_leased };
+        let until = ExpiringAmounts::end(now, self.lease_us);
+        let tentative =
+            TentativeCharge { place: item_index as u32, epoch: counter.epoch(), taken_at: now, until, is_leased };
         let claim = tentative.claim(cost);
-        counter.ledger_of(&claim)?.add(&claim);
+        counter.ledger_for(&claim)?.add(&claim);
         Some(tentative)
     }
 
-    fn held(&self, decision: Decision, ends_at: ShardTime, untaken: Vec<u32>, tentative: Vec<Tentative>) -> Held {
-        Held {
+    fn held(
+        &self,
+        decision: Decision,
+        ends_at: ShardTime,
+        untaken: Vec<u32>,
+        tentative: Vec<TentativeCharge>,
+    ) -> OpenLegacyHold {
+        OpenLegacyHold {
             attempt: self.attempt,
             items: self.items.clone(),
             request_id: self.request_id.clone(),
@@ -92,7 +100,7 @@ impl LapsingHold {
     }
 
     /// Adds this attempt to those that share the hold. The hold lasts until the latest of their expiry times.
-    fn join(&self, tx: &mut LimitsTx<'_>, mut found: LoadedRow<LapsingHoldRow>) -> Result<(), RowsError> {
+    fn join(&self, tx: &mut LimitsTx<'_>, mut found: LoadedRow<LegacyHoldRow>) -> Result<(), RowsError> {
         let Some(held) = &mut found.value.held else { return Ok(()) };
         let ends_at = held.ends_at.max(tx.now.plus_us(self.lease_us));
         held.ends_at = ends_at;
@@ -101,7 +109,7 @@ impl LapsingHold {
             let Some(of) = &tx.subject(&item.policy, &item.key)? else { continue };
             let mut bucket = tx.view().bucket(of)?;
             if bucket.exists {
-                bucket.value.pass_on(self.id, self.attempt, ends_at);
+                bucket.value.transfer_grant(self.id, self.attempt, ends_at);
                 tx.put_bucket(of, bucket);
             }
         }
@@ -112,7 +120,7 @@ impl LapsingHold {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct EndLapsingHold {
+pub struct EndLegacyHold {
     pub id: HoldId,
     pub attempt: u128,
     /// Whether to commit the hold, which also remembers its `request_id` as admitted. Otherwise it is aborted.
@@ -120,15 +128,15 @@ pub struct EndLapsingHold {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct EndLapsingHoldReply {
+pub struct EndLegacyHoldReply {
     /// Whether this command ended the hold. It is false if the hold was unknown, expired or already ended, and for an
     /// abort if another attempt still shares it.
     pub settled: bool,
 }
 
-impl EndLapsingHold {
-    pub(crate) fn apply(&self, tx: &mut LimitsTx<'_>) -> Result<EndLapsingHoldReply, RowsError> {
-        let found = tx.view().lapsing_hold(self.id)?;
+impl EndLegacyHold {
+    pub(crate) fn apply(&self, tx: &mut LimitsTx<'_>) -> Result<EndLegacyHoldReply, RowsError> {
+        let found = tx.view().legacy_hold(self.id)?;
         let mut row = found.value.unwrap_or_default();
         let held = if self.spent {
             row.take_spent(self.attempt, tx.now)
@@ -137,18 +145,18 @@ impl EndLapsingHold {
             row.take_aborted(tx.now)
         };
         if held.is_none() && self.spent {
-            return Ok(EndLapsingHoldReply { settled: false });
+            return Ok(EndLegacyHoldReply { settled: false });
         }
         let due = row.due();
         tx.put_expiring(LoadedRow { row: found.row, exists: found.exists, value: row }, due);
         if let Some(held) = &held {
             self.settle(tx, held)?;
         }
-        Ok(EndLapsingHoldReply { settled: held.is_some() })
+        Ok(EndLegacyHoldReply { settled: held.is_some() })
     }
 
-    fn settle(&self, tx: &mut LimitsTx<'_>, held: &Held) -> Result<(), RowsError> {
-        for (at, item) in first_items(&held.items) {
+    fn settle(&self, tx: &mut LimitsTx<'_>, held: &OpenLegacyHold) -> Result<(), RowsError> {
+        for (at, item) in first_item_per_counter(&held.items) {
             let Some(of) = &tx.subject(&item.policy, &item.key)? else { continue };
             let mut counter = tx.view().counter(of)?;
             let tentative = held.tentative.iter().find(|tentative| tentative.place as usize == at);
@@ -168,7 +176,7 @@ impl EndLapsingHold {
             {
                 let found = tx.view().admitted_id(item, request_id)?;
                 if !found.value.as_ref().is_some_and(|earlier| earlier.is_admitted(&of.chain, tx.now)) {
-                    tx.remember(found, (of, item), (epoch, item.cost_among(&held.items)), result.clone());
+                    tx.record_admission(found, (of, item), (epoch, item.cost_among(&held.items)), result.clone());
                 }
             }
         }
@@ -179,22 +187,22 @@ impl EndLapsingHold {
     fn end(
         &self,
         tx: &mut LimitsTx<'_>,
-        of: &Subject<'_>,
+        of: &LimitSubject<'_>,
         counter: &mut Counter,
-        tentative: &Tentative,
-        held: &Held,
+        tentative: &TentativeCharge,
+        held: &OpenLegacyHold,
     ) -> Result<(), RowsError> {
         let item = &held.items[tentative.place as usize];
         let cost = item.cost_among(&held.items);
-        counter.unlist(&tentative.claim(cost));
+        counter.remove_claim(&tentative.claim(cost));
         match held.request_id.as_deref().filter(|_| tentative.is_leased) {
             _ if self.spent => {}
             Some(request_id) => match tx.end_held_lease((item, of.chain.created_revision), request_id, false)? {
                 Some(lease) if lease.kind == LeaseKind::Listed => {
-                    counter.unlist(&lease.claim());
+                    counter.remove_claim(&lease.claim());
                     counter.give_back(tentative.epoch, tentative.taken_at, cost);
                 }
-                Some(lease) => counter.close(&of.effective_limit(counter.plan()), &lease.claim(), 0),
+                Some(lease) => counter.settle(&of.effective_limit(counter.plan()), &lease.claim(), 0),
                 None => {}
             },
             None => _ = counter.give_back(tentative.epoch, tentative.taken_at, cost),

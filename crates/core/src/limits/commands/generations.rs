@@ -9,9 +9,9 @@ use crate::{
     codec::keys,
     limits::{
         policy::PolicyName,
-        tx::{Span, View, read_chain, read_deleted_chains, read_succession},
+        tx::{CalendarSpan, LimitsView, read_chain, read_deleted_chains, read_succession},
     },
-    placement::Seat,
+    placement::ShardPosition,
     rows::{ReadRows, RowsError, Table, read_clock},
 };
 
@@ -20,7 +20,7 @@ pub struct OtherGenerationsQuery {
     pub policy: PolicyName,
     /// The creating revision of the generation to leave out.
     pub except: u64,
-    pub span: Span,
+    pub span: CalendarSpan,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,12 +35,14 @@ impl OtherGenerationsQuery {
     pub(crate) fn answer(&self, rows: &dyn ReadRows) -> Result<OtherGenerations, RowsError> {
         let (policy, span, succession) = (self.policy.as_str(), self.span, &read_succession(rows)?);
         let now = read_clock(rows)?;
-        let view = View { rows, now, seat: Seat::default(), succession, held: &BTreeMap::new(), memory: None };
-        let mut found = OtherGenerations { restorable: BTreeSet::new(), has_purged: view.purged(policy)?.touch(span) };
+        let view =
+            LimitsView { rows, now, seat: ShardPosition::default(), succession, held: &BTreeMap::new(), memory: None };
+        let mut found =
+            OtherGenerations { restorable: BTreeSet::new(), has_purged: view.purged(policy)?.overlaps(span) };
         let chains = read_chain(rows, policy)?.into_iter().chain(read_deleted_chains(rows, policy)?);
         for chain in chains.filter(|chain| chain.created_revision != self.except) {
             let periods = keys::periods_in(policy, chain.created_revision, span.year, span.month, span.day);
-            if !rows.scan(Table::State, &periods, None, 1)?.is_empty() || view.losses(policy, &chain)?.touch(span) {
+            if !rows.scan(Table::State, &periods, None, 1)?.is_empty() || view.losses(policy, &chain)?.overlaps(span) {
                 found.restorable.insert(chain.created_revision);
             }
         }
@@ -50,7 +52,7 @@ impl OtherGenerationsQuery {
 
 impl OtherGenerations {
     /// Merges in another shard's result.
-    pub fn and(mut self, other: OtherGenerations) -> OtherGenerations {
+    pub fn merge(mut self, other: OtherGenerations) -> OtherGenerations {
         self.restorable.extend(other.restorable);
         OtherGenerations { has_purged: self.has_purged || other.has_purged, ..self }
     }

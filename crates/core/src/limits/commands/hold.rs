@@ -4,12 +4,12 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::assess::{Assessment, TakenBy, Taking};
+use super::assess::{Assessment, ChargeOrigin, PendingCharge};
 use crate::limits::bounds::{HOLD_ATTEMPTS_MAX, HOLD_CLAIM_US, OVERDUE_US};
-use crate::limits::counter::{Claim, Ending, Purpose};
-use crate::limits::items::{CheckItem, HoldId, first_items};
+use crate::limits::counter::{Claim, ClaimPurpose, ExpiringAmounts};
+use crate::limits::items::{CheckItem, HoldId, first_item_per_counter};
 use crate::limits::results::HoldReply;
-use crate::limits::tx::{HeldClaim, Hold, LimitsTx, LoadedRow, View};
+use crate::limits::tx::{HeldClaim, Hold, LimitsTx, LimitsView, LoadedRow};
 use crate::rows::{RowsError, Table};
 use crate::{cluster::ShardId, codec::keys};
 
@@ -51,24 +51,28 @@ impl HoldCommand {
     }
 
     fn take(&self, tx: &mut LimitsTx<'_>, assessment: Assessment<'_>) -> Result<Hold, RowsError> {
-        let (mut claims, taken_at, ends_at) = (Vec::new(), tx.now, Ending::end(tx.now, HOLD_CLAIM_US));
-        let set_aside = |Taking { item_index, counter, effective_limit, cost, created_revision, lease }: Taking<'_>| {
-            let (purpose, is_listed) = lease.map_or((Purpose::Hold, false), |it| (Purpose::HeldLease, it.is_listed));
-            let claim = Claim { purpose, epoch: counter.epoch(), taken_at, ends_at, cost, is_listed };
-            counter.reserve(effective_limit, &claim);
-            claims.push(HeldClaim { place: item_index, created_revision, claim });
-        };
-        let decision = assessment.take(tx, TakenBy::Hold, set_aside)?;
+        let (mut claims, taken_at, ends_at) = (Vec::new(), tx.now, ExpiringAmounts::end(tx.now, HOLD_CLAIM_US));
+        let set_aside =
+            |PendingCharge { item_index, counter, effective_limit, cost, created_revision, lease }: PendingCharge<
+                '_,
+            >| {
+                let (purpose, is_listed) =
+                    lease.map_or((ClaimPurpose::Hold, false), |it| (ClaimPurpose::HeldLease, it.is_listed));
+                let claim = Claim { purpose, epoch: counter.epoch(), taken_at, ends_at, cost, is_listed };
+                counter.reserve(effective_limit, &claim);
+                claims.push(HeldClaim { place: item_index, created_revision, claim });
+            };
+        let decision = assessment.take(tx, ChargeOrigin::Hold, set_aside)?;
         let HoldCommand { decider, items, request_id, .. } = self.clone();
         let hold = Hold { attempts: Vec::new(), decider, items, request_id, decision, claims };
-        held_ids(&hold).for_each(|row| tx.rows.put(Table::State, row, Bytes::new()));
+        held_id_rows(&hold).for_each(|row| tx.rows.put(Table::State, row, Bytes::new()));
         Ok(hold)
     }
 
-    fn may_share(&self, hold: &Hold, view: View<'_>) -> Result<bool, RowsError> {
+    fn may_share(&self, hold: &Hold, view: LimitsView<'_>) -> Result<bool, RowsError> {
         // The hold took nothing for an item that was already admitted. If that admission has been refunded since, the
         // new attempt must be charged, so it can't share the hold.
-        for (item_index, item) in first_items(&hold.items) {
+        for (item_index, item) in first_item_per_counter(&hold.items) {
             if let Some(request_id) = &hold.request_id
                 && hold.claims.iter().all(|held| held.place != item_index)
                 && view.admitted_id(item, request_id)?.value.is_some_and(|it| it.refund.is_some())
@@ -76,14 +80,14 @@ impl HoldCommand {
                 return Ok(false);
             }
         }
-        let is_same = hold.is_of(&self.items, self.request_id.as_deref()) && hold.decider == self.decider;
+        let is_same = hold.matches_check(&self.items, self.request_id.as_deref()) && hold.decider == self.decider;
         Ok(is_same && hold.attempts.len() < HOLD_ATTEMPTS_MAX)
     }
 }
 
 /// Returns the keys of the marker rows that make a refund wait until the hold has ended.
-fn held_ids(hold: &Hold) -> impl Iterator<Item = Bytes> {
-    hold.claims.iter().filter(|held| held.claim.purpose == Purpose::Hold).filter_map(|held| {
+fn held_id_rows(hold: &Hold) -> impl Iterator<Item = Bytes> {
+    hold.claims.iter().filter(|held| held.claim.purpose == ClaimPurpose::Hold).filter_map(|held| {
         let item = &hold.items[held.place];
         Some(keys::held_id(&item.policy, &item.key, hold.request_id.as_deref()?))
     })
@@ -98,33 +102,38 @@ impl EndHold {
             tx.put(row, &hold);
             return Ok(true);
         }
-        tx.finish(row)?;
-        held_ids(&hold).for_each(|row| tx.rows.delete(Table::State, row));
+        tx.delete_hold_or_outcome(row)?;
+        held_id_rows(&hold).for_each(|row| tx.rows.delete(Table::State, row));
         hold.claims.iter().try_for_each(|held| self.close(tx, &hold, held))?;
         Ok(true)
     }
 
     fn close(&self, tx: &mut LimitsTx<'_>, hold: &Hold, held: &HeldClaim) -> Result<(), RowsError> {
         let (item @ CheckItem { policy, key, .. }, claim) = (&hold.items[held.place], &held.claim);
-        let (is_leased, request_id) = (claim.purpose == Purpose::HeldLease, hold.request_id.as_deref());
+        let (is_leased, request_id) = (claim.purpose == ClaimPurpose::HeldLease, hold.request_id.as_deref());
         let cancelled = match request_id.filter(|_| is_leased) {
             Some(request_id) => tx.end_held_lease((item, held.created_revision), request_id, self.is_admitted)?,
             None => None,
         };
         // If the policy is gone, so is the counter.
-        let of = tx.subject_of_creation((policy, held.created_revision), key)?;
+        let of = tx.subject_for_generation((policy, held.created_revision), key)?;
         let Some(of) = &of else { return Ok(()) };
         let mut found = tx.view().counter(of)?;
         let (effective_limit, counter) = (of.effective_limit(found.value.plan()), &mut found.value);
         if is_leased {
-            counter.unlist(claim);
-            cancelled.iter().for_each(|lease| counter.close(&effective_limit, &lease.claim(), 0));
+            counter.remove_claim(claim);
+            cancelled.iter().for_each(|lease| counter.settle(&effective_limit, &lease.claim(), 0));
         } else {
-            counter.close(&effective_limit, claim, if self.is_admitted { claim.cost } else { 0 });
+            counter.settle(&effective_limit, claim, if self.is_admitted { claim.cost } else { 0 });
             if let Some(request_id) = request_id.filter(|_| self.is_admitted) {
                 let earlier = tx.view().admitted_id(item, request_id)?;
-                tx.remember(earlier, (of, item), (claim.epoch, claim.cost), hold.decision.results[held.place].clone());
-                counter.quota().into_iter().for_each(|quota| quota.await_refund(claim.epoch, tx.now));
+                tx.record_admission(
+                    earlier,
+                    (of, item),
+                    (claim.epoch, claim.cost),
+                    hold.decision.results[held.place].clone(),
+                );
+                counter.quota().into_iter().for_each(|quota| quota.keep_open_for_refund(claim.epoch, tx.now));
             }
         }
         if found.exists {

@@ -4,9 +4,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::limits::counter::{Counter, Ending, Subject};
-use crate::limits::results::{ItemResult, Refusal};
-use crate::limits::tx::{Expiry, LimitsTx, Stop, View};
+use crate::limits::counter::{Counter, ExpiringAmounts, LimitSubject};
+use crate::limits::results::{ItemResult, LimitRefusal};
+use crate::limits::tx::{LeaseExpiryCost, LimitsTx, LimitsTxError, LimitsView};
 use crate::rows::RowsError;
 
 /// A command that extends or settles leases on this shard. Each item is applied independently, so that one invalid item
@@ -48,22 +48,22 @@ pub enum LeaseOutcome {
     Ended,
     /// The lease was already settled at this different cost.
     SettledAt(u64),
-    Refused(Refusal),
+    Refused(LimitRefusal),
 }
 
 impl LeaseCommand {
     /// Returns an outcome for each item.
     pub(crate) fn apply(&self, tx: &mut LimitsTx<'_>) -> Result<Vec<LeaseOutcome>, RowsError> {
-        let refused = |stop: Stop| stop.refusal().map(LeaseOutcome::Refused);
+        let refused = |stop: LimitsTxError| stop.refusal().map(LeaseOutcome::Refused);
         self.items.iter().map(|item| item.apply(tx, self).or_else(refused)).collect()
     }
 }
 
 impl LeaseItem {
-    fn apply(&self, tx: &mut LimitsTx<'_>, command: &LeaseCommand) -> Result<LeaseOutcome, Stop> {
+    fn apply(&self, tx: &mut LimitsTx<'_>, command: &LeaseCommand) -> Result<LeaseOutcome, LimitsTxError> {
         let mut leases = tx.view().leases(&self.key, &command.request_id)?;
-        let has_lease = |_: View<'_>, of: &Subject<'_>| Ok(leases.value.position(of).is_some());
-        let of = &tx.subject_of_call((&self.policy, &self.key), has_lease)?;
+        let has_lease = |_: LimitsView<'_>, of: &LimitSubject<'_>| Ok(leases.value.position(of).is_some());
+        let of = &tx.subject_that_admitted((&self.policy, &self.key), has_lease)?;
         let lease = leases.value.position(of).map(|at| &mut leases.value.0[at]);
         let Some(lease) = lease.filter(|lease| !(lease.is_guarded && command.by_tenant)) else {
             let exempt = of.spec().exempt.contains(of.key).then(|| ItemResult::exempt(&of.spec().effective_limit()));
@@ -76,25 +76,26 @@ impl LeaseItem {
         let mut found = tx.view().counter(of)?;
         let (effective_limit, counter, claim, now) =
             (of.effective_limit(found.value.plan()), &mut found.value, lease.claim(), tx.now);
-        counter.expect_current(of)?;
+        counter.require_current_period(of)?;
         match self.action {
             LeaseAction::Extend { lease_us } | LeaseAction::Reprice { lease_us, .. } => {
                 if !lease.is_live(counter, now) {
                     return Ok(LeaseOutcome::Ended);
                 }
                 if let LeaseAction::Reprice { expiry_cost, .. } = self.action {
-                    lease.expiry = lease.expiry.map(|_| Expiry::Costs(expiry_cost.min(lease.cost)));
+                    lease.expiry = lease.expiry.map(|_| LeaseExpiryCost::Costs(expiry_cost.min(lease.cost)));
                 }
-                lease.ends_at = lease.ends_at.max(Ending::end(now, lease_us));
-                counter.unlist(&claim);
-                counter.list(&lease.claim());
+                lease.ends_at = lease.ends_at.max(ExpiringAmounts::end(now, lease_us));
+                counter.remove_claim(&claim);
+                counter.add_claim(&lease.claim());
             }
             LeaseAction::Settle { cost } => {
                 let cost = cost.unwrap_or(lease.cost);
-                if matches!(counter, Counter::Bucket(bucket) if bucket.delays_close(&effective_limit, &claim, cost)) {
-                    return Err(Refusal::DebtWaits.into());
+                if matches!(counter, Counter::Bucket(bucket) if bucket.must_delay_settlement(&effective_limit, &claim, cost))
+                {
+                    return Err(LimitRefusal::DebtWaits.into());
                 }
-                counter.close(&effective_limit, &claim, cost);
+                counter.settle(&effective_limit, &claim, cost);
                 (lease.settled, lease.ends_at) = (Some(cost), now);
             }
         }

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::codec::keys::{self, Kind};
 use crate::limits::bounds::{BANS_MAX, BANS_SEARCHED_MAX, POLICY_NAME_BYTES_MAX};
-use crate::limits::{counter::Bucket, policy::Allowance, tx::Chains};
+use crate::limits::{counter::Bucket, policy::EffectiveRule, tx::PolicyChainCache};
 use crate::rows::{ReadRows, RowsError, Table, corrupt, read, read_clock};
 use crate::time::ShardTime;
 
@@ -47,7 +47,7 @@ impl BansQuery {
         };
         let (now, limit) = (now.max(read_clock(rows)?), (self.limit as usize).clamp(1, BANS_MAX));
         let texts = Vec::from_iter(self.texts.iter().map(|text| text.to_lowercase()));
-        let (mut bans, mut chains) = (Vec::new(), Chains::default());
+        let (mut bans, mut chains) = (Vec::new(), PolicyChainCache::default());
         let found = rows.scan(Table::State, &prefix, self.after.as_deref(), BANS_SEARCHED_MAX)?;
         let mut more_after = found.last().filter(|_| found.len() == BANS_SEARCHED_MAX).map(|(row, _)| row.clone());
         for (row, _) in &found {
@@ -55,7 +55,7 @@ impl BansQuery {
             if !texts.is_empty() && !texts.iter().any(|text| key.to_lowercase().contains(text)) {
                 continue;
             }
-            let Some(ban) = running_ban(rows, &mut chains, (policy, key), now)? else { continue };
+            let Some(ban) = active_ban(rows, &mut chains, (policy, key), now)? else { continue };
             if bans.len() == limit {
                 more_after = bans.last().map(ListedBan::row);
                 break;
@@ -68,15 +68,15 @@ impl BansQuery {
 
 /// Returns the key's active ban. Returns `None` if it has none, or if an edit of the policy has made the ban
 /// ineffective.
-fn running_ban(
+fn active_ban(
     rows: &dyn ReadRows,
-    chains: &mut Chains,
+    chains: &mut PolicyChainCache,
     (policy, key): (&str, &str),
     now: ShardTime,
 ) -> Result<Option<ListedBan>, RowsError> {
     let Some(chain) = chains.get(rows, policy)? else { return Ok(None) };
     let spec = chain.spec();
-    if !spec.kind.is_rate() || spec.is_shadow || spec.resolve(key, None) == Allowance::Exempt {
+    if !spec.kind.is_rate() || spec.is_shadow || spec.resolve(key, None) == EffectiveRule::Exempt {
         return Ok(None);
     }
     let bucket: Option<Bucket> = read(rows, &keys::bucket(policy, key))?;

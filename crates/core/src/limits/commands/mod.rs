@@ -12,11 +12,11 @@ mod format2;
 mod format3;
 mod generations;
 mod hold;
-mod holdings;
 mod lease;
 mod list_bans;
 mod peek;
 mod periods;
+mod policy_data;
 mod purchases;
 mod refund;
 mod reset;
@@ -24,6 +24,6 @@ mod set_date;
 
 pub use self::{
     ahead::*, assign::*, ban::*, check::*, copy_policies::*, credits::*, decide::*, format2::*, format3::*,
-    generations::*, hold::*, holdings::*, lease::*, list_bans::*, peek::*, periods::*, purchases::*, refund::*,
+    generations::*, hold::*, lease::*, list_bans::*, peek::*, periods::*, policy_data::*, purchases::*, refund::*,
     reset::*, set_date::*,
 };

@@ -9,9 +9,9 @@ use crate::{
     limits::{
         items::{CheckItem, HoldId},
         results::CheckReply,
-        tx::{Chains, Memory, View, read_succession, synced_revision},
+        tx::{LeaderBucketCache, LimitsView, PolicyChainCache, read_succession, synced_revision},
     },
-    placement::Seat,
+    placement::ShardPosition,
     rows::{ReadRows, RowsError, read_clock},
     time::ShardTime,
 };
@@ -31,7 +31,7 @@ pub struct PeekQuery {
 pub struct DecodedPolicies {
     /// The shard's policy revision when these were read. The cache is cleared when it changes.
     synced_revision: u64,
-    chains: Chains,
+    chains: PolicyChainCache,
 }
 
 impl PeekQuery {
@@ -42,26 +42,27 @@ impl PeekQuery {
         &self,
         rows: &dyn ReadRows,
         policies: &mut DecodedPolicies,
-        memory: Option<&dyn Memory>,
+        memory: Option<&dyn LeaderBucketCache>,
         now: ShardTime,
     ) -> Result<CheckReply, RowsError> {
         let synced_revision = synced_revision(rows)?;
         if policies.synced_revision != synced_revision {
-            *policies = DecodedPolicies { synced_revision, chains: Chains::default() };
+            *policies = DecodedPolicies { synced_revision, chains: PolicyChainCache::default() };
         }
         let (now, succession) = (now.max(read_clock(rows)?), read_succession(rows)?);
-        let seat = memory.map_or_else(Seat::default, Memory::seat);
+        let seat = memory.map_or_else(ShardPosition::default, LeaderBucketCache::seat);
         let memory = memory.filter(|memory| memory.term() == succession.term);
-        let view = View { rows, now, seat, succession: &succession, held: &BTreeMap::new(), memory };
+        let view = LimitsView { rows, now, seat, succession: &succession, held: &BTreeMap::new(), memory };
         if let Some(id) = self.hold {
             let (items, request_id) = (&self.items, self.request_id.as_deref());
-            let held = view.hold(id)?.value.filter(|hold| hold.is_of(items, request_id)).map(|hold| hold.decision);
-            if let Some(decision) = held.or(view.lapsing_hold_of(id, items, request_id)?) {
+            let held =
+                view.hold(id)?.value.filter(|hold| hold.matches_check(items, request_id)).map(|hold| hold.decision);
+            if let Some(decision) = held.or(view.legacy_hold_decision(id, items, request_id)?) {
                 return Ok(CheckReply::Decided(decision));
             }
         }
         match assess(view, &mut policies.chains, &self.items, self.request_id.as_deref()) {
-            Ok(assessment) => Ok(assessment.untaken()),
+            Ok(assessment) => Ok(assessment.reply_without_taking()),
             Err(stop) => Ok(CheckReply::Refused(stop.refusal()?)),
         }
     }

@@ -9,12 +9,12 @@ use crate::{
     codec::keys::{self, PeriodKey},
     limits::{
         bounds::PERIODS_MAX,
-        counter::{Counter, ShardDate, Subject, Tally},
-        policy::{Day, PolicyChain, Zone},
+        counter::{Counter, LimitSubject, PeriodTally, ShardDate},
+        policy::{Day, PolicyChain, ZoneOffsets},
         results::PeriodCount,
-        tx::{Span, View, read_chain, read_deleted_chains, read_succession},
+        tx::{CalendarSpan, LimitsView, read_chain, read_deleted_chains, read_succession},
     },
-    placement::Seat,
+    placement::ShardPosition,
     rows::{ReadRows, RowsError, Table, corrupt, decode, read, read_clock},
     time::ShardTime,
 };
@@ -24,7 +24,7 @@ pub struct PeriodsQuery {
     pub policy: String,
     /// The minimum revision of the policy. A shard that doesn't have it yet returns no page.
     pub revision: u64,
-    pub which: WhichPeriods,
+    pub which: PeriodSelector,
     /// The cursor: the `next` of the previous page.
     pub after: Option<Bytes>,
     pub limit: u32,
@@ -34,7 +34,7 @@ pub struct PeriodsQuery {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum WhichPeriods {
+pub enum PeriodSelector {
     /// The periods of one key, newest first.
     OfKey(String),
     /// The periods of all keys whose last day is in this month, or is this day.
@@ -61,9 +61,9 @@ pub struct ListedPeriod {
 }
 
 /// The state of one [`PeriodsQuery`] while it reads a quota's periods.
-struct Reader<'a> {
+struct PeriodsReader<'a> {
     query: &'a PeriodsQuery,
-    view: View<'a>,
+    view: LimitsView<'a>,
     chain: Arc<PolicyChain>,
     is_deleted: bool,
     date_ms: u64,
@@ -84,23 +84,24 @@ impl PeriodsQuery {
         };
         let Some(chain) = chain.filter(|chain| chain.revision() >= self.revision) else { return Ok(None) };
         let (now, succession) = (now.max(read_clock(rows)?), &read_succession(rows)?);
-        let view = View { rows, now, seat: Seat::default(), succession, held: &BTreeMap::new(), memory: None };
+        let view =
+            LimitsView { rows, now, seat: ShardPosition::default(), succession, held: &BTreeMap::new(), memory: None };
         let date_ms = ShardDate::of(rows)?.map_or(0, |date| date.now_ms(now));
         let limit = (self.limit as usize).clamp(1, PERIODS_MAX);
-        let reader = Reader { query: self, view, chain, is_deleted, date_ms, limit };
+        let reader = PeriodsReader { query: self, view, chain, is_deleted, date_ms, limit };
         Ok(Some(match self.which {
-            WhichPeriods::OfKey(ref key) => reader.of_key(key)?,
-            WhichPeriods::EndingIn { year, month, day } => reader.ending_in(year, month, day)?,
+            PeriodSelector::OfKey(ref key) => reader.list_for_key(key)?,
+            PeriodSelector::EndingIn { year, month, day } => reader.list_ending_in(year, month, day)?,
         }))
     }
 }
 
-impl Reader<'_> {
-    fn subject<'s>(&'s self, key: &'s str) -> Subject<'s> {
-        Subject { chain: Arc::clone(&self.chain), policy: &self.query.policy, key }
+impl PeriodsReader<'_> {
+    fn subject<'s>(&'s self, key: &'s str) -> LimitSubject<'s> {
+        LimitSubject { chain: Arc::clone(&self.chain), policy: &self.query.policy, key }
     }
 
-    fn tallies(&self, key: &str) -> Result<Vec<Tally>, RowsError> {
+    fn tallies(&self, key: &str) -> Result<Vec<PeriodTally>, RowsError> {
         Ok(match self.view.counter(&self.subject(key))?.value {
             Counter::Quota(quota) => quota.books.tallies,
             Counter::Bucket(_) | Counter::Slots(_) => Vec::new(),
@@ -112,7 +113,7 @@ impl Reader<'_> {
         !period.is_final || period.count.kept_until_ms(self.chain.spec().keep_periods()) > self.date_ms
     }
 
-    fn of_key(&self, key: &str) -> Result<PeriodsPage, RowsError> {
+    fn list_for_key(&self, key: &str) -> Result<PeriodsPage, RowsError> {
         let (of, rows) = (self.subject(key), self.view.rows);
         let before = self.query.after.as_deref().and_then(keys::parse_epoch).unwrap_or(u64::MAX);
         let listed = |count, is_final| ListedPeriod { key: key.to_owned(), count, is_final };
@@ -132,7 +133,7 @@ impl Reader<'_> {
         Ok(PeriodsPage { periods: periods.collect(), next, ..PeriodsPage::default() })
     }
 
-    fn ending_in(&self, year: u16, month: u8, day: Option<u8>) -> Result<PeriodsPage, RowsError> {
+    fn list_ending_in(&self, year: u16, month: u8, day: Option<u8>) -> Result<PeriodsPage, RowsError> {
         let (rows, policy) = (self.view.rows, &self.query.policy);
         let prefix = keys::periods_in(policy, self.chain.created_revision, year, month, day);
         let after = self.query.after.as_ref().map(|rest| [&prefix[..], rest].concat());
@@ -143,7 +144,7 @@ impl Reader<'_> {
                 keys::parse_period(row).ok_or_else(|| corrupt(Table::State, row, "not a period's key"))?;
             let (count, is_final) = match decode(row, value)? {
                 Some(count) => (Some(count), true),
-                None => (self.tallies(key)?.iter().find(|it| it.first_epoch == epoch).map(Tally::count), false),
+                None => (self.tallies(key)?.iter().find(|it| it.first_epoch == epoch).map(PeriodTally::count), false),
             };
             let period = count.map(|count| ListedPeriod { key: key.to_owned(), count, is_final });
             let kept = period.filter(|period| self.is_kept(period));
@@ -151,9 +152,9 @@ impl Reader<'_> {
             has_lost |= kept.is_none();
             periods.extend(kept);
         }
-        let zone = self.chain.spec().kind.calendar().map(|it| read::<Zone>(rows, &keys::zone(&it.time_zone)));
-        let (losses, span) = (self.view.losses(policy, &self.chain)?, Span { year, month, day });
-        has_lost |= if self.chain.spec().keep_periods() > 0 { losses.has_lost(span) } else { losses.touch(span) };
+        let zone = self.chain.spec().kind.calendar().map(|it| read::<ZoneOffsets>(rows, &keys::zone(&it.time_zone)));
+        let (losses, span) = (self.view.losses(policy, &self.chain)?, CalendarSpan { year, month, day });
+        has_lost |= if self.chain.spec().keep_periods() > 0 { losses.has_lost(span) } else { losses.overlaps(span) };
         // Closing a period may start later ones that pay its debt, so a list can only be complete up to the closer's
         // progress.
         let date_ms = self.date_ms.min(self.view.closed_until_ms()?);
@@ -165,7 +166,7 @@ impl Reader<'_> {
         };
         let is_complete = is_over && !has_lost && rows.get(Table::State, &review)?.is_none();
         let next = found.get(self.limit).map(|_| found[self.limit - 1].0.slice(prefix.len()..));
-        let has_lost = has_lost && !self.view.bills_roughly()?;
+        let has_lost = has_lost && !self.view.has_inexact_billing()?;
         Ok(PeriodsPage { periods, next, is_complete, has_lost })
     }
 }

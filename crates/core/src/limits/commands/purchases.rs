@@ -9,11 +9,11 @@ use crate::{
     codec::keys,
     limits::{
         bounds::{PERIODS_MAX, PURCHASES_MAX},
-        counter::{Counter, NEVER_MS, Quota, Subject},
+        counter::{Counter, LimitSubject, NEVER_MS, Quota},
         results::CreditsRefusal,
-        tx::{Purchase, PurchaseOrder, View, read_chain, read_succession},
+        tx::{LimitsView, Purchase, PurchaseOrder, read_chain, read_succession},
     },
-    placement::Seat,
+    placement::ShardPosition,
     rows::{ReadRows, RowsError, Table, decode, read_clock},
     time::ShardTime,
 };
@@ -43,9 +43,9 @@ pub struct PurchasesPage {
 }
 
 /// Returns all purchases of a key, newest first, or `None` if there are more than [`PURCHASES_MAX`].
-pub(super) fn purchases_of(
+pub(super) fn read_purchases(
     rows: &dyn ReadRows,
-    of: &Subject<'_>,
+    of: &LimitSubject<'_>,
     quota: &Quota,
 ) -> Result<Option<Vec<ListedPurchase>>, RowsError> {
     let (prefix, mut all) = (keys::credits_id(of.policy, of.chain.created_revision, of.key, ""), Vec::new());
@@ -60,7 +60,7 @@ pub(super) fn purchases_of(
     let mut credits = BTreeMap::from_iter(quota.credits_by_expiry().iter().copied());
     for ListedPurchase { purchase, left, .. } in &mut all {
         if let Some(rest) = credits.get_mut(&purchase.expires_ms.unwrap_or(NEVER_MS)) {
-            *left = purchase.in_force().min(*rest);
+            *left = purchase.unrevoked_units().min(*rest);
             *rest -= *left;
         }
     }
@@ -76,10 +76,11 @@ impl PurchasesQuery {
     ) -> Result<Result<PurchasesPage, CreditsRefusal>, RowsError> {
         let Some(chain) = read_chain(rows, &self.policy)? else { return Ok(Err(CreditsRefusal::NoQuota)) };
         let (now, succession) = (now.max(read_clock(rows)?), &read_succession(rows)?);
-        let view = View { rows, now, seat: Seat::default(), succession, held: &BTreeMap::new(), memory: None };
-        let of = Subject { chain, policy: &self.policy, key: &self.key };
+        let view =
+            LimitsView { rows, now, seat: ShardPosition::default(), succession, held: &BTreeMap::new(), memory: None };
+        let of = LimitSubject { chain, policy: &self.policy, key: &self.key };
         let Counter::Quota(quota) = view.counter(&of)?.value else { return Ok(Err(CreditsRefusal::NoQuota)) };
-        let Some(all) = purchases_of(rows, &of, &quota)? else { return Ok(Err(CreditsRefusal::TooManyPurchases)) };
+        let Some(all) = read_purchases(rows, &of, &quota)? else { return Ok(Err(CreditsRefusal::TooManyPurchases)) };
         let mut rest = all.into_iter();
         if self.after.as_ref().is_some_and(|after| !rest.any(|listed| listed.id == *after)) {
             return Ok(Err(CreditsRefusal::UnknownId));

@@ -4,10 +4,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::limits::counter::{Counter, Subject};
-use crate::limits::policy::Allowance;
-use crate::limits::results::Refusal;
-use crate::limits::tx::{AdmittedId, LimitsTx, LoadedRow, Refunded, Stop, View};
+use crate::limits::counter::{Counter, LimitSubject};
+use crate::limits::policy::EffectiveRule;
+use crate::limits::results::LimitRefusal;
+use crate::limits::tx::{AdmittedId, LimitsTx, LimitsTxError, LimitsView, LoadedRow, RefundRecord};
 use crate::{codec::keys, rows::RowsError, time::ShardTime};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,14 +54,15 @@ pub enum RefundReply {
 
 impl RefundCommand {
     pub(crate) fn apply(&self, tx: &mut LimitsTx<'_>) -> Result<RefundReply, RowsError> {
-        let has_admitted = |view: View<'_>, of: &Subject<'_>| {
+        let has_admitted = |view: LimitsView<'_>, of: &LimitSubject<'_>| {
             let found = view.found::<AdmittedId>(keys::admitted_id(of.policy, of.key, &self.request_id))?;
             Ok(found.value.is_some_and(|admitted| admitted.is_remembered(&of.chain, view.now)))
         };
-        tx.subject_of_call((&self.policy, &self.key), has_admitted).map_or_else(refused, |of| self.refund(tx, &of))
+        tx.subject_that_admitted((&self.policy, &self.key), has_admitted)
+            .map_or_else(refusal_reply, |of| self.refund(tx, &of))
     }
 
-    fn refund(&self, tx: &mut LimitsTx<'_>, of: &Subject<'_>) -> Result<RefundReply, RowsError> {
+    fn refund(&self, tx: &mut LimitsTx<'_>, of: &LimitSubject<'_>) -> Result<RefundReply, RowsError> {
         if tx.has_row(&keys::held_id(of.policy, of.key, &self.request_id))? {
             return Ok(RefundReply::AwaitsHold);
         }
@@ -83,9 +84,9 @@ impl RefundCommand {
 
 impl GiveBackCommand {
     pub(crate) fn apply(&self, tx: &mut LimitsTx<'_>) -> Result<RefundReply, RowsError> {
-        tx.own_subject(&self.policy, &self.key).map_or_else(refused, |of| {
+        tx.local_subject(&self.policy, &self.key).map_or_else(refusal_reply, |of| {
             let counter = tx.view().counter(&of)?;
-            let Allowance::Limit(effective_limit) = of.counted(counter.value.plan()) else {
+            let EffectiveRule::Limit(effective_limit) = of.counter_rule(counter.value.plan()) else {
                 return Ok(RefundReply::Refunded { credited: 0, limit: 0, remaining: 0 });
             };
             // Anything that still counts can be given back: for a rate the oldest tokens first, and for a quota the
@@ -97,9 +98,9 @@ impl GiveBackCommand {
     }
 }
 
-fn refused(stop: Stop) -> Result<RefundReply, RowsError> {
+fn refusal_reply(stop: LimitsTxError) -> Result<RefundReply, RowsError> {
     Ok(match stop.refusal()? {
-        Refusal::PolicyNotFound { policy } => RefundReply::PolicyNotFound { policy },
+        LimitRefusal::PolicyNotFound { policy } => RefundReply::PolicyNotFound { policy },
         _ => RefundReply::Misplaced,
     })
 }
@@ -107,23 +108,24 @@ fn refused(stop: Stop) -> Result<RefundReply, RowsError> {
 /// Gives a cost back to a counter. `taken` is the counter's epoch and the time when the cost was taken.
 fn give_back(
     tx: &mut LimitsTx<'_>,
-    of: &Subject<'_>,
+    of: &LimitSubject<'_>,
     mut counter: LoadedRow<Counter>,
     taken: (u64, ShardTime),
     cost: u64,
-) -> Result<Refunded, RowsError> {
+) -> Result<RefundRecord, RowsError> {
     let credited = counter.value.give_back(taken.0, taken.1, cost);
-    let (at, effective_limit) = ((tx.now, tx.view().format()?), of.counted(counter.value.plan()).effective_limit());
+    let (at, effective_limit) =
+        ((tx.now, tx.view().format()?), of.counter_rule(counter.value.plan()).effective_limit());
     let result =
         effective_limit.map(|effective_limit| counter.value.report(&effective_limit, 0, true, at)).unwrap_or_default();
     // The refund may lower the charge of an ended period even if nothing reaches the current one.
     if credited > 0 || counter.value.quota().is_some_and(|quota| !quota.books.tallies.is_empty()) {
         tx.put_counter(of, counter)?;
     }
-    Ok(Refunded { cost, credited, limit: result.limit, remaining: result.remaining })
+    Ok(RefundRecord { cost, credited, limit: result.limit, remaining: result.remaining })
 }
 
-impl Refunded {
+impl RefundRecord {
     fn reply(self) -> RefundReply {
         RefundReply::Refunded { credited: self.credited, limit: self.limit, remaining: self.remaining }
     }

@@ -3,8 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 use crate::limits::counter::Counter;
-use crate::limits::results::Refusal;
-use crate::limits::tx::{LimitsTx, Stop};
+use crate::limits::results::LimitRefusal;
+use crate::limits::tx::{LimitsTx, LimitsTxError};
 use crate::rows::RowsError;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,9 +31,9 @@ pub enum ResetReply {
 
 impl ResetCommand {
     pub(crate) fn apply(&self, tx: &mut LimitsTx<'_>) -> Result<ResetReply, RowsError> {
-        let of = &match tx.own_subject(&self.policy, &self.key).map_err(Stop::refusal) {
+        let of = &match tx.local_subject(&self.policy, &self.key).map_err(LimitsTxError::refusal) {
             Ok(of) => of,
-            Err(Ok(Refusal::PolicyNotFound { policy })) => return Ok(ResetReply::PolicyNotFound { policy }),
+            Err(Ok(LimitRefusal::PolicyNotFound { policy })) => return Ok(ResetReply::PolicyNotFound { policy }),
             Err(other) => return other.map(|_| ResetReply::Misplaced),
         };
         if self.only_rates && !of.spec().kind.is_rate() {

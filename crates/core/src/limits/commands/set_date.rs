@@ -6,8 +6,8 @@ use crate::{
     codec::{self, keys},
     id::Nonce,
     limits::{
-        counter::{SetBack, ShardDate},
-        policy::Zone,
+        counter::{DateSetBack, ShardDate},
+        policy::ZoneOffsets,
         tx::{LimitsTx, synced_revision},
     },
     rows::RowsError,
@@ -17,7 +17,7 @@ use crate::{
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetDate {
     pub wall_ms: u64,
-    pub zones: Vec<Zone>,
+    pub zones: Vec<ZoneOffsets>,
     /// The nonce and the retention for the operational webhook messages that quotas publish.
     pub nonce: Nonce,
     pub retention_us: u64,
@@ -31,16 +31,16 @@ impl SetDate {
         let (before, now) = (ShardDate::of(tx.rows)?, tx.now);
         let is_guarded = !tx.view().format()?.has_unguarded_date();
         let SetDate { wall_ms, nonce, retention_us, is_ordered, .. } = *self;
-        let (term, set_back) = (tx.succession.term, is_guarded.then(SetBack::default));
+        let (term, set_back) = (tx.succession.term, is_guarded.then(DateSetBack::default));
         let mut date = ShardDate { term, set_at: now, wall_ms, reached_ms: 0, nonce, retention_us, set_back };
         if let Some(mut before) = before {
             before.set_back = before.set_back.or(set_back);
             (date.reached_ms, date.set_back) = (before.now_ms(now), before.set_back);
-            if !is_ordered && before.refuses(wall_ms, now) {
+            if !is_ordered && before.is_too_far_from(wall_ms, now) {
                 date.wall_ms = date.reached_ms;
             } else if let Some(last) = before.set_back.filter(|_| is_ordered && before.is_ahead_of(wall_ms, now)) {
                 let (count, revision) = (last.count.wrapping_add(1), synced_revision(tx.rows)?);
-                (date.reached_ms, date.set_back) = (0, Some(SetBack { count, to_ms: wall_ms, revision }));
+                (date.reached_ms, date.set_back) = (0, Some(DateSetBack { count, to_ms: wall_ms, revision }));
             }
         }
         tx.put(keys::DATE.clone(), &date);
@@ -50,6 +50,6 @@ impl SetDate {
                 tx.put(keys::zone(&zone.name), zone);
             }
         }
-        tx.follow_date()
+        tx.reschedule_closer()
     }
 }

@@ -4,14 +4,14 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::Subject;
+use super::LimitSubject;
 use crate::{
     codec::keys::{self, Kind},
-    id::{Nonce, Stamp},
+    id::{CreationContext, Nonce},
     limits::{
         LimitEvent, LimitNotice,
         bounds::{DATE_AHEAD_MS_MAX, DATE_LEAP_MS_MAX, DATE_MS_MAX},
-        policy::Zone,
+        policy::ZoneOffsets,
     },
     rows::{ReadRows, RowsError, Table, decode, read},
     time::ShardTime,
@@ -29,12 +29,12 @@ pub struct ShardDate {
     pub(crate) retention_us: u64,
     /// The last time that an operator set the date back. It is `None` at format 3, where the date follows any jump.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) set_back: Option<SetBack>,
+    pub(crate) set_back: Option<DateSetBack>,
 }
 
 /// A record of the last time that an operator set the date back. The default value means never.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct SetBack {
+pub(crate) struct DateSetBack {
     pub(crate) count: u32,
     pub(crate) to_ms: u64,
     /// The policy revision at that time. Edits up to this revision may have dates later than `to_ms`.
@@ -48,7 +48,7 @@ impl ShardDate {
     }
 
     /// Returns the zones whose offsets the shard has.
-    pub fn zones(rows: &dyn ReadRows) -> Result<Vec<Zone>, RowsError> {
+    pub fn zones(rows: &dyn ReadRows) -> Result<Vec<ZoneOffsets>, RowsError> {
         let found = rows.scan(Table::State, &Kind::Zone.prefix(), None, usize::MAX)?;
         found.iter().map(|(row, value)| decode(row, value)).collect()
     }
@@ -65,7 +65,7 @@ impl ShardDate {
     }
 
     /// Returns whether the wall clocks are too far from the date to be followed without an operator's order.
-    pub fn refuses(&self, wall_ms: u64, now: ShardTime) -> bool {
+    pub fn is_too_far_from(&self, wall_ms: u64, now: ShardTime) -> bool {
         self.is_leap(wall_ms.abs_diff(self.now_ms(now)))
     }
 
@@ -75,8 +75,8 @@ impl ShardDate {
     }
 
     /// Builds an event for the operational endpoints, dated `wall_ms`.
-    pub(crate) fn notice(&self, wall_ms: u64, of: &Subject<'_>, event: LimitEvent) -> LimitNotice {
-        let (stamp, retention_us) = (Stamp { nonce: self.nonce, wall_ms, trace: None }, self.retention_us);
+    pub(crate) fn notice(&self, wall_ms: u64, of: &LimitSubject<'_>, event: LimitEvent) -> LimitNotice {
+        let (stamp, retention_us) = (CreationContext { nonce: self.nonce, wall_ms, trace: None }, self.retention_us);
         LimitNotice { policy: of.policy.to_owned(), key: of.key.to_owned(), event, stamp, retention_us }
     }
 

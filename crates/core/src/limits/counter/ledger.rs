@@ -14,27 +14,27 @@ use crate::faults::{self, Fault};
 use crate::time::ShardTime;
 
 /// A lease's expiry time is rounded up by at most its duration divided by this.
-const END_FRACTION: u64 = 32;
+const EXPIRY_ROUNDING_DIVISOR: u64 = 32;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Ledger {
     /// The tokens reserved by leases.
-    pub(crate) reserved: Ending,
+    pub(crate) reserved: ExpiringAmounts,
     /// The tokens reserved by holds that have no lease.
-    held: Ending,
+    held: ExpiringAmounts,
     /// The part of `reserved` whose checks over several shards are still undecided.
-    held_reserved: Ending,
+    held_reserved: ExpiringAmounts,
 }
 
 /// Amounts with their expiry times, in ascending order of time. The times are rounded, so the list stays short however
 /// many leases there are.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Ending(Vec<(ShardTime, u64)>);
+pub(crate) struct ExpiringAmounts(Vec<(ShardTime, u64)>);
 
 /// One reservation of tokens on a counter, with everything that is needed to settle or release it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Claim {
-    pub(crate) purpose: Purpose,
+    pub(crate) purpose: ClaimPurpose,
     /// The counter's epoch when the cost was reserved.
     pub(crate) epoch: u64,
     pub(crate) taken_at: ShardTime,
@@ -46,7 +46,7 @@ pub(crate) struct Claim {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Purpose {
+pub(crate) enum ClaimPurpose {
     Lease,
     Hold,
     /// A marker on a lease whose check over several shards is still undecided. It reserves no tokens of its own.
@@ -56,7 +56,7 @@ pub(crate) enum Purpose {
 impl Claim {
     /// Returns how many tokens the claim takes from its counter.
     pub(super) fn tokens(&self) -> u64 {
-        if self.purpose == Purpose::HeldLease { 0 } else { self.cost }
+        if self.purpose == ClaimPurpose::HeldLease { 0 } else { self.cost }
     }
 }
 
@@ -68,22 +68,23 @@ impl Ledger {
     /// Removes a claim, unless it has already expired.
     pub(crate) fn remove(&mut self, claim: &Claim) {
         let list = self.list(claim.purpose);
-        let first =
-            list.first_end().filter(|_| claim.purpose == Purpose::Lease && faults::active(Fault::ReleaseAnySlot));
+        let first = list
+            .first_expiry()
+            .filter(|_| claim.purpose == ClaimPurpose::Lease && faults::active(Fault::ReleaseAnySlot));
         list.remove(first.map_or(claim.ends_at, |first| first.max(claim.ends_at)), claim.cost);
     }
 
-    fn list(&mut self, purpose: Purpose) -> &mut Ending {
+    fn list(&mut self, purpose: ClaimPurpose) -> &mut ExpiringAmounts {
         match purpose {
-            Purpose::Lease => &mut self.reserved,
-            Purpose::Hold => &mut self.held,
-            Purpose::HeldLease => &mut self.held_reserved,
+            ClaimPurpose::Lease => &mut self.reserved,
+            ClaimPurpose::Hold => &mut self.held,
+            ClaimPurpose::HeldLease => &mut self.held_reserved,
         }
     }
 
     /// Returns the earliest expiry time of any reserved tokens.
-    pub(crate) fn first_end(&self) -> Option<ShardTime> {
-        self.reserved.first_end().into_iter().chain(self.held.first_end()).min()
+    pub(crate) fn first_expiry(&self) -> Option<ShardTime> {
+        self.reserved.first_expiry().into_iter().chain(self.held.first_expiry()).min()
     }
 
     pub(crate) fn expire(&mut self, now: ShardTime) {
@@ -107,10 +108,10 @@ impl Ledger {
     }
 }
 
-impl Ending {
+impl ExpiringAmounts {
     /// Returns the rounded expiry time for a reservation that starts `now` and lasts for at least `length_us`.
     pub(crate) fn end(now: ShardTime, length_us: u64) -> ShardTime {
-        let step = 1 << (length_us / END_FRACTION).max(1).ilog2();
+        let step = 1 << (length_us / EXPIRY_ROUNDING_DIVISOR).max(1).ilog2();
         ShardTime(now.plus_us(length_us).0.div_ceil(step).saturating_mul(step))
     }
 
@@ -138,11 +139,11 @@ impl Ending {
         self.0.iter().fold(0, |sum, &(_, amount)| sum.saturating_add(amount))
     }
 
-    pub(crate) fn first_end(&self) -> Option<ShardTime> {
+    pub(crate) fn first_expiry(&self) -> Option<ShardTime> {
         self.0.first().map(|&(end, _)| end)
     }
 
-    pub(crate) fn last_end(&self) -> Option<ShardTime> {
+    pub(crate) fn last_expiry(&self) -> Option<ShardTime> {
         self.0.last().map(|&(end, _)| end)
     }
 }

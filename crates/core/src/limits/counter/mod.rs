@@ -4,23 +4,23 @@ mod bucket;
 mod date;
 mod fill;
 mod ledger;
-mod local;
+mod local_bucket;
 mod quota;
 mod slots;
 mod succession;
 
 use std::sync::Arc;
 
-pub use self::{bucket::format2::*, bucket::format3::*, bucket::*, date::*, fill::*, local::*, succession::*};
+pub use self::{bucket::format2::*, bucket::format3::*, bucket::*, date::*, fill::*, local_bucket::*, succession::*};
 pub(crate) use self::{ledger::*, quota::periods::*, quota::*, slots::*};
 use crate::faults::{self, Fault};
 use crate::limits::bounds::{FULL_BUCKET_SLACK_US, QUOTA_SLACK_US};
-use crate::limits::policy::{Allowance, EffectiveLimit, PolicyChain, PolicySpec};
-use crate::limits::results::{ItemResult, Refusal, Verdict};
+use crate::limits::policy::{EffectiveLimit, EffectiveRule, PolicyChain, PolicySpec};
+use crate::limits::results::{CheckVerdict, ItemResult, LimitRefusal};
 use crate::{format::Format, time::ShardTime};
 
 /// A key together with the policy that limits it, which identifies one counter.
-pub(crate) struct Subject<'a> {
+pub(crate) struct LimitSubject<'a> {
     pub(crate) chain: Arc<PolicyChain>,
     pub(crate) policy: &'a str,
     pub(crate) key: &'a str,
@@ -34,19 +34,19 @@ pub(crate) enum Counter {
     Slots(Slots),
 }
 
-impl Subject<'_> {
+impl LimitSubject<'_> {
     pub(crate) fn spec(&self) -> &PolicySpec {
         self.chain.spec()
     }
 
-    pub(crate) fn counted(&self, plan: Option<&str>) -> Allowance {
-        self.spec().counted(self.key, plan)
+    pub(crate) fn counter_rule(&self, plan: Option<&str>) -> EffectiveRule {
+        self.spec().counter_rule(self.key, plan)
     }
 
     /// Returns the key's effective limit under this plan. A denied key has none of its own, so it gets the policy's
     /// default.
     pub(crate) fn effective_limit(&self, plan: Option<&str>) -> EffectiveLimit {
-        self.counted(plan).effective_limit().unwrap_or_else(|| self.spec().effective_limit())
+        self.counter_rule(plan).effective_limit().unwrap_or_else(|| self.spec().effective_limit())
     }
 }
 
@@ -67,16 +67,16 @@ impl Counter {
     pub(crate) fn epoch(&self) -> u64 {
         match self {
             Counter::Bucket(Bucket { epoch, .. }) | Counter::Slots(Slots { epoch, .. }) => *epoch,
-            Counter::Quota(quota) => quota.epoch_of_charge(),
+            Counter::Quota(quota) => quota.next_charge_epoch(),
         }
     }
 
     /// Returns the ledger that a claim belongs in, or `None` if the claim was made before a reset or in an earlier
     /// period.
-    pub(crate) fn ledger_of(&mut self, claim: &Claim) -> Option<&mut Ledger> {
+    pub(crate) fn ledger_for(&mut self, claim: &Claim) -> Option<&mut Ledger> {
         match self {
-            Counter::Bucket(bucket) => bucket.ledger_of(claim),
-            Counter::Quota(quota) => quota.counts(claim.epoch).then_some(&mut quota.ledger),
+            Counter::Bucket(bucket) => bucket.ledger_for(claim),
+            Counter::Quota(quota) => quota.is_in_current_count(claim.epoch).then_some(&mut quota.ledger),
             Counter::Slots(Slots { ledger, epoch, .. }) => (*epoch == claim.epoch).then_some(ledger),
         }
     }
@@ -87,16 +87,16 @@ impl Counter {
             Counter::Bucket(bucket) => bucket.reserve(terms, claim),
             _ => self.take(terms, claim.tokens()),
         }
-        self.list(claim);
+        self.add_claim(claim);
     }
 
-    pub(crate) fn list(&mut self, claim: &Claim) {
-        self.ledger_of(claim).into_iter().for_each(|ledger| ledger.add(claim));
-        self.quota().into_iter().for_each(|quota| quota.await_claim(claim));
+    pub(crate) fn add_claim(&mut self, claim: &Claim) {
+        self.ledger_for(claim).into_iter().for_each(|ledger| ledger.add(claim));
+        self.quota().into_iter().for_each(|quota| quota.keep_open_for_claim(claim));
     }
 
-    pub(crate) fn unlist(&mut self, claim: &Claim) {
-        self.ledger_of(claim).into_iter().for_each(|ledger| ledger.remove(claim));
+    pub(crate) fn remove_claim(&mut self, claim: &Claim) {
+        self.ledger_for(claim).into_iter().for_each(|ledger| ledger.remove(claim));
         self.quota().into_iter().for_each(|quota| quota.end_claim(claim));
     }
 
@@ -105,11 +105,11 @@ impl Counter {
     }
 
     /// Settles a claim at its real `cost`: the unused part is given back, and any excess is charged.
-    pub(crate) fn close(&mut self, terms: &EffectiveLimit, claim: &Claim, cost: u64) {
+    pub(crate) fn settle(&mut self, terms: &EffectiveLimit, claim: &Claim, cost: u64) {
         let cost = if faults::active(Fault::ForgetDebt) { cost.min(claim.cost) } else { cost };
-        self.unlist(claim);
+        self.remove_claim(claim);
         match self {
-            Counter::Bucket(bucket) => bucket.close(terms, claim, cost),
+            Counter::Bucket(bucket) => bucket.settle(terms, claim, cost),
             Counter::Quota(quota) if cost < claim.cost => {
                 _ = quota.give_back((claim.epoch, claim.taken_at), claim.cost - cost)
             }
@@ -119,10 +119,10 @@ impl Counter {
     }
 
     /// Returns a `NoDate` refusal if this is a quota whose current period is not known.
-    pub(crate) fn expect_current(&self, of: &Subject<'_>) -> Result<(), Refusal> {
+    pub(crate) fn require_current_period(&self, of: &LimitSubject<'_>) -> Result<(), LimitRefusal> {
         match (self, of.spec().kind.calendar()) {
             (Counter::Quota(quota), Some(calendar)) if !quota.is_current() => {
-                Err(Refusal::NoDate { time_zone: calendar.time_zone.clone() })
+                Err(LimitRefusal::NoDate { time_zone: calendar.time_zone.clone() })
             }
             _ => Ok(()),
         }
@@ -136,16 +136,16 @@ impl Counter {
         }
     }
 
-    pub(crate) fn verdict(&self, terms: &EffectiveLimit, cost: u64) -> Verdict {
+    pub(crate) fn verdict(&self, terms: &EffectiveLimit, cost: u64) -> CheckVerdict {
         let fits_without_holds = match self {
             Counter::Bucket(bucket) => return bucket.verdict(terms, cost),
-            _ if cost <= self.left(terms) => return Verdict::Fits,
+            _ if cost <= self.left(terms) => return CheckVerdict::Fits,
             Counter::Quota(quota) => quota.fits_without(terms.limit(), cost, quota.ledger.in_holds()),
             Counter::Slots(Slots { ledger, .. }) => {
                 ledger.reserved.total().saturating_sub(ledger.in_holds()).saturating_add(cost) <= terms.burst()
             }
         };
-        if fits_without_holds { Verdict::AwaitsHolds } else { Verdict::Denied }
+        if fits_without_holds { CheckVerdict::AwaitsHolds } else { CheckVerdict::Denied }
     }
 
     /// Takes a cost that fits. It does nothing for slots, which are counted only by their leases.
@@ -180,7 +180,7 @@ impl Counter {
         match self {
             Counter::Bucket(_) => None,
             Counter::Quota(quota) => quota.needed_for_us().map(|us| now.plus_us(us).plus_us(QUOTA_SLACK_US)),
-            Counter::Slots(slots) => slots.ledger.reserved.last_end().map(|end| end.plus_us(FULL_BUCKET_SLACK_US)),
+            Counter::Slots(slots) => slots.ledger.reserved.last_expiry().map(|end| end.plus_us(FULL_BUCKET_SLACK_US)),
         }
     }
 

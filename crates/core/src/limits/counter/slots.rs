@@ -3,8 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 use super::ledger::Ledger;
-use crate::limits::bounds::RETURN_RETRY_US;
-use crate::limits::results::{ItemResult, Metered, Usage};
+use crate::limits::bounds::RESERVATION_RETRY_US;
+use crate::limits::results::{ItemResult, Usage, UsageKind};
 use crate::time::ShardTime;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,15 +33,15 @@ impl Slots {
     /// [`RESERVATION_RETRY_US`].
     pub(crate) fn report(&self, limit: u64, cost: u64, allowed: bool, now: ShardTime) -> ItemResult {
         let leases = &self.ledger.reserved;
-        let next_free_us = leases.first_end().map(|end| end.since_us(now).min(RETURN_RETRY_US));
+        let next_free_us = leases.first_expiry().map(|end| end.since_us(now).min(RESERVATION_RETRY_US));
         let usage =
-            Usage { metered: Metered::Slots, plan: self.plan.clone(), used: leases.total(), ..Usage::default() };
+            Usage { metered: UsageKind::Slots, plan: self.plan.clone(), used: leases.total(), ..Usage::default() };
         ItemResult {
             allowed,
             limit,
             remaining: self.left(limit),
             retry_after_us: if allowed { Some(0) } else { next_free_us.filter(|_| cost <= limit) },
-            reset_after_us: leases.last_end().map_or(0, |end| end.since_us(now)),
+            reset_after_us: leases.last_expiry().map_or(0, |end| end.since_us(now)),
             more_after_us: next_free_us,
             usage: Some(Box::new(usage)),
             ..ItemResult::default()

@@ -13,7 +13,7 @@ use crate::time::ShardTime;
 
 /// The current leader's term, and the debits that earlier leaders have left by crashing.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Succession {
+pub struct LeaderSuccession {
     /// The Raft term of the leader whose entries are being applied, or 0 before the first leader.
     pub(crate) term: u64,
     /// The time from which the previous leader can no longer answer from memory, or `None` if there was no previous
@@ -35,10 +35,10 @@ pub(super) struct Debits {
     forgotten: ShardTime,
 }
 
-impl Succession {
+impl LeaderSuccession {
     /// Records that the first entry of a new leader is applied at `now`, and adds a debit if the shard was open. A
     /// majority has acknowledged that entry, so the previous leader can't renew its lease any more.
-    pub(crate) fn pass_to(&mut self, term: u64, now: ShardTime) {
+    pub(crate) fn record_new_leader(&mut self, term: u64, now: ShardTime) {
         let silent_at = now.plus_us(PREVIOUS_LEADER_US);
         self.former_silent_at = (self.term > 0).then_some(silent_at);
         self.term = term;
@@ -100,7 +100,7 @@ impl Succession {
 
     /// Returns whether the previous leader may still be answering checks from its memory, by the policies that it
     /// knows.
-    pub(crate) fn is_under_way(&self, now: ShardTime) -> bool {
+    pub(crate) fn previous_leader_may_answer(&self, now: ShardTime) -> bool {
         self.former_silent_at.is_some_and(|silent_at| now < silent_at)
     }
 }

@@ -1,9 +1,9 @@
 //! Decides rate-limit checks from the leader's cache, without a log entry. A peek is a check that takes no tokens.
 
-use super::cached::{CachedBucket, Flush};
-use super::{LeaderBuckets, LeaderRows, Leading};
-use crate::limits::items::{CheckItem, Mode};
-use crate::limits::results::{CheckReply, ItemResult, Verdict};
+use super::cached_bucket::{CachedBucket, FlushUrgency};
+use super::{LeaderBuckets, LeaderRows, LeadershipProof};
+use crate::limits::items::{CheckItem, CheckMode};
+use crate::limits::results::{CheckReply, CheckVerdict, ItemResult};
 
 /// One item of a check, after its bucket has been found in the cache.
 #[derive(Debug, Clone, Copy)]
@@ -12,7 +12,7 @@ pub(super) struct AssessedItem {
     pub(super) index: usize,
     /// The total cost of all items of the check that use this bucket.
     pub(super) cost: u64,
-    verdict: Verdict,
+    verdict: CheckVerdict,
     /// Set only on the first of several items that use the same bucket, so that their total cost is taken once.
     is_first: bool,
 }
@@ -25,12 +25,12 @@ impl LeaderBuckets {
     pub fn answer(
         &mut self,
         items: &[CheckItem],
-        mode: Mode,
-        leading: Leading,
+        mode: CheckMode,
+        leading: LeadershipProof,
         rows: &dyn LeaderRows,
     ) -> Option<CheckReply> {
         let verdict = self.assess(items, mode, leading, rows)?;
-        if mode != Mode::Peek && verdict == Verdict::Fits {
+        if mode != CheckMode::Peek && verdict == CheckVerdict::Fits {
             self.for_each_assessed(|memory, AssessedItem { index, cost, .. }| memory.take(index, cost));
         }
         Some(verdict.reply(self.results()))
@@ -46,10 +46,10 @@ impl LeaderBuckets {
     pub(super) fn assess(
         &mut self,
         items: &[CheckItem],
-        mode: Mode,
-        leading: Leading,
+        mode: CheckMode,
+        leading: LeadershipProof,
         rows: &dyn LeaderRows,
-    ) -> Option<Verdict> {
+    ) -> Option<CheckVerdict> {
         if leading.term != self.term || !self.is_caught_up() || self.is_closing {
             return None;
         }
@@ -60,7 +60,7 @@ impl LeaderBuckets {
         self.assessed.clear();
         let mut may_admit = true;
         for (position, item) in items.iter().enumerate() {
-            let assessed = match self.find(item, mode, rows)? {
+            let assessed = match self.find_or_load(item, mode, rows)? {
                 Err(result) => Err(result),
                 Ok(index) => {
                     let (cached, cost) = (&mut self.buckets[index], item.cost_among(items));
@@ -72,7 +72,7 @@ impl LeaderBuckets {
                         .then(|| cached.bucket.verdict(&cached.effective_limit, cost))?;
                     may_admit &=
                         self.succession.is_open() && self.will_be_open != Some(false) && cached.may_admit(cost);
-                    let is_first = !items[..position].iter().any(|other| other.is_on_counter_of(item));
+                    let is_first = !items[..position].iter().any(|other| other.shares_counter_with(item));
                     Ok(AssessedItem { index, cost, verdict, is_first })
                 }
             };
@@ -80,11 +80,12 @@ impl LeaderBuckets {
         }
         let verdict =
             self.assessed.iter().map(|it| it.as_ref().map_or_else(ItemResult::verdict, |it| it.verdict)).max()?;
-        for item in self.assessed.iter().flatten().filter(|it| verdict == Verdict::AwaitsHolds && it.verdict == verdict)
+        for item in
+            self.assessed.iter().flatten().filter(|it| verdict == CheckVerdict::AwaitsHolds && it.verdict == verdict)
         {
             self.buckets[item.index].pause_holds();
         }
-        (may_admit || verdict != Verdict::Fits || mode == Mode::Peek).then_some(verdict)
+        (may_admit || verdict != CheckVerdict::Fits || mode == CheckMode::Peek).then_some(verdict)
     }
 
     /// Calls `change` once for each distinct bucket that the last assessed check uses.
@@ -99,9 +100,9 @@ impl LeaderBuckets {
     /// Takes an admitted cost from a cached bucket, and schedules writing its level to the log if that is needed.
     pub(super) fn take(&mut self, index: usize, cost: u64) {
         match self.buckets[index].take(cost) {
-            Flush::No => {}
-            Flush::Piggyback => self.queue_flush(index),
-            Flush::By(by) => self.flush_by(index, by),
+            FlushUrgency::No => {}
+            FlushUrgency::Piggyback => self.queue_flush(index),
+            FlushUrgency::By(by) => self.flush_by(index, by),
         }
     }
 
@@ -109,7 +110,9 @@ impl LeaderBuckets {
     pub(super) fn results(&self) -> Vec<ItemResult> {
         let result = |AssessedItem { index, cost, verdict, .. }| {
             let CachedBucket { bucket, effective_limit, chain, .. } = &self.buckets[index];
-            bucket.report(effective_limit, cost, verdict == Verdict::Fits, self.format).under(chain.spec())
+            bucket
+                .report(effective_limit, cost, verdict == CheckVerdict::Fits, self.format)
+                .mark_if_shadow(chain.spec())
         };
         self.assessed.iter().map(|it| it.as_ref().map_or_else(Clone::clone, |item| result(*item))).collect()
     }

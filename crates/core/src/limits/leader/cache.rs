@@ -4,16 +4,16 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 
-use super::cached::{CachedBucket, FLUSH_DELAY_US_MAX};
+use super::cached_bucket::{CachedBucket, FLUSH_DELAY_US_MAX};
 use super::{LeaderBuckets, LeaderRows};
 use crate::codec::{self, keys};
 use crate::faults::{self, Fault};
 use crate::limits::bounds::POLICIES_MAX;
-use crate::limits::counter::{Bucket, DEFAULT_KEY, PlanState, Subject};
-use crate::limits::items::{CheckItem, Mode};
-use crate::limits::policy::{Allowance, Escrow, PolicyChain};
+use crate::limits::counter::{Bucket, DEFAULT_KEY, LimitSubject, PlanState};
+use crate::limits::items::{CheckItem, CheckMode};
+use crate::limits::policy::{EffectiveRule, Escrow, PolicyChain};
 use crate::limits::results::ItemResult;
-use crate::limits::tx::{Assignment, read_chain, read_default};
+use crate::limits::tx::{Assignment, read_chain, read_default_bucket};
 
 /// A bound on the cached policies. It is needed because a check can state any rate, such as `5/min`, and each distinct
 /// rate is cached as a policy.
@@ -37,10 +37,10 @@ impl LeaderBuckets {
     ///
     /// Returns `Ok` with the bucket's index, or `Err` with the item's result if it needs no bucket, as for an exempt
     /// key. Returns `None` if the item can't be decided from memory.
-    pub(super) fn find(
+    pub(super) fn find_or_load(
         &mut self,
         item: &CheckItem,
-        mode: Mode,
+        mode: CheckMode,
         rows: &dyn LeaderRows,
     ) -> Option<Result<usize, ItemResult>> {
         if self.changing.contains_key(&item.policy) {
@@ -64,9 +64,9 @@ impl LeaderBuckets {
             self.load_policy(&item.policy, rows);
         }
         let CachedPolicy { chain, defaults } = self.policies.get(&item.policy)?;
-        let of = Subject { chain: Arc::clone(chain), policy: &item.policy, key: &item.key };
+        let of = LimitSubject { chain: Arc::clone(chain), policy: &item.policy, key: &item.key };
         let (spec, choice) = (chain.spec(), &item.options.plan);
-        let is_elsewhere = || !self.seat.has(chain.placement(), &item.policy, &item.key);
+        let is_elsewhere = || !self.seat.owns_bucket(chain.placement(), &item.policy, &item.key);
         if chain.unknown_plan(choice).is_some() || choice.needs_counter() {
             return None;
         }
@@ -79,11 +79,11 @@ impl LeaderBuckets {
         let plan = spec.plan(choice, assigned.as_deref());
         // Two kinds of peeks are left to the stored rows: one under another plan, because caching its bucket would
         // switch the key's plan, and one that asks for the usage of a denied key.
-        let is_usage_of_denied = || item.cost == 0 && spec.resolve(&item.key, plan) == Allowance::Deny;
-        if mode == Mode::Peek && (plan != spec.known_plan(assigned.as_deref()) || is_usage_of_denied()) {
+        let is_usage_of_denied = || item.cost == 0 && spec.resolve(&item.key, plan) == EffectiveRule::Deny;
+        if mode == CheckMode::Peek && (plan != spec.known_plan(assigned.as_deref()) || is_usage_of_denied()) {
             return None;
         }
-        let effective_limit = match ItemResult::unless_counted(spec, &item.key, plan) {
+        let effective_limit = match ItemResult::limit_or_fixed_result(spec, &item.key, plan) {
             Ok(effective_limit) => effective_limit,
             Err(result) => return Some(Err(result)),
         };
@@ -128,10 +128,10 @@ impl LeaderBuckets {
         // The error can be ignored: without the policy, the check goes through the log, which reports it.
         let _ = rows.read(&mut |rows| {
             if let Some(chain) = read_chain(rows, name)? {
-                let of = Subject { chain: Arc::clone(&chain), policy: name, key: DEFAULT_KEY };
+                let of = LimitSubject { chain: Arc::clone(&chain), policy: name, key: DEFAULT_KEY };
                 let mut defaults = BTreeMap::new();
                 for plan in chain.spec().plans_and_default() {
-                    let default = read_default(rows, &of, plan)?;
+                    let default = read_default_bucket(rows, &of, plan)?;
                     defaults.extend(default.map(|bucket| (plan.unwrap_or_default().to_owned(), bucket)));
                 }
                 self.policies.insert(name.to_owned(), CachedPolicy { chain, defaults });
@@ -161,7 +161,7 @@ impl LeaderBuckets {
                 continue;
             }
             cached.refresh(&self.succession, self.renewed, self.now);
-            if !cached.takes_holds() {
+            if !cached.accepts_holds() {
                 continue;
             }
             if cached.unlogged == 0 || faults::active(Fault::EvictUnlogged) {

@@ -9,15 +9,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 
-use super::{LeaderBuckets, LeaderRows, cached::CachedBucket};
+use super::{LeaderBuckets, LeaderRows, cached_bucket::CachedBucket};
 use crate::codec::{self, keys};
 use crate::faults::{self, Fault};
-use crate::limits::bounds::DUE_FILLS_MAX;
+use crate::limits::bounds::FLUSH_BATCH_MAX;
 use crate::limits::commands::{
     AheadCommand, CheckCommand, CopyPolicies, DecideCommand, HoldCommand, LeaderFill, LeaseAction, PolicyChange,
 };
-use crate::limits::items::{CheckItem, Mode};
-use crate::limits::policy::{Allowance, PlanChoice, PolicyChain, PolicySpec};
+use crate::limits::items::{CheckItem, CheckMode};
+use crate::limits::policy::{EffectiveRule, PlanChoice, PolicyChain, PolicySpec};
 use crate::limits::tx::{AppliedLimits, Hold};
 use crate::{command::Command, time::ShardTime};
 
@@ -51,7 +51,7 @@ impl LeaderBuckets {
         if !std::mem::replace(&mut cached.is_queued, true) {
             self.flush_queue.push(row.clone());
         }
-        if self.flush_queue.len() >= DUE_FILLS_MAX {
+        if self.flush_queue.len() >= FLUSH_BATCH_MAX {
             self.ask_for_entry(self.now);
         }
     }
@@ -79,7 +79,7 @@ impl LeaderBuckets {
         now: ShardTime,
         rows: &dyn LeaderRows,
     ) -> ShardTime {
-        self.enter(term);
+        self.enter_term(term);
         if term != self.term || !self.is_caught_up() {
             return now;
         }
@@ -92,7 +92,7 @@ impl LeaderBuckets {
         if closes && !faults::active(Fault::CloseUndrained) {
             self.drain(|_, _| true);
         }
-        let fills = self.fills();
+        let fills = self.levels_to_flush();
         self.send_or_defer(&changes, commands);
         let is_drained = self.holds.is_empty() && self.flush_queue.is_empty();
         if closes && (is_drained || faults::active(Fault::CloseUndrained)) {
@@ -117,7 +117,7 @@ impl LeaderBuckets {
                     // A bucket can't be loaded into the cache while a proposed entry may change it. A busy key may be
                     // in every entry, so load it now, between two entries.
                     if check.request_id.is_none() {
-                        self.find(item, Mode::Enforce, rows);
+                        self.find_or_load(item, CheckMode::Enforce, rows);
                     }
                     self.mark_item(item, item.cost);
                 }
@@ -144,7 +144,7 @@ impl LeaderBuckets {
             Command::GiveBack(gift) => self.mark_bucket(&gift.policy, &gift.key, 0),
             Command::Ban(ban) => self.mark_bucket(&ban.policy, &ban.key, 0),
             Command::Reset(reset) => self.mark_bucket(&reset.policy, &reset.key, 0),
-            other => self.mark_lapsing_hold(other, rows),
+            other => self.mark_legacy_hold(other, rows),
         }
     }
 
@@ -177,7 +177,7 @@ impl LeaderBuckets {
     fn drain_for_changes(&mut self, commands: &[Command]) -> Vec<PolicyChange> {
         // While a previous leader may still be answering by the old policies, the state machine applies no policy
         // change. So there is nothing to prepare.
-        let copies = commands.iter().filter(|_| !self.succession.is_under_way(self.now));
+        let copies = commands.iter().filter(|_| !self.succession.previous_leader_may_answer(self.now));
         let changes: Vec<PolicyChange> = copies
             .flat_map(|command| if let Command::CopyPolicies(copy) = command { &copy.changes[..] } else { &[] })
             .cloned()
@@ -221,8 +221,8 @@ impl LeaderBuckets {
 
     /// Returns the cached levels to put into the next log entry: those of the buckets that its commands may change, and
     /// a bounded number from the flush queue.
-    fn fills(&mut self) -> Vec<LeaderFill> {
-        for row in self.flush_queue.drain(..self.flush_queue.len().min(DUE_FILLS_MAX)) {
+    fn levels_to_flush(&mut self) -> Vec<LeaderFill> {
+        for row in self.flush_queue.drain(..self.flush_queue.len().min(FLUSH_BATCH_MAX)) {
             if let Some(cached) = self.buckets.get_mut(&row) {
                 cached.refresh(&self.succession, self.renewed, self.now);
                 (cached.is_queued, cached.is_in_flight) = (false, true);
@@ -252,19 +252,19 @@ impl LeaderBuckets {
     pub fn entry_refused(&mut self, term: u64) {
         if term == self.term {
             self.backoff_until = self.now.plus_us(BACKOFF_US);
-            self.end_flight(faults::active(Fault::ForgetRefusedSpends));
+            self.finish_in_flight(faults::active(Fault::ForgetRefusedSpends));
         }
     }
 
     /// Updates the cache with the effects of an applied log entry. If this node leads in `term`, that is the entry it
     /// proposed last. Call this before replying to the entry's commands.
     pub fn entry_applied(&mut self, term: u64, applied: AppliedLimits) {
-        self.enter(term);
+        self.enter_term(term);
         let Some((succession, now, format)) = applied.shard.filter(|_| term == self.term) else { return };
         (self.succession, self.now, self.format) = (succession, self.now.max(now), format);
-        self.end_flight(true);
+        self.finish_in_flight(true);
         for (name, chain) in applied.changes {
-            self.follow_change(&name, chain);
+            self.apply_policy_change(&name, chain);
         }
         for row in applied.switched {
             if self.buckets.swap_remove(&row).is_some_and(|cached| cached.bucket.held > 0) {
@@ -286,7 +286,7 @@ impl LeaderBuckets {
     }
 
     /// Clears the marks of the entry in flight, which was either applied (`is_logged`) or refused.
-    fn end_flight(&mut self, is_logged: bool) {
+    fn finish_in_flight(&mut self, is_logged: bool) {
         self.will_be_open = None;
         self.changing.retain(|_, until| *until != IN_FLIGHT);
         while let Some(row) = self.in_flight.pop() {
@@ -306,7 +306,7 @@ impl LeaderBuckets {
 
     /// Evicts the cached buckets of a policy that has changed, so that they are loaded again. A bucket that has tokens
     /// admitted or held only in memory stays: the change was allowed only because it leaves that bucket's limit alone.
-    fn follow_change(&mut self, name: &str, chain: Option<Arc<PolicyChain>>) {
+    fn apply_policy_change(&mut self, name: &str, chain: Option<Arc<PolicyChain>>) {
         self.policies.remove(name);
         self.buckets.retain(|row, cached| {
             let Some((_, key)) = keys::parse_bucket(row).filter(|(policy, _)| *policy == name) else { return true };
@@ -325,7 +325,7 @@ impl CachedBucket {
     fn is_valid_under(&self, created_revision: u64, spec: &PolicySpec, key: &str) -> bool {
         created_revision == self.chain.created_revision
             && spec.escrow_in_effect() == self.chain.spec().escrow_in_effect()
-            && spec.counted(key, self.bucket.plan()) == Allowance::Limit(self.effective_limit)
+            && spec.counter_rule(key, self.bucket.plan()) == EffectiveRule::Limit(self.effective_limit)
     }
 }
 

@@ -7,11 +7,11 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{LeaderBuckets, LeaderRows, Leading, answer::AssessedItem};
+use super::{LeaderBuckets, LeaderRows, LeadershipProof, answer::AssessedItem};
 use crate::faults::{self, Fault};
 use crate::limits::bounds::{CACHED_HOLDS_MAX, HOLD_LEASE_US};
-use crate::limits::items::{CheckItem, HoldId, Mode};
-use crate::limits::results::{Decision, ItemResult, Verdict};
+use crate::limits::items::{CheckItem, CheckMode, HoldId};
+use crate::limits::results::{CheckVerdict, Decision, ItemResult};
 use crate::time::ShardTime;
 
 #[derive(Debug)]
@@ -23,7 +23,7 @@ pub(super) struct MemoryHold {
 
 /// A shard leader's reply to the request to reserve a check's cost in memory.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum HeldAhead {
+pub enum MemoryHoldReply {
     /// The cost is reserved. `taken` has the results to report if the whole check is admitted, and `untaken` those to
     /// report if another shard denies it.
     Held {
@@ -40,7 +40,7 @@ pub enum HeldAhead {
 
 /// What a check that spans several shards knows about its other shards, when it asks one of them to reserve tokens.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Others {
+pub enum OtherShardsStatus {
     Unknown,
     /// A read has just shown enough tokens on all shards. The check will probably be admitted, so it may reserve tokens
     /// even in a bucket that has paused new reservations for a waiting check.
@@ -53,24 +53,26 @@ impl LeaderBuckets {
         &mut self,
         id: HoldId,
         items: &[CheckItem],
-        others: Others,
-        leading: Leading,
+        others: OtherShardsStatus,
+        leading: LeadershipProof,
         rows: &dyn LeaderRows,
-    ) -> HeldAhead {
-        match self.assess(items, Mode::Enforce, leading, rows) {
-            Some(Verdict::Fits) => {}
-            Some(Verdict::Denied) => return HeldAhead::Denied(Decision { allowed: false, results: self.results() }),
-            Some(Verdict::AwaitsHolds) if others == Others::HadRoom => {
-                return HeldAhead::AwaitsHolds(Decision { allowed: false, results: self.results() });
+    ) -> MemoryHoldReply {
+        match self.assess(items, CheckMode::Enforce, leading, rows) {
+            Some(CheckVerdict::Fits) => {}
+            Some(CheckVerdict::Denied) => {
+                return MemoryHoldReply::Denied(Decision { allowed: false, results: self.results() });
             }
-            Some(Verdict::AwaitsHolds) | None => return HeldAhead::AskTheLog,
+            Some(CheckVerdict::AwaitsHolds) if others == OtherShardsStatus::HadRoom => {
+                return MemoryHoldReply::AwaitsHolds(Decision { allowed: false, results: self.results() });
+            }
+            Some(CheckVerdict::AwaitsHolds) | None => return MemoryHoldReply::AskTheLog,
         }
-        let is_paused = self.assessed.iter().flatten().any(|item| !self.buckets[item.index].takes_holds());
-        if (is_paused && others == Others::Unknown)
+        let is_paused = self.assessed.iter().flatten().any(|item| !self.buckets[item.index].accepts_holds());
+        if (is_paused && others == OtherShardsStatus::Unknown)
             || self.holds.len() >= CACHED_HOLDS_MAX
             || self.holds.contains_key(&id)
         {
-            return HeldAhead::AskTheLog;
+            return MemoryHoldReply::AskTheLog;
         }
         let (untaken, mut costs) = (self.results(), Vec::with_capacity(items.len()));
         self.for_each_assessed(|memory, AssessedItem { index, cost, .. }| {
@@ -79,7 +81,7 @@ impl LeaderBuckets {
             costs.push((row.clone(), cost));
         });
         self.holds.insert(id, MemoryHold { costs, expires_at: self.now.plus_us(HOLD_LEASE_US) });
-        HeldAhead::Held { taken: self.results(), untaken }
+        MemoryHoldReply::Held { taken: self.results(), untaken }
     }
 
     /// Ends a reservation: it takes the tokens if `spent`, and releases them otherwise. Returns whether the reservation
@@ -93,8 +95,8 @@ impl LeaderBuckets {
         if self.now < self.next_hold_expiry {
             return;
         }
-        let lapsed: Vec<_> = self.holds.extract_if(.., |_, hold| hold.expires_at <= self.now).collect();
-        lapsed.into_iter().for_each(|(_, hold)| self.end_hold(hold, true));
+        let expired: Vec<_> = self.holds.extract_if(.., |_, hold| hold.expires_at <= self.now).collect();
+        expired.into_iter().for_each(|(_, hold)| self.end_hold(hold, true));
         let next = self.holds.values().map(|hold| hold.expires_at).min();
         self.next_hold_expiry = next.unwrap_or(self.now.plus_us(HOLD_LEASE_US));
     }

@@ -55,7 +55,7 @@
 
 mod answer;
 mod cache;
-mod cached;
+mod cached_bucket;
 mod entry;
 mod format3;
 mod holds;
@@ -67,18 +67,18 @@ use bytes::Bytes;
 use indexmap::{IndexMap, IndexSet};
 
 pub use self::holds::*;
-use self::{answer::AssessedItem, cache::CachedPolicy, cached::CachedBucket};
+use self::{answer::AssessedItem, cache::CachedPolicy, cached_bucket::CachedBucket};
 use crate::limits::bounds::CACHED_BUCKETS_MAX;
-use crate::limits::counter::{Bucket, Succession};
+use crate::limits::counter::{Bucket, LeaderSuccession};
 use crate::limits::items::HoldId;
 use crate::limits::results::ItemResult;
-use crate::limits::tx::Memory;
+use crate::limits::tx::LeaderBucketCache;
 use crate::rows::{ReadRows, RowsError};
-use crate::{format::Format, placement::Seat, time::ShardTime};
+use crate::{format::Format, placement::ShardPosition, time::ShardTime};
 
 /// Proof that this node was the shard's leader in `term` at the time `now`, because its leader lease was still valid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Leading {
+pub struct LeadershipProof {
     pub term: u64,
     pub now: ShardTime,
     /// When a majority last renewed the leader lease. No other leader can have started before that time.
@@ -98,14 +98,14 @@ pub trait LeaderRows {
 /// The leader's cache of one shard's buckets. A new Raft term clears everything but the configuration and `is_closing`.
 #[derive(Debug, Default)]
 pub struct LeaderBuckets {
-    seat: Seat,
+    seat: ShardPosition,
     buckets_max: usize,
     /// Set while the node prepares to hand the shard to another leader. No check is answered from memory then.
     is_closing: bool,
     term: u64,
     /// The replicated record of the shard's leaders, and of the tokens charged for their crashes. It is current once
     /// its term equals `term`.
-    succession: Arc<Succession>,
+    succession: Arc<LeaderSuccession>,
     format: Format,
     /// The latest shard time that any caller has passed in. No cached bucket has been refilled beyond it.
     now: ShardTime,
@@ -158,12 +158,12 @@ impl BuildHasher for KeyedHasher {
 
 impl LeaderBuckets {
     /// Creates an empty cache. `seed` keys its hash tables, so it must be random and secret.
-    pub fn new(seed: u128, seat: Seat) -> LeaderBuckets {
+    pub fn new(seed: u128, seat: ShardPosition) -> LeaderBuckets {
         LeaderBuckets::with_capacity(seed, seat, CACHED_BUCKETS_MAX)
     }
 
     /// Creates an empty cache that holds at most `buckets_max` buckets.
-    pub fn with_capacity(seed: u128, seat: Seat, buckets_max: usize) -> LeaderBuckets {
+    pub fn with_capacity(seed: u128, seat: ShardPosition, buckets_max: usize) -> LeaderBuckets {
         let seed = KeyedHasher(seed);
         let (buckets, holds) = (IndexMap::with_hasher(seed), IndexMap::with_hasher(seed));
         LeaderBuckets {
@@ -177,7 +177,7 @@ impl LeaderBuckets {
     }
 
     /// Clears the cache when a new term starts, because another leader may have changed the buckets.
-    pub fn enter(&mut self, term: u64) {
+    pub fn enter_term(&mut self, term: u64) {
         if term > self.term {
             let empty = LeaderBuckets::with_capacity(self.buckets.hasher().0, self.seat, self.buckets_max);
             *self = LeaderBuckets { term, is_closing: self.is_closing, ..empty };
@@ -222,8 +222,8 @@ impl LeaderBuckets {
     }
 }
 
-impl Memory for LeaderBuckets {
-    fn seat(&self) -> Seat {
+impl LeaderBucketCache for LeaderBuckets {
+    fn seat(&self) -> ShardPosition {
         self.seat
     }
 

@@ -21,8 +21,8 @@ pub struct AddressKeys {
 impl AddressKeys {
     /// Returns the keys for the address at the end of `text`, or `None` unless it ends with one address, or with a
     /// range that is a single client.
-    pub fn of(text: &str) -> Option<AddressKeys> {
-        let (before, range) = split_range(text)?;
+    pub fn parse(text: &str) -> Option<AddressKeys> {
+        let (before, range) = split_trailing_range(text)?;
         let (at_gate, in_middleware) = match range {
             IpNet::V4(range) if range.prefix_len() == 32 => (range.addr().to_string(), range.addr().to_string()),
             IpNet::V6(range) if range.prefix_len() >= 64 => {
@@ -37,8 +37,8 @@ impl AddressKeys {
 
     /// Returns a hint with the right key, if `text` has an IPv6 address in a form that neither gates nor middleware
     /// use.
-    pub fn advice(text: &str) -> Option<String> {
-        let AddressKeys { at_gate, in_middleware } = AddressKeys::of(text).filter(|_| text.contains(':'))?;
+    pub fn spelling_hint(text: &str) -> Option<String> {
+        let AddressKeys { at_gate, in_middleware } = AddressKeys::parse(text).filter(|_| text.contains(':'))?;
         (text != at_gate && text != in_middleware).then(|| match at_gate == in_middleware {
             true => format!("gates and middleware count {text} under the key {at_gate}"),
             false => format!(
@@ -50,39 +50,45 @@ impl AddressKeys {
 }
 
 /// Returns the longest range or address at the end of a key, and the text before it.
-pub fn split_range(key: &str) -> Option<(&str, IpNet)> {
+pub fn split_trailing_range(key: &str) -> Option<(&str, IpNet)> {
     let starts = [0].into_iter().chain(key.match_indices([':', ' ']).map(|(at, _)| at + 1));
     // A gate escapes all colons of an address, so in an escaped address, a name like `ada` before a plain colon is not
     // a hexadecimal group.
     let is_mixed = |text: &str| text.contains("%3A") && text.contains(':');
     let mut starts = starts.filter(|at| key.len() - at <= ADDRESS_BYTES_MAX && !is_mixed(&key[*at..]));
-    starts.find_map(|at| Some((&key[..at], read_range(&key[at..].replace("%3A", ":"))?)))
+    starts.find_map(|at| Some((&key[..at], parse_range(&key[at..].replace("%3A", ":"))?)))
 }
 
 /// Parses a range like `10.0.0.0/8`, or a single address as a range of one.
-pub fn read_range(text: &str) -> Option<IpNet> {
+pub fn parse_range(text: &str) -> Option<IpNet> {
     text.parse::<IpAddr>().map_or_else(|_| text.parse().ok(), |address| Some(address.to_canonical().into()))
 }
 
 #[test]
 fn every_spelling_of_an_address_is_told_its_key_and_a_key_is_not() {
     for text in ["2001:db8:1:2::5", "2001:DB8:1:2::", "2001:db8:1:2:0:0:0:5/128", "2001:0db8:1:2::/64"] {
-        let keys = AddressKeys::of(text).unwrap();
+        let keys = AddressKeys::parse(text).unwrap();
         assert_eq!([&keys.at_gate, &keys.in_middleware], ["2001:db8:1:2::", "2001:db8:1:2::/64"]);
-        assert!(AddressKeys::advice(text).is_some_and(|advice| advice.contains(&keys.in_middleware)), "{text}");
-        assert_eq!([keys.at_gate, keys.in_middleware].map(|key| AddressKeys::advice(&key)), [None, None]);
+        assert!(AddressKeys::spelling_hint(text).is_some_and(|advice| advice.contains(&keys.in_middleware)), "{text}");
+        assert_eq!([keys.at_gate, keys.in_middleware].map(|key| AddressKeys::spelling_hint(&key)), [None, None]);
     }
-    assert!(AddressKeys::advice("::ffff:10.0.0.1").unwrap().ends_with("the key 10.0.0.1"));
-    assert_eq!(["10.0.0.1", "10.0.0.0/8", "fd00::/8", "user:1"].map(AddressKeys::advice), [None, None, None, None]);
+    assert!(AddressKeys::spelling_hint("::ffff:10.0.0.1").unwrap().ends_with("the key 10.0.0.1"));
+    assert_eq!(
+        ["10.0.0.1", "10.0.0.0/8", "fd00::/8", "user:1"].map(AddressKeys::spelling_hint),
+        [None, None, None, None]
+    );
 }
 
 #[test]
 fn an_address_at_the_end_of_a_key_is_told_its_key_too() {
     let keys = ["ann:2001%3Adb8%3A%3A", "ann:2001:db8::/64"];
     for text in ["ann:2001:db8::5", "ann:2001:db8::", "ann:2001%3Adb8%3A%3A5"] {
-        assert!(AddressKeys::advice(text).is_some_and(|advice| keys.iter().all(|key| advice.contains(key))), "{text}");
+        assert!(
+            AddressKeys::spelling_hint(text).is_some_and(|advice| keys.iter().all(|key| advice.contains(key))),
+            "{text}"
+        );
     }
     for key in [keys[0], keys[1], "ann:10.0.0.1", "ada:2001%3Adb8%3A%3A", "1234:2001%3Adb8%3A%3A"] {
-        assert_eq!(AddressKeys::advice(key), None, "{key}");
+        assert_eq!(AddressKeys::spelling_hint(key), None, "{key}");
     }
 }

@@ -10,7 +10,7 @@ use super::{Override, PolicySpec};
 pub const UNLIMITED: u64 = u64::MAX;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Billing {
+pub struct BillingSettings {
     pub keep_periods: u16,
     /// The units that a key without a plan may use beyond its allowance in each period.
     pub overage: u64,
@@ -22,14 +22,14 @@ pub struct Billing {
     pub notify_below: u64,
 }
 
-impl Billing {
+impl BillingSettings {
     pub fn has_overage(&self) -> bool {
         self.overage > 0 || !self.overage_of_plans.is_empty() || !self.overage_of_keys.is_empty()
     }
 }
 
 impl PolicySpec {
-    pub fn billing(&self) -> Option<&Billing> {
+    pub fn billing(&self) -> Option<&BillingSettings> {
         Some(&self.kind.calendar()?.billing)
     }
 
@@ -56,7 +56,7 @@ impl PolicySpec {
     /// an allowance of zero.
     pub fn uses_billing(&self) -> bool {
         let is_prepaid = |given: &Override| matches!(given, Override::Limit { burst: 0, .. });
-        self.billing().is_some_and(|billing| *billing != Billing::default())
+        self.billing().is_some_and(|billing| *billing != BillingSettings::default())
             || self.burst == 0
             || self.plans.values().chain(self.overrides.values()).any(is_prepaid)
     }

@@ -6,7 +6,7 @@ use std::fmt;
 use jiff::{SignedDuration, Span};
 use serde::{Deserialize, Serialize};
 
-use super::{Billing, ParseError, Rate, RateUnit, parse_error::quoted};
+use super::{BillingSettings, ParseError, Rate, RateUnit, parse_error::quoted};
 use crate::{codec, limits::bounds::DATE_MS_MAX, time::UNIX_EPOCH_UTC};
 
 const DAY_S: i64 = 86_400;
@@ -22,13 +22,13 @@ pub struct Calendar {
     /// The percentages of the allowance at which an event is published, from 1 to 100 and in ascending order.
     pub notify_at: Vec<u8>,
     #[serde(default, skip_serializing_if = "codec::is_default")]
-    pub billing: Billing,
+    pub billing: BillingSettings,
 }
 
 impl Calendar {
-    pub(super) fn months_of_utc() -> Calendar {
+    pub(super) fn monthly_utc() -> Calendar {
         let time_zone = "UTC".to_owned();
-        Calendar { unit: PeriodUnit::Month, time_zone, notify_at: Vec::new(), billing: Billing::default() }
+        Calendar { unit: PeriodUnit::Month, time_zone, notify_at: Vec::new(), billing: BillingSettings::default() }
     }
 }
 
@@ -41,7 +41,7 @@ pub enum PeriodUnit {
 
 /// The instant from which a key's periods count.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Anchor {
+pub struct PeriodAnchor {
     pub wall_ms: u64,
     /// The same instant in the local time of the policy's zone, in seconds since 1970. Periods begin at this date and
     /// time of day.
@@ -50,7 +50,7 @@ pub struct Anchor {
 
 /// A time zone's offsets from UTC in seconds, for about a year before and after the shard's date.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Zone {
+pub struct ZoneOffsets {
     pub name: String,
     pub first_offset_s: i32,
     /// Each change is a Unix time in seconds, and the offset from then on.
@@ -83,8 +83,8 @@ impl Day {
 impl PeriodUnit {
     /// Parses a quota like `100000/month` or `0/day`. The returned rate has the unit's nominal length, which is 30 days
     /// for a month.
-    pub fn read(text: &str) -> Result<(Rate, PeriodUnit), ParseError> {
-        let rate = Rate::read(text, 0)?;
+    pub fn parse_quota(text: &str) -> Result<(Rate, PeriodUnit), ParseError> {
+        let rate = Rate::parse_with_min(text, 0)?;
         match (rate.every, rate.unit) {
             (1, RateUnit::Day) => Ok((rate, PeriodUnit::Day)),
             (7, RateUnit::Day) => Ok((rate, PeriodUnit::Week)),
@@ -110,32 +110,32 @@ impl PeriodUnit {
     }
 
     /// Returns the period that contains this instant.
-    pub fn period(self, zone: &Zone, anchor: Option<Anchor>, wall_ms: u64) -> Period {
+    pub fn period(self, zone: &ZoneOffsets, anchor: Option<PeriodAnchor>, wall_ms: u64) -> Period {
         let now_s = (wall_ms.min(DATE_MS_MAX) / 1_000) as i64;
-        self.numbered(zone, anchor, self.search(anchor, now_s, |local_s| zone.instant_s(local_s)))
+        self.period_by_number(zone, anchor, self.search(anchor, now_s, |local_s| zone.instant_s(local_s)))
     }
 
-    pub(crate) fn numbered(self, zone: &Zone, anchor: Option<Anchor>, number: i64) -> Period {
+    pub(crate) fn period_by_number(self, zone: &ZoneOffsets, anchor: Option<PeriodAnchor>, number: i64) -> Period {
         let ms = |number| zone.instant_s(self.local_start_s(anchor, number)).max(0) as u64 * 1_000;
         Period { number, start_ms: ms(number), end_ms: ms(number + 1) }
     }
 
     /// Clamps a period number to the years 1970 to 8999. A damaged row may have any number.
-    pub(crate) fn bounded(self, anchor: Option<Anchor>, number: i64) -> i64 {
+    pub(crate) fn bounded(self, anchor: Option<PeriodAnchor>, number: i64) -> i64 {
         number.clamp(self.number_at(anchor, i64::MIN), self.number_at(anchor, i64::MAX))
     }
 
-    pub(crate) fn last_day(self, anchor: Option<Anchor>, number: i64) -> Day {
+    pub(crate) fn last_day(self, anchor: Option<PeriodAnchor>, number: i64) -> Day {
         Day::at(self.local_start_s(anchor, self.bounded(anchor, number) + 1) - 1)
     }
 
     /// Returns the number of the period that contains this local time.
-    pub(crate) fn number_at(self, anchor: Option<Anchor>, local_s: i64) -> i64 {
+    pub(crate) fn number_at(self, anchor: Option<PeriodAnchor>, local_s: i64) -> i64 {
         self.search(anchor, local_s.clamp(-DAY_S, DATE_MS_MAX as i64 / 1_000 + DAY_S), |local_s| local_s)
     }
 
     /// Returns the number of the last period whose start, after `convert`, is not later than `now_s`.
-    fn search(self, anchor: Option<Anchor>, now_s: i64, convert: impl Fn(i64) -> i64) -> i64 {
+    fn search(self, anchor: Option<PeriodAnchor>, now_s: i64, convert: impl Fn(i64) -> i64) -> i64 {
         let start_s = |number| convert(self.local_start_s(anchor, number));
         let average_s = if self == PeriodUnit::Month { 2_629_746 } else { self.most_days() * DAY_S };
         let mut number = (now_s - self.local_start_s(anchor, 0)).div_euclid(average_s);
@@ -150,7 +150,7 @@ impl PeriodUnit {
 
     /// Returns the local time at which a period starts. It is always computed from the anchor, so an anchor on the 31st
     /// returns to the 31st after a shorter month.
-    fn local_start_s(self, anchor: Option<Anchor>, number: i64) -> i64 {
+    fn local_start_s(self, anchor: Option<PeriodAnchor>, number: i64) -> i64 {
         let anchor_s = anchor.map_or(DEFAULT_ANCHOR_S, |it| it.local_s.clamp(-DAY_S, DATE_MS_MAX as i64 / 1_000));
         if self != PeriodUnit::Month {
             return anchor_s + number * self.most_days() * DAY_S;
@@ -176,10 +176,10 @@ fn bounded(offset_s: i32) -> i64 {
     i64::from(offset_s).clamp(-DAY_S, DAY_S)
 }
 
-impl Zone {
+impl ZoneOffsets {
     /// Returns a zone whose offset never changes.
-    pub(crate) fn fixed(offset_s: i32) -> Zone {
-        Zone { name: String::new(), first_offset_s: offset_s, changes: Vec::new() }
+    pub(crate) fn fixed(offset_s: i32) -> ZoneOffsets {
+        ZoneOffsets { name: String::new(), first_offset_s: offset_s, changes: Vec::new() }
     }
 
     /// Returns the latest local time that the zone has reached by this instant. It never goes back, even when the

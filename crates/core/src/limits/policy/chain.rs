@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{Allowance, EffectiveLimit, Escrow, PeriodUnit, PlanChoice, Policy, PolicySpec};
+use super::{EffectiveLimit, EffectiveRule, Escrow, PeriodUnit, PlanChoice, Policy, PolicySpec};
 use crate::limits::bounds::{
     LIMIT_CHANGES_MAX, OVERRIDE_CHANGES_MAX, PLANS_MAX, QUOTA_EDITS_MAX, REMOVED_OVERRIDES_MAX,
 };
@@ -22,14 +22,14 @@ use crate::{
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PolicyChain {
     pub created_revision: u64,
-    newest: Revision,
+    newest: CurrentRevision,
     /// The history of the default limit, for keys without an override or a plan.
-    terms: Changes<EffectiveLimit>,
+    terms: Timeline<EffectiveLimit>,
     /// The history of the override of each key that has one, or had one recently. A value is `None` while there was no
     /// override.
-    overrides: Named,
+    overrides: NamedTimelines,
     /// The latest change of an override or a plan whose history has been dropped.
-    forgotten: Start,
+    forgotten: RevisionStart,
     #[serde(default, skip_serializing_if = "codec::is_default")]
     pub(super) bucket_rules: BucketRules,
 }
@@ -40,10 +40,10 @@ pub(super) struct BucketRules {
     pub(super) placement: Placement,
     /// The history that debits for crashed leaders need. It is `None` if the policy has not changed since its shard
     /// first admitted from memory.
-    pub(super) for_debits: Option<ForDebits>,
+    pub(super) for_debits: Option<DebitHistory>,
     /// The history of each plan's limit. [`NO_PLAN`] has an entry if keys without a plan are or were denied.
     #[serde(default)]
-    pub(super) plans: Named,
+    pub(super) plans: NamedTimelines,
     /// The recent edits of a quota. It is `None` if the policy has not changed since its shard was upgraded to format
     /// 4.
     #[serde(default)]
@@ -67,63 +67,63 @@ pub(crate) struct QuotaEdit {
     pub(crate) former_offset_s: i32,
 }
 
-type Named = BTreeMap<String, Changes<Option<Allowance>>>;
+type NamedTimelines = BTreeMap<String, Timeline<Option<EffectiveRule>>>;
 
 /// The entry in the plans' history for keys without a plan. No real plan has an empty name.
 const NO_PLAN: &str = "";
 
 /// The history that a bucket needs, besides its limit, to compute what it is charged for crashed leaders.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct ForDebits {
+pub(super) struct DebitHistory {
     changed_at: ShardTime,
-    escrow: Changes<Escrow>,
+    escrow: Timeline<Escrow>,
 }
 
 /// A policy's current revision with its specification.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct Revision {
+struct CurrentRevision {
     revision: u64,
     spec: PolicySpec,
 }
 
 /// A policy revision, and the time at which it took effect on this shard.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-struct Start {
+struct RevisionStart {
     revision: u64,
     stamp: ShardTime,
 }
 
 /// The history of one value, in ascending order of revision. Each entry applies until the next one starts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Changes<T>(Vec<(Start, T)>);
+pub(super) struct Timeline<T>(Vec<(RevisionStart, T)>);
 
 /// The rules that have applied to a key's bucket since its row was written.
-pub(crate) struct Course {
+pub(crate) struct RuleHistory {
     /// The rule when the row was written, or `None` if that is no longer known.
-    pub(crate) first: Option<Allowance>,
+    pub(crate) first: Option<EffectiveRule>,
     /// The rules that took effect afterwards, each with its time.
-    pub(crate) then: Vec<(ShardTime, Allowance)>,
+    pub(crate) then: Vec<(ShardTime, EffectiveRule)>,
 }
 
 impl PolicyChain {
     pub(crate) fn new(policy: &Policy, stamp: ShardTime) -> PolicyChain {
         let (revision, spec) = (policy.revision, &policy.spec);
-        let at = Start { revision, stamp };
-        let named = |given: BTreeMap<&str, Allowance>| {
-            given.into_iter().map(|(name, given)| (name.to_owned(), Changes(vec![(at, Some(given))]))).collect()
+        let at = RevisionStart { revision, stamp };
+        let named = |given: BTreeMap<&str, EffectiveRule>| {
+            given.into_iter().map(|(name, given)| (name.to_owned(), Timeline(vec![(at, Some(given))]))).collect()
         };
-        let (placement, plans) = (policy.placement, named(plans_of(spec)));
+        let (placement, plans) = (policy.placement, named(plan_rules(spec)));
         PolicyChain {
             created_revision: policy.created_revision,
-            terms: Changes(vec![(at, spec.effective_limit())]),
-            overrides: named(overrides_of(spec)),
-            newest: Revision { revision, spec: spec.clone() },
-            forgotten: Start::default(),
+            terms: Timeline(vec![(at, spec.effective_limit())]),
+            overrides: named(override_rules(spec)),
+            newest: CurrentRevision { revision, spec: spec.clone() },
+            forgotten: RevisionStart::default(),
             bucket_rules: BucketRules { placement, for_debits: None, plans, quota_edits: None, is_apart: false },
         }
     }
 
-    pub(crate) fn apart(mut self, is_apart: bool) -> PolicyChain {
+    pub(crate) fn with_separate_rows(mut self, is_apart: bool) -> PolicyChain {
         self.bucket_rules.is_apart = is_apart;
         self
     }
@@ -131,7 +131,7 @@ impl PolicyChain {
     /// Returns the row key of a key's quota. With an empty `key`, it is the prefix of all the policy's quota rows.
     pub fn quota_row(&self, policy: &str, key: &str) -> Bytes {
         match self.bucket_rules.is_apart {
-            true => keys::quota_apart(policy, self.created_revision, key),
+            true => keys::quota_with_revision(policy, self.created_revision, key),
             false => keys::quota(policy, key),
         }
     }
@@ -142,8 +142,8 @@ impl PolicyChain {
 
     /// Records that the policy is created or changed at `stamp`, on a shard that can have debits for crashed leaders.
     pub(crate) fn record_change_for_debits(&mut self, stamp: ShardTime) {
-        let escrow = Changes(vec![(Start::default(), self.newest.spec.escrow_in_effect())]);
-        self.bucket_rules.for_debits.get_or_insert(ForDebits { changed_at: stamp, escrow }).changed_at = stamp;
+        let escrow = Timeline(vec![(RevisionStart::default(), self.newest.spec.escrow_in_effect())]);
+        self.bucket_rules.for_debits.get_or_insert(DebitHistory { changed_at: stamp, escrow }).changed_at = stamp;
     }
 
     /// Records that `revision` is about to replace the current one, from format 4 on. For a quota, `times_s` has the
@@ -166,9 +166,9 @@ impl PolicyChain {
     /// Returns the limit that a key had under a revision. For a key that was denied, it returns the policy's default
     /// limit.
     pub(crate) fn limit_under(&self, key: &str, plan: Option<&str>, revision: u64) -> u64 {
-        let course = self.course(key, plan, revision);
+        let course = self.rule_history(key, plan, revision);
         match course.first.or(course.then.first().map(|(_, oldest)| *oldest)) {
-            Some(Allowance::Limit(terms)) => terms.limit(),
+            Some(EffectiveRule::Limit(terms)) => terms.limit(),
             _ => self.terms.at(revision).copied().unwrap_or_else(|| self.newest.spec.effective_limit()).limit(),
         }
     }
@@ -214,84 +214,85 @@ impl PolicyChain {
     /// Makes a later revision the current one, from the time `stamp` on.
     pub(crate) fn push(&mut self, policy: &Policy, stamp: ShardTime) {
         let (revision, spec) = (policy.revision, &policy.spec);
-        let at = Start { revision, stamp };
+        let at = RevisionStart { revision, stamp };
         self.terms.push(at, spec.effective_limit(), LIMIT_CHANGES_MAX);
         let overrides =
-            push_named(&mut self.overrides, at, &overrides_of(spec), OVERRIDE_CHANGES_MAX, REMOVED_OVERRIDES_MAX);
-        let plans = push_named(&mut self.bucket_rules.plans, at, &plans_of(spec), LIMIT_CHANGES_MAX, PLANS_MAX);
+            push_timelines(&mut self.overrides, at, &override_rules(spec), OVERRIDE_CHANGES_MAX, REMOVED_OVERRIDES_MAX);
+        let plans = push_timelines(&mut self.bucket_rules.plans, at, &plan_rules(spec), LIMIT_CHANGES_MAX, PLANS_MAX);
         self.forgotten = self.forgotten.max(overrides).max(plans);
         if let Some(known) = &mut self.bucket_rules.for_debits {
             known.escrow.push(at, spec.escrow_in_effect(), LIMIT_CHANGES_MAX);
         }
-        self.newest = Revision { revision, spec: spec.clone() };
+        self.newest = CurrentRevision { revision, spec: spec.clone() };
     }
 
     /// Returns the rules that have applied to a key's bucket since `revision`, under which its row was written.
-    pub(crate) fn course(&self, key: &str, plan: Option<&str>, revision: u64) -> Course {
+    pub(crate) fn rule_history(&self, key: &str, plan: Option<&str>, revision: u64) -> RuleHistory {
         let plans = &self.bucket_rules.plans;
         let named = [self.overrides.get(key), plan.and_then(|plan| plans.get(plan)), plans.get(NO_PLAN)];
         let named = || named.into_iter().flatten();
         let counted = |revision| {
             let given = named().find_map(|changes| *changes.at(revision)?);
-            let default = || self.terms.at(revision).map(|&terms| Allowance::Limit(terms));
-            given.or_else(default).unwrap_or_else(|| self.spec().counted(key, plan))
+            let default = || self.terms.at(revision).map(|&terms| EffectiveRule::Limit(terms));
+            given.or_else(default).unwrap_or_else(|| self.spec().counter_rule(key, plan))
         };
-        let known_since = named().map(Changes::begin).fold(self.forgotten.max(self.terms.begin()), Start::max);
+        let known_since =
+            named().map(Timeline::oldest_start).fold(self.forgotten.max(self.terms.oldest_start()), RevisionStart::max);
         let is_known = known_since.revision <= revision;
         let after = revision.max(known_since.revision);
-        let mut then: Vec<Start> = (!is_known).then_some(known_since).into_iter().collect();
+        let mut then: Vec<RevisionStart> = (!is_known).then_some(known_since).into_iter().collect();
         then.extend(self.terms.after(after));
         then.extend(named().flat_map(|changes| changes.after(after)));
         then.sort_unstable();
         then.dedup();
-        Course {
+        RuleHistory {
             first: is_known.then(|| counted(revision)),
             then: then.into_iter().map(|at| (at.stamp, counted(at.revision))).collect(),
         }
     }
 }
 
-fn overrides_of(spec: &PolicySpec) -> BTreeMap<&str, Allowance> {
+fn override_rules(spec: &PolicySpec) -> BTreeMap<&str, EffectiveRule> {
     spec.overrides.iter().map(|(key, given)| (key.as_str(), spec.allowance(*given))).collect()
 }
 
-fn plans_of(spec: &PolicySpec) -> BTreeMap<&str, Allowance> {
+fn plan_rules(spec: &PolicySpec) -> BTreeMap<&str, EffectiveRule> {
     let plans = spec.plans.iter().map(|(plan, given)| (plan.as_str(), spec.allowance(*given)));
-    plans.chain(spec.denies_default.then_some((NO_PLAN, Allowance::Deny))).collect()
+    plans.chain(spec.denies_default.then_some((NO_PLAN, EffectiveRule::Deny))).collect()
 }
 
 /// Records the overrides or the plans of a new revision. It keeps the histories of at most `removed_max` removed ones
 /// and drops the oldest, and returns the latest change that it has dropped.
-fn push_named(
-    named: &mut Named,
-    at: Start,
-    given: &BTreeMap<&str, Allowance>,
+fn push_timelines(
+    named: &mut NamedTimelines,
+    at: RevisionStart,
+    given: &BTreeMap<&str, EffectiveRule>,
     changes_max: usize,
     removed_max: usize,
-) -> Start {
+) -> RevisionStart {
     for name in given.keys() {
-        named.entry((*name).to_owned()).or_insert_with(|| Changes(vec![(Start::default(), None)]));
+        named.entry((*name).to_owned()).or_insert_with(|| Timeline(vec![(RevisionStart::default(), None)]));
     }
     for (name, changes) in &mut *named {
         changes.push(at, given.get(name.as_str()).copied(), changes_max);
     }
-    let mut gone: Vec<Start> = named.values().filter_map(Changes::gone_since).collect();
+    let mut gone: Vec<RevisionStart> = named.values().filter_map(Timeline::removed_at).collect();
     gone.sort_unstable();
-    let Some(&last) = gone.iter().nth_back(removed_max) else { return Start::default() };
-    named.retain(|_, changes| changes.gone_since().is_none_or(|at| at > last));
+    let Some(&last) = gone.iter().nth_back(removed_max) else { return RevisionStart::default() };
+    named.retain(|_, changes| changes.removed_at().is_none_or(|at| at > last));
     last
 }
 
-impl Changes<Option<Allowance>> {
+impl Timeline<Option<EffectiveRule>> {
     /// Returns when the override or the plan was removed, or `None` while it exists.
-    fn gone_since(&self) -> Option<Start> {
+    fn removed_at(&self) -> Option<RevisionStart> {
         self.0.last().filter(|(_, given)| given.is_none()).map(|&(at, _)| at)
     }
 }
 
-impl<T: PartialEq> Changes<T> {
+impl<T: PartialEq> Timeline<T> {
     /// Appends a value if it differs from the last one. Beyond `max` entries, the oldest is dropped.
-    fn push(&mut self, at: Start, value: T, max: usize) {
+    fn push(&mut self, at: RevisionStart, value: T, max: usize) {
         if self.0.last().is_some_and(|(_, last)| *last == value) {
             return;
         }
@@ -302,8 +303,8 @@ impl<T: PartialEq> Changes<T> {
     }
 
     /// Returns the start of the oldest entry, before which nothing is known.
-    fn begin(&self) -> Start {
-        self.0.first().map_or_else(Start::default, |&(at, _)| at)
+    fn oldest_start(&self) -> RevisionStart {
+        self.0.first().map_or_else(RevisionStart::default, |&(at, _)| at)
     }
 
     /// Returns the value that applied under a revision.
@@ -312,7 +313,7 @@ impl<T: PartialEq> Changes<T> {
         above.checked_sub(1).map(|last| &self.0[last].1)
     }
 
-    fn after(&self, revision: u64) -> impl Iterator<Item = Start> {
+    fn after(&self, revision: u64) -> impl Iterator<Item = RevisionStart> {
         self.0.iter().map(|&(at, _)| at).filter(move |at| at.revision > revision)
     }
 }

@@ -4,8 +4,8 @@ use std::{collections::BTreeMap, iter::Take};
 
 use super::parse_error::quoted;
 use super::{
-    Billing, Calendar, Escrow, Exemptions, OnUnavailable, Override, PeriodUnit, PolicyKind, PolicyName, PolicySpec,
-    Rate, RateUnit, UNLIMITED,
+    BillingSettings, Calendar, Escrow, Exemptions, OnUnavailable, Override, PeriodUnit, PolicyKind, PolicyName,
+    PolicySpec, Rate, RateUnit, UNLIMITED,
 };
 use crate::codec;
 use crate::limits::bounds::{
@@ -62,8 +62,8 @@ pub struct FieldError {
 
 /// The validator of a policy draft. It records each error and continues with a fallback value, so that the other fields
 /// are validated too.
-struct Reader {
-    faults: Vec<FieldError>,
+struct DraftValidator {
+    errors: Vec<FieldError>,
     kind: PolicyKind,
     /// The period unit of a quota's first rate, which all its other rates must share.
     unit: Option<PeriodUnit>,
@@ -76,8 +76,8 @@ impl PolicyDraft {
     /// Validates the draft, and returns the specification or all errors.
     pub fn check(self) -> Result<PolicySpec, Vec<FieldError>> {
         use PolicyKind::{Quota, SlidingWindow, Slots, TokenBucket};
-        let mut reader = Reader { faults: Vec::new(), kind: TokenBucket, unit: None };
-        let kinds = [TokenBucket, SlidingWindow, Quota(Calendar::months_of_utc().into()), Slots];
+        let mut reader = DraftValidator { errors: Vec::new(), kind: TokenBucket, unit: None };
+        let kinds = [TokenBucket, SlidingWindow, Quota(Calendar::monthly_utc().into()), Slots];
         reader.kind = reader.choice("algorithm", self.algorithm.as_deref(), &kinds.map(|kind| (kind.name(), kind)));
         let denies_default = self.default.is_some();
         reader.choice("default", self.default.as_deref(), &[("deny", ())]);
@@ -96,7 +96,7 @@ impl PolicyDraft {
         let timeout_ms = reader.timeout_ms(self.timeout_ms);
         let (is_shadow, ban_ms) = reader.enforcement(self.shadow, self.ban_ms.unwrap_or(0));
         let exempt = reader.exemptions(self.exempt);
-        let billing = Billing {
+        let billing = BillingSettings {
             keep_periods: reader.keep_periods(self.keep_periods),
             overage: reader.overage("overage", self.overage),
             overage_of_plans: reader.overages("plans", &self.plans),
@@ -106,17 +106,18 @@ impl PolicyDraft {
         if denies_default && billing.overage > 0 {
             reader.add("overage", "is for keys without a plan, and those are denied: write it in a plan");
         }
-        let overrides = reader.named("overrides", self.overrides, OVERRIDES_MAX, |key| key_fault("a key", key));
+        let overrides =
+            reader.named_limits("overrides", self.overrides, OVERRIDES_MAX, |key| key_length_error("a key", key));
         let has_plan = self.plans.values().any(|plan| !matches!(plan, OverrideDraft::Text(_)));
         if denies_default && (own != (None, None, None) || !has_plan) {
             reader.add("default", "stands instead of rate, burst and limit, and needs a plan that is not \"deny\"");
         }
-        let name_fault = |name: &str| PolicyName::parse(name).err().map(|error| format!("the name {error}"));
-        let plans = reader.named("plans", self.plans, PLANS_MAX, name_fault);
-        reader.expect_one_window(limit.map(|(rate, _)| rate), &plans);
+        let name_error = |name: &str| PolicyName::parse(name).err().map(|error| format!("the name {error}"));
+        let plans = reader.named_limits("plans", self.plans, PLANS_MAX, name_error);
+        reader.require_same_window(limit.map(|(rate, _)| rate), &plans);
         reader.calendar(self.time_zone, self.notify_at, billing);
-        let limit = limit.or_else(|| limits_of(&plans).map(|(_, limit)| limit).min_by_key(|(_, burst)| *burst));
-        let Some((rate, burst)) = limit.filter(|_| reader.faults.is_empty()) else { return Err(reader.faults) };
+        let limit = limit.or_else(|| plan_limits(&plans).map(|(_, limit)| limit).min_by_key(|(_, burst)| *burst));
+        let Some((rate, burst)) = limit.filter(|_| reader.errors.is_empty()) else { return Err(reader.errors) };
 
         let spec = PolicySpec {
             kind: reader.kind,
@@ -141,9 +142,9 @@ impl PolicyDraft {
     }
 }
 
-impl Reader {
+impl DraftValidator {
     fn add(&mut self, field: impl Into<String>, message: impl Into<String>) {
-        self.faults.push(FieldError { field: field.into(), message: message.into() });
+        self.errors.push(FieldError { field: field.into(), message: message.into() });
     }
 
     /// Parses a field that must be one of a few words. The first choice is the default.
@@ -187,23 +188,25 @@ impl Reader {
 
     fn exemptions(&mut self, patterns: Vec<String>) -> Exemptions {
         for (index, pattern) in self.at_most("exempt", patterns.iter(), EXEMPT_MAX).enumerate() {
-            key_fault("a key or prefix", pattern).into_iter().for_each(|it| self.add(format!("exempt[{index}]"), it));
+            key_length_error("a key or prefix", pattern)
+                .into_iter()
+                .for_each(|it| self.add(format!("exempt[{index}]"), it));
         }
         Exemptions::from(patterns)
     }
 
     /// Validates the overrides or the plans.
-    fn named(
+    fn named_limits(
         &mut self,
         field: &str,
         drafts: BTreeMap<String, OverrideDraft>,
         max: usize,
-        name_fault: impl Fn(&str) -> Option<String>,
+        name_error: impl Fn(&str) -> Option<String>,
     ) -> BTreeMap<String, Override> {
         let mut checked = BTreeMap::new();
         for (name, draft) in self.at_most(field, drafts.into_iter(), max) {
             let at = format!("{field}[{}]", quoted(&name));
-            name_fault(&name).into_iter().for_each(|fault| self.add(&at, fault));
+            name_error(&name).into_iter().for_each(|fault| self.add(&at, fault));
             checked.extend(self.given(&at, &draft).map(|given| (name, given)));
         }
         checked
@@ -227,7 +230,7 @@ impl Reader {
     /// Validates a rate and its capacity. `at` is the field path of the enclosing object, which is empty or ends in a
     /// dot.
     fn limit(&mut self, at: &str, (rate, burst, slots): LimitFields<'_>) -> Option<(Rate, u64)> {
-        let mut fault = |field: &str, message| self.faults.push(FieldError { field: format!("{at}{field}"), message });
+        let mut fault = |field: &str, message| self.errors.push(FieldError { field: format!("{at}{field}"), message });
         match self.kind {
             PolicyKind::Slots => slots_limit((rate, burst, slots), fault),
             _ if slots.is_some() => {
@@ -244,8 +247,8 @@ impl Reader {
 
     /// Requires all plans of a sliding window to have the same window length. A shorter window would forget what a key
     /// has used under a longer one.
-    fn expect_one_window(&mut self, mut first: Option<Rate>, plans: &BTreeMap<String, Override>) {
-        for (name, (rate, _)) in limits_of(plans) {
+    fn require_same_window(&mut self, mut first: Option<Rate>, plans: &BTreeMap<String, Override>) {
+        for (name, (rate, _)) in plan_limits(plans) {
             let first = *first.get_or_insert(rate);
             if self.kind == PolicyKind::SlidingWindow && first.window_us() != rate.window_us() {
                 self.add(format!("plans[{}].rate", quoted(name)), format!("must have the same window as {first}"));
@@ -254,7 +257,13 @@ impl Reader {
     }
 
     /// Validates a numeric field that only quotas may have. A missing one is 0.
-    fn of_quota(&mut self, field: &str, given: Option<u64>, is_allowed: impl Fn(u64) -> bool, allowed: &str) -> u64 {
+    fn quota_number(
+        &mut self,
+        field: &str,
+        given: Option<u64>,
+        is_allowed: impl Fn(u64) -> bool,
+        allowed: &str,
+    ) -> u64 {
         match given {
             Some(_) if self.kind.calendar().is_none() => self.add(field, "is only for the algorithm calendar"),
             Some(number) if !is_allowed(number) => self.add(field, format!("is {allowed}, not {number}")),
@@ -264,16 +273,16 @@ impl Reader {
     }
 
     fn keep_periods(&mut self, given: Option<u64>) -> u16 {
-        self.of_quota("keep_periods", given, |it| it <= PERIODS_MAX as u64, &format!("0 to {PERIODS_MAX}")) as u16
+        self.quota_number("keep_periods", given, |it| it <= PERIODS_MAX as u64, &format!("0 to {PERIODS_MAX}")) as u16
     }
 
     fn notify_below(&mut self, given: Option<u64>) -> u64 {
-        self.of_quota("notify_below", given, |it| it <= BURST_MAX, &format!("0 to {BURST_MAX}"))
+        self.quota_number("notify_below", given, |it| it <= BURST_MAX, &format!("0 to {BURST_MAX}"))
     }
 
     fn overage(&mut self, field: &str, given: Option<u64>) -> u64 {
         let is_allowed = |units| units <= BURST_MAX || units == UNLIMITED;
-        self.of_quota(field, given, is_allowed, &format!("0 to {BURST_MAX} or \"unlimited\""))
+        self.quota_number(field, given, is_allowed, &format!("0 to {BURST_MAX} or \"unlimited\""))
     }
 
     fn overages(&mut self, field: &str, drafts: &BTreeMap<String, OverrideDraft>) -> BTreeMap<String, u64> {
@@ -285,7 +294,7 @@ impl Reader {
         drafts.iter().filter_map(of_draft).collect()
     }
 
-    fn calendar(&mut self, time_zone: Option<String>, mut notify_at: Vec<u64>, billing: Billing) {
+    fn calendar(&mut self, time_zone: Option<String>, mut notify_at: Vec<u64>, billing: BillingSettings) {
         let PolicyKind::Quota(calendar) = &mut self.kind else {
             let given = [("time_zone", time_zone.is_some()), ("notify_at", !notify_at.is_empty())];
             return given.iter().filter(|it| it.1).for_each(|it| self.add(it.0, "is only for the algorithm calendar"));
@@ -302,7 +311,7 @@ impl Reader {
     }
 }
 
-fn key_fault(what: &str, key: &str) -> Option<String> {
+fn key_length_error(what: &str, key: &str) -> Option<String> {
     let is_wrong = key.is_empty() || key.len() > KEY_BYTES_MAX;
     is_wrong.then(|| format!("{what} is 1 to {KEY_BYTES_MAX} bytes, this one has {}", key.len()))
 }
@@ -329,7 +338,7 @@ fn bucket_limit(
 
 fn quota_limit(rate: Option<&str>, first_unit: &mut Option<PeriodUnit>) -> Result<(Rate, u64), String> {
     let text = rate.ok_or("is required: write it like 1000/day, 5000/week or 100000/month")?;
-    match PeriodUnit::read(text).map_err(|error| error.to_string())? {
+    match PeriodUnit::parse_quota(text).map_err(|error| error.to_string())? {
         (rate, _) if rate.amount > BURST_MAX => Err(format!("a quota is at most {BURST_MAX}")),
         (rate, own) => match *first_unit.get_or_insert(own) {
             unit if unit == own => Ok((rate, rate.amount)),
@@ -349,7 +358,7 @@ fn slots_limit((rate, burst, slots): LimitFields<'_>, mut fault: impl FnMut(&str
     slots.map(|amount| (Rate { amount, every: 1, unit: RateUnit::Day }, amount))
 }
 
-fn limits_of(plans: &BTreeMap<String, Override>) -> impl Iterator<Item = (&str, (Rate, u64))> {
+fn plan_limits(plans: &BTreeMap<String, Override>) -> impl Iterator<Item = (&str, (Rate, u64))> {
     plans.iter().filter_map(|(name, given)| match *given {
         Override::Limit { rate, burst } => Some((name.as_str(), (rate, burst))),
         Override::Deny => None,

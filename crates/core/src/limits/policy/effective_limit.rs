@@ -21,7 +21,7 @@ pub enum Escrow {
 
 /// The rule that a policy gives one key: exempt, denied, or limited.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Allowance {
+pub enum EffectiveRule {
     /// Always allowed, never counted.
     Exempt,
     /// Never allowed. The bucket stays as it is, and doesn't refill.
@@ -29,9 +29,9 @@ pub enum Allowance {
     Limit(EffectiveLimit),
 }
 
-impl Allowance {
+impl EffectiveRule {
     pub(crate) fn effective_limit(self) -> Option<EffectiveLimit> {
-        if let Allowance::Limit(terms) = self { Some(terms) } else { None }
+        if let EffectiveRule::Limit(terms) = self { Some(terms) } else { None }
     }
 }
 

@@ -3,11 +3,11 @@
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
-use super::{read_range, split_range};
+use super::{parse_range, split_trailing_range};
 
 /// A marker that format 6 stores among the patterns if address ranges are enabled. No key is empty. Without the marker,
 /// `10.0.0.0/8` is just a literal key.
-const RANGES_HOLD: &str = "";
+const RANGES_ENABLED_MARKER: &str = "";
 
 /// The exemptions of a policy, as sorted patterns: keys, prefixes ending in `*`, and address ranges. A lookup is a
 /// binary search for each kind.
@@ -43,17 +43,17 @@ impl Exemptions {
             let above = self.ranges.partition_point(|range| range.addr() <= key.addr());
             above.checked_sub(1).is_some_and(|at| self.ranges[at].contains(&key))
         };
-        self.has_ranges() && read_range(key).is_some_and(holds)
+        self.has_ranges() && parse_range(key).is_some_and(holds)
     }
 
     /// Returns the exempt address at the end of a key like `login:10.0.0.1`, which is not itself exempt.
-    pub fn address_inside(&self, key: &str) -> Option<String> {
-        let (before, _) = split_range(key).filter(|(before, _)| !before.is_empty() && !self.contains(key))?;
+    pub fn trailing_exempt_address(&self, key: &str) -> Option<String> {
+        let (before, _) = split_trailing_range(key).filter(|(before, _)| !before.is_empty() && !self.contains(key))?;
         Some(key[before.len()..].replace("%3A", ":")).filter(|address| self.contains(address))
     }
 
     /// Makes the patterns that are address ranges match the addresses in them.
-    pub fn read_ranges(&mut self) {
+    pub fn enable_ranges(&mut self) {
         let mut ranges: Vec<_> =
             self.patterns.iter().filter_map(|it| Some(it.parse::<IpNet>().ok()?.trunc())).collect();
         ranges.sort_unstable();
@@ -80,8 +80,8 @@ impl From<Vec<String>> for Exemptions {
         prefixes.dedup_by(|longer, shorter| longer.starts_with(shorter.as_str()));
         let mut exemptions =
             Exemptions { patterns: patterns.into(), prefixes: prefixes.into(), ranges: Box::default() };
-        if exemptions.patterns.first().is_some_and(|first| first == RANGES_HOLD) {
-            exemptions.read_ranges();
+        if exemptions.patterns.first().is_some_and(|first| first == RANGES_ENABLED_MARKER) {
+            exemptions.enable_ranges();
             exemptions.patterns = exemptions.patterns[usize::from(exemptions.has_ranges())..].into();
         }
         exemptions
@@ -90,7 +90,12 @@ impl From<Vec<String>> for Exemptions {
 
 impl From<Exemptions> for Vec<String> {
     fn from(exemptions: Exemptions) -> Vec<String> {
-        exemptions.has_ranges().then(|| RANGES_HOLD.to_owned()).into_iter().chain(exemptions.patterns).collect()
+        exemptions
+            .has_ranges()
+            .then(|| RANGES_ENABLED_MARKER.to_owned())
+            .into_iter()
+            .chain(exemptions.patterns)
+            .collect()
     }
 }
 
@@ -99,7 +104,7 @@ fn ranges_hold_only_where_they_are_stored_as_such() {
     let patterns = ["10.0.0.0/16", "10.1.2.3/8", "10.2.0.0/16", "fd00::/8"].map(str::to_owned).to_vec();
     let mut exemptions = Exemptions::from(patterns.clone());
     assert!(exemptions.contains("fd00::/8") && !exemptions.contains("10.0.0.1"));
-    exemptions.read_ranges();
+    exemptions.enable_ranges();
     let stored = Vec::from(exemptions);
     assert_eq!((stored[0].as_str(), &stored[1..]), ("", &patterns[..]));
     let exemptions = Exemptions::from(stored);
@@ -114,16 +119,19 @@ fn ranges_hold_only_where_they_are_stored_as_such() {
 #[test]
 fn an_address_inside_a_key_is_found_but_not_exempt() {
     let mut exemptions = Exemptions::from(["10.0.0.0/8", "fd00::/8", "203.0.113.9"].map(str::to_owned).to_vec());
-    exemptions.read_ranges();
+    exemptions.enable_ranges();
     for (key, address) in [
         ("login:10.0.0.1", "10.0.0.1"),
         ("ann 203.0.113.9", "203.0.113.9"),
         ("login:fd00:1::/64", "fd00:1::/64"),
         ("/login:fd00%3A1%3A%3A", "fd00:1::"),
     ] {
-        assert_eq!((exemptions.address_inside(key).as_deref(), exemptions.contains(key)), (Some(address), false));
+        assert_eq!(
+            (exemptions.trailing_exempt_address(key).as_deref(), exemptions.contains(key)),
+            (Some(address), false)
+        );
     }
     for key in ["10.0.0.1", "login:11.0.0.1", "2001:fd00::/64", "login:2001:fd00::/64", "ann"] {
-        assert_eq!(exemptions.address_inside(key), None, "{key}");
+        assert_eq!(exemptions.trailing_exempt_address(key), None, "{key}");
     }
 }

@@ -20,12 +20,12 @@ pub(super) struct StoredSpec {
     overrides: BTreeMap<String, Override>,
     escrow: Escrow,
     #[serde(default, skip_serializing_if = "codec::is_default")]
-    options: Options,
+    options: StoredOptions,
 }
 
 #[derive(Default, PartialEq, Serialize, Deserialize)]
-struct Options {
-    meter: Meter,
+struct StoredOptions {
+    meter: StoredKind,
     plans: BTreeMap<String, Override>,
     denies_default: bool,
     #[serde(default, skip_serializing_if = "codec::is_default")]
@@ -40,7 +40,7 @@ struct Enforcement {
 }
 
 #[derive(Default, PartialEq, Serialize, Deserialize)]
-enum Meter {
+enum StoredKind {
     #[default]
     Rate,
     Quota(Box<Calendar>),
@@ -51,12 +51,12 @@ impl From<StoredSpec> for PolicySpec {
     fn from(stored: StoredSpec) -> PolicySpec {
         let StoredSpec { algorithm, rate, burst, on_unavailable, timeout_ms, exempt, overrides, escrow, options } =
             stored;
-        let Options { meter, plans, denies_default, enforcement: Enforcement { is_shadow, ban_ms } } = options;
+        let StoredOptions { meter, plans, denies_default, enforcement: Enforcement { is_shadow, ban_ms } } = options;
         let kind = match (meter, algorithm) {
-            (Meter::Rate, Algorithm::TokenBucket) => PolicyKind::TokenBucket,
-            (Meter::Rate, Algorithm::SlidingWindow) => PolicyKind::SlidingWindow,
-            (Meter::Quota(calendar), _) => PolicyKind::Quota(calendar),
-            (Meter::Slots, _) => PolicyKind::Slots,
+            (StoredKind::Rate, Algorithm::TokenBucket) => PolicyKind::TokenBucket,
+            (StoredKind::Rate, Algorithm::SlidingWindow) => PolicyKind::SlidingWindow,
+            (StoredKind::Quota(calendar), _) => PolicyKind::Quota(calendar),
+            (StoredKind::Slots, _) => PolicyKind::Slots,
         };
         PolicySpec {
             kind,
@@ -93,11 +93,11 @@ impl From<PolicySpec> for StoredSpec {
         } = spec;
         let algorithm = kind.algorithm();
         let meter = match kind {
-            PolicyKind::TokenBucket | PolicyKind::SlidingWindow => Meter::Rate,
-            PolicyKind::Quota(calendar) => Meter::Quota(calendar),
-            PolicyKind::Slots => Meter::Slots,
+            PolicyKind::TokenBucket | PolicyKind::SlidingWindow => StoredKind::Rate,
+            PolicyKind::Quota(calendar) => StoredKind::Quota(calendar),
+            PolicyKind::Slots => StoredKind::Slots,
         };
-        let options = Options { meter, plans, denies_default, enforcement: Enforcement { is_shadow, ban_ms } };
+        let options = StoredOptions { meter, plans, denies_default, enforcement: Enforcement { is_shadow, ban_ms } };
         StoredSpec { algorithm, rate, burst, on_unavailable, timeout_ms, exempt, overrides, escrow, options }
     }
 }

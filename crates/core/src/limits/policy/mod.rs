@@ -77,13 +77,13 @@ impl Policy {
     /// Returns the implicit policy that a name like `=100/min` stands for: a sliding window with this rate, and
     /// defaults for all else. Such policies are never stored, because their names are not valid [`PolicyName`]s.
     /// Returns `None` for any other name.
-    pub fn of_rate(name: &str) -> Option<Policy> {
+    pub fn from_rate_name(name: &str) -> Option<Policy> {
         let text = Policy::rate_in_name(name)?;
         let (rate, kind, escrow) = match text.strip_suffix(CALENDAR_MONTH) {
             None => (text.parse::<Rate>().ok()?, PolicyKind::SlidingWindow, Escrow::Auto),
             Some(amount) => {
-                let quota = PolicyKind::Quota(Calendar::months_of_utc().into());
-                (Policy::of_rate(&format!("={amount}/30d"))?.spec.rate, quota, Escrow::Off)
+                let quota = PolicyKind::Quota(Calendar::monthly_utc().into());
+                (Policy::from_rate_name(&format!("={amount}/30d"))?.spec.rate, quota, Escrow::Off)
             }
         };
         // Only the canonical spelling of a rate is a valid name. Replicas of other releases must agree on that, even if

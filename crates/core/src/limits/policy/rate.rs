@@ -26,7 +26,7 @@ pub enum RateUnit {
 
 /// The accepted words for a length of time, each with its number of units and the unit. A month and a year are as long
 /// as in Envoy's limits.
-const PERIODS: [(&[&str], u32, RateUnit); 8] = [
+const TIME_WORDS: [(&[&str], u32, RateUnit); 8] = [
     (&["ms", "msec", "msecs", "millisecond", "milliseconds"], 1, RateUnit::Millisecond),
     (&["s", "sec", "secs", "second", "seconds"], 1, RateUnit::Second),
     (&["m", "min", "mins", "minute", "minutes"], 1, RateUnit::Minute),
@@ -37,7 +37,7 @@ const PERIODS: [(&[&str], u32, RateUnit); 8] = [
     (&["year", "years"], 365, RateUnit::Day),
 ];
 /// The words that may follow the amount: nginx writes `10r/s`.
-const REQUESTS: [&str; 5] = ["", "r", "req", "request", "requests"];
+const REQUEST_WORDS: [&str; 5] = ["", "r", "req", "request", "requests"];
 
 impl RateUnit {
     const fn symbol_and_us(self) -> (&'static str, u64) {
@@ -52,8 +52,8 @@ impl RateUnit {
 }
 
 impl Rate {
-    pub(super) fn read(text: &str, amount_min: u64) -> Result<Rate, ParseError> {
-        read(text.trim(), amount_min).map_err(|mistake| ParseError(format!("{} {mistake}", quoted(text))))
+    pub(super) fn parse_with_min(text: &str, amount_min: u64) -> Result<Rate, ParseError> {
+        parse_with_min(text.trim(), amount_min).map_err(|mistake| ParseError(format!("{} {mistake}", quoted(text))))
     }
 
     /// Returns the length of the rate's window in µs.
@@ -63,9 +63,9 @@ impl Rate {
 }
 
 /// The reason why a text is not a rate, worded to follow that text in a sentence.
-type Mistake = &'static str;
-const MALFORMED: Mistake = "is not a rate: write it like 2/s, 100/min, 1000 per day or 5000/15min";
-const OUT_OF_BOUNDS: Mistake =
+type RateErrorText = &'static str;
+const MALFORMED: RateErrorText = "is not a rate: write it like 2/s, 100/min, 1000 per day or 5000/15min";
+const OUT_OF_BOUNDS: RateErrorText =
     "is out of bounds: a rate is 1/365d to 1000000000/s, its window at most 365d, counted in at most 4294967295 units";
 
 impl FromStr for Rate {
@@ -74,11 +74,11 @@ impl FromStr for Rate {
     /// Reads the spellings of nginx (`10r/s`), Celery (`0.5/s`, `100/m`), Flask-Limiter (`2 per 3 hours`) and Django
     /// REST framework (`1000/day`), in any letter case.
     fn from_str(text: &str) -> Result<Rate, ParseError> {
-        Rate::read(text, 1)
+        Rate::parse_with_min(text, 1)
     }
 }
 
-fn read(text: &str, amount_min: u64) -> Result<Rate, Mistake> {
+fn parse_with_min(text: &str, amount_min: u64) -> Result<Rate, RateErrorText> {
     let lower = text.to_ascii_lowercase();
     let (amount, window) = lower.split_once('/').or_else(|| lower.split_once("per")).ok_or(MALFORMED)?;
     if window.contains([';', ',', '|']) {
@@ -87,12 +87,12 @@ fn read(text: &str, amount_min: u64) -> Result<Rate, Mistake> {
     }
     let (amount, noun) = split_number(amount);
     let (every, word) = split_number(window);
-    let period = PERIODS.iter().find(|(words, ..)| words.contains(&word));
-    let &(_, units, unit) = period.filter(|_| REQUESTS.contains(&noun)).ok_or(MALFORMED)?;
+    let period = TIME_WORDS.iter().find(|(words, ..)| words.contains(&word));
+    let &(_, units, unit) = period.filter(|_| REQUEST_WORDS.contains(&noun)).ok_or(MALFORMED)?;
     if word == "m" && text.ends_with('M') {
         return Err("has the unit M, which can mean two things: write min or month");
     }
-    let (amount, windows) = fraction(amount)?;
+    let (amount, windows) = parse_fraction(amount)?;
     let every = if every.is_empty() { 1 } else { parse_integer(every)? };
     let every = every.checked_mul(windows).and_then(|every| every.checked_mul(units.into()));
     let every = every.and_then(|every| u32::try_from(every).ok()).ok_or(OUT_OF_BOUNDS)?;
@@ -111,7 +111,7 @@ fn split_number(text: &str) -> (&str, &str) {
     (number, word.trim_start())
 }
 
-fn parse_integer(digits: &str) -> Result<u64, Mistake> {
+fn parse_integer(digits: &str) -> Result<u64, RateErrorText> {
     if digits.is_empty() || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
         return Err(MALFORMED);
     }
@@ -119,7 +119,7 @@ fn parse_integer(digits: &str) -> Result<u64, Mistake> {
 }
 
 /// Parses a decimal number into a fraction in lowest terms: `1.5` is 3 tokens in 2 windows.
-fn fraction(number: &str) -> Result<(u64, u64), Mistake> {
+fn parse_fraction(number: &str) -> Result<(u64, u64), RateErrorText> {
     let Some((before, decimals)) = number.split_once('.') else { return Ok((parse_integer(number)?, 1)) };
     let mut numerator = parse_integer(&format!("{before}{decimals}"))?;
     if decimals.len() == 3 && (1..=3).contains(&before.len()) && !before.starts_with('0') {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Algorithm, Allowance, Calendar, EffectiveLimit, Escrow, Exemptions, Rate, format3::StoredSpec};
+use super::{Algorithm, Calendar, EffectiveLimit, EffectiveRule, Escrow, Exemptions, Rate, format3::StoredSpec};
 
 /// A validated policy specification. See [`super::PolicyDraft::check`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -71,7 +71,7 @@ pub enum PlanChoice {
 
 impl PolicySpec {
     /// Returns whether a denial by this policy starts a ban.
-    pub fn begins_bans(&self) -> bool {
+    pub fn bans_on_denial(&self) -> bool {
         self.ban_ms > 0 && !self.is_shadow
     }
 
@@ -83,39 +83,39 @@ impl PolicySpec {
 
     /// Returns the rule for a key with this plan. A `deny` override takes precedence over an exemption, and an
     /// exemption over everything else.
-    pub fn resolve(&self, key: &str, plan: Option<&str>) -> Allowance {
+    pub fn resolve(&self, key: &str, plan: Option<&str>) -> EffectiveRule {
         match self.exempt.contains(key) && self.overrides.get(key) != Some(&Override::Deny) {
-            true => Allowance::Exempt,
-            false => self.counted(key, plan),
+            true => EffectiveRule::Exempt,
+            false => self.counter_rule(key, plan),
         }
     }
 
     /// Returns the rule for a key's counter, ignoring exemptions. The counter of an exempt key keeps refilling while it
     /// isn't charged.
-    pub(crate) fn counted(&self, key: &str, plan: Option<&str>) -> Allowance {
+    pub(crate) fn counter_rule(&self, key: &str, plan: Option<&str>) -> EffectiveRule {
         match self.overrides.get(key).or_else(|| self.plans.get(plan?)) {
             Some(given) => self.allowance(*given),
-            None if self.denies_default => Allowance::Deny,
-            None => Allowance::Limit(self.effective_limit()),
+            None if self.denies_default => EffectiveRule::Deny,
+            None => EffectiveRule::Limit(self.effective_limit()),
         }
     }
 
-    pub(crate) fn allowance(&self, given: Override) -> Allowance {
+    pub(crate) fn allowance(&self, given: Override) -> EffectiveRule {
         match given {
-            Override::Deny => Allowance::Deny,
+            Override::Deny => EffectiveRule::Deny,
             Override::Limit { rate, burst } => {
-                Allowance::Limit(EffectiveLimit::new(self.kind.algorithm(), rate, burst))
+                EffectiveRule::Limit(EffectiveLimit::new(self.kind.algorithm(), rate, burst))
             }
         }
     }
 
     /// Returns the likely rule for an item, for a node that doesn't know the key's assigned plan. If keys without a
     /// plan are denied, it assumes the smallest plan.
-    pub fn guess(&self, key: &str, choice: &PlanChoice) -> Allowance {
+    pub fn resolve_without_assignment(&self, key: &str, choice: &PlanChoice) -> EffectiveRule {
         let plan = self.plan(choice, None);
         match self.resolve(key, plan) {
-            Allowance::Deny if plan.is_none() && !self.overrides.contains_key(key) => {
-                Allowance::Limit(self.effective_limit())
+            EffectiveRule::Deny if plan.is_none() && !self.overrides.contains_key(key) => {
+                EffectiveRule::Limit(self.effective_limit())
             }
             allowance => allowance,
         }

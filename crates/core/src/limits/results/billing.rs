@@ -6,7 +6,7 @@ use crate::limits::policy::PeriodUnit;
 
 /// A quota's capacity, split into allowance, credits and overage. The spent amounts include reservations.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Beyond {
+pub struct QuotaBreakdown {
     /// The units that the plan includes in each period, or `None` for a key that the policy denies.
     pub allowance: Option<u64>,
     /// The prepaid units that are left.

@@ -6,12 +6,12 @@ mod format3;
 use serde::{Deserialize, Serialize};
 
 pub use self::billing::*;
-use crate::limits::policy::{Allowance, EffectiveLimit, Period, PolicySpec};
+use crate::limits::policy::{EffectiveLimit, EffectiveRule, Period, PolicySpec};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CheckReply {
     Decided(Decision),
-    Refused(Refusal),
+    Refused(LimitRefusal),
     /// The check is denied for now, and nothing was taken: other checks hold the missing tokens, and may release them.
     /// The caller should retry when those have ended.
     AwaitsHolds(Decision),
@@ -20,17 +20,21 @@ pub enum CheckReply {
 /// Whether a cost fits into one counter. The variants are ordered, and the worst verdict among a check's counters
 /// decides the check, in the log and in memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Verdict {
+pub(crate) enum CheckVerdict {
     Fits,
     /// The cost would fit if undecided checks released their holds.
     AwaitsHolds,
     Denied,
 }
 
-impl Verdict {
+impl CheckVerdict {
     pub(crate) fn reply(self, results: Vec<ItemResult>) -> CheckReply {
-        let decision = Decision { allowed: self == Verdict::Fits, results };
-        if self == Verdict::AwaitsHolds { CheckReply::AwaitsHolds(decision) } else { CheckReply::Decided(decision) }
+        let decision = Decision { allowed: self == CheckVerdict::Fits, results };
+        if self == CheckVerdict::AwaitsHolds {
+            CheckReply::AwaitsHolds(decision)
+        } else {
+            CheckReply::Decided(decision)
+        }
     }
 }
 
@@ -66,12 +70,12 @@ pub struct ItemResult {
     #[serde(default)]
     pub usage: Option<Box<Usage>>,
     #[serde(default)]
-    pub mark: Mark,
+    pub mark: EnforcementMark,
 }
 
 /// The ban or shadow status of a result, from format 7 on.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Mark {
+pub enum EnforcementMark {
     #[default]
     None,
     /// The cost is denied, and a node that enforces the denial has to send a [`super::BanCommand`] before it responds.
@@ -89,18 +93,18 @@ pub enum Mark {
 impl ItemResult {
     /// Returns the effective limit of a key that has to be counted. For an exempt or denied key, the policy alone
     /// decides, so it returns the finished result as `Err`.
-    pub(crate) fn unless_counted(
+    pub(crate) fn limit_or_fixed_result(
         spec: &PolicySpec,
         key: &str,
         plan: Option<&str>,
     ) -> Result<EffectiveLimit, ItemResult> {
         match spec.resolve(key, plan) {
-            Allowance::Limit(effective_limit) => Ok(effective_limit),
-            Allowance::Exempt => Err(ItemResult::exempt(&spec.effective_limit())),
-            Allowance::Deny => {
+            EffectiveRule::Limit(effective_limit) => Ok(effective_limit),
+            EffectiveRule::Exempt => Err(ItemResult::exempt(&spec.effective_limit())),
+            EffectiveRule::Deny => {
                 let usage = plan.map(|plan| Box::new(Usage { plan: Some(plan.to_owned()), ..Usage::default() }));
                 Err(ItemResult { window_us: spec.effective_limit().fill_us(), usage, ..ItemResult::default() }
-                    .under(spec))
+                    .mark_if_shadow(spec))
             }
         }
     }
@@ -118,9 +122,9 @@ impl ItemResult {
 
     /// Marks the result if it is a denial by a shadow policy. The calling node may not know yet that the policy is a
     /// shadow.
-    pub(crate) fn under(mut self, spec: &PolicySpec) -> ItemResult {
+    pub(crate) fn mark_if_shadow(mut self, spec: &PolicySpec) -> ItemResult {
         if spec.is_shadow && !self.allowed {
-            self.mark = Mark::Shadow { would_refuse: Some(true) };
+            self.mark = EnforcementMark::Shadow { would_refuse: Some(true) };
         }
         self
     }
@@ -133,17 +137,17 @@ impl ItemResult {
             retry_after_us: self.retry_after_us.map(|us| if self.allowed { us } else { us.max(left_us) }),
             reset_after_us: self.reset_after_us.max(left_us),
             more_after_us: Some(self.more_after_us.filter(|_| self.remaining == 0).unwrap_or(0).max(left_us)),
-            mark: Mark::Banned { left_us },
+            mark: EnforcementMark::Banned { left_us },
             ..self
         }
     }
 
-    pub fn is_of_shadow(&self) -> bool {
-        matches!(self.mark, Mark::Shadow { .. })
+    pub fn is_shadow_result(&self) -> bool {
+        matches!(self.mark, EnforcementMark::Shadow { .. })
     }
 
-    pub(crate) fn verdict(&self) -> Verdict {
-        if self.allowed { Verdict::Fits } else { Verdict::Denied }
+    pub(crate) fn verdict(&self) -> CheckVerdict {
+        if self.allowed { CheckVerdict::Fits } else { CheckVerdict::Denied }
     }
 
     /// Returns whether the policy denies the key altogether, so that credits would not help either.
@@ -152,18 +156,18 @@ impl ItemResult {
     }
 
     /// Returns why the item is denied, or `None` if it is allowed.
-    pub fn reason(&self) -> Option<Reason> {
+    pub fn reason(&self) -> Option<DenialReason> {
         (!self.allowed).then_some(match self.usage.as_ref().map(|usage| usage.metered) {
-            _ if self.is_denied_by_policy() => Reason::NoPlan,
-            _ if matches!(self.mark, Mark::Banned { .. }) => Reason::Banned,
-            None | Some(Metered::Rate) => Reason::Rate,
-            Some(Metered::Quota(_)) => Reason::Quota,
-            Some(Metered::Slots) => Reason::Slots,
+            _ if self.is_denied_by_policy() => DenialReason::NoPlan,
+            _ if matches!(self.mark, EnforcementMark::Banned { .. }) => DenialReason::Banned,
+            None | Some(UsageKind::Rate) => DenialReason::Rate,
+            Some(UsageKind::Quota(_)) => DenialReason::Quota,
+            Some(UsageKind::Slots) => DenialReason::Slots,
         })
     }
 
     /// Returns the usage. A plain rate has none stored, so it is derived from the remaining tokens.
-    pub fn usage_or_plain(&self) -> Usage {
+    pub fn usage_or_derived(&self) -> Usage {
         let plain = || Usage { used: self.limit.saturating_sub(self.remaining), ..Usage::default() };
         self.usage.as_deref().cloned().unwrap_or_else(plain)
     }
@@ -178,7 +182,7 @@ impl ItemResult {
 
 /// The reason why an item is denied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub enum Reason {
+pub enum DenialReason {
     Rate,
     Quota,
     Slots,
@@ -192,24 +196,24 @@ pub enum Reason {
     Unreadable,
 }
 
-impl Reason {
+impl DenialReason {
     /// Returns the reason's name in API responses.
     pub const fn as_str(self) -> &'static str {
         match self {
-            Reason::Rate => "rate",
-            Reason::Quota => "quota",
-            Reason::Slots => "slots",
-            Reason::NoPlan => "no_plan",
-            Reason::Banned => "banned",
-            Reason::UnknownPlan => "unknown_plan",
-            Reason::Unreadable => "unreadable",
+            DenialReason::Rate => "rate",
+            DenialReason::Quota => "quota",
+            DenialReason::Slots => "slots",
+            DenialReason::NoPlan => "no_plan",
+            DenialReason::Banned => "banned",
+            DenialReason::UnknownPlan => "unknown_plan",
+            DenialReason::Unreadable => "unreadable",
         }
     }
 }
 
 /// The reason why a command on limits could not be evaluated at all. Nothing was changed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Refusal {
+pub enum LimitRefusal {
     PolicyNotFound {
         policy: String,
     },
@@ -256,7 +260,7 @@ pub enum Refusal {
 /// The details of a key's usage in a result. A rate without a plan, a reservation or a debt doesn't report them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Usage {
-    pub metered: Metered,
+    pub metered: UsageKind,
     /// The plan that the key is counted under, or `None` for the default limit.
     pub plan: Option<String>,
     /// The units that are spent and still count, including the debt. For slots, it is the number in use.
@@ -273,11 +277,11 @@ pub struct Usage {
     /// The split into allowance, credits and overage. Only a quota with credits, with overage or without an allowance
     /// has it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub beyond: Option<Beyond>,
+    pub beyond: Option<QuotaBreakdown>,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Metered {
+pub enum UsageKind {
     #[default]
     Rate,
     Quota(Period),
@@ -289,7 +293,7 @@ pub enum Metered {
 pub enum HoldReply {
     /// The shard has decided. If the decision allows the check, the costs are taken; otherwise nothing is.
     Decided(Decision),
-    Refused(Refusal),
+    Refused(LimitRefusal),
     /// This attempt was aborted before its command arrived. Nothing was taken.
     Aborted,
     /// Other checks hold the missing tokens. See [`CheckReply::AwaitsHolds`].

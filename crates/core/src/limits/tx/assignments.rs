@@ -4,28 +4,28 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{LimitsTx, View, read_chain};
+use super::{LimitsTx, LimitsView, read_chain};
 use crate::codec::keys::{self, Kind};
 use crate::limits::bounds::ASSIGNMENTS_MAX;
-use crate::limits::counter::Subject;
-use crate::limits::policy::{Anchor, PolicyChain};
+use crate::limits::counter::LimitSubject;
+use crate::limits::policy::{PeriodAnchor, PolicyChain};
 use crate::rows::{ReadRows, RowsError, Table, corrupt, decode, read};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Assignment {
     pub plan: Option<String>,
-    pub anchor: Option<Anchor>,
+    pub anchor: Option<PeriodAnchor>,
 }
 
 /// A query for the assignments of a policy on one shard.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AssignmentsQuery {
     pub policy: String,
-    pub which: WhichAssignments,
+    pub which: AssignmentSelector,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum WhichAssignments {
+pub enum AssignmentSelector {
     Key(String),
     /// One page of assignments, sorted by key.
     Page {
@@ -34,8 +34,8 @@ pub enum WhichAssignments {
     },
 }
 
-impl View<'_> {
-    pub(crate) fn assignment(&self, of: &Subject<'_>) -> Result<Assignment, RowsError> {
+impl LimitsView<'_> {
+    pub(crate) fn assignment(&self, of: &LimitSubject<'_>) -> Result<Assignment, RowsError> {
         if !of.chain.may_have_assignments() {
             return Ok(Assignment::default());
         }
@@ -48,8 +48,10 @@ impl AssignmentsQuery {
         let Some(chain) = read_chain(rows, &self.policy)? else { return Ok(Vec::new()) };
         let row = |key: &str| keys::assignment(&self.policy, chain.created_revision, key);
         match &self.which {
-            WhichAssignments::Key(key) => Ok(read(rows, &row(key))?.map(|it| (key.clone(), it)).into_iter().collect()),
-            WhichAssignments::Page { after, limit } => {
+            AssignmentSelector::Key(key) => {
+                Ok(read(rows, &row(key))?.map(|it| (key.clone(), it)).into_iter().collect())
+            }
+            AssignmentSelector::Page { after, limit } => {
                 let (prefix, limit) = (row(""), (*limit as usize).min(ASSIGNMENTS_MAX + 1));
                 let found = rows.scan(Table::State, &prefix, after.as_deref().map(row).as_deref(), limit)?;
                 let key = |row: &Bytes| String::from_utf8_lossy(&row[prefix.len()..]).into_owned();
@@ -61,10 +63,10 @@ impl AssignmentsQuery {
 
 impl LimitsTx<'_> {
     /// Schedules the removal, in batches, of those rows of a purged policy that don't expire by themselves.
-    pub(crate) fn begin_clearing(&mut self, policy: &str, chain: &PolicyChain) -> Result<(), RowsError> {
+    pub(crate) fn schedule_policy_purge(&mut self, policy: &str, chain: &PolicyChain) -> Result<(), RowsError> {
         self.record_purge(policy, chain)?;
-        for kind in Kind::GO_WITH_POLICY {
-            let prefix = keys::of_creation(kind, policy, chain.created_revision, &[]);
+        for kind in Kind::DELETED_WITH_POLICY {
+            let prefix = keys::generation_key(kind, policy, chain.created_revision, &[]);
             if !self.rows.scan(Table::State, &prefix, None, 1)?.is_empty() {
                 self.rows.put(Table::Expiry, keys::due(self.now.plus_us(1), &prefix), Bytes::new());
             }
@@ -75,7 +77,7 @@ impl LimitsTx<'_> {
     /// Removes the next batch of a purged policy's rows after the row `after`, and schedules the following batch.
     /// Returns how many it removed.
     pub(crate) fn purge_batch(&mut self, after: &Bytes) -> Result<usize, RowsError> {
-        let prefix = keys::creation_of(after).ok_or_else(|| corrupt(Table::Expiry, after, "names no policy"))?;
+        let prefix = keys::generation_prefix(after).ok_or_else(|| corrupt(Table::Expiry, after, "names no policy"))?;
         let found = self.rows.scan(Table::State, prefix, Some(after), ASSIGNMENTS_MAX)?;
         if let Some((last, _)) = found.last() {
             self.rows.put(Table::Expiry, keys::due(self.now.plus_us(1), last), Bytes::new());

@@ -2,30 +2,34 @@
 
 use bytes::Bytes;
 
-use super::{LimitsTx, LoadedRow, View};
+use super::{LimitsTx, LimitsView, LoadedRow};
 use crate::limits::bounds::{BUCKET_RECHECK_US, FROZEN_BUCKET_RECHECK_US, FULL_BUCKET_SLACK_US};
-use crate::limits::counter::{Bucket, PlanState, Subject};
-use crate::limits::policy::{Allowance, PolicyChain};
+use crate::limits::counter::{Bucket, LimitSubject, PlanState};
+use crate::limits::policy::{EffectiveRule, PolicyChain};
 use crate::rows::{ReadRows, RowsError, read};
 use crate::{codec::keys, time::ShardTime};
 
 /// Reads the stored default bucket of a policy or a plan, which keys without a row start from.
-pub(crate) fn read_default(
+pub(crate) fn read_default_bucket(
     rows: &dyn ReadRows,
-    of: &Subject<'_>,
+    of: &LimitSubject<'_>,
     plan: Option<&str>,
 ) -> Result<Option<Bucket>, RowsError> {
     let stored = if of.chain.may_have_default() { read(rows, &keys::default_bucket(of.policy, plan))? } else { None };
     Ok(stored.filter(|bucket: &Bucket| bucket.created_revision == of.chain.created_revision))
 }
 
-impl View<'_> {
-    pub(crate) fn bucket_without_row(&self, of: &Subject<'_>, plan: Option<&str>) -> Result<Bucket, RowsError> {
-        Ok(Bucket::without_row(of, plan, read_default(self.rows, of, plan)?, self.succession, self.now))
+impl LimitsView<'_> {
+    pub(crate) fn bucket_without_row(&self, of: &LimitSubject<'_>, plan: Option<&str>) -> Result<Bucket, RowsError> {
+        Ok(Bucket::without_row(of, plan, read_default_bucket(self.rows, of, plan)?, self.succession, self.now))
     }
 
     /// Loads a key's bucket and brings it up to date. If it has no row, it starts under `plan`.
-    pub(crate) fn bucket_under(&self, of: &Subject<'_>, plan: Option<&str>) -> Result<LoadedRow<Bucket>, RowsError> {
+    pub(crate) fn bucket_with_plan(
+        &self,
+        of: &LimitSubject<'_>,
+        plan: Option<&str>,
+    ) -> Result<LoadedRow<Bucket>, RowsError> {
         let row = keys::bucket(of.policy, of.key);
         let stored: Option<Bucket> = match self.memory.and_then(|memory| memory.bucket(&row)) {
             None => read(self.rows, &row)?,
@@ -55,9 +59,9 @@ impl LimitsTx<'_> {
         self.state.applied.switched.push(row.clone());
     }
 
-    pub(crate) fn put_bucket(&mut self, of: &Subject<'_>, mut found: LoadedRow<Bucket>) {
-        let allowance = of.counted(found.value.plan());
-        self.prepare(&mut found.value, &of.chain, allowance);
+    pub(crate) fn put_bucket(&mut self, of: &LimitSubject<'_>, mut found: LoadedRow<Bucket>) {
+        let allowance = of.counter_rule(found.value.plan());
+        self.prepare_bucket_write(&mut found.value, &of.chain, allowance);
         self.state.applied.buckets.push((found.row.clone(), found.value.clone()));
         let due = if found.exists { self.now } else { self.bucket_due(&found.value, allowance) };
         self.put_expiring(found, due);
@@ -65,8 +69,8 @@ impl LimitsTx<'_> {
 
     /// Prepares a bucket for being written: it sets format 2's advance, and adds the bucket's debits to the entry's
     /// total.
-    pub(crate) fn prepare(&mut self, bucket: &mut Bucket, chain: &PolicyChain, allowance: Allowance) {
-        if let Allowance::Limit(effective_limit) = allowance {
+    pub(crate) fn prepare_bucket_write(&mut self, bucket: &mut Bucket, chain: &PolicyChain, allowance: EffectiveRule) {
+        if let EffectiveRule::Limit(effective_limit) = allowance {
             bucket.set_row_advance(&effective_limit, chain.spec().escrow_in_effect(), &self.succession);
         }
         let taken = &mut self.state.applied.taken_for_former;
@@ -74,9 +78,9 @@ impl LimitsTx<'_> {
     }
 
     /// Returns when expiry should next check whether a bucket's row can be deleted.
-    pub(crate) fn bucket_due(&self, bucket: &Bucket, allowance: Allowance) -> ShardTime {
+    pub(crate) fn bucket_due(&self, bucket: &Bucket, allowance: EffectiveRule) -> ShardTime {
         match allowance {
-            Allowance::Limit(effective_limit) => {
+            EffectiveRule::Limit(effective_limit) => {
                 let needed_for_us = bucket.full_after_us(&effective_limit).max(bucket.ban_left_us().unwrap_or(0));
                 self.now.plus_us(needed_for_us.saturating_add(FULL_BUCKET_SLACK_US).min(BUCKET_RECHECK_US))
             }

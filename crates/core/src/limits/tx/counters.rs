@@ -1,35 +1,37 @@
 //! Reads and writes the counters of keys.
 
-use super::{Assignment, LimitsTx, LoadedRow, View};
+use super::{Assignment, LimitsTx, LimitsView, LoadedRow};
 use crate::limits::bounds::FULL_BUCKET_SLACK_US;
-use crate::limits::counter::{Counter, Quota, Schedule, Slots, Subject};
-use crate::limits::policy::{Allowance, Anchor, PolicyKind};
+use crate::limits::counter::{Counter, LimitSubject, PeriodContext, Quota, Slots};
+use crate::limits::policy::{EffectiveRule, PeriodAnchor, PolicyKind};
 use crate::{codec::keys, rows::RowsError};
 
-impl View<'_> {
+impl LimitsView<'_> {
     /// Loads a key's counter and brings it up to date, under the plan that it was last counted under. A new counter
     /// gets the assigned plan.
-    pub(crate) fn counter(&self, of: &Subject<'_>) -> Result<LoadedRow<Counter>, RowsError> {
+    pub(crate) fn counter(&self, of: &LimitSubject<'_>) -> Result<LoadedRow<Counter>, RowsError> {
         let Assignment { plan, anchor } = self.assignment(of)?;
-        self.counter_under(of, of.spec().known_plan(plan.as_deref()), anchor)
+        self.counter_with_plan(of, of.spec().known_plan(plan.as_deref()), anchor)
     }
 
     /// Works like [`LimitsView::counter`], but a new counter gets this plan.
-    pub(crate) fn counter_under(
+    pub(crate) fn counter_with_plan(
         &self,
-        of: &Subject<'_>,
+        of: &LimitSubject<'_>,
         plan: Option<&str>,
-        anchor: Option<Anchor>,
+        anchor: Option<PeriodAnchor>,
     ) -> Result<LoadedRow<Counter>, RowsError> {
         // A row of a policy that was deleted and created again counts as absent.
         let created = of.chain.created_revision;
         Ok(match &of.spec().kind {
-            PolicyKind::TokenBucket | PolicyKind::SlidingWindow => self.bucket_under(of, plan)?.map(Counter::Bucket),
+            PolicyKind::TokenBucket | PolicyKind::SlidingWindow => {
+                self.bucket_with_plan(of, plan)?.map(Counter::Bucket)
+            }
             PolicyKind::Quota(_) => {
                 let own = |it: Option<Quota>| it.filter(|it| it.created_revision == created);
                 let found = self.found(of.chain.quota_row(of.policy, of.key))?;
                 let mut found = found.map(|it| own(it).unwrap_or_else(|| Quota::new(created, plan)));
-                self.date(of, &mut found.value, anchor, false)?;
+                self.catch_up_quota(of, &mut found.value, anchor, false)?;
                 found.map(Counter::Quota)
             }
             PolicyKind::Slots => {
@@ -44,22 +46,29 @@ impl View<'_> {
 
     /// Brings a quota up to the shard's date. `is_new` says that `anchor` has just changed, and that the quota has
     /// caught up under the previous one.
-    pub(crate) fn date(
+    pub(crate) fn catch_up_quota(
         &self,
-        of: &Subject<'_>,
+        of: &LimitSubject<'_>,
         quota: &mut Quota,
-        anchor: Option<Anchor>,
+        anchor: Option<PeriodAnchor>,
         is_new: bool,
     ) -> Result<(), RowsError> {
-        let (Some(calendar), View { rows, now, .. }) = (of.spec().kind.calendar(), *self) else { return Ok(()) };
-        quota.catch_up(Schedule { of, calendar, anchor, rows, now, term: self.succession.term }, is_new)
+        let (Some(calendar), LimitsView { rows, now, .. }) = (of.spec().kind.calendar(), *self) else { return Ok(()) };
+        quota.catch_up(PeriodContext { of, calendar, anchor, rows, now, term: self.succession.term }, is_new)
     }
 
     /// Moves a counter to another plan. The units already used stay used.
-    pub(crate) fn switch(&self, of: &Subject<'_>, counter: &mut Counter, plan: Option<&str>) -> Result<(), RowsError> {
+    pub(crate) fn switch_plan(
+        &self,
+        of: &LimitSubject<'_>,
+        counter: &mut Counter,
+        plan: Option<&str>,
+    ) -> Result<(), RowsError> {
         match counter {
-            Counter::Bucket(it) => it.switch(of, &self.bucket_without_row(of, plan)?, self.succession, self.format()?),
-            Counter::Quota(quota) => quota.switch(of, plan),
+            Counter::Bucket(it) => {
+                it.switch_plan(of, &self.bucket_without_row(of, plan)?, self.succession, self.format()?)
+            }
+            Counter::Quota(quota) => quota.switch_plan(of, plan),
             Counter::Slots(slots) => slots.plan = plan.map(str::to_owned),
         }
         Ok(())
@@ -69,11 +78,15 @@ impl View<'_> {
 impl LimitsTx<'_> {
     /// Writes a counter. For a quota, it also publishes the events that are due, and updates its purchases and period
     /// rows.
-    pub(crate) fn put_counter(&mut self, of: &Subject<'_>, mut found: LoadedRow<Counter>) -> Result<(), RowsError> {
+    pub(crate) fn put_counter(
+        &mut self,
+        of: &LimitSubject<'_>,
+        mut found: LoadedRow<Counter>,
+    ) -> Result<(), RowsError> {
         if let Some(quota) = found.value.quota() {
             self.queue_quota_events(of, quota, None);
             self.revise_purchases(of, quota)?;
-            self.file_periods(of, quota)?;
+            self.sync_period_rows(of, quota)?;
         }
         let (LoadedRow { row, exists, value }, now) = (found, self.now);
         let due = value.kept_until(now).unwrap_or(now.plus_us(FULL_BUCKET_SLACK_US));
@@ -87,15 +100,15 @@ impl LimitsTx<'_> {
 
     /// Loads a key's quota, and writes back whatever the date and the policy's edits have changed in its row and its
     /// periods.
-    pub(super) fn refresh_quota(&mut self, of: &Subject<'_>) -> Result<Option<Quota>, RowsError> {
+    pub(super) fn refresh_quota(&mut self, of: &LimitSubject<'_>) -> Result<Option<Quota>, RowsError> {
         let LoadedRow { row, exists: true, value: Counter::Quota(mut quota) } = self.view().counter(of)? else {
             return Ok(None);
         };
         // Credits may have expired, which can cause a shortage event.
-        let notices = quota.take_shortages(of, None);
+        let notices = quota.take_shortage_events(of, None);
         let has_events = !notices.is_empty();
         self.state.notices.extend(notices);
-        if self.file_periods(of, &mut quota)? || quota.has_lagged() || has_events {
+        if self.sync_period_rows(of, &mut quota)? || quota.has_lagged() || has_events {
             self.put(row, &quota);
         }
         Ok(Some(quota))
@@ -103,10 +116,10 @@ impl LimitsTx<'_> {
 
     /// Queues the threshold and shortage events that are due for a quota. `refused` is the cost of a check that was
     /// just denied.
-    pub(crate) fn queue_quota_events(&mut self, of: &Subject<'_>, quota: &mut Quota, refused: Option<u64>) {
-        if let Allowance::Limit(effective_limit) = of.counted(quota.plan.as_deref()) {
-            self.state.notices.extend(quota.take_reached(of, effective_limit.limit(), refused));
+    pub(crate) fn queue_quota_events(&mut self, of: &LimitSubject<'_>, quota: &mut Quota, refused: Option<u64>) {
+        if let EffectiveRule::Limit(effective_limit) = of.counter_rule(quota.plan.as_deref()) {
+            self.state.notices.extend(quota.take_threshold_events(of, effective_limit.limit(), refused));
         }
-        self.state.notices.extend(quota.take_shortages(of, refused));
+        self.state.notices.extend(quota.take_shortage_events(of, refused));
     }
 }

@@ -2,21 +2,21 @@
 
 use bytes::Bytes;
 
-use super::{AdmittedId, LapsingHoldRow, LimitsTx};
+use super::{AdmittedId, LegacyHoldRow, LimitsTx};
 use crate::codec::keys::{self, Kind};
 use crate::limits::bounds::{ADMITTED_ID_US, BUCKET_RECHECK_US};
 use crate::limits::counter::{Bucket, Counter, DEFAULT_KEY, PlanState, Quota};
 use crate::limits::policy::PolicyKind;
 use crate::rows::{RowsError, Table, corrupt, read};
-use crate::{expire::Verdict, time::ShardTime};
+use crate::{expire::ExpiryAction, time::ShardTime};
 
 impl LimitsTx<'_> {
     /// Handles a row that has become due in the expiry table, and returns whether to remove or reschedule it.
-    pub(crate) fn process_due_row(&mut self, row: &Bytes) -> Result<Verdict, RowsError> {
+    pub(crate) fn process_due_row(&mut self, row: &Bytes) -> Result<ExpiryAction, RowsError> {
         let until = match Kind::of(row) {
             Some(Kind::Bucket | Kind::DefaultBucket) => self.bucket_kept_until(row)?,
             Some(Kind::AdmittedId) => read::<AdmittedId>(self.rows, row)?.map(|admitted| admitted.due()),
-            Some(Kind::LapsingHold) => read::<LapsingHoldRow>(self.rows, row)?.map(|hold| hold.due()),
+            Some(Kind::LapsingHold) => read::<LegacyHoldRow>(self.rows, row)?.map(|hold| hold.due()),
             Some(Kind::Hold | Kind::Outcome) => return self.process_due_hold_or_outcome(row),
             Some(Kind::Quota | Kind::Slots) => self.counter_kept_until(row)?,
             Some(Kind::Ban) => self.ban_indexed_until(row)?,
@@ -25,7 +25,7 @@ impl LimitsTx<'_> {
             Some(Kind::Leases) => self.process_due_leases(row)?,
             _ => return Err(corrupt(Table::Expiry, row, "filed for a row that doesn't expire")),
         };
-        Ok(until.filter(|&until| until > self.now).map_or(Verdict::Remove, Verdict::FileAt))
+        Ok(until.filter(|&until| until > self.now).map_or(ExpiryAction::Remove, ExpiryAction::RecheckAt))
     }
 
     fn counter_kept_until(&mut self, row: &Bytes) -> Result<Option<ShardTime>, RowsError> {
@@ -33,7 +33,7 @@ impl LimitsTx<'_> {
             keys::parse_counter(row).ok_or_else(|| corrupt(Table::State, row, "not a counter's key"))?;
         let quota: Option<Quota> = if Kind::of(row) == Some(Kind::Quota) { read(self.rows, row)? } else { None };
         let of = match &quota {
-            Some(quota) => self.subject_of_creation((policy, quota.created_revision), key)?,
+            Some(quota) => self.subject_for_generation((policy, quota.created_revision), key)?,
             None => self.subject(policy, key)?,
         };
         let Some(of) = of else { return Ok(None) };
@@ -77,11 +77,11 @@ impl LimitsTx<'_> {
         let written_at = bucket.as_of;
         let has_old_advance = bucket.advance.is_some() && self.succession.was_ever_open();
         let lagged = bucket.catch_up(&chain, key, &self.succession, self.now);
-        let counted = chain.spec().counted(key, bucket.plan());
+        let counted = chain.spec().counter_rule(key, bucket.plan());
         if !bucket.is_full(counted) {
             // Rewrite the row, so that the shard only has to remember the policy changes and debits since this visit.
             if lagged || has_old_advance || self.succession.has_debit_within(written_at, self.now) {
-                self.prepare(&mut bucket, &chain, counted);
+                self.prepare_bucket_write(&mut bucket, &chain, counted);
                 self.put(row.clone(), &bucket);
             }
             return Ok(Some(self.bucket_due(&bucket, counted)));

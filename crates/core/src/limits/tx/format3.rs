@@ -2,10 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{LoadedRow, View};
-use crate::limits::counter::{Bucket, Claim, Purpose, Subject};
+use super::{LimitsView, LoadedRow};
+use crate::limits::counter::{Bucket, Claim, ClaimPurpose, LimitSubject};
 use crate::limits::items::{CheckItem, HoldId};
-use crate::limits::results::{Decision, Refusal};
+use crate::limits::results::{Decision, LimitRefusal};
 use crate::{codec::keys, rows::RowsError, time::ShardTime};
 
 /// How long an ended hold, or an abort that arrived before its hold, is remembered. That is far longer than a command
@@ -17,8 +17,8 @@ pub const ABORTED_ATTEMPTS_MAX: usize = 8;
 
 /// The row for one hold id in formats 2 and 3: the open hold if there is one, and the tombstones of aborted attempts.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct LapsingHoldRow {
-    pub(crate) held: Option<Held>,
+pub(crate) struct LegacyHoldRow {
+    pub(crate) held: Option<OpenLegacyHold>,
     /// The aborted attempts, oldest first. Their hold commands may still be in transit.
     pub(crate) aborted: Vec<u128>,
     /// The time until which `aborted` is kept.
@@ -27,7 +27,7 @@ pub(crate) struct LapsingHoldRow {
 
 /// A hold of format 2 or 3 that has been neither committed nor aborted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Held {
+pub(crate) struct OpenLegacyHold {
     /// The newest attempt that shares the hold.
     pub(crate) attempt: u128,
     pub(crate) items: Vec<CheckItem>,
@@ -44,12 +44,12 @@ pub(crate) struct Held {
     #[serde(default)]
     pub(crate) untaken: Vec<u32>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) tentative: Vec<Tentative>,
+    pub(crate) tentative: Vec<TentativeCharge>,
 }
 
 /// A cost that a hold has taken from a quota or under a lease, and that an abort gives back.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Tentative {
+pub(crate) struct TentativeCharge {
     /// The index of the first item that uses the counter.
     pub(crate) place: u32,
     pub(crate) epoch: u64,
@@ -59,30 +59,30 @@ pub(crate) struct Tentative {
     pub(crate) is_leased: bool,
 }
 
-impl Tentative {
+impl TentativeCharge {
     pub(crate) fn claim(&self, cost: u64) -> Claim {
-        let purpose = if self.is_leased { Purpose::HeldLease } else { Purpose::Hold };
+        let purpose = if self.is_leased { ClaimPurpose::HeldLease } else { ClaimPurpose::Hold };
         Claim { purpose, epoch: self.epoch, taken_at: self.taken_at, ends_at: self.until, cost, is_listed: true }
     }
 }
 
-impl LapsingHoldRow {
+impl LegacyHoldRow {
     pub(crate) fn due(&self) -> ShardTime {
         self.held.as_ref().map_or(self.remembered_until, |held| held.ends_at.max(self.remembered_until))
     }
 
     /// Returns the hold, unless it has expired.
-    pub(crate) fn live(&self, now: ShardTime) -> Option<&Held> {
+    pub(crate) fn live(&self, now: ShardTime) -> Option<&OpenLegacyHold> {
         self.held.as_ref().filter(|held| held.ends_at > now)
     }
 
     /// Removes and returns the hold if a commit by this attempt ends it.
-    pub(crate) fn take_spent(&mut self, attempt: u128, now: ShardTime) -> Option<Held> {
+    pub(crate) fn take_spent(&mut self, attempt: u128, now: ShardTime) -> Option<OpenLegacyHold> {
         self.held.take_if(|held| held.ends_at > now && held.is_held_by(attempt))
     }
 
     /// Removes and returns the hold if all attempts that share it have aborted.
-    pub(crate) fn take_aborted(&mut self, now: ShardTime) -> Option<Held> {
+    pub(crate) fn take_aborted(&mut self, now: ShardTime) -> Option<OpenLegacyHold> {
         let aborted = &self.aborted;
         self.held.take_if(|held| held.ends_at > now && held.holders().all(|attempt| aborted.contains(&attempt)))
     }
@@ -98,8 +98,8 @@ impl LapsingHoldRow {
     }
 }
 
-impl Held {
-    pub(crate) fn is_of(&self, items: &[CheckItem], request_id: Option<&str>) -> bool {
+impl OpenLegacyHold {
+    pub(crate) fn matches_check(&self, items: &[CheckItem], request_id: Option<&str>) -> bool {
         self.items == items && self.request_id.as_deref() == request_id
     }
 
@@ -120,7 +120,7 @@ impl Held {
 
     /// Returns whether the hold relied on an earlier admission of its `request_id` that has been refunded since. A new
     /// attempt must then be charged again.
-    pub(crate) fn repeats_refunded(&self, view: View<'_>) -> Result<bool, RowsError> {
+    pub(crate) fn relies_on_refunded_admission(&self, view: LimitsView<'_>) -> Result<bool, RowsError> {
         let Some(request_id) = &self.request_id else { return Ok(false) };
         for item in self.untaken.iter().filter_map(|&place| self.items.get(place as usize)) {
             let earlier = view.admitted_id(item, request_id)?.value;
@@ -137,32 +137,34 @@ impl Held {
     }
 
     /// Returns the refusal for another hold with the same id but different items, which reuses the `request_id`.
-    pub(crate) fn other_items(&self) -> Refusal {
+    pub(crate) fn id_reused_refusal(&self) -> LimitRefusal {
         let (policy, key, admitted_cost) =
             self.items.first().map_or_else(Default::default, |item| (item.policy.clone(), item.key.clone(), item.cost));
-        Refusal::RequestIdReused { policy, key, admitted_cost }
+        LimitRefusal::RequestIdReused { policy, key, admitted_cost }
     }
 }
 
-impl View<'_> {
+impl LimitsView<'_> {
     /// Loads a key's bucket and brings it up to date. If it has no row, it starts under the assigned plan.
-    pub(crate) fn bucket(&self, of: &Subject<'_>) -> Result<LoadedRow<Bucket>, RowsError> {
-        self.bucket_under(of, of.spec().known_plan(self.assignment(of)?.plan.as_deref()))
+    pub(crate) fn bucket(&self, of: &LimitSubject<'_>) -> Result<LoadedRow<Bucket>, RowsError> {
+        self.bucket_with_plan(of, of.spec().known_plan(self.assignment(of)?.plan.as_deref()))
     }
 
     /// Returns the decision of a hold that an earlier attempt of the same check has left.
-    pub(crate) fn lapsing_hold_of(
+    pub(crate) fn legacy_hold_decision(
         &self,
         id: HoldId,
         items: &[CheckItem],
         request_id: Option<&str>,
     ) -> Result<Option<Decision>, RowsError> {
-        let row = self.lapsing_hold(id)?.value.unwrap_or_default();
-        let Some(held) = row.live(self.now).filter(|held| held.is_of(items, request_id)) else { return Ok(None) };
-        Ok((!held.repeats_refunded(*self)?).then(|| held.decision.clone()))
+        let row = self.legacy_hold(id)?.value.unwrap_or_default();
+        let Some(held) = row.live(self.now).filter(|held| held.matches_check(items, request_id)) else {
+            return Ok(None);
+        };
+        Ok((!held.relies_on_refunded_admission(*self)?).then(|| held.decision.clone()))
     }
 
-    pub(crate) fn lapsing_hold(&self, id: HoldId) -> Result<LoadedRow<Option<LapsingHoldRow>>, RowsError> {
-        self.found(keys::lapsing_hold(id))
+    pub(crate) fn legacy_hold(&self, id: HoldId) -> Result<LoadedRow<Option<LegacyHoldRow>>, RowsError> {
+        self.found(keys::legacy_hold(id))
     }
 }

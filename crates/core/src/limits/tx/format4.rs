@@ -1,12 +1,12 @@
 //! The older rules that limits follow up to storage format 4.
 
-use super::View;
+use super::LimitsView;
 use crate::{format::Capability, rows::RowsError};
 
-impl View<'_> {
+impl LimitsView<'_> {
     /// Returns whether the format predates exact billing: periods may overlap, and a list of periods doesn't report
     /// that some are lost.
-    pub(crate) fn bills_roughly(&self) -> Result<bool, RowsError> {
+    pub(crate) fn has_inexact_billing(&self) -> Result<bool, RowsError> {
         Ok(!self.format()?.has(Capability::ExactBills))
     }
 
@@ -16,7 +16,7 @@ impl View<'_> {
 
     /// Returns whether the format predates expiry costs, so that every expired lease costs its estimate and needs no
     /// action.
-    pub(super) fn expires_at_estimates(&self) -> Result<bool, RowsError> {
+    pub(super) fn lacks_expiry_costs(&self) -> Result<bool, RowsError> {
         Ok(!self.format()?.has(Capability::FailedCalls))
     }
 }

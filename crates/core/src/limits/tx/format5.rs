@@ -1,15 +1,15 @@
 //! The older rules that limits follow up to storage format 5. It records only the latest day whose periods a policy may
 //! have lost, and nothing about purged policies. Calls can't be settled or refunded while their policy is deleted.
 
-use super::{LimitsTx, View};
+use super::{LimitsTx, LimitsView};
 use crate::codec::keys;
 use crate::format::Capability;
 use crate::limits::counter::ShardDate;
-use crate::limits::policy::{Day, Policy, PolicyChain, Zone};
+use crate::limits::policy::{Day, Policy, PolicyChain, ZoneOffsets};
 use crate::rows::{RowsError, read};
 
-impl View<'_> {
-    pub(crate) fn guesses_losses(&self) -> Result<bool, RowsError> {
+impl LimitsView<'_> {
+    pub(crate) fn lacks_loss_records(&self) -> Result<bool, RowsError> {
         Ok(!self.format()?.has(Capability::Namesakes))
     }
 
@@ -26,7 +26,7 @@ impl View<'_> {
 
     /// Returns the last day of the latest period that a policy may have lost. If that was never recorded, or the policy
     /// keeps no periods, it assumes the latest period that is too old to be kept.
-    pub(super) fn guess_lost_until(&self, policy: &str, chain: &PolicyChain) -> Result<Option<Day>, RowsError> {
+    pub(super) fn estimate_lost_until(&self, policy: &str, chain: &PolicyChain) -> Result<Option<Day>, RowsError> {
         let (kept, noted) = (chain.spec().keep_periods(), keys::lost_periods(policy, chain.created_revision));
         if let Some(noted) = read(self.rows, &noted)?.filter(|_| kept > 0) {
             return Ok(noted);
@@ -34,7 +34,7 @@ impl View<'_> {
         let (Some(calendar), Some(date)) = (chain.spec().kind.calendar(), ShardDate::of(self.rows)?) else {
             return Ok(None);
         };
-        let (unit, zone) = (calendar.unit, read::<Zone>(self.rows, &keys::zone(&calendar.time_zone))?);
+        let (unit, zone) = (calendar.unit, read::<ZoneOffsets>(self.rows, &keys::zone(&calendar.time_zone))?);
         let kept_since_ms = date.now_ms(self.now).checked_sub(unit.longest_ms() * u64::from(kept));
         Ok(zone.zip(kept_since_ms).map(|(zone, ms)| unit.last_day(None, unit.period(&zone, None, ms).number - 1)))
     }
@@ -42,12 +42,16 @@ impl View<'_> {
 
 impl LimitsTx<'_> {
     /// Records which periods a policy may have lost so far, before an edit makes it keep more of them.
-    pub(crate) fn guess_before_edit(&mut self, next: &Policy, earlier: Option<&PolicyChain>) -> Result<(), RowsError> {
+    pub(crate) fn record_losses_before_edit(
+        &mut self,
+        next: &Policy,
+        earlier: Option<&PolicyChain>,
+    ) -> Result<(), RowsError> {
         let name = next.name.as_str();
         if next.spec.keep_periods() <= earlier.map_or(0, |chain| chain.spec().keep_periods()) {
             return Ok(());
         }
-        let lost = earlier.map(|chain| self.view().guess_lost_until(name, chain)).transpose()?.flatten();
+        let lost = earlier.map(|chain| self.view().estimate_lost_until(name, chain)).transpose()?.flatten();
         self.record_lost_until(name, next.created_revision, lost)
     }
 
@@ -59,7 +63,7 @@ impl LimitsTx<'_> {
         last_day: Option<Day>,
     ) -> Result<(), RowsError> {
         let row = keys::lost_periods(policy, created_revision);
-        let is_format_5 = self.view().guesses_losses()? && !self.view().bills_roughly()?;
+        let is_format_5 = self.view().lacks_loss_records()? && !self.view().has_inexact_billing()?;
         if is_format_5 && read::<Option<Day>>(self.rows, &row)? < Some(last_day) {
             self.put(row, &last_day);
         }

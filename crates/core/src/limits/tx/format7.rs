@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 
-use super::{LimitsTx, LoadedRow, View};
+use super::{LimitsTx, LimitsView, LoadedRow};
 use crate::{
     codec::keys::{self, Kind},
     format::{Capability, Format, RaiseFormat},
@@ -15,7 +15,7 @@ use crate::{
 /// The number of buckets that one batch of the ban index's backfill reads.
 const BACKFILL_ROWS: usize = 1_024;
 
-impl View<'_> {
+impl LimitsView<'_> {
     /// Returns whether the older rule applies that the closer deletes the row of every open period that it visits. Only
     /// reindexing the tally restores the row, so a period that the same batch has just reindexed has no row until it is
     /// due again.

@@ -9,14 +9,14 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{LimitsTx, LoadedRow, View};
+use super::{LimitsTx, LimitsView, LoadedRow};
 use crate::codec::keys::{self, Kind};
 use crate::limits::bounds::{FENCE_US, OVERDUE_US};
 use crate::limits::counter::Claim;
 use crate::limits::items::{CheckItem, HoldId};
 use crate::limits::results::Decision;
 use crate::rows::{ReadRows, RowsError, Table, corrupt, decode, read};
-use crate::{cluster::ShardId, expire::Verdict, time::ShardTime};
+use crate::{cluster::ShardId, expire::ExpiryAction, time::ShardTime};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Hold {
@@ -42,7 +42,7 @@ pub(crate) struct HeldClaim {
 /// The deciding shard's record of one attempt of a check over several shards. An attempt without a record is not
 /// admitted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Outcome {
+pub(crate) enum CheckAttemptOutcome {
     /// The attempt was admitted. The record is kept until every shard with a hold has learnt that.
     Admitted { id: HoldId, holders: Vec<ShardId>, at: ShardTime },
     /// A shard with a hold asked for the outcome before the attempt was decided, so it can never be admitted.
@@ -51,7 +51,7 @@ pub(crate) enum Outcome {
 
 /// A part of a check over several shards that its coordinator has left unfinished.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Overdue {
+pub enum OverdueCheck {
     /// An undecided hold. The decider knows the outcomes of these attempts, or can fence them.
     Hold { id: HoldId, attempts: Vec<u128>, decider: ShardId },
     /// An admission of which the holders still have to be notified. After that, its record can be deleted.
@@ -59,19 +59,19 @@ pub enum Overdue {
 }
 
 impl Hold {
-    pub(crate) fn is_of(&self, items: &[CheckItem], request_id: Option<&str>) -> bool {
+    pub(crate) fn matches_check(&self, items: &[CheckItem], request_id: Option<&str>) -> bool {
         self.items == items && self.request_id.as_deref() == request_id
     }
 }
 
-impl Overdue {
+impl OverdueCheck {
     /// Returns at most `limit` overdue holds and admissions after the index row `after`, each with its index row.
     pub fn page(
         rows: &dyn ReadRows,
         after: Option<&[u8]>,
         limit: usize,
         now: ShardTime,
-    ) -> Result<Vec<(Bytes, Overdue)>, RowsError> {
+    ) -> Result<Vec<(Bytes, OverdueCheck)>, RowsError> {
         let mut page = Vec::new();
         for (listed, _) in rows.scan(Table::State, &Kind::Overdue.prefix(), after, limit)? {
             let row = listed.slice(1..);
@@ -81,10 +81,12 @@ impl Overdue {
                 let Hold { attempts, decider, .. } = read(rows, &row)?.ok_or_else(gone)?;
                 // Skip recent attempts: each coordinator gets as much time to finish as the first one did.
                 let old = attempts.into_iter().filter(|(_, at)| now.since_us(*at) >= OVERDUE_US);
-                Overdue::Hold { id: HoldId(number), attempts: old.map(|(attempt, _)| attempt).collect(), decider }
+                OverdueCheck::Hold { id: HoldId(number), attempts: old.map(|(attempt, _)| attempt).collect(), decider }
             } else {
-                let Some(Outcome::Admitted { id, holders, .. }) = read(rows, &row)? else { return Err(gone()) };
-                Overdue::Admission { id, attempt: number, holders }
+                let Some(CheckAttemptOutcome::Admitted { id, holders, .. }) = read(rows, &row)? else {
+                    return Err(gone());
+                };
+                OverdueCheck::Admission { id, attempt: number, holders }
             };
             page.push((listed, overdue));
         }
@@ -101,19 +103,19 @@ pub fn holding_attempts(rows: &dyn ReadRows) -> Result<BTreeSet<u128>, RowsError
     Ok(attempts)
 }
 
-impl View<'_> {
+impl LimitsView<'_> {
     pub(crate) fn hold(&self, id: HoldId) -> Result<LoadedRow<Option<Hold>>, RowsError> {
         self.found(keys::hold(id))
     }
 
-    pub(crate) fn outcome(&self, attempt: u128) -> Result<LoadedRow<Option<Outcome>>, RowsError> {
+    pub(crate) fn outcome(&self, attempt: u128) -> Result<LoadedRow<Option<CheckAttemptOutcome>>, RowsError> {
         self.found(keys::outcome(attempt))
     }
 }
 
 impl LimitsTx<'_> {
     /// Removes a hold or an outcome.
-    pub(crate) fn finish(&mut self, row: Bytes) -> Result<(), RowsError> {
+    pub(crate) fn delete_hold_or_outcome(&mut self, row: Bytes) -> Result<(), RowsError> {
         if self.has_row(&keys::overdue(&row))? {
             self.rows.delete(Table::State, keys::overdue(&row));
         }
@@ -123,23 +125,23 @@ impl LimitsTx<'_> {
 
     /// Handles a hold or an outcome that has become due in the expiry table: it is rescheduled, indexed as overdue, or
     /// removed if it is an expired fence.
-    pub(super) fn process_due_hold_or_outcome(&mut self, row: &Bytes) -> Result<Verdict, RowsError> {
+    pub(super) fn process_due_hold_or_outcome(&mut self, row: &Bytes) -> Result<ExpiryAction, RowsError> {
         let since = match Kind::of(row) {
             Some(Kind::Hold) => read::<Hold>(self.rows, row)?.and_then(|hold| Some(hold.attempts.first()?.1)),
             _ => match read(self.rows, row)? {
-                Some(Outcome::Fenced { at }) if at.plus_us(FENCE_US) > self.now => {
-                    return Ok(Verdict::FileAt(at.plus_us(FENCE_US)));
+                Some(CheckAttemptOutcome::Fenced { at }) if at.plus_us(FENCE_US) > self.now => {
+                    return Ok(ExpiryAction::RecheckAt(at.plus_us(FENCE_US)));
                 }
-                Some(Outcome::Fenced { .. }) => return Ok(Verdict::Remove),
-                Some(Outcome::Admitted { at, .. }) => Some(at),
+                Some(CheckAttemptOutcome::Fenced { .. }) => return Ok(ExpiryAction::Remove),
+                Some(CheckAttemptOutcome::Admitted { at, .. }) => Some(at),
                 None => None,
             },
         };
         match since.map(|since| since.plus_us(OVERDUE_US)) {
-            Some(due) if due > self.now => return Ok(Verdict::FileAt(due)),
+            Some(due) if due > self.now => return Ok(ExpiryAction::RecheckAt(due)),
             Some(_) => self.rows.put(Table::State, keys::overdue(row), Bytes::new()),
             None => {}
         }
-        Ok(Verdict::Leave)
+        Ok(ExpiryAction::Leave)
     }
 }

@@ -3,10 +3,10 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, Serializer};
 
-use super::{LimitsTx, LoadedRow, View};
+use super::{LimitsTx, LimitsView, LoadedRow};
 use crate::codec::keys;
 use crate::limits::bounds::{ADMITTED_ID_US, LATE_SETTLE_US};
-use crate::limits::counter::{Claim, Counter, Purpose, Subject};
+use crate::limits::counter::{Claim, ClaimPurpose, Counter, LimitSubject};
 use crate::limits::items::CheckItem;
 use crate::limits::results::ItemResult;
 use crate::rows::{RowsError, Table, corrupt, read};
@@ -35,11 +35,11 @@ pub(crate) struct Lease {
     pub(crate) is_guarded: bool,
     /// What the lease costs if it expires unsettled, or `None` if the estimate stays charged.
     #[serde(default)]
-    pub(crate) expiry: Option<Expiry>,
+    pub(crate) expiry: Option<LeaseExpiryCost>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Expiry {
+pub(crate) enum LeaseExpiryCost {
     Costs(u64),
     /// The lease has expired, and this cost has replaced its estimate.
     HasCost(u64),
@@ -78,7 +78,7 @@ pub(crate) enum LeaseKind {
 
 impl Lease {
     pub(crate) fn new(
-        (of, item): (&Subject<'_>, &CheckItem),
+        (of, item): (&LimitSubject<'_>, &CheckItem),
         claim: Claim,
         is_held: bool,
         check_result: &ItemResult,
@@ -95,7 +95,7 @@ impl Lease {
     /// Returns the cost that replaces the estimate when the lease expires, unless it is settled or that has happened
     /// already.
     fn expiry_cost(&self) -> Option<u64> {
-        if let (Some(Expiry::Costs(cost)), None) = (self.expiry, self.settled) { Some(cost) } else { None }
+        if let (Some(LeaseExpiryCost::Costs(cost)), None) = (self.expiry, self.settled) { Some(cost) } else { None }
     }
 
     fn forgotten_at(&self) -> ShardTime {
@@ -114,13 +114,20 @@ impl Lease {
 
     pub(crate) fn claim(&self) -> Claim {
         let Lease { epoch, taken_at, ends_at, cost, .. } = *self;
-        let cost = if let Some(Expiry::HasCost(charged)) = self.expiry { charged } else { cost };
-        Claim { purpose: Purpose::Lease, epoch, taken_at, ends_at, cost, is_listed: self.kind == LeaseKind::Listed }
+        let cost = if let Some(LeaseExpiryCost::HasCost(charged)) = self.expiry { charged } else { cost };
+        Claim {
+            purpose: ClaimPurpose::Lease,
+            epoch,
+            taken_at,
+            ends_at,
+            cost,
+            is_listed: self.kind == LeaseKind::Listed,
+        }
     }
 }
 
 impl Leases {
-    pub(crate) fn position(&self, of: &Subject<'_>) -> Option<usize> {
+    pub(crate) fn position(&self, of: &LimitSubject<'_>) -> Option<usize> {
         self.0.iter().position(|it| it.policy == of.policy && it.created_revision == of.chain.created_revision)
     }
 
@@ -134,7 +141,7 @@ impl Leases {
     }
 }
 
-impl View<'_> {
+impl LimitsView<'_> {
     /// Loads the leases of a key and a `request_id`, without those that are too old to be remembered.
     pub(crate) fn leases(&self, key: &str, request_id: &str) -> Result<LoadedRow<Leases>, RowsError> {
         let mut found = self.found::<Leases>(keys::leases(key, request_id))?.map(Option::unwrap_or_default);
@@ -157,13 +164,13 @@ impl LimitsTx<'_> {
             let Some(cost) = lease.expiry_cost().filter(|_| lease.ends_at <= self.now) else { continue };
             let key = keys::parse_leases(row).ok_or_else(|| corrupt(Table::State, row, "not a key of leases"))?;
             let estimate = lease.claim();
-            (lease.expiry, has_changed) = (Some(Expiry::HasCost(cost)), true);
-            let Some(of) = self.subject_of_creation((&lease.policy, lease.created_revision), key)? else { continue };
+            (lease.expiry, has_changed) = (Some(LeaseExpiryCost::HasCost(cost)), true);
+            let Some(of) = self.subject_for_generation((&lease.policy, lease.created_revision), key)? else { continue };
             let mut found = self.view().counter(&of)?;
             let Some(quota) = found.value.quota() else { continue };
             quota.end_claim(&estimate);
             quota.give_back((estimate.epoch, estimate.taken_at), estimate.cost.saturating_sub(cost));
-            quota.await_claim(&lease.claim());
+            quota.keep_open_for_claim(&lease.claim());
             self.put_counter(&of, found)?;
         }
         if has_changed {
@@ -171,13 +178,13 @@ impl LimitsTx<'_> {
         }
         // Check again soon enough for a lease that is added to the row later, whose expiry cost must be applied before
         // it is forgotten.
-        let latest = (!self.view().expires_at_estimates()?).then(|| self.now.plus_us(LATE_SETTLE_US / 2));
+        let latest = (!self.view().lacks_expiry_costs()?).then(|| self.now.plus_us(LATE_SETTLE_US / 2));
         Ok(leases.kept_until(self.now).map(|until| latest.map_or(until, |latest| until.min(latest))))
     }
 
     /// Guards an existing lease against its tenant, and drops the expiry cost that the tenant named. Returns whether
     /// the lease has changed.
-    pub(crate) fn guard_lease(&mut self, of: &Subject<'_>, request_id: &str) -> Result<bool, RowsError> {
+    pub(crate) fn guard_lease(&mut self, of: &LimitSubject<'_>, request_id: &str) -> Result<bool, RowsError> {
         let mut leases = self.view().leases(of.key, request_id)?;
         let lease = leases.value.position(of).map(|at| &mut leases.value.0[at]);
         let Some(lease) = lease.filter(|it| !it.is_guarded && it.kind != LeaseKind::Listed) else { return Ok(false) };
@@ -195,8 +202,8 @@ impl LimitsTx<'_> {
         is_admitted: bool,
     ) -> Result<Option<Lease>, RowsError> {
         let mut leases = self.view().leases(&item.key, request_id)?;
-        let is_meant = |lease: &Lease| lease.policy == item.policy && lease.created_revision == created_revision;
-        let Some(at) = leases.value.0.iter().position(is_meant) else { return Ok(None) };
+        let is_selected = |lease: &Lease| lease.policy == item.policy && lease.created_revision == created_revision;
+        let Some(at) = leases.value.0.iter().position(is_selected) else { return Ok(None) };
         let lease = &mut leases.value.0[at];
         let cancelled = match lease.kind {
             _ if !is_admitted && lease.settled.is_none() => Some(leases.value.0.remove(at)),

@@ -1,11 +1,10 @@
 //! The transaction through which a command reads and writes the rows of limits, at the time of its log entry. A row
 //! that expires has exactly one entry in the expiry table.
 
-mod admitted;
+mod admitted_ids;
 mod assignments;
 mod bans;
 mod buckets;
-mod closing;
 mod counters;
 mod expire;
 mod format3;
@@ -14,7 +13,8 @@ mod format5;
 mod format7;
 mod holds;
 mod leases;
-mod losses;
+mod lost_periods;
+mod period_closer;
 mod policies;
 mod purchases;
 
@@ -23,18 +23,18 @@ use std::{collections::BTreeMap, sync::Arc};
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
-pub(crate) use self::{admitted::*, buckets::*, leases::*, policies::*};
-pub use self::{assignments::*, format3::*, holds::*, losses::Span, purchases::*};
+pub(crate) use self::{admitted_ids::*, buckets::*, leases::*, policies::*};
+pub use self::{assignments::*, format3::*, holds::*, lost_periods::CalendarSpan, purchases::*};
 use crate::{
     codec::{self, keys},
     format::Format,
     limits::{
         LimitNotice,
-        counter::{Bucket, Succession},
+        counter::{Bucket, LeaderSuccession},
         policy::PolicyChain,
-        results::Refusal,
+        results::LimitRefusal,
     },
-    placement::Seat,
+    placement::ShardPosition,
     rows::{ReadRows, Rows, RowsError, Table, read},
     time::ShardTime,
 };
@@ -43,10 +43,10 @@ use crate::{
 /// applied.
 #[derive(Debug, Default)]
 pub(crate) struct LimitsState {
-    pub(crate) seat: Seat,
-    pub(crate) chains: Chains,
+    pub(crate) seat: ShardPosition,
+    pub(crate) chains: PolicyChainCache,
     /// The cached record of the shard's leaders. It is `None` until the first entry has loaded it.
-    succession: Option<Arc<Succession>>,
+    succession: Option<Arc<LeaderSuccession>>,
     /// The tokens held in the leader's memory, by the row key of their bucket. They apply only to the current entry.
     pub(crate) held: BTreeMap<Bytes, u64>,
     pub(crate) applied: AppliedLimits,
@@ -64,26 +64,26 @@ pub struct AppliedLimits {
     /// The policies that changed, in order. `None` stands for a deletion.
     pub(crate) changes: Vec<(String, Option<Arc<PolicyChain>>)>,
     /// The shard's leader record, time and format after the entry. It is `None` on the system shard.
-    pub(crate) shard: Option<(Arc<Succession>, ShardTime, Format)>,
+    pub(crate) shard: Option<(Arc<LeaderSuccession>, ShardTime, Format)>,
     /// The tokens that were deducted from rows for what a previous leader may have admitted without logging.
     pub taken_for_former: u64,
 }
 
 /// A read-only view of the rows of limits at one instant.
 #[derive(Clone, Copy)]
-pub(crate) struct View<'a> {
+pub(crate) struct LimitsView<'a> {
     pub(crate) rows: &'a dyn ReadRows,
     pub(crate) now: ShardTime,
-    pub(crate) seat: Seat,
-    pub(crate) succession: &'a Succession,
+    pub(crate) seat: ShardPosition,
+    pub(crate) succession: &'a LeaderSuccession,
     pub(crate) held: &'a BTreeMap<Bytes, u64>,
     /// The leader's bucket cache, which has the admissions that the rows don't show yet.
-    pub(crate) memory: Option<&'a dyn Memory>,
+    pub(crate) memory: Option<&'a dyn LeaderBucketCache>,
 }
 
 /// Read access to the buckets in a leader's cache.
-pub trait Memory {
-    fn seat(&self) -> Seat;
+pub trait LeaderBucketCache {
+    fn seat(&self) -> ShardPosition;
 
     fn term(&self) -> u64;
 
@@ -95,7 +95,7 @@ pub trait Memory {
 pub(crate) struct LimitsTx<'a> {
     pub(crate) rows: &'a mut dyn Rows,
     pub(crate) now: ShardTime,
-    pub(crate) succession: Arc<Succession>,
+    pub(crate) succession: Arc<LeaderSuccession>,
     pub(crate) state: &'a mut LimitsState,
 }
 
@@ -109,28 +109,28 @@ pub(crate) struct LoadedRow<T> {
 }
 
 /// The reason why a command stopped without a decision: a refusal, or a storage error.
-pub(crate) enum Stop {
-    Refused(Refusal),
+pub(crate) enum LimitsTxError {
+    Refused(LimitRefusal),
     Rows(RowsError),
 }
 
-impl From<RowsError> for Stop {
-    fn from(error: RowsError) -> Stop {
-        Stop::Rows(error)
+impl From<RowsError> for LimitsTxError {
+    fn from(error: RowsError) -> LimitsTxError {
+        LimitsTxError::Rows(error)
     }
 }
 
-impl From<Refusal> for Stop {
-    fn from(refusal: Refusal) -> Stop {
-        Stop::Refused(refusal)
+impl From<LimitRefusal> for LimitsTxError {
+    fn from(refusal: LimitRefusal) -> LimitsTxError {
+        LimitsTxError::Refused(refusal)
     }
 }
 
-impl Stop {
-    pub(crate) fn refusal(self) -> Result<Refusal, RowsError> {
+impl LimitsTxError {
+    pub(crate) fn refusal(self) -> Result<LimitRefusal, RowsError> {
         match self {
-            Stop::Refused(refusal) => Ok(refusal),
-            Stop::Rows(error) => Err(error),
+            LimitsTxError::Refused(refusal) => Ok(refusal),
+            LimitsTxError::Rows(error) => Err(error),
         }
     }
 }
@@ -150,7 +150,7 @@ impl LimitsState {
         }
         let mut tx = LimitsTx::new(rows, self, now);
         if term > tx.succession.term {
-            tx.change_succession(|succession| succession.pass_to(term, now));
+            tx.change_succession(|succession| succession.record_new_leader(term, now));
         }
         Ok(())
     }
@@ -161,11 +161,11 @@ impl LimitsState {
     }
 }
 
-pub(crate) fn read_succession(rows: &(impl ReadRows + ?Sized)) -> Result<Succession, RowsError> {
+pub(crate) fn read_succession(rows: &(impl ReadRows + ?Sized)) -> Result<LeaderSuccession, RowsError> {
     Ok(read(rows, &keys::SUCCESSION)?.unwrap_or_default())
 }
 
-impl View<'_> {
+impl LimitsView<'_> {
     pub(crate) fn format(&self) -> Result<Format, RowsError> {
         Format::of(self.rows)
     }
@@ -181,15 +181,15 @@ impl<'a> LimitsTx<'a> {
         LimitsTx { rows, now, succession: state.succession.clone().unwrap_or_default(), state }
     }
 
-    pub(crate) fn change_succession(&mut self, change: impl FnOnce(&mut Succession)) {
+    pub(crate) fn change_succession(&mut self, change: impl FnOnce(&mut LeaderSuccession)) {
         change(Arc::make_mut(&mut self.succession));
         self.put(keys::SUCCESSION.clone(), &*Arc::clone(&self.succession));
         self.state.succession = Some(Arc::clone(&self.succession));
     }
 
-    pub(crate) fn view(&self) -> View<'_> {
+    pub(crate) fn view(&self) -> LimitsView<'_> {
         let LimitsState { seat, held, .. } = &*self.state;
-        View { rows: &*self.rows, now: self.now, seat: *seat, succession: &self.succession, held, memory: None }
+        LimitsView { rows: &*self.rows, now: self.now, seat: *seat, succession: &self.succession, held, memory: None }
     }
 
     pub(crate) fn has_row(&self, row: &[u8]) -> Result<bool, RowsError> {

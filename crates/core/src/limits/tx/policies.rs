@@ -2,23 +2,23 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use super::{LimitsTx, Stop, View};
+use super::{LimitsTx, LimitsTxError, LimitsView};
 use crate::limits::bounds::POLICY_NAME_BYTES_MAX;
-use crate::limits::counter::Subject;
+use crate::limits::counter::LimitSubject;
 use crate::limits::policy::{Policy, PolicyChain};
-use crate::limits::results::Refusal;
+use crate::limits::results::LimitRefusal;
 use crate::rows::{ReadRows, RowsError, Table, decode, read};
 use crate::{
     codec::keys::{self, Kind},
-    placement::Seat,
+    placement::ShardPosition,
     time::ShardTime,
 };
 
 /// A cache of decoded policies by name, filled on demand from the [`keys::Kind::PolicyChain`] rows.
 #[derive(Debug, Default)]
-pub(crate) struct Chains(BTreeMap<String, Arc<PolicyChain>>);
+pub(crate) struct PolicyChainCache(BTreeMap<String, Arc<PolicyChain>>);
 
-impl Chains {
+impl PolicyChainCache {
     pub(crate) fn get(&mut self, rows: &dyn ReadRows, policy: &str) -> Result<Option<Arc<PolicyChain>>, RowsError> {
         if let Some(chain) = self.0.get(policy) {
             return Ok(Some(Arc::clone(chain)));
@@ -31,17 +31,17 @@ impl Chains {
         Ok(chain)
     }
 
-    pub(crate) fn own_subject<'s>(
+    pub(crate) fn local_subject<'s>(
         &mut self,
         rows: &dyn ReadRows,
-        seat: Seat,
+        seat: ShardPosition,
         policy: &'s str,
         key: &'s str,
-    ) -> Result<Subject<'s>, Stop> {
+    ) -> Result<LimitSubject<'s>, LimitsTxError> {
         match self.get(rows, policy)? {
-            Some(chain) if seat.has(chain.placement(), policy, key) => Ok(Subject { chain, policy, key }),
-            Some(_) => Err(Refusal::Misplaced { policy: policy.to_owned() }.into()),
-            None => Err(Refusal::PolicyNotFound { policy: policy.to_owned() }.into()),
+            Some(chain) if seat.owns_bucket(chain.placement(), policy, key) => Ok(LimitSubject { chain, policy, key }),
+            Some(_) => Err(LimitRefusal::Misplaced { policy: policy.to_owned() }.into()),
+            None => Err(LimitRefusal::PolicyNotFound { policy: policy.to_owned() }.into()),
         }
     }
 }
@@ -50,7 +50,7 @@ pub(crate) fn read_chain(rows: &dyn ReadRows, policy: &str) -> Result<Option<Arc
     if policy.len() > POLICY_NAME_BYTES_MAX {
         return Ok(None);
     }
-    let chain = match Policy::of_rate(policy) {
+    let chain = match Policy::from_rate_name(policy) {
         Some(policy) => Some(PolicyChain::new(&policy, ShardTime::ZERO)),
         None => read(rows, &keys::policy_chain(policy))?,
     };
@@ -62,7 +62,7 @@ pub(crate) fn read_deleted_chains(rows: &dyn ReadRows, policy: &str) -> Result<V
     if policy.len() > POLICY_NAME_BYTES_MAX {
         return Ok(Vec::new());
     }
-    let found = rows.scan(Table::State, &keys::of_any_creation(Kind::DeletedChain, policy), None, usize::MAX)?;
+    let found = rows.scan(Table::State, &keys::all_generations_prefix(Kind::DeletedChain, policy), None, usize::MAX)?;
     found.iter().map(|(row, value)| decode(row, value).map(Arc::new)).collect()
 }
 
@@ -72,14 +72,18 @@ impl LimitsTx<'_> {
     }
 
     /// Pairs a key with its policy. Returns `None` if the policy doesn't exist.
-    pub(crate) fn subject<'s>(&mut self, policy: &'s str, key: &'s str) -> Result<Option<Subject<'s>>, RowsError> {
-        Ok(self.chain(policy)?.map(|chain| Subject { chain, policy, key }))
+    pub(crate) fn subject<'s>(&mut self, policy: &'s str, key: &'s str) -> Result<Option<LimitSubject<'s>>, RowsError> {
+        Ok(self.chain(policy)?.map(|chain| LimitSubject { chain, policy, key }))
     }
 
     /// Pairs a key with its policy, or returns a refusal if the policy doesn't exist or the key's counter belongs on
     /// another shard.
-    pub(crate) fn own_subject<'s>(&mut self, policy: &'s str, key: &'s str) -> Result<Subject<'s>, Stop> {
-        self.state.chains.own_subject(&*self.rows, self.state.seat, policy, key)
+    pub(crate) fn local_subject<'s>(
+        &mut self,
+        policy: &'s str,
+        key: &'s str,
+    ) -> Result<LimitSubject<'s>, LimitsTxError> {
+        self.state.chains.local_subject(&*self.rows, self.state.seat, policy, key)
     }
 
     pub(crate) fn put_chain(&mut self, policy: &str, chain: PolicyChain) {
@@ -91,35 +95,35 @@ impl LimitsTx<'_> {
 
     /// Works like [`LimitsTx::subject`] for the policy that `created_revision` created. It also finds a deleted quota
     /// that can be restored, because its holds, leases and periods still have to end.
-    pub(crate) fn subject_of_creation<'s>(
+    pub(crate) fn subject_for_generation<'s>(
         &mut self,
         (policy, created_revision): (&'s str, u64),
         key: &'s str,
-    ) -> Result<Option<Subject<'s>>, RowsError> {
+    ) -> Result<Option<LimitSubject<'s>>, RowsError> {
         if let Some(of) = self.subject(policy, key)?.filter(|of| of.chain.created_revision == created_revision) {
             return Ok(Some(of));
         }
         let deleted: Option<PolicyChain> = read(self.rows, &keys::deleted_chain(policy, created_revision))?;
         let quota = deleted.filter(|chain| chain.spec().kind.calendar().is_some());
-        Ok(quota.map(|chain| Subject { chain: Arc::new(chain), policy, key }))
+        Ok(quota.map(|chain| LimitSubject { chain: Arc::new(chain), policy, key }))
     }
 
     /// Finds the policy for a settlement or a refund. That is the live policy, unless a deleted quota of the same name
     /// admitted the call instead.
-    pub(crate) fn subject_of_call<'s>(
+    pub(crate) fn subject_that_admitted<'s>(
         &mut self,
         (policy, key): (&'s str, &'s str),
-        has_admitted: impl Fn(View<'_>, &Subject<'_>) -> Result<bool, RowsError>,
-    ) -> Result<Subject<'s>, Stop> {
-        let live = match self.own_subject(policy, key) {
+        has_admitted: impl Fn(LimitsView<'_>, &LimitSubject<'_>) -> Result<bool, RowsError>,
+    ) -> Result<LimitSubject<'s>, LimitsTxError> {
+        let live = match self.local_subject(policy, key) {
             Ok(of) if has_admitted(self.view(), &of)? => return Ok(of),
-            Err(Stop::Rows(error)) => return Err(error.into()),
+            Err(LimitsTxError::Rows(error)) => return Err(error.into()),
             live if self.view().ignores_earlier_generations()? => return live,
             live => live,
         };
         let deleted = read_deleted_chains(self.rows, policy)?.into_iter();
         let quotas = deleted.filter(|chain| chain.spec().kind.calendar().is_some());
-        for of in quotas.map(|chain| Subject { chain, policy, key }) {
+        for of in quotas.map(|chain| LimitSubject { chain, policy, key }) {
             if has_admitted(self.view(), &of)? {
                 return Ok(of);
             }
@@ -129,7 +133,7 @@ impl LimitsTx<'_> {
 
     /// Reconciles the stored generations of a policy's name: it keeps the `restorable` ones, and purges all others but
     /// the `live` one. Returns the `live` one if it had been deleted, and so is being restored.
-    pub(crate) fn sort_chains(
+    pub(crate) fn reconcile_generations(
         &mut self,
         policy: &str,
         live: Option<u64>,
@@ -152,7 +156,7 @@ impl LimitsTx<'_> {
             match chain.created_revision {
                 created if Some(created) == live => restored = Some(chain),
                 created if restorable.contains(&created) => self.put(keys::deleted_chain(policy, created), &*chain),
-                _ => self.begin_clearing(policy, &chain)?,
+                _ => self.schedule_policy_purge(policy, &chain)?,
             }
         }
         Ok(restored)

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::LimitsTx;
 use crate::codec::{self, keys};
-use crate::limits::counter::{Quota, Subject};
+use crate::limits::counter::{LimitSubject, Quota};
 use crate::rows::{RowsError, read};
 use crate::time::ShardTime;
 
@@ -13,11 +13,11 @@ pub struct Purchase {
     pub units: u64,
     pub expires_ms: Option<u64>,
     #[serde(default, skip_serializing_if = "codec::is_default")]
-    pub life: PurchaseLife,
+    pub life: PurchaseHistory,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PurchaseLife {
+pub struct PurchaseHistory {
     /// The shard time and the date of the purchase. Format 4 recorded neither.
     pub added: Option<(ShardTime, u64)>,
     /// The units that were taken back, if the purchase is revoked.
@@ -38,15 +38,15 @@ pub enum PurchaseOrder {
 }
 
 impl Purchase {
-    pub(crate) fn in_force(&self) -> u64 {
+    pub(crate) fn unrevoked_units(&self) -> u64 {
         if self.life.revoked.is_some() { 0 } else { self.units }
     }
 }
 
 impl LimitsTx<'_> {
     /// Updates the revoked amounts of a key's purchases, which grow when earlier estimates are lowered.
-    pub(super) fn revise_purchases(&mut self, of: &Subject<'_>, quota: &mut Quota) -> Result<(), RowsError> {
-        for revocation in quota.take_revised() {
+    pub(super) fn revise_purchases(&mut self, of: &LimitSubject<'_>, quota: &mut Quota) -> Result<(), RowsError> {
+        for revocation in quota.take_revised_revocations() {
             let row = keys::credits_id(of.policy, of.chain.created_revision, of.key, &revocation.id);
             let Some(mut purchase) = read::<Purchase>(self.rows, &row)? else { continue };
             purchase.life.revoked = Some(revocation.revoked);

@@ -7,11 +7,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     codec::keys,
-    id::{AppId, Stamp},
+    id::{AppId, CreationContext},
     names::{AppRef, Name},
     rows::RowsError,
     webhooks::{
-        command::{Changed, Refusal, WebhookReply},
+        command::{ActionResult, WebhookRefusal, WebhookReply},
         deliveries::dispatch::EndpointKey,
         endpoints::removable,
         rows::AppRow,
@@ -83,13 +83,13 @@ pub struct PatchApp {
 }
 
 impl CreateApp {
-    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>, stamp: Stamp) -> Changed {
+    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>, stamp: CreationContext) -> ActionResult {
         if let Some(uid) = &self.uid
             && let Some(found) = tx.find_app(&uid.clone().into())?
         {
-            return match self.get_if_exists && found.is_of(uid.as_str()) {
+            return match self.get_if_exists && found.belongs_to(uid.as_str()) {
                 true => Ok(WebhookReply::App { app: found.view(), created: false }),
-                false => Err(Refusal::Taken.into()),
+                false => Err(WebhookRefusal::Taken.into()),
             };
         }
         created(create(tx, stamp, self.uid.clone(), self.spec.clone())?)
@@ -97,10 +97,10 @@ impl CreateApp {
 }
 
 impl PutApp {
-    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>, stamp: Stamp) -> Changed {
+    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>, stamp: CreationContext) -> ActionResult {
         let Some(found) = tx.find_app(&self.app)? else {
             return match (&self.app, &self.uid) {
-                (AppRef::Uid(uid), Some(given)) if given != uid => Err(Refusal::UidFixed.into()),
+                (AppRef::Uid(uid), Some(given)) if given != uid => Err(WebhookRefusal::UidFixed.into()),
                 (AppRef::Uid(uid), _) if Name::parse_app_uid(uid.as_str()).is_ok() => {
                     created(create(tx, stamp, Some(uid.clone()), self.spec.clone())?)
                 }
@@ -108,11 +108,11 @@ impl PutApp {
                 (AppRef::Id(id), Some(uid)) if AppId::parse(uid.as_str()) == Some(*id) => {
                     created(create(tx, stamp, Some(uid.clone()), self.spec.clone())?)
                 }
-                _ => Err(Refusal::NoApp.into()),
+                _ => Err(WebhookRefusal::NoApp.into()),
             };
         };
         if self.uid.is_some() && self.uid != found.row.uid {
-            return Err(Refusal::UidFixed.into());
+            return Err(WebhookRefusal::UidFixed.into());
         }
         let row = AppRow { spec: self.spec.clone(), updated_wall_ms: stamp.wall_ms, ..found.row };
         update(tx, StoredApp { id: found.id, row })
@@ -120,11 +120,11 @@ impl PutApp {
 }
 
 impl PatchApp {
-    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>, stamp: Stamp) -> Changed {
-        let StoredApp { id, mut row } = tx.find_app(&self.app)?.ok_or(Refusal::NoApp)?;
+    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>, stamp: CreationContext) -> ActionResult {
+        let StoredApp { id, mut row } = tx.find_app(&self.app)?.ok_or(WebhookRefusal::NoApp)?;
         let AppPatch { name, rate_limit, metadata, uid } = self.patch.clone();
         if uid.is_some_and(|uid| uid != row.uid) {
-            return Err(Refusal::UidFixed.into());
+            return Err(WebhookRefusal::UidFixed.into());
         }
         row.spec.name = name.unwrap_or(row.spec.name);
         row.spec.rate_limit = rate_limit.unwrap_or(row.spec.rate_limit);
@@ -136,8 +136,8 @@ impl PatchApp {
 
 /// Deletes an application and its endpoints immediately, and its other rows later in batches. Without endpoints, no new
 /// outcomes are recorded. The account's idempotency keys are kept.
-pub(crate) fn delete(tx: &mut WebhookTx<'_>, app: &AppRef) -> Changed {
-    let found = tx.find_app(app)?.ok_or(Refusal::NoApp)?;
+pub(crate) fn delete(tx: &mut WebhookTx<'_>, app: &AppRef) -> ActionResult {
+    let found = tx.find_app(app)?.ok_or(WebhookRefusal::NoApp)?;
     if let Some(uid) = &found.row.uid {
         tx.delete(keys::app_uid(uid.as_str()));
     }
@@ -145,20 +145,20 @@ pub(crate) fn delete(tx: &mut WebhookTx<'_>, app: &AppRef) -> Changed {
         tx.delete(keys::inbox(inbox.as_str()));
     }
     tx.delete(keys::app(found.id));
-    for subscriber in tx.subscribers.of(tx.rows, found.id)?.iter() {
-        let endpoint = EndpointKey { app: found.id, endpoint: subscriber.id };
+    for cached in tx.endpoint_cache.get_or_load(tx.rows, found.id)?.iter() {
+        let endpoint = EndpointKey { app: found.id, endpoint: cached.id };
         tx.delete(keys::endpoint(endpoint));
-        tx.touch(endpoint);
+        tx.notify_dispatcher(endpoint);
     }
-    tx.subscribers.forget(found.id);
-    tx.clear_app(found.id)?;
+    tx.endpoint_cache.invalidate(found.id);
+    tx.start_app_deletion(found.id)?;
     Ok(WebhookReply::Done)
 }
 
 /// Creates an application. The caller must have checked that the uid is not in use.
 pub(crate) fn create(
     tx: &mut WebhookTx<'_>,
-    stamp: Stamp,
+    stamp: CreationContext,
     uid: Option<Name>,
     spec: AppSpec,
 ) -> Result<StoredApp, RowsError> {
@@ -172,14 +172,14 @@ pub(crate) fn create(
     Ok(StoredApp { id, row })
 }
 
-fn created(app: StoredApp) -> Changed {
+fn created(app: StoredApp) -> ActionResult {
     Ok(WebhookReply::App { app: app.view(), created: true })
 }
 
-fn update(tx: &mut WebhookTx<'_>, app: StoredApp) -> Changed {
+fn update(tx: &mut WebhookTx<'_>, app: StoredApp) -> ActionResult {
     tx.put(keys::app(app.id), &app.row);
     // The application's rate limit applies to its endpoints, so their dispatchers must see the change.
-    let subscribers = tx.subscribers.of(tx.rows, app.id)?;
-    subscribers.iter().for_each(|known| tx.touch(EndpointKey { app: app.id, endpoint: known.id }));
+    let cached_endpoints = tx.endpoint_cache.get_or_load(tx.rows, app.id)?;
+    cached_endpoints.iter().for_each(|known| tx.notify_dispatcher(EndpointKey { app: app.id, endpoint: known.id }));
     Ok(WebhookReply::App { app: app.view(), created: false })
 }

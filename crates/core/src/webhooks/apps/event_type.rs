@@ -5,15 +5,15 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     codec::keys::{self, Kind},
-    id::Stamp,
+    id::CreationContext,
     names::Name,
-    paging::CountedRows,
+    paging::CountingReader,
     rows::{ReadRows, RowsError, Table, corrupt, decode, read},
     webhooks::{
         bounds::{EVENT_TYPES_MAX, PAGE_BYTES_MAX},
-        command::{Changed, Refusal, WebhookReply},
+        command::{ActionResult, WebhookRefusal, WebhookReply},
         endpoints::removable,
-        queries::query::Page,
+        queries::query::ListPage,
         rows::{EventTypeRow, EventTypesRow},
         transaction::WebhookTx,
     },
@@ -78,10 +78,10 @@ pub enum EventTypeChange {
 }
 
 impl EventTypeChange {
-    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>, stamp: Stamp) -> Changed {
+    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>, stamp: CreationContext) -> ActionResult {
         match self {
             EventTypeChange::Create { name, spec } => match find(tx.rows, name)? {
-                Some(row) if !row.spec.archived => Err(Refusal::Taken.into()),
+                Some(row) if !row.spec.archived => Err(WebhookRefusal::Taken.into()),
                 before => store(tx, stamp, name, before, spec.clone(), true),
             },
             EventTypeChange::Put { name, spec } => {
@@ -90,15 +90,15 @@ impl EventTypeChange {
                 store(tx, stamp, name, before, spec.clone(), created)
             }
             EventTypeChange::Patch { name, patch } => {
-                let before = find(tx.rows, name)?.ok_or(Refusal::NoEventType)?;
+                let before = find(tx.rows, name)?.ok_or(WebhookRefusal::NoEventType)?;
                 let spec = patch.clone().apply(before.spec.clone());
                 store(tx, stamp, name, Some(before), spec, false)
             }
             EventTypeChange::Delete { name, expunge } => {
-                let before = find(tx.rows, name)?.ok_or(Refusal::NoEventType)?;
+                let before = find(tx.rows, name)?.ok_or(WebhookRefusal::NoEventType)?;
                 if *expunge {
                     tx.delete(keys::event_type(name.as_str()));
-                    let all = all(tx.rows)?;
+                    let all = totals(tx.rows)?;
                     store_with_next_revision(tx, EventTypesRow { number: all.number.saturating_sub(1), ..all });
                 } else {
                     let spec = EventTypeSpec { archived: true, ..before.spec.clone() };
@@ -128,7 +128,7 @@ fn find(rows: &(impl ReadRows + ?Sized), name: &Name) -> Result<Option<EventType
     read(rows, &keys::event_type(name.as_str()))
 }
 
-fn all(rows: &(impl ReadRows + ?Sized)) -> Result<EventTypesRow, RowsError> {
+fn totals(rows: &(impl ReadRows + ?Sized)) -> Result<EventTypesRow, RowsError> {
     Ok(read(rows, &keys::EVENT_TYPES)?.unwrap_or_default())
 }
 
@@ -159,7 +159,7 @@ pub struct ValidatedTypes {
 /// Reads from the system shard the event types whose messages must match a schema. Returns `None` if nothing has
 /// changed since the revision `known`.
 pub fn validated_types(rows: &dyn ReadRows, known: Option<u64>) -> Result<Option<ValidatedTypes>, RowsError> {
-    let EventTypesRow { revision, .. } = all(rows)?;
+    let EventTypesRow { revision, .. } = totals(rows)?;
     if known == Some(revision) {
         return Ok(None);
     }
@@ -187,16 +187,16 @@ fn name_of(key: &[u8]) -> Result<Name, RowsError> {
 
 fn store(
     tx: &mut WebhookTx<'_>,
-    stamp: Stamp,
+    stamp: CreationContext,
     name: &Name,
     before: Option<EventTypeRow>,
     spec: EventTypeSpec,
     created: bool,
-) -> Changed {
-    let all = all(tx.rows)?;
+) -> ActionResult {
+    let all = totals(tx.rows)?;
     let number = all.number.saturating_add(u64::from(before.is_none()));
     if number > EVENT_TYPES_MAX {
-        return Err(Refusal::TooMany { max: EVENT_TYPES_MAX }.into());
+        return Err(WebhookRefusal::TooMany { max: EVENT_TYPES_MAX }.into());
     }
     store_with_next_revision(tx, EventTypesRow { number, ..all });
     let created_wall_ms = before.map_or(stamp.wall_ms, |before| before.created_wall_ms);
@@ -221,18 +221,18 @@ const CHUNK_ROWS: usize = 16;
 
 /// Returns a page of event types in name order, after the cursor, or before it if `backwards` is set.
 pub(crate) fn list(
-    rows: &CountedRows<'_>,
+    rows: &CountingReader<'_>,
     cursor: Option<&Name>,
     backwards: bool,
     descending: bool,
     include_archived: bool,
     limit: u32,
-) -> Result<Page<EventTypeView, Name>, RowsError> {
+) -> Result<ListPage<EventTypeView, Name>, RowsError> {
     let prefix = Kind::EventType.prefix();
     let mut from = cursor.map(|name| keys::event_type(name.as_str()));
     let mut items: Vec<EventTypeView> = Vec::new();
     let (mut bytes, mut last, mut done) = (0, None, false);
-    'chunks: while !done && (last.is_none() || !rows.are_enough()) {
+    'chunks: while !done && (last.is_none() || !rows.is_budget_exhausted()) {
         let chunk = if backwards == descending {
             rows.scan(Table::State, &prefix, from.as_deref(), CHUNK_ROWS)?
         } else {
@@ -257,5 +257,5 @@ pub(crate) fn list(
     if backwards {
         items.reverse();
     }
-    Ok(Page { items, done, cursor: last })
+    Ok(ListPage { items, done, cursor: last })
 }

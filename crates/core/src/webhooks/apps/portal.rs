@@ -6,13 +6,13 @@ use serde::{Deserialize, Serialize};
 use super::app::AppView;
 use crate::{
     codec::keys,
-    id::{AppId, PortalTokenId, Stamp},
+    id::{AppId, CreationContext, PortalTokenId},
     names::{AppRef, Name},
     rows::{ReadRows, RowsError, read},
     time::ShardTime,
     webhooks::{
-        command::{Changed, Refusal, WebhookReply},
-        transaction::{WebhookTx, app_of_id},
+        command::{ActionResult, WebhookRefusal, WebhookReply},
+        transaction::{WebhookTx, find_app_by_id},
     },
 };
 
@@ -52,8 +52,8 @@ pub struct PortalTokenView {
 }
 
 impl CreatePortalToken {
-    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>, stamp: Stamp) -> Changed {
-        let app = tx.find_app(&self.app)?.ok_or(Refusal::NoApp)?.id;
+    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>, stamp: CreationContext) -> ActionResult {
+        let app = tx.find_app(&self.app)?.ok_or(WebhookRefusal::NoApp)?.id;
         let id = PortalTokenId(tx.next_id(stamp.nonce)?);
         let token = PortalTokenRow {
             app,
@@ -70,7 +70,7 @@ impl CreatePortalToken {
 }
 
 /// Revokes a portal token. It succeeds even if the token no longer exists.
-pub(crate) fn delete(tx: &mut WebhookTx<'_>, token: PortalTokenId) -> Changed {
+pub(crate) fn delete(tx: &mut WebhookTx<'_>, token: PortalTokenId) -> ActionResult {
     let row = keys::portal_token(token);
     if read::<PortalTokenRow>(tx.rows, &row)?.is_some() {
         tx.delete(row);
@@ -82,6 +82,6 @@ pub(crate) fn delete(tx: &mut WebhookTx<'_>, token: PortalTokenId) -> Changed {
 pub(crate) fn get(rows: &dyn ReadRows, token: PortalTokenId) -> Result<Option<PortalTokenView>, RowsError> {
     let Some(row) = read::<PortalTokenRow>(rows, &keys::portal_token(token))? else { return Ok(None) };
     let PortalTokenRow { app, hash, expires_wall_ms, feature_flags, .. } = row;
-    let app = app_of_id(rows, app)?;
+    let app = find_app_by_id(rows, app)?;
     Ok(app.map(|app| PortalTokenView { app: app.view(), hash, expires_wall_ms, feature_flags }))
 }

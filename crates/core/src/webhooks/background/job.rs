@@ -9,29 +9,29 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     last_response::{LastResponse, LastResponseFinder},
-    scheduler::Progress,
+    scheduler::TaskProgress,
 };
 use crate::{
     codec::keys::{self, Kind},
-    expire::Verdict,
+    expire::ExpiryAction,
     faults::{self, Fault},
-    id::{AppId, EndpointId, Id, JobId, MessageId, Stamp},
+    id::{AppId, CreationContext, EndpointId, Id, JobId, MessageId},
     names::{AppRef, EndpointRef},
     rows::{Row, RowsError, Table, corrupt, decode, read},
     time::ShardTime,
     webhooks::{
-        command::{Changed, Refusal, WebhookReply},
+        command::{ActionResult, WebhookRefusal, WebhookReply},
         deliveries::{
             dispatch::{DueItem, EndpointKey},
-            ordering::Ordering,
+            ordering::DeliveryOrder,
             outcome::DeliveryStatus,
-            wake::WokenBy,
+            wake::WakeTrigger,
         },
         endpoints::endpoint::EndpointSpec,
         messages::payload,
         queries::{
             query::MessageFilter,
-            seek::{CLOCKS_DIFFER_MS, partition_point},
+            seek::{CLOCK_SKEW_MS_MAX, partition_point},
         },
         rows::{DeliveryRow, EndpointRow, EndpointState, MessageRow},
         transaction::WebhookTx,
@@ -39,12 +39,12 @@ use crate::{
 };
 
 /// A job stops adding deliveries while its endpoint's backlog has this many.
-pub const AHEAD_MAX: usize = 512;
+pub const BACKLOG_MAX: usize = 512;
 /// The bounds of a job's backoff while the endpoint's backlog is full. The job waits as long again as it has waited
 /// since its last batch. So it continues before a fast receiver runs out of messages, and costs little if the endpoint
 /// is disabled.
-const FULL_WAIT_US_MIN: u64 = 10_000;
-const FULL_WAIT_US_MAX: u64 = 500_000;
+const BACKOFF_US_MIN: u64 = 10_000;
+const BACKOFF_US_MAX: u64 = 500_000;
 /// The maximum number of messages that one batch resends, so that its log entry doesn't delay the following ones.
 pub const BATCH_SENT_MAX: usize = 64;
 /// The maximum number of messages that one batch examines, so that its log entry doesn't delay the following ones.
@@ -63,7 +63,7 @@ const ENDED_JOB_RETENTION_US: u64 = 14 * 86_400 * 1_000_000;
 
 /// Which messages a job resends. Only `Waiting` selects pending deliveries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Which {
+pub enum JobSelection {
     /// Messages whose delivery failed for good, or that were published while the endpoint was disabled.
     Failed,
     Succeeded,
@@ -79,14 +79,14 @@ pub enum Which {
         status_code_class: Option<u8>,
     },
     /// Deliveries that are waiting for a retry. Requires format 5.
-    Waiting(WokenBy),
+    Waiting(WakeTrigger),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StartJob {
     pub app: AppRef,
     pub endpoint: EndpointRef,
-    pub which: Which,
+    pub which: JobSelection,
     pub filter: MessageFilter,
 }
 
@@ -103,7 +103,7 @@ pub enum JobState {
 pub(crate) struct JobRow {
     pub app: AppId,
     pub endpoint: EndpointId,
-    pub which: Which,
+    pub which: JobSelection,
     pub filter: MessageFilter,
     pub state: JobState,
     /// The job's cursor: the key after which it continues. For [`JobSelection::Waiting`], it is a key of the due index.
@@ -131,7 +131,7 @@ pub struct JobView {
     pub id: JobId,
     pub app: AppId,
     pub endpoint: EndpointId,
-    pub which: Which,
+    pub which: JobSelection,
     pub state: JobState,
     /// The number of messages examined so far. `sent` says how many of them were resent.
     pub looked_at: u64,
@@ -142,17 +142,17 @@ pub struct JobView {
 }
 
 impl StartJob {
-    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>, stamp: Stamp) -> Changed {
-        let app = tx.find_app(&self.app)?.ok_or(Refusal::NoApp)?;
-        let endpoint = tx.find_endpoint(app.id, &self.endpoint)?.ok_or(Refusal::NoEndpoint)?.key;
+    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>, stamp: CreationContext) -> ActionResult {
+        let app = tx.find_app(&self.app)?.ok_or(WebhookRefusal::NoApp)?;
+        let endpoint = tx.find_endpoint(app.id, &self.endpoint)?.ok_or(WebhookRefusal::NoEndpoint)?.key;
         let state = check_job_capacity(tx, endpoint)?;
         let reached = match self.which {
-            Which::Waiting(_) => keys::due_of(endpoint),
-            _ => first_since(tx, app.id, self.filter.after_wall_ms.unwrap_or(0))?,
+            JobSelection::Waiting(_) => keys::pending_deliveries_prefix(endpoint),
+            _ => cursor_before_time(tx, app.id, self.filter.after_wall_ms.unwrap_or(0))?,
         };
         let job = JobRow { filter: self.filter.clone(), ..JobRow::new(endpoint, self.which, reached, tx.now, stamp) };
         let id = JobId(tx.next_id(stamp.nonce)?);
-        Ok(WebhookReply::Job(run(tx, id, job, state)?))
+        Ok(WebhookReply::Job(start_running(tx, id, job, state)?))
     }
 }
 
@@ -164,9 +164,9 @@ pub struct ChangeJob {
 }
 
 impl ChangeJob {
-    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>) -> Changed {
+    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>) -> ActionResult {
         let row = keys::job(self.job);
-        let job = read::<JobRow>(tx.rows, &row)?.ok_or(Refusal::NoJob)?;
+        let job = read::<JobRow>(tx.rows, &row)?.ok_or(WebhookRefusal::NoJob)?;
         match (job.state, self.cancel) {
             (JobState::Running, true) => {
                 let job = tx.end_job(self.job, job, JobState::Cancelled)?;
@@ -175,11 +175,11 @@ impl ChangeJob {
             (JobState::Cancelled, false) => {
                 let endpoint = EndpointKey { app: job.app, endpoint: job.endpoint };
                 if read::<EndpointRow>(tx.rows, &keys::endpoint(endpoint))?.is_none() {
-                    return Err(Refusal::NoEndpoint.into());
+                    return Err(WebhookRefusal::NoEndpoint.into());
                 }
                 let state = check_job_capacity(tx, endpoint)?;
                 let job = JobRow { state: JobState::Running, updated_at: tx.now, ..job };
-                Ok(WebhookReply::Job(run(tx, self.job, job, state)?))
+                Ok(WebhookReply::Job(start_running(tx, self.job, job, state)?))
             }
             _ => Ok(WebhookReply::Job(job.view(self.job))),
         }
@@ -187,31 +187,31 @@ impl ChangeJob {
 }
 
 /// Returns the endpoint's state, or a refusal if the endpoint already runs the maximum number of jobs.
-fn check_job_capacity(tx: &WebhookTx<'_>, endpoint: EndpointKey) -> Changed<EndpointState> {
+fn check_job_capacity(tx: &WebhookTx<'_>, endpoint: EndpointKey) -> ActionResult<EndpointState> {
     let state = tx.endpoint_state(endpoint)?;
     if state.jobs.len() >= RUNNING_MAX {
-        return Err(Refusal::TooMany { max: RUNNING_MAX as u64 }.into());
+        return Err(WebhookRefusal::TooMany { max: RUNNING_MAX as u64 }.into());
     }
     Ok(state)
 }
 
-pub(crate) fn run(
+pub(crate) fn start_running(
     tx: &mut WebhookTx<'_>,
     id: JobId,
     job: JobRow,
-    mut of_endpoint: EndpointState,
+    mut endpoint_state: EndpointState,
 ) -> Result<JobView, RowsError> {
     let endpoint = EndpointKey { app: job.app, endpoint: job.endpoint };
-    of_endpoint.jobs.push(id);
-    tx.put(keys::endpoint_state(endpoint), &of_endpoint);
+    endpoint_state.jobs.push(id);
+    tx.put(keys::endpoint_state(endpoint), &endpoint_state);
     let view = job.view(id);
-    tx.keep_running(keys::job(id), job)?;
+    tx.store_running_job(keys::job(id), job)?;
     Ok(view)
 }
 
 /// Returns a key that sorts before the first message published since `wall_ms`.
-fn first_since(tx: &WebhookTx<'_>, app: AppId, wall_ms: u64) -> Result<Bytes, RowsError> {
-    let (prefix, wall_ms) = (keys::rows_of_app(Kind::Message, app), wall_ms.saturating_sub(CLOCKS_DIFFER_MS));
+fn cursor_before_time(tx: &WebhookTx<'_>, app: AppId, wall_ms: u64) -> Result<Bytes, RowsError> {
+    let (prefix, wall_ms) = (keys::rows_of_app(Kind::Message, app), wall_ms.saturating_sub(CLOCK_SKEW_MS_MAX));
     let is_before = |key: &[u8], value: &Bytes| Ok(decode::<MessageRow>(key, value)?.created_wall_ms < wall_ms);
     let at = partition_point(&*tx.rows, &prefix, tx.now, is_before)?;
     Ok([&prefix[..], &at.0.to_be_bytes()].concat().into())
@@ -219,18 +219,18 @@ fn first_since(tx: &WebhookTx<'_>, app: AppId, wall_ms: u64) -> Result<Bytes, Ro
 
 impl WebhookTx<'_> {
     /// Decides what happens to a job whose entry in the expiry table is due.
-    pub(crate) fn expire_job(&mut self, row: &[u8], job: JobRow) -> Result<Verdict, RowsError> {
+    pub(crate) fn expire_job(&mut self, row: &[u8], job: JobRow) -> Result<ExpiryAction, RowsError> {
         if job.state == JobState::Running {
             // The job was resumed, or an older release scheduled it through the expiry table.
-            self.keep_running(Bytes::copy_from_slice(row), job)?;
-            return Ok(Verdict::Leave);
+            self.store_running_job(Bytes::copy_from_slice(row), job)?;
+            return Ok(ExpiryAction::Leave);
         }
         let gone_at = job.updated_at.plus_us(ENDED_JOB_RETENTION_US);
-        Ok(if gone_at <= self.now { Verdict::Remove } else { Verdict::FileAt(gone_at) })
+        Ok(if gone_at <= self.now { ExpiryAction::Remove } else { ExpiryAction::RecheckAt(gone_at) })
     }
 
     /// Stores a running job and makes sure that it is in the task queue exactly once, however often it is resumed.
-    fn keep_running(&mut self, row: Bytes, job: JobRow) -> Result<(), RowsError> {
+    fn store_running_job(&mut self, row: Bytes, job: JobRow) -> Result<(), RowsError> {
         if !job.has_piece {
             self.schedule_task(job.app, &row)?;
         }
@@ -239,17 +239,17 @@ impl WebhookTx<'_> {
     }
 
     /// Runs the next batch of a job.
-    pub(crate) fn continue_job(&mut self, row: &Bytes, mut job: JobRow) -> Result<Progress, RowsError> {
+    pub(crate) fn continue_job(&mut self, row: &Bytes, mut job: JobRow) -> Result<TaskProgress, RowsError> {
         if job.state != JobState::Running {
             self.put(row.clone(), &JobRow { has_piece: false, ..job });
-            return Ok(Progress::Ended);
+            return Ok(TaskProgress::Ended);
         }
         let id = keys::ids(row).next().map(JobId).ok_or_else(|| corrupt(Table::State, row, "not a job's key"))?;
         let endpoint = EndpointKey { app: job.app, endpoint: job.endpoint };
-        let subscribers = self.subscribers.of(self.rows, job.app)?;
-        let Some(subscriber) = subscribers.iter().find(|known| known.id == job.endpoint) else {
+        let cached_endpoints = self.endpoint_cache.get_or_load(self.rows, job.app)?;
+        let Some(cached) = cached_endpoints.iter().find(|known| known.id == job.endpoint) else {
             self.end_job(id, job, JobState::Failed)?;
-            return Ok(Progress::Ended);
+            return Ok(TaskProgress::Ended);
         };
         let due = self.due_since(endpoint, job.ended_before)?;
         // No delivery is ever scheduled before the current entry's time, so later scans can start here.
@@ -257,15 +257,15 @@ impl WebhookTx<'_> {
         let mut state = self.endpoint_state(endpoint)?;
         let backlog = match job.which {
             // Don't count queued messages, because their queues can't advance until this job has woken their heads.
-            Which::Waiting(_) => due.len(),
-            _ => self.backlog(endpoint, subscriber.row.spec.ordering, &due, state.queued)?,
+            JobSelection::Waiting(_) => due.len(),
+            _ => self.backlog(endpoint, cached.row.spec.ordering, &due, state.queued)?,
         };
-        let mut capacity = AHEAD_MAX.saturating_sub(backlog).min(BATCH_SENT_MAX);
+        let mut capacity = BACKLOG_MAX.saturating_sub(backlog).min(BATCH_SENT_MAX);
         if capacity == 0 {
-            let wait_us = self.now.since_us(job.updated_at).clamp(FULL_WAIT_US_MIN, FULL_WAIT_US_MAX);
-            return Ok(Progress::WaitsUntil(self.now.plus_us(wait_us)));
+            let wait_us = self.now.since_us(job.updated_at).clamp(BACKOFF_US_MIN, BACKOFF_US_MAX);
+            return Ok(TaskProgress::WaitsUntil(self.now.plus_us(wait_us)));
         }
-        if let Which::Waiting(by) = job.which {
+        if let JobSelection::Waiting(by) = job.which {
             return self.continue_waking(id, job, by, capacity);
         }
         let (looked_at_before, mut answers, mut filtered_bytes) = (job.looked_at, LastResponseFinder::default(), 0);
@@ -273,13 +273,13 @@ impl WebhookTx<'_> {
             let prefix = keys::rows_of_app(Kind::Message, job.app);
             let chunk = self.rows.scan(Table::State, &prefix, Some(&job.reached), CHUNK_ROWS)?;
             let mut is_end = chunk.len() < CHUNK_ROWS;
-            let mut deliveries = self.deliveries_among(endpoint, &chunk, subscribers.len())?;
+            let mut deliveries = self.prefetch_deliveries(endpoint, &chunk, cached_endpoints.len())?;
             for (key, value) in chunk {
                 let message: MessageRow = decode(&key, &value)?;
                 let message_id = keys::ids(&key).nth(1).map(MessageId);
                 let message_id = message_id.ok_or_else(|| corrupt(Table::State, &key, "not a message's key"))?;
                 // Messages that were published after the job began are delivered anyway.
-                if message_id.0.at() > job.began_at || job.is_too_young(&message) {
+                if message_id.0.at() > job.began_at || job.is_past_time_range(&message) {
                     is_end = true;
                     break;
                 }
@@ -289,11 +289,11 @@ impl WebhookTx<'_> {
                     true => deliveries.found.remove(&message_id),
                     false => self.delivery(endpoint, message_id)?,
                 };
-                let (spec, wall_ms) = (&subscriber.row.spec, job.wall_ms(self.now));
+                let (spec, wall_ms) = (&cached.row.spec, job.wall_ms(self.now));
                 let mut is_wanted =
-                    !is_forgotten && job.filter.takes(&message) && job.which.takes(before.as_ref(), spec, &message);
+                    !is_forgotten && job.filter.matches(&message) && job.which.selects(before.as_ref(), spec, &message);
                 // Like the event types, the filter only applies to messages that have no delivery to this endpoint yet.
-                if is_wanted && let (None, Some(filter)) = (&before, &subscriber.filter) {
+                if is_wanted && let (None, Some(filter)) = (&before, &cached.filter) {
                     if filtered_bytes >= BATCH_FILTERED_BYTES_MAX {
                         capacity = 0;
                         break;
@@ -302,17 +302,17 @@ impl WebhookTx<'_> {
                     filtered_bytes += payload.len();
                     is_wanted = filter.matches_payload(&payload);
                 }
-                if is_wanted && let Which::Chosen { status_code_class: Some(wanted), .. } = job.which {
+                if is_wanted && let JobSelection::Chosen { status_code_class: Some(wanted), .. } = job.which {
                     is_wanted = match answers.find(self, endpoint, message_id, &mut job.searched_to)? {
-                        LastResponse::Class(class) => class == u16::from(wanted),
+                        LastResponse::StatusClass(class) => class == u16::from(wanted),
                         LastResponse::NoAttempt => false,
-                        LastResponse::Unknown => {
+                        LastResponse::BudgetExhausted => {
                             capacity = 0;
                             break;
                         }
                     };
                 }
-                if is_wanted && self.send_again(endpoint, spec, &mut state, (message_id, &message), before, wall_ms)? {
+                if is_wanted && self.redeliver(endpoint, spec, &mut state, (message_id, &message), before, wall_ms)? {
                     job.sent += 1;
                     capacity -= 1;
                 }
@@ -329,11 +329,11 @@ impl WebhookTx<'_> {
             }
             if is_over {
                 self.end_job(id, job, JobState::Finished)?;
-                return Ok(Progress::Ended);
+                return Ok(TaskProgress::Ended);
             }
             if is_enough {
                 self.put(row.clone(), &JobRow { updated_at: self.now, ..job });
-                return Ok(Progress::GoesOn);
+                return Ok(TaskProgress::MoreWork);
             }
         }
     }
@@ -342,7 +342,8 @@ impl WebhookTx<'_> {
     /// left out, as they don't keep the endpoint busy.
     fn due_since(&self, endpoint: EndpointKey, since: ShardTime) -> Result<Vec<DueItem>, RowsError> {
         let first = keys::delivery_due(endpoint, DueItem::before(since));
-        let rows = self.rows.scan(Table::State, &keys::due_of(endpoint), Some(&first), AHEAD_MAX)?;
+        let rows =
+            self.rows.scan(Table::State, &keys::pending_deliveries_prefix(endpoint), Some(&first), BACKLOG_MAX)?;
         let items = rows.iter().filter_map(|(key, _)| Some(keys::parse_delivery_due(key)?.1));
         Ok(items.take_while(|item| item.at <= self.now).collect())
     }
@@ -353,18 +354,18 @@ impl WebhookTx<'_> {
     fn backlog(
         &self,
         endpoint: EndpointKey,
-        ordering: Ordering,
+        ordering: DeliveryOrder,
         due: &[DueItem],
         queued: u64,
     ) -> Result<usize, RowsError> {
-        let with = |queued: u64| due.len() + queued.min(AHEAD_MAX as u64) as usize;
+        let with = |queued: u64| due.len() + queued.min(BACKLOG_MAX as u64) as usize;
         // If a whole batch fits even when all queued messages count, there is no need to read the queues.
-        if ordering == Ordering::Fifo || with(queued) + BATCH_SENT_MAX <= AHEAD_MAX {
+        if ordering == DeliveryOrder::Fifo || with(queued) + BATCH_SENT_MAX <= BACKLOG_MAX {
             return Ok(with(queued));
         }
         let mut moving = 0;
         for first in due {
-            if moving >= queued || with(moving) >= AHEAD_MAX {
+            if moving >= queued || with(moving) >= BACKLOG_MAX {
                 break;
             }
             moving += self.queued_behind(endpoint, first.message)?;
@@ -374,13 +375,13 @@ impl WebhookTx<'_> {
 
     /// Prefetches the deliveries of `messages` to an endpoint. With few endpoints, one range scan costs much less than
     /// a lookup for each message.
-    fn deliveries_among(
+    fn prefetch_deliveries(
         &self,
         endpoint: EndpointKey,
         messages: &[Row],
         endpoints: usize,
-    ) -> Result<Deliveries, RowsError> {
-        let mut deliveries = Deliveries { found: BTreeMap::new(), before: MessageId(Id::ZERO) };
+    ) -> Result<PrefetchedDeliveries, RowsError> {
+        let mut deliveries = PrefetchedDeliveries { found: BTreeMap::new(), before: MessageId(Id::ZERO) };
         let Some((first, _)) = messages.first().filter(|_| endpoints <= SCANNED_ENDPOINTS_MAX) else {
             return Ok(deliveries);
         };
@@ -402,15 +403,17 @@ impl WebhookTx<'_> {
     pub(crate) fn end_job(&mut self, id: JobId, job: JobRow, state: JobState) -> Result<JobRow, RowsError> {
         let endpoint = EndpointKey { app: job.app, endpoint: job.endpoint };
         let row = keys::endpoint_state(endpoint);
-        if let Some(mut of_endpoint) = read::<EndpointState>(self.rows, &row)? {
-            of_endpoint.jobs.retain(|running| *running != id);
-            self.put(row, &of_endpoint);
-            self.touch(endpoint);
+        if let Some(mut endpoint_state) = read::<EndpointState>(self.rows, &row)? {
+            endpoint_state.jobs.retain(|running| *running != id);
+            self.put(row, &endpoint_state);
+            self.notify_dispatcher(endpoint);
         }
         let has_piece = job.has_piece && state == JobState::Cancelled;
         let job = JobRow { state, updated_at: self.now, has_piece, ..job };
         // No user queries a job that was started automatically, so delete it right away.
-        if matches!(job.which, Which::Waiting(WokenBy::Success | WokenBy::Probe)) && state != JobState::Cancelled {
+        if matches!(job.which, JobSelection::Waiting(WakeTrigger::Success | WakeTrigger::Probe))
+            && state != JobState::Cancelled
+        {
             self.delete(keys::job(id));
             return Ok(job);
         }
@@ -421,33 +424,39 @@ impl WebhookTx<'_> {
 }
 
 /// Deliveries to one endpoint that were read ahead. The set is complete for all messages with ids below `before`.
-struct Deliveries {
+struct PrefetchedDeliveries {
     found: BTreeMap<MessageId, DeliveryRow>,
     before: MessageId,
 }
 
-impl Which {
+impl JobSelection {
     /// Returns whether the job selects this message, by all conditions except the status code.
-    fn takes(self, delivery: Option<&DeliveryRow>, endpoint: &EndpointSpec, message: &MessageRow) -> bool {
+    fn selects(self, delivery: Option<&DeliveryRow>, endpoint: &EndpointSpec, message: &MessageRow) -> bool {
         use DeliveryStatus::{Failed, Offered, Pending, Succeeded, Withheld};
         match (self, delivery.map(|delivery| delivery.status)) {
-            (Which::Waiting(_), _) | (_, Some(Pending)) => false,
-            (Which::Missing, None) => endpoint.matches(&message.event_type, &message.channels),
+            (JobSelection::Waiting(_), _) | (_, Some(Pending)) => false,
+            (JobSelection::Missing, None) => endpoint.matches(&message.event_type, &message.channels),
             (_, None) => false,
-            (Which::Missing, Some(status)) => status == Withheld,
-            (Which::Failed | Which::Chosen { succeeded: Some(false), .. }, Some(status)) => {
+            (JobSelection::Missing, Some(status)) => status == Withheld,
+            (JobSelection::Failed | JobSelection::Chosen { succeeded: Some(false), .. }, Some(status)) => {
                 matches!(status, Failed | Withheld)
             }
-            (Which::Succeeded | Which::Chosen { succeeded: Some(true), .. }, Some(status)) => {
+            (JobSelection::Succeeded | JobSelection::Chosen { succeeded: Some(true), .. }, Some(status)) => {
                 matches!(status, Succeeded | Offered)
             }
-            (Which::Sent | Which::Chosen { succeeded: None, .. }, Some(_)) => true,
+            (JobSelection::Sent | JobSelection::Chosen { succeeded: None, .. }, Some(_)) => true,
         }
     }
 }
 
 impl JobRow {
-    pub(crate) fn new(endpoint: EndpointKey, which: Which, reached: Bytes, now: ShardTime, stamp: Stamp) -> JobRow {
+    pub(crate) fn new(
+        endpoint: EndpointKey,
+        which: JobSelection,
+        reached: Bytes,
+        now: ShardTime,
+        stamp: CreationContext,
+    ) -> JobRow {
         JobRow {
             app: endpoint.app,
             endpoint: endpoint.endpoint,
@@ -467,9 +476,9 @@ impl JobRow {
     }
 
     /// Returns whether this message, and so every later one, was published after the job's time range.
-    fn is_too_young(&self, message: &MessageRow) -> bool {
+    fn is_past_time_range(&self, message: &MessageRow) -> bool {
         let until = self.filter.before_wall_ms;
-        until.is_some_and(|until| message.created_wall_ms >= until.saturating_add(CLOCKS_DIFFER_MS))
+        until.is_some_and(|until| message.created_wall_ms >= until.saturating_add(CLOCK_SKEW_MS_MAX))
     }
 
     pub(crate) fn wall_ms(&self, at: ShardTime) -> u64 {

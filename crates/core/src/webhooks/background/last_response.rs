@@ -28,10 +28,10 @@ pub(crate) struct LastResponseFinder {
 
 pub(crate) enum LastResponse {
     /// The first digit of the status code, or 0 if there was no response.
-    Class(u16),
+    StatusClass(u16),
     NoAttempt,
     /// The batch's read budget ran out before the search finished.
-    Unknown,
+    BudgetExhausted,
 }
 
 impl LastResponseFinder {
@@ -44,7 +44,7 @@ impl LastResponseFinder {
         message: MessageId,
         searched_to: &mut Option<Bytes>,
     ) -> Result<LastResponse, RowsError> {
-        let prefix = keys::attempts_of(endpoint.app, message);
+        let prefix = keys::message_attempts_prefix(endpoint.app, message);
         // Ignore a cursor that belongs to another message, as the message of an unfinished search may have been removed
         // since.
         let mut before = searched_to.take().filter(|row| row.starts_with(&prefix));
@@ -57,7 +57,7 @@ impl LastResponseFinder {
             for (key, value) in &chunk {
                 let attempt: AttemptRow = decode(key, value)?;
                 if attempt.endpoint == endpoint.endpoint {
-                    return Ok(LastResponse::Class(attempt.answer.status_code / 100));
+                    return Ok(LastResponse::StatusClass(attempt.answer.status_code / 100));
                 }
             }
             match chunk.get(CHUNK_ROWS - 1) {
@@ -66,6 +66,6 @@ impl LastResponseFinder {
             }
         }
         *searched_to = before;
-        Ok(LastResponse::Unknown)
+        Ok(LastResponse::BudgetExhausted)
     }
 }

@@ -22,9 +22,9 @@ const SMALL_BATCHES_MAX: usize = 16;
 
 /// The state of a background task after one batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Progress {
+pub(crate) enum TaskProgress {
     /// The batch used its whole budget, and more work remains.
-    GoesOn,
+    MoreWork,
     /// The task can't make progress now, and tries again at this time.
     WaitsUntil(ShardTime),
     Ended,
@@ -36,22 +36,22 @@ pub fn next_batch_due(rows: &(impl ReadRows + ?Sized)) -> Result<Option<ShardTim
 }
 
 /// A stored priority queue of row keys, ordered by due time.
-struct Queue {
+struct TaskQueue {
     prefix: Bytes,
     /// The key of the row that caches the earliest due time. Without it, a scan from the beginning would have to skip
     /// all tombstones that are not compacted yet.
     head: Bytes,
 }
 
-impl Queue {
+impl TaskQueue {
     /// Returns the shard's queue of applications that have background tasks.
-    fn of_shard() -> Queue {
-        Queue { prefix: Bytes::copy_from_slice(&Kind::Turn.prefix()), head: keys::NEXT_TURN.clone() }
+    fn for_shard() -> TaskQueue {
+        TaskQueue { prefix: Bytes::copy_from_slice(&Kind::Turn.prefix()), head: keys::NEXT_TURN.clone() }
     }
 
     /// Returns an application's queue of jobs and bulk deletions.
-    fn of_app(app: AppId) -> Queue {
-        Queue { prefix: keys::rows_of_app(Kind::Piece, app), head: keys::rows_of_app(Kind::NextPiece, app) }
+    fn for_app(app: AppId) -> TaskQueue {
+        TaskQueue { prefix: keys::rows_of_app(Kind::Piece, app), head: keys::rows_of_app(Kind::NextPiece, app) }
     }
 
     fn first_due(&self, tx: &WebhookTx<'_>) -> Result<Option<ShardTime>, RowsError> {
@@ -87,7 +87,7 @@ impl Queue {
 }
 
 /// Returns the application id with which this key begins.
-pub(crate) fn app_of(row: &[u8]) -> Result<AppId, RowsError> {
+pub(crate) fn app_id_from_key(row: &[u8]) -> Result<AppId, RowsError> {
     keys::ids(row).next().map(AppId).ok_or_else(|| corrupt(Table::State, row, "names no application"))
 }
 
@@ -95,30 +95,30 @@ impl WebhookTx<'_> {
     /// Queues the first batch of the job or bulk deletion whose key is `row`. An application that already has other
     /// tasks keeps its position.
     pub(crate) fn schedule_task(&mut self, app: AppId, row: &[u8]) -> Result<(), RowsError> {
-        let tasks = Queue::of_app(app);
+        let tasks = TaskQueue::for_app(app);
         if tasks.first_due(self)?.is_none() {
-            Queue::of_shard().push(self, &keys::app(app), self.now)?;
+            TaskQueue::for_shard().push(self, &keys::app(app), self.now)?;
         }
         tasks.push(self, row, self.now)
     }
 
     /// Runs the first batch that is due, and further ones as long as they do little work.
     pub(crate) fn run_due_batches(&mut self) -> Result<(), RowsError> {
-        let (apps, mut left) = (Queue::of_shard(), SMALL_BATCHES_MAX);
+        let (apps, mut left) = (TaskQueue::for_shard(), SMALL_BATCHES_MAX);
         while left > 0
             && let Some(app) = apps.pop(self)?
         {
-            let tasks = Queue::of_app(app_of(&app)?);
+            let tasks = TaskQueue::for_app(app_id_from_key(&app)?);
             while left > 0
                 && let Some(row) = tasks.pop(self)?
             {
                 let progress = self.run_batch(&row)?;
                 match progress {
-                    Progress::GoesOn => tasks.push(self, &row, self.now)?,
-                    Progress::WaitsUntil(due) => tasks.push(self, &row, due)?,
-                    Progress::Ended => {}
+                    TaskProgress::MoreWork => tasks.push(self, &row, self.now)?,
+                    TaskProgress::WaitsUntil(due) => tasks.push(self, &row, due)?,
+                    TaskProgress::Ended => {}
                 }
-                let is_enough = progress == Progress::GoesOn || self.work() >= BATCH_SENT_MAX;
+                let is_enough = progress == TaskProgress::MoreWork || self.work() >= BATCH_SENT_MAX;
                 left = if is_enough { 0 } else { left - 1 };
             }
             if let Some(due) = tasks.first_due(self)? {
@@ -128,11 +128,11 @@ impl WebhookTx<'_> {
         Ok(())
     }
 
-    fn run_batch(&mut self, row: &Bytes) -> Result<Progress, RowsError> {
-        let Some(value) = self.rows.get(Table::State, row)? else { return Ok(Progress::Ended) };
+    fn run_batch(&mut self, row: &Bytes) -> Result<TaskProgress, RowsError> {
+        let Some(value) = self.rows.get(Table::State, row)? else { return Ok(TaskProgress::Ended) };
         match Kind::of(row) {
             Some(Kind::Job) => self.continue_job(row, decode(row, &value)?),
-            _ => self.clear_on(row, decode(row, &value)?),
+            _ => self.continue_bulk_delete(row, decode(row, &value)?),
         }
     }
 }

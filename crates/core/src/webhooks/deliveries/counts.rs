@@ -13,13 +13,13 @@ use super::{dispatch::EndpointKey, outcome::DeliveryStatus};
 use crate::{
     codec::keys::{self, Kind},
     id::{AppId, Id, MessageId},
-    paging::CountedRows,
+    paging::CountingReader,
     rows::{ReadRows, RowsError, Table, corrupt, decode, read},
     time::ShardTime,
     webhooks::{
         old_formats::format6,
         queries::{
-            query::{MessageFilter, PageIn, Tally},
+            query::{MessageFilter, PageRequest, Tally},
             read::page_within,
             seek,
         },
@@ -51,17 +51,18 @@ const STATUSES: [DeliveryStatus; 5] = {
 
 /// The status that a delivery had before a write, which decides how the counts change.
 #[derive(Clone, Copy)]
-pub(crate) enum Before {
+pub(crate) enum PreviousStatus {
     /// The delivery is new. `wall_ms` is the wall-clock time at which its message was published.
-    Nothing {
+    New {
         wall_ms: u64,
     },
     Status(DeliveryStatus),
 }
 
-impl Before {
-    pub(crate) fn of(delivery: Option<&DeliveryRow>, message: &MessageRow) -> Before {
-        delivery.map_or(Before::Nothing { wall_ms: message.created_wall_ms }, |it| Before::Status(it.status))
+impl PreviousStatus {
+    pub(crate) fn of(delivery: Option<&DeliveryRow>, message: &MessageRow) -> PreviousStatus {
+        delivery
+            .map_or(PreviousStatus::New { wall_ms: message.created_wall_ms }, |it| PreviousStatus::Status(it.status))
     }
 }
 
@@ -73,8 +74,8 @@ fn interval_of(id: Id) -> Range<Id> {
 
 impl WebhookTx<'_> {
     /// Must be called for each new message. The first message in format 7 is recorded as the start of the counts.
-    pub(crate) fn count_from(&mut self, message: MessageId) -> Result<(), RowsError> {
-        if self.first_counted()?.is_none() && !format6::counts_no_deliveries(self)? {
+    pub(crate) fn mark_first_counted(&mut self, message: MessageId) -> Result<(), RowsError> {
+        if self.first_counted()?.is_none() && !format6::lacks_delivery_counts(self)? {
             self.put(keys::FIRST_COUNTED.clone(), &message);
             self.first_counted = Some(message);
         }
@@ -92,13 +93,13 @@ impl WebhookTx<'_> {
     pub(crate) fn put_delivery(
         &mut self,
         (endpoint, message): (EndpointKey, MessageId),
-        before: Before,
+        before: PreviousStatus,
         delivery: &DeliveryRow,
     ) -> Result<(), RowsError> {
         self.put(keys::delivery(endpoint, message), delivery);
         match before {
             // A message that is offered to pollers again gets a new sequence number, which the counts must include.
-            Before::Status(status) if status == delivery.status && status != DeliveryStatus::Offered => Ok(()),
+            PreviousStatus::Status(status) if status == delivery.status && status != DeliveryStatus::Offered => Ok(()),
             _ => self.count((endpoint, message), before, Some(delivery)),
         }
     }
@@ -108,7 +109,7 @@ impl WebhookTx<'_> {
     pub(crate) fn count(
         &mut self,
         (endpoint, message): (EndpointKey, MessageId),
-        before: Before,
+        before: PreviousStatus,
         after: Option<&DeliveryRow>,
     ) -> Result<(), RowsError> {
         if endpoint.app == AppId::OPERATIONAL || self.first_counted()?.is_none_or(|first| message < first) {
@@ -117,16 +118,16 @@ impl WebhookTx<'_> {
         let key = keys::delivery_counts(endpoint, interval_of(message.0).start);
         let widened = |(least, most): (u64, u64), value: u64| (least.min(value), most.max(value));
         let mut row = match (read::<CountsRow>(self.rows, &key)?, before) {
-            (known, Before::Nothing { wall_ms }) => {
+            (known, PreviousStatus::New { wall_ms }) => {
                 let row = known.unwrap_or(CountsRow { counts: [0; 5], wall_ms: (u64::MAX, 0), numbers: (u64::MAX, 0) });
                 CountsRow { wall_ms: widened(row.wall_ms, wall_ms), ..row }
             }
-            (Some(known), Before::Status(_)) => known,
+            (Some(known), PreviousStatus::Status(_)) => known,
             // The endpoint has been deleted, together with its counts.
-            (None, Before::Status(_)) => return Ok(()),
+            (None, PreviousStatus::Status(_)) => return Ok(()),
         };
         for (count, status) in row.counts.iter_mut().zip(STATUSES) {
-            *count = count.saturating_sub(matches!(before, Before::Status(it) if it == status).into());
+            *count = count.saturating_sub(matches!(before, PreviousStatus::Status(it) if it == status).into());
             *count = count.saturating_add(after.is_some_and(|it| it.status == status).into());
         }
         row.numbers = after.map_or(row.numbers, |it| widened(row.numbers, it.sequence));
@@ -139,8 +140,8 @@ impl WebhookTx<'_> {
 }
 
 /// Accumulates one page of an endpoint's delivery statistics.
-struct Counting<'r> {
-    rows: &'r CountedRows<'r>,
+struct StatsAccumulator<'r> {
+    rows: &'r CountingReader<'r>,
     endpoint: EndpointKey,
     time: Range<u64>,
     /// For a polled endpoint, the highest sequence number that a consumer has committed.
@@ -151,7 +152,7 @@ struct Counting<'r> {
 /// Counts an endpoint's deliveries by status, for the messages published within `time`, newest first. It stops at the
 /// read budget of one page.
 pub(crate) fn tally(
-    rows: &CountedRows<'_>,
+    rows: &CountingReader<'_>,
     endpoint: EndpointKey,
     time: Range<u64>,
     before: Option<MessageId>,
@@ -162,15 +163,15 @@ pub(crate) fn tally(
     let end = before.map_or(interval_of(end).end, |before| before.0);
     let first_counted = read::<MessageId>(rows, &keys::FIRST_COUNTED)?.map_or(end, |first| first.0.min(end));
     let committed = read::<EndpointState>(rows, &keys::endpoint_state(endpoint))?.map_or(0, |state| state.committed);
-    let mut counting = Counting { rows, endpoint, time, committed, tally: Tally::default() };
-    counting.add_intervals(first_counted.max(interval_of(start).start)..end)?;
-    if counting.tally.next.is_none() {
-        counting.add_messages(start..first_counted)?;
+    let mut accumulator = StatsAccumulator { rows, endpoint, time, committed, tally: Tally::default() };
+    accumulator.add_intervals(first_counted.max(interval_of(start).start)..end)?;
+    if accumulator.tally.next.is_none() {
+        accumulator.add_messages(start..first_counted)?;
     }
-    Ok(counting.tally)
+    Ok(accumulator.tally)
 }
 
-impl Counting<'_> {
+impl StatsAccumulator<'_> {
     fn add_intervals(&mut self, mut ids: Range<Id>) -> Result<(), RowsError> {
         let prefix = keys::rows_of_endpoint(Kind::DeliveryCounts, self.endpoint);
         while !ids.is_empty() {
@@ -192,7 +193,7 @@ impl Counting<'_> {
             if chunk.len() < CHUNK_ROWS {
                 break;
             }
-            if self.rows.are_enough() {
+            if self.rows.is_budget_exhausted() {
                 self.tally.next = Some(MessageId(ids.end));
                 break;
             }
@@ -217,7 +218,7 @@ impl Counting<'_> {
 
     fn add_messages(&mut self, ids: Range<Id>) -> Result<(), RowsError> {
         let (rows, endpoint) = (self.rows, self.endpoint);
-        let wanted = PageIn { cursor: None, backwards: false, descending: true, limit: 1 };
+        let wanted = PageRequest { cursor: None, backwards: false, descending: true, limit: 1 };
         let prefix = keys::rows_of_app(Kind::Message, endpoint.app);
         let page = page_within::<()>(rows, &prefix, ids, &wanted, |id, key, value| {
             if self.time.contains(&decode::<MessageRow>(key, value)?.created_wall_ms)

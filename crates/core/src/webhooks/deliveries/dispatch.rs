@@ -7,20 +7,20 @@ use super::outcome::{AttemptStatus, ReceiverResponse};
 use crate::{
     codec::keys::{self, Kind},
     id::{AppId, DeliveryAttemptId, EndpointId, Id, MessageId},
-    restored::Restored,
+    restore_record::RestoreRecord,
     rows::{ReadRows, RowsError, Table, corrupt, decode, read},
-    sealed::Sealed,
+    sealed::SealedSecret,
     time::ShardTime,
     trace::TraceContext,
     webhooks::{
         endpoints::{
             endpoint::{EndpointSpec, Headers},
-            options::{EndpointOptions, Event},
+            options::{EndpointOptions, MessageMetadata},
             secret::Secret,
         },
         messages::payload,
-        restore::{Skipped, skipped_before},
-        rows::{AppRow, AttemptRow, DeliveryRow, EndpointRow, EndpointState, MessageRow, Resends},
+        restore::{SequenceGap, gap_before},
+        rows::{AppRow, AttemptRow, DeliveryRow, EndpointRow, EndpointState, ExtraAttempts, MessageRow},
     },
 };
 
@@ -33,7 +33,7 @@ pub struct EndpointKey {
 
 impl EndpointKey {
     /// Parses the key of an endpoint's row.
-    pub(crate) fn of_row(key: &[u8]) -> Result<EndpointKey, RowsError> {
+    pub(crate) fn from_row_key(key: &[u8]) -> Result<EndpointKey, RowsError> {
         match keys::ids(key).collect::<Vec<_>>()[..] {
             [app, endpoint] => Ok(EndpointKey { app: AppId(app), endpoint: EndpointId(endpoint) }),
             _ => Err(corrupt(Table::State, key, "not an endpoint's key")),
@@ -70,10 +70,10 @@ pub struct DueDelivery {
 
 /// The current configuration for sending to an endpoint: its URL, credentials, secrets and limits.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Target {
+pub struct DeliveryTarget {
     /// The endpoint's URL, with any password masked.
     pub url: String,
-    pub password: Option<Sealed>,
+    pub password: Option<SealedSecret>,
     pub headers: Headers,
     /// The valid signing secrets, newest first. There is always at least one.
     pub secrets: Vec<Secret>,
@@ -93,7 +93,7 @@ pub struct PendingDelivery {
     /// The delivery's sequence number. It is `None` for operational messages, because each shard sends its own.
     pub sequence: Option<u64>,
     /// The latest gap that a restore left in the sequence numbers before `sequence`.
-    pub skipped: Option<Skipped>,
+    pub skipped: Option<SequenceGap>,
     pub tries: u16,
     /// How many attempts of the retry schedule were made. It is `None` if this is an extra attempt, for which the next
     /// scheduled retry is already set.
@@ -118,12 +118,12 @@ pub fn pending_endpoints(
 ) -> Result<Vec<(EndpointKey, ShardTime)>, RowsError> {
     let prefix = Kind::Due.prefix();
     let mut found = Vec::new();
-    let mut after = after.map(keys::due_end);
+    let mut after = after.map(keys::pending_deliveries_end);
     while found.len() < limit {
         let Some((row, _)) = rows.scan(Table::State, &prefix, after.as_deref(), 1)?.into_iter().next() else { break };
         let (endpoint, item) = parse(&row)?;
         found.push((endpoint, item.at));
-        after = Some(keys::due_end(endpoint));
+        after = Some(keys::pending_deliveries_end(endpoint));
     }
     Ok(found)
 }
@@ -139,7 +139,9 @@ pub fn due(
 ) -> Result<(Vec<DueDelivery>, Option<ShardTime>), RowsError> {
     let after = after.map(|item| keys::delivery_due(endpoint, item));
     let mut found = Vec::new();
-    for (row, value) in rows.scan(Table::State, &keys::due_of(endpoint), after.as_deref(), limit.saturating_add(1))? {
+    for (row, value) in
+        rows.scan(Table::State, &keys::pending_deliveries_prefix(endpoint), after.as_deref(), limit.saturating_add(1))?
+    {
         let (_, item) = parse(&row)?;
         if item.at > until {
             return Ok((found, Some(item.at)));
@@ -158,8 +160,8 @@ fn parse(row: &[u8]) -> Result<(EndpointKey, DueItem), RowsError> {
 
 /// Returns the configuration for sending to an endpoint. Returns `None` if the endpoint is deleted or polled, or while
 /// deliveries are paused after a restore.
-pub fn target(rows: &dyn ReadRows, endpoint: EndpointKey, now: ShardTime) -> Result<Option<Target>, RowsError> {
-    if Restored::of(rows)?.is_some_and(|restored| restored.holds_deliveries) {
+pub fn target(rows: &dyn ReadRows, endpoint: EndpointKey, now: ShardTime) -> Result<Option<DeliveryTarget>, RowsError> {
+    if RestoreRecord::load(rows)?.is_some_and(|restored| restored.holds_deliveries) {
         return Ok(None);
     }
     let row: Option<EndpointRow> = read(rows, &keys::endpoint(endpoint))?;
@@ -173,7 +175,7 @@ pub fn target(rows: &dyn ReadRows, endpoint: EndpointKey, now: ShardTime) -> Res
     };
     let secrets = row.valid_secrets(now);
     let EndpointSpec { url, password, rate_limit, disabled, retry_schedule_s, options, .. } = row.spec;
-    Ok(Some(Target {
+    Ok(Some(DeliveryTarget {
         url,
         password,
         headers: row.headers,
@@ -194,8 +196,8 @@ pub fn has_jobs(rows: &dyn ReadRows, endpoint: EndpointKey) -> Result<bool, Rows
 }
 
 /// Returns whether the endpoint represents the upstream of an inbox.
-pub fn is_of_inbox(rows: &dyn ReadRows, endpoint: EndpointKey) -> Result<bool, RowsError> {
-    Ok(read::<EndpointRow>(rows, &keys::endpoint(endpoint))?.is_some_and(|row| row.spec.is_of_inbox()))
+pub fn is_inbox_endpoint(rows: &dyn ReadRows, endpoint: EndpointKey) -> Result<bool, RowsError> {
+    Ok(read::<EndpointRow>(rows, &keys::endpoint(endpoint))?.is_some_and(|row| row.spec.is_inbox()))
 }
 
 /// Reads a delivery with its payload. Returns `None` if it is no longer due for an attempt.
@@ -210,10 +212,10 @@ pub fn pending_delivery(
     }
     let gone = || corrupt(Table::State, &keys::payload(endpoint.app, message), "pinned, and gone");
     let payload = payload::read(rows, endpoint.app, message)?.ok_or_else(gone)?;
-    let Resends { tries: resent, scheduled, .. } = delivery.resends;
+    let ExtraAttempts { tries: resent, scheduled, .. } = delivery.resends;
     Ok(Some(PendingDelivery {
         sequence: Some(delivery.sequence).filter(|_| endpoint.app != AppId::OPERATIONAL),
-        skipped: skipped_before(rows, endpoint, delivery.sequence)?,
+        skipped: gap_before(rows, endpoint, delivery.sequence)?,
         tries: delivery.tries,
         scheduled_tries: scheduled.is_none().then(|| delivery.tries.saturating_sub(resent)),
         asked: delivery.asked_from.map(|_| delivery.asked),
@@ -224,9 +226,9 @@ pub fn pending_delivery(
 }
 
 /// Returns the metadata of a message that a template, a preset or a second signature can refer to.
-pub fn event(rows: &dyn ReadRows, app: AppId, id: MessageId) -> Result<Option<Event>, RowsError> {
+pub fn event(rows: &dyn ReadRows, app: AppId, id: MessageId) -> Result<Option<MessageMetadata>, RowsError> {
     let message: Option<MessageRow> = read(rows, &keys::message(app, id))?;
-    Ok(message.map(|it| Event { id, event_type: it.event_type, wall_ms: it.created_wall_ms }))
+    Ok(message.map(|it| MessageMetadata { id, event_type: it.event_type, wall_ms: it.created_wall_ms }))
 }
 
 /// Returns at most `limit` endpoints of the shard, starting after `after`.
@@ -236,7 +238,7 @@ pub fn endpoints_after(
     limit: usize,
 ) -> Result<Vec<EndpointKey>, RowsError> {
     let found = rows.scan(Table::State, &Kind::Endpoint.prefix(), after.map(keys::endpoint).as_deref(), limit)?;
-    found.iter().map(|(key, _)| EndpointKey::of_row(key)).collect()
+    found.iter().map(|(key, _)| EndpointKey::from_row_key(key)).collect()
 }
 
 /// Returns the responses to an endpoint's most recent attempts, newest first. It stops at the first success, or at an
@@ -249,14 +251,14 @@ pub fn last_failures(
     let (mut failures, mut before) = (Vec::<ReceiverResponse>::new(), None::<Bytes>);
     while failures.len() < limit
         && let Some((key, value)) =
-            rows.scan_back(Table::State, &keys::attempts_of_endpoint(endpoint), before.as_deref(), 1)?.pop()
+            rows.scan_back(Table::State, &keys::endpoint_attempts_prefix(endpoint), before.as_deref(), 1)?.pop()
     {
         let id = keys::last_id(&key).ok_or_else(|| corrupt(Table::State, &key, "names no attempt"))?;
         let row = keys::attempt(endpoint.app, decode(&key, &value)?, DeliveryAttemptId(id));
-        let is_of_run = |attempt: &AttemptRow| {
+        let continues_failure_streak = |attempt: &AttemptRow| {
             attempt.status != AttemptStatus::Succeeded && failures.last().is_none_or(|it| it.url == attempt.answer.url)
         };
-        let Some(attempt) = read(rows, &row)?.filter(is_of_run) else { break };
+        let Some(attempt) = read(rows, &row)?.filter(continues_failure_streak) else { break };
         failures.push(attempt.answer);
         before = Some(key);
     }

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
 use super::{
-    counts::Before,
+    counts::PreviousStatus,
     dispatch::{DueItem, EndpointKey},
 };
 use crate::{
@@ -20,15 +20,15 @@ use crate::{
     rows::{RowsError, Table, corrupt, decode, read},
     time::ShardTime,
     webhooks::{
-        command::{Changed, Refusal, WebhookReply},
-        rows::{DeliveryRow, Due, EndpointState, QueuePosition, QueueRow, QueuedRow},
+        command::{ActionResult, WebhookRefusal, WebhookReply},
+        rows::{DeliveryRow, DueTime, EndpointState, QueuePosition, QueueRow, QueuedRow},
         transaction::{WebhookTx, find_message},
     },
 };
 
 /// The order in which an endpoint gets its messages.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Ordering {
+pub enum DeliveryOrder {
     /// Each message is sent as soon as possible, in no guaranteed order.
     #[default]
     BestEffort,
@@ -42,13 +42,13 @@ pub enum Ordering {
 /// `Fifo` endpoint.
 pub(crate) type QueueId = [u8; 16];
 
-impl Ordering {
+impl DeliveryOrder {
     /// Returns the queue for a message with this ordering key, or `None` if the message is not ordered.
     pub(crate) fn queue(self, ordering_key: Option<&str>) -> Option<QueueId> {
         match self {
-            Ordering::BestEffort => None,
-            Ordering::Fifo => Some(QueueId::default()),
-            Ordering::FifoByKey => Sha256::digest(ordering_key?.as_bytes()).first_chunk().copied(),
+            DeliveryOrder::BestEffort => None,
+            DeliveryOrder::Fifo => Some(QueueId::default()),
+            DeliveryOrder::FifoByKey => Sha256::digest(ordering_key?.as_bytes()).first_chunk().copied(),
         }
     }
 }
@@ -56,33 +56,33 @@ impl Ordering {
 /// An action that cancels the delivery of a message to an endpoint. If the message was the head of its queue, the next
 /// one becomes due.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Skip {
+pub struct SkipDelivery {
     pub app: AppRef,
     pub message: MessageRef,
     pub endpoint: EndpointRef,
 }
 
-impl Skip {
-    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>) -> Changed {
-        let app = tx.find_app(&self.app)?.ok_or(Refusal::NoApp)?;
-        let (message, _) = find_message(tx.rows, app.id, &self.message)?.ok_or(Refusal::NoMessage)?;
-        let endpoint = tx.find_endpoint(app.id, &self.endpoint)?.ok_or(Refusal::NoEndpoint)?.key;
-        let delivery = read(tx.rows, &keys::delivery(endpoint, message))?.ok_or(Refusal::NoMessage)?;
-        tx.give_up(endpoint, message, delivery)?;
+impl SkipDelivery {
+    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>) -> ActionResult {
+        let app = tx.find_app(&self.app)?.ok_or(WebhookRefusal::NoApp)?;
+        let (message, _) = find_message(tx.rows, app.id, &self.message)?.ok_or(WebhookRefusal::NoMessage)?;
+        let endpoint = tx.find_endpoint(app.id, &self.endpoint)?.ok_or(WebhookRefusal::NoEndpoint)?.key;
+        let delivery = read(tx.rows, &keys::delivery(endpoint, message))?.ok_or(WebhookRefusal::NoMessage)?;
+        tx.cancel_delivery(endpoint, message, delivery)?;
         Ok(WebhookReply::Done)
     }
 }
 
 impl WebhookTx<'_> {
-    pub(crate) fn make_due(&mut self, endpoint: EndpointKey, message: MessageId, due: Due, payload_bytes: u32) {
+    pub(crate) fn make_due(&mut self, endpoint: EndpointKey, message: MessageId, due: DueTime, payload_bytes: u32) {
         let row = keys::delivery_due(endpoint, DueItem { at: due.at, message });
         self.rows.put(Table::State, row, codec::encode(&payload_bytes));
-        self.touch(endpoint);
+        self.notify_dispatcher(endpoint);
     }
 
     /// Makes a message due for an endpoint, or appends it to its ordering queue if other messages are ahead of it.
     /// Returns its due time and queue position, where it has them.
-    pub(crate) fn line_up(
+    pub(crate) fn enqueue_delivery(
         &mut self,
         endpoint: EndpointKey,
         state: &mut EndpointState,
@@ -90,8 +90,8 @@ impl WebhookTx<'_> {
         queue: Option<QueueId>,
         payload_bytes: u32,
         wall_ms: u64,
-    ) -> Result<(Option<Due>, Option<QueuePosition>), RowsError> {
-        let now = Due { at: self.now, wall_ms };
+    ) -> Result<(Option<DueTime>, Option<QueuePosition>), RowsError> {
+        let now = DueTime { at: self.now, wall_ms };
         let jumps = faults::active(Fault::JumpTheQueue) && self.now.0.is_multiple_of(4);
         let Some(queue) = queue.filter(|_| !jumps) else {
             self.make_due(endpoint, message, now, payload_bytes);
@@ -123,9 +123,9 @@ impl WebhookTx<'_> {
         let here = keys::queued(endpoint, &queue, ticket);
         if known.first != ticket {
             self.delete(here);
-            return self.count_out(endpoint);
+            return self.decrement_queued(endpoint);
         }
-        let next = self.rows.scan(Table::State, &keys::queued_in(endpoint, &queue), Some(&here), 1)?.pop();
+        let next = self.rows.scan(Table::State, &keys::queued_prefix(endpoint, &queue), Some(&here), 1)?.pop();
         let Some((key, value)) = next else {
             self.delete(row);
             return Ok(());
@@ -134,11 +134,11 @@ impl WebhookTx<'_> {
         let first = keys::last_number(&key).ok_or_else(|| corrupt(Table::State, &key, "has no ticket"))?;
         self.delete(key);
         self.put(row, &QueueRow { first, ..known });
-        self.count_out(endpoint)?;
+        self.decrement_queued(endpoint)?;
         let row = keys::delivery(endpoint, message);
         let delivery: Option<DeliveryRow> = read(self.rows, &row)?;
         let delivery = delivery.ok_or_else(|| corrupt(Table::State, &row, "queued, and gone"))?;
-        let due = since.later(self.now);
+        let due = since.advanced_to(self.now);
         self.put(row, &DeliveryRow { due: Some(due), ..delivery });
         self.make_due(endpoint, message, due, payload_bytes);
         Ok(())
@@ -153,7 +153,7 @@ impl WebhookTx<'_> {
 
     /// Decrements the endpoint's count of queued messages. It does nothing for a deleted endpoint, which has no state
     /// row.
-    fn count_out(&mut self, endpoint: EndpointKey) -> Result<(), RowsError> {
+    fn decrement_queued(&mut self, endpoint: EndpointKey) -> Result<(), RowsError> {
         let row = keys::endpoint_state(endpoint);
         if let Some(state) = read::<EndpointState>(self.rows, &row)? {
             self.put(row, &EndpointState { queued: state.queued.saturating_sub(1), ..state });
@@ -162,7 +162,7 @@ impl WebhookTx<'_> {
     }
 
     /// Cancels a pending or queued delivery, and removes it from the due index and from its ordering queue.
-    pub(crate) fn give_up(
+    pub(crate) fn cancel_delivery(
         &mut self,
         endpoint: EndpointKey,
         message: MessageId,
@@ -175,15 +175,15 @@ impl WebhookTx<'_> {
         if let Some(due) = due {
             self.delete(keys::delivery_due(endpoint, DueItem { at: due.at, message }));
         }
-        self.put_delivery((endpoint, message), Before::Status(delivery.status), &delivery.given_up())?;
+        self.put_delivery((endpoint, message), PreviousStatus::Status(delivery.status), &delivery.cancelled())?;
         place.map_or(Ok(()), |place| self.leave_queue(endpoint, place))
     }
 }
 
-impl Due {
+impl DueTime {
     /// Returns `now` as a due time, with a wall-clock time extrapolated from this earlier one.
-    fn later(self, now: ShardTime) -> Due {
-        Due { at: now, wall_ms: self.wall_ms.saturating_add(now.since_us(self.at) / 1_000) }
+    fn advanced_to(self, now: ShardTime) -> DueTime {
+        DueTime { at: now, wall_ms: self.wall_ms.saturating_add(now.since_us(self.at) / 1_000) }
     }
 }
 
@@ -193,10 +193,10 @@ mod tests {
 
     #[test]
     fn an_ordering_key_has_its_own_queue_where_keys_count() {
-        let queues = |ordering: Ordering| [Some("a"), Some("b"), None].map(|key| ordering.queue(key));
-        assert_eq!(queues(Ordering::BestEffort), [None; 3]);
-        assert_eq!(queues(Ordering::Fifo), [Some(QueueId::default()); 3]);
-        let [a, b, none] = queues(Ordering::FifoByKey);
+        let queues = |ordering: DeliveryOrder| [Some("a"), Some("b"), None].map(|key| ordering.queue(key));
+        assert_eq!(queues(DeliveryOrder::BestEffort), [None; 3]);
+        assert_eq!(queues(DeliveryOrder::Fifo), [Some(QueueId::default()); 3]);
+        let [a, b, none] = queues(DeliveryOrder::FifoByKey);
         assert!(a.is_some() && b.is_some() && a != b && none.is_none());
     }
 }

@@ -3,20 +3,22 @@
 use serde::{Deserialize, Serialize};
 
 use super::{
-    counts::Before,
+    counts::PreviousStatus,
     dispatch::{DueItem, EndpointKey},
 };
 use crate::{
     codec::keys,
     format1,
-    id::{AppId, DeliveryAttemptId, EndpointId, MessageId, Nonce, Stamp},
+    id::{AppId, CreationContext, DeliveryAttemptId, EndpointId, MessageId, Nonce},
     rows::{RowsError, Table, corrupt, decode, read},
     webhooks::{
         bounds::OPERATIONAL_ENDPOINTS_MAX,
-        endpoints::operational::{self, AboutAttempt, AboutEndpoint, LastAttempt, Notice, Trigger},
-        messages::subscribers::Subscriber,
+        endpoints::operational::{
+            self, AttemptDetails, DisableTrigger, EndpointDetails, LastAttempt, OperationalEvent,
+        },
+        messages::endpoint_cache::CachedEndpoint,
         old_formats::{format2, format4},
-        rows::{AttemptRow, DeliveryRow, Due, EndpointState, Failing, MessageRow, QueuePosition},
+        rows::{AttemptRow, DeliveryRow, DueTime, EndpointState, FailingSince, MessageRow, QueuePosition},
         transaction::WebhookTx,
     },
 };
@@ -45,7 +47,7 @@ pub struct DeliveryOutcome {
     /// The random part of the attempt's id, and of the ids of operational events about it.
     pub nonce: Nonce,
     pub answer: ReceiverResponse,
-    pub verdict: Verdict,
+    pub verdict: DeliveryVerdict,
 }
 
 /// The receiver's HTTP response to an attempt, or the reason why there was none.
@@ -65,7 +67,7 @@ pub struct ReceiverResponse {
 
 /// The dispatcher's decision on what happens to a delivery after an attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Verdict {
+pub enum DeliveryVerdict {
     Succeeded,
     /// The attempt failed, and the delivery is due again this long after the log entry's time.
     Retry {
@@ -81,13 +83,13 @@ pub enum Verdict {
     Probed,
 }
 
-impl Verdict {
+impl DeliveryVerdict {
     /// Returns the status that the delivery has after this verdict.
     fn status(self) -> DeliveryStatus {
         match self {
-            Verdict::Succeeded => DeliveryStatus::Succeeded,
-            Verdict::Retry { .. } | Verdict::Probed => DeliveryStatus::Pending,
-            Verdict::Exhausted | Verdict::Refused | Verdict::Gone => DeliveryStatus::Failed,
+            DeliveryVerdict::Succeeded => DeliveryStatus::Succeeded,
+            DeliveryVerdict::Retry { .. } | DeliveryVerdict::Probed => DeliveryStatus::Pending,
+            DeliveryVerdict::Exhausted | DeliveryVerdict::Refused | DeliveryVerdict::Gone => DeliveryStatus::Failed,
         }
     }
 }
@@ -139,47 +141,47 @@ impl RecordOutcomes {
 
     fn record(&self, tx: &mut WebhookTx<'_>, outcome: &DeliveryOutcome) -> Result<bool, RowsError> {
         let endpoint = EndpointKey { app: outcome.app, endpoint: outcome.endpoint };
-        let subscribers = tx.subscribers.of(tx.rows, outcome.app)?;
-        let Some(subscriber) = subscribers.iter().find(|known| known.id == outcome.endpoint) else { return Ok(false) };
+        let cached_endpoints = tx.endpoint_cache.get_or_load(tx.rows, outcome.app)?;
+        let Some(cached) = cached_endpoints.iter().find(|known| known.id == outcome.endpoint) else { return Ok(false) };
         let Some(mut delivery) = tx.delivery(endpoint, outcome.message)? else { return Ok(false) };
-        let before = Before::Status(delivery.status);
+        let before = PreviousStatus::Status(delivery.status);
         let Some(due) = delivery.due else { return Ok(false) };
-        if outcome.verdict == Verdict::Probed {
-            return self.keep_probe(tx, endpoint, outcome);
+        if outcome.verdict == DeliveryVerdict::Probed {
+            return self.record_probe(tx, endpoint, outcome);
         }
         // If a manual resend was requested while this attempt was running, this attempt doesn't count as that resend.
-        let is_overtaken = delivery.asked_from.is_some() && outcome.asked != Some(delivery.asked);
-        let is_requested_resend = delivery.asked_from.is_some() && !is_overtaken;
+        let is_superseded = delivery.asked_from.is_some() && outcome.asked != Some(delivery.asked);
+        let is_requested_resend = delivery.asked_from.is_some() && !is_superseded;
         // A previous leader may have made the same attempt concurrently. A success always counts, but a failure has
         // already been recorded.
         let is_duplicate = delivery.tries != outcome.tries_before && !is_requested_resend;
-        if is_duplicate && (is_overtaken || outcome.verdict != Verdict::Succeeded) {
+        if is_duplicate && (is_superseded || outcome.verdict != DeliveryVerdict::Succeeded) {
             return Ok(false);
         }
         // An extra attempt outside the retry schedule neither advances nor ends that schedule.
-        let is_extra = delivery.resends.scheduled.is_some() && (outcome.asked.is_some() || !is_overtaken);
+        let is_extra = delivery.resends.scheduled.is_some() && (outcome.asked.is_some() || !is_superseded);
         delivery.resends.woken_at.take_if(|_| !is_extra);
         let outcome = match outcome.verdict {
-            Verdict::Exhausted if is_extra => {
-                &DeliveryOutcome { verdict: Verdict::Retry { after_us: 0 }, ..outcome.clone() }
+            DeliveryVerdict::Exhausted if is_extra => {
+                &DeliveryOutcome { verdict: DeliveryVerdict::Retry { after_us: 0 }, ..outcome.clone() }
             }
             _ => outcome,
         };
         // If a manual resend of a finished delivery fails, the delivery keeps its final status.
-        let settled = delivery.settled_before().filter(|_| outcome.verdict != Verdict::Succeeded);
-        let id = self.keep_attempt(tx, endpoint, outcome, settled.is_some())?;
+        let settled = delivery.final_status_before_resend().filter(|_| outcome.verdict != DeliveryVerdict::Succeeded);
+        let id = self.record_attempt(tx, endpoint, outcome, settled.is_some())?;
         delivery.tries = delivery.tries.saturating_add(1);
         delivery.resends.tries = delivery.resends.tries.saturating_add(is_extra.into());
-        if is_overtaken {
+        if is_superseded {
             self.defer_until_after_resend(tx, outcome.verdict, settled, &mut delivery)?;
         } else {
-            self.end_or_repeat(tx, endpoint, outcome, settled, &mut delivery)?;
+            self.finish_or_retry(tx, endpoint, outcome, settled, &mut delivery)?;
         }
         let had_blocked = delivery.blocks();
         let leaves = delivery.place.filter(|_| delivery.due.is_none());
         if let Some(place) = leaves {
-            let is_given_up = settled.is_none() && outcome.verdict == Verdict::Exhausted;
-            let blocks = delivery.status == DeliveryStatus::Failed && (had_blocked || is_given_up);
+            let is_exhausted = settled.is_none() && outcome.verdict == DeliveryVerdict::Exhausted;
+            let blocks = delivery.status == DeliveryStatus::Failed && (had_blocked || is_exhausted);
             delivery.place = blocks.then_some(QueuePosition { blocks, ..place });
         }
         tx.put_delivery((endpoint, outcome.message), before, &delivery)?;
@@ -187,30 +189,30 @@ impl RecordOutcomes {
             tx.leave_queue(endpoint, place)?;
         }
         if delivery.blocks() && !had_blocked {
-            self.report_blocked_queue(tx, endpoint, subscriber, outcome)?;
+            self.report_blocked_queue(tx, endpoint, cached, outcome)?;
         }
-        if settled.is_some() && outcome.verdict != Verdict::Gone {
+        if settled.is_some() && outcome.verdict != DeliveryVerdict::Gone {
             return Ok(true);
         }
-        if subscriber.row.spec.is_of_inbox() && !format4::never_wakes(tx)? {
+        if cached.row.spec.is_inbox() && !format4::never_wakes(tx)? {
             match outcome.verdict {
-                Verdict::Succeeded => tx.wake_after_success(endpoint, due, self.stamp(outcome))?,
-                Verdict::Retry { .. } if !is_extra => tx.record_inbox_failure(endpoint)?,
+                DeliveryVerdict::Succeeded => tx.wake_after_success(endpoint, due, self.creation_context(outcome))?,
+                DeliveryVerdict::Retry { .. } if !is_extra => tx.record_inbox_failure(endpoint)?,
                 _ => {}
             }
         }
         let verdict = format1::verdict_on_endpoint(tx.rows, outcome.verdict)?;
-        let failing = self.keep_failing(tx, endpoint, verdict)?;
+        let failing = self.update_failing_since(tx, endpoint, verdict)?;
         // Operational endpoints cause no operational events themselves, and are never disabled automatically.
         if outcome.app != AppId::OPERATIONAL {
-            self.draw_conclusions(tx, subscriber, outcome, verdict, id, failing)?;
+            self.report_and_maybe_disable(tx, cached, outcome, verdict, id, failing)?;
         }
         Ok(true)
     }
 
     /// Returns the creation context for operational events about an outcome.
-    fn stamp(&self, outcome: &DeliveryOutcome) -> Stamp {
-        Stamp { nonce: outcome.nonce, wall_ms: self.wall_ms, trace: None }
+    fn creation_context(&self, outcome: &DeliveryOutcome) -> CreationContext {
+        CreationContext { nonce: outcome.nonce, wall_ms: self.wall_ms, trace: None }
     }
 
     /// Handles an attempt during which a manual resend was requested. The delivery stays due for that resend, and this
@@ -218,30 +220,31 @@ impl RecordOutcomes {
     fn defer_until_after_resend(
         &self,
         tx: &WebhookTx<'_>,
-        verdict: Verdict,
+        verdict: DeliveryVerdict,
         settled: Option<DeliveryStatus>,
         delivery: &mut DeliveryRow,
     ) -> Result<(), RowsError> {
         let scheduled = delivery.resends.scheduled.take();
         match verdict {
-            Verdict::Retry { after_us } if settled.is_none() && !format2::counts_resends_as_retries(tx)? => {
-                delivery.resends.scheduled = Some(self.retry(tx, after_us, scheduled));
+            DeliveryVerdict::Retry { after_us } if settled.is_none() && !format2::counts_resends_as_retries(tx)? => {
+                delivery.resends.scheduled = Some(self.next_retry_time(tx, after_us, scheduled));
             }
-            Verdict::Retry { .. } => {}
+            DeliveryVerdict::Retry { .. } => {}
             _ => delivery.asked_from = Some(settled.unwrap_or(verdict.status())),
         }
         Ok(())
     }
 
     /// Returns when a delivery is next due: after the backoff `after_us`, but not before an already scheduled retry.
-    fn retry(&self, tx: &WebhookTx<'_>, after_us: u64, scheduled: Option<Due>) -> Due {
-        let next = Due { at: tx.now.plus_us(after_us.max(1)), wall_ms: self.wall_ms.saturating_add(after_us / 1_000) };
+    fn next_retry_time(&self, tx: &WebhookTx<'_>, after_us: u64, scheduled: Option<DueTime>) -> DueTime {
+        let next =
+            DueTime { at: tx.now.plus_us(after_us.max(1)), wall_ms: self.wall_ms.saturating_add(after_us / 1_000) };
         scheduled.filter(|scheduled| scheduled.at >= next.at).unwrap_or(next)
     }
 
     /// Finishes a delivery after an attempt, or schedules its retry. `settled` is the final status that it had before a
     /// manual resend, if any.
-    fn end_or_repeat(
+    fn finish_or_retry(
         &self,
         tx: &mut WebhookTx<'_>,
         endpoint: EndpointKey,
@@ -255,10 +258,10 @@ impl RecordOutcomes {
         let scheduled = delivery.resends.scheduled.take();
         let again_after_us = match outcome.verdict {
             _ if settled.is_some() => None,
-            Verdict::Retry { after_us } => Some(after_us),
+            DeliveryVerdict::Retry { after_us } => Some(after_us),
             // The endpoint is being disabled. Keep this delivery pending, so that its queue continues in order once the
             // endpoint is enabled again.
-            Verdict::Gone if delivery.place.is_some() => Some(0),
+            DeliveryVerdict::Gone if delivery.place.is_some() => Some(0),
             _ => None,
         };
         delivery.status = match again_after_us {
@@ -272,7 +275,7 @@ impl RecordOutcomes {
         tx.delete(due_row.clone());
         if let Some(after_us) = again_after_us {
             let payload_bytes = payload_bytes.ok_or_else(|| corrupt(Table::State, &due_row, "pending, and not due"))?;
-            let next = self.retry(tx, after_us, scheduled);
+            let next = self.next_retry_time(tx, after_us, scheduled);
             delivery.due = Some(next);
             tx.make_due(endpoint, outcome.message, next, payload_bytes);
         }
@@ -280,21 +283,24 @@ impl RecordOutcomes {
     }
 
     /// Records a failed probe as an attempt, unless this is a duplicate report. Returns whether it did.
-    fn keep_probe(
+    fn record_probe(
         &self,
         tx: &mut WebhookTx<'_>,
         endpoint: EndpointKey,
         outcome: &DeliveryOutcome,
     ) -> Result<bool, RowsError> {
-        let last = tx.rows.scan_back(Table::State, &keys::attempts_of(outcome.app, outcome.message), None, 1)?.pop();
+        let last = tx
+            .rows
+            .scan_back(Table::State, &keys::message_attempts_prefix(outcome.app, outcome.message), None, 1)?
+            .pop();
         let last: Option<AttemptRow> = last.map(|(key, value)| decode(&key, &value)).transpose()?;
         if last.is_some_and(|last| last.answer == outcome.answer) {
             return Ok(false);
         }
-        self.keep_attempt(tx, endpoint, outcome, false).map(|_| true)
+        self.record_attempt(tx, endpoint, outcome, false).map(|_| true)
     }
 
-    fn keep_attempt(
+    fn record_attempt(
         &self,
         tx: &mut WebhookTx<'_>,
         endpoint: EndpointKey,
@@ -303,10 +309,13 @@ impl RecordOutcomes {
     ) -> Result<DeliveryAttemptId, RowsError> {
         let id = DeliveryAttemptId(tx.next_id(outcome.nonce)?);
         let status = match outcome.verdict {
-            Verdict::Succeeded => AttemptStatus::Succeeded,
-            Verdict::Retry { .. } if !is_last => AttemptStatus::Retrying,
-            Verdict::Probed => AttemptStatus::Retrying,
-            Verdict::Retry { .. } | Verdict::Exhausted | Verdict::Refused | Verdict::Gone => AttemptStatus::Failed,
+            DeliveryVerdict::Succeeded => AttemptStatus::Succeeded,
+            DeliveryVerdict::Retry { .. } if !is_last => AttemptStatus::Retrying,
+            DeliveryVerdict::Probed => AttemptStatus::Retrying,
+            DeliveryVerdict::Retry { .. }
+            | DeliveryVerdict::Exhausted
+            | DeliveryVerdict::Refused
+            | DeliveryVerdict::Gone => AttemptStatus::Failed,
         };
         let (is_asked, answer) = (outcome.asked.is_some(), outcome.answer.clone());
         let attempt = AttemptRow { endpoint: outcome.endpoint, status, is_asked, answer };
@@ -318,20 +327,20 @@ impl RecordOutcomes {
     /// Updates and returns the time since which the endpoint has been failing. Only an exhausted delivery or a request
     /// to stop counts as a failure; an attempt that will be retried doesn't. A start time older than twice
     /// `disable_after_us` is forgotten.
-    fn keep_failing(
+    fn update_failing_since(
         &self,
         tx: &mut WebhookTx<'_>,
         endpoint: EndpointKey,
-        verdict: Verdict,
-    ) -> Result<Option<Failing>, RowsError> {
+        verdict: DeliveryVerdict,
+    ) -> Result<Option<FailingSince>, RowsError> {
         let state = tx.endpoint_state(endpoint)?;
         let forgotten_after_us = self.disable_after_us.saturating_mul(2);
         let known = state.failing.clone().filter(|known| tx.now.since_us(known.since) <= forgotten_after_us);
         let failing = match verdict {
-            Verdict::Succeeded => None,
-            Verdict::Retry { .. } | Verdict::Refused | Verdict::Probed => state.failing.clone(),
-            Verdict::Exhausted | Verdict::Gone => {
-                Some(known.unwrap_or(Failing { since: tx.now, since_wall_ms: self.wall_ms }))
+            DeliveryVerdict::Succeeded => None,
+            DeliveryVerdict::Retry { .. } | DeliveryVerdict::Refused | DeliveryVerdict::Probed => state.failing.clone(),
+            DeliveryVerdict::Exhausted | DeliveryVerdict::Gone => {
+                Some(known.unwrap_or(FailingSince { since: tx.now, since_wall_ms: self.wall_ms }))
             }
         };
         if failing != state.failing {
@@ -345,48 +354,48 @@ impl RecordOutcomes {
         &self,
         tx: &mut WebhookTx<'_>,
         endpoint: EndpointKey,
-        subscriber: &Subscriber,
+        cached: &CachedEndpoint,
         outcome: &DeliveryOutcome,
     ) -> Result<(), RowsError> {
         let message: Option<MessageRow> = read(tx.rows, &keys::message(endpoint.app, outcome.message))?;
-        let notice = Notice::QueueBlocked {
-            about: AboutEndpoint::read(tx.rows, endpoint, subscriber.row.uid.as_ref())?,
+        let notice = OperationalEvent::QueueBlocked {
+            about: EndpointDetails::read(tx.rows, endpoint, cached.row.uid.as_ref())?,
             msg_id: outcome.message.to_string(),
             msg_event_id: message.as_ref().and_then(|message| message.event_id.clone()),
             ordering_key: message.and_then(|message| message.ordering_key),
         };
-        notice.publish(tx, self.stamp(outcome), self.retention_us)
+        notice.publish(tx, self.creation_context(outcome), self.retention_us)
     }
 
     /// Disables the endpoint if its receiver asked to stop or if it has failed for too long. Publishes operational
     /// events about that, and about deliveries that are failing, recovered or exhausted.
-    fn draw_conclusions(
+    fn report_and_maybe_disable(
         &self,
         tx: &mut WebhookTx<'_>,
-        subscriber: &Subscriber,
+        cached: &CachedEndpoint,
         outcome: &DeliveryOutcome,
-        verdict: Verdict,
+        verdict: DeliveryVerdict,
         attempt: DeliveryAttemptId,
-        failing: Option<Failing>,
+        failing: Option<FailingSince>,
     ) -> Result<(), RowsError> {
-        let stamp = self.stamp(outcome);
+        let stamp = self.creation_context(outcome);
         let endpoint = EndpointKey { app: outcome.app, endpoint: outcome.endpoint };
-        let is_of_inbox = subscriber.row.spec.is_of_inbox();
+        let is_of_inbox = cached.row.spec.is_inbox();
         if let Some(notice) = outcome.notice(if is_of_inbox { INBOX_FAILING_AFTER } else { FAILING_AFTER }) {
-            let about = AboutEndpoint::read(tx.rows, endpoint, subscriber.row.uid.as_ref())?;
-            notice(about_attempt(tx, about, outcome, attempt)?).publish(tx, stamp, self.retention_us)?;
+            let about = EndpointDetails::read(tx.rows, endpoint, cached.row.uid.as_ref())?;
+            notice(attempt_details(tx, about, outcome, attempt)?).publish(tx, stamp, self.retention_us)?;
         }
         // An inbox's endpoint is never disabled, because its events would then be withheld.
-        let Some(failing) = failing.filter(|_| !subscriber.row.spec.disabled && !is_of_inbox) else { return Ok(()) };
+        let Some(failing) = failing.filter(|_| !cached.row.spec.disabled && !is_of_inbox) else { return Ok(()) };
         let for_too_long = tx.now.since_us(failing.since) >= self.disable_after_us;
-        if verdict == Verdict::Gone || (verdict == Verdict::Exhausted && for_too_long) {
-            let mut row = subscriber.row.clone();
+        if verdict == DeliveryVerdict::Gone || (verdict == DeliveryVerdict::Exhausted && for_too_long) {
+            let mut row = cached.row.clone();
             row.spec.disabled = true;
             row.updated_wall_ms = self.wall_ms;
             tx.put_endpoint(endpoint, &row);
-            let about = AboutEndpoint::read(tx.rows, endpoint, row.uid.as_ref())?;
+            let about = EndpointDetails::read(tx.rows, endpoint, row.uid.as_ref())?;
             let fail_since = Some(operational::rfc3339(failing.since_wall_ms));
-            let notice = Notice::EndpointDisabled { about, fail_since, trigger: Trigger::Automatic };
+            let notice = OperationalEvent::EndpointDisabled { about, fail_since, trigger: DisableTrigger::Automatic };
             notice.publish(tx, stamp, self.retention_us)?;
         }
         Ok(())
@@ -394,14 +403,14 @@ impl RecordOutcomes {
 }
 
 /// Builds the details of an attempt for an operational event.
-fn about_attempt(
+fn attempt_details(
     tx: &WebhookTx<'_>,
-    endpoint: AboutEndpoint,
+    endpoint: EndpointDetails,
     outcome: &DeliveryOutcome,
     attempt: DeliveryAttemptId,
-) -> Result<AboutAttempt, RowsError> {
+) -> Result<AttemptDetails, RowsError> {
     let message: Option<MessageRow> = read(tx.rows, &keys::message(outcome.app, outcome.message))?;
-    Ok(AboutAttempt {
+    Ok(AttemptDetails {
         endpoint,
         msg_id: outcome.message.to_string(),
         msg_event_id: message.and_then(|message| message.event_id),
@@ -421,26 +430,31 @@ const INBOX_FAILING_AFTER: u16 = 10;
 
 /// An estimate of the rows that one outcome changes, including those of an ordering queue. `OPERATIONAL_EVENT_ROWS` is
 /// the estimate for an event to the maximum number of operational endpoints.
-const ROWS: usize = 10;
-pub(crate) const NOTICE_ROWS: usize = 6 + 3 * OPERATIONAL_ENDPOINTS_MAX as usize;
+const OUTCOME_ROWS: usize = 10;
+pub(crate) const OPERATIONAL_EVENT_ROWS: usize = 6 + 3 * OPERATIONAL_ENDPOINTS_MAX as usize;
 
 impl DeliveryOutcome {
     /// Returns an approximate upper bound on the rows that recording this outcome changes.
     pub fn rows_estimate(&self) -> usize {
-        let is_reported =
-            self.notice(FAILING_AFTER).or(self.notice(INBOX_FAILING_AFTER)).is_some() || self.verdict == Verdict::Gone;
-        if is_reported { ROWS + NOTICE_ROWS } else { ROWS }
+        let is_reported = self.notice(FAILING_AFTER).or(self.notice(INBOX_FAILING_AFTER)).is_some()
+            || self.verdict == DeliveryVerdict::Gone;
+        if is_reported { OUTCOME_ROWS + OPERATIONAL_EVENT_ROWS } else { OUTCOME_ROWS }
     }
 
     /// Returns the constructor of the operational event that this attempt causes, if it causes one.
-    fn notice(&self, failing_after: u16) -> Option<fn(AboutAttempt) -> Notice> {
+    fn notice(&self, failing_after: u16) -> Option<fn(AttemptDetails) -> OperationalEvent> {
         match self.verdict {
-            Verdict::Retry { .. } if self.tries_before.saturating_add(1) == failing_after => {
-                Some(Notice::AttemptFailing)
+            DeliveryVerdict::Retry { .. } if self.tries_before.saturating_add(1) == failing_after => {
+                Some(OperationalEvent::AttemptFailing)
             }
-            Verdict::Succeeded if self.tries_before >= failing_after => Some(Notice::AttemptRecovered),
-            Verdict::Exhausted | Verdict::Refused => Some(Notice::AttemptExhausted),
-            Verdict::Succeeded | Verdict::Retry { .. } | Verdict::Gone | Verdict::Probed => None,
+            DeliveryVerdict::Succeeded if self.tries_before >= failing_after => {
+                Some(OperationalEvent::AttemptRecovered)
+            }
+            DeliveryVerdict::Exhausted | DeliveryVerdict::Refused => Some(OperationalEvent::AttemptExhausted),
+            DeliveryVerdict::Succeeded
+            | DeliveryVerdict::Retry { .. }
+            | DeliveryVerdict::Gone
+            | DeliveryVerdict::Probed => None,
         }
     }
 

@@ -6,16 +6,16 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{counts::Before, dispatch::EndpointKey, outcome::DeliveryStatus};
+use super::{counts::PreviousStatus, dispatch::EndpointKey, outcome::DeliveryStatus};
 use crate::{
     codec::keys::{self, Kind},
     id::{AppId, EndpointId, MessageId},
     names::{AppRef, EndpointRef, Name},
-    paging::CountedRows,
+    paging::CountingReader,
     rows::{ReadRows, RowsError, Table, corrupt, decode, read, read_clock},
     webhooks::{
         bounds::{CONSUMERS_MAX, PAGE_BYTES_MAX},
-        command::{Changed, Refusal, WebhookReply},
+        command::{ActionResult, WebhookRefusal, WebhookReply},
         endpoints::secret::Secret,
         messages::{message::MessageView, payload},
         queries::query::MessageFilter,
@@ -29,7 +29,7 @@ const CHUNK_ROWS: usize = 64;
 
 /// The position from which a poll reads messages.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum ReadFrom {
+pub enum PollStart {
     /// After this consumer's committed sequence number. A new consumer begins with the oldest message.
     Consumer(Name),
     /// After the message with this sequence number.
@@ -61,7 +61,7 @@ pub struct PolledMessage {
 
 /// The new position of a polling consumer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum MoveTo {
+pub enum ConsumerPosition {
     /// The consumer has processed everything up to this sequence number. A commit never moves it backwards.
     Committed(u64),
     /// Seeks to just after this sequence number, forwards or backwards.
@@ -75,15 +75,15 @@ pub struct MoveConsumer {
     pub app: AppRef,
     pub endpoint: EndpointRef,
     pub consumer: Name,
-    pub to: MoveTo,
+    pub to: ConsumerPosition,
 }
 
 impl MoveConsumer {
-    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>) -> Changed {
-        let app = tx.find_app(&self.app)?.ok_or(Refusal::NoApp)?;
-        let found = tx.find_endpoint(app.id, &self.endpoint)?.ok_or(Refusal::NoEndpoint)?;
+    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>) -> ActionResult {
+        let app = tx.find_app(&self.app)?.ok_or(WebhookRefusal::NoApp)?;
+        let found = tx.find_endpoint(app.id, &self.endpoint)?.ok_or(WebhookRefusal::NoEndpoint)?;
         if !found.row.spec.polled {
-            return Err(Refusal::NotPolled.into());
+            return Err(WebhookRefusal::NotPolled.into());
         }
         let endpoint = found.key;
         let row = keys::consumer(endpoint, self.consumer.as_str());
@@ -91,16 +91,16 @@ impl MoveConsumer {
         if before.is_none() {
             let all = keys::rows_of_endpoint(Kind::Consumer, endpoint);
             if tx.rows.scan(Table::State, &all, None, CONSUMERS_MAX)?.len() >= CONSUMERS_MAX {
-                return Err(Refusal::TooMany { max: CONSUMERS_MAX as u64 }.into());
+                return Err(WebhookRefusal::TooMany { max: CONSUMERS_MAX as u64 }.into());
             }
         }
         let state = tx.endpoint_state(endpoint)?;
         let number = match self.to {
-            MoveTo::Committed(number) => number.min(state.sequence).max(before.unwrap_or(0)),
-            MoveTo::Number(number) => number.min(state.sequence),
-            MoveTo::Time(wall_ms) => number_before(tx.rows, endpoint, state.sequence, wall_ms)?,
+            ConsumerPosition::Committed(number) => number.min(state.sequence).max(before.unwrap_or(0)),
+            ConsumerPosition::Number(number) => number.min(state.sequence),
+            ConsumerPosition::Time(wall_ms) => last_sequence_before(tx.rows, endpoint, state.sequence, wall_ms)?,
         };
-        if matches!(self.to, MoveTo::Committed(_)) && number > state.committed {
+        if matches!(self.to, ConsumerPosition::Committed(_)) && number > state.committed {
             tx.put(keys::endpoint_state(endpoint), &EndpointState { committed: number, ..state });
         }
         if before != Some(number) {
@@ -126,15 +126,15 @@ impl WebhookTx<'_> {
         state.sequence = state.sequence.saturating_add(1);
         self.put(keys::numbered(endpoint, state.sequence), &message);
         // Wake any long polls that are waiting for a message.
-        self.touch(endpoint);
+        self.notify_dispatcher(endpoint);
         let offered = DeliveryRow::new(state.sequence, DeliveryStatus::Offered);
-        self.put_delivery((endpoint, message), Before::of(before, row), &offered)
+        self.put_delivery((endpoint, message), PreviousStatus::of(before, row), &offered)
     }
 }
 
 /// Returns the greatest sequence number up to which all messages were published before `wall_ms`. Later messages have
 /// greater numbers, so it is found by binary search.
-fn number_before(
+fn last_sequence_before(
     rows: &(impl ReadRows + ?Sized),
     endpoint: EndpointKey,
     newest: u64,
@@ -164,19 +164,19 @@ fn number_before(
 
 /// Reads at most `limit` messages of a polled endpoint, starting at `from`.
 pub(crate) fn poll(
-    rows: &CountedRows<'_>,
+    rows: &CountingReader<'_>,
     endpoint: EndpointKey,
     row: EndpointRow,
-    from: &ReadFrom,
+    from: &PollStart,
     filter: &MessageFilter,
     limit: u32,
 ) -> Result<PolledMessages, RowsError> {
     let mut reached = match from {
-        ReadFrom::Consumer(name) => read(rows, &keys::consumer(endpoint, name.as_str()))?.unwrap_or(0),
-        ReadFrom::Number(number) => *number,
-        ReadFrom::Time(wall_ms) => {
+        PollStart::Consumer(name) => read(rows, &keys::consumer(endpoint, name.as_str()))?.unwrap_or(0),
+        PollStart::Number(number) => *number,
+        PollStart::Time(wall_ms) => {
             let state: Option<EndpointState> = read(rows, &keys::endpoint_state(endpoint))?;
-            number_before(rows, endpoint, state.map_or(0, |state| state.sequence), *wall_ms)?
+            last_sequence_before(rows, endpoint, state.map_or(0, |state| state.sequence), *wall_ms)?
         }
     };
     let prefix = keys::rows_of_endpoint(Kind::Numbered, endpoint);
@@ -192,14 +192,14 @@ pub(crate) fn poll(
             let number = keys::last_number(&key).ok_or_else(|| corrupt(Table::State, &key, "has no number"))?;
             let id: MessageId = decode(&key, &value)?;
             let found: Option<MessageRow> = read(rows, &keys::message(endpoint.app, id))?;
-            if let Some(found) = found.filter(|found| filter.takes(found)) {
+            if let Some(found) = found.filter(|found| filter.matches(found)) {
                 let payload = payload::read(rows, endpoint.app, id)?;
                 bytes += value.len() + payload.as_ref().map_or(0, |payload| payload.len());
                 messages.push(PolledMessage { number, message: MessageView { payload, ..found.view(id) } });
             }
             reached = number;
         }
-        if rows.are_enough() {
+        if rows.is_budget_exhausted() {
             break;
         }
     }

@@ -6,20 +6,20 @@
 use serde::{Deserialize, Serialize};
 
 use super::{
-    counts::Before,
+    counts::PreviousStatus,
     dispatch::{DueItem, EndpointKey},
     outcome::DeliveryStatus,
 };
 use crate::{
     codec::keys,
-    id::{MessageId, Stamp},
+    id::{CreationContext, MessageId},
     names::{AppRef, EndpointRef, MessageRef},
     rows::RowsError,
     webhooks::{
-        command::{Changed, Refusal, WebhookReply},
+        command::{ActionResult, WebhookRefusal, WebhookReply},
         endpoints::endpoint::EndpointSpec,
         old_formats::format2,
-        rows::{DeliveryRow, Due, EndpointState, MessageRow},
+        rows::{DeliveryRow, DueTime, EndpointState, MessageRow},
         transaction::{WebhookTx, find_message},
     },
 };
@@ -34,14 +34,14 @@ pub struct Resend {
 }
 
 impl Resend {
-    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>, stamp: Stamp) -> Changed {
-        let app = tx.find_app(&self.app)?.ok_or(Refusal::NoApp)?;
-        let (message, row) = find_message(tx.rows, app.id, &self.message)?.ok_or(Refusal::NoMessage)?;
-        let endpoint = tx.find_endpoint(app.id, &self.endpoint)?.ok_or(Refusal::NoEndpoint)?;
+    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>, stamp: CreationContext) -> ActionResult {
+        let app = tx.find_app(&self.app)?.ok_or(WebhookRefusal::NoApp)?;
+        let (message, row) = find_message(tx.rows, app.id, &self.message)?.ok_or(WebhookRefusal::NoMessage)?;
+        let endpoint = tx.find_endpoint(app.id, &self.endpoint)?.ok_or(WebhookRefusal::NoEndpoint)?;
         let mut state = tx.endpoint_state(endpoint.key)?;
         let before = tx.delivery(endpoint.key, message)?;
-        if !tx.send_again(endpoint.key, &endpoint.row.spec, &mut state, (message, &row), before, stamp.wall_ms)? {
-            return Err(Refusal::NoPayload.into());
+        if !tx.redeliver(endpoint.key, &endpoint.row.spec, &mut state, (message, &row), before, stamp.wall_ms)? {
+            return Err(WebhookRefusal::NoPayload.into());
         }
         tx.put(keys::endpoint_state(endpoint.key), &state);
         Ok(WebhookReply::Done)
@@ -52,7 +52,7 @@ impl WebhookTx<'_> {
     /// Makes a message due for an endpoint, whatever the state of its earlier delivery `before`. Returns false if the
     /// payload has been removed. On an ordered endpoint, the message goes to the back of its queue, unless it is in the
     /// queue already. The caller must store the endpoint's `state`.
-    pub(crate) fn send_again(
+    pub(crate) fn redeliver(
         &mut self,
         endpoint: EndpointKey,
         spec: &EndpointSpec,
@@ -66,7 +66,7 @@ impl WebhookTx<'_> {
             self.offer(endpoint, state, (message, row), before.as_ref())?;
             return Ok(true);
         }
-        let counted = Before::of(before.as_ref(), row);
+        let counted = PreviousStatus::of(before.as_ref(), row);
         let mut delivery = before.unwrap_or_else(|| {
             state.sequence = state.sequence.saturating_add(1);
             DeliveryRow::new(state.sequence, DeliveryStatus::Withheld)
@@ -76,7 +76,7 @@ impl WebhookTx<'_> {
             Some(place) if delivery.due.is_none() && !place.blocks => return Ok(true),
             None if delivery.due.is_none() => {
                 let queue = row.queue(spec.ordering);
-                self.line_up(endpoint, state, message, queue, payload_bytes, wall_ms)?
+                self.enqueue_delivery(endpoint, state, message, queue, payload_bytes, wall_ms)?
             }
             place => {
                 if let Some(due) = delivery.due {
@@ -85,7 +85,7 @@ impl WebhookTx<'_> {
                         delivery.resends.scheduled.get_or_insert(due);
                     }
                 }
-                let now = Due { at: self.now, wall_ms };
+                let now = DueTime { at: self.now, wall_ms };
                 self.make_due(endpoint, message, now, payload_bytes);
                 (Some(now), place)
             }

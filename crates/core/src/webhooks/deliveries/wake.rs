@@ -9,16 +9,16 @@ use serde::{Deserialize, Serialize};
 use super::dispatch::{DueDelivery, DueItem, EndpointKey, due};
 use crate::{
     codec::keys,
-    id::{JobId, Stamp},
+    id::{CreationContext, JobId},
     rows::RowsError,
     time::ShardTime,
     webhooks::{
         background::{
-            job::{self, JobRow, JobState, Which},
-            scheduler::Progress,
+            job::{self, JobRow, JobSelection, JobState},
+            scheduler::TaskProgress,
         },
         old_formats::format5,
-        rows::{DeliveryRow, Due, EndpointState, Resends, Waking},
+        rows::{DeliveryRow, DueTime, EndpointState, ExtraAttempts, WakeState},
         transaction::WebhookTx,
     },
 };
@@ -26,10 +26,10 @@ use crate::{
 /// A delivery that is due this soon is not woken, because its attempt may begin before the entry is applied.
 const SOON_US: u64 = 2_000_000;
 /// The minimum time between wake jobs that successful deliveries start, because each job reads all waiting deliveries.
-const JOBS_APART_US: u64 = 10_000_000;
+const JOB_INTERVAL_US_MIN: u64 = 10_000_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum WokenBy {
+pub enum WakeTrigger {
     Person,
     /// An attempt succeeded after others had failed. This wakes a delivery only once between two scheduled retries,
     /// because that delivery may be one that always fails.
@@ -50,16 +50,16 @@ fn wake_backoff_us(failures: u16) -> u64 {
 
 impl WebhookTx<'_> {
     /// Returns the earliest due time that is worth waking. Deliveries that are due sooner are left alone.
-    pub(crate) fn wakes_from(&self) -> ShardTime {
+    pub(crate) fn wake_threshold(&self) -> ShardTime {
         self.now.plus_us(SOON_US)
     }
 
     /// Makes a delivery due now, and saves the time of its scheduled retry.
     pub(crate) fn wake(&mut self, endpoint: EndpointKey, waiting: DueDelivery, delivery: DeliveryRow, wall_ms: u64) {
-        let (now, message) = (Due { at: self.now, wall_ms }, waiting.item.message);
+        let (now, message) = (DueTime { at: self.now, wall_ms }, waiting.item.message);
         self.delete(keys::delivery_due(endpoint, waiting.item));
         self.make_due(endpoint, message, now, waiting.payload_bytes);
-        let resends = Resends { scheduled: delivery.due, woken_at: Some(self.now), ..delivery.resends };
+        let resends = ExtraAttempts { scheduled: delivery.due, woken_at: Some(self.now), ..delivery.resends };
         self.put(keys::delivery(endpoint, message), &DeliveryRow { due: Some(now), resends, ..delivery });
     }
 
@@ -68,19 +68,20 @@ impl WebhookTx<'_> {
         &mut self,
         id: JobId,
         mut job: JobRow,
-        by: WokenBy,
+        by: WakeTrigger,
         capacity: usize,
-    ) -> Result<Progress, RowsError> {
+    ) -> Result<TaskProgress, RowsError> {
         let endpoint = EndpointKey { app: job.app, endpoint: job.endpoint };
         let found = self.waiting(endpoint, keys::parse_delivery_due(&job.reached).map(|(_, item)| item), capacity)?;
-        let backs_off = by == WokenBy::Probe && !format5::wakes_without_backoff(self)?;
+        let backs_off = by == WakeTrigger::Probe && !format5::wakes_without_backoff(self)?;
         for waiting in &found {
             (job.reached, job.looked_at) = (keys::delivery_due(endpoint, waiting.item), job.looked_at + 1);
             // A woken delivery that fails again may be rescheduled ahead of the job's cursor, so don't wake it twice.
             let is_wanted = |delivery: &DeliveryRow| {
                 let backoff_us = if backs_off { wake_backoff_us(delivery.resends.tries) } else { 0 };
-                let has_rested = |at: ShardTime| by != WokenBy::Success && at.plus_us(backoff_us) < job.began_at;
-                waiting.item.message.0.at() <= job.began_at && delivery.resends.woken_at.is_none_or(has_rested)
+                let is_backoff_over =
+                    |at: ShardTime| by != WakeTrigger::Success && at.plus_us(backoff_us) < job.began_at;
+                waiting.item.message.0.at() <= job.began_at && delivery.resends.woken_at.is_none_or(is_backoff_over)
             };
             if let Some(delivery) = self.delivery(endpoint, waiting.item.message)?.filter(is_wanted) {
                 self.wake(endpoint, *waiting, delivery, job.wall_ms(self.now));
@@ -88,10 +89,10 @@ impl WebhookTx<'_> {
             }
         }
         if found.len() < capacity {
-            return self.end_job(id, job, JobState::Finished).map(|_| Progress::Ended);
+            return self.end_job(id, job, JobState::Finished).map(|_| TaskProgress::Ended);
         }
         self.put(keys::job(id), &JobRow { updated_at: self.now, ..job });
-        Ok(Progress::GoesOn)
+        Ok(TaskProgress::MoreWork)
     }
 
     fn waiting(
@@ -100,7 +101,7 @@ impl WebhookTx<'_> {
         after: Option<DueItem>,
         limit: usize,
     ) -> Result<Vec<DueDelivery>, RowsError> {
-        let after = after.max(Some(DueItem::before(self.wakes_from())));
+        let after = after.max(Some(DueItem::before(self.wake_threshold())));
         Ok(due(self.rows, endpoint, ShardTime(u64::MAX), after, limit)?.0)
     }
 
@@ -118,26 +119,32 @@ impl WebhookTx<'_> {
     pub(crate) fn wake_after_success(
         &mut self,
         endpoint: EndpointKey,
-        due: Due,
-        stamp: Stamp,
+        due: DueTime,
+        stamp: CreationContext,
     ) -> Result<(), RowsError> {
         let state = self.endpoint_state(endpoint)?;
-        let by = match due.at >= self.wakes_from() {
-            true => WokenBy::Probe,
-            false if state.waking.has_failed => WokenBy::Success,
+        let by = match due.at >= self.wake_threshold() {
+            true => WakeTrigger::Probe,
+            false if state.waking.has_failed => WakeTrigger::Success,
             false => return Ok(()),
         };
-        let is_recent = |job: JobId| by == WokenBy::Success && self.now.since_us(job.0.at()) < JOBS_APART_US;
+        let is_recent = |job: JobId| by == WakeTrigger::Success && self.now.since_us(job.0.at()) < JOB_INTERVAL_US_MIN;
         if state.waking.job.is_some_and(|job| state.jobs.contains(&job) || is_recent(job)) {
             return Ok(());
         }
         if self.waiting(endpoint, None, 1)?.is_empty() {
-            self.put(keys::endpoint_state(endpoint), &EndpointState { waking: Waking::default(), ..state });
+            self.put(keys::endpoint_state(endpoint), &EndpointState { waking: WakeState::default(), ..state });
             return Ok(());
         }
         let id = JobId(self.next_id(stamp.nonce)?);
-        let job = JobRow::new(endpoint, Which::Waiting(by), keys::due_of(endpoint), self.now, stamp);
-        let waking = Waking { job: Some(id), has_failed: false };
-        job::run(self, id, job, EndpointState { waking, ..state }).map(drop)
+        let job = JobRow::new(
+            endpoint,
+            JobSelection::Waiting(by),
+            keys::pending_deliveries_prefix(endpoint),
+            self.now,
+            stamp,
+        );
+        let waking = WakeState { job: Some(id), has_failed: false };
+        job::start_running(self, id, job, EndpointState { waking, ..state }).map(drop)
     }
 }

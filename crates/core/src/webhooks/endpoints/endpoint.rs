@@ -9,28 +9,28 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    operational::{self, AboutEndpoint, Notice, Trigger},
+    operational::{self, DisableTrigger, EndpointDetails, OperationalEvent},
     options::{self, EndpointOptions, OptionsPatch, OptionsRefusal},
     removable,
     secret::Secret,
 };
 use crate::{
     codec::keys,
-    id::{AppId, EndpointId, Stamp},
+    id::{AppId, CreationContext, EndpointId},
     names::{AppRef, EndpointRef, Name},
     rows::RowsError,
-    sealed::Sealed,
+    sealed::SealedSecret,
     time::ShardTime,
     webhooks::{
         bounds::{
             ENDPOINTS_MAX, HEADER_BYTES_MAX, HEADERS_MAX, OPERATIONAL_ENDPOINTS_MAX, PREVIOUS_SECRETS_MAX,
             RETENTION_DAYS_DEFAULT,
         },
-        command::{Changed, Refusal, WebhookReply},
-        deliveries::{dispatch::EndpointKey, ordering::Ordering},
+        command::{ActionResult, WebhookRefusal, WebhookReply},
+        deliveries::{dispatch::EndpointKey, ordering::DeliveryOrder},
         old_formats::format2,
         rows::{EndpointRow, EndpointState, PreviousSecret},
-        transaction::{StoredApp, StoredEndpoint, WebhookTx, endpoint_of_uid},
+        transaction::{StoredApp, StoredEndpoint, WebhookTx, find_endpoint_id_by_uid},
     },
 };
 
@@ -44,7 +44,7 @@ pub struct EndpointSpec {
     pub url: String,
     /// The URL's password, which the API never shows. A command omits it if the URL has none, or to keep the stored
     /// one.
-    pub password: Option<Sealed>,
+    pub password: Option<SealedSecret>,
     pub description: String,
     /// The maximum messages per second to this endpoint.
     pub rate_limit: Option<u32>,
@@ -54,7 +54,7 @@ pub struct EndpointSpec {
     /// The endpoint only gets messages on one of these channels, or all messages if this is `None`.
     pub channels: Option<BTreeSet<String>>,
     pub metadata: BTreeMap<String, String>,
-    pub ordering: Ordering,
+    pub ordering: DeliveryOrder,
     /// The delays between attempts in seconds, or `None` for the cluster's default schedule.
     pub retry_schedule_s: Option<Vec<u32>>,
     /// Whether the receiver polls for its messages, instead of having them sent. It can't be changed after creation.
@@ -70,8 +70,8 @@ impl EndpointSpec {
             && self.channels.as_ref().is_none_or(|wanted| channels.iter().any(|channel| wanted.contains(channel)))
     }
 
-    fn hides_unknown_password(&self) -> bool {
-        self.password.is_none() && password_at(&self.url).is_some_and(|at| &self.url[at] == HIDDEN)
+    fn has_mask_without_password(&self) -> bool {
+        self.password.is_none() && password_range(&self.url).is_some_and(|at| &self.url[at] == PASSWORD_MASK)
     }
 }
 
@@ -83,7 +83,7 @@ pub struct EndpointPatch {
     pub uid: Option<Option<Name>>,
     pub url: Option<String>,
     /// The password of the new URL.
-    pub password: Option<Sealed>,
+    pub password: Option<SealedSecret>,
     pub description: Option<String>,
     #[serde(with = "removable")]
     pub rate_limit: Option<Option<u32>>,
@@ -93,7 +93,7 @@ pub struct EndpointPatch {
     #[serde(with = "removable")]
     pub channels: Option<Option<BTreeSet<String>>>,
     pub metadata: Option<BTreeMap<String, String>>,
-    pub ordering: Option<Ordering>,
+    pub ordering: Option<DeliveryOrder>,
     #[serde(with = "removable")]
     pub retry_schedule_s: Option<Option<Vec<u32>>>,
     #[serde(default, skip_serializing_if = "crate::codec::is_default")]
@@ -101,34 +101,34 @@ pub struct EndpointPatch {
 }
 
 /// The mask that is shown instead of a password.
-const HIDDEN: &str = "****";
+const PASSWORD_MASK: &str = "****";
 
 /// Splits a URL into its masked form and its password. The password is `None` if the URL has none, or is already
 /// masked.
 pub fn split_password(url: &str) -> (Cow<'_, str>, Option<&str>) {
-    let Some(at) = password_at(url) else { return (Cow::Borrowed(url), None) };
+    let Some(at) = password_range(url) else { return (Cow::Borrowed(url), None) };
     match &url[at.clone()] {
-        HIDDEN => (Cow::Borrowed(url), None),
-        password => (Cow::Owned(format!("{}{HIDDEN}{}", &url[..at.start], &url[at.end..])), Some(password)),
+        PASSWORD_MASK => (Cow::Borrowed(url), None),
+        password => (Cow::Owned(format!("{}{PASSWORD_MASK}{}", &url[..at.start], &url[at.end..])), Some(password)),
     }
 }
 
 /// Puts the password back into a URL that [`split_password`] has masked.
 pub fn reveal_password(url: &str, password: &str) -> String {
-    match password_at(url) {
+    match password_range(url) {
         Some(at) => format!("{}{password}{}", &url[..at.start], &url[at.end..]),
         None => url.to_owned(),
     }
 }
 
 /// Returns the byte range of the password in a URL.
-fn password_at(url: &str) -> Option<Range<usize>> {
-    let Range { start, end } = credentials_at(url)?;
+fn password_range(url: &str) -> Option<Range<usize>> {
+    let Range { start, end } = credentials_range(url)?;
     Some(start + url[start..end].find(':')? + 1..end)
 }
 
 /// Returns the byte range of the user name and password in a URL.
-fn credentials_at(url: &str) -> Option<Range<usize>> {
+fn credentials_range(url: &str) -> Option<Range<usize>> {
     let start = url.find("://").map_or(0, |at| at + 3);
     let end = url[start..].find(['/', '?', '#']).map_or(url.len(), |at| start + at);
     Some(start..start + url[start..end].rfind('@')?)
@@ -142,7 +142,7 @@ pub fn origin(url: &str) -> &str {
 
 /// Returns whether a URL has a user name or a password. Deliveries send them in the `Authorization` header.
 pub fn has_credentials(url: &str) -> bool {
-    credentials_at(url).is_some_and(|at| !at.is_empty())
+    credentials_range(url).is_some_and(|at| !at.is_empty())
 }
 
 /// Returns whether one of these header names is `Authorization`.
@@ -152,9 +152,13 @@ pub fn has_authorization<'n>(names: impl IntoIterator<Item = &'n String>) -> boo
 
 /// Refuses the combination of credentials in the URL and an `Authorization` header. Only requests that set one of the
 /// two are checked, so an endpoint that was stored with both can still be changed in other ways.
-fn check_credentials<'n>(tx: &WebhookTx<'_>, url: &str, headers: impl IntoIterator<Item = &'n String>) -> Changed<()> {
+fn check_credentials<'n>(
+    tx: &WebhookTx<'_>,
+    url: &str,
+    headers: impl IntoIterator<Item = &'n String>,
+) -> ActionResult<()> {
     if has_credentials(url) && has_authorization(headers) && !format2::allows_two_credentials(tx)? {
-        return Err(Refusal::TwoCredentials.into());
+        return Err(WebhookRefusal::TwoCredentials.into());
     }
     Ok(())
 }
@@ -171,7 +175,7 @@ pub struct EndpointView {
 }
 
 /// The custom headers of an endpoint. Names are stored as given, and compared case-insensitively.
-pub type Headers = BTreeMap<String, Sealed>;
+pub type Headers = BTreeMap<String, SealedSecret>;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CreateEndpoint {
@@ -222,7 +226,7 @@ pub struct SetHeaders {
     pub app: AppRef,
     pub endpoint: EndpointRef,
     pub patch: bool,
-    pub headers: BTreeMap<String, Option<Sealed>>,
+    pub headers: BTreeMap<String, Option<SealedSecret>>,
 }
 
 /// An action that gives an endpoint a new signing secret. Deliveries are also signed with the previous secrets until
@@ -238,20 +242,20 @@ pub struct RotateSecret {
 }
 
 impl CreateEndpoint {
-    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>, stamp: Stamp) -> Changed {
-        let app = tx.find_owner(&self.app)?.ok_or(Refusal::NoApp)?;
+    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>, stamp: CreationContext) -> ActionResult {
+        let app = tx.find_owner(&self.app)?.ok_or(WebhookRefusal::NoApp)?;
         let row = new_row(stamp, self.uid.clone(), self.spec.clone(), self.headers.clone(), self.secret.clone());
         create(tx, stamp, app, row, self.retention_us)
     }
 }
 
 impl PutEndpoint {
-    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>, stamp: Stamp) -> Changed {
-        let app = tx.find_owner(&self.app)?.ok_or(Refusal::NoApp)?;
+    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>, stamp: CreationContext) -> ActionResult {
+        let app = tx.find_owner(&self.app)?.ok_or(WebhookRefusal::NoApp)?;
         let Some(found) = tx.find_endpoint(app.id, &self.endpoint)? else {
-            let EndpointRef::Uid(path) = &self.endpoint else { return Err(Refusal::NoEndpoint.into()) };
+            let EndpointRef::Uid(path) = &self.endpoint else { return Err(WebhookRefusal::NoEndpoint.into()) };
             if Name::parse_uid(path.as_str()).is_err() {
-                return Err(Refusal::NoEndpoint.into());
+                return Err(WebhookRefusal::NoEndpoint.into());
             }
             let uid = self.uid.as_ref().unwrap_or(path).clone();
             let row = new_row(stamp, Some(uid), self.spec.clone(), Headers::new(), self.secret.clone());
@@ -268,7 +272,7 @@ impl PutEndpoint {
 }
 
 impl PatchEndpoint {
-    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>, stamp: Stamp) -> Changed {
+    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>, stamp: CreationContext) -> ActionResult {
         let found = find(tx, &self.app, &self.endpoint)?;
         let patch = self.patch.clone();
         let uid = patch.uid.unwrap_or_else(|| found.row.uid.clone());
@@ -285,7 +289,7 @@ impl PatchEndpoint {
             ordering: patch.ordering.unwrap_or(before.ordering),
             retry_schedule_s: patch.retry_schedule_s.unwrap_or(before.retry_schedule_s),
             polled: before.polled,
-            options: patch.options.over(before.options.without_secret()),
+            options: patch.options.apply_to(before.options.without_secret()),
         };
         update(tx, stamp, found, uid, spec, self.retention_us)
     }
@@ -294,9 +298,9 @@ impl PatchEndpoint {
 impl DeleteEndpoint {
     /// Deletes the endpoint. Its pending deliveries are removed later in batches, and its attempts stay listed under
     /// their messages.
-    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>, stamp: Stamp) -> Changed {
-        let mut app = tx.find_owner(&self.app)?.ok_or(Refusal::NoApp)?;
-        let found = tx.find_endpoint(app.id, &self.endpoint)?.ok_or(Refusal::NoEndpoint)?;
+    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>, stamp: CreationContext) -> ActionResult {
+        let mut app = tx.find_owner(&self.app)?.ok_or(WebhookRefusal::NoApp)?;
+        let found = tx.find_endpoint(app.id, &self.endpoint)?.ok_or(WebhookRefusal::NoEndpoint)?;
         if let Some(uid) = &found.row.uid {
             tx.delete(keys::endpoint_uid(app.id, uid.as_str()));
         }
@@ -307,23 +311,23 @@ impl DeleteEndpoint {
             tx.file(&row, tx.now.plus_us(DELETED_RETENTION_US));
             tx.put(row, &found.row.view(found.key.endpoint));
         }
-        tx.subscribers.forget(app.id);
-        tx.touch(found.key);
-        tx.clear_endpoint(found.key)?;
+        tx.endpoint_cache.invalidate(app.id);
+        tx.notify_dispatcher(found.key);
+        tx.start_endpoint_deletion(found.key)?;
         app.row.endpoints = app.row.endpoints.saturating_sub(1);
         tx.put(keys::app(app.id), &app.row);
         operational::bump_revision_if_operational(tx, app.id)?;
-        publish_endpoint_event(tx, stamp, &found, self.retention_us, Notice::EndpointDeleted)?;
+        publish_endpoint_event(tx, stamp, &found, self.retention_us, OperationalEvent::EndpointDeleted)?;
         Ok(WebhookReply::Done)
     }
 }
 
 impl SetHeaders {
-    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>, stamp: Stamp) -> Changed {
+    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>, stamp: CreationContext) -> ActionResult {
         let mut found = find(tx, &self.app, &self.endpoint)?;
         let set = self.headers.iter().filter(|(_, value)| value.is_some()).map(|(name, _)| name);
         if found.row.spec.options.oauth.is_some() && has_authorization(set.clone()) {
-            return Err(Refusal::Options(OptionsRefusal::OtherCredentials).into());
+            return Err(WebhookRefusal::Options(OptionsRefusal::OtherCredentials).into());
         }
         check_credentials(tx, &found.row.spec.url, set)?;
         let mut headers = if self.patch { found.row.headers } else { Headers::new() };
@@ -335,7 +339,7 @@ impl SetHeaders {
         }
         let bytes = headers.iter().map(|(name, value)| name.len() + value.value_len()).sum::<usize>();
         if headers.len() > HEADERS_MAX || bytes > HEADER_BYTES_MAX {
-            return Err(Refusal::HeadersTooLarge.into());
+            return Err(WebhookRefusal::HeadersTooLarge.into());
         }
         found.row.headers = headers;
         found.row.updated_wall_ms = stamp.wall_ms;
@@ -345,7 +349,7 @@ impl SetHeaders {
 }
 
 impl RotateSecret {
-    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>, stamp: Stamp) -> Changed {
+    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>, stamp: CreationContext) -> ActionResult {
         let mut found = find(tx, &self.app, &self.endpoint)?;
         if found.row.secret == self.secret {
             return Ok(WebhookReply::Done);
@@ -355,23 +359,29 @@ impl RotateSecret {
         let former = std::iter::once(replaced).chain(found.row.former);
         let former: Vec<_> = former.filter(|former| now < former.ends_at && former.secret != self.secret).collect();
         if former.len() > PREVIOUS_SECRETS_MAX {
-            return Err(Refusal::TooManySecrets.into());
+            return Err(WebhookRefusal::TooManySecrets.into());
         }
         found.row.former = former;
         found.row.secret = self.secret.clone();
         found.row.updated_wall_ms = stamp.wall_ms;
         store(tx, &found)?;
-        publish_endpoint_event(tx, stamp, &found, self.retention_us, Notice::EndpointUpdated)?;
+        publish_endpoint_event(tx, stamp, &found, self.retention_us, OperationalEvent::EndpointUpdated)?;
         Ok(WebhookReply::Done)
     }
 }
 
-fn find(tx: &WebhookTx<'_>, app: &AppRef, endpoint: &EndpointRef) -> Changed<StoredEndpoint> {
-    let app = tx.find_owner(app)?.ok_or(Refusal::NoApp)?;
-    Ok(tx.find_endpoint(app.id, endpoint)?.ok_or(Refusal::NoEndpoint)?)
+fn find(tx: &WebhookTx<'_>, app: &AppRef, endpoint: &EndpointRef) -> ActionResult<StoredEndpoint> {
+    let app = tx.find_owner(app)?.ok_or(WebhookRefusal::NoApp)?;
+    Ok(tx.find_endpoint(app.id, endpoint)?.ok_or(WebhookRefusal::NoEndpoint)?)
 }
 
-fn new_row(stamp: Stamp, uid: Option<Name>, spec: EndpointSpec, headers: Headers, secret: Secret) -> EndpointRow {
+fn new_row(
+    stamp: CreationContext,
+    uid: Option<Name>,
+    spec: EndpointSpec,
+    headers: Headers,
+    secret: Secret,
+) -> EndpointRow {
     let (created_wall_ms, updated_wall_ms) = (stamp.wall_ms, stamp.wall_ms);
     EndpointRow { uid, spec, headers, secret, former: Vec::new(), created_wall_ms, updated_wall_ms }
 }
@@ -379,37 +389,37 @@ fn new_row(stamp: Stamp, uid: Option<Name>, spec: EndpointSpec, headers: Headers
 /// Publishes an operational event about an endpoint. Changes to the operational endpoints themselves are not reported.
 fn publish_endpoint_event(
     tx: &mut WebhookTx<'_>,
-    stamp: Stamp,
+    stamp: CreationContext,
     found: &StoredEndpoint,
     retention_us: u64,
-    notice: impl FnOnce(AboutEndpoint) -> Notice,
+    notice: impl FnOnce(EndpointDetails) -> OperationalEvent,
 ) -> Result<(), RowsError> {
     if found.key.app == AppId::OPERATIONAL {
         return Ok(());
     }
-    notice(AboutEndpoint::read(tx.rows, found.key, found.row.uid.as_ref())?).publish(tx, stamp, retention_us)
+    notice(EndpointDetails::read(tx.rows, found.key, found.row.uid.as_ref())?).publish(tx, stamp, retention_us)
 }
 
 fn create(
     tx: &mut WebhookTx<'_>,
-    stamp: Stamp,
+    stamp: CreationContext,
     mut app: StoredApp,
     mut row: EndpointRow,
     retention_us: u64,
-) -> Changed {
-    if row.spec.hides_unknown_password() {
-        return Err(Refusal::PasswordHidden.into());
+) -> ActionResult {
+    if row.spec.has_mask_without_password() {
+        return Err(WebhookRefusal::PasswordHidden.into());
     }
     check_credentials(tx, &row.spec.url, row.headers.keys())?;
-    options::accept(tx, app.id, (&mut row.spec, &row.headers), None)?;
+    options::validate_and_fill_secrets(tx, app.id, (&mut row.spec, &row.headers), None)?;
     let max = if app.id == AppId::OPERATIONAL { OPERATIONAL_ENDPOINTS_MAX } else { ENDPOINTS_MAX };
     if app.row.endpoints >= max {
-        return Err(Refusal::TooMany { max: u64::from(max) }.into());
+        return Err(WebhookRefusal::TooMany { max: u64::from(max) }.into());
     }
     if let Some(uid) = &row.uid
-        && endpoint_of_uid(tx.rows, app.id, uid)?.is_some()
+        && find_endpoint_id_by_uid(tx.rows, app.id, uid)?.is_some()
     {
-        return Err(Refusal::Taken.into());
+        return Err(WebhookRefusal::Taken.into());
     }
     let key = EndpointKey { app: app.id, endpoint: EndpointId(tx.next_id(stamp.nonce)?) };
     if let Some(uid) = &row.uid {
@@ -420,18 +430,18 @@ fn create(
     let endpoint = row.view(key.endpoint);
     let made = StoredEndpoint { key, row };
     store(tx, &made)?;
-    publish_endpoint_event(tx, stamp, &made, retention_us, Notice::EndpointCreated)?;
+    publish_endpoint_event(tx, stamp, &made, retention_us, OperationalEvent::EndpointCreated)?;
     Ok(WebhookReply::Endpoint { endpoint, created: true })
 }
 
 fn update(
     tx: &mut WebhookTx<'_>,
-    stamp: Stamp,
+    stamp: CreationContext,
     mut found: StoredEndpoint,
     uid: Option<Name>,
     mut spec: EndpointSpec,
     retention_us: u64,
-) -> Changed {
+) -> ActionResult {
     spec.polled = found.row.spec.polled;
     if spec.polled {
         (spec.url, spec.password) = (String::new(), None);
@@ -440,17 +450,17 @@ fn update(
     if spec.password.is_none() && spec.url == found.row.spec.url {
         spec.password = found.row.spec.password.clone();
     }
-    if spec.hides_unknown_password() {
-        return Err(Refusal::PasswordHidden.into());
+    if spec.has_mask_without_password() {
+        return Err(WebhookRefusal::PasswordHidden.into());
     }
     if spec.url != found.row.spec.url {
         check_credentials(tx, &spec.url, found.row.headers.keys())?;
     }
-    options::accept(tx, found.key.app, (&mut spec, &found.row.headers), Some(&found.row.spec))?;
+    options::validate_and_fill_secrets(tx, found.key.app, (&mut spec, &found.row.headers), Some(&found.row.spec))?;
     if uid != found.row.uid {
         if let Some(uid) = &uid {
-            if endpoint_of_uid(tx.rows, found.key.app, uid)?.is_some() {
-                return Err(Refusal::Taken.into());
+            if find_endpoint_id_by_uid(tx.rows, found.key.app, uid)?.is_some() {
+                return Err(WebhookRefusal::Taken.into());
             }
             tx.put(keys::endpoint_uid(found.key.app, uid.as_str()), &found.key.endpoint);
         }
@@ -468,11 +478,11 @@ fn update(
     found.row.spec = spec;
     found.row.updated_wall_ms = stamp.wall_ms;
     store(tx, &found)?;
-    publish_endpoint_event(tx, stamp, &found, retention_us, Notice::EndpointUpdated)?;
+    publish_endpoint_event(tx, stamp, &found, retention_us, OperationalEvent::EndpointUpdated)?;
     if found.row.spec.disabled != was_disabled {
         publish_endpoint_event(tx, stamp, &found, retention_us, |about| match was_disabled {
-            true => Notice::EndpointEnabled(about),
-            false => Notice::EndpointDisabled { about, fail_since: None, trigger: Trigger::Manual },
+            true => OperationalEvent::EndpointEnabled(about),
+            false => OperationalEvent::EndpointDisabled { about, fail_since: None, trigger: DisableTrigger::Manual },
         })?;
     }
     Ok(WebhookReply::Endpoint { endpoint: found.row.view(found.key.endpoint), created: false })

@@ -6,29 +6,29 @@
 
 use std::cmp::Ordering;
 
-use super::json_paths::{ExtractedValue, Paths, Scalar, each_member};
+use super::json_paths::{ExtractedValue, PathTree, Scalar, each_member};
 use crate::webhooks::bounds::{FILTER_BYTES_MAX, FILTER_TERMS_MAX, PATH_DEPTH_MAX};
 
 const OPERATORS: &str = "$eq, $neq, $gt, $gte, $lt, $lte, $in, $nin, $exist, $or, $and and $not";
 
 #[derive(Debug, Clone)]
 pub struct Filter {
-    condition: Condition,
+    condition: FilterCondition,
     terms: usize,
 }
 
 #[derive(Debug, Clone)]
-enum Condition {
-    All(Vec<Condition>),
-    Any(Vec<Condition>),
+enum FilterCondition {
+    All(Vec<FilterCondition>),
+    Any(Vec<FilterCondition>),
     /// The value is an object that doesn't satisfy the inner condition.
-    Not(Box<Condition>),
-    Member(Vec<u8>, Box<Condition>),
+    Not(Box<FilterCondition>),
+    Member(Vec<u8>, Box<FilterCondition>),
     Exists(bool),
     /// The value is a scalar that is in the list if the flag is true, or not in the list if it is false.
-    Among(Vec<Scalar>, bool),
+    InList(Vec<Scalar>, bool),
     /// The value is not equal to this scalar. Objects and arrays always satisfy that.
-    Differs(Scalar),
+    NotEqual(Scalar),
     Compares(Scalar, fn(Ordering) -> bool),
 }
 
@@ -38,7 +38,7 @@ impl Filter {
         if text.len() > FILTER_BYTES_MAX {
             return Err(format!("must have at most {FILTER_BYTES_MAX} bytes"));
         }
-        let mut parser = Parser { terms: 0 };
+        let mut parser = FilterParser { terms: 0 };
         let condition = parser.condition(text.trim(), ParseContext { depth: 0, is_object: true })?;
         Ok(Filter { condition, terms: parser.terms })
     }
@@ -50,12 +50,12 @@ impl Filter {
 
     /// Evaluates the filter on one payload. Publishing doesn't use this, but parses the payload once for all filters.
     pub fn matches_payload(&self, payload: &[u8]) -> bool {
-        let mut paths = Paths::default();
+        let mut paths = PathTree::default();
         self.add_paths(&mut paths);
         self.matches(&paths.find(str::from_utf8(payload).unwrap_or_default()))
     }
 
-    pub(crate) fn add_paths(&self, paths: &mut Paths) {
+    pub(crate) fn add_paths(&self, paths: &mut PathTree) {
         self.condition.add_paths(paths);
     }
 
@@ -65,32 +65,35 @@ impl Filter {
     }
 }
 
-impl Condition {
+impl FilterCondition {
     fn holds(&self, value: &ExtractedValue<'_>) -> bool {
         let order = |other: &Scalar| value.scalar()?.compare(other);
         let equals = |other: &Scalar| order(other) == Some(Ordering::Equal);
         match self {
-            Condition::All(conditions) => conditions.iter().all(|it| it.holds(value)),
-            Condition::Any(conditions) => conditions.iter().any(|it| it.holds(value)),
-            Condition::Not(_) | Condition::Member(..) if !value.is_object() => false,
-            Condition::Not(condition) => !condition.holds(value),
-            Condition::Member(name, condition) => match value.member(name) {
+            FilterCondition::All(conditions) => conditions.iter().all(|it| it.holds(value)),
+            FilterCondition::Any(conditions) => conditions.iter().any(|it| it.holds(value)),
+            FilterCondition::Not(_) | FilterCondition::Member(..) if !value.is_object() => false,
+            FilterCondition::Not(condition) => !condition.holds(value),
+            FilterCondition::Member(name, condition) => match value.member(name) {
                 Some(member) => condition.holds(member),
-                None => matches!(**condition, Condition::Exists(false)),
+                None => matches!(**condition, FilterCondition::Exists(false)),
             },
-            Condition::Exists(is_wanted) => *is_wanted,
-            Condition::Among(all, is_wanted) => value.scalar().is_some() && all.iter().any(equals) == *is_wanted,
-            Condition::Differs(other) => !equals(other),
-            Condition::Compares(other, holds) => order(other).is_some_and(holds),
+            FilterCondition::Exists(is_wanted) => *is_wanted,
+            FilterCondition::InList(all, is_wanted) => value.scalar().is_some() && all.iter().any(equals) == *is_wanted,
+            FilterCondition::NotEqual(other) => !equals(other),
+            FilterCondition::Compares(other, holds) => order(other).is_some_and(holds),
         }
     }
 
-    fn add_paths(&self, paths: &mut Paths) {
+    fn add_paths(&self, paths: &mut PathTree) {
         match self {
-            Condition::All(all) | Condition::Any(all) => all.iter().for_each(|it| it.add_paths(paths)),
-            Condition::Not(condition) => condition.add_paths(paths),
-            Condition::Member(name, condition) => condition.add_paths(paths.add(name)),
-            Condition::Exists(_) | Condition::Among(..) | Condition::Differs(_) | Condition::Compares(..) => {}
+            FilterCondition::All(all) | FilterCondition::Any(all) => all.iter().for_each(|it| it.add_paths(paths)),
+            FilterCondition::Not(condition) => condition.add_paths(paths),
+            FilterCondition::Member(name, condition) => condition.add_paths(paths.add(name)),
+            FilterCondition::Exists(_)
+            | FilterCondition::InList(..)
+            | FilterCondition::NotEqual(_)
+            | FilterCondition::Compares(..) => {}
         }
     }
 }
@@ -104,12 +107,12 @@ struct ParseContext {
     is_object: bool,
 }
 
-struct Parser {
+struct FilterParser {
     terms: usize,
 }
 
-impl Parser {
-    fn condition(&mut self, text: &str, context: ParseContext) -> Result<Condition, String> {
+impl FilterParser {
+    fn condition(&mut self, text: &str, context: ParseContext) -> Result<FilterCondition, String> {
         if text.starts_with('[') {
             return Err("can't compare arrays; for one of several values, write {\"$in\": […]}".to_owned());
         }
@@ -123,39 +126,45 @@ impl Parser {
         for (name, value) in self.members(text)? {
             let within = |is_object| ParseContext { depth: context.depth + 1, is_object };
             all.push(match &*String::from_utf8_lossy(&name) {
-                "$or" => {
-                    Condition::Any(self.list("$or", value, |own, it| own.condition(it, within(context.is_object)))?)
-                }
-                "$and" => Condition::All(self.list("$and", value, |own, it| own.condition(it, within(true)))?),
-                "$not" => Condition::Not(Box::new(self.condition(value, within(true))?)),
+                "$or" => FilterCondition::Any(
+                    self.list("$or", value, |own, it| own.condition(it, within(context.is_object)))?,
+                ),
+                "$and" => FilterCondition::All(self.list("$and", value, |own, it| own.condition(it, within(true)))?),
+                "$not" => FilterCondition::Not(Box::new(self.condition(value, within(true))?)),
                 operator if operator.starts_with('$') => self.comparison(operator, value, context)?,
-                _ => Condition::Member(name.clone(), Box::new(self.condition(value, within(false))?)),
+                _ => FilterCondition::Member(name.clone(), Box::new(self.condition(value, within(false))?)),
             });
         }
         match all.len() {
             0 if context.depth > 0 => Err("has an empty object; for any value, write {\"$exist\": true}".to_owned()),
             1 => Ok(all.remove(0)),
-            _ => Ok(Condition::All(all)),
+            _ => Ok(FilterCondition::All(all)),
         }
     }
 
-    fn comparison(&mut self, operator: &str, text: &str, context: ParseContext) -> Result<Condition, String> {
+    fn comparison(&mut self, operator: &str, text: &str, context: ParseContext) -> Result<FilterCondition, String> {
         let needs = |what: &str| format!("must give {operator} {what}");
         let ordered = |text: &str| {
             let is_ordered = |it: &Scalar| matches!(it, Scalar::Number(..) | Scalar::String(_));
-            Scalar::of(text).filter(is_ordered).ok_or_else(|| needs("only numbers and strings"))
+            Scalar::parse(text).filter(is_ordered).ok_or_else(|| needs("only numbers and strings"))
         };
         let condition = match operator {
             "$eq" | "$neq" => {
-                let value = Scalar::of(text).ok_or_else(|| needs("a number, a string, true, false or null"))?;
-                if operator == "$eq" { Condition::Among(vec![value], true) } else { Condition::Differs(value) }
+                let value = Scalar::parse(text).ok_or_else(|| needs("a number, a string, true, false or null"))?;
+                if operator == "$eq" {
+                    FilterCondition::InList(vec![value], true)
+                } else {
+                    FilterCondition::NotEqual(value)
+                }
             }
-            "$in" | "$nin" => Condition::Among(self.list(operator, text, |_, it| ordered(it))?, operator == "$in"),
-            "$gt" => Condition::Compares(ordered(text)?, Ordering::is_gt),
-            "$gte" => Condition::Compares(ordered(text)?, Ordering::is_ge),
-            "$lt" => Condition::Compares(ordered(text)?, Ordering::is_lt),
-            "$lte" => Condition::Compares(ordered(text)?, Ordering::is_le),
-            "$exist" => Condition::Exists(text.parse().map_err(|_| needs("true or false"))?),
+            "$in" | "$nin" => {
+                FilterCondition::InList(self.list(operator, text, |_, it| ordered(it))?, operator == "$in")
+            }
+            "$gt" => FilterCondition::Compares(ordered(text)?, Ordering::is_gt),
+            "$gte" => FilterCondition::Compares(ordered(text)?, Ordering::is_ge),
+            "$lt" => FilterCondition::Compares(ordered(text)?, Ordering::is_lt),
+            "$lte" => FilterCondition::Compares(ordered(text)?, Ordering::is_le),
+            "$exist" => FilterCondition::Exists(text.parse().map_err(|_| needs("true or false"))?),
             _ => return Err(format!("has the unknown operator {operator:.40}; the operators are {OPERATORS}")),
         };
         match context.is_object {
@@ -170,7 +179,7 @@ impl Parser {
         &mut self,
         operator: &str,
         text: &str,
-        read: impl Fn(&mut Parser, &str) -> Result<T, String>,
+        read: impl Fn(&mut FilterParser, &str) -> Result<T, String>,
     ) -> Result<Vec<T>, String> {
         let elements = if text.starts_with('[') { self.members(text)? } else { Vec::new() };
         if elements.is_empty() {

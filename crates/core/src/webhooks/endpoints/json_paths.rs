@@ -11,7 +11,7 @@ use serde_json::value::RawValue;
 
 /// A trie of the JSON members to extract: each member name maps to the members wanted below it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Paths(BTreeMap<Vec<u8>, Paths>);
+pub(crate) struct PathTree(BTreeMap<Vec<u8>, PathTree>);
 
 /// The text of a JSON value, with those of its members that a [`PathTree`] asked for.
 pub(crate) struct ExtractedValue<'j> {
@@ -31,9 +31,9 @@ pub(crate) enum Scalar {
     String(Vec<u8>),
 }
 
-impl Paths {
+impl PathTree {
     /// Adds a member to extract, and returns its subtree.
-    pub(crate) fn add(&mut self, name: &[u8]) -> &mut Paths {
+    pub(crate) fn add(&mut self, name: &[u8]) -> &mut PathTree {
         self.0.entry(name.to_vec()).or_default()
     }
 
@@ -62,13 +62,13 @@ impl<'j> ExtractedValue<'j> {
     }
 
     pub(crate) fn scalar(&self) -> Option<&Scalar> {
-        self.scalar.get_or_init(|| Scalar::of(self.text)).as_ref()
+        self.scalar.get_or_init(|| Scalar::parse(self.text)).as_ref()
     }
 }
 
 impl Scalar {
     /// Parses a JSON scalar. Returns `None` for an object or an array.
-    pub(crate) fn of(text: &str) -> Option<Scalar> {
+    pub(crate) fn parse(text: &str) -> Option<Scalar> {
         Some(match text.as_bytes().first()? {
             b'{' | b'[' => return None,
             b'n' => Scalar::Null,
@@ -95,7 +95,7 @@ impl Scalar {
 pub(crate) fn each_member<'j>(text: &'j str, visit: impl FnMut(&[u8], &'j str)) {
     if text.trim_start().starts_with(['{', '[']) {
         // Payloads, filters and templates were validated when they arrived, so this can't fail.
-        _ = serde_json::Deserializer::from_str(text).deserialize_any(Members(visit));
+        _ = serde_json::Deserializer::from_str(text).deserialize_any(MemberVisitor(visit));
     }
 }
 
@@ -103,9 +103,9 @@ pub(crate) fn each_member<'j>(text: &'j str, visit: impl FnMut(&[u8], &'j str)) 
 #[serde(transparent)]
 struct Unescaped<'j>(#[serde(borrow, with = "serde_bytes")] Cow<'j, [u8]>);
 
-struct Members<F>(F);
+struct MemberVisitor<F>(F);
 
-impl<'j, F: FnMut(&[u8], &'j str)> Visitor<'j> for Members<F> {
+impl<'j, F: FnMut(&[u8], &'j str)> Visitor<'j> for MemberVisitor<F> {
     type Value = ();
 
     fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {

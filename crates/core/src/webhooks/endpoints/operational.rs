@@ -15,14 +15,14 @@ use crate::{
     codec::keys,
     format1,
     gates::GateName,
-    id::{AppId, EndpointId, Stamp},
+    id::{AppId, CreationContext, EndpointId},
     limits::{LimitEvent, LimitNotice, PeriodCount},
     names::Name,
     rows::{ReadRows, RowsError, read, read_clock},
     time::ShardTime,
     webhooks::{
         deliveries::dispatch::EndpointKey,
-        messages::{message::NewMessage, subscribers::Subscribers},
+        messages::{endpoint_cache::EndpointCache, message::NewMessage},
         old_formats::format4,
         rows::{AppRow, EndpointRow, PreviousSecret},
         transaction::WebhookTx,
@@ -60,34 +60,34 @@ impl CopyOperational {
             return Ok(copied);
         }
         let app = AppId::OPERATIONAL;
-        let before = tx.subscribers.of(tx.rows, app)?;
+        let before = tx.endpoint_cache.get_or_load(tx.rows, app)?;
         for gone in before.iter().filter(|known| self.endpoints.iter().all(|endpoint| endpoint.id != known.id)) {
             let key = EndpointKey { app, endpoint: gone.id };
             tx.delete(keys::endpoint(key));
             tx.delete(keys::endpoint_state(key));
-            tx.touch(key);
-            tx.clear_endpoint(key)?;
+            tx.notify_dispatcher(key);
+            tx.start_endpoint_deletion(key)?;
         }
         for endpoint in &self.endpoints {
             let row = endpoint.row(tx.now);
             tx.put_endpoint(EndpointKey { app, endpoint: endpoint.id }, &row);
         }
-        tx.subscribers.forget(app);
+        tx.endpoint_cache.invalidate(app);
         tx.put(keys::OPERATIONAL_REVISION.clone(), &self.revision);
         Ok(self.revision)
     }
 }
 
 impl OperationalEndpoint {
-    fn of(id: EndpointId, row: EndpointRow, now: ShardTime) -> OperationalEndpoint {
-        let still_good = |former: PreviousSecret| (former.secret, former.ends_at.since_us(now));
+    fn from_row(id: EndpointId, row: EndpointRow, now: ShardTime) -> OperationalEndpoint {
+        let with_time_left = |former: PreviousSecret| (former.secret, former.ends_at.since_us(now));
         OperationalEndpoint {
             id,
             uid: row.uid,
             spec: row.spec,
             headers: row.headers,
             secret: row.secret,
-            former: row.former.into_iter().map(still_good).filter(|(_, left_us)| *left_us > 0).collect(),
+            former: row.former.into_iter().map(with_time_left).filter(|(_, left_us)| *left_us > 0).collect(),
             created_wall_ms: row.created_wall_ms,
             updated_wall_ms: row.updated_wall_ms,
         }
@@ -115,8 +115,8 @@ pub(crate) fn revision(rows: &(impl ReadRows + ?Sized)) -> Result<u64, RowsError
 /// Reads all operational endpoints from the system shard, as a command that copies them to a data shard.
 pub(crate) fn all(rows: &dyn ReadRows) -> Result<CopyOperational, RowsError> {
     let now = read_clock(rows)?;
-    let endpoints = Subscribers::default().of(rows, AppId::OPERATIONAL)?;
-    let endpoints = endpoints.iter().map(|known| OperationalEndpoint::of(known.id, known.row.clone(), now));
+    let endpoints = EndpointCache::default().get_or_load(rows, AppId::OPERATIONAL)?;
+    let endpoints = endpoints.iter().map(|known| OperationalEndpoint::from_row(known.id, known.row.clone(), now));
     Ok(CopyOperational { revision: revision(rows)?, endpoints: endpoints.collect() })
 }
 
@@ -151,38 +151,38 @@ pub const OPERATIONAL_TYPES: [&str; 15] = [
 /// An event for the operational endpoints, in Svix's format.
 #[derive(Debug, Serialize)]
 #[serde(tag = "type", content = "data")]
-pub(crate) enum Notice {
+pub(crate) enum OperationalEvent {
     #[serde(rename = "endpoint.disabled", rename_all = "camelCase")]
     EndpointDisabled {
         #[serde(flatten)]
-        about: AboutEndpoint,
+        about: EndpointDetails,
         /// When the endpoint began failing, or `None` if it was disabled manually.
         #[serde(skip_serializing_if = "Option::is_none")]
         fail_since: Option<String>,
-        trigger: Trigger,
+        trigger: DisableTrigger,
     },
     #[serde(rename = "endpoint.enabled")]
-    EndpointEnabled(AboutEndpoint),
+    EndpointEnabled(EndpointDetails),
     #[serde(rename = "endpoint.created")]
-    EndpointCreated(AboutEndpoint),
+    EndpointCreated(EndpointDetails),
     /// An endpoint's settings or secret have changed.
     #[serde(rename = "endpoint.updated")]
-    EndpointUpdated(AboutEndpoint),
+    EndpointUpdated(EndpointDetails),
     #[serde(rename = "endpoint.deleted")]
-    EndpointDeleted(AboutEndpoint),
+    EndpointDeleted(EndpointDetails),
     /// Several attempts of a delivery have failed, and it will be retried.
     #[serde(rename = "message.attempt.failing")]
-    AttemptFailing(AboutAttempt),
+    AttemptFailing(AttemptDetails),
     #[serde(rename = "message.attempt.exhausted")]
-    AttemptExhausted(AboutAttempt),
+    AttemptExhausted(AttemptDetails),
     /// A delivery succeeded after it had been reported by [`OperationalEvent::AttemptFailing`].
     #[serde(rename = "message.attempt.recovered")]
-    AttemptRecovered(AboutAttempt),
+    AttemptRecovered(AttemptDetails),
     /// This message has exhausted its retries, and is blocking the messages behind it in its ordering queue.
     #[serde(rename = "endpoint.blocked", rename_all = "camelCase")]
     QueueBlocked {
         #[serde(flatten)]
-        about: AboutEndpoint,
+        about: EndpointDetails,
         msg_id: String,
         msg_event_id: Option<Name>,
         ordering_key: Option<String>,
@@ -235,28 +235,28 @@ pub(crate) enum Notice {
 /// Whether an endpoint was disabled manually or automatically.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Trigger {
+pub(crate) enum DisableTrigger {
     Manual,
     Automatic,
 }
 
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct AboutEndpoint {
+pub(crate) struct EndpointDetails {
     app_id: String,
     app_uid: Option<Name>,
     endpoint_id: String,
     endpoint_uid: Option<Name>,
 }
 
-impl AboutEndpoint {
+impl EndpointDetails {
     pub(crate) fn read(
         rows: &(impl ReadRows + ?Sized),
         endpoint: EndpointKey,
         uid: Option<&Name>,
-    ) -> Result<AboutEndpoint, RowsError> {
+    ) -> Result<EndpointDetails, RowsError> {
         let app: Option<AppRow> = read(rows, &keys::app(endpoint.app))?;
-        Ok(AboutEndpoint {
+        Ok(EndpointDetails {
             app_id: endpoint.app.to_string(),
             app_uid: app.and_then(|app| app.uid),
             endpoint_id: endpoint.endpoint.to_string(),
@@ -267,9 +267,9 @@ impl AboutEndpoint {
 
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct AboutAttempt {
+pub(crate) struct AttemptDetails {
     #[serde(flatten)]
-    pub endpoint: AboutEndpoint,
+    pub endpoint: EndpointDetails,
     pub msg_id: String,
     pub msg_event_id: Option<Name>,
     pub last_attempt: LastAttempt,
@@ -283,33 +283,38 @@ pub(crate) struct LastAttempt {
     pub timestamp: String,
 }
 
-impl Notice {
+impl OperationalEvent {
     fn event_type(&self) -> &'static str {
         match self {
-            Notice::EndpointDisabled { .. } => "endpoint.disabled",
-            Notice::EndpointEnabled(_) => "endpoint.enabled",
-            Notice::EndpointCreated(_) => "endpoint.created",
-            Notice::EndpointUpdated(_) => "endpoint.updated",
-            Notice::EndpointDeleted(_) => "endpoint.deleted",
-            Notice::AttemptFailing(_) => "message.attempt.failing",
-            Notice::AttemptExhausted(_) => "message.attempt.exhausted",
-            Notice::AttemptRecovered(_) => "message.attempt.recovered",
-            Notice::QueueBlocked { .. } => "endpoint.blocked",
-            Notice::GateEventRefused { .. } => "gate.event.refused",
-            Notice::ThresholdReached { .. } => "limit.threshold.reached",
-            Notice::PeriodClosed { .. } => "limit.period.closed",
-            Notice::CreditsLow { .. } => "limit.credits.low",
-            Notice::CreditsExhausted { .. } => "limit.credits.exhausted",
-            Notice::OverageCapped { .. } => "limit.overage.capped",
+            OperationalEvent::EndpointDisabled { .. } => "endpoint.disabled",
+            OperationalEvent::EndpointEnabled(_) => "endpoint.enabled",
+            OperationalEvent::EndpointCreated(_) => "endpoint.created",
+            OperationalEvent::EndpointUpdated(_) => "endpoint.updated",
+            OperationalEvent::EndpointDeleted(_) => "endpoint.deleted",
+            OperationalEvent::AttemptFailing(_) => "message.attempt.failing",
+            OperationalEvent::AttemptExhausted(_) => "message.attempt.exhausted",
+            OperationalEvent::AttemptRecovered(_) => "message.attempt.recovered",
+            OperationalEvent::QueueBlocked { .. } => "endpoint.blocked",
+            OperationalEvent::GateEventRefused { .. } => "gate.event.refused",
+            OperationalEvent::ThresholdReached { .. } => "limit.threshold.reached",
+            OperationalEvent::PeriodClosed { .. } => "limit.period.closed",
+            OperationalEvent::CreditsLow { .. } => "limit.credits.low",
+            OperationalEvent::CreditsExhausted { .. } => "limit.credits.exhausted",
+            OperationalEvent::OverageCapped { .. } => "limit.overage.capped",
         }
     }
 
     /// Publishes the event to the operational endpoints that subscribe to it, if there are any.
-    pub(crate) fn publish(&self, tx: &mut WebhookTx<'_>, stamp: Stamp, retention_us: u64) -> Result<(), RowsError> {
+    pub(crate) fn publish(
+        &self,
+        tx: &mut WebhookTx<'_>,
+        stamp: CreationContext,
+        retention_us: u64,
+    ) -> Result<(), RowsError> {
         let event_type = Name::parse(self.event_type()).expect("the names above keep to the pattern");
-        let subscribers = tx.subscribers.of(tx.rows, AppId::OPERATIONAL)?;
+        let subscribers = tx.endpoint_cache.get_or_load(tx.rows, AppId::OPERATIONAL)?;
         let has_recipient = match format1::is_replaying(tx.rows)? {
-            true => format1::NOTICES.contains(&self.event_type()) && !subscribers.is_empty(),
+            true => format1::OPERATIONAL_EVENT_TYPES.contains(&self.event_type()) && !subscribers.is_empty(),
             false => subscribers.iter().any(|subscriber| subscriber.row.spec.matches(&event_type, &[])),
         };
         if !has_recipient {
@@ -335,7 +340,16 @@ impl LimitNotice {
         let notice = match event {
             LimitEvent::ThresholdReached { plan, threshold, limit, used, period } => {
                 let (period_start, period_end) = (rfc3339(period.start_ms), rfc3339(period.end_ms));
-                Notice::ThresholdReached { policy, key, plan, threshold, limit, used, period_start, period_end }
+                OperationalEvent::ThresholdReached {
+                    policy,
+                    key,
+                    plan,
+                    threshold,
+                    limit,
+                    used,
+                    period_start,
+                    period_end,
+                }
             }
             LimitEvent::PeriodClosed(
                 PeriodCount { start_ms, end_ms, plan, limit, charged, prepaid, overage, carried_debt, .. },
@@ -343,7 +357,7 @@ impl LimitNotice {
             ) => {
                 let (period_start, period_end) = (rfc3339(start_ms), rfc3339(end_ms));
                 let carried_debt = (!format4::omits_carried_debt(tx)?).then_some(carried_debt);
-                Notice::PeriodClosed {
+                OperationalEvent::PeriodClosed {
                     policy,
                     policy_id,
                     key,
@@ -357,11 +371,13 @@ impl LimitNotice {
                     period_end,
                 }
             }
-            LimitEvent::CreditsLow { credits, threshold } => Notice::CreditsLow { policy, key, credits, threshold },
-            LimitEvent::CreditsExhausted { credits } => Notice::CreditsExhausted { policy, key, credits },
+            LimitEvent::CreditsLow { credits, threshold } => {
+                OperationalEvent::CreditsLow { policy, key, credits, threshold }
+            }
+            LimitEvent::CreditsExhausted { credits } => OperationalEvent::CreditsExhausted { policy, key, credits },
             LimitEvent::OverageCapped { plan, cap, overage, period } => {
                 let (period_start, period_end) = (rfc3339(period.start_ms), rfc3339(period.end_ms));
-                Notice::OverageCapped { policy, key, plan, cap, overage, period_start, period_end }
+                OperationalEvent::OverageCapped { policy, key, plan, cap, overage, period_start, period_end }
             }
         };
         notice.publish(tx, stamp, retention_us)

@@ -17,10 +17,10 @@ use crate::{
     gates::SignedBy,
     id::{AppId, MessageId},
     names::Name,
-    sealed::Sealed,
+    sealed::SealedSecret,
     webhooks::{
         bounds::APP_FILTER_TERMS_MAX,
-        command::{Changed, Refusal},
+        command::{ActionResult, WebhookRefusal},
         transaction::WebhookTx,
     },
 };
@@ -60,7 +60,7 @@ pub struct OAuth {
     pub token_url: String,
     pub client_id: String,
     /// The client secret, which the API never shows. A command omits it to keep the stored one.
-    pub client_secret: Option<Sealed>,
+    pub client_secret: Option<SealedSecret>,
     /// Whether the client id and secret are sent in the request body, instead of as Basic authentication.
     pub authenticates_in_body: bool,
     pub scopes: Vec<String>,
@@ -76,7 +76,7 @@ pub struct OAuth {
 pub struct SecondSignature {
     pub signed_by: SignedBy,
     /// The signing secret, which the API never shows. A command omits it to keep the stored one.
-    pub secret: Option<Sealed>,
+    pub secret: Option<SealedSecret>,
 }
 
 /// Why an endpoint's options were refused.
@@ -99,13 +99,13 @@ pub enum OptionsRefusal {
 
 /// The metadata of a message that a custom body can include, besides the payload.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Event {
+pub struct MessageMetadata {
     pub id: MessageId,
     pub event_type: Name,
     pub wall_ms: u64,
 }
 
-impl Event {
+impl MessageMetadata {
     /// Returns the time of publication as an RFC 3339 timestamp.
     pub(crate) fn time(&self) -> String {
         let at = i64::try_from(self.wall_ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
@@ -113,7 +113,7 @@ impl Event {
     }
 }
 
-fn needs(oauth: Option<&OAuth>, names_second_signature: bool) -> Format {
+fn required_format(oauth: Option<&OAuth>, names_second_signature: bool) -> Format {
     match names_second_signature || oauth.is_some_and(|oauth| oauth.resource.is_some()) {
         true => Capability::SecondSignatures.format(),
         false => Capability::EndpointOptions.format(),
@@ -121,7 +121,7 @@ fn needs(oauth: Option<&OAuth>, names_second_signature: bool) -> Format {
 }
 
 impl OptionsPatch {
-    pub fn over(self, before: EndpointOptions) -> EndpointOptions {
+    pub fn apply_to(self, before: EndpointOptions) -> EndpointOptions {
         EndpointOptions {
             filter: self.filter.unwrap_or(before.filter),
             template: self.template.unwrap_or(before.template),
@@ -132,19 +132,19 @@ impl OptionsPatch {
     }
 
     /// Returns the format that the cluster must have before these changes are sent.
-    pub(crate) fn needs(&self) -> Format {
-        needs(self.oauth.as_ref().and_then(Option::as_deref), self.second_signature.is_some())
+    pub(crate) fn required_format(&self) -> Format {
+        required_format(self.oauth.as_ref().and_then(Option::as_deref), self.second_signature.is_some())
     }
 }
 
 impl EndpointOptions {
     /// Returns whether deliveries have a body from a template or a preset, instead of the raw payload.
-    pub fn has_own_body(&self) -> bool {
+    pub fn has_custom_body(&self) -> bool {
         self.template.is_some() || self.preset.is_some()
     }
 
     /// Builds the body of a delivery. An error message is meant to follow "the template".
-    pub fn body(&self, event: &Event, payload: &Bytes) -> Result<Bytes, String> {
+    pub fn body(&self, event: &MessageMetadata, payload: &Bytes) -> Result<Bytes, String> {
         let text = || str::from_utf8(payload).unwrap_or_default();
         Ok(match (&self.template, self.preset) {
             (Some(template), _) => Template::parse(template)?.render(event, text())?.into(),
@@ -154,8 +154,8 @@ impl EndpointOptions {
     }
 
     /// Returns the format that the cluster must have before these options are sent.
-    pub(crate) fn needs(&self) -> Format {
-        needs(self.oauth.as_deref(), self.second_signature.is_some())
+    pub(crate) fn required_format(&self) -> Format {
+        required_format(self.oauth.as_deref(), self.second_signature.is_some())
     }
 
     pub(crate) fn parsed_filter(&self) -> Option<Filter> {
@@ -171,18 +171,18 @@ impl EndpointOptions {
 
 /// Validates the options of an endpoint that is new, or that replaces `before`. An omitted client secret is filled in
 /// from `before`, unless a different server would then get the secret or its tokens.
-pub(crate) fn accept(
+pub(crate) fn validate_and_fill_secrets(
     tx: &mut WebhookTx<'_>,
     app: AppId,
     (spec, headers): (&mut EndpointSpec, &Headers),
     before: Option<&EndpointSpec>,
-) -> Changed<()> {
-    let refuse = |why| Err(Refusal::Options(why).into());
+) -> ActionResult<()> {
+    let refuse = |why| Err(WebhookRefusal::Options(why).into());
     let EndpointSpec { options, url, polled, .. } = spec;
     if options.template.is_some() && options.preset.is_some() {
         return refuse(OptionsRefusal::TemplateAndPreset);
     }
-    if *polled && (options.has_own_body() || options.oauth.is_some() || options.second_signature.is_some()) {
+    if *polled && (options.has_custom_body() || options.oauth.is_some() || options.second_signature.is_some()) {
         return refuse(OptionsRefusal::Polled);
     }
     if let Some(oauth) = &mut options.oauth {
@@ -208,8 +208,9 @@ pub(crate) fn accept(
     let terms = |options: &EndpointOptions| options.parsed_filter().map_or(0, |filter| filter.terms());
     let added = terms(options).saturating_sub(before.map_or(0, |it| terms(&it.options)));
     if added > 0 {
-        let subscribers = tx.subscribers.of(tx.rows, app)?;
-        if subscribers.iter().flat_map(|it| &it.filter).map(Filter::terms).sum::<usize>() + added > APP_FILTER_TERMS_MAX
+        let cached_endpoints = tx.endpoint_cache.get_or_load(tx.rows, app)?;
+        if cached_endpoints.iter().flat_map(|it| &it.filter).map(Filter::terms).sum::<usize>() + added
+            > APP_FILTER_TERMS_MAX
         {
             return refuse(OptionsRefusal::TooManyTerms);
         }

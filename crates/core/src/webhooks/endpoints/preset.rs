@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::{
     json_paths::{Scalar, each_member},
-    options::Event,
+    options::MessageMetadata,
 };
 
 /// The event type of a test message, as Svix names it.
@@ -44,9 +44,9 @@ impl Preset {
         }
     }
 
-    pub(crate) fn render(self, event: &Event, payload: &str) -> String {
+    pub(crate) fn render(self, event: &MessageMetadata, payload: &str) -> String {
         let title = Some(event.event_type.as_str()).filter(|name| *name != PING).unwrap_or("Test message");
-        let (title, lines) = (cut(title, TITLE_CHARS_MAX), self.lines(payload));
+        let (title, lines) = (truncate_line(title, TITLE_CHARS_MAX), self.lines(payload));
         let footer = format!("{} · {}", event.id, event.time());
         let message = match self {
             Preset::Slack => slack(&title, &lines, &footer),
@@ -89,15 +89,16 @@ fn add_lines(path: &str, json: &str, depth: usize, lines: &mut Vec<String>) {
         if lines.len() > LINES_MAX {
             return;
         }
-        let (path, before) = (cut(&[path, &String::from_utf8_lossy(name)].concat(), NAME_CHARS_MAX), lines.len());
+        let (path, before) =
+            (truncate_line(&[path, &String::from_utf8_lossy(name)].concat(), NAME_CHARS_MAX), lines.len());
         // A list of plain values fits on one line.
         if depth < DEPTH_MAX && value.contains('{') {
             add_lines(&format!("{path}."), value, depth + 1, lines);
         }
         if lines.len() == before {
-            let text = match Scalar::of(value) {
-                Some(Scalar::String(text)) => cut(&String::from_utf8_lossy(&text), VALUE_CHARS_MAX),
-                _ => cut(value, VALUE_CHARS_MAX),
+            let text = match Scalar::parse(value) {
+                Some(Scalar::String(text)) => truncate_line(&String::from_utf8_lossy(&text), VALUE_CHARS_MAX),
+                _ => truncate_line(value, VALUE_CHARS_MAX),
             };
             lines.push(format!("{path}: {text}"));
         }
@@ -106,7 +107,7 @@ fn add_lines(path: &str, json: &str, depth: usize, lines: &mut Vec<String>) {
 
 /// Truncates text to `chars_max` characters plus an ellipsis, and replaces line breaks and control characters with
 /// spaces.
-fn cut(text: &str, chars_max: usize) -> String {
+fn truncate_line(text: &str, chars_max: usize) -> String {
     let mut chars = text.chars().map(|char| if char.is_control() || char.is_whitespace() { ' ' } else { char });
     let mut kept = String::from_iter(chars.by_ref().take(chars_max));
     kept.extend(chars.next().map(|_| '…'));
@@ -126,7 +127,7 @@ fn slack(title: &str, lines: &[String], footer: &str) -> Value {
 
 /// Builds a Discord message. Discord interprets no markup in a code block, and an empty `parse` list disables all
 /// mentions.
-fn discord(title: &str, lines: &[String], event: &Event) -> Value {
+fn discord(title: &str, lines: &[String], event: &MessageMetadata) -> Value {
     let embed = json!({
         "title": title.replace('_', "\\_"),
         "description": format!("```\n{}\n```", lines.join("\n")),

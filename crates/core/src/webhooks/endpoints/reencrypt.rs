@@ -11,7 +11,7 @@ use crate::{
     codec::keys::{self, Kind},
     gates::GateName,
     rows::{ReadRows, RowsError, Table, decode, read},
-    sealed::{Replacement, Sealed, Use},
+    sealed::{SealedSecret, SecretPurpose, SecretReplacement},
     system,
     webhooks::{EndpointKey, old_formats::format2, rows::EndpointRow, transaction::WebhookTx},
 };
@@ -23,16 +23,16 @@ const PAGE_BYTES: usize = 128 << 10;
 
 /// A page of a shard's endpoints with their secrets, sorted by id. An empty page marks the end.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ConfidentialPage {
-    pub endpoints: Vec<(EndpointKey, Vec<(Use, Sealed)>)>,
+pub struct SecretsPage {
+    pub endpoints: Vec<(EndpointKey, Vec<(SecretPurpose, SealedSecret)>)>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reencrypt {
-    pub endpoints: Vec<(EndpointKey, Vec<Replacement>)>,
+    pub endpoints: Vec<(EndpointKey, Vec<SecretReplacement>)>,
     /// The replacements for one gate's secrets. Only the system shard has gates. Requires format 4.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub gate: Option<(GateName, Vec<Replacement>)>,
+    pub gate: Option<(GateName, Vec<SecretReplacement>)>,
 }
 
 impl Reencrypt {
@@ -46,8 +46,8 @@ impl Reencrypt {
         };
         for (endpoint, replacements) in &self.endpoints {
             let Some(mut row) = read::<EndpointRow>(tx.rows, &keys::endpoint(*endpoint))? else { continue };
-            for (of, value) in values(&mut row) {
-                if let Some(replacement) = replacements.iter().find(|replacement| replacement.fits(of, value)) {
+            for (of, value) in secrets_mut(&mut row) {
+                if let Some(replacement) = replacements.iter().find(|replacement| replacement.applies_to(of, value)) {
                     *value = replacement.new.clone();
                     replaced += 1;
                 }
@@ -55,7 +55,7 @@ impl Reencrypt {
             tx.put_endpoint(*endpoint, &row);
             // Only the system shard creates new revisions. On a data shard, the revision identifies the copy that it
             // has.
-            if tx.is_of_system() {
+            if tx.is_system_shard() {
                 operational::bump_revision_if_operational(tx, endpoint.app)?;
             }
         }
@@ -63,39 +63,44 @@ impl Reencrypt {
     }
 }
 
-impl Replacement {
-    pub(crate) fn fits(&self, of: Use, value: &Sealed) -> bool {
+impl SecretReplacement {
+    pub(crate) fn applies_to(&self, of: SecretPurpose, value: &SealedSecret) -> bool {
         self.of == of && self.old == *value && self.new.value_len() == value.value_len()
     }
 }
 
-fn values(row: &mut EndpointRow) -> impl Iterator<Item = (Use, &mut Sealed)> {
-    let used = (!row.spec.is_of_inbox()).then_some(&mut row.secret);
+fn secrets_mut(row: &mut EndpointRow) -> impl Iterator<Item = (SecretPurpose, &mut SealedSecret)> {
+    let used = (!row.spec.is_inbox()).then_some(&mut row.secret);
     let secrets = row.former.iter_mut().map(|former| &mut former.secret).chain(used);
-    let headers = row.headers.values_mut().map(|value| (Use::Header, value));
-    let password = row.spec.password.iter_mut().map(|value| (Use::Password, value));
+    let headers = row.headers.values_mut().map(|value| (SecretPurpose::Header, value));
+    let password = row.spec.password.iter_mut().map(|value| (SecretPurpose::Password, value));
     let client = row.spec.options.oauth.iter_mut().flat_map(|oauth| &mut oauth.client_secret);
-    let client = client.map(|value| (Use::ClientSecret, value));
+    let client = client.map(|value| (SecretPurpose::ClientSecret, value));
     let second = row.spec.options.second_signature.iter_mut().flat_map(|signature| &mut signature.secret);
-    let second = second.map(|value| (Use::SecondSignature, value));
-    secrets.map(|secret| (Use::Signing, secret.key_mut())).chain(headers).chain(password).chain(client).chain(second)
+    let second = second.map(|value| (SecretPurpose::SecondSignature, value));
+    secrets
+        .map(|secret| (SecretPurpose::Signing, secret.key_mut()))
+        .chain(headers)
+        .chain(password)
+        .chain(client)
+        .chain(second)
 }
 
 /// Returns the secrets in an encoded endpoint row.
-pub(crate) fn sealed_values(key: &[u8], row: &[u8]) -> Result<Vec<Sealed>, RowsError> {
-    Ok(values(&mut decode(key, row)?).map(|(_, value)| value.clone()).collect())
+pub(crate) fn sealed_values(key: &[u8], row: &[u8]) -> Result<Vec<SealedSecret>, RowsError> {
+    Ok(secrets_mut(&mut decode(key, row)?).map(|(_, value)| value.clone()).collect())
 }
 
-pub fn confidential(rows: &dyn ReadRows, after: Option<EndpointKey>) -> Result<ConfidentialPage, RowsError> {
+pub fn list_secrets(rows: &dyn ReadRows, after: Option<EndpointKey>) -> Result<SecretsPage, RowsError> {
     let after: Option<Bytes> = after.map(keys::endpoint);
     let (mut endpoints, mut bytes) = (Vec::new(), 0);
     for (key, value) in rows.scan(Table::State, &Kind::Endpoint.prefix(), after.as_deref(), PAGE_ROWS)? {
-        let found = values(&mut decode(&key, &value)?).map(|(of, value)| (of, value.clone())).collect();
-        endpoints.push((EndpointKey::of_row(&key)?, found));
+        let found = secrets_mut(&mut decode(&key, &value)?).map(|(of, value)| (of, value.clone())).collect();
+        endpoints.push((EndpointKey::from_row_key(&key)?, found));
         bytes += value.len();
         if bytes >= PAGE_BYTES {
             break;
         }
     }
-    Ok(ConfidentialPage { endpoints })
+    Ok(SecretsPage { endpoints })
 }

@@ -6,15 +6,15 @@ use serde::{Deserialize, Serialize};
 
 use super::message::NewMessage;
 use crate::{
+    early_exit::EarlyExit,
     gates::GateName,
-    id::{AppId, Stamp},
+    id::{AppId, CreationContext},
     names::Name,
     rows::RowsError,
-    stop::Stop,
     webhooks::{
         apps::app::{self, AppSpec},
-        command::Refusal,
-        endpoints::operational::Notice,
+        command::WebhookRefusal,
+        endpoints::operational::OperationalEvent,
         old_formats::format2,
         transaction::WebhookTx,
     },
@@ -43,11 +43,11 @@ impl GateEvent {
         &self,
         tx: &mut WebhookTx<'_>,
         account: &str,
-        stamp: Stamp,
+        stamp: CreationContext,
         retention_us: u64,
     ) -> Result<(), RowsError> {
         let Err(stop) = self.try_to_publish(tx, account, stamp, retention_us) else { return Ok(()) };
-        let notice = Notice::GateEventRefused {
+        let notice = OperationalEvent::GateEventRefused {
             gate: self.gate.clone(),
             account: account.to_owned(),
             event_type: self.event_type.clone(),
@@ -60,18 +60,18 @@ impl GateEvent {
         &self,
         tx: &mut WebhookTx<'_>,
         account: &str,
-        stamp: Stamp,
+        stamp: CreationContext,
         retention_us: u64,
-    ) -> Result<(), Stop<String>> {
-        let message = self.message.as_ref().map_err(|why| Stop::Refused(why.clone()))?;
+    ) -> Result<(), EarlyExit<String>> {
+        let message = self.message.as_ref().map_err(|why| EarlyExit::Refused(why.clone()))?;
         let app = match tx.find_account(account)? {
             Some(app) => app,
             None => create_app(tx, account, stamp)?,
         };
         match message.publish(tx, app, stamp, retention_us, None) {
             Ok(_) => Ok(()),
-            Err(stop) => Err(Stop::Refused(match stop.refusal()? {
-                Refusal::EventIdTaken => "its event id was published with other content".to_owned(),
+            Err(stop) => Err(EarlyExit::Refused(match stop.refusal()? {
+                WebhookRefusal::EventIdTaken => "its event id was published with other content".to_owned(),
                 other => format!("it can't be published: {other:?}"),
             })),
         }
@@ -79,8 +79,8 @@ impl GateEvent {
 }
 
 /// Creates the application of an account that has none.
-fn create_app(tx: &mut WebhookTx<'_>, account: &str, stamp: Stamp) -> Result<AppId, Stop<String>> {
-    let refused = |why: String| Stop::Refused(format!("the account can't have an application: its name {why}"));
+fn create_app(tx: &mut WebhookTx<'_>, account: &str, stamp: CreationContext) -> Result<AppId, EarlyExit<String>> {
+    let refused = |why: String| EarlyExit::Refused(format!("the account can't have an application: its name {why}"));
     let uid = match format2::restricts_uids(tx)? {
         false => Name::parse_app_uid(account).map_err(|error| refused(error.to_string()))?,
         true => Name::parse_uid(account).map_err(|error| refused(error.to_string()))?,

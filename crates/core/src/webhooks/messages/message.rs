@@ -10,20 +10,20 @@ use super::payload;
 use crate::{
     codec::keys,
     faults::{self, Fault},
-    id::{AppId, DeliveryAttemptId, EndpointId, MessageId, Stamp},
+    id::{AppId, CreationContext, DeliveryAttemptId, EndpointId, MessageId},
     names::{AppRef, EndpointRef, MessageRef, Name},
     rows::{ReadRows, RowsError, Table, corrupt, read},
     sha256::Sha256,
     time::ShardTime,
     webhooks::{
-        command::{Changed, Refusal, WebhookReply},
+        command::{ActionResult, WebhookRefusal, WebhookReply},
         deliveries::{
-            counts::Before,
+            counts::PreviousStatus,
             dispatch::EndpointKey,
-            ordering::{Ordering, QueueId},
+            ordering::{DeliveryOrder, QueueId},
             outcome::DeliveryStatus,
         },
-        receiving::{inbox::Arrivals, inbox_subscriber::Filing},
+        receiving::{inbox::Arrivals, inbox_subscriber::SubscriberIndex},
         rows::{AttemptRow, DeliveryRow, Digest, EventIdRow, MessageRow},
         transaction::{WebhookTx, find_app, find_app_id, find_message},
     },
@@ -77,11 +77,11 @@ pub struct ExpungeAttempt {
 const EXPUNGED: &str = "EXPUNGED";
 
 impl ExpungeMessage {
-    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>) -> Changed {
-        let app = tx.find_app(&self.app)?.ok_or(Refusal::NoApp)?;
-        let (message, row) = find_message(tx.rows, app.id, &self.message)?.ok_or(Refusal::NoMessage)?;
+    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>) -> ActionResult {
+        let app = tx.find_app(&self.app)?.ok_or(WebhookRefusal::NoApp)?;
+        let (message, row) = find_message(tx.rows, app.id, &self.message)?.ok_or(WebhookRefusal::NoMessage)?;
         for (endpoint, delivery) in tx.deliveries(app.id, message)? {
-            tx.give_up(endpoint, message, delivery)?;
+            tx.cancel_delivery(endpoint, message, delivery)?;
         }
         tx.delete(keys::payload(app.id, message));
         tx.put(keys::message(app.id, message), &MessageRow { payload_bytes: None, ..row });
@@ -90,11 +90,11 @@ impl ExpungeMessage {
 }
 
 impl ExpungeAttempt {
-    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>) -> Changed {
-        let app = tx.find_app(&self.app)?.ok_or(Refusal::NoApp)?;
-        let (message, _) = find_message(tx.rows, app.id, &self.message)?.ok_or(Refusal::NoMessage)?;
+    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>) -> ActionResult {
+        let app = tx.find_app(&self.app)?.ok_or(WebhookRefusal::NoApp)?;
+        let (message, _) = find_message(tx.rows, app.id, &self.message)?.ok_or(WebhookRefusal::NoMessage)?;
         let row = keys::attempt(app.id, message, self.attempt);
-        let mut attempt: AttemptRow = read(tx.rows, &row)?.ok_or(Refusal::NoAttempt)?;
+        let mut attempt: AttemptRow = read(tx.rows, &row)?.ok_or(WebhookRefusal::NoAttempt)?;
         attempt.answer.body = EXPUNGED.to_owned();
         attempt.answer.truncated = false;
         tx.put(row, &attempt);
@@ -121,10 +121,10 @@ pub struct MessageView {
 }
 
 impl Publish {
-    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>, stamp: Stamp) -> Changed {
-        let app = find_app_id(tx.rows, &self.app)?.ok_or(Refusal::NoApp)?;
+    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>, stamp: CreationContext) -> ActionResult {
+        let app = find_app_id(tx.rows, &self.app)?.ok_or(WebhookRefusal::NoApp)?;
         let only = match &self.only {
-            Some(endpoint) => Some(tx.find_endpoint(app, endpoint)?.ok_or(Refusal::NoEndpoint)?.key.endpoint),
+            Some(endpoint) => Some(tx.find_endpoint(app, endpoint)?.ok_or(WebhookRefusal::NoEndpoint)?.key.endpoint),
             None => None,
         };
         let (message, repeated) = self.message.publish(tx, app, stamp, self.retention_us, only)?;
@@ -135,9 +135,9 @@ impl Publish {
 impl NewMessage {
     /// Compresses the payload if it is large. With `needs_digest`, it also stores the message's hash, so that the
     /// replicas need not decompress and hash it.
-    pub(crate) fn compress(&mut self, is_compared: bool) {
+    pub(crate) fn compress(&mut self, needs_digest: bool) {
         if let Some(compressed) = payload::compress(&self.payload) {
-            self.plain_digest = is_compared.then(|| self.digest().into());
+            self.plain_digest = needs_digest.then(|| self.digest().into());
             self.payload = compressed;
         }
     }
@@ -152,29 +152,29 @@ impl NewMessage {
         &self,
         tx: &mut WebhookTx<'_>,
         app: AppId,
-        stamp: Stamp,
+        stamp: CreationContext,
         retention_us: u64,
         only: Option<EndpointId>,
-    ) -> Changed<(MessageView, bool)> {
-        match self.earlier(tx, app)? {
-            Earlier::None => Ok((self.append(tx, app, stamp, retention_us, only)?, false)),
-            Earlier::Same(message) => {
+    ) -> ActionResult<(MessageView, bool)> {
+        match self.find_by_event_id(tx, app)? {
+            EventIdMatch::None => Ok((self.append(tx, app, stamp, retention_us, only)?, false)),
+            EventIdMatch::Duplicate(message) => {
                 let row = keys::message(app, message);
                 let known: Option<MessageRow> = read(tx.rows, &row)?;
                 let known = known.ok_or_else(|| corrupt(Table::State, &row, "an event id names no message"))?;
                 Ok((known.view(message), true))
             }
-            Earlier::Other => Err(Refusal::EventIdTaken.into()),
+            EventIdMatch::Conflict => Err(WebhookRefusal::EventIdTaken.into()),
         }
     }
 
     /// Looks up whether a message with the same event id was already published, and compares its content.
-    pub(crate) fn earlier(&self, tx: &WebhookTx<'_>, app: AppId) -> Result<Earlier, RowsError> {
-        let Some(event_id) = &self.event_id else { return Ok(Earlier::None) };
+    pub(crate) fn find_by_event_id(&self, tx: &WebhookTx<'_>, app: AppId) -> Result<EventIdMatch, RowsError> {
+        let Some(event_id) = &self.event_id else { return Ok(EventIdMatch::None) };
         Ok(match read::<EventIdRow>(tx.rows, &keys::event_id(app, event_id.as_str()))? {
-            None => Earlier::None,
-            Some(known) if known.digest == self.digest() => Earlier::Same(known.message),
-            Some(_) => Earlier::Other,
+            None => EventIdMatch::None,
+            Some(known) if known.digest == self.digest() => EventIdMatch::Duplicate(known.message),
+            Some(_) => EventIdMatch::Conflict,
         })
     }
 
@@ -184,7 +184,7 @@ impl NewMessage {
         &self,
         tx: &mut WebhookTx<'_>,
         app: AppId,
-        stamp: Stamp,
+        stamp: CreationContext,
         retention_us: u64,
         only: Option<EndpointId>,
     ) -> Result<MessageView, RowsError> {
@@ -197,14 +197,14 @@ impl NewMessage {
         &self,
         tx: &mut WebhookTx<'_>,
         app: AppId,
-        stamp: Stamp,
+        stamp: CreationContext,
         retention_us: u64,
         only: Option<EndpointId>,
-        received: Option<(Arrivals, Digest, Option<Filing>)>,
+        received: Option<(Arrivals, Digest, Option<SubscriberIndex>)>,
     ) -> Result<MessageView, RowsError> {
         let id = MessageId(tx.next_id(stamp.nonce)?);
         let expires_at = tx.now.plus_us(retention_us);
-        let payload_bytes = payload::plain_bytes(&self.payload);
+        let payload_bytes = payload::uncompressed_size(&self.payload);
         let row = MessageRow {
             event_id: self.event_id.clone(),
             event_type: self.event_type.clone(),
@@ -225,13 +225,13 @@ impl NewMessage {
             tx.put(keys::event_id(app, event_id.as_str()), &known);
         }
         if let Some(filing) = &row.filing {
-            filing.put_marks(tx, app, id);
+            filing.put_markers(tx, app, id);
         }
         tx.rows.put(Table::State, keys::payload(app, id), self.payload.clone());
         let key = keys::message(app, id);
         tx.file(&key, row.next_expiry());
         tx.put(key, &row);
-        tx.count_from(id)?;
+        tx.mark_first_counted(id)?;
         self.fan_out(tx, app, (id, &row), stamp, only)?;
         Ok(row.view(id))
     }
@@ -241,28 +241,28 @@ impl NewMessage {
         tx: &mut WebhookTx<'_>,
         app: AppId,
         (id, row): (MessageId, &MessageRow),
-        stamp: Stamp,
+        stamp: CreationContext,
         only: Option<EndpointId>,
     ) -> Result<(), RowsError> {
-        let subscribers = tx.subscribers.of(tx.rows, app)?;
-        let payload_bytes = payload::plain_bytes(&self.payload);
+        let cached_endpoints = tx.endpoint_cache.get_or_load(tx.rows, app)?;
+        let payload_bytes = payload::uncompressed_size(&self.payload);
         // Parse the payload lazily, and only once for all filters.
         let plain = LazyCell::new(|| payload::plain(&self.payload).unwrap_or_default());
-        let found = LazyCell::new(|| subscribers.paths.find(str::from_utf8(&plain).unwrap_or_default()));
-        let before = Before::of(None, row);
-        for subscriber in subscribers.iter() {
-            let spec = &subscriber.row.spec;
-            let gets_it = match only {
-                Some(only) => subscriber.id == only,
+        let found = LazyCell::new(|| cached_endpoints.paths.find(str::from_utf8(&plain).unwrap_or_default()));
+        let before = PreviousStatus::of(None, row);
+        for cached in cached_endpoints.iter() {
+            let spec = &cached.row.spec;
+            let is_recipient = match only {
+                Some(only) => cached.id == only,
                 None => {
                     spec.matches(&self.event_type, &self.channels)
-                        && subscriber.filter.as_ref().is_none_or(|filter| filter.matches(&found))
+                        && cached.filter.as_ref().is_none_or(|filter| filter.matches(&found))
                 }
             };
-            if !gets_it {
+            if !is_recipient {
                 continue;
             }
-            let endpoint = EndpointKey { app, endpoint: subscriber.id };
+            let endpoint = EndpointKey { app, endpoint: cached.id };
             let mut state = tx.endpoint_state(endpoint)?;
             if spec.polled && !spec.disabled {
                 tx.offer(endpoint, &mut state, (id, row), None)?;
@@ -276,7 +276,8 @@ impl NewMessage {
             let mut delivery = DeliveryRow { trace: stamp.trace, ..withheld };
             if !spec.disabled {
                 let queue = row.queue(spec.ordering);
-                let (due, place) = tx.line_up(endpoint, &mut state, id, queue, payload_bytes, stamp.wall_ms)?;
+                let (due, place) =
+                    tx.enqueue_delivery(endpoint, &mut state, id, queue, payload_bytes, stamp.wall_ms)?;
                 delivery = DeliveryRow { status: DeliveryStatus::Pending, due, place, ..delivery };
             }
             tx.put(keys::endpoint_state(endpoint), &state);
@@ -318,23 +319,23 @@ impl NewMessage {
 }
 
 /// Returns the application's number of endpoints, which is the most that one of its messages can go to.
-pub fn endpoints_of(rows: &dyn ReadRows, app: &AppRef) -> Result<usize, RowsError> {
+pub fn endpoint_count(rows: &dyn ReadRows, app: &AppRef) -> Result<usize, RowsError> {
     Ok(find_app(rows, app)?.map_or(0, |app| app.row.endpoints as usize))
 }
 
 /// The result of looking up a new message's event id among the published messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Earlier {
+pub(crate) enum EventIdMatch {
     None,
     /// This message has the same event id and the same content.
-    Same(MessageId),
+    Duplicate(MessageId),
     /// A message has the same event id, but different content.
-    Other,
+    Conflict,
 }
 
 impl MessageRow {
     /// Returns the message's ordering queue on an endpoint with this ordering, or `None` if it is not ordered.
-    pub(crate) fn queue(&self, ordering: Ordering) -> Option<QueueId> {
+    pub(crate) fn queue(&self, ordering: DeliveryOrder) -> Option<QueueId> {
         match &self.filing {
             Some(filing) => filing.queue.map(|queue| queue.into_array()),
             None => ordering.queue(self.ordering_key.as_deref()),

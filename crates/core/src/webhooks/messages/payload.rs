@@ -14,7 +14,7 @@ use crate::{
 
 /// The prefix of a compressed payload. No uncompressed payload begins like this: it is either UTF-8, or an encoded
 /// request that begins with the codec's version.
-const MARK: &[u8] = b"\xffLZ4";
+const MAGIC: &[u8] = b"\xffLZ4";
 /// Payloads below this size are not worth compressing.
 const COMPRESSED_BYTES_MIN: usize = 1 << 10;
 /// An upper bound on the size of an uncompressed payload, which protects against a corrupt length.
@@ -25,21 +25,21 @@ pub(crate) fn compress(plain: &[u8]) -> Option<Bytes> {
     if !(COMPRESSED_BYTES_MIN..PLAIN_BYTES_MAX).contains(&plain.len()) || is_compressed(plain) {
         return None;
     }
-    let compressed = [MARK, &(plain.len() as u32).to_be_bytes(), &lz4_flex::block::compress(plain)].concat();
+    let compressed = [MAGIC, &(plain.len() as u32).to_be_bytes(), &lz4_flex::block::compress(plain)].concat();
     (compressed.len() < plain.len()).then(|| compressed.into())
 }
 
 pub(crate) fn is_compressed(stored: &[u8]) -> bool {
-    parts(stored).is_some()
+    split_compressed(stored).is_some()
 }
 
-pub(crate) fn plain_bytes(stored: &[u8]) -> u32 {
-    parts(stored).map_or_else(|| u32::try_from(stored.len()).unwrap_or(u32::MAX), |(bytes, _)| bytes)
+pub(crate) fn uncompressed_size(stored: &[u8]) -> u32 {
+    split_compressed(stored).map_or_else(|| u32::try_from(stored.len()).unwrap_or(u32::MAX), |(bytes, _)| bytes)
 }
 
 /// Returns the uncompressed form of a stored payload, or `None` if it is corrupt.
 pub(crate) fn plain(stored: &Bytes) -> Option<Bytes> {
-    let Some((bytes, block)) = parts(stored) else { return Some(stored.clone()) };
+    let Some((bytes, block)) = split_compressed(stored) else { return Some(stored.clone()) };
     let plain = lz4_flex::block::decompress(block, PLAIN_BYTES_MAX.min(bytes as usize)).ok()?;
     (plain.len() == bytes as usize).then(|| plain.into())
 }
@@ -51,7 +51,7 @@ pub(crate) fn read(rows: &dyn ReadRows, app: AppId, message: MessageId) -> Resul
     rows.get(Table::State, &row)?.map(|stored| plain(&stored).ok_or_else(damaged)).transpose()
 }
 
-fn parts(stored: &[u8]) -> Option<(u32, &[u8])> {
-    let (bytes, block) = stored.strip_prefix(MARK)?.split_first_chunk()?;
+fn split_compressed(stored: &[u8]) -> Option<(u32, &[u8])> {
+    let (bytes, block) = stored.strip_prefix(MAGIC)?.split_first_chunk()?;
     Some((u32::from_be_bytes(*bytes), block))
 }

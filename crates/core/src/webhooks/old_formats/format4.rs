@@ -27,7 +27,12 @@ pub(crate) fn omits_carried_debt(tx: &WebhookTx<'_>) -> Result<bool, RowsError> 
 
 /// Returns whether a new event differs from the event `first`, which was stored without a subscriber. It compares the
 /// event types, and the URLs if the stored request still exists.
-pub(crate) fn differs(tx: &WebhookTx<'_>, new: &NewMessage, app: AppId, first: MessageId) -> Result<bool, RowsError> {
+pub(crate) fn differs_from_stored(
+    tx: &WebhookTx<'_>,
+    new: &NewMessage,
+    app: AppId,
+    first: MessageId,
+) -> Result<bool, RowsError> {
     let row: Option<MessageRow> = read(tx.rows, &keys::message(app, first))?;
     let own = payload::plain(&new.payload).and_then(|plain| codec::decode(&plain).ok());
     let requests = ReceivedRequest::stored(tx.rows, app, first)?.zip(own);

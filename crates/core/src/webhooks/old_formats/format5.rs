@@ -12,10 +12,10 @@ use crate::{
     names::Name,
     rows::{ReadRows, RowsError, read},
     webhooks::{
-        deliveries::ordering::{Ordering, QueueId},
+        deliveries::ordering::{DeliveryOrder, QueueId},
         receiving::{
             inbox_subscriber::InboxSubscriber,
-            receive::{Receive, with_suffix},
+            receive::{ReceiveEvent, with_suffix},
             received_request::ReceivedRequest,
         },
         rows::{Digest, EventIdRow, MessageRow},
@@ -24,7 +24,7 @@ use crate::{
 };
 
 /// Returns the id under which format 5 has stored this copy of an event, or would store it.
-pub(crate) fn event_id(tx: &WebhookTx<'_>, app: AppId, event: &Receive) -> Result<Option<Name>, RowsError> {
+pub(crate) fn event_id(tx: &WebhookTx<'_>, app: AppId, event: &ReceiveEvent) -> Result<Option<Name>, RowsError> {
     let (Some(plain), Some(digest)) = (&event.message.event_id, event.digest) else {
         return Ok(event.message.event_id.clone());
     };
@@ -34,7 +34,7 @@ pub(crate) fn event_id(tx: &WebhookTx<'_>, app: AppId, event: &Receive) -> Resul
     let is_other = known(&suffixed)?.is_some()
         || match known(plain)? {
             Some(first) if first.digest == Digest::default() => {
-                format4::differs(tx, &event.message, app, first.message)?
+                format4::differs_from_stored(tx, &event.message, app, first.message)?
             }
             Some(first) => first.digest != *digest,
             None => false,
@@ -46,7 +46,7 @@ pub(crate) fn event_id(tx: &WebhookTx<'_>, app: AppId, event: &Receive) -> Resul
 ///
 /// Those formats didn't record which secret succeeds which. So the copy belongs to another subscriber only if the route
 /// still has the secret that verified it.
-pub(crate) fn has_stored(
+pub(crate) fn is_legacy_duplicate(
     tx: &WebhookTx<'_>,
     app: AppId,
     (id, row): &(MessageId, MessageRow),
@@ -61,7 +61,7 @@ pub(crate) fn has_stored(
 
 /// Returns the ordering queue that format 5 used for this key, which all subscribers shared.
 pub(crate) fn shared_queue(ordering_key: &str) -> Option<QueueId> {
-    Ordering::FifoByKey.queue(Some(ordering_key))
+    DeliveryOrder::FifoByKey.queue(Some(ordering_key))
 }
 
 /// Returns whether a successful probe wakes an event regardless of how often that event has failed.

@@ -7,13 +7,13 @@ use crate::{
     id::{DeliveryAttemptId, EndpointId, Id, JobId, MessageId, PortalTokenId},
     names::{AppRef, EndpointRef, MessageRef, Name},
     operation::answers,
-    sealed::Sealed,
+    sealed::SealedSecret,
     webhooks::{
         apps::{app::AppView, event_type::EventTypeView, portal::PortalTokenView},
         background::job::JobView,
         deliveries::{
             outcome::{AttemptStatus, AttemptView, DeliveryStatus},
-            polling::{PolledMessages, ReadFrom},
+            polling::{PollStart, PolledMessages},
         },
         endpoints::{
             endpoint::{EndpointView, Headers},
@@ -27,7 +27,7 @@ use crate::{
 
 /// A request for one page of a list: its position, direction and size.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PageIn<Cursor = Id> {
+pub struct PageRequest<Cursor = Id> {
     /// The page starts after this cursor, or ends before it with `backwards`. `None` starts at the beginning.
     pub cursor: Option<Cursor>,
     /// Whether to return the page before the cursor. Its items are still in the list's order.
@@ -38,7 +38,7 @@ pub struct PageIn<Cursor = Id> {
 
 /// One page of a list. `done` is true if there are no more items in this direction.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Page<T, Cursor = Id> {
+pub struct ListPage<T, Cursor = Id> {
     pub items: Vec<T>,
     pub done: bool,
     /// The last row that was read. The next page starts after it, even if it isn't the last item.
@@ -72,7 +72,7 @@ pub enum WebhookQuery {
     },
     /// Lists the applications of this shard in order of creation.
     Apps {
-        page: PageIn,
+        page: PageRequest,
     },
     Endpoint {
         app: AppRef,
@@ -80,7 +80,7 @@ pub enum WebhookQuery {
     },
     Endpoints {
         app: AppRef,
-        page: PageIn,
+        page: PageRequest,
     },
     Secret {
         app: AppRef,
@@ -99,19 +99,19 @@ pub enum WebhookQuery {
         app: AppRef,
         filter: MessageFilter,
         with_payload: bool,
-        page: PageIn,
+        page: PageRequest,
     },
     AttemptsOfMessage {
         app: AppRef,
         message: MessageRef,
         filter: AttemptFilter,
-        page: PageIn,
+        page: PageRequest,
     },
     AttemptsOfEndpoint {
         app: AppRef,
         endpoint: EndpointRef,
         filter: AttemptFilter,
-        page: PageIn,
+        page: PageRequest,
     },
     Attempt {
         app: AppRef,
@@ -122,7 +122,7 @@ pub enum WebhookQuery {
     Deliveries {
         app: AppRef,
         message: MessageRef,
-        page: PageIn,
+        page: PageRequest,
     },
     /// Lists the messages that an endpoint matched.
     MessagesOfEndpoint {
@@ -132,7 +132,7 @@ pub enum WebhookQuery {
         /// The wanted delivery status. `Failed` includes deliveries that were withheld.
         status: Option<DeliveryStatus>,
         with_payload: bool,
-        page: PageIn,
+        page: PageRequest,
     },
     /// Counts an endpoint's deliveries by status within a time range. Repeat the query with the answer's `next` as
     /// `before`, until that is `None`.
@@ -147,7 +147,7 @@ pub enum WebhookQuery {
     Poll {
         app: AppRef,
         endpoint: EndpointRef,
-        from: ReadFrom,
+        from: PollStart,
         filter: MessageFilter,
         limit: u32,
     },
@@ -156,7 +156,7 @@ pub enum WebhookQuery {
     },
     /// Lists the jobs of this shard in order of creation.
     Jobs {
-        page: PageIn,
+        page: PageRequest,
     },
     PortalToken {
         token: PortalTokenId,
@@ -195,63 +195,63 @@ pub enum WebhookQuery {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum WebhookAnswer {
     App(AppView),
-    Apps(Page<AppView>),
+    Apps(ListPage<AppView>),
     Endpoint(EndpointView),
-    Endpoints(Page<EndpointView>),
+    Endpoints(ListPage<EndpointView>),
     Secret(Secret),
     Headers(Headers),
     Message(MessageView),
-    Messages(Page<MessageView>),
+    Messages(ListPage<MessageView>),
     Attempt(AttemptView),
-    Attempts(Page<AttemptView>),
-    Deliveries(Page<DeliveryView>),
-    MessagesOfEndpoint(Page<EndpointMessageView>),
+    Attempts(ListPage<AttemptView>),
+    Deliveries(ListPage<DeliveryView>),
+    MessagesOfEndpoint(ListPage<EndpointMessageView>),
     Tally(Tally),
     Polled(PolledMessages),
     Job(JobView),
-    Jobs(Page<JobView>),
+    Jobs(ListPage<JobView>),
     PortalToken(PortalTokenView),
     EventType(EventTypeView),
-    EventTypes(Page<EventTypeView, Name>),
+    EventTypes(ListPage<EventTypeView, Name>),
     UnknownEventTypes(Vec<Name>),
     Operational(CopyOperational),
     OperationalRevision(u64),
-    NotFound(Missing),
+    NotFound(MissingObject),
     Inboxes(Vec<InboxView>),
-    ClientSecret(Option<Sealed>),
+    ClientSecret(Option<SealedSecret>),
 }
 
 answers! {
     WebhookAnswer:
     AppView { WebhookAnswer::App(app) => app }
-    Page<AppView> { WebhookAnswer::Apps(page) => page }
+    ListPage<AppView> { WebhookAnswer::Apps(page) => page }
     EndpointView { WebhookAnswer::Endpoint(endpoint) => endpoint }
-    Page<EndpointView> { WebhookAnswer::Endpoints(page) => page }
+    ListPage<EndpointView> { WebhookAnswer::Endpoints(page) => page }
     Secret { WebhookAnswer::Secret(secret) => secret }
     Headers { WebhookAnswer::Headers(headers) => headers }
     MessageView { WebhookAnswer::Message(message) => message }
-    Page<MessageView> { WebhookAnswer::Messages(page) => page }
+    ListPage<MessageView> { WebhookAnswer::Messages(page) => page }
     AttemptView { WebhookAnswer::Attempt(attempt) => attempt }
-    Page<AttemptView> { WebhookAnswer::Attempts(page) => page }
-    Page<DeliveryView> { WebhookAnswer::Deliveries(page) => page }
-    Page<EndpointMessageView> { WebhookAnswer::MessagesOfEndpoint(page) => page }
+    ListPage<AttemptView> { WebhookAnswer::Attempts(page) => page }
+    ListPage<DeliveryView> { WebhookAnswer::Deliveries(page) => page }
+    ListPage<EndpointMessageView> { WebhookAnswer::MessagesOfEndpoint(page) => page }
     Tally { WebhookAnswer::Tally(tally) => tally }
     PolledMessages { WebhookAnswer::Polled(polled) => polled }
     JobView { WebhookAnswer::Job(job) => job }
-    Page<JobView> { WebhookAnswer::Jobs(page) => page }
+    ListPage<JobView> { WebhookAnswer::Jobs(page) => page }
     PortalTokenView { WebhookAnswer::PortalToken(token) => token }
     EventTypeView { WebhookAnswer::EventType(event_type) => event_type }
-    Page<EventTypeView, Name> { WebhookAnswer::EventTypes(page) => page }
+    ListPage<EventTypeView, Name> { WebhookAnswer::EventTypes(page) => page }
     Vec<Name> { WebhookAnswer::UnknownEventTypes(names) => names }
     CopyOperational { WebhookAnswer::Operational(copy) => copy }
     Vec<InboxView> { WebhookAnswer::Inboxes(inboxes) => inboxes }
-    Option<Sealed> { WebhookAnswer::ClientSecret(secret) => secret }
+    Option<SealedSecret> { WebhookAnswer::ClientSecret(secret) => secret }
     u64 { WebhookAnswer::OperationalRevision(revision) => revision }
 }
 
 /// The kind of object that a query didn't find.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Missing {
+pub enum MissingObject {
     App,
     Endpoint,
     /// The endpoint exists, but is not a polled endpoint.

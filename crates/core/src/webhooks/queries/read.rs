@@ -6,19 +6,19 @@ use bytes::Bytes;
 
 use super::{
     query::{
-        AttemptFilter, DeliveryView, EndpointMessageView, MessageFilter, Missing, Page, PageIn, WebhookAnswer,
-        WebhookQuery,
+        AttemptFilter, DeliveryView, EndpointMessageView, ListPage, MessageFilter, MissingObject, PageRequest,
+        WebhookAnswer, WebhookQuery,
     },
     seek::{self, ALL_IDS},
 };
 use crate::{
     cluster::ShardId,
     codec::keys::{self, Kind},
+    early_exit::EarlyExit,
     id::{AppId, DeliveryAttemptId, EndpointId, Id, JobId, MessageId},
     names::{AppRef, EndpointRef, MessageRef},
-    paging::CountedRows,
+    paging::CountingReader,
     rows::{ReadRows, RowsError, Table, corrupt, decode, read},
-    stop::Stop,
     webhooks::{
         apps::{event_type, portal},
         background::job::JobRow,
@@ -38,16 +38,16 @@ use crate::{
 };
 
 /// The result of a read: its value, the kind of object that was not found, or a storage error.
-type ReadResult<T> = Result<T, Stop<Missing>>;
+type ReadResult<T> = Result<T, EarlyExit<MissingObject>>;
 
-impl From<Missing> for Stop<Missing> {
-    fn from(missing: Missing) -> Self {
-        Stop::Refused(missing)
+impl From<MissingObject> for EarlyExit<MissingObject> {
+    fn from(missing: MissingObject) -> Self {
+        EarlyExit::Refused(missing)
     }
 }
 
 pub(crate) fn answer(rows: &dyn ReadRows, query: &WebhookQuery) -> Result<WebhookAnswer, RowsError> {
-    find(&CountedRows::new(rows), query).or_else(|stop| Ok(WebhookAnswer::NotFound(stop.refusal()?)))
+    find(&CountingReader::new(rows), query).or_else(|stop| Ok(WebhookAnswer::NotFound(stop.refusal()?)))
 }
 
 impl WebhookQuery {
@@ -145,10 +145,10 @@ impl WebhookQuery {
     }
 }
 
-fn find(rows: &CountedRows<'_>, query: &WebhookQuery) -> ReadResult<WebhookAnswer> {
-    let owner = |app| -> ReadResult<StoredApp> { Ok(find_owner(rows, app)?.ok_or(Missing::App)?) };
+fn find(rows: &CountingReader<'_>, query: &WebhookQuery) -> ReadResult<WebhookAnswer> {
+    let owner = |app| -> ReadResult<StoredApp> { Ok(find_owner(rows, app)?.ok_or(MissingObject::App)?) };
     let endpoint_row = |app, endpoint| -> ReadResult<StoredEndpoint> {
-        Ok(find_endpoint(rows, owner(app)?.id, endpoint)?.ok_or(Missing::Endpoint)?)
+        Ok(find_endpoint(rows, owner(app)?.id, endpoint)?.ok_or(MissingObject::Endpoint)?)
     };
     Ok(match query {
         WebhookQuery::App { app } => WebhookAnswer::App(owner(app)?.view()),
@@ -199,23 +199,23 @@ fn find(rows: &CountedRows<'_>, query: &WebhookQuery) -> ReadResult<WebhookAnswe
         WebhookQuery::Poll { app, endpoint, from, filter, limit } => {
             let StoredEndpoint { key, row } = endpoint_row(app, endpoint)?;
             if !row.spec.polled {
-                return Err(Missing::PolledEndpoint.into());
+                return Err(MissingObject::PolledEndpoint.into());
             }
             WebhookAnswer::Polled(polling::poll(rows, key, row, from, filter, *limit)?)
         }
         WebhookQuery::Job { job } => {
             let found: Option<JobRow> = read(rows, &keys::job(*job))?;
-            WebhookAnswer::Job(found.ok_or(Missing::Job)?.view(*job))
+            WebhookAnswer::Job(found.ok_or(MissingObject::Job)?.view(*job))
         }
         WebhookQuery::Jobs { page: wanted } => {
             let read = |id, key: &[u8], value: &Bytes| Ok(Some((decode::<JobRow>(key, value)?.view(JobId(id)), 0)));
             WebhookAnswer::Jobs(page(rows, &Kind::Job.prefix(), wanted, read)?)
         }
         WebhookQuery::PortalToken { token } => {
-            WebhookAnswer::PortalToken(portal::get(rows, *token)?.ok_or(Missing::PortalToken)?)
+            WebhookAnswer::PortalToken(portal::get(rows, *token)?.ok_or(MissingObject::PortalToken)?)
         }
         WebhookQuery::EventType { name } => {
-            WebhookAnswer::EventType(event_type::get(rows, name)?.ok_or(Missing::EventType)?)
+            WebhookAnswer::EventType(event_type::get(rows, name)?.ok_or(MissingObject::EventType)?)
         }
         WebhookQuery::EventTypes { cursor, backwards, descending, include_archived, limit } => {
             let listed = event_type::list(rows, cursor.as_ref(), *backwards, *descending, *include_archived, *limit)?;
@@ -224,30 +224,30 @@ fn find(rows: &CountedRows<'_>, query: &WebhookQuery) -> ReadResult<WebhookAnswe
         WebhookQuery::UnknownEventTypes { names } => {
             WebhookAnswer::UnknownEventTypes(event_type::unknown(rows, names)?)
         }
-        WebhookQuery::Inboxes { gate } => WebhookAnswer::Inboxes(inbox::of_gate(rows, gate)?),
+        WebhookQuery::Inboxes { gate } => WebhookAnswer::Inboxes(inbox::list_for_gate(rows, gate)?),
         WebhookQuery::Operational => WebhookAnswer::Operational(operational::all(rows)?),
         WebhookQuery::OperationalRevision => WebhookAnswer::OperationalRevision(operational::revision(rows)?),
     })
 }
 
 fn page<T>(
-    rows: &CountedRows<'_>,
+    rows: &CountingReader<'_>,
     prefix: &[u8],
-    page: &PageIn,
+    page: &PageRequest,
     item: impl FnMut(Id, &[u8], &Bytes) -> Result<Option<(T, usize)>, RowsError>,
-) -> Result<Page<T>, RowsError> {
+) -> Result<ListPage<T>, RowsError> {
     page_within(rows, prefix, ALL_IDS, page, item)
 }
 
 /// Reads a page of the rows that begin with `prefix` and end with an id in `ids`. `item` converts a row into an item
 /// and the bytes that the item has beyond the row's own, or returns `None` to skip the row.
 pub(crate) fn page_within<T>(
-    rows: &CountedRows<'_>,
+    rows: &CountingReader<'_>,
     prefix: &[u8],
     ids: Range<Id>,
-    page: &PageIn,
+    page: &PageRequest,
     mut item: impl FnMut(Id, &[u8], &Bytes) -> Result<Option<(T, usize)>, RowsError>,
-) -> Result<Page<T>, RowsError> {
+) -> Result<ListPage<T>, RowsError> {
     const CHUNK_ROWS: usize = 128;
     let ascends = page.backwards == page.descending;
     let from = match ascends {
@@ -257,7 +257,7 @@ pub(crate) fn page_within<T>(
     let mut from = from.map(|id| [prefix, id.bytes()].concat());
     let (mut items, mut bytes) = (Vec::new(), 0);
     let (mut last, mut done) = (None, false);
-    'chunks: while !done && (last.is_none() || !rows.are_enough()) {
+    'chunks: while !done && (last.is_none() || !rows.is_budget_exhausted()) {
         let chunk = if ascends {
             rows.scan(Table::State, prefix, from.as_deref(), CHUNK_ROWS)?
         } else {
@@ -282,10 +282,10 @@ pub(crate) fn page_within<T>(
     if page.backwards {
         items.reverse();
     }
-    Ok(Page { items, done, cursor: last })
+    Ok(ListPage { items, done, cursor: last })
 }
 
-fn apps(rows: &CountedRows<'_>, wanted: &PageIn) -> Result<Page<crate::webhooks::AppView>, RowsError> {
+fn apps(rows: &CountingReader<'_>, wanted: &PageRequest) -> Result<ListPage<crate::webhooks::AppView>, RowsError> {
     page(rows, &Kind::App.prefix(), wanted, |id, key, value| {
         let app = StoredApp { id: AppId(id), row: decode(key, value)? };
         Ok(app.row.inbox.is_none().then(|| (app.view(), 0)))
@@ -293,17 +293,17 @@ fn apps(rows: &CountedRows<'_>, wanted: &PageIn) -> Result<Page<crate::webhooks:
 }
 
 fn endpoints(
-    rows: &CountedRows<'_>,
+    rows: &CountingReader<'_>,
     app: AppId,
-    wanted: &PageIn,
-) -> Result<Page<crate::webhooks::EndpointView>, RowsError> {
+    wanted: &PageRequest,
+) -> Result<ListPage<crate::webhooks::EndpointView>, RowsError> {
     page(rows, &keys::rows_of_app(Kind::Endpoint, app), wanted, |id, key, value| {
         Ok(Some((decode::<EndpointRow>(key, value)?.view(EndpointId(id)), 0)))
     })
 }
 
 fn find_message(rows: &dyn ReadRows, app: AppId, message: &MessageRef) -> ReadResult<(MessageId, MessageRow)> {
-    Ok(transaction::find_message(rows, app, message)?.ok_or(Missing::Message)?)
+    Ok(transaction::find_message(rows, app, message)?.ok_or(MissingObject::Message)?)
 }
 
 /// Reads a message's payload as JSON. For an inbox, that is a JSON view of the received request.
@@ -322,16 +322,16 @@ fn message_view(rows: &dyn ReadRows, app: AppId, message: &MessageRef, with_payl
 }
 
 fn messages(
-    rows: &CountedRows<'_>,
+    rows: &CountingReader<'_>,
     app: AppId,
     filter: &MessageFilter,
     with_payload: bool,
-    wanted: &PageIn,
-) -> Result<Page<MessageView>, RowsError> {
+    wanted: &PageRequest,
+) -> Result<ListPage<MessageView>, RowsError> {
     let ids = seek::messages(rows, app, filter)?;
     page_within(rows, &keys::rows_of_app(Kind::Message, app), ids, wanted, |id, key, value| {
         let row: MessageRow = decode(key, value)?;
-        if !filter.takes(&row) {
+        if !filter.matches(&row) {
             return Ok(None);
         }
         let id = MessageId(id);
@@ -343,18 +343,18 @@ fn messages(
 
 /// Lists the messages that an endpoint matched, with their delivery status.
 fn messages_of_endpoint(
-    rows: &CountedRows<'_>,
+    rows: &CountingReader<'_>,
     endpoint: &StoredEndpoint,
     filter: &MessageFilter,
     status: Option<DeliveryStatus>,
     with_payload: bool,
-    wanted: &PageIn,
-) -> Result<Page<EndpointMessageView>, RowsError> {
+    wanted: &PageRequest,
+) -> Result<ListPage<EndpointMessageView>, RowsError> {
     let app = endpoint.key.app;
     let ids = seek::messages(rows, app, filter)?;
     page_within(rows, &keys::rows_of_app(Kind::Message, app), ids, wanted, |id, key, value| {
         let (id, row): (_, MessageRow) = (MessageId(id), decode(key, value)?);
-        if !filter.takes(&row) {
+        if !filter.matches(&row) {
             return Ok(None);
         }
         let Some(delivery) = read::<DeliveryRow>(rows, &keys::delivery(endpoint.key, id))? else { return Ok(None) };
@@ -376,14 +376,14 @@ fn messages_of_endpoint(
 }
 
 impl MessageFilter {
-    pub(crate) fn takes(&self, message: &MessageRow) -> bool {
+    pub(crate) fn matches(&self, message: &MessageRow) -> bool {
         self.event_types.as_ref().is_none_or(|types| types.contains(&message.event_type))
             && self.channel.as_ref().is_none_or(|channel| message.channels.contains(channel))
             && self.tag.as_ref().is_none_or(|tag| message.tags.contains(tag))
-            && self.takes_time(message.created_wall_ms)
+            && self.matches_time(message.created_wall_ms)
     }
 
-    fn takes_time(&self, wall_ms: u64) -> bool {
+    fn matches_time(&self, wall_ms: u64) -> bool {
         self.before_wall_ms.is_none_or(|before| wall_ms < before)
             && self.after_wall_ms.is_none_or(|after| wall_ms >= after)
     }
@@ -394,48 +394,48 @@ impl MessageFilter {
 }
 
 fn attempts_of_message(
-    rows: &CountedRows<'_>,
+    rows: &CountingReader<'_>,
     app: AppId,
     message: &MessageRef,
     filter: &AttemptFilter,
-    wanted: &PageIn,
-) -> ReadResult<Page<AttemptView>> {
+    wanted: &PageRequest,
+) -> ReadResult<ListPage<AttemptView>> {
     let (message, _) = find_message(rows, app, message)?;
     let endpoint = match &filter.endpoint {
         None => None,
-        Some(name) => Some(find_endpoint(rows, app, name)?.ok_or(Missing::Endpoint)?.key.endpoint),
+        Some(name) => Some(find_endpoint(rows, app, name)?.ok_or(MissingObject::Endpoint)?.key.endpoint),
     };
-    Ok(page(rows, &keys::attempts_of(app, message), wanted, |id, key, value| {
+    Ok(page(rows, &keys::message_attempts_prefix(app, message), wanted, |id, key, value| {
         let row: AttemptRow = decode(key, value)?;
         let is_wanted =
-            endpoint.is_none_or(|endpoint| row.endpoint == endpoint) && filter.takes(rows, app, message, &row)?;
+            endpoint.is_none_or(|endpoint| row.endpoint == endpoint) && filter.matches(rows, app, message, &row)?;
         Ok(is_wanted.then(|| (row.view(message, id), 0)))
     })?)
 }
 
 fn attempts_of_endpoint(
-    rows: &CountedRows<'_>,
+    rows: &CountingReader<'_>,
     app: AppId,
     endpoint: &EndpointRef,
     filter: &AttemptFilter,
-    wanted: &PageIn,
-) -> ReadResult<Page<AttemptView>> {
-    let found = find_endpoint(rows, app, endpoint)?.ok_or(Missing::Endpoint)?;
+    wanted: &PageRequest,
+) -> ReadResult<ListPage<AttemptView>> {
+    let found = find_endpoint(rows, app, endpoint)?.ok_or(MissingObject::Endpoint)?;
     let EndpointKey { app, .. } = found.key;
     let ids = seek::attempts(rows, found.key, &filter.message)?;
-    Ok(page_within(rows, &keys::attempts_of_endpoint(found.key), ids, wanted, |id, key, value| {
+    Ok(page_within(rows, &keys::endpoint_attempts_prefix(found.key), ids, wanted, |id, key, value| {
         let message: MessageId = decode(key, value)?;
         let row = keys::attempt(app, message, DeliveryAttemptId(id));
         let Some(attempt) = rows.get(Table::State, &row)? else { return Ok(None) };
         let bytes = attempt.len();
         let attempt: AttemptRow = decode(&row, &attempt)?;
-        let is_wanted = filter.takes(rows, app, message, &attempt)?;
+        let is_wanted = filter.matches(rows, app, message, &attempt)?;
         Ok(is_wanted.then(|| (attempt.view(message, id), bytes)))
     })?)
 }
 
 impl AttemptFilter {
-    fn takes(
+    fn matches(
         &self,
         rows: &dyn ReadRows,
         app: AppId,
@@ -443,18 +443,18 @@ impl AttemptFilter {
         attempt: &AttemptRow,
     ) -> Result<bool, RowsError> {
         let class = attempt.answer.status_code / 100;
-        let takes_status = |status: AttemptStatus| match status {
+        let matches_status = |status: AttemptStatus| match status {
             AttemptStatus::Failed => attempt.status != AttemptStatus::Succeeded,
             status => attempt.status == status,
         };
-        let takes_attempt = self.status.is_none_or(takes_status)
+        let matches_attempt = self.status.is_none_or(matches_status)
             && self.status_code_class.is_none_or(|wanted| u16::from(wanted) == class)
-            && self.message.takes_time(attempt.answer.started_wall_ms);
-        if !takes_attempt || !self.message.has_message_conditions() {
-            return Ok(takes_attempt);
+            && self.message.matches_time(attempt.answer.started_wall_ms);
+        if !matches_attempt || !self.message.has_message_conditions() {
+            return Ok(matches_attempt);
         }
         let of = MessageFilter { before_wall_ms: None, after_wall_ms: None, ..self.message.clone() };
-        Ok(read::<MessageRow>(rows, &keys::message(app, message))?.is_some_and(|message| of.takes(&message)))
+        Ok(read::<MessageRow>(rows, &keys::message(app, message))?.is_some_and(|message| of.matches(&message)))
     }
 }
 
@@ -473,23 +473,23 @@ fn one_attempt(
 ) -> ReadResult<AttemptView> {
     let (message, _) = find_message(rows, app, message)?;
     let row: Option<AttemptRow> = read(rows, &keys::attempt(app, message, attempt))?;
-    Ok(row.map(|row| row.view(message, attempt.0)).ok_or(Missing::Attempt)?)
+    Ok(row.map(|row| row.view(message, attempt.0)).ok_or(MissingObject::Attempt)?)
 }
 
 fn deliveries(
-    rows: &CountedRows<'_>,
+    rows: &CountingReader<'_>,
     app: AppId,
     message: &MessageRef,
-    wanted: &PageIn,
-) -> ReadResult<Page<DeliveryView>> {
+    wanted: &PageRequest,
+) -> ReadResult<ListPage<DeliveryView>> {
     let (message, _) = find_message(rows, app, message)?;
-    Ok(page(rows, &keys::deliveries_of(app, message), wanted, |id, key, value| {
+    Ok(page(rows, &keys::deliveries_prefix(app, message), wanted, |id, key, value| {
         let delivery: DeliveryRow = decode(key, value)?;
         let endpoint_id = EndpointId(id);
         let key = EndpointKey { app, endpoint: endpoint_id };
         let endpoint: Option<EndpointRow> = read(rows, &keys::endpoint(key))?;
-        let delivery = if endpoint.is_some() { delivery } else { delivery.given_up() };
-        let takes_any = endpoint.as_ref().is_some_and(|row| !row.spec.disabled);
+        let delivery = if endpoint.is_some() { delivery } else { delivery.cancelled() };
+        let is_enabled = endpoint.as_ref().is_some_and(|row| !row.spec.disabled);
         let endpoint = match endpoint {
             Some(row) => Some(row.view(endpoint_id)),
             None => read(rows, &keys::deleted_endpoint(key))?,
@@ -499,7 +499,7 @@ fn deliveries(
             endpoint_id,
             status: public_status(rows, key, &delivery)?,
             blocks: delivery.blocks(),
-            next_attempt_wall_ms: delivery.due.filter(|_| takes_any).map(|due| due.wall_ms),
+            next_attempt_wall_ms: delivery.due.filter(|_| is_enabled).map(|due| due.wall_ms),
         };
         Ok(Some((view, 0)))
     })?)

@@ -20,7 +20,7 @@ use crate::{
 };
 
 /// The assumed maximum skew between the wall clocks of the nodes that timestamp messages.
-pub(crate) const CLOCKS_DIFFER_MS: u64 = 60_000;
+pub(crate) const CLOCK_SKEW_MS_MAX: u64 = 60_000;
 /// The maximum time from the start of an attempt to its end, when it gets its id. With OAuth, it makes up to four
 /// requests, and each may take two minutes.
 const ATTEMPT_MS_MAX: u64 = 4 * 120_000;
@@ -30,7 +30,7 @@ pub(crate) const ALL_IDS: Range<Id> = Id::ZERO..Id::MAX;
 /// Returns a range of ids that includes all messages in the filter's time range.
 pub(crate) fn messages(rows: &dyn ReadRows, app: AppId, filter: &MessageFilter) -> Result<Range<Id>, RowsError> {
     let time = (filter.after_wall_ms, filter.before_wall_ms);
-    ids_of_time(rows, &keys::rows_of_app(Kind::Message, app), time, |key, value| {
+    id_range_for_time(rows, &keys::rows_of_app(Kind::Message, app), time, |key, value| {
         Ok(Some(decode::<MessageRow>(key, value)?.created_wall_ms))
     })
 }
@@ -42,7 +42,7 @@ pub(crate) fn attempts(
     filter: &MessageFilter,
 ) -> Result<Range<Id>, RowsError> {
     let time = (filter.after_wall_ms, filter.before_wall_ms.map(|ms| ms.saturating_add(ATTEMPT_MS_MAX)));
-    ids_of_time(rows, &keys::attempts_of_endpoint(endpoint), time, |key, value| {
+    id_range_for_time(rows, &keys::endpoint_attempts_prefix(endpoint), time, |key, value| {
         let Some(id) = keys::last_id(key) else { return Ok(None) };
         let row = keys::attempt(endpoint.app, decode(key, value)?, DeliveryAttemptId(id));
         let ended_ms = |it: AttemptRow| it.answer.started_wall_ms.saturating_add(it.answer.duration_ms.into());
@@ -52,7 +52,7 @@ pub(crate) fn attempts(
 
 /// Converts a wall-clock time range into a range of ids that covers it. A row whose time is unknown is kept inside the
 /// range.
-fn ids_of_time(
+fn id_range_for_time(
     rows: &dyn ReadRows,
     prefix: &[u8],
     (after_ms, before_ms): (Option<u64>, Option<u64>),
@@ -62,8 +62,8 @@ fn ids_of_time(
         let is_before = |key: &[u8], value: &Bytes| Ok(time_of(key, value)?.map_or(if_unknown, |ms| ms < wall_ms));
         partition_point(rows, prefix, read_clock(rows)?.plus_us(1), is_before).map(Id::first_at)
     };
-    let start = after_ms.map(|ms| first_since(ms.saturating_sub(CLOCKS_DIFFER_MS), false)).transpose()?;
-    let end = before_ms.map(|ms| first_since(ms.saturating_add(CLOCKS_DIFFER_MS), true)).transpose()?;
+    let start = after_ms.map(|ms| first_since(ms.saturating_sub(CLOCK_SKEW_MS_MAX), false)).transpose()?;
+    let end = before_ms.map(|ms| first_since(ms.saturating_add(CLOCK_SKEW_MS_MAX), true)).transpose()?;
     Ok(start.unwrap_or(ALL_IDS.start)..end.unwrap_or(ALL_IDS.end))
 }
 

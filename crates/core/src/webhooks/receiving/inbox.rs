@@ -12,21 +12,21 @@ use serde::{Deserialize, Serialize};
 use crate::{
     codec::keys::{self, Kind},
     gates::{GateName, InboxName},
-    id::{AppId, EndpointId, MessageId, Nonce, Stamp},
+    id::{AppId, CreationContext, EndpointId, MessageId, Nonce},
     names::AppRef,
     rows::{ReadRows, RowsError, Table, decode, read},
-    sealed::Sealed,
+    sealed::SealedSecret,
     webhooks::{
         apps::app::AppSpec,
         bounds::{INBOXES_LISTED_MAX, SECRET_BYTES_MIN, WAITING_COUNTED_MAX},
-        command::{Action, Changed, Refusal},
-        deliveries::{dispatch::EndpointKey, ordering::Ordering},
+        command::{ActionResult, WebhookAction, WebhookRefusal},
+        deliveries::{dispatch::EndpointKey, ordering::DeliveryOrder},
         endpoints::{
             endpoint::{EndpointSpec, Headers},
             secret::{Secret, SecretKind},
         },
         rows::{AppRow, EndpointRow, EndpointState, QueuedRow},
-        transaction::{WebhookTx, app_of_id},
+        transaction::{WebhookTx, find_app_by_id},
     },
 };
 
@@ -43,12 +43,12 @@ impl Inbox {
     }
 
     /// Returns the inbox whose endpoint has this URL.
-    pub fn of_url(url: &str) -> Option<Inbox> {
+    pub fn from_url(url: &str) -> Option<Inbox> {
         url.strip_prefix(URL_SCHEME).map(|name| Inbox(name.to_owned()))
     }
 
-    fn of_row(key: &[u8]) -> Inbox {
-        Inbox(String::from_utf8_lossy(keys::name_in(key)).into_owned())
+    fn from_row_key(key: &[u8]) -> Inbox {
+        Inbox(String::from_utf8_lossy(keys::parse_name(key)).into_owned())
     }
 
     pub fn as_str(&self) -> &str {
@@ -92,7 +92,7 @@ pub struct InboxView {
 pub(crate) fn create(
     tx: &mut WebhookTx<'_>,
     inbox: &Inbox,
-    Stamp { nonce, wall_ms, .. }: Stamp,
+    CreationContext { nonce, wall_ms, .. }: CreationContext,
 ) -> Result<EndpointKey, RowsError> {
     let key = EndpointKey { app: AppId(tx.next_id(nonce)?), endpoint: EndpointId(tx.next_id(nonce)?) };
     let (created_wall_ms, updated_wall_ms) = (wall_ms, wall_ms);
@@ -107,13 +107,13 @@ pub(crate) fn create(
         event_types: None,
         channels: None,
         metadata: BTreeMap::new(),
-        ordering: Ordering::FifoByKey,
+        ordering: DeliveryOrder::FifoByKey,
         retry_schedule_s: None,
         polled: false,
         options: Default::default(),
     };
     // Every endpoint must have a secret, but an inbox never signs with this one.
-    let unused = Sealed::Clear(Bytes::from_static(&[0; SECRET_BYTES_MIN]));
+    let unused = SealedSecret::Clear(Bytes::from_static(&[0; SECRET_BYTES_MIN]));
     let secret = Secret::new(SecretKind::Hmac, unused).expect("it has an allowed length");
     let (headers, former) = (Headers::new(), Vec::new());
     tx.put(keys::inbox(inbox.as_str()), &key);
@@ -123,38 +123,41 @@ pub(crate) fn create(
 }
 
 impl EndpointSpec {
-    pub(crate) fn is_of_inbox(&self) -> bool {
+    pub(crate) fn is_inbox(&self) -> bool {
         self.url.starts_with(URL_SCHEME)
     }
 }
 
 /// Refuses any action on an inbox's application, except those that concern its events or delete it.
-pub(crate) fn expect_allowed(tx: &WebhookTx<'_>, action: &Action) -> Changed<()> {
+pub(crate) fn check_action_allowed(tx: &WebhookTx<'_>, action: &WebhookAction) -> ActionResult<()> {
     let is_allowed = matches!(
         action,
-        Action::Resend(_)
-            | Action::Skip(_)
-            | Action::StartJob(_)
-            | Action::ExpungeMessage(_)
-            | Action::ExpungeAttempt(_)
-            | Action::DeleteApp { .. }
+        WebhookAction::Resend(_)
+            | WebhookAction::Skip(_)
+            | WebhookAction::StartJob(_)
+            | WebhookAction::ExpungeMessage(_)
+            | WebhookAction::ExpungeAttempt(_)
+            | WebhookAction::DeleteApp { .. }
     );
     match action.app() {
-        Some(AppRef::Id(id)) if !is_allowed && app_of_id(tx.rows, *id)?.is_some_and(|app| app.row.inbox.is_some()) => {
-            Err(Refusal::OfInbox.into())
+        Some(AppRef::Id(id))
+            if !is_allowed && find_app_by_id(tx.rows, *id)?.is_some_and(|app| app.row.inbox.is_some()) =>
+        {
+            Err(WebhookRefusal::OfInbox.into())
         }
         _ => Ok(()),
     }
 }
 
 /// Returns the inboxes of a gate that are on this shard.
-pub(crate) fn of_gate(rows: &dyn ReadRows, gate: &GateName) -> Result<Vec<InboxView>, RowsError> {
+pub(crate) fn list_for_gate(rows: &dyn ReadRows, gate: &GateName) -> Result<Vec<InboxView>, RowsError> {
     let view = |(key, value): (Bytes, Bytes)| {
         let endpoint: EndpointKey = decode(&key, &value)?;
         let state: EndpointState = read(rows, &keys::endpoint_state(endpoint))?.unwrap_or_default();
-        let due = rows.scan(Table::State, &keys::due_of(endpoint), None, WAITING_COUNTED_MAX)?.len() as u64;
-        let inbox = Inbox::of_row(&key);
-        let skipped: u64 = state.skipped.iter().map(|jump| jump.last - jump.first + 1).sum();
+        let due = rows.scan(Table::State, &keys::pending_deliveries_prefix(endpoint), None, WAITING_COUNTED_MAX)?.len()
+            as u64;
+        let inbox = Inbox::from_row_key(&key);
+        let skipped: u64 = state.skipped.iter().map(|gap| gap.last - gap.first + 1).sum();
         Ok(InboxView { inbox, endpoint, stored: state.sequence - skipped, waiting: due.saturating_add(state.queued) })
     };
     rows.scan(Table::State, &keys::inbox(&format!("{gate}/")), None, INBOXES_LISTED_MAX)?
@@ -166,7 +169,7 @@ pub(crate) fn of_gate(rows: &dyn ReadRows, gate: &GateName) -> Result<Vec<InboxV
 /// Returns all inboxes of this shard.
 pub fn inboxes(rows: &dyn ReadRows) -> Result<Vec<(Inbox, EndpointKey)>, RowsError> {
     let found = rows.scan(Table::State, &Kind::Inbox.prefix(), None, usize::MAX)?;
-    found.iter().map(|(key, value)| Ok((Inbox::of_row(key), decode(key, value)?))).collect()
+    found.iter().map(|(key, value)| Ok((Inbox::from_row_key(key), decode(key, value)?))).collect()
 }
 
 /// Returns the next batch of events that are due or queued, or an empty one at the end. `cursor` starts as `None`, and
@@ -174,15 +177,15 @@ pub fn inboxes(rows: &dyn ReadRows) -> Result<Vec<(Inbox, EndpointKey)>, RowsErr
 pub fn waiting_events(
     rows: &dyn ReadRows,
     endpoint: EndpointKey,
-    reached: &mut Option<Bytes>,
+    cursor: &mut Option<Bytes>,
 ) -> Result<Vec<MessageId>, RowsError> {
     let prefixes = [Kind::Due, Kind::Queued].map(|kind| keys::rows_of_endpoint(kind, endpoint));
-    let is_reached = |prefix: &Bytes| reached.as_ref().is_some_and(|row| row.starts_with(prefix));
+    let is_reached = |prefix: &Bytes| cursor.as_ref().is_some_and(|row| row.starts_with(prefix));
     for prefix in &prefixes[prefixes.iter().position(is_reached).unwrap_or(0)..] {
-        let after = reached.as_deref().filter(|row| row.starts_with(prefix));
+        let after = cursor.as_deref().filter(|row| row.starts_with(prefix));
         let found = rows.scan(Table::State, prefix, after, WAITING_COUNTED_MAX)?;
         let Some((last, _)) = found.last() else { continue };
-        *reached = Some(last.clone());
+        *cursor = Some(last.clone());
         let message = |(key, value): &(Bytes, Bytes)| match keys::parse_delivery_due(key) {
             Some((_, item)) => Ok(item.message),
             None => decode(key, value).map(|queued: QueuedRow| queued.message),

@@ -39,7 +39,7 @@ pub struct InboxSubscriber {
 
 /// The index entries of a stored event for its subscriber: its markers for duplicate detection, and its ordering queue.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Filing {
+pub(crate) struct SubscriberIndex {
     pub marks: Vec<ByteArray<16>>,
     /// The subscriber's queue for the event's ordering key.
     pub queue: Option<ByteArray<16>>,
@@ -61,24 +61,24 @@ impl InboxSubscriber {
     }
 
     /// Returns the stored event that this one is a duplicate of.
-    pub(crate) fn find(&self, tx: &WebhookTx<'_>, app: AppId) -> Result<Option<MessageId>, RowsError> {
+    pub(crate) fn find_duplicate(&self, tx: &WebhookTx<'_>, app: AppId) -> Result<Option<MessageId>, RowsError> {
         for mark in self.hashes(&self.event[..]) {
-            if let Some(known) = read::<EventIdRow>(tx.rows, &row_of(app, &mark))? {
+            if let Some(known) = read::<EventIdRow>(tx.rows, &marker_key(app, &mark))? {
                 return Ok(Some(known.message));
             }
         }
         Ok(None)
     }
 
-    pub(crate) fn filing(
+    pub(crate) fn index_entries(
         &self,
         tx: &WebhookTx<'_>,
         endpoint: EndpointKey,
         ordering_key: Option<&str>,
-    ) -> Result<Filing, RowsError> {
+    ) -> Result<SubscriberIndex, RowsError> {
         let marks = self.hashes(&self.event[..]).take(self.marks()).map(ByteArray::new).collect();
         let queue = ordering_key.map(|key| self.queue(tx, endpoint, key)).transpose()?;
-        Ok(Filing { marks, queue: queue.flatten().map(ByteArray::new) })
+        Ok(SubscriberIndex { marks, queue: queue.flatten().map(ByteArray::new) })
     }
 
     /// Returns the ordering queue in which the subscriber's earlier events with this key are waiting, or else the id
@@ -93,22 +93,22 @@ impl InboxSubscriber {
     }
 }
 
-impl Filing {
-    pub(crate) fn put_marks(&self, tx: &mut WebhookTx<'_>, app: AppId, message: MessageId) {
+impl SubscriberIndex {
+    pub(crate) fn put_markers(&self, tx: &mut WebhookTx<'_>, app: AppId, message: MessageId) {
         for mark in &self.marks {
-            tx.put(row_of(app, mark), &EventIdRow { message, digest: Digest::default() });
+            tx.put(marker_key(app, mark), &EventIdRow { message, digest: Digest::default() });
         }
     }
 
-    pub(crate) fn delete_marks(&self, tx: &mut WebhookTx<'_>, app: AppId) {
+    pub(crate) fn delete_markers(&self, tx: &mut WebhookTx<'_>, app: AppId) {
         for mark in &self.marks {
-            tx.delete(row_of(app, mark));
+            tx.delete(marker_key(app, mark));
         }
     }
 }
 
 /// Returns the key of a marker row. Markers are stored among the event ids, and can't collide with them, as no event id
 /// contains `#`.
-fn row_of(app: AppId, mark: &[u8; 16]) -> Bytes {
+fn marker_key(app: AppId, mark: &[u8; 16]) -> Bytes {
     keys::event_id(app, &format!("#{:032x}", u128::from_be_bytes(*mark)))
 }

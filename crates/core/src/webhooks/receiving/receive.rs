@@ -13,12 +13,12 @@ use super::{
 use crate::{
     codec::keys,
     faults::{self, Fault},
-    id::{AppId, MessageId, Stamp},
+    id::{AppId, CreationContext, MessageId},
     names::{EndpointRef, MessageRef, Name},
     rows::{RowsError, Table, read},
     webhooks::{
         bounds::{NAME_BYTES_MAX, RECEIVED_RETENTION_US_MIN},
-        command::{Changed, Refusal, WebhookReply},
+        command::{ActionResult, WebhookRefusal, WebhookReply},
         deliveries::{
             dispatch::{DueDelivery, DueItem, EndpointKey},
             outcome::DeliveryStatus,
@@ -33,7 +33,7 @@ use crate::{
 /// An action that stores an incoming event in an inbox. If the inbox already has the event for the same subscriber, it
 /// only counts a duplicate, whatever the content is.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Receive {
+pub struct ReceiveEvent {
     pub inbox: Inbox,
     /// The event as a message, whose payload is an encoded [`ReceivedRequest`].
     pub message: NewMessage,
@@ -57,8 +57,8 @@ enum DuplicateCheck {
     },
 }
 
-impl Receive {
-    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>, stamp: Stamp) -> Changed {
+impl ReceiveEvent {
+    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>, stamp: CreationContext) -> ActionResult {
         let endpoint = match read(tx.rows, &keys::inbox(self.inbox.as_str()))? {
             Some(endpoint) => endpoint,
             None => inbox::create(tx, &self.inbox, stamp)?,
@@ -69,7 +69,7 @@ impl Receive {
             DuplicateCheck::Duplicate(stored) => *stored,
             DuplicateCheck::New { mut event_id, is_taken } => {
                 let key = self.message.ordering_key.as_deref();
-                let filing = self.subscriber.as_ref().map(|it| it.filing(tx, endpoint, key)).transpose()?;
+                let filing = self.subscriber.as_ref().map(|it| it.index_entries(tx, endpoint, key)).transpose()?;
                 if let Some(mark) = filing.as_ref().and_then(|it| it.marks.first()).filter(|_| is_taken) {
                     event_id = self.message.event_id.as_ref().map(|plain| with_suffix(plain, &mark[..]));
                 }
@@ -97,7 +97,7 @@ impl Receive {
             return Ok(DuplicateCheck::New { event_id: self.message.event_id.clone(), is_taken: false });
         }
         if let Some(subscriber) = &self.subscriber
-            && let Some(id) = subscriber.find(tx, app)?
+            && let Some(id) = subscriber.find_duplicate(tx, app)?
             && let Some(row) = read(tx.rows, &keys::message(app, id))?
         {
             return Ok(DuplicateCheck::Duplicate(Box::new((id, row))));
@@ -107,7 +107,7 @@ impl Receive {
         let stored = event_id.clone().map(|id| find_message(tx.rows, app, &MessageRef::EventId(id))).transpose()?;
         Ok(match (stored.flatten(), &self.subscriber) {
             (None, _) => DuplicateCheck::New { event_id, is_taken: false },
-            (Some(stored), Some(subscriber)) if !format5::has_stored(tx, app, &stored, subscriber)? => {
+            (Some(stored), Some(subscriber)) if !format5::is_legacy_duplicate(tx, app, &stored, subscriber)? => {
                 DuplicateCheck::New { event_id, is_taken: true }
             }
             (Some(stored), _) => DuplicateCheck::Duplicate(Box::new(stored)),
@@ -122,19 +122,20 @@ impl Receive {
         endpoint: EndpointKey,
         (message, row): (MessageId, &mut MessageRow),
         wall_ms: u64,
-    ) -> Changed<()> {
+    ) -> ActionResult<()> {
         let Some(delivery) = tx.delivery(endpoint, message)? else { return Ok(()) };
-        if let Some((due, payload_bytes)) = delivery.due.filter(|due| due.at >= tx.wakes_from()).zip(row.payload_bytes)
+        if let Some((due, payload_bytes)) =
+            delivery.due.filter(|due| due.at >= tx.wake_threshold()).zip(row.payload_bytes)
         {
             tx.wake(endpoint, DueDelivery { item: DueItem { at: due.at, message }, payload_bytes }, delivery, wall_ms);
         } else if delivery.status == DeliveryStatus::Failed {
             let found = tx.find_endpoint(endpoint.app, &EndpointRef::Id(endpoint.endpoint))?;
-            let (spec, mut state) = (found.ok_or(Refusal::NoEndpoint)?.row.spec, tx.endpoint_state(endpoint)?);
+            let (spec, mut state) = (found.ok_or(WebhookRefusal::NoEndpoint)?.row.spec, tx.endpoint_state(endpoint)?);
             if row.payload_bytes.is_none() {
-                row.payload_bytes = Some(payload::plain_bytes(&self.message.payload));
+                row.payload_bytes = Some(payload::uncompressed_size(&self.message.payload));
                 tx.rows.put(Table::State, keys::payload(endpoint.app, message), self.message.payload.clone());
             }
-            tx.send_again(endpoint, &spec, &mut state, (message, row), Some(delivery), wall_ms)?;
+            tx.redeliver(endpoint, &spec, &mut state, (message, row), Some(delivery), wall_ms)?;
             tx.put(keys::endpoint_state(endpoint), &state);
         }
         Ok(())

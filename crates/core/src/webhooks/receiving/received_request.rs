@@ -9,7 +9,7 @@ use serde_json::value::RawValue;
 
 use crate::{
     codec,
-    gates::Pattern,
+    gates::PathPattern,
     id::{AppId, MessageId},
     rows::{ReadRows, RowsError},
     webhooks::messages::payload,
@@ -35,7 +35,7 @@ pub struct ReceivedRequest {
 /// A snapshot of a route at the time when it received an event. Secrets are given by their fingerprints.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RouteAtArrival {
-    pub path: Pattern,
+    pub path: PathPattern,
     pub secrets: Vec<u32>,
     /// The secrets that verified the event, in the order of the provider's signatures.
     pub verified_by: Vec<u32>,

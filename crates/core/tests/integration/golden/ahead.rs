@@ -11,11 +11,11 @@ use onceward_core::{
 };
 
 use super::{assert_golden, bytes_of, policy, result};
-use crate::kit::{Shard, ahead::usual, token_bucket};
+use crate::kit::{Shard, ahead::standard_bucket, token_bucket};
 
 #[test]
 fn format_3_adds_debits_and_the_commands_of_a_leader() {
-    let mut shard = Shard::opened_at(Format::THREE, usual());
+    let mut shard = Shard::opened_at(Format::THREE, standard_bucket());
     shard.crash_and_recover();
     shard.crash_and_recover();
     shard.policy("api", PolicySpec { escrow: Escrow::Off, ..token_bucket("1/h", 80) });
@@ -33,7 +33,7 @@ fn format_3_adds_debits_and_the_commands_of_a_leader() {
         held: 2,
         plan: None,
     });
-    let held = HeldAhead::Held { taken: vec![result()], untaken: vec![ItemResult { remaining: 20, ..result() }] };
+    let held = MemoryHoldReply::Held { taken: vec![result()], untaken: vec![ItemResult { remaining: 20, ..result() }] };
     let denied = Decision { allowed: false, results: vec![ItemResult { allowed: false, ..result() }] };
     let added = [
         ("open", bytes_of(&Command::Ahead(AheadCommand::Open))),
@@ -45,8 +45,8 @@ fn format_3_adds_debits_and_the_commands_of_a_leader() {
         ("default-bucket-key", keys::default_bucket("api", None)),
         ("default-bucket-row", row(keys::default_bucket("api", None))),
         ("held", bytes_of(&held)),
-        ("denied", bytes_of(&HeldAhead::Denied(denied))),
-        ("ask-the-log", bytes_of(&HeldAhead::AskTheLog)),
+        ("denied", bytes_of(&MemoryHoldReply::Denied(denied))),
+        ("ask-the-log", bytes_of(&MemoryHoldReply::AskTheLog)),
     ];
     assert_golden("format-3/ahead.hex", &added.map(|(name, bytes)| (name.to_owned(), bytes)));
 }
@@ -57,7 +57,7 @@ fn format_3_adds_the_placement_by_key() {
     let mut shard = Shard::data();
     shard.upgrade_to_format_3();
     shard.copy("api", Some(policy.clone()));
-    let misplaced = || Refusal::Misplaced { policy: "api".into() };
+    let misplaced = || LimitRefusal::Misplaced { policy: "api".into() };
     let added = [
         ("policy", bytes_of(&policy)),
         ("chain-row", shard.rows.state[&keys::policy_chain("api")].clone()),

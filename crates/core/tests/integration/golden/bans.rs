@@ -4,13 +4,13 @@ use onceward_core::{
     codec::keys,
     command::{Command, Reply},
     format::Format,
-    limits::{BanCause, BanCommand, BanReply, BansQuery, Mark, PlanChoice, PolicyName, PolicySpec},
+    limits::{BanCause, BanCommand, BanReply, BansQuery, EnforcementMark, PlanChoice, PolicyName, PolicySpec},
     query::Query,
     system::SystemCommand,
 };
 
 use super::{assert_golden, bytes_of};
-use crate::kit::{Shard, as_others_read_it, token_bucket};
+use crate::kit::{Shard, round_trip, token_bucket};
 
 #[test]
 fn format_7_has_bans_and_shadows() {
@@ -19,7 +19,7 @@ fn format_7_has_bans_and_shadows() {
     let mut lines = vec![("PlanChoice", bytes_of(&PlanChoice::Counted))];
     for spec in [&banning, &shadow] {
         let put = SystemCommand::PutPolicy { name: PolicyName::parse("api").unwrap(), spec: spec.clone() };
-        assert_eq!(as_others_read_it(Command::from(put)).needs(), Format::SEVEN);
+        assert_eq!(round_trip(Command::from(put)).required_format(), Format::SEVEN);
         lines.push(("PolicySpec", bytes_of(spec)));
     }
     let mut shard = Shard::dated(banning);
@@ -28,15 +28,22 @@ fn format_7_has_bans_and_shadows() {
     for (cause, left_us) in [(BanCause::Refusal, 7_200_000_000), (BanCause::Person { for_us: 5 }, 5)] {
         let command = Command::from(BanCommand { policy: "api".into(), key: "k".into(), cause });
         let reply = shard.apply(command.clone());
-        assert_eq!((command.needs(), &reply), (Format::SEVEN, &Reply::Ban(BanReply::Banned { left_us })));
+        assert_eq!((command.required_format(), &reply), (Format::SEVEN, &Reply::Ban(BanReply::Banned { left_us })));
         lines.extend([("Command", bytes_of(&command)), ("Reply", bytes_of(&reply))]);
         lines.push(("Bucket", shard.rows.state[&keys::bucket("api", "k")].clone()));
     }
     results.push(shard.check(1));
     shard.policy("api", shadow);
     results.push(shard.check(1));
-    let marks = Vec::from_iter(results.iter().map(|result| as_others_read_it(result.clone()).mark));
-    assert_eq!(marks, [Mark::OwesBan, Mark::Banned { left_us: 5 }, Mark::Shadow { would_refuse: Some(true) }]);
+    let marks = Vec::from_iter(results.iter().map(|result| round_trip(result.clone()).mark));
+    assert_eq!(
+        marks,
+        [
+            EnforcementMark::OwesBan,
+            EnforcementMark::Banned { left_us: 5 },
+            EnforcementMark::Shadow { would_refuse: Some(true) }
+        ]
+    );
     lines.extend(results.iter().map(|result| ("ItemResult", bytes_of(result))));
     assert_golden("format-7/bans.hex", &Vec::from_iter(lines.into_iter().map(|(name, it)| (name.to_owned(), it))));
 }
@@ -50,8 +57,8 @@ fn format_8_lists_bans() {
     let (row, texts) = (keys::ban("api", "k"), vec!["K".to_owned()]);
     let query =
         Query::Bans(BansQuery { policy: Some("api".into()), texts, after: Some(keys::ban("api", "")), limit: 1 });
-    assert_eq!(query.needs(), Format::EIGHT);
-    let answer = as_others_read_it(shard.run_query(as_others_read_it(query.clone())));
+    assert_eq!(query.required_format(), Format::EIGHT);
+    let answer = round_trip(shard.run_query(round_trip(query.clone())));
     let value = shard.rows.state[&row].clone();
     let lines = [("Key", row), ("Ban", value), ("Query", bytes_of(&query)), ("Answer", bytes_of(&answer))];
     assert_golden("format-8/bans.hex", &lines.map(|(name, it)| (name.to_owned(), it)));

@@ -4,10 +4,10 @@ use onceward_core::{
     codec::keys::Kind,
     command::{Command, Reply},
     format::{Format, RaiseFormat},
-    gates::{Estimate, IdentifySpec, KeyTemplate, TokenOptions},
+    gates::{CostEstimate, IdentifySpec, KeyTemplate, TokenOptions},
     limits::*,
     query::Query,
-    system::{Deletion, PolicyReply, SetOwner, SystemCommand},
+    system::{PolicyDeletionCommand, PolicyReply, SetOwner, SystemCommand},
 };
 
 use super::{assert_golden, bytes_of, hex};
@@ -15,17 +15,17 @@ use crate::kit::{Shard, ahead::SECOND, billing::*, plans::*, webhooks::DAY_US};
 
 #[test]
 fn format_4_adds_periods_overage_and_credits() {
-    let mut shard = Shard::dated_at(Format::FOUR, keeping(2, "10/day+5", &[("pro", "0/day+unlimited")]));
+    let mut shard = Shard::dated_at(Format::FOUR, quota_keeping_periods(2, "10/day+5", &[("pro", "0/day+unlimited")]));
     let adding: Command = adding("pay", 7, Some(DATE_MS + 1_000_000_000)).into();
     let mut lines = vec![("Command".to_owned(), bytes_of(&adding))];
     let mut replies = vec![shard.apply(adding), shard.apply(checking(vec![item(12, None, None)], None))];
     shard.now += DAY_US;
     shard.reserve("r", 18, SECOND);
-    shard.policy("api", keeping(2, "10/week+5", &[]));
+    shard.policy("api", quota_keeping_periods(2, "10/week+5", &[]));
     replies.push(Reply::AddCredits(CreditsReply::NotAdded(CreditsRefusal::TooManyExpiries)));
     lines.extend(replies.iter().map(|reply| ("Reply".to_owned(), bytes_of(reply))));
     lines.push(("PolicyReply".to_owned(), bytes_of(&PolicyReply::KeepsPeriods)));
-    for which in [WhichPeriods::OfKey("k".into()), JANUARY] {
+    for which in [PeriodSelector::OfKey("k".into()), JANUARY] {
         let query = Query::Periods(PeriodsQuery {
             policy: "api".into(),
             revision: 1,
@@ -56,11 +56,11 @@ fn format_4_adds_to_gates_what_a_paid_api_needs() {
         unknown_rate: "3/min".parse().unwrap(),
     });
     specs[1].account = Some(template("{header.authorization|credential|hash}"));
-    let estimate = Some(Estimate { from: vec![template("{body.max_tokens}")], min: 1, max: 9 });
+    let estimate = Some(CostEstimate { from: vec![template("{body.max_tokens}")], min: 1, max: 9 });
     specs[2].routes[0].limits[0].options.tokens =
         TokenOptions { estimate, include_usage: Some(false), background: None };
     specs[3].routes[0].timeouts.read_on_ms = Some(0);
-    assert!(specs.iter().all(|spec| spec.needs().is_some_and(|(_, format)| format == Format::FOUR)));
+    assert!(specs.iter().all(|spec| spec.required_format().is_some_and(|(_, format)| format == Format::FOUR)));
     assert_golden("format-4/paid-gates.hex", &specs.map(|spec| ("gate-spec".to_owned(), bytes_of(&spec))));
 }
 
@@ -78,14 +78,19 @@ fn format_5_adds_purchases_deleted_policies_and_owners() {
         leasing("r", LeaseAction::Reprice { lease_us: SECOND, expiry_cost: 3 }),
         RevokeCredits { policy: policy(), key: key(), id: "pay".into() }.into(),
         put.clone().into(),
-        SystemCommand::Deletion(Deletion::Begin { name: name.clone(), wall_ms: DATE_MS }).into(),
+        SystemCommand::Deletion(PolicyDeletionCommand::Begin { name: name.clone(), wall_ms: DATE_MS }).into(),
         put.into(),
-        SystemCommand::Deletion(Deletion::Undo { name: name.clone(), created_revision: 3, wall_ms: DATE_MS }).into(),
+        SystemCommand::Deletion(PolicyDeletionCommand::Undo {
+            name: name.clone(),
+            created_revision: 3,
+            wall_ms: DATE_MS,
+        })
+        .into(),
         SystemCommand::SetOwner(SetOwner { section: "policies".into(), name: policy(), owner: Some("a".into()) })
             .into(),
     ];
     for command in commands {
-        assert_eq!(command.needs(), Format::FIVE);
+        assert_eq!(command.required_format(), Format::FIVE);
         lines.push(("Command".to_owned(), bytes_of(&command)));
         let reply = if matches!(command, Command::System(_)) { system.apply(command) } else { shard.apply(command) };
         lines.push(("Reply".to_owned(), bytes_of(&reply)));
@@ -114,7 +119,7 @@ fn format_5_adds_purchases_deleted_policies_and_owners() {
 
 #[test]
 fn format_6_adds_journals_namesakes_and_ranges() {
-    let (spec, name) = (keeping(2, "1/day+9", &[]), PolicyName::parse("api").unwrap());
+    let (spec, name) = (quota_keeping_periods(2, "1/day+9", &[]), PolicyName::parse("api").unwrap());
     let (mut system, mut shard, mut lines) = (Shard::system(), Shard::dated_at(Format::FOUR, spec.clone()), Vec::new());
     ["a", "b"].into_iter().for_each(|id| _ = shard.add_credits(id, 7, None));
     [&mut system, &mut shard].into_iter().for_each(|it| _ = it.apply(RaiseFormat { to: Format::SIX }.into()));
@@ -125,13 +130,15 @@ fn format_6_adds_journals_namesakes_and_ranges() {
     shard.idle(DAY_US);
     shard.reset();
     let put = || SystemCommand::PutPolicy { name: name.clone(), spec: spec.clone() }.into();
-    let delete = || SystemCommand::Deletion(Deletion::Begin { name: name.clone(), wall_ms: DATE_MS }).into();
+    let delete =
+        || SystemCommand::Deletion(PolicyDeletionCommand::Begin { name: name.clone(), wall_ms: DATE_MS }).into();
     let owner = SetOwner { section: "policies".into(), name: "api".into(), owner: Some("a".into()) };
     system.apply_all(vec![SystemCommand::SetOwner(owner).into(), put(), delete(), put(), delete()]);
-    let purge: Command = SystemCommand::Deletion(Deletion::Purge { name: name.clone(), created_revision: 1 }).into();
+    let purge: Command =
+        SystemCommand::Deletion(PolicyDeletionCommand::Purge { name: name.clone(), created_revision: 1 }).into();
     let revoked = shard.apply(RevokeCredits { policy: "api".into(), key: "k".into(), id: "a".into() }.into());
     lines.extend([("Command".to_owned(), bytes_of(&purge)), ("Reply".to_owned(), bytes_of(&revoked))]);
-    shard.policy("api", keeping(0, "1/day+9", &[]));
+    shard.policy("api", quota_keeping_periods(0, "1/day+9", &[]));
     shard.check(1);
     let rows = |shard: &Shard| {
         let is_new = |tag: u8| tag == Kind::Quota as u8 || tag >= Kind::CreditsId as u8;
@@ -147,11 +154,11 @@ fn format_6_adds_journals_namesakes_and_ranges() {
         limit: 1,
         created_revision: Some(1),
     };
-    let span = Span { year: 2026, month: 1, day: None };
+    let span = CalendarSpan { year: 2026, month: 1, day: None };
     for query in
         [Query::Periods(periods), Query::Namesakes(OtherGenerationsQuery { policy: name.clone(), except: 3, span })]
     {
-        assert_eq!([query.needs(), purge.needs()], [Format::SIX; 2]);
+        assert_eq!([query.required_format(), purge.required_format()], [Format::SIX; 2]);
         lines
             .extend([("Query".to_owned(), bytes_of(&query)), ("Answer".to_owned(), bytes_of(&shard.run_query(query)))]);
     }

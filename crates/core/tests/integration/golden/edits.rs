@@ -4,13 +4,13 @@
 use onceward_core::{
     command::{Command, Reply},
     format::Format,
-    gates::{KeyTemplate, RefusalTemplate, Spelling},
+    gates::{KeyTemplate, PathMatching, RefusalTemplate},
     limits::PolicyName,
-    system::{Condition, PolicyReply, SystemCommand, SystemReply},
+    system::{PolicyReply, SystemCommand, SystemReply, WriteCondition},
 };
 
 use super::{assert_golden, bytes_of};
-use crate::kit::{Shard, as_others_read_it, token_bucket};
+use crate::kit::{Shard, round_trip, token_bucket};
 
 #[test]
 fn format_7_writes_a_policy_only_if_it_is_as_expected() {
@@ -20,18 +20,18 @@ fn format_7_writes_a_policy_only_if_it_is_as_expected() {
     };
     let (mut shard, mut lines) = (Shard::system(), Vec::new());
     for (burst, condition, revision) in [
-        (1, Condition::Present, None),
-        (1, Condition::Revisions(vec![0]), None),
-        (1, Condition::Absent, Some(1)),
-        (2, Condition::Absent, None),
-        (2, Condition::Revisions(vec![5, 1]), Some(2)),
+        (1, WriteCondition::Present, None),
+        (1, WriteCondition::Revisions(vec![0]), None),
+        (1, WriteCondition::Absent, Some(1)),
+        (2, WriteCondition::Absent, None),
+        (2, WriteCondition::Revisions(vec![5, 1]), Some(2)),
         // This is a retry.
-        (2, Condition::Revisions(vec![1]), Some(2)),
-        (3, Condition::Revisions(vec![1]), None),
-        (3, Condition::Present, Some(3)),
+        (2, WriteCondition::Revisions(vec![1]), Some(2)),
+        (3, WriteCondition::Revisions(vec![1]), None),
+        (3, WriteCondition::Present, Some(3)),
     ] {
         let command = put(burst, condition);
-        assert_eq!(command.needs(), Format::SEVEN);
+        assert_eq!(command.required_format(), Format::SEVEN);
         let reply = shard.apply(command.clone());
         match &reply {
             Reply::System(SystemReply::Policy(PolicyReply::Stored { policy, .. })) => {
@@ -48,11 +48,11 @@ fn format_7_writes_a_policy_only_if_it_is_as_expected() {
 fn format_7_lets_a_gate_say_how_requests_are_read() {
     let SystemCommand::PutGate { spec, .. } = crate::gates::put("shop", "example.com") else { panic!() };
     let [mut literal, mut for_rails, mut with_formats] = [(); 3].map(|()| spec.clone());
-    with_formats.paths = Spelling::Rails;
+    with_formats.paths = PathMatching::Rails;
     literal.options.never_guesses = true;
     for_rails.routes[0].limits[0].key = KeyTemplate::parse("{path.id|stem}").unwrap();
-    let lines = [literal, for_rails, with_formats].map(as_others_read_it).map(|spec| {
-        let (feature, format) = spec.needs().unwrap();
+    let lines = [literal, for_rails, with_formats].map(round_trip).map(|spec| {
+        let (feature, format) = spec.required_format().unwrap();
         assert_eq!(format, Format::SEVEN);
         (feature.replace(' ', "-"), bytes_of(&spec))
     });
@@ -65,8 +65,8 @@ fn format_8_lets_a_gate_keep_the_contract_of_its_api() {
     let [mut with_header, mut with_refusal] = [(); 2].map(|()| spec.clone());
     with_header.options.key_header = Some("X-Idempotency-Key".to_owned());
     with_refusal.options.refusal = Some(RefusalTemplate::parse(r#"{"wait": "{refusal.retry_after}"}"#).unwrap());
-    let lines = [with_header, with_refusal].map(as_others_read_it).map(|spec| {
-        let (feature, format) = spec.needs().unwrap();
+    let lines = [with_header, with_refusal].map(round_trip).map(|spec| {
+        let (feature, format) = spec.required_format().unwrap();
         assert_eq!(format, Format::EIGHT);
         (feature.to_owned(), bytes_of(&spec))
     });

@@ -10,7 +10,7 @@ use onceward_core::{
 };
 
 use super::{assert_golden, bytes_of};
-use crate::kit::{Shard, as_others_read_it, webhooks::*};
+use crate::kit::{Shard, round_trip, webhooks::*};
 
 #[test]
 fn format_7_has_the_options_of_endpoints_and_counts_their_deliveries() {
@@ -28,21 +28,21 @@ fn format_7_has_the_options_of_endpoints_and_counts_their_deliveries() {
         EndpointOptions { filter, template, preset: None, oauth: Some(Box::new(oauth)), second_signature: None };
     let mut shard = Shard::with_acme();
     shard.apply(RaiseFormat { to: Format::SEVEN }.into());
-    let key = shard.endpoint(EndpointSpec { options, ..everything() });
+    let key = shard.endpoint(EndpointSpec { options, ..catch_all_endpoint() });
     shard.publish(message(r#"{"a":1}"#));
 
     let (app, endpoint) = (acme(), EndpointRef::Id(key.endpoint));
     let query = WebhookQuery::ClientSecret { app: acme(), endpoint: endpoint.clone() };
     let options = OptionsPatch { filter: Some(None), preset: Some(Some(Preset::Teams)), ..Default::default() };
     let patch = EndpointPatch { options, ..Default::default() };
-    let action = Action::PatchEndpoint(PatchEndpoint { app, endpoint, patch, retention_us: 1 });
-    let command = as_others_read_it(Command::Webhook(Box::new(shard.webhook(action.clone()))));
-    assert_eq!([command.needs(), Query::Webhook(query.clone()).needs()], [Format::SEVEN; 2]);
+    let action = WebhookAction::PatchEndpoint(PatchEndpoint { app, endpoint, patch, retention_us: 1 });
+    let command = round_trip(Command::Webhook(Box::new(shard.webhook(action.clone()))));
+    assert_eq!([command.required_format(), Query::Webhook(query.clone()).required_format()], [Format::SEVEN; 2]);
     let mut lines = vec![
         ("Command", bytes_of(&command)),
         ("Refusal", bytes_of(&shard.refused(action))),
         ("Presets", bytes_of(&Preset::ALL)),
-        ("Use", bytes_of(&Use::ClientSecret)),
+        ("Use", bytes_of(&SecretPurpose::ClientSecret)),
         ("WebhookQuery", bytes_of(&query)),
         ("WebhookAnswer", bytes_of(&shard.query_webhooks(query))),
     ];
@@ -70,8 +70,8 @@ fn format_8_has_second_signatures_and_resources() {
         |provider, secret| Some(Box::new(SecondSignature { signed_by: SignedBy::provider(provider), secret }));
     let mut shard = Shard::with_acme();
     shard.apply(RaiseFormat { to: Format::EIGHT }.into());
-    let key = shard.endpoint(everything());
-    let mut lines = vec![("Use", bytes_of(&Use::SecondSignature))];
+    let key = shard.endpoint(catch_all_endpoint());
+    let mut lines = vec![("Use", bytes_of(&SecretPurpose::SecondSignature))];
     for options in [
         OptionsPatch { oauth: Some(Some(Box::new(oauth))), ..Default::default() },
         OptionsPatch { second_signature: Some(signature("stripe", Some(sealed("old")))), ..Default::default() },
@@ -79,9 +79,9 @@ fn format_8_has_second_signatures_and_resources() {
         OptionsPatch { second_signature: Some(None), ..Default::default() },
     ] {
         let (endpoint, patch) = (EndpointRef::Id(key.endpoint), EndpointPatch { options, ..Default::default() });
-        let action = Action::PatchEndpoint(PatchEndpoint { app: acme(), endpoint, patch, retention_us: 1 });
-        let command = as_others_read_it(Command::Webhook(Box::new(shard.webhook(action))));
-        assert_eq!(command.needs(), Format::EIGHT);
+        let action = WebhookAction::PatchEndpoint(PatchEndpoint { app: acme(), endpoint, patch, retention_us: 1 });
+        let command = round_trip(Command::Webhook(Box::new(shard.webhook(action))));
+        assert_eq!(command.required_format(), Format::EIGHT);
         lines.extend([("Command", bytes_of(&command)), ("Reply", bytes_of(&shard.apply(command)))]);
         lines.push(("row", shard.rows.state[&keys::endpoint(key)].clone()));
     }

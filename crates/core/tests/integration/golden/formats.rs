@@ -7,14 +7,14 @@ use onceward_core::{
     command::{Command, EntryBatch, Reply},
     format::{Format, RaiseFormat},
     format1::{convert_batch, convert_entry, measure},
-    gates::{CostSource, GateOptions, HostHeader, KeyTemplate, LimitOptions, Timeouts},
+    gates::{CostSource, GateOptions, HostHeader, KeyTemplate, LimitOptions, RouteTimeouts},
     limits::{Bucket, PolicyChain},
     query::{self, Answer, Query},
     system::SystemCommand,
     time::ShardTime,
     webhooks::{
-        Action, ConfidentialPage, EndpointRef, MessageRef, Reencrypt, Refusal, Replacement, Resend, Sealed, Use,
-        Verdict, WebhookReply, Which,
+        DeliveryVerdict, EndpointRef, JobSelection, MessageRef, Reencrypt, Resend, SealedSecret, SecretPurpose,
+        SecretReplacement, SecretsPage, WebhookAction, WebhookRefusal, WebhookReply,
     },
 };
 
@@ -32,7 +32,7 @@ fn rows(file: &str) -> MemoryRows {
     MemoryRows { state: lines(file).into_iter().filter_map(state).collect(), ..MemoryRows::default() }
 }
 
-fn confidential(rows: &MemoryRows) -> ConfidentialPage {
+fn confidential(rows: &MemoryRows) -> SecretsPage {
     query::answer(ShardId(1), rows, &Query::Confidential { after: None }).unwrap().try_into().unwrap()
 }
 
@@ -86,7 +86,7 @@ fn a_converted_entry_makes_the_ids_that_format_1_made() {
         let mut shard = Shard::with_acme();
         shard.copy_operational(1, operational_ids(operational_endpoints).into_iter().map(operational).collect());
         shard.rows.state.extend(format.map(|format| (keys::FORMAT.clone(), codec::encode(&format))));
-        let actions = [creating(acme(), None, everything()), publishing(message("{}"))];
+        let actions = [creating(acme(), None, catch_all_endpoint()), publishing(message("{}"))];
         let commands = actions.map(|action| shard.webhook(action).into());
         match shard.apply_all(commands.into()).pop() {
             Some(Reply::Webhook(reply)) => match *reply {
@@ -104,10 +104,10 @@ fn a_converted_entry_makes_the_ids_that_format_1_made() {
 fn in_a_converted_entry_any_failed_attempt_may_disable_its_endpoint() {
     for (term, is_disabled) in [(0, true), (1, false)] {
         let mut shard = Shard::with_acme();
-        let (endpoint, message) = (shard.endpoint(everything()), shard.publish(message("{}")));
+        let (endpoint, message) = (shard.endpoint(catch_all_endpoint()), shard.publish(message("{}")));
         shard.rows.state.insert(keys::FORMAT.clone(), codec::encode(&Format::ONE));
         shard.term = term;
-        let mut failed = shard.recording(vec![outcome(endpoint, message, 0, Verdict::Retry { after_us: 1 })]);
+        let mut failed = shard.recording(vec![outcome(endpoint, message, 0, DeliveryVerdict::Retry { after_us: 1 })]);
         failed.disable_after_us = 0;
         shard.apply(failed.into());
         assert_eq!(shard.view_of(endpoint).spec.disabled, is_disabled);
@@ -117,10 +117,10 @@ fn in_a_converted_entry_any_failed_attempt_may_disable_its_endpoint() {
 #[test]
 fn values_are_reencrypted_only_at_format_3_and_only_if_they_are_unchanged() {
     let mut shard = Shard::with_acme();
-    let endpoint = shard.endpoint(everything());
+    let endpoint = shard.endpoint(catch_all_endpoint());
     let old = shard.secrets_of(endpoint)[0].key().clone();
-    let new = Sealed::Encrypted { key: 2, nonce: [3; 24], text: vec![4; old.value_len() + 16].into() };
-    let replacement = Replacement { of: Use::Signing, old, new: new.clone() };
+    let new = SealedSecret::Encrypted { key: 2, nonce: [3; 24], text: vec![4; old.value_len() + 16].into() };
+    let replacement = SecretReplacement { of: SecretPurpose::Signing, old, new: new.clone() };
     let reencrypt = Command::from(Reencrypt { endpoints: vec![(endpoint, vec![replacement])], gate: None });
     let raise = |to| Command::from(RaiseFormat { to });
 
@@ -150,14 +150,14 @@ fn values_are_reencrypted_only_at_format_3_and_only_if_they_are_unchanged() {
 fn a_layout_is_stored_only_over_the_revision_before_it() {
     use onceward_core::{
         cluster::{NodeEntry, NodeId, ShardId},
-        layout::{Layout, Move},
+        layout::{Layout, ReplicaMove},
         query,
         system::{SystemCommand, SystemReply},
     };
     let manifest = Manifest { cluster_id: 1, data_shards: 1, nodes: vec![super::entry()], format: Format::THREE };
     let mut layout = Layout::restored(&manifest, 3, [(NodeId(9), "c:4101".to_owned())].into());
     layout.admit(NodeEntry { id: NodeId(8), ..super::entry() }, "b".to_owned());
-    layout.begin_move(Move { shard: ShardId(1), from: Some(super::entry().id), to: Some(NodeId(8)) });
+    layout.begin_move(ReplicaMove { shard: ShardId(1), from: Some(super::entry().id), to: Some(NodeId(8)) });
     let put = Command::System(SystemCommand::PutLayout(Box::new(layout)));
     let mut shard = Shard::system();
     let replies = [true, false].map(|is_put| Reply::System(SystemReply::LayoutPut(is_put)));
@@ -189,15 +189,15 @@ fn a_result_says_when_more_is_left_only_at_format_3() {
 fn format_3_adds_to_deliveries_jobs_and_refusals() {
     let mut shard = Shard::with_acme();
     shard.upgrade_to_format_3();
-    let (endpoint, id) = (shard.endpoint(everything()), shard.publish(message("{}")));
+    let (endpoint, id) = (shard.endpoint(catch_all_endpoint()), shard.publish(message("{}")));
     let (message, named) = (MessageRef::Id(id), EndpointRef::Id(endpoint.endpoint));
-    shard.act(Action::Resend(Resend { app: acme(), message, endpoint: named }));
+    shard.act(WebhookAction::Resend(Resend { app: acme(), message, endpoint: named }));
     let resent = shard.rows.state[&keys::delivery(endpoint, id)].clone();
     let added = [
         ("resent-delivery-row", resent),
-        ("chosen", bytes_of(&Which::Chosen { succeeded: Some(false), status_code_class: Some(5) })),
-        ("two-credentials", bytes_of(&Refusal::TwoCredentials)),
-        ("not-risen", bytes_of(&Refusal::NotRisen)),
+        ("chosen", bytes_of(&JobSelection::Chosen { succeeded: Some(false), status_code_class: Some(5) })),
+        ("two-credentials", bytes_of(&WebhookRefusal::TwoCredentials)),
+        ("not-risen", bytes_of(&WebhookRefusal::NotRisen)),
     ];
     assert_golden("format-3/webhooks.hex", &added.map(|(name, bytes)| (name.to_owned(), bytes)));
 }
@@ -205,15 +205,15 @@ fn format_3_adds_to_deliveries_jobs_and_refusals() {
 #[test]
 fn format_3_adds_to_gates_and_routes() {
     let SystemCommand::PutGate { mut spec, .. } = crate::gates::put("shop", "example.com") else { panic!() };
-    assert_eq!(spec.needs(), None);
+    assert_eq!(spec.required_format(), None);
     spec.options = GateOptions {
         further_upstreams: vec!["http://127.0.0.1:8081".into()],
         host_header: HostHeader::Upstream,
         ..GateOptions::default()
     };
     spec.routes[0].timeouts =
-        Timeouts { response_ms: Some(65_000), connect_ms: None, idle_ms: Some(100), read_on_ms: None };
-    assert_eq!(spec.needs(), Some(("upstreams", Format::THREE)));
+        RouteTimeouts { response_ms: Some(65_000), connect_ms: None, idle_ms: Some(100), read_on_ms: None };
+    assert_eq!(spec.required_format(), Some(("upstreams", Format::THREE)));
     let mut limit = spec.routes[0].limits[0].clone();
     let plan = KeyTemplate::parse("{claim.plan}").ok();
     limit.options =

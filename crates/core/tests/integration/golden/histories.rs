@@ -15,7 +15,7 @@ use xxhash_rust::xxh3::Xxh3;
 
 use super::assert_golden;
 use crate::{
-    dice::Dice,
+    dice::SeededRng,
     kit::{
         Shard,
         ahead::SECOND,
@@ -28,7 +28,7 @@ const POLICIES: [&str; 2] = ["api", "other"];
 const ZONES: [(&str, i32); 3] = [("UTC", 0), ("Asia/Tokyo", 32_400), ("Pacific/Honolulu", -36_000)];
 
 struct History {
-    dice: Dice,
+    dice: SeededRng,
     shard: Shard,
     has_plans: bool,
     has_ledger: bool,
@@ -40,7 +40,7 @@ struct History {
 
 impl History {
     fn hash_of(format: Format, seed: u64) -> Bytes {
-        let (mut dice, has_plans) = (Dice::new(seed), format >= Format::THREE);
+        let (mut dice, has_plans) = (SeededRng::new(seed), format >= Format::THREE);
         let all = ["token_bucket", "sliding_window", "calendar", "concurrency"];
         let has_purchases = format >= Format::FIVE;
         // Most of what format 5 adds is about quotas.
@@ -186,9 +186,9 @@ impl History {
             },
             0..8 => CheckCommand { items: self.items(), request_id: self.id() }.into(),
             8..13 => {
-                LapsingHold { id, attempt, items: self.items(), request_id: self.id(), lease_us: 5 * SECOND }.into()
+                LegacyHold { id, attempt, items: self.items(), request_id: self.id(), lease_us: 5 * SECOND }.into()
             }
-            13..18 => EndLapsingHold { id, attempt, spent: self.dice.one_in(2) }.into(),
+            13..18 => EndLegacyHold { id, attempt, spent: self.dice.one_in(2) }.into(),
             18..20 => RefundCommand { policy, key, cost, request_id: self.request_id(), by_tenant: false }.into(),
             20 => GiveBackCommand { policy, key, cost }.into(),
             21 if self.dice.one_in(3) => ResetCommand { policy, key, only_rates: false }.into(),
@@ -205,9 +205,15 @@ impl History {
                 .into()
             }
             32..34 => {
-                let plan = [Change::Keep, Change::Remove, Change::Set("pro".into()), Change::Set("max".into())];
-                let anchor = Anchor { wall_ms: 0, local_s: (DATE_MS / 1_000 + self.dice.below(3_000_000)) as i64 };
-                let anchor = if self.dice.one_in(3) { Change::Set(anchor) } else { Change::Keep };
+                let plan = [
+                    AssignmentUpdate::Keep,
+                    AssignmentUpdate::Remove,
+                    AssignmentUpdate::Set("pro".into()),
+                    AssignmentUpdate::Set("max".into()),
+                ];
+                let anchor =
+                    PeriodAnchor { wall_ms: 0, local_s: (DATE_MS / 1_000 + self.dice.below(3_000_000)) as i64 };
+                let anchor = if self.dice.one_in(3) { AssignmentUpdate::Set(anchor) } else { AssignmentUpdate::Keep };
                 let changes = vec![AssignmentChange { key, plan: plan[self.dice.index(4)].clone(), anchor }];
                 AssignCommand { policy, created_revision: 1, changes }.into()
             }

@@ -31,7 +31,7 @@ fn format_4_adds_the_ledger_decided_holds_and_dated_quotas() {
         Reply::Fence(false),
         Reply::Hold(HoldReply::Busy),
         Reply::Refund(RefundReply::AwaitsHold),
-        Reply::Lease(vec![LeaseOutcome::Refused(Refusal::DebtWaits)]),
+        Reply::Lease(vec![LeaseOutcome::Refused(LimitRefusal::DebtWaits)]),
     ];
     lines.extend(replies.iter().map(|reply| ("Reply".to_owned(), bytes_of(reply))));
     for (algorithm, before, after) in [("sliding_window", "10/h", "20/h"), ("calendar", "10/day", "20/day")] {
@@ -65,7 +65,7 @@ fn format_4_adds_guarded_costs_and_the_request_of_a_key() {
     let commands = vec![
         guarded(None),
         guarded(Some(DAY_US)),
-        Command::Begin(BeginCommand { request: Some("POST /pay".to_owned()), ..shard.beginning("1") }),
+        Command::Begin(BeginCommand { request: Some("POST /pay".to_owned()), ..shard.begin_command("1") }),
         LeaseCommand { request_id: request_id(), items: vec![free], by_tenant: true }.into(),
         RefundCommand { policy: policy(), key: key(), cost: 1, request_id: request_id(), by_tenant: true }.into(),
     ];

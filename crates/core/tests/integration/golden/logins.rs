@@ -8,12 +8,12 @@ use onceward_core::{
 };
 
 use super::{assert_golden, bytes_of};
-use crate::kit::{Shard, as_others_read_it, token_bucket};
+use crate::kit::{Shard, round_trip, token_bucket};
 
 #[test]
 fn format_5_resets_only_rates() {
     let command = Command::from(ResetCommand { policy: "api".into(), key: "k".into(), only_rates: true });
-    assert_eq!(command.needs(), Format::FIVE);
+    assert_eq!(command.required_format(), Format::FIVE);
     let mut shard = Shard::with("1/h", 5);
     shard.check(5);
     assert_eq!((shard.apply(command.clone()), shard.check(5).allowed), (Reply::Reset(ResetReply::Done), true));
@@ -21,7 +21,7 @@ fn format_5_resets_only_rates() {
     shard.policy("api", PolicySpec { kind: PolicyKind::Slots, ..token_bucket("1/s", 1) });
     let reply = shard.apply(command.clone());
     assert_eq!(reply, Reply::Reset(ResetReply::NotARate));
-    let options = as_others_read_it(LimitOptions { resets: vec![302], ..LimitOptions::default() });
+    let options = round_trip(LimitOptions { resets: vec![302], ..LimitOptions::default() });
     let lines = [("Command", bytes_of(&command)), ("Reply", bytes_of(&reply)), ("LimitOptions", bytes_of(&options))];
     assert_golden("format-5/logins.hex", &lines.map(|(name, bytes)| (name.to_owned(), bytes)));
 }

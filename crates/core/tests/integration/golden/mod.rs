@@ -123,8 +123,8 @@ fn commands() -> Vec<Command> {
     ];
     let mut commands = vec![check(request_id.clone()), check(None)];
     commands.extend([
-        Command::LapsingHold(LapsingHold { id: HoldId(5), attempt: 1 << 100, items, request_id, lease_us: 2_000_000 }),
-        Command::EndLapsingHold(EndLapsingHold { id: HoldId(5), attempt: 1 << 100, spent: true }),
+        Command::LapsingHold(LegacyHold { id: HoldId(5), attempt: 1 << 100, items, request_id, lease_us: 2_000_000 }),
+        Command::EndLapsingHold(EndLegacyHold { id: HoldId(5), attempt: 1 << 100, spent: true }),
         Command::Refund(RefundCommand {
             policy: "api".into(),
             key: "k".into(),
@@ -162,9 +162,9 @@ fn replies() -> Vec<Reply> {
     };
     let (policy_name, key) = ("api".to_owned(), "k".to_owned());
     let refusals = [
-        Refusal::PolicyNotFound { policy: policy_name.clone() },
-        Refusal::CostExceedsBurst { policy: policy_name.clone(), key: key.clone(), cost: 9, burst: 5 },
-        Refusal::RequestIdReused { policy: policy_name.clone(), key, admitted_cost: 2 },
+        LimitRefusal::PolicyNotFound { policy: policy_name.clone() },
+        LimitRefusal::CostExceedsBurst { policy: policy_name.clone(), key: key.clone(), cost: 9, burst: 5 },
+        LimitRefusal::RequestIdReused { policy: policy_name.clone(), key, admitted_cost: 2 },
     ];
     let record = |replace| NodeRecord::new(entry(), replace);
     let mut replies = vec![Reply::Check(CheckReply::Decided(decision.clone()))];
@@ -173,7 +173,7 @@ fn replies() -> Vec<Reply> {
         Reply::Hold(HoldReply::Decided(decision.clone())),
         Reply::Hold(HoldReply::Refused(refusals[0].clone())),
         Reply::Hold(HoldReply::Aborted),
-        Reply::EndLapsingHold(EndLapsingHoldReply { settled: true }),
+        Reply::EndLapsingHold(EndLegacyHoldReply { settled: true }),
         Reply::Refund(RefundReply::Refunded { credited: 1, limit: 20, remaining: 20 }),
         Reply::Refund(RefundReply::PolicyNotFound { policy: policy_name.clone() }),
         Reply::Refund(RefundReply::Forgotten),
@@ -386,7 +386,7 @@ fn queries_and_their_answers() {
     let peeked = CheckReply::Decided(Decision { allowed: true, results: vec![result()] });
     lines.push(("Answer-peek".to_owned(), bytes_of(&Answer::Peek(peeked))));
     lines.push(("Query-unsettled".to_owned(), bytes_of(&Query::Unsettled { limit: 100 })));
-    let unsettled = vec![Unsettled { account, record: summary(RecordState::Indeterminate, None) }];
+    let unsettled = vec![UnsettledRecord { account, record: summary(RecordState::Indeterminate, None) }];
     lines.push(("Answer-unsettled".to_owned(), bytes_of(&Answer::Unsettled(unsettled))));
     assert_golden("queries.hex", &lines);
 }
@@ -399,15 +399,15 @@ fn keys_of_all_tables() {
         ("policy_chain", keys::policy_chain("api")),
         ("bucket", keys::bucket("api", "key_123")),
         ("admitted_id", keys::admitted_id("api", "key_123", "req-1")),
-        ("hold", keys::lapsing_hold(HoldId(5))),
+        ("hold", keys::legacy_hold(HoldId(5))),
         ("policy_totals", keys::POLICY_TOTALS.clone()),
         ("policy", keys::policy("api")),
         ("revision", keys::revision(7)),
         ("manifest", keys::MANIFEST.clone()),
         ("node", keys::node(NodeId(2))),
-        ("due", keys::due(ShardTime(1 << 40), &keys::lapsing_hold(HoldId(5)))),
+        ("due", keys::due(ShardTime(1 << 40), &keys::legacy_hold(HoldId(5)))),
         ("record", keys::record("acme", "8e03978e-40d5")),
-        ("records_of", keys::records_of("acme")),
+        ("records_of", keys::records_prefix("acme")),
         ("tokens", keys::TOKENS.clone()),
         ("indeterminate", keys::indeterminate(&keys::record("acme", "8e03978e-40d5"))),
     ];
@@ -470,7 +470,7 @@ fn a_bucket_written_before_there_were_advances_has_none() {
     let row = bytes_of_hex(row.strip_prefix("state ").unwrap());
     assert_eq!(row, keys::bucket("api", "tokens"));
     shard.rows.state.insert(row, bytes_of_hex(bytes));
-    let peeked = shard.check_as(Mode::Peek, &[("api", "tokens", 0)], None);
+    let peeked = shard.check_as(CheckMode::Peek, &[("api", "tokens", 0)], None);
     assert_eq!(decision(peeked).results[0].remaining, 12);
 }
 
@@ -479,14 +479,14 @@ fn shard_with_idempotency_keys() -> Shard {
     let of = |begin: BeginCommand, name: &str| BeginCommand { key: key(name), ..begin };
     let drawn = |begin: BeginCommand| BeginCommand { attempt: AttemptId::Drawn(1 << 100), ..begin };
     shard.start(of(shard.holding("lapses"), "indeterminate"));
-    shard.start(of(drawn(shard.beginning("")), "lapsed"));
+    shard.start(of(drawn(shard.begin_command("")), "lapsed"));
     shard.now += LEASE_US;
     shard.expire();
     shard.start(of(shard.holding("attempt-1"), "held"));
-    shard.start(of(drawn(shard.beginning("")), "in-progress"));
-    shard.start(BeginCommand { account: account("ü"), ..shard.beginning("attempt-1") });
+    shard.start(of(drawn(shard.begin_command("")), "in-progress"));
+    shard.start(BeginCommand { account: account("ü"), ..shard.begin_command("attempt-1") });
     for (name, response) in [("text", text_response()), ("binary", binary_response())] {
-        let token = shard.start(of(shard.beginning("attempt-1"), name));
+        let token = shard.start(of(shard.begin_command("attempt-1"), name));
         let (account, key, wall_ms) = (account("acme"), key(name), shard.wall_ms());
         shard.apply(Command::Complete(CompleteCommand {
             account,

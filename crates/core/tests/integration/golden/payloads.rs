@@ -1,12 +1,12 @@
 //! The compressed payloads of format 6.
 
-use onceward_core::{codec, command::Command, format::Format, idempotency::Publishing, webhooks::*};
+use onceward_core::{codec, command::Command, format::Format, idempotency::Outbox, webhooks::*};
 use proptest::{collection::vec, prelude::*};
 
 use super::{assert_golden, bytes_of};
 use crate::kit::{Shard, webhooks::*};
 
-fn compressed(mut action: Action) -> Action {
+fn compressed(mut action: WebhookAction) -> WebhookAction {
     action.compress();
     action
 }
@@ -15,9 +15,9 @@ fn compressed(mut action: Action) -> Action {
 fn format_6_compresses_large_payloads() {
     let command =
         |payload: &str| Command::from(Shard::data().webhook(compressed(publishing(message_with_id("e", payload)))));
-    assert_eq!(command("{}").needs(), Format::TWO);
+    assert_eq!(command("{}").required_format(), Format::TWO);
     let command = command(&"paid".repeat(1_000));
-    assert_eq!(command.needs(), Format::SIX);
+    assert_eq!(command.required_format(), Format::SIX);
     assert!(codec::encode(&command).len() <= command.size_estimate());
     assert_golden("format-6/payloads.hex", &[("Command".to_owned(), bytes_of(&command))]);
 }
@@ -28,12 +28,12 @@ fn observe(calls: impl Iterator<Item = (u8, u8, String, bool)>) -> Vec<String> {
     let mut shard = Shard::data();
     shard.upgrade_to_format_3();
     shard.app("acme");
-    shard.endpoint(everything());
-    let (token, mut seen) = (shard.start(shard.beginning("a")), Vec::new());
+    shard.endpoint(catch_all_endpoint());
+    let (token, mut seen) = (shard.start(shard.begin_command("a")), Vec::new());
     for (kind, id, text, compresses) in calls {
         let message = if id == 0 { message(&text) } else { message_with_id(&id.to_string(), &text) };
         seen.push(if kind == 0 {
-            let mut publishing = Publishing { messages: vec![message], ..Publishing::default() };
+            let mut publishing = Outbox { messages: vec![message], ..Outbox::default() };
             if compresses {
                 publishing.compress();
             }

@@ -36,17 +36,17 @@ fn format_3_adds_plans_quotas_leases_and_slots() {
         LeaseCommand { request_id: request_id.into(), items: vec![item("api"), item("quota")], by_tenant: false }.into()
     };
     let holding =
-        |items| LapsingHold { id: HoldId(5), attempt: 1, items, request_id: Some("h".into()), lease_us: SECOND };
-    let anchor = Anchor { wall_ms: DATE_MS, local_s: 1_769_302_800 };
+        |items| LegacyHold { id: HoldId(5), attempt: 1, items, request_id: Some("h".into()), lease_us: SECOND };
+    let anchor = PeriodAnchor { wall_ms: DATE_MS, local_s: 1_769_302_800 };
     let fill =
         LeaderFill { policy: "api".into(), key: "x".into(), fill: Fill::Full, held: 0, plan: Some("pro".into()) };
     let extend = LeaseAction::Extend { lease_us: 2 * SECOND };
     let commands: [(&str, Command); 18] = [
         ("no-date", checking(items(None), Some("r"))),
-        ("set-date", setting_date(DATE_MS, Zone { changes: vec![(1_774_746_000, 3_600)], ..zone("UTC", 0) })),
-        ("unknown-plan", assigning(Change::Set("gold".into()), Change::Remove).into()),
-        ("assign", assigning(Change::Set("pro".into()), Change::Set(anchor)).into()),
-        ("assign-nothing", assigning(Change::Keep, Change::Keep).into()),
+        ("set-date", setting_date(DATE_MS, ZoneOffsets { changes: vec![(1_774_746_000, 3_600)], ..zone("UTC", 0) })),
+        ("unknown-plan", assigning(AssignmentUpdate::Set("gold".into()), AssignmentUpdate::Remove).into()),
+        ("assign", assigning(AssignmentUpdate::Set("pro".into()), AssignmentUpdate::Set(anchor)).into()),
+        ("assign-nothing", assigning(AssignmentUpdate::Keep, AssignmentUpdate::Keep).into()),
         ("needs-lease", checking(vec![on("slots", PlanChoice::LastUsed, None)], None)),
         ("check", checking(items(Some(SECOND)), Some("r"))),
         ("hold", holding(items(None)).into()),
@@ -74,8 +74,8 @@ fn format_3_adds_plans_quotas_leases_and_slots() {
         lines.push((name.to_owned(), bytes_of(&command)));
         lines.push((format!("{name}-reply"), bytes_of::<Reply>(&shard.apply(command))));
     }
-    let page = WhichAssignments::Page { after: Some("a".into()), limit: 9 };
-    for (name, which) in [("assignment", WhichAssignments::Key("k".into())), ("assignments", page)] {
+    let page = AssignmentSelector::Page { after: Some("a".into()), limit: 9 };
+    for (name, which) in [("assignment", AssignmentSelector::Key("k".into())), ("assignments", page)] {
         let query = Query::Assignments(AssignmentsQuery { policy: "api".into(), which });
         lines.extend([
             (name.to_owned(), bytes_of(&query)),

@@ -28,15 +28,15 @@ fn unhashed(response: Response) -> StoredResponse {
 #[test]
 fn large_responses_are_compressed() {
     let command = |response| {
-        let (account, key, publishing) = (account("acme"), key("k"), Publishing::default());
+        let (account, key, publishing) = (account("acme"), key("k"), Outbox::default());
         Command::from(CompleteCommand { account, key, token: 1, response, wall_ms: 2, publishing, trace: None })
     };
-    assert_eq!(command(compressed(response("small"))).needs(), Format::TWO);
+    assert_eq!(command(compressed(response("small"))).required_format(), Format::TWO);
     let newer = command(unhashed(large("paid")));
-    assert_eq!(newer.needs(), Format::SIX);
+    assert_eq!(newer.required_format(), Format::SIX);
     assert_golden("format-6/responses.hex", &[("Command".to_owned(), bytes_of(&newer))]);
     let command = command(compressed(large("paid")));
-    assert_eq!(command.needs(), Format::FIVE);
+    assert_eq!(command.required_format(), Format::FIVE);
     assert!(codec::encode(&command).len() <= command.size_estimate());
     let lines = [("Command".to_owned(), bytes_of(&command)), ("row".to_owned(), bytes_of(&compressed(large("paid"))))];
     assert_golden("format-5/responses.hex", &lines);
@@ -51,7 +51,7 @@ fn a_completion_is_recognised_whether_or_not_its_node_compressed_it() {
     };
     for (first, again) in forms.into_iter().flat_map(|first| forms.map(|again| (first, again))) {
         let (mut shard, paid) = (Shard::data(), with_headers(["a", "b"]));
-        let token = shard.start(shard.beginning("a"));
+        let token = shard.start(shard.begin_command("a"));
         assert_eq!(shard.complete(token, first(paid.clone())), shard.completed_now());
         for same in [paid.clone(), with_headers(["b", "a"])] {
             assert_eq!(shard.complete(token, again(same)), shard.completed_now());
@@ -68,14 +68,14 @@ fn a_completion_is_recognised_whether_or_not_its_node_compressed_it() {
 fn format_5_settles_with_messages() {
     let command = |messages| {
         let (account, key, response) = (account("acme"), key("k"), response("paid"));
-        let publishing = Publishing { messages, retention_us: 3, ..Publishing::default() };
+        let publishing = Outbox { messages, retention_us: 3, ..Outbox::default() };
         Command::from(SettleRecordCommand { account, key, response, wall_ms: 2, publishing })
     };
-    assert_eq!(command(Vec::new()).needs(), Format::TWO);
+    assert_eq!(command(Vec::new()).required_format(), Format::TWO);
     let command = command(vec![message("{}")]);
-    assert_eq!(command.needs(), Format::FIVE);
+    assert_eq!(command.required_format(), Format::FIVE);
     assert!(codec::encode(&command).len() <= command.size_estimate());
-    let reply = SettleRecordReply::MessageRefused { index: 1, refusal: onceward_core::webhooks::Refusal::NoApp };
+    let reply = SettleRecordReply::MessageRefused { index: 1, refusal: onceward_core::webhooks::WebhookRefusal::NoApp };
     let lines = [("Command".to_owned(), bytes_of(&command)), ("SettleRecordReply".to_owned(), bytes_of(&reply))];
     assert_golden("format-5/settlements.hex", &lines);
 }

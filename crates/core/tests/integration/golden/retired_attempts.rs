@@ -11,11 +11,11 @@ use crate::kit::{
 #[test]
 fn format_8_retires_attempts() {
     let mut shard = Shard::data();
-    let token = shard.start(shard.beginning("1"));
+    let token = shard.start(shard.begin_command("1"));
     let command = Command::from(AbandonCommand { account: account("acme"), key: key("k"), token, retires: true });
-    assert_eq!(command.needs(), Format::EIGHT);
+    assert_eq!(command.required_format(), Format::EIGHT);
     shard.apply(command.clone());
-    let reply = shard.apply(shard.beginning("1").into());
+    let reply = shard.apply(shard.begin_command("1").into());
     let row = shard.rows.state[&record_row("acme", "k")].clone();
     let lines = [("Command", bytes_of(&command)), ("Record", row), ("Reply", bytes_of(&reply))];
     assert_golden("format-8/retired_attempts.hex", &lines.map(|(name, it)| (name.to_owned(), it)));

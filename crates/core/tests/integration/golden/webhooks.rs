@@ -7,7 +7,7 @@ use bytes::Bytes;
 use onceward_core::{
     codec::keys as k,
     command::*,
-    idempotency::{CompleteCommand, CompleteReply, PublishedMessage, Publishing},
+    idempotency::{CompleteCommand, CompleteReply, Outbox, PublishedMessage},
     query::{Answer, Query},
     time::ShardTime,
     webhooks::*,
@@ -17,7 +17,7 @@ use crate::kit::{
     Shard,
     idempotency::{account, key, response},
     webhooks::{
-        DAY_US, NONCE, RETENTION_US, acme, all_of_it, answered, creating, everything, message_with_id, name,
+        DAY_US, NONCE, RETENTION_US, acme, answered, catch_all_endpoint, creating, full_page, message_with_id, name,
         operational, outcome, publishing, sealed, secret,
     },
 };
@@ -70,7 +70,7 @@ fn endpoint_spec() -> EndpointSpec {
         event_types: Some([name("invoice.paid")].into()),
         channels: Some(["eu".to_owned()].into()),
         metadata: metadata(),
-        ordering: Ordering::FifoByKey,
+        ordering: DeliveryOrder::FifoByKey,
         retry_schedule_s: Some(vec![5, 300]),
         polled: false,
         options: Default::default(),
@@ -79,7 +79,7 @@ fn endpoint_spec() -> EndpointSpec {
 
 fn headers() -> Headers {
     let text = Bytes::from_static(b"encrypted, and a tag");
-    let encrypted = Sealed::Encrypted { key: 1, nonce: [5; 24], text };
+    let encrypted = SealedSecret::Encrypted { key: 1, nonce: [5; 24], text };
     [("X-Clear".to_owned(), sealed("value")), ("X-Key".to_owned(), encrypted)].into()
 }
 
@@ -108,7 +108,7 @@ fn new_message() -> NewMessage {
     }
 }
 
-fn actions() -> Vec<Action> {
+fn actions() -> Vec<WebhookAction> {
     let (by_id, by_uid) = (AppRef::Id(app_id()), acme());
     let (endpoint, of_uid) = (EndpointRef::Id(endpoint_id()), EndpointRef::Uid(name("hook")));
     let full_patch = EndpointPatch {
@@ -122,7 +122,7 @@ fn actions() -> Vec<Action> {
         event_types: Some(None),
         channels: Some(Some(["us".to_owned()].into())),
         metadata: Some(BTreeMap::new()),
-        ordering: Some(Ordering::Fifo),
+        ordering: Some(DeliveryOrder::Fifo),
         retry_schedule_s: Some(None),
     };
     let app_patch = AppPatch {
@@ -143,12 +143,12 @@ fn actions() -> Vec<Action> {
     let set = [("X-Key".to_owned(), Some(sealed("v"))), ("X-Gone".to_owned(), None)];
     let of_type = || name("invoice.paid");
     let mut actions = vec![
-        Action::CreateApp(CreateApp { uid: Some(name("acme")), spec: app_spec(), get_if_exists: true }),
-        Action::PutApp(PutApp { app: by_uid.clone(), uid: None, spec: app_spec() }),
-        Action::PatchApp(PatchApp { app: by_id.clone(), patch: app_patch }),
-        Action::PatchApp(PatchApp { app: by_id.clone(), patch: AppPatch::default() }),
-        Action::DeleteApp { app: by_id.clone() },
-        Action::CreateEndpoint(CreateEndpoint {
+        WebhookAction::CreateApp(CreateApp { uid: Some(name("acme")), spec: app_spec(), get_if_exists: true }),
+        WebhookAction::PutApp(PutApp { app: by_uid.clone(), uid: None, spec: app_spec() }),
+        WebhookAction::PatchApp(PatchApp { app: by_id.clone(), patch: app_patch }),
+        WebhookAction::PatchApp(PatchApp { app: by_id.clone(), patch: AppPatch::default() }),
+        WebhookAction::DeleteApp { app: by_id.clone() },
+        WebhookAction::CreateEndpoint(CreateEndpoint {
             app: by_uid.clone(),
             uid: Some(name("hook")),
             spec: endpoint_spec(),
@@ -156,8 +156,8 @@ fn actions() -> Vec<Action> {
             secret: secret(1),
             retention_us: RETENTION_US,
         }),
-        creating(AppRef::Operational, None, everything()),
-        Action::PutEndpoint(PutEndpoint {
+        creating(AppRef::Operational, None, catch_all_endpoint()),
+        WebhookAction::PutEndpoint(PutEndpoint {
             app: by_id.clone(),
             endpoint: of_uid.clone(),
             uid: None,
@@ -165,26 +165,31 @@ fn actions() -> Vec<Action> {
             secret: secret(2),
             retention_us: RETENTION_US,
         }),
-        Action::PatchEndpoint(PatchEndpoint {
+        WebhookAction::PatchEndpoint(PatchEndpoint {
             app: by_id.clone(),
             endpoint: endpoint.clone(),
             patch: full_patch,
             retention_us: RETENTION_US,
         }),
-        Action::DeleteEndpoint(DeleteEndpoint {
+        WebhookAction::DeleteEndpoint(DeleteEndpoint {
             app: by_id.clone(),
             endpoint: endpoint.clone(),
             retention_us: RETENTION_US,
         }),
-        Action::SetHeaders(SetHeaders { app: by_id.clone(), endpoint: of_uid, patch: true, headers: set.into() }),
-        Action::RotateSecret(RotateSecret {
+        WebhookAction::SetHeaders(SetHeaders {
+            app: by_id.clone(),
+            endpoint: of_uid,
+            patch: true,
+            headers: set.into(),
+        }),
+        WebhookAction::RotateSecret(RotateSecret {
             app: by_uid,
             endpoint,
             secret: secret(3),
             grace_us: DAY_US,
             retention_us: RETENTION_US,
         }),
-        Action::Publish(Publish { app: by_id, message: new_message(), retention_us: RETENTION_US, only: None }),
+        WebhookAction::Publish(Publish { app: by_id, message: new_message(), retention_us: RETENTION_US, only: None }),
     ];
     actions.extend(
         [
@@ -193,38 +198,46 @@ fn actions() -> Vec<Action> {
             EventTypeChange::Patch { name: of_type(), patch: event_type_patch },
             EventTypeChange::Delete { name: of_type(), expunge: true },
         ]
-        .map(Action::EventType),
+        .map(WebhookAction::EventType),
     );
     let (app, message, endpoint) = (acme(), MessageRef::Id(message_id()), EndpointRef::Id(endpoint_id()));
     let filter = MessageFilter { after_wall_ms: Some(WALL_MS), ..MessageFilter::default() };
     actions.extend([
-        Action::Publish(Publish {
+        WebhookAction::Publish(Publish {
             app: app.clone(),
             message: new_message(),
             retention_us: RETENTION_US,
             only: Some(endpoint.clone()),
         }),
-        Action::ExpungeMessage(ExpungeMessage { app: app.clone(), message: message.clone() }),
-        Action::ExpungeAttempt(ExpungeAttempt { app: app.clone(), message: message.clone(), attempt: attempt_id() }),
-        Action::Resend(Resend { app: app.clone(), message: message.clone(), endpoint: endpoint.clone() }),
-        Action::Skip(Skip { app: app.clone(), message, endpoint: endpoint.clone() }),
-        Action::ChangeJob(ChangeJob { job: job_id(), cancel: true }),
-        Action::CreatePortalToken(CreatePortalToken {
+        WebhookAction::ExpungeMessage(ExpungeMessage { app: app.clone(), message: message.clone() }),
+        WebhookAction::ExpungeAttempt(ExpungeAttempt {
+            app: app.clone(),
+            message: message.clone(),
+            attempt: attempt_id(),
+        }),
+        WebhookAction::Resend(Resend { app: app.clone(), message: message.clone(), endpoint: endpoint.clone() }),
+        WebhookAction::Skip(SkipDelivery { app: app.clone(), message, endpoint: endpoint.clone() }),
+        WebhookAction::ChangeJob(ChangeJob { job: job_id(), cancel: true }),
+        WebhookAction::CreatePortalToken(CreatePortalToken {
             app: acme(),
             hash: [9; 32],
             ttl_us: DAY_US,
             feature_flags: vec![name("beta")],
         }),
-        Action::DeletePortalToken { token: portal_token() },
+        WebhookAction::DeletePortalToken { token: portal_token() },
     ]);
-    actions.extend([MoveTo::Committed(7), MoveTo::Number(0), MoveTo::Time(WALL_MS)].map(|to| {
-        let (app, endpoint, consumer) = (app.clone(), endpoint.clone(), name("billing"));
-        Action::MoveConsumer(MoveConsumer { app, endpoint, consumer, to })
-    }));
-    actions.extend([Which::Failed, Which::Succeeded, Which::Sent, Which::Missing].map(|which| {
-        let (app, endpoint, filter) = (app.clone(), endpoint.clone(), filter.clone());
-        Action::StartJob(StartJob { app, endpoint, which, filter })
-    }));
+    actions.extend([ConsumerPosition::Committed(7), ConsumerPosition::Number(0), ConsumerPosition::Time(WALL_MS)].map(
+        |to| {
+            let (app, endpoint, consumer) = (app.clone(), endpoint.clone(), name("billing"));
+            WebhookAction::MoveConsumer(MoveConsumer { app, endpoint, consumer, to })
+        },
+    ));
+    actions.extend([JobSelection::Failed, JobSelection::Succeeded, JobSelection::Sent, JobSelection::Missing].map(
+        |which| {
+            let (app, endpoint, filter) = (app.clone(), endpoint.clone(), filter.clone());
+            WebhookAction::StartJob(StartJob { app, endpoint, which, filter })
+        },
+    ));
     actions
 }
 
@@ -233,7 +246,7 @@ fn job_view() -> JobView {
         id: job_id(),
         app: app_id(),
         endpoint: endpoint_id(),
-        which: Which::Failed,
+        which: JobSelection::Failed,
         state: JobState::Running,
         looked_at: 2_000,
         sent: 300,
@@ -245,11 +258,11 @@ fn job_view() -> JobView {
 fn outcomes() -> RecordOutcomes {
     let endpoint = EndpointKey { app: app_id(), endpoint: endpoint_id() };
     let verdicts = [
-        Verdict::Succeeded,
-        Verdict::Retry { after_us: 5_000_000 },
-        Verdict::Exhausted,
-        Verdict::Refused,
-        Verdict::Gone,
+        DeliveryVerdict::Succeeded,
+        DeliveryVerdict::Retry { after_us: 5_000_000 },
+        DeliveryVerdict::Exhausted,
+        DeliveryVerdict::Refused,
+        DeliveryVerdict::Gone,
     ];
     RecordOutcomes {
         outcomes: verdicts.map(|verdict| outcome(endpoint, message_id(), 3, verdict)).into(),
@@ -270,7 +283,7 @@ fn operational_endpoint() -> OperationalEndpoint {
 
 pub fn commands() -> Vec<Command> {
     let request = RequestKey { scope: "token".to_owned(), key: key("8e03978e-40d5"), fingerprint: [5; 32] };
-    let of = |action: Action, request: Option<RequestKey>| {
+    let of = |action: WebhookAction, request: Option<RequestKey>| {
         Command::Webhook(Box::new(WebhookCommand {
             action,
             request,
@@ -290,7 +303,7 @@ pub fn commands() -> Vec<Command> {
         token: 4_711,
         response: response("ok").into(),
         wall_ms: WALL_MS,
-        publishing: Publishing { messages: vec![new_message()], retention_us: RETENTION_US, nonce: NONCE, event: None },
+        publishing: Outbox { messages: vec![new_message()], retention_us: RETENTION_US, nonce: NONCE, event: None },
         trace: None,
     }));
     commands
@@ -320,23 +333,23 @@ fn message_view(payload: Option<Bytes>) -> MessageView {
 
 pub fn replies() -> Vec<Reply> {
     let refusals = [
-        Refusal::NoApp,
-        Refusal::NoEndpoint,
-        Refusal::NoEventType,
-        Refusal::NoMessage,
-        Refusal::NoAttempt,
-        Refusal::NoJob,
-        Refusal::NoPayload,
-        Refusal::Taken,
-        Refusal::UidFixed,
-        Refusal::TooMany { max: 100 },
-        Refusal::PasswordHidden,
-        Refusal::NotPolled,
-        Refusal::TooManyDeliveries { max: 4_000 },
-        Refusal::HeadersTooLarge,
-        Refusal::TooManySecrets,
-        Refusal::EventIdTaken,
-        Refusal::RequestMismatch,
+        WebhookRefusal::NoApp,
+        WebhookRefusal::NoEndpoint,
+        WebhookRefusal::NoEventType,
+        WebhookRefusal::NoMessage,
+        WebhookRefusal::NoAttempt,
+        WebhookRefusal::NoJob,
+        WebhookRefusal::NoPayload,
+        WebhookRefusal::Taken,
+        WebhookRefusal::UidFixed,
+        WebhookRefusal::TooMany { max: 100 },
+        WebhookRefusal::PasswordHidden,
+        WebhookRefusal::NotPolled,
+        WebhookRefusal::TooManyDeliveries { max: 4_000 },
+        WebhookRefusal::HeadersTooLarge,
+        WebhookRefusal::TooManySecrets,
+        WebhookRefusal::EventIdTaken,
+        WebhookRefusal::RequestMismatch,
     ];
     let mut replies = vec![
         WebhookReply::App { app: app_view(), created: true },
@@ -360,7 +373,7 @@ pub fn replies() -> Vec<Reply> {
         Reply::RecordOutcomes { recorded: 3 },
         Reply::CopyOperational { revision: 7 },
         Reply::Complete(completed),
-        Reply::Complete(CompleteReply::MessageRefused { index: 1, refusal: Refusal::EventIdTaken }),
+        Reply::Complete(CompleteReply::MessageRefused { index: 1, refusal: WebhookRefusal::EventIdTaken }),
     ]);
     replies
 }
@@ -368,8 +381,8 @@ pub fn replies() -> Vec<Reply> {
 pub fn queries() -> Vec<Query> {
     let (app, endpoint) = (acme(), EndpointRef::Id(endpoint_id()));
     let (message, of_event) = (MessageRef::Id(message_id()), MessageRef::EventId(name("evt-1")));
-    let page = all_of_it();
-    let behind = PageIn { cursor: Some(message_id().0), backwards: true, descending: true, limit: 50 };
+    let page = full_page();
+    let behind = PageRequest { cursor: Some(message_id().0), backwards: true, descending: true, limit: 50 };
     let filter = MessageFilter {
         event_types: Some(vec![name("invoice.paid")]),
         channel: Some("eu".to_owned()),
@@ -422,9 +435,9 @@ pub fn queries() -> Vec<Query> {
             until_wall_ms: WALL_MS,
             before: Some(message_id()),
         },
-        poll(ReadFrom::Consumer(name("billing"))),
-        poll(ReadFrom::Number(7)),
-        poll(ReadFrom::Time(WALL_MS)),
+        poll(PollStart::Consumer(name("billing"))),
+        poll(PollStart::Number(7)),
+        poll(PollStart::Time(WALL_MS)),
         WebhookQuery::Job { job: job_id() },
         WebhookQuery::Jobs { page },
         WebhookQuery::PortalToken { token: portal_token() },
@@ -462,14 +475,14 @@ pub fn answers() -> Vec<Answer> {
         (DeliveryStatus::Withheld, None),
     ];
     let missing = [
-        Missing::App,
-        Missing::Endpoint,
-        Missing::PolledEndpoint,
-        Missing::Message,
-        Missing::Attempt,
-        Missing::EventType,
-        Missing::Job,
-        Missing::PortalToken,
+        MissingObject::App,
+        MissingObject::Endpoint,
+        MissingObject::PolledEndpoint,
+        MissingObject::Message,
+        MissingObject::Attempt,
+        MissingObject::EventType,
+        MissingObject::Job,
+        MissingObject::PortalToken,
     ];
     let mut answers = vec![
         WebhookAnswer::App(app_view()),
@@ -479,7 +492,7 @@ pub fn answers() -> Vec<Answer> {
         WebhookAnswer::Secret(secret(1)),
         WebhookAnswer::Headers(headers()),
         WebhookAnswer::Message(message_view(Some(new_message().payload))),
-        WebhookAnswer::Messages(Page { items: vec![], done: true, cursor: None }),
+        WebhookAnswer::Messages(ListPage { items: vec![], done: true, cursor: None }),
         WebhookAnswer::Messages(page_of(vec![message_view(None)])),
         WebhookAnswer::Attempt(attempts[0].clone()),
         WebhookAnswer::Attempts(page_of(attempts.into())),
@@ -508,7 +521,7 @@ pub fn answers() -> Vec<Answer> {
             feature_flags: vec![name("beta")],
         }),
         WebhookAnswer::EventType(event_type_view()),
-        WebhookAnswer::EventTypes(Page {
+        WebhookAnswer::EventTypes(ListPage {
             items: vec![event_type_view()],
             done: true,
             cursor: Some(name("invoice.paid")),
@@ -521,8 +534,8 @@ pub fn answers() -> Vec<Answer> {
     answers.into_iter().map(Answer::Webhook).collect()
 }
 
-fn page_of<T>(items: Vec<T>) -> Page<T> {
-    Page { items, done: false, cursor: Some(message_id().0) }
+fn page_of<T>(items: Vec<T>) -> ListPage<T> {
+    ListPage { items, done: false, cursor: Some(message_id().0) }
 }
 
 pub fn keys() -> Vec<(&'static str, Bytes)> {
@@ -539,13 +552,13 @@ pub fn keys() -> Vec<(&'static str, Bytes)> {
         ("payload", k::payload(app_id(), message_id())),
         ("event_id", k::event_id(app_id(), "evt-1")),
         ("delivery", k::delivery(endpoint, message_id())),
-        ("deliveries_of", k::deliveries_of(app_id(), message_id())),
+        ("deliveries_of", k::deliveries_prefix(app_id(), message_id())),
         ("delivery_due", k::delivery_due(endpoint, DueItem { at: ShardTime(1 << 40), message: message_id() })),
-        ("due_of", k::due_of(endpoint)),
+        ("due_of", k::pending_deliveries_prefix(endpoint)),
         ("attempt", k::attempt(app_id(), message_id(), attempt_id())),
-        ("attempts_of", k::attempts_of(app_id(), message_id())),
+        ("attempts_of", k::message_attempts_prefix(app_id(), message_id())),
         ("attempt_of_endpoint", k::attempt_of_endpoint(endpoint, attempt_id())),
-        ("attempts_of_endpoint", k::attempts_of_endpoint(endpoint)),
+        ("attempts_of_endpoint", k::endpoint_attempts_prefix(endpoint)),
         ("request", k::request("token", "8e03978e-40d5")),
         ("clearing_app", k::clearing_app(app_id())),
         ("clearing_endpoint", k::clearing_endpoint(endpoint)),
@@ -554,7 +567,7 @@ pub fn keys() -> Vec<(&'static str, Bytes)> {
         ("deleted_endpoint", k::deleted_endpoint(endpoint)),
         ("queue", k::queue(endpoint, &[9; 16])),
         ("queued", k::queued(endpoint, &[9; 16], 7)),
-        ("queued_in", k::queued_in(endpoint, &[9; 16])),
+        ("queued_in", k::queued_prefix(endpoint, &[9; 16])),
         ("numbered", k::numbered(endpoint, 7)),
         ("consumer", k::consumer(endpoint, "billing")),
         ("rows_of_endpoint", k::rows_of_endpoint(k::Kind::Queue, endpoint)),
@@ -570,13 +583,13 @@ pub fn keys() -> Vec<(&'static str, Bytes)> {
 pub fn data_shard() -> Shard {
     let mut shard = Shard::data();
     let create = CreateApp { uid: Some(name("acme")), spec: app_spec(), get_if_exists: false };
-    shard.act(Action::CreateApp(create));
+    shard.act(WebhookAction::CreateApp(create));
     let to_be_deleted = shard.create_app(None).id;
     shard.copy_operational(7, vec![operational_endpoint()]);
-    let all = shard.endpoint(everything());
+    let all = shard.endpoint(catch_all_endpoint());
     let hook = EndpointSpec { disabled: false, ..endpoint_spec() };
     let (headers, secret_1) = (headers(), secret(1));
-    shard.act(Action::CreateEndpoint(CreateEndpoint {
+    shard.act(WebhookAction::CreateEndpoint(CreateEndpoint {
         app: acme(),
         uid: Some(name("hook")),
         spec: hook,
@@ -584,41 +597,41 @@ pub fn data_shard() -> Shard {
         secret: secret_1,
         retention_us: RETENTION_US,
     }));
-    let disabled = shard.endpoint(EndpointSpec { disabled: true, ..everything() });
-    let to_be_deleted_too = shard.endpoint(everything());
-    let polled = shard.endpoint(EndpointSpec { polled: true, ..everything() });
+    let disabled = shard.endpoint(EndpointSpec { disabled: true, ..catch_all_endpoint() });
+    let to_be_deleted_too = shard.endpoint(catch_all_endpoint());
+    let polled = shard.endpoint(EndpointSpec { polled: true, ..catch_all_endpoint() });
     shard.rotate(all, secret(2), DAY_US);
     shard.now += 1_000_000;
     let first = shard.publish(new_message());
     // This message is queued behind the first one.
     shard.publish(NewMessage { event_id: None, ..new_message() });
-    let (endpoint, consumer, to) = (EndpointRef::Id(polled.endpoint), name("billing"), MoveTo::Committed(1));
-    shard.act(Action::MoveConsumer(MoveConsumer { app: acme(), endpoint, consumer, to }));
+    let (endpoint, consumer, to) = (EndpointRef::Id(polled.endpoint), name("billing"), ConsumerPosition::Committed(1));
+    shard.act(WebhookAction::MoveConsumer(MoveConsumer { app: acme(), endpoint, consumer, to }));
     let second = shard.publish(message_with_id("evt-2", "[]"));
     let third = shard.publish(message_with_id("evt-3", "null"));
-    shard.report_one(all, first, 0, Verdict::Retry { after_us: 5_000_000 });
-    shard.report_one(all, second, 0, Verdict::Exhausted);
-    shard.report_one(all, third, 0, Verdict::Succeeded);
-    shard.report_one(all, first, 1, Verdict::Retry { after_us: 300_000_000 });
+    shard.report_one(all, first, 0, DeliveryVerdict::Retry { after_us: 5_000_000 });
+    shard.report_one(all, second, 0, DeliveryVerdict::Exhausted);
+    shard.report_one(all, third, 0, DeliveryVerdict::Succeeded);
+    shard.report_one(all, first, 1, DeliveryVerdict::Retry { after_us: 300_000_000 });
     shard.set_disabled(disabled, false);
     shard.act_once("token", "8e03978e-40d5", 5, publishing(message_with_id("evt-4", "{}")));
-    shard.job(all, Which::Failed);
+    shard.job(all, JobSelection::Failed);
     let (hash, feature_flags) = ([9; 32], vec![name("beta")]);
     let create = CreatePortalToken { app: acme(), hash, ttl_us: DAY_US, feature_flags };
-    shard.act(Action::CreatePortalToken(create));
-    let token = shard.start(shard.beginning("attempt-1"));
+    shard.act(WebhookAction::CreatePortalToken(create));
+    let token = shard.start(shard.begin_command("attempt-1"));
     shard.complete_with(token, vec![message_with_id("evt-5", "{}")]);
     shard.delete_endpoint(to_be_deleted_too);
-    shard.act(Action::DeleteApp { app: AppRef::Id(to_be_deleted) });
+    shard.act(WebhookAction::DeleteApp { app: AppRef::Id(to_be_deleted) });
     shard
 }
 
 pub fn system_shard() -> Shard {
     let mut shard = Shard::system();
-    let endpoint = shard.endpoint_of(AppRef::Operational, Some("ops"), everything()).endpoint;
+    let endpoint = shard.endpoint_of(AppRef::Operational, Some("ops"), catch_all_endpoint()).endpoint;
     shard.endpoint_of(AppRef::Operational, None, endpoint_spec());
     let (app, endpoint) = (AppRef::Operational, EndpointRef::Id(endpoint));
-    shard.act(Action::RotateSecret(RotateSecret {
+    shard.act(WebhookAction::RotateSecret(RotateSecret {
         app,
         endpoint,
         secret: secret(3),
@@ -627,8 +640,8 @@ pub fn system_shard() -> Shard {
     }));
     for of in ["invoice.paid", "invoice.sent"] {
         let put = EventTypeChange::Put { name: name(of), spec: event_type_spec() };
-        shard.act_once("token", of, 6, Action::EventType(put));
+        shard.act_once("token", of, 6, WebhookAction::EventType(put));
     }
-    shard.act(Action::EventType(EventTypeChange::Delete { name: name("invoice.sent"), expunge: false }));
+    shard.act(WebhookAction::EventType(EventTypeChange::Delete { name: name("invoice.sent"), expunge: false }));
     shard
 }

@@ -17,7 +17,7 @@ use super::batch_of;
 use crate::kit::Shard;
 
 /// Two copies of a shard that differ in one byte of one row.
-pub(super) struct Damage {
+pub(super) struct DamagedShardPair {
     healthy: Shard,
     damaged: Shard,
     row: Bytes,
@@ -26,9 +26,9 @@ pub(super) struct Damage {
     is_malformed: bool,
 }
 
-impl Damage {
+impl DamagedShardPair {
     /// Flips the bits `flip` in the byte `byte` of the row `row`.
-    pub(super) fn new(healthy: Shard, row: Index, byte: Index, flip: u8) -> Damage {
+    pub(super) fn new(healthy: Shard, row: Index, byte: Index, flip: u8) -> DamagedShardPair {
         let rows: Vec<_> = healthy.rows.state.iter().filter(|(_, value)| !value.is_empty()).collect();
         let &(row, value) = row.get(&rows);
         let mut flipped = value.to_vec();
@@ -37,7 +37,7 @@ impl Damage {
         let is_malformed = decodes(value) && !decodes(&flipped);
         let mut damaged = healthy.reopened();
         damaged.rows.state.insert(row.clone(), flipped.into());
-        Damage { row: row.clone(), healthy, damaged, is_malformed }
+        DamagedShardPair { row: row.clone(), healthy, damaged, is_malformed }
     }
 
     /// Runs `operation` on a fresh copy of each shard. The only error that it may return is a report of corruption. If

@@ -23,7 +23,7 @@ use onceward_core::{
 };
 use proptest::{collection::vec, prelude::*, sample::select};
 
-use self::damage::Damage;
+use self::damage::DamagedShardPair;
 use crate::kit::{
     Shard,
     idempotency::{account, key, record_row, response},
@@ -137,7 +137,7 @@ fn system_command() -> impl Strategy<Value = SystemCommand> {
         (name(), spec(), vec(number(), 0..3)).prop_map(|(name, spec, revisions)| SystemCommand::PutPolicyIf {
             name,
             spec,
-            condition: onceward_core::system::Condition::Revisions(revisions),
+            condition: onceward_core::system::WriteCondition::Revisions(revisions),
         }),
         name().prop_map(|name| SystemCommand::DeletePolicy { name }),
         (0..3, 0..3).prop_map(|(gate, host)| crate::gates::put(&format!("g{gate}"), &format!("h{host}"))),
@@ -212,10 +212,10 @@ fn command() -> impl Strategy<Value = Command> {
     prop_oneof![
         6 => (items(), request_id()).prop_map(|(items, request_id)| Command::Check(CheckCommand { items, request_id })),
         3 => hold.prop_map(|(id, attempt, items, request_id, lease_us)| {
-            Command::LapsingHold(LapsingHold { id: HoldId(id), attempt, items, request_id, lease_us })
+            Command::LapsingHold(LegacyHold { id: HoldId(id), attempt, items, request_id, lease_us })
         }),
         2 => (0_u128..3, 0_u128..3, any::<bool>())
-            .prop_map(|(id, attempt, spent)| Command::EndLapsingHold(EndLapsingHold { id: HoldId(id), attempt, spent })),
+            .prop_map(|(id, attempt, spent)| Command::EndLapsingHold(EndLegacyHold { id: HoldId(id), attempt, spent })),
         2 => refund.prop_map(|(policy, key, cost, id)| {
             Command::Refund(RefundCommand { policy, key, cost, request_id: id.into(), by_tenant: false })
         }),
@@ -262,7 +262,7 @@ proptest! {
             if !shard.id.is_system() {
                 for spec in &specs {
                     shard.policy("api", spec.clone());
-                    shard.check_as(Mode::Enforce, &[("api", "k", 1)], None);
+                    shard.check_as(CheckMode::Enforce, &[("api", "k", 1)], None);
                 }
             }
             for batch in &batches {
@@ -305,12 +305,12 @@ proptest! {
         let _ = codec::decode::<Answer>(&bytes);
         let _ = codec::decode::<Bucket>(&bytes);
         let _ = codec::decode::<PolicyChain>(&bytes);
-        let _ = codec::decode::<Succession>(&bytes);
-        let _ = codec::decode::<HeldAhead>(&bytes);
+        let _ = codec::decode::<LeaderSuccession>(&bytes);
+        let _ = codec::decode::<MemoryHoldReply>(&bytes);
         // Store the bytes as a record's row. Every reader must return an error or a record.
         let mut shard = Shard::data();
         shard.rows.state.insert(record_row("acme", "k"), bytes.into());
-        let begin = Command::Begin(shard.beginning("1"));
+        let begin = Command::Begin(shard.begin_command("1"));
         let _ = shard.machine.apply(&mut shard.rows, &batch_of(vec![begin]));
     }
 
@@ -325,17 +325,17 @@ proptest! {
         shard.check_with_id(2, "1");
         shard.hold(1, 1, &[("api", "k", 2)], 1_000_000);
         let token = shard.start(shard.holding("1"));
-        let done = BeginCommand { key: key("done"), ..shard.beginning("1") };
+        let done = BeginCommand { key: key("done"), ..shard.begin_command("1") };
         shard.start(done.clone());
         let complete = CompleteCommand {
             account: account("acme"), key: key("done"), token: token + 1, response: response("ok").into(), wall_ms: cost,
             publishing: Default::default(), trace: None,
         };
         shard.apply(Command::Complete(complete.clone()));
-        let damage = Damage::new(shard, row, byte, flip);
+        let damage = DamagedShardPair::new(shard, row, byte, flip);
         let commands = vec![
             Command::Check(CheckCommand { items: items_of(&[("api", "k", cost)]), request_id: Some("1".into()) }),
-            Command::EndLapsingHold(EndLapsingHold { id: HoldId(1), attempt: 1, spent: false }),
+            Command::EndLapsingHold(EndLegacyHold { id: HoldId(1), attempt: 1, spent: false }),
             Command::Refund(RefundCommand { policy: "api".into(), key: "k".into(), cost, request_id: "1".into(), by_tenant: false }),
             Command::GiveBack(GiveBackCommand { policy: "api".into(), key: "k".into(), cost }),
             Command::Begin(done),
@@ -383,7 +383,7 @@ proptest! {
                 Query::PolicyChanges { since: number, bytes_max: limit },
                 Query::Assignments(AssignmentsQuery {
                     policy: name.clone(),
-                    which: WhichAssignments::Page { after: Some(name.clone()), limit },
+                    which: AssignmentSelector::Page { after: Some(name.clone()), limit },
                 }),
                 Query::SyncedRevision,
                 Query::Nodes,
@@ -420,7 +420,7 @@ fn the_longest_times_at_every_stage_of_a_key_and_at_the_end_of_time_overflow_not
                     lease_us: times,
                     on_lease_expiry,
                     wall_ms: u64::MAX,
-                    ..shard.beginning("1")
+                    ..shard.begin_command("1")
                 };
                 shard.now = stamps[0];
                 let mut token = shard.start(begin(&shard));
@@ -457,11 +457,11 @@ fn the_longest_times_at_every_stage_of_a_key_and_at_the_end_of_time_overflow_not
 fn a_shard_whose_tokens_are_used_up_gives_out_none_twice() {
     let mut shard = Shard::data();
     shard.rows.state.insert(keys::TOKENS.clone(), codec::encode(&(TOKEN_MAX - 1)));
-    assert_eq!(shard.start(shard.beginning("1")), TOKEN_MAX);
+    assert_eq!(shard.start(shard.begin_command("1")), TOKEN_MAX);
     for newest in [TOKEN_MAX, u64::MAX] {
         let mut shard = Shard::data();
         shard.rows.state.insert(keys::TOKENS.clone(), codec::encode(&newest));
-        let begin = Command::Begin(shard.beginning("2"));
+        let begin = Command::Begin(shard.begin_command("2"));
         let refused = shard.machine.apply(&mut shard.rows, &batch_of(vec![begin]));
         assert!(matches!(refused, Err(RowsError::Corrupt { .. })));
     }

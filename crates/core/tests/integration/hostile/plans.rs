@@ -10,7 +10,7 @@ use proptest::{
     sample::{Index, select},
 };
 
-use super::{Damage, ahead_command, key_text, number, policy_text, rate, spec};
+use super::{DamagedShardPair, ahead_command, key_text, number, policy_text, rate, spec};
 use crate::kit::{Shard, ahead::SECOND, billing::*, plans::*};
 
 fn plan_text() -> impl Strategy<Value = String> {
@@ -29,12 +29,12 @@ fn signed() -> impl Strategy<Value = i64> {
 pub fn options() -> impl Strategy<Value = (PolicyKind, BTreeMap<String, Override>, bool)> {
     let unit = select(vec![PeriodUnit::Day, PeriodUnit::Week, PeriodUnit::Month]);
     let billing = (select(vec![0, 1, u16::MAX]), number(), btree_map(plan_text(), number(), 0..3)).prop_map(
-        |(keep_periods, overage, overage_of_plans)| Billing {
+        |(keep_periods, overage, overage_of_plans)| BillingSettings {
             notify_below: overage / 2,
             keep_periods,
             overage,
             overage_of_plans,
-            ..Billing::default()
+            ..BillingSettings::default()
         },
     );
     let calendar = (unit, select(vec!["UTC", "UTC", ""]), vec(any::<u8>(), 0..4), billing).prop_map(
@@ -63,11 +63,11 @@ pub fn item_options() -> impl Strategy<Value = ItemOptions> {
     })
 }
 
-fn change<T: Clone + std::fmt::Debug>(value: impl Strategy<Value = T>) -> impl Strategy<Value = Change<T>> {
+fn change<T: Clone + std::fmt::Debug>(value: impl Strategy<Value = T>) -> impl Strategy<Value = AssignmentUpdate<T>> {
     (0..4, value).prop_map(|(which, value)| match which {
-        0 => Change::Keep,
-        1 => Change::Remove,
-        _ => Change::Set(value),
+        0 => AssignmentUpdate::Keep,
+        1 => AssignmentUpdate::Remove,
+        _ => AssignmentUpdate::Set(value),
     })
 }
 
@@ -77,7 +77,7 @@ fn set_date() -> impl Strategy<Value = Command> {
         |(wall_ms, first, changes, retention_us)| {
             SetDate {
                 wall_ms,
-                zones: vec![Zone { changes, ..zone("UTC", first) }],
+                zones: vec![ZoneOffsets { changes, ..zone("UTC", first) }],
                 nonce: [0; 6],
                 retention_us,
                 is_ordered: retention_us % 2 == 1,
@@ -95,7 +95,7 @@ fn command_on(names: BoxedStrategy<(String, String)>) -> impl Strategy<Value = C
         option::of(number()).prop_map(|cost| LeaseAction::Settle { cost }),
     ];
     let leased = (names.clone(), action).prop_map(|((policy, key), action)| LeaseItem { policy, key, action });
-    let anchor = (number(), signed()).prop_map(|(wall_ms, local_s)| Anchor { wall_ms, local_s });
+    let anchor = (number(), signed()).prop_map(|(wall_ms, local_s)| PeriodAnchor { wall_ms, local_s });
     prop_oneof![
         4 => (select(vec!["1", "2"]), vec(leased, 0..3))
             .prop_map(|(id, items)| LeaseCommand { request_id: id.into(), items, by_tenant: false }.into()),
@@ -127,9 +127,9 @@ fn command_on_one_key() -> impl Strategy<Value = Command> {
         8 => command_on(Just((policy(), key())).boxed()),
         6 => asked().prop_map(|(items, request_id)| Command::Check(CheckCommand { items, request_id })),
         2 => (asked(), number()).prop_map(|((items, request_id), lease_us)| {
-            LapsingHold { id: HoldId(1), attempt: 1, items, request_id, lease_us }.into()
+            LegacyHold { id: HoldId(1), attempt: 1, items, request_id, lease_us }.into()
         }),
-        2 => any::<bool>().prop_map(|spent| EndLapsingHold { id: HoldId(1), attempt: 1, spent }.into()),
+        2 => any::<bool>().prop_map(|spent| EndLegacyHold { id: HoldId(1), attempt: 1, spent }.into()),
         3 => (asked(), 0_u128..3).prop_map(|((items, request_id), attempt)| {
             HoldCommand { id: HoldId(attempt / 2), attempt, decider: ShardId(2), items, request_id }.into()
         }),
@@ -179,31 +179,31 @@ proptest! {
         cost in number(),
     ) {
         let plans = [("pro", "100/month")];
-        let specs = [bucket("10/day", &plans), keeping(1, "10/month", &plans), slots("1", &[("pro", "100")])];
+        let specs = [bucket("10/day", &plans), quota_keeping_periods(1, "10/month", &plans), slots("1", &[("pro", "100")])];
         let mut shard = Shard::opened(specs[meter].clone());
-        shard.apply(setting_date(DATE_MS, Zone { changes: vec![(1_774_746_000, 3_600)], ..zone("UTC", 0) }));
+        shard.apply(setting_date(DATE_MS, ZoneOffsets { changes: vec![(1_774_746_000, 3_600)], ..zone("UTC", 0) }));
         shard.assign(Some("pro"));
         shard.set_anchor(1_769_817_600);
         shard.reserve("1", 2, u64::MAX);
         shard.reserve("2", 2, SECOND);
         let items = vec![item(2, None, Some(SECOND))];
-        shard.apply(LapsingHold { id: HoldId(1), attempt: 1, items, request_id: Some("3".into()), lease_us: u64::MAX }.into());
+        shard.apply(LegacyHold { id: HoldId(1), attempt: 1, items, request_id: Some("3".into()), lease_us: u64::MAX }.into());
         shard.add_credits("a", 5, None);
         shard.settle_at("2", 120);
-        let damage = Damage::new(shard, row, byte, flip);
+        let damage = DamagedShardPair::new(shard, row, byte, flip);
         for command in [
             checking(vec![item(cost, None, Some(cost))], Some("4")),
             leasing("1", LeaseAction::Extend { lease_us: cost }),
             leasing("1", LeaseAction::Settle { cost: Some(cost) }),
-            EndLapsingHold { id: HoldId(1), attempt: 1, spent: false }.into(),
-            assigning(Change::Remove, Change::Remove).into(),
+            EndLegacyHold { id: HoldId(1), attempt: 1, spent: false }.into(),
+            assigning(AssignmentUpdate::Remove, AssignmentUpdate::Remove).into(),
             setting_date(cost, zone("UTC", 0)),
             Command::Expire { up_to: ShardTime(u64::MAX), limit: 100 },
         ] {
             damage.assert_command_at(ShardTime(601 * SECOND), command.clone());
             damage.assert_command(command);
         }
-        let which = WhichAssignments::Page { after: None, limit: u32::MAX };
+        let which = AssignmentSelector::Page { after: None, limit: u32::MAX };
         damage.assert_query(&Query::Assignments(AssignmentsQuery { policy: "api".into(), which }));
     }
 }

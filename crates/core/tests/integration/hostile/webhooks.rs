@@ -10,7 +10,7 @@ use onceward_core::{
     },
     command::*,
     gates::GateName,
-    idempotency::{Account, Body, CompleteCommand, HeaderValues, Key, Publishing, Response, bounds as key_bounds},
+    idempotency::{Account, Body, CompleteCommand, HeaderValues, Key, Outbox, Response, bounds as key_bounds},
     query::{Answer, Query, answer},
     rows::{ReadRows, RowsError, Table},
     time::ShardTime,
@@ -19,7 +19,7 @@ use onceward_core::{
 };
 use proptest::{collection::vec, prelude::*, sample::select};
 
-use super::{batch_of, damage::Damage, number};
+use super::{batch_of, damage::DamagedShardPair, number};
 use crate::kit::{
     Shard,
     idempotency::{account, key, response},
@@ -46,15 +46,15 @@ fn shard_and_ids() -> (Shard, FixtureIds) {
     let mut apps = vec![shard.app("a").id, shard.app("acme").id, shard.create_app(None).id];
     let operational_id = operational_ids(1)[0];
     shard.copy_operational(1, vec![operational(operational_id)]);
-    let endpoint = shard.endpoint_of(acme(), Some("hook"), everything());
-    let disabled = shard.endpoint(EndpointSpec { disabled: true, ..everything() });
+    let endpoint = shard.endpoint_of(acme(), Some("hook"), catch_all_endpoint());
+    let disabled = shard.endpoint(EndpointSpec { disabled: true, ..catch_all_endpoint() });
     shard.rotate(endpoint, secret(2), DAY_US);
     let sensitive = NewMessage { payload_retention_us: Some(DAY_US), ..message_with_id("evt", "{}") };
     let messages = vec![shard.publish(sensitive), shard.publish(message("{}"))];
-    shard.report_one(endpoint, messages[0], 0, Verdict::Retry { after_us: 1 });
-    shard.report_one(endpoint, messages[1], 0, Verdict::Exhausted);
+    shard.report_one(endpoint, messages[0], 0, DeliveryVerdict::Retry { after_us: 1 });
+    shard.report_one(endpoint, messages[1], 0, DeliveryVerdict::Exhausted);
     shard.act_once("scope", "k", 1, publishing(message("{}")));
-    let gone = shard.endpoint(everything());
+    let gone = shard.endpoint(catch_all_endpoint());
     shard.delete_endpoint(gone);
     let attempts = shard.attempts_of(messages[0]).iter().map(|attempt| attempt.id).collect();
     apps.push(AppId::OPERATIONAL);
@@ -90,10 +90,11 @@ fn any_app_spec() -> impl Strategy<Value = AppSpec> {
 }
 
 fn any_endpoint_spec() -> impl Strategy<Value = EndpointSpec> {
-    let ordering = select(vec![Ordering::BestEffort, Ordering::Fifo, Ordering::FifoByKey]);
+    let ordering = select(vec![DeliveryOrder::BestEffort, DeliveryOrder::Fifo, DeliveryOrder::FifoByKey]);
     (any::<bool>(), any::<Option<u32>>(), any::<bool>(), ".{0,4}", ordering, 0..4_u8).prop_map(
         |(disabled, rate_limit, picky, url, ordering, polled)| {
-            let wants = if picky { wanting(&["invoice.paid"], &["", "eu"]) } else { everything() };
+            let wants =
+                if picky { endpoint_subscribed_to(&["invoice.paid"], &["", "eu"]) } else { catch_all_endpoint() };
             EndpointSpec { disabled, rate_limit, url, ordering, polled: polled == 0, ..wants }
         },
     )
@@ -138,58 +139,58 @@ fn event_type_change() -> impl Strategy<Value = EventTypeChange> {
     })
 }
 
-fn action() -> impl Strategy<Value = Action> {
+fn action() -> impl Strategy<Value = WebhookAction> {
     let uid = || prop::option::of(any_name());
     let at = || (any_app(), any_endpoint());
     let headers =
         prop::collection::btree_map("[Xx]-[ab]", prop::option::of(".{0,4}".prop_map(|value| sealed(&value))), 0..3);
     prop_oneof![
         1 => (uid(), any_app_spec(), any::<bool>())
-            .prop_map(|(uid, spec, get_if_exists)| Action::CreateApp(CreateApp { uid, spec, get_if_exists })),
-        1 => (any_app(), uid(), any_app_spec()).prop_map(|(app, uid, spec)| Action::PutApp(PutApp { app, uid, spec })),
+            .prop_map(|(uid, spec, get_if_exists)| WebhookAction::CreateApp(CreateApp { uid, spec, get_if_exists })),
+        1 => (any_app(), uid(), any_app_spec()).prop_map(|(app, uid, spec)| WebhookAction::PutApp(PutApp { app, uid, spec })),
         1 => (any_app(), prop::option::of(uid())).prop_map(|(app, uid)| {
-            Action::PatchApp(PatchApp { app, patch: AppPatch { uid, rate_limit: Some(None), ..AppPatch::default() } })
+            WebhookAction::PatchApp(PatchApp { app, patch: AppPatch { uid, rate_limit: Some(None), ..AppPatch::default() } })
         }),
-        1 => any_app().prop_map(|app| Action::DeleteApp { app }),
+        1 => any_app().prop_map(|app| WebhookAction::DeleteApp { app }),
         2 => (any_app(), uid(), any_endpoint_spec(), any_secret()).prop_map(|(app, uid, spec, secret)| {
-            Action::CreateEndpoint(CreateEndpoint { app, uid, spec, headers: Headers::new(), secret, retention_us: 1 })
+            WebhookAction::CreateEndpoint(CreateEndpoint { app, uid, spec, headers: Headers::new(), secret, retention_us: 1 })
         }),
         2 => (at(), uid(), any_endpoint_spec(), any_secret()).prop_map(|((app, endpoint), uid, spec, secret)| {
-            Action::PutEndpoint(PutEndpoint { app, endpoint, uid, spec, secret, retention_us: 1 })
+            WebhookAction::PutEndpoint(PutEndpoint { app, endpoint, uid, spec, secret, retention_us: 1 })
         }),
         2 => (at(), prop::option::of(uid()), any::<Option<bool>>()).prop_map(|((app, endpoint), uid, disabled)| {
             let patch = EndpointPatch { uid, disabled, ..EndpointPatch::default() };
-            Action::PatchEndpoint(PatchEndpoint { app, endpoint, patch, retention_us: 1 })
+            WebhookAction::PatchEndpoint(PatchEndpoint { app, endpoint, patch, retention_us: 1 })
         }),
-        1 => at().prop_map(|(app, endpoint)| Action::DeleteEndpoint(DeleteEndpoint { app, endpoint, retention_us: 1 })),
+        1 => at().prop_map(|(app, endpoint)| WebhookAction::DeleteEndpoint(DeleteEndpoint { app, endpoint, retention_us: 1 })),
         1 => (at(), any::<bool>(), headers).prop_map(|((app, endpoint), patch, headers)| {
-            Action::SetHeaders(SetHeaders { app, endpoint, patch, headers })
+            WebhookAction::SetHeaders(SetHeaders { app, endpoint, patch, headers })
         }),
         2 => (at(), any_secret(), number()).prop_map(|((app, endpoint), secret, grace_us)| {
-            Action::RotateSecret(RotateSecret { app, endpoint, secret, grace_us, retention_us: 1 })
+            WebhookAction::RotateSecret(RotateSecret { app, endpoint, secret, grace_us, retention_us: 1 })
         }),
         5 => (any_app(), any_new_message(), number())
-            .prop_map(|(app, message, retention_us)| Action::Publish(Publish { app, message, retention_us, only: None })),
+            .prop_map(|(app, message, retention_us)| WebhookAction::Publish(Publish { app, message, retention_us, only: None })),
         2 => (at(), any_message(), any::<bool>()).prop_map(|((app, endpoint), message, skips)| match skips {
-            true => Action::Skip(Skip { app, message, endpoint }),
-            false => Action::Resend(Resend { app, message, endpoint }),
+            true => WebhookAction::Skip(SkipDelivery { app, message, endpoint }),
+            false => WebhookAction::Resend(Resend { app, message, endpoint }),
         }),
         1 => (at(), any_name(), number(), 0..3_u8).prop_map(|((app, endpoint), consumer, number, to)| {
-            let to = [MoveTo::Committed(number), MoveTo::Number(number), MoveTo::Time(number)][usize::from(to)];
-            Action::MoveConsumer(MoveConsumer { app, endpoint, consumer, to })
+            let to = [ConsumerPosition::Committed(number), ConsumerPosition::Number(number), ConsumerPosition::Time(number)][usize::from(to)];
+            WebhookAction::MoveConsumer(MoveConsumer { app, endpoint, consumer, to })
         }),
-        1 => event_type_change().prop_map(Action::EventType),
+        1 => event_type_change().prop_map(WebhookAction::EventType),
     ]
 }
 
 fn any_outcome() -> impl Strategy<Value = DeliveryOutcome> {
     let verdict = prop_oneof![
-        Just(Verdict::Succeeded),
-        number().prop_map(|after_us| Verdict::Retry { after_us }),
-        Just(Verdict::Exhausted),
-        Just(Verdict::Refused),
-        Just(Verdict::Gone),
-        Just(Verdict::Probed),
+        Just(DeliveryVerdict::Succeeded),
+        number().prop_map(|after_us| DeliveryVerdict::Retry { after_us }),
+        Just(DeliveryVerdict::Exhausted),
+        Just(DeliveryVerdict::Refused),
+        Just(DeliveryVerdict::Gone),
+        Just(DeliveryVerdict::Probed),
     ];
     let ids =
         (select(FIXTURE_IDS.apps.clone()), select(FIXTURE_IDS.endpoints.clone()), select(FIXTURE_IDS.messages.clone()));
@@ -204,11 +205,11 @@ fn any_outcome() -> impl Strategy<Value = DeliveryOutcome> {
 }
 
 /// Generates the messages that a `complete` command publishes.
-pub fn any_publishing() -> impl Strategy<Value = Publishing> {
+pub fn any_publishing() -> impl Strategy<Value = Outbox> {
     prop_oneof![
-        3 => Just(Publishing::default()),
+        3 => Just(Outbox::default()),
         1 => (vec(any_new_message(), 0..4), number(), any::<Nonce>(), prop::option::of(any_event())).prop_map(
-            |(messages, retention_us, nonce, event)| Publishing {
+            |(messages, retention_us, nonce, event)| Outbox {
                 messages,
                 retention_us,
                 nonce,
@@ -258,7 +259,7 @@ pub fn query() -> impl Strategy<Value = WebhookQuery> {
     let page = || {
         let cursor = prop::option::of(select(FIXTURE_IDS.messages.clone()).prop_map(|id| id.0));
         (cursor, any::<bool>(), any::<bool>(), prop_oneof![0_u32..3, any::<u32>()])
-            .prop_map(|(cursor, backwards, descending, limit)| PageIn { cursor, backwards, descending, limit })
+            .prop_map(|(cursor, backwards, descending, limit)| PageRequest { cursor, backwards, descending, limit })
     };
     let filter = || {
         (prop::option::of(any_name()), prop::option::of(number()), prop::option::of(number())).prop_map(
@@ -358,7 +359,7 @@ proptest! {
         commands in vec(command(), 1..6),
         queries in vec(query(), 1..6),
     ) {
-        let damage = Damage::new(shard(), row, byte, flip);
+        let damage = DamagedShardPair::new(shard(), row, byte, flip);
         damage.assert_reported(|shard| dispatch(shard));
         for query in queries {
             damage.assert_query(&Query::Webhook(query));
@@ -391,13 +392,15 @@ fn the_longest_times_of_webhooks_at_the_end_of_time_overflow_nothing() {
         let mut shard = Shard::data();
         shard.now = stamp;
         shard.app("acme");
-        let endpoint = shard.endpoint(everything());
+        let endpoint = shard.endpoint(catch_all_endpoint());
         shard.rotate(endpoint, secret(2), u64::MAX);
         assert_eq!(shard.secrets_of(endpoint).len(), if stamp == u64::MAX { 1 } else { 2 });
         let lasting = NewMessage { payload_retention_us: Some(u64::MAX), ..message("{}") };
         let publish = Publish { app: acme(), message: lasting, retention_us: u64::MAX, only: None };
-        let WebhookReply::Published { message, .. } = shard.act(Action::Publish(publish)) else { panic!("refused") };
-        let retry = Verdict::Retry { after_us: u64::MAX };
+        let WebhookReply::Published { message, .. } = shard.act(WebhookAction::Publish(publish)) else {
+            panic!("refused")
+        };
+        let retry = DeliveryVerdict::Retry { after_us: u64::MAX };
         let mut record = shard.recording(vec![outcome(endpoint, message.id, 0, retry)]);
         (record.disable_after_us, record.retention_us, record.wall_ms) = (u64::MAX, u64::MAX, u64::MAX);
         assert_eq!(shard.apply(Command::RecordOutcomes(record)), Reply::RecordOutcomes { recorded: 1 });
@@ -406,7 +409,7 @@ fn the_longest_times_of_webhooks_at_the_end_of_time_overflow_nothing() {
         shard.expire();
         shard.now = u64::MAX;
         shard.apply(Command::Expire { up_to: ShardTime(u64::MAX), limit: 3 });
-        shard.report_one(endpoint, message.id, 1, Verdict::Succeeded);
+        shard.report_one(endpoint, message.id, 1, DeliveryVerdict::Succeeded);
         shard.expire();
         assert_eq!(shard.rows_of(Kind::Message), 0);
     }
@@ -415,14 +418,14 @@ fn the_longest_times_of_webhooks_at_the_end_of_time_overflow_nothing() {
 #[test]
 fn tries_do_not_wrap() {
     let mut shard = Shard::with_acme();
-    let endpoint = shard.endpoint(everything());
+    let endpoint = shard.endpoint(catch_all_endpoint());
     let message = shard.publish(message("{}"));
     let row = keys::delivery(endpoint, message);
     let due = shard.pending(endpoint)[0].at;
     let tried =
         (1_u64, u16::MAX, DeliveryStatus::Pending, Some((due, 0_u64)), None::<DeliveryStatus>, 0_u16, None::<()>);
     shard.rows.state.insert(row, codec::encode(&tried));
-    shard.report_one(endpoint, message, u16::MAX, Verdict::Retry { after_us: 0 });
+    shard.report_one(endpoint, message, u16::MAX, DeliveryVerdict::Retry { after_us: 0 });
     assert_eq!(shard.delivery(endpoint, message).unwrap().tries, u16::MAX);
 }
 
@@ -458,7 +461,7 @@ fn longest_completion() -> CompleteCommand {
         token: u64::MAX,
         response: Response { status: 599, headers, body: Body::Text(text) }.into(),
         wall_ms: u64::MAX,
-        publishing: Publishing {
+        publishing: Outbox {
             messages: messages.collect(),
             retention_us: u64::MAX,
             nonce: [255; 6],
@@ -483,7 +486,7 @@ fn longest_outcome() -> DeliveryOutcome {
         url: "u".repeat(URL_BYTES_MAX),
     };
     let key = EndpointKey { app: FIXTURE_IDS.apps[0], endpoint: longest };
-    let verdict = Verdict::Retry { after_us: u64::MAX };
+    let verdict = DeliveryVerdict::Retry { after_us: u64::MAX };
     DeliveryOutcome { answer, nonce: [255; 6], ..outcome(key, FIXTURE_IDS.messages[0], u16::MAX, verdict) }
 }
 
@@ -494,7 +497,7 @@ fn the_size_of_a_command_of_webhooks_is_never_underestimated_and_the_largest_fit
     let longest_uid = AppRef::Uid(name(&"u".repeat(NAME_BYTES_MAX)));
     let publish = |app: AppRef, payload_bytes, request| {
         let message = longest_message(payload_bytes);
-        let action = Action::Publish(Publish { app, message, retention_us: u64::MAX, only: None });
+        let action = WebhookAction::Publish(Publish { app, message, retention_us: u64::MAX, only: None });
         Command::Webhook(Box::new(WebhookCommand {
             action,
             request,
@@ -527,7 +530,7 @@ fn the_size_of_a_command_of_webhooks_is_never_underestimated_and_the_largest_fit
         event_types: Some(names),
         channels: Some(channels),
         metadata,
-        ordering: Ordering::FifoByKey,
+        ordering: DeliveryOrder::FifoByKey,
         retry_schedule_s: Some(vec![u32::MAX; RETRIES_MAX]),
         polled: false,
         options: Default::default(),
@@ -542,7 +545,7 @@ fn the_size_of_a_command_of_webhooks_is_never_underestimated_and_the_largest_fit
         ..operational(FIXTURE_IDS.endpoints[0])
     };
     let endpoints = vec![copied; OPERATIONAL_ENDPOINTS_MAX as usize];
-    let create = Action::CreateEndpoint(CreateEndpoint {
+    let create = WebhookAction::CreateEndpoint(CreateEndpoint {
         app: longest_uid.clone(),
         uid: None,
         spec,
@@ -577,8 +580,8 @@ fn the_size_of_a_command_of_webhooks_is_never_underestimated_and_the_largest_fit
 fn the_largest_completion_reaches_every_endpoint_in_its_entry() {
     let mut shard = Shard::with_acme();
     let number = COMPLETION_DELIVERIES_MAX / COMPLETION_MESSAGES_MAX;
-    let endpoints: Vec<_> = (0..number).map(|_| shard.endpoint(everything())).collect();
-    let token = shard.start(shard.beginning("1"));
+    let endpoints: Vec<_> = (0..number).map(|_| shard.endpoint(catch_all_endpoint())).collect();
+    let token = shard.start(shard.begin_command("1"));
     let complete = CompleteCommand {
         account: account("acme"),
         key: key("k"),

@@ -22,7 +22,7 @@ use proptest::{
     prelude::*,
     sample::{Index, select},
 };
-use reference::{Name, Record, Reference, Stage};
+use reference::{AccountAndKey, Record, Reference, Stage};
 
 use crate::kit::{
     MemoryRows, Shard,
@@ -34,11 +34,11 @@ const SLOTS: [(&str, &str); 5] = [("a", "k"), ("a", "b_c"), ("a_b", "c"), ("ab",
 const FINGERPRINTS: [&str; 2] = ["f", "other"];
 
 #[derive(Debug, Clone)]
-enum Call {
+enum KeyCall {
     Begin { slot: usize, attempt: AttemptId, fingerprint: usize, ttl_us: u64, lease_us: u64, hold: bool },
-    Complete { slot: usize, token: Which, content: usize },
-    Abandon { slot: usize, token: Which },
-    Extend { slot: usize, token: Which, lease_us: u64 },
+    Complete { slot: usize, token: TokenChoice, content: usize },
+    Abandon { slot: usize, token: TokenChoice },
+    Extend { slot: usize, token: TokenChoice, lease_us: u64 },
     Delete { slot: usize },
     Settle { slot: usize, content: usize },
     Expire { before_us: u64, limit: u32 },
@@ -46,7 +46,7 @@ enum Call {
 
 /// Selects the fencing token for a call, from those known before the entry.
 #[derive(Debug, Clone)]
-enum Which {
+enum TokenChoice {
     Newest,
     OfTheKey(Index),
     OfAnyKey(Index),
@@ -56,7 +56,7 @@ enum Which {
 
 /// How the stamp of an entry is chosen, relative to the current clock.
 #[derive(Debug, Clone)]
-enum Passing {
+enum ClockStep {
     By(u64),
     Back(u64),
     /// Jumps to an instant at which a lease or record expires, or to 1 µs before or after it.
@@ -66,12 +66,12 @@ enum Passing {
 #[derive(Debug, Clone)]
 enum Step {
     Entry {
-        passing: Passing,
+        passing: ClockStep,
         wall_ms: u64,
-        calls: Vec<Call>,
+        calls: Vec<KeyCall>,
     },
     /// The replies to the previous entry were lost, so it is sent again.
-    Again(Passing),
+    Again(ClockStep),
     Crash,
 }
 
@@ -79,14 +79,14 @@ fn lease() -> impl Strategy<Value = u64> {
     select(vec![100_000_u64, 1_000_000, 30_000_000, 3_600_000_000])
 }
 
-fn call() -> impl Strategy<Value = Call> {
+fn call() -> impl Strategy<Value = KeyCall> {
     let slot = || prop_oneof![4 => Just(0_usize), 1 => 0..SLOTS.len()];
     let token = || {
         prop_oneof![
-            8 => Just(Which::Newest),
-            3 => any::<Index>().prop_map(Which::OfTheKey),
-            1 => any::<Index>().prop_map(Which::OfAnyKey),
-            2 => (0_u64..3).prop_map(Which::Future),
+            8 => Just(TokenChoice::Newest),
+            3 => any::<Index>().prop_map(TokenChoice::OfTheKey),
+            1 => any::<Index>().prop_map(TokenChoice::OfAnyKey),
+            2 => (0_u64..3).prop_map(TokenChoice::Future),
         ]
     };
     let attempt = prop_oneof![
@@ -99,28 +99,28 @@ fn call() -> impl Strategy<Value = Call> {
     let before_us = prop_oneof![3 => Just(0_u64), 1 => 0_u64..60_000_000];
     let limit = prop_oneof![2 => Just(u32::MAX), 1 => 0_u32..4];
     prop_oneof![
-        8 => begin.prop_map(|(slot, attempt, fingerprint, ttl_us, lease_us, hold)| Call::Begin {
+        8 => begin.prop_map(|(slot, attempt, fingerprint, ttl_us, lease_us, hold)| KeyCall::Begin {
             slot, attempt, fingerprint, ttl_us, lease_us, hold,
         }),
         4 => (slot(), token(), 0..contents().len())
-            .prop_map(|(slot, token, content)| Call::Complete { slot, token, content }),
-        2 => (slot(), token()).prop_map(|(slot, token)| Call::Abandon { slot, token }),
-        4 => (slot(), token(), lease()).prop_map(|(slot, token, lease_us)| Call::Extend { slot, token, lease_us }),
-        1 => slot().prop_map(|slot| Call::Delete { slot }),
-        2 => (slot(), 0..contents().len()).prop_map(|(slot, content)| Call::Settle { slot, content }),
-        4 => (before_us, limit).prop_map(|(before_us, limit)| Call::Expire { before_us, limit }),
+            .prop_map(|(slot, token, content)| KeyCall::Complete { slot, token, content }),
+        2 => (slot(), token()).prop_map(|(slot, token)| KeyCall::Abandon { slot, token }),
+        4 => (slot(), token(), lease()).prop_map(|(slot, token, lease_us)| KeyCall::Extend { slot, token, lease_us }),
+        1 => slot().prop_map(|slot| KeyCall::Delete { slot }),
+        2 => (slot(), 0..contents().len()).prop_map(|(slot, content)| KeyCall::Settle { slot, content }),
+        4 => (before_us, limit).prop_map(|(before_us, limit)| KeyCall::Expire { before_us, limit }),
     ]
 }
 
 fn steps() -> impl Strategy<Value = Vec<Step>> {
     let passing = || {
         prop_oneof![
-            3 => Just(Passing::By(0)),
-            3 => (0_u64..200_000).prop_map(Passing::By),
-            2 => (0_u64..40_000_000).prop_map(Passing::By),
-            1 => (0_u64..100_000_000_000).prop_map(Passing::By),
-            1 => (0_u64..40_000_000).prop_map(Passing::Back),
-            5 => (any::<Index>(), -1_i64..=1).prop_map(|(index, off)| Passing::ToAnEdge(index, off)),
+            3 => Just(ClockStep::By(0)),
+            3 => (0_u64..200_000).prop_map(ClockStep::By),
+            2 => (0_u64..40_000_000).prop_map(ClockStep::By),
+            1 => (0_u64..100_000_000_000).prop_map(ClockStep::By),
+            1 => (0_u64..40_000_000).prop_map(ClockStep::Back),
+            5 => (any::<Index>(), -1_i64..=1).prop_map(|(index, off)| ClockStep::ToAnEdge(index, off)),
         ]
     };
     // The wall-clock time is only for display, so it may have any value.
@@ -152,7 +152,7 @@ fn contents() -> [Response; 5] {
     ]
 }
 
-fn name_of(slot: usize) -> Name {
+fn name_of(slot: usize) -> AccountAndKey {
     (SLOTS[slot].0.to_owned(), key(SLOTS[slot].1).as_str().to_owned())
 }
 
@@ -164,22 +164,22 @@ fn without_clock(rows: &MemoryRows) -> MemoryRows {
 }
 
 /// One test run: the shard, the reference model, and what has been observed so far.
-struct Trial {
+struct ModelRun {
     shard: Shard,
     /// A second shard, whose state machine is recreated before each entry.
     twin: Shard,
     reference: Reference,
-    handed_out: BTreeMap<Name, BTreeSet<u64>>,
+    handed_out: BTreeMap<AccountAndKey, BTreeSet<u64>>,
     /// The attempts whose end has not been reported to waiters yet.
-    open: BTreeMap<Name, u64>,
+    open: BTreeMap<AccountAndKey, u64>,
     last: Vec<Command>,
 }
 
-impl Trial {
-    fn new() -> Trial {
+impl ModelRun {
+    fn new() -> ModelRun {
         let (shard, twin) = (Shard::data(), Shard::data());
         let reference = Reference { now: 0, ..Reference::default() };
-        Trial { shard, twin, reference, handed_out: BTreeMap::new(), open: BTreeMap::new(), last: Vec::new() }
+        ModelRun { shard, twin, reference, handed_out: BTreeMap::new(), open: BTreeMap::new(), last: Vec::new() }
     }
 
     fn step(&mut self, step: &Step) {
@@ -195,35 +195,35 @@ impl Trial {
         }
     }
 
-    fn stamp(&self, passing: &Passing) -> u64 {
+    fn stamp(&self, passing: &ClockStep) -> u64 {
         let now = self.reference.now;
         match passing {
-            Passing::By(us) => now + us,
-            Passing::Back(us) => now.saturating_sub(*us),
-            Passing::ToAnEdge(index, off) => {
-                let edges: Vec<u64> = self.reference.records.values().flat_map(Record::edges).collect();
+            ClockStep::By(us) => now + us,
+            ClockStep::Back(us) => now.saturating_sub(*us),
+            ClockStep::ToAnEdge(index, off) => {
+                let edges: Vec<u64> = self.reference.records.values().flat_map(Record::expiry_instants).collect();
                 if edges.is_empty() { now } else { index.get(&edges).saturating_add_signed(*off) }
             }
         }
     }
 
-    fn token(&self, slot: usize, which: &Which) -> u64 {
+    fn token(&self, slot: usize, which: &TokenChoice) -> u64 {
         let of_the_key: Vec<u64> = self.handed_out.get(&name_of(slot)).into_iter().flatten().copied().collect();
         let of_any_key: Vec<u64> = self.handed_out.values().flatten().copied().collect();
         let known = match which {
-            Which::Newest => of_the_key.last(),
-            Which::OfTheKey(index) if !of_the_key.is_empty() => Some(index.get(&of_the_key)),
-            Which::OfAnyKey(index) if !of_any_key.is_empty() => Some(index.get(&of_any_key)),
-            Which::Future(ahead) => return self.reference.tokens + 1 + ahead,
+            TokenChoice::Newest => of_the_key.last(),
+            TokenChoice::OfTheKey(index) if !of_the_key.is_empty() => Some(index.get(&of_the_key)),
+            TokenChoice::OfAnyKey(index) if !of_any_key.is_empty() => Some(index.get(&of_any_key)),
+            TokenChoice::Future(ahead) => return self.reference.tokens + 1 + ahead,
             _ => None,
         };
         known.copied().unwrap_or(0)
     }
 
-    fn command(&self, call: &Call, now: u64, wall_ms: u64) -> Command {
+    fn command(&self, call: &KeyCall, now: u64, wall_ms: u64) -> Command {
         let names = |slot: usize| (account(SLOTS[slot].0), key(SLOTS[slot].1));
         match *call {
-            Call::Begin { slot, ref attempt, fingerprint, ttl_us, lease_us, hold } => {
+            KeyCall::Begin { slot, ref attempt, fingerprint, ttl_us, lease_us, hold } => {
                 let (account, key) = names(slot);
                 Command::Begin(BeginCommand {
                     account,
@@ -237,7 +237,7 @@ impl Trial {
                     request: None,
                 })
             }
-            Call::Complete { slot, ref token, content } => {
+            KeyCall::Complete { slot, ref token, content } => {
                 let (account, key) = names(slot);
                 let (token, response) = (self.token(slot, token), contents()[content].clone());
                 Command::Complete(CompleteCommand {
@@ -250,19 +250,19 @@ impl Trial {
                     trace: None,
                 })
             }
-            Call::Abandon { slot, ref token } => {
+            KeyCall::Abandon { slot, ref token } => {
                 let (account, key) = names(slot);
                 Command::Abandon(AbandonCommand { account, key, token: self.token(slot, token), retires: false })
             }
-            Call::Extend { slot, ref token, lease_us } => {
+            KeyCall::Extend { slot, ref token, lease_us } => {
                 let (account, key) = names(slot);
                 Command::Extend(ExtendCommand { account, key, token: self.token(slot, token), lease_us, wall_ms })
             }
-            Call::Delete { slot } => {
+            KeyCall::Delete { slot } => {
                 let (account, key) = names(slot);
                 Command::DeleteRecord(DeleteRecordCommand { account, key })
             }
-            Call::Settle { slot, content } => {
+            KeyCall::Settle { slot, content } => {
                 let ((account, key), response) = (names(slot), contents()[content].clone());
                 Command::SettleRecord(SettleRecordCommand {
                     account,
@@ -272,7 +272,7 @@ impl Trial {
                     publishing: Default::default(),
                 })
             }
-            Call::Expire { before_us, limit } => {
+            KeyCall::Expire { before_us, limit } => {
                 Command::Expire { up_to: ShardTime(now.saturating_sub(before_us)), limit }
             }
         }
@@ -282,15 +282,15 @@ impl Trial {
     fn entry(&mut self, stamp: u64) {
         let rows_before = without_clock(&self.shard.rows);
         let records_before = self.reference.records.clone();
-        self.reference.pass(stamp);
+        self.reference.advance_to(stamp);
         let records_at_stamp = self.reference.records.clone();
 
         (self.shard.now, self.twin) = (stamp, Shard { now: stamp, ..self.twin.reopened() });
         let replies = self.shard.apply_all(self.last.clone());
         assert_eq!(replies, self.twin.apply_all(self.last.clone()), "a machine that only knows the rows");
         assert_eq!(self.shard.rows, self.twin.rows);
-        let moved = self.shard.machine.take_moved();
-        assert_eq!(moved, self.twin.machine.take_moved());
+        let moved = self.shard.machine.take_changed_keys();
+        assert_eq!(moved, self.twin.machine.take_changed_keys());
 
         let (mut all_looked_at, mut all_refused) = (false, true);
         for (command, reply) in self.last.clone().iter().zip(&replies) {
@@ -302,7 +302,7 @@ impl Trial {
         }
         self.assert_waiters_notified(&moved, &records_before, &records_at_stamp, all_looked_at);
         self.assert_reads();
-        self.assert_filed();
+        self.assert_expiry_scheduled();
     }
 
     /// Returns whether a command with this reply must have left the rows unchanged.
@@ -358,8 +358,8 @@ impl Trial {
     fn assert_waiters_notified(
         &mut self,
         moved: &[Bytes],
-        before: &BTreeMap<Name, Record>,
-        at_stamp: &BTreeMap<Name, Record>,
+        before: &BTreeMap<AccountAndKey, Record>,
+        at_stamp: &BTreeMap<AccountAndKey, Record>,
         all_looked_at: bool,
     ) {
         for slot in 0..SLOTS.len() {
@@ -390,9 +390,9 @@ impl Trial {
         self.open.extend(live.map(|(name, record)| (name.clone(), record.token)));
     }
 
-    fn has_moved_on(&self, (of, bare): &Name, token: u64) -> bool {
+    fn has_moved_on(&self, (of, bare): &AccountAndKey, token: u64) -> bool {
         let bare = Key::try_from(bare.clone()).expect("a bare key");
-        has_moved_on(&self.shard.rows, &account(of), &bare, token).expect("memory rows are sound")
+        has_attempt_ended(&self.shard.rows, &account(of), &bare, token).expect("memory rows are sound")
     }
 
     fn assert_reads(&self) {
@@ -410,7 +410,7 @@ impl Trial {
                 let answer = self.shard.run_query(Query::Replay { account, key, fingerprint });
                 assert_eq!(codec::encode(&answer), codec::encode(&Answer::Replay(expected)), "byte for byte");
             }
-            assert_eq!(completed_bytes(&self.shard.rows, &account, &key).unwrap().is_some(), is_replayed);
+            assert_eq!(completed_response_size(&self.shard.rows, &account, &key).unwrap().is_some(), is_replayed);
 
             let handed_out = self.handed_out.get(&name).into_iter().flatten();
             let live: Vec<u64> = handed_out.copied().filter(|&token| !self.has_moved_on(&name, token)).collect();
@@ -459,10 +459,10 @@ impl Trial {
     }
 
     /// Asserts that every record is scheduled in the expiry table no later than its next change by timeout.
-    fn assert_filed(&self) {
+    fn assert_expiry_scheduled(&self) {
         let now = self.reference.now;
         for ((of, bare), record) in &self.reference.records {
-            let Some(edge) = record.edges().into_iter().find(|&edge| edge > now) else { continue };
+            let Some(edge) = record.expiry_instants().into_iter().find(|&edge| edge > now) else { continue };
             let row = record_row(of, bare);
             let mut filed = self.shard.rows.expiry.keys().filter(|key| key[8..] == row);
             assert!(filed.any(|key| *key <= keys::due(ShardTime(edge), &row)), "{record:?} comes up too late");
@@ -497,7 +497,7 @@ proptest! {
 
     #[test]
     fn idempotency_keys_are_their_reference(steps in steps(), limit in 1_u32..6) {
-        let mut trial = Trial::new();
+        let mut trial = ModelRun::new();
         for step in &steps {
             trial.step(step);
         }

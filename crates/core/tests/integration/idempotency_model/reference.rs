@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use onceward_core::idempotency::*;
 
 /// An account and a key.
-pub type Name = (String, String);
+pub type AccountAndKey = (String, String);
 
 #[derive(Debug, Clone, PartialEq)]
 pub struct Record {
@@ -41,10 +41,10 @@ pub enum Stage {
 pub struct Reference {
     pub now: u64,
     pub tokens: u64,
-    pub records: BTreeMap<Name, Record>,
+    pub records: BTreeMap<AccountAndKey, Record>,
 }
 
-fn name(account: &Account, key: &Key) -> Name {
+fn name(account: &Account, key: &Key) -> AccountAndKey {
     (account.as_str().to_owned(), key.as_str().to_owned())
 }
 
@@ -60,7 +60,7 @@ fn is_same_content(one: &Response, other: &Response) -> bool {
 
 impl Record {
     /// Returns the instants at which the record's lease or the record itself expires.
-    pub fn edges(&self) -> Vec<u64> {
+    pub fn expiry_instants(&self) -> Vec<u64> {
         match self.stage {
             Stage::Working { lease_end, .. } if self.hold => vec![lease_end],
             Stage::Working { lease_end, .. } => vec![lease_end, lease_end + self.ttl_us],
@@ -115,7 +115,7 @@ impl Record {
 
 impl Reference {
     /// Advances the clock to `stamp`, unless it is already later.
-    pub fn pass(&mut self, stamp: u64) {
+    pub fn advance_to(&mut self, stamp: u64) {
         self.now = self.now.max(stamp);
         let now = self.now;
         self.records.retain(|_, record| match record.stage {

@@ -118,7 +118,7 @@ impl Model {
         }
     }
 
-    fn cut(&mut self) {
+    fn clamp_to_capacity(&mut self) {
         let brim = rational(self.limit.burst.saturating_sub(self.outstanding()));
         if let Measure::Level(level) = &mut self.measure
             && *level > brim
@@ -135,7 +135,7 @@ impl Model {
                 && !self.denied
             {
                 *level += rate * rational(next - self.now);
-                self.cut();
+                self.clamp_to_capacity();
             }
             self.now = next;
             let (ended, live) = self.grants.drain(..).partition(|grant: &ModelGrant| grant.ends_at <= next);
@@ -191,7 +191,7 @@ impl Model {
                 self.count(lacks.min(room.saturating_sub(left)));
             }
         }
-        self.cut();
+        self.clamp_to_capacity();
     }
 
     pub fn take(&mut self, cost: u64) {
@@ -234,7 +234,7 @@ impl Model {
             if let Measure::Level(level) = &mut self.measure {
                 *level += rational(grant.cost);
             }
-            self.cut();
+            self.clamp_to_capacity();
         }
         Some(grant)
     }
@@ -276,15 +276,15 @@ impl Model {
 
 /// The admissions to a sliding window since its length last changed, under any limit.
 #[derive(Debug, Default)]
-pub struct RealWindow(Vec<(u64, i128)>);
+pub struct WindowAdmissions(Vec<(u64, i128)>);
 
-impl RealWindow {
+impl WindowAdmissions {
     pub fn add(&mut self, at: u64, tokens: i128) {
         self.0.push((at, tokens));
     }
 
     /// Asserts that the window that ends at `now` obeys the limit (G1).
-    pub fn holds(&self, limit: Limit, now: u64) {
+    pub fn assert_within_limit(&self, limit: Limit, now: u64) {
         let within: i128 = self.0.iter().filter(|(at, _)| now - at < limit.window).map(|(_, tokens)| tokens).sum();
         assert!(within <= i128::from(limit.burst), "{within} within the window of {limit:?}: {:?}", self.0);
     }

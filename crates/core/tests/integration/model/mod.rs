@@ -6,7 +6,7 @@
 //! and not 1 µs earlier.
 
 mod exact;
-use exact::{Ledger, Limit, Model, RealWindow};
+use exact::{Ledger, Limit, Model, WindowAdmissions};
 use onceward_core::{
     command::Reply,
     format::{Format, RaiseFormat},
@@ -120,7 +120,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Admitted {
+struct Admission {
     cost: u64,
     at: u64,
     epoch: u64,
@@ -128,7 +128,7 @@ struct Admitted {
 }
 
 /// One test run: the shard, the exact model, and what has been observed so far.
-struct Trial {
+struct ModelRun {
     shard: Shard,
     model: Model,
     policy: usize,
@@ -137,25 +137,25 @@ struct Trial {
     /// The number of policy revisions not yet applied to the bucket's row. It stays within the history that the shard
     /// keeps.
     unfollowed: usize,
-    admitted: [Option<Admitted>; 3],
+    admitted: [Option<Admission>; 3],
     /// The admissions with each hold counted when it was granted. `late` counts it when it was spent. It may count as
     /// spent at any time in between.
     early: Ledger,
     late: Ledger,
-    window: RealWindow,
+    window: WindowAdmissions,
     holds: u128,
     hold_of_slot: [u128; 4],
     attempts_of_slot: [usize; 4],
 }
 
-impl Trial {
-    fn new(policy: usize, format: Format, ban_ms: u64) -> Trial {
+impl ModelRun {
+    fn new(policy: usize, format: Format, ban_ms: u64) -> ModelRun {
         let mut shard = Shard::data();
         shard.apply(RaiseFormat { to: format }.into());
         shard.policy("api", PolicySpec { ban_ms, ..policies()[policy].0.clone() });
         let mut model = Model::new(base_of(policy), shard.now);
         model.denied = policies()[policy].1.is_none();
-        Trial {
+        ModelRun {
             shard,
             model,
             policy,
@@ -164,7 +164,7 @@ impl Trial {
             admitted: [None; 3],
             early: Ledger::default(),
             late: Ledger::default(),
-            window: RealWindow::default(),
+            window: WindowAdmissions::default(),
             holds: 0,
             hold_of_slot: [0; 4],
             attempts_of_slot: [1; 4],
@@ -204,14 +204,14 @@ impl Trial {
 
     fn check(&mut self, cost: u64, id: Option<usize>) {
         let now = self.shard.now;
-        let is_admitted = |admitted: &Admitted| now - admitted.at < 60_000_000 && admitted.refunded.is_none();
+        let is_admitted = |admitted: &Admission| now - admitted.at < 60_000_000 && admitted.refunded.is_none();
         let remembered = id.and_then(|id| self.admitted[id]).filter(is_admitted);
         let name = id.map(|id| id.to_string());
-        let reply = self.shard.check_as(Mode::Enforce, &[("api", "k", cost)], name.as_deref());
+        let reply = self.shard.check_as(CheckMode::Enforce, &[("api", "k", cost)], name.as_deref());
         if let Some(admitted) = remembered {
             match reply {
                 CheckReply::Decided(decision) => assert!(decision.allowed && admitted.cost == cost),
-                CheckReply::Refused(Refusal::RequestIdReused { admitted_cost, .. }) => {
+                CheckReply::Refused(LimitRefusal::RequestIdReused { admitted_cost, .. }) => {
                     assert!(admitted.cost != cost && admitted_cost == admitted.cost);
                 }
                 other => panic!("{other:?}"),
@@ -232,21 +232,21 @@ impl Trial {
             self.late.add(now, i128::from(cost));
             self.window.add(now, i128::from(cost));
             if self.model.limit.sliding {
-                self.window.holds(self.model.limit, now);
+                self.window.assert_within_limit(self.model.limit, now);
             }
             if let Some(id) = id {
-                self.admitted[id] = Some(Admitted { cost, at: now, epoch: self.model.epoch, refunded: None });
+                self.admitted[id] = Some(Admission { cost, at: now, epoch: self.model.epoch, refunded: None });
             }
         }
-        self.waits_are_exact(cost, &result);
+        self.assert_waits_are_exact(cost, &result);
         let mark = match self.model.ban_left().filter(|_| !self.model.denied) {
-            Some(left_us) => Mark::Banned { left_us },
-            None if is_counted && !allowed && self.ban_ms > 0 => Mark::OwesBan,
-            None => Mark::None,
+            Some(left_us) => EnforcementMark::Banned { left_us },
+            None if is_counted && !allowed && self.ban_ms > 0 => EnforcementMark::OwesBan,
+            None => EnforcementMark::None,
         };
         assert_eq!(result.mark, mark);
         // A node whose refusal was slower sends this command when the key is already banned.
-        if mark != Mark::None && self.ban_ms > 0 {
+        if mark != EnforcementMark::None && self.ban_ms > 0 {
             self.ban(BanCause::Refusal);
         }
     }
@@ -263,7 +263,7 @@ impl Trial {
 
     /// Asserts that a check is admitted after `retry_after`, and not 1 µs earlier. The same must hold for the whole
     /// capacity after `reset_after`, and for one more token. Held tokens count as spent now.
-    fn waits_are_exact(&self, cost: u64, result: &ItemResult) {
+    fn assert_waits_are_exact(&self, cost: u64, result: &ItemResult) {
         if self.model.denied {
             assert_eq!((result.retry_after_us, result.reset_after_us), (None, 0));
             return;
@@ -387,7 +387,7 @@ impl Trial {
                 assert_eq!(self.shard.apply(reset.into()), Reply::Reset(ResetReply::Done));
                 self.model.ban.take_if(|(_, is_by_person)| !(*is_by_person && by_service));
                 self.model.reset(base_of(self.policy));
-                self.window = RealWindow::default();
+                self.window = WindowAdmissions::default();
                 self.unfollowed = 0;
             }
             Step::Policy(policy) if self.unfollowed + 1 < bounds::OVERRIDE_CHANGES_MAX => {
@@ -397,7 +397,7 @@ impl Trial {
                 let before = self.model.limit;
                 self.model.change(limit);
                 if (before.sliding, before.window) != (self.model.limit.sliding, self.model.limit.window) {
-                    self.window = RealWindow::default();
+                    self.window = WindowAdmissions::default();
                 }
                 self.policy = policy;
                 self.unfollowed += 1;
@@ -421,7 +421,7 @@ proptest! {
     #[test]
     fn the_limiter_is_its_exact_model(policy in 0..policies().len(), steps in steps()) {
         for (format, ban_ms) in [(Format::THREE, 0), (Format::NEWEST, 0), (Format::NEWEST, 1_500)] {
-            let mut trial = Trial::new(policy, format, ban_ms);
+            let mut trial = ModelRun::new(policy, format, ban_ms);
             // These holds expire, and the newest format has no such holds. `plans_model` tests its holds.
             let is_drawn = |step: &&Step| match step {
                 Step::Hold { .. } => format == Format::THREE,

@@ -23,11 +23,22 @@ fn only_what_a_key_has_spent_owes_a_ban() {
         assert!(shard.check(2).allowed && shard.reserve("call", 4, 60 * SECOND).allowed);
         shard.apply(holding(1, 1, item(4, None, None)));
         let marks = [1, 5, 8, 9, 11].map(|cost| {
-            let CheckReply::Decided(mut it) = shard.peek_item(item(cost, None, None)) else { return Mark::None };
+            let CheckReply::Decided(mut it) = shard.peek_item(item(cost, None, None)) else {
+                return EnforcementMark::None;
+            };
             assert!(!it.allowed);
             it.results.remove(0).mark
         });
-        assert_eq!(marks, [Mark::None, Mark::None, Mark::None, Mark::OwesBan, Mark::None]);
+        assert_eq!(
+            marks,
+            [
+                EnforcementMark::None,
+                EnforcementMark::None,
+                EnforcementMark::None,
+                EnforcementMark::OwesBan,
+                EnforcementMark::None
+            ]
+        );
     }
 }
 
@@ -39,7 +50,7 @@ fn a_ban_outlasts_plans_edits_and_expiry_and_then_leaves_no_row() {
     shard.policy("api", window("5/s"));
     assert_eq!(rows_after(&mut shard, 99 * DAY_US, Kind::Bucket), 1);
     let refused = shard.check(1);
-    assert_eq!((refused.reason(), refused.retry_after_us), (Some(Reason::Banned), Some(DAY_US)));
+    assert_eq!((refused.reason(), refused.retry_after_us), (Some(DenialReason::Banned), Some(DAY_US)));
     assert_eq!(rows_after(&mut shard, 50 * DAY_US, Kind::Bucket), 0);
     assert!(shard.check(5).allowed);
 }
@@ -54,7 +65,7 @@ fn a_ban_waits_until_no_former_leader_can_admit_its_key() {
 }
 
 /// Returns the bans of all pages, as the API merges them.
-fn listed(shards: &[Shard], mut query: BansQuery) -> Vec<ListedBan> {
+fn list_all_bans(shards: &[Shard], mut query: BansQuery) -> Vec<ListedBan> {
     let mut all = Vec::new();
     loop {
         let pages = shards.iter().map(|shard| query.answer(&shard.rows, ShardTime(shard.now)).unwrap());
@@ -67,8 +78,8 @@ fn listed(shards: &[Shard], mut query: BansQuery) -> Vec<ListedBan> {
     }
 }
 
-fn running(shard: &Shard) -> Vec<(u64, bool)> {
-    let found = listed(std::slice::from_ref(shard), BansQuery { limit: 10, ..BansQuery::default() });
+fn active_bans(shard: &Shard) -> Vec<(u64, bool)> {
+    let found = list_all_bans(std::slice::from_ref(shard), BansQuery { limit: 10, ..BansQuery::default() });
     found.into_iter().map(|ban| (ban.left_us, ban.is_by_person)).collect()
 }
 
@@ -95,8 +106,8 @@ fn a_ban_is_listed_exactly_while_it_refuses_and_then_leaves_no_row() {
         for digit in [1, 10, 100, 1_000] {
             steps[story / digit % 10](&mut shard);
             let refused = shard.peek(1);
-            let left_us = if let Mark::Banned { left_us } = refused.mark { Some(left_us) } else { None };
-            assert_eq!(Vec::from_iter(running(&shard).iter().map(|it| it.0)), Vec::from_iter(left_us), "{story}");
+            let left_us = if let EnforcementMark::Banned { left_us } = refused.mark { Some(left_us) } else { None };
+            assert_eq!(Vec::from_iter(active_bans(&shard).iter().map(|it| it.0)), Vec::from_iter(left_us), "{story}");
         }
         assert_eq!(rows_after(&mut shard, 10 * DAY_US, Kind::Ban), 0, "{story}");
     }
@@ -111,7 +122,7 @@ fn the_bans_from_before_format_8_are_listed_right_after_the_upgrade() {
     assert_eq!(shard.rows_of(Kind::Ban), 0);
     shard.apply(Command::RaiseFormat(RaiseFormat { to: Format::EIGHT }));
     assert_eq!([1; 3].map(|us| rows_after(&mut shard, us, Kind::BanBackfill)), [1, 1, 0]);
-    assert_eq!(listed(&[shard], BansQuery { limit: 1_000, ..BansQuery::default() }).len(), 2_500);
+    assert_eq!(list_all_bans(&[shard], BansQuery { limit: 1_000, ..BansQuery::default() }).len(), 2_500);
 }
 
 #[test]
@@ -127,6 +138,6 @@ fn the_pages_of_several_shards_have_each_ban_once() {
     for (text, limit) in [("key", 1_000), ("999", 3), ("KEY-081", 1_000), ("nobody", 1)] {
         let query = BansQuery { policy: Some("api".into()), texts: vec![text.into()], after: None, limit };
         let expected = keys.iter().filter(|key| key.to_lowercase().contains(&text.to_lowercase()));
-        assert!(listed(&shards, query).iter().map(|ban| &ban.key).eq(expected), "{text}");
+        assert!(list_all_bans(&shards, query).iter().map(|ban| &ban.key).eq(expected), "{text}");
     }
 }

@@ -37,7 +37,10 @@ fn a_debt_waits_until_a_former_leader_is_silent() {
     let mut shard = Shard::dated(bucket("1/s:80", &[]));
     shard.reserve("r", 1, 60 * SECOND);
     shard.change_leader();
-    assert_eq!(shard.lease("r", LeaseAction::Settle { cost: Some(80) }), LeaseOutcome::Refused(Refusal::DebtWaits));
+    assert_eq!(
+        shard.lease("r", LeaseAction::Settle { cost: Some(80) }),
+        LeaseOutcome::Refused(LimitRefusal::DebtWaits)
+    );
     shard.now += 2 * SECOND;
     assert_eq!(usage(shard.settle_at("r", 80)).debt, 10);
 }

@@ -10,9 +10,9 @@ use super::*;
 const DAY_MS: u64 = DAY_US / 1_000;
 
 /// Returns the key's remaining credits, spent credits, overage and debt.
-pub(super) fn parts(shard: &mut Shard) -> [u64; 4] {
+pub(super) fn balances(shard: &mut Shard) -> [u64; 4] {
     let usage = usage(shard.peek(0));
-    let Beyond { credits, prepaid, overage, .. } = usage.beyond.unwrap_or_default();
+    let QuotaBreakdown { credits, prepaid, overage, .. } = usage.beyond.unwrap_or_default();
     [credits, prepaid, overage, usage.debt]
 }
 
@@ -29,12 +29,12 @@ fn a_key_uses_its_allowance_then_its_credits_then_its_overage_and_keeps_its_cred
     let mut shard = Shard::dated(quota("10/day+5", &[]));
     shard.add_credits("a", 20, None);
     let result = shard.check(13);
-    assert_eq!((result.limit, result.remaining, usage(result).used, parts(&mut shard)), (35, 22, 13, [17, 3, 0, 0]));
+    assert_eq!((result.limit, result.remaining, usage(result).used, balances(&mut shard)), (35, 22, 13, [17, 3, 0, 0]));
     assert_eq!(shard.thresholds(), [80, 100]);
     shard.idle(40 * DAY_US);
-    assert_eq!((shard.peek(0).remaining, parts(&mut shard)), (32, [17, 0, 0, 0]));
+    assert_eq!((shard.peek(0).remaining, balances(&mut shard)), (32, [17, 0, 0, 0]));
     assert!(shard.check(29).allowed && !shard.check(4).allowed && shard.check(3).allowed);
-    assert_eq!(parts(&mut shard), [0, 17, 5, 0]);
+    assert_eq!(balances(&mut shard), [0, 17, 5, 0]);
     let waits = [15, 16].map(|cost| shard.check(cost).retry_after_us.is_some());
     assert_eq!((waits, shard.peek(0).limit), ([true, false], 32));
 }
@@ -49,7 +49,7 @@ fn an_unlimited_overage_refuses_nothing_and_belongs_to_its_plan_or_its_key() {
     );
     assert!(shard.check_under("pro", BURST_MAX).allowed && shard.check_under("pro", 10).allowed);
     assert!(!shard.check(1).allowed);
-    assert_eq!((parts(&mut shard)[2], shard.check_under("pro", 1).remaining), (BURST_MAX, BURST_MAX));
+    assert_eq!((balances(&mut shard)[2], shard.check_under("pro", 1).remaining), (BURST_MAX, BURST_MAX));
     for (own, limit) in [("7/day", 7), ("7/day+2", 9)] {
         let overrides = draft("calendar", "1/day", &[("k", own)]).plans;
         let mut shard =
@@ -64,13 +64,13 @@ fn an_estimate_leaves_no_overage_and_no_spent_credit_and_changes_no_earlier_unit
     shard.add_credits("a", 5, None);
     shard.reserve("1", 50, SECOND);
     shard.check(3);
-    assert_eq!(parts(&mut shard), [0, 5, 38, 0]);
+    assert_eq!(balances(&mut shard), [0, 5, 38, 0]);
     shard.settle_at("1", 4);
-    assert_eq!(parts(&mut shard), [5, 0, 0, 0]);
+    assert_eq!(balances(&mut shard), [5, 0, 0, 0]);
     shard.check(10);
     shard.assign(Some("pro"));
     shard.reserve("2", 50, SECOND);
-    assert_eq!((shard.settle_at("2", 1).remaining, parts(&mut shard)), (89, [0, 5, 2, 0]));
+    assert_eq!((shard.settle_at("2", 1).remaining, balances(&mut shard)), (89, [0, 5, 2, 0]));
 }
 
 #[test]
@@ -98,10 +98,10 @@ fn a_plan_without_an_allowance_is_paid_by_credits_alone_and_they_pay_its_debt_fi
     shard.reserve("1", 10, SECOND);
     shard.settle_at("1", 25);
     shard.idle(3 * DAY_US);
-    assert_eq!((shard.check(1).retry_after_us, parts(&mut shard)), (None, [0, 0, 0, 15]));
+    assert_eq!((shard.check(1).retry_after_us, balances(&mut shard)), (None, [0, 0, 0, 15]));
     assert_eq!(shard.add_credits("b", 10, None), added(0, true));
     assert_eq!(shard.add_credits("c", 10, None), added(5, true));
-    assert_eq!((parts(&mut shard), shard.check(6).allowed, shard.check(5).allowed), ([5, 15, 0, 0], false, true));
+    assert_eq!((balances(&mut shard), shard.check(6).allowed, shard.check(5).allowed), ([5, 15, 0, 0], false, true));
 }
 
 #[test]
@@ -109,7 +109,7 @@ fn a_debt_beyond_the_cap_is_paid_before_the_next_admission() {
     let mut shard = Shard::dated(quota("10/day+5", &[]));
     shard.reserve("1", 1, SECOND);
     shard.settle_at("1", 38);
-    assert_eq!(parts(&mut shard), [0, 0, 5, 23]);
+    assert_eq!(balances(&mut shard), [0, 0, 5, 23]);
     // The next day's allowance pays 10, which leaves 13. The day after pays 10 from its allowance and 3 as overage.
     let wait_us = shard.check(2).retry_after_us.unwrap();
     assert!((2 * DAY_US..2 * DAY_US + 3 * HOUR_US).contains(&wait_us), "{wait_us}");
@@ -117,13 +117,13 @@ fn a_debt_beyond_the_cap_is_paid_before_the_next_admission() {
     assert!(!shard.check(1).allowed);
     shard.now += DAY_US;
     assert!(!shard.check(3).allowed && shard.check(2).allowed);
-    assert_eq!(parts(&mut shard), [0, 0, 5, 0]);
+    assert_eq!(balances(&mut shard), [0, 0, 5, 0]);
 }
 
 #[test]
 fn credits_come_back_from_a_period_that_has_ended_and_from_before_a_reset() {
     for is_reset in [false, true] {
-        let mut shard = Shard::dated(keeping(9, "10/day", &[]));
+        let mut shard = Shard::dated(quota_keeping_periods(9, "10/day", &[]));
         shard.add_credits("a", 20, None);
         shard.reserve("1", 25, 2 * DAY_US);
         if is_reset {
@@ -133,7 +133,7 @@ fn credits_come_back_from_a_period_that_has_ended_and_from_before_a_reset() {
         }
         shard.check(12);
         shard.settle_at("1", 11);
-        assert_eq!(parts(&mut shard), [17, 2, 0, 0]);
+        assert_eq!(balances(&mut shard), [17, 2, 0, 0]);
         let counts = shard.history().into_iter().map(|it| [it.count.charged, it.count.prepaid]);
         assert_eq!(counts.collect::<Vec<_>>(), if is_reset { vec![[23, 3]] } else { vec![[11, 1], [12, 2]] });
     }
@@ -148,7 +148,7 @@ fn a_late_settlement_lowers_the_debt_of_its_period_before_it_returns_credits() {
     shard.settle_at("2", 14);
     shard.now += DAY_US;
     shard.settle_at("1", 0);
-    assert_eq!(parts(&mut shard), [6, 0, 0, 0]);
+    assert_eq!(balances(&mut shard), [6, 0, 0, 0]);
 }
 
 #[test]
@@ -159,12 +159,12 @@ fn the_credits_that_expire_first_are_spent_first_and_the_rest_of_them_is_lost() 
     }
     shard.check(12);
     shard.now += 2 * DAY_US - 1_000;
-    assert_eq!(parts(&mut shard)[0], 18);
+    assert_eq!(balances(&mut shard)[0], 18);
     shard.now += 1_000;
-    assert_eq!((parts(&mut shard)[0], shard.check(11).allowed, shard.check(10).allowed), (10, false, true));
+    assert_eq!((balances(&mut shard)[0], shard.check(11).allowed, shard.check(10).allowed), (10, false, true));
     // Correct the date, which was wrong.
     shard.order_date(DATE_MS);
-    assert_eq!(parts(&mut shard)[0], 8);
+    assert_eq!(balances(&mut shard)[0], 8);
     for days in [100, 4 + DATE_LEAP_MS_MAX / DAY_MS] {
         assert_eq!(shard.rows_of(Kind::Quota), 1);
         shard.set_date(DATE_MS + days * DAY_MS);
@@ -215,7 +215,7 @@ fn credits_are_bounded_and_need_a_quota_with_a_date_and_format_4() {
         CreditsReply::NotAdded(CreditsRefusal::NoQuota)
     );
     for mut shard in [Shard::opened(quota("1/day", &[])), Shard::dated_at(Format::THREE, quota("1/day", &[]))] {
-        assert!(matches!(shard.add_credits("a", 1, None).refusal(), Some(Refusal::NoDate { .. })));
+        assert!(matches!(shard.add_credits("a", 1, None).refusal(), Some(LimitRefusal::NoDate { .. })));
     }
 }
 
@@ -230,14 +230,14 @@ fn credits_outlast_a_reset_a_denial_and_another_algorithm() {
     shard.policy("api", spec());
     let denied = shard.peek(0);
     assert!(denied.is_denied_by_policy() && !shard.check(1).allowed);
-    assert_eq!(usage(denied).beyond, Some(Beyond { credits: 5, ..Beyond::default() }));
+    assert_eq!(usage(denied).beyond, Some(QuotaBreakdown { credits: 5, ..QuotaBreakdown::default() }));
     shard.check_under("pro", 1);
-    assert_eq!(usage(shard.peek(0)).beyond, Some(Beyond { credits: 5, ..Beyond::default() }));
+    assert_eq!(usage(shard.peek(0)).beyond, Some(QuotaBreakdown { credits: 5, ..QuotaBreakdown::default() }));
 }
 
 #[test]
 fn a_key_that_changes_its_source_all_the_time_keeps_its_sums_and_a_small_row() {
-    let mut shard = Shard::dated(keeping(1, "0/day+unlimited", &[("pro", "1000/day")]));
+    let mut shard = Shard::dated(quota_keeping_periods(1, "0/day+unlimited", &[("pro", "1000/day")]));
     let mut sizes = Vec::new();
     for round in 0..4 * SOURCES_MAX {
         shard.add_credits(&round.to_string(), 2, None);

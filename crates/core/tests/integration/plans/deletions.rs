@@ -4,12 +4,12 @@ use onceward_core::{
     format::{Format, RaiseFormat},
     limits::bounds::RESTORABLE_MAX,
     query::{Answer, Query},
-    system::{DeletedPolicy, Deletion, SetOwner, SystemCommand},
+    system::{DeletedPolicy, PolicyDeletionCommand, SetOwner, SystemCommand},
 };
 
-use super::{credits::parts, *};
+use super::{credits::balances, *};
 
-pub(super) struct Both {
+pub(super) struct SystemAndDataShards {
     pub system: Shard,
     pub data: Shard,
 }
@@ -19,12 +19,12 @@ pub(super) fn name() -> PolicyName {
 }
 
 fn spec() -> PolicySpec {
-    keeping(90, "1/day", &[("pro", "10/day")])
+    quota_keeping_periods(90, "1/day", &[("pro", "10/day")])
 }
 
-impl Both {
-    pub fn at(format: Format) -> Both {
-        let mut both = Both { system: Shard::system(), data: Shard::dated_at(format, spec()) };
+impl SystemAndDataShards {
+    pub fn at(format: Format) -> SystemAndDataShards {
+        let mut both = SystemAndDataShards { system: Shard::system(), data: Shard::dated_at(format, spec()) };
         both.system.apply(RaiseFormat { to: format }.into());
         both.create();
         both
@@ -35,8 +35,8 @@ impl Both {
     }
 
     /// Returns shards in which the key has a plan, credits, a final period and an open period.
-    fn new() -> Both {
-        let mut both = Both::at(Format::NEWEST);
+    fn new() -> SystemAndDataShards {
+        let mut both = SystemAndDataShards::at(Format::NEWEST);
         both.data.assign(Some("pro"));
         both.data.add_credits("a", 50, None);
         both.data.check(12);
@@ -50,12 +50,13 @@ impl Both {
     }
 
     pub fn delete(&mut self) {
-        self.system.apply(SystemCommand::Deletion(Deletion::Begin { name: name(), wall_ms: 0 }).into());
+        self.system.apply(SystemCommand::Deletion(PolicyDeletionCommand::Begin { name: name(), wall_ms: 0 }).into());
     }
 
     pub fn restore(&mut self, created_revision: u64) {
-        self.system
-            .apply(SystemCommand::Deletion(Deletion::Undo { name: name(), created_revision, wall_ms: 0 }).into());
+        self.system.apply(
+            SystemCommand::Deletion(PolicyDeletionCommand::Undo { name: name(), created_revision, wall_ms: 0 }).into(),
+        );
         self.copy();
     }
 
@@ -79,19 +80,22 @@ impl Both {
     /// Returns the key's credits, and the amount charged in each final period.
     fn credits_and_charges(&mut self) -> (u64, Vec<u64>) {
         let periods = self.data.history().into_iter().filter(|it| it.is_final);
-        (parts(&mut self.data)[0], periods.map(|it| it.count.charged).collect())
+        (balances(&mut self.data)[0], periods.map(|it| it.count.charged).collect())
     }
 }
 
 #[test]
 fn a_restore_brings_all_back_and_what_was_under_way_has_ended() {
-    let mut both = Both::new();
+    let mut both = SystemAndDataShards::new();
     both.data.reserve_priced("r", 20, 2);
     both.data.apply(holding(1, 1, item(7, None, None)));
     both.delete();
     both.copy();
     both.data.end_hold(1, 1, false);
-    assert!(matches!(both.data.peek_item(item(1, None, None)), CheckReply::Refused(Refusal::PolicyNotFound { .. })));
+    assert!(matches!(
+        both.data.peek_item(item(1, None, None)),
+        CheckReply::Refused(LimitRefusal::PolicyNotFound { .. })
+    ));
     both.pass_days(29);
     (0..2).for_each(|_| both.restore(1));
     both.pass_days(3);
@@ -102,7 +106,7 @@ fn a_restore_brings_all_back_and_what_was_under_way_has_ended() {
 #[test]
 fn a_new_policy_of_the_name_starts_empty_and_neither_loses_anything() {
     for misses_deletion in [false, true] {
-        let mut both = Both::new();
+        let mut both = SystemAndDataShards::new();
         both.delete();
         both.pass_days((!misses_deletion).into());
         both.create();
@@ -121,7 +125,7 @@ fn a_new_policy_of_the_name_starts_empty_and_neither_loses_anything() {
 #[test]
 fn a_flood_of_deletions_keeps_the_first_and_nothing_stays_in_the_end() {
     for purges in [false, true] {
-        let mut both = Both::new();
+        let mut both = SystemAndDataShards::new();
         for _ in 0..2 * RESTORABLE_MAX {
             both.create();
             both.copy();
@@ -131,11 +135,11 @@ fn a_flood_of_deletions_keeps_the_first_and_nothing_stays_in_the_end() {
         let kept = both.deleted();
         assert_eq!((kept.len(), kept[0].created_revision), (RESTORABLE_MAX, 1));
         if purges {
-            both.system.apply(SystemCommand::Deletion(Deletion::Finish { name: name() }).into());
+            both.system.apply(SystemCommand::Deletion(PolicyDeletionCommand::Finish { name: name() }).into());
         }
         both.pass_days(if purges { 2 } else { 32 });
         both.restore(1);
-        for kind in Kind::GO_WITH_POLICY.into_iter().chain([Kind::Quota, Kind::DeletedChain, Kind::PolicyChain]) {
+        for kind in Kind::DELETED_WITH_POLICY.into_iter().chain([Kind::Quota, Kind::DeletedChain, Kind::PolicyChain]) {
             assert_eq!(both.data.rows_of(kind), 0, "{kind:?}");
         }
     }
@@ -143,7 +147,7 @@ fn a_flood_of_deletions_keeps_the_first_and_nothing_stays_in_the_end() {
 
 #[test]
 fn a_deleted_policy_knows_whether_it_was_the_last_and_gets_its_owner_back() {
-    let mut both = Both::new();
+    let mut both = SystemAndDataShards::new();
     let set_owner = |owner: Option<&str>| {
         let (section, name) = ("policies".into(), "api".into());
         SystemCommand::SetOwner(SetOwner { section, name, owner: owner.map(str::to_owned) }).into()

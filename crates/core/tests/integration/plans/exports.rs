@@ -8,14 +8,14 @@ const DAY_MS: u64 = DAY_US / 1_000;
 
 /// Returns how many periods are listed for a month, and whether the list is complete.
 fn month(shard: &Shard, month: u8) -> (usize, bool) {
-    let page = shard.periods_page(WhichPeriods::EndingIn { year: 2026, month, day: None }, None, 9);
+    let page = shard.periods_page(PeriodSelector::EndingIn { year: 2026, month, day: None }, None, 9);
     (page.periods.len(), page.is_complete)
 }
 
 #[test]
 fn two_periods_of_a_key_that_come_up_together_both_stay_listed() {
     for format in [Format::SEVEN, Format::NEWEST] {
-        let mut shard = Shard::dated_at(format, keeping(9, "10/month", &[]));
+        let mut shard = Shard::dated_at(format, quota_keeping_periods(9, "10/month", &[]));
         for (request_id, days) in [("january", 10), ("february", 40)] {
             shard.check_with_id(1, request_id);
             shard.set_date(DATE_MS + days * DAY_MS);
@@ -27,7 +27,7 @@ fn two_periods_of_a_key_that_come_up_together_both_stay_listed() {
 
 #[test]
 fn a_month_that_the_date_has_jumped_over_is_complete_only_when_its_debts_are_paid() {
-    let mut shard = Shard::dated(keeping(9, "10/month+50", &[]));
+    let mut shard = Shard::dated(quota_keeping_periods(9, "10/month+50", &[]));
     shard.reserve("r", 1, SECOND);
     shard.settle_at("r", 500);
     shard.set_date(DATE_MS + 40 * DAY_MS);
@@ -39,7 +39,7 @@ fn a_month_that_the_date_has_jumped_over_is_complete_only_when_its_debts_are_pai
 #[test]
 fn a_month_with_an_open_period_that_has_no_tally_is_never_complete() {
     for format in [Format::SEVEN, Format::NEWEST] {
-        let mut shard = Shard::dated_at(format, keeping(9, "10/month", &[]));
+        let mut shard = Shard::dated_at(format, quota_keeping_periods(9, "10/month", &[]));
         shard.check(1);
         shard.set_date(DATE_MS + 7 * DAY_MS);
         assert_eq!(month(&shard, 1), (1, true));
@@ -54,7 +54,7 @@ fn a_month_with_an_open_period_that_has_no_tally_is_never_complete() {
 
 #[test]
 fn a_key_that_is_used_just_after_skipped_periods_have_paid_its_debt_keeps_all_its_lines() {
-    let mut shard = Shard::dated(keeping(900, "10/day+50", &[]));
+    let mut shard = Shard::dated(quota_keeping_periods(900, "10/day+50", &[]));
     shard.reserve("r", 1, SECOND);
     shard.settle_at("r", 200);
     shard.set_date(DATE_MS + 10 * DAY_MS);

@@ -9,9 +9,9 @@ fn deciding(attempt: u128) -> Command {
     DecideCommand { id: HoldId(1), attempt, holders: vec![ShardId(2)], check }.into()
 }
 
-fn overdue(shard: &mut Shard) -> Vec<Overdue> {
+fn overdue(shard: &mut Shard) -> Vec<OverdueCheck> {
     shard.expire();
-    Overdue::page(&shard.rows, None, 10, ShardTime(shard.now)).unwrap().into_iter().map(|(_, it)| it).collect()
+    OverdueCheck::page(&shard.rows, None, 10, ShardTime(shard.now)).unwrap().into_iter().map(|(_, it)| it).collect()
 }
 
 fn is_allowed(reply: Reply) -> bool {
@@ -29,7 +29,10 @@ fn a_hold_waits_for_its_outcome_and_a_retry_shares_it() {
             assert_eq!(overdue(&mut shard), []);
             shard.now += 3 * DAY_US;
             assert!(is_allowed(shard.apply(holding(1, 8, item(3, None, lease_us)))));
-            assert_eq!(overdue(&mut shard), [Overdue::Hold { id: HoldId(1), attempts: vec![7], decider: ShardId(2) }]);
+            assert_eq!(
+                overdue(&mut shard),
+                [OverdueCheck::Hold { id: HoldId(1), attempts: vec![7], decider: ShardId(2) }]
+            );
             assert_eq!(holding_attempts(&shard.rows).unwrap(), [7, 8].into());
             assert!(shard.end_hold(1, 7, false) && !shard.end_hold(1, 7, true));
             assert_eq!(shard.peek(0).remaining, 7, "the retry may still be admitted");
@@ -50,7 +53,7 @@ fn an_admission_is_known_until_it_is_forgotten_and_a_question_fences_an_attempt(
 
     assert!(is_allowed(shard.apply(deciding(8))));
     shard.now += 3 * DAY_US;
-    assert_eq!(overdue(&mut shard), [Overdue::Admission { id: HoldId(1), attempt: 8, holders: vec![ShardId(2)] }]);
+    assert_eq!(overdue(&mut shard), [OverdueCheck::Admission { id: HoldId(1), attempt: 8, holders: vec![ShardId(2)] }]);
     assert_eq!(shard.apply(FenceCommand { attempt: 8 }.into()), Reply::Fence(true));
     shard.apply(ForgetOutcome { attempt: 8 }.into());
     assert_eq!((overdue(&mut shard), shard.rows_of(Kind::Outcome)), (vec![], 0));
@@ -115,7 +118,7 @@ fn a_hold_is_overdue_a_second_after_its_oldest_attempt() {
     shard.now += bounds::OVERDUE_US - 1;
     assert_eq!(overdue(&mut shard), []);
     shard.now += 1;
-    assert_eq!(overdue(&mut shard), [Overdue::Hold { id: HoldId(1), attempts: vec![8], decider: ShardId(2) }]);
+    assert_eq!(overdue(&mut shard), [OverdueCheck::Hold { id: HoldId(1), attempts: vec![8], decider: ShardId(2) }]);
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use onceward_core::format::{Format, RaiseFormat};
 
-use super::{credits::parts, *};
+use super::{credits::balances, *};
 
 fn lines(shard: &Shard) -> Vec<[u64; 3]> {
     shard.history().iter().map(|it| [it.count.carried_debt, it.count.charged, it.count.overage]).collect()
@@ -10,7 +10,7 @@ fn lines(shard: &Shard) -> Vec<[u64; 3]> {
 
 #[test]
 fn a_reservation_that_expires_costs_what_it_has_named_and_can_still_be_settled() {
-    let mut shard = Shard::dated(keeping(9, "100/day+unlimited", &[]));
+    let mut shard = Shard::dated(quota_keeping_periods(9, "100/day+unlimited", &[]));
     shard.now += DAY_US - 10 * SECOND;
     ["a", "b"].into_iter().for_each(|id| shard.reserve_priced(id, 640, 40));
     shard.lease("b", LeaseAction::Reprice { lease_us: 3 * SECOND, expiry_cost: 70 });
@@ -28,7 +28,7 @@ fn a_reservation_that_expires_costs_what_it_has_named_and_can_still_be_settled()
 
 #[test]
 fn a_tenant_cannot_name_what_the_lease_of_its_service_costs() {
-    let mut shard = Shard::dated(keeping(9, "100/day", &[]));
+    let mut shard = Shard::dated(quota_keeping_periods(9, "100/day", &[]));
     shard.reserve_priced("a", 50, 0);
     let mut of_service = item(50, None, Some(SECOND));
     of_service.options.is_guarded = true;
@@ -40,7 +40,7 @@ fn a_tenant_cannot_name_what_the_lease_of_its_service_costs() {
 #[test]
 fn an_estimate_leaves_no_overage_behind_a_purchase_an_upgrade_or_midnight() {
     for (is_upgrade, expected) in [(false, [70_500, 29_500, 0, 0]), (true, [0; 4])] {
-        let mut shard = Shard::dated(keeping(9, "1000/day+unlimited", &[("pro", "50000/day")]));
+        let mut shard = Shard::dated(quota_keeping_periods(9, "1000/day+unlimited", &[("pro", "50000/day")]));
         shard.reserve("r", 64_000, HOUR_US);
         shard.now += SECOND;
         if is_upgrade {
@@ -50,20 +50,20 @@ fn an_estimate_leaves_no_overage_behind_a_purchase_an_upgrade_or_midnight() {
         }
         shard.check(30_000);
         shard.settle_at("r", 500);
-        assert_eq!(parts(&mut shard), expected);
+        assert_eq!(balances(&mut shard), expected);
     }
-    let mut shard = Shard::dated(keeping(9, "0/day+unlimited", &[]));
+    let mut shard = Shard::dated(quota_keeping_periods(9, "0/day+unlimited", &[]));
     shard.add_credits("a", 100, None);
     shard.reserve("r", 100, DAY_US);
     shard.now += DAY_US;
     shard.check(30);
     shard.settle_at("r", 5);
-    assert_eq!(parts(&mut shard), [65, 30, 0, 0]);
+    assert_eq!(balances(&mut shard), [65, 30, 0, 0]);
 }
 
 #[test]
 fn a_line_shows_the_debt_that_it_began_with() {
-    let mut shard = Shard::dated(keeping(9, "1000/day+100", &[]));
+    let mut shard = Shard::dated(quota_keeping_periods(9, "1000/day+100", &[]));
     shard.reserve("r", 1, SECOND);
     shard.settle_at("r", 1_400);
     shard.idle(DAY_US);
@@ -75,7 +75,7 @@ fn a_line_shows_the_debt_that_it_began_with() {
 
 #[test]
 fn without_an_allowance_the_overage_of_each_period_pays_a_debt() {
-    let mut shard = Shard::dated(keeping(9, "0/day+1000", &[]));
+    let mut shard = Shard::dated(quota_keeping_periods(9, "0/day+1000", &[]));
     shard.reserve("r", 1, SECOND);
     shard.settle_at("r", 2_100);
     assert_eq!(shard.check(1).retry_after_us.map(|us| us / DAY_US), Some(2));
@@ -87,7 +87,7 @@ fn without_an_allowance_the_overage_of_each_period_pays_a_debt() {
 #[test]
 fn periods_that_the_date_jumps_over_pay_a_debt_as_those_that_pass() {
     let idle_key = |format, (rate, cost): (&str, u64), has_jump: bool| {
-        let mut shard = Shard::dated_at(format, keeping(200, rate, &[]));
+        let mut shard = Shard::dated_at(format, quota_keeping_periods(200, rate, &[]));
         shard.reserve("r", 100, SECOND);
         shard.settle_at("r", cost);
         if has_jump {
@@ -98,7 +98,7 @@ fn periods_that_the_date_jumps_over_pay_a_debt_as_those_that_pass() {
         let is_allowed = shard.check(1).allowed;
         shard.idle(2 * HOUR_US);
         let history = Vec::from_iter(shard.history().into_iter().map(|it| it.count));
-        (is_allowed, parts(&mut shard), shard.closed().len(), history)
+        (is_allowed, balances(&mut shard), shard.closed().len(), history)
     };
     for case in [("0/month+1000", 2_100), ("0/month+1000", 9_000), ("300/week+1000", 9_000), ("0/day+100", 15_050)] {
         assert_eq!(idle_key(Format::NEWEST, case, true), idle_key(Format::NEWEST, case, false), "{case:?}");
@@ -117,7 +117,7 @@ fn an_idle_key_pays_its_debt_in_each_period_even_if_none_is_kept() {
         if is_edited {
             shard.policy("api", quota("0/day+1000", &[("pro", "1/day")]));
         }
-        assert_eq!(parts(&mut shard), [0, 0, 1_000, 1_100]);
+        assert_eq!(balances(&mut shard), [0, 0, 1_000, 1_100]);
     }
 }
 
@@ -130,7 +130,7 @@ fn an_overage_that_was_taken_away_pays_no_debt() {
     shard.idle(SECOND);
     shard.set_date(DATE_MS + 3 * DAY_US / 1_000);
     shard.policy("api", quota("0/day", &[("pro", "1/day")]));
-    assert_eq!(parts(&mut shard), [0, 0, 0, 4_100]);
+    assert_eq!(balances(&mut shard), [0, 0, 0, 4_100]);
 }
 
 #[test]
@@ -145,13 +145,13 @@ fn each_period_of_an_idle_key_pays_its_debt_by_the_cap_that_it_ends_with() {
             shard.set_date(DATE_MS + days * DAY_US / 1_000);
         }
         shard.policy("api", quota("0/day", &[]));
-        assert_eq!(parts(&mut shard), [0, 0, 0, 20_000 - 3 * caps.iter().sum::<u64>()], "{caps:?}");
+        assert_eq!(balances(&mut shard), [0, 0, 0, 20_000 - 3 * caps.iter().sum::<u64>()], "{caps:?}");
     }
 }
 
 #[test]
 fn a_new_billing_day_begins_no_period_before_the_last_has_ended() {
-    let mut shard = Shard::dated(keeping(9, "100/month", &[]));
+    let mut shard = Shard::dated(quota_keeping_periods(9, "100/month", &[]));
     shard.check(5);
     (0..2).for_each(|_| shard.idle(8 * DAY_US));
     // This timestamp is 15 January.
@@ -165,21 +165,21 @@ fn a_new_billing_day_begins_no_period_before_the_last_has_ended() {
 fn a_month_that_has_lost_a_period_is_never_complete() {
     let state = |shard: &Shard| Some(shard.periods_page(JANUARY, None, 9)).map(|it| (it.is_complete, it.has_lost));
     for format in [Format::FOUR, Format::NEWEST] {
-        let mut shard = Shard::dated_at(format, keeping(30, "100/day", &[]));
+        let mut shard = Shard::dated_at(format, quota_keeping_periods(30, "100/day", &[]));
         shard.check(5);
         shard.idle(9 * DAY_US);
         assert!(format == Format::FOUR || state(&shard) == Some((true, false)));
         shard.idle(25 * DAY_US);
         shard.apply(RaiseFormat { to: Format::NEWEST }.into());
         assert_eq!(state(&shard), Some((false, true)));
-        shard.policy("api", keeping(900, "100/day", &[]));
+        shard.policy("api", quota_keeping_periods(900, "100/day", &[]));
         assert_eq!(state(&shard), Some((false, true)), "nothing comes back");
     }
     for (rate, has_lost) in [("100/day", true), ("100/month", false)] {
         let mut shard = Shard::dated(quota(rate, &[]));
         shard.check(1);
         shard.idle(2 * DAY_US);
-        shard.policy("api", keeping(900, rate, &[]));
+        shard.policy("api", quota_keeping_periods(900, rate, &[]));
         shard.idle(9 * DAY_US);
         assert_eq!(state(&shard), Some((!has_lost, has_lost)));
     }

@@ -196,7 +196,7 @@ fn a_rate_a_quota_and_a_slot_are_taken_together_or_not_at_all_and_each_is_settle
     let on = |policy: &str, lease_us| CheckItem { policy: policy.into(), ..item(2, None, lease_us) };
     let items = |slot_us| vec![on("rate", Some(SECOND)), on("quota", None), item(1, None, slot_us)];
     let left = |reply| decision(reply).results.iter().map(|result| result.remaining).collect::<Vec<_>>();
-    let needs_lease = CheckReply::Refused(Refusal::NeedsLease { policy: "api".into() });
+    let needs_lease = CheckReply::Refused(LimitRefusal::NeedsLease { policy: "api".into() });
     assert_eq!(shard.check_items(items(None), Some("a")), needs_lease);
     assert_eq!(shard.check_items(items(Some(SECOND)), None), needs_lease);
     for id in ["a", "a", "refused"] {
@@ -221,7 +221,8 @@ fn a_rate_a_quota_and_a_slot_are_taken_together_or_not_at_all_and_each_is_settle
 #[test]
 fn a_request_id_has_one_lease_under_each_policy_and_not_under_any_number_of_them() {
     let mut shard = Shard::dated(bucket("1/day:10", &[]));
-    let spent = |policy: &str| CheckReply::Refused(Refusal::RequestIdSpent { policy: policy.into(), key: "k".into() });
+    let spent =
+        |policy: &str| CheckReply::Refused(LimitRefusal::RequestIdSpent { policy: policy.into(), key: "k".into() });
     let reserve = |shard: &mut Shard, policy: &str| {
         shard.check_items(vec![CheckItem { policy: policy.into(), ..item(1, None, Some(SECOND)) }], Some("r"))
     };

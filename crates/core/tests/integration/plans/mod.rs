@@ -98,7 +98,7 @@ fn a_reset_and_expiry_keep_the_assignment_and_a_deleted_plan_means_the_default()
 #[test]
 fn a_named_plan_must_exist_unless_the_caller_says_otherwise() {
     let mut shard = Shard::dated(bucket("10/s", &[("pro", "100/s"), ("max", "500/s")]));
-    let refusal = Refusal::PlanNotFound { policy: "api".into(), plan: "gold".into() };
+    let refusal = LimitRefusal::PlanNotFound { policy: "api".into(), plan: "gold".into() };
     assert_eq!(shard.check_items(vec![item(1, Some("gold"), None)], None), CheckReply::Refused(refusal));
     let limit_under = |shard: &mut Shard, plan| {
         let options = ItemOptions { plan, lease_us: None, is_guarded: false, expiry_cost: None };
@@ -141,20 +141,20 @@ fn assignments_are_imported_all_or_none_and_listed_and_go_with_their_policy() {
     let mut shard = Shard::dated(spec());
     let change = |key: usize, plan: &str| AssignmentChange {
         key: format!("{key:04}"),
-        plan: Change::Set(plan.into()),
-        anchor: Change::Keep,
+        plan: AssignmentUpdate::Set(plan.into()),
+        anchor: AssignmentUpdate::Keep,
     };
     let import = |created_revision, changes| AssignCommand { policy: "api".into(), created_revision, changes }.into();
     let reply = shard.apply(import(1, vec![change(0, "pro"), change(1, "gold")]));
-    assert!(matches!(reply, Reply::Assign(Some(Refusal::PlanNotFound { .. }))), "{reply:?}");
+    assert!(matches!(reply, Reply::Assign(Some(LimitRefusal::PlanNotFound { .. }))), "{reply:?}");
     assert_eq!(shard.rows_of(Kind::Assignment), 0);
 
     let keys = 2 * ASSIGNMENTS_MAX + 5;
     shard.apply(import(1, (0..keys).map(|key| change(key, "pro")).collect()));
     assert_eq!((shard.rows_of(Kind::Assignment), shard.rows_of(Kind::Bucket), shard.rows.expiry.len()), (keys, 0, 0));
-    let page = |after: Option<&str>| WhichAssignments::Page { after: after.map(str::to_owned), limit: 2 };
+    let page = |after: Option<&str>| AssignmentSelector::Page { after: after.map(str::to_owned), limit: 2 };
     assert_eq!(keys_of(shard.assignments(page(None))), ["0000", "0001"]);
-    let longest = shard.assignments(WhichAssignments::Page { after: None, limit: u32::MAX });
+    let longest = shard.assignments(AssignmentSelector::Page { after: None, limit: u32::MAX });
     assert_eq!(longest.len(), ASSIGNMENTS_MAX + 1, "one more tells whether a further page exists");
     assert_eq!(keys_of(shard.assignments(page(Some("0001")))), ["0002", "0003"]);
 

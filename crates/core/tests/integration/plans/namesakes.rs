@@ -5,13 +5,13 @@
 use onceward_core::{
     format::Format,
     query::Query,
-    system::{Deletion, SystemCommand},
+    system::{PolicyDeletionCommand, SystemCommand},
     time::ShardTime,
 };
 use proptest::{prelude::*, sample::Index};
 
 use super::{
-    deletions::{Both, name},
+    deletions::{SystemAndDataShards, name},
     *,
 };
 
@@ -50,13 +50,13 @@ struct Charge {
     is_open: bool,
 }
 
-struct Trial {
-    both: Both,
+struct ModelRun {
+    both: SystemAndDataShards,
     began_us: u64,
     charges: Vec<Charge>,
 }
 
-impl Trial {
+impl ModelRun {
     fn today(&self) -> u64 {
         (self.both.data.now - self.began_us) / DAY_US
     }
@@ -75,18 +75,17 @@ impl Trial {
     }
 
     fn step(&mut self, step: &Step) {
-        let deleted = |both: &Both, which: &Index| {
+        let deleted = |both: &SystemAndDataShards, which: &Index| {
             Some(both.deleted()).filter(|all| !all.is_empty()).map_or(0, |all| which.get(&all).created_revision)
         };
         match step {
-            Step::Put(kept) => {
-                self.order(SystemCommand::PutPolicy { name: name(), spec: keeping(*kept, "999/day", &[]) })
-            }
+            Step::Put(kept) => self
+                .order(SystemCommand::PutPolicy { name: name(), spec: quota_keeping_periods(*kept, "999/day", &[]) }),
             Step::Delete => self.both.delete(),
             Step::Purge => self.order(SystemCommand::DeletePolicy { name: name() }),
             Step::PurgeDeleted(which) => {
                 let created_revision = deleted(&self.both, which);
-                self.order(SystemCommand::Deletion(Deletion::Purge { name: name(), created_revision }));
+                self.order(SystemCommand::Deletion(PolicyDeletionCommand::Purge { name: name(), created_revision }));
             }
             Step::Restore(which) => self.both.restore(deleted(&self.both, which)),
             &Step::Call { estimate } => {
@@ -111,8 +110,8 @@ impl Trial {
     }
 
     /// Returns the sum of a policy's list for a day, and whether the list says that it is complete and final.
-    fn list(&self, policy: u64, Span { year, month, day }: Span) -> (u64, bool) {
-        let (which, created_revision) = (WhichPeriods::EndingIn { year, month, day }, Some(policy));
+    fn list(&self, policy: u64, CalendarSpan { year, month, day }: CalendarSpan) -> (u64, bool) {
+        let (which, created_revision) = (PeriodSelector::EndingIn { year, month, day }, Some(policy));
         let query = PeriodsQuery { policy: "api".into(), revision: 0, which, after: None, limit: 9, created_revision };
         let page = query.answer(&self.both.data.rows, ShardTime(self.both.data.now)).unwrap().unwrap();
         let is_final = page.is_complete && page.periods.iter().all(|period| period.is_final);
@@ -127,7 +126,7 @@ impl Trial {
         };
         for day in 0..=self.today() {
             let (month, date) = if day < 7 { (1, 25 + day) } else { (2, day - 6) };
-            let span = Span { year: 2026, month, day: Some(date as u8) };
+            let span = CalendarSpan { year: 2026, month, day: Some(date as u8) };
             let judge = |(listed, succeeds): (u64, bool), is_meant: &dyn Fn(u64) -> bool| {
                 let charges = self.charges.iter().filter(|it| it.day == day && is_meant(it.policy));
                 let has_all = listed == charges.map(|it| it.units).sum::<u64>();
@@ -152,8 +151,8 @@ proptest! {
 
     #[test]
     fn an_export_is_final_exactly_if_it_has_all_that_was_charged(steps in prop::collection::vec(step(), 1..25)) {
-        let both = Both::at(Format::NEWEST);
-        let mut trial = Trial { began_us: both.data.now, both, charges: Vec::new() };
+        let both = SystemAndDataShards::at(Format::NEWEST);
+        let mut trial = ModelRun { began_us: both.data.now, both, charges: Vec::new() };
         for step in [Step::Put(90), Step::WaitHours(1)].iter().chain(&steps) {
             trial.step(step);
             trial.judge(false);

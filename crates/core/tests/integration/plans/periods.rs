@@ -16,20 +16,20 @@ fn charged(shard: &Shard) -> Vec<(u64, bool)> {
     shard.history().iter().map(|period| (period.count.charged, period.is_final)).collect()
 }
 
-fn on_day(month: u8, day: u8) -> WhichPeriods {
-    WhichPeriods::EndingIn { year: 2026, month, day: Some(day) }
+fn on_day(month: u8, day: u8) -> PeriodSelector {
+    PeriodSelector::EndingIn { year: 2026, month, day: Some(day) }
 }
 
 /// Returns a shard whose clock is `us` microseconds before the end of its first day.
 fn before_midnight(us: u64) -> Shard {
-    let mut shard = Shard::dated(keeping(9, "100/day", &[]));
+    let mut shard = Shard::dated(quota_keeping_periods(9, "100/day", &[]));
     shard.now += DAY_US - us;
     shard
 }
 
 #[test]
 fn the_period_of_an_idle_key_is_closed_and_told_once_and_removed_in_the_end() {
-    let mut shard = Shard::dated(keeping(2, "1/day", &[("pro", "10/day+9")]));
+    let mut shard = Shard::dated(quota_keeping_periods(2, "1/day", &[("pro", "10/day+9")]));
     shard.add_credits("a", 2, None);
     shard.check_under("pro", 15);
     shard.idle(DAY_US - SECOND);
@@ -88,7 +88,7 @@ fn a_debt_is_charged_in_its_own_period_alone() {
 
 #[test]
 fn many_periods_are_closed_in_pieces_as_soon_as_the_date_says_so() {
-    let (mut shard, keys) = (Shard::dated(keeping(1, "100/month", &[])), 3 * CLOSING_BATCH_MAX + 1);
+    let (mut shard, keys) = (Shard::dated(quota_keeping_periods(1, "100/month", &[])), 3 * CLOSING_BATCH_MAX + 1);
     (0..keys).for_each(|key| _ = shard.checks(&[("api", &key.to_string(), 1 + key as u64)]));
     assert!(!shard.periods_page(JANUARY, None, 1).is_complete);
     shard.set_date(DATE_MS + 7 * DAY_MS);
@@ -118,7 +118,7 @@ fn the_expiry_of_their_rows_closes_no_more_periods_than_a_piece() {
 
 #[test]
 fn a_period_is_listed_under_the_last_day_that_its_anchor_gives_it() {
-    let mut shard = Shard::dated(keeping(1, "100/month", &[]));
+    let mut shard = Shard::dated(quota_keeping_periods(1, "100/month", &[]));
     shard.check(5);
     // This timestamp is 15 January.
     shard.set_anchor(1_768_435_200);
@@ -133,12 +133,12 @@ fn an_edit_reaches_the_periods_of_idle_keys() {
     let (mut shard, keys) = (Shard::dated(quota("100/month", &[])), 2 * CLOSING_BATCH_MAX);
     (0..keys).for_each(|key| _ = shard.checks(&[("api", &key.to_string(), 1)]));
     assert_eq!(shard.rows_of_periods(), [0; 5]);
-    shard.policy("api", keeping(3, "100/month", &[]));
+    shard.policy("api", quota_keeping_periods(3, "100/month", &[]));
     shard.idle(0);
     assert_eq!(shard.periods(&JANUARY).len(), keys);
-    shard.policy("api", keeping(4, "200/month", &[]));
+    shard.policy("api", quota_keeping_periods(4, "200/month", &[]));
     assert_eq!(shard.rows_of(Kind::Review), 0);
-    shard.policy("api", keeping(3, "100/day", &[]));
+    shard.policy("api", quota_keeping_periods(3, "100/day", &[]));
     shard.set_date(DATE_MS + DAY_MS);
     assert!(!shard.periods_page(on_day(1, 25), None, 1).is_complete);
     shard.idle(0);
@@ -148,17 +148,17 @@ fn an_edit_reaches_the_periods_of_idle_keys() {
 
 #[test]
 fn what_is_kept_follows_the_policy_and_goes_with_it() {
-    let mut shard = Shard::dated(keeping(2, "100/day", &[]));
+    let mut shard = Shard::dated(quota_keeping_periods(2, "100/day", &[]));
     shard.check(5);
     shard.idle(DAY_US);
-    shard.policy("api", keeping(9, "100/day", &[]));
+    shard.policy("api", quota_keeping_periods(9, "100/day", &[]));
     shard.idle(5 * DAY_US);
     for (periods, kept) in [(1, 0), (9, 1)] {
-        shard.policy("api", keeping(periods, "100/day", &[]));
+        shard.policy("api", quota_keeping_periods(periods, "100/day", &[]));
         assert_eq!([shard.history().len(), shard.periods(&JANUARY).len()], [kept; 2]);
     }
     shard.check(1);
-    shard.policy_of_creation("api", keeping(9, "100/day", &[]), 99);
+    shard.policy_of_creation("api", quota_keeping_periods(9, "100/day", &[]), 99);
     assert_eq!(charged(&shard), []);
     shard.idle(20 * DAY_US);
     assert_eq!((shard.rows_of_periods(), shard.closed().len()), ([0; 5], 1));
@@ -176,17 +176,22 @@ fn what_is_kept_follows_the_policy_and_goes_with_it() {
 #[test]
 fn a_quota_that_keeps_periods_gets_no_other_algorithm() {
     let mut system = Shard::system();
-    let replies =
-        [keeping(1, "1/day", &[]), bucket("1/s", &[]), keeping(0, "1/day", &[]), bucket("1/s", &[])].map(|spec| {
-            let put = SystemCommand::PutPolicy { name: PolicyName::parse("api").unwrap(), spec };
-            system.apply(put.into()) == Reply::System(SystemReply::Policy(PolicyReply::KeepsPeriods))
-        });
+    let replies = [
+        quota_keeping_periods(1, "1/day", &[]),
+        bucket("1/s", &[]),
+        quota_keeping_periods(0, "1/day", &[]),
+        bucket("1/s", &[]),
+    ]
+    .map(|spec| {
+        let put = SystemCommand::PutPolicy { name: PolicyName::parse("api").unwrap(), spec };
+        system.apply(put.into()) == Reply::System(SystemReply::Policy(PolicyReply::KeepsPeriods))
+    });
     assert_eq!(replies, [false, true, false, false]);
 }
 
 #[test]
 fn a_final_period_stays_as_it_is_when_the_date_is_set_back() {
-    let mut shard = Shard::dated(keeping(9, "100/month", &[]));
+    let mut shard = Shard::dated(quota_keeping_periods(9, "100/month", &[]));
     shard.check(5);
     shard.set_date(DATE_MS + 40 * DAY_MS);
     shard.check(7);
@@ -222,13 +227,13 @@ fn the_count_of_format_3_is_the_first_charge_of_its_period() {
 
 #[test]
 fn pages_of_any_length_have_each_period_once() {
-    let mut shard = Shard::dated(keeping(9, "100/day", &[]));
+    let mut shard = Shard::dated(quota_keeping_periods(9, "100/day", &[]));
     for cost in 1..=5 {
         shard.idle(DAY_US);
         shard.check(cost);
     }
     for limit in 1..=3 {
-        let page = |after| shard.periods_page(WhichPeriods::OfKey("k".into()), after, limit);
+        let page = |after| shard.periods_page(PeriodSelector::OfKey("k".into()), after, limit);
         let pages = std::iter::successors(Some(page(None)), |before| Some(page(Some(before.next.clone()?))));
         let costs: Vec<_> = pages.take(9).flat_map(|page| page.periods).map(|it| it.count.charged).collect();
         assert_eq!(costs, [5, 4, 3, 2, 1]);
@@ -239,7 +244,7 @@ fn pages_of_any_length_have_each_period_once() {
 
 #[test]
 fn a_period_is_kept_until_the_longest_further_ones_would_have_ended() {
-    let mut shard = Shard::dated(keeping(1, "100/day", &[]));
+    let mut shard = Shard::dated(quota_keeping_periods(1, "100/day", &[]));
     let kept_until = shard.now + 2 * DAY_US + 2 * HOUR_US;
     shard.check(5);
     shard.idle(kept_until - shard.now - 1_000);
@@ -288,15 +293,15 @@ fn the_end_of_a_hold_of_format_3_makes_no_period_final() {
     let mut shard = before_midnight(SECOND);
     shard.apply(holding(1, 1, item(10, None, None)));
     let (id, items) = (HoldId(2), vec![item(5, None, None)]);
-    shard.apply(LapsingHold { id, attempt: 1, items, request_id: None, lease_us: SECOND }.into());
-    shard.apply(EndLapsingHold { id, attempt: 1, spent: false }.into());
+    shard.apply(LegacyHold { id, attempt: 1, items, request_id: None, lease_us: SECOND }.into());
+    shard.apply(EndLegacyHold { id, attempt: 1, spent: false }.into());
     shard.idle(DAY_US);
     assert_eq!(charged(&shard), [(10, false)]);
 }
 
 /// Returns a shard whose date is `ms` from the beginning of February, and whose key was charged in January.
 fn near_february(ms: i64) -> Shard {
-    let mut shard = Shard::dated(keeping(9, "100/month", &[]));
+    let mut shard = Shard::dated(quota_keeping_periods(9, "100/month", &[]));
     shard.check(5);
     shard.now += (7 * DAY_US).checked_add_signed(ms * 1_000).unwrap();
     shard

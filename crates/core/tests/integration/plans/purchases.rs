@@ -7,9 +7,9 @@ use onceward_core::{
     time::ShardTime,
 };
 
-use super::{credits::parts, *};
+use super::{credits::balances, *};
 
-fn left(shard: &Shard) -> Vec<String> {
+fn remaining_per_purchase(shard: &Shard) -> Vec<String> {
     let page = |after| {
         let query = PurchasesQuery { policy: "api".into(), key: "k".into(), after, limit: 2 };
         query.answer(&shard.rows, ShardTime(shard.now)).unwrap().unwrap()
@@ -19,7 +19,7 @@ fn left(shard: &Shard) -> Vec<String> {
     pages.flat_map(|page| page.purchases).map(|it| format!("{} {}", it.id, it.left)).collect()
 }
 
-fn buyer(purchases: &[(&str, Option<u64>)]) -> Shard {
+fn shard_with_purchases(purchases: &[(&str, Option<u64>)]) -> Shard {
     let spec = PolicyDraft { notify_below: Some(5), ..draft("calendar", "0/day", &[("pro", "0/day+10")]) };
     let mut shard = Shard::dated(spec.check().unwrap());
     for (id, expires_ms) in purchases {
@@ -31,23 +31,23 @@ fn buyer(purchases: &[(&str, Option<u64>)]) -> Shard {
 
 #[test]
 fn only_what_is_left_of_a_purchase_is_taken_back_and_only_once() {
-    let mut shard = buyer(&[("z", None), ("y", None), ("x", None), ("soon", Some(DATE_MS + 60_000))]);
+    let mut shard = shard_with_purchases(&[("z", None), ("y", None), ("x", None), ("soon", Some(DATE_MS + 60_000))]);
     shard.check(13);
-    assert_eq!(left(&shard), ["soon 0", "x 10", "y 10", "z 7"]);
+    assert_eq!(remaining_per_purchase(&shard), ["soon 0", "x 10", "y 10", "z 7"]);
     assert_eq!(["y", "y", "other"].map(|id| shard.revoke(id)), [Some([10, 17]), Some([10, 17]), None]);
     assert_eq!(shard.add_credits("y", 10, None), CreditsReply::Added { credits: 17, is_new: false });
     shard.check(5);
-    assert_eq!(left(&shard), ["soon 0", "x 10", "y 0", "z 2"]);
+    assert_eq!(remaining_per_purchase(&shard), ["soon 0", "x 10", "y 0", "z 2"]);
 }
 
 #[test]
 fn revoked_credits_do_not_return_with_a_settlement() {
     for (id, credits) in [("a", 10), ("b", 8)] {
-        let mut shard = buyer(&[("a", None), ("b", None)]);
+        let mut shard = shard_with_purchases(&[("a", None), ("b", None)]);
         shard.reserve("r", 15, HOUR_US);
         shard.revoke(id);
         shard.settle_at("r", 2);
-        assert_eq!(parts(&mut shard), [credits, 2, 0, 0]);
+        assert_eq!(balances(&mut shard), [credits, 2, 0, 0]);
     }
 }
 
@@ -57,7 +57,7 @@ fn each_shortage_is_told_once_and_no_estimate_causes_one() {
         ["credits.low", "credits.exhausted", "overage.capped"]
             .map(|it| shard.events_of_type(&format!("limit.{it}")).len())
     };
-    let mut shard = buyer(&[("a", None)]);
+    let mut shard = shard_with_purchases(&[("a", None)]);
     shard.reserve("r", 10, HOUR_US);
     shard.check(1);
     shard.settle_at("r", 1);
@@ -79,7 +79,7 @@ fn each_shortage_is_told_once_and_no_estimate_causes_one() {
 
 #[test]
 fn a_revocation_takes_back_its_own_purchase_as_if_the_estimate_had_been_right() {
-    let mut shard = Shard::dated(keeping(9, "1000/month", &[]));
+    let mut shard = Shard::dated(quota_keeping_periods(9, "1000/month", &[]));
     shard.add_credits("january", 1_000, None);
     shard.check(2_000);
     shard.idle(10 * DAY_US);
@@ -91,21 +91,21 @@ fn a_revocation_takes_back_its_own_purchase_as_if_the_estimate_had_been_right() 
     assert_eq!(shard.purchases(), [[0, 0], [1_000, 0]]);
     // The second reservation is made before the upgrade.
     for format in [Format::NEWEST, Format::FIVE] {
-        let mut shard = Shard::dated_at(format, keeping(9, "0/month+unlimited", &[]));
+        let mut shard = Shard::dated_at(format, quota_keeping_periods(9, "0/month+unlimited", &[]));
         shard.add_credits("a", 100_000, None);
         shard.reserve("r", 64_000, HOUR_US);
         shard.apply(RaiseFormat { to: Format::NEWEST }.into());
         shard.revoke("a");
         shard.check(800);
         shard.settle_at("r", 500);
-        assert_eq!((parts(&mut shard), shard.revoke("a")), ([0, 500, 800, 0], Some([99_500, 0])));
+        assert_eq!((balances(&mut shard), shard.revoke("a")), ([0, 500, 800, 0], Some([99_500, 0])));
     }
 }
 
 #[test]
 fn no_number_of_top_ups_during_a_call_leaves_overage_behind() {
     for top_ups in [20, JOURNAL_STEPS_MAX as u64] {
-        let mut shard = Shard::dated(keeping(9, "0/month+unlimited", &[]));
+        let mut shard = Shard::dated(quota_keeping_periods(9, "0/month+unlimited", &[]));
         shard.add_credits("first", 1_000, None);
         shard.reserve("r", 64_000, HOUR_US);
         for number in 0..top_ups {
@@ -113,7 +113,7 @@ fn no_number_of_top_ups_during_a_call_leaves_overage_behind() {
             shard.check(101);
         }
         shard.settle_at("r", 30);
-        assert_eq!(parts(&mut shard), [970 - top_ups, 101 * top_ups + 30, 0, 0]);
+        assert_eq!(balances(&mut shard), [970 - top_ups, 101 * top_ups + 30, 0, 0]);
     }
 }
 
@@ -138,7 +138,11 @@ fn a_revocation_says_when_it_had_to_guess_the_order_of_purchases() {
 fn a_revocation_gets_what_was_reserved_however_many_steps_follow() {
     let (steps, expiries) = (2 * JOURNAL_STEPS_MAX as u64, [None, Some(2 * DATE_MS)]);
     for (are_top_ups, expected) in [(false, [0, 500, steps - 1, 0]), (true, [steps, 500, 0, 0])] {
-        let mut shard = Shard::dated(keeping(9, "0/month+unlimited", &[("a", "0/month+9000"), ("b", "1/month+9000")]));
+        let mut shard = Shard::dated(quota_keeping_periods(
+            9,
+            "0/month+unlimited",
+            &[("a", "0/month+9000"), ("b", "1/month+9000")],
+        ));
         shard.add_credits("revoked", 100_000, None);
         shard.reserve("r", 64_000, HOUR_US);
         shard.revoke("revoked");
@@ -149,14 +153,14 @@ fn a_revocation_gets_what_was_reserved_however_many_steps_follow() {
             }
         }
         shard.settle_at("r", 500);
-        assert_eq!((parts(&mut shard), shard.revoke("revoked").unwrap()[0]), (expected, 99_500));
+        assert_eq!((balances(&mut shard), shard.revoke("revoked").unwrap()[0]), (expected, 99_500));
     }
 }
 
 #[test]
 fn credits_that_a_call_of_an_earlier_count_has_reserved_are_not_exhausted() {
     for (is_reset, cost) in [(true, 0), (false, 0), (false, 10)] {
-        let mut shard = buyer(&[("a", None)]);
+        let mut shard = shard_with_purchases(&[("a", None)]);
         shard.reserve("r", 10, 2 * DAY_US);
         if is_reset {
             _ = shard.reset()

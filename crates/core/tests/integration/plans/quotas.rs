@@ -10,7 +10,7 @@ const HOUR_MS: u64 = DAY_MS / 24;
 const FEBRUARY_MS: u64 = DATE_MS + 7 * DAY_MS;
 
 fn period(shard: &mut Shard) -> Period {
-    let Metered::Quota(period) = usage(shard.peek(0)).metered else { panic!("no quota") };
+    let UsageKind::Quota(period) = usage(shard.peek(0)).metered else { panic!("no quota") };
     period
 }
 
@@ -37,9 +37,9 @@ fn a_day_has_23_or_25_hours_by_the_offsets_in_the_entry() {
     // Berlin changes its clocks on 29 March and on 25 October, at one o'clock in UTC.
     let changes_ms = [63, 273].map(|days| DATE_MS + days * DAY_MS + HOUR_MS);
     let changes = vec![((changes_ms[0] / 1_000) as i64, 7_200), ((changes_ms[1] / 1_000) as i64, 3_600)];
-    let berlin = Zone { changes, ..zone("Europe/Berlin", 3_600) };
+    let berlin = ZoneOffsets { changes, ..zone("Europe/Berlin", 3_600) };
     let mut shard = Shard::dated(in_berlin("10/day"));
-    let no_date = CheckReply::Refused(Refusal::NoDate { time_zone: berlin.name.clone() });
+    let no_date = CheckReply::Refused(LimitRefusal::NoDate { time_zone: berlin.name.clone() });
     assert_eq!(shard.peek_item(item(1, None, None)), no_date);
     for (change_ms, (since, hours)) in changes_ms.into_iter().zip([(2, 23), (3, 25)]) {
         shard.apply(ordering_date(change_ms, berlin.clone()));
@@ -182,7 +182,7 @@ fn a_key_that_is_denied_still_shows_what_it_has_used() {
     shard.check(42);
     shard.assign(Some("unpaid"));
     let Usage { plan, used, metered, .. } = usage(shard.peek(0));
-    assert!(matches!((plan.as_deref(), used, metered), (Some("unpaid"), 42, Metered::Quota(_))));
+    assert!(matches!((plan.as_deref(), used, metered), (Some("unpaid"), 42, UsageKind::Quota(_))));
 }
 
 #[test]

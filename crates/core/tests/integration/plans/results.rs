@@ -25,7 +25,7 @@ fn a_plain_rate_tells_its_usage_and_its_next_token_by_what_remains() {
     let mut shard = Shard::dated(bucket("1/s:10", &[]));
     assert_eq!(shard.peek(0).more_after_us, None);
     let result = shard.check(3);
-    assert_eq!((&result.usage, result.usage_or_plain().used, result.until_more_us()), (&None, 3, SECOND));
+    assert_eq!((&result.usage, result.usage_or_derived().used, result.until_more_us()), (&None, 3, SECOND));
     assert_eq!(usage(shard.reserve("r", 2, SECOND)).reserved, 2);
 }
 
@@ -35,7 +35,7 @@ fn slots_tell_when_one_may_be_free_and_when_all_are() {
     shard.assign(Some("pro"));
     shard.reserve("long", 1, 1 << 28);
     shard.reserve("short", 1, 1 << 23);
-    let usage = Usage { metered: Metered::Slots, plan: Some("pro".into()), used: 2, ..Usage::default() };
+    let usage = Usage { metered: UsageKind::Slots, plan: Some("pro".into()), used: 2, ..Usage::default() };
     let refused = ItemResult {
         limit: 3,
         remaining: 1,

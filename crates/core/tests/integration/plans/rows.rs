@@ -56,8 +56,8 @@ fn a_full_row_stays_for_a_minute_after_a_reset_and_while_a_leader_may_use_its_ad
     for (mut shard, resets, rows) in [
         (Shard::dated(spec()), false, [0, 0, 0]),
         (Shard::dated(spec()), true, [1, 1, 0]),
-        (Shard::led(spec()), false, [1, 0, 0]),
-        (Shard::led(spec()), true, [1, 1, 0]),
+        (Shard::with_leader(spec()), false, [1, 0, 0]),
+        (Shard::with_leader(spec()), true, [1, 1, 0]),
     ] {
         shard.check(1);
         shard.now += 50 * SECOND;

@@ -9,7 +9,7 @@ use proptest::{prelude::*, sample::Index};
 
 use super::{
     LOCAL_S, ZONES,
-    calendar::{Local, Periods},
+    calendar::{LocalTime, Periods},
     steps::{PLANS, Plan, Step, UNITS, steps},
 };
 use crate::kit::{Shard, ahead::SECOND, plans::*, webhooks::DAY_US};
@@ -31,7 +31,7 @@ struct Bill {
     was_reset: bool,
 }
 
-struct Call {
+struct BilledCall {
     id: u128,
     cost: u64,
     bill: usize,
@@ -41,13 +41,13 @@ struct Call {
     is_over: bool,
 }
 
-struct Trial {
+struct ModelRun {
     shard: Shard,
     terms: BTreeMap<Plan, usize>,
     overridden: Option<usize>,
     unit: PeriodUnit,
     zone: usize,
-    anchor: Option<Local>,
+    anchor: Option<LocalTime>,
     periods: Periods,
     /// How far the date is ahead of the shard's clock, in microseconds.
     ahead_us: u64,
@@ -56,7 +56,7 @@ struct Trial {
     edited_ms: u64,
     bills: Vec<Bill>,
     is_billed: bool,
-    calls: Vec<Call>,
+    calls: Vec<BilledCall>,
     /// The expiry time of each purchase, by its id.
     credits: BTreeMap<u64, Option<u64>>,
     finals: BTreeMap<usize, PeriodCount>,
@@ -72,13 +72,13 @@ pub fn actions() -> impl Strategy<Value = Vec<Action>> {
 }
 
 pub fn run(unit: PeriodUnit, actions: &[Action]) {
-    Trial::new(unit, [0, 1, 2], false).run(actions);
+    ModelRun::new(unit, [0, 1, 2], false).run(actions);
 }
 
-impl Trial {
-    fn new(unit: PeriodUnit, terms: [usize; 3], is_steady: bool) -> Trial {
+impl ModelRun {
+    fn new(unit: PeriodUnit, terms: [usize; 3], is_steady: bool) -> ModelRun {
         let shard = Shard::dated(quota("1/day", &[]));
-        let mut trial = Trial {
+        let mut trial = ModelRun {
             ahead_us: DATE_MS * 1_000 - shard.now,
             shard,
             terms: [None].into_iter().chain(PLANS.map(Some)).zip(terms).collect(),
@@ -124,8 +124,8 @@ impl Trial {
         told.sort_unstable();
         kept.sort_unstable();
         assert_eq!(told, kept);
-        let months =
-            (2026..2032).flat_map(|year| (1..=12).map(move |month| WhichPeriods::EndingIn { year, month, day: None }));
+        let months = (2026..2032)
+            .flat_map(|year| (1..=12).map(move |month| PeriodSelector::EndingIn { year, month, day: None }));
         let listed: Vec<_> = months.flat_map(|month| self.shard.periods(&month)).collect();
         assert!(listed.len() == history.len() && history.iter().all(|period| listed.contains(period)));
     }
@@ -183,7 +183,7 @@ impl Trial {
         self.bills.len() - 1
     }
 
-    fn pick(&self, which: Index, is_meant: impl Fn(&Call) -> bool) -> Option<usize> {
+    fn pick(&self, which: Index, is_meant: impl Fn(&BilledCall) -> bool) -> Option<usize> {
         let places: Vec<_> = (0..self.calls.len()).rev().filter(|at| is_meant(&self.calls[*at])).take(4).collect();
         (!places.is_empty()).then(|| *which.get(&places))
     }
@@ -253,16 +253,16 @@ impl Trial {
         };
         assert_eq!(result.allowed, fits);
         if fits {
-            assert_eq!(result.usage_or_plain().debt, 0, "a debt is paid before an admission");
+            assert_eq!(result.usage_or_derived().debt, 0, "a debt is paid before an admission");
             let bill = self.bill();
             self.bills[bill].charged += cost;
-            self.calls.push(Call { id, cost, bill, is_leased, is_held, is_over: false });
+            self.calls.push(BilledCall { id, cost, bill, is_leased, is_held, is_over: false });
         }
     }
 
     /// Ends a call at its real cost. Any excess over the estimate is billed in the period of the settlement.
     fn end(&mut self, at: usize, real: u64) {
-        let Call { cost, bill, .. } = self.calls[at];
+        let BilledCall { cost, bill, .. } = self.calls[at];
         self.calls[at].is_over = true;
         self.bills[bill].charged -= cost.saturating_sub(real);
         if real > cost {
@@ -306,7 +306,7 @@ impl Trial {
         assert!(matches!(reply, CreditsReply::Added { is_new: said, .. } if said == is_new), "{reply:?}");
         // Credits that pay a debt are spent in the present period, which then has a bill.
         if self.shard.history().len() > self.bills.len() {
-            assert!(result_of(debt).usage_or_plain().used > 0);
+            assert!(result_of(debt).usage_or_derived().used > 0);
             self.bill();
         }
     }
@@ -330,7 +330,7 @@ impl Trial {
             }
         }
         let left =
-            result_of(self.shard.peek_item(item(0, None, None))).usage_or_plain().beyond.unwrap_or_default().credits;
+            result_of(self.shard.peek_item(item(0, None, None))).usage_or_derived().beyond.unwrap_or_default().credits;
         let accounted = left + history.iter().map(|period| period.count.prepaid).sum::<u64>();
         let added = |at_ms| {
             self.credits.iter().filter(|(_, it)| it.is_none_or(|ms| ms > at_ms)).map(|(id, _)| 3 * id).sum::<u64>()
@@ -363,6 +363,6 @@ proptest! {
 
     #[test]
     fn under_one_allowance_exactly_the_rest_is_prepaid_or_overage(unit in prop::sample::select(&UNITS[..]), actions in actions()) {
-        Trial::new(unit, [3; 3], true).run(&actions);
+        ModelRun::new(unit, [3; 3], true).run(&actions);
     }
 }

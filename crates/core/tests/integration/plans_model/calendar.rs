@@ -6,12 +6,12 @@ const DAY_S: i64 = 86_400;
 
 /// A local time: the year, the month (from 0), the day (from 1) and the second of the day.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Local(pub i64, pub i64, pub i64, pub i64);
+pub struct LocalTime(pub i64, pub i64, pub i64, pub i64);
 
 #[derive(Debug)]
 pub struct Periods {
     unit: PeriodUnit,
-    anchor: Local,
+    anchor: LocalTime,
     number: i64,
 }
 
@@ -20,9 +20,9 @@ fn days_of(year: i64, month: i64) -> i64 {
     [31, 28 + i64::from(is_leap), 31, 30, 31, 30, 31, 31, 30, 31, 30, 31][month as usize]
 }
 
-impl Local {
+impl LocalTime {
     pub fn seconds(self) -> i64 {
-        let Local(year, month, day, second) = self;
+        let LocalTime(year, month, day, second) = self;
         let years: i64 = (1970..year).map(|year| 337 + days_of(year, 1)).sum();
         let months: i64 = (0..month).map(|month| days_of(year, month)).sum();
         (years + months + day - 1) * DAY_S + second
@@ -31,8 +31,8 @@ impl Local {
 
 impl Periods {
     /// Without an anchor, periods begin at midnight, on Mondays, and on the first of a month.
-    pub fn new(unit: PeriodUnit, anchor: Option<Local>, local_s: i64) -> Periods {
-        let mut periods = Periods { unit, anchor: anchor.unwrap_or(Local(2025, 11, 1, 0)), number: 0 };
+    pub fn new(unit: PeriodUnit, anchor: Option<LocalTime>, local_s: i64) -> Periods {
+        let mut periods = Periods { unit, anchor: anchor.unwrap_or(LocalTime(2025, 11, 1, 0)), number: 0 };
         while periods.start_s(periods.number) > local_s {
             periods.number -= 1;
         }
@@ -53,13 +53,13 @@ impl Periods {
     }
 
     fn start_s(&self, number: i64) -> i64 {
-        let Local(year, month, day, second) = self.anchor;
+        let LocalTime(year, month, day, second) = self.anchor;
         let start = match self.unit {
-            PeriodUnit::Day => Local(year, month, day + number, second),
-            PeriodUnit::Week => Local(year, month, day + 7 * number, second),
+            PeriodUnit::Day => LocalTime(year, month, day + number, second),
+            PeriodUnit::Week => LocalTime(year, month, day + 7 * number, second),
             PeriodUnit::Month => {
                 let (year, month) = (year + (month + number).div_euclid(12), (month + number).rem_euclid(12));
-                Local(year, month, day.min(days_of(year, month)), second)
+                LocalTime(year, month, day.min(days_of(year, month)), second)
             }
         };
         start.seconds()

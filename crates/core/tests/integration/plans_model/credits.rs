@@ -13,14 +13,14 @@ use onceward_core::{
 };
 use proptest::{prelude::*, sample::Index};
 
-use crate::kit::{Shard, ahead::SECOND, billing::keeping, plans::*, webhooks::DAY_US};
+use crate::kit::{Shard, ahead::SECOND, billing::quota_keeping_periods, plans::*, webhooks::DAY_US};
 
 /// The name, the allowance and the cap of each plan.
 const PLANS: [(&str, u64, u64); 7] =
     [("a", 10, UNLIMITED), ("b", 40, UNLIMITED), ("c", 0, 0), ("d", 10, 5), ("e", 3, 8), ("f", 40, 41), ("g", 3, 8)];
 
 #[derive(Debug, Clone, Copy)]
-enum Way {
+enum CallKind {
     Lease,
     /// The call is refunded, or costs its estimate.
     Refund,
@@ -32,7 +32,7 @@ enum Way {
 enum Step {
     Buy { units: u64, lasts_us: Option<u64> },
     Revoke(Index),
-    Call { estimate: u64, real: u64, way: Way },
+    OpenCall { estimate: u64, real: u64, way: CallKind },
     End(Index),
     GiveBack(u64),
     Assign(usize),
@@ -46,8 +46,10 @@ fn buy() -> impl Strategy<Value = Step> {
 }
 
 fn call() -> impl Strategy<Value = Step> {
-    let way = prop::sample::select(&[Way::Lease, Way::Lease, Way::Lease, Way::Refund, Way::Hold][..]);
-    (1_u64..70, 0_u64..25, way).prop_map(|(estimate, real, way)| Step::Call { estimate, real, way })
+    let way = prop::sample::select(
+        &[CallKind::Lease, CallKind::Lease, CallKind::Lease, CallKind::Refund, CallKind::Hold][..],
+    );
+    (1_u64..70, 0_u64..25, way).prop_map(|(estimate, real, way)| Step::OpenCall { estimate, real, way })
 }
 
 fn step() -> impl Strategy<Value = Step> {
@@ -75,7 +77,8 @@ fn steps_in_debt() -> impl Strategy<Value = Vec<Step>> {
         1 => Just(Step::Wait(DAY_US)),
     ];
     (16_u64..60, any::<Index>(), prop::collection::vec(step, 1..24)).prop_map(|(real, only, steps)| {
-        [vec![Step::Assign(3), Step::Call { estimate: 1, real, way: Way::Lease }, Step::End(only)], steps].concat()
+        [vec![Step::Assign(3), Step::OpenCall { estimate: 1, real, way: CallKind::Lease }, Step::End(only)], steps]
+            .concat()
     })
 }
 
@@ -177,18 +180,18 @@ impl Ledger {
     }
 }
 
-struct Call {
+struct OpenCall {
     entry: usize,
     real: u64,
-    way: Way,
+    way: CallKind,
 }
 
-struct Trial {
+struct ModelRun {
     shard: Shard,
     began_us: u64,
     plan: usize,
     entries: Vec<Entry>,
-    open: Vec<Call>,
+    open: Vec<OpenCall>,
     final_days: Vec<u64>,
     /// The days with a give-back. Unlike a corrected estimate, a payment that a give-back undoes may still determine
     /// the day's plan.
@@ -200,13 +203,13 @@ fn purchase_id(number: usize) -> String {
     (999 - number).to_string()
 }
 
-impl Trial {
-    fn new(format: Format) -> Trial {
+impl ModelRun {
+    fn new(format: Format) -> ModelRun {
         let texts =
             PLANS.map(|(_, allowance, cap)| format!("{allowance}/day+{cap}").replace(&UNLIMITED.to_string(), "all"));
         let plans: Vec<_> = PLANS.iter().zip(&texts).map(|((name, ..), text)| (*name, text.as_str())).collect();
-        let shard = Shard::dated_at(format, keeping(90, &texts[0], &plans));
-        Trial {
+        let shard = Shard::dated_at(format, quota_keeping_periods(90, &texts[0], &plans));
+        ModelRun {
             began_us: shard.now,
             shard,
             plan: 0,
@@ -245,7 +248,7 @@ impl Trial {
                 self.shard.revoke(&purchase_id(which.index(self.purchases()))).unwrap();
                 self.record(Event::Revoke(which.index(self.purchases())));
             }
-            Step::Call { estimate, real, way } => self.call(estimate, real, way),
+            Step::OpenCall { estimate, real, way } => self.call(estimate, real, way),
             Step::End(which) if !self.open.is_empty() => self.end(which.index(self.open.len())),
             Step::GiveBack(units) if self.open.is_empty() => self.give_back(units),
             Step::Assign(plan) => {
@@ -281,30 +284,30 @@ impl Trial {
         }
     }
 
-    fn call(&mut self, estimate: u64, real: u64, way: Way) {
+    fn call(&mut self, estimate: u64, real: u64, way: CallKind) {
         let (entry, id) = (self.entries.len(), self.entries.len().to_string());
         if self.shard.peek(0).remaining < estimate {
             return;
         }
         match way {
-            Way::Lease => _ = self.shard.reserve(&id, estimate, 60 * DAY_US),
-            Way::Refund => _ = self.shard.check_with_id(estimate, &id),
-            Way::Hold => _ = self.shard.apply(holding(entry as u128, 1, item(estimate, None, Some(60 * DAY_US)))),
+            CallKind::Lease => _ = self.shard.reserve(&id, estimate, 60 * DAY_US),
+            CallKind::Refund => _ = self.shard.check_with_id(estimate, &id),
+            CallKind::Hold => _ = self.shard.apply(holding(entry as u128, 1, item(estimate, None, Some(60 * DAY_US)))),
         }
         self.record(Event::Cost(estimate));
-        self.open.push(Call { entry, real, way });
+        self.open.push(OpenCall { entry, real, way });
     }
 
     fn end(&mut self, at: usize) {
-        let Call { entry, real, way } = self.open.remove(at);
+        let OpenCall { entry, real, way } = self.open.remove(at);
         let (Event::Cost(estimate), id) = (self.entries[entry].event.clone(), entry.to_string()) else {
             unreachable!()
         };
         let real = match way {
-            Way::Lease => (self.shard.settle_at(&id, real), real).1,
-            Way::Hold => (self.shard.end_hold(entry as u128, 1, false), 0).1,
-            Way::Refund if self.now_us() - self.entries[entry].at_us >= 60 * SECOND => estimate,
-            Way::Refund => (self.shard.refund(estimate.saturating_sub(real), &id), real.min(estimate)).1,
+            CallKind::Lease => (self.shard.settle_at(&id, real), real).1,
+            CallKind::Hold => (self.shard.end_hold(entry as u128, 1, false), 0).1,
+            CallKind::Refund if self.now_us() - self.entries[entry].at_us >= 60 * SECOND => estimate,
+            CallKind::Refund => (self.shard.refund(estimate.saturating_sub(real), &id), real.min(estimate)).1,
         };
         self.entries[entry].event = Event::Cost(real.min(estimate));
         if real > estimate {
@@ -339,7 +342,7 @@ impl Trial {
             Vec::from_iter(days.filter(is_used)),
             Vec::from_iter(books.days.clone().into_iter().filter(is_used))
         );
-        assert_eq!(self.shard.peek(0).usage_or_plain().debt, books.debt(PLANS[self.plan].1));
+        assert_eq!(self.shard.peek(0).usage_or_derived().debt, books.debt(PLANS[self.plan].1));
         for period in history.iter().filter(|it| !self.days_with_give_backs.contains(&day_of(it))) {
             if let Some((name, allowance, _)) = books.plans.get(&day_of(period)).map(|plan| PLANS[*plan]) {
                 assert_eq!((period.count.plan.as_deref().unwrap_or("a"), period.count.limit), (name, allowance));
@@ -368,12 +371,12 @@ proptest! {
 
     #[test]
     fn the_books_read_as_if_no_estimate_had_been_too_high(steps in prop::collection::vec(step(), 1..40)) {
-        Trial::new(Format::NEWEST).finish(&steps);
+        ModelRun::new(Format::NEWEST).finish(&steps);
     }
 
     #[test]
     fn no_estimate_distorts_the_books_of_a_key_that_changes_its_plan_in_debt(steps in steps_in_debt()) {
-        Trial::new(Format::NEWEST).finish(&steps);
+        ModelRun::new(Format::NEWEST).finish(&steps);
     }
 
     #[test]
@@ -382,7 +385,7 @@ proptest! {
         calls in prop::collection::vec(call(), 1..4),
         steps in prop::collection::vec(step(), 1..20),
     ) {
-        let mut trial = Trial::new(Format::FIVE);
+        let mut trial = ModelRun::new(Format::FIVE);
         for step in purchases.iter().chain(&calls) {
             trial.wait(1_000);
             trial.step(step);
@@ -395,7 +398,7 @@ proptest! {
 /// Returns the balances and the periods of a key after `steps`. The step `overrun` leaves it owing 25, and `call` costs
 /// `cost`.
 fn ledger_after(estimate: u64, cost: u64, steps: &str) -> (impl PartialEq + std::fmt::Debug, Vec<PeriodCount>) {
-    let mut shard = Trial::new(Format::NEWEST).shard;
+    let mut shard = ModelRun::new(Format::NEWEST).shard;
     shard.assign(Some("d"));
     shard.reserve("overrun", 1, DAY_US);
     for (number, step) in steps.split(' ').enumerate() {
@@ -439,11 +442,11 @@ fn a_larger_plan_that_was_charged_nothing_forgives_no_debt() {
 #[test]
 fn a_give_back_lowers_a_debt_that_a_larger_plan_has_covered_before_it_frees_overage() {
     for later_calls in [0, 1] {
-        let mut trial = Trial::new(Format::NEWEST);
+        let mut trial = ModelRun::new(Format::NEWEST);
         for plan in [4, 0] {
             trial.step(&Step::Assign(plan));
             if plan == 4 || later_calls > 0 {
-                trial.call(1, 12, Way::Lease);
+                trial.call(1, 12, CallKind::Lease);
                 trial.end(0);
             }
         }

@@ -12,7 +12,7 @@ use onceward_core::{
 };
 
 use crate::{
-    dice::Dice,
+    dice::SeededRng,
     kit::{Shard, ahead::SECOND, billing::adding, plans::*, webhooks::DAY_US},
 };
 
@@ -22,7 +22,7 @@ const DAY_MS: u64 = DAY_US / 1_000;
 const MARCH_20_MS: u64 = DATE_MS + 54 * DAY_MS;
 const MAY_2_MS: u64 = MARCH_20_MS + 43 * DAY_MS;
 const JUNE_1_MS: u64 = MAY_2_MS + 30 * DAY_MS;
-const MAY: WhichPeriods = WhichPeriods::EndingIn { year: 2026, month: 5, day: None };
+const MAY: PeriodSelector = PeriodSelector::EndingIn { year: 2026, month: 5, day: None };
 
 struct Charge {
     key: String,
@@ -31,49 +31,50 @@ struct Charge {
 }
 
 /// An admitted check that may be refunded or settled. Its `request_id` is the index of its charge.
-struct Call {
+struct OpenCall {
     charge: usize,
     is_reserved: bool,
 }
 
-struct Story {
-    dice: Dice,
+struct ExportScenario {
+    dice: SeededRng,
     shard: Shard,
-    zone: Zone,
+    zone: ZoneOffsets,
     /// How far the wall clocks are ahead of the shard's clock, in milliseconds.
     ahead_ms: u64,
     ledger: Vec<Charge>,
-    calls: Vec<Call>,
+    calls: Vec<OpenCall>,
     /// The lines of each export whose pages were all complete.
     exports: Vec<Vec<ListedPeriod>>,
 }
 
-impl Story {
-    fn new(seed: u64) -> Story {
-        let mut dice = Dice::new(seed);
+impl ExportScenario {
+    fn new(seed: u64) -> ExportScenario {
+        let mut dice = SeededRng::new(seed);
         let unit = dice.pick(&["month", "month", "month", "week", "day"]);
         let [default, pro] = [20, 60].map(|limit| format!("{limit}/{unit}+{}", dice.pick(&[0, 10, 70, UNLIMITED])));
         let (name, offset_s) = dice.pick(&[("UTC", 0), ("UTC", 0), ("Etc/GMT-9", 32_400), ("Etc/GMT+5", -18_000)]);
         let draft = draft("calendar", &default, &[("pro", &pro)]);
         let spec = PolicyDraft { keep_periods: Some(1_000), time_zone: Some(name.into()), ..draft }.check().unwrap();
         let (shard, zone) = (Shard::dated(spec), zone(name, offset_s));
-        let mut story = Story { dice, shard, zone, ahead_ms: 0, ledger: vec![], calls: vec![], exports: vec![] };
+        let mut story =
+            ExportScenario { dice, shard, zone, ahead_ms: 0, ledger: vec![], calls: vec![], exports: vec![] };
         story.jump_to(MARCH_20_MS);
         story.set_date();
         for key in (0..KEYS).filter(|_| story.dice.one_in(4)).collect::<Vec<_>>() {
             let wall_ms = DATE_MS + story.dice.below(40 * 86_400) * 1_000;
-            let anchor = Anchor { wall_ms, local_s: (wall_ms / 1_000) as i64 + i64::from(offset_s) };
-            story.assign(key.to_string(), Change::Keep, Change::Set(anchor));
+            let anchor = PeriodAnchor { wall_ms, local_s: (wall_ms / 1_000) as i64 + i64::from(offset_s) };
+            story.assign(key.to_string(), AssignmentUpdate::Keep, AssignmentUpdate::Set(anchor));
         }
         story
     }
 
     /// Returns how many exports were complete before the end.
     fn run(mut self) -> usize {
-        self.live();
+        self.run_random_steps();
         let to_ms = if self.dice.one_in(2) { MAY_2_MS } else { MARCH_20_MS + self.dice.below(72 * DAY_MS) };
         self.jump_to(to_ms);
-        self.live();
+        self.run_random_steps();
         let midnight_ms = JUNE_1_MS.saturating_add_signed(-1_000 * i64::from(self.zone.first_offset_s));
         let to_ms = midnight_ms - 2_000 + self.dice.pick(&[0, 1_990, 2_000, 60_000, 40 * DAY_MS]);
         if self.dice.one_in(4) {
@@ -86,11 +87,11 @@ impl Story {
         }
         self.set_date();
         (0..2).for_each(|_| self.shard.idle(40 * DAY_US));
-        self.judge();
+        self.assert_exports();
         self.exports.len()
     }
 
-    fn live(&mut self) {
+    fn run_random_steps(&mut self) {
         (0..self.dice.pick(&[0, 3, 20, 80])).for_each(|_| self.step());
     }
 
@@ -137,8 +138,9 @@ impl Story {
                 self.shard.apply(AddCredits { key, ..purchase }.into());
             }
             12 => {
-                let plan = if self.dice.one_in(2) { Change::Set("pro".into()) } else { Change::Remove };
-                self.assign(key, plan, Change::Keep);
+                let plan =
+                    if self.dice.one_in(2) { AssignmentUpdate::Set("pro".into()) } else { AssignmentUpdate::Remove };
+                self.assign(key, plan, AssignmentUpdate::Keep);
             }
             13 => self.shard.now += self.dice.pick(&[3 * SECOND, 61 * SECOND, 2 * HOUR_US]),
             14 => self.kill(),
@@ -150,9 +152,9 @@ impl Story {
         }
     }
 
-    fn assign(&mut self, key: String, plan: Change<String>, anchor: Change<Anchor>) {
+    fn assign(&mut self, key: String, plan: AssignmentUpdate<String>, anchor: AssignmentUpdate<PeriodAnchor>) {
         let changes = vec![AssignmentChange { key, plan, anchor }];
-        self.shard.apply(AssignCommand { changes, ..assigning(Change::Keep, Change::Keep) }.into());
+        self.shard.apply(AssignCommand { changes, ..assigning(AssignmentUpdate::Keep, AssignmentUpdate::Keep) }.into());
     }
 
     fn check(&mut self, key: String, is_reserved: bool) {
@@ -161,11 +163,11 @@ impl Story {
         let item = CheckItem { key: key.clone(), ..item(units, None, lease_us) };
         let request_id = (is_reserved || !self.dice.one_in(3)).then(|| charge.to_string());
         match self.shard.check_items(vec![item], request_id.as_deref()) {
-            CheckReply::Refused(Refusal::NoDate { .. }) => self.set_date(),
+            CheckReply::Refused(LimitRefusal::NoDate { .. }) => self.set_date(),
             reply => {
                 if result_of(reply).allowed {
                     self.ledger.push(Charge { key, date_ms: self.date_ms(), units });
-                    self.calls.extend(request_id.map(|_| Call { charge, is_reserved }));
+                    self.calls.extend(request_id.map(|_| OpenCall { charge, is_reserved }));
                 }
             }
         }
@@ -177,7 +179,7 @@ impl Story {
         if self.calls.is_empty() {
             return;
         }
-        let Call { charge, is_reserved } = self.calls.swap_remove(self.dice.index(self.calls.len()));
+        let OpenCall { charge, is_reserved } = self.calls.swap_remove(self.dice.index(self.calls.len()));
         let (policy, request_id) = ("api".to_owned(), charge.to_string());
         let (key, units) = (self.ledger[charge].key.clone(), self.ledger[charge].units);
         let cost = if is_reserved { self.dice.pick(&[0, units / 2, units, units + 30, units + 400]) } else { 0 };
@@ -217,7 +219,7 @@ impl Story {
         }
     }
 
-    fn judge(&self) {
+    fn assert_exports(&self) {
         let may = self.shard.periods(&MAY);
         assert!(self.shard.periods_page(MAY, None, 1).is_complete && may.iter().all(|line| line.is_final));
         let name = |line: &ListedPeriod| (line.key.clone(), line.count.end_ms);
@@ -229,7 +231,7 @@ impl Story {
             );
             assert!(export.iter().zip(&may).all(|(then, now)| !then.is_final || then == now), "a final line changed");
         }
-        let months = (3..=12).map(|month| WhichPeriods::EndingIn { year: 2026, month, day: None });
+        let months = (3..=12).map(|month| PeriodSelector::EndingIn { year: 2026, month, day: None });
         let lines: Vec<_> = months.flat_map(|month| self.shard.periods(&month)).collect();
         let has = |line: &ListedPeriod, charge: &Charge| {
             line.key == charge.key && (line.count.start_ms..line.count.end_ms).contains(&charge.date_ms)
@@ -255,7 +257,7 @@ fn a_complete_export_has_every_line_through_jumps_of_the_date_and_new_terms() {
     let stories = std::env::var_os("ONCEWARD_STORIES").map_or(STORIES, |it| it.to_str().unwrap().parse().unwrap());
     let mut exports = 0;
     for seed in 0..stories {
-        let found = std::panic::catch_unwind(|| Story::new(seed).run());
+        let found = std::panic::catch_unwind(|| ExportScenario::new(seed).run());
         exports += found.unwrap_or_else(|_| panic!("the story of seed {seed} has failed")) as u64;
         if (seed + 1).is_multiple_of(1_000) {
             println!("{} stories with {exports} complete exports", seed + 1);

@@ -20,7 +20,7 @@ use onceward_core::{
 use proptest::{prelude::*, sample::Index};
 
 use self::{
-    calendar::{Local, Periods},
+    calendar::{LocalTime, Periods},
     count::{Count, Limit, Quota, WINDOW_S},
     model::{Cost, Model, THRESHOLDS, end_after},
     steps::{PLANS, Plan, Step, UNITS, steps},
@@ -40,7 +40,7 @@ const LIMITS: [Limit; 4] = [
 ];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Counting {
+enum CounterKind {
     Bucket,
     Window,
     Quota(PeriodUnit),
@@ -48,29 +48,29 @@ enum Counting {
 }
 
 /// One test run, which applies the same steps to a shard and to the model.
-struct Trial {
-    counting: Counting,
+struct ModelRun {
+    counting: CounterKind,
     shard: Shard,
     model: Model,
-    anchor: Option<Local>,
+    anchor: Option<LocalTime>,
     zone: &'static str,
     ids: u128,
 }
 
-impl Counting {
+impl CounterKind {
     fn spec(self, limits: &BTreeMap<Plan, Limit>, overridden: Option<Limit>, zone: &str) -> PolicySpec {
         let written = |&Limit { limit, amount, every_s }: &Limit| match self {
-            Counting::Bucket => ("token_bucket", format!("{amount}/{every_s}s:{limit}")),
-            Counting::Window => ("sliding_window", format!("{limit}/{WINDOW_S}s")),
-            Counting::Quota(unit) => ("calendar", format!("{limit}/{unit}")),
-            Counting::Slots => ("concurrency", limit.to_string()),
+            CounterKind::Bucket => ("token_bucket", format!("{amount}/{every_s}s:{limit}")),
+            CounterKind::Window => ("sliding_window", format!("{limit}/{WINDOW_S}s")),
+            CounterKind::Quota(unit) => ("calendar", format!("{limit}/{unit}")),
+            CounterKind::Slots => ("concurrency", limit.to_string()),
         };
         let plans: Vec<_> = limits.iter().filter_map(|(plan, limit)| Some(((*plan)?, written(limit).1))).collect();
         let plans: Vec<_> = plans.iter().map(|(plan, text)| (*plan, text.as_str())).collect();
         let (algorithm, default) = written(&limits[&None]);
         let overrides = overridden.map(|limit| draft(algorithm, &default, &[("k", &written(&limit).1)]).plans);
         let mut draft = PolicyDraft { overrides: overrides.unwrap_or_default(), ..draft(algorithm, &default, &plans) };
-        if let Counting::Quota(_) = self {
+        if let CounterKind::Quota(_) = self {
             (draft.time_zone, draft.notify_at) = (Some(zone.into()), THRESHOLDS.into());
         }
         draft.check().unwrap()
@@ -78,26 +78,26 @@ impl Counting {
 
     fn full(self) -> Count {
         match self {
-            Counting::Bucket => Count::Bucket(0),
-            Counting::Window => Count::Window(Vec::new(), 0),
-            Counting::Quota(unit) => Count::Quota(Quota {
+            CounterKind::Bucket => Count::Bucket(0),
+            CounterKind::Window => Count::Window(Vec::new(), 0),
+            CounterKind::Quota(unit) => Count::Quota(Quota {
                 periods: Periods::new(unit, None, LOCAL_S),
                 taken: 0,
                 beyond: 0,
                 past: Vec::new(),
                 fired_thresholds: Default::default(),
             }),
-            Counting::Slots => Count::Slots,
+            CounterKind::Slots => Count::Slots,
         }
     }
 
     fn is_rate(self) -> bool {
-        matches!(self, Counting::Bucket | Counting::Window)
+        matches!(self, CounterKind::Bucket | CounterKind::Window)
     }
 }
 
-impl Trial {
-    fn run(counting: Counting, steps: &[Step]) {
+impl ModelRun {
+    fn run(counting: CounterKind, steps: &[Step]) {
         let limits: BTreeMap<Plan, Limit> = [None].into_iter().chain(PLANS.map(Some)).zip(LIMITS).collect();
         let shard = Shard::dated(counting.spec(&limits, None, ZONES[0].0));
         let model = Model {
@@ -116,7 +116,7 @@ impl Trial {
             costs: Vec::new(),
             notices: Vec::new(),
         };
-        let mut trial = Trial { counting, shard, model, anchor: None, zone: ZONES[0].0, ids: 0 };
+        let mut trial = ModelRun { counting, shard, model, anchor: None, zone: ZONES[0].0, ids: 0 };
         trial.set_date(DATE_MS);
         for step in steps {
             trial.wait(10);
@@ -135,7 +135,7 @@ impl Trial {
                 self.wait(live.and_then(|at| self.model.costs[at].lease).map_or(0, |end| end - 1 - now_us));
             }
             Step::Check { cost, plan, lease_us, is_held } => {
-                let lease_us = lease_us.or((self.counting == Counting::Slots).then_some(SECOND));
+                let lease_us = lease_us.or((self.counting == CounterKind::Slots).then_some(SECOND));
                 self.check(cost, plan, lease_us, is_held);
             }
             Step::Repeat(which) => self.repeat(which),
@@ -165,7 +165,7 @@ impl Trial {
                 self.set_date(self.model.wall_ms());
             }
             Step::OrderDate => self.order_date(),
-            Step::Interlude { is_exempt } => self.interlude(is_exempt),
+            Step::Interlude { is_exempt } => self.exempt_or_deny_briefly(is_exempt),
             Step::Override(limit) => {
                 let before = self.model.limit();
                 self.model.overridden = limit.map(|at| LIMITS[at]);
@@ -248,17 +248,17 @@ impl Trial {
         let reserved = self.model.reserved();
         let is_promised = match self.counting {
             // It is unknown when a reservation will be settled.
-            Counting::Bucket | Counting::Window => {
+            CounterKind::Bucket | CounterKind::Window => {
                 reserved == 0 || self.model.held(|_| true) == 0 && item.cost + reserved <= self.model.limit().limit
             }
             // The date stands still while the wall clocks are behind it.
-            Counting::Quota(_) => {
+            CounterKind::Quota(_) => {
                 self.model.wall_ms() == self.model.date_ms && !denied.usage.as_ref().unwrap().is_denied_by_reservations
             }
-            Counting::Slots => false,
+            CounterKind::Slots => false,
         };
         let Some(wait_us) = denied.retry_after_us.filter(|_| is_promised) else { return };
-        if let Counting::Quota(_) = self.counting {
+        if let CounterKind::Quota(_) = self.counting {
             // The wait may be longer than a date stays valid without the leader refreshing it.
             let mut later = self.shard.reopened();
             later.now += wait_us;
@@ -268,7 +268,7 @@ impl Trial {
         }
         self.shard.now += wait_us - 1;
         // A window pays its debt sooner if a lease expires meanwhile.
-        let is_exact = self.counting == Counting::Bucket || self.counting == Counting::Window && reserved == 0;
+        let is_exact = self.counting == CounterKind::Bucket || self.counting == CounterKind::Window && reserved == 0;
         assert!(!is_exact || !result_of(self.shard.peek_item(item.clone())).allowed);
         self.shard.now += 1;
         assert!(result_of(self.shard.peek_item(item)).allowed);
@@ -282,7 +282,7 @@ impl Trial {
         let reply = self.shard.check_items(vec![item(cost.tokens, None, Some(DAY_US))], Some(&cost.id.to_string()));
         match self.model.is_live(cost) {
             true => assert_eq!(Some(result_of(reply)), cost.answer),
-            false => assert!(matches!(reply, CheckReply::Refused(Refusal::RequestIdSpent { .. })), "{reply:?}"),
+            false => assert!(matches!(reply, CheckReply::Refused(LimitRefusal::RequestIdSpent { .. })), "{reply:?}"),
         }
     }
 
@@ -348,8 +348,9 @@ impl Trial {
     fn assign(&mut self, plan: Plan) {
         let model = &mut self.model;
         if let Some(deleted) = plan.filter(|_| model.known(plan).is_none()) {
-            let reply = self.shard.apply(assigning(Change::Set(deleted.into()), Change::Keep).into());
-            return assert!(matches!(reply, Reply::Assign(Some(Refusal::PlanNotFound { .. }))), "{reply:?}");
+            let reply =
+                self.shard.apply(assigning(AssignmentUpdate::Set(deleted.into()), AssignmentUpdate::Keep).into());
+            return assert!(matches!(reply, Reply::Assign(Some(LimitRefusal::PlanNotFound { .. }))), "{reply:?}");
         }
         self.shard.assign(plan);
         if std::mem::replace(&mut model.assigned, plan) != plan {
@@ -358,10 +359,10 @@ impl Trial {
         }
     }
 
-    fn set_anchor(&mut self, anchor: Local) {
+    fn set_anchor(&mut self, anchor: LocalTime) {
         self.shard.set_anchor(anchor.seconds());
         if self.anchor.replace(anchor) != Some(anchor)
-            && let (Counting::Quota(unit), Count::Quota(quota)) = (self.counting, &mut self.model.count)
+            && let (CounterKind::Quota(unit), Count::Quota(quota)) = (self.counting, &mut self.model.count)
         {
             quota.periods = Periods::new(unit, Some(anchor), self.model.local_s);
             self.model.fire_thresholds(false);
@@ -393,16 +394,16 @@ impl Trial {
 
     fn change_algorithm(&mut self) {
         self.counting = match self.counting {
-            Counting::Bucket => Counting::Window,
-            Counting::Window => Counting::Bucket,
-            Counting::Quota(_) | Counting::Slots => return,
+            CounterKind::Bucket => CounterKind::Window,
+            CounterKind::Window => CounterKind::Bucket,
+            CounterKind::Quota(_) | CounterKind::Slots => return,
         };
         let model = &mut self.model;
         model.count = model.count.converted(model.limit(), model.reserved(), model.now_us);
         self.shard.policy("api", self.spec());
     }
 
-    fn interlude(&mut self, is_exempt: bool) {
+    fn exempt_or_deny_briefly(&mut self, is_exempt: bool) {
         let exempt = PolicySpec { exempt: vec!["k".to_owned()].into(), ..self.spec() };
         self.shard.policy("api", if is_exempt { exempt } else { denying(self.spec(), "k") });
         let result = self.shard.check(1);
@@ -412,7 +413,7 @@ impl Trial {
     }
 
     fn order_date(&mut self) {
-        if let Counting::Quota(_) = self.counting {
+        if let CounterKind::Quota(_) = self.counting {
             // Use the key under the wrong date. An unused key would get its earlier count back, which `plans::dates`
             // tests.
             self.ids += 1;
@@ -426,16 +427,17 @@ impl Trial {
         model.wall = (wall_ms, model.now_us);
         if model.date_ms > wall_ms + 60_000 {
             (model.date_ms, model.local_s) = (wall_ms, (wall_ms / 1_000) as i64 + model.offset_s);
-            if let (Counting::Quota(unit), Count::Quota(quota)) = (self.counting, &mut model.count) {
+            if let (CounterKind::Quota(unit), Count::Quota(quota)) = (self.counting, &mut model.count) {
                 quota.periods = Periods::new(unit, self.anchor, model.local_s);
             }
         }
     }
 
     fn reschedule(&mut self, unit: Option<PeriodUnit>, place: Option<usize>) {
-        let (Counting::Quota(before), Count::Quota(quota)) = (self.counting, &mut self.model.count) else { return };
+        let (CounterKind::Quota(before), Count::Quota(quota)) = (self.counting, &mut self.model.count) else { return };
         let unit = unit.unwrap_or(before);
-        (self.counting, quota.periods) = (Counting::Quota(unit), Periods::new(unit, self.anchor, self.model.local_s));
+        (self.counting, quota.periods) =
+            (CounterKind::Quota(unit), Periods::new(unit, self.anchor, self.model.local_s));
         if let Some(at) = place {
             (self.zone, self.model.offset_s) = ZONES[at];
         }
@@ -448,8 +450,8 @@ impl Trial {
     fn hand_over(&mut self) {
         self.shard.ahead(AheadCommand::Close);
         self.shard.change_leader();
-        if let Counting::Quota(_) = self.counting {
-            let refusal = Refusal::NoDate { time_zone: self.zone.into() };
+        if let CounterKind::Quota(_) = self.counting {
+            let refusal = LimitRefusal::NoDate { time_zone: self.zone.into() };
             assert_eq!(self.shard.check_items(vec![item(1, None, None)], None), CheckReply::Refused(refusal));
         }
         self.set_date(self.model.wall_ms());
@@ -501,9 +503,9 @@ impl Trial {
             Kind::AdmittedId,
         ];
         assert_eq!(kinds.map(|kind| self.shard.rows_of(kind)), [0; 8]);
-        let kept = self.shard.assignments(WhichAssignments::Key("k".into())).pop().unwrap_or_default().1;
+        let kept = self.shard.assignments(AssignmentSelector::Key("k".into())).pop().unwrap_or_default().1;
         assert_eq!(kept.plan.as_deref(), self.model.assigned);
-        assert_eq!(kept.anchor.map(|anchor| anchor.local_s), self.anchor.map(Local::seconds));
+        assert_eq!(kept.anchor.map(|anchor| anchor.local_s), self.anchor.map(LocalTime::seconds));
         self.shard.copy("api", None);
         self.shard.now += 1;
         self.shard.expire();
@@ -519,12 +521,12 @@ proptest! {
 
     #[test]
     fn a_token_bucket_with_plans_and_reservations_is_its_model(steps in steps()) {
-        Trial::run(Counting::Bucket, &steps);
+        ModelRun::run(CounterKind::Bucket, &steps);
     }
 
     #[test]
     fn a_sliding_window_with_plans_and_reservations_is_its_model(steps in steps()) {
-        Trial::run(Counting::Window, &steps);
+        ModelRun::run(CounterKind::Window, &steps);
     }
 
     #[test]
@@ -532,12 +534,12 @@ proptest! {
         unit in prop::sample::select(&UNITS[..]),
         steps in steps(),
     ) {
-        Trial::run(Counting::Quota(unit), &steps);
+        ModelRun::run(CounterKind::Quota(unit), &steps);
     }
 
     #[test]
     fn slots_are_their_model(steps in steps()) {
-        Trial::run(Counting::Slots, &steps);
+        ModelRun::run(CounterKind::Slots, &steps);
     }
 }
 
@@ -547,19 +549,19 @@ proptest! {
 fn each_seeded_fault_departs_from_a_model() {
     use onceward_core::faults::{Fault, choose};
     use proptest::{strategy::ValueTree, test_runner::TestRunner};
-    let quota = Counting::Quota(PeriodUnit::Month);
+    let quota = CounterKind::Quota(PeriodUnit::Month);
     for (fault, counting) in [
-        (Fault::SwitchRefills, Counting::Bucket),
-        (Fault::SwitchRefills, Counting::Window),
-        (Fault::ForgetDebt, Counting::Bucket),
+        (Fault::SwitchRefills, CounterKind::Bucket),
+        (Fault::SwitchRefills, CounterKind::Window),
+        (Fault::ForgetDebt, CounterKind::Bucket),
         (Fault::ForgetDebt, quota),
-        (Fault::ReleaseAnySlot, Counting::Slots),
+        (Fault::ReleaseAnySlot, CounterKind::Slots),
         (Fault::RefundToNextPeriod, quota),
     ] {
         choose(fault);
         let mut runner = TestRunner::deterministic();
         let cases = (0..100).map(|_| steps().new_tree(&mut runner).unwrap().current());
-        let failed = cases.filter(|steps| std::panic::catch_unwind(|| Trial::run(counting, steps)).is_err()).count();
+        let failed = cases.filter(|steps| std::panic::catch_unwind(|| ModelRun::run(counting, steps)).is_err()).count();
         println!("{fault:?} fails {failed} of 100 cases of {counting:?}");
         assert!(failed > 0);
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use onceward_core::limits::{ItemResult, Metered};
+use onceward_core::limits::{ItemResult, UsageKind};
 
 use super::{
     count::{Count, Limit, WINDOW_S},
@@ -225,12 +225,14 @@ impl Model {
         };
         let is_denied_by_reservations = denied.is_some_and(|cost| self.fits_without(cost, reserved));
         let expected = match (&self.count, usage.metered) {
-            (Count::Bucket(_) | Count::Window(..), Metered::Rate) => (used, reserved, over, is_denied_by_reservations),
-            (Count::Quota(quota), Metered::Quota(period)) => {
+            (Count::Bucket(_) | Count::Window(..), UsageKind::Rate) => {
+                (used, reserved, over, is_denied_by_reservations)
+            }
+            (Count::Quota(quota), UsageKind::Quota(period)) => {
                 assert_eq!((period.start_ms, period.end_ms), quota.periods.bounds_ms(self.offset_s));
                 (used, reserved, quota.debt(self.limit()), is_denied_by_reservations)
             }
-            (Count::Slots, Metered::Slots) => (taken, 0, 0, false),
+            (Count::Slots, UsageKind::Slots) => (taken, 0, 0, false),
             other => panic!("{other:?}"),
         };
         assert_eq!((usage.used, usage.reserved, usage.debt, usage.is_denied_by_reservations), expected);

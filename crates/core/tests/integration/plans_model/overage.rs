@@ -3,7 +3,7 @@
 
 use proptest::{prelude::*, sample::Index};
 
-use crate::kit::{Shard, billing::keeping, plans::HOUR_US};
+use crate::kit::{Shard, billing::quota_keeping_periods, plans::HOUR_US};
 
 #[derive(Debug, Clone)]
 enum Step {
@@ -27,7 +27,7 @@ proptest! {
 
     #[test]
     fn no_overage_is_billed_that_exact_estimates_would_have_spared(steps in prop::collection::vec(step(), 1..20)) {
-        let mut shard = Shard::dated(keeping(9, "10/day+unlimited", &[("pro", "40/day+unlimited")]));
+        let mut shard = Shard::dated(quota_keeping_periods(9, "10/day+unlimited", &[("pro", "40/day+unlimited")]));
         let (mut funds, mut upgrade, mut owed, mut open) = (10_u64, 30, 0, Vec::new());
         for (number, step) in steps.iter().enumerate() {
             let id = number.to_string();

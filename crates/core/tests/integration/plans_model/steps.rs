@@ -7,7 +7,7 @@ use proptest::{
     sample::{Index, select},
 };
 
-use super::calendar::Local;
+use super::calendar::LocalTime;
 use crate::kit::{ahead::SECOND, plans::HOUR_US, webhooks::DAY_US};
 
 pub type Plan = Option<&'static str>;
@@ -43,7 +43,7 @@ pub enum Step {
     Refund(Index),
     Reset,
     Assign(Plan),
-    Anchor(Local),
+    Anchor(LocalTime),
     /// Sets the limit of the default or of a plan. `None` deletes the plan.
     Edit {
         plan: Plan,
@@ -82,7 +82,7 @@ pub fn steps() -> impl Strategy<Value = Vec<Step>> {
     let lease_us = || select(vec![100_000, 3 * SECOND, 60 * SECOND, 60 * SECOND, DAY_US]);
     let cost = prop_oneof![4 => 1_u64..4, 2 => 1_u64..12, 1 => 1_u64..45];
     let wait_us = prop_oneof![8 => 0..2 * SECOND, 3 => 0..70 * SECOND, 1 => 0..2 * HOUR_US, 1 => 0..3 * DAY_US];
-    let anchors = vec![Local(2025, 9, 31, 0), Local(2024, 1, 29, 9_000), Local(2026, 4, 30, 86_399)];
+    let anchors = vec![LocalTime(2025, 9, 31, 0), LocalTime(2024, 1, 29, 9_000), LocalTime(2026, 4, 30, 86_399)];
     let check = (cost, plan(0.3), weighted(0.7, lease_us()), prop::bool::weighted(0.25));
     let step = prop_oneof![
         8 => wait_us.prop_map(Step::Wait),

@@ -22,7 +22,9 @@ fn each_kind_is_written_as_it_was_given_and_only_a_rate_without_plans_is_plain()
 #[test]
 fn a_key_whose_plan_is_not_known_is_guessed_to_have_the_smallest_one() {
     let spec = denying(bucket("deny", &[("free", "5/s"), ("pro", "50/s"), ("unpaid", "deny")]), "banned");
-    let limit = |key, choice| if let Allowance::Limit(terms) = spec.guess(key, &choice) { terms.burst() } else { 0 };
+    let limit = |key, choice| {
+        if let EffectiveRule::Limit(terms) = spec.resolve_without_assignment(key, &choice) { terms.burst() } else { 0 }
+    };
     assert_eq!(["k", "banned"].map(|key| limit(key, PlanChoice::Assigned)), [5, 0]);
     assert_eq!(["pro", "unpaid"].map(|plan| limit("k", PlanChoice::Named(plan.into()))), [50, 0]);
 }

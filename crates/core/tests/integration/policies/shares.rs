@@ -41,7 +41,7 @@ fn a_sliding_share_starts_used_up_for_a_whole_window() {
 #[test]
 fn another_share_keeps_what_is_left_and_another_plan_what_is_missing() {
     let [small, large] = [12, 30].map(|burst| share(Algorithm::TokenBucket, "3/s", burst));
-    let mut bucket = LocalBucket::after(&large, 3, 0);
+    let mut bucket = LocalBucket::full_minus(&large, 3, 0);
     let mut switched = bucket.clone();
     switched.switch(&small, 0);
     assert_eq!([bucket.peek(&small, 0, 0).remaining, switched.level(0).remaining], [4, 1]);
@@ -52,6 +52,6 @@ fn another_share_keeps_what_is_left_and_another_plan_what_is_missing() {
 #[test]
 fn terms_without_a_refill_promise_only_what_is_there() {
     let terms = EffectiveLimit::from((Algorithm::TokenBucket, 0, 1_000_000, 5));
-    let resets = [0, 1].map(|taken| LocalBucket::after(&terms, taken, 0).level(0).reset_after_us);
+    let resets = [0, 1].map(|taken| LocalBucket::full_minus(&terms, taken, 0).level(0).reset_after_us);
     assert_eq!(resets, [0, u64::MAX]);
 }

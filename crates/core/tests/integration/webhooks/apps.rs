@@ -3,7 +3,7 @@
 use onceward_core::{
     cluster::{Generation, Manifest, NodeEntry, NodeId, ShardId},
     command::*,
-    idempotency::{BeginCommand, CompleteCommand, CompleteReply, Publishing},
+    idempotency::{BeginCommand, CompleteCommand, CompleteReply, Outbox},
     machine::Machine,
     webhooks::*,
 };
@@ -33,7 +33,7 @@ fn ids_sort_by_age_and_say_where_they_were_made() {
     for entry in 0..4 {
         let create = |_| {
             let create = CreateApp { uid: None, spec: app_spec("Acme"), get_if_exists: false };
-            Command::Webhook(Box::new(shard.webhook(Action::CreateApp(create))))
+            Command::Webhook(Box::new(shard.webhook(WebhookAction::CreateApp(create))))
         };
         let commands = (0..3).map(create).collect();
         for reply in shard.apply_all(commands) {
@@ -66,9 +66,9 @@ fn an_application_is_the_account_of_its_uid_or_of_its_id_where_it_has_none() {
     assert_eq!(unnamed.account(), unnamed.id.to_string());
     for (of, is_account) in [("acme".to_owned(), true), (unnamed.account(), true), (named.id.to_string(), false)] {
         let (of, key) = (account(&of), key("k"));
-        let token = shard.start(BeginCommand { account: of.clone(), ..shard.beginning("1") });
+        let token = shard.start(BeginCommand { account: of.clone(), ..shard.begin_command("1") });
         let publishing =
-            Publishing { messages: vec![message("{}")], retention_us: RETENTION_US, nonce: NONCE, event: None };
+            Outbox { messages: vec![message("{}")], retention_us: RETENTION_US, nonce: NONCE, event: None };
         let (response, wall_ms) = (response("ok"), shard.wall_ms());
         let complete =
             CompleteCommand { account: of, key, token, response: response.into(), wall_ms, publishing, trace: None };
@@ -84,10 +84,10 @@ fn an_applications_uid_is_fixed_when_it_is_made() {
     let named = AppRef::Id(shard.app("acme").id);
     let unnamed = AppRef::Id(shard.create_app(None).id);
     let put = |app: &AppRef, uid: Option<&str>| {
-        Action::PutApp(PutApp { app: app.clone(), uid: uid.map(name), spec: app_spec("New") })
+        WebhookAction::PutApp(PutApp { app: app.clone(), uid: uid.map(name), spec: app_spec("New") })
     };
     let patch = |app: &AppRef, uid: Option<&str>| {
-        Action::PatchApp(PatchApp {
+        WebhookAction::PatchApp(PatchApp {
             app: app.clone(),
             patch: AppPatch { uid: Some(uid.map(name)), ..AppPatch::default() },
         })
@@ -100,7 +100,7 @@ fn an_applications_uid_is_fixed_when_it_is_made() {
         patch(&unnamed, Some("other")),
         put(&AppRef::Uid(name("other")), Some("another")),
     ] {
-        assert_eq!(shard.refused(action), Refusal::UidFixed);
+        assert_eq!(shard.refused(action), WebhookRefusal::UidFixed);
     }
     // Repeating the current uid is not a change, and a body without a uid keeps it.
     for action in [put(&named, Some("acme")), patch(&named, Some("acme")), patch(&unnamed, None), put(&named, None)] {
@@ -115,11 +115,11 @@ fn creating_an_application_twice_is_refused_unless_the_one_that_is_there_will_do
     let mut shard = Shard::data();
     let first = shard.app("acme");
     let again = |get_if_exists| {
-        Action::CreateApp(CreateApp { uid: Some(name("acme")), spec: app_spec("Other"), get_if_exists })
+        WebhookAction::CreateApp(CreateApp { uid: Some(name("acme")), spec: app_spec("Other"), get_if_exists })
     };
-    assert_eq!(shard.refused(again(false)), Refusal::Taken);
+    assert_eq!(shard.refused(again(false)), WebhookRefusal::Taken);
     assert_eq!(shard.act(again(true)), WebhookReply::App { app: first.clone(), created: false });
-    assert_eq!(shard.act(Action::DeleteApp { app: acme() }), WebhookReply::Done);
+    assert_eq!(shard.act(WebhookAction::DeleteApp { app: acme() }), WebhookReply::Done);
     let WebhookReply::App { app, created: true } = shard.act(again(true)) else { panic!("not made anew") };
     assert!(app.id > first.id);
 }
@@ -127,18 +127,19 @@ fn creating_an_application_twice_is_refused_unless_the_one_that_is_there_will_do
 #[test]
 fn put_makes_what_its_path_names_by_a_uid_and_never_by_an_id() {
     let mut shard = Shard::data();
-    let put =
-        |app: &str| Action::PutApp(PutApp { app: AppRef::parse(app).unwrap(), uid: None, spec: app_spec("Acme") });
+    let put = |app: &str| {
+        WebhookAction::PutApp(PutApp { app: AppRef::parse(app).unwrap(), uid: None, spec: app_spec("Acme") })
+    };
     assert!(matches!(shard.act(put("acme")), WebhookReply::App { created: true, .. }));
     let app_id = shard.app_id();
-    let other_id = shard.endpoint(everything()).endpoint;
+    let other_id = shard.endpoint(catch_all_endpoint()).endpoint;
     let gone = shard.create_app(None).id;
-    shard.act(Action::DeleteApp { app: AppRef::Id(gone) });
-    assert_eq!(shard.refused(put(&gone.to_string())), Refusal::NoApp);
+    shard.act(WebhookAction::DeleteApp { app: AppRef::Id(gone) });
+    assert_eq!(shard.refused(put(&gone.to_string())), WebhookRefusal::NoApp);
     assert_eq!(Name::parse_uid(&app_id.to_string()), Err(NameError::IsId));
     // An id of another kind of object is treated as a uid. Like other unusual account names, it needs format 3.
     let accounts = [other_id.to_string(), "auth0|123".to_owned()];
-    accounts.iter().for_each(|account| assert_eq!(shard.refused(put(account)), Refusal::NotRisen));
+    accounts.iter().for_each(|account| assert_eq!(shard.refused(put(account)), WebhookRefusal::NotRisen));
     shard.upgrade_to_format_3();
     for account in accounts {
         let WebhookReply::App { app, created: true } = shard.act(put(&account)) else { panic!("{account}") };
@@ -147,14 +148,14 @@ fn put_makes_what_its_path_names_by_a_uid_and_never_by_an_id() {
 
     let put = |endpoint: &str, uid: Option<&str>| {
         let endpoint = EndpointRef::parse(endpoint).unwrap();
-        let (uid, spec, secret) = (uid.map(name), everything(), secret(2));
-        Action::PutEndpoint(PutEndpoint { app: acme(), endpoint, uid, spec, secret, retention_us: RETENTION_US })
+        let (uid, spec, secret) = (uid.map(name), catch_all_endpoint(), secret(2));
+        WebhookAction::PutEndpoint(PutEndpoint { app: acme(), endpoint, uid, spec, secret, retention_us: RETENTION_US })
     };
     let WebhookReply::Endpoint { endpoint, created: true } = shard.act(put("hook", None)) else { panic!("not made") };
     assert_eq!(endpoint.uid, Some(name("hook")));
-    assert_eq!(shard.refused(put(&app_id.to_string(), None)), Refusal::NoEndpoint);
+    assert_eq!(shard.refused(put(&app_id.to_string(), None)), WebhookRefusal::NoEndpoint);
     shard.delete_endpoint(EndpointKey { app: app_id, endpoint: other_id });
-    assert_eq!(shard.refused(put(&other_id.to_string(), None)), Refusal::NoEndpoint);
+    assert_eq!(shard.refused(put(&other_id.to_string(), None)), WebhookRefusal::NoEndpoint);
 
     // Unlike an application's, an endpoint's uid may change, but not to one that is taken.
     let WebhookReply::Endpoint { endpoint: renamed, created: false } = shard.act(put("hook", Some("new"))) else {
@@ -164,18 +165,18 @@ fn put_makes_what_its_path_names_by_a_uid_and_never_by_an_id() {
     let key = EndpointKey { app: app_id, endpoint: endpoint.id };
     assert_eq!(shard.secrets_of(key), [secret(2)], "a put of one that is there keeps its secret");
     assert!(matches!(shard.act(put("hook", None)), WebhookReply::Endpoint { created: true, .. }), "free again");
-    assert_eq!(shard.refused(put("hook", Some("new"))), Refusal::Taken);
-    assert_eq!(shard.refused(creating(acme(), Some("new"), everything())), Refusal::Taken);
+    assert_eq!(shard.refused(put("hook", Some("new"))), WebhookRefusal::Taken);
+    assert_eq!(shard.refused(creating(acme(), Some("new"), catch_all_endpoint())), WebhookRefusal::Taken);
 }
 
 #[test]
 fn a_changed_rate_limit_of_an_application_reaches_all_of_its_endpoints() {
     let mut shard = Shard::with_acme();
-    let endpoints = [(); 2].map(|()| shard.endpoint(everything()));
-    shard.machine.take_moved();
+    let endpoints = [(); 2].map(|()| shard.endpoint(catch_all_endpoint()));
+    shard.machine.take_changed_keys();
     let patch = AppPatch { rate_limit: Some(Some(1)), ..AppPatch::default() };
-    shard.act(Action::PatchApp(PatchApp { app: acme(), patch }));
-    let told = shard.machine.take_moved();
+    shard.act(WebhookAction::PatchApp(PatchApp { app: acme(), patch }));
+    let told = shard.machine.take_changed_keys();
     assert_eq!(told, endpoints.map(onceward_core::codec::keys::endpoint_state), "their dispatcher looks again");
 }
 
@@ -183,28 +184,33 @@ fn a_changed_rate_limit_of_an_application_reaches_all_of_its_endpoints() {
 fn a_token_for_the_portal_opens_its_application_until_it_ends_or_is_withdrawn() {
     let mut shard = Shard::with_acme();
     let create = |app: AppRef| {
-        Action::CreatePortalToken(CreatePortalToken { app, hash: [3; 32], ttl_us: HOUR_US, feature_flags: vec![] })
+        WebhookAction::CreatePortalToken(CreatePortalToken {
+            app,
+            hash: [3; 32],
+            ttl_us: HOUR_US,
+            feature_flags: vec![],
+        })
     };
-    assert_eq!(shard.refused(create(AppRef::Uid(name("nobody")))), Refusal::NoApp);
+    assert_eq!(shard.refused(create(AppRef::Uid(name("nobody")))), WebhookRefusal::NoApp);
     let make = |shard: &mut Shard| match shard.act(create(acme())) {
         WebhookReply::PortalToken(token) => token,
         other => panic!("{other:?}"),
     };
     let opens = |shard: &Shard, token| match shard.query_webhooks(WebhookQuery::PortalToken { token }) {
         WebhookAnswer::PortalToken(found) => Some((found.app.id, found.hash)),
-        WebhookAnswer::NotFound(Missing::PortalToken) => None,
+        WebhookAnswer::NotFound(MissingObject::PortalToken) => None,
         other => panic!("{other:?}"),
     };
     let (one, other) = (make(&mut shard), make(&mut shard));
     assert_eq!(opens(&shard, one), Some((shard.app_id(), [3; 32])));
     for _ in 0..2 {
-        assert_eq!(shard.act(Action::DeletePortalToken { token: one }), WebhookReply::Done);
+        assert_eq!(shard.act(WebhookAction::DeletePortalToken { token: one }), WebhookReply::Done);
     }
     assert_eq!((opens(&shard, one).is_some(), opens(&shard, other).is_some()), (false, true));
     shard.now += HOUR_US;
     shard.expire();
     assert_eq!(opens(&shard, other), None);
     let last = make(&mut shard);
-    shard.act(Action::DeleteApp { app: acme() });
+    shard.act(WebhookAction::DeleteApp { app: acme() });
     assert_eq!(opens(&shard, last), None, "its application is gone");
 }

@@ -13,12 +13,12 @@ fn an_application_has_a_thousand_endpoints_and_the_cluster_ten() {
     for (mut shard, app, max) in
         [(Shard::with_acme(), acme(), ENDPOINTS_MAX), (Shard::system(), AppRef::Operational, OPERATIONAL_ENDPOINTS_MAX)]
     {
-        let endpoints: Vec<_> = (0..max).map(|_| shard.endpoint_of(app.clone(), None, everything())).collect();
-        let one_more = creating(app.clone(), None, everything());
-        assert_eq!(shard.refused(one_more.clone()), Refusal::TooMany { max: u64::from(max) });
+        let endpoints: Vec<_> = (0..max).map(|_| shard.endpoint_of(app.clone(), None, catch_all_endpoint())).collect();
+        let one_more = creating(app.clone(), None, catch_all_endpoint());
+        assert_eq!(shard.refused(one_more.clone()), WebhookRefusal::TooMany { max: u64::from(max) });
         let endpoint = EndpointRef::Id(endpoints[0].endpoint);
         let delete = DeleteEndpoint { app, endpoint, retention_us: 1 };
-        assert_eq!(shard.act(Action::DeleteEndpoint(delete)), WebhookReply::Done);
+        assert_eq!(shard.act(WebhookAction::DeleteEndpoint(delete)), WebhookReply::Done);
         assert!(matches!(shard.act(one_more), WebhookReply::Endpoint { .. }));
     }
 }
@@ -26,7 +26,7 @@ fn an_application_has_a_thousand_endpoints_and_the_cluster_ten() {
 #[test]
 fn a_rotated_secret_signs_from_its_entry_on_and_the_former_one_until_its_grace_is_over() {
     let mut shard = Shard::with_acme();
-    let endpoint = shard.endpoint(everything());
+    let endpoint = shard.endpoint(catch_all_endpoint());
     assert_eq!(shard.secrets_of(endpoint), [secret(1)]);
     assert_eq!(shard.rotate(endpoint, secret(2), HOUR_US), WebhookReply::Done);
     assert_eq!(shard.secrets_of(endpoint), [secret(2), secret(1)], "the newest first");
@@ -55,7 +55,7 @@ fn a_rotated_secret_signs_from_its_entry_on_and_the_former_one_until_its_grace_i
     }
     assert_eq!(shard.secrets_of(endpoint).len(), 1 + PREVIOUS_SECRETS_MAX);
     let rows = shard.rows.clone();
-    let too_many = WebhookReply::Refused(Refusal::TooManySecrets);
+    let too_many = WebhookReply::Refused(WebhookRefusal::TooManySecrets);
     assert_eq!(shard.rotate(endpoint, secret(20), HOUR_US), too_many);
     assert_eq!(shard.rows, rows);
     shard.now += HOUR_US;
@@ -65,19 +65,19 @@ fn a_rotated_secret_signs_from_its_entry_on_and_the_former_one_until_its_grace_i
 #[test]
 fn a_secret_is_never_printed() {
     let mut shard = Shard::with_acme();
-    let endpoint = shard.endpoint(everything());
-    let printed = format!("{:?} {:?}", shard.target_of(endpoint), creating(acme(), None, everything()));
+    let endpoint = shard.endpoint(catch_all_endpoint());
+    let printed = format!("{:?} {:?}", shard.target_of(endpoint), creating(acme(), None, catch_all_endpoint()));
     assert!(printed.contains("Sealed(…)") && !printed.contains("1, 1, 1") && !printed.contains("\\x01"), "{printed}");
 }
 
 #[test]
 fn headers_are_replaced_or_patched_whatever_their_case() {
     let mut shard = Shard::with_acme();
-    let endpoint = shard.endpoint(everything());
+    let endpoint = shard.endpoint(catch_all_endpoint());
     let set = |patch: bool, headers: &[(&str, Option<&str>)]| {
         let headers = headers.iter().map(|(name, value)| ((*name).to_owned(), value.map(sealed))).collect();
         let endpoint = EndpointRef::Id(endpoint.endpoint);
-        Action::SetHeaders(SetHeaders { app: acme(), endpoint, patch, headers })
+        WebhookAction::SetHeaders(SetHeaders { app: acme(), endpoint, patch, headers })
     };
     let of = |shard: &Shard| shard.target_of(endpoint).unwrap().headers;
     let headers = |all: &[(&str, &str)]| -> Headers {
@@ -88,10 +88,10 @@ fn headers_are_replaced_or_patched_whatever_their_case() {
     shard.act(set(true, &[("x-one", Some("one")), ("X-Three", Some("3")), ("X-TWO", None), ("x-none", None)]));
     assert_eq!(of(&shard), headers(&[("x-one", "one"), ("X-Three", "3")]));
     let long = "v".repeat(HEADER_BYTES_MAX);
-    assert_eq!(shard.refused(set(true, &[("x-long", Some(&long))])), Refusal::HeadersTooLarge);
+    assert_eq!(shard.refused(set(true, &[("x-long", Some(&long))])), WebhookRefusal::HeadersTooLarge);
     let names: Vec<String> = (0..=HEADERS_MAX).map(|n| format!("x-{n}")).collect();
     let many: Vec<_> = names.iter().map(|name| (name.as_str(), Some("v"))).collect();
-    assert_eq!(shard.refused(set(false, &many)), Refusal::HeadersTooLarge);
+    assert_eq!(shard.refused(set(false, &many)), WebhookRefusal::HeadersTooLarge);
     assert_eq!(shard.act(set(false, &many[1..])), WebhookReply::Done);
     assert_eq!(of(&shard).len(), HEADERS_MAX);
     shard.act(set(false, &[]));
@@ -102,8 +102,8 @@ fn headers_are_replaced_or_patched_whatever_their_case() {
 fn an_endpoint_that_is_put_by_its_uid_keeps_it_and_by_its_id_has_what_the_call_says() {
     let mut shard = Shard::with_acme();
     let put = |shard: &mut Shard, endpoint: EndpointRef| {
-        let (app, spec, secret) = (acme(), everything(), secret(1));
-        match shard.act(Action::PutEndpoint(PutEndpoint {
+        let (app, spec, secret) = (acme(), catch_all_endpoint(), secret(1));
+        match shard.act(WebhookAction::PutEndpoint(PutEndpoint {
             app,
             endpoint,
             uid: None,
@@ -125,11 +125,11 @@ fn an_endpoint_that_is_put_by_its_uid_keeps_it_and_by_its_id_has_what_the_call_s
 #[test]
 fn what_a_disabled_endpoint_has_pending_has_no_next_attempt() {
     let mut shard = Shard::with_acme();
-    let endpoint = shard.endpoint(everything());
+    let endpoint = shard.endpoint(catch_all_endpoint());
     let message = shard.publish(message("{}"));
     let next = |shard: &Shard| {
         let message = MessageRef::Id(message);
-        match shard.query_webhooks(WebhookQuery::Deliveries { app: acme(), message, page: all_of_it() }) {
+        match shard.query_webhooks(WebhookQuery::Deliveries { app: acme(), message, page: full_page() }) {
             WebhookAnswer::Deliveries(page) => (page.items[0].status, page.items[0].next_attempt_wall_ms.is_some()),
             other => panic!("{other:?}"),
         }
@@ -148,9 +148,9 @@ fn a_password_stays_if_the_url_comes_back_as_it_is_shown_and_goes_to_no_other() 
     let with = |url: &str, password: Option<&str>| EndpointSpec {
         url: url.to_owned(),
         password: password.map(sealed),
-        ..everything()
+        ..catch_all_endpoint()
     };
-    assert_eq!(shard.refused(creating(acme(), None, with(url, None))), Refusal::PasswordHidden);
+    assert_eq!(shard.refused(creating(acme(), None, with(url, None))), WebhookRefusal::PasswordHidden);
     let endpoint = shard.endpoint(with(url, Some("secret")));
     assert_eq!(shard.view_of(endpoint).spec, with(url, None));
     let patch = |url: &str, password: Option<&str>| EndpointPatch {
@@ -162,13 +162,13 @@ fn a_password_stays_if_the_url_comes_back_as_it_is_shown_and_goes_to_no_other() 
     shard.patch(endpoint, patch(url, None));
     shard.set_disabled(endpoint, true);
     assert_eq!(password(&shard), Some(sealed("secret")));
-    let stolen = Action::PatchEndpoint(PatchEndpoint {
+    let stolen = WebhookAction::PatchEndpoint(PatchEndpoint {
         app: acme(),
         endpoint: EndpointRef::Id(endpoint.endpoint),
         patch: patch(other, None),
         retention_us: RETENTION_US,
     });
-    assert_eq!(shard.refused(stolen), Refusal::PasswordHidden);
+    assert_eq!(shard.refused(stolen), WebhookRefusal::PasswordHidden);
     shard.patch(endpoint, patch(other, Some("new")));
     assert_eq!(password(&shard), Some(sealed("new")));
     shard.patch(endpoint, patch("https://receiver.example", None));
@@ -178,7 +178,7 @@ fn a_password_stays_if_the_url_comes_back_as_it_is_shown_and_goes_to_no_other() 
 #[test]
 fn a_message_names_its_deleted_endpoints_for_a_while() {
     let mut shard = Shard::with_acme();
-    let endpoint = shard.endpoint(everything());
+    let endpoint = shard.endpoint(catch_all_endpoint());
     let id = shard.publish(message("{}"));
     let view = shard.view_of(endpoint);
     shard.delete_endpoint(endpoint);
@@ -191,10 +191,10 @@ fn a_message_names_its_deleted_endpoints_for_a_while() {
 #[test]
 fn operational_endpoints_hear_of_each_change_that_a_person_makes() {
     let mut shard = Shard::with_acme();
-    let watching = wanting(&["endpoint.created", "endpoint.updated", "endpoint.deleted"], &[]);
+    let watching = endpoint_subscribed_to(&["endpoint.created", "endpoint.updated", "endpoint.deleted"], &[]);
     let watching = OperationalEndpoint { spec: watching, ..operational(operational_ids(1)[0]) };
     assert_eq!(shard.copy_operational(1, vec![watching]), 1);
-    let endpoint = shard.endpoint(everything());
+    let endpoint = shard.endpoint(catch_all_endpoint());
     shard.set_disabled(endpoint, true);
     shard.rotate(endpoint, secret(2), HOUR_US);
     shard.delete_endpoint(endpoint);
@@ -205,18 +205,19 @@ fn operational_endpoints_hear_of_each_change_that_a_person_makes() {
 #[test]
 fn an_endpoint_that_was_stored_with_two_credentials_stays_usable_but_gets_no_new_ones() {
     let mut shard = Shard::with_acme();
-    let endpoint = shard.endpoint(EndpointSpec { url: "https://ann@receiver.example/".to_owned(), ..everything() });
+    let endpoint =
+        shard.endpoint(EndpointSpec { url: "https://ann@receiver.example/".to_owned(), ..catch_all_endpoint() });
     let named = EndpointRef::Id(endpoint.endpoint);
     let set = |name: &str| {
         let headers = [(name.to_owned(), Some(sealed("x")))].into();
-        Action::SetHeaders(SetHeaders { app: acme(), endpoint: named.clone(), patch: true, headers })
+        WebhookAction::SetHeaders(SetHeaders { app: acme(), endpoint: named.clone(), patch: true, headers })
     };
     assert_eq!(shard.act(set("Authorization")), WebhookReply::Done);
     shard.upgrade_to_format_3();
     shard.set_disabled(endpoint, true);
     assert_eq!(shard.act(set("x-other")), WebhookReply::Done);
-    assert_eq!(shard.refused(set("authorization")), Refusal::TwoCredentials);
+    assert_eq!(shard.refused(set("authorization")), WebhookRefusal::TwoCredentials);
     let patch = EndpointPatch { url: Some("https://bob@receiver.example/".to_owned()), ..EndpointPatch::default() };
     let moved = PatchEndpoint { app: acme(), endpoint: named, patch, retention_us: RETENTION_US };
-    assert_eq!(shard.refused(Action::PatchEndpoint(moved)), Refusal::TwoCredentials);
+    assert_eq!(shard.refused(WebhookAction::PatchEndpoint(moved)), WebhookRefusal::TwoCredentials);
 }

@@ -2,7 +2,7 @@
 
 use onceward_core::{
     gates::GateName,
-    idempotency::{BeginCommand, CompleteCommand, CompleteReply, Publishing},
+    idempotency::{BeginCommand, CompleteCommand, CompleteReply, Outbox},
 };
 
 use super::*;
@@ -16,7 +16,7 @@ fn announcing(shard: &Shard, token: u64, of: &str, message: Result<NewMessage, S
         token,
         response: response("ok").into(),
         wall_ms: shard.wall_ms(),
-        publishing: Publishing { retention_us: RETENTION_US, event: Some(Box::new(event)), ..Publishing::default() },
+        publishing: Outbox { retention_us: RETENTION_US, event: Some(Box::new(event)), ..Outbox::default() },
         trace: None,
     })
 }
@@ -28,7 +28,7 @@ fn is_completed(reply: &Reply) -> bool {
 #[test]
 fn an_event_is_published_in_the_entry_of_its_answer_and_makes_its_application() {
     let mut shard = Shard::data();
-    let token = shard.start(shard.beginning("1"));
+    let token = shard.start(shard.begin_command("1"));
     let complete = announcing(&shard, token, "acme", Ok(message_with_id("evt", "{}")));
     assert!(is_completed(&shard.apply(complete.clone())));
     assert_eq!((shard.rows_of(Kind::App), shard.rows_of(Kind::Message)), (1, 1));
@@ -47,7 +47,7 @@ fn an_event_that_cannot_be_published_costs_nobody_an_answer_and_operational_endp
     ] {
         let (mut shard, told) = with_operational();
         shard.publish(message_with_id("evt", "{}"));
-        let token = shard.start(BeginCommand { account: account(of), ..shard.beginning("1") });
+        let token = shard.start(BeginCommand { account: account(of), ..shard.begin_command("1") });
         let complete = announcing(&shard, token, of, message);
         assert!(is_completed(&shard.apply(complete)), "{reason}");
         let notices = shard.notices();

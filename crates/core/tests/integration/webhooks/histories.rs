@@ -19,7 +19,7 @@ fn stats(shard: &Shard, key: EndpointKey, since_wall_ms: u64, until_wall_ms: u64
     (sums, queries)
 }
 
-fn listed(shard: &Shard, key: EndpointKey, filter: MessageFilter, page: PageIn) -> Page<EndpointMessageView> {
+fn listed(shard: &Shard, key: EndpointKey, filter: MessageFilter, page: PageRequest) -> ListPage<EndpointMessageView> {
     let endpoint = EndpointRef::Id(key.endpoint);
     let query =
         WebhookQuery::MessagesOfEndpoint { app: acme(), endpoint, filter, status: None, with_payload: false, page };
@@ -29,7 +29,7 @@ fn listed(shard: &Shard, key: EndpointKey, filter: MessageFilter, page: PageIn) 
 #[derive(Debug, Clone)]
 enum Step {
     Publish,
-    Report(Verdict),
+    Report(DeliveryVerdict),
     Resend,
     Skip,
     Expunge,
@@ -40,7 +40,7 @@ enum Step {
 }
 
 fn step() -> impl Strategy<Value = (Step, Index, Index)> {
-    let verdict = prop::sample::select(&[Verdict::Succeeded, RETRY, Verdict::Exhausted][..]);
+    let verdict = prop::sample::select(&[DeliveryVerdict::Succeeded, RETRY, DeliveryVerdict::Exhausted][..]);
     let step = prop_oneof![
         10 => Just(Step::Publish),
         6 => verdict.prop_map(Step::Report),
@@ -58,8 +58,8 @@ proptest! {
     fn the_statistics_of_any_time_are_those_of_its_listed_messages(steps in prop::collection::vec(step(), 1..50)) {
         let mut shard = Shard::with_acme();
         shard.apply(RaiseFormat { to: Format::SIX }.into());
-        let polled = EndpointSpec { url: String::new(), polled: true, ..everything() };
-        let specs = [everything(), EndpointSpec { ordering: Ordering::Fifo, ..everything() }, wanting(&["other"], &[]), polled];
+        let polled = EndpointSpec { url: String::new(), polled: true, ..catch_all_endpoint() };
+        let specs = [catch_all_endpoint(), EndpointSpec { ordering: DeliveryOrder::Fifo, ..catch_all_endpoint() }, endpoint_subscribed_to(&["other"], &[]), polled];
         let endpoints = specs.map(|spec| shard.endpoint(spec));
         let (mut messages, mut times) = (vec![shard.publish(message("{}"))], vec![0, u64::MAX]);
         for (step, one, other) in steps {
@@ -68,12 +68,12 @@ proptest! {
             match step {
                 Step::Publish => messages.push(shard.publish(message("{}"))),
                 Step::Report(verdict) => _ = shard.report(vec![outcome(key, id, 0, verdict)]),
-                Step::Resend => _ = shard.act(Action::Resend(Resend { app, message: of, endpoint })),
-                Step::Skip => _ = shard.act(Action::Skip(Skip { app, message: of, endpoint })),
-                Step::Expunge => _ = shard.act(Action::ExpungeMessage(ExpungeMessage { app, message: of })),
+                Step::Resend => _ = shard.act(WebhookAction::Resend(Resend { app, message: of, endpoint })),
+                Step::Skip => _ = shard.act(WebhookAction::Skip(SkipDelivery { app, message: of, endpoint })),
+                Step::Expunge => _ = shard.act(WebhookAction::ExpungeMessage(ExpungeMessage { app, message: of })),
                 Step::Commit(number) => {
-                    let (endpoint, to) = (EndpointRef::Id(endpoints[3].endpoint), MoveTo::Committed(number));
-                    shard.act(Action::MoveConsumer(MoveConsumer { app, endpoint, consumer: name("c"), to }));
+                    let (endpoint, to) = (EndpointRef::Id(endpoints[3].endpoint), ConsumerPosition::Committed(number));
+                    shard.act(WebhookAction::MoveConsumer(MoveConsumer { app, endpoint, consumer: name("c"), to }));
                 }
                 Step::Disable(is_disabled) => shard.set_disabled(key, is_disabled),
                 Step::Rise => _ = shard.apply(RaiseFormat { to: Format::SEVEN }.into()),
@@ -84,16 +84,16 @@ proptest! {
                 }
             }
             for (key, time) in endpoints.into_iter().flat_map(|key| [(key, 0..u64::MAX), (key, *one.get(&times)..*other.get(&times))]) {
-                let mut all = listed(&shard, key, MessageFilter::default(), all_of_it()).items;
+                let mut all = listed(&shard, key, MessageFilter::default(), full_page()).items;
                 all.retain(|it| time.contains(&it.message.created_wall_ms));
                 let statuses = [DeliveryStatus::Succeeded, DeliveryStatus::Pending, DeliveryStatus::Failed, DeliveryStatus::Withheld];
                 let counts = statuses.map(|status| all.iter().filter(|it| it.status == status).count() as u64);
                 prop_assert_eq!(stats(&shard, key, time.start, time.end).0, counts);
                 let filter = MessageFilter { after_wall_ms: Some(time.start), before_wall_ms: Some(time.end), ..Default::default() };
-                prop_assert_eq!(listed(&shard, key, filter, all_of_it()).items, all);
+                prop_assert_eq!(listed(&shard, key, filter, full_page()).items, all);
             }
         }
-        shard.act(Action::DeleteApp { app: acme() });
+        shard.act(WebhookAction::DeleteApp { app: acme() });
         expire_all(&mut shard);
         prop_assert_eq!(shard.rows_of(Kind::DeliveryCounts), 0);
     }
@@ -103,13 +103,13 @@ proptest! {
 fn one_query_counts_a_long_history_and_finds_a_time_in_it() {
     let mut shard = Shard::with_acme();
     shard.apply(RaiseFormat { to: Format::SEVEN }.into());
-    let (endpoint, mut times) = (shard.endpoint(everything()), Vec::new());
+    let (endpoint, mut times) = (shard.endpoint(catch_all_endpoint()), Vec::new());
     for count in [2_500, 1, 2_500] {
         times.push(shard.wall_ms());
         let command = Command::Webhook(Box::new(shard.webhook(publishing(message("{}")))));
         let published = shard.apply_all(vec![command; count]).into_iter().map(|reply| match reply {
             Reply::Webhook(reply) => match *reply {
-                WebhookReply::Published { message, .. } => outcome(endpoint, message.id, 0, Verdict::Succeeded),
+                WebhookReply::Published { message, .. } => outcome(endpoint, message.id, 0, DeliveryVerdict::Succeeded),
                 other => panic!("{other:?}"),
             },
             other => panic!("{other:?}"),
@@ -123,13 +123,13 @@ fn one_query_counts_a_long_history_and_finds_a_time_in_it() {
     let filter =
         MessageFilter { after_wall_ms: Some(times[1]), before_wall_ms: Some(times[1] + 1), ..Default::default() };
     for descending in [false, true] {
-        let (page, app, filter) = (PageIn { descending, ..all_of_it() }, acme(), filter.clone());
+        let (page, app, filter) = (PageRequest { descending, ..full_page() }, acme(), filter.clone());
         let of_endpoint = listed(&shard, endpoint, filter.clone(), page);
         let query = WebhookQuery::Messages { app: acme(), filter: filter.clone(), with_payload: false, page };
-        let of_app: Page<MessageView> = shard.query_webhooks(query).try_into().unwrap();
+        let of_app: ListPage<MessageView> = shard.query_webhooks(query).try_into().unwrap();
         let (endpoint, filter) =
             (EndpointRef::Id(endpoint.endpoint), AttemptFilter { message: filter, ..Default::default() });
-        let attempts: Page<AttemptView> =
+        let attempts: ListPage<AttemptView> =
             shard.query_webhooks(WebhookQuery::AttemptsOfEndpoint { app, endpoint, filter, page }).try_into().unwrap();
         let found = [
             (of_endpoint.items.len(), of_endpoint.done),

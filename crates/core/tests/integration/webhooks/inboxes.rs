@@ -24,7 +24,7 @@ fn receive(shard: &mut Shard, event_id: &str, body: &str, nonce: u8) -> (Message
     arrive(shard, receiving(event_id, body), nonce)
 }
 
-fn arrive(shard: &mut Shard, event: Action, nonce: u8) -> (MessageView, bool) {
+fn arrive(shard: &mut Shard, event: WebhookAction, nonce: u8) -> (MessageView, bool) {
     let command = WebhookCommand { nonce: [nonce; 6], ..shard.webhook(event) };
     let Reply::Webhook(reply) = shard.apply(command.into()) else { panic!("it is a command of webhooks") };
     (*reply).try_into().unwrap()
@@ -54,7 +54,7 @@ fn the_same_id_with_other_bytes_is_a_duplicate_and_a_command_that_is_sent_again_
     let shown = MessageView::try_from(shard.query_webhooks(query)).unwrap().payload.unwrap();
     assert_eq!(shown, r#"{"path":"/hooks?a","headers":{"content-type":"text/plain"},"text":"first"}"#);
 
-    shard.report_one(endpoint, first.id, 0, Verdict::Succeeded);
+    shard.report_one(endpoint, first.id, 0, DeliveryVerdict::Succeeded);
     for (wait_us, is_known) in [(RETENTION_US - DAY_US, true), (DAY_US, false)] {
         shard.now += wait_us;
         expire_all(&mut shard);
@@ -66,7 +66,7 @@ fn the_same_id_with_other_bytes_is_a_duplicate_and_a_command_that_is_sent_again_
 fn each_subscriber_has_its_copy_also_of_an_event_that_format_4_has_stored() {
     let (mut shard, long) = (shard_with_inboxes(), "x".repeat(256));
     receive(&mut shard, "old", "", 0);
-    assert_eq!(shard.refused(receiving_for("old", 1, "/hooks")), Refusal::NotRisen);
+    assert_eq!(shard.refused(receiving_for("old", 1, "/hooks")), WebhookRefusal::NotRisen);
     shard.apply(RaiseFormat { to: Format::FIVE }.into());
     let arrivals = [
         ("old", 1, "/Hooks/?a", "old", true),
@@ -90,7 +90,7 @@ fn a_secret_tells_subscribers_apart_also_from_those_of_format_5_and_no_mark_outl
     shard.apply(RaiseFormat { to: Format::FIVE }.into());
     // Secret number 2 has verified this event.
     let (old, _) = arrive(&mut shard, receiving_for("old", 1, "/hooks"), 0);
-    assert_eq!(shard.refused(receiving_signed("old", &[2], None)), Refusal::NotRisen);
+    assert_eq!(shard.refused(receiving_signed("old", &[2], None)), WebhookRefusal::NotRisen);
     shard.apply(RaiseFormat { to: Format::SIX }.into());
     let mut stored = vec![old];
     let arrivals: [(_, &[u32], _); 8] = [
@@ -117,7 +117,7 @@ fn a_secret_tells_subscribers_apart_also_from_those_of_format_5_and_no_mark_outl
 
     let endpoint = inboxes(&shard, "api")[0].endpoint;
     for event in stored {
-        shard.report_one(endpoint, event.id, 0, Verdict::Succeeded);
+        shard.report_one(endpoint, event.id, 0, DeliveryVerdict::Succeeded);
     }
     shard.now += RETENTION_US + DAY_US;
     expire_all(&mut shard);
@@ -128,9 +128,9 @@ fn a_secret_tells_subscribers_apart_also_from_those_of_format_5_and_no_mark_outl
 fn each_subscriber_has_its_queue_through_a_rotation_and_behind_the_events_of_format_5() {
     let mut shard = shard_with_inboxes();
     shard.apply(RaiseFormat { to: Format::FIVE }.into());
-    let Action::Receive(mut old) = receiving_for("old", 1, "/hooks") else { panic!("it receives") };
+    let WebhookAction::Receive(mut old) = receiving_for("old", 1, "/hooks") else { panic!("it receives") };
     old.message.ordering_key = Some("bob".to_owned());
-    let old = arrive(&mut shard, Action::Receive(old), 0).0.id;
+    let old = arrive(&mut shard, WebhookAction::Receive(old), 0).0.id;
     shard.apply(RaiseFormat { to: Format::SIX }.into());
     let events: [(_, &[u32], _); 4] =
         [("1", &[1], "ann"), ("1", &[2], "ann"), ("2", &[3, 1], "ann"), ("3", &[1], "bob")];
@@ -139,11 +139,11 @@ fn each_subscriber_has_its_queue_through_a_rotation_and_behind_the_events_of_for
     let endpoint = inboxes(&shard, "api")[0].endpoint;
     assert_eq!(shard.due_now(endpoint), [old, first, other]);
     for event in [old, first, other] {
-        shard.report_one(endpoint, event, 0, Verdict::Succeeded);
+        shard.report_one(endpoint, event, 0, DeliveryVerdict::Succeeded);
     }
     assert_eq!(BTreeSet::from_iter(shard.due_now(endpoint)), [rotated, behind_old].into());
     let (app, message) = (AppRef::Id(endpoint.app), MessageRef::Id(first));
-    shard.act(Action::Resend(Resend { app, message, endpoint: EndpointRef::Id(endpoint.endpoint) }));
+    shard.act(WebhookAction::Resend(Resend { app, message, endpoint: EndpointRef::Id(endpoint.endpoint) }));
     assert!(!shard.due_now(endpoint).contains(&first));
 }
 
@@ -152,11 +152,11 @@ fn a_failed_probe_is_listed_once_and_leaves_the_schedule_alone() {
     let mut shard = shard_with_inboxes();
     shard.apply(RaiseFormat { to: Format::SIX }.into());
     let (event, endpoint) = (receive(&mut shard, "evt", "", 1).0.id, inboxes(&shard, "api")[0].endpoint);
-    shard.report_one(endpoint, event, 0, Verdict::Retry { after_us: DAY_US });
+    shard.report_one(endpoint, event, 0, DeliveryVerdict::Retry { after_us: DAY_US });
     let state = |shard: &Shard| {
         (shard.delivery(endpoint, event).unwrap().due, pending_delivery(&shard.rows, endpoint, event).unwrap())
     };
-    let (before, mut probe) = (state(&shard), outcome(endpoint, event, 1, Verdict::Probed));
+    let (before, mut probe) = (state(&shard), outcome(endpoint, event, 1, DeliveryVerdict::Probed));
     probe.answer.started_wall_ms += 15_000;
     shard.report(vec![probe.clone(), probe]);
     assert_eq!((state(&shard), shard.rows_of(Kind::Attempt)), (before, 2));
@@ -165,7 +165,7 @@ fn a_failed_probe_is_listed_once_and_leaves_the_schedule_alone() {
 #[test]
 fn an_event_that_fails_after_each_wake_is_woken_by_fewer_and_fewer_probes() {
     let wakes_in_ten_minutes = |format| {
-        let (mut shard, late) = (shard_with_inboxes(), Verdict::Retry { after_us: DAY_US });
+        let (mut shard, late) = (shard_with_inboxes(), DeliveryVerdict::Retry { after_us: DAY_US });
         shard.apply(RaiseFormat { to: format }.into());
         let (fatal, endpoint) = (receive(&mut shard, "fatal", "", 1).0.id, inboxes(&shard, "api")[0].endpoint);
         shard.report_one(endpoint, fatal, 0, late);
@@ -174,12 +174,12 @@ fn an_event_that_fails_after_each_wake_is_woken_by_fewer_and_fewer_probes() {
             shard.now += 20_000_000;
             let probed = receive(&mut shard, &number.to_string(), "", 1).0.id;
             shard.report_one(endpoint, probed, 0, late);
-            shard.report_one(endpoint, probed, 1, Verdict::Succeeded);
+            shard.report_one(endpoint, probed, 1, DeliveryVerdict::Succeeded);
             shard.now += 1;
             shard.apply(Command::RunPieces);
             if shard.due_now(endpoint) == [fatal] {
                 wakes += 1;
-                shard.report_one(endpoint, fatal, wakes, Verdict::Retry { after_us: 0 });
+                shard.report_one(endpoint, fatal, wakes, DeliveryVerdict::Retry { after_us: 0 });
             }
         }
         wakes
@@ -189,15 +189,17 @@ fn an_event_that_fails_after_each_wake_is_woken_by_fewer_and_fewer_probes() {
 
 #[test]
 fn a_redelivery_starts_an_attempt_unless_the_upstream_has_the_event_or_is_getting_it() {
-    let (mut shard, late) = (shard_with_inboxes(), Verdict::Retry { after_us: DAY_US });
+    let (mut shard, late) = (shard_with_inboxes(), DeliveryVerdict::Retry { after_us: DAY_US });
     shard.apply(RaiseFormat { to: Format::FIVE }.into());
     let ids = ["delivered", "running", "waiting", "failed", "without-payload"];
     let [delivered, running, waiting, failed, emptied] = ids.map(|id| receive(&mut shard, id, "", 1).0.id);
     let endpoint = inboxes(&shard, "api")[0].endpoint;
-    for (event, verdict) in [(delivered, Verdict::Succeeded), (waiting, late), (failed, Verdict::Exhausted)] {
+    for (event, verdict) in
+        [(delivered, DeliveryVerdict::Succeeded), (waiting, late), (failed, DeliveryVerdict::Exhausted)]
+    {
         shard.report_one(endpoint, event, 0, verdict);
     }
-    shard.act(Action::ExpungeMessage(ExpungeMessage {
+    shard.act(WebhookAction::ExpungeMessage(ExpungeMessage {
         app: AppRef::Id(endpoint.app),
         message: MessageRef::Id(emptied),
     }));
@@ -206,7 +208,7 @@ fn a_redelivery_starts_an_attempt_unless_the_upstream_has_the_event_or_is_gettin
     shard.now += 1_000;
     assert_eq!(ids.map(|id| receive(&mut shard, id, "", 2).1), [true; 5]);
     assert_eq!(shard.due_now(endpoint), [running, waiting, failed, emptied]);
-    shard.report_one(endpoint, waiting, 1, Verdict::Retry { after_us: 0 });
+    shard.report_one(endpoint, waiting, 1, DeliveryVerdict::Retry { after_us: 0 });
     assert_eq!(due(&shard), before);
     assert_eq!(pending_delivery(&shard.rows, endpoint, waiting).unwrap().unwrap().scheduled_tries, Some(1));
 }
@@ -215,12 +217,12 @@ fn a_redelivery_starts_an_attempt_unless_the_upstream_has_the_event_or_is_gettin
 fn the_events_behind_a_blocked_one_count_as_waiting() {
     let mut shard = shard_with_inboxes();
     let [first, queued, due] = [("1", Some("key")), ("2", Some("key")), ("3", None)].map(|(id, key)| {
-        let Action::Receive(mut event) = receiving(id, "") else { panic!("it receives") };
+        let WebhookAction::Receive(mut event) = receiving(id, "") else { panic!("it receives") };
         event.message.ordering_key = key.map(str::to_owned);
-        arrive(&mut shard, Action::Receive(event), 1).0.id
+        arrive(&mut shard, WebhookAction::Receive(event), 1).0.id
     });
     let (endpoint, mut reached) = (inboxes(&shard, "api")[0].endpoint, None);
-    shard.report_one(endpoint, first, 0, Verdict::Exhausted);
+    shard.report_one(endpoint, first, 0, DeliveryVerdict::Exhausted);
     let pages = [(); 3].map(|()| waiting_events(&shard.rows, endpoint, &mut reached).unwrap());
     assert_eq!(pages, [vec![due], vec![queued], vec![]]);
 }
@@ -228,10 +230,10 @@ fn the_events_behind_a_blocked_one_count_as_waiting() {
 #[test]
 fn an_id_is_kept_for_30_days_however_short_the_retention_is() {
     let mut shard = shard_with_inboxes();
-    let Action::Receive(event) = receiving("evt", "") else { panic!("it receives") };
-    shard.act(Action::Receive(Receive { retention_us: DAY_US, ..event }));
+    let WebhookAction::Receive(event) = receiving("evt", "") else { panic!("it receives") };
+    shard.act(WebhookAction::Receive(ReceiveEvent { retention_us: DAY_US, ..event }));
     let endpoint = inboxes(&shard, "api")[0].endpoint;
-    shard.report_one(endpoint, shard.due_now(endpoint)[0], 0, Verdict::Succeeded);
+    shard.report_one(endpoint, shard.due_now(endpoint)[0], 0, DeliveryVerdict::Succeeded);
     shard.now += 30 * DAY_US - 1_000_000;
     expire_all(&mut shard);
     assert!(receive(&mut shard, "evt", "", 9).1);
@@ -242,10 +244,10 @@ fn a_job_resends_the_failed_events_of_an_inbox() {
     let mut shard = shard_with_inboxes();
     let [failed, delivered] = ["1", "2"].map(|id| receive(&mut shard, id, "", 1).0.id);
     let endpoint = inboxes(&shard, "api")[0].endpoint;
-    shard.report_one(endpoint, failed, 0, Verdict::Exhausted);
-    shard.report_one(endpoint, delivered, 0, Verdict::Succeeded);
+    shard.report_one(endpoint, failed, 0, DeliveryVerdict::Exhausted);
+    shard.report_one(endpoint, delivered, 0, DeliveryVerdict::Succeeded);
     assert_eq!(shard.due_now(endpoint), []);
-    shard.job(endpoint, Which::Failed);
+    shard.job(endpoint, JobSelection::Failed);
     expire_all(&mut shard);
     assert_eq!(shard.due_now(endpoint), [failed]);
 }
@@ -254,7 +256,7 @@ fn a_job_resends_the_failed_events_of_an_inbox() {
 fn an_older_format_has_no_inboxes() {
     let mut shard = Shard::data();
     shard.upgrade_to_format_3();
-    assert_eq!(shard.refused(receiving("evt", "")), Refusal::NotRisen);
+    assert_eq!(shard.refused(receiving("evt", "")), WebhookRefusal::NotRisen);
 }
 
 #[test]
@@ -265,23 +267,28 @@ fn nobody_publishes_to_an_inbox_redirects_it_or_opens_its_portal() {
     let (app, endpoint) = (AppRef::Id(key.app), EndpointRef::Id(key.endpoint));
     let patch = EndpointPatch { url: Some("https://other.example".to_owned()), ..EndpointPatch::default() };
     for action in [
-        creating(app.clone(), None, everything()),
-        Action::PatchEndpoint(PatchEndpoint { app: app.clone(), endpoint, patch, retention_us: RETENTION_US }),
-        Action::Publish(Publish { app: app.clone(), message: message("{}"), retention_us: RETENTION_US, only: None }),
-        Action::CreatePortalToken(CreatePortalToken {
+        creating(app.clone(), None, catch_all_endpoint()),
+        WebhookAction::PatchEndpoint(PatchEndpoint { app: app.clone(), endpoint, patch, retention_us: RETENTION_US }),
+        WebhookAction::Publish(Publish {
+            app: app.clone(),
+            message: message("{}"),
+            retention_us: RETENTION_US,
+            only: None,
+        }),
+        WebhookAction::CreatePortalToken(CreatePortalToken {
             app: app.clone(),
             hash: [3; 32],
             ttl_us: DAY_US,
             feature_flags: Vec::new(),
         }),
     ] {
-        assert_eq!(shard.refused(action), Refusal::OfInbox);
+        assert_eq!(shard.refused(action), WebhookRefusal::OfInbox);
     }
-    let listed: Page<AppView> = shard.query_webhooks(WebhookQuery::Apps { page: all_of_it() }).try_into().unwrap();
+    let listed: ListPage<AppView> = shard.query_webhooks(WebhookQuery::Apps { page: full_page() }).try_into().unwrap();
     assert_eq!(listed.items.iter().map(AppView::account).collect::<Vec<_>>(), ["acme"]);
-    assert_eq!(confidential(&shard.rows, None).unwrap().endpoints, [(key, Vec::new())]);
+    assert_eq!(list_secrets(&shard.rows, None).unwrap().endpoints, [(key, Vec::new())]);
 
-    assert_eq!(shard.act(Action::DeleteApp { app }), WebhookReply::Done);
+    assert_eq!(shard.act(WebhookAction::DeleteApp { app }), WebhookReply::Done);
     expire_all(&mut shard);
     assert_eq!([Kind::Inbox, Kind::Message, Kind::Payload, Kind::EventId].map(|kind| shard.rows_of(kind)), [0; 4]);
     assert!(!receive(&mut shard, "evt", "", 2).1);
@@ -297,9 +304,9 @@ fn a_restart_of_the_upstream_is_not_told_and_no_failure_disables_an_inbox() {
         assert_eq!(shard.notices().len(), 0);
         shard.report_one(endpoint, first, tries, RETRY);
     }
-    shard.report_one(endpoint, first, 10, Verdict::Exhausted);
+    shard.report_one(endpoint, first, 10, DeliveryVerdict::Exhausted);
     shard.now += DISABLE_AFTER_US + 1;
-    shard.report_one(endpoint, second, 0, Verdict::Exhausted);
+    shard.report_one(endpoint, second, 0, DeliveryVerdict::Exhausted);
     let told: Vec<_> = shard.notices().iter().map(|notice| notice["type"].clone()).collect();
     assert_eq!(told, ["message.attempt.failing", "message.attempt.exhausted", "message.attempt.exhausted"]);
     assert!(!shard.target_of(endpoint).unwrap().disabled);

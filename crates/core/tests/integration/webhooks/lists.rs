@@ -20,13 +20,13 @@ fn event_types_are_listed_page_by_page_in_both_orders_and_both_directions() {
     let names: Vec<String> = (10..31).map(|n| format!("t{n}")).collect();
     for of in &names {
         let spec = EventTypeSpec { archived: of.ends_with('5'), ..event_type_spec("") };
-        shard.act(Action::EventType(EventTypeChange::Put { name: name(of), spec }));
+        shard.act(WebhookAction::EventType(EventTypeChange::Put { name: name(of), spec }));
     }
-    for (limit, include_archived, descending) in every_way() {
+    for (limit, include_archived, descending) in paging_options() {
         let page = |cursor: Option<Name>, backwards: bool| {
             let list = WebhookQuery::EventTypes { cursor, backwards, descending, include_archived, limit };
             match shard.query_webhooks(list) {
-                WebhookAnswer::EventTypes(Page { items, done, .. }) => {
+                WebhookAnswer::EventTypes(ListPage { items, done, .. }) => {
                     let names: Vec<String> = items.iter().map(|item| item.name.as_str().to_owned()).collect();
                     (names, done)
                 }
@@ -55,17 +55,17 @@ fn event_types_are_listed_page_by_page_in_both_orders_and_both_directions() {
     }
 }
 
-fn every_way() -> impl Iterator<Item = (u32, bool, bool)> {
+fn paging_options() -> impl Iterator<Item = (u32, bool, bool)> {
     [1, 2, 3, 7, 21, 22, 250].into_iter().flat_map(|limit| {
         [(false, false), (false, true), (true, false), (true, true)].map(|(one, two)| (limit, one, two))
     })
 }
 
 /// Collects all pages of a list in one direction, and asserts that each has at most `limit` items.
-fn walk<T: Clone>(limit: u32, backwards: bool, descending: bool, list: impl Fn(PageIn) -> Page<T>) -> Vec<T> {
+fn walk<T: Clone>(limit: u32, backwards: bool, descending: bool, list: impl Fn(PageRequest) -> ListPage<T>) -> Vec<T> {
     let (mut found, mut cursor) = (Vec::new(), None);
     loop {
-        let page = list(PageIn { cursor, backwards, descending, limit });
+        let page = list(PageRequest { cursor, backwards, descending, limit });
         assert!(page.items.len() <= limit as usize);
         assert!(page.done || page.cursor.is_some(), "a page that is not the last one gets further");
         found = if backwards { [page.items, found].concat() } else { [found, page.items].concat() };
@@ -77,8 +77,8 @@ fn walk<T: Clone>(limit: u32, backwards: bool, descending: bool, list: impl Fn(P
 }
 
 /// Asserts that paging through a list gives `expected` for every page size, order and direction.
-fn assert_pages<T: Clone + PartialEq + std::fmt::Debug>(expected: &[T], list: impl Fn(PageIn) -> Page<T>) {
-    for (limit, backwards, descending) in every_way() {
+fn assert_pages<T: Clone + PartialEq + std::fmt::Debug>(expected: &[T], list: impl Fn(PageRequest) -> ListPage<T>) {
+    for (limit, backwards, descending) in paging_options() {
         let mut expected = expected.to_vec();
         if descending {
             expected.reverse();
@@ -92,16 +92,16 @@ fn every_list_has_everything_once_whichever_way_it_is_walked() {
     let mut shard = Shard::with_acme();
     let apps: Vec<_> = std::iter::once(shard.app_id()).chain((0..20).map(|_| shard.create_app(None).id)).collect();
     assert_pages(&apps, |page| match shard.query_webhooks(WebhookQuery::Apps { page }) {
-        WebhookAnswer::Apps(Page { items, done, cursor }) => {
-            Page { items: items.iter().map(|app| app.id).collect(), done, cursor }
+        WebhookAnswer::Apps(ListPage { items, done, cursor }) => {
+            ListPage { items: items.iter().map(|app| app.id).collect(), done, cursor }
         }
         other => panic!("{other:?}"),
     });
-    let endpoints: Vec<_> = (0..21).map(|_| shard.endpoint(everything())).collect();
+    let endpoints: Vec<_> = (0..21).map(|_| shard.endpoint(catch_all_endpoint())).collect();
     let ids: Vec<_> = endpoints.iter().map(|endpoint| endpoint.endpoint).collect();
     assert_pages(&ids, |page| match shard.query_webhooks(WebhookQuery::Endpoints { app: acme(), page }) {
-        WebhookAnswer::Endpoints(Page { items, done, cursor }) => {
-            Page { items: items.iter().map(|endpoint| endpoint.id).collect(), done, cursor }
+        WebhookAnswer::Endpoints(ListPage { items, done, cursor }) => {
+            ListPage { items: items.iter().map(|endpoint| endpoint.id).collect(), done, cursor }
         }
         other => panic!("{other:?}"),
     });
@@ -110,9 +110,9 @@ fn every_list_has_everything_once_whichever_way_it_is_walked() {
         assert_pages(&messages, |page| {
             let filter = MessageFilter::default();
             match shard.query_webhooks(WebhookQuery::Messages { app: acme(), filter, with_payload, page }) {
-                WebhookAnswer::Messages(Page { items, done, cursor }) => {
+                WebhookAnswer::Messages(ListPage { items, done, cursor }) => {
                     assert!(items.iter().all(|item| item.payload.is_some() == with_payload));
-                    Page { items: items.iter().map(|message| message.id).collect(), done, cursor }
+                    ListPage { items: items.iter().map(|message| message.id).collect(), done, cursor }
                 }
                 other => panic!("{other:?}"),
             }
@@ -121,8 +121,8 @@ fn every_list_has_everything_once_whichever_way_it_is_walked() {
     let message = MessageRef::Id(messages[3]);
     assert_pages(&ids, |page| {
         match shard.query_webhooks(WebhookQuery::Deliveries { app: acme(), message: message.clone(), page }) {
-            WebhookAnswer::Deliveries(Page { items, done, cursor }) => {
-                Page { items: items.iter().map(|delivery| delivery.endpoint_id).collect(), done, cursor }
+            WebhookAnswer::Deliveries(ListPage { items, done, cursor }) => {
+                ListPage { items: items.iter().map(|delivery| delivery.endpoint_id).collect(), done, cursor }
             }
             other => panic!("{other:?}"),
         }
@@ -132,25 +132,25 @@ fn every_list_has_everything_once_whichever_way_it_is_walked() {
 #[test]
 fn attempts_are_listed_by_message_and_by_endpoint_with_their_filters() {
     let mut shard = Shard::with_acme();
-    let endpoints: Vec<_> = (0..21).map(|_| shard.endpoint(everything())).collect();
+    let endpoints: Vec<_> = (0..21).map(|_| shard.endpoint(catch_all_endpoint())).collect();
     let tagged =
         NewMessage { tags: vec!["eu".to_owned()], channels: vec!["c".to_owned()], ..message_with_id("evt", "{}") };
     let first = shard.publish(tagged);
     let others: Vec<_> =
         (0..20).map(|_| shard.publish(NewMessage { event_type: name("other"), ..message("{}") })).collect();
     for &endpoint in &endpoints {
-        shard.report_one(endpoint, first, 0, if endpoint == endpoints[0] { RETRY } else { Verdict::Succeeded });
+        shard.report_one(endpoint, first, 0, if endpoint == endpoints[0] { RETRY } else { DeliveryVerdict::Succeeded });
     }
     for &other in &others {
-        shard.report_one(endpoints[0], other, 0, Verdict::Exhausted);
+        shard.report_one(endpoints[0], other, 0, DeliveryVerdict::Exhausted);
     }
     let of_message = |filter: AttemptFilter| {
         let shard = &shard;
-        move |page: PageIn| {
+        move |page: PageRequest| {
             let (message, filter) = (MessageRef::EventId(name("evt")), filter.clone());
             match shard.query_webhooks(WebhookQuery::AttemptsOfMessage { app: acme(), message, filter, page }) {
-                WebhookAnswer::Attempts(Page { items, done, cursor }) => {
-                    Page { items: items.iter().map(|item| (item.message, item.endpoint)).collect(), done, cursor }
+                WebhookAnswer::Attempts(ListPage { items, done, cursor }) => {
+                    ListPage { items: items.iter().map(|item| (item.message, item.endpoint)).collect(), done, cursor }
                 }
                 other => panic!("{other:?}"),
             }
@@ -158,11 +158,11 @@ fn attempts_are_listed_by_message_and_by_endpoint_with_their_filters() {
     };
     let of_endpoint = |filter: AttemptFilter| {
         let (shard, endpoint) = (&shard, endpoints[0].endpoint);
-        move |page: PageIn| {
+        move |page: PageRequest| {
             let (endpoint, filter) = (EndpointRef::Id(endpoint), filter.clone());
             match shard.query_webhooks(WebhookQuery::AttemptsOfEndpoint { app: acme(), endpoint, filter, page }) {
-                WebhookAnswer::Attempts(Page { items, done, cursor }) => {
-                    Page { items: items.iter().map(|item| item.message).collect(), done, cursor }
+                WebhookAnswer::Attempts(ListPage { items, done, cursor }) => {
+                    ListPage { items: items.iter().map(|item| item.message).collect(), done, cursor }
                 }
                 other => panic!("{other:?}"),
             }
@@ -197,7 +197,7 @@ fn attempts_are_listed_by_message_and_by_endpoint_with_their_filters() {
         })
     };
     assert_eq!(get(first), WebhookAnswer::Attempt(attempt.clone()));
-    assert_eq!(get(others[0]), WebhookAnswer::NotFound(Missing::Attempt));
+    assert_eq!(get(others[0]), WebhookAnswer::NotFound(MissingObject::Attempt));
 }
 
 #[test]
@@ -217,14 +217,14 @@ fn messages_are_listed_by_type_channel_tag_and_time() {
     let wall_ms = |n: u64| 1_700_000_000_000 + 2_000 + n * 1_000;
     let list = |filter: MessageFilter| {
         let shard = &shard;
-        move |page: PageIn| match shard.query_webhooks(WebhookQuery::Messages {
+        move |page: PageRequest| match shard.query_webhooks(WebhookQuery::Messages {
             app: acme(),
             filter: filter.clone(),
             with_payload: true,
             page,
         }) {
-            WebhookAnswer::Messages(Page { items, done, cursor }) => {
-                Page { items: items.iter().map(|message| message.id).collect(), done, cursor }
+            WebhookAnswer::Messages(ListPage { items, done, cursor }) => {
+                ListPage { items: items.iter().map(|message| message.id).collect(), done, cursor }
             }
             other => panic!("{other:?}"),
         }
@@ -254,11 +254,11 @@ fn a_page_comes_short_rather_than_slow_or_large_and_goes_on() {
         WebhookAnswer::Messages(page) => page,
         other => panic!("{other:?}"),
     };
-    let page = list(all_of_it());
+    let page = list(full_page());
     assert!(!page.done && page.items.len() < 6, "{} items", page.items.len());
     assert_pages(&messages, |page| {
-        let Page { items, done, cursor } = list(page);
-        Page { items: items.iter().map(|message| message.id).collect(), done, cursor }
+        let ListPage { items, done, cursor } = list(page);
+        ListPage { items: items.iter().map(|message| message.id).collect(), done, cursor }
     });
 
     let mut shard = Shard::with_acme();
@@ -276,27 +276,27 @@ fn a_page_comes_short_rather_than_slow_or_large_and_goes_on() {
         WebhookAnswer::Messages(page) => page,
         other => panic!("{other:?}"),
     };
-    let page = list(all_of_it());
+    let page = list(full_page());
     assert!(page.items.is_empty() && !page.done && page.cursor.is_some());
-    let page = list(PageIn { cursor: page.cursor, ..all_of_it() });
+    let page = list(PageRequest { cursor: page.cursor, ..full_page() });
     assert!(page.items[0].id == rare && page.done);
 }
 
 /// A row store that counts the rows and bytes read from it.
-struct Counting<'r> {
+struct ReadCountingRows<'r> {
     rows: &'r dyn ReadRows,
     reads: Cell<usize>,
     bytes: Cell<usize>,
 }
 
-impl Counting<'_> {
+impl ReadCountingRows<'_> {
     fn count(&self, rows: &[Row]) {
         self.reads.set(self.reads.get() + rows.len());
         self.bytes.set(self.bytes.get() + rows.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>());
     }
 }
 
-impl ReadRows for Counting<'_> {
+impl ReadRows for ReadCountingRows<'_> {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, RowsError> {
         let found = self.rows.get(table, key)?;
         self.count(&[(Bytes::copy_from_slice(key), found.clone().unwrap_or_default())]);
@@ -314,10 +314,13 @@ impl ReadRows for Counting<'_> {
 
 /// Pages through a list whose filter matches nothing. Asserts that each page reads about as much as its budget allows
 /// and advances the cursor, and that the list ends.
-fn assert_a_vain_search_is_paid_by_the_page(shard: &Shard, query: impl Fn(PageIn) -> (WebhookQuery, &'static str)) {
-    let (mut asked, mut pages) = (all_of_it(), 0);
+fn assert_a_vain_search_is_paid_by_the_page(
+    shard: &Shard,
+    query: impl Fn(PageRequest) -> (WebhookQuery, &'static str),
+) {
+    let (mut asked, mut pages) = (full_page(), 0);
     loop {
-        let rows = Counting { rows: &shard.rows, reads: Cell::new(0), bytes: Cell::new(0) };
+        let rows = ReadCountingRows { rows: &shard.rows, reads: Cell::new(0), bytes: Cell::new(0) };
         let (query, list) = query(asked);
         let answer = onceward_core::query::answer(shard.id, &rows, &Query::Webhook(query)).unwrap();
         let (found, done, cursor) = match answer {
@@ -342,10 +345,10 @@ fn assert_a_vain_search_is_paid_by_the_page(shard: &Shard, query: impl Fn(PageIn
 #[test]
 fn a_filter_that_matches_nothing_takes_no_more_work_than_a_page_may() {
     let mut shard = Shard::with_acme();
-    let endpoint = shard.endpoint(everything());
+    let endpoint = shard.endpoint(catch_all_endpoint());
     let messages: Vec<_> = (0..PAGE_READS_MAX / 2).map(|_| shard.publish(message("{}"))).collect();
     for some in messages.chunks(OUTCOMES_MAX) {
-        shard.report(some.iter().map(|message| outcome(endpoint, *message, 0, Verdict::Succeeded)).collect());
+        shard.report(some.iter().map(|message| outcome(endpoint, *message, 0, DeliveryVerdict::Succeeded)).collect());
     }
     let tag = || MessageFilter { tag: Some("none".to_owned()), ..MessageFilter::default() };
     assert_a_vain_search_is_paid_by_the_page(&shard, |page| {
@@ -368,7 +371,7 @@ fn archived_event_types_that_are_not_wanted_are_passed_over_page_by_page() {
     let types = PAGE_READ_BYTES_MAX / SCHEMAS_BYTES_MAX + 20;
     for number in 0..types {
         let spec = EventTypeSpec { archived: true, schemas: schemas.clone(), ..event_type_spec("") };
-        shard.act(Action::EventType(EventTypeChange::Put { name: name(&format!("t{number:03}")), spec }));
+        shard.act(WebhookAction::EventType(EventTypeChange::Put { name: name(&format!("t{number:03}")), spec }));
     }
     let page = |cursor| {
         let list =

@@ -15,10 +15,10 @@ use crate::kit::{Shard, webhooks::*};
 #[test]
 fn a_message_goes_to_the_endpoints_that_want_its_type_and_one_of_its_channels() {
     let mut shard = Shard::with_acme();
-    let all = shard.endpoint(everything());
-    let typed = shard.endpoint(wanting(&["invoice.paid", "user.created"], &[]));
-    let channelled = shard.endpoint(wanting(&[], &["eu", "us"]));
-    let both = shard.endpoint(wanting(&["invoice.paid"], &["eu"]));
+    let all = shard.endpoint(catch_all_endpoint());
+    let typed = shard.endpoint(endpoint_subscribed_to(&["invoice.paid", "user.created"], &[]));
+    let channelled = shard.endpoint(endpoint_subscribed_to(&[], &["eu", "us"]));
+    let both = shard.endpoint(endpoint_subscribed_to(&["invoice.paid"], &["eu"]));
     let late_for_it = |shard: &mut Shard, event_type: &str, channels: &[&str]| {
         shard.now += 1;
         shard.publish(NewMessage {
@@ -49,22 +49,22 @@ fn a_message_goes_to_the_endpoints_that_want_its_type_and_one_of_its_channels() 
     shard.patch(all, patch);
     let unwanted = late_for_it(&mut shard, "invoice.paid", &[]);
     assert_eq!(shard.status(all, unwanted), None);
-    let endpoint = shard.endpoint(everything());
+    let endpoint = shard.endpoint(catch_all_endpoint());
     assert!(shard.pending(endpoint).is_empty(), "nor does a new one get what was published before it");
 }
 
 #[test]
 fn an_endpoints_messages_are_numbered_one_by_one() {
     let mut shard = Shard::with_acme();
-    let all = shard.endpoint(everything());
-    let paid = shard.endpoint(wanting(&["invoice.paid"], &[]));
+    let all = shard.endpoint(catch_all_endpoint());
+    let paid = shard.endpoint(endpoint_subscribed_to(&["invoice.paid"], &[]));
     let first = shard.publish(message("1"));
     let sent = shard.publish(NewMessage { event_type: name("invoice.sent"), ..message("2") });
     shard.set_disabled(all, true);
     let withheld = shard.publish(message_with_id("evt", "3"));
     // Duplicate and rejected messages get no sequence number.
     assert_eq!(shard.publish_again(message_with_id("evt", "3")), (withheld, true));
-    assert_eq!(shard.refused(publishing(message_with_id("evt", "4"))), Refusal::EventIdTaken);
+    assert_eq!(shard.refused(publishing(message_with_id("evt", "4"))), WebhookRefusal::EventIdTaken);
     shard.set_disabled(all, false);
     shard = shard.reopened();
     let last = shard.publish(message("5"));
@@ -80,7 +80,7 @@ fn an_endpoints_messages_are_numbered_one_by_one() {
 #[test]
 fn a_repeated_event_id_answers_the_first_message_or_is_refused_with_other_content() {
     let mut shard = Shard::with_acme();
-    let endpoint = shard.endpoint(everything());
+    let endpoint = shard.endpoint(catch_all_endpoint());
     let first = message_with_id("evt", "{\"id\": 1}");
     let id = shard.publish(first.clone());
     shard.now += SECOND_US;
@@ -96,11 +96,11 @@ fn a_repeated_event_id_answers_the_first_message_or_is_refused_with_other_conten
         NewMessage { channels: vec!["eu".to_owned()], ..first.clone() },
         NewMessage { tags: vec!["eu".to_owned()], ..first.clone() },
     ] {
-        assert_eq!(shard.refused(publishing(other)), Refusal::EventIdTaken);
+        assert_eq!(shard.refused(publishing(other)), WebhookRefusal::EventIdTaken);
     }
     // The event id is remembered for as long as the message is stored.
     shard.now += RETENTION_US;
-    shard.report_one(endpoint, id, 0, Verdict::Succeeded);
+    shard.report_one(endpoint, id, 0, DeliveryVerdict::Succeeded);
     expire_all(&mut shard);
     assert_ne!(shard.publish(message_with_id("evt", "other")), id);
 }
@@ -111,13 +111,13 @@ fn a_completion_and_its_messages_are_both_there_or_neither() {
     let good = message_with_id("good", "{}");
     let other = |message: &NewMessage| NewMessage { payload: Bytes::from_static(b"[]"), ..message.clone() };
     for (messages, index, refusal) in [
-        (vec![good.clone(), other(&published)], 1, Refusal::EventIdTaken),
-        (vec![good.clone(), message("{}"), other(&good)], 2, Refusal::EventIdTaken),
+        (vec![good.clone(), other(&published)], 1, WebhookRefusal::EventIdTaken),
+        (vec![good.clone(), message("{}"), other(&good)], 2, WebhookRefusal::EventIdTaken),
     ] {
         let mut shard = Shard::with_acme();
-        let endpoint = shard.endpoint(everything());
+        let endpoint = shard.endpoint(catch_all_endpoint());
         shard.publish(published.clone());
-        let token = shard.start(shard.beginning("1"));
+        let token = shard.start(shard.begin_command("1"));
         let rows = shard.rows.clone();
         assert_eq!(shard.complete_with(token, messages), CompleteReply::MessageRefused { index, refusal });
         assert_eq!(shard.rows, rows);
@@ -129,9 +129,9 @@ fn a_completion_and_its_messages_are_both_there_or_neither() {
         assert_eq!((messages.len(), shard.due_now(endpoint).len()), (1, 2));
     }
     let mut shard = Shard::data();
-    let token = shard.start(shard.beginning("1"));
+    let token = shard.start(shard.begin_command("1"));
     let rows = shard.rows.clone();
-    let refused = CompleteReply::MessageRefused { index: 0, refusal: Refusal::NoApp };
+    let refused = CompleteReply::MessageRefused { index: 0, refusal: WebhookRefusal::NoApp };
     assert_eq!(shard.complete_with(token, vec![good.clone()]), refused);
     assert_eq!(shard.complete_with(token + 1, vec![good]), CompleteReply::Fenced);
     assert_eq!(shard.rows, rows);
@@ -140,9 +140,9 @@ fn a_completion_and_its_messages_are_both_there_or_neither() {
 #[test]
 fn a_repeated_completion_answers_the_messages_that_it_published() {
     let mut shard = Shard::with_acme();
-    let endpoint = shard.endpoint(everything());
+    let endpoint = shard.endpoint(catch_all_endpoint());
     let known = shard.publish(message_with_id("known", "{}"));
-    let token = shard.start(shard.beginning("1"));
+    let token = shard.start(shard.begin_command("1"));
     let same_twice = message_with_id("twice", "{}");
     let messages = vec![message("1"), message_with_id("known", "{}"), same_twice.clone(), same_twice, message("1")];
     let first = shard.complete_with(token, messages.clone());
@@ -169,22 +169,22 @@ fn a_repeated_completion_answers_the_messages_that_it_published() {
 #[test]
 fn a_call_repeated_under_its_idempotency_key_is_answered_alike_for_a_day() {
     let mut shard = Shard::with_acme();
-    let first = shard.act_once("acme", "k", 1, creating(acme(), None, everything()));
+    let first = shard.act_once("acme", "k", 1, creating(acme(), None, catch_all_endpoint()));
     let published = shard.act_once("acme", "k2", 1, publishing(message("{}")));
     shard.now += DAY_US - 1;
     shard = shard.reopened();
     shard.apply_all(vec![]);
     let rows = shard.rows.clone();
-    assert_eq!(shard.act_once("acme", "k", 1, creating(acme(), None, everything())), first);
+    assert_eq!(shard.act_once("acme", "k", 1, creating(acme(), None, catch_all_endpoint())), first);
     assert_eq!(shard.act_once("acme", "k2", 1, publishing(message("{}"))), published);
-    let mismatch = WebhookReply::Refused(Refusal::RequestMismatch);
-    assert_eq!(shard.act_once("acme", "k", 2, creating(acme(), None, everything())), mismatch);
+    let mismatch = WebhookReply::Refused(WebhookRefusal::RequestMismatch);
+    assert_eq!(shard.act_once("acme", "k", 2, creating(acme(), None, catch_all_endpoint())), mismatch);
     assert_eq!(shard.act_once("acme", "k", 2, publishing(message("{}"))), mismatch);
     assert_eq!(shard.rows, rows);
     // The same key in another scope is a different key, even if scope and key concatenate to the same text.
     for (scope, key) in [("acm", "ek"), ("acmek", "k"), ("", "acmek")] {
         let create = CreateApp { uid: None, spec: app_spec("Other"), get_if_exists: false };
-        let reply = shard.act_once(scope, key, 3, Action::CreateApp(create));
+        let reply = shard.act_once(scope, key, 3, WebhookAction::CreateApp(create));
         assert!(matches!(reply, WebhookReply::App { created: true, .. }), "{scope} {key}");
     }
 
@@ -196,21 +196,21 @@ fn a_call_repeated_under_its_idempotency_key_is_answered_alike_for_a_day() {
             expire_all(&mut shard);
             assert_eq!(shard.rows_of(Kind::Request), before - 2, "those of the other scopes are younger");
         }
-        let anew = shard.act_once("acme", "k", 2, creating(acme(), None, everything()));
+        let anew = shard.act_once("acme", "k", 2, creating(acme(), None, catch_all_endpoint()));
         assert!(matches!(anew, WebhookReply::Endpoint { created: true, .. }));
         assert_ne!(anew, first);
         // The expiry scheduled for the earlier request doesn't remove the new one.
         shard.now += SECOND_US;
         expire_all(&mut shard);
-        assert_eq!(shard.act_once("acme", "k", 2, creating(acme(), None, everything())), anew);
+        assert_eq!(shard.act_once("acme", "k", 2, creating(acme(), None, catch_all_endpoint())), anew);
     }
 }
 
 #[test]
 fn a_call_that_was_refused_is_not_remembered() {
     let mut shard = Shard::data();
-    let create = || creating(acme(), None, everything());
-    assert_eq!(shard.act_once("acme", "k", 1, create()), WebhookReply::Refused(Refusal::NoApp));
+    let create = || creating(acme(), None, catch_all_endpoint());
+    assert_eq!(shard.act_once("acme", "k", 1, create()), WebhookReply::Refused(WebhookRefusal::NoApp));
     shard.app("acme");
     assert!(matches!(shard.act_once("acme", "k", 1, create()), WebhookReply::Endpoint { .. }));
 }
@@ -243,7 +243,7 @@ fn the_answers_of_a_deleted_application_are_none_for_its_successor() {
         other => panic!("{other:?}"),
     };
     let first = published(shard.act_once("acme", "k", 1, publish()));
-    let by_id = Action::Publish(Publish {
+    let by_id = WebhookAction::Publish(Publish {
         app: AppRef::Id(shard.app_id()),
         message: message("{}"),
         retention_us: RETENTION_US,
@@ -251,8 +251,8 @@ fn the_answers_of_a_deleted_application_are_none_for_its_successor() {
     });
     assert_eq!(published(shard.act_once("another name for it", "k", 1, by_id)), first, "whatever it was called by");
     shard.now += 1;
-    assert_eq!(shard.act(Action::DeleteApp { app: acme() }), WebhookReply::Done);
-    assert_eq!(shard.act_once("acme", "k", 1, publish()), WebhookReply::Refused(Refusal::NoApp));
+    assert_eq!(shard.act(WebhookAction::DeleteApp { app: acme() }), WebhookReply::Done);
+    assert_eq!(shard.act_once("acme", "k", 1, publish()), WebhookReply::Refused(WebhookRefusal::NoApp));
     shard.app("acme");
     assert_ne!(published(shard.act_once("acme", "k", 1, publish())), first);
 }
@@ -260,16 +260,16 @@ fn the_answers_of_a_deleted_application_are_none_for_its_successor() {
 #[test]
 fn a_message_goes_to_a_thousand_endpoints_and_each_numbers_them_without_gaps() {
     let mut shard = Shard::with_acme();
-    let endpoints: Vec<EndpointKey> = (0..1_000).map(|_| shard.endpoint(everything())).collect();
-    assert_eq!(shard.refused(creating(acme(), None, everything())), Refusal::TooMany { max: 1_000 });
+    let endpoints: Vec<EndpointKey> = (0..1_000).map(|_| shard.endpoint(catch_all_endpoint())).collect();
+    assert_eq!(shard.refused(creating(acme(), None, catch_all_endpoint())), WebhookRefusal::TooMany { max: 1_000 });
     let ids = [1, 2, 3].map(|_| shard.publish(message("{}")));
     for endpoint in endpoints {
         assert_eq!(ids.map(|id| sequence(&shard, endpoint, id)), [1, 2, 3]);
         assert_eq!(shard.due_now(endpoint), ids);
     }
-    let token = shard.start(shard.beginning("1"));
+    let token = shard.start(shard.begin_command("1"));
     let messages = vec![message("{}"); 5];
-    let refused = CompleteReply::MessageRefused { index: 0, refusal: Refusal::TooManyDeliveries { max: 4_000 } };
+    let refused = CompleteReply::MessageRefused { index: 0, refusal: WebhookRefusal::TooManyDeliveries { max: 4_000 } };
     assert_eq!(shard.complete_with(token, messages.clone()), refused);
     assert!(matches!(shard.complete_with(token, messages[1..].to_vec()), CompleteReply::Completed { .. }));
 }

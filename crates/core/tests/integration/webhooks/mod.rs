@@ -26,7 +26,7 @@ use crate::kit::{Shard, webhooks::*};
 
 const SECOND_US: u64 = 1_000_000;
 const HOUR_US: u64 = 3_600 * SECOND_US;
-const RETRY: Verdict = Verdict::Retry { after_us: 5 * SECOND_US };
+const RETRY: DeliveryVerdict = DeliveryVerdict::Retry { after_us: 5 * SECOND_US };
 
 fn sequence(shard: &Shard, endpoint: EndpointKey, message: MessageId) -> u64 {
     shard.delivery(endpoint, message).expect("a delivery").sequence
@@ -48,8 +48,8 @@ fn with_operational() -> (Shard, EndpointKey) {
     let ids = operational_ids(2);
     let of_changes = ["endpoint.created", "endpoint.updated", "endpoint.deleted"];
     let types: Vec<&str> = OPERATIONAL_TYPES.into_iter().filter(|told| !of_changes.contains(told)).collect();
-    let watching = OperationalEndpoint { spec: wanting(&types, &[]), ..operational(ids[0]) };
-    let indifferent = OperationalEndpoint { spec: wanting(&["nothing"], &[]), ..operational(ids[1]) };
+    let watching = OperationalEndpoint { spec: endpoint_subscribed_to(&types, &[]), ..operational(ids[0]) };
+    let indifferent = OperationalEndpoint { spec: endpoint_subscribed_to(&["nothing"], &[]), ..operational(ids[1]) };
     assert_eq!(shard.copy_operational(1, vec![watching, indifferent]), 1);
     (shard, operational_key(ids[0]))
 }
@@ -77,12 +77,13 @@ fn event_type_spec(description: &str) -> EventTypeSpec {
 fn a_command_on_the_wrong_kind_of_shard_changes_nothing() {
     let mut data = Shard::with_acme();
     data.publish(message("{}"));
-    let event_type = Action::EventType(EventTypeChange::Put { name: name("user.created"), spec: event_type_spec("") });
+    let event_type =
+        WebhookAction::EventType(EventTypeChange::Put { name: name("user.created"), spec: event_type_spec("") });
     for mut shard in [data.reopened(), Shard::system()] {
         let of_data = vec![
             Command::Webhook(Box::new(shard.webhook(publishing(message("{}"))))),
-            Command::Webhook(Box::new(shard.webhook(creating(acme(), None, everything())))),
-            Command::Webhook(Box::new(shard.webhook(Action::CreateApp(CreateApp {
+            Command::Webhook(Box::new(shard.webhook(creating(acme(), None, catch_all_endpoint())))),
+            Command::Webhook(Box::new(shard.webhook(WebhookAction::CreateApp(CreateApp {
                 uid: None,
                 spec: app_spec("x"),
                 get_if_exists: true,
@@ -92,7 +93,7 @@ fn a_command_on_the_wrong_kind_of_shard_changes_nothing() {
         ];
         let of_system = vec![
             Command::Webhook(Box::new(shard.webhook(event_type.clone()))),
-            Command::Webhook(Box::new(shard.webhook(creating(AppRef::Operational, None, everything())))),
+            Command::Webhook(Box::new(shard.webhook(creating(AppRef::Operational, None, catch_all_endpoint())))),
         ];
         shard.apply_all(vec![]);
         let rows = shard.rows.clone();
@@ -100,7 +101,7 @@ fn a_command_on_the_wrong_kind_of_shard_changes_nothing() {
             assert_eq!(shard.apply(command), Reply::Misrouted);
         }
         assert_eq!(shard.rows, rows);
-        let page = all_of_it();
+        let page = full_page();
         let of_data = [WebhookQuery::Apps { page }, WebhookQuery::App { app: acme() }];
         let of_system = [
             WebhookQuery::EventType { name: name("user.created") },

@@ -8,7 +8,10 @@ use serde_json::{Value, json};
 use super::*;
 
 fn filtered(filter: &str) -> EndpointSpec {
-    EndpointSpec { options: EndpointOptions { filter: Some(filter.to_owned()), ..Default::default() }, ..everything() }
+    EndpointSpec {
+        options: EndpointOptions { filter: Some(filter.to_owned()), ..Default::default() },
+        ..catch_all_endpoint()
+    }
 }
 
 fn shard_with_endpoint_options() -> Shard {
@@ -19,7 +22,7 @@ fn shard_with_endpoint_options() -> Shard {
 
 fn body(options: EndpointOptions, event_type: &str, payload: &str) -> Result<String, String> {
     let id = MessageId::parse("msg_000000000000000000000000001").unwrap();
-    let event = Event { id, event_type: name(event_type), wall_ms: 1_800_000_000_000 };
+    let event = MessageMetadata { id, event_type: name(event_type), wall_ms: 1_800_000_000_000 };
     Ok(String::from_utf8(options.body(&event, &Bytes::from(payload.to_owned()))?.into()).unwrap())
 }
 
@@ -77,7 +80,7 @@ fn a_filter_decides_at_publishing_and_for_a_job_and_leaves_no_gap() {
     compressed.compress();
     shard.act(compressed);
     let later = [1, 2].map(|n| shard.publish(message(&large(n))));
-    shard.job(endpoint, Which::Missing);
+    shard.job(endpoint, JobSelection::Missing);
     expire_all(&mut shard);
     let numbers = Vec::from_iter(later.iter().chain(&earlier).map(|id| Some(shard.delivery(endpoint, *id)?.sequence)));
     assert_eq!(numbers, [None, Some(2), None, Some(3), None, None, None, Some(4)]);
@@ -89,7 +92,7 @@ fn the_filters_of_an_application_have_a_bound() {
         (shard_with_endpoint_options(), filtered(&json!({ "a": { "$in": vec![1; 98] } }).to_string()));
     let endpoints = [(); 20].map(|()| shard.endpoint(full.clone()));
     let one_more = creating(acme(), None, filtered(r#"{"a": 1}"#));
-    assert_eq!(shard.refused(one_more.clone()), Refusal::Options(OptionsRefusal::TooManyTerms));
+    assert_eq!(shard.refused(one_more.clone()), WebhookRefusal::Options(OptionsRefusal::TooManyTerms));
     shard.set_disabled(endpoints[0], true);
     shard.delete_endpoint(endpoints[1]);
     assert!(matches!(shard.act(one_more), WebhookReply::Endpoint { .. }));

@@ -8,25 +8,25 @@ use proptest::{prelude::*, sample::Index};
 use super::{HOUR_US, RETRY, SECOND_US, expire_all, with_operational};
 use crate::kit::{Shard, webhooks::*};
 
-fn ordered(ordering: Ordering) -> EndpointSpec {
-    EndpointSpec { ordering, ..everything() }
+fn ordered(ordering: DeliveryOrder) -> EndpointSpec {
+    EndpointSpec { ordering, ..catch_all_endpoint() }
 }
 
-fn about(key: &str) -> NewMessage {
+fn message_with_key(key: &str) -> NewMessage {
     NewMessage { ordering_key: Some(key.to_owned()), ..message("{}") }
 }
 
 fn skip(shard: &mut Shard, endpoint: EndpointKey, message: MessageId) {
     let (endpoint, message) = (EndpointRef::Id(endpoint.endpoint), MessageRef::Id(message));
-    assert_eq!(shard.act(Action::Skip(Skip { app: acme(), message, endpoint })), WebhookReply::Done);
+    assert_eq!(shard.act(WebhookAction::Skip(SkipDelivery { app: acme(), message, endpoint })), WebhookReply::Done);
 }
 
 fn resend(shard: &mut Shard, endpoint: EndpointKey, message: MessageId) {
     let (endpoint, message) = (EndpointRef::Id(endpoint.endpoint), MessageRef::Id(message));
-    assert_eq!(shard.act(Action::Resend(Resend { app: acme(), message, endpoint })), WebhookReply::Done);
+    assert_eq!(shard.act(WebhookAction::Resend(Resend { app: acme(), message, endpoint })), WebhookReply::Done);
 }
 
-fn report(shard: &mut Shard, endpoint: EndpointKey, message: MessageId, verdict: Verdict) {
+fn report(shard: &mut Shard, endpoint: EndpointKey, message: MessageId, verdict: DeliveryVerdict) {
     let tries = shard.delivery(endpoint, message).expect("a delivery").tries;
     shard.report_one(endpoint, message, tries, verdict);
 }
@@ -38,7 +38,7 @@ fn blocks(shard: &Shard, message: MessageId) -> bool {
 #[test]
 fn a_message_is_due_when_the_one_before_it_is_delivered() {
     let mut shard = Shard::with_acme();
-    let endpoint = shard.endpoint(ordered(Ordering::Fifo));
+    let endpoint = shard.endpoint(ordered(DeliveryOrder::Fifo));
     let ids = [1, 2, 3].map(|_| shard.publish(message("{}")));
     assert_eq!(shard.due_now(endpoint), [ids[0]]);
     report(&mut shard, endpoint, ids[0], RETRY);
@@ -47,7 +47,7 @@ fn a_message_is_due_when_the_one_before_it_is_delivered() {
     for (at, id) in ids.iter().enumerate() {
         assert_eq!(shard.due_now(endpoint), [*id]);
         assert!(ids[at + 1..].iter().all(|id| shard.status(endpoint, *id) == Some(DeliveryStatus::Pending)));
-        report(&mut shard, endpoint, *id, Verdict::Succeeded);
+        report(&mut shard, endpoint, *id, DeliveryVerdict::Succeeded);
     }
     assert_eq!((shard.rows_of(Kind::Queue), shard.rows_of(Kind::Queued)), (0, 0));
 }
@@ -55,11 +55,11 @@ fn a_message_is_due_when_the_one_before_it_is_delivered() {
 #[test]
 fn with_keys_only_messages_with_the_same_one_wait_for_each_other() {
     let mut shard = Shard::with_acme();
-    let endpoint = shard.endpoint(ordered(Ordering::FifoByKey));
-    let [a, b] = ["a", "b"].map(|key| [1, 2].map(|_| shard.publish(about(key))));
+    let endpoint = shard.endpoint(ordered(DeliveryOrder::FifoByKey));
+    let [a, b] = ["a", "b"].map(|key| [1, 2].map(|_| shard.publish(message_with_key(key))));
     let free = [1, 2].map(|_| shard.publish(message("{}")));
     assert_eq!(shard.due_now(endpoint), [a[0], b[0], free[0], free[1]]);
-    report(&mut shard, endpoint, b[0], Verdict::Succeeded);
+    report(&mut shard, endpoint, b[0], DeliveryVerdict::Succeeded);
     let due: BTreeSet<MessageId> = shard.due_now(endpoint).into_iter().collect();
     assert_eq!(due, [a[0], b[1], free[0], free[1]].into());
 }
@@ -67,24 +67,24 @@ fn with_keys_only_messages_with_the_same_one_wait_for_each_other() {
 #[test]
 fn a_message_that_is_given_up_blocks_its_queue_until_a_person_decides() {
     let (mut shard, _) = with_operational();
-    let endpoint = shard.endpoint(ordered(Ordering::FifoByKey));
-    let [first, second, third] = [1, 2, 3].map(|_| shard.publish(about("a")));
-    let other = shard.publish(about("b"));
-    report(&mut shard, endpoint, first, Verdict::Exhausted);
+    let endpoint = shard.endpoint(ordered(DeliveryOrder::FifoByKey));
+    let [first, second, third] = [1, 2, 3].map(|_| shard.publish(message_with_key("a")));
+    let other = shard.publish(message_with_key("b"));
+    report(&mut shard, endpoint, first, DeliveryVerdict::Exhausted);
     assert_eq!(shard.due_now(endpoint), [other], "no other key is held up");
     assert_eq!((shard.status(endpoint, first), blocks(&shard, first)), (Some(DeliveryStatus::Failed), true));
     let told = shard.notices().into_iter().find(|told| told["type"] == "endpoint.blocked").expect("a notice");
     assert_eq!([&told["data"]["orderingKey"], &told["data"]["msgId"]], ["a", &first.to_string()]);
 
     resend(&mut shard, endpoint, first);
-    report(&mut shard, endpoint, first, Verdict::Exhausted);
+    report(&mut shard, endpoint, first, DeliveryVerdict::Exhausted);
     assert!(blocks(&shard, first), "one more failure changes nothing");
     resend(&mut shard, endpoint, first);
-    report(&mut shard, endpoint, first, Verdict::Succeeded);
+    report(&mut shard, endpoint, first, DeliveryVerdict::Succeeded);
     assert!(!blocks(&shard, first));
     assert!(shard.due_now(endpoint).contains(&second));
 
-    report(&mut shard, endpoint, second, Verdict::Exhausted);
+    report(&mut shard, endpoint, second, DeliveryVerdict::Exhausted);
     skip(&mut shard, endpoint, second);
     skip(&mut shard, endpoint, second);
     assert!(shard.due_now(endpoint).contains(&third));
@@ -94,11 +94,11 @@ fn a_message_that_is_given_up_blocks_its_queue_until_a_person_decides() {
 #[test]
 fn a_receiver_that_refuses_a_message_gets_the_next_one_and_one_that_is_gone_gets_the_same_later() {
     let mut shard = Shard::with_acme();
-    let endpoint = shard.endpoint(ordered(Ordering::Fifo));
+    let endpoint = shard.endpoint(ordered(DeliveryOrder::Fifo));
     let [first, second] = [1, 2].map(|_| shard.publish(message("{}")));
-    report(&mut shard, endpoint, first, Verdict::Refused);
+    report(&mut shard, endpoint, first, DeliveryVerdict::Refused);
     assert_eq!(shard.due_now(endpoint), [second]);
-    report(&mut shard, endpoint, second, Verdict::Gone);
+    report(&mut shard, endpoint, second, DeliveryVerdict::Gone);
     assert!(shard.view_of(endpoint).spec.disabled);
     shard.set_disabled(endpoint, false);
     shard.now += SECOND_US;
@@ -108,13 +108,13 @@ fn a_receiver_that_refuses_a_message_gets_the_next_one_and_one_that_is_gone_gets
 #[test]
 fn a_payload_that_is_removed_holds_nobody_up() {
     let mut shard = Shard::with_acme();
-    let endpoint = shard.endpoint(ordered(Ordering::Fifo));
+    let endpoint = shard.endpoint(ordered(DeliveryOrder::Fifo));
     let [first, second, third, fourth] = [1, 2, 3, 4].map(|_| shard.publish(message("{}")));
-    let expunge = |id| Action::ExpungeMessage(ExpungeMessage { app: acme(), message: MessageRef::Id(id) });
+    let expunge = |id| WebhookAction::ExpungeMessage(ExpungeMessage { app: acme(), message: MessageRef::Id(id) });
     shard.act(expunge(third));
     shard.act(expunge(first));
     assert_eq!(shard.due_now(endpoint), [second]);
-    report(&mut shard, endpoint, second, Verdict::Exhausted);
+    report(&mut shard, endpoint, second, DeliveryVerdict::Exhausted);
     // The blocking message is removed after its retention, but the waiting messages are kept.
     shard.now += RETENTION_US + HOUR_US;
     expire_all(&mut shard);
@@ -124,11 +124,11 @@ fn a_payload_that_is_removed_holds_nobody_up() {
 #[test]
 fn queues_go_with_their_endpoint() {
     let mut shard = Shard::with_acme();
-    for ordering in [Ordering::Fifo, Ordering::FifoByKey] {
+    for ordering in [DeliveryOrder::Fifo, DeliveryOrder::FifoByKey] {
         let endpoint = shard.endpoint(ordered(ordering));
-        let ids = ["a", "b", "a", "b", "a"].map(|key| shard.publish(about(key)));
+        let ids = ["a", "b", "a", "b", "a"].map(|key| shard.publish(message_with_key(key)));
         shard.delete_endpoint(endpoint);
-        shard.act(Action::ExpungeMessage(ExpungeMessage { app: acme(), message: MessageRef::Id(ids[0]) }));
+        shard.act(WebhookAction::ExpungeMessage(ExpungeMessage { app: acme(), message: MessageRef::Id(ids[0]) }));
         expire_all(&mut shard);
         assert_eq!([Kind::Queue, Kind::Queued, Kind::Due].map(|kind| shard.rows_of(kind)), [0; 3]);
     }
@@ -137,18 +137,18 @@ fn queues_go_with_their_endpoint() {
 #[test]
 fn a_job_keeps_the_order_too() {
     let mut shard = Shard::with_acme();
-    let endpoint = shard.endpoint(ordered(Ordering::Fifo));
+    let endpoint = shard.endpoint(ordered(DeliveryOrder::Fifo));
     shard.set_disabled(endpoint, true);
     let ids: Vec<MessageId> = (0..700).map(|_| shard.publish(message("{}"))).collect();
     shard.set_disabled(endpoint, false);
-    shard.job(endpoint, Which::Failed);
+    shard.job(endpoint, JobSelection::Failed);
     let mut got = Vec::new();
     while got.len() < ids.len() {
         shard.now += 600_000;
         shard.run_batches();
         assert!(shard.rows_of(Kind::Queued) <= 512, "new messages would wait for all of these");
         while let [id] = shard.due_now(endpoint)[..] {
-            report(&mut shard, endpoint, id, Verdict::Succeeded);
+            report(&mut shard, endpoint, id, DeliveryVerdict::Succeeded);
             got.push(id);
         }
     }
@@ -157,12 +157,12 @@ fn a_job_keeps_the_order_too() {
 
 #[test]
 fn a_job_waits_for_the_queue_of_a_key_only_while_that_moves() {
-    for verdict in [Verdict::Exhausted, Verdict::Retry { after_us: HOUR_US }] {
+    for verdict in [DeliveryVerdict::Exhausted, DeliveryVerdict::Retry { after_us: HOUR_US }] {
         let mut shard = Shard::with_acme();
-        let stuck: Vec<MessageId> = (0..600).map(|_| shard.publish(about("stuck"))).collect();
-        let other = shard.publish(about("other"));
-        let endpoint = shard.endpoint(ordered(Ordering::FifoByKey));
-        let job = shard.job(endpoint, Which::Missing);
+        let stuck: Vec<MessageId> = (0..600).map(|_| shard.publish(message_with_key("stuck"))).collect();
+        let other = shard.publish(message_with_key("other"));
+        let endpoint = shard.endpoint(ordered(DeliveryOrder::FifoByKey));
+        let job = shard.job(endpoint, JobSelection::Missing);
         expire_all(&mut shard);
         assert_eq!(shard.job_view(job).sent, 512);
 
@@ -177,17 +177,17 @@ fn a_job_waits_for_the_queue_of_a_key_only_while_that_moves() {
 enum Step {
     Publish(usize),
     /// Reports this outcome for the message that is due in a queue.
-    End(usize, Verdict),
+    End(usize, DeliveryVerdict),
     Skip(usize, Index),
     Resend(usize, Index),
 }
 
 fn step() -> impl Strategy<Value = Step> {
     let verdict = prop_oneof![
-        6 => Just(Verdict::Succeeded),
-        2 => Just(Verdict::Exhausted),
-        1 => Just(Verdict::Refused),
-        1 => Just(Verdict::Retry { after_us: 0 }),
+        6 => Just(DeliveryVerdict::Succeeded),
+        2 => Just(DeliveryVerdict::Exhausted),
+        1 => Just(DeliveryVerdict::Refused),
+        1 => Just(DeliveryVerdict::Retry { after_us: 0 }),
     ];
     prop_oneof![
         3 => (0..3_usize).prop_map(Step::Publish),
@@ -202,14 +202,14 @@ proptest! {
     #[test]
     fn a_queue_is_a_queue(steps in prop::collection::vec(step(), 0..60)) {
         let mut shard = Shard::with_acme();
-        let endpoint = shard.endpoint(ordered(Ordering::FifoByKey));
+        let endpoint = shard.endpoint(ordered(DeliveryOrder::FifoByKey));
         // The messages of each queue that are not settled, and whether the first one blocks.
         let mut queues: [(VecDeque<MessageId>, bool); 3] = Default::default();
         for step in steps {
             shard.now += 1;
             match step {
                 Step::Publish(key) => {
-                    let id = shard.publish(about(&key.to_string()));
+                    let id = shard.publish(message_with_key(&key.to_string()));
                     queues[key].0.push_back(id);
                 }
                 Step::End(key, verdict) => {
@@ -217,8 +217,8 @@ proptest! {
                     let Some(first) = queue.front().copied().filter(|_| !*blocks) else { continue };
                     report(&mut shard, endpoint, first, verdict);
                     match verdict {
-                        Verdict::Succeeded | Verdict::Refused => drop(queue.pop_front()),
-                        Verdict::Exhausted => *blocks = true,
+                        DeliveryVerdict::Succeeded | DeliveryVerdict::Refused => drop(queue.pop_front()),
+                        DeliveryVerdict::Exhausted => *blocks = true,
                         _ => {}
                     }
                 }
@@ -242,7 +242,7 @@ proptest! {
                     resend(&mut shard, endpoint, queue[at]);
                     if at == 0 {
                         let first = queue.pop_front().expect("not empty");
-                        report(&mut shard, endpoint, first, Verdict::Succeeded);
+                        report(&mut shard, endpoint, first, DeliveryVerdict::Succeeded);
                         *blocks = false;
                     }
                 }

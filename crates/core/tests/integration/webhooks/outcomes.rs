@@ -12,7 +12,7 @@ use crate::kit::{Shard, webhooks::*};
 #[test]
 fn an_outcome_counts_once() {
     let mut shard = Shard::with_acme();
-    let endpoint = shard.endpoint(everything());
+    let endpoint = shard.endpoint(catch_all_endpoint());
     let message = shard.publish(message("{}"));
     let failed = outcome(endpoint, message, 0, RETRY);
     // Twice in one report, and once more in another.
@@ -22,15 +22,15 @@ fn an_outcome_counts_once() {
     assert_eq!(shard.attempts_of(message).len(), 1);
     let due = shard.delivery(endpoint, message).unwrap().due;
     // A previous leader reports its outcome of the first attempt. A failure is already recorded, but a success is new.
-    for verdict in [RETRY, Verdict::Exhausted, Verdict::Gone] {
+    for verdict in [RETRY, DeliveryVerdict::Exhausted, DeliveryVerdict::Gone] {
         assert_eq!(shard.report(vec![outcome(endpoint, message, 0, verdict)]), 0);
     }
     assert_eq!(shard.delivery(endpoint, message).unwrap().due, due);
-    assert_eq!(shard.report(vec![outcome(endpoint, message, 0, Verdict::Succeeded)]), 1);
+    assert_eq!(shard.report(vec![outcome(endpoint, message, 0, DeliveryVerdict::Succeeded)]), 1);
     assert_eq!(shard.status(endpoint, message), Some(DeliveryStatus::Succeeded));
     assert!(shard.pending(endpoint).is_empty());
     assert_eq!(pending_delivery(&shard.rows, endpoint, message).unwrap(), None);
-    for verdict in [RETRY, Verdict::Succeeded, Verdict::Gone] {
+    for verdict in [RETRY, DeliveryVerdict::Succeeded, DeliveryVerdict::Gone] {
         assert_eq!(shard.report(vec![outcome(endpoint, message, 2, verdict)]), 0, "nothing comes behind success");
     }
     let statuses: Vec<_> = shard.attempts_of(message).iter().map(|attempt| attempt.status).collect();
@@ -41,17 +41,17 @@ fn an_outcome_counts_once() {
 #[test]
 fn an_outcome_of_what_is_not_there_changes_nothing() {
     let mut shard = Shard::with_acme();
-    let endpoint = shard.endpoint(wanting(&["invoice.paid"], &[]));
-    let other = shard.endpoint(wanting(&["nothing"], &[]));
+    let endpoint = shard.endpoint(endpoint_subscribed_to(&["invoice.paid"], &[]));
+    let other = shard.endpoint(endpoint_subscribed_to(&["nothing"], &[]));
     let message = shard.publish(message("{}"));
     let nowhere = EndpointKey { app: shard.create_app(None).id, ..endpoint };
     let rows = shard.rows.clone();
     let no_message = MessageId(endpoint.endpoint.0);
     assert_eq!(
         shard.report(vec![
-            outcome(other, message, 0, Verdict::Succeeded),
-            outcome(nowhere, message, 0, Verdict::Gone),
-            outcome(endpoint, no_message, 0, Verdict::Exhausted),
+            outcome(other, message, 0, DeliveryVerdict::Succeeded),
+            outcome(nowhere, message, 0, DeliveryVerdict::Gone),
+            outcome(endpoint, no_message, 0, DeliveryVerdict::Exhausted),
         ]),
         0
     );
@@ -61,13 +61,13 @@ fn an_outcome_of_what_is_not_there_changes_nothing() {
 #[test]
 fn a_retry_is_due_again_when_its_time_has_come() {
     let mut shard = Shard::with_acme();
-    let endpoint = shard.endpoint(everything());
+    let endpoint = shard.endpoint(catch_all_endpoint());
     let (first, second) = (shard.publish(message("1")), shard.publish(message("2")));
     shard.now += SECOND_US;
-    shard.machine.take_moved();
+    shard.machine.take_changed_keys();
     shard.report_one(endpoint, first, 0, RETRY);
     let state = keys::endpoint_state(endpoint);
-    assert_eq!(shard.machine.take_moved(), [state], "the dispatcher is told");
+    assert_eq!(shard.machine.take_changed_keys(), [state], "the dispatcher is told");
     let at = ShardTime(shard.now + 5 * SECOND_US);
     let (items, next) = due(&shard.rows, endpoint, ShardTime(shard.now), None, 10).unwrap();
     assert_eq!((items.iter().map(|due| due.item.message).collect::<Vec<_>>(), next), (vec![second], Some(at)));
@@ -82,14 +82,14 @@ fn a_retry_is_due_again_when_its_time_has_come() {
     let told = pending_delivery(&shard.rows, endpoint, first).unwrap().expect("pending");
     assert_eq!((told.tries, told.sequence), (1, Some(1)));
     // Even an immediate retry is due only after this entry.
-    shard.report_one(endpoint, first, 1, Verdict::Retry { after_us: 0 });
+    shard.report_one(endpoint, first, 1, DeliveryVerdict::Retry { after_us: 0 });
     assert_eq!(shard.delivery(endpoint, first).unwrap().due, Some(ShardTime(shard.now + 1)));
 }
 
 #[test]
 fn what_is_pending_is_listed_by_endpoint_and_time() {
     let mut shard = Shard::with_acme();
-    let mut endpoints: Vec<_> = (0..5).map(|_| shard.endpoint(everything())).collect();
+    let mut endpoints: Vec<_> = (0..5).map(|_| shard.endpoint(catch_all_endpoint())).collect();
     let mut messages = Vec::new();
     for _ in 0..7 {
         shard.now += 1;
@@ -97,7 +97,7 @@ fn what_is_pending_is_listed_by_endpoint_and_time() {
     }
     let idle = endpoints.remove(2);
     for &message in &messages {
-        shard.report_one(idle, message, 0, Verdict::Succeeded);
+        shard.report_one(idle, message, 0, DeliveryVerdict::Succeeded);
     }
     for limit in 1..6 {
         let (mut found, mut after) = (Vec::new(), None);
@@ -127,14 +127,14 @@ fn what_is_pending_is_listed_by_endpoint_and_time() {
 #[test]
 fn the_fourth_failure_is_told_and_so_is_the_success_behind_it() {
     let (mut shard, _) = with_operational();
-    let endpoint = shard.endpoint(everything());
+    let endpoint = shard.endpoint(catch_all_endpoint());
     let ids = ["1", "2"].map(|payload| shard.publish(message(payload)));
     for tries in 0..6 {
         shard.report_one(endpoint, ids[0], tries, RETRY);
     }
-    shard.report_one(endpoint, ids[0], 6, Verdict::Succeeded);
+    shard.report_one(endpoint, ids[0], 6, DeliveryVerdict::Succeeded);
     shard.report_one(endpoint, ids[1], 0, RETRY);
-    shard.report_one(endpoint, ids[1], 1, Verdict::Succeeded);
+    shard.report_one(endpoint, ids[1], 1, DeliveryVerdict::Succeeded);
     let told: Vec<_> =
         shard.notices().into_iter().map(|notice| (notice["type"].clone(), notice["data"]["msgId"].clone())).collect();
     let expected = ["message.attempt.failing", "message.attempt.recovered"];
@@ -144,9 +144,9 @@ fn the_fourth_failure_is_told_and_so_is_the_success_behind_it() {
 #[test]
 fn a_delivery_given_up_is_told_in_the_entry_that_gives_it_up() {
     let (mut shard, told) = with_operational();
-    let endpoint = shard.endpoint_of(acme(), Some("hook"), everything());
+    let endpoint = shard.endpoint_of(acme(), Some("hook"), catch_all_endpoint());
     let message = shard.publish(message_with_id("evt", "{}"));
-    shard.report_one(endpoint, message, 0, Verdict::Exhausted);
+    shard.report_one(endpoint, message, 0, DeliveryVerdict::Exhausted);
     assert_eq!(shard.status(endpoint, message), Some(DeliveryStatus::Failed));
     assert!(shard.pending(endpoint).is_empty() && !shard.view_of(endpoint).spec.disabled);
     let attempt = shard.attempts_of(message).remove(0);
@@ -178,22 +178,22 @@ fn a_delivery_given_up_is_told_in_the_entry_that_gives_it_up() {
 fn an_endpoint_that_is_gone_or_fails_for_too_long_is_disabled_and_that_is_told_once() {
     for is_gone in [true, false] {
         let (mut shard, told) = with_operational();
-        let endpoint = shard.endpoint(everything());
+        let endpoint = shard.endpoint(catch_all_endpoint());
         let messages: Vec<_> = (0..3).map(|_| shard.publish(message("{}"))).collect();
         if is_gone {
-            shard.report_one(endpoint, messages[0], 0, Verdict::Gone);
+            shard.report_one(endpoint, messages[0], 0, DeliveryVerdict::Gone);
         } else {
-            shard.report_one(endpoint, messages[0], 0, Verdict::Exhausted);
+            shard.report_one(endpoint, messages[0], 0, DeliveryVerdict::Exhausted);
             shard.now += DISABLE_AFTER_US - 1;
-            shard.report_one(endpoint, messages[1], 0, Verdict::Exhausted);
+            shard.report_one(endpoint, messages[1], 0, DeliveryVerdict::Exhausted);
             assert!(!shard.view_of(endpoint).spec.disabled);
             shard.now += 1;
             let last = shard.publish(message("{}"));
-            shard.report_one(endpoint, last, 0, Verdict::Exhausted);
+            shard.report_one(endpoint, last, 0, DeliveryVerdict::Exhausted);
         }
         assert!(shard.view_of(endpoint).spec.disabled && shard.target_of(endpoint).unwrap().disabled);
         // The outcomes of its deliveries are still recorded, but cause no further event.
-        shard.report_one(endpoint, messages[2], 0, Verdict::Gone);
+        shard.report_one(endpoint, messages[2], 0, DeliveryVerdict::Gone);
         let mut notices = shard.notices();
         assert_eq!(shard.due_now(told).len(), notices.len());
         notices.retain(|notice| notice["type"] != "message.attempt.exhausted");
@@ -208,21 +208,21 @@ fn an_endpoint_that_is_gone_or_fails_for_too_long_is_disabled_and_that_is_told_o
 fn success_starts_an_endpoints_time_of_failing_anew_and_so_does_enabling_it() {
     for by_success in [true, false] {
         let mut shard = Shard::with_acme();
-        let endpoint = shard.endpoint(everything());
+        let endpoint = shard.endpoint(catch_all_endpoint());
         let [first, second, third, fourth] = [(); 4].map(|()| shard.publish(message("{}")));
-        shard.report_one(endpoint, first, 0, Verdict::Exhausted);
+        shard.report_one(endpoint, first, 0, DeliveryVerdict::Exhausted);
         shard.now += DISABLE_AFTER_US - 1;
         if by_success {
-            shard.report_one(endpoint, second, 0, Verdict::Succeeded);
+            shard.report_one(endpoint, second, 0, DeliveryVerdict::Succeeded);
         } else {
             shard.set_disabled(endpoint, true);
             shard.set_disabled(endpoint, false);
         }
         shard.now += 1;
-        shard.report_one(endpoint, third, 0, Verdict::Exhausted);
+        shard.report_one(endpoint, third, 0, DeliveryVerdict::Exhausted);
         assert!(!shard.view_of(endpoint).spec.disabled);
         shard.now += DISABLE_AFTER_US;
-        shard.report_one(endpoint, fourth, 0, Verdict::Exhausted);
+        shard.report_one(endpoint, fourth, 0, DeliveryVerdict::Exhausted);
         assert!(shard.view_of(endpoint).spec.disabled);
     }
 }
@@ -231,44 +231,44 @@ fn success_starts_an_endpoints_time_of_failing_anew_and_so_does_enabling_it() {
 #[test]
 fn only_messages_that_are_given_up_disable_an_endpoint_and_an_old_one_is_forgotten() {
     let mut shard = Shard::with_acme();
-    let endpoint = shard.endpoint(everything());
+    let endpoint = shard.endpoint(catch_all_endpoint());
     let is_disabled = |shard: &Shard| shard.view_of(endpoint).spec.disabled;
     let [first, second, third, fourth] = [(); 4].map(|()| shard.publish(message("{}")));
-    shard.report_one(endpoint, first, 0, Verdict::Exhausted);
+    shard.report_one(endpoint, first, 0, DeliveryVerdict::Exhausted);
     shard.now += DISABLE_AFTER_US;
     (0..3).for_each(|tries| shard.report_one(endpoint, second, tries, RETRY));
     assert!(!is_disabled(&shard), "it is tried again");
     shard.now += DISABLE_AFTER_US + 1;
-    shard.report_one(endpoint, second, 3, Verdict::Exhausted);
+    shard.report_one(endpoint, second, 3, DeliveryVerdict::Exhausted);
     assert!(!is_disabled(&shard), "nobody knows what was in between");
     shard.now += DISABLE_AFTER_US - 1;
-    shard.report_one(endpoint, third, 0, Verdict::Exhausted);
+    shard.report_one(endpoint, third, 0, DeliveryVerdict::Exhausted);
     assert!(!is_disabled(&shard));
     shard.now += DISABLE_AFTER_US + 1;
-    shard.report_one(endpoint, fourth, 0, Verdict::Exhausted);
+    shard.report_one(endpoint, fourth, 0, DeliveryVerdict::Exhausted);
     assert!(is_disabled(&shard), "messages were given up for the whole period, and no longer ago than twice that");
 }
 
 #[test]
 fn nothing_is_told_where_nobody_listens_and_nothing_about_who_is_told() {
     let mut shard = Shard::with_acme();
-    let endpoint = shard.endpoint(everything());
+    let endpoint = shard.endpoint(catch_all_endpoint());
     let messages = [(); 2].map(|()| shard.publish(message("{}")));
-    shard.report_one(endpoint, messages[0], 0, Verdict::Exhausted);
-    shard.report_one(endpoint, messages[1], 0, Verdict::Gone);
+    shard.report_one(endpoint, messages[0], 0, DeliveryVerdict::Exhausted);
+    shard.report_one(endpoint, messages[1], 0, DeliveryVerdict::Gone);
     assert!(shard.view_of(endpoint).spec.disabled && shard.notices().is_empty());
 
     let (mut shard, told) = with_operational();
-    let endpoint = shard.endpoint(everything());
+    let endpoint = shard.endpoint(catch_all_endpoint());
     let messages = [(); 3].map(|()| shard.publish(message("{}")));
     for message in messages {
-        shard.report_one(endpoint, message, 0, Verdict::Exhausted);
+        shard.report_one(endpoint, message, 0, DeliveryVerdict::Exhausted);
     }
     let [first, second, third] = shard.due_now(told)[..] else { panic!("three notices") };
     shard.report_one(told, first, 0, RETRY);
     shard.now += 2 * DISABLE_AFTER_US;
-    shard.report_one(told, second, 0, Verdict::Exhausted);
-    shard.report_one(told, third, 0, Verdict::Gone);
+    shard.report_one(told, second, 0, DeliveryVerdict::Exhausted);
+    shard.report_one(told, third, 0, DeliveryVerdict::Gone);
     assert_eq!(shard.notices().len(), 3, "about operational endpoints nobody is told");
     assert!(!shard.target_of(told).unwrap().disabled, "people enable and disable them");
     assert_eq!(shard.due_now(told), [first]);
@@ -277,19 +277,19 @@ fn nothing_is_told_where_nobody_listens_and_nothing_about_who_is_told() {
 #[test]
 fn an_endpoint_that_is_enabled_again_goes_on_with_what_was_pending() {
     let mut shard = Shard::with_acme();
-    let endpoint = shard.endpoint(everything());
+    let endpoint = shard.endpoint(catch_all_endpoint());
     let (first, second) = (shard.publish(message("1")), shard.publish(message("2")));
     shard.report_one(endpoint, first, 0, RETRY);
-    shard.report_one(endpoint, second, 0, Verdict::Gone);
+    shard.report_one(endpoint, second, 0, DeliveryVerdict::Gone);
     let withheld = shard.publish(message("3"));
     assert_eq!(shard.status(endpoint, second), Some(DeliveryStatus::Failed));
     assert_eq!(shard.status(endpoint, first), Some(DeliveryStatus::Pending));
     shard.now += HOUR_US;
-    shard.machine.take_moved();
+    shard.machine.take_changed_keys();
     shard.set_disabled(endpoint, false);
-    assert_eq!(shard.machine.take_moved().len(), 1, "the dispatcher is told");
+    assert_eq!(shard.machine.take_changed_keys().len(), 1, "the dispatcher is told");
     assert_eq!(shard.due_now(endpoint), [first]);
-    shard.report_one(endpoint, first, 1, Verdict::Succeeded);
+    shard.report_one(endpoint, first, 1, DeliveryVerdict::Succeeded);
     assert_eq!(shard.status(endpoint, withheld), Some(DeliveryStatus::Withheld));
-    assert_eq!(shard.report(vec![outcome(endpoint, withheld, 0, Verdict::Succeeded)]), 0);
+    assert_eq!(shard.report(vec![outcome(endpoint, withheld, 0, DeliveryVerdict::Succeeded)]), 0);
 }

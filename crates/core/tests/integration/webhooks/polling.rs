@@ -6,13 +6,13 @@ use super::{HOUR_US, expire_all};
 use crate::kit::{Shard, webhooks::*};
 
 fn polled() -> EndpointSpec {
-    EndpointSpec { url: String::new(), polled: true, ..everything() }
+    EndpointSpec { url: String::new(), polled: true, ..catch_all_endpoint() }
 }
 
 fn poll_with(
     shard: &Shard,
     endpoint: EndpointKey,
-    from: ReadFrom,
+    from: PollStart,
     filter: MessageFilter,
     limit: u32,
 ) -> PolledMessages {
@@ -25,17 +25,17 @@ fn poll_with(
 
 /// Polls as `consumer`, and returns the messages with their numbers.
 fn read(shard: &Shard, endpoint: EndpointKey, consumer: &str) -> Vec<(u64, MessageId)> {
-    let polled = poll_with(shard, endpoint, ReadFrom::Consumer(name(consumer)), MessageFilter::default(), 250);
+    let polled = poll_with(shard, endpoint, PollStart::Consumer(name(consumer)), MessageFilter::default(), 250);
     assert!(polled.done);
     polled.messages.iter().map(|found| (found.number, found.message.id)).collect()
 }
 
-fn moving(endpoint: EndpointKey, consumer: &str, to: MoveTo) -> Action {
+fn moving(endpoint: EndpointKey, consumer: &str, to: ConsumerPosition) -> WebhookAction {
     let endpoint = EndpointRef::Id(endpoint.endpoint);
-    Action::MoveConsumer(MoveConsumer { app: acme(), endpoint, consumer: name(consumer), to })
+    WebhookAction::MoveConsumer(MoveConsumer { app: acme(), endpoint, consumer: name(consumer), to })
 }
 
-fn go(shard: &mut Shard, endpoint: EndpointKey, consumer: &str, to: MoveTo) -> u64 {
+fn move_consumer(shard: &mut Shard, endpoint: EndpointKey, consumer: &str, to: ConsumerPosition) -> u64 {
     match shard.act(moving(endpoint, consumer, to)) {
         WebhookReply::Consumer { number } => number,
         other => panic!("{other:?}"),
@@ -52,12 +52,20 @@ fn consumers_read_everything_in_order_and_go_on_behind_what_they_committed() {
     assert_eq!(read(&shard, endpoint, "a"), all, "reading commits nothing");
     assert_eq!(shard.status(endpoint, ids[1]), Some(DeliveryStatus::Offered));
     assert_eq!(shard.deliveries_of(ids[1])[0].status, DeliveryStatus::Pending);
-    assert_eq!(go(&mut shard, endpoint, "a", MoveTo::Committed(2)), 2);
-    assert_eq!(go(&mut shard, endpoint, "a", MoveTo::Committed(1)), 2, "a late commit takes nothing back");
+    assert_eq!(move_consumer(&mut shard, endpoint, "a", ConsumerPosition::Committed(2)), 2);
+    assert_eq!(
+        move_consumer(&mut shard, endpoint, "a", ConsumerPosition::Committed(1)),
+        2,
+        "a late commit takes nothing back"
+    );
     shard = shard.reopened();
     assert_eq!((read(&shard, endpoint, "a"), read(&shard, endpoint, "b")), (all[2..].to_vec(), all.clone()));
     assert_eq!(shard.deliveries_of(ids[1])[0].status, DeliveryStatus::Succeeded);
-    assert_eq!(go(&mut shard, endpoint, "a", MoveTo::Committed(u64::MAX)), 3, "nobody has processed what isn't there");
+    assert_eq!(
+        move_consumer(&mut shard, endpoint, "a", ConsumerPosition::Committed(u64::MAX)),
+        3,
+        "nobody has processed what isn't there"
+    );
     assert!(shard.pending(endpoint).is_empty(), "nothing is sent");
     assert_eq!(target(&shard.rows, endpoint, onceward_core::time::ShardTime(shard.now)).unwrap(), None);
 }
@@ -73,11 +81,11 @@ fn a_consumer_can_go_to_a_number_and_to_a_time() {
         shard.publish(message("{}"));
     }
     for at in [0, 1, 7, 19] {
-        assert_eq!(go(&mut shard, endpoint, "a", MoveTo::Time(times[at])), at as u64);
-        assert_eq!(go(&mut shard, endpoint, "a", MoveTo::Time(times[at] + 1)), at as u64 + 1);
-        assert_eq!(go(&mut shard, endpoint, "a", MoveTo::Number(at as u64)), at as u64);
+        assert_eq!(move_consumer(&mut shard, endpoint, "a", ConsumerPosition::Time(times[at])), at as u64);
+        assert_eq!(move_consumer(&mut shard, endpoint, "a", ConsumerPosition::Time(times[at] + 1)), at as u64 + 1);
+        assert_eq!(move_consumer(&mut shard, endpoint, "a", ConsumerPosition::Number(at as u64)), at as u64);
         assert_eq!(read(&shard, endpoint, "a").len(), 20 - at);
-        let since = poll_with(&shard, endpoint, ReadFrom::Time(times[at]), MessageFilter::default(), 1);
+        let since = poll_with(&shard, endpoint, PollStart::Time(times[at]), MessageFilter::default(), 1);
         assert_eq!((since.messages[0].number, since.reached, since.done), (at as u64 + 1, at as u64 + 1, at == 19));
     }
 }
@@ -91,7 +99,7 @@ fn a_filter_skips_messages_and_says_how_far_it_has_looked() {
         shard.publish(NewMessage { event_type, ..message("{}") });
     }
     let filter = MessageFilter { event_types: Some(vec![name("rare")]), ..MessageFilter::default() };
-    let found = poll_with(&shard, endpoint, ReadFrom::Number(0), filter, 5);
+    let found = poll_with(&shard, endpoint, PollStart::Number(0), filter, 5);
     assert_eq!((found.messages.len(), found.messages[0].number, found.reached, found.done), (1, 5, 10, true));
 }
 
@@ -101,12 +109,12 @@ fn a_message_that_is_sent_again_comes_again_at_the_end() {
     let endpoint = shard.endpoint(polled());
     let [first, second] = [1, 2].map(|_| shard.publish(message("{}")));
     let resend = Resend { app: acme(), message: MessageRef::Id(first), endpoint: EndpointRef::Id(endpoint.endpoint) };
-    shard.act(Action::Resend(resend));
+    shard.act(WebhookAction::Resend(resend));
     assert_eq!(read(&shard, endpoint, "a"), [(2, second), (3, first)]);
     shard.set_disabled(endpoint, true);
     let missed = shard.publish(message("{}"));
     shard.set_disabled(endpoint, false);
-    shard.job(endpoint, Which::Failed);
+    shard.job(endpoint, JobSelection::Failed);
     expire_all(&mut shard);
     assert_eq!(read(&shard, endpoint, "a"), [(2, second), (3, first), (5, missed)]);
 }
@@ -116,7 +124,7 @@ fn what_is_expired_or_deleted_leaves_nothing_behind() {
     let mut shard = Shard::with_acme();
     let endpoint = shard.endpoint(polled());
     shard.publish(message("{}"));
-    go(&mut shard, endpoint, "a", MoveTo::Committed(1));
+    move_consumer(&mut shard, endpoint, "a", ConsumerPosition::Committed(1));
     shard.now += RETENTION_US + HOUR_US;
     expire_all(&mut shard);
     assert_eq!((shard.rows_of(Kind::Numbered), shard.rows_of(Kind::Consumer)), (0, 1));
@@ -129,13 +137,16 @@ fn what_is_expired_or_deleted_leaves_nothing_behind() {
 #[test]
 fn an_endpoint_has_some_consumers_and_others_none() {
     let mut shard = Shard::with_acme();
-    let (endpoint, sent) = (shard.endpoint(polled()), shard.endpoint(everything()));
+    let (endpoint, sent) = (shard.endpoint(polled()), shard.endpoint(catch_all_endpoint()));
     for n in 0..100 {
-        go(&mut shard, endpoint, &format!("c{n}"), MoveTo::Number(0));
+        move_consumer(&mut shard, endpoint, &format!("c{n}"), ConsumerPosition::Number(0));
     }
-    assert_eq!(shard.refused(moving(endpoint, "one-more", MoveTo::Number(0))), Refusal::TooMany { max: 100 });
-    assert_eq!(shard.refused(moving(sent, "a", MoveTo::Number(0))), Refusal::NotPolled);
-    let (from, filter) = (ReadFrom::Number(0), MessageFilter::default());
+    assert_eq!(
+        shard.refused(moving(endpoint, "one-more", ConsumerPosition::Number(0))),
+        WebhookRefusal::TooMany { max: 100 }
+    );
+    assert_eq!(shard.refused(moving(sent, "a", ConsumerPosition::Number(0))), WebhookRefusal::NotPolled);
+    let (from, filter) = (PollStart::Number(0), MessageFilter::default());
     let query = WebhookQuery::Poll { app: acme(), endpoint: EndpointRef::Id(sent.endpoint), from, filter, limit: 1 };
-    assert_eq!(shard.query_webhooks(query), WebhookAnswer::NotFound(Missing::PolledEndpoint));
+    assert_eq!(shard.query_webhooks(query), WebhookAnswer::NotFound(MissingObject::PolledEndpoint));
 }

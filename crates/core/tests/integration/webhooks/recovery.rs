@@ -14,16 +14,16 @@ use crate::kit::{Shard, webhooks::*};
 
 fn resend(shard: &mut Shard, endpoint: EndpointKey, message: MessageId) -> WebhookReply {
     let (endpoint, message) = (EndpointRef::Id(endpoint.endpoint), MessageRef::Id(message));
-    shard.act(Action::Resend(Resend { app: acme(), message, endpoint }))
+    shard.act(WebhookAction::Resend(Resend { app: acme(), message, endpoint }))
 }
 
 #[test]
 fn a_message_is_sent_once_more_whatever_became_of_it() {
     let mut shard = Shard::with_acme();
-    let endpoint = shard.endpoint(everything());
+    let endpoint = shard.endpoint(catch_all_endpoint());
     let ids = ["1", "2"].map(|payload| shard.publish(message(payload)));
-    shard.report_one(endpoint, ids[0], 0, Verdict::Succeeded);
-    shard.report_one(endpoint, ids[1], 0, Verdict::Exhausted);
+    shard.report_one(endpoint, ids[0], 0, DeliveryVerdict::Succeeded);
+    shard.report_one(endpoint, ids[1], 0, DeliveryVerdict::Exhausted);
     assert!(shard.pending(endpoint).is_empty());
     for (id, before) in ids.into_iter().zip([DeliveryStatus::Succeeded, DeliveryStatus::Failed]) {
         let number = sequence(&shard, endpoint, id);
@@ -31,13 +31,13 @@ fn a_message_is_sent_once_more_whatever_became_of_it() {
         assert_eq!(resend(&mut shard, endpoint, id), WebhookReply::Done, "it is due once all the same");
         assert_eq!((shard.due_now(endpoint), shard.status(endpoint, id)), (vec![id], Some(DeliveryStatus::Pending)));
         // The retry schedule has ended, so a failure changes nothing.
-        for verdict in [RETRY, Verdict::Exhausted] {
+        for verdict in [RETRY, DeliveryVerdict::Exhausted] {
             let tries = shard.delivery(endpoint, id).unwrap().tries;
             shard.report_one(endpoint, id, tries, verdict);
             assert_eq!((shard.status(endpoint, id), shard.pending(endpoint).len()), (Some(before), 0));
             resend(&mut shard, endpoint, id);
         }
-        shard.report_one(endpoint, id, 3, Verdict::Succeeded);
+        shard.report_one(endpoint, id, 3, DeliveryVerdict::Succeeded);
         assert_eq!(shard.status(endpoint, id), Some(DeliveryStatus::Succeeded));
         assert_eq!(sequence(&shard, endpoint, id), number);
         let attempts = shard.attempts_of(id);
@@ -48,10 +48,10 @@ fn a_message_is_sent_once_more_whatever_became_of_it() {
 
 #[test]
 fn an_attempt_that_a_person_asked_for_is_made_although_an_earlier_one_ends_meanwhile() {
-    let ended = [Verdict::Succeeded, Verdict::Exhausted, RETRY];
+    let ended = [DeliveryVerdict::Succeeded, DeliveryVerdict::Exhausted, RETRY];
     for (first, then) in ended.into_iter().flat_map(|first| ended.map(|then| (first, then))) {
         let mut shard = Shard::with_acme();
-        let endpoint = shard.endpoint(everything());
+        let endpoint = shard.endpoint(catch_all_endpoint());
         let id = shard.publish(message("{}"));
         let running = outcome(endpoint, id, 0, first);
         resend(&mut shard, endpoint, id);
@@ -61,8 +61,8 @@ fn an_attempt_that_a_person_asked_for_is_made_although_an_earlier_one_ends_meanw
         assert_eq!((shard.due_now(endpoint), shard.status(endpoint, id)), (vec![id], Some(DeliveryStatus::Pending)));
         assert_eq!((shard.report(vec![asked.clone()]), shard.report(vec![asked])), (1, 0));
         let status = match (first, then) {
-            (_, Verdict::Succeeded) | (Verdict::Succeeded, _) => DeliveryStatus::Succeeded,
-            (Verdict::Exhausted, _) | (_, Verdict::Exhausted) => DeliveryStatus::Failed,
+            (_, DeliveryVerdict::Succeeded) | (DeliveryVerdict::Succeeded, _) => DeliveryStatus::Succeeded,
+            (DeliveryVerdict::Exhausted, _) | (_, DeliveryVerdict::Exhausted) => DeliveryStatus::Failed,
             _ => DeliveryStatus::Pending,
         };
         assert_eq!(shard.status(endpoint, id), Some(status), "{first:?} {then:?}");
@@ -74,13 +74,14 @@ fn an_attempt_that_a_person_asked_for_is_made_although_an_earlier_one_ends_meanw
 
 #[test]
 fn from_format_3_on_a_resend_leaves_the_schedule_alone_also_if_it_overtakes_a_running_attempt() {
-    for (overtakes, failure) in [false, true].into_iter().flat_map(|it| [(it, RETRY), (it, Verdict::Exhausted)]) {
+    for (overtakes, failure) in [false, true].into_iter().flat_map(|it| [(it, RETRY), (it, DeliveryVerdict::Exhausted)])
+    {
         let mut shard = Shard::with_acme();
         shard.upgrade_to_format_3();
-        let (endpoint, id) = (shard.endpoint(everything()), shard.publish(message("{}")));
+        let (endpoint, id) = (shard.endpoint(catch_all_endpoint()), shard.publish(message("{}")));
         let pending = |shard: &Shard| pending_delivery(&shard.rows, endpoint, id).unwrap().unwrap();
         for step in 0..3 {
-            let scheduled = outcome(endpoint, id, pending(&shard).tries, Verdict::Retry { after_us: HOUR_US });
+            let scheduled = outcome(endpoint, id, pending(&shard).tries, DeliveryVerdict::Retry { after_us: HOUR_US });
             assert_eq!(pending(&shard).scheduled_tries, Some(step));
             if overtakes {
                 resend(&mut shard, endpoint, id);
@@ -104,8 +105,8 @@ fn from_format_3_on_a_resend_leaves_the_schedule_alone_also_if_it_overtakes_a_ru
 fn a_job_finds_the_last_answer_of_its_endpoint_behind_more_attempts_than_a_piece_reads() {
     let mut shard = Shard::with_acme();
     shard.upgrade_to_format_3();
-    let (endpoint, noisy) = (shard.endpoint(everything()), shard.endpoint(everything()));
-    let ids = [Verdict::Exhausted, Verdict::Succeeded, Verdict::Exhausted].map(|last| {
+    let (endpoint, noisy) = (shard.endpoint(catch_all_endpoint()), shard.endpoint(catch_all_endpoint()));
+    let ids = [DeliveryVerdict::Exhausted, DeliveryVerdict::Succeeded, DeliveryVerdict::Exhausted].map(|last| {
         let id = shard.publish(message("{}"));
         shard.report_one(endpoint, id, 0, RETRY);
         shard.report_one(endpoint, id, 1, last);
@@ -114,7 +115,7 @@ fn a_job_finds_the_last_answer_of_its_endpoint_behind_more_attempts_than_a_piece
         assert_eq!(shard.report((0..150).map(noise).collect()), 150);
         id
     });
-    let job = shard.job(endpoint, Which::Chosen { succeeded: None, status_code_class: Some(5) });
+    let job = shard.job(endpoint, JobSelection::Chosen { succeeded: None, status_code_class: Some(5) });
     shard.now += 1;
     assert!(shard.run_batches());
     assert_eq!(shard.job_view(job).looked_at, 0);
@@ -125,7 +126,7 @@ fn a_job_finds_the_last_answer_of_its_endpoint_behind_more_attempts_than_a_piece
 #[test]
 fn before_format_3_a_resend_takes_the_place_of_the_next_retry() {
     let mut shard = Shard::with_acme();
-    let endpoint = shard.endpoint(everything());
+    let endpoint = shard.endpoint(catch_all_endpoint());
     let id = shard.publish(message("{}"));
     shard.report_one(endpoint, id, 0, RETRY);
     assert!(shard.due_now(endpoint).is_empty());
@@ -138,32 +139,32 @@ fn before_format_3_a_resend_takes_the_place_of_the_next_retry() {
 #[test]
 fn an_endpoint_that_did_not_match_gets_the_next_number() {
     let mut shard = Shard::with_acme();
-    let endpoint = shard.endpoint(wanting(&["other"], &[]));
+    let endpoint = shard.endpoint(endpoint_subscribed_to(&["other"], &[]));
     let id = shard.publish(message("{}"));
     assert_eq!(shard.status(endpoint, id), None);
     resend(&mut shard, endpoint, id);
     assert_eq!((sequence(&shard, endpoint, id), shard.due_now(endpoint)), (1, vec![id]));
     let nowhere =
         Resend { app: acme(), message: MessageRef::EventId(name("x")), endpoint: EndpointRef::Uid(name("x")) };
-    assert_eq!(shard.refused(Action::Resend(nowhere)), Refusal::NoMessage);
+    assert_eq!(shard.refused(WebhookAction::Resend(nowhere)), WebhookRefusal::NoMessage);
 }
 
 #[test]
 fn a_payload_can_be_removed_and_is_then_sent_to_nobody() {
     let mut shard = Shard::with_acme();
-    let endpoint = shard.endpoint(everything());
+    let endpoint = shard.endpoint(catch_all_endpoint());
     let id = shard.publish(message("{\"secret\": 1}"));
     shard.report_one(endpoint, id, 0, RETRY);
-    let expunge = Action::ExpungeMessage(ExpungeMessage { app: acme(), message: MessageRef::Id(id) });
+    let expunge = WebhookAction::ExpungeMessage(ExpungeMessage { app: acme(), message: MessageRef::Id(id) });
     for _ in 0..2 {
         assert_eq!(shard.act(expunge.clone()), WebhookReply::Done);
         assert_eq!((shard.payload_of(id), shard.rows_of(Kind::Due)), (None, 0));
         assert_eq!(shard.status(endpoint, id), Some(DeliveryStatus::Failed));
     }
     let again = Resend { app: acme(), message: MessageRef::Id(id), endpoint: EndpointRef::Id(endpoint.endpoint) };
-    assert_eq!(shard.refused(Action::Resend(again)), Refusal::NoPayload);
+    assert_eq!(shard.refused(WebhookAction::Resend(again)), WebhookRefusal::NoPayload);
     let attempt = shard.attempts_of(id)[0].id;
-    shard.act(Action::ExpungeAttempt(ExpungeAttempt { app: acme(), message: MessageRef::Id(id), attempt }));
+    shard.act(WebhookAction::ExpungeAttempt(ExpungeAttempt { app: acme(), message: MessageRef::Id(id), attempt }));
     assert_eq!(shard.attempts_of(id)[0].answer.body, "EXPUNGED");
 }
 
@@ -172,7 +173,7 @@ fn deliver(shard: &mut Shard, endpoint: EndpointKey) -> Vec<MessageId> {
     let due = shard.due_now(endpoint);
     for id in &due {
         let tries = shard.delivery(endpoint, *id).unwrap().tries;
-        shard.report_one(endpoint, *id, tries, Verdict::Succeeded);
+        shard.report_one(endpoint, *id, tries, DeliveryVerdict::Succeeded);
     }
     due
 }
@@ -183,11 +184,11 @@ fn a_job_sends_what_it_is_for_and_nothing_else() {
     let set_up = || {
         let mut shard = Shard::with_acme();
         let before = shard.publish(message("0"));
-        let endpoint = shard.endpoint(everything());
+        let endpoint = shard.endpoint(catch_all_endpoint());
         let ids = ["1", "2", "3"].map(|payload| shard.publish(message(payload)));
-        shard.report_one(endpoint, ids[0], 0, Verdict::Succeeded);
-        shard.report_one(endpoint, ids[1], 0, Verdict::Exhausted);
-        shard.report_one(endpoint, ids[2], 0, Verdict::Retry { after_us: 9 * HOUR_US });
+        shard.report_one(endpoint, ids[0], 0, DeliveryVerdict::Succeeded);
+        shard.report_one(endpoint, ids[1], 0, DeliveryVerdict::Exhausted);
+        shard.report_one(endpoint, ids[2], 0, DeliveryVerdict::Retry { after_us: 9 * HOUR_US });
         shard.set_disabled(endpoint, true);
         let while_disabled = shard.publish(message("4"));
         shard.set_disabled(endpoint, false);
@@ -197,10 +198,10 @@ fn a_job_sends_what_it_is_for_and_nothing_else() {
         (shard, endpoint, all)
     };
     for (which, expected) in [
-        (Which::Failed, vec![2, 4]),
-        (Which::Succeeded, vec![1]),
-        (Which::Sent, vec![1, 2, 4]),
-        (Which::Missing, vec![0, 4]),
+        (JobSelection::Failed, vec![2, 4]),
+        (JobSelection::Succeeded, vec![1]),
+        (JobSelection::Sent, vec![1, 2, 4]),
+        (JobSelection::Missing, vec![0, 4]),
     ] {
         let (mut shard, endpoint, all) = set_up();
         let job = shard.job(endpoint, which);
@@ -219,11 +220,11 @@ fn a_job_sends_what_it_is_for_and_nothing_else() {
 fn a_job_leaves_room_for_new_messages_and_goes_on_until_all_are_sent() {
     const MESSAGES: usize = 3_000;
     let mut shard = Shard::with_acme();
-    let endpoint = shard.endpoint(everything());
+    let endpoint = shard.endpoint(catch_all_endpoint());
     shard.set_disabled(endpoint, true);
     let ids: Vec<MessageId> = (0..MESSAGES).map(|_| shard.publish(message("{}"))).collect();
     shard.set_disabled(endpoint, false);
-    let job = shard.job(endpoint, Which::Failed);
+    let job = shard.job(endpoint, JobSelection::Failed);
     let mut sent = Vec::new();
     while sent.len() < MESSAGES {
         shard.now += 100_000;
@@ -247,11 +248,11 @@ fn a_job_leaves_room_for_new_messages_and_goes_on_until_all_are_sent() {
 #[test]
 fn a_job_without_room_looks_again_soon_and_then_less_and_less_often() {
     let mut shard = Shard::with_acme();
-    let endpoint = shard.endpoint(everything());
+    let endpoint = shard.endpoint(catch_all_endpoint());
     for _ in 0..512 {
         shard.publish(message("{}"));
     }
-    shard.job(endpoint, Which::Sent);
+    shard.job(endpoint, JobSelection::Sent);
     shard.now += 1;
     let waits_ms = [(); 9].map(|()| {
         shard.run_batches();
@@ -267,7 +268,7 @@ fn with_missed<const ENDPOINTS: usize>() -> (Shard, [EndpointKey; ENDPOINTS]) {
     for _ in 0..1_000 {
         shard.publish(message("{}"));
     }
-    let endpoints = [(); ENDPOINTS].map(|()| shard.endpoint(everything()));
+    let endpoints = [(); ENDPOINTS].map(|()| shard.endpoint(catch_all_endpoint()));
     (shard, endpoints)
 }
 
@@ -282,7 +283,7 @@ fn run_entries(shard: &mut Shard, entries: usize) {
 fn jobs_and_removals_wait_for_no_rows_that_expire() {
     let (mut shard, [endpoint, deleted]) = with_missed();
     shard.now += RETENTION_US;
-    let job = shard.job(endpoint, Which::Missing);
+    let job = shard.job(endpoint, JobSelection::Missing);
     shard.delete_endpoint(deleted);
     run_entries(&mut shard, 1);
     assert_eq!((shard.job_view(job).sent, shard.rows_of(Kind::Clearing)), (64, 0));
@@ -292,10 +293,10 @@ fn jobs_and_removals_wait_for_no_rows_that_expire() {
 #[test]
 fn jobs_take_turns_however_often_one_is_resumed() {
     let (mut shard, endpoints) = with_missed::<2>();
-    let jobs = endpoints.map(|endpoint| shard.job(endpoint, Which::Missing));
+    let jobs = endpoints.map(|endpoint| shard.job(endpoint, JobSelection::Missing));
     for cancel in [true, false].repeat(5) {
         shard.now += 1;
-        shard.act(Action::ChangeJob(ChangeJob { job: jobs[0], cancel }));
+        shard.act(WebhookAction::ChangeJob(ChangeJob { job: jobs[0], cancel }));
     }
     run_entries(&mut shard, 6);
     assert_eq!(jobs.map(|job| shard.job_view(job).sent), [3 * 64; 2]);
@@ -305,10 +306,10 @@ fn jobs_take_turns_however_often_one_is_resumed() {
 fn jobs_without_room_use_up_no_turn_of_another() {
     let (mut shard, [full, other]) = with_missed();
     for _ in 0..8 {
-        shard.job(full, Which::Missing);
+        shard.job(full, JobSelection::Missing);
     }
     run_entries(&mut shard, 8);
-    let job = shard.job(other, Which::Missing);
+    let job = shard.job(other, JobSelection::Missing);
     run_entries(&mut shard, 1);
     assert_eq!((shard.pending(full).len(), shard.job_view(job).sent), (512, 64));
 }
@@ -319,11 +320,11 @@ fn an_application_with_many_jobs_gets_no_more_pieces_than_one_with_a_single_job(
     let neighbour = AppRef::Id(shard.app("neighbour").id);
     for _ in 0..500 {
         let (app, message) = (neighbour.clone(), message("{}"));
-        shard.act(Action::Publish(Publish { app, message, retention_us: RETENTION_US, only: None }));
+        shard.act(WebhookAction::Publish(Publish { app, message, retention_us: RETENTION_US, only: None }));
     }
-    let many = endpoints.map(|endpoint| shard.job(endpoint, Which::Missing));
-    let endpoint = shard.endpoint_of(neighbour, None, everything());
-    let single = shard.job(endpoint, Which::Missing);
+    let many = endpoints.map(|endpoint| shard.job(endpoint, JobSelection::Missing));
+    let endpoint = shard.endpoint_of(neighbour, None, catch_all_endpoint());
+    let single = shard.job(endpoint, JobSelection::Missing);
     run_entries(&mut shard, 10);
     assert_eq!((many.map(|job| shard.job_view(job).sent), shard.job_view(single).sent), ([64; 5], 5 * 64));
 }
@@ -334,9 +335,9 @@ fn retries_that_are_due_later_neither_stop_a_job_nor_lift_its_bound() {
         let (mut shard, [endpoint]) = with_missed();
         for _ in 0..retries {
             let failed = shard.publish(message("{}"));
-            shard.report_one(endpoint, failed, 0, Verdict::Retry { after_us: HOUR_US });
+            shard.report_one(endpoint, failed, 0, DeliveryVerdict::Retry { after_us: HOUR_US });
         }
-        let job = shard.job(endpoint, Which::Missing);
+        let job = shard.job(endpoint, JobSelection::Missing);
         run_entries(&mut shard, 20);
         assert_eq!(shard.job_view(job).sent, 512, "{retries} retries");
     }
@@ -345,7 +346,7 @@ fn retries_that_are_due_later_neither_stop_a_job_nor_lift_its_bound() {
 #[test]
 fn jobs_and_removals_that_were_filed_in_the_expiry_table_go_on() {
     let (mut shard, [endpoint, deleted]) = with_missed();
-    let job = shard.job(endpoint, Which::Missing);
+    let job = shard.job(endpoint, JobSelection::Missing);
     shard.delete_endpoint(deleted);
     shard
         .rows
@@ -370,19 +371,19 @@ fn jobs_and_removals_that_were_filed_in_the_expiry_table_go_on() {
 fn a_job_finds_its_deliveries_among_those_of_any_number_of_endpoints() {
     for (others, deleted) in [(0, 0), (0, 3), (3, 1), (6, 2)] {
         let mut shard = Shard::with_acme();
-        let gone: Vec<EndpointKey> = (0..deleted).map(|_| shard.endpoint(everything())).collect();
-        let endpoint = shard.endpoint(everything());
+        let gone: Vec<EndpointKey> = (0..deleted).map(|_| shard.endpoint(catch_all_endpoint())).collect();
+        let endpoint = shard.endpoint(catch_all_endpoint());
         for _ in 0..others {
-            shard.endpoint(everything());
+            shard.endpoint(catch_all_endpoint());
         }
         let ids: Vec<MessageId> = (0..200).map(|_| shard.publish(message("{}"))).collect();
         let given_up: BTreeSet<MessageId> = ids.iter().copied().step_by(3).collect();
         for id in ids {
-            let verdict = if given_up.contains(&id) { Verdict::Exhausted } else { Verdict::Succeeded };
+            let verdict = if given_up.contains(&id) { DeliveryVerdict::Exhausted } else { DeliveryVerdict::Succeeded };
             shard.report_one(endpoint, id, 0, verdict);
         }
         gone.into_iter().for_each(|endpoint| shard.delete_endpoint(endpoint));
-        let job = shard.job(endpoint, Which::Failed);
+        let job = shard.job(endpoint, JobSelection::Failed);
         expire_all(&mut shard);
         assert_eq!(shard.due_now(endpoint).into_iter().collect::<BTreeSet<_>>(), given_up, "{others}, {deleted}");
         assert_eq!(shard.job_view(job).sent, given_up.len() as u64);
@@ -392,7 +393,7 @@ fn a_job_finds_its_deliveries_among_those_of_any_number_of_endpoints() {
 #[test]
 fn a_job_begins_at_its_time_and_ends_there() {
     let mut shard = Shard::with_acme();
-    let endpoint = shard.endpoint(everything());
+    let endpoint = shard.endpoint(catch_all_endpoint());
     shard.set_disabled(endpoint, true);
     let mut ids = Vec::new();
     for _ in 0..100 {
@@ -403,8 +404,8 @@ fn a_job_begins_at_its_time_and_ends_there() {
     let (since, until) = (ids[60].0, ids[70].0);
     let filter = MessageFilter { after_wall_ms: Some(since), before_wall_ms: Some(until), ..MessageFilter::default() };
     let endpoint_ref = EndpointRef::Id(endpoint.endpoint);
-    let start = StartJob { app: acme(), endpoint: endpoint_ref, which: Which::Failed, filter };
-    let WebhookReply::Job(job) = shard.act(Action::StartJob(start)) else { panic!("refused") };
+    let start = StartJob { app: acme(), endpoint: endpoint_ref, which: JobSelection::Failed, filter };
+    let WebhookReply::Job(job) = shard.act(WebhookAction::StartJob(start)) else { panic!("refused") };
     expire_all(&mut shard);
     let expected: Vec<MessageId> = ids[60..70].iter().map(|(_, id)| *id).collect();
     assert_eq!(deliver(&mut shard, endpoint), expected);
@@ -414,16 +415,16 @@ fn a_job_begins_at_its_time_and_ends_there() {
 #[test]
 fn a_job_can_be_cancelled_and_resumed_and_ends_with_its_endpoint() {
     let mut shard = Shard::with_acme();
-    let endpoint = shard.endpoint(everything());
+    let endpoint = shard.endpoint(catch_all_endpoint());
     shard.set_disabled(endpoint, true);
     for _ in 0..1_500 {
         shard.publish(message("{}"));
     }
     shard.set_disabled(endpoint, false);
-    let job = shard.job(endpoint, Which::Failed);
+    let job = shard.job(endpoint, JobSelection::Failed);
     shard.now += 1;
     shard.run_batches();
-    let change = |cancel| Action::ChangeJob(ChangeJob { job, cancel });
+    let change = |cancel| WebhookAction::ChangeJob(ChangeJob { job, cancel });
     assert!(matches!(shard.act(change(true)), WebhookReply::Job(job) if job.state == JobState::Cancelled));
     let sent = deliver(&mut shard, endpoint).len();
     expire_all(&mut shard);
@@ -434,11 +435,11 @@ fn a_job_can_be_cancelled_and_resumed_and_ends_with_its_endpoint() {
     assert_eq!((sent, deliver(&mut shard, endpoint).len()), (64, 64), "a piece is small");
 
     for _ in 1..8 {
-        shard.job(endpoint, Which::Succeeded);
+        shard.job(endpoint, JobSelection::Succeeded);
     }
-    let (app, which, filter) = (acme(), Which::Sent, MessageFilter::default());
+    let (app, which, filter) = (acme(), JobSelection::Sent, MessageFilter::default());
     let ninth = StartJob { app, endpoint: EndpointRef::Id(endpoint.endpoint), which, filter };
-    assert_eq!(shard.refused(Action::StartJob(ninth)), Refusal::TooMany { max: 8 });
+    assert_eq!(shard.refused(WebhookAction::StartJob(ninth)), WebhookRefusal::TooMany { max: 8 });
     shard.delete_endpoint(endpoint);
     expire_all(&mut shard);
     assert_eq!(shard.job_view(job).state, JobState::Failed);
@@ -447,10 +448,10 @@ fn a_job_can_be_cancelled_and_resumed_and_ends_with_its_endpoint() {
 #[test]
 fn an_example_goes_to_its_endpoint_alone() {
     let mut shard = Shard::with_acme();
-    let (one, other) = (shard.endpoint(wanting(&["x"], &[])), shard.endpoint(everything()));
+    let (one, other) = (shard.endpoint(endpoint_subscribed_to(&["x"], &[])), shard.endpoint(catch_all_endpoint()));
     let only = Some(EndpointRef::Id(one.endpoint));
     let publish = Publish { app: acme(), message: message("{}"), retention_us: RETENTION_US, only };
-    let WebhookReply::Published { message, .. } = shard.act(Action::Publish(publish)) else { panic!("refused") };
+    let WebhookReply::Published { message, .. } = shard.act(WebhookAction::Publish(publish)) else { panic!("refused") };
     assert_eq!((shard.due_now(one), shard.due_now(other)), (vec![message.id], vec![]));
 }
 
@@ -458,12 +459,12 @@ fn an_example_goes_to_its_endpoint_alone() {
 fn the_messages_of_an_endpoint_are_listed_and_counted_by_what_became_of_them() {
     let mut shard = Shard::with_acme();
     shard.publish(message("0"));
-    let endpoint = shard.endpoint(everything());
+    let endpoint = shard.endpoint(catch_all_endpoint());
     let ids = ["1", "2", "3"].map(|payload| shard.publish(message(payload)));
-    shard.report_one(endpoint, ids[0], 0, Verdict::Succeeded);
-    shard.report_one(endpoint, ids[1], 0, Verdict::Exhausted);
+    shard.report_one(endpoint, ids[0], 0, DeliveryVerdict::Succeeded);
+    shard.report_one(endpoint, ids[1], 0, DeliveryVerdict::Exhausted);
     let list = |status| {
-        let (endpoint, filter, page) = (EndpointRef::Id(endpoint.endpoint), MessageFilter::default(), all_of_it());
+        let (endpoint, filter, page) = (EndpointRef::Id(endpoint.endpoint), MessageFilter::default(), full_page());
         let query =
             WebhookQuery::MessagesOfEndpoint { app: acme(), endpoint, filter, status, with_payload: true, page };
         match shard.query_webhooks(query) {

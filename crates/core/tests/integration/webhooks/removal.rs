@@ -34,17 +34,18 @@ const KINDS_OF_APP: [Kind; 12] = [
 ];
 
 /// Returns a shard where `acme` has two endpoints, deliveries in every state, and more rows than one step removes.
-fn with_much() -> (Shard, EndpointKey, EndpointKey) {
+fn shard_with_many_rows() -> (Shard, EndpointKey, EndpointKey) {
     let mut shard = Shard::with_acme();
-    let (one, two) = (shard.endpoint_of(acme(), Some("one"), everything()), shard.endpoint(everything()));
+    let (one, two) =
+        (shard.endpoint_of(acme(), Some("one"), catch_all_endpoint()), shard.endpoint(catch_all_endpoint()));
     for n in 0..400 {
         shard.now += 1;
         let message = shard.publish(message_with_id(&format!("evt-{n}"), "{}"));
         match n % 4 {
             0 => {}
             1 => shard.report_one(one, message, 0, RETRY),
-            2 => shard.report_one(one, message, 0, Verdict::Succeeded),
-            _ => shard.report_one(one, message, 0, Verdict::Exhausted),
+            2 => shard.report_one(one, message, 0, DeliveryVerdict::Succeeded),
+            _ => shard.report_one(one, message, 0, DeliveryVerdict::Exhausted),
         }
         if n % 2 == 0 {
             shard.report_one(two, message, 0, RETRY);
@@ -60,13 +61,13 @@ fn rows_of_apps(shard: &Shard) -> usize {
 
 #[test]
 fn a_deleted_application_leaves_nothing_behind_and_is_removed_in_bounded_steps() {
-    let (mut shard, one, two) = with_much();
+    let (mut shard, one, two) = shard_with_many_rows();
     let pending = shard.pending(one);
-    shard.machine.take_moved();
-    assert_eq!(shard.act(Action::DeleteApp { app: acme() }), WebhookReply::Done);
-    assert_eq!(shard.machine.take_moved().len(), 2, "the dispatcher is told of both endpoints");
+    shard.machine.take_changed_keys();
+    assert_eq!(shard.act(WebhookAction::DeleteApp { app: acme() }), WebhookReply::Done);
+    assert_eq!(shard.machine.take_changed_keys().len(), 2, "the dispatcher is told of both endpoints");
     assert_eq!([shard.target_of(one), shard.target_of(two)], [None, None]);
-    assert_eq!(shard.refused(publishing(message("{}"))), Refusal::NoApp);
+    assert_eq!(shard.refused(publishing(message("{}"))), WebhookRefusal::NoApp);
     // The outcomes of attempts in flight are ignored, even while the rows are being removed.
     let late = |shard: &mut Shard| {
         let rows = shard.rows.clone();
@@ -87,11 +88,11 @@ fn a_deleted_application_leaves_nothing_behind_and_is_removed_in_bounded_steps()
     assert!(steps > 2, "in {steps} steps");
     // A new application with the same name inherits nothing from the old one.
     shard.app("acme");
-    let new = shard.endpoint_of(acme(), Some("one"), everything());
+    let new = shard.endpoint_of(acme(), Some("one"), catch_all_endpoint());
     let message = shard.publish(message_with_id("evt-1", "other"));
     assert_eq!(sequence(&shard, new, message), 1);
     // Expiry visits the old application's messages when their retention ends, and finds them gone.
-    shard.report_one(new, message, 0, Verdict::Succeeded);
+    shard.report_one(new, message, 0, DeliveryVerdict::Succeeded);
     shard.now += 2 * RETENTION_US;
     expire_all(&mut shard);
     assert!(shard.rows.expiry.is_empty());
@@ -100,19 +101,19 @@ fn a_deleted_application_leaves_nothing_behind_and_is_removed_in_bounded_steps()
 
 /// A row store that tracks the reads and deletions of a removal. On disk, every scan has to skip the tombstones of the
 /// deleted rows in its range.
-struct Watched<'a> {
+struct ScanCheckingRows<'a> {
     rows: &'a mut MemoryRows,
     removed: &'a mut BTreeSet<Bytes>,
     read_bytes: Cell<usize>,
 }
 
-impl Watched<'_> {
+impl ScanCheckingRows<'_> {
     fn record_read(&self, value: &Bytes) {
         self.read_bytes.set(self.read_bytes.get() + value.len());
     }
 }
 
-impl ReadRows for Watched<'_> {
+impl ReadRows for ScanCheckingRows<'_> {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, RowsError> {
         let found = self.rows.get(table, key)?;
         found.iter().for_each(|value| self.record_read(value));
@@ -137,7 +138,7 @@ impl ReadRows for Watched<'_> {
     }
 }
 
-impl Rows for Watched<'_> {
+impl Rows for ScanCheckingRows<'_> {
     fn put(&mut self, table: Table, key: Bytes, value: Bytes) {
         self.rows.put(table, key, value);
     }
@@ -151,13 +152,13 @@ impl Rows for Watched<'_> {
 }
 
 /// Runs all pending removals, and returns the number of entries that they took.
-fn clear_under_watch(shard: &mut Shard) -> usize {
+fn run_removals_checking_scans(shard: &mut Shard) -> usize {
     let (mut removed, mut entries) = (BTreeSet::new(), 0);
     while shard.rows_of(Kind::Clearing) > 0 {
         shard.now += 1;
         let commands = vec![Command::RunPieces];
         let batch = EntryBatch { stamp: ShardTime(shard.now), commands, term: 0 };
-        let mut rows = Watched { rows: &mut shard.rows, removed: &mut removed, read_bytes: Cell::new(0) };
+        let mut rows = ScanCheckingRows { rows: &mut shard.rows, removed: &mut removed, read_bytes: Cell::new(0) };
         shard.machine.apply(&mut rows, &batch).expect("memory rows are sound");
         assert!(rows.read_bytes.get() <= 2 << 20, "{} bytes in one entry", rows.read_bytes.get());
         entries += 1;
@@ -168,7 +169,7 @@ fn clear_under_watch(shard: &mut Shard) -> usize {
 #[test]
 fn a_removal_goes_on_where_it_was_and_reads_little_at_a_time() {
     let mut shard = Shard::with_acme();
-    let (busy, other) = (shard.endpoint(everything()), shard.endpoint(everything()));
+    let (busy, other) = (shard.endpoint(catch_all_endpoint()), shard.endpoint(catch_all_endpoint()));
     let payload = Bytes::from(vec![b'1'; PAYLOAD_BYTES_MAX]);
     for _ in 0..70 {
         let message = shard.publish(NewMessage { payload: payload.clone(), ..message("") });
@@ -180,17 +181,17 @@ fn a_removal_goes_on_where_it_was_and_reads_little_at_a_time() {
         shard.report_one(other, message, 0, RETRY);
     }
     shard.delete_endpoint(busy);
-    assert!(clear_under_watch(&mut shard) > 1);
+    assert!(run_removals_checking_scans(&mut shard) > 1);
     assert_eq!((shard.rows_of(Kind::AttemptOfEndpoint), shard.rows_of(Kind::Due)), (70, 70), "those of the other");
-    shard.act(Action::DeleteApp { app: acme() });
-    assert!(clear_under_watch(&mut shard) > 10);
+    shard.act(WebhookAction::DeleteApp { app: acme() });
+    assert!(run_removals_checking_scans(&mut shard) > 10);
     assert_eq!(rows_of_apps(&shard), 0);
 }
 
 #[test]
 fn a_removal_that_never_noted_how_far_it_was_leaves_nothing_behind_either() {
-    let (mut shard, ..) = with_much();
-    shard.act(Action::DeleteApp { app: acme() });
+    let (mut shard, ..) = shard_with_many_rows();
+    shard.act(WebhookAction::DeleteApp { app: acme() });
     // Simulate an older removal, which deleted messages and attempts before their dependent rows.
     let mut number = 0;
     shard.rows.state.retain(|key, _| {
@@ -205,12 +206,12 @@ fn a_removal_that_never_noted_how_far_it_was_leaves_nothing_behind_either() {
 
 #[test]
 fn a_deleted_endpoint_has_nothing_pending_and_its_neighbour_keeps_everything() {
-    let (mut shard, one, two) = with_much();
+    let (mut shard, one, two) = shard_with_many_rows();
     let (kept, attempts) = (shard.pending(two), shard.rows_of(Kind::Attempt));
     let (late, view) = (shard.pending(one)[0].message, shard.view_of(one));
     shard.delete_endpoint(one);
     assert_eq!(shard.target_of(one), None);
-    assert_eq!(shard.report(vec![outcome(one, late, 0, Verdict::Succeeded)]), 0);
+    assert_eq!(shard.report(vec![outcome(one, late, 0, DeliveryVerdict::Succeeded)]), 0);
     let gone = &shard.deliveries_of(late)[0];
     assert_eq!((gone.endpoint_id, &gone.endpoint, gone.status), (one.endpoint, &Some(view), DeliveryStatus::Failed));
     assert_eq!(gone.next_attempt_wall_ms, None, "nobody tries it any more");
@@ -224,13 +225,13 @@ fn a_deleted_endpoint_has_nothing_pending_and_its_neighbour_keeps_everything() {
         app: acme(),
         endpoint: EndpointRef::Uid(name("one")),
         filter: AttemptFilter::default(),
-        page: all_of_it(),
+        page: full_page(),
     });
-    assert_eq!(missing, WebhookAnswer::NotFound(Missing::Endpoint));
+    assert_eq!(missing, WebhookAnswer::NotFound(MissingObject::Endpoint));
     // The deleted endpoint doesn't keep any message from expiring.
     for item in kept {
-        assert!(shard.report(vec![outcome(two, item.message, 1, Verdict::Succeeded)]) <= 1);
-        shard.report(vec![outcome(two, item.message, 0, Verdict::Succeeded)]);
+        assert!(shard.report(vec![outcome(two, item.message, 1, DeliveryVerdict::Succeeded)]) <= 1);
+        shard.report(vec![outcome(two, item.message, 0, DeliveryVerdict::Succeeded)]);
     }
     shard.now += RETENTION_US;
     expire_all(&mut shard);
@@ -243,11 +244,11 @@ fn a_deleted_endpoint_has_nothing_pending_and_its_neighbour_keeps_everything() {
 #[test]
 fn a_message_goes_with_all_that_belongs_to_it_when_its_retention_is_over() {
     let mut shard = Shard::with_acme();
-    let (one, two) = (shard.endpoint(everything()), shard.endpoint(everything()));
+    let (one, two) = (shard.endpoint(catch_all_endpoint()), shard.endpoint(catch_all_endpoint()));
     let message = shard.publish(message_with_id("evt", "{}"));
     shard.report_one(one, message, 0, RETRY);
-    shard.report_one(one, message, 1, Verdict::Succeeded);
-    shard.report_one(two, message, 0, Verdict::Exhausted);
+    shard.report_one(one, message, 1, DeliveryVerdict::Succeeded);
+    shard.report_one(two, message, 0, DeliveryVerdict::Exhausted);
     shard.now += RETENTION_US - 1;
     shard.expire();
     assert_eq!(shard.attempts_of(message).len(), 3);
@@ -260,12 +261,12 @@ fn a_message_goes_with_all_that_belongs_to_it_when_its_retention_is_over() {
 #[test]
 fn a_message_with_more_attempts_than_one_step_removes_goes_in_several() {
     let mut shard = Shard::with_acme();
-    let endpoint = shard.endpoint(everything());
+    let endpoint = shard.endpoint(catch_all_endpoint());
     let message = shard.publish(message("{}"));
     for tries in 0..1_500 {
-        shard.report_one(endpoint, message, tries, Verdict::Retry { after_us: 0 });
+        shard.report_one(endpoint, message, tries, DeliveryVerdict::Retry { after_us: 0 });
     }
-    shard.report_one(endpoint, message, 1_500, Verdict::Succeeded);
+    shard.report_one(endpoint, message, 1_500, DeliveryVerdict::Succeeded);
     shard.now += RETENTION_US;
     assert_eq!(shard.expire(), 1);
     assert!(rows_of_messages(&shard) > 0);
@@ -276,9 +277,9 @@ fn a_message_with_more_attempts_than_one_step_removes_goes_in_several() {
 #[test]
 fn a_pending_delivery_keeps_its_message_unless_its_endpoint_is_disabled_or_gone() {
     let mut shard = Shard::with_acme();
-    let endpoint = shard.endpoint(everything());
+    let endpoint = shard.endpoint(catch_all_endpoint());
     let message = shard.publish(message("{}"));
-    shard.report_one(endpoint, message, 0, Verdict::Retry { after_us: 2 * RETENTION_US });
+    shard.report_one(endpoint, message, 0, DeliveryVerdict::Retry { after_us: 2 * RETENTION_US });
     shard.now += RETENTION_US + DAY_US;
     expire_all(&mut shard);
     assert_eq!(shard.payload_of(message), Some(Bytes::from_static(b"{}")));
@@ -287,7 +288,7 @@ fn a_pending_delivery_keeps_its_message_unless_its_endpoint_is_disabled_or_gone(
     for way in 0..3 {
         let mut shard = shard.reopened();
         match way {
-            0 => shard.report_one(endpoint, message, 1, Verdict::Succeeded),
+            0 => shard.report_one(endpoint, message, 1, DeliveryVerdict::Succeeded),
             1 => shard.set_disabled(endpoint, true),
             _ => shard.delete_endpoint(endpoint),
         }
@@ -302,10 +303,10 @@ fn a_pending_delivery_keeps_its_message_unless_its_endpoint_is_disabled_or_gone(
 #[test]
 fn a_payload_goes_before_the_rest_where_its_publisher_asked_for_it() {
     let mut shard = Shard::with_acme();
-    let endpoint = shard.endpoint(everything());
+    let endpoint = shard.endpoint(catch_all_endpoint());
     let sensitive = |id: &str| NewMessage { payload_retention_us: Some(DAY_US), ..message_with_id(id, "{}") };
     let (delivered, pending) = (shard.publish(sensitive("1")), shard.publish(sensitive("2")));
-    shard.report_one(endpoint, delivered, 0, Verdict::Succeeded);
+    shard.report_one(endpoint, delivered, 0, DeliveryVerdict::Succeeded);
     shard.now += DAY_US - 1;
     shard.expire();
     assert!(shard.payload_of(delivered).is_some());
@@ -331,7 +332,7 @@ fn a_payload_goes_before_the_rest_where_its_publisher_asked_for_it() {
     // A payload is never kept longer than its message.
     let longer = NewMessage { payload_retention_us: Some(2 * RETENTION_US), ..message("{}") };
     let longer = shard.publish(longer);
-    shard.report_one(endpoint, longer, 0, Verdict::Succeeded);
+    shard.report_one(endpoint, longer, 0, DeliveryVerdict::Succeeded);
     shard.now += RETENTION_US;
     expire_all(&mut shard);
     assert_eq!(rows_of_messages(&shard), 0);
@@ -340,10 +341,12 @@ fn a_payload_goes_before_the_rest_where_its_publisher_asked_for_it() {
 #[test]
 fn what_goes_in_masses_goes_in_entries_that_hold_nobody_up() {
     let mut shard = Shard::with_acme();
-    let endpoints: Vec<_> = (0..100).map(|_| shard.endpoint(everything())).collect();
+    let endpoints: Vec<_> = (0..100).map(|_| shard.endpoint(catch_all_endpoint())).collect();
     for _ in 0..80 {
         let message = shard.publish(message("{}"));
-        shard.report(endpoints.iter().map(|&endpoint| outcome(endpoint, message, 0, Verdict::Succeeded)).collect());
+        shard.report(
+            endpoints.iter().map(|&endpoint| outcome(endpoint, message, 0, DeliveryVerdict::Succeeded)).collect(),
+        );
     }
     shard.now += RETENTION_US;
     let mut entries = 0;

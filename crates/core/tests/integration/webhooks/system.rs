@@ -13,9 +13,9 @@ use crate::kit::{Shard, webhooks::*};
 #[test]
 fn operational_endpoints_are_copied_whole_and_only_upwards() {
     let (mut shard, told) = with_operational();
-    let endpoint = shard.endpoint(everything());
+    let endpoint = shard.endpoint(catch_all_endpoint());
     let messages = [(); 2].map(|()| shard.publish(message("{}")));
-    shard.report_one(endpoint, messages[0], 0, Verdict::Exhausted);
+    shard.report_one(endpoint, messages[0], 0, DeliveryVerdict::Exhausted);
     let numbered = shard.delivery(told, shard.due_now(told)[0]).unwrap().sequence;
     let rows = shard.rows.clone();
     for older in [0, 1] {
@@ -23,7 +23,7 @@ fn operational_endpoints_are_copied_whole_and_only_upwards() {
     }
     assert_eq!(shard.rows, rows);
 
-    let moved = EndpointSpec { url: "https://other.example".to_owned(), ..everything() };
+    let moved = EndpointSpec { url: "https://other.example".to_owned(), ..catch_all_endpoint() };
     let former = vec![(secret(8), HOUR_US)];
     shard.copy_operational(7, vec![OperationalEndpoint { spec: moved, former, ..operational(told.endpoint) }]);
     assert_eq!(shard.query_webhooks(WebhookQuery::OperationalRevision), WebhookAnswer::OperationalRevision(7));
@@ -31,7 +31,7 @@ fn operational_endpoints_are_copied_whole_and_only_upwards() {
     assert_eq!((target.url.as_str(), target.secrets), ("https://other.example", vec![secret(9), secret(8)]));
     shard.now += HOUR_US;
     assert_eq!(shard.secrets_of(told), [secret(9)], "the grace runs by this shard's clock");
-    shard.report_one(endpoint, messages[1], 0, Verdict::Exhausted);
+    shard.report_one(endpoint, messages[1], 0, DeliveryVerdict::Exhausted);
     let second = *shard.due_now(told).last().unwrap();
     assert_eq!(shard.delivery(told, second).unwrap().sequence, numbered + 1, "the copy keeps what it counts");
 
@@ -54,12 +54,12 @@ fn the_system_shard_counts_each_change_of_an_operational_endpoint() {
         WebhookAnswer::Operational(copy) => copy,
         other => panic!("{other:?}"),
     };
-    let endpoint = shard.endpoint_of(AppRef::Operational, Some("ops"), everything()).endpoint;
+    let endpoint = shard.endpoint_of(AppRef::Operational, Some("ops"), catch_all_endpoint()).endpoint;
     assert_eq!(all(&shard).revision, 1);
     let rotate = |secret, grace_us| {
         let endpoint = EndpointRef::Uid(name("ops"));
         let app = AppRef::Operational;
-        Action::RotateSecret(RotateSecret { app, endpoint, secret, grace_us, retention_us: 1 })
+        WebhookAction::RotateSecret(RotateSecret { app, endpoint, secret, grace_us, retention_us: 1 })
     };
     assert_eq!(shard.act(rotate(secret(2), HOUR_US)), WebhookReply::Done);
     shard.now += HOUR_US / 2;
@@ -72,8 +72,8 @@ fn the_system_shard_counts_each_change_of_an_operational_endpoint() {
     let app = AppRef::Operational;
     let patch = EndpointPatch { uid: Some(None), disabled: Some(true), ..EndpointPatch::default() };
     let of = EndpointRef::Id(endpoint);
-    shard.act(Action::PatchEndpoint(PatchEndpoint { app: app.clone(), endpoint: of, patch, retention_us: 1 }));
-    shard.act(Action::SetHeaders(SetHeaders {
+    shard.act(WebhookAction::PatchEndpoint(PatchEndpoint { app: app.clone(), endpoint: of, patch, retention_us: 1 }));
+    shard.act(WebhookAction::SetHeaders(SetHeaders {
         app: app.clone(),
         endpoint: EndpointRef::Id(endpoint),
         patch: false,
@@ -82,25 +82,30 @@ fn the_system_shard_counts_each_change_of_an_operational_endpoint() {
     assert_eq!(all(&shard).revision, 4);
     assert!(all(&shard).endpoints[0].spec.disabled);
     let endpoint = EndpointRef::Id(endpoint);
-    shard.act(Action::DeleteEndpoint(DeleteEndpoint { app, endpoint, retention_us: 1 }));
+    shard.act(WebhookAction::DeleteEndpoint(DeleteEndpoint { app, endpoint, retention_us: 1 }));
     assert_eq!(all(&shard), CopyOperational { revision: 5, endpoints: vec![] });
     expire_all(&mut shard);
     assert!(shard.rows.expiry.is_empty());
     // The cluster's operational application can have only endpoints.
     for action in [
-        Action::PutApp(PutApp { app: AppRef::Operational, uid: None, spec: app_spec("x") }),
-        Action::PatchApp(PatchApp { app: AppRef::Operational, patch: AppPatch::default() }),
-        Action::DeleteApp { app: AppRef::Operational },
-        Action::Publish(Publish { app: AppRef::Operational, message: message("{}"), retention_us: 1, only: None }),
+        WebhookAction::PutApp(PutApp { app: AppRef::Operational, uid: None, spec: app_spec("x") }),
+        WebhookAction::PatchApp(PatchApp { app: AppRef::Operational, patch: AppPatch::default() }),
+        WebhookAction::DeleteApp { app: AppRef::Operational },
+        WebhookAction::Publish(Publish {
+            app: AppRef::Operational,
+            message: message("{}"),
+            retention_us: 1,
+            only: None,
+        }),
     ] {
-        assert_eq!(shard.refused(action), Refusal::NoApp);
+        assert_eq!(shard.refused(action), WebhookRefusal::NoApp);
     }
 }
 
 #[test]
 fn event_types_are_archived_and_come_back_or_are_expunged() {
     let mut shard = Shard::system();
-    let change = |change| Action::EventType(change);
+    let change = |change| WebhookAction::EventType(change);
     let (create, put) = (
         |of: &str| change(EventTypeChange::Create { name: name(of), spec: event_type_spec("first") }),
         |of: &str| change(EventTypeChange::Put { name: name(of), spec: event_type_spec("put") }),
@@ -112,7 +117,7 @@ fn event_types_are_archived_and_come_back_or_are_expunged() {
     };
     let (first, created) = stored(shard.act(create("user.created")));
     assert!(created);
-    assert_eq!(shard.refused(create("user.created")), Refusal::Taken);
+    assert_eq!(shard.refused(create("user.created")), WebhookRefusal::Taken);
     shard.now += SECOND_US;
     assert_eq!(shard.act(delete("user.created", false)), WebhookReply::Done);
     let (again, created) = stored(shard.act(create("user.created")));
@@ -124,14 +129,14 @@ fn event_types_are_archived_and_come_back_or_are_expunged() {
 
     assert_eq!(shard.act(delete("user.created", true)), WebhookReply::Done);
     let get = |of: &str| shard.query_webhooks(WebhookQuery::EventType { name: name(of) });
-    assert_eq!(get("user.created"), WebhookAnswer::NotFound(Missing::EventType));
+    assert_eq!(get("user.created"), WebhookAnswer::NotFound(MissingObject::EventType));
     assert_eq!(get("user.deleted"), WebhookAnswer::EventType(patched));
-    assert_eq!(shard.refused(delete("user.created", true)), Refusal::NoEventType);
+    assert_eq!(shard.refused(delete("user.created", true)), WebhookRefusal::NoEventType);
 
     for n in 1..EVENT_TYPES_MAX {
         shard.act(create(&format!("t{n}")));
     }
-    assert_eq!(shard.refused(create("more")), Refusal::TooMany { max: EVENT_TYPES_MAX });
+    assert_eq!(shard.refused(create("more")), WebhookRefusal::TooMany { max: EVENT_TYPES_MAX });
     assert_eq!(shard.act(delete("t7", true)), WebhookReply::Done);
     assert!(stored(shard.act(create("more"))).1, "one that is gone makes room");
 }

@@ -16,7 +16,7 @@ use onceward_core::{
         keys::{self, Kind},
     },
     command::*,
-    idempotency::{BeginCommand, CompleteCommand, OnLeaseExpiry, Publishing},
+    idempotency::{BeginCommand, CompleteCommand, OnLeaseExpiry, Outbox},
     time::ShardTime,
     webhooks::*,
 };
@@ -38,21 +38,21 @@ const APPS: [&str; 2] = ["acme", "beta"];
 const HOUR_US: u64 = 3_600_000_000;
 
 #[derive(Debug, Clone)]
-enum Call {
+enum WebhookCall {
     CreateApp { slot: usize, get_if_exists: bool },
     DeleteApp { slot: usize },
     CreateEndpoint { slot: usize, wants: usize, disabled: bool },
     SetDisabled { slot: usize, endpoint: Index, disabled: bool },
     DeleteEndpoint { slot: usize, endpoint: Index },
-    Publish { slot: usize, said: Said, retention_us: u64, request: Option<(usize, u8)> },
-    Complete { slot: usize, said: Vec<Said>, retention_us: u64 },
-    Report(Vec<Reported>),
+    Publish { slot: usize, message_choice: MessageChoice, retention_us: u64, request: Option<(usize, u8)> },
+    Complete { slot: usize, message_choice: Vec<MessageChoice>, retention_us: u64 },
+    Report(Vec<OutcomeChoice>),
     CopyOperational { ahead: u64, which: u8 },
 }
 
 /// The content of a generated message. Each field is an index into a small set of values.
 #[derive(Debug, Clone, Copy)]
-struct Said {
+struct MessageChoice {
     event_id: Option<usize>,
     event_type: usize,
     channel: usize,
@@ -62,15 +62,15 @@ struct Said {
 
 /// A generated outcome for a pending or past delivery. `off` is added to the delivery's real number of attempts.
 #[derive(Debug, Clone)]
-struct Reported {
+struct OutcomeChoice {
     of_pending: bool,
     which: Index,
     off: i8,
-    verdict: Verdict,
+    verdict: DeliveryVerdict,
 }
 
 #[derive(Debug, Clone)]
-enum Passing {
+enum ClockStep {
     By(u64),
     Back(u64),
     /// Jumps to an instant at which something expires or becomes due, or to 1 µs before or after it.
@@ -80,24 +80,24 @@ enum Passing {
 #[derive(Debug, Clone)]
 enum Step {
     Entry {
-        passing: Passing,
-        calls: Vec<Call>,
+        passing: ClockStep,
+        calls: Vec<WebhookCall>,
     },
     Expire {
-        passing: Passing,
+        passing: ClockStep,
         before_us: u64,
         limit: u32,
     },
     /// The replies to the previous entry were lost, so it is sent again.
-    Again(Passing),
+    Again(ClockStep),
     Crash,
 }
 
-fn said() -> impl Strategy<Value = Said> {
+fn message_choice() -> impl Strategy<Value = MessageChoice> {
     let event_id = prop_oneof![2 => Just(None), 1 => (0..3_usize).prop_map(Some)];
     let retention = prop_oneof![4 => Just(None), 1 => select(vec![0, HOUR_US, 2 * DAY_US]).prop_map(Some)];
     (event_id, 0..2_usize, 0..2_usize, prop_oneof![4 => Just(0_usize), 1 => Just(1)], retention).prop_map(
-        |(event_id, event_type, channel, payload, payload_retention_us)| Said {
+        |(event_id, event_type, channel, payload, payload_retention_us)| MessageChoice {
             event_id,
             event_type,
             channel,
@@ -107,48 +107,48 @@ fn said() -> impl Strategy<Value = Said> {
     )
 }
 
-fn reported() -> impl Strategy<Value = Reported> {
+fn reported() -> impl Strategy<Value = OutcomeChoice> {
     let off = prop_oneof![6 => Just(0_i8), 1 => -2..3_i8];
     let verdict = prop_oneof![
-        3 => Just(Verdict::Succeeded),
-        4 => select(vec![0, 1, 5_000_000, HOUR_US, 3 * DAY_US]).prop_map(|after_us| Verdict::Retry { after_us }),
-        1 => Just(Verdict::Exhausted),
-        1 => Just(Verdict::Gone),
+        3 => Just(DeliveryVerdict::Succeeded),
+        4 => select(vec![0, 1, 5_000_000, HOUR_US, 3 * DAY_US]).prop_map(|after_us| DeliveryVerdict::Retry { after_us }),
+        1 => Just(DeliveryVerdict::Exhausted),
+        1 => Just(DeliveryVerdict::Gone),
     ];
     (prop_oneof![4 => Just(true), 1 => Just(false)], any::<Index>(), off, verdict)
-        .prop_map(|(of_pending, which, off, verdict)| Reported { of_pending, which, off, verdict })
+        .prop_map(|(of_pending, which, off, verdict)| OutcomeChoice { of_pending, which, off, verdict })
 }
 
-fn call() -> impl Strategy<Value = Call> {
+fn call() -> impl Strategy<Value = WebhookCall> {
     let slot = || prop_oneof![6 => Just(0_usize), 1 => 1..=APPS.len()];
     let retention = || select(vec![HOUR_US, 2 * DAY_US, 90 * DAY_US]);
     let request = prop::option::weighted(0.2, (0..2_usize, 0..2_u8));
     prop_oneof![
-        1 => (slot(), any::<bool>()).prop_map(|(slot, get_if_exists)| Call::CreateApp { slot, get_if_exists }),
-        1 => slot().prop_map(|slot| Call::DeleteApp { slot }),
+        1 => (slot(), any::<bool>()).prop_map(|(slot, get_if_exists)| WebhookCall::CreateApp { slot, get_if_exists }),
+        1 => slot().prop_map(|slot| WebhookCall::DeleteApp { slot }),
         3 => (slot(), 0..4_usize, prop_oneof![4 => Just(false), 1 => Just(true)])
-            .prop_map(|(slot, wants, disabled)| Call::CreateEndpoint { slot, wants, disabled }),
+            .prop_map(|(slot, wants, disabled)| WebhookCall::CreateEndpoint { slot, wants, disabled }),
         3 => (slot(), any::<Index>(), any::<bool>())
-            .prop_map(|(slot, endpoint, disabled)| Call::SetDisabled { slot, endpoint, disabled }),
-        1 => (slot(), any::<Index>()).prop_map(|(slot, endpoint)| Call::DeleteEndpoint { slot, endpoint }),
-        8 => (slot(), said(), retention(), request)
-            .prop_map(|(slot, said, retention_us, request)| Call::Publish { slot, said, retention_us, request }),
-        2 => (slot(), vec(said(), 1..4), retention())
-            .prop_map(|(slot, said, retention_us)| Call::Complete { slot, said, retention_us }),
-        10 => vec(reported(), 1..5).prop_map(Call::Report),
-        1 => (0..3_u64, 0..16_u8).prop_map(|(ahead, which)| Call::CopyOperational { ahead, which }),
+            .prop_map(|(slot, endpoint, disabled)| WebhookCall::SetDisabled { slot, endpoint, disabled }),
+        1 => (slot(), any::<Index>()).prop_map(|(slot, endpoint)| WebhookCall::DeleteEndpoint { slot, endpoint }),
+        8 => (slot(), message_choice(), retention(), request)
+            .prop_map(|(slot, message_choice, retention_us, request)| WebhookCall::Publish { slot, message_choice, retention_us, request }),
+        2 => (slot(), vec(message_choice(), 1..4), retention())
+            .prop_map(|(slot, message_choice, retention_us)| WebhookCall::Complete { slot, message_choice, retention_us }),
+        10 => vec(reported(), 1..5).prop_map(WebhookCall::Report),
+        1 => (0..3_u64, 0..16_u8).prop_map(|(ahead, which)| WebhookCall::CopyOperational { ahead, which }),
     ]
 }
 
 fn steps() -> impl Strategy<Value = Vec<Step>> {
     let passing = || {
         prop_oneof![
-            3 => Just(Passing::By(0)),
-            3 => (0_u64..10_000_000).prop_map(Passing::By),
-            2 => (0_u64..2 * HOUR_US).prop_map(Passing::By),
-            1 => (0_u64..4 * DAY_US).prop_map(Passing::By),
-            1 => (0_u64..HOUR_US).prop_map(Passing::Back),
-            3 => (any::<Index>(), -1_i64..=1).prop_map(|(index, off)| Passing::ToAnEdge(index, off)),
+            3 => Just(ClockStep::By(0)),
+            3 => (0_u64..10_000_000).prop_map(ClockStep::By),
+            2 => (0_u64..2 * HOUR_US).prop_map(ClockStep::By),
+            1 => (0_u64..4 * DAY_US).prop_map(ClockStep::By),
+            1 => (0_u64..HOUR_US).prop_map(ClockStep::Back),
+            3 => (any::<Index>(), -1_i64..=1).prop_map(|(index, off)| ClockStep::ToAnEdge(index, off)),
         ]
     };
     let calls = prop_oneof![3 => vec(call(), 1), 1 => vec(call(), 0..5)];
@@ -164,7 +164,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     vec(step, 1..50)
 }
 
-impl Said {
+impl MessageChoice {
     fn message(self) -> NewMessage {
         NewMessage {
             event_type: name(["invoice.paid", "invoice.sent"][self.event_type]),
@@ -177,7 +177,7 @@ impl Said {
 }
 
 /// One test run, with the shard and the reference model.
-struct Trial {
+struct ModelRun {
     shard: Shard,
     /// A second shard, whose state machine is recreated before each entry.
     twin: Shard,
@@ -189,10 +189,10 @@ struct Trial {
     completions: usize,
 }
 
-impl Trial {
-    fn new() -> Trial {
+impl ModelRun {
+    fn new() -> ModelRun {
         let (shard, twin) = (Shard::data(), Shard::data());
-        let mut trial = Trial {
+        let mut trial = ModelRun {
             shard,
             twin,
             reference: Reference::default(),
@@ -202,12 +202,12 @@ impl Trial {
             completions: 0,
         };
         let calls = [
-            Call::CreateApp { slot: 0, get_if_exists: false },
-            Call::CreateApp { slot: APPS.len(), get_if_exists: false },
-            Call::CreateEndpoint { slot: 0, wants: 0, disabled: false },
+            WebhookCall::CreateApp { slot: 0, get_if_exists: false },
+            WebhookCall::CreateApp { slot: APPS.len(), get_if_exists: false },
+            WebhookCall::CreateEndpoint { slot: 0, wants: 0, disabled: false },
         ];
         for call in calls {
-            trial.step(&Step::Entry { passing: Passing::By(1), calls: vec![call] });
+            trial.step(&Step::Entry { passing: ClockStep::By(1), calls: vec![call] });
         }
         trial
     }
@@ -238,12 +238,12 @@ impl Trial {
         }
     }
 
-    fn stamp(&self, passing: &Passing) -> u64 {
+    fn stamp(&self, passing: &ClockStep) -> u64 {
         let now = self.reference.now;
         match passing {
-            Passing::By(us) => now + us,
-            Passing::Back(us) => now.saturating_sub(*us),
-            Passing::ToAnEdge(index, off) => {
+            ClockStep::By(us) => now + us,
+            ClockStep::Back(us) => now.saturating_sub(*us),
+            ClockStep::ToAnEdge(index, off) => {
                 let messages = self.reference.apps.values().flat_map(|app| app.messages.values());
                 let edges: Vec<u64> = messages
                     .flat_map(|message| {
@@ -273,11 +273,13 @@ impl Trial {
         EndpointRef::Id(if ids.is_empty() { EndpointId(AppId::OPERATIONAL.0) } else { *which.get(&ids) })
     }
 
-    fn commands(&mut self, call: &Call) -> Vec<Command> {
+    fn commands(&mut self, call: &WebhookCall) -> Vec<Command> {
         let action = match call {
-            Call::Complete { slot, said, retention_us } => return self.completion(*slot, said, *retention_us),
-            Call::Report(reported) => return vec![self.report(reported)],
-            Call::CopyOperational { ahead, which } => {
+            WebhookCall::Complete { slot, message_choice, retention_us } => {
+                return self.completion(*slot, message_choice, *retention_us);
+            }
+            WebhookCall::Report(reported) => return vec![self.report(reported)],
+            WebhookCall::CopyOperational { ahead, which } => {
                 let known = self.shard.query_webhooks(WebhookQuery::OperationalRevision);
                 let WebhookAnswer::OperationalRevision(known) = known else { panic!("{known:?}") };
                 let wanted = self.operational.iter().enumerate().filter(|(n, _)| which & (1 << n) != 0);
@@ -288,42 +290,47 @@ impl Trial {
                 let endpoints = wanted.into_iter().map(operational).collect();
                 return vec![Command::CopyOperational(CopyOperational { revision: known + ahead, endpoints })];
             }
-            Call::CreateApp { slot, get_if_exists } => Action::CreateApp(CreateApp {
+            WebhookCall::CreateApp { slot, get_if_exists } => WebhookAction::CreateApp(CreateApp {
                 uid: APPS.get(*slot).map(|uid| name(uid)),
                 spec: app_spec("name"),
                 get_if_exists: *get_if_exists,
             }),
-            Call::DeleteApp { slot } => Action::DeleteApp { app: self.app(*slot) },
-            Call::CreateEndpoint { slot, wants, disabled } => {
-                let all = [wanting(&[], &[]), wanting(&["invoice.paid"], &[]), wanting(&[], &["eu"])];
-                let wants = all.into_iter().nth(*wants).unwrap_or(wanting(&["invoice.sent"], &["eu", "us"]));
+            WebhookCall::DeleteApp { slot } => WebhookAction::DeleteApp { app: self.app(*slot) },
+            WebhookCall::CreateEndpoint { slot, wants, disabled } => {
+                let all = [
+                    endpoint_subscribed_to(&[], &[]),
+                    endpoint_subscribed_to(&["invoice.paid"], &[]),
+                    endpoint_subscribed_to(&[], &["eu"]),
+                ];
+                let wants =
+                    all.into_iter().nth(*wants).unwrap_or(endpoint_subscribed_to(&["invoice.sent"], &["eu", "us"]));
                 creating(self.app(*slot), None, EndpointSpec { disabled: *disabled, ..wants })
             }
-            Call::SetDisabled { slot, endpoint, disabled } => {
+            WebhookCall::SetDisabled { slot, endpoint, disabled } => {
                 let app = self.app(*slot);
                 let patch = EndpointPatch { disabled: Some(*disabled), ..EndpointPatch::default() };
                 let retention_us = RETENTION_US;
-                Action::PatchEndpoint(PatchEndpoint {
+                WebhookAction::PatchEndpoint(PatchEndpoint {
                     endpoint: self.endpoint(&app, endpoint),
                     app,
                     patch,
                     retention_us,
                 })
             }
-            Call::DeleteEndpoint { slot, endpoint } => {
+            WebhookCall::DeleteEndpoint { slot, endpoint } => {
                 let app = self.app(*slot);
                 let endpoint = self.endpoint(&app, endpoint);
-                Action::DeleteEndpoint(DeleteEndpoint { endpoint, app, retention_us: RETENTION_US })
+                WebhookAction::DeleteEndpoint(DeleteEndpoint { endpoint, app, retention_us: RETENTION_US })
             }
-            Call::Publish { slot, said, retention_us, .. } => Action::Publish(Publish {
+            WebhookCall::Publish { slot, message_choice, retention_us, .. } => WebhookAction::Publish(Publish {
                 app: self.app(*slot),
-                message: said.message(),
+                message: message_choice.message(),
                 retention_us: *retention_us,
                 only: None,
             }),
         };
         let request = match call {
-            Call::Publish { request: Some((key, fingerprint)), .. } => Some(RequestKey {
+            WebhookCall::Publish { request: Some((key, fingerprint)), .. } => Some(RequestKey {
                 scope: "scope".to_owned(),
                 key: idempotency::key(["one", "two"][*key]),
                 fingerprint: [*fingerprint; 32],
@@ -334,7 +341,7 @@ impl Trial {
     }
 
     /// Returns the commands that begin a new key and complete it in the same entry.
-    fn completion(&mut self, slot: usize, said: &[Said], retention_us: u64) -> Vec<Command> {
+    fn completion(&mut self, slot: usize, message_choice: &[MessageChoice], retention_us: u64) -> Vec<Command> {
         self.completions += 1;
         let account = match self.app(slot) {
             AppRef::Id(id) => account(&id.to_string()),
@@ -347,19 +354,19 @@ impl Trial {
             ttl_us: TTL_US,
             lease_us: LEASE_US,
             on_lease_expiry: OnLeaseExpiry::Takeover,
-            ..self.shard.beginning("1")
+            ..self.shard.begin_command("1")
         };
         let begun = self.last.iter().filter(|command| matches!(command, Command::Begin(_))).count() as u64;
         let token = self.reference.tokens + begun + 1;
-        let messages = said.iter().map(|said| said.message()).collect();
-        let publishing = Publishing { messages, retention_us, nonce: NONCE, event: None };
+        let messages = message_choice.iter().map(|message_choice| message_choice.message()).collect();
+        let publishing = Outbox { messages, retention_us, nonce: NONCE, event: None };
         let (response, wall_ms) = (response("ok"), self.shard.wall_ms());
         let complete =
             CompleteCommand { account, key, token, response: response.into(), wall_ms, publishing, trace: None };
         vec![Command::Begin(begin), Command::Complete(complete)]
     }
 
-    fn report(&self, reported: &[Reported]) -> Command {
+    fn report(&self, reported: &[OutcomeChoice]) -> Command {
         let pending: Vec<(EndpointKey, MessageId)> = self.pending();
         let ever = &self.reference.deliveries_ever;
         let outcomes = reported.iter().filter_map(|reported| {
@@ -394,14 +401,14 @@ impl Trial {
         let replies = self.shard.apply_all(self.last.clone());
         assert_eq!(replies, self.twin.apply_all(self.last.clone()), "a machine that only knows the rows");
         assert_eq!(self.shard.rows, self.twin.rows);
-        assert_eq!(self.shard.machine.take_moved(), self.twin.machine.take_moved());
+        assert_eq!(self.shard.machine.take_changed_keys(), self.twin.machine.take_changed_keys());
 
         let mut notices = 0;
         for (command, reply) in self.last.iter().zip(&replies) {
             notices += self.reference.apply(command, reply);
         }
         if self.last.iter().any(|command| matches!(command, Command::Expire { .. })) {
-            self.lose_what_is_gone();
+            self.mirror_deletions();
         } else {
             assert_eq!(self.notices(), notices_before + notices);
         }
@@ -423,7 +430,7 @@ impl Trial {
     }
 
     /// Removes from the reference what the shard has deleted, asserting that each deletion was allowed.
-    fn lose_what_is_gone(&mut self) {
+    fn mirror_deletions(&mut self) {
         let messages = self
             .reference
             .apps
@@ -448,13 +455,16 @@ impl Trial {
                 let sequence = state.map_or(0, |state| codec::decode::<State>(state).unwrap().0);
                 assert_eq!(sequence, expected.sequence);
                 let attempts = found.messages.values().filter_map(|message| message.attempts.get(&endpoint.endpoint));
-                assert_eq!(self.rows_of(keys::attempts_of_endpoint(endpoint)).count(), attempts.sum::<usize>());
+                assert_eq!(self.rows_of(keys::endpoint_attempts_prefix(endpoint)).count(), attempts.sum::<usize>());
             }
             assert_eq!(self.rows_of(keys::rows_of_app(Kind::Message, app)).count(), found.messages.len());
             for (&id, expected) in &found.messages {
                 assert_eq!(self.has(keys::payload(app, id)), expected.has_payload);
-                assert_eq!(self.rows_of(keys::attempts_of(app, id)).count(), expected.attempts.values().sum::<usize>());
-                let rows = self.rows_of(keys::deliveries_of(app, id));
+                assert_eq!(
+                    self.rows_of(keys::message_attempts_prefix(app, id)).count(),
+                    expected.attempts.values().sum::<usize>()
+                );
+                let rows = self.rows_of(keys::deliveries_prefix(app, id));
                 let deliveries: Vec<StoredDelivery> = rows.map(|(_, value)| StoredDelivery::read(value)).collect();
                 assert_eq!(deliveries, expected.deliveries.values().copied().collect::<Vec<_>>());
                 if let Some(event_id) = &expected.said.event_id {
@@ -469,12 +479,12 @@ impl Trial {
     fn end(&mut self, limit: u32) {
         // Finish pending removals first, so that the due index has only live deliveries.
         for _ in 0..2 {
-            self.step(&Step::Expire { passing: Passing::By(1), before_us: 0, limit: u32::MAX });
+            self.step(&Step::Expire { passing: ClockStep::By(1), before_us: 0, limit: u32::MAX });
         }
         let mut outcomes = Vec::new();
         for (endpoint, _) in pending_endpoints(&self.shard.rows, None, 1_000).unwrap() {
             for item in self.shard.pending(endpoint) {
-                outcomes.push(outcome(endpoint, item.message, 0, Verdict::Succeeded));
+                outcomes.push(outcome(endpoint, item.message, 0, DeliveryVerdict::Succeeded));
             }
         }
         self.last = vec![Command::RecordOutcomes(self.shard.recording(outcomes))];
@@ -518,7 +528,7 @@ proptest! {
 
     #[test]
     fn webhooks_are_their_reference(steps in steps(), limit in 1_u32..6) {
-        let mut trial = Trial::new();
+        let mut trial = ModelRun::new();
         for step in &steps {
             trial.step(step);
         }

@@ -94,7 +94,7 @@ impl Reference {
         // For a call within an existing application, the stored reply is scoped to that application, whether it was
         // named by id or by uid.
         let within = match &command.action {
-            Action::CreateEndpoint(CreateEndpoint { app, .. }) | Action::Publish(Publish { app, .. }) => {
+            WebhookAction::CreateEndpoint(CreateEndpoint { app, .. }) | WebhookAction::Publish(Publish { app, .. }) => {
                 self.app_of(app)
             }
             _ => None,
@@ -104,7 +104,7 @@ impl Reference {
         if let Some(known) = self.requests.get(&name).filter(|known| self.now < known.expires_at) {
             match known.fingerprint == request.fingerprint {
                 true => assert_eq!(*reply, known.reply),
-                false => assert_eq!(*reply, WebhookReply::Refused(Refusal::RequestMismatch)),
+                false => assert_eq!(*reply, WebhookReply::Refused(WebhookRefusal::RequestMismatch)),
             }
             return 0;
         }
@@ -117,30 +117,30 @@ impl Reference {
         notices
     }
 
-    fn act(&mut self, action: &Action, reply: &WebhookReply) -> usize {
+    fn act(&mut self, action: &WebhookAction, reply: &WebhookReply) -> usize {
         let app = action.app().map(|app| self.app_of(app));
         let mut notices = 0;
         if app == Some(None) {
-            assert_eq!(*reply, WebhookReply::Refused(Refusal::NoApp));
+            assert_eq!(*reply, WebhookReply::Refused(WebhookRefusal::NoApp));
             return 0;
         }
         let (app, told) = (app.flatten(), usize::from(!self.operational.is_empty()));
         match action {
-            Action::CreateApp(create) => self.create_app(create, reply),
-            Action::DeleteApp { .. } => {
+            WebhookAction::CreateApp(create) => self.create_app(create, reply),
+            WebhookAction::DeleteApp { .. } => {
                 self.apps.remove(&app.expect("looked up"));
                 assert_eq!(*reply, WebhookReply::Done);
             }
-            Action::CreateEndpoint(create) => {
+            WebhookAction::CreateEndpoint(create) => {
                 let WebhookReply::Endpoint { endpoint, created: true } = reply else { panic!("{reply:?}") };
-                self.see(endpoint.id.0);
+                self.assert_id_increases(endpoint.id.0);
                 let new = Endpoint { spec: create.spec.clone(), sequence: 0, failing_since: None };
                 self.at(app).endpoints.insert(endpoint.id, new);
                 notices = told;
             }
-            Action::PatchEndpoint(PatchEndpoint { endpoint: EndpointRef::Id(id), patch, .. }) => {
+            WebhookAction::PatchEndpoint(PatchEndpoint { endpoint: EndpointRef::Id(id), patch, .. }) => {
                 let Some(endpoint) = self.at(app).endpoints.get_mut(id) else {
-                    assert_eq!(*reply, WebhookReply::Refused(Refusal::NoEndpoint));
+                    assert_eq!(*reply, WebhookReply::Refused(WebhookRefusal::NoEndpoint));
                     return 0;
                 };
                 let disabled = patch.disabled.expect("nothing else is patched");
@@ -151,23 +151,23 @@ impl Reference {
                 endpoint.spec.disabled = disabled;
                 assert!(matches!(reply, WebhookReply::Endpoint { endpoint, created: false } if endpoint.id == *id));
             }
-            Action::DeleteEndpoint(DeleteEndpoint { endpoint: EndpointRef::Id(id), .. }) => {
+            WebhookAction::DeleteEndpoint(DeleteEndpoint { endpoint: EndpointRef::Id(id), .. }) => {
                 match self.at(app).endpoints.remove(id) {
                     Some(_) => {
                         assert_eq!(*reply, WebhookReply::Done);
                         notices = told;
                     }
-                    None => assert_eq!(*reply, WebhookReply::Refused(Refusal::NoEndpoint)),
+                    None => assert_eq!(*reply, WebhookReply::Refused(WebhookRefusal::NoEndpoint)),
                 }
             }
-            Action::Publish(publish) => match reply {
+            WebhookAction::Publish(publish) => match reply {
                 WebhookReply::Published { message, repeated } => {
                     let was_there = self.publish(app, &publish.message, publish.retention_us, message.id);
                     assert_eq!(was_there, *repeated);
                 }
                 _ => {
                     assert!(self.is_taken(app, &publish.message));
-                    assert_eq!(*reply, WebhookReply::Refused(Refusal::EventIdTaken));
+                    assert_eq!(*reply, WebhookReply::Refused(WebhookRefusal::EventIdTaken));
                 }
             },
             other => panic!("{other:?}"),
@@ -178,12 +178,12 @@ impl Reference {
     fn create_app(&mut self, create: &CreateApp, reply: &WebhookReply) {
         let found = create.uid.clone().and_then(|uid| self.app_of(&AppRef::Uid(uid)));
         match (found, reply) {
-            (Some(_), WebhookReply::Refused(Refusal::Taken)) => assert!(!create.get_if_exists),
+            (Some(_), WebhookReply::Refused(WebhookRefusal::Taken)) => assert!(!create.get_if_exists),
             (Some(found), WebhookReply::App { app, created: false }) => {
                 assert!(create.get_if_exists && app.id == found);
             }
             (None, WebhookReply::App { app, created: true }) => {
-                self.see(app.id.0);
+                self.assert_id_increases(app.id.0);
                 let new = App { uid: create.uid.clone(), endpoints: BTreeMap::new(), messages: BTreeMap::new() };
                 self.apps.insert(app.id, new);
             }
@@ -211,7 +211,7 @@ impl Reference {
             assert_eq!(id, earlier);
             return true;
         }
-        self.see(id.0);
+        self.assert_id_increases(id.0);
         let (now, expires_at) = (self.now, self.now + retention_us);
         let mut deliveries = BTreeMap::new();
         for (endpoint, found) in &mut self.at(app).endpoints {
@@ -241,7 +241,7 @@ impl Reference {
         let said = &complete.publishing.messages;
         let name = AppRef::parse(complete.account.as_str()).expect("a name or an id");
         let Some(app) = self.app_of(&name) else {
-            let refused = CompleteReply::MessageRefused { index: 0, refusal: Refusal::NoApp };
+            let refused = CompleteReply::MessageRefused { index: 0, refusal: WebhookRefusal::NoApp };
             return assert_eq!(*reply, refused);
         };
         let contradicts = |index: usize| {
@@ -251,7 +251,7 @@ impl Reference {
         };
         let refused = (0..said.len()).find(|&index| self.is_taken(Some(app), &said[index]) || contradicts(index));
         match (refused, reply) {
-            (Some(refused), CompleteReply::MessageRefused { index, refusal: Refusal::EventIdTaken }) => {
+            (Some(refused), CompleteReply::MessageRefused { index, refusal: WebhookRefusal::EventIdTaken }) => {
                 assert_eq!(*index as usize, refused);
             }
             (None, CompleteReply::Completed { messages, .. }) => {
@@ -280,7 +280,7 @@ impl Reference {
             let Some(endpoint) = app.endpoints.get_mut(&outcome.endpoint) else { continue };
             let Some(message) = app.messages.get_mut(&outcome.message) else { continue };
             let Some(delivery) = message.deliveries.get_mut(&outcome.endpoint) else { continue };
-            let is_news = delivery.tries == outcome.tries_before || outcome.verdict == Verdict::Succeeded;
+            let is_news = delivery.tries == outcome.tries_before || outcome.verdict == DeliveryVerdict::Succeeded;
             if delivery.due.is_none() || !is_news {
                 continue;
             }
@@ -288,28 +288,28 @@ impl Reference {
             *message.attempts.entry(outcome.endpoint).or_default() += 1;
             (delivery.tries, delivery.due) = (delivery.tries + 1, None);
             delivery.status = match outcome.verdict {
-                Verdict::Succeeded => DeliveryStatus::Succeeded,
-                Verdict::Exhausted | Verdict::Refused | Verdict::Gone => DeliveryStatus::Failed,
-                Verdict::Probed => unreachable!("the model has no inboxes"),
-                Verdict::Retry { after_us } => {
+                DeliveryVerdict::Succeeded => DeliveryStatus::Succeeded,
+                DeliveryVerdict::Exhausted | DeliveryVerdict::Refused | DeliveryVerdict::Gone => DeliveryStatus::Failed,
+                DeliveryVerdict::Probed => unreachable!("the model has no inboxes"),
+                DeliveryVerdict::Retry { after_us } => {
                     delivery.due = Some(ShardTime(now + after_us.max(1)));
                     DeliveryStatus::Pending
                 }
             };
-            if outcome.verdict == Verdict::Succeeded {
+            if outcome.verdict == DeliveryVerdict::Succeeded {
                 endpoint.failing_since = None;
                 notices += if outcome.tries_before >= 4 { told } else { 0 };
                 continue;
             }
-            if let Verdict::Retry { .. } = outcome.verdict {
+            if let DeliveryVerdict::Retry { .. } = outcome.verdict {
                 notices += if outcome.tries_before == 3 { told } else { 0 };
                 continue;
             }
-            notices += if outcome.verdict == Verdict::Exhausted { told } else { 0 };
+            notices += if outcome.verdict == DeliveryVerdict::Exhausted { told } else { 0 };
             let is_forgotten = |since: &u64| now - since > 2 * record.disable_after_us;
             let since = endpoint.failing_since.filter(|since| !is_forgotten(since)).unwrap_or(now);
             endpoint.failing_since = Some(since);
-            let for_too_long = now - since >= record.disable_after_us || outcome.verdict == Verdict::Gone;
+            let for_too_long = now - since >= record.disable_after_us || outcome.verdict == DeliveryVerdict::Gone;
             if for_too_long && !endpoint.spec.disabled {
                 endpoint.spec.disabled = true;
                 notices += told;
@@ -346,7 +346,7 @@ impl Reference {
     }
 
     /// Asserts that `id` is greater than all earlier ids.
-    fn see(&mut self, id: Id) {
+    fn assert_id_increases(&mut self, id: Id) {
         assert!(self.newest_id.is_none_or(|newest| id > newest));
         self.newest_id = Some(id);
     }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use onceward_core::{
     command::{Command, Reply},
     format::{Format, RaiseFormat},
-    limits::{AheadCommand, LeaderRows, Mode, PolicySpec},
+    limits::{AheadCommand, CheckMode, LeaderRows, PolicySpec},
     rows::{ReadRows, RowsError},
 };
 
@@ -13,13 +13,13 @@ use super::{MemoryRows, Shard, decision, token_bucket};
 pub const SECOND: u64 = 1_000_000;
 
 /// Returns a token bucket that refills one token a second, holds 80, and has an advance of 10.
-pub fn usual() -> PolicySpec {
+pub fn standard_bucket() -> PolicySpec {
     token_bucket("1/s", 80)
 }
 
 impl Shard {
     /// Returns a shard of format 2 in its first term, with the policy `api`.
-    pub fn led(spec: PolicySpec) -> Shard {
+    pub fn with_leader(spec: PolicySpec) -> Shard {
         let mut shard = Shard { term: 1, now: 600 * SECOND, ..Shard::data() };
         shard.policy("api", spec);
         shard
@@ -31,7 +31,7 @@ impl Shard {
     }
 
     pub fn opened_at(format: Format, spec: PolicySpec) -> Shard {
-        let mut shard = Shard::led(spec);
+        let mut shard = Shard::with_leader(spec);
         shard.apply(RaiseFormat { to: format }.into());
         shard.ahead(AheadCommand::Open);
         shard
@@ -56,7 +56,7 @@ impl Shard {
 
     /// Returns the tokens that a key of `api` has left according to the stored rows.
     pub fn tokens(&mut self, key: &str) -> u64 {
-        decision(self.check_as(Mode::Peek, &[("api", key, 0)], None)).results[0].remaining
+        decision(self.check_as(CheckMode::Peek, &[("api", key, 0)], None)).results[0].remaining
     }
 }
 

@@ -8,9 +8,9 @@ use super::{
     plans::{draft, item, result_of},
 };
 
-pub const JANUARY: WhichPeriods = WhichPeriods::EndingIn { year: 2026, month: 1, day: None };
+pub const JANUARY: PeriodSelector = PeriodSelector::EndingIn { year: 2026, month: 1, day: None };
 
-pub fn keeping(periods: u64, default: &str, plans: &[(&str, &str)]) -> PolicySpec {
+pub fn quota_keeping_periods(periods: u64, default: &str, plans: &[(&str, &str)]) -> PolicySpec {
     PolicyDraft { keep_periods: Some(periods), ..draft("calendar", default, plans) }.check().unwrap()
 }
 
@@ -41,13 +41,13 @@ impl Shard {
         listed.iter().rev().map(|it| [it.left, it.purchase.life.revoked.unwrap_or(0)]).collect()
     }
 
-    pub fn periods_page(&self, which: WhichPeriods, after: Option<Bytes>, limit: u32) -> PeriodsPage {
+    pub fn periods_page(&self, which: PeriodSelector, after: Option<Bytes>, limit: u32) -> PeriodsPage {
         let query = PeriodsQuery { policy: "api".into(), revision: 1, which, after, limit, created_revision: None };
         query.answer(&self.rows, ShardTime(self.now)).unwrap().unwrap()
     }
 
     /// Reads all pages of a list.
-    pub fn periods(&self, which: &WhichPeriods) -> Vec<ListedPeriod> {
+    pub fn periods(&self, which: &PeriodSelector) -> Vec<ListedPeriod> {
         let (mut all, mut after) = (Vec::new(), None);
         loop {
             let page = self.periods_page(which.clone(), after, 2);
@@ -62,7 +62,7 @@ impl Shard {
 
     /// Returns the key's periods, the oldest first.
     pub fn history(&self) -> Vec<ListedPeriod> {
-        self.periods(&WhichPeriods::OfKey("k".into())).into_iter().rev().collect()
+        self.periods(&PeriodSelector::OfKey("k".into())).into_iter().rev().collect()
     }
 
     /// Advances the clock by `us`, and then runs expiry until nothing is due.

@@ -43,7 +43,7 @@ impl Shard {
     }
 
     /// Returns a `begin` of the key `k`, with default options.
-    pub fn beginning(&self, attempt: &str) -> BeginCommand {
+    pub fn begin_command(&self, attempt: &str) -> BeginCommand {
         BeginCommand {
             account: account("acme"),
             key: key("k"),
@@ -58,7 +58,7 @@ impl Shard {
     }
 
     pub fn holding(&self, attempt: &str) -> BeginCommand {
-        BeginCommand { on_lease_expiry: OnLeaseExpiry::Hold, ..self.beginning(attempt) }
+        BeginCommand { on_lease_expiry: OnLeaseExpiry::Hold, ..self.begin_command(attempt) }
     }
 
     pub fn begin(&mut self, command: BeginCommand) -> BeginReply {
@@ -167,7 +167,7 @@ impl Shard {
     }
 
     pub fn has_moved_on(&self, token: u64) -> bool {
-        has_moved_on(&self.rows, &account("acme"), &key("k"), token).expect("memory rows are sound")
+        has_attempt_ended(&self.rows, &account("acme"), &key("k"), token).expect("memory rows are sound")
     }
 
     /// Returns one page of records, and the key after which the next page begins.

@@ -147,13 +147,13 @@ impl Shard {
 
     /// Applies several commands in one entry.
     pub fn apply_all(&mut self, commands: Vec<Command>) -> Vec<Reply> {
-        let batch = as_others_read_it(EntryBatch { stamp: ShardTime(self.now), commands, term: self.term });
+        let batch = round_trip(EntryBatch { stamp: ShardTime(self.now), commands, term: self.term });
         let replies = self.machine.apply(&mut self.rows, &batch).expect("memory rows are sound");
         assert_eq!(replies.len(), batch.commands.len());
-        let replies = as_others_read_it(replies);
-        self.assert_rows_are_filed();
+        let replies = round_trip(replies);
+        self.assert_expiry_is_scheduled();
         self.assert_what_is_pending_is_due();
-        self.assert_tallies_are_filed();
+        self.assert_tallies_are_scheduled();
         replies
     }
 
@@ -161,7 +161,7 @@ impl Shard {
     /// Every other row that can expire is scheduled at least once, except for indeterminate idempotency records, and
     /// the entry of a deleted row is dropped when it is due. Nothing else is scheduled. Jobs and removals may have a
     /// batch in the queue instead.
-    fn assert_rows_are_filed(&self) {
+    fn assert_expiry_is_scheduled(&self) {
         const AT_LEAST_ONCE: [Kind; 7] = [
             Kind::Record,
             Kind::Message,
@@ -185,7 +185,7 @@ impl Shard {
         }
         filed.retain(|row| !AT_LEAST_ONCE.iter().any(|&kind| Kind::of(row) == Some(kind)));
         // The removal of a deleted policy's assignments is scheduled under the position that it has reached.
-        filed.retain(|row| !Kind::GO_WITH_POLICY.iter().any(|&kind| Kind::of(row) == Some(kind)));
+        filed.retain(|row| !Kind::DELETED_WITH_POLICY.iter().any(|&kind| Kind::of(row) == Some(kind)));
         for row in [Kind::Hold, Kind::Outcome].into_iter().flat_map(|kind| of_kinds(kind as u8..=kind as u8)) {
             assert!(
                 self.rows.state.contains_key(&keys::overdue(row)) || filed.contains(&row),
@@ -247,10 +247,10 @@ impl Shard {
         Policy { name, revision: self.revision + 1, created_revision: 1, spec, placement }
     }
 
-    pub fn check_as(&mut self, mode: Mode, items: &[(&str, &str, u64)], request_id: Option<&str>) -> CheckReply {
+    pub fn check_as(&mut self, mode: CheckMode, items: &[(&str, &str, u64)], request_id: Option<&str>) -> CheckReply {
         let (items, request_id) = (items_of(items), request_id.map(str::to_owned));
-        if mode == Mode::Peek {
-            let peek = as_others_read_it(PeekQuery { items, request_id, hold: None });
+        if mode == CheckMode::Peek {
+            let peek = round_trip(PeekQuery { items, request_id, hold: None });
             return peek
                 .answer(&self.rows, &mut self.policies, None, ShardTime(self.now))
                 .expect("memory rows are sound");
@@ -262,7 +262,7 @@ impl Shard {
     }
 
     pub fn checks(&mut self, items: &[(&str, &str, u64)]) -> Decision {
-        decision(self.check_as(Mode::Enforce, items, None))
+        decision(self.check_as(CheckMode::Enforce, items, None))
     }
 
     /// Checks `cost` on the key `k` of the policy `api`.
@@ -271,11 +271,11 @@ impl Shard {
     }
 
     pub fn check_with_id(&mut self, cost: u64, id: &str) -> CheckReply {
-        self.check_as(Mode::Enforce, &[("api", "k", cost)], Some(id))
+        self.check_as(CheckMode::Enforce, &[("api", "k", cost)], Some(id))
     }
 
     pub fn peek(&mut self, cost: u64) -> ItemResult {
-        decision(self.check_as(Mode::Peek, &[("api", "k", cost)], None)).results.remove(0)
+        decision(self.check_as(CheckMode::Peek, &[("api", "k", cost)], None)).results.remove(0)
     }
 
     pub fn refund(&mut self, cost: u64, id: &str) -> RefundReply {
@@ -307,15 +307,15 @@ impl Shard {
         request_id: Option<&str>,
     ) -> HoldReply {
         let request_id = request_id.map(str::to_owned);
-        let command = LapsingHold { id: HoldId(id), attempt, items: items_of(items), request_id, lease_us };
+        let command = LegacyHold { id: HoldId(id), attempt, items: items_of(items), request_id, lease_us };
         match self.apply(Command::LapsingHold(command)) {
             Reply::Hold(reply) => reply,
             other => panic!("{other:?}"),
         }
     }
 
-    pub fn settle(&mut self, id: u128, attempt: u128, spent: bool) -> EndLapsingHoldReply {
-        match self.apply(Command::EndLapsingHold(EndLapsingHold { id: HoldId(id), attempt, spent })) {
+    pub fn settle(&mut self, id: u128, attempt: u128, spent: bool) -> EndLegacyHoldReply {
+        match self.apply(Command::EndLapsingHold(EndLegacyHold { id: HoldId(id), attempt, spent })) {
             Reply::EndLapsingHold(reply) => reply,
             other => panic!("{other:?}"),
         }
@@ -345,7 +345,7 @@ pub fn decision(reply: CheckReply) -> Decision {
 }
 
 /// Encodes and decodes `value`, as the log or the network would, and asserts that it is unchanged.
-pub fn as_others_read_it<T: Serialize + DeserializeOwned + PartialEq + Debug>(value: T) -> T {
+pub fn round_trip<T: Serialize + DeserializeOwned + PartialEq + Debug>(value: T) -> T {
     let read: T = codec::decode(&codec::encode(&value)).expect("what was encoded");
     assert_eq!(read, value);
     read

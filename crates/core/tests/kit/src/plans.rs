@@ -57,16 +57,16 @@ pub fn slots(default: &str, plans: &[(&str, &str)]) -> PolicySpec {
     draft("concurrency", default, plans).check().unwrap()
 }
 
-pub fn zone(name: &str, offset_s: i32) -> Zone {
-    Zone { name: name.into(), first_offset_s: offset_s, changes: Vec::new() }
+pub fn zone(name: &str, offset_s: i32) -> ZoneOffsets {
+    ZoneOffsets { name: name.into(), first_offset_s: offset_s, changes: Vec::new() }
 }
 
-pub fn setting_date(wall_ms: u64, zone: Zone) -> Command {
+pub fn setting_date(wall_ms: u64, zone: ZoneOffsets) -> Command {
     SetDate { wall_ms, zones: vec![zone], nonce: NONCE, retention_us: RETENTION_US, is_ordered: false }.into()
 }
 
 /// Returns the command with which an operator sets the date.
-pub fn ordering_date(wall_ms: u64, zone: Zone) -> Command {
+pub fn ordering_date(wall_ms: u64, zone: ZoneOffsets) -> Command {
     SetDate { wall_ms, zones: vec![zone], nonce: NONCE, retention_us: RETENTION_US, is_ordered: true }.into()
 }
 
@@ -93,7 +93,7 @@ pub fn leasing(request_id: &str, action: LeaseAction) -> Command {
     LeaseCommand { request_id: request_id.into(), items, by_tenant: false }.into()
 }
 
-pub fn assigning(plan: Change<String>, anchor: Change<Anchor>) -> AssignCommand {
+pub fn assigning(plan: AssignmentUpdate<String>, anchor: AssignmentUpdate<PeriodAnchor>) -> AssignCommand {
     let changes = vec![AssignmentChange { key: "k".into(), plan, anchor }];
     AssignCommand { policy: "api".into(), created_revision: 1, changes }
 }
@@ -164,16 +164,16 @@ impl Shard {
     }
 
     pub fn assign(&mut self, plan: Option<&str>) {
-        let plan = plan.map_or(Change::Remove, |plan| Change::Set(plan.into()));
-        assert_eq!(self.apply(assigning(plan, Change::Keep).into()), Reply::Assign(None));
+        let plan = plan.map_or(AssignmentUpdate::Remove, |plan| AssignmentUpdate::Set(plan.into()));
+        assert_eq!(self.apply(assigning(plan, AssignmentUpdate::Keep).into()), Reply::Assign(None));
     }
 
     pub fn set_anchor(&mut self, local_s: i64) {
-        let anchor = Change::Set(Anchor { wall_ms: local_s as u64 * 1_000, local_s });
-        assert_eq!(self.apply(assigning(Change::Keep, anchor).into()), Reply::Assign(None));
+        let anchor = AssignmentUpdate::Set(PeriodAnchor { wall_ms: local_s as u64 * 1_000, local_s });
+        assert_eq!(self.apply(assigning(AssignmentUpdate::Keep, anchor).into()), Reply::Assign(None));
     }
 
-    pub fn assignments(&self, which: WhichAssignments) -> Vec<(String, Assignment)> {
+    pub fn assignments(&self, which: AssignmentSelector) -> Vec<(String, Assignment)> {
         self.run_query(Query::Assignments(AssignmentsQuery { policy: "api".into(), which })).try_into().unwrap()
     }
 

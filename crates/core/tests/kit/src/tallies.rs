@@ -46,7 +46,7 @@ impl Shard {
     /// Asserts that each period's row is scheduled once, where the closing task will find it in time. From format 8 on,
     /// the open rows of a policy that keeps periods must be exactly those of its tallies, and each final one must also
     /// be listed for its key.
-    pub(super) fn assert_tallies_are_filed(&self) {
+    pub(super) fn assert_tallies_are_scheduled(&self) {
         // At the end of time, every row expires.
         if self.now == u64::MAX {
             return;
@@ -66,10 +66,10 @@ impl Shard {
             let chain: PolicyChain = codec::decode(&chain).unwrap();
             let policy = match Kind::of(&row) {
                 Some(Kind::PolicyChain) => str::from_utf8(&row[1..]).unwrap(),
-                _ => keys::policy_of_creation(&row).unwrap(),
+                _ => keys::parse_generation_policy(&row).unwrap(),
             };
             if self.can_be_complete(policy, &chain) {
-                let (open, named) = (self.open_periods(policy, &chain, &dates), self.filed_tallies(policy, &chain));
+                let (open, named) = (self.open_periods(policy, &chain, &dates), self.scheduled_tallies(policy, &chain));
                 for row in open.keys().chain(named.keys()).filter(|row| open.get(*row) != named.get(*row)) {
                     assert!(
                         self.is_recorded_as_lost(row),
@@ -120,7 +120,7 @@ impl Shard {
     /// Returns the rows of a policy's periods that are not final, with their due dates.
     fn open_periods(&self, policy: &str, chain: &PolicyChain, dates: &BTreeMap<Bytes, u64>) -> BTreeMap<Bytes, u64> {
         let mut open = BTreeMap::new();
-        for (row, value) in self.rows_under(&keys::of_creation(Kind::Period, policy, chain.created_revision, &[])) {
+        for (row, value) in self.rows_under(&keys::generation_key(Kind::Period, policy, chain.created_revision, &[])) {
             let due_ms = *dates.get(&row).unwrap_or_else(|| panic!("{row:?} is never due"));
             let period = keys::parse_period(&row).unwrap();
             let of_key = keys::period_of_key(policy, chain.created_revision, period.key, period.epoch);
@@ -134,7 +134,7 @@ impl Shard {
     }
 
     /// Returns the rows and the due dates that a policy's tallies name.
-    fn filed_tallies(&self, policy: &str, chain: &PolicyChain) -> BTreeMap<Bytes, u64> {
+    fn scheduled_tallies(&self, policy: &str, chain: &PolicyChain) -> BTreeMap<Bytes, u64> {
         let mut named = BTreeMap::new();
         for (row, value) in self.rows_under(&chain.quota_row(policy, "")) {
             let StoredQuota(created_revision, .., StoredAccounting(_, tallies, _)) = codec::decode(&value).unwrap();

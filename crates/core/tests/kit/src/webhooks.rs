@@ -8,7 +8,7 @@ use onceward_core::{
     codec::{self, keys, keys::Kind},
     command::{Command, Reply},
     format::{Format, RaiseFormat},
-    idempotency::{CompleteCommand, CompleteReply, Key, Publishing},
+    idempotency::{CompleteCommand, CompleteReply, Key, Outbox},
     query::{Answer, Query},
     time::ShardTime,
     trace::TraceContext,
@@ -17,8 +17,9 @@ use onceward_core::{
 use serde::Deserialize;
 
 use super::{
-    Shard, as_others_read_it,
+    Shard,
     idempotency::{account, key, response},
+    round_trip,
 };
 
 pub const DAY_US: u64 = 86_400_000_000;
@@ -35,16 +36,16 @@ pub fn acme() -> AppRef {
     AppRef::Uid(name("acme"))
 }
 
-pub fn sealed(value: &str) -> Sealed {
-    Sealed::Clear(Bytes::copy_from_slice(value.as_bytes()))
+pub fn sealed(value: &str) -> SealedSecret {
+    SealedSecret::Clear(Bytes::copy_from_slice(value.as_bytes()))
 }
 
 pub fn secret(fill: u8) -> Secret {
-    Secret::new(SecretKind::Hmac, Sealed::Clear(vec![fill; 24].into())).expect("24 bytes")
+    Secret::new(SecretKind::Hmac, SealedSecret::Clear(vec![fill; 24].into())).expect("24 bytes")
 }
 
 /// Returns the spec of an endpoint that subscribes to all messages.
-pub fn everything() -> EndpointSpec {
+pub fn catch_all_endpoint() -> EndpointSpec {
     EndpointSpec {
         url: "https://receiver.example/hook".to_owned(),
         password: None,
@@ -54,7 +55,7 @@ pub fn everything() -> EndpointSpec {
         event_types: None,
         channels: None,
         metadata: BTreeMap::new(),
-        ordering: Ordering::BestEffort,
+        ordering: DeliveryOrder::BestEffort,
         retry_schedule_s: None,
         polled: false,
         options: Default::default(),
@@ -62,13 +63,13 @@ pub fn everything() -> EndpointSpec {
 }
 
 /// Returns the spec of an endpoint that subscribes to these event types and channels. An empty list means all.
-pub fn wanting(types: &[&str], channels: &[&str]) -> EndpointSpec {
+pub fn endpoint_subscribed_to(types: &[&str], channels: &[&str]) -> EndpointSpec {
     EndpointSpec {
         event_types: Some(types).filter(|types| !types.is_empty()).map(|all| all.iter().map(|one| name(one)).collect()),
         channels: Some(channels)
             .filter(|channels| !channels.is_empty())
             .map(|all| all.iter().map(|&one| one.to_owned()).collect()),
-        ..everything()
+        ..catch_all_endpoint()
     }
 }
 
@@ -100,11 +101,19 @@ pub fn answered(status_code: u16) -> ReceiverResponse {
     }
 }
 
-pub fn outcome(endpoint: EndpointKey, message: MessageId, tries_before: u16, verdict: Verdict) -> DeliveryOutcome {
+pub fn outcome(
+    endpoint: EndpointKey,
+    message: MessageId,
+    tries_before: u16,
+    verdict: DeliveryVerdict,
+) -> DeliveryOutcome {
     let status_code = match verdict {
-        Verdict::Succeeded => 200,
-        Verdict::Retry { .. } | Verdict::Exhausted | Verdict::Refused | Verdict::Probed => 500,
-        Verdict::Gone => 410,
+        DeliveryVerdict::Succeeded => 200,
+        DeliveryVerdict::Retry { .. }
+        | DeliveryVerdict::Exhausted
+        | DeliveryVerdict::Refused
+        | DeliveryVerdict::Probed => 500,
+        DeliveryVerdict::Gone => 410,
     };
     DeliveryOutcome {
         app: endpoint.app,
@@ -118,8 +127,8 @@ pub fn outcome(endpoint: EndpointKey, message: MessageId, tries_before: u16, ver
     }
 }
 
-pub fn all_of_it() -> PageIn {
-    PageIn { cursor: None, backwards: false, descending: false, limit: 250 }
+pub fn full_page() -> PageRequest {
+    PageRequest { cursor: None, backwards: false, descending: false, limit: 250 }
 }
 
 /// A delivery as decoded from its row.
@@ -168,17 +177,17 @@ impl Shard {
         self.apply(RaiseFormat { to: Format::THREE }.into());
     }
 
-    pub fn webhook(&self, action: Action) -> WebhookCommand {
+    pub fn webhook(&self, action: WebhookAction) -> WebhookCommand {
         WebhookCommand { action, request: None, nonce: NONCE, wall_ms: self.wall_ms(), trace: None }
     }
 
-    pub fn act(&mut self, action: Action) -> WebhookReply {
+    pub fn act(&mut self, action: WebhookAction) -> WebhookReply {
         let command = self.webhook(action);
         self.webhook_reply(command)
     }
 
     /// Applies an action with an `idempotency-key`. The fingerprint identifies the request.
-    pub fn act_once(&mut self, scope: &str, key: &str, fingerprint: u8, action: Action) -> WebhookReply {
+    pub fn act_once(&mut self, scope: &str, key: &str, fingerprint: u8, action: WebhookAction) -> WebhookReply {
         let key = Key::parse(key).expect("a key");
         let request = RequestKey { scope: scope.to_owned(), key, fingerprint: [fingerprint; 32] };
         let command = WebhookCommand { request: Some(request), ..self.webhook(action) };
@@ -193,7 +202,7 @@ impl Shard {
     }
 
     /// Applies an action that must be refused, asserts that no row has changed, and returns the reason.
-    pub fn refused(&mut self, action: Action) -> Refusal {
+    pub fn refused(&mut self, action: WebhookAction) -> WebhookRefusal {
         self.apply_all(vec![]);
         let rows = self.rows.clone();
         match self.act(action) {
@@ -211,7 +220,7 @@ impl Shard {
 
     pub fn create_app(&mut self, uid: Option<&str>) -> AppView {
         let create = CreateApp { uid: uid.map(name), spec: app_spec("Acme"), get_if_exists: false };
-        match self.act(Action::CreateApp(create)) {
+        match self.act(WebhookAction::CreateApp(create)) {
             WebhookReply::App { app, created: true } => app,
             other => panic!("{other:?}"),
         }
@@ -248,7 +257,7 @@ impl Shard {
 
     pub fn patch(&mut self, endpoint: EndpointKey, patch: EndpointPatch) -> EndpointView {
         let endpoint = EndpointRef::Id(endpoint.endpoint);
-        match self.act(Action::PatchEndpoint(PatchEndpoint {
+        match self.act(WebhookAction::PatchEndpoint(PatchEndpoint {
             app: acme(),
             endpoint,
             patch,
@@ -266,13 +275,14 @@ impl Shard {
 
     pub fn delete_endpoint(&mut self, endpoint: EndpointKey) {
         let endpoint = EndpointRef::Id(endpoint.endpoint);
-        let delete = Action::DeleteEndpoint(DeleteEndpoint { app: acme(), endpoint, retention_us: RETENTION_US });
+        let delete =
+            WebhookAction::DeleteEndpoint(DeleteEndpoint { app: acme(), endpoint, retention_us: RETENTION_US });
         assert_eq!(self.act(delete), WebhookReply::Done);
     }
 
     pub fn rotate(&mut self, endpoint: EndpointKey, secret: Secret, grace_us: u64) -> WebhookReply {
         let endpoint = EndpointRef::Id(endpoint.endpoint);
-        self.act(Action::RotateSecret(RotateSecret {
+        self.act(WebhookAction::RotateSecret(RotateSecret {
             app: acme(),
             endpoint,
             secret,
@@ -299,7 +309,7 @@ impl Shard {
 
     /// Completes the key `k` and publishes `messages` with it.
     pub fn complete_with(&mut self, token: u64, messages: Vec<NewMessage>) -> CompleteReply {
-        let publishing = Publishing { messages, retention_us: RETENTION_US, nonce: NONCE, event: None };
+        let publishing = Outbox { messages, retention_us: RETENTION_US, nonce: NONCE, event: None };
         let (account, key, response, wall_ms) = (account("acme"), key("k"), response("ok"), self.wall_ms());
         match self.apply(Command::Complete(CompleteCommand {
             account,
@@ -330,7 +340,13 @@ impl Shard {
     }
 
     /// Reports the outcome of the attempt that a dispatcher would make now, and asserts that it is recorded.
-    pub fn report_one(&mut self, endpoint: EndpointKey, message: MessageId, tries_before: u16, verdict: Verdict) {
+    pub fn report_one(
+        &mut self,
+        endpoint: EndpointKey,
+        message: MessageId,
+        tries_before: u16,
+        verdict: DeliveryVerdict,
+    ) {
         let asked = pending_delivery(&self.rows, endpoint, message).unwrap().and_then(|pending| pending.asked);
         let outcome = DeliveryOutcome { asked, ..outcome(endpoint, message, tries_before, verdict) };
         assert_eq!(self.report(vec![outcome]), 1);
@@ -345,7 +361,7 @@ impl Shard {
     }
 
     pub fn query_webhooks(&self, query: WebhookQuery) -> WebhookAnswer {
-        match as_others_read_it(self.run_query(as_others_read_it(Query::Webhook(query)))) {
+        match round_trip(self.run_query(round_trip(Query::Webhook(query)))) {
             Answer::Webhook(answer) => answer,
             other => panic!("{other:?}"),
         }
@@ -360,10 +376,10 @@ impl Shard {
     }
 
     /// Begins a job over all messages of an endpoint.
-    pub fn job(&mut self, endpoint: EndpointKey, which: Which) -> JobId {
+    pub fn job(&mut self, endpoint: EndpointKey, which: JobSelection) -> JobId {
         let (app, filter) = (AppRef::Id(endpoint.app), MessageFilter::default());
         let endpoint = EndpointRef::Id(endpoint.endpoint);
-        match self.act(Action::StartJob(StartJob { app, endpoint, which, filter })) {
+        match self.act(WebhookAction::StartJob(StartJob { app, endpoint, which, filter })) {
             WebhookReply::Job(job) => job.id,
             other => panic!("{other:?}"),
         }
@@ -385,7 +401,7 @@ impl Shard {
     }
 
     pub fn attempts_of(&self, message: MessageId) -> Vec<AttemptView> {
-        let (message, filter, page) = (MessageRef::Id(message), AttemptFilter::default(), all_of_it());
+        let (message, filter, page) = (MessageRef::Id(message), AttemptFilter::default(), full_page());
         match self.query_webhooks(WebhookQuery::AttemptsOfMessage { app: acme(), message, filter, page }) {
             WebhookAnswer::Attempts(page) => page.items,
             other => panic!("{other:?}"),
@@ -396,7 +412,7 @@ impl Shard {
         match self.query_webhooks(WebhookQuery::Deliveries {
             app: acme(),
             message: MessageRef::Id(message),
-            page: all_of_it(),
+            page: full_page(),
         }) {
             WebhookAnswer::Deliveries(page) => page.items,
             other => panic!("{other:?}"),
@@ -424,7 +440,7 @@ impl Shard {
         found.iter().map(|due| due.item.message).collect()
     }
 
-    pub fn target_of(&self, endpoint: EndpointKey) -> Option<Target> {
+    pub fn target_of(&self, endpoint: EndpointKey) -> Option<DeliveryTarget> {
         target(&self.rows, endpoint, ShardTime(self.now)).expect("memory rows are sound")
     }
 
@@ -496,13 +512,13 @@ pub fn app_spec(name: &str) -> AppSpec {
     AppSpec { name: name.to_owned(), rate_limit: None, metadata: BTreeMap::new() }
 }
 
-pub fn creating(app: AppRef, uid: Option<&str>, spec: EndpointSpec) -> Action {
+pub fn creating(app: AppRef, uid: Option<&str>, spec: EndpointSpec) -> WebhookAction {
     let (uid, headers, secret, retention_us) = (uid.map(name), Headers::new(), secret(1), RETENTION_US);
-    Action::CreateEndpoint(CreateEndpoint { app, uid, spec, headers, secret, retention_us })
+    WebhookAction::CreateEndpoint(CreateEndpoint { app, uid, spec, headers, secret, retention_us })
 }
 
-pub fn publishing(message: NewMessage) -> Action {
-    Action::Publish(Publish { app: acme(), message, retention_us: RETENTION_US, only: None })
+pub fn publishing(message: NewMessage) -> WebhookAction {
+    WebhookAction::Publish(Publish { app: acme(), message, retention_us: RETENTION_US, only: None })
 }
 
 /// Returns an operational endpoint that subscribes to everything. `id` must be that of an endpoint of the system shard.
@@ -510,7 +526,7 @@ pub fn operational(id: EndpointId) -> OperationalEndpoint {
     OperationalEndpoint {
         id,
         uid: None,
-        spec: everything(),
+        spec: catch_all_endpoint(),
         headers: Headers::new(),
         secret: secret(9),
         former: Vec::new(),
@@ -522,7 +538,7 @@ pub fn operational(id: EndpointId) -> OperationalEndpoint {
 /// Returns endpoint ids generated by a system shard.
 pub fn operational_ids(number: usize) -> Vec<EndpointId> {
     let mut system = Shard::system();
-    (0..number).map(|_| system.endpoint_of(AppRef::Operational, None, everything()).endpoint).collect()
+    (0..number).map(|_| system.endpoint_of(AppRef::Operational, None, catch_all_endpoint()).endpoint).collect()
 }
 
 pub fn operational_key(endpoint: EndpointId) -> EndpointKey {
@@ -530,20 +546,20 @@ pub fn operational_key(endpoint: EndpointId) -> EndpointKey {
 }
 
 /// An event as [`receiving`] makes it, for a subscriber with this number, at this URL.
-pub fn receiving_for(event_id: &str, subscriber: u8, target: &str) -> Action {
-    let Action::Receive(mut event) = receiving(event_id, "") else { unreachable!("it receives") };
+pub fn receiving_for(event_id: &str, subscriber: u8, target: &str) -> WebhookAction {
+    let WebhookAction::Receive(mut event) = receiving(event_id, "") else { unreachable!("it receives") };
     let route =
         RouteAtArrival { path: "/hooks".to_owned().try_into().unwrap(), secrets: vec![1, 2], verified_by: vec![2] };
     let request =
         ReceivedRequest { target: target.to_owned(), headers: Vec::new(), body: Bytes::new(), route: Some(route) };
     (event.message.payload, event.digest) = (codec::encode(&request), Some([subscriber; 32].into()));
-    Action::Receive(event)
+    WebhookAction::Receive(event)
 }
 
 /// An event as [`receiving_for`] makes it, from format 6 on. The first of the `secrets` has verified it, and the others
 /// are related to that. The route has the secrets 1 and 2.
-pub fn receiving_signed(event_id: &str, secrets: &[u32], ordering_key: Option<&str>) -> Action {
-    let Action::Receive(mut event) = receiving_for(event_id, 1, "/hooks") else { unreachable!("it receives") };
+pub fn receiving_signed(event_id: &str, secrets: &[u32], ordering_key: Option<&str>) -> WebhookAction {
+    let WebhookAction::Receive(mut event) = receiving_for(event_id, 1, "/hooks") else { unreachable!("it receives") };
     event.message.ordering_key = ordering_key.map(str::to_owned);
     event.subscriber = Some(Box::new(onceward_core::webhooks::InboxSubscriber {
         event: std::array::from_fn(|at| event_id.as_bytes().get(at).copied().unwrap_or_default()).into(),
@@ -552,16 +568,16 @@ pub fn receiving_signed(event_id: &str, secrets: &[u32], ordering_key: Option<&s
         related: secrets[1..].to_vec(),
         others: [1, 2].into_iter().filter(|secret| !secrets.contains(secret)).collect(),
     }));
-    Action::Receive(event)
+    WebhookAction::Receive(event)
 }
 
 /// An event for the inbox `api/stripe`, which is kept for [`RETENTION_US`].
-pub fn receiving(event_id: &str, body: &str) -> Action {
+pub fn receiving(event_id: &str, body: &str) -> WebhookAction {
     let headers = vec![("content-type".to_owned(), Bytes::from_static(b"text/plain"))];
     let request = ReceivedRequest { target: "/hooks?a".to_owned(), headers, body: body.to_owned().into(), route: None };
     let message = NewMessage { payload: onceward_core::codec::encode(&request), ..message_with_id(event_id, "") };
     let [gate, name] = ["api", "stripe"].map(|name| InboxName::parse(name).unwrap());
-    Action::Receive(Receive {
+    WebhookAction::Receive(ReceiveEvent {
         inbox: Inbox::new(&gate, &name),
         message,
         retention_us: RETENTION_US,

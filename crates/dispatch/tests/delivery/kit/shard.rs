@@ -82,7 +82,7 @@ impl Shard {
             reads: AtomicUsize::new(0),
         });
         let spec = AppSpec { name: "Acme".to_owned(), rate_limit: None, metadata: BTreeMap::new() };
-        shard.act(Action::CreateApp(CreateApp { uid: Some(name("acme")), spec, get_if_exists: false }));
+        shard.act(WebhookAction::CreateApp(CreateApp { uid: Some(name("acme")), spec, get_if_exists: false }));
         shard
     }
 
@@ -95,13 +95,13 @@ impl Shard {
         let (machine, rows) = &mut *state;
         let stamp = ShardTime(1_000_000 + self.began.elapsed().as_micros() as u64 + self.ahead_us.load(Relaxed));
         let mut replies = machine.apply(rows, &EntryBatch { stamp, commands: vec![command], term: 0 }).unwrap();
-        let moved = machine.take_moved();
+        let moved = machine.take_changed_keys();
         self.touched.lock().extend(moved.iter().filter_map(|row| endpoint_of(row)));
         self.came.notify_one();
         replies.remove(0)
     }
 
-    pub fn act(&self, action: Action) -> WebhookReply {
+    pub fn act(&self, action: WebhookAction) -> WebhookReply {
         let command = WebhookCommand { action, request: None, nonce: [7; 6], wall_ms: 1, trace: None };
         match self.apply(Command::Webhook(Box::new(command))) {
             Reply::Webhook(reply) => *reply,
@@ -130,14 +130,14 @@ impl Shard {
             event_types: None,
             channels: Some([url.to_owned()].into()),
             metadata: BTreeMap::new(),
-            ordering: Ordering::BestEffort,
+            ordering: DeliveryOrder::BestEffort,
             retry_schedule_s: None,
             polled: false,
             options: Default::default(),
         };
         let (uid, headers, secret) = (None, Headers::new(), secret(1));
         let create = CreateEndpoint { app: acme(), uid, spec, headers, secret, retention_us: 1 };
-        match self.act(Action::CreateEndpoint(create)) {
+        match self.act(WebhookAction::CreateEndpoint(create)) {
             WebhookReply::Endpoint { endpoint, .. } => endpoint.id,
             other => panic!("{other:?}"),
         }
@@ -145,7 +145,8 @@ impl Shard {
 
     pub fn patch(&self, endpoint: EndpointId, patch: EndpointPatch) {
         let endpoint = EndpointRef::Id(endpoint);
-        let reply = self.act(Action::PatchEndpoint(PatchEndpoint { app: acme(), endpoint, patch, retention_us: 1 }));
+        let reply =
+            self.act(WebhookAction::PatchEndpoint(PatchEndpoint { app: acme(), endpoint, patch, retention_us: 1 }));
         assert!(matches!(reply, WebhookReply::Endpoint { .. }), "{reply:?}");
     }
 
@@ -168,7 +169,8 @@ impl Shard {
             ordering_key: None,
             plain_digest: None,
         };
-        match self.act(Action::Publish(Publish { app: acme(), message, retention_us: 90 * DAY_US, only: None })) {
+        match self.act(WebhookAction::Publish(Publish { app: acme(), message, retention_us: 90 * DAY_US, only: None }))
+        {
             WebhookReply::Published { message, .. } => message.id,
             other => panic!("{other:?}"),
         }
@@ -180,7 +182,7 @@ impl Shard {
             app: acme(),
             message: MessageRef::Id(message),
             filter: AttemptFilter::default(),
-            page: PageIn { cursor: None, backwards: false, descending: false, limit: 250 },
+            page: PageRequest { cursor: None, backwards: false, descending: false, limit: 250 },
         };
         match self.query(query) {
             WebhookAnswer::Attempts(page) => page.items,
@@ -276,5 +278,5 @@ pub fn acme() -> AppRef {
 }
 
 pub fn secret(fill: u8) -> Secret {
-    Secret::new(SecretKind::Hmac, Sealed::Clear(vec![fill; 24].into())).unwrap()
+    Secret::new(SecretKind::Hmac, SealedSecret::Clear(vec![fill; 24].into())).unwrap()
 }

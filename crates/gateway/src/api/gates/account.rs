@@ -10,7 +10,7 @@ use axum::{
     extract::State,
     http::{Request, header, request::Parts as Head},
 };
-use onceward_core::gates::Part;
+use onceward_core::gates::KeyPart;
 use onceward_http::{
     call::{JsonBody, PathSegments},
     json::{Field, Validator, object, read_object},
@@ -97,13 +97,13 @@ pub async fn account_of(gateway: &Arc<Gateway>, gate: &str, credential: &str) ->
 }
 
 /// Builds a request head with the credential in `part`, so that the gate can read it as it would a client's.
-fn request_with(part: &Part, credential: &str) -> Option<Head> {
+fn request_with(part: &KeyPart, credential: &str) -> Option<Head> {
     // HTTP drops the blanks around the value of a header.
     let value = credential.trim_matches([' ', '\t']);
     let request = match part {
-        Part::Header(name) => Request::builder().header(name, value.as_bytes()),
-        Part::Cookie(name) => Request::builder().header(header::COOKIE, format!("{name}={value}").into_bytes()),
-        Part::Query(name) => {
+        KeyPart::Header(name) => Request::builder().header(name, value.as_bytes()),
+        KeyPart::Cookie(name) => Request::builder().header(header::COOKIE, format!("{name}={value}").into_bytes()),
+        KeyPart::Query(name) => {
             let query = form_urlencoded::Serializer::new(String::new()).append_pair(name, credential).finish();
             Request::builder().uri(format!("/?{query}"))
         }

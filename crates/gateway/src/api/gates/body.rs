@@ -5,9 +5,9 @@ use std::{collections::BTreeSet, fmt::Display};
 use axum::http::HeaderName;
 use onceward_core::{
     gates::{
-        ANY_HOST, ANY_ORIGIN, CostSource, Estimate, GateName, GateOptions, GateSpec, HostHeader, JwtKeys, JwtSpec,
-        KeyTemplate, KeyedSpec, LimitOptions, LimitSpec, Pattern, RefusalTemplate, RouteSpec, Spelling, Timeouts,
-        TokenOptions,
+        ANY_HOST, ANY_ORIGIN, CostEstimate, CostSource, GateName, GateOptions, GateSpec, HostHeader, IdempotencySpec,
+        JwtKeys, JwtSpec, KeyTemplate, LimitOptions, LimitSpec, PathMatching, PathPattern, RefusalTemplate, RouteSpec,
+        RouteTimeouts, TokenOptions,
         bounds::{
             CALL_MS_DEFAULT, CALL_MS_MAX, CALL_MS_MIN, COUNTS_MAX, ESTIMATE_PARTS_MAX, EVENTS_MAX, HOSTS_MAX,
             LIMITS_MAX, METHODS_MAX, ROUTES_MAX, UPSTREAMS_MAX,
@@ -300,7 +300,7 @@ pub fn parse(upstreams: &Upstreams, secrets: Secrets<'_>, name: &GateName, body:
     let paths = reader.one_of(
         body.paths,
         "paths",
-        &[("any", Spelling::Any), ("rails", Spelling::Rails), ("exact", Spelling::Exact)],
+        &[("any", PathMatching::Any), ("rails", PathMatching::Rails), ("exact", PathMatching::Exact)],
     );
     let cors_origins = reader.texts(body.cors_origins, "cors_origins", "a list of origins");
     for (at, text) in cors_origins.iter().enumerate() {
@@ -317,7 +317,7 @@ pub fn parse(upstreams: &Upstreams, secrets: Secrets<'_>, name: &GateName, body:
     let identify =
         reader.optional(body.identify, "identify", "an object").and_then(|it| reader.identify(upstreams, it));
     let never_guesses = reader.optional(body.guesses, "guesses", "true or false") == Some(false);
-    if never_guesses && paths == Spelling::Rails {
+    if never_guesses && paths == PathMatching::Rails {
         reader.validator.refuse("guesses", "can't be false if paths is \"rails\", which asks for more guesses");
     }
     let key_header = reader.optional(body.key_header, "key_header", "the name of a header");
@@ -475,12 +475,12 @@ impl Reader<'_> {
     fn route(&mut self, at: &str, route: RouteBody) -> Option<RouteSpec> {
         let path = |name: &str| format!("{at}.{name}");
         let pattern = self.required(route.path, &path("path"), "a pattern like \"/users/{id}\"");
-        let pattern = pattern.and_then(|text| self.read(&path("path"), Pattern::parse(&text)));
+        let pattern = pattern.and_then(|text| self.read(&path("path"), PathPattern::parse(&text)));
         let exempt = self.optional(route.exempt, &path("exempt"), "true or false").unwrap_or(false);
         let limits = self.optional(route.limits, &path("limits"), "a list of limits");
         let limits = self.objects(limits, &path("limits"));
         let limits = limits.into_iter().filter_map(|(at, limit)| self.limit(&at, limit)).collect();
-        let timeouts = Timeouts {
+        let timeouts = RouteTimeouts {
             response_ms: self.optional(route.timeout_ms, &path("timeout_ms"), MILLISECONDS),
             connect_ms: self.optional(route.connect_timeout_ms, &path("connect_timeout_ms"), MILLISECONDS),
             idle_ms: self.optional(route.idle_timeout_ms, &path("idle_timeout_ms"), MILLISECONDS),
@@ -554,13 +554,13 @@ impl Reader<'_> {
         })
     }
 
-    fn estimate(&mut self, at: &str, estimate: Object<EstimateBody>) -> Option<Estimate> {
+    fn estimate(&mut self, at: &str, estimate: Object<EstimateBody>) -> Option<CostEstimate> {
         let estimate = self.validator.object(estimate, format_args!("{at}."));
         let path = |name: &str| format!("{at}.{name}");
         let from = self.texts(estimate.from, &path("from"), "a list like [\"{body.max_tokens}\"]");
         let from = from.iter().filter_map(|text| self.read(&path("from"), KeyTemplate::parse(text))).collect();
         let min = self.optional(estimate.min, &path("min"), "a whole number").unwrap_or(1);
-        Some(Estimate { from, min, max: self.required(estimate.max, &path("max"), "a whole number")? })
+        Some(CostEstimate { from, min, max: self.required(estimate.max, &path("max"), "a whole number")? })
     }
 
     fn statuses<const MAX: usize>(&mut self, field: Field<Elements<u64, MAX>>, at: &str) -> Vec<u16> {
@@ -571,7 +571,7 @@ impl Reader<'_> {
         statuses.map(|status| status as u16).collect()
     }
 
-    fn keyed(&mut self, at: &str, keyed: Object<KeyedBody>, call_ms: u64) -> Option<KeyedSpec> {
+    fn keyed(&mut self, at: &str, keyed: Object<KeyedBody>, call_ms: u64) -> Option<IdempotencySpec> {
         const ALLOWED: &str = "\"hold\" (a person decides) or \"takeover\" (the API tolerates a repeated call)";
         let keyed = self.validator.object(keyed, format_args!("{at}."));
         let path = |name: &str| format!("{at}.{name}");
@@ -590,7 +590,7 @@ impl Reader<'_> {
             Field::Absent | Field::Null => vec![401, 429],
             given => self.statuses(given, &path("frees")),
         };
-        Some(KeyedSpec {
+        Some(IdempotencySpec {
             required: self.optional(keyed.required, &path("required"), "true or false").unwrap_or(false),
             events,
             frees,

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use change::Change;
 use onceward_core::{
     format::Capability,
-    gates::{Candidates, GateSpec, Pattern, ReceiveSpec, RouteSpec, bounds::RETIRED_MAX},
+    gates::{GateSpec, PathPattern, ReceiveSpec, RouteSpec, SuccessorCandidates, bounds::RETIRED_SECRETS_MAX},
     sha256::Sha256,
 };
 
@@ -28,7 +28,7 @@ impl Reader<'_> {
             succession.retired = own.retired(|from| &from.secrets.successors);
             succession.candidates = own.candidates(&written, &succession.retired);
             let is_lost = |(secret, _): &(u32, usize)| succession.candidates.iter().any(|(lost, _)| lost == secret);
-            succession.retired.extend(own.implied(&written).into_iter().filter(is_lost).take(RETIRED_MAX));
+            succession.retired.extend(own.implied(&written).into_iter().filter(is_lost).take(RETIRED_SECRETS_MAX));
         }
     }
 }
@@ -70,7 +70,7 @@ impl Secrets<'_> {
 struct Route {
     /// The route's index in its gate.
     number: usize,
-    path: Pattern,
+    path: PathPattern,
     spec: ReceiveSpec,
     secrets: Fingerprints<'static>,
 }
@@ -112,7 +112,7 @@ struct Written<'r> {
 
 /// Returns the route in `others` that has this path. A different spelling of the path also matches, unless either list
 /// has several spellings of it.
-fn counterpart<'r>(path: &Pattern, siblings: &[Route], others: &'r [Route]) -> Option<&'r Route> {
+fn counterpart<'r>(path: &PathPattern, siblings: &[Route], others: &'r [Route]) -> Option<&'r Route> {
     let is_spelling = |route: &&Route| route.path.is_spelling_of(path);
     let is_unique = [siblings, others].iter().all(|routes| routes.iter().filter(is_spelling).count() == 1);
     others.iter().find(|other| other.path == *path || is_unique && is_spelling(other))
@@ -122,7 +122,7 @@ fn counterpart<'r>(path: &Pattern, siblings: &[Route], others: &'r [Route]) -> O
 fn link<'r>(stored: &'r [Route], written: &'r [Route]) -> Vec<Written<'r>> {
     let covers = |wide: &Route, narrow: &Route| match wide.path.is_spelling_of(&narrow.path) {
         true => wide.path.covers(&narrow.path),
-        false => wide.path.covers_a_spelling_of(&narrow.path),
+        false => wide.path.covers_ignoring_spelling(&narrow.path),
     };
     let new = Vec::from_iter(written.iter().map(|to| counterpart(&to.path, written, stored).is_none()));
     let mut links = Vec::new();
@@ -186,21 +186,22 @@ impl<'r> Written<'r> {
             }
         }
         let is_certain = |(secret, _): &(u32, usize)| found.iter().filter(|(other, _)| other == secret).count() == 1;
-        found.iter().copied().filter(is_certain).take(RETIRED_MAX).collect()
+        found.iter().copied().filter(is_certain).take(RETIRED_SECRETS_MAX).collect()
     }
 
     /// Computes the route's [`Succession::candidates`](onceward_core::gates::Succession::candidates): the secrets that
     /// may sign in place of one that is removed without a successor.
-    fn candidates(&self, all: &[Written<'r>], retired: &[(u32, usize)]) -> Vec<(u32, Candidates)> {
+    fn candidates(&self, all: &[Written<'r>], retired: &[(u32, usize)]) -> Vec<(u32, SuccessorCandidates)> {
         let changes = Vec::from_iter(self.links.values().map(|link| Change { link: *link, own: self, all }));
         let present = &self.route.secrets.present;
         let restricted = present.iter().filter_map(|secret| {
-            let list = changes.iter().filter_map(|it| it.candidates_of_kept(*secret)).reduce(Candidates::merge)?;
-            (list != Candidates::Open(present.iter().copied().collect())).then_some((*secret, list))
+            let list =
+                changes.iter().filter_map(|it| it.candidates_of_kept(*secret)).reduce(SuccessorCandidates::merge)?;
+            (list != SuccessorCandidates::Open(present.iter().copied().collect())).then_some((*secret, list))
         });
 
         // The removed secrets, to be sorted with the most recently removed first.
-        let mut lost = BTreeMap::<u32, (usize, Candidates)>::new();
+        let mut lost = BTreeMap::<u32, (usize, SuccessorCandidates)>::new();
         let is_lost = |secret: u32| !self.route.has(secret) && retired.iter().all(|(other, _)| *other != secret);
         for change in &changes {
             for (age, secret) in change.link.from.secrets.known().enumerate().filter(|(_, it)| is_lost(*it)) {
@@ -214,9 +215,13 @@ impl<'r> Written<'r> {
         }
         let mut lost = Vec::from_iter(lost);
         lost.sort_by_key(|(_, (age, _))| *age);
-        let bounded = |list: Candidates| if list.secrets().count() > RETIRED_MAX { Candidates::SplitOff } else { list };
+        let bounded = |list: SuccessorCandidates| {
+            if list.secrets().count() > RETIRED_SECRETS_MAX { SuccessorCandidates::SplitOff } else { list }
+        };
         let (split_off, rotated): (Vec<_>, Vec<_>) =
             lost.into_iter().map(|(secret, (_, list))| (secret, bounded(list))).partition(|(_, list)| list.is_empty());
-        restricted.chain([split_off, rotated].into_iter().flat_map(|it| it.into_iter().take(RETIRED_MAX))).collect()
+        restricted
+            .chain([split_off, rotated].into_iter().flat_map(|it| it.into_iter().take(RETIRED_SECRETS_MAX)))
+            .collect()
     }
 }

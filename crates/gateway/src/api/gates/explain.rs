@@ -15,7 +15,7 @@ use onceward_api::policy_warnings::policies_of_gate;
 use onceward_core::{
     gates::{CostSource, GateSpec},
     idempotency::{Account, RecordState},
-    limits::Mode,
+    limits::CheckMode,
     system::Gate,
 };
 use onceward_http::{
@@ -258,11 +258,11 @@ impl Explaining<'_> {
         });
         said.limits = limits.collect();
         if !plan.checks.is_empty() {
-            let checked = check_limits(self.gateway, Mode::Peek, &plan.checks, None).await;
+            let checked = check_limits(self.gateway, CheckMode::Peek, &plan.checks, None).await;
             for (limit, result) in said.limits.iter_mut().zip(checked.iter().flat_map(|it| &it.decision.results)) {
                 limit.plan = result.usage.as_ref().and_then(|usage| usage.plan.clone());
             }
-            context.judge(Mode::Peek, &plan, checked, &mut HeaderMap::new())?;
+            context.judge(CheckMode::Peek, &plan, checked, &mut HeaderMap::new())?;
         }
         match matched.idempotency().and(plan.account) {
             Some(account) => {

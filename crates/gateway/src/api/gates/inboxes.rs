@@ -70,7 +70,7 @@ pub async fn list_inboxes(
     let name = name(&gate)?;
     let found = gateway.api.service.gates(deadline).await?.into_iter().find(|gate| gate.name == name);
     let mut all = BTreeMap::<String, InboxOut>::new();
-    for (route, spec) in found.iter().flat_map(|gate| gate.spec.receiving()) {
+    for (route, spec) in found.iter().flat_map(|gate| gate.spec.receiving_routes()) {
         all.entry(spec.inbox.to_string()).or_default().path = Some(route.path.to_string());
     }
     for InboxView { inbox, endpoint, stored, waiting } in stored(&gateway.api, name, deadline).await? {

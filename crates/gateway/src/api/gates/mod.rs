@@ -76,7 +76,7 @@ pub fn read(gateway: &Gateway, name: &GateName, stored: Option<&GateSpec>, json:
     let (here, format) = (gateway.api.service.gates_here(), gateway.api.service.format());
     let secrets = Secrets { vault: &gateway.api.vault, stored, masks: masks(here.as_deref()), format };
     let spec = body::parse(&gateway.upstreams, secrets, name, json)?;
-    match spec.needs().filter(|(_, needed)| *needed > format) {
+    match spec.required_format().filter(|(_, needed)| *needed > format) {
         Some((feature, needed)) => Err(Problem::needs_upgrade(feature, needed, format)),
         None => Ok(spec),
     }
@@ -91,7 +91,7 @@ pub fn edit_warnings(gateway: &Gateway, before: &GateSpec, after: &GateSpec) -> 
 
 /// Returns a warning if the gate receives webhooks, but no reachable node has a listener for gates.
 pub async fn missing_port(gateway: &Gateway, spec: &GateSpec) -> Option<String> {
-    spec.receiving().next().filter(|_| !gateway.has_port())?;
+    spec.receiving_routes().next().filter(|_| !gateway.has_port())?;
     let responses = gateway.api.service.query_all_nodes(crate::HAS_GATE_PORT.into()).await;
     let warning = "no node has the setting gates.listen, so no webhook can reach this gate";
     responses.values().all(|answer| answer[..] == [0]).then(|| warning.to_owned())
@@ -102,7 +102,7 @@ fn unexpanded_secrets(gateway: &Gateway, spec: &GateSpec) -> Vec<String> {
     let is_name = |name: &[u8]| name.iter().all(|byte| matches!(byte, b'A'..=b'Z' | b'0'..=b'9' | b'_' | b'{' | b'}'));
     let is_variable =
         |sealed| reveal(&gateway.api.vault, sealed).is_ok_and(|it| it.strip_prefix(b"$").is_some_and(is_name));
-    let routes = spec.receiving().filter(|(_, receive)| receive.secrets.iter().any(is_variable));
+    let routes = spec.receiving_routes().filter(|(_, receive)| receive.secrets.iter().any(is_variable));
     let advice = "reads like a variable, but is used as it stands; only `onceward apply` resolves ${NAME}";
     routes.map(|(route, _)| format!("a secret of the route {} {advice}", route.path)).collect()
 }

@@ -5,10 +5,10 @@
 use onceward_core::{
     format::Format,
     gates::{
-        GateSpec, HashSecret, KeyTemplate, Pattern, ReceiveSpec, RouteSpec, SignedBy, Succession,
+        GateSpec, HashSecret, KeyTemplate, PathPattern, ReceiveSpec, RouteSpec, SecretSuccession, SignedBy,
         bounds::{CONCURRENCY_MAX, SECRETS_MAX},
     },
-    webhooks::{InboxName, Sealed, Use},
+    webhooks::{InboxName, SealedSecret, SecretPurpose},
 };
 use onceward_dispatch::Vault;
 use onceward_http::json::{Elements, Field, Object, RawObject, object};
@@ -131,8 +131,8 @@ pub struct Secrets<'s> {
 pub struct Masks<'m>(pub Option<&'m HashSecret>);
 
 impl Masks<'_> {
-    fn of(self, secret: &Sealed) -> String {
-        let (Sealed::Clear(bytes) | Sealed::Encrypted { text: bytes, .. }) = secret;
+    fn of(self, secret: &SealedSecret) -> String {
+        let (SealedSecret::Clear(bytes) | SealedSecret::Encrypted { text: bytes, .. }) = secret;
         let hash = self.0.map(|key| key.hash(digest::digest(&digest::SHA256, bytes))).unwrap_or_default();
         format!("{MASK}{hash:.8}")
     }
@@ -165,8 +165,10 @@ impl ReceiveOut {
 
 /// Returns warnings about inboxes that an edit leaves without a route, or from which it splits off some paths.
 pub(super) fn left_inboxes(before: &GateSpec, after: &GateSpec) -> Vec<String> {
-    let left =
-        before.receiving().map(|(_, spec)| &spec.inbox).filter(|name| after.route_of_inbox(name.as_str()).is_none());
+    let left = before
+        .receiving_routes()
+        .map(|(_, spec)| &spec.inbox)
+        .filter(|name| after.route_of_inbox(name.as_str()).is_none());
     let warning = |name| {
         format!(
             "no route has the inbox {name} any more, so duplicates of its events are not recognized, and those that \
@@ -174,9 +176,10 @@ pub(super) fn left_inboxes(before: &GateSpec, after: &GateSpec) -> Vec<String> {
         )
     };
     let is_new =
-        |(route, _): &(&RouteSpec, &ReceiveSpec)| before.receiving().all(|(known, _)| known.path != route.path);
-    let split_off = after.receiving().filter(is_new).filter_map(|(route, spec)| {
-        let (_, previous) = before.receiving().find(|(previous, _)| route.path.is_part_of(&previous.path))?;
+        |(route, _): &(&RouteSpec, &ReceiveSpec)| before.receiving_routes().all(|(known, _)| known.path != route.path);
+    let split_off = after.receiving_routes().filter(is_new).filter_map(|(route, spec)| {
+        let (_, previous) =
+            before.receiving_routes().find(|(previous, _)| route.path.is_strict_subset_of(&previous.path))?;
         let (path, name) = (&route.path, &previous.inbox);
         (*name != spec.inbox && after.route_of_inbox(name.as_str()).is_some()).then(|| {
             format!("{path} has left the inbox {name}, so duplicates of its earlier events are not recognized")
@@ -186,8 +189,9 @@ pub(super) fn left_inboxes(before: &GateSpec, after: &GateSpec) -> Vec<String> {
 }
 
 /// Returns whether the gate uses this secret as a plain token, which it already sends to its upstream.
-fn is_token(gate: Option<&GateSpec>, secret: &Sealed) -> bool {
-    let mut routes = gate.into_iter().flat_map(GateSpec::receiving).filter(|(_, spec)| spec.secrets.contains(secret));
+fn is_token(gate: Option<&GateSpec>, secret: &SealedSecret) -> bool {
+    let mut routes =
+        gate.into_iter().flat_map(GateSpec::receiving_routes).filter(|(_, spec)| spec.secrets.contains(secret));
     routes.any(|(_, spec)| Scheme::of(&spec.signed_by).is_ok_and(|scheme| scheme.token.is_some()))
 }
 
@@ -196,7 +200,7 @@ impl Reader<'_> {
         &mut self,
         at: &str,
         body: Object<ReceiveBody>,
-        pattern: Option<&Pattern>,
+        pattern: Option<&PathPattern>,
     ) -> Option<ReceiveSpec> {
         let body = self.validator.object(body, format_args!("{at}."));
         let path = |name: &str| format!("{at}.{name}");
@@ -242,7 +246,7 @@ impl Reader<'_> {
         let ordering_key = ordering_key.and_then(|text| self.read(&path("ordering_key"), KeyTemplate::parse(&text)));
         let inbox = self
             .optional(body.inbox, &path("inbox"), "a name like \"stripe\"")
-            .or_else(|| pattern.map(Pattern::as_str).map(inbox_of))?;
+            .or_else(|| pattern.map(PathPattern::as_str).map(inbox_of))?;
         let inbox = self.read(&path("inbox"), InboxName::parse(&inbox))?;
         let mut spec = ReceiveSpec {
             inbox,
@@ -253,7 +257,7 @@ impl Reader<'_> {
             rate_limit,
             concurrency,
             ordering_key,
-            succession: Succession::default(),
+            succession: SecretSuccession::default(),
         };
         self.successors(&path("successors"), body.successors, &mut spec);
         Some(spec)
@@ -271,7 +275,7 @@ impl Reader<'_> {
     }
 
     /// Encrypts a new secret, or looks up the stored one for a mask. Error messages never contain the secret.
-    pub(super) fn secret(&mut self, at: &str, text: &str, key_of: Option<&Scheme>) -> Option<Sealed> {
+    pub(super) fn secret(&mut self, at: &str, text: &str, key_of: Option<&Scheme>) -> Option<SealedSecret> {
         // A secret that was read from a file may have a byte order mark and a line end.
         let text = text.trim_start_matches('\u{feff}').trim();
         let Secrets { vault, stored, masks, .. } = self.secrets;
@@ -288,7 +292,7 @@ impl Reader<'_> {
         } else if text.is_empty() || text.len() > SECRET_BYTES_MAX || text.contains(char::is_control) {
             Err(format!("must be 1 to {SECRET_BYTES_MAX} bytes long, without control characters"))
         } else {
-            Ok(vault.seal(Use::Receiving, text.as_bytes()))
+            Ok(vault.seal(SecretPurpose::Receiving, text.as_bytes()))
         };
         let secret = self.read(at, secret)?;
         let clear = self.read(at, reveal(vault, &secret).map_err(|why| format!("can't be kept, because {why}")))?;
@@ -298,7 +302,7 @@ impl Reader<'_> {
 
 /// Validates `public_url`, and returns the prefix that precedes a request's path. It is not normalized, because the
 /// provider signs the URL as written.
-fn url_before(text: &str, pattern: Option<&Pattern>) -> Result<String, &'static str> {
+fn url_before(text: &str, pattern: Option<&PathPattern>) -> Result<String, &'static str> {
     let text = text.trim().trim_end_matches('/');
     let is_allowed = |url: Url| matches!(url.scheme(), "http" | "https") && url.password().is_none();
     if !Url::parse(text).is_ok_and(is_allowed) || text.contains(['?', '#']) {

@@ -1,7 +1,7 @@
 //! Serializes a stored gate for API responses, with warnings for its owner.
 
 use onceward_core::{
-    gates::{CostSource, Estimate, GateSpec, HostHeader, JwtKeys, JwtSpec, LimitSpec, RouteSpec, Spelling},
+    gates::{CostEstimate, CostSource, GateSpec, HostHeader, JwtKeys, JwtSpec, LimitSpec, PathMatching, RouteSpec},
     idempotency::OnLeaseExpiry,
 };
 use serde::Serialize;
@@ -185,9 +185,9 @@ impl GateAnswerBody {
                 JwtOut { jwks, jwks_url, issuer: jwt.issuer, audience: jwt.audience }
             }),
             paths: match spec.paths {
-                Spelling::Any => "any",
-                Spelling::Rails => "rails",
-                Spelling::Exact => "exact",
+                PathMatching::Any => "any",
+                PathMatching::Rails => "rails",
+                PathMatching::Exact => "exact",
             },
             guesses: spec.options.never_guesses.then_some(false),
             key_header: spec.options.key_header,
@@ -209,7 +209,7 @@ impl RouteOut {
             settle: limit.options.settle.map(CostSource::as_str),
             counts: limit.options.counts,
             resets: limit.options.resets,
-            estimate: limit.options.tokens.estimate.map(|Estimate { from, min, max }| EstimateOut {
+            estimate: limit.options.tokens.estimate.map(|CostEstimate { from, min, max }| EstimateOut {
                 from: from.into_iter().map(String::from).collect(),
                 min,
                 max,

@@ -6,7 +6,7 @@ use std::{slice, sync::Arc, time::Duration};
 
 use onceward_core::{
     gates::IdentifySpec,
-    limits::{CheckItem, ItemResult, LeaseAction, LeaseCommand, LeaseItem, Mode, Policy},
+    limits::{CheckItem, CheckMode, ItemResult, LeaseAction, LeaseCommand, LeaseItem, Policy},
 };
 use onceward_http::{
     client::network,
@@ -55,7 +55,7 @@ impl Guess {
 
     /// Reserves a token, or returns the denial. It peeks first, so that a flood of guesses writes no log entries.
     async fn refusal(&self, gateway: &Gateway) -> Result<Option<ItemResult>, Problem> {
-        for mode in [Mode::Peek, Mode::Enforce] {
+        for mode in [CheckMode::Peek, CheckMode::Enforce] {
             let answer = check_limits(gateway, mode, slice::from_ref(&self.item), Some(&self.request_id)).await;
             if let Some(refused) = answer.map_err(|_| unavailable())?.decision.results.pop_if(|it| !it.allowed) {
                 return Ok(Some(refused));

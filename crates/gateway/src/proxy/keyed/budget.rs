@@ -13,14 +13,14 @@ use axum::{
     response::Response,
 };
 use http_body_util::{BodyExt, Collected};
-use onceward_core::{fair::Shares, idempotency::bounds::BODY_BYTES_MAX};
+use onceward_core::{fair::FairBudget, idempotency::bounds::BODY_BYTES_MAX};
 use onceward_http::{bounds::BODY_BYTES_UNCOUNTED, call::counted};
 use parking_lot::{Mutex, MutexGuard};
 
 /// A node's memory budget for buffered responses. One account gets at most half of it, so that its slow clients can't
 /// block the others.
 pub struct ResponseBudget {
-    shares: Mutex<Shares<u64>>,
+    shares: Mutex<FairBudget<u64>>,
     hasher: RandomState,
 }
 
@@ -33,7 +33,7 @@ pub struct Reservation {
 
 impl ResponseBudget {
     pub fn new(bytes: u64) -> Arc<ResponseBudget> {
-        Arc::new(ResponseBudget { shares: Mutex::new(Shares::new(bytes as usize)), hasher: RandomState::new() })
+        Arc::new(ResponseBudget { shares: Mutex::new(FairBudget::new(bytes as usize)), hasher: RandomState::new() })
     }
 
     pub fn reserve(self: &Arc<Self>, account: &str) -> Option<Reservation> {
@@ -44,7 +44,7 @@ impl ResponseBudget {
         })
     }
 
-    fn shares(&self) -> MutexGuard<'_, Shares<u64>> {
+    fn shares(&self) -> MutexGuard<'_, FairBudget<u64>> {
         self.shares.lock()
     }
 }
@@ -73,7 +73,7 @@ impl Reservation {
     }
 
     fn shrink_to(&mut self, bytes: usize) {
-        self.budget.shares().give_back(self.account_hash, self.bytes.saturating_sub(bytes));
+        self.budget.shares().release(self.account_hash, self.bytes.saturating_sub(bytes));
         self.bytes = self.bytes.min(bytes);
     }
 

@@ -20,8 +20,8 @@ pub use fingerprint::Fingerprints;
 use onceward_core::{
     faults::{self, Fault},
     format::Capability,
-    gates::{DEFAULT_KEY_HEADER, GateName, GateSpec, KeyedSpec},
-    idempotency::{AbandonCommand, Account, CompleteCommand, CompleteReply, ExtendCommand, Key, Publishing},
+    gates::{DEFAULT_KEY_HEADER, GateName, GateSpec, IdempotencySpec},
+    idempotency::{AbandonCommand, Account, CompleteCommand, CompleteReply, ExtendCommand, Key, Outbox},
 };
 use onceward_http::{
     bounds::DEADLINE_MS_MAX,
@@ -68,7 +68,7 @@ pub struct BufferedRequest {
 pub struct KeyedRequest {
     pub gateway: Arc<Gateway>,
     pub gate: GateName,
-    pub spec: KeyedSpec,
+    pub spec: IdempotencySpec,
     pub account: Account,
     pub key: Key,
     /// A random id of this attempt, which makes it safe to retry `begin` if its reply is lost.
@@ -314,10 +314,10 @@ impl KeyedRequest {
     }
 
     fn completion(&self, token: u64, answer: &BufferedResponse) -> CompleteCommand {
-        let publishing = Publishing {
+        let publishing = Outbox {
             retention_us: self.gateway.api.webhooks.retention_us(),
             event: self.event(token, answer).map(Box::new),
-            ..Publishing::default()
+            ..Outbox::default()
         };
         let (account, key, response) = (self.account.clone(), self.key.clone(), answer.stored());
         CompleteCommand { account, key, token, response: response.into(), wall_ms: 0, publishing, trace: None }

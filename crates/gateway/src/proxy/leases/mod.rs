@@ -22,8 +22,8 @@ use axum::http::HeaderMap;
 pub use guard::{LeaseGuard, Settlement};
 use onceward_core::{
     format::Capability,
-    gates::{LimitSpec, Plan, RouteMatch},
-    limits::{CheckItem, ItemResult, Metered, Mode, Refusal},
+    gates::{LimitSpec, RequestPlan, RouteMatch},
+    limits::{CheckItem, CheckMode, ItemResult, LimitRefusal, UsageKind},
 };
 use onceward_http::problem::Problem;
 use onceward_shard::{CheckDecision, CheckError, Checked, ServiceError};
@@ -79,7 +79,7 @@ impl Leases {
         &self,
         context: &RequestContext<'_>,
         matched: &RouteMatch<'_, '_>,
-        plan: &Plan<'_>,
+        plan: &RequestPlan<'_>,
         told: &mut HeaderMap,
     ) -> Result<Taken, Problem> {
         if plan.checks.is_empty() {
@@ -95,16 +95,16 @@ impl Leases {
                 };
                 Box::pin(self.reserve(context, limits, &plan.checks, read_on)).await
             } else {
-                let checked = check_limits(context.gateway, Mode::Enforce, &plan.checks, None).await;
+                let checked = check_limits(context.gateway, CheckMode::Enforce, &plan.checks, None).await;
                 let quotas =
                     checked.as_ref().map(|answer| TakenQuotas::of(&plan.checks, answer, None)).unwrap_or_default();
                 (checked, Taken { leased: None, quotas })
             };
             match checked {
-                Err(CheckError::Refused(Refusal::NeedsLease { policy })) if retries.next().is_some() => {
+                Err(CheckError::Refused(LimitRefusal::NeedsLease { policy })) if retries.next().is_some() => {
                     self.learn(&policy, true);
                 }
-                checked => return context.judge(Mode::Enforce, plan, checked, told).map(|()| taken),
+                checked => return context.judge(CheckMode::Enforce, plan, checked, told).map(|()| taken),
             }
         }
     }
@@ -181,5 +181,5 @@ impl Leases {
 }
 
 fn is_slot(result: &ItemResult) -> bool {
-    result.usage.as_ref().is_some_and(|usage| usage.metered == Metered::Slots)
+    result.usage.as_ref().is_some_and(|usage| usage.metered == UsageKind::Slots)
 }

@@ -4,7 +4,7 @@
 use std::{sync::Arc, time::Duration};
 
 use futures::future::join_all;
-use onceward_core::limits::{CheckItem, GiveBackCommand, Metered, RefundCommand, RefundReply};
+use onceward_core::limits::{CheckItem, GiveBackCommand, RefundCommand, RefundReply, UsageKind};
 use onceward_http::bounds::DEADLINE_MS_MAX;
 use onceward_shard::{CheckDecision, ServiceError};
 use tokio::time::{Instant, sleep};
@@ -25,9 +25,9 @@ impl TakenQuotas {
     pub(super) fn of(items: &[CheckItem], answer: &CheckDecision, request_id: Option<String>) -> TakenQuotas {
         let mut taken: Vec<CheckItem> = Vec::new();
         for (item, result) in items.iter().zip(&answer.decision.results) {
-            let is_quota = result.usage.as_ref().is_some_and(|usage| matches!(usage.metered, Metered::Quota(_)));
-            let is_leased = |other: &CheckItem| other.is_on_counter_of(item) && other.options.lease_us.is_some();
-            if is_quota && !items.iter().any(is_leased) && !taken.iter().any(|other| other.is_on_counter_of(item)) {
+            let is_quota = result.usage.as_ref().is_some_and(|usage| matches!(usage.metered, UsageKind::Quota(_)));
+            let is_leased = |other: &CheckItem| other.shares_counter_with(item) && other.options.lease_us.is_some();
+            if is_quota && !items.iter().any(is_leased) && !taken.iter().any(|other| other.shares_counter_with(item)) {
                 taken.push(CheckItem::new(&item.policy, &item.key, item.cost_among(items)));
             }
         }

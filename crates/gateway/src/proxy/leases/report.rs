@@ -36,7 +36,7 @@ pub struct Seen {
 impl Report {
     pub fn new(items: &[CheckItem], limits: &[impl Borrow<LimitSpec>]) -> Report {
         let is_leased = |item: &CheckItem| {
-            items.iter().any(|other| other.options.lease_us.is_some() && other.is_on_counter_of(item))
+            items.iter().any(|other| other.options.lease_us.is_some() && other.shares_counter_with(item))
         };
         let lines =
             items.iter().zip(limits.iter().map(Borrow::<LimitSpec>::borrow)).filter(|(item, _)| is_leased(item));
@@ -59,9 +59,9 @@ impl Report {
         action: impl Fn(u64, bool) -> LeaseAction,
     ) -> Vec<LeaseItem> {
         let seen = self.seen();
-        let is_first = |at: usize, item| !self.lines[..at].iter().any(|(other, _)| other.is_on_counter_of(item));
+        let is_first = |at: usize, item| !self.lines[..at].iter().any(|(other, _)| other.shares_counter_with(item));
         let lease = |(first, _): &(CheckItem, LimitSpec)| {
-            let lines = || self.lines.iter().filter(|(item, _)| item.is_on_counter_of(first));
+            let lines = || self.lines.iter().filter(|(item, _)| item.shares_counter_with(first));
             let cost: u64 = lines().map(|(item, limit)| seen.cost(item.cost, limit, &record_outcome)).sum();
             let action = action(cost.min(BURST_MAX), lines().any(|(item, _)| item.options.expiry_cost.is_some()));
             LeaseItem { policy: first.policy.clone(), key: first.key.clone(), action }

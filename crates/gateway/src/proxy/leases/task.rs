@@ -4,7 +4,7 @@ use std::{convert::Infallible, sync::Arc, time::Duration};
 
 use onceward_core::{
     gates::GateName,
-    limits::{CheckItem, LeaseCommand, LeaseItem, LeaseOutcome, Mode, Refusal},
+    limits::{CheckItem, CheckMode, LeaseCommand, LeaseItem, LeaseOutcome, LimitRefusal},
 };
 use onceward_http::bounds::DEADLINE_MS_MAX;
 use onceward_shard::{CheckError, Checked, ServiceError};
@@ -55,7 +55,7 @@ impl Task {
         settling: oneshot::Sender<()>,
         unsure: &Semaphore,
     ) {
-        let checked = check_limits(&self.gateway, Mode::Enforce, &items, Some(&self.request_id)).await;
+        let checked = check_limits(&self.gateway, CheckMode::Enforce, &items, Some(&self.request_id)).await;
         // A shard that didn't reply may still have granted the leases.
         let (is_admitted, is_unsure) = match &checked {
             Ok(answer) => (answer.decision.allowed, answer.degraded.iter().any(Option::is_some)),
@@ -118,7 +118,9 @@ impl Task {
         let is_open = |outcome: &LeaseOutcome| {
             matches!(
                 outcome,
-                LeaseOutcome::Refused(Refusal::NoDate { .. } | Refusal::Misplaced { .. } | Refusal::DebtWaits)
+                LeaseOutcome::Refused(
+                    LimitRefusal::NoDate { .. } | LimitRefusal::Misplaced { .. } | LimitRefusal::DebtWaits
+                )
             )
         };
         let outcomes = self.gateway.api.lease(command, Instant::now() + DEADLINE).await;

@@ -16,7 +16,7 @@ use futures::stream::try_unfold;
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
 use onceward_core::{
-    gates::{Plan, RouteMatch, bounds::LIMITS_MAX},
+    gates::{RequestPlan, RouteMatch, bounds::LIMITS_MAX},
     limits::{CheckItem, PolicyKind},
 };
 use onceward_http::problem::Problem;
@@ -92,7 +92,7 @@ impl LateFields {
     pub async fn refusal<'v>(
         mut self,
         context: &RequestContext<'v>,
-        plan: &mut Plan<'v>,
+        plan: &mut RequestPlan<'v>,
         limit_headers: &mut HeaderMap,
     ) -> Problem {
         while let Some((excerpts, go_on)) = self.found.recv().await {
@@ -110,7 +110,7 @@ impl LateFields {
         &mut self,
         context: &RequestContext<'v>,
         excerpt: Excerpt,
-        charged: &mut Plan<'v>,
+        charged: &mut RequestPlan<'v>,
         limit_headers: &mut HeaderMap,
     ) -> Result<(), Problem> {
         let is_wanted = |body: &[u8]| {
@@ -138,7 +138,7 @@ impl LateFields {
             let checks = add_uncharged(context, plan, charged).ok_or_else(|| self.invalid(TOO_LATE))?;
             context
                 .check_for_proxy(
-                    &Plan { guessed: (0..checks.len()).collect(), checks, ..Plan::default() },
+                    &RequestPlan { guessed: (0..checks.len()).collect(), checks, ..RequestPlan::default() },
                     limit_headers,
                 )
                 .await?;
@@ -153,11 +153,15 @@ impl LateFields {
 
 /// Adds the part of `plan`'s checks that isn't charged yet to `charged`, and returns it. Returns `None` if the plan
 /// can't be applied to a call that has already begun.
-fn add_uncharged(context: &RequestContext<'_>, plan: Plan<'_>, charged: &mut Plan<'_>) -> Option<Vec<CheckItem>> {
+fn add_uncharged(
+    context: &RequestContext<'_>,
+    plan: RequestPlan<'_>,
+    charged: &mut RequestPlan<'_>,
+) -> Option<Vec<CheckItem>> {
     let before = charged.checks.len();
     charged.may_reset = charged.may_reset.min(plan.may_reset);
     for (check, limit) in plan.checks.into_iter().zip(plan.limits) {
-        let paid = charged.checks.iter().filter(|it| it.is_on_counter_of(&check)).map(|it| it.cost).sum();
+        let paid = charged.checks.iter().filter(|it| it.shares_counter_with(&check)).map(|it| it.cost).sum();
         let cost @ 1.. = check.cost.saturating_sub(paid) else { continue };
         let policy = context.gateway.api.service.policy_here(&check.policy);
         if policy.is_some_and(|it| it.spec.kind == PolicyKind::Slots)

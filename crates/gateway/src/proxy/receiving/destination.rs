@@ -44,11 +44,11 @@ impl<'g> Destination<'g> {
         let of_inbox = gate.route_of_inbox(inbox);
         // The event's path may now belong to an unrelated route, while its own route has moved and kept the inbox.
         let has_moved = || of_inbox.is_some_and(|(route, spec)| can_sign(spec) && respell(route).is_some());
-        let is_secret_in_use = || gate.receiving().any(|(_, spec)| has_secret(spec));
+        let is_secret_in_use = || gate.receiving_routes().any(|(_, spec)| has_secret(spec));
         let is_heir = |(route, spec): &(&RouteSpec, &'g ReceiveSpec)| {
             let Some(then) = then.filter(|_| spec.inbox.as_str() != inbox) else { return true };
             // A wider route with the same secret may have been shadowed by the event's own route.
-            let is_within = then.path.covers_a_spelling_of(&route.path);
+            let is_within = then.path.covers_ignoring_spelling(&route.path);
             match has_secret(spec) {
                 true => is_within || !has_moved(),
                 false => can_sign(spec) && !has_moved() && (is_within || !is_secret_in_use()),
@@ -79,7 +79,7 @@ impl<'g> Destination<'g> {
                     heir,
                     at_path: at_path.map(|(route, _)| route),
                     at_target: respelled.is_some().then_some(route),
-                    is_secret_elsewhere: gate.receiving().any(|(_, spec)| can_sign(spec)),
+                    is_secret_elsewhere: gate.receiving_routes().any(|(_, spec)| can_sign(spec)),
                 }
                 .guess(&event.request, inbox, &signer.fingerprints),
             };

@@ -9,7 +9,7 @@ use onceward_core::{
     gates::KeyTemplate,
     sha256::Sha256,
     webhooks::{
-        Inbox, Name, NewMessage, Receive, ReceivedRequest, RouteAtArrival,
+        Inbox, Name, NewMessage, ReceiveEvent, ReceivedRequest, RouteAtArrival,
         bounds::{NAME_BYTES_MAX, ORDERING_KEY_BYTES_MAX},
     },
 };
@@ -58,7 +58,7 @@ impl Reception<'_> {
         signer @ Signer { scheme, .. }: &Signer,
         signed_id: Option<&str>,
         request: ReceivedRequest,
-    ) -> Receive {
+    ) -> ReceiveEvent {
         let RequestContext { gates, head, sender, gateway, .. } = self.context;
         let (parts, secret) = (RequestParts::new(head, *sender, &request.body, None), hash_secret(gates));
         let fill = |template: &KeyTemplate| self.found.fill(template, &parts, secret);
@@ -94,7 +94,7 @@ impl Reception<'_> {
             ordering_key: ordering_key
                 .map(|key| if key.len() > ORDERING_KEY_BYTES_MAX { secret.hash(key) } else { key }),
         };
-        Receive { inbox: inbox.clone(), message, retention_us, digest, subscriber }
+        ReceiveEvent { inbox: inbox.clone(), message, retention_us, digest, subscriber }
     }
 }
 

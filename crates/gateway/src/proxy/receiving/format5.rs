@@ -20,7 +20,7 @@ impl Reception<'_> {
         request: &ReceivedRequest,
         fill: impl Fn(&KeyTemplate) -> Option<String>,
     ) -> [u8; 32] {
-        let url = (self.host(), Vec::from_iter(self.found.open_segments()), request.path_and_query().1);
+        let url = (self.host(), Vec::from_iter(self.found.wildcard_segments()), request.path_and_query().1);
         let is_of_paddle = matches!(&self.spec.signed_by, SignedBy::Provider(name) if name == "paddle");
         let of_paddle = is_of_paddle.then(|| KeyTemplate::parse("{body.notification_id}").expect("it is a template"));
         hash(&(id, event_type, url, Vec::from_iter(scheme.subscriber.iter().chain(&of_paddle).map(fill))))

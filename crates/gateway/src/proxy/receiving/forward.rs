@@ -47,7 +47,8 @@ impl Upstreams for GateUpstreams {
         let gate = gates.named(gate)?;
         // The events of an inbox without a route may go to any route, so the strictest limits of all routes apply.
         let own = gate.spec.route_of_inbox(name).is_some();
-        let specs = || gate.spec.receiving().map(|(_, spec)| spec).filter(|spec| !own || spec.inbox.as_str() == name);
+        let specs =
+            || gate.spec.receiving_routes().map(|(_, spec)| spec).filter(|spec| !own || spec.inbox.as_str() == name);
         let rate = specs().filter_map(|spec| spec.rate_limit).min();
         Some(InboxLimits {
             rate,

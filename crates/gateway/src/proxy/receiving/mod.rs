@@ -30,7 +30,7 @@ use inboxes::{Cause, LocalInbox};
 use onceward_core::{
     faults::{self, Fault},
     gates::{ReceiveSpec, RouteMatch},
-    webhooks::{Action, AppId, Inbox, MessageId, Receive, WebhookReply, bounds::RECEIVED_BYTES_MAX},
+    webhooks::{AppId, Inbox, MessageId, ReceiveEvent, WebhookAction, WebhookReply, bounds::RECEIVED_BYTES_MAX},
 };
 use onceward_http::{
     bounds::BODY_BYTES_UNCOUNTED,
@@ -219,8 +219,8 @@ impl Reception<'_> {
 
     /// Stores the event. It retries through a leader election, because some providers never retry. The event's id makes
     /// that safe.
-    async fn store(&self, event: Receive) -> Result<Taken, Problem> {
-        let (api, action) = (&self.context.gateway.api, Action::Receive(event));
+    async fn store(&self, event: ReceiveEvent) -> Result<Taken, Problem> {
+        let (api, action) = (&self.context.gateway.api, WebhookAction::Receive(event));
         if faults::active(Fault::AnswerUnstored) {
             let call = WebhookCall { action, request: None };
             return Ok(match api.service.webhook(call, Instant::now() + STORE_AGAIN_AFTER).await {

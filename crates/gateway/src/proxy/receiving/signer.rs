@@ -5,8 +5,8 @@ use std::{borrow::Cow, iter};
 
 use bytes::Bytes;
 use onceward_core::{
-    gates::{Candidates, HashSecret, ReceiveSpec, bounds::SECRETS_MAX},
-    webhooks::{RouteAtArrival, Sealed, Use},
+    gates::{HashSecret, ReceiveSpec, SuccessorCandidates, bounds::SECRETS_MAX},
+    webhooks::{RouteAtArrival, SealedSecret, SecretPurpose},
 };
 use onceward_dispatch::Vault;
 use onceward_schemes::{scheme::Scheme, signature::Wrong};
@@ -32,11 +32,13 @@ pub struct Fingerprints<'s> {
     /// Like `successors`, but inferred when a route's only secret was replaced. The owner didn't name these pairs, so
     /// they may be wrong. They count for deduplication and ordering, but `candidates` decides which secret signs.
     pub implied: Vec<(u32, u32)>,
-    candidates: Cow<'s, [(u32, Candidates)]>,
+    candidates: Cow<'s, [(u32, SuccessorCandidates)]>,
 }
 
-pub fn reveal(vault: &Vault, secret: &Sealed) -> Result<Bytes, String> {
-    vault.open(Use::Receiving, secret).map_err(|why| format!("a secret of the route can't be decrypted: {why}"))
+pub fn reveal(vault: &Vault, secret: &SealedSecret) -> Result<Bytes, String> {
+    vault
+        .open(SecretPurpose::Receiving, secret)
+        .map_err(|why| format!("a secret of the route can't be decrypted: {why}"))
 }
 
 pub(super) fn hash_secret(gates: &Gates) -> &HashSecret {
@@ -128,9 +130,11 @@ impl<'s> Fingerprints<'s> {
     }
 
     /// Returns the secrets that may replace `secret`, or `None` if the route doesn't know it.
-    pub fn candidates(&self, secret: u32) -> Option<Candidates> {
+    pub fn candidates(&self, secret: u32) -> Option<SuccessorCandidates> {
         let entry = self.candidates.iter().find(|(known, _)| *known == secret).map(|(_, it)| it.clone());
-        entry.or_else(|| self.number_of(secret).map(|_| Candidates::Open(self.present.iter().copied().collect())))
+        entry.or_else(|| {
+            self.number_of(secret).map(|_| SuccessorCandidates::Open(self.present.iter().copied().collect()))
+        })
     }
 
     /// Returns the indexes of the secrets that sign an event whose own secrets were removed without a successor.
@@ -146,7 +150,7 @@ impl<'s> Fingerprints<'s> {
         for at in 0.. {
             let Some(&secret) = found.get(at) else { break };
             if self.signing_for(&[secret]).is_empty() {
-                let next = Vec::from_iter(self.candidates(secret).iter().flat_map(Candidates::secrets));
+                let next = Vec::from_iter(self.candidates(secret).iter().flat_map(SuccessorCandidates::secrets));
                 found = unique(found.into_iter().chain(self.likeliest(&next, &then.secrets)));
             }
         }
@@ -199,13 +203,13 @@ mod tests {
 
     #[test]
     fn the_substitutes_of_a_lost_secret_are_the_added_ones_or_else_all_in_turn() {
-        let path = onceward_core::gates::Pattern::parse("/").unwrap();
+        let path = onceward_core::gates::PathPattern::parse("/").unwrap();
         let then = RouteAtArrival { path, secrets: vec![10, 20], verified_by: vec![20] };
         let with = |present: &[u32]| Fingerprints {
             present: present.to_vec(),
             successors: Vec::new(),
             implied: Vec::new(),
-            candidates: vec![(20, Candidates::Open(present.iter().copied().collect()))].into(),
+            candidates: vec![(20, SuccessorCandidates::Open(present.iter().copied().collect()))].into(),
         };
         for (present, expected) in [(&[10, 30][..], 1), (&[10], 0)] {
             assert_eq!(

@@ -8,7 +8,7 @@ use std::net::IpAddr;
 
 use onceward_core::{
     codec,
-    gates::{KeyTemplate, Part, SignedBy},
+    gates::{KeyPart, KeyTemplate, SignedBy},
     sha256::Sha256,
     webhooks::{InboxSubscriber, Name, ReceivedRequest},
 };
@@ -40,13 +40,13 @@ impl Reception<'_> {
         let is_of_event = |pair: &&str| {
             let name = pair.split('=').next().unwrap_or_default();
             let mut templates = scheme.event_id.iter().chain(&scheme.event_type);
-            name == BODY_HASH || templates.any(|template| template.has(&Part::Query(name.to_owned())))
+            name == BODY_HASH || templates.any(|template| template.has(&KeyPart::Query(name.to_owned())))
         };
         let parameters = Vec::from_iter(query.trim_start_matches('?').split('&').filter(|pair| !is_of_event(pair)));
         let parts = (host, parameters, Vec::from_iter(scheme.subscriber.iter().map(fill)));
         // Two names: the wildcard segments stay the same if the route moves, and the whole path stays the same if the
         // route is split or widened.
-        let open = ("open", decoded(self.found.open_segments()));
+        let open = ("open", decoded(self.found.wildcard_segments()));
         let whole = ("whole", decoded(path.split('/').filter(|segment| !segment.is_empty())));
 
         let related = fingerprints.related_to(verified_by);

@@ -24,15 +24,17 @@ use onceward_core::{
     idempotency::{
         AbandonCommand, AbandonReply, Account, Body as StoredBody, CompleteCommand, CompleteReply, DeleteRecordCommand,
         DeleteRecordReply, ExtendCommand, ExtendReply, Key, Lease, RecordPage, RecordState, RecordView, Replay,
-        Response as Stored, SettleRecordCommand, SettleRecordReply, Unsettled,
+        Response as Stored, SettleRecordCommand, SettleRecordReply, UnsettledRecord,
     },
-    layout::{Layout, Order, OrderRefusal},
+    layout::{Layout, LayoutChange, LayoutChangeError},
     limits::{
-        BanCommand, BanReply, Decision, GiveBackCommand, Holdings, ItemResult, Policy, PolicyName, PolicySpec,
+        BanCommand, BanReply, Decision, GiveBackCommand, ItemResult, Policy, PolicyDataSummary, PolicyName, PolicySpec,
         RefundCommand, RefundReply, ResetCommand, ResetReply, RevokeCredits,
     },
-    system::{Domain, Gate, GateSet, GatesHead, NodeRecord, NodeReply, ReplaceState},
-    webhooks::{AppView, Page, PageIn, RecordOutcomes, ValidatedTypes, WebhookAnswer, WebhookQuery, WebhookReply},
+    system::{EnvoyDomain, Gate, GateSet, GatesHead, NodeRecord, NodeReply, ReplaceState},
+    webhooks::{
+        AppView, ListPage, PageRequest, RecordOutcomes, ValidatedTypes, WebhookAnswer, WebhookQuery, WebhookReply,
+    },
 };
 use onceward_dispatch::Guard;
 use onceward_http::Edge;
@@ -92,7 +94,7 @@ pub struct Script {
     pub exists: bool,
     pub policies: Result<(), ServiceError>,
     pub gates: Vec<Gate>,
-    pub domains: Vec<Domain>,
+    pub domains: Vec<EnvoyDomain>,
     pub ready: bool,
     pub calls: Vec<String>,
     pub time_left_ms: u64,
@@ -201,7 +203,7 @@ impl LimitCalls for Fake {
         _: onceward_core::cluster::ShardId,
         command: onceward_core::limits::AssignCommand,
         deadline: Instant,
-    ) -> ResponseFuture<'_, Option<onceward_core::limits::Refusal>> {
+    ) -> ResponseFuture<'_, Option<onceward_core::limits::LimitRefusal>> {
         self.call(format!("{command:?}"), deadline, |_| Err(ServiceError::Unknown))
     }
 
@@ -218,7 +220,7 @@ impl LimitCalls for Fake {
         &self,
         name: PolicyName,
         spec: PolicySpec,
-        _: Option<onceward_core::system::Condition>,
+        _: Option<onceward_core::system::WriteCondition>,
         deadline: Instant,
     ) -> ResponseFuture<'_, PolicyWrite> {
         self.call(format!("put {name}"), deadline, |script| {
@@ -247,8 +249,8 @@ impl LimitCalls for Fake {
         Box::pin(std::future::ready(Ok(None)))
     }
 
-    fn holdings(&self, _: PolicyName, _: Instant) -> ResponseFuture<'_, Holdings> {
-        Box::pin(std::future::ready(Ok(Holdings::default())))
+    fn holdings(&self, _: PolicyName, _: Instant) -> ResponseFuture<'_, PolicyDataSummary> {
+        Box::pin(std::future::ready(Ok(PolicyDataSummary::default())))
     }
 
     fn is_shadow(&self, _: &str) -> bool {
@@ -358,7 +360,7 @@ impl IdempotencyCalls for Fake {
         self.call(what, deadline, |script| script.records.clone())
     }
 
-    fn unsettled(&self, limit: u32, deadline: Instant) -> ResponseFuture<'_, Vec<Unsettled>> {
+    fn unsettled(&self, limit: u32, deadline: Instant) -> ResponseFuture<'_, Vec<UnsettledRecord>> {
         self.call(format!("unsettled {limit}"), deadline, |_| Ok(Vec::new()))
     }
 
@@ -411,7 +413,7 @@ impl GateCalls for Fake {
             let domains = &mut self.0.lock().unwrap().domains;
             let (before, revision) = (domains.len(), domains.iter().map(|domain| domain.revision).max());
             domains.retain(|domain| domain.name != name);
-            domains.push(Domain { name: name.clone(), revision: revision.unwrap_or(7) + 1, text });
+            domains.push(EnvoyDomain { name: name.clone(), revision: revision.unwrap_or(7) + 1, text });
             domains.len() > before
         };
         let stored = DomainWrite::Stored { created, pending_nodes: Vec::new() };
@@ -454,7 +456,7 @@ impl WebhookCalls for Fake {
         self.0.lock().unwrap().shards.validated_types(known)
     }
 
-    fn apps(&self, page: PageIn, deadline: Instant) -> ResponseFuture<'_, Page<AppView>> {
+    fn apps(&self, page: PageRequest, deadline: Instant) -> ResponseFuture<'_, ListPage<AppView>> {
         self.webhooks(format!("apps {page:?}"), deadline, |shards| shards.apps(page))
     }
 
@@ -523,10 +525,10 @@ impl ClusterCalls for Fake {
         })
     }
 
-    fn order(&self, order: Order, deadline: Instant) -> ResponseFuture<'_, Result<Layout, OrderRefusal>> {
+    fn order(&self, order: LayoutChange, deadline: Instant) -> ResponseFuture<'_, Result<Layout, LayoutChangeError>> {
         self.call(format!("order {order:?}"), deadline, |script| {
             script.policies.clone()?;
-            Ok(Err(OrderRefusal::FormatTooOld))
+            Ok(Err(LayoutChangeError::FormatTooOld))
         })
     }
 

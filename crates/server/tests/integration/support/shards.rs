@@ -9,14 +9,14 @@ use onceward_core::{
     codec,
     command::{Command, EntryBatch, Reply},
     format::Format,
-    limits::{CheckCommand, CheckItem, CheckReply, GiveBackCommand, Mode, PeekQuery, RefundReply},
+    limits::{CheckCommand, CheckItem, CheckMode, CheckReply, GiveBackCommand, PeekQuery, RefundReply},
     machine::Machine,
     query::{Answer, Query, answer},
     rows::{ReadRows, Row, Rows, RowsError, Table},
     time::ShardTime,
     webhooks::{
-        Action, AppRef, AppView, Missing, Page, PageIn, RecordOutcomes, Refusal, ValidatedTypes, WebhookAnswer,
-        WebhookCommand, WebhookQuery, WebhookReply, validated_types,
+        AppRef, AppView, ListPage, MissingObject, PageRequest, RecordOutcomes, ValidatedTypes, WebhookAction,
+        WebhookAnswer, WebhookCommand, WebhookQuery, WebhookRefusal, WebhookReply, validated_types,
     },
 };
 use onceward_shard::{CheckDecision, WebhookCall};
@@ -126,9 +126,9 @@ impl Shards {
         let WebhookCall { action, request } = call;
         let made_nowhere = action.app().is_some_and(|app| self.manifest.app_shard(app).is_none());
         if made_nowhere {
-            return WebhookReply::Refused(Refusal::NoApp);
+            return WebhookReply::Refused(WebhookRefusal::NoApp);
         }
-        let on_system = matches!(action, Action::EventType(_)) || action.app() == Some(&AppRef::Operational);
+        let on_system = matches!(action, WebhookAction::EventType(_)) || action.app() == Some(&AppRef::Operational);
         let (nonce, wall_ms) = ([7; 6], WALL_MS + self.seconds * 1_000);
         let command = WebhookCommand { action, request, nonce, wall_ms, trace: None };
         match self.apply(on_system, Command::Webhook(Box::new(command))) {
@@ -137,9 +137,9 @@ impl Shards {
         }
     }
 
-    pub fn check(&mut self, mode: Mode, items: Vec<CheckItem>) -> CheckDecision {
+    pub fn check(&mut self, mode: CheckMode, items: Vec<CheckItem>) -> CheckDecision {
         let reply = match mode {
-            Mode::Peek => {
+            CheckMode::Peek => {
                 let query = Query::Peek(PeekQuery { items, request_id: None, hold: None });
                 let Ok(Answer::Peek(reply)) = answer(self.data.id, &self.data.rows, &query) else { panic!() };
                 reply
@@ -166,7 +166,7 @@ impl Shards {
 
     pub fn query(&self, query: WebhookQuery) -> WebhookAnswer {
         let shard = match query.app().map(|app| self.manifest.app_shard(app)) {
-            Some(None) => return WebhookAnswer::NotFound(Missing::App),
+            Some(None) => return WebhookAnswer::NotFound(MissingObject::App),
             Some(Some(ShardId::SYSTEM)) | None => &self.system,
             Some(Some(_)) => &self.data,
         };
@@ -177,7 +177,7 @@ impl Shards {
         validated_types(&self.system.rows, known).unwrap()
     }
 
-    pub fn apps(&self, page: PageIn) -> Page<AppView> {
+    pub fn apps(&self, page: PageRequest) -> ListPage<AppView> {
         match run_query(&self.data, WebhookQuery::Apps { page }) {
             WebhookAnswer::Apps(page) => page,
             other => panic!("{other:?}"),

@@ -3,7 +3,7 @@
 use super::*;
 
 /// Records an attempt to deliver `message` to the endpoint `one`.
-async fn record(api: &Api, message: &str, tries_before: u16, status_code: u16, verdict: Verdict) {
+async fn record(api: &Api, message: &str, tries_before: u16, status_code: u16, verdict: DeliveryVerdict) {
     let app = made(get(api, "/app/acme").await, 200);
     let endpoint = made(get(api, "/app/acme/endpoint/one").await, 200);
     let outcome = DeliveryOutcome {
@@ -36,8 +36,8 @@ async fn attempts_are_listed_as_svix_numbers_them_and_a_delivery_says_when_it_go
     assert_eq!((&delivery["status"], &delivery["statusText"]), (&json!(3), &json!("sending")));
     assert!(delivery["nextAttempt"].is_string() && delivery["uid"] == "one" && delivery["version"] == 1, "{delivery}");
 
-    record(&api, id(&message), 0, 500, Verdict::Retry { after_us: 5_000_000 }).await;
-    record(&api, id(&message), 1, 200, Verdict::Succeeded).await;
+    record(&api, id(&message), 0, 500, DeliveryVerdict::Retry { after_us: 5_000_000 }).await;
+    record(&api, id(&message), 1, 200, DeliveryVerdict::Succeeded).await;
     let list = made(get(&api, "/app/acme/attempt/msg/e").await, 200);
     assert_eq!(list["data"].as_array().unwrap().len(), 2);
     let endpoint = made(get(&api, "/app/acme/endpoint/one").await, 200);

@@ -162,7 +162,9 @@ async fn complete_takes_messages_and_answers_what_became_of_them() {
     assert_eq!(complete("app_0000000000000000000000000Ab", two).await.status, 200);
     assert_eq!(complete("a b", "[]").await.status, 200, "who publishes nothing needs no application");
 
-    for (refusal, status, code) in [(Refusal::NoApp, 404, "not_found"), (Refusal::EventIdTaken, 409, "conflict")] {
+    for (refusal, status, code) in
+        [(WebhookRefusal::NoApp, 404, "not_found"), (WebhookRefusal::EventIdTaken, 409, "conflict")]
+    {
         api.fake.set(|script| script.complete = Ok(CompleteReply::MessageRefused { index: 1, refusal }));
         let answer = complete("acme", two).await;
         answer.assert_problem(status, code);

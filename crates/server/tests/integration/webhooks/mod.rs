@@ -14,8 +14,8 @@ use onceward_api::bounds::PAYLOAD_DEPTH_MAX;
 use onceward_core::{
     idempotency::{CompleteReply, PublishedMessage},
     webhooks::{
-        AppId, DeliveryOutcome, EndpointId, MessageId, ReceiverResponse, RecordOutcomes, Refusal, Verdict,
-        bounds::PAYLOAD_BYTES_MAX,
+        AppId, DeliveryOutcome, DeliveryVerdict, EndpointId, MessageId, ReceiverResponse, RecordOutcomes,
+        WebhookRefusal, bounds::PAYLOAD_BYTES_MAX,
     },
 };
 use onceward_settings::Settings;

@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 
 use futures::future::join_all;
 use onceward_core::{
-    audit::{Actor, Event},
+    audit::{Actor, AuditEvent},
     cluster::{NodeId, ShardId},
     format::Capability,
-    system::{GrantPermit, NoPermit, NodeRecord, NodeReply, SystemCommand},
+    system::{GrantPermit, NodeRecord, NodeReply, PermitRefusal, SystemCommand},
 };
 use onceward_transport::{Build, Hello};
 use tokio::time::Instant;
@@ -89,11 +89,11 @@ impl Case<'_> {
         if !router.cluster_format().has(Capability::SelfHealing) {
             return Err("that needs `onceward upgrade finish`".to_owned());
         }
-        match NoPermit::of(self.record, members, self.every_us, now(router)) {
+        match PermitRefusal::check(self.record, members, self.every_us, now(router)) {
             // An operator is already replacing this node, and the status reports that.
-            Some(NoPermit::BeingReplaced(other)) if other == id => return Ok(()),
-            Some(NoPermit::BeingReplaced(other)) => return Err(format!("node {other} is being replaced")),
-            Some(NoPermit::HealedLately) => {
+            Some(PermitRefusal::BeingReplaced(other)) if other == id => return Ok(()),
+            Some(PermitRefusal::BeingReplaced(other)) => return Err(format!("node {other} is being replaced")),
+            Some(PermitRefusal::HealedRecently) => {
                 return Err(format!("it has just done so. Check its disk, and use `onceward replace {id}`"));
             }
             None => {}
@@ -125,7 +125,8 @@ impl Case<'_> {
         let [all, hearing, undamaged, verified]: [BTreeSet<NodeId>; 4] =
             [those(|_| true), those(|it| it.hears_it), those(|it| !it.is_damaged), those(|it| it.has_verified)];
         replacing::expect_majorities(self.router, id, &all)?;
-        let lacks = |nodes| has_files && !self.router.context.layout().shards_that_need(id, nodes).is_empty();
+        let lacks =
+            |nodes| has_files && !self.router.context.layout().shards_losing_quorum_without(id, nodes).is_empty();
         if self.hello.cluster_id.is_none() && !hearing.is_empty() {
             Err("another process still runs with its former data directory".to_owned())
         } else if lacks(&undamaged) {
@@ -147,7 +148,7 @@ impl Case<'_> {
             Cause::Damaged(file) => format!("damage in {file}"),
             Cause::Unopened => "a damaged data directory".to_owned(),
         };
-        let event = Box::new(Event {
+        let event = Box::new(AuditEvent {
             wall_ms: router.context.clock.wall_ms(),
             node: router.context.me.node,
             request_id: String::new(),

@@ -3,7 +3,7 @@
 
 use onceward_core::{
     format::Capability,
-    layout::{Layout, Order, OrderRefusal},
+    layout::{Layout, LayoutChange, LayoutChangeError},
 };
 use tokio::time::Instant;
 
@@ -20,11 +20,11 @@ use crate::{
 pub(crate) async fn give(
     node: &LocalNode,
     router: &Router,
-    order: &Order,
+    order: &LayoutChange,
     deadline: Instant,
-) -> Result<Result<Layout, OrderRefusal>, ServiceError> {
+) -> Result<Result<Layout, LayoutChangeError>, ServiceError> {
     if !router.cluster_format().has(Capability::MovingReplicas) {
-        return Ok(Err(OrderRefusal::FormatTooOld));
+        return Ok(Err(LayoutChangeError::FormatTooOld));
     }
     let layout = read(router, deadline).await?;
     let healthy = survey::of(&layout, &survey::collect_reports(node, layout.nodes.keys().copied()).await).healthy;
@@ -34,9 +34,11 @@ pub(crate) async fn give(
         if !layout.is_stored() {
             layout.replicas = node.config.tuning.replicas;
         }
-        match layout.obey(order, &healthy) {
-            Err(OrderRefusal::NoSuchNode(id)) if replacing::registry(router).iter().any(|it| it.entry.id == id) => {
-                return Ok(Err(OrderRefusal::WasDrained(id)));
+        match layout.apply_change(order, &healthy) {
+            Err(LayoutChangeError::NoSuchNode(id))
+                if replacing::registry(router).iter().any(|it| it.entry.id == id) =>
+            {
+                return Ok(Err(LayoutChangeError::WasDrained(id)));
             }
             Err(refusal) => return Ok(Err(refusal)),
             Ok(()) => {}

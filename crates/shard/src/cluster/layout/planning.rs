@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 use onceward_core::{
     cluster::{Generation, NodeId, REPLICATION_FACTOR, ShardId},
     format::Capability,
-    layout::{Layout, Move, Role, Survey},
+    layout::{ClusterSurvey, Layout, ReplicaMove, ReplicaRole},
 };
 use onceward_transport::{Request, TrafficClass};
 use tokio::time::{Instant, timeout};
@@ -81,7 +81,7 @@ impl Planner<'_> {
             next.replicas = self.node.config.tuning.replicas;
         }
         self.take_reports(&mut next, &reports);
-        let drained = next.release_drained();
+        let drained = next.remove_drained_nodes();
         self.reverse_stalled(&mut next, &survey);
         let awaits_leader = self.awaits_leader(&next, &survey);
         // The restore's rate limit applies to all copies together, so shards are copied in parallel only if there is
@@ -136,9 +136,9 @@ impl Planner<'_> {
     }
 
     /// Records a stall if only full disks keep a move from starting.
-    fn record_full_disk_stall(&self, layout: &Layout, survey: &Survey) {
-        let ignoring_full_disks = Survey { healthy: &survey.healthy | &survey.full, ..survey.clone() };
-        if let Some(Move { shard, to: Some(to), .. }) =
+    fn record_full_disk_stall(&self, layout: &Layout, survey: &ClusterSurvey) {
+        let ignoring_full_disks = ClusterSurvey { healthy: &survey.healthy | &survey.full, ..survey.clone() };
+        if let Some(ReplicaMove { shard, to: Some(to), .. }) =
             layout.next_move(&ignoring_full_disks).filter(|_| !survey.full.is_empty())
         {
             let why = format!("Shard {shard} can't move to node {to}, whose disk is nearly full.");
@@ -146,9 +146,9 @@ impl Planner<'_> {
         }
     }
 
-    fn reverse_stalled(&mut self, layout: &mut Layout, survey: &Survey) {
+    fn reverse_stalled(&mut self, layout: &mut Layout, survey: &ClusterSurvey) {
         for shard in layout.shard_ids() {
-            if layout.shard(shard).with_role(Role::Joining).all(|node| survey.healthy.contains(&node)) {
+            if layout.shard(shard).with_role(ReplicaRole::Joining).all(|node| survey.healthy.contains(&node)) {
                 self.stalled.remove(&shard);
             } else if self.stalled.entry(shard).or_insert_with(Instant::now).elapsed() > WAIT_MAX {
                 warn!(%shard, "a move is turned around, because its node is down or has a full disk");
@@ -160,7 +160,7 @@ impl Planner<'_> {
 
     /// Returns whether to postpone new moves because a moving shard has no leader. That is normal during a handover, so
     /// other shards move first only if it lasts longer than [`STALL_TIMEOUT`].
-    fn awaits_leader(&mut self, layout: &Layout, survey: &Survey) -> bool {
+    fn awaits_leader(&mut self, layout: &Layout, survey: &ClusterSurvey) -> bool {
         let is_leaderless = |shard| layout.shard(shard).is_moving() && !survey.leaders.contains_key(&shard);
         let since = self.leaderless_since.unwrap_or_else(Instant::now);
         self.leaderless_since = layout.shard_ids().any(is_leaderless).then_some(since);
@@ -168,7 +168,7 @@ impl Planner<'_> {
     }
 
     /// Requests one handover from a node that leads too many shards, and returns whether it succeeded.
-    async fn spread_leaders(&self, layout: &Layout, mut survey: Survey) -> bool {
+    async fn spread_leaders(&self, layout: &Layout, mut survey: ClusterSurvey) -> bool {
         let map = self.router.context.mesh.map.load_full();
         survey
             .on_probation

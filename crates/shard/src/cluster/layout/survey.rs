@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use futures::future::join_all;
 use onceward_core::{
     cluster::{NodeId, ShardId},
-    layout::{Layout, Survey},
+    layout::{ClusterSurvey, Layout},
 };
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
@@ -52,8 +52,8 @@ pub(super) async fn collect_reports(node: &LocalNode, nodes: impl Iterator<Item 
     join_all(nodes.map(ask)).await.into_iter().flatten().collect()
 }
 
-pub(super) fn of(layout: &Layout, reports: &BTreeMap<NodeId, Report>) -> Survey {
-    let mut survey = Survey::default();
+pub(super) fn of(layout: &Layout, reports: &BTreeMap<NodeId, Report>) -> ClusterSurvey {
+    let mut survey = ClusterSurvey::default();
     for (id, report) in reports.iter().filter(|(id, report)| is_of_member(layout, **id, report)) {
         if report.serves {
             if report.probed.disk_is_low { &mut survey.full } else { &mut survey.healthy }.insert(*id);

@@ -36,7 +36,7 @@ pub(crate) fn convert(config: &NodeConfig) -> Result<(), StartError> {
     };
     let Membership::Member { manifest } = &mut identity.membership else { return Ok(store.upgrade_format(TARGET)?) };
     let shards: Vec<ShardId> =
-        manifest.shards().filter(|shard| manifest.holders(*shard).contains(&config.node)).collect();
+        manifest.shards().filter(|shard| manifest.replica_nodes(*shard).contains(&config.node)).collect();
 
     info!("the data directory has format 1: checking that it can be converted");
     let all = rehearse(store, &shards)?;

@@ -75,7 +75,7 @@ pub(crate) async fn live_nodes(router: &Router, records: &[NodeRecord], without:
 /// Fails unless the `live` nodes are a majority in each shard in which `node` votes.
 pub(crate) fn expect_majorities(router: &Router, node: NodeId, live: &BTreeSet<NodeId>) -> Result<(), String> {
     let layout = router.context.layout();
-    let shards = layout.shards_that_need(node, live);
+    let shards = layout.shards_losing_quorum_without(node, live);
     if shards.is_empty() {
         return Ok(());
     }
@@ -249,7 +249,7 @@ async fn admit(router: &Router, record: &NodeRecord) {
 async fn fill_led_shards(router: &Router, layout: &Layout, entry: &NodeEntry) {
     let new = MemberId::new(entry.id, entry.generation);
     for shard in router.local_shards() {
-        if layout.shard(shard.id).on(new.node).is_none() || shard.leads().is_err() {
+        if layout.shard(shard.id).replica_on(new.node).is_none() || shard.leads().is_err() {
             continue;
         }
         let status = shard.group.status();
@@ -273,7 +273,7 @@ fn is_older(member: MemberId, new: MemberId) -> bool {
 /// Returns whether, in every shard that the node should hold, its new generation is a member and no older one is.
 async fn is_filled(router: &Router, layout: &Layout, record: &NodeRecord) -> bool {
     for shard in layout.shard_ids() {
-        let Some(replica) = layout.shard(shard).on(record.entry.id) else { continue };
+        let Some(replica) = layout.shard(shard).replica_on(record.entry.id) else { continue };
         let new = MemberId::new(replica.node, record.entry.generation).with_serial(replica.serial);
         let Some(members) = members(router, shard).await else { return false };
         let place = if replica.role.will_vote() { &members.voters } else { &members.learners };

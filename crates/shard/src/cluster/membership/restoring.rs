@@ -12,12 +12,12 @@ use onceward_core::{
     cluster::{Generation, Manifest, MemberId, NodeEntry, NodeId, ShardId},
     format::{Capability, Format},
     layout::Layout,
-    placement::Seat,
-    restore::{DataRewrite, Restored, Revisions, rewrite_system},
+    placement::ShardPosition,
+    restore::{CopiedRevisions, DataRewrite, RestoreRecord, rewrite_system},
     rows::RowsError,
     seams::Entropy,
-    system::{Gate, gates_newer},
-    webhooks::{ConfidentialPage, EndpointKey, confidential},
+    system::{Gate, gate_set_if_newer},
+    webhooks::{EndpointKey, SecretsPage, list_secrets},
 };
 use onceward_storage::{DiskSpace, Install, ShardState, StateHash, StorageError, Store};
 
@@ -110,13 +110,13 @@ impl Restoration {
     }
 
     /// Returns the secret values of a loaded shard's next page of endpoints, starting after `after`.
-    pub fn confidential(&self, shard: ShardId, after: Option<EndpointKey>) -> Result<ConfidentialPage, RestoreError> {
-        Ok(confidential(&self.open(shard)?, after)?)
+    pub fn confidential(&self, shard: ShardId, after: Option<EndpointKey>) -> Result<SecretsPage, RestoreError> {
+        Ok(list_secrets(&self.open(shard)?, after)?)
     }
 
     /// Returns the gates of the loaded system shard.
     pub fn gates(&self) -> Result<Vec<Gate>, RestoreError> {
-        Ok(gates_newer(&self.open(ShardId::SYSTEM)?, 0)?.map(|set| set.gates).unwrap_or_default())
+        Ok(gate_set_if_newer(&self.open(ShardId::SYSTEM)?, 0)?.map(|set| set.gates).unwrap_or_default())
     }
 
     /// Rewrites the loaded rows for the new cluster, and gives the store a member's identity. A shard that was not
@@ -124,27 +124,27 @@ impl Restoration {
     pub fn finish(
         self,
         cluster: &NewCluster,
-        mut restored: Restored,
+        mut restored: RestoreRecord,
         entropy: &dyn Entropy,
-    ) -> Result<(u128, Restored), RestoreError> {
+    ) -> Result<(u128, RestoreRecord), RestoreError> {
         for shard in self.shards() {
             let format = Format::of(&self.open(shard)?)?;
             cluster.expect_support(format)?;
             self.store.upgrade_format(format)?;
         }
         let mut system = self.open(ShardId::SYSTEM)?;
-        follow_earlier(&mut restored, Restored::of(&system)?)?;
+        follow_earlier(&mut restored, RestoreRecord::load(&system)?)?;
         let mut identity = Identity::new(cluster.node, Membership::Empty, entropy);
         let (manifest, layout) = cluster.plan(identity.incarnation, self.data_shards, entropy.nonce());
         let me = MemberId::new(cluster.node, Generation(0));
 
-        let mut copied = Revisions::default();
+        let mut copied = CopiedRevisions::default();
         for shard in self.shards().skip(1) {
             copied.include(&self.open(shard)?)?;
         }
         let copies = rewrite_system(&mut system, &manifest, &layout, copied, &restored)?;
         for shard in self.shards().skip(1) {
-            let (mut state, seat) = (self.open(shard)?, Seat { shard, data_shards: self.data_shards });
+            let (mut state, seat) = (self.open(shard)?, ShardPosition { shard, data_shards: self.data_shards });
             let mut rewrite = DataRewrite::begin(&mut state, seat, &restored, &copies)?;
             restored.indeterminate += loop {
                 match rewrite.next_batch(&mut state)? {
@@ -193,7 +193,7 @@ impl NewCluster {
 
 /// Carries over the state of an earlier restore of the old cluster. If that still treats unknown idempotency keys as
 /// indeterminate, so does the new one. Fails unless the new floor for fencing tokens is above the earlier one.
-fn follow_earlier(restored: &mut Restored, earlier: Option<Restored>) -> Result<(), RestoreError> {
+fn follow_earlier(restored: &mut RestoreRecord, earlier: Option<RestoreRecord>) -> Result<(), RestoreError> {
     let Some(earlier) = earlier else { return Ok(()) };
     if earlier.floor() >= restored.floor() {
         let why = "this machine's clock is behind that of the old cluster's own restore, so fencing tokens could be given twice";

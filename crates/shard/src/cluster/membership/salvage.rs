@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use onceward_core::{
-    restore::holes::{fits_from_other_time, mend, spares_other_rows, stays_with_keys},
+    restore::salvage::{can_fill_from_other_copy, is_kept_with_idempotency_keys, is_loss_contained, repair_batch},
     rows::{Rows, Table},
 };
 use onceward_storage::{RowRange, ShardState, StorageError};
@@ -34,7 +34,7 @@ impl<'s> Salvager<'s> {
         let cost = |RowRange { table, from, to }| match table {
             // In the system shard, the expiry index only schedules deletions, so losing it loses no data.
             Table::Expiry if self.0[0].shard().is_system() => LostRows::None,
-            _ if spares_other_rows(table, &from, &to) => LostRows::SomeKeys,
+            _ if is_loss_contained(table, &from, &to) => LostRows::SomeKeys,
             _ => LostRows::LimitsAndWebhooks,
         };
         Ok(read(&self.0, RowRange::all(), |_, _, _| Ok(()))?.into_iter().map(cost).max().unwrap_or(LostRows::None))
@@ -45,8 +45,9 @@ impl<'s> Salvager<'s> {
         if let Some(applied) = self.0[0].applied() {
             into.set_applied(Bytes::copy_from_slice(applied));
         }
-        let stays =
-            |_: &ShardState, table, key: &Bytes| lost < LostRows::LimitsAndWebhooks || stays_with_keys(table, key);
+        let stays = |_: &ShardState, table, key: &Bytes| {
+            lost < LostRows::LimitsAndWebhooks || is_kept_with_idempotency_keys(table, key)
+        };
         Ok(copy(&self.0, RowRange::all(), into, stays)?)
     }
 
@@ -55,12 +56,12 @@ impl<'s> Salvager<'s> {
         // First delete the limit and webhook rows that replaying the log may have created.
         let own = ShardState::open_to_read(into.rows().store().clone(), into.shard())?;
         read(&[&own], RowRange::all(), |table, key, _| {
-            if table == Table::State && !stays_with_keys(table, &key) {
+            if table == Table::State && !is_kept_with_idempotency_keys(table, &key) {
                 into.delete(table, key);
             }
             Ok(())
         })?;
-        copy(&self.0, RowRange::all(), into, |_, table, key| !stays_with_keys(table, key)).map(drop)
+        copy(&self.0, RowRange::all(), into, |_, table, key| !is_kept_with_idempotency_keys(table, key)).map(drop)
     }
 }
 
@@ -74,12 +75,13 @@ pub(super) fn fill(
 ) -> Result<(), RestoreError> {
     for source in from {
         // Skip a row if a related row that it must match can't be read.
-        let fits =
-            |rows: &ShardState, table, key: &Bytes| fits_from_other_time(rows, *source, table, key).unwrap_or(false);
+        let fits = |rows: &ShardState, table, key: &Bytes| {
+            can_fill_from_other_copy(rows, *source, table, key).unwrap_or(false)
+        };
         copy(&[source], holes.to_vec(), into, fits)?;
     }
     let mut after = None;
-    while let Some(last) = mend(into, after.as_deref(), wall_ms)? {
+    while let Some(last) = repair_batch(into, after.as_deref(), wall_ms)? {
         after = Some(last);
         into.flush()?;
     }

@@ -8,8 +8,8 @@ use onceward_core::{
     cluster::ShardId,
     format::Capability,
     limits::{
-        CheckCommand, CheckItem, DecideCommand, EndHold, EndLapsingHold, ForgetOutcome, HoldCommand, HoldId,
-        LapsingHold, bounds::HOLD_LEASE_US,
+        CheckCommand, CheckItem, DecideCommand, EndHold, EndLegacyHold, ForgetOutcome, HoldCommand, HoldId, LegacyHold,
+        bounds::HOLD_LEASE_US,
     },
 };
 use sha2::{Digest, Sha256};
@@ -46,7 +46,7 @@ impl Attempt {
     ) -> ShardReply {
         let (id, attempt, CheckCommand { items, request_id }) = (self.hold, self.nonce, owned(check));
         if self.holds_expire {
-            let hold = LapsingHold { id, attempt, items, request_id, lease_us: HOLD_LEASE_US };
+            let hold = LegacyHold { id, attempt, items, request_id, lease_us: HOLD_LEASE_US };
             return limits.call_shard(shard, wait, || limits.router.submit(shard, hold, wait.reply_by)).await;
         }
         let hold = HoldCommand { id, attempt, decider, items, request_id };
@@ -70,7 +70,7 @@ impl Attempt {
     pub(super) async fn end_hold(self, router: &Router, shard: ShardId, is_admitted: bool) -> Option<bool> {
         let (id, attempt, deadline) = (self.hold, self.nonce, Instant::now() + SETTLE_TIMEOUT);
         if self.holds_expire {
-            let reply = router.submit(shard, EndLapsingHold { id, attempt, spent: is_admitted }, deadline).await;
+            let reply = router.submit(shard, EndLegacyHold { id, attempt, spent: is_admitted }, deadline).await;
             return Some(reply.applied()?.settled);
         }
         router.submit(shard, EndHold { id, attempt, is_admitted }, deadline).await.applied()

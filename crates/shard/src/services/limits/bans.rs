@@ -2,14 +2,18 @@
 //! whether the check is enforced or just a dry run. This node then logs the ban before it responds.
 
 use futures::future::join_all;
-use onceward_core::limits::{BanCause, BanCommand, BanReply, CheckItem, Decision, ItemResult, Mark, Mode};
+use onceward_core::limits::{
+    BanCause, BanCommand, BanReply, CheckItem, CheckMode, Decision, EnforcementMark, ItemResult,
+};
 use tokio::time::Instant;
 
 use super::{CheckDecision, CheckRequest, Limits, back_off_before};
 use crate::protocol::outcome::ServiceError;
 
-pub(super) fn are_owed(mode: Mode, decision: &Decision) -> bool {
-    !decision.allowed && mode == Mode::Enforce && decision.results.iter().any(|result| result.mark == Mark::OwesBan)
+pub(super) fn are_owed(mode: CheckMode, decision: &Decision) -> bool {
+    !decision.allowed
+        && mode == CheckMode::Enforce
+        && decision.results.iter().any(|result| result.mark == EnforcementMark::OwesBan)
 }
 
 impl Limits {
@@ -26,7 +30,7 @@ impl Limits {
     /// confirm a ban in time, the result stays an ordinary denial, and the key's next denial tries again.
     pub(super) async fn ban_refused(&self, request: CheckRequest<'_>, mut answer: CheckDecision) -> CheckDecision {
         let results = request.items.iter().zip(&mut answer.decision.results);
-        let owing = results.filter(|(_, result)| result.mark == Mark::OwesBan);
+        let owing = results.filter(|(_, result)| result.mark == EnforcementMark::OwesBan);
         join_all(owing.map(|(item, result)| self.ban_key(item, result, request.deadline))).await;
         answer
     }

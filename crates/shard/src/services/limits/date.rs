@@ -169,7 +169,7 @@ fn date_of(shard: &Shard) -> Option<ShardDate> {
 async fn correct(router: &Router, shard: &Shard, wall_ms: Option<u64>) -> Option<bool> {
     shard.leads().ok()?;
     let (wall_ms, date, now) = (wall_ms?, date_of(shard)?, shard.clock_now()?);
-    let wall_ms = if date.refuses(wall_ms, now) { date.now_ms(now) } else { wall_ms };
+    let wall_ms = if date.is_too_far_from(wall_ms, now) { date.now_ms(now) } else { wall_ms };
     let is_logged = date.expected_ms(date.set_at) % LOG_EVERY_MS + now.since_us(date.set_at) / 1_000 < LOG_EVERY_MS;
     let is_right = date.expected_ms(now).abs_diff(wall_ms) <= OFF_MS_MAX && is_logged;
     if is_right && date.term == shard.group.leadership().borrow().term {
@@ -181,7 +181,7 @@ async fn correct(router: &Router, shard: &Shard, wall_ms: Option<u64>) -> Option
 
 fn wrong_date(shard: &Shard, wall_ms: u64) -> Option<WrongDate> {
     let (date, now) = (date_of(shard)?, shard.clock_now()?);
-    let is_wrong = date.refuses(wall_ms, now) || date.is_ahead_of(wall_ms, now);
+    let is_wrong = date.is_too_far_from(wall_ms, now) || date.is_ahead_of(wall_ms, now);
     is_wrong.then(|| WrongDate { date_ms: date.now_ms(now), wall_ms })
 }
 

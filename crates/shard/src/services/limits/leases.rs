@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use futures::future::join_all;
 use onceward_core::{
     cluster::ShardId,
-    limits::{LeaseCommand, LeaseOutcome, Refusal},
+    limits::{LeaseCommand, LeaseOutcome, LimitRefusal},
 };
 use tokio::time::Instant;
 
@@ -24,7 +24,7 @@ impl Limits {
         let mut outcomes = self.lease_as_placed(command, &mut placing, deadline).await?;
         let is_unknown = |outcome: &LeaseOutcome| match outcome {
             LeaseOutcome::Done(counter) => counter.exempt,
-            LeaseOutcome::NoLease | LeaseOutcome::Refused(Refusal::PolicyNotFound { .. }) => true,
+            LeaseOutcome::NoLease | LeaseOutcome::Refused(LimitRefusal::PolicyNotFound { .. }) => true,
             _ => false,
         };
         let unknown = command.items.iter().zip(&mut outcomes).filter(|(_, outcome)| is_unknown(outcome));
@@ -35,7 +35,7 @@ impl Limits {
             let found = self.lease_as_placed(&again, &mut placing.reversed(), deadline).await;
             let found = found.map_err(|error| if command.items.len() == 1 { error } else { ServiceError::Unknown })?;
             for (outcome, found) in outcomes_of_items.into_iter().zip(found) {
-                if !is_unknown(&found) && !matches!(found, LeaseOutcome::Refused(Refusal::Misplaced { .. })) {
+                if !is_unknown(&found) && !matches!(found, LeaseOutcome::Refused(LimitRefusal::Misplaced { .. })) {
                     *outcome = found;
                 }
             }
@@ -72,14 +72,14 @@ impl Limits {
                 let reply = reply.into_result().map_err(|why| error = Some(why)).unwrap_or_default();
                 for (at, outcome) in positions.into_iter().zip(reply) {
                     let is_open = match &outcome {
-                        LeaseOutcome::Refused(Refusal::Misplaced { policy }) => {
+                        LeaseOutcome::Refused(LimitRefusal::Misplaced { policy }) => {
                             *may_go_on.entry(policy.clone()).or_insert_with(|| placing.correct(policy))
                         }
-                        LeaseOutcome::Refused(Refusal::NoDate { time_zone }) if may_set_date => {
+                        LeaseOutcome::Refused(LimitRefusal::NoDate { time_zone }) if may_set_date => {
                             dates.next();
                             date::set(&self.router, shard, time_zone, deadline).await
                         }
-                        LeaseOutcome::Refused(Refusal::DebtWaits) => match has_paused {
+                        LeaseOutcome::Refused(LimitRefusal::DebtWaits) => match has_paused {
                             Some(has_time) => has_time,
                             None => *has_paused.insert(back_off_before(deadline).await),
                         },

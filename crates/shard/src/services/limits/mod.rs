@@ -49,7 +49,7 @@ use futures::future::join_all;
 use onceward_core::{
     cluster::ShardId,
     limits::{
-        CheckItem, Decision, Mode, Policy, RefundCommand, RefundReply, Refusal,
+        CheckItem, CheckMode, Decision, LimitRefusal, Policy, RefundCommand, RefundReply,
         bounds::{CHECKS_MAX, TIMEOUT_MS_MAX},
     },
     operation::Operation,
@@ -85,7 +85,7 @@ const DATES_MAX: usize = CHECKS_MAX + 1;
 /// A rate-limit check whose input has been validated. It has 1 to 16 items, which are admitted together or not at all.
 #[derive(Debug, Clone, Copy)]
 pub struct CheckRequest<'r> {
-    pub mode: Mode,
+    pub mode: CheckMode,
     pub items: &'r [CheckItem],
     pub request_id: Option<&'r str>,
     pub deadline: Instant,
@@ -121,7 +121,7 @@ impl Degraded {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CheckError {
     /// The check can't be decided under these policies, for example because one doesn't exist. No tokens were taken.
-    Refused(Refusal),
+    Refused(LimitRefusal),
     /// A shard is down, and its policy is set to fail closed. No tokens were taken.
     DeniedUnavailable(CheckDecision),
     Service(ServiceError),
@@ -172,12 +172,12 @@ impl Limits {
                 reply => Box::pin(self.decide_in_steps(request, &mut placing, reply)).await,
             };
             match answer {
-                Err(CheckError::Refused(Refusal::Misplaced { policy })) if placing.correct(&policy) => {}
-                Err(CheckError::Refused(Refusal::NoDate { time_zone })) => {
+                Err(CheckError::Refused(LimitRefusal::Misplaced { policy })) if placing.correct(&policy) => {}
+                Err(CheckError::Refused(LimitRefusal::NoDate { time_zone })) => {
                     let parts = placing.parts(items);
                     let set = parts.iter().map(|part| date::set(&self.router, part.shard, &time_zone, deadline));
                     if dates.next().is_none() || !Box::pin(join_all(set)).await.contains(&true) {
-                        return Err(CheckError::Refused(Refusal::NoDate { time_zone }));
+                        return Err(CheckError::Refused(LimitRefusal::NoDate { time_zone }));
                     }
                 }
                 Ok(answer) if bans::are_owed(mode, &answer.decision) => {
@@ -247,13 +247,13 @@ impl Limits {
         &self,
         shard: ShardId,
         command: &O,
-        refusal: impl Fn(&O::Reply) -> Option<&Refusal>,
+        refusal: impl Fn(&O::Reply) -> Option<&LimitRefusal>,
         deadline: Instant,
     ) -> Result<O::Reply, ServiceError> {
         let submit = || async { self.router.submit(shard, command.clone(), deadline).await.into_result() };
         let reply = submit().await?;
         match refusal(&reply) {
-            Some(Refusal::NoDate { time_zone }) if date::set(&self.router, shard, time_zone, deadline).await => {
+            Some(LimitRefusal::NoDate { time_zone }) if date::set(&self.router, shard, time_zone, deadline).await => {
                 submit().await
             }
             _ => Ok(reply),
@@ -264,8 +264,8 @@ impl Limits {
 /// Returns whether a check must read its buckets before it tries to take tokens, even on a single shard. That is so for
 /// a peek, which only reads, and under a policy with bans, where the read denies a banned key without a log entry.
 fn reads_first(request: CheckRequest<'_>, policies: &PolicySnapshot) -> bool {
-    let bans = |item: &CheckItem| policies.stored(&item.policy).is_some_and(|policy| policy.spec.begins_bans());
-    request.mode == Mode::Peek || request.items.iter().any(bans)
+    let bans = |item: &CheckItem| policies.stored(&item.policy).is_some_and(|policy| policy.spec.bans_on_denial());
+    request.mode == CheckMode::Peek || request.items.iter().any(bans)
 }
 
 /// Sleeps briefly before a retry and returns true, or returns false at once if the deadline is too close for one.

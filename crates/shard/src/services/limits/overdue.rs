@@ -9,7 +9,7 @@ use futures::future::join_all;
 use onceward_core::{
     cluster::ShardId,
     faults::{self, Fault},
-    limits::{FenceCommand, Overdue},
+    limits::{FenceCommand, OverdueCheck},
 };
 use tokio::time::{Instant, sleep};
 
@@ -34,16 +34,16 @@ async fn finish_all(router: &Arc<Router>, shard: Arc<Shard>) -> Option<()> {
     let mut after = None;
     loop {
         let now = shard.clock_now()?;
-        let page = shard.group.read(|rows| Overdue::page(rows, after.as_deref(), PAGE, now)).ok()?;
+        let page = shard.group.read(|rows| OverdueCheck::page(rows, after.as_deref(), PAGE, now)).ok()?;
         after = Some(page.last()?.0.clone());
         join_all(page.into_iter().map(|(_, overdue)| finish_one(router, shard.id, overdue))).await;
     }
 }
 
-async fn finish_one(router: &Arc<Router>, shard: ShardId, overdue: Overdue) -> Option<()> {
+async fn finish_one(router: &Arc<Router>, shard: ShardId, overdue: OverdueCheck) -> Option<()> {
     let is_up = |shard: &ShardId| !router.quorum_is_lost(*shard);
     match overdue {
-        Overdue::Hold { id, attempts, decider } if is_up(&decider) => {
+        OverdueCheck::Hold { id, attempts, decider } if is_up(&decider) => {
             for nonce in attempts {
                 let (fence, deadline) = (FenceCommand { attempt: nonce }, Instant::now() + SETTLE_TIMEOUT);
                 let is_admitted = router.submit(decider, fence, deadline).await.applied()?;
@@ -51,12 +51,12 @@ async fn finish_one(router: &Arc<Router>, shard: ShardId, overdue: Overdue) -> O
                 Attempt { hold: id, nonce, holds_expire: false }.end_hold(router, shard, is_admitted).await?;
             }
         }
-        Overdue::Admission { id, attempt, holders } if holders.iter().all(is_up) => {
+        OverdueCheck::Admission { id, attempt, holders } if holders.iter().all(is_up) => {
             Attempt { hold: id, nonce: attempt, holds_expire: false }
                 .commit(router.clone(), holders, Some(shard))
                 .await;
         }
-        Overdue::Hold { .. } | Overdue::Admission { .. } => {}
+        OverdueCheck::Hold { .. } | OverdueCheck::Admission { .. } => {}
     }
     Some(())
 }

@@ -3,7 +3,7 @@
 
 use onceward_core::{
     cluster::ShardId,
-    limits::{CheckReply, Decision, HoldReply, Mode, Refusal},
+    limits::{CheckMode, CheckReply, Decision, HoldReply, LimitRefusal},
 };
 
 use super::{CheckError, Limits};
@@ -20,7 +20,7 @@ use crate::{
 pub(super) enum ShardReply {
     Decided(Decision),
     AwaitsHolds(Decision),
-    Refused(Refusal),
+    Refused(LimitRefusal),
     /// The shard is down, or its leader's disk is nearly full, so the policy's `on_unavailable` decides the check.
     Silent {
         may_have_counted: bool,
@@ -62,7 +62,7 @@ impl Limits {
     /// Decides a check from this node's memory. Returns `None` if it doesn't lead the shard, or if the check needs a
     /// log entry.
     pub(super) fn decide_from_memory(&self, shard: ShardId, check: Check<'_>) -> Option<CheckReply> {
-        self.router.local(shard).filter(|_| check.request_id.is_none())?.answer_ahead(check.items, Mode::Enforce)
+        self.router.local(shard).filter(|_| check.request_id.is_none())?.answer_ahead(check.items, CheckMode::Enforce)
     }
 
     pub(super) async fn call_shard<R: Into<ShardReply>, F: Future<Output = Outcome<R>>>(

@@ -1,7 +1,7 @@
 //! The page *Audit*: who changed the configuration or read a secret, the newest event first.
 
 use maud::{Markup, html};
-use onceward_core::audit::{Actor, Entry, Outcome, Section};
+use onceward_core::audit::{Actor, AuditEntry, AuditOutcome, AuditSection};
 use onceward_http::Frontend;
 
 use super::{AUDIT, audit_actions::Action};
@@ -12,8 +12,8 @@ use crate::page::{
 };
 
 pub struct AuditPage<'p> {
-    pub entries: &'p [Entry],
-    pub section: Option<Section>,
+    pub entries: &'p [AuditEntry],
+    pub section: Option<AuditSection>,
     /// The search text.
     pub text: &'p str,
     /// The event number at which the next page begins, if there is one.
@@ -24,8 +24,8 @@ pub struct AuditPage<'p> {
 impl AuditPage<'_> {
     pub fn content(&self) -> Markup {
         let AuditPage { entries, section, text, older, frontend } = *self;
-        let name = |section: Option<Section>| section.map_or("", Section::as_str);
-        let address = |section: Option<Section>, before: &str| {
+        let name = |section: Option<AuditSection>| section.map_or("", AuditSection::as_str);
+        let address = |section: Option<AuditSection>, before: &str| {
             format!("{}?{}", AUDIT.address, query(&[("q", text), ("section", name(section)), ("before", before)]))
         };
         let about = html! { "Who changed the configuration or read a secret, or tried to. " code { "onceward audit" } " exports it." };
@@ -39,8 +39,8 @@ impl AuditPage<'_> {
             (ui::heading("Audit log", about, search))
             div.card {
                 nav.tabs aria-label="Sections" {
-                    @for tab in [None].into_iter().chain(Section::ALL.map(Some)) {
-                        a href=(address(tab, "")) aria-current=[(tab == section).then_some("true")] { (word(tab.map_or("all", Section::as_str))) }
+                    @for tab in [None].into_iter().chain(AuditSection::ALL.map(Some)) {
+                        a href=(address(tab, "")) aria-current=[(tab == section).then_some("true")] { (word(tab.map_or("all", AuditSection::as_str))) }
                     }
                 }
                 @if entries.is_empty() { (ui::empty(icon::LIST, "No events", why_empty)) } @else {
@@ -55,11 +55,11 @@ impl AuditPage<'_> {
     }
 }
 
-fn row(Entry { number, event, .. }: &Entry, action: &Action<'_>) -> Markup {
+fn row(AuditEntry { number, event, .. }: &AuditEntry, action: &Action<'_>) -> Markup {
     let outcome = event.outcome();
     let tone = match outcome {
-        Outcome::Done => Tone::Good,
-        Outcome::Started => Tone::Neutral,
+        AuditOutcome::Done => Tone::Good,
+        AuditOutcome::Started => Tone::Neutral,
         _ => Tone::Bad,
     };
     html! {
@@ -83,7 +83,7 @@ fn row(Entry { number, event, .. }: &Entry, action: &Action<'_>) -> Markup {
             td data-label="Outcome" {
                 (ui::badge(tone, html! {
                     (word(outcome.as_str()))
-                    @if let Some(status) = event.status.filter(|_| outcome != Outcome::Done) { ", " (status) }
+                    @if let Some(status) = event.status.filter(|_| outcome != AuditOutcome::Done) { ", " (status) }
                 }))
             }
         }

@@ -1,7 +1,7 @@
 //! Describes the action of an audit event in words. For an API call, that is the first line of its reference
 //! documentation.
 
-use onceward_core::audit::Event;
+use onceward_core::audit::AuditEvent;
 use onceward_http::Frontend;
 use percent_encoding::percent_decode_str;
 
@@ -45,7 +45,7 @@ pub struct Action<'e> {
 }
 
 impl Action<'_> {
-    pub fn of<'e>(event: &'e Event, frontend: &Frontend) -> Action<'e> {
+    pub fn of<'e>(event: &'e AuditEvent, frontend: &Frontend) -> Action<'e> {
         let calls =
             frontend.audited_operations().iter().chain(&OUTSIDE_API).filter(|(method, ..)| *method == event.method);
         let fitting = calls.filter_map(|(_, pattern, summary)| Some((*summary, parameters(pattern, &event.path)?)));

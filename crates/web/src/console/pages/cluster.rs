@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use maud::{Markup, html};
 use onceward_core::{
     cluster::NodeId,
-    layout::{LayoutNode, Role, ShardLayout},
+    layout::{LayoutNode, ReplicaRole, ShardLayout},
 };
 use onceward_shard::ClusterStatus;
 
@@ -89,7 +89,7 @@ fn stays(status: &ClusterStatus, shard: u16, node: NodeId) -> bool {
     let Some(shard) = status.layout.as_ref().and_then(|layout| layout.shards.get(usize::from(shard))) else {
         return true;
     };
-    shard.on(node).is_some_and(|replica| matches!(replica.role, Role::Voter | Role::Learner))
+    shard.replica_on(node).is_some_and(|replica| matches!(replica.role, ReplicaRole::Voter | ReplicaRole::Learner))
 }
 
 /// Describes the layout changes in progress: nodes that are joining or draining, and replicas that are moving.
@@ -103,7 +103,7 @@ fn changes(status: &ClusterStatus) -> Vec<String> {
     let draining = draining.map(|(node, _)| format!("Node {node} is being drained."));
     let moves = layout.shard_ids().filter_map(|shard| {
         let with = |role| layout.shard(shard).with_role(role).next();
-        Some(match (with(Role::Leaving), with(Role::Joining)) {
+        Some(match (with(ReplicaRole::Leaving), with(ReplicaRole::Joining)) {
             (Some(from), Some(to)) => format!("Shard {shard} moves from node {from} to node {to}."),
             (None, Some(to)) => format!("Shard {shard} gets a voter on node {to}."),
             (Some(from), None) => format!("Shard {shard} gives up its voter on node {from}."),
@@ -119,10 +119,10 @@ fn changes(status: &ClusterStatus) -> Vec<String> {
 /// Lists the nodes that have a replica of a shard.
 fn holders(shard: &ShardLayout) -> String {
     let holders = shard.replicas.iter().map(|replica| match replica.role {
-        Role::Voter => replica.node.to_string(),
-        Role::Joining => format!("{} (joining)", replica.node),
-        Role::Leaving => format!("{} (leaving)", replica.node),
-        Role::Learner => format!("{} (learner)", replica.node),
+        ReplicaRole::Voter => replica.node.to_string(),
+        ReplicaRole::Joining => format!("{} (joining)", replica.node),
+        ReplicaRole::Leaving => format!("{} (leaving)", replica.node),
+        ReplicaRole::Learner => format!("{} (learner)", replica.node),
     });
     holders.collect::<Vec<_>>().join(", ")
 }
@@ -279,7 +279,7 @@ mod tests {
         layout.nodes.get_mut(&NodeId(3)).unwrap().is_draining = true;
         let replicas = &mut layout.shards[1].replicas;
         replicas.sort_by_key(|replica| replica.node);
-        (replicas[1].role, replicas[2].role) = (Role::Joining, Role::Leaving);
+        (replicas[1].role, replicas[2].role) = (ReplicaRole::Joining, ReplicaRole::Leaving);
         assert_eq!(holders(&layout.shards[1]), "1, 2 (joining), 3 (leaving)");
         let status = ClusterStatus {
             cluster_id: Some(1),

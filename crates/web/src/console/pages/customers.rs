@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use maud::{Markup, html};
-use onceward_core::{gates::Part, limits::Policy, system::Gate};
+use onceward_core::{gates::KeyPart, limits::Policy, system::Gate};
 
 use super::{CUSTOMERS, bans::CustomerBans, customer_path, done, refusals::RefusalTable};
 use crate::{
@@ -91,8 +91,7 @@ fn find_by_credential(gates: &[Arc<Gate>]) -> Markup {
         confirm: "Find",
         is_destructive: false,
     };
-    let reads_scheme =
-        |gate: &Arc<Gate>| matches!(gate.spec.credential_part(), Some(Part::Header(name)) if name == "authorization");
+    let reads_scheme = |gate: &Arc<Gate>| matches!(gate.spec.credential_part(), Some(KeyPart::Header(name)) if name == "authorization");
     dialog.around(html! {
         div.field {
             label for="gate" { "Gate" }

@@ -1,7 +1,7 @@
 //! The page of one endpoint: its messages and its attempts, without their contents.
 
 use maud::{Markup, html};
-use onceward_core::webhooks::{AppView, AttemptView, DeliveryAttemptId, EndpointView, MessageId, Page};
+use onceward_core::webhooks::{AppView, AttemptView, DeliveryAttemptId, EndpointView, ListPage, MessageId};
 use url::Url;
 
 use super::{customer_path, done};
@@ -21,8 +21,8 @@ use crate::{
 pub struct EndpointPage<'p> {
     pub owner: &'p AppView,
     pub endpoint: &'p EndpointView,
-    pub messages: Page<Delivery>,
-    pub attempts: Page<AttemptView>,
+    pub messages: ListPage<Delivery>,
+    pub attempts: ListPage<AttemptView>,
     pub health: Health,
     pub shown: &'p ConsoleQuery,
     pub sees_urls: bool,
@@ -35,7 +35,7 @@ pub fn path(app: &str, endpoint: &str, more: &[(&str, &str)]) -> String {
 /// Returns the endpoint's URL for display. Its path can be a secret, so only the origin is shown to a session that may
 /// not see URLs, and to every session for a chat endpoint.
 pub fn address(endpoint: &EndpointView, sees_urls: bool) -> String {
-    match (sees_urls && !endpoint.spec.options.has_own_body()) || endpoint.spec.polled {
+    match (sees_urls && !endpoint.spec.options.has_custom_body()) || endpoint.spec.polled {
         true => endpoints::address(endpoint).to_owned(),
         false => origin(&endpoint.spec.url),
     }

@@ -3,7 +3,7 @@
 use maud::{Markup, html};
 use onceward_core::{
     gates::{ReceiveSpec, RouteSpec, SignedBy},
-    webhooks::{AttemptView, Inbox, InboxView, MessageId, MessageView, Page, bounds::WAITING_COUNTED_MAX},
+    webhooks::{AttemptView, Inbox, InboxView, ListPage, MessageId, MessageView, bounds::WAITING_COUNTED_MAX},
 };
 use onceward_gateway::proxy::receiving::inboxes::{Cause, Refusals};
 
@@ -37,7 +37,7 @@ pub struct InboxPage<'p> {
     pub route: Option<(&'p RouteSpec, &'p ReceiveSpec)>,
     pub stored: Option<&'p InboxView>,
     pub refusals: &'p Refusals,
-    pub events: &'p Page<Delivery>,
+    pub events: &'p ListPage<Delivery>,
 }
 
 impl InboxPage<'_> {
@@ -128,7 +128,7 @@ fn event_id(event: &MessageView) -> &str {
     event.event_id.as_ref().map_or(NONE, |id| id.as_str())
 }
 
-pub fn event(inbox: &Inbox, event: &MessageView, attempts: &Page<AttemptView>, what: &str) -> Markup {
+pub fn event(inbox: &Inbox, event: &MessageView, attempts: &ListPage<AttemptView>, what: &str) -> Markup {
     let actions = html! {
         form method="post" { button name="action" value="skip" { "Skip" } }
         form method="post" { button.primary name="action" value="resend" { "Resend" } }

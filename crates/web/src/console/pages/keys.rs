@@ -1,7 +1,7 @@
 //! The *Idempotency keys* page, which lists the indeterminate keys: those whose work may or may not have been done.
 
 use maud::{Markup, html};
-use onceward_core::idempotency::{RecordSummary, Unsettled};
+use onceward_core::idempotency::{RecordSummary, UnsettledRecord};
 
 use super::{customer_path, done, key};
 use crate::{
@@ -13,7 +13,7 @@ use crate::{
     },
 };
 
-pub fn content(found: &[Unsettled], what: &str, may_decide: bool) -> Markup {
+pub fn content(found: &[UnsettledRecord], what: &str, may_decide: bool) -> Markup {
     let about = "These requests began, and their outcome is unknown. Look each up in your own system, then decide here. \
                  Until then, their retries are rejected.";
     html! {
@@ -26,7 +26,7 @@ pub fn content(found: &[Unsettled], what: &str, may_decide: bool) -> Markup {
                 table {
                     thead { tr { th { "Key" } th { "Account" } th { "Started" } td {} } }
                     tbody {
-                        @for (at, Unsettled { account, record }) in found.iter().enumerate() {
+                        @for (at, UnsettledRecord { account, record }) in found.iter().enumerate() {
                             @let key = record.key.to_string();
                             tr {
                                 td.name.mono { (key_of(account.as_str(), record)) }

@@ -1,7 +1,7 @@
 //! The page *Traffic*: the checks of the last minutes, and the busiest keys.
 
 use maud::{Markup, html};
-use onceward_core::limits::{Policy, Reason};
+use onceward_core::limits::{DenialReason, Policy};
 use onceward_traffic::{KEYS_SHOWN, KeyRate, Now};
 
 use super::{CUSTOMERS, chart::Chart, live, pause, policy_path, refusals::reason_label};
@@ -44,7 +44,7 @@ fn rates(id: &str, none: &str, rates: &[KeyRate]) -> Markup {
                         tr {
                             td.name {
                                 // The id keeps the focus on the link when the table is reloaded.
-                                @if is_stored(&rate.policy) { a id={ (id) (rate.reason.map_or("", Reason::as_str)) (path) } href=(path) { (rate.key) } } @else { (rate.key) }
+                                @if is_stored(&rate.policy) { a id={ (id) (rate.reason.map_or("", DenialReason::as_str)) (path) } href=(path) { (rate.key) } } @else { (rate.key) }
                             }
                             td { (rate.policy.trim_start_matches('=')) @if let Some(reason) = rate.reason { " " (ui::badge(Tone::Warning, reason_label(reason.as_str()))) } }
                             td.number { (decimal(rate.per_s)) }

@@ -97,7 +97,7 @@ pub fn slowed(rows: &[SlowedRow], more: usize) -> Markup {
 }
 
 fn row(FailingRow { reported, address, account, is_disabled }: &FailingRow) -> Markup {
-    let (is_operational, inbox) = (reported.app == AppId::OPERATIONAL, Inbox::of_url(&reported.url));
+    let (is_operational, inbox) = (reported.app == AppId::OPERATIONAL, Inbox::from_url(&reported.url));
     html! {
         tr {
             td.name { (address) @if *is_disabled { " " (ui::badge(Tone::Neutral, "Disabled")) } }

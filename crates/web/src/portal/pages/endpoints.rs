@@ -1,7 +1,7 @@
 //! The page *Endpoints*. The console shows the same table on a customer's page.
 
 use maud::{Markup, html};
-use onceward_core::webhooks::{AttemptView, EndpointId, EndpointView, Page};
+use onceward_core::webhooks::{AttemptView, EndpointId, EndpointView, ListPage};
 
 use super::endpoint_path;
 use crate::page::{
@@ -15,7 +15,7 @@ use crate::portal::deliveries::{Health, has_failed};
 const TYPES_SHOWN: usize = 3;
 
 /// Renders the page. `health` has one entry for each endpoint.
-pub fn content(found: &Page<EndpointView>, health: &[Health], add_address: &str) -> Markup {
+pub fn content(found: &ListPage<EndpointView>, health: &[Health], add_address: &str) -> Markup {
     let add = html! { a.button.primary href=(add_address) { (icon::PLUS) "Add endpoint" } };
     html! {
         (ui::heading("Endpoints", "The URLs that get a message when something happens.", add))

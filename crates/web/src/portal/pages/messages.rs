@@ -2,8 +2,8 @@
 
 use maud::{Markup, html};
 use onceward_core::webhooks::{
-    AttemptView, DeliveryAttemptId, DeliveryStatus, EndpointId, EndpointView, JobState, JobView, MessageId,
-    MessageView, Ordering, Page,
+    AttemptView, DeliveryAttemptId, DeliveryOrder, DeliveryStatus, EndpointId, EndpointView, JobState, JobView,
+    ListPage, MessageId, MessageView,
 };
 
 use super::{done, endpoint_path, endpoints::address};
@@ -45,7 +45,7 @@ pub fn status(delivery: &Delivery) -> Markup {
 }
 
 /// Renders the messages of an endpoint, newest first, and the progress of a recovery job.
-pub fn list(endpoint: EndpointId, found: &Page<Delivery>, shown: &PortalQuery, job: Option<&JobView>) -> Markup {
+pub fn list(endpoint: EndpointId, found: &ListPage<Delivery>, shown: &PortalQuery, job: Option<&JobView>) -> Markup {
     html! {
         @if let Some(job) = job {
             (ui::success(html! {
@@ -94,10 +94,10 @@ fn row(endpoint: EndpointId, delivery: &Delivery) -> Markup {
     }
 }
 
-pub fn message(endpoint: &EndpointView, message: &MessageView, attempts: &Page<AttemptView>, what: &str) -> Markup {
+pub fn message(endpoint: &EndpointView, message: &MessageView, attempts: &ListPage<AttemptView>, what: &str) -> Markup {
     let path = |action: &str| endpoint_path(endpoint.id, &format!("/message/{}/{action}", message.id));
     let actions = html! {
-        @if endpoint.spec.ordering != Ordering::BestEffort {
+        @if endpoint.spec.ordering != DeliveryOrder::BestEffort {
             form method="post" action=(path("skip")) { button { "Skip" } }
         }
         form method="post" action=(path("resend")) { button.primary { "Resend" } }
@@ -116,7 +116,7 @@ pub fn message(endpoint: &EndpointView, message: &MessageView, attempts: &Page<A
     }
 }
 
-pub fn payload_and_attempts(message: &MessageView, attempts: &Page<AttemptView>) -> Markup {
+pub fn payload_and_attempts(message: &MessageView, attempts: &ListPage<AttemptView>) -> Markup {
     html! {
         (ui::card("Payload", "", match &message.payload {
             Some(payload) => json(payload),
@@ -141,7 +141,7 @@ pub fn payload_and_attempts(message: &MessageView, attempts: &Page<AttemptView>)
 }
 
 /// Renders the link to the next page of attempts, if there is one.
-pub fn older_attempts(attempts: &Page<AttemptView>, address: impl Fn(DeliveryAttemptId) -> String) -> Markup {
+pub fn older_attempts(attempts: &ListPage<AttemptView>, address: impl Fn(DeliveryAttemptId) -> String) -> Markup {
     html! {
         @if let Some(last) = attempts.cursor.filter(|_| !attempts.done) {
             div.pager { a.button href=(address(DeliveryAttemptId(last))) { "Older attempts" } }

@@ -25,7 +25,7 @@ impl Bucket {
     pub(crate) fn is_used_up_for(&self, effective_limit: &EffectiveLimit, cost: u64) -> bool {
         let mut fill = self.fill.clone();
         if let reserved @ 1.. = self.outstanding() {
-            fill.put_back(reserved, 0);
+            fill.release_reserved(reserved, 0);
         }
         cost <= effective_limit.burst() && cost > fill.left(effective_limit, self.as_of, 0)
     }

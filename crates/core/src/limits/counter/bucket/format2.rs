@@ -4,8 +4,8 @@
 use serde::{Deserialize, Serialize};
 
 use super::PendingDebit;
-use crate::limits::counter::{Bucket, Succession};
-use crate::limits::policy::{Algorithm, Allowance, EffectiveLimit, Escrow};
+use crate::limits::counter::{Bucket, LeaderSuccession};
+use crate::limits::policy::{Algorithm, EffectiveLimit, EffectiveRule, Escrow};
 use crate::time::ShardTime;
 
 /// After a change of leaders, format 2 gives rows no new advance for this long. The time counts from when the previous
@@ -31,7 +31,7 @@ impl Bucket {
         &mut self,
         effective_limit: &EffectiveLimit,
         escrow: Escrow,
-        succession: &Succession,
+        succession: &LeaderSuccession,
     ) {
         if gives_row_advance(succession, self.as_of) {
             let tokens = row_advance(effective_limit, escrow);
@@ -49,7 +49,7 @@ impl Bucket {
     /// Schedules the deduction of the row's allowance for unlogged tokens, if it was granted to an earlier leader,
     /// which may have used it without logging. The leader that switched the shard to the scheme of later formats uses
     /// no such allowance, and neither do its successors.
-    pub(super) fn schedule_row_debit(&mut self, succession: &Succession) {
+    pub(super) fn schedule_row_debit(&mut self, succession: &LeaderSuccession) {
         let first_open_term = succession.debits.as_ref().map_or(succession.term, |debits| debits.first_term);
         let (used, silent_at) = (self.advance.filter(|it| it.term < first_open_term), succession.former_silent_at);
         self.row_debit =
@@ -58,18 +58,18 @@ impl Bucket {
 
     /// Refills the bucket until `until`, and deducts a previous format 2 leader's allowance if that falls due. The
     /// caller handles the deductions of later formats.
-    pub(super) fn elapse_between_debits(&mut self, allowance: Allowance, until: ShardTime) {
+    pub(super) fn elapse_between_debits(&mut self, allowance: EffectiveRule, until: ShardTime) {
         self.pay_row_debit(allowance, until);
         self.refill(allowance, until);
     }
 
     /// Deducts a previous leader's allowance for unlogged tokens, if that is due by `until`. While the policy denies
     /// the key altogether, the deduction waits, because the bucket neither refills nor admits then.
-    pub(super) fn pay_row_debit(&mut self, allowance: Allowance, until: ShardTime) {
-        if let Allowance::Limit(effective_limit) = allowance
+    pub(super) fn pay_row_debit(&mut self, allowance: EffectiveRule, until: ShardTime) {
+        if let EffectiveRule::Limit(effective_limit) = allowance
             && let Some(owed) = self.row_debit.take_if(|owed| owed.taken_at <= until)
         {
-            self.pay(&effective_limit, owed);
+            self.pay_debit(&effective_limit, owed);
             self.advance = None;
         }
     }
@@ -81,7 +81,7 @@ impl Bucket {
     }
 }
 
-fn gives_row_advance(succession: &Succession, now: ShardTime) -> bool {
+fn gives_row_advance(succession: &LeaderSuccession, now: ShardTime) -> bool {
     let has_paused = succession.former_silent_at.is_none_or(|at| now >= at.plus_us(ROW_ADVANCE_PAUSE_US));
     succession.term > 0 && has_paused && !succession.was_ever_open()
 }

@@ -36,7 +36,7 @@ impl Grant {
 impl Bucket {
     /// Settles a format 3 lease, whose estimate was charged in full: it refunds or charges the difference to the real
     /// `cost`.
-    pub(super) fn close_listed(&mut self, effective_limit: &EffectiveLimit, claim: &Claim, cost: u64) {
+    pub(super) fn settle_format3_lease(&mut self, effective_limit: &EffectiveLimit, claim: &Claim, cost: u64) {
         if cost < claim.cost {
             self.refund(claim.epoch, claim.taken_at, claim.cost - cost);
         } else {
@@ -53,7 +53,7 @@ impl Bucket {
     }
 
     /// Fills the bucket for a reset, except for the tokens that unfinished multi-shard checks have reserved.
-    pub(super) fn refill_but_for_grants(&mut self, effective_limit: &EffectiveLimit) {
+    pub(super) fn refill_except_grants(&mut self, effective_limit: &EffectiveLimit) {
         self.fill = Fill::Full;
         if let granted @ 1.. = self.granted() {
             self.fill.reserve(effective_limit, self.as_of, granted);
@@ -99,7 +99,7 @@ impl Bucket {
     }
 
     /// Passes an existing reservation to a retry of the same check, with a new expiry time.
-    pub(crate) fn pass_on(&mut self, id: HoldId, holder: u128, ends_at: ShardTime) {
+    pub(crate) fn transfer_grant(&mut self, id: HoldId, holder: u128, ends_at: ShardTime) {
         if let Some(at) = self.grants.iter().position(|grant| grant.id == id) {
             let grant = self.grants.remove(at);
             self.insert(Grant { holder, ends_at, ..grant });
@@ -121,7 +121,7 @@ impl Bucket {
         } else {
             let reserved = self.outstanding();
             let times = if faults::active(Fault::AbortTwice) { 2 } else { 1 };
-            self.fill.put_back(grant.outstanding() * times, reserved);
+            self.fill.release_reserved(grant.outstanding() * times, reserved);
         }
     }
 }

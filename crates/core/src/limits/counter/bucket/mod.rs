@@ -39,12 +39,12 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::ban::Ban;
 use self::{format2::RowAdvance, format3::Grant};
-use super::{Claim, Fill, Purpose, Subject, Succession, ledger::Ledger};
+use super::{Claim, ClaimPurpose, Fill, LeaderSuccession, LimitSubject, ledger::Ledger};
 use crate::faults::{self, Fault};
 use crate::format::Format;
 use crate::limits::bounds::BURST_MAX;
-use crate::limits::policy::{Algorithm, Allowance, EffectiveLimit, PolicyChain};
-use crate::limits::results::Verdict;
+use crate::limits::policy::{Algorithm, EffectiveLimit, EffectiveRule, PolicyChain};
+use crate::limits::results::CheckVerdict;
 use crate::{codec, time::ShardTime};
 
 /// The key under which a policy's default bucket is evaluated. Keys without a row start as copies of that bucket. No
@@ -141,15 +141,16 @@ impl BucketAccounting {
     fn claim_refill(
         &mut self,
         effective_limit: &EffectiveLimit,
-        lapsed: std::ops::Range<ShardTime>,
+        since_expiry: std::ops::Range<ShardTime>,
         unused: u64,
     ) -> u64 {
-        let overlapping = self.refilled_late.filter(|(_, until, _)| lapsed.start < *until);
-        let (from, claimed) = overlapping.map_or((lapsed.start, 0), |(from, _, got)| (from.min(lapsed.start), got));
-        let since = |start| effective_limit.refilled_in(lapsed.end.since_us(start));
-        let own = unused.min(since(lapsed.start)).min(since(from).saturating_sub(claimed));
+        let overlapping = self.refilled_late.filter(|(_, until, _)| since_expiry.start < *until);
+        let (from, claimed) =
+            overlapping.map_or((since_expiry.start, 0), |(from, _, got)| (from.min(since_expiry.start), got));
+        let since = |start| effective_limit.refilled_in(since_expiry.end.since_us(start));
+        let own = unused.min(since(since_expiry.start)).min(since(from).saturating_sub(claimed));
         if own > 0 {
-            self.refilled_late = Some((from, lapsed.end, claimed + own));
+            self.refilled_late = Some((from, since_expiry.end, claimed + own));
         }
         own
     }
@@ -184,13 +185,13 @@ impl Bucket {
     /// Usually that is a copy of its plan's `default` bucket. A key with an override, or whose plan has no default
     /// bucket, was full when the policy last changed. Either way, it pays for the leaders that have crashed since.
     pub(crate) fn without_row(
-        of: &Subject<'_>,
+        of: &LimitSubject<'_>,
         plan: Option<&str>,
         default: Option<Bucket>,
-        succession: &Succession,
+        succession: &LeaderSuccession,
         now: ShardTime,
     ) -> Bucket {
-        let (chain, counted, pays) = (&*of.chain, of.counted(plan), !faults::active(Fault::DebitOnlyRows));
+        let (chain, counted, pays) = (&*of.chain, of.counter_rule(plan), !faults::active(Fault::DebitOnlyRows));
         if let Some(mut bucket) = default.filter(|_| pays && !of.spec().overrides.contains_key(of.key)) {
             bucket.catch_up(chain, DEFAULT_KEY, succession, now);
             return bucket;
@@ -212,36 +213,42 @@ impl Bucket {
 
     /// Brings the bucket up to `now`, by replaying in order the policy changes, the deductions for crashed leaders and
     /// the expiry of reservations since its last update. Returns whether the policy has changed in between.
-    pub(crate) fn catch_up(&mut self, chain: &PolicyChain, key: &str, succession: &Succession, now: ShardTime) -> bool {
+    pub(crate) fn catch_up(
+        &mut self,
+        chain: &PolicyChain,
+        key: &str,
+        succession: &LeaderSuccession,
+        now: ShardTime,
+    ) -> bool {
         self.schedule_row_debit(succession);
         let lagged = self.revision != chain.revision();
         if lagged {
             self.replay_policy_changes(chain, key, succession);
             self.revision = chain.revision();
         }
-        self.elapse(chain.spec().counted(key, self.plan()), chain, succession, now);
+        self.elapse(chain.spec().counter_rule(key, self.plan()), chain, succession, now);
         lagged
     }
 
-    fn replay_policy_changes(&mut self, chain: &PolicyChain, key: &str, succession: &Succession) {
-        let course = chain.course(key, self.plan(), self.revision);
+    fn replay_policy_changes(&mut self, chain: &PolicyChain, key: &str, succession: &LeaderSuccession) {
+        let course = chain.rule_history(key, self.plan(), self.revision);
         let mut before = course.first;
         for &(stamp, counted) in &course.then {
             // The shard may have forgotten which limit applied in this span. Then assume the worst: nothing refilled,
             // and any leader's crash emptied the bucket.
             let loses_all = before.is_none() && succession.has_debit_within(self.as_of, stamp);
-            self.elapse(before.unwrap_or(Allowance::Deny), chain, succession, stamp);
+            self.elapse(before.unwrap_or(EffectiveRule::Deny), chain, succession, stamp);
             if loses_all {
                 self.take(&chain.spec().effective_limit(), BURST_MAX);
             }
             // A full bucket stays full under the next limit, even a larger one. That is only safe if no tokens are
             // reserved and no deduction is pending.
-            if matches!(before, Some(Allowance::Limit(_))) && self.is_settled() {
+            if matches!(before, Some(EffectiveRule::Limit(_))) && self.is_settled() {
                 self.fill.normalize_if_full(self.as_of);
             }
-            if let Allowance::Limit(effective_limit) = counted {
+            if let EffectiveRule::Limit(effective_limit) = counted {
                 self.convert_by_old_rules(chain, &effective_limit);
-                self.fill.change(&effective_limit, self.as_of, self.outstanding());
+                self.fill.change_limit(&effective_limit, self.as_of, self.outstanding());
             }
             before = Some(counted);
         }
@@ -251,14 +258,14 @@ impl Bucket {
     /// fall due on the way. Later ones are noted as pending.
     pub(crate) fn elapse(
         &mut self,
-        allowance: Allowance,
+        allowance: EffectiveRule,
         chain: &PolicyChain,
-        succession: &Succession,
+        succession: &LeaderSuccession,
         until: ShardTime,
     ) {
         self.pending_debits = None;
         let debits = succession.debits_after(self.as_of);
-        if let Allowance::Limit(effective_limit) = allowance
+        if let EffectiveRule::Limit(effective_limit) = allowance
             && !debits.is_empty()
             && let advance @ 1.. = effective_limit.advance()
         {
@@ -274,7 +281,7 @@ impl Bucket {
                     self.pending_debits = PendingDebit::sum(self.pending_debits, Some(debit));
                 } else {
                     self.pay_row_debit(allowance, due);
-                    self.pay(&effective_limit, debit);
+                    self.pay_debit(&effective_limit, debit);
                 }
             }
         }
@@ -293,9 +300,15 @@ impl Bucket {
     ///
     /// The tokens already used stay used, and any that exceed the new capacity become a debt. Tokens reserved in the
     /// leader's memory count as used.
-    pub(crate) fn switch(&mut self, of: &Subject<'_>, without_row: &Bucket, succession: &Succession, format: Format) {
+    pub(crate) fn switch_plan(
+        &mut self,
+        of: &LimitSubject<'_>,
+        without_row: &Bucket,
+        succession: &LeaderSuccession,
+        format: Format,
+    ) {
         let (from, to) = (of.effective_limit(self.plan()), of.effective_limit(without_row.plan()));
-        let is_alike = of.counted(self.plan()) == of.counted(without_row.plan());
+        let is_alike = of.counter_rule(self.plan()) == of.counter_rule(without_row.plan());
         (self.books.plan, self.books.plan_state) = (without_row.books.plan.clone(), PlanState::InUse);
         let held = std::mem::take(&mut self.held);
         self.charge(&from, held);
@@ -304,7 +317,7 @@ impl Bucket {
         }
         // A crashed leader may have admitted unlogged tokens under either plan, so the key pays the deduction of both.
         // What it has paid is recorded, so that switching back and forth doesn't charge it again.
-        let debit = succession.debits_after(ShardTime::ZERO).last().copied().filter(|_| !format.has_rough_debits());
+        let debit = succession.debits_after(ShardTime::ZERO).last().copied().filter(|_| !format.has_inexact_debits());
         let before = self.books.paid_at_switches.filter(|(due, _)| Some(*due) == debit).map_or(0, |(_, tokens)| tokens);
         let pending_debits = self.pending_debits.map_or(0, |pending_debits| pending_debits.tokens);
         let mut paid = self.take_up_to(&from, pending_debits.saturating_sub(before));
@@ -312,17 +325,17 @@ impl Bucket {
             self.fill = Fill::Full;
         }
         self.convert_by_old_rules(&of.chain, &to);
-        self.fill.switch(&to, self.as_of, self.outstanding());
+        self.fill.switch_plan(&to, self.as_of, self.outstanding());
         paid += self.take_up_to(&to, without_row.deficit(&to).saturating_sub(before));
         self.books.paid_at_switches =
             debit.map(|due| (due, before.saturating_add(paid))).filter(|(_, tokens)| *tokens > 0);
-        self.elapse(Allowance::Limit(to), &of.chain, succession, self.as_of);
+        self.elapse(EffectiveRule::Limit(to), &of.chain, succession, self.as_of);
     }
 
     /// Returns how many tokens the bucket would have if its limit changed to `effective_limit` now.
     pub(crate) fn left_under(&self, effective_limit: &EffectiveLimit) -> u64 {
         let mut fill = self.fill.clone();
-        fill.change(effective_limit, self.as_of, self.outstanding());
+        fill.change_limit(effective_limit, self.as_of, self.outstanding());
         fill.left(effective_limit, self.as_of, self.outstanding())
     }
 
@@ -336,15 +349,15 @@ impl Bucket {
     /// Returns whether settling a lease at `cost` must wait, because the part above its estimate would use tokens that
     /// a previous leader or an undecided check may still admit. The deduction for a previous leader stops at zero, so
     /// the key would escape part of its debt.
-    pub(crate) fn delays_close(&self, effective_limit: &EffectiveLimit, claim: &Claim, cost: u64) -> bool {
+    pub(crate) fn must_delay_settlement(&self, effective_limit: &EffectiveLimit, claim: &Claim, cost: u64) -> bool {
         !claim.is_listed
             && (self.pending_debits.is_some() || self.held > 0)
             && cost.saturating_sub(claim.cost) > self.left(effective_limit)
     }
 
     /// Refills the bucket until a deduction for a crashed leader is due, and then deducts it.
-    fn pay(&mut self, effective_limit: &EffectiveLimit, debit: PendingDebit) {
-        self.refill(Allowance::Limit(*effective_limit), debit.taken_at);
+    fn pay_debit(&mut self, effective_limit: &EffectiveLimit, debit: PendingDebit) {
+        self.refill(EffectiveRule::Limit(*effective_limit), debit.taken_at);
         if !faults::active(Fault::ForgetAdvance) {
             self.take(effective_limit, debit.tokens);
             self.taken_for_former = self.taken_for_former.saturating_add(debit.tokens);
@@ -353,11 +366,11 @@ impl Bucket {
 
     /// Refills the bucket until `until`. It stops at each reservation's expiry, because reserved tokens lower the level
     /// that a refill can reach, and count as spent once they expire.
-    fn refill(&mut self, allowance: Allowance, until: ShardTime) {
+    fn refill(&mut self, allowance: EffectiveRule, until: ShardTime) {
         loop {
-            let ends = [self.first_grant_end(), self.books.ledger.first_end()];
+            let ends = [self.first_grant_end(), self.books.ledger.first_expiry()];
             let next = ends.into_iter().flatten().fold(until, ShardTime::min).max(self.as_of);
-            if let Allowance::Limit(effective_limit) = allowance {
+            if let EffectiveRule::Limit(effective_limit) = allowance {
                 self.fill.refill(&effective_limit, (self.as_of, next), self.outstanding());
             }
             self.as_of = next;
@@ -404,14 +417,14 @@ impl Bucket {
         effective_limit.burst().saturating_sub(self.fill.left(effective_limit, self.as_of, self.outstanding()))
     }
 
-    pub(crate) fn verdict(&self, effective_limit: &EffectiveLimit, cost: u64) -> Verdict {
+    pub(crate) fn verdict(&self, effective_limit: &EffectiveLimit, cost: u64) -> CheckVerdict {
         match cost {
-            _ if self.books.ban.is_some() => Verdict::Denied,
-            _ if cost <= self.left(effective_limit) => Verdict::Fits,
+            _ if self.books.ban.is_some() => CheckVerdict::Denied,
+            _ if cost <= self.left(effective_limit) => CheckVerdict::Fits,
             _ if cost <= effective_limit.burst() && self.fits_without_holds(effective_limit, cost) => {
-                Verdict::AwaitsHolds
+                CheckVerdict::AwaitsHolds
             }
-            _ => Verdict::Denied,
+            _ => CheckVerdict::Denied,
         }
     }
 
@@ -423,13 +436,13 @@ impl Bucket {
             return cost <= self.left_with_held(effective_limit);
         }
         let (mut fill, reserved) = (self.fill.clone(), self.outstanding() - held);
-        fill.put_back(held, reserved);
+        fill.release_reserved(held, reserved);
         cost <= fill.left(effective_limit, self.as_of, reserved).saturating_sub(self.withheld())
     }
 
     /// Returns the list of reservations that `claim` belongs in, or `None` if the key was reset or its row expired
     /// after the claim was made.
-    pub(super) fn ledger_of(&mut self, claim: &Claim) -> Option<&mut Ledger> {
+    pub(super) fn ledger_for(&mut self, claim: &Claim) -> Option<&mut Ledger> {
         let BucketAccounting { listed, ledger, claims_since, .. } = &mut self.books;
         let is_of_row = claim.is_listed || claims_since.is_some_and(|since| since <= claim.taken_at);
         (claim.epoch == self.epoch && is_of_row).then_some(if claim.is_listed { listed } else { ledger })
@@ -446,18 +459,18 @@ impl Bucket {
 
     /// Settles a reservation at its real `cost`: unused tokens return to the bucket, and any excess is charged. The
     /// caller has already removed the reservation from the ledger.
-    pub(super) fn close(&mut self, effective_limit: &EffectiveLimit, claim: &Claim, cost: u64) {
+    pub(super) fn settle(&mut self, effective_limit: &EffectiveLimit, claim: &Claim, cost: u64) {
         if claim.is_listed {
-            return self.close_listed(effective_limit, claim, cost);
+            return self.settle_format3_lease(effective_limit, claim, cost);
         }
         let (unused, reserved) = (claim.cost.saturating_sub(cost), self.outstanding());
-        let is_own = self.ledger_of(claim).is_some();
+        let is_own = self.ledger_for(claim).is_some();
         if is_own && claim.ends_at > self.as_of {
             // A sliding window needs the time of spending. A multi-shard check spends when it commits, and a lease when
             // it began.
-            let taken_at = if claim.purpose == Purpose::Hold { self.as_of } else { claim.taken_at };
+            let taken_at = if claim.purpose == ClaimPurpose::Hold { self.as_of } else { claim.taken_at };
             self.fill.spend_reserved(self.as_of, taken_at, claim.cost - unused);
-            self.fill.put_back(if faults::active(Fault::AbortTwice) { 2 * unused } else { unused }, reserved);
+            self.fill.release_reserved(if faults::active(Fault::AbortTwice) { 2 * unused } else { unused }, reserved);
         } else if is_own {
             // The reservation has expired and has counted as spent since. Refund only the unused tokens that the refill
             // hasn't replaced yet.
@@ -468,7 +481,7 @@ impl Bucket {
             self.refund(claim.epoch, claim.ends_at, unused.saturating_sub(refilled));
         }
         if let beyond @ 1.. = cost.saturating_sub(claim.cost) {
-            self.fill.owe(effective_limit, self.as_of, beyond, reserved);
+            self.fill.charge_with_debt(effective_limit, self.as_of, beyond, reserved);
         }
     }
 
@@ -501,12 +514,12 @@ impl Bucket {
             plan_state: self.books.plan_state,
             ..BucketAccounting::default()
         };
-        self.refill_but_for_grants(&effective_limit);
+        self.refill_except_grants(&effective_limit);
     }
 
     /// Returns whether the bucket is at capacity, without reservations or a ban. Its row can then be deleted, because
     /// the state of a key without a row can be rebuilt.
-    pub(crate) fn is_full(&self, allowance: Allowance) -> bool {
+    pub(crate) fn is_full(&self, allowance: EffectiveRule) -> bool {
         let is_at_capacity =
             || allowance.effective_limit().map_or(self.fill == Fill::Full, |it| self.full_after_us(&it) == 0);
         let BucketAccounting { listed, ledger, ban, .. } = &self.books;

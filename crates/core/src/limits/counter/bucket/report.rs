@@ -2,10 +2,10 @@
 
 use super::PendingDebit;
 use crate::format::Format;
-use crate::limits::bounds::RETURN_RETRY_US;
+use crate::limits::bounds::RESERVATION_RETRY_US;
 use crate::limits::counter::Bucket;
-use crate::limits::policy::{Allowance, EffectiveLimit};
-use crate::limits::results::{ItemResult, Mark, Usage};
+use crate::limits::policy::{EffectiveLimit, EffectiveRule};
+use crate::limits::results::{EnforcementMark, ItemResult, Usage};
 
 impl Bucket {
     /// Returns the microseconds until the bucket has `tokens`, if nothing else takes any. Returns `None` if it never
@@ -25,7 +25,7 @@ impl Bucket {
         let before = self.wait_without_owed_us(effective_limit, tokens.saturating_add(owed.tokens));
         before.filter(|&wait_us| self.as_of.plus_us(wait_us) < owed.taken_at).or_else(|| {
             let mut later = Bucket { row_debit: Some(owed), ..self.clone() };
-            later.elapse_between_debits(Allowance::Limit(*effective_limit), owed.taken_at);
+            later.elapse_between_debits(EffectiveRule::Limit(*effective_limit), owed.taken_at);
             Some(later.as_of.since_us(self.as_of).saturating_add(later.wait_without_owed_us(effective_limit, tokens)?))
         })
     }
@@ -49,7 +49,7 @@ impl Bucket {
     /// settled, which may happen at any time, it is at least a second.
     fn retry_after_us(&self, effective_limit: &EffectiveLimit, cost: u64) -> Option<u64> {
         let needs_settlement = cost.saturating_add(self.books.ledger.reserved.total()) > effective_limit.burst();
-        self.wait_us(effective_limit, cost).map(|us| if needs_settlement { us.max(RETURN_RETRY_US) } else { us })
+        self.wait_us(effective_limit, cost).map(|us| if needs_settlement { us.max(RESERVATION_RETRY_US) } else { us })
     }
 
     /// Returns the microseconds until the bucket is full again, or `u64::MAX` if it never refills.
@@ -78,7 +78,7 @@ impl Bucket {
             window_us: effective_limit.fill_us(),
             more_after_us: if has_usage { self.wait_us(effective_limit, remaining + 1) } else { None },
             usage: if has_usage { self.usage(effective_limit, remaining, (!allowed).then_some(cost)) } else { None },
-            mark: Mark::None,
+            mark: EnforcementMark::None,
         };
         match self.ban_left_us() {
             Some(left_us) => result.banned_for(left_us),

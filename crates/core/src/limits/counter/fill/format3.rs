@@ -13,7 +13,7 @@ impl Fill {
             (Fill::Tokens(tokens), Algorithm::SlidingWindow) => {
                 let debt = tokens.whole_debt();
                 tokens.debt = 0;
-                self.change(to, at, reserved);
+                self.change_limit(to, at, reserved);
                 self.take(to, at, debt);
             }
             (Fill::Window(window), Algorithm::TokenBucket) => {

@@ -34,7 +34,7 @@ mod window;
 
 use serde::{Deserialize, Serialize};
 
-use self::{tokens::Tokens, window::Window};
+use self::{tokens::TokenLevel, window::WindowCounter};
 use crate::limits::policy::{Algorithm, EffectiveLimit};
 use crate::time::ShardTime;
 
@@ -47,18 +47,18 @@ pub enum Fill {
     #[serde(rename = "f")]
     Full,
     #[serde(rename = "t")]
-    Tokens(Tokens),
+    Tokens(TokenLevel),
     #[serde(rename = "w")]
-    Window(Window),
+    Window(WindowCounter),
 }
 
 impl Fill {
     /// Returns the level of a full bucket from which `taken` tokens were taken at the time `at`.
     pub(crate) fn full_minus(effective_limit: &EffectiveLimit, at: ShardTime, taken: u64) -> Fill {
         match effective_limit.algorithm() {
-            Algorithm::TokenBucket => Fill::Tokens(Tokens::full(effective_limit, taken)),
+            Algorithm::TokenBucket => Fill::Tokens(TokenLevel::full(effective_limit, taken)),
             Algorithm::SlidingWindow => {
-                let mut window = Window::empty(effective_limit, at);
+                let mut window = WindowCounter::empty(effective_limit, at);
                 window.count(at, taken);
                 Fill::Window(window)
             }
@@ -86,7 +86,7 @@ impl Fill {
     pub(crate) fn left(&self, effective_limit: &EffectiveLimit, at: ShardTime, reserved: u64) -> u64 {
         match self {
             Fill::Full => effective_limit.burst().saturating_sub(reserved),
-            Fill::Tokens(tokens) => tokens.whole(),
+            Fill::Tokens(tokens) => tokens.whole_tokens(),
             Fill::Window(window) => window.left(at, reserved),
         }
     }
@@ -115,7 +115,13 @@ impl Fill {
 
     /// Takes tokens, and under both algorithms turns the shortfall into a debt. Nothing is admitted until the debt is
     /// paid.
-    pub(crate) fn owe(&mut self, effective_limit: &EffectiveLimit, at: ShardTime, cost: u64, reserved: u64) {
+    pub(crate) fn charge_with_debt(
+        &mut self,
+        effective_limit: &EffectiveLimit,
+        at: ShardTime,
+        cost: u64,
+        reserved: u64,
+    ) {
         self.materialize(effective_limit, at);
         match self {
             Fill::Window(window) => window.charge(at, cost, reserved),
@@ -137,9 +143,9 @@ impl Fill {
 
     /// Converts the level to another plan's limit, and keeps the number of used tokens. For example, 70 left of 100
     /// become 970 left of 1000.
-    pub(crate) fn switch(&mut self, to: &EffectiveLimit, at: ShardTime, reserved: u64) {
+    pub(crate) fn switch_plan(&mut self, to: &EffectiveLimit, at: ShardTime, reserved: u64) {
         let (Fill::Tokens(tokens), Algorithm::TokenBucket) = (&mut *self, to.algorithm()) else {
-            return self.change(to, at, reserved);
+            return self.change_limit(to, at, reserved);
         };
         tokens.rescale(to.window_us());
         let before = std::mem::replace(&mut tokens.burst, to.burst());
@@ -165,7 +171,7 @@ impl Fill {
     }
 
     /// Releases reserved tokens unspent. `reserved` is the total that stays reserved afterwards.
-    pub(crate) fn put_back(&mut self, tokens: u64, reserved: u64) {
+    pub(crate) fn release_reserved(&mut self, tokens: u64, reserved: u64) {
         if let Fill::Tokens(own) = self {
             own.gain(own.units(tokens), reserved);
         }
@@ -207,7 +213,7 @@ impl Fill {
     /// - In all other cases, the tokens that are still used count as taken at `at`.
     ///
     /// A debt stays a debt. Reserved tokens stay subtracted in full, so releasing them later can't create tokens.
-    pub(crate) fn change(&mut self, to: &EffectiveLimit, at: ShardTime, reserved: u64) {
+    pub(crate) fn change_limit(&mut self, to: &EffectiveLimit, at: ShardTime, reserved: u64) {
         let (taken, debt) = match (&mut *self, to.algorithm()) {
             (Fill::Full, _) => return,
             (Fill::Tokens(tokens), Algorithm::TokenBucket) => {
@@ -220,7 +226,7 @@ impl Fill {
                 // If the bucket's capacity exceeds the window's limit, don't count all used tokens. The window then
                 // starts with what the bucket had left, up to its limit.
                 let headroom = tokens.burst.min(to.burst()).saturating_sub(reserved);
-                (headroom.saturating_sub(tokens.whole()), tokens.whole_debt())
+                (headroom.saturating_sub(tokens.whole_tokens()), tokens.whole_debt())
             }
             (Fill::Window(window), Algorithm::SlidingWindow) if window.window_us == to.window_us() => {
                 window.limit = to.burst();
@@ -232,7 +238,7 @@ impl Fill {
             }
         };
         *self = Fill::full_minus(to, at, taken);
-        self.owe(to, at, debt, reserved);
+        self.charge_with_debt(to, at, debt, reserved);
     }
 
     /// Returns the microseconds from `at` until `tokens` are available, if nothing else takes any. Returns `None` if

@@ -7,7 +7,7 @@ use crate::codec;
 use crate::limits::policy::EffectiveLimit;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Tokens {
+pub struct TokenLevel {
     /// The available tokens, multiplied by `window_us`.
     pub(super) level: u128,
     #[serde(deserialize_with = "EffectiveLimit::deserialize_window_us")]
@@ -20,11 +20,11 @@ pub struct Tokens {
     pub(super) debt: u128,
 }
 
-impl Tokens {
-    pub(super) fn full(effective_limit: &EffectiveLimit, taken: u64) -> Tokens {
+impl TokenLevel {
+    pub(super) fn full(effective_limit: &EffectiveLimit, taken: u64) -> TokenLevel {
         let empty =
-            Tokens { level: 0, window_us: effective_limit.window_us(), burst: effective_limit.burst(), debt: 0 };
-        Tokens { level: empty.max_level(taken), ..empty }
+            TokenLevel { level: 0, window_us: effective_limit.window_us(), burst: effective_limit.burst(), debt: 0 };
+        TokenLevel { level: empty.max_level(taken), ..empty }
     }
 
     /// Returns the highest level that the bucket can refill to: its capacity less the `reserved` tokens.
@@ -36,7 +36,7 @@ impl Tokens {
         u128::from(tokens) * u128::from(self.window_us)
     }
 
-    pub(super) fn whole(&self) -> u64 {
+    pub(super) fn whole_tokens(&self) -> u64 {
         u64::try_from(self.level / u128::from(self.window_us)).unwrap_or(u64::MAX)
     }
 

@@ -12,7 +12,7 @@ const SUB_WINDOWS: u64 = 16;
 const COUNTERS: usize = SUB_WINDOWS as usize + 1;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Window {
+pub struct WindowCounter {
     #[serde(deserialize_with = "EffectiveLimit::deserialize_window_us")]
     pub(super) window_us: u64,
     pub(super) limit: u64,
@@ -26,10 +26,10 @@ pub struct Window {
     pub(super) debt: u64,
 }
 
-impl Window {
-    pub(super) fn empty(effective_limit: &EffectiveLimit, at: ShardTime) -> Window {
-        let newest = Window::index(effective_limit.window_us(), at);
-        Window {
+impl WindowCounter {
+    pub(super) fn empty(effective_limit: &EffectiveLimit, at: ShardTime) -> WindowCounter {
+        let newest = WindowCounter::index(effective_limit.window_us(), at);
+        WindowCounter {
             window_us: effective_limit.window_us(),
             limit: effective_limit.burst(),
             newest,
@@ -49,7 +49,7 @@ impl Window {
 
     /// Shifts the counts so that the first one is the sub-window of `at`, and drops those that have left the window.
     fn rotate_to(&mut self, at: ShardTime) {
-        let index = Window::index(self.window_us, at);
+        let index = WindowCounter::index(self.window_us, at);
         let steps = usize::try_from(index.saturating_sub(self.newest)).unwrap_or(COUNTERS).min(COUNTERS);
         self.counts.copy_within(..COUNTERS - steps, steps);
         self.counts[..steps].fill(0);
@@ -57,7 +57,7 @@ impl Window {
     }
 
     pub(super) fn counted(&self, at: ShardTime) -> u64 {
-        let index = Window::index(self.window_us, at);
+        let index = WindowCounter::index(self.window_us, at);
         let steps = usize::try_from(index.saturating_sub(self.newest)).unwrap_or(COUNTERS).min(COUNTERS);
         self.counts[..COUNTERS - steps].iter().fold(0, |sum, &count| sum.saturating_add(count))
     }
@@ -81,7 +81,7 @@ impl Window {
     /// Moves debt into the counts as each new sub-window frees capacity, up to the time `until`. Returns when the debt
     /// reached zero, or `until` if it didn't.
     pub(super) fn pay_debt(&mut self, until: ShardTime, reserved: u64) -> ShardTime {
-        let (last, each_cycle) = (Window::index(self.window_us, until), self.limit.saturating_sub(reserved));
+        let (last, each_cycle) = (WindowCounter::index(self.window_us, until), self.limit.saturating_sub(reserved));
         while self.debt > 0 && self.newest < last && each_cycle > 0 {
             let at = self.begins_at(self.newest + 1);
             self.rotate_to(at);
@@ -115,7 +115,7 @@ impl Window {
     }
 
     fn age_of(&self, taken_at: ShardTime) -> Option<usize> {
-        let age = self.newest.saturating_sub(Window::index(self.window_us, taken_at));
+        let age = self.newest.saturating_sub(WindowCounter::index(self.window_us, taken_at));
         usize::try_from(age).ok().filter(|&age| age < COUNTERS)
     }
 

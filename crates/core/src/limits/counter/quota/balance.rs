@@ -6,22 +6,22 @@
 use serde::{Deserialize, Serialize};
 
 use super::credits::Credits;
-use super::sources::{Source, Sources};
+use super::payment_sources::{PaymentSource, PaymentSources};
 use crate::limits::bounds::CARRIED_DEBTS_MAX;
 use crate::time::ShardTime;
 
 /// What a key has used in its present period, and its credits.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Balance {
+pub(super) struct QuotaBalance {
     /// The epoch at which the current count began, with a new period or a reset.
     pub(super) epoch: u64,
     pub(super) limit: u64,
     pub(super) taken: u64,
     pub(super) debt: u64,
-    pub(super) carried: Carried,
+    pub(super) carried: CarriedDebts,
     pub(super) credits: Credits,
-    pub(super) sources: Sources,
-    pub(super) before_reset: Sources,
+    pub(super) sources: PaymentSources,
+    pub(super) before_reset: PaymentSources,
     /// The plan under which the period was last charged or paid a debt.
     pub(super) billed_plan: Option<BilledPlan>,
 }
@@ -36,12 +36,12 @@ pub(super) struct BilledPlan {
 /// The debts that past periods passed on. Each entry has a period's first epoch, and how much of the current count is a
 /// debt that arose in that period or passed through it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Carried(Vec<(u64, u64)>);
+pub(super) struct CarriedDebts(Vec<(u64, u64)>);
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Step {
+pub(super) struct JournalStep {
     pub(super) epoch: u64,
-    pub(super) change: Change,
+    pub(super) change: BalanceChange,
     pub(super) limit: u64,
     pub(super) overage_cap: u64,
     pub(super) date_ms: u64,
@@ -49,14 +49,14 @@ pub(super) struct Step {
     pub(super) open_until: ShardTime,
     /// The credits and the overage that paid for this step, fixed once its period is final or it is merged with another
     /// step. A replay reuses them.
-    pub(super) fixed_payment: Option<Sources>,
+    pub(super) fixed_payment: Option<PaymentSources>,
     pub(super) plan: BilledPlan,
     /// Whether the step ever had a cost, even if all of it was given back.
     pub(super) had_cost: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Change {
+pub(super) enum BalanceChange {
     /// Charges a cost, and pays off as much of the debt as possible.
     Charge(u64),
     Purchase {
@@ -85,49 +85,49 @@ pub(crate) struct Revocation {
     pub(crate) revoked: u64,
 }
 
-impl Change {
-    pub(super) fn begins_count(&self) -> bool {
-        matches!(self, Change::Renewal { .. } | Change::Reset)
+impl BalanceChange {
+    pub(super) fn starts_new_count(&self) -> bool {
+        matches!(self, BalanceChange::Renewal { .. } | BalanceChange::Reset)
     }
 }
 
-impl Step {
+impl JournalStep {
     /// Returns whether this charge, with this payment, sets the plan on its period's billing line.
-    pub(super) fn is_billed(&self, payment: &Sources) -> bool {
-        self.had_cost || payment.sum(Source::is_any) > 0
+    pub(super) fn is_billed(&self, payment: &PaymentSources) -> bool {
+        self.had_cost || payment.sum(PaymentSource::is_any) > 0
     }
 }
 
-impl Balance {
+impl QuotaBalance {
     /// Applies a step, and returns the credits and the overage that paid for it.
-    pub(super) fn follow(&mut self, step: &mut Step) -> Sources {
+    pub(super) fn apply_step(&mut self, step: &mut JournalStep) -> PaymentSources {
         self.limit = step.limit;
         match &mut step.change {
-            &mut Change::Charge(cost) => return self.charge(cost, step),
-            &mut Change::Purchase { expires_ms, units } => self.credits.add(expires_ms, units),
-            Change::Revocation(revocation) => self.revoke(revocation, step.date_ms),
-            &mut Change::Renewal { skipped, forgiven } => {
+            &mut BalanceChange::Charge(cost) => return self.charge(cost, step),
+            &mut BalanceChange::Purchase { expires_ms, units } => self.credits.add(expires_ms, units),
+            BalanceChange::Revocation(revocation) => self.revoke(revocation, step.date_ms),
+            &mut BalanceChange::Renewal { skipped, forgiven } => {
                 let paid = step.limit.saturating_add(step.overage_cap).saturating_mul(skipped);
                 self.renew(step.epoch, self.debt().saturating_sub(paid).saturating_sub(forgiven));
             }
-            Change::Reset => {
-                (self.epoch, self.taken, self.debt, self.carried) = (step.epoch, 0, 0, Carried::default());
+            BalanceChange::Reset => {
+                (self.epoch, self.taken, self.debt, self.carried) = (step.epoch, 0, 0, CarriedDebts::default());
                 self.before_reset.append(std::mem::take(&mut self.sources));
             }
         }
-        Sources::default()
+        PaymentSources::default()
     }
 
     fn debt(&self) -> u64 {
         self.debt.min(self.taken.saturating_sub(self.limit))
     }
 
-    fn charge(&mut self, cost: u64, step: &Step) -> Sources {
+    fn charge(&mut self, cost: u64, step: &JournalStep) -> PaymentSources {
         if let beyond @ 1.. = cost.saturating_sub(self.limit.saturating_sub(self.taken)) {
             self.debt = self.debt().saturating_add(beyond);
         }
         self.taken = self.taken.saturating_add(cost);
-        self.sources.push(Source::Allowance, cost);
+        self.sources.push(PaymentSource::Allowance, cost);
         let payment = match &step.fixed_payment {
             Some(payment) => {
                 payment.credits().for_each(|(expires_ms, units)| self.credits.remove(expires_ms, units));
@@ -135,9 +135,9 @@ impl Balance {
             }
             None => self.spend(self.debt(), step),
         };
-        if let paid @ 1.. = payment.sum(Source::is_any) {
+        if let paid @ 1.. = payment.sum(PaymentSource::is_any) {
             (self.debt, self.taken) = (self.debt().saturating_sub(paid), self.taken.saturating_sub(paid));
-            self.sources.pop(paid, Source::is_allowance);
+            self.sources.pop(paid, PaymentSource::is_allowance);
             self.sources.append(payment.clone());
         }
         if step.is_billed(&payment) {
@@ -147,14 +147,14 @@ impl Balance {
     }
 
     /// Spends credits and then overage, together at most `units`.
-    fn spend(&mut self, mut units: u64, step: &Step) -> Sources {
+    fn spend(&mut self, mut units: u64, step: &JournalStep) -> PaymentSources {
         let mut payment = Vec::new();
         while let Some((expires_ms, spent)) = self.credits.spend(units, step.date_ms) {
-            payment.push((Source::Credits { expires_ms }, spent));
+            payment.push((PaymentSource::Credits { expires_ms }, spent));
             units -= spent;
         }
-        let overage = units.min(step.overage_cap.saturating_sub(self.sources.sum(Source::is_overage)));
-        payment.into_iter().chain((overage > 0).then_some((Source::Overage, overage))).collect()
+        let overage = units.min(step.overage_cap.saturating_sub(self.sources.sum(PaymentSource::is_overage)));
+        payment.into_iter().chain((overage > 0).then_some((PaymentSource::Overage, overage))).collect()
     }
 
     fn revoke(&mut self, revocation: &mut Revocation, date_ms: u64) {
@@ -167,25 +167,30 @@ impl Balance {
     }
 
     fn renew(&mut self, epoch: u64, debt: u64) {
-        self.carried.pass_on(self.epoch, debt);
+        self.carried.carry_over(self.epoch, debt);
         (self.epoch, self.taken, self.debt) = (epoch, debt, debt.saturating_sub(self.limit));
-        (self.sources, self.before_reset, self.billed_plan) = (Sources::of_debt(debt), Sources::default(), None);
+        (self.sources, self.before_reset, self.billed_plan) =
+            (PaymentSources::from_debt(debt), PaymentSources::default(), None);
     }
 
     /// Removes units from the count, and returns the sources that this frees. The units first lower the debt, and `pop`
     /// chooses the sources of the rest.
-    pub(super) fn uncount(&mut self, units: u64, pop: impl FnOnce(&mut Sources, u64) -> Sources) -> Sources {
-        let forgiven = self.sources.pop(self.debt().min(units), Source::is_allowance).sum(Source::is_any);
+    pub(super) fn remove_units(
+        &mut self,
+        units: u64,
+        pop: impl FnOnce(&mut PaymentSources, u64) -> PaymentSources,
+    ) -> PaymentSources {
+        let forgiven = self.sources.pop(self.debt().min(units), PaymentSource::is_allowance).sum(PaymentSource::is_any);
         let free = pop(&mut self.sources, units - forgiven);
-        let included = forgiven.saturating_add(free.sum(Source::is_allowance)).min(self.taken);
+        let included = forgiven.saturating_add(free.sum(PaymentSource::is_allowance)).min(self.taken);
         (self.taken, self.debt) = (self.taken - included, self.debt.saturating_sub(included));
         free
     }
 }
 
-impl Carried {
+impl CarriedDebts {
     /// Records that the period that began at `epoch` has ended, and passes `debt` on to the next one.
-    fn pass_on(&mut self, epoch: u64, debt: u64) {
+    fn carry_over(&mut self, epoch: u64, debt: u64) {
         self.0.push((epoch, debt));
         self.0.drain(..self.0.len().saturating_sub(if debt > 0 { CARRIED_DEBTS_MAX } else { 0 }));
         self.0.iter_mut().for_each(|(_, earlier)| *earlier = debt.min(*earlier));
@@ -203,7 +208,7 @@ impl Carried {
     }
 
     /// Returns the first epoch of the past period that contains `epoch`.
-    pub(super) fn period_of(&self, epoch: u64) -> Option<u64> {
+    pub(super) fn period_containing(&self, epoch: u64) -> Option<u64> {
         self.0.iter().map(|(first, _)| *first).rfind(|first| *first <= epoch)
     }
 }

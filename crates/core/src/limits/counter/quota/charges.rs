@@ -1,9 +1,9 @@
 //! Charges costs to a quota and gives them back. Each change is a step, which is applied to the balance and recorded in
 //! the journal.
 
-use super::balance::{Balance, BilledPlan, Change, Revocation, Step};
-use super::sources::{Source, Sources};
-use super::{Quota, Tally, tally::settled_by};
+use super::balance::{BalanceChange, BilledPlan, JournalStep, QuotaBalance, Revocation};
+use super::payment_sources::{PaymentSource, PaymentSources};
+use super::{PeriodTally, Quota, tally::settlement_deadline};
 use crate::faults::{self, Fault};
 use crate::limits::bounds::{ADMITTED_ID_US, BURST_MAX};
 use crate::limits::counter::{Claim, Ledger};
@@ -14,37 +14,40 @@ use crate::time::ShardTime;
 impl Quota {
     /// Returns how many units can still be admitted, from the allowance, the credits and the overage, less any debt.
     pub(crate) fn left(&self, limit: u64) -> u64 {
-        limit.saturating_sub(self.taken).saturating_add(self.left_beyond()).saturating_sub(self.debt(limit))
+        limit
+            .saturating_sub(self.taken)
+            .saturating_add(self.credits_and_overage_left())
+            .saturating_sub(self.debt(limit))
     }
 
     /// Returns how many units the credits and the overage can still pay.
-    pub(super) fn left_beyond(&self) -> u64 {
+    pub(super) fn credits_and_overage_left(&self) -> u64 {
         self.credits().saturating_add(self.overage_left())
     }
 
     pub(super) fn overage_left(&self) -> u64 {
-        self.read.overage_cap.saturating_sub(self.paid_by(Source::is_overage))
+        self.read.overage_cap.saturating_sub(self.paid_by(PaymentSource::is_overage))
     }
 
     /// Returns how many units of the current count were paid by the sources that `is_selected` accepts.
-    pub(super) fn paid_by(&self, is_meant: fn(Source) -> bool) -> u64 {
-        self.books.tallies.last().filter(|it| !it.has_ended).map_or(0, |it| it.sources.sum(is_meant))
+    pub(super) fn paid_by(&self, is_selected: fn(PaymentSource) -> bool) -> u64 {
+        self.books.tallies.last().filter(|it| !it.has_ended).map_or(0, |it| it.sources.sum(is_selected))
     }
 
     /// Returns whether `cost` would fit if `coming_back` units were given back first.
     pub(crate) fn fits_without(&self, limit: u64, cost: u64, coming_back: u64) -> bool {
-        cost <= self.without(coming_back).left(limit)
+        cost <= self.with_units_returned(coming_back).left(limit)
     }
 
     /// Returns a copy of the quota in which the most recently charged `units` are given back.
-    pub(super) fn without(&self, units: u64) -> Quota {
+    pub(super) fn with_units_returned(&self, units: u64) -> Quota {
         let mut later = self.clone();
         if self.lacks_journal() {
-            later.uncount_in_runs(ShardTime(u64::MAX), units);
+            later.remove_units_without_journal(ShardTime(u64::MAX), units);
             return later;
         }
         let mut balance = self.balance();
-        let free = balance.uncount(units, Sources::pop_latest);
+        let free = balance.remove_units(units, PaymentSources::pop_latest);
         balance.credits.restore(free.credits());
         later.set_balance(balance);
         later
@@ -69,10 +72,10 @@ impl Quota {
         if cost == 0 {
             return;
         }
-        if let Some(Tally { count, .. }) = self.begin_tally(limit) {
+        if let Some(PeriodTally { count, .. }) = self.ensure_tally(limit) {
             count.charged = count.charged.saturating_add(cost);
         }
-        self.book(self.step(limit, Change::Charge(cost)));
+        self.record_step(self.step(limit, BalanceChange::Charge(cost)));
     }
 
     /// Pays as much of the debt as the credits and the overage can, and returns whether that has changed the row.
@@ -80,13 +83,13 @@ impl Quota {
     /// An open estimate can hide a debt, or tie up the credits that would pay it. The journal then gets the step
     /// anyway, so that a replay pays the debt at this point once the estimate is lowered.
     pub(super) fn pay_debt(&mut self, limit: u64) -> bool {
-        let step = self.step(limit, Change::Charge(0));
-        let is_needed = match self.debt(limit).min(self.left_beyond()) {
+        let step = self.step(limit, BalanceChange::Charge(0));
+        let is_needed = match self.debt(limit).min(self.credits_and_overage_left()) {
             0 => step.epoch != self.last_epoch() && self.may_reveal_debt(),
-            _ => self.begin_tally(limit).is_some(),
+            _ => self.ensure_tally(limit).is_some(),
         };
         if is_needed {
-            self.book(step);
+            self.record_step(step);
         }
         is_needed
     }
@@ -99,7 +102,7 @@ impl Quota {
             () if credits.balance(date_ms).saturating_add(units) > BURST_MAX => Err(CreditsRefusal::TooMany),
             () if !credits.has_capacity_for(expires_ms, date_ms) => Err(CreditsRefusal::TooManyExpiries),
             () => {
-                self.book(self.step(limit, Change::Purchase { expires_ms, units }));
+                self.record_step(self.step(limit, BalanceChange::Purchase { expires_ms, units }));
                 self.pay_debt(limit);
                 self.record_purchase();
                 Ok(())
@@ -108,19 +111,19 @@ impl Quota {
     }
 
     pub(crate) fn revoke_credits(&mut self, revocation: Revocation) {
-        self.book(self.step(self.read.limit, Change::Revocation(Box::new(revocation))));
+        self.record_step(self.step(self.read.limit, BalanceChange::Revocation(Box::new(revocation))));
     }
 
     /// Takes the list of revocations whose amounts have changed since the row was read.
-    pub(crate) fn take_revised(&mut self) -> Vec<Revocation> {
+    pub(crate) fn take_revised_revocations(&mut self) -> Vec<Revocation> {
         std::mem::take(&mut self.read.revised)
     }
 
     /// Builds the journal step for a change, with the current plan, limits and date.
-    pub(super) fn step(&self, limit: u64, change: Change) -> Step {
-        let mut step = Step {
+    pub(super) fn step(&self, limit: u64, change: BalanceChange) -> JournalStep {
+        let mut step = JournalStep {
             epoch: self.epoch,
-            had_cost: matches!(change, Change::Charge(1..)),
+            had_cost: matches!(change, BalanceChange::Charge(1..)),
             change,
             limit,
             overage_cap: self.read.overage_cap,
@@ -135,33 +138,33 @@ impl Quota {
         step
     }
 
-    pub(super) fn book(&mut self, step: Step) {
+    pub(super) fn record_step(&mut self, step: JournalStep) {
         if self.lacks_journal() {
-            return self.book_in_runs(step);
+            return self.record_step_without_journal(step);
         }
         // A period without a tally is final as soon as it ends, so fix its payments now.
-        if matches!(step.change, Change::Renewal { .. }) && self.books.present().is_none() {
+        if matches!(step.change, BalanceChange::Renewal { .. }) && self.books.current_tally().is_none() {
             self.books.prepaid.journal.fix_period(step.epoch);
         }
         let (before, epoch, now) = (self.balance(), step.epoch, self.read.now);
-        let step = self.follow(step);
+        let step = self.apply_step(step);
         let was_empty = self.books.prepaid.journal.is_empty();
         self.books.prepaid.journal.push(before, step);
         // Reservations that are older than the journal change the balance before its first step, so keep the steps
         // while those are open.
         for tally in self.books.tallies.iter().filter(|_| was_empty) {
-            self.books.prepaid.journal.keep(epoch, now.plus_us(tally.may_change_for_us(now)));
+            self.books.prepaid.journal.keep_until(epoch, now.plus_us(tally.may_change_for_us(now)));
         }
     }
 
-    pub(super) fn follow(&mut self, mut step: Step) -> Step {
+    pub(super) fn apply_step(&mut self, mut step: JournalStep) -> JournalStep {
         let mut balance = self.balance();
-        balance.follow(&mut step);
-        if step.change.begins_count() {
+        balance.apply_step(&mut step);
+        if step.change.starts_new_count() {
             self.ledger = Ledger::default();
         }
-        match (self.books.present(), &step.change) {
-            (Some(tally), Change::Renewal { .. }) => tally.has_ended = true,
+        match (self.books.current_tally(), &step.change) {
+            (Some(tally), BalanceChange::Renewal { .. }) => tally.has_ended = true,
             (Some(tally), _) => tally.epoch = step.epoch,
             (None, _) => {}
         }
@@ -169,28 +172,28 @@ impl Quota {
         step
     }
 
-    pub(super) fn balance(&self) -> Balance {
+    pub(super) fn balance(&self) -> QuotaBalance {
         let present = self.books.tallies.last().filter(|tally| !tally.has_ended);
-        Balance {
+        QuotaBalance {
             epoch: self.epoch,
             limit: self.read.limit,
             taken: self.taken,
             debt: self.debt,
             carried: self.history.as_ref().map(|history| history.carried.clone()).unwrap_or_default(),
             credits: self.books.credits.clone(),
-            sources: present.map_or_else(|| Sources::of_debt(self.taken), |tally| tally.sources.clone()),
+            sources: present.map_or_else(|| PaymentSources::from_debt(self.taken), |tally| tally.sources.clone()),
             before_reset: present.map(|tally| tally.before_reset.clone()).unwrap_or_default(),
-            billed_plan: present.map(Tally::billed_plan),
+            billed_plan: present.map(PeriodTally::billed_plan),
         }
     }
 
-    pub(super) fn set_balance(&mut self, balance: Balance) {
-        let Balance { epoch, taken, debt, carried, credits, sources, before_reset, billed_plan, .. } = balance;
+    pub(super) fn set_balance(&mut self, balance: QuotaBalance) {
+        let QuotaBalance { epoch, taken, debt, carried, credits, sources, before_reset, billed_plan, .. } = balance;
         (self.epoch, self.taken, self.debt, self.books.credits) = (epoch, taken, debt, credits);
         if let Some(history) = &mut self.history {
             history.carried = carried;
         }
-        if let Some(tally) = self.books.present() {
+        if let Some(tally) = self.books.current_tally() {
             (tally.sources, tally.before_reset) = (sources, before_reset);
             tally.bill_under(billed_plan);
         }
@@ -199,58 +202,59 @@ impl Quota {
     /// Lowers the cost that was charged in `epoch` at `taken_at`, and replays the journal. Returns by how much the
     /// current count has fallen. Passing the epoch of the next charge gives back the most recent units.
     pub(crate) fn give_back(&mut self, (epoch, taken_at): (u64, ShardTime), cost: u64) -> u64 {
-        let epoch = if faults::active(Fault::RefundToNextPeriod) { self.epoch_of_charge() } else { epoch };
+        let epoch = if faults::active(Fault::RefundToNextPeriod) { self.next_charge_epoch() } else { epoch };
         if self.lacks_journal() {
-            return self.give_back_in_runs((epoch, taken_at), cost);
+            return self.give_back_without_journal((epoch, taken_at), cost);
         }
         // The epoch is not one of this quota: the policy was of another kind when it admitted this cost.
         if epoch > self.next_epoch() {
             return 0;
         }
-        let (counted, mut start) = (self.counted(), self.first_balance());
-        let tally = if epoch >= self.epoch { self.books.present() } else { self.books.tally_of(epoch) };
+        let (counted, mut start) = (self.total_charged(), self.starting_balance());
+        let tally = if epoch >= self.epoch { self.books.current_tally() } else { self.books.tally_for_epoch(epoch) };
         tally.into_iter().for_each(|tally| tally.count.charged = tally.count.charged.saturating_sub(cost));
         if epoch < self.next_epoch() && self.books.prepaid.journal.has_forgotten(epoch) {
-            self.give_back_forgotten(&mut start, (epoch, taken_at), cost);
+            self.give_back_before_journal(&mut start, (epoch, taken_at), cost);
         } else {
-            let free = start.uncount(self.books.prepaid.journal.lower(epoch, cost), Sources::pop_latest);
-            start.credits.restore(self.unrevoked(&free, taken_at));
+            let free =
+                start.remove_units(self.books.prepaid.journal.lower_cost(epoch, cost), PaymentSources::pop_latest);
+            start.credits.restore(self.unrevoked_credits(&free, taken_at));
         }
         self.replay(start);
-        counted.saturating_sub(self.counted())
+        counted.saturating_sub(self.total_charged())
     }
 
     /// Returns the tally of the current period, and creates it under the key's plan if there is none. Returns `None` at
     /// format 3, which has no tallies.
-    pub(super) fn begin_tally(&mut self, limit: u64) -> Option<&mut Tally> {
+    pub(super) fn ensure_tally(&mut self, limit: u64) -> Option<&mut PeriodTally> {
         let (unit, anchor) = self.read.calendar.filter(|_| self.history.is_some())?;
-        if self.books.present().is_none() {
+        if self.books.current_tally().is_none() {
             // After the policy's time zone has moved west, the start of the current period may still be in the future.
             let start_ms = self.period.start_ms.min(self.read.date_ms - self.read.date_ms % 1_000);
             let bounds = (unit, Period { start_ms, ..self.period }, unit.last_day(anchor, self.period.number));
-            let mut tally = Tally::new(self.epoch, bounds, self.taken);
-            tally.count.carried_debt = if self.read.bills_roughly() { 0 } else { self.taken };
+            let mut tally = PeriodTally::new(self.epoch, bounds, self.taken);
+            tally.count.carried_debt = if self.read.has_inexact_billing() { 0 } else { self.taken };
             (tally.count.plan, tally.count.limit) = (self.plan.clone(), limit);
             self.books.tallies.push(tally);
         }
-        self.books.present()
+        self.books.current_tally()
     }
 
     /// Keeps the period of `epoch` from becoming final for as long as a check that is admitted now can be refunded.
-    pub(crate) fn await_refund(&mut self, epoch: u64, now: ShardTime) {
+    pub(crate) fn keep_open_for_refund(&mut self, epoch: u64, now: ShardTime) {
         let until = now.plus_us(ADMITTED_ID_US);
-        self.books.tally_of(epoch).into_iter().for_each(|tally| tally.stay_open_until(until));
-        self.books.prepaid.journal.keep(epoch, until);
+        self.books.tally_for_epoch(epoch).into_iter().for_each(|tally| tally.stay_open_until(until));
+        self.books.prepaid.journal.keep_until(epoch, until);
     }
 
     /// Keeps the period of a claim from becoming final until [`Quota::end_claim`], or until the claim can no longer be
     /// settled.
-    pub(crate) fn await_claim(&mut self, claim: &Claim) {
-        self.books.tally_of(claim.epoch).into_iter().for_each(|tally| tally.await_claim(claim));
-        self.books.prepaid.journal.keep(claim.epoch, settled_by(claim));
+    pub(crate) fn keep_open_for_claim(&mut self, claim: &Claim) {
+        self.books.tally_for_epoch(claim.epoch).into_iter().for_each(|tally| tally.keep_open_for_claim(claim));
+        self.books.prepaid.journal.keep_until(claim.epoch, settlement_deadline(claim));
     }
 
     pub(crate) fn end_claim(&mut self, claim: &Claim) {
-        self.books.tally_of(claim.epoch).into_iter().for_each(|tally| tally.end_claim(claim));
+        self.books.tally_for_epoch(claim.epoch).into_iter().for_each(|tally| tally.end_claim(claim));
     }
 }

@@ -15,10 +15,10 @@ pub(crate) struct Credits(Vec<(u64, u64)>);
 impl Credits {
     /// Returns the entries that have not expired at this date.
     pub(super) fn valid(&self, date_ms: u64) -> &[(u64, u64)] {
-        &self.0[self.expired(date_ms)..]
+        &self.0[self.expired_count(date_ms)..]
     }
 
-    fn expired(&self, date_ms: u64) -> usize {
+    fn expired_count(&self, date_ms: u64) -> usize {
         self.0.partition_point(|&(expires_ms, _)| expires_ms <= date_ms)
     }
 
@@ -62,7 +62,7 @@ impl Credits {
 
     /// Spends at most `units` of the credits that expire first. Returns their expiry, and how many it has spent.
     pub(super) fn spend(&mut self, units: u64, date_ms: u64) -> Option<(u64, u64)> {
-        let at = self.expired(date_ms);
+        let at = self.expired_count(date_ms);
         let (expires_ms, left) = *self.0.get(at).filter(|_| units > 0)?;
         match units < left {
             true => self.0[at].1 -= units,
@@ -74,7 +74,7 @@ impl Credits {
     /// Drops credits that expired long ago. Recently expired ones are kept, because the date may be wrong and be set
     /// back.
     pub(super) fn forget_expired(&mut self, date_ms: u64) {
-        let beyond_capacity = self.expired(date_ms).saturating_sub(CREDIT_EXPIRIES_MAX);
-        self.0.drain(..self.expired(date_ms.saturating_sub(DATE_LEAP_MS_MAX)).max(beyond_capacity));
+        let beyond_capacity = self.expired_count(date_ms).saturating_sub(CREDIT_EXPIRIES_MAX);
+        self.0.drain(..self.expired_count(date_ms.saturating_sub(DATE_LEAP_MS_MAX)).max(beyond_capacity));
     }
 }

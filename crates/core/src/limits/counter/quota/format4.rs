@@ -1,12 +1,12 @@
 //! The older rules that quotas follow up to storage format 4.
 
-use super::Reading;
+use super::QuotaReadContext;
 use crate::format::Capability;
 
-impl Reading {
+impl QuotaReadContext {
     /// Returns whether the format predates exact billing: payment sources have no runs, periods don't record the debt
     /// that they began with, and only the allowance pays an idle key's debt.
-    pub(super) fn bills_roughly(&self) -> bool {
+    pub(super) fn has_inexact_billing(&self) -> bool {
         !self.format.has(Capability::ExactBills)
     }
 

@@ -8,9 +8,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::balance::{Balance, Change, Step};
-use super::sources::{Source, Sources};
-use super::{Quota, Tally};
+use super::balance::{BalanceChange, JournalStep, QuotaBalance};
+use super::payment_sources::{PaymentSource, PaymentSources};
+use super::{PeriodTally, Quota};
 use crate::format::{Capability, Format};
 use crate::limits::bounds::{CREDIT_EXPIRIES_MAX, LATE_SETTLE_US, LEASE_MS_MAX, SOURCES_MAX};
 use crate::time::ShardTime;
@@ -18,11 +18,11 @@ use crate::time::ShardTime;
 /// The boundaries between the runs of payment sources: for each run but the first, when it began and how many units
 /// come before it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Runs(Vec<(ShardTime, u64)>);
+pub(super) struct SourceRuns(Vec<(ShardTime, u64)>);
 
 /// Revoked credits that open calls had reserved, and that must not return to the key when those calls are settled.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Withheld(Vec<Withholding>);
+pub(super) struct WithheldCredits(Vec<Withholding>);
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Withholding {
@@ -38,22 +38,22 @@ pub(super) fn lacks_journals(format: Format) -> bool {
     !format.has(Capability::Journals)
 }
 
-impl Runs {
+impl SourceRuns {
     /// Works like [`SourceRuns::give_back`] for units that are older than the journal. Without runs, it frees the most
     /// expensive sources.
-    fn give_back_late(&mut self, sources: &mut Sources, taken_at: ShardTime, units: u64) -> Sources {
-        if self.0.is_empty() { sources.pop_dearest(units) } else { self.give_back(sources, taken_at, units) }
+    fn give_back_late(&mut self, sources: &mut PaymentSources, taken_at: ShardTime, units: u64) -> PaymentSources {
+        if self.0.is_empty() { sources.pop_most_expensive(units) } else { self.give_back(sources, taken_at, units) }
     }
 
     /// Starts a new run if the source `next` is cheaper than one that the last run has used.
-    fn follow(&mut self, sources: &Sources, next: Source, now: ShardTime) {
+    fn start_run_if_cheaper(&mut self, sources: &PaymentSources, next: PaymentSource, now: ShardTime) {
         let (start, mut units) = (self.0.last().map_or(0, |(_, start)| *start), 0_u64);
-        let is_dearer = |&(source, own): &(Source, u64)| {
+        let is_more_expensive = |&(source, own): &(PaymentSource, u64)| {
             units = units.saturating_add(own);
             units > start && source > next
         };
-        if sources.0.iter().any(is_dearer) {
-            self.begin(now, sources.sum(Source::is_any));
+        if sources.0.iter().any(is_more_expensive) {
+            self.begin(now, sources.sum(PaymentSource::is_any));
         }
     }
 
@@ -64,25 +64,28 @@ impl Runs {
     }
 
     /// Removes units that were taken at `taken_at`, and returns the sources that this frees.
-    fn give_back(&mut self, sources: &mut Sources, taken_at: ShardTime, units: u64) -> Sources {
+    fn give_back(&mut self, sources: &mut PaymentSources, taken_at: ShardTime, units: u64) -> PaymentSources {
         let mut later = Vec::new();
         while let Some((at, start)) = self.0.pop_if(|(at, _)| *at > taken_at) {
-            later.push((at, sources.pop(sources.sum(Source::is_any).saturating_sub(start), Source::is_any)));
+            later.push((
+                at,
+                sources.pop(sources.sum(PaymentSource::is_any).saturating_sub(start), PaymentSource::is_any),
+            ));
         }
-        let mut free = sources.pop(units, Source::is_any);
+        let mut free = sources.pop(units, PaymentSource::is_any);
         for (at, mut run) in later.into_iter().rev() {
             run.0.extend(free.0);
             run.0.sort_unstable();
-            free = run.pop(units, Source::is_any);
-            self.begin(at, sources.sum(Source::is_any));
+            free = run.pop(units, PaymentSource::is_any);
+            self.begin(at, sources.sum(PaymentSource::is_any));
             sources.append(run);
         }
-        self.0.retain(|(_, start)| *start < sources.sum(Source::is_any));
+        self.0.retain(|(_, start)| *start < sources.sum(PaymentSource::is_any));
         free
     }
 }
 
-impl Withheld {
+impl WithheldCredits {
     pub(super) fn expire(&mut self, now: ShardTime) {
         self.0.retain(|it| now.since_us(it.at) < LEASE_MS_MAX * 1_000 + LATE_SETTLE_US);
     }
@@ -98,7 +101,7 @@ impl Withheld {
     }
 }
 
-impl Tally {
+impl PeriodTally {
     /// Moves the current count's sources and runs to the end of those from before the last reset.
     fn join_counts(&mut self) {
         self.join_runs();
@@ -106,13 +109,13 @@ impl Tally {
     }
 
     fn join_runs(&mut self) {
-        let earlier = self.before_reset.sum(Source::is_any);
+        let earlier = self.before_reset.sum(PaymentSource::is_any);
         for (at, start) in std::mem::take(&mut self.runs.0).0 {
             self.runs.1.begin(at, start.saturating_add(earlier));
         }
     }
 
-    fn sources_of(&mut self, epoch: u64) -> (&mut Sources, &mut Runs) {
+    fn sources_for_epoch(&mut self, epoch: u64) -> (&mut PaymentSources, &mut SourceRuns) {
         match epoch == self.epoch {
             true => (&mut self.sources, &mut self.runs.0),
             false => (&mut self.before_reset, &mut self.runs.1),
@@ -146,7 +149,11 @@ impl Quota {
     }
 
     /// Returns the credits among the freed sources, less those that were revoked at format 5.
-    pub(super) fn unrevoked(&mut self, free: &Sources, taken_at: ShardTime) -> std::vec::IntoIter<(u64, u64)> {
+    pub(super) fn unrevoked_credits(
+        &mut self,
+        free: &PaymentSources,
+        taken_at: ShardTime,
+    ) -> std::vec::IntoIter<(u64, u64)> {
         let withheld = &mut self.books.prepaid.withheld;
         let left =
             free.credits().map(|(expires_ms, units)| (expires_ms, withheld.withhold(expires_ms, taken_at, units)));
@@ -154,124 +161,130 @@ impl Quota {
     }
 
     /// Gives back a cost that is older than the journal, by changing the balance before the journal's first step.
-    pub(super) fn give_back_forgotten(&mut self, start: &mut Balance, (epoch, taken_at): (u64, ShardTime), cost: u64) {
+    pub(super) fn give_back_before_journal(
+        &mut self,
+        start: &mut QuotaBalance,
+        (epoch, taken_at): (u64, ShardTime),
+        cost: u64,
+    ) {
         let (mut arriving, start_epoch) = (cost, start.epoch);
         if epoch < start.epoch {
-            arriving = start.carried.period_of(epoch).map_or(0, |first| start.carried.lower(first, cost));
+            arriving = start.carried.period_containing(epoch).map_or(0, |first| start.carried.lower(first, cost));
             for tally in self.books.tallies.iter_mut().filter(|it| (epoch + 1..=start.epoch).contains(&it.first_epoch))
             {
                 tally.count.carried_debt = tally.count.carried_debt.saturating_sub(arriving);
             }
-            let free = self.books.tally_of(epoch).map(|tally| {
-                if !tally.has(start.epoch) {
+            let free = self.books.tally_for_epoch(epoch).map(|tally| {
+                if !tally.contains_epoch(start.epoch) {
                     tally.join_counts();
                 }
-                let sources = if tally.has(start.epoch) { &mut start.before_reset } else { &mut tally.before_reset };
-                sources.pop(arriving, Source::is_allowance);
+                let sources =
+                    if tally.contains_epoch(start.epoch) { &mut start.before_reset } else { &mut tally.before_reset };
+                sources.pop(arriving, PaymentSource::is_allowance);
                 tally.runs.1.give_back_late(sources, taken_at, cost - arriving)
             });
-            let left = self.unrevoked(&free.unwrap_or_default(), taken_at).map(|(expires_ms, units)| {
+            let left = self.unrevoked_credits(&free.unwrap_or_default(), taken_at).map(|(expires_ms, units)| {
                 let valid = if expires_ms > self.read.date_ms { units } else { 0 };
-                (expires_ms, units - start.sources.cover_overage(Source::Credits { expires_ms }, valid))
+                (expires_ms, units - start.sources.cover_overage(PaymentSource::Credits { expires_ms }, valid))
             });
             start.credits.restore(left);
         }
-        let free = start.uncount(arriving, |sources, units| match self.books.tally_of(start_epoch) {
+        let free = start.remove_units(arriving, |sources, units| match self.books.tally_for_epoch(start_epoch) {
             Some(tally) => tally.runs.0.give_back_late(sources, taken_at, units),
             None => sources.pop_latest(units),
         });
-        start.credits.restore(self.unrevoked(&free, taken_at));
+        start.credits.restore(self.unrevoked_credits(&free, taken_at));
     }
 
-    pub(super) fn book_in_runs(&mut self, step: Step) {
+    pub(super) fn record_step_without_journal(&mut self, step: JournalStep) {
         match step.change {
-            Change::Charge(cost) => {
-                if let Some(tally) = self.begin_tally(step.limit) {
+            BalanceChange::Charge(cost) => {
+                if let Some(tally) = self.ensure_tally(step.limit) {
                     tally.bill_under(Some(step.plan));
                 }
-                self.charge_in_runs(step.limit, cost);
+                self.charge_without_journal(step.limit, cost);
             }
-            Change::Revocation(it) => {
+            BalanceChange::Revocation(it) => {
                 let (at, expires_ms, spent) = (self.read.now, it.expires_ms, it.units - it.revoked);
                 let valid = self.credits_by_expiry().iter().find(|(own, _)| *own == expires_ms);
                 let spent_of_later = it.later.saturating_sub(valid.map_or(0, |(_, units)| *units));
                 self.books.credits.remove(expires_ms, it.revoked);
-                let Withheld(all) = &mut self.books.prepaid.withheld;
+                let WithheldCredits(all) = &mut self.books.prepaid.withheld;
                 all.extend((spent > 0).then_some(Withholding { at, expires_ms, spent_of_later, spent }));
                 all.drain(..all.len().saturating_sub(CREDIT_EXPIRIES_MAX));
             }
-            Change::Reset => {
-                self.books.present().into_iter().for_each(Tally::join_runs);
-                self.follow(step);
+            BalanceChange::Reset => {
+                self.books.current_tally().into_iter().for_each(PeriodTally::join_runs);
+                self.apply_step(step);
             }
-            Change::Purchase { .. } => _ = self.follow(step),
-            Change::Renewal { .. } => _ = self.follow(Step { overage_cap: 0, ..step }),
+            BalanceChange::Purchase { .. } => _ = self.apply_step(step),
+            BalanceChange::Renewal { .. } => _ = self.apply_step(JournalStep { overage_cap: 0, ..step }),
         }
     }
 
-    fn charge_in_runs(&mut self, limit: u64, cost: u64) {
-        if let paid @ 1.. = self.debt(limit).min(self.left_beyond())
-            && let Some(tally) = self.books.present()
+    fn charge_without_journal(&mut self, limit: u64, cost: u64) {
+        if let paid @ 1.. = self.debt(limit).min(self.credits_and_overage_left())
+            && let Some(tally) = self.books.current_tally()
         {
-            tally.sources.pop(paid, Source::is_allowance);
+            tally.sources.pop(paid, PaymentSource::is_allowance);
             (self.debt, self.taken) = (self.debt(limit) - paid, self.taken - paid);
-            self.pay_beyond(paid);
+            self.pay_with_credits_and_overage(paid);
         }
         let included = cost.min(limit.saturating_sub(self.taken));
-        self.pay(Source::Allowance, included);
-        if let owed @ 1.. = self.pay_beyond(cost - included) {
+        self.pay(PaymentSource::Allowance, included);
+        if let owed @ 1.. = self.pay_with_credits_and_overage(cost - included) {
             self.debt = self.debt(limit).saturating_add(owed);
-            self.count(Source::Allowance, owed);
+            self.count(PaymentSource::Allowance, owed);
         }
     }
 
     /// Pays units with credits and then with overage. Returns how many are left unpaid.
-    fn pay_beyond(&mut self, mut units: u64) -> u64 {
+    fn pay_with_credits_and_overage(&mut self, mut units: u64) -> u64 {
         while let Some((expires_ms, spent)) = self.books.credits.spend(units, self.read.date_ms) {
-            self.pay(Source::Credits { expires_ms }, spent);
+            self.pay(PaymentSource::Credits { expires_ms }, spent);
             units -= spent;
         }
         let overage = units.min(self.overage_left());
-        self.pay(Source::Overage, overage);
+        self.pay(PaymentSource::Overage, overage);
         units - overage
     }
 
-    fn pay(&mut self, source: Source, units: u64) {
-        if let Some(tally) = self.books.present().filter(|_| units > 0 && !self.read.bills_roughly()) {
-            tally.runs.0.follow(&tally.sources, source, self.read.now);
+    fn pay(&mut self, source: PaymentSource, units: u64) {
+        if let Some(tally) = self.books.current_tally().filter(|_| units > 0 && !self.read.has_inexact_billing()) {
+            tally.runs.0.start_run_if_cheaper(&tally.sources, source, self.read.now);
         }
         self.count(source, units);
     }
 
-    fn count(&mut self, source: Source, units: u64) {
+    fn count(&mut self, source: PaymentSource, units: u64) {
         if source.is_allowance() {
             self.taken = self.taken.saturating_add(units);
         }
-        self.books.present().into_iter().for_each(|tally| tally.sources.push(source, units));
+        self.books.current_tally().into_iter().for_each(|tally| tally.sources.push(source, units));
     }
 
     /// Removes units that were taken at `taken_at` from the current count, and returns how many it removed. They first
     /// lower the debt.
-    pub(super) fn uncount_in_runs(&mut self, taken_at: ShardTime, units: u64) -> u64 {
-        let debt = if self.read.bills_roughly() { 0 } else { self.debt(self.read.limit).min(units) };
-        let free = self.books.present().map(|tally| {
-            let forgiven = tally.sources.pop(debt, Source::is_allowance).sum(Source::is_any);
+    pub(super) fn remove_units_without_journal(&mut self, taken_at: ShardTime, units: u64) -> u64 {
+        let debt = if self.read.has_inexact_billing() { 0 } else { self.debt(self.read.limit).min(units) };
+        let free = self.books.current_tally().map(|tally| {
+            let forgiven = tally.sources.pop(debt, PaymentSource::is_allowance).sum(PaymentSource::is_any);
             (forgiven, tally.runs.0.give_back(&mut tally.sources, taken_at, units - forgiven))
         });
         let (forgiven, free) = free.unwrap_or((units.min(self.taken), Default::default()));
-        let included = forgiven.saturating_add(free.sum(Source::is_allowance)).min(self.taken);
+        let included = forgiven.saturating_add(free.sum(PaymentSource::is_allowance)).min(self.taken);
         (self.taken, self.debt) = (self.taken - included, self.debt.saturating_sub(included));
         self.restore(&free, taken_at, false);
-        forgiven.saturating_add(free.sum(Source::is_any))
+        forgiven.saturating_add(free.sum(PaymentSource::is_any))
     }
 
     /// Returns credits that were spent at `taken_at` to the key. If that was in an earlier epoch, the current one had
     /// to do without them, so they first replace its overage.
-    fn restore(&mut self, free: &Sources, taken_at: ShardTime, is_earlier: bool) {
-        for (expires_ms, mut units) in self.unrevoked(free, taken_at) {
-            let covers = is_earlier && !self.read.bills_roughly() && expires_ms > self.read.date_ms;
-            if let Some(tally) = self.books.present().filter(|_| covers) {
-                units -= tally.sources.cover_overage(Source::Credits { expires_ms }, units);
+    fn restore(&mut self, free: &PaymentSources, taken_at: ShardTime, is_earlier: bool) {
+        for (expires_ms, mut units) in self.unrevoked_credits(free, taken_at) {
+            let covers = is_earlier && !self.read.has_inexact_billing() && expires_ms > self.read.date_ms;
+            if let Some(tally) = self.books.current_tally().filter(|_| covers) {
+                units -= tally.sources.cover_overage(PaymentSource::Credits { expires_ms }, units);
             }
             if units > 0 {
                 self.books.credits.add(expires_ms, units);
@@ -279,22 +292,22 @@ impl Quota {
         }
     }
 
-    pub(super) fn give_back_in_runs(&mut self, (epoch, taken_at): (u64, ShardTime), cost: u64) -> u64 {
+    pub(super) fn give_back_without_journal(&mut self, (epoch, taken_at): (u64, ShardTime), cost: u64) -> u64 {
         let is_present = epoch == self.epoch;
         let arriving =
             if is_present { cost } else { self.history.as_mut().map_or(0, |it| it.carried.lower(epoch, cost)) };
-        for Tally { count, .. } in self.books.tallies.iter_mut().filter(|tally| tally.first_epoch > epoch) {
+        for PeriodTally { count, .. } in self.books.tallies.iter_mut().filter(|tally| tally.first_epoch > epoch) {
             count.carried_debt = count.carried_debt.saturating_sub(arriving);
         }
-        if let Some(tally) = self.books.tally_of(epoch) {
+        if let Some(tally) = self.books.tally_for_epoch(epoch) {
             tally.count.charged = tally.count.charged.saturating_sub(cost);
             if !is_present {
-                let (sources, runs) = tally.sources_of(epoch);
-                sources.pop(arriving, Source::is_allowance);
+                let (sources, runs) = tally.sources_for_epoch(epoch);
+                sources.pop(arriving, PaymentSource::is_allowance);
                 let free = runs.give_back(sources, taken_at, cost - arriving);
                 self.restore(&free, taken_at, true);
             }
         }
-        self.uncount_in_runs(taken_at, arriving)
+        self.remove_units_without_journal(taken_at, arriving)
     }
 }

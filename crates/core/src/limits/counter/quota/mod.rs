@@ -60,21 +60,24 @@ mod format4;
 mod format5;
 mod format6;
 mod journal;
+mod payment_sources;
 pub(super) mod periods;
 mod report;
-mod shortages;
-mod sources;
+mod shortage_events;
 mod tally;
 mod thresholds;
 
 use serde::{Deserialize, Serialize};
 
-use self::balance::{Carried, Change, Step};
-pub(crate) use self::{balance::Revocation, credits::NEVER_MS, tally::Tally};
-use self::{credits::Credits, format5::Withheld, journal::Journal, shortages::Shortages, sources::Source};
-use super::{ShardDate, Subject, ledger::Ledger};
+use self::balance::{BalanceChange, CarriedDebts, JournalStep};
+pub(crate) use self::{balance::Revocation, credits::NEVER_MS, tally::PeriodTally};
+use self::{
+    credits::Credits, format5::WithheldCredits, journal::Journal, payment_sources::PaymentSource,
+    shortage_events::ShortageState,
+};
+use super::{LimitSubject, ShardDate, ledger::Ledger};
 use crate::limits::bounds::BUCKET_RECHECK_US;
-use crate::limits::policy::{Anchor, Period, PeriodUnit, UNLIMITED};
+use crate::limits::policy::{Period, PeriodAnchor, PeriodUnit, UNLIMITED};
 use crate::{codec, format::Format, time::ShardTime};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -97,18 +100,18 @@ pub(crate) struct Quota {
     pub(crate) ledger: Ledger,
     /// The state that later formats keep across periods and policy edits. It is `None` at format 3.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    history: Option<History>,
+    history: Option<QuotaHistory>,
     #[serde(default, skip_serializing_if = "codec::is_default")]
     pub(crate) books: QuotaAccounting,
     #[serde(skip)]
-    read: Reading,
+    read: QuotaReadContext,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct History {
+pub(super) struct QuotaHistory {
     /// The policy revision up to which edits have been applied to this row.
     revision: u64,
-    carried: Carried,
+    carried: CarriedDebts,
     /// How often the shard's date had been set back when the row was last brought up to date.
     set_backs: u32,
     /// For each threshold in `told`, the highest limit under which it was published.
@@ -121,28 +124,28 @@ pub(super) struct History {
 pub(crate) struct QuotaAccounting {
     credits: Credits,
     /// The totals of the periods that are not final yet, oldest first.
-    pub(crate) tallies: Vec<Tally>,
+    pub(crate) tallies: Vec<PeriodTally>,
     #[serde(default, skip_serializing_if = "codec::is_default")]
-    prepaid: Prepaid,
+    prepaid: CreditState,
 }
 
 /// The state around a key's credits, apart from their balance: the shortage events that were published, and the record
 /// of how they were spent.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct Prepaid {
-    shortages: Shortages,
-    withheld: Withheld,
+struct CreditState {
+    shortages: ShortageState,
+    withheld: WithheldCredits,
     #[serde(default, skip_serializing_if = "codec::is_default")]
     journal: Journal,
 }
 
 impl QuotaAccounting {
-    fn present(&mut self) -> Option<&mut Tally> {
+    fn current_tally(&mut self) -> Option<&mut PeriodTally> {
         self.tallies.last_mut().filter(|tally| !tally.has_ended)
     }
 
-    fn tally_of(&mut self, epoch: u64) -> Option<&mut Tally> {
-        self.tallies.iter_mut().find(|tally| tally.has(epoch))
+    fn tally_for_epoch(&mut self, epoch: u64) -> Option<&mut PeriodTally> {
+        self.tallies.iter_mut().find(|tally| tally.contains_epoch(epoch))
     }
 
     pub(crate) fn has_credits(&self) -> bool {
@@ -152,14 +155,14 @@ impl QuotaAccounting {
 
 /// The date, the policy's settings and the format as of the moment when the quota's row was read. It is not stored.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Reading {
+pub(super) struct QuotaReadContext {
     date: Option<ShardDate>,
     date_ms: u64,
     /// Whether the shard has a date that was set in this Raft term, and the offsets of the policy's time zone.
     is_current: bool,
     /// The policy's notification thresholds as a bit set. Bit n stands for n %.
     thresholds: u128,
-    calendar: Option<(PeriodUnit, Option<Anchor>)>,
+    calendar: Option<(PeriodUnit, Option<PeriodAnchor>)>,
     now: ShardTime,
     format: Format,
     /// Whether the shard's format has no journals. Unlike `format`, this is set even if the row could not be brought up
@@ -183,9 +186,9 @@ fn idle_overage(limit: u64, cap: u64) -> u64 {
     if limit < cap && cap < UNLIMITED { cap } else { 0 }
 }
 
-impl Reading {
+impl QuotaReadContext {
     fn overage_pays_debts(&self) -> bool {
-        !self.bills_roughly() && idle_overage(self.limit, self.overage_cap) > 0
+        !self.has_inexact_billing() && idle_overage(self.limit, self.overage_cap) > 0
     }
 
     fn longest_period_ms(&self) -> u64 {
@@ -209,22 +212,22 @@ impl Quota {
         Some((self.read.date.as_ref()?, self.read.date_ms))
     }
 
-    pub(crate) fn switch(&mut self, of: &Subject<'_>, plan: Option<&str>) {
+    pub(crate) fn switch_plan(&mut self, of: &LimitSubject<'_>, plan: Option<&str>) {
         self.plan = plan.map(str::to_owned);
-        self.read_overage(of);
+        self.load_limits(of);
     }
 
-    fn read_overage(&mut self, of: &Subject<'_>) {
+    fn load_limits(&mut self, of: &LimitSubject<'_>) {
         self.read.limit = of.effective_limit(self.plan.as_deref()).limit();
         self.read.overage_cap = self.history.as_ref().map_or(0, |_| of.spec().overage(of.key, self.plan.as_deref()));
         if !self.lacks_journal() {
-            self.books.prepaid.journal.idle_overage = self.unlisted_overage(of);
+            self.books.prepaid.journal.idle_overage = self.overage_in_unread_periods(of);
         }
     }
 
     /// Returns how much overage pays off a debt in each period in which the row is never read. It is 0 if the policy
     /// keeps periods, because that overage must appear on the period's own billing line.
-    fn unlisted_overage(&self, of: &Subject<'_>) -> u64 {
+    fn overage_in_unread_periods(&self, of: &LimitSubject<'_>) -> u64 {
         let (limit, cap) =
             (of.effective_limit(self.plan.as_deref()).limit(), of.spec().overage(of.key, self.plan.as_deref()));
         if of.spec().keep_periods() == 0 { idle_overage(limit, cap) } else { 0 }
@@ -232,12 +235,12 @@ impl Quota {
 
     /// Starts a new count with nothing used. Credits stay, and thresholds that were published are not published again.
     pub(crate) fn reset(&mut self, now: ShardTime) {
-        self.book(self.beginning(self.read.limit, Change::Reset, now));
+        self.record_step(self.new_count_step(self.read.limit, BalanceChange::Reset, now));
     }
 
     /// Returns a step that starts a new count, for a reset or a new period.
-    fn beginning(&self, limit: u64, change: Change, now: ShardTime) -> Step {
-        Step { epoch: now.0.max(self.next_epoch()), ..self.step(limit, change) }
+    fn new_count_step(&self, limit: u64, change: BalanceChange, now: ShardTime) -> JournalStep {
+        JournalStep { epoch: now.0.max(self.next_epoch()), ..self.step(limit, change) }
     }
 
     /// Returns the epoch of the latest step.
@@ -250,12 +253,12 @@ impl Quota {
     }
 
     /// Returns the epoch that a charge would have now.
-    pub(crate) fn epoch_of_charge(&self) -> u64 {
-        self.step(self.read.limit, Change::Charge(0)).epoch
+    pub(crate) fn next_charge_epoch(&self) -> u64 {
+        self.step(self.read.limit, BalanceChange::Charge(0)).epoch
     }
 
     /// Returns whether an epoch belongs to the current count, which began with the last reset or new period.
-    pub(crate) fn counts(&self, epoch: u64) -> bool {
+    pub(crate) fn is_in_current_count(&self, epoch: u64) -> bool {
         (self.epoch..=self.last_epoch()).contains(&epoch)
     }
 
@@ -266,12 +269,12 @@ impl Quota {
     }
 
     fn used(&self) -> u64 {
-        self.counted().saturating_sub(self.ledger.total())
+        self.total_charged().saturating_sub(self.ledger.total())
     }
 
     /// Returns the units of the current count from all sources, including reservations.
-    fn counted(&self) -> u64 {
-        self.taken.saturating_add(self.paid_by(|it| it != Source::Allowance))
+    fn total_charged(&self) -> u64 {
+        self.taken.saturating_add(self.paid_by(|it| it != PaymentSource::Allowance))
     }
 
     /// Returns the time until expiry should next check the row, or `None` if deleting it would lose nothing.

@@ -5,20 +5,20 @@
 //! by the unit and the anchor in force at that time. So the calendar stands still after the time zone moves west, and
 //! skips ahead after it moves east. A period pays off a debt with the limit that is in force when it ends.
 
-use super::balance::{Change, Step};
-use super::{Reading, format5};
+use super::balance::{BalanceChange, JournalStep};
+use super::{QuotaReadContext, format5};
 use crate::limits::bounds::SKIPPED_PERIODS_MAX;
-use crate::limits::counter::{Quota, SetBack, ShardDate, Subject};
-use crate::limits::policy::{Anchor, Calendar, PeriodUnit, Zone};
+use crate::limits::counter::{DateSetBack, LimitSubject, Quota, ShardDate};
+use crate::limits::policy::{Calendar, PeriodAnchor, PeriodUnit, ZoneOffsets};
 use crate::rows::{ReadRows, RowsError, read};
 use crate::{codec::keys, format::Format, time::ShardTime};
 
 /// The inputs that determine a quota's periods, besides its own row.
 #[derive(Clone, Copy)]
-pub(crate) struct Schedule<'a> {
-    pub(crate) of: &'a Subject<'a>,
+pub(crate) struct PeriodContext<'a> {
+    pub(crate) of: &'a LimitSubject<'a>,
     pub(crate) calendar: &'a Calendar,
-    pub(crate) anchor: Option<Anchor>,
+    pub(crate) anchor: Option<PeriodAnchor>,
     pub(crate) rows: &'a dyn ReadRows,
     pub(crate) now: ShardTime,
     pub(crate) term: u64,
@@ -27,31 +27,31 @@ pub(crate) struct Schedule<'a> {
 impl Quota {
     /// Brings the quota up to the shard's date, as far as that is known. With `has_new_anchor`, it must already have
     /// caught up under the previous anchor.
-    pub(crate) fn catch_up(&mut self, schedule: Schedule<'_>, has_new_anchor: bool) -> Result<(), RowsError> {
-        let Schedule { calendar, rows, now, .. } = schedule;
+    pub(crate) fn catch_up(&mut self, schedule: PeriodContext<'_>, has_new_anchor: bool) -> Result<(), RowsError> {
+        let PeriodContext { calendar, rows, now, .. } = schedule;
         self.ledger.expire(now);
         self.books.tallies.iter_mut().for_each(|tally| tally.expire(now));
         let format = Format::of(rows)?;
         let lacks_journals = format5::lacks_journals(format);
-        self.read = Reading { now, lacks_journals, ..Reading::default() };
+        self.read = QuotaReadContext { now, lacks_journals, ..QuotaReadContext::default() };
         let Some(date) = ShardDate::of(rows)? else { return Ok(()) };
         let date_ms = date.now_ms(now);
         self.read.date_ms = date_ms;
         self.books.credits.forget_expired(date_ms);
-        let zone = || read::<Zone>(rows, &keys::zone(&calendar.time_zone));
+        let zone = || read::<ZoneOffsets>(rows, &keys::zone(&calendar.time_zone));
         let set_back = date.set_back.unwrap_or_default();
-        if self.history.is_none() && !self.begin_history(schedule, date_ms, set_back, zone)? {
+        if self.history.is_none() && !self.catch_up_format3_row(schedule, date_ms, set_back, zone)? {
             return Ok(());
         }
         let newest = (schedule.of.chain.revision(), set_back.count);
         let has_lagged = self.history.as_ref().is_some_and(|it| (it.revision, it.set_backs) != newest);
         if self.history.is_some() && (has_lagged || has_new_anchor || date_ms >= self.period.end_ms) {
             let Some(zone) = zone()? else { return Ok(()) };
-            let reached_s = self.follow_edits(schedule, set_back, &zone);
+            let reached_s = self.apply_policy_edits(schedule, set_back, &zone);
             self.read.format = format;
             self.move_to_date(schedule, &zone, reached_s, has_new_anchor);
         }
-        self.read = Reading {
+        self.read = QuotaReadContext {
             is_current: date.term == schedule.term,
             date: Some(date),
             date_ms,
@@ -61,11 +61,11 @@ impl Quota {
             format,
             lacks_journals,
             has_lagged,
-            ..Reading::default()
+            ..QuotaReadContext::default()
         };
-        self.read_overage(schedule.of);
+        self.load_limits(schedule.of);
         self.books.prepaid.withheld.expire(now);
-        self.watch_credits();
+        self.track_unrecorded_credits();
         if self.read.overage_pays_debts() {
             self.read.has_lagged |= self.pay_debt(self.read.limit);
         }
@@ -74,8 +74,13 @@ impl Quota {
 
     /// Applies the policy edits that the row has missed, in order, and returns the latest local time among all edits.
     /// If the date was set back, the row and the earlier edits count as no later than the time that it was set back to.
-    pub(super) fn follow_edits(&mut self, schedule: Schedule<'_>, set_back: SetBack, zone: &Zone) -> Option<i64> {
-        let (Schedule { of, calendar, anchor, now, .. }, history) = (schedule, self.history.as_mut()?);
+    pub(super) fn apply_policy_edits(
+        &mut self,
+        schedule: PeriodContext<'_>,
+        set_back: DateSetBack,
+        zone: &ZoneOffsets,
+    ) -> Option<i64> {
+        let (PeriodContext { of, calendar, anchor, now, .. }, history) = (schedule, self.history.as_mut()?);
         let followed = std::mem::replace(&mut history.revision, of.chain.revision());
         let edits = of.chain.quota_edits();
         let next_edit = edits.iter().find(|edit| edit.revision > set_back.revision);
@@ -94,7 +99,7 @@ impl Quota {
             let local_s = *reached_s.insert(reached_s.map_or(local_s, |before: i64| before.max(local_s)));
             if edit.revision > followed {
                 if std::mem::replace(&mut has_moved, true) {
-                    self.move_tally(edit.former_unit, &Zone::fixed(edit.former_offset_s), anchor);
+                    self.update_tally_bounds(edit.former_unit, &ZoneOffsets::fixed(edit.former_offset_s), anchor);
                 }
                 let limit = of.chain.limit_under(of.key, self.plan.as_deref(), edit.revision - 1);
                 self.begin_period(edit.former_unit.number_at(anchor, local_s), (limit, overage), now);
@@ -112,52 +117,56 @@ impl Quota {
     /// renumbered, and the count is not renewed.
     pub(super) fn move_to_date(
         &mut self,
-        schedule: Schedule<'_>,
-        zone: &Zone,
+        schedule: PeriodContext<'_>,
+        zone: &ZoneOffsets,
         reached_s: Option<i64>,
         keeps_count: bool,
     ) {
-        let Schedule { of, calendar: &Calendar { unit, .. }, anchor, now, .. } = schedule;
+        let PeriodContext { of, calendar: &Calendar { unit, .. }, anchor, now, .. } = schedule;
         let reached = reached_s.map_or(i64::MIN, |local_s| unit.number_at(anchor, local_s));
         let number = unit.period(zone, anchor, self.read.date_ms).number.max(reached);
         if keeps_count {
             self.period.number = number;
         }
-        self.move_tally(unit, zone, anchor);
+        self.update_tally_bounds(unit, zone, anchor);
         self.pay_in_skipped_periods(schedule, zone, number);
-        self.begin_period(number, (of.effective_limit(self.plan.as_deref()).limit(), self.unlisted_overage(of)), now);
+        self.begin_period(
+            number,
+            (of.effective_limit(self.plan.as_deref()).limit(), self.overage_in_unread_periods(of)),
+            now,
+        );
         // Cap the period number. Newer time zone data can put a row one period ahead, but only a damaged row is
         // further.
-        self.period = unit.numbered(zone, anchor, self.period.number.min(number + 1));
+        self.period = unit.period_by_number(zone, anchor, self.period.number.min(number + 1));
     }
 
     /// Lets each skipped period before `present` pay off debt with its overage, on its own billing line. The period
     /// closer reads a row in every kept period, so one is skipped only if the date jumped or the cluster was down.
-    fn pay_in_skipped_periods(&mut self, schedule: Schedule<'_>, zone: &Zone, present: i64) {
-        let Schedule { of, calendar: &Calendar { unit, .. }, anchor, now, .. } = schedule;
+    fn pay_in_skipped_periods(&mut self, schedule: PeriodContext<'_>, zone: &ZoneOffsets, present: i64) {
+        let PeriodContext { of, calendar: &Calendar { unit, .. }, anchor, now, .. } = schedule;
         let limit = of.effective_limit(self.plan.as_deref()).limit();
-        if self.read.skips_payments() || of.spec().keep_periods() == 0 {
+        if self.read.skipped_periods_pay_nothing() || of.spec().keep_periods() == 0 {
             return;
         }
         for number in (self.period.number.saturating_add(1)..present).take(SKIPPED_PERIODS_MAX) {
-            self.read_overage(of);
+            self.load_limits(of);
             if self.debt(limit) == 0 || !self.read.overage_pays_debts() {
                 return;
             }
             self.begin_period(number, (limit, 0), now);
-            (self.period, self.read.calendar) = (unit.numbered(zone, anchor, number), Some((unit, anchor)));
+            (self.period, self.read.calendar) = (unit.period_by_number(zone, anchor, number), Some((unit, anchor)));
             self.pay_debt(limit);
         }
     }
 
     /// Updates the end of the current tally to that of its period in this calendar. If an edit has moved the end into
     /// the past, the period ends at the edit.
-    fn move_tally(&mut self, unit: PeriodUnit, zone: &Zone, anchor: Option<Anchor>) {
-        if let Some(tally) = self.books.present() {
+    fn update_tally_bounds(&mut self, unit: PeriodUnit, zone: &ZoneOffsets, anchor: Option<PeriodAnchor>) {
+        if let Some(tally) = self.books.current_tally() {
             let number = unit.bounded(anchor, self.period.number);
-            let mut period = unit.numbered(zone, anchor, number);
+            let mut period = unit.period_by_number(zone, anchor, number);
             period.end_ms = period.end_ms.max(self.read.edited_ms);
-            tally.follow((unit, period, unit.last_day(anchor, number)));
+            tally.set_bounds((unit, period, unit.last_day(anchor, number)));
         }
     }
 
@@ -167,8 +176,8 @@ impl Quota {
         let Ok(passed @ 1..) = u64::try_from(number.saturating_sub(self.period.number)) else { return };
         self.history.iter_mut().for_each(|history| history.told_under.clear());
         self.books.prepaid.shortages.begin_period();
-        let renewal = Change::Renewal { skipped: passed - 1, forgiven: 0 };
-        self.book(Step { overage_cap, ..self.beginning(limit, renewal, now) });
+        let renewal = BalanceChange::Renewal { skipped: passed - 1, forgiven: 0 };
+        self.record_step(JournalStep { overage_cap, ..self.new_count_step(limit, renewal, now) });
         (self.told, self.period.number) = (0, number);
     }
 }

@@ -1,8 +1,8 @@
 //! Builds a check's result for a quota: the remaining units, the waits and the usage.
 
-use super::{Quota, sources::Source};
-use crate::limits::bounds::{BURST_MAX, RETURN_RETRY_US};
-use crate::limits::results::{Beyond, ItemResult, Metered, Usage};
+use super::{Quota, payment_sources::PaymentSource};
+use crate::limits::bounds::{BURST_MAX, RESERVATION_RETRY_US};
+use crate::limits::results::{ItemResult, QuotaBreakdown, Usage, UsageKind};
 
 impl Quota {
     /// Returns the microseconds after which `cost` fits into a later period, together with the remaining debt. `None`
@@ -22,16 +22,17 @@ impl Quota {
     }
 
     /// Returns the split into allowance, credits and overage, or `None` for a plain quota that has only an allowance.
-    fn beyond(&self, limit: u64) -> Option<Beyond> {
-        let (prepaid, overage) = (self.paid_by(Source::is_credits), self.paid_by(Source::is_overage));
-        let beyond = Beyond {
+    fn beyond(&self, limit: u64) -> Option<QuotaBreakdown> {
+        let (prepaid, overage) = (self.paid_by(PaymentSource::is_credits), self.paid_by(PaymentSource::is_overage));
+        let beyond = QuotaBreakdown {
             allowance: Some(limit),
             credits: self.credits(),
             prepaid,
             overage,
             overage_cap: self.read.overage_cap,
         };
-        Some(beyond).filter(|it| limit == 0 || *it != Beyond { allowance: Some(limit), ..Beyond::default() })
+        Some(beyond)
+            .filter(|it| limit == 0 || *it != QuotaBreakdown { allowance: Some(limit), ..QuotaBreakdown::default() })
     }
 
     pub(crate) fn report(&self, limit: u64, cost: u64, allowed: bool) -> ItemResult {
@@ -39,7 +40,7 @@ impl Quota {
         let retry_after_us = match allowed {
             true => Some(0),
             false if is_denied_by_reservations => {
-                Some(self.until_renewed_us(limit, cost).map_or(RETURN_RETRY_US, |us| us.min(RETURN_RETRY_US)))
+                Some(self.until_renewed_us(limit, cost).map_or(RESERVATION_RETRY_US, |us| us.min(RESERVATION_RETRY_US)))
             }
             false => self.until_renewed_us(limit, cost),
         };
@@ -47,13 +48,13 @@ impl Quota {
         let parts = beyond.iter().flat_map(|it| [it.credits, it.prepaid, it.overage.max(it.overage_cap)]);
         let capacity = parts.fold(limit, u64::saturating_add).min(BURST_MAX);
         let usage = Usage {
-            metered: Metered::Quota(self.period),
+            metered: UsageKind::Quota(self.period),
             plan: self.plan.clone(),
             used: self.used(),
             reserved: self.ledger.total(),
             debt: self.debt(limit),
             is_denied_by_reservations,
-            owes_notice: !allowed && self.owes_notice(limit, cost),
+            owes_notice: !allowed && self.denial_needs_event(limit, cost),
             beyond,
         };
         let renewed_us = self.until_renewed_us(limit, if self.history.is_some() { 1 } else { limit });

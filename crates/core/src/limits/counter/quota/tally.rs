@@ -4,20 +4,20 @@
 use serde::{Deserialize, Serialize};
 
 use super::balance::BilledPlan;
-use super::format5::Runs;
-use super::sources::{Source, Sources};
+use super::format5::SourceRuns;
+use super::payment_sources::{PaymentSource, PaymentSources};
 use crate::faults::{self, Fault};
 use crate::limits::bounds::LATE_SETTLE_US;
-use crate::limits::counter::{Claim, Ending, Purpose};
+use crate::limits::counter::{Claim, ClaimPurpose, ExpiringAmounts};
 use crate::limits::policy::{Day, Period, PeriodUnit};
 use crate::limits::results::PeriodCount;
 use crate::time::ShardTime;
 
 /// The granularity to which the settlement deadlines of leases are rounded up, so that their list stays short.
-const GRAIN_US: u64 = 300_000_000;
+const SETTLE_ROUNDING_US: u64 = 300_000_000;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Tally {
+pub(crate) struct PeriodTally {
     /// The period's first epoch, which identifies the tally. Each journal step starts a further epoch.
     pub(crate) first_epoch: u64,
     /// The period's latest epoch.
@@ -27,11 +27,11 @@ pub(crate) struct Tally {
     pub(crate) last_day: Day,
     pub(crate) has_ended: bool,
     /// The sources that paid for the units since the last reset, including the debt that the period began with.
-    pub(super) sources: Sources,
+    pub(super) sources: PaymentSources,
     /// The sources that paid for the units before the last reset, which are still billed.
-    pub(super) before_reset: Sources,
+    pub(super) before_reset: PaymentSources,
     /// The estimates of the leases that can still be settled, by their deadlines.
-    pub(super) unsettled: Ending,
+    pub(super) unsettled: ExpiringAmounts,
     holds: u32,
     /// The time until which a refund, or the settlement of a format 3 lease, can still arrive.
     open_until: ShardTime,
@@ -39,13 +39,13 @@ pub(crate) struct Tally {
     pub(crate) filed: Option<(Day, u64)>,
     /// Format 5's run boundaries for `sources`, and for `before_reset`.
     #[serde(default, skip_serializing_if = "crate::codec::is_default")]
-    pub(super) runs: (Runs, Runs),
+    pub(super) runs: (SourceRuns, SourceRuns),
 }
 
-impl Tally {
-    pub(super) fn new(epoch: u64, (unit, period, last_day): (PeriodUnit, Period, Day), debt: u64) -> Tally {
+impl PeriodTally {
+    pub(super) fn new(epoch: u64, (unit, period, last_day): (PeriodUnit, Period, Day), debt: u64) -> PeriodTally {
         let Period { start_ms, end_ms, .. } = period;
-        Tally {
+        PeriodTally {
             first_epoch: epoch,
             epoch,
             count: PeriodCount {
@@ -61,9 +61,9 @@ impl Tally {
             },
             last_day,
             has_ended: false,
-            sources: Sources::of_debt(debt),
-            before_reset: Sources::default(),
-            unsettled: Ending::default(),
+            sources: PaymentSources::from_debt(debt),
+            before_reset: PaymentSources::default(),
+            unsettled: ExpiringAmounts::default(),
             holds: 0,
             open_until: ShardTime::ZERO,
             filed: None,
@@ -72,7 +72,7 @@ impl Tally {
     }
 
     /// Updates the period's unit and end. Its start stays, unless the date was set back to before it.
-    pub(super) fn follow(&mut self, (unit, period, last_day): (PeriodUnit, Period, Day)) {
+    pub(super) fn set_bounds(&mut self, (unit, period, last_day): (PeriodUnit, Period, Day)) {
         let has_moved = self.count.end_ms != period.end_ms;
         (self.count.unit, self.count.end_ms, self.last_day) = (unit, period.end_ms, last_day);
         if has_moved && self.count.start_ms >= period.end_ms {
@@ -81,9 +81,14 @@ impl Tally {
     }
 
     pub(crate) fn count(&self) -> PeriodCount {
-        let sum =
-            |is_meant: fn(Source) -> bool| self.sources.sum(is_meant).saturating_add(self.before_reset.sum(is_meant));
-        PeriodCount { prepaid: sum(Source::is_credits), overage: sum(Source::is_overage), ..self.count.clone() }
+        let sum = |is_selected: fn(PaymentSource) -> bool| {
+            self.sources.sum(is_selected).saturating_add(self.before_reset.sum(is_selected))
+        };
+        PeriodCount {
+            prepaid: sum(PaymentSource::is_credits),
+            overage: sum(PaymentSource::is_overage),
+            ..self.count.clone()
+        }
     }
 
     pub(super) fn billed_plan(&self) -> BilledPlan {
@@ -101,7 +106,7 @@ impl Tally {
         self.count.end_ms
     }
 
-    pub(super) fn has(&self, epoch: u64) -> bool {
+    pub(super) fn contains_epoch(&self, epoch: u64) -> bool {
         (self.first_epoch..=self.epoch).contains(&epoch)
     }
 
@@ -118,19 +123,19 @@ impl Tally {
         self.open_until = self.open_until.max(until);
     }
 
-    pub(super) fn await_claim(&mut self, claim: &Claim) {
+    pub(super) fn keep_open_for_claim(&mut self, claim: &Claim) {
         match claim.purpose {
-            _ if claim.is_listed => self.stay_open_until(settled_by(claim)),
-            Purpose::Lease => self.unsettled.add(settled_by(claim), claim.cost),
-            Purpose::Hold | Purpose::HeldLease => self.holds = self.holds.saturating_add(1),
+            _ if claim.is_listed => self.stay_open_until(settlement_deadline(claim)),
+            ClaimPurpose::Lease => self.unsettled.add(settlement_deadline(claim), claim.cost),
+            ClaimPurpose::Hold | ClaimPurpose::HeldLease => self.holds = self.holds.saturating_add(1),
         }
     }
 
     pub(super) fn end_claim(&mut self, claim: &Claim) {
         match claim.purpose {
             _ if claim.is_listed => {}
-            Purpose::Lease => self.unsettled.remove(settled_by(claim), claim.cost),
-            Purpose::Hold | Purpose::HeldLease => self.holds = self.holds.saturating_sub(1),
+            ClaimPurpose::Lease => self.unsettled.remove(settlement_deadline(claim), claim.cost),
+            ClaimPurpose::Hold | ClaimPurpose::HeldLease => self.holds = self.holds.saturating_sub(1),
         }
     }
 
@@ -145,8 +150,8 @@ impl Tally {
     /// Returns for how long a refund or a settlement may still change the totals. A hold has no known end, so it counts
     /// as at least [`SETTLE_ROUNDING_US`].
     pub(crate) fn may_change_for_us(&self, now: ShardTime) -> u64 {
-        let until = self.unsettled.last_end().map_or(self.open_until, |end| end.max(self.open_until));
-        let us = until.since_us(now).max(if self.has_holds() { GRAIN_US } else { 0 });
+        let until = self.unsettled.last_expiry().map_or(self.open_until, |end| end.max(self.open_until));
+        let us = until.since_us(now).max(if self.has_holds() { SETTLE_ROUNDING_US } else { 0 });
         if faults::active(Fault::CloseEarly) { 0 } else { us }
     }
 
@@ -163,6 +168,6 @@ impl Tally {
 }
 
 /// Returns the deadline after which a claim can no longer be settled.
-pub(super) fn settled_by(claim: &Claim) -> ShardTime {
-    ShardTime(claim.ends_at.plus_us(LATE_SETTLE_US).0.div_ceil(GRAIN_US).saturating_mul(GRAIN_US))
+pub(super) fn settlement_deadline(claim: &Claim) -> ShardTime {
+    ShardTime(claim.ends_at.plus_us(LATE_SETTLE_US).0.div_ceil(SETTLE_ROUNDING_US).saturating_mul(SETTLE_ROUNDING_US))
 }

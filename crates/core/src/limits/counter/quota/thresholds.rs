@@ -2,12 +2,12 @@
 //! period, and again only under a higher limit.
 
 use super::Quota;
-use crate::limits::{LimitEvent, LimitNotice, counter::Subject};
+use crate::limits::{LimitEvent, LimitNotice, counter::LimitSubject};
 
 impl Quota {
     /// Returns the policy's thresholds that can still be published under this limit, as a bit set in which bit n stands
     /// for n %.
-    fn untold(&self, limit: u64) -> u128 {
+    fn unpublished_thresholds(&self, limit: u64) -> u128 {
         let under_less = self.history.iter().flat_map(|it| &it.told_under).filter(|(_, then)| *then < limit);
         self.read.thresholds & under_less.fold(!self.told, |bits, (percent, _)| bits | 1 << percent.min(&100))
     }
@@ -22,21 +22,28 @@ impl Quota {
     }
 
     /// Returns whether denying `cost` has to publish an event.
-    pub(crate) fn owes_notice(&self, limit: u64, cost: u64) -> bool {
-        self.owes_threshold(limit, cost) || self.shortages_at_refusal(cost).contains(&true)
+    pub(crate) fn denial_needs_event(&self, limit: u64, cost: u64) -> bool {
+        self.denial_reaches_threshold(limit, cost) || self.shortages_at_refusal(cost).contains(&true)
     }
 
     /// Returns whether denying `cost` has to publish the threshold of 100 %.
-    fn owes_threshold(&self, limit: u64, cost: u64) -> bool {
+    fn denial_reaches_threshold(&self, limit: u64, cost: u64) -> bool {
         // The denial of a cost that could never fit doesn't show that the quota is used up.
         let can_fit = cost <= limit || limit == 0 || self.history.is_none();
-        can_fit && self.untold(limit) & 1 << 100 != 0 && !self.fits_without(limit, cost, self.ledger.total())
+        can_fit
+            && self.unpublished_thresholds(limit) & 1 << 100 != 0
+            && !self.fits_without(limit, cost, self.ledger.total())
     }
 
     /// Returns an event for each threshold that is newly reached, and marks those as published.
-    pub(crate) fn take_reached(&mut self, of: &Subject<'_>, limit: u64, refused: Option<u64>) -> Vec<LimitNotice> {
-        let is_refused = refused.is_some_and(|cost| self.owes_threshold(limit, cost));
-        let (untold, used) = (self.untold(limit), self.used());
+    pub(crate) fn take_threshold_events(
+        &mut self,
+        of: &LimitSubject<'_>,
+        limit: u64,
+        refused: Option<u64>,
+    ) -> Vec<LimitNotice> {
+        let is_refused = refused.is_some_and(|cost| self.denial_reaches_threshold(limit, cost));
+        let (untold, used) = (self.unpublished_thresholds(limit), self.used());
         let used_percent = (u128::from(used.min(self.taken)) * 100).checked_div(limit.into()).unwrap_or(0).min(100);
         let reached = untold & (((2 << used_percent) - 1) | u128::from(is_refused) << 100);
         let Some(date) = self.read.date.clone().filter(|_| reached != 0) else { return Vec::new() };

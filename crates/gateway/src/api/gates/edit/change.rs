@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use onceward_core::gates::Candidates;
+use onceward_core::gates::SuccessorCandidates;
 
 use super::{Link, Route, Written};
 
@@ -56,37 +56,37 @@ impl Change<'_> {
 
     /// Returns the secrets that may later replace one that the route still has. Returns `None` if the stored route has
     /// neither that secret nor a predecessor of it.
-    pub(super) fn candidates_of_kept(&self, secret: u32) -> Option<Candidates> {
+    pub(super) fn candidates_of_kept(&self, secret: u32) -> Option<SuccessorCandidates> {
         let Link { from, to, inherits_all: is_whole } = self.link;
         let leads_to_it = |it: &u32| to.secrets.line(*it).any(|next| next == secret);
         let known = if from.has(secret) { secret } else { from.secrets.present.iter().copied().find(leads_to_it)? };
         // If another route is given the secret, only those that it gets too belong to the same subscriber.
         let goes_with_it = |other| !is_whole || self.takers(known).all(|taker| other != known && taker.has(other));
         let before = from.secrets.candidates(known)?;
-        Some(Candidates::Open(self.with_added(before.secrets().filter(|it| to.has(*it) && goes_with_it(*it)))))
+        Some(SuccessorCandidates::Open(self.with_added(before.secrets().filter(|it| to.has(*it) && goes_with_it(*it)))))
     }
 
     /// Returns the secrets that may sign in place of one that the route no longer has. Returns `None` if the stored
     /// route doesn't know that secret.
-    pub(super) fn candidates_of_lost(&self, secret: u32) -> Option<Candidates> {
+    pub(super) fn candidates_of_lost(&self, secret: u32) -> Option<SuccessorCandidates> {
         let Link { from, to, inherits_all: is_whole } = self.link;
         let last = from.secrets.line(secret).last()?;
         let is_taken = || self.takers(last).next().is_some();
         let before = match from.secrets.candidates(last)? {
-            _ if to.has(last) => return Some(Candidates::Open([last].into())),
-            Candidates::Open(before) => before,
-            Candidates::InDoubt(_) if is_taken() => return Some(Candidates::SplitOff),
-            Candidates::InDoubt(hash) if hash == to.path_and_inbox_hash() => {
-                return Some(Candidates::Open(to.secrets.present.iter().copied().collect()));
+            _ if to.has(last) => return Some(SuccessorCandidates::Open([last].into())),
+            SuccessorCandidates::Open(before) => before,
+            SuccessorCandidates::InDoubt(_) if is_taken() => return Some(SuccessorCandidates::SplitOff),
+            SuccessorCandidates::InDoubt(hash) if hash == to.path_and_inbox_hash() => {
+                return Some(SuccessorCandidates::Open(to.secrets.present.iter().copied().collect()));
             }
             settled => return Some(settled),
         };
         let is_removed_now = from.has(last);
         if is_removed_now && self.splits_off(last) {
             return Some(if before.is_empty() || is_taken() {
-                Candidates::SplitOff
+                SuccessorCandidates::SplitOff
             } else {
-                Candidates::InDoubt(from.path_and_inbox_hash())
+                SuccessorCandidates::InDoubt(from.path_and_inbox_hash())
             });
         }
         // A candidate that has moved away stays in the list, so that an older secret isn't used in its place.
@@ -95,7 +95,7 @@ impl Change<'_> {
         // If a candidate is being rotated, the added secrets replace that candidate, which has its own entry.
         let rotates_one = before.iter().any(|it| !to.has(*it) && !has_left(it));
         if (divides || rotates_one) && !is_removed_now && before.iter().any(has_left) {
-            return Some(Candidates::Closed(before));
+            return Some(SuccessorCandidates::Closed(before));
         }
         let mut after = self.with_added(before.iter().copied().filter(|it| to.has(*it) || has_left(it)));
         if is_removed_now || before.iter().any(|it| !to.has(*it)) {
@@ -105,6 +105,10 @@ impl Change<'_> {
         if after.is_empty() {
             after.extend(&to.secrets.present);
         }
-        Some(if divides && after.iter().any(has_left) { Candidates::Closed(after) } else { Candidates::Open(after) })
+        Some(if divides && after.iter().any(has_left) {
+            SuccessorCandidates::Closed(after)
+        } else {
+            SuccessorCandidates::Open(after)
+        })
     }
 }

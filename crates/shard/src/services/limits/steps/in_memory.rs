@@ -9,7 +9,7 @@ use std::{sync::Arc, time::Duration};
 use futures::future::join_all;
 use onceward_core::{
     cluster::{NodeId, ShardId},
-    limits::{Decision, HeldAhead, HoldId, Others, bounds::HOLD_LEASE_US},
+    limits::{Decision, HoldId, MemoryHoldReply, OtherShardsStatus, bounds::HOLD_LEASE_US},
 };
 use onceward_transport::{CallError, Request, TrafficClass};
 use tokio::time::{Instant, timeout};
@@ -50,7 +50,7 @@ pub(super) enum InMemory {
 pub(super) async fn decide(
     router: &Arc<Router>,
     parts: &[Part],
-    others: Others,
+    others: OtherShardsStatus,
     wait: Wait,
 ) -> Result<InMemory, CheckError> {
     let asked: Vec<_> = parts.iter().map(|part| router.begin_call(part.shard, wait)).collect();
@@ -64,23 +64,23 @@ pub(super) async fn decide(
     Ok(answer)
 }
 
-async fn hold_all(router: &Arc<Router>, parts: &[Part], others: Others, deadline: Instant) -> InMemory {
+async fn hold_all(router: &Arc<Router>, parts: &[Part], others: OtherShardsStatus, deadline: Instant) -> InMemory {
     let at: Option<Vec<_>> = parts.iter().map(|part| Some((router.first_to_try(part.shard)?, part.shard))).collect();
     let Some(at) = at else { return InMemory::Undecided(Undecided::default()) };
     let mut holds = Holds { router, id: HoldId(router.context.entropy.nonce()), at, spent: false };
     let asked =
         parts.iter().zip(&holds.at).map(|(part, &(node, _))| hold(router, node, holds.id, part, others, deadline));
     let answers = join_all(asked).await;
-    holds.spent = answers.iter().all(|answer| matches!(answer, Ok(HeldAhead::Held { .. })));
+    holds.spent = answers.iter().all(|answer| matches!(answer, Ok(MemoryHoldReply::Held { .. })));
     let undecided = if holds.spent { Undecided::default() } else { holds.give_back(&answers).await };
-    let is_final = holds.spent || answers.iter().any(|answer| matches!(answer, Ok(HeldAhead::Denied(_))));
+    let is_final = holds.spent || answers.iter().any(|answer| matches!(answer, Ok(MemoryHoldReply::Denied(_))));
     let mut placed = Vec::with_capacity(parts.len());
     for (part, answer) in parts.iter().zip(answers) {
         let results = match answer {
-            Ok(HeldAhead::Held { taken, .. }) if holds.spent => taken,
-            Ok(HeldAhead::Held { untaken, .. }) => untaken,
-            Ok(HeldAhead::Denied(decision) | HeldAhead::AwaitsHolds(decision)) => decision.results,
-            Ok(HeldAhead::AskTheLog) | Err(_) => return InMemory::Undecided(undecided),
+            Ok(MemoryHoldReply::Held { taken, .. }) if holds.spent => taken,
+            Ok(MemoryHoldReply::Held { untaken, .. }) => untaken,
+            Ok(MemoryHoldReply::Denied(decision) | MemoryHoldReply::AwaitsHolds(decision)) => decision.results,
+            Ok(MemoryHoldReply::AskTheLog) | Err(_) => return InMemory::Undecided(undecided),
         };
         placed.extend(part.positions.iter().zip(results));
     }
@@ -100,23 +100,23 @@ async fn hold(
     node: NodeId,
     id: HoldId,
     part: &Part,
-    others: Others,
+    others: OtherShardsStatus,
     deadline: Instant,
-) -> Result<HeldAhead, CallError> {
+) -> Result<MemoryHoldReply, CallError> {
     let context = &router.context;
     if node == context.me.node {
         return Ok(router
             .local(part.shard)
-            .map_or(HeldAhead::AskTheLog, |shard| shard.hold_ahead(id, &part.items, others)));
+            .map_or(MemoryHoldReply::AskTheLog, |shard| shard.hold_ahead(id, &part.items, others)));
     }
     context.stats.commands_forwarded.add(1);
     let (body, timeout) = (wire::encode(&(id, &part.items)), deadline.saturating_duration_since(Instant::now()));
-    let method = if others == Others::Unknown { Method::HoldAhead } else { Method::HoldAfterPrecheck };
+    let method = if others == OtherShardsStatus::Unknown { Method::HoldAhead } else { Method::HoldAfterPrecheck };
     let request = Request { class: TrafficClass::Data, method: method.code(), shard: part.shard, body, timeout };
     let span = forward::span_to(node);
     match context.links.call(node, Traced::wrap(&span, request)).await {
         Ok(body) => wire::decode(&body).map_err(CallError::Lost),
-        Err(error) if forward::not_carried_out(&error).is_some() => Ok(HeldAhead::AskTheLog),
+        Err(error) if forward::not_carried_out(&error).is_some() => Ok(MemoryHoldReply::AskTheLog),
         Err(error) => Err(error),
     }
 }
@@ -142,10 +142,10 @@ fn settle_here(router: &Router, shard: ShardId, id: HoldId, spent: bool) -> bool
 impl Holds<'_> {
     /// Releases the reservations that leaders have confirmed, and waits for that. Those on shards that didn't reply are
     /// released in the background when `self` is dropped.
-    async fn give_back(&mut self, answers: &[Result<HeldAhead, CallError>]) -> Undecided {
+    async fn give_back(&mut self, answers: &[Result<MemoryHoldReply, CallError>]) -> Undecided {
         let (router, id) = (self.router, self.id);
         let asked = || self.at.iter().copied().zip(answers);
-        let held = asked().filter(|(_, answer)| matches!(answer, Ok(HeldAhead::Held { .. })));
+        let held = asked().filter(|(_, answer)| matches!(answer, Ok(MemoryHoldReply::Held { .. })));
         let ended = join_all(held.map(|(at, _)| settle(router, at, id, false))).await;
         let silent = asked().filter(|(_, answer)| matches!(answer, Err(CallError::TimedOut)));
         let silent = silent.map(|((_, shard), _)| shard).collect();

@@ -9,7 +9,7 @@
 //! counts as spent.
 
 use futures::future::join_all;
-use onceward_core::{cluster::ShardId, limits::Mode};
+use onceward_core::{cluster::ShardId, limits::CheckMode};
 use tokio::time::timeout_at;
 
 use super::{Coordinator, Verdict, client_error};
@@ -70,7 +70,7 @@ impl Coordinator {
                 // The deciding shard may have admitted the check, so the reservations must not be released. Their
                 // shards will ask it for the outcome later.
                 if is_in_doubt {
-                    return if self.request.mode == Mode::Shadow { verdict } else { Err(overloaded(true)) };
+                    return if self.request.mode == CheckMode::Shadow { verdict } else { Err(overloaded(true)) };
                 }
                 self.abort().await;
                 return verdict.map_err(|error| client_error(self.is_all_released, error));
@@ -104,7 +104,7 @@ impl Coordinator {
         let silent = if may_have_counted { ServiceError::Unknown } else { NotApplied::NoQuorum.into() };
         let verdict = self.degrade(part, true, silent.clone())?;
         let denied_by_mode = part.positions.iter().any(|position| self.degraded[*position] == Some(Degraded::Denied));
-        if denied_by_mode && may_have_counted && self.request.mode != Mode::Shadow {
+        if denied_by_mode && may_have_counted && self.request.mode != CheckMode::Shadow {
             return Err(CheckError::Service(silent));
         }
         Ok(verdict)

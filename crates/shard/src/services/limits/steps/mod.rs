@@ -24,8 +24,8 @@ use onceward_core::{
     faults::{self, Fault},
     format::Capability,
     limits::{
-        Allowance, CheckItem, CheckReply, Decision, Escrow, ItemResult, Mode, OnUnavailable, Others, PeekQuery,
-        PolicyKind, RecordRefusalCommand, Refusal,
+        CheckItem, CheckMode, CheckReply, Decision, EffectiveRule, Escrow, ItemResult, LimitRefusal, OnUnavailable,
+        OtherShardsStatus, PeekQuery, PolicyKind, RecordRefusalCommand,
     },
     query::Query,
     seams::Entropy,
@@ -65,7 +65,7 @@ impl Limits {
         let mut undecided = None;
         if parts.len() > 1 && self.may_hold_ahead(request, &placing.policies) {
             let wait = Wait::new(wait_max, request.deadline).for_first_step();
-            undecided = Some(match in_memory::decide(&self.router, &parts, Others::Unknown, wait).await? {
+            undecided = Some(match in_memory::decide(&self.router, &parts, OtherShardsStatus::Unknown, wait).await? {
                 InMemory::Decided(decision) => return Ok(decision.into()),
                 InMemory::AwaitsHolds(_) => Undecided::default(),
                 InMemory::Undecided(undecided) => undecided,
@@ -79,15 +79,17 @@ impl Limits {
     /// policies tell. If not, asking them would waste a round trip.
     fn may_hold_ahead(&self, request: CheckRequest<'_>, policies: &PolicySnapshot) -> bool {
         let has_advance = |item: &CheckItem| {
-            policies.get(&item.policy).is_none_or(|policy| match policy.spec.guess(&item.key, &item.options.plan) {
-                Allowance::Limit(effective_limit) => {
-                    let may_fit = item.cost <= effective_limit.advance() || !policy.spec.plans.is_empty();
-                    policy.spec.escrow_in_effect() == Escrow::Auto && may_fit
+            policies.get(&item.policy).is_none_or(|policy| {
+                match policy.spec.resolve_without_assignment(&item.key, &item.options.plan) {
+                    EffectiveRule::Limit(effective_limit) => {
+                        let may_fit = item.cost <= effective_limit.advance() || !policy.spec.plans.is_empty();
+                        policy.spec.escrow_in_effect() == Escrow::Auto && may_fit
+                    }
+                    EffectiveRule::Exempt | EffectiveRule::Deny => true,
                 }
-                Allowance::Exempt | Allowance::Deny => true,
             })
         };
-        request.mode != Mode::Peek
+        request.mode != CheckMode::Peek
             && request.request_id.is_none()
             && self.router.has_format(Capability::AnsweringAhead.format())
             && request.items.iter().all(has_advance)
@@ -105,7 +107,7 @@ impl Limits {
 
 /// An owned copy of a [`CheckRequest`], so that the check can finish in its own task after its client has disconnected.
 struct Request {
-    mode: Mode,
+    mode: CheckMode,
     items: Vec<CheckItem>,
     request_id: Option<String>,
     deadline: Instant,
@@ -209,7 +211,7 @@ impl Coordinator {
             };
             parts.sort_by_key(|part| part.items.iter().any(denies));
         }
-        if parts.len() == 1 || self.request.mode == Mode::Peek {
+        if parts.len() == 1 || self.request.mode == CheckMode::Peek {
             return self.decide(&parts, peeks_first).await;
         }
         // Run in a separate task, so that the reservations are committed or released even if the client disconnects.
@@ -232,11 +234,11 @@ impl Coordinator {
             };
             // This injected bug only shows when reservations are released. Ignore the first read's denial, so that
             // tests reach that case often.
-            if faults::active(Fault::AbortTwice) && self.awaiting.is_none() && self.request.mode != Mode::Peek {
+            if faults::active(Fault::AbortTwice) && self.awaiting.is_none() && self.request.mode != CheckMode::Peek {
                 verdict = Verdict::Allowed;
             }
             match verdict {
-                _ if self.request.mode == Mode::Peek => {}
+                _ if self.request.mode == CheckMode::Peek => {}
                 Verdict::Allowed => {
                     verdict = match self.take_in_memory(parts).await? {
                         Some(verdict) => verdict,
@@ -267,7 +269,7 @@ impl Coordinator {
 
     /// Reads the check's buckets on all its shards concurrently, without taking any tokens.
     async fn peek_all(&mut self, parts: &[Part]) -> Result<Verdict, CheckError> {
-        let wait = if self.request.mode == Mode::Peek { self.wait() } else { self.wait().for_first_step() };
+        let wait = if self.request.mode == CheckMode::Peek { self.wait() } else { self.wait().for_first_step() };
         let reply = join_all(parts.iter().map(|part| async {
             if self.silent.contains(&part.shard) {
                 return ShardReply::Silent { may_have_counted: false };
@@ -303,7 +305,9 @@ impl Coordinator {
         if !self.may_hold_ahead || !self.silent.is_empty() {
             return Ok(None);
         }
-        let answer = in_memory::decide(&self.limits.router, parts, Others::HadRoom, self.wait().for_first_step()).await;
+        let answer =
+            in_memory::decide(&self.limits.router, parts, OtherShardsStatus::HadRoom, self.wait().for_first_step())
+                .await;
         let (decision, otherwise) = match answer.map_err(|error| client_error(self.is_all_released, error))? {
             InMemory::Decided(decision) => (decision, Verdict::Denied),
             InMemory::AwaitsHolds(decision) => (decision, Verdict::AwaitsHolds),
@@ -345,17 +349,21 @@ impl Coordinator {
         for ((position, item), policy) in part.positions.iter().zip(&part.items).zip(&known) {
             // The policy alone decides exempt and blocked keys, so they don't need the shard, and aren't marked as
             // degraded.
-            let Allowance::Limit(effective_limit) = policy.spec.guess(&item.key, &item.options.plan) else { continue };
+            let EffectiveRule::Limit(effective_limit) =
+                policy.spec.resolve_without_assignment(&item.key, &item.options.plan)
+            else {
+                continue;
+            };
             let (cost, burst) = (item.cost_among(&part.items), effective_limit.burst());
             if policy.spec.kind == PolicyKind::Slots
                 && item.options.lease_us.is_none()
-                && self.request.mode != Mode::Peek
+                && self.request.mode != CheckMode::Peek
             {
-                return Err(CheckError::Refused(Refusal::NeedsLease { policy: item.policy.clone() }));
+                return Err(CheckError::Refused(LimitRefusal::NeedsLease { policy: item.policy.clone() }));
             }
             if policy.spec.never_admits(&effective_limit, cost) {
                 let (policy, key) = (item.policy.clone(), item.key.clone());
-                return Err(CheckError::Refused(Refusal::CostExceedsBurst { policy, key, cost, burst }));
+                return Err(CheckError::Refused(LimitRefusal::CostExceedsBurst { policy, key, cost, burst }));
             }
             denied |= policy.spec.on_unavailable == OnUnavailable::Deny;
             self.degraded[*position] = Some(match policy.spec.on_unavailable {
@@ -390,7 +398,7 @@ impl Coordinator {
     }
 
     fn denied(self) -> Result<CheckDecision, CheckError> {
-        if self.degraded.contains(&Some(Degraded::Denied)) && self.request.mode != Mode::Shadow {
+        if self.degraded.contains(&Some(Degraded::Denied)) && self.request.mode != CheckMode::Shadow {
             return Err(client_error(self.is_all_released, CheckError::DeniedUnavailable(self.answer())));
         }
         Ok(self.answer())
@@ -410,7 +418,7 @@ fn client_error(is_all_released: bool, error: CheckError) -> CheckError {
     match error {
         CheckError::Service(_)
         | CheckError::DeniedUnavailable(_)
-        | CheckError::Refused(Refusal::NoDate { .. } | Refusal::Misplaced { .. })
+        | CheckError::Refused(LimitRefusal::NoDate { .. } | LimitRefusal::Misplaced { .. })
             if !is_all_released =>
         {
             CheckError::Service(ServiceError::Unknown)
@@ -450,9 +458,9 @@ mod tests {
         let overloaded = || CheckError::Service(NotApplied::Overloaded.into());
         assert_eq!(client_error(true, overloaded()), overloaded());
         assert_eq!(client_error(false, overloaded()), CheckError::Service(ServiceError::Unknown));
-        let undated = CheckError::Refused(Refusal::NoDate { time_zone: "UTC".to_owned() });
+        let undated = CheckError::Refused(LimitRefusal::NoDate { time_zone: "UTC".to_owned() });
         assert_eq!(client_error(false, undated), CheckError::Service(ServiceError::Unknown));
-        let refusal = || CheckError::Refused(Refusal::PolicyNotFound { policy: "p".to_owned() });
+        let refusal = || CheckError::Refused(LimitRefusal::PolicyNotFound { policy: "p".to_owned() });
         assert_eq!(client_error(false, refusal()), refusal(), "it can never be decided");
     }
 

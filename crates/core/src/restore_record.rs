@@ -9,7 +9,7 @@ use crate::{
 
 /// A shard's record of its latest restore from a backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Restored {
+pub struct RestoreRecord {
     /// A description of where the restored data came from, for display.
     pub source: String,
     pub former_cluster_id: u128,
@@ -26,12 +26,12 @@ pub struct Restored {
     pub doubts_keys: bool,
 }
 
-impl Restored {
+impl RestoreRecord {
     /// The latest supported restore time, which is in the year 2112. A later one would leave too few fencing tokens.
     pub const WALL_MS_MAX: u64 = (1 << 52) / 1_000;
 
     /// Reads the record. Returns `None` for a shard that was never restored.
-    pub fn of(rows: &(impl ReadRows + ?Sized)) -> Result<Option<Restored>, RowsError> {
+    pub fn load(rows: &(impl ReadRows + ?Sized)) -> Result<Option<RestoreRecord>, RowsError> {
         read(rows, &keys::RESTORED)
     }
 
@@ -39,7 +39,7 @@ impl Restored {
     /// microseconds. A shard's counters grow far slower than that clock, so no earlier cluster has reached this number,
     /// not even another restore of the same backup.
     pub fn floor(&self) -> u64 {
-        self.restored_wall_ms.min(Restored::WALL_MS_MAX) * 1_000
+        self.restored_wall_ms.min(RestoreRecord::WALL_MS_MAX) * 1_000
     }
 
     pub fn store(&self, rows: &mut dyn Rows) {

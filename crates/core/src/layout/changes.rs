@@ -7,7 +7,7 @@ use crate::{cluster::NodeId, format::Capability};
 
 /// An operator's change to the layout. Applying the same change twice has no further effect.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Order {
+pub enum LayoutChange {
     /// Adds a node. For an existing member, it updates the address and cancels any draining.
     Join { node: NodeId, peer_address: String },
     /// Drains all of these nodes, or none if that fails for any of them. For a node that has not joined yet, it cancels
@@ -18,7 +18,7 @@ pub enum Order {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum OrderRefusal {
+pub enum LayoutChangeError {
     #[error("the nodes and replicas can change from format {} on: `onceward upgrade finish` raises it", Capability::MovingReplicas.format())]
     FormatTooOld,
     #[error("there is no node {0}")]
@@ -45,19 +45,19 @@ fn list(nodes: &[NodeId]) -> String {
 
 impl Layout {
     /// Applies an operator's change to the layout. `healthy` are the nodes that respond and have free disk space.
-    pub fn obey(&mut self, order: &Order, healthy: &BTreeSet<NodeId>) -> Result<(), OrderRefusal> {
-        match *order {
-            Order::Join { node, ref peer_address } => self.join(node, peer_address, healthy),
-            Order::Drain { ref nodes } => {
+    pub fn apply_change(&mut self, change: &LayoutChange, healthy: &BTreeSet<NodeId>) -> Result<(), LayoutChangeError> {
+        match *change {
+            LayoutChange::Join { node, ref peer_address } => self.join(node, peer_address, healthy),
+            LayoutChange::Drain { ref nodes } => {
                 let mut drained = self.clone();
                 nodes.iter().try_for_each(|node| drained.drain(*node, healthy))?;
                 *self = drained;
                 Ok(())
             }
-            Order::Replicas(replicas) => {
-                let nodes = self.staying().count();
+            LayoutChange::Replicas(replicas) => {
+                let nodes = self.non_draining_nodes().count();
                 if replicas > self.replicas && usize::from(replicas) > nodes {
-                    return Err(OrderRefusal::TooFewNodes { replicas, nodes });
+                    return Err(LayoutChangeError::TooFewNodes { replicas, nodes });
                 }
                 self.replicas = replicas;
                 Ok(())
@@ -65,29 +65,29 @@ impl Layout {
         }
     }
 
-    fn join(&mut self, id: NodeId, address: &str, healthy: &BTreeSet<NodeId>) -> Result<(), OrderRefusal> {
+    fn join(&mut self, id: NodeId, address: &str, healthy: &BTreeSet<NodeId>) -> Result<(), LayoutChangeError> {
         let members = self.nodes.iter().map(|(id, node)| (id, &node.entry.peer_address));
         if let Some((other, _)) = members.chain(&self.awaited).find(|(other, own)| **other != id && *own == address) {
-            return Err(OrderRefusal::AddressTaken(*other));
+            return Err(LayoutChangeError::AddressTaken(*other));
         }
-        let is_full = self.nodes.len() + self.awaited.len() >= NODES_MAX || !self.shards[0].has_names_left();
+        let is_full = self.nodes.len() + self.awaited.len() >= NODES_MAX || !self.shards[0].has_serials_left();
         match self.nodes.get_mut(&id) {
             Some(node) if node.entry.peer_address != address && healthy.contains(&id) => {
-                return Err(OrderRefusal::IsMember { node: id, peer_address: node.entry.peer_address.clone() });
+                return Err(LayoutChangeError::IsMember { node: id, peer_address: node.entry.peer_address.clone() });
             }
             Some(node) => (node.entry.peer_address, node.is_draining) = (address.to_owned(), false),
-            None if is_full && !self.awaited.contains_key(&id) => return Err(OrderRefusal::TooManyNodes),
+            None if is_full && !self.awaited.contains_key(&id) => return Err(LayoutChangeError::TooManyNodes),
             None => drop(self.awaited.insert(id, address.to_owned())),
         }
         Ok(())
     }
 
-    fn drain(&mut self, id: NodeId, healthy: &BTreeSet<NodeId>) -> Result<(), OrderRefusal> {
+    fn drain(&mut self, id: NodeId, healthy: &BTreeSet<NodeId>) -> Result<(), LayoutChangeError> {
         if self.awaited.remove(&id).is_some() {
             return Ok(());
         }
-        let others: Vec<NodeId> = self.staying().filter(|other| *other != id).collect();
-        let node = self.nodes.get_mut(&id).ok_or(OrderRefusal::NoSuchNode(id))?;
+        let others: Vec<NodeId> = self.non_draining_nodes().filter(|other| *other != id).collect();
+        let node = self.nodes.get_mut(&id).ok_or(LayoutChangeError::NoSuchNode(id))?;
         if node.is_draining {
             return Ok(());
         }
@@ -95,11 +95,11 @@ impl Layout {
         let (left, replicas) = (others.len(), usize::from(self.replicas));
         let needed = if left + 1 >= replicas { replicas } else { left.max(1) };
         if left < needed {
-            return Err(OrderRefusal::TooFewLeft { needed, left });
+            return Err(LayoutChangeError::TooFewLeft { needed, left });
         }
         let down: Vec<NodeId> = others.into_iter().filter(|other| !healthy.contains(other)).collect();
         if left - down.len() < needed {
-            return Err(OrderRefusal::TooFewHealthy { needed, down });
+            return Err(LayoutChangeError::TooFewHealthy { needed, down });
         }
         node.is_draining = true;
         Ok(())

@@ -5,14 +5,14 @@
 use std::net::Ipv6Addr;
 
 use super::{
-    ANY_HOST, CostSource, Estimate, GateSpec, IdentifySpec, KeyTemplate, KeyedSpec, LimitOptions, LimitSpec, Part,
-    ReceiveSpec, RouteSpec, Timeouts,
+    ANY_HOST, CostEstimate, CostSource, GateSpec, IdempotencySpec, IdentifySpec, KeyPart, KeyTemplate, LimitOptions,
+    LimitSpec, ReceiveSpec, RouteSpec, RouteTimeouts,
     bounds::{
         CALL_MS_MAX, CALL_MS_MIN, COUNTS_MAX, ESTIMATE_PARTS_MAX, EVENTS_MAX, HOST_BYTES_MAX, HOSTS_MAX,
         IDENTITY_MS_MAX, IDENTITY_MS_MIN, INBOXES_MAX, KEY_HEADER_BYTES_MAX, LIMITS_MAX, METHODS_MAX, OUTAGE_MS_MAX,
-        ROUTES_MAX, SECRETS_MAX, SILENCE_MS_MAX, SPEC_BYTES_MAX,
+        ROUTE_TIMEOUT_MS_MAX, ROUTES_MAX, SECRETS_MAX, SPEC_BYTES_MAX,
     },
-    key::{Filter, Slot},
+    key::{Filter, KeyPlaceholder},
 };
 use crate::{
     codec,
@@ -23,10 +23,10 @@ use crate::{
 impl GateSpec {
     /// Validates the specification and returns all errors. URLs, origins and methods are not validated here.
     pub fn check(&self) -> Vec<FieldError> {
-        let mut errors = Errors(Vec::new());
+        let mut errors = FieldErrors(Vec::new());
         self.check_hosts(&mut errors);
         if let Some(account) = &self.account
-            && !account.only_slot().is_some_and(Slot::is_identity)
+            && !account.only_placeholder().is_some_and(KeyPlaceholder::is_identity)
         {
             errors.add(
                 "account",
@@ -49,9 +49,9 @@ impl GateSpec {
             errors.add("account", format!("is missing, and routes[{at}] needs it"));
         }
         self.check_key_header(&mut errors);
-        let mut slots = self.templates().flat_map(KeyTemplate::slots);
+        let mut slots = self.templates().flat_map(KeyTemplate::placeholders);
         if self.jwt.is_none()
-            && let Some(slot) = slots.find(|slot| matches!(slot.part, Part::Claim(_)))
+            && let Some(slot) = slots.find(|slot| matches!(slot.part, KeyPart::Claim(_)))
         {
             errors.add("jwt", format!("is missing, and {{{}}} needs it", slot.part));
         }
@@ -59,23 +59,23 @@ impl GateSpec {
         for (at, route) in self.routes.iter().enumerate().take(ROUTES_MAX) {
             self.check_route(&format!("routes[{at}]"), route, &mut errors);
         }
-        if self.receiving().count() > INBOXES_MAX {
+        if self.receiving_routes().count() > INBOXES_MAX {
             errors.add("routes", format!("may have at most {INBOXES_MAX} entries with receive"));
         }
         // The routes' records of removed secrets don't count toward the size. They have their own bounds, and the
         // gate's owner can't shorten them.
-        let remembered = self.receiving().map(|(_, it)| &it.succession).filter(|it| !it.is_empty());
-        let bytes = codec::encode(self).len() - remembered.map(|it| codec::encode(it).len()).sum::<usize>();
+        let secret_history = self.receiving_routes().map(|(_, it)| &it.succession).filter(|it| !it.is_empty());
+        let bytes = codec::encode(self).len() - secret_history.map(|it| codec::encode(it).len()).sum::<usize>();
         if bytes > SPEC_BYTES_MAX {
             errors.add("routes", format!("take {bytes} bytes; at most {SPEC_BYTES_MAX} are allowed"));
         }
         errors.0
     }
 
-    fn check_key_header(&self, errors: &mut Errors) {
+    fn check_key_header(&self, errors: &mut FieldErrors) {
         let Some(name) = &self.options.key_header else { return };
         let credential = self.options.identify.iter().map(|identify| &identify.credential);
-        let of_caller = self.account.iter().chain(credential).flat_map(KeyTemplate::headers);
+        let caller_headers = self.account.iter().chain(credential).flat_map(KeyTemplate::headers);
         if name.is_empty()
             || name.len() > KEY_HEADER_BYTES_MAX
             || !name.bytes().all(|it| it.is_ascii_alphanumeric() || it == b'-')
@@ -83,13 +83,13 @@ impl GateSpec {
             let message =
                 format!("must be 1 to {KEY_HEADER_BYTES_MAX} letters, digits and hyphens, like X-Idempotency-Key");
             errors.add("key_header", message);
-        } else if of_caller.chain(["authorization"]).any(|other| other.eq_ignore_ascii_case(name)) {
+        } else if caller_headers.chain(["authorization"]).any(|other| other.eq_ignore_ascii_case(name)) {
             errors
                 .add("key_header", "must be the header with the idempotency key, and not the one that says who calls");
         }
     }
 
-    fn check_hosts(&self, errors: &mut Errors) {
+    fn check_hosts(&self, errors: &mut FieldErrors) {
         errors.count("hosts", self.hosts.len(), 1, HOSTS_MAX);
         let is_host = |host: &str| {
             let name = host.strip_prefix("*.").unwrap_or(host);
@@ -110,8 +110,8 @@ impl GateSpec {
         }
     }
 
-    fn check_route(&self, at: &str, route: &RouteSpec, errors: &mut Errors) {
-        if let Some(problem) = route.foreign_parameter() {
+    fn check_route(&self, at: &str, route: &RouteSpec, errors: &mut FieldErrors) {
+        if let Some(problem) = route.foreign_parameter_error() {
             errors.add(format!("{at}.path"), problem);
         }
         route.timeouts.check(at, errors);
@@ -141,8 +141,8 @@ impl GateSpec {
             }
             limit.options.check(&limit.key, &at, errors);
             errors.headers(&format!("{at}.key"), &limit.key);
-            for slot in limit.key.slots() {
-                if let Part::Path(name) = &slot.part
+            for slot in limit.key.placeholders() {
+                if let KeyPart::Path(name) = &slot.part
                     && route.path.position(name).is_none()
                 {
                     errors
@@ -150,8 +150,8 @@ impl GateSpec {
                 }
             }
         }
-        let is_free = |limit: &LimitSpec| limit.key.slots().any(|slot| slot.part.is_free());
-        let is_by_client = |limit: &LimitSpec| limit.key.has(&Part::Client) && !is_free(limit);
+        let is_free = |limit: &LimitSpec| limit.key.placeholders().any(|slot| slot.part.is_client_controlled());
+        let is_by_client = |limit: &LimitSpec| limit.key.has(&KeyPart::Client) && !is_free(limit);
         if let Some(number) = route.limits.iter().position(is_free)
             && !route.limits.iter().any(is_by_client)
         {
@@ -169,19 +169,19 @@ impl GateSpec {
 impl RouteSpec {
     /// Returns an error message, to follow "the path", if the path has a parameter in another router's notation, such
     /// as `:id`.
-    pub(super) fn foreign_parameter(&self) -> Option<String> {
+    pub(super) fn foreign_parameter_error(&self) -> Option<String> {
         let (segment, name) = self.path.foreign_parameter()?;
         Some(format!("has the segment {segment}, which fits only that very text; write {{{name}}} for a parameter"))
     }
 }
 
 impl LimitOptions {
-    fn check(&self, key: &KeyTemplate, at: &str, errors: &mut Errors) {
+    fn check(&self, key: &KeyTemplate, at: &str, errors: &mut FieldErrors) {
         if let Some(plan) = &self.plan {
-            let is_trusted = |slot: &Slot| {
-                matches!(slot.part, Part::Claim(_) | Part::Header(_)) && !slot.filters.contains(&Filter::Hash)
+            let is_trusted = |slot: &KeyPlaceholder| {
+                matches!(slot.part, KeyPart::Claim(_) | KeyPart::Header(_)) && !slot.filters.contains(&Filter::Hash)
             };
-            if !plan.only_slot().is_some_and(is_trusted) && PolicyName::parse(plan.as_str()).is_err() {
+            if !plan.only_placeholder().is_some_and(is_trusted) && PolicyName::parse(plan.as_str()).is_err() {
                 errors.add(
                     format!("{at}.plan"),
                     "must be something that a client can't choose: the name of a plan, like pro, a claim of a token, like \
@@ -211,7 +211,7 @@ impl LimitOptions {
             if self.cost_depends_on_response() {
                 errors.add(format!("{at}.resets"), "lets all other statuses count, so leave out counts and settle");
             }
-            if key.slots().all(|slot| slot.part == Part::Client) {
+            if key.placeholders().all(|slot| slot.part == KeyPart::Client) {
                 errors.add(
                     format!("{at}.resets"),
                     "needs a key with the user, like {body.username}, or anybody's own login would clear it",
@@ -221,15 +221,15 @@ impl LimitOptions {
     }
 }
 
-impl Estimate {
-    fn check(&self, at: &str, errors: &mut Errors) {
+impl CostEstimate {
+    fn check(&self, at: &str, errors: &mut FieldErrors) {
         errors.count(format!("{at}.from"), self.from.len(), 1, ESTIMATE_PARTS_MAX);
-        let is_number = |slot: &Slot| {
-            matches!(slot.part, Part::Body(_) | Part::Header(_) | Part::Query(_)) && slot.filters.is_empty()
+        let is_number = |slot: &KeyPlaceholder| {
+            matches!(slot.part, KeyPart::Body(_) | KeyPart::Header(_) | KeyPart::Query(_)) && slot.filters.is_empty()
         };
         for (number, template) in self.from.iter().enumerate() {
             let at = format!("{at}.from[{number}]");
-            if !template.only_slot().is_some_and(is_number) {
+            if !template.only_placeholder().is_some_and(is_number) {
                 errors.add(
                     &at,
                     "must be one part of the body, the headers or the query without a filter, like {body.max_tokens}",
@@ -243,12 +243,12 @@ impl Estimate {
 }
 
 impl IdentifySpec {
-    fn check(&self, errors: &mut Errors) {
-        let is_key = |slot: &Slot| {
-            matches!(slot.part, Part::Header(_) | Part::Query(_) | Part::Cookie(_))
+    fn check(&self, errors: &mut FieldErrors) {
+        let is_key = |slot: &KeyPlaceholder| {
+            matches!(slot.part, KeyPart::Header(_) | KeyPart::Query(_) | KeyPart::Cookie(_))
                 && !slot.filters.contains(&Filter::Hash)
         };
-        if !self.credential.only_slot().is_some_and(is_key) {
+        if !self.credential.only_placeholder().is_some_and(is_key) {
             errors.add(
                 "identify.credential",
                 "must be one header, parameter or cookie without hash, like {header.x-api-key}",
@@ -264,12 +264,13 @@ impl IdentifySpec {
 }
 
 impl ReceiveSpec {
-    fn check(&self, at: &str, errors: &mut Errors) {
+    fn check(&self, at: &str, errors: &mut FieldErrors) {
         errors.count(format!("{at}.secrets"), self.secrets.len(), 1, SECRETS_MAX);
         let succession = &self.succession;
         for (number, (secret, _)) in succession.named.iter().enumerate() {
             let at = format!("{at}.successors[{number}]");
-            let later = std::iter::successors(succession.after(*secret), |secret| succession.after(*secret));
+            let later =
+                std::iter::successors(succession.successor_of(*secret), |secret| succession.successor_of(*secret));
             if succession.named[..number].iter().any(|(earlier, _)| earlier == secret) {
                 errors.add(at, "must not name a second successor for its secret");
             } else if later.take(SECRETS_MAX).any(|later| later == *secret) {
@@ -278,7 +279,7 @@ impl ReceiveSpec {
         }
         if let Some(key) = &self.ordering_key {
             let at = format!("{at}.ordering_key");
-            if key.slots().next().is_some() && !key.is_of_event() {
+            if key.placeholders().next().is_some() && !key.reads_event_parts() {
                 errors.add(&at, "may only have parts of the body, the headers and the query, like {body.customer}");
             }
             errors.headers(&at, key);
@@ -286,23 +287,23 @@ impl ReceiveSpec {
     }
 }
 
-impl Timeouts {
-    fn check(&self, at: &str, errors: &mut Errors) {
+impl RouteTimeouts {
+    fn check(&self, at: &str, errors: &mut FieldErrors) {
         for (name, value) in [
             ("timeout_ms", self.response_ms),
             ("connect_timeout_ms", self.connect_ms),
             ("idle_timeout_ms", self.idle_ms),
         ] {
             if let Some(value) = value {
-                errors.range(format!("{at}.{name}"), value, CALL_MS_MIN, SILENCE_MS_MAX);
+                errors.range(format!("{at}.{name}"), value, CALL_MS_MIN, ROUTE_TIMEOUT_MS_MAX);
             }
         }
-        errors.range(format!("{at}.read_on_ms"), self.read_on_ms.unwrap_or(0), 0, SILENCE_MS_MAX);
+        errors.range(format!("{at}.read_on_ms"), self.read_on_ms.unwrap_or(0), 0, ROUTE_TIMEOUT_MS_MAX);
     }
 }
 
-impl KeyedSpec {
-    fn check(&self, at: &str, errors: &mut Errors) {
+impl IdempotencySpec {
+    fn check(&self, at: &str, errors: &mut FieldErrors) {
         errors.count(format!("{at}.events"), self.events.len(), 0, EVENTS_MAX);
         let (timeout_ms, ttl_ms) = (format!("{at}.timeout_ms"), format!("{at}.ttl_ms"));
         errors.range(timeout_ms, self.timeout_ms, CALL_MS_MIN, CALL_MS_MAX);
@@ -318,9 +319,9 @@ impl KeyedSpec {
     }
 }
 
-struct Errors(Vec<FieldError>);
+struct FieldErrors(Vec<FieldError>);
 
-impl Errors {
+impl FieldErrors {
     fn add(&mut self, field: impl Into<String>, message: impl Into<String>) {
         self.0.push(FieldError { field: field.into(), message: message.into() });
     }

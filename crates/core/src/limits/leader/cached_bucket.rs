@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use crate::faults::{self, Fault};
-use crate::limits::counter::{Bucket, Subject, Succession};
-use crate::limits::policy::{Allowance, EffectiveLimit, PlanChoice, PolicyChain};
+use crate::limits::counter::{Bucket, LeaderSuccession, LimitSubject};
+use crate::limits::policy::{EffectiveLimit, EffectiveRule, PlanChoice, PolicyChain};
 use crate::time::ShardTime;
 
 /// When a check has to wait for the tokens that other checks hold, the bucket grants new holds from memory only to
@@ -15,7 +15,7 @@ const FLUSH_DELAY_US_MIN: u64 = 1_000;
 pub(super) const FLUSH_DELAY_US_MAX: u64 = 1_000_000;
 /// Once half of a bucket's allowance of unlogged tokens is used, its level is logged within a second. If the rest would
 /// last for less than this, or three quarters are used, it is logged sooner.
-const HURRY_US: u64 = 20_000;
+const URGENT_FLUSH_US: u64 = 20_000;
 
 #[derive(Debug)]
 pub(super) struct CachedBucket {
@@ -53,7 +53,7 @@ pub(super) struct CachedBucket {
 
 /// How urgently the cached level of a bucket must be written to the log.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Flush {
+pub(super) enum FlushUrgency {
     No,
     /// The next log entry should carry it, but it doesn't justify an entry of its own.
     Piggyback,
@@ -63,7 +63,7 @@ pub(super) enum Flush {
 impl CachedBucket {
     pub(super) fn new(
         bucket: Bucket,
-        of: Subject<'_>,
+        of: LimitSubject<'_>,
         effective_limit: EffectiveLimit,
         assigned: Option<String>,
     ) -> CachedBucket {
@@ -103,8 +103,8 @@ impl CachedBucket {
     /// For example, a full bucket that admits 3 tokens and refills again agrees with its stored row, so it needs no log
     /// entry. Only the refill until the leader lease was last `renewed` counts for this, because a new leader may be
     /// spending any later refill.
-    pub(super) fn refresh(&mut self, succession: &Succession, renewed: ShardTime, now: ShardTime) {
-        let limit = Allowance::Limit(self.effective_limit);
+    pub(super) fn refresh(&mut self, succession: &LeaderSuccession, renewed: ShardTime, now: ShardTime) {
+        let limit = EffectiveRule::Limit(self.effective_limit);
         let certain = if faults::active(Fault::RefillBeyondLease) { now } else { renewed };
         if self.unlogged > 0 && !self.is_in_flight && self.bucket.as_of <= certain {
             self.bucket.elapse(limit, &self.chain, succession, certain);
@@ -126,7 +126,7 @@ impl CachedBucket {
     /// Making a log entry is about fifty times as expensive as adding one more bucket's level to it. So a bucket asks
     /// for an entry as late as its rate of spending allows, and joins other buckets' entries if it would soon need its
     /// own.
-    pub(super) fn take(&mut self, cost: u64) -> Flush {
+    pub(super) fn take(&mut self, cost: u64) -> FlushUrgency {
         let now = self.bucket.as_of;
         if self.unsent() == 0 {
             self.unsent_since = now;
@@ -137,16 +137,16 @@ impl CachedBucket {
         self.unlogged += cost;
         let unsent = self.unsent();
         if unsent <= (self.advance / 4).max(1) {
-            return Flush::No;
+            return FlushUrgency::No;
         }
         let rest = self.advance.saturating_sub(self.unlogged);
         let rest_lasts_us = now.since_us(self.unsent_since).saturating_mul(rest) / unsent;
         if unsent <= self.advance / 2 {
-            if rest_lasts_us < FLUSH_DELAY_US_MAX { Flush::Piggyback } else { Flush::No }
-        } else if 4 * unsent > 3 * self.advance || rest_lasts_us < HURRY_US {
-            Flush::By(now.plus_us((rest_lasts_us / 3).clamp(FLUSH_DELAY_US_MIN, FLUSH_DELAY_US_MAX)))
+            if rest_lasts_us < FLUSH_DELAY_US_MAX { FlushUrgency::Piggyback } else { FlushUrgency::No }
+        } else if 4 * unsent > 3 * self.advance || rest_lasts_us < URGENT_FLUSH_US {
+            FlushUrgency::By(now.plus_us((rest_lasts_us / 3).clamp(FLUSH_DELAY_US_MIN, FLUSH_DELAY_US_MAX)))
         } else {
-            Flush::By(now.plus_us(FLUSH_DELAY_US_MAX))
+            FlushUrgency::By(now.plus_us(FLUSH_DELAY_US_MAX))
         }
     }
 
@@ -165,7 +165,7 @@ impl CachedBucket {
         self.no_holds_until = self.bucket.as_of.plus_us(HOLDS_PAUSE_US);
     }
 
-    pub(super) fn takes_holds(&self) -> bool {
+    pub(super) fn accepts_holds(&self) -> bool {
         self.bucket.as_of >= self.no_holds_until
     }
 }

@@ -8,7 +8,7 @@ use crate::limits::bounds::SOURCES_MAX;
 
 /// A way to pay for a unit of a quota. The variants are ordered from the cheapest to the most expensive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(super) enum Source {
+pub(super) enum PaymentSource {
     /// The allowance of this period or, for a debt, that of a later one.
     Allowance,
     Credits {
@@ -18,30 +18,30 @@ pub(super) enum Source {
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Sources(pub(super) Vec<(Source, u64)>);
+pub(super) struct PaymentSources(pub(super) Vec<(PaymentSource, u64)>);
 
 /// A marker for credits that were spent and then revoked. It counts as always expired, so giving it back returns
 /// nothing to the key.
-const FORFEITED: Source = Source::Credits { expires_ms: 0 };
+const FORFEITED: PaymentSource = PaymentSource::Credits { expires_ms: 0 };
 
-impl FromIterator<(Source, u64)> for Sources {
-    fn from_iter<I: IntoIterator<Item = (Source, u64)>>(parts: I) -> Sources {
-        Sources(parts.into_iter().collect())
+impl FromIterator<(PaymentSource, u64)> for PaymentSources {
+    fn from_iter<I: IntoIterator<Item = (PaymentSource, u64)>>(parts: I) -> PaymentSources {
+        PaymentSources(parts.into_iter().collect())
     }
 }
 
-impl Sources {
+impl PaymentSources {
     /// Returns the sources of a count that consists only of a carried-over debt.
-    pub(super) fn of_debt(debt: u64) -> Sources {
-        (debt > 0).then_some((Source::Allowance, debt)).into_iter().collect()
+    pub(super) fn from_debt(debt: u64) -> PaymentSources {
+        (debt > 0).then_some((PaymentSource::Allowance, debt)).into_iter().collect()
     }
 
     /// Removes the `units` with the most expensive sources, latest first, and returns them.
-    pub(super) fn pop_dearest(&mut self, mut units: u64) -> Sources {
-        let mut free = Sources::default();
-        while let Some(dearest) = self.0.iter().map(|(source, _)| *source).max().filter(|_| units > 0) {
-            let part = self.pop(units, |source| source == dearest);
-            units -= part.sum(Source::is_any);
+    pub(super) fn pop_most_expensive(&mut self, mut units: u64) -> PaymentSources {
+        let mut free = PaymentSources::default();
+        while let Some(most_expensive) = self.0.iter().map(|(source, _)| *source).max().filter(|_| units > 0) {
+            let part = self.pop(units, |source| source == most_expensive);
+            units -= part.sum(PaymentSource::is_any);
             free.0.extend(part.0);
         }
         free
@@ -49,7 +49,7 @@ impl Sources {
 
     /// Adds the units of `other` without keeping their order. Unlike [`PaymentSources::append`], it never merges
     /// credits with different expiries.
-    pub(super) fn merge(&mut self, other: Sources) {
+    pub(super) fn merge(&mut self, other: PaymentSources) {
         for (source, units) in other.0 {
             match self.0.iter_mut().find(|(own, _)| *own == source) {
                 Some((_, sum)) => *sum = sum.saturating_add(units),
@@ -58,30 +58,30 @@ impl Sources {
         }
     }
 
-    pub(super) fn pop_latest(&mut self, units: u64) -> Sources {
-        self.pop(units, Source::is_any)
+    pub(super) fn pop_latest(&mut self, units: u64) -> PaymentSources {
+        self.pop(units, PaymentSource::is_any)
     }
 
     /// Reassigns up to `units` of the earliest overage to the source `by`, and returns how many it reassigned.
-    pub(super) fn cover_overage(&mut self, by: Source, units: u64) -> u64 {
-        let covered = self.sum(Source::is_overage).min(units);
-        self.replace(Source::Overage, 0..units, by);
+    pub(super) fn cover_overage(&mut self, by: PaymentSource, units: u64) -> u64 {
+        let covered = self.sum(PaymentSource::is_overage).min(units);
+        self.replace(PaymentSource::Overage, 0..units, by);
         covered
     }
 
     /// Marks `units` of the spent credits with this expiry as revoked, so that they can't be given back. They are the
     /// ones just before the last `later` units.
     pub(super) fn forfeit(&mut self, expires_ms: u64, later: u64, units: u64) {
-        let credits = Source::Credits { expires_ms };
+        let credits = PaymentSource::Credits { expires_ms };
         let end = self.sum(|source| source == credits).saturating_sub(later);
         self.replace(credits, end.saturating_sub(units)..end, FORFEITED);
     }
 
     /// Reassigns some units of the source `target` to the source `by`. `positions` counts only the units of `target`.
-    fn replace(&mut self, meant: Source, positions: Range<u64>, by: Source) {
+    fn replace(&mut self, target: PaymentSource, positions: Range<u64>, by: PaymentSource) {
         let mut passed = 0_u64;
         for (source, own) in std::mem::take(&mut self.0) {
-            let replaceable = if source == meant { own } else { 0 };
+            let replaceable = if source == target { own } else { 0 };
             let [start, end] =
                 [positions.start, positions.end].map(|position| position.saturating_sub(passed).min(replaceable));
             passed = passed.saturating_add(replaceable);
@@ -91,19 +91,19 @@ impl Sources {
         }
     }
 
-    pub(super) fn push(&mut self, source: Source, units: u64) {
+    pub(super) fn push(&mut self, source: PaymentSource, units: u64) {
         match self.0.last_mut() {
             _ if units == 0 => {}
             Some((last, sum)) if *last == source => *sum = sum.saturating_add(units),
             _ => self.0.push((source, units)),
         }
         if self.0.len() > SOURCES_MAX {
-            self.join_oldest();
+            self.merge_oldest();
         }
     }
 
     /// Shortens the list by merging the first two entries that have the same kind of source.
-    fn join_oldest(&mut self) {
+    fn merge_oldest(&mut self) {
         let kind = |at: usize| (discriminant(&self.0[at].0), self.0[at].0 == FORFEITED);
         let mut pairs = (1..self.0.len()).flat_map(|later| (0..later).map(move |earlier| (earlier, later)));
         let (earlier, later) = pairs.find(|&(one, other)| kind(one) == kind(other)).expect("there are four kinds");
@@ -111,54 +111,54 @@ impl Sources {
         self.0[earlier].1 = self.0[earlier].1.saturating_add(units);
     }
 
-    pub(super) fn append(&mut self, later: Sources) {
+    pub(super) fn append(&mut self, later: PaymentSources) {
         later.0.into_iter().for_each(|(source, units)| self.push(source, units));
     }
 
     /// Removes the last `units` whose source satisfies `is_selected`, and returns them.
-    pub(super) fn pop(&mut self, mut units: u64, is_meant: impl Fn(Source) -> bool) -> Sources {
+    pub(super) fn pop(&mut self, mut units: u64, is_selected: impl Fn(PaymentSource) -> bool) -> PaymentSources {
         let mut popped = Vec::new();
-        for (source, own) in self.0.iter_mut().rev().filter(|(source, _)| is_meant(*source)) {
+        for (source, own) in self.0.iter_mut().rev().filter(|(source, _)| is_selected(*source)) {
             let part = units.min(*own);
             (units, *own) = (units - part, *own - part);
             popped.extend((part > 0).then_some((*source, part)));
         }
         self.0.retain(|&(_, units)| units > 0);
-        Sources(popped)
+        PaymentSources(popped)
     }
 
-    pub(super) fn sum(&self, is_meant: impl Fn(Source) -> bool) -> u64 {
-        self.0.iter().filter(|(source, _)| is_meant(*source)).fold(0, |sum, (_, units)| sum.saturating_add(*units))
+    pub(super) fn sum(&self, is_selected: impl Fn(PaymentSource) -> bool) -> u64 {
+        self.0.iter().filter(|(source, _)| is_selected(*source)).fold(0, |sum, (_, units)| sum.saturating_add(*units))
     }
 
     /// Returns the entries that credits paid for, as pairs of an expiry date and a number of units.
     pub(super) fn credits(&self) -> impl Iterator<Item = (u64, u64)> {
         self.0.iter().filter_map(|&(source, units)| match source {
-            Source::Credits { expires_ms } => Some((expires_ms, units)),
-            Source::Allowance | Source::Overage => None,
+            PaymentSource::Credits { expires_ms } => Some((expires_ms, units)),
+            PaymentSource::Allowance | PaymentSource::Overage => None,
         })
     }
 }
 
-impl Source {
+impl PaymentSource {
     pub(super) fn is_any(self) -> bool {
         true
     }
 
     pub(super) fn is_allowance(self) -> bool {
-        self == Source::Allowance
+        self == PaymentSource::Allowance
     }
 
     pub(super) fn is_credits(self) -> bool {
-        matches!(self, Source::Credits { .. })
+        matches!(self, PaymentSource::Credits { .. })
     }
 
     /// Returns whether these are credits that the key gets back when an estimate is lowered.
-    pub(super) fn can_return(self) -> bool {
+    pub(super) fn is_returnable_credit(self) -> bool {
         self.is_credits() && self != FORFEITED
     }
 
     pub(super) fn is_overage(self) -> bool {
-        self == Source::Overage
+        self == PaymentSource::Overage
     }
 }

@@ -3,11 +3,11 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Quota, Tally, sources::Source};
-use crate::limits::{LimitEvent, LimitNotice, counter::Subject};
+use super::{PeriodTally, Quota, payment_sources::PaymentSource};
+use crate::limits::{LimitEvent, LimitNotice, counter::LimitSubject};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Shortages {
+pub(super) struct ShortageState {
     /// The key's credit balance after its last purchase. It is 0 once the credits are used up.
     funded: u64,
     is_low_told: bool,
@@ -16,7 +16,7 @@ pub(super) struct Shortages {
     told_cap: u64,
 }
 
-impl Shortages {
+impl ShortageState {
     pub(super) fn begin_period(&mut self) {
         self.told_cap = 0;
     }
@@ -24,19 +24,23 @@ impl Shortages {
 
 impl Quota {
     /// Returns the remaining credits and the used overage as they would be if all reservations were released.
-    fn firm(&self) -> (u64, u64) {
-        let of = |quota: &Quota| (quota.credits(), quota.paid_by(Source::is_overage));
-        let (credits, overage) = if self.ledger.is_empty() { of(self) } else { of(&self.without(self.ledger.total())) };
+    fn settled_credits_and_overage(&self) -> (u64, u64) {
+        let of = |quota: &Quota| (quota.credits(), quota.paid_by(PaymentSource::is_overage));
+        let (credits, overage) =
+            if self.ledger.is_empty() { of(self) } else { of(&self.with_units_returned(self.ledger.total())) };
         (credits.saturating_add(self.reserved_earlier()), overage)
     }
 
     /// Returns the most credits that reservations from before the last reset, or from earlier periods, may still give
     /// back.
     fn reserved_earlier(&self) -> u64 {
-        let of_tally = |tally: &Tally| {
-            let (unsettled, before_reset) = (tally.unsettled.total(), tally.before_reset.sum(Source::can_return));
+        let of_tally = |tally: &PeriodTally| {
+            let (unsettled, before_reset) =
+                (tally.unsettled.total(), tally.before_reset.sum(PaymentSource::is_returnable_credit));
             match tally.has_ended {
-                true => unsettled.min(before_reset.saturating_add(tally.sources.sum(Source::can_return))),
+                true => {
+                    unsettled.min(before_reset.saturating_add(tally.sources.sum(PaymentSource::is_returnable_credit)))
+                }
                 false => unsettled.saturating_sub(self.ledger.reserved.total()).min(before_reset),
             }
         };
@@ -50,14 +54,14 @@ impl Quota {
     pub(super) fn record_purchase(&mut self) {
         if !self.read.lacks_shortage_events() {
             // Use at least 1, so that a purchase that went entirely into a debt is reported as exhausted at once.
-            let (funded, shortages) = (self.firm().0.max(1), &mut self.books.prepaid.shortages);
+            let (funded, shortages) = (self.settled_credits_and_overage().0.max(1), &mut self.books.prepaid.shortages);
             (shortages.funded, shortages.is_end_told) = (funded, false);
         }
     }
 
     /// Starts tracking credits that have no recorded purchase, as if they were just bought. They were given back, or
     /// predate the format that publishes shortages.
-    pub(super) fn watch_credits(&mut self) {
+    pub(super) fn track_unrecorded_credits(&mut self) {
         if self.books.prepaid.shortages.funded == 0 && self.credits() > 0 {
             self.record_purchase();
         }
@@ -66,25 +70,25 @@ impl Quota {
     /// Returns whether denying `cost` must publish that the credits are exhausted, and whether it must publish that the
     /// overage is capped. A cost that could never fit triggers neither.
     pub(super) fn shortages_at_refusal(&self, cost: u64) -> [bool; 2] {
-        let (Shortages { funded, is_end_told, told_cap, .. }, read) = (&self.books.prepaid.shortages, &self.read);
-        let untold = [*funded > 0 && !is_end_told, *told_cap < read.overage_cap];
-        let is_short = untold.contains(&true)
+        let (ShortageState { funded, is_end_told, told_cap, .. }, read) = (&self.books.prepaid.shortages, &self.read);
+        let unpublished = [*funded > 0 && !is_end_told, *told_cap < read.overage_cap];
+        let is_short = unpublished.contains(&true)
             && !read.lacks_shortage_events()
             && cost <= read.limit.saturating_add(*funded).saturating_add(read.overage_cap)
             && !self.fits_without(read.limit, cost.saturating_sub(self.reserved_earlier()), self.ledger.total());
-        untold.map(|is_untold| is_untold && is_short)
+        unpublished.map(|is_unpublished| is_unpublished && is_short)
     }
 
     /// Returns the shortage events that are due, and marks them as published. `refused` is the cost of a check that was
     /// just denied.
-    pub(crate) fn take_shortages(&mut self, of: &Subject<'_>, refused: Option<u64>) -> Vec<LimitNotice> {
-        let (cap, has_overage) = (self.read.overage_cap, self.paid_by(Source::is_overage) > 0);
+    pub(crate) fn take_shortage_events(&mut self, of: &LimitSubject<'_>, refused: Option<u64>) -> Vec<LimitNotice> {
+        let (cap, has_overage) = (self.read.overage_cap, self.paid_by(PaymentSource::is_overage) > 0);
         let may_be_short = self.books.prepaid.shortages.funded > 0 || has_overage || refused.is_some();
         if !may_be_short || self.read.lacks_shortage_events() {
             return Vec::new();
         }
         let [lacks_credits, lacks_overage] = refused.map_or([false; 2], |cost| self.shortages_at_refusal(cost));
-        let ((credits, overage), threshold) = (self.firm(), of.spec().notify_below());
+        let ((credits, overage), threshold) = (self.settled_credits_and_overage(), of.spec().notify_below());
         let is_end_new = credits == 0 && !self.publishes_exhaustion_once();
         let (known, mut events) = (&mut self.books.prepaid.shortages, Vec::new());
         if known.funded > 0 {

@@ -9,29 +9,29 @@ use crate::{
     idempotency::StoredResponse,
     limits::{CheckItem, ItemOptions, LeaseAction, PlanChoice},
     query::Query,
-    system::{Deletion, SystemCommand},
-    webhooks::{NewMessage, Verdict, WebhookQuery},
+    system::{PolicyDeletionCommand, SystemCommand},
+    webhooks::{DeliveryVerdict, NewMessage, WebhookQuery},
 };
 
 /// The baseline format, which every cluster supports.
-const ANY: Format = Format::TWO;
+const BASELINE: Format = Format::TWO;
 
 impl Command {
     /// Returns the format that the cluster must have before the command is sent.
-    pub fn needs(&self) -> Format {
+    pub fn required_format(&self) -> Format {
         match self {
-            Command::Check(check) => CheckItem::all_need(&check.items),
-            Command::LapsingHold(hold) => CheckItem::all_need(&hold.items),
-            Command::System(command) => command.needs(),
+            Command::Check(check) => CheckItem::required_format_for_all(&check.items),
+            Command::LapsingHold(hold) => CheckItem::required_format_for_all(&hold.items),
+            Command::System(command) => command.required_format(),
             Command::Webhook(command) if command.action.message().is_some_and(NewMessage::is_compressed) => {
-                Capability::CompressedPayloads.format().max(command.action.format())
+                Capability::CompressedPayloads.format().max(command.action.required_format())
             }
             Command::Complete(complete)
                 if complete.response.is_unhashed() || complete.publishing.all().any(NewMessage::is_compressed) =>
             {
                 Capability::CompressedPayloads.format()
             }
-            Command::Webhook(command) => command.action.format(),
+            Command::Webhook(command) => command.action.required_format(),
             Command::Refund(refund) if refund.by_tenant => Capability::GuardedCosts.format(),
             Command::Lease(lease) if lease.items.iter().any(|it| matches!(it.action, LeaseAction::Reprice { .. })) => {
                 Capability::FailedCalls.format()
@@ -45,7 +45,9 @@ impl Command {
             Command::Reset(reset) if reset.only_rates => Capability::Logins.format(),
             Command::SettleRecord(settle) if !settle.publishing.is_empty() => Capability::SettledMessages.format(),
             Command::SetDate(date) if date.is_ordered => Capability::GuardedDate.format(),
-            Command::RecordOutcomes(record) if record.outcomes.iter().any(|it| it.verdict == Verdict::Probed) => {
+            Command::RecordOutcomes(record)
+                if record.outcomes.iter().any(|it| it.verdict == DeliveryVerdict::Probed) =>
+            {
                 Capability::ListedProbes.format()
             }
             Command::Reencrypt(values) if values.gate.is_some() => Capability::Inboxes.format(),
@@ -64,9 +66,9 @@ impl Command {
             Command::AddCredits(_) => Capability::Billing.format(),
             Command::RevokeCredits(_) => Capability::Purchases.format(),
             // The sender has already checked that all members support the new format.
-            Command::RaiseFormat(_) => ANY,
+            Command::RaiseFormat(_) => BASELINE,
             // These only copy data that the system shard has already accepted.
-            Command::CopyPolicies(_) | Command::CopyOperational(_) => ANY,
+            Command::CopyPolicies(_) | Command::CopyOperational(_) => BASELINE,
             Command::EndLapsingHold(_)
             | Command::Refund(_)
             | Command::Reset(_)
@@ -80,27 +82,27 @@ impl Command {
             | Command::SettleRecord(_)
             | Command::Spend(_)
             | Command::GiveBack(_)
-            | Command::RunPieces => ANY,
+            | Command::RunPieces => BASELINE,
         }
     }
 }
 
 impl CheckItem {
     /// Returns the format that the cluster must have before these items are sent.
-    pub fn all_need(items: &[CheckItem]) -> Format {
+    pub fn required_format_for_all(items: &[CheckItem]) -> Format {
         let needs = |item: &CheckItem| match &item.options {
             options if options.plan == PlanChoice::Counted => Capability::Support.format(),
             options if options.expiry_cost.is_some() => Capability::FailedCalls.format(),
             options if options.is_guarded => Capability::GuardedCosts.format(),
             options if *options != ItemOptions::default() => Capability::Plans.format(),
-            _ => ANY,
+            _ => BASELINE,
         };
-        items.iter().map(needs).max().unwrap_or(ANY)
+        items.iter().map(needs).max().unwrap_or(BASELINE)
     }
 }
 
 impl SystemCommand {
-    fn needs(&self) -> Format {
+    fn required_format(&self) -> Format {
         match self {
             Self::GrantPermit(_) => Capability::SelfHealing.format(),
             Self::PutPolicyIf { .. } => Capability::ConditionalPolicies.format(),
@@ -110,8 +112,8 @@ impl SystemCommand {
             Self::PutPolicy { spec, .. } if spec.notify_below() > 0 => Capability::Purchases.format(),
             Self::PutPolicy { spec, .. } if spec.uses_billing() => Capability::Billing.format(),
             Self::PutPolicy { spec, .. } if !spec.is_plain_rate() => Capability::Plans.format(),
-            Self::PutGate { spec, .. } => spec.needs().map_or(ANY, |(_, format)| format),
-            Self::Deletion(Deletion::Purge { .. }) => Capability::Namesakes.format(),
+            Self::PutGate { spec, .. } => spec.required_format().map_or(BASELINE, |(_, format)| format),
+            Self::Deletion(PolicyDeletionCommand::Purge { .. }) => Capability::Namesakes.format(),
             Self::Deletion(_) => Capability::DeletedPolicies.format(),
             Self::SetOwner(_) => Capability::Owners.format(),
             Self::PutLayout(_) => Capability::MovingReplicas.format(),
@@ -126,17 +128,17 @@ impl SystemCommand {
             | Self::FinishReplace { .. }
             | Self::DeleteGate { .. }
             | Self::PutDomain { .. }
-            | Self::DeleteDomain { .. } => ANY,
+            | Self::DeleteDomain { .. } => BASELINE,
         }
     }
 }
 
 impl Query {
     /// Returns the format that the cluster must have before the query is sent.
-    pub fn needs(&self) -> Format {
+    pub fn required_format(&self) -> Format {
         match self {
-            Query::Peek(peek) => CheckItem::all_need(&peek.items),
-            Query::Webhook(query) => query.needs(),
+            Query::Peek(peek) => CheckItem::required_format_for_all(&peek.items),
+            Query::Webhook(query) => query.required_format(),
             Query::Confidential { .. } => Capability::Reencryption.format(),
             Query::Layout => Capability::MovingReplicas.format(),
             Query::Audit(_) => Capability::AuditLog.format(),
@@ -161,13 +163,13 @@ impl Query {
             | Query::Records { .. }
             | Query::GatesHead
             | Query::Gates { .. }
-            | Query::Unsettled { .. } => ANY,
+            | Query::Unsettled { .. } => BASELINE,
         }
     }
 }
 
 impl WebhookQuery {
-    fn needs(&self) -> Format {
+    fn required_format(&self) -> Format {
         match self {
             Self::Inboxes { .. } => Capability::Inboxes.format(),
             Self::ClientSecret { .. } => Capability::EndpointOptions.format(),
@@ -184,7 +186,7 @@ impl WebhookQuery {
             | Self::Deliveries { app, .. }
             | Self::MessagesOfEndpoint { app, .. }
             | Self::Tally { app, .. }
-            | Self::Poll { app, .. } => app.format(),
+            | Self::Poll { app, .. } => app.required_format(),
             Self::Apps { .. }
             | Self::Job { .. }
             | Self::Jobs { .. }
@@ -193,7 +195,7 @@ impl WebhookQuery {
             | Self::EventTypes { .. }
             | Self::UnknownEventTypes { .. }
             | Self::Operational
-            | Self::OperationalRevision => ANY,
+            | Self::OperationalRevision => BASELINE,
         }
     }
 }

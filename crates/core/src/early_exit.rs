@@ -3,23 +3,23 @@
 
 use crate::rows::RowsError;
 
-pub(crate) enum Stop<Refusal> {
+pub(crate) enum EarlyExit<Refusal> {
     Refused(Refusal),
     Rows(RowsError),
 }
 
-impl<Refusal> From<RowsError> for Stop<Refusal> {
+impl<Refusal> From<RowsError> for EarlyExit<Refusal> {
     fn from(error: RowsError) -> Self {
-        Stop::Rows(error)
+        EarlyExit::Rows(error)
     }
 }
 
-impl<Refusal> Stop<Refusal> {
+impl<Refusal> EarlyExit<Refusal> {
     /// Returns a refusal as `Ok`, so that it can be sent as the reply, and a storage error as `Err`.
     pub(crate) fn refusal(self) -> Result<Refusal, RowsError> {
         match self {
-            Stop::Refused(refusal) => Ok(refusal),
-            Stop::Rows(error) => Err(error),
+            EarlyExit::Refused(refusal) => Ok(refusal),
+            EarlyExit::Rows(error) => Err(error),
         }
     }
 }

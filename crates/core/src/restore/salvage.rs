@@ -16,29 +16,30 @@ use crate::{
 const BATCH_ROWS: usize = 64;
 /// The row kinds that need repair: those of idempotency keys, and those whose expiry triggers work. Any other row that
 /// has lost its entry in the expiry table is merely never removed.
-const MENDED: [Kind; 6] = [Kind::Record, Kind::Response, Kind::Leases, Kind::Hold, Kind::Outcome, Kind::Closer];
+const KINDS_TO_REPAIR: [Kind; 6] =
+    [Kind::Record, Kind::Response, Kind::Leases, Kind::Hold, Kind::Outcome, Kind::Closer];
 
 /// Returns whether all other rows can be kept if the rows in `from..to` are lost.
-pub fn spares_other_rows(table: Table, from: &[u8], to: &[u8]) -> bool {
-    table == Table::Expiry || is_of_keys(from) && is_of_keys(to)
+pub fn is_loss_contained(table: Table, from: &[u8], to: &[u8]) -> bool {
+    table == Table::Expiry || is_idempotency_row(from) && is_idempotency_row(to)
 }
 
 /// Returns whether a row is kept when only the idempotency keys are salvaged. [`repair_batch`] recreates their entries
 /// in the expiry table.
-pub fn stays_with_keys(table: Table, key: &Bytes) -> bool {
+pub fn is_kept_with_idempotency_keys(table: Table, key: &Bytes) -> bool {
     table == Table::State
-        && (is_of_keys(key) || matches!(Kind::of(key), Some(Kind::Clock | Kind::Format | Kind::Restored)))
+        && (is_idempotency_row(key) || matches!(Kind::of(key), Some(Kind::Clock | Kind::Format | Kind::Restored)))
 }
 
 /// Returns whether a row of `source`, an older or newer copy of the shard, may replace a row that is missing from
 /// `rows`.
-pub fn fits_from_other_time(
+pub fn can_fill_from_other_copy(
     rows: &dyn ReadRows,
     source: &dyn ReadRows,
     table: Table,
     key: &Bytes,
 ) -> Result<bool, RowsError> {
-    if !stays_with_keys(table, key) || rows.get(table, key)?.is_some() {
+    if !is_kept_with_idempotency_keys(table, key) || rows.get(table, key)?.is_some() {
         return Ok(false);
     }
     // An idempotency key may have been reused, so its other row (the record or the response) must be the same in both
@@ -55,20 +56,20 @@ pub fn fits_from_other_time(
     })
 }
 
-fn is_of_keys(row: &[u8]) -> bool {
+fn is_idempotency_row(row: &[u8]) -> bool {
     matches!(Kind::of(row), Some(Kind::Record | Kind::Tokens | Kind::Indeterminate | Kind::Response))
 }
 
 /// Repairs the next batch of rows that may have lost their companion row or their expiry entry. Returns the key after
 /// which to continue, or `None` when done.
-pub fn mend(rows: &mut dyn Rows, after: Option<&[u8]>, wall_ms: u64) -> Result<Option<Bytes>, RowsError> {
-    let (now, kind) = (read_clock(rows)?, after.and_then(Kind::of).unwrap_or(MENDED[0]));
-    for next in MENDED.into_iter().skip_while(|next| *next != kind) {
+pub fn repair_batch(rows: &mut dyn Rows, after: Option<&[u8]>, wall_ms: u64) -> Result<Option<Bytes>, RowsError> {
+    let (now, kind) = (read_clock(rows)?, after.and_then(Kind::of).unwrap_or(KINDS_TO_REPAIR[0]));
+    for next in KINDS_TO_REPAIR.into_iter().skip_while(|next| *next != kind) {
         let found = rows.scan(Table::State, &next.prefix(), after.filter(|_| next == kind), BATCH_ROWS)?;
         for (key, _) in &found {
             match next {
-                Kind::Record => RecordTx::new(rows, now, &mut Vec::new()).mend(key, wall_ms)?,
-                Kind::Response => RecordTx::new(rows, now, &mut Vec::new()).mend(&key.slice(1..), wall_ms)?,
+                Kind::Record => RecordTx::new(rows, now, &mut Vec::new()).repair(key, wall_ms)?,
+                Kind::Response => RecordTx::new(rows, now, &mut Vec::new()).repair(&key.slice(1..), wall_ms)?,
                 _ => rows.put(Table::Expiry, keys::due(now.plus_us(1), key), Bytes::new()),
             }
         }

@@ -3,8 +3,8 @@
 use std::{borrow::Cow, ptr};
 
 use super::{
-    HashSecret, KeyTemplate, LimitSpec, Part, Parts, RouteMatch, Twice, bounds::LIMITS_MAX, key::Slot,
-    route_match::Guess,
+    DuplicatePart, HashSecret, KeyPart, KeyTemplate, LimitSpec, RequestPartLookup, RouteMatch, bounds::LIMITS_MAX,
+    key::KeyPlaceholder, route_match::GuessedRoute,
 };
 use crate::{
     idempotency::{Account, NameError},
@@ -13,7 +13,7 @@ use crate::{
 
 /// The account and the limit checks of one request, which the gate runs before it forwards the request.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Plan<'g> {
+pub struct RequestPlan<'g> {
     /// The caller's account, or `None` if the route doesn't need one.
     pub account: Option<Account>,
     pub checks: Vec<CheckItem>,
@@ -21,7 +21,7 @@ pub struct Plan<'g> {
     pub limits: Vec<Cow<'g, LimitSpec>>,
     /// The parts that the request lacked, and for which the client's address was substituted, each with the index of
     /// its check.
-    pub missing: Vec<(usize, Part)>,
+    pub missing: Vec<(usize, KeyPart)>,
     /// The number of leading checks whose keys a successful response may reset. The upstream may not have used the keys
     /// of the others.
     pub may_reset: usize,
@@ -41,19 +41,19 @@ pub enum PlanError {
     NoAccount,
     Account(NameError),
     /// The request has this part of a key more than once.
-    Twice(Part),
+    Twice(KeyPart),
     /// Frameworks may read this part in ways that the gate doesn't know. The text says what is allowed.
-    Unreadable(Part, &'static str),
+    Unreadable(KeyPart, &'static str),
     /// The possible interpretations of the request together need more than [`LIMITS_MAX`] buckets.
     TooManyReadings,
 }
 
-impl<'g> Plan<'g> {
+impl<'g> RequestPlan<'g> {
     /// Adds a guessed check. If the plan already has its counter, that is charged once, by the stricter limit. The
     /// first `fixed` checks are never replaced.
     fn add_guessed(&mut self, limit: &'g LimitSpec, check: CheckItem, fixed: usize) -> Result<(), PlanError> {
         let rank = |limit: &LimitSpec, cost| (limit.options.settle.is_some(), cost, limit.options.counts.is_empty());
-        match self.checks.iter().position(|known| known.is_on_counter_of(&check)) {
+        match self.checks.iter().position(|known| known.shares_counter_with(&check)) {
             Some(at) if at >= fixed && rank(limit, check.cost) > rank(&self.limits[at], self.checks[at].cost) => {
                 (self.limits[at], self.checks[at], self.may_reset) = (Cow::Borrowed(limit), check, 0);
                 self.guessed.push(at);
@@ -75,13 +75,13 @@ impl<'g> RouteMatch<'g, '_> {
     /// the limits of weak guesses, never raise a cost or charge a quota.
     pub fn plan(
         &self,
-        parts: &impl Parts,
+        parts: &impl RequestPartLookup,
         secret: &HashSecret,
         is_quota: impl Fn(&CheckItem) -> bool,
-    ) -> Result<Plan<'g>, PlanError> {
+    ) -> Result<RequestPlan<'g>, PlanError> {
         let account = if self.needs_account() { Some(self.gate.account(parts, secret)?) } else { None };
         let may_reset = if self.has_other_method { 0 } else { self.route.limits.len() };
-        let mut plan = Plan { may_reset, ..Plan::default() };
+        let mut plan = RequestPlan { may_reset, ..RequestPlan::default() };
         let (mut of_other_routes, mut weak) = (Vec::<(&LimitSpec, _)>::new(), Vec::new());
         let own = self.route.limits.iter().map(|limit| (None, limit));
         let others = self.guesses.iter().flat_map(|it| it.route.limits.iter().map(move |limit| (Some(it), limit)));
@@ -111,13 +111,15 @@ impl<'g> RouteMatch<'g, '_> {
         }
         of_other_routes.into_iter().try_for_each(|(limit, check)| plan.add_guessed(limit, check, 0))?;
         let fixed = plan.checks.len();
-        plan.unbilled.retain(|check| !plan.checks.iter().any(|billed| billed.is_on_counter_of(check)));
+        plan.unbilled.retain(|check| !plan.checks.iter().any(|billed| billed.shares_counter_with(check)));
         weak.into_iter().try_for_each(|(limit, check)| plan.add_guessed(limit, check, fixed))?;
         if !self.has_other_method {
             let uncleared = plan.limits.iter_mut().skip(plan.may_reset).filter(|it| !it.options.resets.is_empty());
-            uncleared.filter(|it| self.route.limits.contains(it)).for_each(|it| it.to_mut().options.spare_successes());
+            uncleared
+                .filter(|it| self.route.limits.contains(it))
+                .for_each(|it| it.to_mut().options.make_reset_statuses_free());
         }
-        Ok(Plan { account, ..plan })
+        Ok(RequestPlan { account, ..plan })
     }
 
     /// Adds the check of a shadow limit. A shadow never refuses a request, so it counts only the gate's own reading of
@@ -126,11 +128,11 @@ impl<'g> RouteMatch<'g, '_> {
         &self,
         limit: &'g LimitSpec,
         account: Option<&Account>,
-        plan: &mut Plan<'g>,
-        parts: &impl Parts,
+        plan: &mut RequestPlan<'g>,
+        parts: &impl RequestPartLookup,
         secret: &HashSecret,
     ) {
-        let mut own = Plan::default();
+        let mut own = RequestPlan::default();
         let checks = self.checks((None, limit), account, &mut own, parts, secret).unwrap_or_default();
         let Some(check) = checks.into_iter().next().filter(|_| self.has_body_for_shadows || !limit.reads_body()) else {
             plan.may_reset = plan.may_reset.saturating_sub(1);
@@ -144,17 +146,17 @@ impl<'g> RouteMatch<'g, '_> {
     /// Returns a check for each key that the upstream may read for this limit, with the gate's own reading first.
     fn checks(
         &self,
-        (guess, limit): (Option<&Guess<'g>>, &LimitSpec),
+        (guess, limit): (Option<&GuessedRoute<'g>>, &LimitSpec),
         account: Option<&Account>,
-        plan: &mut Plan<'_>,
-        parts: &impl Parts,
+        plan: &mut RequestPlan<'_>,
+        parts: &impl RequestPartLookup,
         secret: &HashSecret,
     ) -> Result<Vec<CheckItem>, PlanError> {
         // The possible values of each placeholder.
         let mut choices = Vec::new();
-        for slot in limit.key.slots() {
+        for slot in limit.key.placeholders() {
             let given = match &slot.part {
-                Part::Account => account.map(|account| Cow::Borrowed(account.as_str())),
+                KeyPart::Account => account.map(|account| Cow::Borrowed(account.as_str())),
                 part => self.value(guess, part, parts)?,
             };
             // If a part is missing or blank, use the client's address, so that the client gets a bucket of its own.
@@ -163,21 +165,21 @@ impl<'g> RouteMatch<'g, '_> {
                 slot.filter(Cow::Borrowed(parts.client()), secret).unwrap_or_default()
             })];
             let readings = match &slot.part {
-                Part::Method => self.overrides.clone(),
+                KeyPart::Method => self.overrides.clone(),
                 part if self.guesses_values => {
-                    parts.readings(part).map_err(|why| PlanError::Unreadable(part.clone(), why))?
+                    parts.possible_values(part).map_err(|why| PlanError::Unreadable(part.clone(), why))?
                 }
                 _ => Vec::new(),
             };
-            extend(&mut values, readings.iter().filter_map(|it| slot.filter(Cow::Owned(it.clone()), secret)));
+            extend_unique(&mut values, readings.iter().filter_map(|it| slot.filter(Cow::Owned(it.clone()), secret)));
             // A successful login may be for one of the other values, so it must not reset any key.
             if values.len() > 1 {
                 plan.may_reset = 0;
             }
             if self.guesses_values {
                 let all = given.as_deref().into_iter().chain(readings.iter().map(String::as_str));
-                let cleaned = all.flat_map(|it| slot.cleaned(it));
-                extend(&mut values, cleaned.filter_map(|it| slot.filter(it.into(), secret)));
+                let cleaned = all.flat_map(|it| slot.normalized_variants(it));
+                extend_unique(&mut values, cleaned.filter_map(|it| slot.filter(it.into(), secret)));
             }
             choices.push(values);
         }
@@ -201,33 +203,36 @@ impl<'g> RouteMatch<'g, '_> {
     }
 
     /// Fills a template. Returns `None` if the request lacks one of its parts, or has it twice.
-    pub fn fill(&self, template: &KeyTemplate, parts: &impl Parts, secret: &HashSecret) -> Option<String> {
-        let value = |slot: &Slot| slot.filter(self.value(None, &slot.part, parts).ok()??, secret);
+    pub fn fill(&self, template: &KeyTemplate, parts: &impl RequestPartLookup, secret: &HashSecret) -> Option<String> {
+        let value = |slot: &KeyPlaceholder| slot.filter(self.value(None, &slot.part, parts).ok()??, secret);
         template.fill(secret, |slot| value(slot).ok_or(())).ok()
     }
 
     fn value<'v>(
         &'v self,
-        guess: Option<&'v Guess<'g>>,
-        part: &Part,
-        parts: &'v impl Parts,
+        guess: Option<&'v GuessedRoute<'g>>,
+        part: &KeyPart,
+        parts: &'v impl RequestPartLookup,
     ) -> Result<Option<Cow<'v, str>>, PlanError> {
         let text = match (part, guess) {
-            (Part::Client, _) => Some(parts.client()),
-            (Part::Route, _) => Some(guess.map_or(self.route, |guess| guess.route).path.as_str()),
-            (Part::Method, Some(guess)) => Some(guess.method.as_str()),
-            (Part::Path(name), _) => self.segment(guess, name),
-            _ => return find(parts, part),
+            (KeyPart::Client, _) => Some(parts.client()),
+            (KeyPart::Route, _) => Some(guess.map_or(self.route, |guess| guess.route).path.as_str()),
+            (KeyPart::Method, Some(guess)) => Some(guess.method.as_str()),
+            (KeyPart::Path(name), _) => self.segment(guess, name),
+            _ => return find_part(parts, part),
         };
         Ok(text.map(Cow::Borrowed))
     }
 }
 
-pub(super) fn find<'p>(parts: &'p impl Parts, part: &Part) -> Result<Option<Cow<'p, str>>, PlanError> {
-    parts.value(part).map_err(|Twice| PlanError::Twice(part.clone()))
+pub(super) fn find_part<'p>(
+    parts: &'p impl RequestPartLookup,
+    part: &KeyPart,
+) -> Result<Option<Cow<'p, str>>, PlanError> {
+    parts.value(part).map_err(|DuplicatePart| PlanError::Twice(part.clone()))
 }
 
-fn extend<'v>(values: &mut Vec<Cow<'v, str>>, more: impl Iterator<Item = Cow<'v, str>>) {
+fn extend_unique<'v>(values: &mut Vec<Cow<'v, str>>, more: impl Iterator<Item = Cow<'v, str>>) {
     for value in more {
         if !values.contains(&value) {
             values.push(value);

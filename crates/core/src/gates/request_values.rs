@@ -9,19 +9,19 @@ use serde::{
     de::{DeserializeSeed, Error, IgnoredAny, MapAccess, SeqAccess, Visitor},
 };
 
-use super::{Twice, bounds::LIMITS_MAX};
+use super::{DuplicatePart, bounds::LIMITS_MAX};
 
 /// Returns the value of a field in a query or a form (`application/x-www-form-urlencoded`). Names are compared
 /// case-insensitively, because some frameworks do so.
-pub fn form_value<'a>(form: &'a str, name: &str) -> Result<Option<Cow<'a, str>>, Twice> {
+pub fn form_value<'a>(form: &'a str, name: &str) -> Result<Option<Cow<'a, str>>, DuplicatePart> {
     let mut found = None;
     for pair in form.split('&') {
         let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
-        if is_field(&form_text(key), name) && found.replace(value).is_some() {
-            return Err(Twice);
+        if is_field(&decode_form_text(key), name) && found.replace(value).is_some() {
+            return Err(DuplicatePart);
         }
     }
-    Ok(found.map(form_text))
+    Ok(found.map(decode_form_text))
 }
 
 /// Returns whether a form's field has this name. Forms write the nested value `user.email` as `user[email]`.
@@ -30,7 +30,7 @@ pub fn is_field(field: &str, name: &str) -> bool {
         || (field.ends_with(']') && field.replace('[', ".").replace(']', "").eq_ignore_ascii_case(name))
 }
 
-fn form_text(text: &str) -> Cow<'_, str> {
+fn decode_form_text(text: &str) -> Cow<'_, str> {
     if !text.contains('+') {
         return percent_decode_str(text).decode_utf8_lossy();
     }
@@ -39,11 +39,11 @@ fn form_text(text: &str) -> Cow<'_, str> {
 }
 
 /// Returns the value of a cookie in a `Cookie` header.
-pub fn cookie_value<'a>(header: &'a str, name: &str) -> Result<Option<&'a str>, Twice> {
+pub fn cookie_value<'a>(header: &'a str, name: &str) -> Result<Option<&'a str>, DuplicatePart> {
     let pairs = header.split(';').filter_map(|pair| pair.split_once('='));
     let mut values = pairs.filter(|(key, _)| key.trim() == name).map(|(_, value)| value.trim().trim_matches('"'));
     match (values.next(), values.next()) {
-        (_, Some(_)) => Err(Twice),
+        (_, Some(_)) => Err(DuplicatePart),
         (value, None) => Ok(value),
     }
 }
@@ -51,9 +51,9 @@ pub fn cookie_value<'a>(header: &'a str, name: &str) -> Result<Option<&'a str>, 
 /// Returns the named string, number or boolean in a JSON object, or `None` if there is none. Names are compared
 /// case-insensitively, because some parsers do so. `user.email` is a member with that name, or `email` within `user`;
 /// `items.0` is the first element of a list.
-pub fn json_value(body: &[u8], name: &str) -> Result<Option<String>, Twice> {
+pub fn json_value(body: &[u8], name: &str) -> Result<Option<String>, DuplicatePart> {
     match find(body, name).filter(|_| body.trim_ascii_start().starts_with(b"{")) {
-        Some(JsonMatches { members: 2.., .. }) => Err(Twice),
+        Some(JsonMatches { members: 2.., .. }) => Err(DuplicatePart),
         found => Ok(found.filter(|found| !found.has_list).and_then(|mut found| found.values.pop())),
     }
 }
@@ -66,11 +66,11 @@ pub fn json_values(body: &[u8], name: &str) -> Option<Vec<String>> {
 
 fn find(body: &[u8], name: &str) -> Option<JsonMatches> {
     let mut json = serde_json::Deserializer::from_slice(body);
-    json.deserialize_any(Member(name)).ok().filter(|_| json.end().is_ok())
+    json.deserialize_any(MemberSearch(name)).ok().filter(|_| json.end().is_ok())
 }
 
 /// A serde visitor that searches a JSON value for the members at a dotted path.
-struct Member<'n>(&'n str);
+struct MemberSearch<'n>(&'n str);
 
 #[derive(Default)]
 struct JsonMatches {
@@ -80,11 +80,11 @@ struct JsonMatches {
 }
 
 impl JsonMatches {
-    fn of(value: impl ToString) -> JsonMatches {
+    fn single(value: impl ToString) -> JsonMatches {
         JsonMatches { values: vec![value.to_string()], ..JsonMatches::default() }
     }
 
-    fn and(mut self, other: JsonMatches) -> JsonMatches {
+    fn merge(mut self, other: JsonMatches) -> JsonMatches {
         self.values.extend(other.values);
         self.values.truncate(LIMITS_MAX + 1);
         JsonMatches {
@@ -96,39 +96,41 @@ impl JsonMatches {
 }
 
 /// What the search does with one member or list element: skip it, take its value, or descend into it.
-enum Step<'n> {
+enum SearchStep<'n> {
     Skip,
     Take,
     Enter(&'n str),
 }
 
-impl<'n> Member<'n> {
-    fn step(&self, name: &str) -> Step<'n> {
+impl<'n> MemberSearch<'n> {
+    fn step(&self, name: &str) -> SearchStep<'n> {
         // Go's JSON parser matches these two letters to the ASCII `s` and `k`.
         if name.contains(['ſ', '\u{212A}']) {
             return self.step(&name.replace('ſ', "s").replace('\u{212A}', "k"));
         }
         match self.0.split_at_checked(name.len()).filter(|(start, _)| start.eq_ignore_ascii_case(name)) {
-            Some((_, "")) => Step::Take,
-            Some((_, rest)) => rest.strip_prefix('.').map_or(Step::Skip, Step::Enter),
-            None => Step::Skip,
+            Some((_, "")) => SearchStep::Take,
+            Some((_, rest)) => rest.strip_prefix('.').map_or(SearchStep::Skip, SearchStep::Enter),
+            None => SearchStep::Skip,
         }
     }
 }
 
-impl<'de> DeserializeSeed<'de> for Step<'_> {
+impl<'de> DeserializeSeed<'de> for SearchStep<'_> {
     type Value = JsonMatches;
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<JsonMatches, D::Error> {
         match self {
-            Step::Skip => deserializer.deserialize_ignored_any(IgnoredAny).map(|_| JsonMatches::default()),
-            Step::Take => deserializer.deserialize_any(Texts).map(|found| JsonMatches { members: 1, ..found }),
-            Step::Enter(name) => deserializer.deserialize_any(Member(name)),
+            SearchStep::Skip => deserializer.deserialize_ignored_any(IgnoredAny).map(|_| JsonMatches::default()),
+            SearchStep::Take => {
+                deserializer.deserialize_any(TextCollector).map(|found| JsonMatches { members: 1, ..found })
+            }
+            SearchStep::Enter(name) => deserializer.deserialize_any(MemberSearch(name)),
         }
     }
 }
 
-impl<'de> Visitor<'de> for Member<'_> {
+impl<'de> Visitor<'de> for MemberSearch<'_> {
     type Value = JsonMatches;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -138,7 +140,7 @@ impl<'de> Visitor<'de> for Member<'_> {
     fn visit_map<A: MapAccess<'de>>(self, mut object: A) -> Result<JsonMatches, A::Error> {
         let mut found = JsonMatches::default();
         while let Some(name) = object.next_key::<Cow<'_, str>>()? {
-            found = found.and(object.next_value_seed(self.step(&name))?);
+            found = found.merge(object.next_value_seed(self.step(&name))?);
         }
         Ok(found)
     }
@@ -146,7 +148,7 @@ impl<'de> Visitor<'de> for Member<'_> {
     fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<JsonMatches, A::Error> {
         let (mut found, mut index) = (JsonMatches::default(), 0_usize);
         while let Some(within) = list.next_element_seed(self.step(&index.to_string()))? {
-            (found, index) = (found.and(within), index + 1);
+            (found, index) = (found.merge(within), index + 1);
         }
         Ok(found)
     }
@@ -177,9 +179,9 @@ impl<'de> Visitor<'de> for Member<'_> {
 }
 
 /// A serde visitor that collects a scalar, or the elements of a list, as strings.
-struct Texts;
+struct TextCollector;
 
-impl<'de> Visitor<'de> for Texts {
+impl<'de> Visitor<'de> for TextCollector {
     type Value = JsonMatches;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -187,23 +189,23 @@ impl<'de> Visitor<'de> for Texts {
     }
 
     fn visit_bool<E: Error>(self, value: bool) -> Result<JsonMatches, E> {
-        Ok(JsonMatches::of(value))
+        Ok(JsonMatches::single(value))
     }
 
     fn visit_i64<E: Error>(self, value: i64) -> Result<JsonMatches, E> {
-        Ok(JsonMatches::of(value))
+        Ok(JsonMatches::single(value))
     }
 
     fn visit_u64<E: Error>(self, value: u64) -> Result<JsonMatches, E> {
-        Ok(JsonMatches::of(value))
+        Ok(JsonMatches::single(value))
     }
 
     fn visit_f64<E: Error>(self, value: f64) -> Result<JsonMatches, E> {
-        Ok(JsonMatches::of(value))
+        Ok(JsonMatches::single(value))
     }
 
     fn visit_str<E: Error>(self, value: &str) -> Result<JsonMatches, E> {
-        Ok(JsonMatches::of(value))
+        Ok(JsonMatches::single(value))
     }
 
     fn visit_unit<E: Error>(self) -> Result<JsonMatches, E> {
@@ -212,8 +214,8 @@ impl<'de> Visitor<'de> for Texts {
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<JsonMatches, A::Error> {
         let mut found = JsonMatches { has_list: true, ..JsonMatches::default() };
-        while let Some(element) = list.next_element_seed(Step::Take)? {
-            found = found.and(element);
+        while let Some(element) = list.next_element_seed(SearchStep::Take)? {
+            found = found.merge(element);
         }
         Ok(found)
     }
@@ -234,7 +236,7 @@ mod tests {
         assert_eq!(form_value("a=1&b=2&c", "c"), Ok(Some("".into())));
         assert_eq!(form_value("a=1", "b"), Ok(None));
         for twice in ["b=1&b=1", "b=1&B=2", "b=1&%62=2", "b&b"] {
-            assert_eq!(form_value(twice, "b"), Err(Twice), "{twice}");
+            assert_eq!(form_value(twice, "b"), Err(DuplicatePart), "{twice}");
         }
     }
 
@@ -242,7 +244,7 @@ mod tests {
     fn a_cookie_gives_its_value_once() {
         assert_eq!(cookie_value("a=1; b=\"x=y\"; c", "b"), Ok(Some("x=y")));
         assert_eq!(cookie_value("a=1", "b"), Ok(None));
-        assert_eq!(cookie_value("b=1;b=2", "b"), Err(Twice));
+        assert_eq!(cookie_value("b=1;b=2", "b"), Err(DuplicatePart));
     }
 
     #[test]
@@ -262,8 +264,8 @@ mod tests {
         ] {
             assert_eq!(value(body), Ok(expected.map(str::to_owned)), "{body}");
         }
-        assert_eq!(value(r#"{"email": "a", "EMAIL": "b"}"#), Err(Twice));
-        assert_eq!(value(r#"{"email": null, "email": null}"#), Err(Twice));
+        assert_eq!(value(r#"{"email": "a", "EMAIL": "b"}"#), Err(DuplicatePart));
+        assert_eq!(value(r#"{"email": null, "email": null}"#), Err(DuplicatePart));
     }
 
     #[test]
@@ -273,8 +275,8 @@ mod tests {
             (r#"{"user.email": "a", "user": 1}"#, "user.email", Ok(Some("a"))),
             (r#"{"items": [{"id": 1}, {"id": 2}]}"#, "items.1.id", Ok(Some("2"))),
             (r#"{"users": {"email": "a"}, "user": null}"#, "user.email", Ok(None)),
-            (r#"{"user.email": "a", "user": {"email": "b"}}"#, "user.email", Err(Twice)),
-            (r#"{"user": {"email": "a"}, "User": {"email": "b"}}"#, "user.email", Err(Twice)),
+            (r#"{"user.email": "a", "user": {"email": "b"}}"#, "user.email", Err(DuplicatePart)),
+            (r#"{"user": {"email": "a"}, "User": {"email": "b"}}"#, "user.email", Err(DuplicatePart)),
         ] {
             assert_eq!(json_value(body.as_bytes(), name), expected.map(|value| value.map(str::to_owned)), "{body}");
         }

@@ -7,73 +7,73 @@ use crate::{
     id::{AppId, EndpointId},
     rows::{ReadRows, RowsError, Table, corrupt, decode},
     webhooks::{
-        endpoints::{filter::Filter, json_paths::Paths},
+        endpoints::{filter::Filter, json_paths::PathTree},
         rows::EndpointRow,
     },
 };
 
 /// The number of cached endpoints at which the cache is cleared. Each may list a hundred event types, so this is tens
 /// of megabytes in the worst case.
-const ENDPOINTS_KEPT_MAX: usize = 4_096;
+const CACHED_ENDPOINTS_MAX: usize = 4_096;
 /// The number of rows that one scan reads.
 const CHUNK_ROWS: usize = 128;
 
 /// A cache of each application's decoded endpoints. Call [`EndpointCache::invalidate`] after changing an endpoint's
 /// row.
 #[derive(Debug, Default)]
-pub(crate) struct Subscribers {
-    by_app: BTreeMap<AppId, Arc<AppSubscribers>>,
+pub(crate) struct EndpointCache {
+    by_app: BTreeMap<AppId, Arc<AppEndpoints>>,
     /// The size of the cache: the number of cached endpoints, plus one for each application.
     endpoints: usize,
 }
 
 /// The cached endpoints of one application, sorted by id.
 #[derive(Debug, Default)]
-pub(crate) struct AppSubscribers {
-    all: Vec<Subscriber>,
+pub(crate) struct AppEndpoints {
+    all: Vec<CachedEndpoint>,
     /// The payload members that the filters of these endpoints read.
-    pub paths: Paths,
+    pub paths: PathTree,
 }
 
-impl Deref for AppSubscribers {
-    type Target = [Subscriber];
+impl Deref for AppEndpoints {
+    type Target = [CachedEndpoint];
 
-    fn deref(&self) -> &[Subscriber] {
+    fn deref(&self) -> &[CachedEndpoint] {
         &self.all
     }
 }
 
 #[derive(Debug)]
-pub(crate) struct Subscriber {
+pub(crate) struct CachedEndpoint {
     pub id: EndpointId,
     pub row: EndpointRow,
     pub filter: Option<Filter>,
 }
 
-impl Subscribers {
-    pub(crate) fn of(&mut self, rows: &dyn ReadRows, app: AppId) -> Result<Arc<AppSubscribers>, RowsError> {
+impl EndpointCache {
+    pub(crate) fn get_or_load(&mut self, rows: &dyn ReadRows, app: AppId) -> Result<Arc<AppEndpoints>, RowsError> {
         if let Some(known) = self.by_app.get(&app) {
             return Ok(known.clone());
         }
         let loaded = Arc::new(load(rows, app)?);
-        if self.endpoints >= ENDPOINTS_KEPT_MAX {
-            *self = Subscribers::default();
+        if self.endpoints >= CACHED_ENDPOINTS_MAX {
+            *self = EndpointCache::default();
         }
         self.endpoints += 1 + loaded.len();
         self.by_app.insert(app, loaded.clone());
         Ok(loaded)
     }
 
-    pub(crate) fn forget(&mut self, app: AppId) {
+    pub(crate) fn invalidate(&mut self, app: AppId) {
         if let Some(forgotten) = self.by_app.remove(&app) {
             self.endpoints -= 1 + forgotten.len();
         }
     }
 }
 
-fn load(rows: &dyn ReadRows, app: AppId) -> Result<AppSubscribers, RowsError> {
+fn load(rows: &dyn ReadRows, app: AppId) -> Result<AppEndpoints, RowsError> {
     let prefix = keys::rows_of_app(Kind::Endpoint, app);
-    let mut found = AppSubscribers::default();
+    let mut found = AppEndpoints::default();
     let mut after = None;
     loop {
         let chunk = rows.scan(Table::State, &prefix, after.as_deref(), CHUNK_ROWS)?;
@@ -83,7 +83,7 @@ fn load(rows: &dyn ReadRows, app: AppId) -> Result<AppSubscribers, RowsError> {
             let row: EndpointRow = decode(&key, &value)?;
             let filter = row.spec.options.parsed_filter();
             filter.iter().for_each(|filter| filter.add_paths(&mut found.paths));
-            found.all.push(Subscriber { id: EndpointId(id), row, filter });
+            found.all.push(CachedEndpoint { id: EndpointId(id), row, filter });
             after = Some(key);
         }
         if is_end {

@@ -16,11 +16,11 @@ pub struct LocalBucket {
 impl LocalBucket {
     /// Returns an empty bucket.
     pub fn new(share: &EffectiveLimit, now_us: u64) -> LocalBucket {
-        LocalBucket::after(share, share.burst(), now_us)
+        LocalBucket::full_minus(share, share.burst(), now_us)
     }
 
     /// Returns a bucket that was full until `taken` tokens were taken at `at_us`.
-    pub fn after(share: &EffectiveLimit, taken: u64, at_us: u64) -> LocalBucket {
+    pub fn full_minus(share: &EffectiveLimit, taken: u64, at_us: u64) -> LocalBucket {
         let as_of = ShardTime(at_us);
         LocalBucket { share: *share, fill: Fill::full_minus(share, as_of, taken), as_of }
     }
@@ -35,7 +35,7 @@ impl LocalBucket {
     pub fn switch(&mut self, share: &EffectiveLimit, now_us: u64) {
         if *share != self.share {
             self.level(now_us);
-            self.fill.switch(share, self.as_of, 0);
+            self.fill.switch_plan(share, self.as_of, 0);
             self.share = *share;
         }
     }
@@ -57,7 +57,7 @@ impl LocalBucket {
         self.as_of = now;
         if *share != self.share {
             self.fill.normalize_if_full(now);
-            self.fill.change(share, now, 0);
+            self.fill.change_limit(share, now, 0);
             self.share = *share;
         }
         self.report(cost, cost <= self.fill.left(share, now, 0))

@@ -2,11 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{LimitsTx, LoadedRow, View};
+use super::{LimitsTx, LimitsView, LoadedRow};
 use crate::codec::{self, keys};
 use crate::faults::{self, Fault};
 use crate::limits::bounds::ADMITTED_ID_US;
-use crate::limits::counter::Subject;
+use crate::limits::counter::LimitSubject;
 use crate::limits::items::CheckItem;
 use crate::limits::policy::PolicyChain;
 use crate::limits::results::ItemResult;
@@ -20,14 +20,14 @@ pub(crate) struct AdmittedId {
     pub(crate) admitted_at: ShardTime,
     pub(crate) cost: u64,
     pub(crate) result: ItemResult,
-    pub(crate) refund: Option<Refunded>,
+    pub(crate) refund: Option<RefundRecord>,
     #[serde(default, skip_serializing_if = "codec::is_default")]
     pub(crate) is_guarded: bool,
 }
 
 /// The stored reply to a refund, so that a retry gets the same one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Refunded {
+pub(crate) struct RefundRecord {
     pub(crate) cost: u64,
     pub(crate) credited: u64,
     pub(crate) limit: u64,
@@ -52,7 +52,7 @@ impl AdmittedId {
     }
 }
 
-impl View<'_> {
+impl LimitsView<'_> {
     pub(crate) fn admitted_id(&self, item: &CheckItem, id: &str) -> Result<LoadedRow<Option<AdmittedId>>, RowsError> {
         self.found(keys::admitted_id(&item.policy, &item.key, id))
     }
@@ -68,10 +68,10 @@ impl LimitsTx<'_> {
     }
 
     /// Records that a `request_id` is admitted now, with this epoch and this cost.
-    pub(crate) fn remember(
+    pub(crate) fn record_admission(
         &mut self,
         found: LoadedRow<Option<AdmittedId>>,
-        (of, item): (&Subject<'_>, &CheckItem),
+        (of, item): (&LimitSubject<'_>, &CheckItem),
         (epoch, cost): (u64, u64),
         result: ItemResult,
     ) {

@@ -3,14 +3,14 @@
 
 use bytes::Bytes;
 
-use super::scheduler::{Progress, app_of};
+use super::scheduler::{TaskProgress, app_id_from_key};
 use crate::{
     codec::keys::{self, Kind},
     id::{AppId, DeliveryAttemptId, EndpointId, MessageId},
     rows::{RowsError, Table, corrupt, decode},
     webhooks::{
-        deliveries::{counts::Before, dispatch::EndpointKey, outcome::DeliveryStatus},
-        rows::{AttemptRow, ClearedTo, DeliveryRow},
+        deliveries::{counts::PreviousStatus, dispatch::EndpointKey, outcome::DeliveryStatus},
+        rows::{AttemptRow, DeletionCursor, DeliveryRow},
         transaction::WebhookTx,
     },
 };
@@ -56,26 +56,30 @@ const KINDS_OF_ENDPOINT: [Kind; 7] = [
 
 impl WebhookTx<'_> {
     /// Starts the bulk deletion of a deleted application's rows.
-    pub(crate) fn clear_app(&mut self, app: AppId) -> Result<(), RowsError> {
-        self.clear(keys::clearing_app(app), keys::rows_of_app(Kind::Endpoint, app))
+    pub(crate) fn start_app_deletion(&mut self, app: AppId) -> Result<(), RowsError> {
+        self.start_bulk_delete(keys::clearing_app(app), keys::rows_of_app(Kind::Endpoint, app))
     }
 
     /// Starts the bulk deletion of a deleted endpoint's pending deliveries and indexes.
-    pub(crate) fn clear_endpoint(&mut self, endpoint: EndpointKey) -> Result<(), RowsError> {
+    pub(crate) fn start_endpoint_deletion(&mut self, endpoint: EndpointKey) -> Result<(), RowsError> {
         let first = keys::rows_of_endpoint(KINDS_OF_ENDPOINT[0], endpoint);
-        self.clear(keys::clearing_endpoint(endpoint), first)
+        self.start_bulk_delete(keys::clearing_endpoint(endpoint), first)
     }
 
-    fn clear(&mut self, row: Bytes, from: Bytes) -> Result<(), RowsError> {
-        self.put(row.clone(), &ClearedTo(Some(from)));
-        self.schedule_task(app_of(&row)?, &row)
+    fn start_bulk_delete(&mut self, row: Bytes, from: Bytes) -> Result<(), RowsError> {
+        self.put(row.clone(), &DeletionCursor(Some(from)));
+        self.schedule_task(app_id_from_key(&row)?, &row)
     }
 
     /// Deletes the next batch of rows. `row` is the key of the deletion task, which identifies the application or
     /// endpoint.
-    pub(crate) fn clear_on(&mut self, row: &Bytes, cleared_to: ClearedTo) -> Result<Progress, RowsError> {
+    pub(crate) fn continue_bulk_delete(
+        &mut self,
+        row: &Bytes,
+        cursor: DeletionCursor,
+    ) -> Result<TaskProgress, RowsError> {
         let prefixes = prefixes(row)?;
-        let ClearedTo(mut last) = cleared_to;
+        let DeletionCursor(mut last) = cursor;
         let first = match &last {
             Some(last) => prefixes.iter().position(|prefix| last.starts_with(prefix)),
             None => Some(0),
@@ -83,12 +87,12 @@ impl WebhookTx<'_> {
         let first = first.ok_or_else(|| corrupt(Table::State, row, "cleared to a row of something else"))?;
         for prefix in &prefixes[first..] {
             if !self.remove_rows(prefix, &mut last, BATCH_WORK_MAX)? {
-                self.put(row.clone(), &ClearedTo(last));
-                return Ok(Progress::GoesOn);
+                self.put(row.clone(), &DeletionCursor(last));
+                return Ok(TaskProgress::MoreWork);
             }
         }
         self.delete(row.clone());
-        Ok(Progress::Ended)
+        Ok(TaskProgress::Ended)
     }
 
     /// Removes the rows that begin with `prefix`, starting after `last`, and sets `last` to the last removed row.
@@ -136,7 +140,7 @@ impl WebhookTx<'_> {
                 if delivery.status == DeliveryStatus::Offered {
                     self.delete(keys::numbered(endpoint, delivery.sequence));
                 }
-                self.count((endpoint, MessageId(message)), Before::Status(delivery.status), None)?;
+                self.count((endpoint, MessageId(message)), PreviousStatus::Status(delivery.status), None)?;
             }
             _ => {}
         }

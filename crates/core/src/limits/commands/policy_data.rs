@@ -5,13 +5,13 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use crate::codec::keys::{self, Kind};
-use crate::limits::bounds::HOLDINGS_ROWS_MAX;
+use crate::limits::bounds::PLAN_SCAN_ROWS_MAX;
 use crate::limits::counter::{Bucket, Quota};
 use crate::limits::tx::{Assignment, read_chain};
 use crate::rows::{ReadRows, RowsError, Table, decode};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Holdings {
+pub struct PolicyDataSummary {
     /// Whether any key has an assignment, credits, a period or a quota count.
     pub has_data: bool,
     /// The plans that keys are assigned to, or were last counted under.
@@ -20,11 +20,11 @@ pub struct Holdings {
     pub is_partial: bool,
 }
 
-impl Holdings {
-    pub(crate) fn of(rows: &dyn ReadRows, policy: &str) -> Result<Holdings, RowsError> {
-        let mut found = Holdings::default();
+impl PolicyDataSummary {
+    pub(crate) fn scan(rows: &dyn ReadRows, policy: &str) -> Result<PolicyDataSummary, RowsError> {
+        let mut found = PolicyDataSummary::default();
         let Some(chain) = read_chain(rows, policy)? else { return Ok(found) };
-        let own = |kind| keys::of_creation(kind, policy, chain.created_revision, &[]);
+        let own = |kind| keys::generation_key(kind, policy, chain.created_revision, &[]);
         for prefix in [own(Kind::Assignment), own(Kind::Period), own(Kind::CreditsId), chain.quota_row(policy, "")] {
             found.has_data |= !rows.scan(Table::State, &prefix, None, 1)?.is_empty();
         }
@@ -32,8 +32,8 @@ impl Holdings {
             return Ok(found);
         }
         for prefix in [own(Kind::Assignment), chain.quota_row(policy, ""), keys::bucket(policy, "")] {
-            let some = rows.scan(Table::State, &prefix, None, HOLDINGS_ROWS_MAX)?;
-            found.is_partial |= some.len() == HOLDINGS_ROWS_MAX;
+            let some = rows.scan(Table::State, &prefix, None, PLAN_SCAN_ROWS_MAX)?;
+            found.is_partial |= some.len() == PLAN_SCAN_ROWS_MAX;
             for (row, value) in some {
                 found.plans.extend(match Kind::of(&row) {
                     Some(Kind::Assignment) => decode::<Assignment>(&row, &value)?.plan,
@@ -46,9 +46,13 @@ impl Holdings {
     }
 
     /// Merges in another shard's summary. `None` stands for a shard that didn't respond, which may have any data.
-    pub fn and(mut self, other: Option<Holdings>) -> Holdings {
-        let other = other.unwrap_or(Holdings { has_data: true, plans: BTreeSet::new(), is_partial: true });
+    pub fn merge(mut self, other: Option<PolicyDataSummary>) -> PolicyDataSummary {
+        let other = other.unwrap_or(PolicyDataSummary { has_data: true, plans: BTreeSet::new(), is_partial: true });
         self.plans.extend(other.plans);
-        Holdings { has_data: self.has_data || other.has_data, is_partial: self.is_partial || other.is_partial, ..self }
+        PolicyDataSummary {
+            has_data: self.has_data || other.has_data,
+            is_partial: self.is_partial || other.is_partial,
+            ..self
+        }
     }
 }

@@ -8,13 +8,13 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{LimitsTx, View};
+use super::{LimitsTx, LimitsView};
 use crate::{
     codec::keys::{self, Kind, PeriodKey},
     limits::{
         LimitEvent,
         bounds::{BUCKET_RECHECK_US, CLOSING_BATCH_MAX},
-        counter::{Quota, ShardDate, Subject, Tally},
+        counter::{LimitSubject, PeriodTally, Quota, ShardDate},
         policy::{Day, PolicyChain},
         results::PeriodCount,
     },
@@ -23,7 +23,7 @@ use crate::{
 };
 
 #[derive(Debug, Serialize, Deserialize)]
-struct Closer {
+struct PeriodCloser {
     /// The time at which the closer is scheduled in the expiry table.
     due: ShardTime,
     /// The scan's cursor: the index has no entry up to this key. It saves scanning over the tombstones of deleted
@@ -31,23 +31,23 @@ struct Closer {
     after: Bytes,
 }
 
-impl Subject<'_> {
+impl LimitSubject<'_> {
     pub(crate) fn period_row(&self, last_day: Day, epoch: u64) -> Bytes {
         keys::period(self.policy, self.chain.created_revision, last_day, self.key, epoch)
     }
 }
 
-impl View<'_> {
+impl LimitsView<'_> {
     /// Returns the date up to which all due periods have been closed or removed. It is in the past while the closer
     /// lags.
     pub(crate) fn closed_until_ms(&self) -> Result<u64, RowsError> {
-        let Some(Closer { after, .. }) = read(self.rows, &keys::CLOSER)? else { return Ok(u64::MAX) };
-        Ok(self.filed_behind(&after, 1)?.pop().map_or(u64::MAX, |(_, due_ms, _)| due_ms))
+        let Some(PeriodCloser { after, .. }) = read(self.rows, &keys::CLOSER)? else { return Ok(u64::MAX) };
+        Ok(self.due_periods_after(&after, 1)?.pop().map_or(u64::MAX, |(_, due_ms, _)| due_ms))
     }
 
     /// Returns the next entries of the index of due periods, each as its index key, its due date and the period's row
     /// key.
-    fn filed_behind(&self, after: &[u8], limit: usize) -> Result<Vec<(Bytes, u64, Bytes)>, RowsError> {
+    fn due_periods_after(&self, after: &[u8], limit: usize) -> Result<Vec<(Bytes, u64, Bytes)>, RowsError> {
         let parse = |(filed, _): (Bytes, Bytes)| match keys::parse_due_period(&filed) {
             Some((due_ms, row)) => Ok((filed, due_ms, row)),
             None => Err(corrupt(Table::State, &filed, "has no date")),
@@ -59,12 +59,12 @@ impl View<'_> {
 impl LimitsTx<'_> {
     /// Updates the period rows of a quota from its tallies, and closes the periods that have become final. Returns
     /// whether that has changed the quota.
-    pub(super) fn file_periods(&mut self, of: &Subject<'_>, quota: &mut Quota) -> Result<bool, RowsError> {
+    pub(super) fn sync_period_rows(&mut self, of: &LimitSubject<'_>, quota: &mut Quota) -> Result<bool, RowsError> {
         let Some((date, date_ms)) = quota.date().map(|(date, date_ms)| (date.clone(), date_ms)) else {
             return Ok(false);
         };
         let (keep_periods, now, mut has_changed) = (of.spec().keep_periods(), self.now, false);
-        let is_final = |tally: &Tally| tally.is_final(now);
+        let is_final = |tally: &PeriodTally| tally.is_final(now);
         quota.trim_journal();
         if keep_periods == 0 && !quota.books.tallies.is_empty() {
             self.update_losses((of.policy, &of.chain), |losses| {
@@ -75,13 +75,13 @@ impl LimitsTx<'_> {
         }
         let (mut earlier_end_ms, shortest_ms) = (0, quota.shortest_period_ms());
         for tally in &mut quota.books.tallies {
-            if keep_periods > 0 && tally.filed.is_none() && !self.view().bills_roughly()? {
+            if keep_periods > 0 && tally.filed.is_none() && !self.view().has_inexact_billing()? {
                 tally.begin_after(earlier_end_ms.max(self.last_final_end_ms(of)?), date_ms, shortest_ms);
             }
             earlier_end_ms = tally.end_ms();
             let filed = (keep_periods > 0 && !is_final(tally)).then(|| (tally.last_day, tally.due_ms(now, date_ms)));
             has_changed |= is_final(tally) || filed != tally.filed;
-            self.refile(of, tally, filed)?;
+            self.reindex_period(of, tally, filed)?;
             if keep_periods > 0 && is_final(tally) {
                 let (row, count) = (of.period_row(tally.last_day, tally.first_epoch), tally.count());
                 let of_key = keys::period_of_key(of.policy, of.chain.created_revision, of.key, tally.first_epoch);
@@ -96,14 +96,19 @@ impl LimitsTx<'_> {
         Ok(has_changed)
     }
 
-    fn last_final_end_ms(&self, of: &Subject<'_>) -> Result<u64, RowsError> {
+    fn last_final_end_ms(&self, of: &LimitSubject<'_>) -> Result<u64, RowsError> {
         let prefix = keys::periods_of_key(of.policy, of.chain.created_revision, of.key);
         let Some((row, last_day)) = self.rows.scan_back(Table::State, &prefix, None, 1)?.pop() else { return Ok(0) };
         let period = of.period_row(decode(&row, &last_day)?, keys::parse_epoch(&row).unwrap_or(0));
         Ok(read::<Option<PeriodCount>>(self.rows, &period)?.flatten().map_or(0, |count| count.end_ms))
     }
 
-    fn refile(&mut self, of: &Subject<'_>, tally: &mut Tally, filed: Option<(Day, u64)>) -> Result<(), RowsError> {
+    fn reindex_period(
+        &mut self,
+        of: &LimitSubject<'_>,
+        tally: &mut PeriodTally,
+        filed: Option<(Day, u64)>,
+    ) -> Result<(), RowsError> {
         let before = std::mem::replace(&mut tally.filed, filed);
         if let Some((day, due_ms)) = before.filter(|_| before != filed) {
             let row = of.period_row(day, tally.first_epoch);
@@ -119,11 +124,11 @@ impl LimitsTx<'_> {
     fn file(&mut self, due_ms: u64, row: &[u8]) -> Result<(), RowsError> {
         let filed = keys::due_period(due_ms, row);
         self.rows.put(Table::State, filed.clone(), Bytes::new());
-        self.wake_closer(self.time_at(due_ms)?, Some(just_before(&filed)))
+        self.wake_closer(self.shard_time_at_date(due_ms)?, Some(just_before(&filed)))
     }
 
     /// Returns the shard time at which the date `date_ms` will be reached, but at most a day from now.
-    fn time_at(&self, date_ms: u64) -> Result<ShardTime, RowsError> {
+    fn shard_time_at_date(&self, date_ms: u64) -> Result<ShardTime, RowsError> {
         let now_ms = ShardDate::of(self.rows)?.map_or(0, |date| date.now_ms(self.now));
         Ok(self.now.plus_us(date_ms.saturating_sub(now_ms).saturating_mul(1_000).clamp(1, BUCKET_RECHECK_US)))
     }
@@ -131,7 +136,7 @@ impl LimitsTx<'_> {
     /// Schedules the closer to run no later than `due`, and moves its cursor back to `after` if that is earlier.
     fn wake_closer(&mut self, due: ShardTime, after: Option<Bytes>) -> Result<(), RowsError> {
         let after = after.unwrap_or_else(|| keys::due_period(u64::MAX, &[]));
-        let before: Option<Closer> = read(self.rows, &keys::CLOSER)?;
+        let before: Option<PeriodCloser> = read(self.rows, &keys::CLOSER)?;
         if before.as_ref().is_some_and(|it| it.due <= due && it.after <= after) {
             return Ok(());
         }
@@ -140,15 +145,15 @@ impl LimitsTx<'_> {
             self.rows.put(Table::Expiry, keys::due(due, &keys::CLOSER), Bytes::new());
         }
         let (due, after) = before.map_or((due, after.clone()), |it| (it.due.min(due), it.after.min(after)));
-        self.put(keys::CLOSER.clone(), &Closer { due, after });
+        self.put(keys::CLOSER.clone(), &PeriodCloser { due, after });
         Ok(())
     }
 
     /// Reschedules the closer after the date was set, because the next period may be due sooner.
-    pub(crate) fn follow_date(&mut self) -> Result<(), RowsError> {
-        let Some(Closer { after, .. }) = read(self.rows, &keys::CLOSER)? else { return Ok(()) };
+    pub(crate) fn reschedule_closer(&mut self) -> Result<(), RowsError> {
+        let Some(PeriodCloser { after, .. }) = read(self.rows, &keys::CLOSER)? else { return Ok(()) };
         let Some((due_ms, _)) = keys::parse_due_period(&after) else { return Ok(()) };
-        self.wake_closer(self.time_at(due_ms)?, None)
+        self.wake_closer(self.shard_time_at_date(due_ms)?, None)
     }
 
     /// Starts a review, which is a background scan that refreshes all rows of a quota. It follows an edit that changes
@@ -172,32 +177,32 @@ impl LimitsTx<'_> {
     /// Runs the closer on one batch of due periods. Returns when it should run again, or `None` if nothing is left.
     pub(super) fn close_period_batch(&mut self) -> Result<Option<ShardTime>, RowsError> {
         let is_reviewing = self.review_batch()?;
-        let Some(Closer { due, after }) = read(self.rows, &keys::CLOSER)? else { return Ok(None) };
+        let Some(PeriodCloser { due, after }) = read(self.rows, &keys::CLOSER)? else { return Ok(None) };
         let date_ms = ShardDate::of(self.rows)?.map_or(0, |date| date.now_ms(self.now));
-        let mut batch = self.view().filed_behind(&after, CLOSING_BATCH_MAX)?;
+        let mut batch = self.view().due_periods_after(&after, CLOSING_BATCH_MAX)?;
         batch.retain(|(_, due_ms, _)| *due_ms <= date_ms);
         if let Some((last, ..)) = batch.last() {
-            self.put(keys::CLOSER.clone(), &Closer { due, after: last.clone() });
+            self.put(keys::CLOSER.clone(), &PeriodCloser { due, after: last.clone() });
         }
         for (filed, _, row) in batch {
             self.rows.delete(Table::State, filed);
             self.process_due_period(&row, date_ms)?;
         }
         // Reload the cursor, because handling these periods may have indexed new entries before it.
-        let after = read::<Closer>(self.rows, &keys::CLOSER)?.map_or(after, |closer| closer.after);
-        let (due, after) = match self.view().filed_behind(&after, 1)?.pop() {
-            Some((filed, due_ms, _)) => (Some(self.time_at(due_ms)?), just_before(&filed)),
+        let after = read::<PeriodCloser>(self.rows, &keys::CLOSER)?.map_or(after, |closer| closer.after);
+        let (due, after) = match self.view().due_periods_after(&after, 1)?.pop() {
+            Some((filed, due_ms, _)) => (Some(self.shard_time_at_date(due_ms)?), just_before(&filed)),
             None => (None, keys::due_period(u64::MAX, &[])),
         };
         let due = if is_reviewing { Some(self.now.plus_us(1)) } else { due };
-        Ok(due.inspect(|&due| self.put(keys::CLOSER.clone(), &Closer { due, after })))
+        Ok(due.inspect(|&due| self.put(keys::CLOSER.clone(), &PeriodCloser { due, after })))
     }
 
     fn process_due_period(&mut self, row: &Bytes, date_ms: u64) -> Result<(), RowsError> {
         let PeriodKey { policy, created_revision, last_day, key, epoch } =
             keys::parse_period(row).ok_or_else(|| corrupt(Table::State, row, "not a period's key"))?;
         // The periods of a purged policy are removed together with its assignments.
-        let Some(of) = self.subject_of_creation((policy, created_revision), key)? else {
+        let Some(of) = self.subject_for_generation((policy, created_revision), key)? else {
             return Ok(());
         };
         match read::<Option<PeriodCount>>(self.rows, row)?.flatten() {
@@ -236,7 +241,7 @@ impl LimitsTx<'_> {
         let (policy, deleted) =
             keys::parse_review(&review).ok_or_else(|| corrupt(Table::State, &review, "has no name"))?;
         let chain = match deleted {
-            Some(created_revision) => self.subject_of_creation((policy, created_revision), "")?.map(|of| of.chain),
+            Some(created_revision) => self.subject_for_generation((policy, created_revision), "")?.map(|of| of.chain),
             None => self.chain(policy)?,
         };
         let prefix = chain.as_ref().map_or_else(|| keys::quota(policy, ""), |it| it.quota_row(policy, ""));
@@ -244,7 +249,7 @@ impl LimitsTx<'_> {
         let found = self.rows.scan(Table::State, &prefix, after.as_deref(), CLOSING_BATCH_MAX)?;
         for (policy, key) in found.iter().filter_map(|(row, _)| keys::parse_counter(row)) {
             if let Some(chain) = chain.clone() {
-                self.refresh_quota(&Subject { chain, policy, key })?;
+                self.refresh_quota(&LimitSubject { chain, policy, key })?;
             }
         }
         match found.get(CLOSING_BATCH_MAX - 1) {
