@@ -38,7 +38,7 @@ use onceward_core::{
     limits::{CheckItem, CheckMode, DenialReason, ItemResult, PlanChoice},
     seams::Clock,
 };
-use onceward_dispatch::{Dispatch, DispatchStats, Vault};
+use onceward_dispatch::{DispatchService, DispatchStats, Vault};
 use onceward_http::Frontend;
 use onceward_settings::{Settings, WebhookSettings};
 use onceward_shard::{CheckDecision, Degraded, Service};
@@ -67,7 +67,7 @@ pub struct ApiState {
     /// The JSON schemas against which the messages of some event types are validated.
     pub schemas: SchemaCache,
     /// This node's webhook dispatcher. It is set once the dispatcher has started.
-    pub dispatch: Arc<OnceLock<Dispatch>>,
+    pub dispatch: Arc<OnceLock<DispatchService>>,
     /// Encrypts and decrypts the confidential parts of endpoints, and the secrets of gates.
     pub vault: Vault,
     /// The rate limit for backups that are streamed through this node.
@@ -147,7 +147,7 @@ impl App {
 
     /// Returns the dispatcher's statistics. All numbers are zero until it has started.
     pub fn dispatch_stats(&self) -> DispatchStats {
-        self.dispatch.get().map(Dispatch::stats).unwrap_or_default()
+        self.dispatch.get().map(DispatchService::stats).unwrap_or_default()
     }
 }
 

@@ -20,42 +20,42 @@ use tokio::time::Instant;
 use tracing::{debug, error, info};
 
 use crate::{
-    backoff::{Attempted, Backoffs},
+    backoff::{AttemptInfo, EndpointBackoffs},
     config::DispatchConfig,
-    failing::Failing,
-    failure::Failure,
-    feed::{Feed, read},
-    permits::{EndpointHealth, Permits},
-    second_signature::{add_second_signature, as_requested},
-    sender::{AttemptResponse, Exchange, Post, retry_after, text_of},
+    failing_endpoints::FailingEndpoints,
+    failure::AttemptFailure,
+    feed::{ShardFeed, read},
+    oauth_tokens::{AccessToken, OAuthGrant, OAuthTokenCache, RenewalContext, TokenFetchError},
+    permits::{AttemptPermits, EndpointHealth},
+    second_signature::{add_second_signature, url_seen_by_receiver},
+    sender::{AttemptResponse, WebhookClient, WebhookRequest, retry_after, truncated_text},
     signature::{SigningKey, sign},
-    stats::Stats,
-    tokens::{Grant, NoToken, Occasion, Token, Tokens},
-    upstreams::{self, InboxEvent, Unanswered},
+    stats::DispatchCounters,
+    upstreams::{self, ForwardError, InboxEvent},
     vault::{SecretPurpose, Vault, VaultError},
-    verdict::{as_chat_means_it, verdict, verdict_in_inbox},
+    verdict::{apply_chat_rules, inbox_verdict, verdict},
 };
 
 /// The statuses by which a receiver rejects an OAuth token. 403 is included because a token that was issued before the
 /// client got its role causes it.
-const REFUSES_TOKEN: [u16; 2] = [401, 403];
+const TOKEN_REJECTED_STATUSES: [u16; 2] = [401, 403];
 
 /// The state that all dispatchers of a node share.
-pub(crate) struct Node {
+pub(crate) struct DispatchContext {
     pub config: DispatchConfig,
-    pub sender: Arc<dyn Exchange>,
-    pub permits: Permits,
-    pub stats: Stats,
-    pub failing: Failing,
-    pub backoffs: Backoffs,
-    pub tokens: Tokens,
+    pub sender: Arc<dyn WebhookClient>,
+    pub permits: AttemptPermits,
+    pub stats: DispatchCounters,
+    pub failing: FailingEndpoints,
+    pub backoffs: EndpointBackoffs,
+    pub tokens: OAuthTokenCache,
     pub clock: Arc<dyn Clock>,
     pub entropy: Arc<dyn Entropy>,
 }
 
 /// A delivery that has been started for an endpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Delivery {
+pub(crate) struct StartedDelivery {
     pub endpoint: EndpointKey,
     pub item: DueItem,
     pub payload_bytes: usize,
@@ -66,10 +66,10 @@ pub(crate) struct Delivery {
 
 /// The result of a delivery attempt, as reported to the dispatcher.
 #[derive(Debug)]
-pub(crate) enum Ended {
-    Made(Box<DeliveryOutcome>, Urgency),
+pub(crate) enum AttemptResult {
+    Completed(Box<DeliveryOutcome>, OutcomeUrgency),
     /// A probe (an early retry of an inbox event) failed. The failure is not written to the log.
-    Probed {
+    ProbeFailed {
         was_sent: bool,
         status: u16,
     },
@@ -91,15 +91,15 @@ struct DeliveryRows {
 }
 
 /// An endpoint's URL, headers and credentials, decrypted for one attempt.
-struct Revealed {
+struct DecryptedEndpoint {
     url: String,
     headers: Vec<(String, Bytes)>,
     keys: Vec<SigningKey>,
-    grant: Option<Box<Grant>>,
+    grant: Option<Box<OAuthGrant>>,
 }
 
-impl Revealed {
-    fn of(target: &DeliveryTarget, vault: &Vault) -> Result<Revealed, VaultError> {
+impl DecryptedEndpoint {
+    fn of(target: &DeliveryTarget, vault: &Vault) -> Result<DecryptedEndpoint, VaultError> {
         let key = |secret: &Secret| {
             Ok(SigningKey { kind: secret.kind(), key: vault.open(SecretPurpose::Signing, secret.key())? })
         };
@@ -110,9 +110,9 @@ impl Revealed {
         let url = password.as_deref().and_then(|password| str::from_utf8(password).ok());
         let client = target.options.oauth.as_deref().and_then(|client| Some((client, client.client_secret.as_ref()?)));
         let grant = |(client, secret): (&OAuth, &SealedSecret)| {
-            Ok(Box::new(Grant::new(client, vault.open(SecretPurpose::ClientSecret, secret)?, &target.url)))
+            Ok(Box::new(OAuthGrant::new(client, vault.open(SecretPurpose::ClientSecret, secret)?, &target.url)))
         };
-        Ok(Revealed {
+        Ok(DecryptedEndpoint {
             grant: client.map(grant).transpose()?,
             url: url.map_or_else(|| target.url.clone(), |password| webhooks::reveal_password(&target.url, password)),
             headers: target.headers.iter().map(header).collect::<Result<_, _>>()?,
@@ -122,104 +122,104 @@ impl Revealed {
 }
 
 /// An attempt that is fully prepared and only has to be sent.
-struct Ready {
+struct PreparedAttempt {
     found: DeliveryRows,
-    outgoing: Outgoing,
+    outgoing: AttemptRequest,
     /// Whether this is a probe, which is sent before the delivery is due.
     is_probe: bool,
-    occasion: Occasion,
+    renewal: RenewalContext,
     started_wall_ms: u64,
 }
 
-enum Outgoing {
+enum AttemptRequest {
     ToEndpoint {
-        revealed: Revealed,
+        decrypted: DecryptedEndpoint,
         message_id: String,
         signature: String,
         body: Bytes,
     },
     /// The attempt fails without a request.
-    Nothing(Failure),
+    Unsendable(AttemptFailure),
     ToUpstream(Inbox, ReceivedRequest),
 }
 
-impl Node {
-    pub(crate) async fn attempt(&self, feed: &dyn Feed, delivery: Delivery) -> Ended {
+impl DispatchContext {
+    pub(crate) async fn attempt(&self, feed: &dyn ShardFeed, delivery: StartedDelivery) -> AttemptResult {
         match self.prepare(feed, delivery).await {
             Ok(ready) => {
                 let (is_ordered, is_omitted) = (ready.found.delivery.is_ordered, ready.found.omits_failed_probes);
                 let (outcome, was_sent) = self.send(delivery, ready).await;
                 if outcome.verdict == DeliveryVerdict::Probed && (is_omitted || !was_sent) {
-                    return Ended::Probed { was_sent, status: outcome.answer.status_code };
+                    return AttemptResult::ProbeFailed { was_sent, status: outcome.answer.status_code };
                 }
-                let urgency = Urgency::of(outcome.verdict, is_ordered);
-                Ended::Made(Box::new(outcome), urgency)
+                let urgency = OutcomeUrgency::of(outcome.verdict, is_ordered);
+                AttemptResult::Completed(Box::new(outcome), urgency)
             }
             Err(ended) => ended,
         }
     }
 
-    async fn prepare(&self, feed: &dyn Feed, delivery: Delivery) -> Result<Ready, Ended> {
+    async fn prepare(&self, feed: &dyn ShardFeed, delivery: StartedDelivery) -> Result<PreparedAttempt, AttemptResult> {
         let _turn = self.permits.acquire_for_signing(delivery.payload_bytes).await;
         // Read first, then check leadership: if this node still leads, the read was not stale.
-        let now = feed.now().ok_or(Ended::NotLeading)?;
-        let found = find(feed, delivery, now).map_err(|error| {
+        let now = feed.now().ok_or(AttemptResult::NotLeading)?;
+        let found = read_delivery_rows(feed, delivery, now).map_err(|error| {
             debug!(shard = %feed.shard(), %error, "a delivery could not be read");
-            Ended::Crashed
+            AttemptResult::Crashed
         })?;
-        let found = found.ok_or(Ended::NothingToDo)?;
+        let found = found.ok_or(AttemptResult::NothingToDo)?;
         if found.delivery.tries == 0 {
             self.stats.record_lag(Duration::from_micros(now.since_us(delivery.item.at)));
         }
         if !feed.leads() {
-            return Err(Ended::NotLeading);
+            return Err(AttemptResult::NotLeading);
         }
         let started_wall_ms = self.clock.wall_ms();
         let outgoing = self.outgoing(delivery.item.message, &found, started_wall_ms).map_err(|why| {
             error!(endpoint_id = %delivery.endpoint.endpoint, why, "a delivery waits");
-            Ended::Crashed
+            AttemptResult::Crashed
         })?;
         let due_at = Instant::now().checked_sub(Duration::from_micros(now.since_us(delivery.item.at)));
         let is_woken = found.delivery.scheduled_tries.is_none();
         let asked_at = due_at.filter(|_| is_woken || found.delivery.asked.is_some());
-        let occasion = Occasion { edited_wall_ms: found.target.updated_wall_ms, asked_at };
-        Ok(Ready { found, outgoing, is_probe: now < delivery.item.at, occasion, started_wall_ms })
+        let renewal = RenewalContext { edited_wall_ms: found.target.updated_wall_ms, asked_at };
+        Ok(PreparedAttempt { found, outgoing, is_probe: now < delivery.item.at, renewal, started_wall_ms })
     }
 
-    fn outgoing(&self, message: MessageId, found: &DeliveryRows, wall_ms: u64) -> Result<Outgoing, String> {
+    fn outgoing(&self, message: MessageId, found: &DeliveryRows, wall_ms: u64) -> Result<AttemptRequest, String> {
         let DeliveryRows { target, delivery: PendingDelivery { payload, .. }, event, .. } = found;
         if let Some(inbox) = Inbox::from_url(&target.url) {
             let request = codec::decode(payload).map_err(|why| format!("its request can't be read: {why}"))?;
-            return Ok(Outgoing::ToUpstream(inbox, request));
+            return Ok(AttemptRequest::ToUpstream(inbox, request));
         }
-        let mut revealed = Revealed::of(target, &self.config.vault)
+        let mut decrypted = DecryptedEndpoint::of(target, &self.config.vault)
             .map_err(|why| format!("a secret of its endpoint can't be decrypted: {why}"))?;
         let body = match event.as_ref().map_or_else(|| Ok(payload.clone()), |event| target.options.body(event, payload))
         {
             Ok(body) => body,
-            Err(why) => return Ok(Outgoing::Nothing(Failure::Template(why))),
+            Err(why) => return Ok(AttemptRequest::Unsendable(AttemptFailure::Template(why))),
         };
         let message_id = message.to_string();
-        let signature = sign(&revealed.keys, &message_id, wall_ms / 1_000, &body);
+        let signature = sign(&decrypted.keys, &message_id, wall_ms / 1_000, &body);
         if let Some(second) = &target.options.second_signature {
             let (url, event_type) =
-                (&as_requested(&target.url), event.as_ref().map_or("", |it| it.event_type.as_str()));
+                (&url_seen_by_receiver(&target.url), event.as_ref().map_or("", |it| it.event_type.as_str()));
             let sent = Sent { url, message_id: &message_id, event_type, body: &body, now_s: wall_ms / 1_000 };
-            add_second_signature(&mut revealed.headers, second, &sent, &self.config.vault)
+            add_second_signature(&mut decrypted.headers, second, &sent, &self.config.vault)
                 .map_err(|why| format!("its second signature can't be made: {why}"))?;
         }
-        Ok(Outgoing::ToEndpoint { revealed, message_id, signature, body })
+        Ok(AttemptRequest::ToEndpoint { decrypted, message_id, signature, body })
     }
 
     /// Posts with the endpoint's OAuth token. If the receiver rejects the token and a new one can be fetched, posts
     /// once more.
     async fn post_with_token(
         &self,
-        post: &Post<'_>,
-        grant: (EndpointKey, &Grant),
-        occasion: Occasion,
+        post: &WebhookRequest<'_>,
+        grant: (EndpointKey, &OAuthGrant),
+        renewal: RenewalContext,
     ) -> AttemptResponse {
-        let post_with = async |token: &Token| {
+        let post_with = async |token: &AccessToken| {
             let (authorization, mut post) = (token.authorization(), post.clone());
             post.headers.push(("authorization", authorization.as_bytes()));
             let mut answered = self.sender.post(&post).await;
@@ -229,10 +229,10 @@ impl Node {
         let posted = async {
             let first = self.tokens.get(&self.sender, grant, None).await?;
             let answered = post_with(&first).await;
-            if !REFUSES_TOKEN.contains(&answered.status) {
+            if !TOKEN_REJECTED_STATUSES.contains(&answered.status) {
                 return Ok(answered);
             }
-            let second = self.tokens.get(&self.sender, grant, Some((&first, answered.status, occasion))).await?;
+            let second = self.tokens.get(&self.sender, grant, Some((&first, answered.status, renewal))).await?;
             if Arc::ptr_eq(&first, &second) {
                 return Ok(answered);
             }
@@ -243,7 +243,7 @@ impl Node {
             Ok(answered)
         };
         let began = Instant::now();
-        let answered = posted.await.unwrap_or_else(|NoToken { failure, retry_after }| AttemptResponse {
+        let answered = posted.await.unwrap_or_else(|TokenFetchError { failure, retry_after }| AttemptResponse {
             failure: Some(failure),
             retry_after,
             ..AttemptResponse::default()
@@ -257,17 +257,17 @@ impl Node {
         let began = Instant::now();
         let response = match &self.config.upstreams {
             Some(upstreams) => upstreams.forward(inbox, event).await,
-            None => Err(Unanswered::unsent("this node has no gates")),
+            None => Err(ForwardError::unsent("this node has no gates")),
         };
         let timed = AttemptResponse { took: began.elapsed(), ..AttemptResponse::default() };
         match response {
             Ok(response) => {
-                let (body, truncated) = text_of(response.body());
+                let (body, truncated) = truncated_text(response.body());
                 let retry_after = retry_after(response.headers(), self.clock.as_ref());
                 (AttemptResponse { status: response.status().as_u16(), body, truncated, retry_after, ..timed }, true)
             }
-            Err(Unanswered { why, was_sent }) => {
-                (AttemptResponse { failure: Some(Failure::Upstream(why)), ..timed }, was_sent)
+            Err(ForwardError { why, was_sent }) => {
+                (AttemptResponse { failure: Some(AttemptFailure::Upstream(why)), ..timed }, was_sent)
             }
         }
     }
@@ -276,39 +276,39 @@ impl Node {
     /// destination.
     async fn send(
         &self,
-        Delivery { endpoint, item, began, .. }: Delivery,
-        Ready { found: DeliveryRows { target, delivery, .. }, outgoing, is_probe, occasion, started_wall_ms }: Ready,
+        StartedDelivery { endpoint, item, began, .. }: StartedDelivery,
+        PreparedAttempt { found: DeliveryRows { target, delivery, .. }, outgoing, is_probe, renewal, started_wall_ms }: PreparedAttempt,
     ) -> (DeliveryOutcome, bool) {
         let span = delivery.trace.map(|trace| Span::part_of(trace, "deliver", SpanKind::Client)).unwrap_or_default();
-        let (timestamp_s, is_of_inbox) = (started_wall_ms / 1_000, matches!(outgoing, Outgoing::ToUpstream(..)));
+        let (timestamp_s, is_of_inbox) = (started_wall_ms / 1_000, matches!(outgoing, AttemptRequest::ToUpstream(..)));
         let (answered, was_sent) = match outgoing {
-            Outgoing::Nothing(failure) => {
+            AttemptRequest::Unsendable(failure) => {
                 (AttemptResponse { failure: Some(failure), ..AttemptResponse::default() }, false)
             }
-            Outgoing::ToEndpoint { revealed, message_id, signature, body } => {
+            AttemptRequest::ToEndpoint { decrypted, message_id, signature, body } => {
                 drop(delivery.payload);
-                let post = Post {
+                let post = WebhookRequest {
                     app: endpoint.app,
-                    url: &revealed.url,
+                    url: &decrypted.url,
                     message_id: &message_id,
                     timestamp_s,
                     signature: &signature,
                     sequence: delivery.sequence,
                     skipped: delivery.skipped,
                     trace: span.context(),
-                    headers: revealed.headers.iter().map(|(name, value)| (name.as_str(), &value[..])).collect(),
+                    headers: decrypted.headers.iter().map(|(name, value)| (name.as_str(), &value[..])).collect(),
                     body,
                 };
-                let answered = match &revealed.grant {
+                let answered = match &decrypted.grant {
                     // Boxed to keep this future small, because most endpoints don't use OAuth.
-                    Some(grant) => Box::pin(self.post_with_token(&post, (endpoint, grant), occasion)).await,
+                    Some(grant) => Box::pin(self.post_with_token(&post, (endpoint, grant), renewal)).await,
                     None => self.sender.post(&post).await,
                 };
-                let attempted = Attempted { message: item.message, is_asked: occasion.asked_at.is_some(), began };
+                let attempted = AttemptInfo { message: item.message, is_asked: renewal.asked_at.is_some(), began };
                 self.backoffs.record_response((endpoint, &target.url), attempted, &answered);
-                (as_chat_means_it(answered, target.options.preset), true)
+                (apply_chat_rules(answered, target.options.preset), true)
             }
-            Outgoing::ToUpstream(inbox, request) => {
+            AttemptRequest::ToUpstream(inbox, request) => {
                 drop(delivery.payload);
                 let event = InboxEvent { message: item.message, tries: delivery.tries, request, timestamp_s };
                 span.around(self.forward_to_upstream(&inbox, event)).await
@@ -321,13 +321,13 @@ impl Node {
             // can postpone it.
             (None, _) => (0, &[Duration::ZERO]),
             (Some(tries), Some(_)) => (tries, &own.collect::<Vec<_>>()),
-            (Some(tries), None) if is_of_inbox => (tries, &upstreams::schedule()),
+            (Some(tries), None) if is_of_inbox => (tries, &upstreams::retry_schedule()),
             (Some(tries), None) => (tries, &self.config.schedule),
         };
         let nonce = self.entropy.nonce().to_le_bytes();
         let (for_jitter, for_ids) = nonce.split_at(8);
         let jitter = u64::from_le_bytes(for_jitter.try_into().expect("eight bytes"));
-        let verdict = if is_of_inbox { verdict_in_inbox } else { verdict };
+        let verdict = if is_of_inbox { inbox_verdict } else { verdict };
         let outcome = DeliveryOutcome {
             app: endpoint.app,
             endpoint: endpoint.endpoint,
@@ -341,9 +341,9 @@ impl Node {
             },
             answer: stored_response(answered, started_wall_ms, target.url),
         };
-        log(&outcome);
+        log_attempt(&outcome);
         if span.is_traced() {
-            describe(&span, &outcome);
+            annotate_span(&span, &outcome);
         }
         self.failing.record_outcome(&outcome);
         (outcome, was_sent)
@@ -351,7 +351,7 @@ impl Node {
 }
 
 /// Records the delivery's ids and the attempt's result in its trace span.
-fn describe(span: &Span, DeliveryOutcome { app, endpoint, message, tries_before, answer, .. }: &DeliveryOutcome) {
+fn annotate_span(span: &Span, DeliveryOutcome { app, endpoint, message, tries_before, answer, .. }: &DeliveryOutcome) {
     span.set("onceward.app", app.to_string());
     span.set("onceward.endpoint", endpoint.to_string());
     span.set("onceward.message", message.to_string());
@@ -364,7 +364,7 @@ fn describe(span: &Span, DeliveryOutcome { app, endpoint, message, tries_before,
 
 /// Logs an attempt: at `info` if the delivery has failed for good, otherwise at `debug`, so that a busy node's log
 /// stays short.
-fn log(DeliveryOutcome { app, endpoint, message, tries_before, answer, verdict, .. }: &DeliveryOutcome) {
+fn log_attempt(DeliveryOutcome { app, endpoint, message, tries_before, answer, verdict, .. }: &DeliveryOutcome) {
     let (attempt, status, took_ms) = (tries_before.saturating_add(1), answer.status_code, answer.duration_ms);
     // A response body is the receiver's data and is not logged. If there was no response, `body` holds our own error
     // message.
@@ -383,7 +383,11 @@ fn log(DeliveryOutcome { app, endpoint, message, tries_before, answer, verdict, 
     }
 }
 
-fn find(feed: &dyn Feed, delivery: Delivery, now: ShardTime) -> Result<Option<DeliveryRows>, RowsError> {
+fn read_delivery_rows(
+    feed: &dyn ShardFeed,
+    delivery: StartedDelivery,
+    now: ShardTime,
+) -> Result<Option<DeliveryRows>, RowsError> {
     read(feed, |rows| {
         let Some(target) = webhooks::target(rows, delivery.endpoint, now)?.filter(|target| !target.disabled) else {
             return Ok(None);
@@ -410,15 +414,15 @@ fn stored_response(answered: AttemptResponse, started_wall_ms: u64, url: String)
 
 /// How soon an attempt's outcome must be written to the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Urgency {
+pub(crate) enum OutcomeUrgency {
     /// At once, because the attempt failed, or because the next message of an ordered endpoint waits for this one.
     Now,
     /// May be batched with later outcomes. See [`REPORT_EVERY`](crate::bounds::REPORT_EVERY).
     Soon,
 }
 
-impl Urgency {
-    pub(crate) fn of(verdict: DeliveryVerdict, is_ordered: bool) -> Urgency {
-        if verdict == DeliveryVerdict::Succeeded && !is_ordered { Urgency::Soon } else { Urgency::Now }
+impl OutcomeUrgency {
+    pub(crate) fn of(verdict: DeliveryVerdict, is_ordered: bool) -> OutcomeUrgency {
+        if verdict == DeliveryVerdict::Succeeded && !is_ordered { OutcomeUrgency::Soon } else { OutcomeUrgency::Now }
     }
 }

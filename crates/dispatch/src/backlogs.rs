@@ -16,8 +16,8 @@ use tokio::{
 };
 
 use crate::{
-    attempt::Node,
-    feed::{Feed, read},
+    attempt::DispatchContext,
+    feed::{ShardFeed, read},
 };
 
 const COUNT_EVERY: Duration = Duration::from_secs(5);
@@ -25,7 +25,7 @@ const COUNT_EVERY: Duration = Duration::from_secs(5);
 const PAUSE_FACTOR: u32 = 50;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Backlog {
+pub struct InboxBacklog {
     pub inbox: Inbox,
     pub events: u64,
     /// The age of the oldest waiting event, in seconds, or 0 if there is none.
@@ -34,12 +34,12 @@ pub struct Backlog {
 
 /// Periodically counts the waiting events of each inbox. It holds only weak references, so it doesn't keep shards alive
 /// and returns once the dispatchers are dropped.
-pub(crate) async fn keep_counting(node: Weak<Node>, feeds: Vec<Weak<dyn Feed>>) {
+pub(crate) async fn count_periodically(node: Weak<DispatchContext>, feeds: Vec<Weak<dyn ShardFeed>>) {
     let mut pause = COUNT_EVERY;
     loop {
         sleep(pause).await;
         let Some(node) = node.upgrade() else { return };
-        let led: Vec<Arc<dyn Feed>> = feeds.iter().filter_map(Weak::upgrade).filter(|feed| feed.leads()).collect();
+        let led: Vec<Arc<dyn ShardFeed>> = feeds.iter().filter_map(Weak::upgrade).filter(|feed| feed.leads()).collect();
         let began = Instant::now();
         // Errors are ignored: a replica that is being moved can't be read, and the next leader will do the counting.
         let counting = spawn_blocking(move || led.iter().flat_map(|feed| count(&**feed).unwrap_or_default()).collect());
@@ -49,10 +49,10 @@ pub(crate) async fn keep_counting(node: Weak<Node>, feeds: Vec<Weak<dyn Feed>>) 
     }
 }
 
-fn count(feed: &dyn Feed) -> Result<Vec<Backlog>, RowsError> {
+fn count(feed: &dyn ShardFeed) -> Result<Vec<InboxBacklog>, RowsError> {
     let Some(now) = feed.now() else { return Ok(Vec::new()) };
     let count = |(inbox, endpoint)| {
-        let (mut backlog, mut reached) = (Backlog { inbox, events: 0, oldest_s: 0 }, None);
+        let (mut backlog, mut reached) = (InboxBacklog { inbox, events: 0, oldest_s: 0 }, None);
         loop {
             let page = read(feed, |rows| webhooks::waiting_events(rows, endpoint, &mut reached))?;
             let Some(oldest) = page.iter().min() else { return Ok(backlog) };

@@ -25,12 +25,12 @@ const TOO_MANY_REQUESTS: u16 = 429;
 /// How long a 429 without `Retry-After` pauses the endpoint.
 const PAUSE_DEFAULT: Duration = Duration::from_secs(1);
 /// How long an endpoint's state is kept after its last 429.
-const STATE_KEPT: Duration = Duration::from_secs(600);
+const STATE_TTL: Duration = Duration::from_secs(600);
 /// The rate at the beginning of a slow start, and the lowest rate, both in attempts per second.
 const RATE_START: f64 = 0.5;
 const RATE_MIN: f64 = 0.1;
 /// The factor by which a 429 cuts the endpoint's rate.
-const DECREASE: f64 = 0.7;
+const DECREASE_FACTOR: f64 = 0.7;
 /// The shortest time in which the rate doubles after a cut. In twice this time, it doubles four times. After a long
 /// pause a longer time is used, because another 429 would cost an equally long pause.
 const DOUBLING_MIN: Duration = Duration::from_secs(30);
@@ -43,7 +43,7 @@ const OVERLOAD_SHARE_WITH_RETRIES: f64 = 0.2;
 const OVERLOAD_REFUSALS_MIN: usize = 3;
 const HISTORY_KEPT: usize = 32;
 /// How long an endpoint stays rate-limited after its receiver was found to be overloaded.
-const LIMIT_LASTS: Duration = Duration::from_secs(300);
+const LIMIT_DURATION: Duration = Duration::from_secs(300);
 /// The number of recent successes from which the receiver's accepted rate is measured.
 const SUCCESSES_KEPT: usize = 8;
 /// How many messages that got a 429 are remembered. It is large because after a backlog all their retries are due
@@ -51,7 +51,7 @@ const SUCCESSES_KEPT: usize = 8;
 const REFUSED_KEPT: usize = 1_024;
 /// An attempt may start this much late without delaying the following ones. At a high rate, timers are coarser than the
 /// interval between attempts.
-const SLACK: Duration = Duration::from_millis(10);
+const TIMER_SLACK: Duration = Duration::from_millis(10);
 
 /// An endpoint that this node is slowing down because its receiver responded with 429.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
@@ -63,14 +63,14 @@ pub struct SlowedEndpoint {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Backoffs {
-    all: Mutex<HashMap<EndpointKey, Backoff>>,
+pub(crate) struct EndpointBackoffs {
+    all: Mutex<HashMap<EndpointKey, EndpointBackoff>>,
     /// Whether `all` has any entries. While it is false, attempts skip the lock.
     has_any: AtomicBool,
 }
 
 #[derive(Debug)]
-struct Backoff {
+struct EndpointBackoff {
     /// The URL that returned the 429. The state is dropped if the endpoint's URL changes.
     url: String,
     refused_at: Instant,
@@ -93,18 +93,18 @@ struct Backoff {
     refused: VecDeque<MessageId>,
     /// Whether the last retry of a rejected message succeeded, which shows that the 429 was not caused by the message
     /// itself.
-    takes_retries: bool,
+    accepts_retries: bool,
 }
 
 /// The facts about an attempt that decide whether its 429 is a sign of overload.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Attempted {
+pub(crate) struct AttemptInfo {
     pub message: MessageId,
     pub is_asked: bool,
     pub began: Instant,
 }
 
-impl Backoffs {
+impl EndpointBackoffs {
     /// Lets an attempt start if both the endpoint's adaptive rate and `throttles` allow it. Otherwise returns how long
     /// to wait.
     pub(crate) fn try_start(
@@ -114,7 +114,7 @@ impl Backoffs {
         throttles: impl FnOnce() -> Result<(), Duration>,
     ) -> Result<(), Duration> {
         let mut all = self.has_any.load(Relaxed).then(|| self.all.lock());
-        let Some(backoff) = all.as_mut().and_then(|all| current(all, (endpoint, url), now)) else {
+        let Some(backoff) = all.as_mut().and_then(|all| current_backoff(all, (endpoint, url), now)) else {
             drop(all);
             return throttles();
         };
@@ -124,22 +124,24 @@ impl Backoffs {
             return Err((turn - now).min(PAUSE_DEFAULT));
         }
         throttles()?;
-        backoff.last_start = Some(turn.max(now.checked_sub(SLACK).unwrap_or(now)));
+        backoff.last_start = Some(turn.max(now.checked_sub(TIMER_SLACK).unwrap_or(now)));
         Ok(())
     }
 
-    pub(crate) fn record_response(&self, to: (EndpointKey, &str), attempt: Attempted, response: &AttemptResponse) {
+    pub(crate) fn record_response(&self, to: (EndpointKey, &str), attempt: AttemptInfo, response: &AttemptResponse) {
         if response.status == TOO_MANY_REQUESTS {
             let (now, pause) = (Instant::now(), response.retry_after.unwrap_or(PAUSE_DEFAULT).min(PAUSE_MAX));
             let mut all = self.all.lock();
-            if current(&mut all, to, now).is_none() && all.len() == all.capacity() {
-                all.retain(|_, backoff| !backoff.is_over(now));
+            if current_backoff(&mut all, to, now).is_none() && all.len() == all.capacity() {
+                all.retain(|_, backoff| !backoff.is_expired(now));
             }
-            all.entry(to.0).or_insert_with(|| Backoff::new(to.1, now, pause)).record_rejection(attempt, now, pause);
+            all.entry(to.0)
+                .or_insert_with(|| EndpointBackoff::new(to.1, now, pause))
+                .record_rejection(attempt, now, pause);
             self.has_any.store(true, Relaxed);
         } else if (200..300).contains(&response.status) && self.has_any.load(Relaxed) {
             let (now, mut all) = (Instant::now(), self.all.lock());
-            if let Some(backoff) = current(&mut all, to, now) {
+            if let Some(backoff) = current_backoff(&mut all, to, now) {
                 backoff.record_success(attempt.message, now);
             }
             self.has_any.store(!all.is_empty(), Relaxed);
@@ -159,20 +161,20 @@ impl Backoffs {
 }
 
 /// Returns the endpoint's backoff state. Removes it instead if it has expired or belongs to a previous URL.
-fn current<'a>(
-    all: &'a mut HashMap<EndpointKey, Backoff>,
+fn current_backoff<'a>(
+    all: &'a mut HashMap<EndpointKey, EndpointBackoff>,
     (endpoint, url): (EndpointKey, &str),
     now: Instant,
-) -> Option<&'a mut Backoff> {
-    if all.get(&endpoint).is_some_and(|backoff| backoff.is_over(now) || backoff.url != url) {
+) -> Option<&'a mut EndpointBackoff> {
+    if all.get(&endpoint).is_some_and(|backoff| backoff.is_expired(now) || backoff.url != url) {
         all.remove(&endpoint);
     }
     all.get_mut(&endpoint)
 }
 
-impl Backoff {
-    fn new(url: &str, now: Instant, pause: Duration) -> Backoff {
-        Backoff {
+impl EndpointBackoff {
+    fn new(url: &str, now: Instant, pause: Duration) -> EndpointBackoff {
+        EndpointBackoff {
             url: url.to_owned(),
             refused_at: now,
             resumes_at: now + pause,
@@ -185,12 +187,12 @@ impl Backoff {
             successes: VecDeque::new(),
             history: VecDeque::new(),
             refused: VecDeque::new(),
-            takes_retries: false,
+            accepts_retries: false,
         }
     }
 
-    fn is_over(&self, now: Instant) -> bool {
-        now > self.refused_at + STATE_KEPT
+    fn is_expired(&self, now: Instant) -> bool {
+        now > self.refused_at + STATE_TTL
     }
 
     fn is_slowed(&self, now: Instant) -> bool {
@@ -212,37 +214,37 @@ impl Backoff {
     }
 
     fn record_success(&mut self, message: MessageId, now: Instant) {
-        self.takes_retries |= self.refused.contains(&message);
+        self.accepts_retries |= self.refused.contains(&message);
         if self.doubling.is_some() && now >= self.limited_until {
             self.set_rate(self.rate, None, now);
         }
         let doublings = self.doublings(now);
         self.rate = if doublings < DOUBLINGS_MAX { self.base_rate * doublings.exp2() } else { f64::INFINITY };
-        remember(&mut self.history, false, HISTORY_KEPT);
-        remember(&mut self.successes, now, SUCCESSES_KEPT);
+        push_bounded(&mut self.history, false, HISTORY_KEPT);
+        push_bounded(&mut self.successes, now, SUCCESSES_KEPT);
     }
 
-    fn record_rejection(&mut self, attempt: Attempted, now: Instant, pause: Duration) {
+    fn record_rejection(&mut self, attempt: AttemptInfo, now: Instant, pause: Duration) {
         self.refused_at = now;
         let is_limited = now < self.limited_until && self.rate.is_finite();
         // Another 429 for an already rejected message says little about the receiver's load.
         if !attempt.is_asked && self.refused.contains(&attempt.message) {
-            self.takes_retries = false;
+            self.accepts_retries = false;
             return;
         }
-        remember(&mut self.refused, attempt.message, REFUSED_KEPT);
-        remember(&mut self.history, true, HISTORY_KEPT);
+        push_bounded(&mut self.refused, attempt.message, REFUSED_KEPT);
+        push_bounded(&mut self.history, true, HISTORY_KEPT);
         if !is_limited {
             if !self.is_overloaded() {
                 return;
             }
-            self.limited_until = now + LIMIT_LASTS;
+            self.limited_until = now + LIMIT_DURATION;
             self.set_rate(RATE_START, None, now);
             self.successes.clear();
         } else if attempt.began > self.set_at {
             // Concurrent attempts report the same overload, so only one that began after the last cut may cut the rate
             // again.
-            let rate = (self.accepted_rate(now).min(self.rate) * DECREASE).max(RATE_MIN);
+            let rate = (self.accepted_rate(now).min(self.rate) * DECREASE_FACTOR).max(RATE_MIN);
             self.set_rate(rate, Some(DOUBLING_MIN.max(2 * pause)), now);
             // Shift the recorded successes, so that a long pause doesn't lower the measured rate.
             self.successes.iter_mut().for_each(|at| *at += pause.saturating_sub(PAUSE_DEFAULT));
@@ -252,7 +254,7 @@ impl Backoff {
 
     fn is_overloaded(&self) -> bool {
         let refusals = self.history.iter().filter(|is_refusal| **is_refusal).count();
-        let share = if self.takes_retries { OVERLOAD_SHARE_WITH_RETRIES } else { OVERLOAD_SHARE };
+        let share = if self.accepts_retries { OVERLOAD_SHARE_WITH_RETRIES } else { OVERLOAD_SHARE };
         refusals >= OVERLOAD_REFUSALS_MIN && refusals as f64 >= share * self.history.len() as f64
     }
 
@@ -263,7 +265,7 @@ impl Backoff {
     }
 }
 
-fn remember<T>(last: &mut VecDeque<T>, item: T, count: usize) {
+fn push_bounded<T>(last: &mut VecDeque<T>, item: T, count: usize) {
     if last.len() == count {
         last.pop_front();
     }

@@ -44,7 +44,7 @@ pub const ENDPOINT_SHARE_DIVISOR: usize = 4;
 pub const READ_AHEAD: usize = 64;
 /// After this many new messages in a row, one retry or redelivery is sent, so that those don't starve on an endpoint
 /// that is always busy.
-pub const OVERTAKING_MAX: usize = 8;
+pub const NEW_IN_A_ROW_MAX: usize = 8;
 /// How many finished attempts to one endpoint may wait to be recorded, on top of a full set of attempts in flight.
 pub const ENDPOINT_UNRECORDED_MAX: usize = 256;
 /// How long the dispatcher keeps the state of an idle endpoint. It is longer than the window of the endpoint's rate
@@ -58,14 +58,14 @@ pub const PROBE_EVERY: Duration = Duration::from_secs(15);
 pub const PROBE_DOUBLINGS_MAX: u32 = 8;
 /// How many times the probe backoff may double after a 502 or 503, which caps it at 4 min. A proxy returns these both
 /// for a crashed handler and while the whole upstream is down.
-pub const PROBE_DOUBLINGS_IN_DOUBT: u32 = 4;
+pub const PROBE_DOUBLINGS_AFTER_PROXY_ERROR: u32 = 4;
 /// How many endpoints with pending deliveries the dispatcher loads in one step, before it handles other work.
 pub const LOAD_PAGE: usize = 256;
 /// The page size, and the delay between pages, when a new leader scans for endpoints whose last attempt failed.
-pub const RECALL_PAGE: usize = 32;
+pub const FAILURE_SCAN_PAGE: usize = 32;
 pub const FAILURE_SCAN_DELAY: Duration = Duration::from_millis(10);
 /// The most consecutive failures per endpoint that a new leader reads from the stored attempts.
-pub const RECALLED_FAILURES_MAX: usize = 32;
+pub const SCANNED_FAILURES_MAX: usize = 32;
 
 /// The most OAuth tokens that a node caches. Each takes at most 16 KiB, and usually 1 KiB.
 pub const TOKENS_MAX: usize = 10_000;
@@ -96,15 +96,15 @@ pub const REPORT_EVERY: Duration = Duration::from_millis(10);
 /// The timeout for writing a batch of outcomes to the log, after which the result counts as unknown.
 pub const RECORD_TIMEOUT: Duration = Duration::from_secs(5);
 /// The first and the longest backoff before writing a batch of outcomes is retried. It doubles each time.
-pub const RECORD_AGAIN_MIN: Duration = Duration::from_millis(20);
-pub const RECORD_AGAIN_MAX: Duration = Duration::from_secs(1);
+pub const RECORD_BACKOFF_MIN: Duration = Duration::from_millis(20);
+pub const RECORD_BACKOFF_MAX: Duration = Duration::from_secs(1);
 
 /// How long a new leader waits for confirmation that its rows are up to date, before it tries again.
 pub const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a leader that has lost contact with its majority starts no attempts, before it checks again.
 pub const NO_QUORUM_BACKOFF: Duration = Duration::from_secs(1);
 /// The delay before a leader retries after it failed to read its shard or the shard clock.
-pub const AGAIN: Duration = Duration::from_millis(100);
+pub const READ_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// How long running attempts may take to finish when the node shuts down.
 pub const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// The cap on a receiver's `Retry-After`.

@@ -2,7 +2,10 @@
 
 use std::{sync::Arc, time::Duration};
 
-use crate::{bounds::HEALTHY_CONCURRENCY_MAX, guard::Guard, transport::Transport, upstreams::Upstreams, vault::Vault};
+use crate::{
+    bounds::HEALTHY_CONCURRENCY_MAX, guard::SsrfGuard, transport::TransportConfig, upstreams::InboxForwarder,
+    vault::Vault,
+};
 
 const HOUR: Duration = Duration::from_secs(3_600);
 const DAY: Duration = Duration::from_secs(86_400);
@@ -23,14 +26,14 @@ pub struct DispatchConfig {
     pub in_flight_max: usize,
     /// The most concurrent attempts to one endpoint.
     pub endpoint_in_flight_max: usize,
-    pub guard: Guard,
+    pub guard: SsrfGuard,
     /// For each prefix, deliveries carry the headers `PREFIX-id`, `PREFIX-timestamp` and `PREFIX-signature`.
     pub header_prefixes: Vec<String>,
-    pub transport: Transport,
+    pub transport: TransportConfig,
     /// Decrypts the confidential parts of endpoints.
     pub vault: Vault,
     /// Forwards inbox events to the upstreams of gates. If it is `None`, every attempt for an inbox event fails.
-    pub upstreams: Option<Arc<dyn Upstreams>>,
+    pub upstreams: Option<Arc<dyn InboxForwarder>>,
 }
 
 impl Default for DispatchConfig {
@@ -53,9 +56,9 @@ impl Default for DispatchConfig {
             retention: 90 * DAY,
             in_flight_max: 1_024,
             endpoint_in_flight_max: HEALTHY_CONCURRENCY_MAX,
-            guard: Guard::default(),
+            guard: SsrfGuard::default(),
             header_prefixes: ["webhook", "svix"].map(str::to_owned).into(),
-            transport: Transport::default(),
+            transport: TransportConfig::default(),
             vault: Vault::default(),
             upstreams: None,
         }

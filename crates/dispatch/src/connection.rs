@@ -27,33 +27,33 @@ use tokio_rustls::{TlsConnector, rustls::pki_types::ServerName};
 
 use crate::{
     bounds::{HEAD_BYTES_MAX, HEADERS_MAX},
-    failure::Failure,
+    failure::AttemptFailure,
     transport::HTTP2,
 };
 
-pub(crate) type Outgoing = Request<Full<Bytes>>;
+pub(crate) type OutgoingRequest = Request<Full<Bytes>>;
 
 /// Scheme, host and port, written like the origin of a URL.
 pub(crate) type Origin = Arc<str>;
 
 pub(crate) struct Connection {
-    requests: Requests,
+    requests: RequestSender,
     driver: Driver,
-    pub(crate) dialled: Instant,
+    pub(crate) connected_at: Instant,
 }
 
-enum Requests {
-    One(http1::SendRequest<Full<Bytes>>),
-    Two(http2::SendRequest<Full<Bytes>>),
+enum RequestSender {
+    Http1(http1::SendRequest<Full<Bytes>>),
+    Http2(http2::SendRequest<Full<Bytes>>),
 }
 
 /// The error of a request that got no response.
-pub(crate) struct Unanswered {
-    pub failure: Failure,
+pub(crate) struct SendError {
+    pub failure: AttemptFailure,
     /// Whether the connection was closed or reset before a response head arrived.
     pub closed_before_response: bool,
     /// The request, if no part of it was sent.
-    pub unsent: Option<Outgoing>,
+    pub unsent: Option<OutgoingRequest>,
 }
 
 impl Connection {
@@ -61,77 +61,85 @@ impl Connection {
     pub(crate) async fn dial(
         address: SocketAddr,
         tls: Option<(&TlsConnector, ServerName<'static>)>,
-    ) -> Result<Connection, Failure> {
-        Connection::over(TcpStream::connect(address).await.map_err(|error| Failure::connect(&error))?, tls).await
+    ) -> Result<Connection, AttemptFailure> {
+        Connection::from_stream(
+            TcpStream::connect(address).await.map_err(|error| AttemptFailure::connect(&error))?,
+            tls,
+        )
+        .await
     }
 
     /// Sets up TLS and HTTP on an open stream, which leads to the receiver directly or through a proxy's tunnel.
-    pub(crate) async fn over(
+    pub(crate) async fn from_stream(
         stream: TcpStream,
         tls: Option<(&TlsConnector, ServerName<'static>)>,
-    ) -> Result<Connection, Failure> {
+    ) -> Result<Connection, AttemptFailure> {
         // Disable Nagle's algorithm, which would delay small requests. A failure only costs speed, so it is ignored.
         let _ = stream.set_nodelay(true);
         match tls {
-            None => Connection::speak_http1(stream).await,
+            None => Connection::handshake_http1(stream).await,
             Some((connector, name)) => {
-                let stream = connector.connect(name, stream).await.map_err(|error| Failure::tls(&error))?;
+                let stream = connector.connect(name, stream).await.map_err(|error| AttemptFailure::tls(&error))?;
                 match stream.get_ref().1.alpn_protocol() {
-                    Some(HTTP2) => Connection::speak_http2(stream).await,
-                    _ => Connection::speak_http1(stream).await,
+                    Some(HTTP2) => Connection::handshake_http2(stream).await,
+                    _ => Connection::handshake_http1(stream).await,
                 }
             }
         }
     }
 
-    async fn speak_http1(stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static) -> Result<Connection, Failure> {
+    async fn handshake_http1(
+        stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    ) -> Result<Connection, AttemptFailure> {
         let mut builder = http1::Builder::new();
         builder.max_buf_size(HEAD_BYTES_MAX).max_headers(HEADERS_MAX);
         // Tolerate these flaws in a response, or a receiver that has accepted the message would get it again.
         builder.allow_obsolete_multiline_headers_in_responses(true).allow_spaces_after_header_name_in_responses(true);
         let (requests, driver) =
-            builder.handshake(TokioIo::new(stream)).await.map_err(|error| Failure::exchange(&error))?;
-        Ok(Connection::new(Requests::One(requests), Driver::new(driver)))
+            builder.handshake(TokioIo::new(stream)).await.map_err(|error| AttemptFailure::exchange(&error))?;
+        Ok(Connection::new(RequestSender::Http1(requests), Driver::new(driver)))
     }
 
-    async fn speak_http2(stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static) -> Result<Connection, Failure> {
+    async fn handshake_http2(
+        stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    ) -> Result<Connection, AttemptFailure> {
         let mut builder = http2::Builder::new(TokioExecutor::new());
         builder.max_header_list_size(HEAD_BYTES_MAX as u32);
         let (requests, driver) =
-            builder.handshake(TokioIo::new(stream)).await.map_err(|error| Failure::exchange(&error))?;
-        Ok(Connection::new(Requests::Two(requests), Driver::new(driver)))
+            builder.handshake(TokioIo::new(stream)).await.map_err(|error| AttemptFailure::exchange(&error))?;
+        Ok(Connection::new(RequestSender::Http2(requests), Driver::new(driver)))
     }
 
-    fn new(requests: Requests, driver: Driver) -> Connection {
-        Connection { requests, driver, dialled: Instant::now() }
+    fn new(requests: RequestSender, driver: Driver) -> Connection {
+        Connection { requests, driver, connected_at: Instant::now() }
     }
 
-    pub(crate) async fn send(&mut self, request: Outgoing) -> Result<Response<Incoming>, Unanswered> {
+    pub(crate) async fn send(&mut self, request: OutgoingRequest) -> Result<Response<Incoming>, SendError> {
         let mut is_rewritten = false;
         let sent = match &mut self.requests {
-            Requests::One(requests) => self.driver.run(requests.try_send_request(request)).await,
-            Requests::Two(requests) => {
+            RequestSender::Http1(requests) => self.driver.run(requests.try_send_request(request)).await,
+            RequestSender::Http2(requests) => {
                 is_rewritten = true;
-                let unusable = Unanswered { failure: Failure::Url, closed_before_response: false, unsent: None };
+                let unusable = SendError { failure: AttemptFailure::Url, closed_before_response: false, unsent: None };
                 let request = for_http2(request).ok_or(unusable)?;
                 self.driver.run(requests.try_send_request(request)).await
             }
         };
-        sent.map_err(|mut error: TrySendError<Outgoing>| {
+        sent.map_err(|mut error: TrySendError<OutgoingRequest>| {
             let unsent = error.take_message().filter(|_| !is_rewritten);
             let error = error.into_error();
             let ended = error.is_canceled() || error.is_closed() || error.is_incomplete_message();
             let reset = std::error::Error::source(&error).is_some_and(|source| source.is::<std::io::Error>());
-            Unanswered { failure: Failure::exchange(&error), closed_before_response: ended || reset, unsent }
+            SendError { failure: AttemptFailure::exchange(&error), closed_before_response: ended || reset, unsent }
         })
     }
 
     /// Reads a response body into `into`. It stops one byte after [`RESPONSE_BYTES_MAX`], so that the caller can detect
     /// truncation.
-    pub(crate) async fn read_body(&mut self, mut body: Incoming, into: &mut BytesMut) -> Result<(), Failure> {
+    pub(crate) async fn read_body(&mut self, mut body: Incoming, into: &mut BytesMut) -> Result<(), AttemptFailure> {
         while into.len() <= RESPONSE_BYTES_MAX {
             let Some(frame) = self.driver.run(body.frame()).await else { return Ok(()) };
-            let frame = frame.map_err(|_| Failure::Closed)?;
+            let frame = frame.map_err(|_| AttemptFailure::Closed)?;
             if let Some(data) = frame.data_ref() {
                 let remaining = RESPONSE_BYTES_MAX + 1 - into.len();
                 into.extend_from_slice(&data[..data.len().min(remaining)]);
@@ -148,14 +156,14 @@ impl Reusable for Connection {
     fn is_reusable(&mut self) -> bool {
         self.driver.is_open()
             && match &self.requests {
-                Requests::One(requests) => requests.is_ready(),
-                Requests::Two(requests) => requests.is_ready(),
+                RequestSender::Http1(requests) => requests.is_ready(),
+                RequestSender::Http2(requests) => requests.is_ready(),
             }
     }
 }
 
 /// Moves the `Host` header into the URI, where HTTP/2 expects it.
-fn for_http2(mut request: Outgoing) -> Option<Outgoing> {
+fn for_http2(mut request: OutgoingRequest) -> Option<OutgoingRequest> {
     let host = request.headers_mut().remove(HOST)?;
     let path = request.uri().path_and_query().map_or("/", |path| path.as_str()).to_owned();
     let uri = Uri::builder().scheme(Scheme::HTTPS).authority(host.as_bytes()).path_and_query(path).build();

@@ -15,33 +15,33 @@ use tokio::{sync::oneshot, time::timeout};
 use tracing::{error, warn};
 
 use crate::{
-    attempt::Node,
+    attempt::DispatchContext,
     backlogs,
-    backoff::{Backoffs, SlowedEndpoint},
+    backoff::{EndpointBackoffs, SlowedEndpoint},
     bounds::STOP_TIMEOUT,
     config::DispatchConfig,
     dispatcher::{self, DispatcherActor},
-    failing::{Failing, FailingEndpoint},
-    feed::Feed,
-    permits::Permits,
+    failing_endpoints::{FailingEndpoint, FailingEndpoints},
+    feed::ShardFeed,
+    oauth_tokens::OAuthTokenCache,
+    permits::AttemptPermits,
     resolve::Resolve,
-    sender::{Exchange, Sender},
-    stats::{DispatchStats, Stats},
-    tokens::Tokens,
+    sender::{HttpSender, WebhookClient},
+    stats::{DispatchCounters, DispatchStats},
 };
 
 /// The delay before a crashed dispatcher is restarted, so that a crash loop doesn't keep a core busy.
 const RESTART_DELAY: Duration = Duration::from_millis(100);
 
 /// The webhook delivery service of a node. It delivers the due messages of the shards that this node leads.
-pub struct Dispatch {
-    node: Arc<Node>,
-    actors: Actors,
-    supervisor: ActorRef<Start>,
+pub struct DispatchService {
+    node: Arc<DispatchContext>,
+    actors: DispatcherRefs,
+    supervisor: ActorRef<StartDispatcher>,
 }
 
 /// The running dispatchers, by the index of their shard's feed.
-type Actors = Arc<Mutex<BTreeMap<usize, ActorRef<dispatcher::Signal>>>>;
+type DispatcherRefs = Arc<Mutex<BTreeMap<usize, ActorRef<dispatcher::DispatcherEvent>>>>;
 
 /// Why the dispatchers cannot start.
 #[derive(Debug, thiserror::Error)]
@@ -52,48 +52,49 @@ pub enum StartError {
     Actor(#[from] SpawnErr),
 }
 
-impl Dispatch {
+impl DispatchService {
     /// Starts the dispatchers, delivering over HTTP.
     pub async fn start(
         config: DispatchConfig,
-        feeds: Vec<Arc<dyn Feed>>,
+        feeds: Vec<Arc<dyn ShardFeed>>,
         resolver: Box<dyn Resolve>,
         clock: Arc<dyn Clock>,
         entropy: Arc<dyn Entropy>,
-    ) -> Result<Dispatch, StartError> {
-        let sender = Sender::new(config.guard.clone(), config.timeout, &config.transport, resolver, clock.clone())?;
+    ) -> Result<DispatchService, StartError> {
+        let sender = HttpSender::new(config.guard.clone(), config.timeout, &config.transport, resolver, clock.clone())?;
         let sender = sender.with_prefixes(&config.header_prefixes);
-        Ok(Dispatch::over(config, feeds, Arc::new(sender), clock, entropy).await?)
+        Ok(DispatchService::start_with_client(config, feeds, Arc::new(sender), clock, entropy).await?)
     }
 
     /// Starts the dispatchers, delivering through the given [`WebhookClient`].
-    pub async fn over(
+    pub async fn start_with_client(
         config: DispatchConfig,
-        feeds: Vec<Arc<dyn Feed>>,
-        sender: Arc<dyn Exchange>,
+        feeds: Vec<Arc<dyn ShardFeed>>,
+        sender: Arc<dyn WebhookClient>,
         clock: Arc<dyn Clock>,
         entropy: Arc<dyn Entropy>,
-    ) -> Result<Dispatch, SpawnErr> {
-        let permits = Permits::new(config.in_flight_max);
-        let node = Arc::new(Node {
+    ) -> Result<DispatchService, SpawnErr> {
+        let permits = AttemptPermits::new(config.in_flight_max);
+        let node = Arc::new(DispatchContext {
             config,
             sender,
             permits,
-            stats: Stats::default(),
-            failing: Failing::default(),
-            backoffs: Backoffs::default(),
-            tokens: Tokens::default(),
+            stats: DispatchCounters::default(),
+            failing: FailingEndpoints::default(),
+            backoffs: EndpointBackoffs::default(),
+            tokens: OAuthTokenCache::default(),
             clock,
             entropy,
         });
         if node.config.upstreams.is_some() {
             let feeds = feeds.iter().map(Arc::downgrade).collect();
-            tokio::spawn(vital(backlogs::keep_counting(Arc::downgrade(&node), feeds)));
+            tokio::spawn(vital(backlogs::count_periodically(Arc::downgrade(&node), feeds)));
         }
-        let actors = Actors::default();
-        let supervised = Supervised { node: node.clone(), feeds, actors: actors.clone(), running: BTreeMap::new() };
+        let actors = DispatcherRefs::default();
+        let supervised =
+            SupervisorState { node: node.clone(), feeds, actors: actors.clone(), running: BTreeMap::new() };
         let (supervisor, _) = Actor::spawn(None, Supervisor, supervised).await?;
-        Ok(Dispatch { node, actors, supervisor })
+        Ok(DispatchService { node, actors, supervisor })
     }
 
     pub fn stats(&self) -> DispatchStats {
@@ -127,34 +128,34 @@ impl Dispatch {
     }
 }
 
-fn ask_to_stop(actor: &ActorRef<dispatcher::Signal>) -> Option<oneshot::Receiver<()>> {
+fn ask_to_stop(actor: &ActorRef<dispatcher::DispatcherEvent>) -> Option<oneshot::Receiver<()>> {
     let (sender, stopped) = oneshot::channel();
-    actor.cast(dispatcher::Signal::Stop(sender)).ok().map(|()| stopped)
+    actor.cast(dispatcher::DispatcherEvent::Stop(sender)).ok().map(|()| stopped)
 }
 
 struct Supervisor;
 
 /// Tells the supervisor to start the dispatcher of the feed with this index.
 #[derive(Debug)]
-struct Start(usize);
+struct StartDispatcher(usize);
 
-struct Supervised {
-    node: Arc<Node>,
-    feeds: Vec<Arc<dyn Feed>>,
-    actors: Actors,
+struct SupervisorState {
+    node: Arc<DispatchContext>,
+    feeds: Vec<Arc<dyn ShardFeed>>,
+    actors: DispatcherRefs,
     running: BTreeMap<ActorId, usize>,
 }
 
 impl Actor for Supervisor {
-    type Msg = Start;
-    type State = Supervised;
-    type Arguments = Supervised;
+    type Msg = StartDispatcher;
+    type State = SupervisorState;
+    type Arguments = SupervisorState;
 
     async fn pre_start(
         &self,
-        myself: ActorRef<Start>,
-        mut state: Supervised,
-    ) -> Result<Supervised, ActorProcessingErr> {
+        myself: ActorRef<StartDispatcher>,
+        mut state: SupervisorState,
+    ) -> Result<SupervisorState, ActorProcessingErr> {
         for index in 0..state.feeds.len() {
             state.start(index, myself.get_cell()).await?;
         }
@@ -163,22 +164,22 @@ impl Actor for Supervisor {
 
     async fn handle(
         &self,
-        myself: ActorRef<Start>,
-        Start(index): Start,
-        state: &mut Supervised,
+        myself: ActorRef<StartDispatcher>,
+        StartDispatcher(index): StartDispatcher,
+        state: &mut SupervisorState,
     ) -> Result<(), ActorProcessingErr> {
         if let Err(error) = state.start(index, myself.get_cell()).await {
             error!(shard = %state.feeds[index].shard(), %error, "the dispatcher did not start, trying again");
-            myself.send_after(RESTART_DELAY, move || Start(index));
+            myself.send_after(RESTART_DELAY, move || StartDispatcher(index));
         }
         Ok(())
     }
 
     async fn handle_supervisor_evt(
         &self,
-        myself: ActorRef<Start>,
+        myself: ActorRef<StartDispatcher>,
         event: SupervisionEvent,
-        state: &mut Supervised,
+        state: &mut SupervisorState,
     ) -> Result<(), ActorProcessingErr> {
         let why = match &event {
             SupervisionEvent::ActorFailed(_, error) => error.to_string(),
@@ -188,12 +189,12 @@ impl Actor for Supervisor {
         let Some(index) = event.actor_id().and_then(|id| state.running.remove(&id)) else { return Ok(()) };
         state.actors.lock().remove(&index);
         error!(shard = %state.feeds[index].shard(), why, "the dispatcher died, starting another");
-        myself.send_after(RESTART_DELAY, move || Start(index));
+        myself.send_after(RESTART_DELAY, move || StartDispatcher(index));
         Ok(())
     }
 }
 
-impl Supervised {
+impl SupervisorState {
     async fn start(&mut self, index: usize, supervisor: ActorCell) -> Result<(), ActorProcessingErr> {
         let arguments = (self.node.clone(), self.feeds[index].clone());
         let (actor, _) = Actor::spawn_linked(None, DispatcherActor, arguments, supervisor).await?;

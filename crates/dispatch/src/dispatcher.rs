@@ -34,25 +34,25 @@ use tokio::{
 use tracing::{debug, info};
 
 use crate::{
-    attempt::{Delivery, Ended, Node, Urgency},
+    attempt::{AttemptResult, DispatchContext, OutcomeUrgency, StartedDelivery},
     bounds::{
-        AGAIN, CATCH_UP_TIMEOUT, CRASHED_ATTEMPT_BACKOFF, ENDPOINT_IDLE_TIMEOUT, FAILURE_SCAN_DELAY, LOAD_PAGE,
-        NO_QUORUM_BACKOFF,
+        CATCH_UP_TIMEOUT, CRASHED_ATTEMPT_BACKOFF, ENDPOINT_IDLE_TIMEOUT, FAILURE_SCAN_DELAY, LOAD_PAGE,
+        NO_QUORUM_BACKOFF, READ_RETRY_DELAY,
     },
-    endpoint_queue::{EndpointQueue, Rates},
-    feed::{Feed, Touched, read},
-    permits::{EndpointHealth, Permit, Weight},
-    recording::Recording,
+    endpoint_queue::{DeliveryRates, EndpointQueue},
+    feed::{ChangedEndpoints, ShardFeed, read},
+    pending_outcomes::PendingOutcomes,
+    permits::{EndpointHealth, PayloadBytesGuard, Permit},
+    report_writer::ReportWriter,
     scheduler::EndpointScheduler,
     throttle::{Throttle, take_all},
-    unrecorded::Unrecorded,
 };
 
 /// The stateless ractor behaviour of a dispatcher. The state is in [`Dispatcher`].
 pub(crate) struct DispatcherActor;
 
 /// An event for the dispatcher actor. It isn't called a message, because that word means a webhook here.
-pub(crate) enum Signal {
+pub(crate) enum DispatcherEvent {
     Term(Option<u64>),
     /// The new leader has tried to apply all writes of earlier terms. If `covered` is false, it couldn't confirm that,
     /// and tries again.
@@ -66,16 +66,16 @@ pub(crate) enum Signal {
         after: Option<EndpointKey>,
     },
     /// Reads the next page of endpoints, starting after `after`, to learn which were failing under the previous leader.
-    Recall {
+    ScanFailures {
         term: u64,
         after: Option<EndpointKey>,
     },
-    Touched(Touched),
+    Touched(ChangedEndpoints),
     /// The dispatcher's timer has fired: an endpoint's wait or the dispatcher's own pause is over, or a batch of
     /// outcomes is due to be logged.
     Tick,
     Permit(EndpointHealth, Permit),
-    Ended(Delivery, Ended),
+    Ended(StartedDelivery, AttemptResult),
     /// Writing a batch of delivery outcomes to the log has ended, successfully if `applied`.
     Recorded {
         applied: bool,
@@ -86,16 +86,16 @@ pub(crate) enum Signal {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Phase {
+enum LeadershipPhase {
     Following,
     CatchingUp(u64),
     Leading(u64),
 }
 
 pub(crate) struct Dispatcher {
-    node: Arc<Node>,
-    feed: Arc<dyn Feed>,
-    phase: Phase,
+    node: Arc<DispatchContext>,
+    feed: Arc<dyn ShardFeed>,
+    phase: LeadershipPhase,
     /// The term in which this node leads. Tasks that log outcomes watch it, and stop retrying when it changes.
     term: watch::Sender<Option<u64>>,
     /// When this node began to dispatch. The endpoints' rate limits start from then, because the previous leader's
@@ -105,13 +105,13 @@ pub(crate) struct Dispatcher {
     paused_until: Option<Instant>,
     scheduler: EndpointScheduler,
     apps: HashMap<AppId, AppThrottle>,
-    unrecorded: Unrecorded,
+    pending_outcomes: PendingOutcomes,
     running: usize,
     /// The state of the request for a concurrency permit, for each class of [`EndpointHealth`].
     permit_requests: [PermitRequest; EndpointHealth::ALL.len()],
     timer: Option<(Instant, AbortHandle)>,
     /// Notified when the actor has received a set of changed endpoints, so that the watching task may send the next.
-    touched_received: Arc<Notify>,
+    changes_received: Arc<Notify>,
     watches: Vec<AbortHandle>,
     /// Set during shutdown, when no new attempt may start.
     stopping: bool,
@@ -134,34 +134,34 @@ struct PermitRequest {
 }
 
 impl Actor for DispatcherActor {
-    type Msg = Signal;
+    type Msg = DispatcherEvent;
     type State = Dispatcher;
-    type Arguments = (Arc<Node>, Arc<dyn Feed>);
+    type Arguments = (Arc<DispatchContext>, Arc<dyn ShardFeed>);
 
     async fn pre_start(
         &self,
-        myself: ActorRef<Signal>,
-        (node, feed): (Arc<Node>, Arc<dyn Feed>),
+        myself: ActorRef<DispatcherEvent>,
+        (node, feed): (Arc<DispatchContext>, Arc<dyn ShardFeed>),
     ) -> Result<Dispatcher, ActorProcessingErr> {
-        let touched_received = Arc::<Notify>::default();
+        let changes_received = Arc::<Notify>::default();
         let watches = vec![
             tokio::spawn(vital(watch_terms(feed.clone(), myself.clone()))).abort_handle(),
-            tokio::spawn(vital(watch_touched(feed.clone(), touched_received.clone(), myself))).abort_handle(),
+            tokio::spawn(vital(watch_changed_endpoints(feed.clone(), changes_received.clone(), myself))).abort_handle(),
         ];
         Ok(Dispatcher {
             scheduler: EndpointScheduler::new(node.clone()),
             node,
             feed,
-            phase: Phase::Following,
+            phase: LeadershipPhase::Following,
             term: watch::Sender::new(None),
             leads_since: Instant::now(),
             paused_until: None,
             apps: HashMap::new(),
-            unrecorded: Unrecorded::default(),
+            pending_outcomes: PendingOutcomes::default(),
             running: 0,
             permit_requests: Default::default(),
             timer: None,
-            touched_received,
+            changes_received,
             watches,
             stopping: false,
             stopped: None,
@@ -170,29 +170,29 @@ impl Actor for DispatcherActor {
 
     async fn handle(
         &self,
-        myself: ActorRef<Signal>,
-        signal: Signal,
+        myself: ActorRef<DispatcherEvent>,
+        signal: DispatcherEvent,
         state: &mut Dispatcher,
     ) -> Result<(), ActorProcessingErr> {
         match signal {
-            Signal::Term(term) => state.change_term(term, &myself),
-            Signal::CaughtUp { term, covered } => state.caught_up(term, covered, &myself),
-            Signal::Load { term, after } => state.load(term, after, &myself)?,
-            Signal::Recall { term, after } => state.recall(term, after, &myself)?,
-            Signal::Touched(touched) => state.touched(touched, &myself),
-            Signal::Tick => {
+            DispatcherEvent::Term(term) => state.change_term(term, &myself),
+            DispatcherEvent::CaughtUp { term, covered } => state.on_caught_up(term, covered, &myself),
+            DispatcherEvent::Load { term, after } => state.load(term, after, &myself)?,
+            DispatcherEvent::ScanFailures { term, after } => state.scan_failures(term, after, &myself)?,
+            DispatcherEvent::Touched(touched) => state.touched(touched, &myself),
+            DispatcherEvent::Tick => {
                 state.timer = None;
-                state.pass_time();
+                state.on_tick();
             }
-            Signal::Permit(health, permit) => {
+            DispatcherEvent::Permit(health, permit) => {
                 state.permit_requests[health as usize] = PermitRequest { granted: Some(permit), waits: false };
             }
-            Signal::Ended(delivery, ended) => state.ended(delivery, ended),
-            Signal::Recorded { applied } => state.recorded(applied),
-            Signal::Stop(stopped) => (state.stopping, state.stopped) = (true, Some(stopped)),
+            DispatcherEvent::Ended(delivery, ended) => state.ended(delivery, ended),
+            DispatcherEvent::Recorded { applied } => state.on_report_finished(applied),
+            DispatcherEvent::Stop(stopped) => (state.stopping, state.stopped) = (true, Some(stopped)),
         }
         state.start_attempts(&myself)?;
-        state.report(&myself);
+        state.start_report(&myself);
         state.set_timer(&myself);
         state.stop_if_done();
         Ok(())
@@ -210,21 +210,21 @@ impl Drop for Dispatcher {
 
 impl Dispatcher {
     fn leads(&self) -> bool {
-        matches!(self.phase, Phase::Leading(_))
+        matches!(self.phase, LeadershipPhase::Leading(_))
     }
 
-    fn change_term(&mut self, term: Option<u64>, myself: &ActorRef<Signal>) {
+    fn change_term(&mut self, term: Option<u64>, myself: &ActorRef<DispatcherEvent>) {
         let present = match self.phase {
-            Phase::Following => None,
-            Phase::CatchingUp(term) | Phase::Leading(term) => Some(term),
+            LeadershipPhase::Following => None,
+            LeadershipPhase::CatchingUp(term) | LeadershipPhase::Leading(term) => Some(term),
         };
         if present == term {
             return;
         }
         self.term.send_replace(term);
-        self.stand_down();
+        self.stop_dispatching();
         if let Some(term) = term {
-            self.phase = Phase::CatchingUp(term);
+            self.phase = LeadershipPhase::CatchingUp(term);
             self.catch_up(term, Duration::ZERO, myself);
         }
     }
@@ -232,57 +232,67 @@ impl Dispatcher {
     /// Stops dispatching when the term changes, and drops the outcomes that are not in a report yet. Running attempts
     /// continue, but their outcomes are logged only if this node leads when they end. Otherwise the next leader repeats
     /// them.
-    fn stand_down(&mut self) {
-        self.phase = Phase::Following;
+    fn stop_dispatching(&mut self) {
+        self.phase = LeadershipPhase::Following;
         self.paused_until = None;
-        for delivery in self.unrecorded.forget() {
-            self.give_up(delivery, Duration::ZERO);
+        for delivery in self.pending_outcomes.discard_waiting() {
+            self.abandon_attempt(delivery, Duration::ZERO);
         }
-        self.scheduler.stand_down();
+        self.scheduler.stop_scheduling();
         self.apps.clear();
     }
 
-    fn catch_up(&self, term: u64, delay: Duration, myself: &ActorRef<Signal>) {
+    fn catch_up(&self, term: u64, delay: Duration, myself: &ActorRef<DispatcherEvent>) {
         let (feed, myself) = (self.feed.clone(), myself.clone());
         tokio::spawn(async move {
             sleep(delay).await;
             let covered = timeout(CATCH_UP_TIMEOUT, feed.catch_up()).await.unwrap_or(false);
-            let _ = myself.cast(Signal::CaughtUp { term, covered });
+            let _ = myself.cast(DispatcherEvent::CaughtUp { term, covered });
         });
     }
 
-    fn caught_up(&mut self, term: u64, covered: bool, myself: &ActorRef<Signal>) {
-        if self.phase != Phase::CatchingUp(term) {
+    fn on_caught_up(&mut self, term: u64, covered: bool, myself: &ActorRef<DispatcherEvent>) {
+        if self.phase != LeadershipPhase::CatchingUp(term) {
             return;
         }
         if !covered {
-            self.catch_up(term, AGAIN, myself);
+            self.catch_up(term, READ_RETRY_DELAY, myself);
             return;
         }
         info!(shard = %self.feed.shard(), term, "dispatching");
-        self.phase = Phase::Leading(term);
+        self.phase = LeadershipPhase::Leading(term);
         self.leads_since = Instant::now();
-        let _ = myself.cast(Signal::Load { term, after: None });
-        let _ = myself.cast(Signal::Recall { term, after: None });
+        let _ = myself.cast(DispatcherEvent::Load { term, after: None });
+        let _ = myself.cast(DispatcherEvent::ScanFailures { term, after: None });
     }
 
     /// Reads one page of endpoints to learn which were failing before this node took over, and schedules the next page.
-    fn recall(&self, term: u64, after: Option<EndpointKey>, myself: &ActorRef<Signal>) -> Result<(), RowsError> {
-        if self.phase == Phase::Leading(term)
-            && let after @ Some(_) = read(&*self.feed, |rows| self.node.failing.recall(rows, after))?
+    fn scan_failures(
+        &self,
+        term: u64,
+        after: Option<EndpointKey>,
+        myself: &ActorRef<DispatcherEvent>,
+    ) -> Result<(), RowsError> {
+        if self.phase == LeadershipPhase::Leading(term)
+            && let after @ Some(_) = read(&*self.feed, |rows| self.node.failing.load_page(rows, after))?
         {
-            myself.send_after(FAILURE_SCAN_DELAY, move || Signal::Recall { term, after });
+            myself.send_after(FAILURE_SCAN_DELAY, move || DispatcherEvent::ScanFailures { term, after });
         }
         Ok(())
     }
 
     /// Reads one page of the endpoints that have pending deliveries, starts tracking each, and schedules the next page.
-    fn load(&mut self, term: u64, after: Option<EndpointKey>, myself: &ActorRef<Signal>) -> Result<(), RowsError> {
-        if self.phase != Phase::Leading(term) {
+    fn load(
+        &mut self,
+        term: u64,
+        after: Option<EndpointKey>,
+        myself: &ActorRef<DispatcherEvent>,
+    ) -> Result<(), RowsError> {
+        if self.phase != LeadershipPhase::Leading(term) {
             return Ok(());
         }
         let Some(now) = self.feed.now() else {
-            myself.send_after(AGAIN, move || Signal::Load { term, after });
+            myself.send_after(READ_RETRY_DELAY, move || DispatcherEvent::Load { term, after });
             return Ok(());
         };
         let page = read(&*self.feed, |rows| webhooks::pending_endpoints(rows, after, LOAD_PAGE))?;
@@ -290,40 +300,40 @@ impl Dispatcher {
             && page.len() == LOAD_PAGE
         {
             let after = Some(*last);
-            let _ = myself.cast(Signal::Load { term, after });
+            let _ = myself.cast(DispatcherEvent::Load { term, after });
         }
         for (endpoint, due) in page {
-            let queue = self.scheduler.get_or_open(endpoint);
+            let queue = self.scheduler.get_or_create(endpoint);
             if due <= now || read(&*self.feed, |rows| webhooks::is_inbox_endpoint(rows, endpoint))? {
-                queue.touch()
+                queue.mark_changed()
             } else {
-                queue.schedule_at(instant(due, now))
+                queue.schedule_at(to_instant(due, now))
             }
-            self.scheduler.settle(endpoint);
+            self.scheduler.reschedule(endpoint);
         }
         Ok(())
     }
 
-    fn touched(&mut self, touched: Touched, myself: &ActorRef<Signal>) {
-        self.touched_received.notify_one();
-        let Phase::Leading(term) = self.phase else { return };
+    fn touched(&mut self, touched: ChangedEndpoints, myself: &ActorRef<DispatcherEvent>) {
+        self.changes_received.notify_one();
+        let LeadershipPhase::Leading(term) = self.phase else { return };
         let endpoints = match touched {
-            Touched::Endpoints(endpoints) => endpoints.into_iter().collect(),
-            Touched::All => {
-                let _ = myself.cast(Signal::Load { term, after: None });
+            ChangedEndpoints::Endpoints(endpoints) => endpoints.into_iter().collect(),
+            ChangedEndpoints::All => {
+                let _ = myself.cast(DispatcherEvent::Load { term, after: None });
                 self.scheduler.endpoints()
             }
         };
         for endpoint in endpoints {
-            self.scheduler.get_or_open(endpoint).touch();
-            self.scheduler.settle(endpoint);
+            self.scheduler.get_or_create(endpoint).mark_changed();
+            self.scheduler.reschedule(endpoint);
         }
     }
 
-    fn pass_time(&mut self) {
+    fn on_tick(&mut self) {
         let now = Instant::now();
         self.paused_until = self.paused_until.filter(|until| now < *until);
-        for endpoint in self.scheduler.pass_time(now) {
+        for endpoint in self.scheduler.expire_timers(now) {
             let idle = |app: &AppThrottle| now.saturating_duration_since(app.used) >= ENDPOINT_IDLE_TIMEOUT;
             if self.apps.get(&endpoint.app).is_some_and(idle) {
                 self.apps.remove(&endpoint.app);
@@ -333,16 +343,16 @@ impl Dispatcher {
 
     /// Starts delivery attempts, round-robin over the endpoints, until none is ready or no concurrency permit is left
     /// for those that are. It starts none unless this node leads with a majority and is not shutting down.
-    fn start_attempts(&mut self, myself: &ActorRef<Signal>) -> Result<(), RowsError> {
+    fn start_attempts(&mut self, myself: &ActorRef<DispatcherEvent>) -> Result<(), RowsError> {
         let may_start = self.leads() && !self.stopping && self.has_majority();
         for health in EndpointHealth::ALL {
-            while may_start && self.scheduler.is_anyone_waiting(health) {
+            while may_start && self.scheduler.has_ready(health) {
                 let Some(permit) = self.permit(health, myself) else { break };
                 let Some(endpoint) = self.scheduler.next_ready(health) else { break };
                 if let Some(delivery) = self.try_start_next(endpoint)? {
                     self.start(delivery, permit, myself);
                 }
-                self.scheduler.settle(endpoint);
+                self.scheduler.reschedule(endpoint);
             }
             // Release a permit that was granted but not used, so that other shards can have it.
             self.permit_requests[health as usize].granted = None;
@@ -354,8 +364,8 @@ impl Dispatcher {
     /// while an endpoint waits for its turn. Without a majority, it pauses all endpoints for a while. Otherwise each
     /// would keep reading its rows and starting an attempt, only to find the same.
     fn has_majority(&mut self) -> bool {
-        let is_anyone_waiting = EndpointHealth::ALL.into_iter().any(|health| self.scheduler.is_anyone_waiting(health));
-        if self.paused_until.is_none() && is_anyone_waiting && !self.feed.leads() {
+        let has_ready = EndpointHealth::ALL.into_iter().any(|health| self.scheduler.has_ready(health));
+        if self.paused_until.is_none() && has_ready && !self.feed.leads() {
             self.paused_until = Some(Instant::now() + NO_QUORUM_BACKOFF);
         }
         self.paused_until.is_none()
@@ -363,7 +373,7 @@ impl Dispatcher {
 
     /// Returns a permit for one concurrent attempt if the node has one free. Otherwise it starts waiting for one, which
     /// arrives as [`DispatcherEvent::Permit`].
-    fn permit(&mut self, health: EndpointHealth, myself: &ActorRef<Signal>) -> Option<Permit> {
+    fn permit(&mut self, health: EndpointHealth, myself: &ActorRef<DispatcherEvent>) -> Option<Permit> {
         let node = self.node.clone();
         let request = &mut self.permit_requests[health as usize];
         let permit = request.granted.take().or_else(|| node.permits.try_take(health));
@@ -371,7 +381,7 @@ impl Dispatcher {
             let myself = myself.clone();
             tokio::spawn(async move {
                 let permit = node.permits.take(health).await;
-                let _ = myself.cast(Signal::Permit(health, permit));
+                let _ = myself.cast(DispatcherEvent::Permit(health, permit));
             });
         }
         permit
@@ -379,15 +389,15 @@ impl Dispatcher {
 
     /// Returns the endpoint's next due delivery and marks it as running, unless a concurrency limit or a rate limit
     /// says to wait.
-    fn try_start_next(&mut self, endpoint: EndpointKey) -> Result<Option<Delivery>, RowsError> {
+    fn try_start_next(&mut self, endpoint: EndpointKey) -> Result<Option<StartedDelivery>, RowsError> {
         self.refresh(endpoint)?;
-        self.follow_route(endpoint);
+        self.sync_route_limits(endpoint);
         self.probe(endpoint)?;
         let now = Instant::now();
         if !self.scheduler.get(endpoint).is_some_and(|queue| queue.may_start() && queue.next().is_some()) {
             return Ok(None);
         }
-        if !self.scheduler.has_share(endpoint) || !self.unrecorded.has_share(endpoint.app) {
+        if !self.scheduler.has_share(endpoint) || !self.pending_outcomes.has_share(endpoint.app) {
             self.scheduler.hold_back(endpoint);
             return Ok(None);
         }
@@ -404,12 +414,12 @@ impl Dispatcher {
     /// If the endpoint forwards webhooks that a gate has received, updates its rate and concurrency from the gate's
     /// route. This runs before every attempt, because editing a gate changes no row of this shard, and so causes no
     /// notification.
-    fn follow_route(&mut self, endpoint: EndpointKey) {
+    fn sync_route_limits(&mut self, endpoint: EndpointKey) {
         if let (Some(queue), Some(upstreams)) = (self.scheduler.get(endpoint), &self.node.config.upstreams)
             && let Some(limits) = queue.inbox.as_ref().and_then(|inbox| upstreams.limits(inbox))
         {
             (queue.rates.endpoint, queue.concurrency) = (limits.rate, limits.concurrency as usize);
-            queue.probes.follow_gate(limits.gate_revision);
+            queue.probes.sync_gate_revision(limits.gate_revision);
         }
     }
 
@@ -417,12 +427,12 @@ impl Dispatcher {
     /// in memory.
     fn refresh(&mut self, endpoint: EndpointKey) -> Result<(), RowsError> {
         let Some(queue) = self.scheduler.get(endpoint) else { return Ok(()) };
-        let wanted = queue.wants_rows();
+        let wanted = queue.next_read();
         if wanted.is_none() && !queue.changed {
             return Ok(());
         }
         let Some(now) = self.feed.now() else {
-            queue.pause(Instant::now() + AGAIN);
+            queue.pause(Instant::now() + READ_RETRY_DELAY);
             return Ok(());
         };
         let shard = self.feed.shard();
@@ -441,13 +451,13 @@ impl Dispatcher {
         };
         (queue.changed, queue.has_jobs, queue.inbox) = (false, has_jobs, Inbox::from_url(&url));
         queue.url = url.into();
-        queue.rates = Rates { endpoint: rate_limit, app: app_rate_limit };
+        queue.rates = DeliveryRates { endpoint: rate_limit, app: app_rate_limit };
         if let Some(((mut due, next), limit, clock)) = found {
             if faults::active(Fault::DropDueOnLeaderChange) {
                 let led_us = self.leads_since.elapsed().as_micros() as u64;
                 due.retain(|due| now.since_us(due.item.at) <= led_us);
             }
-            queue.take_rows(due, limit, next.map(|due| instant(due, now)), clock);
+            queue.buffer_rows(due, limit, next.map(|due| to_instant(due, now)), clock);
         }
         Ok(())
     }
@@ -465,44 +475,44 @@ impl Dispatcher {
         Ok(())
     }
 
-    fn start(&mut self, delivery: Delivery, permit: Permit, myself: &ActorRef<Signal>) {
+    fn start(&mut self, delivery: StartedDelivery, permit: Permit, myself: &ActorRef<DispatcherEvent>) {
         self.running += 1;
         self.node.stats.in_flight.add(1);
-        let task = Task {
+        let task = AttemptTask {
             node: self.node.clone(),
             actor: myself.clone(),
             delivery,
-            ended: Some(Ended::Crashed),
+            ended: Some(AttemptResult::Crashed),
             _permit: permit,
-            _weight: self.node.permits.weigh(delivery.payload_bytes),
+            _weight: self.node.permits.track_payload(delivery.payload_bytes),
         };
         tokio::spawn(task.run(self.feed.clone()));
     }
 
-    fn ended(&mut self, delivery: Delivery, ended: Ended) {
+    fn ended(&mut self, delivery: StartedDelivery, ended: AttemptResult) {
         self.running = self.running.saturating_sub(1);
         self.scheduler.end(delivery, Instant::now());
         match ended {
-            Ended::Made(outcome, urgency) => self.queue_outcome(delivery, *outcome, urgency),
-            Ended::Probed { was_sent, status } => {
+            AttemptResult::Completed(outcome, urgency) => self.queue_outcome(delivery, *outcome, urgency),
+            AttemptResult::ProbeFailed { was_sent, status } => {
                 if let Some(queue) = self.scheduler.get(delivery.endpoint).filter(|_| was_sent) {
                     queue.probes.back_off(delivery.item.message, status, Instant::now());
                 }
-                self.give_up(delivery, Duration::ZERO);
+                self.abandon_attempt(delivery, Duration::ZERO);
             }
-            Ended::NotLeading | Ended::NothingToDo => self.give_up(delivery, AGAIN),
-            Ended::Crashed => {
+            AttemptResult::NotLeading | AttemptResult::NothingToDo => self.abandon_attempt(delivery, READ_RETRY_DELAY),
+            AttemptResult::Crashed => {
                 self.node.stats.crashed.add(1);
-                self.give_up(delivery, CRASHED_ATTEMPT_BACKOFF);
+                self.abandon_attempt(delivery, CRASHED_ATTEMPT_BACKOFF);
             }
         }
-        self.scheduler.settle(delivery.endpoint);
+        self.scheduler.reschedule(delivery.endpoint);
     }
 
-    fn queue_outcome(&mut self, delivery: Delivery, outcome: DeliveryOutcome, urgency: Urgency) {
-        if self.phase == Phase::Following {
+    fn queue_outcome(&mut self, delivery: StartedDelivery, outcome: DeliveryOutcome, urgency: OutcomeUrgency) {
+        if self.phase == LeadershipPhase::Following {
             debug!(shard = %self.feed.shard(), message_id = %outcome.message, "an outcome is left to the next leader");
-            self.give_up(delivery, Duration::ZERO);
+            self.abandon_attempt(delivery, Duration::ZERO);
             return;
         }
         if let Some(queue) = self.scheduler.get(delivery.endpoint) {
@@ -512,57 +522,57 @@ impl Dispatcher {
                 }
                 DeliveryVerdict::Succeeded => {
                     queue.probes.record_success();
-                    queue.learn(true);
+                    queue.adjust_concurrency(true);
                 }
-                _ => queue.learn(false),
+                _ => queue.adjust_concurrency(false),
             }
         }
-        self.unrecorded.push(delivery, outcome, urgency);
+        self.pending_outcomes.push(delivery, outcome, urgency);
     }
 
     /// Forgets an attempt that has no outcome, or whose outcome may not be logged, and pauses its endpoint for `pause`.
     /// If the delivery is still pending in the rows, this leader or the next one reads it again and retries it when it
     /// is due.
-    fn give_up(&mut self, Delivery { endpoint, item, .. }: Delivery, pause: Duration) {
+    fn abandon_attempt(&mut self, StartedDelivery { endpoint, item, .. }: StartedDelivery, pause: Duration) {
         let Some(queue) = self.scheduler.get(endpoint) else { return };
-        queue.give_up(item);
-        if self.phase == Phase::Following {
+        queue.abandon(item);
+        if self.phase == LeadershipPhase::Following {
             queue.stop();
-            self.scheduler.forget_if_quiet(endpoint);
+            self.scheduler.remove_if_drained(endpoint);
         } else if !pause.is_zero() {
             queue.pause(Instant::now() + pause);
         }
     }
 
-    fn report(&mut self, myself: &ActorRef<Signal>) {
-        let (Phase::CatchingUp(term) | Phase::Leading(term)) = self.phase else { return };
-        let Some(outcomes) = self.unrecorded.next_report(Instant::now()) else { return };
+    fn start_report(&mut self, myself: &ActorRef<DispatcherEvent>) {
+        let (LeadershipPhase::CatchingUp(term) | LeadershipPhase::Leading(term)) = self.phase else { return };
+        let Some(outcomes) = self.pending_outcomes.next_report(Instant::now()) else { return };
         let (node, feed, terms) = (self.node.clone(), self.feed.clone(), self.term.subscribe());
-        tokio::spawn(Recording::new(myself.clone()).run(node, feed, term, terms, outcomes));
+        tokio::spawn(ReportWriter::new(myself.clone()).run(node, feed, term, terms, outcomes));
     }
 
-    fn recorded(&mut self, applied: bool) {
-        for reported in self.unrecorded.end_report() {
+    fn on_report_finished(&mut self, applied: bool) {
+        for reported in self.pending_outcomes.end_report() {
             let endpoint = reported.delivery.endpoint;
             if !applied {
-                self.give_up(reported.delivery, Duration::ZERO);
+                self.abandon_attempt(reported.delivery, Duration::ZERO);
             } else if let Some(queue) = self.scheduler.get(endpoint) {
-                queue.record(reported.delivery.item);
-                if reported.again {
-                    queue.touch();
+                queue.mark_recorded(reported.delivery.item);
+                if reported.will_retry {
+                    queue.mark_changed();
                 }
-                if self.phase == Phase::Following {
+                if self.phase == LeadershipPhase::Following {
                     queue.stop();
-                    self.scheduler.forget_if_quiet(endpoint);
+                    self.scheduler.remove_if_drained(endpoint);
                 }
             }
-            self.scheduler.settle(endpoint);
+            self.scheduler.reschedule(endpoint);
             self.scheduler.release(endpoint.app);
         }
     }
 
-    fn set_timer(&mut self, myself: &ActorRef<Signal>) {
-        let times = [self.scheduler.next_timer_at(), self.paused_until, self.unrecorded.next_report_at()];
+    fn set_timer(&mut self, myself: &ActorRef<DispatcherEvent>) {
+        let times = [self.scheduler.next_timer_at(), self.paused_until, self.pending_outcomes.next_report_at()];
         let Some(at) = times.into_iter().flatten().min() else { return };
         if self.timer.as_ref().is_some_and(|(planned, _)| *planned <= at) {
             return;
@@ -570,7 +580,7 @@ impl Dispatcher {
         let myself = myself.clone();
         let timer = tokio::spawn(async move {
             sleep_until(at).await;
-            let _ = myself.cast(Signal::Tick);
+            let _ = myself.cast(DispatcherEvent::Tick);
         });
         if let Some((_, later)) = self.timer.replace((at, timer.abort_handle())) {
             later.abort();
@@ -579,7 +589,7 @@ impl Dispatcher {
 
     fn stop_if_done(&mut self) {
         if self.running == 0
-            && self.unrecorded.is_empty()
+            && self.pending_outcomes.is_empty()
             && let Some(stopped) = self.stopped.take()
         {
             // Sending fails only if the caller has stopped waiting for the shutdown, so the error is ignored.
@@ -589,7 +599,7 @@ impl Dispatcher {
 }
 
 /// Converts the shard time `due` to an `Instant` for this process's timers, given the current shard time.
-fn instant(due: ShardTime, now: ShardTime) -> Instant {
+fn to_instant(due: ShardTime, now: ShardTime) -> Instant {
     /// A cap that keeps the `Instant` from overflowing. It is longer than any retry delay, and the delivery is simply
     /// checked again then.
     const FAR: Duration = Duration::from_secs(30 * 86_400);
@@ -605,7 +615,7 @@ fn throttle(
     since: Instant,
     now: Instant,
 ) -> Result<(), Duration> {
-    let Rates { endpoint: endpoint_rate, app: app_rate } = queue.rates;
+    let DeliveryRates { endpoint: endpoint_rate, app: app_rate } = queue.rates;
     let own = match endpoint_rate {
         None => {
             queue.throttle = None;
@@ -623,37 +633,37 @@ fn throttle(
 
 /// A running delivery attempt. When it is dropped, even by a panic, it notifies the dispatcher and frees its
 /// concurrency permit.
-struct Task {
-    node: Arc<Node>,
-    actor: ActorRef<Signal>,
-    delivery: Delivery,
-    ended: Option<Ended>,
+struct AttemptTask {
+    node: Arc<DispatchContext>,
+    actor: ActorRef<DispatcherEvent>,
+    delivery: StartedDelivery,
+    ended: Option<AttemptResult>,
     _permit: Permit,
-    _weight: Weight,
+    _weight: PayloadBytesGuard,
 }
 
-impl Task {
-    async fn run(mut self, feed: Arc<dyn Feed>) {
+impl AttemptTask {
+    async fn run(mut self, feed: Arc<dyn ShardFeed>) {
         let ended = self.node.attempt(&*feed, self.delivery).await;
         self.ended = Some(ended);
     }
 }
 
-impl Drop for Task {
+impl Drop for AttemptTask {
     fn drop(&mut self) {
         self.node.stats.in_flight.sub(1);
         if let Some(ended) = self.ended.take() {
             // The signal is lost if the dispatcher has crashed. That is harmless, because a restarted one reads all due
             // deliveries again.
-            let _ = self.actor.cast(Signal::Ended(self.delivery, ended));
+            let _ = self.actor.cast(DispatcherEvent::Ended(self.delivery, ended));
         }
     }
 }
 
-async fn watch_terms(feed: Arc<dyn Feed>, actor: ActorRef<Signal>) {
+async fn watch_terms(feed: Arc<dyn ShardFeed>, actor: ActorRef<DispatcherEvent>) {
     let mut terms = feed.terms();
     while let Some(term) = terms.next().await {
-        if actor.cast(Signal::Term(term)).is_err() {
+        if actor.cast(DispatcherEvent::Term(term)).is_err() {
             return;
         }
     }
@@ -661,8 +671,12 @@ async fn watch_terms(feed: Arc<dyn Feed>, actor: ActorRef<Signal>) {
 
 /// Forwards changed endpoints to the actor, and waits for it to receive each set before fetching the next. While the
 /// actor is busy, changes collect in the shard's bounded set, and not in the unbounded mailbox.
-async fn watch_touched(feed: Arc<dyn Feed>, touched_received: Arc<Notify>, actor: ActorRef<Signal>) {
-    while actor.cast(Signal::Touched(feed.touched().await)).is_ok() {
-        touched_received.notified().await;
+async fn watch_changed_endpoints(
+    feed: Arc<dyn ShardFeed>,
+    changes_received: Arc<Notify>,
+    actor: ActorRef<DispatcherEvent>,
+) {
+    while actor.cast(DispatcherEvent::Touched(feed.changed_endpoints().await)).is_ok() {
+        changes_received.notified().await;
     }
 }

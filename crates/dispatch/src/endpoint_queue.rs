@@ -11,29 +11,29 @@ use tokio::time::Instant;
 
 use crate::{
     adaptive_concurrency::AdaptiveConcurrency,
-    ahead::Ahead,
     bounds::{
         ENDPOINT_IDLE_TIMEOUT, ENDPOINT_UNRECORDED_MAX, FAILING_CONCURRENCY_MAX, FAILING_STREAK,
         HEALTHY_CONCURRENCY_MAX, READ_AHEAD, UNTESTED_CONCURRENCY_MAX,
     },
     permits::{EndpointHealth, InFlight},
-    probes::Probes,
+    probes::InboxProbes,
+    read_ahead::ReadAheadBuffer,
     throttle::Throttle,
 };
 
 /// The rate limits of an endpoint and of its application, in messages per second, as last read from the shard.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Rates {
+pub(crate) struct DeliveryRates {
     pub endpoint: Option<u32>,
     pub app: Option<u32>,
 }
 
 #[derive(Debug)]
 pub(crate) struct EndpointQueue {
-    ahead: Ahead,
+    read_ahead: ReadAheadBuffer,
     /// Deliveries that are started, but whose outcome is not recorded yet. They are still due in the rows, and must not
     /// be started again.
-    marks: BTreeSet<DueItem>,
+    started_items: BTreeSet<DueItem>,
     running: InFlight,
     /// Whether the rows may have due deliveries that aren't in `read_ahead`.
     unread: bool,
@@ -48,7 +48,7 @@ pub(crate) struct EndpointQueue {
     /// Whether the endpoint is deleted or disabled. No attempt starts until [`EndpointQueue::mark_changed`] is called.
     closed: bool,
     /// The number of consecutive failed attempts.
-    streak: u32,
+    failure_streak: u32,
     /// The current concurrency limit, which successes raise and failures lower.
     window: usize,
     /// An additional concurrency limit, which applies while a redelivery job runs.
@@ -57,15 +57,15 @@ pub(crate) struct EndpointQueue {
     /// The position in the index of due deliveries from which reads start. Everything before it is recorded, and
     /// nothing new can appear there, because a command never schedules a delivery before its own timestamp. Without it,
     /// each read would have to skip all rows that were deleted since the last compaction.
-    floor: Option<DueItem>,
+    read_from: Option<DueItem>,
     pub url: Arc<str>,
-    pub rates: Rates,
+    pub rates: DeliveryRates,
     /// The inbox, if this endpoint forwards an inbox's events. The inbox's route then sets the rate and the
     /// concurrency.
     pub inbox: Option<Inbox>,
     /// The configured maximum of concurrent attempts.
     pub concurrency: usize,
-    pub probes: Probes,
+    pub probes: InboxProbes,
     pub throttle: Option<Throttle>,
     used: Instant,
     /// Whether the endpoint is in the scheduler's round-robin queue.
@@ -73,14 +73,14 @@ pub(crate) struct EndpointQueue {
     /// Whether the endpoint is waiting until its application has fewer attempts in flight.
     pub held_back: bool,
     /// The time of the endpoint's entry in the scheduler's timers, if it has one.
-    pub wake: Option<Instant>,
+    pub timer_at: Option<Instant>,
 }
 
 impl EndpointQueue {
     pub(crate) fn new(now: Instant, concurrency: usize) -> EndpointQueue {
         EndpointQueue {
-            ahead: Ahead::default(),
-            marks: BTreeSet::new(),
+            read_ahead: ReadAheadBuffer::default(),
+            started_items: BTreeSet::new(),
             running: InFlight::default(),
             unread: false,
             new_unread: false,
@@ -88,26 +88,26 @@ impl EndpointQueue {
             due_at: None,
             not_before: None,
             closed: false,
-            streak: 0,
+            failure_streak: 0,
             window: UNTESTED_CONCURRENCY_MAX,
             job_concurrency: AdaptiveConcurrency::new(concurrency),
             has_jobs: false,
-            floor: None,
+            read_from: None,
             url: Arc::default(),
-            rates: Rates::default(),
+            rates: DeliveryRates::default(),
             inbox: None,
             concurrency,
-            probes: Probes::new(now),
+            probes: InboxProbes::new(now),
             throttle: None,
             used: now,
             queued: false,
             held_back: false,
-            wake: None,
+            timer_at: None,
         }
     }
 
     /// Records that the endpoint's settings may have changed, or that it may have a new due delivery.
-    pub(crate) fn touch(&mut self) {
+    pub(crate) fn mark_changed(&mut self) {
         self.unread = true;
         self.new_unread = true;
         self.changed = true;
@@ -124,7 +124,7 @@ impl EndpointQueue {
     }
 
     /// Clears an expired pause, and marks the rows for reading if a delivery has become due.
-    pub(crate) fn pass_time(&mut self, now: Instant) {
+    pub(crate) fn expire_timers(&mut self, now: Instant) {
         if self.not_before.is_some_and(|at| at <= now) {
             self.not_before = None;
         }
@@ -138,54 +138,61 @@ impl EndpointQueue {
         match self.window {
             0..UNTESTED_CONCURRENCY_MAX => EndpointHealth::Failing,
             UNTESTED_CONCURRENCY_MAX => EndpointHealth::Unknown,
-            _ => EndpointHealth::Proven,
+            _ => EndpointHealth::Healthy,
         }
     }
 
     /// Returns whether the endpoint may have a delivery to start, and its own limits allow another attempt.
     pub(crate) fn may_start(&self) -> bool {
-        let has_some = self.unread || !self.ahead.is_empty();
+        let has_some = self.unread || !self.read_ahead.is_empty();
         let window = match self.inbox {
             Some(_) => self.concurrency,
             None if self.has_jobs => self.window.min(self.job_concurrency.window()),
             None => self.window,
         };
         let has_capacity = self.running.attempts < window.min(self.concurrency)
-            && self.marks.len() < self.concurrency + ENDPOINT_UNRECORDED_MAX;
+            && self.started_items.len() < self.concurrency + ENDPOINT_UNRECORDED_MAX;
         has_some && has_capacity && !self.closed && !self.held_back && self.not_before.is_none()
     }
 
     /// Returns the position from which to read due deliveries and how many to read, or `None` if no read is needed.
-    pub(crate) fn wants_rows(&self) -> Option<(Option<DueItem>, usize)> {
-        let ahead = if self.seeks_new() { BACKLOG_MAX + READ_AHEAD } else { READ_AHEAD };
-        (self.unread && (self.ahead.is_empty() || self.seeks_new())).then(|| (self.floor, self.marks.len() + ahead))
+    pub(crate) fn next_read(&self) -> Option<(Option<DueItem>, usize)> {
+        let read_ahead = if self.should_seek_new() { BACKLOG_MAX + READ_AHEAD } else { READ_AHEAD };
+        (self.unread && (self.read_ahead.is_empty() || self.should_seek_new()))
+            .then(|| (self.read_from, self.started_items.len() + read_ahead))
     }
 
     /// Returns whether to read past the buffered retries and redeliveries to find new messages. That isn't worth it for
     /// a failing endpoint.
-    fn seeks_new(&self) -> bool {
-        let has_only_old = self.ahead.new_len() == 0 && !self.ahead.is_empty();
+    fn should_seek_new(&self) -> bool {
+        let has_only_old = self.read_ahead.new_len() == 0 && !self.read_ahead.is_empty();
         self.new_unread && has_only_old && self.health() != EndpointHealth::Failing
     }
 
     /// Buffers the deliveries from the read that [`EndpointQueue::next_read`] requested. Every other delivery,
     /// including future ones, must sort after these or be due no earlier than `clock`.
-    pub(crate) fn take_rows(&mut self, found: Vec<DueDelivery>, limit: usize, next: Option<Instant>, clock: ShardTime) {
-        self.floor = Some(DueItem::before(found.first().map_or(clock, |first| first.item.at.min(clock))));
+    pub(crate) fn buffer_rows(
+        &mut self,
+        found: Vec<DueDelivery>,
+        limit: usize,
+        next: Option<Instant>,
+        clock: ShardTime,
+    ) {
+        self.read_from = Some(DueItem::before(found.first().map_or(clock, |first| first.item.at.min(clock))));
         self.due_at = next;
-        let (sought_new, is_full) = (self.seeks_new(), found.len() >= limit);
+        let (sought_new, is_full) = (self.should_seek_new(), found.len() >= limit);
         // Compare by message id, because an event that is rescheduled while its probe runs has a different due time.
         let probed = self.running_probe().map(|probe| probe.message);
-        let is_free = |due: &DueDelivery| !self.marks.contains(&due.item) && Some(due.item.message) != probed;
-        let is_cut = self.ahead.replace(found.into_iter().filter(is_free));
+        let is_free = |due: &DueDelivery| !self.started_items.contains(&due.item) && Some(due.item.message) != probed;
+        let is_cut = self.read_ahead.replace(found.into_iter().filter(is_free));
         self.unread = is_full || is_cut;
         if sought_new {
-            self.new_unread = self.ahead.new_len() >= READ_AHEAD;
+            self.new_unread = self.read_ahead.new_len() >= READ_AHEAD;
         }
     }
 
     fn running_probe(&self) -> Option<DueItem> {
-        self.probes.last.filter(|probe| self.marks.contains(probe))
+        self.probes.last.filter(|probe| self.started_items.contains(probe))
     }
 
     /// Returns whether to send a probe now. While an inbox has waiting events, it also schedules the next check.
@@ -199,18 +206,18 @@ impl EndpointQueue {
     }
 
     pub(crate) fn probe(&mut self, waiting: DueDelivery) {
-        self.ahead.push_old(waiting);
+        self.read_ahead.push_old(waiting);
     }
 
     /// Returns the next delivery to start, without removing it.
     pub(crate) fn next(&self) -> Option<DueDelivery> {
-        self.ahead.next()
+        self.read_ahead.next()
     }
 
     /// Removes the next delivery from the buffer, and marks it as started.
     pub(crate) fn start(&mut self, now: Instant) -> Option<DueDelivery> {
-        let next = self.ahead.take()?;
-        self.marks.insert(next.item);
+        let next = self.read_ahead.take()?;
+        self.started_items.insert(next.item);
         self.running.attempts += 1;
         self.running.payload_bytes += next.payload_bytes as usize;
         self.used = now;
@@ -223,35 +230,35 @@ impl EndpointQueue {
 
     /// Records the end of an attempt. The delivery stays marked as started until its outcome is recorded.
     pub(crate) fn end(&mut self, payload_bytes: usize, began: Instant, now: Instant) {
-        self.job_concurrency.learn(now.saturating_duration_since(began), self.running.attempts);
+        self.job_concurrency.record_latency(now.saturating_duration_since(began), self.running.attempts);
         self.running.attempts = self.running.attempts.saturating_sub(1);
         self.running.payload_bytes = self.running.payload_bytes.saturating_sub(payload_bytes);
         self.held_back = false;
         self.used = now;
     }
 
-    pub(crate) fn learn(&mut self, succeeded: bool) {
+    pub(crate) fn adjust_concurrency(&mut self, succeeded: bool) {
         if succeeded {
-            self.streak = 0;
+            self.failure_streak = 0;
             self.window =
                 (self.window.max(UNTESTED_CONCURRENCY_MAX) + 1).min(self.concurrency.max(HEALTHY_CONCURRENCY_MAX));
             return;
         }
-        self.streak = self.streak.saturating_add(1);
-        if self.streak >= FAILING_STREAK || self.health() == EndpointHealth::Unknown {
+        self.failure_streak = self.failure_streak.saturating_add(1);
+        if self.failure_streak >= FAILING_STREAK || self.health() == EndpointHealth::Unknown {
             self.window = FAILING_CONCURRENCY_MAX;
         }
     }
 
     /// Unmarks a delivery whose outcome has been applied to the rows.
-    pub(crate) fn record(&mut self, item: DueItem) {
-        self.marks.remove(&item);
+    pub(crate) fn mark_recorded(&mut self, item: DueItem) {
+        self.started_items.remove(&item);
         self.unread |= self.probes.last == Some(item);
     }
 
     /// Unmarks a started delivery whose outcome will not be recorded, so that it is read again.
-    pub(crate) fn give_up(&mut self, item: DueItem) {
-        self.marks.remove(&item);
+    pub(crate) fn abandon(&mut self, item: DueItem) {
+        self.started_items.remove(&item);
         self.unread = true;
     }
 
@@ -263,33 +270,33 @@ impl EndpointQueue {
 
     /// Drops the buffered deliveries and the timers, for example because this node is no longer the leader.
     pub(crate) fn stop(&mut self) {
-        self.ahead.clear();
+        self.read_ahead.clear();
         self.unread = false;
         self.due_at = None;
         self.not_before = None;
         self.held_back = false;
-        self.floor = None;
+        self.read_from = None;
     }
 
     /// Returns when the scheduler must check this endpoint again, if nothing happens before.
     pub(crate) fn next_check_at(&self) -> Option<Instant> {
-        if self.unread || !self.ahead.is_empty() {
+        if self.unread || !self.read_ahead.is_empty() {
             return self.not_before;
         }
-        self.due_at.or_else(|| self.marks.is_empty().then(|| self.used + ENDPOINT_IDLE_TIMEOUT))
+        self.due_at.or_else(|| self.started_items.is_empty().then(|| self.used + ENDPOINT_IDLE_TIMEOUT))
     }
 
     /// Returns whether the queue can be dropped: it has no work left, and has been idle for longer than a rate limit's
     /// window.
-    pub(crate) fn is_over(&self, now: Instant) -> bool {
+    pub(crate) fn can_be_dropped(&self, now: Instant) -> bool {
         let idle = now.saturating_duration_since(self.used) >= ENDPOINT_IDLE_TIMEOUT;
-        let has_none = self.ahead.is_empty() && !self.unread && self.due_at.is_none();
-        self.marks.is_empty() && has_none && idle
+        let has_none = self.read_ahead.is_empty() && !self.unread && self.due_at.is_none();
+        self.started_items.is_empty() && has_none && idle
     }
 
     /// Whether no attempt is running or waiting to be recorded.
-    pub(crate) fn is_quiet(&self) -> bool {
-        self.marks.is_empty()
+    pub(crate) fn has_no_started_deliveries(&self) -> bool {
+        self.started_items.is_empty()
     }
 }
 
@@ -301,7 +308,7 @@ mod tests {
     use onceward_core::codec;
 
     use super::*;
-    use crate::bounds::OVERTAKING_MAX;
+    use crate::bounds::NEW_IN_A_ROW_MAX;
 
     /// A message that was published at this time.
     fn item(at: u64) -> DueItem {
@@ -317,99 +324,104 @@ mod tests {
         ats.into_iter().map(due).collect()
     }
 
-    fn touched() -> EndpointQueue {
+    fn changed_queue() -> EndpointQueue {
         let mut queue = EndpointQueue::new(Instant::now(), HEALTHY_CONCURRENCY_MAX);
-        queue.touch();
+        queue.mark_changed();
         queue
     }
 
     /// A million pending deliveries take disk space, not memory.
     #[test]
     fn it_reads_a_little_ahead_and_no_more_until_that_is_started() {
-        let mut queue = touched();
-        assert_eq!(queue.wants_rows(), Some((None, READ_AHEAD)));
-        queue.take_rows(dues(0..READ_AHEAD as u64), READ_AHEAD, None, ShardTime(1_000));
+        let mut queue = changed_queue();
+        assert_eq!(queue.next_read(), Some((None, READ_AHEAD)));
+        queue.buffer_rows(dues(0..READ_AHEAD as u64), READ_AHEAD, None, ShardTime(1_000));
         for _ in 0..READ_AHEAD {
-            assert_eq!(queue.wants_rows(), None);
+            assert_eq!(queue.next_read(), None);
             queue.start(Instant::now()).unwrap();
         }
         assert_eq!(
-            queue.wants_rows(),
+            queue.next_read(),
             Some((Some(DueItem::before(ShardTime(0))), 2 * READ_AHEAD)),
             "what is in flight is read again, and left out"
         );
-        queue.take_rows(dues(0..READ_AHEAD as u64 + 1), 2 * READ_AHEAD, None, ShardTime(1_000));
+        queue.buffer_rows(dues(0..READ_AHEAD as u64 + 1), 2 * READ_AHEAD, None, ShardTime(1_000));
         assert_eq!(queue.start(Instant::now()), Some(due(READ_AHEAD as u64)));
-        assert_eq!((queue.start(Instant::now()), queue.wants_rows()), (None, None));
+        assert_eq!((queue.start(Instant::now()), queue.next_read()), (None, None));
     }
 
     #[test]
     fn rows_are_read_from_behind_what_is_recorded_and_never_past_what_may_still_come_in() {
-        let mut queue = touched();
-        queue.take_rows(dues([10, 20, 30]), 64, None, ShardTime(100));
+        let mut queue = changed_queue();
+        queue.buffer_rows(dues([10, 20, 30]), 64, None, ShardTime(100));
         (0..3).for_each(|_| assert!(queue.start(Instant::now()).is_some()));
-        queue.record(item(20));
-        queue.touch();
-        queue.take_rows(dues([10, 30]), 64, None, ShardTime(100));
-        assert_eq!(queue.floor, Some(DueItem::before(ShardTime(10))), "10 is still in flight");
-        queue.record(item(10));
-        queue.touch();
-        queue.take_rows(dues([30]), 64, None, ShardTime(20));
-        assert_eq!(queue.floor, Some(DueItem::before(ShardTime(20))), "something may come in that is due at 20");
-        queue.touch();
-        queue.take_rows(dues([30]), 64, None, ShardTime(100));
-        assert_eq!(queue.floor, Some(DueItem::before(ShardTime(30))));
+        queue.mark_recorded(item(20));
+        queue.mark_changed();
+        queue.buffer_rows(dues([10, 30]), 64, None, ShardTime(100));
+        assert_eq!(queue.read_from, Some(DueItem::before(ShardTime(10))), "10 is still in flight");
+        queue.mark_recorded(item(10));
+        queue.mark_changed();
+        queue.buffer_rows(dues([30]), 64, None, ShardTime(20));
+        assert_eq!(queue.read_from, Some(DueItem::before(ShardTime(20))), "something may come in that is due at 20");
+        queue.mark_changed();
+        queue.buffer_rows(dues([30]), 64, None, ShardTime(100));
+        assert_eq!(queue.read_from, Some(DueItem::before(ShardTime(30))));
         queue.stop();
-        queue.touch();
-        assert_eq!(queue.wants_rows().map(|(floor, _)| floor), Some(None), "another leader may have been in between");
+        queue.mark_changed();
+        assert_eq!(
+            queue.next_read().map(|(read_from, _)| read_from),
+            Some(None),
+            "another leader may have been in between"
+        );
     }
 
     #[test]
     fn new_messages_overtake_those_of_a_job_but_do_not_starve_them() {
         let again = |at| DueDelivery { item: DueItem { at: ShardTime(1_000), ..item(at) }, payload_bytes: 100 };
         let deliver = |queue: &mut EndpointQueue, rows: &mut Vec<DueDelivery>| {
-            if let Some((_, limit)) = queue.wants_rows() {
-                queue.take_rows(rows.iter().copied().take(limit).collect(), limit, None, ShardTime(1_000));
+            if let Some((_, limit)) = queue.next_read() {
+                queue.buffer_rows(rows.iter().copied().take(limit).collect(), limit, None, ShardTime(1_000));
             }
             let started = queue.start(Instant::now())?;
-            queue.record(started.item);
+            queue.mark_recorded(started.item);
             rows.retain(|due| *due != started);
             Some(started.item.is_new())
         };
-        let (mut queue, mut rows) = (touched(), (0..BACKLOG_MAX as u64).map(again).collect());
+        let (mut queue, mut rows) = (changed_queue(), (0..BACKLOG_MAX as u64).map(again).collect());
         assert_eq!([(); 3].map(|()| deliver(&mut queue, &mut rows)), [Some(false); 3]);
-        rows.extend(dues(2_000..2_000 + 20 * OVERTAKING_MAX as u64));
-        queue.touch();
+        rows.extend(dues(2_000..2_000 + 20 * NEW_IN_A_ROW_MAX as u64));
+        queue.mark_changed();
         let order: Vec<bool> = std::iter::from_fn(|| deliver(&mut queue, &mut rows)).collect();
-        let round = [&[true; OVERTAKING_MAX][..], &[false]].concat();
+        let round = [&[true; NEW_IN_A_ROW_MAX][..], &[false]].concat();
         assert!(order.starts_with(&round.repeat(20)), "{order:?}");
         assert_eq!(rows, []);
     }
 
     #[test]
     fn successes_widen_its_window_and_failures_close_it() {
-        let mut queue = touched();
+        let mut queue = changed_queue();
         let started = |queue: &mut EndpointQueue| {
-            queue.take_rows(dues(0..64), 64, None, ShardTime(1_000));
+            queue.buffer_rows(dues(0..64), 64, None, ShardTime(1_000));
             let mut count = 0;
             while queue.may_start() {
                 count += usize::from(queue.start(Instant::now()).is_some());
             }
             assert_eq!(queue.in_flight(), InFlight { attempts: count, payload_bytes: 100 * count });
-            (queue.running, queue.marks, queue.ahead) = (InFlight::default(), BTreeSet::new(), Ahead::default());
+            (queue.running, queue.started_items, queue.read_ahead) =
+                (InFlight::default(), BTreeSet::new(), ReadAheadBuffer::default());
             queue.unread = true;
             (count, queue.health())
         };
         assert_eq!(started(&mut queue), (UNTESTED_CONCURRENCY_MAX, EndpointHealth::Unknown));
-        queue.learn(false);
+        queue.adjust_concurrency(false);
         assert_eq!(started(&mut queue), (FAILING_CONCURRENCY_MAX, EndpointHealth::Failing));
-        queue.learn(true);
-        assert_eq!(started(&mut queue), (UNTESTED_CONCURRENCY_MAX + 1, EndpointHealth::Proven));
-        (0..100).for_each(|_| queue.learn(true));
+        queue.adjust_concurrency(true);
+        assert_eq!(started(&mut queue), (UNTESTED_CONCURRENCY_MAX + 1, EndpointHealth::Healthy));
+        (0..100).for_each(|_| queue.adjust_concurrency(true));
         assert_eq!(started(&mut queue).0, HEALTHY_CONCURRENCY_MAX);
-        (0..FAILING_STREAK - 1).for_each(|_| queue.learn(false));
+        (0..FAILING_STREAK - 1).for_each(|_| queue.adjust_concurrency(false));
         assert_eq!(started(&mut queue).0, HEALTHY_CONCURRENCY_MAX, "a failure or two are no reason");
-        queue.learn(false);
+        queue.adjust_concurrency(false);
         assert_eq!(started(&mut queue), (FAILING_CONCURRENCY_MAX, EndpointHealth::Failing));
     }
 
@@ -420,12 +432,12 @@ mod tests {
         let mut queue = EndpointQueue::new(now, HEALTHY_CONCURRENCY_MAX);
         queue.schedule_at(due);
         assert_eq!((queue.next_check_at(), queue.may_start()), (Some(due), false));
-        queue.pass_time(due);
-        assert!(queue.may_start() && !queue.is_over(due));
+        queue.expire_timers(due);
+        assert!(queue.may_start() && !queue.can_be_dropped(due));
         queue.pause(due + Duration::from_secs(1));
         assert!(!queue.may_start() && queue.next_check_at() == Some(due + Duration::from_secs(1)));
         queue.close();
         assert_eq!(queue.next_check_at(), Some(now + ENDPOINT_IDLE_TIMEOUT));
-        assert!(queue.is_over(now + ENDPOINT_IDLE_TIMEOUT) && !queue.is_over(now));
+        assert!(queue.can_be_dropped(now + ENDPOINT_IDLE_TIMEOUT) && !queue.can_be_dropped(now));
     }
 }

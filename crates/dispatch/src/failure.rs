@@ -5,13 +5,13 @@ use std::{io, time::Duration};
 
 use tokio_rustls::rustls::{self, CertificateError};
 
-use crate::guard::Refused;
+use crate::guard::BlockedAddress;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Failure {
+pub enum AttemptFailure {
     /// The SSRF guard blocked the IP address in the URL.
     #[error("{0}")]
-    Refused(Refused),
+    Refused(BlockedAddress),
     /// The SSRF guard blocked all addresses of the host name. The message doesn't reveal them.
     #[error("the name {0} has no address that webhooks may reach: it must resolve to a public one")]
     RefusedName(String),
@@ -46,9 +46,9 @@ pub enum Failure {
     Template(String),
 }
 
-impl Failure {
-    pub(crate) fn connect(error: &io::Error) -> Failure {
-        Failure::Connect(match error.kind() {
+impl AttemptFailure {
+    pub(crate) fn connect(error: &io::Error) -> AttemptFailure {
+        AttemptFailure::Connect(match error.kind() {
             io::ErrorKind::ConnectionRefused => "connection refused",
             io::ErrorKind::ConnectionReset => "connection reset",
             io::ErrorKind::HostUnreachable => "host unreachable",
@@ -58,20 +58,20 @@ impl Failure {
         })
     }
 
-    pub(crate) fn tls(error: &io::Error) -> Failure {
+    pub(crate) fn tls(error: &io::Error) -> AttemptFailure {
         match error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()) {
             Some(rustls::Error::InvalidCertificate(CertificateError::Other(other))) => {
                 // `openssl req -x509` makes such certificates.
                 let is_ca = other.to_string().contains("CaUsedAsEndEntity");
                 let why = if is_ca { ": it is the certificate of a CA, and a server's must have CA:FALSE" } else { "" };
-                Failure::Tls(format!("invalid peer certificate{why}"))
+                AttemptFailure::Tls(format!("invalid peer certificate{why}"))
             }
-            Some(error) => Failure::Tls(error.to_string()),
-            None => Failure::Tls("the connection was closed during the handshake".to_owned()),
+            Some(error) => AttemptFailure::Tls(error.to_string()),
+            None => AttemptFailure::Tls("the connection was closed during the handshake".to_owned()),
         }
     }
 
-    pub(crate) fn exchange(error: &hyper::Error) -> Failure {
-        if error.is_parse() { Failure::Protocol } else { Failure::Closed }
+    pub(crate) fn exchange(error: &hyper::Error) -> AttemptFailure {
+        if error.is_parse() { AttemptFailure::Protocol } else { AttemptFailure::Closed }
     }
 }

@@ -13,7 +13,7 @@ use onceward_core::{
 use tokio::time::Instant;
 
 /// A dispatcher's access to this node's replica of a data shard.
-pub trait Feed: Send + Sync + 'static {
+pub trait ShardFeed: Send + Sync + 'static {
     fn shard(&self) -> ShardId;
 
     /// Returns a stream of the Raft term in which this node leads, or `None` while it doesn't. It yields the current
@@ -32,18 +32,18 @@ pub trait Feed: Send + Sync + 'static {
 
     /// Waits for the endpoints that have changed or gained due deliveries since the last call. Only one task may call
     /// this.
-    fn touched(&self) -> BoxFuture<'_, Touched>;
+    fn changed_endpoints(&self) -> BoxFuture<'_, ChangedEndpoints>;
 
     /// Calls `read` with the applied rows. Reads are frequent and short.
     fn read(&self, read: &mut dyn FnMut(&dyn ReadRows) -> Result<(), RowsError>) -> Result<(), RowsError>;
 
     /// Writes a batch of delivery outcomes to the log. Writing the same batch again is safe.
-    fn record(&self, report: RecordOutcomes, deadline: Instant) -> BoxFuture<'_, Recorded>;
+    fn record(&self, report: RecordOutcomes, deadline: Instant) -> BoxFuture<'_, RecordResult>;
 }
 
 /// The endpoints that have changed or gained due deliveries.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Touched {
+pub enum ChangedEndpoints {
     Endpoints(HashSet<EndpointKey>),
     /// Any endpoint may have changed.
     All,
@@ -51,7 +51,7 @@ pub enum Touched {
 
 /// The result of writing a batch of delivery outcomes to the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Recorded {
+pub enum RecordResult {
     Applied,
     /// The batch was not applied, and never will be.
     NotApplied,
@@ -60,7 +60,7 @@ pub enum Recorded {
 
 /// Runs `read` on the shard's applied rows, and returns its result.
 pub(crate) fn read<T>(
-    feed: &dyn Feed,
+    feed: &dyn ShardFeed,
     read: impl FnOnce(&dyn ReadRows) -> Result<T, RowsError>,
 ) -> Result<T, RowsError> {
     let (mut read, mut found) = (Some(read), None);

@@ -67,14 +67,14 @@ const GLOBAL_V6: (Ipv6Addr, u8) = (Ipv6Addr::new(0x2000, 0, 0, 0, 0, 0, 0, 0), 3
 
 /// An IP address that webhooks may not connect to, and a description of its kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Refused {
+pub struct BlockedAddress {
     pub address: IpAddr,
-    pub is: &'static str,
+    pub kind: &'static str,
 }
 
-impl fmt::Display for Refused {
+impl fmt::Display for BlockedAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} is {}: not allowed", self.address, self.is)
+        write!(f, "{} is {}: not allowed", self.address, self.kind)
     }
 }
 
@@ -94,7 +94,7 @@ pub enum UrlError {
     #[error("must not have port 0")]
     Port,
     #[error("points to an address that webhooks may not reach: {0}")]
-    Address(Refused),
+    Address(BlockedAddress),
     /// The host name resolves only to blocked addresses. They are not listed, because the caller must not learn about
     /// this node's network.
     #[error("points to {0}, which has no address that webhooks may reach: it must resolve to a public one")]
@@ -103,21 +103,25 @@ pub enum UrlError {
 
 /// The operator's rules for which IP addresses and URLs webhooks may reach.
 #[derive(Debug, Clone, Default)]
-pub struct Guard {
+pub struct SsrfGuard {
     /// Ranges that webhooks may reach although they aren't public.
     pub allow: Vec<Cidr>,
     pub https_only: bool,
 }
 
-impl Guard {
+impl SsrfGuard {
     /// Checks that webhooks may connect to `address`. Returns its canonical form, in which an IPv4-mapped address
     /// becomes the IPv4 address.
-    pub fn vet(&self, address: IpAddr) -> Result<IpAddr, Refused> {
+    pub fn check_address(&self, address: IpAddr) -> Result<IpAddr, BlockedAddress> {
         let address = address.to_canonical();
-        match special(address) {
-            Some(is) if !self.allow.iter().any(|range| range.contains(&address)) => Err(Refused { address, is }),
+        match non_public_kind(address) {
+            Some(kind) if !self.allow.iter().any(|range| range.contains(&address)) => {
+                Err(BlockedAddress { address, kind })
+            }
             _ => {
-                carried(address).into_iter().try_for_each(|inner| self.vet(IpAddr::V4(inner)).map(drop))?;
+                embedded_ipv4(address)
+                    .into_iter()
+                    .try_for_each(|inner| self.check_address(IpAddr::V4(inner)).map(drop))?;
                 Ok(address)
             }
         }
@@ -125,9 +129,9 @@ impl Guard {
 
     /// Returns the allowed ones among `addresses`, in order. If there are none, returns why the first was blocked, or
     /// `None` for an empty list.
-    pub(crate) fn vet_all(&self, addresses: &[IpAddr]) -> Result<Vec<IpAddr>, Option<Refused>> {
+    pub(crate) fn allowed_addresses(&self, addresses: &[IpAddr]) -> Result<Vec<IpAddr>, Option<BlockedAddress>> {
         let mut refused = None;
-        let vetted = addresses.iter().filter_map(|&address| match self.vet(address) {
+        let vetted = addresses.iter().filter_map(|&address| match self.check_address(address) {
             Ok(address) => Some(address),
             Err(why) => {
                 refused.get_or_insert(why);
@@ -175,12 +179,12 @@ impl Guard {
             }
             Some(Host::Domain(_)) => return Ok(()),
         };
-        self.vet(address).map(drop).map_err(UrlError::Address)
+        self.check_address(address).map(drop).map_err(UrlError::Address)
     }
 
     /// Rejects a host name that resolves to addresses of which none is allowed.
     pub(crate) fn check_name(&self, name: &str, addresses: &[IpAddr]) -> Result<(), UrlError> {
-        match self.vet_all(addresses) {
+        match self.allowed_addresses(addresses) {
             Err(Some(_)) => Err(UrlError::Name(name.to_owned())),
             Err(None) | Ok(_) => Ok(()),
         }
@@ -195,22 +199,22 @@ fn is_local_name(name: &str) -> bool {
 }
 
 /// Returns a description of a non-public address, or `None` for a public one.
-fn special(address: IpAddr) -> Option<&'static str> {
+fn non_public_kind(address: IpAddr) -> Option<&'static str> {
     match address {
         IpAddr::V4(address) => {
             let has = |net: Ipv4Addr, len: u8| (address.to_bits() ^ net.to_bits()).leading_zeros() >= u32::from(len);
-            SPECIAL_V4.iter().find(|(net, len, _)| has(*net, *len)).map(|(_, _, is)| *is)
+            SPECIAL_V4.iter().find(|(net, len, _)| has(*net, *len)).map(|(_, _, kind)| *kind)
         }
         IpAddr::V6(address) => {
             let has = |net: Ipv6Addr, len: u8| (address.to_bits() ^ net.to_bits()).leading_zeros() >= u32::from(len);
-            let named = SPECIAL_V6.iter().find(|(net, len, _)| has(*net, *len)).map(|(_, _, is)| *is);
+            let named = SPECIAL_V6.iter().find(|(net, len, _)| has(*net, *len)).map(|(_, _, kind)| *kind);
             named.or_else(|| (!has(GLOBAL_V6.0, GLOBAL_V6.1)).then_some("not a public address"))
         }
     }
 }
 
 /// Returns the IPv4 addresses embedded in an IPv6 address, to which a translating gateway may connect.
-fn carried(address: IpAddr) -> Vec<Ipv4Addr> {
+fn embedded_ipv4(address: IpAddr) -> Vec<Ipv4Addr> {
     let IpAddr::V6(address) = address else { return Vec::new() };
     let bytes = address.octets();
     let read = |offsets: [usize; 4]| Ipv4Addr::from(offsets.map(|offset| bytes[offset]));
@@ -238,27 +242,27 @@ fn carried(address: IpAddr) -> Vec<Ipv4Addr> {
 mod tests {
     use super::*;
 
-    fn guard(allow: &[&str]) -> Guard {
-        Guard { allow: allow.iter().map(|range| range.parse().unwrap()).collect(), https_only: false }
+    fn guard(allow: &[&str]) -> SsrfGuard {
+        SsrfGuard { allow: allow.iter().map(|range| range.parse().unwrap()).collect(), https_only: false }
     }
 
     fn refusal(text: &str) -> Option<&'static str> {
-        guard(&[]).vet(text.parse().unwrap()).err().map(|refused| refused.is)
+        guard(&[]).check_address(text.parse().unwrap()).err().map(|refused| refused.kind)
     }
 
     #[test]
     fn every_special_range_is_refused_from_its_first_to_its_last_address() {
-        for (net, len, is) in SPECIAL_V4 {
+        for (net, len, kind) in SPECIAL_V4 {
             let last = Ipv4Addr::from_bits(net.to_bits() | u32::MAX.checked_shr(u32::from(len)).unwrap_or(0));
             for address in [net, last] {
                 assert!(refusal(&address.to_string()).is_some(), "{address} of {net}/{len}");
                 assert_eq!(refusal(&format!("::ffff:{address}")), refusal(&address.to_string()), "mapped {address}");
             }
-            assert_eq!(refusal(&net.to_string()), Some(is));
+            assert_eq!(refusal(&net.to_string()), Some(kind));
         }
-        for (net, len, is) in SPECIAL_V6 {
+        for (net, len, kind) in SPECIAL_V6 {
             let last = Ipv6Addr::from_bits(net.to_bits() | u128::MAX.checked_shr(u32::from(len)).unwrap_or(0));
-            if is != "an IPv4-compatible address" {
+            if kind != "an IPv4-compatible address" {
                 assert!(refusal(&net.to_string()).is_some(), "{net}/{len}");
             }
             assert!(refusal(&last.to_string()).is_some(), "{last} of {net}/{len}");
@@ -267,7 +271,7 @@ mod tests {
 
     #[test]
     fn addresses_are_named_for_what_they_are() {
-        for (address, is) in [
+        for (address, kind) in [
             ("127.0.0.1", "a loopback address"),
             ("::1", "a loopback address"),
             ("::ffff:127.0.0.1", "a loopback address"),
@@ -288,7 +292,7 @@ mod tests {
             ("4000::1", "not a public address"),
             ("1::1", "not a public address"),
         ] {
-            assert_eq!(refusal(address), Some(is), "{address}");
+            assert_eq!(refusal(address), Some(kind), "{address}");
         }
     }
 
@@ -326,7 +330,7 @@ mod tests {
     #[test]
     fn what_is_allowed_is_allowed_in_its_mapped_form_too_and_nothing_beside_it() {
         let guard = guard(&["127.0.0.0/8", "fd00:1::/32"]);
-        let vet = |text: &str| guard.vet(text.parse().unwrap());
+        let vet = |text: &str| guard.check_address(text.parse().unwrap());
         assert_eq!(vet("::ffff:127.0.0.1"), Ok(IpAddr::V4(Ipv4Addr::LOCALHOST)));
         assert!(vet("127.9.9.9").is_ok() && vet("fd00:1::5").is_ok());
         for other in ["::1", "fd00:2::5", "10.0.0.1", "::ffff:10.0.0.1", "::127.0.0.1"] {
@@ -340,7 +344,8 @@ mod tests {
     fn where_a_form_is_allowed_that_carries_an_ipv4_address_that_one_is_judged_too() {
         let forms = ["64:ff9b::/96", "64:ff9b:1::/48", "2002::/16", "2001::/32", "::/96", "::ffff:0:0:0/96"];
         let allowing = guard(&forms);
-        let vet = |text: &str| allowing.vet(text.parse().unwrap()).map_err(|refused| refused.address.to_string());
+        let vet =
+            |text: &str| allowing.check_address(text.parse().unwrap()).map_err(|refused| refused.address.to_string());
         for (inner, carriers) in [
             ("10.0.0.1", ["64:ff9b::a00:1", "64:ff9b:1::a00:1", "64:ff9b:1:a00:0:100::", "2002:a00:1::5"]),
             (
@@ -357,7 +362,7 @@ mod tests {
             assert!(vet(public).is_ok(), "{public}");
         }
         let inner_too = guard(&["64:ff9b::/96", "10.0.0.0/8"]);
-        assert!(inner_too.vet("64:ff9b::a00:1".parse().unwrap()).is_ok());
+        assert!(inner_too.check_address("64:ff9b::a00:1".parse().unwrap()).is_ok());
     }
 
     /// A private address must not be reachable by another notation, such as other literals and mapped forms.
@@ -447,7 +452,7 @@ mod tests {
         ] {
             assert!(guard.check_url(text).is_ok(), "{text}");
         }
-        let https_only = Guard { https_only: true, ..guard };
+        let https_only = SsrfGuard { https_only: true, ..guard };
         assert_eq!(https_only.check_url("http://example.com/"), Err(UrlError::HttpsOnly));
         assert!(https_only.check_url("https://example.com/").is_ok());
     }

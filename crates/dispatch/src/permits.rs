@@ -14,7 +14,7 @@ use crate::bounds::{LARGE_PAYLOAD_BYTES, PAYLOAD_BYTES_MAX};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum EndpointHealth {
     /// Recent attempts have succeeded.
-    Proven,
+    Healthy,
     /// There was no attempt yet, or none for a while.
     Unknown,
     Failing,
@@ -22,12 +22,12 @@ pub(crate) enum EndpointHealth {
 
 impl EndpointHealth {
     pub(crate) const ALL: [EndpointHealth; 3] =
-        [EndpointHealth::Proven, EndpointHealth::Unknown, EndpointHealth::Failing];
+        [EndpointHealth::Healthy, EndpointHealth::Unknown, EndpointHealth::Failing];
 }
 
 /// The node's permits for concurrent attempts. Failing endpoints may hold at most half of them, and together with
 /// unknown ones three quarters. So each health class has some permits that the worse classes can't take.
-pub(crate) struct Permits {
+pub(crate) struct AttemptPermits {
     /// Three nested limits: for failing endpoints, for failing and unknown ones together, and for all endpoints.
     semaphores: [Arc<Semaphore>; 3],
     /// The bytes of all payloads in flight.
@@ -49,29 +49,29 @@ pub(crate) struct Permit {
     _parts: Vec<OwnedSemaphorePermit>,
 }
 
-impl Permits {
-    pub(crate) fn new(in_flight_max: usize) -> Permits {
+impl AttemptPermits {
+    pub(crate) fn new(in_flight_max: usize) -> AttemptPermits {
         let all = in_flight_max.clamp(4, Semaphore::MAX_PERMITS);
         let semaphores = [all / 2, all - all / 4, all].map(|permits| Arc::new(Semaphore::new(permits)));
-        Permits { semaphores, payload_bytes: Arc::default(), large_payload: Semaphore::new(1) }
+        AttemptPermits { semaphores, payload_bytes: Arc::default(), large_payload: Semaphore::new(1) }
     }
 
     /// Returns the capacity that is still available to endpoints of this health class and the worse ones together.
-    pub(crate) fn left(&self, health: EndpointHealth) -> InFlight {
+    pub(crate) fn available(&self, health: EndpointHealth) -> InFlight {
         let bytes_max = match health {
-            EndpointHealth::Proven => PAYLOAD_BYTES_MAX,
+            EndpointHealth::Healthy => PAYLOAD_BYTES_MAX,
             EndpointHealth::Unknown => PAYLOAD_BYTES_MAX - PAYLOAD_BYTES_MAX / 4,
             EndpointHealth::Failing => PAYLOAD_BYTES_MAX / 2,
         };
         InFlight {
-            attempts: self.needed(health)[0].available_permits(),
+            attempts: self.semaphores_for(health)[0].available_permits(),
             payload_bytes: bytes_max.saturating_sub(self.payload_bytes.load(Relaxed)),
         }
     }
 
     pub(crate) fn try_take(&self, health: EndpointHealth) -> Option<Permit> {
         let take = |semaphore: &Arc<Semaphore>| semaphore.clone().try_acquire_owned().ok();
-        let parts: Option<Vec<_>> = self.needed(health).iter().map(take).collect();
+        let parts: Option<Vec<_>> = self.semaphores_for(health).iter().map(take).collect();
         parts.map(|parts| Permit { _parts: parts })
     }
 
@@ -79,7 +79,7 @@ impl Permits {
     pub(crate) async fn take(&self, health: EndpointHealth) -> Permit {
         let mut parts = Vec::with_capacity(3);
         // Always acquire in the same order, to avoid deadlock.
-        for semaphore in self.needed(health) {
+        for semaphore in self.semaphores_for(health) {
             parts.push(semaphore.clone().acquire_owned().await.expect("the semaphores are never closed"));
         }
         Permit { _parts: parts }
@@ -94,27 +94,27 @@ impl Permits {
     }
 
     /// Counts the payload as in flight until the result is dropped.
-    pub(crate) fn weigh(&self, bytes: usize) -> Weight {
+    pub(crate) fn track_payload(&self, bytes: usize) -> PayloadBytesGuard {
         self.payload_bytes.fetch_add(bytes, Relaxed);
-        Weight { all: self.payload_bytes.clone(), bytes }
+        PayloadBytesGuard { all: self.payload_bytes.clone(), bytes }
     }
 
     /// Returns the semaphores that an endpoint of this health must acquire. The last one is shared by all endpoints.
-    fn needed(&self, health: EndpointHealth) -> &[Arc<Semaphore>] {
+    fn semaphores_for(&self, health: EndpointHealth) -> &[Arc<Semaphore>] {
         match health {
-            EndpointHealth::Proven => &self.semaphores[2..],
+            EndpointHealth::Healthy => &self.semaphores[2..],
             EndpointHealth::Unknown => &self.semaphores[1..],
             EndpointHealth::Failing => &self.semaphores[..],
         }
     }
 }
 
-pub(crate) struct Weight {
+pub(crate) struct PayloadBytesGuard {
     all: Arc<AtomicUsize>,
     bytes: usize,
 }
 
-impl Drop for Weight {
+impl Drop for PayloadBytesGuard {
     fn drop(&mut self) {
         self.all.fetch_sub(self.bytes, Relaxed);
     }
@@ -128,13 +128,13 @@ mod tests {
 
     #[test]
     fn each_kind_finds_permits_that_the_worse_ones_cannot_have_and_what_is_dropped_is_free_again() {
-        let permits = Permits::new(8);
+        let permits = AttemptPermits::new(8);
         let all_of = |health| std::iter::from_fn(|| permits.try_take(health)).collect::<Vec<Permit>>();
-        let left = || EndpointHealth::ALL.map(|health| permits.left(health).attempts);
+        let left = || EndpointHealth::ALL.map(|health| permits.available(health).attempts);
         assert_eq!(left(), [8, 6, 4]);
         let failing = all_of(EndpointHealth::Failing);
         let unknown = all_of(EndpointHealth::Unknown);
-        let proven = all_of(EndpointHealth::Proven);
+        let proven = all_of(EndpointHealth::Healthy);
         assert_eq!((failing.len(), unknown.len(), proven.len(), left()), (4, 2, 2, [0; 3]));
         drop(proven);
         assert!(
@@ -146,7 +146,7 @@ mod tests {
 
     #[test]
     fn large_payloads_are_prepared_one_at_a_time_and_small_ones_meanwhile() {
-        let permits = Permits::new(8);
+        let permits = AttemptPermits::new(8);
         let turn = |bytes| permits.acquire_for_signing(bytes).now_or_never();
         let first = turn(LARGE_PAYLOAD_BYTES + 1).expect("nobody else has it");
         assert!(turn(LARGE_PAYLOAD_BYTES + 1).is_none());
@@ -157,11 +157,11 @@ mod tests {
 
     #[test]
     fn large_payloads_to_failing_endpoints_leave_room_for_others() {
-        let permits = Permits::new(8);
-        let left = || EndpointHealth::ALL.map(|health| permits.left(health).payload_bytes * 4 / PAYLOAD_BYTES_MAX);
-        let half = permits.weigh(PAYLOAD_BYTES_MAX / 2);
+        let permits = AttemptPermits::new(8);
+        let left = || EndpointHealth::ALL.map(|health| permits.available(health).payload_bytes * 4 / PAYLOAD_BYTES_MAX);
+        let half = permits.track_payload(PAYLOAD_BYTES_MAX / 2);
         assert_eq!(left(), [2, 1, 0]);
-        let rest = permits.weigh(PAYLOAD_BYTES_MAX / 2);
+        let rest = permits.track_payload(PAYLOAD_BYTES_MAX / 2);
         assert_eq!(left(), [0; 3]);
         drop((half, rest));
         assert_eq!(left(), [4, 3, 2]);

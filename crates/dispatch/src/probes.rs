@@ -13,30 +13,30 @@ use onceward_core::{
 };
 use tokio::time::Instant;
 
-use crate::bounds::{PROBE_DOUBLINGS_IN_DOUBT, PROBE_DOUBLINGS_MAX, PROBE_EVERY};
+use crate::bounds::{PROBE_DOUBLINGS_AFTER_PROXY_ERROR, PROBE_DOUBLINGS_MAX, PROBE_EVERY};
 
 #[derive(Debug)]
-pub(crate) struct Probes {
+pub(crate) struct InboxProbes {
     /// When the next probe may be sent.
     pub next_probe_at: Instant,
     pub last: Option<DueItem>,
     /// The backoff of each event whose probe failed. Each probe adds at most one entry and old ones expire, so there
     /// are only a few hundred.
-    backoffs: HashMap<MessageId, Backoff>,
+    backoffs: HashMap<MessageId, ProbeBackoff>,
     gate_revision: u64,
 }
 
 #[derive(Debug)]
-struct Backoff {
+struct ProbeBackoff {
     doublings: u32,
     until: Instant,
     /// Whether another event has succeeded while this one was failing, which shows that the upstream is up.
     fails_alone: bool,
 }
 
-impl Probes {
-    pub(crate) fn new(now: Instant) -> Probes {
-        Probes { next_probe_at: now + PROBE_EVERY, last: None, backoffs: HashMap::new(), gate_revision: 0 }
+impl InboxProbes {
+    pub(crate) fn new(now: Instant) -> InboxProbes {
+        InboxProbes { next_probe_at: now + PROBE_EVERY, last: None, backoffs: HashMap::new(), gate_revision: 0 }
     }
 
     /// Returns whether it is time for a probe, and if so restarts the interval.
@@ -74,10 +74,14 @@ impl Probes {
     /// Doubles an event's backoff after a failed probe that may have reached the upstream.
     pub(crate) fn back_off(&mut self, event: MessageId, status: u16, now: Instant) {
         let (before, fails_alone) = self.backoffs.get(&event).map_or((0, false), |it| (it.doublings, it.fails_alone));
-        let most =
-            if matches!(status, 502 | 503) && !fails_alone { PROBE_DOUBLINGS_IN_DOUBT } else { PROBE_DOUBLINGS_MAX };
+        let most = if matches!(status, 502 | 503) && !fails_alone {
+            PROBE_DOUBLINGS_AFTER_PROXY_ERROR
+        } else {
+            PROBE_DOUBLINGS_MAX
+        };
         let doublings = (before + 1).min(most);
-        self.backoffs.insert(event, Backoff { doublings, until: now + PROBE_EVERY * (1 << doublings), fails_alone });
+        self.backoffs
+            .insert(event, ProbeBackoff { doublings, until: now + PROBE_EVERY * (1 << doublings), fails_alone });
         self.backoffs.retain(|_, it| now < it.until + PROBE_EVERY * (1 << PROBE_DOUBLINGS_MAX));
     }
 
@@ -87,7 +91,7 @@ impl Probes {
     }
 
     /// Clears all backoffs if the gate was edited, because the edit may have fixed the cause of the failures.
-    pub(crate) fn follow_gate(&mut self, revision: u64) {
+    pub(crate) fn sync_gate_revision(&mut self, revision: u64) {
         if std::mem::replace(&mut self.gate_revision, revision) != revision {
             self.backoffs.clear();
         }

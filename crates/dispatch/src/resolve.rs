@@ -41,32 +41,32 @@ impl Resolve for SystemResolver {
 type Addresses = Option<Arc<[IpAddr]>>;
 
 /// A node's DNS lookups, which it deduplicates and limits.
-pub(crate) struct Names {
+pub(crate) struct DnsLookups {
     resolver: Box<dyn Resolve>,
-    under_way: Mutex<HashMap<Arc<str>, watch::Receiver<Addresses>>>,
-    slots: Mutex<Slots>,
+    in_flight: Mutex<HashMap<Arc<str>, watch::Receiver<Addresses>>>,
+    permits: Mutex<LookupPermits>,
     /// Limits the concurrent lookups for endpoints that are being created.
     creating: Arc<Semaphore>,
 }
 
 /// The running and waiting DNS lookups for deliveries, by application.
-struct Slots {
+struct LookupPermits {
     running: FairBudget<AppId>,
-    waiting: FairQueue<AppId, (AppId, oneshot::Sender<Slot>)>,
+    waiting: FairQueue<AppId, (AppId, oneshot::Sender<LookupPermit>)>,
 }
 
-impl Names {
-    pub(crate) fn new(resolver: Box<dyn Resolve>) -> Arc<Names> {
-        let slots = Slots { running: FairBudget::new(LOOKUPS_MAX), waiting: FairQueue::default() };
+impl DnsLookups {
+    pub(crate) fn new(resolver: Box<dyn Resolve>) -> Arc<DnsLookups> {
+        let permits = LookupPermits { running: FairBudget::new(LOOKUPS_MAX), waiting: FairQueue::default() };
         let creating = Arc::new(Semaphore::new(CREATE_LOOKUPS_MAX));
-        Arc::new(Names { resolver, under_way: Mutex::default(), slots: Mutex::new(slots), creating })
+        Arc::new(DnsLookups { resolver, in_flight: Mutex::default(), permits: Mutex::new(permits), creating })
     }
 
     /// Returns the addresses of `name`, or `None` if it doesn't resolve. Cancelling the call doesn't cancel the lookup
     /// for other callers.
-    pub(crate) async fn lookup(self: &Arc<Names>, app: AppId, name: &str) -> Addresses {
-        let under_way = self.under_way.lock().get(name).cloned();
-        let found = match under_way {
+    pub(crate) async fn lookup(self: &Arc<DnsLookups>, app: AppId, name: &str) -> Addresses {
+        let in_flight = self.in_flight.lock().get(name).cloned();
+        let found = match in_flight {
             Some(found) => found,
             None => {
                 let slot = self.slot(app).await?;
@@ -78,20 +78,20 @@ impl Names {
 
     /// Like [`DnsLookups::lookup`], but for an endpoint that is being created. It doesn't queue, and returns `None` if
     /// too many lookups are running.
-    pub(crate) async fn lookup_if_free(self: &Arc<Names>, name: &str) -> Addresses {
+    pub(crate) async fn try_lookup(self: &Arc<DnsLookups>, name: &str) -> Addresses {
         let permit = self.creating.clone().try_acquire_owned().ok()?;
         wait_for_addresses(self.join_or_start(name, permit)).await
     }
 
-    async fn slot(self: &Arc<Names>, app: AppId) -> Option<Slot> {
+    async fn slot(self: &Arc<DnsLookups>, app: AppId) -> Option<LookupPermit> {
         let waiting = {
-            let mut slots = self.slots.lock();
-            if slots.running.has_capacity(1) && slots.running.may_take(app, 1) {
-                slots.running.take(app, 1);
-                return Some(Slot { names: self.clone(), app });
+            let mut permits = self.permits.lock();
+            if permits.running.has_capacity(1) && permits.running.may_take(app, 1) {
+                permits.running.take(app, 1);
+                return Some(LookupPermit { names: self.clone(), app });
             }
             let (sender, waiting) = oneshot::channel();
-            slots.waiting.push(app, (app, sender));
+            permits.waiting.push(app, (app, sender));
             waiting
         };
         waiting.await.ok()
@@ -99,15 +99,15 @@ impl Names {
 
     /// Joins the running lookup of `name`, or starts one. A new lookup holds `slot` until it ends, even if no caller is
     /// still waiting, because its thread is blocked until then.
-    fn join_or_start(self: &Arc<Names>, name: &str, slot: impl Send + 'static) -> watch::Receiver<Addresses> {
-        let mut under_way = self.under_way.lock();
-        if let Some(found) = under_way.get(name) {
+    fn join_or_start(self: &Arc<DnsLookups>, name: &str, slot: impl Send + 'static) -> watch::Receiver<Addresses> {
+        let mut in_flight = self.in_flight.lock();
+        if let Some(found) = in_flight.get(name) {
             return found.clone();
         }
         let (sender, found) = watch::channel(None);
         let name = Arc::<str>::from(name);
-        under_way.insert(name.clone(), found.clone());
-        let listed = Listed { names: Arc::downgrade(self), name };
+        in_flight.insert(name.clone(), found.clone());
+        let listed = RunningLookupGuard { names: Arc::downgrade(self), name };
         let lookup = self.resolver.lookup(&listed.name);
         tokio::spawn(async move {
             let _slot = slot;
@@ -127,32 +127,33 @@ async fn wait_for_addresses(mut found: watch::Receiver<Addresses>) -> Addresses 
 }
 
 /// A permit for one DNS lookup. On drop, it passes to the next waiting caller.
-struct Slot {
-    names: Arc<Names>,
+struct LookupPermit {
+    names: Arc<DnsLookups>,
     app: AppId,
 }
 
-impl Drop for Slot {
+impl Drop for LookupPermit {
     fn drop(&mut self) {
         let next = {
-            let mut slots = self.names.slots.lock();
-            slots.running.release(self.app, 1);
-            slots.next()
+            let mut permits = self.names.permits.lock();
+            permits.running.release(self.app, 1);
+            permits.next()
         };
         for (app, waiting) in next {
             // If that caller has just stopped waiting, the unsent permit is dropped and so passes to the next one.
-            let _ = waiting.send(Slot { names: self.names.clone(), app });
+            let _ = waiting.send(LookupPermit { names: self.names.clone(), app });
         }
     }
 }
 
-impl Slots {
+impl LookupPermits {
     /// Dequeues the waiting lookups that may start, and reserves their permits.
-    fn next(&mut self) -> Vec<(AppId, oneshot::Sender<Slot>)> {
-        let Slots { running, waiting } = self;
+    fn next(&mut self) -> Vec<(AppId, oneshot::Sender<LookupPermit>)> {
+        let LookupPermits { running, waiting } = self;
         let mut next = Vec::new();
         while running.has_capacity(1) {
-            let may_go_on = |app, sender: &oneshot::Sender<Slot>| sender.is_closed() || running.may_take(app, 1);
+            let may_go_on =
+                |app, sender: &oneshot::Sender<LookupPermit>| sender.is_closed() || running.may_take(app, 1);
             let Some((app, sender)) = waiting.pop_if(|app, (_, sender)| may_go_on(app, sender)) else { break };
             if !sender.is_closed() {
                 running.take(app, 1);
@@ -164,15 +165,15 @@ impl Slots {
 }
 
 /// A guard that removes a name from the running lookups on drop, even if the lookup's task ends early.
-struct Listed {
-    names: Weak<Names>,
+struct RunningLookupGuard {
+    names: Weak<DnsLookups>,
     name: Arc<str>,
 }
 
-impl Drop for Listed {
+impl Drop for RunningLookupGuard {
     fn drop(&mut self) {
         if let Some(names) = self.names.upgrade() {
-            names.under_way.lock().remove(&self.name);
+            names.in_flight.lock().remove(&self.name);
         }
     }
 }

@@ -13,27 +13,27 @@ use onceward_core::{
 use tokio::time::Instant;
 
 use crate::{
-    attempt::{Delivery, Node},
+    attempt::{DispatchContext, StartedDelivery},
     endpoint_queue::EndpointQueue,
+    fair_share::AppShares,
     permits::EndpointHealth,
-    shares::AppShares,
 };
 
 pub(crate) struct EndpointScheduler {
     by_endpoint: HashMap<EndpointKey, EndpointQueue>,
     timers: BTreeSet<(Instant, EndpointKey)>,
     /// The round-robin queues of ready endpoints, one for each [`EndpointHealth`].
-    queues: [FairQueue<AppId, EndpointKey>; EndpointHealth::ALL.len()],
+    ready: [FairQueue<AppId, EndpointKey>; EndpointHealth::ALL.len()],
     shares: AppShares,
-    node: Arc<Node>,
+    node: Arc<DispatchContext>,
 }
 
 impl EndpointScheduler {
-    pub(crate) fn new(node: Arc<Node>) -> EndpointScheduler {
+    pub(crate) fn new(node: Arc<DispatchContext>) -> EndpointScheduler {
         EndpointScheduler {
             by_endpoint: HashMap::new(),
             timers: BTreeSet::new(),
-            queues: Default::default(),
+            ready: Default::default(),
             shares: AppShares::default(),
             node,
         }
@@ -43,7 +43,7 @@ impl EndpointScheduler {
         self.by_endpoint.get_mut(&endpoint)
     }
 
-    pub(crate) fn get_or_open(&mut self, endpoint: EndpointKey) -> &mut EndpointQueue {
+    pub(crate) fn get_or_create(&mut self, endpoint: EndpointKey) -> &mut EndpointQueue {
         self.by_endpoint.entry(endpoint).or_insert_with(|| {
             self.node.stats.endpoint_queues.add(1);
             EndpointQueue::new(Instant::now(), self.node.config.endpoint_in_flight_max)
@@ -56,28 +56,28 @@ impl EndpointScheduler {
 
     /// Enqueues the endpoint if it may start an attempt, and updates its timer. Call this after every change to its
     /// [`EndpointQueue`].
-    pub(crate) fn settle(&mut self, endpoint: EndpointKey) {
+    pub(crate) fn reschedule(&mut self, endpoint: EndpointKey) {
         let Some(queue) = self.by_endpoint.get_mut(&endpoint) else { return };
         if !queue.queued && queue.may_start() {
             queue.queued = true;
-            self.queues[queue.health() as usize].push(endpoint.app, endpoint);
+            self.ready[queue.health() as usize].push(endpoint.app, endpoint);
         }
         let next = queue.next_check_at();
-        if next != queue.wake {
-            if let Some(previous) = std::mem::replace(&mut queue.wake, next) {
+        if next != queue.timer_at {
+            if let Some(previous) = std::mem::replace(&mut queue.timer_at, next) {
                 self.timers.remove(&(previous, endpoint));
             }
             self.timers.extend(next.map(|at| (at, endpoint)));
         }
     }
 
-    pub(crate) fn is_anyone_waiting(&self, health: EndpointHealth) -> bool {
-        !self.queues[health as usize].is_empty()
+    pub(crate) fn has_ready(&self, health: EndpointHealth) -> bool {
+        !self.ready[health as usize].is_empty()
     }
 
     /// Dequeues the next ready endpoint. The caller must call `reschedule` for it afterwards.
     pub(crate) fn next_ready(&mut self, health: EndpointHealth) -> Option<EndpointKey> {
-        let endpoint = self.queues[health as usize].pop()?;
+        let endpoint = self.ready[health as usize].pop()?;
         if let Some(queue) = self.by_endpoint.get_mut(&endpoint) {
             queue.queued = false;
         }
@@ -105,21 +105,25 @@ impl EndpointScheduler {
             if let Some(queue) = self.by_endpoint.get_mut(&endpoint) {
                 queue.held_back = false;
             }
-            self.settle(endpoint);
+            self.reschedule(endpoint);
         }
     }
 
     /// Removes the endpoint's next delivery from its queue, and counts it as in flight.
-    pub(crate) fn start(&mut self, endpoint: EndpointKey, now: Instant) -> Option<Delivery> {
+    pub(crate) fn start(&mut self, endpoint: EndpointKey, now: Instant) -> Option<StartedDelivery> {
         let queue = self.by_endpoint.get_mut(&endpoint)?;
         let (health, next) = (queue.health(), queue.start(now)?);
         let payload_bytes = next.payload_bytes as usize;
         self.shares.start(endpoint.app, health, payload_bytes);
-        Some(Delivery { endpoint, item: next.item, payload_bytes, health, began: now })
+        Some(StartedDelivery { endpoint, item: next.item, payload_bytes, health, began: now })
     }
 
     /// Records the end of an attempt, and frees its part of the application's share.
-    pub(crate) fn end(&mut self, Delivery { endpoint, payload_bytes, health, began, .. }: Delivery, now: Instant) {
+    pub(crate) fn end(
+        &mut self,
+        StartedDelivery { endpoint, payload_bytes, health, began, .. }: StartedDelivery,
+        now: Instant,
+    ) {
         if let Some(queue) = self.by_endpoint.get_mut(&endpoint) {
             queue.end(payload_bytes, began, now);
         }
@@ -132,46 +136,46 @@ impl EndpointScheduler {
     }
 
     /// Handles the expired timers. Drops the queues that are idle, and returns their endpoints.
-    pub(crate) fn pass_time(&mut self, now: Instant) -> Vec<EndpointKey> {
+    pub(crate) fn expire_timers(&mut self, now: Instant) -> Vec<EndpointKey> {
         let mut over = Vec::new();
         while let Some(&(at, endpoint)) = self.timers.first().filter(|(at, _)| *at <= now) {
             self.timers.remove(&(at, endpoint));
             let Some(queue) = self.by_endpoint.get_mut(&endpoint) else { continue };
-            queue.wake = None;
-            queue.pass_time(now);
-            if queue.is_over(now) {
-                self.forget(endpoint);
+            queue.timer_at = None;
+            queue.expire_timers(now);
+            if queue.can_be_dropped(now) {
+                self.remove(endpoint);
                 over.push(endpoint);
             } else {
-                self.settle(endpoint);
+                self.reschedule(endpoint);
             }
         }
         over
     }
 
     /// Stops scheduling, when this node loses leadership. Queues with running attempts are kept until those have ended.
-    pub(crate) fn stand_down(&mut self) {
+    pub(crate) fn stop_scheduling(&mut self) {
         self.timers.clear();
-        self.queues = Default::default();
+        self.ready = Default::default();
         self.shares.forget_held_back();
         for endpoint in self.endpoints() {
             if let Some(queue) = self.by_endpoint.get_mut(&endpoint) {
                 queue.stop();
-                (queue.queued, queue.wake) = (false, None);
+                (queue.queued, queue.timer_at) = (false, None);
             }
-            self.forget_if_quiet(endpoint);
+            self.remove_if_drained(endpoint);
         }
     }
 
     /// Drops the endpoint's queue if no attempt is running or waiting to be recorded. Call this only while the node
     /// isn't the leader.
-    pub(crate) fn forget_if_quiet(&mut self, endpoint: EndpointKey) {
-        if self.by_endpoint.get(&endpoint).is_some_and(EndpointQueue::is_quiet) {
-            self.forget(endpoint);
+    pub(crate) fn remove_if_drained(&mut self, endpoint: EndpointKey) {
+        if self.by_endpoint.get(&endpoint).is_some_and(EndpointQueue::has_no_started_deliveries) {
+            self.remove(endpoint);
         }
     }
 
-    fn forget(&mut self, endpoint: EndpointKey) {
+    fn remove(&mut self, endpoint: EndpointKey) {
         if self.by_endpoint.remove(&endpoint).is_some() {
             self.node.stats.endpoint_queues.sub(1);
         }

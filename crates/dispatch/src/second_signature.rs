@@ -27,7 +27,7 @@ pub(crate) fn add_second_signature(
 }
 
 /// Returns a URL as its receiver sees it: without credentials and fragment.
-pub(crate) fn as_requested(url: &str) -> String {
+pub(crate) fn url_seen_by_receiver(url: &str) -> String {
     let requested = |url: Url| format!("{}://{}", url.scheme(), &url[Position::BeforeHost..Position::AfterQuery]);
     Url::parse(url).map(requested).unwrap_or_default()
 }

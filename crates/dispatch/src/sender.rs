@@ -34,23 +34,23 @@ use url::{Host, Position, Url};
 
 use crate::{
     bounds::{CONNECTION_AGE_MAX, DIAL_ADDRESSES_MAX, DIAL_NEXT_AFTER, IDLE_MAX, IDLE_TIMEOUT},
-    connection::{Connection, Origin, Outgoing},
-    failure::Failure,
-    guard::{Guard, UrlError},
-    resolve::{Names, Resolve},
-    spelling::spelling,
-    transport::{DirectHosts, Proxy, Transport, credentials},
+    connection::{Connection, Origin, OutgoingRequest},
+    failure::AttemptFailure,
+    guard::{SsrfGuard, UrlError},
+    header_case::header_case_extensions,
+    resolve::{DnsLookups, Resolve},
+    transport::{DirectHosts, OutboundProxy, TransportConfig, credentials},
 };
 
 const AGENT: HeaderValue = HeaderValue::from_static(concat!("Onceward/", env!("CARGO_PKG_VERSION")));
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 const FORM: HeaderValue = HeaderValue::from_static("application/x-www-form-urlencoded");
-const WISH: HeaderName = HeaderName::from_static("webhook-delivery");
+const DIRECTIVE: HeaderName = HeaderName::from_static("webhook-delivery");
 const SEQUENCE: HeaderName = HeaderName::from_static("onceward-sequence");
 const SKIPPED: HeaderName = HeaderName::from_static("onceward-sequence-skipped");
 const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
 /// Headers that frame the request or control the connection. The endpoint's own headers can't set them.
-const OF_THE_CONNECTION: [&str; 9] = [
+const CONNECTION_HEADERS: [&str; 9] = [
     "connection",
     "content-length",
     "expect",
@@ -64,7 +64,7 @@ const OF_THE_CONNECTION: [&str; 9] = [
 
 /// The request of one delivery attempt. It doesn't implement `Debug`, because it holds decrypted secrets.
 #[derive(Clone)]
-pub struct Post<'p> {
+pub struct WebhookRequest<'p> {
     /// The application. Connections and lookups are shared fairly between applications.
     pub app: AppId,
     pub url: &'p str,
@@ -92,8 +92,8 @@ pub struct TokenRequest<'r> {
 
 /// A request to a receiver or to its OAuth token URL. Both use the same SSRF guard, proxy and timeout.
 #[derive(Clone, Copy)]
-enum Call<'c> {
-    Delivery(&'c Post<'c>),
+enum OutboundCall<'c> {
+    Delivery(&'c WebhookRequest<'c>),
     Token(&'c TokenRequest<'c>),
 }
 
@@ -110,89 +110,100 @@ pub struct AttemptResponse {
     /// How long the receiver asks to wait before the next attempt.
     pub retry_after: Option<Duration>,
     /// The instruction in the response's `webhook-delivery` header, if any.
-    pub directive: Option<Directive>,
+    pub directive: Option<ReceiverDirective>,
     /// What went wrong, or `None` if the response was read to its end or to the size limit.
-    pub failure: Option<Failure>,
+    pub failure: Option<AttemptFailure>,
 }
 
 /// An instruction that a receiver can give in the `webhook-delivery` response header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Directive {
+pub enum ReceiverDirective {
     /// `disable`: disable the endpoint.
     Disable,
     /// `abort-message`: don't retry this message.
     Abort,
 }
 
-impl Directive {
-    fn of(value: &HeaderValue) -> Option<Directive> {
+impl ReceiverDirective {
+    fn of(value: &HeaderValue) -> Option<ReceiverDirective> {
         match value.as_bytes() {
-            b"disable" => Some(Directive::Disable),
-            b"abort-message" => Some(Directive::Abort),
+            b"disable" => Some(ReceiverDirective::Disable),
+            b"abort-message" => Some(ReceiverDirective::Abort),
             _ => None,
         }
     }
 }
 
 /// Sends requests to receivers: over HTTP, or in memory for a simulation.
-pub trait Exchange: Send + Sync + 'static {
-    fn post<'p>(&'p self, post: &'p Post<'_>) -> BoxFuture<'p, AttemptResponse>;
+pub trait WebhookClient: Send + Sync + 'static {
+    fn post<'p>(&'p self, post: &'p WebhookRequest<'_>) -> BoxFuture<'p, AttemptResponse>;
     fn request_token<'r>(&'r self, request: &'r TokenRequest<'_>) -> BoxFuture<'r, AttemptResponse>;
 }
 
-impl Exchange for Sender {
-    fn post<'p>(&'p self, post: &'p Post<'_>) -> BoxFuture<'p, AttemptResponse> {
+impl WebhookClient for HttpSender {
+    fn post<'p>(&'p self, post: &'p WebhookRequest<'_>) -> BoxFuture<'p, AttemptResponse> {
         Box::pin(self.post(post))
     }
 
     fn request_token<'r>(&'r self, request: &'r TokenRequest<'_>) -> BoxFuture<'r, AttemptResponse> {
-        Box::pin(self.call(Call::Token(request)))
+        Box::pin(self.call(OutboundCall::Token(request)))
     }
 }
 
 /// The HTTP client that sends a node's delivery attempts.
-pub struct Sender {
-    guard: Guard,
+pub struct HttpSender {
+    guard: SsrfGuard,
     timeout: Duration,
-    resolved: Arc<Names>,
+    dns: Arc<DnsLookups>,
     /// Idle connections. The SSRF guard checked their addresses when they were opened.
     pool: Arc<Pool<Connection>>,
     tls: TlsConnector,
-    proxy: Option<Proxy>,
+    proxy: Option<OutboundProxy>,
     no_proxy: Vec<DirectHosts>,
     clock: Arc<dyn Clock>,
-    names: Vec<SignedNames>,
+    names: Vec<SignatureHeaderNames>,
 }
 
 /// The names of the three headers for the message id, the attempt's timestamp and the signature.
-type SignedNames = [HeaderName; 3];
+type SignatureHeaderNames = [HeaderName; 3];
 
-fn signed_names(prefix: &str) -> Option<SignedNames> {
+fn signature_header_names(prefix: &str) -> Option<SignatureHeaderNames> {
     let name = |last| HeaderName::from_bytes(format!("{prefix}-{last}").as_bytes()).ok();
     Some([name("id")?, name("timestamp")?, name("signature")?])
 }
 
-impl Sender {
+impl HttpSender {
     pub fn new(
-        guard: Guard,
+        guard: SsrfGuard,
         timeout: Duration,
-        transport: &Transport,
+        transport: &TransportConfig,
         resolver: Box<dyn Resolve>,
         clock: Arc<dyn Clock>,
-    ) -> Result<Sender, tokio_rustls::rustls::Error> {
+    ) -> Result<HttpSender, tokio_rustls::rustls::Error> {
         let (tls, proxy) = (TlsConnector::from(Arc::new(transport.tls()?)), transport.proxy.clone());
         let idle_max = transport.idle_max.map_or(IDLE_MAX, |max| max.min(IDLE_MAX));
-        let (pool, signed) = (Pool::new(IDLE_TIMEOUT, idle_max), signed_names("webhook").into_iter().collect());
+        let (pool, signed) =
+            (Pool::new(IDLE_TIMEOUT, idle_max), signature_header_names("webhook").into_iter().collect());
         let no_proxy = transport.no_proxy.clone();
-        Ok(Sender { guard, timeout, resolved: Names::new(resolver), pool, tls, proxy, no_proxy, clock, names: signed })
+        Ok(HttpSender {
+            guard,
+            timeout,
+            dns: DnsLookups::new(resolver),
+            pool,
+            tls,
+            proxy,
+            no_proxy,
+            clock,
+            names: signed,
+        })
     }
 
     /// Sets the prefixes of the signature headers. A prefix that isn't valid in a header name is ignored.
-    pub fn with_prefixes(self, prefixes: &[String]) -> Sender {
-        Sender { names: prefixes.iter().filter_map(|prefix| signed_names(prefix)).collect(), ..self }
+    pub fn with_prefixes(self, prefixes: &[String]) -> HttpSender {
+        HttpSender { names: prefixes.iter().filter_map(|prefix| signature_header_names(prefix)).collect(), ..self }
     }
 
-    pub fn guard(&self) -> &Guard {
+    pub fn guard(&self) -> &SsrfGuard {
         &self.guard
     }
 
@@ -203,51 +214,51 @@ impl Sender {
         let url = self.guard.check_url(text)?;
         if let Some(Host::Domain(name)) = url.host()
             && self.proxy_for(&url).is_none()
-            && let Some(addresses) = self.resolved.lookup_if_free(name).await
+            && let Some(addresses) = self.dns.try_lookup(name).await
         {
             self.guard.check_name(name, &addresses)?;
         }
         Ok(url)
     }
 
-    pub async fn post(&self, post: &Post<'_>) -> AttemptResponse {
-        self.call(Call::Delivery(post)).await
+    pub async fn post(&self, post: &WebhookRequest<'_>) -> AttemptResponse {
+        self.call(OutboundCall::Delivery(post)).await
     }
 
-    async fn call(&self, call: Call<'_>) -> AttemptResponse {
+    async fn call(&self, call: OutboundCall<'_>) -> AttemptResponse {
         let began = Instant::now();
         let mut answered = AttemptResponse::default();
         let ended = timeout_at(began + self.timeout, self.exchange(call, &mut answered)).await;
         answered.failure = match ended {
             Ok(Ok(())) => None,
             Ok(Err(failure)) => Some(failure),
-            Err(_) if answered.status == 0 => Some(Failure::NoResponse(self.timeout)),
-            Err(_) => Some(Failure::Incomplete(self.timeout)),
+            Err(_) if answered.status == 0 => Some(AttemptFailure::NoResponse(self.timeout)),
+            Err(_) => Some(AttemptFailure::Incomplete(self.timeout)),
         };
         answered.took = began.elapsed();
         answered
     }
 
-    async fn exchange(&self, call: Call<'_>, answered: &mut AttemptResponse) -> Result<(), Failure> {
+    async fn exchange(&self, call: OutboundCall<'_>, answered: &mut AttemptResponse) -> Result<(), AttemptFailure> {
         let (app, url, body, own_headers) = match call {
-            Call::Delivery(post) => (post.app, post.url, &post.body, &post.headers[..]),
-            Call::Token(request) => (request.app, request.url, &request.form, &[][..]),
+            OutboundCall::Delivery(post) => (post.app, post.url, &post.body, &post.headers[..]),
+            OutboundCall::Token(request) => (request.app, request.url, &request.form, &[][..]),
         };
-        let url = Url::parse(url).map_err(|_| Failure::Url)?;
+        let url = Url::parse(url).map_err(|_| AttemptFailure::Url)?;
         match url.scheme() {
             "https" => {}
             // The endpoint was created when http was still allowed.
-            "http" if self.guard.https_only => return Err(Failure::HttpsOnly),
+            "http" if self.guard.https_only => return Err(AttemptFailure::HttpsOnly),
             "http" => {}
-            _ => return Err(Failure::Url),
+            _ => return Err(AttemptFailure::Url),
         }
         let origin = Origin::from(&url[..Position::BeforePath]);
-        let spelling = spelling(own_headers.iter().map(|(name, _)| *name)).await;
+        let spelling = header_case_extensions(own_headers.iter().map(|(name, _)| *name)).await;
         let make_request = || {
             let mut request = request(&url, body)?;
             *request.headers_mut() = match call {
-                Call::Delivery(post) => headers(&url, post, &self.names)?,
-                Call::Token(request) => token_headers(&url, request)?,
+                OutboundCall::Delivery(post) => headers(&url, post, &self.names)?,
+                OutboundCall::Token(request) => token_headers(&url, request)?,
             };
             *request.extensions_mut() = spelling.clone();
             Ok(request)
@@ -258,56 +269,56 @@ impl Sender {
                 Ok(response) => return self.read(app, origin, connection, response, answered).await,
                 // The receiver closed the idle connection, so retry on a new one. If it already got part of the
                 // request, the retry has the same message id, and receivers must expect duplicates anyway.
-                Err(unanswered) if unanswered.closed_before_response => {
-                    request = unanswered.unsent.map_or_else(make_request, Ok)?;
+                Err(error) if error.closed_before_response => {
+                    request = error.unsent.map_or_else(make_request, Ok)?;
                 }
-                Err(unanswered) => return Err(unanswered.failure),
+                Err(error) => return Err(error.failure),
             }
         }
         // Boxed, because the handshake's state takes kilobytes, and most attempts reuse a connection.
         let mut connection = Box::pin(self.connect(app, &url)).await?;
-        let response = connection.send(request).await.map_err(|unanswered| unanswered.failure)?;
+        let response = connection.send(request).await.map_err(|error| error.failure)?;
         self.read(app, origin, connection, response, answered).await
     }
 
-    fn proxy_for(&self, url: &Url) -> Option<&Proxy> {
+    fn proxy_for(&self, url: &Url) -> Option<&OutboundProxy> {
         let is_direct = || url.host().is_some_and(|host| self.no_proxy.iter().any(|hosts| hosts.contain(&host)));
         self.proxy.as_ref().filter(|_| !is_direct())
     }
 
     /// Opens a connection to the URL's host, through the proxy or to an address that the SSRF guard allows.
-    async fn connect(&self, app: AppId, url: &Url) -> Result<Connection, Failure> {
+    async fn connect(&self, app: AppId, url: &Url) -> Result<Connection, AttemptFailure> {
         let tls = if url.scheme() == "https" { Some(server_name(url)?) } else { None };
-        let port = url.port_or_known_default().ok_or(Failure::Url)?;
+        let port = url.port_or_known_default().ok_or(AttemptFailure::Url)?;
         if let Some(proxy) = self.proxy_for(url) {
-            self.guard.check_url(url.as_str()).map_err(|_| Failure::Proxy)?;
-            let receiver = format!("{}:{port}", url.host_str().ok_or(Failure::Url)?);
-            return Connection::over(proxy.connect(&receiver).await?, tls.map(|name| (&self.tls, name))).await;
+            self.guard.check_url(url.as_str()).map_err(|_| AttemptFailure::Proxy)?;
+            let receiver = format!("{}:{port}", url.host_str().ok_or(AttemptFailure::Url)?);
+            return Connection::from_stream(proxy.connect(&receiver).await?, tls.map(|name| (&self.tls, name))).await;
         }
-        let addresses: Arc<[IpAddr]> = match url.host().ok_or(Failure::Url)? {
+        let addresses: Arc<[IpAddr]> = match url.host().ok_or(AttemptFailure::Url)? {
             Host::Ipv4(address) => [IpAddr::V4(address)].into(),
             Host::Ipv6(address) => [IpAddr::V6(address)].into(),
             Host::Domain(name) => {
-                self.resolved.lookup(app, name).await.ok_or_else(|| Failure::Unresolved(name.to_owned()))?
+                self.dns.lookup(app, name).await.ok_or_else(|| AttemptFailure::Unresolved(name.to_owned()))?
             }
         };
-        let vetted = self.guard.vet_all(&addresses).map_err(|refused| match (refused, url.domain()) {
+        let allowed = self.guard.allowed_addresses(&addresses).map_err(|refused| match (refused, url.domain()) {
             (Some(refused), Some(name)) => {
                 debug!(name, %refused, "a receiver's name has no address that may be reached");
-                Failure::RefusedName(name.to_owned())
+                AttemptFailure::RefusedName(name.to_owned())
             }
-            (Some(refused), None) => Failure::Refused(refused),
-            (None, _) => Failure::Unresolved(url.host_str().unwrap_or_default().to_owned()),
+            (Some(refused), None) => AttemptFailure::Refused(refused),
+            (None, _) => AttemptFailure::Unresolved(url.host_str().unwrap_or_default().to_owned()),
         })?;
-        let mut left = vetted.iter().take(DIAL_ADDRESSES_MAX).peekable();
-        let mut failure = Failure::Connect("cannot connect");
+        let mut left = allowed.iter().take(DIAL_ADDRESSES_MAX).peekable();
+        let mut failure = AttemptFailure::Connect("cannot connect");
         while let Some(address) = left.next() {
             let tls = tls.clone().map(|name| (&self.tls, name));
             let dial = Connection::dial(SocketAddr::new(*address, port), tls);
             // The last address gets the rest of the deadline.
             let dialled = match left.peek() {
                 Some(_) => {
-                    timeout(DIAL_NEXT_AFTER, dial).await.unwrap_or(Err(Failure::Connect("connection timed out")))
+                    timeout(DIAL_NEXT_AFTER, dial).await.unwrap_or(Err(AttemptFailure::Connect("connection timed out")))
                 }
                 None => dial.await,
             };
@@ -326,26 +337,28 @@ impl Sender {
         mut connection: Connection,
         response: Response<Incoming>,
         answered: &mut AttemptResponse,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), AttemptFailure> {
         let (head, body) = response.into_parts();
         answered.status = head.status.as_u16();
         answered.retry_after = retry_after(&head.headers, self.clock.as_ref());
-        answered.directive = head.headers.get(WISH).and_then(Directive::of);
+        answered.directive = head.headers.get(DIRECTIVE).and_then(ReceiverDirective::of);
         let mut bytes = BytesMut::new();
         let read = connection.read_body(body, &mut bytes).await;
         (answered.body, answered.truncated) = match head.headers.get(LOCATION).filter(|_| head.status.is_redirection())
         {
-            Some(to) => text_of(&[b"a redirect to ", to.as_bytes(), b", which is not followed\n", &bytes].concat()),
-            None => text_of(&bytes),
+            Some(to) => {
+                truncated_text(&[b"a redirect to ", to.as_bytes(), b", which is not followed\n", &bytes].concat())
+            }
+            None => truncated_text(&bytes),
         };
         let has_length = head.headers.contains_key(CONTENT_LENGTH) || head.headers.contains_key(TRANSFER_ENCODING);
         // A body without a length ends when the connection closes, and many servers close without a TLS `close_notify`.
-        if read == Err(Failure::Closed) && !has_length && head.version < Version::HTTP_2 {
+        if read == Err(AttemptFailure::Closed) && !has_length && head.version < Version::HTTP_2 {
             return Ok(());
         }
         read?;
         // Reuse the connection only if the whole body was read and it isn't too old. Otherwise dropping it closes it.
-        if bytes.len() <= RESPONSE_BYTES_MAX && connection.dialled.elapsed() < CONNECTION_AGE_MAX {
+        if bytes.len() <= RESPONSE_BYTES_MAX && connection.connected_at.elapsed() < CONNECTION_AGE_MAX {
             self.pool.put(app, origin, connection);
         }
         Ok(())
@@ -365,27 +378,29 @@ pub(crate) fn retry_after(headers: &HeaderMap, clock: &dyn Clock) -> Option<Dura
     Some(httpdate::parse_http_date(text).ok()?.duration_since(now).unwrap_or_default())
 }
 
-fn server_name(url: &Url) -> Result<ServerName<'static>, Failure> {
-    Ok(match url.host().ok_or(Failure::Url)? {
+fn server_name(url: &Url) -> Result<ServerName<'static>, AttemptFailure> {
+    Ok(match url.host().ok_or(AttemptFailure::Url)? {
         Host::Ipv4(address) => ServerName::IpAddress(IpAddr::V4(address).into()),
         Host::Ipv6(address) => ServerName::IpAddress(IpAddr::V6(address).into()),
-        Host::Domain(name) => ServerName::try_from(name.trim_end_matches('.').to_owned()).map_err(|_| Failure::Url)?,
+        Host::Domain(name) => {
+            ServerName::try_from(name.trim_end_matches('.').to_owned()).map_err(|_| AttemptFailure::Url)?
+        }
     })
 }
 
-fn request(url: &Url, body: &Bytes) -> Result<Outgoing, Failure> {
+fn request(url: &Url, body: &Bytes) -> Result<OutgoingRequest, AttemptFailure> {
     let target = &url[Position::BeforePath..Position::AfterQuery];
     let mut request = Request::new(Full::new(body.clone()));
     *request.method_mut() = Method::POST;
-    *request.uri_mut() = target.parse::<Uri>().map_err(|_| Failure::Url)?;
+    *request.uri_mut() = target.parse::<Uri>().map_err(|_| AttemptFailure::Url)?;
     Ok(request)
 }
 
-fn value(text: &str) -> Result<HeaderValue, Failure> {
-    HeaderValue::from_bytes(text.as_bytes()).map_err(|_| Failure::Url)
+fn value(text: &str) -> Result<HeaderValue, AttemptFailure> {
+    HeaderValue::from_bytes(text.as_bytes()).map_err(|_| AttemptFailure::Url)
 }
 
-fn token_headers(url: &Url, request: &TokenRequest<'_>) -> Result<HeaderMap, Failure> {
+fn token_headers(url: &Url, request: &TokenRequest<'_>) -> Result<HeaderMap, AttemptFailure> {
     let host = value(&url[Position::BeforeHost..Position::AfterPort])?;
     let mut headers = HeaderMap::from_iter([(HOST, host), (CONTENT_TYPE, FORM), (ACCEPT, JSON), (USER_AGENT, AGENT)]);
     if let Some(authorization) = &request.authorization {
@@ -394,7 +409,7 @@ fn token_headers(url: &Url, request: &TokenRequest<'_>) -> Result<HeaderMap, Fai
     Ok(headers)
 }
 
-fn headers(url: &Url, post: &Post<'_>, names: &[SignedNames]) -> Result<HeaderMap, Failure> {
+fn headers(url: &Url, post: &WebhookRequest<'_>, names: &[SignatureHeaderNames]) -> Result<HeaderMap, AttemptFailure> {
     let mut headers = HeaderMap::with_capacity(5 + 3 * names.len() + post.headers.len());
     headers.insert(HOST, value(&url[Position::BeforeHost..Position::AfterPort])?);
     headers.insert(CONTENT_TYPE, JSON);
@@ -431,7 +446,7 @@ fn headers(url: &Url, post: &Post<'_>, names: &[SignedNames]) -> Result<HeaderMa
         // The headers were checked when the endpoint got them. If one still can't be sent, the delivery is made without
         // it.
         let (Ok(name), Ok(text)) = (name.parse::<HeaderName>(), HeaderValue::from_bytes(text)) else { continue };
-        if !own.contains(&name) && !OF_THE_CONNECTION.contains(&name.as_str()) {
+        if !own.contains(&name) && !CONNECTION_HEADERS.contains(&name.as_str()) {
             headers.append(name, text);
         }
     }
@@ -439,7 +454,7 @@ fn headers(url: &Url, post: &Post<'_>, names: &[SignedNames]) -> Result<HeaderMa
 }
 
 /// Returns the start of a body as text, cut at a character boundary, and whether it was truncated.
-pub(crate) fn text_of(bytes: &[u8]) -> (String, bool) {
+pub(crate) fn truncated_text(bytes: &[u8]) -> (String, bool) {
     let kept = &bytes[..bytes.len().min(RESPONSE_BYTES_MAX)];
     let cut = kept.len() < bytes.len();
     let kept = match str::from_utf8(kept) {

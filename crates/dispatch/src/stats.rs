@@ -7,7 +7,7 @@ use std::{
 
 use parking_lot::Mutex;
 
-use crate::{backlogs::Backlog, failure::Failure, sender::AttemptResponse};
+use crate::{backlogs::InboxBacklog, failure::AttemptFailure, sender::AttemptResponse};
 
 /// The upper bounds, in milliseconds, of the histogram buckets for the lag of first attempts. A final bucket is
 /// unbounded.
@@ -31,8 +31,8 @@ impl Counter {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Stats {
-    attempts: [Counter; Class::COUNT],
+pub(crate) struct DispatchCounters {
+    attempts: [Counter; OutcomeClass::COUNT],
     pub reports: Counter,
     pub outcomes_recorded: Counter,
     pub crashed: Counter,
@@ -40,12 +40,12 @@ pub(crate) struct Stats {
     pub endpoint_queues: Counter,
     lag: [Counter; LAG_BOUNDS_MS.len() + 1],
     lag_sum_us: Counter,
-    pub backlogs: Mutex<Vec<Backlog>>,
+    pub backlogs: Mutex<Vec<InboxBacklog>>,
 }
 
 /// The classes of outcomes that metrics distinguish.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Class {
+enum OutcomeClass {
     Other,
     Success,
     Redirect,
@@ -53,22 +53,24 @@ enum Class {
     ServerError,
     TimedOut,
     Failed,
-    Guarded,
+    Blocked,
 }
 
-impl Class {
-    const COUNT: usize = Class::Guarded as usize + 1;
+impl OutcomeClass {
+    const COUNT: usize = OutcomeClass::Blocked as usize + 1;
 
-    fn of(response: &AttemptResponse) -> Class {
+    fn of(response: &AttemptResponse) -> OutcomeClass {
         match (&response.failure, response.status) {
-            (Some(Failure::Refused(_) | Failure::RefusedName(_) | Failure::HttpsOnly), _) => Class::Guarded,
-            (Some(Failure::NoResponse(_) | Failure::Incomplete(_)), _) => Class::TimedOut,
-            (Some(_), _) => Class::Failed,
-            (None, 200..300) => Class::Success,
-            (None, 300..400) => Class::Redirect,
-            (None, 400..500) => Class::ClientError,
-            (None, 500..600) => Class::ServerError,
-            (None, _) => Class::Other,
+            (Some(AttemptFailure::Refused(_) | AttemptFailure::RefusedName(_) | AttemptFailure::HttpsOnly), _) => {
+                OutcomeClass::Blocked
+            }
+            (Some(AttemptFailure::NoResponse(_) | AttemptFailure::Incomplete(_)), _) => OutcomeClass::TimedOut,
+            (Some(_), _) => OutcomeClass::Failed,
+            (None, 200..300) => OutcomeClass::Success,
+            (None, 300..400) => OutcomeClass::Redirect,
+            (None, 400..500) => OutcomeClass::ClientError,
+            (None, 500..600) => OutcomeClass::ServerError,
+            (None, _) => OutcomeClass::Other,
         }
     }
 }
@@ -100,12 +102,12 @@ pub struct DispatchStats {
     /// bucket of [`LAG_BOUNDS_MS`], and the sum.
     pub lag_counts: [u64; LAG_BOUNDS_MS.len() + 1],
     pub lag_sum_us: u64,
-    pub backlogs: Vec<Backlog>,
+    pub backlogs: Vec<InboxBacklog>,
 }
 
-impl Stats {
+impl DispatchCounters {
     pub(crate) fn record_attempt(&self, response: &AttemptResponse) {
-        self.attempts[Class::of(response) as usize].add(1);
+        self.attempts[OutcomeClass::of(response) as usize].add(1);
     }
 
     pub(crate) fn record_lag(&self, lag: Duration) {
@@ -116,16 +118,16 @@ impl Stats {
     }
 
     pub(crate) fn read(&self) -> DispatchStats {
-        let attempts = |class: Class| self.attempts[class as usize].get();
+        let attempts = |class: OutcomeClass| self.attempts[class as usize].get();
         DispatchStats {
-            attempts_2xx: attempts(Class::Success),
-            attempts_3xx: attempts(Class::Redirect),
-            attempts_4xx: attempts(Class::ClientError),
-            attempts_5xx: attempts(Class::ServerError),
-            attempts_other: attempts(Class::Other),
-            attempts_timed_out: attempts(Class::TimedOut),
-            attempts_failed: attempts(Class::Failed),
-            attempts_refused: attempts(Class::Guarded),
+            attempts_2xx: attempts(OutcomeClass::Success),
+            attempts_3xx: attempts(OutcomeClass::Redirect),
+            attempts_4xx: attempts(OutcomeClass::ClientError),
+            attempts_5xx: attempts(OutcomeClass::ServerError),
+            attempts_other: attempts(OutcomeClass::Other),
+            attempts_timed_out: attempts(OutcomeClass::TimedOut),
+            attempts_failed: attempts(OutcomeClass::Failed),
+            attempts_refused: attempts(OutcomeClass::Blocked),
             attempts_crashed: self.crashed.get(),
             reports: self.reports.get(),
             outcomes_recorded: self.outcomes_recorded.get(),

@@ -15,15 +15,15 @@ use tokio_rustls::rustls::{self, ClientConfig, client::ResolvesClientCert, pki_t
 use tower::{Service, service_fn};
 use url::{Host, Position, Url};
 
-use crate::{failure::Failure, guard::Cidr};
+use crate::{failure::AttemptFailure, guard::Cidr};
 
 #[derive(Debug, Clone, Default)]
-pub struct Transport {
+pub struct TransportConfig {
     /// Certificates that are trusted in addition to the usual CAs.
-    pub authorities: Vec<CertificateDer<'static>>,
+    pub extra_cas: Vec<CertificateDer<'static>>,
     /// The client certificate for receivers that require mutual TLS.
     pub client: Option<Arc<dyn ResolvesClientCert>>,
-    pub proxy: Option<Proxy>,
+    pub proxy: Option<OutboundProxy>,
     pub no_proxy: Vec<DirectHosts>,
     /// Whether receivers may choose HTTP/2. It needs TLS.
     pub http2: bool,
@@ -33,9 +33,9 @@ pub struct Transport {
 
 pub(crate) const HTTP2: &[u8] = b"h2";
 
-impl Transport {
+impl TransportConfig {
     pub(crate) fn tls(&self) -> Result<ClientConfig, rustls::Error> {
-        let mut config = Trust::Usual.client(&self.authorities)?;
+        let mut config = Trust::Usual.client(&self.extra_cas)?;
         if let Some(client) = &self.client {
             config.client_auth_cert_resolver = client.clone();
         }
@@ -92,26 +92,26 @@ impl fmt::Display for DirectHosts {
 /// An outbound proxy for deliveries: HTTP with CONNECT, or SOCKS5. The proxy resolves the receivers' names, so it must
 /// block private addresses itself.
 #[derive(Clone)]
-pub struct Proxy(Url);
+pub struct OutboundProxy(Url);
 
-impl Proxy {
+impl OutboundProxy {
     /// Parses a URL like `http://user:password@proxy.example:3128` or `socks5://proxy.example:1080`. Returns `None` for
     /// anything else.
-    pub fn parse(text: &str) -> Option<Proxy> {
+    pub fn parse(text: &str) -> Option<OutboundProxy> {
         let url = Url::parse(text).ok()?;
         let is_proxy = matches!(url.scheme(), "http" | "socks5") && url.has_host() && matches!(url.path(), "" | "/");
-        (is_proxy && url.query().is_none()).then_some(Proxy(url))
+        (is_proxy && url.query().is_none()).then_some(OutboundProxy(url))
     }
 
     /// Opens a tunnel through the proxy to `receiver`, which is `host:port`.
-    pub(crate) async fn connect(&self, receiver: &str) -> Result<TcpStream, Failure> {
-        let to: Uri = format!("https://{receiver}").parse().map_err(|_| Failure::Url)?;
-        self.tunnel(to).await.map_err(|_| Failure::Proxy)
+    pub(crate) async fn connect(&self, receiver: &str) -> Result<TcpStream, AttemptFailure> {
+        let to: Uri = format!("https://{receiver}").parse().map_err(|_| AttemptFailure::Url)?;
+        self.tunnel(to).await.map_err(|_| AttemptFailure::Proxy)
     }
 
     /// Returns a connection that leads to the host and port of `to`.
     pub async fn tunnel(&self, to: Uri) -> Result<TcpStream, Box<dyn Error + Send + Sync>> {
-        let Proxy(url) = self;
+        let OutboundProxy(url) = self;
         let is_socks = url.scheme() == "socks5";
         let port = url.port().unwrap_or(if is_socks { 1_080 } else { 80 });
         let address = format!("{}:{port}", url.host_str().unwrap_or_default());
@@ -139,7 +139,7 @@ impl Proxy {
 }
 
 /// Prints only the host and port, never the password.
-impl fmt::Debug for Proxy {
+impl fmt::Debug for OutboundProxy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0[Position::BeforeHost..Position::AfterPort])
     }
@@ -185,12 +185,12 @@ mod tests {
     #[test]
     fn a_proxy_is_named_by_its_url_and_shown_without_its_password() {
         for good in ["http://proxy.example:3128", "http://u:p@10.0.0.1/", "socks5://[::1]:1080", "socks5://p.example"] {
-            assert!(Proxy::parse(good).is_some(), "{good}");
+            assert!(OutboundProxy::parse(good).is_some(), "{good}");
         }
         for bad in ["", "proxy.example:3128", "https://proxy.example", "http://proxy.example/path", "http://p/?q"] {
-            assert!(Proxy::parse(bad).is_none(), "{bad}");
+            assert!(OutboundProxy::parse(bad).is_none(), "{bad}");
         }
-        let proxy = Proxy::parse("http://ann:secret@proxy.example:3128").unwrap();
+        let proxy = OutboundProxy::parse("http://ann:secret@proxy.example:3128").unwrap();
         assert_eq!(format!("{proxy:?}"), "proxy.example:3128");
     }
 }

@@ -9,27 +9,30 @@ use hyper::Response;
 use onceward_core::webhooks::{Inbox, MessageId, ReceivedRequest};
 
 /// Forwards the webhooks that gates have received to their upstreams.
-pub trait Upstreams: Debug + Send + Sync + 'static {
+pub trait InboxForwarder: Debug + Send + Sync + 'static {
     /// Returns the rate and concurrency limits of an inbox, or `None` if its gate has no route that receives webhooks.
     fn limits(&self, inbox: &Inbox) -> Option<InboxLimits>;
 
     /// Signs an event and sends it to the upstream. Returns the response with the start of its body, or the reason why
     /// there is none.
-    fn forward<'a>(&'a self, inbox: &'a Inbox, event: InboxEvent)
-    -> BoxFuture<'a, Result<Response<Bytes>, Unanswered>>;
+    fn forward<'a>(
+        &'a self,
+        inbox: &'a Inbox,
+        event: InboxEvent,
+    ) -> BoxFuture<'a, Result<Response<Bytes>, ForwardError>>;
 }
 
 /// The reason why forwarding an event got no response.
 #[derive(Debug)]
-pub struct Unanswered {
+pub struct ForwardError {
     pub why: String,
     /// Whether the upstream may have received the event.
     pub was_sent: bool,
 }
 
-impl Unanswered {
-    pub fn unsent(why: impl Into<String>) -> Unanswered {
-        Unanswered { why: why.into(), was_sent: false }
+impl ForwardError {
+    pub fn unsent(why: impl Into<String>) -> ForwardError {
+        ForwardError { why: why.into(), was_sent: false }
     }
 }
 
@@ -53,7 +56,7 @@ pub struct InboxEvent {
 
 /// Returns the retry delays for inbox events. The first are short, because the upstream has probably just restarted.
 /// They add up to three days, which is as long as Stripe retries.
-pub(crate) fn schedule() -> Vec<Duration> {
+pub(crate) fn retry_schedule() -> Vec<Duration> {
     let short = [1, 2, 4, 8, 15, 30, 30, 60, 90, 120, 300, 600, 1_800];
     short.into_iter().chain([1, 2, 5, 10, 14, 20, 20].map(|hours| hours * 3_600)).map(Duration::from_secs).collect()
 }

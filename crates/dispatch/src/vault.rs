@@ -16,7 +16,7 @@ pub use onceward_core::webhooks::SecretPurpose;
 use sha2::Sha256;
 
 /// Returns the associated data that binds a ciphertext to its purpose.
-fn name(of: SecretPurpose) -> &'static [u8] {
+fn associated_data(of: SecretPurpose) -> &'static [u8] {
     match of {
         SecretPurpose::Signing => b"signing",
         SecretPurpose::Header => b"header",
@@ -39,7 +39,7 @@ pub enum VaultError {
 #[derive(Clone, Default)]
 pub struct Vault {
     /// The first key encrypts, and all of them decrypt.
-    keys: Vec<Key>,
+    keys: Vec<VaultKey>,
 }
 
 /// Prints only the ids of the keys.
@@ -50,18 +50,18 @@ impl fmt::Debug for Vault {
 }
 
 #[derive(Clone)]
-struct Key {
+struct VaultKey {
     id: u32,
     cipher: XChaCha20Poly1305,
     for_nonces: Hmac<Sha256>,
     for_digests: Hmac<Sha256>,
 }
 
-impl Key {
-    fn new(id: u32, secret: &[u8]) -> Key {
+impl VaultKey {
+    fn new(id: u32, secret: &[u8]) -> VaultKey {
         let derived = |purpose: &[u8]| -> [u8; 32] { mac(&hmac(secret), &[purpose]) };
         let cipher = XChaCha20Poly1305::new(&derived(b"onceward encryption").into());
-        Key {
+        VaultKey {
             id,
             cipher,
             for_nonces: hmac(&derived(b"onceward nonces")),
@@ -86,16 +86,16 @@ fn mac(keyed: &Hmac<Sha256>, parts: &[&[u8]]) -> [u8; 32] {
 impl Vault {
     /// Creates a vault from the id and the secret of each key. The first key encrypts, and the others only decrypt.
     pub fn new<'s>(keys: impl IntoIterator<Item = (u32, &'s [u8])>) -> Vault {
-        Vault { keys: keys.into_iter().map(|(id, secret)| Key::new(id, secret)).collect() }
+        Vault { keys: keys.into_iter().map(|(id, secret)| VaultKey::new(id, secret)).collect() }
     }
 
     pub fn seal(&self, of: SecretPurpose, value: &[u8]) -> SealedSecret {
-        let Some(Key { id, cipher, for_nonces, .. }) = self.keys.first() else {
+        let Some(VaultKey { id, cipher, for_nonces, .. }) = self.keys.first() else {
             return SealedSecret::Clear(Bytes::copy_from_slice(value));
         };
         let mut nonce = [0; 24];
-        nonce.copy_from_slice(&mac(for_nonces, &[name(of), value])[..24]);
-        let text = cipher.encrypt(&nonce.into(), Payload { msg: value, aad: name(of) });
+        nonce.copy_from_slice(&mac(for_nonces, &[associated_data(of), value])[..24]);
+        let text = cipher.encrypt(&nonce.into(), Payload { msg: value, aad: associated_data(of) });
         SealedSecret::Encrypted { key: *id, nonce, text: text.expect("values are short").into() }
     }
 
@@ -105,7 +105,7 @@ impl Vault {
             SealedSecret::Encrypted { key, nonce, text } => (*key, *nonce, text),
         };
         let key = self.keys.iter().find(|key| key.id == id).ok_or(VaultError::UnknownKey(id))?;
-        let value = key.cipher.decrypt(&nonce.into(), Payload { msg: text, aad: name(of) });
+        let value = key.cipher.decrypt(&nonce.into(), Payload { msg: text, aad: associated_data(of) });
         value.map(Bytes::from).map_err(|_| VaultError::Damaged)
     }
 
@@ -121,7 +121,7 @@ impl Vault {
 
     /// Returns the id of each key, and a number by which nodes can compare its secret.
     pub fn fingerprints(&self) -> Vec<(u32, u64)> {
-        let fingerprint = |key: &Key| {
+        let fingerprint = |key: &VaultKey| {
             let [a, b, c, d, e, f, g, h, ..] = mac(&key.for_digests, &[b"fingerprint"]);
             (key.id, u64::from_be_bytes([a, b, c, d, e, f, g, h]))
         };

@@ -7,7 +7,7 @@ use onceward_core::webhooks::{DeliveryVerdict, Preset};
 
 use crate::{
     bounds::{JITTER_PERCENT, PAUSE_MAX, RETRY_AFTER_MAX},
-    sender::{AttemptResponse, Directive},
+    sender::{AttemptResponse, ReceiverDirective},
 };
 
 const NOT_FOUND: u16 = 404;
@@ -15,12 +15,12 @@ const GONE: u16 = 410;
 
 /// Adjusts a response by the rules of the endpoint's chat service: caps `Retry-After`, and disables the endpoint after
 /// a 404 from Discord, which forbids calling that webhook again.
-pub(crate) fn as_chat_means_it(mut response: AttemptResponse, preset: Option<Preset>) -> AttemptResponse {
+pub(crate) fn apply_chat_rules(mut response: AttemptResponse, preset: Option<Preset>) -> AttemptResponse {
     if preset.is_some() {
         response.retry_after = response.retry_after.map(|asked| asked.min(PAUSE_MAX));
     }
     if preset == Some(Preset::Discord) && response.status == NOT_FOUND {
-        response.directive = Some(Directive::Disable);
+        response.directive = Some(ReceiverDirective::Disable);
     }
     response
 }
@@ -30,17 +30,17 @@ pub(crate) fn as_chat_means_it(mut response: AttemptResponse, preset: Option<Pre
 pub(crate) fn verdict(response: &AttemptResponse, tries: u16, schedule: &[Duration], nonce: u64) -> DeliveryVerdict {
     let complete = response.failure.is_none();
     match response.status {
-        _ if complete && response.directive == Some(Directive::Disable) => DeliveryVerdict::Gone,
+        _ if complete && response.directive == Some(ReceiverDirective::Disable) => DeliveryVerdict::Gone,
         200..300 if complete => DeliveryVerdict::Succeeded,
         GONE if complete => DeliveryVerdict::Gone,
-        _ if complete && response.directive == Some(Directive::Abort) => DeliveryVerdict::Refused,
+        _ if complete && response.directive == Some(ReceiverDirective::Abort) => DeliveryVerdict::Refused,
         _ => after_failure(response, tries, schedule, nonce),
     }
 }
 
 /// Like [`verdict`], but for an inbox event. The upstream was written for the provider's webhooks, so 410 and
 /// `webhook-delivery` don't stop the retries.
-pub(crate) fn verdict_in_inbox(
+pub(crate) fn inbox_verdict(
     response: &AttemptResponse,
     tries: u16,
     schedule: &[Duration],
@@ -71,7 +71,7 @@ fn jittered(delay: Duration, nonce: u64) -> Duration {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{config::DispatchConfig, failure::Failure};
+    use crate::{config::DispatchConfig, failure::AttemptFailure};
 
     const SECOND_US: u64 = 1_000_000;
 
@@ -111,7 +111,7 @@ mod tests {
             assert_eq!(of(status, 0, None), retry_s(5), "{status}");
         }
         for status in [200, 410] {
-            let cut = AttemptResponse { status, failure: Some(Failure::Closed), ..AttemptResponse::default() };
+            let cut = AttemptResponse { status, failure: Some(AttemptFailure::Closed), ..AttemptResponse::default() };
             assert_eq!(verdict(&cut, 9, &DispatchConfig::default().schedule, 0), DeliveryVerdict::Exhausted);
         }
     }
@@ -130,9 +130,9 @@ mod tests {
             let response = AttemptResponse { status, directive: Some(directive), ..AttemptResponse::default() };
             verdict(&response, 0, &DispatchConfig::default().schedule, 0)
         };
-        assert_eq!([200, 500].map(|status| of(status, Directive::Disable)), [DeliveryVerdict::Gone; 2]);
+        assert_eq!([200, 500].map(|status| of(status, ReceiverDirective::Disable)), [DeliveryVerdict::Gone; 2]);
         assert_eq!(
-            [200, 500].map(|status| of(status, Directive::Abort)),
+            [200, 500].map(|status| of(status, ReceiverDirective::Abort)),
             [DeliveryVerdict::Succeeded, DeliveryVerdict::Refused]
         );
     }

@@ -13,7 +13,8 @@ use onceward_core::{
     webhooks::RecordOutcomes,
 };
 use onceward_dispatch::{
-    Dispatch, DispatchConfig, Feed, Proxy, Recorded, StartError, SystemResolver, Touched, Transport,
+    ChangedEndpoints, DispatchConfig, DispatchService, OutboundProxy, RecordResult, ShardFeed, StartError,
+    SystemResolver, TransportConfig,
 };
 use onceward_http::tls::KeyPair;
 use onceward_settings::WebhookSettings;
@@ -25,7 +26,7 @@ use crate::{descriptors::Budget, node};
 
 /// A handle to this node's webhook dispatchers, which start once the node is serving.
 pub struct Deliveries {
-    dispatch: Arc<OnceLock<Dispatch>>,
+    dispatch: Arc<OnceLock<DispatchService>>,
     beginning: AbortHandle,
 }
 
@@ -35,7 +36,7 @@ impl Deliveries {
     pub fn begin(
         node: Node,
         config: DispatchConfig,
-        dispatch: Arc<OnceLock<Dispatch>>,
+        dispatch: Arc<OnceLock<DispatchService>>,
         on_fatal: Arc<dyn Fn(String) + Send + Sync>,
     ) -> Deliveries {
         let begun = dispatch.clone();
@@ -65,13 +66,13 @@ pub fn transport(
     settings: &WebhookSettings,
     client: Option<Arc<KeyPair>>,
     budget: &Budget,
-) -> Result<Transport, String> {
+) -> Result<TransportConfig, String> {
     let authorities = settings.ca.as_ref().map(|ca| onceward_tls::certificates("webhooks.ca", ca)).transpose()?;
     let (client, idle_max) = (client.map(|pair| pair as _), Some(budget.idle_to_receivers as usize));
-    let proxy = settings.proxy.as_ref().and_then(|proxy| Proxy::parse(proxy.reveal()));
+    let proxy = settings.proxy.as_ref().and_then(|proxy| OutboundProxy::parse(proxy.reveal()));
     let no_proxy = settings.no_proxy.0.clone();
-    Ok(Transport {
-        authorities: authorities.unwrap_or_default(),
+    Ok(TransportConfig {
+        extra_cas: authorities.unwrap_or_default(),
         client,
         proxy,
         no_proxy,
@@ -81,19 +82,19 @@ pub fn transport(
 }
 
 /// Adapts a node's shards to the interface through which the dispatchers read them.
-pub fn feeds(ports: Vec<ShardPort>) -> Vec<Arc<dyn Feed>> {
-    ports.into_iter().map(|port| Arc::new(ShardFeed(port)) as Arc<dyn Feed>).collect()
+pub fn feeds(ports: Vec<ShardPort>) -> Vec<Arc<dyn ShardFeed>> {
+    ports.into_iter().map(|port| Arc::new(ShardFeed(port)) as Arc<dyn ShardFeed>).collect()
 }
 
-async fn dispatch_over(ports: Vec<ShardPort>, config: DispatchConfig) -> Result<Dispatch, StartError> {
+async fn dispatch_over(ports: Vec<ShardPort>, config: DispatchConfig) -> Result<DispatchService, StartError> {
     let feeds = feeds(ports);
-    Dispatch::start(config, feeds, Box::new(SystemResolver), node::clock(), Arc::new(OsEntropy)).await
+    DispatchService::start(config, feeds, Box::new(SystemResolver), node::clock(), Arc::new(OsEntropy)).await
 }
 
 /// The dispatcher's view of a shard, backed by whichever replica of it this node has.
 struct ShardFeed(ShardPort);
 
-impl Feed for ShardFeed {
+impl ShardFeed for ShardFeed {
     fn shard(&self) -> ShardId {
         self.0.shard()
     }
@@ -114,11 +115,11 @@ impl Feed for ShardFeed {
         self.0.now()
     }
 
-    fn touched(&self) -> BoxFuture<'_, Touched> {
+    fn changed_endpoints(&self) -> BoxFuture<'_, ChangedEndpoints> {
         Box::pin(async {
             match self.0.touched().await {
-                onceward_shard::Touched::Endpoints(endpoints) => Touched::Endpoints(endpoints),
-                onceward_shard::Touched::All => Touched::All,
+                onceward_shard::Touched::Endpoints(endpoints) => ChangedEndpoints::Endpoints(endpoints),
+                onceward_shard::Touched::All => ChangedEndpoints::All,
             }
         })
     }
@@ -127,12 +128,12 @@ impl Feed for ShardFeed {
         self.0.read(read)
     }
 
-    fn record(&self, report: RecordOutcomes, deadline: Instant) -> BoxFuture<'_, Recorded> {
+    fn record(&self, report: RecordOutcomes, deadline: Instant) -> BoxFuture<'_, RecordResult> {
         Box::pin(async move {
             match self.0.record(report, deadline).await {
-                onceward_shard::Recorded::Applied { .. } => Recorded::Applied,
-                onceward_shard::Recorded::NotApplied => Recorded::NotApplied,
-                onceward_shard::Recorded::Unknown => Recorded::Unknown,
+                onceward_shard::Recorded::Applied { .. } => RecordResult::Applied,
+                onceward_shard::Recorded::NotApplied => RecordResult::NotApplied,
+                onceward_shard::Recorded::Unknown => RecordResult::Unknown,
             }
         })
     }

@@ -4,7 +4,7 @@
 use std::{io, sync::Arc, time::Duration};
 
 use futures::{FutureExt, future::join_all};
-use onceward_dispatch::{Sender, SystemResolver};
+use onceward_dispatch::{HttpSender, SystemResolver};
 use onceward_gateway::{
     envoy::{RateLimiter, domains::Domains},
     proxy::{Proxy, receiving::forward::GateUpstreams},
@@ -124,7 +124,7 @@ pub async fn run(sources: Sources, mut settings: Settings) -> Result<Stopped, Fa
     let mut deliveries = settings.webhooks.dispatch(transport);
     let resolver = Box::new(SystemResolver);
     let (guard, timeout) = (deliveries.guard.clone(), deliveries.timeout);
-    let sender = Sender::new(guard, timeout, &deliveries.transport, resolver, node::clock());
+    let sender = HttpSender::new(guard, timeout, &deliveries.transport, resolver, node::clock());
     let frontends =
         Frontends::new(&settings, Arc::new(node.clone()), Arc::new(sender.map_err(at_start)?)).map_err(at_start)?;
     deliveries.upstreams = Some(Arc::new(GateUpstreams::new(&frontends.gateway)));

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf, absolute};
 
-use onceward_dispatch::Proxy;
+use onceward_dispatch::OutboundProxy;
 use url::Url;
 
 use crate::{
@@ -50,7 +50,7 @@ pub(crate) fn check_backup(settings: &Settings, errors: &mut Vec<InvalidSetting>
     if settings.backup.s3_endpoint.as_deref().is_some_and(|endpoint| !is_url(endpoint)) {
         refuse("backup.s3_endpoint must be a URL like \"https://s3.example.com:9000\"");
     }
-    if settings.backup.s3_proxy.as_ref().is_some_and(|proxy| Proxy::parse(proxy.reveal()).is_none()) {
+    if settings.backup.s3_proxy.as_ref().is_some_and(|proxy| OutboundProxy::parse(proxy.reveal()).is_none()) {
         refuse("backup.s3_proxy must be like http://proxy.example:3128 or socks5://user:password@proxy.example:1080");
     }
 }

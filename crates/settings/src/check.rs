@@ -9,7 +9,7 @@ use onceward_core::{
     layout::REPLICA_COUNTS,
     webhooks::bounds::{RETRIES_MAX, RETRY_DELAY_S_MAX},
 };
-use onceward_dispatch::Proxy;
+use onceward_dispatch::OutboundProxy;
 use url::Url;
 
 use crate::{
@@ -350,7 +350,7 @@ fn check_raft(settings: &Settings, errors: &mut Vec<InvalidSetting>) {
 fn check_webhooks(settings: &mut Settings, errors: &mut Vec<InvalidSetting>) {
     const RETRY_PAUSE_MS_MAX: u64 = RETRY_DELAY_S_MAX as u64 * 1_000;
     check_pair("webhooks", &settings.webhooks.cert, &settings.webhooks.key, errors);
-    if settings.webhooks.proxy.as_ref().is_some_and(|proxy| Proxy::parse(proxy.reveal()).is_none()) {
+    if settings.webhooks.proxy.as_ref().is_some_and(|proxy| OutboundProxy::parse(proxy.reveal()).is_none()) {
         errors.push(InvalidSetting(
             "webhooks.proxy must be like http://proxy.example:3128 or socks5://user:password@proxy.example:1080"
                 .to_owned(),

@@ -3,7 +3,7 @@
 use std::{net::IpAddr, path::PathBuf, time::Duration};
 
 use onceward_core::webhooks::bounds::RETENTION_DAYS_DEFAULT;
-use onceward_dispatch::{Cidr, DirectHosts, DispatchConfig, Guard, Transport, Vault};
+use onceward_dispatch::{Cidr, DirectHosts, DispatchConfig, SsrfGuard, TransportConfig, Vault};
 use onceward_shard::Tuning;
 use toml::Value;
 
@@ -89,7 +89,7 @@ impl WebhookSettings {
     }
 
     /// The configuration of this node's dispatchers.
-    pub fn dispatch(&self, transport: Transport) -> DispatchConfig {
+    pub fn dispatch(&self, transport: TransportConfig) -> DispatchConfig {
         DispatchConfig {
             schedule: self.retry_schedule_ms.0.iter().copied().map(Duration::from_millis).collect(),
             timeout: Duration::from_millis(u64::from(self.timeout_ms)),
@@ -97,7 +97,7 @@ impl WebhookSettings {
             retention: self.retention(),
             in_flight_max: self.in_flight_max as usize,
             endpoint_in_flight_max: self.endpoint_in_flight_max as usize,
-            guard: Guard { allow: self.allow_private.0.clone(), https_only: self.https_only },
+            guard: SsrfGuard { allow: self.allow_private.0.clone(), https_only: self.https_only },
             header_prefixes: self.header_prefixes.0.clone(),
             transport,
             vault: self.vault(),

@@ -17,7 +17,7 @@ use futures::future::{BoxFuture, ready};
 use http_body_util::BodyExt;
 use onceward_api::webhooks::UrlGuard;
 use onceward_core::cluster::NodeId;
-use onceward_dispatch::{Dispatch, DispatchConfig};
+use onceward_dispatch::{DispatchConfig, DispatchService};
 use onceward_http::Edge;
 use onceward_server::{Frontends, dispatch::feeds};
 use onceward_settings as settings;
@@ -349,7 +349,7 @@ async fn serve(
         timeout: ATTEMPT_TIMEOUT,
         ..DispatchConfig::default()
     };
-    match Dispatch::over(dispatch, feeds, Arc::new(context.receivers), clock, entropy).await {
+    match DispatchService::start_with_client(dispatch, feeds, Arc::new(context.receivers), clock, entropy).await {
         // The dispatcher works until the process ends.
         Ok(_dispatch) => std::future::pending().await,
         Err(error) => on_fatal(error.to_string()),

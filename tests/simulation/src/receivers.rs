@@ -11,7 +11,7 @@ use std::{
 
 use futures::future::BoxFuture;
 use onceward_checkers::history::{Delivery, Record};
-use onceward_dispatch::{AttemptResponse, Exchange, Failure, Post};
+use onceward_dispatch::{AttemptFailure, AttemptResponse, WebhookClient, WebhookRequest};
 use onceward_partition::{
     message::{digest, event_id},
     recorder::Recorder,
@@ -45,7 +45,7 @@ impl Receivers {
         self.well.store(true, Ordering::Relaxed);
     }
 
-    async fn receive(&self, post: &Post<'_>) -> AttemptResponse {
+    async fn receive(&self, post: &WebhookRequest<'_>) -> AttemptResponse {
         let world = &self.world;
         sleep(Duration::from_millis(world.between(1, 10))).await;
         if post.url == THRESHOLDS_URL {
@@ -75,15 +75,15 @@ impl Receivers {
         sleep(Duration::from_millis(world.between(1, 10))).await;
         match (answered, trouble) {
             // The receiver hung, and the dispatcher gave up.
-            (None, _) => failed(Failure::NoResponse(Duration::from_secs(1))),
+            (None, _) => failed(AttemptFailure::NoResponse(Duration::from_secs(1))),
             // The receiver answered, but the answer was lost.
-            (Some(200), 14..18) => failed(Failure::Closed),
+            (Some(200), 14..18) => failed(AttemptFailure::Closed),
             (Some(status), _) => AttemptResponse { status, ..AttemptResponse::default() },
         }
     }
 }
 
-fn failed(failure: Failure) -> AttemptResponse {
+fn failed(failure: AttemptFailure) -> AttemptResponse {
     AttemptResponse { failure: Some(failure), ..AttemptResponse::default() }
 }
 
@@ -92,8 +92,8 @@ fn path(url: &str) -> (&str, &str) {
     path.split_once('/').unwrap_or((path, ""))
 }
 
-impl Exchange for Receivers {
-    fn post<'p>(&'p self, post: &'p Post<'_>) -> BoxFuture<'p, AttemptResponse> {
+impl WebhookClient for Receivers {
+    fn post<'p>(&'p self, post: &'p WebhookRequest<'_>) -> BoxFuture<'p, AttemptResponse> {
         Box::pin(self.receive(post))
     }
 

@@ -2,7 +2,7 @@
 //! connection.
 
 use futures::future::BoxFuture;
-use onceward_dispatch::Sender;
+use onceward_dispatch::HttpSender;
 
 /// The rules for which URLs endpoints may have.
 pub trait UrlGuard: Send + Sync + 'static {
@@ -12,7 +12,7 @@ pub trait UrlGuard: Send + Sync + 'static {
 }
 
 /// Delegates to the webhook sender, which has the rules for allowed destinations.
-impl UrlGuard for Sender {
+impl UrlGuard for HttpSender {
     fn check<'a>(&'a self, url: &'a str) -> BoxFuture<'a, Result<(), String>> {
         Box::pin(async move { self.check_url(url).await.map(drop).map_err(|error| error.to_string()) })
     }

@@ -18,7 +18,7 @@ use object_store::{
     aws::{AmazonS3, AmazonS3Builder, Checksum},
     path::Path,
 };
-use onceward_dispatch::Proxy;
+use onceward_dispatch::OutboundProxy;
 use tokio::runtime::Handle;
 use url::Url;
 
@@ -133,7 +133,7 @@ impl Bucket {
         let prefix = Path::parse(prefix).map_err(|error| refused(&error))?;
         let builder = s3.builder(name).map_err(|why| refused(&why))?;
         let no_proxy = || refused(&"the proxy must be like http://proxy.example:3128 or socks5://proxy.example:1080");
-        let proxy = s3.proxy.as_deref().map(|url| Proxy::parse(url).ok_or_else(no_proxy)).transpose()?;
+        let proxy = s3.proxy.as_deref().map(|url| OutboundProxy::parse(url).ok_or_else(no_proxy)).transpose()?;
         let connector = Connector::new(s3.ca.as_deref(), proxy).map_err(|why| refused(&why))?;
         let retry = RetryConfig { max_retries: 1_000, retry_timeout: RETRY_TIMEOUT, ..RetryConfig::default() };
         // Not every S3 server supports bulk deletes.

@@ -26,7 +26,7 @@ use object_store::{
         HttpResponseBody, HttpService,
     },
 };
-use onceward_dispatch::Proxy;
+use onceward_dispatch::OutboundProxy;
 use onceward_tls::Trust;
 use tokio::{net::TcpStream, time::timeout};
 use tower::Service;
@@ -40,7 +40,7 @@ pub(super) struct Connector(Client<HttpsConnector<Dialer>, HttpRequestBody>);
 
 impl Connector {
     /// Creates a client that trusts the default CAs and those in the file `ca`.
-    pub(super) fn new(ca: Option<&Path>, proxy: Option<Proxy>) -> Result<Connector, String> {
+    pub(super) fn new(ca: Option<&Path>, proxy: Option<OutboundProxy>) -> Result<Connector, String> {
         let tls = Trust::Usual.client_with_file("its CAs", ca)?;
         let mut tcp = connect::HttpConnector::new();
         tcp.enforce_http(false);
@@ -53,7 +53,7 @@ impl Connector {
 #[derive(Debug, Clone)]
 struct Dialer {
     tcp: connect::HttpConnector,
-    proxy: Option<Proxy>,
+    proxy: Option<OutboundProxy>,
 }
 
 impl Service<Uri> for Dialer {

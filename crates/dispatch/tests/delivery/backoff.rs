@@ -13,20 +13,22 @@ use onceward_core::{
     format::{Format, RaiseFormat},
     webhooks::{EndpointId, EndpointPatch, OptionsPatch, Preset},
 };
-use onceward_dispatch::{AttemptResponse, Dispatch, DispatchConfig, Exchange, Feed, Post, TokenRequest};
+use onceward_dispatch::{
+    AttemptResponse, DispatchConfig, DispatchService, ShardFeed, TokenRequest, WebhookClient, WebhookRequest,
+};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
-use crate::kit::{Counting, Shard, SystemClock};
+use crate::kit::{CountingEntropy, FakeShard, SystemClock};
 
 const URL: &str = "https://receiver.example/";
 const MINUTE: Duration = Duration::from_secs(60);
 
-type Rule = Box<dyn FnMut(f64, &[u8]) -> u16 + Send>;
+type StatusRule = Box<dyn FnMut(f64, &[u8]) -> u16 + Send>;
 
 /// A mock receiver. Its rule maps the seconds since the start and the request body to a status.
-struct Mock {
-    rule: Mutex<Rule>,
+struct MockReceiver {
+    rule: Mutex<StatusRule>,
     retry_after_s: Option<u64>,
     latency: Duration,
     began: Instant,
@@ -34,8 +36,8 @@ struct Mock {
     requests: Mutex<Vec<(f64, String, u16)>>,
 }
 
-impl Exchange for Mock {
-    fn post<'p>(&'p self, post: &'p Post<'_>) -> BoxFuture<'p, AttemptResponse> {
+impl WebhookClient for MockReceiver {
+    fn post<'p>(&'p self, post: &'p WebhookRequest<'_>) -> BoxFuture<'p, AttemptResponse> {
         Box::pin(async move {
             let at_s = self.began.elapsed().as_secs_f64();
             let status = self.rule.lock()(at_s, &post.body);
@@ -51,7 +53,7 @@ impl Exchange for Mock {
     }
 }
 
-fn token_bucket(per_second: f64, burst: f64) -> Rule {
+fn token_bucket(per_second: f64, burst: f64) -> StatusRule {
     let (mut tokens, mut last_s) = (burst, 0.0);
     Box::new(move |at_s, _| {
         (tokens, last_s) = (burst.min(tokens + (at_s - last_s) * per_second), at_s);
@@ -61,7 +63,7 @@ fn token_bucket(per_second: f64, burst: f64) -> Rule {
     })
 }
 
-fn fixed_window(count: u32, length_s: f64) -> Rule {
+fn fixed_window(count: u32, length_s: f64) -> StatusRule {
     let mut counts = BTreeMap::<u64, u32>::new();
     Box::new(move |at_s, _| {
         let taken = counts.entry((at_s / length_s) as u64).or_default();
@@ -84,25 +86,31 @@ fn longest(waits: &[f64]) -> f64 {
 }
 
 struct Setup {
-    mock: Arc<Mock>,
-    shards: Vec<Arc<Shard>>,
-    nodes: Vec<Dispatch>,
+    mock: Arc<MockReceiver>,
+    shards: Vec<Arc<FakeShard>>,
+    nodes: Vec<DispatchService>,
     endpoint: EndpointId,
 }
 
 impl Setup {
     /// Starts one node per element of `shards_of_nodes`, leading that many shards. All shards have the same endpoint,
     /// as with an operational endpoint.
-    async fn new(shards_of_nodes: &[usize], rule: Rule, retry_after_s: Option<u64>, latency_ms: u64) -> Setup {
+    async fn new(shards_of_nodes: &[usize], rule: StatusRule, retry_after_s: Option<u64>, latency_ms: u64) -> Setup {
         let (rule, latency, began) = (Mutex::new(rule), Duration::from_millis(latency_ms), Instant::now());
-        let mock = Arc::new(Mock { rule, retry_after_s, latency, began, requests: Mutex::default() });
-        let shards = Vec::from_iter((0..shards_of_nodes.iter().sum()).map(|_| Shard::leading()));
+        let mock = Arc::new(MockReceiver { rule, retry_after_s, latency, began, requests: Mutex::default() });
+        let shards = Vec::from_iter((0..shards_of_nodes.iter().sum()).map(|_| FakeShard::leading()));
         let endpoints = Vec::from_iter(shards.iter().map(|shard| shard.endpoint(URL)));
         assert!(endpoints.iter().all(|id| *id == endpoints[0]));
-        let (mut nodes, mut feeds) = (Vec::new(), shards.iter().map(|shard| shard.clone() as Arc<dyn Feed>));
+        let (mut nodes, mut feeds) = (Vec::new(), shards.iter().map(|shard| shard.clone() as Arc<dyn ShardFeed>));
         for count in shards_of_nodes {
-            let (feeds, entropy) = (feeds.by_ref().take(*count).collect(), Arc::<Counting>::default());
-            let node = Dispatch::over(DispatchConfig::default(), feeds, mock.clone(), Arc::new(SystemClock), entropy);
+            let (feeds, entropy) = (feeds.by_ref().take(*count).collect(), Arc::<CountingEntropy>::default());
+            let node = DispatchService::start_with_client(
+                DispatchConfig::default(),
+                feeds,
+                mock.clone(),
+                Arc::new(SystemClock),
+                entropy,
+            );
             nodes.push(node.await.unwrap());
         }
         Setup { mock, shards, nodes, endpoint: endpoints[0] }
@@ -156,7 +164,7 @@ async fn a_receiver_that_takes_one_a_second_has_190_of_200_within_five_minutes_a
 
 #[tokio::test(start_paused = true)]
 async fn a_receiver_that_takes_100_a_second_gets_at_least_50() {
-    let rules: [fn() -> Rule; 3] =
+    let rules: [fn() -> StatusRule; 3] =
         [|| token_bucket(100.0, 100.0), || token_bucket(100.0, 5.0), || fixed_window(100, 1.0)];
     for (kind, rule) in rules.into_iter().enumerate() {
         for (retry_after_s, latency_ms) in [(None, 2), (Some(1), 100)] {

@@ -10,12 +10,12 @@ use onceward_dispatch::{DispatchConfig, SigningKey, sign};
 use tokio::time::{Instant, sleep};
 
 use crate::kit::{
-    Counting, Fault, MockResponse, Received, Receiver, Shard, acme, config, dispatch, dispatch_over, dispatch_with, ok,
-    secret, until,
+    CapturedRequest, CountingEntropy, FakeShard, MockResponse, ReportFault, TestReceiver, acme, config, dispatch,
+    dispatch_over, dispatch_with, ok, secret, until,
 };
 
 /// Verifies a signature as a receiver does, with the keys that it knows.
-fn signed_with(received: &Received, fills: &[u8]) -> bool {
+fn signed_with(received: &CapturedRequest, fills: &[u8]) -> bool {
     let header = |name: &str| received.headers[name].as_str();
     let timestamp_s = header("webhook-timestamp").parse().unwrap();
     let key = |fill: &u8| SigningKey { kind: SecretKind::Hmac, key: vec![*fill; 24].into() };
@@ -25,8 +25,8 @@ fn signed_with(received: &Received, fills: &[u8]) -> bool {
 
 #[tokio::test]
 async fn a_message_arrives_signed_in_sequence_and_byte_for_byte_and_is_recorded() {
-    let receiver = Receiver::always(ok(200)).await;
-    let shard = Shard::leading();
+    let receiver = TestReceiver::always(ok(200)).await;
+    let shard = FakeShard::leading();
     let endpoint = shard.endpoint(&receiver.url());
     let dispatch = dispatch(&shard, config()).await;
     let mut messages = Vec::new();
@@ -55,8 +55,8 @@ async fn a_message_arrives_signed_in_sequence_and_byte_for_byte_and_is_recorded(
 /// A rotated secret must be used at once, even while steady traffic keeps caches warm.
 #[tokio::test]
 async fn a_rotated_secret_signs_at_once_and_the_former_one_beside_it_for_its_grace() {
-    let receiver = Receiver::always(ok(200)).await;
-    let shard = Shard::leading();
+    let receiver = TestReceiver::always(ok(200)).await;
+    let shard = FakeShard::leading();
     let endpoint = shard.endpoint(&receiver.url());
     let _dispatch = dispatch(&shard, config()).await;
     let mut sent = 0;
@@ -77,8 +77,8 @@ async fn a_rotated_secret_signs_at_once_and_the_former_one_beside_it_for_its_gra
 
 #[tokio::test]
 async fn a_failed_delivery_is_retried_by_the_schedule_with_the_same_id_sequence_and_body() {
-    let receiver = Receiver::start(|number, _| if number < 2 { ok(500) } else { ok(204) }).await;
-    let shard = Shard::leading();
+    let receiver = TestReceiver::start(|number, _| if number < 2 { ok(500) } else { ok(204) }).await;
+    let shard = FakeShard::leading();
     shard.endpoint(&receiver.url());
     let _dispatch = dispatch(&shard, config()).await;
     let message = shard.publish(&receiver.url(), "{\"a\": 1}");
@@ -100,8 +100,8 @@ async fn a_failed_delivery_is_retried_by_the_schedule_with_the_same_id_sequence_
 /// A delivery that always fails must not be retried for ever.
 #[tokio::test]
 async fn when_the_schedule_ends_the_delivery_is_given_up() {
-    let receiver = Receiver::always(ok(503)).await;
-    let shard = Shard::leading();
+    let receiver = TestReceiver::always(ok(503)).await;
+    let shard = FakeShard::leading();
     shard.endpoint(&receiver.url());
     let _dispatch = dispatch(&shard, config()).await;
     let message = shard.publish(&receiver.url(), "{}");
@@ -113,8 +113,8 @@ async fn when_the_schedule_ends_the_delivery_is_given_up() {
 
 #[tokio::test]
 async fn an_endpoint_may_have_its_own_schedule() {
-    let receiver = Receiver::always(ok(503)).await;
-    let shard = Shard::leading();
+    let receiver = TestReceiver::always(ok(503)).await;
+    let shard = FakeShard::leading();
     let endpoint = shard.endpoint(&receiver.url());
     shard.patch(endpoint, EndpointPatch { retry_schedule_s: Some(Some(vec![1])), ..EndpointPatch::default() });
     let _dispatch = dispatch(&shard, config()).await;
@@ -129,8 +129,8 @@ async fn an_endpoint_may_have_its_own_schedule() {
 /// The status 410 Gone must not be ignored.
 #[tokio::test]
 async fn an_endpoint_that_is_gone_is_disabled_and_one_that_is_enabled_again_receives() {
-    let receiver = Receiver::start(|number, _| if number == 0 { ok(410) } else { ok(200) }).await;
-    let shard = Shard::leading();
+    let receiver = TestReceiver::start(|number, _| if number == 0 { ok(410) } else { ok(200) }).await;
+    let shard = FakeShard::leading();
     let endpoint = shard.endpoint(&receiver.url());
     let _dispatch = dispatch(&shard, config()).await;
     shard.publish(&receiver.url(), "{}");
@@ -146,8 +146,8 @@ async fn an_endpoint_that_is_gone_is_disabled_and_one_that_is_enabled_again_rece
 
 #[tokio::test]
 async fn a_disabled_endpoint_gets_nothing_that_is_due_and_a_new_url_gets_the_retry() {
-    let (old, new) = (Receiver::always(ok(500)).await, Receiver::always(ok(200)).await);
-    let shard = Shard::leading();
+    let (old, new) = (TestReceiver::always(ok(500)).await, TestReceiver::always(ok(200)).await);
+    let shard = FakeShard::leading();
     let endpoint = shard.endpoint(&old.url());
     let _dispatch = dispatch(&shard, config()).await;
     let message = shard.publish(&old.url(), "{}");
@@ -164,8 +164,8 @@ async fn a_disabled_endpoint_gets_nothing_that_is_due_and_a_new_url_gets_the_ret
 /// Outcomes are recorded in batches: far fewer log entries than attempts.
 #[tokio::test]
 async fn many_outcomes_share_a_report_and_nothing_is_sent_twice() {
-    let receiver = Receiver::always(ok(200)).await;
-    let shard = Shard::leading();
+    let receiver = TestReceiver::always(ok(200)).await;
+    let shard = FakeShard::leading();
     shard.endpoint(&receiver.url());
     let dispatch = dispatch(&shard, config()).await;
     for _ in 0..1_000 {
@@ -186,10 +186,10 @@ async fn many_outcomes_share_a_report_and_nothing_is_sent_twice() {
 
 #[tokio::test]
 async fn a_report_that_is_refused_or_unknown_is_repeated_and_counts_once() {
-    let receiver = Receiver::always(ok(200)).await;
-    let shard = Shard::leading();
+    let receiver = TestReceiver::always(ok(200)).await;
+    let shard = FakeShard::leading();
     shard.endpoint(&receiver.url());
-    shard.meets.lock().extend([Fault::Refused, Fault::AppliedUnknown, Fault::Refused]);
+    shard.report_faults.lock().extend([ReportFault::Refused, ReportFault::AppliedUnknown, ReportFault::Refused]);
     let _dispatch = dispatch(&shard, config()).await;
     let message = shard.publish(&receiver.url(), "{}");
     until("it is recorded", || shard.pending() == 0).await;
@@ -201,8 +201,8 @@ async fn a_report_that_is_refused_or_unknown_is_repeated_and_counts_once() {
 /// Retries must not stop silently: a new leader resumes them, and so does a restarted node.
 #[tokio::test]
 async fn a_new_leader_resumes_what_is_due_now_and_what_is_due_later() {
-    let receiver = Receiver::start(|number, _| if number == 0 { ok(500) } else { ok(200) }).await;
-    let shard = Shard::leading();
+    let receiver = TestReceiver::start(|number, _| if number == 0 { ok(500) } else { ok(200) }).await;
+    let shard = FakeShard::leading();
     shard.endpoint(&receiver.url());
     let first = dispatch(&shard, config()).await;
     let failed = shard.publish(&receiver.url(), "{}");
@@ -218,8 +218,8 @@ async fn a_new_leader_resumes_what_is_due_now_and_what_is_due_later() {
 
 #[tokio::test]
 async fn only_a_leader_that_is_sure_starts_attempts() {
-    let receiver = Receiver::always(ok(200)).await;
-    let shard = Shard::new();
+    let receiver = TestReceiver::always(ok(200)).await;
+    let shard = FakeShard::new();
     shard.endpoint(&receiver.url());
     let _dispatch = dispatch(&shard, config()).await;
     shard.publish(&receiver.url(), "{}");
@@ -241,8 +241,8 @@ async fn only_a_leader_that_is_sure_starts_attempts() {
 
 #[tokio::test]
 async fn a_leader_whose_majority_is_silent_reads_nothing_however_much_is_due() {
-    let receiver = Receiver::always(ok(200)).await;
-    let shard = Shard::leading();
+    let receiver = TestReceiver::always(ok(200)).await;
+    let shard = FakeShard::leading();
     for _ in 0..50 {
         shard.endpoint(&receiver.url());
     }
@@ -262,8 +262,8 @@ async fn a_leader_whose_majority_is_silent_reads_nothing_however_much_is_due() {
 #[tokio::test]
 async fn what_ends_after_leadership_was_lost_is_left_to_the_next_leader_and_starts_nothing() {
     let MockResponse::Bytes(bytes) = ok(200) else { unreachable!() };
-    let receiver = Receiver::always(MockResponse::Late(bytes, Duration::from_millis(100))).await;
-    let shard = Shard::leading();
+    let receiver = TestReceiver::always(MockResponse::Late(bytes, Duration::from_millis(100))).await;
+    let shard = FakeShard::leading();
     shard.endpoint(&receiver.url());
     let dispatch = dispatch(&shard, config()).await;
     for _ in 0..20 {
@@ -286,8 +286,8 @@ async fn what_ends_after_leadership_was_lost_is_left_to_the_next_leader_and_star
 #[tokio::test]
 async fn a_stop_waits_for_what_runs_and_records_it() {
     let MockResponse::Bytes(bytes) = ok(200) else { unreachable!() };
-    let receiver = Receiver::always(MockResponse::Late(bytes, Duration::from_millis(150))).await;
-    let shard = Shard::leading();
+    let receiver = TestReceiver::always(MockResponse::Late(bytes, Duration::from_millis(150))).await;
+    let shard = FakeShard::leading();
     shard.endpoint(&receiver.url());
     let dispatch = dispatch(&shard, config()).await;
     shard.publish(&receiver.url(), "{}");
@@ -301,12 +301,12 @@ async fn a_stop_waits_for_what_runs_and_records_it() {
 #[tokio::test]
 async fn a_shard_whose_work_has_ended_starts_nothing_while_another_still_ends_its_own() {
     let MockResponse::Bytes(bytes) = ok(200) else { unreachable!() };
-    let slow = Receiver::always(MockResponse::Late(bytes, Duration::from_millis(300))).await;
-    let quick = Receiver::always(ok(200)).await;
-    let (busy, idle) = (Shard::leading(), Shard::leading());
+    let slow = TestReceiver::always(MockResponse::Late(bytes, Duration::from_millis(300))).await;
+    let quick = TestReceiver::always(ok(200)).await;
+    let (busy, idle) = (FakeShard::leading(), FakeShard::leading());
     busy.endpoint(&slow.url());
     idle.endpoint(&quick.url());
-    let dispatch = dispatch_over(vec![busy.clone(), idle.clone()], config(), Arc::<Counting>::default()).await;
+    let dispatch = dispatch_over(vec![busy.clone(), idle.clone()], config(), Arc::<CountingEntropy>::default()).await;
     busy.publish(&slow.url(), "{}");
     until("it is on its way", || slow.received().len() == 1).await;
     tokio::join!(dispatch.stop(), async {
@@ -318,10 +318,10 @@ async fn a_shard_whose_work_has_ended_starts_nothing_while_another_still_ends_it
 
 #[tokio::test]
 async fn an_attempt_that_crashes_keeps_neither_its_place_nor_its_permit() {
-    let receiver = Receiver::always(ok(200)).await;
-    let shard = Shard::leading();
+    let receiver = TestReceiver::always(ok(200)).await;
+    let shard = FakeShard::leading();
     shard.endpoint(&receiver.url());
-    let entropy = Arc::new(Counting::default());
+    let entropy = Arc::new(CountingEntropy::default());
     entropy.panics.store(2, Relaxed);
     let config = DispatchConfig { in_flight_max: 2, ..config() };
     let dispatch = dispatch_with(&shard, config, entropy).await;

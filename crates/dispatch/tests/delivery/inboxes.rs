@@ -18,32 +18,34 @@ use onceward_core::{
     webhooks::{Inbox, inboxes, last_failures},
 };
 use onceward_core_kit::webhooks::receiving;
-use onceward_dispatch::{Dispatch, DispatchConfig, Feed, InboxEvent, InboxLimits, Unanswered, Upstreams};
+use onceward_dispatch::{
+    DispatchConfig, DispatchService, ForwardError, InboxEvent, InboxForwarder, InboxLimits, ShardFeed,
+};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
-use crate::kit::{Shard, dispatch};
+use crate::kit::{FakeShard, dispatch};
 
 const RATE: u32 = 500;
 
 /// A mock upstream that responds with `status`, except to events whose bodies begin with `poison`, `crash` or `hang`.
 /// With the status 0, it is unreachable.
 #[derive(Debug, Default)]
-struct App {
+struct MockUpstream {
     status: AtomicU16,
     calls: Mutex<Vec<(Instant, Bytes, u16)>>,
 }
 
-fn lost(why: String) -> Unanswered {
-    Unanswered { why, was_sent: true }
+fn lost(why: String) -> ForwardError {
+    ForwardError { why, was_sent: true }
 }
 
-impl Upstreams for App {
+impl InboxForwarder for MockUpstream {
     fn limits(&self, _: &Inbox) -> Option<InboxLimits> {
         Some(InboxLimits { rate: Some(RATE), concurrency: 32, gate_revision: 1 })
     }
 
-    fn forward<'a>(&'a self, _: &'a Inbox, event: InboxEvent) -> BoxFuture<'a, Result<Response<Bytes>, Unanswered>> {
+    fn forward<'a>(&'a self, _: &'a Inbox, event: InboxEvent) -> BoxFuture<'a, Result<Response<Bytes>, ForwardError>> {
         Box::pin(async move {
             let body = event.request.body;
             if body.starts_with(b"hang") {
@@ -52,7 +54,7 @@ impl Upstreams for App {
             }
             let status = if body.starts_with(b"poison") { 500 } else { self.status.load(Relaxed) };
             if status == 0 {
-                return Err(Unanswered::unsent("connection refused"));
+                return Err(ForwardError::unsent("connection refused"));
             }
             self.calls.lock().push((Instant::now(), body.clone(), if body.starts_with(b"crash") { 0 } else { status }));
             if body.starts_with(b"crash") {
@@ -65,18 +67,19 @@ impl Upstreams for App {
     }
 }
 
-struct Site {
-    shard: Arc<Shard>,
-    app: Arc<App>,
-    dispatch: Dispatch,
+struct InboxFixture {
+    shard: Arc<FakeShard>,
+    app: Arc<MockUpstream>,
+    dispatch: DispatchService,
 }
 
-impl Site {
-    async fn start(status: u16) -> Site {
-        let (shard, app) = (Shard::leading(), Arc::new(App { status: status.into(), ..App::default() }));
+impl InboxFixture {
+    async fn start(status: u16) -> InboxFixture {
+        let (shard, app) =
+            (FakeShard::leading(), Arc::new(MockUpstream { status: status.into(), ..MockUpstream::default() }));
         shard.apply(RaiseFormat { to: Format::NEWEST }.into());
         let config = DispatchConfig { upstreams: Some(app.clone()), ..DispatchConfig::default() };
-        Site { dispatch: dispatch(&shard, config).await, shard, app }
+        InboxFixture { dispatch: dispatch(&shard, config).await, shard, app }
     }
 
     fn receive(&self, name: &str, count: usize) {
@@ -86,7 +89,7 @@ impl Site {
     }
 
     /// Advances simulated time, and runs the shard's background jobs meanwhile.
-    async fn pass(&self, seconds: u64) {
+    async fn advance(&self, seconds: u64) {
         for _ in 0..seconds * 20 {
             sleep(Duration::from_millis(50)).await;
             self.shard.apply(Command::RunPieces);
@@ -105,14 +108,14 @@ impl Site {
 
 #[tokio::test(start_paused = true)]
 async fn after_an_outage_the_backlog_flows_at_the_pace_of_the_route_without_a_new_event_also_under_a_new_leader() {
-    let site = Site::start(500).await;
+    let site = InboxFixture::start(500).await;
     site.receive("event", 1_500);
     sleep(Duration::from_secs(1_800)).await;
     let backlog = site.dispatch.stats().backlogs.remove(0);
     assert!(backlog.events == 1_500 && (1_790..=1_800).contains(&backlog.oldest_s), "{backlog:?}");
     site.shard.term.send_replace(Some(2));
     site.app.status.store(200, Relaxed);
-    site.pass(30).await;
+    site.advance(30).await;
     let accepted = site.accepted();
     assert_eq!(accepted.len(), 1_500);
     assert!(accepted.windows(RATE as usize + 1).all(|run| run[RATE as usize] - run[0] >= Duration::from_secs(1)));
@@ -121,27 +124,27 @@ async fn after_an_outage_the_backlog_flows_at_the_pace_of_the_route_without_a_ne
 
 #[tokio::test(start_paused = true)]
 async fn a_success_wakes_the_backlog_and_what_fails_in_a_relapse_is_woken_again() {
-    let site = Site::start(503).await;
+    let site = InboxFixture::start(503).await;
     site.receive("event", 1_500);
     sleep(Duration::from_secs(1_807)).await;
     site.app.status.store(200, Relaxed);
     site.receive("new", 1);
-    site.pass(1).await;
+    site.advance(1).await;
     assert!((100..1_400).contains(&site.accepted().len()), "{}", site.accepted().len());
     site.app.status.store(503, Relaxed);
-    site.pass(10).await;
+    site.advance(10).await;
     site.app.status.store(200, Relaxed);
-    site.pass(30).await;
+    site.advance(30).await;
     assert_eq!(site.accepted().len(), 1_501);
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_event_that_always_fails_among_successes_keeps_its_schedule_and_is_rarely_tried() {
-    let site = Site::start(200).await;
+    let site = InboxFixture::start(200).await;
     site.receive("poison", 1);
     for number in 0..720 {
         site.receive(&number.to_string(), 1);
-        site.pass(1).await;
+        site.advance(1).await;
         sleep(Duration::from_secs(19)).await;
     }
     // The schedule has 16 attempts in these four hours, and 21 in all.
@@ -152,7 +155,7 @@ async fn an_event_that_always_fails_among_successes_keeps_its_schedule_and_is_ra
 
 #[tokio::test(start_paused = true)]
 async fn an_event_that_crashes_its_handler_is_rarely_probed_and_each_run_is_listed_while_other_events_are_probed() {
-    let site = Site::start(502).await;
+    let site = InboxFixture::start(502).await;
     site.receive("crash", 1);
     sleep(Duration::from_secs(4 * 3_600)).await;
     // The schedule has 16 attempts in these four hours.
@@ -169,28 +172,28 @@ async fn an_event_that_crashes_its_handler_is_rarely_probed_and_each_run_is_list
     site.receive("event", 1);
     sleep(Duration::from_secs(4 * 3_600)).await;
     site.app.status.store(200, Relaxed);
-    site.pass(35).await;
+    site.advance(35).await;
     assert_eq!(site.accepted().len(), 1);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_quiet_inbox_soon_notices_that_its_app_is_back_behind_a_proxy() {
-    let site = Site::start(502).await;
+    let site = InboxFixture::start(502).await;
     site.receive("event", 1);
     sleep(Duration::from_secs(4 * 3_600)).await;
     site.app.status.store(200, Relaxed);
-    site.pass(260).await;
+    site.advance(260).await;
     assert_eq!(site.accepted().len(), 1);
 }
 
 #[tokio::test(start_paused = true)]
 async fn handlers_that_hang_delay_no_other_event_below_the_concurrency() {
-    let site = Site::start(200).await;
+    let site = InboxFixture::start(200).await;
     site.receive("hang", 31);
     for number in 1..=10 {
         sleep(Duration::from_secs(20)).await;
         site.receive(&number.to_string(), 1);
-        site.pass(1).await;
+        site.advance(1).await;
         assert_eq!(site.accepted().len(), number);
     }
 }

@@ -6,7 +6,9 @@ use onceward_core::webhooks::{AppPatch, PatchApp, WebhookAction};
 use onceward_dispatch::DispatchConfig;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::kit::{MockResponse, Received, Receiver, Shard, acme, config, dispatch, dispatch_over, ok, until};
+use crate::kit::{
+    CapturedRequest, FakeShard, MockResponse, TestReceiver, acme, config, dispatch, dispatch_over, ok, until,
+};
 
 /// One slow endpoint must not delay all others.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -15,10 +17,10 @@ async fn a_healthy_endpoint_does_not_feel_fifty_that_hang_drip_reset_and_fail() 
         MockResponse::Drip(b"HTTP/1.1 200 OK\r\ncontent-length: 9000\r\n\r\n".to_vec(), Duration::from_millis(50));
     let mut bad = Vec::new();
     for answer in [MockResponse::Hang, drip, MockResponse::Reset, ok(500), ok(302)].iter().cycle().take(50) {
-        bad.push(Receiver::always(answer.clone()).await);
+        bad.push(TestReceiver::always(answer.clone()).await);
     }
-    let healthy = Receiver::always(ok(200)).await;
-    let shard = Shard::leading();
+    let healthy = TestReceiver::always(ok(200)).await;
+    let shard = FakeShard::leading();
     for receiver in bad.iter().chain([&healthy]) {
         shard.endpoint(&receiver.url());
     }
@@ -52,8 +54,8 @@ async fn a_healthy_endpoint_does_not_feel_fifty_that_hang_drip_reset_and_fail() 
 /// Payloads of hanging endpoints must not use up the budget that all attempts of a node share.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn large_messages_to_many_that_hang_delay_no_other_application_also_on_another_shard() {
-    let (slow, healthy) = (Receiver::always(MockResponse::Hang).await, Receiver::always(ok(200)).await);
-    let (hostile, normal) = (Shard::leading(), Shard::leading());
+    let (slow, healthy) = (TestReceiver::always(MockResponse::Hang).await, TestReceiver::always(ok(200)).await);
+    let (hostile, normal) = (FakeShard::leading(), FakeShard::leading());
     for _ in 0..99 {
         hostile.endpoint(&slow.url());
     }
@@ -76,8 +78,8 @@ async fn large_messages_to_many_that_hang_delay_no_other_application_also_on_ano
 /// responds.
 #[tokio::test]
 async fn an_endpoint_that_hangs_has_few_attempts_in_flight_until_it_answers() {
-    let receiver = Receiver::start(|number, _| if number < 8 { MockResponse::Hang } else { ok(200) }).await;
-    let shard = Shard::leading();
+    let receiver = TestReceiver::start(|number, _| if number < 8 { MockResponse::Hang } else { ok(200) }).await;
+    let shard = FakeShard::leading();
     shard.endpoint(&receiver.url());
     let dispatch = dispatch(&shard, config()).await;
     for _ in 0..200 {
@@ -99,7 +101,7 @@ async fn an_endpoint_that_hangs_has_few_attempts_in_flight_until_it_answers() {
 
 /// Returns the time between the first and the last arrival. Messages that were admitted in different seconds arrive
 /// apart, whatever their latency.
-fn spread(received: &[Received]) -> Duration {
+fn spread(received: &[CapturedRequest]) -> Duration {
     let times = || received.iter().map(|one| one.at);
     times().max().unwrap() - times().min().unwrap()
 }
@@ -107,8 +109,8 @@ fn spread(received: &[Received]) -> Duration {
 /// The throttle of an endpoint must be applied, not only accepted.
 #[tokio::test]
 async fn a_rate_limit_of_an_endpoint_holds_also_over_a_change_of_leaders() {
-    let receiver = Receiver::always(ok(200)).await;
-    let shard = Shard::leading();
+    let receiver = TestReceiver::always(ok(200)).await;
+    let shard = FakeShard::leading();
     shard.endpoint_with(&receiver.url(), Some(10));
     let first = dispatch(&shard, config()).await;
     for _ in 0..30 {
@@ -125,8 +127,8 @@ async fn a_rate_limit_of_an_endpoint_holds_also_over_a_change_of_leaders() {
 
 #[tokio::test]
 async fn a_rate_limit_of_an_application_holds_over_its_endpoints_and_one_at_rest_does_not_wait() {
-    let (one, other) = (Receiver::always(ok(200)).await, Receiver::always(ok(200)).await);
-    let shard = Shard::leading();
+    let (one, other) = (TestReceiver::always(ok(200)).await, TestReceiver::always(ok(200)).await);
+    let shard = FakeShard::leading();
     let patch = AppPatch { rate_limit: Some(Some(10)), ..AppPatch::default() };
     shard.act(WebhookAction::PatchApp(PatchApp { app: acme(), patch }));
     shard.endpoint(&one.url());
@@ -141,7 +143,7 @@ async fn a_rate_limit_of_an_application_holds_over_its_endpoints_and_one_at_rest
     until("the first came", || !one.received().is_empty()).await;
     assert!(began.elapsed() < Duration::from_millis(500), "{:?}", began.elapsed());
     until("all is delivered", || shard.pending() == 0).await;
-    let received: Vec<Received> = one.received().into_iter().chain(other.received()).collect();
+    let received: Vec<CapturedRequest> = one.received().into_iter().chain(other.received()).collect();
     assert_eq!(received.len(), 20);
     assert!(spread(&received) > Duration::from_millis(700), "{:?}", spread(&received));
 }

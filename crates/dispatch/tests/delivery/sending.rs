@@ -17,18 +17,20 @@ use onceward_core::{
     trace::TraceContext,
     webhooks::{AppId, bounds::RESPONSE_BYTES_MAX},
 };
-use onceward_dispatch::{AttemptResponse, Failure, Post, Resolve, Sender, Transport, UrlError};
+use onceward_dispatch::{
+    AttemptFailure, AttemptResponse, HttpSender, Resolve, TransportConfig, UrlError, WebhookRequest,
+};
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    kit::{MockResponse, Receiver, ScriptedResolver, SystemClock, guard, ok, sender, sender_with},
+    kit::{MockResponse, ScriptedResolver, SystemClock, TestReceiver, guard, ok, sender, sender_with},
     loopback::rerun_in_namespace,
 };
 
 const TIMEOUT: Duration = Duration::from_millis(400);
 
-pub fn post(url: &str) -> Post<'_> {
-    Post {
+pub fn post(url: &str) -> WebhookRequest<'_> {
+    WebhookRequest {
         app: AppId::OPERATIONAL,
         url,
         message_id: "msg_1",
@@ -49,13 +51,13 @@ fn http(status: &str, headers: &str, body: &[u8]) -> Vec<u8> {
 }
 
 async fn post_to_receiver_that_sends(answer: MockResponse) -> AttemptResponse {
-    let receiver = Receiver::always(answer).await;
+    let receiver = TestReceiver::always(answer).await;
     sender(TIMEOUT).post(&post(&receiver.url())).await
 }
 
 #[tokio::test]
 async fn a_delivery_carries_its_headers_and_its_payload_byte_for_byte_and_nothing_else() {
-    let receiver = Receiver::always(ok(200)).await;
+    let receiver = TestReceiver::always(ok(200)).await;
     let url = format!("{}?q=%20a#part", receiver.url());
     let headers = [
         ("x-own", "1"),
@@ -70,7 +72,8 @@ async fn a_delivery_carries_its_headers_and_its_payload_byte_for_byte_and_nothin
     ];
     let headers = headers.map(|(name, value)| (name, value.as_bytes())).to_vec();
     let body = Bytes::from_static(b"{ \"\xc3\xa9\" :\t1}\n");
-    let answered = sender(TIMEOUT).post(&Post { headers: headers.clone(), body: body.clone(), ..post(&url) }).await;
+    let answered =
+        sender(TIMEOUT).post(&WebhookRequest { headers: headers.clone(), body: body.clone(), ..post(&url) }).await;
     assert_eq!((answered.status, answered.failure), (200, None));
     let received = receiver.received().remove(0);
     assert_eq!(received.request_line, "POST /hook?q=%20a HTTP/1.1");
@@ -93,7 +96,7 @@ async fn a_delivery_carries_its_headers_and_its_payload_byte_for_byte_and_nothin
     expected.sort_unstable();
     assert_eq!(got, expected);
     let trace = TraceContext { trace_id: 7, span_id: 9 };
-    sender(TIMEOUT).post(&Post { sequence: None, trace: Some(trace), headers, ..post(&url) }).await;
+    sender(TIMEOUT).post(&WebhookRequest { sequence: None, trace: Some(trace), headers, ..post(&url) }).await;
     let headers = &receiver.received()[1].headers;
     assert!(!headers.contains_key("onceward-sequence"));
     assert_eq!(headers["traceparent"], trace.to_string());
@@ -104,35 +107,41 @@ async fn a_delivery_carries_its_headers_and_its_payload_byte_for_byte_and_nothin
 async fn one_deadline_covers_a_handshake_a_head_and_a_body_that_drip_or_hang() {
     let every = Duration::from_millis(20);
     for (answer, failure) in [
-        (MockResponse::Drip(http("200 OK", "content-length: 9000\r\n", b""), every), Failure::Incomplete(TIMEOUT)),
-        (MockResponse::Drip(b"HTTP/1.1 200 OK\r\nx: ".to_vec(), every), Failure::NoResponse(TIMEOUT)),
-        (MockResponse::Hang, Failure::NoResponse(TIMEOUT)),
+        (
+            MockResponse::Drip(http("200 OK", "content-length: 9000\r\n", b""), every),
+            AttemptFailure::Incomplete(TIMEOUT),
+        ),
+        (MockResponse::Drip(b"HTTP/1.1 200 OK\r\nx: ".to_vec(), every), AttemptFailure::NoResponse(TIMEOUT)),
+        (MockResponse::Hang, AttemptFailure::NoResponse(TIMEOUT)),
     ] {
         let began = Instant::now();
         let answered = post_to_receiver_that_sends(answer).await;
         assert_eq!(answered.failure, Some(failure));
         assert!(began.elapsed() >= TIMEOUT && began.elapsed() < TIMEOUT * 3, "{:?}", began.elapsed());
     }
-    let mute = Receiver::always(MockResponse::Hang).await;
+    let mute = TestReceiver::always(MockResponse::Hang).await;
     let handshaking = sender(TIMEOUT).post(&post(&mute.url().replace("http:", "https:"))).await;
-    assert_eq!(handshaking.failure, Some(Failure::NoResponse(TIMEOUT)));
-    assert_eq!(Failure::NoResponse(Duration::from_secs(15)).to_string(), "no answer within 15 s");
+    assert_eq!(handshaking.failure, Some(AttemptFailure::NoResponse(TIMEOUT)));
+    assert_eq!(AttemptFailure::NoResponse(Duration::from_secs(15)).to_string(), "no answer within 15 s");
 }
 
 #[tokio::test]
 async fn refusing_resetting_closing_and_talking_nonsense_are_failures_that_say_so() {
-    let gone = Receiver::always(ok(200)).await;
+    let gone = TestReceiver::always(ok(200)).await;
     let url = gone.url();
     drop(gone);
     sleep(Duration::from_millis(50)).await;
     let refused = sender(TIMEOUT).post(&post(&url)).await;
     assert_eq!((refused.status, refused.failure.unwrap().to_string().as_str()), (0, "connection refused"));
     for (answer, failure) in [
-        (MockResponse::Reset, Failure::Closed),
-        (MockResponse::Last(Vec::new()), Failure::Closed),
-        (MockResponse::Last(http("200 OK", "content-length: 5\r\n", b"abc")), Failure::Closed),
-        (MockResponse::Last(b"nonsense\r\n\r\n".to_vec()), Failure::Protocol),
-        (MockResponse::Bytes(http("200 OK", &format!("x: {}\r\n", "a".repeat(64 << 10)), b"")), Failure::Protocol),
+        (MockResponse::Reset, AttemptFailure::Closed),
+        (MockResponse::Last(Vec::new()), AttemptFailure::Closed),
+        (MockResponse::Last(http("200 OK", "content-length: 5\r\n", b"abc")), AttemptFailure::Closed),
+        (MockResponse::Last(b"nonsense\r\n\r\n".to_vec()), AttemptFailure::Protocol),
+        (
+            MockResponse::Bytes(http("200 OK", &format!("x: {}\r\n", "a".repeat(64 << 10)), b"")),
+            AttemptFailure::Protocol,
+        ),
     ] {
         let answered = post_to_receiver_that_sends(answer.clone()).await;
         assert_eq!(answered.failure, Some(failure), "{:?}", &format!("{answer:?}")[..20]);
@@ -142,7 +151,7 @@ async fn refusing_resetting_closing_and_talking_nonsense_are_failures_that_say_s
 /// Redirects must not lead into the private network.
 #[tokio::test]
 async fn a_redirect_is_an_answer_and_is_not_followed() {
-    let inner = Receiver::always(ok(200)).await;
+    let inner = TestReceiver::always(ok(200)).await;
     for status in ["301 Moved", "302 Found", "307 Temporary", "308 Permanent"] {
         let head = format!("location: {}\r\ncontent-length: 0\r\n", inner.url());
         let answered = post_to_receiver_that_sends(MockResponse::Bytes(http(status, &head, b""))).await;
@@ -156,7 +165,8 @@ async fn a_redirect_is_an_answer_and_is_not_followed() {
 async fn an_answer_with_odd_or_many_headers_counts() {
     for head in ["x-folded: a\r\n b\r\n".to_owned(), "x-old : 1\r\n".to_owned(), "link: </a>\r\n".repeat(120)] {
         let receiver =
-            Receiver::always(MockResponse::Bytes(http("200 OK", &format!("{head}content-length: 0\r\n"), b""))).await;
+            TestReceiver::always(MockResponse::Bytes(http("200 OK", &format!("{head}content-length: 0\r\n"), b"")))
+                .await;
         let answered = sender(TIMEOUT * 50).post(&post(&receiver.url())).await;
         assert_eq!((answered.status, answered.failure), (200, None), "{head}");
     }
@@ -166,7 +176,7 @@ async fn an_answer_with_odd_or_many_headers_counts() {
 #[tokio::test]
 async fn a_long_answer_is_cut_between_characters_and_its_connection_closed() {
     let body = format!("a{}", "é".repeat(RESPONSE_BYTES_MAX));
-    let receiver = Receiver::always(MockResponse::Bytes(http(
+    let receiver = TestReceiver::always(MockResponse::Bytes(http(
         "200 OK",
         &format!("content-length: {}\r\n", body.len()),
         body.as_bytes(),
@@ -231,7 +241,7 @@ async fn a_name_is_resolved_once_and_exactly_that_address_is_judged_and_dialled(
     if rerun_in_namespace() {
         return;
     }
-    let receiver = Receiver::always(ok(200)).await;
+    let receiver = TestReceiver::always(ok(200)).await;
     let url = format!("http://hooks.example:{}/", receiver.address.port());
     // The name is public when the endpoint is created, but no longer when it is dialled.
     let resolver = ScriptedResolver::of(&[&["8.8.8.8"], &["127.0.0.1"]]);
@@ -256,7 +266,7 @@ async fn literal_addresses_are_judged_at_connect_and_refused_ones_of_a_name_are_
     if rerun_in_namespace() {
         return;
     }
-    let receiver = Receiver::always(ok(200)).await;
+    let receiver = TestReceiver::always(ok(200)).await;
     let port = receiver.address.port();
     let strict = sender_with(&[], TIMEOUT, ScriptedResolver::of(&[&["10.0.0.1", "127.0.0.1"]]));
     for host in ["127.0.0.1", "2130706433", "[::ffff:127.0.0.1]", "0x7f.1"] {
@@ -291,9 +301,9 @@ async fn a_name_is_refused_when_made_only_if_it_leads_to_refused_addresses_and_n
 }
 
 /// A resolver that never responds for names that begin with `hangs`, and is slow for all others.
-struct Slow(Arc<AtomicUsize>);
+struct SlowResolver(Arc<AtomicUsize>);
 
-impl Resolve for Slow {
+impl Resolve for SlowResolver {
     fn lookup(&self, name: &str) -> BoxFuture<'static, io::Result<Vec<IpAddr>>> {
         self.0.fetch_add(1, Relaxed);
         let hangs = name.starts_with("hangs");
@@ -309,19 +319,20 @@ impl Resolve for Slow {
 
 #[tokio::test]
 async fn a_name_that_hangs_is_asked_for_once_ends_at_the_deadline_and_holds_up_no_other() {
-    let receiver = Receiver::always(ok(200)).await;
+    let receiver = TestReceiver::always(ok(200)).await;
     let lookups = Arc::<AtomicUsize>::default();
-    let resolver = Box::new(Slow(lookups.clone()));
+    let resolver = Box::new(SlowResolver(lookups.clone()));
     // This is enough for two hundred connections on a busy machine.
     let timeout = 5 * TIMEOUT;
     let sender =
-        Sender::new(guard(&["127.0.0.0/8"]), timeout, &Transport::default(), resolver, Arc::new(SystemClock)).unwrap();
+        HttpSender::new(guard(&["127.0.0.0/8"]), timeout, &TransportConfig::default(), resolver, Arc::new(SystemClock))
+            .unwrap();
     let url = |name: &str| format!("http://{name}.example:{}/", receiver.address.port());
     let (hangs, answers) = (url("hangs"), url("answers"));
     let (hanging, answering) = (post(&hangs), post(&answers));
     let all = join_all((0..400).map(|number| sender.post(if number % 2 == 0 { &hanging } else { &answering }))).await;
     for (number, answered) in all.into_iter().enumerate() {
-        let failure = (number % 2 == 0).then_some(Failure::NoResponse(timeout));
+        let failure = (number % 2 == 0).then_some(AttemptFailure::NoResponse(timeout));
         assert_eq!(answered.failure, failure);
     }
     assert_eq!(lookups.load(Relaxed), 2, "those that need a name at the same time share the lookup");
@@ -330,16 +341,22 @@ async fn a_name_that_hangs_is_asked_for_once_ends_at_the_deadline_and_holds_up_n
 /// Hanging DNS lookups must not use up all lookup permits, or make creating an endpoint outlast its caller's timeout.
 #[tokio::test]
 async fn an_application_whose_names_hang_holds_up_its_own_lookups_only() {
-    let receiver = Receiver::always(ok(200)).await;
-    let resolver = Box::new(Slow(Arc::default()));
-    let sender =
-        Sender::new(guard(&["127.0.0.0/8"]), 10 * TIMEOUT, &Transport::default(), resolver, Arc::new(SystemClock))
-            .unwrap();
+    let receiver = TestReceiver::always(ok(200)).await;
+    let resolver = Box::new(SlowResolver(Arc::default()));
+    let sender = HttpSender::new(
+        guard(&["127.0.0.0/8"]),
+        10 * TIMEOUT,
+        &TransportConfig::default(),
+        resolver,
+        Arc::new(SystemClock),
+    )
+    .unwrap();
     let url = |name: &str| format!("http://{name}.example:{}/", receiver.address.port());
     let hostile: Vec<String> = (0..400).map(|number| url(&format!("hangs{number}"))).collect();
     let (other, urls) = (AppId::parse(&format!("app_{:027}", 1)).unwrap(), [1, 2, 3].map(|n| url(&format!("good{n}"))));
     let hanging = join_all(hostile.iter().map(|url| async { sender.post(&post(url)).await }));
-    let normal = join_all(urls.iter().map(|url| async { sender.post(&Post { app: other, ..post(url) }).await }));
+    let normal =
+        join_all(urls.iter().map(|url| async { sender.post(&WebhookRequest { app: other, ..post(url) }).await }));
     tokio::select! {
         biased;
         _ = hanging => panic!("they hang until their deadline"),
@@ -350,7 +367,7 @@ async fn an_application_whose_names_hang_holds_up_its_own_lookups_only() {
 
 #[tokio::test]
 async fn connections_are_used_again_and_one_that_the_receiver_closed_costs_no_attempt() {
-    let receiver = Receiver::start(|number, _| match number {
+    let receiver = TestReceiver::start(|number, _| match number {
         0 | 1 => ok(200),
         2 => match ok(200) {
             MockResponse::Bytes(bytes) => MockResponse::ThenClose(bytes, Duration::from_millis(20)),
@@ -375,7 +392,7 @@ async fn connections_are_used_again_and_one_that_the_receiver_closed_costs_no_at
 
 #[tokio::test]
 async fn idle_connections_are_closed_after_a_while() {
-    let receiver = Receiver::always(ok(204)).await;
+    let receiver = TestReceiver::always(ok(204)).await;
     let sender = sender(TIMEOUT);
     sender.post(&post(&receiver.url())).await;
     assert_eq!(receiver.open_connections(), 1);

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
 use hyper::{Request, Response, Version, body::Incoming, server::conn::http2, service::service_fn};
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use onceward_dispatch::{DirectHosts, Failure, Post, Proxy, Sender, Transport};
+use onceward_dispatch::{AttemptFailure, DirectHosts, HttpSender, OutboundProxy, TransportConfig, WebhookRequest};
 use parking_lot::Mutex;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedKey, IsCa, KeyPair, generate_simple_self_signed};
 use tokio::{
@@ -20,14 +20,14 @@ use tokio_rustls::{
 };
 
 use crate::{
-    kit::{MockResponse, Receiver, ScriptedResolver, SystemClock, guard, ok, sender},
+    kit::{MockResponse, ScriptedResolver, SystemClock, TestReceiver, guard, ok, sender},
     loopback::rerun_in_namespace,
     sending::post,
 };
 
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-fn certified(name: &str) -> CertifiedKey<KeyPair> {
+fn self_signed(name: &str) -> CertifiedKey<KeyPair> {
     generate_simple_self_signed(vec![name.to_owned()]).unwrap()
 }
 
@@ -52,19 +52,22 @@ fn tls(made: &CertifiedKey<KeyPair>, clients: Option<&CertifiedKey<KeyPair>>) ->
 }
 
 /// Returns a sender that resolves every host name to 127.0.0.1.
-fn sender_over(transport: &Transport) -> Sender {
+fn sender_over(transport: &TransportConfig) -> HttpSender {
     let resolver = Box::new(ScriptedResolver::of(&[&["127.0.0.1"]]));
-    Sender::new(guard(&["127.0.0.0/8"]), TIMEOUT, transport, resolver, Arc::new(SystemClock)).unwrap()
+    HttpSender::new(guard(&["127.0.0.0/8"]), TIMEOUT, transport, resolver, Arc::new(SystemClock)).unwrap()
 }
 
 /// Some receivers compare header names case-sensitively.
 #[tokio::test]
 async fn own_headers_keep_their_capitals() {
-    let receiver = Receiver::always(ok(200)).await;
+    let receiver = TestReceiver::always(ok(200)).await;
     let headers = vec![("X-Api-KEY", &b"1"[..]), ("x-small", b"2")];
     let sender = sender(TIMEOUT);
     for _ in 0..2 {
-        assert_eq!(sender.post(&Post { headers: headers.clone(), ..post(&receiver.url()) }).await.status, 200);
+        assert_eq!(
+            sender.post(&WebhookRequest { headers: headers.clone(), ..post(&receiver.url()) }).await.status,
+            200
+        );
     }
     for received in receiver.received() {
         for line in ["X-Api-KEY: 1", "x-small: 2", "webhook-id: msg_1"] {
@@ -75,16 +78,17 @@ async fn own_headers_keep_their_capitals() {
 
 #[tokio::test]
 async fn tls_checks_the_certificate_against_the_name_of_the_url() {
-    let made = certified("hooks.example");
+    let made = self_signed("hooks.example");
     let acceptor = TlsAcceptor::from(Arc::new(tls(&made, None)));
-    let receiver = Receiver::start_with(|_, _| ok(200), Some(acceptor)).await;
+    let receiver = TestReceiver::start_with(|_, _| ok(200), Some(acceptor)).await;
     let port = receiver.address.port();
-    let trusting = sender_over(&Transport { authorities: vec![made.cert.der().clone()], ..Transport::default() });
+    let trusting =
+        sender_over(&TransportConfig { extra_cas: vec![made.cert.der().clone()], ..TransportConfig::default() });
     let answered = trusting.post(&post(&format!("https://hooks.example:{port}/"))).await;
     assert_eq!((answered.status, answered.failure), (200, None));
-    for (sender, name) in [(&trusting, "other.example"), (&sender_over(&Transport::default()), "hooks.example")] {
+    for (sender, name) in [(&trusting, "other.example"), (&sender_over(&TransportConfig::default()), "hooks.example")] {
         let failure = sender.post(&post(&format!("https://{name}:{port}/"))).await.failure.unwrap();
-        assert!(matches!(failure, Failure::Tls(_)), "{name}: {failure}");
+        assert!(matches!(failure, AttemptFailure::Tls(_)), "{name}: {failure}");
     }
     assert_eq!(receiver.received().len(), 1);
 }
@@ -95,44 +99,46 @@ async fn the_certificate_of_a_ca_is_refused_with_its_reason() {
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let signing_key = KeyPair::generate().unwrap();
     let made = CertifiedKey { cert: params.self_signed(&signing_key).unwrap(), signing_key };
-    let receiver = Receiver::start_with(|_, _| ok(200), Some(TlsAcceptor::from(Arc::new(tls(&made, None))))).await;
-    let trusting = sender_over(&Transport { authorities: vec![made.cert.der().clone()], ..Transport::default() });
+    let receiver = TestReceiver::start_with(|_, _| ok(200), Some(TlsAcceptor::from(Arc::new(tls(&made, None))))).await;
+    let trusting =
+        sender_over(&TransportConfig { extra_cas: vec![made.cert.der().clone()], ..TransportConfig::default() });
     let answered = trusting.post(&post(&format!("https://hooks.example:{}/", receiver.address.port()))).await;
     assert!(answered.failure.as_ref().unwrap().to_string().contains("CA:FALSE"), "{answered:?}");
 }
 
 #[tokio::test]
 async fn a_body_without_a_length_may_end_without_the_goodbye_of_tls() {
-    let made = certified("hooks.example");
+    let made = self_signed("hooks.example");
     let acceptor = TlsAcceptor::from(Arc::new(tls(&made, None)));
     let answer = |_, _: &_| MockResponse::Abrupt(b"HTTP/1.1 200 OK\r\n\r\nthanks".to_vec());
-    let receiver = Receiver::start_with(answer, Some(acceptor)).await;
-    let trusting = sender_over(&Transport { authorities: vec![made.cert.der().clone()], ..Transport::default() });
+    let receiver = TestReceiver::start_with(answer, Some(acceptor)).await;
+    let trusting =
+        sender_over(&TransportConfig { extra_cas: vec![made.cert.der().clone()], ..TransportConfig::default() });
     let answered = trusting.post(&post(&format!("https://hooks.example:{}/", receiver.address.port()))).await;
     assert_eq!((answered.status, answered.failure, answered.body.as_str()), (200, None, "thanks"));
 }
 
 #[tokio::test]
 async fn a_receiver_that_asks_for_a_certificate_gets_the_one_that_is_set() {
-    let (made, mine) = (certified("hooks.example"), certified("sender.example"));
+    let (made, mine) = (self_signed("hooks.example"), self_signed("sender.example"));
     let acceptor = TlsAcceptor::from(Arc::new(tls(&made, Some(&mine))));
-    let receiver = Receiver::start_with(|_, _| ok(200), Some(acceptor)).await;
+    let receiver = TestReceiver::start_with(|_, _| ok(200), Some(acceptor)).await;
     let url = format!("https://hooks.example:{}/", receiver.address.port());
-    let plain = Transport { authorities: vec![made.cert.der().clone()], ..Transport::default() };
+    let plain = TransportConfig { extra_cas: vec![made.cert.der().clone()], ..TransportConfig::default() };
     let provider = onceward_tls::provider();
     let client = sign::CertifiedKey::from_der(vec![mine.cert.der().clone()], key(&mine), &provider).unwrap();
     let client = Arc::new(SingleCertAndKey::from(client));
-    let known = sender_over(&Transport { client: Some(client), ..plain.clone() }).post(&post(&url)).await;
+    let known = sender_over(&TransportConfig { client: Some(client), ..plain.clone() }).post(&post(&url)).await;
     assert_eq!((known.status, known.failure), (200, None));
     let unknown = sender_over(&plain).post(&post(&url)).await;
     assert!(unknown.failure.is_some() && unknown.status == 0, "{unknown:?}");
     assert_eq!(receiver.received().len(), 1);
 }
 
-type Seen = Arc<Mutex<Vec<(Version, String, String, Bytes)>>>;
+type SeenRequests = Arc<Mutex<Vec<(Version, String, String, Bytes)>>>;
 
 /// A receiver that speaks only HTTP/2.
-async fn speaking_http2(tls: ServerConfig, seen: Seen) -> SocketAddr {
+async fn start_http2_receiver(tls: ServerConfig, seen: SeenRequests) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let (address, acceptor) = (listener.local_addr().unwrap(), TlsAcceptor::from(Arc::new(tls)));
     tokio::spawn(async move {
@@ -163,16 +169,18 @@ async fn a_receiver_may_choose_http2_and_its_connection_is_used_again() {
     if rerun_in_namespace() {
         return;
     }
-    let made = certified("hooks.example");
+    let made = self_signed("hooks.example");
     let mut config = tls(&made, None);
     config.alpn_protocols = vec![b"h2".to_vec()];
-    let seen = Seen::default();
-    let address = speaking_http2(config, seen.clone()).await;
+    let seen = SeenRequests::default();
+    let address = start_http2_receiver(config, seen.clone()).await;
     let url = format!("https://hooks.example:{}/hook?q=1", address.port());
-    let transport = Transport { authorities: vec![made.cert.der().clone()], http2: true, ..Transport::default() };
+    let transport =
+        TransportConfig { extra_cas: vec![made.cert.der().clone()], http2: true, ..TransportConfig::default() };
     let resolver = ScriptedResolver::of(&[&["127.0.0.1"], &["127.0.0.2"]]);
     let sender =
-        Sender::new(guard(&["127.0.0.1/32"]), TIMEOUT, &transport, Box::new(resolver), Arc::new(SystemClock)).unwrap();
+        HttpSender::new(guard(&["127.0.0.1/32"]), TIMEOUT, &transport, Box::new(resolver), Arc::new(SystemClock))
+            .unwrap();
     for _ in 0..3 {
         // A second connection would need another address, which is refused.
         let answered = sender.post(&post(&url)).await;
@@ -180,7 +188,7 @@ async fn a_receiver_may_choose_http2_and_its_connection_is_used_again() {
     }
     let expected = (Version::HTTP_2, url.clone(), "msg_1".to_owned(), Bytes::from_static(b"{\"a\": 1}"));
     assert_eq!(*seen.lock(), vec![expected; 3]);
-    let only_http1 = sender_over(&Transport { http2: false, ..transport }).post(&post(&url)).await;
+    let only_http1 = sender_over(&TransportConfig { http2: false, ..transport }).post(&post(&url)).await;
     assert!(only_http1.failure.is_some(), "{only_http1:?}");
 }
 
@@ -242,10 +250,10 @@ async fn with_a_proxy_every_delivery_goes_through_it_and_it_resolves_the_names()
     if rerun_in_namespace() {
         return;
     }
-    let made = certified("hooks.example");
-    let plain = Receiver::always(ok(200)).await;
+    let made = self_signed("hooks.example");
+    let plain = TestReceiver::always(ok(200)).await;
     let acceptor = TlsAcceptor::from(Arc::new(tls(&made, None)));
-    let secured = Receiver::start_with(|_, _| ok(200), Some(acceptor)).await;
+    let secured = TestReceiver::start_with(|_, _| ok(200), Some(acceptor)).await;
     // "ann:secret" in Base64, lower-cased.
     for (scheme, who) in [("http", "basic yw5uonnly3jlda=="), ("socks5", "ann:secret")] {
         for (receiver, url, wanted) in [
@@ -254,12 +262,13 @@ async fn with_a_proxy_every_delivery_goes_through_it_and_it_resolves_the_names()
         ] {
             let asked = Arc::<Mutex<Vec<String>>>::default();
             let address = proxy(receiver.address, scheme == "socks5", asked.clone()).await;
-            let proxy = Proxy::parse(&format!("{scheme}://ann:secret@{address}"));
+            let proxy = OutboundProxy::parse(&format!("{scheme}://ann:secret@{address}"));
             assert!(proxy.is_some());
-            let transport = Transport { authorities: vec![made.cert.der().clone()], proxy, ..Transport::default() };
+            let transport =
+                TransportConfig { extra_cas: vec![made.cert.der().clone()], proxy, ..TransportConfig::default() };
             // This resolver fails for every name.
             let resolver = Box::new(ScriptedResolver::default());
-            let sender = Sender::new(guard(&[]), TIMEOUT, &transport, resolver, Arc::new(SystemClock)).unwrap();
+            let sender = HttpSender::new(guard(&[]), TIMEOUT, &transport, resolver, Arc::new(SystemClock)).unwrap();
             assert!(sender.check_url(url).await.is_ok());
             for _ in 0..2 {
                 let answered = sender.post(&post(url)).await;
@@ -274,14 +283,16 @@ async fn with_a_proxy_every_delivery_goes_through_it_and_it_resolves_the_names()
 
 #[tokio::test]
 async fn a_host_that_bypasses_the_proxy_meets_the_guard() {
-    let (receiver, asked) = (Receiver::always(ok(200)).await, Arc::<Mutex<Vec<String>>>::default());
-    let proxy = Proxy::parse(&format!("http://ann:secret@{}", proxy(receiver.address, false, asked.clone()).await));
+    let (receiver, asked) = (TestReceiver::always(ok(200)).await, Arc::<Mutex<Vec<String>>>::default());
+    let proxy =
+        OutboundProxy::parse(&format!("http://ann:secret@{}", proxy(receiver.address, false, asked.clone()).await));
     let no_proxy = Vec::from_iter(DirectHosts::parse("corp.example"));
-    let (transport, port) = (Transport { proxy, no_proxy, ..Transport::default() }, receiver.address.port());
+    let (transport, port) =
+        (TransportConfig { proxy, no_proxy, ..TransportConfig::default() }, receiver.address.port());
     let (inner, outer) = (format!("http://ops.corp.example:{port}/"), format!("http://shop.example:{port}/"));
     for (allowed, status) in [(&[][..], 0), (&["127.0.0.0/8"], 200)] {
         let resolver = Box::new(ScriptedResolver::of(&[&[&receiver.address.ip().to_string()]]));
-        let sender = Sender::new(guard(allowed), TIMEOUT, &transport, resolver, Arc::new(SystemClock)).unwrap();
+        let sender = HttpSender::new(guard(allowed), TIMEOUT, &transport, resolver, Arc::new(SystemClock)).unwrap();
         assert_eq!(
             (sender.check_url(&inner).await.is_ok(), sender.post(&post(&inner)).await.status),
             (status == 200, status)
@@ -293,14 +304,17 @@ async fn a_host_that_bypasses_the_proxy_meets_the_guard() {
 
 #[tokio::test]
 async fn a_proxy_that_refuses_or_is_gone_is_named_as_the_cause() {
-    let refusing = Receiver::start(|_, _| ok(403)).await;
-    let gone = Receiver::always(ok(200)).await.address;
+    let refusing = TestReceiver::start(|_, _| ok(403)).await;
+    let gone = TestReceiver::always(ok(200)).await.address;
     for address in [refusing.address, gone] {
         for scheme in ["http", "socks5"] {
-            let proxy = Proxy::parse(&format!("{scheme}://{address}"));
-            let sender = sender_over(&Transport { proxy, ..Transport::default() });
+            let proxy = OutboundProxy::parse(&format!("{scheme}://{address}"));
+            let sender = sender_over(&TransportConfig { proxy, ..TransportConfig::default() });
             let failure = sender.post(&post("http://hooks.example/")).await.failure.unwrap();
-            assert!(matches!(failure, Failure::Proxy | Failure::NoResponse(_)), "{scheme} {address}: {failure}");
+            assert!(
+                matches!(failure, AttemptFailure::Proxy | AttemptFailure::NoResponse(_)),
+                "{scheme} {address}: {failure}"
+            );
         }
     }
 }

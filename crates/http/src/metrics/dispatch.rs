@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-use onceward_dispatch::{Backlog, DispatchStats, LAG_BOUNDS_MS};
+use onceward_dispatch::{DispatchStats, InboxBacklog, LAG_BOUNDS_MS};
 use prometheus_client::{
     encoding::{EncodeMetric, MetricEncoder, NoLabelSet},
     metrics::{
@@ -61,8 +61,8 @@ pub fn registry(stats: &DispatchStats) -> Registry {
 }
 
 /// Builds a registry of the `onceward_inbox_*` metrics from these backlogs.
-pub fn of_inboxes(backlogs: &[Backlog]) -> Registry {
-    let gauges = |value: fn(&Backlog) -> u64| {
+pub fn of_inboxes(backlogs: &[InboxBacklog]) -> Registry {
+    let gauges = |value: fn(&InboxBacklog) -> u64| {
         let family = Family::<[(&str, String); 1], Gauge>::default();
         for backlog in backlogs {
             family.get_or_create(&[("inbox", backlog.inbox.to_string())]).set(value(backlog).cast_signed());

@@ -3,7 +3,7 @@
 
 use std::{fs, path::Path, time::Duration};
 
-use onceward_dispatch::{DispatchConfig, Transport};
+use onceward_dispatch::{DispatchConfig, TransportConfig};
 use onceward_settings::{Expiry, Override, Settings, Sources, effective, load};
 
 const EXAMPLE: &str = include_str!("../../../../cluster/onceward.example.toml");
@@ -262,10 +262,10 @@ fn what_is_wrong_is_named_with_what_is_allowed() {
 
 #[test]
 fn webhooks_are_dispatched_as_it_is_set_and_by_default_as_the_dispatcher_would() {
-    let standard = Settings::default().webhooks.dispatch(Transport::default());
+    let standard = Settings::default().webhooks.dispatch(TransportConfig::default());
     assert_eq!(format!("{standard:?}"), format!("{:?}", DispatchConfig::default()));
     let file = "[webhooks]\nretry_schedule_ms = [1, 2000]\nallow_private = [\"127.0.0.0/8\"]\nhttps_only = true";
-    let set = from_file(file).unwrap().webhooks.dispatch(Transport::default());
+    let set = from_file(file).unwrap().webhooks.dispatch(TransportConfig::default());
     assert_eq!(set.schedule, [Duration::from_millis(1), Duration::from_secs(2)]);
     let ranges = set.guard.allow.iter().map(ToString::to_string);
     assert_eq!((ranges.collect::<Vec<_>>(), set.guard.https_only), (vec!["127.0.0.0/8".to_owned()], true));

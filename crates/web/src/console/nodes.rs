@@ -9,7 +9,7 @@ use std::{
 use bytes::Bytes;
 use onceward_api::{limits::refusal_list, now_ms, webhooks::token_renewal};
 use onceward_core::{cluster::NodeId, codec, format::Capability, webhooks::Inbox};
-use onceward_dispatch::{Backlog, Dispatch, FailingEndpoint};
+use onceward_dispatch::{DispatchService, FailingEndpoint, InboxBacklog};
 use onceward_gateway::proxy::{
     receiving::inboxes::{Refusals, Verifications},
     traffic::ByRoute,
@@ -49,7 +49,7 @@ enum NodeQuery {
 pub struct GatesReport {
     pub last_hour: ByRoute,
     pub verifications: Vec<Verifications>,
-    pub backlogs: Vec<Backlog>,
+    pub backlogs: Vec<InboxBacklog>,
 }
 
 /// One node's status: its disk, its queues and its replicas.
@@ -143,7 +143,7 @@ fn gates_here(console: &Console) -> GatesReport {
 /// Returns all failing endpoints that this node knows. The list isn't truncated, because any number of them may have
 /// been deleted since.
 fn failing_here(console: &Console) -> Vec<FailingEndpoint> {
-    console.api.dispatch.get().map(Dispatch::failing).unwrap_or_default()
+    console.api.dispatch.get().map(DispatchService::failing).unwrap_or_default()
 }
 
 async fn query_all_nodes<T: DeserializeOwned>(console: &Console, query: NodeQuery) -> BTreeMap<NodeId, T> {

@@ -16,10 +16,10 @@ use std::{
 
 use futures::future::BoxFuture;
 use onceward_core::seams::{Clock, Entropy};
-use onceward_dispatch::{Dispatch, DispatchConfig, Feed, Guard, Resolve, Sender, Transport};
+use onceward_dispatch::{DispatchConfig, DispatchService, HttpSender, Resolve, ShardFeed, SsrfGuard, TransportConfig};
 use parking_lot::Mutex;
-pub use receiver::{MockResponse, Received, Receiver, ok};
-pub use shard::{Fault, Shard, acme, secret};
+pub use receiver::{CapturedRequest, MockResponse, TestReceiver, ok};
+pub use shard::{FakeShard, ReportFault, acme, secret};
 use tokio::time::{Instant, sleep};
 
 pub struct SystemClock;
@@ -59,27 +59,28 @@ impl Resolve for ScriptedResolver {
     }
 }
 
-pub fn guard(allow: &[&str]) -> Guard {
-    Guard { allow: allow.iter().map(|range| range.parse().unwrap()).collect(), https_only: false }
+pub fn guard(allow: &[&str]) -> SsrfGuard {
+    SsrfGuard { allow: allow.iter().map(|range| range.parse().unwrap()).collect(), https_only: false }
 }
 
 /// A sender that may reach loopback addresses.
-pub fn sender(timeout: Duration) -> Sender {
+pub fn sender(timeout: Duration) -> HttpSender {
     sender_with(&["127.0.0.0/8"], timeout, ScriptedResolver::default())
 }
 
-pub fn sender_with(allow: &[&str], timeout: Duration, resolver: ScriptedResolver) -> Sender {
-    Sender::new(guard(allow), timeout, &Transport::default(), Box::new(resolver), Arc::new(SystemClock)).unwrap()
+pub fn sender_with(allow: &[&str], timeout: Duration, resolver: ScriptedResolver) -> HttpSender {
+    HttpSender::new(guard(allow), timeout, &TransportConfig::default(), Box::new(resolver), Arc::new(SystemClock))
+        .unwrap()
 }
 
 /// A deterministic source of distinct nonces. It panics on the next `panics` calls.
 #[derive(Default)]
-pub struct Counting {
+pub struct CountingEntropy {
     count: AtomicUsize,
     pub panics: AtomicUsize,
 }
 
-impl Entropy for Counting {
+impl Entropy for CountingEntropy {
     fn nonce(&self) -> u128 {
         let panics = self.panics.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1));
         assert!(panics.is_err(), "asked to by a test");
@@ -97,17 +98,27 @@ pub fn config() -> DispatchConfig {
     }
 }
 
-pub async fn dispatch(shard: &Arc<Shard>, config: DispatchConfig) -> Dispatch {
-    dispatch_with(shard, config, Arc::<Counting>::default()).await
+pub async fn dispatch(shard: &Arc<FakeShard>, config: DispatchConfig) -> DispatchService {
+    dispatch_with(shard, config, Arc::<CountingEntropy>::default()).await
 }
 
-pub async fn dispatch_with(shard: &Arc<Shard>, config: DispatchConfig, entropy: Arc<Counting>) -> Dispatch {
+pub async fn dispatch_with(
+    shard: &Arc<FakeShard>,
+    config: DispatchConfig,
+    entropy: Arc<CountingEntropy>,
+) -> DispatchService {
     dispatch_over(vec![shard.clone()], config, entropy).await
 }
 
-pub async fn dispatch_over(shards: Vec<Arc<Shard>>, config: DispatchConfig, entropy: Arc<Counting>) -> Dispatch {
-    let feeds = shards.into_iter().map(|shard| shard as Arc<dyn Feed>).collect();
-    Dispatch::start(config, feeds, Box::new(ScriptedResolver::default()), Arc::new(SystemClock), entropy).await.unwrap()
+pub async fn dispatch_over(
+    shards: Vec<Arc<FakeShard>>,
+    config: DispatchConfig,
+    entropy: Arc<CountingEntropy>,
+) -> DispatchService {
+    let feeds = shards.into_iter().map(|shard| shard as Arc<dyn ShardFeed>).collect();
+    DispatchService::start(config, feeds, Box::new(ScriptedResolver::default()), Arc::new(SystemClock), entropy)
+        .await
+        .unwrap()
 }
 
 /// Waits until `done` is true, for at most ten seconds.

@@ -45,7 +45,7 @@ pub fn ok(status: u16) -> MockResponse {
 }
 
 #[derive(Debug, Clone)]
-pub struct Received {
+pub struct CapturedRequest {
     pub at: Instant,
     pub request_line: String,
     /// The raw request head.
@@ -56,47 +56,49 @@ pub struct Received {
 }
 
 #[derive(Default)]
-struct Log {
-    received: Mutex<Vec<Received>>,
+struct RequestLog {
+    received: Mutex<Vec<CapturedRequest>>,
     connections: AtomicUsize,
     open: AtomicUsize,
 }
 
-pub struct Receiver {
+pub struct TestReceiver {
     pub address: SocketAddr,
-    log: Arc<Log>,
+    log: Arc<RequestLog>,
     accepting: AbortHandle,
 }
 
-type Behaviour = dyn Fn(usize, &Received) -> MockResponse + Send + Sync;
+type Behaviour = dyn Fn(usize, &CapturedRequest) -> MockResponse + Send + Sync;
 
-impl Receiver {
+impl TestReceiver {
     /// Starts a receiver that calls `behaviour` with each request and its number, counted from 0.
-    pub async fn start(behaviour: impl Fn(usize, &Received) -> MockResponse + Send + Sync + 'static) -> Receiver {
-        Receiver::start_with(behaviour, None).await
+    pub async fn start(
+        behaviour: impl Fn(usize, &CapturedRequest) -> MockResponse + Send + Sync + 'static,
+    ) -> TestReceiver {
+        TestReceiver::start_with(behaviour, None).await
     }
 
     pub async fn start_with(
-        behaviour: impl Fn(usize, &Received) -> MockResponse + Send + Sync + 'static,
+        behaviour: impl Fn(usize, &CapturedRequest) -> MockResponse + Send + Sync + 'static,
         tls: Option<TlsAcceptor>,
-    ) -> Receiver {
+    ) -> TestReceiver {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let log = Arc::<Log>::default();
+        let log = Arc::<RequestLog>::default();
         let behaviour: Arc<Behaviour> = Arc::new(behaviour);
         let accepting = tokio::spawn(accept(listener, log.clone(), behaviour, tls)).abort_handle();
-        Receiver { address, log, accepting }
+        TestReceiver { address, log, accepting }
     }
 
-    pub async fn always(answer: MockResponse) -> Receiver {
-        Receiver::start(move |_, _| answer.clone()).await
+    pub async fn always(answer: MockResponse) -> TestReceiver {
+        TestReceiver::start(move |_, _| answer.clone()).await
     }
 
     pub fn url(&self) -> String {
         format!("http://{}/hook", self.address)
     }
 
-    pub fn received(&self) -> Vec<Received> {
+    pub fn received(&self) -> Vec<CapturedRequest> {
         self.log.received.lock().clone()
     }
 
@@ -109,13 +111,13 @@ impl Receiver {
     }
 }
 
-impl Drop for Receiver {
+impl Drop for TestReceiver {
     fn drop(&mut self) {
         self.accepting.abort();
     }
 }
 
-async fn accept(listener: TcpListener, log: Arc<Log>, behaviour: Arc<Behaviour>, tls: Option<TlsAcceptor>) {
+async fn accept(listener: TcpListener, log: Arc<RequestLog>, behaviour: Arc<Behaviour>, tls: Option<TlsAcceptor>) {
     while let Ok((stream, _)) = listener.accept().await {
         stream.set_nodelay(true).unwrap();
         log.connections.fetch_add(1, Relaxed);
@@ -148,7 +150,7 @@ impl Stream for TcpStream {
 
 impl Stream for tokio_rustls::server::TlsStream<TcpStream> {}
 
-async fn serve(mut stream: impl Stream, log: &Log, behaviour: &Behaviour) -> io::Result<()> {
+async fn serve(mut stream: impl Stream, log: &RequestLog, behaviour: &Behaviour) -> io::Result<()> {
     loop {
         let received = read_request(&mut stream).await?;
         let number = {
@@ -195,7 +197,7 @@ async fn serve(mut stream: impl Stream, log: &Log, behaviour: &Behaviour) -> io:
     }
 }
 
-async fn read_request(stream: &mut impl Stream) -> io::Result<Received> {
+async fn read_request(stream: &mut impl Stream) -> io::Result<CapturedRequest> {
     let mut bytes = Vec::new();
     let head_len = loop {
         if let Some(at) = bytes.windows(4).position(|window| window == b"\r\n\r\n") {
@@ -220,5 +222,5 @@ async fn read_request(stream: &mut impl Stream) -> io::Result<Received> {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
     }
-    Ok(Received { at: Instant::now(), request_line, head, headers, body: bytes.split_off(head_len) })
+    Ok(CapturedRequest { at: Instant::now(), request_line, head, headers, body: bytes.split_off(head_len) })
 }

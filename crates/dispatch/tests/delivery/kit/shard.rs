@@ -26,7 +26,7 @@ use onceward_core::{
     webhooks::*,
 };
 use onceward_core_kit::MemoryRows;
-use onceward_dispatch::{Feed, Recorded, Touched};
+use onceward_dispatch::{ChangedEndpoints, RecordResult, ShardFeed};
 use parking_lot::Mutex;
 use tokio::{
     sync::{Notify, watch},
@@ -35,7 +35,7 @@ use tokio::{
 
 const DAY_US: u64 = 86_400_000_000;
 
-pub struct Shard {
+pub struct FakeShard {
     state: Mutex<(Machine, MemoryRows)>,
     began: Instant,
     /// How far a test has advanced the shard clock, in microseconds.
@@ -46,7 +46,7 @@ pub struct Shard {
     touched: Mutex<HashSet<EndpointKey>>,
     came: Notify,
     /// The faults to inject into the next reports, one each. Later reports are applied normally.
-    pub meets: Mutex<VecDeque<Fault>>,
+    pub report_faults: Mutex<VecDeque<ReportFault>>,
     pub reports: AtomicUsize,
     /// The number of reads of the shard's rows.
     pub reads: AtomicUsize,
@@ -54,22 +54,22 @@ pub struct Shard {
 
 /// A failure to inject when a batch of outcomes is written.
 #[derive(Debug, Clone, Copy)]
-pub enum Fault {
+pub enum ReportFault {
     Refused,
     /// The batch is applied, but the dispatcher gets an unknown result.
     AppliedUnknown,
 }
 
-impl Shard {
+impl FakeShard {
     /// A shard that this node leads, with the application `acme`.
-    pub fn leading() -> Arc<Shard> {
-        let shard = Shard::new();
+    pub fn leading() -> Arc<FakeShard> {
+        let shard = FakeShard::new();
         shard.term.send_replace(Some(1));
         shard
     }
 
-    pub fn new() -> Arc<Shard> {
-        let shard = Arc::new(Shard {
+    pub fn new() -> Arc<FakeShard> {
+        let shard = Arc::new(FakeShard {
             state: Mutex::new((Machine::new(ShardId(1)), MemoryRows::default())),
             began: Instant::now(),
             ahead_us: AtomicU64::new(0),
@@ -77,7 +77,7 @@ impl Shard {
             leads: AtomicBool::new(true),
             touched: Mutex::default(),
             came: Notify::new(),
-            meets: Mutex::default(),
+            report_faults: Mutex::default(),
             reports: AtomicUsize::new(0),
             reads: AtomicUsize::new(0),
         });
@@ -201,7 +201,7 @@ impl Shard {
     }
 }
 
-impl Feed for Shard {
+impl ShardFeed for FakeShard {
     fn shard(&self) -> ShardId {
         ShardId(1)
     }
@@ -229,12 +229,12 @@ impl Feed for Shard {
         Some(ShardTime(1_000_000 + self.began.elapsed().as_micros() as u64 + self.ahead_us.load(Relaxed)))
     }
 
-    fn touched(&self) -> BoxFuture<'_, Touched> {
+    fn changed_endpoints(&self) -> BoxFuture<'_, ChangedEndpoints> {
         Box::pin(async {
             loop {
                 let touched = std::mem::take(&mut *self.touched.lock());
                 if !touched.is_empty() {
-                    return Touched::Endpoints(touched);
+                    return ChangedEndpoints::Endpoints(touched);
                 }
                 self.came.notified().await;
             }
@@ -246,17 +246,17 @@ impl Feed for Shard {
         read(&self.state.lock().1)
     }
 
-    fn record(&self, report: RecordOutcomes, _: Instant) -> BoxFuture<'_, Recorded> {
+    fn record(&self, report: RecordOutcomes, _: Instant) -> BoxFuture<'_, RecordResult> {
         self.reports.fetch_add(1, Relaxed);
         Box::pin(async move {
             // A log entry takes about this long.
             tokio::time::sleep(std::time::Duration::from_millis(2)).await;
-            let fault = self.meets.lock().pop_front();
-            if self.term.borrow().is_none() || matches!(fault, Some(Fault::Refused)) {
-                return Recorded::NotApplied;
+            let fault = self.report_faults.lock().pop_front();
+            if self.term.borrow().is_none() || matches!(fault, Some(ReportFault::Refused)) {
+                return RecordResult::NotApplied;
             }
             self.apply(Command::RecordOutcomes(report));
-            if fault.is_some() { Recorded::Unknown } else { Recorded::Applied }
+            if fault.is_some() { RecordResult::Unknown } else { RecordResult::Applied }
         })
     }
 }

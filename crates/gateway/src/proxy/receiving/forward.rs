@@ -14,7 +14,7 @@ use onceward_core::{
     system::Gate,
     webhooks::{Inbox, bounds::RESPONSE_BYTES_MAX},
 };
-use onceward_dispatch::{InboxEvent, InboxLimits, Unanswered, Upstreams};
+use onceward_dispatch::{ForwardError, InboxEvent, InboxForwarder, InboxLimits};
 use onceward_schemes::{
     signature::{Content, Wrong},
     token::hide,
@@ -41,7 +41,7 @@ impl GateUpstreams {
     }
 }
 
-impl Upstreams for GateUpstreams {
+impl InboxForwarder for GateUpstreams {
     fn limits(&self, inbox: &Inbox) -> Option<InboxLimits> {
         let (gates, (gate, name)) = (self.0.upgrade()?.api.service.gates_here()?, inbox.names());
         let gate = gates.named(gate)?;
@@ -61,20 +61,20 @@ impl Upstreams for GateUpstreams {
         &'a self,
         inbox: &'a Inbox,
         event: InboxEvent,
-    ) -> BoxFuture<'a, Result<Response<Bytes>, Unanswered>> {
+    ) -> BoxFuture<'a, Result<Response<Bytes>, ForwardError>> {
         Box::pin(async move {
-            let gateway = self.0.upgrade().ok_or_else(|| Unanswered::unsent("the node is stopping"))?;
+            let gateway = self.0.upgrade().ok_or_else(|| ForwardError::unsent("the node is stopping"))?;
             forward(&gateway, inbox, event).await
         })
     }
 }
 
-async fn forward(gateway: &Gateway, inbox: &Inbox, event: InboxEvent) -> Result<Response<Bytes>, Unanswered> {
+async fn forward(gateway: &Gateway, inbox: &Inbox, event: InboxEvent) -> Result<Response<Bytes>, ForwardError> {
     let (gates, (gate, name)) = (gateway.api.service.gates_here(), inbox.names());
-    let gates = gates.ok_or_else(|| Unanswered::unsent("this node doesn't know its gates yet"))?;
-    let gate = gates.named(gate).ok_or_else(|| Unanswered::unsent(format!("there is no gate {gate}")))?;
+    let gates = gates.ok_or_else(|| ForwardError::unsent("this node doesn't know its gates yet"))?;
+    let gate = gates.named(gate).ok_or_else(|| ForwardError::unsent(format!("there is no gate {gate}")))?;
     let Destination { route, spec, signer, secrets, target, other_target } =
-        Destination::of(&event, (&gate.spec, name), &gateway.api.vault, &gates).map_err(Unanswered::unsent)?;
+        Destination::of(&event, (&gate.spec, name), &gateway.api.vault, &gates).map_err(ForwardError::unsent)?;
     let token = signer.scheme.token.as_ref().zip(secrets.first().map(|number| &signer.secrets[*number]));
     let keys: Vec<_> = secrets.iter().map(|number| signer.keys[*number].clone()).collect();
     let signed = |mut target: String| {
@@ -95,9 +95,9 @@ async fn forward(gateway: &Gateway, inbox: &Inbox, event: InboxEvent) -> Result<
         headers::frame(&mut headers, &Method::POST, &body);
         Ok::<_, String>(request_to(&Method::POST, &uri, headers, body))
     };
-    let mut response = call(gateway, gate, route, signed(target).map_err(Unanswered::unsent)?).await?;
+    let mut response = call(gateway, gate, route, signed(target).map_err(ForwardError::unsent)?).await?;
     if let Some(other) = other_target.filter(|_| matches!(response.status().as_u16(), 300..400 | 404 | 405)) {
-        response = call(gateway, gate, route, signed(other).map_err(Unanswered::unsent)?).await?;
+        response = call(gateway, gate, route, signed(other).map_err(ForwardError::unsent)?).await?;
     }
     if let Some((_, secret)) = token {
         hide(response.body_mut(), secret);
@@ -123,14 +123,14 @@ async fn call(
     gate: &Gate,
     route: &RouteSpec,
     request: Request<Body>,
-) -> Result<Response<BytesMut>, Unanswered> {
+) -> Result<Response<BytesMut>, ForwardError> {
     let target = gateway
         .target(gate, route)
-        .map_err(|_| Unanswered::unsent("gates.upstreams of this node doesn't allow the upstream"))?;
+        .map_err(|_| ForwardError::unsent("gates.upstreams of this node doesn't allow the upstream"))?;
     let response = gateway.upstreams.pass(&target, request).await.map_err(|error| match error {
-        CallError::NotSent => Unanswered::unsent("the upstream can't be reached; the node's log says why"),
+        CallError::NotSent => ForwardError::unsent("the upstream can't be reached; the node's log says why"),
         CallError::Lost | CallError::BrokenRequest | CallError::Unmetered => {
-            Unanswered { why: "the upstream didn't answer; the node's log says why".to_owned(), was_sent: true }
+            ForwardError { why: "the upstream didn't answer; the node's log says why".to_owned(), was_sent: true }
         }
     })?;
     let ((head, mut body), mut kept) = (response.into_parts(), BytesMut::new());

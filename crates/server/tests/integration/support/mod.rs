@@ -36,7 +36,7 @@ use onceward_core::{
         AppView, ListPage, PageRequest, RecordOutcomes, ValidatedTypes, WebhookAnswer, WebhookQuery, WebhookReply,
     },
 };
-use onceward_dispatch::Guard;
+use onceward_dispatch::SsrfGuard;
 use onceward_http::Edge;
 use onceward_server::Frontends;
 use onceward_settings::{List, Permission, Role, Secret, Settings, TokenSettings};
@@ -655,7 +655,8 @@ pub fn api() -> Api {
 }
 
 pub fn api_with(settings: &Settings) -> Api {
-    let guard = Guard { allow: settings.webhooks.allow_private.0.clone(), https_only: settings.webhooks.https_only };
+    let guard =
+        SsrfGuard { allow: settings.webhooks.allow_private.0.clone(), https_only: settings.webhooks.https_only };
     api_over(settings, Arc::new(WithoutNames(guard)))
 }
 
@@ -706,7 +707,7 @@ fn api_over(settings: &Settings, guard: Arc<dyn UrlGuard>) -> Api {
 }
 
 /// A URL guard that checks URLs without DNS lookups.
-struct WithoutNames(Guard);
+struct WithoutNames(SsrfGuard);
 
 impl UrlGuard for WithoutNames {
     fn check<'a>(&'a self, url: &'a str) -> BoxFuture<'a, Result<(), String>> {

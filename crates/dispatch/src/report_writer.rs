@@ -11,27 +11,27 @@ use tokio::{
 };
 
 use crate::{
-    attempt::Node,
-    bounds::{RECORD_AGAIN_MAX, RECORD_AGAIN_MIN, RECORD_TIMEOUT},
-    dispatcher::Signal,
-    feed::{Feed, Recorded},
+    attempt::DispatchContext,
+    bounds::{RECORD_BACKOFF_MAX, RECORD_BACKOFF_MIN, RECORD_TIMEOUT},
+    dispatcher::DispatcherEvent,
+    feed::{RecordResult, ShardFeed},
 };
 
 /// The task that writes one batch of outcomes. It notifies the dispatcher of the result on drop, so also after a panic.
-pub(crate) struct Recording {
-    actor: ActorRef<Signal>,
+pub(crate) struct ReportWriter {
+    actor: ActorRef<DispatcherEvent>,
     applied: bool,
 }
 
-impl Recording {
-    pub(crate) fn new(actor: ActorRef<Signal>) -> Recording {
-        Recording { actor, applied: false }
+impl ReportWriter {
+    pub(crate) fn new(actor: ActorRef<DispatcherEvent>) -> ReportWriter {
+        ReportWriter { actor, applied: false }
     }
 
     pub(crate) async fn run(
         mut self,
-        node: Arc<Node>,
-        feed: Arc<dyn Feed>,
+        node: Arc<DispatchContext>,
+        feed: Arc<dyn ShardFeed>,
         term: u64,
         terms: watch::Receiver<Option<u64>>,
         outcomes: Vec<DeliveryOutcome>,
@@ -43,26 +43,26 @@ impl Recording {
             retention_us: micros(node.config.retention),
             wall_ms: node.clock.wall_ms(),
         };
-        let mut backoff = RECORD_AGAIN_MIN;
+        let mut backoff = RECORD_BACKOFF_MIN;
         while *terms.borrow() == Some(term) {
             match feed.record(report.clone(), Instant::now() + RECORD_TIMEOUT).await {
-                Recorded::Applied => {
+                RecordResult::Applied => {
                     node.stats.reports.add(1);
                     node.stats.outcomes_recorded.add(count);
                     self.applied = true;
                     return;
                 }
                 // Retrying is safe, because outcomes that are already recorded are ignored.
-                Recorded::NotApplied | Recorded::Unknown => sleep(backoff).await,
+                RecordResult::NotApplied | RecordResult::Unknown => sleep(backoff).await,
             }
-            backoff = (backoff * 2).min(RECORD_AGAIN_MAX);
+            backoff = (backoff * 2).min(RECORD_BACKOFF_MAX);
         }
     }
 }
 
-impl Drop for Recording {
+impl Drop for ReportWriter {
     fn drop(&mut self) {
-        let _ = self.actor.cast(Signal::Recorded { applied: self.applied });
+        let _ = self.actor.cast(DispatcherEvent::Recorded { applied: self.applied });
     }
 }
 

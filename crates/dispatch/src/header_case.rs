@@ -14,7 +14,7 @@ use tokio::io::{AsyncWriteExt, duplex};
 
 /// Returns request extensions that make hyper write `names` in their original case. They are empty if all names are
 /// lower-case.
-pub(crate) async fn spelling(names: impl Iterator<Item = &str> + Clone) -> Extensions {
+pub(crate) async fn header_case_extensions(names: impl Iterator<Item = &str> + Clone) -> Extensions {
     if !names.clone().any(|name| name.bytes().any(|byte| byte.is_ascii_uppercase())) {
         return Extensions::new();
     }

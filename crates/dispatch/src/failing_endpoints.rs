@@ -10,7 +10,7 @@ use onceward_core::{
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use crate::bounds::{RECALL_PAGE, RECALLED_FAILURES_MAX};
+use crate::bounds::{FAILURE_SCAN_PAGE, SCANNED_FAILURES_MAX};
 
 /// The most failing endpoints that are tracked. Beyond that, the least recently attempted one is evicted.
 const ENDPOINTS_MAX: usize = 500;
@@ -35,9 +35,9 @@ pub struct FailingEndpoint {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Failing(Mutex<HashMap<EndpointKey, FailingEndpoint>>);
+pub(crate) struct FailingEndpoints(Mutex<HashMap<EndpointKey, FailingEndpoint>>);
 
-impl Failing {
+impl FailingEndpoints {
     pub(crate) fn record_outcome(&self, outcome: &DeliveryOutcome) {
         let endpoint = EndpointKey { app: outcome.app, endpoint: outcome.endpoint };
         if outcome.verdict == DeliveryVerdict::Succeeded {
@@ -49,21 +49,21 @@ impl Failing {
 
     /// Loads the stored failures of one page of endpoints, starting after `after`. Returns the cursor for the next
     /// page, or `None` at the end.
-    pub(crate) fn recall(
+    pub(crate) fn load_page(
         &self,
         rows: &dyn ReadRows,
         after: Option<EndpointKey>,
     ) -> Result<Option<EndpointKey>, RowsError> {
-        let page = webhooks::endpoints_after(rows, after, RECALL_PAGE)?;
+        let page = webhooks::endpoints_after(rows, after, FAILURE_SCAN_PAGE)?;
         for endpoint in &page {
             let known_ms = self.0.lock().get(endpoint).map(|known| known.last_wall_ms);
-            for answer in webhooks::last_failures(rows, *endpoint, RECALLED_FAILURES_MAX)?.iter().rev() {
+            for answer in webhooks::last_failures(rows, *endpoint, SCANNED_FAILURES_MAX)?.iter().rev() {
                 if known_ms < Some(answer.started_wall_ms) {
                     self.record_failure(*endpoint, answer);
                 }
             }
         }
-        Ok(page.get(RECALL_PAGE - 1).copied())
+        Ok(page.get(FAILURE_SCAN_PAGE - 1).copied())
     }
 
     fn record_failure(&self, endpoint: EndpointKey, answer: &ReceiverResponse) {
@@ -127,7 +127,7 @@ mod tests {
 
     #[test]
     fn an_endpoint_is_listed_from_its_first_failure_until_a_success() {
-        let failing = Failing::default();
+        let failing = FailingEndpoints::default();
         let retry = DeliveryVerdict::Retry { after_us: 1 };
         failing.record_outcome(&outcome(1, 5, 500, retry));
         failing.record_outcome(&outcome(2, 3, 0, DeliveryVerdict::Exhausted));

@@ -12,7 +12,7 @@ use onceward_core::{
 use tokio::time::Instant;
 
 use crate::{
-    attempt::{Delivery, Urgency},
+    attempt::{OutcomeUrgency, StartedDelivery},
     bounds::{OUTCOME_BYTES_MAX, REPORT_EVERY, UNRECORDED_BYTES_MAX, UNRECORDED_MAX},
 };
 
@@ -23,38 +23,38 @@ const OUTCOME_BYTES: usize = 128;
 const WEIGHT_MIN: usize = UNRECORDED_BYTES_MAX / UNRECORDED_MAX;
 
 #[derive(Debug)]
-pub(crate) struct Unrecorded {
-    waiting: FairQueue<AppId, (Delivery, DeliveryOutcome)>,
+pub(crate) struct PendingOutcomes {
+    waiting: FairQueue<AppId, (StartedDelivery, DeliveryOutcome)>,
     shares: FairBudget<AppId>,
     /// The deliveries whose outcomes are in the report that is in flight.
-    reported: Vec<Reported>,
+    reported: Vec<ReportedDelivery>,
     /// The earliest start of the next report. `None` means at once, because an outcome is urgent or the last report was
     /// full.
-    gathers_until: Option<Instant>,
+    batch_until: Option<Instant>,
 }
 
-impl Default for Unrecorded {
-    fn default() -> Unrecorded {
-        Unrecorded {
+impl Default for PendingOutcomes {
+    fn default() -> PendingOutcomes {
+        PendingOutcomes {
             waiting: FairQueue::default(),
             shares: FairBudget::new(UNRECORDED_BYTES_MAX),
             reported: Vec::new(),
-            gathers_until: None,
+            batch_until: None,
         }
     }
 }
 
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Reported {
-    pub delivery: Delivery,
+pub(crate) struct ReportedDelivery {
+    pub delivery: StartedDelivery,
     /// Whether the delivery will be retried.
-    pub again: bool,
+    pub will_retry: bool,
 }
 
-impl Unrecorded {
-    pub(crate) fn push(&mut self, delivery: Delivery, outcome: DeliveryOutcome, urgency: Urgency) {
-        if urgency == Urgency::Now {
-            self.gathers_until = None;
+impl PendingOutcomes {
+    pub(crate) fn push(&mut self, delivery: StartedDelivery, outcome: DeliveryOutcome, urgency: OutcomeUrgency) {
+        if urgency == OutcomeUrgency::Now {
+            self.batch_until = None;
         }
         self.shares.take(outcome.app, weight(&outcome));
         self.waiting.push(outcome.app, (delivery, outcome));
@@ -67,13 +67,13 @@ impl Unrecorded {
 
     /// Returns when the next report is due, if only the batching delay holds it back.
     pub(crate) fn next_report_at(&self) -> Option<Instant> {
-        self.gathers_until.filter(|_| self.has_next())
+        self.batch_until.filter(|_| self.has_next())
     }
 
     /// Takes the next batch of outcomes and marks it as in flight. Returns `None` if one is already in flight, or if
     /// nothing is due yet.
     pub(crate) fn next_report(&mut self, now: Instant) -> Option<Vec<DeliveryOutcome>> {
-        if !self.has_next() || self.gathers_until.is_some_and(|until| now < until) {
+        if !self.has_next() || self.batch_until.is_some_and(|until| now < until) {
             return None;
         }
         let (mut outcomes, mut bytes, mut rows) = (Vec::new(), 0, 0);
@@ -85,21 +85,24 @@ impl Unrecorded {
             let Some((delivery, outcome)) = next else { break };
             self.shares.release(outcome.app, weight(&outcome));
             (bytes, rows) = (bytes + size(&outcome), rows + outcome.rows_estimate());
-            self.reported.push(Reported { delivery, again: matches!(outcome.verdict, DeliveryVerdict::Retry { .. }) });
+            self.reported.push(ReportedDelivery {
+                delivery,
+                will_retry: matches!(outcome.verdict, DeliveryVerdict::Retry { .. }),
+            });
             outcomes.push(outcome);
         }
-        self.gathers_until = self.waiting.is_empty().then(|| now + REPORT_EVERY);
+        self.batch_until = self.waiting.is_empty().then(|| now + REPORT_EVERY);
         Some(outcomes)
     }
 
     /// Ends the report in flight, and returns its deliveries.
-    pub(crate) fn end_report(&mut self) -> Vec<Reported> {
+    pub(crate) fn end_report(&mut self) -> Vec<ReportedDelivery> {
         std::mem::take(&mut self.reported)
     }
 
     /// Forgets the outcomes that aren't in a report yet, and returns their deliveries.
-    pub(crate) fn forget(&mut self) -> Vec<Delivery> {
-        let Unrecorded { mut waiting, reported, .. } = std::mem::take(self);
+    pub(crate) fn discard_waiting(&mut self) -> Vec<StartedDelivery> {
+        let PendingOutcomes { mut waiting, reported, .. } = std::mem::take(self);
         self.reported = reported;
         std::iter::from_fn(|| waiting.pop()).map(|(delivery, _)| delivery).collect()
     }
@@ -133,11 +136,11 @@ mod tests {
     use super::*;
     use crate::permits::EndpointHealth;
 
-    fn outcome(number: u64, body_bytes: usize) -> (Delivery, DeliveryOutcome) {
+    fn outcome(number: u64, body_bytes: usize) -> (StartedDelivery, DeliveryOutcome) {
         outcome_of(AppId::OPERATIONAL, number, body_bytes)
     }
 
-    fn outcome_of(app: AppId, number: u64, body_bytes: usize) -> (Delivery, DeliveryOutcome) {
+    fn outcome_of(app: AppId, number: u64, body_bytes: usize) -> (StartedDelivery, DeliveryOutcome) {
         let endpoint = EndpointId::parse(&format!("ep_{:027}", 1)).unwrap();
         let message = MessageId::parse(&format!("msg_{number:027}")).unwrap();
         let body = "a".repeat(body_bytes);
@@ -150,8 +153,8 @@ mod tests {
             url: String::new(),
         };
         let (endpoint_key, item) = (EndpointKey { app, endpoint }, DueItem { at: ShardTime(number), message });
-        let (health, began) = (EndpointHealth::Proven, Instant::now());
-        let delivery = Delivery { endpoint: endpoint_key, item, payload_bytes: 9, health, began };
+        let (health, began) = (EndpointHealth::Healthy, Instant::now());
+        let delivery = StartedDelivery { endpoint: endpoint_key, item, payload_bytes: 9, health, began };
         let verdict = DeliveryVerdict::Succeeded;
         (
             delivery,
@@ -159,20 +162,20 @@ mod tests {
         )
     }
 
-    fn with(count: u64, body_bytes: usize) -> Unrecorded {
-        let mut unrecorded = Unrecorded::default();
+    fn with_outcomes(count: u64, body_bytes: usize) -> PendingOutcomes {
+        let mut unrecorded = PendingOutcomes::default();
         (0..count)
             .map(|number| outcome(number, body_bytes))
-            .for_each(|(delivery, made)| unrecorded.push(delivery, made, Urgency::Now));
+            .for_each(|(delivery, made)| unrecorded.push(delivery, made, OutcomeUrgency::Now));
         unrecorded
     }
 
     #[test]
     fn one_report_is_under_way_and_what_comes_meanwhile_is_the_next() {
-        let mut unrecorded = with(3, 0);
+        let mut unrecorded = with_outcomes(3, 0);
         assert_eq!(unrecorded.next_report(Instant::now()).map(|report| report.len()), Some(3));
         let (delivery, made) = outcome(9, 0);
-        unrecorded.push(delivery, made, Urgency::Now);
+        unrecorded.push(delivery, made, OutcomeUrgency::Now);
         assert!(unrecorded.next_report(Instant::now()).is_none());
         assert_eq!(unrecorded.end_report().len(), 3);
         assert_eq!(unrecorded.next_report(Instant::now()).map(|report| report.len()), Some(1));
@@ -185,10 +188,10 @@ mod tests {
     fn successes_gather_behind_a_report_unless_something_waits_for_an_outcome() {
         let now = Instant::now();
         let behind_a_report = |verdict, is_ordered| {
-            let mut unrecorded = with(1, 0);
+            let mut unrecorded = with_outcomes(1, 0);
             unrecorded.next_report(now).unwrap();
             let (delivery, made) = outcome(9, 0);
-            unrecorded.push(delivery, made, Urgency::of(verdict, is_ordered));
+            unrecorded.push(delivery, made, OutcomeUrgency::of(verdict, is_ordered));
             assert_eq!(unrecorded.next_report_at(), None, "no timer while a report is under way");
             unrecorded.end_report();
             unrecorded
@@ -198,7 +201,7 @@ mod tests {
         assert!(success.next_report(now + REPORT_EVERY).is_some());
         assert!(behind_a_report(DeliveryVerdict::Succeeded, true).next_report(now).is_some());
         assert!(behind_a_report(DeliveryVerdict::Gone, false).next_report(now).is_some());
-        let mut many = with(OUTCOMES_MAX as u64 + 1, 0);
+        let mut many = with_outcomes(OUTCOMES_MAX as u64 + 1, 0);
         many.next_report(now).unwrap();
         many.end_report();
         assert!(many.next_report(now).is_some(), "what didn't fit follows at once");
@@ -206,17 +209,17 @@ mod tests {
 
     #[test]
     fn reports_are_bounded_in_outcomes_and_bytes_and_so_is_what_waits() {
-        let mut many = with(OUTCOMES_MAX as u64 + 1, 0);
+        let mut many = with_outcomes(OUTCOMES_MAX as u64 + 1, 0);
         assert_eq!(many.next_report(Instant::now()).map(|report| report.len()), Some(OUTCOMES_MAX));
-        let mut large = with(100, 16 << 10);
+        let mut large = with_outcomes(100, 16 << 10);
         let report = large.next_report(Instant::now()).unwrap();
         let bytes: usize = report.iter().map(size).sum();
         assert!(bytes <= OUTCOME_BYTES_MAX && report.len() >= 30, "{}", report.len());
         let given_up = |(delivery, made)| (delivery, DeliveryOutcome { verdict: DeliveryVerdict::Exhausted, ..made });
-        let mut given_up_all = Unrecorded::default();
+        let mut given_up_all = PendingOutcomes::default();
         (0..256)
             .map(|number| given_up(outcome(number, 0)))
-            .for_each(|(delivery, made)| given_up_all.push(delivery, made, Urgency::Now));
+            .for_each(|(delivery, made)| given_up_all.push(delivery, made, OutcomeUrgency::Now));
         let rows: usize =
             given_up_all.next_report(Instant::now()).unwrap().iter().map(DeliveryOutcome::rows_estimate).sum();
         assert!(rows <= BATCH_ROWS_MAX && rows > BATCH_ROWS_MAX / 2, "{rows}: each tells all operational endpoints");
@@ -225,16 +228,16 @@ mod tests {
     #[test]
     fn an_application_with_large_answers_has_half_of_what_waits_and_others_are_in_the_next_report() {
         let count = UNRECORDED_BYTES_MAX / 2 / (16 << 10);
-        let mut unrecorded = with(count as u64, 16 << 10);
+        let mut unrecorded = with_outcomes(count as u64, 16 << 10);
         assert!(!unrecorded.has_share(AppId::OPERATIONAL));
         let other = AppId::parse(&format!("app_{:027}", 1)).unwrap();
         assert!(unrecorded.has_share(other));
         let (delivery, made) = outcome_of(other, 1, 0);
-        unrecorded.push(delivery, made, Urgency::Now);
+        unrecorded.push(delivery, made, OutcomeUrgency::Now);
         assert!(unrecorded.next_report(Instant::now()).unwrap().iter().any(|outcome| outcome.app == other));
-        assert!(with(UNRECORDED_MAX as u64 / 2 - 1, 0).has_share(AppId::OPERATIONAL));
-        assert!(!with(UNRECORDED_MAX as u64 / 2, 0).has_share(AppId::OPERATIONAL));
-        assert_eq!(unrecorded.forget().len(), count - unrecorded.end_report().len() + 1);
+        assert!(with_outcomes(UNRECORDED_MAX as u64 / 2 - 1, 0).has_share(AppId::OPERATIONAL));
+        assert!(!with_outcomes(UNRECORDED_MAX as u64 / 2, 0).has_share(AppId::OPERATIONAL));
+        assert_eq!(unrecorded.discard_waiting().len(), count - unrecorded.end_report().len() + 1);
         assert!(unrecorded.has_share(AppId::OPERATIONAL) && unrecorded.is_empty());
     }
 }

@@ -19,44 +19,44 @@ use url::form_urlencoded;
 
 use crate::{
     bounds::{TOKEN_COOLDOWN, TOKEN_LIFE_DEFAULT, TOKEN_LIFE_MAX, TOKEN_MARGIN_MAX, TOKENS_MAX},
-    failure::Failure,
-    sender::{AttemptResponse, Exchange, TokenRequest, text_of},
+    failure::AttemptFailure,
+    sender::{AttemptResponse, TokenRequest, WebhookClient, truncated_text},
 };
 
 const FORBIDDEN: u16 = 403;
 const MASK: &str = "****";
 /// The shortest alphanumeric part of a token that counts as a leak if a response contains it. A shorter one may be an
 /// ordinary word.
-const TELLING_RUN_MIN: usize = 8;
+const LEAKED_RUN_MIN: usize = 8;
 const ERROR_CHARS_MAX: usize = 64;
 
 /// The credentials and parameters with which an OAuth token is requested. A cached token is used only while all of them
 /// stay the same.
 #[derive(Clone, PartialEq, Eq)]
-pub(crate) struct Grant {
+pub(crate) struct OAuthGrant {
     client: OAuth,
     /// The decrypted client secret.
     secret: Bytes,
     receiver_origin: String,
 }
 
-pub(crate) struct Token {
+pub(crate) struct AccessToken {
     value: String,
     renew_at: Instant,
 }
 
-type Fetch = Shared<BoxFuture<'static, Result<Arc<Token>, NoToken>>>;
+type TokenFetch = Shared<BoxFuture<'static, Result<Arc<AccessToken>, TokenFetchError>>>;
 
 /// The reason why the token URL returned no token, and its `Retry-After`.
 #[derive(Clone)]
-pub(crate) struct NoToken {
-    pub failure: Failure,
+pub(crate) struct TokenFetchError {
+    pub failure: AttemptFailure,
     pub retry_after: Option<Duration>,
 }
 
 /// The facts about an attempt that can allow it to renew a rejected token during a [`RenewalCooldown`].
 #[derive(Clone, Copy)]
-pub(crate) struct Occasion {
+pub(crate) struct RenewalContext {
     /// The time of the endpoint's last edit.
     pub edited_wall_ms: u64,
     /// When a user requested this attempt, if it is a manual one.
@@ -64,15 +64,15 @@ pub(crate) struct Occasion {
 }
 
 /// The period after a token renewal during which a rejected token is not renewed again.
-struct Cooldown {
+struct RenewalCooldown {
     since: Instant,
     /// The HTTP status that caused the renewal.
     status: u16,
     edited_wall_ms: u64,
 }
 
-impl Cooldown {
-    fn holds_for(&self, status: u16, Occasion { edited_wall_ms, asked_at }: Occasion) -> bool {
+impl RenewalCooldown {
+    fn blocks_renewal(&self, status: u16, RenewalContext { edited_wall_ms, asked_at }: RenewalContext) -> bool {
         // A 403 may have been about one message, but a 401 is about the token.
         let is_revoked = self.status == FORBIDDEN && status != FORBIDDEN;
         let is_lifted =
@@ -82,36 +82,36 @@ impl Cooldown {
 }
 
 struct CachedToken {
-    grant: Grant,
-    fetch: Fetch,
-    cooldown: Option<Cooldown>,
+    grant: OAuthGrant,
+    fetch: TokenFetch,
+    cooldown: Option<RenewalCooldown>,
 }
 
 impl CachedToken {
     /// Returns whether the token is still being fetched, or is not yet due for renewal.
-    fn serves(&self) -> bool {
+    fn is_usable(&self) -> bool {
         self.fetch.peek().is_none_or(|ended| ended.as_ref().is_ok_and(|token| Instant::now() < token.renew_at))
     }
 
-    fn has(&self, token: &Arc<Token>) -> bool {
+    fn has(&self, token: &Arc<AccessToken>) -> bool {
         matches!(self.fetch.peek(), Some(Ok(own)) if Arc::ptr_eq(own, token))
     }
 }
 
 #[derive(Default)]
-pub(crate) struct Tokens(Mutex<BTreeMap<EndpointKey, CachedToken>>);
+pub(crate) struct OAuthTokenCache(Mutex<BTreeMap<EndpointKey, CachedToken>>);
 
-impl Tokens {
+impl OAuthTokenCache {
     /// Returns the endpoint's token, fetching one if none is cached or it is due for renewal. `refused` is a token that
     /// the receiver has rejected, with the status. That same token is returned during a cooldown, or if the renewal
     /// after a 403 fails.
     pub(crate) async fn get(
         &self,
-        sender: &Arc<dyn Exchange>,
-        (endpoint, grant): (EndpointKey, &Grant),
-        refused: Option<(&Arc<Token>, u16, Occasion)>,
-    ) -> Result<Arc<Token>, NoToken> {
-        let start_fetch = |fallback: Option<Arc<Token>>| {
+        sender: &Arc<dyn WebhookClient>,
+        (endpoint, grant): (EndpointKey, &OAuthGrant),
+        refused: Option<(&Arc<AccessToken>, u16, RenewalContext)>,
+    ) -> Result<Arc<AccessToken>, TokenFetchError> {
+        let start_fetch = |fallback: Option<Arc<AccessToken>>| {
             let fetch = grant.clone().fetch(sender.clone(), endpoint);
             let fetch = fetch.map(|fetched| fetched.or_else(|why| fallback.ok_or(why))).boxed().shared();
             // Spawn the request, so that it completes or times out even if all attempts that wait for it are dropped.
@@ -126,16 +126,16 @@ impl Tokens {
                 all.insert(endpoint, CachedToken { grant: grant.clone(), fetch: start_fetch(None), cooldown: None });
             }
             let cached = all.get_mut(&endpoint).expect("it was just inserted");
-            let may_renew = |&(token, status, occasion): &(&Arc<Token>, u16, Occasion)| {
-                cached.has(token) && cached.cooldown.as_ref().is_none_or(|it| !it.holds_for(status, occasion))
+            let may_renew = |&(token, status, renewal): &(&Arc<AccessToken>, u16, RenewalContext)| {
+                cached.has(token) && cached.cooldown.as_ref().is_none_or(|it| !it.blocks_renewal(status, renewal))
             };
-            if let Some((token, status, occasion)) = refused.filter(may_renew) {
+            if let Some((token, status, renewal)) = refused.filter(may_renew) {
                 cached.cooldown =
-                    Some(Cooldown { since: Instant::now(), status, edited_wall_ms: occasion.edited_wall_ms });
+                    Some(RenewalCooldown { since: Instant::now(), status, edited_wall_ms: renewal.edited_wall_ms });
                 replaced = Some(token);
                 // A 403 may concern only one message, so keep the old token in case the renewal fails.
                 cached.fetch = start_fetch((status == FORBIDDEN).then(|| token.clone()));
-            } else if !cached.serves() {
+            } else if !cached.is_usable() {
                 cached.fetch = start_fetch(None);
             }
             cached.fetch.clone()
@@ -158,7 +158,7 @@ impl Tokens {
 
 fn evict_if_full(all: &mut BTreeMap<EndpointKey, CachedToken>) {
     if all.len() >= TOKENS_MAX {
-        all.retain(|_, cached| cached.serves());
+        all.retain(|_, cached| cached.is_usable());
         // Evict down to three quarters, so that the next insertions don't repeat this scan.
         while all.len() > TOKENS_MAX / 4 * 3 {
             all.pop_first();
@@ -166,12 +166,16 @@ fn evict_if_full(all: &mut BTreeMap<EndpointKey, CachedToken>) {
     }
 }
 
-impl Grant {
-    pub(crate) fn new(client: &OAuth, secret: Bytes, receiver_url: &str) -> Grant {
-        Grant { client: client.clone(), secret, receiver_origin: origin(receiver_url).to_owned() }
+impl OAuthGrant {
+    pub(crate) fn new(client: &OAuth, secret: Bytes, receiver_url: &str) -> OAuthGrant {
+        OAuthGrant { client: client.clone(), secret, receiver_origin: origin(receiver_url).to_owned() }
     }
 
-    async fn fetch(self, sender: Arc<dyn Exchange>, endpoint: EndpointKey) -> Result<Arc<Token>, NoToken> {
+    async fn fetch(
+        self,
+        sender: Arc<dyn WebhookClient>,
+        endpoint: EndpointKey,
+    ) -> Result<Arc<AccessToken>, TokenFetchError> {
         let (began, secret) = (Instant::now(), String::from_utf8_lossy(&self.secret));
         let OAuth { token_url, client_id, authenticates_in_body, scopes, audience, resource, .. } = &self.client;
         let mut fields = vec![("grant_type", "client_credentials".to_owned())];
@@ -190,14 +194,14 @@ impl Grant {
         let request = TokenRequest { app: endpoint.app, url: token_url, authorization, form };
         let response = sender.request_token(&request).await;
         let retry_after = response.retry_after;
-        let token = Token::of(response, began, &secret).map(Arc::new);
-        token.map_err(|why| NoToken { failure: Failure::Token(why), retry_after })
+        let token = AccessToken::from_response(response, began, &secret).map(Arc::new);
+        token.map_err(|why| TokenFetchError { failure: AttemptFailure::Token(why), retry_after })
     }
 }
 
-impl Token {
+impl AccessToken {
     /// Parses the response of a token URL. An error message reveals only the response's status and its `error` field.
-    fn of(response: AttemptResponse, asked_at: Instant, secret: &str) -> Result<Token, String> {
+    fn from_response(response: AttemptResponse, asked_at: Instant, secret: &str) -> Result<AccessToken, String> {
         if let Some(failure) = response.failure {
             return Err(failure.to_string());
         }
@@ -221,7 +225,7 @@ impl Token {
         let life = life_s.and_then(|it| Duration::try_from_secs_f64(it).ok()).filter(|it| !it.is_zero());
         let life = life.unwrap_or(TOKEN_LIFE_DEFAULT).min(TOKEN_LIFE_MAX);
         let renew_at = asked_at + life - (life / 10).min(TOKEN_MARGIN_MAX);
-        Ok(Token { value: value.to_owned(), renew_at })
+        Ok(AccessToken { value: value.to_owned(), renew_at })
     }
 
     pub(crate) fn authorization(&self) -> String {
@@ -233,8 +237,8 @@ impl Token {
     pub(crate) fn mask(&self, response: &mut AttemptResponse) {
         let body = response.body.replace(&self.value, MASK);
         let run = self.value.split(|char: char| !char.is_ascii_alphanumeric()).max_by_key(|run| run.len());
-        let is_escaped = run.is_some_and(|run| run.len() >= TELLING_RUN_MIN && body.contains(run));
-        let (body, is_cut) = text_of(if is_escaped { MASK } else { &body }.as_bytes());
+        let is_escaped = run.is_some_and(|run| run.len() >= LEAKED_RUN_MIN && body.contains(run));
+        let (body, is_cut) = truncated_text(if is_escaped { MASK } else { &body }.as_bytes());
         (response.body, response.truncated) = (body, response.truncated || is_cut);
     }
 }

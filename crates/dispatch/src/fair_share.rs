@@ -14,7 +14,7 @@ use onceward_core::{
 
 use crate::{
     bounds::ENDPOINT_SHARE_DIVISOR,
-    permits::{EndpointHealth, InFlight, Permits},
+    permits::{AttemptPermits, EndpointHealth, InFlight},
 };
 
 /// How many held-back endpoints resume when an attempt ends. It is more than one, because a large payload frees
@@ -22,10 +22,10 @@ use crate::{
 const RELEASED_AT_ONCE: usize = 2;
 
 #[derive(Debug, Default)]
-pub(crate) struct AppShares(HashMap<AppId, Share>);
+pub(crate) struct AppShares(HashMap<AppId, AppShare>);
 
 #[derive(Debug, Default)]
-struct Share {
+struct AppShare {
     /// For each [`EndpointHealth`], the application's attempts in flight to endpoints of that class or a worse one.
     /// Permits are counted in the same way.
     attempts: [usize; EndpointHealth::ALL.len()],
@@ -43,15 +43,15 @@ impl AppShares {
         health: EndpointHealth,
         own: InFlight,
         payload_bytes: usize,
-        permits: &Permits,
+        permits: &AttemptPermits,
     ) -> bool {
         let Some(share) = self.0.get(&app) else { return true };
         let has_attempt = EndpointHealth::ALL[..=health as usize].iter().all(|kind| {
-            let left = permits.left(*kind).attempts;
-            is_within(share.attempts[*kind as usize], own.attempts, 1, left)
+            let left = permits.available(*kind).attempts;
+            is_within_share(share.attempts[*kind as usize], own.attempts, 1, left)
         });
-        let left = permits.left(health).payload_bytes.saturating_sub(payload_bytes);
-        has_attempt && is_within(share.payload_bytes, own.payload_bytes, payload_bytes, left)
+        let left = permits.available(health).payload_bytes.saturating_sub(payload_bytes);
+        has_attempt && is_within_share(share.payload_bytes, own.payload_bytes, payload_bytes, left)
     }
 
     pub(crate) fn start(&mut self, app: AppId, health: EndpointHealth, payload_bytes: usize) {
@@ -91,7 +91,7 @@ impl AppShares {
 
 /// Returns whether an application and its endpoint stay within their fair shares if they take `more`, leaving `left`
 /// free on the node.
-fn is_within(of_app: usize, of_endpoint: usize, more: usize, left: usize) -> bool {
+fn is_within_share(of_app: usize, of_endpoint: usize, more: usize, left: usize) -> bool {
     let part = left / ENDPOINT_SHARE_DIVISOR;
     let to_app = if of_endpoint == 0 { left + part } else { left };
     is_fair(of_app, more, to_app) && is_fair(of_endpoint, more, part)
@@ -111,16 +111,22 @@ mod tests {
     }
 
     /// Starts attempts to this many endpoints in turn, until none may start another one. Returns how many each has.
-    fn fill(shares: &mut AppShares, permits: &Permits, app: AppId, endpoints: usize, bytes: usize) -> Vec<usize> {
+    fn fill(
+        shares: &mut AppShares,
+        permits: &AttemptPermits,
+        app: AppId,
+        endpoints: usize,
+        bytes: usize,
+    ) -> Vec<usize> {
         let mut own = vec![InFlight::default(); endpoints];
         loop {
             let before = own.iter().map(|own| own.attempts).sum::<usize>();
             for own in &mut own {
-                let Some(permit) = permits.try_take(EndpointHealth::Proven) else { break };
-                if shares.may_start(app, EndpointHealth::Proven, *own, bytes, permits) {
-                    shares.start(app, EndpointHealth::Proven, bytes);
+                let Some(permit) = permits.try_take(EndpointHealth::Healthy) else { break };
+                if shares.may_start(app, EndpointHealth::Healthy, *own, bytes, permits) {
+                    shares.start(app, EndpointHealth::Healthy, bytes);
                     *own = InFlight { attempts: own.attempts + 1, payload_bytes: own.payload_bytes + bytes };
-                    std::mem::forget((permit, permits.weigh(bytes)));
+                    std::mem::forget((permit, permits.track_payload(bytes)));
                 }
             }
             if own.iter().map(|own| own.attempts).sum::<usize>() == before {
@@ -132,12 +138,12 @@ mod tests {
     #[test]
     fn a_hundred_slow_endpoints_leave_half_to_others_and_some_to_each_other() {
         for (bytes, node_has) in [(100, 1_024), (LARGE, PAYLOAD_BYTES_MAX / LARGE)] {
-            let (mut shares, permits) = (AppShares::default(), Permits::new(1_024));
+            let (mut shares, permits) = (AppShares::default(), AttemptPermits::new(1_024));
             let hostile = fill(&mut shares, &permits, app(1), 99, bytes);
             let total: usize = hostile.iter().sum();
             assert!(total <= node_has / 2 && total >= 90, "{hostile:?}");
             assert!(hostile.iter().max() <= Some(&8), "{hostile:?}");
-            let hundredth = shares.may_start(app(1), EndpointHealth::Proven, InFlight::default(), bytes, &permits);
+            let hundredth = shares.may_start(app(1), EndpointHealth::Healthy, InFlight::default(), bytes, &permits);
             assert!(hundredth, "those that are slow leave some to the rest of them");
             let next = fill(&mut shares, &permits, app(2), 1, bytes);
             assert!(next[0] >= node_has / 20, "{next:?} of {node_has}");
@@ -147,8 +153,8 @@ mod tests {
 
     #[test]
     fn whoever_has_nothing_in_flight_may_start_and_whoever_is_held_back_is_released_by_an_end() {
-        let (mut shares, permits) = (AppShares::default(), Permits::new(4));
-        let _all = permits.weigh(PAYLOAD_BYTES_MAX);
+        let (mut shares, permits) = (AppShares::default(), AttemptPermits::new(4));
+        let _all = permits.track_payload(PAYLOAD_BYTES_MAX);
         let may_start = |shares: &AppShares| {
             shares.may_start(app(1), EndpointHealth::Failing, InFlight::default(), LARGE, &permits)
         };

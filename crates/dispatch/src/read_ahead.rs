@@ -5,17 +5,17 @@ use std::collections::VecDeque;
 
 use onceward_core::webhooks::DueDelivery;
 
-use crate::bounds::{OVERTAKING_MAX, READ_AHEAD};
+use crate::bounds::{NEW_IN_A_ROW_MAX, READ_AHEAD};
 
 #[derive(Debug, Default)]
-pub(crate) struct Ahead {
+pub(crate) struct ReadAheadBuffer {
     new: VecDeque<DueDelivery>,
     old: VecDeque<DueDelivery>,
     /// How many new messages have been taken since the last retry or redelivery.
-    overtaking: usize,
+    new_in_a_row: usize,
 }
 
-impl Ahead {
+impl ReadAheadBuffer {
     /// Replaces the buffer's contents with `found`, keeping at most `READ_AHEAD` new deliveries and as many old ones.
     /// Returns whether any were left out.
     pub(crate) fn replace(&mut self, found: impl Iterator<Item = DueDelivery>) -> bool {
@@ -47,15 +47,15 @@ impl Ahead {
 
     pub(crate) fn next(&self) -> Option<DueDelivery> {
         let (new, old) = (self.new.front(), self.old.front());
-        if self.overtaking < OVERTAKING_MAX { new.or(old) } else { old.or(new) }.copied()
+        if self.new_in_a_row < NEW_IN_A_ROW_MAX { new.or(old) } else { old.or(new) }.copied()
     }
 
     pub(crate) fn take(&mut self) -> Option<DueDelivery> {
         if self.next()?.item.is_new() {
-            self.overtaking += 1;
+            self.new_in_a_row += 1;
             self.new.pop_front()
         } else {
-            self.overtaking = 0;
+            self.new_in_a_row = 0;
             self.old.pop_front()
         }
     }
