@@ -27,17 +27,19 @@ use onceward_fuzz::{assert_bounded, memory_bytes_max};
 use onceward_gateway::{
     api::gates::{
         body,
-        receive::{Masks, Secrets},
+        receive::{SecretContext, SecretMasker},
     },
-    envoy::rules::Domain,
-    proxy::{receiving::fuzzing::receive, upstreams::Upstreams},
+    envoy::rules::DomainConfig,
+    proxy::{receiving::fuzzing::receive, upstreams::UpstreamClient},
 };
 use onceward_settings::{Override, Sources, load};
 
-static UPSTREAMS: LazyLock<Upstreams> = LazyLock::new(|| {
+static UPSTREAMS: LazyLock<UpstreamClient> = LazyLock::new(|| {
     let allowed = Override { name: "gates.upstreams".to_owned(), value: "[\"http://127.0.0.1:*\"]".to_owned() };
-    Upstreams::new(&load(&Sources { overrides: vec![allowed], ..Sources::default() }).expect("the settings are right"))
-        .expect("they name no file")
+    UpstreamClient::new(
+        &load(&Sources { overrides: vec![allowed], ..Sources::default() }).expect("the settings are right"),
+    )
+    .expect("they name no file")
 });
 
 /// A request parsed from the fuzz input. A part that is listed twice has two values.
@@ -83,7 +85,8 @@ fuzz_target!(|input: &[u8]| {
     LazyLock::force(&UPSTREAMS);
     assert_bounded(memory_bytes_max(input.as_bytes()), || {
         let request = Request::read(request);
-        let secrets = Secrets { vault: &Vault::default(), stored: None, masks: Masks(None), format: Format::NEWEST };
+        let secrets =
+            SecretContext { vault: &Vault::default(), stored: None, masks: SecretMasker(None), format: Format::NEWEST };
         if let Ok(gate) =
             body::parse(&UPSTREAMS, secrets, &GateName::parse("shop").expect("a name"), written.as_bytes())
         {
@@ -151,7 +154,7 @@ fn spelled_otherwise(path: &str) -> String {
 
 /// Simulates an Envoy's rate limit request, with the request's parts as the entries of the descriptor.
 fn envoy_lookup(written: &str, request: &Request<'_>) {
-    let Ok(domain) = Domain::parse(written) else { return };
+    let Ok(domain) = DomainConfig::parse(written) else { return };
     let descriptor: Vec<(&str, &str)> = request.parts.iter().map(|(name, values)| (*name, values[0])).collect();
     if let Some((limit, key)) = domain.find(&descriptor) {
         assert!((1..=KEY_BYTES_MAX).contains(&key.len()), "{key}");

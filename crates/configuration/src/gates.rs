@@ -7,8 +7,8 @@ use onceward_api::{App, bounds::POLICY_BODY_BYTES_MAX, policy_warnings};
 use onceward_core::system::Gate;
 use onceward_gateway::{
     Gateway,
-    api::gates::{self, GateAnswerBody, receive::Masks},
-    proxy::receiving::reveal,
+    api::gates::{self, GateAnswerBody, receive::SecretMasker},
+    proxy::receiving::decrypt_secret,
 };
 use onceward_http::{json::RawObject, problem::Problem};
 use serde_json::{Value, json};
@@ -61,8 +61,8 @@ pub async fn compare(
             report.warn(&at, warnings.unwrap_or_default());
         }
         report.warn(&at, gates::warnings(&gate.spec));
-        report.warn(&at, gates::policies::untrusted_plan(gateway, &gate.spec));
-        report.warn(&at, gates::missing_port(gateway, &gate.spec).await);
+        report.warn(&at, gates::policies::untrusted_plan_warning(gateway, &gate.spec));
+        report.warn(&at, gates::missing_listener_warning(gateway, &gate.spec).await);
         report.warn(&at, before.into_iter().flat_map(|before| gates::edit_warnings(gateway, &before.spec, &gate.spec)));
         let fields = before.map(|before| changes(&settings(app, before), &settings(app, &gate)));
         steps.extend(Change::write(SECTION, &name, fields).map(|change| (change, gate.spec.hosts.clone())));
@@ -109,9 +109,9 @@ fn check_unlisted_gate(report: &mut DiffReport, gate: &Gate, policies: &Compared
 /// Returns a gate's settings as JSON for comparison. It uses hashes of the decrypted secrets, because the masks in an
 /// API response differ with each encryption.
 fn settings(app: &App, gate: &Gate) -> Value {
-    let mut value = settings_of(GateAnswerBody::new(gate, Masks(None), Vec::new()));
+    let mut value = settings_of(GateAnswerBody::new(gate, SecretMasker(None), Vec::new()));
     // A secret that this node can't decrypt compares as different from every real secret.
-    let compared = |sealed| secret(reveal(&app.vault, sealed).as_deref().unwrap_or_default());
+    let compared = |sealed| secret(decrypt_secret(&app.vault, sealed).as_deref().unwrap_or_default());
     for (at, route) in gate.spec.routes.iter().enumerate() {
         let Some(receive) = &route.receive else { continue };
         let shown = &mut value["routes"][at]["receive"];

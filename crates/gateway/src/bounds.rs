@@ -12,7 +12,7 @@ pub const SERVER_AVOIDED_FOR: Duration = Duration::from_secs(10);
 /// The shortest interval between log lines about a server that keeps failing.
 pub const SERVER_LOGGED_EVERY: Duration = Duration::from_secs(10);
 
-/// The most headers in an upstream's response. A web page may have a `Link` header for each of its files.
+/// The most headers in an upstream's response. A web page may have a `RouteLink` header for each of its files.
 pub const RESPONSE_HEADERS_MAX: usize = 256;
 
 /// How long an idle connection to an upstream is kept. Common servers close idle connections after 2 s or more.
@@ -23,7 +23,7 @@ pub const UPSTREAM_KEEPALIVE: Duration = Duration::from_secs(15);
 
 /// The most bytes of response headers, names and values, that are stored for an idempotency key. A content security
 /// policy alone may take several kB.
-pub const KEPT_HEADER_BYTES_MAX: usize = 32 << 10;
+pub const STORED_HEADER_BYTES_MAX: usize = 32 << 10;
 
 /// For a request with an idempotency key, a response of unknown length is treated as a stream if it hasn't ended after
 /// this time.
@@ -50,7 +50,7 @@ pub const SETTLE_WAIT: Duration = Duration::from_secs(2);
 /// How long a gate tries to store a received webhook, and the backoff between tries. GitHub waits for 10 s, and never
 /// retries.
 pub const STORE_WAIT: Duration = Duration::from_secs(8);
-pub const STORE_AGAIN_AFTER: Duration = Duration::from_millis(100);
+pub const STORE_RETRY_BACKOFF: Duration = Duration::from_millis(100);
 
 /// The request bodies of one inbox may use `http.max_buffered_bytes` divided by this, so that a flood leaves the rest
 /// to other routes.
@@ -60,17 +60,17 @@ pub const INBOX_SHARES: usize = 4;
 pub const SECRET_BYTES_MAX: usize = 512;
 
 /// How long a gate retries a write whose outcome is unknown. By then, a shard that can elect a leader has done so.
-pub const REPEAT_FOR: Duration = Duration::from_secs(60);
+pub const WRITE_RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The deadline of a refund that has no request id. It is long because such a refund can't be retried, and so must not
 /// time out before its connection does.
-pub const GIVE_BACK_DEADLINE: Duration = Duration::from_secs(60);
+pub const REFUND_DEADLINE: Duration = Duration::from_secs(60);
 
 /// The most calls with a check of unknown outcome for which a node retries the settlement without a time limit. The
 /// bound is needed because while a shard is down, every call that `on_unavailable` decides is such a call.
-pub const UNSURE_CALLS_MAX: usize = 4_096;
+pub const UNCERTAIN_CALLS_MAX: usize = 4_096;
 
 /// The bytes of text per LLM token, for estimating the cost of a response that reports no usage.
-pub const TOKEN_BYTES: u64 = 4;
+pub const BYTES_PER_LLM_TOKEN: u64 = 4;
 
 /// The shortest interval, per credential, at which a quota denial causes a fresh call to the gate's `identify` URL.
 pub const IDENTIFY_AFTER_REFUSAL_EVERY: Duration = Duration::from_secs(1);
@@ -78,7 +78,7 @@ pub const IDENTIFY_AFTER_REFUSAL_EVERY: Duration = Duration::from_secs(1);
 pub const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long an unknown credential or a failed `identify` call is cached. It is short because a newly issued API key may
 /// reach the upstream's database a moment late.
-pub const IDENTIFY_AGAIN_AFTER: Duration = Duration::from_secs(5);
+pub const IDENTIFY_NEGATIVE_TTL: Duration = Duration::from_secs(5);
 /// The most concurrent calls from a node to one gate's `identify` URL. Further ones wait.
 pub const IDENTIFY_CALLS_MAX: usize = 64;
 /// The most valid and the most unknown credentials that a node caches per gate. A valid one takes about 200 bytes.
@@ -91,6 +91,6 @@ pub const IDENTITY_BYTES_MAX: usize = 64 << 10;
 
 /// The most bytes of a response that a gate reads after its client has disconnected. The longest LLM completions have a
 /// few MB of events.
-pub const READ_ON_BYTES_MAX: usize = 64 << 20;
+pub const BACKGROUND_READ_BYTES_MAX: usize = 64 << 20;
 /// The most bytes that are buffered of a request's `stream_options`, or of a streamed event that may report the usage.
 pub const USAGE_TEXT_BYTES_MAX: usize = 8 << 10;

@@ -16,8 +16,8 @@ use std::sync::Arc;
 use onceward_api::App;
 use onceward_settings::{GateSettings, Settings};
 use proxy::{
-    RoundRobin, identify::Identities, jwt::JwtVerifier, receiving::inboxes::LocalInboxes, traffic::Traffic,
-    upstreams::Upstreams,
+    RoundRobin, identify::IdentityCache, jwt::JwtVerifier, receiving::inboxes::LocalInboxes, traffic::RouteTraffic,
+    upstreams::UpstreamClient,
 };
 
 /// The state that all gates on a node share.
@@ -26,13 +26,13 @@ pub struct Gateway {
     api: App,
     settings: GateSettings,
     /// The HTTP client for the upstreams of gates.
-    upstreams: Arc<Upstreams>,
+    upstreams: Arc<UpstreamClient>,
     /// Verifies the JWTs that identify callers, and caches their key sets.
     tokens: JwtVerifier,
-    identities: Identities,
+    identities: IdentityCache,
     round_robin: RoundRobin,
     pub inboxes: LocalInboxes,
-    pub traffic: Traffic,
+    pub traffic: RouteTraffic,
 }
 
 /// The request by which a node finds out whether another one has `gates.listen` set. The response is one byte, which is
@@ -46,10 +46,10 @@ impl Gateway {
 
     /// Creates the gateway. Fails with the name of a setting if the file that it refers to can't be read.
     pub fn new(settings: &Settings, api: App) -> Result<Arc<Gateway>, String> {
-        let upstreams = Arc::new(Upstreams::new(settings)?);
+        let upstreams = Arc::new(UpstreamClient::new(settings)?);
         let (tokens, inboxes) =
             (JwtVerifier::new(upstreams.clone()), LocalInboxes::new(settings.http.max_buffered_bytes as usize));
-        let (identities, round_robin) = (Identities::default(), RoundRobin::default());
+        let (identities, round_robin) = (IdentityCache::default(), RoundRobin::default());
         Ok(Arc::new(Gateway {
             api,
             settings: settings.gates.clone(),
@@ -58,7 +58,7 @@ impl Gateway {
             identities,
             round_robin,
             inboxes,
-            traffic: Traffic::default(),
+            traffic: RouteTraffic::default(),
         }))
     }
 }

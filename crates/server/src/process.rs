@@ -6,8 +6,8 @@ use std::{io, sync::Arc, time::Duration};
 use futures::{FutureExt, future::join_all};
 use onceward_dispatch::{HttpSender, SystemResolver};
 use onceward_gateway::{
-    envoy::{RateLimiter, domains::Domains},
-    proxy::{Proxy, receiving::forward::GateUpstreams},
+    envoy::{EnvoyService, domains::EnvoyDomains},
+    proxy::{Proxy, receiving::forward::GateForwarder},
 };
 use onceward_http::tls::KeyPair;
 use onceward_http::{Frontend, Listener};
@@ -96,9 +96,9 @@ pub async fn run(sources: Sources, mut settings: Settings) -> Result<Stopped, Fa
     if let Security::Mtls(tls) = &security {
         watched.extend(Watched::peers(&settings.peers, tls.clone()));
     }
-    let domains = Arc::<Domains>::default();
+    let domains = Arc::<EnvoyDomains>::default();
     if let Some(config) = &settings.envoy.config {
-        domains.follow(config.clone(), settings.envoy.merge_domains).map_err(Failure::Start)?;
+        domains.watch_files(config.clone(), settings.envoy.merge_domains).map_err(Failure::Start)?;
     }
     let (fatal, mut died) = mpsc::unbounded_channel();
     let on_fatal: Arc<dyn Fn(String) + Send + Sync> = Arc::new(move |what: String| {
@@ -127,7 +127,7 @@ pub async fn run(sources: Sources, mut settings: Settings) -> Result<Stopped, Fa
     let sender = HttpSender::new(guard, timeout, &deliveries.transport, resolver, node::clock());
     let frontends =
         Frontends::new(&settings, Arc::new(node.clone()), Arc::new(sender.map_err(at_start)?)).map_err(at_start)?;
-    deliveries.upstreams = Some(Arc::new(GateUpstreams::new(&frontends.gateway)));
+    deliveries.upstreams = Some(Arc::new(GateForwarder::new(&frontends.gateway)));
     let deliveries = Deliveries::begin(node.clone(), deliveries, frontends.api.dispatch.clone(), on_fatal);
     node.set_broadcast_handler(frontends.console.peer_request_handler());
     let hung_up = Arc::new(Notify::new());
@@ -143,7 +143,7 @@ pub async fn run(sources: Sources, mut settings: Settings) -> Result<Stopped, Fa
     }
     if let Some(listener) = envoy_listener {
         let envoy = listener.address().map_err(at_start)?;
-        let limiter = RateLimiter::new(frontends.api.clone(), domains, settings.envoy.calendar_months);
+        let limiter = EnvoyService::new(frontends.api.clone(), domains, settings.envoy.calendar_months);
         serving.push(limiter.serve(listener, stop.clone()));
         info!(%envoy, "Envoys may ask about limits");
     }

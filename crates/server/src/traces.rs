@@ -10,7 +10,7 @@ use hyper_util::{
     client::legacy::{Client, connect::HttpConnector},
     rt::TokioExecutor,
 };
-use onceward_gateway::proxy::causes;
+use onceward_gateway::proxy::error_chain;
 use onceward_settings::Settings;
 use onceward_tls::Trust;
 use opentelemetry::{KeyValue, global::BoxedTracer, trace::TracerProvider};
@@ -88,6 +88,6 @@ impl HttpClient for Collector {
         };
         let sent = self.runtime.spawn(async { timeout(EXPORT_TIMEOUT, reading).await? }).await?;
         // Log the error here, because the exporter's own message omits the cause.
-        sent.inspect_err(|error| warn!(cause = causes(&**error), "the collector of traces can't be reached"))
+        sent.inspect_err(|error| warn!(cause = error_chain(&**error), "the collector of traces can't be reached"))
     }
 }

@@ -21,7 +21,7 @@ use tracing::info;
 use utoipa::ToSchema;
 
 use super::node_numbers;
-use crate::envoy::{format2, rules::Domain};
+use crate::envoy::{format2, rules::DomainConfig};
 
 /// The largest configuration text of a domain.
 pub const DOMAIN_BODY_BYTES_MAX: usize = SPEC_BYTES_MAX;
@@ -54,8 +54,8 @@ pub fn stored(app: &App) -> Result<Arc<Gates>, Problem> {
 }
 
 /// Parses and validates the configuration text of a domain.
-pub fn read(app: &App, domain: &str, text: &str) -> Result<Domain, Problem> {
-    let read = Domain::parse(text).map_err(|error| Problem::invalid(error.to_string()))?;
+pub fn read(app: &App, domain: &str, text: &str) -> Result<DomainConfig, Problem> {
+    let read = DomainConfig::parse(text).map_err(|error| Problem::invalid(error.to_string()))?;
     if read.name != domain {
         return Err(Problem::invalid(format!("the domain in the body must be that of the path, {domain:?}")));
     }

@@ -18,29 +18,29 @@ use onceward_shard::CheckRequest;
 use tokio::time::{Instant, timeout_at};
 
 use super::{
-    domains::Domains,
+    domains::EnvoyDomains,
     proto::{
         Descriptor, RateLimitRequest, RateLimitResponse,
         rate_limit_response::{self as answer, Code as Verdict},
     },
-    rules::{Limit, PerUnit, Unit, bucket_key},
+    rules::{EnvoyLimit, EnvoyRate, TimeUnit, bucket_key},
 };
-use crate::bounds::GIVE_BACK_DEADLINE;
+use crate::bounds::REFUND_DEADLINE;
 
 /// The most descriptors in one call. Each is a separate check, and they must all fit into a shard's queue.
 const DESCRIPTORS_MAX: usize = 1_024;
 /// How many times to try to take all remaining tokens of a bucket, while other calls are also taking from it.
-const REST_TRIES: usize = 4;
+const TAKE_REMAINING_TRIES: usize = 4;
 
-pub(super) struct Limits {
+pub(super) struct EnvoyLimits {
     pub app: App,
-    pub domains: Arc<Domains>,
+    pub domains: Arc<EnvoyDomains>,
     pub calendar_months: bool,
 }
 
 /// The result of an Envoy rate limit call, for metrics.
 #[derive(Clone, Copy)]
-pub(super) enum Outcome {
+pub(super) enum EnvoyOutcome {
     Ok,
     OverLimit,
     TooLarge,
@@ -50,23 +50,23 @@ pub(super) enum Outcome {
 /// The kind of limit that applies to a descriptor.
 enum DescriptorLimit {
     /// No rule matches the descriptor.
-    Nothing,
+    Unmatched,
     Unlimited,
-    Counted(Counted),
+    DescriptorCheck(DescriptorCheck),
 }
 
-struct Counted {
-    rate: PerUnit,
+struct DescriptorCheck {
+    rate: EnvoyRate,
     name: String,
     is_shadow: bool,
     is_quota: bool,
     key: String,
     hits: u64,
-    gives_back: bool,
+    is_refund: bool,
 }
 
 /// The decision for one descriptor.
-struct Decided {
+struct DescriptorDecision {
     status: answer::Status,
     /// Whether the descriptor is over a limit that is enforced.
     refuses: bool,
@@ -80,11 +80,11 @@ struct Decided {
 struct Overloaded;
 
 /// Returns the over-limit response for a call that is too large to be counted.
-pub(super) fn too_large() -> (RateLimitResponse, Outcome) {
-    (RateLimitResponse { overall_code: Verdict::OverLimit.into(), ..Default::default() }, Outcome::TooLarge)
+pub(super) fn too_large() -> (RateLimitResponse, EnvoyOutcome) {
+    (RateLimitResponse { overall_code: Verdict::OverLimit.into(), ..Default::default() }, EnvoyOutcome::TooLarge)
 }
 
-impl Limits {
+impl EnvoyLimits {
     /// Decides a call and builds its response. If `is_overloaded`, every limit denies without being counted.
     pub(super) async fn answer(
         &self,
@@ -92,18 +92,18 @@ impl Limits {
         request: &RateLimitRequest,
         deadline: Instant,
         is_overloaded: bool,
-    ) -> Result<(RateLimitResponse, Outcome), Problem> {
+    ) -> Result<(RateLimitResponse, EnvoyOutcome), Problem> {
         if request.descriptors.len() > DESCRIPTORS_MAX {
             return Ok(too_large());
         }
-        let asked = self.read(caller, request)?;
+        let asked = self.match_descriptors(caller, request)?;
         let decided = join_all(asked.into_iter().map(|asked| self.decide(asked, deadline, is_overloaded))).await;
         let quotas = || decided.iter().filter(|decided| decided.is_quota);
         let refusing = || decided.iter().filter(|decided| decided.refuses);
         let is_over = refusing().any(|decided| !decided.is_quota)
             || quotas().next().is_some() && quotas().all(|decided| decided.refuses);
         let mut headers = Vec::new();
-        let mut outcome = Outcome::Ok;
+        let mut outcome = EnvoyOutcome::Ok;
         if is_over {
             let waits = refusing().map(|decided| decided.retry_after_us);
             let wait_us = waits.reduce(|one, other| Some(one?.max(other?))).flatten();
@@ -112,7 +112,7 @@ impl Limits {
                 value: seconds(wait_us).clamp(1, RETRY_AFTER_S_MAX).to_string(),
             }));
             let is_overloaded = refusing().all(|decided| decided.is_overloaded);
-            outcome = if is_overloaded { Outcome::Overloaded } else { Outcome::OverLimit };
+            outcome = if is_overloaded { EnvoyOutcome::Overloaded } else { EnvoyOutcome::OverLimit };
         }
         let response = RateLimitResponse {
             overall_code: if is_over { Verdict::OverLimit } else { Verdict::Ok }.into(),
@@ -123,7 +123,7 @@ impl Limits {
     }
 
     /// Finds the limit of each descriptor.
-    fn read(&self, caller: &Caller, request: &RateLimitRequest) -> Result<Vec<DescriptorLimit>, Problem> {
+    fn match_descriptors(&self, caller: &Caller, request: &RateLimitRequest) -> Result<Vec<DescriptorLimit>, Problem> {
         // No client of Envoy can cause this: Envoy's configuration must name a domain, and it never calls without a
         // descriptor.
         if request.domain.is_empty() || request.descriptors.is_empty() {
@@ -133,13 +133,13 @@ impl Limits {
         let gates = gates.ok_or_else(|| Problem::unavailable("this node doesn't know the limits yet"))?;
         let Some(domain) = self.domains.named(&request.domain, &gates) else {
             self.domains.report_unknown(&request.domain, &self.app.frontend.metrics);
-            return Ok(request.descriptors.iter().map(|_| DescriptorLimit::Nothing).collect());
+            return Ok(request.descriptors.iter().map(|_| DescriptorLimit::Unmatched).collect());
         };
         let mut found = Vec::with_capacity(request.descriptors.len());
         for descriptor in &request.descriptors {
             let entries: Vec<(&[u8], &[u8])> =
                 descriptor.entries.iter().map(|entry| (&entry.key[..], &entry.value[..])).collect();
-            found.push(match own_limit(descriptor) {
+            found.push(match limit_override(descriptor) {
                 Some(limit) => Some((limit, bucket_key(&domain.name, &entries))),
                 None => domain.find(&entries).map(|(limit, key)| (limit.clone(), key)),
             });
@@ -147,32 +147,32 @@ impl Limits {
         let replaced: BTreeSet<String> = found.iter().flatten().flat_map(|(limit, _)| limit.replaces.clone()).collect();
         let asked = found.into_iter().zip(&request.descriptors).map(|(found, descriptor)| {
             let Some((limit, key)) = found.filter(|(limit, _)| !replaced.contains(&limit.name)) else {
-                return Ok(DescriptorLimit::Nothing);
+                return Ok(DescriptorLimit::Unmatched);
             };
             let Some(rate) = limit.rate else { return Ok(DescriptorLimit::Unlimited) };
             caller.check_limit_key(&key)?;
             let hits = hits(request, descriptor);
-            let Limit { name, is_shadow, is_quota, .. } = limit;
-            Ok(DescriptorLimit::Counted(Counted {
+            let EnvoyLimit { name, is_shadow, is_quota, .. } = limit;
+            Ok(DescriptorLimit::DescriptorCheck(DescriptorCheck {
                 rate,
                 name,
                 is_shadow,
                 is_quota,
                 key,
                 hits,
-                gives_back: descriptor.is_negative_hits,
+                is_refund: descriptor.is_negative_hits,
             }))
         });
         asked.collect()
     }
 
-    async fn decide(&self, asked: DescriptorLimit, deadline: Instant, is_overloaded: bool) -> Decided {
+    async fn decide(&self, asked: DescriptorLimit, deadline: Instant, is_overloaded: bool) -> DescriptorDecision {
         let counted = match asked {
-            DescriptorLimit::Counted(counted) => counted,
-            DescriptorLimit::Nothing | DescriptorLimit::Unlimited => {
+            DescriptorLimit::DescriptorCheck(counted) => counted,
+            DescriptorLimit::Unmatched | DescriptorLimit::Unlimited => {
                 let left = if matches!(asked, DescriptorLimit::Unlimited) { u32::MAX } else { 0 };
                 let status = answer::Status { code: Verdict::Ok.into(), limit_remaining: left, ..Default::default() };
-                return Decided {
+                return DescriptorDecision {
                     status,
                     refuses: false,
                     is_quota: false,
@@ -181,7 +181,7 @@ impl Limits {
                 };
             }
         };
-        let Counted { rate, is_shadow, is_quota, .. } = counted;
+        let DescriptorCheck { rate, is_shadow, is_quota, .. } = counted;
         let result = match rate.requests {
             // A limit of zero denies everything, and needs no bucket.
             0 => Ok(None),
@@ -206,19 +206,25 @@ impl Limits {
             duration_until_reset: wait_us.map(|us| answer::Duration { seconds: seconds(us) as i64, nanos: 0 }),
         };
         let retry_after_us = if allowed { Some(0) } else { wait_us };
-        Decided { status, refuses: !allowed && !is_shadow, is_quota, is_overloaded: result.is_err(), retry_after_us }
+        DescriptorDecision {
+            status,
+            refuses: !allowed && !is_shadow,
+            is_quota,
+            is_overloaded: result.is_err(),
+            retry_after_us,
+        }
     }
 
     /// Returns the name of the implicit policy for `rate`. Before format 3 the cluster has no calendar, so a month is
     /// always 30 days.
-    fn policy(&self, rate: PerUnit) -> String {
-        match self.calendar_months && rate.unit == Unit::Month && self.app.service.format().has(Capability::Plans) {
+    fn policy(&self, rate: EnvoyRate) -> String {
+        match self.calendar_months && rate.unit == TimeUnit::Month && self.app.service.format().has(Capability::Plans) {
             true => Policy::name_of_calendar_month(rate.rate().amount),
             false => rate.policy(),
         }
     }
 
-    async fn count(&self, counted: &Counted, deadline: Instant) -> Result<ItemResult, Overloaded> {
+    async fn count(&self, counted: &DescriptorCheck, deadline: Instant) -> Result<ItemResult, Overloaded> {
         let (policy, limit, hits) = (self.policy(counted.rate), counted.rate.rate().amount, counted.hits);
         let check = async |mode, cost| {
             let items = [CheckItem::new(policy.clone(), counted.key.clone(), cost)];
@@ -233,12 +239,12 @@ impl Limits {
             );
             Ok(answer.decision.results.swap_remove(0))
         };
-        if counted.gives_back && hits > 0 {
+        if counted.is_refund && hits > 0 {
             let command = GiveBackCommand { policy: policy.clone(), key: counted.key.clone(), cost: hits };
-            let given = self.app.service.give_back(command, Instant::now() + GIVE_BACK_DEADLINE);
+            let given = self.app.service.give_back(command, Instant::now() + REFUND_DEADLINE);
             timeout_at(deadline, given).await.ok().and_then(Result::ok).ok_or(Overloaded)?;
         }
-        if counted.gives_back || hits == 0 {
+        if counted.is_refund || hits == 0 {
             // A caller that reports its hits after the request first checks with zero hits whether any tokens are left.
             return check(CheckMode::Peek, 1).await;
         }
@@ -249,7 +255,7 @@ impl Limits {
         // These hits may report usage that has already happened. So take all remaining tokens, so that the next request
         // is denied.
         let mut last = first;
-        for _ in 0..REST_TRIES {
+        for _ in 0..TAKE_REMAINING_TRIES {
             if last.allowed || last.remaining == 0 {
                 break;
             }
@@ -262,10 +268,10 @@ impl Limits {
 
 /// Returns the limit override that a descriptor carries, which applies only in a known domain. Envoy takes it from the
 /// request's metadata, so an invalid unit is not an error, and the configured limit applies instead.
-fn own_limit(descriptor: &Descriptor) -> Option<Limit> {
+fn limit_override(descriptor: &Descriptor) -> Option<EnvoyLimit> {
     let given = descriptor.limit.as_ref()?;
-    let rate = Some(PerUnit { requests: given.requests_per_unit, unit: Unit::numbered(given.unit)? });
-    Some(Limit { rate, name: String::new(), replaces: Vec::new(), is_shadow: false, is_quota: false })
+    let rate = Some(EnvoyRate { requests: given.requests_per_unit, unit: TimeUnit::from_proto(given.unit)? });
+    Some(EnvoyLimit { rate, name: String::new(), replaces: Vec::new(), is_shadow: false, is_quota: false })
 }
 
 /// Returns a descriptor's cost: its own `hits_addend`, or else the request's, or else 1.

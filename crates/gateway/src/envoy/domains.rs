@@ -14,7 +14,7 @@ use tokio::{
 };
 use tracing::{error, info, warn};
 
-use super::{files::Files, rules::Domain};
+use super::{files::ConfigFiles, rules::DomainConfig};
 
 /// The interval at which the files are polled. Change notifications don't work on all file systems.
 const READ_EVERY: Duration = Duration::from_secs(1);
@@ -23,22 +23,22 @@ const UNKNOWN_MAX: usize = 32;
 /// The shortest interval between warnings about the same unknown domain.
 const LOG_EVERY: Duration = Duration::from_secs(60);
 
-pub(super) type ByName = BTreeMap<String, Arc<Domain>>;
+pub(super) type DomainsByName = BTreeMap<String, Arc<DomainConfig>>;
 
 #[derive(Default)]
-pub struct Domains {
-    of_files: ArcSwap<ByName>,
+pub struct EnvoyDomains {
+    from_files: ArcSwap<DomainsByName>,
     /// The parsed domains from the cluster's store, and the revision at which they were parsed.
-    stored: ArcSwap<(u64, ByName)>,
+    stored: ArcSwap<(u64, DomainsByName)>,
     /// When each unknown domain was last logged. The empty name stands for all beyond [`UNKNOWN_MAX`].
     unknown: Mutex<BTreeMap<String, Instant>>,
 }
 
-impl Domains {
+impl EnvoyDomains {
     /// Returns the current configuration of a domain, from the files or else from `gates`, this node's copy of the
     /// cluster's store.
-    pub fn named(&self, name: &str, gates: &Gates) -> Option<Arc<Domain>> {
-        if let Some(domain) = self.of_files.load().get(name) {
+    pub fn named(&self, name: &str, gates: &Gates) -> Option<Arc<DomainConfig>> {
+        if let Some(domain) = self.from_files.load().get(name) {
             return Some(domain.clone());
         }
         let mut stored = self.stored.load_full();
@@ -64,10 +64,10 @@ impl Domains {
     /// Loads a file, or all files below a directory, and spawns a task that reloads them when they change. An invalid
     /// file fails this call. On a reload it is only logged, and the old limits stay. `merges` allows several files for
     /// one domain.
-    pub fn follow(self: &Arc<Domains>, path: PathBuf, merges: bool) -> Result<(), String> {
-        let mut files = Files::new(path, merges);
+    pub fn watch_files(self: &Arc<EnvoyDomains>, path: PathBuf, merges: bool) -> Result<(), String> {
+        let mut files = ConfigFiles::new(path, merges);
         let first = files.load_if_changed().expect("nothing was loaded before");
-        self.of_files.store(Arc::new(first.map_err(|error| format!("envoy.config: {error}"))?));
+        self.from_files.store(Arc::new(first.map_err(|error| format!("envoy.config: {error}"))?));
         let domains = self.clone();
         tokio::spawn(vital(async move {
             loop {
@@ -81,7 +81,7 @@ impl Domains {
                 match loaded {
                     Some(Ok(loaded)) => {
                         let count = loaded.len();
-                        domains.of_files.store(Arc::new(loaded));
+                        domains.from_files.store(Arc::new(loaded));
                         info!(domains = count, "the limits for Envoys are read again");
                     }
                     Some(Err(error)) => warn!(error, "the limits for Envoys stay as they were"),
@@ -93,8 +93,8 @@ impl Domains {
     }
 }
 
-fn parse_stored(stored: &system::EnvoyDomain) -> Option<(String, Arc<Domain>)> {
-    match Domain::parse(&stored.text) {
+fn parse_stored(stored: &system::EnvoyDomain) -> Option<(String, Arc<DomainConfig>)> {
+    match DomainConfig::parse(&stored.text) {
         Ok(domain) => Some((stored.name.clone(), Arc::new(domain))),
         // Unexpected, because the text was validated when it was stored.
         Err(error) => {

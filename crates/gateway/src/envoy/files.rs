@@ -12,32 +12,32 @@ use std::{
 
 use tracing::warn;
 
-use super::{domains::ByName, rules::Domain};
+use super::{domains::DomainsByName, rules::DomainConfig};
 
 /// The size above which a file is skipped unless it is required, because all files are read every second.
 const OPTIONAL_BYTES_MAX: u64 = 16 << 20;
 
 /// The text of each file, or why it can't be read.
-type Texts = BTreeMap<PathBuf, Result<String, String>>;
+type FileContents = BTreeMap<PathBuf, Result<String, String>>;
 
-pub(super) struct Files {
+pub(super) struct ConfigFiles {
     root: PathBuf,
     /// Whether several files may configure the same domain.
     merges: bool,
     /// The files' contents at the last read, for detecting changes.
-    texts: Option<Texts>,
+    texts: Option<FileContents>,
     /// The files whose limits are in use.
     in_use: BTreeSet<PathBuf>,
 }
 
-impl Files {
-    pub(super) fn new(root: PathBuf, merges: bool) -> Files {
-        Files { root, merges, texts: None, in_use: BTreeSet::new() }
+impl ConfigFiles {
+    pub(super) fn new(root: PathBuf, merges: bool) -> ConfigFiles {
+        ConfigFiles { root, merges, texts: None, in_use: BTreeSet::new() }
     }
 
     /// Reads all files and returns their domains. Returns `None` if the files are as they were at the last call.
-    pub(super) fn load_if_changed(&mut self) -> Option<Result<ByName, String>> {
-        let mut texts = Texts::new();
+    pub(super) fn load_if_changed(&mut self) -> Option<Result<DomainsByName, String>> {
+        let mut texts = FileContents::new();
         self.read(&self.root, self.root.is_dir(), &mut texts);
         if self.texts.as_ref() == Some(&texts) {
             return None;
@@ -47,7 +47,7 @@ impl Files {
         Some(loaded)
     }
 
-    fn read(&self, path: &Path, is_directory: bool, texts: &mut Texts) {
+    fn read(&self, path: &Path, is_directory: bool, texts: &mut FileContents) {
         let read = match is_directory {
             true => self.read_directory(path, texts).map(|()| None),
             false => self.read_file(path).map(Some),
@@ -57,7 +57,7 @@ impl Files {
 
     /// Reads all files below `directory`. Hidden entries are skipped, because Kubernetes keeps a second copy of each
     /// file in a hidden directory. Symlinks to directories are not followed, so there are no cycles.
-    fn read_directory(&self, directory: &Path, texts: &mut Texts) -> io::Result<()> {
+    fn read_directory(&self, directory: &Path, texts: &mut FileContents) -> io::Result<()> {
         for entry in fs::read_dir(directory)? {
             let entry = entry?;
             if !entry.file_name().as_encoded_bytes().starts_with(b".") {
@@ -89,7 +89,7 @@ impl Files {
         self.is_primary(path) || next_in_use.is_some_and(|file| file.starts_with(path))
     }
 
-    fn load(&mut self, texts: &Texts) -> Result<ByName, String> {
+    fn load(&mut self, texts: &FileContents) -> Result<DomainsByName, String> {
         let mut files: Vec<_> = texts.iter().collect();
         files.sort_by_key(|(file, _)| !self.is_primary(file));
         let (mut domains, mut in_use) = (BTreeMap::new(), BTreeSet::new());
@@ -112,9 +112,9 @@ impl Files {
         &self,
         file: &Path,
         text: &Result<String, String>,
-        domains: &mut BTreeMap<String, Domain>,
+        domains: &mut BTreeMap<String, DomainConfig>,
     ) -> Result<(), String> {
-        let domain = Domain::parse(text.as_ref()?).map_err(|error| error.to_string())?;
+        let domain = DomainConfig::parse(text.as_ref()?).map_err(|error| error.to_string())?;
         for warning in &domain.warnings {
             warn!(?file, warning, "a part of a file in envoy.config has no effect");
         }

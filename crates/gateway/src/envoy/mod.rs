@@ -15,11 +15,11 @@ mod decide;
 pub mod domains;
 mod files;
 pub(crate) mod format2;
-mod front;
+mod grpc;
 pub mod rules;
 mod yaml;
 
-pub use front::RateLimiter;
+pub use grpc::EnvoyService;
 
 /// The messages and services of `proto/`.
 #[allow(missing_docs, clippy::all, clippy::unwrap_used)]

@@ -15,10 +15,10 @@ use percent_encoding::{AsciiSet, percent_encode};
 use sha2::{Digest, Sha256};
 
 pub use super::yaml::ConfigError;
-use super::yaml::{self, DescriptorIn, RateLimitIn, Warnings, at};
+use super::yaml::{self, DescriptorIn, RateLimitIn, Warnings, with_location};
 
 #[derive(Debug)]
-pub struct Domain {
+pub struct DomainConfig {
     pub name: String,
     /// Warnings about parts of the configuration that have no effect.
     pub warnings: Vec<String>,
@@ -27,20 +27,20 @@ pub struct Domain {
 
 /// The rules at one nesting level, by descriptor key.
 #[derive(Debug, Default)]
-struct Rules(BTreeMap<String, RulesOfKey>);
+struct Rules(BTreeMap<String, KeyRules>);
 
 /// The rules for one descriptor key, by the values that they match.
 #[derive(Debug, Default)]
-struct RulesOfKey {
+struct KeyRules {
     exact: BTreeMap<String, Rule>,
     /// The rules with wildcard values, in configuration order.
-    patterns: Vec<(Pattern, Rule)>,
+    patterns: Vec<(WildcardValue, Rule)>,
     any: Option<Box<Rule>>,
 }
 
 #[derive(Debug)]
 struct Rule {
-    limit: Option<Limit>,
+    limit: Option<EnvoyLimit>,
     /// Whether all values that match the pattern share one bucket.
     is_shared: bool,
     inner: Rules,
@@ -48,13 +48,13 @@ struct Rule {
 
 /// A descriptor value in which each `*` matches any text.
 #[derive(Debug, PartialEq, Eq)]
-struct Pattern(String);
+struct WildcardValue(String);
 
 /// A configured limit.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Limit {
+pub struct EnvoyLimit {
     /// The rate, or `None` if unlimited.
-    pub rate: Option<PerUnit>,
+    pub rate: Option<EnvoyRate>,
     pub name: String,
     /// The names of limits that are ignored when this one applies.
     pub replaces: Vec<String>,
@@ -65,14 +65,14 @@ pub struct Limit {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct PerUnit {
+pub struct EnvoyRate {
     pub requests: u32,
-    pub unit: Unit,
+    pub unit: TimeUnit,
 }
 
 /// The time unit of a rate limit. The discriminants are those of Envoy's protobuf enum.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Unit {
+pub enum TimeUnit {
     Second = 1,
     Minute = 2,
     Hour = 3,
@@ -84,29 +84,32 @@ pub enum Unit {
     Week = 7,
 }
 
-impl Domain {
+impl DomainConfig {
     /// Parses a domain's configuration from YAML or JSON.
-    pub fn parse(text: &str) -> Result<Domain, ConfigError> {
+    pub fn parse(text: &str) -> Result<DomainConfig, ConfigError> {
         let mut warnings = Warnings::default();
         let read = yaml::read(text, &mut warnings)?;
         read.warn_of_misplaced(&mut warnings)?;
         if !(1..=DOMAIN_BYTES_MAX).contains(&read.domain.value.len()) {
-            return Err(ConfigError(at(&read.domain, format!("domain must have 1 to {DOMAIN_BYTES_MAX} bytes"))));
+            return Err(ConfigError(with_location(
+                &read.domain,
+                format!("domain must have 1 to {DOMAIN_BYTES_MAX} bytes"),
+            )));
         }
         let rules = Rules::new(read.descriptors, &mut warnings)?;
-        Ok(Domain { name: read.domain.value, warnings: warnings.0, rules })
+        Ok(DomainConfig { name: read.domain.value, warnings: warnings.0, rules })
     }
 
     /// Adds the descriptors of another file for the same domain. Fails and adds nothing if both have the same top-level
     /// descriptor.
-    pub(super) fn merge(&mut self, other: Domain) -> Result<(), ConfigError> {
+    pub(super) fn merge(&mut self, other: DomainConfig) -> Result<(), ConfigError> {
         for (key, of_key) in &other.rules.0 {
             let Some(own) = self.rules.0.get(key) else { continue };
             if let Some(value) = of_key.values().find(|value| own.has(value)) {
                 return Err(ConfigError(format!("another file has a descriptor with key {key:?} and value {value:?}")));
             }
         }
-        for (key, RulesOfKey { exact, patterns, any }) in other.rules.0 {
+        for (key, KeyRules { exact, patterns, any }) in other.rules.0 {
             let own = self.rules.0.entry(key).or_default();
             own.exact.extend(exact);
             own.patterns.extend(patterns);
@@ -119,7 +122,7 @@ impl Domain {
     /// level. On each level an exact value takes precedence, then the patterns, then the rule for any value.
     ///
     /// Clients choose the entries, so they may be arbitrary bytes.
-    pub fn find(&self, descriptor: &[(impl AsRef<[u8]>, impl AsRef<[u8]>)]) -> Option<(&Limit, String)> {
+    pub fn find(&self, descriptor: &[(impl AsRef<[u8]>, impl AsRef<[u8]>)]) -> Option<(&EnvoyLimit, String)> {
         let mut counted = Vec::new();
         let (mut rules, mut limit) = (&self.rules, None);
         for (key, value) in descriptor {
@@ -159,13 +162,13 @@ impl Rules {
     fn add(&mut self, mut read: DescriptorIn, warnings: &mut Warnings) -> Result<(), ConfigError> {
         read.warn_of_misplaced(warnings)?;
         let (key, value) = (&read.key.value, read.value.take().unwrap_or_default());
-        let wrong = |what: &str| Err(ConfigError(at(&read.key, what)));
+        let wrong = |what: &str| Err(ConfigError(with_location(&read.key, what)));
         if key.is_empty() {
             return wrong("key must not be empty");
         }
         let (is_pattern, is_shared) = (value.contains('*'), read.share_threshold.unwrap_or_default());
         if key.contains('*') {
-            warnings.add(at(&read.key, "'*' stands for any text only in a value, not in the key"));
+            warnings.add(with_location(&read.key, "'*' stands for any text only in a value, not in the key"));
         } else if is_shared && !is_pattern {
             return wrong("share_threshold needs a value with '*' in the descriptor");
         }
@@ -173,10 +176,10 @@ impl Rules {
         if of_key.has(&value) {
             return wrong(&format!("there is another descriptor with key {key:?} and value {value:?} beside the one"));
         }
-        let limit = read.rate_limit.take().map(|limit| Limit::new(*limit, &read, warnings)).transpose()?;
+        let limit = read.rate_limit.take().map(|limit| EnvoyLimit::new(*limit, &read, warnings)).transpose()?;
         let rule = Rule { limit, is_shared, inner: Rules::new(read.descriptors, warnings)? };
         if is_pattern {
-            of_key.patterns.push((Pattern(value), rule));
+            of_key.patterns.push((WildcardValue(value), rule));
         } else if value.is_empty() {
             of_key.any = Some(Box::new(rule));
         } else {
@@ -193,7 +196,7 @@ impl Rules {
         }
         // A `*` also stands for bytes that are not UTF-8.
         let text = String::from_utf8_lossy(value);
-        match of_key.patterns.iter().find(|(pattern, _)| pattern.fits(&text)) {
+        match of_key.patterns.iter().find(|(pattern, _)| pattern.matches(&text)) {
             Some((pattern, rule)) if rule.is_shared => Some((rule, pattern.0.as_bytes())),
             Some((_, rule)) => Some((rule, value)),
             None => of_key.any.as_deref().map(|rule| (rule, value)),
@@ -201,7 +204,7 @@ impl Rules {
     }
 }
 
-impl RulesOfKey {
+impl KeyRules {
     /// Returns the configured values. The empty string stands for the rule that matches any value.
     fn values(&self) -> impl Iterator<Item = &str> {
         let patterns = self.patterns.iter().map(|(pattern, _)| &pattern.0);
@@ -216,8 +219,8 @@ impl RulesOfKey {
     }
 }
 
-impl Pattern {
-    fn fits(&self, value: &str) -> bool {
+impl WildcardValue {
+    fn matches(&self, value: &str) -> bool {
         let mut parts = self.0.split('*');
         let Some(mut rest) = parts.next().and_then(|first| value.strip_prefix(first)) else { return false };
         let Some(last) = parts.next_back() else { return rest.is_empty() };
@@ -233,17 +236,17 @@ impl Pattern {
     }
 }
 
-impl Limit {
-    fn new(read: RateLimitIn, of: &DescriptorIn, warnings: &mut Warnings) -> Result<Limit, ConfigError> {
+impl EnvoyLimit {
+    fn new(read: RateLimitIn, of: &DescriptorIn, warnings: &mut Warnings) -> Result<EnvoyLimit, ConfigError> {
         const UNITS: &str = "second, minute, hour, day, week, month or year";
         read.warn_of_misplaced(warnings)?;
-        let wrong = |what: &str| Err(ConfigError(at(&of.key, what)));
-        let rate = match (read.unlimited.unwrap_or_default(), read.unit.as_deref().and_then(Unit::parse)) {
+        let wrong = |what: &str| Err(ConfigError(with_location(&of.key, what)));
+        let rate = match (read.unlimited.unwrap_or_default(), read.unit.as_deref().and_then(TimeUnit::parse)) {
             // Configuration generators write the unit `UNKNOWN` for an unlimited rate.
             (true, None) => None,
             (true, Some(_)) => return wrong("an unlimited rate_limit must not have a unit, as in the descriptor"),
             (false, None) => return wrong(&format!("unit must be {UNITS}, in the rate_limit of the descriptor")),
-            (false, Some(unit)) => Some(PerUnit { requests: read.requests_per_unit.unwrap_or_default(), unit }),
+            (false, Some(unit)) => Some(EnvoyRate { requests: read.requests_per_unit.unwrap_or_default(), unit }),
         };
         let name = read.name.unwrap_or_default();
         let mut replaces = Vec::new();
@@ -255,31 +258,31 @@ impl Limit {
             replaces.push(replaced);
         }
         let (is_shadow, is_quota) = (of.shadow_mode.unwrap_or_default(), of.quota_mode.unwrap_or_default());
-        Ok(Limit { rate, name, replaces, is_shadow, is_quota })
+        Ok(EnvoyLimit { rate, name, replaces, is_shadow, is_quota })
     }
 }
 
-impl Unit {
-    const ALL: [(&str, Unit); 7] = [
-        ("second", Unit::Second),
-        ("minute", Unit::Minute),
-        ("hour", Unit::Hour),
-        ("day", Unit::Day),
-        ("week", Unit::Week),
-        ("month", Unit::Month),
-        ("year", Unit::Year),
+impl TimeUnit {
+    const ALL: [(&str, TimeUnit); 7] = [
+        ("second", TimeUnit::Second),
+        ("minute", TimeUnit::Minute),
+        ("hour", TimeUnit::Hour),
+        ("day", TimeUnit::Day),
+        ("week", TimeUnit::Week),
+        ("month", TimeUnit::Month),
+        ("year", TimeUnit::Year),
     ];
 
-    fn parse(text: &str) -> Option<Unit> {
-        Unit::ALL.into_iter().find(|(name, _)| name.eq_ignore_ascii_case(text)).map(|(_, unit)| unit)
+    fn parse(text: &str) -> Option<TimeUnit> {
+        TimeUnit::ALL.into_iter().find(|(name, _)| name.eq_ignore_ascii_case(text)).map(|(_, unit)| unit)
     }
 
-    pub fn numbered(number: i32) -> Option<Unit> {
-        Unit::ALL.into_iter().find(|(_, unit)| *unit as i32 == number).map(|(_, unit)| unit)
+    pub fn from_proto(number: i32) -> Option<TimeUnit> {
+        TimeUnit::ALL.into_iter().find(|(_, unit)| *unit as i32 == number).map(|(_, unit)| unit)
     }
 }
 
-impl PerUnit {
+impl EnvoyRate {
     /// Returns the name of the implicit policy for this rate, which doesn't have to be created.
     pub fn policy(self) -> String {
         Policy::name_of_rate(self.rate())
@@ -287,13 +290,13 @@ impl PerUnit {
 
     pub(super) fn rate(self) -> Rate {
         let (every, unit) = match self.unit {
-            Unit::Second => (1, RateUnit::Second),
-            Unit::Minute => (1, RateUnit::Minute),
-            Unit::Hour => (1, RateUnit::Hour),
-            Unit::Day => (1, RateUnit::Day),
-            Unit::Week => (7, RateUnit::Day),
-            Unit::Month => (30, RateUnit::Day),
-            Unit::Year => (365, RateUnit::Day),
+            TimeUnit::Second => (1, RateUnit::Second),
+            TimeUnit::Minute => (1, RateUnit::Minute),
+            TimeUnit::Hour => (1, RateUnit::Hour),
+            TimeUnit::Day => (1, RateUnit::Day),
+            TimeUnit::Week => (7, RateUnit::Day),
+            TimeUnit::Month => (30, RateUnit::Day),
+            TimeUnit::Year => (365, RateUnit::Day),
         };
         // Clamp to the fastest supported rate, 10^9/s.
         let mut rate = Rate { amount: 1, every, unit };
@@ -306,15 +309,15 @@ impl PerUnit {
 mod tests {
     use super::*;
 
-    fn found<'a>(domain: &'a Domain, descriptor: &[(&str, &str)]) -> Option<(&'a str, String)> {
+    fn found<'a>(domain: &'a DomainConfig, descriptor: &[(&str, &str)]) -> Option<(&'a str, String)> {
         domain.find(descriptor).map(|(limit, key)| (limit.name.as_str(), key))
     }
 
     /// Builds a domain from shorthand YAML in which each limit has only a name.
-    fn domain(descriptors: &str) -> Domain {
+    fn domain(descriptors: &str) -> DomainConfig {
         let text =
             descriptors.replace("limit: ", "rate_limit: {unit: day, requests_per_unit: 1, name: ").replace(";", "}");
-        Domain::parse(&format!("domain: d\ndescriptors:\n{text}")).unwrap()
+        DomainConfig::parse(&format!("domain: d\ndescriptors:\n{text}")).unwrap()
     }
 
     #[test]
@@ -327,8 +330,8 @@ mod tests {
             let levels: String = (0..levels).map(level).collect();
             format!("domain: d\ndescriptors:\n- {{key: a, descriptors: &l0 [{{key: k}}]}}\n{levels}")
         };
-        assert!(Domain::parse(&text(3)).is_ok());
-        let Err(ConfigError(refusal)) = Domain::parse(&text(20)) else { panic!("it was accepted") };
+        assert!(DomainConfig::parse(&text(3)).is_ok());
+        let Err(ConfigError(refusal)) = DomainConfig::parse(&text(20)) else { panic!("it was accepted") };
         assert!(refusal.starts_with("with its aliases written out") && refusal.ends_with("at line 8"), "{refusal}");
     }
 
@@ -367,7 +370,7 @@ mod tests {
             ("a**b", "ab", true),
             ("ü*", "üx", true),
         ] {
-            assert_eq!(Pattern(pattern.to_owned()).fits(value), fits, "{pattern} {value}");
+            assert_eq!(WildcardValue(pattern.to_owned()).matches(value), fits, "{pattern} {value}");
         }
     }
 
@@ -426,11 +429,11 @@ mod tests {
                 "names of other",
             ),
         ] {
-            let error = Domain::parse(text).expect_err(text).to_string();
+            let error = DomainConfig::parse(text).expect_err(text).to_string();
             assert!(error.contains(expected), "{text:?}: {error}");
         }
         let deep = format!("domain: a\ndescriptors: {}", "[{key: a, descriptors: ".repeat(10_000));
-        assert!(Domain::parse(&deep).is_err());
+        assert!(DomainConfig::parse(&deep).is_err());
     }
 
     #[test]
@@ -440,13 +443,13 @@ mod tests {
             "{\"domain\": \"a\", \"descriptors\": [{\"key\": \"7\"}]}",
             "domain: a\ndescriptors:\n",
         ] {
-            assert_eq!(Domain::parse(text).unwrap().name, "a");
+            assert_eq!(DomainConfig::parse(text).unwrap().name, "a");
         }
     }
 
     #[test]
     fn every_limit_has_a_policy() {
-        let names = Unit::ALL.map(|(_, unit)| PerUnit { requests: u32::MAX, unit }.policy());
+        let names = TimeUnit::ALL.map(|(_, unit)| EnvoyRate { requests: u32::MAX, unit }.policy());
         let expected = [
             "1000000000/s",
             "4294967295/min",

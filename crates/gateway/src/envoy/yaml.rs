@@ -166,9 +166,9 @@ fn options(text: &str, duplicate_keys: DuplicateKeyPolicy) -> Options {
 fn warn_of_misplaced(name: &str, value: Option<&Spanned<Value>>, warnings: &mut Warnings) -> Result<(), ConfigError> {
     let Some(value) = value else { return Ok(()) };
     if name != "metadata" && !has_known_fields(&value.value) {
-        return Err(ConfigError(at(value, format!("{name} does not belong at this level"))));
+        return Err(ConfigError(with_location(value, format!("{name} does not belong at this level"))));
     }
-    warnings.add(at(value, format!("{name} has no effect at this level")));
+    warnings.add(with_location(value, format!("{name} has no effect at this level")));
     Ok(())
 }
 
@@ -183,7 +183,7 @@ fn has_known_fields(value: &Value) -> bool {
 }
 
 /// Appends a value's line and column to a message.
-pub(super) fn at<T>(value: &Spanned<T>, what: impl Display) -> String {
+pub(super) fn with_location<T>(value: &Spanned<T>, what: impl Display) -> String {
     let location = value.referenced;
     format!("{what} at line {}, column {}", location.line(), location.column())
 }

@@ -29,23 +29,23 @@ use onceward_pool::{Driver, Pool, Reusable};
 use crate::bounds::RESPONSE_HEADERS_MAX;
 
 /// The scheme, host and port of an upstream server.
-pub type Server = (Scheme, Authority);
+pub type UpstreamOrigin = (Scheme, Authority);
 
-pub struct Connection {
+pub struct UpstreamConnection {
     requests: http1::SendRequest<Body>,
     driver: Driver,
     /// Whether the connection has been authenticated as one user, and so must not be reused for others.
     is_private: bool,
 }
 
-impl Connection {
-    pub async fn over(stream: impl Read + Write + Unpin + Send + 'static) -> hyper::Result<Connection> {
+impl UpstreamConnection {
+    pub async fn handshake(stream: impl Read + Write + Unpin + Send + 'static) -> hyper::Result<UpstreamConnection> {
         let mut http = http1::Builder::new();
         // A proxy may accept and fix these flaws in a response (RFC 9112, 5.1 and 5.2).
         http.allow_obsolete_multiline_headers_in_responses(true).allow_spaces_after_header_name_in_responses(true);
         http.max_buf_size(HEAD_BYTES_HARD_MAX).max_headers(RESPONSE_HEADERS_MAX);
-        let (requests, driver) = http.handshake(ReadToTheEnd(stream)).await?;
-        Ok(Connection { requests, driver: Driver::new(driver.with_upgrades()), is_private: false })
+        let (requests, driver) = http.handshake(IgnoreWriteAfterClose(stream)).await?;
+        Ok(UpstreamConnection { requests, driver: Driver::new(driver.with_upgrades()), is_private: false })
     }
 
     /// Sends a request. The error returns the request if no part of it was sent.
@@ -55,10 +55,10 @@ impl Connection {
     }
 
     /// Attaches this connection to the response's body, which returns it to the pool once it has been read.
-    pub fn lend(
+    pub fn attach_to_response(
         mut self,
-        pool: &Arc<Pool<Connection>>,
-        server: Server,
+        pool: &Arc<Pool<UpstreamConnection>>,
+        server: UpstreamOrigin,
         response: Response<Incoming>,
     ) -> UpstreamResponse {
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
@@ -69,8 +69,8 @@ impl Connection {
     }
 }
 
-impl Reusable for Connection {
-    type Server = Server;
+impl Reusable for UpstreamConnection {
+    type Server = UpstreamOrigin;
     type Owner = ();
 
     fn is_reusable(&mut self) -> bool {
@@ -90,7 +90,7 @@ pub type UpstreamResponse = Response<UpstreamBody>;
 /// The body of an upstream's response. Reading it drives the connection.
 pub struct UpstreamBody {
     body: Incoming,
-    connection: Option<(Connection, Server, Arc<Pool<Connection>>)>,
+    connection: Option<(UpstreamConnection, UpstreamOrigin, Arc<Pool<UpstreamConnection>>)>,
 }
 
 impl HttpBody for UpstreamBody {
@@ -133,7 +133,7 @@ impl Drop for UpstreamBody {
 /// A stream that ignores write errors from a closed connection. An upstream may reject an upload and close without
 /// reading the rest, and hyper would then stop at the failed write and lose the response. The next read shows what
 /// happened.
-struct ReadToTheEnd<S>(S);
+struct IgnoreWriteAfterClose<S>(S);
 
 fn unless_closed<T>(written: Poll<io::Result<T>>, done: T) -> Poll<io::Result<T>> {
     match ready!(written) {
@@ -144,13 +144,13 @@ fn unless_closed<T>(written: Poll<io::Result<T>>, done: T) -> Poll<io::Result<T>
     }
 }
 
-impl<S: Read + Unpin> Read for ReadToTheEnd<S> {
+impl<S: Read + Unpin> Read for IgnoreWriteAfterClose<S> {
     fn poll_read(mut self: Pin<&mut Self>, context: &mut Context<'_>, into: ReadBufCursor<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.0).poll_read(context, into)
     }
 }
 
-impl<S: Write + Unpin> Write for ReadToTheEnd<S> {
+impl<S: Write + Unpin> Write for IgnoreWriteAfterClose<S> {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         unless_closed(Pin::new(&mut self.0).poll_write(context, bytes), bytes.len())
     }

@@ -32,7 +32,7 @@ impl Cors {
     pub fn of(spec: &GateSpec, head: &Head) -> Cors {
         let named = || spec.cors_origins.iter().filter(|allowed| *allowed != ANY_ORIGIN);
         let is_named =
-            |origin: &&HeaderValue| named().any(|allowed| fits(allowed, origin.to_str().unwrap_or_default()));
+            |origin: &&HeaderValue| named().any(|allowed| origin_matches(allowed, origin.to_str().unwrap_or_default()));
         let for_all = spec.cors_origins.iter().any(|allowed| allowed == ANY_ORIGIN);
         let allowed = head.headers.get(ORIGIN).filter(is_named).cloned();
         let allowed = allowed.or(for_all.then_some(HeaderValue::from_static(ANY_ORIGIN)));
@@ -76,7 +76,7 @@ impl Cors {
 }
 
 /// Returns whether `origin` matches an entry of `cors_origins`. `https://*.example.com` matches all subdomains.
-fn fits(allowed: &str, origin: &str) -> bool {
+fn origin_matches(allowed: &str, origin: &str) -> bool {
     match allowed.split_once("*.") {
         Some((scheme, domain)) => {
             let name = origin.strip_prefix(scheme).and_then(|rest| rest.strip_suffix(domain));
@@ -110,7 +110,7 @@ pub fn preflight_method(head: &Head) -> Option<&str> {
 }
 
 /// Removes the CORS headers from a stored response if they allow a different origin than that of the retry.
-pub fn keep_for(retry: &HeaderMap, stored: &mut HeaderMap) {
+pub fn strip_for_other_origin(retry: &HeaderMap, stored: &mut HeaderMap) {
     let allowed = stored.get(ACCESS_CONTROL_ALLOW_ORIGIN);
     if allowed.is_some_and(|allowed| allowed != ANY_ORIGIN && Some(allowed) != retry.get(ORIGIN)) {
         let names: Vec<HeaderName> =
@@ -134,7 +134,7 @@ mod tests {
             ("https://a.example.com:8443", false),
             ("https://a.example.com.example.org", false),
         ] {
-            assert_eq!(fits("https://*.example.com", origin), expected, "{origin}");
+            assert_eq!(origin_matches("https://*.example.com", origin), expected, "{origin}");
         }
     }
 }

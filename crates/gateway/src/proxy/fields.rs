@@ -11,61 +11,64 @@ use percent_encoding::{percent_decode, percent_decode_str};
 use super::multipart;
 
 const ODD_CHARSET: &str = "send text in UTF-8";
-const TWO_KINDS: &str = "send one Content-Type";
+const TWO_CONTENT_TYPES: &str = "send one Content-Type";
 const ODD_JSON: &str = "a body in JSON must be valid, in UTF-8 without a byte order mark";
 const ODD_PARTS: &str = "a multipart body must follow RFC 7578, with one plain boundary and no encoded names or values";
 const TOO_MANY: &str = "it must have at most 16 values";
 /// The name prefixes of ASCII-compatible character sets, separated by spaces.
-const LIKE_ASCII: &str =
+const ASCII_COMPATIBLE_CHARSETS: &str =
     "utf-8 utf8 us-ascii ascii iso-8859- latin windows-125 cp125 shift_jis euc- gb big5 koi8 binary";
 pub const METHOD_FIELD: &str = "_method";
 
 #[derive(Default, PartialEq)]
-pub struct Readings {
+pub struct FieldValues {
     pub values: Vec<String>,
     /// Set if a framework might find values that this parser can't. The text tells the client how to write an
     /// unambiguous request.
-    pub doubt: Option<&'static str>,
+    pub ambiguity: Option<&'static str>,
     is_latin: bool,
 }
 
-impl Readings {
-    pub fn of(head: &Head, body: &[u8], name: &str) -> Readings {
-        let (kind, query) = (kind_of(&head.headers), head.uri.query().unwrap_or_default());
-        let mut found = Readings { is_latin: charsets(&kind).any(|it| it == "iso-8859-1"), ..Readings::default() };
+impl FieldValues {
+    pub fn of(head: &Head, body: &[u8], name: &str) -> FieldValues {
+        let (kind, query) = (content_type_of(&head.headers), head.uri.query().unwrap_or_default());
+        let mut found =
+            FieldValues { is_latin: charsets(&kind).any(|it| it == "iso-8859-1"), ..FieldValues::default() };
         found.read_form(query, name);
         if !body.trim_ascii().is_empty() {
-            found.read_body(&head.headers, essence_of(&kind), body, name);
+            found.read_body(&head.headers, media_type_of(&kind), body, name);
         }
         let is_decoded = charsets(&kind).all(|it| ["utf-8", "utf8", "us-ascii", "iso-8859-1"].contains(&it));
         // Django decodes the query in the character set of the body.
         if (has_odd_charset(&kind) && (!body.is_empty() || query.contains(['%', '+', '-', '\\', '~'])))
             || !(is_decoded || found.values.iter().all(|value| value.is_ascii()))
         {
-            found.doubt = found.doubt_of_form().or(Some(ODD_CHARSET));
+            found.ambiguity = found.form_ambiguity().or(Some(ODD_CHARSET));
         }
         if head.headers.get_all(CONTENT_TYPE).iter().any(|it| it != head.headers[CONTENT_TYPE]) {
-            found.doubt = Some(TWO_KINDS);
+            found.ambiguity = Some(TWO_CONTENT_TYPES);
         }
         found
     }
 
     /// Like [`FieldValues::of`], for a field that is usually not in the body. The body is parsed only if it may mention
     /// the field.
-    pub fn of_parameter(head: &Head, body: &[u8], name: &str) -> Readings {
-        let kind = kind_of(&head.headers);
+    pub fn of_parameter(head: &Head, body: &[u8], name: &str) -> FieldValues {
+        let kind = content_type_of(&head.headers);
         let mut found =
-            Readings::of(head, if has_odd_charset(&kind) || may_mention(body, name) { body } else { &[] }, name);
+            FieldValues::of(head, if has_odd_charset(&kind) || may_mention(body, name) { body } else { &[] }, name);
         let is_object = matches!(body.trim_ascii_start(), [b'{' | b'/', ..]);
-        found.doubt.take_if(|doubt| *doubt == ODD_JSON && (!is_object || essence_of(&kind).contains("/jsonl")));
-        if multipart::plain_boundary(&head.headers).is_some() {
-            found.doubt.take_if(|doubt| *doubt == ODD_PARTS && !may_name_part(body, name));
+        found
+            .ambiguity
+            .take_if(|ambiguity| *ambiguity == ODD_JSON && (!is_object || media_type_of(&kind).contains("/jsonl")));
+        if multipart::unambiguous_boundary(&head.headers).is_some() {
+            found.ambiguity.take_if(|ambiguity| *ambiguity == ODD_PARTS && !may_name_part(body, name));
         }
         found
     }
 
-    pub fn doubt_of_form(&self) -> Option<&'static str> {
-        self.doubt.filter(|doubt| ![ODD_JSON, ODD_CHARSET].contains(doubt))
+    pub fn form_ambiguity(&self) -> Option<&'static str> {
+        self.ambiguity.filter(|ambiguity| ![ODD_JSON, ODD_CHARSET].contains(ambiguity))
     }
 
     fn read_body(&mut self, headers: &HeaderMap, essence: &str, body: &[u8], name: &str) {
@@ -75,7 +78,7 @@ impl Readings {
             let text = String::from_utf8_lossy(body);
             self.read_form(&text, name);
             if self.is_latin || matches!(text, Cow::Owned(_)) {
-                self.read_form(&latin(body), name);
+                self.read_form(&decode_latin1(body), name);
             }
         }
         let first = body.iter().find(|byte| byte.is_ascii_graphic());
@@ -85,11 +88,11 @@ impl Readings {
     }
 
     fn add(&mut self, value: &[u8]) {
-        let texts = [Some(String::from_utf8_lossy(value).into_owned()), self.is_latin.then(|| latin(value))];
+        let texts = [Some(String::from_utf8_lossy(value).into_owned()), self.is_latin.then(|| decode_latin1(value))];
         for text in texts.into_iter().flatten().filter(|text| !text.is_empty()) {
             match self.values.len() {
                 _ if self.values.contains(&text) => {}
-                LIMITS_MAX => self.doubt = Some(TOO_MANY),
+                LIMITS_MAX => self.ambiguity = Some(TOO_MANY),
                 _ => self.values.push(text),
             }
         }
@@ -108,11 +111,13 @@ impl Readings {
     }
 
     fn read_parts(&mut self, headers: &HeaderMap, body: &[u8], name: &str) {
-        let Some(parts) = multipart::plain_parts(headers, body) else { return self.doubt = Some(ODD_PARTS) };
-        for (head, content) in parts.iter().filter(|part| multipart::names(&part.0).any(|it| may_mean(&it, name))) {
+        let Some(parts) = multipart::unambiguous_parts(headers, body) else { return self.ambiguity = Some(ODD_PARTS) };
+        for (head, content) in
+            parts.iter().filter(|part| multipart::possible_names(&part.0).any(|it| may_mean(&it, name)))
+        {
             let mut encodings = head.split("content-transfer-encoding").skip(1).filter_map(|rest| rest.lines().next());
             if has_odd_charset(head) || encodings.any(|it| ![": 7bit", ": 8bit", ": binary"].contains(&it)) {
-                self.doubt = Some(ODD_PARTS);
+                self.ambiguity = Some(ODD_PARTS);
             }
             self.add(content);
         }
@@ -122,8 +127,8 @@ impl Readings {
         // With parameter wrapping, Rails reads `email` as `user.email` if there is no `user`.
         let wrapped = || json_values(body, name.split_once('.')?.1);
         match json_values(body, name).map(|it| if it.is_empty() { wrapped().unwrap_or(it) } else { it }) {
-            None => self.doubt = self.doubt.or(Some(ODD_JSON)),
-            Some(values) if values.len() > LIMITS_MAX => self.doubt = Some(TOO_MANY),
+            None => self.ambiguity = self.ambiguity.or(Some(ODD_JSON)),
+            Some(values) if values.len() > LIMITS_MAX => self.ambiguity = Some(TOO_MANY),
             Some(values) => values.iter().for_each(|value| self.add(value.as_bytes())),
         }
     }
@@ -131,8 +136,8 @@ impl Readings {
 
 /// Returns whether frameworks parse fields from a body with this `Content-Type`.
 pub fn may_be_in_body(headers: &HeaderMap) -> bool {
-    let kind = kind_of(headers);
-    essence_of(&kind).is_empty()
+    let kind = content_type_of(headers);
+    media_type_of(&kind).is_empty()
         || ["/json", "+json", "/x-json", "x-www-form-urlencoded", "multipart/"].iter().any(|it| kind.contains(it))
 }
 
@@ -150,16 +155,18 @@ pub fn may_name_part(body: &[u8], name: &str) -> bool {
     let text = String::from_utf8_lossy(body).to_lowercase();
     // PHP joins the lines of a folded header.
     let mut readings = [text.replace('\n', "\r\n"), text.replace(['\r', '\n'], " ")].into_iter();
-    readings.any(|text| multipart::has_encoded_name(&text) || multipart::names(&text).any(|it| may_mean(&it, name)))
+    readings.any(|text| {
+        multipart::has_encoded_name(&text) || multipart::possible_names(&text).any(|it| may_mean(&it, name))
+    })
 }
 
 /// Returns a `Content-Type` without its parameters. Like PHP, it also ends the media type at a space.
-pub fn essence_of(kind: &str) -> &str {
+pub fn media_type_of(kind: &str) -> &str {
     kind.split([';', ',', ' ']).next().unwrap_or_default()
 }
 
-pub fn kind_of(headers: &HeaderMap) -> String {
-    let kinds: Vec<_> = headers.get_all(CONTENT_TYPE).iter().map(|kind| latin(kind.as_bytes())).collect();
+pub fn content_type_of(headers: &HeaderMap) -> String {
+    let kinds: Vec<_> = headers.get_all(CONTENT_TYPE).iter().map(|kind| decode_latin1(kind.as_bytes())).collect();
     kinds.join(",").to_lowercase()
 }
 
@@ -169,10 +176,11 @@ fn charsets(header: &str) -> impl Iterator<Item = &str> {
 }
 
 fn has_odd_charset(header: &str) -> bool {
-    charsets(header).any(|name| !LIKE_ASCII.split(' ').any(|start| name.starts_with(start)) || name.contains("sig"))
+    charsets(header)
+        .any(|name| !ASCII_COMPATIBLE_CHARSETS.split(' ').any(|start| name.starts_with(start)) || name.contains("sig"))
 }
 
-fn latin(bytes: &[u8]) -> String {
+fn decode_latin1(bytes: &[u8]) -> String {
     bytes.iter().copied().map(char::from).collect()
 }
 
@@ -222,8 +230,8 @@ mod tests {
         ] {
             let (head, ()) =
                 Request::post(format!("/?{query}")).header(CONTENT_TYPE, kind).body(()).unwrap().into_parts();
-            let found = Readings::of(&head, body.as_bytes(), "a_b");
-            assert_eq!(found.doubt.map_or(Ok(found.values.join(" ")), Err), expected.map(str::to_owned), "{body}");
+            let found = FieldValues::of(&head, body.as_bytes(), "a_b");
+            assert_eq!(found.ambiguity.map_or(Ok(found.values.join(" ")), Err), expected.map(str::to_owned), "{body}");
         }
     }
 }

@@ -12,10 +12,10 @@ use axum::{
 use onceward_core::idempotency::Account;
 use onceward_http::{REQUEST_ID, problem::Problem};
 
-use super::head::Sender;
+use super::request_parts::RequestSource;
 
 /// The hop-by-hop headers, which apply to only one connection (RFC 9110, 7.6.1).
-static OF_THE_CONNECTION: [HeaderName; 8] = [
+static HOP_BY_HOP: [HeaderName; 8] = [
     header::CONNECTION,
     HeaderName::from_static("keep-alive"),
     HeaderName::from_static("proxy-connection"),
@@ -26,20 +26,20 @@ static OF_THE_CONNECTION: [HeaderName; 8] = [
     header::UPGRADE,
 ];
 /// Request headers that are unsafe to forward. Some frameworks trust them over the request line, which would let
-/// another path bypass a limit. Old CGI programs mistake `Proxy` for their own proxy setting.
-const DECEIVING: [&str; 4] = ["x-original-url", "x-rewrite-url", "http2-settings", "proxy"];
+/// another path bypass a limit. Old CGI programs mistake `ForwardAuthProxy` for their own proxy setting.
+const UNSAFE_TO_FORWARD: [&str; 4] = ["x-original-url", "x-rewrite-url", "http2-settings", "proxy"];
 /// The headers that override the request's method. They are forwarded only after that method has been checked.
-const OVERRIDES: [&str; 3] = ["x-http-method-override", "x-http-method", "x-method-override"];
+const METHOD_OVERRIDES: [&str; 3] = ["x-http-method-override", "x-http-method", "x-method-override"];
 /// The headers for which the gate and the upstream must see the same value.
 const END_TO_END: [&str; 4] = ["host", "content-length", "authorization", "idempotency-key"];
 /// The prefix of the headers in which proxies identify the client.
-const FORWARDING: &str = "x-forwarded-";
+const FORWARDED_PREFIX: &str = "x-forwarded-";
 const X_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const X_FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 const X_FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 const X_REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 /// The prefix of Onceward's own headers.
-const OWN: &str = "onceward-";
+const OWN_PREFIX: &str = "onceward-";
 const WEBSOCKET: HeaderValue = HeaderValue::from_static("websocket");
 
 /// Returns the elements of a comma-separated header, across all of its lines.
@@ -48,16 +48,16 @@ pub fn list<'h>(headers: &'h HeaderMap, name: &HeaderName) -> impl Iterator<Item
     values.flat_map(|value| value.split(',')).map(str::trim).filter(|element| !element.is_empty())
 }
 
-/// Returns the additional hop-by-hop headers that the `Connection` header names.
+/// Returns the additional hop-by-hop headers that the `UpstreamConnection` header names.
 fn named_by_connection(headers: &HeaderMap) -> Vec<HeaderName> {
     let named = list(headers, &header::CONNECTION).filter(|name| !name.eq_ignore_ascii_case("close"));
-    let named = named.filter(|name| !OF_THE_CONNECTION.iter().any(|usual| name.eq_ignore_ascii_case(usual.as_str())));
+    let named = named.filter(|name| !HOP_BY_HOP.iter().any(|usual| name.eq_ignore_ascii_case(usual.as_str())));
     named.filter_map(|name| HeaderName::from_bytes(name.as_bytes()).ok()).collect()
 }
 
-/// Removes the request headers that `Connection` names, and rejects unsupported transfer codings. This runs first, so
+/// Removes the request headers that `UpstreamConnection` names, and rejects unsupported transfer codings. This runs first, so
 /// that the limits and the upstream see the same request.
-pub fn leave_connection(headers: &mut HeaderMap) -> Result<(), Problem> {
+pub fn strip_connection_headers(headers: &mut HeaderMap) -> Result<(), Problem> {
     if list(headers, &header::TRANSFER_ENCODING).any(|coding| !coding.eq_ignore_ascii_case("chunked")) {
         return Err(Problem::invalid("Transfer-Encoding must be chunked; name a compression in Content-Encoding")
             .with_status(StatusCode::NOT_IMPLEMENTED));
@@ -73,8 +73,8 @@ pub fn leave_connection(headers: &mut HeaderMap) -> Result<(), Problem> {
 }
 
 /// Returns the method override headers that name a different method than the request's own.
-pub fn overrides(head: &Head) -> impl Iterator<Item = (&HeaderName, &HeaderValue)> {
-    let is_override = |name: &str| OVERRIDES.iter().any(|known| known.split('-').eq(name.split(['-', '_'])));
+pub fn method_overrides(head: &Head) -> impl Iterator<Item = (&HeaderName, &HeaderValue)> {
+    let is_override = |name: &str| METHOD_OVERRIDES.iter().any(|known| known.split('-').eq(name.split(['-', '_'])));
     let is_other = |value: &[u8]| !value.is_empty() && !value.eq_ignore_ascii_case(head.method.as_str().as_bytes());
     head.headers.iter().filter(move |(name, value)| {
         name.as_str().starts_with('x') && is_override(name.as_str()) && is_other(value.as_bytes())
@@ -83,7 +83,7 @@ pub fn overrides(head: &Head) -> impl Iterator<Item = (&HeaderName, &HeaderValue
 
 /// Decrements `Max-Forwards` of an OPTIONS or TRACE request. Returns false if the request must not be forwarded (RFC
 /// 9110, 7.6.2).
-pub fn count_hop(head: &mut Head) -> bool {
+pub fn decrement_max_forwards(head: &mut Head) -> bool {
     if !matches!(head.method, Method::OPTIONS | Method::TRACE) {
         return true;
     }
@@ -103,13 +103,13 @@ pub fn is_upgrade(headers: &HeaderMap) -> bool {
 }
 
 fn is_forwarding_header(name: &str) -> bool {
-    name.starts_with(FORWARDING) || name == header::FORWARDED || name == X_REAL_IP
+    name.starts_with(FORWARDED_PREFIX) || name == header::FORWARDED || name == X_REAL_IP
 }
 
 fn is_always_removed(name: &str) -> bool {
-    OF_THE_CONNECTION.iter().any(|other| other == name)
-        || DECEIVING.contains(&name) || OVERRIDES.contains(&name)
-        || name.starts_with(OWN)
+    HOP_BY_HOP.iter().any(|other| other == name)
+        || UNSAFE_TO_FORWARD.contains(&name) || METHOD_OVERRIDES.contains(&name)
+        || name.starts_with(OWN_PREFIX)
         // The gate's own server sends `100 Continue`.
         || name == header::EXPECT
 }
@@ -122,7 +122,7 @@ pub fn passes_unchanged(name: &HeaderName) -> bool {
 
 /// Returns whether a server could confuse this header with one that the gate has read or removed. Many servers treat
 /// `_` in a header name as `-`.
-fn is_double(name: &str, given: &HeaderMap, read: &[&str]) -> bool {
+fn is_look_alike(name: &str, given: &HeaderMap, read: &[&str]) -> bool {
     let hyphen = |byte: u8| if byte == b'_' { b'-' } else { byte };
     if let Some(other) = read.iter().find(|other| other.bytes().map(hyphen).eq(name.bytes().map(hyphen))) {
         return *other != name && !read.contains(&name);
@@ -148,7 +148,7 @@ pub fn account_header(account: &Account) -> Option<(HeaderName, HeaderValue)> {
 pub fn for_upstream(
     head: &Head,
     read: &[&str],
-    sender: Sender,
+    sender: RequestSource,
     scheme: &'static str,
     request_id: &HeaderValue,
 ) -> HeaderMap {
@@ -158,7 +158,7 @@ pub fn for_upstream(
         let text = name.as_str();
         let is_forged = is_forwarding_header(text) && !sender.is_trusted_proxy;
         let is_void = name == header::CONTENT_LENGTH && given.contains_key(header::TRANSFER_ENCODING);
-        if !(is_always_removed(text) || is_void || is_forged || is_double(text, given, read)) {
+        if !(is_always_removed(text) || is_void || is_forged || is_look_alike(text, given, read)) {
             headers.append(name.clone(), value.clone());
         }
     }
@@ -178,7 +178,7 @@ pub fn for_upstream(
 }
 
 /// Sets `Content-Length` or `Transfer-Encoding` for the body of a request to the upstream.
-pub fn frame(headers: &mut HeaderMap, method: &Method, body: &Body) {
+pub fn set_body_framing(headers: &mut HeaderMap, method: &Method, body: &Body) {
     match body.size_hint().exact() {
         // An empty body needs no length, except with POST, PUT and PATCH, for which some servers require one.
         Some(0) if !matches!(*method, Method::POST | Method::PUT | Method::PATCH) => {}
@@ -190,7 +190,7 @@ pub fn frame(headers: &mut HeaderMap, method: &Method, body: &Body) {
     }
 }
 
-fn add_forwarding_headers(headers: &mut HeaderMap, sender: Sender, scheme: &'static str) {
+fn add_forwarding_headers(headers: &mut HeaderMap, sender: RequestSource, scheme: &'static str) {
     let peer = sender.peer.to_string();
     let peer_value = value(&peer);
     let mut callers = String::new();
@@ -218,10 +218,10 @@ fn value(text: &str) -> HeaderValue {
 }
 
 /// Removes hop-by-hop headers and Onceward's own headers from an upstream's response.
-pub fn to_client(headers: &mut HeaderMap, status: StatusCode) {
+pub fn strip_for_client(headers: &mut HeaderMap, status: StatusCode) {
     let mut removed = named_by_connection(headers);
     let upgrade = headers.get(header::UPGRADE).filter(|_| status == StatusCode::SWITCHING_PROTOCOLS).cloned();
-    let goes = |name: &&HeaderName| OF_THE_CONNECTION.contains(name) || name.as_str().starts_with(OWN);
+    let goes = |name: &&HeaderName| HOP_BY_HOP.contains(name) || name.as_str().starts_with(OWN_PREFIX);
     removed.extend(headers.keys().filter(goes).cloned());
     removed.iter().for_each(|name| drop(headers.remove(name)));
     if let Some(protocol) = upgrade {
@@ -238,14 +238,14 @@ mod tests {
 
     use super::*;
 
-    fn sent(headers: &[(&str, &str)], peer: &str, client: &str) -> HeaderMap {
+    fn forwarded_headers(headers: &[(&str, &str)], peer: &str, client: &str) -> HeaderMap {
         let mut request = Request::builder().header("host", "api.example");
         for (name, value) in headers {
             request = request.header(*name, *value);
         }
         let (head, ()) = request.body(()).expect("valid").into_parts();
         let address = |text: &str| text.parse::<IpAddr>().expect("an address");
-        let sender = Sender { peer: address(peer), client: address(client), is_trusted_proxy: peer != client };
+        let sender = RequestSource { peer: address(peer), client: address(client), is_trusted_proxy: peer != client };
         for_upstream(&head, &["x-user", "api_key"], sender, "http", &HeaderValue::from_static("id"))
     }
 
@@ -270,7 +270,7 @@ mod tests {
             ("http2-settings", "AAMAAABkAAQAAP__"),
             ("x-own", "1"),
         ];
-        let headers = sent(&forged, "192.0.2.1", "192.0.2.1");
+        let headers = forwarded_headers(&forged, "192.0.2.1", "192.0.2.1");
         let mut names: Vec<&str> = headers.keys().map(HeaderName::as_str).collect();
         names.sort_unstable();
         let expected = [
@@ -294,7 +294,7 @@ mod tests {
     fn a_trusted_proxy_is_believed_and_named_itself() {
         let told =
             [("x-forwarded-for", "192.0.2.1"), ("x-forwarded-proto", "https"), ("x-forwarded-host", "shop.example")];
-        let headers = sent(&told, "10.0.0.1", "192.0.2.1");
+        let headers = forwarded_headers(&told, "10.0.0.1", "192.0.2.1");
         assert_eq!(all(&headers, "x-forwarded-for"), ["192.0.2.1, 10.0.0.1"]);
         assert_eq!(all(&headers, "x-forwarded-proto"), ["https"]);
         assert_eq!(all(&headers, "x-forwarded-host"), ["shop.example"]);
@@ -303,12 +303,12 @@ mod tests {
 
     #[test]
     fn a_websocket_and_trailers_are_passed_on() {
-        let headers = sent(&[("connection", "Upgrade"), ("upgrade", "WebSocket")], "::1", "::1");
+        let headers = forwarded_headers(&[("connection", "Upgrade"), ("upgrade", "WebSocket")], "::1", "::1");
         assert_eq!(
             (all(&headers, "connection"), all(&headers, "upgrade")),
             (vec!["upgrade".into()], vec!["websocket".into()])
         );
-        let headers = sent(&[("te", "gzip, trailers")], "::1", "::1");
+        let headers = forwarded_headers(&[("te", "gzip, trailers")], "::1", "::1");
         assert_eq!((all(&headers, "te"), all(&headers, "forwarded").len()), (vec!["trailers".to_owned()], 1));
     }
 
@@ -317,7 +317,7 @@ mod tests {
         let left = |value: &'static str| {
             let own = (HeaderName::from_static("x-own"), HeaderValue::from(1));
             let mut headers = HeaderMap::from_iter([(header::CONNECTION, HeaderValue::from_static(value)), own]);
-            leave_connection(&mut headers).ok().map(|()| headers.contains_key("x-own"))
+            strip_connection_headers(&mut headers).ok().map(|()| headers.contains_key("x-own"))
         };
         assert_eq!(["keep-alive, Upgrade", "", "close, X-Own"].map(left), [Some(true), Some(true), Some(false)]);
         assert_eq!(["close, x-forwarded-for", "authorization"].map(left), [None, None]);
@@ -326,7 +326,7 @@ mod tests {
     #[test]
     fn an_underscore_passes_unless_a_server_could_mistake_the_header() {
         let names = ["api_key", "api-key", "x_user", "x_own", "x_role", "x-role", "onceward_token", "content_length"];
-        let headers = sent(&names.map(|name| (name, "1")), "::1", "::1");
+        let headers = forwarded_headers(&names.map(|name| (name, "1")), "::1", "::1");
         let passed: Vec<&str> = names.into_iter().filter(|name| headers.contains_key(*name)).collect();
         assert_eq!(passed, ["api_key", "x_own", "x-role"]);
     }
@@ -338,7 +338,7 @@ mod tests {
         let headers = || names.map(|name| (HeaderName::from_static(name), HeaderValue::from_static("1")));
         let rest = |status: StatusCode| {
             let mut headers = HeaderMap::from_iter(headers());
-            to_client(&mut headers, status);
+            strip_for_client(&mut headers, status);
             let mut rest: Vec<String> = headers.keys().map(ToString::to_string).collect();
             rest.sort_unstable();
             rest

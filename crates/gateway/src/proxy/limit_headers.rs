@@ -6,7 +6,7 @@ use onceward_http::REPLAYED;
 
 const REMAINING: HeaderName = HeaderName::from_static("ratelimit-remaining");
 /// The three headers that together describe a single limit, and so must all come from the same source.
-const OF_ONE: [HeaderName; 3] =
+const SINGLE_LIMIT_HEADERS: [HeaderName; 3] =
     [HeaderName::from_static("ratelimit-limit"), REMAINING, HeaderName::from_static("ratelimit-reset")];
 
 /// Adds the headers of the gate's limits to those of a response.
@@ -17,11 +17,11 @@ pub fn merge(response: &mut HeaderMap, ours: &HeaderMap) {
     let is_stale = response.contains_key(REPLAYED);
     let upstream_is_nearer = !is_stale && remaining(response).is_some_and(|theirs| theirs <= our_remaining);
     if !upstream_is_nearer {
-        OF_ONE.iter().for_each(|name| drop(response.remove(name)));
+        SINGLE_LIMIT_HEADERS.iter().for_each(|name| drop(response.remove(name)));
     }
     response.reserve(ours.len() + 1);
     for (name, value) in ours {
-        match OF_ONE.contains(name) {
+        match SINGLE_LIMIT_HEADERS.contains(name) {
             true if upstream_is_nearer => {}
             // The other headers are lists with an item for each policy, so append to them.
             false if !is_stale => _ = response.append(name, value.clone()),

@@ -52,22 +52,22 @@
 
 mod connections;
 pub(crate) mod cors;
+pub(crate) mod error_response;
 mod fields;
-pub(crate) mod head;
 pub(crate) mod headers;
+pub(crate) mod idempotency;
 pub(crate) mod identify;
+mod idle_timeout;
 pub(crate) mod jwt;
-pub(crate) mod keyed;
 mod leases;
 mod limit_headers;
 mod long_bodies;
 mod multipart;
 pub mod receiving;
-pub(crate) mod refusal;
 pub(crate) mod request_context;
+pub(crate) mod request_parts;
 mod resets;
 mod servers;
-mod silence;
 pub mod traffic;
 pub mod upstreams;
 mod usage;
@@ -90,10 +90,10 @@ use futures::{
     FutureExt,
     future::{BoxFuture, select},
 };
-use head::Sender;
-use keyed::{BufferedRequest, Fingerprints, KeyedRequest};
-use leases::{LeaseGuard, Leases, Taken};
-use long_bodies::LateFields;
+use idempotency::{BufferedRequest, IdempotentRequest, RequestFingerprints};
+use idle_timeout::IdleTimeoutBody;
+use leases::{Admission, CallLeases, LeaseGuard};
+use long_bodies::StreamedFieldChecker;
 use onceward_core::{
     gates::{HostHeader, RefusalTemplate, RouteMatch, RouteSpec},
     idempotency::Account,
@@ -111,11 +111,11 @@ use onceward_http::{
 use onceward_shard::OsEntropy;
 use onceward_tasks::vital;
 use onceward_trace::{Span, SpanKind};
-use receiving::{Received, Reception};
-use request_context::{RequestContext, blame_guess, gate_of, host_of};
+use receiving::{IncomingWebhook, WebhookHandling};
+use request_context::{RequestContext, gate_of, host_of, with_guess_hint};
+use request_parts::RequestSource;
 pub(crate) use servers::RoundRobin;
-pub use servers::causes;
-use silence::Idling;
+pub use servers::error_chain;
 use tokio::{
     sync::{Semaphore, oneshot},
     task::JoinHandle,
@@ -125,7 +125,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::{Instrument, debug, error_span, warn};
 use traffic::RouteId;
-use upstreams::{CallError, Target, Upstreams, request_to};
+use upstreams::{UpstreamClient, UpstreamError, UpstreamTarget, request_to};
 use usage::UsageInjector;
 
 use crate::{Gateway, bounds::KEYS_BODY_BYTES_MIN};
@@ -140,13 +140,13 @@ struct ProxyState {
     scheme: &'static str,
     /// Permits that limit the concurrent requests with idempotency keys.
     open_calls: Arc<Semaphore>,
-    responses: Arc<keyed::ResponseBudget>,
+    responses: Arc<idempotency::ResponseBudget>,
     calls: TaskTracker,
-    leases: Leases,
+    leases: CallLeases,
 }
 
 /// A request that its limits have admitted.
-struct Admitted<'a> {
+struct AdmittedRequest<'a> {
     request_id: &'a HeaderValue,
     account: Option<Account>,
     body: Body,
@@ -157,7 +157,7 @@ struct Admitted<'a> {
 
 /// The data that is collected while a request is handled, and applied to its response or error.
 #[derive(Default)]
-struct Added {
+struct ResponseExtras {
     limits: HeaderMap,
     cors: Cors,
     refusal: Option<RefusalTemplate>,
@@ -170,8 +170,8 @@ impl Proxy {
         let scheme = if gateway.settings.tls.is_empty() { "http" } else { "https" };
         let open_calls = Arc::new(Semaphore::new(gateway.settings.max_open_calls as usize));
         let calls = TaskTracker::new();
-        let leases = Leases::new(calls.clone(), gateway.settings.max_open_calls as usize);
-        let responses = keyed::ResponseBudget::new(gateway.settings.buffered_bytes());
+        let leases = CallLeases::new(calls.clone(), gateway.settings.max_open_calls as usize);
+        let responses = idempotency::ResponseBudget::new(gateway.settings.buffered_bytes());
         Proxy(Arc::new(ProxyState { gateway, scheme, open_calls, responses, calls, leases }))
     }
 
@@ -192,13 +192,14 @@ impl Proxy {
         let span = error_span!("request", request_id = request_id.to_str().unwrap_or_default());
         debug!(parent: &span, method = %request.method(), path = request.uri().path(), "came to a gate");
         let traced = self.0.gateway.api.frontend.sampling.span(request.headers());
-        let mut added = Added::default();
+        let mut extras = ResponseExtras::default();
         let answer = {
             // Pin this large future here, so that its wrappers hold only a pointer to it.
-            let passing = pin!(self.0.pass(peer, request, &request_id, &mut added));
+            let passing = pin!(self.0.handle(peer, request, &request_id, &mut extras));
             traced.around(passing.instrument(span)).await
         };
-        let mut response = answer.unwrap_or_else(|problem| refusal::respond_as(added.refusal.as_ref(), problem));
+        let mut response =
+            answer.unwrap_or_else(|problem| error_response::respond_with_template(extras.refusal.as_ref(), problem));
         let outcome = match response.extensions().get::<Problem>() {
             Some(problem) => problem.code.as_str(),
             None if response.headers().contains_key(REPLAYED) => "replayed",
@@ -208,11 +209,11 @@ impl Proxy {
         traced.rename("gate");
         traced.set("http.response.status_code", i64::from(response.status().as_u16()));
         traced.set("onceward.outcome", outcome);
-        if let Some(route) = added.route {
+        if let Some(route) = extras.route {
             self.0.gateway.traffic.record(route, response.status(), self.0.gateway.api.clock.wall_ms());
         }
-        limit_headers::merge(response.headers_mut(), &added.limits);
-        added.cors.add_to(response.headers_mut());
+        limit_headers::merge(response.headers_mut(), &extras.limits);
+        extras.cors.add_to(response.headers_mut());
         response.headers_mut().entry(REQUEST_ID).or_insert(request_id);
         self.0.gateway.api.frontend.metrics.passed_gate(outcome, started.elapsed());
         response
@@ -236,7 +237,7 @@ impl Front for Proxy {
         _peer: IpAddr,
         _request: Request<RequestBody>,
     ) -> BoxFuture<'_, Response> {
-        Box::pin(async { refusal::respond(problem) })
+        Box::pin(async { error_response::respond(problem) })
     }
 
     fn metrics(&self) -> &Metrics {
@@ -247,7 +248,7 @@ impl Front for Proxy {
 impl Gateway {
     /// Returns the timeouts for a request, and the gate's upstream servers that this node's settings allow, in the
     /// order in which to try them.
-    fn target(&self, gate: &Gate, route: &RouteSpec) -> Result<Target, Problem> {
+    fn target(&self, gate: &Gate, route: &RouteSpec) -> Result<UpstreamTarget, Problem> {
         let allowed = gate.spec.servers().filter_map(|upstream| {
             self.upstreams.server(upstream).map_err(|why| warn!(upstream, "a gate's upstream must be {why}")).ok()
         });
@@ -256,21 +257,21 @@ impl Gateway {
             let detail = "not applied: this node may not call the API behind this gate; its log says why";
             return Err(Problem::unavailable(detail));
         }
-        self.round_robin.take(&gate.name, &mut servers);
+        self.round_robin.order_servers(&gate.name, &mut servers);
         let [connect_timeout, timeout] = [route.connect_ms(), route.response_ms()].map(Duration::from_millis);
-        Ok(Target { servers, connect_timeout, timeout })
+        Ok(UpstreamTarget { servers, connect_timeout, timeout })
     }
 }
 
 impl ProxyState {
-    async fn pass(
+    async fn handle(
         &self,
         peer: IpAddr,
         request: Request<Body>,
         request_id: &HeaderValue,
-        added: &mut Added,
+        extras: &mut ResponseExtras,
     ) -> Result<Response, Problem> {
-        if let Some(refusal) = refusal::of_protocol(&request) {
+        if let Some(refusal) = error_response::reject_unsupported_protocol(&request) {
             return Ok(refusal);
         }
         check_host(&request)?;
@@ -279,26 +280,28 @@ impl ProxyState {
         let gates = self.gateway.api.service.gates_here();
         let gates = gates.ok_or_else(|| Problem::unavailable("not applied: this node doesn't know its gates yet"))?;
         let gate = gate_of(&gates, &head)?;
-        added.cors = Cors::of(&gate.spec, &head);
-        added.refusal = gate.spec.options.refusal.clone();
-        if let Some(headers) = added.cors.preflight(&head) {
+        extras.cors = Cors::of(&gate.spec, &head);
+        extras.refusal = gate.spec.options.refusal.clone();
+        if let Some(headers) = extras.cors.preflight(&head) {
             return Ok((StatusCode::NO_CONTENT, headers).into_response());
         }
-        headers::leave_connection(&mut head.headers)?;
-        if !headers::count_hop(&mut head) {
+        headers::strip_connection_headers(&mut head.headers)?;
+        if !headers::decrement_max_forwards(&mut head) {
             return Ok(StatusCode::NO_CONTENT.into_response());
         }
-        let sender = Sender::new(&self.gateway.api.frontend.settings, peer, &head);
+        let sender = RequestSource::new(&self.gateway.api.frontend.settings, peer, &head);
         let context = RequestContext { gateway: &self.gateway, gates: &gates, gate, head: &head, sender };
         let mut matched = context.find()?;
-        added.route = Some(RouteId::of(&gate.name, matched.route));
+        extras.route = Some(RouteId::of(&gate.name, matched.route));
         if let Some(spec) = &matched.route.receive {
             let headers = headers::for_upstream(&head, &[], sender, self.scheme, request_id);
-            return match Box::pin(Reception { context: &context, found: &matched, spec }.respond(headers, body)).await {
-                Received::Responded(response) => Ok(response),
-                Received::ForUpstream(body) => {
+            return match Box::pin(IncomingWebhook { context: &context, found: &matched, spec }.respond(headers, body))
+                .await
+            {
+                WebhookHandling::Responded(response) => Ok(response),
+                WebhookHandling::ForUpstream(body) => {
                     let admitted =
-                        Admitted { request_id, account: None, body: body.into(), read: None, lease_guard: None };
+                        AdmittedRequest { request_id, account: None, body: body.into(), read: None, lease_guard: None };
                     Box::pin(self.forward(&context, &matched, admitted)).await
                 }
             };
@@ -309,41 +312,41 @@ impl ProxyState {
         if headers::is_upgrade(&head.headers) && is_free(&matched) {
             let problem =
                 Problem::invalid("this route is charged by the usage in its answers, so it takes no WebSockets");
-            return Err(blame_guess(!is_free(&matched.without_guesses()), problem));
+            return Err(with_guess_hint(!is_free(&matched.without_guesses()), problem));
         }
         let text = read.as_deref().unwrap_or_default();
         let mut plan = context.plan(&matched, text).await?;
         context.record_unread_shadows(&plan);
         if matched.refuses_background() && usage::may_ask_for_background(text) {
             let problem = Problem::invalid("this API takes no calls with \"background\": true, and JSON only in UTF-8");
-            return Err(blame_guess(!matched.without_guesses().refuses_background(), problem));
+            return Err(with_guess_hint(!matched.without_guesses().refuses_background(), problem));
         }
-        let mut taken = self.leases.admit(&context, &matched, &plan, &mut added.limits).await;
+        let mut taken = self.leases.admit(&context, &matched, &plan, &mut extras.limits).await;
         if let Err(refusal) = &taken
-            && let Some(newer) = Box::pin(context.plan_after(refusal, (&matched, text), &plan)).await?
+            && let Some(newer) = Box::pin(context.replan_after_denial(refusal, (&matched, text), &plan)).await?
         {
-            (plan, added.limits) = (newer, HeaderMap::new());
-            taken = Box::pin(self.leases.admit(&context, &matched, &plan, &mut added.limits)).await;
+            (plan, extras.limits) = (newer, HeaderMap::new());
+            taken = Box::pin(self.leases.admit(&context, &matched, &plan, &mut extras.limits)).await;
         }
-        let Taken { leased, quotas } = taken?;
+        let Admission { leased, quotas } = taken?;
         let (lease_guard, settlement) = leased.unzip();
-        let admitted = Admitted { request_id, account: plan.account.clone(), body, read, lease_guard };
+        let admitted = AdmittedRequest { request_id, account: plan.account.clone(), body, read, lease_guard };
         let answer = match late {
             Some(late) => {
-                let refusal = Box::pin(late.refusal(&context, &mut plan, &mut added.limits).map(Err));
+                let refusal = Box::pin(late.refusal(&context, &mut plan, &mut extras.limits).map(Err));
                 select(refusal, Box::pin(self.forward(&context, &matched, admitted))).await.factor_first().0
             }
             None => self.forward(&context, &matched, admitted).await,
         };
         if answer.as_ref().is_err_and(|problem| problem.code == Code::Unavailable) {
-            Box::pin(self.leases.give_back(&self.gateway, quotas)).await;
+            Box::pin(self.leases.refund(&self.gateway, quotas)).await;
         }
-        let due = answer.as_ref().map(|answer| resets::due(&plan, answer.status())).unwrap_or_default();
+        let due = answer.as_ref().map(|answer| resets::commands_for(&plan, answer.status())).unwrap_or_default();
         if !due.is_empty() {
             Box::pin(resets::send(&self.gateway, due)).await;
         }
         match settlement {
-            Some(settlement) => Box::pin(settlement.precede(answer)).await,
+            Some(settlement) => Box::pin(settlement.delay_response(answer)).await,
             None => answer,
         }
     }
@@ -355,28 +358,29 @@ impl ProxyState {
         context: &RequestContext<'_>,
         matched: &mut RouteMatch<'_, '_>,
         mut body: Body,
-    ) -> Result<(Body, Option<Bytes>, Option<LateFields>), Problem> {
+    ) -> Result<(Body, Option<Bytes>, Option<StreamedFieldChecker>), Problem> {
         let (frontend, headers) = (&self.gateway.api.frontend, &context.head.headers);
         let (bytes_max, mut read) = ((self.gateway.settings.max_body_bytes as usize).max(KEYS_BODY_BYTES_MIN), None);
         let reads_method = context.reads_method_field(matched);
-        context.follow_method_field(matched, &[])?;
+        context.apply_method_field(matched, &[])?;
         let has_fields = !body.is_end_stream()
             && (reads_method || matched.parameters().next().is_some())
             && fields::may_be_in_body(headers);
         let blame =
-            |matched: &RouteMatch<'_, '_>, problem| blame_guess(!matched.without_guesses().reads_body(), problem);
+            |matched: &RouteMatch<'_, '_>, problem| with_guess_hint(!matched.without_guesses().reads_body(), problem);
         if matched.reads_body() {
             let whole = read_whole(body, bytes_max, frontend).await.map_err(|problem| blame(matched, problem))?;
             body = Body::from(read.insert(whole).clone());
         } else if has_fields {
             let Peeked { body: rest, start, is_complete: is_whole } = Box::pin(peek(body, bytes_max, frontend)).await?;
             if !is_whole {
-                return LateFields::watch(context, matched, &start, rest).map(|(body, late)| (body, None, Some(late)));
+                return StreamedFieldChecker::watch(context, matched, &start, rest)
+                    .map(|(body, late)| (body, None, Some(late)));
             }
             (body, read) = (rest, Some(start));
         }
         if let Some(read) = read.as_ref().filter(|_| has_fields) {
-            context.follow_method_field(matched, read)?;
+            context.apply_method_field(matched, read)?;
         }
         if matched.reads_body() {
             // The fields of an encoded body can't be read, so it would bypass the limits that use them.
@@ -397,18 +401,18 @@ impl ProxyState {
         &self,
         context: &RequestContext<'_>,
         matched: &RouteMatch<'_, '_>,
-        admitted: Admitted<'_>,
+        admitted: AdmittedRequest<'_>,
     ) -> Result<Response, Problem> {
         let (
             &RequestContext { gate, head, sender, .. },
-            Admitted { request_id, account, mut body, read, mut lease_guard },
+            AdmittedRequest { request_id, account, mut body, read, mut lease_guard },
         ) = (context, admitted);
         let (frontend, body_bytes_max) = (&self.gateway.api.frontend, self.gateway.settings.max_body_bytes as usize);
         let target = self.gateway.target(gate, matched.route)?;
         let key_header = gate.spec.options.key_header.as_deref().map(str::to_ascii_lowercase);
         let read_headers = Vec::from_iter(matched.headers().chain(key_header.as_deref()));
         let mut headers = headers::for_upstream(head, &read_headers, sender, self.scheme, request_id);
-        headers.extend(headers::overrides(head).map(|(name, value)| (name.clone(), value.clone())));
+        headers.extend(headers::method_overrides(head).map(|(name, value)| (name.clone(), value.clone())));
         if gate.spec.options.host_header == HostHeader::Upstream {
             headers.remove(header::HOST);
         }
@@ -421,48 +425,56 @@ impl ProxyState {
         }
         let blame = |problem: Problem| {
             let is_of_key = matches!(problem.status.as_u16(), 400..=499);
-            blame_guess(is_of_key && matched.route.idempotency.is_none(), keyed::with_header_of(&gate.spec, problem))
+            with_guess_hint(
+                is_of_key && matched.route.idempotency.is_none(),
+                idempotency::with_key_header_name(&gate.spec, problem),
+            )
         };
         // On a route with idempotency, only a CORS preflight can have no account.
         if let (Some(spec), Some(account)) = (matched.idempotency(), account)
-            && let Some(key) = keyed::key_of(&gate.spec, &head.headers, matched.requires_key()).map_err(blame)?
+            && let Some(key) = idempotency::key_of(&gate.spec, &head.headers, matched.requires_key()).map_err(blame)?
         {
-            keyed::check_kind(&head.headers).map_err(blame)?;
+            idempotency::reject_upgrade(&head.headers).map_err(blame)?;
             let body = match read {
                 Some(read) if read.len() <= body_bytes_max => read,
                 _ => read_whole(body, body_bytes_max, frontend).await.map_err(blame)?,
             };
             let request = BufferedRequest { method: head.method.clone(), uri: head.uri.clone(), headers, body };
             let format = self.gateway.api.service.format();
-            let request = KeyedRequest {
+            let request = IdempotentRequest {
                 gateway: self.gateway.clone(),
                 gate: gate.name.clone(),
                 spec: spec.clone(),
                 account,
                 key,
                 attempt: secret_id(),
-                fingerprints: Fingerprints::of(gate, &host_of(head), &request, &matched.overrides, format),
-                target: Target { timeout: Duration::from_millis(spec.timeout_ms), ..target },
+                fingerprints: RequestFingerprints::of(gate, &host_of(head), &request, &matched.overrides, format),
+                target: UpstreamTarget { timeout: Duration::from_millis(spec.timeout_ms), ..target },
                 idle_timeout: Duration::from_millis(matched.route.timeouts.idle_ms.unwrap_or(spec.timeout_ms)),
                 request,
             };
-            return Box::pin(self.run_keyed(request, lease_guard)).await.map_err(blame);
+            return Box::pin(self.run_idempotent(request, lease_guard)).await.map_err(blame);
         }
         if let Some(asked) = lease_guard.as_ref().and_then(|lease_guard| lease_guard.usage_asked.clone()) {
             body = match body.size_hint().exact().is_some_and(|length| length <= body_bytes_max as u64) {
                 true => asked.edit_buffered(read_whole(body, body_bytes_max, frontend).await?).into(),
                 false => {
                     headers.remove(header::CONTENT_LENGTH);
-                    asked.in_passing(body)
+                    asked.edit_streaming(body)
                 }
             };
         }
-        headers::frame(&mut headers, &head.method, &body);
-        self.pass_on(target, matched.route, request_to(&head.method, &head.uri, headers, body), lease_guard).await
+        headers::set_body_framing(&mut headers, &head.method, &body);
+        self.forward_streaming(target, matched.route, request_to(&head.method, &head.uri, headers, body), lease_guard)
+            .await
     }
 
     /// Runs a request with an idempotency key in its own task, which continues if the client disconnects.
-    async fn run_keyed(&self, request: KeyedRequest, lease_guard: Option<LeaseGuard>) -> Result<Response, Problem> {
+    async fn run_idempotent(
+        &self,
+        request: IdempotentRequest,
+        lease_guard: Option<LeaseGuard>,
+    ) -> Result<Response, Problem> {
         let Ok(permit) = self.open_calls.clone().try_acquire_owned() else {
             return Err(Problem::unavailable(
                 "not applied: too many requests with idempotency keys are open on this node",
@@ -484,14 +496,14 @@ impl ProxyState {
             .in_current_span(),
         );
         // The sender is dropped without a response only if the task panicked.
-        let response = answer.await.unwrap_or_else(|_| Err(CallError::Lost.into()))?;
-        Ok(reservation.spend_on(response).await)
+        let response = answer.await.unwrap_or_else(|_| Err(UpstreamError::OutcomeUnknown.into()))?;
+        Ok(reservation.attach_to(response).await)
     }
 
     /// Forwards a request that has no idempotency key, streaming both bodies.
-    async fn pass_on(
+    async fn forward_streaming(
         &self,
-        target: Target,
+        target: UpstreamTarget,
         route: &RouteSpec,
         request: Request<Body>,
         lease_guard: Option<LeaseGuard>,
@@ -500,7 +512,7 @@ impl ProxyState {
         let mut response = match lease_guard {
             Some(lease_guard) => {
                 let upstreams = self.gateway.upstreams.clone();
-                Box::pin(lease_guard.watch(async move { call(&upstreams, &target, request, idle_timeout).await }))
+                Box::pin(lease_guard.run_call(async move { call(&upstreams, &target, request, idle_timeout).await }))
                     .await?
             }
             None => call(&self.gateway.upstreams, &target, request, idle_timeout).await?,
@@ -508,24 +520,24 @@ impl ProxyState {
         let status = response.status();
         // A proxy responds with its own HTTP version, whatever the upstream speaks (RFC 9110, 6.2).
         *response.version_mut() = Version::HTTP_11;
-        headers::to_client(response.headers_mut(), status);
+        headers::strip_for_client(response.headers_mut(), status);
         Ok(response)
     }
 }
 
 async fn call(
-    upstreams: &Upstreams,
-    target: &Target,
+    upstreams: &UpstreamClient,
+    target: &UpstreamTarget,
     request: Request<Body>,
     idle_timeout: Option<Duration>,
-) -> Result<Response, CallError> {
+) -> Result<Response, UpstreamError> {
     let is_upgrade = headers::is_upgrade(request.headers());
-    let answer = upstreams.pass(target, request).await?;
+    let answer = upstreams.send_pooled(target, request).await?;
     if answer.status() == StatusCode::SWITCHING_PROTOCOLS && !is_upgrade {
-        return Err(CallError::Lost);
+        return Err(UpstreamError::OutcomeUnknown);
     }
     Ok(answer.map(|body| match idle_timeout {
-        Some(timeout) => Idling::limit(Body::new(body), timeout),
+        Some(timeout) => IdleTimeoutBody::wrap(Body::new(body), timeout),
         None => Body::new(body),
     }))
 }

@@ -39,7 +39,7 @@ pub fn field<'b>(parts: impl Iterator<Item = &'b [u8]>, name: &str) -> Result<Op
 }
 
 /// Returns the multipart boundary, unless parsers could disagree about it.
-pub fn plain_boundary(headers: &HeaderMap) -> Option<&str> {
+pub fn unambiguous_boundary(headers: &HeaderMap) -> Option<&str> {
     let kind = headers.get(CONTENT_TYPE)?.to_str().ok()?;
     let boundary = parameter(kind, "boundary")?;
     let rest = kind.replacen(&format!("=\"{boundary}\""), "", 1).replacen(&format!("={boundary}"), "", 1);
@@ -48,8 +48,8 @@ pub fn plain_boundary(headers: &HeaderMap) -> Option<&str> {
 }
 
 /// Returns each part's lower-cased head and its content, or `None` if parsers could disagree about the parts.
-pub fn plain_parts<'b>(headers: &HeaderMap, body: &'b [u8]) -> Option<Vec<(String, &'b [u8])>> {
-    let (boundary, segments) = (plain_boundary(headers)?, Vec::from_iter(split(headers, body)?));
+pub fn unambiguous_parts<'b>(headers: &HeaderMap, body: &'b [u8]) -> Option<Vec<(String, &'b [u8])>> {
+    let (boundary, segments) = (unambiguous_boundary(headers)?, Vec::from_iter(split(headers, body)?));
     let [before, parts @ .., behind] = &segments[..] else { return None };
     let is_plain = memmem::find_iter(body, &format!("--{boundary}")).count() == parts.len() + 1
         && !before.contains(&b':')
@@ -70,7 +70,7 @@ pub fn has_encoded_name(head: &str) -> bool {
 }
 
 /// Returns every string in a part's head that some parser might read as the part's name.
-pub fn names(head: &str) -> impl Iterator<Item = String> {
+pub fn possible_names(head: &str) -> impl Iterator<Item = String> {
     let pairs = head.split([';', ':', '\r']).filter_map(|pair| pair.split_once('='));
     let named =
         pairs.filter(|(key, _)| key.trim_matches(|it: char| !it.is_alphabetic()) == "name").map(|(_, value)| value);

@@ -22,19 +22,19 @@ use tracing::warn;
 
 use super::{
     cors,
-    fields::{METHOD_FIELD, Readings},
-    head::{RequestParts, Sender},
-    headers::overrides,
+    fields::{FieldValues, METHOD_FIELD},
+    headers::method_overrides,
+    request_parts::{RequestParts, RequestSource},
 };
 use crate::{Gateway, bounds::PREFLIGHTS_RATE};
 
-const GUESSED: &str = "the gate guessed that the API may read another path, method or value in this request, which \
+const GUESS_HINT: &str = "the gate guessed that the API may read another path, method or value in this request, which \
                        \"guesses\": false in the gate turns off";
 
 /// If `is_guessed`, appends a hint to the error that it comes from the gate's guess at how the upstream might parse the
 /// request.
-pub fn blame_guess(is_guessed: bool, problem: Problem) -> Problem {
-    if is_guessed { Problem { detail: format!("{}; {GUESSED}", problem.detail), ..problem } } else { problem }
+pub fn with_guess_hint(is_guessed: bool, problem: Problem) -> Problem {
+    if is_guessed { Problem { detail: format!("{}; {GUESS_HINT}", problem.detail), ..problem } } else { problem }
 }
 
 pub struct RequestContext<'v> {
@@ -42,7 +42,7 @@ pub struct RequestContext<'v> {
     pub gates: &'v Gates,
     pub gate: &'v Gate,
     pub head: &'v Head,
-    pub sender: Sender,
+    pub sender: RequestSource,
 }
 
 impl onceward_core::gates::ShadowLookup for Gateway {
@@ -69,7 +69,7 @@ impl<'v> RequestContext<'v> {
         matched.shadows = Some(&**self.gateway);
         // Some upstreams obey a method override header and others don't, so both methods are checked. Servers also
         // differ in whether they read `_` as `-`.
-        for (name, value) in overrides(self.head) {
+        for (name, value) in method_overrides(self.head) {
             let method = Method::from_bytes(&value.as_bytes().to_ascii_uppercase()).ok();
             let method = method.filter(|_| !name.as_str().contains('_'));
             if !method.is_some_and(|method| matched.add_override(method.as_str())) {
@@ -86,15 +86,15 @@ impl<'v> RequestContext<'v> {
     }
 
     /// Adds the routes of the methods that the request names in its `_method` field.
-    pub fn follow_method_field(&self, matched: &mut RouteMatch<'_, '_>, body: &[u8]) -> Result<(), Problem> {
+    pub fn apply_method_field(&self, matched: &mut RouteMatch<'_, '_>, body: &[u8]) -> Result<(), Problem> {
         let body = match self.reads_method_field(matched) {
             true => body,
             false if self.head.method == Method::POST && matched.counts_by_method() => &[],
             false => return Ok(()),
         };
-        let named = Readings::of_parameter(self.head, body, METHOD_FIELD);
-        if let Some(why) = named.doubt_of_form() {
-            return Err(blame_guess(true, Problem::invalid(format!("{METHOD_FIELD} can't be read: {why}"))));
+        let named = FieldValues::of_parameter(self.head, body, METHOD_FIELD);
+        if let Some(why) = named.form_ambiguity() {
+            return Err(with_guess_hint(true, Problem::invalid(format!("{METHOD_FIELD} can't be read: {why}"))));
         }
         for method in named.values.iter().map(|method| method.trim().to_uppercase()).filter(|method| method != "POST") {
             matched.add_method(&method);
@@ -121,7 +121,7 @@ impl<'v> RequestContext<'v> {
         };
         let mut parts = RequestParts::new(self.head, self.sender, &[], claims.as_ref());
         if let Ok(Some((identify, credential))) = spec.credential(&parts, secret) {
-            parts.identity = self.gateway.identities.of(self, identify, credential, false).await?;
+            parts.identity = self.gateway.identities.identify(self, identify, credential, false).await?;
         }
         Ok(spec.account(&parts, secret).ok())
     }
@@ -130,13 +130,13 @@ impl<'v> RequestContext<'v> {
     pub fn record_unread_shadows(&self, plan: &RequestPlan<'_>) {
         for limit in &plan.unread_shadows {
             self.gateway.api.frontend.metrics.shadowed(limit.policy.as_str(), "failed");
-            self.list_unreadable(limit);
+            self.record_unreadable_shadow(limit);
         }
     }
 
     /// Lists this request among those that a shadow limit would have denied. Its key couldn't be read, so the key
     /// template and the client's address are shown instead.
-    pub fn list_unreadable(&self, shadow: &LimitSpec) {
+    pub fn record_unreadable_shadow(&self, shadow: &LimitSpec) {
         let key = format!("{} from {}", shadow.key, network(self.sender.client));
         self.gateway.api.record_unchecked_shadow(
             &CheckItem::new(shadow.policy.as_str(), key, shadow.cost),
@@ -146,7 +146,7 @@ impl<'v> RequestContext<'v> {
 
     /// Plans again with a fresh `identify` call after a denial by a quota or for lack of a plan, because the customer
     /// may have just upgraded. Returns the new plan if its checks differ.
-    pub async fn plan_after(
+    pub async fn replan_after_denial(
         &self,
         refusal: &Problem,
         (matched, body): (&RouteMatch<'v, '_>, &[u8]),
@@ -173,16 +173,16 @@ impl<'v> RequestContext<'v> {
         let claims = match self.gate.spec.jwt.as_ref().filter(|_| matched.reads_claims()) {
             Some(jwt) => Box::pin(self.gateway.tokens.claims(jwt, &self.head.headers))
                 .await
-                .map_err(|problem| blame_guess(!matched.without_guesses().reads_claims(), problem))?,
+                .map_err(|problem| with_guess_hint(!matched.without_guesses().reads_claims(), problem))?,
             None => None,
         };
         let mut parts = RequestParts::new(self.head, self.sender, body, claims.as_ref());
         let credential =
             if matched.needs_account() { self.gate.spec.credential(&parts, self.secret()) } else { Ok(None) };
         if let Ok(Some((spec, credential))) = credential.clone() {
-            parts.identity = Box::pin(self.gateway.identities.of(self, spec, credential, is_refused))
+            parts.identity = Box::pin(self.gateway.identities.identify(self, spec, credential, is_refused))
                 .await
-                .map_err(|problem| blame_guess(!matched.without_guesses().needs_account(), problem))?;
+                .map_err(|problem| with_guess_hint(!matched.without_guesses().needs_account(), problem))?;
         }
         let plan = |matched: &RouteMatch<'v, '_>| matched.plan(&parts, self.secret(), |check| self.is_quota(check));
         let problem = match credential.and_then(|_| plan(matched)) {
@@ -200,7 +200,7 @@ impl<'v> RequestContext<'v> {
                 "the request may mean more than {LIMITS_MAX} limits; write its path plainly, and each field once"
             )),
         };
-        Err(blame_guess(plan(&matched.without_guesses()).is_ok(), problem))
+        Err(with_guess_hint(plan(&matched.without_guesses()).is_ok(), problem))
     }
 
     fn is_quota(&self, check: &CheckItem) -> bool {
@@ -213,7 +213,7 @@ impl<'v> RequestContext<'v> {
             if self.is_blocked(check).await {
                 // A default result, which has no limit, represents a blocked key.
                 let answer = Decision { allowed: false, results: vec![ItemResult::default()] }.into();
-                return Err(blame_guess(true, denial_problem(slice::from_ref(check), &answer, false)));
+                return Err(with_guess_hint(true, denial_problem(slice::from_ref(check), &answer, false)));
             }
         }
         Ok(plan)
@@ -246,7 +246,11 @@ impl<'v> RequestContext<'v> {
 
     /// Checks limits without leases, for callers like a forward-auth proxy that never report the end of a request. The
     /// rate limit headers are written to `limit_headers`, whether or not the request is allowed.
-    pub async fn check_for_proxy(&self, plan: &RequestPlan<'_>, limit_headers: &mut HeaderMap) -> Result<(), Problem> {
+    pub async fn check_without_leases(
+        &self,
+        plan: &RequestPlan<'_>,
+        limit_headers: &mut HeaderMap,
+    ) -> Result<(), Problem> {
         if plan.checks.is_empty() {
             return Ok(());
         }
@@ -254,13 +258,13 @@ impl<'v> RequestContext<'v> {
             Err(CheckError::Refused(LimitRefusal::NeedsLease { policy })) => Err(Problem::invalid(format!(
                 "the policy {policy:?} counts slots, which a proxy can't free: its requests must pass through the gate"
             ))),
-            checked => self.judge(CheckMode::Enforce, plan, checked, limit_headers),
+            checked => self.apply_decision(CheckMode::Enforce, plan, checked, limit_headers),
         }
     }
 
     /// Converts the result of a check to `Ok` or to the error for the client. The rate limit headers are written to
     /// `limit_headers` in both cases.
-    pub fn judge(
+    pub fn apply_decision(
         &self,
         mode: CheckMode,
         plan: &RequestPlan<'_>,
@@ -295,7 +299,7 @@ impl<'v> RequestContext<'v> {
         }
         let is_guessed = |(at, result): (usize, &ItemResult)| result.allowed || plan.guessed.contains(&at);
         let is_guessed = !unavailable && answer.decision.results.iter().enumerate().all(is_guessed);
-        Err(blame_guess(is_guessed, denial_problem(items, &answer, unavailable)))
+        Err(with_guess_hint(is_guessed, denial_problem(items, &answer, unavailable)))
     }
 }
 

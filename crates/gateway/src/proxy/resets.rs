@@ -16,7 +16,7 @@ const WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// Returns the resets that a response with this status triggers. A key in which the client's address replaces a missing
 /// part is never reset.
-pub fn due(plan: &RequestPlan<'_>, status: StatusCode) -> Vec<ResetCommand> {
+pub fn commands_for(plan: &RequestPlan<'_>, status: StatusCode) -> Vec<ResetCommand> {
     let is_complete = |at: usize| plan.missing.iter().all(|(lacking, _)| *lacking != at);
     let limits = plan.limits.iter().zip(&plan.checks).take(plan.may_reset).enumerate();
     limits

@@ -8,19 +8,19 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use tracing::{debug, warn};
 
-use super::connections::Server;
+use super::connections::UpstreamOrigin;
 use crate::bounds::{SERVER_AVOIDED_FOR, SERVER_LOGGED_EVERY};
 
 /// An upstream server that the settings allow, with its recent failures.
 pub struct UpstreamServer {
-    pub server: Server,
+    pub server: UpstreamOrigin,
     unreachable_at: Mutex<Option<Instant>>,
     /// The cause and the time of the last failure that was logged as a warning.
     logged: Mutex<Option<(String, Instant)>>,
 }
 
 impl UpstreamServer {
-    pub fn new(server: Server) -> UpstreamServer {
+    pub fn new(server: UpstreamOrigin) -> UpstreamServer {
         UpstreamServer { server, unreachable_at: Mutex::default(), logged: Mutex::default() }
     }
 
@@ -34,7 +34,7 @@ impl UpstreamServer {
     }
 
     fn log(&self, what: &str, error: &(dyn Error + 'static)) {
-        let (cause, server) = (causes(error), format!("{}://{}", self.server.0, self.server.1));
+        let (cause, server) = (error_chain(error), format!("{}://{}", self.server.0, self.server.1));
         let mut logged = self.logged.lock();
         if logged.as_ref().is_some_and(|(last, at)| *last == cause && at.elapsed() < SERVER_LOGGED_EVERY) {
             return debug!(server, cause, "an upstream {what}");
@@ -55,7 +55,7 @@ pub struct RoundRobin(Mutex<BTreeMap<GateName, usize>>);
 
 impl RoundRobin {
     /// Puts the servers into the order in which the gate's next request tries them.
-    pub fn take(&self, gate: &GateName, servers: &mut [Arc<UpstreamServer>]) {
+    pub fn order_servers(&self, gate: &GateName, servers: &mut [Arc<UpstreamServer>]) {
         if servers.len() < 2 {
             return;
         }
@@ -69,7 +69,7 @@ impl RoundRobin {
 
 /// Formats an error with its whole chain of sources. The outermost error of a connection often says only that it
 /// failed.
-pub fn causes(error: &(dyn Error + 'static)) -> String {
+pub fn error_chain(error: &(dyn Error + 'static)) -> String {
     let all = iter::successors(Some(error), |error| (*error).source());
     all.map(ToString::to_string).collect::<Vec<_>>().join(": ")
 }

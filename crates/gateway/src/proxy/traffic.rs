@@ -44,13 +44,13 @@ impl AddAssign for ResponseCounts {
     }
 }
 
-pub type ByRoute = BTreeMap<RouteId, ResponseCounts>;
+pub type CountsByRoute = BTreeMap<RouteId, ResponseCounts>;
 
 /// Response counts per route in five-minute windows, keyed by the number of the window since the Unix epoch.
 #[derive(Default)]
-pub struct Traffic(Mutex<BTreeMap<u64, ByRoute>>);
+pub struct RouteTraffic(Mutex<BTreeMap<u64, CountsByRoute>>);
 
-impl Traffic {
+impl RouteTraffic {
     pub(super) fn record(&self, route: RouteId, status: StatusCode, wall_ms: u64) {
         let (mut slots, now) = (self.0.lock(), wall_ms / SLOT_MS);
         if !slots.contains_key(&now) {
@@ -61,21 +61,21 @@ impl Traffic {
             ResponseCounts { all: 1, client_errors, server_errors };
     }
 
-    pub fn last_hour(&self, wall_ms: u64) -> ByRoute {
+    pub fn last_hour(&self, wall_ms: u64) -> CountsByRoute {
         let (slots, now) = (self.0.lock(), wall_ms / SLOT_MS);
         sum(slots.range(now.saturating_sub(SLOTS - 1)..=now).map(|(_, routes)| routes))
     }
 }
 
-pub fn sum<'p>(parts: impl Iterator<Item = &'p ByRoute>) -> ByRoute {
-    let mut sum = ByRoute::new();
+pub fn sum<'p>(parts: impl Iterator<Item = &'p CountsByRoute>) -> CountsByRoute {
+    let mut sum = CountsByRoute::new();
     parts.flatten().for_each(|(route, counts)| *sum.entry(*route).or_default() += *counts);
     sum
 }
 
 #[test]
 fn an_answer_counts_for_an_hour() {
-    let (traffic, route) = (Traffic::default(), RouteId(1));
+    let (traffic, route) = (RouteTraffic::default(), RouteId(1));
     for (status, minute) in [(500, 0), (200, 10), (429, 59), (502, 60)] {
         traffic.record(route, StatusCode::from_u16(status).unwrap(), minute * 60_000);
     }

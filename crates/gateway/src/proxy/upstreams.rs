@@ -37,25 +37,25 @@ use tower::{Service, ServiceExt};
 use url::Url;
 
 use super::{
-    connections::{Connection, Server, UpstreamResponse},
+    connections::{UpstreamConnection, UpstreamOrigin, UpstreamResponse},
+    idle_timeout::UploadProgress,
     servers::UpstreamServer,
-    silence::Moved,
 };
 use crate::bounds::{UPSTREAM_IDLE_TIMEOUT, UPSTREAM_KEEPALIVE};
 
 /// The HTTP client for upstreams, with its allow list and its connection pool.
-pub struct Upstreams {
+pub struct UpstreamClient {
     upstreams: Vec<Upstream>,
     /// A cache of the servers that have passed the allow list in the settings, which keeps it small.
     allowed: RwLock<HashMap<String, Arc<UpstreamServer>>>,
     own_ports: BTreeSet<u16>,
     tls: Arc<ClientConfig>,
-    pool: Arc<Pool<Connection>>,
+    pool: Arc<Pool<UpstreamConnection>>,
 }
 
 /// The servers and timeouts for one upstream request.
 #[derive(Clone)]
-pub(super) struct Target {
+pub(super) struct UpstreamTarget {
     /// The servers, in the order in which they are tried.
     pub servers: Vec<Arc<UpstreamServer>>,
     /// The connect timeout for each server, including the TLS handshake.
@@ -66,29 +66,29 @@ pub(super) struct Target {
 
 /// The reason why an upstream call has no usable response.
 #[derive(Debug)]
-pub enum CallError {
+pub enum UpstreamError {
     /// Nothing was sent, so the upstream did nothing.
     NotSent,
     /// The request was sent but no response arrived, so the upstream may have acted.
-    Lost,
+    OutcomeUnknown,
     /// The client's body was cut off or malformed while it was being forwarded.
     BrokenRequest,
     /// The upstream began a streamed response, but the gate couldn't add the option that requests its token usage.
     Unmetered,
 }
 
-impl From<CallError> for Problem {
-    fn from(error: CallError) -> Problem {
+impl From<UpstreamError> for Problem {
+    fn from(error: UpstreamError) -> Problem {
         match error {
-            CallError::NotSent => Problem::unavailable("not applied: the API behind this gate can't be reached"),
-            CallError::BrokenRequest => {
+            UpstreamError::NotSent => Problem::unavailable("not applied: the API behind this gate can't be reached"),
+            UpstreamError::BrokenRequest => {
                 Problem::invalid("the body is malformed, or the connection broke before its end")
             }
-            CallError::Unmetered => {
+            UpstreamError::Unmetered => {
                 Problem::invalid("the request for a stream must be JSON in UTF-8, without compression")
                     .with_status(StatusCode::UNSUPPORTED_MEDIA_TYPE)
             }
-            CallError::Lost => Problem::new(
+            UpstreamError::OutcomeUnknown => Problem::new(
                 Code::OutcomeUnknown,
                 "the API behind this gate didn't answer: it may or may not have done what was asked",
             ),
@@ -96,10 +96,10 @@ impl From<CallError> for Problem {
     }
 }
 
-impl Upstreams {
+impl UpstreamClient {
     /// Creates the client. Fails if the file in `gates.ca` can't be read.
-    pub fn new(settings: &Settings) -> Result<Upstreams, String> {
-        Ok(Upstreams {
+    pub fn new(settings: &Settings) -> Result<UpstreamClient, String> {
+        Ok(UpstreamClient {
             upstreams: settings.gates.upstreams.0.clone(),
             allowed: RwLock::default(),
             own_ports: settings.own_ports(),
@@ -109,7 +109,7 @@ impl Upstreams {
     }
 
     /// Parses an upstream's URL, and checks that the settings allow it. The error completes "… must be …".
-    pub fn read(&self, text: &str) -> Result<Url, String> {
+    pub fn check_url(&self, text: &str) -> Result<Url, String> {
         let url = origin(text).ok_or("the URL of a server without a path, like \"http://127.0.0.1:8080\"")?;
         let own = url.port_or_known_default().is_none_or(|port| self.own_ports.contains(&port));
         if own || !self.upstreams.iter().any(|upstream| upstream.allows(&url)) {
@@ -130,7 +130,7 @@ impl Upstreams {
         if let Some(server) = allowed {
             return Ok(server);
         }
-        self.read(upstream)?;
+        self.check_url(upstream)?;
         let uri: Uri = upstream.parse().map_err(|_| "a URL")?;
         let parts = uri.into_parts();
         let server = parts.scheme.zip(parts.authority).ok_or("the URL of a server")?;
@@ -140,23 +140,31 @@ impl Upstreams {
 
     /// Sends a request, reusing an idle connection if there is one. A request without `Host` gets the name of each
     /// server that is tried.
-    pub(super) async fn pass(&self, target: &Target, request: Request<Body>) -> Result<UpstreamResponse, CallError> {
+    pub(super) async fn send_pooled(
+        &self,
+        target: &UpstreamTarget,
+        request: Request<Body>,
+    ) -> Result<UpstreamResponse, UpstreamError> {
         self.send(target, request, true).await
     }
 
     /// Sends a request at most once, on a new connection, so that it is certain whether anything was sent.
-    pub(super) async fn call(&self, target: &Target, request: Request<Body>) -> Result<UpstreamResponse, CallError> {
+    pub(super) async fn call(
+        &self,
+        target: &UpstreamTarget,
+        request: Request<Body>,
+    ) -> Result<UpstreamResponse, UpstreamError> {
         self.send(target, request, false).await
     }
 
     async fn send(
         &self,
-        target: &Target,
+        target: &UpstreamTarget,
         request: Request<Body>,
         mut reuses: bool,
-    ) -> Result<UpstreamResponse, CallError> {
+    ) -> Result<UpstreamResponse, UpstreamError> {
         let (head, body) = request.into_parts();
-        let (moved, body) = Moved::watch(body);
+        let (progress, body) = UploadProgress::watch(body);
         let mut request = Request::from_parts(head, body);
         let _span = span_of(&mut request);
         let has_host = request.headers().contains_key(HOST);
@@ -184,13 +192,15 @@ impl Upstreams {
                 let sent = tokio::select! {
                     biased;
                     sent = connection.send(request) => sent,
-                    () = moved.silence(target.timeout) => {
+                    () = progress.idle_for(target.timeout) => {
                         known.log_no_response(&timed_out(target.timeout));
-                        return Err(CallError::Lost);
+                        return Err(UpstreamError::OutcomeUnknown);
                     }
                 };
                 request = match sent {
-                    Ok(response) => return Ok(connection.lend(&self.pool, known.server.clone(), response)),
+                    Ok(response) => {
+                        return Ok(connection.attach_to_response(&self.pool, known.server.clone(), response));
+                    }
                     Err(mut error) => match (error.take_message(), copy) {
                         (Some(unsent), _) => {
                             if is_new {
@@ -202,20 +212,24 @@ impl Upstreams {
                             reuses = false;
                             copy
                         }
-                        (None, _) if error.error().is_user() => return Err(CallError::BrokenRequest),
+                        (None, _) if error.error().is_user() => return Err(UpstreamError::BrokenRequest),
                         (None, _) => {
                             known.log_no_response(error.error());
-                            return Err(CallError::Lost);
+                            return Err(UpstreamError::OutcomeUnknown);
                         }
                     },
                 };
             }
         }
-        Err(CallError::NotSent)
+        Err(UpstreamError::NotSent)
     }
 
-    async fn connect(&self, server: &Server, limit: Duration) -> Result<Connection, Box<dyn Error + Send + Sync>> {
-        let mut tcp = HttpConnector::new_with_resolver(Resolver(GaiResolver::new()));
+    async fn connect(
+        &self,
+        server: &UpstreamOrigin,
+        limit: Duration,
+    ) -> Result<UpstreamConnection, Box<dyn Error + Send + Sync>> {
+        let mut tcp = HttpConnector::new_with_resolver(FilteringResolver(GaiResolver::new()));
         tcp.enforce_http(false);
         tcp.set_nodelay(true);
         // This timeout is divided among the addresses of a host name.
@@ -226,7 +240,7 @@ impl Upstreams {
             Uri::builder().scheme(server.0.clone()).authority(server.1.clone()).path_and_query("/").build()?;
         let connecting = HttpsConnector::from((tcp, self.tls.clone())).oneshot(address);
         let stream = timeout(limit, connecting).await.map_err(|_| timed_out(limit))??;
-        Ok(Connection::over(stream).await?)
+        Ok(UpstreamConnection::handshake(stream).await?)
     }
 }
 
@@ -263,9 +277,9 @@ fn span_of(request: &mut Request<Body>) -> Span {
 
 /// The system's DNS resolver, with link-local addresses filtered out.
 #[derive(Clone)]
-struct Resolver(GaiResolver);
+struct FilteringResolver(GaiResolver);
 
-impl Service<Name> for Resolver {
+impl Service<Name> for FilteringResolver {
     type Response = vec::IntoIter<SocketAddr>;
     type Error = io::Error;
     type Future = BoxFuture<'static, io::Result<Self::Response>>;

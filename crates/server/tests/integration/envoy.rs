@@ -5,8 +5,8 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use onceward_gateway::envoy::{
-    RateLimiter,
-    domains::Domains,
+    EnvoyService,
+    domains::EnvoyDomains,
     proto::{
         Descriptor, RateLimitRequest, RateLimitResponse,
         descriptor::{Entry, Hits, Limit},
@@ -30,7 +30,7 @@ const WAIT_MAX: Duration = Duration::from_secs(20);
 
 struct Service {
     api: Api,
-    domains: Arc<Domains>,
+    domains: Arc<EnvoyDomains>,
     address: SocketAddr,
     stop: CancellationToken,
 }
@@ -45,9 +45,9 @@ impl Service {
     async fn start(mut settings: Settings) -> Service {
         settings.envoy.listen = Some(SocketAddr::from(([127, 0, 0, 1], 0)));
         let listener = Listener::bind_envoy(&settings).await.unwrap().unwrap();
-        let (api, domains) = (api_with(&settings), Arc::<Domains>::default());
+        let (api, domains) = (api_with(&settings), Arc::<EnvoyDomains>::default());
         let (address, stop) = (listener.address().unwrap(), CancellationToken::new());
-        let limiter = RateLimiter::new(api.frontends.api.clone(), domains.clone(), false);
+        let limiter = EnvoyService::new(api.frontends.api.clone(), domains.clone(), false);
         limiter.serve(listener, stop.clone());
         Service { api, domains, address, stop }
     }
@@ -227,12 +227,12 @@ async fn files_go_first_are_read_again_and_stay_as_they_were_if_a_new_one_is_wro
         format!("domain: a\ndescriptors: [{{key: five, rate_limit: {{unit: day, requests_per_unit: {requests}}}}}]")
     };
     write("a.yaml", "domain: [");
-    let error = service.domains.follow(dir.path().to_owned(), false).unwrap_err();
+    let error = service.domains.watch_files(dir.path().to_owned(), false).unwrap_err();
     assert!(error.contains("envoy.config: ") && error.contains("a.yaml: ") && error.contains("line 1"), "{error}");
     write("a.yaml", &limit(20));
     write(".hidden.yaml", "domain: [");
     write("notes.txt", "domain: [");
-    service.domains.follow(dir.path().to_owned(), false).unwrap();
+    service.domains.watch_files(dir.path().to_owned(), false).unwrap();
     let ask = async || service.statuses(vec![descriptor(&[("five", "x")])]).await.1[0].1;
     assert_eq!(ask().await, 19);
     // There is no signal that the invalid file was read, so write a valid one after it.

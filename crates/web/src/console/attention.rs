@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use onceward_api::now_ms;
 use onceward_core::webhooks::Inbox;
-use onceward_gateway::proxy::receiving::inboxes::{Cause, Refused, Verifications};
+use onceward_gateway::proxy::receiving::inboxes::{RejectionCause, RejectionStats, VerificationStats};
 use onceward_http::auth::Access::Unbound;
 use onceward_settings::Permission;
 use onceward_shard::ClusterStatus;
@@ -111,15 +111,17 @@ async fn of_inboxes(console: &Console, session: &Session) -> Vec<Finding> {
 }
 
 /// Returns an inbox's latest refusal that may have lost a real event.
-fn worrying_refusal<'v>(of_nodes: &[&'v Verifications], now_ms: u64) -> Option<&'v Refused> {
+fn worrying_refusal<'v>(of_nodes: &[&'v VerificationStats], now_ms: u64) -> Option<&'v RejectionStats> {
     let verified_ms = of_nodes.iter().map(|of_node| of_node.last_verified_wall_ms).max()?;
     let is_recent = |at_ms| now_ms.saturating_sub(at_ms) < REFUSAL_SHOWN_MS;
     let worrying = of_nodes.iter().flat_map(|of_node| &of_node.refusals).filter(|(cause, refused)| match cause {
-        Cause::Secret | Cause::Time => is_recent(refused.last_wall_ms) || refused.last_wall_ms > verified_ms,
+        RejectionCause::Secret | RejectionCause::Time => {
+            is_recent(refused.last_wall_ms) || refused.last_wall_ms > verified_ms
+        }
         // Scanners send requests without a signature, so these matter only if no request was verified recently.
-        Cause::Header => is_recent(refused.last_wall_ms) && !is_recent(verified_ms),
-        Cause::TooLarge => is_recent(refused.last_wall_ms),
-        Cause::Failed => false,
+        RejectionCause::Header => is_recent(refused.last_wall_ms) && !is_recent(verified_ms),
+        RejectionCause::TooLarge => is_recent(refused.last_wall_ms),
+        RejectionCause::Failed => false,
     });
     worrying.map(|(_, refused)| refused).max_by_key(|refused| refused.last_wall_ms)
 }
@@ -151,13 +153,14 @@ mod tests {
     fn a_wrong_secret_needs_attention_until_a_request_is_verified_and_a_scanner_beside_events_needs_none() {
         let worries = |cause, [refused_ago, verified_ago]: [u64; 2]| {
             let at_ms = |minutes_ago: u64| (1_000 - minutes_ago) * 60_000;
-            let refusals = [(cause, Refused { last_wall_ms: at_ms(refused_ago), ..Refused::default() })].into();
+            let refusals =
+                [(cause, RejectionStats { last_wall_ms: at_ms(refused_ago), ..RejectionStats::default() })].into();
             let (inbox, last_verified_wall_ms) = (Inbox::from_url("inbox:a/b").unwrap(), at_ms(verified_ago));
-            worrying_refusal(&[&Verifications { inbox, last_verified_wall_ms, refusals }], at_ms(0)).is_some()
+            worrying_refusal(&[&VerificationStats { inbox, last_verified_wall_ms, refusals }], at_ms(0)).is_some()
         };
         let times = [[5, 1], [5, 900], [300, 900], [300, 200]];
-        assert_eq!(times.map(|ago| worries(Cause::Secret, ago)), [true, true, true, false]);
-        assert_eq!(times.map(|ago| worries(Cause::Header, ago)), [false, true, false, false]);
+        assert_eq!(times.map(|ago| worries(RejectionCause::Secret, ago)), [true, true, true, false]);
+        assert_eq!(times.map(|ago| worries(RejectionCause::Header, ago)), [false, true, false, false]);
     }
 
     #[test]

@@ -11,8 +11,8 @@ use onceward_api::{limits::refusal_list, now_ms, webhooks::token_renewal};
 use onceward_core::{cluster::NodeId, codec, format::Capability, webhooks::Inbox};
 use onceward_dispatch::{DispatchService, FailingEndpoint, InboxBacklog};
 use onceward_gateway::proxy::{
-    receiving::inboxes::{Refusals, Verifications},
-    traffic::ByRoute,
+    receiving::inboxes::{RejectionsByCause, VerificationStats},
+    traffic::CountsByRoute,
 };
 use onceward_traffic::{Hour, Now, Tally};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -47,8 +47,8 @@ enum NodeQuery {
 /// One node's statistics of gate routes and inboxes.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct GatesReport {
-    pub last_hour: ByRoute,
-    pub verifications: Vec<Verifications>,
+    pub last_hour: CountsByRoute,
+    pub verifications: Vec<VerificationStats>,
     pub backlogs: Vec<InboxBacklog>,
 }
 
@@ -213,10 +213,10 @@ pub async fn gates(console: &Console) -> Vec<GatesReport> {
 }
 
 /// Returns the requests that were refused for an inbox, summed over all nodes.
-pub async fn refusals(console: &Console, inbox: &Inbox) -> Refusals {
-    let mut sum = Refusals::new();
+pub async fn refusals(console: &Console, inbox: &Inbox) -> RejectionsByCause {
+    let mut sum = RejectionsByCause::new();
     for (cause, mut refused) in
-        query_all_nodes::<Refusals>(console, NodeQuery::Refusals(inbox.clone())).await.into_values().flatten()
+        query_all_nodes::<RejectionsByCause>(console, NodeQuery::Refusals(inbox.clone())).await.into_values().flatten()
     {
         let known = sum.entry(cause).or_default();
         refused.count += known.count;

@@ -19,16 +19,16 @@ use crate::{
     Gateway,
     proxy::{
         cors::{self, Cors},
-        head::Sender,
+        error_response,
         headers::account_header,
-        refusal,
-        request_context::{RequestContext, blame_guess},
+        request_context::{RequestContext, with_guess_hint},
+        request_parts::RequestSource,
     },
 };
 
 /// The forward-auth conventions of one reverse proxy. Only headers that the proxy always sets itself are read, because
 /// a client could forge the others.
-struct Proxy {
+struct ForwardAuthProxy {
     name: &'static str,
     method: HeaderName,
     uri: HeaderName,
@@ -36,20 +36,20 @@ struct Proxy {
     denied: StatusCode,
 }
 
-static PROXIES: [Proxy; 3] = [
-    Proxy {
+static PROXIES: [ForwardAuthProxy; 3] = [
+    ForwardAuthProxy {
         name: "nginx",
         method: HeaderName::from_static("x-original-method"),
         uri: HeaderName::from_static("x-original-uri"),
         denied: StatusCode::FORBIDDEN,
     },
-    Proxy {
+    ForwardAuthProxy {
         name: "caddy",
         method: HeaderName::from_static("x-forwarded-method"),
         uri: HeaderName::from_static("x-forwarded-uri"),
         denied: StatusCode::TOO_MANY_REQUESTS,
     },
-    Proxy {
+    ForwardAuthProxy {
         name: "traefik",
         method: HeaderName::from_static("x-forwarded-method"),
         uri: HeaderName::from_static("x-forwarded-uri"),
@@ -87,7 +87,7 @@ pub async fn auth(
         Problem::not_found("the proxy must be nginx, caddy or traefik; others pass requests through the gate")
     })?;
     let peer = context(request.extensions()).peer;
-    let head = original(request.into_parts().0, proxy)?;
+    let head = original_request_head(request.into_parts().0, proxy)?;
     let gates = gateway.api.service.gates_here().ok_or_else(|| Problem::unavailable("this node has no gates yet"))?;
     let gate = gates.named(&gate).ok_or_else(|| not_found(&gate))?;
     let context = RequestContext {
@@ -95,15 +95,15 @@ pub async fn auth(
         gates: &gates,
         gate,
         head: &head,
-        sender: Sender::new(&gateway.api.frontend.settings, peer, &head),
+        sender: RequestSource::new(&gateway.api.frontend.settings, peer, &head),
     };
     let (cors, mut added) = (Cors::of(&gate.spec, &head), HeaderMap::new());
     let mut response = match decide(&context, &caller, &cors, &mut added).await {
         Ok(()) => StatusCode::OK.into_response(),
         Err(problem) if problem.code == Code::RateLimited => {
-            refusal::respond_as(gate.spec.options.refusal.as_ref(), problem.with_status(proxy.denied))
+            error_response::respond_with_template(gate.spec.options.refusal.as_ref(), problem.with_status(proxy.denied))
         }
-        Err(problem) => refusal::respond(problem),
+        Err(problem) => error_response::respond(problem),
     };
     response.headers_mut().extend(added);
     cors.add_to(response.headers_mut());
@@ -119,12 +119,12 @@ async fn decide(
 ) -> Result<(), Problem> {
     if let Some(headers) = cors.preflight(context.head) {
         // The proxy may still forward the preflight to the upstream, so it is rate-limited.
-        context.check_for_proxy(&context.plan_preflight(), added).await?;
+        context.check_without_leases(&context.plan_preflight(), added).await?;
         added.extend(headers);
         return Ok(());
     }
     let mut matched = context.find()?;
-    context.follow_method_field(&mut matched, &[])?;
+    context.apply_method_field(&mut matched, &[])?;
     if matched.route.receive.is_some() {
         let path = &matched.route.path;
         return Err(Problem::invalid(format!(
@@ -139,7 +139,7 @@ async fn decide(
             "the route {} has idempotency, or a limit by a part of the body: its requests must pass through the gate",
             matched.route.path
         ));
-        return Err(blame_guess(
+        return Err(with_guess_hint(
             matched.route.idempotency.is_none() && !matched.without_guesses().reads_body(),
             problem,
         ));
@@ -151,24 +151,24 @@ async fn decide(
     for (at, (limit, item)) in plan.limits.iter().zip(&plan.checks).enumerate() {
         let needs_response = limit.options.field_needing_response();
         if needs_response.is_some() && matched.is_shadow(limit) {
-            context.list_unreadable(limit);
+            context.record_unreadable_shadow(limit);
         } else if let Some(field) = needs_response {
             let problem = Problem::invalid(format!(
                 "the route {} has a limit with {field}, which needs the answer of the API: its requests must pass through the gate",
                 matched.route.path
             ));
-            return Err(blame_guess(plan.guessed.contains(&at), problem));
+            return Err(with_guess_hint(plan.guessed.contains(&at), problem));
         }
         caller.check_limit_key(&item.key)?;
     }
     let mut limit_headers = HeaderMap::new();
-    let mut checked = context.check_for_proxy(&plan, &mut limit_headers).await;
+    let mut checked = context.check_without_leases(&plan, &mut limit_headers).await;
     if let Err(refusal) = &checked
-        && let Some(newer) = context.plan_after(refusal, (&matched, &[]), &plan).await?
+        && let Some(newer) = context.replan_after_denial(refusal, (&matched, &[]), &plan).await?
     {
         newer.checks.iter().try_for_each(|item| caller.check_limit_key(&item.key))?;
         (plan, limit_headers) = (newer, HeaderMap::new());
-        checked = context.check_for_proxy(&plan, &mut limit_headers).await;
+        checked = context.check_without_leases(&plan, &mut limit_headers).await;
     }
     added.extend(limit_headers);
     checked?;
@@ -177,7 +177,7 @@ async fn decide(
 }
 
 /// Reconstructs the head of the client's original request from the proxy's headers.
-fn original(mut head: Head, proxy: &Proxy) -> Result<Head, Problem> {
+fn original_request_head(mut head: Head, proxy: &ForwardAuthProxy) -> Result<Head, Problem> {
     let one = |name: &HeaderName| {
         let mut values = head.headers.get_all(name).iter();
         values.next().filter(|_| values.next().is_none()).and_then(|value| value.to_str().ok())

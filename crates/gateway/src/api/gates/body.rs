@@ -28,15 +28,15 @@ use utoipa::ToSchema;
 
 use super::{
     identify::IdentifyBody,
-    receive::{ReceiveBody, Secrets},
+    receive::{ReceiveBody, SecretContext},
 };
-use crate::proxy::{headers::passes_unchanged, jwt::keys::KeySet, upstreams::Upstreams};
+use crate::proxy::{headers::passes_unchanged, jwt::keys::KeySet, upstreams::UpstreamClient};
 
 /// The most entries in `cors_origins`. An upstream that needs more should handle CORS itself.
 const ORIGINS_MAX: usize = 100;
 /// The most entries in `frees`, the statuses that mean the upstream did nothing.
 const FREES_MAX: usize = 32;
-const SOURCES: &str = r#""header", "openai", "anthropic" or "gemini""#;
+const COST_SOURCES: &str = r#""header", "openai", "anthropic" or "gemini""#;
 pub(super) const MILLISECONDS: &str = "a whole number of milliseconds";
 
 #[derive(ToSchema)]
@@ -276,75 +276,80 @@ object!(EstimateBody { from, min, max });
 object!(KeyedBody { required, on_lease_expiry, events, frees, timeout_ms, ttl_ms });
 
 /// Parses and validates the body of a write to the gate `name`.
-pub fn parse(upstreams: &Upstreams, secrets: Secrets<'_>, name: &GateName, body: &[u8]) -> Result<GateSpec, Problem> {
-    let mut reader = Reader { validator: Validator::default(), secrets };
-    let body: GateBody = read_object(body, &mut reader.validator)?;
-    if let Some(other) = reader.optional(body.name, "name", "a string").filter(|other| other != name.as_str()) {
+pub fn parse(
+    upstreams: &UpstreamClient,
+    secrets: SecretContext<'_>,
+    name: &GateName,
+    body: &[u8],
+) -> Result<GateSpec, Problem> {
+    let mut parser = GateParser { validator: Validator::default(), secrets };
+    let body: GateBody = read_object(body, &mut parser.validator)?;
+    if let Some(other) = parser.optional(body.name, "name", "a string").filter(|other| other != name.as_str()) {
         let message = format!("must be {:?} as in the path, or left out, not {:?}", name.as_str(), excerpt(&other));
-        reader.validator.refuse("name", message);
+        parser.validator.refuse("name", message);
     }
-    reader.optional(body.revision, "revision", "a whole number");
-    reader.optional(body.pending_nodes, "pending_nodes", "a list of nodes");
-    reader.optional(body.warnings, "warnings", "a list of texts");
+    parser.optional(body.revision, "revision", "a whole number");
+    parser.optional(body.pending_nodes, "pending_nodes", "a list of nodes");
+    parser.optional(body.warnings, "warnings", "a list of texts");
 
-    let mut servers = reader.servers(upstreams, body.upstream, body.upstreams).into_iter();
+    let mut servers = parser.servers(upstreams, body.upstream, body.upstreams).into_iter();
     let host_headers = [("client", HostHeader::Client), ("upstream", HostHeader::Upstream)];
-    let host_header = reader.one_of(body.host_header, "host_header", &host_headers);
+    let host_header = parser.one_of(body.host_header, "host_header", &host_headers);
     let hosts = match body.hosts {
         Field::Absent | Field::Null => vec![ANY_HOST.to_owned()],
-        given => reader.texts(given, "hosts", "a list of names"),
+        given => parser.texts(given, "hosts", "a list of names"),
     };
-    let account = reader.optional(body.account, "account", "a template like \"{header.x-api-key|hash}\"");
-    let account = account.and_then(|text| reader.read("account", KeyTemplate::parse(&text)));
-    let jwt = reader.optional(body.jwt, "jwt", "an object").and_then(|jwt| reader.jwt(upstreams, jwt));
-    let paths = reader.one_of(
+    let account = parser.optional(body.account, "account", "a template like \"{header.x-api-key|hash}\"");
+    let account = account.and_then(|text| parser.read("account", KeyTemplate::parse(&text)));
+    let jwt = parser.optional(body.jwt, "jwt", "an object").and_then(|jwt| parser.jwt(upstreams, jwt));
+    let paths = parser.one_of(
         body.paths,
         "paths",
         &[("any", PathMatching::Any), ("rails", PathMatching::Rails), ("exact", PathMatching::Exact)],
     );
-    let cors_origins = reader.texts(body.cors_origins, "cors_origins", "a list of origins");
+    let cors_origins = parser.texts(body.cors_origins, "cors_origins", "a list of origins");
     for (at, text) in cors_origins.iter().enumerate() {
         if text != ANY_ORIGIN && origin(text).is_none_or(|url| url.origin().ascii_serialization() != *text) {
             let message = "must be an origin as browsers write it, like \"https://shop.example.com\", or \"*\"";
-            reader.validator.refuse(format!("cors_origins[{at}]"), message);
+            parser.validator.refuse(format!("cors_origins[{at}]"), message);
         }
     }
-    let routes = reader.required(body.routes, "routes", "a list of 1 to 200 routes");
-    let routes = reader.objects(routes, "routes").into_iter().filter_map(|(at, route)| reader.route(&at, route));
+    let routes = parser.required(body.routes, "routes", "a list of 1 to 200 routes");
+    let routes = parser.objects(routes, "routes").into_iter().filter_map(|(at, route)| parser.route(&at, route));
     let mut routes: Vec<_> = routes.collect();
-    reader.remember_secrets(&mut routes);
+    parser.remember_secrets(&mut routes);
     let upstream = servers.next();
     let identify =
-        reader.optional(body.identify, "identify", "an object").and_then(|it| reader.identify(upstreams, it));
-    let never_guesses = reader.optional(body.guesses, "guesses", "true or false") == Some(false);
+        parser.optional(body.identify, "identify", "an object").and_then(|it| parser.identify(upstreams, it));
+    let never_guesses = parser.optional(body.guesses, "guesses", "true or false") == Some(false);
     if never_guesses && paths == PathMatching::Rails {
-        reader.validator.refuse("guesses", "can't be false if paths is \"rails\", which asks for more guesses");
+        parser.validator.refuse("guesses", "can't be false if paths is \"rails\", which asks for more guesses");
     }
-    let key_header = reader.optional(body.key_header, "key_header", "the name of a header");
+    let key_header = parser.optional(body.key_header, "key_header", "the name of a header");
     // The gate writes `X-Request-Id` too, but keeps a client's id if it is well formed.
     let is_changed = |name: HeaderName| name != REQUEST_ID && !passes_unchanged(&name);
     if key_header.as_ref().is_some_and(|name| name.parse().is_ok_and(is_changed)) {
-        reader.validator.refuse("key_header", "must not be a header that the gate removes or writes itself");
+        parser.validator.refuse("key_header", "must not be a header that the gate removes or writes itself");
     }
-    let refusal = reader.optional(body.refusal, "refusal", "an object or a list");
-    let refusal = refusal.and_then(|json| reader.read("refusal", RefusalTemplate::parse(json.get())));
+    let refusal = parser.optional(body.refusal, "refusal", "an object or a list");
+    let refusal = refusal.and_then(|json| parser.read("refusal", RefusalTemplate::parse(json.get())));
     let further_upstreams = servers.collect();
     let options = GateOptions { further_upstreams, host_header, identify, never_guesses, key_header, refusal };
     let spec =
         upstream.map(|upstream| GateSpec { upstream, hosts, account, jwt, paths, cors_origins, routes, options });
-    let spec = reader.validator.finish(spec)?;
+    let spec = parser.validator.finish(spec)?;
     match spec.check() {
         errors if errors.is_empty() => Ok(spec),
         errors => Err(Problem::invalid_fields(errors)),
     }
 }
 
-pub(super) struct Reader<'r> {
+pub(super) struct GateParser<'r> {
     pub validator: Validator,
-    pub secrets: Secrets<'r>,
+    pub secrets: SecretContext<'r>,
 }
 
-impl Reader<'_> {
+impl GateParser<'_> {
     pub(super) fn required<'de, T: FromJson<'de>>(&mut self, field: Field<T>, at: &str, allowed: &str) -> Option<T> {
         self.validator.required(field, || at.to_owned(), allowed)
     }
@@ -410,14 +415,14 @@ impl Reader<'_> {
     /// given, because a `GET` response has both.
     fn servers(
         &mut self,
-        upstreams: &Upstreams,
+        upstreams: &UpstreamClient,
         one: Field<String>,
         all: Field<Elements<String, UPSTREAMS_MAX>>,
     ) -> Vec<String> {
         const URL: &str = "the URL of a server, like \"http://127.0.0.1:8080\"";
-        let origin = |reader: &mut Reader, at: &str, url: &str| {
-            let server = upstreams.read(url).map_err(|why| format!("must be {why}"));
-            reader.read(at, server).map(|url| url.origin().ascii_serialization())
+        let origin = |parser: &mut GateParser, at: &str, url: &str| {
+            let server = upstreams.check_url(url).map_err(|why| format!("must be {why}"));
+            parser.read(at, server).map(|url| url.origin().ascii_serialization())
         };
         if matches!(&all, Field::Given(list) if list.count == 0) {
             self.validator.refuse("upstreams", format!("must have 1 to {UPSTREAMS_MAX} entries, not 0"));
@@ -444,7 +449,7 @@ impl Reader<'_> {
         servers
     }
 
-    fn jwt(&mut self, upstreams: &Upstreams, jwt: Object<JwtBody>) -> Option<JwtSpec> {
+    fn jwt(&mut self, upstreams: &UpstreamClient, jwt: Object<JwtBody>) -> Option<JwtSpec> {
         let jwt = self.validator.object(jwt, "jwt.");
         let issuer = self.optional(jwt.issuer, "jwt.issuer", "a string");
         let audience = self.optional(jwt.audience, "jwt.audience", "a string");
@@ -461,7 +466,7 @@ impl Reader<'_> {
             }
             (None, Some(url)) => {
                 let server = url.splitn(4, '/').take(3).collect::<Vec<_>>().join("/");
-                let server = upstreams.read(&server).map_err(|why| format!("must be {why}"));
+                let server = upstreams.check_url(&server).map_err(|why| format!("must be {why}"));
                 self.read("jwt.jwks_url", server).map(|_| JwtKeys::Url(url))
             }
             _ => {
@@ -528,9 +533,12 @@ impl Reader<'_> {
         let cost = self.optional(limit.cost, &path("cost"), "a whole number").unwrap_or(1);
         let plan = self.optional(limit.plan, &path("plan"), "the name of a plan, or a template like \"{claim.plan}\"");
         let plan = plan.and_then(|text| self.read(&path("plan"), KeyTemplate::parse(&text)));
-        let settle = self.optional(limit.settle, &path("settle"), SOURCES).and_then(|word| {
+        let settle = self.optional(limit.settle, &path("settle"), COST_SOURCES).and_then(|word| {
             let source = CostSource::ALL.into_iter().find(|source| source.as_str() == word);
-            self.read(&path("settle"), source.ok_or_else(|| format!("must be {SOURCES}, not {:?}", excerpt(&word))))
+            self.read(
+                &path("settle"),
+                source.ok_or_else(|| format!("must be {COST_SOURCES}, not {:?}", excerpt(&word))),
+            )
         });
         if matches!(&limit.counts, Field::Given(list) if list.count == 0) {
             self.validator.refuse(path("counts"), "must have a status; leave it out if all statuses count");

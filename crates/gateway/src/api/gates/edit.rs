@@ -3,21 +3,21 @@
 //!
 //! Only the write sees the routes both before and after the edit. So it decides, and each route stores the result.
 
-mod change;
+mod secret_changes;
 
 use std::collections::BTreeMap;
 
-use change::Change;
 use onceward_core::{
     format::Capability,
     gates::{GateSpec, PathPattern, ReceiveSpec, RouteSpec, SuccessorCandidates, bounds::RETIRED_SECRETS_MAX},
     sha256::Sha256,
 };
+use secret_changes::SecretChanges;
 
-use super::{body::Reader, receive::Secrets};
-use crate::proxy::receiving::{Fingerprints, inboxes::inbox_of};
+use super::{body::GateParser, receive::SecretContext};
+use crate::proxy::receiving::{SecretFingerprints, inboxes::default_inbox_name};
 
-impl Reader<'_> {
+impl GateParser<'_> {
     /// Fills in each written route's history of removed secrets, from the stored routes whose events it inherits.
     pub(super) fn remember_secrets(&self, routes: &mut [RouteSpec]) {
         let Some(stored) = self.secrets.stored else { return };
@@ -34,12 +34,12 @@ impl Reader<'_> {
 }
 
 /// Returns warnings about routes that gain or lose a secret without an entry in `successors` that links it to another.
-pub(super) fn unlinked_secrets(secrets: Secrets<'_>, before: &GateSpec, after: &GateSpec) -> Vec<String> {
+pub(super) fn unlinked_secret_warnings(secrets: SecretContext<'_>, before: &GateSpec, after: &GateSpec) -> Vec<String> {
     let (stored, written) = (secrets.receiving(&before.routes), secrets.receiving(&after.routes));
-    let warn = |to: &Route| {
+    let warn = |to: &InboxRoute| {
         let from = counterpart(&to.path, &written, &stored)?;
         let last = |secret: &u32| to.secrets.subscriber_of(*secret);
-        let lacks_link = |of: &Route, other: &Route| {
+        let lacks_link = |of: &InboxRoute, other: &InboxRoute| {
             of.secrets.present.iter().any(|secret| other.secrets.present.iter().all(|it| last(it) != last(secret)))
         };
         let what = match (lacks_link(to, from), lacks_link(from, to)) {
@@ -52,30 +52,30 @@ pub(super) fn unlinked_secrets(secrets: Secrets<'_>, before: &GateSpec, after: &
     written.iter().filter_map(warn).collect()
 }
 
-impl Secrets<'_> {
+impl SecretContext<'_> {
     /// Returns the routes that receive webhooks. The list is empty while the cluster's format doesn't support
     /// successors.
-    fn receiving(self, routes: &[RouteSpec]) -> Vec<Route> {
+    fn receiving(self, routes: &[RouteSpec]) -> Vec<InboxRoute> {
         let key = self.masks.0.filter(|_| self.format.has(Capability::SubscriberSecrets));
         let read = |(number, route): (usize, &RouteSpec)| {
             let spec = route.receive.as_deref()?;
-            let secrets = Fingerprints::of(spec, self.vault, key?)?;
-            Some(Route { number, path: route.path.clone(), spec: spec.clone(), secrets })
+            let secrets = SecretFingerprints::of(spec, self.vault, key?)?;
+            Some(InboxRoute { number, path: route.path.clone(), spec: spec.clone(), secrets })
         };
         routes.iter().enumerate().filter_map(read).collect()
     }
 }
 
 /// A route that receives webhooks, with the fingerprints of its secrets.
-struct Route {
+struct InboxRoute {
     /// The route's index in its gate.
     number: usize,
     path: PathPattern,
     spec: ReceiveSpec,
-    secrets: Fingerprints<'static>,
+    secrets: SecretFingerprints<'static>,
 }
 
-impl Route {
+impl InboxRoute {
     fn has(&self, secret: u32) -> bool {
         self.secrets.present.contains(&secret)
     }
@@ -87,40 +87,40 @@ impl Route {
     }
 
     fn has_default_inbox(&self) -> bool {
-        self.spec.inbox.as_str() == inbox_of(self.path.as_str())
+        self.spec.inbox.as_str() == default_inbox_name(self.path.as_str())
     }
 }
 
 /// A stored route, and a newly written route that inherits some or all of its events.
 #[derive(Clone, Copy)]
-struct Link<'r> {
-    from: &'r Route,
-    to: &'r Route,
+struct RouteLink<'r> {
+    from: &'r InboxRoute,
+    to: &'r InboxRoute,
     /// Whether `to` keeps the inbox and all handlers of `from`. If so, a secret that `to` lacks was rotated rather than
     /// moved away.
     inherits_all: bool,
 }
 
 /// A route as newly written, with its links to the stored routes whose events it inherits.
-struct Written<'r> {
-    route: &'r Route,
+struct EditedRoute<'r> {
+    route: &'r InboxRoute,
     /// The links, by the index of the stored route.
-    links: BTreeMap<usize, Link<'r>>,
+    links: BTreeMap<usize, RouteLink<'r>>,
     /// The fingerprints of the route's new secrets that are not successors of old ones.
     added: Vec<u32>,
 }
 
 /// Returns the route in `others` that has this path. A different spelling of the path also matches, unless either list
 /// has several spellings of it.
-fn counterpart<'r>(path: &PathPattern, siblings: &[Route], others: &'r [Route]) -> Option<&'r Route> {
-    let is_spelling = |route: &&Route| route.path.is_spelling_of(path);
+fn counterpart<'r>(path: &PathPattern, siblings: &[InboxRoute], others: &'r [InboxRoute]) -> Option<&'r InboxRoute> {
+    let is_spelling = |route: &&InboxRoute| route.path.is_spelling_of(path);
     let is_unique = [siblings, others].iter().all(|routes| routes.iter().filter(is_spelling).count() == 1);
     others.iter().find(|other| other.path == *path || is_unique && is_spelling(other))
 }
 
 /// Finds, for each written route, the stored routes whose events it inherits.
-fn link<'r>(stored: &'r [Route], written: &'r [Route]) -> Vec<Written<'r>> {
-    let covers = |wide: &Route, narrow: &Route| match wide.path.is_spelling_of(&narrow.path) {
+fn link<'r>(stored: &'r [InboxRoute], written: &'r [InboxRoute]) -> Vec<EditedRoute<'r>> {
+    let covers = |wide: &InboxRoute, narrow: &InboxRoute| match wide.path.is_spelling_of(&narrow.path) {
         true => wide.path.covers(&narrow.path),
         false => wide.path.covers_ignoring_spelling(&narrow.path),
     };
@@ -137,7 +137,7 @@ fn link<'r>(stored: &'r [Route], written: &'r [Route]) -> Vec<Written<'r>> {
             }
             // If one of several secrets is removed without a replacement, it may belong to a handler that stays at the
             // old path or gets a new route.
-            let keeps_all = from.secrets.subscribers() <= to.secrets.subscribers();
+            let keeps_all = from.secrets.subscriber_count() <= to.secrets.subscriber_count();
             let adds_route = new.iter().filter(|is_new| **is_new).count() > usize::from(is_new);
             let serves_all = match has_path || is_new && is_merged {
                 true => from.path == to.path || keeps_all || !adds_route,
@@ -146,27 +146,27 @@ fn link<'r>(stored: &'r [Route], written: &'r [Route]) -> Vec<Written<'r>> {
             // The default inbox name contains the names of the path's wildcards, so renaming a wildcard renames the
             // inbox.
             let is_renamed = has_path && with_inbox.is_none() && from.has_default_inbox() && to.has_default_inbox();
-            links.push(Link { from, to, inherits_all: serves_all && (has_inbox || is_renamed) });
+            links.push(RouteLink { from, to, inherits_all: serves_all && (has_inbox || is_renamed) });
         }
     }
-    written.iter().map(|route| Written::new(route, &links)).collect()
+    written.iter().map(|route| EditedRoute::new(route, &links)).collect()
 }
 
-impl<'r> Written<'r> {
-    fn new(route: &'r Route, links: &[Link<'r>]) -> Written<'r> {
+impl<'r> EditedRoute<'r> {
+    fn new(route: &'r InboxRoute, links: &[RouteLink<'r>]) -> EditedRoute<'r> {
         let own = links.iter().filter(|link| link.to.number == route.number);
         let links = BTreeMap::from_iter(own.map(|link| (link.from.number, *link)));
         let present = || route.secrets.present.iter().copied();
         let old = present().filter(|secret| links.values().any(|link| link.from.has(*secret)));
-        let with_successors = Vec::from_iter(old.flat_map(|secret| route.secrets.line(secret)));
-        Written { route, links, added: present().filter(|secret| !with_successors.contains(secret)).collect() }
+        let with_successors = Vec::from_iter(old.flat_map(|secret| route.secrets.successor_chain(secret)));
+        EditedRoute { route, links, added: present().filter(|secret| !with_successors.contains(secret)).collect() }
     }
 
     /// Returns the removed secrets whose successor is not named but implied, because the route's only secret was
     /// replaced.
-    fn implied(&self, all: &[Written<'r>]) -> Vec<(u32, usize)> {
+    fn implied(&self, all: &[EditedRoute<'r>]) -> Vec<(u32, usize)> {
         match Vec::from_iter(self.links.values().copied())[..] {
-            [link @ Link { from, .. }] if (Change { link, own: self, all }).replaces_only_secret() => {
+            [link @ RouteLink { from, .. }] if (SecretChanges { link, own: self, all }).replaces_only_secret() => {
                 let earlier = from.secrets.implied.iter().chain(&from.secrets.successors).map(|(secret, _)| *secret);
                 let previous = from.secrets.present.iter().copied().chain(earlier);
                 previous.filter(|secret| !self.route.has(*secret)).map(|secret| (secret, 0)).collect()
@@ -177,11 +177,12 @@ impl<'r> Written<'r> {
 
     /// Returns the removed secrets that lead to one of this route's secrets through the stored routes' successor
     /// `pairs`, each with that secret's index. A secret with conflicting successors is left out.
-    fn retired(&self, pairs: fn(&Route) -> &[(u32, u32)]) -> Vec<(u32, usize)> {
+    fn retired(&self, pairs: fn(&InboxRoute) -> &[(u32, u32)]) -> Vec<(u32, usize)> {
         let (own, mut found) = (&self.route.secrets, Vec::<(u32, usize)>::new());
         for from in self.links.values().map(|link| link.from) {
             for &(secret, next) in pairs(from).iter().filter(|(secret, _)| !self.route.has(*secret)) {
-                let pair = from.secrets.line(next).find_map(|next| own.number_of(next)).map(|next| (secret, next));
+                let pair =
+                    from.secrets.successor_chain(next).find_map(|next| own.index_of(next)).map(|next| (secret, next));
                 found.extend(pair.filter(|pair| !found.contains(pair)));
             }
         }
@@ -191,8 +192,8 @@ impl<'r> Written<'r> {
 
     /// Computes the route's [`Succession::candidates`](onceward_core::gates::Succession::candidates): the secrets that
     /// may sign in place of one that is removed without a successor.
-    fn candidates(&self, all: &[Written<'r>], retired: &[(u32, usize)]) -> Vec<(u32, SuccessorCandidates)> {
-        let changes = Vec::from_iter(self.links.values().map(|link| Change { link: *link, own: self, all }));
+    fn candidates(&self, all: &[EditedRoute<'r>], retired: &[(u32, usize)]) -> Vec<(u32, SuccessorCandidates)> {
+        let changes = Vec::from_iter(self.links.values().map(|link| SecretChanges { link: *link, own: self, all }));
         let present = &self.route.secrets.present;
         let restricted = present.iter().filter_map(|secret| {
             let list =

@@ -33,9 +33,9 @@ use crate::{
     Gateway,
     proxy::{
         cors::Cors,
-        head::Sender,
-        keyed,
+        idempotency,
         request_context::{RequestContext, check_limits},
+        request_parts::RequestSource,
     },
 };
 
@@ -152,13 +152,13 @@ pub async fn explanation(
     let (head, body, client) = parse(body)?;
     let gates = gateway.api.service.gates_here().ok_or_else(|| Problem::unavailable("this node has no gates yet"))?;
     let gate = gates.named(gate).ok_or_else(|| not_found(gate))?;
-    let sender = Sender::new(&gateway.api.frontend.settings, client, &head);
+    let sender = RequestSource::new(&gateway.api.frontend.settings, client, &head);
     let mut said = ExplanationBody { warnings: warnings(&gate.spec), ..ExplanationBody::default() };
     let used = policies_of_gate(&gateway.api, gate);
     said.warnings.extend(gate.spec.mismatches(&used, |_| true).warnings);
-    said.warnings.extend(policies::unmet_keys(gateway, gate, &used));
-    said.warnings.extend(policies::untrusted_plan(gateway, &gate.spec));
-    match (Explaining { gateway, gates: &gates, gate, deadline }).follow(&head, sender, &body, &mut said).await {
+    said.warnings.extend(policies::unmatchable_key_warnings(gateway, gate, &used));
+    said.warnings.extend(policies::untrusted_plan_warning(gateway, &gate.spec));
+    match (DryRun { gateway, gates: &gates, gate, deadline }).simulate(&head, sender, &body, &mut said).await {
         Ok(detail) => said.detail = detail,
         Err(problem) => {
             said.status = Some(problem.status.as_u16());
@@ -206,20 +206,20 @@ fn parse(body: &[u8]) -> Result<(Head, String, IpAddr), Problem> {
     validator.finish(head.zip(client).map(|(head, client)| (head, text, client)))
 }
 
-struct Explaining<'e> {
+struct DryRun<'e> {
     gateway: &'e Arc<Gateway>,
     gates: &'e Gates,
     gate: &'e Gate,
     deadline: Instant,
 }
 
-impl Explaining<'_> {
+impl DryRun<'_> {
     /// Simulates the gate's steps and records each in `said`. Returns a summary, or the error with which the gate
     /// itself would respond.
-    async fn follow(
+    async fn simulate(
         &self,
         head: &Head,
-        sender: Sender,
+        sender: RequestSource,
         body: &str,
         said: &mut ExplanationBody,
     ) -> Result<String, Problem> {
@@ -230,7 +230,7 @@ impl Explaining<'_> {
         let context = RequestContext { gateway: self.gateway, gates: self.gates, gate: self.gate, head, sender };
         let mut matched = context.find()?;
         matched.has_body_for_shadows = true;
-        context.follow_method_field(&mut matched, body.as_bytes())?;
+        context.apply_method_field(&mut matched, body.as_bytes())?;
         let number = self.gate.spec.routes.iter().position(|route| std::ptr::eq(route, matched.route));
         said.route = number.map(|number| ExplainedRoute { number, path: matched.route.path.to_string() });
         if let Some(receive) = &matched.route.receive {
@@ -262,14 +262,14 @@ impl Explaining<'_> {
             for (limit, result) in said.limits.iter_mut().zip(checked.iter().flat_map(|it| &it.decision.results)) {
                 limit.plan = result.usage.as_ref().and_then(|usage| usage.plan.clone());
             }
-            context.judge(CheckMode::Peek, &plan, checked, &mut HeaderMap::new())?;
+            context.apply_decision(CheckMode::Peek, &plan, checked, &mut HeaderMap::new())?;
         }
         match matched.idempotency().and(plan.account) {
             Some(account) => {
                 let gate = &context.gate.spec;
                 self.key(gate, matched.requires_key(), account, head)
                     .await
-                    .map_err(|it| keyed::with_header_of(gate, it))
+                    .map_err(|it| idempotency::with_key_header_name(gate, it))
             }
             None => Ok("the API gets the request".to_owned()),
         }
@@ -277,7 +277,7 @@ impl Explaining<'_> {
 
     async fn key(&self, gate: &GateSpec, is_required: bool, account: Account, head: &Head) -> Result<String, Problem> {
         let header = gate.key_header();
-        let Some(key) = keyed::key_of(gate, &head.headers, is_required)? else {
+        let Some(key) = idempotency::key_of(gate, &head.headers, is_required)? else {
             return Ok(format!("the API gets the request, which has no {header}"));
         };
         let record = self.gateway.api.service.record(account, key, self.deadline).await?;

@@ -9,8 +9,8 @@ use serde::Serialize;
 use url::Url;
 use utoipa::ToSchema;
 
-use super::body::{MILLISECONDS, Reader};
-use crate::proxy::upstreams::Upstreams;
+use super::body::{GateParser, MILLISECONDS};
+use crate::proxy::upstreams::UpstreamClient;
 
 const CREDENTIAL_DEFAULT: &str = "{header.authorization|credential}";
 const UNKNOWN_RATE_DEFAULT: &str = "100/min";
@@ -55,16 +55,18 @@ impl From<IdentifySpec> for IdentifyOut {
 }
 
 /// Returns the normalized URL, if this node's settings allow calling it.
-fn allowed_url(upstreams: &Upstreams, text: &str) -> Result<String, String> {
+fn allowed_url(upstreams: &UpstreamClient, text: &str) -> Result<String, String> {
     let is_plain = |url: &Url| url.username().is_empty() && url.password().is_none() && url.fragment().is_none();
     let url = Url::parse(text).ok().filter(is_plain);
     let url = url.ok_or("must be a URL without a user and a fragment, like \"http://127.0.0.1:8080/identify\"")?;
-    upstreams.read(&url.origin().ascii_serialization()).map_err(|why| format!("must be on a server that is {why}"))?;
+    upstreams
+        .check_url(&url.origin().ascii_serialization())
+        .map_err(|why| format!("must be on a server that is {why}"))?;
     Ok(url.into())
 }
 
-impl Reader<'_> {
-    pub(super) fn identify(&mut self, upstreams: &Upstreams, body: Object<IdentifyBody>) -> Option<IdentifySpec> {
+impl GateParser<'_> {
+    pub(super) fn identify(&mut self, upstreams: &UpstreamClient, body: Object<IdentifyBody>) -> Option<IdentifySpec> {
         let body = self.validator.object(body, "identify.");
         let url = self.required(body.url, "identify.url", "a URL");
         let url = url.and_then(|text| self.read("identify.url", allowed_url(upstreams, &text)));

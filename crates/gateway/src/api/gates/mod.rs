@@ -9,7 +9,7 @@ mod identify;
 pub mod inboxes;
 pub mod policies;
 pub mod receive;
-mod stored;
+mod response;
 mod successors;
 mod yaml;
 
@@ -33,15 +33,15 @@ use onceward_http::{
     problem::{Code, Problem},
 };
 use onceward_shard::{GateWrite, Gates};
-use receive::{Masks, Secrets};
+use receive::{SecretContext, SecretMasker};
+pub use response::{GateAnswerBody, warnings};
 use serde::Serialize;
-pub use stored::{GateAnswerBody, warnings};
 use tracing::info;
 use utoipa::ToSchema;
 use yaml::JsonOrYaml;
 
 use super::node_numbers;
-use crate::{Gateway, proxy::receiving::reveal};
+use crate::{Gateway, proxy::receiving::decrypt_secret};
 
 #[derive(Serialize, ToSchema)]
 #[schema(as = Gates)]
@@ -67,14 +67,14 @@ fn not_found(name: &str) -> Problem {
     Problem::not_found(format!("there is no gate {name:?}"))
 }
 
-fn masks(gates: Option<&Gates>) -> Masks<'_> {
-    Masks(gates.and_then(|gates| Some(&gates.head.as_ref()?.secret)))
+fn masks(gates: Option<&Gates>) -> SecretMasker<'_> {
+    SecretMasker(gates.and_then(|gates| Some(&gates.head.as_ref()?.secret)))
 }
 
 /// Parses and validates a gate from JSON. The JSON may refer to secrets of the `stored` gate by their masks.
 pub fn read(gateway: &Gateway, name: &GateName, stored: Option<&GateSpec>, json: &[u8]) -> Result<GateSpec, Problem> {
     let (here, format) = (gateway.api.service.gates_here(), gateway.api.service.format());
-    let secrets = Secrets { vault: &gateway.api.vault, stored, masks: masks(here.as_deref()), format };
+    let secrets = SecretContext { vault: &gateway.api.vault, stored, masks: masks(here.as_deref()), format };
     let spec = body::parse(&gateway.upstreams, secrets, name, json)?;
     match spec.required_format().filter(|(_, needed)| *needed > format) {
         Some((feature, needed)) => Err(Problem::needs_upgrade(feature, needed, format)),
@@ -85,12 +85,13 @@ pub fn read(gateway: &Gateway, name: &GateName, stored: Option<&GateSpec>, json:
 /// Returns warnings about how an edit of a gate affects the webhook events that it has already received.
 pub fn edit_warnings(gateway: &Gateway, before: &GateSpec, after: &GateSpec) -> Vec<String> {
     let (here, format) = (gateway.api.service.gates_here(), gateway.api.service.format());
-    let secrets = Secrets { vault: &gateway.api.vault, stored: Some(before), masks: masks(here.as_deref()), format };
-    [receive::left_inboxes(before, after), edit::unlinked_secrets(secrets, before, after)].concat()
+    let secrets =
+        SecretContext { vault: &gateway.api.vault, stored: Some(before), masks: masks(here.as_deref()), format };
+    [receive::orphaned_inbox_warnings(before, after), edit::unlinked_secret_warnings(secrets, before, after)].concat()
 }
 
 /// Returns a warning if the gate receives webhooks, but no reachable node has a listener for gates.
-pub async fn missing_port(gateway: &Gateway, spec: &GateSpec) -> Option<String> {
+pub async fn missing_listener_warning(gateway: &Gateway, spec: &GateSpec) -> Option<String> {
     spec.receiving_routes().next().filter(|_| !gateway.has_port())?;
     let responses = gateway.api.service.query_all_nodes(crate::HAS_GATE_PORT.into()).await;
     let warning = "no node has the setting gates.listen, so no webhook can reach this gate";
@@ -101,7 +102,7 @@ pub async fn missing_port(gateway: &Gateway, spec: &GateSpec) -> Option<String> 
 fn unexpanded_secrets(gateway: &Gateway, spec: &GateSpec) -> Vec<String> {
     let is_name = |name: &[u8]| name.iter().all(|byte| matches!(byte, b'A'..=b'Z' | b'0'..=b'9' | b'_' | b'{' | b'}'));
     let is_variable =
-        |sealed| reveal(&gateway.api.vault, sealed).is_ok_and(|it| it.strip_prefix(b"$").is_some_and(is_name));
+        |sealed| decrypt_secret(&gateway.api.vault, sealed).is_ok_and(|it| it.strip_prefix(b"$").is_some_and(is_name));
     let routes = spec.receiving_routes().filter(|(_, receive)| receive.secrets.iter().any(is_variable));
     let advice = "reads like a variable, but is used as it stands; only `onceward apply` resolves ${NAME}";
     routes.map(|(route, _)| format!("a secret of the route {} {advice}", route.path)).collect()
@@ -142,12 +143,12 @@ pub async fn put_gate(
     let new = Gate { spec: read(&gateway, &name, before, &body)?, name, revision: 0 };
     let all_policies = gateway.api.service.policies(deadline).await?;
     let mut warnings = policies::check(&new.spec, &all_policies)?;
-    warnings.extend(policies::unmet_keys(&gateway, &new, &all_policies));
+    warnings.extend(policies::unmatchable_key_warnings(&gateway, &new, &all_policies));
     let Gate { name, spec, .. } = new;
-    warnings.extend(policies::untrusted_plan(&gateway, &spec));
+    warnings.extend(policies::untrusted_plan_warning(&gateway, &spec));
     warnings.extend(before.into_iter().flat_map(|before| edit_warnings(&gateway, before, &spec)));
     warnings.extend(unexpanded_secrets(&gateway, &spec));
-    warnings.extend(missing_port(&gateway, &spec).await);
+    warnings.extend(missing_listener_warning(&gateway, &spec).await);
     match gateway.api.service.put_gate(name, spec, deadline).await? {
         GateWrite::Stored { gate, created, pending_nodes } => {
             info!(gate = %gate.name, revision = gate.revision, "gate stored");

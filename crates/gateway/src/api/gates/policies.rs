@@ -17,7 +17,7 @@ pub fn check(spec: &GateSpec, policies: &[Policy]) -> Result<Vec<String>, Proble
 
 /// Returns warnings about exemptions and overrides in the gate's policies that no request could match once this gate is
 /// stored.
-pub fn unmet_keys(gateway: &Gateway, gate: &Gate, policies: &[Policy]) -> Vec<String> {
+pub fn unmatchable_key_warnings(gateway: &Gateway, gate: &Gate, policies: &[Policy]) -> Vec<String> {
     let here = gateway.api.service.gates_here();
     let others = here.iter().flat_map(|gates| gates.all()).map(Arc::as_ref).filter(|other| other.name != gate.name);
     let gates: Vec<&Gate> = [gate].into_iter().chain(others).collect();
@@ -26,7 +26,7 @@ pub fn unmet_keys(gateway: &Gateway, gate: &Gate, policies: &[Policy]) -> Vec<St
 }
 
 /// Returns a warning if a limit takes its plan from a header, but this node trusts no proxy to set that header.
-pub fn untrusted_plan(gateway: &Gateway, spec: &GateSpec) -> Option<String> {
+pub fn untrusted_plan_warning(gateway: &Gateway, spec: &GateSpec) -> Option<String> {
     let mut plans = spec.routes.iter().flat_map(|route| &route.limits).filter_map(|limit| limit.options.plan.as_ref());
     let plan = plans.find(|plan| plan.headers().next().is_some())?;
     gateway.api.frontend.settings.trusted_proxies.0.is_empty().then(|| {

@@ -22,14 +22,14 @@ use url::Url;
 use utoipa::ToSchema;
 
 use super::{
-    body::Reader,
+    body::GateParser,
     successors::{SuccessorBody, SuccessorOut},
 };
 use crate::{
     bounds::SECRET_BYTES_MAX,
     proxy::{
         headers::passes_unchanged,
-        receiving::{inboxes::inbox_of, reveal},
+        receiving::{decrypt_secret, inboxes::default_inbox_name},
     },
 };
 
@@ -117,20 +117,20 @@ pub struct ReceiveOut {
 
 /// The context that a gate write needs to encrypt new secrets and to resolve masks of stored ones.
 #[derive(Clone, Copy)]
-pub struct Secrets<'s> {
+pub struct SecretContext<'s> {
     pub vault: &'s Vault,
     /// The gate as currently stored, whose secrets the write may refer to by their masks.
     pub stored: Option<&'s GateSpec>,
-    pub masks: Masks<'s>,
+    pub masks: SecretMasker<'s>,
     pub format: Format,
 }
 
 /// Computes the masks that responses show in place of secrets. They are keyed with the cluster's hash secret, so that a
 /// weak secret can't be guessed from its mask.
 #[derive(Clone, Copy)]
-pub struct Masks<'m>(pub Option<&'m HashSecret>);
+pub struct SecretMasker<'m>(pub Option<&'m HashSecret>);
 
-impl Masks<'_> {
+impl SecretMasker<'_> {
     fn of(self, secret: &SealedSecret) -> String {
         let (SealedSecret::Clear(bytes) | SealedSecret::Encrypted { text: bytes, .. }) = secret;
         let hash = self.0.map(|key| key.hash(digest::digest(&digest::SHA256, bytes))).unwrap_or_default();
@@ -139,7 +139,7 @@ impl Masks<'_> {
 }
 
 impl ReceiveOut {
-    pub fn new(spec: ReceiveSpec, masks: Masks<'_>) -> ReceiveOut {
+    pub fn new(spec: ReceiveSpec, masks: SecretMasker<'_>) -> ReceiveOut {
         let (provider, scheme) = match spec.signed_by {
             SignedBy::Provider(name) => (Some(name), None),
             SignedBy::Scheme(json) => (None, serde_json::from_str(&json).ok()),
@@ -164,7 +164,7 @@ impl ReceiveOut {
 }
 
 /// Returns warnings about inboxes that an edit leaves without a route, or from which it splits off some paths.
-pub(super) fn left_inboxes(before: &GateSpec, after: &GateSpec) -> Vec<String> {
+pub(super) fn orphaned_inbox_warnings(before: &GateSpec, after: &GateSpec) -> Vec<String> {
     let left = before
         .receiving_routes()
         .map(|(_, spec)| &spec.inbox)
@@ -195,7 +195,7 @@ fn is_token(gate: Option<&GateSpec>, secret: &SealedSecret) -> bool {
     routes.any(|(_, spec)| Scheme::of(&spec.signed_by).is_ok_and(|scheme| scheme.token.is_some()))
 }
 
-impl Reader<'_> {
+impl GateParser<'_> {
     pub(super) fn receive(
         &mut self,
         at: &str,
@@ -229,11 +229,11 @@ impl Reader<'_> {
         let secrets = secrets.collect();
         let is_of_meta = scheme.handshake == Some(Handshake::Meta);
         let verify_token =
-            self.only_if(is_of_meta, body.verify_token, &path("verify_token"), "the token for Meta's handshake");
+            self.required_if(is_of_meta, body.verify_token, &path("verify_token"), "the token for Meta's handshake");
         let verify_token = verify_token.and_then(|text| self.secret(&path("verify_token"), &text, None));
         let what = "the start of the URL that the provider signs, like \"https://api.example.com\"";
-        let public_url = self.only_if(scheme.signs(&Signed::Url), body.public_url, &path("public_url"), what);
-        let public_url = public_url.and_then(|text| self.read(&path("public_url"), url_before(&text, pattern)));
+        let public_url = self.required_if(scheme.signs(&Signed::Url), body.public_url, &path("public_url"), what);
+        let public_url = public_url.and_then(|text| self.read(&path("public_url"), public_url_prefix(&text, pattern)));
         let mut number = |field: Field<u64>, name: &str, max: u64| match field {
             Field::Absent | Field::Null => None,
             given => self.validator.number(given, || path(name), 1..=max, &format!("a whole number from 1 to {max}")),
@@ -246,7 +246,7 @@ impl Reader<'_> {
         let ordering_key = ordering_key.and_then(|text| self.read(&path("ordering_key"), KeyTemplate::parse(&text)));
         let inbox = self
             .optional(body.inbox, &path("inbox"), "a name like \"stripe\"")
-            .or_else(|| pattern.map(PathPattern::as_str).map(inbox_of))?;
+            .or_else(|| pattern.map(PathPattern::as_str).map(default_inbox_name))?;
         let inbox = self.read(&path("inbox"), InboxName::parse(&inbox))?;
         let mut spec = ReceiveSpec {
             inbox,
@@ -264,7 +264,7 @@ impl Reader<'_> {
     }
 
     /// Reads a field that is required if the provider needs it, and forbidden otherwise.
-    fn only_if(&mut self, is_needed: bool, field: Field<String>, at: &str, what: &str) -> Option<String> {
+    fn required_if(&mut self, is_needed: bool, field: Field<String>, at: &str, what: &str) -> Option<String> {
         if is_needed {
             return self.required(field, at, what);
         }
@@ -278,7 +278,7 @@ impl Reader<'_> {
     pub(super) fn secret(&mut self, at: &str, text: &str, key_of: Option<&Scheme>) -> Option<SealedSecret> {
         // A secret that was read from a file may have a byte order mark and a line end.
         let text = text.trim_start_matches('\u{feff}').trim();
-        let Secrets { vault, stored, masks, .. } = self.secrets;
+        let SecretContext { vault, stored, masks, .. } = self.secrets;
         let secret = if text.starts_with(MASK) {
             let found = stored.into_iter().flat_map(GateSpec::secrets).find(|secret| masks.of(secret) == text);
             match found {
@@ -295,14 +295,15 @@ impl Reader<'_> {
             Ok(vault.seal(SecretPurpose::Receiving, text.as_bytes()))
         };
         let secret = self.read(at, secret)?;
-        let clear = self.read(at, reveal(vault, &secret).map_err(|why| format!("can't be kept, because {why}")))?;
+        let clear =
+            self.read(at, decrypt_secret(vault, &secret).map_err(|why| format!("can't be kept, because {why}")))?;
         self.read(at, key_of.map(|scheme| scheme.key(&clear)).transpose()).map(|_| secret)
     }
 }
 
 /// Validates `public_url`, and returns the prefix that precedes a request's path. It is not normalized, because the
 /// provider signs the URL as written.
-fn url_before(text: &str, pattern: Option<&PathPattern>) -> Result<String, &'static str> {
+fn public_url_prefix(text: &str, pattern: Option<&PathPattern>) -> Result<String, &'static str> {
     let text = text.trim().trim_end_matches('/');
     let is_allowed = |url: Url| matches!(url.scheme(), "http" | "https") && url.password().is_none();
     if !Url::parse(text).is_ok_and(is_allowed) || text.contains(['?', '#']) {

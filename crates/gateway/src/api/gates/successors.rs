@@ -5,8 +5,8 @@ use onceward_http::json::{Elements, Field, Object, object};
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::body::Reader;
-use crate::proxy::receiving::reveal;
+use super::body::GateParser;
+use crate::proxy::receiving::decrypt_secret;
 
 #[derive(ToSchema)]
 #[schema(as = GateSuccessor)]
@@ -30,7 +30,7 @@ pub struct SuccessorOut {
     pub successor: String,
 }
 
-impl Reader<'_> {
+impl GateParser<'_> {
     pub(super) fn successors(
         &mut self,
         at: &str,
@@ -39,17 +39,17 @@ impl Reader<'_> {
     ) {
         let list = self.optional(field, at, "a list of objects with secret and successor");
         for (at, SuccessorBody { secret, successor }) in self.objects(list, at) {
-            let secret = self.one_of_secrets(&format!("{at}.secret"), secret, spec);
-            let successor = self.one_of_secrets(&format!("{at}.successor"), successor, spec);
+            let secret = self.secret_index(&format!("{at}.secret"), secret, spec);
+            let successor = self.secret_index(&format!("{at}.successor"), successor, spec);
             spec.succession.named.extend(secret.zip(successor));
         }
     }
 
     /// Reads a secret or its mask, and returns its index among the route's secrets.
-    fn one_of_secrets(&mut self, at: &str, field: Field<String>, spec: &ReceiveSpec) -> Option<usize> {
+    fn secret_index(&mut self, at: &str, field: Field<String>, spec: &ReceiveSpec) -> Option<usize> {
         let (text, vault) = (self.required(field, at, "one of secrets, or its mask")?, self.secrets.vault);
-        let clear = reveal(vault, &self.secret(at, &text, None)?);
-        let found = spec.secrets.iter().position(|secret| reveal(vault, secret) == clear);
+        let clear = decrypt_secret(vault, &self.secret(at, &text, None)?);
+        let found = spec.secrets.iter().position(|secret| decrypt_secret(vault, secret) == clear);
         self.read(at, found.ok_or("must be one of the route's secrets, or the mask of one"))
     }
 }

@@ -20,7 +20,7 @@ const MEDIA_TYPES: [&str; 4] = ["application/yaml", "application/x-yaml", "text/
 const DEPTH_MAX: usize = 16;
 
 /// Lets a node parse only one YAML body at a time, because the tree takes many times the memory of its text.
-static READING: Semaphore = Semaphore::const_new(1);
+static PARSE_PERMIT: Semaphore = Semaphore::const_new(1);
 
 /// A request body as JSON, converted from YAML if necessary.
 pub struct JsonOrYaml(pub Bytes);
@@ -35,7 +35,7 @@ impl<S: Send + Sync> FromRequest<S> for JsonOrYaml {
             return Ok(JsonOrYaml(JsonBody::from_request(request, state).await?.0));
         }
         let TextBody(text) = TextBody::from_request(request, state).await?;
-        let permit = READING.acquire().await;
+        let permit = PARSE_PERMIT.acquire().await;
         let read = spawn_blocking(move || (to_json(&text), permit)).await;
         read.map_err(|_| Problem::unavailable("not applied: the node is stopping"))?.0.map(JsonOrYaml)
     }

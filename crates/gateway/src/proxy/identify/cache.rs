@@ -3,27 +3,27 @@
 use std::collections::HashMap;
 
 /// The keyed hash of a credential, which is cached instead of the credential itself.
-pub type Digest = u128;
+pub type CredentialHash = u128;
 
-pub struct Cache<T> {
-    young: HashMap<Digest, T>,
-    old: HashMap<Digest, T>,
+pub struct GenerationalCache<T> {
+    young: HashMap<CredentialHash, T>,
+    old: HashMap<CredentialHash, T>,
     half: usize,
 }
 
-impl<T> Cache<T> {
-    pub fn new(entries_max: usize) -> Cache<T> {
-        Cache { young: HashMap::new(), old: HashMap::new(), half: entries_max / 2 }
+impl<T> GenerationalCache<T> {
+    pub fn new(entries_max: usize) -> GenerationalCache<T> {
+        GenerationalCache { young: HashMap::new(), old: HashMap::new(), half: entries_max / 2 }
     }
 
-    pub fn get(&mut self, digest: Digest) -> Option<&mut T> {
+    pub fn get(&mut self, digest: CredentialHash) -> Option<&mut T> {
         if let Some(value) = self.old.remove(&digest) {
             self.insert(digest, value);
         }
         self.young.get_mut(&digest)
     }
 
-    pub fn insert(&mut self, digest: Digest, value: T) {
+    pub fn insert(&mut self, digest: CredentialHash, value: T) {
         self.remove(digest);
         if self.young.len() >= self.half {
             self.old = std::mem::take(&mut self.young);
@@ -31,7 +31,7 @@ impl<T> Cache<T> {
         self.young.insert(digest, value);
     }
 
-    pub fn remove(&mut self, digest: Digest) {
+    pub fn remove(&mut self, digest: CredentialHash) {
         self.young.remove(&digest);
         self.old.remove(&digest);
     }
@@ -39,7 +39,7 @@ impl<T> Cache<T> {
 
 #[test]
 fn a_flood_fills_no_more_than_the_bound_and_what_is_used_stays() {
-    let mut cache = Cache::new(10);
+    let mut cache = GenerationalCache::new(10);
     cache.insert(0, "used");
     for digest in 1..1_000 {
         cache.insert(digest, "once");

@@ -11,10 +11,10 @@ use url::Url;
 
 use crate::{
     bounds::{IDENTIFY_TIMEOUT, IDENTITY_BYTES_MAX},
-    proxy::upstreams::{Target, Upstreams, request_to},
+    proxy::upstreams::{UpstreamClient, UpstreamTarget, request_to},
 };
 
-pub enum Said {
+pub enum IdentifyResponse {
     Known(Identity),
     Unknown,
     /// The upstream can't parse the credential. That may be the upstream's own bug, so the key is not treated as
@@ -23,10 +23,14 @@ pub enum Said {
 }
 
 /// Calls the `identify` URL with a credential. The error says why there is no valid response.
-pub async fn call_identify(upstreams: &Upstreams, url: &str, credential: &str) -> Result<Said, String> {
+pub async fn call_identify(
+    upstreams: &UpstreamClient,
+    url: &str,
+    credential: &str,
+) -> Result<IdentifyResponse, String> {
     let origin = Url::parse(url).map_err(|error| error.to_string())?.origin().ascii_serialization();
     let server = upstreams.server(&origin).map_err(|why| format!("{origin} must be {why}"))?;
-    let target = Target { servers: vec![server], connect_timeout: IDENTIFY_TIMEOUT, timeout: IDENTIFY_TIMEOUT };
+    let target = UpstreamTarget { servers: vec![server], connect_timeout: IDENTIFY_TIMEOUT, timeout: IDENTIFY_TIMEOUT };
     let (uri, body) =
         (url.parse::<Uri>().map_err(|error| error.to_string())?, json!({ "credential": credential }).to_string());
     let json = HeaderValue::from_static("application/json");
@@ -34,7 +38,7 @@ pub async fn call_identify(upstreams: &Upstreams, url: &str, credential: &str) -
         [(header::CONTENT_TYPE, json.clone()), (header::ACCEPT, json), (header::CONTENT_LENGTH, body.len().into())];
     let request = || request_to(&Method::POST, &uri, HeaderMap::from_iter(headers.clone()), Body::from(body.clone()));
     // Retry once on a new connection. The server may have closed an idle one, and the lookup is idempotent.
-    let answer = match upstreams.pass(&target, request()).await {
+    let answer = match upstreams.send_pooled(&target, request()).await {
         Ok(answer) => answer,
         Err(_) => upstreams.call(&target, request()).await.map_err(|_| "it can't be reached, or didn't answer")?,
     };
@@ -42,20 +46,21 @@ pub async fn call_identify(upstreams: &Upstreams, url: &str, credential: &str) -
     let body = Limited::new(answer.into_body(), IDENTITY_BYTES_MAX).collect().await;
     match status {
         StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN | StatusCode::NOT_FOUND | StatusCode::GONE => {
-            Ok(Said::Unknown)
+            Ok(IdentifyResponse::Unknown)
         }
         StatusCode::BAD_REQUEST | StatusCode::PAYLOAD_TOO_LARGE | StatusCode::UNPROCESSABLE_ENTITY => {
-            Ok(Said::Unreadable(status))
+            Ok(IdentifyResponse::Unreadable(status))
         }
         _ if status.is_success() => {
-            read(&body.map_err(|error| format!("its answer can't be read: {error}"))?.to_bytes()).map(Said::Known)
+            parse_identity(&body.map_err(|error| format!("its answer can't be read: {error}"))?.to_bytes())
+                .map(IdentifyResponse::Known)
         }
         _ => Err(format!("it answers {status}, and must answer 200 or 401")),
     }
 }
 
 /// Parses an `identify` response. Errors don't quote it, because it may contain the credential.
-fn read(body: &[u8]) -> Result<Identity, String> {
+fn parse_identity(body: &[u8]) -> Result<Identity, String> {
     let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body);
     let answer: Value = serde_json::from_slice(body).map_err(|_| "its answer is not JSON")?;
     let account = match &answer["account"] {
@@ -77,7 +82,9 @@ fn read(body: &[u8]) -> Result<Identity, String> {
 #[test]
 fn an_answer_has_an_account_and_perhaps_a_plan() {
     let said = |body: &str| {
-        read(body.as_bytes()).ok().map(|it| (it.account.as_str().to_owned(), it.plan.map(|it| it.to_string())))
+        parse_identity(body.as_bytes())
+            .ok()
+            .map(|it| (it.account.as_str().to_owned(), it.plan.map(|it| it.to_string())))
     };
     assert_eq!(said(r#"{"account": 17, "plan": "Pro", "name": "Ann"}"#), Some(("17".into(), Some("pro".into()))));
     for body in [

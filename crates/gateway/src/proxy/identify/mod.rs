@@ -5,16 +5,15 @@
 
 mod cache;
 mod call;
-mod guess;
+mod unknown_rate;
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
-use cache::{Cache, Digest};
+use cache::{CredentialHash, GenerationalCache};
 use futures::{
     FutureExt,
     future::{BoxFuture, Shared},
 };
-use guess::Guess;
 use onceward_core::gates::{GateName, IdentifySpec, Identity};
 use onceward_http::problem::Problem;
 use parking_lot::{Mutex, MutexGuard};
@@ -23,36 +22,37 @@ use tokio::{
     time::{Instant, timeout},
 };
 use tracing::warn;
+use unknown_rate::UnknownKeyReservation;
 
 use super::request_context::RequestContext;
 use crate::{
     Gateway,
     bounds::{
-        CREDENTIAL_BYTES_MAX, IDENTIFY_AFTER_REFUSAL_EVERY, IDENTIFY_AGAIN_AFTER, IDENTIFY_CALLS_MAX, IDENTIFY_TIMEOUT,
-        IDENTITIES_MAX, SERVER_LOGGED_EVERY, UNKNOWN_CREDENTIALS_MAX,
+        CREDENTIAL_BYTES_MAX, IDENTIFY_AFTER_REFUSAL_EVERY, IDENTIFY_CALLS_MAX, IDENTIFY_NEGATIVE_TTL,
+        IDENTIFY_TIMEOUT, IDENTITIES_MAX, SERVER_LOGGED_EVERY, UNKNOWN_CREDENTIALS_MAX,
     },
 };
 
-type Outcome = Result<Option<Identity>, Problem>;
+type IdentifyResult = Result<Option<Identity>, Problem>;
 
 /// This node's cached `identify` results, for each gate.
 #[derive(Default)]
-pub struct Identities(Mutex<HashMap<GateName, Arc<Directory>>>);
+pub struct IdentityCache(Mutex<HashMap<GateName, Arc<GateIdentities>>>);
 
 /// The cache and the concurrency limit for one gate's `identify` URL.
-struct Directory {
+struct GateIdentities {
     url: String,
     calls: Semaphore,
-    memory: Mutex<Memory>,
+    memory: Mutex<CacheState>,
 }
 
-struct Memory {
-    known: Cache<CachedIdentity>,
+struct CacheState {
+    known: GenerationalCache<CachedIdentity>,
     /// The credentials that the upstream rejected, each with the time of the call.
-    unknown: Cache<Instant>,
+    unknown: GenerationalCache<Instant>,
     /// The credentials that the upstream couldn't parse, each with the time of the call.
-    unreadable: Cache<Instant>,
-    in_flight: HashMap<Digest, Shared<BoxFuture<'static, Outcome>>>,
+    unreadable: GenerationalCache<Instant>,
+    in_flight: HashMap<CredentialHash, Shared<BoxFuture<'static, IdentifyResult>>>,
     logged_at: Option<Instant>,
 }
 
@@ -63,36 +63,38 @@ struct CachedIdentity {
     /// When the latest refresh failed, if none has succeeded since.
     failed_at: Option<Instant>,
     /// When a quota denial last forced a refresh.
-    doubted_at: Option<Instant>,
+    force_refreshed_at: Option<Instant>,
 }
 
 /// A call to `identify` for one credential. It runs in its own task, so that one client's disconnect doesn't cancel it
 /// for the others.
 struct IdentityLookup {
     gateway: Arc<Gateway>,
-    directory: Arc<Directory>,
-    digest: Digest,
+    directory: Arc<GateIdentities>,
+    digest: CredentialHash,
     credential: String,
     /// The charge against the client's limit on unknown credentials, or `None` if this one is cached as valid.
-    guess: Option<Guess>,
+    guess: Option<UnknownKeyReservation>,
 }
 
-impl Identities {
-    fn directory(&self, context: &RequestContext<'_>, url: &str) -> Arc<Directory> {
+impl IdentityCache {
+    fn directory(&self, context: &RequestContext<'_>, url: &str) -> Arc<GateIdentities> {
         let mut all = self.0.lock();
         if let Some(directory) = all.get(&context.gate.name).filter(|directory| directory.url == url) {
             return directory.clone();
         }
         all.retain(|name, _| context.gates.named(name.as_str()).is_some());
-        let (known, unknown) = (Cache::new(IDENTITIES_MAX), Cache::new(UNKNOWN_CREDENTIALS_MAX));
-        let memory = Mutex::new(Memory {
+        let (known, unknown) =
+            (GenerationalCache::new(IDENTITIES_MAX), GenerationalCache::new(UNKNOWN_CREDENTIALS_MAX));
+        let memory = Mutex::new(CacheState {
             known,
             unknown,
-            unreadable: Cache::new(UNKNOWN_CREDENTIALS_MAX),
+            unreadable: GenerationalCache::new(UNKNOWN_CREDENTIALS_MAX),
             in_flight: HashMap::new(),
             logged_at: None,
         });
-        let directory = Arc::new(Directory { url: url.to_owned(), calls: Semaphore::new(IDENTIFY_CALLS_MAX), memory });
+        let directory =
+            Arc::new(GateIdentities { url: url.to_owned(), calls: Semaphore::new(IDENTIFY_CALLS_MAX), memory });
         all.insert(context.gate.name.clone(), directory.clone());
         directory
     }
@@ -100,13 +102,13 @@ impl Identities {
     /// Returns the identity behind a credential, or `None` if the upstream doesn't know it. Fails if it can't be
     /// checked right now. `is_refused` means that a quota has denied the request, so the cached plan may be stale and
     /// is refreshed.
-    pub async fn of(
+    pub async fn identify(
         &self,
         context: &RequestContext<'_>,
         spec: &IdentifySpec,
         credential: String,
         is_refused: bool,
-    ) -> Outcome {
+    ) -> IdentifyResult {
         if credential.len() > CREDENTIAL_BYTES_MAX {
             return Ok(None);
         }
@@ -115,18 +117,21 @@ impl Identities {
             u128::from_str_radix(&context.secret().hash(&credential), 16).expect("a hash has 32 hexadecimal digits");
         let (answer, last) = {
             let mut memory = directory.memory();
-            let is_due =
-                |it: &&mut CachedIdentity| it.doubted_at.is_none_or(|at| at.elapsed() >= IDENTIFY_AFTER_REFUSAL_EVERY);
-            let mut doubts = is_refused && memory.in_flight.contains_key(&digest);
+            let is_due = |it: &&mut CachedIdentity| {
+                it.force_refreshed_at.is_none_or(|at| at.elapsed() >= IDENTIFY_AFTER_REFUSAL_EVERY)
+            };
+            let mut must_refresh = is_refused && memory.in_flight.contains_key(&digest);
             if is_refused && let Some(known) = memory.known.get(digest).filter(is_due) {
-                (doubts, known.doubted_at) = (true, Some(Instant::now()));
+                (must_refresh, known.force_refreshed_at) = (true, Some(Instant::now()));
             }
             let known = memory.known.get(digest).cloned();
-            let guess = known.is_none().then(|| Guess::of(context, spec));
+            let guess = known.is_none().then(|| UnknownKeyReservation::of(context, spec));
             let last = known.filter(|it| it.asked_at.elapsed() < fresh_for + Duration::from_millis(spec.outage_ms));
-            let is_recent = |at: Instant| at.elapsed() < IDENTIFY_AGAIN_AFTER.min(fresh_for);
+            let is_recent = |at: Instant| at.elapsed() < IDENTIFY_NEGATIVE_TTL.min(fresh_for);
             match last {
-                Some(it) if it.asked_at.elapsed() < fresh_for && !doubts || it.failed_at.is_some_and(is_recent) => {
+                Some(it)
+                    if it.asked_at.elapsed() < fresh_for && !must_refresh || it.failed_at.is_some_and(is_recent) =>
+                {
                     return Ok(Some(it.identity));
                 }
                 None if memory.unknown.get(digest).is_some_and(|at| is_recent(*at)) => return Ok(None),
@@ -155,18 +160,18 @@ fn unavailable() -> Problem {
     Problem::unavailable("not applied: the API key can't be checked right now")
 }
 
-impl Directory {
-    fn memory(&self) -> MutexGuard<'_, Memory> {
+impl GateIdentities {
+    fn memory(&self) -> MutexGuard<'_, CacheState> {
         self.memory.lock()
     }
 
-    fn record(&self, digest: Digest, asked_at: Instant, outcome: &Outcome) {
+    fn record(&self, digest: CredentialHash, asked_at: Instant, outcome: &IdentifyResult) {
         let mut memory = self.memory();
         memory.in_flight.remove(&digest);
         match outcome.clone() {
             Ok(Some(identity)) => {
-                let doubted_at = memory.known.get(digest).and_then(|known| known.doubted_at);
-                memory.known.insert(digest, CachedIdentity { identity, asked_at, failed_at: None, doubted_at });
+                let force_refreshed_at = memory.known.get(digest).and_then(|known| known.force_refreshed_at);
+                memory.known.insert(digest, CachedIdentity { identity, asked_at, failed_at: None, force_refreshed_at });
             }
             Ok(None) => {
                 memory.known.remove(digest);
@@ -186,7 +191,7 @@ impl Directory {
 }
 
 impl IdentityLookup {
-    fn spawn(self) -> Shared<BoxFuture<'static, Outcome>> {
+    fn spawn(self) -> Shared<BoxFuture<'static, IdentifyResult>> {
         let task = tokio::spawn(async move {
             let asked_at = Instant::now();
             let admitted = if let Some(guess) = &self.guess { guess.admit(&self.gateway).await } else { Ok(()) };
@@ -198,7 +203,7 @@ impl IdentityLookup {
             self.gateway.api.frontend.metrics.identified(label);
             self.directory.record(self.digest, asked_at, &outcome);
             if let Some(guess) = self.guess.filter(|_| is_admitted) {
-                tokio::spawn(guess.end(self.gateway, is_guess));
+                tokio::spawn(guess.settle(self.gateway, is_guess));
             }
             outcome
         });
@@ -207,15 +212,15 @@ impl IdentityLookup {
 
     /// Calls `identify`. Returns the result, its metric label, and whether it counts against the client's
     /// `unknown_rate`.
-    async fn call(&self) -> (Outcome, &'static str, bool) {
+    async fn call(&self) -> (IdentifyResult, &'static str, bool) {
         let asked = timeout(IDENTIFY_TIMEOUT, async {
             let _turn = self.directory.calls.acquire().await;
             call::call_identify(&self.gateway.upstreams, &self.directory.url, &self.credential).await
         });
         match asked.await.unwrap_or_else(|_| Err("it didn't answer in time".to_owned())) {
-            Ok(call::Said::Known(identity)) => (Ok(Some(identity)), "known", false),
-            Ok(call::Said::Unknown) => (Ok(None), "unknown", true),
-            Ok(call::Said::Unreadable(status)) => {
+            Ok(call::IdentifyResponse::Known(identity)) => (Ok(Some(identity)), "known", false),
+            Ok(call::IdentifyResponse::Unknown) => (Ok(None), "unknown", true),
+            Ok(call::IdentifyResponse::Unreadable(status)) => {
                 self.directory.log(&format!("it answers {status}, and must answer 200 or 401"));
                 // Count each unparsable credential only once, so that an upstream that can't parse any doesn't lock out
                 // a client with a few keys.

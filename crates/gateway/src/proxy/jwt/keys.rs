@@ -15,21 +15,21 @@ const MODULUS_CHARS: std::ops::RangeInclusive<usize> = 171..=1_367;
 
 #[derive(Default)]
 pub struct KeySet {
-    keys: Vec<Key>,
+    keys: Vec<VerificationKey>,
     /// The indexes of the keys that aren't for signatures.
-    pub for_others: Vec<usize>,
+    pub non_signing: Vec<usize>,
     /// The reason why each unusable signing key was skipped. Each text begins with `keys[N]`.
     pub unusable: Vec<String>,
 }
 
-struct Key {
+struct VerificationKey {
     id: Option<String>,
     algorithms: Vec<Algorithm>,
     key: DecodingKey,
 }
 
 #[derive(Deserialize)]
-struct Document {
+struct JwksDocument {
     keys: Vec<Value>,
 }
 
@@ -37,12 +37,12 @@ impl KeySet {
     /// Parses a JWK Set. The error completes "must be …".
     pub fn parse(json: &[u8]) -> Result<KeySet, String> {
         let json = json.strip_prefix("\u{feff}".as_bytes()).unwrap_or(json);
-        let document: Document =
+        let document: JwksDocument =
             serde_json::from_slice(json).map_err(|error| format!("a JWK Set (RFC 7517): {error}"))?;
         let mut set = KeySet::default();
         for (at, jwk) in document.keys.iter().enumerate() {
-            match is_for_signatures(jwk).then(|| Key::read(jwk)) {
-                None => set.for_others.push(at),
+            match is_for_signatures(jwk).then(|| VerificationKey::read(jwk)) {
+                None => set.non_signing.push(at),
                 Some(Ok(key)) => set.keys.push(key),
                 Some(Err(why)) => set.unusable.push(format!("keys[{at}] {why}")),
             }
@@ -60,9 +60,9 @@ impl KeySet {
     }
 
     /// Returns the keys that may have signed a token with this header.
-    pub fn fitting<'s>(&'s self, header: &'s Header) -> impl Iterator<Item = &'s DecodingKey> {
-        let has_id = |key: &Key| header.kid.is_none() || key.id.is_none() || header.kid == key.id;
-        let fits = move |key: &&Key| has_id(key) && key.algorithms.contains(&header.alg);
+    pub fn candidates_for<'s>(&'s self, header: &'s Header) -> impl Iterator<Item = &'s DecodingKey> {
+        let has_id = |key: &VerificationKey| header.kid.is_none() || key.id.is_none() || header.kid == key.id;
+        let fits = move |key: &&VerificationKey| has_id(key) && key.algorithms.contains(&header.alg);
         self.keys.iter().filter(fits).map(|key| &key.key).take(TRIED_MAX)
     }
 }
@@ -75,9 +75,9 @@ fn is_for_signatures(jwk: &Value) -> bool {
             .is_some_and(|alg| ["RSA1_5", "RSA-OAEP", "ECDH-ES"].iter().any(|name| alg.starts_with(name)))
 }
 
-impl Key {
+impl VerificationKey {
     /// Parses one JWK. The error completes "keys[N] …".
-    fn read(jwk: &Value) -> Result<Key, String> {
+    fn read(jwk: &Value) -> Result<VerificationKey, String> {
         let text = |name: &str| jwk[name].as_str().unwrap_or_default();
         // Some providers pad their numbers, or use the other alphabet of Base64.
         let number = |name: &str| text(name).trim_end_matches('=').replace('+', "-").replace('/', "_");
@@ -109,6 +109,6 @@ impl Key {
                 ]
             }
         };
-        Ok(Key { id: jwk["kid"].as_str().map(str::to_owned), algorithms, key })
+        Ok(VerificationKey { id: jwk["kid"].as_str().map(str::to_owned), algorithms, key })
     }
 }

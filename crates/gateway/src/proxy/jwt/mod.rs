@@ -1,6 +1,6 @@
 //! Verifies the JSON Web Tokens (RFC 7519) that identify callers, against the gate's key set.
 
-mod fetched;
+mod jwks_cache;
 pub mod keys;
 mod short_rsa;
 mod signatures;
@@ -8,21 +8,21 @@ mod signatures;
 use std::sync::Arc;
 
 use axum::http::{HeaderMap, header};
-use fetched::FetchedKeys;
 use jsonwebtoken::{Validation, decode, decode_header};
+use jwks_cache::JwksCache;
 use keys::KeySet;
 use onceward_core::gates::{JwtKeys, JwtSpec};
 use onceward_http::problem::Problem;
 use serde_json::Value;
 
-use super::upstreams::Upstreams;
+use super::upstreams::UpstreamClient;
 
-pub struct JwtVerifier(FetchedKeys);
+pub struct JwtVerifier(JwksCache);
 
 impl JwtVerifier {
-    pub fn new(upstreams: Arc<Upstreams>) -> JwtVerifier {
+    pub fn new(upstreams: Arc<UpstreamClient>) -> JwtVerifier {
         signatures::install();
-        JwtVerifier(FetchedKeys::new(upstreams))
+        JwtVerifier(JwksCache::new(upstreams))
     }
 
     /// Returns the claims of the request's bearer token, or `None` if it has no valid one. Fails if the keys can't be
@@ -49,7 +49,7 @@ impl JwtVerifier {
             required.push("aud");
         }
         validation.set_required_spec_claims(&required);
-        let verified = keys.fitting(&header).find_map(|key| decode::<Value>(token, key, &validation).ok());
+        let verified = keys.candidates_for(&header).find_map(|key| decode::<Value>(token, key, &validation).ok());
         Ok(verified.map(|token| token.claims))
     }
 }

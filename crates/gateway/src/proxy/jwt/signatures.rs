@@ -53,17 +53,18 @@ impl Verifier<Vec<u8>> for RingVerifier {
                 } else {
                     // Some providers write a leading zero byte, which ring would refuse.
                     let key = RsaPublicKeyComponents { n: n.to_bytes_be(), e: e.to_bytes_be() };
-                    with_rsa(self.algorithm).is_some_and(|padding| key.verify(padding, message, signature).is_ok())
+                    rsa_parameters(self.algorithm)
+                        .is_some_and(|padding| key.verify(padding, message, signature).is_ok())
                 }
             }
-            DecodingKeyKind::SecretOrDer(point) => with_curve(self.algorithm)
+            DecodingKeyKind::SecretOrDer(point) => curve_algorithm(self.algorithm)
                 .is_some_and(|curve| UnparsedPublicKey::new(curve, point).verify(message, signature).is_ok()),
         };
         if is_valid { Ok(()) } else { Err(Error::new()) }
     }
 }
 
-fn with_rsa(algorithm: Algorithm) -> Option<&'static RsaParameters> {
+fn rsa_parameters(algorithm: Algorithm) -> Option<&'static RsaParameters> {
     Some(match algorithm {
         Algorithm::RS256 => &signature::RSA_PKCS1_2048_8192_SHA256,
         Algorithm::RS384 => &signature::RSA_PKCS1_2048_8192_SHA384,
@@ -75,7 +76,7 @@ fn with_rsa(algorithm: Algorithm) -> Option<&'static RsaParameters> {
     })
 }
 
-fn with_curve(algorithm: Algorithm) -> Option<&'static dyn VerificationAlgorithm> {
+fn curve_algorithm(algorithm: Algorithm) -> Option<&'static dyn VerificationAlgorithm> {
     Some(match algorithm {
         Algorithm::ES256 => &signature::ECDSA_P256_SHA256_FIXED,
         Algorithm::ES384 => &signature::ECDSA_P384_SHA384_FIXED,
@@ -92,8 +93,8 @@ pub(super) fn is_key_for(key: &DecodingKey, algorithm: Algorithm) -> bool {
             let (n, e) = (BigUint::from_bytes_be(n), BigUint::from_bytes_be(e));
             n.bit(0) && e.bit(0) && (2..=EXPONENT_BITS_MAX).contains(&e.bits())
         }
-        (DecodingKeyKind::SecretOrDer(point), Algorithm::ES256) => is_on(&agreement::ECDH_P256, point),
-        (DecodingKeyKind::SecretOrDer(point), Algorithm::ES384) => is_on(&agreement::ECDH_P384, point),
+        (DecodingKeyKind::SecretOrDer(point), Algorithm::ES256) => is_on_curve(&agreement::ECDH_P256, point),
+        (DecodingKeyKind::SecretOrDer(point), Algorithm::ES384) => is_on_curve(&agreement::ECDH_P384, point),
         (DecodingKeyKind::SecretOrDer(point), Algorithm::EdDSA) => is_on_ed25519(point),
         _ => false,
     }
@@ -101,7 +102,7 @@ pub(super) fn is_key_for(key: &DecodingKey, algorithm: Algorithm) -> bool {
 
 /// Returns whether `point` is on the curve. ring has no function for that, so this tries a key agreement, which fails
 /// otherwise.
-fn is_on(curve: &'static agreement::Algorithm, point: &[u8]) -> bool {
+fn is_on_curve(curve: &'static agreement::Algorithm, point: &[u8]) -> bool {
     let agree = |own| agreement::agree_ephemeral(own, &agreement::UnparsedPublicKey::new(curve, point), |_| ());
     EphemeralPrivateKey::generate(curve, &SystemRandom::new()).and_then(agree).is_ok()
 }

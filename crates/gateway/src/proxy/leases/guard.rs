@@ -20,28 +20,28 @@ use onceward_http::problem::Problem;
 use tokio::{sync::oneshot, time::timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::{read_on::ReadOn, report::Report};
+use super::{background_read::BackgroundRead, cost::CostTracker};
 use crate::{
     bounds::{SETTLE_WAIT, STREAM_AFTER},
-    proxy::{upstreams::CallError, usage::UsageInjector},
+    proxy::{upstreams::UpstreamError, usage::UsageInjector},
 };
 
-type Polled = Option<Result<Frame<Bytes>, axum::Error>>;
+type PolledFrame = Option<Result<Frame<Bytes>, axum::Error>>;
 
 /// A guard for the leases of an upstream call. It records the call's progress, and dropping it settles the leases.
 pub struct LeaseGuard {
-    report: Arc<Report>,
+    report: Arc<CostTracker>,
     pub(super) has_slot: bool,
     /// The settings for reading on after a disconnect, or `None` once the client has disconnected.
-    read_on: Option<ReadOn>,
+    read_on: Option<BackgroundRead>,
     pub usage_asked: Option<UsageInjector>,
     _ends: DropGuard,
 }
 
-type Called = Result<Response, CallError>;
+type CallResult = Result<Response, UpstreamError>;
 
 impl LeaseGuard {
-    pub(super) fn new(report: Arc<Report>, ended: CancellationToken, read_on: ReadOn) -> LeaseGuard {
+    pub(super) fn new(report: Arc<CostTracker>, ended: CancellationToken, read_on: BackgroundRead) -> LeaseGuard {
         LeaseGuard { report, has_slot: false, read_on: Some(read_on), usage_asked: None, _ends: ended.drop_guard() }
     }
 
@@ -51,28 +51,28 @@ impl LeaseGuard {
     }
 
     /// Runs the upstream call. The guard moves into the response for as long as the call needs its leases.
-    pub async fn watch(self, call: impl Future<Output = Called> + Send + 'static) -> Called {
-        self.report.seen().is_sent = true;
-        let mut waiting = Waiting(Some((self, call.boxed())));
+    pub async fn run_call(self, call: impl Future<Output = CallResult> + Send + 'static) -> CallResult {
+        self.report.progress().is_sent = true;
+        let mut waiting = PendingCall(Some((self, call.boxed())));
         let answer = waiting.0.as_mut().expect("it was just made").1.as_mut().await;
         let (mut guard, _) = waiting.0.take().expect("only its drop takes it");
-        match (guard.usage_asked.take(), guard.follow(answer)?) {
+        match (guard.usage_asked.take(), guard.attach_to_response(answer)?) {
             (Some(asked), answer) => asked.answer(answer),
             (None, answer) => Ok(answer),
         }
     }
 
-    fn follow(self, answer: Called) -> Called {
+    fn attach_to_response(self, answer: CallResult) -> CallResult {
         let mut answer =
-            answer.inspect_err(|error| self.report.seen().is_sent = !matches!(error, CallError::NotSent))?;
-        self.report.seen().record_head(answer.status(), answer.headers());
+            answer.inspect_err(|error| self.report.progress().is_sent = !matches!(error, UpstreamError::NotSent))?;
+        self.report.progress().record_head(answer.status(), answer.headers());
         let (reads_body, is_complete) = (self.reads_body(), answer.body().is_end_stream());
-        self.report.seen().is_complete = is_complete;
+        self.report.progress().is_complete = is_complete;
         if answer.status() == StatusCode::SWITCHING_PROTOCOLS && self.has_slot {
             // The listener keeps the extensions until the tunnel closes.
             answer.extensions_mut().insert(Arc::new(self));
         } else if !is_complete && (reads_body || self.has_slot) {
-            answer = answer.map(|body| Body::new(Watched { body, guard: Some(self), reads_body }));
+            answer = answer.map(|body| Body::new(MeteredBody { body, guard: Some(self), reads_body }));
         }
         Ok(answer)
     }
@@ -80,54 +80,60 @@ impl LeaseGuard {
 
 /// An upstream call that has no response yet. If it is dropped because the client disconnected, the call continues in
 /// the background.
-struct Waiting(Option<(LeaseGuard, BoxFuture<'static, Called>)>);
+struct PendingCall(Option<(LeaseGuard, BoxFuture<'static, CallResult>)>);
 
-impl Drop for Waiting {
+impl Drop for PendingCall {
     fn drop(&mut self) {
         if let Some((mut guard, call)) = self.0.take()
             && let Some(read_on) = guard.read_on.take()
         {
-            read_on.spawn(guard.report.clone(), async move { Some(guard.follow(call.await).ok()?.into_body()) });
+            read_on.spawn(
+                guard.report.clone(),
+                async move { Some(guard.attach_to_response(call.await).ok()?.into_body()) },
+            );
         }
     }
 }
 
 /// An upstream's response body that holds the lease guard and scans for usage. It drops the guard before it yields its
 /// last frame.
-struct Watched {
+struct MeteredBody {
     body: Body,
     guard: Option<LeaseGuard>,
     reads_body: bool,
 }
 
-impl Drop for Watched {
+impl Drop for MeteredBody {
     fn drop(&mut self) {
         if let Some((read_on, report)) =
             self.guard.as_mut().and_then(|it| Some((it.read_on.take()?, it.report.clone())))
         {
-            let rest =
-                Watched { body: std::mem::take(&mut self.body), guard: self.guard.take(), reads_body: self.reads_body };
+            let rest = MeteredBody {
+                body: std::mem::take(&mut self.body),
+                guard: self.guard.take(),
+                reads_body: self.reads_body,
+            };
             read_on.spawn(report, async { Some(Body::new(rest)) });
         }
     }
 }
 
-impl HttpBody for Watched {
+impl HttpBody for MeteredBody {
     type Data = Bytes;
     type Error = axum::Error;
 
-    fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Polled> {
-        let Watched { body, guard, reads_body } = &mut *self;
+    fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<PolledFrame> {
+        let MeteredBody { body, guard, reads_body } = &mut *self;
         let polled = ready!(Pin::new(&mut *body).poll_frame(context));
         guard.take_if(|guard| {
-            let mut seen = guard.report.seen();
-            seen.is_complete = match polled.as_ref().map(|frame| frame.as_ref().map(Frame::data_ref)) {
+            let mut progress = guard.report.progress();
+            progress.is_complete = match polled.as_ref().map(|frame| frame.as_ref().map(Frame::data_ref)) {
                 Some(Err(_)) => return true,
                 // Some clients hang up at the last event of a stream, and don't wait for the end of the body.
-                Some(Ok(Some(data))) => (*reads_body && seen.body.read(data)) || body.is_end_stream(),
+                Some(Ok(Some(data))) => (*reads_body && progress.body.read(data)) || body.is_end_stream(),
                 Some(Ok(None)) | None => true,
             };
-            seen.is_complete
+            progress.is_complete
         });
         Poll::Ready(polled)
     }
@@ -143,23 +149,23 @@ impl HttpBody for Watched {
 
 /// Holds back the end of a response until its leases are settled, so that the client's next call isn't denied because
 /// of this one.
-pub struct Settlement {
+pub struct SettlementWait {
     ended: CancellationToken,
     settled: BoxFuture<'static, ()>,
 }
 
-impl Settlement {
-    pub(super) fn new(ended: CancellationToken, settled: oneshot::Receiver<()>) -> Settlement {
-        Settlement { ended, settled: async { drop(timeout(SETTLE_WAIT, settled).await) }.boxed() }
+impl SettlementWait {
+    pub(super) fn new(ended: CancellationToken, settled: oneshot::Receiver<()>) -> SettlementWait {
+        SettlementWait { ended, settled: async { drop(timeout(SETTLE_WAIT, settled).await) }.boxed() }
     }
 
-    pub async fn precede(self, answer: Result<Response, Problem>) -> Result<Response, Problem> {
+    pub async fn delay_response(self, answer: Result<Response, Problem>) -> Result<Response, Problem> {
         if self.ended.is_cancelled() {
             self.settled.await;
             return answer;
         }
         let (head, body) = answer?.into_parts();
-        let mut body = Delayed { body, settlement: Some(self), held: None };
+        let mut body = HeldBackBody { body, settlement: Some(self), held: None };
         // A client may send its next request as soon as it has the status. A short body comes in one frame, so hold the
         // head back until that frame is ready.
         if body.size_hint().exact().is_some_and(|length| length > 0)
@@ -172,18 +178,18 @@ impl Settlement {
 }
 
 /// A response body whose last frame waits until the leases are settled.
-struct Delayed {
+struct HeldBackBody {
     body: Body,
-    settlement: Option<Settlement>,
-    held: Option<Polled>,
+    settlement: Option<SettlementWait>,
+    held: Option<PolledFrame>,
 }
 
-impl HttpBody for Delayed {
+impl HttpBody for HeldBackBody {
     type Data = Bytes;
     type Error = axum::Error;
 
-    fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Polled> {
-        let Delayed { body, settlement, held } = &mut *self;
+    fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<PolledFrame> {
+        let HeldBackBody { body, settlement, held } = &mut *self;
         if held.is_none() {
             *held = Some(ready!(Pin::new(body).poll_frame(context)));
         }

@@ -9,17 +9,19 @@
 //!   disconnected
 //! - [`quotas`]: refunds of quota units that were taken without a lease
 
+mod background_read;
+mod cost;
 mod guard;
 mod quotas;
-mod read_on;
-mod report;
 mod task;
 
 use std::{borrow::Cow, collections::BTreeSet, sync::Arc, time::Duration};
 
 use arc_swap::ArcSwap;
 use axum::http::HeaderMap;
-pub use guard::{LeaseGuard, Settlement};
+use background_read::BackgroundRead;
+use cost::CostTracker;
+pub use guard::{LeaseGuard, SettlementWait};
 use onceward_core::{
     format::Capability,
     gates::{LimitSpec, RequestPlan, RouteMatch},
@@ -28,10 +30,8 @@ use onceward_core::{
 use onceward_http::problem::Problem;
 use onceward_shard::{CheckDecision, CheckError, Checked, ServiceError};
 use onceward_trace::{Span, SpanKind};
-pub use quotas::TakenQuotas;
-use read_on::ReadOn;
-use report::Report;
-use task::Task;
+pub use quotas::QuotaCharges;
+use task::LeaseTask;
 use tokio::{
     sync::{Semaphore, oneshot},
     time::timeout,
@@ -45,32 +45,39 @@ use super::{
 };
 use crate::{
     Gateway,
-    bounds::{CALL_LEASE_MS, SETTLE_WAIT, UNSURE_CALLS_MAX},
+    bounds::{CALL_LEASE_MS, SETTLE_WAIT, UNCERTAIN_CALLS_MAX},
 };
 
-pub struct Leases {
+pub struct CallLeases {
     /// The policies that are known to count concurrency slots. The node learns this when a shard rejects a check
     /// without a lease.
-    slots: ArcSwap<BTreeSet<String>>,
+    slot_policies: ArcSwap<BTreeSet<String>>,
     tasks: TaskTracker,
     stopping: CancellationToken,
     /// Permits that limit the calls which continue after their client has disconnected.
-    reading_on: Arc<Semaphore>,
+    background_reads: Arc<Semaphore>,
     /// Permits that limit the calls which keep retrying their settlement after a check with an unknown outcome.
-    unsure: Arc<Semaphore>,
+    uncertain_calls: Arc<Semaphore>,
 }
 
 /// The leases and quota units that an admitted request has taken.
 #[derive(Default)]
-pub struct Taken {
-    pub leased: Option<(LeaseGuard, Settlement)>,
-    pub quotas: TakenQuotas,
+pub struct Admission {
+    pub leased: Option<(LeaseGuard, SettlementWait)>,
+    pub quotas: QuotaCharges,
 }
 
-impl Leases {
-    pub fn new(tasks: TaskTracker, reading_on_max: usize) -> Leases {
-        let [reading_on, unsure] = [reading_on_max, UNSURE_CALLS_MAX].map(|permits| Arc::new(Semaphore::new(permits)));
-        Leases { slots: ArcSwap::default(), tasks, stopping: CancellationToken::new(), reading_on, unsure }
+impl CallLeases {
+    pub fn new(tasks: TaskTracker, background_reads_max: usize) -> CallLeases {
+        let [background_reads, uncertain_calls] =
+            [background_reads_max, UNCERTAIN_CALLS_MAX].map(|permits| Arc::new(Semaphore::new(permits)));
+        CallLeases {
+            slot_policies: ArcSwap::default(),
+            tasks,
+            stopping: CancellationToken::new(),
+            background_reads,
+            uncertain_calls,
+        }
     }
 
     /// Checks a request's limits, with a lease for each one that needs it. The rate limit headers are written to
@@ -81,38 +88,38 @@ impl Leases {
         matched: &RouteMatch<'_, '_>,
         plan: &RequestPlan<'_>,
         told: &mut HeaderMap,
-    ) -> Result<Taken, Problem> {
+    ) -> Result<Admission, Problem> {
         if plan.checks.is_empty() {
-            return Ok(Taken::default());
+            return Ok(Admission::default());
         }
         let limits = &plan.limits;
         let mut retries = limits.iter();
         loop {
             let (checked, taken) = if limits.iter().any(|limit| self.is_leased(context.gateway, limit)) {
-                let read_on = ReadOn {
+                let read_on = BackgroundRead {
                     time: Duration::from_millis(matched.route.read_on_ms()),
-                    permits: self.reading_on.clone(),
+                    permits: self.background_reads.clone(),
                 };
                 Box::pin(self.reserve(context, limits, &plan.checks, read_on)).await
             } else {
                 let checked = check_limits(context.gateway, CheckMode::Enforce, &plan.checks, None).await;
                 let quotas =
-                    checked.as_ref().map(|answer| TakenQuotas::of(&plan.checks, answer, None)).unwrap_or_default();
-                (checked, Taken { leased: None, quotas })
+                    checked.as_ref().map(|answer| QuotaCharges::of(&plan.checks, answer, None)).unwrap_or_default();
+                (checked, Admission { leased: None, quotas })
             };
             match checked {
                 Err(CheckError::Refused(LimitRefusal::NeedsLease { policy })) if retries.next().is_some() => {
-                    self.learn(&policy, true);
+                    self.set_counts_slots(&policy, true);
                 }
-                checked => return context.judge(CheckMode::Enforce, plan, checked, told).map(|()| taken),
+                checked => return context.apply_decision(CheckMode::Enforce, plan, checked, told).map(|()| taken),
             }
         }
     }
 
     /// Refunds the quota units of a request that never reached the upstream. The refund continues if the client stops
     /// waiting.
-    pub async fn give_back(&self, gateway: &Arc<Gateway>, quotas: TakenQuotas) {
-        let _ = timeout(SETTLE_WAIT, self.tasks.spawn(quotas.give_back(gateway.clone()))).await;
+    pub async fn refund(&self, gateway: &Arc<Gateway>, quotas: QuotaCharges) {
+        let _ = timeout(SETTLE_WAIT, self.tasks.spawn(quotas.refund(gateway.clone()))).await;
     }
 
     /// Settles the leases of the calls that are still running, because the node is shutting down.
@@ -127,13 +134,13 @@ impl Leases {
     fn is_leased(&self, gateway: &Gateway, limit: &LimitSpec) -> bool {
         let policy = limit.policy.as_str();
         limit.options.cost_depends_on_response()
-            || self.slots.load().contains(policy)
+            || self.slot_policies.load().contains(policy)
             || gateway.api.service.policy_here(policy).is_some_and(|policy| policy.spec.uses_billing())
     }
 
-    fn learn(&self, policy: &str, has_slots: bool) {
-        if self.slots.load().contains(policy) != has_slots {
-            self.slots.rcu(|known| {
+    fn set_counts_slots(&self, policy: &str, has_slots: bool) {
+        if self.slot_policies.load().contains(policy) != has_slots {
+            self.slot_policies.rcu(|known| {
                 let others = known.iter().filter(|other| *other != policy).cloned();
                 others.chain(has_slots.then(|| policy.to_owned())).collect::<BTreeSet<_>>()
             });
@@ -145,23 +152,25 @@ impl Leases {
         context: &RequestContext<'_>,
         limits: &[Cow<'_, LimitSpec>],
         checks: &[CheckItem],
-        read_on: ReadOn,
-    ) -> (Checked, Taken) {
+        read_on: BackgroundRead,
+    ) -> (Checked, Admission) {
         let mut items = checks.to_vec();
         let has_expiry_costs = context.gateway.api.service.format().has(Capability::FailedCalls);
         for (item, limit) in items.iter_mut().zip(limits) {
             item.options.lease_us = self.is_leased(context.gateway, limit).then_some(CALL_LEASE_MS * 1_000);
             item.options.expiry_cost = Some(limit.cost).filter(|cost| has_expiry_costs && *cost < item.cost);
         }
-        let report = Arc::new(Report::new(&items, limits));
+        let report = Arc::new(CostTracker::new(&items, limits));
         let ended = self.stopping.child_token();
         let mut lease_guard = LeaseGuard::new(report.clone(), ended.clone(), read_on);
         let ((tell, told), (settling, settled)) = (oneshot::channel(), oneshot::channel());
         // Use a fresh id rather than the client's request id, which a client could reuse.
         let (request_id, asked) = (secret_id(), items.clone());
-        let task = Task::new(context, request_id.clone(), report, ended.clone());
-        let (span, unsure) = (Span::part("lease", SpanKind::Internal), self.unsure.clone());
-        self.tasks.spawn(async move { span.around(task.run(asked, tell, settling, &unsure)).await }.in_current_span());
+        let task = LeaseTask::new(context, request_id.clone(), report, ended.clone());
+        let (span, uncertain_calls) = (Span::part("lease", SpanKind::Internal), self.uncertain_calls.clone());
+        self.tasks.spawn(
+            async move { span.around(task.run(asked, tell, settling, &uncertain_calls)).await }.in_current_span(),
+        );
         // The sender is dropped without a result only if the task panicked.
         let checked: Checked = told.await.unwrap_or(Err(CheckError::Service(ServiceError::Unknown)));
         if let Ok(answer @ CheckDecision { decision, .. }) = &checked
@@ -170,13 +179,13 @@ impl Leases {
             for ((item, result), degraded) in checks.iter().zip(&decision.results).zip(&answer.degraded) {
                 lease_guard.has_slot |= is_slot(result);
                 if degraded.is_none() && !result.exempt {
-                    self.learn(&item.policy, is_slot(result));
+                    self.set_counts_slots(&item.policy, is_slot(result));
                 }
             }
         }
         let quotas =
-            checked.as_ref().map(|answer| TakenQuotas::of(&items, answer, Some(request_id))).unwrap_or_default();
-        (checked, Taken { leased: Some((lease_guard, Settlement::new(ended, settled))), quotas })
+            checked.as_ref().map(|answer| QuotaCharges::of(&items, answer, Some(request_id))).unwrap_or_default();
+        (checked, Admission { leased: Some((lease_guard, SettlementWait::new(ended, settled))), quotas })
     }
 }
 

@@ -11,18 +11,18 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     Gateway,
-    bounds::{GIVE_BACK_DEADLINE, STORE_AGAIN_AFTER},
+    bounds::{REFUND_DEADLINE, STORE_RETRY_BACKOFF},
 };
 
 #[derive(Default)]
-pub struct TakenQuotas {
+pub struct QuotaCharges {
     /// One item for each quota counter, with the total cost.
     items: Vec<CheckItem>,
     request_id: Option<String>,
 }
 
-impl TakenQuotas {
-    pub(super) fn of(items: &[CheckItem], answer: &CheckDecision, request_id: Option<String>) -> TakenQuotas {
+impl QuotaCharges {
+    pub(super) fn of(items: &[CheckItem], answer: &CheckDecision, request_id: Option<String>) -> QuotaCharges {
         let mut taken: Vec<CheckItem> = Vec::new();
         for (item, result) in items.iter().zip(&answer.decision.results) {
             let is_quota = result.usage.as_ref().is_some_and(|usage| matches!(usage.metered, UsageKind::Quota(_)));
@@ -31,13 +31,13 @@ impl TakenQuotas {
                 taken.push(CheckItem::new(&item.policy, &item.key, item.cost_among(items)));
             }
         }
-        TakenQuotas { items: taken, request_id }
+        QuotaCharges { items: taken, request_id }
     }
 
-    pub(super) async fn give_back(self, gateway: Arc<Gateway>) {
+    pub(super) async fn refund(self, gateway: Arc<Gateway>) {
         join_all(self.items.iter().map(async |item| {
             while !self.try_once(&gateway, item).await {
-                sleep(STORE_AGAIN_AFTER).await;
+                sleep(STORE_RETRY_BACKOFF).await;
             }
         }))
         .await;
@@ -53,7 +53,7 @@ impl TakenQuotas {
                 service.refund(refund, deadline).await.is_ok_and(|reply| reply != RefundReply::AwaitsHold)
             }
             None => matches!(
-                service.give_back(GiveBackCommand { policy, key, cost }, Instant::now() + GIVE_BACK_DEADLINE).await,
+                service.give_back(GiveBackCommand { policy, key, cost }, Instant::now() + REFUND_DEADLINE).await,
                 Ok(_) | Err(ServiceError::Unknown)
             ),
         }

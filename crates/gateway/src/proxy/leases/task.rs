@@ -15,7 +15,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-use super::report::Report;
+use super::cost::CostTracker;
 use crate::{
     Gateway,
     bounds::CALL_LEASE_MS,
@@ -27,22 +27,22 @@ const LEASE: Duration = Duration::from_millis(CALL_LEASE_MS);
 /// The first backoff before a settlement is retried. It doubles each time, up to [`DEADLINE`].
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 
-pub struct Task {
+pub struct LeaseTask {
     gateway: Arc<Gateway>,
     gate: GateName,
     request_id: String,
-    report: Arc<Report>,
+    report: Arc<CostTracker>,
     ended: CancellationToken,
 }
 
-impl Task {
+impl LeaseTask {
     pub fn new(
         context: &RequestContext<'_>,
         request_id: String,
-        report: Arc<Report>,
+        report: Arc<CostTracker>,
         ended: CancellationToken,
-    ) -> Task {
-        Task { gateway: context.gateway.clone(), gate: context.gate.name.clone(), request_id, report, ended }
+    ) -> LeaseTask {
+        LeaseTask { gateway: context.gateway.clone(), gate: context.gate.name.clone(), request_id, report, ended }
     }
 
     /// Makes the check and sends its result to `result_sender`, renews the leases until the call ends, and settles
@@ -53,33 +53,33 @@ impl Task {
         items: Vec<CheckItem>,
         result_sender: oneshot::Sender<Checked>,
         settling: oneshot::Sender<()>,
-        unsure: &Semaphore,
+        uncertain_calls: &Semaphore,
     ) {
         let checked = check_limits(&self.gateway, CheckMode::Enforce, &items, Some(&self.request_id)).await;
         // A shard that didn't reply may still have granted the leases.
-        let (is_admitted, is_unsure) = match &checked {
+        let (is_admitted, is_uncertain) = match &checked {
             Ok(answer) => (answer.decision.allowed, answer.degraded.iter().any(Option::is_some)),
             Err(error) => (false, *error == CheckError::Service(ServiceError::Unknown)),
         };
         // If the receiver has been dropped, so has the lease guard.
         let _ = result_sender.send(checked);
-        if !is_admitted && !is_unsure {
+        if !is_admitted && !is_uncertain {
             return;
         }
         // Don't make the client wait for a shard that has just failed to reply.
-        let _settling = (!is_unsure).then_some(settling);
+        let _settling = (!is_uncertain).then_some(settling);
         tokio::select! {
             () = self.ended.cancelled() => {}
             never = self.renew() => match never {},
         }
-        let permit = is_unsure.then(|| unsure.try_acquire());
-        let goes_on = permit.as_ref().is_none_or(Result::is_ok);
+        let permit = is_uncertain.then(|| uncertain_calls.try_acquire());
+        let retries_forever = permit.as_ref().is_none_or(Result::is_ok);
         let items = self.report.settlement(&self.gateway.api.frontend.metrics);
-        let outcomes = self.settle(&items, goes_on).await;
+        let outcomes = self.settle(&items, retries_forever).await;
         // The check may still be in flight and take the leases later, so settle again after its deadline.
         if !is_admitted && outcomes.contains(&LeaseOutcome::NoLease) {
             sleep(DEADLINE).await;
-            self.settle(&items, goes_on).await;
+            self.settle(&items, retries_forever).await;
         }
     }
 
@@ -94,7 +94,7 @@ impl Task {
         }
     }
 
-    async fn settle(&self, items: &[LeaseItem], goes_on: bool) -> Vec<LeaseOutcome> {
+    async fn settle(&self, items: &[LeaseItem], retries_forever: bool) -> Vec<LeaseOutcome> {
         let (mut expires_at, mut pause) = (Some(Instant::now() + LEASE), BACKOFF_MIN);
         loop {
             if let Some(outcomes) = self.submit(items).await {
@@ -102,7 +102,7 @@ impl Task {
             }
             if expires_at.take_if(|at| Instant::now() >= *at).is_some() {
                 self.gateway.api.frontend.metrics.gate_settlements_failed.inc();
-                if !goes_on {
+                if !retries_forever {
                     return Vec::new();
                 }
                 warn!(gate = %self.gate, "the leases of a call can't be settled yet; this node goes on until they are");

@@ -2,7 +2,7 @@
 //! field adds limits, the body pauses until they are checked. If they deny, the upstream never gets the end of the
 //! body.
 
-mod excerpts;
+mod splitter;
 
 use std::future::pending;
 
@@ -11,7 +11,6 @@ use axum::{
     http::{HeaderMap, header::CONTENT_LENGTH},
 };
 use bytes::BytesMut;
-use excerpts::{Cutter, Excerpt, FIELD_BYTES_MAX};
 use futures::stream::try_unfold;
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
@@ -20,25 +19,26 @@ use onceward_core::{
     limits::{CheckItem, PolicyKind},
 };
 use onceward_http::problem::Problem;
+use splitter::{FIELD_BYTES_MAX, FieldExcerpt, FieldSplitter};
 use tokio::sync::{mpsc, oneshot};
 
 use super::{
-    fields::{METHOD_FIELD, Readings},
-    request_context::{RequestContext, blame_guess},
+    fields::{FieldValues, METHOD_FIELD},
+    request_context::{RequestContext, with_guess_hint},
 };
 
 const TOO_LATE: &str = "comes too late for its route; put it into the query";
 
-pub struct LateFields {
+pub struct StreamedFieldChecker {
     names: Vec<String>,
     honours_key: bool,
     /// The fields with one of `names` that have been found so far.
     seen: Vec<Vec<u8>>,
     /// The newly found fields, each batch with a sender that lets the paused body continue.
-    found: mpsc::UnboundedReceiver<(Vec<Excerpt>, oneshot::Sender<()>)>,
+    found: mpsc::UnboundedReceiver<(Vec<FieldExcerpt>, oneshot::Sender<()>)>,
 }
 
-impl LateFields {
+impl StreamedFieldChecker {
     /// Wraps `body` so that it is scanned as it is read. A `_method` field in the buffered `start` is applied at once,
     /// as for a short body.
     pub fn watch(
@@ -46,31 +46,31 @@ impl LateFields {
         found: &mut RouteMatch<'_, '_>,
         start: &[u8],
         body: Body,
-    ) -> Result<(Body, LateFields), Problem> {
+    ) -> Result<(Body, StreamedFieldChecker), Problem> {
         let (headers, method) = (&context.head.headers, context.reads_method_field(found).then_some(METHOD_FIELD));
-        let cutter = |names| {
-            Cutter::new(headers, names).ok_or_else(|| {
+        let splitter = |names| {
+            FieldSplitter::new(headers, names).ok_or_else(|| {
                 let detail = "a long form needs a plain Content-Type, and at most one boundary without spaces";
-                blame_guess(true, Problem::invalid(detail))
+                with_guess_hint(true, Problem::invalid(detail))
             })
         };
-        for excerpt in cutter(vec![METHOD_FIELD.to_owned()])?.read(start, false).iter().take(LIMITS_MAX) {
-            if let Excerpt::Complete(field) = excerpt {
-                context.follow_method_field(found, field)?;
+        for excerpt in splitter(vec![METHOD_FIELD.to_owned()])?.read(start, false).iter().take(LIMITS_MAX) {
+            if let FieldExcerpt::Complete(field) = excerpt {
+                context.apply_method_field(found, field)?;
             }
         }
         let (names, honours_key) =
             (Vec::from_iter(found.parameters().chain(method).map(str::to_owned)), found.idempotency().is_some());
-        let cutter = cutter(names.clone())?;
+        let splitter = splitter(names.clone())?;
         let length = headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse::<usize>().ok());
         let (sender, found) = mpsc::unbounded_channel();
         let frames = try_unfold(
-            (body, cutter, sender, 0, BytesMut::new()),
-            move |(mut body, mut cutter, sender, before, mut held)| async move {
+            (body, splitter, sender, 0, BytesMut::new()),
+            move |(mut body, mut splitter, sender, before, mut held)| async move {
                 let frame = body.frame().await.transpose()?;
                 let data = frame.as_ref().and_then(|frame| frame.data_ref());
                 let passed = before + data.map_or(0, |data| data.len());
-                let excerpts = cutter.read(data.map_or(&[], |data| data), data.is_none() || Some(passed) == length);
+                let excerpts = splitter.read(data.map_or(&[], |data| data), data.is_none() || Some(passed) == length);
                 if !excerpts.is_empty() {
                     let (go_on, verdict) = oneshot::channel();
                     drop(sender.send((excerpts, go_on)));
@@ -78,13 +78,15 @@ impl LateFields {
                 }
                 held.extend_from_slice(data.map_or(&[], |data| data));
                 let frame = match data.is_some() || !held.is_empty() {
-                    true => Some(Frame::data(held.split_to(held.len().saturating_sub(cutter.undecided())).freeze())),
+                    true => Some(Frame::data(
+                        held.split_to(held.len().saturating_sub(splitter.bytes_to_hold_back())).freeze(),
+                    )),
                     false => frame,
                 };
-                Ok::<_, axum::Error>(frame.map(|frame| (frame, (body, cutter, sender, passed, held))))
+                Ok::<_, axum::Error>(frame.map(|frame| (frame, (body, splitter, sender, passed, held))))
             },
         );
-        Ok((Body::new(StreamBody::new(frames)), LateFields { names, honours_key, seen: Vec::new(), found }))
+        Ok((Body::new(StreamBody::new(frames)), StreamedFieldChecker { names, honours_key, seen: Vec::new(), found }))
     }
 
     /// Checks the limits of each field that is found, and returns the first denial. It never completes otherwise.
@@ -109,17 +111,17 @@ impl LateFields {
     async fn admit<'v>(
         &mut self,
         context: &RequestContext<'v>,
-        excerpt: Excerpt,
+        excerpt: FieldExcerpt,
         charged: &mut RequestPlan<'v>,
         limit_headers: &mut HeaderMap,
     ) -> Result<(), Problem> {
         let is_wanted = |body: &[u8]| {
-            let read = |body, name| Readings::of_parameter(context.head, body, name);
+            let read = |body, name| FieldValues::of_parameter(context.head, body, name);
             self.names.iter().any(|name| read(body, name) != read(&[], name))
         };
         match excerpt {
-            Excerpt::Complete(field) | Excerpt::Cut(field) if !is_wanted(&field) => return Ok(()),
-            Excerpt::Complete(field) if self.seen.len() < LIMITS_MAX => self.seen.push(field),
+            FieldExcerpt::Complete(field) | FieldExcerpt::Truncated(field) if !is_wanted(&field) => return Ok(()),
+            FieldExcerpt::Complete(field) if self.seen.len() < LIMITS_MAX => self.seen.push(field),
             _ => {
                 return Err(self.invalid(&format!(
                     "must be one plain field of less than {FIELD_BYTES_MAX} bytes, between plain boundaries"
@@ -127,7 +129,7 @@ impl LateFields {
             }
         }
         let mut found = context.find()?;
-        self.seen.iter().try_for_each(|field| context.follow_method_field(&mut found, field))?;
+        self.seen.iter().try_for_each(|field| context.apply_method_field(&mut found, field))?;
         let drops_key = !self.honours_key && context.head.headers.contains_key(context.gate.spec.key_header());
         let has_missed = found.reads_body() || found.parameters().any(|name| self.names.iter().all(|it| it != name));
         if has_missed || (drops_key && found.idempotency().is_some()) {
@@ -137,7 +139,7 @@ impl LateFields {
             let plan = context.plan(&found, field).await?;
             let checks = add_uncharged(context, plan, charged).ok_or_else(|| self.invalid(TOO_LATE))?;
             context
-                .check_for_proxy(
+                .check_without_leases(
                     &RequestPlan { guessed: (0..checks.len()).collect(), checks, ..RequestPlan::default() },
                     limit_headers,
                 )
@@ -147,7 +149,7 @@ impl LateFields {
     }
 
     fn invalid(&self, why: &str) -> Problem {
-        blame_guess(true, Problem::invalid(format!("in a long or slow body, {} {why}", self.names.join(" or "))))
+        with_guess_hint(true, Problem::invalid(format!("in a long or slow body, {} {why}", self.names.join(" or "))))
     }
 }
 

@@ -7,37 +7,39 @@ use onceward_shard::Gates;
 
 use super::{
     format5::UnrecordedEdit,
-    signer::{Signer, rotate_by_attempt},
+    signer::{RouteSigner, rotate_by_attempt},
 };
 
 const NO_SECRET: &str = "no route of the gate has both the event's path and its secret; give that secret to the route \
                          for the path, with a successor if it was rotated";
 
-pub(super) struct Destination<'g> {
+pub(super) struct EventDestination<'g> {
     pub route: &'g RouteSpec,
     pub spec: &'g ReceiveSpec,
-    pub signer: Signer<'g>,
+    pub signer: RouteSigner<'g>,
     /// The indexes of the route's secrets that sign the event.
     pub secrets: Vec<usize>,
     pub target: String,
     /// A fallback path and query, to try if the upstream doesn't know the path of `target`.
-    pub other_target: Option<String>,
+    pub fallback_target: Option<String>,
 }
 
-impl<'g> Destination<'g> {
+impl<'g> EventDestination<'g> {
     /// Resolves the destination of `event`. The error says why it can't be sent.
     pub(super) fn of(
         event: &InboxEvent,
         (gate, inbox): (&'g GateSpec, &str),
         vault: &Vault,
         gates: &Gates,
-    ) -> Result<Destination<'g>, String> {
+    ) -> Result<EventDestination<'g>, String> {
         let ((path, query), then) = (event.request.path_and_query(), event.request.route.as_ref());
-        let own_secrets =
-            |signer: &Signer| then.map(|then| signer.fingerprints.signing_for(&then.verified_by)).unwrap_or_default();
-        let has_secret = |spec| Signer::of(spec, vault, gates).is_ok_and(|signer| !own_secrets(&signer).is_empty());
+        let own_secrets = |signer: &RouteSigner| {
+            then.map(|then| signer.fingerprints.signing_for(&then.verified_by)).unwrap_or_default()
+        };
+        let has_secret =
+            |spec| RouteSigner::of(spec, vault, gates).is_ok_and(|signer| !own_secrets(&signer).is_empty());
         let can_sign = |spec| {
-            let substitutes = || Signer::of(spec, vault, gates).ok()?.fingerprints.substitutes(then?);
+            let substitutes = || RouteSigner::of(spec, vault, gates).ok()?.fingerprints.substitutes(then?);
             has_secret(spec) || substitutes().is_some_and(|all| !all.is_empty())
         };
         let respell = |route: &RouteSpec| route.path.respell(path, then.map(|then| &then.path));
@@ -69,7 +71,7 @@ impl<'g> Destination<'g> {
         // Only the route that has the target may sign for it.
         let at_target = receiving_at(respelled.as_deref().unwrap_or(path));
         let (route, spec) = at_target.unwrap_or((heir, spec));
-        let signer = Signer::of(spec, vault, gates)?;
+        let signer = RouteSigner::of(spec, vault, gates)?;
         let mut secrets = own_secrets(&signer);
         if secrets.is_empty() {
             let substitutes = match then.and_then(|then| signer.fingerprints.substitutes(then)) {
@@ -90,10 +92,10 @@ impl<'g> Destination<'g> {
         }
         let respelled = respelled.map(|path| path + query);
         // If the route's path was edited, use the new path. Otherwise try the provider's spelling first.
-        let (target, other_target) = match respelled.filter(|target| *target != event.request.target) {
+        let (target, fallback_target) = match respelled.filter(|target| *target != event.request.target) {
             Some(respelled) if before_edit.is_some() => (respelled, None),
             respelled => (event.request.target.clone(), respelled),
         };
-        Ok(Destination { route, spec, signer, secrets, target, other_target })
+        Ok(EventDestination { route, spec, signer, secrets, target, fallback_target })
     }
 }

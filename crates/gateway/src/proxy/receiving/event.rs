@@ -15,19 +15,19 @@ use onceward_core::{
 };
 
 use super::{
-    Reception,
-    signer::{Signer, hash_secret},
+    IncomingWebhook,
+    signer::{RouteSigner, hash_secret},
 };
-use crate::proxy::{head::RequestParts, request_context::RequestContext};
+use crate::proxy::{request_context::RequestContext, request_parts::RequestParts};
 
 /// The event type that is used if the provider sends none.
 const UNTYPED: &str = "event";
 
-impl Reception<'_> {
+impl IncomingWebhook<'_> {
     /// Returns the request that the upstream will get, without its signature or its token.
     pub(super) fn request(
         &self,
-        Signer { scheme, fingerprints, .. }: &Signer,
+        RouteSigner { scheme, fingerprints, .. }: &RouteSigner,
         verified_by: &[usize],
         target: &str,
         mut headers: HeaderMap,
@@ -55,7 +55,7 @@ impl Reception<'_> {
     pub(super) fn event(
         &self,
         inbox: &Inbox,
-        signer @ Signer { scheme, .. }: &Signer,
+        signer @ RouteSigner { scheme, .. }: &RouteSigner,
         signed_id: Option<&str>,
         request: ReceivedRequest,
     ) -> ReceiveEvent {
@@ -65,8 +65,10 @@ impl Reception<'_> {
         let named_id = signed_id.map(str::to_owned).or_else(|| scheme.event_id.iter().find_map(fill));
         let body = || without_numbers_of(scheme.attempt_member.as_deref(), &request.body);
         let event_id = match &named_id {
-            Some(id) => Name::parse(id).unwrap_or_else(|_| hashed([id.as_bytes()])),
-            None => hashed(self.spec.public_url.iter().flat_map(|_| [request.target.as_bytes(), b" "]).chain(body())),
+            Some(id) => Name::parse(id).unwrap_or_else(|_| hash_as_id([id.as_bytes()])),
+            None => {
+                hash_as_id(self.spec.public_url.iter().flat_map(|_| [request.target.as_bytes(), b" "]).chain(body()))
+            }
         };
         let named_type = scheme.event_type.iter().find_map(fill);
         let digest = request
@@ -77,8 +79,11 @@ impl Reception<'_> {
         let subscriber = request.route.as_ref().filter(|_| has_secrets).map(|route| {
             // The displayed id hashes the URL as it was spelled, but one signature may be valid for several spellings.
             // So duplicates are detected by the body alone.
-            let id =
-                if named_id.is_none() && self.spec.public_url.is_some() { hashed(body()) } else { event_id.clone() };
+            let id = if named_id.is_none() && self.spec.public_url.is_some() {
+                hash_as_id(body())
+            } else {
+                event_id.clone()
+            };
             Box::new(self.subscriber(signer, (&id, &named_type), &request, &route.verified_by, fill))
         });
         let ordering_key = self.spec.ordering_key.as_ref().and_then(fill);
@@ -111,7 +116,7 @@ fn without_numbers_of<'b>(member: Option<&str>, mut body: &'b [u8]) -> Vec<&'b [
     parts
 }
 
-fn hashed<'p>(parts: impl IntoIterator<Item = &'p [u8]>) -> Name {
+fn hash_as_id<'p>(parts: impl IntoIterator<Item = &'p [u8]>) -> Name {
     Name::parse(&format!("sha256-{}", hex::encode(Sha256::of(parts))))
         .expect("it has only letters, digits and a hyphen")
 }

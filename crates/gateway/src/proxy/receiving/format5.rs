@@ -7,10 +7,10 @@ use onceward_core::{
 };
 use onceward_schemes::scheme::Scheme;
 
-use super::inboxes::inbox_of;
-use super::{Reception, signer::Fingerprints, subscriber::hash};
+use super::inboxes::default_inbox_name;
+use super::{IncomingWebhook, signer::SecretFingerprints, subscriber::hash};
 
-impl Reception<'_> {
+impl IncomingWebhook<'_> {
     /// Returns the digest by which format 5 detects duplicates. It must stay identical to what format 5 nodes compute
     /// and have stored.
     pub(super) fn digest_of_format5(
@@ -43,11 +43,11 @@ pub(super) struct UnrecordedEdit<'g> {
 impl UnrecordedEdit<'_> {
     /// Returns the indexes of the secrets to sign with. There are none if the edit looks like a split of the route
     /// rather than a rotation.
-    pub(super) fn guess(&self, request: &ReceivedRequest, inbox: &str, secrets: &Fingerprints) -> Vec<usize> {
+    pub(super) fn guess(&self, request: &ReceivedRequest, inbox: &str, secrets: &SecretFingerprints) -> Vec<usize> {
         let (path, then) = (&self.heir.path, request.route.as_ref());
         let is_rotation = match then {
             Some(then) => {
-                let keeps_all = path.is_spelling_of(&then.path) || then.secrets.len() <= secrets.subscribers();
+                let keeps_all = path.is_spelling_of(&then.path) || then.secrets.len() <= secrets.subscriber_count();
                 let has_moved = self.at_target.is_some()
                     && then.path.may_move_to(path)
                     && (then.secrets.len() == 1 || keeps_all && !self.is_secret_elsewhere);
@@ -55,7 +55,11 @@ impl UnrecordedEdit<'_> {
                     && self.at_path.iter().chain(&self.at_target).all(|it| it.path == *path)
             }
             // Format 4 didn't store the route. If the inbox is named after the event's path, the route had no wildcard.
-            None => self.at_path.is_some() || self.at_target.is_none() || inbox_of(request.path_and_query().0) == inbox,
+            None => {
+                self.at_path.is_some()
+                    || self.at_target.is_none()
+                    || default_inbox_name(request.path_and_query().0) == inbox
+            }
         };
         let candidates = if is_rotation { &secrets.present[..] } else { &[] };
         secrets.signing_for(&secrets.likeliest(candidates, then.map_or(&[], |then| &then.secrets)))

@@ -21,27 +21,27 @@ use onceward_schemes::{
 };
 use tokio::time::timeout;
 
-use super::{MESSAGE_ID, destination::Destination};
+use super::{MESSAGE_ID, destination::EventDestination};
 use crate::{
     Gateway,
     proxy::{
         headers,
-        upstreams::{CallError, request_to},
+        upstreams::{UpstreamError, request_to},
     },
 };
 
 /// The gateway's implementation of event forwarding for the dispatchers. It holds a weak reference, because the gateway
 /// in turn owns the dispatchers.
 #[derive(Debug)]
-pub struct GateUpstreams(Weak<Gateway>);
+pub struct GateForwarder(Weak<Gateway>);
 
-impl GateUpstreams {
-    pub fn new(gateway: &Arc<Gateway>) -> GateUpstreams {
-        GateUpstreams(Arc::downgrade(gateway))
+impl GateForwarder {
+    pub fn new(gateway: &Arc<Gateway>) -> GateForwarder {
+        GateForwarder(Arc::downgrade(gateway))
     }
 }
 
-impl InboxForwarder for GateUpstreams {
+impl InboxForwarder for GateForwarder {
     fn limits(&self, inbox: &Inbox) -> Option<InboxLimits> {
         let (gates, (gate, name)) = (self.0.upgrade()?.api.service.gates_here()?, inbox.names());
         let gate = gates.named(gate)?;
@@ -73,8 +73,8 @@ async fn forward(gateway: &Gateway, inbox: &Inbox, event: InboxEvent) -> Result<
     let (gates, (gate, name)) = (gateway.api.service.gates_here(), inbox.names());
     let gates = gates.ok_or_else(|| ForwardError::unsent("this node doesn't know its gates yet"))?;
     let gate = gates.named(gate).ok_or_else(|| ForwardError::unsent(format!("there is no gate {gate}")))?;
-    let Destination { route, spec, signer, secrets, target, other_target } =
-        Destination::of(&event, (&gate.spec, name), &gateway.api.vault, &gates).map_err(ForwardError::unsent)?;
+    let EventDestination { route, spec, signer, secrets, target, fallback_target: other_target } =
+        EventDestination::of(&event, (&gate.spec, name), &gateway.api.vault, &gates).map_err(ForwardError::unsent)?;
     let token = signer.scheme.token.as_ref().zip(secrets.first().map(|number| &signer.secrets[*number]));
     let keys: Vec<_> = secrets.iter().map(|number| signer.keys[*number].clone()).collect();
     let signed = |mut target: String| {
@@ -92,7 +92,7 @@ async fn forward(gateway: &Gateway, inbox: &Inbox, event: InboxEvent) -> Result<
             }
         }
         let (uri, body) = (target.parse::<Uri>().map_err(|_| "its path can't be requested")?, Body::from(body.clone()));
-        headers::frame(&mut headers, &Method::POST, &body);
+        headers::set_body_framing(&mut headers, &Method::POST, &body);
         Ok::<_, String>(request_to(&Method::POST, &uri, headers, body))
     };
     let mut response = call(gateway, gate, route, signed(target).map_err(ForwardError::unsent)?).await?;
@@ -127,9 +127,9 @@ async fn call(
     let target = gateway
         .target(gate, route)
         .map_err(|_| ForwardError::unsent("gates.upstreams of this node doesn't allow the upstream"))?;
-    let response = gateway.upstreams.pass(&target, request).await.map_err(|error| match error {
-        CallError::NotSent => ForwardError::unsent("the upstream can't be reached; the node's log says why"),
-        CallError::Lost | CallError::BrokenRequest | CallError::Unmetered => {
+    let response = gateway.upstreams.send_pooled(&target, request).await.map_err(|error| match error {
+        UpstreamError::NotSent => ForwardError::unsent("the upstream can't be reached; the node's log says why"),
+        UpstreamError::OutcomeUnknown | UpstreamError::BrokenRequest | UpstreamError::Unmetered => {
             ForwardError { why: "the upstream didn't answer; the node's log says why".to_owned(), was_sent: true }
         }
     })?;

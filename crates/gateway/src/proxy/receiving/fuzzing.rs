@@ -28,7 +28,7 @@ pub fn receive(signed_by: &SignedBy, target: &str, headers: &[(&str, &str)], bod
     let keys = [scheme.key(SECRET).expect("every scheme takes it")];
     let content = Content { public_url: "https://example.com", target, body };
     let verify = |headers: &HeaderMap| scheme.verify(&scheme.claimed(headers)?, content, &keys, NOW_S);
-    let _ = (verify(&headers), handshake::of_slack(body), handshake::of_meta(target, b"token"));
+    let _ = (verify(&headers), handshake::slack_challenge(body), handshake::meta_challenge(target, b"token"));
     scheme.unsign(&mut headers);
     let is_signed = scheme.sign(&mut headers, content, &keys, NOW_S).is_ok();
     assert!(!is_signed || verify(&headers).is_ok(), "{headers:?}");

@@ -6,7 +6,7 @@ use onceward_schemes::signature::Wrong;
 use subtle::ConstantTimeEq;
 
 /// Returns the challenge to echo if this verified body is a Slack handshake.
-pub(super) fn of_slack(body: &[u8]) -> Option<String> {
+pub(super) fn slack_challenge(body: &[u8]) -> Option<String> {
     let member = |name| json_value(body, name).ok().flatten();
     let challenge = member("type").filter(|it| it == "url_verification").and_then(|_| member("challenge"));
     challenge.or_else(|| is_ssl_check(body).then(String::new))
@@ -18,7 +18,7 @@ pub(super) fn is_ssl_check(body: &[u8]) -> bool {
 }
 
 /// Returns the challenge in the query of Meta's GET request, if its `hub.verify_token` equals `token`.
-pub(super) fn of_meta(query: &str, token: &[u8]) -> Result<String, Wrong> {
+pub(super) fn meta_challenge(query: &str, token: &[u8]) -> Result<String, Wrong> {
     let [mode, given, challenge] =
         ["hub.mode", "hub.verify_token", "hub.challenge"].map(|name| form_value(query, name).ok().flatten());
     match (mode.as_deref(), given, challenge) {

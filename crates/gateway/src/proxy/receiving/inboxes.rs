@@ -20,7 +20,7 @@ use crate::bounds::INBOX_SHARES;
 
 /// The reason why an incoming webhook was rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Cause {
+pub enum RejectionCause {
     Header,
     Secret,
     Time,
@@ -29,35 +29,35 @@ pub enum Cause {
     Failed,
 }
 
-impl Cause {
+impl RejectionCause {
     pub(super) fn as_outcome(self) -> &'static str {
         match self {
-            Cause::Header => "wrong_header",
-            Cause::Secret => "wrong_secret",
-            Cause::Time => "wrong_time",
-            Cause::TooLarge => "too_large",
-            Cause::Failed => "failed",
+            RejectionCause::Header => "wrong_header",
+            RejectionCause::Secret => "wrong_secret",
+            RejectionCause::Time => "wrong_time",
+            RejectionCause::TooLarge => "too_large",
+            RejectionCause::Failed => "failed",
         }
     }
 }
 
 /// The count and the latest example of the webhooks that a node has rejected for one cause since it started.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub struct Refused {
+pub struct RejectionStats {
     pub count: u64,
     pub last_wall_ms: u64,
     pub last_detail: String,
 }
 
-pub type Refusals = BTreeMap<Cause, Refused>;
+pub type RejectionsByCause = BTreeMap<RejectionCause, RejectionStats>;
 
 /// One node's statistics of verifying webhooks for an inbox.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Verifications {
+pub struct VerificationStats {
     pub inbox: Inbox,
     /// The wall-clock time of the last successful verification, or 0 if there was none.
     pub last_verified_wall_ms: u64,
-    pub refusals: Refusals,
+    pub refusals: RejectionsByCause,
 }
 
 pub(super) struct LocalInbox {
@@ -65,7 +65,7 @@ pub(super) struct LocalInbox {
     pub buffered: Arc<Semaphore>,
     /// Large bodies are verified one at a time, so that a flood of them takes one core at most.
     pub verifying: Semaphore,
-    refusals: Mutex<Refusals>,
+    refusals: Mutex<RejectionsByCause>,
     last_verified_wall_ms: AtomicU64,
 }
 
@@ -74,10 +74,10 @@ impl LocalInbox {
         self.last_verified_wall_ms.store(wall_ms, Relaxed);
     }
 
-    pub(super) fn record_rejection(&self, cause: Cause, detail: &str, wall_ms: u64) {
+    pub(super) fn record_rejection(&self, cause: RejectionCause, detail: &str, wall_ms: u64) {
         let mut refusals = self.refusals.lock();
         let refused = refusals.entry(cause).or_default();
-        *refused = Refused { count: refused.count + 1, last_wall_ms: wall_ms, last_detail: detail.to_owned() };
+        *refused = RejectionStats { count: refused.count + 1, last_wall_ms: wall_ms, last_detail: detail.to_owned() };
     }
 }
 
@@ -111,8 +111,8 @@ impl LocalInboxes {
         self.known.lock().entry(inbox.clone()).or_insert_with(new).clone()
     }
 
-    pub fn verifications(&self) -> Vec<Verifications> {
-        let of = |(inbox, local): (&Inbox, &Arc<LocalInbox>)| Verifications {
+    pub fn verifications(&self) -> Vec<VerificationStats> {
+        let of = |(inbox, local): (&Inbox, &Arc<LocalInbox>)| VerificationStats {
             inbox: inbox.clone(),
             last_verified_wall_ms: local.last_verified_wall_ms.load(Relaxed),
             refusals: local.refusals.lock().clone(),
@@ -120,14 +120,14 @@ impl LocalInboxes {
         self.known.lock().iter().map(of).collect()
     }
 
-    pub fn refusals(&self, inbox: &Inbox) -> Refusals {
+    pub fn refusals(&self, inbox: &Inbox) -> RejectionsByCause {
         let known = self.known.lock().get(inbox).cloned();
         known.map(|it| it.refusals.lock().clone()).unwrap_or_default()
     }
 }
 
 /// Returns the default name of the inbox of a route with this path.
-pub fn inbox_of(path: &str) -> String {
+pub fn default_inbox_name(path: &str) -> String {
     let words = path.split(|it: char| !it.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
     let name = words.collect::<Vec<_>>().join("-").to_ascii_lowercase();
     if name.is_empty() { "events".to_owned() } else { format!("{name:.POLICY_NAME_BYTES_MAX$}") }

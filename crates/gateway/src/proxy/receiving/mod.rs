@@ -26,7 +26,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use bytes::Bytes;
-use inboxes::{Cause, LocalInbox};
+use inboxes::{LocalInbox, RejectionCause};
 use onceward_core::{
     faults::{self, Fault},
     gates::{ReceiveSpec, RouteMatch},
@@ -43,16 +43,16 @@ use onceward_schemes::{
     token::Token,
 };
 use onceward_shard::WebhookCall;
-use signer::Signer;
-pub use signer::{Fingerprints, reveal};
+use signer::RouteSigner;
+pub use signer::{SecretFingerprints, decrypt_secret};
 use tokio::{
     task::yield_now,
     time::{Instant, sleep},
 };
 use tracing::warn;
 
-use super::{refusal, request_context::RequestContext};
-use crate::bounds::{STORE_AGAIN_AFTER, STORE_WAIT};
+use super::{error_response, request_context::RequestContext};
+use crate::bounds::{STORE_RETRY_BACKOFF, STORE_WAIT};
 
 /// The header with a stored event's message id, which both the provider and the upstream get.
 pub(super) const MESSAGE_ID: HeaderName = HeaderName::from_static("onceward-message-id");
@@ -61,26 +61,26 @@ const DUPLICATE: HeaderName = HeaderName::from_static("onceward-duplicate");
 const EMPTY_TWIML: &str = r#"<?xml version="1.0" encoding="UTF-8"?><Response/>"#;
 
 /// An incoming request on a route that receives webhooks.
-pub(super) struct Reception<'r> {
+pub(super) struct IncomingWebhook<'r> {
     pub context: &'r RequestContext<'r>,
     pub found: &'r RouteMatch<'r, 'r>,
     pub spec: &'r ReceiveSpec,
 }
 
-pub(super) enum Received {
+pub(super) enum WebhookHandling {
     Responded(Response),
     /// The request is verified, but needs the upstream's own response instead of being stored. The value is its body.
     ForUpstream(Bytes),
 }
 
 /// The credentials in a webhook's headers.
-enum Proof<'h> {
+enum WebhookCredentials<'h> {
     /// A plain token that matches the route's secret with this index.
     Token(usize),
     Signature(Claimed<'h>),
 }
 
-enum Taken {
+enum AcceptedWebhook {
     Event {
         message: MessageId,
         is_duplicate: bool,
@@ -90,45 +90,48 @@ enum Taken {
     ForUpstream(Bytes),
 }
 
-struct NotTaken(Cause, Problem);
+struct WebhookRejection(RejectionCause, Problem);
 
-impl From<Wrong> for NotTaken {
-    fn from(wrong: Wrong) -> NotTaken {
+impl From<Wrong> for WebhookRejection {
+    fn from(wrong: Wrong) -> WebhookRejection {
         let (cause, detail) = match wrong {
-            Wrong::Header(detail) => (Cause::Header, detail),
-            Wrong::Secret(detail) => (Cause::Secret, detail),
-            Wrong::Time(detail) => (Cause::Time, detail),
+            Wrong::Header(detail) => (RejectionCause::Header, detail),
+            Wrong::Secret(detail) => (RejectionCause::Secret, detail),
+            Wrong::Time(detail) => (RejectionCause::Time, detail),
         };
-        NotTaken(cause, Problem::new(Code::Unauthorized, detail))
+        WebhookRejection(cause, Problem::new(Code::Unauthorized, detail))
     }
 }
 
-impl From<Problem> for NotTaken {
-    fn from(problem: Problem) -> NotTaken {
-        NotTaken(if problem.code == Code::TooLarge { Cause::TooLarge } else { Cause::Failed }, problem)
+impl From<Problem> for WebhookRejection {
+    fn from(problem: Problem) -> WebhookRejection {
+        WebhookRejection(
+            if problem.code == Code::TooLarge { RejectionCause::TooLarge } else { RejectionCause::Failed },
+            problem,
+        )
     }
 }
 
-fn unusable(inbox: &Inbox, why: &str) -> Problem {
+fn cannot_verify_error(inbox: &Inbox, why: &str) -> Problem {
     warn!(%inbox, why, "a route can't receive");
     Problem::unavailable("not applied: this node can't verify the request; its log says why")
 }
 
-impl Reception<'_> {
+impl IncomingWebhook<'_> {
     /// Verifies and stores the webhook, and returns the response for the provider. `headers` are those that the
     /// upstream will get.
-    pub(super) async fn respond(&self, headers: HeaderMap, body: Body) -> Received {
+    pub(super) async fn respond(&self, headers: HeaderMap, body: Body) -> WebhookHandling {
         let (gateway, inbox) = (self.context.gateway, Inbox::new(&self.context.gate.name, &self.spec.inbox));
         let (local, signer) =
-            (gateway.inboxes.get(&inbox), Signer::of(self.spec, &gateway.api.vault, self.context.gates));
+            (gateway.inboxes.get(&inbox), RouteSigner::of(self.spec, &gateway.api.vault, self.context.gates));
         let taken = match &signer {
-            Ok(signer) => self.take(signer, &inbox, &local, headers, body).await,
-            Err(why) => Err(unusable(&inbox, why).into()),
+            Ok(signer) => self.verify_and_store(signer, &inbox, &local, headers, body).await,
+            Err(why) => Err(cannot_verify_error(&inbox, why).into()),
         };
         let scheme_has = |has: fn(&Scheme) -> bool| signer.as_ref().is_ok_and(|signer| has(&signer.scheme));
         let count = |outcome| gateway.api.frontend.metrics.received(inbox.as_str(), outcome);
-        Received::Responded(match taken {
-            Ok(Taken::Event { message, is_duplicate }) => {
+        WebhookHandling::Responded(match taken {
+            Ok(AcceptedWebhook::Event { message, is_duplicate }) => {
                 count(if is_duplicate { "duplicate" } else { "stored" });
                 let headers = [(MESSAGE_ID, message.to_string()), (DUPLICATE, is_duplicate.to_string())];
                 match scheme_has(|scheme| scheme.signs(&Signed::Form)) {
@@ -136,36 +139,36 @@ impl Reception<'_> {
                     false => headers.into_response(),
                 }
             }
-            Ok(Taken::Challenge(challenge)) => {
+            Ok(AcceptedWebhook::Challenge(challenge)) => {
                 count("handshake");
                 ([(header::X_CONTENT_TYPE_OPTIONS, "nosniff")], challenge).into_response()
             }
-            Ok(Taken::ForUpstream(body)) => {
+            Ok(AcceptedWebhook::ForUpstream(body)) => {
                 count("passed");
-                return Received::ForUpstream(body);
+                return WebhookHandling::ForUpstream(body);
             }
-            Err(NotTaken(cause, problem)) => {
+            Err(WebhookRejection(cause, problem)) => {
                 count(cause.as_outcome());
-                if cause == Cause::TooLarge {
+                if cause == RejectionCause::TooLarge {
                     gateway.api.frontend.metrics.received_too_large.inc();
                 }
                 local.record_rejection(cause, &problem.detail, gateway.api.clock.wall_ms());
                 // Some providers send their credentials only after a `WWW-Authenticate` challenge.
-                let asks = cause == Cause::Header && scheme_has(|scheme| scheme.token == Some(Token::Basic));
+                let asks = cause == RejectionCause::Header && scheme_has(|scheme| scheme.token == Some(Token::Basic));
                 let challenge = asks.then_some([(header::WWW_AUTHENTICATE, "Basic realm=\"webhooks\"")]);
-                (challenge, refusal::respond(problem)).into_response()
+                (challenge, error_response::respond(problem)).into_response()
             }
         })
     }
 
-    async fn take(
+    async fn verify_and_store(
         &self,
-        signer: &Signer<'_>,
+        signer: &RouteSigner<'_>,
         inbox: &Inbox,
         local: &LocalInbox,
         headers: HeaderMap,
         body: Body,
-    ) -> Result<Taken, NotTaken> {
+    ) -> Result<AcceptedWebhook, WebhookRejection> {
         let (RequestContext { gateway, head, .. }, scheme) = (self.context, &*signer.scheme);
         if head.method != Method::POST {
             let Some(token) = &self.spec.verify_token else {
@@ -173,13 +176,18 @@ impl Reception<'_> {
                     .with_status(StatusCode::METHOD_NOT_ALLOWED)
                     .into());
             };
-            let token = reveal(&gateway.api.vault, token).map_err(|why| unusable(inbox, &why))?;
-            return Ok(Taken::Challenge(handshake::of_meta(head.uri.query().unwrap_or_default(), &token)?));
+            let token = decrypt_secret(&gateway.api.vault, token).map_err(|why| cannot_verify_error(inbox, &why))?;
+            return Ok(AcceptedWebhook::Challenge(handshake::meta_challenge(
+                head.uri.query().unwrap_or_default(),
+                &token,
+            )?));
         }
         let target = head.uri.path_and_query().map_or("/", |target| target.as_str());
         let proof = match &scheme.token {
-            Some(token) => token.read(&head.headers, target).and_then(|it| signer.find_token(&it)).map(Proof::Token),
-            None => scheme.claimed(&head.headers).map(Proof::Signature),
+            Some(token) => {
+                token.read(&head.headers, target).and_then(|it| signer.find_token(&it)).map(WebhookCredentials::Token)
+            }
+            None => scheme.claimed(&head.headers).map(WebhookCredentials::Signature),
         };
         let is_of_slack = scheme.handshake == Some(Handshake::Slack);
         let read = |bytes_max| read_within(body, bytes_max, &gateway.api.frontend, &local.buffered);
@@ -188,7 +196,7 @@ impl Reception<'_> {
             Err(wrong) => {
                 let is_check =
                     is_of_slack && read(BODY_BYTES_UNCOUNTED).await.is_ok_and(|it| handshake::is_ssl_check(&it));
-                return if is_check { Ok(Taken::Challenge(String::new())) } else { Err(wrong.into()) };
+                return if is_check { Ok(AcceptedWebhook::Challenge(String::new())) } else { Err(wrong.into()) };
             }
         };
         let mut permit = None;
@@ -199,17 +207,19 @@ impl Reception<'_> {
         let content = Content { public_url: self.spec.public_url.as_deref().unwrap_or_default(), target, body: &body };
         let now_ms = gateway.api.clock.wall_ms();
         let (verified_by, signed_id) = match proof {
-            Proof::Token(number) => (vec![number], None),
-            Proof::Signature(claimed) => (scheme.verify(&claimed, content, &signer.keys, now_ms / 1_000)?, claimed.id),
+            WebhookCredentials::Token(number) => (vec![number], None),
+            WebhookCredentials::Signature(claimed) => {
+                (scheme.verify(&claimed, content, &signer.keys, now_ms / 1_000)?, claimed.id)
+            }
         };
         local.record_verified(now_ms);
-        if let Some(challenge) = is_of_slack.then(|| handshake::of_slack(&body)).flatten() {
-            return Ok(Taken::Challenge(challenge));
+        if let Some(challenge) = is_of_slack.then(|| handshake::slack_challenge(&body)).flatten() {
+            return Ok(AcceptedWebhook::Challenge(challenge));
         }
         // Slack's events are JSON. Its slash commands, interactions and menus are forms, which need the upstream's own
         // response.
         if is_of_slack && !body.trim_ascii_start().starts_with(b"{") {
-            return Ok(Taken::ForUpstream(body));
+            return Ok(AcceptedWebhook::ForUpstream(body));
         }
         let request = self.request(signer, &verified_by, target, headers, body);
         let event = self.event(inbox, signer, signed_id, request);
@@ -219,15 +229,15 @@ impl Reception<'_> {
 
     /// Stores the event. It retries through a leader election, because some providers never retry. The event's id makes
     /// that safe.
-    async fn store(&self, event: ReceiveEvent) -> Result<Taken, Problem> {
+    async fn store(&self, event: ReceiveEvent) -> Result<AcceptedWebhook, Problem> {
         let (api, action) = (&self.context.gateway.api, WebhookAction::Receive(event));
         if faults::active(Fault::AnswerUnstored) {
             let call = WebhookCall { action, request: None };
-            return Ok(match api.service.webhook(call, Instant::now() + STORE_AGAIN_AFTER).await {
+            return Ok(match api.service.webhook(call, Instant::now() + STORE_RETRY_BACKOFF).await {
                 Ok(WebhookReply::Published { message, repeated }) => {
-                    Taken::Event { message: message.id, is_duplicate: repeated }
+                    AcceptedWebhook::Event { message: message.id, is_duplicate: repeated }
                 }
-                _ => Taken::Event { message: MessageId(AppId::OPERATIONAL.0), is_duplicate: false },
+                _ => AcceptedWebhook::Event { message: MessageId(AppId::OPERATIONAL.0), is_duplicate: false },
             });
         }
         let (deadline, mut unknown) = (Instant::now() + STORE_WAIT, None);
@@ -235,7 +245,7 @@ impl Reception<'_> {
             let problem =
                 match api.service.webhook(WebhookCall { action: action.clone(), request: None }, deadline).await {
                     Ok(WebhookReply::Published { message, repeated }) => {
-                        return Ok(Taken::Event { message: message.id, is_duplicate: repeated });
+                        return Ok(AcceptedWebhook::Event { message: message.id, is_duplicate: repeated });
                     }
                     Ok(_) => Problem::unavailable("not applied: the upgrade has not reached this shard yet"),
                     Err(error) => Problem::from(error),
@@ -243,10 +253,10 @@ impl Reception<'_> {
             if problem.code == Code::OutcomeUnknown {
                 unknown = Some(problem.clone());
             }
-            if Instant::now() + STORE_AGAIN_AFTER >= deadline {
+            if Instant::now() + STORE_RETRY_BACKOFF >= deadline {
                 return Err(unknown.unwrap_or(problem));
             }
-            sleep(STORE_AGAIN_AFTER).await;
+            sleep(STORE_RETRY_BACKOFF).await;
         }
     }
 }

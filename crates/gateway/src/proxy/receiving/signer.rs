@@ -16,16 +16,16 @@ use subtle::ConstantTimeEq;
 
 /// A route's scheme and decrypted secrets, for verifying and signing webhooks. `secrets` and `keys` have the same
 /// order.
-pub(super) struct Signer<'s> {
+pub(super) struct RouteSigner<'s> {
     pub scheme: Cow<'static, Scheme>,
     pub secrets: Vec<Bytes>,
     pub keys: Vec<hmac::Key>,
-    pub fingerprints: Fingerprints<'s>,
+    pub fingerprints: SecretFingerprints<'s>,
 }
 
 /// A route's secrets and their rotation history. Each secret is identified by a fingerprint, which stays the same when
 /// it is re-encrypted.
-pub struct Fingerprints<'s> {
+pub struct SecretFingerprints<'s> {
     pub present: Vec<u32>,
     /// Pairs of a secret and its successor. The first may have been removed from the route, but the second is present.
     pub successors: Vec<(u32, u32)>,
@@ -35,7 +35,7 @@ pub struct Fingerprints<'s> {
     candidates: Cow<'s, [(u32, SuccessorCandidates)]>,
 }
 
-pub fn reveal(vault: &Vault, secret: &SealedSecret) -> Result<Bytes, String> {
+pub fn decrypt_secret(vault: &Vault, secret: &SealedSecret) -> Result<Bytes, String> {
     vault
         .open(SecretPurpose::Receiving, secret)
         .map_err(|why| format!("a secret of the route can't be decrypted: {why}"))
@@ -45,14 +45,19 @@ pub(super) fn hash_secret(gates: &Gates) -> &HashSecret {
     &gates.head.as_ref().expect("there is a gate").secret
 }
 
-impl<'s> Signer<'s> {
+impl<'s> RouteSigner<'s> {
     /// Decrypts the route's secrets and loads its scheme. The error says why this node can't use the route.
-    pub(super) fn of(spec: &'s ReceiveSpec, vault: &Vault, gates: &Gates) -> Result<Signer<'s>, String> {
+    pub(super) fn of(spec: &'s ReceiveSpec, vault: &Vault, gates: &Gates) -> Result<RouteSigner<'s>, String> {
         let scheme = Scheme::of(&spec.signed_by).map_err(|why| format!("the route's provider or scheme {why}"))?;
-        let secrets = reveal_all(spec, vault)?;
+        let secrets = decrypt_secrets(spec, vault)?;
         let keys = secrets.iter().map(|secret| scheme.key(secret)).collect::<Result<_, _>>();
         let keys = keys.map_err(|why| format!("a secret of the route {why}"))?;
-        Ok(Signer { scheme, keys, fingerprints: Fingerprints::new(spec, &secrets, hash_secret(gates)), secrets })
+        Ok(RouteSigner {
+            scheme,
+            keys,
+            fingerprints: SecretFingerprints::new(spec, &secrets, hash_secret(gates)),
+            secrets,
+        })
     }
 
     /// Returns the index of the secret that equals `token`.
@@ -62,19 +67,19 @@ impl<'s> Signer<'s> {
     }
 }
 
-fn reveal_all(spec: &ReceiveSpec, vault: &Vault) -> Result<Vec<Bytes>, String> {
-    spec.secrets.iter().map(|secret| reveal(vault, secret)).collect()
+fn decrypt_secrets(spec: &ReceiveSpec, vault: &Vault) -> Result<Vec<Bytes>, String> {
+    spec.secrets.iter().map(|secret| decrypt_secret(vault, secret)).collect()
 }
 
-impl<'s> Fingerprints<'s> {
+impl<'s> SecretFingerprints<'s> {
     /// Computes the fingerprints of a route's secrets, or returns `None` if this node can't decrypt them.
-    pub fn of(spec: &ReceiveSpec, vault: &Vault, key: &HashSecret) -> Option<Fingerprints<'static>> {
-        let Fingerprints { present, successors, implied, candidates } =
-            Fingerprints::new(spec, &reveal_all(spec, vault).ok()?, key);
-        Some(Fingerprints { present, successors, implied, candidates: candidates.into_owned().into() })
+    pub fn of(spec: &ReceiveSpec, vault: &Vault, key: &HashSecret) -> Option<SecretFingerprints<'static>> {
+        let SecretFingerprints { present, successors, implied, candidates } =
+            SecretFingerprints::new(spec, &decrypt_secrets(spec, vault).ok()?, key);
+        Some(SecretFingerprints { present, successors, implied, candidates: candidates.into_owned().into() })
     }
 
-    fn new(spec: &'s ReceiveSpec, secrets: &[Bytes], key: &HashSecret) -> Fingerprints<'s> {
+    fn new(spec: &'s ReceiveSpec, secrets: &[Bytes], key: &HashSecret) -> SecretFingerprints<'s> {
         let fingerprint = |secret| u32::from_str_radix(&key.hash(secret)[..8], 16).expect("it is hexadecimal");
         let present: Vec<u32> = secrets.iter().map(fingerprint).collect();
         let named = spec.succession.named.iter().filter_map(|(secret, next)| Some((*present.get(*secret)?, *next)));
@@ -83,22 +88,23 @@ impl<'s> Fingerprints<'s> {
         let (implied, successors) = all
             .filter_map(|(secret, next)| Some((secret, *present.get(next)?)))
             .partition(|(secret, _)| !present.contains(secret) && is_lost(secret));
-        Fingerprints { present, successors, implied, candidates: Cow::Borrowed(&spec.succession.candidates) }
+        SecretFingerprints { present, successors, implied, candidates: Cow::Borrowed(&spec.succession.candidates) }
     }
 
     /// Returns a secret, its successor, the successor of that, and so on.
-    pub fn line(&self, secret: u32) -> impl Iterator<Item = u32> {
+    pub fn successor_chain(&self, secret: u32) -> impl Iterator<Item = u32> {
         let next = |secret: &u32| self.successors.iter().find(|(known, _)| known == secret).map(|(_, next)| *next);
         iter::successors(Some(secret), next).take(SECRETS_MAX + 1)
     }
 
-    pub fn number_of(&self, secret: u32) -> Option<usize> {
+    pub fn index_of(&self, secret: u32) -> Option<usize> {
         self.present.iter().position(|present| *present == secret)
     }
 
     /// Returns the last successor of a secret, named or implied, which identifies its subscriber.
     pub fn subscriber_of(&self, secret: u32) -> Option<u32> {
-        self.line(self.implied.iter().find(|(known, _)| *known == secret).map_or(secret, |(_, next)| *next)).last()
+        self.successor_chain(self.implied.iter().find(|(known, _)| *known == secret).map_or(secret, |(_, next)| *next))
+            .last()
     }
 
     /// Returns the other secrets that have the same last successor as one of `secrets`.
@@ -114,11 +120,11 @@ impl<'s> Fingerprints<'s> {
     /// Returns the indexes of the route's secrets that sign in place of `secrets`: the last successor of each, or the
     /// secret itself if it has none.
     pub(super) fn signing_for(&self, secrets: &[u32]) -> Vec<usize> {
-        unique(secrets.iter().filter_map(|secret| self.number_of(self.line(*secret).last()?)))
+        unique(secrets.iter().filter_map(|secret| self.index_of(self.successor_chain(*secret).last()?)))
     }
 
     /// Returns the number of subscribers, which is the number of secrets without a successor.
-    pub fn subscribers(&self) -> usize {
+    pub fn subscriber_count(&self) -> usize {
         self.signing_for(&self.present).len()
     }
 
@@ -133,7 +139,7 @@ impl<'s> Fingerprints<'s> {
     pub fn candidates(&self, secret: u32) -> Option<SuccessorCandidates> {
         let entry = self.candidates.iter().find(|(known, _)| *known == secret).map(|(_, it)| it.clone());
         entry.or_else(|| {
-            self.number_of(secret).map(|_| SuccessorCandidates::Open(self.present.iter().copied().collect()))
+            self.index_of(secret).map(|_| SuccessorCandidates::Open(self.present.iter().copied().collect()))
         })
     }
 
@@ -159,7 +165,9 @@ impl<'s> Fingerprints<'s> {
 
     /// Returns the candidates that were added since the route had the `previous` secrets, or all of them if none was.
     pub(super) fn likeliest(&self, candidates: &[u32], previous: &[u32]) -> Vec<u32> {
-        let is_added = |secret: &u32| previous.iter().all(|it| self.line(*it).last() != self.line(*secret).last());
+        let is_added = |secret: &u32| {
+            previous.iter().all(|it| self.successor_chain(*it).last() != self.successor_chain(*secret).last())
+        };
         let (added, others): (Vec<_>, Vec<_>) = candidates.iter().copied().partition(is_added);
         if added.is_empty() { others } else { added }
     }
@@ -190,7 +198,7 @@ mod tests {
 
     #[test]
     fn the_last_successor_signs_and_all_that_lead_to_it_are_related() {
-        let route = Fingerprints {
+        let route = SecretFingerprints {
             present: vec![10, 20, 30, 40],
             successors: vec![(20, 30), (30, 40), (5, 20)],
             implied: Vec::new(),
@@ -205,7 +213,7 @@ mod tests {
     fn the_substitutes_of_a_lost_secret_are_the_added_ones_or_else_all_in_turn() {
         let path = onceward_core::gates::PathPattern::parse("/").unwrap();
         let then = RouteAtArrival { path, secrets: vec![10, 20], verified_by: vec![20] };
-        let with = |present: &[u32]| Fingerprints {
+        let with = |present: &[u32]| SecretFingerprints {
             present: present.to_vec(),
             successors: Vec::new(),
             implied: Vec::new(),

@@ -16,13 +16,13 @@ use onceward_schemes::{scheme::Signed, signature::BODY_HASH};
 use percent_encoding::percent_decode_str;
 use serde::Serialize;
 
-use super::{Reception, signer::Signer};
+use super::{IncomingWebhook, signer::RouteSigner};
 use crate::proxy::request_context::host_of;
 
-impl Reception<'_> {
+impl IncomingWebhook<'_> {
     pub(super) fn subscriber(
         &self,
-        Signer { scheme, fingerprints, .. }: &Signer,
+        RouteSigner { scheme, fingerprints, .. }: &RouteSigner,
         (id, event_type): (&Name, &Option<String>),
         request: &ReceivedRequest,
         verified_by: &[u32],

@@ -3,7 +3,7 @@
 
 use serde_json::Value;
 
-use super::edited::Edit;
+use super::edited_body::BodyEditor;
 use crate::bounds::USAGE_TEXT_BYTES_MAX;
 
 #[derive(Default)]
@@ -16,7 +16,7 @@ pub struct UsageFilter {
     has_dropped: bool,
 }
 
-impl Edit for UsageFilter {
+impl BodyEditor for UsageFilter {
     fn edit(&mut self, chunk: &[u8], out: &mut Vec<u8>) {
         for &byte in chunk {
             let ends_crlf = std::mem::replace(&mut self.is_after_cr, byte == b'\r') && byte == b'\n';

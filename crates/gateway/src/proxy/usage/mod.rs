@@ -4,7 +4,7 @@
 //! only if the request asks for it. So [`request`] adds `stream_options.include_usage`, and [`events`] removes the
 //! extra usage event if the client didn't ask for it. Both edits are applied by an [`edited_body`].
 
-mod edited;
+mod edited_body;
 mod events;
 pub(super) mod reader;
 mod request;
@@ -18,12 +18,12 @@ use axum::{
     response::Response,
 };
 use bytes::Bytes;
-use edited::{Edit, Edited};
+use edited_body::{BodyEditor, EditedBody};
 use events::UsageFilter;
 pub use request::may_ask_for_background;
 use request::{GROWTH_BYTES_MAX, RequestEditor};
 
-use super::upstreams::CallError;
+use super::upstreams::UpstreamError;
 
 /// Adds `include_usage` to one request, and remembers whether it had to, so that the response can be filtered to match.
 /// The flag stays unset if the request couldn't be parsed.
@@ -40,21 +40,21 @@ impl UsageInjector {
 
     /// Adds the option to a streaming body. The length has to be sent first, so the largest possible one is declared
     /// and the body is padded with spaces.
-    pub fn in_passing(&self, body: Body) -> Body {
+    pub fn edit_streaming(&self, body: Body) -> Body {
         let length = body.size_hint().exact().map(|length| length + GROWTH_BYTES_MAX as u64);
-        Body::new(Edited::new(body, RequestEditor::new(self.0.clone()), length))
+        Body::new(EditedBody::new(body, RequestEditor::new(self.0.clone()), length))
     }
 
     /// Removes the usage event from the response if the client didn't ask for it. Fails if the response is a stream but
     /// the request couldn't be parsed.
-    pub fn answer(&self, mut answer: Response) -> Result<Response, CallError> {
+    pub fn answer(&self, mut answer: Response) -> Result<Response, UpstreamError> {
         let kind = answer.headers().get(header::CONTENT_TYPE).map(|kind| kind.as_bytes().to_ascii_lowercase());
         match self.0.get() {
             Some(true) if answer.status().is_success() => {
                 answer.headers_mut().remove(header::CONTENT_LENGTH);
-                Ok(answer.map(|body| Body::new(Edited::new(body, UsageFilter::default(), None))))
+                Ok(answer.map(|body| Body::new(EditedBody::new(body, UsageFilter::default(), None))))
             }
-            None if kind.is_some_and(|kind| kind.starts_with(b"text/event-stream")) => Err(CallError::Unmetered),
+            None if kind.is_some_and(|kind| kind.starts_with(b"text/event-stream")) => Err(UpstreamError::Unmetered),
             _ => Ok(answer),
         }
     }
@@ -85,7 +85,7 @@ mod tests {
         let whole = (read(&asked.edit_buffered(text.to_owned().into())), asked.0.get().copied());
         for body in [in_chunks(text, 1), in_chunks(text, 7), Body::from(text.to_owned())] {
             let asked = UsageInjector::default();
-            let body = asked.in_passing(body);
+            let body = asked.edit_streaming(body);
             let (length, sent) = (body.size_hint().exact(), text_of(body).await);
             assert!(length.is_none_or(|length| length == sent.len() as u64), "{text}");
             assert_eq!((read(sent.as_bytes()), asked.0.get().copied()), whole, "{text}");

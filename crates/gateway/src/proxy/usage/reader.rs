@@ -7,8 +7,8 @@
 
 use onceward_core::{gates::CostSource, limits::bounds::BURST_MAX};
 
-use super::scanner::{ScanEvent, Scanner, Value};
-use crate::bounds::TOKEN_BYTES;
+use super::scanner::{JsonScanner, ScanEvent, ScannedValue};
+use crate::bounds::BYTES_PER_LLM_TOKEN;
 
 /// The usage fields of each provider. A call's cost is the sum of its provider's fields.
 const FIELDS: [(CostSource, &[u8]); 6] = [
@@ -27,7 +27,7 @@ const DATA: &[u8] = b"data:";
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Reading {
+pub enum ReportedCost {
     #[default]
     Missing,
     Cost(u64),
@@ -35,22 +35,22 @@ pub enum Reading {
     Invalid,
 }
 
-impl Reading {
-    pub fn of(number: &[u8]) -> Reading {
+impl ReportedCost {
+    pub fn of(number: &[u8]) -> ReportedCost {
         let digits = number.strip_suffix(b".0").unwrap_or(number);
         let digits = str::from_utf8(digits).ok().filter(|text| text.bytes().all(|byte| byte.is_ascii_digit()));
-        digits.and_then(|text| text.parse().ok()).map_or(Reading::Invalid, Reading::bounded)
+        digits.and_then(|text| text.parse().ok()).map_or(ReportedCost::Invalid, ReportedCost::bounded)
     }
 
-    fn bounded(cost: u64) -> Reading {
-        if cost <= BURST_MAX { Reading::Cost(cost) } else { Reading::Invalid }
+    fn bounded(cost: u64) -> ReportedCost {
+        if cost <= BURST_MAX { ReportedCost::Cost(cost) } else { ReportedCost::Invalid }
     }
 
-    fn plus(self, other: Reading) -> Reading {
+    fn plus(self, other: ReportedCost) -> ReportedCost {
         match (self, other) {
-            (Reading::Missing, reading) | (reading, Reading::Missing) => reading,
-            (Reading::Cost(one), Reading::Cost(other)) => Reading::bounded(one + other),
-            _ => Reading::Invalid,
+            (ReportedCost::Missing, reading) | (reading, ReportedCost::Missing) => reading,
+            (ReportedCost::Cost(one), ReportedCost::Cost(other)) => ReportedCost::bounded(one + other),
+            _ => ReportedCost::Invalid,
         }
     }
 }
@@ -59,19 +59,19 @@ impl Reading {
 pub struct UsageReader {
     state: ReaderState,
     is_after_cr: bool,
-    scanner: Scanner,
+    scanner: JsonScanner,
     /// The usage from the JSON objects that are complete.
-    complete: Said,
+    complete: UsageFields,
     /// Like `complete`, but including the object that is being read.
-    latest: Said,
+    latest: UsageFields,
     /// The scanner's counts of output bytes before the current object.
     written_before: [u64; 2],
 }
 
 #[derive(Clone, Copy, Default)]
-struct Said {
-    fields: [Reading; FIELDS.len()],
-    iterations: Reading,
+struct UsageFields {
+    fields: [ReportedCost; FIELDS.len()],
+    iterations: ReportedCost,
     is_last_event: bool,
     /// Whether a usage was just read, which covers all text so far.
     has_usage: bool,
@@ -98,21 +98,21 @@ impl UsageReader {
         self.complete.is_last_event && self.state != ReaderState::Json
     }
 
-    pub fn total(&self, source: CostSource) -> Reading {
+    pub fn total(&self, source: CostSource) -> ReportedCost {
         let fields = FIELDS.iter().zip(self.complete.fields).filter(|((of, _), _)| *of == source);
-        let total = fields.fold(Reading::Missing, |total, (_, reading)| total.plus(reading));
+        let total = fields.fold(ReportedCost::Missing, |total, (_, reading)| total.plus(reading));
         match (total, self.complete.iterations) {
             _ if source != CostSource::Anthropic => total,
-            (Reading::Cost(own), Reading::Cost(of_steps)) => Reading::Cost(own.max(of_steps)),
+            (ReportedCost::Cost(own), ReportedCost::Cost(of_steps)) => ReportedCost::Cost(own.max(of_steps)),
             (_, of_steps) => total.plus(of_steps),
         }
     }
 
     /// Estimates the tokens of the output text that no reported usage covers. It counts only deltas if there are any,
     /// because a Responses API stream repeats them in other fields.
-    pub fn unreported(&self) -> u64 {
+    pub fn unreported_tokens(&self) -> u64 {
         let written = if self.latest.is_error { self.written_before } else { self.scanner.written };
-        written.into_iter().find(|bytes| *bytes > 0).unwrap_or(0).div_ceil(TOKEN_BYTES)
+        written.into_iter().find(|bytes| *bytes > 0).unwrap_or(0).div_ceil(BYTES_PER_LLM_TOKEN)
     }
 
     pub fn has_last_event(&self) -> bool {
@@ -174,26 +174,27 @@ impl UsageReader {
     }
 }
 
-impl Said {
-    fn record_field(&mut self, names: &[&[u8]], value: Value<'_>) {
-        self.is_error |= matches!((names, value), ([b"type"], Value::Text(kind)) if ERRORS.contains(&kind));
+impl UsageFields {
+    fn record_field(&mut self, names: &[&[u8]], value: ScannedValue<'_>) {
+        self.is_error |= matches!((names, value), ([b"type"], ScannedValue::Text(kind)) if ERRORS.contains(&kind));
         let members = match (names, value) {
-            ([b"type"], Value::Text(kind)) => return self.is_last_event |= LAST_EVENTS.contains(&kind),
-            (_, Value::Word(b"null")) => return,
+            ([b"type"], ScannedValue::Text(kind)) => return self.is_last_event |= LAST_EVENTS.contains(&kind),
+            (_, ScannedValue::Word(b"null")) => return,
             ([b"usage" | b"usageMetadata", members @ ..] | [b"response" | b"message", b"usage", members @ ..], _) => {
                 members
             }
             _ => return,
         };
         let field = |name: &[u8]| FIELDS.iter().position(|(_, field)| *field == name);
-        let reading = if let Value::Word(number) = value { Reading::of(number) } else { Reading::Invalid };
+        let reading =
+            if let ScannedValue::Word(number) = value { ReportedCost::of(number) } else { ReportedCost::Invalid };
         match members {
-            [b"iterations"] => self.iterations = Reading::Missing,
+            [b"iterations"] => self.iterations = ReportedCost::Missing,
             [b"iterations", b"", name] if field(name).is_some_and(|at| FIELDS[at].0 == CostSource::Anthropic) => {
                 self.iterations = self.iterations.plus(reading);
             }
             [name] => field(name).into_iter().for_each(|at| {
-                (self.fields[at], self.has_usage) = (reading, reading != Reading::Invalid);
+                (self.fields[at], self.has_usage) = (reading, reading != ReportedCost::Invalid);
             }),
             _ => {}
         }
@@ -203,12 +204,12 @@ impl Said {
 #[cfg(test)]
 mod tests {
     use CostSource::{Anthropic, Gemini, OpenAi};
-    use Reading::{Cost, Invalid, Missing};
+    use ReportedCost::{Cost, Invalid, Missing};
 
     use super::*;
 
     /// Returns the total cost and whether the stream has ended. Asserts that both are the same for any chunking.
-    fn read(source: CostSource, text: &str) -> (Reading, bool) {
+    fn read(source: CostSource, text: &str) -> (ReportedCost, bool) {
         let in_chunks = |size: usize| {
             let mut reader = UsageReader::default();
             let ends: Vec<bool> = text.as_bytes().chunks(size).map(|chunk| reader.read(chunk)).collect();
@@ -280,7 +281,7 @@ mod tests {
         ] {
             let mut reader = UsageReader::default();
             reader.read(text.as_bytes());
-            assert_eq!(reader.unreported(), tokens, "{text}");
+            assert_eq!(reader.unreported_tokens(), tokens, "{text}");
         }
     }
 

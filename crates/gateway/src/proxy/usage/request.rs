@@ -10,7 +10,7 @@ use std::{
 
 use serde_json::value::RawValue;
 
-use super::edited::Edit;
+use super::edited_body::BodyEditor;
 use crate::bounds::USAGE_TEXT_BYTES_MAX;
 
 /// The most bytes by which editing can lengthen a request.
@@ -18,9 +18,9 @@ pub const GROWTH_BYTES_MAX: usize = 64;
 /// The longest field name that is buffered. No name of interest is longer, even with every letter escaped.
 const NAME_BYTES_MAX: usize = 128;
 /// The JSON values that count as false. Servers read any other value of a flag as true, or reject it.
-const FALSE: [&[u8]; 4] = [b"false", b"null", b"0", b"\"false\""];
+const FALSE_VALUES: [&[u8]; 4] = [b"false", b"null", b"0", b"\"false\""];
 /// The values of the unrelated `background` field of image requests.
-const OF_IMAGES: [&[u8]; 3] = [b"\"auto\"", b"\"opaque\"", b"\"transparent\""];
+const IMAGE_BACKGROUNDS: [&[u8]; 3] = [b"\"auto\"", b"\"opaque\"", b"\"transparent\""];
 
 pub struct RequestEditor {
     is_added: Arc<OnceLock<bool>>,
@@ -47,7 +47,7 @@ enum JsonPosition {
     Options,
     OtherMember,
     /// The object has ended, or the body is not a JSON object.
-    Behind,
+    Done,
 }
 
 /// Compares field names ignoring case as Go's decoder does, which also reads `ſ` as `s` and the Kelvin sign as `k`.
@@ -91,7 +91,7 @@ impl RequestEditor {
                 out.push(byte)
             }
             // A NUL byte indicates JSON in UTF-16, which is passed through unedited.
-            (JsonPosition::Start | JsonPosition::Behind, _) | (_, 0) => self.pass(JsonPosition::Behind, byte, out),
+            (JsonPosition::Start | JsonPosition::Done, _) | (_, 0) => self.pass(JsonPosition::Done, byte, out),
             (_, b',' | b'}') if is_structure && self.depth == 0 => self.end_member(byte == b'}', out),
             (JsonPosition::BeforeName, _) if byte.is_ascii_whitespace() => {}
             (JsonPosition::BeforeName | JsonPosition::Name, _) => self.read_name(byte, out),
@@ -141,8 +141,10 @@ impl RequestEditor {
         let held = std::mem::take(&mut self.held);
         let value = held.strip_prefix(b":").unwrap_or_default();
         match std::mem::replace(&mut self.position, JsonPosition::BeforeName) {
-            JsonPosition::Stream => self.is_stream |= !FALSE.contains(&value),
-            JsonPosition::Background => self.is_background |= !FALSE.contains(&value) && !OF_IMAGES.contains(&value),
+            JsonPosition::Stream => self.is_stream |= !FALSE_VALUES.contains(&value),
+            JsonPosition::Background => {
+                self.is_background |= !FALSE_VALUES.contains(&value) && !IMAGE_BACKGROUNDS.contains(&value)
+            }
             JsonPosition::Options => self.options = Some(value.to_vec()).filter(|_| held.len() <= USAGE_TEXT_BYTES_MAX),
             _ => {}
         }
@@ -156,7 +158,7 @@ impl RequestEditor {
             out.extend([&b"\"stream_options\":"[..], &options].concat());
         }
         self.is_added.get_or_init(|| is_added);
-        self.pass(JsonPosition::Behind, b'}', out);
+        self.pass(JsonPosition::Done, b'}', out);
     }
 }
 
@@ -170,7 +172,7 @@ fn with_usage(given: Option<&[u8]>) -> (Option<Vec<u8>>, bool) {
     (serde_json::to_vec(&options).ok(), !has_asked)
 }
 
-impl Edit for RequestEditor {
+impl BodyEditor for RequestEditor {
     fn edit(&mut self, chunk: &[u8], out: &mut Vec<u8>) {
         chunk.iter().for_each(|byte| self.read(*byte, out));
     }

@@ -8,19 +8,19 @@ const DEPTH_MAX: usize = 5;
 /// The longest name or value that is buffered. None of interest is longer.
 const TOKEN_BYTES_MAX: usize = 32;
 /// The names of the string fields that hold a model's output, at any depth.
-const TEXTS: [&[u8]; 8] =
+const OUTPUT_FIELDS: [&[u8]; 8] =
     [b"content", b"text", b"arguments", b"partial_json", b"thinking", b"reasoning", b"reasoning_content", b"refusal"];
 /// The top-level fields that describe an error, whose text may echo the prompt and isn't counted.
 const ERRORS: [&[u8]; 3] = [b"error", b"errors", b"detail"];
 
 #[derive(Default)]
-pub struct Scanner {
+pub struct JsonScanner {
     state: ScannerState,
     /// The number of open objects and arrays, not counting an outermost array.
     depth: usize,
     /// The name of the current field at each depth. It is empty inside an array.
-    names: [Token; DEPTH_MAX],
-    token: Token,
+    names: [JsonToken; DEPTH_MAX],
+    token: JsonToken,
     is_after_colon: bool,
     /// The index in `written` to which the current field's text is added, if any.
     counts_in: Option<usize>,
@@ -39,11 +39,11 @@ enum ScannerState {
 
 /// The raw bytes of a string or a bare word. It holds at most one byte more than the limit, which marks it as too long.
 #[derive(Clone, Default)]
-struct Token(Vec<u8>);
+struct JsonToken(Vec<u8>);
 
 pub enum ScanEvent<'s> {
     /// A field: the path of names that leads to it, and its value.
-    Member(&'s [&'s [u8]], Value<'s>),
+    Member(&'s [&'s [u8]], ScannedValue<'s>),
     /// A bare word outside of any object, such as `DONE`.
     Word(&'s [u8]),
     /// An outermost object is complete.
@@ -51,14 +51,14 @@ pub enum ScanEvent<'s> {
 }
 
 #[derive(Clone, Copy)]
-pub enum Value<'s> {
+pub enum ScannedValue<'s> {
     /// A number, `null`, `true` or `false`.
     Word(&'s [u8]),
     Text(&'s [u8]),
     Other,
 }
 
-impl Token {
+impl JsonToken {
     fn push(&mut self, byte: u8) {
         if self.0.len() <= TOKEN_BYTES_MAX {
             self.0.push(byte);
@@ -70,7 +70,7 @@ impl Token {
     }
 }
 
-impl Scanner {
+impl JsonScanner {
     /// Discards the incomplete object.
     pub fn reset(&mut self) {
         (self.state, self.depth, self.is_after_colon) = (ScannerState::Between, 0, false);
@@ -81,7 +81,7 @@ impl Scanner {
         self.count(byte);
         match (self.state, byte) {
             (ScannerState::Text, b'"') => {
-                self.emit(self.token.complete().map_or(Value::Other, Value::Text), found);
+                self.emit(self.token.complete().map_or(ScannedValue::Other, ScannedValue::Text), found);
                 (self.state, self.is_after_colon) = (ScannerState::Between, false);
             }
             (ScannerState::Text | ScannerState::Escape, _) => {
@@ -94,7 +94,7 @@ impl Scanner {
             }
             (ScannerState::Word, _) if is_in_word => self.token.push(byte),
             (ScannerState::Word, _) => {
-                self.emit(self.token.complete().map_or(Value::Other, Value::Word), found);
+                self.emit(self.token.complete().map_or(ScannedValue::Other, ScannedValue::Word), found);
                 (self.state, self.is_after_colon) = (ScannerState::Between, false);
                 self.read(byte, found);
             }
@@ -113,7 +113,9 @@ impl Scanner {
                 self.counts_in = None;
             }
             (ScannerState::Between, b':', _) if self.token.0 == b"delta" => self.counts_in = Some(0),
-            (ScannerState::Between, b':', _) => self.counts_in = TEXTS.contains(&&self.token.0[..]).then_some(1),
+            (ScannerState::Between, b':', _) => {
+                self.counts_in = OUTPUT_FIELDS.contains(&&self.token.0[..]).then_some(1)
+            }
             (ScannerState::Between, b',' | b'{' | b'[', _) => self.counts_in = None,
             (ScannerState::Text, b'"' | b'\\', _) | (ScannerState::Escape, b'u', _) => {}
             (ScannerState::Text | ScannerState::Escape, _, Some(at)) => self.written[at] += 1,
@@ -129,7 +131,7 @@ impl Scanner {
             }
             (b'[' | b']' | b'}' | b':', 0) => {}
             (b'{' | b'[', depth) => {
-                self.emit(Value::Other, found);
+                self.emit(ScannedValue::Other, found);
                 self.names.iter_mut().skip(depth).for_each(|name| name.0.clear());
                 (self.depth, self.is_after_colon) = (depth.saturating_add(1), false);
             }
@@ -147,13 +149,13 @@ impl Scanner {
         }
     }
 
-    fn emit(&self, value: Value<'_>, found: &mut impl FnMut(ScanEvent<'_>)) {
+    fn emit(&self, value: ScannedValue<'_>, found: &mut impl FnMut(ScanEvent<'_>)) {
         match value {
             _ if self.is_after_colon => {
                 let names = self.names.each_ref().map(|name| name.0.as_slice());
                 found(ScanEvent::Member(&names[..self.depth], value));
             }
-            Value::Word(word) if self.depth == 0 => found(ScanEvent::Word(word)),
+            ScannedValue::Word(word) if self.depth == 0 => found(ScanEvent::Word(word)),
             _ => {}
         }
     }
@@ -168,7 +170,7 @@ mod tests {
         for (start, filler) in
             [("{\"", "a"), ("{\"a\":\"", "\\\""), ("{\"a\":", "1"), ("{\"a\":", "["), ("", "{\"a\":")]
         {
-            let mut scanner = Scanner::default();
+            let mut scanner = JsonScanner::default();
             start.bytes().chain(filler.repeat(100_000).bytes()).for_each(|byte| scanner.read(byte, &mut |_| {}));
             let kept: usize = scanner.names.iter().chain([&scanner.token]).map(|token| token.0.capacity()).sum();
             assert!(kept <= 256, "{start}{filler}: {kept}");

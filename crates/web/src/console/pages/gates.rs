@@ -8,7 +8,7 @@ use onceward_core::{
 };
 use onceward_gateway::{
     api::gates::{explain::ExplanationBody, warnings},
-    proxy::traffic::{self, ByRoute, RouteId},
+    proxy::traffic::{self, CountsByRoute, RouteId},
 };
 
 use super::{inbox, policy_path, warning};
@@ -66,7 +66,7 @@ fn test(gates: &[Gate], form: &Form) -> Markup {
     }
 }
 
-fn routes(Gate { name, spec: gate, .. }: &Gate, last_hour: &ByRoute, reports: &[GatesReport]) -> Markup {
+fn routes(Gate { name, spec: gate, .. }: &Gate, last_hour: &CountsByRoute, reports: &[GatesReport]) -> Markup {
     let backlogs = || reports.iter().flat_map(|report| &report.backlogs).filter(|backlog| backlog.events > 0);
     let errors = |tone, count| html! { @if count > 0 { (badge(tone, number(count))) } @else { "0" } };
     html! {

@@ -5,7 +5,7 @@ use onceward_core::{
     gates::{ReceiveSpec, RouteSpec, SignedBy},
     webhooks::{AttemptView, Inbox, InboxView, ListPage, MessageId, MessageView, bounds::WAITING_COUNTED_MAX},
 };
-use onceward_gateway::proxy::receiving::inboxes::{Cause, Refusals};
+use onceward_gateway::proxy::receiving::inboxes::{RejectionCause, RejectionsByCause};
 
 use super::{GATES, warning};
 use crate::{
@@ -36,7 +36,7 @@ pub struct InboxPage<'p> {
     pub inbox: &'p Inbox,
     pub route: Option<(&'p RouteSpec, &'p ReceiveSpec)>,
     pub stored: Option<&'p InboxView>,
-    pub refusals: &'p Refusals,
+    pub refusals: &'p RejectionsByCause,
     pub events: &'p ListPage<Delivery>,
 }
 
@@ -67,11 +67,11 @@ impl InboxPage<'_> {
 
     fn refused(&self) -> Markup {
         let name = |cause| match cause {
-            Cause::Header => "Wrong header",
-            Cause::Secret => "Wrong secret",
-            Cause::Time => "Wrong time",
-            Cause::TooLarge => "Too large",
-            Cause::Failed => "Not stored",
+            RejectionCause::Header => "Wrong header",
+            RejectionCause::Secret => "Wrong secret",
+            RejectionCause::Time => "Wrong time",
+            RejectionCause::TooLarge => "Too large",
+            RejectionCause::Failed => "Not stored",
         };
         html! {
             table {

@@ -13,13 +13,13 @@ use crate::proxy::multipart;
 
 /// A request's fingerprint in both versions. Format 2 hashes only the method, target and body, and later formats add
 /// the gate. A record keeps its fingerprint across a format upgrade, so the other version is tried after a mismatch.
-pub struct Fingerprints {
+pub struct RequestFingerprints {
     /// The version for the cluster's current format, which a new record gets.
     pub current: String,
     pub other: String,
 }
 
-impl Fingerprints {
+impl RequestFingerprints {
     /// Computes both fingerprints. `overrides` are the methods named in the request's method override headers.
     pub fn of(
         gate: &Gate,
@@ -27,7 +27,7 @@ impl Fingerprints {
         request: &BufferedRequest,
         overrides: &[String],
         format: Format,
-    ) -> Fingerprints {
+    ) -> RequestFingerprints {
         let BufferedRequest { method, uri, headers, body } = request;
         let methods = overrides.iter().fold(Cow::Borrowed(method.as_str()), |all, it| format!("{all} {it}").into());
         let (method, target) = (methods.as_bytes(), uri.path_and_query().map_or("/", |target| target.as_str()));
@@ -43,8 +43,8 @@ impl Fingerprints {
             None => hash(head.chain([body.as_ref()])),
         };
         match format.has(Capability::GateOptions) {
-            true => Fingerprints { current: with_gate, other: of_format_2 },
-            false => Fingerprints { current: of_format_2, other: with_gate },
+            true => RequestFingerprints { current: with_gate, other: of_format_2 },
+            false => RequestFingerprints { current: of_format_2, other: with_gate },
         }
     }
 }

@@ -17,29 +17,29 @@ use tokio::time::{Instant, sleep};
 use super::unavailable;
 use crate::{
     Gateway,
-    bounds::{CALL_LEASE_MS, IDENTIFY_TIMEOUT, STORE_AGAIN_AFTER},
+    bounds::{CALL_LEASE_MS, IDENTIFY_TIMEOUT, STORE_RETRY_BACKOFF},
     proxy::{
         request_context::{RequestContext, check_limits},
         secret_id,
     },
 };
 
-pub struct Guess {
+pub struct UnknownKeyReservation {
     item: CheckItem,
     request_id: String,
 }
 
-impl Guess {
-    pub fn of(context: &RequestContext<'_>, spec: &IdentifySpec) -> Guess {
+impl UnknownKeyReservation {
+    pub fn of(context: &RequestContext<'_>, spec: &IdentifySpec) -> UnknownKeyReservation {
         let key = format!("identify:{}:{}", context.gate.name, network(context.sender.client));
         let mut item = CheckItem::new(Policy::name_of_rate(spec.unknown_rate), key, 1);
         item.options.lease_us = Some(CALL_LEASE_MS * 1_000);
-        Guess { item, request_id: secret_id() }
+        UnknownKeyReservation { item, request_id: secret_id() }
     }
 
     pub async fn admit(&self, gateway: &Gateway) -> Result<(), Problem> {
         let until = Instant::now() + Duration::from_millis(CALL_LEASE_MS);
-        while let Some(refused) = self.refusal(gateway).await? {
+        while let Some(refused) = self.try_reserve(gateway).await? {
             if !refused.usage.as_ref().is_some_and(|usage| usage.is_denied_by_reservations) {
                 let detail = "this address has sent too many unknown API keys; ask again later";
                 let retry_after_ms = refused.retry_after_us.map(|us| us.div_ceil(1_000));
@@ -48,13 +48,13 @@ impl Guess {
             if Instant::now() >= until {
                 return Err(unavailable());
             }
-            sleep(STORE_AGAIN_AFTER).await;
+            sleep(STORE_RETRY_BACKOFF).await;
         }
         Ok(())
     }
 
     /// Reserves a token, or returns the denial. It peeks first, so that a flood of guesses writes no log entries.
-    async fn refusal(&self, gateway: &Gateway) -> Result<Option<ItemResult>, Problem> {
+    async fn try_reserve(&self, gateway: &Gateway) -> Result<Option<ItemResult>, Problem> {
         for mode in [CheckMode::Peek, CheckMode::Enforce] {
             let answer = check_limits(gateway, mode, slice::from_ref(&self.item), Some(&self.request_id)).await;
             if let Some(refused) = answer.map_err(|_| unavailable())?.decision.results.pop_if(|it| !it.allowed) {
@@ -64,7 +64,7 @@ impl Guess {
         Ok(None)
     }
 
-    pub async fn end(self, gateway: Arc<Gateway>, is_unknown: bool) {
+    pub async fn settle(self, gateway: Arc<Gateway>, is_unknown: bool) {
         let action = LeaseAction::Settle { cost: (!is_unknown).then_some(0) };
         let items = vec![LeaseItem { policy: self.item.policy, key: self.item.key, action }];
         let command = LeaseCommand { request_id: self.request_id, items, by_tenant: false };

@@ -9,14 +9,14 @@ use axum::body::{Body, HttpBody};
 use bytes::Bytes;
 use hyper::body::{Frame, SizeHint};
 
-pub trait Edit: Unpin {
+pub trait BodyEditor: Unpin {
     fn edit(&mut self, chunk: &[u8], out: &mut Vec<u8>);
     /// Returns the bytes that the editor has held back. It is called at the end of the body.
     fn rest(&mut self) -> Vec<u8>;
 }
 
 /// A body whose chunks pass through a [`BodyEditor`]. Trailers are dropped.
-pub struct Edited<E> {
+pub struct EditedBody<E> {
     /// The source, or `None` once it has ended.
     body: Option<Body>,
     editor: E,
@@ -24,13 +24,13 @@ pub struct Edited<E> {
     length: Option<u64>,
 }
 
-impl<E> Edited<E> {
-    pub fn new(body: Body, editor: E, length: Option<u64>) -> Edited<E> {
-        Edited { body: Some(body), editor, length }
+impl<E> EditedBody<E> {
+    pub fn new(body: Body, editor: E, length: Option<u64>) -> EditedBody<E> {
+        EditedBody { body: Some(body), editor, length }
     }
 }
 
-impl<E: Edit> HttpBody for Edited<E> {
+impl<E: BodyEditor> HttpBody for EditedBody<E> {
     type Data = Bytes;
     type Error = axum::Error;
 
@@ -38,7 +38,7 @@ impl<E: Edit> HttpBody for Edited<E> {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
-        let (Edited { body, editor, length }, mut out) = (&mut *self, Vec::new());
+        let (EditedBody { body, editor, length }, mut out) = (&mut *self, Vec::new());
         while let Some(source) = body.as_mut().filter(|_| out.is_empty()) {
             match ready!(Pin::new(source).poll_frame(context)).transpose()? {
                 Some(frame) => frame.data_ref().into_iter().for_each(|chunk| editor.edit(chunk, &mut out)),

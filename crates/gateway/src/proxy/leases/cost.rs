@@ -10,18 +10,18 @@ use onceward_core::{
 use onceward_http::metrics::Metrics;
 use parking_lot::{Mutex, MutexGuard};
 
-use crate::proxy::usage::reader::{Reading, UsageReader};
+use crate::proxy::usage::reader::{ReportedCost, UsageReader};
 
 const COST: HeaderName = HeaderName::from_static("onceward-cost");
 
-pub struct Report {
+pub struct CostTracker {
     /// The checks whose counter has a lease, each with its limit.
     lines: Vec<(CheckItem, LimitSpec)>,
-    seen: Mutex<Seen>,
+    progress: Mutex<CallProgress>,
 }
 
 #[derive(Default)]
-pub struct Seen {
+pub struct CallProgress {
     /// Whether the upstream may have received the request.
     pub is_sent: bool,
     /// Whether the response was read to its end.
@@ -29,22 +29,25 @@ pub struct Seen {
     /// Whether the client disconnected and the gate did not read the rest of the response.
     pub is_cut_off: bool,
     status: Option<StatusCode>,
-    header: Reading,
+    header: ReportedCost,
     pub body: UsageReader,
 }
 
-impl Report {
-    pub fn new(items: &[CheckItem], limits: &[impl Borrow<LimitSpec>]) -> Report {
+impl CostTracker {
+    pub fn new(items: &[CheckItem], limits: &[impl Borrow<LimitSpec>]) -> CostTracker {
         let is_leased = |item: &CheckItem| {
             items.iter().any(|other| other.options.lease_us.is_some() && other.shares_counter_with(item))
         };
         let lines =
             items.iter().zip(limits.iter().map(Borrow::<LimitSpec>::borrow)).filter(|(item, _)| is_leased(item));
-        Report { lines: lines.map(|(item, limit)| (item.clone(), limit.clone())).collect(), seen: Mutex::default() }
+        CostTracker {
+            lines: lines.map(|(item, limit)| (item.clone(), limit.clone())).collect(),
+            progress: Mutex::default(),
+        }
     }
 
-    pub fn seen(&self) -> MutexGuard<'_, Seen> {
-        self.seen.lock()
+    pub fn progress(&self) -> MutexGuard<'_, CallProgress> {
+        self.progress.lock()
     }
 
     pub fn reads_body(&self) -> bool {
@@ -58,11 +61,11 @@ impl Report {
         record_outcome: impl Fn(&'static str),
         action: impl Fn(u64, bool) -> LeaseAction,
     ) -> Vec<LeaseItem> {
-        let seen = self.seen();
+        let progress = self.progress();
         let is_first = |at: usize, item| !self.lines[..at].iter().any(|(other, _)| other.shares_counter_with(item));
         let lease = |(first, _): &(CheckItem, LimitSpec)| {
             let lines = || self.lines.iter().filter(|(item, _)| item.shares_counter_with(first));
-            let cost: u64 = lines().map(|(item, limit)| seen.cost(item.cost, limit, &record_outcome)).sum();
+            let cost: u64 = lines().map(|(item, limit)| progress.cost(item.cost, limit, &record_outcome)).sum();
             let action = action(cost.min(BURST_MAX), lines().any(|(item, _)| item.options.expiry_cost.is_some()));
             LeaseItem { policy: first.policy.clone(), key: first.key.clone(), action }
         };
@@ -83,14 +86,14 @@ impl Report {
     }
 }
 
-impl Seen {
+impl CallProgress {
     pub fn record_head(&mut self, status: StatusCode, headers: &HeaderMap) {
         let mut costs = headers.get_all(COST).iter();
         self.status = Some(status);
         self.header = match (costs.next(), costs.next()) {
-            (None, _) => Reading::Missing,
-            (Some(cost), None) => Reading::of(cost.as_bytes()),
-            (Some(_), Some(_)) => Reading::Invalid,
+            (None, _) => ReportedCost::Missing,
+            (Some(cost), None) => ReportedCost::of(cost.as_bytes()),
+            (Some(_), Some(_)) => ReportedCost::Invalid,
         };
     }
 
@@ -108,16 +111,16 @@ impl Seen {
             Some(source) if self.status.is_some_and(|status| !status.is_success()) => {
                 (self.body.total(source), 0, self.is_complete)
             }
-            Some(source) => (self.body.total(source), self.body.unreported(), self.is_complete),
+            Some(source) => (self.body.total(source), self.body.unreported_tokens(), self.is_complete),
         };
         // Prompt and reasoning tokens appear only in the reported usage. So a call that was cut off costs at least its
         // estimate, or a client could avoid them by disconnecting.
         let least = if self.is_cut_off { estimate } else { limit.cost.min(estimate) };
         let (cost, outcome) = match (reading, is_final) {
-            (Reading::Cost(cost), true) if text == 0 || self.body.has_last_event() => (cost, "reported"),
-            (Reading::Cost(cost), _) => (least.max(cost + text), "interrupted"),
-            (Reading::Missing, true) => (least.max(text), "missing"),
-            (Reading::Invalid, true) => (least.max(text), "invalid"),
+            (ReportedCost::Cost(cost), true) if text == 0 || self.body.has_last_event() => (cost, "reported"),
+            (ReportedCost::Cost(cost), _) => (least.max(cost + text), "interrupted"),
+            (ReportedCost::Missing, true) => (least.max(text), "missing"),
+            (ReportedCost::Invalid, true) => (least.max(text), "invalid"),
             (_, false) => (least.max(text), "interrupted"),
         };
         record_outcome(outcome);

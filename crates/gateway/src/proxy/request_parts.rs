@@ -9,11 +9,11 @@ use onceward_http::client::{is_trusted, network, of_request};
 use onceward_settings::HttpSettings;
 use serde_json::Value;
 
-use super::{fields::Readings, multipart};
+use super::{fields::FieldValues, multipart};
 
 /// The IP addresses from which a request came.
 #[derive(Debug, Clone, Copy)]
-pub struct Sender {
+pub struct RequestSource {
     /// The address of the TCP peer.
     pub peer: IpAddr,
     /// The client's address: the peer's, or the one that a trusted proxy has forwarded.
@@ -21,10 +21,10 @@ pub struct Sender {
     pub is_trusted_proxy: bool,
 }
 
-impl Sender {
-    pub fn new(settings: &HttpSettings, peer: IpAddr, head: &Head) -> Sender {
+impl RequestSource {
+    pub fn new(settings: &HttpSettings, peer: IpAddr, head: &Head) -> RequestSource {
         let trusted = &settings.trusted_proxies.0;
-        Sender {
+        RequestSource {
             peer: peer.to_canonical(),
             client: of_request(trusted, peer, &head.headers),
             is_trusted_proxy: is_trusted(trusted, peer),
@@ -44,7 +44,7 @@ pub struct RequestParts<'r> {
 
 impl<'r> RequestParts<'r> {
     /// Wraps a request. `body` may be empty if no key template reads it.
-    pub fn new(head: &'r Head, sender: Sender, body: &'r [u8], claims: Option<&'r Value>) -> Self {
+    pub fn new(head: &'r Head, sender: RequestSource, body: &'r [u8], claims: Option<&'r Value>) -> Self {
         RequestParts {
             head,
             body,
@@ -91,7 +91,7 @@ impl<'r> RequestParts<'r> {
     }
 
     fn claim(&self, name: &str) -> Option<Cow<'_, str>> {
-        match nested(self.claims?, name)? {
+        match nested_claim(self.claims?, name)? {
             Value::String(text) => Some(Cow::Borrowed(text)),
             Value::Number(number) => Some(Cow::Owned(number.to_string())),
             Value::Bool(truth) => Some(Cow::Owned(truth.to_string())),
@@ -102,12 +102,13 @@ impl<'r> RequestParts<'r> {
 
 /// Looks up a claim by a dotted path. Claim names may contain dots themselves, like `https://example.com/org`, so every
 /// split is tried.
-fn nested<'v>(value: &'v Value, name: &str) -> Option<&'v Value> {
+fn nested_claim<'v>(value: &'v Value, name: &str) -> Option<&'v Value> {
     let member = |name: &str| match value {
         Value::Array(list) => list.get(name.parse::<usize>().ok()?),
         object => object.get(name),
     };
-    member(name).or_else(|| name.match_indices('.').find_map(|(at, _)| nested(member(&name[..at])?, &name[at + 1..])))
+    member(name)
+        .or_else(|| name.match_indices('.').find_map(|(at, _)| nested_claim(member(&name[..at])?, &name[at + 1..])))
 }
 
 impl RequestPartLookup for RequestParts<'_> {
@@ -131,11 +132,11 @@ impl RequestPartLookup for RequestParts<'_> {
 
     fn possible_values(&self, part: &KeyPart) -> Result<Vec<String>, &'static str> {
         let found = match part {
-            KeyPart::Query(name) => Readings::of_parameter(self.head, self.body, name),
-            KeyPart::Body(name) => Readings::of(self.head, self.body, name),
+            KeyPart::Query(name) => FieldValues::of_parameter(self.head, self.body, name),
+            KeyPart::Body(name) => FieldValues::of(self.head, self.body, name),
             _ => return Ok(Vec::new()),
         };
-        found.doubt.map_or(Ok(found.values), Err)
+        found.ambiguity.map_or(Ok(found.values), Err)
     }
 
     fn client(&self) -> &str {
@@ -166,7 +167,7 @@ mod tests {
             .header("cookie", "t=3; u=4");
         let (head, ()) = request.body(()).expect("valid").into_parts();
         let client = IpAddr::V4(Ipv4Addr::LOCALHOST);
-        let sender = Sender { peer: client, client, is_trusted_proxy: false };
+        let sender = RequestSource { peer: client, client, is_trusted_proxy: false };
         let claims = serde_json::json!({"sub": "ann", "n": 17, "list": [], "a.example/org": {"ids": [7]}});
         let parts = RequestParts::new(&head, sender, body.as_bytes(), Some(&claims));
         parts.value(part).map(|value| value.map(Cow::into_owned))

@@ -11,7 +11,7 @@ use utoipa::ToSchema;
 
 use super::{
     identify::IdentifyOut,
-    receive::{Masks, ReceiveOut},
+    receive::{ReceiveOut, SecretMasker},
 };
 use crate::proxy::jwt::keys::KeySet;
 
@@ -20,16 +20,16 @@ pub fn warnings(spec: &GateSpec) -> Vec<String> {
     let mut warnings = spec.warnings();
     if let Some(JwtSpec { keys: JwtKeys::Given(json), .. }) = &spec.jwt {
         let set = KeySet::parse(json.as_bytes()).unwrap_or_default();
-        let for_others = set.for_others.iter().map(|at| format!("keys[{at}] is not for signatures"));
+        let for_others = set.non_signing.iter().map(|at| format!("keys[{at}] is not for signatures"));
         warnings.extend(for_others.chain(set.unusable).map(|why| format!("jwt.jwks has a key that is skipped: {why}")));
     }
-    warnings.extend(exposed_identify(spec));
+    warnings.extend(exposed_identify_warning(spec));
     warnings
 }
 
 /// Returns a warning if clients can reach the `identify` URL through the gate. A server may have several host names, so
 /// an explicit port that matches is enough to count as the same server.
-fn exposed_identify(spec: &GateSpec) -> Option<String> {
+fn exposed_identify_warning(spec: &GateSpec) -> Option<String> {
     let url = Url::parse(&spec.options.identify.as_ref()?.url).ok()?;
     let is_same = |server: Url| server.port() == url.port() && (url.port().is_some() || server.host() == url.host());
     spec.servers().flat_map(Url::parse).any(is_same).then_some(())?;
@@ -162,7 +162,7 @@ pub struct KeyedOut {
 }
 
 impl GateAnswerBody {
-    pub fn new(gate: &onceward_core::system::Gate, masks: Masks<'_>, pending_nodes: Vec<u16>) -> GateAnswerBody {
+    pub fn new(gate: &onceward_core::system::Gate, masks: SecretMasker<'_>, pending_nodes: Vec<u16>) -> GateAnswerBody {
         let spec = gate.spec.clone();
         GateAnswerBody {
             name: gate.name.to_string(),
@@ -200,7 +200,7 @@ impl GateAnswerBody {
 }
 
 impl RouteOut {
-    fn new(route: RouteSpec, masks: Masks<'_>) -> RouteOut {
+    fn new(route: RouteSpec, masks: SecretMasker<'_>) -> RouteOut {
         let limit = |limit: LimitSpec| LimitOut {
             policy: limit.policy.to_string(),
             key: limit.key.into(),

@@ -25,7 +25,7 @@ pub struct ResponseBudget {
 }
 
 /// A reserved part of the [`ResponseBudget`], which is released on drop.
-pub struct Reservation {
+pub struct MemoryReservation {
     budget: Arc<ResponseBudget>,
     account_hash: u64,
     bytes: usize,
@@ -36,11 +36,11 @@ impl ResponseBudget {
         Arc::new(ResponseBudget { shares: Mutex::new(FairBudget::new(bytes as usize)), hasher: RandomState::new() })
     }
 
-    pub fn reserve(self: &Arc<Self>, account: &str) -> Option<Reservation> {
+    pub fn reserve(self: &Arc<Self>, account: &str) -> Option<MemoryReservation> {
         let (account_hash, mut shares) = (self.hasher.hash_one(account), self.shares());
         (shares.has_capacity(BODY_BYTES_MAX) && shares.may_take(account_hash, BODY_BYTES_MAX)).then(|| {
             shares.take(account_hash, BODY_BYTES_MAX);
-            Reservation { budget: self.clone(), account_hash, bytes: BODY_BYTES_MAX }
+            MemoryReservation { budget: self.clone(), account_hash, bytes: BODY_BYTES_MAX }
         })
     }
 
@@ -49,16 +49,16 @@ impl ResponseBudget {
     }
 }
 
-impl Drop for Reservation {
+impl Drop for MemoryReservation {
     fn drop(&mut self) {
         self.shrink_to(0);
     }
 }
 
-impl Reservation {
+impl MemoryReservation {
     /// Shrinks the reservation to the response's size, and ties it to the body's bytes. Tying it to the body wouldn't
     /// work, because hyper drops that long before it has written the bytes.
-    pub async fn spend_on(mut self, response: Response) -> Response {
+    pub async fn attach_to(mut self, response: Response) -> Response {
         let (head, body) = response.into_parts();
         let body = match body.size_hint().exact().map(|bytes| bytes as usize) {
             Some(..=BODY_BYTES_UNCOUNTED) => body,
@@ -67,7 +67,7 @@ impl Reservation {
                 // The whole body is in memory, so this neither waits nor fails nor copies.
                 Body::from(counted(body.collect().await.map(Collected::to_bytes).unwrap_or_default(), self))
             }
-            None => self.spend_on_stream(body),
+            None => self.attach_to_stream(body),
         };
         Response::from_parts(head, body)
     }
@@ -79,7 +79,7 @@ impl Reservation {
 
     /// Holds the reservation for the part of a stream that the gate may buffer. The rest is read only as fast as the
     /// client reads it.
-    fn spend_on_stream(self, body: Body) -> Body {
+    fn attach_to_stream(self, body: Body) -> Body {
         let (mut reserved, mut passed) = (Some(Arc::new(self)), 0);
         Body::new(body.map_frame(move |frame| {
             frame.map_data(|bytes| {
@@ -95,10 +95,10 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::proxy::keyed::relay::Relay;
+    use crate::proxy::idempotency::relay::BodyRelay;
 
     async fn spend(budget: &Arc<ResponseBudget>, body: Body) -> Body {
-        budget.reserve("ann").unwrap().spend_on(Response::new(body)).await.into_body()
+        budget.reserve("ann").unwrap().attach_to(Response::new(body)).await.into_body()
     }
 
     #[tokio::test]
@@ -114,7 +114,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_stream_counts_only_while_the_gate_reads_ahead() {
-        let (budget, (relay, body)) = (ResponseBudget::new(BODY_BYTES_MAX as u64), Relay::open());
+        let (budget, (relay, body)) = (ResponseBudget::new(BODY_BYTES_MAX as u64), BodyRelay::open());
         let mut body = spend(&budget, body).await;
         for is_counted in [true, true, false] {
             relay.send(Bytes::from(vec![0; 100_000]));

@@ -6,13 +6,13 @@ use onceward_api::webhooks::message;
 use onceward_core::webhooks::{GateEvent, Name, NewMessage};
 use sha2::{Digest, Sha256};
 
-use super::{KeyedRequest, hex, response::BufferedResponse};
+use super::{IdempotentRequest, hex, response::BufferedResponse};
 
 /// The response headers in which the upstream names an event's type and id. The response body is the payload.
 const EVENT: HeaderName = HeaderName::from_static("onceward-event");
 const EVENT_ID: HeaderName = HeaderName::from_static("onceward-event-id");
 
-impl KeyedRequest {
+impl IdempotentRequest {
     pub(super) fn event(&self, token: u64, response: &BufferedResponse) -> Option<GateEvent> {
         let event_type = String::from_utf8_lossy(response.headers.get(EVENT)?.as_bytes());
         let event_type: String = event_type.chars().take(256).collect();

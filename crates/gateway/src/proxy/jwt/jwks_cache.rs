@@ -21,7 +21,7 @@ use url::Url;
 use super::keys::KeySet;
 use crate::proxy::{
     connections::UpstreamResponse,
-    upstreams::{Target, Upstreams, request_to},
+    upstreams::{UpstreamClient, UpstreamTarget, request_to},
 };
 
 /// Keys are fetched again after this time, so that a key that was withdrawn stops working.
@@ -38,13 +38,13 @@ const REDIRECTS_MAX: usize = 5;
 const KEYS_BYTES_MAX: usize = 256 * 1024;
 const USER_AGENT: &str = concat!("onceward/", env!("CARGO_PKG_VERSION"));
 
-pub struct FetchedKeys {
-    upstreams: Arc<Upstreams>,
-    by_url: Mutex<HashMap<String, Arc<Source>>>,
+pub struct JwksCache {
+    upstreams: Arc<UpstreamClient>,
+    by_url: Mutex<HashMap<String, Arc<JwksEntry>>>,
 }
 
 #[derive(Default)]
-struct Source {
+struct JwksEntry {
     state: Mutex<LastFetch>,
     /// Held by the task that is fetching, so that only one fetch runs at a time.
     fetching: Arc<tokio::sync::Mutex<()>>,
@@ -59,7 +59,7 @@ struct LastFetch {
     has_failed: bool,
 }
 
-impl Source {
+impl JwksEntry {
     fn state(&self) -> LastFetch {
         self.state.lock().clone()
     }
@@ -71,16 +71,16 @@ impl LastFetch {
     }
 }
 
-impl FetchedKeys {
-    pub fn new(upstreams: Arc<Upstreams>) -> FetchedKeys {
-        FetchedKeys { upstreams, by_url: Mutex::default() }
+impl JwksCache {
+    pub fn new(upstreams: Arc<UpstreamClient>) -> JwksCache {
+        JwksCache { upstreams, by_url: Mutex::default() }
     }
 
     /// Returns the key set for a token with this header, fetching it if necessary. Returns `None` if the token's key is
     /// unknown and the set can't be fetched.
     pub async fn get(&self, url: &str, header: &Header) -> Option<Arc<KeySet>> {
         let source = self.by_url.lock().entry(url.to_owned()).or_default().clone();
-        let has_key = |state: &LastFetch| state.keys.fitting(header).next().is_some();
+        let has_key = |state: &LastFetch| state.keys.candidates_for(header).next().is_some();
         let state = source.state();
         if has_key(&state) {
             if state.is_due(FETCH_EVERY, UNKNOWN_KEY_BACKOFF)
@@ -101,7 +101,7 @@ impl FetchedKeys {
         (has_key(&state) || !state.has_failed).then_some(state.keys)
     }
 
-    fn spawn_fetch(&self, url: &str, source: Arc<Source>, fetching: OwnedMutexGuard<()>) -> JoinHandle<()> {
+    fn spawn_fetch(&self, url: &str, source: Arc<JwksEntry>, fetching: OwnedMutexGuard<()>) -> JoinHandle<()> {
         let (upstreams, url) = (self.upstreams.clone(), url.to_owned());
         tokio::spawn(async move {
             let fetched = timeout(FETCH_TIMEOUT, fetch(&upstreams, &url)).await;
@@ -119,7 +119,7 @@ impl FetchedKeys {
     }
 }
 
-async fn fetch(upstreams: &Upstreams, url: &str) -> Result<KeySet, String> {
+async fn fetch(upstreams: &UpstreamClient, url: &str) -> Result<KeySet, String> {
     let mut url = Url::parse(url).map_err(|error| error.to_string())?;
     for _ in 0..=REDIRECTS_MAX {
         let response = get(upstreams, &url).await?;
@@ -143,13 +143,13 @@ async fn fetch(upstreams: &Upstreams, url: &str) -> Result<KeySet, String> {
     Err(format!("the server redirects more than {REDIRECTS_MAX} times"))
 }
 
-async fn get(upstreams: &Upstreams, url: &Url) -> Result<UpstreamResponse, String> {
+async fn get(upstreams: &UpstreamClient, url: &Url) -> Result<UpstreamResponse, String> {
     let origin = url.origin().ascii_serialization();
     let server = upstreams.server(&origin).map_err(|why| format!("{origin} must be {why}"))?;
-    let target = Target { servers: vec![server], connect_timeout: FETCH_TIMEOUT, timeout: FETCH_TIMEOUT };
+    let target = UpstreamTarget { servers: vec![server], connect_timeout: FETCH_TIMEOUT, timeout: FETCH_TIMEOUT };
     let uri: Uri = url.as_str().parse().map_err(|_| "the URL is invalid")?;
     let headers = [(header::ACCEPT, "application/jwk-set+json, application/json"), (header::USER_AGENT, USER_AGENT)];
     let headers = HeaderMap::from_iter(headers.map(|(name, value)| (name, HeaderValue::from_static(value))));
-    let response = upstreams.pass(&target, request_to(&Method::GET, &uri, headers, Body::empty())).await;
+    let response = upstreams.send_pooled(&target, request_to(&Method::GET, &uri, headers, Body::empty())).await;
     response.map_err(|_| format!("{origin} can't be reached, or didn't answer"))
 }

@@ -18,7 +18,7 @@ const NO_GRPC: &str = "a gate does not pass gRPC on; put Envoy before the servic
 const GRPC_UNIMPLEMENTED: u16 = 12;
 
 #[derive(Serialize)]
-struct Refusal<'p> {
+struct GateErrorBody<'p> {
     #[serde(flatten)]
     problem: ProblemMembers<'p>,
     /// The only field that the SDKs of Stripe and OpenAI, and many like them, read.
@@ -34,7 +34,7 @@ struct SdkError<'p> {
 }
 
 /// Like [`respond`], but renders the body of a 429 from the gate's template, if it has one.
-pub fn respond_as(template: Option<&RefusalTemplate>, problem: Problem) -> Response {
+pub fn respond_with_template(template: Option<&RefusalTemplate>, problem: Problem) -> Response {
     let body = template.filter(|_| problem.code == Code::RateLimited).map(|template| {
         template.render(RefusalValues {
             policy: problem.limit.as_ref().map(|limit| limit.0.as_str()),
@@ -62,7 +62,7 @@ pub fn respond(problem: Problem) -> Response {
         _ => "invalid_request_error",
     };
     let error = SdkError { message: &problem.detail, kind, code: problem.code.as_str() };
-    let mut response = problem.respond_with(&Refusal { problem: problem.members(), error });
+    let mut response = problem.respond_with(&GateErrorBody { problem: problem.members(), error });
     let should_retry = match problem.code {
         // By default, these SDKs retry every 409.
         Code::Indeterminate | Code::AnswerNotKept => Some(false),
@@ -80,7 +80,7 @@ pub fn respond(problem: Problem) -> Response {
 
 /// Returns an error response if the request uses a protocol that gates don't forward: gRPC, or anything else over
 /// HTTP/2.
-pub fn of_protocol<B>(request: &Request<B>) -> Option<Response> {
+pub fn reject_unsupported_protocol<B>(request: &Request<B>) -> Option<Response> {
     let is_http2 = request.version() == Version::HTTP_2;
     if !is_grpc(request.headers()) {
         let status = StatusCode::HTTP_VERSION_NOT_SUPPORTED;

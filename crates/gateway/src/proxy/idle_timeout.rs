@@ -15,18 +15,19 @@ use tokio::time::{Instant, Sleep, sleep, sleep_until};
 
 /// The time at which a chunk of the request body was last sent.
 #[derive(Clone)]
-pub struct Moved(Arc<Mutex<Instant>>);
+pub struct UploadProgress(Arc<Mutex<Instant>>);
 
-impl Moved {
+impl UploadProgress {
     /// Wraps `body` so that the returned tracker records when each chunk is read.
-    pub fn watch(body: Body) -> (Moved, Body) {
-        let moved = Moved(Arc::new(Mutex::new(Instant::now())));
-        let body = if body.is_end_stream() { body } else { Body::new(Watched { body, moved: moved.clone() }) };
-        (moved, body)
+    pub fn watch(body: Body) -> (UploadProgress, Body) {
+        let progress = UploadProgress(Arc::new(Mutex::new(Instant::now())));
+        let body =
+            if body.is_end_stream() { body } else { Body::new(TrackedBody { body, progress: progress.clone() }) };
+        (progress, body)
     }
 
     /// Completes once no chunk has been sent for `timeout`, counted from this call at the earliest.
-    pub async fn silence(&self, timeout: Duration) {
+    pub async fn idle_for(&self, timeout: Duration) {
         let begun = Instant::now();
         loop {
             let until = begun.max(*self.0.lock()) + timeout;
@@ -38,12 +39,12 @@ impl Moved {
     }
 }
 
-struct Watched {
+struct TrackedBody {
     body: Body,
-    moved: Moved,
+    progress: UploadProgress,
 }
 
-impl HttpBody for Watched {
+impl HttpBody for TrackedBody {
     type Data = Bytes;
     type Error = axum::Error;
 
@@ -52,7 +53,7 @@ impl HttpBody for Watched {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
         let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
-        *self.moved.0.lock() = Instant::now();
+        *self.progress.0.lock() = Instant::now();
         Poll::Ready(frame)
     }
 
@@ -66,20 +67,20 @@ impl HttpBody for Watched {
 }
 
 /// A response body that fails if the upstream sends nothing for `timeout`.
-pub struct Idling {
+pub struct IdleTimeoutBody {
     body: Body,
     timeout: Duration,
     /// The timer, which runs only while the reader waits for the upstream, so that a slow client doesn't trigger it.
     waiting: Option<Pin<Box<Sleep>>>,
 }
 
-impl Idling {
-    pub fn limit(body: Body, timeout: Duration) -> Body {
-        Body::new(Idling { body, timeout, waiting: None })
+impl IdleTimeoutBody {
+    pub fn wrap(body: Body, timeout: Duration) -> Body {
+        Body::new(IdleTimeoutBody { body, timeout, waiting: None })
     }
 }
 
-impl HttpBody for Idling {
+impl HttpBody for IdleTimeoutBody {
     type Data = Bytes;
     type Error = axum::Error;
 
@@ -87,7 +88,7 @@ impl HttpBody for Idling {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
-        let Idling { body, timeout, waiting } = &mut *self;
+        let IdleTimeoutBody { body, timeout, waiting } = &mut *self;
         if let Poll::Ready(frame) = Pin::new(body).poll_frame(context) {
             *waiting = None;
             return Poll::Ready(frame);
@@ -121,11 +122,11 @@ mod tests {
             sleep(MINUTE / 2).await;
             (sent < 5).then(|| (Ok::<_, std::io::Error>(Bytes::from_static(b"x")), sent + 1))
         });
-        let (moved, body) = Moved::watch(Body::from_stream(slow));
+        let (progress, body) = UploadProgress::watch(Body::from_stream(slow));
         let sending = tokio::spawn(body.collect());
         // The upload lasts two and a half times the timeout, and then stalls.
-        assert!(timeout(MINUTE * 3, moved.silence(MINUTE)).await.is_err());
-        assert!(timeout(MINUTE * 2, moved.silence(MINUTE)).await.is_ok());
+        assert!(timeout(MINUTE * 3, progress.idle_for(MINUTE)).await.is_err());
+        assert!(timeout(MINUTE * 2, progress.idle_for(MINUTE)).await.is_ok());
         assert_eq!(sending.await.expect("no panic").expect("no error").to_bytes().len(), 5);
     }
 }

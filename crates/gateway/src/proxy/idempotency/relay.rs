@@ -12,36 +12,36 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 /// The sending half of a streamed response body. The channel is unbounded, so the caller must limit what it sends. If
 /// it is dropped before [`BodyRelay::end`], the client's response is aborted.
-pub struct Relay(UnboundedSender<Relayed>);
+pub struct BodyRelay(UnboundedSender<RelayItem>);
 
-enum Relayed {
+enum RelayItem {
     Chunk(Bytes),
     Rest(Body),
 }
 
-struct Reader {
-    relayed: UnboundedReceiver<Relayed>,
+struct RelayedBody {
+    relayed: UnboundedReceiver<RelayItem>,
     rest: Option<Body>,
 }
 
-impl Relay {
-    pub fn open() -> (Relay, Body) {
+impl BodyRelay {
+    pub fn open() -> (BodyRelay, Body) {
         let (sender, relayed) = unbounded_channel();
-        (Relay(sender), Body::new(Reader { relayed, rest: None }))
+        (BodyRelay(sender), Body::new(RelayedBody { relayed, rest: None }))
     }
 
     pub fn send(&self, chunk: Bytes) {
         // Sending fails only if the client has disconnected.
-        let _ = self.0.send(Relayed::Chunk(chunk));
+        let _ = self.0.send(RelayItem::Chunk(chunk));
     }
 
     /// Ends the relayed part. The client then reads `rest` directly.
     pub fn end(self, rest: Body) {
-        let _ = self.0.send(Relayed::Rest(rest));
+        let _ = self.0.send(RelayItem::Rest(rest));
     }
 }
 
-impl HttpBody for Reader {
+impl HttpBody for RelayedBody {
     type Data = Bytes;
     type Error = axum::Error;
 
@@ -54,8 +54,8 @@ impl HttpBody for Reader {
                 return Pin::new(rest).poll_frame(context);
             }
             match ready!(self.relayed.poll_recv(context)) {
-                Some(Relayed::Chunk(chunk)) => return Poll::Ready(Some(Ok(Frame::data(chunk)))),
-                Some(Relayed::Rest(rest)) => self.rest = Some(rest),
+                Some(RelayItem::Chunk(chunk)) => return Poll::Ready(Some(Ok(Frame::data(chunk)))),
+                Some(RelayItem::Rest(rest)) => self.rest = Some(rest),
                 None => return Poll::Ready(Some(Err(axum::Error::new("the response was not stored")))),
             }
         }

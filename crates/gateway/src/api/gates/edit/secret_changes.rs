@@ -5,63 +5,66 @@ use std::collections::BTreeSet;
 
 use onceward_core::gates::SuccessorCandidates;
 
-use super::{Link, Route, Written};
+use super::{EditedRoute, InboxRoute, RouteLink};
 
-pub(super) struct Change<'r> {
-    pub link: Link<'r>,
-    pub own: &'r Written<'r>,
-    pub all: &'r [Written<'r>],
+pub(super) struct SecretChanges<'r> {
+    pub link: RouteLink<'r>,
+    pub own: &'r EditedRoute<'r>,
+    pub all: &'r [EditedRoute<'r>],
 }
 
-impl Change<'_> {
-    fn others(&self) -> impl Iterator<Item = &Written<'_>> {
+impl SecretChanges<'_> {
+    fn others(&self) -> impl Iterator<Item = &EditedRoute<'_>> {
         self.all.iter().filter(|other| other.route.number != self.link.to.number)
     }
 
     /// Returns the other written routes that inherit some of the stored route's events.
-    fn parts(&self) -> impl Iterator<Item = &Written<'_>> {
+    fn other_heirs(&self) -> impl Iterator<Item = &EditedRoute<'_>> {
         self.others().filter(|other| other.links.contains_key(&self.link.from.number))
     }
 
     /// Returns the other written routes that newly get this secret in the edit.
-    fn takers(&self, secret: u32) -> impl Iterator<Item = &Route> {
-        let had_it = move |link: &Link| link.from.number != self.link.from.number && link.from.has(secret);
+    fn new_holders(&self, secret: u32) -> impl Iterator<Item = &InboxRoute> {
+        let had_it = move |link: &RouteLink| link.from.number != self.link.from.number && link.from.has(secret);
         self.others().filter(move |it| it.route.has(secret) && !it.links.values().any(had_it)).map(|it| it.route)
     }
 
     /// Returns whether the edit removes a secret of the stored route in a way that is not a rotation, because the
     /// secret may belong to another handler.
     fn splits_off(&self, secret: u32) -> bool {
-        let Link { from, to, inherits_all: is_whole } = self.link;
+        let RouteLink { from, to, inherits_all: is_whole } = self.link;
         let has_no_candidate =
             self.own.added.is_empty() && from.secrets.candidates(secret).is_some_and(|it| it.is_empty());
-        !from.secrets.line(secret).any(|it| to.has(it))
-            && (!is_whole || has_no_candidate || self.takers(secret).next().is_some())
+        !from.secrets.successor_chain(secret).any(|it| to.has(it))
+            && (!is_whole || has_no_candidate || self.new_holders(secret).next().is_some())
     }
 
     /// Returns whether the edit only replaces a route's single secret, and the route keeps its path, inbox, provider
     /// and all its events.
     pub(super) fn replaces_only_secret(&self) -> bool {
-        let Link { from, to, .. } = self.link;
+        let RouteLink { from, to, .. } = self.link;
         let ([old], [new]) = (&from.secrets.present[..], &to.secrets.present[..]) else { return false };
         let is_same =
             (&from.path, &from.spec.inbox, &from.spec.signed_by) == (&to.path, &to.spec.inbox, &to.spec.signed_by);
-        is_same && old != new && self.parts().next().is_none() && !self.splits_off(*old)
+        is_same && old != new && self.other_heirs().next().is_none() && !self.splits_off(*old)
     }
 
     /// Returns `candidates` together with the route's added secrets, and the successors of both.
     fn with_added(&self, candidates: impl Iterator<Item = u32>) -> BTreeSet<u32> {
-        candidates.chain(self.own.added.iter().copied()).flat_map(|secret| self.link.to.secrets.line(secret)).collect()
+        candidates
+            .chain(self.own.added.iter().copied())
+            .flat_map(|secret| self.link.to.secrets.successor_chain(secret))
+            .collect()
     }
 
     /// Returns the secrets that may later replace one that the route still has. Returns `None` if the stored route has
     /// neither that secret nor a predecessor of it.
     pub(super) fn candidates_of_kept(&self, secret: u32) -> Option<SuccessorCandidates> {
-        let Link { from, to, inherits_all: is_whole } = self.link;
-        let leads_to_it = |it: &u32| to.secrets.line(*it).any(|next| next == secret);
+        let RouteLink { from, to, inherits_all: is_whole } = self.link;
+        let leads_to_it = |it: &u32| to.secrets.successor_chain(*it).any(|next| next == secret);
         let known = if from.has(secret) { secret } else { from.secrets.present.iter().copied().find(leads_to_it)? };
         // If another route is given the secret, only those that it gets too belong to the same subscriber.
-        let goes_with_it = |other| !is_whole || self.takers(known).all(|taker| other != known && taker.has(other));
+        let goes_with_it = |other| !is_whole || self.new_holders(known).all(|taker| other != known && taker.has(other));
         let before = from.secrets.candidates(known)?;
         Some(SuccessorCandidates::Open(self.with_added(before.secrets().filter(|it| to.has(*it) && goes_with_it(*it)))))
     }
@@ -69,9 +72,9 @@ impl Change<'_> {
     /// Returns the secrets that may sign in place of one that the route no longer has. Returns `None` if the stored
     /// route doesn't know that secret.
     pub(super) fn candidates_of_lost(&self, secret: u32) -> Option<SuccessorCandidates> {
-        let Link { from, to, inherits_all: is_whole } = self.link;
-        let last = from.secrets.line(secret).last()?;
-        let is_taken = || self.takers(last).next().is_some();
+        let RouteLink { from, to, inherits_all: is_whole } = self.link;
+        let last = from.secrets.successor_chain(secret).last()?;
+        let is_taken = || self.new_holders(last).next().is_some();
         let before = match from.secrets.candidates(last)? {
             _ if to.has(last) => return Some(SuccessorCandidates::Open([last].into())),
             SuccessorCandidates::Open(before) => before,
@@ -91,7 +94,7 @@ impl Change<'_> {
         }
         // A candidate that has moved away stays in the list, so that an older secret isn't used in its place.
         let has_left = |it: &u32| !to.has(*it) && (!from.has(*it) || self.splits_off(*it));
-        let divides = !is_whole || self.parts().next().is_some();
+        let divides = !is_whole || self.other_heirs().next().is_some();
         // If a candidate is being rotated, the added secrets replace that candidate, which has its own entry.
         let rotates_one = before.iter().any(|it| !to.has(*it) && !has_left(it));
         if (divides || rotates_one) && !is_removed_now && before.iter().any(has_left) {
@@ -99,7 +102,7 @@ impl Change<'_> {
         }
         let mut after = self.with_added(before.iter().copied().filter(|it| to.has(*it) || has_left(it)));
         if is_removed_now || before.iter().any(|it| !to.has(*it)) {
-            after.extend(self.parts().flat_map(|part| &part.added));
+            after.extend(self.other_heirs().flat_map(|part| &part.added));
         }
         // After routes are merged, the secret of one of them may serve all.
         if after.is_empty() {

@@ -19,14 +19,14 @@ use onceward_http::{
 };
 use tokio::time::{Instant, timeout_at};
 
-use super::relay::Relay;
+use super::relay::BodyRelay;
 use crate::{
-    bounds::{KEPT_HEADER_BYTES_MAX, STREAM_AFTER},
-    proxy::{cors, headers, upstreams::CallError},
+    bounds::{STORED_HEADER_BYTES_MAX, STREAM_AFTER},
+    proxy::{cors, headers, upstreams::UpstreamError},
 };
 
 /// The media types that clients read incrementally, as streams.
-const STREAMS: [&str; 6] = [
+const STREAM_MEDIA_TYPES: [&str; 6] = [
     "text/event-stream",
     "application/x-ndjson",
     "application/ndjson",
@@ -36,9 +36,9 @@ const STREAMS: [&str; 6] = [
 ];
 /// A marker header in a stored response whose real body and headers were too large to store. An upstream can't forge
 /// it, because `onceward-` headers are stripped.
-const NOT_KEPT: &str = "onceward-answer-not-kept";
+const NOT_STORED_MARKER: &str = "onceward-answer-not-kept";
 /// The response headers that are not stored for replay, because they apply to only one client or one moment.
-const FOR_NOW: [HeaderName; 7] = [
+const UNSTORED_HEADERS: [HeaderName; 7] = [
     header::SET_COOKIE,
     header::DATE,
     header::CONTENT_LENGTH,
@@ -61,20 +61,20 @@ pub struct BufferedResponse {
 impl BufferedResponse {
     /// Buffers the body, unless it turns out to be a stream or too large to store. A body of known length must arrive
     /// within `timeout`.
-    pub async fn read(response: Response, timeout: Duration) -> Result<BufferedResponse, CallError> {
+    pub async fn read(response: Response, timeout: Duration) -> Result<BufferedResponse, UpstreamError> {
         let (head, body) = response.into_parts();
         let length = body.size_hint().exact();
         let (has_length, read) =
             (length.is_some(), BytesMut::with_capacity(length.unwrap_or(0).min(BODY_BYTES_MAX as u64) as usize));
         let kind = head.headers.get(header::CONTENT_TYPE).and_then(|kind| kind.to_str().ok()).unwrap_or_default();
         let kind = kind.split(';').next().unwrap_or_default().trim();
-        let is_stream = !has_length && STREAMS.iter().any(|stream| kind.eq_ignore_ascii_case(stream));
+        let is_stream = !has_length && STREAM_MEDIA_TYPES.iter().any(|stream| kind.eq_ignore_ascii_case(stream));
         let mut answer = BufferedResponse { status: head.status, headers: head.headers, read, rest: Some(body) };
         if !is_stream {
             let until = Instant::now() + if has_length { timeout } else { STREAM_AFTER };
-            match timeout_at(until, answer.read_on(None)).await {
+            match timeout_at(until, answer.read_more(None)).await {
                 Ok(read) => read?,
-                Err(_) if has_length => return Err(CallError::Lost),
+                Err(_) if has_length => return Err(UpstreamError::OutcomeUnknown),
                 Err(_) => {}
             }
         }
@@ -82,7 +82,7 @@ impl BufferedResponse {
     }
 
     /// Reads until the body ends or is too large to store, and copies each chunk to `relay`.
-    async fn read_on(&mut self, relay: Option<&Relay>) -> Result<(), CallError> {
+    async fn read_more(&mut self, relay: Option<&BodyRelay>) -> Result<(), UpstreamError> {
         while self.read.len() <= BODY_BYTES_MAX
             && let Some(rest) = &mut self.rest
         {
@@ -91,7 +91,7 @@ impl BufferedResponse {
                 break;
             };
             // Trailers are not stored, so the first client doesn't get them either.
-            let Ok(chunk) = frame.map_err(|_| CallError::Lost)?.into_data() else { continue };
+            let Ok(chunk) = frame.map_err(|_| UpstreamError::OutcomeUnknown)?.into_data() else { continue };
             self.read.extend_from_slice(&chunk);
             if let Some(relay) = relay {
                 relay.send(chunk);
@@ -106,16 +106,16 @@ impl BufferedResponse {
     }
 
     /// Returns the response for the client, and the relay through which the rest of its body is sent.
-    pub fn begin_response(&self) -> (Relay, Response) {
-        let (relay, body) = Relay::open();
+    pub fn begin_response(&self) -> (BodyRelay, Response) {
+        let (relay, body) = BodyRelay::open();
         relay.send(Bytes::copy_from_slice(&self.read));
         (relay, response(self.status, self.headers.clone(), body))
     }
 
     /// Relays a stream to the client until it ends, or becomes too large or too long-running to store.
-    pub async fn follow(&mut self, relay: &Relay) -> Result<(), CallError> {
+    pub async fn relay_stream(&mut self, relay: &BodyRelay) -> Result<(), UpstreamError> {
         let until = Instant::now() + Duration::from_millis(CALL_MS_MAX);
-        timeout_at(until, self.read_on(Some(relay))).await.unwrap_or(Ok(()))
+        timeout_at(until, self.read_more(Some(relay))).await.unwrap_or(Ok(()))
     }
 
     /// Returns the unread rest of the body.
@@ -132,7 +132,7 @@ impl BufferedResponse {
     /// a marker.
     pub fn stored(&self) -> Stored {
         let status = self.status.as_u16();
-        let stored = self.complete_body().zip(kept_headers(&self.headers)).map(|(body, headers)| {
+        let stored = self.complete_body().zip(headers_to_store(&self.headers)).map(|(body, headers)| {
             let body = match String::from_utf8(body.to_vec()) {
                 Ok(text) => StoredBody::Text(text),
                 Err(binary) => StoredBody::Binary(binary.into_bytes().into()),
@@ -140,35 +140,35 @@ impl BufferedResponse {
             Stored { status, headers, body }
         });
         stored.unwrap_or_else(|| {
-            let marker = (NOT_KEPT.to_owned(), HeaderValues::One("true".to_owned()));
+            let marker = (NOT_STORED_MARKER.to_owned(), HeaderValues::One("true".to_owned()));
             Stored { status, headers: vec![marker], body: StoredBody::Text(String::new()) }
         })
     }
 }
 
 /// Returns the headers to store for replay, or `None` if they are too large.
-fn kept_headers(headers: &HeaderMap) -> Option<Vec<(String, HeaderValues)>> {
+fn headers_to_store(headers: &HeaderMap) -> Option<Vec<(String, HeaderValues)>> {
     let mut cleaned = headers.clone();
-    headers::to_client(&mut cleaned, StatusCode::OK);
+    headers::strip_for_client(&mut cleaned, StatusCode::OK);
     // Headers that aren't UTF-8 are in Latin-1 (RFC 9110, 5.5).
     let text = |value: &HeaderValue| match str::from_utf8(value.as_bytes()) {
         Ok(text) => text.to_owned(),
         Err(_) => value.as_bytes().iter().map(|byte| char::from(*byte)).collect(),
     };
-    let kept = cleaned.keys().filter(|name| !FOR_NOW.contains(name)).map(|name| {
+    let kept = cleaned.keys().filter(|name| !UNSTORED_HEADERS.contains(name)).map(|name| {
         let mut values: Vec<String> = cleaned.get_all(name).iter().map(text).collect();
         let values = if values.len() == 1 { HeaderValues::One(values.remove(0)) } else { HeaderValues::Many(values) };
         (name.as_str().to_owned(), values)
     });
     let kept: Vec<_> = kept.collect();
     let bytes = |(name, value): (&HeaderName, &HeaderValue)| name.as_str().len() + value.len();
-    let fits =
-        cleaned.iter().filter(|(name, _)| !FOR_NOW.contains(name)).map(bytes).sum::<usize>() <= KEPT_HEADER_BYTES_MAX;
+    let fits = cleaned.iter().filter(|(name, _)| !UNSTORED_HEADERS.contains(name)).map(bytes).sum::<usize>()
+        <= STORED_HEADER_BYTES_MAX;
     fits.then_some(kept)
 }
 
 fn response(status: StatusCode, mut headers: HeaderMap, body: Body) -> Response {
-    headers::to_client(&mut headers, status);
+    headers::strip_for_client(&mut headers, status);
     let mut response = Response::new(body);
     *response.status_mut() = status;
     *response.headers_mut() = headers;
@@ -188,10 +188,10 @@ impl From<BufferedResponse> for Response {
 
 /// Rebuilds a stored response for a retry with the request headers `retry`.
 pub fn replay(stored: Stored, retry: &HeaderMap) -> Result<Response, Problem> {
-    if stored.headers.iter().any(|(name, _)| name == NOT_KEPT) {
+    if stored.headers.iter().any(|(name, _)| name == NOT_STORED_MARKER) {
         let detail = format!(
             "the first request with this Idempotency-Key was answered with {}, but its answer was too large to keep: at most \
-             {BODY_BYTES_MAX} bytes of body are kept, and {KEPT_HEADER_BYTES_MAX} bytes of headers",
+             {BODY_BYTES_MAX} bytes of body are kept, and {STORED_HEADER_BYTES_MAX} bytes of headers",
             stored.status
         );
         return Err(Problem::new(Code::AnswerNotKept, detail));
@@ -209,8 +209,8 @@ pub fn replay(stored: Stored, retry: &HeaderMap) -> Result<Response, Problem> {
             headers.append(name.clone(), value);
         }
     }
-    headers::to_client(headers, StatusCode::OK);
-    cors::keep_for(retry, headers);
+    headers::strip_for_client(headers, StatusCode::OK);
+    cors::strip_for_other_origin(retry, headers);
     headers.remove(header::CONTENT_LENGTH);
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     headers.insert(REPLAYED, HeaderValue::from_static("true"));

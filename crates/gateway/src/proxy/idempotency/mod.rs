@@ -16,7 +16,7 @@ use axum::{
 };
 pub use budget::ResponseBudget;
 use bytes::Bytes;
-pub use fingerprint::Fingerprints;
+pub use fingerprint::RequestFingerprints;
 use onceward_core::{
     faults::{self, Fault},
     format::Capability,
@@ -37,18 +37,18 @@ use tracing::warn;
 
 use super::{
     headers,
+    idle_timeout::IdleTimeoutBody,
     leases::LeaseGuard,
-    silence::Idling,
-    upstreams::{CallError, Target, request_to},
+    upstreams::{UpstreamError, UpstreamTarget, request_to},
 };
 use crate::{
     Gateway,
-    bounds::{CALL_LEASE_MS, REPEAT_FOR, RETRY_WAIT_MS},
+    bounds::{CALL_LEASE_MS, RETRY_WAIT_MS, WRITE_RETRY_TIMEOUT},
 };
 
 /// The header with the attempt's fencing token. The upstream can store it with its writes, and recognise an earlier
 /// attempt by its smaller token.
-const TOKEN: HeaderName = HeaderName::from_static("onceward-token");
+const FENCING_TOKEN: HeaderName = HeaderName::from_static("onceward-token");
 
 const DEADLINE: Duration = Duration::from_millis(DEADLINE_MS_MAX);
 /// How much of the request's path is stored in the key's record. The query is never stored, because it may hold
@@ -65,7 +65,7 @@ pub struct BufferedRequest {
 }
 
 /// A request with an idempotency key, and everything that is needed to run it in its own task.
-pub struct KeyedRequest {
+pub struct IdempotentRequest {
     pub gateway: Arc<Gateway>,
     pub gate: GateName,
     pub spec: IdempotencySpec,
@@ -73,14 +73,14 @@ pub struct KeyedRequest {
     pub key: Key,
     /// A random id of this attempt, which makes it safe to retry `begin` if its reply is lost.
     pub attempt: String,
-    pub fingerprints: Fingerprints,
-    pub(super) target: Target,
+    pub fingerprints: RequestFingerprints,
+    pub(super) target: UpstreamTarget,
     /// The idle timeout within the upstream's response body.
     pub idle_timeout: Duration,
     pub request: BufferedRequest,
 }
 
-type Client = oneshot::Sender<Result<Response, Problem>>;
+type ResponseSender = oneshot::Sender<Result<Response, Problem>>;
 
 /// Returns the request's idempotency key. The errors use the titles of the IETF draft
 /// (<https://datatracker.ietf.org/doc/draft-ietf-httpapi-idempotency-key-header/>).
@@ -100,22 +100,22 @@ pub fn key_of(gate: &GateSpec, headers: &HeaderMap, required: bool) -> Result<Op
 }
 
 /// Replaces `Idempotency-Key` in an error message with the header name that this gate uses.
-pub fn with_header_of(gate: &GateSpec, problem: Problem) -> Problem {
+pub fn with_key_header_name(gate: &GateSpec, problem: Problem) -> Problem {
     Problem { detail: problem.detail.replace(DEFAULT_KEY_HEADER, gate.key_header()), ..problem }
 }
 
 /// Rejects an idempotency key on a WebSocket upgrade, which has no response that could be stored.
-pub fn check_kind(request: &HeaderMap) -> Result<(), Problem> {
+pub fn reject_upgrade(request: &HeaderMap) -> Result<(), Problem> {
     match headers::is_upgrade(request) {
         true => Err(Problem::invalid("an Idempotency-Key can't be used with upgrades to WebSocket")),
         false => Ok(()),
     }
 }
 
-impl KeyedRequest {
+impl IdempotentRequest {
     /// Claims the key, and then calls the upstream or replays the stored response. The result goes to `client`. It runs
     /// to the end even after the client has its response or has disconnected.
-    pub async fn run(mut self, lease_guard: Option<LeaseGuard>, client: Client) {
+    pub async fn run(mut self, lease_guard: Option<LeaseGuard>, client: ResponseSender) {
         if faults::active(Fault::CallBeforeBegin) {
             let _ = self.call(0, None).await;
         }
@@ -128,10 +128,10 @@ impl KeyedRequest {
         // the client gets its response.
         let lease_guard = lease_guard.filter(|_| matches!(begun, Ok(BeginOutcome::Started { .. })));
         let answer = match begun {
-            Ok(BeginOutcome::Started { token, .. }) => return self.work(token, lease_guard, client).await,
+            Ok(BeginOutcome::Started { token, .. }) => return self.call_and_store(token, lease_guard, client).await,
             Ok(BeginOutcome::Completed(done)) => replay(done.response, &self.request.headers),
             // `Retired` can't be meant for this call, because an attempt is retired only after its last `begin`.
-            Ok(BeginOutcome::InProgress { .. } | BeginOutcome::Retired) => Err(outstanding()),
+            Ok(BeginOutcome::InProgress { .. } | BeginOutcome::Retired) => Err(in_progress_error()),
             Ok(BeginOutcome::Indeterminate) => Err(Problem::new(
                 Code::Indeterminate,
                 "an earlier request with this Idempotency-Key ended without an answer: it may or may not have been done, \
@@ -146,7 +146,7 @@ impl KeyedRequest {
             }
             Err(ServiceError::Unknown) => {
                 let _ = client.send(Err(Problem::unavailable("not applied: the API was not called")));
-                return self.free_unclear().await;
+                return self.free_if_claimed().await;
             }
         };
         // Sending fails only if the client has disconnected.
@@ -159,7 +159,7 @@ impl KeyedRequest {
         let until = Instant::now() + DEADLINE;
         let mut is_unclear = false;
         loop {
-            match self.gateway.api.service.begin(self.beginning(RETRY_WAIT_MS)).await {
+            match self.gateway.api.service.begin(self.begin_request(RETRY_WAIT_MS)).await {
                 Err(ServiceError::Unknown) => is_unclear = true,
                 Err(ServiceError::Unavailable { .. }) if is_unclear => {}
                 answer => return answer,
@@ -171,7 +171,7 @@ impl KeyedRequest {
         }
     }
 
-    fn beginning(&self, wait_ms: u64) -> BeginRequest {
+    fn begin_request(&self, wait_ms: u64) -> BeginRequest {
         BeginRequest {
             account: self.account.clone(),
             key: self.key.clone(),
@@ -188,10 +188,10 @@ impl KeyedRequest {
 
     /// Frees the key in case a `begin` with an unknown outcome has claimed it. The upstream was not called, so retries
     /// would otherwise wait for nothing.
-    async fn free_unclear(&self) {
-        let until = Instant::now() + REPEAT_FOR;
+    async fn free_if_claimed(&self) {
+        let until = Instant::now() + WRITE_RETRY_TIMEOUT;
         while Instant::now() < until {
-            match self.gateway.api.service.begin(self.beginning(0)).await {
+            match self.gateway.api.service.begin(self.begin_request(0)).await {
                 Ok(BeginOutcome::Started { token, .. }) => return self.free(token).await,
                 Ok(_) => return,
                 Err(_) => sleep(RETRY_BACKOFF).await,
@@ -199,39 +199,39 @@ impl KeyedRequest {
         }
     }
 
-    async fn work(&self, token: u64, lease_guard: Option<LeaseGuard>, client: Client) {
-        let result = match self.holding(token, self.call(token, lease_guard)).await {
+    async fn call_and_store(&self, token: u64, lease_guard: Option<LeaseGuard>, client: ResponseSender) {
+        let result = match self.with_lease_renewal(token, self.call(token, lease_guard)).await {
             Ok(answer) if self.spec.is_freed_by(answer.status.as_u16()) => {
                 self.free(token).await;
                 Ok(answer.into())
             }
-            Ok(answer) if matches!(answer.status.as_u16(), 502..=504) => Err(self.lose(token).await),
+            Ok(answer) if matches!(answer.status.as_u16(), 502..=504) => Err(self.expire_lease(token).await),
             Ok(answer) if answer.is_stream() => return self.stream(token, answer, client).await,
             Ok(answer) => {
                 let command = self.completion(token, &answer);
                 // Respond only after the response is stored, so that no retry can get a different one.
                 let notify = |stored: Result<(), Problem>| drop(client.send(stored.map(|()| answer.into())));
-                return self.holding(token, self.complete(command, notify)).await;
+                return self.with_lease_renewal(token, self.complete(command, notify)).await;
             }
-            Err(CallError::Lost | CallError::BrokenRequest) => Err(self.lose(token).await),
-            Err(CallError::Unmetered) => {
-                self.lose(token).await;
-                Err(CallError::Unmetered.into())
+            Err(UpstreamError::OutcomeUnknown | UpstreamError::BrokenRequest) => Err(self.expire_lease(token).await),
+            Err(UpstreamError::Unmetered) => {
+                self.expire_lease(token).await;
+                Err(UpstreamError::Unmetered.into())
             }
-            Err(CallError::NotSent) => {
+            Err(UpstreamError::NotSent) => {
                 self.free(token).await;
-                Err(CallError::NotSent.into())
+                Err(UpstreamError::NotSent.into())
             }
         };
         let _ = client.send(result);
     }
 
     /// Streams the response to the client while it is read. The client sees its end only after it has been stored.
-    async fn stream(&self, token: u64, mut answer: BufferedResponse, client: Client) {
+    async fn stream(&self, token: u64, mut answer: BufferedResponse, client: ResponseSender) {
         let (relay, response) = answer.begin_response();
         let _ = client.send(Ok(response));
-        if self.holding(token, answer.follow(&relay)).await.is_err() {
-            self.lose(token).await;
+        if self.with_lease_renewal(token, answer.relay_stream(&relay)).await.is_err() {
+            self.expire_lease(token).await;
             return;
         }
         let command = self.completion(token, &answer);
@@ -240,17 +240,17 @@ impl KeyedRequest {
                 relay.end(answer.into_rest());
             }
         };
-        self.holding(token, self.complete(command, notify)).await;
+        self.with_lease_renewal(token, self.complete(command, notify)).await;
     }
 
-    async fn call(&self, token: u64, lease_guard: Option<LeaseGuard>) -> Result<BufferedResponse, CallError> {
+    async fn call(&self, token: u64, lease_guard: Option<LeaseGuard>) -> Result<BufferedResponse, UpstreamError> {
         let BufferedRequest { method, uri, headers, body } = &self.request;
         let mut headers = headers.clone();
         let body = lease_guard
             .as_ref()
             .and_then(|lease_guard| lease_guard.usage_asked.as_ref())
             .map_or(body.clone(), |it| it.edit_buffered(body.clone()));
-        headers.insert(TOKEN, HeaderValue::from(token));
+        headers.insert(FENCING_TOKEN, HeaderValue::from(token));
         headers.insert(header::CONTENT_LENGTH, HeaderValue::from(body.len()));
         // A retry may come from a client that doesn't accept compressed responses.
         headers.insert(header::ACCEPT_ENCODING, HeaderValue::from_static("identity"));
@@ -259,24 +259,24 @@ impl KeyedRequest {
             (self.gateway.upstreams.clone(), self.target.clone(), self.idle_timeout);
         let call = async move {
             let response = upstreams.call(&target, request).await?;
-            Ok(response.map(|body| Idling::limit(Body::new(body), idle_timeout)))
+            Ok(response.map(|body| IdleTimeoutBody::wrap(Body::new(body), idle_timeout)))
         };
         let response = match lease_guard {
-            Some(lease_guard) => lease_guard.watch(call).await,
+            Some(lease_guard) => lease_guard.run_call(call).await,
             None => call.await,
         };
         BufferedResponse::read(response?, self.target.timeout).await
     }
 
     /// Runs `work`, and renews the key's lease meanwhile.
-    async fn holding<T>(&self, token: u64, work: impl Future<Output = T>) -> T {
+    async fn with_lease_renewal<T>(&self, token: u64, work: impl Future<Output = T>) -> T {
         tokio::select! {
             done = work => done,
-            never = self.keep(token) => match never {},
+            never = self.renew_forever(token) => match never {},
         }
     }
 
-    async fn keep(&self, token: u64) -> Infallible {
+    async fn renew_forever(&self, token: u64) -> Infallible {
         loop {
             sleep(Duration::from_millis(CALL_LEASE_MS / 3)).await;
             self.extend(token, CALL_LEASE_MS).await;
@@ -295,9 +295,9 @@ impl KeyedRequest {
 
     /// Ends the lease at once because it is unknown whether the upstream acted, so that the route's `on_lease_expiry`
     /// applies. Returns the error for the client.
-    async fn lose(&self, token: u64) -> Problem {
+    async fn expire_lease(&self, token: u64) -> Problem {
         self.extend(token, 0).await;
-        CallError::Lost.into()
+        UpstreamError::OutcomeUnknown.into()
     }
 
     /// Frees the key because the upstream did nothing, so that the next request with it counts as the first.
@@ -305,7 +305,7 @@ impl KeyedRequest {
         let (account, key) = (self.account.clone(), self.key.clone());
         let retires = self.gateway.api.service.format().has(Capability::RetiredAttempts);
         let abandon = AbandonCommand { account, key, token, retires };
-        let until = Instant::now() + REPEAT_FOR;
+        let until = Instant::now() + WRITE_RETRY_TIMEOUT;
         while self.gateway.api.service.abandon(abandon.clone(), Instant::now() + DEADLINE).await.is_err()
             && Instant::now() < until
         {
@@ -327,14 +327,14 @@ impl KeyedRequest {
     /// error if that is still unknown at the deadline.
     async fn complete(&self, command: CompleteCommand, notify: impl FnOnce(Result<(), Problem>)) {
         let (begun, mut waiting) = (Instant::now(), Some(notify));
-        while begun.elapsed() < REPEAT_FOR {
+        while begun.elapsed() < WRITE_RETRY_TIMEOUT {
             let reply = self.gateway.api.service.complete(command.clone(), Instant::now() + DEADLINE).await;
             if let Ok(reply) = reply {
                 let Some(notify) = waiting else { return };
                 return notify(match reply {
                     CompleteReply::Completed { .. } => Ok(()),
                     // Another attempt took over, or an operator settled the key, so that response is the valid one.
-                    _ => Err(outstanding()),
+                    _ => Err(in_progress_error()),
                 });
             }
             if begun.elapsed() >= DEADLINE
@@ -350,7 +350,7 @@ impl KeyedRequest {
     }
 }
 
-fn outstanding() -> Problem {
+fn in_progress_error() -> Problem {
     Problem {
         retry_after_ms: Some(1_000),
         ..Problem::new(

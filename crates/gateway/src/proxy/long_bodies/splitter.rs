@@ -6,23 +6,23 @@ use axum::http::HeaderMap;
 use memchr::{memchr2, memmem};
 
 use crate::proxy::{
-    fields::{essence_of, kind_of, may_mention, may_name_part},
-    multipart::plain_boundary,
+    fields::{content_type_of, may_mention, may_name_part, media_type_of},
+    multipart::unambiguous_boundary,
 };
 
 pub const FIELD_BYTES_MAX: usize = 8 << 10;
 
 /// One field of a streamed body, wrapped as a complete body so that the usual parsers can read it.
 #[derive(Debug, PartialEq)]
-pub enum Excerpt {
+pub enum FieldExcerpt {
     Complete(Vec<u8>),
     /// The field was too long, so its value is replaced by a placeholder.
-    Cut(Vec<u8>),
+    Truncated(Vec<u8>),
     /// Not even the field's name could be read.
     Unreadable,
 }
 
-pub struct Cutter {
+pub struct FieldSplitter {
     /// The separator between the fields of a form. It is empty for JSON.
     delimiter: Vec<u8>,
     /// The last bytes read, which may be the start of a delimiter.
@@ -32,7 +32,7 @@ pub struct Cutter {
     has_crlf: bool,
     field: Vec<u8>,
     names: Vec<String>,
-    found: Vec<Excerpt>,
+    found: Vec<FieldExcerpt>,
 }
 
 #[derive(Default)]
@@ -69,18 +69,18 @@ impl JsonPosition {
     }
 }
 
-impl Cutter {
+impl FieldSplitter {
     /// Creates a splitter that skips most fields with none of these `names`. Returns `None` if parsers could split the
     /// body differently.
-    pub fn new(headers: &HeaderMap, names: Vec<String>) -> Option<Cutter> {
-        let whole = kind_of(headers);
-        let delimiter = match essence_of(&whole) {
-            kind if kind.starts_with("multipart/") => format!("--{}", plain_boundary(headers)?).into_bytes(),
+    pub fn new(headers: &HeaderMap, names: Vec<String>) -> Option<FieldSplitter> {
+        let whole = content_type_of(headers);
+        let delimiter = match media_type_of(&whole) {
+            kind if kind.starts_with("multipart/") => format!("--{}", unambiguous_boundary(headers)?).into_bytes(),
             kind if kind.contains("json") => Vec::new(),
             _ if whole.contains("json") => return None,
             _ => vec![b'&'],
         };
-        Some(Cutter {
+        Some(FieldSplitter {
             delimiter,
             names,
             tail: Vec::new(),
@@ -92,7 +92,7 @@ impl Cutter {
     }
 
     /// Consumes the next chunk, and returns the fields that it completes.
-    pub fn read(&mut self, bytes: &[u8], is_last: bool) -> Vec<Excerpt> {
+    pub fn read(&mut self, bytes: &[u8], is_last: bool) -> Vec<FieldExcerpt> {
         if self.delimiter.is_empty() {
             self.read_json(bytes);
             return take(&mut self.found);
@@ -111,7 +111,7 @@ impl Cutter {
 
     /// Returns how many trailing bytes must be held back because they may be an unfinished wanted field. Django parses
     /// a form even if it is cut off.
-    pub fn undecided(&self) -> usize {
+    pub fn bytes_to_hold_back(&self) -> usize {
         if self.delimiter.is_empty() || self.field.len() == FIELD_BYTES_MAX {
             return 0;
         }
@@ -141,7 +141,7 @@ impl Cutter {
             // Ruby's JSON parser accepts comments, which this one can't follow.
             b'/' => {
                 at.is_over = true;
-                self.found.push(Excerpt::Unreadable);
+                self.found.push(FieldExcerpt::Unreadable);
             }
             _ if at.depth == 0 => return (at.depth, at.is_over) = (1, byte != b'{'),
             b',' | b'}' | b']' if at.depth == 1 => {
@@ -171,7 +171,7 @@ impl Cutter {
         self.field.clear();
     }
 
-    fn excerpt(&self) -> Option<Excerpt> {
+    fn excerpt(&self) -> Option<FieldExcerpt> {
         let (field, delimiter, is_cut) = (&self.field[..], &self.delimiter[..], self.field.len() == FIELD_BYTES_MAX);
         let closing = [delimiter, b"--"].concat();
         let (before_value, some_value, [start, end]): (&[u8], &[u8], [&[u8]; 2]) = match delimiter {
@@ -183,38 +183,38 @@ impl Cutter {
         let is_wanted =
             self.names.iter().any(|name| may_mention(if is_cut { head.unwrap_or(field) } else { field }, name));
         match head {
-            _ if !is_cut => is_wanted.then(|| Excerpt::Complete([start, field, end].concat())),
+            _ if !is_cut => is_wanted.then(|| FieldExcerpt::Complete([start, field, end].concat())),
             Some(head) if delimiter.is_empty() && field.get(head.len()) == Some(&b'{') => None,
             _ if delimiter.len() > 1
                 && !self.has_crlf
                 && field[0] == b'\n'
                 && memmem::find(field, b"\n\n").is_some() =>
             {
-                self.names.iter().any(|name| may_name_part(field, name)).then_some(Excerpt::Unreadable)
+                self.names.iter().any(|name| may_name_part(field, name)).then_some(FieldExcerpt::Unreadable)
             }
             _ if delimiter.len() > 1 && !(field.starts_with(b"\r\n") && field[2].is_ascii_alphabetic()) => {
-                Some(Excerpt::Unreadable)
+                Some(FieldExcerpt::Unreadable)
             }
-            Some(head) => is_wanted.then(|| Excerpt::Cut([start, head, some_value, end].concat())),
+            Some(head) => is_wanted.then(|| FieldExcerpt::Truncated([start, head, some_value, end].concat())),
             // curl labels any uploaded file as a form. So a long run without `=` is suspect only if it looks like a
             // padded field name.
             None if delimiter == b"&" => {
                 let is_padding = |bytes: &[u8]| bytes.iter().all(|byte| b" +[]%205BbDd".contains(byte));
                 let is_named = self.names.iter().any(|name| may_mention(&field[..64], name));
                 let is_padded = is_padding(&field[..32]) && b" +[]%".contains(&field[0]);
-                (is_padded || (is_named && field[0] != b'{')).then_some(Excerpt::Unreadable)
+                (is_padded || (is_named && field[0] != b'{')).then_some(FieldExcerpt::Unreadable)
             }
-            None => Some(Excerpt::Unreadable),
+            None => Some(FieldExcerpt::Unreadable),
         }
     }
 }
 
 #[test]
 fn a_wanted_field_waits_for_its_end() {
-    let mut cutter = Cutter::new(&HeaderMap::new(), vec!["id".to_owned()]).unwrap();
+    let mut splitter = FieldSplitter::new(&HeaderMap::new(), vec!["id".to_owned()]).unwrap();
     for (bytes, waiting) in [("paid=1", 0), ("&id=1", 4), ("2", 5), ("&", 0)] {
-        cutter.read(bytes.as_bytes(), false);
-        assert_eq!(cutter.undecided(), waiting, "{bytes}");
+        splitter.read(bytes.as_bytes(), false);
+        assert_eq!(splitter.bytes_to_hold_back(), waiting, "{bytes}");
     }
 }
 
@@ -232,10 +232,14 @@ fn the_fields_are_the_same_however_the_body_arrives() {
     ] {
         for size in [1, 2, 7, body.len()] {
             let headers = HeaderMap::from_iter([(axum::http::header::CONTENT_TYPE, kind.parse().unwrap())]);
-            let mut cutter = Cutter::new(&headers, vec!["id".to_owned()]).unwrap();
+            let mut splitter = FieldSplitter::new(&headers, vec!["id".to_owned()]).unwrap();
             let chunks = body.as_bytes().chunks(size).chain([&b""[..]]);
-            let found: Vec<_> = chunks.flat_map(|chunk| cutter.read(chunk, chunk.is_empty())).collect();
-            assert_eq!(found, [Excerpt::Cut(field.into()), Excerpt::Complete(field.into())], "{kind} {size}");
+            let found: Vec<_> = chunks.flat_map(|chunk| splitter.read(chunk, chunk.is_empty())).collect();
+            assert_eq!(
+                found,
+                [FieldExcerpt::Truncated(field.into()), FieldExcerpt::Complete(field.into())],
+                "{kind} {size}"
+            );
         }
     }
 }

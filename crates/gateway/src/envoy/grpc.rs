@@ -25,8 +25,8 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Status, metadata::MetadataMap};
 
 use super::{
-    decide::{Limits, Outcome, too_large},
-    domains::Domains,
+    decide::{EnvoyLimits, EnvoyOutcome, too_large},
+    domains::EnvoyDomains,
     proto::{
         RateLimitRequest, RateLimitResponse,
         health::{
@@ -43,20 +43,20 @@ const MESSAGE_BYTES_MAX: usize = 4 << 20;
 /// An empty gRPC message, which consists only of the prefix: a compression flag and the length.
 const EMPTY_MESSAGE: [u8; 5] = [0; 5];
 /// The node decides locally this long before Envoy's timeout, because Envoy fails open if it gets no response.
-const EARLIER: Duration = Duration::from_millis(5);
+const TIMEOUT_MARGIN: Duration = Duration::from_millis(5);
 
 /// The gRPC service on the listener for Envoy.
 #[derive(Clone)]
-pub struct RateLimiter {
+pub struct EnvoyService {
     app: App,
-    limits: RateLimitServiceServer<Limits>,
-    health: HealthServer<Limits>,
+    limits: RateLimitServiceServer<EnvoyLimits>,
+    health: HealthServer<EnvoyLimits>,
     in_flight: Arc<Semaphore>,
 }
 
 /// The facts about a call that are known before its message is decoded.
 #[derive(Clone)]
-struct Arrival {
+struct CallInfo {
     caller: Caller,
     at: Instant,
     /// Whether the node has too many calls in flight to count this one.
@@ -65,11 +65,11 @@ struct Arrival {
     is_too_large: bool,
 }
 
-impl RateLimiter {
+impl EnvoyService {
     /// Creates the service. With `calendar_months`, the unit `month` means a calendar month in UTC.
-    pub fn new(app: App, domains: Arc<Domains>, calendar_months: bool) -> RateLimiter {
-        let limits = Arc::new(Limits { app: app.clone(), domains, calendar_months });
-        RateLimiter {
+    pub fn new(app: App, domains: Arc<EnvoyDomains>, calendar_months: bool) -> EnvoyService {
+        let limits = Arc::new(EnvoyLimits { app: app.clone(), domains, calendar_months });
+        EnvoyService {
             limits: RateLimitServiceServer::from_arc(limits.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX),
             health: HealthServer::from_arc(limits).max_decoding_message_size(BODY_BYTES_UNCOUNTED),
             in_flight: Arc::new(Semaphore::new(app.frontend.settings.max_in_flight as usize)),
@@ -93,7 +93,7 @@ impl RateLimiter {
         let mut permits = Vec::new();
         let read = timeout(BODY_READ_TIMEOUT, self.read(body, &mut permits)).await;
         let read = read.map_err(|_| Status::deadline_exceeded("the message did not arrive in time"))??;
-        head.extensions.insert(Arrival { caller, at, is_overloaded: slot.is_err(), is_too_large: read.is_none() });
+        head.extensions.insert(CallInfo { caller, at, is_overloaded: slot.is_err(), is_too_large: read.is_none() });
         let body = Body::from(read.unwrap_or_else(|| EMPTY_MESSAGE.to_vec()));
         Ok(call(self.limits.clone(), Request::from_parts(head, body)).await)
     }
@@ -142,7 +142,7 @@ where
     }
 }
 
-impl Front for RateLimiter {
+impl Front for EnvoyService {
     fn respond(&self, peer: IpAddr, request: Request<RequestBody>) -> BoxFuture<'_, Response> {
         Box::pin(async move {
             let span = self.app.frontend.sampling.span(request.headers());
@@ -179,7 +179,7 @@ fn status_of(problem: Problem) -> Status {
 }
 
 #[tonic::async_trait]
-impl Health for Limits {
+impl Health for EnvoyLimits {
     async fn check(
         &self,
         _request: tonic::Request<HealthCheckRequest>,
@@ -192,25 +192,25 @@ impl Health for Limits {
 }
 
 #[tonic::async_trait]
-impl RateLimitService for Limits {
+impl RateLimitService for EnvoyLimits {
     async fn should_rate_limit(
         &self,
         request: tonic::Request<RateLimitRequest>,
     ) -> Result<tonic::Response<RateLimitResponse>, Status> {
-        let arrival = request.extensions().get::<Arrival>().expect("the front notes every arrival");
-        let deadline = arrival.at + time_to_decide(request.metadata());
-        let answer = match arrival.is_too_large {
+        let call_info = request.extensions().get::<CallInfo>().expect("the front notes every arrival");
+        let deadline = call_info.at + time_to_decide(request.metadata());
+        let answer = match call_info.is_too_large {
             true => Ok(too_large()),
-            false => self.answer(&arrival.caller, request.get_ref(), deadline, arrival.is_overloaded).await,
+            false => self.answer(&call_info.caller, request.get_ref(), deadline, call_info.is_overloaded).await,
         };
         let outcome = match answer {
-            Ok((_, Outcome::Ok)) => "ok",
-            Ok((_, Outcome::OverLimit)) => "over_limit",
-            Ok((_, Outcome::TooLarge)) => "too_large",
-            Ok((_, Outcome::Overloaded)) => "overloaded",
+            Ok((_, EnvoyOutcome::Ok)) => "ok",
+            Ok((_, EnvoyOutcome::OverLimit)) => "over_limit",
+            Ok((_, EnvoyOutcome::TooLarge)) => "too_large",
+            Ok((_, EnvoyOutcome::Overloaded)) => "overloaded",
             Err(_) => "error",
         };
-        self.app.frontend.metrics.record_envoy_request(outcome, arrival.at.elapsed());
+        self.app.frontend.metrics.record_envoy_request(outcome, call_info.at.elapsed());
         answer.map(|(response, _)| tonic::Response::new(response)).map_err(status_of)
     }
 }
@@ -240,5 +240,5 @@ fn time_to_decide(metadata: &MetadataMap) -> Duration {
     };
     let waits = read().into_iter().chain(of_try()).fold(max, Duration::min);
     // If the timeout is very short, still use half of it.
-    waits.saturating_sub(EARLIER).max(waits / 2)
+    waits.saturating_sub(TIMEOUT_MARGIN).max(waits / 2)
 }
