@@ -14,7 +14,7 @@ use onceward_core::{
 };
 use onceward_http::{
     Routes,
-    audit::Audited::Unaudited,
+    audit::AuditMode::Unaudited,
     auth::Access::Unbound,
     call::Deadline,
     json::{DUPLICATE, Validator, excerpt},
@@ -103,10 +103,10 @@ fn parse(parameters: &[(String, String)]) -> Result<AuditQuery, Problem> {
         // `parse` would also accept a sign.
         let number = value.parse::<u64>().ok().filter(|_| !value.starts_with('+'));
         let mut must_be =
-            |allowed| validator.refuse(excerpt(name), format!("must be {allowed}, not {:?}", excerpt(value)));
+            |allowed| validator.reject(excerpt(name), format!("must be {allowed}, not {:?}", excerpt(value)));
         match (name.as_str(), number, AuditSection::parse(value)) {
             _ if parameters[..at].iter().any(|(earlier, _)| earlier == name) => {
-                validator.refuse(excerpt(name), DUPLICATE)
+                validator.reject(excerpt(name), DUPLICATE)
             }
             ("after", Some(after), _) => query.from = AuditCursor::After(after),
             ("after", ..) => must_be("the number of an event"),
@@ -114,7 +114,7 @@ fn parse(parameters: &[(String, String)]) -> Result<AuditQuery, Problem> {
             ("limit", ..) => must_be("a whole number from 1 to 250"),
             ("section", _, Some(section)) => query.section = Some(section),
             ("section", ..) => must_be("cluster, services, tenants or forbidden"),
-            _ => validator.refuse(excerpt(name), "is unknown; expected one of: after, limit, section"),
+            _ => validator.reject(excerpt(name), "is unknown; expected one of: after, limit, section"),
         }
     }
     validator.finish(Some(query))

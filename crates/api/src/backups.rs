@@ -19,8 +19,8 @@ use onceward_core::{
 use onceward_http::{
     Routes,
     audit::{
+        AuditMode::{Change, Secret, Unaudited},
         AuditSection,
-        Audited::{Change, Secret, Unaudited},
     },
     auth::Access::Unbound,
     call::{Deadline, JsonBody, PathSegments},

@@ -55,7 +55,7 @@ pub async fn set_date(
     let today = validator.required(body.today, || "today".to_owned(), ALLOWED);
     let noon = today.as_deref().and_then(|today| zones::anchor(&format!("{}T12:00", today.trim()), "UTC"));
     if let (Some(today), None) = (&today, noon) {
-        validator.refuse("today", format!("must be {ALLOWED}, not {:?}", excerpt(today)));
+        validator.reject("today", format!("must be {ALLOWED}, not {:?}", excerpt(today)));
     }
     let requested_ms = validator.finish(noon)?.wall_ms;
     match app.service.set_date(requested_ms, deadline).await? {

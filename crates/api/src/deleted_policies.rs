@@ -146,7 +146,7 @@ pub async fn delete_policy(
     let removal = match parameters.iter().find(|(name, _)| name == "purge").map(|(_, value)| value.as_str()) {
         None | Some("false") => Removal::Restorable,
         Some("true") => {
-            audit::about("purge", "true");
+            audit::detail("purge", "true");
             Removal::Purge
         }
         Some(other) => return Err(Problem::invalid(format!("purge must be true or false, not {:?}", excerpt(other)))),

@@ -82,7 +82,7 @@ pub async fn metrics(State(app): State<App>) -> Response {
     const OPEN_METRICS: HeaderValue =
         HeaderValue::from_static("application/openmetrics-text; version=1.0.0; charset=utf-8");
     for inbox in app.service.gates_here().iter().flat_map(|gates| gates.inboxes()) {
-        app.frontend.metrics.expect_received(inbox.as_str());
+        app.frontend.metrics.init_inbox_counters(inbox.as_str());
     }
     let text = app.frontend.metrics.render(&app.service.stats(), &app.dispatch_stats());
     ([(header::CONTENT_TYPE, OPEN_METRICS)], text).into_response()

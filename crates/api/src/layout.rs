@@ -10,7 +10,7 @@ use onceward_core::{
 use onceward_http::{
     audit,
     call::{Deadline, JsonBody, PathSegments},
-    json::{Elements, Field, Validator, excerpt, object, read_object},
+    json::{BoundedList, Field, Validator, excerpt, object, read_object},
     openapi::{NotApplied, SafeToRepeat},
     problem::{Code, Problem},
 };
@@ -45,7 +45,7 @@ pub struct ReplicasBody {
 pub struct DrainBody {
     /// The ids of 1 to 32 nodes.
     #[schema(value_type = Vec<u16>)]
-    nodes: Field<Elements<u64, NODES_MAX>>,
+    nodes: Field<BoundedList<u64, NODES_MAX>>,
 }
 
 object!(DrainBody { nodes });
@@ -97,10 +97,10 @@ pub async fn join_node(
     if let Some(address) =
         address.as_deref().filter(|it| it.len() > ADDRESS_BYTES_MAX || !is_plain(it) || !is_host_port(it))
     {
-        validator.refuse("peer_address", format!("must be {ALLOWED}, not {:?}", excerpt(address)));
+        validator.reject("peer_address", format!("must be {ALLOWED}, not {:?}", excerpt(address)));
     }
     let peer_address = validator.finish(address)?;
-    audit::about("address", &peer_address);
+    audit::detail("address", &peer_address);
     Ok(Json(membership_body(node, &submit_order(&app, LayoutChange::Join { node, peer_address }, deadline).await?)))
 }
 
@@ -152,13 +152,13 @@ pub async fn drain_nodes(
     let listed =
         validator.required(body.nodes, || "nodes".to_owned(), ALLOWED).map(|nodes| nodes.all().unwrap_or_default());
     if listed.as_ref().is_some_and(Vec::is_empty) {
-        validator.refuse("nodes", format!("must be {ALLOWED}"));
+        validator.reject("nodes", format!("must be {ALLOWED}"));
     }
     let read = |(at, id)| validator.number(id, || format!("nodes[{at}]"), 1..=65_535, "a whole number from 1 to 65535");
     let named: BTreeSet<_> =
         listed.into_iter().flatten().enumerate().filter_map(read).map(|id| NodeId(id as u16)).collect();
     let named = validator.finish(Some(named))?;
-    audit::about("nodes", named.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", "));
+    audit::detail("nodes", named.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", "));
     let mut members = named.clone();
     loop {
         match app.service.order(LayoutChange::Drain { nodes: members.iter().copied().collect() }, deadline).await? {
@@ -192,10 +192,10 @@ pub async fn put_replicas(
     let asked = validator.required(body.replicas, || "replicas".to_owned(), "3 or 5");
     let replicas = REPLICA_COUNTS.into_iter().find(|count| asked == Some(u64::from(*count)));
     if let (Some(asked), None) = (asked, replicas) {
-        validator.refuse("replicas", format!("must be 3 or 5, not {asked}"));
+        validator.reject("replicas", format!("must be 3 or 5, not {asked}"));
     }
     let replicas = validator.finish(replicas)?;
-    audit::about("replicas", replicas);
+    audit::detail("replicas", replicas);
     let layout = submit_order(&app, LayoutChange::Replicas(replicas), deadline).await?;
     Ok(Json(ReplicasAnswerBody { replicas: layout.replicas }))
 }

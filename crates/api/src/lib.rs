@@ -39,7 +39,7 @@ use onceward_core::{
     seams::Clock,
 };
 use onceward_dispatch::{DispatchService, DispatchStats, Vault};
-use onceward_http::Frontend;
+use onceward_http::FrontendState;
 use onceward_settings::{Settings, WebhookSettings};
 use onceward_shard::{CheckDecision, Degraded, Service};
 use onceward_traffic::{CheckOutcome, Checked, Traffic};
@@ -52,7 +52,7 @@ use webhooks::{UrlGuard, schemas::SchemaCache};
 pub struct App(Arc<ApiState>);
 
 pub struct ApiState {
-    pub frontend: Arc<Frontend>,
+    pub frontend: Arc<FrontendState>,
     pub service: Arc<dyn Service>,
     /// Statistics of the recent rate-limit checks on this node.
     pub traffic: Traffic,
@@ -81,7 +81,7 @@ pub struct ApiState {
 impl App {
     pub fn new(
         settings: &Settings,
-        frontend: Arc<Frontend>,
+        frontend: Arc<FrontendState>,
         service: Arc<dyn Service>,
         url_guard: Arc<dyn UrlGuard>,
         clock: Arc<dyn Clock>,
@@ -108,7 +108,7 @@ impl App {
     /// Records the result of a check in the metrics and, unless it is a peek, in the traffic statistics. Items of
     /// shadow policies are recorded separately, by `record_shadow_check`.
     pub fn record_check(&self, mode: CheckMode, items: &[CheckItem], answer: &CheckDecision) {
-        self.frontend.metrics.checked(answer);
+        self.frontend.metrics.record_check(answer);
         if mode == CheckMode::Peek {
             return;
         }
@@ -124,7 +124,7 @@ impl App {
     /// Records the result of a shadow policy's check. `answer` is `None` if its shard did not reply.
     fn record_shadow_check(&self, item: &CheckItem, answer: Option<&CheckDecision>) {
         let outcome = answer.map_or("failed", |it| if it.decision.allowed { "allowed" } else { "would_refuse" });
-        self.frontend.metrics.shadowed(&item.policy, outcome);
+        self.frontend.metrics.record_shadow_check(&item.policy, outcome);
         if let Some(CheckDecision { decision, degraded }) = answer {
             self.traffic.record_separate_item(
                 traffic_record(item, &decision.results[0], degraded[0], CheckMode::Shadow),

@@ -20,7 +20,7 @@ use onceward_core::{
 };
 use onceward_http::{
     call::{Deadline, JsonBody, PathSegments},
-    json::{ByName, DUPLICATE, Elements, Field, FromJson, Object, Validator, excerpt, object, read_object},
+    json::{BoundedList, BoundedMap, DUPLICATE, Field, FromJson, Object, Validator, excerpt, object, read_object},
     openapi::{NoQuorum, NotApplied, SafeToRepeat},
     problem::{Code, Problem, policy_not_found},
 };
@@ -60,7 +60,7 @@ pub struct PolicyBody {
     time_zone: Field<String>,
     /// Only for a calendar: operational endpoints get `limit.threshold.reached` at these percentages of a key's quota.
     #[schema(value_type = Vec<u8>, max_items = 10, required = false)]
-    notify_at: Field<Elements<u64, THRESHOLDS_MAX>>,
+    notify_at: Field<BoundedList<u64, THRESHOLDS_MAX>>,
     /// Only for a calendar: operational endpoints get `limit.credits.low` when a key has fewer credits than this.
     #[schema(value_type = u64, minimum = 0, maximum = 1_000_000_000_000_u64, required = false)]
     notify_below: Field<u64>,
@@ -113,10 +113,10 @@ pub struct PolicyBody {
     revision: Field<u64>,
     /// Ignored.
     #[schema(value_type = Vec<u16>, required = false)]
-    pending_shards: Field<Elements<u64, 0>>,
+    pending_shards: Field<BoundedList<u64, 0>>,
     /// Ignored.
     #[schema(value_type = Vec<String>, required = false)]
-    warnings: Field<Elements<String, 0>>,
+    warnings: Field<BoundedList<String, 0>>,
 }
 
 struct LimitBody {
@@ -135,8 +135,8 @@ enum OverrideBody {
     Limit(Object<LimitBody>),
 }
 
-type ExemptIn = Elements<String, EXEMPT_MAX>;
-type OverridesIn = ByName<OverrideBody, OVERRIDES_MAX>;
+type ExemptIn = BoundedList<String, EXEMPT_MAX>;
+type OverridesIn = BoundedMap<OverrideBody, OVERRIDES_MAX>;
 
 object!(PolicyBody {
     algorithm,
@@ -206,7 +206,7 @@ pub fn parse(name: &PolicyName, body: &[u8]) -> Result<PolicySpec, Problem> {
     let path = |name: &'static str| move || name.to_owned();
     let named = validator.optional(body.name, path("name"), "a string");
     if let Some(other) = named.filter(|named| named != name.as_str()) {
-        validator.refuse(
+        validator.reject(
             "name",
             format!("must be {:?} as in the path, or left out, not {:?}", name.as_str(), excerpt(&other)),
         );
@@ -247,12 +247,12 @@ fn exempt(validator: &mut Validator, field: Field<ExemptIn>) -> Vec<String> {
     let list = validator.optional(field, || "exempt".to_owned(), "a list of keys").unwrap_or_default();
     let count = list.count;
     let Some(list) = list.all() else {
-        validator.refuse("exempt", format!("has {count} entries; at most {EXEMPT_MAX} are allowed"));
+        validator.reject("exempt", format!("has {count} entries; at most {EXEMPT_MAX} are allowed"));
         return Vec::new();
     };
     let keys = list.into_iter().enumerate();
     keys.filter_map(|(at, key)| {
-        validator.required(key.or_digits(), || format!("exempt[{at}]"), "a key, or a prefix ending in *")
+        validator.required(key.or_integer(), || format!("exempt[{at}]"), "a key, or a prefix ending in *")
     })
     .collect()
 }
@@ -262,15 +262,15 @@ fn time_zone(validator: &mut Validator, field: Field<String>) -> Option<String> 
     let text = validator.optional(field, || "time_zone".to_owned(), ALLOWED)?;
     let name = zones::name(text.trim());
     if name.is_none() {
-        validator.refuse("time_zone", format!("must be {ALLOWED}, not {:?}", excerpt(&text)));
+        validator.reject("time_zone", format!("must be {ALLOWED}, not {:?}", excerpt(&text)));
     }
     name
 }
 
-fn notify_at(validator: &mut Validator, field: Field<Elements<u64, THRESHOLDS_MAX>>) -> Vec<u64> {
+fn notify_at(validator: &mut Validator, field: Field<BoundedList<u64, THRESHOLDS_MAX>>) -> Vec<u64> {
     let list = validator.optional(field, || "notify_at".to_owned(), "a list of percentages").unwrap_or_default();
     let Some(list) = list.all() else {
-        validator.refuse("notify_at", format!("has more than {THRESHOLDS_MAX} percentages"));
+        validator.reject("notify_at", format!("has more than {THRESHOLDS_MAX} percentages"));
         return Vec::new();
     };
     let percent =
@@ -285,7 +285,7 @@ fn limits(validator: &mut Validator, name: &str, field: Field<OverridesIn>) -> B
         validator.optional(field, || name.to_owned(), &format!("an object of {name} by {by}")).unwrap_or_default();
     let (count, mut drafts) = (given.count, BTreeMap::new());
     let Some(given) = given.all() else {
-        validator.refuse(name, format!("has {count} entries; at most {max} are allowed"));
+        validator.reject(name, format!("has {count} entries; at most {max} are allowed"));
         return drafts;
     };
     for (key, value) in given {
@@ -306,10 +306,10 @@ fn limits(validator: &mut Validator, name: &str, field: Field<OverridesIn>) -> B
                     None => OverrideDraft::Limit { rate, burst, overage },
                     Some(limit) => {
                         if rate.is_some() || burst.is_some() {
-                            validator.refuse(path("limit")(), "stands instead of rate and burst, for concurrency");
+                            validator.reject(path("limit")(), "stands instead of rate and burst, for concurrency");
                         }
                         if overage.is_some() {
-                            validator.refuse(path("overage")(), "is only for the algorithm calendar");
+                            validator.reject(path("overage")(), "is only for the algorithm calendar");
                         }
                         OverrideDraft::Slots { limit }
                     }
@@ -317,7 +317,7 @@ fn limits(validator: &mut Validator, name: &str, field: Field<OverridesIn>) -> B
             }
         };
         if drafts.insert(key, draft).is_some() {
-            validator.refuse(at, DUPLICATE);
+            validator.reject(at, DUPLICATE);
         }
     }
     drafts

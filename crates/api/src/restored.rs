@@ -13,8 +13,8 @@ use onceward_core::{
 use onceward_http::{
     Routes,
     audit::{
+        AuditMode::{Change, Unaudited},
         AuditSection,
-        Audited::{Change, Unaudited},
     },
     auth::Access::Unbound,
     call::Deadline,

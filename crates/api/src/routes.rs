@@ -3,8 +3,8 @@
 use onceward_http::{
     Routes,
     audit::{
+        AuditMode::{Change, Unaudited},
         AuditSection,
-        Audited::{Change, Unaudited},
     },
     auth::Access::{Either, Open, OrSupport, Unbound},
     routes,
@@ -78,5 +78,5 @@ pub fn routes(app: &App) -> Routes {
     let others = others
         .merge(routes! { handlers; idempotency::batch::batch => Permission::Keys, Unaudited, BATCH_BODY_BYTES_MAX; });
     let webhooks = webhooks::routes(app).with_snake_case(|_| true);
-    check.modified(&limits::headers::RateLimitHeaderDocs).merge(others).merge(operations).merge(webhooks)
+    check.with_modifier(&limits::headers::RateLimitHeaderDocs).merge(others).merge(operations).merge(webhooks)
 }

@@ -11,7 +11,7 @@ use onceward_gateway::Gateway;
 use onceward_http::{
     auth::{Access, Caller},
     call::JsonBody,
-    json::{ByName, DUPLICATE, Field, FromJson, RawObject, Validator, object, read_object},
+    json::{BoundedMap, DUPLICATE, Field, FromJson, RawObject, Validator, object, read_object},
     openapi::NoQuorum,
     problem::{Code, Problem},
 };
@@ -66,7 +66,7 @@ pub struct DiffBody {
 
 /// The entries of one section, as a JSON object keyed by name. `[]` is not accepted as an empty section, because an
 /// empty section prunes every entry.
-struct Entries<T>(ByName<T, ENTRIES_MAX>);
+struct Entries<T>(BoundedMap<T, ENTRIES_MAX>);
 
 impl<'de, T: FromJson<'de>> FromJson<'de> for Entries<T> {
     const WHAT: &'static str = "an object with an entry for each name";
@@ -76,7 +76,7 @@ impl<'de, T: FromJson<'de>> FromJson<'de> for Entries<T> {
     }
 
     fn from_object<A: MapAccess<'de>>(object: A) -> Result<Option<Self>, A::Error> {
-        Ok(ByName::from_object(object)?.map(Entries))
+        Ok(BoundedMap::from_object(object)?.map(Entries))
     }
 }
 
@@ -170,14 +170,14 @@ impl SectionReader {
         let given = validator.optional(field, || section.name().to_owned(), Entries::<T>::WHAT)?;
         self.sections.push(section);
         let Some(given) = given.0.all() else {
-            validator.refuse(section.name(), format!("must have at most {} entries", section.entries_max()));
+            validator.reject(section.name(), format!("must have at most {} entries", section.entries_max()));
             return None;
         };
         let mut listed = SectionEntries::new();
         for (name, entry) in given {
             let (at, entry) = (section.path(&name), validator.required(entry, || section.path(&name), T::WHAT));
             if listed.insert(name, entry).is_some() {
-                validator.refuse(at, DUPLICATE);
+                validator.reject(at, DUPLICATE);
             }
         }
         Some(listed)

@@ -24,8 +24,8 @@ use onceward_gateway::Gateway;
 use onceward_http::{
     Routes,
     audit::{
+        AuditMode::{Change, Unaudited},
         AuditSection,
-        Audited::{Change, Unaudited},
     },
     auth::Access::{AnyToken, Open},
     bounds::DOCUMENT_BYTES_MAX,

@@ -134,12 +134,12 @@ pub async fn put_owner(
     let mut validator = Validator::default();
     let body: OwnerBody = read_object(&body, &mut validator)?;
     if name.len() > NAME_BYTES_MAX {
-        validator.refuse("name", format!("must have at most {NAME_BYTES_MAX} bytes"));
+        validator.reject("name", format!("must have at most {NAME_BYTES_MAX} bytes"));
     }
     let owner = validator.required(body.owner, || "owner".to_owned(), "a string");
     let owner = validator.finish(owner)?;
     check_owner(&app, &owner)?;
-    audit::about("owner", &owner);
+    audit::detail("owner", &owner);
     let command = SystemCommand::SetOwner(SetOwner { section, name, owner: Some(owner).filter(|it| !it.is_empty()) });
     match app.service.submit(ShardId::SYSTEM, command.into(), deadline).await? {
         Reply::System(SystemReply::Done) => Ok(StatusCode::NO_CONTENT),

@@ -158,7 +158,7 @@ impl DiffReport {
     /// Records a validation error. `at` is the path of the entry, and `field` is empty if the error concerns the whole
     /// entry.
     pub fn refuse(&mut self, at: &str, field: &str, message: impl Into<String>) {
-        self.validator.refuse(if field.is_empty() { at.to_owned() } else { format!("{at}.{field}") }, message);
+        self.validator.reject(if field.is_empty() { at.to_owned() } else { format!("{at}.{field}") }, message);
     }
 
     pub fn warn(&mut self, at: &str, messages: impl IntoIterator<Item = String>) {

@@ -32,8 +32,8 @@ pub const LINGER_IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The maximum number of overflow connections: those beyond the connection limit, which may make one health request
 /// each. The newest replaces the oldest. Even at ten thousand new connections a second, each has 12 ms to send its
 /// request.
-pub const SPARE_CONNECTIONS_MAX: usize = 128;
-pub const SPARE_TIMEOUT: Duration = Duration::from_secs(2);
+pub const OVERFLOW_CONNECTIONS_MAX: usize = 128;
+pub const OVERFLOW_CONNECTION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long an HTTP/2 connection to a gate stays open. Each of its requests is rejected.
 pub const REFUSED_HTTP2_TIMEOUT: Duration = Duration::from_secs(30);
@@ -64,7 +64,7 @@ pub const FIELD_ERRORS_MAX: usize = 16;
 /// rate-limited, and how often it earns another try. A service that restarts with an old secret stays below this for a
 /// while.
 pub const AUTH_FAILURES_BURST: u32 = 64;
-pub const AUTH_FAILURE_EARNED_EVERY: Duration = Duration::from_secs(1);
+pub const AUTH_FAILURE_REFILL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long a stopping node waits for its last connections: twice the default call timeout. Calls that wait for the
 /// outcome of an idempotency key get their response as soon as the shutdown begins.
@@ -80,7 +80,7 @@ pub const RETRY_AFTER_S_MAX: u64 = 365 * 86_400;
 /// default.
 pub const AUDIT_WAIT_DIVISOR: u32 = 8;
 /// How long a node keeps trying to replicate an audit event. That is longer than an election or a restart takes.
-pub const AUDIT_RETRY_FOR: Duration = Duration::from_secs(60);
+pub const AUDIT_RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 pub const AUDIT_RETRY_BACKOFF: Duration = Duration::from_millis(250);
 /// The maximum number of audit events per section that may be queued on a node. Further ones go only to the node's own
 /// log.

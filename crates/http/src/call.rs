@@ -26,18 +26,18 @@ use tokio::{
 };
 
 use crate::{
-    Frontend, Operation,
+    FrontendState, Operation,
     auth::Caller,
     bounds::{BODY_BYTES_UNCOUNTED, BODY_READ_TIMEOUT, DEADLINE_MS_MAX, DOCUMENT_BYTES_MAX},
     problem::{Code, Problem},
-    snake_case::Renaming,
+    snake_case::FieldRenamer,
 };
 
-const BROKEN: &str = "the connection broke before the end of the body";
+const CONNECTION_BROKEN: &str = "the connection broke before the end of the body";
 
 /// Per-request state. It is created before routing, and stored in the request's extensions.
-pub struct Context {
-    pub frontend: Arc<Frontend>,
+pub struct RequestContext {
+    pub frontend: Arc<FrontendState>,
     /// The IP address of the other end of the connection, which may be a proxy.
     pub peer: IpAddr,
     pub client: IpAddr,
@@ -51,7 +51,7 @@ pub struct Context {
     pub deadline: OnceLock<Instant>,
 }
 
-impl Context {
+impl RequestContext {
     fn body_bytes_max(&self) -> usize {
         let operation = self.operation.get().expect("set when the request was routed");
         let settings = &self.frontend.settings;
@@ -81,19 +81,19 @@ impl<S: Send + Sync> FromRequestParts<S> for Deadline {
     type Rejection = Problem;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Deadline, Problem> {
-        Deadline::of(&context(&parts.extensions), &parts.headers)
+        Deadline::from_headers(&context(&parts.extensions), &parts.headers)
     }
 }
 
 impl Deadline {
-    pub fn of(context: &Context, headers: &HeaderMap) -> Result<Deadline, Problem> {
+    pub fn from_headers(context: &RequestContext, headers: &HeaderMap) -> Result<Deadline, Problem> {
         let deadline = Instant::now() + requested_timeout(headers)?;
         Ok(Deadline(*context.deadline.get_or_init(|| deadline)))
     }
 }
 
-pub fn context(extensions: &axum::http::Extensions) -> Arc<Context> {
-    extensions.get::<Arc<Context>>().expect("the edge puts it there before it routes").clone()
+pub fn context(extensions: &axum::http::Extensions) -> Arc<RequestContext> {
+    extensions.get::<Arc<RequestContext>>().expect("the edge puts it there before it routes").clone()
 }
 
 /// Returns the caller's timeout: `Onceward-Timeout-Ms`, or the default, which is also the maximum.
@@ -135,7 +135,7 @@ pub struct CountedBody {
 impl CountedBody {
     fn into_bytes(self) -> Bytes {
         match self.budget_permit {
-            Some(budget_permit) => counted(self.bytes, budget_permit),
+            Some(budget_permit) => attach_permit(self.bytes, budget_permit),
             None => self.bytes,
         }
     }
@@ -188,14 +188,14 @@ impl<S: Send + Sync> FromRequest<S> for JsonAndRaw {
 /// Reads a body that begins with JSON. `json_bytes` returns the length of the JSON part.
 async fn read_json(
     request: Request,
-    context: &Context,
+    context: &RequestContext,
     json_bytes: fn(&[u8]) -> usize,
 ) -> Result<CountedBody, Problem> {
-    require_plain(request.headers())?;
+    require_uncompressed(request.headers())?;
     let (mut head, body) = request.into_parts();
-    let renaming = head.extensions.remove::<Renaming>().map(|renaming| (renaming, head));
+    let renaming = head.extensions.remove::<FieldRenamer>().map(|renaming| (renaming, head));
     let mut body = read(body, context.body_bytes_max(), &context.frontend).await?;
-    refuse_mark(&body.bytes)?;
+    reject_byte_order_mark(&body.bytes)?;
     if let Some((renaming, head)) = renaming {
         let json_bytes = json_bytes(&body.bytes);
         body.bytes = renaming.apply(head, body.bytes, json_bytes);
@@ -210,7 +210,7 @@ impl<S: Send + Sync> FromRequest<S> for TextBody {
     type Rejection = Problem;
 
     async fn from_request(request: Request, _: &S) -> Result<TextBody, Problem> {
-        require_plain(request.headers())?;
+        require_uncompressed(request.headers())?;
         let context = context(request.extensions());
         let max = context.body_bytes_max();
         let body = read_whole(request.into_body(), max, &context.frontend).await?;
@@ -242,7 +242,7 @@ fn require_json(headers: &HeaderMap) -> Result<(), Problem> {
 }
 
 /// Rejects compressed bodies, because decompressing them would bypass all size limits.
-pub fn require_plain(headers: &HeaderMap) -> Result<(), Problem> {
+pub fn require_uncompressed(headers: &HeaderMap) -> Result<(), Problem> {
     let mut encodings = headers.get_all(header::CONTENT_ENCODING).iter();
     match encodings.find(|encoding| !encoding.as_bytes().trim_ascii().eq_ignore_ascii_case(b"identity")) {
         None => Ok(()),
@@ -255,7 +255,7 @@ pub fn require_plain(headers: &HeaderMap) -> Result<(), Problem> {
 }
 
 /// Rejects a body that begins with a byte-order mark. Some editors and libraries add one, but JSON doesn't allow it.
-fn refuse_mark(body: &[u8]) -> Result<(), Problem> {
+fn reject_byte_order_mark(body: &[u8]) -> Result<(), Problem> {
     match body {
         [0xef, 0xbb, 0xbf, ..] => Err(Problem::invalid("the body begins with a byte-order mark; send it without one")),
         [0xfe, 0xff, ..] | [0xff, 0xfe, ..] => {
@@ -266,27 +266,28 @@ fn refuse_mark(body: &[u8]) -> Result<(), Problem> {
 }
 
 /// Reads a body of any type, up to `max` bytes. A large one counts against the node's budget until it is dropped.
-pub async fn read_whole(body: Body, max: usize, frontend: &Frontend) -> Result<Bytes, Problem> {
+pub async fn read_whole(body: Body, max: usize, frontend: &FrontendState) -> Result<Bytes, Problem> {
     Ok(read(body, max, frontend).await?.into_bytes())
 }
 
 /// Like [`read_whole`], but also charges a large body to the semaphore `share`, so that its sender can't use up the
 /// node's whole budget.
-pub async fn read_within(
+pub async fn read_with_share(
     body: Body,
     max: usize,
-    frontend: &Frontend,
+    frontend: &FrontendState,
     share: &Arc<Semaphore>,
 ) -> Result<Bytes, Problem> {
     let mut budget_permit = None;
-    let bytes = read_counting(body, max, frontend, |bytes| count(share, &mut budget_permit, bytes)).await?.into_bytes();
+    let bytes =
+        read_counting(body, max, frontend, |bytes| charge_budget(share, &mut budget_permit, bytes)).await?.into_bytes();
     Ok(match budget_permit {
-        Some(budget_permit) => counted(bytes, budget_permit),
+        Some(budget_permit) => attach_permit(bytes, budget_permit),
         None => bytes,
     })
 }
 
-pub struct Peeked {
+pub struct PeekedBody {
     /// The complete body, including the bytes that were read into `start`.
     pub body: Body,
     pub start: Bytes,
@@ -295,13 +296,13 @@ pub struct Peeked {
 
 /// Buffers a body without consuming it. Only its start is buffered if it has more than `max` bytes or arrives too
 /// slowly.
-pub async fn peek(mut body: Body, max: usize, frontend: &Frontend) -> Result<Peeked, Problem> {
+pub async fn peek(mut body: Body, max: usize, frontend: &FrontendState) -> Result<PeekedBody, Problem> {
     let (mut start, mut budget_permit, mut trailers, size) = (BytesMut::new(), None, None, body.size_hint());
     let max = if size.lower() > max as u64 { BODY_BYTES_UNCOUNTED } else { max };
     let reading = async {
-        while start.len() <= max && count(&frontend.buffered, &mut budget_permit, start.len()) {
+        while start.len() <= max && charge_budget(&frontend.body_budget, &mut budget_permit, start.len()) {
             let Some(frame) = body.frame().await else { return Ok(true) };
-            match frame.map_err(|_| Problem::invalid(BROKEN))?.into_data() {
+            match frame.map_err(|_| Problem::invalid(CONNECTION_BROKEN))?.into_data() {
                 Ok(data) => start.extend_from_slice(&data),
                 Err(frame) => trailers = Some(frame),
             }
@@ -313,14 +314,14 @@ pub async fn peek(mut body: Body, max: usize, frontend: &Frontend) -> Result<Pee
     let is_complete = timeout(wait, reading).await.unwrap_or(Ok(false))?;
     let start = CountedBody { bytes: start.freeze(), budget_permit }.into_bytes();
     if is_complete && trailers.is_none() {
-        return Ok(Peeked { body: start.clone().into(), start, is_complete });
+        return Ok(PeekedBody { body: start.clone().into(), start, is_complete });
     }
     let first = stream::iter([Frame::data(start.clone())].into_iter().chain(trailers).map(Ok));
-    Ok(Peeked { body: Body::new(StreamBody::new(first.chain(BodyStream::new(body.fuse())))), start, is_complete })
+    Ok(PeekedBody { body: Body::new(StreamBody::new(first.chain(BodyStream::new(body.fuse())))), start, is_complete })
 }
 
 /// Reads a body of at most `max` bytes.
-async fn read(body: Body, max: usize, frontend: &Frontend) -> Result<CountedBody, Problem> {
+async fn read(body: Body, max: usize, frontend: &FrontendState) -> Result<CountedBody, Problem> {
     read_counting(body, max, frontend, |_| true).await
 }
 
@@ -328,7 +329,7 @@ async fn read(body: Body, max: usize, frontend: &Frontend) -> Result<CountedBody
 async fn read_counting(
     body: Body,
     max: usize,
-    frontend: &Frontend,
+    frontend: &FrontendState,
     fits: impl FnMut(usize) -> bool,
 ) -> Result<CountedBody, Problem> {
     let mut reading = pin!(read_untimed(body, max, frontend, fits));
@@ -345,7 +346,7 @@ async fn read_counting(
 async fn read_untimed(
     mut body: Body,
     max: usize,
-    frontend: &Frontend,
+    frontend: &FrontendState,
     mut fits: impl FnMut(usize) -> bool,
 ) -> Result<CountedBody, Problem> {
     let mut first = Bytes::new();
@@ -356,14 +357,14 @@ async fn read_untimed(
         return Err(too_large(max));
     }
     while let Some(frame) = body.frame().await {
-        let frame = frame.map_err(|_| Problem::invalid(BROKEN))?;
+        let frame = frame.map_err(|_| Problem::invalid(CONNECTION_BROKEN))?;
         // Trailers are ignored.
         let Ok(data) = frame.into_data() else { continue };
         let bytes = first.len() + rest.len() + data.len();
         if bytes > max {
             return Err(too_large(max));
         }
-        if !fits(bytes) || !count(&frontend.buffered, &mut budget_permit, bytes) {
+        if !fits(bytes) || !charge_budget(&frontend.body_budget, &mut budget_permit, bytes) {
             frontend.metrics.refused_bodies.inc();
             return Err(Problem::unavailable("not applied: too many large bodies are in flight on this node"));
         }
@@ -389,23 +390,23 @@ fn too_large(max: usize) -> Problem {
 }
 
 /// Attaches a budget permit to the bytes, so that it is released when they are dropped.
-pub fn counted(bytes: Bytes, budget_permit: impl Send + 'static) -> Bytes {
-    Bytes::from_owner(Counted { bytes, _budget_permit: budget_permit })
+pub fn attach_permit(bytes: Bytes, budget_permit: impl Send + 'static) -> Bytes {
+    Bytes::from_owner(BytesWithPermit { bytes, _budget_permit: budget_permit })
 }
 
-struct Counted<R> {
+struct BytesWithPermit<R> {
     bytes: Bytes,
     _budget_permit: R,
 }
 
-impl<R> AsRef<[u8]> for Counted<R> {
+impl<R> AsRef<[u8]> for BytesWithPermit<R> {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
 }
 
 /// Grows `budget_permit` to cover a body of `bytes`. Returns false if the budget is exhausted.
-fn count(budget: &Arc<Semaphore>, budget_permit: &mut Option<OwnedSemaphorePermit>, bytes: usize) -> bool {
+fn charge_budget(budget: &Arc<Semaphore>, budget_permit: &mut Option<OwnedSemaphorePermit>, bytes: usize) -> bool {
     if bytes <= BODY_BYTES_UNCOUNTED {
         return true;
     }

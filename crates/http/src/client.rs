@@ -19,7 +19,7 @@ pub fn is_trusted(trusted: &[Cidr], address: IpAddr) -> bool {
 ///
 /// Common proxies write either `Forwarded` or `X-Forwarded-For`, and pass the other one on unchanged. If the two
 /// disagree, either may be forged, so the proxy itself counts as the client.
-pub fn of_request(trusted: &[Cidr], peer: IpAddr, headers: &HeaderMap) -> IpAddr {
+pub fn client_address(trusted: &[Cidr], peer: IpAddr, headers: &HeaderMap) -> IpAddr {
     let peer = peer.to_canonical();
     if !is_trusted(trusted, peer) {
         return peer;
@@ -113,7 +113,7 @@ mod tests {
             headers.append(name, HeaderValue::from_str(value).expect("valid"));
         }
         let trusted = ["10.0.0.0/8", "2001:db8:1::/48"].map(|range| range.parse().expect("a range"));
-        of_request(&trusted, peer.parse().expect("an address"), &headers).to_string()
+        client_address(&trusted, peer.parse().expect("an address"), &headers).to_string()
     }
 
     #[test]

@@ -41,13 +41,13 @@ use tracing::debug;
 
 use crate::{
     bounds::{
-        HEAD_BYTES_HARD_MAX, LINGER_BYTES_MAX, LINGER_IDLE_TIMEOUT, LINGER_TIMEOUT, REFUSED_HTTP2_TIMEOUT,
-        SPARE_TIMEOUT, STREAMS_MAX, TLS_HANDSHAKE_TIMEOUT,
+        HEAD_BYTES_HARD_MAX, LINGER_BYTES_MAX, LINGER_IDLE_TIMEOUT, LINGER_TIMEOUT, OVERFLOW_CONNECTION_TIMEOUT,
+        REFUSED_HTTP2_TIMEOUT, STREAMS_MAX, TLS_HANDSHAKE_TIMEOUT,
     },
-    connection_slots::{ConnectionSlot, Full},
+    connection_slots::{ConnectionSlot, NoSlot},
     metrics::Metrics,
     problem::Problem,
-    stall::WriteTimeout,
+    write_timeout::WriteTimeout,
 };
 
 /// The HTTP version that a listener serves.
@@ -62,7 +62,7 @@ pub enum Protocol {
 }
 
 /// Handles the requests of a listener. It never fails: every error is turned into a response.
-pub trait Front: Clone + Send + Sync + 'static {
+pub trait RequestHandler: Clone + Send + Sync + 'static {
     /// Handles one request that `peer` sent.
     fn respond(&self, peer: IpAddr, request: Request<RequestBody>) -> BoxFuture<'_, Response>;
 
@@ -80,8 +80,8 @@ pub trait Front: Clone + Send + Sync + 'static {
 
 /// The handler and the settings with which a listener serves each of its connections.
 #[derive(Clone)]
-pub struct Connections<F> {
-    pub front: F,
+pub struct ConnectionServer<F> {
+    pub handler: F,
     pub tls: Option<TlsAcceptor>,
     pub idle_timeout: Duration,
     /// The maximum number of headers that are parsed in a request.
@@ -91,47 +91,47 @@ pub struct Connections<F> {
 }
 
 /// A connection's slot in the listener, or the reason why it has none, and its idle tracking.
-struct Admission {
-    slot: Result<ConnectionSlot, Full>,
+struct ConnectionAdmission {
+    slot: Result<ConnectionSlot, NoSlot>,
     /// A reference count for idle detection. A request, its response and a blocked write each hold a clone.
     in_use: Arc<()>,
 }
 
-impl<F: Front> Connections<F> {
+impl<F: RequestHandler> ConnectionServer<F> {
     /// Serves requests until the client or `stop` ends the connection, or another connection takes over its slot.
     pub async fn serve(self, stream: TcpStream, client: SocketAddr, slot: ConnectionSlot) {
-        self.begin(stream, client, Ok(slot)).await;
+        self.handshake_and_serve(stream, client, Ok(slot)).await;
     }
 
     /// Serves one request on a connection beyond the limit. A health check gets its response, and any other request is
     /// rejected.
-    pub async fn serve_spare(self, stream: TcpStream, client: SocketAddr, full: Full) {
-        if timeout(SPARE_TIMEOUT, self.begin(stream, client, Err(full))).await.is_err() {
+    pub async fn serve_overflow(self, stream: TcpStream, client: SocketAddr, full: NoSlot) {
+        if timeout(OVERFLOW_CONNECTION_TIMEOUT, self.handshake_and_serve(stream, client, Err(full))).await.is_err() {
             debug!(%client, "a spare connection took too long");
         }
     }
 
-    async fn begin(&self, stream: TcpStream, client: SocketAddr, slot: Result<ConnectionSlot, Full>) {
+    async fn handshake_and_serve(&self, stream: TcpStream, client: SocketAddr, slot: Result<ConnectionSlot, NoSlot>) {
         if let Err(error) = stream.set_nodelay(true) {
             debug!(%client, %error, "cannot set TCP_NODELAY");
         }
-        let admission = Admission { slot, in_use: Arc::default() };
+        let admission = ConnectionAdmission { slot, in_use: Arc::default() };
         let stream = WriteTimeout::new(stream, self.idle_timeout, &admission.in_use);
-        let Some(tls) = &self.tls else { return self.speak(stream, client, &admission).await };
+        let Some(tls) = &self.tls else { return self.serve_protocol(stream, client, &admission).await };
         match timeout(TLS_HANDSHAKE_TIMEOUT, tls.accept(stream)).await {
-            Ok(Ok(stream)) => self.speak(stream, client, &admission).await,
+            Ok(Ok(stream)) => self.serve_protocol(stream, client, &admission).await,
             Ok(Err(error)) => debug!(%client, %error, "the TLS handshake failed"),
             Err(_) => debug!(%client, "the TLS handshake took too long"),
         }
     }
 
-    async fn speak<S>(&self, stream: S, client: SocketAddr, admission: &Admission)
+    async fn serve_protocol<S>(&self, stream: S, client: SocketAddr, admission: &ConnectionAdmission)
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
         match (self.protocol, &admission.slot) {
-            (Protocol::Http1 | Protocol::Http1RefusingHttp2, _) => self.requests(stream, client, admission).await,
-            (Protocol::Http2, Ok(_)) => self.streams(stream, client).await,
+            (Protocol::Http1 | Protocol::Http1RefusingHttp2, _) => self.serve_http1(stream, client, admission).await,
+            (Protocol::Http2, Ok(_)) => self.serve_http2(stream, client).await,
             // Just close the connection. That is enough of a signal, because HTTP/2 clients send many requests over few
             // connections.
             (Protocol::Http2, Err(_)) => {}
@@ -139,15 +139,15 @@ impl<F: Front> Connections<F> {
     }
 
     /// Serves the concurrent requests of an HTTP/2 connection.
-    async fn streams<S>(&self, stream: S, client: SocketAddr)
+    async fn serve_http2<S>(&self, stream: S, client: SocketAddr)
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
-        let front = self.front.clone();
+        let handler = self.handler.clone();
         let answer = service_fn(move |request: Request<Incoming>| {
-            let front = front.clone();
+            let handler = handler.clone();
             let request = request.map(|body| RequestBody::new(body, Arc::default(), None));
-            async move { Ok::<_, Infallible>(front.respond(client.ip(), request).await) }
+            async move { Ok::<_, Infallible>(handler.respond(client.ip(), request).await) }
         });
         let mut http = http2::Builder::new(TokioExecutor::new());
         http.timer(TokioTimer::new())
@@ -171,8 +171,12 @@ impl<F: Front> Connections<F> {
         }
     }
 
-    async fn requests<S>(&self, mut stream: S, client: SocketAddr, Admission { slot, in_use }: &Admission)
-    where
+    async fn serve_http1<S>(
+        &self,
+        mut stream: S,
+        client: SocketAddr,
+        ConnectionAdmission { slot, in_use }: &ConnectionAdmission,
+    ) where
         S: AsyncRead + AsyncWrite + Unpin,
     {
         let unread = Arc::new(AtomicBool::new(false));
@@ -183,25 +187,25 @@ impl<F: Front> Connections<F> {
             has_sent_request.store(true, Ordering::Relaxed);
             let in_use = in_use.clone();
             let request = request.map(|body| RequestBody::new(body, unread.clone(), Some(in_use.clone())));
-            let answering = match slot {
-                Ok(_) => self.front.respond(client.ip(), request),
-                Err(full) => self.front.respond_overflow(Problem::from(*full), client.ip(), request),
+            let responding = match slot {
+                Ok(_) => self.handler.respond(client.ip(), request),
+                Err(full) => self.handler.respond_overflow(Problem::from(*full), client.ip(), request),
             };
-            answering.map(move |mut response| {
+            responding.map(move |mut response| {
                 if response.status() == StatusCode::SWITCHING_PROTOCOLS {
                     let other_side = hyper::upgrade::on(&mut response);
                     // Keep the handler's response extensions alive for as long as the tunnel is open.
                     let kept = response.extensions().clone();
                     *upgraded.lock() = Some((other_side, kept));
                 }
-                Ok::<_, Infallible>(response.map(|body| holding(body, in_use)))
+                Ok::<_, Infallible>(response.map(|body| hold_in_use(body, in_use)))
             })
         };
         let mut serving = self.http(slot.is_ok()).serve_connection(TokioIo::new(&mut stream), service_fn(answer));
         // Polling a cancellation token takes its lock, so each connection gets its own child token.
         let mut stopping = pin!(self.stop.child_token().cancelled_owned().fuse());
         let ended = poll_fn(|context| {
-            if slot.as_ref().is_ok_and(|slot| !slot.reclaim()) {
+            if slot.as_ref().is_ok_and(|slot| !slot.try_mark_busy()) {
                 return Poll::Ready(None);
             }
             if stopping.as_mut().poll(context).is_ready() {
@@ -211,7 +215,7 @@ impl<F: Front> Connections<F> {
             let is_idle =
                 polled.is_pending() && has_sent_request.load(Ordering::Relaxed) && Arc::strong_count(in_use) == 1;
             if is_idle && let Ok(slot) = slot {
-                slot.offer(context.waker());
+                slot.mark_idle(context.waker());
             }
             polled.map(Some)
         });
@@ -225,7 +229,7 @@ impl<F: Front> Connections<F> {
             let (reading, writing) = split(stream);
             let from_the_start = join(read_already.as_ref().chain(reading), writing);
             // Ignore the timeout: the connection is closed either way.
-            let _ = timeout(REFUSED_HTTP2_TIMEOUT, Box::pin(self.streams(from_the_start, client))).await;
+            let _ = timeout(REFUSED_HTTP2_TIMEOUT, Box::pin(self.serve_http2(from_the_start, client))).await;
             return;
         }
         // A client that disconnects early, or doesn't speak HTTP, is not an error of this node, so log it only at debug
@@ -256,7 +260,7 @@ impl<F: Front> Connections<F> {
 }
 
 /// Wraps a body so that it holds `in_use` until it is dropped.
-fn holding(body: Body, in_use: Arc<()>) -> impl HttpBody<Data = Bytes, Error = axum::Error> + Unpin {
+fn hold_in_use(body: Body, in_use: Arc<()>) -> impl HttpBody<Data = Bytes, Error = axum::Error> + Unpin {
     body.map_err(move |error| {
         let _held = &in_use;
         error

@@ -29,17 +29,17 @@ const SEARCHED_MAX: usize = 8_192;
 
 pub struct ConnectionSlots {
     max: usize,
-    each_max: u32,
-    held: Arc<Mutex<Held>>,
+    per_client_max: u32,
+    held: Arc<Mutex<SlotTable>>,
     /// These proxies may use all connections, because each represents many clients.
     trusted_proxies: Vec<Cidr>,
     epoch: Instant,
 }
 
 #[derive(Default)]
-struct Held {
+struct SlotTable {
     /// The open connections of each client, by connection number.
-    clients: HashMap<Client, HashMap<u64, Arc<Activity>>>,
+    clients: HashMap<Client, HashMap<u64, Arc<ConnectionActivity>>>,
     count: usize,
     last_number: u64,
 }
@@ -50,7 +50,7 @@ enum Client {
     Proxy(IpAddr),
 }
 
-struct Activity {
+struct ConnectionActivity {
     /// [`BUSY`], [`EVICTED`], or the time at which the connection became idle, in microseconds since `epoch`.
     state: AtomicU64,
     task: AtomicWaker,
@@ -58,22 +58,22 @@ struct Activity {
 
 const BUSY: u64 = u64::MAX - 1;
 /// The state of a connection whose slot was given to another one.
-const TAKEN: u64 = u64::MAX;
+const EVICTED: u64 = u64::MAX;
 
 /// The reason why a connection gets no slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Full {
+pub enum NoSlot {
     /// All slots are taken.
     Node,
     /// This client already has its share of `max` connections.
     Client { max: u32 },
 }
 
-impl From<Full> for Problem {
-    fn from(full: Full) -> Problem {
+impl From<NoSlot> for Problem {
+    fn from(full: NoSlot) -> Problem {
         Problem::unavailable(match full {
-            Full::Node => "not applied: too many connections to this node are open".to_owned(),
-            Full::Client { max } => format!(
+            NoSlot::Node => "not applied: too many connections to this node are open".to_owned(),
+            NoSlot::Client { max } => format!(
                 "not applied: your address has {max} connections open, its share of http.max_connections; \
                  a proxy may have more if it is listed in http.trusted_proxies"
             ),
@@ -83,30 +83,36 @@ impl From<Full> for Problem {
 
 /// A connection's slot, which is released on drop.
 pub struct ConnectionSlot {
-    held: Arc<Mutex<Held>>,
+    held: Arc<Mutex<SlotTable>>,
     client: Client,
     number: u64,
-    activity: Arc<Activity>,
+    activity: Arc<ConnectionActivity>,
     epoch: Instant,
 }
 
 impl ConnectionSlots {
     pub fn new(max: u32, trusted_proxies: Vec<Cidr>) -> ConnectionSlots {
-        let each_max = (max / 2).max(1);
-        ConnectionSlots { max: max as usize, each_max, held: Arc::default(), trusted_proxies, epoch: Instant::now() }
+        let per_client_max = (max / 2).max(1);
+        ConnectionSlots {
+            max: max as usize,
+            per_client_max,
+            held: Arc::default(),
+            trusted_proxies,
+            epoch: Instant::now(),
+        }
     }
 
-    pub fn take(&self, address: IpAddr) -> Result<ConnectionSlot, Full> {
+    pub fn take(&self, address: IpAddr) -> Result<ConnectionSlot, NoSlot> {
         let is_proxy = is_trusted(&self.trusted_proxies, address);
         let client = if is_proxy { Client::Proxy(address) } else { Client::Network(network(address)) };
         let mut held = self.held.lock();
         let own = held.clients.get(&client).map_or(0, HashMap::len);
-        if !is_proxy && own >= self.each_max as usize {
-            held.free_longest_idle(|owner, _| owner == client).ok_or(Full::Client { max: self.each_max })?;
+        if !is_proxy && own >= self.per_client_max as usize {
+            held.evict_longest_idle(|owner, _| owner == client).ok_or(NoSlot::Client { max: self.per_client_max })?;
         } else if held.count >= self.max {
-            held.free_longest_idle(|owner, count| owner == client || count > own).ok_or(Full::Node)?;
+            held.evict_longest_idle(|owner, count| owner == client || count > own).ok_or(NoSlot::Node)?;
         }
-        let activity = Arc::new(Activity { state: AtomicU64::new(BUSY), task: AtomicWaker::new() });
+        let activity = Arc::new(ConnectionActivity { state: AtomicU64::new(BUSY), task: AtomicWaker::new() });
         let number = held.last_number + 1;
         (held.last_number, held.count) = (number, held.count + 1);
         held.clients.entry(client).or_default().insert(number, activity.clone());
@@ -114,15 +120,15 @@ impl ConnectionSlots {
     }
 }
 
-impl Held {
+impl SlotTable {
     /// Evicts the connection that has been idle longest. `may_evict` selects the eligible clients, given each client
     /// and its number of connections.
-    fn free_longest_idle(&mut self, yields: impl Fn(Client, usize) -> bool) -> Option<()> {
-        let owners = self.clients.iter().take(SEARCHED_MAX).filter(|(client, all)| yields(**client, all.len()));
+    fn evict_longest_idle(&mut self, may_evict: impl Fn(Client, usize) -> bool) -> Option<()> {
+        let owners = self.clients.iter().take(SEARCHED_MAX).filter(|(client, all)| may_evict(**client, all.len()));
         let connections = owners.flat_map(|(client, all)| all.iter().map(move |one| (*client, one)));
         let (client, (&number, activity)) =
             connections.take(SEARCHED_MAX).min_by_key(|(_, (_, activity))| activity.state.load(SeqCst))?;
-        activity.state.fetch_update(SeqCst, SeqCst, |state| (state < BUSY).then_some(TAKEN)).ok()?;
+        activity.state.fetch_update(SeqCst, SeqCst, |state| (state < BUSY).then_some(EVICTED)).ok()?;
         activity.task.wake();
         self.free(client, number);
         Some(())
@@ -139,15 +145,15 @@ impl Held {
 
 impl ConnectionSlot {
     /// Marks the connection as idle, so that a new connection may take its slot. `task` is woken if that happens.
-    pub fn offer(&self, task: &Waker) {
+    pub fn mark_idle(&self, task: &Waker) {
         self.activity.task.register(task);
         self.activity.state.store(self.epoch.elapsed().as_micros() as u64, SeqCst);
     }
 
     /// Marks the connection as busy again. Returns false if it has been evicted, and must close without serving another
     /// request.
-    pub fn reclaim(&self) -> bool {
-        self.activity.state.fetch_max(BUSY, SeqCst) != TAKEN
+    pub fn try_mark_busy(&self) -> bool {
+        self.activity.state.fetch_max(BUSY, SeqCst) != EVICTED
     }
 }
 
@@ -165,14 +171,14 @@ mod tests {
     fn one_client_gets_half_and_a_trusted_proxy_all() {
         let slots = ConnectionSlots::new(8, vec!["10.0.0.0/8".parse().expect("a range")]);
         let take = |client: &str| slots.take(client.parse().expect("an address"));
-        let full = |taken: Result<ConnectionSlot, Full>| taken.err();
+        let full = |taken: Result<ConnectionSlot, NoSlot>| taken.err();
         let mut one: Vec<ConnectionSlot> = (0..4).filter_map(|host| take(&format!("2001:db8::{host}")).ok()).collect();
-        assert_eq!(full(take("2001:db8::9")), Some(Full::Client { max: 4 }));
+        assert_eq!(full(take("2001:db8::9")), Some(NoSlot::Client { max: 4 }));
         let other = take("2001:db8:0:1::9");
         assert!(other.is_ok());
         let proxy: Vec<_> = (0..3).map(|_| take("10.0.0.1")).collect();
         assert!(proxy.iter().all(Result::is_ok));
-        assert_eq!(full(take("192.0.2.1")), Some(Full::Node));
+        assert_eq!(full(take("192.0.2.1")), Some(NoSlot::Node));
 
         one.pop();
         assert_eq!(full(take("2001:db8::9")), None);
@@ -187,11 +193,11 @@ mod tests {
         let slots = ConnectionSlots::new(8, Vec::new());
         let take = |host: u8| slots.take([192, 0, 2, host].into());
         let [modest, hoarded @ ..] = [1, 2, 2, 2, 2, 3, 3, 3].map(|host| take(host).expect("there is room"));
-        modest.offer(Waker::noop());
-        assert_eq!((take(2).err(), take(3).err()), (Some(Full::Client { max: 4 }), Some(Full::Node)));
-        hoarded[0].offer(Waker::noop());
+        modest.mark_idle(Waker::noop());
+        assert_eq!((take(2).err(), take(3).err()), (Some(NoSlot::Client { max: 4 }), Some(NoSlot::Node)));
+        hoarded[0].mark_idle(Waker::noop());
         let _newer = take(3).expect("an idle connection yields");
-        assert!(modest.reclaim() && !hoarded[0].reclaim());
-        assert_eq!(take(4).err(), Some(Full::Node));
+        assert!(modest.try_mark_busy() && !hoarded[0].try_mark_busy());
+        assert_eq!(take(4).err(), Some(NoSlot::Node));
     }
 }

@@ -28,13 +28,13 @@ use tower::ServiceExt;
 use tracing::{Instrument, Level, debug, enabled, error_span, field::Empty};
 
 use crate::{
-    Frontend, Operation, Routes,
+    FrontendState, Operation, Routes,
     bounds::{DEADLINE_MS_MAX, TARGET_BYTES_MAX},
-    call::Context,
+    call::RequestContext,
     client,
-    connection::{Front, RequestBody},
-    large,
-    large::LargeResponseBudget,
+    connection::{RequestBody, RequestHandler},
+    large_responses,
+    large_responses::LargeResponseBudget,
     listener::Listener,
     metrics::Metrics,
     openapi,
@@ -56,8 +56,8 @@ const LEADER: HeaderName = HeaderName::from_static("onceward-leader");
 /// The entry point for requests on the node's HTTP port. It applies the common limits, and routes each request to its
 /// handler.
 #[derive(Clone)]
-pub struct Edge {
-    frontend: Arc<Frontend>,
+pub struct HttpEdge {
+    frontend: Arc<FrontendState>,
     /// This node's id, as a header value.
     node: HeaderValue,
     router: Router,
@@ -66,13 +66,13 @@ pub struct Edge {
     large: LargeResponseBudget,
 }
 
-impl Edge {
-    pub fn new(frontend: Arc<Frontend>, routes: Routes) -> Edge {
+impl HttpEdge {
+    pub fn new(frontend: Arc<FrontendState>, routes: Routes) -> HttpEdge {
         let (node, large, shortcut) =
             (frontend.node.into(), LargeResponseBudget::new(&frontend), routes.shortcut.clone());
         frontend.audited_operations.get_or_init(|| routes.audited_summaries());
         let router = openapi::with_document(routes).into_router();
-        Edge { frontend, node, router, shortcut, in_flight: Arc::default(), large }
+        HttpEdge { frontend, node, router, shortcut, in_flight: Arc::default(), large }
     }
 
     /// Handles one request that `peer` sent. It never fails: every error is turned into a response.
@@ -102,23 +102,23 @@ impl Edge {
         let traceparent = request_id::traceparent(request.headers());
         // The span adds the request id to log lines. For a rate-limit check it costs more than the decision, so it is
         // skipped unless the level is `debug`, the only one that logs single checks.
-        let shortcut = self.shortcut.as_ref().filter(|route| route.fits(&request));
+        let shortcut = self.shortcut.as_ref().filter(|route| route.matches(&request));
         let span = match shortcut.is_none() || enabled!(Level::DEBUG) {
             true => error_span!("request", request_id = request_id.to_str().unwrap_or_default(), token = Empty),
             false => tracing::Span::none(),
         };
         debug!(parent: &span, method = %request.method(), path = request.uri().path(), "came in");
-        let context = Arc::new(Context {
+        let context = Arc::new(RequestContext {
             frontend: self.frontend.clone(),
             peer,
-            client: client::of_request(&self.frontend.settings.trusted_proxies.0, peer, request.headers()),
+            client: client::client_address(&self.frontend.settings.trusted_proxies.0, peer, request.headers()),
             serial,
             operation: OnceLock::new(),
             caller: OnceLock::new(),
             deadline: OnceLock::new(),
         });
 
-        let is_webhooks = svix::is_webhooks(request.uri().path());
+        let is_webhooks = svix::is_webhooks_path(request.uri().path());
         let traced = self.frontend.sampling.span(request.headers());
         let (slot, routed) = match span.in_scope(|| self.route(refusal, shortcut, request, &context)) {
             Ok((slot, routed)) => (Some(slot), routed),
@@ -143,7 +143,7 @@ impl Edge {
                 headers.insert(TRACEPARENT, traceparent);
             }
             if traced.is_traced() {
-                describe(&traced, context.operation.get(), response.status());
+                annotate_span(&traced, context.operation.get(), response.status());
             }
             self.frontend.metrics.record_request(context.operation.get(), response.status(), took);
             response
@@ -155,7 +155,7 @@ impl Edge {
         refusal: Option<Problem>,
         shortcut: Option<&'e Route>,
         request: Request<B>,
-        context: &Arc<Context>,
+        context: &Arc<RequestContext>,
     ) -> Result<(InFlightSlot<'e>, BoxFuture<'e, Response>), Problem>
     where
         B: HttpBody<Data = Bytes> + Send + 'static,
@@ -172,7 +172,7 @@ impl Edge {
             return Err(Problem::unavailable("not applied: too many requests are in flight on this node"));
         };
         let (mut parts, body) = request.into_parts();
-        take_host(&mut parts);
+        apply_target_host(&mut parts);
         svix::trim_slash(&mut parts.uri);
         parts.extensions.insert(context.clone());
         let request = Request::from_parts(parts, Body::new(body));
@@ -183,12 +183,12 @@ impl Edge {
         Ok((slot, routed))
     }
 
-    async fn find_route(&self, request: Request<Body>, is_health: bool, context: Arc<Context>) -> Response {
+    async fn find_route(&self, request: Request<Body>, is_health: bool, context: Arc<RequestContext>) -> Response {
         let response = match self.router.clone().oneshot(request).await {
             Ok(response) => response,
             Err(never) => match never {},
         };
-        match large::is_large(&response) {
+        match large_responses::is_large(&response) {
             true if is_health => self.large.try_charge(response).await,
             true => self.count(response, &context).await,
             false => response,
@@ -196,7 +196,7 @@ impl Edge {
     }
 
     /// Charges a large response to the budget for large bodies.
-    async fn count(&self, response: Response, context: &Context) -> Response {
+    async fn count(&self, response: Response, context: &RequestContext) -> Response {
         let reads = context.operation.get().is_some_and(|operation| operation.method == "GET");
         if !reads && !response.headers().contains_key(REPLAYED) {
             // The request has changed something, so its response must be sent even if the budget is exhausted.
@@ -204,7 +204,7 @@ impl Edge {
         }
         let default = || tokio::time::Instant::now() + Duration::from_millis(DEADLINE_MS_MAX);
         let until = context.deadline.get().copied().unwrap_or_else(default);
-        match self.large.count_until(response, until).await {
+        match self.large.charge_until(response, until).await {
             Some(response) => response,
             None => {
                 self.frontend.metrics.refused_bodies.inc();
@@ -246,7 +246,7 @@ impl Edge {
     }
 }
 
-impl Front for Edge {
+impl RequestHandler for HttpEdge {
     fn respond(&self, peer: IpAddr, request: Request<RequestBody>) -> BoxFuture<'_, Response> {
         Box::pin(self.respond(peer, request))
     }
@@ -266,7 +266,7 @@ impl Front for Edge {
 }
 
 /// Records the request's route and the response's status in the trace span.
-fn describe(span: &Span, operation: Option<&Operation>, status: StatusCode) {
+fn annotate_span(span: &Span, operation: Option<&Operation>, status: StatusCode) {
     if let Some(Operation { method, path, .. }) = operation {
         span.rename(format!("{method} {path}"));
         span.set("http.request.method", *method);
@@ -301,7 +301,7 @@ pub fn check_host<B>(request: &Request<B>) -> Result<(), Problem> {
 }
 
 /// Replaces the Host header with the host of an absolute target like `http://host/path`.
-pub fn take_host(parts: &mut Parts) {
+pub fn apply_target_host(parts: &mut Parts) {
     let host = parts.uri.authority().map(|authority| authority.as_str().rsplit('@').next().unwrap_or_default());
     if let Some(host) = host.and_then(|host| HeaderValue::from_str(host).ok()) {
         parts.headers.insert(HOST, host);

@@ -7,46 +7,46 @@ use onceward_shard::Service;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
-use crate::{audit::Recorder, auth::Authenticator, metrics::Metrics, sampling::Sampling};
+use crate::{audit::AuditRecorder, auth::Authenticator, metrics::Metrics, sampling::TraceSampler};
 
 /// An operation's method, its path, and the first line of its OpenAPI description.
-pub type Summary = (&'static str, &'static str, &'static str);
+pub type OperationSummary = (&'static str, &'static str, &'static str);
 
-pub struct Frontend {
+pub struct FrontendState {
     /// The id of this node.
     pub node: u16,
     pub settings: HttpSettings,
     pub authenticator: Authenticator,
     pub metrics: Metrics,
     /// Decides which requests are traced.
-    pub sampling: Sampling,
+    pub sampling: TraceSampler,
     /// The memory budget for large bodies, with one permit per free byte.
-    pub buffered: Arc<Semaphore>,
+    pub body_budget: Arc<Semaphore>,
     /// Cancelled when the node begins to shut down. From then on, `/readyz` responds with 503.
     pub stopping: CancellationToken,
-    pub(crate) recorder: Recorder,
+    pub(crate) recorder: AuditRecorder,
     /// Used to look up customers' portal tokens, which the shards store.
     pub(crate) service: Arc<dyn Service>,
-    pub(crate) audited_operations: OnceLock<Vec<Summary>>,
+    pub(crate) audited_operations: OnceLock<Vec<OperationSummary>>,
 }
 
-impl Frontend {
-    pub fn new(settings: &Settings, service: Arc<dyn Service>) -> Arc<Frontend> {
-        Arc::new(Frontend {
+impl FrontendState {
+    pub fn new(settings: &Settings, service: Arc<dyn Service>) -> Arc<FrontendState> {
+        Arc::new(FrontendState {
             node: settings.node.id,
             settings: settings.http.clone(),
             authenticator: Authenticator::new(&settings.auth),
             metrics: Metrics::default(),
-            sampling: Sampling::new(settings),
-            buffered: Arc::new(Semaphore::new(settings.http.max_buffered_bytes as usize)),
+            sampling: TraceSampler::new(settings),
+            body_budget: Arc::new(Semaphore::new(settings.http.max_buffered_bytes as usize)),
             stopping: CancellationToken::new(),
-            recorder: Recorder::new(service.clone()),
+            recorder: AuditRecorder::new(service.clone()),
             service,
             audited_operations: OnceLock::new(),
         })
     }
 
-    pub fn audited_operations(&self) -> &[Summary] {
+    pub fn audited_operations(&self) -> &[OperationSummary] {
         self.audited_operations.get().map_or(&[], Vec::as_slice)
     }
 }

@@ -41,7 +41,7 @@ pub enum Field<T> {
 
 impl Field<String> {
     /// Also accepts an integer, and converts it to a string.
-    pub fn or_digits(self) -> Field<String> {
+    pub fn or_integer(self) -> Field<String> {
         match self {
             Field::Wrong(found) if found.parse::<i128>().is_ok() => Field::Given(found.into_owned()),
             field => field,
@@ -176,30 +176,30 @@ impl<'de> FromJson<'de> for Box<RawValue> {
 
 /// A JSON list that keeps at most `MAX` elements, because a parsed element takes many times its encoded size in memory.
 #[derive(Debug)]
-pub struct Elements<T, const MAX: usize> {
+pub struct BoundedList<T, const MAX: usize> {
     kept: Vec<Field<T>>,
     /// The number of elements in the body, including those that were dropped.
     pub count: usize,
 }
 
-impl<T, const MAX: usize> Default for Elements<T, MAX> {
+impl<T, const MAX: usize> Default for BoundedList<T, MAX> {
     fn default() -> Self {
-        Elements { kept: Vec::new(), count: 0 }
+        BoundedList { kept: Vec::new(), count: 0 }
     }
 }
 
-impl<T, const MAX: usize> Elements<T, MAX> {
+impl<T, const MAX: usize> BoundedList<T, MAX> {
     /// Returns all elements, or `None` if there were more than `MAX`.
     pub fn all(self) -> Option<Vec<Field<T>>> {
         (self.count <= MAX).then_some(self.kept)
     }
 }
 
-impl<'de, T: FromJson<'de>, const MAX: usize> FromJson<'de> for Elements<T, MAX> {
+impl<'de, T: FromJson<'de>, const MAX: usize> FromJson<'de> for BoundedList<T, MAX> {
     const WHAT: &'static str = "a list";
 
     fn from_list<A: SeqAccess<'de>>(mut list: A) -> Result<Option<Self>, A::Error> {
-        let mut elements = Elements::default();
+        let mut elements = BoundedList::default();
         while elements.count < MAX
             && let Some(element) = list.next_element()?
         {
@@ -215,30 +215,30 @@ impl<'de, T: FromJson<'de>, const MAX: usize> FromJson<'de> for Elements<T, MAX>
 
 /// A JSON object with arbitrary names and values of one type, in their original order. It keeps at most `MAX` members.
 #[derive(Debug)]
-pub struct ByName<T, const MAX: usize> {
+pub struct BoundedMap<T, const MAX: usize> {
     kept: Vec<(String, Field<T>)>,
     /// The number of members in the body, including those that were dropped.
     pub count: usize,
 }
 
-impl<T, const MAX: usize> Default for ByName<T, MAX> {
+impl<T, const MAX: usize> Default for BoundedMap<T, MAX> {
     fn default() -> Self {
-        ByName { kept: Vec::new(), count: 0 }
+        BoundedMap { kept: Vec::new(), count: 0 }
     }
 }
 
-impl<T, const MAX: usize> ByName<T, MAX> {
+impl<T, const MAX: usize> BoundedMap<T, MAX> {
     /// Returns all members, or `None` if there were more than `MAX`.
     pub fn all(self) -> Option<Vec<(String, Field<T>)>> {
         (self.count <= MAX).then_some(self.kept)
     }
 }
 
-impl<'de, T: FromJson<'de>, const MAX: usize> FromJson<'de> for ByName<T, MAX> {
+impl<'de, T: FromJson<'de>, const MAX: usize> FromJson<'de> for BoundedMap<T, MAX> {
     const WHAT: &'static str = "an object of strings by name";
 
     fn from_object<A: MapAccess<'de>>(mut object: A) -> Result<Option<Self>, A::Error> {
-        let mut members = ByName::default();
+        let mut members = BoundedMap::default();
         while members.count < MAX
             && let Some(member) = object.next_entry()?
         {
@@ -267,12 +267,12 @@ pub struct ExtraMember {
 
 impl ExtraMember {
     /// Returns whether the member is a duplicate of a known one, as opposed to an unknown one.
-    fn is_twice(&self) -> bool {
+    fn is_duplicate(&self) -> bool {
         self.known.contains(&self.name.as_str())
     }
 
     fn message(&self) -> String {
-        match self.is_twice() {
+        match self.is_duplicate() {
             true => DUPLICATE.to_owned(),
             false => format!("is unknown; expected one of: {}", self.known.join(", ")),
         }
@@ -336,7 +336,7 @@ pub fn note_extra(extra: &mut Vec<ExtraMember>, name: &str, known: &'static [&'s
     let twice = known.contains(&name);
     // Limit unknown and duplicate names separately: unknown ones may be ignored later, and must not crowd out
     // duplicates.
-    if extra.iter().filter(|extra| extra.is_twice() == twice).count() < FIELD_ERRORS_MAX {
+    if extra.iter().filter(|extra| extra.is_duplicate() == twice).count() < FIELD_ERRORS_MAX {
         extra.push(ExtraMember { name: excerpt(name), known });
     }
 }
@@ -438,13 +438,13 @@ pub fn read_tolerantly<T: for<'de> Members<'de>>(body: &[u8], validator: &mut Va
 }
 
 /// Like [`read_tolerantly`], but rejects the unknown members for whose names `refused` returns true.
-pub fn read_refusing<T: for<'de> Members<'de>>(
+pub fn read_rejecting<T: for<'de> Members<'de>>(
     body: &[u8],
     validator: &mut Validator,
     refused: fn(&str) -> bool,
 ) -> Result<T, Problem> {
     let mut object = parse(body)?;
-    object.extra.retain(|member| member.is_twice() || refused(&member.name));
+    object.extra.retain(|member| member.is_duplicate() || refused(&member.name));
     Ok(validator.object(object, ""))
 }
 
@@ -452,7 +452,7 @@ fn parse<T: for<'de> Members<'de>>(body: &[u8]) -> Result<Object<T>, Problem> {
     let invalid = |detail| Problem::invalid(detail).in_part(RequestPart::Body);
     let read = || Ok(serde_json::from_str(text(body)?));
     let is_large = body.len() > BODY_BYTES_UNCOUNTED;
-    let found = match if is_large { beside_others(read) } else { read() }.map_err(invalid)? {
+    let found = match if is_large { run_blocking(read) } else { read() }.map_err(invalid)? {
         Ok(Field::Given(object)) => return Ok(object),
         Ok(Field::Wrong(found)) => found,
         Ok(Field::Null) => Cow::Borrowed("null"),
@@ -464,7 +464,7 @@ fn parse<T: for<'de> Members<'de>>(body: &[u8]) -> Result<Object<T>, Problem> {
 }
 
 /// Runs CPU-bound work that takes milliseconds. Meanwhile, the other tasks of this worker thread move to another one.
-fn beside_others<T>(work: impl FnOnce() -> T) -> T {
+fn run_blocking<T>(work: impl FnOnce() -> T) -> T {
     match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
         Ok(RuntimeFlavor::MultiThread) => block_in_place(work),
         _ => work(),
@@ -489,12 +489,12 @@ pub struct Validator {
 
 impl Validator {
     /// Creates a validator for a part of the request other than the body.
-    pub fn of(part: RequestPart) -> Validator {
+    pub fn for_part(part: RequestPart) -> Validator {
         Validator { part, ..Validator::default() }
     }
 
     /// Adds an error about a field.
-    pub fn refuse(&mut self, path: impl Into<String>, message: impl Into<String>) {
+    pub fn reject(&mut self, path: impl Into<String>, message: impl Into<String>) {
         // A large body can have thousands of errors, but a response lists only this many.
         if self.errors.len() < FIELD_ERRORS_MAX {
             self.errors.push(FieldError { field: path.into(), message: message.into() });
@@ -503,7 +503,7 @@ impl Validator {
 
     /// Adds an error about a field that is well-formed, but too large. If there are no other errors, the response has
     /// the code `too_large`.
-    pub fn refuse_size(&mut self, path: impl Into<String>, message: impl Into<String>) {
+    pub fn reject_too_large(&mut self, path: impl Into<String>, message: impl Into<String>) {
         if self.too_large.len() < FIELD_ERRORS_MAX {
             self.too_large.push(FieldError { field: path.into(), message: message.into() });
         }
@@ -513,14 +513,14 @@ impl Validator {
     /// path: empty, or ending in a dot.
     pub fn object<T>(&mut self, object: Object<T>, at: impl std::fmt::Display) -> T {
         for extra in object.extra {
-            self.refuse(format!("{at}{}", extra.name), extra.message());
+            self.reject(format!("{at}{}", extra.name), extra.message());
         }
         object.members
     }
 
     /// Returns the members of an object. Unknown ones are ignored, and duplicates are errors.
     pub fn tolerant_object<T>(&mut self, mut object: Object<T>, at: &str) -> T {
-        object.extra.retain(ExtraMember::is_twice);
+        object.extra.retain(ExtraMember::is_duplicate);
         self.object(object, at)
     }
 
@@ -534,15 +534,15 @@ impl Validator {
         match field {
             Field::Given(value) => Some(value),
             Field::Absent => {
-                self.refuse(path(), format!("is missing; it must be {allowed}"));
+                self.reject(path(), format!("is missing; it must be {allowed}"));
                 None
             }
             Field::Null => {
-                self.refuse(path(), format!("must be {allowed}, not null"));
+                self.reject(path(), format!("must be {allowed}, not null"));
                 None
             }
             Field::Wrong(found) => {
-                self.refuse(path(), format!("must be {allowed}, not {found}"));
+                self.reject(path(), format!("must be {allowed}, not {found}"));
                 None
             }
         }
@@ -572,7 +572,7 @@ impl Validator {
         let text = self.required(field, &path, allowed)?;
         let fits = (1..=bytes_max).contains(&text.len());
         if !fits {
-            self.refuse(path(), format!("must be {allowed}, not {}", text.len()));
+            self.reject(path(), format!("must be {allowed}, not {}", text.len()));
         }
         fits.then_some(text)
     }
@@ -580,7 +580,7 @@ impl Validator {
     /// Validates a list of 1 to `MAX` elements. `allowed` describes that for the error message.
     pub fn list<'de, T: FromJson<'de>, const MAX: usize>(
         &mut self,
-        field: Field<Elements<T, MAX>>,
+        field: Field<BoundedList<T, MAX>>,
         path: &str,
         allowed: &str,
     ) -> Option<Vec<Field<T>>> {
@@ -588,7 +588,7 @@ impl Validator {
         let count = list.count;
         let elements = list.all().filter(|elements| !elements.is_empty());
         if elements.is_none() {
-            self.refuse(path, format!("must be {allowed}, not of {count}"));
+            self.reject(path, format!("must be {allowed}, not of {count}"));
         }
         elements
     }
@@ -604,7 +604,7 @@ impl Validator {
         let number = self.required(field, &path, allowed)?;
         let fits = range.contains(&number);
         if !fits {
-            self.refuse(path(), format!("must be {allowed}, not {number}"));
+            self.reject(path(), format!("must be {allowed}, not {number}"));
         }
         fits.then_some(number)
     }
@@ -663,11 +663,13 @@ mod tests {
     fn no_more_is_kept_of_a_list_or_an_object_than_is_allowed_and_all_are_counted() {
         for count in 0..9 {
             let list = format!("[{}]", vec!["1"; count].join(","));
-            let Ok(Field::Given(list)) = serde_json::from_str::<Field<Elements<u64, 4>>>(&list) else { panic!() };
+            let Ok(Field::Given(list)) = serde_json::from_str::<Field<BoundedList<u64, 4>>>(&list) else { panic!() };
             assert_eq!((list.kept.len(), list.count), (count.min(4), count));
             assert_eq!(list.all().is_some(), count <= 4);
             let object = format!("{{{}}}", vec![r#""a":"b""#; count].join(","));
-            let Ok(Field::Given(object)) = serde_json::from_str::<Field<ByName<String, 4>>>(&object) else { panic!() };
+            let Ok(Field::Given(object)) = serde_json::from_str::<Field<BoundedMap<String, 4>>>(&object) else {
+                panic!()
+            };
             assert_eq!((object.kept.len(), object.count), (count.min(4), count));
             assert_eq!(object.all().is_some(), count <= 4);
         }

@@ -13,13 +13,13 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::warn;
 
 use crate::{
-    bounds::{HEADERS_HARD_FACTOR, SHUTDOWN_TIMEOUT, SPARE_CONNECTIONS_MAX},
-    connection::{Connections, Front, Protocol},
-    connection_slots::{ConnectionSlots, Full},
+    bounds::{HEADERS_HARD_FACTOR, OVERFLOW_CONNECTIONS_MAX, SHUTDOWN_TIMEOUT},
+    connection::{ConnectionServer, Protocol, RequestHandler},
+    connection_slots::{ConnectionSlots, NoSlot},
     tls::{self, KeyPair},
 };
 
-const SPARE_CONNECTIONS_MIN: u32 = 16;
+const OVERFLOW_CONNECTIONS_MIN: u32 = 16;
 /// The backoff after a failed `accept`. If the process is out of file descriptors, retrying at once would only spin.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 
@@ -40,7 +40,7 @@ pub enum ServeError {
 pub struct Listener {
     socket: TcpListener,
     pairs: Vec<Arc<KeyPair>>,
-    spare_max: usize,
+    overflow_max: usize,
     slots: ConnectionSlots,
     idle_timeout: Duration,
     headers_max: usize,
@@ -83,7 +83,7 @@ impl Listener {
         Ok(Listener {
             socket,
             pairs,
-            spare_max: spare_connections(settings.max_connections) as usize,
+            overflow_max: overflow_connections(settings.max_connections) as usize,
             slots: ConnectionSlots::new(settings.max_connections, settings.trusted_proxies.0.clone()),
             idle_timeout: Duration::from_millis(u64::from(settings.idle_timeout_ms)),
             headers_max: settings.max_headers as usize * HEADERS_HARD_FACTOR,
@@ -102,13 +102,13 @@ impl Listener {
 
     /// Serves connections until `stop` is cancelled. Then it finishes the requests in flight, for at most
     /// [`SHUTDOWN_TIMEOUT`].
-    pub async fn serve(self, front: impl Front, stop: CancellationToken) {
-        let Listener { socket, pairs, spare_max, slots, idle_timeout, headers_max, protocol } = self;
+    pub async fn serve(self, handler: impl RequestHandler, stop: CancellationToken) {
+        let Listener { socket, pairs, overflow_max, slots, idle_timeout, headers_max, protocol } = self;
         let tls = tls::acceptor(&pairs, protocol);
         let tasks = TaskTracker::new();
-        let mut spare = Spare::default();
-        let refused_connections = front.metrics().refused_connections.clone();
-        let connections = Connections { front, tls, idle_timeout, headers_max, protocol, stop: stop.clone() };
+        let mut overflow = OverflowConnections::default();
+        let refused_connections = handler.metrics().refused_connections.clone();
+        let connections = ConnectionServer { handler, tls, idle_timeout, headers_max, protocol, stop: stop.clone() };
         loop {
             let accepted = tokio::select! {
                 () = stop.cancelled() => break,
@@ -126,10 +126,10 @@ impl Listener {
                 Ok(slot) => drop(tasks.spawn(connections.clone().serve(stream, client, slot))),
                 Err(full) => {
                     refused_connections.inc();
-                    spare.warn_limit_reached(client, full);
-                    spare.add(
-                        tasks.spawn(connections.clone().serve_spare(stream, client, full)).abort_handle(),
-                        spare_max,
+                    overflow.warn_limit_reached(client, full);
+                    overflow.add(
+                        tasks.spawn(connections.clone().serve_overflow(stream, client, full)).abort_handle(),
+                        overflow_max,
                     );
                     // The connection's request may have arrived already. Let it be served before a newer connection
                     // evicts it.
@@ -146,18 +146,18 @@ impl Listener {
 }
 
 /// Returns how many connections a listener accepts beyond its limit, to send them an error or to serve health checks.
-pub fn spare_connections(max_connections: u32) -> u32 {
-    max_connections.clamp(SPARE_CONNECTIONS_MIN, SPARE_CONNECTIONS_MAX as u32)
+pub fn overflow_connections(max_connections: u32) -> u32 {
+    max_connections.clamp(OVERFLOW_CONNECTIONS_MIN, OVERFLOW_CONNECTIONS_MAX as u32)
 }
 
 /// The connections beyond the limit, oldest first.
 #[derive(Default)]
-struct Spare {
+struct OverflowConnections {
     tasks: VecDeque<AbortHandle>,
     warned_at: Option<Instant>,
 }
 
-impl Spare {
+impl OverflowConnections {
     /// Adds a connection. If there are too many, the oldest one is closed.
     fn add(&mut self, task: AbortHandle, max: usize) {
         if self.tasks.len() >= max
@@ -168,16 +168,16 @@ impl Spare {
         self.tasks.push_back(task);
     }
 
-    fn warn_limit_reached(&mut self, client: SocketAddr, full: Full) {
+    fn warn_limit_reached(&mut self, client: SocketAddr, full: NoSlot) {
         if self.warned_at.is_some_and(|warned_at| warned_at.elapsed() < WARNING_INTERVAL) {
             return;
         }
         self.warned_at = Some(Instant::now());
         match full {
-            Full::Node => {
+            NoSlot::Node => {
                 warn!("http.max_connections is reached: further connections may only ask for the node's health")
             }
-            Full::Client { max } => warn!(
+            NoSlot::Client { max } => warn!(
                 client = %client.ip(), max,
                 "this address has its share of http.max_connections; if it is a proxy, list it in http.trusted_proxies"
             ),

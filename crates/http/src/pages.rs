@@ -11,7 +11,7 @@ use axum::{
 
 use crate::{
     Routes,
-    audit::{self, Audited},
+    audit::{self, AuditMode},
 };
 
 /// A router for HTML pages whose handlers share a state. Each page must declare how it is audited.
@@ -25,10 +25,10 @@ impl<S: Clone + Send + Sync + 'static> Default for Pages<S> {
 
 impl<S: Clone + Send + Sync + 'static> Pages<S> {
     /// Adds a page. A path may be added once for each method.
-    pub fn route(self, path: &str, handler: MethodRouter<S>, audited: Audited) -> Pages<S> {
+    pub fn route(self, path: &str, handler: MethodRouter<S>, audited: AuditMode) -> Pages<S> {
         let handler = match audited {
-            Audited::Unaudited => handler,
-            _ => handler.route_layer(from_fn_with_state(audited, audit::page)),
+            AuditMode::Unaudited => handler,
+            _ => handler.route_layer(from_fn_with_state(audited, audit::page_middleware)),
         };
         Pages(self.0.route(path, handler))
     }

@@ -302,7 +302,7 @@ impl From<UnexpectedReply> for Problem {
 }
 
 /// Returns the error for a policy that was recreated, while the shards still disagree about where its buckets are.
-pub fn policy_is_replaced(policy: &str) -> Problem {
+pub fn policy_replaced_problem(policy: &str) -> Problem {
     Problem::unavailable(format!(
         "not applied: policy {policy:?} was deleted and created again, and not all shards know that yet"
     ))
@@ -312,7 +312,7 @@ impl From<LimitRefusal> for Problem {
     fn from(refusal: LimitRefusal) -> Problem {
         match refusal {
             LimitRefusal::PolicyNotFound { policy } => policy_not_found(&policy),
-            LimitRefusal::Misplaced { policy } => policy_is_replaced(&policy),
+            LimitRefusal::Misplaced { policy } => policy_replaced_problem(&policy),
             LimitRefusal::PlanNotFound { policy, plan } => {
                 Problem::not_found(format!("the policy {policy:?} has no plan {plan:?}"))
             }

@@ -18,7 +18,7 @@ pub const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 pub const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
 
 /// Returns the caller's request id if it is visible ASCII and not too long, or else a new one.
-pub fn of_request(headers: &HeaderMap) -> HeaderValue {
+pub fn from_headers(headers: &HeaderMap) -> HeaderValue {
     with_serial(headers, next_serial())
 }
 
@@ -30,7 +30,7 @@ pub(crate) fn with_serial(headers: &HeaderMap, serial: u64) -> HeaderValue {
         {
             id.clone()
         }
-        _ => of_serial(serial),
+        _ => generate(serial),
     }
 }
 
@@ -41,7 +41,7 @@ pub(crate) fn next_serial() -> u64 {
 
 /// Generates an id from a random per-process number and a counter. That is unique without needing randomness for each
 /// request. The id is guessable, so it must not be used as proof of ownership.
-fn of_serial(serial: u64) -> HeaderValue {
+fn generate(serial: u64) -> HeaderValue {
     static PROCESS: LazyLock<u64> = LazyLock::new(|| RandomState::new().hash_one("request ids"));
     const DIGITS: &[u8; 16] = b"0123456789abcdef";
     let number = (u128::from(*PROCESS) << 64) | u128::from(serial);
@@ -57,7 +57,7 @@ pub fn traceparent(headers: &HeaderMap) -> Option<HeaderValue> {
 }
 
 /// Returns the sender's span from `traceparent`, and whether the sender has sampled it.
-pub fn traced_by(headers: &HeaderMap) -> Option<(TraceContext, bool)> {
+pub fn parent_span(headers: &HeaderMap) -> Option<(TraceContext, bool)> {
     let value = traceparent(headers)?;
     let text = value.to_str().ok()?;
     let hex = |at: Range<usize>| text.get(at);
@@ -94,26 +94,26 @@ mod tests {
 
     #[test]
     fn a_callers_id_is_kept_when_it_can_be_logged() {
-        assert_eq!(of_request(&with(b"req-1/{a}")), "req-1/{a}");
-        assert_ne!(of_request(&with(b"a b")), "a b");
-        assert_ne!(of_request(&with(b"\xc3\xa4")).as_bytes(), b"\xc3\xa4");
-        assert_ne!(of_request(&with(&[b'a'; 129])).as_bytes(), [b'a'; 129]);
-        assert_eq!(of_request(&with(b"")).len(), 32);
+        assert_eq!(from_headers(&with(b"req-1/{a}")), "req-1/{a}");
+        assert_ne!(from_headers(&with(b"a b")), "a b");
+        assert_ne!(from_headers(&with(b"\xc3\xa4")).as_bytes(), b"\xc3\xa4");
+        assert_ne!(from_headers(&with(&[b'a'; 129])).as_bytes(), [b'a'; 129]);
+        assert_eq!(from_headers(&with(b"")).len(), 32);
     }
 
     #[test]
     fn fresh_ids_differ() {
-        assert_ne!(of_request(&HeaderMap::new()), of_request(&HeaderMap::new()));
+        assert_ne!(from_headers(&HeaderMap::new()), from_headers(&HeaderMap::new()));
     }
 
     #[test]
     fn a_sender_says_in_the_flags_whether_it_traces() {
         let mut headers = HeaderMap::new();
-        assert_eq!(traced_by(&headers), None);
+        assert_eq!(parent_span(&headers), None);
         for (flags, is_traced) in [("00", false), ("01", true), ("02", false), ("03", true)] {
             let value = format!("00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-{flags}");
             headers.insert(TRACEPARENT, HeaderValue::from_str(&value).expect("valid"));
-            let (context, found) = traced_by(&headers).expect("valid");
+            let (context, found) = parent_span(&headers).expect("valid");
             assert_eq!((context.to_string()[..52].to_owned(), found), (value[..52].to_owned(), is_traced));
         }
     }

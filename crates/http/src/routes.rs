@@ -19,10 +19,10 @@ use futures::future::BoxFuture;
 use utoipa::{Modify, openapi::OpenApi};
 
 use crate::{
-    audit::{self, Audited},
+    audit::{self, AuditMode},
     auth::{self, Access, Caller},
-    call::{Context, Deadline, context},
-    frontend::Summary,
+    call::{Deadline, RequestContext, context},
+    frontend::OperationSummary,
     problem::{Code, Problem},
     snake_case, svix,
 };
@@ -52,7 +52,7 @@ pub struct Operation {
     pub method: &'static str,
     pub path: &'static str,
     pub access: Access,
-    pub audited: Audited,
+    pub audited: AuditMode,
     /// The maximum body size. `http.max_body_bytes` may be lower. If this is 0, any body is ignored.
     pub body_bytes_max: usize,
 }
@@ -68,11 +68,11 @@ pub(crate) struct Route {
 pub(crate) type ErasedHandler = Arc<dyn Fn(Request) -> BoxFuture<'static, Response> + Send + Sync>;
 
 /// A handle for calling an operation's handler directly, for the requests inside a batch.
-pub struct InnerCall(ErasedHandler);
+pub struct InternalHandler(ErasedHandler);
 
-impl InnerCall {
+impl InternalHandler {
     /// Calls the handler with a JSON body, and with the caller and the deadline of `context`. No permission is checked.
-    pub fn call(&self, context: Arc<Context>, body: Bytes) -> BoxFuture<'static, Response> {
+    pub fn call(&self, context: Arc<RequestContext>, body: Bytes) -> BoxFuture<'static, Response> {
         let mut request = Request::new(body.into());
         request.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
         request.extensions_mut().insert(context);
@@ -96,7 +96,7 @@ impl Routes {
         &mut self,
         description: &'static OpenApi,
         access: Access,
-        audited: Audited,
+        audited: AuditMode,
         body_bytes_max: usize,
         handler: H,
         state: S,
@@ -121,7 +121,7 @@ impl Routes {
     }
 
     /// Moves the handlers to other paths. A modifier must add the new paths to the OpenAPI document.
-    pub fn moved(mut self, to: impl Fn(&str) -> &'static str) -> Routes {
+    pub fn with_paths(mut self, to: impl Fn(&str) -> &'static str) -> Routes {
         self.routes.iter_mut().for_each(|route| route.operation.path = to(route.operation.path));
         self
     }
@@ -129,13 +129,13 @@ impl Routes {
     /// Accepts snake_case spellings of camelCase fields, on the paths for which `chosen` returns true.
     pub fn with_snake_case(mut self, chosen: fn(&str) -> bool) -> Routes {
         for route in self.routes.iter_mut().filter(|it| it.operation.body_bytes_max > 0 && chosen(it.operation.path)) {
-            route.handler = snake_case::around(route.handler.clone(), route.description);
+            route.handler = snake_case::wrap_handler(route.handler.clone(), route.description);
         }
         self
     }
 
     /// Adds a modifier that edits the OpenAPI document after all operations are in it.
-    pub fn modified(mut self, modifier: &'static (dyn Modify + Sync)) -> Routes {
+    pub fn with_modifier(mut self, modifier: &'static (dyn Modify + Sync)) -> Routes {
         self.modifiers.push(modifier);
         self
     }
@@ -144,21 +144,21 @@ impl Routes {
     /// audited.
     pub fn with_shortcut(self) -> Routes {
         let shortcut = self.routes.first().cloned();
-        assert!(shortcut.iter().all(|route| route.operation.audited == Audited::Unaudited), "the router audits");
+        assert!(shortcut.iter().all(|route| route.operation.audited == AuditMode::Unaudited), "the router audits");
         Routes { shortcut, ..self }
     }
 
-    pub fn inner(&self, path: &str) -> InnerCall {
+    pub fn internal_handler(&self, path: &str) -> InternalHandler {
         let route = self.routes.iter().find(|route| route.operation.path == path).expect("the path has a route");
-        InnerCall(route.handler.clone())
+        InternalHandler(route.handler.clone())
     }
 
     pub fn operations(&self) -> impl Iterator<Item = Operation> {
         self.routes.iter().map(|route| route.operation)
     }
 
-    pub(crate) fn audited_summaries(&self) -> Vec<Summary> {
-        let audited = self.routes.iter().filter(|route| route.operation.audited != Audited::Unaudited);
+    pub(crate) fn audited_summaries(&self) -> Vec<OperationSummary> {
+        let audited = self.routes.iter().filter(|route| route.operation.audited != AuditMode::Unaudited);
         audited.map(|route| (route.operation.method, route.operation.path, summary_of(route.description).2)).collect()
     }
 
@@ -170,9 +170,9 @@ impl Routes {
             let path = route.operation.path;
             // Don't use tower layers for this, because each layer costs several allocations per request.
             let answer = match route.operation.audited {
-                Audited::Unaudited => on(filter, async move |request: Request| route.respond(request).await),
+                AuditMode::Unaudited => on(filter, async move |request: Request| route.respond(request).await),
                 audited => on(filter, async move |request: Request| {
-                    audit::around(audited, request, |request| route.respond(request)).await
+                    audit::with_audit(audited, request, |request| route.respond(request)).await
                 }),
             };
             router = router.route(path, answer);
@@ -181,7 +181,7 @@ impl Routes {
     }
 }
 
-fn summary_of(description: &'static OpenApi) -> Summary {
+fn summary_of(description: &'static OpenApi) -> OperationSummary {
     let (path, item) = description.paths.paths.first_key_value().expect("a handler has a path");
     let methods = [
         ("GET", &item.get),
@@ -196,7 +196,7 @@ fn summary_of(description: &'static OpenApi) -> Summary {
 }
 
 impl Route {
-    pub(crate) fn fits<B>(&self, request: &Request<B>) -> bool {
+    pub(crate) fn matches<B>(&self, request: &Request<B>) -> bool {
         request.uri().path() == self.operation.path && request.method() == self.operation.method
     }
 
@@ -208,41 +208,43 @@ impl Route {
         let access = self.operation.access;
         // A proxy that queries a gate forwards its client's `Authorization` header, which may contain anything.
         let may_be_customer = !matches!(access, Access::Open | Access::Proxy(_));
-        let is_customers = |token: &&str| may_be_customer && !context.frontend.authenticator.knows(token);
+        let is_customers = |token: &&str| may_be_customer && !context.frontend.authenticator.has_token(token);
         let caller = match auth::portal_token(request.headers()).filter(is_customers).map(str::to_owned) {
             Some(token) => {
-                let deadline = Deadline::of(&context, request.headers());
+                let deadline = Deadline::from_headers(&context, request.headers());
                 return Box::pin(async move {
-                    let caller = customer(&context, &token, deadline).await;
-                    self.audit_and_admit(context, caller, request).await
+                    let caller = authenticate_customer(&context, &token, deadline).await;
+                    self.audit_and_call(context, caller, request).await
                 });
             }
             None if access == Access::Open => return (self.handler)(request),
             None if may_be_customer => context.frontend.authenticator.identify(request.headers(), context.client),
-            None => context.frontend.authenticator.identify(&auth::of_proxy(request.headers()), context.client),
+            None => {
+                context.frontend.authenticator.identify(&auth::proxy_auth_headers(request.headers()), context.client)
+            }
         };
         match self.operation.audited {
-            Audited::Unaudited => self.admit(&context, caller, request),
-            _ => Box::pin(self.audit_and_admit(context, caller, request)),
+            AuditMode::Unaudited => self.authorize_and_call(&context, caller, request),
+            _ => Box::pin(self.audit_and_call(context, caller, request)),
         }
     }
 
-    async fn audit_and_admit(
+    async fn audit_and_call(
         &self,
-        context: Arc<Context>,
+        context: Arc<RequestContext>,
         caller: Result<Caller, Problem>,
         request: Request,
     ) -> Response {
         if let Ok(caller) = &caller {
-            audit::identified(caller, caller.check_access(self.operation.access).is_ok()).await;
+            audit::set_caller(caller, caller.check_access(self.operation.access).is_ok()).await;
         }
-        self.admit(&context, caller, request).await
+        self.authorize_and_call(&context, caller, request).await
     }
 
     /// Calls the handler if the caller has the required permission.
-    fn admit(
+    fn authorize_and_call(
         &self,
-        context: &Context,
+        context: &RequestContext,
         caller: Result<Caller, Problem>,
         request: Request,
     ) -> BoxFuture<'static, Response> {
@@ -254,8 +256,12 @@ impl Route {
     }
 }
 
-async fn customer(context: &Context, token: &str, deadline: Result<Deadline, Problem>) -> Result<Caller, Problem> {
-    let (id, view) = auth::customer::recognise(&context.frontend, token, context.client, deadline?.0).await?;
+async fn authenticate_customer(
+    context: &RequestContext,
+    token: &str,
+    deadline: Result<Deadline, Problem>,
+) -> Result<Caller, Problem> {
+    let (id, view) = auth::customer::authenticate(&context.frontend, token, context.client, deadline?.0).await?;
     Ok(Caller::customer(id, view))
 }
 

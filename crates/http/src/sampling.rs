@@ -9,36 +9,38 @@ use axum::http::HeaderMap;
 use onceward_settings::Settings;
 use onceward_trace::{Span, SpanKind};
 
-use crate::request_id::traced_by;
+use crate::request_id::parent_span;
 
 /// Decides which requests are traced.
 #[derive(Debug, Default)]
-pub struct Sampling {
+pub struct TraceSampler {
     /// One in this many requests is sampled. `None` disables tracing.
     one_in: Option<u32>,
     random: RandomState,
     next: AtomicU64,
 }
 
-impl Sampling {
-    pub fn new(settings: &Settings) -> Sampling {
+impl TraceSampler {
+    pub fn new(settings: &Settings) -> TraceSampler {
         let one_in = settings.traces.endpoint.as_ref().map(|_| settings.traces.one_in);
-        Sampling { one_in, ..Sampling::default() }
+        TraceSampler { one_in, ..TraceSampler::default() }
     }
 
     /// Returns the span for an incoming request. It follows the sender's sampling decision, or samples at random if
     /// there is none.
     pub fn span(&self, headers: &HeaderMap) -> Span {
         let Some(one_in) = self.one_in else { return Span::default() };
-        match traced_by(headers) {
+        match parent_span(headers) {
             Some((parent, true)) => Span::part_of(parent, "request", SpanKind::Server),
             Some((_, false)) => Span::default(),
-            None if one_in > 0 && self.draw().is_multiple_of(one_in.into()) => Span::first("request", SpanKind::Server),
+            None if one_in > 0 && self.next_random().is_multiple_of(one_in.into()) => {
+                Span::first("request", SpanKind::Server)
+            }
             None => Span::default(),
         }
     }
 
-    fn draw(&self) -> u64 {
+    fn next_random(&self) -> u64 {
         self.random.hash_one(self.next.fetch_add(1, Ordering::Relaxed))
     }
 }
@@ -47,14 +49,14 @@ impl Sampling {
 mod tests {
     use super::*;
 
-    fn sampling(one_in: u32) -> Sampling {
-        Sampling { one_in: Some(one_in), ..Sampling::default() }
+    fn sampling(one_in: u32) -> TraceSampler {
+        TraceSampler { one_in: Some(one_in), ..TraceSampler::default() }
     }
 
     #[test]
     fn one_in_so_many_requests_is_drawn() {
         let sampling = sampling(10);
-        let drawn = (0..10_000).filter(|_| sampling.draw().is_multiple_of(10)).count();
+        let drawn = (0..10_000).filter(|_| sampling.next_random().is_multiple_of(10)).count();
         assert!((700..1_300).contains(&drawn), "{drawn} of 10000");
     }
 }

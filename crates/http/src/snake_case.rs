@@ -28,48 +28,51 @@ const SYNONYMS: [[&str; 2]; 4] = [
     ["payloadRetentionPeriod", "payloadRetentionHours"],
 ];
 /// The response header that lists the snake_case fields that were ignored.
-const IGNORED: &str = "onceward-ignored-fields";
+const IGNORED_FIELDS_HEADER: &str = "onceward-ignored-fields";
 
 /// A map from snake_case field names to their camelCase forms.
-type Names = BTreeMap<String, String>;
+type CamelCaseNames = BTreeMap<String, String>;
 /// The location of a field: the JSON path of its object, like `messages[1].`, and its name.
 type FieldLocation = (String, String);
 
 /// A request extension that makes the body extractor rename snake_case fields.
 #[derive(Clone)]
-pub(crate) struct Renaming {
-    names: Arc<Names>,
+pub(crate) struct FieldRenamer {
+    names: Arc<CamelCaseNames>,
     ignored: Vec<FieldLocation>,
-    original: Arc<Mutex<Option<Original>>>,
+    original: Arc<Mutex<Option<OriginalRequest>>>,
 }
 
-struct Original {
+struct OriginalRequest {
     head: Parts,
     body: Bytes,
     renamed: Vec<FieldLocation>,
 }
 
-pub(crate) fn around(handler: ErasedHandler, description: &'static OpenApi) -> ErasedHandler {
+pub(crate) fn wrap_handler(handler: ErasedHandler, description: &'static OpenApi) -> ErasedHandler {
     let names = LazyLock::new(|| Arc::new(names_in(description)));
     Arc::new(move |request| Box::pin(call_with_renaming(handler.clone(), Arc::clone(&names), request)))
 }
 
-async fn call_with_renaming(handler: ErasedHandler, names: Arc<Names>, mut request: Request) -> Response {
-    let (mut renaming, mut first_refusal) = (Renaming { names, ignored: Vec::new(), original: Arc::default() }, None);
+async fn call_with_renaming(handler: ErasedHandler, names: Arc<CamelCaseNames>, mut request: Request) -> Response {
+    let (mut renaming, mut first_rejection) =
+        (FieldRenamer { names, ignored: Vec::new(), original: Arc::default() }, None);
     loop {
         request.extensions_mut().insert(renaming.clone());
         let mut response = handler(request).await;
         if !response.status().is_client_error() {
             let ignored: Vec<_> = renaming.ignored.iter().map(|(within, name)| format!("{within}{name}")).collect();
-            if let Some(ignored) = first_refusal.and_then(|_| HeaderValue::try_from(ignored.join(", ")).ok()) {
-                response.headers_mut().insert(IGNORED, ignored);
+            if let Some(ignored) = first_rejection.and_then(|_| HeaderValue::try_from(ignored.join(", ")).ok()) {
+                response.headers_mut().insert(IGNORED_FIELDS_HEADER, ignored);
             }
             return response;
         }
         let original = renaming.original.lock().ok().and_then(|mut it| it.take());
         // Don't retry without `event_type`, because the call would fail anyway.
         let original = original.filter(|it| it.renamed.iter().all(|(_, name)| name != "event_type"));
-        let Some(Original { head, body, mut renamed }) = original else { return first_refusal.unwrap_or(response) };
+        let Some(OriginalRequest { head, body, mut renamed }) = original else {
+            return first_rejection.unwrap_or(response);
+        };
         let problem = response.extensions().get::<Problem>();
         let is_blamed = |(within, name): &FieldLocation| {
             let is_in =
@@ -83,11 +86,11 @@ async fn call_with_renaming(handler: ErasedHandler, names: Arc<Names>, mut reque
         }
         renaming.ignored.extend(renamed);
         request = Request::from_parts(head, body.into());
-        first_refusal.get_or_insert(response);
+        first_rejection.get_or_insert(response);
     }
 }
 
-fn names_in(description: &OpenApi) -> Names {
+fn names_in(description: &OpenApi) -> CamelCaseNames {
     let components = json!(description.components);
     let schemas = components["schemas"].as_object().into_iter().flatten();
     let fields = schemas.filter_map(|(_, schema)| schema["properties"].as_object()).flat_map(|fields| fields.keys());
@@ -97,7 +100,7 @@ fn names_in(description: &OpenApi) -> Names {
     fields.filter(|name| name.contains(char::is_uppercase)).map(|name| (in_snake_case(name), name.clone())).collect()
 }
 
-impl Renaming {
+impl FieldRenamer {
     /// Renames the fields in a body whose first `json_bytes` are JSON. All other bytes stay unchanged.
     pub(crate) fn apply(self, head: Parts, body: Bytes, json_bytes: usize) -> Bytes {
         let Ok(text) = str::from_utf8(&body[..json_bytes]) else { return body };
@@ -126,7 +129,7 @@ impl Renaming {
         written.extend_from_slice(&body[from..]);
         let renamed = found.into_iter().map(|(within, name)| (within, name.to_owned())).collect();
         if let Ok(mut original) = self.original.lock() {
-            *original = Some(Original { head, body, renamed });
+            *original = Some(OriginalRequest { head, body, renamed });
         }
         written.into()
     }

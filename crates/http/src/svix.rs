@@ -15,13 +15,13 @@ use crate::problem::{Code, Problem, RequestPart};
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 
 /// Returns whether the path belongs to the webhooks API, whose errors have Svix's format.
-pub fn is_webhooks(path: &str) -> bool {
+pub fn is_webhooks_path(path: &str) -> bool {
     path.strip_prefix("/api/v1").is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
 /// Removes a trailing slash from a path of the webhooks API. Older Svix SDKs send one after the names of collections.
 pub fn trim_slash(uri: &mut Uri) {
-    let Some(path) = uri.path().strip_suffix('/').filter(|path| is_webhooks(path)) else { return };
+    let Some(path) = uri.path().strip_suffix('/').filter(|path| is_webhooks_path(path)) else { return };
     let query = uri.query().map(|query| format!("?{query}")).unwrap_or_default();
     // This can't fail: a URI without its trailing slash is still valid.
     if let Ok(trimmed) = Uri::try_from(format!("{path}{query}")) {
@@ -132,7 +132,7 @@ fn invalid_fields(problem: &Problem, part: RequestPart) -> Vec<InvalidPlace<'_>>
         return vec![InvalidPlace { loc: vec![name], msg: &problem.detail, kind }];
     }
     let errors = problem.errors.iter().map(|error| {
-        let loc = std::iter::once(name).chain(steps(&error.field)).collect();
+        let loc = std::iter::once(name).chain(path_segments(&error.field)).collect();
         InvalidPlace { loc, msg: &error.message, kind }
     });
     errors.collect()
@@ -140,7 +140,7 @@ fn invalid_fields(problem: &Problem, part: RequestPart) -> Vec<InvalidPlace<'_>>
 
 /// Splits a JSON path like `channels[3]` or `headers["X-A"]` into its segments. Dots and brackets within quotes are
 /// part of a name.
-fn steps(path: &str) -> impl Iterator<Item = &str> {
+fn path_segments(path: &str) -> impl Iterator<Item = &str> {
     let mut steps = Vec::new();
     let (mut start, mut quoted, mut escaped) = (0, false, false);
     for (at, byte) in path.bytes().enumerate() {
@@ -166,16 +166,16 @@ mod tests {
     #[test]
     fn only_paths_below_api_v1_are_svixs() {
         for path in ["/api/v1", "/api/v1/", "/api/v1/app/x"] {
-            assert!(is_webhooks(path), "{path}");
+            assert!(is_webhooks_path(path), "{path}");
         }
         for path in ["/", "/api", "/api/v11", "/api/v2/app", "/v1/limits/check", "/x/api/v1"] {
-            assert!(!is_webhooks(path), "{path}");
+            assert!(!is_webhooks_path(path), "{path}");
         }
     }
 
     #[test]
     fn a_path_is_told_step_by_step() {
-        let steps = |path| steps(path).collect::<Vec<_>>();
+        let steps = |path| path_segments(path).collect::<Vec<_>>();
         assert_eq!(steps("url"), ["url"]);
         assert_eq!(steps("channels[3]"), ["channels", "[3]"]);
         assert_eq!(steps("application.metadata[\"a.b[\\\"\"]"), ["application", "metadata", "[\"a.b[\\\"\"]"]);

@@ -71,7 +71,7 @@ pub(crate) fn acceptor(pairs: &[Arc<KeyPair>], protocol: Protocol) -> Option<Tls
         .with_safe_default_protocol_versions()
         .expect("ring supports the default versions")
         .with_no_client_auth()
-        .with_cert_resolver(Arc::new(Certificates(pairs.to_vec())));
+        .with_cert_resolver(Arc::new(SniResolver(pairs.to_vec())));
     // gRPC clients require ALPN. The first of these protocols that the client supports is chosen.
     let offered: &[&[u8]] = match protocol {
         Protocol::Http1 => &[],
@@ -88,9 +88,9 @@ fn private_key(setting: &str, path: &Path) -> Result<PrivateKeyDer<'static>, Str
 
 /// Chooses a certificate by the server name (SNI). The first one is the default.
 #[derive(Debug)]
-struct Certificates(Vec<Arc<KeyPair>>);
+struct SniResolver(Vec<Arc<KeyPair>>);
 
-impl ResolvesServerCert for Certificates {
+impl ResolvesServerCert for SniResolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let name = hello.server_name().and_then(|name| ServerName::try_from(name).ok());
         let is_for = |key: &Arc<CertifiedKey>| {

@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use onceward_http::{Frontend, tls::KeyPair};
+use onceward_http::{FrontendState, tls::KeyPair};
 use onceward_settings::PeerSettings;
 use onceward_transport::Tls;
 use tokio::{sync::Notify, task::spawn_blocking, time::timeout};
@@ -45,7 +45,7 @@ impl Watched {
         Some(Watched { section: "peers".to_owned(), certificates, key, reload, seen: None })
     }
 
-    fn reload_if_changed(&mut self, frontend: &Frontend, is_forced: bool) {
+    fn reload_if_changed(&mut self, frontend: &FrontendState, is_forced: bool) {
         let files = self.certificates.iter().map(|(_, file)| file).chain([&self.key]);
         let contents = Some(files.map(|file| fs::read(file).ok()).collect());
         if contents == self.seen && !is_forced {
@@ -61,7 +61,7 @@ impl Watched {
         for (name, file) in &self.certificates {
             let setting = format!("{}.{name}", self.section);
             match expiry_unix_s(&setting, file) {
-                Ok(unix_s) => frontend.metrics.certificate_expires(&setting, unix_s),
+                Ok(unix_s) => frontend.metrics.set_certificate_expiry(&setting, unix_s),
                 Err(error) => warn!(%error, "it is unknown when the certificate expires"),
             }
         }
@@ -79,7 +79,7 @@ fn expiry_unix_s(setting: &str, file: &Path) -> Result<i64, String> {
 }
 
 /// Polls the files until the process exits. A notification on `hangup` reloads all of them at once.
-pub async fn watch(mut all: Vec<Watched>, frontend: Arc<Frontend>, hangup: Arc<Notify>) {
+pub async fn watch(mut all: Vec<Watched>, frontend: Arc<FrontendState>, hangup: Arc<Notify>) {
     let mut is_forced = false;
     while !all.is_empty() {
         let frontend = frontend.clone();

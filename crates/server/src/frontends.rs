@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use onceward_api::{App, webhooks::UrlGuard};
 use onceward_gateway::Gateway;
-use onceward_http::{Edge, Frontend, Routes};
+use onceward_http::{FrontendState, HttpEdge, Routes};
 use onceward_settings::Settings;
 use onceward_shard::Service;
 use onceward_web::Console;
@@ -12,7 +12,7 @@ use onceward_web::Console;
 use crate::node;
 
 pub struct Frontends {
-    pub frontend: Arc<Frontend>,
+    pub frontend: Arc<FrontendState>,
     pub api: App,
     pub gateway: Arc<Gateway>,
     pub console: Arc<Console>,
@@ -24,7 +24,7 @@ impl Frontends {
         service: Arc<dyn Service>,
         url_guard: Arc<dyn UrlGuard>,
     ) -> Result<Frontends, String> {
-        let frontend = Frontend::new(settings, service.clone());
+        let frontend = FrontendState::new(settings, service.clone());
         let api = App::new(settings, frontend.clone(), service, url_guard, node::clock());
         let gateway = Gateway::new(settings, api.clone())?;
         Ok(Frontends { console: Console::new(api.clone(), gateway.clone()), frontend, api, gateway })
@@ -38,7 +38,7 @@ impl Frontends {
     }
 
     /// Builds the request handler for the node's HTTP port.
-    pub fn edge(&self) -> Edge {
-        Edge::new(self.frontend.clone(), self.routes())
+    pub fn edge(&self) -> HttpEdge {
+        HttpEdge::new(self.frontend.clone(), self.routes())
     }
 }

@@ -10,7 +10,7 @@ use onceward_gateway::{
     proxy::{Proxy, receiving::forward::GateForwarder},
 };
 use onceward_http::tls::KeyPair;
-use onceward_http::{Frontend, Listener};
+use onceward_http::{FrontendState, Listener};
 use onceward_settings as settings;
 use onceward_settings::{Settings, Sources};
 use onceward_shard::Node;
@@ -178,7 +178,7 @@ pub async fn run(sources: Sources, mut settings: Settings) -> Result<Stopped, Fa
 /// Shuts down gracefully: fails readiness so that load balancers stop sending, finishes the requests in flight, then
 /// upstream calls and delivery attempts, and finally transfers leaderships.
 async fn end(
-    frontend: &Frontend,
+    frontend: &FrontendState,
     node: &Node,
     deliveries: &Deliveries,
     proxy: &Proxy,
@@ -201,7 +201,7 @@ async fn end(
 }
 
 /// Reloads the API tokens. If the settings are invalid, the old tokens stay in effect.
-fn reload(sources: &Sources, frontend: &Frontend) {
+fn reload(sources: &Sources, frontend: &FrontendState) {
     match settings::load(sources) {
         Ok(settings) if frontend.authenticator.reload(&settings.auth) => {
             info!(tokens = settings.auth.tokens.len(), "tokens reloaded; other settings need a restart");

@@ -7,7 +7,7 @@ use axum::{
     routing::get,
 };
 use maud::{DOCTYPE, html};
-use onceward_http::{Pages, Routes, audit::Audited::Unaudited};
+use onceward_http::{Pages, Routes, audit::AuditMode::Unaudited};
 
 use crate::page::{self, REFERENCE, REFERENCE_STYLE, VIEWER, VIEWER_STYLE};
 

@@ -16,10 +16,10 @@ use axum::{
 use bytes::Bytes;
 use futures::{StreamExt, stream::FuturesUnordered};
 use onceward_http::{
-    InnerCall, Routes,
+    InternalHandler, Routes,
     auth::Caller,
-    call::{Context, CountedBody, Deadline},
-    json::{Elements, Field, Object, RawObject, Validator, object, read_object},
+    call::{CountedBody, Deadline, RequestContext},
+    json::{BoundedList, Field, Object, RawObject, Validator, object, read_object},
     problem::{Code, Problem},
 };
 use serde::Serialize;
@@ -38,11 +38,11 @@ const COMPLETE: &str = "/v1/idempotency/complete";
 const LINE_BYTES: usize = 160;
 
 #[derive(Clone)]
-pub struct BatchHandlers(Arc<(App, InnerCall, InnerCall)>);
+pub struct BatchHandlers(Arc<(App, InternalHandler, InternalHandler)>);
 
 impl BatchHandlers {
     pub fn new(app: &App, routes: &Routes) -> BatchHandlers {
-        let [begin, complete] = [BEGIN, COMPLETE].map(|path| routes.inner(path));
+        let [begin, complete] = [BEGIN, COMPLETE].map(|path| routes.internal_handler(path));
         BatchHandlers(Arc::new((app.clone(), begin, complete)))
     }
 }
@@ -52,7 +52,7 @@ impl BatchHandlers {
 pub struct BatchBody {
     /// They are decided independently, and in any order.
     #[schema(value_type = Vec<ItemBody>, min_items = 1, max_items = 1000)]
-    requests: Field<Elements<Object<ItemBody>, BATCH_REQUESTS_MAX>>,
+    requests: Field<BoundedList<Object<ItemBody>, BATCH_REQUESTS_MAX>>,
 }
 
 /// It has exactly one of these fields.
@@ -113,7 +113,7 @@ fn read_item((at, item): (usize, Field<Object<ItemBody>>)) -> Result<BatchItem, 
             Some(BatchItem::Complete(bytes(body)))
         }
         _ => {
-            validator.refuse(path(), format!("must be {ALLOWED}"));
+            validator.reject(path(), format!("must be {ALLOWED}"));
             None
         }
     });
@@ -141,7 +141,7 @@ fn read_item((at, item): (usize, Field<Object<ItemBody>>)) -> Result<BatchItem, 
 pub async fn batch(
     State(handlers): State<BatchHandlers>,
     caller: Caller,
-    Extension(context): Extension<Arc<Context>>,
+    Extension(context): Extension<Arc<RequestContext>>,
     // All requests get this deadline from the context.
     _: Deadline,
     CountedBody { bytes, budget_permit }: CountedBody,
@@ -154,7 +154,7 @@ pub async fn batch(
 
 async fn decide(
     handlers: BatchHandlers,
-    context: Arc<Context>,
+    context: Arc<RequestContext>,
     items: Vec<Result<BatchItem, Problem>>,
     writer: LineWriter,
 ) {

@@ -114,7 +114,7 @@ fn on_lease_expiry(validator: &mut Validator, field: Field<String>) -> OnLeaseEx
         None | Some("takeover") => OnLeaseExpiry::Takeover,
         Some("hold") => OnLeaseExpiry::Hold,
         Some(other) => {
-            validator.refuse("on_lease_expiry", format!("must be {ALLOWED}, not {:?}", excerpt(other)));
+            validator.reject("on_lease_expiry", format!("must be {ALLOWED}, not {:?}", excerpt(other)));
             OnLeaseExpiry::Takeover
         }
     }
@@ -179,7 +179,7 @@ pub async fn begin(
     // Don't keep a large body in memory while the call waits.
     drop(body);
     let answer = app.service.begin(request).await?;
-    app.frontend.metrics.begun(outcome_label(&answer));
+    app.frontend.metrics.record_begin(outcome_label(&answer));
     match answer {
         BeginOutcome::Started { token, lease } => {
             let body = StartedBody { state: "started", token, lease: lease.into() };

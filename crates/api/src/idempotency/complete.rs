@@ -129,7 +129,7 @@ pub async fn complete(
     }
     // Release the large-body permit only here, because the parsed response was in memory until this point.
     drop(budget_permit);
-    app.frontend.metrics.completed(outcome_label(&reply));
+    app.frontend.metrics.record_completion(outcome_label(&reply));
     match reply {
         CompleteReply::Completed { completed_wall_ms, expires_wall_ms, messages } => Ok(Json(CompleteAnswerBody {
             state: COMPLETED,

@@ -40,7 +40,7 @@ fn page(validator: &mut Validator, parameters: Vec<(String, String)>) -> KeyList
     let mut seen: Vec<&str> = Vec::new();
     for (name, value) in &parameters {
         if seen.contains(&name.as_str()) {
-            validator.refuse(excerpt(name), DUPLICATE);
+            validator.reject(excerpt(name), DUPLICATE);
             continue;
         }
         match name.as_str() {
@@ -48,7 +48,7 @@ fn page(validator: &mut Validator, parameters: Vec<(String, String)>) -> KeyList
             "limit" => page.limit = limit(validator, value),
             "iterator" => page.after = after(validator, value),
             unknown => {
-                validator.refuse(excerpt(unknown), "is unknown; expected one of: state, limit, iterator");
+                validator.reject(excerpt(unknown), "is unknown; expected one of: state, limit, iterator");
                 continue;
             }
         }
@@ -65,7 +65,7 @@ fn state(validator: &mut Validator, value: &str) -> Option<RecordState> {
         _ => {}
     }
     let allowed = "\"in_progress\", \"completed\" or \"indeterminate\"";
-    validator.refuse("state", format!("must be {allowed}, not {:?}", excerpt(value)));
+    validator.reject("state", format!("must be {allowed}, not {:?}", excerpt(value)));
     None
 }
 
@@ -75,7 +75,7 @@ fn limit(validator: &mut Validator, value: &str) -> Option<u32> {
     let digits = value.bytes().all(|byte| byte.is_ascii_digit());
     let limit = value.parse().ok().filter(|limit| digits && (1..=PAGE_MAX).contains(limit));
     if limit.is_none() {
-        validator.refuse("limit", format!("must be a whole number from 1 to 250, not {:?}", excerpt(value)));
+        validator.reject("limit", format!("must be a whole number from 1 to 250, not {:?}", excerpt(value)));
     }
     limit
 }
@@ -88,7 +88,7 @@ fn after(validator: &mut Validator, value: &str) -> Option<Key> {
     });
     let key = key.and_then(|key| Key::parse(key).ok());
     if key.is_none() {
-        validator.refuse("iterator", "must be the iterator of an earlier page of this list");
+        validator.reject("iterator", "must be the iterator of an earlier page of this list");
     }
     key
 }

@@ -10,7 +10,7 @@ use onceward_core::{
 };
 use onceward_http::{
     auth::Caller,
-    json::{Elements, Field, Object, Validator},
+    json::{BoundedList, Field, Object, Validator},
     problem::{Code, Problem},
 };
 use onceward_settings::Permission;
@@ -26,7 +26,7 @@ use crate::{
     },
 };
 
-pub(super) type MessagesIn = Elements<Object<MessageBody>, COMPLETION_MESSAGES_MAX>;
+pub(super) type MessagesIn = BoundedList<Object<MessageBody>, COMPLETION_MESSAGES_MAX>;
 
 /// The first `application` field among the messages. It is validated only if the account has no application yet.
 pub struct InlineApplication {
@@ -48,7 +48,7 @@ impl InlineApplication {
         let (InlineApplication { field, at }, mut validator) = (self, Validator::default());
         let create = app::parse_inline_app(&mut validator, field, &at);
         if create.as_ref().is_some_and(|it| it.uid.as_ref().is_none_or(|uid| uid.as_str() != account.as_str())) {
-            validator.refuse(format!("{at}application.uid"), "must be the account");
+            validator.reject(format!("{at}application.uid"), "must be the account");
         }
         message::create_application(app, caller, validator.finish(create)?, deadline).await
     }
@@ -79,7 +79,7 @@ fn messages(
     let list = validator.optional(field, || "messages".to_owned(), allowed).unwrap_or_default();
     let count = list.count;
     let Some(list) = list.all() else {
-        validator.refuse("messages", format!("must be {allowed}, not of {count}"));
+        validator.reject("messages", format!("must be {allowed}, not of {count}"));
         return Vec::new();
     };
     let mut messages = Vec::with_capacity(list.len());
@@ -97,8 +97,10 @@ fn messages(
     }
     let bytes: usize = messages.iter().map(|message| message.payload.len()).sum();
     if bytes > COMPLETION_PAYLOAD_BYTES_MAX {
-        validator
-            .refuse_size("messages", format!("have payloads of {bytes} bytes in all; at most 1048576 are allowed"));
+        validator.reject_too_large(
+            "messages",
+            format!("have payloads of {bytes} bytes in all; at most 1048576 are allowed"),
+        );
     }
     messages
 }

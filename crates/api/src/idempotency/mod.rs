@@ -33,20 +33,20 @@ use crate::instant::Instant;
 /// Validates the `account` field. If the API token is bound to another account, this fails at once, regardless of other
 /// errors.
 fn account(validator: &mut Validator, caller: &Caller, field: Field<String>) -> Result<Option<Account>, Problem> {
-    let Some(name) = validator.required(field.or_digits(), || "account".to_owned(), "a string of 1 to 255 bytes")
+    let Some(name) = validator.required(field.or_integer(), || "account".to_owned(), "a string of 1 to 255 bytes")
     else {
         return Ok(None);
     };
     caller.check_account(&name)?;
-    Ok(Account::parse(&name).map_err(|error| validator.refuse("account", error.to_string())).ok())
+    Ok(Account::parse(&name).map_err(|error| validator.reject("account", error.to_string())).ok())
 }
 
 fn key(validator: &mut Validator, field: Field<String>) -> Option<Key> {
-    let name = validator.required(field.or_digits(), || "key".to_owned(), "a string of 1 to 255 bytes")?;
+    let name = validator.required(field.or_integer(), || "key".to_owned(), "a string of 1 to 255 bytes")?;
     match Key::parse(&name) {
         Ok(key) => return Some(key),
-        Err(error @ NameError::Length(1..)) => validator.refuse_size("key", error.to_string()),
-        Err(error) => validator.refuse("key", error.to_string()),
+        Err(error @ NameError::Length(1..)) => validator.reject_too_large("key", error.to_string()),
+        Err(error) => validator.reject("key", error.to_string()),
     }
     None
 }

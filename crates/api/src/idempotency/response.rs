@@ -10,7 +10,7 @@ use onceward_core::{
     },
     limits::bounds::QUOTED_CHARS_MAX,
 };
-use onceward_http::json::{Elements, Field, FromJson, Object, Validator, excerpt, object};
+use onceward_http::json::{BoundedList, Field, FromJson, Object, Validator, excerpt, object};
 use serde::{
     Serialize, Serializer,
     de::{IgnoredAny, MapAccess, SeqAccess},
@@ -48,7 +48,7 @@ struct HeadersIn {
 /// The value of a header in a response to store: a string or a list of strings.
 enum HeaderValueIn {
     One(String),
-    Many(Elements<String, HEADER_BYTES_MAX>),
+    Many(BoundedList<String, HEADER_BYTES_MAX>),
 }
 
 impl<'de> FromJson<'de> for HeadersIn {
@@ -81,7 +81,7 @@ impl<'de> FromJson<'de> for HeaderValueIn {
     }
 
     fn from_list<A: SeqAccess<'de>>(list: A) -> Result<Option<Self>, A::Error> {
-        Ok(Elements::from_list(list)?.map(HeaderValueIn::Many))
+        Ok(BoundedList::from_list(list)?.map(HeaderValueIn::Many))
     }
 }
 
@@ -118,8 +118,10 @@ fn headers(validator: &mut Validator, field: Field<HeadersIn>) -> Option<Vec<(St
         return None;
     }
     if given.values > HEADER_BYTES_MAX {
-        validator
-            .refuse_size(path, format!("has {} values or more; at most {HEADER_BYTES_MAX} are kept", given.values));
+        validator.reject_too_large(
+            path,
+            format!("has {} values or more; at most {HEADER_BYTES_MAX} are kept", given.values),
+        );
         return None;
     }
     let (mut headers, mut complete) = (Vec::with_capacity(given.count), true);
@@ -157,7 +159,7 @@ fn header_value_list(
 /// Converts a raw body, which is stored as text if it is valid UTF-8. The `excluded` fields must be absent.
 fn raw_body(validator: &mut Validator, raw: Bytes, excluded: [(&str, Field<String>); 2]) -> Option<Body> {
     if let Some((name, _)) = excluded.iter().find(|(_, field)| !matches!(field, Field::Absent | Field::Null)) {
-        validator.refuse(format!("response.{name}"), "must be left out, because the body follows the first line");
+        validator.reject(format!("response.{name}"), "must be left out, because the body follows the first line");
         return None;
     }
     Some(String::from_utf8(raw.into()).map_or_else(|error| Body::Binary(error.into_bytes().into()), Body::Text))
@@ -176,7 +178,7 @@ fn body_in_json(validator: &mut Validator, body: Field<String>, encoding: Field<
             let path = "response.body_encoding";
             let encoding = validator.required(given, || path.to_owned(), ENCODING)?;
             if encoding != "base64" {
-                validator.refuse(path, format!("must be {ENCODING}, not {:?}", excerpt(&encoding)));
+                validator.reject(path, format!("must be {ENCODING}, not {:?}", excerpt(&encoding)));
                 return None;
             }
             decode(validator, &text?)
@@ -188,7 +190,7 @@ fn decode(validator: &mut Validator, text: &str) -> Option<Body> {
     match STANDARD.decode(text) {
         Ok(bytes) => Some(Body::Binary(Bytes::from(bytes))),
         Err(error) => {
-            validator.refuse(
+            validator.reject(
                 "response.body",
                 format!("must be base64 in the standard alphabet with padding (RFC 4648, section 4): {error}"),
             );
@@ -200,8 +202,8 @@ fn decode(validator: &mut Validator, text: &str) -> Option<Body> {
 fn refuse(validator: &mut Validator, path: &str, error: ResponseError) {
     let message: String = error.to_string().chars().take(2 * QUOTED_CHARS_MAX).collect();
     match error.is_too_large() {
-        true => validator.refuse_size(path, message),
-        false => validator.refuse(path, message),
+        true => validator.reject_too_large(path, message),
+        false => validator.reject(path, message),
     }
 }
 

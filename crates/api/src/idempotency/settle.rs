@@ -115,8 +115,8 @@ pub async fn record_outcome(
     deadline: tokio::time::Instant,
 ) -> Result<SettledBody, Problem> {
     let (account, key) = (command.account.clone(), command.key.clone());
-    audit::about("account", account.as_str());
-    audit::about("key", &key);
+    audit::detail("account", account.as_str());
+    audit::detail("key", &key);
     check_schemas(app, &command.publishing)?;
     let second_try = application.map(|application| (application, command.clone()));
     let mut reply = app.service.settle_record(command, deadline).await?;

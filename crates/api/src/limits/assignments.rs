@@ -18,7 +18,7 @@ use onceward_core::{
 };
 use onceward_http::{
     call::{Deadline, JsonBody, PathSegments},
-    json::{Elements, Field, FromJson, Object, Validator, excerpt, object, read_object},
+    json::{BoundedList, Field, FromJson, Object, Validator, excerpt, object, read_object},
     openapi::{NoQuorum, NotApplied, SafeToRepeat},
     problem::Problem,
 };
@@ -53,7 +53,7 @@ pub struct AssignBody {
 #[schema(as = AssignmentImport)]
 pub struct ImportBody {
     #[schema(value_type = Vec<AssignBody>, min_items = 1, max_items = 1000)]
-    assignments: Field<Elements<Object<AssignBody>, ASSIGNMENTS_MAX>>,
+    assignments: Field<BoundedList<Object<AssignBody>, ASSIGNMENTS_MAX>>,
     /// `true` checks the assignments, and stores none.
     #[schema(value_type = bool, required = false)]
     dry_run: Field<bool>,
@@ -121,7 +121,7 @@ fn change(validator: &mut Validator, policy: &Policy, body: AssignBody, at: &str
         match validator.optional(given, || path.clone(), "a string or null").map(read) {
             None if is_absent => return AssignmentUpdate::Keep,
             Some(Ok(value)) => return AssignmentUpdate::Set(value),
-            Some(Err(why)) => validator.refuse(path, why),
+            Some(Err(why)) => validator.reject(path, why),
             None => {}
         }
         AssignmentUpdate::Remove
@@ -129,7 +129,7 @@ fn change(validator: &mut Validator, policy: &Policy, body: AssignBody, at: &str
     let plan = field(validator, body.plan, format!("{at}plan"), |plan| check_plan_exists(policy, &plan).map(|()| plan));
     let anchor = field(validator, body.anchor, format!("{at}anchor"), |text| read_anchor(policy, &text));
     if plan == AssignmentUpdate::Keep && anchor == AssignmentUpdate::Keep {
-        validator.refuse(format!("{at}plan"), "is missing; give a plan or an anchor, or null to remove one");
+        validator.reject(format!("{at}plan"), "is missing; give a plan or an anchor, or null to remove one");
     }
     Some(AssignmentChange { key: super::key(validator, body.key, || format!("{at}key"))?, plan, anchor })
 }
@@ -163,8 +163,8 @@ pub async fn put(app: &App, policy: &str, key: String, body: &[u8], deadline: In
     let mut validator = Validator::default();
     let mut body: AssignBody = read_object(body, &mut validator)?;
     let named = std::mem::replace(&mut body.key, Field::Given(key.clone()));
-    if validator.optional(named.or_digits(), || "key".to_owned(), "a string").is_some_and(|named| named != key) {
-        validator.refuse("key", "must be the key in the path, or left out");
+    if validator.optional(named.or_integer(), || "key".to_owned(), "a string").is_some_and(|named| named != key) {
+        validator.reject("key", "must be the key in the path, or left out");
     }
     let policy = policies::stored_policy(app, policy, deadline).await?;
     let change = change(&mut validator, &policy, body, "");
@@ -199,21 +199,21 @@ pub async fn import_assignments(
     let given = validator.required(body.assignments, || "assignments".to_owned(), ALLOWED);
     if let Some(count) = given.as_ref().map(|given| given.count).filter(|count| !(1..=ASSIGNMENTS_MAX).contains(count))
     {
-        validator.refuse("assignments", format!("must be {ALLOWED}, not of {count}"));
+        validator.reject("assignments", format!("must be {ALLOWED}, not of {count}"));
     }
     let mut changes = BTreeMap::new();
-    for (at, body) in given.and_then(Elements::all).into_iter().flatten().enumerate() {
+    for (at, body) in given.and_then(BoundedList::all).into_iter().flatten().enumerate() {
         let at = format!("assignments[{at}]");
         let Some(body) = validator.required(body, || at.clone(), Object::<AssignBody>::WHAT) else { continue };
         let body = validator.object(body, format_args!("{at}."));
         let Some(change) = change(&mut validator, &policy, body, &format!("{at}.")) else { continue };
         if changes.insert(change.key.clone(), change).is_some() {
-            validator.refuse(format!("{at}.key"), "occurs more than once");
+            validator.reject(format!("{at}.key"), "occurs more than once");
         }
     }
     let dry_run = validator.optional(body.dry_run, || "dry_run".to_owned(), "true or false");
     if dry_run == Some(true) {
-        onceward_http::audit::about("dry_run", true);
+        onceward_http::audit::detail("dry_run", true);
     }
     let changes: Vec<_> = validator.finish(Some(changes.into_values().collect()))?;
     if dry_run == Some(true) {

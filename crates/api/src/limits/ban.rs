@@ -13,7 +13,7 @@ use onceward_http::{
     call::{Deadline, JsonBody, PathSegments},
     json::{Field, Validator, object, read_object},
     openapi::{NotApplied, SafeToRepeat},
-    problem::{Code, Problem, policy_is_replaced, policy_not_found},
+    problem::{Code, Problem, policy_not_found, policy_replaced_problem},
 };
 use onceward_shard::ServiceError;
 use serde::Serialize;
@@ -86,7 +86,7 @@ pub async fn ban(
     deadline: Instant,
 ) -> Result<BanAnswerBody, Problem> {
     check_format(app, "a ban", Capability::Bans.format())?;
-    audit::about("ban_ms", ban_ms);
+    audit::detail("ban_ms", ban_ms);
     let warnings =
         Vec::from_iter(app.service.policy_here(&policy).and_then(|it| key_warnings::warning(app, &it, &key)));
     let command = BanCommand { policy: policy.clone(), key, cause: BanCause::Person { for_us: ban_ms * 1_000 } };
@@ -94,7 +94,7 @@ pub async fn ban(
     Err(match app.service.ban(command, deadline).await? {
         BanReply::Banned { left_us } => return Ok(BanAnswerBody { banned_for_ms: to_ms(left_us), warnings }),
         BanReply::PolicyNotFound => policy_not_found(&policy),
-        BanReply::Misplaced => policy_is_replaced(&policy),
+        BanReply::Misplaced => policy_replaced_problem(&policy),
         BanReply::NotARate => Problem::invalid(format!(
             "{policy:?} has a quota or slots, and only a rate has bans; block the key with the override \"deny\""
         )),

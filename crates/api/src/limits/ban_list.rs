@@ -94,7 +94,7 @@ pub async fn page(
     let in_index = |row: Vec<u8>| (Kind::of(&row) == Some(Kind::Ban)).then(|| Bytes::from(row));
     let Paging { limit, after } = Paging::read(&mut validator, parameters, in_index, Some("q, policy"));
     if text.as_ref().is_some_and(|text| text.len() > KEY_BYTES_MAX) {
-        validator.refuse("q", format!("must have at most {KEY_BYTES_MAX} bytes, as a key has"));
+        validator.reject("q", format!("must have at most {KEY_BYTES_MAX} bytes, as a key has"));
     }
     validator.finish(Some(()))?;
     let policy = reset::selected_policy(&policy.unwrap_or_default())?;

@@ -12,8 +12,8 @@ use futures::future::join_all;
 use onceward_core::faults::{self, Fault};
 use onceward_http::{
     auth::Caller,
-    call::{Context, CountedBody, Deadline},
-    json::{Elements, Field, FromJson, Object, RawObject, Validator, object, read_object},
+    call::{CountedBody, Deadline, RequestContext},
+    json::{BoundedList, Field, FromJson, Object, RawObject, Validator, object, read_object},
     problem::{Problem, ProblemMembers},
 };
 use onceward_shard::Checked;
@@ -41,7 +41,7 @@ const LINE_BYTES: usize = 224;
 pub struct BatchBody {
     /// Each is a body of `POST /v1/limits/check`. They are decided independently, and in any order.
     #[schema(value_type = Vec<CheckBody>, min_items = 1, max_items = 1000)]
-    requests: Field<Elements<Object<CheckBody>, BATCH_REQUESTS_MAX>>,
+    requests: Field<BoundedList<Object<CheckBody>, BATCH_REQUESTS_MAX>>,
     /// Whether each line has the rate-limit headers of its request. Default: false.
     #[schema(value_type = bool, required = false)]
     headers: Field<bool>,
@@ -49,7 +49,7 @@ pub struct BatchBody {
 
 /// A batch body whose requests are kept as raw JSON, so that each can be parsed separately.
 struct RawBatchBody {
-    requests: Field<Elements<RawObject, BATCH_REQUESTS_MAX>>,
+    requests: Field<BoundedList<RawObject, BATCH_REQUESTS_MAX>>,
     headers: Field<bool>,
 }
 
@@ -102,7 +102,7 @@ pub fn parse(body: &[u8]) -> Result<CheckBatch, Problem> {
 
 fn read_requests<T: for<'de> FromJson<'de>>(
     mut validator: Validator,
-    requests: Field<Elements<T, BATCH_REQUESTS_MAX>>,
+    requests: Field<BoundedList<T, BATCH_REQUESTS_MAX>>,
     headers: Field<bool>,
     read: impl Fn(T, Validator) -> Result<ParsedCheck, Problem>,
 ) -> Result<CheckBatch, Problem> {
@@ -141,7 +141,7 @@ fn read_requests<T: for<'de> FromJson<'de>>(
 pub async fn batch(
     State(app): State<App>,
     caller: Caller,
-    Extension(context): Extension<Arc<Context>>,
+    Extension(context): Extension<Arc<RequestContext>>,
     Deadline(deadline): Deadline,
     CountedBody { bytes, budget_permit }: CountedBody,
 ) -> Result<Response, Problem> {

@@ -12,7 +12,7 @@ use onceward_core::{
 use onceward_http::{
     auth::Caller,
     call::{Deadline, JsonBody},
-    json::{Elements, Field, FromJson, Object, Validator, excerpt, object, read_object},
+    json::{BoundedList, Field, FromJson, Object, Validator, excerpt, object, read_object},
     problem::{Code, Problem, ProblemMembers, json_response},
 };
 use onceward_settings::ResetFormat;
@@ -86,7 +86,7 @@ pub struct CheckItemBody {
     cost_if_expired: Field<u64>,
 }
 
-type ChecksIn = Elements<Object<CheckItemBody>, CHECKS_MAX>;
+type ChecksIn = BoundedList<Object<CheckItemBody>, CHECKS_MAX>;
 
 object!(CheckBody { checks, mode, request_id, lease_ms });
 object!(CheckItemBody { policy, key, cost, rate, plan, reserve, cost_if_expired });
@@ -108,7 +108,7 @@ impl ParsedCheck {
         let request_id = match body.request_id {
             Field::Absent | Field::Null if lease.is_some() => {
                 validator
-                    .refuse("request_id", "is missing; a check with lease_ms needs one, to be extended and settled");
+                    .reject("request_id", "is missing; a check with lease_ms needs one, to be extended and settled");
                 None
             }
             Field::Absent | Field::Null => None,
@@ -155,7 +155,7 @@ fn mode(validator: &mut Validator, field: Field<String>) -> CheckMode {
         Some("peek") => CheckMode::Peek,
         Some("shadow") => CheckMode::Shadow,
         Some(other) => {
-            validator.refuse("mode", format!("must be {ALLOWED}, not {:?}", excerpt(other)));
+            validator.reject("mode", format!("must be {ALLOWED}, not {:?}", excerpt(other)));
             CheckMode::Enforce
         }
     }
@@ -172,7 +172,7 @@ fn items(
     for (at, check) in checks.into_iter().enumerate() {
         let Some(item) = item(validator, at, check, mode, lease) else { continue };
         if items.iter().any(|other| other.options != item.options && other.shares_counter_with(&item)) {
-            validator.refuse(
+            validator.reject(
                 format!("checks[{at}]"),
                 "repeats a policy and key with another plan or reserve, or another cost_if_expired",
             );
@@ -205,12 +205,12 @@ fn item(
     let plan = plan(validator, check.plan, path("plan")).map_or(PlanChoice::Assigned, PlanChoice::Named);
     let reserve = validator.optional(check.reserve, path("reserve"), "true or false");
     if reserve == Some(true) && lease.is_none() {
-        validator.refuse(path("reserve")(), "needs lease_ms");
+        validator.reject(path("reserve")(), "needs lease_ms");
     }
     let lease_us = lease.filter(|_| reserve != Some(false));
     let expiry_cost = validator.optional(check.cost_if_expired, path("cost_if_expired"), "a whole number");
     if expiry_cost.is_some() && (lease_us.is_none() || cost.is_some() && expiry_cost > cost) {
-        validator.refuse(path("cost_if_expired")(), "needs a reservation with lease_ms, and must be at most its cost");
+        validator.reject(path("cost_if_expired")(), "needs a reservation with lease_ms, and must be at most its cost");
     }
     let options = ItemOptions { plan, lease_us, is_guarded: false, expiry_cost };
     Some(CheckItem { policy: policy?, key: key?, cost: cost?, options })

@@ -63,7 +63,7 @@ fn command(policy: &Policy, key: String, body: &[u8]) -> Result<AddCredits, Prob
     let expires_ms = validator.optional(body.expires_at, || "expires_at".to_owned(), EXPIRY).and_then(|text| {
         let read = zones::anchor(text.trim(), zone);
         if read.is_none() {
-            validator.refuse("expires_at", format!("must be {EXPIRY}, not {:?}", excerpt(&text)));
+            validator.reject("expires_at", format!("must be {EXPIRY}, not {:?}", excerpt(&text)));
         }
         Some(read?.wall_ms)
     });
@@ -126,8 +126,8 @@ pub async fn add_credits(
     let warnings = Vec::from_iter(key_warnings::warning(&app, &policy, &key));
     let command = command(&policy, key, &body)?;
     check_format(&app, "credits", Capability::Billing.format())?;
-    audit::about("id", &command.id);
-    audit::about("amount", command.units.to_string());
+    audit::detail("id", &command.id);
+    audit::detail("amount", command.units.to_string());
     match app.service.add_credits(shard_of(&app, &policy, &command.key), command, deadline).await? {
         CreditsReply::Added { credits, is_new } => Ok((
             if is_new { StatusCode::CREATED } else { StatusCode::OK },

@@ -10,7 +10,7 @@ use std::{
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
 use bytes::{BufMut, BytesMut};
 use onceward_core::limits::{CheckItem, ItemResult, UsageKind};
-use onceward_http::openapi::describe;
+use onceward_http::openapi::add_response_header;
 use onceward_settings::ResetFormat;
 use utoipa::{Modify, PartialSchema, openapi::RefOr};
 
@@ -55,10 +55,10 @@ impl Modify for RateLimitHeaderDocs {
         for status in ["200", "429", "503"] {
             let Some(RefOr::T(response)) = responses.get_mut(status) else { continue };
             for (name, description) in NUMERIC_HEADERS {
-                describe(response, name, u64::schema(), description);
+                add_response_header(response, name, u64::schema(), description);
             }
             for (name, description) in STRUCTURED_HEADERS {
-                describe(response, name, String::schema(), description);
+                add_response_header(response, name, String::schema(), description);
             }
         }
     }

@@ -10,7 +10,7 @@ use onceward_core::limits::{LeaseAction, LeaseCommand, LeaseItem, LeaseOutcome, 
 use onceward_http::{
     auth::Caller,
     call::{Deadline, JsonBody},
-    json::{Elements, Field, FromJson, Object, Validator, object, read_object},
+    json::{BoundedList, Field, FromJson, Object, Validator, object, read_object},
     openapi::{NotApplied, SafeToRepeat},
     problem::{Code, Problem},
 };
@@ -59,7 +59,7 @@ pub struct LeaseBody {
     cost: Field<u64>,
 }
 
-type LeasesIn = Elements<Object<LeaseBody>, CHECKS_MAX>;
+type LeasesIn = BoundedList<Object<LeaseBody>, CHECKS_MAX>;
 
 object!(ExtendBody { request_id, lease_ms, checks });
 object!(SettleBody { request_id, checks });
@@ -81,12 +81,12 @@ fn items(validator: &mut Validator, field: Field<LeasesIn>, extension: Option<Le
             given => cost(validator, given, || path("cost"), 0, "a whole number from 0 to 1000000000000"),
         };
         if cost.is_some() && extension.is_some() {
-            validator.refuse(path("cost"), "is only for a settlement: an extension keeps the estimate");
+            validator.reject(path("cost"), "is only for a settlement: an extension keeps the estimate");
         }
         let Some((policy, key)) = policy.zip(key) else { continue };
         if items.iter().any(|other| other.policy == policy && other.key == key) {
             validator
-                .refuse(format!("checks[{at}]"), "repeats a policy and key, which have one lease for all their costs");
+                .reject(format!("checks[{at}]"), "repeats a policy and key, which have one lease for all their costs");
         }
         items.push(LeaseItem { policy, key, action: extension.unwrap_or(LeaseAction::Settle { cost }) });
     }

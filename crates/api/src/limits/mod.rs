@@ -31,7 +31,7 @@ use onceward_core::{
 };
 use onceward_http::{
     auth::Caller,
-    json::{Elements, Field, FromJson, Validator},
+    json::{BoundedList, Field, FromJson, Validator},
 };
 
 use crate::App;
@@ -53,7 +53,7 @@ fn is_tenant(app: &App, caller: &Caller) -> Option<bool> {
 }
 
 /// Validates the list `checks`, and returns its elements.
-fn checks<T>(validator: &mut Validator, field: Field<Elements<T, CHECKS_MAX>>) -> Option<Vec<Field<T>>>
+fn checks<T>(validator: &mut Validator, field: Field<BoundedList<T, CHECKS_MAX>>) -> Option<Vec<Field<T>>>
 where
     T: for<'de> FromJson<'de>,
 {
@@ -71,23 +71,23 @@ fn lease_us(validator: &mut Validator, field: Field<u64>) -> Option<u64> {
 /// Validates the syntax of a plan's name. The plan need not exist.
 fn plan(validator: &mut Validator, field: Field<String>, path: impl Fn() -> String) -> Option<String> {
     let name = validator.optional(field, &path, "the name of a plan")?;
-    let parsed = PolicyName::parse(&name).map_err(|error| validator.refuse(path(), error.to_string()));
+    let parsed = PolicyName::parse(&name).map_err(|error| validator.reject(path(), error.to_string()));
     parsed.is_ok().then_some(name)
 }
 
 /// Validates the syntax of a policy's name. Whether the policy exists is found out later, when it is looked up.
 fn policy(validator: &mut Validator, field: Field<String>, path: impl Fn() -> String) -> Option<String> {
     let name = validator.required(field, &path, "the name of a policy")?;
-    let parsed = PolicyName::parse(&name).map_err(|error| validator.refuse(path(), error.to_string()));
+    let parsed = PolicyName::parse(&name).map_err(|error| validator.reject(path(), error.to_string()));
     parsed.is_ok().then_some(name)
 }
 
 /// Parses an inline rate, and returns the name of the implicit policy for it: a sliding window that is never stored.
 fn rate(validator: &mut Validator, field: Field<String>, path: impl Fn() -> String) -> Option<String> {
     let text = validator.required(field, &path, "a string like \"100/min\"")?;
-    let rate: Rate = text.parse().map_err(|error| validator.refuse(path(), format!("{error}"))).ok()?;
+    let rate: Rate = text.parse().map_err(|error| validator.reject(path(), format!("{error}"))).ok()?;
     if rate.amount > BURST_MAX {
-        validator.refuse(path(), format!("must allow at most {BURST_MAX} tokens in its window"));
+        validator.reject(path(), format!("must allow at most {BURST_MAX} tokens in its window"));
         return None;
     }
     Some(Policy::name_of_rate(rate))
@@ -103,23 +103,23 @@ fn policy_or_rate(
 ) -> Option<String> {
     match (policy, rate) {
         (Field::Absent | Field::Null, Field::Absent | Field::Null) => {
-            validator.refuse(path("policy"), "is missing; name a policy, or give a rate like \"100/min\" instead");
+            validator.reject(path("policy"), "is missing; name a policy, or give a rate like \"100/min\" instead");
         }
         (policy, Field::Absent | Field::Null) => return self::policy(validator, policy, || path("policy")),
         (Field::Absent | Field::Null, rate) => return self::rate(validator, rate, || path("rate")),
-        _ => validator.refuse(path("rate"), "stands instead of policy: give one of them, not both"),
+        _ => validator.reject(path("rate"), "stands instead of policy: give one of them, not both"),
     }
     None
 }
 
 fn key(validator: &mut Validator, field: Field<String>, path: impl Fn() -> String) -> Option<String> {
     const _: () = assert!(KEY_BYTES_MAX == 512);
-    validator.text(field.or_digits(), path, KEY_BYTES_MAX, "a string of 1 to 512 bytes")
+    validator.text(field.or_integer(), path, KEY_BYTES_MAX, "a string of 1 to 512 bytes")
 }
 
 fn request_id(validator: &mut Validator, field: Field<String>) -> Option<String> {
     const _: () = assert!(REQUEST_ID_BYTES_MAX == 64);
-    validator.text(field.or_digits(), || "request_id".to_owned(), REQUEST_ID_BYTES_MAX, "a string of 1 to 64 bytes")
+    validator.text(field.or_integer(), || "request_id".to_owned(), REQUEST_ID_BYTES_MAX, "a string of 1 to 64 bytes")
 }
 
 /// Validates a cost in tokens, which must be at least `min`. `allowed` describes the valid range for the error message.

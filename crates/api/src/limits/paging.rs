@@ -38,7 +38,7 @@ impl<T> Paging<T> {
                     Some(format!("is unknown or repeated; expected one of: {own}limit, iterator"))
                 }
             };
-            fault.into_iter().for_each(|fault| validator.refuse(excerpt(&name), fault));
+            fault.into_iter().for_each(|fault| validator.reject(excerpt(&name), fault));
         }
         Paging { limit: limit.unwrap_or(PAGE_DEFAULT), after }
     }

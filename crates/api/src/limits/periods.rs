@@ -286,14 +286,14 @@ pub async fn list_periods(
     let [given, id, accepts_purged] = ["period", "id", "accept_purged"]
         .map(|own| parameters.iter().position(|(name, _)| name == own).map(|at| parameters.remove(at).1));
     let id =
-        id.and_then(|id| id.parse().map_err(|_| validator.refuse("id", "must be the id of a policy, like 17")).ok());
+        id.and_then(|id| id.parse().map_err(|_| validator.reject("id", "must be the id of a policy, like 17")).ok());
     let accepts_purged = accepts_purged.is_some_and(|given| {
-        given.parse().map_err(|_| validator.refuse("accept_purged", "must be true or false")).unwrap_or(false)
+        given.parse().map_err(|_| validator.reject("accept_purged", "must be true or false")).unwrap_or(false)
     });
     let span = given.as_deref().and_then(parse_month_or_day);
     if span.is_none() {
         let not = given.map(|text| format!(", not {:?}", excerpt(&text))).unwrap_or_default();
-        validator.refuse("period", format!("must be a month like 2026-01 or a day like 2026-01-31{not}"));
+        validator.reject("period", format!("must be a month like 2026-01 or a day like 2026-01-31{not}"));
     }
     // The list walks the shards in order. An iterator holds a shard and a position in it.
     let position = |bytes: Vec<u8>| {

@@ -150,7 +150,7 @@ pub async fn revoke_credits(
     check_format(&app, "revoking credits", Capability::Purchases.format())?;
     match app.service.revoke_credits(shard, RevokeCredits { policy, key, id }, deadline).await? {
         CreditsReply::Revoked { credits, revoked, is_guessed } => {
-            audit::about("amount", revoked.to_string());
+            audit::detail("amount", revoked.to_string());
             Ok(Json(RevocationBody { revoked, credits, guessed: is_guessed }))
         }
         CreditsReply::NotAdded(refusal) => Err(credits_problem(refusal)),

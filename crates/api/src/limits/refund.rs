@@ -11,7 +11,7 @@ use onceward_http::{
     call::{Deadline, JsonBody},
     json::{Field, Validator, object, read_object},
     openapi::{NotApplied, SafeToRepeat},
-    problem::{Code, Problem, policy_is_replaced, policy_not_found},
+    problem::{Code, Problem, policy_not_found, policy_replaced_problem},
 };
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -99,7 +99,7 @@ pub async fn refund(
             Ok(Json(RefundAnswerBody { credited, limit, remaining }).into_response())
         }
         RefundReply::PolicyNotFound { .. } => Err(policy_not_found(&policy)),
-        RefundReply::Misplaced => Err(policy_is_replaced(&policy)),
+        RefundReply::Misplaced => Err(policy_replaced_problem(&policy)),
         RefundReply::AwaitsHold => {
             Err(Problem::unavailable("not applied: this key's shard has yet to learn how the check has ended"))
         }

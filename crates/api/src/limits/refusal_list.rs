@@ -109,7 +109,7 @@ pub async fn list_refusals(
             "q" if text.is_none() => text = Some(value),
             "policy" if policy.is_none() => policy = Some(value),
             "order" if order.is_none() => order = Some(value),
-            _ => validator.refuse(excerpt(&name), "is unknown or repeated; expected: q, policy, order"),
+            _ => validator.reject(excerpt(&name), "is unknown or repeated; expected: q, policy, order"),
         }
     }
     validator.finish(Some(()))?;

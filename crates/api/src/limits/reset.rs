@@ -7,7 +7,7 @@ use onceward_http::{
     call::{Deadline, JsonBody, PathSegments},
     json::{Field, Validator, object, read_object},
     openapi::NotApplied,
-    problem::{Code, Problem, policy_is_replaced, policy_not_found},
+    problem::{Code, Problem, policy_not_found, policy_replaced_problem},
 };
 use onceward_settings::Permission;
 use tokio::time::Instant;
@@ -158,6 +158,6 @@ pub async fn submit(app: &App, command: ResetCommand, deadline: Instant) -> Resu
         }
         ResetReply::Done => Ok(()),
         ResetReply::PolicyNotFound { policy } => Err(policy_not_found(&policy)),
-        ResetReply::Misplaced => Err(policy_is_replaced(&policy)),
+        ResetReply::Misplaced => Err(policy_replaced_problem(&policy)),
     }
 }

@@ -137,7 +137,7 @@ impl App {
                 }
                 Err(CheckError::Refused(LimitRefusal::PlanNotFound { .. })) => {
                     if mode != CheckMode::Peek {
-                        app.frontend.metrics.shadowed(&items[0].policy, "would_refuse");
+                        app.frontend.metrics.record_shadow_check(&items[0].policy, "would_refuse");
                         app.record_unchecked_shadow(&items[0], DenialReason::UnknownPlan);
                     }
                     return Some(ItemResult::default());

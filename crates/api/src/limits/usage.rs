@@ -96,7 +96,7 @@ pub async fn get_usage(
     for (name, value) in parameters {
         match name.as_str() {
             "plan" if plan.is_none() => plan = super::plan(&mut validator, Field::Given(value), || name.clone()),
-            _ => validator.refuse(excerpt(&name), "is unknown or repeated; expected: plan"),
+            _ => validator.reject(excerpt(&name), "is unknown or repeated; expected: plan"),
         }
     }
     validator.finish(Some(()))?;

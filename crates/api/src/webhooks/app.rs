@@ -222,7 +222,7 @@ pub async fn create_app(
     // Check the permission first: an API token that is bound to an account may create only that account's application.
     let named = parsed.as_ref().ok().and_then(|(uid, _)| uid.as_ref().map(Name::as_str)).unwrap_or_default();
     if !named.is_empty() {
-        audit::about("uid", named);
+        audit::detail("uid", named);
     }
     caller.check_account(named)?;
     let (uid, spec) = parsed?;
@@ -231,7 +231,7 @@ pub async fn create_app(
     let request = call.request(uid.as_ref().map_or("", Name::as_str));
     let action = WebhookAction::CreateApp(CreateApp { uid, spec, get_if_exists });
     let created: (AppView, bool) = submit_action(&app, action, request, deadline).await?;
-    audit::about("application", created.0.id);
+    audit::detail("application", created.0.id);
     Ok(stored_response(created))
 }
 

@@ -23,7 +23,7 @@ use onceward_http::{
     audit,
     auth::Caller,
     call::Deadline,
-    json::{Elements, Field, Object, RawObject, Validator, excerpt, object, read_tolerantly},
+    json::{BoundedList, Field, Object, RawObject, Validator, excerpt, object, read_tolerantly},
     openapi::{NoQuorum, NotApplied, SafeToRepeat},
     problem::{Code, Problem, RequestPart},
 };
@@ -94,7 +94,7 @@ pub struct EndpointBody {
     /// The seconds between attempts, each from 1 to 604800. Without any, a message is tried once. Null or omitted: the
     /// cluster's schedule.
     #[schema(value_type = Vec<u32>, required = false, max_items = 32, rename = "retryScheduleSeconds")]
-    retry_schedule: Field<Elements<u64, RETRIES_MAX>>,
+    retry_schedule: Field<BoundedList<u64, RETRIES_MAX>>,
     /// Only for new endpoints: nothing is sent, and the receiver reads its messages at
     /// `/api/v1/app/{app_id}/poller/{endpoint_id}`.
     #[schema(value_type = bool, required = false)]
@@ -158,7 +158,7 @@ pub(super) fn url(validator: &mut Validator, field: Field<String>, path: &str, b
     let is_clean = !text.contains(|char: char| char.is_control() || char.is_whitespace());
     let normal = Url::parse(&text).ok().filter(|_| is_clean).map_or(text, String::from);
     if normal.len() > URL_BYTES_MAX {
-        validator.refuse(path, format!("must be {ALLOWED}, also with its special characters encoded"));
+        validator.reject(path, format!("must be {ALLOWED}, also with its special characters encoded"));
         return None;
     }
     Some(normal)
@@ -215,7 +215,7 @@ fn ordering(validator: &mut Validator, field: Field<String>) -> Option<DeliveryO
     let text = validator.required(field, || "ordering".to_owned(), ALLOWED)?;
     let found = ORDERINGS.into_iter().find(|(name, _)| *name == text);
     if found.is_none() {
-        validator.refuse("ordering", format!("must be {ALLOWED}, not {:?}", excerpt(&text)));
+        validator.reject("ordering", format!("must be {ALLOWED}, not {:?}", excerpt(&text)));
     }
     found.map(|(_, ordering)| ordering)
 }
@@ -241,7 +241,7 @@ fn event_types(
     match (read(event_types, "eventTypes"), read(filter_types, "filterTypes")) {
         (Some(newer), Some(older)) if newer != older => {
             validator
-                .refuse("filterTypes", "is the older name of eventTypes, but has another value; give only one of them");
+                .reject("filterTypes", "is the older name of eventTypes, but has another value; give only one of them");
             None
         }
         (newer, older) => newer.or(older),
@@ -304,7 +304,7 @@ pub fn parse_patch(body: &[u8]) -> Result<EndpointPatch, Problem> {
 
 fn check_credentials<'n>(validator: &mut Validator, url: Option<&str>, headers: impl Iterator<Item = &'n String>) {
     if url.is_some_and(has_credentials) && has_authorization(headers) {
-        validator.refuse("url", credentials::CONFLICT);
+        validator.reject("url", credentials::CONFLICT);
     }
 }
 
@@ -523,7 +523,7 @@ pub async fn create(
     let create = CreateEndpoint { app: owner.0, uid, spec, headers, secret, retention_us };
     let result: (EndpointView, bool) =
         submit_action(app, WebhookAction::CreateEndpoint(create), request, deadline).await?;
-    audit::about("endpoint", result.0.id);
+    audit::detail("endpoint", result.0.id);
     Ok(result)
 }
 

@@ -96,11 +96,11 @@ fn read(validator: &mut Validator, body: EventTypeBody, body_kind: BodyKind) -> 
 fn feature_flag(validator: &mut Validator, one: Field<String>, list: Field<SetIn<1>>) -> Removable<Name> {
     match (list, one) {
         (Field::Given(list), _) if list.count > 1 => {
-            validator.refuse("featureFlags", format!("must be a list of at most one flag, not of {}", list.count));
+            validator.reject("featureFlags", format!("must be a list of at most one flag, not of {}", list.count));
             None
         }
         (Field::Given(list), Field::Given(_)) if list.count == 0 => {
-            validator.refuse("featureFlags", "is empty, but featureFlag names a flag; give only one of them");
+            validator.reject("featureFlags", "is empty, but featureFlag names a flag; give only one of them");
             None
         }
         (Field::Given(list), _) if list.count == 0 => Some(None),
@@ -115,9 +115,9 @@ fn read_schemas(validator: &mut Validator, field: Field<RawObject>) -> Option<St
     let given = validator.required(field, || "schemas".to_owned(), "a JSON object, or null")?;
     let bytes = given.text().len();
     if bytes > SCHEMAS_BYTES_MAX {
-        validator.refuse_size("schemas", format!("has {bytes} bytes; at most 65536 are allowed"));
+        validator.reject_too_large("schemas", format!("has {bytes} bytes; at most 65536 are allowed"));
     } else if given.depth() > PAYLOAD_DEPTH_MAX {
-        validator.refuse("schemas", "must be at most 128 levels deep");
+        validator.reject("schemas", "must be at most 128 levels deep");
     } else {
         return Some(given.text().to_owned());
     }
@@ -129,7 +129,7 @@ pub fn check_schemas(app: &App, schemas: Option<&str>, validates: bool) -> Resul
     let mut validator = Validator::default();
     let checked = schemas.filter(|_| validates || app.webhooks.strict_event_types);
     for (version, error) in checked.map(schemas::errors).unwrap_or_default() {
-        validator.refuse(format!("schemas[{:?}]", excerpt(&version)), format!("is not a JSON schema: {error}"));
+        validator.reject(format!("schemas[{:?}]", excerpt(&version)), format!("is not a JSON schema: {error}"));
     }
     validator.finish(Some(()))
 }
@@ -253,7 +253,7 @@ pub async fn list_event_types(
     let limit = parameters.limit();
     let query = WebhookQuery::EventTypes { cursor, backwards, descending, include_archived, limit };
     let mut found: ListPage<EventTypeView, Name> = run_query(&app, parameters.finish(query)?, deadline).await?;
-    found.items.retain(|event_type| caller.sees(&event_type.spec));
+    found.items.retain(|event_type| caller.may_see(&event_type.spec));
     let text = |name: Name| escape_cursor(name.as_str());
     let out = |found| out(found, with_content);
     Ok(Json(ListBody::new(found, backwards, text, |found| found.name.clone(), out)))
@@ -322,7 +322,7 @@ pub async fn create_event_type(
     call: WriteRequest,
 ) -> Result<Response, Problem> {
     let (name, spec) = parse(&call.body)?;
-    audit::about("name", name.as_str());
+    audit::detail("name", name.as_str());
     check_schemas(&app, spec.schemas.as_deref(), spec.validates)?;
     let request = call.request(EVENT_TYPE_SCOPE);
     let action = WebhookAction::EventType(EventTypeChange::Create { name, spec });
@@ -355,7 +355,7 @@ pub async fn get_event_type(
     Deadline(deadline): Deadline,
 ) -> Result<Json<EventTypeOut>, Problem> {
     let found: EventTypeView = run_query(&app, WebhookQuery::EventType { name }, deadline).await?;
-    match caller.sees(&found.spec) {
+    match caller.may_see(&found.spec) {
         true => Ok(Json(out(found, true))),
         false => Err(missing(MissingObject::EventType)),
     }

@@ -226,7 +226,7 @@ fn source(validator: &mut Validator, spec: Field<RawObject>, spec_raw: Field<Str
             validator.required(text, || "specRaw".to_owned(), "an OpenAPI document as text").map(RawDocument::Text)
         }
         _ => {
-            validator.refuse("spec", "or specRaw must be given, and not both");
+            validator.reject("spec", "or specRaw must be given, and not both");
             None
         }
     }

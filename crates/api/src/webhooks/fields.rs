@@ -10,14 +10,14 @@ use onceward_core::webhooks::{
     LabelError, Name,
     bounds::{HEADER_BYTES_MAX, HEADERS_MAX, METADATA_BYTES_MAX, METADATA_MAX, RETRIES_MAX, RETRY_DELAY_S_MAX},
 };
-use onceward_http::json::{ByName, Elements, Field, FromJson, Validator, excerpt};
+use onceward_http::json::{BoundedList, BoundedMap, Field, FromJson, Validator, excerpt};
 
 use super::page::{INSTANT_ALLOWED, parse_wall_ms};
 
-pub type MetadataIn = ByName<String, METADATA_MAX>;
-pub type HeadersIn = ByName<String, HEADERS_MAX>;
+pub type MetadataIn = BoundedMap<String, METADATA_MAX>;
+pub type HeadersIn = BoundedMap<String, HEADERS_MAX>;
 /// A list of at most `MAX` names or labels. Duplicates count once.
-pub type SetIn<const MAX: usize> = Elements<String, MAX>;
+pub type SetIn<const MAX: usize> = BoundedList<String, MAX>;
 
 pub const NAME_ALLOWED: &str = "1 to 256 letters, digits, '-', '_' or '.'";
 const UID_ALLOWED: &str = "1 to 255 letters, digits, '-', '_' or '.'";
@@ -75,9 +75,9 @@ pub fn text(
     let allowed = format!("a string of {} to {} bytes", bytes.start(), bytes.end());
     let text = validator.required(field, || path.to_owned(), &allowed)?;
     if !bytes.contains(&text.len()) {
-        validator.refuse(path, format!("must be {allowed}, not {}", text.len()));
+        validator.reject(path, format!("must be {allowed}, not {}", text.len()));
     } else if text.chars().any(|char| char.is_control() && !matches!(char, '\n' | '\r' | '\t')) {
-        validator.refuse(path, "must not contain control characters");
+        validator.reject(path, "must not contain control characters");
     } else {
         return Some(text);
     }
@@ -106,7 +106,7 @@ fn parse_name_with<E: Display>(
     parse: impl Fn(&str) -> Result<Name, E>,
 ) -> Option<Name> {
     let text = validator.required(field, || path.to_owned(), allowed)?;
-    parse(&text).map_err(|error| validator.refuse(path, error.to_string())).ok()
+    parse(&text).map_err(|error| validator.reject(path, error.to_string())).ok()
 }
 
 /// Parses `throttleRate`, or its older name `rateLimit`. If both are given, `throttleRate` wins, as in Svix.
@@ -130,7 +130,7 @@ fn parse_throttle_rate(validator: &mut Validator, field: Field<u64>, path: &str)
 /// Parses the delays of a retry schedule, in seconds.
 pub fn retry_delays(
     validator: &mut Validator,
-    field: Field<Elements<u64, RETRIES_MAX>>,
+    field: Field<BoundedList<u64, RETRIES_MAX>>,
     path: &str,
 ) -> Option<Vec<u32>> {
     const _: () = assert!(RETRIES_MAX == 32 && RETRY_DELAY_S_MAX == 604_800);
@@ -138,7 +138,7 @@ pub fn retry_delays(
     let list = validator.required(field, || path.to_owned(), allowed)?;
     let count = list.count;
     let Some(list) = list.all() else {
-        validator.refuse(path, format!("must be {allowed}, not of {count}"));
+        validator.reject(path, format!("must be {allowed}, not of {count}"));
         return None;
     };
     let pauses = list.into_iter().enumerate().filter_map(|(at, delay)| {
@@ -168,7 +168,7 @@ fn set<T: Ord, const MAX: usize>(
                 set.insert(element);
                 read += 1;
             }
-            Err(error) => validator.refuse(at, error),
+            Err(error) => validator.reject(at, error),
         }
     }
     (read == count).then_some(set)
@@ -200,7 +200,7 @@ pub fn label(
     check: impl Fn(&str) -> Result<(), LabelError>,
 ) -> Option<String> {
     let text = validator.required(field, || path.to_owned(), "a string")?;
-    check(&text).map_err(|error| validator.refuse(path, error.to_string())).ok()?;
+    check(&text).map_err(|error| validator.reject(path, error.to_string())).ok()?;
     Some(text)
 }
 
@@ -214,7 +214,7 @@ pub fn instant(validator: &mut Validator, field: Field<String>, path: &str) -> O
     let text = validator.required(field, || path.to_owned(), INSTANT_ALLOWED)?;
     let wall_ms = parse_wall_ms(&text);
     if wall_ms.is_none() {
-        validator.refuse(path, format!("must be {INSTANT_ALLOWED}, not {:?}", excerpt(&text)));
+        validator.reject(path, format!("must be {INSTANT_ALLOWED}, not {:?}", excerpt(&text)));
     }
     wall_ms
 }
@@ -229,7 +229,7 @@ pub fn metadata(validator: &mut Validator, field: Field<MetadataIn>, path: &str)
     })?;
     let bytes: usize = entries.iter().map(|(name, value)| name.len() + value.len()).sum();
     if bytes > METADATA_BYTES_MAX {
-        validator.refuse(path, format!("must be {allowed}, not {bytes} bytes"));
+        validator.reject(path, format!("must be {allowed}, not {bytes} bytes"));
         return None;
     }
     Some(entries)
@@ -240,7 +240,7 @@ pub fn headers(validator: &mut Validator, field: Field<HeadersIn>, path: &str) -
     let given = validator.required(field, || path.to_owned(), HeadersIn::WHAT)?;
     let headers = header_members(validator, given, path, |validator, value, at, allowed| {
         let value = validator.required(value, || at.to_owned(), allowed)?;
-        check_header_value(&value).map_err(|error| validator.refuse(at, error)).ok()?;
+        check_header_value(&value).map_err(|error| validator.reject(at, error)).ok()?;
         Some(value)
     })?;
     check_headers_size(validator, path, headers.iter().map(|(name, value)| name.len() + value.len()).sum())?;
@@ -261,7 +261,7 @@ pub fn headers_patch(
                 other => validator.required(other, || at.to_owned(), allowed).map(Some),
             };
         };
-        check_header_value(&value).map_err(|error| validator.refuse(at, error)).ok()?;
+        check_header_value(&value).map_err(|error| validator.reject(at, error)).ok()?;
         Some(Some(value))
     })?;
     let bytes = headers.iter().map(|(name, value)| name.len() + value.as_ref().map_or(0, String::len)).sum();
@@ -272,7 +272,7 @@ pub fn headers_patch(
 fn check_headers_size(validator: &mut Validator, path: &str, bytes: usize) -> Option<()> {
     const _: () = assert!(HEADERS_MAX == 32 && HEADER_BYTES_MAX == 4_096);
     if bytes > HEADER_BYTES_MAX {
-        validator.refuse(path, format!("{HEADERS_ALLOWED}, not {bytes} bytes"));
+        validator.reject(path, format!("{HEADERS_ALLOWED}, not {bytes} bytes"));
         return None;
     }
     Some(())
@@ -293,10 +293,10 @@ fn header_members<T>(
     for name in headers.keys() {
         let at = format!("{path}[{:?}]", excerpt(name));
         if let Err(error) = check_header_name(name) {
-            validator.refuse(at, error);
+            validator.reject(at, error);
             good = false;
         } else if !seen.insert(name.to_ascii_lowercase()) {
-            validator.refuse(at, "appears twice, with other upper and lower case letters");
+            validator.reject(at, "appears twice, with other upper and lower case letters");
             good = false;
         }
     }
@@ -306,7 +306,7 @@ fn header_members<T>(
 /// Parses the members of an object. Returns `None` if one of them is invalid, or if there are too many.
 fn members<T, const MAX: usize>(
     validator: &mut Validator,
-    given: ByName<String, MAX>,
+    given: BoundedMap<String, MAX>,
     path: &str,
     what: &str,
     allowed: &str,
@@ -314,7 +314,7 @@ fn members<T, const MAX: usize>(
 ) -> Option<BTreeMap<String, T>> {
     let (count, mut entries) = (given.count, BTreeMap::new());
     let Some(given) = given.all() else {
-        validator.refuse(path, format!("must be {allowed}, not {count}"));
+        validator.reject(path, format!("must be {allowed}, not {count}"));
         return None;
     };
     for (name, value) in given {
@@ -322,7 +322,7 @@ fn members<T, const MAX: usize>(
         if let Some(value) = read(validator, value, &at, what)
             && entries.insert(name, value).is_some()
         {
-            validator.refuse(at, onceward_http::json::DUPLICATE);
+            validator.reject(at, onceward_http::json::DUPLICATE);
         }
     }
     (entries.len() == count).then_some(entries)

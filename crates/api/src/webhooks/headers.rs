@@ -8,7 +8,7 @@ use onceward_core::webhooks::{
 };
 use onceward_http::{
     call::Deadline,
-    json::{Elements, Field, Validator, object, read_tolerantly},
+    json::{BoundedList, Field, Validator, object, read_tolerantly},
     openapi::{NoQuorum, NotApplied, SafeToRepeat},
     problem::Problem,
 };
@@ -45,7 +45,7 @@ pub struct HeadersBody {
     headers: Field<HeadersIn>,
     /// Only for PATCH: the names of headers to remove.
     #[schema(value_type = Vec<String>, required = false, rename = "deleteHeaders")]
-    delete_headers: Field<Elements<String, HEADERS_MAX>>,
+    delete_headers: Field<BoundedList<String, HEADERS_MAX>>,
 }
 
 object!(HeadersBody { headers, delete_headers: "deleteHeaders" });
@@ -67,7 +67,7 @@ pub fn parse_patch(body: &[u8]) -> Result<BTreeMap<String, Option<String>>, Prob
     let removed = validator.optional(body.delete_headers, || path.to_owned(), "a list of names").unwrap_or_default();
     let count = removed.count;
     let removed = removed.all().unwrap_or_else(|| {
-        validator.refuse(path, format!("must be at most {HEADERS_MAX} names, not {count}"));
+        validator.reject(path, format!("must be at most {HEADERS_MAX} names, not {count}"));
         Vec::new()
     });
     let mut patch = headers;

@@ -10,7 +10,7 @@ use onceward_core::{
 };
 use onceward_http::{
     call::Deadline,
-    json::{Field, Validator, object, read_refusing},
+    json::{Field, Validator, object, read_rejecting},
     openapi::{NoQuorum, NotApplied, SafeToRepeat},
     problem::Problem,
 };
@@ -100,10 +100,10 @@ object!(BulkBody {
 /// Parses and validates the body of `recover` and `replay-missing`.
 pub fn parse(body: &[u8]) -> Result<MessageFilter, Problem> {
     let mut validator = Validator::default();
-    let body: SinceBody = read_refusing(body, &mut validator, is_meant_as_filter)?;
+    let body: SinceBody = read_rejecting(body, &mut validator, is_meant_as_filter)?;
     let filter = times(&mut validator, body.since, body.until);
     if filter.after_wall_ms.is_some_and(|since| since < days_ago_ms(DAYS_MAX)) {
-        validator.refuse("since", "must be at most 14 days ago; bulk-replay reaches back to the oldest message");
+        validator.reject("since", "must be at most 14 days ago; bulk-replay reaches back to the oldest message");
     }
     validator.finish(Some(filter))
 }
@@ -111,7 +111,7 @@ pub fn parse(body: &[u8]) -> Result<MessageFilter, Problem> {
 /// Parses and validates the body of `bulk-replay`. `format` is the cluster's current format.
 pub fn parse_bulk(body: &[u8], format: Format) -> Result<(JobSelection, MessageFilter), Problem> {
     let mut validator = Validator::default();
-    let body: BulkBody = read_refusing(body, &mut validator, is_meant_as_filter)?;
+    let body: BulkBody = read_rejecting(body, &mut validator, is_meant_as_filter)?;
     let times = times(&mut validator, body.since, body.until);
     let complete = BodyKind::Whole;
     let event_types = complete.optional(body.event_types, |field| fields::names(&mut validator, field, "eventTypes"));
@@ -123,7 +123,7 @@ pub fn parse_bulk(body: &[u8], format: Format) -> Result<(JobSelection, MessageF
         match status {
             0 => return Some(true),
             2 => return Some(false),
-            _ => validator.refuse("status", "must be 0 or 2: what is pending will be sent anyway"),
+            _ => validator.reject("status", "must be 0 or 2: what is pending will be sent anyway"),
         }
         None
     });
@@ -131,7 +131,7 @@ pub fn parse_bulk(body: &[u8], format: Format) -> Result<(JobSelection, MessageF
         let given = validator.required(field, || "statusCodeClass".to_owned(), STATUS_CODE_CLASS_ALLOWED)?;
         let class = fields::status_code_class(given);
         if class.is_none() {
-            validator.refuse("statusCodeClass", format!("must be {STATUS_CODE_CLASS_ALLOWED}, not {given}"));
+            validator.reject("statusCodeClass", format!("must be {STATUS_CODE_CLASS_ALLOWED}, not {given}"));
         }
         class
     });

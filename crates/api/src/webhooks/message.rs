@@ -111,7 +111,7 @@ pub fn read(validator: &mut Validator, body: MessageBody, at: &str, retention_us
     const _: () = assert!(MESSAGE_CHANNELS_MAX == 5 && TAGS_MAX == 8);
     let path = |name: &str| format!("{at}{name}");
     if given(body.deliver_at).is_some() {
-        validator.refuse(path("deliverAt"), "is not supported by this version");
+        validator.reject(path("deliverAt"), "is not supported by this version");
     }
     let event_type = fields::name(validator, body.event_type, &path("eventType"));
     let payload = match given(body.transformations_params) {
@@ -160,7 +160,7 @@ fn raw_payload(validator: &mut Validator, params: Field<RawObject>, path: &str) 
     }
     let params = validator.required(params, || path.to_owned(), "an object")?;
     let Ok(Params { text }) = serde_json::from_str(params.text()) else {
-        validator.refuse(path, "is not supported by this version, except for a string in rawPayload alone");
+        validator.reject(path, "is not supported by this version, except for a string in rawPayload alone");
         return None;
     };
     let field = serde_json::from_str(&text).unwrap_or(Field::Wrong("a text that isn't JSON".into()));
@@ -185,9 +185,9 @@ pub(super) fn payload(validator: &mut Validator, field: Field<RawObject>, path: 
     let payload = validator.required(field, || path.to_owned(), "a JSON object")?;
     let bytes = payload.text().len();
     if bytes > PAYLOAD_BYTES_MAX {
-        validator.refuse_size(path, format!("has {bytes} bytes; at most 1048576 are allowed"));
+        validator.reject_too_large(path, format!("has {bytes} bytes; at most 1048576 are allowed"));
     } else if payload.depth() > PAYLOAD_DEPTH_MAX {
-        validator.refuse(path, "must be at most 128 levels deep");
+        validator.reject(path, "must be at most 128 levels deep");
     } else {
         return Some(payload.into_bytes());
     }
@@ -326,7 +326,7 @@ pub async fn create_message(
         create_inline_application(&app, &caller, create, &named, deadline).await?;
         reply = app.service.webhook(publishing, deadline).await?;
     }
-    app.frontend.metrics.published(outcome_label(&reply));
+    app.frontend.metrics.record_publish(outcome_label(&reply));
     match reply {
         WebhookReply::Refused(refusal) => Err(refusal_problem(refusal)),
         reply => {

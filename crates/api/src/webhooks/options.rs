@@ -8,7 +8,7 @@ use onceward_core::webhooks::{
     has_credentials,
 };
 use onceward_http::{
-    json::{Elements, Field, Object, RawObject, Validator, excerpt, object},
+    json::{BoundedList, Field, Object, RawObject, Validator, excerpt, object},
     problem::{Code, Problem, RequestPart},
 };
 use serde::Serialize;
@@ -43,7 +43,7 @@ pub struct OAuthBody {
     #[schema(value_type = String, required = false, rename = "clientAuth")]
     client_auth: Field<String>,
     #[schema(value_type = Vec<String>, required = false, max_items = 32)]
-    scopes: Field<Elements<String, SCOPES_MAX>>,
+    scopes: Field<BoundedList<String, SCOPES_MAX>>,
     #[schema(value_type = String, required = false, max_length = 2048)]
     audience: Field<String>,
     /// The API that the token is for, like `https://api.example.com` (RFC 8707).
@@ -79,12 +79,12 @@ pub(super) fn read(
         filter: removable(filter, |field| {
             let filter = validator.required(field, || "filter".to_owned(), "an object")?;
             let parsed = Filter::parse(filter.text()).and_then(|_| check_portable_json(filter.text()));
-            parsed.map_err(|why| validator.refuse("filter", why)).ok().map(|()| filter.text().to_owned())
+            parsed.map_err(|why| validator.reject("filter", why)).ok().map(|()| filter.text().to_owned())
         }),
         template: removable(template, |field| {
             let template = validator.required(field, || "template".to_owned(), "an object or a list")?;
             let parsed = Template::parse(template.get()).and_then(|_| check_portable_json(template.get()));
-            parsed.map_err(|why| validator.refuse("template", why)).ok().map(|()| template.get().to_owned())
+            parsed.map_err(|why| validator.reject("template", why)).ok().map(|()| template.get().to_owned())
         }),
         preset: removable(preset, |field| one_of(validator, field, "preset", &Preset::ALL.map(|it| (it.name(), it)))),
         oauth: removable(oauth, |field| {
@@ -112,10 +112,15 @@ fn parse_oauth_client(validator: &mut Validator, body: OAuthBody) -> Option<OAut
     const _: () = assert!(OAUTH_TEXT_BYTES_MAX == 2_048);
     let token_url = url(validator, body.token_url, TOKEN_URL, BodyKind::Whole);
     if token_url.as_deref().is_some_and(has_credentials) {
-        validator.refuse(TOKEN_URL, "must have no user or password; give them as clientId and clientSecret");
+        validator.reject(TOKEN_URL, "must have no user or password; give them as clientId and clientSecret");
     }
     let mut text = |field: Field<String>, name: &str| {
-        validator.text(field.or_digits(), || format!("oauth.{name}"), OAUTH_TEXT_BYTES_MAX, "a text of 1 to 2048 bytes")
+        validator.text(
+            field.or_integer(),
+            || format!("oauth.{name}"),
+            OAUTH_TEXT_BYTES_MAX,
+            "a text of 1 to 2048 bytes",
+        )
     };
     let client_id = text(body.client_id, "clientId");
     let secret = BodyKind::Whole.optional(body.client_secret, |field| text(field, "clientSecret"));
@@ -136,7 +141,7 @@ fn parse_oauth_client(validator: &mut Validator, body: OAuthBody) -> Option<OAut
     })
 }
 
-fn scopes(validator: &mut Validator, field: Field<Elements<String, SCOPES_MAX>>) -> Option<Vec<String>> {
+fn scopes(validator: &mut Validator, field: Field<BoundedList<String, SCOPES_MAX>>) -> Option<Vec<String>> {
     const ALLOWED: &str = "a list of up to 32 scopes without spaces, with 2048 bytes in all";
     let scope = |field| match field {
         Field::<String>::Given(it) if !it.is_empty() && it.bytes().all(|byte| byte.is_ascii_graphic()) => Some(it),
@@ -146,7 +151,7 @@ fn scopes(validator: &mut Validator, field: Field<Elements<String, SCOPES_MAX>>)
     let all = all.and_then(|all| all.into_iter().map(scope).collect::<Option<Vec<_>>>());
     let all = all.filter(|all| all.concat().len() <= OAUTH_TEXT_BYTES_MAX);
     if all.is_none() {
-        validator.refuse("oauth.scopes", format!("must be {ALLOWED}"));
+        validator.reject("oauth.scopes", format!("must be {ALLOWED}"));
     }
     all
 }
@@ -156,7 +161,7 @@ fn one_of<T: Copy>(validator: &mut Validator, field: Field<String>, path: &str, 
     let text = validator.required(field, || path.to_owned(), &allowed)?;
     let found = choices.iter().find(|(name, _)| *name == text);
     if found.is_none() {
-        validator.refuse(path, format!("must be {allowed}, not {:?}", excerpt(&text)));
+        validator.reject(path, format!("must be {allowed}, not {:?}", excerpt(&text)));
     }
     found.map(|(_, choice)| *choice)
 }

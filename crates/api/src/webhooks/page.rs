@@ -44,7 +44,7 @@ impl FromRequestParts<App> for QueryParameters {
     async fn from_request_parts(parts: &mut Parts, app: &App) -> Result<QueryParameters, Problem> {
         let query = Query::<Vec<(String, String)>>::from_request_parts(parts, app).await;
         let Query(given) = query.map_err(|_| Problem::invalid("the query cannot be read"))?;
-        let mut validator = Validator::of(RequestPart::Query);
+        let mut validator = Validator::for_part(RequestPart::Query);
         let (mut single, mut event_types) = (BTreeMap::new(), Vec::new());
         for (name, value) in given {
             if name == "event_types" || (name.starts_with("event_types[") && name.ends_with(']')) {
@@ -55,7 +55,7 @@ impl FromRequestParts<App> for QueryParameters {
                 Entry::Vacant(vacant) => {
                     vacant.insert(value);
                 }
-                Entry::Occupied(first) => validator.refuse(excerpt(first.key()), DUPLICATE),
+                Entry::Occupied(first) => validator.reject(excerpt(first.key()), DUPLICATE),
             }
         }
         Ok(QueryParameters { single, event_types, known: Vec::new(), validator })
@@ -74,7 +74,7 @@ impl QueryParameters {
         let value = self.take(name)?;
         let parsed = parse(&value);
         if parsed.is_none() {
-            self.validator.refuse(name, format!("must be {allowed}, not {:?}", excerpt(&value)));
+            self.validator.reject(name, format!("must be {allowed}, not {:?}", excerpt(&value)));
         }
         parsed
     }
@@ -151,13 +151,13 @@ impl QueryParameters {
             return None;
         }
         if given.len() > FILTER_MAX {
-            self.validator.refuse("event_types", format!("must be at most {FILTER_MAX}, not {}", given.len()));
+            self.validator.reject("event_types", format!("must be at most {FILTER_MAX}, not {}", given.len()));
         }
         let mut names = Vec::new();
         for text in given.iter().take(FILTER_MAX) {
             match Name::parse(text) {
                 Ok(name) => names.push(name),
-                Err(error) => self.validator.refuse("event_types", error.to_string()),
+                Err(error) => self.validator.reject("event_types", error.to_string()),
             }
         }
         Some(names)
@@ -165,7 +165,7 @@ impl QueryParameters {
 
     fn label(&mut self, name: &'static str, check: impl Fn(&str) -> Result<(), LabelError>) -> Option<String> {
         let text = self.take(name)?;
-        check(&text).map_err(|error| self.validator.refuse(name, error.to_string())).ok()?;
+        check(&text).map_err(|error| self.validator.reject(name, error.to_string())).ok()?;
         Some(text)
     }
 
@@ -186,7 +186,7 @@ impl QueryParameters {
         for name in
             unknown.filter(|name| is_meant_as_filter(name)).chain(self.event_types.first().map(|_| "event_types"))
         {
-            self.validator.refuse(excerpt(name), format!("is unknown; expected one of: {}", self.known.join(", ")));
+            self.validator.reject(excerpt(name), format!("is unknown; expected one of: {}", self.known.join(", ")));
         }
         self.finish_tolerantly(read)
     }

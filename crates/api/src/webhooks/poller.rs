@@ -310,7 +310,7 @@ fn parse_seek(body: &[u8]) -> Result<ConsumerPosition, Problem> {
             number.map(ConsumerPosition::Number)
         }
         _ => {
-            validator.refuse("after", "or offset must be given, and not both");
+            validator.reject("after", "or offset must be given, and not both");
             None
         }
     };

@@ -80,7 +80,7 @@ pub fn parse(body: &[u8]) -> Result<PortalAccess, Problem> {
         ("readOnly", !matches!(body.read_only, Field::Absent | Field::Null | Field::Given(false))),
     ] {
         if restricts_link {
-            validator.refuse(name, "is not supported: a link always allows everything that the portal can do");
+            validator.reject(name, "is not supported: a link always allows everything that the portal can do");
         }
     }
     validator.optional(body.session_id, || "sessionId".to_owned(), "a string");

@@ -35,6 +35,6 @@ pub async fn create(
     let ttl_us = u64::try_from(ttl.as_micros()).unwrap_or(u64::MAX);
     let create = CreatePortalToken { app: owner, hash: hash(&secret), ttl_us, feature_flags };
     let id: PortalTokenId = submit_action(app, WebhookAction::CreatePortalToken(create), None, deadline).await?;
-    audit::about("link", link_name(id));
+    audit::detail("link", link_name(id));
     Ok(format!("{id}.{secret}"))
 }

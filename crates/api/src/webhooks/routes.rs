@@ -3,8 +3,8 @@
 use onceward_http::{
     Routes,
     audit::{
+        AuditMode::{Change, Secret, Unaudited},
         AuditSection,
-        Audited::{Change, Secret, Unaudited},
     },
     auth::Access::{self, AnyToken, Customer, Open, Unbound},
     routes,
@@ -90,8 +90,8 @@ pub(crate) fn routes(state: &App) -> Routes {
     };
     let of_apps = endpoints(state, Customer(Webhooks), AuditSection::Services);
     let of_cluster = endpoints(state, Unbound(Cluster), AuditSection::Cluster)
-        .moved(|path| operational_path(path).expect("all paths are listed"));
-    others.merge(of_apps).merge(of_cluster.modified(&OperationalEndpointDocs))
+        .with_paths(|path| operational_path(path).expect("all paths are listed"));
+    others.merge(of_apps).merge(of_cluster.with_modifier(&OperationalEndpointDocs))
 }
 
 /// Returns the routes for endpoints. They are mounted both for applications and for the cluster's operational

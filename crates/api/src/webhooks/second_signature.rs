@@ -57,15 +57,15 @@ pub(super) fn read(validator: &mut Validator, body: SecondSignatureBody) -> Opti
             serde_json::from_str(json.text()).map_or(json.text().to_owned(), |it: Value| it.to_string()),
         ),
         _ => {
-            validator.refuse(FIELD, "must have provider or scheme, and not both");
+            validator.reject(FIELD, "must have provider or scheme, and not both");
             return None;
         }
     };
-    let scheme = validated_scheme(&signed_by).map_err(|why| validator.refuse(path(&signed_by), why)).ok()?;
+    let scheme = validated_scheme(&signed_by).map_err(|why| validator.reject(path(&signed_by), why)).ok()?;
     if let Some(secret) = &secret {
         // Reject a trailing newline from a file: the receiver's copy of the secret doesn't have it.
         let has_control = secret.contains(char::is_control).then_some("must have no line end or control character");
-        has_control.or(scheme.key(secret.as_bytes()).err()).into_iter().for_each(|why| validator.refuse(SECRET, why));
+        has_control.or(scheme.key(secret.as_bytes()).err()).into_iter().for_each(|why| validator.reject(SECRET, why));
     }
     Some(SecondSignature { signed_by, secret: secret.map(|secret| SealedSecret::Clear(Bytes::from(secret))) })
 }

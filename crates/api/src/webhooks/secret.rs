@@ -50,7 +50,7 @@ pub(super) fn read(validator: &mut Validator, field: Field<String>, path: &str) 
     let text = match field {
         // Don't quote a value of the wrong type either, because it may have been meant as a secret.
         Field::Wrong(_) => {
-            validator.refuse(path, format!("must be {allowed}"));
+            validator.reject(path, format!("must be {allowed}"));
             return None;
         }
         given => validator.required(given, || path.to_owned(), allowed)?,
@@ -58,18 +58,18 @@ pub(super) fn read(validator: &mut Validator, field: Field<String>, path: &str) 
     if let Some(pair) = text.strip_prefix(PRIVATE_PREFIX) {
         let key = BASE64.decode(pair).ok().filter(|key| is_ed25519_pair(key));
         if key.is_none() {
-            validator.refuse(path, format!("must be {allowed}; these are not the two halves of a key"));
+            validator.reject(path, format!("must be {allowed}; these are not the two halves of a key"));
         }
         return Some(SigningKey { kind: SecretKind::Ed25519, key: key?.into() });
     }
     let Ok(key) = BASE64.decode(text.strip_prefix(HMAC_PREFIX).unwrap_or(&text)) else {
-        validator.refuse(path, format!("must be {allowed}; other kinds of secrets are not supported"));
+        validator.reject(path, format!("must be {allowed}; other kinds of secrets are not supported"));
         return None;
     };
     let key = Bytes::from(key);
     // This call only validates the length.
     Secret::new(SecretKind::Hmac, SealedSecret::Clear(key.clone()))
-        .map_err(|error| validator.refuse(path, error.to_string()))
+        .map_err(|error| validator.reject(path, error.to_string()))
         .ok()?;
     Some(SigningKey { kind: SecretKind::Hmac, key })
 }

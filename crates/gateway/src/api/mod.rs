@@ -10,8 +10,8 @@ use onceward_core::cluster::NodeId;
 use onceward_http::{
     Routes,
     audit::{
+        AuditMode::{Change, Unaudited},
         AuditSection,
-        Audited::{Change, Unaudited},
     },
     auth::Access::{Either, Proxy, Unbound},
     routes,

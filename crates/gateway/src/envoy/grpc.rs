@@ -8,7 +8,7 @@ use futures::future::BoxFuture;
 use http_body_util::BodyExt;
 use onceward_api::App;
 use onceward_http::{
-    Front, Listener, RequestBody,
+    Listener, RequestBody, RequestHandler,
     auth::Caller,
     bounds::{BODY_BYTES_UNCOUNTED, BODY_READ_TIMEOUT, DEADLINE_MS_MAX},
     metrics::Metrics,
@@ -112,7 +112,7 @@ impl EnvoyService {
             let length = bytes.len() + data.len();
             if length > BODY_BYTES_UNCOUNTED {
                 let fits = length <= EMPTY_MESSAGE.len() + MESSAGE_BYTES_MAX;
-                let permit = fits.then(|| self.app.frontend.buffered.try_acquire_many(data.len() as u32).ok());
+                let permit = fits.then(|| self.app.frontend.body_budget.try_acquire_many(data.len() as u32).ok());
                 let Some(permit) = permit.flatten() else {
                     kept = None;
                     permits.clear();
@@ -142,7 +142,7 @@ where
     }
 }
 
-impl Front for EnvoyService {
+impl RequestHandler for EnvoyService {
     fn respond(&self, peer: IpAddr, request: Request<RequestBody>) -> BoxFuture<'_, Response> {
         Box::pin(async move {
             let span = self.app.frontend.sampling.span(request.headers());

@@ -101,12 +101,12 @@ use onceward_core::{
     system::Gate,
 };
 use onceward_http::{
-    Front, Listener, REPLAYED, REQUEST_ID, RequestBody,
-    call::{Peeked, peek, read_whole, require_plain},
+    Listener, REPLAYED, REQUEST_ID, RequestBody, RequestHandler, apply_target_host,
+    call::{PeekedBody, peek, read_whole, require_uncompressed},
     check_host,
     metrics::Metrics,
     problem::{Code, Problem},
-    request_id_of, take_host,
+    request_id_of,
 };
 use onceward_shard::OsEntropy;
 use onceward_tasks::vital;
@@ -215,7 +215,7 @@ impl Proxy {
         limit_headers::merge(response.headers_mut(), &extras.limits);
         extras.cors.add_to(response.headers_mut());
         response.headers_mut().entry(REQUEST_ID).or_insert(request_id);
-        self.0.gateway.api.frontend.metrics.passed_gate(outcome, started.elapsed());
+        self.0.gateway.api.frontend.metrics.record_gate_request(outcome, started.elapsed());
         response
     }
 
@@ -226,7 +226,7 @@ impl Proxy {
     }
 }
 
-impl Front for Proxy {
+impl RequestHandler for Proxy {
     fn respond(&self, peer: IpAddr, request: Request<RequestBody>) -> BoxFuture<'_, Response> {
         Box::pin(self.answer(peer, request.map(Body::new)))
     }
@@ -276,7 +276,7 @@ impl ProxyState {
         }
         check_host(&request)?;
         let (mut head, body) = request.into_parts();
-        take_host(&mut head);
+        apply_target_host(&mut head);
         let gates = self.gateway.api.service.gates_here();
         let gates = gates.ok_or_else(|| Problem::unavailable("not applied: this node doesn't know its gates yet"))?;
         let gate = gate_of(&gates, &head)?;
@@ -372,7 +372,8 @@ impl ProxyState {
             let whole = read_whole(body, bytes_max, frontend).await.map_err(|problem| blame(matched, problem))?;
             body = Body::from(read.insert(whole).clone());
         } else if has_fields {
-            let Peeked { body: rest, start, is_complete: is_whole } = Box::pin(peek(body, bytes_max, frontend)).await?;
+            let PeekedBody { body: rest, start, is_complete: is_whole } =
+                Box::pin(peek(body, bytes_max, frontend)).await?;
             if !is_whole {
                 return StreamedFieldChecker::watch(context, matched, &start, rest)
                     .map(|(body, late)| (body, None, Some(late)));
@@ -384,11 +385,11 @@ impl ProxyState {
         }
         if matched.reads_body() {
             // The fields of an encoded body can't be read, so it would bypass the limits that use them.
-            require_plain(headers).map_err(|problem| blame(matched, problem))?;
+            require_uncompressed(headers).map_err(|problem| blame(matched, problem))?;
         }
-        if matched.shadows_read_body() && require_plain(headers).is_ok() {
+        if matched.shadows_read_body() && require_uncompressed(headers).is_ok() {
             if read.is_none() {
-                let Peeked { body: rest, start, is_complete: is_whole } =
+                let PeekedBody { body: rest, start, is_complete: is_whole } =
                     Box::pin(peek(body, bytes_max, frontend)).await?;
                 (body, read) = (rest, is_whole.then_some(start));
             }

@@ -129,7 +129,7 @@ impl<'v> RequestContext<'v> {
     /// Records the shadow limits that the plan left out because their keys couldn't be read.
     pub fn record_unread_shadows(&self, plan: &RequestPlan<'_>) {
         for limit in &plan.unread_shadows {
-            self.gateway.api.frontend.metrics.shadowed(limit.policy.as_str(), "failed");
+            self.gateway.api.frontend.metrics.record_shadow_check(limit.policy.as_str(), "failed");
             self.record_unreadable_shadow(limit);
         }
     }

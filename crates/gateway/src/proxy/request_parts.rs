@@ -5,7 +5,7 @@ use std::{borrow::Cow, net::IpAddr};
 
 use axum::http::{HeaderName, header, request::Parts as Head};
 use onceward_core::gates::{DuplicatePart, Identity, KeyPart, RequestPartLookup, cookie_value, form_value, json_value};
-use onceward_http::client::{is_trusted, network, of_request};
+use onceward_http::client::{client_address, is_trusted, network};
 use onceward_settings::HttpSettings;
 use serde_json::Value;
 
@@ -26,7 +26,7 @@ impl RequestSource {
         let trusted = &settings.trusted_proxies.0;
         RequestSource {
             peer: peer.to_canonical(),
-            client: of_request(trusted, peer, &head.headers),
+            client: client_address(trusted, peer, &head.headers),
             is_trusted_proxy: is_trusted(trusted, peer),
         }
     }

@@ -20,13 +20,13 @@ use onceward_core::{
     cluster::NodeId,
 };
 use parking_lot::{Mutex, MutexGuard};
-pub(crate) use recorder::Recorder;
-use recorder::Storing;
+pub(crate) use recorder::AuditRecorder;
+use recorder::StoreTask;
 
 use crate::{
     auth::Caller,
     bounds::{AUDIT_NAME_BYTES_MAX, AUDIT_PATH_BYTES_MAX, AUDIT_WAIT_DIVISOR},
-    call::{Context, context, requested_timeout},
+    call::{RequestContext, context, requested_timeout},
     problem::Problem,
     request_id, svix,
 };
@@ -34,7 +34,7 @@ use crate::{
 /// How an operation or a page is audited. The log section applies to a caller that has the permission and is not bound
 /// to an account.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Audited {
+pub enum AuditMode {
     /// The call is data traffic, or it neither changes anything nor reveals a secret.
     Unaudited,
     Change(AuditSection),
@@ -42,28 +42,28 @@ pub enum Audited {
 }
 
 tokio::task_local! {
-    static CALL: Arc<Call>;
+    static CURRENT_CALL: Arc<AuditedCall>;
 }
 
 /// The state of an audited call in progress.
-struct Call {
-    audited: Audited,
-    context: Arc<Context>,
+struct AuditedCall {
+    audited: AuditMode,
+    context: Arc<RequestContext>,
     /// How long the call waits for each of its events to be replicated.
     wait: Duration,
-    draft: Mutex<Draft>,
+    draft: Mutex<PendingEvent>,
 }
 
-struct Draft {
+struct PendingEvent {
     event: AuditEvent,
     /// The log section, or `None` until the caller is identified. Unauthenticated calls aren't logged, because anybody
     /// could flood the log with them.
     section: Option<AuditSection>,
-    started: Option<Storing>,
+    started: Option<StoreTask>,
 }
 
-impl Call {
-    fn new(audited: Audited, request: &Request) -> Call {
+impl AuditedCall {
+    fn new(audited: AuditMode, request: &Request) -> AuditedCall {
         let context = context(request.extensions());
         let request_id = request_id::with_serial(request.headers(), context.serial);
         let event = AuditEvent {
@@ -73,16 +73,16 @@ impl Call {
             actor: Actor::Anybody,
             client: context.client.to_string(),
             method: request.method().to_string(),
-            path: cut(request.uri().path(), AUDIT_PATH_BYTES_MAX),
+            path: truncate(request.uri().path(), AUDIT_PATH_BYTES_MAX),
             about: Vec::new(),
             status: None,
         };
         // An invalid timeout header needs no wait, because the call is rejected at once.
         let wait = requested_timeout(request.headers()).unwrap_or_default() / AUDIT_WAIT_DIVISOR;
-        Call { audited, context, wait, draft: Mutex::new(Draft { event, section: None, started: None }) }
+        AuditedCall { audited, context, wait, draft: Mutex::new(PendingEvent { event, section: None, started: None }) }
     }
 
-    fn draft(&self) -> MutexGuard<'_, Draft> {
+    fn draft(&self) -> MutexGuard<'_, PendingEvent> {
         self.draft.lock()
     }
 
@@ -101,13 +101,13 @@ impl Call {
 
 /// Runs the handler `answer`, and writes an audit event with its status. Nothing is written unless the handler has
 /// called [`set_caller`].
-pub(crate) async fn around<F>(audited: Audited, request: Request, answer: impl FnOnce(Request) -> F) -> Response
+pub(crate) async fn with_audit<F>(audited: AuditMode, request: Request, answer: impl FnOnce(Request) -> F) -> Response
 where
     F: Future<Output = Response>,
 {
-    let call = Arc::new(Call::new(audited, &request));
-    let is_webhooks = svix::is_webhooks(request.uri().path());
-    let mut response = CALL.scope(call.clone(), answer(request)).await;
+    let call = Arc::new(AuditedCall::new(audited, &request));
+    let is_webhooks = svix::is_webhooks_path(request.uri().path());
+    let mut response = CURRENT_CALL.scope(call.clone(), answer(request)).await;
     if is_webhooks {
         // Rewrite first, because that may change the status.
         response = svix::rewrite(response);
@@ -119,15 +119,15 @@ where
 }
 
 /// The middleware for an audited page.
-pub(crate) async fn page(State(audited): State<Audited>, request: Request, next: Next) -> Response {
-    around(audited, request, |request| next.run(request)).await
+pub(crate) async fn page_middleware(State(audited): State<AuditMode>, request: Request, next: Next) -> Response {
+    with_audit(audited, request, |request| next.run(request)).await
 }
 
 /// Records who makes the call, and whether they have the permission. Await this before changing anything. It does
 /// nothing if the call is not audited.
-pub async fn identified(caller: &Caller, has_permission: bool) {
-    let Ok(call) = CALL.try_with(Arc::clone) else { return };
-    let (Audited::Change(usual) | Audited::Secret(usual)) = call.audited else { return };
+pub async fn set_caller(caller: &Caller, has_permission: bool) {
+    let Ok(call) = CURRENT_CALL.try_with(Arc::clone) else { return };
+    let (AuditMode::Change(usual) | AuditMode::Secret(usual)) = call.audited else { return };
     let section = match caller.bound_to() {
         Some(_) => AuditSection::Tenants,
         None if has_permission => usual,
@@ -137,22 +137,22 @@ pub async fn identified(caller: &Caller, has_permission: bool) {
         let mut draft = call.draft();
         (draft.section, draft.event.actor) = (Some(section), caller.actor());
     }
-    if has_permission && matches!(call.audited, Audited::Change(_)) {
+    if has_permission && matches!(call.audited, AuditMode::Change(_)) {
         call.record(None).await;
     }
 }
 
 /// Adds a named value that the path lacks to the current call's audit event. Never pass a secret.
-pub fn about(name: &'static str, value: impl Display) {
+pub fn detail(name: &'static str, value: impl Display) {
     // Do nothing if the call is not audited.
-    let _ = CALL.try_with(|call| {
+    let _ = CURRENT_CALL.try_with(|call| {
         let about = &mut call.draft().event.about;
         about.retain(|(known, _)| known != name);
-        about.push((name.to_owned(), cut(&value.to_string(), AUDIT_NAME_BYTES_MAX)));
+        about.push((name.to_owned(), truncate(&value.to_string(), AUDIT_NAME_BYTES_MAX)));
     });
 }
 
-fn cut(text: &str, bytes_max: usize) -> String {
+fn truncate(text: &str, bytes_max: usize) -> String {
     match text.char_indices().find(|(at, letter)| at + letter.len_utf8() > bytes_max) {
         Some((end, _)) => format!("{}…", &text[..end]),
         None => text.to_owned(),

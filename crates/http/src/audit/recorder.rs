@@ -25,12 +25,14 @@ use tokio::{
 };
 use tracing::warn;
 
-use crate::bounds::{AUDIT_BACKLOG_MAX, AUDIT_IN_FLIGHT_MAX, AUDIT_RETRY_BACKOFF, AUDIT_RETRY_FOR, DEADLINE_MS_MAX};
+use crate::bounds::{
+    AUDIT_BACKLOG_MAX, AUDIT_IN_FLIGHT_MAX, AUDIT_RETRY_BACKOFF, AUDIT_RETRY_TIMEOUT, DEADLINE_MS_MAX,
+};
 
 /// A handle to the task that stores an event. The task returns the event's number.
-pub(super) type Storing = JoinHandle<Option<u64>>;
+pub(super) type StoreTask = JoinHandle<Option<u64>>;
 
-pub(crate) struct Recorder {
+pub(crate) struct AuditRecorder {
     service: Arc<dyn Service>,
     /// One queue for each section, so that tenants' events don't delay those of operators.
     queues: [Arc<SectionQueue>; AuditSection::ALL.len()],
@@ -43,8 +45,8 @@ struct SectionQueue {
     is_late: AtomicBool,
 }
 
-impl Recorder {
-    pub(crate) fn new(service: Arc<dyn Service>) -> Recorder {
+impl AuditRecorder {
+    pub(crate) fn new(service: Arc<dyn Service>) -> AuditRecorder {
         let queue = |_| {
             let backlog = Arc::new(Semaphore::new(AUDIT_BACKLOG_MAX));
             Arc::new(SectionQueue {
@@ -53,7 +55,7 @@ impl Recorder {
                 is_late: AtomicBool::new(false),
             })
         };
-        Recorder { service, queues: AuditSection::ALL.map(queue) }
+        AuditRecorder { service, queues: AuditSection::ALL.map(queue) }
     }
 
     /// Records an event. Returns when it is replicated or, after `wait` at the latest, written to this node's log. The
@@ -62,9 +64,9 @@ impl Recorder {
         &self,
         section: AuditSection,
         event: AuditEvent,
-        started: Option<Storing>,
+        started: Option<StoreTask>,
         wait: Duration,
-    ) -> Option<Storing> {
+    ) -> Option<StoreTask> {
         if !self.service.format().has(Capability::AuditLog) {
             log(section, &event, "not replicated: this node is no member of a cluster with format 3").await;
             return None;
@@ -77,7 +79,7 @@ impl Recorder {
         let wait = if queue.is_late.load(Ordering::Relaxed) { Duration::ZERO } else { wait };
         let (notify, stored) = oneshot::channel();
         let mut command = AuditCommand { section, event: Box::new(event.clone()), replaces: None, is_resent: false };
-        let (service, task_queue, until) = (self.service.clone(), queue.clone(), Instant::now() + AUDIT_RETRY_FOR);
+        let (service, task_queue, until) = (self.service.clone(), queue.clone(), Instant::now() + AUDIT_RETRY_TIMEOUT);
         // The task keeps running after the caller has got its response or has disconnected.
         let storing = tokio::spawn(async move {
             let _permit = permit;

@@ -52,12 +52,12 @@ pub(super) struct Token {
     account: Option<Account>,
     pub(super) expires_at: Option<Expiry>,
     /// Set for a customer's portal token, which is not in the settings.
-    portal: Option<Portal>,
+    portal: Option<PortalSession>,
 }
 
 /// The id and the feature flags of a customer's portal token.
 #[derive(Debug)]
-struct Portal {
+struct PortalSession {
     id: PortalTokenId,
     feature_flags: Vec<Name>,
 }
@@ -94,11 +94,11 @@ impl Caller {
             permissions: vec![Permission::Webhooks, Permission::Publish],
             account: Some(Account::parse(&account).expect("an application's name is an account's name")),
             expires_at: None,
-            portal: Some(Portal { id, feature_flags: token.feature_flags }),
+            portal: Some(PortalSession { id, feature_flags: token.feature_flags }),
         }))
     }
 
-    fn portal(&self) -> Option<&Portal> {
+    fn portal(&self) -> Option<&PortalSession> {
         self.0.as_ref()?.portal.as_ref()
     }
 
@@ -119,7 +119,7 @@ impl Caller {
 
     /// Returns whether the caller may see an event type. Customers don't see types with a feature flag that their token
     /// lacks.
-    pub fn sees(&self, event_type: &EventTypeSpec) -> bool {
+    pub fn may_see(&self, event_type: &EventTypeSpec) -> bool {
         let (Some(portal), Some(flag)) = (self.portal(), &event_type.feature_flag) else { return true };
         portal.feature_flags.contains(flag)
     }
@@ -190,7 +190,7 @@ impl Caller {
     /// the account's name.
     pub fn check_limit_key(&self, key: &str) -> Result<(), Problem> {
         let Some(account) = self.bound_to() else { return Ok(()) };
-        let own = in_limit_keys(account);
+        let own = limit_key_prefix(account);
         let is_own = key.strip_prefix(&own).is_some_and(|rest| rest.is_empty() || rest.starts_with(':'));
         if is_own {
             return Ok(());
@@ -203,7 +203,7 @@ impl Caller {
 
 /// Escapes an account's name for use as the prefix of rate-limit keys. A colon ends the prefix, so colons are escaped
 /// to keep account `a` out of the keys of account `a:b`.
-fn in_limit_keys(account: &Account) -> String {
+fn limit_key_prefix(account: &Account) -> String {
     account.as_str().replace('%', "%25").replace(':', "%3A")
 }
 

@@ -12,7 +12,7 @@ use subtle::ConstantTimeEq;
 use tokio::time::Instant;
 
 use crate::{
-    Frontend,
+    FrontendState,
     problem::{Code, Problem},
 };
 
@@ -27,8 +27,8 @@ pub fn link_name(id: PortalTokenId) -> String {
 }
 
 /// Authenticates a portal token. Returns its id and its stored record if it is valid and has not expired.
-pub async fn recognise(
-    frontend: &Frontend,
+pub async fn authenticate(
+    frontend: &FrontendState,
     text: &str,
     client: IpAddr,
     deadline: Instant,

@@ -20,14 +20,14 @@ pub fn check(headers: &HeaderMap) -> Result<(), Problem> {
         let shown: String = host.chars().take(128).collect();
         return refuse(format!("Host must be localhost or a loopback address, not {shown:?}"));
     }
-    match web_page(headers) {
+    match cross_site_header(headers) {
         Some(header) => refuse(format!("{header} says that a web page sent this")),
         None => Ok(()),
     }
 }
 
 /// Returns the name of the header that shows that a page of another site sent the request, if there is one.
-pub fn web_page(headers: &HeaderMap) -> Option<&'static str> {
+pub fn cross_site_header(headers: &HeaderMap) -> Option<&'static str> {
     // "none" means that a person typed the address.
     let mut sites = headers.get_all(const { header::HeaderName::from_static("sec-fetch-site") }).iter();
     if sites.any(|site| site != "same-origin" && site != "none") {

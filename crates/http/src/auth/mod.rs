@@ -14,29 +14,29 @@ use arc_swap::ArcSwapOption;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, header};
 use caller::Token;
 pub use caller::{Access, Caller};
-pub use local::web_page;
+pub use local::cross_site_header;
 use onceward_core::webhooks::PortalTokenId;
 use onceward_settings::{AuthSettings, Expiry, SecretHash};
 use subtle::ConstantTimeEq;
 use tracing::{Span, warn};
-use wrong_tokens::WrongTokens;
+use wrong_tokens::AuthFailureLimiter;
 
 use crate::problem::{Code, Problem};
 
 /// The header in which a proxy sends its own API token, because `Authorization` belongs to its client.
-pub const OWN_AUTHORIZATION: HeaderName = HeaderName::from_static("onceward-authorization");
+pub const PROXY_TOKEN_HEADER: HeaderName = HeaderName::from_static("onceward-authorization");
 
 /// Identifies the caller of every request. Its tokens can be replaced while the node runs.
 pub struct Authenticator {
     /// The configured API tokens. If there are none, programs on this machine may do everything (see [`local`]).
     tokens: ArcSwapOption<Vec<Arc<Token>>>,
-    wrong_tokens: WrongTokens,
+    wrong_tokens: AuthFailureLimiter,
 }
 
 impl Authenticator {
     pub fn new(settings: &AuthSettings) -> Authenticator {
         let authenticator =
-            Authenticator { tokens: ArcSwapOption::empty(), wrong_tokens: WrongTokens::new(Instant::now()) };
+            Authenticator { tokens: ArcSwapOption::empty(), wrong_tokens: AuthFailureLimiter::new(Instant::now()) };
         authenticator.reload(settings);
         authenticator
     }
@@ -53,7 +53,7 @@ impl Authenticator {
     }
 
     /// Returns whether this is one of the configured API tokens.
-    pub fn knows(&self, token: &str) -> bool {
+    pub fn has_token(&self, token: &str) -> bool {
         self.tokens.load().as_deref().is_some_and(|tokens| find(tokens, &SecretHash::of(token.as_bytes())).is_some())
     }
 
@@ -74,22 +74,22 @@ impl Authenticator {
 
     /// Counts an invalid token and returns the error for it. An address that keeps sending them gets a 429.
     pub fn wrong_token(&self, client: IpAddr) -> Problem {
-        let Err(slowed) = self.wrong_tokens.failed(client, Instant::now()) else {
+        let Err(throttled) = self.wrong_tokens.record_failure(client, Instant::now()) else {
             return Problem::new(Code::Unauthorized, "the token is wrong");
         };
-        if slowed.should_warn {
+        if throttled.should_warn {
             warn!(%client, "many wrong tokens come from this address");
         }
         let detail = "the token is wrong, and so were many others from this address: wait before you try another one";
-        Problem { retry_after_ms: Some(slowed.wait.as_millis() as u64), ..Problem::new(Code::RateLimited, detail) }
+        Problem { retry_after_ms: Some(throttled.wait.as_millis() as u64), ..Problem::new(Code::RateLimited, detail) }
     }
 }
 
 /// Returns the headers with which a proxy would have authenticated a request of its own. The headers that its client
 /// sent say nothing about the proxy.
-pub(crate) fn of_proxy(headers: &HeaderMap) -> HeaderMap {
+pub(crate) fn proxy_auth_headers(headers: &HeaderMap) -> HeaderMap {
     let own = |name: HeaderName, value: Option<&HeaderValue>| value.cloned().map(|value| (name, value));
-    [own(header::AUTHORIZATION, headers.get(OWN_AUTHORIZATION)), own(header::HOST, headers.get(header::HOST))]
+    [own(header::AUTHORIZATION, headers.get(PROXY_TOKEN_HEADER)), own(header::HOST, headers.get(header::HOST))]
         .into_iter()
         .flatten()
         .collect()

@@ -10,7 +10,7 @@ use std::{
 };
 
 use crate::{
-    bounds::{AUTH_FAILURE_EARNED_EVERY, AUTH_FAILURES_BURST},
+    bounds::{AUTH_FAILURE_REFILL_INTERVAL, AUTH_FAILURES_BURST},
     client::network,
 };
 
@@ -21,10 +21,10 @@ const SLOTS: usize = 4_096;
 /// The minimum interval between warnings, so that a client that guesses from many addresses can't flood the log.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
-pub struct WrongTokens {
+pub struct AuthFailureLimiter {
     start: Instant,
     /// For each slot, the time at which its addresses have their full burst again, in microseconds since `start`.
-    forgiven_at_us: Box<[AtomicU64; SLOTS]>,
+    refilled_at_us: Box<[AtomicU64; SLOTS]>,
     hasher: RandomState,
     /// The earliest time for the next warning, in microseconds since `start`.
     next_warning_us: AtomicU64,
@@ -32,39 +32,39 @@ pub struct WrongTokens {
 
 /// The error for an address that has sent too many invalid tokens.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Slowed {
+pub struct Throttled {
     /// How long the address should wait before it tries another token.
     pub wait: Duration,
     /// Whether to log a warning about the address. Warnings are rate-limited.
     pub should_warn: bool,
 }
 
-impl WrongTokens {
-    pub fn new(start: Instant) -> WrongTokens {
-        WrongTokens {
+impl AuthFailureLimiter {
+    pub fn new(start: Instant) -> AuthFailureLimiter {
+        AuthFailureLimiter {
             start,
-            forgiven_at_us: Box::new(array::from_fn(|_| AtomicU64::new(0))),
+            refilled_at_us: Box::new(array::from_fn(|_| AtomicU64::new(0))),
             hasher: RandomState::new(),
             next_warning_us: AtomicU64::new(0),
         }
     }
 
     /// Counts an invalid token. Returns an error if the address has sent too many.
-    pub fn failed(&self, client: IpAddr, now: Instant) -> Result<(), Slowed> {
+    pub fn record_failure(&self, client: IpAddr, now: Instant) -> Result<(), Throttled> {
         let now_us = micros(now.saturating_duration_since(self.start));
         let (each_us, most_us) =
-            (micros(AUTH_FAILURE_EARNED_EVERY), micros(AUTH_FAILURE_EARNED_EVERY * AUTH_FAILURES_BURST));
-        let slot = &self.forgiven_at_us[self.hasher.hash_one(network(client)) as usize % SLOTS];
-        let counted = slot.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |forgiven_at_us| {
-            let next_us = forgiven_at_us.max(now_us) + each_us;
+            (micros(AUTH_FAILURE_REFILL_INTERVAL), micros(AUTH_FAILURE_REFILL_INTERVAL * AUTH_FAILURES_BURST));
+        let slot = &self.refilled_at_us[self.hasher.hash_one(network(client)) as usize % SLOTS];
+        let counted = slot.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |refilled_at_us| {
+            let next_us = refilled_at_us.max(now_us) + each_us;
             (next_us <= now_us + most_us).then_some(next_us)
         });
-        let Err(forgiven_at_us) = counted else { return Ok(()) };
+        let Err(refilled_at_us) = counted else { return Ok(()) };
         let should_warn = self.next_warning_us.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |next_warning_us| {
             (next_warning_us <= now_us).then_some(now_us + micros(WARNING_INTERVAL))
         });
-        let wait = Duration::from_micros(forgiven_at_us + each_us - now_us - most_us);
-        Err(Slowed { wait, should_warn: should_warn.is_ok() })
+        let wait = Duration::from_micros(refilled_at_us + each_us - now_us - most_us);
+        Err(Throttled { wait, should_warn: should_warn.is_ok() })
     }
 }
 
@@ -77,33 +77,33 @@ mod tests {
     use super::*;
 
     /// Sends an invalid token, and returns how long the client is told to wait.
-    fn wait(wrong_tokens: &WrongTokens, client: IpAddr, now: Instant) -> Option<Duration> {
-        wrong_tokens.failed(client, now).err().map(|slowed| slowed.wait)
+    fn wait(wrong_tokens: &AuthFailureLimiter, client: IpAddr, now: Instant) -> Option<Duration> {
+        wrong_tokens.record_failure(client, now).err().map(|throttled| throttled.wait)
     }
 
     #[test]
     fn tries_are_earned_back_one_by_one_however_many_were_refused() {
         let start = Instant::now();
-        let wrong_tokens = WrongTokens::new(start);
+        let wrong_tokens = AuthFailureLimiter::new(start);
         let client = IpAddr::from([192, 0, 2, 1]);
         for _ in 0..AUTH_FAILURES_BURST {
-            assert_eq!(wrong_tokens.failed(client, start), Ok(()));
+            assert_eq!(wrong_tokens.record_failure(client, start), Ok(()));
         }
-        let slowed = |should_warn| Err(Slowed { wait: AUTH_FAILURE_EARNED_EVERY, should_warn });
-        assert_eq!(wrong_tokens.failed(client, start), slowed(true));
+        let throttled = |should_warn| Err(Throttled { wait: AUTH_FAILURE_REFILL_INTERVAL, should_warn });
+        assert_eq!(wrong_tokens.record_failure(client, start), throttled(true));
         for _ in 0..1_000 {
-            assert_eq!(wrong_tokens.failed(client, start), slowed(false), "it was told a moment ago");
+            assert_eq!(wrong_tokens.record_failure(client, start), throttled(false), "it was told a moment ago");
         }
-        let later = start + AUTH_FAILURE_EARNED_EVERY;
-        assert_eq!(wrong_tokens.failed(client, later), Ok(()));
-        assert_eq!(wrong_tokens.failed(client, later), slowed(false));
-        assert_eq!(wrong_tokens.failed(client, start + WARNING_INTERVAL * 100), Ok(()));
+        let later = start + AUTH_FAILURE_REFILL_INTERVAL;
+        assert_eq!(wrong_tokens.record_failure(client, later), Ok(()));
+        assert_eq!(wrong_tokens.record_failure(client, later), throttled(false));
+        assert_eq!(wrong_tokens.record_failure(client, start + WARNING_INTERVAL * 100), Ok(()));
     }
 
     #[test]
     fn a_v6_network_counts_as_one_client_and_the_next_one_as_another() {
         let now = Instant::now();
-        let wrong_tokens = WrongTokens::new(now);
+        let wrong_tokens = AuthFailureLimiter::new(now);
         for host in 0..AUTH_FAILURES_BURST as u16 {
             assert_eq!(wait(&wrong_tokens, IpAddr::from([0x2001, 0xdb8, 0, 0, 0, 0, 0, host]), now), None);
         }

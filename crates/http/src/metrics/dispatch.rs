@@ -55,13 +55,13 @@ pub fn registry(stats: &DispatchStats) -> Registry {
     registry.register(
         "lag_seconds",
         "Time from a message's publication to the start of its first attempt",
-        Lag { counts: stats.lag_counts, sum_us: stats.lag_sum_us },
+        LagHistogram { counts: stats.lag_counts, sum_us: stats.lag_sum_us },
     );
     registry
 }
 
 /// Builds a registry of the `onceward_inbox_*` metrics from these backlogs.
-pub fn of_inboxes(backlogs: &[InboxBacklog]) -> Registry {
+pub fn inbox_registry(backlogs: &[InboxBacklog]) -> Registry {
     let gauges = |value: fn(&InboxBacklog) -> u64| {
         let family = Family::<[(&str, String); 1], Gauge>::default();
         for backlog in backlogs {
@@ -85,12 +85,12 @@ pub fn of_inboxes(backlogs: &[InboxBacklog]) -> Registry {
 
 /// The histogram of delivery lag, encoded from bucket counts that the dispatchers have collected.
 #[derive(Debug)]
-struct Lag {
+struct LagHistogram {
     counts: [u64; LAG_BOUNDS_MS.len() + 1],
     sum_us: u64,
 }
 
-impl EncodeMetric for Lag {
+impl EncodeMetric for LagHistogram {
     fn encode(&self, mut encoder: MetricEncoder<'_>) -> Result<(), fmt::Error> {
         let bounds_s = LAG_BOUNDS_MS.iter().map(|bound| *bound as f64 / 1e3).chain([f64::INFINITY]);
         let buckets: Vec<(f64, u64)> = bounds_s.zip(self.counts).collect();

@@ -36,14 +36,14 @@ struct OperationLabels {
 struct RequestLabels {
     method: &'static str,
     path: &'static str,
-    class: Class,
+    class: StatusClass,
 }
 
 /// A status class as a metric label: `2xx`, `4xx` or `5xx`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-struct Class(u16);
+struct StatusClass(u16);
 
-impl EncodeLabelValue for Class {
+impl EncodeLabelValue for StatusClass {
     fn encode(&self, encoder: &mut LabelValueEncoder) -> Result<(), fmt::Error> {
         match self.0 {
             2 => "2xx",
@@ -246,18 +246,20 @@ impl Metrics {
     pub fn record_request(&self, operation: Option<&Operation>, status: StatusCode, took: Duration) {
         let (method, path) =
             operation.map_or((NO_OPERATION, NO_OPERATION), |operation| (operation.method, operation.path));
-        self.requests.get_or_create(&RequestLabels { method, path, class: Class(status.as_u16() / 100) }).inc();
+        self.requests.get_or_create(&RequestLabels { method, path, class: StatusClass(status.as_u16() / 100) }).inc();
         self.durations.get_or_create(&OperationLabels { method, path }).observe(took.as_secs_f64());
     }
 
     /// Counts a line of a batch as a request to the corresponding single call, because the batch itself gets a 200 even
     /// if all its lines fail.
     pub fn record_batch_line(&self, path: &'static str, status: StatusCode) {
-        self.requests.get_or_create(&RequestLabels { method: "POST", path, class: Class(status.as_u16() / 100) }).inc();
+        self.requests
+            .get_or_create(&RequestLabels { method: "POST", path, class: StatusClass(status.as_u16() / 100) })
+            .inc();
     }
 
     /// Counts the decision of a rate-limit check.
-    pub fn checked(&self, answer: &CheckDecision) {
+    pub fn record_check(&self, answer: &CheckDecision) {
         let outcome = if answer.decision.allowed { "allowed" } else { "denied" };
         self.checks.get_or_create(&OutcomeLabels { outcome }).inc();
         for degraded in answer.degraded.iter().flatten() {
@@ -266,37 +268,37 @@ impl Metrics {
     }
 
     /// Counts the decision of a stored shadow policy.
-    pub fn shadowed(&self, policy: &str, outcome: &'static str) {
+    pub fn record_shadow_check(&self, policy: &str, outcome: &'static str) {
         self.shadows.get_or_create(&ShadowLabels { policy: policy.to_owned(), outcome }).inc();
     }
 
     /// Counts a response to `begin`.
-    pub fn begun(&self, outcome: &'static str) {
+    pub fn record_begin(&self, outcome: &'static str) {
         self.begins.get_or_create(&OutcomeLabels { outcome }).inc();
     }
 
     /// Counts a response to `complete`.
-    pub fn completed(&self, outcome: &'static str) {
+    pub fn record_completion(&self, outcome: &'static str) {
         self.completions.get_or_create(&OutcomeLabels { outcome }).inc();
     }
 
     /// Counts a response to a call that publishes a message.
-    pub fn published(&self, outcome: &'static str) {
+    pub fn record_publish(&self, outcome: &'static str) {
         self.messages.get_or_create(&OutcomeLabels { outcome }).inc();
     }
 
     /// Counts a request at a gate, and its latency.
-    pub fn passed_gate(&self, outcome: &'static str, took: Duration) {
+    pub fn record_gate_request(&self, outcome: &'static str, took: Duration) {
         self.gates.get_or_create(&OutcomeLabels { outcome }).observe(took.as_secs_f64());
     }
 
     /// Counts whether the upstream has reported the cost of a call through a gate.
-    pub fn read_gate_cost(&self, outcome: &'static str) {
+    pub fn record_gate_cost(&self, outcome: &'static str) {
         self.gate_costs.get_or_create(&OutcomeLabels { outcome }).inc();
     }
 
     /// Counts a gate's lookup of a caller's credentials.
-    pub fn identified(&self, outcome: &'static str) {
+    pub fn record_identification(&self, outcome: &'static str) {
         self.identifications.get_or_create(&OutcomeLabels { outcome }).inc();
     }
 
@@ -306,7 +308,7 @@ impl Metrics {
     }
 
     /// Initializes an inbox's counters to 0, so that an alert sees their first increase.
-    pub fn expect_received(&self, inbox: &str) {
+    pub fn init_inbox_counters(&self, inbox: &str) {
         for outcome in ["stored", "wrong_header", "wrong_secret", "wrong_time"] {
             self.received.get_or_create(&InboxLabels { inbox: inbox.to_owned(), outcome }).inc_by(0);
         }
@@ -322,7 +324,7 @@ impl Metrics {
         self.unknown_domains.get_or_create(&[("domain", domain.to_owned())]).inc();
     }
 
-    pub fn certificate_expires(&self, setting: &str, unix_s: i64) {
+    pub fn set_certificate_expiry(&self, setting: &str, unix_s: i64) {
         self.certificates.get_or_create(&[("setting", setting.to_owned())]).set(unix_s);
     }
 
@@ -332,7 +334,7 @@ impl Metrics {
         let written = encode_registry(&mut text, &self.registry)
             .and_then(|()| encode_registry(&mut text, &node::registry(node)))
             .and_then(|()| encode_registry(&mut text, &dispatch::registry(dispatch)))
-            .and_then(|()| encode_registry(&mut text, &dispatch::of_inboxes(&dispatch.backlogs)))
+            .and_then(|()| encode_registry(&mut text, &dispatch::inbox_registry(&dispatch.backlogs)))
             .and_then(|()| encode_eof(&mut text));
         written.expect("a string takes all that is written");
         text

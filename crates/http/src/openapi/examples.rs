@@ -7,7 +7,7 @@ use super::{children, operations};
 
 pub(super) fn add(document: &mut Value) {
     for operation in operations(document) {
-        if let Some(body) = operation["operationId"].as_str().and_then(body_of) {
+        if let Some(body) = operation["operationId"].as_str().and_then(example_body) {
             if body.get("token").is_some() {
                 operation["requestBody"]["description"] = "Use the fencing token from `begin`.".into();
             }
@@ -30,7 +30,7 @@ pub(super) fn add(document: &mut Value) {
     }
 }
 
-fn body_of(operation: &str) -> Option<Value> {
+fn example_body(operation: &str) -> Option<Value> {
     let limit = json!({ "rate": "10/min", "key": "alice" });
     let app = json!({ "name": "Alice", "uid": "alice" });
     Some(match operation {

@@ -28,11 +28,11 @@ use utoipa::{
 
 use crate::{
     Routes,
-    audit::Audited,
+    audit::AuditMode,
     auth::Access,
     problem::ProblemMembers,
     routes,
-    svix::{HttpErrorBody, ValidationErrorBody, is_webhooks},
+    svix::{HttpErrorBody, ValidationErrorBody, is_webhooks_path},
 };
 
 /// The error responses that many operations have. The document gives each the body that fits the operation's path.
@@ -77,15 +77,15 @@ type CachedDocument = Arc<OnceLock<LazyLock<Bytes, Box<dyn FnOnce() -> Bytes + S
 /// Adds `/openapi.json`, which describes the routes and itself.
 pub(crate) fn with_document(routes: Routes) -> Routes {
     let cached = CachedDocument::default();
-    let routes = routes.merge(routes! { cached; openapi => Access::AnyToken, Audited::Unaudited; });
+    let routes = routes.merge(routes! { cached; openapi => Access::AnyToken, AuditMode::Unaudited; });
     let descriptions: Vec<_> = routes.routes.iter().map(|route| route.description).collect();
     let (operations, modifiers): (Vec<_>, _) = (routes.operations().collect(), routes.modifiers.clone());
     let make = move || {
         let mut document = Document::openapi();
         descriptions.into_iter().for_each(|description| document.merge(description.clone()));
-        Patches.modify(&mut document);
+        PatchSchemas.modify(&mut document);
         modifiers.into_iter().for_each(|modifier| modifier.modify(&mut document));
-        InCommon(&operations).modify(&mut document);
+        CommonResponses(&operations).modify(&mut document);
         let mut document = json!(document);
         generators::adapt(&mut document);
         examples::add(&mut document);
@@ -129,9 +129,9 @@ impl Modify for BearerToken {
 }
 
 /// Gives each PATCH operation a copy of the PUT body's schema in which no field is required.
-struct Patches;
+struct PatchSchemas;
 
-impl Modify for Patches {
+impl Modify for PatchSchemas {
     fn modify(&self, document: &mut utoipa::openapi::OpenApi) {
         let components = document.components.get_or_insert_default();
         let patches = document.paths.paths.values_mut().filter_map(|item| item.patch.as_mut());
@@ -154,12 +154,12 @@ impl Modify for Patches {
 const SCHEMAS: &str = "#/components/schemas/";
 
 /// Adds to each operation its security requirements, and the error responses that all operations share.
-struct InCommon<'a>(&'a [crate::Operation]);
+struct CommonResponses<'a>(&'a [crate::Operation]);
 
-impl Modify for InCommon<'_> {
+impl Modify for CommonResponses<'_> {
     fn modify(&self, document: &mut utoipa::openapi::OpenApi) {
         for crate::Operation { method, path, access, .. } in self.0 {
-            let errors = if is_webhooks(path) { Errors::OF_WEBHOOKS } else { Errors::PROBLEMS };
+            let errors = if is_webhooks_path(path) { ErrorFormat::SVIX } else { ErrorFormat::PROBLEMS };
             let item = document.paths.paths.get_mut(*path).expect("every path is described");
             let operation = match *method {
                 "GET" => &mut item.get,
@@ -168,30 +168,30 @@ impl Modify for InCommon<'_> {
                 "PATCH" => &mut item.patch,
                 _ => &mut item.delete,
             };
-            complete(operation.as_mut().expect("every operation is described"), *access, errors);
+            add_common_parts(operation.as_mut().expect("every operation is described"), *access, errors);
         }
     }
 }
 
 /// The errors that an operation which needs a token can return before its handler runs.
-const WITH_TOKEN: [(&str, &str); 4] = [
+const TOKEN_ERRORS: [(&str, &str); 4] = [
     ("400", "invalid_request"),
     ("401", "unauthorized: missing or invalid API token"),
     ("429", "rate_limited: too many invalid API tokens from this address"),
     ("503", "unavailable: too many requests in flight"),
 ];
-const WITH_BODY: [(&str, &str); 3] = [
+const BODY_ERRORS: [(&str, &str); 3] = [
     ("408", "invalid_request: the body did not arrive in time"),
     ("413", "too_large: nothing was done"),
     ("415", "invalid_request: the body is not application/json, or it is compressed"),
 ];
 
 /// The reason why a node without tokens may respond with 403.
-const WEB_PAGES: &str = "the node has no API tokens, and the caller may be a web page";
+const CROSS_SITE_REASON: &str = "the node has no API tokens, and the caller may be a web page";
 
 /// Documents which tokens may call an operation. The permission goes where OpenAPI lists roles, and into the
 /// description of the 403.
-fn state_access(operation: &mut Operation, access: Access) {
+fn add_security(operation: &mut Operation, access: Access) {
     let (permission, lacks) = match access {
         Access::Open => return operation.security = Some(vec![SecurityRequirement::default()]),
         Access::AnyToken => (None, String::new()),
@@ -219,30 +219,30 @@ fn state_access(operation: &mut Operation, access: Access) {
         _ => None,
     };
     security.extend(other.map(|other| SecurityRequirement::new("token", [other.as_str()])));
-    let forbidden = Response::new(format!("forbidden: {lacks}{WEB_PAGES}"));
+    let forbidden = Response::new(format!("forbidden: {lacks}{CROSS_SITE_REASON}"));
     operation.responses.responses.insert("403".to_owned(), forbidden.into());
 }
 
 /// The media type and the schemas of an API's error responses.
 #[derive(Clone, Copy)]
-struct Errors {
+struct ErrorFormat {
     media: &'static str,
     schema: fn() -> Cow<'static, str>,
     /// The schema of a 422.
     invalid: fn() -> Cow<'static, str>,
 }
 
-impl Errors {
-    const PROBLEMS: Errors =
-        Errors { media: "application/problem+json", schema: ProblemMembers::name, invalid: ProblemMembers::name };
-    const OF_WEBHOOKS: Errors =
-        Errors { media: "application/json", schema: HttpErrorBody::name, invalid: ValidationErrorBody::name };
+impl ErrorFormat {
+    const PROBLEMS: ErrorFormat =
+        ErrorFormat { media: "application/problem+json", schema: ProblemMembers::name, invalid: ProblemMembers::name };
+    const SVIX: ErrorFormat =
+        ErrorFormat { media: "application/json", schema: HttpErrorBody::name, invalid: ValidationErrorBody::name };
 }
 
-fn complete(operation: &mut Operation, access: Access, errors: Errors) {
-    state_access(operation, access);
-    let with_token = if access == Access::Open { &[] } else { &WITH_TOKEN[..] };
-    let with_body = if operation.request_body.is_some() { &WITH_BODY[..] } else { &[] };
+fn add_common_parts(operation: &mut Operation, access: Access, errors: ErrorFormat) {
+    add_security(operation, access);
+    let with_token = if access == Access::Open { &[] } else { &TOKEN_ERRORS[..] };
+    let with_body = if operation.request_body.is_some() { &BODY_ERRORS[..] } else { &[] };
     let responses = &mut operation.responses.responses;
     for (status, description) in with_token.iter().chain(with_body) {
         responses.entry((*status).to_owned()).or_insert_with(|| Response::new(*description).into());
@@ -255,9 +255,14 @@ fn complete(operation: &mut Operation, access: Access, errors: Errors) {
             let content = response.content.shift_remove("application/json").unwrap_or_else(usual);
             response.content.insert(errors.media.to_owned(), content);
         }
-        describe(response, "X-Request-Id", String::schema(), "the id of the request: the caller's, or a new one");
+        add_response_header(
+            response,
+            "X-Request-Id",
+            String::schema(),
+            "the id of the request: the caller's, or a new one",
+        );
         if matches!(status.as_str(), "429" | "503") {
-            describe(
+            add_response_header(
                 response,
                 "Retry-After",
                 u64::schema(),
@@ -268,7 +273,12 @@ fn complete(operation: &mut Operation, access: Access, errors: Errors) {
 }
 
 /// Adds a header to a response.
-pub fn describe(response: &mut Response, name: &str, schema: RefOr<utoipa::openapi::Schema>, description: &str) {
+pub fn add_response_header(
+    response: &mut Response,
+    name: &str,
+    schema: RefOr<utoipa::openapi::Schema>,
+    description: &str,
+) {
     let mut header = Header::new(schema);
     header.description = Some(description.to_owned());
     response.headers.insert(name.to_owned(), header.into());

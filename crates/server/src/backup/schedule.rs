@@ -12,7 +12,7 @@ use onceward_core::{
     format::Capability,
     system::{SystemCommand, SystemReply},
 };
-use onceward_http::Frontend;
+use onceward_http::FrontendState;
 use onceward_settings::{BackupSettings, Settings};
 use onceward_shard::{BackupStatus, Export, Service, ServiceError};
 use onceward_tasks::vital;
@@ -48,7 +48,7 @@ impl Schedule {
     }
 
     /// Spawns the task that takes backups until the node stops.
-    pub(crate) fn begin(self, service: Arc<dyn Service>, frontend: Arc<Frontend>) -> JoinHandle<()> {
+    pub(crate) fn begin(self, service: Arc<dyn Service>, frontend: Arc<FrontendState>) -> JoinHandle<()> {
         tokio::spawn(vital(Running { schedule: self, service, frontend }.run()))
     }
 }
@@ -56,7 +56,7 @@ impl Schedule {
 struct Running {
     schedule: Schedule,
     service: Arc<dyn Service>,
-    frontend: Arc<Frontend>,
+    frontend: Arc<FrontendState>,
 }
 
 impl Running {

@@ -10,7 +10,7 @@ use onceward_core::{
     cluster::ShardId,
     limits::{ItemResult, LimitRefusal, RefundReply, ResetReply},
 };
-use onceward_http::{Operation, audit::Audited, auth::Access};
+use onceward_http::{Operation, audit::AuditMode, auth::Access};
 use onceward_settings::{ResetFormat, Settings};
 use onceward_shard::{CheckError, Degraded, ServiceError};
 use serde_json::{Value, json};
@@ -463,7 +463,7 @@ async fn openapi_describes_every_operation_and_no_other() {
     let served = api.call("GET", "/openapi.json", "").await;
     let document = served.json();
     assert!(document["openapi"].as_str().unwrap().starts_with("3.1"));
-    let (access, audited) = (Access::AnyToken, Audited::Unaudited);
+    let (access, audited) = (Access::AnyToken, AuditMode::Unaudited);
     let itself = Operation { method: "GET", path: "/openapi.json", access, audited, body_bytes_max: 0 };
     let operations: Vec<_> = api.frontends.routes().operations().chain([itself]).collect();
     for operation in &operations {

@@ -346,7 +346,7 @@ async fn large_bodies_beyond_their_budget_are_503_and_small_ones_pass() {
     let request = complete(200_000);
     let (most, last) = request.split_at(request.len() - 10);
     slow.write_all(most.as_bytes()).await.unwrap();
-    let budget = &server.api.frontends.frontend.buffered;
+    let budget = &server.api.frontends.frontend.body_budget;
     let buffered = async {
         while budget.available_permits() > 110_000 {
             tokio::time::sleep(Duration::from_millis(5)).await;
@@ -389,7 +389,7 @@ async fn large_answers_count_until_they_are_written_and_one_too_many_is_503() {
     const TEXT: usize = 256 << 10;
     let server = serve(|settings| settings.http.max_buffered_bytes = BUDGET as u32).await;
     server.api.fake.set(|script| script.begin = Ok(large_replay(TEXT)));
-    let budget = &server.api.frontends.frontend.buffered;
+    let budget = &server.api.frontends.frontend.body_budget;
     // Request more responses than fit into the kernel's buffers.
     let requests = begin(0, "onceward-timeout-ms: 50\r\n").repeat(16);
     let mut readers = Vec::new();

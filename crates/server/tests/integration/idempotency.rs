@@ -146,7 +146,7 @@ async fn large_answers_share_a_budget_and_wait_for_room_in_it() {
     let mut settings = Settings::default();
     settings.http.max_buffered_bytes = BUDGET as u32;
     let api = api_with(&settings);
-    let budget = &api.frontends.frontend.buffered;
+    let budget = &api.frontends.frontend.body_budget;
     // Each response has 300 kB, so two fit into the budget, and one more may wait.
     api.fake.set(|script| script.begin = Ok(large_replay(50_000)));
     let ask = async |timeout_ms: &str| {

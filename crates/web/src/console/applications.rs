@@ -125,7 +125,7 @@ pub async fn open(
 ) -> Result<Response, ErrorPage> {
     session.check(Unbound(Permission::Webhooks))?;
     let owner = AppRef::parse(form.one("app").trim()).map_err(|error| Problem::invalid(error.to_string()))?;
-    audit::about("application", form.one("app").trim());
+    audit::detail("application", form.one("app").trim());
     let flags = Vec::new();
     let token = portal_token::create(&console.api, owner, flags, PORTAL_TTL, deadline).await?;
     Ok(portal::enter(&console.api, &token)?)

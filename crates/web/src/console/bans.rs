@@ -81,8 +81,8 @@ pub async fn ban(
 ) -> Result<Redirect, ErrorPage> {
     session.check(Unbound(Permission::Policies))?;
     let key = if form.has("key") { form.one("key") } else { form.one("typed_key").trim() };
-    audit::about("policy", form.one("policy"));
-    audit::about("key", key);
+    audit::detail("policy", form.one("policy"));
+    audit::detail("key", key);
     let ResetCommand { policy, key, .. } = reset::command(form.one("policy").to_owned(), key.to_owned())?;
     let (app, ban_ms) = (&console.api, duration::read_ban(form.one("for"))?);
     let before = customers::meter(app, &reset::resolve_policy(app, &policy, deadline).await?, &key, deadline).await;

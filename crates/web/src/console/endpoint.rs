@@ -63,7 +63,7 @@ pub async fn resend(
     session.check(Either(Permission::Webhooks, Permission::Support))?;
     let [owner, endpoint, message] = ["app", "endpoint", "message"].map(|name| form.one(name));
     for (name, value) in [("application", owner), ("endpoint", endpoint), ("message", message)] {
-        audit::about(name, value);
+        audit::detail(name, value);
     }
     let back = pages::endpoint::path(owner, endpoint, &[("done", "resent")]);
     let (app, endpoint) = names(owner, endpoint)?;

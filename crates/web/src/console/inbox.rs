@@ -125,7 +125,7 @@ pub async fn act(
         "skip" => (WebhookAction::Skip(SkipDelivery { app, message, endpoint }), "skipped"),
         _ => return Err(Problem::invalid("the action must be resend or skip").into()),
     };
-    audit::about("action", form.one("action"));
+    audit::detail("action", form.one("action"));
     submit_action::<()>(&console.api, action, None, deadline).await?;
     Ok(Redirect::to(&format!("{}/{event}?done={done}", pages::inbox::path(&inbox))))
 }

@@ -63,8 +63,8 @@ pub async fn settle(
 ) -> Result<Redirect, ErrorPage> {
     let caller = session.check(Unbound(Permission::Policies))?;
     let (account, key) = (form.one("account").to_owned(), form.one("key").to_owned());
-    audit::about("account", &account);
-    audit::about("key", &key);
+    audit::detail("account", &account);
+    audit::detail("key", &key);
     match action.as_str() {
         "done" => {
             let status =

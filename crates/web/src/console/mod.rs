@@ -36,7 +36,7 @@ use onceward_core::audit::AuditSection;
 use onceward_gateway::{Gateway, api::gates::explain};
 use onceward_http::{
     Pages,
-    audit::Audited::{Change, Unaudited},
+    audit::AuditMode::{Change, Unaudited},
     auth::Access::Unbound,
     call::Deadline,
     problem::Problem,

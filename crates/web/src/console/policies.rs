@@ -72,7 +72,7 @@ pub async fn create(
     session.check(Unbound(Permission::Policies))?;
     let form = Form::read(request, FORM_BYTES_MAX).await?;
     let name = form.one("name").trim();
-    audit::about("policy", name);
+    audit::detail("policy", name);
     Ok(match store_new(&console, name, &form, deadline).await {
         Ok(()) => Redirect::to(&pages::policy_path(name, &[("done", "created")])).into_response(),
         Err(problem) => {
@@ -176,7 +176,7 @@ pub async fn change(
     let (policy, merged, form_feedback, refused) = loop {
         let before = policies::stored_policy(&console.api, &name, deadline).await?;
         if let Some((merged, changes)) = stale_form::merge(&form, &policy_form::of_policy(&as_json(&before))) {
-            audit::about("saved", "no");
+            audit::detail("saved", "no");
             break (before, Some(merged), pages::policy::stale_warning(&changes), None);
         }
         let wanted = match wanted(&before.name, &as_json(&before), &form) {
@@ -186,7 +186,7 @@ pub async fn change(
             Err(problem) => break (before, None, ui::error(&problem), Some(Extension(problem))),
         };
         if let Some(form_feedback) = instead_of_saving(&console, &before, &wanted, &form, deadline).await? {
-            audit::about("saved", "no");
+            audit::detail("saved", "no");
             break (before, None, form_feedback, None);
         }
         let unchanged = condition(&console, WriteCondition::Revisions(vec![before.revision]));

@@ -135,7 +135,7 @@ pub async fn reset(
 ) -> Result<Redirect, ErrorPage> {
     let caller = session.check(Either(Permission::Policies, Permission::Support))?;
     let key = form.one("key");
-    audit::about("key", key);
+    audit::detail("key", key);
     reset::reset_bucket(&console.api, &caller, policy, key.to_owned(), deadline).await?;
     Ok(pages::key_actions::go_back(&form, key, "filled"))
 }

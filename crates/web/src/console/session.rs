@@ -97,7 +97,7 @@ impl FromRequestParts<Arc<Console>> for Session {
         let caller = match console.api.frontend.authenticator.identify(&headers, client) {
             Ok(caller) => {
                 let access = caller.check_access(Access::Either(Permission::Cluster, Permission::Support));
-                audit::identified(&caller, access.is_ok()).await;
+                audit::set_caller(&caller, access.is_ok()).await;
                 access.map(|()| caller)
             }
             Err(problem) => Err(problem),

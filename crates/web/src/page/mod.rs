@@ -52,7 +52,7 @@ pub const REFERENCE_STYLE: &str = concat!("reference-", env!("CARGO_PKG_VERSION"
 pub async fn protect(request: Request, next: Next) -> Response {
     const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
                           form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
-    let is_foreign = request.method() != Method::GET && auth::web_page(request.headers()).is_some();
+    let is_foreign = request.method() != Method::GET && auth::cross_site_header(request.headers()).is_some();
     let mut response = match is_foreign {
         true => Problem::new(Code::Forbidden, "the request came from a page of another site").into_response(),
         false => next.run(request).await,

@@ -35,8 +35,9 @@ use onceward_core::webhooks::{
 use onceward_http::{
     Pages,
     audit::{
-        self, AuditSection,
-        Audited::{Change, Secret, Unaudited},
+        self,
+        AuditMode::{Change, Secret, Unaudited},
+        AuditSection,
     },
     call::{Deadline, PathSegments},
     problem::Problem,
@@ -347,7 +348,7 @@ async fn act(
         }
         "set-header" | "remove-header" => {
             let (name, value) = (form.one("name").trim(), (action == "set-header").then(|| form.one("value").trim()));
-            audit::about("header", name);
+            audit::detail("header", name);
             let patch = headers::parse_patch(json!({ "headers": { name: value } }).to_string().as_bytes())?;
             headers::set(&app, (owner, endpoint), true, patch, deadline).await?;
             "?done=headers".to_owned()

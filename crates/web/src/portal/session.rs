@@ -57,7 +57,7 @@ impl Session {
     }
 
     pub fn sees(&self, event_type: &EventTypeSpec) -> bool {
-        self.caller.sees(event_type)
+        self.caller.may_see(event_type)
     }
 }
 
@@ -68,8 +68,8 @@ impl FromRequestParts<App> for Session {
     async fn from_request_parts(parts: &mut Parts, app: &App) -> Result<Session, Response> {
         let Some(text) = page::cookie(&parts.headers, NAME).map(str::to_owned) else { return Err(sign_in(None)) };
         let context = context(&parts.extensions);
-        let recognised = match Deadline::of(&context, &parts.headers) {
-            Ok(Deadline(deadline)) => customer::recognise(&app.frontend, &text, context.client, deadline).await,
+        let recognised = match Deadline::from_headers(&context, &parts.headers) {
+            Ok(Deadline(deadline)) => customer::authenticate(&app.frontend, &text, context.client, deadline).await,
             Err(problem) => Err(problem),
         };
         match recognised {
@@ -78,7 +78,7 @@ impl FromRequestParts<App> for Session {
                 let shows_usage = !parts.headers.contains_key("hx-request") && usage::is_offered(app).await;
                 let session =
                     Session { app: view.app.clone(), shows_usage, token, caller: Caller::customer(token, view) };
-                audit::identified(&session.caller, true).await;
+                audit::set_caller(&session.caller, true).await;
                 session.check_address(&parts.uri).map_err(|problem| ErrorPage(problem).into_response())?;
                 Ok(session)
             }
@@ -107,7 +107,7 @@ pub async fn open(
     form: Form,
 ) -> Result<Response, Response> {
     let text = form.one("token").trim();
-    match customer::recognise(&app.frontend, text, client.0, deadline).await {
+    match customer::authenticate(&app.frontend, text, client.0, deadline).await {
         Ok(_) => enter(&app, text).map_err(|problem| ErrorPage(problem).into_response()),
         Err(problem) if problem.code == Code::Unauthorized => Err(sign_in(Some("This link is not valid."))),
         Err(problem) => Err(ErrorPage(problem).into_response()),

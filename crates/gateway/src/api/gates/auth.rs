@@ -9,7 +9,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use onceward_http::{
-    auth::{Caller, OWN_AUTHORIZATION},
+    auth::{Caller, PROXY_TOKEN_HEADER},
     call::{PathSegments, context},
     problem::{Code, Problem},
 };
@@ -190,6 +190,6 @@ fn original_request_head(mut head: Head, proxy: &ForwardAuthProxy) -> Result<Hea
     let uri = one(&proxy.uri).and_then(|uri| uri.parse::<Uri>().ok()).ok_or_else(|| missing(&proxy.uri))?;
     let method = one(&proxy.method).and_then(|method| Method::from_bytes(method.as_bytes()).ok());
     (head.method, head.uri) = (method.ok_or_else(|| missing(&proxy.method))?, uri);
-    head.headers.remove(OWN_AUTHORIZATION);
+    head.headers.remove(PROXY_TOKEN_HEADER);
     Ok(head)
 }

@@ -19,7 +19,7 @@ use onceward_core::{
 };
 use onceward_http::{
     REQUEST_ID,
-    json::{Elements, Field, FromJson, Object, RawObject, Validator, excerpt, object, read_object},
+    json::{BoundedList, Field, FromJson, Object, RawObject, Validator, excerpt, object, read_object},
     problem::Problem,
 };
 use onceward_settings::origin;
@@ -48,14 +48,14 @@ pub struct GateBody {
     upstream: Field<String>,
     /// Several upstreams, used round-robin. A request goes to the next one if nothing of it could be sent.
     #[schema(value_type = Vec<String>, required = false, max_items = 32)]
-    upstreams: Field<Elements<String, UPSTREAMS_MAX>>,
+    upstreams: Field<BoundedList<String, UPSTREAMS_MAX>>,
     /// Which `Host` header the upstream gets: `client` (default) or `upstream`.
     #[schema(value_type = String, required = false)]
     host_header: Field<String>,
     /// The hostnames that clients use for your API, without ports. `*.example.com` matches all subdomains. Default:
     /// `*`, all that no other gate has.
     #[schema(value_type = Vec<String>, required = false)]
-    hosts: Field<Elements<String, HOSTS_MAX>>,
+    hosts: Field<BoundedList<String, HOSTS_MAX>>,
     /// The caller's identity, as a template: `{header.x-api-key|hash}` for a static API key, `{claim.sub}` for a JWT,
     /// or a header that an authenticating proxy writes. It must stay the same as long as the customer is the same.
     #[schema(value_type = String, required = false)]
@@ -85,10 +85,10 @@ pub struct GateBody {
     /// Origins of web pages that may read the gate's responses, like `https://shop.example.com` or
     /// `https://*.example.com`. `*` allows all, but without cookies.
     #[schema(value_type = Vec<String>, required = false)]
-    cors_origins: Field<Elements<String, ORIGINS_MAX>>,
+    cors_origins: Field<BoundedList<String, ORIGINS_MAX>>,
     /// The first matching route applies.
     #[schema(value_type = Vec<RouteBody>, min_items = 1, max_items = 200)]
-    routes: Field<Elements<Object<RouteBody>, ROUTES_MAX>>,
+    routes: Field<BoundedList<Object<RouteBody>, ROUTES_MAX>>,
     /// Must be the name in the path. This field and the next three exist so that the `GET` response can be sent back
     /// unchanged.
     #[schema(value_type = String, required = false)]
@@ -98,10 +98,10 @@ pub struct GateBody {
     revision: Field<u64>,
     /// Ignored.
     #[schema(value_type = Vec<u16>, required = false)]
-    pending_nodes: Field<Elements<u64, 0>>,
+    pending_nodes: Field<BoundedList<u64, 0>>,
     /// Ignored.
     #[schema(value_type = Vec<String>, required = false)]
-    warnings: Field<Elements<String, 0>>,
+    warnings: Field<BoundedList<String, 0>>,
 }
 
 #[derive(ToSchema)]
@@ -129,13 +129,13 @@ pub struct RouteBody {
     path: Field<String>,
     /// Default: all; with `idempotency`, POST and PATCH; with `receive`, what the provider sends. GET includes HEAD.
     #[schema(value_type = Vec<String>, required = false)]
-    methods: Field<Elements<String, METHODS_MAX>>,
+    methods: Field<BoundedList<String, METHODS_MAX>>,
     /// Must be true if the route has neither limits, idempotency nor receive.
     #[schema(value_type = bool, required = false)]
     exempt: Field<bool>,
     /// All of them must allow the request.
     #[schema(value_type = Vec<LimitBody>, required = false, max_items = 16)]
-    limits: Field<Elements<Object<LimitBody>, LIMITS_MAX>>,
+    limits: Field<BoundedList<Object<LimitBody>, LIMITS_MAX>>,
     #[schema(value_type = KeyedBody, required = false)]
     idempotency: Field<Object<KeyedBody>>,
     /// The route receives webhooks: it verifies them, stores each once, and forwards them to the upstream, with
@@ -182,11 +182,11 @@ pub struct LimitBody {
     settle: Field<String>,
     /// The cost is refunded if the response has none of these statuses. Default: all statuses count.
     #[schema(value_type = Vec<u16>, required = false, min_items = 1, max_items = 64)]
-    counts: Field<Elements<u64, COUNTS_MAX>>,
+    counts: Field<BoundedList<u64, COUNTS_MAX>>,
     /// A response with one of these statuses clears the key, as after a login. All other statuses count. Only for
     /// rates.
     #[schema(value_type = Vec<u16>, required = false, min_items = 1, max_items = 64)]
-    resets: Field<Elements<u64, COUNTS_MAX>>,
+    resets: Field<BoundedList<u64, COUNTS_MAX>>,
     /// With `settle`: the estimate comes from the request. A request that has none of its parts reserves `cost`.
     #[schema(value_type = EstimateBody, required = false)]
     estimate: Field<Object<EstimateBody>>,
@@ -205,7 +205,7 @@ pub struct LimitBody {
 pub struct EstimateBody {
     /// Parts like `{body.max_tokens}`. The largest is used, and anything but a positive number counts as `max`.
     #[schema(value_type = Vec<String>, min_items = 1, max_items = 4)]
-    from: Field<Elements<String, ESTIMATE_PARTS_MAX>>,
+    from: Field<BoundedList<String, ESTIMATE_PARTS_MAX>>,
     /// Default: 1.
     #[schema(value_type = u64, required = false, minimum = 1, maximum = 1_000_000_000_000_u64)]
     min: Field<u64>,
@@ -225,11 +225,11 @@ pub struct KeyedBody {
     on_lease_expiry: Field<String>,
     /// The types of events that responses may publish with the header `Onceward-Event`.
     #[schema(value_type = Vec<String>, required = false)]
-    events: Field<Elements<String, EVENTS_MAX>>,
+    events: Field<BoundedList<String, EVENTS_MAX>>,
     /// Statuses that mean the upstream did nothing: the key is free again. Default: 401 and 429. It may include 503,
     /// but not 502 or 504. 307 and 308 always free the key.
     #[schema(value_type = Vec<u16>, required = false)]
-    frees: Field<Elements<u64, FREES_MAX>>,
+    frees: Field<BoundedList<u64, FREES_MAX>>,
     /// How long the upstream may take to begin its response, and again for a body that isn't a stream. Default: the
     /// route's `timeout_ms`, or 30000.
     #[schema(value_type = u64, required = false, minimum = 100, maximum = 600_000)]
@@ -286,7 +286,7 @@ pub fn parse(
     let body: GateBody = read_object(body, &mut parser.validator)?;
     if let Some(other) = parser.optional(body.name, "name", "a string").filter(|other| other != name.as_str()) {
         let message = format!("must be {:?} as in the path, or left out, not {:?}", name.as_str(), excerpt(&other));
-        parser.validator.refuse("name", message);
+        parser.validator.reject("name", message);
     }
     parser.optional(body.revision, "revision", "a whole number");
     parser.optional(body.pending_nodes, "pending_nodes", "a list of nodes");
@@ -311,7 +311,7 @@ pub fn parse(
     for (at, text) in cors_origins.iter().enumerate() {
         if text != ANY_ORIGIN && origin(text).is_none_or(|url| url.origin().ascii_serialization() != *text) {
             let message = "must be an origin as browsers write it, like \"https://shop.example.com\", or \"*\"";
-            parser.validator.refuse(format!("cors_origins[{at}]"), message);
+            parser.validator.reject(format!("cors_origins[{at}]"), message);
         }
     }
     let routes = parser.required(body.routes, "routes", "a list of 1 to 200 routes");
@@ -323,13 +323,13 @@ pub fn parse(
         parser.optional(body.identify, "identify", "an object").and_then(|it| parser.identify(upstreams, it));
     let never_guesses = parser.optional(body.guesses, "guesses", "true or false") == Some(false);
     if never_guesses && paths == PathMatching::Rails {
-        parser.validator.refuse("guesses", "can't be false if paths is \"rails\", which asks for more guesses");
+        parser.validator.reject("guesses", "can't be false if paths is \"rails\", which asks for more guesses");
     }
     let key_header = parser.optional(body.key_header, "key_header", "the name of a header");
     // The gate writes `X-Request-Id` too, but keeps a client's id if it is well formed.
     let is_changed = |name: HeaderName| name != REQUEST_ID && !passes_unchanged(&name);
     if key_header.as_ref().is_some_and(|name| name.parse().is_ok_and(is_changed)) {
-        parser.validator.refuse("key_header", "must not be a header that the gate removes or writes itself");
+        parser.validator.reject("key_header", "must not be a header that the gate removes or writes itself");
     }
     let refusal = parser.optional(body.refusal, "refusal", "an object or a list");
     let refusal = refusal.and_then(|json| parser.read("refusal", RefusalTemplate::parse(json.get())));
@@ -360,14 +360,18 @@ impl GateParser<'_> {
 
     /// Returns the parsed value, or records the error for the field at `at`.
     pub(super) fn read<T, E: Display>(&mut self, at: &str, parsed: Result<T, E>) -> Option<T> {
-        parsed.map_err(|error| self.validator.refuse(at, error.to_string())).ok()
+        parsed.map_err(|error| self.validator.reject(at, error.to_string())).ok()
     }
 
-    fn elements<T, const MAX: usize>(&mut self, list: Option<Elements<T, MAX>>, at: &str) -> Vec<(String, Field<T>)> {
+    fn elements<T, const MAX: usize>(
+        &mut self,
+        list: Option<BoundedList<T, MAX>>,
+        at: &str,
+    ) -> Vec<(String, Field<T>)> {
         let list = list.unwrap_or_default();
         let count = list.count;
         let Some(all) = list.all() else {
-            self.validator.refuse(at, format!("has {count} entries; at most {MAX} are allowed"));
+            self.validator.reject(at, format!("has {count} entries; at most {MAX} are allowed"));
             return Vec::new();
         };
         all.into_iter().enumerate().map(|(number, field)| (format!("{at}[{number}]"), field)).collect()
@@ -375,7 +379,7 @@ impl GateParser<'_> {
 
     pub(super) fn texts<const MAX: usize>(
         &mut self,
-        field: Field<Elements<String, MAX>>,
+        field: Field<BoundedList<String, MAX>>,
         at: &str,
         allowed: &str,
     ) -> Vec<String> {
@@ -387,7 +391,7 @@ impl GateParser<'_> {
     /// Returns each object in a list, together with its path in the request.
     pub(super) fn objects<T, const MAX: usize>(
         &mut self,
-        list: Option<Elements<Object<T>, MAX>>,
+        list: Option<BoundedList<Object<T>, MAX>>,
         at: &str,
     ) -> Vec<(String, T)>
     where
@@ -417,7 +421,7 @@ impl GateParser<'_> {
         &mut self,
         upstreams: &UpstreamClient,
         one: Field<String>,
-        all: Field<Elements<String, UPSTREAMS_MAX>>,
+        all: Field<BoundedList<String, UPSTREAMS_MAX>>,
     ) -> Vec<String> {
         const URL: &str = "the URL of a server, like \"http://127.0.0.1:8080\"";
         let origin = |parser: &mut GateParser, at: &str, url: &str| {
@@ -425,7 +429,7 @@ impl GateParser<'_> {
             parser.read(at, server).map(|url| url.origin().ascii_serialization())
         };
         if matches!(&all, Field::Given(list) if list.count == 0) {
-            self.validator.refuse("upstreams", format!("must have 1 to {UPSTREAMS_MAX} entries, not 0"));
+            self.validator.reject("upstreams", format!("must have 1 to {UPSTREAMS_MAX} entries, not 0"));
         }
         let all = self.texts(all, "upstreams", "a list of URLs of servers");
         let one =
@@ -435,14 +439,14 @@ impl GateParser<'_> {
         for (number, url) in all.iter().enumerate() {
             let at = format!("upstreams[{number}]");
             match origin(self, &at, url) {
-                Some(server) if servers.contains(&server) => self.validator.refuse(at, "appears twice"),
+                Some(server) if servers.contains(&server) => self.validator.reject(at, "appears twice"),
                 server => servers.extend(server),
             }
         }
         match one {
             Some(one) if servers.is_empty() => servers.push(one),
             Some(one) if one != servers[0] => {
-                self.validator.refuse("upstream", "must be the first of upstreams, or left out");
+                self.validator.reject("upstream", "must be the first of upstreams, or left out");
             }
             _ => {}
         }
@@ -470,7 +474,7 @@ impl GateParser<'_> {
                 self.read("jwt.jwks_url", server).map(|_| JwtKeys::Url(url))
             }
             _ => {
-                self.validator.refuse("jwt", "must have jwks or jwks_url, and not both");
+                self.validator.reject("jwt", "must have jwks or jwks_url, and not both");
                 None
             }
         };
@@ -515,11 +519,11 @@ impl GateParser<'_> {
             if !(1..=32).contains(&method.len())
                 || !method.bytes().all(|byte| byte.is_ascii_uppercase() || byte == b'-')
             {
-                self.validator.refuse(format!("{at}.methods[{number}]"), "must be a method like POST");
+                self.validator.reject(format!("{at}.methods[{number}]"), "must be a method like POST");
             }
         }
         if let Some(sent) = of_provider.filter(|sent| !sent.iter().eq(BTreeSet::from_iter(&methods))) {
-            self.validator.refuse(path("methods"), format!("must be {sent:?} for this provider, or be left out"));
+            self.validator.reject(path("methods"), format!("must be {sent:?} for this provider, or be left out"));
         }
         Some(RouteSpec { path: pattern?, methods, exempt, limits, idempotency, timeouts, receive })
     }
@@ -541,11 +545,11 @@ impl GateParser<'_> {
             )
         });
         if matches!(&limit.counts, Field::Given(list) if list.count == 0) {
-            self.validator.refuse(path("counts"), "must have a status; leave it out if all statuses count");
+            self.validator.reject(path("counts"), "must have a status; leave it out if all statuses count");
         }
         let counts = self.statuses(limit.counts, &path("counts"));
         if matches!(&limit.resets, Field::Given(list) if list.count == 0) {
-            self.validator.refuse(path("resets"), "must have a status; leave it out if none clears the key");
+            self.validator.reject(path("resets"), "must have a status; leave it out if none clears the key");
         }
         let resets = self.statuses(limit.resets, &path("resets"));
         let estimate = self.optional(limit.estimate, &path("estimate"), "an object with from and max");
@@ -571,7 +575,7 @@ impl GateParser<'_> {
         Some(CostEstimate { from, min, max: self.required(estimate.max, &path("max"), "a whole number")? })
     }
 
-    fn statuses<const MAX: usize>(&mut self, field: Field<Elements<u64, MAX>>, at: &str) -> Vec<u16> {
+    fn statuses<const MAX: usize>(&mut self, field: Field<BoundedList<u64, MAX>>, at: &str) -> Vec<u16> {
         let list = self.optional(field, at, "a list of statuses");
         let statuses = self.elements(list, at).into_iter().filter_map(|(at, field)| {
             self.validator.number(field, || at.clone(), 100..=599, "a status from 100 to 599")
@@ -588,7 +592,7 @@ impl GateParser<'_> {
             "takeover" => Some(OnLeaseExpiry::Takeover),
             other => {
                 let message = format!("must be {ALLOWED}, not {:?}", excerpt(other));
-                self.validator.refuse(path("on_lease_expiry"), message);
+                self.validator.reject(path("on_lease_expiry"), message);
                 None
             }
         };

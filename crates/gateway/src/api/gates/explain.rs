@@ -20,7 +20,7 @@ use onceward_core::{
 };
 use onceward_http::{
     call::{Deadline, JsonBody, PathSegments},
-    json::{ByName, Field, Validator, excerpt, object, read_object},
+    json::{BoundedMap, Field, Validator, excerpt, object, read_object},
     problem::{Code, Problem},
 };
 use onceward_shard::Gates;
@@ -51,7 +51,7 @@ pub struct ExplainBody {
     #[schema(value_type = String)]
     path: Field<String>,
     #[schema(value_type = Object, required = false)]
-    headers: Field<ByName<String, HEADERS_MAX>>,
+    headers: Field<BoundedMap<String, HEADERS_MAX>>,
     /// Needed if a limit's key uses part of it.
     #[schema(value_type = String, required = false)]
     body: Field<String>,
@@ -174,16 +174,16 @@ fn parse(body: &[u8]) -> Result<(Head, String, IpAddr), Problem> {
     let body: ExplainBody = read_object(body, &mut validator)?;
     let path = |name: &'static str| move || name.to_owned();
     let method = validator.optional(body.method, path("method"), "a method like POST").unwrap_or("GET".to_owned());
-    let method = Method::from_bytes(method.as_bytes()).map_err(|_| validator.refuse("method", "must be a method"));
+    let method = Method::from_bytes(method.as_bytes()).map_err(|_| validator.reject("method", "must be a method"));
     let uri = validator.required(body.path, path("path"), "a path like \"/payments\"").unwrap_or("/".to_owned());
     let uri = uri.parse::<Uri>().ok().filter(|uri| uri.path().starts_with('/') && uri.host().is_none());
     if uri.is_none() {
-        validator.refuse("path", "must begin with a slash, and be encoded as in a request");
+        validator.reject("path", "must begin with a slash, and be encoded as in a request");
     }
     let client = validator.optional(body.client, path("client"), "an address");
     let client = client.map_or(Some(IpAddr::V4(Ipv4Addr::LOCALHOST)), |text| text.parse().ok());
     if client.is_none() {
-        validator.refuse("client", "must be an address like 192.0.2.1");
+        validator.reject("client", "must be an address like 192.0.2.1");
     }
     let headers = validator.optional(body.headers, path("headers"), "an object of strings by name").unwrap_or_default();
     let mut map = HeaderMap::new();
@@ -192,7 +192,7 @@ fn parse(body: &[u8]) -> Result<(Head, String, IpAddr), Problem> {
         let Some(value) = validator.required(value, at, "a string") else { continue };
         match (HeaderName::from_bytes(name.as_bytes()), HeaderValue::from_bytes(value.as_bytes())) {
             (Ok(name), Ok(value)) => drop(map.append(name, value)),
-            _ => validator.refuse(at(), "must be a header as HTTP allows it"),
+            _ => validator.reject(at(), "must be a header as HTTP allows it"),
         }
     }
     let text = validator.optional(body.body, path("body"), "a string").unwrap_or_default();

@@ -11,7 +11,7 @@ use onceward_core::{
     webhooks::{InboxName, SealedSecret, SecretPurpose},
 };
 use onceward_dispatch::Vault;
-use onceward_http::json::{Elements, Field, Object, RawObject, object};
+use onceward_http::json::{BoundedList, Field, Object, RawObject, object};
 use onceward_schemes::{
     scheme::{Handshake, Scheme, Signed},
     token::Token,
@@ -49,11 +49,11 @@ pub struct ReceiveBody {
     scheme: Field<RawObject>,
     /// The secrets that the provider signs with, or its secret tokens. A mask from a `GET` keeps its secret.
     #[schema(value_type = Vec<String>, min_items = 1, max_items = 8)]
-    secrets: Field<Elements<String, SECRETS_MAX>>,
+    secrets: Field<BoundedList<String, SECRETS_MAX>>,
     /// Secrets that are being rotated. A successor signs the events that its secret has verified, and the two are one
     /// subscriber. The route remembers that when you remove the secret and its entry here.
     #[schema(value_type = Vec<SuccessorBody>, required = false, max_items = 8)]
-    successors: Field<Elements<Object<SuccessorBody>, SECRETS_MAX>>,
+    successors: Field<BoundedList<Object<SuccessorBody>, SECRETS_MAX>>,
     /// The name of the inbox that keeps the events and their ids. Default: `hooks-stripe` for the path `/hooks/stripe`.
     #[schema(value_type = String, required = false)]
     inbox: Field<String>,
@@ -214,13 +214,13 @@ impl GateParser<'_> {
                 ("scheme", SignedBy::Scheme(json.to_string()))
             }
             _ => {
-                self.validator.refuse(at, "must have provider or scheme, and not both");
+                self.validator.reject(at, "must have provider or scheme, and not both");
                 return None;
             }
         };
         let scheme = self.read(&path(field), Scheme::of(&signed_by))?;
         if matches!(&scheme.token, Some(Token::Header(name)) if !passes_unchanged(name)) {
-            self.validator.refuse(path(field), "can't have its token in a header that the gate removes or changes");
+            self.validator.reject(path(field), "can't have its token in a header that the gate removes or changes");
         }
         let secrets = self.texts(body.secrets, &path("secrets"), "a list of 1 to 8 secrets");
         let secrets = secrets.iter().enumerate();
@@ -269,7 +269,7 @@ impl GateParser<'_> {
             return self.required(field, at, what);
         }
         if self.optional(field, at, what).is_some() {
-            self.validator.refuse(at, format!("is {what}, which this provider doesn't need; leave it out"));
+            self.validator.reject(at, format!("is {what}, which this provider doesn't need; leave it out"));
         }
         None
     }

@@ -1,7 +1,7 @@
 //! Parses `receive.successors`, which says which webhook secret replaces which during a rotation.
 
 use onceward_core::gates::{ReceiveSpec, bounds::SECRETS_MAX};
-use onceward_http::json::{Elements, Field, Object, object};
+use onceward_http::json::{BoundedList, Field, Object, object};
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -34,7 +34,7 @@ impl GateParser<'_> {
     pub(super) fn successors(
         &mut self,
         at: &str,
-        field: Field<Elements<Object<SuccessorBody>, SECRETS_MAX>>,
+        field: Field<BoundedList<Object<SuccessorBody>, SECRETS_MAX>>,
         spec: &mut ReceiveSpec,
     ) {
         let list = self.optional(field, at, "a list of objects with secret and successor");

@@ -14,7 +14,7 @@ use axum::{
 };
 use http_body_util::{BodyExt, Collected};
 use onceward_core::{fair::FairBudget, idempotency::bounds::BODY_BYTES_MAX};
-use onceward_http::{bounds::BODY_BYTES_UNCOUNTED, call::counted};
+use onceward_http::{bounds::BODY_BYTES_UNCOUNTED, call::attach_permit};
 use parking_lot::{Mutex, MutexGuard};
 
 /// A node's memory budget for buffered responses. One account gets at most half of it, so that its slow clients can't
@@ -65,7 +65,7 @@ impl MemoryReservation {
             Some(bytes) => {
                 self.shrink_to(bytes);
                 // The whole body is in memory, so this neither waits nor fails nor copies.
-                Body::from(counted(body.collect().await.map(Collected::to_bytes).unwrap_or_default(), self))
+                Body::from(attach_permit(body.collect().await.map(Collected::to_bytes).unwrap_or_default(), self))
             }
             None => self.attach_to_stream(body),
         };
@@ -84,7 +84,7 @@ impl MemoryReservation {
         Body::new(body.map_frame(move |frame| {
             frame.map_data(|bytes| {
                 passed += bytes.len();
-                counted(bytes, if passed > BODY_BYTES_MAX { reserved.take() } else { reserved.clone() })
+                attach_permit(bytes, if passed > BODY_BYTES_MAX { reserved.take() } else { reserved.clone() })
             })
         }))
     }

@@ -200,7 +200,7 @@ impl IdentityLookup {
                 Ok(()) => self.call().await,
                 Err(problem) => (Err(problem), "limited", false),
             };
-            self.gateway.api.frontend.metrics.identified(label);
+            self.gateway.api.frontend.metrics.record_identification(label);
             self.directory.record(self.digest, asked_at, &outcome);
             if let Some(guess) = self.guess.filter(|_| is_admitted) {
                 tokio::spawn(guess.settle(self.gateway, is_guess));

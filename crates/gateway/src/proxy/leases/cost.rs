@@ -82,7 +82,7 @@ impl CostTracker {
     }
 
     pub fn settlement(&self, metrics: &Metrics) -> Vec<LeaseItem> {
-        self.leases(|outcome| metrics.read_gate_cost(outcome), |cost, _| LeaseAction::Settle { cost: Some(cost) })
+        self.leases(|outcome| metrics.record_gate_cost(outcome), |cost, _| LeaseAction::Settle { cost: Some(cost) })
     }
 }
 

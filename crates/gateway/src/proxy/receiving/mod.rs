@@ -34,7 +34,7 @@ use onceward_core::{
 };
 use onceward_http::{
     bounds::BODY_BYTES_UNCOUNTED,
-    call::read_within,
+    call::read_with_share,
     problem::{Code, Problem},
 };
 use onceward_schemes::{
@@ -190,7 +190,7 @@ impl IncomingWebhook<'_> {
             None => scheme.claimed(&head.headers).map(WebhookCredentials::Signature),
         };
         let is_of_slack = scheme.handshake == Some(Handshake::Slack);
-        let read = |bytes_max| read_within(body, bytes_max, &gateway.api.frontend, &local.buffered);
+        let read = |bytes_max| read_with_share(body, bytes_max, &gateway.api.frontend, &local.buffered);
         let (proof, body) = match proof {
             Ok(proof) => (proof, read(RECEIVED_BYTES_MAX).await?),
             Err(wrong) => {

@@ -30,16 +30,16 @@ async fn the_reference_of_metrics_is_up_to_date() {
     let api = api();
     // A metric with labels appears only once it has a value.
     let metrics = &api.frontends.frontend.metrics;
-    metrics.shadowed("api", "allowed");
-    metrics.checked(&CheckDecision { degraded: vec![Some(Degraded::Local)], ..answer(vec![allowed()]) });
-    metrics.begun("started");
-    metrics.completed("completed");
-    metrics.published("published");
-    metrics.passed_gate("passed", Duration::ZERO);
-    metrics.read_gate_cost("missing");
-    metrics.identified("known");
+    metrics.record_shadow_check("api", "allowed");
+    metrics.record_check(&CheckDecision { degraded: vec![Some(Degraded::Local)], ..answer(vec![allowed()]) });
+    metrics.record_begin("started");
+    metrics.record_completion("completed");
+    metrics.record_publish("published");
+    metrics.record_gate_request("passed", Duration::ZERO);
+    metrics.record_gate_cost("missing");
+    metrics.record_identification("known");
     metrics.received("shop/hooks", "stored");
-    metrics.certificate_expires("http.tls", 0);
+    metrics.set_certificate_expiry("http.tls", 0);
     metrics.record_envoy_request("ok", Duration::ZERO);
     metrics.record_unknown_domain("api");
     api.call("GET", "/livez", "").await;

@@ -37,7 +37,7 @@ use onceward_core::{
     },
 };
 use onceward_dispatch::SsrfGuard;
-use onceward_http::Edge;
+use onceward_http::HttpEdge;
 use onceward_server::Frontends;
 use onceward_settings::{List, Permission, Role, Secret, Settings, TokenSettings};
 use onceward_shard::{
@@ -646,7 +646,7 @@ pub fn answer(results: Vec<ItemResult>) -> CheckDecision {
 /// The HTTP API on top of a fake service.
 pub struct Api {
     pub frontends: Frontends,
-    pub edge: Edge,
+    pub edge: HttpEdge,
     pub fake: Fake,
 }
 

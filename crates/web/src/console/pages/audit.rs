@@ -2,7 +2,7 @@
 
 use maud::{Markup, html};
 use onceward_core::audit::{Actor, AuditEntry, AuditOutcome, AuditSection};
-use onceward_http::Frontend;
+use onceward_http::FrontendState;
 
 use super::{AUDIT, audit_actions::Action};
 use crate::page::{
@@ -18,7 +18,7 @@ pub struct AuditPage<'p> {
     pub text: &'p str,
     /// The event number at which the next page begins, if there is one.
     pub older: Option<u64>,
-    pub frontend: &'p Frontend,
+    pub frontend: &'p FrontendState,
 }
 
 impl AuditPage<'_> {

@@ -2,7 +2,7 @@
 //! documentation.
 
 use onceward_core::audit::AuditEvent;
-use onceward_http::Frontend;
+use onceward_http::FrontendState;
 use percent_encoding::percent_decode_str;
 
 /// The method, path and description of each audited action that is not in the API reference.
@@ -45,7 +45,7 @@ pub struct Action<'e> {
 }
 
 impl Action<'_> {
-    pub fn of<'e>(event: &'e AuditEvent, frontend: &Frontend) -> Action<'e> {
+    pub fn of<'e>(event: &'e AuditEvent, frontend: &FrontendState) -> Action<'e> {
         let calls =
             frontend.audited_operations().iter().chain(&OUTSIDE_API).filter(|(method, ..)| *method == event.method);
         let fitting = calls.filter_map(|(_, pattern, summary)| Some((*summary, parameters(pattern, &event.path)?)));

@@ -13,7 +13,7 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use crate::{Frontend, bounds::BODY_BYTES_UNCOUNTED, call::counted};
+use crate::{FrontendState, bounds::BODY_BYTES_UNCOUNTED, call::attach_permit};
 
 pub fn is_large(response: &Response) -> bool {
     response.body().size_hint().lower() > BODY_BYTES_UNCOUNTED as u64
@@ -28,14 +28,14 @@ pub struct LargeResponseBudget {
 }
 
 impl LargeResponseBudget {
-    pub fn new(frontend: &Frontend) -> LargeResponseBudget {
+    pub fn new(frontend: &FrontendState) -> LargeResponseBudget {
         let bytes_max = frontend.settings.max_buffered_bytes;
         let waiting = Arc::new(Semaphore::new(bytes_max as usize / 2));
-        LargeResponseBudget { budget: frontend.buffered.clone(), bytes_max, waiting }
+        LargeResponseBudget { budget: frontend.body_budget.clone(), bytes_max, waiting }
     }
 
     /// Charges the response to the budget, and waits for free capacity until `until`. Returns `None` if there is none.
-    pub async fn count_until(&self, response: Response, until: Instant) -> Option<Response> {
+    pub async fn charge_until(&self, response: Response, until: Instant) -> Option<Response> {
         let bytes = self.bytes(&response);
         if let Ok(permit) = self.budget.clone().try_acquire_many_owned(bytes) {
             return Some(hold(response, permit).await);
@@ -65,5 +65,5 @@ async fn hold(response: Response, permit: OwnedSemaphorePermit) -> Response {
     let (parts, body) = response.into_parts();
     // The whole body is in memory, so this neither waits nor fails nor copies.
     let bytes = body.collect().await.map(Collected::to_bytes).unwrap_or_default();
-    Response::from_parts(parts, Body::from(counted(bytes, permit)))
+    Response::from_parts(parts, Body::from(attach_permit(bytes, permit)))
 }

@@ -15,17 +15,17 @@ use tokio::{
 };
 
 /// Vectored writes up to this size are copied into one buffer, because `send` costs the kernel less than `writev`.
-const JOINED_BYTES_MAX: usize = 1 << 10;
+const COALESCE_BYTES_MAX: usize = 1 << 10;
 
 pub struct WriteTimeout<S> {
     stream: S,
     wait_max: Duration,
     /// The timer that runs while a write is blocked. A write that completes at once needs none.
-    stalled: Option<Stall>,
+    stalled: Option<BlockedWrite>,
     in_use: Weak<()>,
 }
 
-struct Stall {
+struct BlockedWrite {
     timer: Pin<Box<Sleep>>,
     _in_use: Option<Arc<()>>,
 }
@@ -42,7 +42,7 @@ impl<S> WriteTimeout<S> {
             self.stalled = None;
             return written;
         }
-        let stall = || Stall { timer: Box::pin(sleep(self.wait_max)), _in_use: self.in_use.upgrade() };
+        let stall = || BlockedWrite { timer: Box::pin(sleep(self.wait_max)), _in_use: self.in_use.upgrade() };
         self.stalled
             .get_or_insert_with(stall)
             .timer
@@ -70,8 +70,8 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for WriteTimeout<S> {
         bufs: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let length = bufs.iter().map(|buf| buf.len()).sum();
-        if length <= JOINED_BYTES_MAX {
-            let mut joined = [0; JOINED_BYTES_MAX];
+        if length <= COALESCE_BYTES_MAX {
+            let mut joined = [0; COALESCE_BYTES_MAX];
             let length = io::Write::write_vectored(&mut &mut joined[..length], bufs)?;
             return self.poll_write(cx, &joined[..length]);
         }
