@@ -17,7 +17,7 @@ use hyper::{
 };
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use onceward_core::webhooks::{AppId, bounds::RESPONSE_BYTES_MAX};
-use onceward_pool::{Driver, Reusable};
+use onceward_pool::{ConnectionDriver, PoolableConnection};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::TcpStream,
@@ -38,7 +38,7 @@ pub(crate) type Origin = Arc<str>;
 
 pub(crate) struct Connection {
     requests: RequestSender,
-    driver: Driver,
+    driver: ConnectionDriver,
     pub(crate) connected_at: Instant,
 }
 
@@ -97,7 +97,7 @@ impl Connection {
         builder.allow_obsolete_multiline_headers_in_responses(true).allow_spaces_after_header_name_in_responses(true);
         let (requests, driver) =
             builder.handshake(TokioIo::new(stream)).await.map_err(|error| AttemptFailure::exchange(&error))?;
-        Ok(Connection::new(RequestSender::Http1(requests), Driver::new(driver)))
+        Ok(Connection::new(RequestSender::Http1(requests), ConnectionDriver::new(driver)))
     }
 
     async fn handshake_http2(
@@ -107,10 +107,10 @@ impl Connection {
         builder.max_header_list_size(HEAD_BYTES_MAX as u32);
         let (requests, driver) =
             builder.handshake(TokioIo::new(stream)).await.map_err(|error| AttemptFailure::exchange(&error))?;
-        Ok(Connection::new(RequestSender::Http2(requests), Driver::new(driver)))
+        Ok(Connection::new(RequestSender::Http2(requests), ConnectionDriver::new(driver)))
     }
 
-    fn new(requests: RequestSender, driver: Driver) -> Connection {
+    fn new(requests: RequestSender, driver: ConnectionDriver) -> Connection {
         Connection { requests, driver, connected_at: Instant::now() }
     }
 
@@ -149,7 +149,7 @@ impl Connection {
     }
 }
 
-impl Reusable for Connection {
+impl PoolableConnection for Connection {
     type Server = Origin;
     type Owner = AppId;
 

@@ -8,12 +8,12 @@ use std::{
 
 /// The future that performs a connection's I/O, polled by the task that uses the connection. It holds `None` once the
 /// connection has ended.
-pub struct Driver(Option<Pin<Box<dyn Future<Output = ()> + Send>>>);
+pub struct ConnectionDriver(Option<Pin<Box<dyn Future<Output = ()> + Send>>>);
 
-impl Driver {
+impl ConnectionDriver {
     /// Wraps a connection's future. Its result is dropped, because the connection's requests report the same error.
-    pub fn new(connection: impl Future + Send + 'static) -> Driver {
-        Driver(Some(Box::pin(async { drop(connection.await) })))
+    pub fn new(connection: impl Future + Send + 'static) -> ConnectionDriver {
+        ConnectionDriver(Some(Box::pin(async { drop(connection.await) })))
     }
 
     /// Polls the connection once, so that it reads and writes whatever is ready.

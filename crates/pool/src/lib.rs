@@ -7,5 +7,5 @@
 mod driver;
 mod pool;
 
-pub use driver::Driver;
-pub use pool::{Pool, Reusable};
+pub use driver::ConnectionDriver;
+pub use pool::{Pool, PoolableConnection};

@@ -21,7 +21,7 @@ use tokio::{
 const SWEEP_EVERY: Duration = Duration::from_secs(1);
 
 /// A connection that a [`Pool`] can keep.
-pub trait Reusable: Send + 'static {
+pub trait PoolableConnection: Send + 'static {
     /// The key that identifies the server at the other end.
     type Server: Clone + Eq + Hash + Send;
     /// The key that identifies the user of a connection. The pool's capacity is shared fairly among owners.
@@ -31,31 +31,31 @@ pub trait Reusable: Send + 'static {
     fn is_reusable(&mut self) -> bool;
 }
 
-pub struct Pool<C: Reusable> {
-    idle: Mutex<Idle<C>>,
+pub struct Pool<C: PoolableConnection> {
+    idle: Mutex<IdleConnections<C>>,
     idle_timeout: Duration,
     idle_max: usize,
 }
 
-struct Idle<C: Reusable> {
+struct IdleConnections<C: PoolableConnection> {
     /// The idle connections to each server, with the most recently used one last. The periodic sweep removes empty
     /// lists.
-    by_server: HashMap<C::Server, Vec<Kept<C>>>,
+    by_server: HashMap<C::Server, Vec<IdleConnection<C>>>,
     count: usize,
     /// The number of idle connections of each owner that has any.
     by_owner: HashMap<C::Owner, usize>,
-    is_swept: bool,
+    has_sweep_task: bool,
 }
 
-struct Kept<C: Reusable> {
+struct IdleConnection<C: PoolableConnection> {
     since: Instant,
     /// The owner that used the connection last.
     owner: C::Owner,
     connection: C,
 }
 
-impl<C: Reusable> Idle<C> {
-    fn add(&mut self, server: C::Server, kept: Kept<C>) {
+impl<C: PoolableConnection> IdleConnections<C> {
+    fn add(&mut self, server: C::Server, kept: IdleConnection<C>) {
         self.count += 1;
         *self.by_owner.entry(kept.owner).or_default() += 1;
         self.by_server.entry(server).or_default().push(kept);
@@ -88,10 +88,11 @@ impl<C: Reusable> Idle<C> {
     }
 }
 
-impl<C: Reusable> Pool<C> {
+impl<C: PoolableConnection> Pool<C> {
     /// Creates a pool that keeps at most `idle_max` connections, each for at most `idle_timeout`.
     pub fn new(idle_timeout: Duration, idle_max: usize) -> Arc<Pool<C>> {
-        let idle = Idle { by_server: HashMap::new(), count: 0, by_owner: HashMap::new(), is_swept: false };
+        let idle =
+            IdleConnections { by_server: HashMap::new(), count: 0, by_owner: HashMap::new(), has_sweep_task: false };
         Arc::new(Pool { idle: Mutex::new(idle), idle_timeout, idle_max })
     }
 
@@ -102,7 +103,7 @@ impl<C: Reusable> Pool<C> {
     {
         loop {
             let mut idle = self.idle.lock();
-            let Kept { since, owner, mut connection } = idle.by_server.get_mut(server)?.pop()?;
+            let IdleConnection { since, owner, mut connection } = idle.by_server.get_mut(server)?.pop()?;
             idle.record_removal(owner);
             drop(idle);
             if since.elapsed() < self.idle_timeout && connection.is_reusable() {
@@ -121,18 +122,18 @@ impl<C: Reusable> Pool<C> {
         if idle.count >= self.idle_max && !idle.evict_for(owner) {
             return;
         }
-        idle.add(server, Kept { since: Instant::now(), owner, connection });
+        idle.add(server, IdleConnection { since: Instant::now(), owner, connection });
         // Start the sweep task if it isn't running. Without a runtime, the process is exiting and needs none.
-        if !idle.is_swept
+        if !idle.has_sweep_task
             && let Ok(runtime) = Handle::try_current()
         {
-            idle.is_swept = true;
+            idle.has_sweep_task = true;
             runtime.spawn(vital(sweep(Arc::downgrade(self))));
         }
     }
 
     /// Closes the connections that have been idle for too long. Returns whether the pool is now empty.
-    fn drop_old(&self) -> bool {
+    fn close_expired(&self) -> bool {
         let mut idle = self.idle.lock();
         let mut old = Vec::new();
         idle.by_server.retain(|_, kept| {
@@ -140,16 +141,16 @@ impl<C: Reusable> Pool<C> {
             !kept.is_empty()
         });
         old.iter().for_each(|kept| idle.record_removal(kept.owner));
-        idle.is_swept = idle.count > 0;
+        idle.has_sweep_task = idle.count > 0;
         idle.count == 0
     }
 }
 
 /// Periodically closes expired connections, until the pool is empty or dropped.
-async fn sweep<C: Reusable>(pool: Weak<Pool<C>>) {
+async fn sweep<C: PoolableConnection>(pool: Weak<Pool<C>>) {
     loop {
         sleep(SWEEP_EVERY).await;
-        if pool.upgrade().is_none_or(|pool| pool.drop_old()) {
+        if pool.upgrade().is_none_or(|pool| pool.close_expired()) {
             return;
         }
     }
@@ -160,7 +161,7 @@ mod tests {
     use super::*;
 
     /// In these tests a connection is a number, and an odd number is a closed connection.
-    impl Reusable for u32 {
+    impl PoolableConnection for u32 {
         type Server = &'static str;
         type Owner = char;
 

@@ -24,7 +24,7 @@ use hyper::{
     rt::{Read, ReadBufCursor, Write},
 };
 use onceward_http::bounds::HEAD_BYTES_HARD_MAX;
-use onceward_pool::{Driver, Pool, Reusable};
+use onceward_pool::{ConnectionDriver, Pool, PoolableConnection};
 
 use crate::bounds::RESPONSE_HEADERS_MAX;
 
@@ -33,7 +33,7 @@ pub type UpstreamOrigin = (Scheme, Authority);
 
 pub struct UpstreamConnection {
     requests: http1::SendRequest<Body>,
-    driver: Driver,
+    driver: ConnectionDriver,
     /// Whether the connection has been authenticated as one user, and so must not be reused for others.
     is_private: bool,
 }
@@ -45,7 +45,7 @@ impl UpstreamConnection {
         http.allow_obsolete_multiline_headers_in_responses(true).allow_spaces_after_header_name_in_responses(true);
         http.max_buf_size(HEAD_BYTES_HARD_MAX).max_headers(RESPONSE_HEADERS_MAX);
         let (requests, driver) = http.handshake(IgnoreWriteAfterClose(stream)).await?;
-        Ok(UpstreamConnection { requests, driver: Driver::new(driver.with_upgrades()), is_private: false })
+        Ok(UpstreamConnection { requests, driver: ConnectionDriver::new(driver.with_upgrades()), is_private: false })
     }
 
     /// Sends a request. The error returns the request if no part of it was sent.
@@ -69,7 +69,7 @@ impl UpstreamConnection {
     }
 }
 
-impl Reusable for UpstreamConnection {
+impl PoolableConnection for UpstreamConnection {
     type Server = UpstreamOrigin;
     type Owner = ();
 
