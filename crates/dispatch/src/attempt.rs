@@ -14,7 +14,7 @@ use onceward_core::{
         MessageMetadata, OAuth, PendingDelivery, ReceivedRequest, ReceiverResponse, SealedSecret, Secret,
     },
 };
-use onceward_schemes::sending::Sent;
+use onceward_schemes::sending::DeliveryToSign;
 use onceward_trace::{Span, SpanKind};
 use tokio::time::Instant;
 use tracing::{debug, error, info};
@@ -204,7 +204,7 @@ impl DispatchContext {
         if let Some(second) = &target.options.second_signature {
             let (url, event_type) =
                 (&url_seen_by_receiver(&target.url), event.as_ref().map_or("", |it| it.event_type.as_str()));
-            let sent = Sent { url, message_id: &message_id, event_type, body: &body, now_s: wall_ms / 1_000 };
+            let sent = DeliveryToSign { url, message_id: &message_id, event_type, body: &body, now_s: wall_ms / 1_000 };
             add_second_signature(&mut decrypted.headers, second, &sent, &self.config.vault)
                 .map_err(|why| format!("its second signature can't be made: {why}"))?;
         }

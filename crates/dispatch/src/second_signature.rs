@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use onceward_core::webhooks::SecondSignature;
 use onceward_schemes::{
-    scheme::Scheme,
-    sending::{Sent, spelled},
+    scheme::SigningScheme,
+    sending::{DeliveryToSign, cased_header_name},
 };
 use url::{Position, Url};
 
@@ -15,14 +15,16 @@ use crate::vault::{SecretPurpose, Vault};
 pub(crate) fn add_second_signature(
     headers: &mut Vec<(String, Bytes)>,
     SecondSignature { signed_by, secret }: &SecondSignature,
-    sent: &Sent<'_>,
+    sent: &DeliveryToSign<'_>,
     vault: &Vault,
 ) -> Result<(), String> {
     let secret = secret.as_ref().ok_or("it has no secret")?;
     let secret = vault.open(SecretPurpose::SecondSignature, secret).map_err(|why| why.to_string())?;
-    let added = Scheme::of(signed_by)?.headers_of(sent, &secret)?;
+    let added = SigningScheme::of(signed_by)?.delivery_headers(sent, &secret)?;
     headers.retain(|(name, _)| !added.contains_key(name));
-    headers.extend(added.iter().map(|(name, it)| (spelled(name, signed_by), Bytes::copy_from_slice(it.as_bytes()))));
+    headers.extend(
+        added.iter().map(|(name, it)| (cased_header_name(name, signed_by), Bytes::copy_from_slice(it.as_bytes()))),
+    );
     Ok(())
 }
 

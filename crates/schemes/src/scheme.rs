@@ -20,7 +20,7 @@ use serde::{
     de::{Error as _, IgnoredAny},
 };
 
-use super::token::Token;
+use super::token::TokenLocation;
 
 /// How far a signed timestamp may be from the node's clock. Most providers' SDKs allow five minutes.
 const TOLERANCE_S_DEFAULT: u64 = 300;
@@ -29,7 +29,7 @@ const TOLERANCE_S_MAX: u64 = 86_400;
 /// The largest JSON of a user-defined scheme. It is small because it is parsed for each request.
 const SCHEME_BYTES_MAX: usize = 2 << 10;
 
-static PRESETS: LazyLock<BTreeMap<String, Scheme>> =
+static PRESETS: LazyLock<BTreeMap<String, SigningScheme>> =
     LazyLock::new(|| serde_json::from_str(include_str!("presets.json")).expect("a test reads the presets"));
 /// Pairs of a provider and the preset whose scheme it shares.
 const ALIASES: [(&str, &str); 4] = [
@@ -49,9 +49,9 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
 /// first that is present in a request is used.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Scheme {
+pub struct SigningScheme {
     /// The location of a secret token, which the provider sends instead of a signature.
-    pub token: Option<Token>,
+    pub token: Option<TokenLocation>,
     #[serde(default, deserialize_with = "names")]
     pub signature_header: Vec<HeaderName>,
     /// The separator between the entries of the signature header, if that is a list.
@@ -68,16 +68,16 @@ pub struct Scheme {
     #[serde(default, deserialize_with = "names")]
     pub id_header: Vec<HeaderName>,
     #[serde(default = "only_body", deserialize_with = "signed")]
-    pub signed: Vec<Signed>,
+    pub signed: Vec<SignedPart>,
     /// The characters that are percent-decoded in the URL before it is signed.
     #[serde(default)]
     pub url_decoded: String,
     #[serde(default)]
-    hash: Hash,
+    hash: HashAlgorithm,
     #[serde(default)]
     pub encoding: Encoding,
     #[serde(default)]
-    key: KeyForm,
+    key: KeyEncoding,
     /// Templates for the event's id. The first one that the request can fill is used.
     #[serde(default, deserialize_with = "templates")]
     pub event_id: Vec<KeyTemplate>,
@@ -103,7 +103,7 @@ pub enum TimeFormat {
 
 /// One part of the text that a scheme signs.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Signed {
+pub enum SignedPart {
     Text(String),
     Body,
     Timestamp,
@@ -116,7 +116,7 @@ pub enum Signed {
 
 #[derive(Debug, Clone, Copy, Default, Deserialize)]
 #[serde(rename_all = "lowercase")]
-enum Hash {
+enum HashAlgorithm {
     Sha1,
     #[default]
     Sha256,
@@ -134,7 +134,7 @@ pub enum Encoding {
 /// How the HMAC key is encoded in the secret.
 #[derive(Debug, Clone, Copy, Default, Deserialize)]
 #[serde(rename_all = "lowercase")]
-enum KeyForm {
+enum KeyEncoding {
     #[default]
     Text,
     Base64,
@@ -151,10 +151,10 @@ pub enum Handshake {
     Meta,
 }
 
-impl Scheme {
+impl SigningScheme {
     /// Looks up a preset, or parses and validates a user-defined scheme. The error completes "the provider …" or "the
     /// scheme …".
-    pub fn of(signed_by: &SignedBy) -> Result<Cow<'static, Scheme>, String> {
+    pub fn of(signed_by: &SignedBy) -> Result<Cow<'static, SigningScheme>, String> {
         match signed_by {
             SignedBy::Provider(name) => {
                 let name = ALIASES.iter().find(|(alias, _)| alias == name).map_or(name.as_str(), |(_, preset)| preset);
@@ -167,7 +167,8 @@ impl Scheme {
                 Err(format!("must have at most {SCHEME_BYTES_MAX} bytes"))
             }
             SignedBy::Scheme(json) => {
-                let scheme: Scheme = serde_json::from_str(json).map_err(|why| format!("can't be read: {why}"))?;
+                let scheme: SigningScheme =
+                    serde_json::from_str(json).map_err(|why| format!("can't be read: {why}"))?;
                 scheme.check()?;
                 let has_other =
                     |fields: BTreeMap<String, IgnoredAny>| fields.keys().any(|it| !TOKEN_FIELDS.contains(&&**it));
@@ -191,23 +192,31 @@ impl Scheme {
                 "must have a signature_header or a token".to_owned(),
             ),
             (
-                self.timestamp_format.is_none() || self.signs(&Signed::Timestamp),
+                self.timestamp_format.is_none() || self.signs(&SignedPart::Timestamp),
                 "may have a timestamp_format only if it signs {timestamp}".to_owned(),
             ),
             (
-                self.url_decoded.chars().all(|it| it.is_ascii_punctuation() && it != '%' && self.signs(&Signed::Url)),
+                self.url_decoded
+                    .chars()
+                    .all(|it| it.is_ascii_punctuation() && it != '%' && self.signs(&SignedPart::Url)),
                 "may have url_decoded only if it signs {url}, and only with punctuation other than %".to_owned(),
             ),
-            (self.signs(&Signed::Body) || self.signs(&Signed::Form), "must have {body} or {form} in signed".to_owned()),
-            (self.signs(&Signed::Url) || !self.signs(&Signed::Form), "must sign {url} if it signs {form}".to_owned()),
             (
-                usize::from(has_entry) + usize::from(has_header) == usize::from(self.signs(&Signed::Timestamp)),
+                self.signs(&SignedPart::Body) || self.signs(&SignedPart::Form),
+                "must have {body} or {form} in signed".to_owned(),
+            ),
+            (
+                self.signs(&SignedPart::Url) || !self.signs(&SignedPart::Form),
+                "must sign {url} if it signs {form}".to_owned(),
+            ),
+            (
+                usize::from(has_entry) + usize::from(has_header) == usize::from(self.signs(&SignedPart::Timestamp)),
                 "must have either timestamp_header or timestamp_prefix if it signs {timestamp}, and otherwise neither"
                     .to_owned(),
             ),
             (!has_entry || self.separator.is_some(), "must have a separator if it has a timestamp_prefix".to_owned()),
             (
-                self.signs(&Signed::Id) != self.id_header.is_empty(),
+                self.signs(&SignedPart::Id) != self.id_header.is_empty(),
                 "must have an id_header if it signs {id}, and otherwise none".to_owned(),
             ),
             (
@@ -235,7 +244,7 @@ impl Scheme {
         rules.into_iter().find(|(holds, _)| !holds).map_or(Ok(()), |(_, rule)| Err(rule))
     }
 
-    pub fn signs(&self, part: &Signed) -> bool {
+    pub fn signs(&self, part: &SignedPart) -> bool {
         self.signed.contains(part)
     }
 
@@ -252,22 +261,22 @@ impl Scheme {
     pub fn key(&self, secret: &[u8]) -> Result<hmac::Key, &'static str> {
         self.token.iter().try_for_each(|token| token.check(secret))?;
         let key = match self.key {
-            KeyForm::Text => secret.to_vec(),
-            KeyForm::Base64 if secret.starts_with(b"whpk_") => {
+            KeyEncoding::Text => secret.to_vec(),
+            KeyEncoding::Base64 if secret.starts_with(b"whpk_") => {
                 return Err(
                     "is a public key, with which the gate could not sign again; use a secret that begins with whsec_",
                 );
             }
-            KeyForm::Base64 => {
+            KeyEncoding::Base64 => {
                 let key = BASE64.decode(secret.strip_prefix(b"whsec_").unwrap_or(secret)).ok();
                 key.filter(|key| !key.is_empty()).ok_or("must be base64, with or without whsec_ before it")?
             }
-            KeyForm::Hex => hex::decode(secret).map_err(|_| "must be hexadecimal")?,
+            KeyEncoding::Hex => hex::decode(secret).map_err(|_| "must be hexadecimal")?,
         };
         let algorithm = match self.hash {
-            Hash::Sha1 => hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY,
-            Hash::Sha256 => hmac::HMAC_SHA256,
-            Hash::Sha512 => hmac::HMAC_SHA512,
+            HashAlgorithm::Sha1 => hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY,
+            HashAlgorithm::Sha256 => hmac::HMAC_SHA256,
+            HashAlgorithm::Sha512 => hmac::HMAC_SHA512,
         };
         Ok(hmac::Key::new(algorithm, &key))
     }
@@ -341,30 +350,30 @@ fn templates<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<KeyTempla
     })
 }
 
-fn only_body() -> Vec<Signed> {
-    vec![Signed::Body]
+fn only_body() -> Vec<SignedPart> {
+    vec![SignedPart::Body]
 }
 
-fn signed<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Signed>, D::Error> {
+fn signed<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<SignedPart>, D::Error> {
     let text = String::deserialize(deserializer)?;
     let (mut parts, mut rest) = (Vec::new(), text.as_str());
     while let Some((before, from_brace)) = rest.split_once('{') {
         let (name, behind) = from_brace.split_once('}').unwrap_or_default();
         let part = match name {
-            "body" => Signed::Body,
-            "timestamp" => Signed::Timestamp,
-            "id" => Signed::Id,
-            "url" => Signed::Url,
-            "form" => Signed::Form,
+            "body" => SignedPart::Body,
+            "timestamp" => SignedPart::Timestamp,
+            "id" => SignedPart::Id,
+            "url" => SignedPart::Url,
+            "form" => SignedPart::Form,
             _ => return Err(D::Error::custom("signed may have {body}, {timestamp}, {id}, {url} and {form}")),
         };
         if parts.contains(&part) {
             return Err(D::Error::custom(format!("signed has {{{name}}} twice")));
         }
-        parts.extend([Signed::Text(before.to_owned()), part]);
+        parts.extend([SignedPart::Text(before.to_owned()), part]);
         rest = behind;
     }
-    parts.push(Signed::Text(rest.to_owned()));
+    parts.push(SignedPart::Text(rest.to_owned()));
     Ok(parts)
 }
 
@@ -377,7 +386,7 @@ mod tests {
     #[test]
     fn the_presets_keep_the_rules_of_all_schemes() {
         assert!(PRESETS.values().all(|scheme| scheme.check().is_ok()));
-        assert!(ALIASES.iter().all(|(alias, _)| Scheme::of(&SignedBy::Provider((*alias).to_owned())).is_ok()));
+        assert!(ALIASES.iter().all(|(alias, _)| SigningScheme::of(&SignedBy::Provider((*alias).to_owned())).is_ok()));
     }
 
     #[test]
@@ -400,7 +409,7 @@ mod tests {
             (json!({ "colour": "red" }), "`signature_header`"),
         ] {
             scheme["signature_header"] = "X-Signature".into();
-            let refusal = Scheme::of(&SignedBy::Scheme(scheme.to_string())).unwrap_err();
+            let refusal = SigningScheme::of(&SignedBy::Scheme(scheme.to_string())).unwrap_err();
             assert!(refusal.contains(words), "{scheme}: {refusal}");
         }
     }

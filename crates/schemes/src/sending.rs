@@ -4,12 +4,12 @@ use hyper::http::{HeaderMap, HeaderName, HeaderValue};
 use onceward_core::gates::{KeyTemplate, SignedBy};
 
 use crate::{
-    scheme::{Scheme, Signed},
-    signature::Content,
+    scheme::{SignedPart, SigningScheme},
+    signature::SignedContent,
 };
 
 /// The parts of an outgoing delivery that a scheme can sign or put into headers.
-pub struct Sent<'s> {
+pub struct DeliveryToSign<'s> {
     pub url: &'s str,
     pub message_id: &'s str,
     pub event_type: &'s str,
@@ -17,7 +17,7 @@ pub struct Sent<'s> {
     pub now_s: u64,
 }
 
-impl Scheme {
+impl SigningScheme {
     /// Checks that the scheme can be used for outgoing deliveries. The error completes "the provider …" or "the scheme
     /// …".
     pub fn check_for_sending(&self, signed_by: &SignedBy) -> Result<(), &'static str> {
@@ -27,7 +27,7 @@ impl Scheme {
             || !self.subscriber.is_empty();
         if self.token.is_some() {
             Err("sends its secret instead of a signature; put that into the endpoint's headers")
-        } else if self.signs(&Signed::Form) {
+        } else if self.signs(&SignedPart::Form) {
             Err("signs a form, but deliveries are JSON")
         } else if only_receives && matches!(signed_by, SignedBy::Scheme(_)) {
             Err("can't have tolerance_s, handshake, attempt_member or subscriber, which only a receiver uses")
@@ -37,17 +37,18 @@ impl Scheme {
     }
 
     /// Returns the names of the headers that [`SigningScheme::delivery_headers`] creates.
-    pub fn sent_names(&self) -> impl Iterator<Item = HeaderName> {
+    pub fn delivery_header_names(&self) -> impl Iterator<Item = HeaderName> {
         let signing = [&self.signature_header, &self.timestamp_header].into_iter().flat_map(|names| names.first());
         signing.cloned().chain(self.id_name()).chain(header_among(&self.event_type))
     }
 
     /// Returns the signature headers, and those for the message's id and type if the scheme has them. The error
     /// completes "the secret …".
-    pub fn headers_of(&self, sent: &Sent<'_>, secret: &[u8]) -> Result<HeaderMap, &'static str> {
+    pub fn delivery_headers(&self, sent: &DeliveryToSign<'_>, secret: &[u8]) -> Result<HeaderMap, &'static str> {
         let named = [(self.id_name(), sent.message_id), (header_among(&self.event_type), sent.event_type)];
         let named = named.into_iter().filter_map(|(name, text)| Some((name?, HeaderValue::try_from(text).ok()?)));
-        let (mut headers, content) = (named.collect(), Content { public_url: sent.url, target: "", body: sent.body });
+        let (mut headers, content) =
+            (named.collect(), SignedContent { public_url: sent.url, target: "", body: sent.body });
         self.sign(&mut headers, content, &[self.key(secret)?], sent.now_s).map_err(|_| "can't sign this message")?;
         Ok(headers)
     }
@@ -64,7 +65,7 @@ fn header_among(templates: &[KeyTemplate]) -> Option<HeaderName> {
 
 /// Returns a header name in the case that a user-defined scheme gives it, or else in Title-Case. Some receivers look it
 /// up case-sensitively, as the previous sender wrote it.
-pub fn spelled(name: &HeaderName, signed_by: &SignedBy) -> String {
+pub fn cased_header_name(name: &HeaderName, signed_by: &SignedBy) -> String {
     let as_written = |json: &str| {
         let lower = json.to_ascii_lowercase();
         let at = lower.find(&format!("\"{name}\"")).or_else(|| lower.find(&format!(".{name}}}")))? + 1;

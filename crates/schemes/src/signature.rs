@@ -7,7 +7,7 @@ use ring::{digest, hmac};
 use subtle::ConstantTimeEq;
 use url::{Position, Url, form_urlencoded};
 
-use super::scheme::{Scheme, Signed};
+use super::scheme::{SignedPart, SigningScheme};
 
 /// The most fields in a signed form. It is bounded because they have to be sorted before the signature can be checked.
 const FORM_FIELDS_MAX: usize = 1_000;
@@ -16,7 +16,7 @@ pub const BODY_HASH: &str = "bodySHA256";
 
 /// The reason why a webhook failed verification. Each text is a sentence for the gate's owner.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Wrong {
+pub enum VerifyError {
     Header(String),
     Secret(String),
     Time(String),
@@ -24,7 +24,7 @@ pub enum Wrong {
 
 /// The signatures, timestamp and id in a request's headers, before they are verified.
 #[derive(Debug)]
-pub struct Claimed<'h> {
+pub struct SignatureHeaders<'h> {
     signatures: Vec<Vec<u8>>,
     timestamp: Option<(&'h str, u64)>,
     pub id: Option<&'h str>,
@@ -32,7 +32,7 @@ pub struct Claimed<'h> {
 
 /// The parts of a request that a signature covers, besides headers.
 #[derive(Clone, Copy)]
-pub struct Content<'c> {
+pub struct SignedContent<'c> {
     /// The URL prefix that the provider calls. Empty if the scheme doesn't sign the URL.
     pub public_url: &'c str,
     /// The path with its query.
@@ -40,67 +40,69 @@ pub struct Content<'c> {
     pub body: &'c [u8],
 }
 
-impl Scheme {
+impl SigningScheme {
     /// Parses the signature headers, which needs neither the body nor a secret.
-    pub fn claimed<'h>(&self, headers: &'h HeaderMap) -> Result<Claimed<'h>, Wrong> {
-        let (name, value) = first(headers, &self.signature_header)?;
+    pub fn claimed<'h>(&self, headers: &'h HeaderMap) -> Result<SignatureHeaders<'h>, VerifyError> {
+        let (name, value) = first_header(headers, &self.signature_header)?;
         let entries = || value.split(|it| Some(it) == self.separator).map(str::trim);
         let signatures =
             entries().filter_map(|entry| self.encoding.decode(entry.strip_prefix(&self.signature_prefix)?));
         let signatures: Vec<_> = signatures.collect();
         if signatures.is_empty() {
-            return Err(Wrong::Header(format!("the header {name} has no signature in the provider's form")));
+            return Err(VerifyError::Header(format!("the header {name} has no signature in the provider's form")));
         }
         let timestamp = match &self.timestamp_prefix {
             Some(prefix) => Some(entries().find_map(|entry| entry.strip_prefix(prefix)).unwrap_or_default()),
-            None => agreed(headers, &self.timestamp_header)?,
+            None => consistent_header(headers, &self.timestamp_header)?,
         };
-        let unreadable = |what| Wrong::Header(format!("the timestamp is missing, or is no {what}"));
+        let unreadable = |what| VerifyError::Header(format!("the timestamp is missing, or is no {what}"));
         let read = |text| Ok((text, self.timestamp_format().read(text).map_err(unreadable)?));
         let timestamp = timestamp.map(read).transpose()?;
-        Ok(Claimed { signatures, timestamp, id: agreed(headers, &self.id_header)? })
+        Ok(SignatureHeaders { signatures, timestamp, id: consistent_header(headers, &self.id_header)? })
     }
 
     /// Verifies the request, and returns the indexes of the matching keys in the order of the signatures. The timestamp
     /// is checked last, so a timestamp error means that the secret is correct.
     pub fn verify(
         &self,
-        claimed: &Claimed<'_>,
-        content: Content<'_>,
+        claimed: &SignatureHeaders<'_>,
+        content: SignedContent<'_>,
         keys: &[hmac::Key],
         now_s: u64,
-    ) -> Result<Vec<usize>, Wrong> {
+    ) -> Result<Vec<usize>, VerifyError> {
         let form = self.form(content)?;
         let (timestamp, id) = (claimed.timestamp.unwrap_or_default().0, claimed.id.unwrap_or_default());
         let other_url = with_other_port(content.public_url);
-        let mut fitting = Vec::new();
+        let mut matching = Vec::new();
         for public_url in [content.public_url].into_iter().chain(other_url.as_deref()) {
             for (number, key) in keys.iter().enumerate() {
-                let expected = self.tag(key, Content { public_url, ..content }, (timestamp, id, &form));
+                let expected = self.tag(key, SignedContent { public_url, ..content }, (timestamp, id, &form));
                 let position =
                     claimed.signatures.iter().position(|signature| signature.ct_eq(expected.as_ref()).into());
-                fitting.extend(position.map(|position| (position, number)));
+                matching.extend(position.map(|position| (position, number)));
             }
         }
-        fitting.sort_unstable();
-        if fitting.is_empty() {
+        matching.sort_unstable();
+        if matching.is_empty() {
             let other_cause =
-                if self.signs(&Signed::Url) { "public_url is wrong" } else { "a proxy has changed the body" };
-            return Err(Wrong::Secret(format!("the signature fits none of the route's secrets, or {other_cause}")));
+                if self.signs(&SignedPart::Url) { "public_url is wrong" } else { "a proxy has changed the body" };
+            return Err(VerifyError::Secret(format!(
+                "the signature fits none of the route's secrets, or {other_cause}"
+            )));
         }
         match claimed.timestamp {
-            Some((_, at_s)) if at_s.abs_diff(now_s) > self.tolerance_s() => Err(Wrong::Time(format!(
+            Some((_, at_s)) if at_s.abs_diff(now_s) > self.tolerance_s() => Err(VerifyError::Time(format!(
                 "the signature is right, but its time is {} s {} this node's clock; {} s are allowed",
                 at_s.abs_diff(now_s),
                 if at_s < now_s { "behind" } else { "ahead of" },
                 self.tolerance_s()
             ))),
-            _ => Ok(fitting.into_iter().map(|(_, number)| number).collect()),
+            _ => Ok(matching.into_iter().map(|(_, number)| number).collect()),
         }
     }
 
     /// Empties the headers that [`Self::sign`] fills, so that no signature is stored.
-    pub fn unsign(&self, headers: &mut HeaderMap) {
+    pub fn clear_signature(&self, headers: &mut HeaderMap) {
         for name in self.signature_header.iter().chain(&self.timestamp_header) {
             if headers.contains_key(name) {
                 headers.insert(name, HeaderValue::from_static(""));
@@ -113,12 +115,12 @@ impl Scheme {
     pub fn sign(
         &self,
         headers: &mut HeaderMap,
-        content: Content<'_>,
+        content: SignedContent<'_>,
         keys: &[hmac::Key],
         now_s: u64,
-    ) -> Result<(), Wrong> {
+    ) -> Result<(), VerifyError> {
         let (timestamp, form) = (self.timestamp_format().write(now_s), self.form(content)?);
-        let id = agreed(headers, &self.id_header)?.unwrap_or_default();
+        let id = consistent_header(headers, &self.id_header)?.unwrap_or_default();
         let signatures = keys.iter().take(if self.separator.is_some() { keys.len() } else { 1 }).map(|key| {
             let signature = self.encoding.encode(self.tag(key, content, (&timestamp, id, &form)).as_ref());
             format!("{}{signature}", self.signature_prefix)
@@ -136,22 +138,22 @@ impl Scheme {
         Ok(())
     }
 
-    fn tag(&self, key: &hmac::Key, content: Content<'_>, (timestamp, id, form): (&str, &str, &str)) -> hmac::Tag {
+    fn tag(&self, key: &hmac::Key, content: SignedContent<'_>, (timestamp, id, form): (&str, &str, &str)) -> hmac::Tag {
         let mut context = hmac::Context::with_key(key);
         for part in &self.signed {
             match part {
-                Signed::Text(text) => context.update(text.as_bytes()),
-                Signed::Body => context.update(content.body),
-                Signed::Timestamp => context.update(timestamp.as_bytes()),
-                Signed::Id => context.update(id.as_bytes()),
-                Signed::Url => context.update(self.url(content).as_bytes()),
-                Signed::Form => context.update(form.as_bytes()),
+                SignedPart::Text(text) => context.update(text.as_bytes()),
+                SignedPart::Body => context.update(content.body),
+                SignedPart::Timestamp => context.update(timestamp.as_bytes()),
+                SignedPart::Id => context.update(id.as_bytes()),
+                SignedPart::Url => context.update(self.url(content).as_bytes()),
+                SignedPart::Form => context.update(form.as_bytes()),
             }
         }
         context.sign()
     }
 
-    fn url(&self, content: Content<'_>) -> String {
+    fn url(&self, content: SignedContent<'_>) -> String {
         self.as_signed([content.public_url, content.target].concat())
     }
 
@@ -163,19 +165,19 @@ impl Scheme {
 
     /// Returns the names and values of a form's fields, sorted and concatenated. For any other body, it checks the hash
     /// in the signed URL instead and returns an empty string.
-    fn form(&self, Content { target, body, .. }: Content<'_>) -> Result<String, Wrong> {
-        if !self.signs(&Signed::Form) {
+    fn form(&self, SignedContent { target, body, .. }: SignedContent<'_>) -> Result<String, VerifyError> {
+        if !self.signs(&SignedPart::Form) {
             return Ok(String::new());
         }
         let query = target.split_once('?').unwrap_or_default().1;
         if let Some((_, hash)) = form_urlencoded::parse(query.as_bytes()).find(|(name, _)| name == BODY_HASH) {
             return match hash == hex::encode(digest::digest(&digest::SHA256, body)) {
                 true => Ok(String::new()),
-                false => Err(Wrong::Secret("the body doesn't have the hash in bodySHA256".to_owned())),
+                false => Err(VerifyError::Secret("the body doesn't have the hash in bodySHA256".to_owned())),
             };
         }
         if form_urlencoded::parse(body).nth(FORM_FIELDS_MAX).is_some() {
-            return Err(Wrong::Secret(format!("a signed form may have at most {FORM_FIELDS_MAX} fields")));
+            return Err(VerifyError::Secret(format!("a signed form may have at most {FORM_FIELDS_MAX} fields")));
         }
         let fields: BTreeSet<(Cow<'_, str>, Cow<'_, str>)> = form_urlencoded::parse(body).collect();
         Ok(fields.into_iter().flat_map(|(name, value)| [name, value]).collect())
@@ -191,27 +193,30 @@ fn with_other_port(public_url: &str) -> Option<String> {
 }
 
 /// Returns the first of these headers that the request has.
-fn first<'n, 'h>(headers: &'h HeaderMap, names: &'n [HeaderName]) -> Result<(&'n HeaderName, &'h str), Wrong> {
+fn first_header<'n, 'h>(
+    headers: &'h HeaderMap,
+    names: &'n [HeaderName],
+) -> Result<(&'n HeaderName, &'h str), VerifyError> {
     let Some((name, value)) = names.iter().find_map(|name| Some((name, headers.get(name)?))) else {
         let names: Vec<&str> = names.iter().map(HeaderName::as_str).collect();
-        return Err(Wrong::Header(format!("the header {} is missing", names.join(" or "))));
+        return Err(VerifyError::Header(format!("the header {} is missing", names.join(" or "))));
     };
     let text = value.to_str().ok().filter(|text| !text.is_empty());
-    Ok((name, text.ok_or_else(|| Wrong::Header(format!("the header {name} is empty, or is not ASCII")))?))
+    Ok((name, text.ok_or_else(|| VerifyError::Header(format!("the header {name} is empty, or is not ASCII")))?))
 }
 
 /// Returns the single value of these headers, or `None` if `names` is empty. They must all agree, because the upstream
 /// may read any of them.
-fn agreed<'h>(headers: &'h HeaderMap, names: &[HeaderName]) -> Result<Option<&'h str>, Wrong> {
+fn consistent_header<'h>(headers: &'h HeaderMap, names: &[HeaderName]) -> Result<Option<&'h str>, VerifyError> {
     if names.is_empty() {
         return Ok(None);
     }
-    let (name, value) = first(headers, names)?;
+    let (name, value) = first_header(headers, names)?;
     match names.iter().flat_map(|name| headers.get_all(name)).all(|other| other == value) {
         true => Ok(Some(value)),
-        false => {
-            Err(Wrong::Header(format!("the header {name} comes twice, or under two names, with different values")))
-        }
+        false => Err(VerifyError::Header(format!(
+            "the header {name} comes twice, or under two names, with different values"
+        ))),
     }
 }
 

@@ -6,52 +6,56 @@ use memchr::memmem;
 use percent_encoding::percent_decode_str;
 use serde::{Deserialize, Deserializer, de::Error as _};
 
-use super::{scheme::Encoding, signature::Wrong};
+use super::{scheme::Encoding, signature::VerifyError};
 
 /// The location of the secret token in a request.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Token {
+pub enum TokenLocation {
     Header(#[serde(deserialize_with = "header")] HeaderName),
     Query(#[serde(deserialize_with = "parameter")] String),
     /// HTTP Basic authentication. The secret is `user:password`.
     Basic,
 }
 
-impl Token {
+impl TokenLocation {
     /// Checks that the secret can be sent in this location. The error completes "the secret …".
     pub fn check(&self, secret: &[u8]) -> Result<(), &'static str> {
         match self {
             // Such a secret has only one URL encoding, so the URL can be rebuilt exactly as the provider may have
             // signed it.
-            Token::Query(_) if !is_unreserved(secret) => {
+            TokenLocation::Query(_) if !is_unreserved(secret) => {
                 Err("is part of a URL, so it may only have letters, digits and -._~")
             }
-            Token::Basic if !secret.contains(&b':') => Err("must be a user and a password, like postmark:8Jq2x"),
+            TokenLocation::Basic if !secret.contains(&b':') => {
+                Err("must be a user and a password, like postmark:8Jq2x")
+            }
             _ => Ok(()),
         }
     }
 
     /// Returns the token of a request.
-    pub fn read(&self, headers: &HeaderMap, target: &str) -> Result<Vec<u8>, Wrong> {
+    pub fn read(&self, headers: &HeaderMap, target: &str) -> Result<Vec<u8>, VerifyError> {
         let (found, place) = match self {
-            Token::Header(name) => (headers.get(name).map(|it| it.as_bytes().to_vec()), format!("the header {name}")),
-            Token::Query(name) => {
+            TokenLocation::Header(name) => {
+                (headers.get(name).map(|it| it.as_bytes().to_vec()), format!("the header {name}"))
+            }
+            TokenLocation::Query(name) => {
                 let value = pairs(target).find_map(|pair| value_of(pair, name));
                 (value.map(|it| percent_decode_str(it).collect()), format!("{name} in the query"))
             }
-            Token::Basic => {
+            TokenLocation::Basic => {
                 let parts = headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok()?.split_once(' '));
                 let basic = parts.filter(|(kind, _)| kind.eq_ignore_ascii_case("basic"));
                 (basic.and_then(|(_, text)| Encoding::Base64.decode(text.trim())), "Authorization: Basic".to_owned())
             }
         };
-        found.ok_or_else(|| Wrong::Header(format!("{place} is missing")))
+        found.ok_or_else(|| VerifyError::Header(format!("{place} is missing")))
     }
 
     /// Blanks the token in the request's headers or query.
     pub fn remove(&self, headers: &mut HeaderMap, target: &mut String) {
-        if let Token::Query(name) = self {
+        if let TokenLocation::Query(name) = self {
             // Proxies repeat the URL in headers such as X-Original-Uri.
             for pair in pairs(target).filter(|pair| value_of(pair, name).is_some()) {
                 let copies =
@@ -65,11 +69,11 @@ impl Token {
     pub fn write(&self, headers: &mut HeaderMap, target: &mut String, secret: &[u8]) {
         let value = |bytes: &[u8]| HeaderValue::from_bytes(bytes).expect("a secret has no control characters");
         match self {
-            Token::Header(name) => drop(headers.insert(name, value(secret))),
-            Token::Basic => {
+            TokenLocation::Header(name) => drop(headers.insert(name, value(secret))),
+            TokenLocation::Basic => {
                 headers.insert(AUTHORIZATION, value(format!("Basic {}", Encoding::Base64.encode(secret)).as_bytes()));
             }
-            Token::Query(name) => {
+            TokenLocation::Query(name) => {
                 let own = format!("{name}={}", String::from_utf8_lossy(secret));
                 let mut all: Vec<&str> =
                     pairs(target).map(|pair| if value_of(pair, name).is_some() { &own } else { pair }).collect();
@@ -85,7 +89,7 @@ impl Token {
 }
 
 /// Masks a token in an upstream's response body, because error pages echo URLs and headers, and responses are stored.
-pub fn hide(response: &mut [u8], secret: &[u8]) {
+pub fn mask_token(response: &mut [u8], secret: &[u8]) {
     for spelling in [secret, Encoding::Base64.encode(secret).as_bytes()] {
         for at in memmem::find_iter(response, spelling).collect::<Vec<_>>() {
             response[at..at + spelling.len()].fill(b'*');

@@ -10,7 +10,7 @@ use onceward_http::{
     json::{Field, RawObject, Validator, object},
     problem::{Problem, RequestPart},
 };
-use onceward_schemes::scheme::Scheme;
+use onceward_schemes::scheme::SigningScheme;
 use serde::Serialize;
 use serde_json::Value;
 use utoipa::ToSchema;
@@ -74,10 +74,10 @@ fn path(signed_by: &SignedBy) -> String {
     format!("{FIELD}.{}", if matches!(signed_by, SignedBy::Provider(_)) { "provider" } else { "scheme" })
 }
 
-fn validated_scheme(signed_by: &SignedBy) -> Result<Scheme, String> {
-    let scheme = Scheme::of(signed_by)?.into_owned();
+fn validated_scheme(signed_by: &SignedBy) -> Result<SigningScheme, String> {
+    let scheme = SigningScheme::of(signed_by)?.into_owned();
     scheme.check_for_sending(signed_by)?;
-    let names = Vec::from_iter(scheme.sent_names());
+    let names = Vec::from_iter(scheme.delivery_header_names());
     for (at, name) in names.iter().enumerate() {
         if check_header_name(name.as_str()).is_err() || name == "authorization" || name == "traceparent" {
             return Err(reserved_header_error(name.as_str()));
@@ -99,12 +99,12 @@ pub(super) fn prepare(app: &App, owner: &AppRef, signature: Option<&mut SecondSi
     if *owner == AppRef::Operational {
         return Err(unprocessable(RequestPart::Body, FIELD, "is only for the endpoints of applications"));
     }
-    let scheme = Scheme::of(signed_by).map_err(Problem::invalid)?;
+    let scheme = SigningScheme::of(signed_by).map_err(Problem::invalid)?;
     let is_standard = |name: &str| {
         let split = name.rsplit_once('-').filter(|(_, last)| ["id", "timestamp", "signature"].contains(last));
         split.is_some_and(|(prefix, _)| app.webhooks.header_prefixes.0.iter().any(|own| own == prefix))
     };
-    if let Some(name) = scheme.sent_names().find(|name| is_standard(name.as_str())) {
+    if let Some(name) = scheme.delivery_header_names().find(|name| is_standard(name.as_str())) {
         return Err(unprocessable(RequestPart::Body, &path(signed_by), reserved_header_error(name.as_str())));
     }
     if let Some(SealedSecret::Clear(clear)) = secret {

@@ -5,9 +5,10 @@ use super::*;
 const SECRET: &[u8] = b"whsec_dGVzdHNlY3JldHRlc3RzZWNyZXR0ZXN0";
 const OTHER: &[u8] = b"whsec_b3RoZXI=";
 const AT_S: u64 = 1_800_000_000;
-const JSON: Content<'_> = Content { public_url: "", target: "/", body: r#"{"id":"evt_1","n":"é"}"#.as_bytes() };
-const FORM: Content<'_> =
-    Content { public_url: "https://example.com", target: "/sms?a=1", body: b"To=%2B1&Body=hi+%C3%A9" };
+const JSON: SignedContent<'_> =
+    SignedContent { public_url: "", target: "/", body: r#"{"id":"evt_1","n":"é"}"#.as_bytes() };
+const FORM: SignedContent<'_> =
+    SignedContent { public_url: "https://example.com", target: "/sms?a=1", body: b"To=%2B1&Body=hi+%C3%A9" };
 
 /// Test vectors, with signatures that the providers' official SDKs have made.
 const VECTORS: [(&str, &str); 8] = [
@@ -28,8 +29,8 @@ const VECTORS: [(&str, &str); 8] = [
     ("twilio", "x-twilio-signature: th/9+e6toYBppKUXT3SurCbJgqg="),
 ];
 
-fn scheme(provider: &str) -> Cow<'static, Scheme> {
-    Scheme::of(&SignedBy::Provider(provider.to_owned())).unwrap()
+fn scheme(provider: &str) -> Cow<'static, SigningScheme> {
+    SigningScheme::of(&SignedBy::Provider(provider.to_owned())).unwrap()
 }
 
 fn headers(lines: &str) -> HeaderMap {
@@ -40,10 +41,10 @@ fn headers(lines: &str) -> HeaderMap {
 fn verify(
     provider: &str,
     headers: &HeaderMap,
-    content: Content<'_>,
+    content: SignedContent<'_>,
     secrets: &[&[u8]],
     now_s: u64,
-) -> Result<(), Wrong> {
+) -> Result<(), VerifyError> {
     let scheme = scheme(provider);
     let keys: Vec<_> = secrets.iter().map(|secret| scheme.key(secret).unwrap()).collect();
     scheme.verify(&scheme.claimed(headers)?, content, &keys, now_s).map(drop)
@@ -54,21 +55,27 @@ fn each_preset_verifies_and_makes_the_signature_of_its_sdk() {
     for (provider, lines) in VECTORS {
         let (given, content) = (headers(lines), if provider == "twilio" { FORM } else { JSON });
         assert_eq!(verify(provider, &given, content, &[OTHER, SECRET], AT_S + 300), Ok(()), "{provider}");
-        let changed = Content { body: &content.body[1..], ..content };
+        let changed = SignedContent { body: &content.body[1..], ..content };
         for (content, secret) in [(content, OTHER), (changed, SECRET)] {
-            assert!(matches!(verify(provider, &given, content, &[secret], 0), Err(Wrong::Secret(_))), "{provider}");
+            assert!(
+                matches!(verify(provider, &given, content, &[secret], 0), Err(VerifyError::Secret(_))),
+                "{provider}"
+            );
         }
         for now_s in [AT_S - 301, AT_S + 301] {
-            let is_late = matches!(verify(provider, &given, content, &[SECRET], now_s), Err(Wrong::Time(_)));
+            let is_late = matches!(verify(provider, &given, content, &[SECRET], now_s), Err(VerifyError::Time(_)));
             assert_eq!(is_late, lines.contains("1800000000"), "{provider}");
         }
         for name in given.keys() {
             let mut lacking = given.clone();
             lacking.remove(name);
-            assert!(matches!(verify(provider, &lacking, content, &[SECRET], AT_S), Err(Wrong::Header(_))), "{name}");
+            assert!(
+                matches!(verify(provider, &lacking, content, &[SECRET], AT_S), Err(VerifyError::Header(_))),
+                "{name}"
+            );
         }
         let (scheme, mut again) = (scheme(provider), given.clone());
-        scheme.unsign(&mut again);
+        scheme.clear_signature(&mut again);
         assert!(again.iter().all(|(name, value)| value.is_empty() || name == "svix-id"));
         scheme.sign(&mut again, content, &[scheme.key(SECRET).unwrap()], AT_S).unwrap();
         assert_eq!(again, given);
@@ -83,7 +90,7 @@ fn a_list_has_a_signature_for_each_secret_under_each_name_that_the_provider_has_
     assert_eq!(signed["webhook-signature"], signed["svix-signature"]);
     assert_eq!([SECRET, OTHER].map(|secret| verify("svix", &signed, JSON, &[secret], AT_S)), [Ok(()), Ok(())]);
     signed.insert("svix-id", "b".parse().unwrap());
-    assert!(matches!(verify("svix", &signed, JSON, &[SECRET], AT_S), Err(Wrong::Header(_))));
+    assert!(matches!(verify("svix", &signed, JSON, &[SECRET], AT_S), Err(VerifyError::Header(_))));
 }
 
 #[test]
@@ -95,16 +102,16 @@ fn twilio_signs_the_url_with_or_without_its_port_and_other_bodies_by_their_hash(
         headers
     };
     for (public_url, is_same) in [("https://example.com:443", true), ("https://example.org", false)] {
-        let other = Content { public_url, ..FORM };
+        let other = SignedContent { public_url, ..FORM };
         assert_eq!(verify("twilio", &sign(other), FORM, &[SECRET], AT_S).is_ok(), is_same);
         assert_eq!(verify("twilio", &sign(FORM), other, &[SECRET], AT_S).is_ok(), is_same);
     }
     let target = format!("/sms?bodySHA256={}", hex::encode(digest::digest(&digest::SHA256, JSON.body)));
-    let json = Content { target: &target, body: JSON.body, ..FORM };
+    let json = SignedContent { target: &target, body: JSON.body, ..FORM };
     assert_eq!(verify("twilio", &sign(json), json, &[SECRET], AT_S), Ok(()));
     assert!(matches!(
-        verify("twilio", &sign(json), Content { body: b"{}", ..json }, &[SECRET], AT_S),
-        Err(Wrong::Secret(_))
+        verify("twilio", &sign(json), SignedContent { body: b"{}", ..json }, &[SECRET], AT_S),
+        Err(VerifyError::Secret(_))
     ));
 }
 
@@ -114,11 +121,11 @@ fn a_scheme_is_accepted_only_if_it_verifies_its_own_signatures() {
     let stamped = |header: &str| of(&format!(r#""signed": "{{timestamp}}{{body}}", "timestamp_header": "{header}""#));
     let listed = |prefix: &str| of(&format!(r#""separator": ",", "signature_prefix": "{prefix}""#));
     for signed_by in [stamped("x-time"), listed("v1=")] {
-        let (scheme, mut headers) = (Scheme::of(&signed_by).unwrap(), headers("x-sig: v1=00"));
+        let (scheme, mut headers) = (SigningScheme::of(&signed_by).unwrap(), headers("x-sig: v1=00"));
         let keys = [scheme.key(SECRET).unwrap()];
         scheme.sign(&mut headers, JSON, &keys, AT_S).unwrap();
         assert_eq!(scheme.verify(&scheme.claimed(&headers).unwrap(), JSON, &keys, AT_S), Ok(vec![0]));
     }
-    assert!(Scheme::of(&stamped("X-Sig")).unwrap_err().contains("different headers"));
-    assert!(Scheme::of(&listed("v1,")).unwrap_err().contains("separator in a prefix"));
+    assert!(SigningScheme::of(&stamped("X-Sig")).unwrap_err().contains("different headers"));
+    assert!(SigningScheme::of(&listed("v1,")).unwrap_err().contains("separator in a prefix"));
 }

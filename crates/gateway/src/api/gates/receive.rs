@@ -13,8 +13,8 @@ use onceward_core::{
 use onceward_dispatch::Vault;
 use onceward_http::json::{BoundedList, Field, Object, RawObject, object};
 use onceward_schemes::{
-    scheme::{Handshake, Scheme, Signed},
-    token::Token,
+    scheme::{Handshake, SignedPart, SigningScheme},
+    token::TokenLocation,
 };
 use ring::digest;
 use serde::Serialize;
@@ -192,7 +192,7 @@ pub(super) fn orphaned_inbox_warnings(before: &GateSpec, after: &GateSpec) -> Ve
 fn is_token(gate: Option<&GateSpec>, secret: &SealedSecret) -> bool {
     let mut routes =
         gate.into_iter().flat_map(GateSpec::receiving_routes).filter(|(_, spec)| spec.secrets.contains(secret));
-    routes.any(|(_, spec)| Scheme::of(&spec.signed_by).is_ok_and(|scheme| scheme.token.is_some()))
+    routes.any(|(_, spec)| SigningScheme::of(&spec.signed_by).is_ok_and(|scheme| scheme.token.is_some()))
 }
 
 impl GateParser<'_> {
@@ -218,8 +218,8 @@ impl GateParser<'_> {
                 return None;
             }
         };
-        let scheme = self.read(&path(field), Scheme::of(&signed_by))?;
-        if matches!(&scheme.token, Some(Token::Header(name)) if !passes_unchanged(name)) {
+        let scheme = self.read(&path(field), SigningScheme::of(&signed_by))?;
+        if matches!(&scheme.token, Some(TokenLocation::Header(name)) if !passes_unchanged(name)) {
             self.validator.reject(path(field), "can't have its token in a header that the gate removes or changes");
         }
         let secrets = self.texts(body.secrets, &path("secrets"), "a list of 1 to 8 secrets");
@@ -232,7 +232,7 @@ impl GateParser<'_> {
             self.required_if(is_of_meta, body.verify_token, &path("verify_token"), "the token for Meta's handshake");
         let verify_token = verify_token.and_then(|text| self.secret(&path("verify_token"), &text, None));
         let what = "the start of the URL that the provider signs, like \"https://api.example.com\"";
-        let public_url = self.required_if(scheme.signs(&Signed::Url), body.public_url, &path("public_url"), what);
+        let public_url = self.required_if(scheme.signs(&SignedPart::Url), body.public_url, &path("public_url"), what);
         let public_url = public_url.and_then(|text| self.read(&path("public_url"), public_url_prefix(&text, pattern)));
         let mut number = |field: Field<u64>, name: &str, max: u64| match field {
             Field::Absent | Field::Null => None,
@@ -275,7 +275,7 @@ impl GateParser<'_> {
     }
 
     /// Encrypts a new secret, or looks up the stored one for a mask. Error messages never contain the secret.
-    pub(super) fn secret(&mut self, at: &str, text: &str, key_of: Option<&Scheme>) -> Option<SealedSecret> {
+    pub(super) fn secret(&mut self, at: &str, text: &str, key_of: Option<&SigningScheme>) -> Option<SealedSecret> {
         // A secret that was read from a file may have a byte order mark and a line end.
         let text = text.trim_start_matches('\u{feff}').trim();
         let SecretContext { vault, stored, masks, .. } = self.secrets;

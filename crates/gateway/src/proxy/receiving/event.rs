@@ -36,7 +36,7 @@ impl IncomingWebhook<'_> {
         let mut target = target.to_owned();
         match &scheme.token {
             Some(token) => token.remove(&mut headers, &mut target),
-            None => scheme.unsign(&mut headers),
+            None => scheme.clear_signature(&mut headers),
         }
         let is_kept = |name: &HeaderName| {
             ![header::CONNECTION, header::CONTENT_LENGTH, header::TE, header::UPGRADE].contains(name)

@@ -5,7 +5,7 @@ use onceward_core::{
     gates::{KeyTemplate, RouteSpec, SignedBy},
     webhooks::{Name, ReceivedRequest},
 };
-use onceward_schemes::scheme::Scheme;
+use onceward_schemes::scheme::SigningScheme;
 
 use super::inboxes::default_inbox_name;
 use super::{IncomingWebhook, signer::SecretFingerprints, subscriber::hash};
@@ -15,7 +15,7 @@ impl IncomingWebhook<'_> {
     /// and have stored.
     pub(super) fn digest_of_format5(
         &self,
-        scheme: &Scheme,
+        scheme: &SigningScheme,
         (id, event_type): (&Name, &Option<String>),
         request: &ReceivedRequest,
         fill: impl Fn(&KeyTemplate) -> Option<String>,

@@ -16,8 +16,8 @@ use onceward_core::{
 };
 use onceward_dispatch::{ForwardError, InboxEvent, InboxForwarder, InboxLimits};
 use onceward_schemes::{
-    signature::{Content, Wrong},
-    token::hide,
+    signature::{SignedContent, VerifyError},
+    token::mask_token,
 };
 use tokio::time::timeout;
 
@@ -83,9 +83,9 @@ async fn forward(gateway: &Gateway, inbox: &Inbox, event: InboxEvent) -> Result<
             Some((location, secret)) => location.write(&mut headers, &mut target, secret),
             None => {
                 let content =
-                    Content { public_url: spec.public_url.as_deref().unwrap_or_default(), target: &target, body };
+                    SignedContent { public_url: spec.public_url.as_deref().unwrap_or_default(), target: &target, body };
                 signer.scheme.sign(&mut headers, content, &keys, event.timestamp_s).map_err(
-                    |(Wrong::Header(why) | Wrong::Secret(why) | Wrong::Time(why))| {
+                    |(VerifyError::Header(why) | VerifyError::Secret(why) | VerifyError::Time(why))| {
                         format!("the route's scheme can't sign it: {why}")
                     },
                 )?;
@@ -100,7 +100,7 @@ async fn forward(gateway: &Gateway, inbox: &Inbox, event: InboxEvent) -> Result<
         response = call(gateway, gate, route, signed(other).map_err(ForwardError::unsent)?).await?;
     }
     if let Some((_, secret)) = token {
-        hide(response.body_mut(), secret);
+        mask_token(response.body_mut(), secret);
     }
     Ok(response.map(BytesMut::freeze))
 }

@@ -2,7 +2,7 @@
 
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
 use onceward_core::gates::SignedBy;
-use onceward_schemes::{scheme::Scheme, signature::Content};
+use onceward_schemes::{scheme::SigningScheme, signature::SignedContent};
 
 use super::handshake;
 
@@ -13,7 +13,7 @@ const NOW_S: u64 = 1_800_000_000;
 /// Parses a request as a route does, signs it again, and asserts that the scheme verifies its own signature. Returns
 /// whether it could sign.
 pub fn receive(signed_by: &SignedBy, target: &str, headers: &[(&str, &str)], body: &[u8]) -> bool {
-    let scheme = Scheme::of(signed_by).expect("a gate that was accepted has a scheme");
+    let scheme = SigningScheme::of(signed_by).expect("a gate that was accepted has a scheme");
     let header = |(name, value): &(&str, &str)| {
         HeaderName::try_from(*name).ok().zip(HeaderValue::from_bytes(value.as_bytes()).ok())
     };
@@ -26,10 +26,10 @@ pub fn receive(signed_by: &SignedBy, target: &str, headers: &[(&str, &str)], bod
         return true;
     }
     let keys = [scheme.key(SECRET).expect("every scheme takes it")];
-    let content = Content { public_url: "https://example.com", target, body };
+    let content = SignedContent { public_url: "https://example.com", target, body };
     let verify = |headers: &HeaderMap| scheme.verify(&scheme.claimed(headers)?, content, &keys, NOW_S);
     let _ = (verify(&headers), handshake::slack_challenge(body), handshake::meta_challenge(target, b"token"));
-    scheme.unsign(&mut headers);
+    scheme.clear_signature(&mut headers);
     let is_signed = scheme.sign(&mut headers, content, &keys, NOW_S).is_ok();
     assert!(!is_signed || verify(&headers).is_ok(), "{headers:?}");
     is_signed

@@ -2,7 +2,7 @@
 //! responds itself, and stores nothing.
 
 use onceward_core::gates::{form_value, json_value};
-use onceward_schemes::signature::Wrong;
+use onceward_schemes::signature::VerifyError;
 use subtle::ConstantTimeEq;
 
 /// Returns the challenge to echo if this verified body is a Slack handshake.
@@ -18,7 +18,7 @@ pub(super) fn is_ssl_check(body: &[u8]) -> bool {
 }
 
 /// Returns the challenge in the query of Meta's GET request, if its `hub.verify_token` equals `token`.
-pub(super) fn meta_challenge(query: &str, token: &[u8]) -> Result<String, Wrong> {
+pub(super) fn meta_challenge(query: &str, token: &[u8]) -> Result<String, VerifyError> {
     let [mode, given, challenge] =
         ["hub.mode", "hub.verify_token", "hub.challenge"].map(|name| form_value(query, name).ok().flatten());
     match (mode.as_deref(), given, challenge) {
@@ -26,8 +26,10 @@ pub(super) fn meta_challenge(query: &str, token: &[u8]) -> Result<String, Wrong>
             Ok(challenge.into_owned())
         }
         (Some("subscribe"), Some(_), Some(_)) => {
-            Err(Wrong::Secret("hub.verify_token is not the route's verify_token".to_owned()))
+            Err(VerifyError::Secret("hub.verify_token is not the route's verify_token".to_owned()))
         }
-        _ => Err(Wrong::Header("a GET must have hub.mode=subscribe, hub.verify_token and hub.challenge".to_owned())),
+        _ => Err(VerifyError::Header(
+            "a GET must have hub.mode=subscribe, hub.verify_token and hub.challenge".to_owned(),
+        )),
     }
 }

@@ -38,9 +38,9 @@ use onceward_http::{
     problem::{Code, Problem},
 };
 use onceward_schemes::{
-    scheme::{Handshake, Scheme, Signed},
-    signature::{Claimed, Content, Wrong},
-    token::Token,
+    scheme::{Handshake, SignedPart, SigningScheme},
+    signature::{SignatureHeaders, SignedContent, VerifyError},
+    token::TokenLocation,
 };
 use onceward_shard::WebhookCall;
 use signer::RouteSigner;
@@ -77,7 +77,7 @@ pub(super) enum WebhookHandling {
 enum WebhookCredentials<'h> {
     /// A plain token that matches the route's secret with this index.
     Token(usize),
-    Signature(Claimed<'h>),
+    Signature(SignatureHeaders<'h>),
 }
 
 enum AcceptedWebhook {
@@ -92,12 +92,12 @@ enum AcceptedWebhook {
 
 struct WebhookRejection(RejectionCause, Problem);
 
-impl From<Wrong> for WebhookRejection {
-    fn from(wrong: Wrong) -> WebhookRejection {
+impl From<VerifyError> for WebhookRejection {
+    fn from(wrong: VerifyError) -> WebhookRejection {
         let (cause, detail) = match wrong {
-            Wrong::Header(detail) => (RejectionCause::Header, detail),
-            Wrong::Secret(detail) => (RejectionCause::Secret, detail),
-            Wrong::Time(detail) => (RejectionCause::Time, detail),
+            VerifyError::Header(detail) => (RejectionCause::Header, detail),
+            VerifyError::Secret(detail) => (RejectionCause::Secret, detail),
+            VerifyError::Time(detail) => (RejectionCause::Time, detail),
         };
         WebhookRejection(cause, Problem::new(Code::Unauthorized, detail))
     }
@@ -128,13 +128,13 @@ impl IncomingWebhook<'_> {
             Ok(signer) => self.verify_and_store(signer, &inbox, &local, headers, body).await,
             Err(why) => Err(cannot_verify_error(&inbox, why).into()),
         };
-        let scheme_has = |has: fn(&Scheme) -> bool| signer.as_ref().is_ok_and(|signer| has(&signer.scheme));
+        let scheme_has = |has: fn(&SigningScheme) -> bool| signer.as_ref().is_ok_and(|signer| has(&signer.scheme));
         let count = |outcome| gateway.api.frontend.metrics.received(inbox.as_str(), outcome);
         WebhookHandling::Responded(match taken {
             Ok(AcceptedWebhook::Event { message, is_duplicate }) => {
                 count(if is_duplicate { "duplicate" } else { "stored" });
                 let headers = [(MESSAGE_ID, message.to_string()), (DUPLICATE, is_duplicate.to_string())];
-                match scheme_has(|scheme| scheme.signs(&Signed::Form)) {
+                match scheme_has(|scheme| scheme.signs(&SignedPart::Form)) {
                     true => (headers, [(header::CONTENT_TYPE, "text/xml")], EMPTY_TWIML).into_response(),
                     false => headers.into_response(),
                 }
@@ -154,7 +154,8 @@ impl IncomingWebhook<'_> {
                 }
                 local.record_rejection(cause, &problem.detail, gateway.api.clock.wall_ms());
                 // Some providers send their credentials only after a `WWW-Authenticate` challenge.
-                let asks = cause == RejectionCause::Header && scheme_has(|scheme| scheme.token == Some(Token::Basic));
+                let asks =
+                    cause == RejectionCause::Header && scheme_has(|scheme| scheme.token == Some(TokenLocation::Basic));
                 let challenge = asks.then_some([(header::WWW_AUTHENTICATE, "Basic realm=\"webhooks\"")]);
                 (challenge, error_response::respond(problem)).into_response()
             }
@@ -204,7 +205,8 @@ impl IncomingWebhook<'_> {
             permit = local.verifying.acquire().await.ok();
             yield_now().await;
         }
-        let content = Content { public_url: self.spec.public_url.as_deref().unwrap_or_default(), target, body: &body };
+        let content =
+            SignedContent { public_url: self.spec.public_url.as_deref().unwrap_or_default(), target, body: &body };
         let now_ms = gateway.api.clock.wall_ms();
         let (verified_by, signed_id) = match proof {
             WebhookCredentials::Token(number) => (vec![number], None),

@@ -9,7 +9,7 @@ use onceward_core::{
     webhooks::{RouteAtArrival, SealedSecret, SecretPurpose},
 };
 use onceward_dispatch::Vault;
-use onceward_schemes::{scheme::Scheme, signature::Wrong};
+use onceward_schemes::{scheme::SigningScheme, signature::VerifyError};
 use onceward_shard::Gates;
 use ring::hmac;
 use subtle::ConstantTimeEq;
@@ -17,7 +17,7 @@ use subtle::ConstantTimeEq;
 /// A route's scheme and decrypted secrets, for verifying and signing webhooks. `secrets` and `keys` have the same
 /// order.
 pub(super) struct RouteSigner<'s> {
-    pub scheme: Cow<'static, Scheme>,
+    pub scheme: Cow<'static, SigningScheme>,
     pub secrets: Vec<Bytes>,
     pub keys: Vec<hmac::Key>,
     pub fingerprints: SecretFingerprints<'s>,
@@ -48,7 +48,8 @@ pub(super) fn hash_secret(gates: &Gates) -> &HashSecret {
 impl<'s> RouteSigner<'s> {
     /// Decrypts the route's secrets and loads its scheme. The error says why this node can't use the route.
     pub(super) fn of(spec: &'s ReceiveSpec, vault: &Vault, gates: &Gates) -> Result<RouteSigner<'s>, String> {
-        let scheme = Scheme::of(&spec.signed_by).map_err(|why| format!("the route's provider or scheme {why}"))?;
+        let scheme =
+            SigningScheme::of(&spec.signed_by).map_err(|why| format!("the route's provider or scheme {why}"))?;
         let secrets = decrypt_secrets(spec, vault)?;
         let keys = secrets.iter().map(|secret| scheme.key(secret)).collect::<Result<_, _>>();
         let keys = keys.map_err(|why| format!("a secret of the route {why}"))?;
@@ -61,9 +62,9 @@ impl<'s> RouteSigner<'s> {
     }
 
     /// Returns the index of the secret that equals `token`.
-    pub(super) fn find_token(&self, token: &[u8]) -> Result<usize, Wrong> {
+    pub(super) fn find_token(&self, token: &[u8]) -> Result<usize, VerifyError> {
         let found = self.secrets.iter().position(|secret| secret.ct_eq(token).into());
-        found.ok_or_else(|| Wrong::Secret("the token is none of the route's secrets".to_owned()))
+        found.ok_or_else(|| VerifyError::Secret("the token is none of the route's secrets".to_owned()))
     }
 }
 

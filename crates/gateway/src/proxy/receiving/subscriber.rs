@@ -12,7 +12,7 @@ use onceward_core::{
     sha256::Sha256,
     webhooks::{InboxSubscriber, Name, ReceivedRequest},
 };
-use onceward_schemes::{scheme::Signed, signature::BODY_HASH};
+use onceward_schemes::{scheme::SignedPart, signature::BODY_HASH};
 use percent_encoding::percent_decode_str;
 use serde::Serialize;
 
@@ -32,7 +32,7 @@ impl IncomingWebhook<'_> {
         let is_known = matches!(self.spec.signed_by, SignedBy::Provider(_)) && scheme.token.is_none();
         let (path, query) = request.path_and_query();
         let host = self.host().filter(|_| !is_known);
-        let query = scheme.as_signed(if is_known && !scheme.signs(&Signed::Url) { "" } else { query }.to_owned());
+        let query = scheme.as_signed(if is_known && !scheme.signs(&SignedPart::Url) { "" } else { query }.to_owned());
         // A signed id identifies the event by itself, and the type may come from an unsigned header.
         let event_type = event_type.as_ref().filter(|_| !is_known || scheme.id_header.is_empty());
 
