@@ -1,6 +1,6 @@
 //! Webhook delivery. The leader of each shard sends signed POST requests to receivers, at least once.
 //!
-//! The crate reaches a shard only through [`ShardFeed`], which provides the applied rows and the endpoints with due
+//! The crate reaches a shard only through [`LocalShardFeed`], which provides the applied rows and the endpoints with due
 //! deliveries, and writes outcomes as commands. Nothing here depends on Raft, RocksDB or Onceward's own HTTP API.
 //!
 //! - [`dispatch`]: starts a node's dispatchers, and restarts them if they crash

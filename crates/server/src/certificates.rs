@@ -22,36 +22,36 @@ use crate::node;
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A group of TLS files that are watched and reloaded together, like a certificate and its key.
-pub struct Watched {
+pub struct WatchedCertificate {
     section: String,
     /// The certificate files, each with the name of its setting within the section.
     certificates: Vec<(&'static str, PathBuf)>,
     key: PathBuf,
     reload: Box<dyn Fn() -> Result<(), String> + Send>,
     /// The contents of the files at the last attempt to read them.
-    seen: Option<Vec<Option<Vec<u8>>>>,
+    last_contents: Option<Vec<Option<Vec<u8>>>>,
 }
 
-impl Watched {
-    pub fn key_pair(pair: Arc<KeyPair>) -> Watched {
+impl WatchedCertificate {
+    pub fn key_pair(pair: Arc<KeyPair>) -> WatchedCertificate {
         let (section, certificates, key) = (pair.section.clone(), vec![("cert", pair.cert.clone())], pair.key.clone());
-        Watched { section, certificates, key, reload: Box::new(move || pair.reload()), seen: None }
+        WatchedCertificate { section, certificates, key, reload: Box::new(move || pair.reload()), last_contents: None }
     }
 
-    pub fn peers(settings: &PeerSettings, tls: Tls) -> Option<Watched> {
+    pub fn peers(settings: &PeerSettings, tls: Tls) -> Option<WatchedCertificate> {
         let certificates = vec![("cert", settings.cert.clone()?), ("ca", settings.ca.clone()?)];
         let (key, settings) = (settings.key.clone()?, settings.clone());
         let reload = Box::new(move || node::peer_tls(&settings).map(|newer| tls.replace(&newer)));
-        Some(Watched { section: "peers".to_owned(), certificates, key, reload, seen: None })
+        Some(WatchedCertificate { section: "peers".to_owned(), certificates, key, reload, last_contents: None })
     }
 
     fn reload_if_changed(&mut self, frontend: &FrontendState, is_forced: bool) {
         let files = self.certificates.iter().map(|(_, file)| file).chain([&self.key]);
         let contents = Some(files.map(|file| fs::read(file).ok()).collect());
-        if contents == self.seen && !is_forced {
+        if contents == self.last_contents && !is_forced {
             return;
         }
-        let is_first = std::mem::replace(&mut self.seen, contents).is_none();
+        let is_first = std::mem::replace(&mut self.last_contents, contents).is_none();
         if let Err(error) = (self.reload)() {
             return warn!(%error, "the certificate is not reloaded, so the former one stays in use");
         }
@@ -79,15 +79,15 @@ fn expiry_unix_s(setting: &str, file: &Path) -> Result<i64, String> {
 }
 
 /// Polls the files until the process exits. A notification on `hangup` reloads all of them at once.
-pub async fn watch(mut all: Vec<Watched>, frontend: Arc<FrontendState>, hangup: Arc<Notify>) {
+pub async fn watch(mut all: Vec<WatchedCertificate>, frontend: Arc<FrontendState>, hangup: Arc<Notify>) {
     let mut is_forced = false;
     while !all.is_empty() {
         let frontend = frontend.clone();
-        let looked = spawn_blocking(move || {
+        let polled = spawn_blocking(move || {
             all.iter_mut().for_each(|watched| watched.reload_if_changed(&frontend, is_forced));
             all
         });
-        all = looked.await.unwrap_or_default();
+        all = polled.await.unwrap_or_default();
         is_forced = timeout(POLL_INTERVAL, hangup.notified()).await.is_ok();
     }
 }

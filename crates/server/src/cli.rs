@@ -23,7 +23,7 @@ use rustix::{
     process::{Pid, getppid, umask},
 };
 
-use crate::{backup, logging, node, process, process::Failure, restore};
+use crate::{backup, logging, node, process, process::ProcessError, restore};
 
 /// Rate limits, idempotency keys and webhooks on a cluster of equal nodes. To try it: onceward dev
 #[derive(Parser)]
@@ -136,7 +136,7 @@ pub fn run() -> ExitCode {
     let outcome = match Cli::parse().command {
         Command::Client(command) => run_client_command(command),
         Command::Start(StartArgs { settings, parent }) => with_settings(settings, |sources, settings| {
-            parent.map_or(Ok(()), stop_with)?;
+            parent.map_or(Ok(()), stop_with_parent)?;
             start(sources, settings)
         }),
         Command::Init(args) => with_settings(args, init),
@@ -149,7 +149,7 @@ pub fn run() -> ExitCode {
             Ok(())
         }),
         Command::Config(ConfigCommand::Local(args)) => {
-            args.write().map(|()| ExitCode::SUCCESS).map_err(|failure| Failure::Start(failure.to_string()))
+            args.write().map(|()| ExitCode::SUCCESS).map_err(|failure| ProcessError::Start(failure.to_string()))
         }
         Command::Completion { shell } => {
             clap_complete::generate(shell, &mut Cli::command(), "onceward", &mut io::stdout());
@@ -160,19 +160,20 @@ pub fn run() -> ExitCode {
 }
 
 /// Prints a failure and returns its exit code.
-fn report(failure: Failure) -> u8 {
+fn report(failure: ProcessError) -> u8 {
     // Ignore write errors, because standard error may be a file on the disk that is full.
     let _ = writeln!(io::stderr(), "onceward: {failure}");
     failure.exit_code()
 }
 
-fn run_client_command(command: onceward_cli::Command) -> Result<ExitCode, Failure> {
-    runtime()?.block_on(onceward_cli::run(command)).map_err(|failure| Failure::Start(failure.to_string()))
+fn run_client_command(command: onceward_cli::Command) -> Result<ExitCode, ProcessError> {
+    runtime()?.block_on(onceward_cli::run(command)).map_err(|failure| ProcessError::Start(failure.to_string()))
 }
 
 /// Makes this process stop, as on SIGTERM, when its parent exits or is killed.
-fn stop_with(parent: i32) -> Result<(), Failure> {
-    let error = |error: &dyn std::fmt::Display| Failure::Start(format!("cannot watch the process {parent}: {error}"));
+fn stop_with_parent(parent: i32) -> Result<(), ProcessError> {
+    let error =
+        |error: &dyn std::fmt::Display| ProcessError::Start(format!("cannot watch the process {parent}: {error}"));
     os::terminate_with_parent().map_err(|e| error(&e))?;
     // The parent may have exited before the kernel was told to watch it.
     if getppid() == Pid::from_raw(parent) { Ok(()) } else { Err(error(&"it is not the parent")) }
@@ -180,8 +181,8 @@ fn stop_with(parent: i32) -> Result<(), Failure> {
 
 fn with_settings(
     args: SettingsArgs,
-    act: impl FnOnce(Sources, Settings) -> Result<(), Failure>,
-) -> Result<ExitCode, Failure> {
+    act: impl FnOnce(Sources, Settings) -> Result<(), ProcessError>,
+) -> Result<ExitCode, ProcessError> {
     let sources = args.sources();
     let settings = load(&sources);
     act(sources, settings).map(|()| ExitCode::SUCCESS)
@@ -203,21 +204,22 @@ fn load(sources: &Sources) -> Settings {
     })
 }
 
-pub(crate) fn runtime() -> Result<tokio::runtime::Runtime, Failure> {
+pub(crate) fn runtime() -> Result<tokio::runtime::Runtime, ProcessError> {
     // A debug build needs more stack to validate a deeply nested payload.
     let stack_bytes = if cfg!(debug_assertions) { 16 << 20 } else { 2 << 20 };
     let runtime = tokio::runtime::Builder::new_multi_thread().thread_stack_size(stack_bytes).enable_all().build();
-    runtime.map_err(|error| Failure::Start(format!("cannot start threads: {error}")))
+    runtime.map_err(|error| ProcessError::Start(format!("cannot start threads: {error}")))
 }
 
 /// Runs a node, and exits the process when it stops.
-fn start(sources: Sources, settings: Settings) -> Result<(), Failure> {
+fn start(sources: Sources, settings: Settings) -> Result<(), ProcessError> {
     logging::start(&settings.log);
     let runtime = runtime()?;
     let outcome = runtime.block_on(process::run(sources, settings));
     // Usually, the last task to end closes the store.
     runtime.shutdown_timeout(CLOSE_TIMEOUT);
-    let outcome = outcome.and_then(|stopped| if stopped == process::Stopped::ToHeal { Err(restart()) } else { Ok(()) });
+    let outcome =
+        outcome.and_then(|stopped| if stopped == process::StopReason::ToHeal { Err(restart()) } else { Ok(()) });
     if let Err(failure) = &outcome {
         stderr::write(format!("onceward: {failure}\n"));
     }
@@ -229,16 +231,18 @@ fn start(sources: Sources, settings: Settings) -> Result<(), Failure> {
 
 /// Re-executes the program in this process, so that a node can heal without a supervisor. It returns only if that
 /// fails.
-fn restart() -> Failure {
+fn restart() -> ProcessError {
     stderr::flush();
     let error = match std::env::current_exe() {
         Ok(program) => std::process::Command::new(program).args(std::env::args_os().skip(1)).exec(),
         Err(error) => error,
     };
-    Failure::Fatal(format!("start the node again, so that it heals itself. It could not do that by itself: {error}"))
+    ProcessError::Fatal(format!(
+        "start the node again, so that it heals itself. It could not do that by itself: {error}"
+    ))
 }
 
-fn init(_sources: Sources, settings: Settings) -> Result<(), Failure> {
+fn init(_sources: Sources, settings: Settings) -> Result<(), ProcessError> {
     let options =
         StoreOptions { accepts_loss: settings.node.accept_old_copy, ..node::store_options(&settings.storage) };
     let (dir, data_shards) = (&settings.node.data_dir, settings.cluster.data_shards);
@@ -253,8 +257,8 @@ fn init(_sources: Sources, settings: Settings) -> Result<(), Failure> {
             eprintln!("onceward: the data directory is left as it is, because a start may heal it: {error}");
             return Ok(());
         }
-        Err(error) => return Err(Failure::Start(error.to_string())),
-        Ok(bootstrapped) => bootstrapped.map_err(|error| Failure::Start(format!("{}: {error}", dir.display())))?,
+        Err(error) => return Err(ProcessError::Start(error.to_string())),
+        Ok(bootstrapped) => bootstrapped.map_err(|error| ProcessError::Start(format!("{}: {error}", dir.display())))?,
     };
     if !is_new {
         eprintln!("onceward: the data directory already belongs to this cluster, which has {data_shards} data shards");

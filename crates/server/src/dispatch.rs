@@ -22,38 +22,38 @@ use onceward_shard::{Node, OsEntropy, ShardPort};
 use onceward_tasks::vital;
 use tokio::{task::AbortHandle, time::Instant};
 
-use crate::{descriptors::Budget, node};
+use crate::{file_descriptors::DescriptorBudget, node};
 
 /// A handle to this node's webhook dispatchers, which start once the node is serving.
-pub struct Deliveries {
+pub struct RunningDispatchers {
     dispatch: Arc<OnceLock<DispatchService>>,
-    beginning: AbortHandle,
+    startup: AbortHandle,
 }
 
-impl Deliveries {
+impl RunningDispatchers {
     /// Starts the dispatchers in the background. `dispatch` is set once they run, and `on_fatal` is called if they
     /// can't start.
-    pub fn begin(
+    pub fn start(
         node: Node,
         config: DispatchConfig,
         dispatch: Arc<OnceLock<DispatchService>>,
         on_fatal: Arc<dyn Fn(String) + Send + Sync>,
-    ) -> Deliveries {
-        let begun = dispatch.clone();
-        let beginning = tokio::spawn(vital(async move {
-            match dispatch_over(node.shard_ports().await, config).await {
+    ) -> RunningDispatchers {
+        let started = dispatch.clone();
+        let startup = tokio::spawn(vital(async move {
+            match start_dispatch(node.shard_ports().await, config).await {
                 // This can't fail, because only this task sets it, once.
-                Ok(dispatch) => drop(begun.set(dispatch)),
+                Ok(dispatch) => drop(started.set(dispatch)),
                 Err(error) => on_fatal(error.to_string()),
             }
         }));
-        Deliveries { dispatch, beginning: beginning.abort_handle() }
+        RunningDispatchers { dispatch, startup: startup.abort_handle() }
     }
 
     /// Stops the dispatchers. Call this before the node stops, so that the outcomes of running attempts are still
     /// recorded.
     pub async fn stop(&self) {
-        self.beginning.abort();
+        self.startup.abort();
         if let Some(dispatch) = self.dispatch.get() {
             dispatch.stop().await;
         }
@@ -65,7 +65,7 @@ impl Deliveries {
 pub fn transport(
     settings: &WebhookSettings,
     client: Option<Arc<KeyPair>>,
-    budget: &Budget,
+    budget: &DescriptorBudget,
 ) -> Result<TransportConfig, String> {
     let authorities = settings.ca.as_ref().map(|ca| onceward_tls::certificates("webhooks.ca", ca)).transpose()?;
     let (client, idle_max) = (client.map(|pair| pair as _), Some(budget.idle_to_receivers as usize));
@@ -83,18 +83,18 @@ pub fn transport(
 
 /// Adapts a node's shards to the interface through which the dispatchers read them.
 pub fn feeds(ports: Vec<ShardPort>) -> Vec<Arc<dyn ShardFeed>> {
-    ports.into_iter().map(|port| Arc::new(ShardFeed(port)) as Arc<dyn ShardFeed>).collect()
+    ports.into_iter().map(|port| Arc::new(LocalShardFeed(port)) as Arc<dyn ShardFeed>).collect()
 }
 
-async fn dispatch_over(ports: Vec<ShardPort>, config: DispatchConfig) -> Result<DispatchService, StartError> {
+async fn start_dispatch(ports: Vec<ShardPort>, config: DispatchConfig) -> Result<DispatchService, StartError> {
     let feeds = feeds(ports);
     DispatchService::start(config, feeds, Box::new(SystemResolver), node::clock(), Arc::new(OsEntropy)).await
 }
 
 /// The dispatcher's view of a shard, backed by whichever replica of it this node has.
-struct ShardFeed(ShardPort);
+struct LocalShardFeed(ShardPort);
 
-impl ShardFeed for ShardFeed {
+impl ShardFeed for LocalShardFeed {
     fn shard(&self) -> ShardId {
         self.0.shard()
     }

@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use serde::Deserialize;
 
 /// The polling interval. Tests rely on a change taking effect within 50 ms.
-const READ_EVERY: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The contents of the failpoints file, which is TOML.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
@@ -39,14 +39,14 @@ struct Failpoints {
     disk: Arc<Mutex<DiskFaults>>,
 }
 
-static FOLLOWED: OnceLock<Failpoints> = OnceLock::new();
+static FAILPOINTS: OnceLock<Failpoints> = OnceLock::new();
 
 /// Applies the file now, and again whenever it changes. Call this once, before anything uses the clock or the store.
-pub fn follow(file: PathBuf) -> Result<(), String> {
+pub fn install(file: PathBuf) -> Result<(), String> {
     let faults = read(&file)?;
     onceward_shard::create_unapplied_file(&file.with_extension("unapplied")).map_err(|error| error.to_string())?;
     let failpoints =
-        FOLLOWED.get_or_init(|| Failpoints { clock: Arc::new(FaultyClock::new(SystemClock)), disk: Arc::default() });
+        FAILPOINTS.get_or_init(|| Failpoints { clock: Arc::new(FaultyClock::new(SystemClock)), disk: Arc::default() });
     failpoints.set(&faults);
     let watch = move || watch(failpoints, &file, faults);
     thread::Builder::new().name("failpoints".to_owned()).spawn(watch).map(drop).map_err(|error| error.to_string())
@@ -54,12 +54,12 @@ pub fn follow(file: PathBuf) -> Result<(), String> {
 
 /// Returns the clock that the failpoints file controls, if one is configured.
 pub fn clock() -> Option<Arc<dyn Clock>> {
-    FOLLOWED.get().map(|failpoints| failpoints.clock.clone() as Arc<dyn Clock>)
+    FAILPOINTS.get().map(|failpoints| failpoints.clock.clone() as Arc<dyn Clock>)
 }
 
 /// Wraps the store so that it has the disk faults from the failpoints file.
 pub fn store(store: Arc<dyn Store>) -> Arc<dyn Store> {
-    match FOLLOWED.get() {
+    match FAILPOINTS.get() {
         Some(failpoints) => Arc::new(FailingStore::new(store, failpoints.disk.clone())),
         None => store,
     }
@@ -80,7 +80,7 @@ impl Failpoints {
 fn watch(failpoints: &Failpoints, file: &Path, mut last: Faults) {
     let mut last_error = None;
     loop {
-        thread::sleep(READ_EVERY);
+        thread::sleep(POLL_INTERVAL);
         match read(file) {
             Ok(faults) if faults != last => {
                 eprintln!("onceward-faults: {faults:?}");

@@ -14,7 +14,7 @@ use onceward_server::{cli, failpoints};
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    match choose() {
+    match configure_faults() {
         Ok(()) => cli::run(),
         Err(wrong) => {
             eprintln!("onceward-faults: {wrong}");
@@ -23,14 +23,14 @@ fn main() -> ExitCode {
     }
 }
 
-fn choose() -> anyhow::Result<()> {
+fn configure_faults() -> anyhow::Result<()> {
     if let Some(name) = env::var_os("ONCEWARD_FAULT") {
         let fault: Fault = name.to_string_lossy().parse().map_err(|error| anyhow!("ONCEWARD_FAULT: {error}"))?;
         faults::choose(fault);
         eprintln!("onceward-faults: this node makes a mistake on purpose: {}", fault.name());
     }
     if let Some(file) = env::var_os("ONCEWARD_FAILPOINTS") {
-        failpoints::follow(file.into()).map_err(|error| anyhow!("ONCEWARD_FAILPOINTS: {error}"))?;
+        failpoints::install(file.into()).map_err(|error| anyhow!("ONCEWARD_FAILPOINTS: {error}"))?;
     }
     Ok(())
 }

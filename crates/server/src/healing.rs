@@ -10,17 +10,21 @@ use onceward_transport::Security;
 use tokio::time::sleep;
 use tracing::{error, warn};
 
-use crate::{descriptors::Budget, node};
+use crate::{file_descriptors::DescriptorBudget, node};
 
 /// How long a node whose store opens despite damage waits for the order to quarantine its files. If it started at once,
 /// it could hit the damage again while applying its log, and exit. The wait is long enough once the other nodes have
 /// verified their own files.
-const ORDER_WAIT: Duration = Duration::from_secs(8);
+const QUARANTINE_ORDER_TIMEOUT: Duration = Duration::from_secs(8);
 const FREE_SPACE_POLL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Opens the store. If it is damaged and the cluster permits healing, this returns an empty one instead. If it is too
 /// damaged to open, this waits for the permit indefinitely.
-pub async fn open_store(settings: &Settings, security: &Security, budget: &Budget) -> Result<RocksStore, String> {
+pub async fn open_store(
+    settings: &Settings,
+    security: &Security,
+    budget: &DescriptorBudget,
+) -> Result<RocksStore, String> {
     let check_free_space = || quarantine::check_space(&settings.node.data_dir, settings.storage.min_free_bytes);
     let can_run = match node::open_store(settings, budget).await {
         Ok(store) if store.damaged_file().is_none() || check_free_space().is_err() => return Ok(store),
@@ -35,7 +39,7 @@ pub async fn open_store(settings: &Settings, security: &Security, budget: &Budge
         }
         Err(error) => return Err(error.to_string()),
     };
-    let give_up = async { if can_run { sleep(ORDER_WAIT).await } else { pending().await } };
+    let give_up = async { if can_run { sleep(QUARANTINE_ORDER_TIMEOUT).await } else { pending().await } };
     let network = node::network(settings, security.clone());
     let ordered = await_order(&network, NodeId(settings.node.id), node::max_format(settings), give_up).await;
     if ordered.map_err(|error| error.to_string())? {

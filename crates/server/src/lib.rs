@@ -9,10 +9,10 @@
 mod backup;
 mod certificates;
 pub mod cli;
-mod descriptors;
 pub mod dispatch;
 #[cfg(feature = "faults")]
 pub mod failpoints;
+mod file_descriptors;
 mod frontends;
 mod healing;
 pub mod logging;

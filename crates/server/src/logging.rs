@@ -54,7 +54,7 @@ fn filter(level: LogLevel) -> Targets {
         LogLevel::Trace => LevelFilter::TRACE,
     };
     // Libraries' `info` messages are of interest only to their authors.
-    let of_libraries = match level {
+    let library_level = match level {
         LogLevel::Error => LevelFilter::ERROR,
         LogLevel::Trace => LevelFilter::TRACE,
         _ => LevelFilter::WARN,
@@ -62,12 +62,12 @@ fn filter(level: LogLevel) -> Targets {
     // Silence openraft. It warns in each shard about every heartbeat that a stopped node misses, which the transport
     // already logs once. It also logs an error when a request reaches a stopping group. Its real errors reach
     // `consensus`, which logs them.
-    let of_raft = match level {
-        LogLevel::Debug | LogLevel::Trace => of_libraries,
+    let raft_level = match level {
+        LogLevel::Debug | LogLevel::Trace => library_level,
         _ => LevelFilter::OFF,
     };
     // Targets match by prefix, so this covers all crates of the project, including future ones.
-    Targets::new().with_default(of_libraries).with_target("openraft", of_raft).with_target("onceward", own)
+    Targets::new().with_default(library_level).with_target("openraft", raft_level).with_target("onceward", own)
 }
 
 #[cfg(test)]

@@ -16,12 +16,12 @@ use onceward_transport::{Security, TcpConfig, Tls};
 use tokio::task::spawn_blocking;
 use tracing::warn;
 
-use crate::descriptors::Budget;
+use crate::file_descriptors::DescriptorBudget;
 
 /// A callback that is called once if the node hits a fatal error.
 type OnFatal = Arc<dyn Fn(String) + Send + Sync>;
 
-pub async fn open_store(settings: &Settings, budget: &Budget) -> Result<RocksStore, StorageError> {
+pub async fn open_store(settings: &Settings, budget: &DescriptorBudget) -> Result<RocksStore, StorageError> {
     let dir = settings.node.data_dir.clone();
     let options = StoreOptions {
         open_files_max: budget.table_files,
@@ -59,7 +59,7 @@ pub fn config(settings: &Settings, security: Security, store: RocksStore, on_fat
         let on_fatal = on_fatal.clone();
         Arc::new(move |error| on_fatal(error.to_string()))
     });
-    let store = on_its_disk(Arc::new(store));
+    let store = with_disk_faults(Arc::new(store));
     // Releases up to format 3 write snapshots to this directory while they send them, and leave them behind after a
     // crash.
     drop(std::fs::remove_dir_all(settings.node.data_dir.join("snapshots")));
@@ -92,15 +92,15 @@ pub fn config(settings: &Settings, security: Security, store: RocksStore, on_fat
 /// Returns the settings that must be equal on all nodes, because any node may deliver to any endpoint and serve any
 /// Envoy.
 fn common_settings(settings: &Settings) -> CommonSettings {
-    fn in_any_order<T: ToString>(list: &[T]) -> String {
+    fn sorted_text<T: ToString>(list: &[T]) -> String {
         format!("{:?}", Vec::from_iter(list.iter().map(T::to_string).collect::<BTreeSet<_>>()))
     }
     let (webhooks, envoy) = (&settings.webhooks, &settings.envoy);
     let values = [
         ("cluster.self_healing", settings.cluster.self_healing.to_string()),
-        ("webhooks.allow_private", in_any_order(&webhooks.allow_private.0)),
+        ("webhooks.allow_private", sorted_text(&webhooks.allow_private.0)),
         ("webhooks.disable_after_ms", webhooks.disable_after_ms.to_string()),
-        ("webhooks.header_prefixes", in_any_order(&webhooks.header_prefixes.0)),
+        ("webhooks.header_prefixes", sorted_text(&webhooks.header_prefixes.0)),
         ("webhooks.https_only", webhooks.https_only.to_string()),
         ("webhooks.retention_days", webhooks.retention_days.to_string()),
     ];
@@ -119,7 +119,7 @@ pub fn clock() -> Arc<dyn Clock> {
 }
 
 /// Wraps the store with the disk faults that a test has configured, if any.
-fn on_its_disk(store: Arc<dyn Store>) -> Arc<dyn Store> {
+fn with_disk_faults(store: Arc<dyn Store>) -> Arc<dyn Store> {
     #[cfg(feature = "faults")]
     let store = crate::failpoints::store(store);
     store

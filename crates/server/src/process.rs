@@ -27,18 +27,18 @@ use tracing::{error, info, warn};
 
 use crate::{
     Frontends,
-    backup::schedule::Schedule,
-    certificates::{self, Watched},
-    descriptors::Budget,
+    backup::schedule::BackupSchedule,
+    certificates::{self, WatchedCertificate},
     dispatch,
-    dispatch::Deliveries,
+    dispatch::RunningDispatchers,
+    file_descriptors::DescriptorBudget,
     healing, node,
-    traces::Traces,
+    traces::TraceExporter,
 };
 
 /// An error with which the process exits.
 #[derive(Debug, thiserror::Error)]
-pub enum Failure {
+pub enum ProcessError {
     #[error("{0}")]
     Start(String),
     /// Storage or consensus cannot continue. A restart resumes from the state on disk.
@@ -46,59 +46,60 @@ pub enum Failure {
     Fatal(String),
 }
 
-impl Failure {
+impl ProcessError {
     pub const fn exit_code(&self) -> u8 {
         match self {
-            Failure::Start(_) => 3,
-            Failure::Fatal(_) => 4,
+            ProcessError::Start(_) => 3,
+            ProcessError::Fatal(_) => 4,
         }
     }
 }
 
 /// The reason for a graceful shutdown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Stopped {
+pub enum StopReason {
     BySignal,
     /// The node has quarantined its damaged files, and must restart to heal.
     ToHeal,
 }
 
-fn at_start(error: impl std::fmt::Display) -> Failure {
-    Failure::Start(error.to_string())
+fn startup_error(error: impl std::fmt::Display) -> ProcessError {
+    ProcessError::Start(error.to_string())
 }
 
 /// Runs a node until it is stopped.
-pub async fn run(sources: Sources, mut settings: Settings) -> Result<Stopped, Failure> {
-    let mut stop_signals = StopSignals::new().map_err(at_start)?;
-    let mut hangup = signal(SignalKind::hangup()).map_err(at_start)?;
+pub async fn run(sources: Sources, mut settings: Settings) -> Result<StopReason, ProcessError> {
+    let mut stop_signals = StopSignals::new().map_err(startup_error)?;
+    let mut hangup = signal(SignalKind::hangup()).map_err(startup_error)?;
     settings.warnings().iter().chain(onceward_tls::warnings()).for_each(|warning| warn!("{warning}"));
     onceward_cli::DEBUG_BUILD_WARNING.iter().for_each(|warning| warn!("{warning}"));
-    let schedule = Schedule::new(&settings).map_err(Failure::Start)?;
-    let budget = Budget::apply(&mut settings);
-    let security = node::security(&settings.peers).map_err(Failure::Start)?;
+    let schedule = BackupSchedule::new(&settings).map_err(ProcessError::Start)?;
+    let budget = DescriptorBudget::apply(&mut settings);
+    let security = node::security(&settings.peers).map_err(ProcessError::Start)?;
     // This may wait for a long time. No listener is bound yet, so that clients' connections are refused at once in the
     // meantime.
     let opened = match settings.cluster.self_healing {
         true => tokio::select! {
-            store = healing::open_store(&settings, &security, &budget) => Some(store.map_err(Failure::Start)?),
-            () = stop_signals.next() => return Ok(Stopped::BySignal),
+            store = healing::open_store(&settings, &security, &budget) => Some(store.map_err(ProcessError::Start)?),
+            () = stop_signals.next() => return Ok(StopReason::BySignal),
         },
         false => None,
     };
-    let listener = Listener::bind(&settings.http).await.map_err(at_start)?;
-    let gate_listener = Listener::bind_gates(&settings).await.map_err(at_start)?;
-    let envoy_listener = Listener::bind_envoy(&settings).await.map_err(at_start)?;
-    let client = KeyPair::load("webhooks", &settings.webhooks.cert, &settings.webhooks.key).map_err(Failure::Start)?;
-    let transport = dispatch::transport(&settings.webhooks, client.clone(), &budget).map_err(Failure::Start)?;
+    let listener = Listener::bind(&settings.http).await.map_err(startup_error)?;
+    let gate_listener = Listener::bind_gates(&settings).await.map_err(startup_error)?;
+    let envoy_listener = Listener::bind_envoy(&settings).await.map_err(startup_error)?;
+    let client =
+        KeyPair::load("webhooks", &settings.webhooks.cert, &settings.webhooks.key).map_err(ProcessError::Start)?;
+    let transport = dispatch::transport(&settings.webhooks, client.clone(), &budget).map_err(ProcessError::Start)?;
     let listeners = [Some(&listener), gate_listener.as_ref(), envoy_listener.as_ref()].into_iter().flatten();
     let pairs = listeners.flat_map(Listener::key_pairs).cloned().chain(client);
-    let mut watched: Vec<Watched> = pairs.map(Watched::key_pair).collect();
+    let mut watched: Vec<WatchedCertificate> = pairs.map(WatchedCertificate::key_pair).collect();
     if let Security::Mtls(tls) = &security {
-        watched.extend(Watched::peers(&settings.peers, tls.clone()));
+        watched.extend(WatchedCertificate::peers(&settings.peers, tls.clone()));
     }
     let domains = Arc::<EnvoyDomains>::default();
     if let Some(config) = &settings.envoy.config {
-        domains.watch_files(config.clone(), settings.envoy.merge_domains).map_err(Failure::Start)?;
+        domains.watch_files(config.clone(), settings.envoy.merge_domains).map_err(ProcessError::Start)?;
     }
     let (fatal, mut died) = mpsc::unbounded_channel();
     let on_fatal: Arc<dyn Fn(String) + Send + Sync> = Arc::new(move |what: String| {
@@ -110,77 +111,77 @@ pub async fn run(sources: Sources, mut settings: Settings) -> Result<Stopped, Fa
     let starting = async {
         let store = match opened {
             Some(store) => store,
-            None => node::open_store(&settings, &budget).await.map_err(at_start)?,
+            None => node::open_store(&settings, &budget).await.map_err(startup_error)?,
         };
-        Node::start(node::config(&settings, security, store, on_fatal.clone())).await.map_err(at_start)
+        Node::start(node::config(&settings, security, store, on_fatal.clone())).await.map_err(startup_error)
     };
     let node = tokio::select! {
         node = starting => node?,
-        Some(what) = died.recv() => return Err(Failure::Fatal(what)),
-        () = stop_signals.next() => return Ok(Stopped::BySignal),
+        Some(what) = died.recv() => return Err(ProcessError::Fatal(what)),
+        () = stop_signals.next() => return Ok(StopReason::BySignal),
     };
 
-    let traces = Traces::start(&settings).map_err(Failure::Start)?;
+    let traces = TraceExporter::start(&settings).map_err(ProcessError::Start)?;
     let mut deliveries = settings.webhooks.dispatch(transport);
     let resolver = Box::new(SystemResolver);
     let (guard, timeout) = (deliveries.guard.clone(), deliveries.timeout);
     let sender = HttpSender::new(guard, timeout, &deliveries.transport, resolver, node::clock());
-    let frontends =
-        Frontends::new(&settings, Arc::new(node.clone()), Arc::new(sender.map_err(at_start)?)).map_err(at_start)?;
+    let frontends = Frontends::new(&settings, Arc::new(node.clone()), Arc::new(sender.map_err(startup_error)?))
+        .map_err(startup_error)?;
     deliveries.upstreams = Some(Arc::new(GateForwarder::new(&frontends.gateway)));
-    let deliveries = Deliveries::begin(node.clone(), deliveries, frontends.api.dispatch.clone(), on_fatal);
+    let deliveries = RunningDispatchers::start(node.clone(), deliveries, frontends.api.dispatch.clone(), on_fatal);
     node.set_broadcast_handler(frontends.console.peer_request_handler());
     let hung_up = Arc::new(Notify::new());
     tokio::spawn(vital(certificates::watch(watched, frontends.frontend.clone(), hung_up.clone())));
-    let address = listener.address().map_err(at_start)?;
+    let address = listener.address().map_err(startup_error)?;
     let stop = CancellationToken::new();
     let mut serving = vec![frontends.edge().serve(listener, stop.clone())];
     let proxy = Proxy::new(frontends.gateway.clone());
     if let Some(listener) = gate_listener {
-        let gates = listener.address().map_err(at_start)?;
+        let gates = listener.address().map_err(startup_error)?;
         serving.push(proxy.clone().serve(listener, stop.clone()));
         info!(%gates, "requests to APIs may pass");
     }
     if let Some(listener) = envoy_listener {
-        let envoy = listener.address().map_err(at_start)?;
+        let envoy = listener.address().map_err(startup_error)?;
         let limiter = EnvoyService::new(frontends.api.clone(), domains, settings.envoy.calendar_months);
         serving.push(limiter.serve(listener, stop.clone()));
         info!(%envoy, "Envoys may ask about limits");
     }
-    serving.extend(schedule.map(|schedule| schedule.begin(Arc::new(node.clone()), frontends.frontend.clone())));
+    serving.extend(schedule.map(|schedule| schedule.spawn(Arc::new(node.clone()), frontends.frontend.clone())));
     info!(node = settings.node.id, http = %address, peers = %settings.peers.listen, version = env!("CARGO_PKG_VERSION"), "the node has started");
 
     let mut keys = Box::pin(node.expect_keys().fuse());
     let stopped = loop {
         tokio::select! {
-            Some(what) = died.recv() => return Err(Failure::Fatal(what)),
-            compared = &mut keys => compared.map_err(Failure::Start)?,
-            () = stop_signals.next() => break Stopped::BySignal,
-            () = node.wait_for_quarantine() => break Stopped::ToHeal,
+            Some(what) = died.recv() => return Err(ProcessError::Fatal(what)),
+            compared = &mut keys => compared.map_err(ProcessError::Start)?,
+            () = stop_signals.next() => break StopReason::BySignal,
+            () = node.wait_for_quarantine() => break StopReason::ToHeal,
             _ = hangup.recv() => {
                 hung_up.notify_one();
-                reload(&sources, &frontends.frontend);
+                reload_tokens(&sources, &frontends.frontend);
             }
         }
     };
     drop(keys);
-    let ending = async {
-        end(&frontends.frontend, &node, &deliveries, &proxy, stop, serving).await;
+    let shutdown = async {
+        shut_down(&frontends.frontend, &node, &deliveries, &proxy, stop, serving).await;
         traces.stop().await;
     };
     tokio::select! {
-        () = ending => Ok(stopped),
-        Some(what) = died.recv() => Err(Failure::Fatal(what)),
-        () = stop_signals.next() => Err(Failure::Fatal("told to stop twice: ending without an orderly stop".to_owned())),
+        () = shutdown => Ok(stopped),
+        Some(what) = died.recv() => Err(ProcessError::Fatal(what)),
+        () = stop_signals.next() => Err(ProcessError::Fatal("told to stop twice: ending without an orderly stop".to_owned())),
     }
 }
 
 /// Shuts down gracefully: fails readiness so that load balancers stop sending, finishes the requests in flight, then
 /// upstream calls and delivery attempts, and finally transfers leaderships.
-async fn end(
+async fn shut_down(
     frontend: &FrontendState,
     node: &Node,
-    deliveries: &Deliveries,
+    deliveries: &RunningDispatchers,
     proxy: &Proxy,
     stop: CancellationToken,
     serving: Vec<JoinHandle<()>>,
@@ -201,7 +202,7 @@ async fn end(
 }
 
 /// Reloads the API tokens. If the settings are invalid, the old tokens stay in effect.
-fn reload(sources: &Sources, frontend: &FrontendState) {
+fn reload_tokens(sources: &Sources, frontend: &FrontendState) {
     match settings::load(sources) {
         Ok(settings) if frontend.authenticator.reload(&settings.auth) => {
             info!(tokens = settings.auth.tokens.len(), "tokens reloaded; other settings need a restart");

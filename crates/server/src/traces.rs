@@ -29,13 +29,13 @@ const RESPONSE_BYTES_MAX: usize = 64 << 10;
 
 /// Sends this process's spans to a collector, in batches. Spans are dropped if the collector can't be reached.
 #[derive(Default)]
-pub struct Traces(Option<SdkTracerProvider>);
+pub struct TraceExporter(Option<SdkTracerProvider>);
 
-impl Traces {
+impl TraceExporter {
     /// Starts the exporter if an endpoint is configured. Call this inside the tokio runtime.
-    pub fn start(settings: &Settings) -> Result<Traces, String> {
-        let Some(endpoint) = &settings.traces.endpoint else { return Ok(Traces::default()) };
-        let collector = Collector::new(settings)?;
+    pub fn start(settings: &Settings) -> Result<TraceExporter, String> {
+        let Some(endpoint) = &settings.traces.endpoint else { return Ok(TraceExporter::default()) };
+        let collector = CollectorClient::new(settings)?;
         let exporter = SpanExporter::builder().with_http().with_http_client(collector).with_endpoint(endpoint);
         let exporter = exporter.build().map_err(|error| format!("traces.endpoint: {error}"))?;
         let resource = Resource::builder().with_service_name("onceward").with_attributes([
@@ -45,7 +45,7 @@ impl Traces {
         let provider =
             SdkTracerProvider::builder().with_resource(resource.build()).with_batch_exporter(exporter).build();
         onceward_trace::send_to(BoxedTracer::new(Box::new(provider.tracer("onceward"))));
-        Ok(Traces(Some(provider)))
+        Ok(TraceExporter(Some(provider)))
     }
 
     /// Flushes the remaining spans, and stops the exporter.
@@ -62,23 +62,26 @@ impl Traces {
 /// The HTTP client for the collector. It holds a runtime handle, because the exporter runs on its own thread without a
 /// runtime.
 #[derive(Debug)]
-struct Collector {
+struct CollectorClient {
     client: Client<HttpsConnector<HttpConnector>, Full<Bytes>>,
     runtime: Handle,
 }
 
-impl Collector {
-    fn new(settings: &Settings) -> Result<Collector, String> {
+impl CollectorClient {
+    fn new(settings: &Settings) -> Result<CollectorClient, String> {
         let mut tcp = HttpConnector::new();
         tcp.enforce_http(false);
         let connector =
             HttpsConnector::from((tcp, Trust::Usual.client_with_file("traces.ca", settings.traces.ca.as_deref())?));
-        Ok(Collector { client: Client::builder(TokioExecutor::new()).build(connector), runtime: Handle::current() })
+        Ok(CollectorClient {
+            client: Client::builder(TokioExecutor::new()).build(connector),
+            runtime: Handle::current(),
+        })
     }
 }
 
 #[async_trait::async_trait]
-impl HttpClient for Collector {
+impl HttpClient for CollectorClient {
     async fn send_bytes(&self, request: Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
         let client = self.client.clone();
         let reading = async move {

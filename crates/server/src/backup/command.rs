@@ -16,15 +16,15 @@ use onceward_cli::{
 };
 use serde_json::{Value, json};
 
-use super::{RETRY_FOR, clear_text_warning, remote::Remote};
+use super::{RETRY_TIMEOUT, clear_text_warning, remote::RemoteSource};
 use crate::{
     cli::{load_file, runtime},
-    process::{Failure, StopSignals},
+    process::{ProcessError, StopSignals},
     restore,
 };
 
 /// The minimum interval between messages about retries and about the progress within a shard.
-const PROGRESS_EVERY: Duration = Duration::from_secs(2);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 #[derive(Args)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
@@ -53,7 +53,10 @@ struct StoreArgs {
 
 impl StoreArgs {
     fn open(self, location: &str) -> Result<Location, Error> {
-        Location::open(location, &self.config.map_or_else(S3::from_env, |file| super::s3(&load_file(file).backup)))
+        Location::open(
+            location,
+            &self.config.map_or_else(S3::from_env, |file| super::s3_config(&load_file(file).backup)),
+        )
     }
 }
 
@@ -74,11 +77,11 @@ enum BackupCommand {
     Verify(Box<restore::VerifyArgs>),
 }
 
-fn failed(error: impl ToString) -> Failure {
-    Failure::Start(error.to_string())
+fn failed(error: impl ToString) -> ProcessError {
+    ProcessError::Start(error.to_string())
 }
 
-pub(crate) fn run(BackupArgs { command, to, json, store, target }: BackupArgs) -> Result<ExitCode, Failure> {
+pub(crate) fn run(BackupArgs { command, to, json, store, target }: BackupArgs) -> Result<ExitCode, ProcessError> {
     let text = match command {
         Some(BackupCommand::Verify(args)) => return restore::verify(*args),
         Some(BackupCommand::List { from, json, store }) => {
@@ -94,28 +97,33 @@ fn print_status(line: &str) {
     let _ = writeln!(io::stderr(), "{line}");
 }
 
-async fn back_up(store: StoreArgs, to: &str, json: bool, target: ClusterOptions) -> Result<String, Failure> {
+async fn back_up(store: StoreArgs, to: &str, json: bool, target: ClusterOptions) -> Result<String, ProcessError> {
     let location = store.open(to).map_err(failed)?;
-    let source = Remote::new(target.client().map_err(failed)?);
+    let source = RemoteSource::new(target.client().map_err(failed)?);
     let printed_at = Mutex::new(Instant::now());
     let progress = |progress: BackupProgress<'_>| {
         let Ok(mut printed_at) = printed_at.lock() else { return };
         print_status(&match progress {
             BackupProgress::Stored { file, done, all } => {
-                format!("{done}/{all}: shard {} has {} rows in {}", file.shard, file.rows, size(file.bytes))
+                format!("{done}/{all}: shard {} has {} rows in {}", file.shard, file.rows, format_size(file.bytes))
             }
-            _ if printed_at.elapsed() < PROGRESS_EVERY => return,
-            BackupProgress::Copying { shard, bytes } => format!("shard {shard}: {} so far", size(bytes)),
+            _ if printed_at.elapsed() < PROGRESS_INTERVAL => return,
+            BackupProgress::Copying { shard, bytes } => format!("shard {shard}: {} so far", format_size(bytes)),
             BackupProgress::Retrying(error) => format!("trying again: {error}"),
         });
         *printed_at = Instant::now();
     };
     let mut signals = StopSignals::new().map_err(failed)?;
-    let plan =
-        BackupJob { source: &source, location: &location, scheduled: false, retry_for: RETRY_FOR, progress: &progress };
+    let plan = BackupJob {
+        source: &source,
+        location: &location,
+        scheduled: false,
+        retry_for: RETRY_TIMEOUT,
+        progress: &progress,
+    };
     let manifest = take(&plan, signals.next()).await.map_err(failed)?;
     let (location, began) = (location.display_path(&manifest.id), manifest.began());
-    print_status(&format!("{location} has everything from before {began}, in {}.", size(manifest.bytes())));
+    print_status(&format!("{location} has everything from before {began}, in {}.", format_size(manifest.bytes())));
     if !manifest.key_ids.is_empty() {
         let ids: Vec<String> = manifest.key_ids.iter().map(u32::to_string).collect();
         print_status(&format!("A restore needs these webhooks.keys, which are not in the backup: {}.", ids.join(", ")));
@@ -152,14 +160,14 @@ async fn list(store: StoreArgs, from: &str, json: bool) -> Result<String, Error>
     let rows = listed.iter().map(|(it, state)| {
         let [began, size, taken] = it.manifest.as_ref().map_or_else(
             |_| Default::default(),
-            |it| [it.began(), size(it.bytes()), if it.scheduled { "schedule" } else { "command" }.to_owned()],
+            |it| [it.began(), format_size(it.bytes()), if it.scheduled { "schedule" } else { "command" }.to_owned()],
         );
         [it.id().to_owned(), (*state).to_owned(), began, size, taken]
     });
     Ok(table(["ID", "STATE", "BEGAN", "SIZE", "TAKEN BY"], rows))
 }
 
-fn size(bytes: u64) -> String {
+fn format_size(bytes: u64) -> String {
     match bytes {
         0..1_000_000 => format!("{} kB", bytes.div_ceil(1_000)),
         1_000_000..1_000_000_000 => format!("{:.1} MB", bytes as f64 / 1e6),

@@ -11,10 +11,10 @@ use onceward_backup::{Manifest, S3};
 use onceward_settings::BackupSettings;
 
 /// How long a backup retries an unavailable shard. An election takes a second or two.
-const RETRY_FOR: Duration = Duration::from_secs(30);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Returns the S3 configuration from the settings, with the environment as a fallback for missing values.
-pub(crate) fn s3(settings: &BackupSettings) -> S3 {
+pub(crate) fn s3_config(settings: &BackupSettings) -> S3 {
     let environment = S3::from_env();
     S3 {
         endpoint: settings.s3_endpoint.clone().or(environment.endpoint),

@@ -14,9 +14,9 @@ use serde_json::json;
 
 /// How much longer than usual the client waits for a silent node. The node itself gives up on the shard's leader
 /// sooner.
-const SILENCE: Duration = Duration::from_secs(16);
+const EXTRA_TIMEOUT: Duration = Duration::from_secs(16);
 
-pub(super) struct Remote {
+pub(super) struct RemoteSource {
     client: Client,
     /// Selects the node that is called first. It advances after an error response, because that node may be cut off
     /// from the others.
@@ -26,15 +26,15 @@ pub(super) struct Remote {
     was_reached: AtomicBool,
 }
 
-impl Remote {
-    pub(super) fn new(client: Client) -> Remote {
-        Remote { client, next_node: AtomicUsize::new(0), was_reached: AtomicBool::new(false) }
+impl RemoteSource {
+    pub(super) fn new(client: Client) -> RemoteSource {
+        RemoteSource { client, next_node: AtomicUsize::new(0), was_reached: AtomicBool::new(false) }
     }
 
     /// Sends a request, and returns the response if it is a success.
     async fn send(&self, request: ApiRequest) -> Result<StreamingResponse, Error> {
         let is_first = !self.was_reached.swap(true, Relaxed);
-        let response = self.client.download(&request.extra_timeout(SILENCE), self.next_node.load(Relaxed)).await;
+        let response = self.client.download(&request.extra_timeout(EXTRA_TIMEOUT), self.next_node.load(Relaxed)).await;
         let response = response.map_err(|failure| match is_first {
             true => Error::Refused(failure.to_string()),
             false => Error::Unavailable(failure.to_string().lines().next().unwrap_or_default().to_owned()),
@@ -51,7 +51,7 @@ impl Remote {
 }
 
 #[async_trait::async_trait]
-impl BackupSource for Remote {
+impl BackupSource for RemoteSource {
     async fn cluster(&self) -> Result<Cluster, Error> {
         let response = self.send(ApiRequest::get(&["v1", "cluster", "backup"])).await?;
         response

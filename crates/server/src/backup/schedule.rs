@@ -22,7 +22,7 @@ use tokio::{
 };
 use tracing::{debug, error, info, warn};
 
-use super::{RETRY_FOR, clear_text_warning, s3};
+use super::{RETRY_TIMEOUT, clear_text_warning, s3_config};
 
 /// The bounds on the lease, which is otherwise as long as the backup interval. Its holder renews it after a third of
 /// that time.
@@ -32,34 +32,35 @@ const LEASE_S_MAX: u32 = 60;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
-pub(crate) struct Schedule {
+pub(crate) struct BackupSchedule {
     settings: BackupSettings,
     me: NodeId,
     location: Location,
 }
 
-impl Schedule {
+impl BackupSchedule {
     /// Returns `None` if the node takes no backups. This doesn't contact the backup location, which may be unreachable
     /// when the node starts.
-    pub(crate) fn new(settings: &Settings) -> Result<Option<Schedule>, String> {
+    pub(crate) fn new(settings: &Settings) -> Result<Option<BackupSchedule>, String> {
         let Some(to) = &settings.backup.to else { return Ok(None) };
-        let location = Location::open(to, &s3(&settings.backup)).map_err(|error| format!("backup.to: {error}"))?;
-        Ok(Some(Schedule { settings: settings.backup.clone(), me: NodeId(settings.node.id), location }))
+        let location =
+            Location::open(to, &s3_config(&settings.backup)).map_err(|error| format!("backup.to: {error}"))?;
+        Ok(Some(BackupSchedule { settings: settings.backup.clone(), me: NodeId(settings.node.id), location }))
     }
 
     /// Spawns the task that takes backups until the node stops.
-    pub(crate) fn begin(self, service: Arc<dyn Service>, frontend: Arc<FrontendState>) -> JoinHandle<()> {
-        tokio::spawn(vital(Running { schedule: self, service, frontend }.run()))
+    pub(crate) fn spawn(self, service: Arc<dyn Service>, frontend: Arc<FrontendState>) -> JoinHandle<()> {
+        tokio::spawn(vital(BackupScheduler { schedule: self, service, frontend }.run()))
     }
 }
 
-struct Running {
-    schedule: Schedule,
+struct BackupScheduler {
+    schedule: BackupSchedule,
     service: Arc<dyn Service>,
     frontend: Arc<FrontendState>,
 }
 
-impl Running {
+impl BackupScheduler {
     async fn run(self) {
         let stopping = &self.frontend.stopping;
         while stopping.run_until_cancelled(self.wait_for_lease()).await.is_some() {
@@ -119,7 +120,7 @@ impl Running {
             }
         };
         let location = &self.schedule.location;
-        let plan = BackupJob { source: self, location, scheduled: true, retry_for: RETRY_FOR, progress: &progress };
+        let plan = BackupJob { source: self, location, scheduled: true, retry_for: RETRY_TIMEOUT, progress: &progress };
         let stop = async { _ = self.frontend.stopping.run_until_cancelled(self.renew_lease()).await };
         let manifest = take(&plan, stop).await?;
         info!(backup = location.display_path(&manifest.id), bytes = manifest.bytes(), "a scheduled backup is stored");
@@ -158,7 +159,7 @@ fn unavailable(error: ServiceError) -> Error {
 }
 
 #[async_trait::async_trait]
-impl BackupSource for Running {
+impl BackupSource for BackupScheduler {
     async fn cluster(&self) -> Result<Cluster, Error> {
         let BackupStatus { cluster_id, data_shards, .. } =
             self.service.backup_status(deadline()).await.map_err(unavailable)?;

@@ -15,11 +15,12 @@ use onceward_shard::{OsEntropy, Restoration};
 use onceward_storage::Unfinished;
 
 use super::{
-    begin, check_secrets, claim, cluster_id, failed, finish, loading::load_shards, new_cluster, now_ms, unless_stopped,
+    begin, check_secrets, claim_data_dir, cluster_id, failed, finish, loader::load_shards, new_cluster, now_ms,
+    unless_stopped,
 };
 use crate::{
     cli::{SettingsArgs, load_settings, runtime},
-    process::Failure,
+    process::ProcessError,
 };
 
 const COPY_PREFIX: &str = "onceward-verify-";
@@ -70,30 +71,30 @@ struct Source {
     cluster_id: Option<u128>,
 }
 
-pub fn restore(args: RestoreArgs) -> Result<ExitCode, Failure> {
+pub fn restore(args: RestoreArgs) -> Result<ExitCode, ProcessError> {
     let settings = load_settings(args.settings);
     let data_dir = &settings.node.data_dir;
     let dir = match args.if_empty {
         true => Unfinished::claim(data_dir).map_err(failed)?,
-        false => Some(claim(data_dir)?),
+        false => Some(claim_data_dir(data_dir)?),
     };
     let Some(dir) = dir else {
         eprintln!("onceward: the data directory {} is not empty, so nothing is restored", data_dir.display());
         return Ok(ExitCode::SUCCESS);
     };
-    let (restoration, restored) = until_stopped(load(&args.source, &dir, &settings, true))?;
+    let (restoration, restored) = block_on_until_stopped(load(&args.source, &dir, &settings, true))?;
     finish(restoration, dir, &settings, RestoreRecord { doubts_keys: args.doubt_unknown_keys, ..restored })
 }
 
-pub fn verify(args: VerifyArgs) -> Result<ExitCode, Failure> {
+pub fn verify(args: VerifyArgs) -> Result<ExitCode, ProcessError> {
     let settings = load_settings(args.settings);
     let parent = args.temp_dir.unwrap_or_else(env::temp_dir);
-    remove_left_copies(&parent);
+    remove_stale_copies(&parent);
     let temporary = tempfile::Builder::new().prefix(COPY_PREFIX).tempdir_in(&parent);
     let temporary = temporary.map_err(|error| failed(format!("--temp-dir {}: {error}", parent.display())))?;
     // The directory is never marked as finished, so no node can start on the copy even if this process is killed.
-    let dir = claim(temporary.path())?;
-    let (restoration, restored) = until_stopped(load(&args.source, &dir, &settings, !args.skip_keys))?;
+    let dir = claim_data_dir(temporary.path())?;
+    let (restoration, restored) = block_on_until_stopped(load(&args.source, &dir, &settings, !args.skip_keys))?;
     let (_, restored) = restoration.finish(&new_cluster(&settings), restored, &OsEntropy).map_err(failed)?;
     let keys = if args.skip_keys { "Its keys were not checked." } else { "All its secrets can be read." };
     println!("Verified {}: it can be restored, and the hashes of all shards match. {keys}", restored.source);
@@ -102,7 +103,7 @@ pub fn verify(args: VerifyArgs) -> Result<ExitCode, Failure> {
 
 /// Removes the temporary copies that this user's killed `verify` commands have left behind. A running command holds the
 /// lock on its directory, so its copy stays.
-fn remove_left_copies(parent: &Path) {
+fn remove_stale_copies(parent: &Path) {
     for entry in fs::read_dir(parent).into_iter().flatten().flatten() {
         let is_own = |it: fs::Metadata| it.is_dir() && it.uid() == rustix::process::geteuid().as_raw();
         if entry.file_name().to_string_lossy().starts_with(COPY_PREFIX) && entry.metadata().is_ok_and(is_own) {
@@ -111,7 +112,7 @@ fn remove_left_copies(parent: &Path) {
     }
 }
 
-fn until_stopped<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+fn block_on_until_stopped<T>(work: impl Future<Output = Result<T, ProcessError>>) -> Result<T, ProcessError> {
     let runtime = runtime()?;
     let done = runtime.block_on(unless_stopped(work));
     // Don't wait for blocking tasks, because a read may hang forever.
@@ -125,8 +126,8 @@ async fn load(
     dir: &Unfinished,
     settings: &Settings,
     checks_keys: bool,
-) -> Result<(Restoration, RestoreRecord), Failure> {
-    let location = Location::open(&source.from, &crate::backup::s3(&settings.backup)).map_err(failed)?;
+) -> Result<(Restoration, RestoreRecord), ProcessError> {
+    let location = Location::open(&source.from, &crate::backup::s3_config(&settings.backup)).map_err(failed)?;
     let of_cluster = source.cluster_id.map(|id| format!("{id:032x}"));
     let backup = location.choose(source.backup.as_deref(), of_cluster.as_deref()).await.map_err(failed)?;
     let manifest = &backup.manifest;
@@ -134,7 +135,7 @@ async fn load(
         cluster_id(&manifest.cluster_id).map_err(|why| failed(format!("the backup is damaged: {why}")))?;
     new_cluster(settings).expect_support(manifest.format).map_err(failed)?;
     if checks_keys {
-        expect_keys(&backup, settings)?;
+        check_keys_present(&backup, settings)?;
     }
     let restored = RestoreRecord {
         source: format!("the backup {}", manifest.id),
@@ -155,7 +156,7 @@ async fn load(
     Ok((restoration, RestoreRecord { restored_wall_ms: now_ms(manifest.ended_ms)?, ..restored }))
 }
 
-fn expect_keys(backup: &Backup, settings: &Settings) -> Result<(), Failure> {
+fn check_keys_present(backup: &Backup, settings: &Settings) -> Result<(), ProcessError> {
     let lacking = backup.manifest.key_ids.iter().filter(|id| settings.webhooks.keys.iter().all(|key| key.id != **id));
     let lacking: Vec<String> = lacking.map(u32::to_string).collect();
     if lacking.is_empty() {

@@ -10,10 +10,10 @@ use onceward_settings::Settings;
 use onceward_shard::{LostRows, OldDirectory, Restoration, RestoreError, ShardSurvivors, Survivors};
 use onceward_storage::{StorageError, Store, StoreOptions, Unfinished, open_sound_tables, open_stand_in, quarantine};
 
-use super::{begin, check_secrets, claim, cluster_id, failed, finish, now_ms};
+use super::{begin, check_secrets, claim_data_dir, cluster_id, failed, finish, now_ms};
 use crate::{
     cli::{SettingsArgs, load_settings},
-    process::Failure,
+    process::ProcessError,
 };
 
 /// Use it only if most nodes are lost or damaged. It fills an empty data directory, and leaves the old ones as they are.
@@ -38,7 +38,7 @@ pub struct RecoverArgs {
     settings: SettingsArgs,
 }
 
-pub fn recover(args: RecoverArgs) -> Result<ExitCode, Failure> {
+pub fn recover(args: RecoverArgs) -> Result<ExitCode, ProcessError> {
     let RecoverArgs { from, confirm, accept_lost_shards, doubt_unknown_keys, settings } = args;
     let settings = load_settings(settings);
     if from.iter().any(|old| {
@@ -48,7 +48,7 @@ pub fn recover(args: RecoverArgs) -> Result<ExitCode, Failure> {
             "--from names node.data_dir, but the new cluster needs an empty one: move the old directory aside first",
         ));
     }
-    let dir = claim(&settings.node.data_dir)?;
+    let dir = claim_data_dir(&settings.node.data_dir)?;
     let stand_in = |number: usize| dir.scratch().join(format!("{number}-stand-in"));
     // The original directories are never written, and are opened through stand-ins in the scratch directory. Errors
     // name the files of the stand-ins, so translate them to the paths that the operator knows.
@@ -85,7 +85,7 @@ pub fn recover(args: RecoverArgs) -> Result<ExitCode, Failure> {
     let survivors = Survivors::read(directories, damage).map_err(|error| failed(for_operator(error.to_string())))?;
     survivors.damage.iter().for_each(|sentence| eprintln!("{}", for_operator(sentence.clone())));
     eprintln!("{}", report(&survivors));
-    expect_shards(&survivors, accept_lost_shards)?;
+    check_lost_shards(&survivors, accept_lost_shards)?;
     match confirm {
         Some(id) if id == survivors.cluster_id => {}
         Some(id) => {
@@ -123,7 +123,7 @@ fn load(
     sound_tables: Vec<Arc<dyn Store>>,
     dir: &Unfinished,
     settings: &Settings,
-) -> Result<(Restoration, RestoreRecord), Failure> {
+) -> Result<(Restoration, RestoreRecord), ProcessError> {
     let written_ms = |shard: &ShardSurvivors| shard.best.and_then(|best| best.wall_ms).unwrap_or(0);
     let restored_wall_ms = now_ms(survivors.shards.iter().map(written_ms).max().unwrap_or(0))?;
     let restoration = begin(dir, settings, survivors.data_shards)?;
@@ -140,7 +140,7 @@ fn load(
         shard.best.filter(|it| it.lost_rows == LostRows::None).map_or(0, |_| written_ms(shard))
     };
     let restored = RestoreRecord {
-        source: format!("the replicas of the old {}", named(&nodes)),
+        source: format!("the replicas of the old {}", format_nodes(&nodes)),
         former_cluster_id: survivors.cluster_id,
         lost_from_wall_ms: lossy.map(lost_from_ms).min().unwrap_or(restored_wall_ms),
         restored_wall_ms,
@@ -151,7 +151,7 @@ fn load(
     Ok((restoration, restored))
 }
 
-fn expect_shards(survivors: &Survivors, accepts_lost: bool) -> Result<(), Failure> {
+fn check_lost_shards(survivors: &Survivors, accepts_lost: bool) -> Result<(), ProcessError> {
     if survivors.shards[0].best.is_none() {
         return Err(failed("no directory has the system shard: add another with --from, or restore a backup"));
     }
@@ -186,7 +186,7 @@ fn report(survivors: &Survivors) -> String {
             }
         };
         let best = shard.best.map(|best| format!("node {}, entry {} of term {}", best.node, best.index, best.term));
-        [id.to_string(), best.unwrap_or_else(|| "none".to_owned()), named(&shard.missing), may_lack]
+        [id.to_string(), best.unwrap_or_else(|| "none".to_owned()), format_nodes(&shard.missing), may_lack]
     };
     let shards =
         table(["SHARD", "BEST REPLICA", "MISSING VOTERS", "MAY LACK"], survivors.shards.iter().enumerate().map(row));
@@ -196,7 +196,7 @@ fn report(survivors: &Survivors) -> String {
     )
 }
 
-fn named(nodes: &BTreeSet<NodeId>) -> String {
+fn format_nodes(nodes: &BTreeSet<NodeId>) -> String {
     let list = nodes.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ");
     match nodes.len() {
         0 => "none".to_owned(),

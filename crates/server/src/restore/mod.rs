@@ -3,7 +3,7 @@
 
 mod from_backup;
 mod from_survivors;
-mod loading;
+mod loader;
 
 use std::{fmt::Display, path::Path, process::ExitCode, sync::Arc};
 
@@ -22,18 +22,18 @@ use onceward_storage::{Store, Unfinished};
 
 use crate::{
     node,
-    process::{Failure, StopSignals},
+    process::{ProcessError, StopSignals},
 };
 
 /// How far this machine's clock may be behind the clocks of the old cluster.
 const CLOCK_BEHIND_MAX_MS: u64 = 300_000;
 
-fn failed(error: impl Display) -> Failure {
-    Failure::Start(error.to_string())
+fn failed(error: impl Display) -> ProcessError {
+    ProcessError::Start(error.to_string())
 }
 
 /// Runs `work`, and turns a stop signal into an error, so that the work's files are cleaned up.
-async fn unless_stopped<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+async fn unless_stopped<T>(work: impl Future<Output = Result<T, ProcessError>>) -> Result<T, ProcessError> {
     let mut signals = StopSignals::new().map_err(failed)?;
     tokio::select! {
         done = work => done,
@@ -47,7 +47,7 @@ fn cluster_id(text: &str) -> Result<u128, String> {
     id.ok_or_else(|| "a cluster's id has 32 hexadecimal digits".to_owned())
 }
 
-fn claim(dir: &Path) -> Result<Unfinished, Failure> {
+fn claim_data_dir(dir: &Path) -> Result<Unfinished, ProcessError> {
     Unfinished::claim(dir).map_err(failed)?.ok_or_else(|| {
         failed(format!(
             "the data directory {} is not empty, and nothing in it is overwritten: move it away, or name another with --data-dir",
@@ -56,7 +56,7 @@ fn claim(dir: &Path) -> Result<Unfinished, Failure> {
     })
 }
 
-fn begin(dir: &Unfinished, settings: &Settings, data_shards: u16) -> Result<Restoration, Failure> {
+fn begin(dir: &Unfinished, settings: &Settings, data_shards: u16) -> Result<Restoration, ProcessError> {
     new_cluster(settings).expect_support(Capability::Backups.format()).map_err(failed)?;
     let store = dir.open(&node::store_options(&settings.storage)).map_err(failed)?;
     // Set the format first, because it determines how the store keeps large values.
@@ -65,7 +65,7 @@ fn begin(dir: &Unfinished, settings: &Settings, data_shards: u16) -> Result<Rest
 }
 
 /// Returns the time of the restore. Fencing tokens continue from it, so this fails if the clock is obviously wrong.
-fn now_ms(old_cluster_ms: u64) -> Result<u64, Failure> {
+fn now_ms(old_cluster_ms: u64) -> Result<u64, ProcessError> {
     let now_ms = node::clock().wall_ms();
     if now_ms.saturating_add(CLOCK_BEHIND_MAX_MS) < old_cluster_ms || now_ms > RestoreRecord::WALL_MS_MAX {
         let (now, then) = (Instant::from_wall_ms(now_ms), Instant::from_wall_ms(old_cluster_ms));
@@ -79,7 +79,7 @@ fn now_ms(old_cluster_ms: u64) -> Result<u64, Failure> {
 
 /// Checks that every confidential value in a loaded shard can be decrypted. That also detects a wrong key with the
 /// right id.
-fn check_secrets(restoration: &Restoration, shard: ShardId, settings: &Settings) -> Result<(), Failure> {
+fn check_secrets(restoration: &Restoration, shard: ShardId, settings: &Settings) -> Result<(), ProcessError> {
     let (vault, mut after) = (settings.webhooks.vault(), None);
     for gate in if shard.is_system() { restoration.gates().map_err(failed)? } else { Vec::new() } {
         if let Some(why) = gate.spec.secrets().find_map(|secret| vault.open(SecretPurpose::Receiving, secret).err()) {
@@ -119,7 +119,7 @@ fn finish(
     dir: Unfinished,
     settings: &Settings,
     restored: RestoreRecord,
-) -> Result<ExitCode, Failure> {
+) -> Result<ExitCode, ProcessError> {
     let cluster = new_cluster(settings);
     let (cluster_id, restored) = restoration.finish(&cluster, restored, &OsEntropy).map_err(failed)?;
     dir.finish().map_err(failed)?;

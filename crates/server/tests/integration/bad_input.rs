@@ -6,7 +6,7 @@ use bytes::Bytes;
 use http_body_util::Full;
 use proptest::prelude::*;
 
-use crate::support::{Api, CLIENT, TestResponse, api, read};
+use crate::support::{CLIENT, TestApi, TestResponse, api, read};
 
 /// Invalid bodies of `POST /v1/limits/check`, each with the texts that the error's detail must contain.
 const CHECKS: &[(&str, &[&str])] = &[
@@ -420,7 +420,7 @@ fn bodies() -> impl Strategy<Value = Vec<u8>> {
     prop_oneof![3 => mutated, 1 => prop::collection::vec(any::<u8>(), 0..200)]
 }
 
-async fn send_everywhere(api: &Api, body: &[u8], segment: &str) {
+async fn send_everywhere(api: &TestApi, body: &[u8], segment: &str) {
     for (method, target) in [
         ("POST", "/v1/limits/check".to_owned()),
         ("POST", "/v1/limits/batch".to_owned()),

@@ -37,13 +37,13 @@ fn wait_for(what: &str, mut holds: impl FnMut() -> bool) {
 }
 
 /// A running `onceward` process that is a single-node cluster.
-struct Running {
+struct RunningNode {
     process: Child,
     port: u16,
 }
 
-impl Running {
-    fn start(dir: &Path, config: &str) -> Running {
+impl RunningNode {
+    fn start(dir: &Path, config: &str) -> RunningNode {
         let port = free_port();
         let file = dir.join("node.toml");
         let data = dir.join("data");
@@ -66,7 +66,7 @@ impl Running {
             .stderr(Stdio::piped())
             .spawn()
             .unwrap();
-        let running = Running { process, port };
+        let running = RunningNode { process, port };
         wait_for("readiness", || running.status("GET", "/readyz", "", "") == Some(200));
         running
     }
@@ -89,14 +89,14 @@ impl Running {
     }
 
     /// Waits for the process to exit. Returns its exit code and its log.
-    fn end(mut self) -> (Option<i32>, String) {
+    fn wait_for_exit(mut self) -> (Option<i32>, String) {
         let mut log = String::new();
         self.process.stderr.take().unwrap().read_to_string(&mut log).unwrap();
         (self.process.wait().unwrap().code(), log)
     }
 }
 
-impl Drop for Running {
+impl Drop for RunningNode {
     fn drop(&mut self) {
         let _ = self.process.kill();
         let _ = self.process.wait();
@@ -172,7 +172,7 @@ fn a_node_serves_reloads_its_tokens_and_stops_in_order() {
     fs::write(&secret_file, "the-first-secret\n").unwrap();
     let tokens =
         format!("[[auth.tokens]]\nname = \"ops\"\nrole = \"admin\"\nsecret_file = {:?}", secret_file.to_str().unwrap());
-    let node = Running::start(dir.path(), &tokens);
+    let node = RunningNode::start(dir.path(), &tokens);
     let policy = r#"{"rate": "1/h"}"#;
     let check = r#"{"checks": [{"policy": "api", "key": "k"}]}"#;
     assert_eq!(node.status("PUT", "/v1/policies/api", "the-first-secret", policy), Some(201));
@@ -196,7 +196,7 @@ fn a_node_serves_reloads_its_tokens_and_stops_in_order() {
     assert_eq!(onceward(&["start", "--config", file.to_str().unwrap()]).status.code(), Some(3));
 
     node.signal(Signal::TERM);
-    let (code, log) = node.end();
+    let (code, log) = node.wait_for_exit();
     assert_eq!(code, Some(0), "{log}");
     assert!(!log.contains("secret"), "{log}");
     for line in log.lines() {

@@ -14,13 +14,13 @@ use tokio::{
 use tokio_rustls::rustls::{RootCertStore, pki_types::ServerName};
 use tokio_util::sync::CancellationToken;
 
-use crate::support::{Api, api_with, large_replay, trusting};
+use crate::support::{TestApi, api_with, large_replay, tls_client_trusting};
 
 /// A generous timeout, which only a real failure reaches.
 const WAIT_MAX: Duration = Duration::from_secs(20);
 
 struct Server {
-    api: Api,
+    api: TestApi,
     address: std::net::SocketAddr,
     stop: CancellationToken,
     serving: JoinHandle<()>,
@@ -312,7 +312,7 @@ async fn the_api_is_served_over_tls_when_a_certificate_is_set() {
 
     let mut roots = RootCertStore::empty();
     roots.add(certified.cert.der().clone()).unwrap();
-    let connector = trusting(roots);
+    let connector = tls_client_trusting(roots);
     let name = ServerName::try_from("localhost").unwrap();
     let stream = connector.connect(name, server.connect().await).await.unwrap();
     assert!(exchange(stream, check("connection: close\r\n").as_bytes()).await.starts_with("HTTP/1.1 200"));

@@ -24,36 +24,36 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Status, client::GrpcService};
 
-use crate::support::{Api, api_with, with_tokens};
+use crate::support::{TestApi, api_with, with_tokens};
 
 const WAIT_MAX: Duration = Duration::from_secs(20);
 
-struct Service {
-    api: Api,
+struct EnvoyTestServer {
+    api: TestApi,
     domains: Arc<EnvoyDomains>,
     address: SocketAddr,
     stop: CancellationToken,
 }
 
-impl Drop for Service {
+impl Drop for EnvoyTestServer {
     fn drop(&mut self) {
         self.stop.cancel();
     }
 }
 
-impl Service {
-    async fn start(mut settings: Settings) -> Service {
+impl EnvoyTestServer {
+    async fn start(mut settings: Settings) -> EnvoyTestServer {
         settings.envoy.listen = Some(SocketAddr::from(([127, 0, 0, 1], 0)));
         let listener = Listener::bind_envoy(&settings).await.unwrap().unwrap();
         let (api, domains) = (api_with(&settings), Arc::<EnvoyDomains>::default());
         let (address, stop) = (listener.address().unwrap(), CancellationToken::new());
         let limiter = EnvoyService::new(api.frontends.api.clone(), domains.clone(), false);
         limiter.serve(listener, stop.clone());
-        Service { api, domains, address, stop }
+        EnvoyTestServer { api, domains, address, stop }
     }
 
-    async fn with(text: &str) -> Service {
-        let service = Service::start(Settings::default()).await;
+    async fn with(text: &str) -> EnvoyTestServer {
+        let service = EnvoyTestServer::start(Settings::default()).await;
         service.put("a", text, 201).await;
         service
     }
@@ -116,7 +116,7 @@ descriptors:
 
 #[tokio::test]
 async fn each_descriptor_is_answered_in_order_and_one_that_refuses_is_enough() {
-    let service = Service::with(LIMITS).await;
+    let service = EnvoyTestServer::with(LIMITS).await;
     let ask = ["five", "other", "free"].map(|key| descriptor(&[(key, "x")])).to_vec();
     for left in (0..5).rev() {
         assert_eq!(service.statuses(ask.clone()).await, (true, vec![(true, left), (true, 0), (true, u32::MAX)]));
@@ -141,7 +141,7 @@ async fn each_descriptor_is_answered_in_order_and_one_that_refuses_is_enough() {
 
 #[tokio::test]
 async fn shadows_never_refuse_quotas_refuse_together_and_a_replaced_limit_doesnt_count() {
-    let service = Service::with(LIMITS).await;
+    let service = EnvoyTestServer::with(LIMITS).await;
     let ask = |keys: &[&str]| keys.iter().map(|key| descriptor(&[(key, "x")])).collect::<Vec<_>>();
     for _ in 0..3 {
         assert_eq!(service.statuses(ask(&["shadow"])).await, (true, vec![(true, 0)]));
@@ -158,7 +158,7 @@ async fn shadows_never_refuse_quotas_refuse_together_and_a_replaced_limit_doesnt
 
 #[tokio::test]
 async fn hits_that_have_happened_use_up_the_rest_and_can_be_given_back() {
-    let service = Service::with(LIMITS).await;
+    let service = EnvoyTestServer::with(LIMITS).await;
     let one = |descriptor| service.statuses(vec![descriptor]);
     assert_eq!(one(hits("five", 0)).await.1, [(true, 5)], "a question takes nothing");
     assert_eq!(one(hits("five", 3)).await.1, [(true, 2)]);
@@ -178,7 +178,7 @@ async fn hits_that_have_happened_use_up_the_rest_and_can_be_given_back() {
 
 #[tokio::test]
 async fn a_descriptor_can_bring_its_own_limit() {
-    let service = Service::with(LIMITS).await;
+    let service = EnvoyTestServer::with(LIMITS).await;
     let with = |requests_per_unit, unit| Descriptor {
         limit: Some(Limit { requests_per_unit, unit }),
         ..descriptor(&[("five", "x"), ("more", "y")])
@@ -198,7 +198,8 @@ async fn a_descriptor_can_bring_its_own_limit() {
 #[tokio::test]
 async fn limits_change_at_once_and_wrong_ones_are_refused_with_their_line() {
     let service =
-        Service::with("domain: a\ndescriptors: [{key: k, rate_limit: {unit: day, requests_per_unit: 5}}]").await;
+        EnvoyTestServer::with("domain: a\ndescriptors: [{key: k, rate_limit: {unit: day, requests_per_unit: 5}}]")
+            .await;
     let ask = || service.statuses(vec![descriptor(&[("k", "x")])]);
     assert_eq!(ask().await.1, [(true, 4)]);
     let refused = service.put("a", "domain: a\ndescriptors:\n- key: k\n  valeu: 3", 400).await;
@@ -220,7 +221,7 @@ async fn limits_change_at_once_and_wrong_ones_are_refused_with_their_line() {
 
 #[tokio::test]
 async fn files_go_first_are_read_again_and_stay_as_they_were_if_a_new_one_is_wrong() {
-    let service = Service::with(LIMITS).await;
+    let service = EnvoyTestServer::with(LIMITS).await;
     let dir = tempfile::tempdir().unwrap();
     let write = |name: &str, text: &str| std::fs::write(dir.path().join(name), text).unwrap();
     let limit = |requests: u32| {
@@ -252,7 +253,7 @@ async fn files_go_first_are_read_again_and_stay_as_they_were_if_a_new_one_is_wro
 
 #[tokio::test]
 async fn a_node_answers_before_its_envoy_gives_up() {
-    let service = Service::with(LIMITS).await;
+    let service = EnvoyTestServer::with(LIMITS).await;
     for (timeout, wait_max) in
         [("20m", 0..=15), ("4m", 0..=2), ("1S", 16..=995), ("99999999H", 996..=1_995), ("x", 996..=1_995)]
     {
@@ -271,7 +272,7 @@ async fn a_node_answers_before_its_envoy_gives_up() {
 
 #[tokio::test]
 async fn only_tokens_with_the_right_may_ask_and_each_for_its_own_account() {
-    let service = Service::start(with_tokens()).await;
+    let service = EnvoyTestServer::start(with_tokens()).await;
     for domain in ["a", "acme"] {
         let text = LIMITS.replace("domain: a", &format!("domain: {domain}"));
         let stored =
@@ -302,7 +303,7 @@ async fn only_tokens_with_the_right_may_ask_and_each_for_its_own_account() {
 
 #[tokio::test]
 async fn bad_questions_are_refused_and_end_no_connection() {
-    let service = Service::with(LIMITS).await;
+    let service = EnvoyTestServer::with(LIMITS).await;
     let long = descriptor(&[("five", &"x".repeat(70_000))]);
     let no_domain = RateLimitRequest { domain: String::new(), ..request(vec![long.clone()]) };
     for request in [request(Vec::new()), no_domain] {

@@ -26,7 +26,7 @@ use tokio::{
 use tokio_rustls::rustls::{RootCertStore, pki_types::ServerName};
 use tokio_util::sync::CancellationToken;
 
-use crate::support::{Api, WALL_MS, answer, api_with, call_as, denied, trusting, with_tokens};
+use crate::support::{TestApi, WALL_MS, answer, api_with, call_as, denied, tls_client_trusting, with_tokens};
 
 const WAIT_MAX: Duration = Duration::from_secs(20);
 
@@ -40,16 +40,16 @@ fn settings(more: &[(&str, &str)]) -> Settings {
 const CUT: &str = "cut";
 
 /// An upstream that sends the same bytes in response to every request, and records the requests.
-struct Behind {
+struct FakeUpstream {
     url: String,
     got: Arc<Mutex<Vec<String>>>,
     task: JoinHandle<()>,
 }
 
-impl Behind {
+impl FakeUpstream {
     /// Starts the upstream. An empty response closes the connection without responding, and one that ends in [`CUT`]
     /// closes it mid-response.
-    async fn start(answer: &'static str, after: Duration) -> Behind {
+    async fn start(answer: &'static str, after: Duration) -> FakeUpstream {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let got = Arc::<Mutex<Vec<String>>>::default();
@@ -60,7 +60,7 @@ impl Behind {
                 tokio::spawn(serve(stream, answer, after, kept.clone()));
             }
         });
-        Behind { url, got, task }
+        FakeUpstream { url, got, task }
     }
 
     fn got(&self) -> Vec<String> {
@@ -68,7 +68,7 @@ impl Behind {
     }
 }
 
-impl Drop for Behind {
+impl Drop for FakeUpstream {
     fn drop(&mut self) {
         self.task.abort();
     }
@@ -117,32 +117,32 @@ async fn read_message(stream: &mut TcpStream) -> Option<String> {
 }
 
 /// A gate in front of a [`FakeUpstream`].
-struct Gate {
-    api: Api,
+struct TestGate {
+    api: TestApi,
     address: std::net::SocketAddr,
-    behind: Behind,
+    upstream: FakeUpstream,
     stop: CancellationToken,
 }
 
-const PASSES: &str =
+const CREATED_RESPONSE: &str =
     "HTTP/1.1 201 Created\r\ncontent-length: 2\r\nx-own: 1\r\nonceward-secret: 1\r\nset-cookie: a=b\r\n\r\nok";
 
-impl Gate {
-    async fn before(answer: &'static str, after: Duration, spec: Value) -> Gate {
-        Gate::with(&settings(&[]), answer, after, spec).await
+impl TestGate {
+    async fn before(answer: &'static str, after: Duration, spec: Value) -> TestGate {
+        TestGate::with(&settings(&[]), answer, after, spec).await
     }
 
-    async fn with(settings: &Settings, answer: &'static str, after: Duration, mut spec: Value) -> Gate {
-        let behind = Behind::start(answer, after).await;
+    async fn with(settings: &Settings, answer: &'static str, after: Duration, mut spec: Value) -> TestGate {
+        let upstream = FakeUpstream::start(answer, after).await;
         let api = api_with(settings);
-        spec["upstream"] = behind.url.clone().into();
+        spec["upstream"] = upstream.url.clone().into();
         let stored = api.call("PUT", "/v1/gates/g", spec.to_string()).await;
         assert_eq!(stored.status, 201, "{}", stored.json());
         api.fake.calls();
         let listener = Listener::bind_gates(settings).await.unwrap().unwrap();
         let (address, stop) = (listener.address().unwrap(), CancellationToken::new());
         Proxy::new(api.frontends.gateway.clone()).serve(listener, stop.clone());
-        Gate { api, address, behind, stop }
+        TestGate { api, address, upstream, stop }
     }
 
     async fn send(&self, request: &str) -> String {
@@ -180,17 +180,17 @@ impl Gate {
     }
 }
 
-impl Drop for Gate {
+impl Drop for TestGate {
     fn drop(&mut self) {
         self.stop.cancel();
     }
 }
 
-fn open() -> Value {
+fn exempt_gate_spec() -> Value {
     json!({"routes": [{"path": "/**", "exempt": true}]})
 }
 
-fn keyed() -> Value {
+fn idempotent_gate_spec() -> Value {
     json!({
         "account": "{header.x-api-key|hash}",
         "routes": [
@@ -206,14 +206,14 @@ fn status(answer: &str) -> &str {
 
 #[tokio::test]
 async fn a_request_is_passed_on_as_it_is_but_for_what_deceives() {
-    let gate = Gate::before(PASSES, Duration::ZERO, open()).await;
+    let gate = TestGate::before(CREATED_RESPONSE, Duration::ZERO, exempt_gate_spec()).await;
     let answer = gate
         .post("/a%20b?c=d&&", "x-own: 1\r\nX-Forwarded-For: 6.6.6.6\r\nx_own: 1\r\nOnceward-Token: 1\r\n", "body")
         .await;
     assert_eq!(status(&answer), "201");
     assert!(answer.ends_with("\r\n\r\nok") && answer.contains("x-own: 1") && answer.contains("set-cookie: a=b"));
     assert!(answer.contains("x-request-id: ") && !answer.contains("onceward-secret"), "{answer}");
-    let got = gate.behind.got().remove(0);
+    let got = gate.upstream.got().remove(0);
     assert!(got.starts_with("POST /a%20b?c=d&& HTTP/1.1\r\n") && got.ends_with("\r\n\r\nbody"), "{got}");
     assert!(got.contains("host: api.example") && got.contains("x-forwarded-for: 127.0.0.1\r\n"), "{got}");
     assert!(!got.contains("6.6.6.6") && !got.contains("x_own") && !got.contains("onceward-token"), "{got}");
@@ -221,23 +221,23 @@ async fn a_request_is_passed_on_as_it_is_but_for_what_deceives() {
 
 #[tokio::test]
 async fn a_body_streams_whatever_its_length() {
-    let gate = Gate::before(
+    let gate = TestGate::before(
         "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n2\r\nok\r\n0\r\n\r\n",
         Duration::ZERO,
-        open(),
+        exempt_gate_spec(),
     )
     .await;
     let chunked = "POST / HTTP/1.1\r\nhost: a\r\ntransfer-encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\n\r\n";
     let answer = gate.send(chunked).await;
     assert!(status(&answer) == "200" && answer.contains("2\r\nok\r\n0"), "{answer}");
-    let got = gate.behind.got().remove(0);
+    let got = gate.upstream.got().remove(0);
     assert!(got.contains("transfer-encoding: chunked") && got.ends_with("3\r\nabc\r\n0\r\n\r\n"), "{got}");
     let empty = "POST / HTTP/1.1\r\nhost: a\r\n\r\n";
     assert_eq!(status(&gate.send(empty).await), "200");
-    assert!(gate.behind.got()[1].contains("content-length: 0\r\n"));
+    assert!(gate.upstream.got()[1].contains("content-length: 0\r\n"));
     let large = "x".repeat(3 << 20);
     assert_eq!(status(&gate.post("/", "", &large).await), "200");
-    assert!(gate.behind.got()[2].ends_with(&large));
+    assert!(gate.upstream.got()[2].ends_with(&large));
 }
 
 #[tokio::test]
@@ -245,30 +245,30 @@ async fn trailers_pass_in_both_directions_and_early_hints_are_not_taken_for_the_
     const ANSWER: &str = "HTTP/1.1 103 Early Hints\r\nlink: </a.css>\r\n\r\n\
                           HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\ntrailer: x-sum\r\n\r\n\
                           2\r\nok\r\n0\r\nx-sum: 7\r\n\r\n";
-    let gate = Gate::before(ANSWER, Duration::ZERO, open()).await;
+    let gate = TestGate::before(ANSWER, Duration::ZERO, exempt_gate_spec()).await;
     let request = "POST / HTTP/1.1\r\nhost: a\r\nte: trailers\r\ntransfer-encoding: chunked\r\ntrailer: x-own\r\n\r\n\
                    3\r\nabc\r\n0\r\nx-own: 8\r\n\r\n";
     let answer = gate.send(request).await;
     assert!(status(&answer) == "200" && answer.ends_with("2\r\nok\r\n0\r\nx-sum: 7\r\n\r\n"), "{answer}");
-    let got = gate.behind.got().remove(0);
+    let got = gate.upstream.got().remove(0);
     assert!(got.ends_with("3\r\nabc\r\n0\r\nx-own: 8\r\n\r\n"), "{got}");
 
-    let gate = Gate::before(ANSWER, Duration::ZERO, keyed()).await;
+    let gate = TestGate::before(ANSWER, Duration::ZERO, idempotent_gate_spec()).await;
     assert_eq!(status(&gate.post("/payments", KEY, "").await), "200");
     assert_eq!(gate.api.fake.stored().unwrap().status, 200);
 }
 
 #[tokio::test]
 async fn requests_that_servers_could_read_in_two_ways_reach_the_api_in_one_or_not_at_all() {
-    let gate = Gate::before(PASSES, Duration::ZERO, open()).await;
+    let gate = TestGate::before(CREATED_RESPONSE, Duration::ZERO, exempt_gate_spec()).await;
     // With both `content-length` and `transfer-encoding`, the body is chunked, and only that header is forwarded.
     let both = "POST /1 HTTP/1.1\r\nhost: a\r\ncontent-length: 4\r\ntransfer-encoding: chunked\r\n\r\n0\r\n\r\n";
     let other = "POST /2 HTTP/1.1\r\nhost: a\r\ntransfer-encoding: chunked\r\ncontent-length: 4\r\n\r\n0\r\n\r\n";
     for request in [both, other] {
         assert!(["201", "400"].contains(&status(&gate.send(request).await)));
     }
-    assert!(gate.behind.got().iter().all(|got| !got.contains("content-length")));
-    let before = gate.behind.got().len();
+    assert!(gate.upstream.got().iter().all(|got| !got.contains("content-length")));
+    let before = gate.upstream.got().len();
     for request in [
         "POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 1\r\ncontent-length: 2\r\n\r\nab",
         "POST / HTTP/1.1\r\nhost: a\r\ncontent-length: +1\r\n\r\na",
@@ -285,17 +285,17 @@ async fn requests_that_servers_could_read_in_two_ways_reach_the_api_in_one_or_no
     ] {
         assert_eq!(status(&gate.send(request).await), "400", "{request}");
     }
-    assert_eq!(gate.behind.got().len(), before);
+    assert_eq!(gate.upstream.got().len(), before);
     // hyper accepts a bare line feed as a line end. The upstream sees the same lines, because the request is serialized
     // again.
     gate.send("GET /3 HTTP/1.1\nhost: a\nx-a: 1\n\n").await;
-    assert!(gate.behind.got()[before..].iter().all(|got| got.contains("x-a: 1\r\n")));
+    assert!(gate.upstream.got()[before..].iter().all(|got| got.contains("x-a: 1\r\n")));
 }
 
 #[tokio::test]
 async fn a_host_has_its_own_gate_and_an_unknown_one_has_none() {
     let spec = json!({"hosts": ["api.example"], "routes": [{"path": "/only", "exempt": true}]});
-    let gate = Gate::before(PASSES, Duration::ZERO, spec).await;
+    let gate = TestGate::before(CREATED_RESPONSE, Duration::ZERO, spec).await;
     let get = async |path: &str, host: &str| {
         status(&gate.send(&format!("GET {path} HTTP/1.1\r\nhost: {host}\r\n\r\n")).await).to_owned()
     };
@@ -311,14 +311,15 @@ async fn a_limit_refuses_before_the_api_and_tells_how_long() {
     let spec = json!({"routes": [{"path": "/login", "limits": [
         {"policy": "a", "key": "{body.email|lower}"}, {"policy": "b", "key": "{client}"},
     ]}]});
-    let gate = Gate::with(&settings(&[("gates.max_body_bytes", "1024")]), PASSES, Duration::ZERO, spec).await;
+    let gate =
+        TestGate::with(&settings(&[("gates.max_body_bytes", "1024")]), CREATED_RESPONSE, Duration::ZERO, spec).await;
     gate.api.fake.set(|script| script.check = Ok(answer(vec![denied(), denied()])));
     let refused = gate.post("/login", "", r#"{"email": "Ann@example.com"}"#).await;
     assert_eq!(status(&refused), "429");
     assert!(refused.contains("retry-after: 2\r\n") && refused.contains("ratelimit-remaining: 0\r\n"), "{refused}");
     let asked = gate.api.fake.calls().remove(0);
     assert!(asked.contains("\"ann@example.com\"") && asked.contains("\"127.0.0.1\""), "{asked}");
-    assert!(gate.behind.got().is_empty());
+    assert!(gate.upstream.got().is_empty());
     for (headers, body, expected) in [
         ("content-encoding: gzip\r\n", "x", "415"),
         ("", r#"{"email": "a", "email": "b"}"#, "400"),
@@ -332,10 +333,10 @@ async fn a_limit_refuses_before_the_api_and_tells_how_long() {
 
 #[tokio::test]
 async fn an_api_that_fails_is_told_apart_by_whether_it_got_the_request() {
-    let gate = Gate::before("", Duration::ZERO, open()).await;
+    let gate = TestGate::before("", Duration::ZERO, exempt_gate_spec()).await;
     let lost = gate.post("/", "", "").await;
     assert!(status(&lost) == "504" && lost.contains("outcome_unknown"), "{lost}");
-    gate.behind.task.abort();
+    gate.upstream.task.abort();
     sleep(Duration::from_millis(50)).await;
     let unreachable = gate.post("/", "", "").await;
     assert!(status(&unreachable) == "503" && unreachable.contains("retry-after: 1"), "{unreachable}");
@@ -344,7 +345,7 @@ async fn an_api_that_fails_is_told_apart_by_whether_it_got_the_request() {
 #[tokio::test]
 async fn a_websocket_passes_and_no_other_protocol() {
     const SWITCHES: &str = "HTTP/1.1 101 Switching Protocols\r\nconnection: upgrade\r\nupgrade: websocket\r\n\r\n";
-    let gate = Gate::before(SWITCHES, Duration::ZERO, open()).await;
+    let gate = TestGate::before(SWITCHES, Duration::ZERO, exempt_gate_spec()).await;
     let mut stream = TcpStream::connect(gate.address).await.unwrap();
     let ask = "GET /chat HTTP/1.1\r\nhost: a\r\nconnection: Upgrade\r\nupgrade: websocket\r\n\r\n";
     stream.write_all(ask.as_bytes()).await.unwrap();
@@ -362,11 +363,11 @@ const KEY: &str = "x-api-key: secret\r\nidempotency-key: \"k\"\r\n";
 
 #[tokio::test]
 async fn a_keyed_request_is_begun_called_once_and_completed_before_its_answer() {
-    let gate = Gate::before(PASSES, Duration::ZERO, keyed()).await;
+    let gate = TestGate::before(CREATED_RESPONSE, Duration::ZERO, idempotent_gate_spec()).await;
     let paid = gate.post("/payments", KEY, r#"{"amount": 1}"#).await;
     assert!(status(&paid) == "201" && paid.ends_with("ok") && paid.contains("set-cookie"), "{paid}");
     assert_eq!(gate.asked(), ["begin", "complete"]);
-    let got = gate.behind.got();
+    let got = gate.upstream.got();
     assert!(got.len() == 1 && got[0].contains("onceward-token: 4711") && got[0].contains("accept-encoding: identity"));
     let completed = gate.api.fake.completed().unwrap();
     let stored = completed.response.into_plain().unwrap();
@@ -377,19 +378,19 @@ async fn a_keyed_request_is_begun_called_once_and_completed_before_its_answer() 
 
 #[tokio::test]
 async fn a_client_that_leaves_does_not_end_its_call() {
-    let gate = Gate::before(PASSES, Duration::from_millis(300), keyed()).await;
+    let gate = TestGate::before(CREATED_RESPONSE, Duration::from_millis(300), idempotent_gate_spec()).await;
     let request = format!("POST /payments HTTP/1.1\r\nhost: a\r\ncontent-length: 0\r\n{KEY}\r\n");
     let mut stream = TcpStream::connect(gate.address).await.unwrap();
     stream.write_all(request.as_bytes()).await.unwrap();
     gate.wait_for_call("begin").await;
     drop(stream);
     gate.wait_for_call("complete").await;
-    assert_eq!(gate.behind.got().len(), 1);
+    assert_eq!(gate.upstream.got().len(), 1);
 }
 
 #[tokio::test]
 async fn a_client_that_leaves_in_the_middle_of_its_request_begins_nothing() {
-    let gate = Gate::before(PASSES, Duration::ZERO, keyed()).await;
+    let gate = TestGate::before(CREATED_RESPONSE, Duration::ZERO, idempotent_gate_spec()).await;
     let request = format!("POST /payments HTTP/1.1\r\nhost: a\r\ncontent-length: 9\r\n{KEY}\r\nhalf");
     for end in [20, request.len() - 4, request.len()] {
         let mut stream = TcpStream::connect(gate.address).await.unwrap();
@@ -399,7 +400,7 @@ async fn a_client_that_leaves_in_the_middle_of_its_request_begins_nothing() {
         let mut said = Vec::new();
         timeout(WAIT_MAX, stream.read_to_end(&mut said)).await.expect("an end").unwrap();
     }
-    assert!(gate.asked().is_empty() && gate.behind.got().is_empty());
+    assert!(gate.asked().is_empty() && gate.upstream.got().is_empty());
 }
 
 #[tokio::test]
@@ -412,13 +413,13 @@ async fn what_the_api_did_decides_about_the_key() {
         ("HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\ncut", "504", "extend"),
         ("", "504", "extend"),
     ] {
-        let gate = Gate::before(answer, Duration::ZERO, keyed()).await;
+        let gate = TestGate::before(answer, Duration::ZERO, idempotent_gate_spec()).await;
         gate.api.fake.set(|script| script.abandon = Ok(AbandonReply::Abandoned));
         assert_eq!(status(&gate.post("/payments", KEY, "").await), expected, "{answer}");
         assert_eq!(gate.wait_for_call(asked).await, ["begin", asked], "{answer}");
     }
-    let gate = Gate::before("", Duration::ZERO, keyed()).await;
-    gate.behind.task.abort();
+    let gate = TestGate::before("", Duration::ZERO, idempotent_gate_spec()).await;
+    gate.upstream.task.abort();
     sleep(Duration::from_millis(50)).await;
     assert_eq!(status(&gate.post("/payments", KEY, "").await), "503");
     let asked = gate.api.fake.calls();
@@ -427,7 +428,7 @@ async fn what_the_api_did_decides_about_the_key() {
 
 #[tokio::test]
 async fn a_retry_gets_the_stored_answer_or_what_to_do() {
-    let gate = Gate::before(PASSES, Duration::ZERO, keyed()).await;
+    let gate = TestGate::before(CREATED_RESPONSE, Duration::ZERO, idempotent_gate_spec()).await;
     let stored = |headers: &[(&str, &str)]| {
         let headers = headers.iter().map(|(name, value)| ((*name).to_owned(), HeaderValues::One((*value).to_owned())));
         let response = Stored { status: 201, headers: headers.collect(), body: StoredBody::Text("ok".to_owned()) };
@@ -456,7 +457,7 @@ async fn a_retry_gets_the_stored_answer_or_what_to_do() {
         assert!(status(&refused) == expected && refused.contains(code), "{refused}");
         assert_eq!(refused.contains("retry-after: 1\r\n"), retry, "{refused}");
     }
-    assert!(gate.behind.got().is_empty());
+    assert!(gate.upstream.got().is_empty());
 }
 
 #[tokio::test]
@@ -464,7 +465,7 @@ async fn an_answer_that_is_too_large_to_keep_still_arrives() {
     static LARGE: std::sync::LazyLock<String> = std::sync::LazyLock::new(|| {
         format!("HTTP/1.1 200 OK\r\ncontent-length: 400000\r\n\r\n{}", "x".repeat(400_000))
     });
-    let gate = Gate::before(&LARGE, Duration::ZERO, keyed()).await;
+    let gate = TestGate::before(&LARGE, Duration::ZERO, idempotent_gate_spec()).await;
     let answer = gate.post("/payments", KEY, "").await;
     assert!(status(&answer) == "200" && answer.ends_with(&"x".repeat(400_000)));
     let stored = gate.api.fake.stored().unwrap();
@@ -474,14 +475,14 @@ async fn an_answer_that_is_too_large_to_keep_still_arrives() {
 #[tokio::test]
 async fn an_event_is_published_with_the_answer() {
     const ANNOUNCES: &str = "HTTP/1.1 200 OK\r\ncontent-length: 9\r\nonceward-event: paid\r\n\r\n{\"id\": 1}";
-    let gate = Gate::before(ANNOUNCES, Duration::ZERO, keyed()).await;
+    let gate = TestGate::before(ANNOUNCES, Duration::ZERO, idempotent_gate_spec()).await;
     assert!(!gate.post("/payments", KEY, "").await.contains("onceward-event"));
     let event = gate.api.fake.completed().unwrap().publishing.event.unwrap();
     let message = event.message.unwrap();
     assert_eq!((message.event_type.as_str(), &message.payload[..]), ("paid", &b"{\"id\": 1}"[..]));
     assert!(message.event_id.is_some());
     const UNLISTED: &str = "HTTP/1.1 200 OK\r\ncontent-length: 2\r\nonceward-event: other\r\n\r\n{}";
-    let gate = Gate::before(UNLISTED, Duration::ZERO, keyed()).await;
+    let gate = TestGate::before(UNLISTED, Duration::ZERO, idempotent_gate_spec()).await;
     assert_eq!(status(&gate.post("/payments", KEY, "").await), "200");
     let event = gate.api.fake.completed().unwrap().publishing.event.unwrap();
     assert!(event.event_type == "other" && event.message.unwrap_err().contains("events"));
@@ -489,7 +490,13 @@ async fn an_event_is_published_with_the_answer() {
 
 #[tokio::test]
 async fn keys_are_checked_before_anything_is_begun() {
-    let gate = Gate::with(&settings(&[("gates.max_body_bytes", "1024")]), PASSES, Duration::ZERO, keyed()).await;
+    let gate = TestGate::with(
+        &settings(&[("gates.max_body_bytes", "1024")]),
+        CREATED_RESPONSE,
+        Duration::ZERO,
+        idempotent_gate_spec(),
+    )
+    .await;
     let api_key = "x-api-key: secret\r\n";
     let with = |more: &str| format!("{api_key}{more}\r\n");
     for (headers, body, expected) in [
@@ -505,14 +512,14 @@ async fn keys_are_checked_before_anything_is_begun() {
         let answer = gate.post("/payments", &headers, body).await;
         assert_eq!(status(&answer), expected, "{headers} {answer}");
     }
-    assert!(gate.asked().is_empty() && gate.behind.got().is_empty());
+    assert!(gate.asked().is_empty() && gate.upstream.got().is_empty());
 }
 
 #[tokio::test]
 async fn a_web_page_of_a_listed_origin_may_read_what_the_gate_says() {
-    let mut spec = keyed();
+    let mut spec = idempotent_gate_spec();
     spec["cors_origins"] = json!(["https://shop.example"]);
-    let gate = Gate::before(PASSES, Duration::ZERO, spec).await;
+    let gate = TestGate::before(CREATED_RESPONSE, Duration::ZERO, spec).await;
     let refused = gate.post("/payments", "origin: https://shop.example\r\n", "").await;
     assert!(status(&refused) == "401" && refused.contains("access-control-allow-origin: https://shop.example"));
     let refused = gate.post("/payments", "origin: https://other.example\r\n", "").await;
@@ -524,13 +531,13 @@ async fn a_web_page_of_a_listed_origin_may_read_what_the_gate_says() {
         status(&allowed) == "204" && allowed.contains("access-control-allow-headers: idempotency-key"),
         "{allowed}"
     );
-    assert!(gate.behind.got().is_empty());
+    assert!(gate.upstream.got().is_empty());
 }
 
 #[tokio::test]
 async fn a_gate_is_stored_as_it_was_sent_and_errors_name_its_fields() {
     let api = api_with(&settings(&[]));
-    let mut spec = keyed();
+    let mut spec = idempotent_gate_spec();
     spec["upstream"] = "http://127.0.0.1:9999".into();
     let created = api.call("PUT", "/v1/gates/pay", spec.to_string()).await;
     assert_eq!(created.status, 201, "{}", created.json());
@@ -586,7 +593,7 @@ async fn a_gate_is_stored_as_it_was_sent_and_errors_name_its_fields() {
 
 #[tokio::test]
 async fn explain_says_what_would_happen_and_does_nothing() {
-    let gate = Gate::before(PASSES, Duration::ZERO, keyed()).await;
+    let gate = TestGate::before(CREATED_RESPONSE, Duration::ZERO, idempotent_gate_spec()).await;
     let explain = async |request: Value| gate.api.call("POST", "/v1/gates/g/explain", request.to_string()).await.json();
     let limited = explain(json!({"path": "/orders?page=1", "client": "192.0.2.1"})).await;
     assert_eq!(limited["route"], json!({"number": 1, "path": "/**"}));
@@ -600,14 +607,14 @@ async fn explain_says_what_would_happen_and_does_nothing() {
     let nobody = explain(json!({"method": "POST", "path": "/payments"})).await;
     assert_eq!((&nobody["status"], &nobody["code"]), (&json!(401), &json!("unauthorized")));
     assert!(gate.api.fake.calls().iter().all(|asked| asked.contains("Peek") || asked.starts_with("read")));
-    assert!(gate.behind.got().is_empty());
+    assert!(gate.upstream.got().is_empty());
 }
 
 #[tokio::test]
 async fn proxies_ask_with_their_own_headers_and_get_answers_that_they_pass_on() {
-    let gate = Gate::before(PASSES, Duration::ZERO, keyed()).await;
+    let gate = TestGate::before(CREATED_RESPONSE, Duration::ZERO, idempotent_gate_spec()).await;
     let ask = async |proxy: &str, headers: &[(&str, &str)]| {
-        let answer = gate.api.unread("GET", &format!("/v1/gates/g/auth/{proxy}"), "", headers).await;
+        let answer = gate.api.call_streaming("GET", &format!("/v1/gates/g/auth/{proxy}"), "", headers).await;
         crate::support::read(answer).await
     };
     let nginx = [("x-original-method", "GET"), ("x-original-uri", "/orders"), ("x-forwarded-uri", "/payments")];
@@ -631,7 +638,7 @@ async fn proxies_ask_with_their_own_headers_and_get_answers_that_they_pass_on() 
     let with =
         |name: &'static str| [("x-original-method", "GET"), ("x-original-uri", "/"), (name, "Bearer service-secret")];
     for (name, expected) in [("authorization", 401), ("onceward-authorization", 404)] {
-        let answer = tokens.unread("GET", "/v1/gates/g/auth/nginx", "", &with(name)).await;
+        let answer = tokens.call_streaming("GET", "/v1/gates/g/auth/nginx", "", &with(name)).await;
         assert_eq!(answer.status(), expected, "{name}");
     }
     assert_eq!(call_as(&tokens, "service", "GET", "/v1/gates", "").await.status, 403);
@@ -663,7 +670,7 @@ fn signed<S: AsRef<[u8]>>(algorithm: &str, change: Value, sign: impl Fn(&[u8]) -
     format!("{message}.{}", URL_SAFE_NO_PAD.encode(sign(message.as_bytes())))
 }
 
-fn by_token(keys: Value) -> Value {
+fn jwt_gate_spec(keys: Value) -> Value {
     let mut jwt = json!({"issuer": "idp", "audience": "shop"});
     jwt.as_object_mut().unwrap().extend(keys.as_object().unwrap().clone());
     json!({
@@ -677,7 +684,7 @@ fn by_token(keys: Value) -> Value {
 async fn a_token_says_who_calls_only_if_its_signature_and_its_claims_are_right() {
     let own = signer();
     let keys = key_set(&own);
-    let gate = Gate::before(PASSES, Duration::ZERO, by_token(json!({"jwks": keys}))).await;
+    let gate = TestGate::before(CREATED_RESPONSE, Duration::ZERO, jwt_gate_spec(json!({"jwks": keys}))).await;
     let ask =
         async |token: &str| status(&gate.post("/", &format!("authorization: Bearer {token}\r\n"), "").await).to_owned();
     let right = token(&own, json!({}));
@@ -713,9 +720,9 @@ async fn the_keys_of_tokens_are_fetched_from_their_url() {
     let own = signer();
     let keys = key_set(&own).to_string();
     let answer = format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{keys}", keys.len());
-    let provider = Behind::start(answer.leak(), Duration::ZERO).await;
-    let spec = by_token(json!({"jwks_url": format!("{}/keys", provider.url)}));
-    let gate = Gate::before(PASSES, Duration::ZERO, spec).await;
+    let provider = FakeUpstream::start(answer.leak(), Duration::ZERO).await;
+    let spec = jwt_gate_spec(json!({"jwks_url": format!("{}/keys", provider.url)}));
+    let gate = TestGate::before(CREATED_RESPONSE, Duration::ZERO, spec).await;
     for _ in 0..3 {
         let right = format!("authorization: Bearer {}\r\n", token(&own, json!({})));
         assert_eq!(status(&gate.post("/", &right, "").await), "201");
@@ -736,8 +743,9 @@ async fn a_client_gets_the_certificate_of_the_name_that_it_asks_for() {
         format!("{{cert = {:?}, key = {:?}}}", file("crt"), file("key"))
     });
     let tls = format!("[{}]", files.join(", "));
-    let gate = Gate::with(&settings(&[("gates.tls", &tls)]), PASSES, Duration::ZERO, open()).await;
-    let connector = trusting(roots);
+    let gate =
+        TestGate::with(&settings(&[("gates.tls", &tls)]), CREATED_RESPONSE, Duration::ZERO, exempt_gate_spec()).await;
+    let connector = tls_client_trusting(roots);
     for name in ["a.example", "b.example"] {
         let stream = TcpStream::connect(gate.address).await.unwrap();
         let mut stream = connector.connect(ServerName::try_from(name).unwrap(), stream).await.expect(name);
@@ -747,5 +755,5 @@ async fn a_client_gets_the_certificate_of_the_name_that_it_asks_for() {
         timeout(WAIT_MAX, stream.read_to_string(&mut answer)).await.expect("an answer").unwrap();
         assert_eq!(status(&answer), "201", "{name}");
     }
-    assert!(gate.behind.got().iter().all(|got| got.contains("x-forwarded-proto: https")));
+    assert!(gate.upstream.got().iter().all(|got| got.contains("x-forwarded-proto: https")));
 }

@@ -13,7 +13,7 @@ use onceward_settings::Settings;
 use onceward_shard::{BeginOutcome, ServiceError};
 use serde_json::{Value, json};
 
-use crate::support::{Api, TestResponse, WALL_MS, api, api_with, call_as, large_replay, read, with_tokens};
+use crate::support::{TestApi, TestResponse, WALL_MS, api, api_with, call_as, large_replay, read, with_tokens};
 
 const BEGIN: &str = r#"{"account": "acme", "key": "k", "fingerprint": "f"}"#;
 const COMPLETE: &str = r#"{"account": "acme", "key": "k", "token": 4711, "response": {"status": 200}}"#;
@@ -22,7 +22,7 @@ const EXTEND: &str = r#"{"account": "acme", "key": "k", "token": 4711, "lease_ms
 const SETTLE: &str = r#"{"account": "acme", "key": "k", "response": {"status": 200}}"#;
 const AT: &str = "2026-01-02T03:04:05.006Z";
 
-async fn post(api: &Api, operation: &str, body: impl Into<Bytes>) -> TestResponse {
+async fn post(api: &TestApi, operation: &str, body: impl Into<Bytes>) -> TestResponse {
     api.call("POST", &format!("/v1/idempotency/{operation}"), body).await
 }
 
@@ -150,7 +150,7 @@ async fn large_answers_share_a_budget_and_wait_for_room_in_it() {
     // Each response has 300 kB, so two fit into the budget, and one more may wait.
     api.fake.set(|script| script.begin = Ok(large_replay(50_000)));
     let ask = async |timeout_ms: &str| {
-        api.unread("POST", "/v1/idempotency/begin", BEGIN, &[("onceward-timeout-ms", timeout_ms)]).await
+        api.call_streaming("POST", "/v1/idempotency/begin", BEGIN, &[("onceward-timeout-ms", timeout_ms)]).await
     };
     let (first, second) = (ask("2000").await, ask("2000").await);
     let left = budget.available_permits();
@@ -167,7 +167,7 @@ async fn large_answers_share_a_budget_and_wait_for_room_in_it() {
         script.record = Ok(Some(large));
     });
     let path = "/v1/idempotency/acme/k";
-    let reading = api.unread("GET", path, "", &[("onceward-timeout-ms", "50")]).await;
+    let reading = api.call_streaming("GET", path, "", &[("onceward-timeout-ms", "50")]).await;
     read(reading).await.assert_problem(503, "unavailable");
     assert_eq!(post(&api, "complete", COMPLETE).await.status, 200);
     // A request that changed something gets its response, however large it is.

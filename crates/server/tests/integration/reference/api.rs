@@ -35,7 +35,7 @@ fn reference(document: &Value) -> String {
         for (method, operation) in methods.as_object().unwrap().iter().filter(|(_, operation)| operation.is_object()) {
             let tag = operation["tags"][0].as_str().unwrap_or("node");
             let page = tags.entry(tag).or_default();
-            write!(page, "\n### `{} {path}`\n\n{}", method.to_uppercase(), described(operation)).unwrap();
+            write!(page, "\n### `{} {path}`\n\n{}", method.to_uppercase(), render_operation(operation)).unwrap();
         }
     }
     let mut page = INTRODUCTION.to_owned();
@@ -53,7 +53,7 @@ fn reference(document: &Value) -> String {
     page.trim_end().to_owned() + "\n"
 }
 
-fn described(operation: &Value) -> String {
+fn render_operation(operation: &Value) -> String {
     let mut text = String::new();
     for part in ["summary", "description"] {
         if let Some(words) = operation[part].as_str() {

@@ -8,13 +8,13 @@ mod settings;
 use std::{env, fs};
 
 #[track_caller]
-fn assert_up_to_date(page: &str, made: &str) {
+fn assert_up_to_date(page: &str, generated: &str) {
     let file = format!("../../docs/{page}");
     if env::var_os("ONCEWARD_WRITE_GOLDEN").is_some() {
-        fs::write(&file, made).unwrap();
+        fs::write(&file, generated).unwrap();
     }
     assert!(
-        made == fs::read_to_string(file).unwrap_or_default(),
+        generated == fs::read_to_string(file).unwrap_or_default(),
         "docs/{page} is out of date: see the top of {}",
         file!()
     );

@@ -47,7 +47,7 @@ use onceward_shard::{
     WebhookCall, WebhookCalls,
 };
 use serde_json::Value;
-use shards::Shards;
+use shards::MemoryShards;
 use tokio::time::Instant;
 use tokio_rustls::{
     TlsConnector,
@@ -55,7 +55,7 @@ use tokio_rustls::{
 };
 
 /// Returns a TLS client that trusts these CAs.
-pub fn trusting(roots: RootCertStore) -> TlsConnector {
+pub fn tls_client_trusting(roots: RootCertStore) -> TlsConnector {
     let config = ClientConfig::builder_with_provider(onceward_tls::provider())
         .with_safe_default_protocol_versions()
         .unwrap()
@@ -67,7 +67,7 @@ pub fn trusting(roots: RootCertStore) -> TlsConnector {
 pub const CLIENT: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
 /// The replies that the fake service returns, and a record of the calls that it has received.
-pub struct Script {
+pub struct FakeScript {
     pub check: Result<CheckDecision, CheckError>,
     pub refund: Result<RefundReply, ServiceError>,
     pub reset: Result<ResetReply, ServiceError>,
@@ -81,7 +81,7 @@ pub struct Script {
     pub webhooks: Result<(), ServiceError>,
     /// How many webhook calls succeed before the error in `webhooks` takes effect.
     pub webhooks_before_error: usize,
-    pub shards: Shards,
+    pub shards: MemoryShards,
     pub abandon: Result<AbandonReply, ServiceError>,
     pub extend: Result<ExtendReply, ServiceError>,
     pub record: Result<Option<RecordView>, ServiceError>,
@@ -101,10 +101,10 @@ pub struct Script {
 }
 
 #[derive(Clone)]
-pub struct Fake(Arc<Mutex<Script>>);
+pub struct FakeService(Arc<Mutex<FakeScript>>);
 
-impl Fake {
-    pub fn set(&self, change: impl FnOnce(&mut Script)) {
+impl FakeService {
+    pub fn set(&self, change: impl FnOnce(&mut FakeScript)) {
         change(&mut self.0.lock().unwrap());
     }
 
@@ -125,7 +125,7 @@ impl Fake {
         &self,
         what: String,
         deadline: Instant,
-        answer: impl FnOnce(&mut Shards) -> T,
+        answer: impl FnOnce(&mut MemoryShards) -> T,
     ) -> ResponseFuture<'_, T> {
         let mut script = self.0.lock().unwrap();
         script.calls.push(what);
@@ -143,7 +143,7 @@ impl Fake {
         self.0.lock().unwrap().time_left_ms
     }
 
-    fn call<T>(&self, what: String, deadline: Instant, answer: impl FnOnce(&Script) -> T) -> BoxFuture<'static, T>
+    fn call<T>(&self, what: String, deadline: Instant, answer: impl FnOnce(&FakeScript) -> T) -> BoxFuture<'static, T>
     where
         T: Send + 'static,
     {
@@ -154,7 +154,7 @@ impl Fake {
     }
 }
 
-impl LimitCalls for Fake {
+impl LimitCalls for FakeService {
     fn check<'a>(&'a self, request: CheckRequest<'a>) -> BoxFuture<'a, Result<CheckDecision, CheckError>> {
         let what = format!("check {:?} {:?} {:?}", request.mode, request.items, request.request_id);
         if request.items.iter().all(|item| item.policy.starts_with('=')) {
@@ -299,7 +299,7 @@ impl LimitCalls for Fake {
     }
 }
 
-impl IdempotencyCalls for Fake {
+impl IdempotencyCalls for FakeService {
     fn begin(&self, request: BeginRequest) -> ResponseFuture<'_, BeginOutcome> {
         let (deadline, wait_ms) = (request.deadline, request.wait_ms);
         let what = format!(
@@ -377,7 +377,7 @@ impl IdempotencyCalls for Fake {
     }
 }
 
-impl GateCalls for Fake {
+impl GateCalls for FakeService {
     fn put_gate(&self, name: GateName, spec: GateSpec, deadline: Instant) -> ResponseFuture<'_, GateWrite> {
         let what = format!("put gate {name}");
         let (gate, created) = {
@@ -439,7 +439,7 @@ impl GateCalls for Fake {
     }
 }
 
-impl WebhookCalls for Fake {
+impl WebhookCalls for FakeService {
     fn webhook(&self, call: WebhookCall, deadline: Instant) -> ResponseFuture<'_, WebhookReply> {
         self.webhooks(format!("{:?}", call.action), deadline, |shards| shards.call(call))
     }
@@ -468,7 +468,7 @@ impl WebhookCalls for Fake {
     }
 }
 
-impl ClusterCalls for Fake {
+impl ClusterCalls for FakeService {
     fn cluster(&self, state_hash: bool) -> BoxFuture<'_, ClusterStatus> {
         Box::pin(ready(ClusterStatus {
             cluster_id: Some(0xabc),
@@ -644,29 +644,29 @@ pub fn answer(results: Vec<ItemResult>) -> CheckDecision {
 }
 
 /// The HTTP API on top of a fake service.
-pub struct Api {
+pub struct TestApi {
     pub frontends: Frontends,
     pub edge: HttpEdge,
-    pub fake: Fake,
+    pub fake: FakeService,
 }
 
-pub fn api() -> Api {
+pub fn api() -> TestApi {
     api_with(&Settings::default())
 }
 
-pub fn api_with(settings: &Settings) -> Api {
+pub fn api_with(settings: &Settings) -> TestApi {
     let guard =
         SsrfGuard { allow: settings.webhooks.allow_private.0.clone(), https_only: settings.webhooks.https_only };
-    api_over(settings, Arc::new(WithoutNames(guard)))
+    api_with_guard(settings, Arc::new(NoDnsGuard(guard)))
 }
 
 /// Returns an API whose DNS lookups never finish.
-pub fn api_with_slow_names() -> Api {
-    api_over(&Settings::default(), Arc::new(SlowNames))
+pub fn api_with_slow_dns() -> TestApi {
+    api_with_guard(&Settings::default(), Arc::new(SlowDnsGuard))
 }
 
-fn api_over(settings: &Settings, guard: Arc<dyn UrlGuard>) -> Api {
-    let fake = Fake(Arc::new(Mutex::new(Script {
+fn api_with_guard(settings: &Settings, guard: Arc<dyn UrlGuard>) -> TestApi {
+    let fake = FakeService(Arc::new(Mutex::new(FakeScript {
         check: Ok(answer(vec![allowed()])),
         refund: Ok(RefundReply::Refunded { credited: 1, limit: 20, remaining: 20 }),
         reset: Ok(ResetReply::Done),
@@ -680,7 +680,7 @@ fn api_over(settings: &Settings, guard: Arc<dyn UrlGuard>) -> Api {
         completed: None,
         webhooks: Ok(()),
         webhooks_before_error: 0,
-        shards: Shards::default(),
+        shards: MemoryShards::default(),
         abandon: Ok(AbandonReply::Abandoned),
         extend: Ok(ExtendReply::Extended(lease())),
         record: Ok(None),
@@ -703,21 +703,21 @@ fn api_over(settings: &Settings, guard: Arc<dyn UrlGuard>) -> Api {
         time_left_ms: 0,
     })));
     let frontends = Frontends::new(settings, Arc::new(fake.clone()), guard).unwrap();
-    Api { edge: frontends.edge(), frontends, fake }
+    TestApi { edge: frontends.edge(), frontends, fake }
 }
 
 /// A URL guard that checks URLs without DNS lookups.
-struct WithoutNames(SsrfGuard);
+struct NoDnsGuard(SsrfGuard);
 
-impl UrlGuard for WithoutNames {
+impl UrlGuard for NoDnsGuard {
     fn check<'a>(&'a self, url: &'a str) -> BoxFuture<'a, Result<(), String>> {
         Box::pin(ready(self.0.check_url(url).map(drop).map_err(|error| error.to_string())))
     }
 }
 
-struct SlowNames;
+struct SlowDnsGuard;
 
-impl UrlGuard for SlowNames {
+impl UrlGuard for SlowDnsGuard {
     fn check<'a>(&'a self, _: &'a str) -> BoxFuture<'a, Result<(), String>> {
         Box::pin(std::future::pending())
     }
@@ -780,7 +780,7 @@ fn validation_error_text(place: &Value) -> String {
     format!("{} {}", steps.collect::<Vec<_>>().join("."), place["msg"].as_str().unwrap())
 }
 
-impl Api {
+impl TestApi {
     /// Sends a request, and adds a Host header if it has none.
     pub async fn send(&self, request: Request<impl Into<Bytes>>) -> TestResponse {
         let mut request = request.map(|body| Full::new(body.into()));
@@ -790,11 +790,11 @@ impl Api {
 
     /// Sends a request, with a JSON content type if there is a body.
     pub async fn call(&self, method: &str, target: &str, body: impl Into<Bytes>) -> TestResponse {
-        read(self.unread(method, target, body, &[]).await).await
+        read(self.call_streaming(method, target, body, &[]).await).await
     }
 
     /// Like [`TestApi::call`], but with extra headers, and without reading the response body.
-    pub async fn unread(
+    pub async fn call_streaming(
         &self,
         method: &str,
         target: &str,
@@ -840,10 +840,10 @@ pub fn with_tokens() -> Settings {
 }
 
 /// Sends a request with the named token of [`with_tokens`], or without a token if `name` is empty.
-pub async fn call_as(api: &Api, name: &str, method: &str, target: &str, body: &str) -> TestResponse {
+pub async fn call_as(api: &TestApi, name: &str, method: &str, target: &str, body: &str) -> TestResponse {
     let token = format!("Bearer {name}-secret");
     let headers = if name.is_empty() { vec![] } else { vec![("authorization", token.as_str())] };
-    read(api.unread(method, target, body.to_owned(), &headers).await).await
+    read(api.call_streaming(method, target, body.to_owned(), &headers).await).await
 }
 
 pub async fn read(response: Response<Body>) -> TestResponse {

@@ -37,7 +37,7 @@ impl MemoryRows {
         }
     }
 
-    fn below(&self, table: Table, prefix: &[u8]) -> impl DoubleEndedIterator<Item = (&Bytes, &Bytes)> {
+    fn with_prefix(&self, table: Table, prefix: &[u8]) -> impl DoubleEndedIterator<Item = (&Bytes, &Bytes)> {
         let rows = match table {
             Table::State => &self.state,
             Table::Expiry => &self.expiry,
@@ -53,11 +53,11 @@ fn collect<'a>(rows: impl Iterator<Item = (&'a Bytes, &'a Bytes)>, limit: usize)
 
 impl ReadRows for MemoryRows {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, RowsError> {
-        Ok(self.below(table, key).find(|(found, _)| found.as_ref() == key).map(|(_, value)| value.clone()))
+        Ok(self.with_prefix(table, key).find(|(found, _)| found.as_ref() == key).map(|(_, value)| value.clone()))
     }
 
     fn scan(&self, table: Table, prefix: &[u8], after: Option<&[u8]>, limit: usize) -> Result<Vec<Row>, RowsError> {
-        let rows = self.below(table, prefix);
+        let rows = self.with_prefix(table, prefix);
         Ok(collect(rows.filter(|(key, _)| after.is_none_or(|after| key.as_ref() > after)), limit))
     }
 
@@ -68,7 +68,7 @@ impl ReadRows for MemoryRows {
         before: Option<&[u8]>,
         limit: usize,
     ) -> Result<Vec<Row>, RowsError> {
-        let rows = self.below(table, prefix).rev();
+        let rows = self.with_prefix(table, prefix).rev();
         Ok(collect(rows.filter(|(key, _)| before.is_none_or(|before| key.as_ref() < before)), limit))
     }
 }
@@ -83,36 +83,41 @@ impl Rows for MemoryRows {
     }
 }
 
-struct Shard {
+struct MemoryShard {
     id: ShardId,
     machine: Machine,
     rows: MemoryRows,
 }
 
-impl Shard {
-    fn new(id: ShardId) -> Shard {
+impl MemoryShard {
+    fn new(id: ShardId) -> MemoryShard {
         let mut rows = MemoryRows::default();
         rows.put(Table::State, codec::keys::FORMAT.clone(), codec::encode(&Format::NEWEST));
-        Shard { id, machine: Machine::new(id), rows }
+        MemoryShard { id, machine: Machine::new(id), rows }
     }
 }
 
 /// An in-memory system shard and data shard. Their clock advances by one second with each command.
-pub struct Shards {
+pub struct MemoryShards {
     manifest: Manifest,
-    system: Shard,
-    data: Shard,
+    system: MemoryShard,
+    data: MemoryShard,
     seconds: u64,
 }
 
-impl Default for Shards {
-    fn default() -> Shards {
+impl Default for MemoryShards {
+    fn default() -> MemoryShards {
         let manifest = Manifest { cluster_id: 1, data_shards: 1, nodes: Vec::new(), format: Default::default() };
-        Shards { manifest, system: Shard::new(ShardId::SYSTEM), data: Shard::new(ShardId(1)), seconds: 0 }
+        MemoryShards {
+            manifest,
+            system: MemoryShard::new(ShardId::SYSTEM),
+            data: MemoryShard::new(ShardId(1)),
+            seconds: 0,
+        }
     }
 }
 
-impl Shards {
+impl MemoryShards {
     /// Applies a command, after encoding and decoding it as the log does.
     fn apply(&mut self, on_system: bool, command: Command) -> Reply {
         self.seconds += 1;
@@ -185,7 +190,7 @@ impl Shards {
     }
 }
 
-fn run_query(shard: &Shard, query: WebhookQuery) -> WebhookAnswer {
+fn run_query(shard: &MemoryShard, query: WebhookQuery) -> WebhookAnswer {
     match answer(shard.id, &shard.rows, &Query::Webhook(query)).unwrap() {
         Answer::Webhook(answer) => answer,
         other => panic!("{other:?}"),

@@ -3,9 +3,9 @@
 use super::*;
 
 /// Records an attempt to deliver `message` to the endpoint `one`.
-async fn record(api: &Api, message: &str, tries_before: u16, status_code: u16, verdict: DeliveryVerdict) {
-    let app = made(get(api, "/app/acme").await, 200);
-    let endpoint = made(get(api, "/app/acme/endpoint/one").await, 200);
+async fn record(api: &TestApi, message: &str, tries_before: u16, status_code: u16, verdict: DeliveryVerdict) {
+    let app = expect_json(get(api, "/app/acme").await, 200);
+    let endpoint = expect_json(get(api, "/app/acme/endpoint/one").await, 200);
     let outcome = DeliveryOutcome {
         app: AppId::parse(id(&app)).unwrap(),
         endpoint: EndpointId::parse(id(&endpoint)).unwrap(),
@@ -31,16 +31,16 @@ async fn record(api: &Api, message: &str, tries_before: u16, status_code: u16, v
 async fn attempts_are_listed_as_svix_numbers_them_and_a_delivery_says_when_it_goes_on() {
     let api = with_endpoint().await;
     let message = publish(&api, json!({"eventType": "a", "eventId": "e", "payload": {}})).await;
-    let due = made(get(&api, "/app/acme/msg/e/endpoint").await, 200);
+    let due = expect_json(get(&api, "/app/acme/msg/e/endpoint").await, 200);
     let delivery = &due["data"][0];
     assert_eq!((&delivery["status"], &delivery["statusText"]), (&json!(3), &json!("sending")));
     assert!(delivery["nextAttempt"].is_string() && delivery["uid"] == "one" && delivery["version"] == 1, "{delivery}");
 
     record(&api, id(&message), 0, 500, DeliveryVerdict::Retry { after_us: 5_000_000 }).await;
     record(&api, id(&message), 1, 200, DeliveryVerdict::Succeeded).await;
-    let list = made(get(&api, "/app/acme/attempt/msg/e").await, 200);
+    let list = expect_json(get(&api, "/app/acme/attempt/msg/e").await, 200);
     assert_eq!(list["data"].as_array().unwrap().len(), 2);
-    let endpoint = made(get(&api, "/app/acme/endpoint/one").await, 200);
+    let endpoint = expect_json(get(&api, "/app/acme/endpoint/one").await, 200);
     let failed = &list["data"][1];
     assert!(id(failed).starts_with("atmpt_") && id(failed).len() == 33);
     let expected = json!({"id": id(failed), "endpointId": id(&endpoint), "msgId": id(&message), "status": 2,
@@ -48,7 +48,7 @@ async fn attempts_are_listed_as_svix_numbers_them_and_a_delivery_says_when_it_go
         "statusText": "fail", "triggerType": 0, "timestamp": "2026-01-02T03:04:05.006Z"});
     assert_eq!(failed, &expected);
     let one = format!("/app/acme/msg/{}/attempt/{}", id(&message), id(failed));
-    assert_eq!(&made(get(&api, &one).await, 200), failed);
+    assert_eq!(&expect_json(get(&api, &one).await, 200), failed);
     let (success, fail) = (id(&list["data"][0]), id(failed));
     for (query, expected) in [
         ("", vec![success, fail]),
@@ -63,13 +63,13 @@ async fn attempts_are_listed_as_svix_numbers_them_and_a_delivery_says_when_it_go
         ("expanded_statuses=true", vec![success, fail]),
     ] {
         for path in ["/app/acme/attempt/msg/e", "/app/acme/attempt/endpoint/one"] {
-            let list = made(get(&api, &format!("{path}?{query}")).await, 200);
+            let list = expect_json(get(&api, &format!("{path}?{query}")).await, 200);
             assert_eq!(ids(&list), expected, "{path} {query}");
         }
     }
-    let without = made(get(&api, "/app/acme/attempt/msg/e?with_content=false&endpoint_id=one").await, 200);
+    let without = expect_json(get(&api, "/app/acme/attempt/msg/e?with_content=false&endpoint_id=one").await, 200);
     assert_eq!(without["data"][0]["response"], "{}");
-    let done = made(get(&api, "/app/acme/msg/e/endpoint").await, 200);
+    let done = expect_json(get(&api, "/app/acme/msg/e/endpoint").await, 200);
     assert_eq!((&done["data"][0]["status"], &done["data"][0]["nextAttempt"]), (&json!(0), &Value::Null));
     for path in [
         "/app/acme/attempt/msg/nothing",
@@ -86,12 +86,12 @@ async fn attempts_are_listed_as_svix_numbers_them_and_a_delivery_says_when_it_go
 #[tokio::test]
 async fn what_came_while_an_endpoint_was_disabled_is_listed_as_failed() {
     let api = with_endpoint().await;
-    made(call(&api, "PATCH", "/app/acme/endpoint/one", json!({"disabled": true})).await, 200);
+    expect_json(call(&api, "PATCH", "/app/acme/endpoint/one", json!({"disabled": true})).await, 200);
     publish(&api, json!({"eventType": "a", "eventId": "e", "payload": {}})).await;
-    let list = made(get(&api, "/app/acme/msg/e/endpoint").await, 200);
+    let list = expect_json(get(&api, "/app/acme/msg/e/endpoint").await, 200);
     let delivery = &list["data"][0];
     assert_eq!((&delivery["status"], &delivery["nextAttempt"]), (&json!(2), &Value::Null));
-    made(call(&api, "DELETE", "/app/acme/endpoint/one", Value::Null).await, 204);
-    let after = made(get(&api, "/app/acme/msg/e/endpoint").await, 200);
+    expect_json(call(&api, "DELETE", "/app/acme/endpoint/one", Value::Null).await, 204);
+    let after = expect_json(get(&api, "/app/acme/msg/e/endpoint").await, 200);
     assert_eq!(after["data"][0]["id"], delivery["id"], "a deleted endpoint is listed, too");
 }

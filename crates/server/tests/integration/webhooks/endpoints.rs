@@ -5,9 +5,9 @@ use super::*;
 /// A slow DNS lookup must not use up the call's whole timeout.
 #[tokio::test]
 async fn an_endpoint_whose_name_resolves_slowly_is_made_with_time_left_to_store_it() {
-    let api = api_with_slow_names();
-    made(call(&api, "POST", "/app", json!({"name": "Acme", "uid": "acme"})).await, 201);
-    made(call(&api, "POST", "/app/acme/endpoint", json!({"url": "https://slow.example/"})).await, 201);
+    let api = api_with_slow_dns();
+    expect_json(call(&api, "POST", "/app", json!({"name": "Acme", "uid": "acme"})).await, 201);
+    expect_json(call(&api, "POST", "/app/acme/endpoint", json!({"url": "https://slow.example/"})).await, 201);
     let time_left_ms = api.fake.time_left_ms();
     assert!(time_left_ms >= 1_000, "{time_left_ms} ms are left of 2 s");
 }
@@ -16,8 +16,8 @@ async fn an_endpoint_whose_name_resolves_slowly_is_made_with_time_left_to_store_
 async fn a_url_is_stored_in_its_normal_form() {
     let api = with_endpoint().await;
     let path = "/app/acme/endpoint/one";
-    made(call(&api, "PATCH", path, json!({"url": "HTTPS://Example.com:443/a/../Hook"})).await, 200);
-    assert_eq!(made(get(&api, path).await, 200)["url"], "https://example.com/Hook");
+    expect_json(call(&api, "PATCH", path, json!({"url": "HTTPS://Example.com:443/a/../Hook"})).await, 200);
+    assert_eq!(expect_json(get(&api, path).await, 200)["url"], "https://example.com/Hook");
 }
 
 #[tokio::test]
@@ -28,7 +28,7 @@ async fn the_password_of_a_url_is_never_shown() {
     for answer in [patched, get(&api, path).await, get(&api, "/app/acme/endpoint").await] {
         assert!(answer.status == 200 && !String::from_utf8_lossy(&answer.body).contains("pass"), "{:?}", answer.body);
     }
-    assert_eq!(made(get(&api, path).await, 200)["url"], "https://ann:****@example.com/hook");
+    assert_eq!(expect_json(get(&api, path).await, 200)["url"], "https://ann:****@example.com/hook");
 }
 
 #[tokio::test]
@@ -38,7 +38,7 @@ async fn of_an_ed25519_key_only_the_public_half_is_shown() {
     let public = "11qYAYKxCrfVS/7TyWQHOg7hcvPapiMlrwIaaPcHURo=";
     let pair = "nWGxne/9WmC6hEr0kuwsxERJxWl7MmkZcDusAxyuf2DXWpgBgrEKt9VL/tPJZAc6DuFy89qmIyWvAhpo9wdRGg==";
     let rotate = "/app/acme/endpoint/one/secret/rotate";
-    let rotated = made(call(&api, "POST", rotate, json!({"key": format!("whsk_{pair}")})).await, 200);
+    let rotated = expect_json(call(&api, "POST", rotate, json!({"key": format!("whsk_{pair}")})).await, 200);
     assert_eq!(rotated["key"], format!("whpk_{public}"));
     for wrong in [private.to_owned(), format!("{}AA==", &pair[..84]), "?".to_owned()] {
         let answer = call(&api, "POST", rotate, json!({"key": format!("whsk_{wrong}")})).await;
@@ -52,7 +52,7 @@ async fn an_endpoint_has_the_newer_and_the_older_names_of_its_fields() {
     let api = with_endpoint().await;
     let body = json!({"url": "https://example.com/a?b=c", "description": "d", "filterTypes": ["b.c", "a", "a"],
         "rateLimit": 5, "channels": ["x:1", "y+z"], "metadata": {"k": "v"}, "version": 3, "disabled": true});
-    let endpoint = made(call(&api, "POST", "/app/acme/endpoint", body).await, 201);
+    let endpoint = expect_json(call(&api, "POST", "/app/acme/endpoint", body).await, 201);
     assert!(id(&endpoint).starts_with("ep_") && id(&endpoint).len() == 30);
     let expected = json!({"id": id(&endpoint), "url": "https://example.com/a?b=c", "description": "d", "uid": null,
         "throttleRate": 5, "rateLimit": 5, "version": 1, "disabled": true, "eventTypes": ["a", "b.c"],
@@ -63,13 +63,13 @@ async fn an_endpoint_has_the_newer_and_the_older_names_of_its_fields() {
     assert!(!endpoint.to_string().contains("whsec") && !endpoint.to_string().contains("secret"));
 
     let path = format!("/app/acme/endpoint/{}", id(&endpoint));
-    assert_eq!(made(get(&api, &path).await, 200), expected);
+    assert_eq!(expect_json(get(&api, &path).await, 200), expected);
     let patch = json!({"eventTypes": null, "channels": null, "uid": "two", "disabled": false});
-    let patched = made(call(&api, "PATCH", &path, patch).await, 200);
+    let patched = expect_json(call(&api, "PATCH", &path, patch).await, 200);
     assert_eq!((&patched["filterTypes"], &patched["channels"]), (&Value::Null, &Value::Null));
     assert_eq!((&patched["description"], &patched["throttleRate"]), (&json!("d"), &json!(5)));
     let agreeing = json!({"url": "https://example.com", "eventTypes": ["a", "b"], "filterTypes": ["b", "a"]});
-    let put = made(call(&api, "PUT", "/app/acme/endpoint/two", agreeing).await, 200);
+    let put = expect_json(call(&api, "PUT", "/app/acme/endpoint/two", agreeing).await, 200);
     assert_eq!((&put["eventTypes"], &put["description"]), (&json!(["a", "b"]), &json!("")));
     let differing = json!({"url": "https://example.com", "eventTypes": ["a"], "filterTypes": ["b"]});
     let answer = call(&api, "PUT", "/app/acme/endpoint/two", differing).await;
@@ -77,9 +77,9 @@ async fn an_endpoint_has_the_newer_and_the_older_names_of_its_fields() {
     assert!(answer.detail().starts_with("body.filterTypes"), "{}", answer.detail());
 
     let by_put = json!({"url": "HTTPS://Example.com:443/é"});
-    let by_put = made(call(&api, "PUT", "/app/acme/endpoint/three", by_put).await, 201);
+    let by_put = expect_json(call(&api, "PUT", "/app/acme/endpoint/three", by_put).await, 201);
     assert_eq!((&by_put["uid"], &by_put["url"]), (&json!("three"), &json!("https://example.com/%C3%A9")));
-    let list = made(get(&api, "/app/acme/endpoint").await, 200);
+    let list = expect_json(get(&api, "/app/acme/endpoint").await, 200);
     let uids: Vec<&Value> = list["data"].as_array().unwrap().iter().map(|endpoint| &endpoint["uid"]).collect();
     assert_eq!(uids, ["three", "two", "one"], "the newest first");
     let taken = json!({"url": "https://example.com", "uid": "one"});
@@ -93,7 +93,7 @@ async fn an_endpoint_has_the_newer_and_the_older_names_of_its_fields() {
 async fn the_thousand_and_first_endpoint_is_refused_with_the_limit() {
     let api = with_endpoint().await;
     for _ in 1..1_000 {
-        made(call(&api, "POST", "/app/acme/endpoint", json!({"url": "https://example.com"})).await, 201);
+        expect_json(call(&api, "POST", "/app/acme/endpoint", json!({"url": "https://example.com"})).await, 201);
     }
     let answer = call(&api, "POST", "/app/acme/endpoint", json!({"url": "https://example.com"})).await;
     answer.assert_error(400, "limit_reached");
@@ -130,30 +130,30 @@ async fn a_url_that_webhooks_may_not_reach_is_422_and_names_the_reason() {
     settings.webhooks.https_only = true;
     settings.webhooks.allow_private.0.push("127.0.0.0/8".parse().unwrap());
     let api = api_with(&settings);
-    made(call(&api, "POST", "/app", json!({"name": "Acme", "uid": "acme"})).await, 201);
+    expect_json(call(&api, "POST", "/app", json!({"name": "Acme", "uid": "acme"})).await, 201);
     let http = json!({"url": "http://127.0.0.1/"});
     call(&api, "POST", "/app/acme/endpoint", http).await.assert_error(422, "invalid_request");
-    made(call(&api, "POST", "/app/acme/endpoint", json!({"url": "https://127.0.0.1/"})).await, 201);
+    expect_json(call(&api, "POST", "/app/acme/endpoint", json!({"url": "https://127.0.0.1/"})).await, 201);
 }
 
 #[tokio::test]
 async fn a_secret_is_told_by_its_own_path_alone_and_rotates() {
     let api = with_endpoint().await;
-    let drawn = made(get(&api, "/app/acme/endpoint/one/secret").await, 200)["key"].as_str().unwrap().to_owned();
+    let drawn = expect_json(get(&api, "/app/acme/endpoint/one/secret").await, 200)["key"].as_str().unwrap().to_owned();
     assert!(drawn.starts_with("whsec_") && drawn.len() == 6 + 32, "{drawn}");
     let own = json!({"url": "https://example.com", "uid": "own", "secret": WHSEC});
     let answer = call(&api, "POST", "/app/acme/endpoint", own).await;
     assert!(answer.status == 201 && !String::from_utf8_lossy(&answer.body).contains(&WHSEC[6..]));
-    assert_eq!(made(get(&api, "/app/acme/endpoint/own/secret").await, 200), json!({"key": WHSEC}));
+    assert_eq!(expect_json(get(&api, "/app/acme/endpoint/own/secret").await, 200), json!({"key": WHSEC}));
 
     let rotate = "/app/acme/endpoint/own/secret/rotate";
     assert_eq!(call(&api, "POST", rotate, json!({})).await.status, 200);
-    let rotated = made(get(&api, "/app/acme/endpoint/own/secret").await, 200);
+    let rotated = expect_json(get(&api, "/app/acme/endpoint/own/secret").await, 200);
     assert_ne!(rotated["key"], WHSEC);
     // A secret without its prefix, and without a grace period.
     let bare = json!({"key": WHSEC.strip_prefix("whsec_").unwrap(), "gracePeriodSeconds": 0});
     assert_eq!(call(&api, "POST", rotate, bare).await.status, 200);
-    assert_eq!(made(get(&api, "/app/acme/endpoint/own/secret").await, 200)["key"], WHSEC);
+    assert_eq!(expect_json(get(&api, "/app/acme/endpoint/own/secret").await, 200)["key"], WHSEC);
     let mut answer = call(&api, "POST", rotate, json!({"key": null})).await;
     for _ in 0..10 {
         assert_eq!(answer.status, 200);
@@ -199,17 +199,17 @@ async fn a_bad_secret_is_refused_without_being_repeated() {
 async fn headers_are_set_changed_and_told_but_for_sensitive_values() {
     let api = with_endpoint().await;
     let path = "/app/acme/endpoint/one/headers";
-    assert_eq!(made(get(&api, path).await, 200), json!({"headers": {}, "sensitive": []}));
+    assert_eq!(expect_json(get(&api, path).await, 200), json!({"headers": {}, "sensitive": []}));
     let headers = json!({"headers": {"X-A": "1", "Authorization": "Bearer x", "x-b": "2"}});
     assert_eq!(call(&api, "PUT", path, headers).await.status, 204);
     let expected = json!({"headers": {"X-A": "1", "x-b": "2"}, "sensitive": ["Authorization"]});
-    assert_eq!(made(get(&api, path).await, 200), expected);
+    assert_eq!(expect_json(get(&api, path).await, 200), expected);
     let patch = json!({"headers": {"x-a": null, "X-C": "3"}, "deleteHeaders": ["AUTHORIZATION"]});
     assert_eq!(call(&api, "PATCH", path, patch).await.status, 204);
-    assert_eq!(made(get(&api, path).await, 200), json!({"headers": {"X-C": "3", "x-b": "2"}, "sensitive": []}));
+    assert_eq!(expect_json(get(&api, path).await, 200), json!({"headers": {"X-C": "3", "x-b": "2"}, "sensitive": []}));
     let made_with = json!({"url": "https://example.com", "uid": "two", "headers": {"x-d": "4"}});
-    made(call(&api, "POST", "/app/acme/endpoint", made_with).await, 201);
-    assert_eq!(made(get(&api, "/app/acme/endpoint/two/headers").await, 200)["headers"], json!({"x-d": "4"}));
+    expect_json(call(&api, "POST", "/app/acme/endpoint", made_with).await, 201);
+    assert_eq!(expect_json(get(&api, "/app/acme/endpoint/two/headers").await, 200)["headers"], json!({"x-d": "4"}));
 
     let many: Value = (0..33).map(|n| (format!("x-{n}"), json!("1"))).collect::<serde_json::Map<_, _>>().into();
     for (headers, says) in [
@@ -246,24 +246,24 @@ async fn operational_endpoints_are_endpoints_of_the_cluster() {
     let path = "/operational-webhook/endpoint";
     let body = json!({"url": "https://example.com/ops", "uid": "ops", "filterTypes": ["endpoint.disabled"],
         "channels": ["x"], "secret": WHSEC});
-    let mut endpoint = made(call(&api, "POST", path, body).await, 201);
+    let mut endpoint = expect_json(call(&api, "POST", path, body).await, 201);
     let warnings = endpoint.as_object_mut().unwrap().remove("warnings").unwrap();
     assert!(warnings[0].as_str().unwrap().starts_with("channels is ignored"), "{warnings}");
     assert_eq!((&endpoint["eventTypes"], &endpoint["channels"]), (&json!(["endpoint.disabled"]), &Value::Null));
-    assert_eq!(made(get(&api, &format!("{path}/{}", id(&endpoint))).await, 200), endpoint);
-    assert_eq!(ids(&made(get(&api, path).await, 200)), [id(&endpoint)]);
-    assert_eq!(made(get(&api, &format!("{path}/ops/secret")).await, 200)["key"], WHSEC);
+    assert_eq!(expect_json(get(&api, &format!("{path}/{}", id(&endpoint))).await, 200), endpoint);
+    assert_eq!(ids(&expect_json(get(&api, path).await, 200)), [id(&endpoint)]);
+    assert_eq!(expect_json(get(&api, &format!("{path}/ops/secret")).await, 200)["key"], WHSEC);
     assert_eq!(call(&api, "POST", &format!("{path}/ops/secret/rotate"), json!({})).await.status, 200);
     let headers = json!({"headers": {"x-a": "b"}});
     assert_eq!(call(&api, "PUT", &format!("{path}/ops/headers"), headers.clone()).await.status, 204);
-    assert_eq!(made(get(&api, &format!("{path}/ops/headers")).await, 200)["headers"], headers["headers"]);
-    made(call(&api, "PATCH", &format!("{path}/ops"), json!({"disabled": true})).await, 200);
-    made(call(&api, "PUT", &format!("{path}/ops"), json!({"url": "https://example.com"})).await, 200);
-    made(call(&api, "DELETE", &format!("{path}/ops"), Value::Null).await, 204);
+    assert_eq!(expect_json(get(&api, &format!("{path}/ops/headers")).await, 200)["headers"], headers["headers"]);
+    expect_json(call(&api, "PATCH", &format!("{path}/ops"), json!({"disabled": true})).await, 200);
+    expect_json(call(&api, "PUT", &format!("{path}/ops"), json!({"url": "https://example.com"})).await, 200);
+    expect_json(call(&api, "DELETE", &format!("{path}/ops"), Value::Null).await, 204);
     get(&api, &format!("{path}/ops")).await.assert_error(404, "not_found");
     for n in 0..10 {
         let body = json!({"url": "https://example.com", "uid": n.to_string()});
-        made(call(&api, "POST", path, body).await, 201);
+        expect_json(call(&api, "POST", path, body).await, 201);
     }
     let answer = call(&api, "POST", path, json!({"url": "https://example.com"})).await;
     answer.assert_error(400, "limit_reached");
@@ -273,12 +273,12 @@ async fn operational_endpoints_are_endpoints_of_the_cluster() {
 async fn a_receiver_that_polls_has_no_url_and_reads_signed_messages() {
     let api = with_endpoint().await;
     let body = json!({"uid": "inbox", "polling": true, "secret": WHSEC});
-    let endpoint = made(call(&api, "POST", "/app/acme/endpoint", body).await, 201);
+    let endpoint = expect_json(call(&api, "POST", "/app/acme/endpoint", body).await, 201);
     assert_eq!((&endpoint["url"], &endpoint["polling"]), (&json!(""), &json!(true)));
     for n in 0..3 {
-        made(call(&api, "POST", "/app/acme/msg", json!({"eventType": "a", "payload": {"n": n}})).await, 202);
+        expect_json(call(&api, "POST", "/app/acme/msg", json!({"eventType": "a", "payload": {"n": n}})).await, 202);
     }
-    let page = made(get(&api, "/app/acme/poller/inbox?limit=2").await, 200);
+    let page = expect_json(get(&api, "/app/acme/poller/inbox?limit=2").await, 200);
     assert_eq!((&page["iterator"], &page["done"]), (&json!("2"), &json!(false)));
     let first = &page["data"][0];
     assert_eq!(
@@ -299,17 +299,21 @@ async fn a_receiver_that_polls_has_no_url_and_reads_signed_messages() {
     assert_eq!(first["headers"]["webhook-id"], first["id"]);
 
     let consumer = "/app/acme/poller/inbox/consumer/billing";
-    let iterator = made(get(&api, consumer).await, 200)["iterator"].clone();
+    let iterator = expect_json(get(&api, consumer).await, 200)["iterator"].clone();
     assert_eq!(iterator, "3");
-    let on = made(get(&api, &format!("{consumer}?iterator=2")).await, 200);
+    let on = expect_json(get(&api, &format!("{consumer}?iterator=2")).await, 200);
     assert_eq!(on["data"].as_array().unwrap().len(), 1);
-    assert_eq!(made(get(&api, consumer).await, 200)["data"][0]["offset"], 3, "the iterator committed what came before");
-    made(call(&api, "POST", &format!("{consumer}/commit"), json!({"offset": 3})).await, 204);
-    assert_eq!(made(get(&api, consumer).await, 200)["data"], json!([]));
+    assert_eq!(
+        expect_json(get(&api, consumer).await, 200)["data"][0]["offset"],
+        3,
+        "the iterator committed what came before"
+    );
+    expect_json(call(&api, "POST", &format!("{consumer}/commit"), json!({"offset": 3})).await, 204);
+    assert_eq!(expect_json(get(&api, consumer).await, 200)["data"], json!([]));
     let seek = format!("{consumer}/seek");
-    assert_eq!(made(call(&api, "POST", &seek, json!({"offset": 1})).await, 200)["iterator"], "1");
+    assert_eq!(expect_json(call(&api, "POST", &seek, json!({"offset": 1})).await, 200)["iterator"], "1");
     let after = json!({"after": "2000-01-01T00:00:00Z"});
-    assert_eq!(made(call(&api, "POST", &seek, after).await, 200)["iterator"], "0");
+    assert_eq!(expect_json(call(&api, "POST", &seek, after).await, 200)["iterator"], "0");
     call(&api, "POST", &seek, json!({"after": null})).await.assert_error(422, "invalid_request");
     get(&api, "/app/acme/poller/inbox?iterator=-1&wait_ms=30001").await.assert_error(422, "invalid_request");
     get(&api, "/app/acme/poller/one").await.assert_error(404, "not_found");
@@ -319,7 +323,7 @@ async fn a_receiver_that_polls_has_no_url_and_reads_signed_messages() {
 async fn an_order_and_a_retry_schedule_are_part_of_an_endpoint() {
     let api = with_endpoint().await;
     let ordered = json!({"ordering": "fifo_by_key", "retryScheduleSeconds": [5, 604_800]});
-    let patched = made(call(&api, "PATCH", "/app/acme/endpoint/one", ordered.clone()).await, 200);
+    let patched = expect_json(call(&api, "PATCH", "/app/acme/endpoint/one", ordered.clone()).await, 200);
     assert_eq!(
         [&patched["ordering"], &patched["retryScheduleSeconds"]],
         [&ordered["ordering"], &ordered["retryScheduleSeconds"]]
@@ -334,12 +338,12 @@ async fn an_order_and_a_retry_schedule_are_part_of_an_endpoint() {
         assert!(answer.detail().contains(says), "{}", answer.detail());
     }
     let message = json!({"eventType": "a", "payload": {}, "orderingKey": "order/7"});
-    let message = made(call(&api, "POST", "/app/acme/msg", message).await, 202);
+    let message = expect_json(call(&api, "POST", "/app/acme/msg", message).await, 202);
     assert_eq!(message["orderingKey"], "order/7");
     let skip = format!("/app/acme/msg/{}/endpoint/one/skip", id(&message));
     for _ in 0..2 {
-        made(call(&api, "POST", &skip, Value::Null).await, 204);
+        expect_json(call(&api, "POST", &skip, Value::Null).await, 204);
     }
-    let delivery = made(get(&api, &format!("/app/acme/msg/{}/endpoint", id(&message))).await, 200);
+    let delivery = expect_json(get(&api, &format!("/app/acme/msg/{}/endpoint", id(&message))).await, 200);
     assert_eq!((&delivery["data"][0]["status"], &delivery["data"][0]["blocking"]), (&json!(2), &json!(false)));
 }

@@ -18,7 +18,7 @@ async fn a_payload_stays_as_it_came_in_byte_for_byte() {
         let without = get(&api, &format!("{path}?with_content=false")).await;
         assert!(String::from_utf8_lossy(&without.body).contains(r#""payload":{},"#));
     }
-    let message = made(get(&api, "/app/acme/msg/e-1?with_content=false").await, 200);
+    let message = expect_json(get(&api, "/app/acme/msg/e-1?with_content=false").await, 200);
     let expected = json!({"id": id(&message), "eventId": "e-1", "eventType": "a.b", "payload": {}, "channels": null,
         "tags": ["t/1"], "orderingKey": null, "timestamp": message["timestamp"]});
     assert_eq!(message, expected);
@@ -38,7 +38,7 @@ async fn publishing_an_event_id_again_answers_the_first_message_or_409() {
     assert_eq!(publish(&api, again).await, first);
     let other = json!({"eventType": "a", "eventId": "e", "payload": {"n": 2}, "channels": ["y", "x"]});
     call(&api, "POST", "/app/acme/msg", other).await.assert_error(409, "conflict");
-    assert_eq!(ids(&made(get(&api, "/app/acme/msg").await, 200)), [id(&first)]);
+    assert_eq!(ids(&expect_json(get(&api, "/app/acme/msg").await, 200)), [id(&first)]);
 }
 
 #[tokio::test]
@@ -66,8 +66,8 @@ async fn a_payload_over_its_limit_is_413_and_one_too_deep_422() {
 #[tokio::test]
 async fn older_sdks_send_a_slash_behind_collections() {
     let api = api();
-    made(call(&api, "POST", "/app/", json!({"name": "Acme", "uid": "acme"})).await, 201);
-    assert_eq!(ids(&made(get(&api, "/app/?limit=1").await, 200)).len(), 1);
+    expect_json(call(&api, "POST", "/app/", json!({"name": "Acme", "uid": "acme"})).await, 201);
+    assert_eq!(ids(&expect_json(get(&api, "/app/?limit=1").await, 200)).len(), 1);
     get(&api, "//").await.assert_error(404, "not_found");
 }
 
@@ -79,7 +79,7 @@ async fn a_message_may_bring_its_application_along() {
     assert_eq!((other.status, &other.json()["detail"][0]["loc"]), (422, &json!(["body", "application", "uid"])));
     publish(&api, body.clone()).await;
     publish(&api, body).await;
-    assert_eq!(made(get(&api, "/app/acme").await, 200)["name"], "Acme");
+    assert_eq!(expect_json(get(&api, "/app/acme").await, 200)["name"], "Acme");
 }
 
 #[tokio::test]
@@ -109,7 +109,7 @@ async fn messages_are_listed_newest_first_and_by_what_they_are() {
         (&format!("iterator={c}"), vec![b, a]),
         (&format!("iterator=-{a}"), vec![c, b]),
     ] {
-        let list = made(get(&api, &format!("/app/acme/msg?{query}")).await, 200);
+        let list = expect_json(get(&api, &format!("/app/acme/msg?{query}")).await, 200);
         assert_eq!(ids(&list), expected, "{query}");
     }
     get(&api, "/app/acme/msg/nothing").await.assert_error(404, "not_found");
@@ -125,13 +125,13 @@ async fn a_search_reads_on_past_empty_pages_and_returns_the_last_one_if_the_shar
     }
     let busy = ServiceError::Unavailable { reason: "the node is overloaded".to_owned(), retry_after_ms: 1_000 };
     api.fake.set(|script| (script.webhooks, script.webhooks_before_error) = (Err(busy), 1));
-    let empty = made(get(&api, "/app/acme/msg?tag=wanted").await, 200);
+    let empty = expect_json(get(&api, "/app/acme/msg?tag=wanted").await, 200);
     assert_eq!((&empty["data"], &empty["done"]), (&json!([]), &json!(false)));
     get(&api, "/app/acme/msg?tag=wanted").await.assert_error(503, "unavailable");
 
     api.fake.set(|script| script.webhooks = Ok(()));
     for from in [String::new(), format!("&iterator={}", empty["iterator"].as_str().unwrap())] {
-        assert_eq!(ids(&made(get(&api, &format!("/app/acme/msg?tag=wanted{from}")).await, 200)), [id(&wanted)]);
+        assert_eq!(ids(&expect_json(get(&api, &format!("/app/acme/msg?tag=wanted{from}")).await, 200)), [id(&wanted)]);
     }
 }
 
@@ -205,8 +205,8 @@ async fn times_are_read_in_the_forms_that_svix_reads() {
     ] {
         for (fraction, found) in [("006", 1), ("007", 0)] {
             let path = format!("/app/acme/msg?after={time}.{fraction}{zone}");
-            assert_eq!(ids(&made(get(&api, &path).await, 200)).len(), found, "{path}");
+            assert_eq!(ids(&expect_json(get(&api, &path).await, 200)).len(), found, "{path}");
         }
     }
-    made(get(&api, "/app/acme/msg?after=2026-01-02T03:04:07").await, 422);
+    expect_json(get(&api, "/app/acme/msg?after=2026-01-02T03:04:07").await, 422);
 }

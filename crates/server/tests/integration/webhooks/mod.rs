@@ -22,22 +22,22 @@ use onceward_settings::Settings;
 use onceward_shard::ServiceError;
 use serde_json::{Value, json};
 
-use crate::support::{Api, TestResponse, WALL_MS, api, api_with, api_with_slow_names, call_as, with_tokens};
+use crate::support::{TestApi, TestResponse, WALL_MS, api, api_with, api_with_slow_dns, call_as, with_tokens};
 
 const WHSEC: &str = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw";
 
-async fn call(api: &Api, method: &str, path: &str, body: Value) -> TestResponse {
+async fn call(api: &TestApi, method: &str, path: &str, body: Value) -> TestResponse {
     let body = if body.is_null() { String::new() } else { body.to_string() };
     api.call(method, &format!("/api/v1{path}"), body).await
 }
 
-async fn get(api: &Api, path: &str) -> TestResponse {
+async fn get(api: &TestApi, path: &str) -> TestResponse {
     call(api, "GET", path, Value::Null).await
 }
 
 /// Asserts the status of a response, and returns its JSON body.
 #[track_caller]
-fn made(answer: TestResponse, status: u16) -> Value {
+fn expect_json(answer: TestResponse, status: u16) -> Value {
     assert_eq!(answer.status, status, "{:?}", answer.body);
     if answer.body.is_empty() { Value::Null } else { answer.json() }
 }
@@ -51,16 +51,16 @@ fn ids(page: &Value) -> Vec<&str> {
 }
 
 /// Returns an API with the application `acme` and its endpoint `one`.
-async fn with_endpoint() -> Api {
+async fn with_endpoint() -> TestApi {
     let api = api();
-    made(call(&api, "POST", "/app", json!({"name": "Acme", "uid": "acme"})).await, 201);
+    expect_json(call(&api, "POST", "/app", json!({"name": "Acme", "uid": "acme"})).await, 201);
     let endpoint = json!({"url": "https://example.com/hook", "uid": "one"});
-    made(call(&api, "POST", "/app/acme/endpoint", endpoint).await, 201);
+    expect_json(call(&api, "POST", "/app/acme/endpoint", endpoint).await, 201);
     api
 }
 
-async fn publish(api: &Api, body: Value) -> Value {
-    made(call(api, "POST", "/app/acme/msg", body).await, 202)
+async fn publish(api: &TestApi, body: Value) -> Value {
+    expect_json(call(api, "POST", "/app/acme/msg", body).await, 202)
 }
 
 #[tokio::test]
@@ -88,10 +88,10 @@ async fn a_post_repeated_with_its_idempotency_key_is_answered_alike_and_done_onc
         mismatch.assert_error(422, "fingerprint_mismatch");
         assert!(mismatch.detail().starts_with("header.idempotency-key"), "{}", mismatch.detail());
     }
-    assert_eq!(ids(&made(get(&api, "/app/acme/msg").await, 200)).len(), 1);
-    assert_eq!(ids(&made(get(&api, "/app/acme/endpoint").await, 200)).len(), 2);
+    assert_eq!(ids(&expect_json(get(&api, "/app/acme/msg").await, 200)).len(), 1);
+    assert_eq!(ids(&expect_json(get(&api, "/app/acme/endpoint").await, 200)).len(), 2);
     // The same key under another application is a different key.
-    made(call(&api, "POST", "/app", json!({"name": "Two", "uid": "two"})).await, 201);
+    expect_json(call(&api, "POST", "/app", json!({"name": "Two", "uid": "two"})).await, 201);
     assert_eq!(send("/app/two/msg", "auto_13", &json!({"eventType": "b", "payload": {}})).await.status, 202);
     for key in ["", &"k".repeat(256), "\"a"] {
         let answer = send("/app/acme/msg", key, &json!({"eventType": "a", "payload": {}})).await;
@@ -115,7 +115,8 @@ async fn a_bound_token_reaches_its_own_application_and_learns_of_no_other() {
     ] {
         assert_eq!(send(name, "POST", "/app", body).await.status, status, "{body}");
     }
-    let id_of = async |uid: &str| id(&made(send("admin", "GET", &format!("/app/{uid}"), "").await, 200)).to_owned();
+    let id_of =
+        async |uid: &str| id(&expect_json(send("admin", "GET", &format!("/app/{uid}"), "").await, 200)).to_owned();
     let (own, others) = (id_of("acme").await, id_of("other").await);
     for name in ["acme", &own] {
         assert_eq!(send("acme", "GET", &format!("/app/{name}"), "").await.status, 200, "{name}");

@@ -17,18 +17,18 @@ use tokio::{runtime::Handle, task::block_in_place};
 use tokio_util::sync::CancellationToken;
 
 use super::{failed, unless_stopped};
-use crate::process::Failure;
+use crate::process::ProcessError;
 
 /// The maximum number of loader threads. More would only wait for the store, which takes one write at a time.
 const THREADS_MAX: usize = 8;
-const PROGRESS_EVERY: Duration = Duration::from_secs(5);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Loads all shards unchanged, and compares their hashes with those that the old cluster computed. When it returns, no
 /// thread is writing to the store.
-pub(super) fn load_shards(backup: &Backup, restoration: &Restoration) -> Result<(), Failure> {
+pub(super) fn load_shards(backup: &Backup, restoration: &Restoration) -> Result<(), ProcessError> {
     let mut files = Vec::from_iter(&backup.manifest.shards);
     files.sort_by_key(|file| Reverse(file.bytes));
-    let (taken, progress) = (AtomicUsize::new(0), Progress::new(files.iter().map(|file| file.bytes).sum()));
+    let (taken, progress) = (AtomicUsize::new(0), LoadProgress::new(files.iter().map(|file| file.bytes).sum()));
     let load_some = async || {
         while let Some(file) = files.get(taken.fetch_add(1, Relaxed)) {
             load_shard(backup, file, restoration, &progress).await?;
@@ -47,7 +47,12 @@ pub(super) fn load_shards(backup: &Backup, restoration: &Restoration) -> Result<
     failure.into_inner().map_or(Ok(()), Err)
 }
 
-async fn load_shard(backup: &Backup, file: &ShardFile, into: &Restoration, progress: &Progress) -> Result<(), Failure> {
+async fn load_shard(
+    backup: &Backup,
+    file: &ShardFile,
+    into: &Restoration,
+    progress: &LoadProgress,
+) -> Result<(), ProcessError> {
     let (manifest, shard) = (&backup.manifest, file.shard);
     let of_shard = |error| failed(format!("shard {shard} of the backup {}: {error}", manifest.id));
     let (mut chunks, mut loading) = (backup.chunks(shard).await.map_err(failed)?, into.load(shard).map_err(failed)?);
@@ -66,7 +71,7 @@ async fn load_shard(backup: &Backup, file: &ShardFile, into: &Restoration, progr
     Ok(())
 }
 
-struct Progress {
+struct LoadProgress {
     began: Instant,
     total_bytes: u64,
     loaded_bytes: AtomicU64,
@@ -74,14 +79,14 @@ struct Progress {
     shown: AtomicU64,
 }
 
-impl Progress {
-    fn new(total_bytes: u64) -> Progress {
-        Progress { began: Instant::now(), total_bytes, loaded_bytes: 0.into(), shown: 0.into() }
+impl LoadProgress {
+    fn new(total_bytes: u64) -> LoadProgress {
+        LoadProgress { began: Instant::now(), total_bytes, loaded_bytes: 0.into(), shown: 0.into() }
     }
 
     fn add(&self, bytes: u64) {
         let (loaded, seconds) = (self.loaded_bytes.fetch_add(bytes, Relaxed) + bytes, self.began.elapsed().as_secs());
-        let interval = seconds / PROGRESS_EVERY.as_secs();
+        let interval = seconds / PROGRESS_INTERVAL.as_secs();
         if self.shown.fetch_max(interval, Relaxed) < interval {
             let left_s = self.total_bytes.saturating_sub(loaded) / (loaded / seconds).max(1);
             let [loaded, total] = [loaded, self.total_bytes].map(|bytes| bytes.div_ceil(1 << 20));

@@ -22,7 +22,7 @@ const ATTEMPTS_MIN: u32 = 16;
 
 /// Limits on connections and open files that together fit into the process's file descriptor limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Budget {
+pub struct DescriptorBudget {
     pub table_files: u32,
     /// The connection limit of each listener.
     pub connections: u32,
@@ -31,15 +31,15 @@ pub struct Budget {
     pub idle_to_receivers: u32,
 }
 
-impl Budget {
+impl DescriptorBudget {
     /// Raises the soft limit on open files as far as the system allows, and lowers the settings that don't fit into it.
-    pub fn apply(settings: &mut Settings) -> Budget {
+    pub fn apply(settings: &mut Settings) -> DescriptorBudget {
         let limit = getrlimit(Resource::Nofile);
         if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, maximum: limit.maximum }) {
             warn!(%error, "cannot raise the limit of open files");
         }
         let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
-        let (wanted, budget) = (Budget::wanted(settings), Budget::within(limit, settings));
+        let (wanted, budget) = (DescriptorBudget::wanted(settings), DescriptorBudget::within(limit, settings));
         if budget != wanted {
             warn!(
                 limit,
@@ -55,11 +55,11 @@ impl Budget {
         settings.webhooks.in_flight_max = budget.attempts;
         // Give storage the unused descriptors too, because a scan of a shard reads from all blob files in turn.
         let unused = limit.saturating_sub(budget.descriptors(settings)).min(SPARE_TABLE_FILES_MAX);
-        Budget { table_files: budget.table_files + unused as u32, ..budget }
+        DescriptorBudget { table_files: budget.table_files + unused as u32, ..budget }
     }
 
-    fn wanted(settings: &Settings) -> Budget {
-        Budget {
+    fn wanted(settings: &Settings) -> DescriptorBudget {
+        DescriptorBudget {
             table_files: OPEN_FILES_MAX,
             connections: settings.http.max_connections,
             gate_calls: settings.gates.max_open_calls,
@@ -70,13 +70,13 @@ impl Budget {
 
     /// Lowers all limits by the same factor until they fit into `limit`. If even the minimums don't fit, it returns
     /// those.
-    fn within(limit: u64, settings: &Settings) -> Budget {
+    fn within(limit: u64, settings: &Settings) -> DescriptorBudget {
         const STEPS: u64 = 4_096;
-        let wanted = Budget::wanted(settings);
+        let wanted = DescriptorBudget::wanted(settings);
         let table_files = u32::try_from(limit / 8).unwrap_or(u32::MAX).clamp(TABLE_FILES_MIN, wanted.table_files);
         let scaled = |step: u64| {
             let part = |all: u32, min: u32| ((u64::from(all) * step / STEPS) as u32).max(min);
-            Budget {
+            DescriptorBudget {
                 table_files,
                 connections: part(wanted.connections, wanted.connections.min(ATTEMPTS_MIN)),
                 gate_calls: part(wanted.gate_calls, 1),
@@ -110,11 +110,11 @@ mod tests {
         let mut settings = Settings::default();
         for gates in [None, Some(([127, 0, 0, 1], 8_000).into())] {
             settings.gates.listen = gates;
-            let wanted = Budget::wanted(&settings);
-            assert_eq!(Budget::within(u64::MAX, &settings), wanted);
-            assert_eq!(Budget::within(wanted.descriptors(&settings), &settings), wanted);
+            let wanted = DescriptorBudget::wanted(&settings);
+            assert_eq!(DescriptorBudget::within(u64::MAX, &settings), wanted);
+            assert_eq!(DescriptorBudget::within(wanted.descriptors(&settings), &settings), wanted);
             for limit in [600, 1_024, 4_096] {
-                let needed = Budget::within(limit, &settings).descriptors(&settings);
+                let needed = DescriptorBudget::within(limit, &settings).descriptors(&settings);
                 assert!((limit * 9 / 10..=limit).contains(&needed), "{needed} of {limit}");
             }
         }
