@@ -32,12 +32,13 @@ use onceward_gateway::{
     envoy::rules::DomainConfig,
     proxy::{receiving::fuzzing::receive, upstreams::UpstreamClient},
 };
-use onceward_settings::{Override, Sources, load};
+use onceward_settings::{SettingOverride, SettingsSources, load};
 
 static UPSTREAMS: LazyLock<UpstreamClient> = LazyLock::new(|| {
-    let allowed = Override { name: "gates.upstreams".to_owned(), value: "[\"http://127.0.0.1:*\"]".to_owned() };
+    let allowed = SettingOverride { name: "gates.upstreams".to_owned(), value: "[\"http://127.0.0.1:*\"]".to_owned() };
     UpstreamClient::new(
-        &load(&Sources { overrides: vec![allowed], ..Sources::default() }).expect("the settings are right"),
+        &load(&SettingsSources { overrides: vec![allowed], ..SettingsSources::default() })
+            .expect("the settings are right"),
     )
     .expect("they name no file")
 });

@@ -14,7 +14,7 @@ use clap_complete::Shell;
 use onceward_cli::local::LocalArgs;
 use onceward_core::cluster::NodeId;
 use onceward_settings as settings;
-use onceward_settings::{Override, Settings, Sources};
+use onceward_settings::{SettingOverride, Settings, SettingsSources};
 use onceward_shard::{BootstrapError, InitializedCluster, OsEntropy, init_cluster};
 use onceward_storage::{RocksStore, StorageError, StoreOptions};
 use onceward_tasks::{os, stderr};
@@ -79,7 +79,7 @@ pub(crate) struct SettingsArgs {
     config: Option<PathBuf>,
     /// Sets one setting, e.g. --set http.max_in_flight=1000. Can be repeated.
     #[arg(long, value_name = "KEY=VALUE", value_parser = key_value)]
-    set: Vec<Override>,
+    set: Vec<SettingOverride>,
     /// Sets node.id
     #[arg(long, value_name = "N")]
     node_id: Option<u16>,
@@ -100,13 +100,13 @@ pub(crate) struct SettingsArgs {
     log_format: Option<String>,
 }
 
-fn key_value(text: &str) -> Result<Override, String> {
+fn key_value(text: &str) -> Result<SettingOverride, String> {
     let (name, value) = text.split_once('=').ok_or("it must be KEY=VALUE, e.g. http.listen=127.0.0.1:4001")?;
-    Ok(Override { name: name.trim().to_owned(), value: value.to_owned() })
+    Ok(SettingOverride { name: name.trim().to_owned(), value: value.to_owned() })
 }
 
 impl SettingsArgs {
-    fn sources(self) -> Sources {
+    fn sources(self) -> SettingsSources {
         let flags = [
             ("node.id", self.node_id.map(|id| id.to_string())),
             ("node.data_dir", self.data_dir),
@@ -115,10 +115,11 @@ impl SettingsArgs {
             ("log.level", self.log_level),
             ("log.format", self.log_format),
         ];
-        let flags =
-            flags.into_iter().filter_map(|(name, value)| Some(Override { name: name.to_owned(), value: value? }));
+        let flags = flags
+            .into_iter()
+            .filter_map(|(name, value)| Some(SettingOverride { name: name.to_owned(), value: value? }));
         let overrides = self.set.into_iter().chain(flags).collect();
-        Sources::of_process(self.config, overrides)
+        SettingsSources::from_process(self.config, overrides)
     }
 }
 
@@ -144,7 +145,7 @@ pub fn run() -> ExitCode {
         Command::Restore(args) => restore::restore(args),
         Command::Recover(args) => restore::recover(args),
         Command::Config(ConfigCommand::Check(args)) => with_settings(args, |_, settings| {
-            print!("{}", settings::effective(&settings));
+            print!("{}", settings::effective_toml(&settings));
             settings.warnings().iter().for_each(|warning| eprintln!("onceward: warning: {warning}"));
             Ok(())
         }),
@@ -181,7 +182,7 @@ fn stop_with_parent(parent: i32) -> Result<(), ProcessError> {
 
 fn with_settings(
     args: SettingsArgs,
-    act: impl FnOnce(Sources, Settings) -> Result<(), ProcessError>,
+    act: impl FnOnce(SettingsSources, Settings) -> Result<(), ProcessError>,
 ) -> Result<ExitCode, ProcessError> {
     let sources = args.sources();
     let settings = load(&sources);
@@ -193,11 +194,11 @@ pub(crate) fn load_settings(args: SettingsArgs) -> Settings {
 }
 
 pub(crate) fn load_file(config: PathBuf) -> Settings {
-    load(&Sources::of_process(Some(config), Vec::new()))
+    load(&SettingsSources::from_process(Some(config), Vec::new()))
 }
 
 /// Loads the settings, and exits the process if they are invalid.
-fn load(sources: &Sources) -> Settings {
+fn load(sources: &SettingsSources) -> Settings {
     settings::load(sources).unwrap_or_else(|error| {
         eprintln!("onceward: settings:\n{error}");
         std::process::exit(i32::from(EXIT_USAGE));
@@ -212,7 +213,7 @@ pub(crate) fn runtime() -> Result<tokio::runtime::Runtime, ProcessError> {
 }
 
 /// Runs a node, and exits the process when it stops.
-fn start(sources: Sources, settings: Settings) -> Result<(), ProcessError> {
+fn start(sources: SettingsSources, settings: Settings) -> Result<(), ProcessError> {
     logging::start(&settings.log);
     let runtime = runtime()?;
     let outcome = runtime.block_on(process::run(sources, settings));
@@ -242,7 +243,7 @@ fn restart() -> ProcessError {
     ))
 }
 
-fn init(_sources: Sources, settings: Settings) -> Result<(), ProcessError> {
+fn init(_sources: SettingsSources, settings: Settings) -> Result<(), ProcessError> {
     let options =
         StoreOptions { accepts_loss: settings.node.accept_old_copy, ..node::store_options(&settings.storage) };
     let (dir, data_shards) = (&settings.node.data_dir, settings.cluster.data_shards);

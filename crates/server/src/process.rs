@@ -12,7 +12,7 @@ use onceward_gateway::{
 use onceward_http::tls::KeyPair;
 use onceward_http::{FrontendState, Listener};
 use onceward_settings as settings;
-use onceward_settings::{Settings, Sources};
+use onceward_settings::{Settings, SettingsSources};
 use onceward_shard::Node;
 use onceward_tasks::vital;
 use onceward_transport::Security;
@@ -68,7 +68,7 @@ fn startup_error(error: impl std::fmt::Display) -> ProcessError {
 }
 
 /// Runs a node until it is stopped.
-pub async fn run(sources: Sources, mut settings: Settings) -> Result<StopReason, ProcessError> {
+pub async fn run(sources: SettingsSources, mut settings: Settings) -> Result<StopReason, ProcessError> {
     let mut stop_signals = StopSignals::new().map_err(startup_error)?;
     let mut hangup = signal(SignalKind::hangup()).map_err(startup_error)?;
     settings.warnings().iter().chain(onceward_tls::warnings()).for_each(|warning| warn!("{warning}"));
@@ -202,7 +202,7 @@ async fn shut_down(
 }
 
 /// Reloads the API tokens. If the settings are invalid, the old tokens stay in effect.
-fn reload_tokens(sources: &Sources, frontend: &FrontendState) {
+fn reload_tokens(sources: &SettingsSources, frontend: &FrontendState) {
     match settings::load(sources) {
         Ok(settings) if frontend.authenticator.reload(&settings.auth) => {
             info!(tokens = settings.auth.tokens.len(), "tokens reloaded; other settings need a restart");

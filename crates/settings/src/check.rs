@@ -56,8 +56,8 @@ const SAVE_AS_UTF_8: &str = "save the file as UTF-8 without a byte order mark";
 /// Checks the settings against each other and replaces every `secret_file` by the secret in it.
 pub(super) fn check(settings: &mut Settings, errors: &mut Vec<InvalidSetting>) {
     check_nodes(settings, errors);
-    check_pair("http.tls", &settings.http.tls.cert, &settings.http.tls.key, errors);
-    check_pair("envoy.tls", &settings.envoy.tls.cert, &settings.envoy.tls.key, errors);
+    check_cert_and_key("http.tls", &settings.http.tls.cert, &settings.http.tls.key, errors);
+    check_cert_and_key("envoy.tls", &settings.envoy.tls.cert, &settings.envoy.tls.key, errors);
     check_peers(settings, errors);
     check_tokens(settings, errors);
     check_raft(settings, errors);
@@ -175,7 +175,7 @@ pub fn is_host_port(address: &str) -> bool {
         && port.parse::<u16>().is_ok_and(|port| port != 0)
 }
 
-fn check_pair(section: &str, cert: &Option<PathBuf>, key: &Option<PathBuf>, errors: &mut Vec<InvalidSetting>) {
+fn check_cert_and_key(section: &str, cert: &Option<PathBuf>, key: &Option<PathBuf>, errors: &mut Vec<InvalidSetting>) {
     if cert.is_some() != key.is_some() {
         errors.push(InvalidSetting(format!("{section}.cert and {section}.key go together: set both or none")));
     }
@@ -184,9 +184,9 @@ fn check_pair(section: &str, cert: &Option<PathBuf>, key: &Option<PathBuf>, erro
 fn check_peers(settings: &mut Settings, errors: &mut Vec<InvalidSetting>) {
     let alone = settings.nodes().len() == 1;
     let peers = &mut settings.peers;
-    take_secret("peers.secret", PEER_SECRET_BYTES_MIN, &mut peers.secret, &mut peers.secret_file, errors);
+    load_secret("peers.secret", PEER_SECRET_BYTES_MIN, &mut peers.secret, &mut peers.secret_file, errors);
     let (accepted, file) = (&mut peers.accepted_secret, &mut peers.accepted_secret_file);
-    take_secret("peers.accepted_secret", PEER_SECRET_BYTES_MIN, accepted, file, errors);
+    load_secret("peers.accepted_secret", PEER_SECRET_BYTES_MIN, accepted, file, errors);
     match peers.security {
         PeerSecurity::Hmac if peers.secret.is_none() && !alone => {
             errors.push(InvalidSetting(
@@ -252,7 +252,7 @@ fn check_token(path: &str, token: &mut TokenSettings, errors: &mut Vec<InvalidSe
         return;
     }
     let known_errors = errors.len();
-    take_secret(&format!("{path}.secret"), TOKEN_BYTES_MIN, &mut token.secret, &mut token.secret_file, errors);
+    load_secret(&format!("{path}.secret"), TOKEN_BYTES_MIN, &mut token.secret, &mut token.secret_file, errors);
     if token.secret.is_none() && errors.len() == known_errors {
         errors.push(InvalidSetting(format!("{path} has no secret: set one of secret, secret_file and secret_sha256")));
     }
@@ -300,7 +300,7 @@ fn names<T: Copy>(values: &[T], name: impl Fn(T) -> &'static str) -> String {
 
 /// Loads a secret from its `_file` setting, if that is set, and checks its length. Trailing newlines in the file are
 /// ignored.
-fn take_secret(
+fn load_secret(
     name: &str,
     bytes_min: usize,
     secret: &mut Option<Secret>,
@@ -349,7 +349,7 @@ fn check_raft(settings: &Settings, errors: &mut Vec<InvalidSetting>) {
 
 fn check_webhooks(settings: &mut Settings, errors: &mut Vec<InvalidSetting>) {
     const RETRY_PAUSE_MS_MAX: u64 = RETRY_DELAY_S_MAX as u64 * 1_000;
-    check_pair("webhooks", &settings.webhooks.cert, &settings.webhooks.key, errors);
+    check_cert_and_key("webhooks", &settings.webhooks.cert, &settings.webhooks.key, errors);
     if settings.webhooks.proxy.as_ref().is_some_and(|proxy| OutboundProxy::parse(proxy.reveal()).is_none()) {
         errors.push(InvalidSetting(
             "webhooks.proxy must be like http://proxy.example:3128 or socks5://user:password@proxy.example:1080"
@@ -405,7 +405,7 @@ fn check_webhooks(settings: &mut Settings, errors: &mut Vec<InvalidSetting>) {
             errors.push(InvalidSetting(format!("{path}.id {} appears twice", key.id)));
         }
         let known_errors = errors.len();
-        take_secret(&format!("{path}.secret"), KEY_BYTES_MIN, &mut key.secret, &mut key.secret_file, errors);
+        load_secret(&format!("{path}.secret"), KEY_BYTES_MIN, &mut key.secret, &mut key.secret_file, errors);
         if key.secret.is_none() && errors.len() == known_errors {
             errors.push(InvalidSetting(format!("{path} has no secret: set secret or secret_file")));
         }

@@ -13,7 +13,7 @@ use url::{Host, Url};
 
 use crate::{
     TlsSettings,
-    schema::{Declared, InvalidSetting, List, Notation, Setting, brief, section},
+    schema::{InvalidSetting, List, Notation, Setting, SettingDeclaration, describe_value, section},
 };
 
 section! {
@@ -21,7 +21,7 @@ section! {
         /// Requests to the APIs come in here. Without it, this node has no gates, but answers proxies that ask.
         listen: Option<SocketAddr> = None;
         /// The APIs that gates may call.
-        upstreams: List<Upstream> = List(Vec::new());
+        upstreams: List<AllowedUpstream> = List(Vec::new());
         /// A PEM file with CAs that upstreams and servers of JWK Sets may have, besides the public and the system's
         /// ones.
         ca: Option<PathBuf> = None;
@@ -54,20 +54,20 @@ impl GateSettings {
 
 /// An entry of the allow list of upstreams: `http://127.0.0.1:8080`, or `http://127.0.0.1:*` for all ports of a host.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Upstream {
+pub struct AllowedUpstream {
     /// The scheme and host, without a port.
     url: Url,
     /// The allowed port, or `None` for all ports.
     port: Option<u16>,
 }
 
-impl Upstream {
-    fn parse(text: &str) -> Option<Upstream> {
+impl AllowedUpstream {
+    fn parse(text: &str) -> Option<AllowedUpstream> {
         let every_port = text.strip_suffix(":*");
         let mut url = origin(every_port.unwrap_or(text))?;
         let port = url.port_or_known_default().filter(|_| every_port.is_none());
         url.set_port(None).ok()?;
-        Some(Upstream { url, port })
+        Some(AllowedUpstream { url, port })
     }
 
     /// Whether a gate may call this URL.
@@ -90,7 +90,7 @@ impl Upstream {
     }
 }
 
-impl fmt::Display for Upstream {
+impl fmt::Display for AllowedUpstream {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let server = self.url.origin().ascii_serialization();
         match self.port {
@@ -122,14 +122,14 @@ pub fn is_link_local(address: IpAddr) -> bool {
     }
 }
 
-impl Setting for Upstream {
+impl Setting for AllowedUpstream {
     fn read(value: Value, path: &str, errors: &mut Vec<InvalidSetting>) -> Option<Self> {
-        let upstream = value.as_str().and_then(Upstream::parse);
+        let upstream = value.as_str().and_then(AllowedUpstream::parse);
         if upstream.is_none() {
             errors.push(InvalidSetting(format!(
                 "{path} must be the URL of a server without a path, like \"http://127.0.0.1:8080\", or \
                  \"http://127.0.0.1:*\" for all its ports, not {}",
-                brief(&value)
+                describe_value(&value)
             )));
         }
         upstream
@@ -139,8 +139,8 @@ impl Setting for Upstream {
         Some(Value::String(self.to_string()))
     }
 
-    fn declare(path: &str, declared: &mut Vec<Declared>) {
-        declared.push(Declared { name: path.to_owned(), notation: Notation::Toml });
+    fn declare(path: &str, declared: &mut Vec<SettingDeclaration>) {
+        declared.push(SettingDeclaration { name: path.to_owned(), notation: Notation::Toml });
     }
 }
 
@@ -160,11 +160,11 @@ mod tests {
             ("https://api.example:*", "https://api.example", true),
             ("http://[::1]:80", "http://[::1]", true),
         ] {
-            let allows = Upstream::parse(upstream).expect(upstream).allows(&origin(url).expect(url));
+            let allows = AllowedUpstream::parse(upstream).expect(upstream).allows(&origin(url).expect(url));
             assert_eq!(allows, expected, "{upstream} {url}");
         }
         for wrong in ["", "127.0.0.1:8080", "ftp://a", "http://a/b", "http://a?b", "http://u@a", "http://a:0"] {
-            assert_eq!(Upstream::parse(wrong), None, "{wrong}");
+            assert_eq!(AllowedUpstream::parse(wrong), None, "{wrong}");
         }
     }
 }

@@ -17,13 +17,13 @@ use std::{collections::BTreeSet, net::SocketAddr, path::PathBuf, time::Duration}
 pub use backup::BackupSettings;
 pub use check::SettingsError;
 pub use check::is_host_port;
-pub use gates::{GateSettings, Upstream, is_link_local, origin};
-pub use load::{Override, Sources, effective, load};
+pub use gates::{AllowedUpstream, GateSettings, is_link_local, origin};
+pub use load::{SettingOverride, SettingsSources, effective_toml, load};
 use onceward_core::cluster::{DATA_SHARDS_DEFAULT, DATA_SHARDS_MAX, REPLICATION_FACTOR};
 use onceward_dispatch::Cidr;
-pub use schema::{Declared, List, Secret, Setting};
+pub use schema::{List, Secret, Setting, SettingDeclaration};
 use schema::{choice, section};
-pub use tokens::{AuthSettings, Expiry, Permission, Role, SecretHash, TokenSettings};
+pub use tokens::{AuthSettings, Permission, Role, SecretHash, TokenExpiry, TokenSettings};
 pub use webhooks::{KeySettings, WebhookSettings};
 
 section! {
@@ -185,7 +185,7 @@ const MOVE_BYTES_PER_S: std::ops::RangeInclusive<u64> = 64 << 10..=16 << 30;
 
 impl ClusterSettings {
     /// Returns the shortest interval between two self-healings of a node, or `None` if self-healing is off.
-    pub fn heals_every(&self) -> Option<Duration> {
+    pub fn self_healing_interval(&self) -> Option<Duration> {
         self.self_healing.then(|| Duration::from_secs(self.self_healing_every_s.into()))
     }
 
@@ -284,7 +284,7 @@ impl Settings {
     }
 
     /// Returns the name and notation of every setting.
-    pub fn declared() -> Vec<Declared> {
+    pub fn declared() -> Vec<SettingDeclaration> {
         let mut declared = Vec::new();
         Settings::declare("", &mut declared);
         declared

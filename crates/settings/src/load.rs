@@ -11,7 +11,7 @@ use toml::{Table, Value};
 use crate::{
     Settings, SettingsError,
     check::check,
-    schema::{InvalidSetting, Notation, Setting, nearest},
+    schema::{InvalidSetting, Notation, Setting, closest_name},
 };
 
 /// Environment variables with this prefix are settings: `ONCEWARD_HTTP__LISTEN` is `http.listen`.
@@ -21,7 +21,7 @@ const ENV_SEPARATOR: &str = "__";
 
 /// One `key=value` from the command line. Never print it: it may be a secret.
 #[derive(Clone)]
-pub struct Override {
+pub struct SettingOverride {
     pub name: String,
     pub value: String,
 }
@@ -29,23 +29,23 @@ pub struct Override {
 /// All sources of the settings. They are kept, so that SIGHUP can read them again. Never print them: they contain
 /// secrets.
 #[derive(Clone, Default)]
-pub struct Sources {
+pub struct SettingsSources {
     pub file: Option<PathBuf>,
     pub environment: Vec<(String, OsString)>,
-    pub overrides: Vec<Override>,
+    pub overrides: Vec<SettingOverride>,
 }
 
-impl Sources {
+impl SettingsSources {
     /// Includes the environment of this process. Variables whose names are not UTF-8 are ignored.
-    pub fn of_process(file: Option<PathBuf>, overrides: Vec<Override>) -> Sources {
+    pub fn from_process(file: Option<PathBuf>, overrides: Vec<SettingOverride>) -> SettingsSources {
         let environment =
             std::env::vars_os().filter_map(|(name, value)| Some((name.into_string().ok()?, value))).collect();
-        Sources { file, environment, overrides }
+        SettingsSources { file, environment, overrides }
     }
 }
 
 /// Reads and checks the settings.
-pub fn load(sources: &Sources) -> Result<Settings, SettingsError> {
+pub fn load(sources: &SettingsSources) -> Result<Settings, SettingsError> {
     let mut errors = Vec::new();
     let mut tree = match &sources.file {
         Some(path) => read_file(path)?,
@@ -59,7 +59,7 @@ pub fn load(sources: &Sources) -> Result<Settings, SettingsError> {
             None => errors.push(InvalidSetting(format!("{name} is not UTF-8"))),
         }
     }
-    for Override { name, value } in &sources.overrides {
+    for SettingOverride { name, value } in &sources.overrides {
         insert_setting(&mut tree, name, value, &declared, &mut errors);
     }
     let has_heartbeat = tree.get("raft").is_some_and(|raft| raft.get("heartbeat_ms").is_some());
@@ -80,7 +80,7 @@ pub fn load(sources: &Sources) -> Result<Settings, SettingsError> {
 }
 
 /// Renders the settings as TOML, with secrets hidden.
-pub fn effective(settings: &Settings) -> String {
+pub fn effective_toml(settings: &Settings) -> String {
     match settings.show() {
         Some(Value::Table(table)) => toml::to_string(&table).expect("a table of tables and values is TOML"),
         _ => unreachable!("the settings are a table"),
@@ -117,12 +117,12 @@ fn insert_setting(
     tree: &mut Table,
     path: &str,
     text: &str,
-    declared: &[super::Declared],
+    declared: &[super::SettingDeclaration],
     errors: &mut Vec<InvalidSetting>,
 ) {
     let Some(setting) = declared.iter().find(|declared| declared.name == path) else {
         let names: Vec<&str> = declared.iter().map(|declared| declared.name.as_str()).collect();
-        let hint = nearest(path, &names).map(|near| format!("; did you mean {near}?")).unwrap_or_default();
+        let hint = closest_name(path, &names).map(|near| format!("; did you mean {near}?")).unwrap_or_default();
         errors.push(InvalidSetting(format!("{path} is not a setting{hint}")));
         return;
     };

@@ -24,7 +24,7 @@ pub enum Notation {
 
 /// The name and notation of a setting.
 #[derive(Debug, Clone)]
-pub struct Declared {
+pub struct SettingDeclaration {
     /// `section.name`. For a setting inside an array of tables, the name of the array stands for its elements.
     pub name: String,
     pub notation: Notation,
@@ -39,7 +39,7 @@ pub trait Setting: Sized {
     fn show(&self) -> Option<Value>;
 
     /// Appends the settings at and below `path` to `declared`.
-    fn declare(path: &str, declared: &mut Vec<Declared>);
+    fn declare(path: &str, declared: &mut Vec<SettingDeclaration>);
 }
 
 /// A secret from the configuration. It is never printed.
@@ -75,8 +75,8 @@ macro_rules! leaf {
                 Some(show(self))
             }
 
-            fn declare(path: &str, declared: &mut Vec<Declared>) {
-                declared.push(Declared { name: path.to_owned(), notation: Notation::$notation });
+            fn declare(path: &str, declared: &mut Vec<SettingDeclaration>) {
+                declared.push(SettingDeclaration { name: path.to_owned(), notation: Notation::$notation });
             }
         }
     )*};
@@ -98,7 +98,7 @@ fn read_leaf<T: for<'de> Deserialize<'de>>(
     what: &str,
     errors: &mut Vec<InvalidSetting>,
 ) -> Option<T> {
-    let found = brief(&value);
+    let found = describe_value(&value);
     match T::deserialize(value) {
         Ok(read) => Some(read),
         Err(_) => {
@@ -124,8 +124,8 @@ impl Setting for Secret {
         Some(Value::String("(hidden)".to_owned()))
     }
 
-    fn declare(path: &str, declared: &mut Vec<Declared>) {
-        declared.push(Declared { name: path.to_owned(), notation: Notation::Text });
+    fn declare(path: &str, declared: &mut Vec<SettingDeclaration>) {
+        declared.push(SettingDeclaration { name: path.to_owned(), notation: Notation::Text });
     }
 }
 
@@ -138,7 +138,7 @@ impl<T: Setting> Setting for Option<T> {
         self.as_ref().and_then(T::show)
     }
 
-    fn declare(path: &str, declared: &mut Vec<Declared>) {
+    fn declare(path: &str, declared: &mut Vec<SettingDeclaration>) {
         T::declare(path, declared);
     }
 }
@@ -158,8 +158,8 @@ impl<T: Setting> Setting for Vec<T> {
         Some(Value::Array(self.iter().filter_map(T::show).collect()))
     }
 
-    fn declare(path: &str, declared: &mut Vec<Declared>) {
-        declared.push(Declared { name: path.to_owned(), notation: Notation::Toml });
+    fn declare(path: &str, declared: &mut Vec<SettingDeclaration>) {
+        declared.push(SettingDeclaration { name: path.to_owned(), notation: Notation::Toml });
         T::declare(path, declared);
     }
 }
@@ -182,8 +182,8 @@ impl<T: Setting> Setting for List<T> {
         Some(Value::Array(self.0.iter().filter_map(T::show).collect()))
     }
 
-    fn declare(path: &str, declared: &mut Vec<Declared>) {
-        declared.push(Declared { name: path.to_owned(), notation: Notation::Toml });
+    fn declare(path: &str, declared: &mut Vec<SettingDeclaration>) {
+        declared.push(SettingDeclaration { name: path.to_owned(), notation: Notation::Toml });
     }
 }
 
@@ -209,7 +209,7 @@ macro_rules! choice {
                     _ => {}
                 }
                 let allowed = [$(concat!("\"", $text, "\"")),*].join(" or ");
-                let found = $crate::schema::brief(&value);
+                let found = $crate::schema::describe_value(&value);
                 errors.push($crate::schema::InvalidSetting(format!("{path} must be {allowed}, not {found}")));
                 None
             }
@@ -218,8 +218,8 @@ macro_rules! choice {
                 Some(toml::Value::String(self.as_str().to_owned()))
             }
 
-            fn declare(path: &str, declared: &mut Vec<$crate::schema::Declared>) {
-                declared.push($crate::schema::Declared {
+            fn declare(path: &str, declared: &mut Vec<$crate::schema::SettingDeclaration>) {
+                declared.push($crate::schema::SettingDeclaration {
                     name: path.to_owned(),
                     notation: $crate::schema::Notation::Text,
                 });
@@ -270,7 +270,7 @@ macro_rules! section {
                 Some(toml::Value::Table(table))
             }
 
-            fn declare(path: &str, declared: &mut Vec<$crate::schema::Declared>) {
+            fn declare(path: &str, declared: &mut Vec<$crate::schema::SettingDeclaration>) {
                 $(
                     let field = $crate::schema::join(path, stringify!($field));
                     <$type as $crate::schema::Setting>::declare(&field, declared);
@@ -312,7 +312,7 @@ pub(crate) fn check_range<T: PartialOrd + Display>(
 pub(crate) fn refuse_unknown(table: &Table, path: &str, known: &[&str], errors: &mut Vec<InvalidSetting>) {
     for name in table.keys() {
         let full = join(path, name);
-        let hint = match nearest(name, known) {
+        let hint = match closest_name(name, known) {
             Some(near) => format!("did you mean {}?", join(path, near)),
             None => format!("expected one of: {}", known.join(", ")),
         };
@@ -321,7 +321,7 @@ pub(crate) fn refuse_unknown(table: &Table, path: &str, known: &[&str], errors: 
 }
 
 /// Returns a short description of a value for an error message.
-pub(crate) fn brief(value: &Value) -> String {
+pub(crate) fn describe_value(value: &Value) -> String {
     match value {
         Value::Table(_) => "a table".to_owned(),
         Value::Array(_) => "an array".to_owned(),
@@ -330,14 +330,14 @@ pub(crate) fn brief(value: &Value) -> String {
 }
 
 /// Returns the known name that is closest to a misspelled one, if at most a third of its letters differ.
-pub(crate) fn nearest<'a>(name: &str, known: &[&'a str]) -> Option<&'a str> {
+pub(crate) fn closest_name<'a>(name: &str, known: &[&'a str]) -> Option<&'a str> {
     let (near, distance) =
-        known.iter().map(|known| (*known, edits(name, known))).min_by_key(|(_, distance)| *distance)?;
+        known.iter().map(|known| (*known, edit_distance(name, known))).min_by_key(|(_, distance)| *distance)?;
     (distance * 3 <= near.len().max(3)).then_some(near)
 }
 
 /// Levenshtein distance in bytes.
-fn edits(left: &str, right: &str) -> usize {
+fn edit_distance(left: &str, right: &str) -> usize {
     let mut row: Vec<usize> = (0..=right.len()).collect();
     for (i, a) in left.bytes().enumerate() {
         let mut diagonal = row[0];

@@ -11,7 +11,9 @@ use jiff::{
 use sha2::{Digest as _, Sha256};
 use toml::Value;
 
-use crate::schema::{Declared, InvalidSetting, List, Notation, Secret, Setting, brief, choice, section};
+use crate::schema::{
+    InvalidSetting, List, Notation, Secret, Setting, SettingDeclaration, choice, describe_value, section,
+};
 
 section! {
     AuthSettings {
@@ -34,7 +36,7 @@ section! {
         /// Binds the token to this account: its rights are for that account only.
         account: Option<String> = None;
         /// The token is wrong from then on.
-        expires_at: Option<Expiry> = None;
+        expires_at: Option<TokenExpiry> = None;
     }
 }
 
@@ -159,27 +161,27 @@ impl Setting for SecretHash {
         Some(Value::String("(hidden)".to_owned()))
     }
 
-    fn declare(path: &str, declared: &mut Vec<Declared>) {
-        declared.push(Declared { name: path.to_owned(), notation: Notation::Text });
+    fn declare(path: &str, declared: &mut Vec<SettingDeclaration>) {
+        declared.push(SettingDeclaration { name: path.to_owned(), notation: Notation::Text });
     }
 }
 
 /// The wall-clock time at which an API token expires. It isn't a [`Timestamp`], because that type can't represent all
 /// of `9999-12-31`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Expiry {
+pub struct TokenExpiry {
     local: DateTime,
     offset: Offset,
 }
 
-impl Expiry {
+impl TokenExpiry {
     /// Parses an RFC 3339 time, with any separator after the date and a fraction of any length.
-    pub fn parse(text: &str) -> Option<Expiry> {
+    pub fn parse(text: &str) -> Option<TokenExpiry> {
         let (date, time) = (text.get(..10)?, text.get(11..)?);
         let (time, offset) = time.split_at(time.find(['Z', 'z', '+', '-'])?);
         let text = format!("{date}T{time:.18}{offset}");
         let pieces = Pieces::parse(&text).ok().filter(|pieces| pieces.time_zone_annotation().is_none())?;
-        Some(Expiry { local: pieces.date().to_datetime(pieces.time()?), offset: pieces.to_numeric_offset()? })
+        Some(TokenExpiry { local: pieces.date().to_datetime(pieces.time()?), offset: pieces.to_numeric_offset()? })
     }
 
     pub fn has_passed(self) -> bool {
@@ -187,7 +189,7 @@ impl Expiry {
     }
 }
 
-impl Setting for Expiry {
+impl Setting for TokenExpiry {
     fn read(value: Value, path: &str, errors: &mut Vec<InvalidSetting>) -> Option<Self> {
         let text = match &value {
             Value::String(text) => text.clone(),
@@ -195,11 +197,11 @@ impl Setting for Expiry {
             Value::Datetime(instant) => instant.to_string(),
             _ => String::new(),
         };
-        let read = Expiry::parse(&text);
+        let read = TokenExpiry::parse(&text);
         if read.is_none() {
             errors.push(InvalidSetting(format!(
                 "{path} must be an instant like 2027-01-31T00:00:00Z, not {}",
-                brief(&value)
+                describe_value(&value)
             )));
         }
         read
@@ -215,8 +217,8 @@ impl Setting for Expiry {
         Some(Value::String(pieces.to_string()))
     }
 
-    fn declare(path: &str, declared: &mut Vec<Declared>) {
-        declared.push(Declared { name: path.to_owned(), notation: Notation::Text });
+    fn declare(path: &str, declared: &mut Vec<SettingDeclaration>) {
+        declared.push(SettingDeclaration { name: path.to_owned(), notation: Notation::Text });
     }
 }
 
@@ -232,14 +234,14 @@ mod tests {
             ("2020-01-31 10:00:00.50-05:30", "2020-01-31T10:00:00.5-05:30", true),
             ("2999-01-31_10:00:00.123456789123z", "2999-01-31T10:00:00.123456789Z", false),
         ] {
-            let expiry = Expiry::parse(text).unwrap();
+            let expiry = TokenExpiry::parse(text).unwrap();
             assert_eq!((expiry.show(), expiry.has_passed()), (Some(Value::from(shown)), has_passed), "{text}");
         }
         for text in ["2027-01-31", "2027-01-31T00:00:00", "2027-02-30T00:00:00Z", "2027-01-31T00:00:00Z[UTC]"] {
-            assert_eq!(Expiry::parse(text), None, "{text}");
+            assert_eq!(TokenExpiry::parse(text), None, "{text}");
         }
         let in_an_hour = Offset::UTC.to_datetime(Timestamp::now() + std::time::Duration::from_secs(3_600));
-        let has_passed = |offset| Expiry::parse(&format!("{in_an_hour}{offset}")).unwrap().has_passed();
+        let has_passed = |offset| TokenExpiry::parse(&format!("{in_an_hour}{offset}")).unwrap().has_passed();
         assert_eq!([has_passed("+02:00"), has_passed("Z")], [true, false]);
     }
 }

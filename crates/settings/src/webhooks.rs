@@ -7,7 +7,7 @@ use onceward_dispatch::{Cidr, DirectHosts, DispatchConfig, SsrfGuard, TransportC
 use onceward_shard::Tuning;
 use toml::Value;
 
-use crate::schema::{Declared, InvalidSetting, List, Notation, Secret, Setting, brief, section};
+use crate::schema::{InvalidSetting, List, Notation, Secret, Setting, SettingDeclaration, describe_value, section};
 
 const SECOND_MS: u64 = 1_000;
 const HOUR_MS: u64 = 3_600 * SECOND_MS;
@@ -113,7 +113,7 @@ impl Setting for DirectHosts {
             errors.push(InvalidSetting(format!(
                 "{path} must be one name like \"corp.example\", which includes those below it, an address or a range, \
                  without a port or a *, not {}",
-                brief(&value)
+                describe_value(&value)
             )));
         }
         hosts
@@ -123,8 +123,8 @@ impl Setting for DirectHosts {
         Some(Value::String(self.to_string()))
     }
 
-    fn declare(path: &str, declared: &mut Vec<Declared>) {
-        declared.push(Declared { name: path.to_owned(), notation: Notation::Toml });
+    fn declare(path: &str, declared: &mut Vec<SettingDeclaration>) {
+        declared.push(SettingDeclaration { name: path.to_owned(), notation: Notation::Toml });
     }
 }
 
@@ -133,7 +133,7 @@ impl Setting for Cidr {
         let one = |text: &str| text.parse::<IpAddr>().ok().map(Cidr::from);
         let range = value.as_str().and_then(|text| text.parse::<Cidr>().ok().or_else(|| one(text)));
         if range.is_none() {
-            let found = brief(&value);
+            let found = describe_value(&value);
             errors.push(InvalidSetting(format!(
                 "{path} must be an address, or a range like \"10.1.0.0/16\", not {found}"
             )));
@@ -145,7 +145,7 @@ impl Setting for Cidr {
         Some(Value::String(self.to_string()))
     }
 
-    fn declare(path: &str, declared: &mut Vec<Declared>) {
-        declared.push(Declared { name: path.to_owned(), notation: Notation::Toml });
+    fn declare(path: &str, declared: &mut Vec<SettingDeclaration>) {
+        declared.push(SettingDeclaration { name: path.to_owned(), notation: Notation::Toml });
     }
 }

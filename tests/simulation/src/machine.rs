@@ -362,7 +362,7 @@ fn settings(id: NodeId, context: &ClusterContext) -> Settings {
         .iter()
         .map(|node| format!(r#"{{ id = {node}, peer_address = "node-{node}:1", http_address = "node-{node}:1" }}"#))
         .collect();
-    let set = |name: &str, value: String| settings::Override { name: name.to_owned(), value };
+    let set = |name: &str, value: String| settings::SettingOverride { name: name.to_owned(), value };
     let overrides = vec![
         set("node.id", id.to_string()),
         set("node.data_dir", "unused".to_owned()),
@@ -370,7 +370,7 @@ fn settings(id: NodeId, context: &ClusterContext) -> Settings {
         set("cluster.data_shards", context.data_shards.to_string()),
         set("cluster.nodes", format!("[{}]", nodes.join(", "))),
     ];
-    let sources = settings::Sources { overrides, ..settings::Sources::default() };
+    let sources = settings::SettingsSources { overrides, ..settings::SettingsSources::default() };
     settings::load(&sources).unwrap_or_else(|error| panic!("the settings of a simulated node: {error}"))
 }
 

@@ -27,7 +27,7 @@ use onceward_http::{
     problem::{Code, Problem},
 };
 use onceward_pool::Pool;
-use onceward_settings::{Settings, Upstream, is_link_local, origin};
+use onceward_settings::{AllowedUpstream, Settings, is_link_local, origin};
 use onceward_tls::Trust;
 use onceward_trace::{Span, SpanKind};
 use parking_lot::RwLock;
@@ -45,7 +45,7 @@ use crate::bounds::{UPSTREAM_IDLE_TIMEOUT, UPSTREAM_KEEPALIVE};
 
 /// The HTTP client for upstreams, with its allow list and its connection pool.
 pub struct UpstreamClient {
-    upstreams: Vec<Upstream>,
+    upstreams: Vec<AllowedUpstream>,
     /// A cache of the servers that have passed the allow list in the settings, which keeps it small.
     allowed: RwLock<HashMap<String, Arc<UpstreamServer>>>,
     own_ports: BTreeSet<u16>,

@@ -8,7 +8,7 @@ use onceward_core::{
     limits::Policy,
     webhooks::{EventTypeSpec, Name, PortalTokenId, PortalTokenView},
 };
-use onceward_settings::{Expiry, Permission, SecretHash, TokenSettings};
+use onceward_settings::{Permission, SecretHash, TokenExpiry, TokenSettings};
 
 use super::customer::link_name;
 use crate::problem::{Code, Problem};
@@ -50,7 +50,7 @@ pub(super) struct Token {
     permissions: Vec<Permission>,
     /// If set, the token is for this account only.
     account: Option<Account>,
-    pub(super) expires_at: Option<Expiry>,
+    pub(super) expires_at: Option<TokenExpiry>,
     /// Set for a customer's portal token, which is not in the settings.
     portal: Option<PortalSession>,
 }

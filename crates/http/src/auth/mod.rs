@@ -16,7 +16,7 @@ use caller::Token;
 pub use caller::{Access, Caller};
 pub use local::cross_site_header;
 use onceward_core::webhooks::PortalTokenId;
-use onceward_settings::{AuthSettings, Expiry, SecretHash};
+use onceward_settings::{AuthSettings, SecretHash, TokenExpiry};
 use subtle::ConstantTimeEq;
 use tracing::{Span, warn};
 use wrong_tokens::AuthFailureLimiter;
@@ -66,7 +66,7 @@ impl Authenticator {
         };
         let Some(token) = find(tokens, &SecretHash::of(presented)) else { return Err(self.wrong_token(client)) };
         Span::current().record("token", &token.name);
-        if token.expires_at.is_some_and(Expiry::has_passed) {
+        if token.expires_at.is_some_and(TokenExpiry::has_passed) {
             return Err(Problem::new(Code::Unauthorized, "the token has expired"));
         }
         Ok(Caller::with(token.clone()))
@@ -176,7 +176,7 @@ mod tests {
         let expiring = |name: &str, at: &str| TokenSettings {
             secret: None,
             secret_sha256: Some(SecretHash::of(format!("secret-of-{name}").as_bytes())),
-            expires_at: Some(Expiry::parse(at).expect("valid")),
+            expires_at: Some(TokenExpiry::parse(at).expect("valid")),
             ..token(name, Role::Service)
         };
         let tokens = vec![expiring("old", "2026-01-01T00:00:00Z"), expiring("new", "9999-01-01T00:00:00Z")];

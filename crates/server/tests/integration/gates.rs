@@ -9,7 +9,7 @@ use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use onceward_core::idempotency::{AbandonReply, Body as StoredBody, HeaderValues, Replay, Response as Stored};
 use onceward_gateway::proxy::Proxy;
 use onceward_http::Listener;
-use onceward_settings::{Override, Settings, Sources, load};
+use onceward_settings::{SettingOverride, Settings, SettingsSources, load};
 use onceward_shard::{BeginOutcome, ServiceError};
 use ring::{
     hmac,
@@ -32,9 +32,11 @@ const WAIT_MAX: Duration = Duration::from_secs(20);
 
 fn settings(more: &[(&str, &str)]) -> Settings {
     let given = [("gates.upstreams", "[\"http://127.0.0.1:*\"]"), ("gates.listen", "127.0.0.1:0")];
-    let overrides =
-        given.iter().chain(more).map(|(name, value)| Override { name: (*name).to_owned(), value: (*value).to_owned() });
-    load(&Sources { overrides: overrides.collect(), ..Sources::default() }).unwrap()
+    let overrides = given
+        .iter()
+        .chain(more)
+        .map(|(name, value)| SettingOverride { name: (*name).to_owned(), value: (*value).to_owned() });
+    load(&SettingsSources { overrides: overrides.collect(), ..SettingsSources::default() }).unwrap()
 }
 
 const CUT: &str = "cut";

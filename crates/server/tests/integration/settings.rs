@@ -4,7 +4,7 @@
 use std::{fs, path::Path, time::Duration};
 
 use onceward_dispatch::{DispatchConfig, TransportConfig};
-use onceward_settings::{Expiry, Override, Settings, Sources, effective, load};
+use onceward_settings::{SettingOverride, Settings, SettingsSources, TokenExpiry, effective_toml, load};
 
 const EXAMPLE: &str = include_str!("../../../../cluster/onceward.example.toml");
 
@@ -16,12 +16,12 @@ fn from(text: &str, environment: &[(&str, &str)], overrides: &[(&str, &str)]) ->
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("node.toml");
     fs::write(&file, text).unwrap();
-    load(&Sources {
+    load(&SettingsSources {
         file: Some(file),
         environment: environment.iter().map(|(name, value)| (name.to_string(), value.into())).collect(),
         overrides: overrides
             .iter()
-            .map(|(name, value)| Override { name: name.to_string(), value: value.to_string() })
+            .map(|(name, value)| SettingOverride { name: name.to_string(), value: value.to_string() })
             .collect(),
     })
     .map_err(|error| error.to_string())
@@ -42,7 +42,7 @@ fn uncommented() -> String {
 #[test]
 fn the_example_states_every_default() {
     let example = from_file(EXAMPLE).expect("the example is valid");
-    assert_eq!(effective(&example), effective(&Settings::default()));
+    assert_eq!(effective_toml(&example), effective_toml(&Settings::default()));
 }
 
 #[test]
@@ -71,7 +71,7 @@ fn the_local_cluster_is_valid_and_agrees_with_itself() {
     for (directory, nodes) in [(Path::new("../../cluster/local"), 3), (written.path(), 5)] {
         for number in 1..=nodes {
             let file = Some(directory.join(format!("node-{number}.toml")));
-            let settings = load(&Sources { file, ..Sources::default() }).expect("valid");
+            let settings = load(&SettingsSources { file, ..SettingsSources::default() }).expect("valid");
             let own = &settings.nodes()[number - 1];
             assert_eq!(settings.node.id, number as u16);
             assert_eq!(own.http_address, settings.http.listen.to_string());
@@ -289,7 +289,7 @@ fn misspelt_variables_and_overrides_are_refused_and_foreign_ones_are_not() {
     assert!(error.contains("node.id must be an integer"), "{error}");
     let raw = std::os::unix::ffi::OsStringExt::from_vec(b"\xff".to_vec());
     let environment = vec![("ONCEWARD_PEERS__SECRET".to_owned(), raw)];
-    let error = load(&Sources { environment, ..Sources::default() }).unwrap_err().to_string();
+    let error = load(&SettingsSources { environment, ..SettingsSources::default() }).unwrap_err().to_string();
     assert!(error.contains("ONCEWARD_PEERS__SECRET is not UTF-8"), "{error}");
     // Container platforms set variables like these for a service named `onceward`.
     from("", &[("ONCEWARD_PORT_4001_TCP", "tcp://10.0.0.1:4001"), ("ONCEWARD_SERVICE_HOST", "10.0.0.1")], &[]).unwrap();
@@ -300,7 +300,11 @@ fn an_expiry_is_a_string_or_an_instant_of_toml() {
     for at in ["2027-01-31T00:00:00Z", "2027-01-31 01:00:00+01:00", "\"2027-01-31T00:00:00Z\""] {
         let token = "name = \"a\", role = \"service\", secret = \"0123456789abcdef\"";
         let settings = from_file(&format!("auth.tokens = [{{{token}, expires_at = {at}}}]")).unwrap();
-        assert_eq!(settings.auth.tokens[0].expires_at.unwrap(), Expiry::parse(at.trim_matches('"')).unwrap(), "{at}");
+        assert_eq!(
+            settings.auth.tokens[0].expires_at.unwrap(),
+            TokenExpiry::parse(at.trim_matches('"')).unwrap(),
+            "{at}"
+        );
     }
 }
 
@@ -315,7 +319,7 @@ fn secrets_are_read_from_files_and_never_shown() {
     );
     let settings = from_file(&file).unwrap();
     assert_eq!(settings.auth.tokens[0].secret.as_ref().unwrap().reveal(), "from-a-file-0123");
-    for shown in [effective(&settings), format!("{settings:?}")] {
+    for shown in [effective_toml(&settings), format!("{settings:?}")] {
         assert!(!shown.contains("0123"), "{shown}");
         assert!(shown.contains("(hidden)"), "{shown}");
     }
