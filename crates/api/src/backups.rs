@@ -29,7 +29,7 @@ use onceward_http::{
     routes,
 };
 use onceward_settings::Permission;
-use onceward_shard::{BackupStatus, Export};
+use onceward_shard::{BackupStatus, ShardExport};
 use serde::{Deserialize, Serialize};
 use tracing::warn;
 use utoipa::ToSchema;
@@ -113,7 +113,7 @@ pub async fn export_shard(
     let no_shard = || Problem::not_found("there is no such shard; GET /v1/cluster/backup tells how many there are");
     let shard = ShardId(shard.parse().map_err(|_| no_shard())?);
     let export = app.service.export(shard, app.backup_bytes_per_s, deadline).await?;
-    let Export { cluster_id, term, index, chunks: pieces } = export.ok_or_else(no_shard)?;
+    let ShardExport { cluster_id, term, index, chunks: pieces } = export.ok_or_else(no_shard)?;
     let headers = [
         (header::CONTENT_TYPE, "application/octet-stream".to_owned()),
         (header::CACHE_CONTROL, "no-store".to_owned()),

@@ -14,7 +14,7 @@ use onceward_http::{
     openapi::{NotApplied, SafeToRepeat},
     problem::{Code, Problem},
 };
-use onceward_shard::{ClusterStatus, Upgrade};
+use onceward_shard::{ClusterStatus, UpgradeOutcome};
 use serde::Serialize;
 use tracing::warn;
 use utoipa::ToSchema;
@@ -320,8 +320,8 @@ pub async fn finish_upgrade(
     Deadline(deadline): Deadline,
 ) -> Result<Json<UpgradeBody>, Problem> {
     match app.service.finish_upgrade(deadline).await? {
-        Upgrade::Finished { from, to } => Ok(Json(UpgradeBody { former_format: from.0, format: to.0 })),
-        Upgrade::Blocked { to, members } => {
+        UpgradeOutcome::Finished { from, to } => Ok(Json(UpgradeBody { former_format: from.0, format: to.0 })),
+        UpgradeOutcome::Blocked { to, members } => {
             let reasons = members.into_iter().map(|(node, build)| match build {
                 Some(build) => {
                     format!("node {node} (version {}) supports formats up to {}", build.name(), build.max_format)

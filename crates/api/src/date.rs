@@ -7,7 +7,7 @@ use onceward_http::{
     openapi::{NotApplied, SafeToRepeat},
     problem::{Code, Problem},
 };
-use onceward_shard::zones;
+use onceward_shard::time_zones;
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -53,7 +53,7 @@ pub async fn set_date(
     let mut validator = Validator::default();
     let body: DateBody = read_object(&body, &mut validator)?;
     let today = validator.required(body.today, || "today".to_owned(), ALLOWED);
-    let noon = today.as_deref().and_then(|today| zones::anchor(&format!("{}T12:00", today.trim()), "UTC"));
+    let noon = today.as_deref().and_then(|today| time_zones::anchor(&format!("{}T12:00", today.trim()), "UTC"));
     if let (Some(today), None) = (&today, noon) {
         validator.reject("today", format!("must be {ALLOWED}, not {:?}", excerpt(today)));
     }

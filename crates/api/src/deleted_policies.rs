@@ -20,7 +20,7 @@ use onceward_http::{
     openapi::{NoQuorum, NotApplied, SafeToRepeat},
     problem::{Problem, policy_not_found},
 };
-use onceward_shard::{Removal, ServiceError};
+use onceward_shard::{PolicyRemoval, ServiceError};
 use serde::Serialize;
 use tokio::time::Instant;
 use tracing::info;
@@ -103,7 +103,12 @@ pub(crate) fn deleted_policy_not_found(policy: &str) -> Problem {
     Problem::not_found(format!("there is no such deleted policy {policy:?}: it had no data, or that is purged"))
 }
 
-async fn remove(app: &App, policy: &str, removal: Removal, deadline: Instant) -> Result<Option<Response>, Problem> {
+async fn remove(
+    app: &App,
+    policy: &str,
+    removal: PolicyRemoval,
+    deadline: Instant,
+) -> Result<Option<Response>, Problem> {
     let pending = app.service.delete_policy(name(policy)?, removal, deadline).await?;
     Ok(pending.inspect(|_| info!(policy, ?removal, "policy deleted")).map(|shards| match shards.is_empty() {
         true => StatusCode::NO_CONTENT.into_response(),
@@ -144,10 +149,10 @@ pub async fn delete_policy(
     Precondition(condition): Precondition,
 ) -> Result<Response, Problem> {
     let removal = match parameters.iter().find(|(name, _)| name == "purge").map(|(_, value)| value.as_str()) {
-        None | Some("false") => Removal::Restorable,
+        None | Some("false") => PolicyRemoval::Restorable,
         Some("true") => {
             audit::detail("purge", "true");
-            Removal::Purge
+            PolicyRemoval::Purge
         }
         Some(other) => return Err(Problem::invalid(format!("purge must be true or false, not {:?}", excerpt(other)))),
     };
@@ -224,7 +229,7 @@ pub async fn purge_deleted_policies(
     PathSegments(policy): PathSegments<String>,
 ) -> Result<Response, Problem> {
     check_format(&app, "purging a deleted policy", Capability::DeletedPolicies.format())?;
-    remove(&app, &policy, Removal::PurgeDeleted, deadline).await?.ok_or_else(|| deleted_policy_not_found(&policy))
+    remove(&app, &policy, PolicyRemoval::PurgeDeleted, deadline).await?.ok_or_else(|| deleted_policy_not_found(&policy))
 }
 
 /// Removes the data of one deleted policy.
@@ -250,5 +255,5 @@ pub async fn purge_deleted_policy(
 ) -> Result<Response, Problem> {
     let id = id.parse().map_err(|_| deleted_policy_not_found(&policy))?;
     check_format(&app, "purging one of a name's deleted policies", Capability::Namesakes.format())?;
-    remove(&app, &policy, Removal::PurgeOne(id), deadline).await?.ok_or_else(|| deleted_policy_not_found(&policy))
+    remove(&app, &policy, PolicyRemoval::PurgeOne(id), deadline).await?.ok_or_else(|| deleted_policy_not_found(&policy))
 }

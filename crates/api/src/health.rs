@@ -61,7 +61,7 @@ pub struct NotReadyBody<'a> {
 pub async fn readyz(State(app): State<App>, uri: Uri) -> Response {
     let mut readiness = app.service.readiness();
     if uri.query().is_some_and(|query| query.split('&').any(|pair| pair == "for=gates")) {
-        readiness.ready = app.service.gates_here().is_some();
+        readiness.ready = app.service.local_gates().is_some();
     }
     let stopping = app.frontend.stopping.is_cancelled();
     if readiness.ready && !stopping {
@@ -81,7 +81,7 @@ pub async fn readyz(State(app): State<App>, uri: Uri) -> Response {
 pub async fn metrics(State(app): State<App>) -> Response {
     const OPEN_METRICS: HeaderValue =
         HeaderValue::from_static("application/openmetrics-text; version=1.0.0; charset=utf-8");
-    for inbox in app.service.gates_here().iter().flat_map(|gates| gates.inboxes()) {
+    for inbox in app.service.local_gates().iter().flat_map(|gates| gates.inboxes()) {
         app.frontend.metrics.init_inbox_counters(inbox.as_str());
     }
     let text = app.frontend.metrics.render(&app.service.stats(), &app.dispatch_stats());

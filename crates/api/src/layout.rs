@@ -161,7 +161,11 @@ pub async fn drain_nodes(
     audit::detail("nodes", named.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", "));
     let mut members = named.clone();
     loop {
-        match app.service.order(LayoutChange::Drain { nodes: members.iter().copied().collect() }, deadline).await? {
+        match app
+            .service
+            .change_layout(LayoutChange::Drain { nodes: members.iter().copied().collect() }, deadline)
+            .await?
+        {
             Ok(layout) => return Ok(Json(named.into_iter().map(|id| membership_body(id, &layout)).collect())),
             Err(LayoutChangeError::WasDrained(id)) if members.remove(&id) => {}
             Err(refusal) => return Err(order_problem(&refusal)),
@@ -201,7 +205,7 @@ pub async fn put_replicas(
 }
 
 async fn submit_order(app: &App, order: LayoutChange, deadline: Instant) -> Result<Layout, Problem> {
-    app.service.order(order, deadline).await?.map_err(|refusal| order_problem(&refusal))
+    app.service.change_layout(order, deadline).await?.map_err(|refusal| order_problem(&refusal))
 }
 
 fn order_problem(refusal: &LayoutChangeError) -> Problem {

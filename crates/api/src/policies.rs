@@ -24,7 +24,7 @@ use onceward_http::{
     openapi::{NoQuorum, NotApplied, SafeToRepeat},
     problem::{Code, Problem, policy_not_found},
 };
-use onceward_shard::{PolicyWrite, zones};
+use onceward_shard::{PutPolicyOutcome, time_zones};
 use serde::{Serialize, Serializer, de::MapAccess};
 use tokio::time::Instant;
 use tracing::info;
@@ -260,7 +260,7 @@ fn exempt(validator: &mut Validator, field: Field<ExemptIn>) -> Vec<String> {
 fn time_zone(validator: &mut Validator, field: Field<String>) -> Option<String> {
     const ALLOWED: &str = "the name of a time zone, like \"Europe/Berlin\" or \"UTC\"";
     let text = validator.optional(field, || "time_zone".to_owned(), ALLOWED)?;
-    let name = zones::name(text.trim());
+    let name = time_zones::name(text.trim());
     if name.is_none() {
         validator.reject("time_zone", format!("must be {ALLOWED}, not {:?}", excerpt(&text)));
     }
@@ -545,7 +545,7 @@ pub async fn put(
 ) -> Result<(StatusCode, PolicyAnswerBody), Problem> {
     adapt_to_format(app, &mut spec)?;
     let write = app.service.put_policy(name.clone(), spec, condition, deadline).await?;
-    let is_new = matches!(write, PolicyWrite::Stored { created: true, .. });
+    let is_new = matches!(write, PutPolicyOutcome::Stored { created: true, .. });
     let (status, mut body) = write_response(app, write).await?;
     if is_new {
         body.warnings.extend(crate::deleted_policies::reused_name_warning(app, &name, deadline).await);
@@ -553,9 +553,12 @@ pub async fn put(
     Ok((status, body))
 }
 
-pub(crate) async fn write_response(app: &App, write: PolicyWrite) -> Result<(StatusCode, PolicyAnswerBody), Problem> {
+pub(crate) async fn write_response(
+    app: &App,
+    write: PutPolicyOutcome,
+) -> Result<(StatusCode, PolicyAnswerBody), Problem> {
     match write {
-        PolicyWrite::Stored { policy, created, pending_shards } => {
+        PutPolicyOutcome::Stored { policy, created, pending_shards } => {
             info!(policy = %policy.name, revision = policy.revision, "policy stored");
             let status = match (pending_shards.is_empty(), created) {
                 (false, _) => StatusCode::ACCEPTED,
@@ -565,11 +568,11 @@ pub(crate) async fn write_response(app: &App, write: PolicyWrite) -> Result<(Sta
             let warnings = policy_warnings::all_warnings(app, &policy).await;
             Ok((status, PolicyAnswerBody { warnings, ..policy_body(policy, &pending_shards) }))
         }
-        PolicyWrite::LimitReached { what, max } => {
+        PutPolicyOutcome::LimitReached { what, max } => {
             Err(Problem::new(Code::TooLarge, format!("a cluster holds at most {max} {what}; nothing was stored")))
         }
-        PolicyWrite::Changed => Err(preconditions::precondition_failed()),
-        PolicyWrite::KeepsPeriods => Err(Problem::new(
+        PutPolicyOutcome::PreconditionFailed => Err(preconditions::precondition_failed()),
+        PutPolicyOutcome::KeepsPeriods => Err(Problem::new(
             Code::Conflict,
             "this policy keeps periods, which only a calendar has: create another policy, or first set keep_periods to 0",
         )),

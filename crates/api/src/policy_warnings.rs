@@ -28,7 +28,7 @@ const ENDPOINTS_QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Returns all warnings about a stored policy.
 pub async fn all_warnings(app: &App, policy: &Policy) -> Vec<String> {
-    let here = app.service.gates_here();
+    let here = app.service.local_gates();
     let gates: Vec<&Gate> = here.iter().flat_map(|gates| gates.all()).map(Arc::as_ref).collect();
     let mut warnings = spec_warnings(&policy.spec);
     warnings.extend(gates.iter().flat_map(|gate| gate_warnings(app, gate, policy)));
@@ -95,7 +95,7 @@ pub fn policies_of_gate(app: &App, gate: &Gate) -> Vec<Policy> {
         gate.spec.routes.iter().flat_map(|route| &route.limits).map(|it| it.policy.as_str()).collect();
     names.sort_unstable();
     names.dedup();
-    names.into_iter().filter_map(|name| app.service.policy_here(name)).map(Arc::unwrap_or_clone).collect()
+    names.into_iter().filter_map(|name| app.service.cached_policy(name)).map(Arc::unwrap_or_clone).collect()
 }
 
 /// Warns about mismatches between a policy and the limits of a gate that use it.

@@ -16,7 +16,7 @@ use onceward_http::{
     openapi::{NotApplied, SafeToRepeat},
     problem::{Code, Problem},
 };
-use onceward_shard::{Cursor, Reencrypted};
+use onceward_shard::{ReencryptCursor, ReencryptProgress};
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -57,7 +57,7 @@ pub async fn reencrypt(
 ) -> Result<Json<ReencryptedBody>, Problem> {
     let parameters: Vec<_> = url::form_urlencoded::parse(query.as_deref().unwrap_or_default().as_bytes()).collect();
     let from = match &parameters[..] {
-        [] => Some(Cursor { shard: ShardId::SYSTEM, after: None }),
+        [] => Some(ReencryptCursor { shard: ShardId::SYSTEM, after: None }),
         [(name, cursor)] if name == "cursor" => parse(cursor),
         _ => None,
     };
@@ -74,16 +74,16 @@ pub async fn reencrypt(
         let clear = app.vault.open(of, value).map_err(|_| unreadable.fetch_add(1, Ordering::Relaxed));
         Some(app.vault.seal(of, &clear.ok()?))
     };
-    let Reencrypted { replaced, next } = app.service.reencrypt(from, &encrypt, deadline).await?;
+    let ReencryptProgress { replaced, next } = app.service.reencrypt(from, &encrypt, deadline).await?;
     let unreadable = unreadable.load(Ordering::Relaxed);
     Ok(Json(ReencryptedBody { key, encrypted: replaced, unreadable, next: next.map(text) }))
 }
 
-fn text(Cursor { shard, after }: Cursor) -> String {
+fn text(ReencryptCursor { shard, after }: ReencryptCursor) -> String {
     after.map_or_else(|| shard.to_string(), |after| format!("{shard}.{}.{}", after.app, after.endpoint))
 }
 
-fn parse(text: &str) -> Option<Cursor> {
+fn parse(text: &str) -> Option<ReencryptCursor> {
     let (shard, after) = match text.split('.').collect::<Vec<_>>()[..] {
         [shard] => (shard, None),
         [shard, app, endpoint] => {
@@ -91,5 +91,5 @@ fn parse(text: &str) -> Option<Cursor> {
         }
         _ => return None,
     };
-    Some(Cursor { shard: ShardId(shard.parse().ok()?), after })
+    Some(ReencryptCursor { shard: ShardId(shard.parse().ok()?), after })
 }

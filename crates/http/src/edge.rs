@@ -19,7 +19,7 @@ use axum::{
 };
 use bytes::Bytes;
 use futures::{FutureExt, future::BoxFuture};
-use onceward_shard::noting_leader;
+use onceward_shard::track_serving_leader;
 use onceward_tasks::vital;
 use onceward_trace::Span;
 use tokio::task::JoinHandle;
@@ -125,7 +125,7 @@ impl HttpEdge {
             Err(problem) => (None, ready(problem.into_response()).boxed()),
         };
         async move {
-            let (mut response, leader) = noting_leader(traced.around(routed.instrument(span.clone()))).await;
+            let (mut response, leader) = track_serving_leader(traced.around(routed.instrument(span.clone()))).await;
             drop(slot);
             if is_webhooks {
                 response = svix::rewrite(response);

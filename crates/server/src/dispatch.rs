@@ -18,7 +18,7 @@ use onceward_dispatch::{
 };
 use onceward_http::tls::KeyPair;
 use onceward_settings::WebhookSettings;
-use onceward_shard::{Node, OsEntropy, ShardPort};
+use onceward_shard::{DispatchHandle, Node, OsEntropy};
 use onceward_tasks::vital;
 use tokio::{task::AbortHandle, time::Instant};
 
@@ -82,17 +82,17 @@ pub fn transport(
 }
 
 /// Adapts a node's shards to the interface through which the dispatchers read them.
-pub fn feeds(ports: Vec<ShardPort>) -> Vec<Arc<dyn ShardFeed>> {
+pub fn feeds(ports: Vec<DispatchHandle>) -> Vec<Arc<dyn ShardFeed>> {
     ports.into_iter().map(|port| Arc::new(LocalShardFeed(port)) as Arc<dyn ShardFeed>).collect()
 }
 
-async fn start_dispatch(ports: Vec<ShardPort>, config: DispatchConfig) -> Result<DispatchService, StartError> {
+async fn start_dispatch(ports: Vec<DispatchHandle>, config: DispatchConfig) -> Result<DispatchService, StartError> {
     let feeds = feeds(ports);
     DispatchService::start(config, feeds, Box::new(SystemResolver), node::clock(), Arc::new(OsEntropy)).await
 }
 
 /// The dispatcher's view of a shard, backed by whichever replica of it this node has.
-struct LocalShardFeed(ShardPort);
+struct LocalShardFeed(DispatchHandle);
 
 impl ShardFeed for LocalShardFeed {
     fn shard(&self) -> ShardId {
@@ -117,9 +117,9 @@ impl ShardFeed for LocalShardFeed {
 
     fn changed_endpoints(&self) -> BoxFuture<'_, ChangedEndpoints> {
         Box::pin(async {
-            match self.0.touched().await {
-                onceward_shard::Touched::Endpoints(endpoints) => ChangedEndpoints::Endpoints(endpoints),
-                onceward_shard::Touched::All => ChangedEndpoints::All,
+            match self.0.changed_endpoints().await {
+                onceward_shard::ChangedEndpoints::Endpoints(endpoints) => ChangedEndpoints::Endpoints(endpoints),
+                onceward_shard::ChangedEndpoints::All => ChangedEndpoints::All,
             }
         })
     }
@@ -131,9 +131,9 @@ impl ShardFeed for LocalShardFeed {
     fn record(&self, report: RecordOutcomes, deadline: Instant) -> BoxFuture<'_, RecordResult> {
         Box::pin(async move {
             match self.0.record(report, deadline).await {
-                onceward_shard::Recorded::Applied { .. } => RecordResult::Applied,
-                onceward_shard::Recorded::NotApplied => RecordResult::NotApplied,
-                onceward_shard::Recorded::Unknown => RecordResult::Unknown,
+                onceward_shard::RecordOutcomesResult::Applied { .. } => RecordResult::Applied,
+                onceward_shard::RecordOutcomesResult::NotApplied => RecordResult::NotApplied,
+                onceward_shard::RecordOutcomesResult::Unknown => RecordResult::Unknown,
             }
         })
     }

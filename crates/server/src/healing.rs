@@ -4,7 +4,7 @@ use std::{future::pending, time::Duration};
 
 use onceward_core::cluster::NodeId;
 use onceward_settings::Settings;
-use onceward_shard::await_order;
+use onceward_shard::await_quarantine_order;
 use onceward_storage::{Integrity, RocksStore, StorageError, quarantine};
 use onceward_transport::Security;
 use tokio::time::sleep;
@@ -41,7 +41,7 @@ pub async fn open_store(
     };
     let give_up = async { if can_run { sleep(QUARANTINE_ORDER_TIMEOUT).await } else { pending().await } };
     let network = node::network(settings, security.clone());
-    let ordered = await_order(&network, NodeId(settings.node.id), node::max_format(settings), give_up).await;
+    let ordered = await_quarantine_order(&network, NodeId(settings.node.id), node::max_format(settings), give_up).await;
     if ordered.map_err(|error| error.to_string())? {
         quarantine::begin(&settings.node.data_dir).map_err(|error| error.to_string())?;
     }

@@ -79,7 +79,7 @@ pub fn config(settings: &Settings, security: Security, store: RocksStore, on_fat
             zone: settings.node.zone.clone().unwrap_or_default(),
             replicas: settings.cluster.replicas as u8,
             restore_bytes_per_s: settings.cluster.restore_rate(),
-            heals_every: settings.cluster.self_healing_interval(),
+            min_heal_interval: settings.cluster.self_healing_interval(),
             common: common_settings(settings),
             ..tuning(&settings.raft, settings.cluster.move_bytes_per_s)
         },

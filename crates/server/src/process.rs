@@ -151,7 +151,7 @@ pub async fn run(sources: SettingsSources, mut settings: Settings) -> Result<Sto
     serving.extend(schedule.map(|schedule| schedule.spawn(Arc::new(node.clone()), frontends.frontend.clone())));
     info!(node = settings.node.id, http = %address, peers = %settings.peers.listen, version = env!("CARGO_PKG_VERSION"), "the node has started");
 
-    let mut keys = Box::pin(node.expect_keys().fuse());
+    let mut keys = Box::pin(node.check_encryption_keys().fuse());
     let stopped = loop {
         tokio::select! {
             Some(what) = died.recv() => return Err(ProcessError::Fatal(what)),

@@ -9,9 +9,9 @@ use tokio::task::AbortHandle;
 
 /// A set of background tasks that are aborted when the node stops. If one of them panics, the process exits.
 #[derive(Debug, Default)]
-pub(crate) struct Background(Mutex<Vec<AbortHandle>>);
+pub(crate) struct BackgroundTasks(Mutex<Vec<AbortHandle>>);
 
-impl Background {
+impl BackgroundTasks {
     #[track_caller]
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.0.lock().push(tokio::spawn(vital(task)).abort_handle());
@@ -25,7 +25,7 @@ impl Background {
 }
 
 /// Runs `work` on the pool of blocking threads. If it panics, the panic is propagated to the caller.
-pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+pub(crate) async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     match spawn_blocking_or_inline(work).await {
         Ok(value) => value,
         Err(error) if error.is_panic() => resume_unwind(error.into_panic()),
@@ -46,7 +46,7 @@ mod tests {
         const PANICS: &str = "ONCEWARD_TEST_TASK_PANICS";
         const SIGABRT: i32 = 6;
         if env::var_os(PANICS).is_some() {
-            Background::default().spawn(async { panic!("asked to by a test") });
+            BackgroundTasks::default().spawn(async { panic!("asked to by a test") });
             return tokio::task::yield_now().await;
         }
         let mut again = Command::new(env::current_exe().unwrap());

@@ -91,7 +91,7 @@ pub struct Tuning {
     /// at a time.
     pub restore_bytes_per_s: Option<u64>,
     /// The minimum interval between two healings of the same node. If `None`, no node heals itself.
-    pub heals_every: Option<Duration>,
+    pub min_heal_interval: Option<Duration>,
     pub common: crate::CommonSettings,
 }
 
@@ -127,7 +127,7 @@ impl Default for Tuning {
             zone: String::new(),
             replicas: REPLICATION_FACTOR as u8,
             restore_bytes_per_s: None,
-            heals_every: None,
+            min_heal_interval: None,
             common: crate::CommonSettings::default(),
         }
     }

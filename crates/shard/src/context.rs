@@ -13,10 +13,10 @@ use onceward_transport::NodeLinks;
 use tokio::sync::{Semaphore, watch};
 
 use crate::{
-    background::Background,
-    cluster::{mesh::Mesh, speeds::Speeds},
+    background::BackgroundTasks,
+    cluster::{mesh::Mesh, speeds::LatencyReports},
     config::{OnFatal, Tuning},
-    disk::Disk,
+    disk::DiskWatermark,
     stats::Stats,
 };
 
@@ -32,10 +32,10 @@ pub(crate) struct MemberContext {
     pub clock: Arc<dyn Clock>,
     pub entropy: Arc<dyn Entropy>,
     pub stats: Arc<Stats>,
-    pub disk: Arc<Disk>,
-    pub speeds: Speeds,
+    pub disk: Arc<DiskWatermark>,
+    pub speeds: LatencyReports,
     pub mesh: Arc<Mesh>,
-    pub background: Arc<Background>,
+    pub background: Arc<BackgroundTasks>,
     /// Limits concurrent list queries on this node. Each holds one permit while it reads.
     pub list_readers: Arc<Semaphore>,
     pub tuning: Tuning,
@@ -60,7 +60,7 @@ impl MemberContext {
 }
 
 /// Generates the random part of the ids that a command creates.
-pub(crate) fn draw_nonce(context: &MemberContext) -> Nonce {
+pub(crate) fn random_nonce(context: &MemberContext) -> Nonce {
     let [a, b, c, d, e, f, ..] = context.entropy.nonce().to_le_bytes();
     [a, b, c, d, e, f]
 }

@@ -24,15 +24,15 @@ const UNKNOWN: u64 = u64::MAX;
 
 /// The disk's last measured free space, and whether it is below the watermark.
 #[derive(Debug)]
-pub(crate) struct Disk {
+pub(crate) struct DiskWatermark {
     pub min_free_bytes: u64,
     free_bytes: AtomicU64,
     is_low: AtomicBool,
 }
 
-impl Disk {
-    pub(crate) fn new(min_free_bytes: u64) -> Disk {
-        Disk { min_free_bytes, free_bytes: AtomicU64::new(UNKNOWN), is_low: AtomicBool::new(false) }
+impl DiskWatermark {
+    pub(crate) fn new(min_free_bytes: u64) -> DiskWatermark {
+        DiskWatermark { min_free_bytes, free_bytes: AtomicU64::new(UNKNOWN), is_low: AtomicBool::new(false) }
     }
 
     /// Whether the disk is nearly full, so that this node refuses commands that add data.
@@ -79,9 +79,9 @@ impl Disk {
 
     /// Returns whether `free_bytes` counts as nearly full. Once the disk is low, it must get a fifth above the
     /// watermark to recover (hysteresis).
-    pub(crate) fn judge(&self, free_bytes: u64) -> bool {
-        let again = self.min_free_bytes / 5 * onceward_storage::limits::RESUME_WRITES_FIFTHS;
-        free_bytes < if self.is_low() { again } else { self.min_free_bytes }
+    pub(crate) fn counts_as_low(&self, free_bytes: u64) -> bool {
+        let recovery_bytes = self.min_free_bytes / 5 * onceward_storage::limits::RESUME_WRITES_FIFTHS;
+        free_bytes < if self.is_low() { recovery_bytes } else { self.min_free_bytes }
     }
 }
 
@@ -101,12 +101,12 @@ mod tests {
 
     #[test]
     fn below_the_watermark_only_what_grows_is_refused_and_a_little_above_it_still() {
-        let disk = Disk::new(1_000);
+        let disk = DiskWatermark::new(1_000);
         let (account, key) = (Account::parse("a").unwrap(), Key::parse("k").unwrap());
         let delete = Command::DeleteRecord(DeleteRecordCommand { account: account.clone(), key: key.clone() });
         let abandon = Command::Abandon(AbandonCommand { account, key, token: 1, retires: false });
         let mut see = |free_bytes| {
-            let is_low = disk.judge(free_bytes);
+            let is_low = disk.counts_as_low(free_bytes);
             disk.set_low(is_low);
             assert!([&delete, &abandon].into_iter().all(|command| disk.admit(command) == Ok(())));
             disk.admit(&check()).is_ok()
@@ -116,7 +116,7 @@ mod tests {
 
     #[test]
     fn the_next_look_comes_before_the_watermark_could_be_reached() {
-        let disk = Disk::new(1 << 30);
+        let disk = DiskWatermark::new(1 << 30);
         assert_eq!(disk.poll_interval(1 << 40), POLL_INTERVAL_MAX);
         assert_eq!(disk.poll_interval((1 << 30) + (50 << 20)), Duration::from_millis(200));
         assert_eq!(disk.poll_interval(1 << 20), POLL_INTERVAL_MIN);
@@ -124,7 +124,7 @@ mod tests {
 
     #[test]
     fn without_a_watermark_no_disk_is_too_small() {
-        let disk = Disk::new(0);
-        assert!(!disk.judge(0));
+        let disk = DiskWatermark::new(0);
+        assert!(!disk.counts_as_low(0));
     }
 }

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use onceward_core::{seams::Clock, time::Uptime};
 use parking_lot::Mutex;
 
-use crate::sources::SystemClock;
+use crate::os_sources::SystemClock;
 
 /// The offset and drift to inject into a [`FaultyClock`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

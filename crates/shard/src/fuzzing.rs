@@ -11,11 +11,14 @@ use crate::{
     cluster::{
         membership::identity::Identity,
         mesh::{
-            detours::{Relay, Relayed},
-            gossip::Rumour,
+            gossip::GossipEntry,
+            relays::{Relay, Relayed},
         },
     },
-    protocol::wire::{self, Adopt, ClockReading, Forward, Forwarded, Members, Probed, Queried, QueryRequest},
+    protocol::wire::{
+        self, Adoption, ClockReading, ForwardBatch, ForwardResponse, ProbeResponse, QueryRequest, QueryResponse,
+        ShardMembers,
+    },
 };
 
 /// Tries to decode `body` as each type of request and response between nodes, and re-encodes it where that succeeds.
@@ -24,20 +27,20 @@ use crate::{
 ///
 /// Panics if a re-encoded message decodes to a different value.
 pub fn peer_messages(body: &[u8]) {
-    assert_survives::<Forward>(body);
-    assert_survives::<Forwarded>(body);
-    assert_survives::<QueryRequest>(body);
-    assert_survives::<Queried>(body);
-    assert_survives::<ClockReading>(body);
-    assert_survives::<Probed>(body);
-    assert_survives::<Adopt>(body);
-    assert_survives::<Members>(body);
-    assert_survives::<(HoldId, Vec<CheckItem>)>(body);
-    assert_survives::<Vec<Rumour>>(body);
-    assert_survives::<Relay>(body);
-    assert_survives::<Relayed>(body);
-    assert_survives::<MemoryHoldReply>(body);
-    assert_survives::<(HoldId, bool)>(body);
+    assert_round_trips::<ForwardBatch>(body);
+    assert_round_trips::<ForwardResponse>(body);
+    assert_round_trips::<QueryRequest>(body);
+    assert_round_trips::<QueryResponse>(body);
+    assert_round_trips::<ClockReading>(body);
+    assert_round_trips::<ProbeResponse>(body);
+    assert_round_trips::<Adoption>(body);
+    assert_round_trips::<ShardMembers>(body);
+    assert_round_trips::<(HoldId, Vec<CheckItem>)>(body);
+    assert_round_trips::<Vec<GossipEntry>>(body);
+    assert_round_trips::<Relay>(body);
+    assert_round_trips::<Relayed>(body);
+    assert_round_trips::<MemoryHoldReply>(body);
+    assert_round_trips::<(HoldId, bool)>(body);
 }
 
 /// Tries to decode `row` as a data directory's identity, and re-encodes it.
@@ -46,10 +49,10 @@ pub fn peer_messages(body: &[u8]) {
 ///
 /// Panics if the re-encoded identity decodes to a different value.
 pub fn identity(row: &[u8]) {
-    assert_survives::<Identity>(row);
+    assert_round_trips::<Identity>(row);
 }
 
-fn assert_survives<T: Serialize + DeserializeOwned + PartialEq + Debug>(bytes: &[u8]) {
+fn assert_round_trips<T: Serialize + DeserializeOwned + PartialEq + Debug>(bytes: &[u8]) {
     if let Ok(value) = wire::decode::<T>(bytes) {
         assert_eq!(wire::decode::<T>(&wire::encode(&value)).as_ref(), Ok(&value));
     }

@@ -26,54 +26,54 @@ mod context;
 mod disk;
 #[cfg(feature = "faults")]
 mod faulty_clock;
-mod findings;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
-mod hashing;
 mod node;
+mod os_sources;
 mod peer_port;
+mod problems;
 mod protocol;
 mod routing;
 mod services;
-mod sources;
+mod state_hash;
 mod stats;
 mod status;
+pub mod time_zones;
 mod watermark;
-pub mod zones;
 
 #[cfg(feature = "faults")]
 pub use actor::unapplied::create_unapplied_file;
 pub use actor::{
-    shard_port::{Recorded, ShardPort},
-    touches::Touched,
+    dispatch_handle::{DispatchHandle, RecordOutcomesResult},
+    endpoint_changes::ChangedEndpoints,
 };
 pub use calls::{ClusterCalls, GateCalls, IdempotencyCalls, LimitCalls, ResponseFuture, Service, WebhookCalls};
 pub use cluster::common_settings::CommonSettings;
-pub use cluster::healing::quarantine::await_order;
+pub use cluster::healing::quarantine::await_quarantine_order;
 pub use cluster::membership::bootstrap::{BootstrapError, init_cluster};
-pub use cluster::membership::{bootstrap::InitializedCluster, formats::Upgrade};
+pub use cluster::membership::{bootstrap::InitializedCluster, format_upgrade::UpgradeOutcome};
 pub use cluster::membership::{
-    restoring::{Loading, NewCluster, Restoration, RestoreError},
+    restoration::{Restoration, RestoreError, RestoreTarget, ShardLoader},
     salvage::LostRows,
     survivors::{BestReplica, OldDirectory, ShardSurvivors, Survivors},
 };
 pub use config::{NodeConfig, PeerConfig, StartError, Tuning};
 #[cfg(feature = "faults")]
 pub use faulty_clock::{ClockFaults, FaultyClock};
-pub use hashing::StateHashStatus;
 pub use node::Node;
 pub use onceward_transport::Build;
+pub use os_sources::{OsEntropy, SystemClock};
 pub use protocol::outcome::ServiceError;
-pub use routing::leaders::noting_leader;
-pub use services::reencrypt::{Cursor, Encrypt, Reencrypted};
+pub use routing::leader_hint::track_serving_leader;
+pub use services::reencrypt::{ReencryptCursor, ReencryptFn, ReencryptProgress};
 pub use services::{
-    export::{BackupStatus, Export},
-    gates::{DomainWrite, GateWrite, Gates},
+    export::{BackupStatus, ShardExport},
+    gates::{GateTable, PutDomainOutcome, PutGateOutcome},
     idempotency::{BeginOutcome, BeginRequest},
-    limits::{CheckDecision, CheckError, CheckRequest, Checked, Degraded, OnChecked},
-    policies::{PolicyWrite, Removal},
-    webhooks::WebhookCall,
+    limits::{CheckDecision, CheckError, CheckRequest, CheckResult, Degraded, OnCheckResult},
+    policies::{PolicyRemoval, PutPolicyOutcome},
+    webhooks::WebhookWrite,
 };
-pub use sources::{OsEntropy, SystemClock};
+pub use state_hash::StateHashStatus;
 pub use stats::NodeStats;
 pub use status::{ClusterStatus, NodeStatus, Readiness, ShardStatus};

@@ -7,17 +7,17 @@ use onceward_core::{cluster::ShardId, format::Format};
 use tracing::info;
 
 use crate::{
-    actor::shard_port::ShardPort,
-    background::blocking,
+    actor::dispatch_handle::DispatchHandle,
+    background::run_blocking,
     cluster::{
-        entering::enter,
         membership::{
             bootstrap, format1,
             identity::{Identity, Membership},
             local_node::LocalNode,
-            serving::Serving,
-            starts::Starts,
+            serving::ServingNode,
+            start_history::StartHistory,
         },
+        startup::start_as_member,
     },
     config::{NodeConfig, StartError},
     peer_port::PeerPort,
@@ -38,7 +38,7 @@ impl Node {
         match config.store.format() {
             Format::ONE => {
                 let config = config.clone();
-                blocking(move || format1::convert(&config)).await?;
+                run_blocking(move || format1::convert(&config)).await?;
             }
             format if format > config.tuning.max_format => {
                 return Err(StartError::Config(format!(
@@ -58,13 +58,13 @@ impl Node {
         };
         let (store, accepts_old_copy) = (config.store.clone(), config.tuning.accepts_old_copy);
         let starts =
-            Starts::begin(config.node, identity.incarnation, store, config.entropy.as_ref(), accepts_old_copy)?;
+            StartHistory::begin(config.node, identity.incarnation, store, config.entropy.as_ref(), accepts_old_copy)?;
         let local = Arc::new(LocalNode::new(config, identity.clone(), starts));
         watch_disk(&local);
         let port = Arc::new(PeerPort::new(&local));
         local.set_links(local.config.network.open(port.clone(), port).await?);
         match identity.membership {
-            Membership::Member { manifest } => enter(&local, manifest, None).await?,
+            Membership::Member { manifest } => start_as_member(&local, manifest, None).await?,
             Membership::Founder { cluster_id, data_shards } => {
                 local.background.spawn(bootstrap_cluster(local.clone(), cluster_id, data_shards));
             }
@@ -86,18 +86,18 @@ impl Node {
 
     /// Waits until the node serves, and returns the webhook dispatcher's handle to each data shard. The handles work
     /// until the node stops.
-    pub async fn shard_ports(&self) -> Vec<ShardPort> {
-        self.local.entered.wait().await;
+    pub async fn shard_ports(&self) -> Vec<DispatchHandle> {
+        self.local.serving_started.wait().await;
         let serving = self.local.serving.load();
         let slots = serving.iter().flat_map(|serving| (0..).zip(&serving.replicas.slots).skip(1));
-        slots.map(|(id, slot)| ShardPort::new(ShardId(id), slot.clone())).collect()
+        slots.map(|(id, slot)| DispatchHandle::new(ShardId(id), slot.clone())).collect()
     }
 
     /// Waits until the node serves, and fails if most members use an encryption key that this node is missing.
-    pub async fn expect_keys(&self) -> Result<(), String> {
-        self.local.entered.wait().await;
+    pub async fn check_encryption_keys(&self) -> Result<(), String> {
+        self.local.serving_started.wait().await;
         let Some(serving) = self.local.serving.load_full() else { return Ok(()) };
-        status::expect_keys_of_most(&serving.router).await
+        status::check_has_majority_keys(&serving.router).await
     }
 
     /// Waits until the node has decided to quarantine its damaged store. The caller must then stop the node and start
@@ -119,11 +119,11 @@ impl Node {
         info!("the node has stopped");
     }
 
-    pub(crate) fn serving(&self) -> Result<Arc<Serving>, ServiceError> {
+    pub(crate) fn serving(&self) -> Result<Arc<ServingNode>, ServiceError> {
         self.local
             .serving
             .load_full()
-            .ok_or_else(|| ServiceError::Unavailable { reason: self.local.why_standing_by(), retry_after_ms: 1_000 })
+            .ok_or_else(|| ServiceError::Unavailable { reason: self.local.standby_reason(), retry_after_ms: 1_000 })
     }
 }
 
@@ -135,11 +135,11 @@ fn watch_disk(local: &Arc<LocalNode>) {
 
 /// Bootstraps the cluster once every other node responds, and starts serving as its member.
 async fn bootstrap_cluster(local: Arc<LocalNode>, cluster_id: u128, data_shards: u16) {
-    let manifest = bootstrap::gather(&local, cluster_id, data_shards).await;
+    let manifest = bootstrap::gather_manifest(&local, cluster_id, data_shards).await;
     let entered = match manifest {
         Some(manifest) => {
             info!(cluster_id = format!("{cluster_id:032x}"), "the cluster is founded");
-            enter(&local, manifest, None).await
+            start_as_member(&local, manifest, None).await
         }
         None => local.stand_by().await,
     };

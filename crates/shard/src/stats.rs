@@ -8,7 +8,7 @@ use std::{
 use onceward_storage::{Durations, StoreStats, WriterStats};
 use parking_lot::Mutex;
 
-use crate::findings::{FailedBackup, Stalls, WrongDate};
+use crate::problems::{FailedBackup, Stalls, WrongDate};
 
 /// A monotonically increasing counter.
 #[derive(Debug, Default)]
@@ -64,7 +64,7 @@ pub struct NodeStats {
     pub checks_answered_ahead: u64,
     pub checks_logged_first: u64,
     /// Checks that a leader on this node could not answer from memory, because its leader lease had expired.
-    pub checks_lease_lapsed: u64,
+    pub checks_lease_expired: u64,
     pub tokens_debited: u64,
     /// How long the oldest expired row has been waiting to be handled, over all shards that this node leads.
     pub expiry_late: Duration,

@@ -22,17 +22,17 @@ use tracing::warn;
 use crate::{
     actor::shard_actor::Shard,
     cluster::{
-        admitting,
-        common_settings::{CommonSettings, differences, lacking_keys},
+        admission_rules,
+        common_settings::{CommonSettings, mismatch_notices, missing_key_warnings},
         healing,
         layout::stalls,
-        membership::{formats, local_node::LocalNode, replacing},
-        speeds::Part,
+        membership::{format_upgrade, local_node::LocalNode, replacement},
+        speeds::SlowComponent,
     },
     context::MemberContext,
-    hashing::{Hashes, StateHashStatus},
-    protocol::wire::{self, Method, Probed},
+    protocol::wire::{self, Method, ProbeResponse},
     routing::router::Router,
+    state_hash::{Hashes, StateHashStatus},
 };
 
 /// How long a status request waits for another node. The round-trip time to that node is added, if it is below
@@ -106,7 +106,7 @@ pub struct Readiness {
 }
 
 impl Readiness {
-    pub(crate) fn why_not(self) -> Option<String> {
+    pub(crate) fn not_ready_reason(self) -> Option<String> {
         (!self.ready).then_some(self.detail)
     }
 
@@ -119,10 +119,10 @@ pub(crate) fn readiness(node: &LocalNode) -> Readiness {
     if node.is_stopping() {
         return Readiness::not_ready("the node is stopping");
     }
-    let Some(serving) = node.serving.load_full() else { return Readiness::not_ready(node.why_standing_by()) };
+    let Some(serving) = node.serving.load_full() else { return Readiness::not_ready(node.standby_reason()) };
     let mut readiness = member_readiness(&serving.router);
     if !readiness.waiting_shards.is_empty()
-        && let Some(refusal) = node.refusal_by(serving.router.context.others())
+        && let Some(refusal) = node.last_rejection_by(serving.router.context.others())
     {
         readiness.detail = format!("{}; another node refuses this one: {refusal}", readiness.detail);
     }
@@ -160,7 +160,7 @@ fn is_ready(router: &Router, layout: &Layout, shard: &Shard) -> bool {
     let status = shard.group.status();
     shard.live_leader().is_some_and(|leader| can_call(&router.context, leader))
         && votes_if_required(layout, shard, &status.voters)
-        && shard.recovery.is_reached(&status)
+        && shard.catch_up.is_reached(&status)
         && has_initial_format(router, shard)
 }
 
@@ -184,11 +184,11 @@ fn has_initial_format(router: &Router, shard: &Shard) -> bool {
 fn votes_if_required(layout: &Layout, shard: &Shard, voters: &BTreeSet<MemberId>) -> bool {
     let me = shard.group.me();
     layout.shard(shard.id).replica_on(me.node).is_none_or(|replica| replica.role != ReplicaRole::Voter)
-        || votes_alone(me, voters)
+        || is_only_voting_generation(me, voters)
 }
 
 /// Whether this generation of the node votes and no earlier one does. While both vote, both count for the majority.
-fn votes_alone(me: MemberId, voters: &BTreeSet<MemberId>) -> bool {
+fn is_only_voting_generation(me: MemberId, voters: &BTreeSet<MemberId>) -> bool {
     voters.iter().filter(|voter| voter.node == me.node).eq([&me])
 }
 
@@ -228,8 +228,8 @@ pub(crate) async fn cluster(node: &LocalNode, router: &Arc<Router>, state_hash: 
         cluster_id: Some(manifest.cluster_id),
         node: context.me.node,
         format: Some(router.cluster_format()),
-        warnings: [node.warnings(&layout), lacking_keys(&settings)].concat(),
-        notices: [notices(router), of_nodes, vital_zones(&layout), differences(&settings)].concat(),
+        warnings: [node.warnings(&layout), missing_key_warnings(&settings)].concat(),
+        notices: [notices(router), of_nodes, critical_zone_notices(&layout), mismatch_notices(&settings)].concat(),
         broken_links: context.mesh.broken_links(),
         nodes,
         shards,
@@ -242,11 +242,11 @@ pub(crate) async fn cluster(node: &LocalNode, router: &Arc<Router>, state_hash: 
 /// it queries the voters.
 async fn find_leader(router: &Router, layout: &Layout, shard: ShardId) -> Option<NodeId> {
     let (believed, me) = (router.believed_leader(shard), router.context.me.node);
-    if router.settled(shard).is_some() || believed == Some(me) {
+    if router.settled_replica(shard).is_some() || believed == Some(me) {
         return believed;
     }
     let leads = async |node| {
-        let members = timeout(PROBE_TIMEOUT, replacing::query_members(router, shard, node)).await.ok()??;
+        let members = timeout(PROBE_TIMEOUT, replacement::query_members(router, shard, node)).await.ok()??;
         members.led_here.then_some(node)
     };
     join_all(layout.voters(shard).into_iter().map(leads)).await.into_iter().flatten().next()
@@ -255,7 +255,7 @@ async fn find_leader(router: &Router, layout: &Layout, shard: ShardId) -> Option
 fn notices(router: &Router) -> Vec<String> {
     let wrong_date = router.context.stats.wrong_date.lock().map(|wrong| wrong.to_string());
     let speeds = &router.context.speeds;
-    let slow_links = speeds.slow().into_iter().filter_map(|node| speeds.why_slow(node, Part::Links));
+    let slow_links = speeds.slow().into_iter().filter_map(|node| speeds.why_slow(node, SlowComponent::Links));
     let map = router.context.mesh.map.load();
     let unread = map.0.iter().filter(|(_, health)| health.drops_log_lines);
     let unread =
@@ -267,9 +267,9 @@ fn notices(router: &Router) -> Vec<String> {
              replaced with `onceward replace {node}`."
         ))
     });
-    let healed = healing::healed_lately(router).into_iter();
+    let healed = healing::recently_healed_nodes(router).into_iter();
     let healed = healed.map(|node| format!("Node {node} had to heal itself within the last day: check its disk."));
-    held_back(router)
+    restore_notices(router)
         .into_iter()
         .map(str::to_owned)
         .chain(wrong_date)
@@ -277,15 +277,15 @@ fn notices(router: &Router) -> Vec<String> {
         .chain(map.slow_links())
         .chain(unread)
         .chain(damaged)
-        .chain(replacements(router))
+        .chain(replacement_notices(router))
         .chain(healed)
         .collect()
 }
 
 /// Returns a notice for each node that is being replaced. None may begin with "Node N is awaited", because the Helm
 /// chart's scripts take that to mean a joining node.
-fn replacements(router: &Router) -> impl Iterator<Item = String> {
-    replacing::member_records(router).into_iter().filter_map(|record| {
+fn replacement_notices(router: &Router) -> impl Iterator<Item = String> {
+    replacement::member_records(router).into_iter().filter_map(|record| {
         let node = record.entry.id;
         Some(match record.replace {
             ReplaceState::No => return None,
@@ -336,7 +336,7 @@ pub(crate) fn own_notices(router: &Router) -> Vec<String> {
     let (me, failed) = (router.context.me.node, router.context.stats.failed_backup.lock().clone());
     let failed = failed.filter(|failed| failed.last_good_ms == last_backup_ms(router));
     let failed = failed.map(|failed| format!("The last scheduled backup of node {me} has failed: {}.", failed.why));
-    stalls::here(router).into_iter().chain(failed).collect()
+    stalls::local_notices(router).into_iter().chain(failed).collect()
 }
 
 /// Returns when the last good backup began, as far as this node knows.
@@ -351,12 +351,12 @@ async fn settings_of_all(context: &MemberContext, layout: &Layout) -> BTreeMap<N
 
 /// Fails if most members use an encryption key that this node is missing. It polls the members until all have responded
 /// or this node is ready.
-pub(crate) async fn expect_keys_of_most(router: &Router) -> Result<(), String> {
+pub(crate) async fn check_has_majority_keys(router: &Router) -> Result<(), String> {
     let context = &router.context;
     loop {
         let (was_ready, layout) = (member_readiness(router).ready, context.layout());
         let (own, all) = (&context.tuning.common, settings_of_all(context, &layout).await);
-        match own.lacks_key_of_most(context.me.node, &all, layout.nodes.len()) {
+        match own.missing_majority_key_error(context.me.node, &all, layout.nodes.len()) {
             Some(why) => return Err(format!("{why}, with which most nodes encrypt: start it with their keys")),
             None if was_ready || all.len() == layout.nodes.len() => return Ok(()),
             None => sleep(PROBE_TIMEOUT).await,
@@ -364,7 +364,7 @@ pub(crate) async fn expect_keys_of_most(router: &Router) -> Result<(), String> {
     }
 }
 
-fn vital_zones(layout: &Layout) -> Vec<String> {
+fn critical_zone_notices(layout: &Layout) -> Vec<String> {
     let describe = |(zone, shards): (&str, Vec<ShardId>)| {
         let shards = shards.iter().map(ShardId::to_string).collect::<Vec<_>>().join(", ");
         format!("The loss of the zone {zone:?} would stop these shards: {shards}.")
@@ -381,7 +381,7 @@ pub(crate) fn restored(router: &Router) -> Option<RestoreRecord> {
     router.local(ShardId::SYSTEM)?.group.read(|rows| RestoreRecord::load(rows)).ok()?
 }
 
-fn held_back(router: &Router) -> Vec<&'static str> {
+fn restore_notices(router: &Router) -> Vec<&'static str> {
     let Some(restored) = restored(router) else { return Vec::new() };
     let deliveries = "The cluster was restored, and sends no webhook until `onceward restored release-deliveries`.";
     let keys =
@@ -393,9 +393,9 @@ async fn why_awaited(node: &LocalNode, id: NodeId) -> String {
     let (method, body) = (Method::Probe.code(), Bytes::new());
     let request =
         Request { class: TrafficClass::Control, method, shard: ShardId::SYSTEM, body, timeout: PROBE_TIMEOUT };
-    let why = match node.links().call(id, request).await.map(|body| wire::decode::<Probed>(&body)) {
-        Ok(Ok(Probed { cluster_id: None, .. })) => {
-            node.expect_keys_of(id).await.err().unwrap_or_else(|| "it answers, and is about to be admitted".to_owned())
+    let why = match node.links().call(id, request).await.map(|body| wire::decode::<ProbeResponse>(&body)) {
+        Ok(Ok(ProbeResponse { cluster_id: None, .. })) => {
+            node.check_keys_of(id).await.err().unwrap_or_else(|| "it answers, and is about to be admitted".to_owned())
         }
         Ok(_) => "its data directory is not empty".to_owned(),
         Err(CallError::NotSent(why)) => why,
@@ -417,7 +417,7 @@ pub(crate) fn shards(router: &Router) -> Vec<ShardStatus> {
 async fn node_status(node: &LocalNode, router: &Router, entry: &NodeEntry) -> NodeStatus {
     let context = &router.context;
     let (probed, not_ready) = if entry.id == context.me.node {
-        (Some((node.probed(), 0)), Some(readiness(node).why_not()))
+        (Some((node.probe_response(), 0)), Some(readiness(node).not_ready_reason()))
     } else {
         join(probe(context, entry.id), query_node(context, entry.id, Method::Readiness)).await
     };
@@ -431,10 +431,10 @@ async fn node_status(node: &LocalNode, router: &Router, entry: &NodeEntry) -> No
         http_address: http_address.clone(),
         peer_address: peer_address.clone(),
         reachable: probed.is_some(),
-        refusal: if probed.is_none() { admitting::refusal_of(node, router, entry.id) } else { None },
-        build: formats::build_of(context, entry.id).filter(|_| probed.is_some()),
+        refusal: if probed.is_none() { admission_rules::rejection_reason(node, router, entry.id) } else { None },
+        build: format_upgrade::build_of(context, entry.id).filter(|_| probed.is_some()),
         not_ready,
-        slow_disk: context.speeds.why_slow(entry.id, Part::Disk),
+        slow_disk: context.speeds.why_slow(entry.id, SlowComponent::Disk),
         damaged_file: context.mesh.map.load().0.get(&entry.id).and_then(|health| health.damaged_file.clone()),
         wall_clock_offset_ms: probed.as_ref().map(|(_, offset_ms)| *offset_ms),
     }
@@ -442,10 +442,10 @@ async fn node_status(node: &LocalNode, router: &Router, entry: &NodeEntry) -> No
 
 /// Probes a node, and also returns the offset of its wall clock in milliseconds. The offset assumes that the clock was
 /// read half-way through the round trip.
-async fn probe(context: &MemberContext, node: NodeId) -> Option<(Probed, i64)> {
+async fn probe(context: &MemberContext, node: NodeId) -> Option<(ProbeResponse, i64)> {
     let clock = &context.clock;
     let sent_ms = clock.wall_ms();
-    let probed: Probed = query_node(context, node, Method::Probe).await?;
+    let probed: ProbeResponse = query_node(context, node, Method::Probe).await?;
     let here_ms = sent_ms.midpoint(clock.wall_ms());
     let offset_ms = i64::try_from(probed.wall_ms).ok()?.saturating_sub(i64::try_from(here_ms).ok()?);
     Some((probed, offset_ms))
@@ -514,7 +514,7 @@ mod tests {
         let member = |node, generation| MemberId::new(NodeId(node), Generation(generation));
         let votes = |generations: &[u32]| {
             let voters = [member(1, 0), member(2, 4)].into_iter().chain(generations.iter().map(|it| member(3, *it)));
-            votes_alone(member(3, 1), &voters.collect())
+            is_only_voting_generation(member(3, 1), &voters.collect())
         };
         assert_eq!([&[][..], &[0], &[0, 1], &[1]].map(votes), [false, false, false, true]);
     }

@@ -16,30 +16,30 @@ use tracing::{debug, error, info, warn};
 
 use crate::{
     context::MemberContext,
-    disk::{Disk, POLL_INTERVAL_MAX},
-    protocol::wire::{self, Probed},
+    disk::{DiskWatermark, POLL_INTERVAL_MAX},
+    protocol::wire::{self, ProbeResponse},
     routing::router::Router,
 };
 
 /// How often the Raft logs are purged while the disk is nearly full. The store then frees their space.
-const CUT_EVERY: Duration = Duration::from_secs(6);
+const LOG_PURGE_INTERVAL: Duration = Duration::from_secs(6);
 
 /// Watches the disk until the node stops. `router` is `None` until the node serves.
-pub(crate) async fn watch(disk: Arc<Disk>, store: Arc<dyn Store>, router: impl Fn() -> Option<Arc<Router>>) {
+pub(crate) async fn watch(disk: Arc<DiskWatermark>, store: Arc<dyn Store>, router: impl Fn() -> Option<Arc<Router>>) {
     let mut interval = Duration::ZERO;
-    let mut cut_at: Option<Instant> = None;
+    let mut purged_at: Option<Instant> = None;
     loop {
         sleep(interval).await;
         interval = POLL_INTERVAL_MAX;
         let Some(free_bytes) = poll_free_bytes(&store).await else { continue };
         disk.record_free_bytes(free_bytes);
-        let (was_low, is_low) = (disk.is_low(), disk.judge(free_bytes));
+        let (was_low, is_low) = (disk.is_low(), disk.counts_as_low(free_bytes));
         if is_low && let Some(router) = router() {
             // Hand over before refusing any command. If other nodes have free space, clients then notice nothing.
             hand_over(&router).await;
-            if cut_at.is_none_or(|at| at.elapsed() >= CUT_EVERY) {
+            if purged_at.is_none_or(|at| at.elapsed() >= LOG_PURGE_INTERVAL) {
                 router.local_shards().for_each(|shard| shard.group.request_log_purge());
-                cut_at = Some(Instant::now());
+                purged_at = Some(Instant::now());
             }
         }
         disk.set_low(is_low);
@@ -54,17 +54,17 @@ pub(crate) async fn watch(disk: Arc<Disk>, store: Arc<dyn Store>, router: impl F
 
 async fn poll_free_bytes(store: &Arc<dyn Store>) -> Option<u64> {
     let store = store.clone();
-    let looked = spawn_blocking_or_inline(move || {
+    let polled = spawn_blocking_or_inline(move || {
         if let Err(error) = store.keep_reserve() {
             debug!(%error, "there is no room kept for a start on a full disk");
         }
         store.free_bytes()
     })
     .await;
-    match looked {
+    match polled {
         Ok(Ok(free_bytes)) => Some(free_bytes),
         Ok(Err(error)) => {
-            warn_of(&error);
+            warn_free_space_unknown(&error);
             None
         }
         // The runtime is shutting down.
@@ -72,25 +72,25 @@ async fn poll_free_bytes(store: &Arc<dyn Store>) -> Option<u64> {
     }
 }
 
-fn warn_of(error: &StorageError) {
+fn warn_free_space_unknown(error: &StorageError) {
     warn!(%error, "it isn't known how much of the disk is free");
 }
 
 /// Hands this node's leaderships over to nodes that have enough free space. It is called repeatedly, because an
 /// election may bring a leadership back: a leader with a full disk is better than none.
 async fn hand_over(router: &Router) {
-    let led: Vec<_> = router.local_shards().filter(|shard| shard.leads().is_ok()).collect();
+    let led: Vec<_> = router.local_shards().filter(|shard| shard.check_leader().is_ok()).collect();
     if led.is_empty() {
         return;
     }
-    let roomy = nodes_with_free_space(&router.context).await;
-    if roomy.is_empty() {
+    let candidates = nodes_with_free_space(&router.context).await;
+    if candidates.is_empty() {
         return;
     }
     join_all(led.iter().map(|shard| async {
-        let heirs = shard.fit_to_lead(&roomy);
-        if !heirs.is_empty()
-            && let Err(error) = shard.hand_over_to(&heirs).await
+        let successors = shard.eligible_leaders(&candidates);
+        if !successors.is_empty()
+            && let Err(error) = shard.hand_over_to(&successors).await
         {
             debug!(shard = %shard.id, %error, "no other node takes the shard over");
         }
@@ -104,6 +104,6 @@ async fn nodes_with_free_space(context: &MemberContext) -> BTreeSet<NodeId> {
     let others = context.others().into_iter();
     let probes = others.map(|node| async move { (node, wire::probe(links, node).await) });
     let has_free_space =
-        |(node, probed): (NodeId, Option<Probed>)| probed.filter(|probed| !probed.disk_is_low).map(|_| node);
+        |(node, probed): (NodeId, Option<ProbeResponse>)| probed.filter(|probed| !probed.disk_is_low).map(|_| node);
     join_all(probes).await.into_iter().filter_map(has_free_space).collect()
 }

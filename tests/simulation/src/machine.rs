@@ -22,7 +22,7 @@ use onceward_http::HttpEdge;
 use onceward_server::{Frontends, dispatch::feeds};
 use onceward_settings as settings;
 use onceward_settings::Settings;
-use onceward_shard::{ClusterCalls, ClusterStatus, Node, NodeConfig, PeerConfig, ShardPort, Tuning, init_cluster};
+use onceward_shard::{ClusterCalls, ClusterStatus, DispatchHandle, Node, NodeConfig, PeerConfig, Tuning, init_cluster};
 use onceward_storage::{LogWriter, MemoryStore, Rounds, Store};
 use tokio::{
     runtime::{Builder, Runtime},
@@ -89,7 +89,7 @@ pub struct Live {
     pub node: Node,
     edge: HttpEdge,
     /// Set once the node is a member.
-    pub ports: OnceLock<Vec<ShardPort>>,
+    pub ports: OnceLock<Vec<DispatchHandle>>,
 }
 
 /// How long a sync takes.
@@ -269,7 +269,7 @@ impl Machine {
                 snapshot_every_entries: SNAPSHOT_EVERY_ENTRIES,
                 keep_bytes: KEEP_BYTES,
                 replicas: self.context.replicas,
-                heals_every: self.context.self_healing.then_some(Duration::from_secs(86_400)),
+                min_heal_interval: self.context.self_healing.then_some(Duration::from_secs(86_400)),
                 ..Tuning::default()
             },
             clock: self.clock.clone(),

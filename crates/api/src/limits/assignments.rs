@@ -22,7 +22,7 @@ use onceward_http::{
     openapi::{NoQuorum, NotApplied, SafeToRepeat},
     problem::Problem,
 };
-use onceward_shard::{ServiceError, zones};
+use onceward_shard::{ServiceError, time_zones};
 use serde::Serialize;
 use tokio::time::Instant;
 use utoipa::ToSchema;
@@ -106,7 +106,8 @@ fn read_anchor(policy: &Policy, text: &str) -> Result<PeriodAnchor, String> {
         return Err("is only for a policy with the algorithm calendar".to_owned());
     };
     let allowed = "an instant like \"2026-01-31T00:00:00Z\" or a date like \"2026-01-31\", from 1970 to 8999";
-    zones::anchor(text.trim(), &calendar.time_zone).ok_or_else(|| format!("must be {allowed}, not {:?}", excerpt(text)))
+    time_zones::anchor(text.trim(), &calendar.time_zone)
+        .ok_or_else(|| format!("must be {allowed}, not {:?}", excerpt(text)))
 }
 
 /// Parses one assignment. `at` is its JSON path: empty, or ending in a dot.

@@ -88,7 +88,7 @@ pub async fn ban(
     check_format(app, "a ban", Capability::Bans.format())?;
     audit::detail("ban_ms", ban_ms);
     let warnings =
-        Vec::from_iter(app.service.policy_here(&policy).and_then(|it| key_warnings::warning(app, &it, &key)));
+        Vec::from_iter(app.service.cached_policy(&policy).and_then(|it| key_warnings::warning(app, &it, &key)));
     let command = BanCommand { policy: policy.clone(), key, cause: BanCause::Person { for_us: ban_ms * 1_000 } };
     let no_effect_problem = |why: &str| Problem::new(Code::Conflict, format!("{why}, so a ban would refuse nothing"));
     Err(match app.service.ban(command, deadline).await? {

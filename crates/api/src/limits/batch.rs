@@ -16,7 +16,7 @@ use onceward_http::{
     json::{BoundedList, Field, FromJson, Object, RawObject, Validator, object, read_object},
     problem::{Problem, ProblemMembers},
 };
-use onceward_shard::Checked;
+use onceward_shard::CheckResult;
 use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::time::Instant;
@@ -171,7 +171,7 @@ async fn decide(
     let with_shadows = Vec::from_iter(valid.extract_if(.., |(_, check)| app.has_shadow(&check.items)));
     let requests: Vec<_> = valid.iter().map(|(_, check)| check.request(deadline)).collect();
     let again = Mutex::new(Vec::<usize>::new());
-    let on_checked = |at: usize, checked: Checked| match is_denied_by_shadow(&checked) {
+    let on_checked = |at: usize, checked: CheckResult| match is_denied_by_shadow(&checked) {
         true => again.lock().push(at),
         false => writer.write(valid[at].0, DecidedCheck::new(&app, &valid[at].1, checked).as_ref()),
     };

@@ -16,7 +16,7 @@ use onceward_http::{
     problem::{Code, Problem, ProblemMembers, json_response},
 };
 use onceward_settings::ResetFormat;
-use onceward_shard::{CheckDecision, CheckError, CheckRequest, Checked};
+use onceward_shard::{CheckDecision, CheckError, CheckRequest, CheckResult};
 use serde::Serialize;
 use tokio::time::Instant;
 use utoipa::ToSchema;
@@ -133,7 +133,7 @@ impl ParsedCheck {
         }
         for CheckItem { policy, .. } in self.items.iter().filter(|item| item.options.expiry_cost.is_some()) {
             check_format(app, "cost_if_expired", Capability::FailedCalls.format())?;
-            if app.service.policy_here(policy).is_some_and(|policy| policy.spec.kind.calendar().is_none()) {
+            if app.service.cached_policy(policy).is_some_and(|policy| policy.spec.kind.calendar().is_none()) {
                 return Err(Problem::invalid(format!("cost_if_expired is only for quotas, and {policy:?} is none")));
             }
         }
@@ -294,7 +294,7 @@ pub(super) struct DecidedCheck<'c> {
 
 impl<'c> DecidedCheck<'c> {
     /// Records the decision in the statistics. Returns an error if the check produced no decision.
-    pub fn new(app: &App, check: &'c ParsedCheck, checked: Checked) -> Result<DecidedCheck<'c>, Problem> {
+    pub fn new(app: &App, check: &'c ParsedCheck, checked: CheckResult) -> Result<DecidedCheck<'c>, Problem> {
         let (answer, unavailable) = match checked {
             Ok(answer) => (answer, false),
             Err(CheckError::DeniedUnavailable(answer)) => (answer, true),

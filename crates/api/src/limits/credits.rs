@@ -15,7 +15,7 @@ use onceward_http::{
     openapi::{NotApplied, SafeToRepeat},
     problem::{Code, Problem},
 };
-use onceward_shard::{ServiceError, zones};
+use onceward_shard::{ServiceError, time_zones};
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -61,7 +61,7 @@ fn command(policy: &Policy, key: String, body: &[u8]) -> Result<AddCredits, Prob
     let id = validator.text(body.id, || "id".to_owned(), ID_BYTES_MAX, "a string of 1 to 255 bytes");
     let units = cost(&mut validator, body.amount, || "amount".to_owned(), 1, "a whole number from 1 to 1000000000000");
     let expires_ms = validator.optional(body.expires_at, || "expires_at".to_owned(), EXPIRY).and_then(|text| {
-        let read = zones::anchor(text.trim(), zone);
+        let read = time_zones::anchor(text.trim(), zone);
         if read.is_none() {
             validator.reject("expires_at", format!("must be {EXPIRY}, not {:?}", excerpt(&text)));
         }

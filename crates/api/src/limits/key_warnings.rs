@@ -19,7 +19,7 @@ const LOG_EVERY_MS: u64 = 600_000;
 
 /// Returns a warning with the reason and the remedy, if requests probably never have this key.
 pub fn warning(app: &App, policy: &Policy, key: &str) -> Option<String> {
-    let gates = app.service.gates_here();
+    let gates = app.service.local_gates();
     let gates: Vec<_> = gates.iter().flat_map(|gates| gates.all()).map(Arc::as_ref).collect();
     let at_gate = unmatched_key_warning(&gates, policy.name.as_str(), EnteredKey::Key(key));
     at_gate.map(|why| format!("{:?} {why}", excerpt(key))).or_else(|| AddressKeys::spelling_hint(key))
@@ -46,7 +46,7 @@ impl ExemptionLog {
     pub(crate) fn record_denial(&self, app: &App, item: &CheckItem) {
         if item.key.contains([':', ' '])
             && let Some(policy) =
-                app.service.policy_here(&item.policy).filter(|it| !it.spec.exempt.patterns().is_empty())
+                app.service.cached_policy(&item.policy).filter(|it| !it.spec.exempt.patterns().is_empty())
             && now_ms() >= self.next_ms.load(Ordering::Relaxed)
             && let Some(warning) = missed_exemption_warning(&policy, &item.key)
         {

@@ -106,7 +106,7 @@ pub async fn refund(
         // A shadow policy takes nothing when it would deny. The caller can't always know that, so the refund is no
         // error.
         RefundReply::Forgotten if app.service.is_shadow(&policy) => {
-            let limit = app.service.policy_here(&policy).map_or(0, |policy| policy.spec.burst);
+            let limit = app.service.cached_policy(&policy).map_or(0, |policy| policy.spec.burst);
             Ok(Json(RefundAnswerBody { credited: 0, limit, remaining: 0 }).into_response())
         }
         RefundReply::Forgotten => Err(Problem::not_found(format!(

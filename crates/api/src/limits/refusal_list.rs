@@ -163,12 +163,12 @@ pub async fn list(app: &App, search: &Search) -> Result<RefusalsBody, Problem> {
     if sum.has_more {
         incomplete.push(format!("more than {REFUSALS_SHOWN} rows match, so search for a part of a key"));
     }
-    let is_unknown = |name: &&String| !name.contains('/') && app.service.policy_here(name).is_none();
+    let is_unknown = |name: &&String| !name.contains('/') && app.service.cached_policy(name).is_none();
     if let Some(name) = search.selection.policy.as_ref().filter(is_unknown).filter(|_| sum.rows.is_empty()) {
         return Err(Problem::not_found(format!("there is no policy {:?}", excerpt(name))));
     }
     let missed =
-        |row: &Refused| key_warnings::missed_exemption_warning(&*app.service.policy_here(&row.policy)?, &row.key);
+        |row: &Refused| key_warnings::missed_exemption_warning(&*app.service.cached_policy(&row.policy)?, &row.key);
     let by_policy = BTreeMap::from_iter(sum.rows.iter().filter_map(|row| Some((&row.policy, missed(row)?))));
     let warnings = by_policy.into_values().collect();
     Ok(RefusalsBody { data: sum.rows.into_iter().map(RefusedBody::from).collect(), incomplete, warnings })

@@ -6,7 +6,7 @@ use std::time::Duration;
 use onceward_core::limits::{
     CheckItem, CheckMode, Decision, DenialReason, EnforcementMark, ItemResult, LeaseCommand, LeaseOutcome, LimitRefusal,
 };
-use onceward_shard::{CheckDecision, CheckError, CheckRequest, Checked, ServiceError};
+use onceward_shard::{CheckDecision, CheckError, CheckRequest, CheckResult, ServiceError};
 use tokio::{
     task::JoinHandle,
     time::{Instant, timeout_at},
@@ -44,7 +44,7 @@ impl ShadowTask {
         };
         let mark = EnforcementMark::Shadow { would_refuse: shadow_result.as_ref().map(|result| !result.allowed) };
         let result = shadow_result.unwrap_or_else(|| {
-            let limit = app.service.policy_here(policy).map_or(0, |policy| policy.spec.burst);
+            let limit = app.service.cached_policy(policy).map_or(0, |policy| policy.spec.burst);
             ItemResult { limit, remaining: limit, ..ItemResult::default() }
         });
         ItemResult { allowed: true, retry_after_us: Some(0), mark, ..result }
@@ -52,7 +52,7 @@ impl ShadowTask {
 }
 
 /// Returns the results of a check, including a denial caused by an unavailable shard.
-fn results_of(checked: &Checked) -> &[ItemResult] {
+fn results_of(checked: &CheckResult) -> &[ItemResult] {
     match checked {
         Ok(answer) | Err(CheckError::DeniedUnavailable(answer)) => &answer.decision.results,
         Err(CheckError::Refused(_) | CheckError::Service(_)) => &[],
@@ -61,13 +61,13 @@ fn results_of(checked: &Checked) -> &[ItemResult] {
 
 /// Returns whether a shadow policy has denied the check. That can happen while this node doesn't know yet that the
 /// policy is a shadow.
-pub(super) fn is_denied_by_shadow(checked: &Checked) -> bool {
+pub(super) fn is_denied_by_shadow(checked: &CheckResult) -> bool {
     results_of(checked).iter().any(ItemResult::is_shadow_result)
 }
 
 impl App {
     /// Decides a rate-limit check. Every front end goes through this method or [`super::batch`].
-    pub async fn check(&self, request: CheckRequest<'_>) -> Checked {
+    pub async fn check(&self, request: CheckRequest<'_>) -> CheckResult {
         if !self.has_shadow(request.items) {
             let checked = self.service.check(request).await;
             if !is_denied_by_shadow(&checked) {
@@ -82,7 +82,7 @@ impl App {
         items.iter().any(|item| self.service.is_shadow(&item.policy))
     }
 
-    async fn check_with_shadows(&self, request: CheckRequest<'_>) -> Checked {
+    async fn check_with_shadows(&self, request: CheckRequest<'_>) -> CheckResult {
         let (mut enforced, mut shadows) = (request.items.to_vec(), Vec::<(CheckItem, ShadowTask)>::new());
         let mut found: Vec<bool> = enforced.iter().map(|item| self.service.is_shadow(&item.policy)).collect();
         // A denial takes no tokens. So if a shadow policy has caused it, check the other items again without that one.

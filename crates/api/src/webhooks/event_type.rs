@@ -19,7 +19,7 @@ use onceward_http::{
     openapi::{NoQuorum, NotApplied, SafeToRepeat},
     problem::{Code, Problem},
 };
-use onceward_shard::WebhookCall;
+use onceward_shard::WebhookWrite;
 use serde::Serialize;
 use serde_json::value::RawValue;
 use tokio::time::Instant as Until;
@@ -326,7 +326,7 @@ pub async fn create_event_type(
     check_schemas(&app, spec.schemas.as_deref(), spec.validates)?;
     let request = call.request(EVENT_TYPE_SCOPE);
     let action = WebhookAction::EventType(EventTypeChange::Create { name, spec });
-    match app.service.webhook(WebhookCall { action, request }, deadline).await? {
+    match app.service.webhook(WebhookWrite { action, request }, deadline).await? {
         WebhookReply::Refused(WebhookRefusal::Taken) => {
             Err(Problem::new(Code::EventTypeExists, "an event type with this name exists already"))
         }

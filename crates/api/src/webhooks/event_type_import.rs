@@ -27,7 +27,7 @@ use onceward_http::{
     json::{Field, RawObject, Validator, object, read_tolerantly},
     problem::{Problem, RequestPart},
 };
-use onceward_shard::WebhookCall;
+use onceward_shard::WebhookWrite;
 use serde::Serialize;
 use serde_json::value::RawValue;
 use tokio::{sync::Mutex, task::spawn_blocking, time::Instant};
@@ -342,7 +342,7 @@ impl EventTypeWrite {
                 true => EventTypeChange::Patch { name, patch: self.patch.clone() },
                 false => EventTypeChange::Create { name, spec: self.after() },
             };
-            let call = WebhookCall { action: WebhookAction::EventType(change), request: request.clone() };
+            let call = WebhookWrite { action: WebhookAction::EventType(change), request: request.clone() };
             match app.service.webhook(call, deadline()).await? {
                 WebhookReply::Refused(WebhookRefusal::Taken | WebhookRefusal::NoEventType) => exists = !exists,
                 WebhookReply::Refused(refusal) => return Err(refusal_problem(refusal)),
@@ -355,7 +355,7 @@ impl EventTypeWrite {
 
 async fn archive(app: &App, name: Name, deadline: Instant) -> Result<(), Problem> {
     let action = WebhookAction::EventType(EventTypeChange::Delete { name, expunge: false });
-    match app.service.webhook(WebhookCall { action, request: None }, deadline).await? {
+    match app.service.webhook(WebhookWrite { action, request: None }, deadline).await? {
         WebhookReply::Refused(refusal) if refusal != WebhookRefusal::NoEventType => Err(refusal_problem(refusal)),
         _ => Ok(()),
     }

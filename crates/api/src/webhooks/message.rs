@@ -22,7 +22,7 @@ use onceward_http::{
     problem::{Problem, RequestPart},
 };
 use onceward_settings::Permission;
-use onceward_shard::WebhookCall;
+use onceward_shard::WebhookWrite;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use tokio::time::Instant as Until;
@@ -318,7 +318,7 @@ pub async fn create_message(
     let payload = with_content.then(|| message.payload.clone());
     let named = owner.0.clone();
     let publish = Publish { app: owner.0, message, retention_us, only: None };
-    let publishing = WebhookCall { action: WebhookAction::Publish(publish), request };
+    let publishing = WebhookWrite { action: WebhookAction::Publish(publish), request };
     let mut reply = app.service.webhook(publishing.clone(), deadline).await?;
     if reply == WebhookReply::Refused(WebhookRefusal::NoApp)
         && let Some(create) = application

@@ -21,7 +21,7 @@ use onceward_http::{
     call::{CountedBody, Deadline},
     problem::{Code, Problem, RequestPart},
 };
-use onceward_shard::WebhookCall;
+use onceward_shard::WebhookWrite;
 use tokio::{sync::OwnedSemaphorePermit, time::Instant};
 
 use super::{missing, refusal_problem, unprocessable};
@@ -247,7 +247,7 @@ where
         _ => EXTENDED_UID_DESCRIPTION,
     };
     check_format(app, what, action.required_format())?;
-    match app.service.webhook(WebhookCall { action, request }, deadline).await? {
+    match app.service.webhook(WebhookWrite { action, request }, deadline).await? {
         WebhookReply::Refused(refusal) => Err(refusal_problem(refusal)),
         reply => Ok(reply.try_into()?),
     }

@@ -15,7 +15,7 @@ use onceward_http::{
     openapi::NotApplied,
     problem::{Code, Problem},
 };
-use onceward_shard::{DomainWrite, Gates};
+use onceward_shard::{GateTable, PutDomainOutcome};
 use serde::Serialize;
 use tracing::info;
 use utoipa::ToSchema;
@@ -48,8 +48,8 @@ fn not_found(domain: &str) -> Problem {
     Problem::not_found(format!("there is no domain {domain:?}"))
 }
 
-pub fn stored(app: &App) -> Result<Arc<Gates>, Problem> {
-    let gates = app.service.gates_here();
+pub fn stored(app: &App) -> Result<Arc<GateTable>, Problem> {
+    let gates = app.service.local_gates();
     gates.ok_or_else(|| Problem::unavailable("this node doesn't know the domains yet"))
 }
 
@@ -95,7 +95,7 @@ pub async fn put_domain(
 ) -> Result<Response, Problem> {
     let read = read(&app, &domain, &text)?;
     match app.service.put_domain(domain.clone(), text, deadline).await? {
-        DomainWrite::Stored { created, pending_nodes } => {
+        PutDomainOutcome::Stored { created, pending_nodes } => {
             info!(domain, "the limits of a domain are stored");
             let status = match (pending_nodes.is_empty(), created) {
                 (false, _) => StatusCode::ACCEPTED,
@@ -105,7 +105,7 @@ pub async fn put_domain(
             let body = DomainChangeBody { pending_nodes: node_numbers(pending_nodes), warnings: read.warnings };
             Ok((status, Json(body)).into_response())
         }
-        DomainWrite::TooMany { max } => {
+        PutDomainOutcome::TooMany { max } => {
             Err(Problem::new(Code::TooLarge, format!("a cluster holds at most {max} domains; nothing was stored")))
         }
     }

@@ -129,7 +129,7 @@ impl EnvoyLimits {
         if request.domain.is_empty() || request.descriptors.is_empty() {
             return Err(Problem::invalid("a request must have a domain and at least one descriptor"));
         }
-        let gates = self.app.service.gates_here();
+        let gates = self.app.service.local_gates();
         let gates = gates.ok_or_else(|| Problem::unavailable("this node doesn't know the limits yet"))?;
         let Some(domain) = self.domains.named(&request.domain, &gates) else {
             self.domains.report_unknown(&request.domain, &self.app.frontend.metrics);

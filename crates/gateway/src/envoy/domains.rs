@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 use arc_swap::ArcSwap;
 use onceward_core::{gates::bounds::DOMAIN_BYTES_MAX, system};
 use onceward_http::metrics::Metrics;
-use onceward_shard::Gates;
+use onceward_shard::GateTable;
 use onceward_tasks::vital;
 use parking_lot::Mutex;
 use tokio::{
@@ -37,7 +37,7 @@ pub struct EnvoyDomains {
 impl EnvoyDomains {
     /// Returns the current configuration of a domain, from the files or else from `gates`, this node's copy of the
     /// cluster's store.
-    pub fn named(&self, name: &str, gates: &Gates) -> Option<Arc<DomainConfig>> {
+    pub fn named(&self, name: &str, gates: &GateTable) -> Option<Arc<DomainConfig>> {
         if let Some(domain) = self.from_files.load().get(name) {
             return Some(domain.clone());
         }

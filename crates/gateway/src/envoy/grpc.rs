@@ -185,7 +185,7 @@ impl Health for EnvoyLimits {
         _request: tonic::Request<HealthCheckRequest>,
     ) -> Result<tonic::Response<HealthCheckResponse>, Status> {
         // Readiness needs no quorum, because the node can decide locally. But it must have loaded the limits.
-        let is_ready = !self.app.frontend.stopping.is_cancelled() && self.app.service.gates_here().is_some();
+        let is_ready = !self.app.frontend.stopping.is_cancelled() && self.app.service.local_gates().is_some();
         let status = if is_ready { ServingStatus::Serving } else { ServingStatus::NotServing };
         Ok(tonic::Response::new(HealthCheckResponse { status: status.into() }))
     }

@@ -277,7 +277,7 @@ impl ProxyState {
         check_host(&request)?;
         let (mut head, body) = request.into_parts();
         apply_target_host(&mut head);
-        let gates = self.gateway.api.service.gates_here();
+        let gates = self.gateway.api.service.local_gates();
         let gates = gates.ok_or_else(|| Problem::unavailable("not applied: this node doesn't know its gates yet"))?;
         let gate = gate_of(&gates, &head)?;
         extras.cors = Cors::of(&gate.spec, &head);

@@ -16,7 +16,7 @@ use onceward_http::{
     client::network,
     problem::{Code, Problem},
 };
-use onceward_shard::{CheckError, CheckRequest, Checked, Gates};
+use onceward_shard::{CheckError, CheckRequest, CheckResult, GateTable};
 use tokio::time::Instant;
 use tracing::warn;
 
@@ -39,7 +39,7 @@ pub fn with_guess_hint(is_guessed: bool, problem: Problem) -> Problem {
 
 pub struct RequestContext<'v> {
     pub gateway: &'v Arc<Gateway>,
-    pub gates: &'v Gates,
+    pub gates: &'v GateTable,
     pub gate: &'v Gate,
     pub head: &'v Head,
     pub sender: RequestSource,
@@ -204,7 +204,7 @@ impl<'v> RequestContext<'v> {
     }
 
     fn is_quota(&self, check: &CheckItem) -> bool {
-        self.gateway.api.service.policy_here(&check.policy).is_none_or(|policy| policy.spec.kind.calendar().is_some())
+        self.gateway.api.service.cached_policy(&check.policy).is_none_or(|policy| policy.spec.kind.calendar().is_some())
     }
 
     /// Rejects the request if the key of any check that the plan doesn't charge is blocked.
@@ -222,7 +222,7 @@ impl<'v> RequestContext<'v> {
     /// Returns whether the key is denied by an override or by its assigned plan, which only its shard knows. A key
     /// without a plan doesn't count as blocked.
     async fn is_blocked(&self, check: &CheckItem) -> bool {
-        let Some(policy) = self.gateway.api.service.policy_here(&check.policy) else { return false };
+        let Some(policy) = self.gateway.api.service.cached_policy(&check.policy) else { return false };
         let denies = |given: &Override| *given == Override::Deny;
         match policy.spec.overrides.get(&check.key) {
             Some(own) => denies(own),
@@ -268,7 +268,7 @@ impl<'v> RequestContext<'v> {
         &self,
         mode: CheckMode,
         plan: &RequestPlan<'_>,
-        checked: Checked,
+        checked: CheckResult,
         limit_headers: &mut HeaderMap,
     ) -> Result<(), Problem> {
         let items = &plan.checks;
@@ -308,7 +308,7 @@ pub async fn check_limits(
     mode: CheckMode,
     items: &[CheckItem],
     request_id: Option<&str>,
-) -> Checked {
+) -> CheckResult {
     let deadline = Instant::now() + Duration::from_millis(DEADLINE_MS_MAX);
     gateway.api.check(CheckRequest { mode, items, request_id, deadline }).await
 }
@@ -323,9 +323,9 @@ pub fn host_of(head: &Head) -> String {
     name.strip_suffix('.').unwrap_or(name).to_ascii_lowercase()
 }
 
-pub fn gate_of<'g>(gates: &'g Gates, head: &Head) -> Result<&'g Gate, Problem> {
+pub fn gate_of<'g>(gates: &'g GateTable, head: &Head) -> Result<&'g Gate, Problem> {
     let name = host_of(head);
-    let gate = gates.of_host(&name).map(AsRef::as_ref);
+    let gate = gates.for_host(&name).map(AsRef::as_ref);
     gate.ok_or_else(|| {
         Problem::not_found(format!("no gate has the host {name:?}")).with_status(StatusCode::MISDIRECTED_REQUEST)
     })

@@ -35,7 +35,7 @@ pub fn registry(stats: &NodeStats) -> Registry {
         (
             "checks_lease_lapsed",
             "Times that a leader could not serve a check from memory, because no majority had responded for a second",
-            stats.checks_lease_lapsed,
+            stats.checks_lease_expired,
         ),
         ("checks_logged_first", "Rate-limit checks that waited for their log entry", stats.checks_logged_first),
         (

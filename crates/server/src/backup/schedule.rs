@@ -14,7 +14,7 @@ use onceward_core::{
 };
 use onceward_http::FrontendState;
 use onceward_settings::{BackupSettings, Settings};
-use onceward_shard::{BackupStatus, Export, Service, ServiceError};
+use onceward_shard::{BackupStatus, Service, ServiceError, ShardExport};
 use onceward_tasks::vital;
 use tokio::{
     task::JoinHandle,
@@ -169,7 +169,7 @@ impl BackupSource for BackupScheduler {
 
     async fn shard(&self, shard: ShardId) -> Result<ShardStream, Error> {
         let export = self.service.export(shard, self.schedule.settings.bytes_per_s, deadline()).await;
-        let Export { cluster_id, term, index, chunks: pieces } =
+        let ShardExport { cluster_id, term, index, chunks: pieces } =
             export.map_err(unavailable)?.ok_or_else(|| Error::Refused(format!("there is no shard {shard}")))?;
         Ok(ShardStream { cluster_id: format!("{cluster_id:032x}"), term, index, parts: pieces })
     }

@@ -133,7 +133,7 @@ async fn load(
     let manifest = &backup.manifest;
     let former_cluster_id =
         cluster_id(&manifest.cluster_id).map_err(|why| failed(format!("the backup is damaged: {why}")))?;
-    new_cluster(settings).expect_support(manifest.format).map_err(failed)?;
+    new_cluster(settings).check_format_supported(manifest.format).map_err(failed)?;
     if checks_keys {
         check_keys_present(&backup, settings)?;
     }

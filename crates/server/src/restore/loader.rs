@@ -57,7 +57,7 @@ async fn load_shard(
     let of_shard = |error| failed(format!("shard {shard} of the backup {}: {error}", manifest.id));
     let (mut chunks, mut loading) = (backup.chunks(shard).await.map_err(failed)?, into.load(shard).map_err(failed)?);
     while let Some(chunk) = chunks.next().await.map_err(failed)? {
-        loading.take(&chunk).map_err(of_shard)?;
+        loading.write_chunk(&chunk).map_err(of_shard)?;
         progress.add(chunk.len() as u64);
     }
     let hash = loading.finish().map_err(of_shard)?.to_string();

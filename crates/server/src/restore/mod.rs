@@ -17,7 +17,7 @@ use onceward_core::{
 };
 use onceward_dispatch::SecretPurpose;
 use onceward_settings::Settings;
-use onceward_shard::{NewCluster, OsEntropy, PeerConfig, Restoration};
+use onceward_shard::{OsEntropy, PeerConfig, Restoration, RestoreTarget};
 use onceward_storage::{Store, Unfinished};
 
 use crate::{
@@ -57,7 +57,7 @@ fn claim_data_dir(dir: &Path) -> Result<Unfinished, ProcessError> {
 }
 
 fn begin(dir: &Unfinished, settings: &Settings, data_shards: u16) -> Result<Restoration, ProcessError> {
-    new_cluster(settings).expect_support(Capability::Backups.format()).map_err(failed)?;
+    new_cluster(settings).check_format_supported(Capability::Backups.format()).map_err(failed)?;
     let store = dir.open(&node::store_options(&settings.storage)).map_err(failed)?;
     // Set the format first, because it determines how the store keeps large values.
     store.upgrade_format(new_cluster(settings).format).map_err(failed)?;
@@ -99,12 +99,12 @@ fn check_secrets(restoration: &Restoration, shard: ShardId, settings: &Settings)
     }
 }
 
-fn new_cluster(settings: &Settings) -> NewCluster {
+fn new_cluster(settings: &Settings) -> RestoreTarget {
     let peers = settings
         .nodes()
         .into_iter()
         .map(|node| (NodeId(node.id), PeerConfig { peer_address: node.peer_address, http_address: node.http_address }));
-    NewCluster {
+    RestoreTarget {
         node: NodeId(settings.node.id),
         peers: peers.collect(),
         replicas: settings.cluster.replicas as u8,

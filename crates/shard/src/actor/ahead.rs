@@ -18,7 +18,7 @@ use onceward_core::{
 use tokio::time::timeout;
 use tracing::warn;
 
-use crate::actor::shard_actor::{Message, Shard};
+use crate::actor::shard_actor::{Shard, ShardMessage};
 
 /// How long a leader tries to log its cached bucket levels before a handover. If that fails, the next leader charges
 /// each bucket a few tokens, as after a crash.
@@ -38,14 +38,14 @@ impl Shard {
     /// Tries to decide a check that has no `request_id` from memory, without a log entry. Returns `None` if this node
     /// isn't the leader with a valid lease, or if the cache can't decide.
     pub(crate) fn answer_ahead(&self, items: &[CheckItem], mode: CheckMode) -> Option<CheckReply> {
-        let reply = self.while_leading(|memory, leading| memory.answer(items, mode, leading, self))??;
+        let reply = self.with_cache_if_leader(|memory, leading| memory.answer(items, mode, leading, self))??;
         self.context.stats.checks_answered_ahead.add((mode != CheckMode::Peek).into());
         Some(reply)
     }
 
     /// Tries to reserve, in the leader's memory, this shard's part of a check that spans several shards.
     pub(crate) fn hold_ahead(&self, id: HoldId, items: &[CheckItem], others: OtherShardsStatus) -> MemoryHoldReply {
-        let held = self.while_leading(|memory, leading| memory.hold(id, items, others, leading, self));
+        let held = self.with_cache_if_leader(|memory, leading| memory.hold(id, items, others, leading, self));
         let held = held.unwrap_or(MemoryHoldReply::AskTheLog);
         self.context.stats.checks_answered_ahead.add((held != MemoryHoldReply::AskTheLog).into());
         held
@@ -54,7 +54,7 @@ impl Shard {
     /// Ends a reservation in the leader's memory: it takes the tokens if `spent`, and releases them otherwise. Returns
     /// whether the reservation still existed.
     pub(crate) fn settle_ahead(&self, id: HoldId, spent: bool) -> bool {
-        self.with_memory(|memory| self.group.shard_clock().is_some_and(|now| memory.settle(id, spent, now)))
+        self.with_cache(|memory| self.group.shard_clock().is_some_and(|now| memory.settle(id, spent, now)))
     }
 
     /// Builds a log entry from the commands, the cached bucket levels that must go with them, and the current shard
@@ -67,10 +67,10 @@ impl Shard {
 
     /// Prepares a handover by logging all checks that were answered from memory, so that the next leader needn't charge
     /// the buckets for them. No check is answered from memory until the returned guard is dropped.
-    pub(crate) async fn close(&self) -> Closing<'_> {
-        let (closing, mut applied) = (Closing::begin(self), self.group.applied_index());
+    pub(crate) async fn close(&self) -> CloseGuard<'_> {
+        let (closing, mut applied) = (CloseGuard::begin(self), self.group.applied_index());
         let closed = async {
-            while self.leads().is_ok() && !self.buckets.lock().is_closed() && applied.changed().await.is_ok() {}
+            while self.check_leader().is_ok() && !self.buckets.lock().is_closed() && applied.changed().await.is_ok() {}
         };
         if timeout(CLOSE_TIMEOUT, closed).await.is_err() {
             warn!(shard = %self.id, "not all checks were logged in {CLOSE_TIMEOUT:?}, so buckets may lose a few tokens");
@@ -78,16 +78,16 @@ impl Shard {
         closing
     }
 
-    fn while_leading<R>(&self, act: impl FnOnce(&mut LeaderBuckets, LeadershipProof) -> R) -> Option<R> {
+    fn with_cache_if_leader<R>(&self, act: impl FnOnce(&mut LeaderBuckets, LeadershipProof) -> R) -> Option<R> {
         if self.context.disk.is_low() || !self.leadership.borrow().am_leader {
             return None;
         }
-        self.with_memory(|memory| self.group.leading_now().map(|leading| act(memory, leading)))
+        self.with_cache(|memory| self.group.leading_now().map(|leading| act(memory, leading)))
     }
 
     /// Runs `act` on the locked cache of buckets. If that moves the time at which the cache needs its next log entry,
     /// the shard's actor is woken.
-    fn with_memory<R>(&self, act: impl FnOnce(&mut LeaderBuckets) -> R) -> R {
+    fn with_cache<R>(&self, act: impl FnOnce(&mut LeaderBuckets) -> R) -> R {
         let mut memory = self.buckets.lock();
         let due_before = memory.entry_due();
         let result = act(&mut memory);
@@ -96,7 +96,7 @@ impl Shard {
         crate::actor::unapplied::record(self.id, &memory);
         drop(memory);
         if has_changed {
-            self.notify_actor(Message::Flush);
+            self.notify_actor(ShardMessage::Flush);
         }
         result
     }
@@ -104,20 +104,20 @@ impl Shard {
 
 /// A guard that keeps the shard from answering checks from memory. Several may exist at once, and answering resumes
 /// when the last is dropped.
-pub(crate) struct Closing<'s>(&'s Shard);
+pub(crate) struct CloseGuard<'s>(&'s Shard);
 
-impl Closing<'_> {
-    fn begin(shard: &Shard) -> Closing<'_> {
-        shard.with_memory(|memory| {
+impl CloseGuard<'_> {
+    fn begin(shard: &Shard) -> CloseGuard<'_> {
+        shard.with_cache(|memory| {
             shard.closers.fetch_add(1, Ordering::Relaxed);
             memory.set_closing(true);
         });
-        Closing(shard)
+        CloseGuard(shard)
     }
 }
 
-impl Drop for Closing<'_> {
+impl Drop for CloseGuard<'_> {
     fn drop(&mut self) {
-        self.0.with_memory(|memory| memory.set_closing(self.0.closers.fetch_sub(1, Ordering::Relaxed) > 1));
+        self.0.with_cache(|memory| memory.set_closing(self.0.closers.fetch_sub(1, Ordering::Relaxed) > 1));
     }
 }

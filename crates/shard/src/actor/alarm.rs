@@ -5,20 +5,20 @@ use std::time::Duration;
 use ractor::ActorRef;
 use tokio::{task::AbortHandle, time::Instant};
 
-use crate::actor::shard_actor::Message;
+use crate::actor::shard_actor::ShardMessage;
 
 pub(super) struct Alarm {
-    message: Message,
+    message: ShardMessage,
     set: Option<(Instant, AbortHandle)>,
 }
 
 impl Alarm {
-    pub(super) fn new(message: Message) -> Alarm {
+    pub(super) fn new(message: ShardMessage) -> Alarm {
         Alarm { message, set: None }
     }
 
     /// Schedules the message to be sent after `delay`, unless it is already scheduled for an earlier time.
-    pub(super) fn within(&mut self, delay: Duration, actor: &ActorRef<Message>) {
+    pub(super) fn schedule_within(&mut self, delay: Duration, actor: &ActorRef<ShardMessage>) {
         let at = Instant::now() + delay;
         if self.set.as_ref().is_some_and(|(planned, _)| *planned <= at) {
             return;

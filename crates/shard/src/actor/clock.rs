@@ -26,7 +26,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_millis(300);
 /// The backoff before the leader requests the clocks again, if too few replicas have responded.
 const RETRY_BACKOFF: Duration = Duration::from_millis(100);
 /// Two estimates of the shard time count as agreeing if they differ by at most this much, which correct wall clocks do.
-const GUESSES_APART_MAX_US: u64 = 5_000_000;
+const ESTIMATE_TOLERANCE_US: u64 = 5_000_000;
 
 /// Asks the shard's other voters for their clocks, and starts this leader's clock if a majority's readings are in.
 /// Otherwise it changes nothing, and the actor tries again.
@@ -116,7 +116,7 @@ fn choose_time(leader: ClockReading, others: &[ClockReading], voters: usize) -> 
     let combined =
         downtimes().flat_map(|one| downtimes().map(move |other| one.since.estimate(other.until_ms, ShardTime::ZERO)));
     let guess = readings().map(|reading| reading.guess).chain(combined).min()?;
-    let is_confirmed = leader.downtime.is_none() || leader.guess.since_us(guess) <= GUESSES_APART_MAX_US;
+    let is_confirmed = leader.downtime.is_none() || leader.guess.since_us(guess) <= ESTIMATE_TOLERANCE_US;
     Some(match least_living {
         Some(living) if is_confirmed => living.max(guess),
         Some(living) => living,

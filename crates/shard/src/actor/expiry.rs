@@ -13,7 +13,7 @@ use tokio::time::Instant;
 /// How many rows a second expiry handles when it is on time. The rate grows with the square of its lateness.
 const ROWS_PER_S: u32 = 240;
 /// The usual interval between two steps of expiry. It shrinks when one step can't hold enough rows for the wanted rate.
-const EVERY: Duration = Duration::from_millis(100);
+const STEP_INTERVAL: Duration = Duration::from_millis(100);
 /// The most rows that one `Expire` command handles. A step of expiry may have several commands.
 const COMMAND_ROWS_MAX: u32 = 1_024;
 const ROWS_MAX: u32 = 16 * COMMAND_ROWS_MAX;
@@ -36,15 +36,15 @@ pub(crate) fn commands(up_to: ShardTime, rows: u32) -> Vec<Command> {
 
 pub(crate) struct ExpiryThrottle {
     rows_max: u32,
-    under_way: Option<Step>,
+    current_step: Option<ExpiryStep>,
     paused_until: Instant,
 }
 
-struct Step {
+struct ExpiryStep {
     began: Instant,
     rows: u32,
     /// The shortest time from the start of this step of expiry to the start of the next.
-    every: Duration,
+    interval: Duration,
     share: f64,
     /// The shard's running total of time spent on `Expire` commands when this step began. The difference at its end is
     /// the step's cost.
@@ -53,11 +53,11 @@ struct Step {
 
 impl ExpiryThrottle {
     pub(crate) fn new(now: Instant) -> ExpiryThrottle {
-        ExpiryThrottle { rows_max: COMMAND_ROWS_MAX, under_way: None, paused_until: now }
+        ExpiryThrottle { rows_max: COMMAND_ROWS_MAX, current_step: None, paused_until: now }
     }
 
-    pub(crate) fn is_under_way(&self) -> bool {
-        self.under_way.is_some()
+    pub(crate) fn is_step_running(&self) -> bool {
+        self.current_step.is_some()
     }
 
     /// Returns how long to wait before the next step of expiry may begin.
@@ -69,22 +69,24 @@ impl ExpiryThrottle {
     /// waited, and `spent` is the shard's running total of time spent on `Expire` commands.
     pub(crate) fn begin(&mut self, late: Duration, now: Instant, spent: Duration) -> u32 {
         let rows_per_s = ROWS_PER_S * (1 + late.as_secs().min(1_000) as u32).pow(2);
-        let rows = (rows_per_s / (1_000 / EVERY.as_millis() as u32)).min(self.rows_max);
-        let every = Duration::from_secs(rows.into()) / rows_per_s;
+        let rows = (rows_per_s / (1_000 / STEP_INTERVAL.as_millis() as u32)).min(self.rows_max);
+        let interval = Duration::from_secs(rows.into()) / rows_per_s;
         let share = SHARE_MIN + (SHARE_MAX - SHARE_MIN) * late.div_duration_f64(VERY_LATE).min(1.0);
-        self.under_way = Some(Step { began: now, rows, every, share, spent_before: spent });
+        self.current_step = Some(ExpiryStep { began: now, rows, interval, share, spent_before: spent });
         rows
     }
 
     /// Ends the current step of expiry, sizes the next one by how long this one took, and returns how long to wait
     /// before it.
     pub(crate) fn end(&mut self, now: Instant, spent: Duration) -> Duration {
-        let Some(Step { began, rows, every, share, spent_before }) = self.under_way.take() else { return EVERY };
+        let Some(ExpiryStep { began, rows, interval, share, spent_before }) = self.current_step.take() else {
+            return STEP_INTERVAL;
+        };
         let (took, own) = (now - began, spent.saturating_sub(spent_before));
         let allowed = took.saturating_sub(own).mul_f64(share / (1.0 - share)).clamp(STEP_TIME, STEP_TIME_MAX);
         let fitting = f64::from(rows) * allowed.div_duration_f64(own);
         self.rows_max = (fitting as u32).clamp(ROWS_MIN, (2 * rows).min(ROWS_MAX));
-        self.paused_until = began + every.max(own.div_f64(share));
+        self.paused_until = began + interval.max(own.div_f64(share));
         self.delay(now)
     }
 }
@@ -96,7 +98,7 @@ mod tests {
     /// Simulates ten minutes of a fully busy shard that starts with `due` expired rows. Each ordinary log entry takes
     /// `entry` to apply, and creating or deleting a row takes `row`. Returns the final lateness of expiry, its share of
     /// the time, and its longest step.
-    fn run(mut due: f64, entry: Duration, row: Duration) -> (Duration, f64, Duration) {
+    fn simulate(mut due: f64, entry: Duration, row: Duration) -> (Duration, f64, Duration) {
         let start = Instant::now();
         let (mut throttle, mut now, mut spent, mut longest) =
             (ExpiryThrottle::new(start), start, Duration::ZERO, Duration::ZERO);
@@ -119,7 +121,7 @@ mod tests {
     #[test]
     fn expiry_keeps_up_with_a_shard_that_is_always_busy_and_takes_at_most_half_of_its_time() {
         for (entry_ms, row_us) in [(1, 2), (5, 30), (30, 5), (64, 1_000), (100, 100)] {
-            let (late, share, _) = run(0.0, Duration::from_millis(entry_ms), Duration::from_micros(row_us));
+            let (late, share, _) = simulate(0.0, Duration::from_millis(entry_ms), Duration::from_micros(row_us));
             assert!(late < 2 * VERY_LATE && share <= SHARE_MAX + 0.01, "{entry_ms} ms, {row_us} µs: {late:?}, {share}");
         }
     }
@@ -127,7 +129,7 @@ mod tests {
     #[test]
     fn a_backlog_delays_quick_entries_only_briefly() {
         for row_us in [2, 100, 800] {
-            let (_, _, longest) = run(1e9, Duration::from_millis(1), Duration::from_micros(row_us));
+            let (_, _, longest) = simulate(1e9, Duration::from_millis(1), Duration::from_micros(row_us));
             assert!(longest <= STEP_TIME, "{row_us} µs: {longest:?}");
         }
     }

@@ -8,8 +8,8 @@ use tokio::time::Instant;
 
 pub(crate) struct JobThrottle {
     /// The shortest time between the starts of two batches of background work.
-    every: Duration,
-    under_way_since: Option<Instant>,
+    interval: Duration,
+    running_since: Option<Instant>,
     paused_until: Instant,
 }
 
@@ -17,12 +17,12 @@ impl JobThrottle {
     /// Creates a throttle under which all background jobs of the shard together redeliver up to `job_rate` messages a
     /// second.
     pub(crate) fn new(now: Instant, job_rate: u32) -> JobThrottle {
-        let every = Duration::from_secs(BATCH_SENT_MAX as u64) / job_rate.max(1);
-        JobThrottle { every, under_way_since: None, paused_until: now }
+        let interval = Duration::from_secs(BATCH_SENT_MAX as u64) / job_rate.max(1);
+        JobThrottle { interval, running_since: None, paused_until: now }
     }
 
-    pub(crate) fn is_under_way(&self) -> bool {
-        self.under_way_since.is_some()
+    pub(crate) fn is_batch_running(&self) -> bool {
+        self.running_since.is_some()
     }
 
     /// Returns how long to wait before the next batch of background work may begin.
@@ -31,14 +31,14 @@ impl JobThrottle {
     }
 
     pub(crate) fn begin(&mut self, now: Instant) {
-        self.under_way_since = Some(now);
+        self.running_since = Some(now);
     }
 
     /// Ends the current batch of background work, and returns the wait before the next. That is at least as long as the
     /// batch took.
     pub(crate) fn end(&mut self, now: Instant) -> Duration {
-        let took = self.under_way_since.take().map_or(Duration::ZERO, |since| now - since);
-        self.paused_until = now + self.every.saturating_sub(took).max(took);
+        let took = self.running_since.take().map_or(Duration::ZERO, |since| now - since);
+        self.paused_until = now + self.interval.saturating_sub(took).max(took);
         self.delay(now)
     }
 }

@@ -33,17 +33,17 @@
 
 pub(crate) mod ahead;
 mod alarm;
-pub(crate) mod catching_up;
+pub(crate) mod catch_up;
 pub(crate) mod clock;
+pub(crate) mod command_queue;
+pub(crate) mod dispatch_handle;
+pub(crate) mod endpoint_changes;
 pub(crate) mod expiry;
 pub(crate) mod job_throttle;
-pub(crate) mod pending;
 pub(crate) mod replicas;
+pub(crate) mod row_watchers;
 pub(crate) mod shard_actor;
-pub(crate) mod shard_port;
 pub(crate) mod slot;
 pub(crate) mod supervisor;
-pub(crate) mod touches;
 #[cfg(feature = "faults")]
 pub(crate) mod unapplied;
-pub(crate) mod waiting;

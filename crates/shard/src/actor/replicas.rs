@@ -18,10 +18,10 @@ use tracing::info;
 use crate::{
     actor::{
         shard_actor::Shard,
-        slot::Slot,
+        slot::ReplicaSlot,
         supervisor::{self, Supervisor},
     },
-    background::blocking,
+    background::run_blocking,
     config::{NodeConfig, StartError},
     context::MemberContext,
 };
@@ -30,15 +30,15 @@ use crate::{
 const ACTOR_STOP_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The supervisor of one replica's actor, and the handle with which to wait for its exit.
-type Supervising = (ActorRef<supervisor::Start>, JoinHandle<()>);
+type SupervisorHandle = (ActorRef<supervisor::StartActor>, JoinHandle<()>);
 
 pub(crate) struct Replicas {
     config: NodeConfig,
     context: Arc<MemberContext>,
     /// One slot for each shard of the cluster, indexed by shard id. It is empty if this node has no replica of that
     /// shard.
-    pub slots: Vec<Arc<Slot>>,
-    supervisors: Mutex<BTreeMap<ShardId, Supervising>>,
+    pub slots: Vec<Arc<ReplicaSlot>>,
+    supervisors: Mutex<BTreeMap<ShardId, SupervisorHandle>>,
 }
 
 impl Replicas {
@@ -56,7 +56,7 @@ impl Replicas {
 
     /// Adapts to a new layout: it deletes the replicas that have moved away from this node, and starts those that have
     /// moved here.
-    pub(crate) async fn follow(&self, layout: &Layout) -> Result<(), StartError> {
+    pub(crate) async fn apply_layout(&self, layout: &Layout) -> Result<(), StartError> {
         for (id, slot) in layout.shard_ids().zip(&self.slots) {
             let (wanted, present) = (layout.shard(id).replica_on(self.context.me.node), slot.get());
             if let Some(shard) = &present {
@@ -88,7 +88,8 @@ impl Replicas {
         let wanted = layout.shard(id).replica_on(self.context.me.node);
         if layout.is_stored() {
             let store = self.config.store.clone();
-            blocking(move || keep_only(store.as_ref(), id, wanted.map(|replica| replica.serial))).await?;
+            run_blocking(move || erase_unless_serial_matches(store.as_ref(), id, wanted.map(|replica| replica.serial)))
+                .await?;
         }
         let Some(replica) = wanted else { return Ok(None) };
         let shard = Shard::new(id, self.open_group(id, replica).await?, self.context.clone());
@@ -134,7 +135,7 @@ fn is_settled(shard: ShardId, replica: Option<Replica>) -> bool {
 
 /// Erases a shard's data from the store unless it belongs to the replica numbered `serial`. So a replica that moves
 /// back to this node never starts from the leftovers of an earlier one.
-fn keep_only(store: &dyn Store, shard: ShardId, serial: Option<u16>) -> Result<(), StorageError> {
+fn erase_unless_serial_matches(store: &dyn Store, shard: ShardId, serial: Option<u16>) -> Result<(), StorageError> {
     let corrupt = |error: codec::DecodeError| StorageError::Corrupt {
         place: format!("the replica row of shard {shard}"),
         detail: error.to_string(),

@@ -40,14 +40,15 @@ use tracing::{debug, error, warn};
 use crate::{
     actor::{
         alarm::Alarm,
-        catching_up::CatchUpTarget,
-        clock, expiry, job_throttle,
-        pending::{Job, Pending},
-        touches::Touches,
-        waiting::Waiting,
+        catch_up::CatchUpTarget,
+        clock,
+        command_queue::{CommandQueue, PendingCommand},
+        endpoint_changes::EndpointChangeTracker,
+        expiry, job_throttle,
+        row_watchers::RowWatchers,
     },
     context::MemberContext,
-    protocol::outcome::{NotApplied, Outcome, Ticket},
+    protocol::outcome::{CancelTicket, CommandOutcome, NotApplied},
 };
 
 /// The retry interval of a leader that needs to log its cached bucket levels, but has lost contact with its majority.
@@ -71,8 +72,8 @@ const PEER_READS_MAX: usize = 2048;
 pub(crate) struct Shard {
     pub id: ShardId,
     pub group: Group,
-    pub waiting: Arc<Waiting>,
-    pub touches: Arc<Touches>,
+    pub row_watchers: Arc<RowWatchers>,
+    pub endpoint_changes: Arc<EndpointChangeTracker>,
     pub peer_reads: Semaphore,
     /// A cache of decoded policies for peeks, which are checks that take no tokens.
     pub policies: Mutex<DecodedPolicies>,
@@ -85,16 +86,16 @@ pub(crate) struct Shard {
     pub(super) closers: AtomicUsize,
     /// False while this replica is moving onto or off this node.
     is_settled: AtomicBool,
-    pub recovery: CatchUpTarget,
+    pub catch_up: CatchUpTarget,
     pub(super) leadership: watch::Receiver<Leadership>,
-    pending: Pending,
-    actor: ArcSwapOption<ActorRef<Message>>,
+    queue: CommandQueue,
+    actor: ArcSwapOption<ActorRef<ShardMessage>>,
     pub context: Arc<MemberContext>,
 }
 
 /// A wake-up for the shard's actor. It carries no data: the actor reads the current state, so a duplicate is harmless.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Message {
+pub(crate) enum ShardMessage {
     /// Commands have been queued, or the time at which the cache of buckets needs a log entry has changed.
     Flush,
     /// The proposed log entry was applied or has failed, so the next one may be proposed.
@@ -126,8 +127,8 @@ pub(crate) static RESUMED: tokio::sync::Notify = tokio::sync::Notify::const_new(
 impl Shard {
     pub(crate) fn new(id: ShardId, group: Group, context: Arc<MemberContext>) -> Arc<Shard> {
         let leadership = group.leadership();
-        let (waiting, touches) = (Arc::<Waiting>::default(), Arc::<Touches>::default());
-        let (wake, touch, stats) = (waiting.clone(), touches.clone(), context.stats.clone());
+        let (row_watchers, endpoint_changes) = (Arc::<RowWatchers>::default(), Arc::<EndpointChangeTracker>::default());
+        let (wake, touch, stats) = (row_watchers.clone(), endpoint_changes.clone(), context.stats.clone());
         let seat = ShardPosition { shard: id, data_shards: context.manifest.data_shards };
         let buckets = Arc::new(Mutex::new(LeaderBuckets::new(context.entropy.nonce(), seat)));
         let (led, changes) = (buckets.clone(), leadership.clone());
@@ -149,24 +150,24 @@ impl Shard {
         Arc::new(Shard {
             id,
             is_settled: AtomicBool::new(true),
-            recovery: CatchUpTarget::new(&group),
+            catch_up: CatchUpTarget::new(&group),
             group,
-            waiting,
-            touches,
+            row_watchers,
+            endpoint_changes,
             peer_reads: Semaphore::new(PEER_READS_MAX),
             policies: Mutex::default(),
             buckets,
             in_flight: AtomicU64::new(0),
             closers: AtomicUsize::new(0),
             leadership,
-            pending: Pending::default(),
+            queue: CommandQueue::default(),
             actor: ArcSwapOption::empty(),
             context,
         })
     }
 
     /// Checks that this node may accept commands: it leads the shard, and a majority has recently confirmed that.
-    pub(crate) fn leads(&self) -> Result<(), NotApplied> {
+    pub(crate) fn check_leader(&self) -> Result<(), NotApplied> {
         let leadership = *self.leadership.borrow();
         if !leadership.am_leader {
             let hint = leadership.leader.map(|member| member.node).filter(|node| *node != self.context.me.node);
@@ -187,21 +188,22 @@ impl Shard {
 
     pub(crate) fn set_settled(&self, is_settled: bool) {
         if self.is_settled.swap(is_settled, Ordering::Relaxed) && !is_settled {
-            self.waiting.wake(&StateChange::All);
+            self.row_watchers.wake(&StateChange::All);
         }
     }
 
     /// Logs the checks that were answered from memory, and then transfers leadership to one of these nodes.
     pub(crate) async fn hand_over_to(&self, nodes: &BTreeSet<NodeId>) -> Result<(), ConsensusError> {
         let _closed = self.close().await;
-        self.hand_over_closed(nodes).await
+        self.hand_over_after_close(nodes).await
     }
 
     /// Transfers leadership to one of these nodes, after the caller has logged the checks answered from memory. A node
     /// that is slow, badly connected or damaged is chosen only if no other can take over.
-    pub(crate) async fn hand_over_closed(&self, nodes: &BTreeSet<NodeId>) -> Result<(), ConsensusError> {
-        let mut preferred = &self.fit_to_lead(nodes) - &self.context.speeds.slow();
-        preferred.retain(|node| !self.context.mesh.map.load().says(*node, |health| health.damaged_file.is_some()));
+    pub(crate) async fn hand_over_after_close(&self, nodes: &BTreeSet<NodeId>) -> Result<(), ConsensusError> {
+        let mut preferred = &self.eligible_leaders(nodes) - &self.context.speeds.slow();
+        preferred
+            .retain(|node| !self.context.mesh.map.load().node_reports(*node, |health| health.damaged_file.is_some()));
         match self.group.handover_to(&preferred).await {
             Err(ConsensusError::Unavailable(_)) => self.group.handover_to(nodes).await,
             handed => handed,
@@ -209,7 +211,7 @@ impl Shard {
     }
 
     /// Filters out the nodes that are so slow or so badly connected that they would pass the leadership on again.
-    pub(crate) fn fit_to_lead(&self, nodes: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
+    pub(crate) fn eligible_leaders(&self, nodes: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
         nodes.iter().copied().filter(|node| self.better_leaders(*node).is_empty()).collect()
     }
 
@@ -222,12 +224,15 @@ impl Shard {
 
     /// Returns the other voters that a damaged leader can hand over to: those that report no damage, and wouldn't pass
     /// the leadership on again.
-    pub(crate) fn sound_leaders(&self) -> BTreeSet<NodeId> {
+    pub(crate) fn healthy_successors(&self) -> BTreeSet<NodeId> {
         let map = self.context.mesh.map.load();
-        let is_sound = |node: &NodeId| {
-            *node != self.context.me.node && !map.says(*node, |it| it.damaged_file.is_some() || it.declines_shards)
+        let is_healthy = |node: &NodeId| {
+            *node != self.context.me.node
+                && !map.node_reports(*node, |it| it.damaged_file.is_some() || it.declines_shards)
         };
-        self.fit_to_lead(&self.group.voter_sets().iter().flat_map(|set| self.nodes_of(set)).filter(is_sound).collect())
+        self.eligible_leaders(
+            &self.group.voter_sets().iter().flat_map(|set| self.nodes_of(set)).filter(is_healthy).collect(),
+        )
     }
 
     /// Returns the nodes of these voters. It skips a voter whose node has been replaced, because the new process there
@@ -257,27 +262,27 @@ impl Shard {
 
     /// Queues `command` for this shard's log, and waits for its outcome until `deadline`. It is refused unless this
     /// node leads the shard. For a rate-limit check, try [`Shard::answer_ahead`] first, which needs no log entry.
-    pub(crate) async fn execute(&self, command: Command, deadline: Instant) -> Outcome<Reply> {
-        if let Err(why) = self.leads().and_then(|()| self.context.disk.admit(&command)) {
-            return Outcome::NotApplied(why);
+    pub(crate) async fn execute(&self, command: Command, deadline: Instant) -> CommandOutcome<Reply> {
+        if let Err(why) = self.check_leader().and_then(|()| self.context.disk.admit(&command)) {
+            return CommandOutcome::NotApplied(why);
         }
         if matches!(command, Command::Check(_)) {
             self.context.stats.checks_logged_first.add(1);
         }
         let span = Span::part("log", SpanKind::Internal);
         span.set("onceward.shard", i64::from(self.id.0));
-        let ticket = Ticket::default();
+        let ticket = CancelTicket::default();
         let mut answer = match self.enqueue(command, deadline, ticket.clone()) {
             Ok(answer) => answer,
-            Err(why) => return Outcome::NotApplied(why),
+            Err(why) => return CommandOutcome::NotApplied(why),
         };
         match timeout_at(deadline, &mut answer).await {
             Ok(Ok(outcome)) => outcome,
             // The deadline has passed, or the task that should reply has crashed. If the command is still in the queue,
             // cancelling its ticket guarantees that it will never be applied.
-            Ok(Err(_)) | Err(_) if ticket.abandon() => Outcome::NotApplied(NotApplied::DeadlinePassed),
+            Ok(Err(_)) | Err(_) if ticket.abandon() => CommandOutcome::NotApplied(NotApplied::DeadlinePassed),
             // The command has left the queue, so its outcome is unknown, unless the reply has just arrived.
-            _ => answer.try_recv().unwrap_or(Outcome::Unknown),
+            _ => answer.try_recv().unwrap_or(CommandOutcome::Unknown),
         }
     }
 
@@ -291,15 +296,15 @@ impl Shard {
         &self,
         command: Command,
         deadline: Instant,
-        ticket: Ticket,
-    ) -> Result<oneshot::Receiver<Outcome<Reply>>, NotApplied> {
+        ticket: CancelTicket,
+    ) -> Result<oneshot::Receiver<CommandOutcome<Reply>>, NotApplied> {
         let (reply, answer) = oneshot::channel();
         let size = command.size_estimate();
         let rows = self.rows_estimate(&command);
-        match self.pending.push(Job { command, size, deadline, ticket, reply }, rows) {
+        match self.queue.push(PendingCommand { command, size, deadline, ticket, reply }, rows) {
             Ok(must_wake_actor) => {
                 if must_wake_actor {
-                    self.notify_actor(Message::Flush);
+                    self.notify_actor(ShardMessage::Flush);
                 }
                 Ok(answer)
             }
@@ -328,8 +333,8 @@ impl Shard {
 
     /// Returns how long the oldest expired row has waited for its deletion. Returns `None` if no row has expired, or if
     /// this node doesn't lead the shard.
-    pub(crate) fn expiry_late(&self) -> Option<Duration> {
-        self.leads().ok()?;
+    pub(crate) fn expiry_lag(&self) -> Option<Duration> {
+        self.check_leader().ok()?;
         let (now, due) = (self.group.shard_clock()?, self.group.next_due().ok()??);
         (due < now).then(|| Duration::from_micros(now.since_us(due)))
     }
@@ -339,17 +344,17 @@ impl Shard {
     pub(crate) fn clock_now(&self) -> Option<ShardTime> {
         let now = self.group.shard_clock();
         if now.is_none() {
-            self.notify_actor(Message::Scan);
+            self.notify_actor(ShardMessage::Scan);
         }
         now
     }
 
     /// Returns how many commands are queued for the log.
     pub(crate) fn queued(&self) -> usize {
-        self.pending.len()
+        self.queue.len()
     }
 
-    pub(crate) fn notify_actor(&self, message: Message) {
+    pub(crate) fn notify_actor(&self, message: ShardMessage) {
         if let Some(actor) = self.actor.load().as_ref() {
             // The message is lost if the actor has just crashed. That is harmless, because a restarted actor checks all
             // its state.
@@ -362,9 +367,9 @@ impl Shard {
         self.actor.load().as_ref().map(|actor| actor.get_id())
     }
 
-    pub(crate) fn adopt_actor(&self, actor: ActorRef<Message>) {
+    pub(crate) fn set_actor(&self, actor: ActorRef<ShardMessage>) {
         self.actor.store(Some(Arc::new(actor)));
-        self.notify_actor(Message::Leadership);
+        self.notify_actor(ShardMessage::Leadership);
     }
 }
 
@@ -387,21 +392,21 @@ pub(crate) struct ShardActorState {
 }
 
 impl Actor for ShardActor {
-    type Msg = Message;
+    type Msg = ShardMessage;
     type State = ShardActorState;
     type Arguments = Arc<Shard>;
 
     async fn pre_start(
         &self,
-        myself: ActorRef<Message>,
+        myself: ActorRef<ShardMessage>,
         shard: Arc<Shard>,
     ) -> Result<ShardActorState, ActorProcessingErr> {
         let (group, mut leadership) = (shard.group.clone(), shard.group.leadership());
         let watch = tokio::spawn(async move {
             loop {
                 let message = tokio::select! {
-                    Ok(()) = leadership.changed() => Message::Leadership,
-                    () = group.stamp_requested() => Message::StampWanted,
+                    Ok(()) = leadership.changed() => ShardMessage::Leadership,
+                    () = group.stamp_requested() => ShardMessage::StampWanted,
                 };
                 if myself.cast(message).is_err() {
                     return;
@@ -412,65 +417,65 @@ impl Actor for ShardActor {
         Ok(ShardActorState {
             shard,
             stamped_term: None,
-            entry_due: Alarm::new(Message::EntryDue),
+            entry_due: Alarm::new(ShardMessage::EntryDue),
             recovering_clock: false,
             expiry: expiry::ExpiryThrottle::new(Instant::now()),
             job_throttle,
-            next_scan: Alarm::new(Message::Scan),
+            next_scan: Alarm::new(ShardMessage::Scan),
             leadership_watch: watch.abort_handle(),
         })
     }
 
     async fn handle(
         &self,
-        myself: ActorRef<Message>,
-        message: Message,
+        myself: ActorRef<ShardMessage>,
+        message: ShardMessage,
         state: &mut ShardActorState,
     ) -> Result<(), ActorProcessingErr> {
         match message {
-            Message::Flush => {
+            ShardMessage::Flush => {
                 // Yield once, so that commands that other tasks are about to queue get into the same log entry.
                 tokio::task::yield_now().await;
                 state.flush(&myself);
             }
-            Message::EntryDue => {
+            ShardMessage::EntryDue => {
                 state.entry_due.clear();
                 state.flush(&myself);
             }
-            Message::StampWanted => {
+            ShardMessage::StampWanted => {
                 state.stamped_term = None;
                 state.flush(&myself);
             }
-            Message::Proposed => {
+            ShardMessage::Proposed => {
                 state.flush(&myself);
-                state.next_scan.within(SCAN_DELAY, &myself);
+                state.next_scan.schedule_within(SCAN_DELAY, &myself);
             }
-            Message::Leadership => {
+            ShardMessage::Leadership => {
                 let term = state.shard.leadership.borrow().term;
                 state.shard.buckets.lock().enter_term(term);
                 state.flush(&myself);
-                state.next_scan.within(SCAN_DELAY, &myself);
+                state.next_scan.schedule_within(SCAN_DELAY, &myself);
             }
-            Message::ClockRecovered => {
+            ShardMessage::ClockRecovered => {
                 state.recovering_clock = false;
                 state.flush(&myself);
             }
-            Message::Scan => {
+            ShardMessage::Scan => {
                 state.next_scan.clear();
                 state.scan(&myself)?;
             }
-            Message::Expired => {
+            ShardMessage::Expired => {
                 let delay = state.expiry.end(Instant::now(), state.shard.group.apply_stats().expiry_time);
-                state.next_scan.within(delay, &myself);
+                state.next_scan.schedule_within(delay, &myself);
             }
-            Message::JobBatchDone => {
+            ShardMessage::JobBatchDone => {
                 let delay = state.job_throttle.end(Instant::now());
-                state.next_scan.within(delay, &myself);
+                state.next_scan.schedule_within(delay, &myself);
             }
             #[cfg(test)]
-            Message::Panic => panic!("asked to by a test"),
+            ShardMessage::Panic => panic!("asked to by a test"),
             #[cfg(test)]
-            Message::Stall => RESUMED.notified().await,
+            ShardMessage::Stall => RESUMED.notified().await,
         }
         Ok(())
     }
@@ -485,17 +490,17 @@ impl Drop for ShardActorState {
 impl ShardActorState {
     /// Proposes the queued commands as one log entry, unless an entry is still unresolved. Whenever it leaves commands
     /// queued, a `Proposed`, `ClockRecovered`, `Leadership` or `EntryDue` message is certain to call it again.
-    fn flush(&mut self, myself: &ActorRef<Message>) {
+    fn flush(&mut self, myself: &ActorRef<ShardMessage>) {
         let leadership = *self.shard.leadership.borrow();
         let wants_stamp = leadership.am_leader && self.stamped_term != Some(leadership.term);
         let is_due = leadership.am_leader && self.is_entry_due(myself);
-        if self.shard.pending.len() == 0 && !wants_stamp && !is_due {
+        if self.shard.queue.len() == 0 && !wants_stamp && !is_due {
             return;
         }
-        if let Err(why) = self.shard.leads() {
-            self.shard.pending.refuse_all(why);
+        if let Err(why) = self.shard.check_leader() {
+            self.shard.queue.refuse_all(why);
             if is_due {
-                self.entry_due.within(ENTRY_RETRY, myself);
+                self.entry_due.schedule_within(ENTRY_RETRY, myself);
             }
             return;
         }
@@ -507,26 +512,26 @@ impl ShardActorState {
             return;
         }
         self.stamped_term = Some(leadership.term);
-        let jobs = self.shard.pending.take_batch(Instant::now());
+        let jobs = self.shard.queue.take_batch(Instant::now());
         let in_flight = InFlight { shard: self.shard.clone(), term: leadership.term };
         tokio::spawn(propose(in_flight, jobs));
     }
 
     /// Returns whether the cache of buckets needs a log entry now. If it needs one later, this sets a timer for then.
-    fn is_entry_due(&mut self, myself: &ActorRef<Message>) -> bool {
+    fn is_entry_due(&mut self, myself: &ActorRef<ShardMessage>) -> bool {
         let due = self.shard.buckets.lock().entry_due();
         let Some((due, now)) = due.zip(self.shard.group.shard_clock()) else { return false };
         if due > now {
-            self.entry_due.within(Duration::from_micros(due.since_us(now)), myself);
+            self.entry_due.schedule_within(Duration::from_micros(due.since_us(now)), myself);
         }
         due <= now
     }
 
-    fn recover_clock(&mut self, myself: &ActorRef<Message>) {
+    fn recover_clock(&mut self, myself: &ActorRef<ShardMessage>) {
         if std::mem::replace(&mut self.recovering_clock, true) {
             return;
         }
-        let (shard, notify) = (self.shard.clone(), NotifyOnDrop::new(myself, Message::ClockRecovered));
+        let (shard, notify) = (self.shard.clone(), NotifyOnDrop::new(myself, ShardMessage::ClockRecovered));
         tokio::spawn(async move {
             clock::recover(&shard.group, shard.id, &shard.context).await;
             drop(notify);
@@ -535,19 +540,19 @@ impl ShardActorState {
 
     /// On the leader, proposes the deletion of expired rows and the next batch of background work, and schedules the
     /// next scan.
-    fn scan(&mut self, myself: &ActorRef<Message>) -> Result<(), ActorProcessingErr> {
-        match self.shard.leads() {
+    fn scan(&mut self, myself: &ActorRef<ShardMessage>) -> Result<(), ActorProcessingErr> {
+        match self.shard.check_leader() {
             Ok(()) => {}
             // Nothing wakes the actor when the majority comes back, so poll for that.
             Err(NotApplied::NoQuorum) => {
-                self.next_scan.within(SCAN_RETRY, myself);
+                self.next_scan.schedule_within(SCAN_RETRY, myself);
                 return Ok(());
             }
             Err(_) => return Ok(()),
         }
         let Some(now) = self.shard.group.shard_clock() else {
             self.recover_clock(myself);
-            self.next_scan.within(SCAN_DELAY, myself);
+            self.next_scan.schedule_within(SCAN_DELAY, myself);
             return Ok(());
         };
         self.expire_if_due(now, myself)?;
@@ -557,46 +562,52 @@ impl ShardActorState {
 
     /// Returns whether background work may start now: it must be `due`, and its throttle must require no `delay`.
     /// Otherwise this schedules a scan for the time when it may.
-    fn may_begin(&mut self, due: ShardTime, now: ShardTime, delay: Duration, myself: &ActorRef<Message>) -> bool {
+    fn may_begin(&mut self, due: ShardTime, now: ShardTime, delay: Duration, myself: &ActorRef<ShardMessage>) -> bool {
         let wait = Duration::from_micros(due.since_us(now)).max(delay);
         if !wait.is_zero() {
-            self.next_scan.within(wait.clamp(Duration::from_millis(1), SCAN_SLEEP_MAX), myself);
+            self.next_scan.schedule_within(wait.clamp(Duration::from_millis(1), SCAN_SLEEP_MAX), myself);
         }
         wait.is_zero()
     }
 
-    fn expire_if_due(&mut self, now: ShardTime, myself: &ActorRef<Message>) -> Result<(), RowsError> {
-        if !self.expiry.is_under_way()
+    fn expire_if_due(&mut self, now: ShardTime, myself: &ActorRef<ShardMessage>) -> Result<(), RowsError> {
+        if !self.expiry.is_step_running()
             && let Some(due) = self.shard.group.next_due()?
             && self.may_begin(due, now, self.expiry.delay(Instant::now()), myself)
         {
             let late = Duration::from_micros(now.since_us(due));
             let rows = self.expiry.begin(late, Instant::now(), self.shard.group.apply_stats().expiry_time);
-            self.execute_own(expiry::commands(now, rows), NotifyOnDrop::new(myself, Message::Expired));
+            self.spawn_background_commands(
+                expiry::commands(now, rows),
+                NotifyOnDrop::new(myself, ShardMessage::Expired),
+            );
         }
         Ok(())
     }
 
-    fn run_job_batch_if_due(&mut self, now: ShardTime, myself: &ActorRef<Message>) -> Result<(), RowsError> {
-        if !self.job_throttle.is_under_way()
+    fn run_job_batch_if_due(&mut self, now: ShardTime, myself: &ActorRef<ShardMessage>) -> Result<(), RowsError> {
+        if !self.job_throttle.is_batch_running()
             && let Some(due) = self.shard.group.read(|rows| next_batch_due(rows))?
             && self.may_begin(due, now, self.job_throttle.delay(Instant::now()), myself)
         {
             self.job_throttle.begin(Instant::now());
-            self.execute_own(vec![Command::RunPieces], NotifyOnDrop::new(myself, Message::JobBatchDone));
+            self.spawn_background_commands(
+                vec![Command::RunPieces],
+                NotifyOnDrop::new(myself, ShardMessage::JobBatchDone),
+            );
         }
         Ok(())
     }
 
     /// Runs the shard's own background commands in a separate task, and notifies the actor through `then` when they
     /// have ended.
-    fn execute_own(&self, commands: Vec<Command>, then: NotifyOnDrop) {
+    fn spawn_background_commands(&self, commands: Vec<Command>, then: NotifyOnDrop) {
         let shard = self.shard.clone();
         tokio::spawn(async move {
             let deadline = Instant::now() + PROPOSAL_TIMEOUT;
             for outcome in join_all(commands.into_iter().map(|command| shard.execute(command, deadline))).await {
                 debug!(shard = %shard.id, ?outcome, "handled what was due");
-                if let Outcome::Applied(Reply::Expire { removed }) = outcome {
+                if let CommandOutcome::Applied(Reply::Expire { removed }) = outcome {
                     shard.context.stats.rows_expired.add(removed.into());
                 }
             }
@@ -608,12 +619,12 @@ impl ShardActorState {
 /// A guard that sends a message to the actor when it is dropped. So the actor learns that a task has ended even if that
 /// task panics.
 struct NotifyOnDrop {
-    actor: ActorRef<Message>,
-    message: Message,
+    actor: ActorRef<ShardMessage>,
+    message: ShardMessage,
 }
 
 impl NotifyOnDrop {
-    fn new(actor: &ActorRef<Message>, message: Message) -> NotifyOnDrop {
+    fn new(actor: &ActorRef<ShardMessage>, message: ShardMessage) -> NotifyOnDrop {
         NotifyOnDrop { actor: actor.clone(), message }
     }
 }
@@ -642,13 +653,13 @@ impl Drop for InFlight {
         }
         // Clear the marker only if it is still ours. A later term may have set its own.
         let _ = self.shard.in_flight.compare_exchange(self.term, 0, Ordering::AcqRel, Ordering::Relaxed);
-        self.shard.notify_actor(Message::Proposed);
+        self.shard.notify_actor(ShardMessage::Proposed);
     }
 }
 
 /// Proposes the commands as one log entry, and sends each caller its outcome. The entry gets its timestamp here, after
 /// all its commands have arrived, so that none is decided at a time before it was sent.
-async fn propose(in_flight: InFlight, jobs: Vec<Job>) {
+async fn propose(in_flight: InFlight, jobs: Vec<PendingCommand>) {
     let (shard, term) = (&in_flight.shard, in_flight.term);
     let (mut commands, mut replies) = (Vec::with_capacity(jobs.len() + 1), Vec::with_capacity(jobs.len()));
     for job in jobs {
@@ -663,19 +674,21 @@ async fn propose(in_flight: InFlight, jobs: Vec<Job>) {
         && let Some(foreseen) = shard.group.dry_run(commands.clone())
     {
         for (reply, foreseen) in replies.drain(..).zip(foreseen) {
-            let _ = reply.send(Outcome::Applied(foreseen));
+            let _ = reply.send(CommandOutcome::Applied(foreseen));
         }
     }
     let Some(batch) = shard.make_entry(commands, term) else {
         // Without the shard's clock nothing is proposed. `flush` has checked the clock, so this is only a safeguard.
-        return replies.into_iter().for_each(|reply| drop(reply.send(Outcome::NotApplied(NotApplied::NoQuorum))));
+        return replies
+            .into_iter()
+            .for_each(|reply| drop(reply.send(CommandOutcome::NotApplied(NotApplied::NoQuorum))));
     };
     let (began, mut proposal) = (Instant::now(), shard.group.propose(batch));
     let outcome = match timeout(PROPOSAL_TIMEOUT, &mut proposal).await {
         Ok(outcome) => outcome,
         Err(_) => {
             warn!(shard = %shard.id, "an entry was not resolved in {PROPOSAL_TIMEOUT:?}");
-            replies.drain(..).for_each(|reply| drop(reply.send(Outcome::Unknown)));
+            replies.drain(..).for_each(|reply| drop(reply.send(CommandOutcome::Unknown)));
             proposal.await
         }
     };
@@ -685,16 +698,16 @@ async fn propose(in_flight: InFlight, jobs: Vec<Job>) {
             let applied: Vec<Reply> = applied.into_iter().filter(|reply| *reply != Reply::Ahead).collect();
             if !replies.is_empty() && applied.len() != replies.len() {
                 error!(shard = %shard.id, expected = replies.len(), got = applied.len(), "apply answered another number of commands");
-                return replies.into_iter().for_each(|reply| drop(reply.send(Outcome::Unknown)));
+                return replies.into_iter().for_each(|reply| drop(reply.send(CommandOutcome::Unknown)));
             }
             for (reply, applied) in replies.into_iter().zip(applied) {
-                let _ = reply.send(Outcome::Applied(applied));
+                let _ = reply.send(CommandOutcome::Applied(applied));
             }
             return;
         }
         Err(ProposeError::Unknown(why)) => {
             warn!(shard = %shard.id, why, "an entry's outcome is unknown");
-            return replies.into_iter().for_each(|reply| drop(reply.send(Outcome::Unknown)));
+            return replies.into_iter().for_each(|reply| drop(reply.send(CommandOutcome::Unknown)));
         }
         Err(ProposeError::NotLeader { hint }) => NotApplied::NotLeader { hint: hint.map(|member| member.node) },
         Err(ProposeError::TooLarge { bytes }) => {
@@ -704,7 +717,7 @@ async fn propose(in_flight: InFlight, jobs: Vec<Job>) {
     };
     shard.buckets.lock().entry_refused(term);
     for reply in replies {
-        let _ = reply.send(Outcome::NotApplied(refuse_with));
+        let _ = reply.send(CommandOutcome::NotApplied(refuse_with));
     }
 }
 
@@ -715,18 +728,23 @@ mod tests {
     use super::*;
 
     /// A test actor that forwards every message to a channel.
-    struct Listener(mpsc::UnboundedSender<Message>);
+    struct RecordingActor(mpsc::UnboundedSender<ShardMessage>);
 
-    impl Actor for Listener {
-        type Msg = Message;
+    impl Actor for RecordingActor {
+        type Msg = ShardMessage;
         type State = ();
         type Arguments = ();
 
-        async fn pre_start(&self, _: ActorRef<Message>, (): ()) -> Result<(), ActorProcessingErr> {
+        async fn pre_start(&self, _: ActorRef<ShardMessage>, (): ()) -> Result<(), ActorProcessingErr> {
             Ok(())
         }
 
-        async fn handle(&self, _: ActorRef<Message>, message: Message, (): &mut ()) -> Result<(), ActorProcessingErr> {
+        async fn handle(
+            &self,
+            _: ActorRef<ShardMessage>,
+            message: ShardMessage,
+            (): &mut (),
+        ) -> Result<(), ActorProcessingErr> {
             Ok(self.0.send(message)?)
         }
     }
@@ -734,13 +752,13 @@ mod tests {
     #[tokio::test]
     async fn the_actor_is_told_that_its_work_is_over_also_when_that_panics() {
         let (sender, mut heard) = mpsc::unbounded_channel();
-        let (actor, _) = Actor::spawn(None, Listener(sender), ()).await.unwrap();
-        let notify = NotifyOnDrop::new(&actor, Message::Proposed);
+        let (actor, _) = Actor::spawn(None, RecordingActor(sender), ()).await.unwrap();
+        let notify = NotifyOnDrop::new(&actor, ShardMessage::Proposed);
         let crashed = tokio::spawn(async move {
             let _notify = notify;
             panic!("asked to by a test");
         });
         assert!(crashed.await.is_err());
-        assert!(matches!(heard.recv().await, Some(Message::Proposed)));
+        assert!(matches!(heard.recv().await, Some(ShardMessage::Proposed)));
     }
 }

@@ -10,12 +10,12 @@ use crate::actor::shard_actor::Shard;
 
 /// Holds this node's current replica of one shard, or nothing.
 #[derive(Default)]
-pub(crate) struct Slot {
+pub(crate) struct ReplicaSlot {
     shard: ArcSwapOption<Shard>,
     changes: watch::Sender<()>,
 }
 
-impl Slot {
+impl ReplicaSlot {
     pub(crate) fn get(&self) -> Option<Arc<Shard>> {
         self.shard.load_full()
     }

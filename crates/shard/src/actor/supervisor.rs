@@ -15,34 +15,38 @@ pub(crate) struct Supervisor;
 
 /// The message that makes the supervisor start a new actor for its shard.
 #[derive(Debug)]
-pub(crate) struct Start;
+pub(crate) struct StartActor;
 
 impl Actor for Supervisor {
-    type Msg = Start;
+    type Msg = StartActor;
     type State = Arc<Shard>;
     type Arguments = Arc<Shard>;
 
-    async fn pre_start(&self, myself: ActorRef<Start>, shard: Arc<Shard>) -> Result<Arc<Shard>, ActorProcessingErr> {
+    async fn pre_start(
+        &self,
+        myself: ActorRef<StartActor>,
+        shard: Arc<Shard>,
+    ) -> Result<Arc<Shard>, ActorProcessingErr> {
         start(&shard, myself.get_cell()).await?;
         Ok(shard)
     }
 
     async fn handle(
         &self,
-        myself: ActorRef<Start>,
-        _: Start,
+        myself: ActorRef<StartActor>,
+        _: StartActor,
         shard: &mut Arc<Shard>,
     ) -> Result<(), ActorProcessingErr> {
         if let Err(error) = start(shard, myself.get_cell()).await {
             error!(shard = %shard.id, %error, "the shard's actor did not start, trying again");
-            myself.send_after(RESTART_DELAY, || Start);
+            myself.send_after(RESTART_DELAY, || StartActor);
         }
         Ok(())
     }
 
     async fn handle_supervisor_evt(
         &self,
-        myself: ActorRef<Start>,
+        myself: ActorRef<StartActor>,
         event: SupervisionEvent,
         shard: &mut Arc<Shard>,
     ) -> Result<(), ActorProcessingErr> {
@@ -52,7 +56,7 @@ impl Actor for Supervisor {
             SupervisionEvent::ActorStarted(_) | SupervisionEvent::ProcessGroupChanged(_) => return Ok(()),
         };
         error!(shard = %shard.id, why, "the shard's actor died, starting another");
-        myself.send_after(RESTART_DELAY, || Start);
+        myself.send_after(RESTART_DELAY, || StartActor);
         Ok(())
     }
 }
@@ -60,6 +64,6 @@ impl Actor for Supervisor {
 async fn start(shard: &Arc<Shard>, supervisor: ActorCell) -> Result<(), ActorProcessingErr> {
     let (actor, _) = Actor::spawn_linked(None, ShardActor, shard.clone(), supervisor).await?;
     info!(shard = %shard.id, "the shard's actor runs");
-    shard.adopt_actor(actor);
+    shard.set_actor(actor);
     Ok(())
 }

@@ -20,17 +20,17 @@ use super::ResponseFuture;
 use crate::{
     cluster::{
         healing,
-        layout::{orders, stalls},
+        layout::{change_requests, stalls},
         membership::{
-            formats::{self, Upgrade},
-            replacing,
+            format_upgrade::{self, UpgradeOutcome},
+            replacement,
         },
-        speeds::Part,
+        speeds::SlowComponent,
     },
-    findings::FailedBackup,
     node::Node,
+    problems::FailedBackup,
     protocol::wire::Method,
-    services::export::{self, BackupStatus, Export},
+    services::export::{self, BackupStatus, ShardExport},
     stats::NodeStats,
     status::{self, ClusterStatus, Readiness, ShardStatus},
 };
@@ -48,7 +48,11 @@ pub trait ClusterCalls {
     /// Cancels the replacement of `node`, unless it has already rejoined with an empty data directory.
     fn cancel_replacement(&self, node: NodeId, deadline: Instant) -> ResponseFuture<'_, NodeReply>;
     /// Changes the nodes or replicas that the cluster should have, and returns the layout. The moves follow later.
-    fn order(&self, order: LayoutChange, deadline: Instant) -> ResponseFuture<'_, Result<Layout, LayoutChangeError>>;
+    fn change_layout(
+        &self,
+        change_layout: LayoutChange,
+        deadline: Instant,
+    ) -> ResponseFuture<'_, Result<Layout, LayoutChangeError>>;
     /// Sends one command to the leader of a shard.
     fn submit(&self, shard: ShardId, command: Command, deadline: Instant) -> ResponseFuture<'_, Reply>;
     /// Sends a query to the leader of a shard.
@@ -57,7 +61,7 @@ pub trait ClusterCalls {
     fn format(&self) -> Format;
     /// Upgrades the cluster to the newest format that all its nodes support. After that, no node can roll back to an
     /// older build.
-    fn finish_upgrade(&self, deadline: Instant) -> ResponseFuture<'_, Upgrade>;
+    fn finish_upgrade(&self, deadline: Instant) -> ResponseFuture<'_, UpgradeOutcome>;
     /// Returns the cluster's id and shards, which a backup needs, and the last successful backup.
     fn backup_status(&self, deadline: Instant) -> ResponseFuture<'_, BackupStatus>;
     /// Records why a scheduled backup has failed on this node. The status shows the reason until the cluster's next
@@ -65,7 +69,7 @@ pub trait ClusterCalls {
     fn record_failed_backup(&self, why: String);
     /// Starts reading a shard for a backup, or returns `None` if there is no such shard. The deadline applies only to
     /// finding the shard's leader.
-    fn export(&self, shard: ShardId, bytes_per_s: u64, deadline: Instant) -> ResponseFuture<'_, Option<Export>>;
+    fn export(&self, shard: ShardId, bytes_per_s: u64, deadline: Instant) -> ResponseFuture<'_, Option<ShardExport>>;
     /// Returns the status of each shard from this node's own knowledge, without calling other nodes.
     fn shards(&self) -> Vec<ShardStatus>;
     /// Sends a request to all nodes, including this one, and returns the responses that arrive within a short timeout.
@@ -89,7 +93,7 @@ impl ClusterCalls for Node {
     fn replace(&self, node: NodeId, deadline: Instant) -> ResponseFuture<'_, Result<NodeReply, String>> {
         Box::pin(async move {
             let serving = self.serving()?;
-            let reply = replacing::begin(&serving.router, node, deadline).await?;
+            let reply = replacement::begin(&serving.router, node, deadline).await?;
             // The node may already be connected with its empty directory. It is only admitted on a new connection, so
             // drop the existing ones.
             if reply.is_ok() {
@@ -100,11 +104,17 @@ impl ClusterCalls for Node {
     }
 
     fn cancel_replacement(&self, node: NodeId, deadline: Instant) -> ResponseFuture<'_, NodeReply> {
-        Box::pin(async move { replacing::cancel(&self.serving()?.router, node, deadline).await })
+        Box::pin(async move { replacement::cancel(&self.serving()?.router, node, deadline).await })
     }
 
-    fn order(&self, order: LayoutChange, deadline: Instant) -> ResponseFuture<'_, Result<Layout, LayoutChangeError>> {
-        Box::pin(async move { orders::give(&self.local, &self.serving()?.router, &order, deadline).await })
+    fn change_layout(
+        &self,
+        change_layout: LayoutChange,
+        deadline: Instant,
+    ) -> ResponseFuture<'_, Result<Layout, LayoutChangeError>> {
+        Box::pin(async move {
+            change_requests::submit(&self.local, &self.serving()?.router, &change_layout, deadline).await
+        })
     }
 
     fn submit(&self, shard: ShardId, command: Command, deadline: Instant) -> ResponseFuture<'_, Reply> {
@@ -119,8 +129,8 @@ impl ClusterCalls for Node {
         self.serving().map(|serving| serving.router.cluster_format()).unwrap_or_default()
     }
 
-    fn finish_upgrade(&self, deadline: Instant) -> ResponseFuture<'_, Upgrade> {
-        Box::pin(async move { formats::finish(&self.local, &self.serving()?.router, deadline).await })
+    fn finish_upgrade(&self, deadline: Instant) -> ResponseFuture<'_, UpgradeOutcome> {
+        Box::pin(async move { format_upgrade::finish(&self.local, &self.serving()?.router, deadline).await })
     }
 
     fn backup_status(&self, deadline: Instant) -> ResponseFuture<'_, BackupStatus> {
@@ -132,7 +142,7 @@ impl ClusterCalls for Node {
         *self.local.stats.failed_backup.lock() = Some(FailedBackup { why, last_good_ms });
     }
 
-    fn export(&self, shard: ShardId, bytes_per_s: u64, deadline: Instant) -> ResponseFuture<'_, Option<Export>> {
+    fn export(&self, shard: ShardId, bytes_per_s: u64, deadline: Instant) -> ResponseFuture<'_, Option<ShardExport>> {
         Box::pin(async move {
             let serving = self.serving()?;
             export::begin(serving.router.clone(), serving.exports.clone(), shard, bytes_per_s, deadline).await
@@ -184,12 +194,12 @@ impl ClusterCalls for Node {
         if let Some(serving) = self.local.serving.load().as_ref() {
             stats.nodes = serving.router.context.layout().nodes.len() as u64;
             stats.shards = serving.router.context.manifest.shards().count() as u64;
-            stats.nodes_healed = healing::healed_lately(&serving.router).len() as u64;
+            stats.nodes_healed = healing::recently_healed_nodes(&serving.router).len() as u64;
             stats.format = Some(serving.router.cluster_format());
             let is_slow = |part| serving.router.context.speeds.why_slow(self.local.config.node, part).is_some();
-            (stats.disk_is_slow, stats.links_are_slow) = (is_slow(Part::Disk), is_slow(Part::Links));
+            (stats.disk_is_slow, stats.links_are_slow) = (is_slow(SlowComponent::Disk), is_slow(SlowComponent::Links));
             stats.links_broken = self.local.mesh.broken_links().len() as u64;
-            stats.stalls = stalls::here(&serving.router).len() as u64;
+            stats.stalls = stalls::local_notices(&serving.router).len() as u64;
             if let Some(restored) = status::restored(&serving.router) {
                 (stats.holds_deliveries, stats.doubts_keys) = (restored.holds_deliveries, restored.doubts_keys);
             }
@@ -197,7 +207,7 @@ impl ClusterCalls for Node {
             for shard in serving.router.local_shards() {
                 let leadership = *shard.group.leadership().borrow();
                 stats.commands_queued += shard.queued() as u64;
-                stats.shards_led += u64::from(shard.leads().is_ok());
+                stats.shards_led += u64::from(shard.check_leader().is_ok());
                 if leadership.am_leader {
                     let found = shard.group.read(|rows| unsettled(rows, PAGE_MAX));
                     stats.keys_indeterminate += found.map_or(0, |keys| keys.len() as u64);
@@ -206,10 +216,10 @@ impl ClusterCalls for Node {
                 let applying = shard.group.apply_stats();
                 stats.apply_time += applying.time;
                 stats.apply_engine_reads += applying.engine_reads;
-                stats.expiry_late = stats.expiry_late.max(shard.expiry_late().unwrap_or_default());
+                stats.expiry_late = stats.expiry_late.max(shard.expiry_lag().unwrap_or_default());
                 stats.log_kept_bytes += shard.group.log_bytes();
                 stats.replicas_left_behind += shard.group.forced_purges();
-                stats.checks_lease_lapsed += shard.group.lease_expired_count();
+                stats.checks_lease_expired += shard.group.lease_expired_count();
             }
         }
         stats

@@ -19,16 +19,16 @@ use crate::{
     node::Node,
     protocol::outcome::ServiceError,
     services::{
-        limits::{CheckError, CheckRequest, Checked, OnChecked},
-        policies::{self, PolicyWrite, Removal},
+        limits::{CheckError, CheckRequest, CheckResult, OnCheckResult},
+        policies::{self, PolicyRemoval, PutPolicyOutcome},
     },
 };
 
 pub trait LimitCalls {
     /// Decides a rate-limit check of 1–16 valid items.
-    fn check<'a>(&'a self, request: CheckRequest<'a>) -> BoxFuture<'a, Checked>;
+    fn check<'a>(&'a self, request: CheckRequest<'a>) -> BoxFuture<'a, CheckResult>;
     /// Decides independent checks, and reports each as soon as it is decided.
-    fn check_batch<'a>(&'a self, requests: &'a [CheckRequest<'a>], on_checked: OnChecked<'a>) -> BoxFuture<'a, ()>;
+    fn check_batch<'a>(&'a self, requests: &'a [CheckRequest<'a>], on_checked: OnCheckResult<'a>) -> BoxFuture<'a, ()>;
     fn refund(&self, command: RefundCommand, deadline: Instant) -> ResponseFuture<'_, RefundReply>;
     /// Returns tokens to a key without referring to the check that took them.
     fn give_back(&self, command: GiveBackCommand, deadline: Instant) -> ResponseFuture<'_, RefundReply>;
@@ -57,12 +57,12 @@ pub trait LimitCalls {
         spec: PolicySpec,
         condition: Option<WriteCondition>,
         deadline: Instant,
-    ) -> ResponseFuture<'_, PolicyWrite>;
+    ) -> ResponseFuture<'_, PutPolicyOutcome>;
     /// Deletes a policy. Returns the shards that may briefly go on using it, or `None` if there was no such policy.
     fn delete_policy(
         &self,
         name: PolicyName,
-        removal: Removal,
+        removal: PolicyRemoval,
         deadline: Instant,
     ) -> ResponseFuture<'_, Option<Vec<ShardId>>>;
     /// Restores the deleted policy that was created at `revision`. Returns `None` if there is no such policy.
@@ -71,12 +71,12 @@ pub trait LimitCalls {
         name: PolicyName,
         revision: u64,
         deadline: Instant,
-    ) -> ResponseFuture<'_, Option<PolicyWrite>>;
+    ) -> ResponseFuture<'_, Option<PutPolicyOutcome>>;
     /// Returns whether any key has stored state under a policy, such as an assignment or credits, and which of its
     /// plans are in use.
     fn holdings(&self, name: PolicyName, deadline: Instant) -> ResponseFuture<'_, PolicyDataSummary>;
     /// Returns this node's cached copy of a policy, which may be slightly stale.
-    fn policy_here(&self, name: &str) -> Option<Arc<Policy>>;
+    fn cached_policy(&self, name: &str) -> Option<Arc<Policy>>;
     /// Returns whether the named policy is in shadow mode. It is cheap enough to call for every check.
     fn is_shadow(&self, name: &str) -> bool;
     fn policy(&self, name: PolicyName, deadline: Instant) -> ResponseFuture<'_, Option<Policy>>;
@@ -84,18 +84,18 @@ pub trait LimitCalls {
     fn policies(&self, deadline: Instant) -> ResponseFuture<'_, Vec<Policy>>;
     /// Sets the date of quotas to the time of the nodes' wall clocks, provided that they agree with the day whose noon
     /// is `confirmed_noon_ms`. Both `Ok` and `Err` carry the wall clocks' time.
-    fn set_date(&self, said_ms: u64, deadline: Instant) -> ResponseFuture<'_, Result<u64, u64>>;
+    fn set_date(&self, confirmed_noon_ms: u64, deadline: Instant) -> ResponseFuture<'_, Result<u64, u64>>;
 }
 
 impl LimitCalls for Node {
-    fn check<'a>(&'a self, request: CheckRequest<'a>) -> BoxFuture<'a, Checked> {
+    fn check<'a>(&'a self, request: CheckRequest<'a>) -> BoxFuture<'a, CheckResult> {
         Box::pin(async move {
             let serving = self.serving().map_err(CheckError::Service)?;
             serving.limits.check(request).await
         })
     }
 
-    fn check_batch<'a>(&'a self, requests: &'a [CheckRequest<'a>], on_checked: OnChecked<'a>) -> BoxFuture<'a, ()> {
+    fn check_batch<'a>(&'a self, requests: &'a [CheckRequest<'a>], on_checked: OnCheckResult<'a>) -> BoxFuture<'a, ()> {
         Box::pin(async move {
             match self.serving() {
                 Ok(serving) => serving.limits.check_batch(requests, on_checked).await,
@@ -170,7 +170,7 @@ impl LimitCalls for Node {
         spec: PolicySpec,
         condition: Option<WriteCondition>,
         deadline: Instant,
-    ) -> ResponseFuture<'_, PolicyWrite> {
+    ) -> ResponseFuture<'_, PutPolicyOutcome> {
         Box::pin(async move {
             let command = match condition {
                 Some(condition) => SystemCommand::PutPolicyIf { name, spec, condition },
@@ -183,7 +183,7 @@ impl LimitCalls for Node {
     fn delete_policy(
         &self,
         name: PolicyName,
-        removal: Removal,
+        removal: PolicyRemoval,
         deadline: Instant,
     ) -> ResponseFuture<'_, Option<Vec<ShardId>>> {
         Box::pin(async move {
@@ -197,7 +197,7 @@ impl LimitCalls for Node {
         name: PolicyName,
         revision: u64,
         deadline: Instant,
-    ) -> ResponseFuture<'_, Option<PolicyWrite>> {
+    ) -> ResponseFuture<'_, Option<PutPolicyOutcome>> {
         Box::pin(async move {
             let undo = PolicyDeletionCommand::Undo {
                 name,
@@ -212,7 +212,7 @@ impl LimitCalls for Node {
         Box::pin(async move { Ok(policies::holdings(&self.serving()?.router, &name, deadline).await) })
     }
 
-    fn policy_here(&self, name: &str) -> Option<Arc<Policy>> {
+    fn cached_policy(&self, name: &str) -> Option<Arc<Policy>> {
         self.serving().ok()?.limits.policies.load().get(name)
     }
 
@@ -228,7 +228,9 @@ impl LimitCalls for Node {
         Box::pin(async move { policies::list(&self.serving()?.router, deadline).await })
     }
 
-    fn set_date(&self, said_ms: u64, deadline: Instant) -> ResponseFuture<'_, Result<u64, u64>> {
-        Box::pin(async move { crate::services::limits::date::order(&self.serving()?.router, said_ms, deadline).await })
+    fn set_date(&self, confirmed_noon_ms: u64, deadline: Instant) -> ResponseFuture<'_, Result<u64, u64>> {
+        Box::pin(async move {
+            crate::services::limits::date::set_confirmed(&self.serving()?.router, confirmed_noon_ms, deadline).await
+        })
     }
 }

@@ -13,14 +13,14 @@ use super::ResponseFuture;
 use crate::{
     node::Node,
     services::{
-        reencrypt::{self, Cursor, Encrypt, Reencrypted},
-        webhooks::WebhookCall,
+        reencrypt::{self, ReencryptCursor, ReencryptFn, ReencryptProgress},
+        webhooks::WebhookWrite,
     },
 };
 
 pub trait WebhookCalls {
     /// Applies a change of applications, endpoints, event types or messages.
-    fn webhook(&self, call: WebhookCall, deadline: Instant) -> ResponseFuture<'_, WebhookReply>;
+    fn webhook(&self, call: WebhookWrite, deadline: Instant) -> ResponseFuture<'_, WebhookReply>;
     fn webhook_query(&self, query: WebhookQuery, deadline: Instant) -> ResponseFuture<'_, WebhookAnswer>;
     /// Returns the messages of a polled endpoint. If there are none, it waits for some until `until` (long polling).
     fn poll(&self, query: WebhookQuery, until: Instant, deadline: Instant) -> ResponseFuture<'_, WebhookAnswer>;
@@ -32,14 +32,14 @@ pub trait WebhookCalls {
     /// Re-encrypts the secret values of the next page of endpoints with `encrypt`, starting at the cursor `from`.
     fn reencrypt<'a>(
         &'a self,
-        from: Cursor,
-        encrypt: Encrypt<'a>,
+        from: ReencryptCursor,
+        encrypt: ReencryptFn<'a>,
         deadline: Instant,
-    ) -> ResponseFuture<'a, Reencrypted>;
+    ) -> ResponseFuture<'a, ReencryptProgress>;
 }
 
 impl WebhookCalls for Node {
-    fn webhook(&self, call: WebhookCall, deadline: Instant) -> ResponseFuture<'_, WebhookReply> {
+    fn webhook(&self, call: WebhookWrite, deadline: Instant) -> ResponseFuture<'_, WebhookReply> {
         Box::pin(async move { self.serving()?.webhooks.call(call, deadline).await })
     }
 
@@ -66,10 +66,10 @@ impl WebhookCalls for Node {
 
     fn reencrypt<'a>(
         &'a self,
-        from: Cursor,
-        encrypt: Encrypt<'a>,
+        from: ReencryptCursor,
+        encrypt: ReencryptFn<'a>,
         deadline: Instant,
-    ) -> ResponseFuture<'a, Reencrypted> {
+    ) -> ResponseFuture<'a, ReencryptProgress> {
         Box::pin(async move { reencrypt::page(&self.serving()?.router, from, encrypt, deadline).await })
     }
 }

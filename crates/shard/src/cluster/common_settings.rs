@@ -22,7 +22,12 @@ pub struct CommonSettings {
 impl CommonSettings {
     /// Returns an error message if these settings, which belong to the node `of`, are missing one of the `wanted`
     /// encryption keys of the node `owner`.
-    fn lack<'k>(&self, of: NodeId, owner: NodeId, wanted: impl IntoIterator<Item = &'k (u32, u64)>) -> Option<String> {
+    fn missing_key_error<'k>(
+        &self,
+        of: NodeId,
+        owner: NodeId,
+        wanted: impl IntoIterator<Item = &'k (u32, u64)>,
+    ) -> Option<String> {
         let (id, _) = wanted.into_iter().find(|key| !self.keys.contains(key))?;
         let what = if self.keys.iter().any(|(own, _)| own == id) { "has another secret for" } else { "lacks" };
         Some(format!("webhooks.keys of node {of} {what} the key {id} of node {owner}"))
@@ -30,24 +35,24 @@ impl CommonSettings {
 
     /// Returns an error message if the node `of` can't decrypt what the node `other` encrypts. That never happens
     /// during a key rotation that follows the manual.
-    fn cannot_read(&self, of: NodeId, (other, theirs): (NodeId, &CommonSettings)) -> Option<String> {
-        self.lack(of, other, theirs.keys.first())
+    fn decryption_error(&self, of: NodeId, (other, theirs): (NodeId, &CommonSettings)) -> Option<String> {
+        self.missing_key_error(of, other, theirs.keys.first())
     }
 
     /// Returns an error message if this node can't decrypt what a majority of the members encrypt. A minority doesn't
     /// count, because it may just be the first to have received a new key.
-    pub(crate) fn lacks_key_of_most(
+    pub(crate) fn missing_majority_key_error(
         &self,
         me: NodeId,
         all: &BTreeMap<NodeId, CommonSettings>,
         members: usize,
     ) -> Option<String> {
-        all.iter().filter_map(|(other, theirs)| self.cannot_read(me, (*other, theirs))).nth(members / 2)
+        all.iter().filter_map(|(other, theirs)| self.decryption_error(me, (*other, theirs))).nth(members / 2)
     }
 
     /// Fails unless the node `new` has all of this node's encryption keys, and encrypts with one of them. A node of an
     /// older release doesn't support the request, and passes.
-    pub(crate) async fn expect_of(&self, me: NodeId, links: &dyn NodeLinks, new: NodeId) -> Result<(), String> {
+    pub(crate) async fn check_keys_of(&self, me: NodeId, links: &dyn NodeLinks, new: NodeId) -> Result<(), String> {
         let may_be_older =
             || links.peer_hello(new).is_some_and(|it| !it.build().max_format.has(Capability::ComparedKeys));
         let theirs: CommonSettings = match wire::call(links, new, Method::CommonSettings).await {
@@ -55,20 +60,23 @@ impl CommonSettings {
             Err(CallError::Refused { .. }) if may_be_older() => return Ok(()),
             Err(_) => return Err(format!("node {new} doesn't answer")),
         };
-        theirs.lack(new, me, &self.keys).or_else(|| self.cannot_read(me, (new, &theirs))).map_or(Ok(()), Err)
+        theirs
+            .missing_key_error(new, me, &self.keys)
+            .or_else(|| self.decryption_error(me, (new, &theirs)))
+            .map_or(Ok(()), Err)
     }
 }
 
 /// Returns a warning for each node that can't decrypt what another node encrypts.
-pub(crate) fn lacking_keys(all: &BTreeMap<NodeId, CommonSettings>) -> Vec<String> {
+pub(crate) fn missing_key_warnings(all: &BTreeMap<NodeId, CommonSettings>) -> Vec<String> {
     let lacking = |(id, own): (&NodeId, &CommonSettings)| {
-        all.iter().find_map(|(other, theirs)| own.cannot_read(*id, (*other, theirs)))
+        all.iter().find_map(|(other, theirs)| own.decryption_error(*id, (*other, theirs)))
     };
     all.iter().filter_map(lacking).map(|why| format!("{why}, so it can't deliver to all endpoints")).collect()
 }
 
 /// Returns a notice for each setting that is not the same on all nodes.
-pub(crate) fn differences(all: &BTreeMap<NodeId, CommonSettings>) -> Vec<String> {
+pub(crate) fn mismatch_notices(all: &BTreeMap<NodeId, CommonSettings>) -> Vec<String> {
     let describe = |name: &String| {
         let values = || all.iter().filter_map(|(id, own)| Some((id, own.values.get(name)?)));
         let each = || values().map(|(id, value)| format!("node {id} has {value}")).join(", ");

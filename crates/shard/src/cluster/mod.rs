@@ -9,12 +9,12 @@
 //! - [`slowness`] measures the [`speeds`] of disks and links, and hands leaderships to faster nodes.
 //! - [`startup`] starts the background tasks of all these modules once the node is a member.
 
-pub(crate) mod admitting;
+pub(crate) mod admission_rules;
 pub(crate) mod common_settings;
-pub(crate) mod entering;
 pub(crate) mod healing;
 pub(crate) mod layout;
 pub(crate) mod membership;
 pub(crate) mod mesh;
 pub(crate) mod slowness;
 pub(crate) mod speeds;
+pub(crate) mod startup;

@@ -13,46 +13,46 @@ use tokio::time::Instant;
 
 /// How long a node's report that it is slow stays valid. While any node is slow, all nodes report their latencies
 /// several times in this period.
-const SPEED_LASTS: Duration = Duration::from_secs(5);
+const REPORT_TTL: Duration = Duration::from_secs(5);
 
 /// A node's measurements of its own disk and network latency.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Speed {
+pub(crate) struct LatencyReport {
     /// How long a write waits for its disk sync.
     pub sync: Duration,
     /// The round trip to the nearest other node.
     pub round_trip: Duration,
     /// Set if the node is too slow to lead: the component that is slow, and a message for the operator.
-    pub slow: Option<(Part, String)>,
+    pub slow: Option<(SlowComponent, String)>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Part {
+pub(crate) enum SlowComponent {
     Disk,
     Links,
 }
 
 /// The latest latency report of each node, including this one.
 #[derive(Debug, Default)]
-pub(crate) struct Speeds {
-    last: Mutex<BTreeMap<NodeId, (Speed, Instant)>>,
+pub(crate) struct LatencyReports {
+    last: Mutex<BTreeMap<NodeId, (LatencyReport, Instant)>>,
     is_slow_now: AtomicBool,
 }
 
-impl Speeds {
-    pub(crate) fn record(&self, node: NodeId, speed: Speed) {
+impl LatencyReports {
+    pub(crate) fn record(&self, node: NodeId, speed: LatencyReport) {
         self.last.lock().insert(node, (speed, Instant::now()));
     }
 
     /// Returns the latest latency report of a node, however old it is.
-    pub(crate) fn last(&self, node: NodeId) -> Speed {
+    pub(crate) fn last(&self, node: NodeId) -> LatencyReport {
         self.last.lock().get(&node).map(|(speed, _)| speed.clone()).unwrap_or_default()
     }
 
     /// Returns the nodes that have recently reported that they are slow.
     pub(crate) fn slow(&self) -> BTreeSet<NodeId> {
         let speeds = self.last.lock();
-        let slow = speeds.iter().filter(|(_, (speed, at))| at.elapsed() < SPEED_LASTS && speed.slow.is_some());
+        let slow = speeds.iter().filter(|(_, (speed, at))| at.elapsed() < REPORT_TTL && speed.slow.is_some());
         slow.map(|(node, _)| *node).collect()
     }
 
@@ -66,7 +66,7 @@ impl Speeds {
     }
 
     /// Returns the message for the operator if this component of `node` is slow.
-    pub(crate) fn why_slow(&self, node: NodeId, part: Part) -> Option<String> {
+    pub(crate) fn why_slow(&self, node: NodeId, part: SlowComponent) -> Option<String> {
         let (slow, sentence) = self.last(node).slow?;
         (slow == part && self.slow().contains(&node)).then_some(sentence)
     }

@@ -36,48 +36,49 @@ use super::*;
 use crate::{
     CheckDecision, ClusterCalls, GateCalls, LimitCalls, WebhookCalls,
     actor::{
-        shard_actor::{Message, RESUMED, Shard},
-        shard_port::Recorded,
-        touches::Touched,
+        dispatch_handle::RecordOutcomesResult,
+        endpoint_changes::ChangedEndpoints,
+        shard_actor::{RESUMED, Shard, ShardMessage},
     },
-    cluster::membership::replacing,
+    cluster::membership::replacement,
     config::{PeerConfig, Tuning},
     context::MemberContext,
+    os_sources::{OsEntropy, SystemClock},
     peer_port,
-    protocol::wire::{self, Forward, ForwardItem, Forwarded, Method, WireOutcome},
+    protocol::wire::{self, ForwardBatch, ForwardItem, ForwardResponse, Method, WireOutcome},
     services::{
-        gates::GateWrite,
+        gates::PutGateOutcome,
         limits::{CheckRequest, Degraded},
-        webhooks::{Prepared, WebhookCall},
+        webhooks::{PreparedCommand, WebhookWrite},
     },
-    sources::{OsEntropy, SystemClock},
 };
 
 /// The timeout of every wait in these tests. It is far more than a busy machine needs.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// An in-process test cluster, bootstrapped by node 1.
-struct Cluster {
+struct TestCluster {
     peers: BTreeMap<NodeId, PeerConfig>,
     dirs: BTreeMap<u16, TempDir>,
     nodes: BTreeMap<u16, Node>,
     max_format: Format,
 }
 
-impl Cluster {
+impl TestCluster {
     /// Bootstraps a cluster of `count` nodes with `count + 2` data shards, and waits until all nodes are ready.
-    async fn start(count: u16) -> Cluster {
-        Cluster::start_at(Format::NEWEST, count).await
+    async fn start(count: u16) -> TestCluster {
+        TestCluster::start_at(Format::NEWEST, count).await
     }
 
-    async fn start_at(max_format: Format, count: u16) -> Cluster {
+    async fn start_at(max_format: Format, count: u16) -> TestCluster {
         // Bind all listeners at once, so that no port is handed out twice.
         let listeners: Vec<_> = (1..=count).map(|_| std::net::TcpListener::bind("127.0.0.1:0").unwrap()).collect();
         let peers = (1..=count).zip(&listeners).map(|(node, listener)| {
             let address = listener.local_addr().unwrap().to_string();
             (NodeId(node), PeerConfig { peer_address: address.clone(), http_address: address })
         });
-        let mut cluster = Cluster { peers: peers.collect(), dirs: BTreeMap::new(), nodes: BTreeMap::new(), max_format };
+        let mut cluster =
+            TestCluster { peers: peers.collect(), dirs: BTreeMap::new(), nodes: BTreeMap::new(), max_format };
         drop(listeners);
         for node in 1..=count {
             cluster.dirs.insert(node, tempfile::tempdir().unwrap());
@@ -115,7 +116,9 @@ impl Cluster {
 
     async fn wait_ready(&self) {
         for (id, node) in &self.nodes {
-            until(|| node.readiness().ready).await.unwrap_or_else(|()| panic!("node {id}: {:?}", node.readiness()));
+            wait_until(|| node.readiness().ready)
+                .await
+                .unwrap_or_else(|()| panic!("node {id}: {:?}", node.readiness()));
         }
     }
 
@@ -145,7 +148,7 @@ fn init_first_node(
     bootstrap::init_cluster(NodeId(1), &store, data_shards, &OsEntropy)
 }
 
-async fn until(condition: impl Fn() -> bool) -> Result<(), ()> {
+async fn wait_until(condition: impl Fn() -> bool) -> Result<(), ()> {
     let deadline = Instant::now() + WAIT_MAX;
     while Instant::now() < deadline {
         if condition() {
@@ -205,7 +208,7 @@ async fn hold(node: &Node, key: &str, ends: Option<bool>) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_check_waits_for_the_holds_of_others_without_writing_and_is_denied_only_when_its_time_is_up() {
-    let cluster = Cluster::start(1).await;
+    let cluster = TestCluster::start(1).await;
     let node = &cluster.nodes[&1];
     let draft = PolicyDraft { rate: Some("1/h".to_owned()), burst: Some(3), ..PolicyDraft::default() };
     let draft = PolicyDraft { timeout_ms: Some(1_000), ..draft };
@@ -249,7 +252,7 @@ async fn a_check_waits_for_the_holds_of_others_without_writing_and_is_denied_onl
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_crashed_shard_actor_is_restarted_and_the_node_goes_on() {
-    let cluster = Cluster::start(1).await;
+    let cluster = TestCluster::start(1).await;
     let node = &cluster.nodes[&1];
     put_policy(node).await;
     assert_eq!(remaining_after_check(node, "k").await, 2);
@@ -257,10 +260,10 @@ async fn a_crashed_shard_actor_is_restarted_and_the_node_goes_on() {
     let serving = node.serving().unwrap();
     let before: Vec<_> = serving.router.local_shards().map(|shard| shard.actor_id()).collect();
     for shard in serving.router.local_shards() {
-        shard.notify_actor(Message::Panic);
+        shard.notify_actor(ShardMessage::Panic);
     }
     let restarted = || serving.router.local_shards().zip(&before).all(|(shard, before)| shard.actor_id() != *before);
-    until(restarted).await.expect("every actor was restarted");
+    wait_until(restarted).await.expect("every actor was restarted");
 
     assert_eq!(remaining_after_check(node, "k").await, 1);
     drop(serving);
@@ -269,7 +272,7 @@ async fn a_crashed_shard_actor_is_restarted_and_the_node_goes_on() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_command_or_query_of_a_later_format_is_refused_until_the_cluster_has_risen() {
-    let mut cluster = Cluster::start_at(Format::TWO, 1).await;
+    let mut cluster = TestCluster::start_at(Format::TWO, 1).await;
     let refusals = async |node: &Node| {
         let fence = Command::Fence(FenceCommand { attempt: 1 });
         let asked = node.query(ShardId::SYSTEM, Query::Backups, deadline()).await;
@@ -287,9 +290,9 @@ async fn a_command_or_query_of_a_later_format_is_refused_until_the_cluster_has_r
 }
 
 /// A mock caller that sends each part of a streamed response to a channel.
-struct Listening(mpsc::UnboundedSender<Bytes>);
+struct PartCollector(mpsc::UnboundedSender<Bytes>);
 
-impl Caller for Listening {
+impl Caller for PartCollector {
     fn send_part(&self, body: Bytes) {
         self.0.send(body).unwrap();
     }
@@ -299,9 +302,9 @@ impl Caller for Listening {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_shard_that_stalls_holds_up_no_command_for_another_in_the_same_bundle() {
-    let cluster = Cluster::start(1).await;
+    let cluster = TestCluster::start(1).await;
     let serving = cluster.nodes[&1].serving().unwrap();
-    serving.router.local(ShardId(1)).unwrap().notify_actor(Message::Stall);
+    serving.router.local(ShardId(1)).unwrap().notify_actor(ShardMessage::Stall);
 
     let command = Command::Expire { up_to: ShardTime::ZERO, limit: 1 };
     let items = [1, 2, 1, 3].map(|shard| ForwardItem {
@@ -313,16 +316,16 @@ async fn a_shard_that_stalls_holds_up_no_command_for_another_in_the_same_bundle(
     let request = Inbound {
         from: Peer { hello: PeerPort::new(&cluster.nodes[&1].local).hello(), address: ([127, 0, 0, 1], 1).into() },
         class: TrafficClass::Data,
-        method: Method::Forward.code(),
+        method: Method::ForwardBatch.code(),
         shard: ShardId::SYSTEM,
-        body: wire::encode(&Forward { items: items.into() }),
+        body: wire::encode(&ForwardBatch { items: items.into() }),
         deadline: Instant::now() + WAIT_MAX,
-        caller: Arc::new(Listening(sender)),
+        caller: Arc::new(PartCollector(sender)),
     };
     let router = serving.router.clone();
     let answer = tokio::spawn(async move { peer_port::commands::execute(&router, request).await.unwrap() });
     let places = |part: Bytes| {
-        let Forwarded { outcomes } = wire::decode(&part).unwrap();
+        let ForwardResponse { outcomes } = wire::decode(&part).unwrap();
         assert!(outcomes.iter().all(|(_, outcome)| matches!(outcome, WireOutcome::Applied(_))), "{outcomes:?}");
         outcomes.into_iter().map(|(place, _)| place).collect::<BTreeSet<u16>>()
     };
@@ -343,7 +346,7 @@ async fn a_shard_that_stalls_holds_up_no_command_for_another_in_the_same_bundle(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_delayed_bundle_loses_only_the_commands_whose_deadlines_have_passed() {
-    let cluster = Cluster::start(1).await;
+    let cluster = TestCluster::start(1).await;
     let (node, long_ms) = (&cluster.nodes[&1], WAIT_MAX.as_millis() as u32);
     put_policy(node).await;
     assert_eq!(remaining_after_check(node, "k").await, 2);
@@ -358,14 +361,14 @@ async fn a_delayed_bundle_loses_only_the_commands_whose_deadlines_have_passed() 
     let request = Inbound {
         from: Peer { hello: PeerPort::new(&node.local).hello(), address: ([127, 0, 0, 1], 1).into() },
         class: TrafficClass::Data,
-        method: Method::Forward.code(),
+        method: Method::ForwardBatch.code(),
         shard: ShardId::SYSTEM,
-        body: wire::encode(&Forward { items: items.into() }),
+        body: wire::encode(&ForwardBatch { items: items.into() }),
         deadline: Instant::now() + WAIT_MAX - Duration::from_secs(3),
-        caller: Arc::new(Listening(sender)),
+        caller: Arc::new(PartCollector(sender)),
     };
     let last = peer_port::commands::execute(&router, request).await.unwrap();
-    let outcomes = |part: Bytes| wire::decode::<Forwarded>(&part).unwrap().outcomes;
+    let outcomes = |part: Bytes| wire::decode::<ForwardResponse>(&part).unwrap().outcomes;
     assert_eq!(
         parts.try_recv().map(outcomes),
         Ok(vec![(0, WireOutcome::DeadlinePassed), (1, WireOutcome::DeadlinePassed)])
@@ -378,7 +381,7 @@ async fn a_delayed_bundle_loses_only_the_commands_whose_deadlines_have_passed() 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restarted_node_knows_its_buckets_and_a_directory_is_founded_once() {
-    let mut cluster = Cluster::start(1).await;
+    let mut cluster = TestCluster::start(1).await;
     put_policy(&cluster.nodes[&1]).await;
     assert_eq!(remaining_after_check(&cluster.nodes[&1], "k").await, 2);
     cluster.stop_node(1).await;
@@ -393,7 +396,7 @@ async fn a_restarted_node_knows_its_buckets_and_a_directory_is_founded_once() {
 }
 
 /// Stores a gate for `host` that exempts every request from limits.
-async fn put_gate(node: &Node, host: &str) -> GateWrite {
+async fn put_gate(node: &Node, host: &str) -> PutGateOutcome {
     let route = RouteSpec {
         path: PathPattern::parse("/**").unwrap(),
         methods: Vec::new(),
@@ -418,10 +421,11 @@ async fn put_gate(node: &Node, host: &str) -> GateWrite {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_node_uses_a_gate_once_its_write_is_answered() {
-    let mut cluster = Cluster::start(3).await;
-    let has = |node: &Node, host: &str| node.gates_here().is_some_and(|gates| gates.of_host(host).is_some());
+    let mut cluster = TestCluster::start(3).await;
+    let has = |node: &Node, host: &str| node.local_gates().is_some_and(|gates| gates.for_host(host).is_some());
     for (writer, host) in [(1, "a"), (2, "b"), (3, "c")] {
-        let GateWrite::Stored { created, pending_nodes, .. } = put_gate(&cluster.nodes[&writer], host).await else {
+        let PutGateOutcome::Stored { created, pending_nodes, .. } = put_gate(&cluster.nodes[&writer], host).await
+        else {
             panic!("the host is free");
         };
         assert_eq!((created, pending_nodes), (writer == 1, vec![]));
@@ -429,11 +433,11 @@ async fn every_node_uses_a_gate_once_its_write_is_answered() {
     }
 
     cluster.stop_node(3).await;
-    let GateWrite::Stored { pending_nodes, .. } = put_gate(&cluster.nodes[&1], "d").await else { panic!() };
+    let PutGateOutcome::Stored { pending_nodes, .. } = put_gate(&cluster.nodes[&1], "d").await else { panic!() };
     assert_eq!(pending_nodes, [NodeId(3)]);
     assert!(has(&cluster.nodes[&2], "d") && !has(&cluster.nodes[&2], "c"));
     cluster.start_node(3).await;
-    until(|| has(&cluster.nodes[&3], "d")).await.expect("it catches up");
+    wait_until(|| has(&cluster.nodes[&3], "d")).await.expect("it catches up");
 
     let name = GateName::parse("g").unwrap();
     let delete = async || cluster.nodes[&3].delete_gate(name.clone(), deadline()).await.unwrap();
@@ -445,7 +449,7 @@ async fn every_node_uses_a_gate_once_its_write_is_answered() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn five_nodes_serve_everything_and_one_that_only_follows_the_system_shard_is_replaced() {
-    let mut cluster = Cluster::start(5).await;
+    let mut cluster = TestCluster::start(5).await;
     put_policy(&cluster.nodes[&4]).await;
     for (id, node) in &cluster.nodes {
         for key in 0..16 {
@@ -470,12 +474,12 @@ async fn five_nodes_serve_everything_and_one_that_only_follows_the_system_shard_
     drop(serving);
     let finished = || {
         cluster.nodes.values().all(|node| {
-            let records = replacing::registry(&node.serving().unwrap().router);
+            let records = replacement::registry(&node.serving().unwrap().router);
             let record = records.iter().find(|record| record.entry.id == NodeId(4));
             record.is_some_and(|record| (record.replace, record.entry.generation) == (ReplaceState::No, Generation(1)))
         })
     };
-    until(finished).await.expect("the replacement is finished, and every node knows it");
+    wait_until(finished).await.expect("the replacement is finished, and every node knows it");
     for key in 0..16 {
         assert_eq!(remaining_after_check(&cluster.nodes[&4], &format!("1-{key}")).await, 1);
     }
@@ -484,7 +488,7 @@ async fn five_nodes_serve_everything_and_one_that_only_follows_the_system_shard_
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replacement_that_leads_removes_its_predecessor_itself() {
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = TestCluster::start(3).await;
     cluster.lose_disk(3).await;
     cluster.nodes[&1].replace(NodeId(3), deadline()).await.unwrap().unwrap();
     cluster.wait_ready().await;
@@ -501,13 +505,13 @@ async fn a_replacement_that_leads_removes_its_predecessor_itself() {
     }
     // Wait for any reply from the Raft group, because that comes after it has published the new members.
     drop(shard(3).group.read_index().await);
-    until(|| shard(3).group.status().learners.is_empty()).await.expect("the predecessor is removed");
+    wait_until(|| shard(3).group.status().learners.is_empty()).await.expect("the predecessor is removed");
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_without_a_replica_notices_that_a_shard_is_back() {
-    let mut cluster = Cluster::start(5).await;
+    let mut cluster = TestCluster::start(5).await;
     put_policy(&cluster.nodes[&5]).await;
     let shard = ShardId(1);
     let key = {
@@ -524,7 +528,7 @@ async fn a_node_without_a_replica_notices_that_a_shard_is_back() {
         assert_eq!(check(&cluster.nodes[&5], &key).await.degraded, [Some(Degraded::Local)]);
     }
     let lost = || cluster.nodes[&5].serving().unwrap().router.quorum_is_lost(shard);
-    until(lost).await.expect("the shard is given up");
+    wait_until(lost).await.expect("the shard is given up");
 
     cluster.start_node(3).await;
     cluster.start_node(4).await;
@@ -538,23 +542,23 @@ async fn a_node_without_a_replica_notices_that_a_shard_is_back() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_with_a_replica_knows_that_a_shard_is_lost_before_anybody_asks() {
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = TestCluster::start(3).await;
     cluster.stop_node(2).await;
     cluster.stop_node(3).await;
-    until(|| cluster.nodes[&1].serving().unwrap().router.quorum_is_lost(ShardId(1))).await.expect("it is lost");
+    wait_until(|| cluster.nodes[&1].serving().unwrap().router.quorum_is_lost(ShardId(1))).await.expect("it is lost");
     cluster.start_node(2).await;
-    until(|| !cluster.nodes[&1].serving().unwrap().router.quorum_is_lost(ShardId(1))).await.expect("it is back");
+    wait_until(|| !cluster.nodes[&1].serving().unwrap().router.quorum_is_lost(ShardId(1))).await.expect("it is back");
     cluster.stop().await;
 }
 
-fn create_app(uid: Option<&str>) -> WebhookCall {
+fn create_app(uid: Option<&str>) -> WebhookWrite {
     let spec = AppSpec { name: "an application".to_owned(), rate_limit: None, metadata: BTreeMap::new() };
     let uid = uid.map(|uid| Name::parse_uid(uid).unwrap());
     let create = CreateApp { uid, spec, get_if_exists: false };
-    WebhookCall { action: WebhookAction::CreateApp(create), request: None }
+    WebhookWrite { action: WebhookAction::CreateApp(create), request: None }
 }
 
-fn create_endpoint(app: AppRef, url: &str) -> WebhookCall {
+fn create_endpoint(app: AppRef, url: &str) -> WebhookWrite {
     let spec = EndpointSpec {
         url: url.to_owned(),
         password: None,
@@ -571,10 +575,10 @@ fn create_endpoint(app: AppRef, url: &str) -> WebhookCall {
     };
     let secret = Secret::new(SecretKind::Hmac, SealedSecret::Clear(vec![7; 24].into())).unwrap();
     let create = CreateEndpoint { app, uid: None, spec, headers: BTreeMap::new(), secret, retention_us: 1 };
-    WebhookCall { action: WebhookAction::CreateEndpoint(create), request: None }
+    WebhookWrite { action: WebhookAction::CreateEndpoint(create), request: None }
 }
 
-fn publish(app: AppRef, event_id: Option<&str>) -> WebhookCall {
+fn publish(app: AppRef, event_id: Option<&str>) -> WebhookWrite {
     let message = NewMessage {
         event_type: Name::parse("paid").unwrap(),
         event_id: event_id.map(|id| Name::parse(id).unwrap()),
@@ -585,13 +589,13 @@ fn publish(app: AppRef, event_id: Option<&str>) -> WebhookCall {
         ordering_key: None,
         plain_digest: None,
     };
-    WebhookCall {
+    WebhookWrite {
         action: WebhookAction::Publish(Publish { app, message, retention_us: 1_000_000, only: None }),
         request: None,
     }
 }
 
-async fn app(node: &Node, call: WebhookCall) -> AppView {
+async fn app(node: &Node, call: WebhookWrite) -> AppView {
     match node.webhook(call, deadline()).await.unwrap() {
         WebhookReply::App { app, created: true } => app,
         other => panic!("{other:?}"),
@@ -600,7 +604,7 @@ async fn app(node: &Node, call: WebhookCall) -> AppView {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_list_of_applications_is_one_over_all_shards_and_its_iterator_outlives_a_restart() {
-    let mut cluster = Cluster::start(1).await;
+    let mut cluster = TestCluster::start(1).await;
     let mut expected = Vec::new();
     // A uid's shard is given by a stable hash. Applications without a uid get a random shard.
     let uids = (0..6).map(|number| Some(format!("shop-{number}")));
@@ -632,7 +636,7 @@ async fn the_list_of_applications_is_one_over_all_shards_and_its_iterator_outliv
 
 #[tokio::test(flavor = "multi_thread")]
 async fn operational_endpoints_are_on_every_shard_when_their_change_is_answered_and_otherwise_follow() {
-    let cluster = Cluster::start(1).await;
+    let cluster = TestCluster::start(1).await;
     let serving = cluster.nodes[&1].serving().unwrap();
     let copied = |shard: &Shard| {
         let query = Query::Webhook(WebhookQuery::OperationalRevision);
@@ -647,25 +651,25 @@ async fn operational_endpoints_are_on_every_shard_when_their_change_is_answered_
     assert!(all_at(1), "with the answer");
 
     // Simulate a node that received the call and stopped before it copied anything to the data shards.
-    let Prepared { shard, command, .. } =
+    let PreparedCommand { shard, command, .. } =
         serving.webhooks.prepare(create_endpoint(AppRef::Operational, "https://ops.example/2")).unwrap();
     assert_eq!(shard, ShardId::SYSTEM);
     serving.router.submit(shard, command, deadline()).await.into_result().unwrap();
-    until(|| all_at(2)).await.expect("the reconciler brings it to every shard");
+    wait_until(|| all_at(2)).await.expect("the reconciler brings it to every shard");
     drop(serving);
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_call_that_is_sent_again_does_not_undo_what_came_in_between() {
-    let cluster = Cluster::start(1).await;
+    let cluster = TestCluster::start(1).await;
     let node = &cluster.nodes[&1];
     let serving = node.serving().unwrap();
     let first = app(node, create_app(Some("tenant"))).await;
     let named = AppRef::Uid(first.uid.clone().unwrap());
 
-    let call = WebhookCall { action: WebhookAction::DeleteApp { app: named.clone() }, request: None };
-    let Prepared { shard, command, lands_once } = serving.webhooks.prepare(call).unwrap();
+    let call = WebhookWrite { action: WebhookAction::DeleteApp { app: named.clone() }, request: None };
+    let PreparedCommand { shard, command, is_idempotent: lands_once } = serving.webhooks.prepare(call).unwrap();
     assert!(lands_once);
     let deleted = serving.router.submit(shard, command.clone(), deadline()).await.into_result().unwrap();
     assert_eq!(deleted, WebhookReply::Done);
@@ -674,7 +678,7 @@ async fn a_call_that_is_sent_again_does_not_undo_what_came_in_between() {
     let found = node.webhook_query(WebhookQuery::App { app: named.clone() }, deadline()).await.unwrap();
     assert_eq!(found, WebhookAnswer::App(second));
 
-    let lands_once = |event_id| serving.webhooks.prepare(publish(named.clone(), event_id)).unwrap().lands_once;
+    let lands_once = |event_id| serving.webhooks.prepare(publish(named.clone(), event_id)).unwrap().is_idempotent;
     assert!(lands_once(Some("e1")) && !lands_once(None));
     drop(serving);
     cluster.stop().await;
@@ -682,7 +686,7 @@ async fn a_call_that_is_sent_again_does_not_undo_what_came_in_between() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_dispatcher_hears_of_what_came_due_on_its_shard_and_reports_what_came_of_it() {
-    let cluster = Cluster::start(1).await;
+    let cluster = TestCluster::start(1).await;
     let node = &cluster.nodes[&1];
     let ports = node.shard_ports().await;
     assert_eq!(ports.iter().map(|port| port.shard().0).collect::<Vec<_>>(), [1, 2, 3]);
@@ -692,13 +696,13 @@ async fn a_dispatcher_hears_of_what_came_due_on_its_shard_and_reports_what_came_
     let call = create_endpoint(named.clone(), "https://receiver.example/");
     let WebhookReply::Endpoint { endpoint, .. } = node.webhook(call, deadline()).await.unwrap() else { panic!() };
     let endpoint = EndpointKey { app: app.id, endpoint: endpoint.id };
-    let touched = Touched::Endpoints([endpoint].into());
-    assert_eq!(port.touched().await, touched);
+    let touched = ChangedEndpoints::Endpoints([endpoint].into());
+    assert_eq!(port.changed_endpoints().await, touched);
 
     let WebhookReply::Published { message, .. } = node.webhook(publish(named, None), deadline()).await.unwrap() else {
         panic!()
     };
-    assert_eq!(port.touched().await, touched);
+    assert_eq!(port.changed_endpoints().await, touched);
     assert!(port.leads() && port.term().is_some() && port.catch_up().await);
     let now = port.now().unwrap();
     let (due, _) = port.read(|rows| webhooks::due(rows, endpoint, now, None, 9)).unwrap();
@@ -723,13 +727,13 @@ async fn a_dispatcher_hears_of_what_came_due_on_its_shard_and_reports_what_came_
         verdict: DeliveryVerdict::Succeeded,
     };
     let report = RecordOutcomes { outcomes: vec![outcome], disable_after_us: 1, retention_us: 1, wall_ms: 1 };
-    assert_eq!(port.record(report.clone(), deadline()).await, Recorded::Applied { changed: 1 });
-    assert_eq!(port.record(report, deadline()).await, Recorded::Applied { changed: 0 }, "repeated");
+    assert_eq!(port.record(report.clone(), deadline()).await, RecordOutcomesResult::Applied { changed: 1 });
+    assert_eq!(port.record(report, deadline()).await, RecordOutcomesResult::Applied { changed: 0 }, "repeated");
     cluster.stop().await;
 }
 
 /// Holds one token of the key `k` for a check that is then abandoned, and returns the key's shard.
-async fn leave_hold(node: &Node) -> Arc<Shard> {
+async fn create_abandoned_hold(node: &Node) -> Arc<Shard> {
     put_policy(node).await;
     let shard = Placement::Key.shard("p", "k", 3);
     let (items, decider) = (vec![CheckItem::new("p", "k", 1)], ShardId(shard.0 % 3 + 1));
@@ -742,8 +746,8 @@ async fn leave_hold(node: &Node) -> Arc<Shard> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_export_begins_after_the_holds_that_it_finds_have_ended() {
-    let cluster = Cluster::start(1).await;
-    let shard = leave_hold(&cluster.nodes[&1]).await;
+    let cluster = TestCluster::start(1).await;
+    let shard = create_abandoned_hold(&cluster.nodes[&1]).await;
     let export = cluster.nodes[&1].export(shard.id, u64::MAX, deadline()).await.unwrap().unwrap();
     assert_eq!(shard.group.read(holding_attempts).unwrap(), BTreeSet::new());
     drop((export, shard));
@@ -751,10 +755,10 @@ async fn an_export_begins_after_the_holds_that_it_finds_have_ended() {
 }
 
 /// Returns how many tokens a key has lost once an abandoned hold has been resolved.
-async fn cost_of_left_hold() -> u64 {
-    let cluster = Cluster::start(1).await;
-    let shard = leave_hold(&cluster.nodes[&1]).await;
-    until(move || shard.group.read(holding_attempts).unwrap().is_empty()).await.expect("the hold ends");
+async fn cost_of_abandoned_hold() -> u64 {
+    let cluster = TestCluster::start(1).await;
+    let shard = create_abandoned_hold(&cluster.nodes[&1]).await;
+    wait_until(move || shard.group.read(holding_attempts).unwrap().is_empty()).await.expect("the hold ends");
     let remaining = remaining_after_check(&cluster.nodes[&1], "k").await;
     cluster.stop().await;
     2 - remaining
@@ -762,7 +766,7 @@ async fn cost_of_left_hold() -> u64 {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_hold_that_was_never_admitted_is_given_back() {
-    assert_eq!(cost_of_left_hold().await, 0);
+    assert_eq!(cost_of_abandoned_hold().await, 0);
 }
 
 #[cfg(feature = "faults")]
@@ -770,7 +774,7 @@ async fn a_hold_that_was_never_admitted_is_given_back() {
 #[ignore = "a fault holds for the whole process, so this has to run alone"]
 async fn a_seeded_fault_spends_a_hold_that_was_never_admitted() {
     onceward_core::faults::choose(onceward_core::faults::Fault::CommitUnasked);
-    assert_eq!(cost_of_left_hold().await, 1);
+    assert_eq!(cost_of_abandoned_hold().await, 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -782,7 +786,7 @@ async fn a_row_that_cannot_be_decoded_fails_only_its_read() {
 
     use crate::{IdempotencyCalls, protocol::outcome::NotApplied};
 
-    let cluster = Cluster::start(3).await;
+    let cluster = TestCluster::start(3).await;
     let shard = cluster.nodes[&1].serving().unwrap().router.context.manifest.account_shard("a");
     for node in cluster.nodes.values() {
         node.serving().unwrap().router.local(shard).unwrap().group.freeze().unwrap();

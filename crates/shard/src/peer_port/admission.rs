@@ -11,20 +11,20 @@ use onceward_transport::{
 
 use super::{PeerPort, STOPPED};
 use crate::{
-    background::blocking,
+    background::run_blocking,
     cluster::{
-        admitting::{admit_to_cluster, expect_same_cluster},
-        entering::enter,
+        admission_rules::{admit_to_cluster, check_same_cluster},
         membership::{identity::Identity, known_layout, local_node::LocalNode},
+        startup::start_as_member,
     },
-    protocol::wire::{self, Adopt},
+    protocol::wire::{self, Adoption},
 };
 
 pub(super) fn hello(node: &LocalNode) -> Hello {
     let (identity, build) = (node.identity.lock(), Build::own(node.config.tuning.max_format));
     Hello {
         version: PROTOCOL_VERSION,
-        cluster_id: identity.member_of(),
+        cluster_id: identity.joined_cluster_id(),
         node: identity.node,
         generation: identity.generation(),
         incarnation: identity.incarnation,
@@ -44,9 +44,9 @@ impl Doorkeeper for PeerPort {
         if !node.config.peers.contains_key(&peer.node) && peer.cluster_id.is_none() && node.serving.load().is_none() {
             return Err(format!("node {} is not among the configured nodes of the cluster", peer.node));
         }
-        expect_same_cluster(&node, peer)?;
+        check_same_cluster(&node, peer)?;
         if node.has_left() {
-            return Err(known_layout::was_drained(node.config.node));
+            return Err(known_layout::drained_message(node.config.node));
         }
         if !node.config.tuning.accepts_old_copy {
             node.starts.check_not_stale_copy(peer).inspect_err(|why| (node.config.on_fatal)(why.clone()))?;
@@ -69,23 +69,23 @@ impl Doorkeeper for PeerPort {
         let peer = *peer;
         Box::pin(async move {
             let node = self.node.upgrade().ok_or(STOPPED)?;
-            let Some(start) = node.starts.news(&peer) else { return Ok(()) };
-            blocking(move || node.starts.remember(peer.node, start)).await.map_err(|error| error.to_string())
+            let Some(start) = node.starts.unrecorded_start(&peer) else { return Ok(()) };
+            run_blocking(move || node.starts.remember(peer.node, start)).await.map_err(|error| error.to_string())
         })
     }
 }
 
 pub(super) async fn adopt(node: &Arc<LocalNode>, request: Inbound) -> Result<Bytes, Refusal> {
-    let Adopt { manifest, layout } =
+    let Adoption { manifest, layout } =
         wire::decode(&request.body).map_err(|error| Refusal::new(RefusalCode::Invalid, error))?;
-    judge_adoption(&node.identity.lock(), &request.from.hello, &manifest)
+    check_adoption(&node.identity.lock(), &request.from.hello, &manifest)
         .map_err(|why| Refusal::new(RefusalCode::WrongMember, why))?;
     if layout.as_ref().is_some_and(|layout| layout.shards.len() != manifest.shards().count()) {
         return Err(Refusal::new(RefusalCode::Invalid, "the layout has other shards than the manifest"));
     }
     // Run in a separate task, so that the adoption isn't cancelled half-way if the caller disconnects.
     let entering = node.clone();
-    let entered = tokio::spawn(async move { enter(&entering, manifest, layout).await }).await;
+    let entered = tokio::spawn(async move { start_as_member(&entering, manifest, layout).await }).await;
     let failed = match entered {
         Ok(Ok(())) => return Ok(Bytes::new()),
         Ok(Err(error)) => error.to_string(),
@@ -99,7 +99,7 @@ pub(super) async fn adopt(node: &Arc<LocalNode>, request: Inbound) -> Result<Byt
 
 /// Checks a request to adopt this node. It must come from a member of the cluster, with a manifest that names this data
 /// directory.
-fn judge_adoption(own: &Identity, from: &Hello, manifest: &Manifest) -> Result<(), &'static str> {
+fn check_adoption(own: &Identity, from: &Hello, manifest: &Manifest) -> Result<(), &'static str> {
     if from.cluster_id != Some(manifest.cluster_id) {
         return Err("the sender doesn't belong to the cluster it speaks for");
     }

@@ -15,8 +15,8 @@ use tokio::time::Instant;
 
 use crate::{
     protocol::{
-        outcome::{NotApplied, Outcome},
-        wire::{self, Forward, ForwardItem, Forwarded, WireOutcome},
+        outcome::{CommandOutcome, NotApplied},
+        wire::{self, ForwardBatch, ForwardItem, ForwardResponse, WireOutcome},
     },
     routing::{forward, router::Router},
 };
@@ -25,18 +25,18 @@ use crate::{
 /// streamed: the first part has the checks that were answered from memory, and commands that finish together share a
 /// part. A command whose deadline has passed in transit is refused.
 pub(crate) async fn execute(router: &Router, request: Inbound) -> Result<Bytes, String> {
-    let Forward { items } = wire::decode(&request.body)?;
+    let ForwardBatch { items } = wire::decode(&request.body)?;
     let now = Instant::now();
     let sent = forward::sent_at(&items, request.deadline, now);
     let (mut outcomes, commands) = (Vec::with_capacity(items.len()), FuturesUnordered::new());
     for (index, ForwardItem { shard, remaining_ms, command }) in (0..=u16::MAX).zip(items) {
         let deadline = sent + Duration::from_millis(remaining_ms.into());
         if deadline < now {
-            outcomes.push((index, Outcome::NotApplied(NotApplied::DeadlinePassed).into()));
+            outcomes.push((index, CommandOutcome::NotApplied(NotApplied::DeadlinePassed).into()));
         } else if let Some(outcome) = answer_ahead(router, shard, &command) {
             outcomes.push((index, outcome));
         } else {
-            commands.push(async move { (index, execute_here(router, shard, command, deadline).await.into()) });
+            commands.push(async move { (index, execute_locally(router, shard, command, deadline).await.into()) });
         }
     }
     let mut left = commands.len();
@@ -45,12 +45,12 @@ pub(crate) async fn execute(router: &Router, request: Inbound) -> Result<Bytes, 
     request.caller.release_permit();
     while left > 0 {
         if !outcomes.is_empty() {
-            request.caller.send_part(wire::encode(&Forwarded { outcomes }));
+            request.caller.send_part(wire::encode(&ForwardResponse { outcomes }));
         }
         outcomes = done.next().await.expect("a command is left");
         left -= outcomes.len();
     }
-    Ok(wire::encode(&Forwarded { outcomes }))
+    Ok(wire::encode(&ForwardResponse { outcomes }))
 }
 
 pub(super) fn answer_ahead(router: &Router, shard: ShardId, command: &Command) -> Option<WireOutcome> {
@@ -59,14 +59,14 @@ pub(super) fn answer_ahead(router: &Router, shard: ShardId, command: &Command) -
     Some(WireOutcome::Applied(Reply::Check(shard.answer_ahead(items, CheckMode::Enforce)?)))
 }
 
-pub(super) async fn execute_here(
+pub(super) async fn execute_locally(
     router: &Router,
     shard: ShardId,
     command: Command,
     deadline: Instant,
-) -> Outcome<Reply> {
+) -> CommandOutcome<Reply> {
     let Some(shard) = router.local(shard) else {
-        return Outcome::NotApplied(NotApplied::NotLeader { hint: None });
+        return CommandOutcome::NotApplied(NotApplied::NotLeader { hint: None });
     };
     if faults::active(Fault::ApplyForwardedTwice) {
         shard.execute(command.clone(), deadline).await;

@@ -25,19 +25,19 @@ use tokio::time::Instant;
 
 use self::{
     admission::{adopt, hello},
-    commands::{answer_ahead, execute, execute_here},
+    commands::{answer_ahead, execute, execute_locally},
 };
 use crate::{
     actor::clock,
     cluster::{
         healing::{quarantine, witnesses},
         layout::survey,
-        membership::{formats, local_node::LocalNode, replacing, serving::Serving},
-        mesh::detours,
+        membership::{format_upgrade, local_node::LocalNode, replacement, serving::ServingNode},
+        mesh::relays,
     },
     protocol::{
-        outcome::{NotApplied, Outcome, UNREADABLE},
-        wire::{self, METHODS_FROM, Method, Queried, QueryRequest, Traced, WireOutcome},
+        outcome::{CommandOutcome, NotApplied, UNREADABLE},
+        wire::{self, FIRST_METHOD_CODE, Method, QueryRequest, QueryResponse, TracedCall, WireOutcome},
     },
     routing::{forward, router},
     services::export,
@@ -87,7 +87,7 @@ impl Handler for PeerPort {
 
     fn handle(&self, request: Inbound) -> BoxFuture<'static, Result<Bytes, Refusal>> {
         match Method::from_code(request.method) {
-            Some(Method::Traced) => return self.handle_traced(request),
+            Some(Method::TracedCall) => return self.handle_traced(request),
             Some(Method::Relayed) => return self.handle_relayed(request),
             _ => {}
         }
@@ -95,27 +95,29 @@ impl Handler for PeerPort {
         Box::pin(async move {
             let node = node.ok_or_else(|| Refusal::new(RefusalCode::Unavailable, STOPPED))?;
             match Method::from_code(request.method) {
-                Some(Method::Probe) => Ok(wire::encode(&node.probed())),
+                Some(Method::Probe) => Ok(wire::encode(&node.probe_response())),
                 Some(Method::Report) => Ok(wire::encode(&survey::report(&node))),
-                Some(Method::Readiness) => Ok(wire::encode(&status::readiness(&node).why_not())),
+                Some(Method::Readiness) => Ok(wire::encode(&status::readiness(&node).not_ready_reason())),
                 Some(Method::CommonSettings) => Ok(wire::encode(&node.config.tuning.common)),
-                Some(Method::Mark) => {
+                Some(Method::MarkFormat) => {
                     let invalid = |why| Refusal::new(RefusalCode::Invalid, why);
-                    formats::mark(&node, wire::decode(&request.body).map_err(invalid)?).await.map_err(invalid)?;
+                    format_upgrade::mark_directory(&node, wire::decode(&request.body).map_err(invalid)?)
+                        .await
+                        .map_err(invalid)?;
                     Ok(Bytes::new())
                 }
                 Some(Method::Witness) => match wire::decode(&request.body) {
                     Ok(witness_request) => Ok(wire::encode(&witnesses::respond(&node, &witness_request))),
                     Err(why) => Err(Refusal::new(RefusalCode::Invalid, why)),
                 },
-                Some(Method::Quarantine) => quarantine::obey(node, request).await,
-                Some(Method::Adopt) => adopt(&node, request).await,
+                Some(Method::Quarantine) => quarantine::handle_order(node, request).await,
+                Some(Method::Adoption) => adopt(&node, request).await,
                 Some(Method::Broadcast) => match node.broadcast_handler.get() {
                     Some(answer) => Ok(answer(&request.body)),
                     None => Err(Refusal::new(RefusalCode::Unavailable, "the node is starting")),
                 },
                 method => match node.serving.load_full() {
-                    Some(_) if method == Some(Method::Relay) => detours::relay(node.direct_links(), request).await,
+                    Some(_) if method == Some(Method::Relay) => relays::relay(node.direct_links(), request).await,
                     Some(serving) => handle(&serving, request, method).await,
                     None => Err(Refusal::new(RefusalCode::Unavailable, "the node is not a serving member yet")),
                 },
@@ -127,11 +129,11 @@ impl Handler for PeerPort {
 impl PeerPort {
     /// Unwraps a [`TracedCall`], and handles the call inside it in a span of the caller's trace.
     fn handle_traced(&self, request: Inbound) -> BoxFuture<'static, Result<Bytes, Refusal>> {
-        let Traced { parent, method, body } = match wire::decode(&request.body) {
+        let TracedCall { parent, method, body } = match wire::decode(&request.body) {
             Ok(traced) => traced,
             Err(error) => return refuse(error),
         };
-        if method == Method::Traced.code() {
+        if method == Method::TracedCall.code() {
             return refuse("a traced call in a traced call".to_owned());
         }
         let span = Span::part_of(parent, "lead", SpanKind::Server);
@@ -145,7 +147,7 @@ impl PeerPort {
             true => Ok(request),
             false => self.admit(&request.from.hello).map(|()| request),
         };
-        detours::unwrap(request).and_then(admit).map_or_else(refuse, |request| self.handle_unwrapped(request))
+        relays::unwrap(request).and_then(admit).map_or_else(refuse, |request| self.handle_unwrapped(request))
     }
 
     /// Returns whether the peer's data directory is in the layout. Unlike the full admission check, this reads no rows.
@@ -171,10 +173,10 @@ fn refuse(why: String) -> BoxFuture<'static, Result<Bytes, Refusal>> {
     Box::pin(ready(Err(Refusal::new(RefusalCode::Invalid, why))))
 }
 
-async fn handle(serving: &Serving, request: Inbound, method: Option<Method>) -> Result<Bytes, Refusal> {
+async fn handle(serving: &ServingNode, request: Inbound, method: Option<Method>) -> Result<Bytes, Refusal> {
     let router = &serving.router;
     let invalid = |error: String| Refusal::new(RefusalCode::Invalid, error);
-    if method == Some(Method::Forward) {
+    if method == Some(Method::ForwardBatch) {
         return execute(router, request).await.map_err(invalid);
     }
     if method == Some(Method::Export) {
@@ -187,7 +189,7 @@ async fn handle(serving: &Serving, request: Inbound, method: Option<Method>) -> 
         return Err(Refusal::new(RefusalCode::Unavailable, format!("shard {} is not on this node", request.shard)));
     };
     match method {
-        None if request.method < METHODS_FROM => {
+        None if request.method < FIRST_METHOD_CODE => {
             let hello = request.from.hello;
             let from = MemberId::new(hello.node, hello.generation);
             let refuse = |why| Refusal::new(RefusalCode::Unavailable, why);
@@ -200,10 +202,10 @@ async fn handle(serving: &Serving, request: Inbound, method: Option<Method>) -> 
             };
             request.caller.release_permit();
             Ok(wire::encode(&match router::query_local(&shard, &query).await {
-                Outcome::Applied(answer) => Queried::Answer(Box::new(answer)),
-                Outcome::NotApplied(NotApplied::NotLeader { hint }) => Queried::NotLeader { hint },
-                Outcome::NotApplied(NotApplied::Unreadable) => return Err(invalid(UNREADABLE.to_owned())),
-                Outcome::NotApplied(_) | Outcome::Unknown => Queried::NoQuorum,
+                CommandOutcome::Applied(answer) => QueryResponse::Answer(Box::new(answer)),
+                CommandOutcome::NotApplied(NotApplied::NotLeader { hint }) => QueryResponse::NotLeader { hint },
+                CommandOutcome::NotApplied(NotApplied::Unreadable) => return Err(invalid(UNREADABLE.to_owned())),
+                CommandOutcome::NotApplied(_) | CommandOutcome::Unknown => QueryResponse::NoQuorum,
             }))
         }
         Some(Method::Check) => {
@@ -211,14 +213,14 @@ async fn handle(serving: &Serving, request: Inbound, method: Option<Method>) -> 
             // Release the connection's permit. The check waits in its shard's queue, which has its own limits.
             request.caller.release_permit();
             let now = Instant::now();
-            let deadline = now + forward::leaders_time(request.deadline.saturating_duration_since(now));
-            let outcome = execute_here(router, request.shard, Command::Check(check), deadline).await;
+            let deadline = now + forward::leader_time_budget(request.deadline.saturating_duration_since(now));
+            let outcome = execute_locally(router, request.shard, Command::Check(check), deadline).await;
             Ok(wire::encode(&WireOutcome::from(outcome)))
         }
         Some(Method::Gates) => {
             let revision = wire::decode(&request.body).map_err(invalid)?;
             request.caller.release_permit();
-            Ok(wire::encode(&serving.gates.reach(revision, request.deadline).await))
+            Ok(wire::encode(&serving.gates.wait_for_revision(revision, request.deadline).await))
         }
         Some(Method::Speed) => {
             let context = &router.context;
@@ -231,7 +233,7 @@ async fn handle(serving: &Serving, request: Inbound, method: Option<Method>) -> 
         }
         Some(Method::Notices) => Ok(wire::encode(&status::own_notices(router))),
         Some(Method::Clock) => Ok(clock::response(clock::reading(&shard.group), &request.body)),
-        Some(Method::Members) => Ok(wire::encode(&replacing::members_here(&shard))),
+        Some(Method::ShardMembers) => Ok(wire::encode(&replacement::local_members(&shard))),
         Some(Method::HandOver) => {
             let to: NodeId = wire::decode(&request.body).map_err(invalid)?;
             let handed = shard.hand_over_to(&[to].into()).await;

@@ -20,7 +20,7 @@ use tracing::error;
 
 /// The outcome of a command or query.
 #[derive(Debug)]
-pub(crate) enum Outcome<T> {
+pub(crate) enum CommandOutcome<T> {
     /// The command was synced on a majority, committed and applied.
     Applied(T),
     /// The command was not applied, and never will be.
@@ -93,49 +93,49 @@ impl From<NotApplied> for ServiceError {
     }
 }
 
-impl Outcome<Reply> {
+impl CommandOutcome<Reply> {
     /// Converts the untyped reply to the reply type of the operation `O`.
-    pub(crate) fn reply_to<O: Operation>(self) -> Outcome<O::Reply> {
+    pub(crate) fn reply_to<O: Operation>(self) -> CommandOutcome<O::Reply> {
         self.take(O::reply)
     }
 }
 
-impl<T> Outcome<T> {
+impl<T> CommandOutcome<T> {
     /// Converts the reply to the expected type `R`. A reply of another type is logged as an error, and makes the
     /// outcome unknown.
-    pub(crate) fn downcast<R: TryFrom<T>>(self) -> Outcome<R> {
+    pub(crate) fn downcast<R: TryFrom<T>>(self) -> CommandOutcome<R> {
         self.take(R::try_from)
     }
 
-    fn take<R, E>(self, take: impl FnOnce(T) -> Result<R, E>) -> Outcome<R> {
+    fn take<R, E>(self, take: impl FnOnce(T) -> Result<R, E>) -> CommandOutcome<R> {
         match self {
-            Outcome::Applied(reply) => take(reply).map_or_else(
+            CommandOutcome::Applied(reply) => take(reply).map_or_else(
                 |_| {
                     // Log only the expected type, because the reply itself may contain secrets.
                     error!(expected = type_name::<R>(), "{UnexpectedReply}");
-                    Outcome::Unknown
+                    CommandOutcome::Unknown
                 },
-                Outcome::Applied,
+                CommandOutcome::Applied,
             ),
-            Outcome::NotApplied(why) => Outcome::NotApplied(why),
-            Outcome::Unknown => Outcome::Unknown,
+            CommandOutcome::NotApplied(why) => CommandOutcome::NotApplied(why),
+            CommandOutcome::Unknown => CommandOutcome::Unknown,
         }
     }
 
     /// Returns the reply if the command was applied.
     pub(crate) fn applied(self) -> Option<T> {
         match self {
-            Outcome::Applied(reply) => Some(reply),
-            Outcome::NotApplied(_) | Outcome::Unknown => None,
+            CommandOutcome::Applied(reply) => Some(reply),
+            CommandOutcome::NotApplied(_) | CommandOutcome::Unknown => None,
         }
     }
 
     /// Converts the outcome to the result that the API returns.
     pub(crate) fn into_result(self) -> Result<T, ServiceError> {
         match self {
-            Outcome::Applied(value) => Ok(value),
-            Outcome::NotApplied(why) => Err(why.into()),
-            Outcome::Unknown => Err(ServiceError::Unknown),
+            CommandOutcome::Applied(value) => Ok(value),
+            CommandOutcome::NotApplied(why) => Err(why.into()),
+            CommandOutcome::Unknown => Err(ServiceError::Unknown),
         }
     }
 }
@@ -147,9 +147,9 @@ const ABANDONED: u8 = 2;
 /// Decides the race between a command's timeout and its handover to a log or another node. Whichever changes the state
 /// first wins.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Ticket(Arc<AtomicU8>);
+pub(crate) struct CancelTicket(Arc<AtomicU8>);
 
-impl Ticket {
+impl CancelTicket {
     /// Claims the command just before it goes to a log or to another node. Returns false if the caller has already
     /// timed out, in which case the command must be dropped.
     pub(crate) fn hand_over(&self) -> bool {
@@ -173,14 +173,14 @@ mod tests {
 
     #[test]
     fn a_deadline_that_loses_against_the_hand_over_is_unknown() {
-        let ticket = Ticket::default();
+        let ticket = CancelTicket::default();
         assert!(ticket.hand_over());
         assert!(!ticket.abandon());
     }
 
     #[test]
     fn an_abandoned_command_is_never_handed_over() {
-        let ticket = Ticket::default();
+        let ticket = CancelTicket::default();
         assert!(ticket.abandon());
         assert!(!ticket.hand_over());
     }

@@ -16,18 +16,18 @@ use onceward_trace::Span;
 use onceward_transport::{CallError, Links, Request, TrafficClass};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use crate::protocol::outcome::{NotApplied, Outcome};
+use crate::protocol::outcome::{CommandOutcome, NotApplied};
 
 /// How long another node may take to respond to a probe.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The first method code of this crate. Lower codes belong to Raft.
-pub(crate) const METHODS_FROM: u8 = 32;
+pub(crate) const FIRST_METHOD_CODE: u8 = 32;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Method {
     /// Executes commands on shards that the receiver leads: [`ForwardBatch`] → [`ForwardResponse`].
-    Forward,
+    ForwardBatch,
     /// Runs a linearizable query, using Raft's ReadIndex: [`Query`] → [`QueryResponse`].
     Query,
     /// Reads the receiver's shard clock. The request is empty, or says whether the sender can decode a [`Downtime`].
@@ -36,9 +36,9 @@ pub(crate) enum Method {
     /// Fetches the receiver's identity and state: no body → [`ProbeResponse`].
     Probe,
     /// Makes the receiver a member of the sender's cluster: [`Adoption`] → no body.
-    Adopt,
+    Adoption,
     /// Fetches the voters and learners of a shard, with their generations: no body → [`ShardMembers`].
-    Members,
+    ShardMembers,
     /// Runs a rate-limit check on a shard that the receiver leads: `CheckCommand` → [`WireOutcome`]. Most checks are
     /// answered at once, so they aren't batched with the commands of [`ForwardBatch`].
     Check,
@@ -48,12 +48,12 @@ pub(crate) enum Method {
     /// [`crate::ClusterCalls::query_all_nodes`]: bytes → bytes.
     Broadcast,
     /// Wraps another call with a trace context: [`TracedCall`] → the response of the inner call.
-    Traced,
+    TracedCall,
     /// Fetches the reason why the receiver is not ready: no body → `Option<String>`. The release of format 2 refuses
     /// it.
     Readiness,
     /// Makes the receiver mark its data directory with a format, which locks out older builds: `Format` → no body.
-    Mark,
+    MarkFormat,
     /// Holds tokens in the memory of a shard's leader: (`HoldId`, `Vec<CheckItem>`) → `MemoryHoldReply`. Needs format 3.
     HoldAhead,
     /// Ends a hold in the leader's memory: (`HoldId`, whether its tokens are spent) → whether the hold existed. Needs
@@ -94,23 +94,23 @@ pub(crate) enum Method {
 
 impl Method {
     pub(crate) const fn code(self) -> u8 {
-        METHODS_FROM + self as u8
+        FIRST_METHOD_CODE + self as u8
     }
 
     pub(crate) fn from_code(code: u8) -> Option<Method> {
         const ALL: [Method; 27] = [
-            Method::Forward,
+            Method::ForwardBatch,
             Method::Query,
             Method::Clock,
             Method::Probe,
-            Method::Adopt,
-            Method::Members,
+            Method::Adoption,
+            Method::ShardMembers,
             Method::Check,
             Method::Gates,
             Method::Broadcast,
-            Method::Traced,
+            Method::TracedCall,
             Method::Readiness,
-            Method::Mark,
+            Method::MarkFormat,
             Method::HoldAhead,
             Method::SettleAhead,
             Method::Report,
@@ -133,24 +133,24 @@ impl Method {
 
 /// A call together with the caller's trace context, so that the receiver's spans belong to the same trace.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Traced {
+pub(crate) struct TracedCall {
     pub parent: TraceContext,
     pub method: u8,
     pub body: bytes::Bytes,
 }
 
-impl Traced {
+impl TracedCall {
     /// Wraps a request with the context of `span`, if that span is being traced.
     pub(crate) fn wrap(span: &Span, request: Request) -> Request {
         let Some(parent) = span.context() else { return request };
-        let body = encode(&Traced { parent, method: request.method, body: request.body });
-        Request { method: Method::Traced.code(), body, ..request }
+        let body = encode(&TracedCall { parent, method: request.method, body: request.body });
+        Request { method: Method::TracedCall.code(), body, ..request }
     }
 }
 
 /// A batch of commands, each with the time that is left until its deadline.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Forward {
+pub(crate) struct ForwardBatch {
     pub items: Vec<ForwardItem>,
 }
 
@@ -164,7 +164,7 @@ pub(crate) struct ForwardItem {
 /// One part of the streamed response to forwarded commands. It has the outcomes of some of them, each with its index in
 /// the request. Parts follow until every command has an outcome.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Forwarded {
+pub(crate) struct ForwardResponse {
     pub outcomes: Vec<(u16, WireOutcome)>,
 }
 
@@ -181,34 +181,34 @@ pub(crate) enum WireOutcome {
     DiskLow,
 }
 
-impl From<Outcome<Reply>> for WireOutcome {
-    fn from(outcome: Outcome<Reply>) -> Self {
+impl From<CommandOutcome<Reply>> for WireOutcome {
+    fn from(outcome: CommandOutcome<Reply>) -> Self {
         match outcome {
-            Outcome::Applied(reply) => WireOutcome::Applied(reply),
-            Outcome::NotApplied(NotApplied::NotLeader { hint }) => WireOutcome::NotLeader { hint },
+            CommandOutcome::Applied(reply) => WireOutcome::Applied(reply),
+            CommandOutcome::NotApplied(NotApplied::NotLeader { hint }) => WireOutcome::NotLeader { hint },
             // The last two can't occur here: only the sender's router refuses a command for its format, and only a
             // query can be unreadable.
-            Outcome::NotApplied(NotApplied::NoQuorum | NotApplied::NeedsUpgrade { .. } | NotApplied::Unreadable) => {
-                WireOutcome::NoQuorum
-            }
-            Outcome::NotApplied(NotApplied::Overloaded) => WireOutcome::Overloaded,
-            Outcome::NotApplied(NotApplied::DeadlinePassed) => WireOutcome::DeadlinePassed,
-            Outcome::NotApplied(NotApplied::DiskLow) => WireOutcome::DiskLow,
-            Outcome::Unknown => WireOutcome::Unknown,
+            CommandOutcome::NotApplied(
+                NotApplied::NoQuorum | NotApplied::NeedsUpgrade { .. } | NotApplied::Unreadable,
+            ) => WireOutcome::NoQuorum,
+            CommandOutcome::NotApplied(NotApplied::Overloaded) => WireOutcome::Overloaded,
+            CommandOutcome::NotApplied(NotApplied::DeadlinePassed) => WireOutcome::DeadlinePassed,
+            CommandOutcome::NotApplied(NotApplied::DiskLow) => WireOutcome::DiskLow,
+            CommandOutcome::Unknown => WireOutcome::Unknown,
         }
     }
 }
 
-impl From<WireOutcome> for Outcome<Reply> {
+impl From<WireOutcome> for CommandOutcome<Reply> {
     fn from(outcome: WireOutcome) -> Self {
         match outcome {
-            WireOutcome::Applied(reply) => Outcome::Applied(reply),
-            WireOutcome::NotLeader { hint } => Outcome::NotApplied(NotApplied::NotLeader { hint }),
-            WireOutcome::NoQuorum => Outcome::NotApplied(NotApplied::NoQuorum),
-            WireOutcome::Overloaded => Outcome::NotApplied(NotApplied::Overloaded),
-            WireOutcome::DeadlinePassed => Outcome::NotApplied(NotApplied::DeadlinePassed),
-            WireOutcome::DiskLow => Outcome::NotApplied(NotApplied::DiskLow),
-            WireOutcome::Unknown => Outcome::Unknown,
+            WireOutcome::Applied(reply) => CommandOutcome::Applied(reply),
+            WireOutcome::NotLeader { hint } => CommandOutcome::NotApplied(NotApplied::NotLeader { hint }),
+            WireOutcome::NoQuorum => CommandOutcome::NotApplied(NotApplied::NoQuorum),
+            WireOutcome::Overloaded => CommandOutcome::NotApplied(NotApplied::Overloaded),
+            WireOutcome::DeadlinePassed => CommandOutcome::NotApplied(NotApplied::DeadlinePassed),
+            WireOutcome::DiskLow => CommandOutcome::NotApplied(NotApplied::DiskLow),
+            WireOutcome::Unknown => CommandOutcome::Unknown,
         }
     }
 }
@@ -219,7 +219,7 @@ pub(crate) struct QueryRequest {
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Queried {
+pub(crate) enum QueryResponse {
     Answer(Box<Answer>),
     NotLeader { hint: Option<NodeId> },
     NoQuorum,
@@ -239,7 +239,7 @@ pub(crate) struct ClockReading {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Probed {
+pub(crate) struct ProbeResponse {
     pub wall_ms: u64,
     pub incarnation: u128,
     /// The node's cluster, or `None` while it is on standby with an empty data directory.
@@ -251,7 +251,7 @@ pub(crate) struct Probed {
     pub disk_is_low: bool,
 }
 
-impl Probed {
+impl ProbeResponse {
     /// Builds the manifest entry for the node that sent this response.
     pub(crate) fn entry(&self, id: NodeId, generation: Generation) -> NodeEntry {
         NodeEntry {
@@ -266,7 +266,7 @@ impl Probed {
 
 /// The request that makes a standby node a member. Its manifest lists the receiver, with the generation that it gets.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Adopt {
+pub(crate) struct Adoption {
     pub manifest: Manifest,
     /// The stored layout, or `None` while the cluster still has its initial one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -274,7 +274,7 @@ pub(crate) struct Adopt {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Members {
+pub(crate) struct ShardMembers {
     pub led_here: bool,
     /// The voters, as [`onceward_core::cluster::MemberId`]s packed into integers.
     pub voters: Vec<u64>,
@@ -290,7 +290,7 @@ pub(crate) fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, String> {
 }
 
 /// Fetches a node's identity and state, or returns `None` if it doesn't respond.
-pub(crate) async fn probe(links: &dyn Links, node: NodeId) -> Option<Probed> {
+pub(crate) async fn probe(links: &dyn Links, node: NodeId) -> Option<ProbeResponse> {
     fetch(links, node, Method::Probe).await
 }
 
@@ -326,7 +326,7 @@ mod tests {
     use onceward_core::limits::{CheckCommand, CheckItem, Decision, HoldId, ItemResult, MemoryHoldReply};
 
     use super::*;
-    use crate::routing::forward::Check;
+    use crate::routing::forward::BorrowedCheck;
 
     fn manifest() -> Manifest {
         let entry = NodeEntry {
@@ -357,7 +357,7 @@ mod tests {
             WireOutcome::DiskLow,
         ];
         let items = vec![ForwardItem { shard: ShardId(1), remaining_ms: 250, command: Command::Check(check()) }];
-        let probed = Probed {
+        let probed = ProbeResponse {
             wall_ms: 1,
             incarnation: 2,
             cluster_id: Some(3),
@@ -366,29 +366,32 @@ mod tests {
             disk_is_low: false,
         };
         let parent = TraceContext { trace_id: 7, span_id: 9 };
-        let traced = Traced { parent, method: Method::Check.code(), body: encode(&check()) };
+        let traced = TracedCall { parent, method: Method::Check.code(), body: encode(&check()) };
         vec![
-            (name(Method::Forward, "request"), encode(&Forward { items })),
-            (name(Method::Forward, "answer"), encode(&Forwarded { outcomes: (0..).zip(outcomes).collect() })),
+            (name(Method::ForwardBatch, "request"), encode(&ForwardBatch { items })),
+            (
+                name(Method::ForwardBatch, "answer"),
+                encode(&ForwardResponse { outcomes: (0..).zip(outcomes).collect() }),
+            ),
             (name(Method::Query, "request"), encode(&QueryRequest { query: Query::Policy { name: "api".to_owned() } })),
-            (name(Method::Query, "answer"), encode(&Queried::Answer(Box::new(Answer::SyncedRevision(5))))),
-            (name(Method::Query, "not leader"), encode(&Queried::NotLeader { hint: None })),
-            (name(Method::Query, "no quorum"), encode(&Queried::NoQuorum)),
+            (name(Method::Query, "answer"), encode(&QueryResponse::Answer(Box::new(Answer::SyncedRevision(5))))),
+            (name(Method::Query, "not leader"), encode(&QueryResponse::NotLeader { hint: None })),
+            (name(Method::Query, "no quorum"), encode(&QueryResponse::NoQuorum)),
             (
                 name(Method::Clock, "answer"),
                 encode(&ClockReading { log_term: Some(4), living: None, guess: ShardTime(9), downtime: None }),
             ),
             (name(Method::Probe, "answer"), encode(&probed)),
-            (name(Method::Adopt, "request"), encode(&Adopt { manifest: manifest(), layout: None })),
+            (name(Method::Adoption, "request"), encode(&Adoption { manifest: manifest(), layout: None })),
             (
-                name(Method::Members, "answer"),
-                encode(&Members { led_here: true, voters: vec![1, 65538], learners: vec![] }),
+                name(Method::ShardMembers, "answer"),
+                encode(&ShardMembers { led_here: true, voters: vec![1, 65538], learners: vec![] }),
             ),
             (name(Method::Check, "request"), encode(&check())),
             (name(Method::Check, "answer"), encode(&WireOutcome::Applied(Reply::Expire { removed: 1 }))),
             (name(Method::Gates, "request"), encode(&7_u64)),
             (name(Method::Gates, "answer"), encode(&true)),
-            (name(Method::Traced, "request"), encode(&traced)),
+            (name(Method::TracedCall, "request"), encode(&traced)),
         ]
     }
 
@@ -439,14 +442,14 @@ mod tests {
 
     #[test]
     fn format_3_adds_exports() {
-        use crate::services::export::{ExportCall, Exported};
+        use crate::services::export::{ExportRequest, ExportResponse};
         let bodies = [
-            ("begin", encode(&ExportCall::Begin { id: 7, bytes_per_s: 1 << 20 })),
-            ("next", encode(&ExportCall::Next { id: 7 })),
-            ("end", encode(&ExportCall::End { id: 7 })),
-            ("begun", encode(&Exported::Begun { term: 2, index: 300 })),
-            ("piece", encode(&Exported::Piece("rows".into()))),
-            ("ended", encode(&Exported::Ended)),
+            ("begin", encode(&ExportRequest::Begin { id: 7, bytes_per_s: 1 << 20 })),
+            ("next", encode(&ExportRequest::Next { id: 7 })),
+            ("end", encode(&ExportRequest::End { id: 7 })),
+            ("begun", encode(&ExportResponse::Begun { term: 2, index: 300 })),
+            ("piece", encode(&ExportResponse::Piece("rows".into()))),
+            ("ended", encode(&ExportResponse::Ended)),
         ];
         let named = bodies.map(|(what, body)| (format!("{} {what}", Method::Export.code()), body));
         assert_golden("golden/format-3/export.txt", named.into());
@@ -472,10 +475,10 @@ mod tests {
 
     #[test]
     fn nodes_tell_each_other_their_speeds() {
-        use crate::cluster::speeds::{Part, Speed};
+        use crate::cluster::speeds::{LatencyReport, SlowComponent};
         let (sync, round_trip) = (Duration::from_millis(1_300), Duration::from_micros(7));
-        let named = [None, Some(Part::Disk), Some(Part::Links)].map(|part| {
-            let speed = Speed { sync, round_trip, slow: part.map(|part| (part, "why".to_owned())) };
+        let named = [None, Some(SlowComponent::Disk), Some(SlowComponent::Links)].map(|part| {
+            let speed = LatencyReport { sync, round_trip, slow: part.map(|part| (part, "why".to_owned())) };
             (format!("{} {part:?}", Method::Speed.code()), encode(&speed))
         });
         assert_golden("golden/format-5/speed.txt", named.into());
@@ -485,10 +488,10 @@ mod tests {
     fn nodes_gossip_and_relay() {
         use onceward_transport::Hello;
 
-        use crate::cluster::mesh::{detours::*, gossip::Rumour, map::*};
-        let link = |node, fault| (NodeId(node), Link { least_ms: 3, most_ms: 400, fault });
+        use crate::cluster::mesh::{gossip::GossipEntry, map::*, relays::*};
+        let link = |node, fault| (NodeId(node), LinkLatency { least_ms: 3, most_ms: 400, fault });
         let links = [link(2, None), link(3, Some(LinkFault::Silent)), link(4, Some(LinkFault::OnlyHeartbeats))].into();
-        let (node, health) = (NodeId(1), Health { links, load_ms: 5, is_slow: true, ..Health::default() });
+        let (node, health) = (NodeId(1), NodeHealth { links, load_ms: 5, is_slow: true, ..NodeHealth::default() });
         let from = Hello {
             version: 5,
             cluster_id: Some(7),
@@ -498,7 +501,7 @@ mod tests {
             introduction: None,
         };
         let bodies = [
-            (Method::Gossip, encode(&vec![Rumour { node, hops: 2, health }])),
+            (Method::Gossip, encode(&vec![GossipEntry { node, hops: 2, health }])),
             (Method::Relay, encode(&Relay { to: node, method: 9, body: "body".into() })),
             (Method::Relayed, encode(&Relayed { from, introduction: None, method: 9, body: "body".into() })),
         ];
@@ -523,15 +526,15 @@ mod tests {
     fn a_borrowed_check_is_encoded_as_its_command() {
         for request_id in [None, Some("req-1")] {
             let command = CheckCommand { request_id: request_id.map(str::to_owned), ..check() };
-            assert_eq!(encode(&Check { items: &command.items, request_id }), encode(&command));
+            assert_eq!(encode(&BorrowedCheck { items: &command.items, request_id }), encode(&command));
         }
     }
 
     #[test]
     fn every_method_is_found_by_its_code() {
-        for code in METHODS_FROM..METHODS_FROM + 27 {
+        for code in FIRST_METHOD_CODE..FIRST_METHOD_CODE + 27 {
             assert_eq!(Method::from_code(code).map(Method::code), Some(code));
         }
-        assert_eq!(Method::from_code(METHODS_FROM + 27), None);
+        assert_eq!(Method::from_code(FIRST_METHOD_CODE + 27), None);
     }
 }

@@ -35,11 +35,11 @@ use tokio::{
 use tracing::debug;
 
 use crate::{
-    actor::pending::Job,
+    actor::command_queue::PendingCommand,
     context::MemberContext,
     protocol::{
-        outcome::{NotApplied, Outcome, Ticket},
-        wire::{self, Forward, ForwardItem, Forwarded, Method, Traced, WireOutcome},
+        outcome::{CancelTicket, CommandOutcome, NotApplied},
+        wire::{self, ForwardBatch, ForwardItem, ForwardResponse, Method, TracedCall, WireOutcome},
     },
 };
 
@@ -61,18 +61,18 @@ const RESPONSE_GRACE: Duration = Duration::from_millis(500);
 
 /// Sends commands to other nodes. It keeps one queue and one task for each destination.
 pub(crate) struct Forwarder {
-    queues: Mutex<BTreeMap<NodeId, Queue>>,
+    queues: Mutex<BTreeMap<NodeId, ForwardQueue>>,
     context: Arc<MemberContext>,
 }
 
-struct Queue {
-    jobs: mpsc::Sender<(ShardId, Job)>,
+struct ForwardQueue {
+    jobs: mpsc::Sender<(ShardId, PendingCommand)>,
     /// The total size of the queued commands, which is checked against [`QUEUE_BYTES_MAX`].
     bytes: Arc<AtomicUsize>,
 }
 
-impl Queue {
-    fn push(&self, shard: ShardId, job: Job) -> Result<(), NotApplied> {
+impl ForwardQueue {
+    fn push(&self, shard: ShardId, job: PendingCommand) -> Result<(), NotApplied> {
         let size = job.size;
         let before = self.bytes.fetch_add(size, Ordering::Relaxed);
         if before + size <= QUEUE_BYTES_MAX && self.jobs.try_send((shard, job)).is_ok() {
@@ -88,12 +88,12 @@ impl Forwarder {
         Forwarder { queues: Mutex::default(), context }
     }
 
-    fn push(&self, node: NodeId, shard: ShardId, job: Job) -> Result<(), NotApplied> {
+    fn push(&self, node: NodeId, shard: ShardId, job: PendingCommand) -> Result<(), NotApplied> {
         let begin = || {
             let (queue, jobs) = mpsc::channel(QUEUE_MAX);
             let bytes = Arc::<AtomicUsize>::default();
             tokio::spawn(vital(forward_to(node, jobs, bytes.clone(), self.context.clone())));
-            Queue { jobs: queue, bytes }
+            ForwardQueue { jobs: queue, bytes }
         };
         self.queues.lock().entry(node).or_insert_with(begin).push(shard, job)
     }
@@ -106,11 +106,11 @@ impl Forwarder {
         shard: ShardId,
         command: Command,
         deadline: Instant,
-    ) -> Outcome<Reply> {
+    ) -> CommandOutcome<Reply> {
         let (reply, mut answer) = oneshot::channel();
-        let ticket = Ticket::default();
+        let ticket = CancelTicket::default();
         let size = command.size_estimate();
-        let job = Job { command, size, deadline, ticket: ticket.clone(), reply };
+        let job = PendingCommand { command, size, deadline, ticket: ticket.clone(), reply };
         let span = span_to(node);
         if span.is_traced() {
             // A traced command is sent in a message of its own, because a message can carry only one trace context.
@@ -120,12 +120,12 @@ impl Forwarder {
                 tokio::spawn(bundle.send(node, self.context.clone(), span));
             }
         } else if let Err(why) = self.push(node, shard, job) {
-            return Outcome::NotApplied(why);
+            return CommandOutcome::NotApplied(why);
         }
         match timeout_at(deadline, &mut answer).await {
             Ok(Ok(outcome)) => outcome,
-            Ok(Err(_)) | Err(_) if ticket.abandon() => Outcome::NotApplied(NotApplied::DeadlinePassed),
-            _ => answer.try_recv().unwrap_or(Outcome::Unknown),
+            Ok(Err(_)) | Err(_) if ticket.abandon() => CommandOutcome::NotApplied(NotApplied::DeadlinePassed),
+            _ => answer.try_recv().unwrap_or(CommandOutcome::Unknown),
         }
     }
 }
@@ -134,7 +134,7 @@ impl Forwarder {
 /// message.
 async fn forward_to(
     node: NodeId,
-    mut jobs: mpsc::Receiver<(ShardId, Job)>,
+    mut jobs: mpsc::Receiver<(ShardId, PendingCommand)>,
     bytes: Arc<AtomicUsize>,
     context: Arc<MemberContext>,
 ) {
@@ -154,19 +154,19 @@ async fn forward_to(
 
 struct Bundle {
     items: Vec<ForwardItem>,
-    replies: Vec<oneshot::Sender<Outcome<Reply>>>,
+    replies: Vec<oneshot::Sender<CommandOutcome<Reply>>>,
     last_deadline: Instant,
 }
 
 impl Bundle {
     /// Takes commands for one message until it is full. It drops those whose deadline has passed or whose callers have
     /// stopped waiting.
-    fn fill(jobs: &mut std::iter::Peekable<impl Iterator<Item = (ShardId, Job)>>) -> Bundle {
+    fn fill(jobs: &mut std::iter::Peekable<impl Iterator<Item = (ShardId, PendingCommand)>>) -> Bundle {
         let now = Instant::now();
         let mut bundle = Bundle { items: Vec::new(), replies: Vec::new(), last_deadline: now };
         let mut bytes = 0;
         while let Some((shard, job)) = jobs.next_if(|(_, job)| bytes == 0 || bytes + job.size <= BUNDLE_BYTES_MAX) {
-            let remaining_ms = leaders_ms(job.deadline, now);
+            let remaining_ms = leader_time_budget_ms(job.deadline, now);
             if remaining_ms == 0 {
                 job.refuse(NotApplied::DeadlinePassed);
             } else if job.ticket.hand_over() {
@@ -180,8 +180,8 @@ impl Bundle {
     }
 
     async fn send(self, node: NodeId, context: Arc<MemberContext>, span: Span) {
-        let request = Traced::wrap(&span, bundle_request(self.items, self.last_deadline));
-        let callers = Arc::new(Callers::new(self.replies));
+        let request = TracedCall::wrap(&span, bundle_request(self.items, self.last_deadline));
+        let callers = Arc::new(ReplySenders::new(self.replies));
         let part_callers = callers.clone();
         let on_part = Arc::new(move |part: Bytes| part_callers.deliver_part(&part));
         match context.links.call_in_parts(node, request, on_part).await {
@@ -191,7 +191,7 @@ impl Bundle {
             }
             Err(error) => {
                 debug!(%node, %error, "a bundle was not answered to its end");
-                callers.fail_remaining(not_carried_out(&error));
+                callers.fail_remaining(not_applied_reason(&error));
             }
         }
     }
@@ -200,8 +200,8 @@ impl Bundle {
 fn bundle_request(items: Vec<ForwardItem>, last_deadline: Instant) -> Request {
     let timeout = last_deadline.saturating_duration_since(Instant::now()) + RESPONSE_GRACE;
     // The request's own shard is a placeholder, because each of its commands names its shard.
-    let (shard, body) = (ShardId::SYSTEM, wire::encode(&Forward { items }));
-    Request { class: TrafficClass::Data, method: Method::Forward.code(), shard, body, timeout }
+    let (shard, body) = (ShardId::SYSTEM, wire::encode(&ForwardBatch { items }));
+    Request { class: TrafficClass::Data, method: Method::ForwardBatch.code(), shard, body, timeout }
 }
 
 /// Returns the latest time at which a bundle can have been sent, computed from the deadline of its call. Delays in
@@ -213,10 +213,10 @@ pub(crate) fn sent_at(items: &[ForwardItem], call_deadline: Instant, now: Instan
 }
 
 /// The outcomes of some forwarded commands, each with the command's index in its message.
-type Outcomes = Vec<(usize, Outcome<Reply>)>;
+type IndexedOutcomes = Vec<(usize, CommandOutcome<Reply>)>;
 
-fn outcomes_in(part: &[u8]) -> Outcomes {
-    let forwarded = wire::decode::<Forwarded>(part);
+fn outcomes_in(part: &[u8]) -> IndexedOutcomes {
+    let forwarded = wire::decode::<ForwardResponse>(part);
     let outcomes = forwarded.inspect_err(|error| debug!(error, "a part of a bundle's answer can't be read"));
     outcomes
         .into_iter()
@@ -227,11 +227,11 @@ fn outcomes_in(part: &[u8]) -> Outcomes {
 
 /// The reply channels of the commands in one forwarded message, in their order. A channel is taken out once its outcome
 /// is sent.
-struct Callers(Mutex<Vec<Option<oneshot::Sender<Outcome<Reply>>>>>);
+struct ReplySenders(Mutex<Vec<Option<oneshot::Sender<CommandOutcome<Reply>>>>>);
 
-impl Callers {
-    fn new(replies: Vec<oneshot::Sender<Outcome<Reply>>>) -> Callers {
-        Callers(Mutex::new(replies.into_iter().map(Some).collect()))
+impl ReplySenders {
+    fn new(replies: Vec<oneshot::Sender<CommandOutcome<Reply>>>) -> ReplySenders {
+        ReplySenders(Mutex::new(replies.into_iter().map(Some).collect()))
     }
 
     /// Decodes one part of the leader's streamed response, and passes each outcome in it to its caller.
@@ -249,19 +249,19 @@ impl Callers {
     /// "unknown" otherwise.
     fn fail_remaining(&self, why_not: Option<NotApplied>) {
         for reply in self.0.lock().drain(..).flatten() {
-            let _ = reply.send(why_not.map_or(Outcome::Unknown, Outcome::NotApplied));
+            let _ = reply.send(why_not.map_or(CommandOutcome::Unknown, CommandOutcome::NotApplied));
         }
     }
 }
 
 /// A borrowed form of `CheckCommand` with the same encoding, so that a check can be forwarded without copying it.
 #[derive(Debug, Clone, Copy, Serialize)]
-pub(crate) struct Check<'c> {
+pub(crate) struct BorrowedCheck<'c> {
     pub items: &'c [CheckItem],
     pub request_id: Option<&'c str>,
 }
 
-impl Check<'_> {
+impl BorrowedCheck<'_> {
     pub(crate) fn to_command(self) -> Command {
         Command::Check(CheckCommand { items: self.items.to_vec(), request_id: self.request_id.map(str::to_owned) })
     }
@@ -273,9 +273,9 @@ pub(crate) async fn forward_check(
     context: &MemberContext,
     node: NodeId,
     shard: ShardId,
-    check: Check<'_>,
+    check: BorrowedCheck<'_>,
     deadline: Instant,
-) -> Outcome<Reply> {
+) -> CommandOutcome<Reply> {
     context.stats.commands_forwarded.add(1);
     let request = Request {
         class: TrafficClass::Data,
@@ -285,15 +285,15 @@ pub(crate) async fn forward_check(
         timeout: deadline.saturating_duration_since(Instant::now()),
     };
     let span = span_to(node);
-    match context.links.call(node, Traced::wrap(&span, request)).await {
+    match context.links.call(node, TracedCall::wrap(&span, request)).await {
         Ok(body) => match wire::decode::<WireOutcome>(&body) {
             Ok(outcome) => outcome.into(),
             Err(error) => {
                 debug!(%node, error, "the answer to a check can't be read");
-                Outcome::Unknown
+                CommandOutcome::Unknown
             }
         },
-        Err(error) => not_carried_out(&error).map_or(Outcome::Unknown, Outcome::NotApplied),
+        Err(error) => not_applied_reason(&error).map_or(CommandOutcome::Unknown, CommandOutcome::NotApplied),
     }
 }
 
@@ -314,19 +314,19 @@ impl ForwardedChecks {
     pub(crate) fn send<'c>(
         context: &MemberContext,
         node: NodeId,
-        checks: impl Iterator<Item = (ShardId, Check<'c>, Instant)>,
+        checks: impl Iterator<Item = (ShardId, BorrowedCheck<'c>, Instant)>,
     ) -> ForwardedChecks {
         let now = Instant::now();
         let mut last_deadline = now;
-        let item = |(shard, check, deadline): (ShardId, Check<'_>, Instant)| {
+        let item = |(shard, check, deadline): (ShardId, BorrowedCheck<'_>, Instant)| {
             last_deadline = last_deadline.max(deadline);
-            ForwardItem { shard, remaining_ms: leaders_ms(deadline, now), command: check.to_command() }
+            ForwardItem { shard, remaining_ms: leader_time_budget_ms(deadline, now), command: check.to_command() }
         };
         let items: Vec<ForwardItem> = checks.map(item).collect();
         let (count, span) = (items.len(), span_to(node));
         context.stats.commands_forwarded.add(count as u64);
         let (sender, parts) = mpsc::unbounded_channel();
-        let request = Traced::wrap(&span, bundle_request(items, last_deadline));
+        let request = TracedCall::wrap(&span, bundle_request(items, last_deadline));
         let on_part = Arc::new(move |part| drop(sender.send(part)));
         let mut call = context.links.call_in_parts(node, request, on_part).fuse();
         // Futures are lazy, so poll the call once to get the request sent.
@@ -336,7 +336,7 @@ impl ForwardedChecks {
 
     /// Waits for the next outcomes from the leader. After the call has ended, it returns "unknown" or "not applied" for
     /// every check, which the caller must ignore for those that already have an outcome. It is cancel safe.
-    pub(crate) async fn next(&mut self) -> Outcomes {
+    pub(crate) async fn next(&mut self) -> IndexedOutcomes {
         if !self.call.is_terminated() {
             tokio::select! {
                 biased;
@@ -349,10 +349,12 @@ impl ForwardedChecks {
         }
         let why_not = match self.end.take() {
             Some(Ok(last_part)) => return outcomes_in(&last_part),
-            Some(Err(error)) => not_carried_out(&error),
+            Some(Err(error)) => not_applied_reason(&error),
             None => None,
         };
-        (0..self.count).map(|position| (position, why_not.map_or(Outcome::Unknown, Outcome::NotApplied))).collect()
+        (0..self.count)
+            .map(|position| (position, why_not.map_or(CommandOutcome::Unknown, CommandOutcome::NotApplied)))
+            .collect()
     }
 }
 
@@ -364,16 +366,16 @@ pub(crate) fn span_to(node: NodeId) -> Span {
 }
 
 /// Returns how much of a caller's remaining time the leader gets. A small margin is kept for its reply to travel back.
-pub(crate) fn leaders_time(left: Duration) -> Duration {
+pub(crate) fn leader_time_budget(left: Duration) -> Duration {
     left - RESPONSE_MARGIN.min(left / 4)
 }
 
-fn leaders_ms(deadline: Instant, now: Instant) -> u32 {
-    u32::try_from(leaders_time(deadline.saturating_duration_since(now)).as_millis()).unwrap_or(u32::MAX)
+fn leader_time_budget_ms(deadline: Instant, now: Instant) -> u32 {
+    u32::try_from(leader_time_budget(deadline.saturating_duration_since(now)).as_millis()).unwrap_or(u32::MAX)
 }
 
 /// Returns the reason if a failed call has certainly not applied its commands, and `None` if it may have.
-pub(crate) fn not_carried_out(error: &CallError) -> Option<NotApplied> {
+pub(crate) fn not_applied_reason(error: &CallError) -> Option<NotApplied> {
     match error {
         CallError::Refused { code: RefusalCode::Overloaded, .. } => Some(NotApplied::Overloaded),
         CallError::NotSent(_) | CallError::Refused { .. } => Some(NotApplied::NotLeader { hint: None }),
@@ -387,21 +389,24 @@ mod tests {
 
     #[test]
     fn a_call_that_may_have_been_carried_out_is_no_definite_no() {
-        let refused = |code| not_carried_out(&CallError::Refused { code, message: String::new() });
+        let refused = |code| not_applied_reason(&CallError::Refused { code, message: String::new() });
         assert_eq!(refused(RefusalCode::Overloaded), Some(NotApplied::Overloaded), "it has a leader, and is busy");
         assert_eq!(refused(RefusalCode::Unavailable), Some(NotApplied::NotLeader { hint: None }));
-        assert_eq!(not_carried_out(&CallError::TimedOut), None);
-        assert_eq!(not_carried_out(&CallError::Lost(String::new())), None);
+        assert_eq!(not_applied_reason(&CallError::TimedOut), None);
+        assert_eq!(not_applied_reason(&CallError::Lost(String::new())), None);
     }
 
     #[tokio::test]
     async fn a_queue_takes_no_more_bytes_than_its_bound_and_forgets_what_it_refused() {
         let (jobs, mut taken) = mpsc::channel(8);
-        let queue = Queue { jobs, bytes: Arc::default() };
+        let queue = ForwardQueue { jobs, bytes: Arc::default() };
         let push = |size| {
             let command = Command::Expire { up_to: onceward_core::time::ShardTime::ZERO, limit: 1 };
             let (reply, _) = oneshot::channel();
-            queue.push(ShardId(1), Job { command, size, deadline: Instant::now(), ticket: Ticket::default(), reply })
+            queue.push(
+                ShardId(1),
+                PendingCommand { command, size, deadline: Instant::now(), ticket: CancelTicket::default(), reply },
+            )
         };
         assert_eq!(push(QUEUE_BYTES_MAX - 1), Ok(()));
         assert_eq!(push(2), Err(NotApplied::Overloaded));
@@ -413,6 +418,6 @@ mod tests {
     #[test]
     fn the_leader_has_less_time_than_the_caller_and_some_even_of_little() {
         let ms = Duration::from_millis;
-        assert_eq!([0, 8, 250].map(|left| leaders_time(ms(left))), [ms(0), ms(6), ms(230)]);
+        assert_eq!([0, 8, 250].map(|left| leader_time_budget(ms(left))), [ms(0), ms(6), ms(230)]);
     }
 }

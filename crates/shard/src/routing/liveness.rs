@@ -35,25 +35,25 @@ pub(crate) fn delay_by_load(lateness: Duration) -> Duration {
 
 /// The deadlines of one call from a rate-limit check to a shard.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Wait {
+pub(crate) struct CallDeadlines {
     since: Instant,
     /// The deadline for the shard's reply.
     pub reply_by: Instant,
     /// If no reply comes, the deadline for deciding whether the shard is busy or down.
-    verdict_by: Instant,
+    decide_by: Instant,
 }
 
-impl Wait {
-    pub(crate) fn new(timeout: Duration, deadline: Instant) -> Wait {
+impl CallDeadlines {
+    pub(crate) fn new(timeout: Duration, deadline: Instant) -> CallDeadlines {
         let since = Instant::now();
-        Wait { since, reply_by: deadline.min(since + timeout), verdict_by: deadline }
+        CallDeadlines { since, reply_by: deadline.min(since + timeout), decide_by: deadline }
     }
 
     /// Shortens the deadlines to half of the request's remaining time. So if one shard is down, a multi-shard check
     /// still has time to call the others.
-    pub(crate) fn for_first_step(self) -> Wait {
-        let half = self.since + self.verdict_by.saturating_duration_since(self.since) / 2;
-        Wait { reply_by: self.reply_by.min(half), verdict_by: half, ..self }
+    pub(crate) fn for_first_step(self) -> CallDeadlines {
+        let half = self.since + self.decide_by.saturating_duration_since(self.since) / 2;
+        CallDeadlines { reply_by: self.reply_by.min(half), decide_by: half, ..self }
     }
 }
 
@@ -63,25 +63,25 @@ impl Wait {
 pub(crate) struct PendingCall {
     pub shard: ShardId,
     pub leader: Option<NodeId>,
-    pub wait: Wait,
+    pub wait: CallDeadlines,
 }
 
 /// This node's recent observations of whether a shard is making progress.
 #[derive(Default)]
-pub(super) struct Liveness(Mutex<Observations>);
+pub(super) struct Liveness(Mutex<LivenessState>);
 
 #[derive(Default)]
-struct Observations {
+struct LivenessState {
     replied_at: Option<Instant>,
     /// The shard's progress as timed-out checks have seen it, and since when it has been unchanged.
-    unchanged: Option<(Progress, Instant)>,
+    unchanged: Option<(ShardProgress, Instant)>,
     /// The worst recent lateness of this node's own timers, and when it was seen.
     late: Option<(Duration, Instant)>,
 }
 
 /// Two markers that change while a shard works: the time of its last reply, and the last log index applied on this
 /// node.
-type Progress = (Option<Instant>, Option<u64>);
+type ShardProgress = (Option<Instant>, Option<u64>);
 
 impl Liveness {
     pub(super) fn record_reply(&self) {
@@ -111,7 +111,7 @@ impl Liveness {
 impl Router {
     /// Records which node a check for the shard will go to, just before it is sent. [`Router::is_busy`] needs that if
     /// the check times out.
-    pub(crate) fn begin_call(&self, shard: ShardId, wait: Wait) -> PendingCall {
+    pub(crate) fn begin_call(&self, shard: ShardId, wait: CallDeadlines) -> PendingCall {
         PendingCall { shard, leader: self.first_to_try(shard), wait }
     }
 
@@ -126,7 +126,7 @@ impl Router {
         let listened_at = began + lateness.unwrap_or_default().min(SILENT_HEARTBEATS * timing.heartbeat);
         let mut due = wait.reply_by;
         loop {
-            let (local, now) = (self.settled(shard), Instant::now());
+            let (local, now) = (self.settled_replica(shard), Instant::now());
             let grace = liveness.grace(now.saturating_duration_since(due), now);
             let is_linked = leader == self.context.me.node || self.context.links.connected(leader);
             let leads = local.is_none() || self.believed_leader(shard) == Some(leader);
@@ -139,13 +139,13 @@ impl Router {
             }
             let silence_max = SILENT_HEARTBEATS * timing.heartbeat + grace;
             let down_at = heard_at.filter(|_| leads).map_or(began, |at| at + silence_max);
-            let verdict_at = down_at.min(wait.verdict_by).max(listened_at);
-            if !is_linked || now >= verdict_at {
+            let decide_at = down_at.min(wait.decide_by).max(listened_at);
+            if !is_linked || now >= decide_at {
                 // If the deadline has come before the leader was silent for long enough, the shard counts as busy only
                 // if this node is so overloaded that it is the likelier cause. In all other cases it is down.
                 return is_linked && now < down_at && grace == GRACE_MAX;
             }
-            due = verdict_at.min(now + POLL_EVERY);
+            due = decide_at.min(now + POLL_EVERY);
             sleep_until(due).await;
         }
     }

@@ -24,7 +24,7 @@
 //! overloaded shard from a dead one.
 
 pub(crate) mod forward;
-mod guess;
-pub(crate) mod leaders;
+mod leader_guess;
+pub(crate) mod leader_hint;
 pub(crate) mod liveness;
 pub(crate) mod router;

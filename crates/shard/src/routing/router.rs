@@ -28,17 +28,17 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::debug;
 
 use crate::{
-    actor::{shard_actor::Shard, slot::Slot},
-    background::blocking,
+    actor::{shard_actor::Shard, slot::ReplicaSlot},
+    background::run_blocking,
     context::MemberContext,
     protocol::{
-        outcome::{NotApplied, Outcome, UNREADABLE},
-        wire::{self, Method, Queried, QueryRequest, Traced},
+        outcome::{CommandOutcome, NotApplied, UNREADABLE},
+        wire::{self, Method, QueryRequest, QueryResponse, TracedCall},
     },
     routing::{
-        forward::{self, Check, Forwarder, not_carried_out},
-        guess::LeaderGuess,
-        leaders,
+        forward::{self, BorrowedCheck, Forwarder, not_applied_reason},
+        leader_guess::LeaderGuess,
+        leader_hint,
         liveness::{Liveness, PendingCall},
     },
 };
@@ -60,9 +60,9 @@ const PROBE_EVERY: Duration = Duration::from_millis(250);
 pub(crate) struct Router {
     pub context: Arc<MemberContext>,
     /// This node's replicas, indexed by shard id.
-    slots: Vec<Arc<Slot>>,
+    slots: Vec<Arc<ReplicaSlot>>,
     forwarder: Forwarder,
-    remote: BTreeMap<ShardId, RemoteView>,
+    remote: BTreeMap<ShardId, ObservedShard>,
     /// A cached lower bound for the cluster's storage format, which saves most commands from reading it from the system
     /// shard.
     known_format: AtomicU16,
@@ -70,43 +70,43 @@ pub(crate) struct Router {
 
 /// What this node has learnt about a shard's leader and health from the outcomes of its own calls.
 #[derive(Default)]
-struct RemoteView {
+struct ObservedShard {
     guess: LeaderGuess,
-    leaderless: Mutex<Option<Leaderless>>,
+    leaderless: Mutex<Option<LeaderlessPeriod>>,
     liveness: Liveness,
 }
 
 /// Since when a shard has had no known leader, and when a request may next test whether it is back.
 #[derive(Debug, Clone, Copy)]
-struct Leaderless {
+struct LeaderlessPeriod {
     since: Instant,
     probe_at: Instant,
 }
 
 /// Whether a command was sent again after an unknown outcome, so that an earlier copy may have been applied too.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Resent(pub bool);
+pub(crate) struct WasResent(pub bool);
 
 /// A command to route. A rate-limit check stays borrowed, because most are answered from memory and never need an owned
 /// command.
 #[derive(Clone, Copy)]
-enum Sent<'a> {
+enum RoutedCommand<'a> {
     Command(&'a Command),
-    Check(Check<'a>),
+    Check(BorrowedCheck<'a>),
 }
 
-impl Sent<'_> {
+impl RoutedCommand<'_> {
     fn needs(self) -> Format {
         match self {
-            Sent::Command(command) => command.required_format(),
-            Sent::Check(check) => CheckItem::required_format_for_all(check.items),
+            RoutedCommand::Command(command) => command.required_format(),
+            RoutedCommand::Check(check) => CheckItem::required_format_for_all(check.items),
         }
     }
 
     fn to_command(self) -> Command {
         match self {
-            Sent::Command(command) => command.clone(),
-            Sent::Check(check) => check.to_command(),
+            RoutedCommand::Command(command) => command.clone(),
+            RoutedCommand::Check(check) => check.to_command(),
         }
     }
 }
@@ -114,15 +114,15 @@ impl Sent<'_> {
 /// Where the next try of a command goes: to this node's own replica, to another node, or nowhere while no leader is
 /// known.
 enum Route {
-    Here(Arc<Shard>),
-    There(NodeId),
-    Nowhere,
+    Local(Arc<Shard>),
+    Remote(NodeId),
+    NoLeader,
 }
 
 impl Router {
-    pub(crate) fn new(context: Arc<MemberContext>, slots: Vec<Arc<Slot>>) -> Router {
+    pub(crate) fn new(context: Arc<MemberContext>, slots: Vec<Arc<ReplicaSlot>>) -> Router {
         let forwarder = Forwarder::new(context.clone());
-        let remote = context.manifest.shards().map(|shard| (shard, RemoteView::default())).collect();
+        let remote = context.manifest.shards().map(|shard| (shard, ObservedShard::default())).collect();
         Router { context, slots, forwarder, remote, known_format: AtomicU16::new(Format::TWO.0) }
     }
 
@@ -131,14 +131,14 @@ impl Router {
     }
 
     /// Returns this node's replica of the shard, unless it is still moving in or already moving out.
-    pub(crate) fn settled(&self, shard: ShardId) -> Option<Arc<Shard>> {
+    pub(crate) fn settled_replica(&self, shard: ShardId) -> Option<Arc<Shard>> {
         self.local(shard).filter(|local| local.is_settled())
     }
 
     /// Returns this node's replica of the shard if a call can wait for its changes, instead of polling the leader. That
     /// excludes a replica that is moving in or out, and all replicas of a slow node, because they may lag.
-    pub(crate) fn in_step(&self, shard: ShardId) -> Option<Arc<Shard>> {
-        self.settled(shard).filter(|_| !self.context.is_slow())
+    pub(crate) fn up_to_date_replica(&self, shard: ShardId) -> Option<Arc<Shard>> {
+        self.settled_replica(shard).filter(|_| !self.context.is_slow())
     }
 
     pub(crate) fn local_shards(&self) -> impl Iterator<Item = Arc<Shard>> {
@@ -164,14 +164,14 @@ impl Router {
 
     /// Fails if a request needs a newer storage format than the cluster has. If this node's knowledge may be stale, the
     /// error is a temporary one.
-    pub(crate) fn expect_format(&self, needed: Format) -> Result<(), NotApplied> {
+    pub(crate) fn check_format(&self, needed: Format) -> Result<(), NotApplied> {
         // The system shard is upgraded first, so an upgraded data shard proves the new format, even if this node's
         // replica of the system shard lags.
         let is_upgraded = |shard: Arc<Shard>| shard.group.format().is_ok_and(|format| format >= needed);
         if self.has_format(needed) || self.local_shards().any(is_upgraded) {
             return Ok(());
         }
-        let is_up_to_date = |it: Arc<Shard>| it.live_leader().is_some() && it.recovery.is_reached(&it.group.status());
+        let is_up_to_date = |it: Arc<Shard>| it.live_leader().is_some() && it.catch_up.is_reached(&it.group.status());
         Err(match self.local(ShardId::SYSTEM).is_some_and(is_up_to_date) {
             true => NotApplied::NeedsUpgrade { needed, format: self.cluster_format() },
             false => NotApplied::NoQuorum,
@@ -183,7 +183,7 @@ impl Router {
         let me = self.context.me.node;
         match self.local(shard) {
             Some(local) if local.is_settled() => local.live_leader(),
-            Some(local) if local.leads().is_ok() => Some(me),
+            Some(local) if local.check_leader().is_ok() => Some(me),
             _ => self.remote.get(&shard)?.guess.leader().filter(|node| *node != me),
         }
     }
@@ -192,9 +192,9 @@ impl Router {
     /// of the shard's voters.
     pub(crate) fn first_to_try(&self, shard: ShardId) -> Option<NodeId> {
         match self.route(shard, 0) {
-            Route::Here(_) => Some(self.context.me.node),
-            Route::There(node) => Some(node),
-            Route::Nowhere => None,
+            Route::Local(_) => Some(self.context.me.node),
+            Route::Remote(node) => Some(node),
+            Route::NoLeader => None,
         }
     }
 
@@ -205,13 +205,18 @@ impl Router {
         shard: ShardId,
         operation: O,
         deadline: Instant,
-    ) -> Outcome<O::Reply> {
-        self.submit_command(shard, Sent::Command(&operation.into()), deadline).await.reply_to::<O>()
+    ) -> CommandOutcome<O::Reply> {
+        self.submit_command(shard, RoutedCommand::Command(&operation.into()), deadline).await.reply_to::<O>()
     }
 
     /// Works like [`Router::submit`] for a command of any kind, and returns the untyped reply.
-    pub(crate) async fn submit_any(&self, shard: ShardId, command: &Command, deadline: Instant) -> Outcome<Reply> {
-        self.submit_command(shard, Sent::Command(command), deadline).await
+    pub(crate) async fn submit_any(
+        &self,
+        shard: ShardId,
+        command: &Command,
+        deadline: Instant,
+    ) -> CommandOutcome<Reply> {
+        self.submit_command(shard, RoutedCommand::Command(command), deadline).await
     }
 
     /// Works like [`Router::submit`] for a rate-limit check. A remote leader may answer it from memory. If this node
@@ -219,15 +224,20 @@ impl Router {
     pub(crate) async fn submit_check(
         &self,
         shard: ShardId,
-        check: Check<'_>,
+        check: BorrowedCheck<'_>,
         deadline: Instant,
-    ) -> Outcome<CheckReply> {
-        self.submit_command(shard, Sent::Check(check), deadline).await.reply_to::<CheckCommand>()
+    ) -> CommandOutcome<CheckReply> {
+        self.submit_command(shard, RoutedCommand::Check(check), deadline).await.reply_to::<CheckCommand>()
     }
 
-    async fn submit_command(&self, shard: ShardId, sent: Sent<'_>, deadline: Instant) -> Outcome<Reply> {
-        if let Err(why) = self.expect_format(sent.needs()) {
-            return Outcome::NotApplied(why);
+    async fn submit_command(
+        &self,
+        shard: ShardId,
+        sent: RoutedCommand<'_>,
+        deadline: Instant,
+    ) -> CommandOutcome<Reply> {
+        if let Err(why) = self.check_format(sent.needs()) {
+            return CommandOutcome::NotApplied(why);
         }
         let mut backoff = Backoff::new(deadline);
         loop {
@@ -235,33 +245,33 @@ impl Router {
             // Boxing the rare paths keeps this future small for the common case, a check that a remote leader answers
             // from memory.
             let outcome = match (&route, sent) {
-                (Route::Here(local), _) => Box::pin(local.execute(sent.to_command(), deadline)).await,
-                (Route::There(node), Sent::Check(check)) => {
+                (Route::Local(local), _) => Box::pin(local.execute(sent.to_command(), deadline)).await,
+                (Route::Remote(node), RoutedCommand::Check(check)) => {
                     forward::forward_check(&self.context, *node, shard, check, deadline).await
                 }
-                (Route::There(node), _) => {
+                (Route::Remote(node), _) => {
                     Box::pin(self.forwarder.forward(*node, shard, sent.to_command(), deadline)).await
                 }
-                (Route::Nowhere, _) => Outcome::NotApplied(NotApplied::NoQuorum),
+                (Route::NoLeader, _) => CommandOutcome::NotApplied(NotApplied::NoQuorum),
             };
             match (outcome, route) {
-                (Outcome::NotApplied(why), route) => {
+                (CommandOutcome::NotApplied(why), route) => {
                     if let Err(why) = Box::pin(self.back_off(shard, &route, why, &mut backoff)).await {
-                        return Outcome::NotApplied(why);
+                        return CommandOutcome::NotApplied(why);
                     }
                 }
-                (Outcome::Unknown, route) => {
-                    if let Route::There(node) = route {
+                (CommandOutcome::Unknown, route) => {
+                    if let Route::Remote(node) = route {
                         self.suspect(shard, node);
                     }
-                    return Outcome::Unknown;
+                    return CommandOutcome::Unknown;
                 }
-                (Outcome::Applied(reply), route) => {
+                (CommandOutcome::Applied(reply), route) => {
                     self.record_success(shard);
-                    if let Route::There(node) = route {
+                    if let Route::Remote(node) = route {
                         self.record_leader(shard, node);
                     }
-                    return Outcome::Applied(reply);
+                    return CommandOutcome::Applied(reply);
                 }
             }
         }
@@ -274,18 +284,18 @@ impl Router {
         shard: ShardId,
         operation: O,
         deadline: Instant,
-    ) -> (Outcome<O::Reply>, Resent) {
+    ) -> (CommandOutcome<O::Reply>, WasResent) {
         let command = operation.into();
-        let mut resent = Resent(false);
+        let mut resent = WasResent(false);
         loop {
-            match self.submit_command(shard, Sent::Command(&command), deadline).await {
-                Outcome::Unknown if Instant::now() + BACKOFF_MIN < deadline => {
-                    resent = Resent(true);
+            match self.submit_command(shard, RoutedCommand::Command(&command), deadline).await {
+                CommandOutcome::Unknown if Instant::now() + BACKOFF_MIN < deadline => {
+                    resent = WasResent(true);
                     sleep(BACKOFF_MIN).await;
                 }
                 // This copy was refused, but an earlier one may have been applied. So the overall outcome is still
                 // unknown.
-                Outcome::NotApplied(_) if resent.0 => return (Outcome::Unknown, resent),
+                CommandOutcome::NotApplied(_) if resent.0 => return (CommandOutcome::Unknown, resent),
                 outcome => return (outcome.reply_to::<O>(), resent),
             }
         }
@@ -298,39 +308,39 @@ impl Router {
         shard: ShardId,
         query: Query,
         deadline: Instant,
-    ) -> Outcome<A> {
+    ) -> CommandOutcome<A> {
         self.query_any(shard, query, deadline).await.downcast()
     }
 
     /// Works like [`Router::query`], and returns the untyped answer.
-    pub(crate) async fn query_any(&self, shard: ShardId, query: Query, deadline: Instant) -> Outcome<Answer> {
-        if let Err(why) = self.expect_format(query.required_format()) {
-            return Outcome::NotApplied(why);
+    pub(crate) async fn query_any(&self, shard: ShardId, query: Query, deadline: Instant) -> CommandOutcome<Answer> {
+        if let Err(why) = self.check_format(query.required_format()) {
+            return CommandOutcome::NotApplied(why);
         }
         if faults::active(Fault::ReadWithoutReadIndex)
             && let Some(local) = self.local(shard)
         {
-            return read_here(&local, &query).await;
+            return read_local(&local, &query).await;
         }
         let mut backoff = Backoff::new(deadline);
         loop {
             let route = self.route(shard, backoff.number);
             let outcome = match &route {
-                Route::Here(local) => timeout_at(deadline, query_local(local, &query))
+                Route::Local(local) => timeout_at(deadline, query_local(local, &query))
                     .await
-                    .unwrap_or(Outcome::NotApplied(NotApplied::DeadlinePassed)),
-                Route::There(node) => self.query_there(*node, shard, &query, deadline).await,
-                Route::Nowhere => Outcome::NotApplied(NotApplied::NoQuorum),
+                    .unwrap_or(CommandOutcome::NotApplied(NotApplied::DeadlinePassed)),
+                Route::Remote(node) => self.query_remote(*node, shard, &query, deadline).await,
+                Route::NoLeader => CommandOutcome::NotApplied(NotApplied::NoQuorum),
             };
-            let Outcome::NotApplied(why) = outcome else {
+            let CommandOutcome::NotApplied(why) = outcome else {
                 self.record_success(shard);
-                if let Route::There(node) = route {
+                if let Route::Remote(node) = route {
                     self.record_leader(shard, node);
                 }
                 return outcome;
             };
             if let Err(why) = self.back_off(shard, &route, why, &mut backoff).await {
-                return Outcome::NotApplied(why);
+                return CommandOutcome::NotApplied(why);
             }
         }
     }
@@ -339,7 +349,7 @@ impl Router {
     /// instead of waiting.
     pub(crate) fn quorum_is_lost(&self, shard: ShardId) -> bool {
         let Some(view) = self.remote.get(&shard) else { return false };
-        let local = self.settled(shard);
+        let local = self.settled_replica(shard);
         let lease = self.context.tuning.timing.leader_lease();
         let lost_after = lease.mul_f64(QUORUM_LOST_AFTER_LEASES);
         // A local replica knows how long the leader has been silent, so no request has to fail first to find out.
@@ -355,25 +365,31 @@ impl Router {
     fn route(&self, shard: ShardId, attempt: u32) -> Route {
         let me = self.context.me.node;
         match self.believed_leader(shard) {
-            Some(node) if node == me => self.local(shard).map_or(Route::Nowhere, Route::Here),
-            Some(node) => Route::There(node),
-            None if self.settled(shard).is_some() => Route::Nowhere,
+            Some(node) if node == me => self.local(shard).map_or(Route::NoLeader, Route::Local),
+            Some(node) => Route::Remote(node),
+            None if self.settled_replica(shard).is_some() => Route::NoLeader,
             // This node has no replica that could know the leader, so try the shard's voters round-robin until one
             // names it.
             None => {
-                let Some(view) = self.remote.get(&shard) else { return Route::Nowhere };
+                let Some(view) = self.remote.get(&shard) else { return Route::NoLeader };
                 let (all, map) = (self.context.layout.borrow().voters(shard), self.context.mesh.map.load());
                 // Skip voters with bad links. They are unlikely to lead, and their refusal could take all of the
                 // caller's time.
                 let may_lead = |voter: &NodeId| map.better_leaders(*voter, &all, all.len() / 2 + 1).is_empty();
                 let voters: Vec<NodeId> = all.iter().copied().filter(|voter| *voter != me).filter(may_lead).collect();
-                view.guess.next_voter(&voters, attempt).map_or(Route::Nowhere, Route::There)
+                view.guess.next_voter(&voters, attempt).map_or(Route::NoLeader, Route::Remote)
             }
         }
     }
 
-    async fn query_there(&self, node: NodeId, shard: ShardId, query: &Query, deadline: Instant) -> Outcome<Answer> {
-        let try_max = if self.settled(shard).is_some() { Duration::MAX } else { QUERY_TRY_MAX };
+    async fn query_remote(
+        &self,
+        node: NodeId,
+        shard: ShardId,
+        query: &Query,
+        deadline: Instant,
+    ) -> CommandOutcome<Answer> {
+        let try_max = if self.settled_replica(shard).is_some() { Duration::MAX } else { QUERY_TRY_MAX };
         let request = Request {
             class: TrafficClass::Data,
             method: Method::Query.code(),
@@ -382,7 +398,7 @@ impl Router {
             timeout: deadline.saturating_duration_since(Instant::now()).min(try_max),
         };
         let span = forward::span_to(node);
-        let (mut call, mut wait) = (self.context.links.call(node, Traced::wrap(&span, request)), QUERY_TRY_MAX);
+        let (mut call, mut wait) = (self.context.links.call(node, TracedCall::wrap(&span, request)), QUERY_TRY_MAX);
         let called = loop {
             match timeout(wait, &mut call).await {
                 Ok(called) => break called,
@@ -391,26 +407,26 @@ impl Router {
             }
         };
         let answer = match called {
-            Ok(body) => wire::decode::<Queried>(&body),
+            Ok(body) => wire::decode::<QueryResponse>(&body),
             Err(CallError::Refused { message, .. }) if message == UNREADABLE => {
-                return Outcome::NotApplied(NotApplied::Unreadable);
+                return CommandOutcome::NotApplied(NotApplied::Unreadable);
             }
             Err(error) => {
                 debug!(%node, %shard, %error, "query not answered");
                 if matches!(error, CallError::TimedOut | CallError::Lost(_)) {
                     self.suspect(shard, node);
                 }
-                let why = not_carried_out(&error).unwrap_or(NotApplied::NotLeader { hint: None });
-                return Outcome::NotApplied(why);
+                let why = not_applied_reason(&error).unwrap_or(NotApplied::NotLeader { hint: None });
+                return CommandOutcome::NotApplied(why);
             }
         };
         match answer {
-            Ok(Queried::Answer(answer)) => Outcome::Applied(*answer),
-            Ok(Queried::NotLeader { hint }) => Outcome::NotApplied(NotApplied::NotLeader { hint }),
-            Ok(Queried::NoQuorum) => Outcome::NotApplied(NotApplied::NoQuorum),
+            Ok(QueryResponse::Answer(answer)) => CommandOutcome::Applied(*answer),
+            Ok(QueryResponse::NotLeader { hint }) => CommandOutcome::NotApplied(NotApplied::NotLeader { hint }),
+            Ok(QueryResponse::NoQuorum) => CommandOutcome::NotApplied(NotApplied::NoQuorum),
             Err(error) => {
                 debug!(%node, %shard, error, "query not answered");
-                Outcome::NotApplied(NotApplied::NotLeader { hint: None })
+                CommandOutcome::NotApplied(NotApplied::NotLeader { hint: None })
             }
         }
     }
@@ -420,10 +436,10 @@ impl Router {
     }
 
     /// Updates what is known of the shard's leader, from the outcome of a command that the caller has sent by itself.
-    pub(crate) fn record_outcome<R>(&self, asked: PendingCall, outcome: &Outcome<R>) {
+    pub(crate) fn record_outcome<R>(&self, asked: PendingCall, outcome: &CommandOutcome<R>) {
         match (outcome, asked.leader) {
-            (Outcome::Applied(_), _) => self.record_success(asked.shard),
-            (Outcome::Unknown, Some(node)) => self.suspect(asked.shard, node),
+            (CommandOutcome::Applied(_), _) => self.record_success(asked.shard),
+            (CommandOutcome::Unknown, Some(node)) => self.suspect(asked.shard, node),
             _ => {}
         }
     }
@@ -439,7 +455,7 @@ impl Router {
     }
 
     fn record_leader(&self, shard: ShardId, node: NodeId) {
-        leaders::record(node);
+        leader_hint::record(node);
         if let Some(view) = self.remote.get(&shard) {
             view.guess.served_by(node);
         }
@@ -470,7 +486,7 @@ impl Router {
             | NotApplied::NeedsUpgrade { .. } => return Err(why),
             NotApplied::NoQuorum => self.record_leaderless(view),
             NotApplied::NotLeader { hint } => {
-                view.guess.take_hint(if let Route::There(asked) = route { Some(*asked) } else { None }, hint);
+                view.guess.take_hint(if let Route::Remote(asked) = route { Some(*asked) } else { None }, hint);
                 match hint {
                     // Follow the hint without a backoff, but only for the first three tries, in case nodes with stale
                     // hints point at each other.
@@ -481,7 +497,7 @@ impl Router {
             }
         }
         let delay = backoff.next_delay(Instant::now()).ok_or(NotApplied::NoQuorum)?;
-        match self.settled(shard) {
+        match self.settled_replica(shard) {
             // Wake up early if a new leader is elected. It may need a moment to become ready, so reset the backoff too.
             Some(local) => {
                 if timeout(delay, local.leadership_change()).await.is_ok() {
@@ -493,13 +509,13 @@ impl Router {
         Ok(())
     }
 
-    fn record_leaderless(&self, view: &RemoteView) {
+    fn record_leaderless(&self, view: &ObservedShard) {
         let now = Instant::now();
-        view.leaderless.lock().get_or_insert(Leaderless { since: now, probe_at: now });
+        view.leaderless.lock().get_or_insert(LeaderlessPeriod { since: now, probe_at: now });
     }
 }
 
-impl Leaderless {
+impl LeaderlessPeriod {
     /// Returns whether the shard has had no leader for longer than `lost_after`. With `probed`, it returns false a few
     /// times a second anyway, so that one request tests whether the shard is back.
     fn is_lost(&mut self, now: Instant, lost_after: Duration, probed: bool) -> bool {
@@ -535,28 +551,28 @@ impl Backoff {
 }
 
 /// Runs a linearizable query on this node's replica. It is refused unless that replica leads the shard.
-pub(crate) async fn query_local(shard: &Shard, query: &Query) -> Outcome<Answer> {
+pub(crate) async fn query_local(shard: &Shard, query: &Query) -> CommandOutcome<Answer> {
     if let Query::Peek(peek) = query
         && peek.request_id.is_none()
         && let Some(reply) = shard.answer_ahead(&peek.items, CheckMode::Peek)
     {
-        return Outcome::Applied(Answer::Peek(reply));
+        return CommandOutcome::Applied(Answer::Peek(reply));
     }
-    if let Err(why) = shard.leads() {
-        return Outcome::NotApplied(why);
+    if let Err(why) = shard.check_leader() {
+        return CommandOutcome::NotApplied(why);
     }
     if let Err(error) = shard.group.read_index().await {
         debug!(shard = %shard.id, %error, "no read index");
-        return Outcome::NotApplied(NotApplied::NoQuorum);
+        return CommandOutcome::NotApplied(NotApplied::NoQuorum);
     }
-    read_here(shard, query).await
+    read_local(shard, query).await
 }
 
 /// Runs a query on this replica's current rows. The result may be stale unless the caller has confirmed the leadership,
 /// as [`query_local`] does.
-async fn read_here(shard: &Shard, query: &Query) -> Outcome<Answer> {
+async fn read_local(shard: &Shard, query: &Query) -> CommandOutcome<Answer> {
     let answer = if let Query::Peek(peek) = query {
-        let Some(now) = shard.clock_now() else { return Outcome::NotApplied(NotApplied::NoQuorum) };
+        let Some(now) = shard.clock_now() else { return CommandOutcome::NotApplied(NotApplied::NoQuorum) };
         let mut policies = shard.policies.lock();
         // Lock the cache of buckets before reading the rows, so that the cache can't reflect a log entry that the rows
         // lack.
@@ -566,7 +582,7 @@ async fn read_here(shard: &Shard, query: &Query) -> Outcome<Answer> {
         let permit = shard.context.list_readers.clone().acquire_owned().await.expect("nobody closes it");
         let (id, group, query) = (shard.id, shard.group.clone(), query.clone());
         let now = shard.clock_now().unwrap_or_default();
-        blocking(move || {
+        run_blocking(move || {
             // Keep the permit until the list has been read, even if the caller has stopped waiting, because the thread
             // stays busy.
             let _permit = permit;
@@ -581,14 +597,14 @@ async fn read_here(shard: &Shard, query: &Query) -> Outcome<Answer> {
         shard.group.read(|rows| query::answer(shard.id, rows, query))
     };
     match answer {
-        _ if shard.group.has_stopped() => Outcome::NotApplied(NotApplied::NotLeader { hint: None }),
-        Ok(answer) => Outcome::Applied(answer),
+        _ if shard.group.has_stopped() => CommandOutcome::NotApplied(NotApplied::NotLeader { hint: None }),
+        Ok(answer) => CommandOutcome::Applied(answer),
         // A storage error makes this process exit, so report it as a missing leader, and the caller will retry with the
         // next one.
-        Err(RowsError::Storage { .. }) => Outcome::NotApplied(NotApplied::NoQuorum),
+        Err(RowsError::Storage { .. }) => CommandOutcome::NotApplied(NotApplied::NoQuorum),
         Err(error @ RowsError::Corrupt { .. }) => {
             tracing::error!(shard = %shard.id, %error, "query failed");
-            Outcome::NotApplied(NotApplied::Unreadable)
+            CommandOutcome::NotApplied(NotApplied::Unreadable)
         }
     }
 }
@@ -600,7 +616,7 @@ mod tests {
     #[test]
     fn a_shard_known_to_be_lost_is_still_probed_where_no_replica_would_tell_of_its_return() {
         let since = Instant::now();
-        let mut leaderless = Leaderless { since, probe_at: since };
+        let mut leaderless = LeaderlessPeriod { since, probe_at: since };
         let after = Duration::from_secs(2);
         let later = since + after + Duration::from_millis(1);
         assert!(!leaderless.is_lost(since + after, after, true), "an election may be under way");

@@ -11,9 +11,9 @@ use tokio::time::Instant;
 use crate::{actor::shard_actor::Shard, routing::router::Router};
 
 /// A kind of data that is copied from the system shard to all data shards, such as the policies.
-pub(crate) trait Copied {
+pub(crate) trait CopiedData {
     /// Returns the newest revision on this node's replica of the system shard.
-    fn head(system: &Shard) -> Option<u64>;
+    fn newest_revision(system: &Shard) -> Option<u64>;
 
     /// Brings one data shard to `revision` or later. Copying twice does no harm, so an unknown outcome is retried.
     /// Returns the revision that the shard is known to have, or `None` if that isn't known by `deadline`.
@@ -26,7 +26,7 @@ pub(crate) trait Copied {
 }
 
 /// Brings every data shard to `revision` or later. Returns the shards for which that failed.
-pub(crate) async fn copy_to_all<C: Copied>(router: &Router, revision: u64, deadline: Instant) -> Vec<ShardId> {
+pub(crate) async fn copy_to_all<C: CopiedData>(router: &Router, revision: u64, deadline: Instant) -> Vec<ShardId> {
     let copied =
         join_all(router.context.manifest.shards().filter(|shard| !shard.is_system()).map(|shard| async move {
             let reached = C::copy(router, shard, revision, deadline).await;

@@ -11,15 +11,15 @@ const SLOTS: usize = 1 << 16;
 /// upper bits of the bucket's hash.
 const TIME_BITS: u64 = (1 << 40) - 1;
 
-pub(super) struct Exhausted(Box<[AtomicU64]>);
+pub(super) struct ExhaustedBuckets(Box<[AtomicU64]>);
 
-impl Default for Exhausted {
-    fn default() -> Exhausted {
-        Exhausted((0..SLOTS).map(|_| AtomicU64::new(0)).collect())
+impl Default for ExhaustedBuckets {
+    fn default() -> ExhaustedBuckets {
+        ExhaustedBuckets((0..SLOTS).map(|_| AtomicU64::new(0)).collect())
     }
 }
 
-impl Exhausted {
+impl ExhaustedBuckets {
     pub(super) fn record(&self, hash: u64, now_us: u64) {
         self.slot(hash).store((hash & !TIME_BITS) | (now_us / 1_000).clamp(1, TIME_BITS), Ordering::Relaxed);
     }

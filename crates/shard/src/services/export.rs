@@ -37,13 +37,13 @@ use crate::{
         outcome::ServiceError,
         wire::{self, Method},
     },
-    routing::{leaders::noting_leader, router::Router},
+    routing::{leader_hint::track_serving_leader, router::Router},
 };
 
 /// The most exports that a node runs at once. Each takes a thread, and keeps the storage engine from removing old rows.
 const EXPORTS_MAX: usize = 4;
 /// An export is abandoned if its next chunk isn't requested for this long.
-const IDLE_MAX: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The timeout of a request for one chunk. The largest chunk takes five seconds at the lowest rate limit.
 const CALL_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long an export waits for the holds of multi-shard checks. A hold ends within two seconds, unless its deciding
@@ -62,7 +62,7 @@ pub struct BackupStatus {
 }
 
 /// A running export of one shard's rows. It includes every write that was acknowledged before it began.
-pub struct Export {
+pub struct ShardExport {
     pub cluster_id: u128,
     pub term: u64,
     pub index: u64,
@@ -73,25 +73,25 @@ pub struct Export {
 /// One step of the export protocol. The caller generates the id, so that it can end an export even if the response to
 /// `Begin` was lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum ExportCall {
+pub(crate) enum ExportRequest {
     Begin { id: u128, bytes_per_s: u64 },
     Next { id: u128 },
     End { id: u128 },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Exported {
+pub(crate) enum ExportResponse {
     Begun { term: u64, index: u64 },
     Piece(Bytes),
     Ended,
 }
 
 /// A request for an export thread's next response, as the channel to send it on. The thread serves these in order.
-type Demand = oneshot::Sender<Result<Exported, String>>;
+type ChunkRequest = oneshot::Sender<Result<ExportResponse, String>>;
 
 /// The exports that are running on this node, by id.
 #[derive(Default)]
-pub(crate) struct Exports(Mutex<BTreeMap<u128, mpsc::Sender<Demand>>>);
+pub(crate) struct RunningExports(Mutex<BTreeMap<u128, mpsc::Sender<ChunkRequest>>>);
 
 pub(crate) async fn status(router: &Router, deadline: Instant) -> Result<BackupStatus, ServiceError> {
     let BackupState { last, .. } = router.query(ShardId::SYSTEM, Query::Backups, deadline).await.into_result()?;
@@ -102,45 +102,47 @@ pub(crate) async fn status(router: &Router, deadline: Instant) -> Result<BackupS
 /// Begins an export on the shard's leader. Returns `None` if the cluster has no such shard.
 pub(crate) async fn begin(
     router: Arc<Router>,
-    exports: Arc<Exports>,
+    exports: Arc<RunningExports>,
     shard: ShardId,
     bytes_per_s: u64,
     deadline: Instant,
-) -> Result<Option<Export>, ServiceError> {
-    router.expect_format(Capability::Backups.format())?;
+) -> Result<Option<ShardExport>, ServiceError> {
+    router.check_format(Capability::Backups.format())?;
     let context = router.context.clone();
     if shard.0 > context.manifest.data_shards {
         return Ok(None);
     }
     // Find the shard's leader by running a query, which only the leader serves.
-    let (answer, leader) = noting_leader(router.query_any(shard, Query::Clock, deadline)).await;
+    let (answer, leader) = track_serving_leader(router.query_any(shard, Query::Clock, deadline)).await;
     answer.into_result()?;
     let id = context.entropy.nonce();
-    let reader = Reader(Exporter { router, exports, node: leader.unwrap_or(context.me.node), shard }, id);
+    let reader = ExportGuard(ExportClient { router, exports, node: leader.unwrap_or(context.me.node), shard }, id);
     let unavailable = |reason| ServiceError::Unavailable { reason, retry_after_ms: 1_000 };
-    let begun = reader.0.call(ExportCall::Begin { id, bytes_per_s }).await.map_err(unavailable)?;
-    let Exported::Begun { term, index } = begun else { return Err(unavailable("the export has ended".to_owned())) };
+    let begun = reader.0.call(ExportRequest::Begin { id, bytes_per_s }).await.map_err(unavailable)?;
+    let ExportResponse::Begun { term, index } = begun else {
+        return Err(unavailable("the export has ended".to_owned()));
+    };
     let chunks = stream::try_unfold(reader, move |reader| async move {
-        match reader.0.call(ExportCall::Next { id }).await? {
-            Exported::Piece(chunk) => Ok(Some((chunk, reader))),
-            Exported::Begun { .. } | Exported::Ended => Ok::<_, String>(None),
+        match reader.0.call(ExportRequest::Next { id }).await? {
+            ExportResponse::Piece(chunk) => Ok(Some((chunk, reader))),
+            ExportResponse::Begun { .. } | ExportResponse::Ended => Ok::<_, String>(None),
         }
     });
-    Ok(Some(Export { cluster_id: context.manifest.cluster_id, term, index, chunks: chunks.boxed() }))
+    Ok(Some(ShardExport { cluster_id: context.manifest.cluster_id, term, index, chunks: chunks.boxed() }))
 }
 
 /// A client for the node that exports a shard, which may be this node.
 #[derive(Clone)]
-struct Exporter {
+struct ExportClient {
     router: Arc<Router>,
-    exports: Arc<Exports>,
+    exports: Arc<RunningExports>,
     node: NodeId,
     shard: ShardId,
 }
 
-impl Exporter {
-    async fn call(&self, call: ExportCall) -> Result<Exported, String> {
-        let Exporter { router, exports, node, shard } = self;
+impl ExportClient {
+    async fn call(&self, call: ExportRequest) -> Result<ExportResponse, String> {
+        let ExportClient { router, exports, node, shard } = self;
         let context = &router.context;
         if *node == context.me.node {
             return response(router, exports, *shard, call).await;
@@ -152,13 +154,13 @@ impl Exporter {
 }
 
 /// A guard that ends the export with this id when it is dropped.
-struct Reader(Exporter, u128);
+struct ExportGuard(ExportClient, u128);
 
-impl Drop for Reader {
+impl Drop for ExportGuard {
     fn drop(&mut self) {
         let (exporter, id) = (self.0.clone(), self.1);
         if let Ok(runtime) = Handle::try_current() {
-            runtime.spawn(async move { exporter.call(ExportCall::End { id }).await });
+            runtime.spawn(async move { exporter.call(ExportRequest::End { id }).await });
         }
     }
 }
@@ -166,34 +168,34 @@ impl Drop for Reader {
 /// Handles one step of an export that runs on this node.
 pub(crate) async fn response(
     router: &Router,
-    exports: &Arc<Exports>,
+    exports: &Arc<RunningExports>,
     shard: ShardId,
-    call: ExportCall,
-) -> Result<Exported, String> {
+    call: ExportRequest,
+) -> Result<ExportResponse, String> {
     let id = match call {
-        ExportCall::Begin { id, bytes_per_s } => {
+        ExportRequest::Begin { id, bytes_per_s } => {
             let local = router.local(shard).ok_or(MOVED)?;
             local.group.read_index().await.map_err(|error| error.to_string())?;
-            outlast_holds(&local.group).await?;
+            wait_for_current_holds(&local.group).await?;
             exports.start(id, local.group.clone(), bytes_per_s)?;
             id
         }
-        ExportCall::Next { id } => id,
-        ExportCall::End { id } => {
+        ExportRequest::Next { id } => id,
+        ExportRequest::End { id } => {
             exports.0.lock().remove(&id);
-            return Ok(Exported::Ended);
+            return Ok(ExportResponse::Ended);
         }
     };
-    let (demand, answer) = oneshot::channel();
+    let (chunk_request, answer) = oneshot::channel();
     // If the export has ended, the request is dropped, and the wait below fails.
-    let _ = exports.0.lock().get(&id).map(move |demands| demands.send(demand));
+    let _ = exports.0.lock().get(&id).map(move |chunk_requests| chunk_requests.send(chunk_request));
     answer.await.map_err(|_| "the export has ended".to_owned())?
 }
 
 /// Waits until the holds that the shard has right now have ended. A multi-shard check is answered before its holds end.
 /// Its deciding shard may have forgotten the outcome by the time that it is exported, and a restored hold would then be
 /// released instead of spent.
-async fn outlast_holds(group: &Group) -> Result<(), String> {
+async fn wait_for_current_holds(group: &Group) -> Result<(), String> {
     let holding = || group.read(holding_attempts).map_err(|error| error.to_string());
     let (found, until) = (holding()?, Instant::now() + HOLDS_WAIT_MAX);
     while !found.is_disjoint(&holding()?) {
@@ -205,17 +207,17 @@ async fn outlast_holds(group: &Group) -> Result<(), String> {
     Ok(())
 }
 
-impl Exports {
-    fn start(self: &Arc<Exports>, id: u128, group: Group, bytes_per_s: u64) -> Result<(), String> {
+impl RunningExports {
+    fn start(self: &Arc<RunningExports>, id: u128, group: Group, bytes_per_s: u64) -> Result<(), String> {
         let mut running = self.0.lock();
         if running.len() >= EXPORTS_MAX {
             return Err(format!("the shard's leader sends {EXPORTS_MAX} shards to other backups already"));
         }
-        let ((sender, demands), exports) = (mpsc::channel(), Arc::downgrade(self));
+        let ((sender, chunk_requests), exports) = (mpsc::channel(), Arc::downgrade(self));
         let run = move || {
-            let ended = export(&group, bytes_per_s, &demands).map(|()| Exported::Ended);
+            let ended = export(&group, bytes_per_s, &chunk_requests).map(|()| ExportResponse::Ended);
             debug!(shard = %group.shard(), ?ended, "an export has ended");
-            let _ = give(&demands, ended);
+            let _ = send_next(&chunk_requests, ended);
             if let Some(exports) = exports.upgrade() {
                 exports.0.lock().remove(&id);
             }
@@ -226,7 +228,7 @@ impl Exports {
     }
 }
 
-fn export(group: &Group, bytes_per_s: u64, demands: &mpsc::Receiver<Demand>) -> Result<(), String> {
+fn export(group: &Group, bytes_per_s: u64, chunk_requests: &mpsc::Receiver<ChunkRequest>) -> Result<(), String> {
     let applied = *group.applied_index().borrow();
     let (term, index, frozen) = group.freeze().map_err(|error| error.to_string())?;
     // A replica that was deleted in the meantime looks like an empty shard.
@@ -235,20 +237,24 @@ fn export(group: &Group, bytes_per_s: u64, demands: &mpsc::Receiver<Demand>) -> 
     }
     // Lower the thread's priority only now, because freezing takes a lock that other threads wait for.
     onceward_tasks::os::lower_thread_priority();
-    give(demands, Ok(Exported::Begun { term, index })).map_err(|error| error.to_string())?;
+    send_next(chunk_requests, Ok(ExportResponse::Begun { term, index })).map_err(|error| error.to_string())?;
     let mut begun = Instant::now();
     let paced = frozen.chunks().try_for_each(|chunk| {
         let (chunk, row_bytes) = chunk?;
         let takes = Duration::from_secs_f64(row_bytes as f64 / bytes_per_s.max(1) as f64);
         thread::sleep(takes.min(CALL_TIMEOUT).saturating_sub(begun.elapsed()));
         begun = Instant::now();
-        give(demands, Ok(Exported::Piece(chunk.into())))
+        send_next(chunk_requests, Ok(ExportResponse::Piece(chunk.into())))
     });
     paced.map_err(|error| error.to_string())
 }
 
 /// Waits for the next request, and sends `response` to it. Fails if the reader has gone.
-fn give(demands: &mpsc::Receiver<Demand>, answer: Result<Exported, String>) -> Result<(), StorageError> {
-    let given = demands.recv_timeout(IDLE_MAX).ok().and_then(|demand| demand.send(answer).ok());
+fn send_next(
+    chunk_requests: &mpsc::Receiver<ChunkRequest>,
+    answer: Result<ExportResponse, String>,
+) -> Result<(), StorageError> {
+    let given =
+        chunk_requests.recv_timeout(IDLE_TIMEOUT).ok().and_then(|chunk_request| chunk_request.send(answer).ok());
     given.ok_or_else(|| StorageError::Failed { place: "an export".to_owned(), detail: "nobody reads it".to_owned() })
 }

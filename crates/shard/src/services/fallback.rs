@@ -17,23 +17,23 @@ use onceward_core::{
 };
 use parking_lot::Mutex;
 
-use super::exhausted::Exhausted;
+use super::exhausted::ExhaustedBuckets;
 
 /// The most fallback buckets that a node keeps. Beyond that, the oldest is evicted, and leaves only an
 /// [`EvictionSummary`].
 const LOCAL_BUCKETS_MAX: usize = 100_000;
-const TRACES: u64 = 1 << 16;
+const SUMMARY_SLOTS: u64 = 1 << 16;
 /// The fixed-point scale in which an eviction summary stores a fraction of a bucket's capacity.
-const PARTS: u128 = 1 << 40;
+const FRACTION_SCALE: u128 = 1 << 40;
 /// The longest retry delay that a fallback decision reports, because the shard is usually back by then.
 const RETRY_AFTER_US: u64 = 1_000_000;
 
 type BucketKey = (String, String);
 
-pub(crate) struct LocalBuckets {
+pub(crate) struct FallbackBuckets {
     clock: Arc<dyn Clock>,
-    buckets: Mutex<Buckets>,
-    exhausted: Exhausted,
+    buckets: Mutex<BucketTable>,
+    exhausted: ExhaustedBuckets,
     seed: Seed,
 }
 
@@ -59,30 +59,30 @@ struct BucketInCheck {
 }
 
 #[derive(Default)]
-struct Buckets {
+struct BucketTable {
     by_key: HashMap<BucketKey, LocalBucket>,
     by_age: VecDeque<BucketKey>,
     /// The summaries of evicted buckets, keyed by the hash of a bucket's key modulo [`SUMMARY_SLOTS`].
-    traces: HashMap<u64, Trace>,
+    summaries: HashMap<u64, EvictionSummary>,
     seed: Seed,
 }
 
 /// The tokens that evicted buckets were missing, kept so that their keys gain nothing from the eviction. Buckets with
 /// the same hash share one summary, which has the greatest of their values.
 #[derive(Clone, Copy, Default)]
-struct Trace {
+struct EvictionSummary {
     missing_parts: u128,
     at_us: u64,
     /// The time by which all of these evicted buckets would have refilled.
     ends_us: u64,
 }
 
-impl LocalBuckets {
+impl FallbackBuckets {
     /// Creates an empty set of fallback buckets. `seed` is a random number that is generated once per process.
-    pub(crate) fn new(clock: Arc<dyn Clock>, seed: u128) -> LocalBuckets {
+    pub(crate) fn new(clock: Arc<dyn Clock>, seed: u128) -> FallbackBuckets {
         let seed = Seed(seed);
-        let buckets = Mutex::new(Buckets { seed, ..Buckets::default() });
-        LocalBuckets { clock, buckets, exhausted: Exhausted::default(), seed }
+        let buckets = Mutex::new(BucketTable { seed, ..BucketTable::default() });
+        FallbackBuckets { clock, buckets, exhausted: ExhaustedBuckets::default(), seed }
     }
 
     /// Records a shard's result for an item, so that the fallback knows whether the key was exhausted.
@@ -119,23 +119,27 @@ impl LocalBuckets {
                     policy.spec.on_unavailable,
                 ) {
                     (EffectiveRule::Exempt, _) => {
-                        ItemResult { exempt: true, ..untouched(&policy.spec.effective_limit(), true) }
+                        ItemResult { exempt: true, ..result_without_bucket(&policy.spec.effective_limit(), true) }
                     }
                     (EffectiveRule::Deny, _) => {
-                        let result = untouched(&policy.spec.effective_limit(), false);
+                        let result = result_without_bucket(&policy.spec.effective_limit(), false);
                         ItemResult { limit: 0, retry_after_us: None, reset_after_us: 0, ..result }
                     }
-                    (EffectiveRule::Limit(effective_limit), OnUnavailable::Allow) => untouched(&effective_limit, true),
-                    (EffectiveRule::Limit(effective_limit), OnUnavailable::Deny) => untouched(&effective_limit, false),
+                    (EffectiveRule::Limit(effective_limit), OnUnavailable::Allow) => {
+                        result_without_bucket(&effective_limit, true)
+                    }
+                    (EffectiveRule::Limit(effective_limit), OnUnavailable::Deny) => {
+                        result_without_bucket(&effective_limit, false)
+                    }
                     // A plan that includes no units leaves nothing to share among the nodes, so deny.
                     (EffectiveRule::Limit(effective_limit), OnUnavailable::Local) if effective_limit.limit() == 0 => {
-                        untouched(&effective_limit, false)
+                        result_without_bucket(&effective_limit, false)
                     }
                     (EffectiveRule::Limit(effective_limit), OnUnavailable::Local) => {
                         let draft = drafts.entry(bucket_key(item)).or_insert_with_key(|key| {
                             let share = effective_limit.share(nodes);
                             if let Some(at_us) = self.exhausted.take(self.seed.hash(&item.policy, &item.key)) {
-                                buckets.keep(key, LocalBucket::new(&share, at_us), now_us);
+                                buckets.store(key, LocalBucket::new(&share, at_us), now_us);
                             }
                             BucketInCheck {
                                 bucket: buckets.find(key, &share, now_us),
@@ -151,7 +155,7 @@ impl LocalBuckets {
         if take && results.iter().all(|result| result.allowed) {
             let take = |(key, BucketInCheck { mut bucket, share, cost }): (BucketKey, BucketInCheck)| {
                 let result = with_short_waits(bucket.take(&share, cost, now_us));
-                buckets.keep(&key, bucket, now_us);
+                buckets.store(&key, bucket, now_us);
                 (key, result)
             };
             let taken: HashMap<BucketKey, ItemResult> = drafts.into_iter().map(take).collect();
@@ -181,7 +185,7 @@ fn bucket_key(item: &CheckItem) -> BucketKey {
     (item.policy.clone(), item.key.clone())
 }
 
-impl Buckets {
+impl BucketTable {
     /// Returns a copy of the key's bucket. If there is none, it creates one, less the tokens that its eviction summary
     /// says are missing.
     fn find(&self, key: &BucketKey, share: &EffectiveLimit, now_us: u64) -> LocalBucket {
@@ -189,14 +193,14 @@ impl Buckets {
             bucket.switch(share, now_us);
             return bucket;
         }
-        let Some(trace) = self.traces.get(&self.slot(key)).filter(|trace| trace.ends_us > now_us) else {
+        let Some(summary) = self.summaries.get(&self.slot(key)).filter(|summary| summary.ends_us > now_us) else {
             return LocalBucket::full_minus(share, 0, now_us);
         };
-        let missing = (trace.missing_parts * u128::from(share.burst())).div_ceil(PARTS);
-        LocalBucket::full_minus(share, missing as u64, trace.at_us)
+        let missing = (summary.missing_parts * u128::from(share.burst())).div_ceil(FRACTION_SCALE);
+        LocalBucket::full_minus(share, missing as u64, summary.at_us)
     }
 
-    fn keep(&mut self, key: &BucketKey, bucket: LocalBucket, now_us: u64) {
+    fn store(&mut self, key: &BucketKey, bucket: LocalBucket, now_us: u64) {
         if self.by_key.insert(key.clone(), bucket).is_some() {
             return;
         }
@@ -204,18 +208,18 @@ impl Buckets {
         if self.by_age.len() > LOCAL_BUCKETS_MAX
             && let Some((oldest, mut bucket)) = self.by_age.pop_front().and_then(|key| self.by_key.remove_entry(&key))
         {
-            self.leave_trace(&oldest, &bucket.level(now_us), now_us);
+            self.summarize_eviction(&oldest, &bucket.level(now_us), now_us);
         }
     }
 
-    fn leave_trace(&mut self, key: &BucketKey, level: &ItemResult, now_us: u64) {
+    fn summarize_eviction(&mut self, key: &BucketKey, level: &ItemResult, now_us: u64) {
         if level.remaining == level.limit {
             return;
         }
-        let missing_parts = u128::from(level.limit - level.remaining) * PARTS / u128::from(level.limit);
-        let trace = self.traces.entry(self.slot(key)).or_default();
-        let earlier = Some(*trace).filter(|trace| trace.ends_us > now_us).unwrap_or_default();
-        *trace = Trace {
+        let missing_parts = u128::from(level.limit - level.remaining) * FRACTION_SCALE / u128::from(level.limit);
+        let summary = self.summaries.entry(self.slot(key)).or_default();
+        let earlier = Some(*summary).filter(|summary| summary.ends_us > now_us).unwrap_or_default();
+        *summary = EvictionSummary {
             missing_parts: missing_parts.max(earlier.missing_parts),
             at_us: now_us,
             ends_us: now_us.saturating_add(level.reset_after_us).max(earlier.ends_us),
@@ -223,12 +227,12 @@ impl Buckets {
     }
 
     fn slot(&self, key: &BucketKey) -> u64 {
-        self.seed.hash(&key.0, &key.1) % TRACES
+        self.seed.hash(&key.0, &key.1) % SUMMARY_SLOTS
     }
 }
 
 /// Returns the result for an item that is allowed or denied without using a bucket.
-fn untouched(effective_limit: &EffectiveLimit, allowed: bool) -> ItemResult {
+fn result_without_bucket(effective_limit: &EffectiveLimit, allowed: bool) -> ItemResult {
     ItemResult {
         allowed,
         exempt: false,
@@ -253,9 +257,9 @@ mod tests {
     use super::*;
 
     #[derive(Default)]
-    struct SetClock(AtomicU64);
+    struct ManualClock(AtomicU64);
 
-    impl Clock for SetClock {
+    impl Clock for ManualClock {
         fn monotonic_us(&self) -> u64 {
             self.0.load(Ordering::Relaxed)
         }
@@ -270,10 +274,10 @@ mod tests {
     }
 
     fn policy() -> Arc<Policy> {
-        checked(draft())
+        policy_from(draft())
     }
 
-    fn checked(draft: PolicyDraft) -> Arc<Policy> {
+    fn policy_from(draft: PolicyDraft) -> Arc<Policy> {
         let name = PolicyName::parse("p").unwrap();
         Arc::new(Policy {
             name,
@@ -296,14 +300,14 @@ mod tests {
         Arc::new(Policy::from_rate_name("=1000/h").unwrap())
     }
 
-    fn take(local: &LocalBuckets, policy: &Arc<Policy>, item: CheckItem) -> ItemResult {
+    fn take(local: &FallbackBuckets, policy: &Arc<Policy>, item: CheckItem) -> ItemResult {
         local.decide(&[item], std::slice::from_ref(policy), 3, true).remove(0)
     }
 
     #[test]
     fn a_local_bucket_admits_the_nodes_share_from_the_first_request_on() {
         for (policy, share) in [(policy(), 3), (hourly(), 333)] {
-            let local = LocalBuckets::new(Arc::new(SetClock::default()), 7);
+            let local = FallbackBuckets::new(Arc::new(ManualClock::default()), 7);
             let admitted = (0..400).take_while(|_| take(&local, &policy, item("k", 1)).allowed).count();
             assert_eq!(admitted, share);
         }
@@ -311,8 +315,8 @@ mod tests {
 
     #[test]
     fn a_refusal_names_a_short_wait_but_the_share_comes_back_only_at_its_rate() {
-        let clock = Arc::new(SetClock::default());
-        let (local, policy) = (LocalBuckets::new(clock.clone(), 7), hourly());
+        let clock = Arc::new(ManualClock::default());
+        let (local, policy) = (FallbackBuckets::new(clock.clone(), 7), hourly());
         assert!(take(&local, &policy, item("k", 333)).allowed);
         clock.0.store(3_599_000_000, Ordering::Relaxed);
         let refused = take(&local, &policy, item("k", 1));
@@ -322,8 +326,8 @@ mod tests {
 
     #[test]
     fn a_flood_of_other_keys_gives_a_key_no_second_share_and_takes_little_from_new_ones() {
-        let clock = Arc::new(SetClock::default());
-        let (local, policy) = (LocalBuckets::new(clock.clone(), 7), hourly());
+        let clock = Arc::new(ManualClock::default());
+        let (local, policy) = (FallbackBuckets::new(clock.clone(), 7), hourly());
         assert!(take(&local, &policy, item("spent", 333)).allowed);
         let flood = (0..2 * LOCAL_BUCKETS_MAX).filter(|n| take(&local, &policy, item(&n.to_string(), 1)).allowed);
         assert!(flood.count() > 2 * LOCAL_BUCKETS_MAX - 50, "only keys with the hash of the spent one are refused");
@@ -335,21 +339,21 @@ mod tests {
 
     #[test]
     fn a_key_that_its_shard_has_refused_gets_no_share_unless_the_shard_had_tokens_again() {
-        let (local, policy) = (LocalBuckets::new(Arc::new(SetClock::default()), 7), hourly());
+        let (local, policy) = (FallbackBuckets::new(Arc::new(ManualClock::default()), 7), hourly());
         let effective_limit = policy.spec.effective_limit();
         for key in ["over", "reset"] {
-            local.record_result(&item(key, 1), &untouched(&effective_limit, false));
+            local.record_result(&item(key, 1), &result_without_bucket(&effective_limit, false));
         }
-        local.record_result(&item("reset", 1), &untouched(&effective_limit, true));
+        local.record_result(&item("reset", 1), &result_without_bucket(&effective_limit, true));
         let allowed = ["over", "over", "reset", "other"].map(|key| take(&local, &policy, item(key, 1)).allowed);
         assert_eq!(allowed, [false, false, true, true]);
     }
 
     #[test]
     fn editing_a_policy_back_and_forth_gives_no_further_burst() {
-        let clock = Arc::new(SetClock::default());
-        let (local, small) = (LocalBuckets::new(clock.clone(), 7), policy());
-        let large = checked(PolicyDraft { burst: Some(300), ..draft() });
+        let clock = Arc::new(ManualClock::default());
+        let (local, small) = (FallbackBuckets::new(clock.clone(), 7), policy());
+        let large = policy_from(PolicyDraft { burst: Some(300), ..draft() });
         assert!(take(&local, &large, item("k", 100)).allowed);
         for second in 1..=10 {
             clock.0.store(second * 1_000_000, Ordering::Relaxed);
@@ -361,7 +365,7 @@ mod tests {
     /// The shard itself would admit a cost of 9 at once.
     #[test]
     fn a_cost_above_the_nodes_share_may_be_asked_for_again() {
-        let (local, policy) = (LocalBuckets::new(Arc::new(SetClock::default()), 7), policy());
+        let (local, policy) = (FallbackBuckets::new(Arc::new(ManualClock::default()), 7), policy());
         let result = &local.decide(&[item("k", 9)], std::slice::from_ref(&policy), 3, true)[0];
         assert_eq!((result.allowed, result.limit, result.retry_after_us), (false, 3, Some(RETRY_AFTER_US)));
     }
@@ -369,12 +373,12 @@ mod tests {
     #[test]
     fn what_is_allowed_without_a_bucket_has_the_limit_of_its_key() {
         let more = OverrideDraft::Limit { rate: Some("5/s".to_owned()), burst: Some(50), overage: None };
-        let policy = checked(PolicyDraft {
+        let policy = policy_from(PolicyDraft {
             on_unavailable: Some("allow".to_owned()),
             overrides: BTreeMap::from([("big".to_owned(), more)]),
             ..draft()
         });
-        let local = LocalBuckets::new(Arc::new(SetClock::default()), 7);
+        let local = FallbackBuckets::new(Arc::new(ManualClock::default()), 7);
         let results = local.decide(&[item("big", 20), item("k", 1)], &[policy.clone(), policy.clone()], 3, true);
         assert_eq!(
             results.iter().map(|result| (result.allowed, result.limit)).collect::<Vec<_>>(),
@@ -384,8 +388,8 @@ mod tests {
 
     #[test]
     fn a_denied_group_takes_nothing_and_says_what_is_left() {
-        let clock = Arc::new(SetClock::default());
-        let (local, policy) = (LocalBuckets::new(clock.clone(), 7), policy());
+        let clock = Arc::new(ManualClock::default());
+        let (local, policy) = (FallbackBuckets::new(clock.clone(), 7), policy());
         assert_eq!(allowed(&local.decide(&[item("empty", 3)], std::slice::from_ref(&policy), 3, true)), [true]);
         for _ in 0..2 {
             let results =

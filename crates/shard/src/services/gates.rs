@@ -32,12 +32,12 @@ use crate::{
 const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// How long a write waits for a broken link before it reports the node as pending. A link is redialled within a second.
-const RELINK_MAX: Duration = Duration::from_millis(1_500);
+const RECONNECT_TIMEOUT: Duration = Duration::from_millis(1_500);
 const RECONNECT_BACKOFF: Duration = Duration::from_millis(50);
 
 /// The result of creating or replacing a gate.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum GateWrite {
+pub enum PutGateOutcome {
     /// The gate was stored, and applies to all later requests, except on `pending_nodes`. Those get it once the cluster
     /// reaches them.
     Stored { gate: Box<Gate>, created: bool, pending_nodes: Vec<NodeId> },
@@ -47,16 +47,16 @@ pub enum GateWrite {
     TooMany { max: u64 },
 }
 
-/// The result of creating or replacing one of Envoy's domains. See [`GateWrite`].
+/// The result of creating or replacing one of Envoy's domains. See [`PutGateOutcome`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum DomainWrite {
+pub enum PutDomainOutcome {
     Stored { created: bool, pending_nodes: Vec<NodeId> },
     TooMany { max: u64 },
 }
 
 /// An immutable snapshot of all gates and Envoy domains, indexed for routing requests.
 #[derive(Debug, Default)]
-pub struct Gates {
+pub struct GateTable {
     /// The revision and the hash secret that all gates share, or `None` if no gate was ever written.
     pub head: Option<GatesHead>,
     by_name: BTreeMap<String, Arc<Gate>>,
@@ -67,15 +67,15 @@ pub struct Gates {
     pub domains: Vec<EnvoyDomain>,
 }
 
-impl Gates {
-    pub fn new(set: GateSet) -> Gates {
+impl GateTable {
+    pub fn new(set: GateSet) -> GateTable {
         let GateSet { head, gates, domains } = set;
         let gates: Vec<Arc<Gate>> = gates.into_iter().map(Arc::new).collect();
         let hosts = gates.iter().flat_map(|gate| gate.spec.hosts.iter().map(|host| (host.clone(), gate.clone())));
         let (wildcards, by_host): (BTreeMap<_, _>, _) = hosts.partition(|(host, _)| host.starts_with("*."));
         let by_suffix = wildcards.into_iter().map(|(host, gate)| (host[1..].to_owned(), gate)).collect();
         let by_name = gates.into_iter().map(|gate| (gate.name.as_str().to_owned(), gate)).collect();
-        Gates { head: Some(head), by_host, by_suffix, by_name, domains }
+        GateTable { head: Some(head), by_host, by_suffix, by_name, domains }
     }
 
     pub fn all(&self) -> impl Iterator<Item = &Arc<Gate>> {
@@ -93,7 +93,7 @@ impl Gates {
 
     /// Returns the gate that serves `host`, which must be in lower case and without a port. An exact match wins, then
     /// the longest wildcard, then the catch-all.
-    pub fn of_host(&self, host: &str) -> Option<&Arc<Gate>> {
+    pub fn for_host(&self, host: &str) -> Option<&Arc<Gate>> {
         let by_wildcard = || host.match_indices('.').find_map(|(at, _)| self.by_suffix.get(&host[at..]));
         self.by_host.get(host).or_else(by_wildcard).or_else(|| self.by_host.get(ANY_HOST))
     }
@@ -107,10 +107,10 @@ impl Gates {
 /// A cache of the gates in this node's replica of the system shard. It is `None` until that replica has data, because a
 /// node with a new disk would otherwise report that there are no gates.
 #[derive(Default)]
-pub(crate) struct GateView(watch::Sender<Option<Arc<Gates>>>);
+pub(crate) struct GateCache(watch::Sender<Option<Arc<GateTable>>>);
 
-impl GateView {
-    pub(crate) fn now(&self) -> Option<Arc<Gates>> {
+impl GateCache {
+    pub(crate) fn current(&self) -> Option<Arc<GateTable>> {
         self.0.borrow().clone()
     }
 
@@ -121,15 +121,15 @@ impl GateView {
         name: GateName,
         spec: GateSpec,
         deadline: Instant,
-    ) -> Result<GateWrite, ServiceError> {
-        let (spec, secret) = (Box::new(spec), draw_secret(router.context.entropy.as_ref()));
+    ) -> Result<PutGateOutcome, ServiceError> {
+        let (spec, secret) = (Box::new(spec), random_secret(router.context.entropy.as_ref()));
         match write(router, SystemCommand::PutGate { name, spec, secret }, deadline).await? {
             GateReply::Stored { gate, created } => {
-                let pending_nodes = self.reach_everywhere(router, gate.revision, deadline).await;
-                Ok(GateWrite::Stored { gate, created, pending_nodes })
+                let pending_nodes = self.wait_for_all_nodes(router, gate.revision, deadline).await;
+                Ok(PutGateOutcome::Stored { gate, created, pending_nodes })
             }
-            GateReply::HostTaken { host, gate } => Ok(GateWrite::HostTaken { host, gate }),
-            GateReply::TooMany { max } => Ok(GateWrite::TooMany { max }),
+            GateReply::HostTaken { host, gate } => Ok(PutGateOutcome::HostTaken { host, gate }),
+            GateReply::TooMany { max } => Ok(PutGateOutcome::TooMany { max }),
             GateReply::Deleted { .. } | GateReply::NotFound | GateReply::DomainStored { .. } => {
                 Err(ServiceError::Unknown)
             }
@@ -143,14 +143,14 @@ impl GateView {
         name: String,
         text: String,
         deadline: Instant,
-    ) -> Result<DomainWrite, ServiceError> {
-        let secret = draw_secret(router.context.entropy.as_ref());
+    ) -> Result<PutDomainOutcome, ServiceError> {
+        let secret = random_secret(router.context.entropy.as_ref());
         match write(router, SystemCommand::PutDomain { name, text, secret }, deadline).await? {
             GateReply::DomainStored { revision, created } => {
-                let pending_nodes = self.reach_everywhere(router, revision, deadline).await;
-                Ok(DomainWrite::Stored { created, pending_nodes })
+                let pending_nodes = self.wait_for_all_nodes(router, revision, deadline).await;
+                Ok(PutDomainOutcome::Stored { created, pending_nodes })
             }
-            GateReply::TooMany { max } => Ok(DomainWrite::TooMany { max }),
+            GateReply::TooMany { max } => Ok(PutDomainOutcome::TooMany { max }),
             _ => Err(ServiceError::Unknown),
         }
     }
@@ -163,19 +163,19 @@ impl GateView {
         deadline: Instant,
     ) -> Result<Option<Vec<NodeId>>, ServiceError> {
         match write(router, command, deadline).await? {
-            GateReply::Deleted { revision } => Ok(Some(self.reach_everywhere(router, revision, deadline).await)),
+            GateReply::Deleted { revision } => Ok(Some(self.wait_for_all_nodes(router, revision, deadline).await)),
             GateReply::NotFound => Ok(None),
             _ => Err(ServiceError::Unknown),
         }
     }
 
     /// Waits until every node has applied this revision of the gates. Returns the nodes that haven't by the deadline.
-    async fn reach_everywhere(&self, router: &Router, revision: u64, deadline: Instant) -> Vec<NodeId> {
+    async fn wait_for_all_nodes(&self, router: &Router, revision: u64, deadline: Instant) -> Vec<NodeId> {
         let me = router.context.me.node;
         let layout = router.context.layout();
         let reached = join_all(layout.nodes.keys().map(|&node| async move {
             let reached = match node == me {
-                true => self.reach(revision, deadline).await,
+                true => self.wait_for_revision(revision, deadline).await,
                 false => wait_for_remote_revision(router, node, revision, deadline).await,
             };
             (node, reached)
@@ -185,23 +185,23 @@ impl GateView {
 
     /// Waits until this node has applied the revision `wanted` of the gates. Returns false if the deadline passes
     /// first.
-    pub(crate) async fn reach(&self, wanted: u64, deadline: Instant) -> bool {
+    pub(crate) async fn wait_for_revision(&self, wanted: u64, deadline: Instant) -> bool {
         let mut gates = self.0.subscribe();
-        let has = |gates: &Option<Arc<Gates>>| gates.as_ref().is_some_and(|gates| gates.revision() >= wanted);
+        let has = |gates: &Option<Arc<GateTable>>| gates.as_ref().is_some_and(|gates| gates.revision() >= wanted);
         matches!(timeout_at(deadline, gates.wait_for(has)).await, Ok(Ok(_)))
     }
 
     /// Keeps the cache up to date with the system shard's replica, until its Raft group stops.
     pub(crate) async fn follow(self: Arc<Self>, system: Arc<Shard>) {
         let mut applied = system.group.applied_index();
-        while !system.recovery.is_informed(&system.group.status()) {
+        while !system.catch_up.has_usable_data(&system.group.status()) {
             sleep(CATCH_UP_POLL_INTERVAL).await;
         }
         loop {
-            let known = self.now();
+            let known = self.current();
             match system.group.read(|rows| gate_set_if_newer(rows, known.as_ref().map_or(0, |gates| gates.revision())))
             {
-                Ok(Some(set)) => drop(self.0.send_replace(Some(Arc::new(Gates::new(set))))),
+                Ok(Some(set)) => drop(self.0.send_replace(Some(Arc::new(GateTable::new(set))))),
                 Ok(None) if known.is_none() => drop(self.0.send_replace(Some(Arc::default()))),
                 Ok(None) => {}
                 Err(error) => warn!(%error, "the gates of this replica can't be read"),
@@ -217,13 +217,13 @@ async fn write(router: &Router, command: SystemCommand, deadline: Instant) -> Re
     router.submit(ShardId::SYSTEM, command, deadline).await.downcast().into_result()
 }
 
-fn draw_secret(entropy: &dyn Entropy) -> HashSecret {
+fn random_secret(entropy: &dyn Entropy) -> HashSecret {
     let halves = [entropy.nonce().to_le_bytes(), entropy.nonce().to_le_bytes()];
     HashSecret::new(std::array::from_fn(|at| halves[at / 16][at % 16]))
 }
 
 async fn wait_for_remote_revision(router: &Router, node: NodeId, revision: u64, deadline: Instant) -> bool {
-    let last_try = deadline.min(Instant::now() + RELINK_MAX);
+    let last_try = deadline.min(Instant::now() + RECONNECT_TIMEOUT);
     loop {
         let request = Request {
             class: TrafficClass::Control,

@@ -28,10 +28,10 @@ use tracing::error;
 
 use crate::{
     actor::shard_actor::Shard,
-    context::{MemberContext, draw_nonce},
-    protocol::outcome::{NotApplied, Outcome, ServiceError},
-    routing::router::{Resent, Router},
-    services::permits::Permits,
+    context::{MemberContext, random_nonce},
+    protocol::outcome::{CommandOutcome, NotApplied, ServiceError},
+    routing::router::{Router, WasResent},
+    services::permits::FairSemaphore,
 };
 
 /// The longest `retry_after` that is reported for a key in progress. Most work finishes well before its lease ends.
@@ -89,38 +89,38 @@ pub enum BeginOutcome {
 
 /// How a wait for another attempt on an idempotency key has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Waited {
+enum WaitOutcome {
     /// The other attempt seems to have ended.
-    MovedOn,
+    AttemptEnded,
     /// The time is up, and the other attempt still seems to hold the key.
-    ForNow,
+    StillHeld,
     /// The call couldn't wait, because too many calls are waiting already, or the node is stopping.
-    InVain,
+    NotWaited,
 }
 
 /// The result of one try to begin: either a final answer, or the lease of the attempt that holds the key.
-enum Tried {
+enum BeginTry {
     Answered(BeginOutcome),
     Held { token: u64, lease_remaining_us: u64 },
 }
 
-pub(crate) struct Idempotency {
+pub(crate) struct IdempotencyService {
     router: Arc<Router>,
     context: Arc<MemberContext>,
     /// Limits how many calls may wait for another attempt at once.
     waiters: Semaphore,
-    large_fetches: Permits<Account>,
+    large_fetches: FairSemaphore<Account>,
     /// Cancelled when the node stops.
     stopping: CancellationToken,
 }
 
-impl Idempotency {
-    pub(crate) fn new(router: Arc<Router>, context: Arc<MemberContext>) -> Idempotency {
-        Idempotency {
+impl IdempotencyService {
+    pub(crate) fn new(router: Arc<Router>, context: Arc<MemberContext>) -> IdempotencyService {
+        IdempotencyService {
             waiters: Semaphore::new(context.tuning.waiters_max),
             router,
             context,
-            large_fetches: Permits::new(LARGE_FETCHES_MAX, LARGE_FETCHES_PER_ACCOUNT_MAX),
+            large_fetches: FairSemaphore::new(LARGE_FETCHES_MAX, LARGE_FETCHES_PER_ACCOUNT_MAX),
             stopping: CancellationToken::new(),
         }
     }
@@ -149,7 +149,7 @@ impl Idempotency {
             wall_ms: 0,
             request: request.request.filter(|_| self.router.cluster_format().has(Capability::Explanations)),
         };
-        let mut resent = Resent(false);
+        let mut resent = WasResent(false);
         match self.begin_or_wait(shard, &mut command, wait_max, wait_until, &mut resent).await {
             // An earlier copy of the command may have got the key, or may still get it.
             Err(ServiceError::Unavailable { .. }) if resent.0 => Err(ServiceError::Unknown),
@@ -165,24 +165,25 @@ impl Idempotency {
         command: &mut BeginCommand,
         wait_max: Duration,
         wait_until: Instant,
-        resent: &mut Resent,
+        resent: &mut WasResent,
     ) -> Result<BeginOutcome, ServiceError> {
         loop {
             command.wall_ms = self.context.clock.wall_ms();
             let (token, lease_remaining_us) =
                 match self.try_begin(shard, command, Instant::now() + wait_max, resent).await? {
-                    Tried::Answered(answer) => return Ok(answer),
-                    Tried::Held { token, lease_remaining_us } => (token, lease_remaining_us),
+                    BeginTry::Answered(answer) => return Ok(answer),
+                    BeginTry::Held { token, lease_remaining_us } => (token, lease_remaining_us),
                 };
             let began = Instant::now();
             let waited = self.wait(shard, command, token, wait_until.min(began + WAIT_SLICE)).await;
-            if waited == Waited::MovedOn || (waited == Waited::ForNow && Instant::now() < wait_until) {
+            if waited == WaitOutcome::AttemptEnded || (waited == WaitOutcome::StillHeld && Instant::now() < wait_until)
+            {
                 continue;
             }
             // The result from before the wait may be stale, and this node's replica may not know that yet. So confirm
             // it with the leader.
             let deadline = Instant::now() + wait_max;
-            if began.elapsed() > STALE_AFTER && self.has_moved_on(shard, command, token, deadline).await? {
+            if began.elapsed() > STALE_AFTER && self.has_attempt_ended(shard, command, token, deadline).await? {
                 continue;
             }
             let waited_us = u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX);
@@ -197,13 +198,13 @@ impl Idempotency {
         shard: ShardId,
         command: &BeginCommand,
         deadline: Instant,
-        resent: &mut Resent,
-    ) -> Result<Tried, ServiceError> {
-        let bytes = self.completed_bytes_here(shard, &command.account, &command.key);
+        resent: &mut WasResent,
+    ) -> Result<BeginTry, ServiceError> {
+        let bytes = self.local_response_size(shard, &command.account, &command.key);
         if bytes.is_some()
             && let Some(replay) = self.replay(shard, command, bytes, deadline).await?
         {
-            return Ok(Tried::Answered(BeginOutcome::Completed(replay)));
+            return Ok(BeginTry::Answered(BeginOutcome::Completed(replay)));
         }
         loop {
             let (outcome, again) = self.router.submit_until_known(shard, command.clone(), deadline).await;
@@ -211,7 +212,7 @@ impl Idempotency {
             let answer = match outcome.into_result()? {
                 BeginReply::Started { token, lease } => BeginOutcome::Started { token, lease },
                 BeginReply::InProgress { token, lease_remaining_us } => {
-                    return Ok(Tried::Held { token, lease_remaining_us });
+                    return Ok(BeginTry::Held { token, lease_remaining_us });
                 }
                 BeginReply::Indeterminate => BeginOutcome::Indeterminate,
                 BeginReply::FingerprintMismatch => BeginOutcome::FingerprintMismatch,
@@ -223,14 +224,14 @@ impl Idempotency {
                     None => return Err(NotApplied::DeadlinePassed.into()),
                 },
             };
-            return Ok(Tried::Answered(answer));
+            return Ok(BeginTry::Answered(answer));
         }
     }
 
     /// Returns the size of the stored response, if this node's replica has the record as completed. The replica may
     /// lag.
-    fn completed_bytes_here(&self, shard: ShardId, account: &Account, key: &Key) -> Option<u32> {
-        let replica = self.router.settled(shard)?;
+    fn local_response_size(&self, shard: ShardId, account: &Account, key: &Key) -> Option<u32> {
+        let replica = self.router.settled_replica(shard)?;
         replica.group.read(|rows| completed_response_size(rows, account, key)).unwrap_or_else(|error| {
             error!(%shard, %error, "a record cannot be read");
             None
@@ -260,26 +261,26 @@ impl Idempotency {
     ) -> Result<A, ServiceError> {
         let _permit = match bytes {
             Some(..=LARGE_RESPONSE_BYTES) => None,
-            _ => Some(self.large_fetches.take(account.clone(), deadline).await?),
+            _ => Some(self.large_fetches.acquire(account.clone(), deadline).await?),
         };
         self.router.query(shard, query, deadline).await.into_result()
     }
 
     /// Waits until the attempt with `token` seems to have ended.
-    async fn wait(&self, shard: ShardId, command: &BeginCommand, token: u64, until: Instant) -> Waited {
+    async fn wait(&self, shard: ShardId, command: &BeginCommand, token: u64, until: Instant) -> WaitOutcome {
         if Instant::now() >= until {
-            return Waited::ForNow;
+            return WaitOutcome::StillHeld;
         }
-        let Ok(_permit) = self.waiters.try_acquire() else { return Waited::InVain };
+        let Ok(_permit) = self.waiters.try_acquire() else { return WaitOutcome::NotWaited };
         let waiting = async {
-            match self.router.in_step(shard) {
-                Some(replica) => wait_here(&replica, command, token, until).await,
+            match self.router.up_to_date_replica(shard) {
+                Some(replica) => wait_on_local_replica(&replica, command, token, until).await,
                 None => self.poll_leader(shard, command, token, until).await,
             }
         };
         tokio::select! {
-            moved_on = waiting => if moved_on { Waited::MovedOn } else { Waited::ForNow },
-            () = self.stopping.cancelled() => Waited::InVain,
+            moved_on = waiting => if moved_on { WaitOutcome::AttemptEnded } else { WaitOutcome::StillHeld },
+            () = self.stopping.cancelled() => WaitOutcome::NotWaited,
         }
     }
 
@@ -293,14 +294,14 @@ impl Idempotency {
             sleep(interval.min(left)).await;
             interval = (interval * 2).min(POLL_INTERVAL_MAX);
             // An error means that the shard is unavailable right now, so poll again in the next round.
-            if let Ok(true) = self.has_moved_on(shard, command, token, until).await {
+            if let Ok(true) = self.has_attempt_ended(shard, command, token, until).await {
                 return true;
             }
         }
     }
 
     /// Queries the leader whether the attempt with `token` no longer holds the key.
-    async fn has_moved_on(
+    async fn has_attempt_ended(
         &self,
         shard: ShardId,
         command: &BeginCommand,
@@ -318,7 +319,7 @@ impl Idempotency {
     ) -> Result<CompleteReply, ServiceError> {
         let shard = self.shard(&command.account);
         command.wall_ms = self.context.clock.wall_ms();
-        command.publishing.nonce = draw_nonce(&self.context);
+        command.publishing.nonce = random_nonce(&self.context);
         command.trace = onceward_trace::current();
         let format = self.router.cluster_format();
         if format.has(Capability::CompressedPayloads) {
@@ -379,7 +380,7 @@ impl Idempotency {
         deadline: Instant,
     ) -> Result<SettleRecordReply, ServiceError> {
         let shard = self.shard(&command.account);
-        command.publishing.nonce = draw_nonce(&self.context);
+        command.publishing.nonce = random_nonce(&self.context);
         command.wall_ms = self.context.clock.wall_ms();
         self.router.submit(shard, command, deadline).await.into_result()
     }
@@ -392,8 +393,10 @@ impl Idempotency {
     ) -> Result<Option<RecordView>, ServiceError> {
         let shard = self.shard(&account);
         // A record that isn't completed has no response.
-        let bytes =
-            self.router.settled(shard).map(|_| self.completed_bytes_here(shard, &account, &key).unwrap_or_default());
+        let bytes = self
+            .router
+            .settled_replica(shard)
+            .map(|_| self.local_response_size(shard, &account, &key).unwrap_or_default());
         let query = Query::Record { account: account.clone(), key };
         self.query_response(shard, &account, query, bytes, deadline).await
     }
@@ -414,12 +417,12 @@ impl Idempotency {
     /// Returns the indeterminate records of all accounts, at most `limit` per shard.
     pub(crate) async fn unsettled(&self, limit: u32, deadline: Instant) -> Result<Vec<UnsettledRecord>, ServiceError> {
         let shards = self.context.manifest.shards().filter(|shard| !shard.is_system());
-        let of_shard = |shard| async move {
-            let found: Outcome<Vec<UnsettledRecord>> =
+        let query_shard = |shard| async move {
+            let found: CommandOutcome<Vec<UnsettledRecord>> =
                 self.router.query(shard, Query::Unsettled { limit }, deadline).await;
             found.into_result()
         };
-        Ok(try_join_all(shards.map(of_shard)).await?.into_iter().flatten().collect())
+        Ok(try_join_all(shards.map(query_shard)).await?.into_iter().flatten().collect())
     }
 
     fn shard(&self, account: &Account) -> ShardId {
@@ -429,9 +432,9 @@ impl Idempotency {
 
 /// Watches this node's replica until the attempt with `token` has ended, and returns false if `until` comes first. If
 /// the replica lags, the wait only ends later.
-async fn wait_here(replica: &Shard, command: &BeginCommand, token: u64, until: Instant) -> bool {
+async fn wait_on_local_replica(replica: &Shard, command: &BeginCommand, token: u64, until: Instant) -> bool {
     let (account, key) = (&command.account, &command.key);
-    let mut waiter = replica.waiting.join(keys::record(account.as_str(), key.as_str()));
+    let mut waiter = replica.row_watchers.subscribe(keys::record(account.as_str(), key.as_str()));
     loop {
         match replica.group.read(|rows| has_attempt_ended(rows, account, key, token)) {
             Ok(false) if replica.is_settled() => {}

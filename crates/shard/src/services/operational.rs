@@ -10,9 +10,9 @@ use tokio::time::Instant;
 
 use crate::{
     actor::shard_actor::Shard,
-    protocol::outcome::Outcome,
+    protocol::outcome::CommandOutcome,
     routing::router::Router,
-    services::copies::{self, Copied},
+    services::copies::{self, CopiedData},
 };
 
 pub(crate) struct OperationalEndpoints;
@@ -25,8 +25,8 @@ pub(crate) async fn copy_to_all(router: &Router, deadline: Instant) {
     }
 }
 
-impl Copied for OperationalEndpoints {
-    fn head(system: &Shard) -> Option<u64> {
+impl CopiedData for OperationalEndpoints {
+    fn newest_revision(system: &Shard) -> Option<u64> {
         let query = Query::Webhook(WebhookQuery::OperationalRevision);
         let answer = system.group.read(|rows| query::answer(ShardId::SYSTEM, rows, &query)).ok()?;
         WebhookAnswer::try_from(answer).ok()?.try_into().ok()
@@ -35,9 +35,9 @@ impl Copied for OperationalEndpoints {
     async fn copy(router: &Router, shard: ShardId, revision: u64, deadline: Instant) -> Option<u64> {
         let mut reached = revision_of(router, shard, deadline).await?;
         while reached < revision {
-            let Some(copy) = all(router, deadline).await else { break };
+            let Some(copy) = read_endpoints(router, deadline).await else { break };
             match router.submit_until_known(shard, copy, deadline).await {
-                (Outcome::Applied(revision), _) if revision > reached => reached = revision,
+                (CommandOutcome::Applied(revision), _) if revision > reached => reached = revision,
                 _ => break,
             }
         }
@@ -49,7 +49,7 @@ async fn revision_of(router: &Router, shard: ShardId, deadline: Instant) -> Opti
     query_shard(router, shard, WebhookQuery::OperationalRevision, deadline).await
 }
 
-async fn all(router: &Router, deadline: Instant) -> Option<CopyOperational> {
+async fn read_endpoints(router: &Router, deadline: Instant) -> Option<CopyOperational> {
     query_shard(router, ShardId::SYSTEM, WebhookQuery::Operational, deadline).await
 }
 

@@ -18,50 +18,54 @@ use crate::protocol::outcome::NotApplied;
 /// can't use up all the HTTP port's request slots.
 const CALLS_MAX: usize = 512;
 
-pub(crate) struct Permits<Account: Eq + Hash + Clone> {
+pub(crate) struct FairSemaphore<Account: Eq + Hash + Clone> {
     all: Semaphore,
     /// The most permits that one account may hold at once.
-    each: usize,
-    accounts: Mutex<HashMap<Account, Calls>>,
+    per_account: usize,
+    accounts: Mutex<HashMap<Account, AccountCalls>>,
 }
 
 /// One account's own semaphore, and the number of its calls that hold or wait for a permit.
-struct Calls {
+struct AccountCalls {
     permits: Arc<Semaphore>,
     number: usize,
 }
 
 /// The permit to make one call with a large response. It is released when dropped.
-pub(crate) struct Permit<'p, Account: Eq + Hash + Clone> {
+pub(crate) struct FairPermit<'p, Account: Eq + Hash + Clone> {
     _of_all: SemaphorePermit<'p>,
     _own: OwnedSemaphorePermit,
-    _call: Call<'p, Account>,
+    _call: CallGuard<'p, Account>,
 }
 
-struct Call<'p, Account: Eq + Hash + Clone> {
-    permits: &'p Permits<Account>,
+struct CallGuard<'p, Account: Eq + Hash + Clone> {
+    permits: &'p FairSemaphore<Account>,
     account: Account,
 }
 
-impl<Account: Eq + Hash + Clone> Permits<Account> {
-    pub(crate) fn new(all: usize, each: usize) -> Self {
-        Permits { all: Semaphore::new(all), each, accounts: Mutex::default() }
+impl<Account: Eq + Hash + Clone> FairSemaphore<Account> {
+    pub(crate) fn new(all: usize, per_account: usize) -> Self {
+        FairSemaphore { all: Semaphore::new(all), per_account, accounts: Mutex::default() }
     }
 
     /// Waits for a permit until `deadline`. A call first queues behind those of its own account, and only then for the
     /// shared limit.
-    pub(crate) async fn take(&self, account: Account, deadline: Instant) -> Result<Permit<'_, Account>, NotApplied> {
-        let (call, own) = self.join(account)?;
+    pub(crate) async fn acquire(
+        &self,
+        account: Account,
+        deadline: Instant,
+    ) -> Result<FairPermit<'_, Account>, NotApplied> {
+        let (call, own) = self.register_call(account)?;
         let waiting = async {
             let own = own.acquire_owned().await.expect("nobody closes it");
-            Permit { _of_all: self.all.acquire().await.expect("nobody closes it"), _own: own, _call: call }
+            FairPermit { _of_all: self.all.acquire().await.expect("nobody closes it"), _own: own, _call: call }
         };
         timeout_at(deadline, waiting).await.map_err(|_| NotApplied::Overloaded)
     }
 
-    fn join(&self, account: Account) -> Result<(Call<'_, Account>, Arc<Semaphore>), NotApplied> {
+    fn register_call(&self, account: Account) -> Result<(CallGuard<'_, Account>, Arc<Semaphore>), NotApplied> {
         let mut accounts = self.accounts.lock();
-        let new = || Calls { permits: Arc::new(Semaphore::new(self.each)), number: 0 };
+        let new = || AccountCalls { permits: Arc::new(Semaphore::new(self.per_account)), number: 0 };
         let calls = accounts.entry(account.clone()).or_insert_with(new);
         if calls.number >= CALLS_MAX {
             return Err(NotApplied::Overloaded);
@@ -69,11 +73,11 @@ impl<Account: Eq + Hash + Clone> Permits<Account> {
         calls.number += 1;
         let own = calls.permits.clone();
         drop(accounts);
-        Ok((Call { permits: self, account }, own))
+        Ok((CallGuard { permits: self, account }, own))
     }
 }
 
-impl<Account: Eq + Hash + Clone> Drop for Call<'_, Account> {
+impl<Account: Eq + Hash + Clone> Drop for CallGuard<'_, Account> {
     fn drop(&mut self) {
         if let Entry::Occupied(mut calls) = self.permits.accounts.lock().entry(self.account.clone()) {
             calls.get_mut().number -= 1;
@@ -94,13 +98,13 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn an_account_that_asks_for_everything_leaves_permits_to_others_and_is_forgotten_afterwards() {
-        let permits = Permits::new(4, 2);
+        let permits = FairSemaphore::new(4, 2);
         let deadline = Instant::now() + Duration::from_secs(1);
-        let mut greedy: Vec<_> = (0..CALLS_MAX).map(|_| Box::pin(permits.take("greedy", deadline))).collect();
+        let mut greedy: Vec<_> = (0..CALLS_MAX).map(|_| Box::pin(permits.acquire("greedy", deadline))).collect();
         let got: Vec<_> = greedy.iter_mut().filter_map(|call| call.now_or_never()).collect();
         assert_eq!(got.iter().filter(|permit| permit.is_ok()).count(), 2);
-        assert!(matches!(permits.take("greedy", deadline).now_or_never(), Some(Err(NotApplied::Overloaded))));
-        let normal = permits.take("normal", deadline).now_or_never();
+        assert!(matches!(permits.acquire("greedy", deadline).now_or_never(), Some(Err(NotApplied::Overloaded))));
+        let normal = permits.acquire("normal", deadline).now_or_never();
         assert!(matches!(normal, Some(Ok(_))), "nobody has to wait for another account's queue");
         drop((got, greedy, normal));
         assert!(permits.accounts.lock().is_empty());
@@ -109,10 +113,10 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_call_waits_until_its_deadline_and_no_longer() {
-        let permits = Permits::new(1, 1);
-        let _taken = permits.take("one", Instant::now()).await;
+        let permits = FairSemaphore::new(1, 1);
+        let _taken = permits.acquire("one", Instant::now()).await;
         let deadline = Instant::now() + Duration::from_secs(1);
-        assert!(matches!(permits.take("other", deadline).await, Err(NotApplied::Overloaded)));
+        assert!(matches!(permits.acquire("other", deadline).await, Err(NotApplied::Overloaded)));
         assert_eq!(Instant::now(), deadline);
     }
 }

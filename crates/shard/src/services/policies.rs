@@ -16,10 +16,10 @@ use tracing::{debug, warn};
 
 use crate::{
     actor::shard_actor::Shard,
-    protocol::outcome::{Outcome, ServiceError},
+    protocol::outcome::{CommandOutcome, ServiceError},
     routing::router::Router,
     services::{
-        copies::{Copied, copy_to_all},
+        copies::{CopiedData, copy_to_all},
         limits::date,
     },
 };
@@ -34,7 +34,7 @@ const LIST_PAGE: u32 = 100;
 
 /// The result of creating, replacing or restoring a policy.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum PolicyWrite {
+pub enum PutPolicyOutcome {
     /// The policy was stored, and applies to all later checks, except on `pending_shards`. Those get it once they have
     /// a quorum.
     Stored { policy: Policy, created: bool, pending_shards: Vec<ShardId> },
@@ -43,12 +43,12 @@ pub enum PolicyWrite {
     /// Nothing was stored, because changing the algorithm would lose the quota periods that the policy keeps.
     KeepsPeriods,
     /// Nothing was stored, because the current policy doesn't match the write's precondition.
-    Changed,
+    PreconditionFailed,
 }
 
 /// What a deletion removes of the current and the earlier policies of one name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Removal {
+pub enum PolicyRemoval {
     /// Deletes the policy. It stays restorable if its keys have data.
     Restorable,
     /// Deletes the policy and its keys' data for good.
@@ -64,15 +64,15 @@ pub(crate) async fn store(
     router: &Router,
     command: SystemCommand,
     deadline: Instant,
-) -> Result<Option<PolicyWrite>, ServiceError> {
+) -> Result<Option<PutPolicyOutcome>, ServiceError> {
     Ok(match write(router, command, deadline).await? {
         PolicyReply::Stored { policy, created } => {
             let pending_shards = copy_to_all::<Policies>(router, policy.revision, deadline).await;
-            Some(PolicyWrite::Stored { policy, created, pending_shards })
+            Some(PutPolicyOutcome::Stored { policy, created, pending_shards })
         }
-        PolicyReply::LimitReached { what, max } => Some(PolicyWrite::LimitReached { what, max }),
-        PolicyReply::KeepsPeriods => Some(PolicyWrite::KeepsPeriods),
-        PolicyReply::Changed => Some(PolicyWrite::Changed),
+        PolicyReply::LimitReached { what, max } => Some(PutPolicyOutcome::LimitReached { what, max }),
+        PolicyReply::KeepsPeriods => Some(PutPolicyOutcome::KeepsPeriods),
+        PolicyReply::Changed => Some(PutPolicyOutcome::PreconditionFailed),
         PolicyReply::Deleted { .. } | PolicyReply::NotFound => None,
     })
 }
@@ -85,7 +85,7 @@ pub(crate) async fn holdings(router: &Router, policy: &PolicyName, deadline: Ins
     join_all(shards.map(query_shard))
         .await
         .into_iter()
-        .map(Outcome::applied)
+        .map(CommandOutcome::applied)
         .fold(PolicyDataSummary::default(), PolicyDataSummary::merge)
 }
 
@@ -93,18 +93,18 @@ pub(crate) async fn holdings(router: &Router, policy: &PolicyName, deadline: Ins
 pub(crate) async fn delete(
     router: &Router,
     name: PolicyName,
-    removal: Removal,
+    removal: PolicyRemoval,
     deadline: Instant,
 ) -> Result<Option<Vec<ShardId>>, ServiceError> {
     let soon = Instant::now() + deadline.saturating_duration_since(Instant::now()) / 4;
     let can_restore = router.cluster_format().has(Capability::DeletedPolicies);
     let command = match removal {
-        Removal::Restorable if can_restore && holdings(router, &name, soon).await.has_data => {
+        PolicyRemoval::Restorable if can_restore && holdings(router, &name, soon).await.has_data => {
             SystemCommand::Deletion(PolicyDeletionCommand::Begin { name, wall_ms: router.context.clock.wall_ms() })
         }
-        Removal::Restorable | Removal::Purge => SystemCommand::DeletePolicy { name },
-        Removal::PurgeDeleted => SystemCommand::Deletion(PolicyDeletionCommand::Finish { name }),
-        Removal::PurgeOne(created_revision) => {
+        PolicyRemoval::Restorable | PolicyRemoval::Purge => SystemCommand::DeletePolicy { name },
+        PolicyRemoval::PurgeDeleted => SystemCommand::Deletion(PolicyDeletionCommand::Finish { name }),
+        PolicyRemoval::PurgeOne(created_revision) => {
             SystemCommand::Deletion(PolicyDeletionCommand::Purge { name, created_revision })
         }
     };
@@ -135,9 +135,9 @@ pub(crate) async fn list(router: &Router, deadline: Instant) -> Result<Vec<Polic
         let query = Query::Policies { after, limit: LIST_PAGE };
         let (policies, more): (Vec<Policy>, bool) =
             router.query(ShardId::SYSTEM, query, deadline).await.into_result()?;
-        let came = !policies.is_empty();
+        let got_any = !policies.is_empty();
         all.extend(policies);
-        if !(more && came) {
+        if !(more && got_any) {
             return Ok(all);
         }
     }
@@ -145,8 +145,8 @@ pub(crate) async fn list(router: &Router, deadline: Instant) -> Result<Vec<Polic
 
 pub(crate) struct Policies;
 
-impl Copied for Policies {
-    fn head(system: &Shard) -> Option<u64> {
+impl CopiedData for Policies {
+    fn newest_revision(system: &Shard) -> Option<u64> {
         let query = Query::PolicyChanges { since: u64::MAX, bytes_max: 0 };
         match system.group.read(|rows| query::answer(ShardId::SYSTEM, rows, &query)) {
             Ok(Answer::PolicyChanges { head, .. }) => Some(head),
@@ -158,7 +158,8 @@ impl Copied for Policies {
         let mut reached: u64 = router.query(shard, Query::SyncedRevision, deadline).await.applied()?;
         while reached < revision {
             let query = Query::PolicyChanges { since: reached, bytes_max: COPY_BYTES_MAX };
-            let Outcome::Applied(copy) = router.query::<CopyPolicies>(ShardId::SYSTEM, query, deadline).await else {
+            let CommandOutcome::Applied(copy) = router.query::<CopyPolicies>(ShardId::SYSTEM, query, deadline).await
+            else {
                 return Some(reached);
             };
             if !date::set_for_edits(router, shard, &copy, deadline).await {
@@ -167,14 +168,14 @@ impl Copied for Policies {
             match router.submit(shard, copy, deadline).await {
                 // The shard has refused the copy, because its previous leader may still be answering checks under the
                 // old policies.
-                Outcome::Applied(synced_revision) if synced_revision <= reached => {
+                CommandOutcome::Applied(synced_revision) if synced_revision <= reached => {
                     if Instant::now() + REFUSED_BACKOFF >= deadline {
                         return Some(reached);
                     }
                     sleep(REFUSED_BACKOFF).await;
                 }
-                Outcome::Applied(synced_revision) => reached = synced_revision,
-                Outcome::Unknown if Instant::now() < deadline => {}
+                CommandOutcome::Applied(synced_revision) => reached = synced_revision,
+                CommandOutcome::Unknown if Instant::now() < deadline => {}
                 _ => return Some(reached),
             }
         }
@@ -187,7 +188,7 @@ impl Policies {
     /// that must be retried.
     pub(crate) async fn forget_deleted(router: &Router, through: u64, deadline: Instant) -> bool {
         let command = SystemCommand::ForgetDeletedPolicies { through };
-        let done = matches!(router.submit(ShardId::SYSTEM, command, deadline).await, Outcome::Applied(_));
+        let done = matches!(router.submit(ShardId::SYSTEM, command, deadline).await, CommandOutcome::Applied(_));
         if done {
             debug!(through, "every data shard has the policies");
         }
@@ -214,9 +215,9 @@ impl PolicySnapshot {
 /// which shard is called first, how long a check waits for it, and what happens if it doesn't reply. It also says
 /// whether a check must first read for a ban, and which items are checked separately as shadows.
 #[derive(Default)]
-pub(crate) struct PolicyView(ArcSwap<BTreeMap<String, Arc<Policy>>>);
+pub(crate) struct PolicyCache(ArcSwap<BTreeMap<String, Arc<Policy>>>);
 
-impl PolicyView {
+impl PolicyCache {
     pub(crate) fn load(&self) -> PolicySnapshot {
         PolicySnapshot(self.0.load_full())
     }
@@ -230,7 +231,7 @@ impl PolicyView {
         let mut applied = system.group.applied_index();
         let mut seen = None;
         loop {
-            let head = Policies::head(&system);
+            let head = Policies::newest_revision(&system);
             if head != seen {
                 match read_all(&system) {
                     Some(policies) => self.0.store(Arc::new(policies)),

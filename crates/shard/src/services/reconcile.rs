@@ -9,7 +9,7 @@ use tokio::time::{Instant, interval};
 use crate::{
     actor::shard_actor::Shard,
     routing::router::Router,
-    services::{copies::Copied, operational::OperationalEndpoints, policies::Policies},
+    services::{copies::CopiedData, operational::OperationalEndpoints, policies::Policies},
 };
 
 /// How often the leader of the system shard checks whether a data shard lags. It sends nothing while none does.
@@ -21,18 +21,18 @@ const RECONCILE_TIMEOUT: Duration = Duration::from_secs(2);
 /// that every data shard has seen.
 pub(crate) async fn reconcile(router: Arc<Router>) {
     let Some(system) = router.local(ShardId::SYSTEM) else { return };
-    let (mut policies, mut operational) = (Reached::default(), Reached::default());
+    let (mut policies, mut operational) = (ShardRevisions::default(), ShardRevisions::default());
     let mut forgotten = 0;
     let mut ticks = interval(RECONCILE_INTERVAL);
     loop {
         ticks.tick().await;
-        if system.leads().is_err() {
+        if system.check_leader().is_err() {
             continue;
         }
         let deadline = Instant::now() + RECONCILE_TIMEOUT;
         let (through, _) = tokio::join!(
-            policies.bring_up::<Policies>(&router, &system, deadline),
-            operational.bring_up::<OperationalEndpoints>(&router, &system, deadline),
+            policies.update_lagging_shards::<Policies>(&router, &system, deadline),
+            operational.update_lagging_shards::<OperationalEndpoints>(&router, &system, deadline),
         );
         if through > forgotten && Policies::forget_deleted(&router, through, deadline).await {
             forgotten = through;
@@ -43,13 +43,18 @@ pub(crate) async fn reconcile(router: Arc<Router>) {
 /// The revision that each data shard is known to have. Revisions only grow, so a shard that is up to date needn't be
 /// queried again.
 #[derive(Default)]
-struct Reached(BTreeMap<ShardId, u64>);
+struct ShardRevisions(BTreeMap<ShardId, u64>);
 
-impl Reached {
+impl ShardRevisions {
     /// Copies the newest revision to the data shards that lag. Returns the revision that all of them are then known to
     /// have.
-    async fn bring_up<C: Copied>(&mut self, router: &Router, system: &Shard, deadline: Instant) -> u64 {
-        if let Some(head) = C::head(system) {
+    async fn update_lagging_shards<C: CopiedData>(
+        &mut self,
+        router: &Router,
+        system: &Shard,
+        deadline: Instant,
+    ) -> u64 {
+        if let Some(head) = C::newest_revision(system) {
             let shards = router.context.manifest.shards().filter(|shard| !shard.is_system());
             let lagging: Vec<_> =
                 shards.filter(|shard| self.0.get(shard).is_none_or(|revision| *revision < head)).collect();

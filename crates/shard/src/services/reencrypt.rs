@@ -12,35 +12,35 @@ use tokio::time::Instant;
 use crate::{protocol::outcome::ServiceError, routing::router::Router, services::gates};
 
 /// A callback that returns the re-encrypted form of a secret value, or `None` if the value needs no change.
-pub type Encrypt<'a> = &'a (dyn Fn(SecretPurpose, &SealedSecret) -> Option<SealedSecret> + Send + Sync);
+pub type ReencryptFn<'a> = &'a (dyn Fn(SecretPurpose, &SealedSecret) -> Option<SealedSecret> + Send + Sync);
 
 /// A position in the scan over the endpoints of all shards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Cursor {
+pub struct ReencryptCursor {
     pub shard: ShardId,
     pub after: Option<EndpointKey>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Reencrypted {
+pub struct ReencryptProgress {
     pub replaced: u32,
     /// The position at which to continue, or `None` after the last page.
-    pub next: Option<Cursor>,
+    pub next: Option<ReencryptCursor>,
 }
 
 pub(crate) async fn page(
     router: &Router,
-    Cursor { shard, after }: Cursor,
-    encrypt: Encrypt<'_>,
+    ReencryptCursor { shard, after }: ReencryptCursor,
+    encrypt: ReencryptFn<'_>,
     deadline: Instant,
-) -> Result<Reencrypted, ServiceError> {
+) -> Result<ReencryptProgress, ServiceError> {
     if shard.0 > router.context.manifest.data_shards {
-        return Ok(Reencrypted { replaced: 0, next: None });
+        return Ok(ReencryptProgress { replaced: 0, next: None });
     }
     let page: SecretsPage = router.query(shard, Query::Confidential { after }, deadline).await.into_result()?;
     let next = match page.endpoints.last() {
-        Some((last, _)) => Cursor { shard, after: Some(*last) },
-        None => Cursor { shard: ShardId(shard.0 + 1), after: None },
+        Some((last, _)) => ReencryptCursor { shard, after: Some(*last) },
+        None => ReencryptCursor { shard: ShardId(shard.0 + 1), after: None },
     };
     let replacement = |(of, old)| Some(SecretReplacement { of, new: encrypt(of, &old)?, old });
     let endpoints =
@@ -61,5 +61,5 @@ pub(crate) async fn page(
         let reason = format!("shard {shard} has not risen to format {} yet", Capability::Reencryption.format());
         replaced += count.ok_or(ServiceError::Unavailable { reason, retry_after_ms: 1_000 })?;
     }
-    Ok(Reencrypted { replaced, next: Some(next) })
+    Ok(ReencryptProgress { replaced, next: Some(next) })
 }

@@ -28,10 +28,10 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    context::{MemberContext, draw_nonce},
+    context::{MemberContext, random_nonce},
     protocol::outcome::ServiceError,
-    routing::router::{Resent, Router},
-    services::{operational, permits::Permits},
+    routing::router::{Router, WasResent},
+    services::{operational, permits::FairSemaphore},
 };
 
 /// The most list pages and payloads that this node fetches at once. A page takes up to two megabytes, and together they
@@ -45,38 +45,38 @@ const WAKE_UP_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(400);
 /// The scope of the request keys that are generated for calls without an `idempotency-key`. It can't collide with a
 /// caller's scope, which has no control characters.
-const DRAWN_SCOPE: &str = "\u{1}drawn";
+const GENERATED_SCOPE: &str = "\u{1}drawn";
 
 /// A validated request that changes webhook data.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct WebhookCall {
+pub struct WebhookWrite {
     pub action: WebhookAction,
     /// The request's `idempotency-key` header, if it has one.
     pub request: Option<RequestKey>,
 }
 
 /// A webhook command that is ready to be sent, and the shard that it goes to.
-pub(crate) struct Prepared {
+pub(crate) struct PreparedCommand {
     pub shard: ShardId,
     pub command: WebhookCommand,
     /// Whether the command takes effect only once, however often it is sent.
-    pub lands_once: bool,
+    pub is_idempotent: bool,
 }
 
-pub(crate) struct Webhooks {
+pub(crate) struct WebhookService {
     router: Arc<Router>,
     context: Arc<MemberContext>,
-    large_fetches: Permits<(ShardId, Option<AppRef>)>,
+    large_fetches: FairSemaphore<(ShardId, Option<AppRef>)>,
     /// Limits how many long polls may wait for messages at once.
     waiters: Semaphore,
     /// Cancelled when the node stops.
     stopping: CancellationToken,
 }
 
-impl Webhooks {
-    pub(crate) fn new(router: Arc<Router>, context: Arc<MemberContext>) -> Webhooks {
-        Webhooks {
-            large_fetches: Permits::new(LARGE_FETCHES_MAX, LARGE_FETCHES_PER_APP_MAX),
+impl WebhookService {
+    pub(crate) fn new(router: Arc<Router>, context: Arc<MemberContext>) -> WebhookService {
+        WebhookService {
+            large_fetches: FairSemaphore::new(LARGE_FETCHES_MAX, LARGE_FETCHES_PER_APP_MAX),
             waiters: Semaphore::new(context.tuning.waiters_max),
             stopping: CancellationToken::new(),
             router,
@@ -107,11 +107,13 @@ impl Webhooks {
             let Ok(_permit) = self.waiters.try_acquire() else { return Ok(answer) };
             let endpoint = EndpointKey { app: polled.app, endpoint: polled.endpoint };
             let shard = self.context.manifest.id_shard(&endpoint.app.0);
-            let local = replica.get_or_init(|| self.router.in_step(shard?));
+            let local = replica.get_or_init(|| self.router.up_to_date_replica(shard?));
             let coming = async {
                 match (local, &mut waiter) {
                     // Subscribe, and query once more before waiting, because a message may have arrived in between.
-                    (Some(replica), None) => waiter = Some(replica.waiting.join(keys::endpoint_state(endpoint))),
+                    (Some(replica), None) => {
+                        waiter = Some(replica.row_watchers.subscribe(keys::endpoint_state(endpoint)))
+                    }
                     // This replica may lag behind the leader's, so also query the leader periodically.
                     (_, Some(waiter)) => drop(timeout(WAKE_UP_TIMEOUT, waiter.woken()).await),
                     (None, None) => sleep(POLL_INTERVAL).await,
@@ -124,20 +126,20 @@ impl Webhooks {
         }
     }
 
-    pub(crate) async fn call(&self, call: WebhookCall, deadline: Instant) -> Result<WebhookReply, ServiceError> {
-        let nowhere = match call.action {
+    pub(crate) async fn call(&self, call: WebhookWrite, deadline: Instant) -> Result<WebhookReply, ServiceError> {
+        let not_found_reply = match call.action {
             WebhookAction::ChangeJob(_) => WebhookReply::Refused(WebhookRefusal::NoJob),
             WebhookAction::DeletePortalToken { .. } => WebhookReply::Done,
             _ => WebhookReply::Refused(WebhookRefusal::NoApp),
         };
-        let Some(Prepared { shard, command, lands_once }) = self.prepare(call) else {
-            return Ok(nowhere);
+        let Some(PreparedCommand { shard, command, is_idempotent }) = self.prepare(call) else {
+            return Ok(not_found_reply);
         };
         let keyed = command.request.is_some();
         let operational = command.action.app() == Some(&AppRef::Operational);
-        let (outcome, resent) = match lands_once {
+        let (outcome, resent) = match is_idempotent {
             true => self.router.submit_until_known(shard, command, deadline).await,
-            false => (self.router.submit(shard, command, deadline).await, Resent(false)),
+            false => (self.router.submit(shard, command, deadline).await, WasResent(false)),
         };
         let reply = outcome.into_result()?;
         if !keyed && resent.0 && reply == WebhookReply::Refused(WebhookRefusal::NoApp) {
@@ -153,36 +155,36 @@ impl Webhooks {
 
     /// Builds the command for a call, and chooses its shard. Returns `None` if the call names a job or token whose id
     /// is not from this cluster.
-    pub(crate) fn prepare(&self, call: WebhookCall) -> Option<Prepared> {
-        let WebhookCall { mut action, request } = call;
+    pub(crate) fn prepare(&self, call: WebhookWrite) -> Option<PreparedCommand> {
+        let WebhookWrite { mut action, request } = call;
         if self.router.cluster_format().has(Capability::CompressedPayloads) {
             action.compress();
         }
-        let request = request.or_else(|| self.draw_request(&action));
+        let request = request.or_else(|| self.generate_request_key(&action));
         let shard = self.shard_of(&action, request.as_ref())?;
         let by_event_id = action.message().is_some_and(|message| message.event_id.is_some());
-        let lands_once = request.is_some() || by_event_id;
+        let is_idempotent = request.is_some() || by_event_id;
         let wall_ms = self.context.clock.wall_ms();
         let command = WebhookCommand {
             action,
             request,
-            nonce: draw_nonce(&self.context),
+            nonce: random_nonce(&self.context),
             wall_ms,
             trace: onceward_trace::current(),
         };
-        Some(Prepared { shard, command, lands_once })
+        Some(PreparedCommand { shard, command, is_idempotent })
     }
 
     /// Generates a request key for a call that has none, so that it is safe to retry. Otherwise a duplicate deletion
     /// could delete what was created in between, and a duplicate update could undo another one. Messages get no key,
     /// because each key costs a row.
-    fn draw_request(&self, action: &WebhookAction) -> Option<RequestKey> {
+    fn generate_request_key(&self, action: &WebhookAction) -> Option<RequestKey> {
         if action.message().is_some() {
             return None;
         }
-        let drawn = format!("{:032x}", self.context.entropy.nonce());
-        let key = Key::parse(&drawn).expect("32 digits are a key");
-        Some(RequestKey { scope: DRAWN_SCOPE.to_owned(), key, fingerprint: [0; 32] })
+        let generated = format!("{:032x}", self.context.entropy.nonce());
+        let key = Key::parse(&generated).expect("32 digits are a key");
+        Some(RequestKey { scope: GENERATED_SCOPE.to_owned(), key, fingerprint: [0; 32] })
     }
 
     fn shard_of(&self, action: &WebhookAction, request: Option<&RequestKey>) -> Option<ShardId> {
@@ -218,7 +220,7 @@ impl Webhooks {
             WebhookQuery::Jobs { page } => {
                 let query = |page| WebhookQuery::Jobs { page };
                 return Ok(WebhookAnswer::Jobs(
-                    self.of_all_shards(query, *page, |job: &JobView| job.id.0, deadline).await?,
+                    self.query_all_shards(query, *page, |job: &JobView| job.id.0, deadline).await?,
                 ));
             }
             WebhookQuery::Inboxes { .. } => {
@@ -243,7 +245,7 @@ impl Webhooks {
         deadline: Instant,
     ) -> Result<A, ServiceError> {
         let _permit = match is_large(&query) {
-            true => Some(self.large_fetches.take((shard, query.app().cloned()), deadline).await?),
+            true => Some(self.large_fetches.acquire((shard, query.app().cloned()), deadline).await?),
             false => None,
         };
         self.router.query::<WebhookAnswer>(shard, Query::Webhook(query), deadline).await.downcast().into_result()
@@ -251,12 +253,12 @@ impl Webhooks {
 
     /// Returns a page of all applications, ordered by creation time.
     pub(crate) async fn apps(&self, page: PageRequest, deadline: Instant) -> Result<ListPage<AppView>, ServiceError> {
-        self.of_all_shards(|page| WebhookQuery::Apps { page }, page, |app: &AppView| app.id.0, deadline).await
+        self.query_all_shards(|page| WebhookQuery::Apps { page }, page, |app: &AppView| app.id.0, deadline).await
     }
 
     /// Returns one page of a list that is merged from all data shards. Fails if any shard doesn't respond, because the
     /// page would be incomplete.
-    async fn of_all_shards<T>(
+    async fn query_all_shards<T>(
         &self,
         query: impl Fn(PageRequest) -> WebhookQuery,
         page: PageRequest,

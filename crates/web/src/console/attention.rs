@@ -87,7 +87,7 @@ async fn of_inboxes(console: &Console, session: &Session) -> Vec<Finding> {
     if session.check(Unbound(Permission::Webhooks)).is_err() {
         return Vec::new();
     }
-    let (reports, gates) = (nodes::gates(console).await, console.api.service.gates_here().unwrap_or_default());
+    let (reports, gates) = (nodes::gates(console).await, console.api.service.local_gates().unwrap_or_default());
     let finding =
         |tone, inbox: &Inbox, text| Finding { tone, text, link: Some((pages::inbox::path(inbox), "View inbox")) };
     let mut by_inbox = BTreeMap::<_, Vec<_>>::new();

@@ -120,7 +120,7 @@ pub async fn list(
 
 /// Returns the gates whose account ids don't reveal the API key, and so are safe to put in a URL.
 fn gates(app: &App) -> Vec<Arc<Gate>> {
-    let here = app.service.gates_here();
+    let here = app.service.local_gates();
     here.iter().flat_map(|gates| gates.all()).filter(|gate| gate.spec.hides_credential()).cloned().collect()
 }
 

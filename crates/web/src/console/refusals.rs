@@ -108,7 +108,7 @@ pub async fn has_refused(app: &App, policy: &str, key: &str) -> bool {
 
 async fn table(app: &App, session: &Session, found: RefusalsBody, deadline: Instant) -> RefusalTable {
     let state = async |row: &RefusedBody| {
-        let Some(policy) = app.service.policy_here(&row.policy) else {
+        let Some(policy) = app.service.cached_policy(&row.policy) else {
             return RowState { may_reset: false, may_ban: false, ban: BanState::Over };
         };
         let may_be_banned = ["banned", "rate"].contains(&row.reason) && !row.shadow;

@@ -2,7 +2,7 @@
 
 use maud::{Markup, html};
 use onceward_api::limits::periods::KeyPeriodBody;
-use onceward_shard::zones;
+use onceward_shard::time_zones;
 
 use super::{
     text::{count, number},
@@ -30,7 +30,7 @@ pub fn cards<'m>(meters: impl IntoIterator<Item = &'m Meter>) -> Markup {
 
 fn table(meter: &Meter, periods: &[KeyPeriodBody]) -> Markup {
     let local = |instant: String| {
-        let text = zones::local(&instant, &meter.zone).unwrap_or(instant);
+        let text = time_zones::local(&instant, &meter.zone).unwrap_or(instant);
         text.trim_end_matches(" 00:00:00").to_owned()
     };
     let has = |units: fn(&KeyPeriodBody) -> u64| meter.periods.iter().any(|period| units(period) > 0);

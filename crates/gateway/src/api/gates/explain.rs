@@ -23,7 +23,7 @@ use onceward_http::{
     json::{BoundedMap, Field, Validator, excerpt, object, read_object},
     problem::{Code, Problem},
 };
-use onceward_shard::Gates;
+use onceward_shard::GateTable;
 use serde::Serialize;
 use tokio::time::Instant;
 use utoipa::ToSchema;
@@ -150,7 +150,7 @@ pub async fn explanation(
 ) -> Result<ExplanationBody, Problem> {
     name(gate)?;
     let (head, body, client) = parse(body)?;
-    let gates = gateway.api.service.gates_here().ok_or_else(|| Problem::unavailable("this node has no gates yet"))?;
+    let gates = gateway.api.service.local_gates().ok_or_else(|| Problem::unavailable("this node has no gates yet"))?;
     let gate = gates.named(gate).ok_or_else(|| not_found(gate))?;
     let sender = RequestSource::new(&gateway.api.frontend.settings, client, &head);
     let mut said = ExplanationBody { warnings: warnings(&gate.spec), ..ExplanationBody::default() };
@@ -208,7 +208,7 @@ fn parse(body: &[u8]) -> Result<(Head, String, IpAddr), Problem> {
 
 struct DryRun<'e> {
     gateway: &'e Arc<Gateway>,
-    gates: &'e Gates,
+    gates: &'e GateTable,
     gate: &'e Gate,
     deadline: Instant,
 }

@@ -32,7 +32,7 @@ use onceward_http::{
     openapi::{NoQuorum, NotApplied, SafeToRepeat},
     problem::{Code, Problem},
 };
-use onceward_shard::{GateWrite, Gates};
+use onceward_shard::{GateTable, PutGateOutcome};
 use receive::{SecretContext, SecretMasker};
 pub use response::{GateAnswerBody, warnings};
 use serde::Serialize;
@@ -67,13 +67,13 @@ fn not_found(name: &str) -> Problem {
     Problem::not_found(format!("there is no gate {name:?}"))
 }
 
-fn masks(gates: Option<&Gates>) -> SecretMasker<'_> {
+fn masks(gates: Option<&GateTable>) -> SecretMasker<'_> {
     SecretMasker(gates.and_then(|gates| Some(&gates.head.as_ref()?.secret)))
 }
 
 /// Parses and validates a gate from JSON. The JSON may refer to secrets of the `stored` gate by their masks.
 pub fn read(gateway: &Gateway, name: &GateName, stored: Option<&GateSpec>, json: &[u8]) -> Result<GateSpec, Problem> {
-    let (here, format) = (gateway.api.service.gates_here(), gateway.api.service.format());
+    let (here, format) = (gateway.api.service.local_gates(), gateway.api.service.format());
     let secrets = SecretContext { vault: &gateway.api.vault, stored, masks: masks(here.as_deref()), format };
     let spec = body::parse(&gateway.upstreams, secrets, name, json)?;
     match spec.required_format().filter(|(_, needed)| *needed > format) {
@@ -84,7 +84,7 @@ pub fn read(gateway: &Gateway, name: &GateName, stored: Option<&GateSpec>, json:
 
 /// Returns warnings about how an edit of a gate affects the webhook events that it has already received.
 pub fn edit_warnings(gateway: &Gateway, before: &GateSpec, after: &GateSpec) -> Vec<String> {
-    let (here, format) = (gateway.api.service.gates_here(), gateway.api.service.format());
+    let (here, format) = (gateway.api.service.local_gates(), gateway.api.service.format());
     let secrets =
         SecretContext { vault: &gateway.api.vault, stored: Some(before), masks: masks(here.as_deref()), format };
     [receive::orphaned_inbox_warnings(before, after), edit::unlinked_secret_warnings(secrets, before, after)].concat()
@@ -138,7 +138,7 @@ pub async fn put_gate(
     JsonOrYaml(body): JsonOrYaml,
 ) -> Result<Response, Problem> {
     let name = name(&gate)?;
-    let here = gateway.api.service.gates_here();
+    let here = gateway.api.service.local_gates();
     let before = here.as_ref().and_then(|gates| Some(&gates.named(&gate)?.spec));
     let new = Gate { spec: read(&gateway, &name, before, &body)?, name, revision: 0 };
     let all_policies = gateway.api.service.policies(deadline).await?;
@@ -150,23 +150,23 @@ pub async fn put_gate(
     warnings.extend(unexpanded_secrets(&gateway, &spec));
     warnings.extend(missing_listener_warning(&gateway, &spec).await);
     match gateway.api.service.put_gate(name, spec, deadline).await? {
-        GateWrite::Stored { gate, created, pending_nodes } => {
+        PutGateOutcome::Stored { gate, created, pending_nodes } => {
             info!(gate = %gate.name, revision = gate.revision, "gate stored");
             let status = match (pending_nodes.is_empty(), created) {
                 (false, _) => StatusCode::ACCEPTED,
                 (true, true) => StatusCode::CREATED,
                 (true, false) => StatusCode::OK,
             };
-            let here = gateway.api.service.gates_here();
+            let here = gateway.api.service.local_gates();
             let mut stored = GateAnswerBody::new(&gate, masks(here.as_deref()), node_numbers(pending_nodes));
             stored.warnings.extend(warnings);
             Ok((status, Json(stored)).into_response())
         }
-        GateWrite::HostTaken { host, gate } => Err(Problem::invalid_fields(vec![FieldError {
+        PutGateOutcome::HostTaken { host, gate } => Err(Problem::invalid_fields(vec![FieldError {
             field: "hosts".to_owned(),
             message: format!("must not have {host:?}, which the gate {:?} has", gate.as_str()),
         }])),
-        GateWrite::TooMany { max } => {
+        PutGateOutcome::TooMany { max } => {
             Err(Problem::new(Code::TooLarge, format!("a cluster holds at most {max} gates; nothing was stored")))
         }
     }
@@ -189,7 +189,7 @@ pub async fn get_gate(
     let name = name(&gate)?;
     let gates = gateway.api.service.gates(deadline).await?;
     let found = gates.iter().find(|gate| gate.name == name).ok_or_else(|| not_found(&gate))?;
-    Ok(Json(GateAnswerBody::new(found, masks(gateway.api.service.gates_here().as_deref()), Vec::new())))
+    Ok(Json(GateAnswerBody::new(found, masks(gateway.api.service.local_gates().as_deref()), Vec::new())))
 }
 
 /// Lists all gates by name.
@@ -205,7 +205,7 @@ pub async fn list_gates(
     Deadline(deadline): Deadline,
 ) -> Result<Json<GatesAnswerBody>, Problem> {
     let gates = gateway.api.service.gates(deadline).await?;
-    let here = gateway.api.service.gates_here();
+    let here = gateway.api.service.local_gates();
     Ok(Json(GatesAnswerBody {
         gates: gates.iter().map(|gate| GateAnswerBody::new(gate, masks(here.as_deref()), Vec::new())).collect(),
     }))

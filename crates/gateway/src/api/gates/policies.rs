@@ -18,7 +18,7 @@ pub fn check(spec: &GateSpec, policies: &[Policy]) -> Result<Vec<String>, Proble
 /// Returns warnings about exemptions and overrides in the gate's policies that no request could match once this gate is
 /// stored.
 pub fn unmatchable_key_warnings(gateway: &Gateway, gate: &Gate, policies: &[Policy]) -> Vec<String> {
-    let here = gateway.api.service.gates_here();
+    let here = gateway.api.service.local_gates();
     let others = here.iter().flat_map(|gates| gates.all()).map(Arc::as_ref).filter(|other| other.name != gate.name);
     let gates: Vec<&Gate> = [gate].into_iter().chain(others).collect();
     let used = policies.iter().filter(|policy| gate.spec.uses(policy.name.as_str()));

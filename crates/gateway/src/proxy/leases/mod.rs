@@ -28,7 +28,7 @@ use onceward_core::{
     limits::{CheckItem, CheckMode, ItemResult, LimitRefusal, UsageKind},
 };
 use onceward_http::problem::Problem;
-use onceward_shard::{CheckDecision, CheckError, Checked, ServiceError};
+use onceward_shard::{CheckDecision, CheckError, CheckResult, ServiceError};
 use onceward_trace::{Span, SpanKind};
 pub use quotas::QuotaCharges;
 use task::LeaseTask;
@@ -135,7 +135,7 @@ impl CallLeases {
         let policy = limit.policy.as_str();
         limit.options.cost_depends_on_response()
             || self.slot_policies.load().contains(policy)
-            || gateway.api.service.policy_here(policy).is_some_and(|policy| policy.spec.uses_billing())
+            || gateway.api.service.cached_policy(policy).is_some_and(|policy| policy.spec.uses_billing())
     }
 
     fn set_counts_slots(&self, policy: &str, has_slots: bool) {
@@ -153,7 +153,7 @@ impl CallLeases {
         limits: &[Cow<'_, LimitSpec>],
         checks: &[CheckItem],
         read_on: BackgroundRead,
-    ) -> (Checked, Admission) {
+    ) -> (CheckResult, Admission) {
         let mut items = checks.to_vec();
         let has_expiry_costs = context.gateway.api.service.format().has(Capability::FailedCalls);
         for (item, limit) in items.iter_mut().zip(limits) {
@@ -172,7 +172,7 @@ impl CallLeases {
             async move { span.around(task.run(asked, tell, settling, &uncertain_calls)).await }.in_current_span(),
         );
         // The sender is dropped without a result only if the task panicked.
-        let checked: Checked = told.await.unwrap_or(Err(CheckError::Service(ServiceError::Unknown)));
+        let checked: CheckResult = told.await.unwrap_or(Err(CheckError::Service(ServiceError::Unknown)));
         if let Ok(answer @ CheckDecision { decision, .. }) = &checked
             && decision.allowed
         {

@@ -7,7 +7,7 @@ use onceward_core::{
     limits::{CheckItem, CheckMode, LeaseCommand, LeaseItem, LeaseOutcome, LimitRefusal},
 };
 use onceward_http::bounds::DEADLINE_MS_MAX;
-use onceward_shard::{CheckError, Checked, ServiceError};
+use onceward_shard::{CheckError, CheckResult, ServiceError};
 use tokio::{
     sync::{Semaphore, oneshot},
     time::{Instant, sleep},
@@ -51,7 +51,7 @@ impl LeaseTask {
     pub async fn run(
         self,
         items: Vec<CheckItem>,
-        result_sender: oneshot::Sender<Checked>,
+        result_sender: oneshot::Sender<CheckResult>,
         settling: oneshot::Sender<()>,
         uncertain_calls: &Semaphore,
     ) {

@@ -165,7 +165,7 @@ fn add_uncharged(
     for (check, limit) in plan.checks.into_iter().zip(plan.limits) {
         let paid = charged.checks.iter().filter(|it| it.shares_counter_with(&check)).map(|it| it.cost).sum();
         let cost @ 1.. = check.cost.saturating_sub(paid) else { continue };
-        let policy = context.gateway.api.service.policy_here(&check.policy);
+        let policy = context.gateway.api.service.cached_policy(&check.policy);
         if policy.is_some_and(|it| it.spec.kind == PolicyKind::Slots)
             || (limit.options.cost_depends_on_response() && limit.options.resets.is_empty())
         {

@@ -3,7 +3,7 @@
 
 use onceward_core::gates::{GateSpec, ReceiveSpec, RouteSpec};
 use onceward_dispatch::{InboxEvent, Vault};
-use onceward_shard::Gates;
+use onceward_shard::GateTable;
 
 use super::{
     format5::UnrecordedEdit,
@@ -30,7 +30,7 @@ impl<'g> EventDestination<'g> {
         event: &InboxEvent,
         (gate, inbox): (&'g GateSpec, &str),
         vault: &Vault,
-        gates: &Gates,
+        gates: &GateTable,
     ) -> Result<EventDestination<'g>, String> {
         let ((path, query), then) = (event.request.path_and_query(), event.request.route.as_ref());
         let own_secrets = |signer: &RouteSigner| {

@@ -43,7 +43,7 @@ impl GateForwarder {
 
 impl InboxForwarder for GateForwarder {
     fn limits(&self, inbox: &Inbox) -> Option<InboxLimits> {
-        let (gates, (gate, name)) = (self.0.upgrade()?.api.service.gates_here()?, inbox.names());
+        let (gates, (gate, name)) = (self.0.upgrade()?.api.service.local_gates()?, inbox.names());
         let gate = gates.named(gate)?;
         // The events of an inbox without a route may go to any route, so the strictest limits of all routes apply.
         let own = gate.spec.route_of_inbox(name).is_some();
@@ -70,7 +70,7 @@ impl InboxForwarder for GateForwarder {
 }
 
 async fn forward(gateway: &Gateway, inbox: &Inbox, event: InboxEvent) -> Result<Response<Bytes>, ForwardError> {
-    let (gates, (gate, name)) = (gateway.api.service.gates_here(), inbox.names());
+    let (gates, (gate, name)) = (gateway.api.service.local_gates(), inbox.names());
     let gates = gates.ok_or_else(|| ForwardError::unsent("this node doesn't know its gates yet"))?;
     let gate = gates.named(gate).ok_or_else(|| ForwardError::unsent(format!("there is no gate {gate}")))?;
     let EventDestination { route, spec, signer, secrets, target, fallback_target: other_target } =

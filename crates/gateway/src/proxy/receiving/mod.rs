@@ -42,7 +42,7 @@ use onceward_schemes::{
     signature::{SignatureHeaders, SignedContent, VerifyError},
     token::TokenLocation,
 };
-use onceward_shard::WebhookCall;
+use onceward_shard::WebhookWrite;
 use signer::RouteSigner;
 pub use signer::{SecretFingerprints, decrypt_secret};
 use tokio::{
@@ -234,7 +234,7 @@ impl IncomingWebhook<'_> {
     async fn store(&self, event: ReceiveEvent) -> Result<AcceptedWebhook, Problem> {
         let (api, action) = (&self.context.gateway.api, WebhookAction::Receive(event));
         if faults::active(Fault::AnswerUnstored) {
-            let call = WebhookCall { action, request: None };
+            let call = WebhookWrite { action, request: None };
             return Ok(match api.service.webhook(call, Instant::now() + STORE_RETRY_BACKOFF).await {
                 Ok(WebhookReply::Published { message, repeated }) => {
                     AcceptedWebhook::Event { message: message.id, is_duplicate: repeated }
@@ -245,7 +245,7 @@ impl IncomingWebhook<'_> {
         let (deadline, mut unknown) = (Instant::now() + STORE_WAIT, None);
         loop {
             let problem =
-                match api.service.webhook(WebhookCall { action: action.clone(), request: None }, deadline).await {
+                match api.service.webhook(WebhookWrite { action: action.clone(), request: None }, deadline).await {
                     Ok(WebhookReply::Published { message, repeated }) => {
                         return Ok(AcceptedWebhook::Event { message: message.id, is_duplicate: repeated });
                     }

@@ -10,7 +10,7 @@ use onceward_core::{
 };
 use onceward_dispatch::Vault;
 use onceward_schemes::{scheme::SigningScheme, signature::VerifyError};
-use onceward_shard::Gates;
+use onceward_shard::GateTable;
 use ring::hmac;
 use subtle::ConstantTimeEq;
 
@@ -41,13 +41,13 @@ pub fn decrypt_secret(vault: &Vault, secret: &SealedSecret) -> Result<Bytes, Str
         .map_err(|why| format!("a secret of the route can't be decrypted: {why}"))
 }
 
-pub(super) fn hash_secret(gates: &Gates) -> &HashSecret {
+pub(super) fn hash_secret(gates: &GateTable) -> &HashSecret {
     &gates.head.as_ref().expect("there is a gate").secret
 }
 
 impl<'s> RouteSigner<'s> {
     /// Decrypts the route's secrets and loads its scheme. The error says why this node can't use the route.
-    pub(super) fn of(spec: &'s ReceiveSpec, vault: &Vault, gates: &Gates) -> Result<RouteSigner<'s>, String> {
+    pub(super) fn of(spec: &'s ReceiveSpec, vault: &Vault, gates: &GateTable) -> Result<RouteSigner<'s>, String> {
         let scheme =
             SigningScheme::of(&spec.signed_by).map_err(|why| format!("the route's provider or scheme {why}"))?;
         let secrets = decrypt_secrets(spec, vault)?;

@@ -41,10 +41,10 @@ use onceward_http::HttpEdge;
 use onceward_server::Frontends;
 use onceward_settings::{List, Permission, Role, Secret, Settings, TokenSettings};
 use onceward_shard::{
-    BeginOutcome, BeginRequest, Build, CheckDecision, CheckError, CheckRequest, ClusterCalls, ClusterStatus, Cursor,
-    DomainWrite, Encrypt, GateCalls, GateWrite, Gates, IdempotencyCalls, LimitCalls, NodeStats, NodeStatus,
-    PolicyWrite, Readiness, Reencrypted, ResponseFuture, ServiceError, ShardStatus, StateHashStatus, Upgrade,
-    WebhookCall, WebhookCalls,
+    BeginOutcome, BeginRequest, Build, CheckDecision, CheckError, CheckRequest, ClusterCalls, ClusterStatus, GateCalls,
+    GateTable, IdempotencyCalls, LimitCalls, NodeStats, NodeStatus, PutDomainOutcome, PutGateOutcome, PutPolicyOutcome,
+    Readiness, ReencryptCursor, ReencryptFn, ReencryptProgress, ResponseFuture, ServiceError, ShardStatus,
+    StateHashStatus, UpgradeOutcome, WebhookCalls, WebhookWrite,
 };
 use serde_json::Value;
 use shards::MemoryShards;
@@ -168,7 +168,7 @@ impl LimitCalls for FakeService {
     fn check_batch<'a>(
         &'a self,
         requests: &'a [CheckRequest<'a>],
-        on_checked: onceward_shard::OnChecked<'a>,
+        on_checked: onceward_shard::OnCheckResult<'a>,
     ) -> BoxFuture<'a, ()> {
         Box::pin(async move {
             for (index, request) in requests.iter().enumerate() {
@@ -222,12 +222,12 @@ impl LimitCalls for FakeService {
         spec: PolicySpec,
         _: Option<onceward_core::system::WriteCondition>,
         deadline: Instant,
-    ) -> ResponseFuture<'_, PolicyWrite> {
+    ) -> ResponseFuture<'_, PutPolicyOutcome> {
         self.call(format!("put {name}"), deadline, |script| {
             script.policies.clone()?;
             Ok(match script.limit_reached {
-                true => PolicyWrite::LimitReached { what: "policies".to_owned(), max: 10_000 },
-                false => PolicyWrite::Stored {
+                true => PutPolicyOutcome::LimitReached { what: "policies".to_owned(), max: 10_000 },
+                false => PutPolicyOutcome::Stored {
                     policy: Policy { name, revision: 7, created_revision: 7, spec, placement: Default::default() },
                     created: script.created,
                     pending_shards: script.pending_shards.clone(),
@@ -245,7 +245,7 @@ impl LimitCalls for FakeService {
         Box::pin(std::future::ready(Err(ServiceError::Unknown)))
     }
 
-    fn restore_policy(&self, _: PolicyName, _: u64, _: Instant) -> ResponseFuture<'_, Option<PolicyWrite>> {
+    fn restore_policy(&self, _: PolicyName, _: u64, _: Instant) -> ResponseFuture<'_, Option<PutPolicyOutcome>> {
         Box::pin(std::future::ready(Ok(None)))
     }
 
@@ -261,14 +261,14 @@ impl LimitCalls for FakeService {
         self.call(format!("{command:?}"), deadline, |_| Ok(BanReply::Banned { left_us: 1_000_000 }))
     }
 
-    fn policy_here(&self, _: &str) -> Option<Arc<Policy>> {
+    fn cached_policy(&self, _: &str) -> Option<Arc<Policy>> {
         None
     }
 
     fn delete_policy(
         &self,
         name: PolicyName,
-        _: onceward_shard::Removal,
+        _: onceward_shard::PolicyRemoval,
         deadline: Instant,
     ) -> ResponseFuture<'_, Option<Vec<ShardId>>> {
         self.call(format!("delete {name}"), deadline, |script| {
@@ -378,7 +378,7 @@ impl IdempotencyCalls for FakeService {
 }
 
 impl GateCalls for FakeService {
-    fn put_gate(&self, name: GateName, spec: GateSpec, deadline: Instant) -> ResponseFuture<'_, GateWrite> {
+    fn put_gate(&self, name: GateName, spec: GateSpec, deadline: Instant) -> ResponseFuture<'_, PutGateOutcome> {
         let what = format!("put gate {name}");
         let (gate, created) = {
             let mut script = self.0.lock().unwrap();
@@ -390,7 +390,7 @@ impl GateCalls for FakeService {
             (gate, created)
         };
         self.call(what, deadline, |_| {
-            Ok(GateWrite::Stored { gate: Box::new(gate), created, pending_nodes: Vec::new() })
+            Ok(PutGateOutcome::Stored { gate: Box::new(gate), created, pending_nodes: Vec::new() })
         })
     }
 
@@ -408,7 +408,7 @@ impl GateCalls for FakeService {
         self.call("list gates".to_owned(), deadline, |script| Ok(script.gates.clone()))
     }
 
-    fn put_domain(&self, name: String, text: String, deadline: Instant) -> ResponseFuture<'_, DomainWrite> {
+    fn put_domain(&self, name: String, text: String, deadline: Instant) -> ResponseFuture<'_, PutDomainOutcome> {
         let created = {
             let domains = &mut self.0.lock().unwrap().domains;
             let (before, revision) = (domains.len(), domains.iter().map(|domain| domain.revision).max());
@@ -416,7 +416,7 @@ impl GateCalls for FakeService {
             domains.push(EnvoyDomain { name: name.clone(), revision: revision.unwrap_or(7) + 1, text });
             domains.len() > before
         };
-        let stored = DomainWrite::Stored { created, pending_nodes: Vec::new() };
+        let stored = PutDomainOutcome::Stored { created, pending_nodes: Vec::new() };
         self.call(format!("put domain {name}"), deadline, |_| Ok(stored))
     }
 
@@ -430,17 +430,17 @@ impl GateCalls for FakeService {
         self.call(format!("delete domain {name}"), deadline, |_| Ok(exists.then(Vec::new)))
     }
 
-    fn gates_here(&self) -> Option<Arc<Gates>> {
+    fn local_gates(&self) -> Option<Arc<GateTable>> {
         let script = self.0.lock().unwrap();
         let revision = script.domains.iter().map(|domain| domain.revision).max().unwrap_or(7);
         let head = GatesHead { revision, secret: HashSecret::new([7; 32]) };
         let (gates, domains) = (script.gates.clone(), script.domains.clone());
-        Some(Arc::new(Gates::new(GateSet { head, gates, domains })))
+        Some(Arc::new(GateTable::new(GateSet { head, gates, domains })))
     }
 }
 
 impl WebhookCalls for FakeService {
-    fn webhook(&self, call: WebhookCall, deadline: Instant) -> ResponseFuture<'_, WebhookReply> {
+    fn webhook(&self, call: WebhookWrite, deadline: Instant) -> ResponseFuture<'_, WebhookReply> {
         self.webhooks(format!("{:?}", call.action), deadline, |shards| shards.call(call))
     }
 
@@ -460,10 +460,15 @@ impl WebhookCalls for FakeService {
         self.webhooks(format!("apps {page:?}"), deadline, |shards| shards.apps(page))
     }
 
-    fn reencrypt<'a>(&'a self, from: Cursor, _: Encrypt<'a>, deadline: Instant) -> ResponseFuture<'a, Reencrypted> {
+    fn reencrypt<'a>(
+        &'a self,
+        from: ReencryptCursor,
+        _: ReencryptFn<'a>,
+        deadline: Instant,
+    ) -> ResponseFuture<'a, ReencryptProgress> {
         self.call(format!("reencrypt {from:?}"), deadline, |script| {
             script.policies.clone()?;
-            Ok(Reencrypted { replaced: 0, next: None })
+            Ok(ReencryptProgress { replaced: 0, next: None })
         })
     }
 }
@@ -525,7 +530,11 @@ impl ClusterCalls for FakeService {
         })
     }
 
-    fn order(&self, order: LayoutChange, deadline: Instant) -> ResponseFuture<'_, Result<Layout, LayoutChangeError>> {
+    fn change_layout(
+        &self,
+        order: LayoutChange,
+        deadline: Instant,
+    ) -> ResponseFuture<'_, Result<Layout, LayoutChangeError>> {
         self.call(format!("order {order:?}"), deadline, |script| {
             script.policies.clone()?;
             Ok(Err(LayoutChangeError::FormatTooOld))
@@ -554,10 +563,10 @@ impl ClusterCalls for FakeService {
         Format::NEWEST
     }
 
-    fn finish_upgrade(&self, deadline: Instant) -> ResponseFuture<'_, Upgrade> {
+    fn finish_upgrade(&self, deadline: Instant) -> ResponseFuture<'_, UpgradeOutcome> {
         self.call("finish upgrade".to_owned(), deadline, |script| {
             script.policies.clone()?;
-            Ok(Upgrade::Finished { from: Format::TWO, to: Format::THREE })
+            Ok(UpgradeOutcome::Finished { from: Format::TWO, to: Format::THREE })
         })
     }
 
@@ -568,7 +577,12 @@ impl ClusterCalls for FakeService {
         })
     }
 
-    fn export(&self, shard: ShardId, _: u64, deadline: Instant) -> ResponseFuture<'_, Option<onceward_shard::Export>> {
+    fn export(
+        &self,
+        shard: ShardId,
+        _: u64,
+        deadline: Instant,
+    ) -> ResponseFuture<'_, Option<onceward_shard::ShardExport>> {
         self.call(format!("export {shard}"), deadline, |script| script.policies.clone().map(|_| None))
     }
 

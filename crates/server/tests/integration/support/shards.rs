@@ -19,7 +19,7 @@ use onceward_core::{
         WebhookAnswer, WebhookCommand, WebhookQuery, WebhookRefusal, WebhookReply, validated_types,
     },
 };
-use onceward_shard::{CheckDecision, WebhookCall};
+use onceward_shard::{CheckDecision, WebhookWrite};
 
 use super::WALL_MS;
 
@@ -127,8 +127,8 @@ impl MemoryShards {
         shard.machine.apply(&mut shard.rows, &batch).unwrap().remove(0)
     }
 
-    pub fn call(&mut self, call: WebhookCall) -> WebhookReply {
-        let WebhookCall { action, request } = call;
+    pub fn call(&mut self, call: WebhookWrite) -> WebhookReply {
+        let WebhookWrite { action, request } = call;
         let made_nowhere = action.app().is_some_and(|app| self.manifest.app_shard(app).is_none());
         if made_nowhere {
             return WebhookReply::Refused(WebhookRefusal::NoApp);

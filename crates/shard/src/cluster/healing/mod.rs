@@ -5,7 +5,7 @@
 //! node moves its files into [`quarantine`] only when that leader orders it to, and then restarts with an empty data
 //! directory.
 
-pub(crate) mod granting;
+pub(crate) mod permit_grant;
 pub(crate) mod quarantine;
 pub(crate) mod witnesses;
 
@@ -20,8 +20,8 @@ use tokio::time::{Duration, sleep};
 use tracing::warn;
 
 use crate::{
-    background::blocking,
-    cluster::membership::{local_node::LocalNode, replacing},
+    background::run_blocking,
+    cluster::membership::{local_node::LocalNode, replacement},
     routing::router::Router,
 };
 
@@ -38,12 +38,12 @@ pub(crate) async fn run(node: Arc<LocalNode>, router: Arc<Router>) {
         if may_have_old_files && is_replacement_complete(&router) {
             may_have_old_files = false;
             let store = node.config.store.clone();
-            if let Err(error) = blocking(move || store.integrity().delete_quarantined()).await {
+            if let Err(error) = run_blocking(move || store.integrity().delete_quarantined()).await {
                 warn!(%error, "the damaged files are no longer needed, but could not be deleted");
             }
         }
-        if router.local(ShardId::SYSTEM).is_some_and(|system| system.leads().is_ok()) {
-            granting::round(&node, &router).await;
+        if router.local(ShardId::SYSTEM).is_some_and(|system| system.check_leader().is_ok()) {
+            permit_grant::run_round(&node, &router).await;
         }
     }
 }
@@ -51,13 +51,13 @@ pub(crate) async fn run(node: Arc<LocalNode>, router: Arc<Router>) {
 /// Returns whether this generation of the node has replaced its predecessor in all shards.
 fn is_replacement_complete(router: &Router) -> bool {
     let me = router.context.me;
-    let mut records = replacing::registry(router).into_iter();
+    let mut records = replacement::registry(router).into_iter();
     records.any(|it| (it.entry.id, it.entry.generation, it.replace) == (me.node, me.generation, ReplaceState::No))
 }
 
 /// Returns the nodes that have healed themselves within the last day.
-pub(crate) fn healed_lately(router: &Router) -> Vec<NodeId> {
-    let (records, now) = (replacing::member_records(router), now(router));
+pub(crate) fn recently_healed_nodes(router: &Router) -> Vec<NodeId> {
+    let (records, now) = (replacement::member_records(router), now(router));
     records.iter().filter(|it| it.healing.was_used_within(HEALING_REPORTED_FOR_US, now)).map(|it| it.entry.id).collect()
 }
 

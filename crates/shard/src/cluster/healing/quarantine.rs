@@ -18,13 +18,13 @@ use tokio::sync::SetOnce;
 use tracing::warn;
 
 use crate::{
-    background::blocking,
+    background::run_blocking,
     cluster::membership::local_node::LocalNode,
     protocol::wire::{self, Method},
 };
 
 /// The incarnation that a node sends in its handshakes while it hasn't opened its damaged data directory.
-pub(crate) const UNOPENED: u128 = 0;
+pub(crate) const UNOPENED_INCARNATION: u128 = 0;
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct QuarantineOrder {
@@ -44,10 +44,10 @@ pub(super) async fn order(links: &dyn Links, to: NodeId, order: &QuarantineOrder
 }
 
 /// Decodes a quarantine order. Fails unless it comes from a member and names this data directory.
-fn read_order(request: &Inbound, incarnation: u128) -> Result<QuarantineOrder, String> {
+fn decode_order(request: &Inbound, incarnation: u128) -> Result<QuarantineOrder, String> {
     let order: QuarantineOrder = wire::decode(&request.body)?;
-    let is_meant = request.from.hello.cluster_id.is_some() && order.incarnation == incarnation;
-    is_meant.then_some(order).ok_or_else(|| "it has another data directory by now".to_owned())
+    let is_for_this_directory = request.from.hello.cluster_id.is_some() && order.incarnation == incarnation;
+    is_for_this_directory.then_some(order).ok_or_else(|| "it has another data directory by now".to_owned())
 }
 
 fn refusal(why: String) -> Refusal {
@@ -55,12 +55,12 @@ fn refusal(why: String) -> Refusal {
 }
 
 /// Handles a quarantine order on a node that is serving. Its process then restarts.
-pub(crate) async fn obey(node: Arc<LocalNode>, request: Inbound) -> Result<Bytes, Refusal> {
-    let order = read_order(&request, node.identity.lock().incarnation).map_err(refusal)?;
+pub(crate) async fn handle_order(node: Arc<LocalNode>, request: Inbound) -> Result<Bytes, Refusal> {
+    let order = decode_order(&request, node.identity.lock().incarnation).map_err(refusal)?;
     // A caller that disconnects doesn't cancel this task, so once the decision is on disk, the restart always follows.
-    let obeyed = blocking(move || {
+    let handled = run_blocking(move || {
         let integrity = node.config.store.integrity();
-        node.config.tuning.heals_every.ok_or("cluster.self_healing is off in its settings")?;
+        node.config.tuning.min_heal_interval.ok_or("cluster.self_healing is off in its settings")?;
         integrity.damaged_file().ok_or("it is no longer damaged")?;
         integrity.check_space_for_copy().map_err(|error| error.to_string())?;
         if !order.is_dry_run {
@@ -71,12 +71,12 @@ pub(crate) async fn obey(node: Arc<LocalNode>, request: Inbound) -> Result<Bytes
         }
         Ok(Bytes::new())
     });
-    obeyed.await.map_err(refusal)
+    handled.await.map_err(refusal)
 }
 
 /// Opens only the peer port of a node that hasn't opened its damaged data directory, and rejects every request but the
 /// order to quarantine the files. Returns whether that order arrived before `give_up` completed.
-pub async fn await_order(
+pub async fn await_quarantine_order(
     network: &dyn Network,
     node: NodeId,
     max_format: Format,
@@ -88,10 +88,10 @@ pub async fn await_order(
         cluster_id: None,
         node,
         generation: Generation(0),
-        incarnation: UNOPENED,
+        incarnation: UNOPENED_INCARNATION,
         introduction,
     };
-    let port = Arc::new(UnopenedPort { hello, ordered: SetOnce::new() });
+    let port = Arc::new(DamagedNodePort { hello, ordered: SetOnce::new() });
     let links = network.open(port.clone(), port.clone()).await?;
     tokio::select! {
         _ = port.ordered.wait() => {}
@@ -101,33 +101,33 @@ pub async fn await_order(
     Ok(port.ordered.initialized())
 }
 
-struct UnopenedPort {
+struct DamagedNodePort {
     hello: Hello,
     ordered: SetOnce<()>,
 }
 
-impl UnopenedPort {
-    fn waits(&self) -> String {
+impl DamagedNodePort {
+    fn waiting_message(&self) -> String {
         format!("node {} has a damaged data directory, and waits for the permit to heal itself", self.hello.node)
     }
 }
 
-impl Doorkeeper for UnopenedPort {
+impl Doorkeeper for DamagedNodePort {
     fn hello(&self) -> Hello {
         self.hello
     }
 
     fn admit(&self, peer: &Hello) -> Result<(), String> {
-        peer.cluster_id.map(drop).ok_or_else(|| self.waits())
+        peer.cluster_id.map(drop).ok_or_else(|| self.waiting_message())
     }
 }
 
-impl Handler for UnopenedPort {
+impl Handler for DamagedNodePort {
     fn handle(&self, request: Inbound) -> BoxFuture<'static, Result<Bytes, Refusal>> {
         let order = if request.method == Method::Quarantine.code() {
-            read_order(&request, UNOPENED)
+            decode_order(&request, UNOPENED_INCARNATION)
         } else {
-            Err(self.waits())
+            Err(self.waiting_message())
         };
         if order.as_ref().is_ok_and(|order| !order.is_dry_run) {
             // The order may arrive twice.

@@ -39,7 +39,7 @@ pub(crate) fn respond(node: &LocalNode, request: &WitnessRequest) -> WitnessResp
     let has_ended = request.verify_for.is_some_and(|damaged| node.verifications.has_ended(damaged, integrity));
     let is_damaged = integrity.damaged_file().is_some();
     WitnessResponse {
-        hears_it: node.mesh.gossip.askers().contains(&request.about),
+        hears_it: node.mesh.gossip.recent_requesters().contains(&request.about),
         is_damaged,
         has_verified: has_ended && !is_damaged,
     }

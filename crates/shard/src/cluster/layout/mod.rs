@@ -52,12 +52,12 @@
 //! - [`watcher`] opens and deletes this node's replicas, and [`reconfiguration`] changes a shard's Raft members.
 //! - [`stalls`] reports why a move makes no progress.
 
-pub(crate) mod following;
-pub(crate) mod orders;
-pub(crate) mod planning;
-pub(crate) mod reshaping;
+pub(crate) mod change_requests;
+pub(crate) mod planner;
+pub(crate) mod reconfiguration;
 pub(crate) mod stalls;
 pub(crate) mod survey;
+pub(crate) mod watcher;
 
 use std::time::Duration;
 
@@ -70,7 +70,7 @@ use onceward_core::{
 };
 use tokio::time::Instant;
 
-use crate::{cluster::membership::formats, protocol::outcome::ServiceError, routing::router::Router};
+use crate::{cluster::membership::format_upgrade, protocol::outcome::ServiceError, routing::router::Router};
 
 const STEP_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often the layout tasks poll while there is nothing to do.
@@ -87,7 +87,7 @@ async fn read(router: &Router, deadline: Instant) -> Result<Layout, ServiceError
 async fn put(router: &Router, mut changed: Layout, deadline: Instant) -> Result<bool, ServiceError> {
     if !changed.is_stored() {
         // Once a layout is stored, no node bootstraps a shard any more. So make sure that all shards exist.
-        formats::upgrade_data_shards(router, Capability::MovingReplicas.format(), deadline).await?;
+        format_upgrade::upgrade_data_shards(router, Capability::MovingReplicas.format(), deadline).await?;
     }
     changed.revision += 1;
     router.submit(ShardId::SYSTEM, SystemCommand::PutLayout(Box::new(changed)), deadline).await.downcast().into_result()

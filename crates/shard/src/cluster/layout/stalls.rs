@@ -5,7 +5,7 @@ use crate::routing::router::Router;
 
 /// Returns a notice for each blocked move, replacement or healing, and each running copy after a restore, that this
 /// node knows of.
-pub(crate) fn here(router: &Router) -> Vec<String> {
+pub(crate) fn local_notices(router: &Router) -> Vec<String> {
     let postponed = router.local_shards().flat_map(|shard| {
         let describe = move |id, node, why| format!("Shard {id} can't be sent to node {node}: {why}.");
         shard.group.postponed_snapshots().into_iter().map(move |(member, why)| describe(shard.id, member.node, why))

@@ -12,7 +12,7 @@ use tokio::time::timeout;
 
 use crate::{
     cluster::membership::local_node::LocalNode,
-    protocol::wire::{self, Method, Probed},
+    protocol::wire::{self, Method, ProbeResponse},
 };
 
 /// How long to wait for the nodes' reports. It is short, so that an operator's request has most of its own timeout
@@ -21,8 +21,8 @@ const REPORT_TIMEOUT: Duration = Duration::from_millis(700);
 
 /// A node's report of its own health and leaderships, for the planner.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Report {
-    pub probed: Probed,
+pub(crate) struct NodeReport {
+    pub probed: ProbeResponse,
     pub zone: String,
     /// Whether the node is a serving member and is not stopping.
     pub serves: bool,
@@ -30,11 +30,12 @@ pub(crate) struct Report {
     pub leads: Vec<(ShardId, u64)>,
 }
 
-pub(crate) fn report(node: &LocalNode) -> Report {
+pub(crate) fn report(node: &LocalNode) -> NodeReport {
     let serving = node.serving.load_full().filter(|_| !node.is_stopping());
-    let led = serving.iter().flat_map(|serving| serving.router.local_shards()).filter(|shard| shard.leads().is_ok());
-    Report {
-        probed: node.probed(),
+    let led =
+        serving.iter().flat_map(|serving| serving.router.local_shards()).filter(|shard| shard.check_leader().is_ok());
+    NodeReport {
+        probed: node.probe_response(),
         zone: node.config.tuning.zone.clone(),
         serves: serving.is_some(),
         leads: led.map(|shard| (shard.id, shard.group.state_bytes())).collect(),
@@ -42,7 +43,10 @@ pub(crate) fn report(node: &LocalNode) -> Report {
 }
 
 /// Queries the nodes for their reports, and returns those that arrive in time.
-pub(super) async fn collect_reports(node: &LocalNode, nodes: impl Iterator<Item = NodeId>) -> BTreeMap<NodeId, Report> {
+pub(super) async fn collect_reports(
+    node: &LocalNode,
+    nodes: impl Iterator<Item = NodeId>,
+) -> BTreeMap<NodeId, NodeReport> {
     let ask = async |id| {
         if id == node.config.node {
             return Some((id, report(node)));
@@ -52,9 +56,9 @@ pub(super) async fn collect_reports(node: &LocalNode, nodes: impl Iterator<Item 
     join_all(nodes.map(ask)).await.into_iter().flatten().collect()
 }
 
-pub(super) fn of(layout: &Layout, reports: &BTreeMap<NodeId, Report>) -> ClusterSurvey {
+pub(super) fn summarize(layout: &Layout, reports: &BTreeMap<NodeId, NodeReport>) -> ClusterSurvey {
     let mut survey = ClusterSurvey::default();
-    for (id, report) in reports.iter().filter(|(id, report)| is_of_member(layout, **id, report)) {
+    for (id, report) in reports.iter().filter(|(id, report)| is_from_member(layout, **id, report)) {
         if report.serves {
             if report.probed.disk_is_low { &mut survey.full } else { &mut survey.healthy }.insert(*id);
         }
@@ -67,6 +71,6 @@ pub(super) fn of(layout: &Layout, reports: &BTreeMap<NodeId, Report>) -> Cluster
 }
 
 /// Returns whether the report comes from the data directory that the cluster knows for the node.
-pub(super) fn is_of_member(layout: &Layout, id: NodeId, report: &Report) -> bool {
+pub(super) fn is_from_member(layout: &Layout, id: NodeId, report: &NodeReport) -> bool {
     layout.nodes.get(&id).is_some_and(|node| node.entry.incarnation == report.probed.incarnation)
 }

@@ -22,7 +22,7 @@ use crate::{
     },
     config::NodeConfig,
     context::MemberContext,
-    protocol::wire::{self, Adopt, Method},
+    protocol::wire::{self, Adoption, Method},
 };
 
 /// The interval between two rounds of probes while some nodes haven't responded yet.
@@ -91,8 +91,8 @@ pub(crate) fn check_nodes(config: &NodeConfig) -> Result<(), String> {
 /// Probes all other nodes until each has responded, and returns the manifest, with the newest format that all support.
 /// Any member that connects to them later adopts them, see [`adopt_admitted_nodes`]. Returns `None` if a member of an
 /// existing cluster has accepted this node's connection.
-pub(crate) async fn gather(node: &LocalNode, cluster_id: u128, data_shards: u16) -> Option<Manifest> {
-    let (links, own) = (node.links().as_ref(), node.probed().entry(node.config.node, Generation(0)));
+pub(crate) async fn gather_manifest(node: &LocalNode, cluster_id: u128, data_shards: u16) -> Option<Manifest> {
+    let (links, own) = (node.links().as_ref(), node.probe_response().entry(node.config.node, Generation(0)));
     let others: Vec<NodeId> = node.config.peers.keys().copied().filter(|id| *id != own.id).collect();
     loop {
         if others.iter().any(|node| links.peer_hello(*node).is_some_and(|hello| hello.cluster_id.is_some())) {
@@ -101,7 +101,7 @@ pub(crate) async fn gather(node: &LocalNode, cluster_id: u128, data_shards: u16)
         let probe = async |node| Some((wire::probe(links, node).await?, links.peer_hello(node)?.build()));
         let responses = join_all(others.iter().map(|node| async move { (*node, probe(*node).await) })).await;
         let missing: Vec<String> =
-            responses.iter().filter(|(_, came)| came.is_none()).map(|(node, _)| node.to_string()).collect();
+            responses.iter().filter(|(_, response)| response.is_none()).map(|(node, _)| node.to_string()).collect();
         if !missing.is_empty() {
             info!(waiting_for = missing.join(", "), "founding the cluster once every node answers");
             *node.bootstrap_blocker.lock() =
@@ -117,7 +117,7 @@ pub(crate) async fn gather(node: &LocalNode, cluster_id: u128, data_shards: u16)
                     "`onceward init` has run on node {id}, too, and must run on one node only. Stop all nodes but one, delete their \
                      data directories, and start them without it"
                 )),
-                None => node.expect_keys_of(id).await.err(),
+                None => node.check_keys_of(id).await.err(),
             });
             format = format.min(build.max_format);
             nodes.push(probed.entry(id, Generation(0)));
@@ -144,9 +144,9 @@ pub(crate) async fn adopt_admitted_nodes(context: &MemberContext, layout: &Layou
         }
         let request = Request {
             class: TrafficClass::Control,
-            method: Method::Adopt.code(),
+            method: Method::Adoption.code(),
             shard: ShardId::SYSTEM,
-            body: wire::encode(&Adopt {
+            body: wire::encode(&Adoption {
                 manifest: manifest.clone(),
                 layout: layout.is_stored().then(|| layout.clone()),
             }),

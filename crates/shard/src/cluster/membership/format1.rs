@@ -39,7 +39,7 @@ pub(crate) fn convert(config: &NodeConfig) -> Result<(), StartError> {
         manifest.shards().filter(|shard| manifest.replica_nodes(*shard).contains(&config.node)).collect();
 
     info!("the data directory has format 1: checking that it can be converted");
-    let all = rehearse(store, &shards)?;
+    let all = dry_run(store, &shards)?;
     let (free_bytes, wanted_bytes) = (store.free_bytes()?, COPIES * all.bytes + config.tuning.min_free_bytes);
     if free_bytes < wanted_bytes {
         return Err(StartError::Conversion(format!(
@@ -75,7 +75,7 @@ pub(crate) fn convert(config: &NodeConfig) -> Result<(), StartError> {
 }
 
 /// Runs the whole conversion without storing anything, and returns how many rows and bytes it would write.
-fn rehearse(store: &Arc<dyn Store>, shards: &[ShardId]) -> Result<ConversionStats, StartError> {
+fn dry_run(store: &Arc<dyn Store>, shards: &[ShardId]) -> Result<ConversionStats, StartError> {
     let mut all = ConversionStats::default();
     for &shard in shards {
         let state = ShardState::open(store.clone(), shard)?;

@@ -74,7 +74,7 @@ impl Identity {
 
     /// Returns the cluster id to send in handshakes, which is `None` until the node is a member. A bootstrap node sends
     /// none either, so that an existing cluster can accept it as the replacement of a lost disk.
-    pub(crate) fn member_of(&self) -> Option<u128> {
+    pub(crate) fn joined_cluster_id(&self) -> Option<u128> {
         self.cluster_id().filter(|_| matches!(self.membership, Membership::Member { .. }))
     }
 

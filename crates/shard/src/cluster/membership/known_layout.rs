@@ -16,7 +16,7 @@ use crate::routing::router::Router;
 /// Returns the newest layout that this node has seen.
 pub(crate) fn load(store: &dyn Store, manifest: &Manifest) -> Result<Layout, StorageError> {
     let Some(row) = store.get(Family::RaftMeta, &keys::layout())? else { return Ok(Layout::initial(manifest)) };
-    codec::decode(&row).map_err(corrupt)
+    codec::decode(&row).map_err(corrupt_layout_error)
 }
 
 /// Stores the layout and waits until it is on disk.
@@ -39,10 +39,10 @@ pub(crate) fn newest(router: &Router) -> Result<(Layout, Vec<NodeRecord>), RowsE
 }
 
 /// Returns the message with which members reject a drained node. That node recognizes it by its text.
-pub(crate) fn was_drained(node: NodeId) -> String {
+pub(crate) fn drained_message(node: NodeId) -> String {
     format!("node {node} was drained: stop it, and delete its data directory")
 }
 
-pub(crate) fn corrupt(error: impl std::fmt::Display) -> StorageError {
+pub(crate) fn corrupt_layout_error(error: impl std::fmt::Display) -> StorageError {
     StorageError::Corrupt { place: "the layout".to_owned(), detail: error.to_string() }
 }

@@ -14,21 +14,21 @@ use tokio::sync::SetOnce;
 use tracing::warn;
 
 use crate::{
-    background::{Background, blocking},
+    background::{BackgroundTasks, run_blocking},
     cluster::{
         membership::{
             identity::{Identity, Membership},
             known_layout,
-            observations::{Handshakes, Verifications},
-            serving::Serving,
-            starts::Starts,
+            peer_evidence::{FileVerifications, RecentHandshakes},
+            serving::ServingNode,
+            start_history::StartHistory,
         },
-        mesh::{Mesh, detours::Detours},
+        mesh::{Mesh, relays::RelayingLinks},
     },
     config::{NodeConfig, StartError},
-    disk::Disk,
-    hashing::Hashing,
-    protocol::wire::Probed,
+    disk::DiskWatermark,
+    protocol::wire::ProbeResponse,
+    state_hash::StateHasher,
     stats::Stats,
 };
 
@@ -36,26 +36,26 @@ use crate::{
 pub(crate) struct LocalNode {
     pub config: NodeConfig,
     pub identity: Mutex<Identity>,
-    pub starts: Starts,
+    pub starts: StartHistory,
     links: OnceLock<Arc<dyn NodeLinks>>,
     direct_links: OnceLock<Arc<dyn NodeLinks>>,
     pub mesh: Arc<Mesh>,
-    pub serving: ArcSwapOption<Serving>,
+    pub serving: ArcSwapOption<ServingNode>,
     /// Set once the node serves.
-    pub entered: SetOnce<()>,
+    pub serving_started: SetOnce<()>,
     pub stats: Arc<Stats>,
-    pub disk: Arc<Disk>,
+    pub disk: Arc<DiskWatermark>,
     stopping: AtomicBool,
     /// Set once the node has been drained and has stopped serving.
     pub left: AtomicBool,
     /// Held while the node becomes a member, so that this happens only once.
-    pub entering: tokio::sync::Mutex<()>,
-    pub hashing: Hashing,
-    pub handshakes: Handshakes,
-    pub verifications: Verifications,
+    pub membership_lock: tokio::sync::Mutex<()>,
+    pub hashing: StateHasher,
+    pub handshakes: RecentHandshakes,
+    pub verifications: FileVerifications,
     /// Set once the damaged store is marked for quarantine, so that the node starts with an empty one next time.
     pub quarantined: SetOnce<()>,
-    pub background: Arc<Background>,
+    pub background: Arc<BackgroundTasks>,
     /// The reason why this node can't bootstrap its cluster yet.
     pub bootstrap_blocker: Mutex<Option<String>>,
     /// The server's handler for requests that another node broadcasts to all nodes.
@@ -65,7 +65,7 @@ pub(crate) struct LocalNode {
 pub(crate) type BroadcastHandler = dyn Fn(&[u8]) -> Bytes + Send + Sync;
 
 impl LocalNode {
-    pub(crate) fn new(config: NodeConfig, identity: Identity, starts: Starts) -> LocalNode {
+    pub(crate) fn new(config: NodeConfig, identity: Identity, starts: StartHistory) -> LocalNode {
         LocalNode {
             starts,
             identity: Mutex::new(identity),
@@ -73,15 +73,15 @@ impl LocalNode {
             direct_links: OnceLock::new(),
             mesh: Arc::default(),
             serving: ArcSwapOption::empty(),
-            entered: SetOnce::new(),
+            serving_started: SetOnce::new(),
             stats: Arc::default(),
-            disk: Arc::new(Disk::new(config.tuning.min_free_bytes)),
+            disk: Arc::new(DiskWatermark::new(config.tuning.min_free_bytes)),
             stopping: AtomicBool::new(false),
             left: AtomicBool::new(false),
-            entering: tokio::sync::Mutex::default(),
-            hashing: Hashing::default(),
-            handshakes: Handshakes::default(),
-            verifications: Verifications::default(),
+            membership_lock: tokio::sync::Mutex::default(),
+            hashing: StateHasher::default(),
+            handshakes: RecentHandshakes::default(),
+            verifications: FileVerifications::default(),
             quarantined: SetOnce::new(),
             background: Arc::default(),
             bootstrap_blocker: Mutex::default(),
@@ -93,7 +93,7 @@ impl LocalNode {
     /// Stores the links to the peers. It must be called once, before any call to a peer.
     pub(crate) fn set_links(&self, direct: Arc<dyn NodeLinks>) {
         let direct = self.direct_links.get_or_init(|| direct).clone();
-        let links = Arc::new(Detours { direct, mesh: self.mesh.clone() });
+        let links = Arc::new(RelayingLinks { direct, mesh: self.mesh.clone() });
         assert!(self.links.set(links).is_ok(), "a node opens its links once");
     }
 
@@ -106,10 +106,10 @@ impl LocalNode {
         self.direct_links.get().expect("the links are opened before anything that calls peers").as_ref()
     }
 
-    pub(crate) fn probed(&self) -> Probed {
+    pub(crate) fn probe_response(&self) -> ProbeResponse {
         let identity = self.identity.lock();
         let own = &self.config.peers[&self.config.node];
-        Probed {
+        ProbeResponse {
             wall_ms: self.config.clock.wall_ms(),
             incarnation: identity.incarnation,
             cluster_id: identity.cluster_id(),
@@ -119,8 +119,8 @@ impl LocalNode {
         }
     }
 
-    pub(crate) async fn expect_keys_of(&self, new: NodeId) -> Result<(), String> {
-        self.config.tuning.common.expect_of(self.config.node, self.links().as_ref(), new).await
+    pub(crate) async fn check_keys_of(&self, new: NodeId) -> Result<(), String> {
+        self.config.tuning.common.check_keys_of(self.config.node, self.links().as_ref(), new).await
     }
 
     pub(crate) fn is_stopping(&self) -> bool {
@@ -137,27 +137,27 @@ impl LocalNode {
         if layout.is_stored() {
             return Vec::new();
         }
-        let strangers = self.config.peers.keys().filter(|node| !layout.nodes.contains_key(node)).map(|node| {
+        let non_members = self.config.peers.keys().filter(|node| !layout.nodes.contains_key(node)).map(|node| {
             format!("node {node} is in cluster.nodes, but the cluster was founded without it: `onceward join` adds it")
         });
         let missing = layout.nodes.keys().filter(|node| !self.config.peers.contains_key(node)).map(|node| {
             format!("node {node} is a member of the cluster, but it is missing in cluster.nodes, so it is not reached")
         });
-        strangers.chain(missing).collect()
+        non_members.chain(missing).collect()
     }
 
     /// Returns the reason why one of these nodes rejected this node's last connection attempt, if any did.
-    pub(crate) fn refusal_by(&self, others: impl IntoIterator<Item = NodeId>) -> Option<String> {
+    pub(crate) fn last_rejection_by(&self, others: impl IntoIterator<Item = NodeId>) -> Option<String> {
         let links = self.links.get()?;
         others.into_iter().find_map(|node| links.last_refusal(node))
     }
 
-    pub(crate) fn why_standing_by(&self) -> String {
+    pub(crate) fn standby_reason(&self) -> String {
         if self.has_left() {
-            return known_layout::was_drained(self.config.node);
+            return known_layout::drained_message(self.config.node);
         }
         let others = self.config.peers.keys().copied().filter(|node| *node != self.config.node);
-        match (self.refusal_by(others), &self.identity.lock().membership) {
+        match (self.last_rejection_by(others), &self.identity.lock().membership) {
             (Some(refusal), _) => refusal,
             (None, Membership::Empty) => {
                 "standing by with an empty data directory until a founder takes this node in, or `onceward join` names it".to_owned()
@@ -171,11 +171,11 @@ impl LocalNode {
 
     /// Resets a bootstrap node to an empty standby node, because the cluster already exists.
     pub(crate) async fn stand_by(&self) -> Result<(), StartError> {
-        let _entering = self.entering.lock().await;
+        let _entering = self.membership_lock.lock().await;
         warn!("the other nodes have a cluster already, so this one founds none and stands by");
         let identity = Identity { membership: Membership::Empty, ..self.identity.lock().clone() };
         let (store, saved) = (self.config.store.clone(), identity.clone());
-        blocking(move || saved.save(store.as_ref())).await?;
+        run_blocking(move || saved.save(store.as_ref())).await?;
         *self.identity.lock() = identity;
         Ok(())
     }
@@ -203,6 +203,6 @@ impl LocalNode {
             links.stop().await;
         }
         let writer = self.config.log_writer.clone();
-        blocking(move || writer.stop()).await;
+        run_blocking(move || writer.stop()).await;
     }
 }

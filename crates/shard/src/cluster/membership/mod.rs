@@ -56,14 +56,14 @@
 
 pub(crate) mod bootstrap;
 pub(crate) mod format1;
-pub(crate) mod formats;
+pub(crate) mod format_upgrade;
 pub(crate) mod identity;
 pub(crate) mod known_layout;
 pub(crate) mod local_node;
-pub(crate) mod observations;
-pub(crate) mod replacing;
-pub(crate) mod restoring;
+pub(crate) mod peer_evidence;
+pub(crate) mod replacement;
+pub(crate) mod restoration;
 pub(crate) mod salvage;
 pub(crate) mod serving;
-pub(crate) mod starts;
+pub(crate) mod start_history;
 pub(crate) mod survivors;

@@ -7,7 +7,7 @@ use onceward_core::{
 };
 use onceward_storage::{RowRange, ShardState, StorageError};
 
-use super::restoring::RestoreError;
+use super::restoration::RestoreError;
 
 const FLUSH_BYTES: usize = 2 << 20;
 
@@ -52,7 +52,7 @@ impl<'s> Salvager<'s> {
     }
 
     /// Replaces all rows of `into`, except its idempotency keys, with those of these replicas.
-    pub(super) fn lend_limits_and_webhooks(&self, into: &mut ShardState) -> Result<(), StorageError> {
+    pub(super) fn copy_limits_and_webhooks(&self, into: &mut ShardState) -> Result<(), StorageError> {
         // First delete the limit and webhook rows that replaying the log may have created.
         let own = ShardState::open_to_read(into.rows().store().clone(), into.shard())?;
         read(&[&own], RowRange::all(), |table, key, _| {
@@ -67,7 +67,7 @@ impl<'s> Salvager<'s> {
 
 /// Fills unreadable key ranges with the idempotency keys of replicas at other log positions, trying the best one first.
 /// It then repairs the remaining inconsistencies.
-pub(super) fn fill(
+pub(super) fn fill_holes(
     from: &[&ShardState],
     holes: &[RowRange],
     into: &mut ShardState,
@@ -92,11 +92,11 @@ fn copy(
     from: &[&ShardState],
     ranges: Vec<RowRange>,
     into: &mut ShardState,
-    is_taken: impl Fn(&ShardState, Table, &Bytes) -> bool,
+    should_copy: impl Fn(&ShardState, Table, &Bytes) -> bool,
 ) -> Result<Vec<RowRange>, StorageError> {
     let mut unflushed = 0;
     let holes = read(from, ranges, |table, key, value| {
-        if is_taken(into, table, &key) {
+        if should_copy(into, table, &key) {
             unflushed += key.len() + value.len();
             into.put(table, key, Bytes::copy_from_slice(value));
         }

@@ -10,45 +10,45 @@ use tracing::{info, warn};
 
 use crate::{
     actor::replicas::Replicas,
-    cluster::membership::replacing,
+    cluster::membership::replacement,
     config::{NodeConfig, StartError},
     context::MemberContext,
     routing::router::Router,
     services::{
-        export::Exports,
-        fallback::LocalBuckets,
-        gates::GateView,
-        idempotency::Idempotency,
-        limits::{Limits, date, overdue},
-        policies::PolicyView,
+        export::RunningExports,
+        fallback::FallbackBuckets,
+        gates::GateCache,
+        idempotency::IdempotencyService,
+        limits::{LimitService, date, overdue},
+        policies::PolicyCache,
         reconcile::reconcile,
-        webhooks::Webhooks,
+        webhooks::WebhookService,
     },
 };
 
 /// How long a stopping node tries to hand its leaderships over.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(3);
 
-pub(crate) struct Serving {
+pub(crate) struct ServingNode {
     pub router: Arc<Router>,
-    pub limits: Arc<Limits>,
-    pub idempotency: Idempotency,
-    pub webhooks: Webhooks,
-    pub gates: Arc<GateView>,
-    pub exports: Arc<Exports>,
+    pub limits: Arc<LimitService>,
+    pub idempotency: IdempotencyService,
+    pub webhooks: WebhookService,
+    pub gates: Arc<GateCache>,
+    pub exports: Arc<RunningExports>,
     pub replicas: Replicas,
 }
 
-impl Serving {
-    /// Opens the shards that this node holds. Their groups run once [`Serving::run`] is called.
-    pub(crate) async fn start(config: &NodeConfig, context: Arc<MemberContext>) -> Result<Serving, StartError> {
+impl ServingNode {
+    /// Opens the shards that this node holds. Their groups run once [`ServingNode::run`] is called.
+    pub(crate) async fn start(config: &NodeConfig, context: Arc<MemberContext>) -> Result<ServingNode, StartError> {
         let replicas = Replicas::open(config, context.clone()).await?;
         let router = Arc::new(Router::new(context.clone(), replicas.slots.clone()));
-        let (policies, gates) = (Arc::new(PolicyView::default()), Arc::new(GateView::default()));
-        let limits = Arc::new(Limits {
+        let (policies, gates) = (Arc::new(PolicyCache::default()), Arc::new(GateCache::default()));
+        let limits = Arc::new(LimitService {
             router: router.clone(),
             context: context.clone(),
-            local: LocalBuckets::new(context.clock.clone(), context.entropy.nonce()),
+            local: FallbackBuckets::new(context.clock.clone(), context.entropy.nonce()),
             policies: policies.clone(),
         });
         if let Some(system) = router.local(ShardId::SYSTEM) {
@@ -56,12 +56,12 @@ impl Serving {
             context.background.spawn(gates.clone().follow(system));
         }
         context.background.spawn(reconcile(router.clone()));
-        context.background.spawn(date::keep(router.clone()));
+        context.background.spawn(date::keep_in_sync(router.clone()));
         context.background.spawn(overdue::finish(router.clone()));
-        Ok(Serving {
+        Ok(ServingNode {
             limits,
-            idempotency: Idempotency::new(router.clone(), context.clone()),
-            webhooks: Webhooks::new(router.clone(), context.clone()),
+            idempotency: IdempotencyService::new(router.clone(), context.clone()),
+            webhooks: WebhookService::new(router.clone(), context.clone()),
             gates,
             exports: Arc::default(),
             router,
@@ -83,7 +83,7 @@ impl Serving {
                 shard.group.initialize(members).await?;
             }
         }
-        background.spawn(replacing::take_care(self.router.clone()));
+        background.spawn(replacement::run(self.router.clone()));
         info!(shards = self.router.local_shards().count(), "the node is a member of the cluster");
         Ok(())
     }
@@ -96,9 +96,9 @@ impl Serving {
         let _closed = join_all(shards.iter().map(|shard| shard.close())).await;
         let others = &self.router.context.others().into_iter().collect();
         // A shard with a single voter can't be handed over.
-        let led = shards.iter().filter(|shard| shard.leads().is_ok() && shard.group.status().voters.len() > 1);
+        let led = shards.iter().filter(|shard| shard.check_leader().is_ok() && shard.group.status().voters.len() > 1);
         join_all(led.map(|shard| async move {
-            match timeout(HANDOVER_TIMEOUT, shard.hand_over_closed(others)).await {
+            match timeout(HANDOVER_TIMEOUT, shard.hand_over_after_close(others)).await {
                 Ok(Ok(())) => {}
                 Ok(Err(error)) => warn!(shard = %shard.id, %error, "leadership was not handed over"),
                 Err(_) => warn!(shard = %shard.id, "leadership was not handed over in {HANDOVER_TIMEOUT:?}"),

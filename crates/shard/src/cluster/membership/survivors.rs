@@ -17,8 +17,8 @@ use onceward_storage::{Family, ShardState, StorageError, Store, keys};
 use crate::cluster::membership::{
     identity::{Identity, Membership},
     known_layout,
-    restoring::{Restoration, RestoreError},
-    salvage::{LostRows, Salvager, fill},
+    restoration::{Restoration, RestoreError},
+    salvage::{LostRows, Salvager, fill_holes},
 };
 
 /// The surviving data directories of a cluster, and what can be recovered from them.
@@ -29,7 +29,7 @@ pub struct Survivors {
     pub shards: Vec<ShardSurvivors>,
     /// A message for each damaged file or replica.
     pub damage: Vec<String>,
-    directories: Vec<Directory>,
+    directories: Vec<SurvivingDirectory>,
 }
 
 /// A data directory of the old cluster.
@@ -65,7 +65,7 @@ pub struct BestReplica {
     pub lost_rows: LostRows,
 }
 
-struct Replica {
+struct SurvivingReplica {
     member: MemberId,
     state: ShardState,
     reached: ReplicaLogEnd,
@@ -73,13 +73,13 @@ struct Replica {
     log_damage: Option<RestoreError>,
 }
 
-impl Replica {
+impl SurvivingReplica {
     fn read_rows(&self) -> Result<(), RestoreError> {
         Ok(self.state.rows().freeze()?.chunks().try_for_each(|chunk| chunk.map(drop))?)
     }
 }
 
-struct Directory {
+struct SurvivingDirectory {
     name: String,
     store: Arc<dyn Store>,
     has_lost_writes: bool,
@@ -91,12 +91,12 @@ struct Directory {
 impl Survivors {
     /// Examines the old data directories. `damage` has a message for each further directory that couldn't be opened.
     pub fn read(old: Vec<OldDirectory>, mut damage: Vec<String>) -> Result<Survivors, RestoreError> {
-        let mut directories: Vec<Directory> = Vec::new();
+        let mut directories: Vec<SurvivingDirectory> = Vec::new();
         for OldDirectory { name, store, loss } in old {
             let has_lost_writes = loss.is_some();
             damage
                 .extend(loss.map(|loss| format!("{name} has lost acknowledged writes: {}.", RestoreError::from(loss))));
-            let new = match Directory::read(name.clone(), store, has_lost_writes) {
+            let new = match SurvivingDirectory::read(name.clone(), store, has_lost_writes) {
                 Ok(Some(new)) => new,
                 Ok(None) if has_lost_writes => continue,
                 Ok(None) => {
@@ -110,12 +110,12 @@ impl Survivors {
                     continue;
                 }
             };
-            directories.iter().try_for_each(|known| known.expect_beside(&new))?;
+            directories.iter().try_for_each(|known| known.check_compatible_with(&new))?;
             directories.push(new);
         }
         let newest = directories.iter().max_by_key(|directory| directory.layout.revision);
         let nothing = || RestoreError::Refused(format!("{} Nothing is left: restore a backup", damage.join(" ")));
-        let Directory { manifest, layout, .. } = newest.ok_or_else(nothing)?;
+        let SurvivingDirectory { manifest, layout, .. } = newest.ok_or_else(nothing)?;
         let shards =
             manifest.shards().map(|shard| ShardSurvivors::find(&directories, layout, shard, &mut damage)).collect();
         Ok(Survivors {
@@ -133,12 +133,13 @@ impl Survivors {
         &self,
         shard: ShardId,
         into: &Restoration,
-        sound_tables: &[Arc<dyn Store>],
+        intact_tables: &[Arc<dyn Store>],
     ) -> Result<(), RestoreError> {
         let ShardSurvivors { best: Some(best), newer_keys, .. } = self.shards[usize::from(shard.0)] else {
             return Ok(());
         };
-        let mut replicas: Vec<Replica> = self.directories.iter().filter_map(|it| it.replica(shard).ok()?).collect();
+        let mut replicas: Vec<SurvivingReplica> =
+            self.directories.iter().filter_map(|it| it.replica(shard).ok()?).collect();
         replicas.sort_by_key(|replica| Reverse(replica.reached.last));
         let find = |node| {
             let gone = || RestoreError::Refused(format!("the replica of node {node} can't be read again"));
@@ -150,9 +151,9 @@ impl Survivors {
             let mut new = into.open(shard)?;
             let holes = Salvager::new(&old.state, states.clone()).copy(&mut new, base.lost_rows)?;
             let older: Vec<_> =
-                sound_tables.iter().flat_map(|it| ShardState::open_to_read(it.clone(), shard)).collect();
+                intact_tables.iter().flat_map(|it| ShardState::open_to_read(it.clone(), shard)).collect();
             if base.lost_rows != LostRows::None {
-                fill(
+                fill_holes(
                     &Vec::from_iter(replicas.iter().map(|it| &it.state).chain(&older)),
                     &holes,
                     &mut new,
@@ -162,20 +163,25 @@ impl Survivors {
         } else {
             let mut loading = into.load(shard)?;
             for chunk in old.state.rows().freeze()?.chunks() {
-                loading.take(&chunk?.0.into())?;
+                loading.write_chunk(&chunk?.0.into())?;
             }
             loading.finish()?;
         }
         restore::replay(old.state.rows().store(), &mut into.open(shard)?, into.data_shards, old.log_damage.is_some())?;
         if newer_keys.is_some() {
-            Salvager::new(&find(best.node)?.state, states).lend_limits_and_webhooks(&mut into.open(shard)?)?;
+            Salvager::new(&find(best.node)?.state, states).copy_limits_and_webhooks(&mut into.open(shard)?)?;
         }
         Ok(())
     }
 }
 
 impl ShardSurvivors {
-    fn find(directories: &[Directory], layout: &Layout, shard: ShardId, damage: &mut Vec<String>) -> ShardSurvivors {
+    fn find(
+        directories: &[SurvivingDirectory],
+        layout: &Layout,
+        shard: ShardId,
+        damage: &mut Vec<String>,
+    ) -> ShardSurvivors {
         let mut replicas = Vec::new();
         for directory in directories {
             let mut report_damage =
@@ -187,8 +193,8 @@ impl ShardSurvivors {
                 replicas.push((replica, is_damaged, has_lost_writes));
             }
         }
-        let (mut left, mut sound) = (Vec::new(), BTreeSet::new());
-        for (Replica { member, state, reached, .. }, is_damaged, has_lost_writes) in &replicas {
+        let (mut left, mut intact) = (Vec::new(), BTreeSet::new());
+        for (SurvivingReplica { member, state, reached, .. }, is_damaged, has_lost_writes) in &replicas {
             let salvager = Salvager::new(state, replicas.iter().map(|(other, ..)| &other.state));
             let Ok(lost_rows) = (if *is_damaged { salvager.lost_rows() } else { Ok(LostRows::None) }) else {
                 continue;
@@ -200,9 +206,9 @@ impl ShardSurvivors {
                     &reached.voters,
                 ));
             }
-            sound.extend((lost_rows == LostRows::None && !has_lost_writes).then_some(*member));
+            intact.extend((lost_rows == LostRows::None && !has_lost_writes).then_some(*member));
         }
-        let is_missing = |voter: &&MemberId| !sound.contains(*voter);
+        let is_missing = |voter: &&MemberId| !intact.contains(*voter);
         let candidates = left.into_iter().map(|(best, voters)| ShardSurvivors {
             best: Some(best),
             newer_keys: None,
@@ -231,9 +237,13 @@ impl ShardSurvivors {
     }
 }
 
-impl Directory {
+impl SurvivingDirectory {
     /// Reads a data directory's identity and layout. Returns `None` if it never belonged to a member of a cluster.
-    fn read(name: String, store: Arc<dyn Store>, has_lost_writes: bool) -> Result<Option<Directory>, RestoreError> {
+    fn read(
+        name: String,
+        store: Arc<dyn Store>,
+        has_lost_writes: bool,
+    ) -> Result<Option<SurvivingDirectory>, RestoreError> {
         let refused = |why: &str| RestoreError::Refused(format!("{name} {why}"));
         if store.format() == Format::ONE {
             return Err(refused(
@@ -247,10 +257,10 @@ impl Directory {
         };
         let (member, layout) =
             (MemberId::new(identity.node, identity.generation()), known_layout::load(store.as_ref(), manifest)?);
-        Ok(Some(Directory { name, store, has_lost_writes, member, manifest: manifest.clone(), layout }))
+        Ok(Some(SurvivingDirectory { name, store, has_lost_writes, member, manifest: manifest.clone(), layout }))
     }
 
-    fn expect_beside(&self, other: &Directory) -> Result<(), RestoreError> {
+    fn check_compatible_with(&self, other: &SurvivingDirectory) -> Result<(), RestoreError> {
         let (one, two) = (self.manifest.cluster_id, other.manifest.cluster_id);
         let why = if one != two {
             format!("are of different clusters, {one:032x} and {two:032x}")
@@ -262,7 +272,7 @@ impl Directory {
         Err(RestoreError::Refused(format!("{} and {} {why}", self.name, other.name)))
     }
 
-    fn replica(&self, shard: ShardId) -> Result<Option<Replica>, RestoreError> {
+    fn replica(&self, shard: ShardId) -> Result<Option<SurvivingReplica>, RestoreError> {
         let row = self.store.get(Family::RaftMeta, &keys::replica(shard))?;
         let serial = row.map_or(Ok(Some(0)), |row| codec::decode(&row));
         let serial = serial.map_err(|error| RestoreError::Refused(error.to_string()))?;
@@ -278,6 +288,6 @@ impl Directory {
             Err(error) => (reached(true)?, Some(error)),
         };
         let member = serial.map(|serial| self.member.with_serial(serial));
-        Ok(member.zip(reached).map(|(member, reached)| Replica { member, state, reached, log_damage }))
+        Ok(member.zip(reached).map(|(member, reached)| SurvivingReplica { member, state, reached, log_damage }))
     }
 }

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::map::Health;
+use super::map::NodeHealth;
 
 /// How long a gossip response stays valid. It expires before a link counts as bad, so a dead node is never mistaken for
 /// a better leader.
@@ -19,51 +19,52 @@ const RESPONSE_TTL: Duration = Duration::from_millis(1_400);
 const HOPS_MAX: u8 = 3;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Rumour {
+pub(crate) struct GossipEntry {
     pub node: NodeId,
     /// How many links this report has crossed.
     pub hops: u8,
-    pub health: Health,
+    pub health: NodeHealth,
 }
 
 #[derive(Default)]
 pub(crate) struct Gossip {
     /// The latest gossip response of each node, including this one, with the time of its arrival.
-    responses: Mutex<BTreeMap<NodeId, (Instant, Vec<Rumour>)>>,
+    responses: Mutex<BTreeMap<NodeId, (Instant, Vec<GossipEntry>)>>,
     requested_at: Mutex<BTreeMap<NodeId, Instant>>,
 }
 
 impl Gossip {
-    pub(super) fn record(&self, from: NodeId, rumours: Vec<Rumour>) {
-        self.responses.lock().insert(from, (Instant::now(), rumours));
+    pub(super) fn record(&self, from: NodeId, entries: Vec<GossipEntry>) {
+        self.responses.lock().insert(from, (Instant::now(), entries));
     }
 
     /// Returns the health of each node about which there is a recent report.
-    pub(super) fn known(&self) -> BTreeMap<NodeId, Health> {
-        self.nearest(|_, _| true).map(|rumour| (rumour.node, rumour.health)).collect()
+    pub(super) fn known_health(&self) -> BTreeMap<NodeId, NodeHealth> {
+        self.best_entries(|_, _| true).map(|entry| (entry.node, entry.health)).collect()
     }
 
     /// Builds the gossip response for `requester`: this node's health, and that of the `wanted` nodes. It omits the
     /// reports that came from `requester` itself.
-    pub(crate) fn respond(&self, asker: NodeId, wanted: &[NodeId]) -> Vec<Rumour> {
-        self.requested_at.lock().insert(asker, Instant::now());
-        let selected =
-            self.nearest(|from, it| it.hops == 0 || from != asker && it.hops < HOPS_MAX && wanted.contains(&it.node));
-        selected.map(|rumour| Rumour { hops: rumour.hops + 1, ..rumour }).collect()
+    pub(crate) fn respond(&self, requester: NodeId, wanted: &[NodeId]) -> Vec<GossipEntry> {
+        self.requested_at.lock().insert(requester, Instant::now());
+        let selected = self.best_entries(|from, it| {
+            it.hops == 0 || from != requester && it.hops < HOPS_MAX && wanted.contains(&it.node)
+        });
+        selected.map(|entry| GossipEntry { hops: entry.hops + 1, ..entry }).collect()
     }
 
     /// Returns the nodes that have recently requested gossip from this one.
-    pub(crate) fn askers(&self) -> Vec<NodeId> {
+    pub(crate) fn recent_requesters(&self) -> Vec<NodeId> {
         self.requested_at.lock().iter().filter(|(_, at)| at.elapsed() < RESPONSE_TTL).map(|(node, _)| *node).collect()
     }
 
     /// Returns the best report about each node: the one with the fewest hops, and among those the newest.
-    fn nearest(&self, is_wanted: impl Fn(NodeId, &Rumour) -> bool) -> impl Iterator<Item = Rumour> {
+    fn best_entries(&self, is_wanted: impl Fn(NodeId, &GossipEntry) -> bool) -> impl Iterator<Item = GossipEntry> {
         let mut found = Vec::new();
-        for (from, (at, rumours)) in self.responses.lock().iter().filter(|(_, (at, _))| at.elapsed() < RESPONSE_TTL) {
-            found.extend(rumours.iter().filter(|it| is_wanted(*from, it)).map(|it| (it.clone(), at.elapsed())));
+        for (from, (at, entries)) in self.responses.lock().iter().filter(|(_, (at, _))| at.elapsed() < RESPONSE_TTL) {
+            found.extend(entries.iter().filter(|it| is_wanted(*from, it)).map(|it| (it.clone(), at.elapsed())));
         }
-        found.sort_by_key(|(rumour, age)| (rumour.node, rumour.hops, *age));
-        found.into_iter().map(|(rumour, _)| rumour).dedup_by(|one, other| one.node == other.node)
+        found.sort_by_key(|(entry, age)| (entry.node, entry.hops, *age));
+        found.into_iter().map(|(entry, _)| entry).dedup_by(|one, other| one.node == other.node)
     }
 }

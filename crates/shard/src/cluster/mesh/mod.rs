@@ -6,10 +6,10 @@
 //! unless it belongs to a majority that is not far slower than the best one. Any two majorities share a node, so a
 //! single relay reaches the leader from every node that is linked to a majority.
 
-pub(crate) mod detours;
 pub(crate) mod gossip;
 pub(crate) mod map;
-pub(crate) mod probing;
+pub(crate) mod prober;
+pub(crate) mod relays;
 mod window;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -25,7 +25,7 @@ use self::{gossip::Gossip, map::LinkMap};
 /// How often a node samples its links and its speed, and acts on the results.
 pub(crate) const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a node that was unfit to lead must be healthy before it gets leaderships again.
-pub(crate) const WELL_FOR: Duration = Duration::from_secs(30);
+pub(crate) const RECOVERY_PERIOD: Duration = Duration::from_secs(30);
 /// How many consecutive samples must show a link as broken before it is reported. The delay avoids false reports while
 /// the links of a restarted node recover one after the other.
 const SAMPLES_TO_REPORT: u64 = 4;
@@ -62,23 +62,23 @@ impl Mesh {
         *self.unfit_at.lock() = Some(Instant::now());
     }
 
-    fn was_unfit_lately(&self) -> bool {
-        self.unfit_at.lock().is_some_and(|at| at.elapsed() < WELL_FOR)
+    fn was_recently_unfit(&self) -> bool {
+        self.unfit_at.lock().is_some_and(|at| at.elapsed() < RECOVERY_PERIOD)
     }
 
     /// Rebuilds the link map from the latest gossip, and chooses the relays for the node `me`.
-    fn redraw(&self, me: NodeId) {
-        let map = LinkMap(self.gossip.known());
+    fn rebuild_map(&self, me: NodeId) {
+        let map = LinkMap(self.gossip.known_health());
         let relays = map.0.keys().filter_map(|node| Some((*node, map.relay(me, *node)?)));
         self.relays.store(Arc::new(relays.collect()));
-        self.record_broken_links(map.broken_links(&self.gossip.askers()));
+        self.record_broken_links(map.broken_links(&self.gossip.recent_requesters()));
         self.map.store(Arc::new(map));
     }
 
-    fn record_broken_links(&self, sentences: Vec<String>) {
+    fn record_broken_links(&self, messages: Vec<String>) {
         let mut broken = self.broken.lock();
-        broken.retain(|sentence, _| sentences.contains(sentence));
-        for sentence in sentences {
+        broken.retain(|sentence, _| messages.contains(sentence));
+        for sentence in messages {
             if *broken.entry(sentence.clone()).and_modify(|samples| *samples += 1).or_insert(1) == SAMPLES_TO_REPORT {
                 warn!("{sentence}");
             }

@@ -1,6 +1,6 @@
 //! A sliding window over a link's latest samples, so that neither a short stall nor one lucky probe decides anything.
 
-use super::map::{Link, LinkFault, NEVER_MS};
+use super::map::{LinkFault, LinkLatency, UNREACHABLE_MS};
 
 const WINDOW_SAMPLES: usize = 6;
 /// The low estimate of a link's round trip is the time that at least this many samples in the window have reached.
@@ -21,7 +21,7 @@ pub(super) struct LinkSample {
 
 impl LinkSample {
     fn without_load(self, ms: u16) -> u16 {
-        if ms == NEVER_MS { ms } else { ms.saturating_sub(self.load_ms) }
+        if ms == UNREACHABLE_MS { ms } else { ms.saturating_sub(self.load_ms) }
     }
 
     fn fault(self) -> Option<LinkFault> {
@@ -32,17 +32,17 @@ impl LinkSample {
 
 /// The latest samples of one link, newest first.
 #[derive(Default)]
-pub(super) struct Window([LinkSample; WINDOW_SAMPLES]);
+pub(super) struct SampleWindow([LinkSample; WINDOW_SAMPLES]);
 
-impl Window {
-    pub(super) fn record(&mut self, last: LinkSample) -> Link {
+impl SampleWindow {
+    pub(super) fn record(&mut self, last: LinkSample) -> LinkLatency {
         self.0.rotate_right(1);
         self.0[0] = last;
         let (mut net, mut gross) =
             (self.0.map(|sample| sample.without_load(sample.slowest_ms)), self.0.map(|sample| sample.slowest_ms));
         net.sort_unstable();
         gross.sort_unstable();
-        Link {
+        LinkLatency {
             least_ms: net[WINDOW_SAMPLES - SAMPLES_FOR_LOW_ESTIMATE],
             most_ms: gross[WINDOW_SAMPLES / 2].max(if last.slowest_ms >= STALLED_MS { last.slowest_ms } else { 0 }),
             fault: last.fault().filter(|fault| self.0.iter().all(|sample| sample.fault() == Some(*fault))),
@@ -56,7 +56,7 @@ mod tests {
 
     #[test]
     fn a_stall_rules_a_link_out_as_an_alternative_at_once_and_counts_against_it_only_if_it_lasts() {
-        let mut window = Window::default();
+        let mut window = SampleWindow::default();
         let links = [500, 1_000, 1_500, 2_000, 2, 2, 2]
             .map(|slowest_ms| window.record(LinkSample { slowest_ms, control_ms: 2, load_ms: 80 }));
         assert_eq!(links.map(|link| link.least_ms), [0, 0, 0, 420, 420, 420, 0]);

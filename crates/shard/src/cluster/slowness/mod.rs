@@ -4,6 +4,6 @@
 //! [`measurement`] of its own latency, and its [`detector`] compares that with the other nodes'. The result goes into
 //! the link map of [`crate::cluster::mesh`], by which a slow node decides to [`step_down`] as a leader.
 
-pub(crate) mod leaderships;
-pub(crate) mod measuring;
-mod verdict;
+mod detector;
+pub(crate) mod measurement;
+pub(crate) mod step_down;

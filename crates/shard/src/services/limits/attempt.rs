@@ -15,11 +15,11 @@ use onceward_core::{
 use sha2::{Digest, Sha256};
 use tokio::time::Instant;
 
-use super::{Limits, SETTLE_TIMEOUT, shard_call::ShardReply};
-use crate::routing::{forward::Check, liveness::Wait, router::Router};
+use super::{LimitService, SETTLE_TIMEOUT, shard_call::ShardReply};
+use crate::routing::{forward::BorrowedCheck, liveness::CallDeadlines, router::Router};
 
 #[derive(Clone, Copy)]
-pub(super) struct Attempt {
+pub(super) struct CommitAttempt {
     /// The id of the check's reservations. It is derived from the `request_id` if there is one, so that retries of a
     /// request share a reservation.
     pub hold: HoldId,
@@ -29,22 +29,22 @@ pub(super) struct Attempt {
     pub holds_expire: bool,
 }
 
-impl Attempt {
-    pub(super) fn new(router: &Router, Check { items, request_id }: Check<'_>) -> Attempt {
+impl CommitAttempt {
+    pub(super) fn new(router: &Router, BorrowedCheck { items, request_id }: BorrowedCheck<'_>) -> CommitAttempt {
         let nonce = router.context.entropy.nonce();
         let holds_expire = !router.cluster_format().has(Capability::DecidedHolds);
-        Attempt { hold: request_id.map_or(HoldId(nonce), |id| hold_id(id, items)), nonce, holds_expire }
+        CommitAttempt { hold: request_id.map_or(HoldId(nonce), |id| hold_id(id, items)), nonce, holds_expire }
     }
 
     pub(super) async fn hold(
         self,
-        limits: &Limits,
+        limits: &LimitService,
         shard: ShardId,
-        check: Check<'_>,
+        check: BorrowedCheck<'_>,
         decider: ShardId,
-        wait: Wait,
+        wait: CallDeadlines,
     ) -> ShardReply {
-        let (id, attempt, CheckCommand { items, request_id }) = (self.hold, self.nonce, owned(check));
+        let (id, attempt, CheckCommand { items, request_id }) = (self.hold, self.nonce, to_owned_command(check));
         if self.holds_expire {
             let hold = LegacyHold { id, attempt, items, request_id, lease_us: HOLD_LEASE_US };
             return limits.call_shard(shard, wait, || limits.router.submit(shard, hold, wait.reply_by)).await;
@@ -55,13 +55,13 @@ impl Attempt {
 
     pub(super) async fn decide(
         self,
-        limits: &Limits,
+        limits: &LimitService,
         shard: ShardId,
-        check: Check<'_>,
+        check: BorrowedCheck<'_>,
         holders: Vec<ShardId>,
-        wait: Wait,
+        wait: CallDeadlines,
     ) -> ShardReply {
-        let decide = DecideCommand { id: self.hold, attempt: self.nonce, holders, check: owned(check) };
+        let decide = DecideCommand { id: self.hold, attempt: self.nonce, holders, check: to_owned_command(check) };
         limits.call_shard(shard, wait, || limits.router.submit(shard, decide, wait.reply_by)).await
     }
 
@@ -86,7 +86,7 @@ impl Attempt {
     }
 }
 
-fn owned(Check { items, request_id }: Check<'_>) -> CheckCommand {
+fn to_owned_command(BorrowedCheck { items, request_id }: BorrowedCheck<'_>) -> CheckCommand {
     CheckCommand { items: items.to_vec(), request_id: request_id.map(str::to_owned) }
 }
 

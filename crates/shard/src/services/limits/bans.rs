@@ -7,16 +7,16 @@ use onceward_core::limits::{
 };
 use tokio::time::Instant;
 
-use super::{CheckDecision, CheckRequest, Limits, back_off_before};
+use super::{CheckDecision, CheckRequest, LimitService, back_off_before};
 use crate::protocol::outcome::ServiceError;
 
-pub(super) fn are_owed(mode: CheckMode, decision: &Decision) -> bool {
+pub(super) fn are_required(mode: CheckMode, decision: &Decision) -> bool {
     !decision.allowed
         && mode == CheckMode::Enforce
         && decision.results.iter().any(|result| result.mark == EnforcementMark::OwesBan)
 }
 
-impl Limits {
+impl LimitService {
     pub(crate) async fn ban(&self, command: &BanCommand, deadline: Instant) -> Result<BanReply, ServiceError> {
         loop {
             let reply = self.submit(command, (&command.policy, &command.key), BanReply::Misplaced, deadline).await?;
@@ -28,7 +28,7 @@ impl Limits {
 
     /// Bans the keys whose denials the shards have marked for it, and adds the bans to the results. If a shard doesn't
     /// confirm a ban in time, the result stays an ordinary denial, and the key's next denial tries again.
-    pub(super) async fn ban_refused(&self, request: CheckRequest<'_>, mut answer: CheckDecision) -> CheckDecision {
+    pub(super) async fn ban_denied_keys(&self, request: CheckRequest<'_>, mut answer: CheckDecision) -> CheckDecision {
         let results = request.items.iter().zip(&mut answer.decision.results);
         let owing = results.filter(|(_, result)| result.mark == EnforcementMark::OwesBan);
         join_all(owing.map(|(item, result)| self.ban_key(item, result, request.deadline))).await;

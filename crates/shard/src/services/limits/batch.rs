@@ -12,44 +12,44 @@ use onceward_core::{
 };
 use tokio::time::timeout_at;
 
-use super::{CheckRequest, Limits, OnChecked, bans, placing::Placing, reads_first, shard_timeout};
+use super::{CheckRequest, LimitService, OnCheckResult, bans, locator::BucketLocator, reads_first, shard_timeout};
 use crate::{
-    protocol::outcome::{NotApplied, Outcome},
+    protocol::outcome::{CommandOutcome, NotApplied},
     routing::{
-        forward::{Check, ForwardedChecks},
-        liveness::{PendingCall, Wait},
+        forward::{BorrowedCheck, ForwardedChecks},
+        liveness::{CallDeadlines, PendingCall},
     },
 };
 
 /// The checks of one batch request, and the callback that receives their outcomes.
 #[derive(Clone, Copy)]
-struct Batch<'b> {
-    limits: &'b Arc<Limits>,
+struct CheckBatch<'b> {
+    limits: &'b Arc<LimitService>,
     requests: &'b [CheckRequest<'b>],
-    on_checked: OnChecked<'b>,
+    on_checked: OnCheckResult<'b>,
 }
 
 /// A check that has been forwarded: its index in the batch, and where and when it was sent.
-type Sent = (usize, PendingCall);
+type SentCheck = (usize, PendingCall);
 
-impl Limits {
-    pub(crate) async fn check_batch(self: &Arc<Self>, requests: &[CheckRequest<'_>], on_checked: OnChecked<'_>) {
-        let batch = Batch { limits: self, requests, on_checked };
-        let mut placing = Placing::new(&self.router, self.policies.load());
+impl LimitService {
+    pub(crate) async fn check_batch(self: &Arc<Self>, requests: &[CheckRequest<'_>], on_checked: OnCheckResult<'_>) {
+        let batch = CheckBatch { limits: self, requests, on_checked };
+        let mut locator = BucketLocator::new(&self.router, self.policies.load());
         let mut leaders: BTreeMap<ShardId, Option<NodeId>> = BTreeMap::new();
-        let (mut here, mut elsewhere) = (Vec::new(), BTreeMap::<NodeId, Vec<Sent>>::new());
+        let (mut here, mut elsewhere) = (Vec::new(), BTreeMap::<NodeId, Vec<SentCheck>>::new());
         let mut rest = FuturesUnordered::new();
         for (index, request) in requests.iter().enumerate() {
-            let shard = placing.only_shard(request.items).filter(|_| !reads_first(*request, &placing.policies));
+            let shard = locator.only_shard(request.items).filter(|_| !reads_first(*request, &locator.policies));
             let leader_of = |shard| self.router.first_to_try(shard).filter(|_| !self.router.quorum_is_lost(shard));
             let leader = shard.and_then(|shard| *leaders.entry(shard).or_insert_with(|| leader_of(shard)));
             match shard.zip(leader) {
                 Some((shard, node)) if node == self.context.me.node => here.push((index, shard)),
                 Some((shard, node)) => {
-                    let wait = Wait::new(shard_timeout(&placing.policies, request.items), request.deadline);
+                    let wait = CallDeadlines::new(shard_timeout(&locator.policies, request.items), request.deadline);
                     elsewhere.entry(node).or_default().push((index, PendingCall { shard, leader, wait }));
                 }
-                None => rest.push(batch.alone(index)),
+                None => rest.push(batch.check_individually(index)),
             }
         }
         for (node, sent) in elsewhere {
@@ -61,31 +61,33 @@ impl Limits {
             match self.decide_from_memory(shard, batch.check(index)) {
                 Some(CheckReply::Decided(decision)) => batch.report(index, decision),
                 // No tokens have been taken in these cases, so the check can safely start over as a single check.
-                Some(CheckReply::AwaitsHolds(_) | CheckReply::Refused(_)) | None => rest.push(batch.alone(index)),
+                Some(CheckReply::AwaitsHolds(_) | CheckReply::Refused(_)) | None => {
+                    rest.push(batch.check_individually(index))
+                }
             }
         }
         while rest.next().await.is_some() {}
     }
 }
 
-impl<'b> Batch<'b> {
-    fn check(self, index: usize) -> Check<'b> {
+impl<'b> CheckBatch<'b> {
+    fn check(self, index: usize) -> BorrowedCheck<'b> {
         let CheckRequest { items, request_id, .. } = self.requests[index];
-        Check { items, request_id }
+        BorrowedCheck { items, request_id }
     }
 
     fn report(self, index: usize, decision: Decision) {
         (self.on_checked)(index, Ok(self.limits.record_for_fallback(self.requests[index].items, decision.into())));
     }
 
-    fn alone(self, index: usize) -> BoxFuture<'b, ()> {
+    fn check_individually(self, index: usize) -> BoxFuture<'b, ()> {
         Box::pin(async move { (self.on_checked)(index, self.limits.check(self.requests[index]).await) })
     }
 
     /// Processes one leader's replies to its part of the batch as they arrive. Each check times out by its own
     /// policies, without holding up the others.
-    async fn receive(self, sent: Vec<Sent>, mut forwarded: ForwardedChecks) {
-        let mut open: Vec<Option<Sent>> = sent.into_iter().map(Some).collect();
+    async fn receive(self, sent: Vec<SentCheck>, mut forwarded: ForwardedChecks) {
+        let mut open: Vec<Option<SentCheck>> = sent.into_iter().map(Some).collect();
         let mut rest = FuturesUnordered::new();
         while let Some(due) = open.iter().flatten().map(|(_, call)| call.wait.reply_by).min() {
             let outcomes = tokio::select! {
@@ -96,7 +98,7 @@ impl<'b> Batch<'b> {
             let outcomes = outcomes.unwrap_or_else(|_| {
                 let now = tokio::time::Instant::now();
                 let is_due = |position: &usize| open[*position].is_some_and(|(_, call)| call.wait.reply_by <= now);
-                (0..open.len()).filter(is_due).map(|position| (position, Outcome::Unknown)).collect()
+                (0..open.len()).filter(is_due).map(|position| (position, CommandOutcome::Unknown)).collect()
             });
             for (position, outcome) in outcomes {
                 let Some(sent) = open.get_mut(position).and_then(Option::take) else { continue };
@@ -107,16 +109,18 @@ impl<'b> Batch<'b> {
     }
 
     /// Reports a check's outcome if the leader's reply is final. Otherwise it returns a future that finishes the check.
-    fn resume(self, (index, call): Sent, outcome: Outcome<CheckReply>) -> Option<BoxFuture<'b, ()>> {
+    fn resume(self, (index, call): SentCheck, outcome: CommandOutcome<CheckReply>) -> Option<BoxFuture<'b, ()>> {
         self.limits.router.record_outcome(call, &outcome);
         match outcome {
-            Outcome::Applied(CheckReply::Decided(decision))
-                if !bans::are_owed(self.requests[index].mode, &decision) =>
+            CommandOutcome::Applied(CheckReply::Decided(decision))
+                if !bans::are_required(self.requests[index].mode, &decision) =>
             {
                 self.report(index, decision);
                 None
             }
-            Outcome::NotApplied(NotApplied::NotLeader { .. } | NotApplied::NoQuorum) => Some(self.alone(index)),
+            CommandOutcome::NotApplied(NotApplied::NotLeader { .. } | NotApplied::NoQuorum) => {
+                Some(self.check_individually(index))
+            }
             outcome => Some(Box::pin(async move {
                 let reply = self.limits.interpret(call, outcome).await;
                 (self.on_checked)(index, self.limits.check_after(self.requests[index], Some(reply)).await);

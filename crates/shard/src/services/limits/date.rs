@@ -23,20 +23,20 @@ use tracing::{info, warn};
 
 use crate::{
     actor::shard_actor::Shard,
-    context::{MemberContext, draw_nonce},
-    findings::WrongDate,
+    context::{MemberContext, random_nonce},
+    problems::WrongDate,
     protocol::{
         outcome::{NotApplied, ServiceError},
         wire,
     },
     routing::router::Router,
     services::policies,
-    zones,
+    time_zones,
 };
 
 const POLL_EVERY: Duration = Duration::from_secs(1);
 /// The leader corrects a shard's date when it differs from the wall clocks by more than this.
-const OFF_MS_MAX: u64 = 100;
+const DRIFT_MS_MAX: u64 = 100;
 /// The leader logs a shard's date whenever it reaches a multiple of this, as each time zone's midnight is. So a day ends
 /// in the log of an idle shard too. That also refreshes the UTC offsets of its time zones.
 const LOG_EVERY_MS: u64 = 900_000;
@@ -48,10 +48,10 @@ const CONFIRMED_OFF_MS_MAX: u64 = 26 * 3_600_000;
 const GRACE: Duration = Duration::from_millis(100);
 
 /// The wall clocks of some nodes, in milliseconds. Each is a lower bound, because its reply took time to arrive.
-struct Clocks(BTreeMap<NodeId, u64>);
+struct WallClocks(BTreeMap<NodeId, u64>);
 
-impl Clocks {
-    async fn read(context: &MemberContext, nodes: BTreeSet<NodeId>, mut deadline: Instant) -> Clocks {
+impl WallClocks {
+    async fn read(context: &MemberContext, nodes: BTreeSet<NodeId>, mut deadline: Instant) -> WallClocks {
         let read = |node| async move {
             let wall_ms = match node == context.me.node {
                 true => context.clock.wall_ms(),
@@ -70,12 +70,12 @@ impl Clocks {
         let now = |(node, wall_ms, at): (NodeId, u64, Instant)| {
             (node, wall_ms.saturating_add(at.elapsed().as_millis() as u64))
         };
-        Clocks(readings.into_iter().map(now).collect())
+        WallClocks(readings.into_iter().map(now).collect())
     }
 
     /// Returns the latest time that a majority of the voters' wall clocks have reached, which is their median if all
     /// replied. Returns `None` without a majority of readings.
-    fn of_majority(&self, voters: &[NodeId]) -> Option<u64> {
+    fn majority_time(&self, voters: &[NodeId]) -> Option<u64> {
         let mut readings: Vec<u64> = voters.iter().filter_map(|voter| self.0.get(voter).copied()).collect();
         readings.sort_unstable();
         let ahead = if faults::active(Fault::DateByOneClock) { 0 } else { voters.len() / 2 };
@@ -100,14 +100,14 @@ pub(crate) async fn set_for_edits(router: &Router, shard: ShardId, copy: &CopyPo
 
 async fn set_with_zones(router: &Router, shard: ShardId, zones: &[String], deadline: Instant) -> bool {
     let voters = router.context.layout().voters(shard);
-    let clocks = Clocks::read(&router.context, voters.iter().copied().collect(), deadline).await;
-    let Some(wall_ms) = clocks.of_majority(&voters) else { return false };
-    submit(router, shard, setting(router, wall_ms, zones), deadline).await
+    let clocks = WallClocks::read(&router.context, voters.iter().copied().collect(), deadline).await;
+    let Some(wall_ms) = clocks.majority_time(&voters) else { return false };
+    submit(router, shard, set_date_command(router, wall_ms, zones), deadline).await
 }
 
-fn setting(router: &Router, wall_ms: u64, zones: &[String]) -> SetDate {
-    let zones = zones.iter().filter_map(|name| zones::offsets(name, wall_ms)).collect();
-    let (nonce, retention_us) = (draw_nonce(&router.context), router.context.tuning.retention_us);
+fn set_date_command(router: &Router, wall_ms: u64, zones: &[String]) -> SetDate {
+    let zones = zones.iter().filter_map(|name| time_zones::offsets(name, wall_ms)).collect();
+    let (nonce, retention_us) = (random_nonce(&router.context), router.context.tuning.retention_us);
     SetDate { wall_ms, zones, nonce, retention_us, is_ordered: false }
 }
 
@@ -118,40 +118,41 @@ async fn submit(router: &Router, shard: ShardId, setting: SetDate, deadline: Ins
 /// Sets the date of all data shards from the wall clocks, however large the jump, after an operator has confirmed that
 /// today is `confirmed_ms`. Returns the clocks' time. If that is more than [`CONFIRMED_OFF_MS_MAX`] from
 /// `confirmed_ms`, nothing is changed, and the time is returned as the inner `Err`.
-pub(crate) async fn order(
+pub(crate) async fn set_confirmed(
     router: &Router,
     confirmed_ms: u64,
     deadline: Instant,
 ) -> Result<Result<u64, u64>, ServiceError> {
-    router.expect_format(Capability::GuardedDate.format())?;
+    router.check_format(Capability::GuardedDate.format())?;
     let (context, layout) = (&router.context, router.context.layout());
     let policies = policies::list(router, deadline).await?;
     let zones = policies.iter().filter_map(|policy| Some(policy.spec.kind.calendar()?.time_zone.clone()));
     let zones = Vec::from_iter(zones.collect::<BTreeSet<_>>());
-    let clocks = Clocks::read(context, layout.nodes.keys().copied().collect(), deadline).await;
+    let clocks = WallClocks::read(context, layout.nodes.keys().copied().collect(), deadline).await;
     let shards = context.manifest.shards().filter(|shard| !shard.is_system());
-    let dates: Option<Vec<_>> = shards.map(|shard| Some((shard, clocks.of_majority(&layout.voters(shard))?))).collect();
+    let dates: Option<Vec<_>> =
+        shards.map(|shard| Some((shard, clocks.majority_time(&layout.voters(shard))?))).collect();
     let dates = dates.ok_or(NotApplied::NoQuorum)?;
     let furthest_ms = dates.iter().map(|(_, wall_ms)| *wall_ms).max_by_key(|wall_ms| wall_ms.abs_diff(confirmed_ms));
     let furthest_ms = furthest_ms.expect("a cluster has data shards");
     if furthest_ms.abs_diff(confirmed_ms) > CONFIRMED_OFF_MS_MAX {
         return Ok(Err(furthest_ms));
     }
-    let ordered = |wall_ms| SetDate { is_ordered: true, ..setting(router, wall_ms, &zones) };
+    let ordered = |wall_ms| SetDate { is_ordered: true, ..set_date_command(router, wall_ms, &zones) };
     let done = join_all(dates.into_iter().map(|(shard, wall_ms)| submit(router, shard, ordered(wall_ms), deadline)));
     if done.await.contains(&false) { Err(ServiceError::Unknown) } else { Ok(Ok(furthest_ms)) }
 }
 
 /// Runs forever. It keeps the dates of the shards that this node leads in step with the wall clocks, and warns if any
 /// local replica's date looks wrong. It sends nothing while no local replica has a date.
-pub(crate) async fn keep(router: Arc<Router>) {
+pub(crate) async fn keep_in_sync(router: Arc<Router>) {
     loop {
         sleep(POLL_EVERY).await;
         let layout = router.context.layout();
         let dated: Vec<_> = router.local_shards().filter(|shard| date_of(shard).is_some()).collect();
         let voters = dated.iter().flat_map(|shard| layout.voters(shard.id)).collect();
-        let clocks = Clocks::read(&router.context, voters, Instant::now() + POLL_EVERY).await;
-        let wall_ms = |shard: &Shard| clocks.of_majority(&layout.voters(shard.id));
+        let clocks = WallClocks::read(&router.context, voters, Instant::now() + POLL_EVERY).await;
+        let wall_ms = |shard: &Shard| clocks.majority_time(&layout.voters(shard.id));
         let wrong = dated.iter().find_map(|shard| wrong_date(shard, wall_ms(shard)?));
         match (std::mem::replace(&mut *router.context.stats.wrong_date.lock(), wrong), wrong) {
             (None, Some(wrong)) => warn!("{wrong}"),
@@ -167,16 +168,16 @@ fn date_of(shard: &Shard) -> Option<ShardDate> {
 }
 
 async fn correct(router: &Router, shard: &Shard, wall_ms: Option<u64>) -> Option<bool> {
-    shard.leads().ok()?;
+    shard.check_leader().ok()?;
     let (wall_ms, date, now) = (wall_ms?, date_of(shard)?, shard.clock_now()?);
     let wall_ms = if date.is_too_far_from(wall_ms, now) { date.now_ms(now) } else { wall_ms };
     let is_logged = date.expected_ms(date.set_at) % LOG_EVERY_MS + now.since_us(date.set_at) / 1_000 < LOG_EVERY_MS;
-    let is_right = date.expected_ms(now).abs_diff(wall_ms) <= OFF_MS_MAX && is_logged;
+    let is_right = date.expected_ms(now).abs_diff(wall_ms) <= DRIFT_MS_MAX && is_logged;
     if is_right && date.term == shard.group.leadership().borrow().term {
         return None;
     }
     let zones: Vec<String> = shard.group.read(ShardDate::zones).ok()?.into_iter().map(|zone| zone.name).collect();
-    Some(submit(router, shard.id, setting(router, wall_ms, &zones), Instant::now() + POLL_EVERY).await)
+    Some(submit(router, shard.id, set_date_command(router, wall_ms, &zones), Instant::now() + POLL_EVERY).await)
 }
 
 fn wrong_date(shard: &Shard, wall_ms: u64) -> Option<WrongDate> {
@@ -192,7 +193,7 @@ mod tests {
     #[test]
     fn one_clock_neither_leads_the_date_nor_holds_it_back() {
         let date = |readings: &[u64]| {
-            Clocks((1..).map(NodeId).zip(readings.iter().copied()).collect()).of_majority(&[1, 2, 3].map(NodeId))
+            WallClocks((1..).map(NodeId).zip(readings.iter().copied()).collect()).majority_time(&[1, 2, 3].map(NodeId))
         };
         assert_eq!([date(&[50, 51, 900]), date(&[1, 50, 51]), date(&[900, 50])], [Some(51), Some(50), Some(50)]);
         assert_eq!(date(&[900]), None);

@@ -10,18 +10,18 @@ use onceward_core::{
 };
 use tokio::time::Instant;
 
-use super::{DATES_MAX, Limits, back_off_before, date, placing::Placing};
+use super::{DATE_RETRIES_MAX, LimitService, back_off_before, date, locator::BucketLocator};
 use crate::protocol::outcome::ServiceError;
 
-impl Limits {
+impl LimitService {
     /// Extends or settles a lease on the shards of all its items, and returns their outcomes in the order of the items.
     pub(crate) async fn lease(
         &self,
         command: &LeaseCommand,
         deadline: Instant,
     ) -> Result<Vec<LeaseOutcome>, ServiceError> {
-        let mut placing = Placing::new(&self.router, self.policies.load());
-        let mut outcomes = self.lease_as_placed(command, &mut placing, deadline).await?;
+        let mut locator = BucketLocator::new(&self.router, self.policies.load());
+        let mut outcomes = self.lease_on_located_shards(command, &mut locator, deadline).await?;
         let is_unknown = |outcome: &LeaseOutcome| match outcome {
             LeaseOutcome::Done(counter) => counter.exempt,
             LeaseOutcome::NoLease | LeaseOutcome::Refused(LimitRefusal::PolicyNotFound { .. }) => true,
@@ -29,10 +29,10 @@ impl Limits {
         };
         let unknown = command.items.iter().zip(&mut outcomes).filter(|(_, outcome)| is_unknown(outcome));
         let (items, outcomes_of_items): (Vec<_>, Vec<_>) =
-            unknown.filter(|(item, _)| placing.other_shard(&item.policy, &item.key).is_some()).unzip();
+            unknown.filter(|(item, _)| locator.other_shard(&item.policy, &item.key).is_some()).unzip();
         if !items.is_empty() {
             let again = LeaseCommand { items: items.into_iter().cloned().collect(), ..command.clone() };
-            let found = self.lease_as_placed(&again, &mut placing.reversed(), deadline).await;
+            let found = self.lease_on_located_shards(&again, &mut locator.reversed(), deadline).await;
             let found = found.map_err(|error| if command.items.len() == 1 { error } else { ServiceError::Unknown })?;
             for (outcome, found) in outcomes_of_items.into_iter().zip(found) {
                 if !is_unknown(&found) && !matches!(found, LeaseOutcome::Refused(LimitRefusal::Misplaced { .. })) {
@@ -43,19 +43,19 @@ impl Limits {
         Ok(outcomes)
     }
 
-    async fn lease_as_placed(
+    async fn lease_on_located_shards(
         &self,
         command: &LeaseCommand,
-        placing: &mut Placing<'_>,
+        locator: &mut BucketLocator<'_>,
         deadline: Instant,
     ) -> Result<Vec<LeaseOutcome>, ServiceError> {
         let (mut outcomes, mut open) = (BTreeMap::new(), (0..command.items.len()).collect::<Vec<_>>());
         let mut error = None;
-        let mut dates = 0..DATES_MAX;
+        let mut dates = 0..DATE_RETRIES_MAX;
         while !open.is_empty() {
             let mut parts: BTreeMap<ShardId, Vec<usize>> = BTreeMap::new();
             for at in open.drain(..) {
-                parts.entry(placing.shard(&command.items[at].policy, &command.items[at].key)).or_default().push(at);
+                parts.entry(locator.shard(&command.items[at].policy, &command.items[at].key)).or_default().push(at);
             }
             let reply = join_all(parts.iter().map(|(&shard, positions)| {
                 let items = positions.iter().map(|&at| command.items[at].clone()).collect();
@@ -66,22 +66,22 @@ impl Limits {
                 )
             }))
             .await;
-            let (mut may_go_on, may_set_date) = (BTreeMap::new(), !dates.is_empty());
-            let mut has_paused = None;
+            let (mut may_retry, may_set_date) = (BTreeMap::new(), !dates.is_empty());
+            let mut has_backed_off = None;
             for ((shard, positions), (reply, _)) in parts.into_iter().zip(reply) {
                 let reply = reply.into_result().map_err(|why| error = Some(why)).unwrap_or_default();
                 for (at, outcome) in positions.into_iter().zip(reply) {
                     let is_open = match &outcome {
                         LeaseOutcome::Refused(LimitRefusal::Misplaced { policy }) => {
-                            *may_go_on.entry(policy.clone()).or_insert_with(|| placing.correct(policy))
+                            *may_retry.entry(policy.clone()).or_insert_with(|| locator.switch_placement(policy))
                         }
                         LeaseOutcome::Refused(LimitRefusal::NoDate { time_zone }) if may_set_date => {
                             dates.next();
                             date::set(&self.router, shard, time_zone, deadline).await
                         }
-                        LeaseOutcome::Refused(LimitRefusal::DebtWaits) => match has_paused {
+                        LeaseOutcome::Refused(LimitRefusal::DebtWaits) => match has_backed_off {
                             Some(has_time) => has_time,
-                            None => *has_paused.insert(back_off_before(deadline).await),
+                            None => *has_backed_off.insert(back_off_before(deadline).await),
                         },
                         _ => false,
                     };

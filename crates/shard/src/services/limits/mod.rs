@@ -8,7 +8,7 @@
 //!
 //! # Technique
 //!
-//! Most checks have all their items on one shard. [`Limits::check`] sends those to its leader, which decides from
+//! Most checks have all their items on one shard. [`LimitService::check`] sends those to its leader, which decides from
 //! memory or with one log entry. A check on several shards goes through [`steps`], a two-phase commit that this node
 //! coordinates. It first *holds* (reserves) the cost on the shards, and then commits or releases the holds. A check on
 //! one shard goes there too if it must read before it takes, or if its leader's reply doesn't decide it.
@@ -38,8 +38,8 @@ mod bans;
 mod batch;
 pub(crate) mod date;
 mod leases;
+mod locator;
 pub(crate) mod overdue;
-mod placing;
 mod shard_call;
 mod steps;
 
@@ -57,16 +57,16 @@ use onceward_core::{
 use tokio::time::{Instant, sleep};
 
 use self::{
-    placing::Placing,
+    locator::BucketLocator,
     shard_call::{ShardReply, overloaded},
 };
 use crate::{
     context::MemberContext,
     protocol::outcome::ServiceError,
-    routing::{forward::Check, liveness::Wait, router::Router},
+    routing::{forward::BorrowedCheck, liveness::CallDeadlines, router::Router},
     services::{
-        fallback::LocalBuckets,
-        policies::{PolicySnapshot, PolicyView},
+        fallback::FallbackBuckets,
+        policies::{PolicyCache, PolicySnapshot},
     },
 };
 
@@ -80,7 +80,7 @@ const UNKNOWN_POLICY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The most times that one request retries after giving a shard the calendar date. Each item may be a quota in another
 /// time zone, and so need its own retry.
-const DATES_MAX: usize = CHECKS_MAX + 1;
+const DATE_RETRIES_MAX: usize = CHECKS_MAX + 1;
 
 /// A rate-limit check whose input has been validated. It has 1 to 16 items, which are admitted together or not at all.
 #[derive(Debug, Clone, Copy)]
@@ -128,60 +128,60 @@ pub enum CheckError {
 }
 
 /// The outcome of a rate-limit check. A denial by a limit is `Ok`.
-pub type Checked = Result<CheckDecision, CheckError>;
+pub type CheckResult = Result<CheckDecision, CheckError>;
 
 /// A callback that gets the outcome of each check in a batch, with the check's index. It is called once for each, in
 /// any order.
-pub type OnChecked<'a> = &'a (dyn Fn(usize, Checked) + Sync);
+pub type OnCheckResult<'a> = &'a (dyn Fn(usize, CheckResult) + Sync);
 
 /// The service that decides rate-limit checks on this node, by calling the leaders of their shards.
-pub(crate) struct Limits {
+pub(crate) struct LimitService {
     pub router: Arc<Router>,
     pub context: Arc<MemberContext>,
-    pub policies: Arc<PolicyView>,
-    pub local: LocalBuckets,
+    pub policies: Arc<PolicyCache>,
+    pub local: FallbackBuckets,
 }
 
-impl Limits {
-    pub(crate) fn check<'a>(self: &'a Arc<Self>, request: CheckRequest<'a>) -> impl Future<Output = Checked> {
+impl LimitService {
+    pub(crate) fn check<'a>(self: &'a Arc<Self>, request: CheckRequest<'a>) -> impl Future<Output = CheckResult> {
         self.check_after(request, None)
     }
 
     /// Decides a check, and retries it if a shard lacks the calendar date or the bucket is on another shard than
     /// expected. If the check was already sent to its shard as part of a batch, `first` is that shard's reply.
-    async fn check_after(self: &Arc<Self>, request: CheckRequest<'_>, mut first: Option<ShardReply>) -> Checked {
+    async fn check_after(self: &Arc<Self>, request: CheckRequest<'_>, mut first: Option<ShardReply>) -> CheckResult {
         let CheckRequest { mode, items, request_id, deadline } = request;
-        let mut placing = Placing::new(&self.router, self.policies.load());
-        let mut dates = 0..DATES_MAX;
+        let mut locator = BucketLocator::new(&self.router, self.policies.load());
+        let mut dates = 0..DATE_RETRIES_MAX;
         loop {
-            let is_direct = first.is_some() || !reads_first(request, &placing.policies);
-            let reply = match (first.take(), placing.only_shard(items).filter(|_| is_direct)) {
+            let is_direct = first.is_some() || !reads_first(request, &locator.policies);
+            let reply = match (first.take(), locator.only_shard(items).filter(|_| is_direct)) {
                 (Some(reply), Some(_)) => Some(reply),
                 // The check was sent to one shard, but a policy has since been recreated and its buckets have moved.
                 // That shard may have counted it, so starting over could charge twice.
                 (Some(reply), None) if reply.may_have_counted() => return Err(overloaded(true)),
                 (None, Some(shard)) => {
-                    let wait = || Wait::new(shard_timeout(&placing.policies, items), deadline);
-                    Some(self.check_on_shard(shard, Check { items, request_id }, wait).await)
+                    let wait = || CallDeadlines::new(shard_timeout(&locator.policies, items), deadline);
+                    Some(self.check_on_shard(shard, BorrowedCheck { items, request_id }, wait).await)
                 }
                 (_, None) => None,
             };
             let answer = match reply {
                 Some(ShardReply::Decided(decision)) => Ok(decision.into()),
                 // Boxing the rare path keeps this future small for a check that one shard decides at once.
-                reply => Box::pin(self.decide_in_steps(request, &mut placing, reply)).await,
+                reply => Box::pin(self.decide_in_steps(request, &mut locator, reply)).await,
             };
             match answer {
-                Err(CheckError::Refused(LimitRefusal::Misplaced { policy })) if placing.correct(&policy) => {}
+                Err(CheckError::Refused(LimitRefusal::Misplaced { policy })) if locator.switch_placement(&policy) => {}
                 Err(CheckError::Refused(LimitRefusal::NoDate { time_zone })) => {
-                    let parts = placing.parts(items);
+                    let parts = locator.parts(items);
                     let set = parts.iter().map(|part| date::set(&self.router, part.shard, &time_zone, deadline));
                     if dates.next().is_none() || !Box::pin(join_all(set)).await.contains(&true) {
                         return Err(CheckError::Refused(LimitRefusal::NoDate { time_zone }));
                     }
                 }
-                Ok(answer) if bans::are_owed(mode, &answer.decision) => {
-                    return Ok(self.record_for_fallback(items, Box::pin(self.ban_refused(request, answer)).await));
+                Ok(answer) if bans::are_required(mode, &answer.decision) => {
+                    return Ok(self.record_for_fallback(items, Box::pin(self.ban_denied_keys(request, answer)).await));
                 }
                 answer => return answer.map(|answer| self.record_for_fallback(items, answer)),
             }
@@ -210,11 +210,11 @@ impl Limits {
         misplaced: O::Reply,
         deadline: Instant,
     ) -> Result<O::Reply, ServiceError> {
-        let mut placing = Placing::new(&self.router, self.policies.load());
+        let mut locator = BucketLocator::new(&self.router, self.policies.load());
         loop {
             let reply =
-                self.router.submit(placing.shard(policy, key), command.clone(), deadline).await.into_result()?;
-            if reply != misplaced || !placing.correct(policy) {
+                self.router.submit(locator.shard(policy, key), command.clone(), deadline).await.into_result()?;
+            if reply != misplaced || !locator.switch_placement(policy) {
                 return Ok(reply);
             }
         }
@@ -228,7 +228,8 @@ impl Limits {
             let mut reply = self.submit(command, bucket, RefundReply::Misplaced, deadline).await?;
             let is_unknown = |reply: &_| matches!(reply, RefundReply::Forgotten | RefundReply::PolicyNotFound { .. });
             if is_unknown(&reply)
-                && let Some(shard) = Placing::new(&self.router, self.policies.load()).other_shard(bucket.0, bucket.1)
+                && let Some(shard) =
+                    BucketLocator::new(&self.router, self.policies.load()).other_shard(bucket.0, bucket.1)
             {
                 let found = self.router.submit(shard, command.clone(), deadline).await.into_result()?;
                 if !is_unknown(&found) && found != RefundReply::Misplaced {

@@ -13,7 +13,7 @@ use onceward_core::{
 };
 use tokio::time::{Instant, sleep};
 
-use super::{SETTLE_TIMEOUT, attempt::Attempt};
+use super::{SETTLE_TIMEOUT, attempt::CommitAttempt};
 use crate::{actor::shard_actor::Shard, routing::router::Router};
 
 const POLL_EVERY: Duration = Duration::from_millis(250);
@@ -23,7 +23,7 @@ const PAGE: usize = 256;
 pub(crate) async fn finish(router: Arc<Router>) {
     loop {
         sleep(POLL_EVERY).await;
-        let led = router.local_shards().filter(|shard| !shard.id.is_system() && shard.leads().is_ok());
+        let led = router.local_shards().filter(|shard| !shard.id.is_system() && shard.check_leader().is_ok());
         join_all(led.map(|shard| finish_all(&router, shard))).await;
     }
 }
@@ -48,11 +48,11 @@ async fn finish_one(router: &Arc<Router>, shard: ShardId, overdue: OverdueCheck)
                 let (fence, deadline) = (FenceCommand { attempt: nonce }, Instant::now() + SETTLE_TIMEOUT);
                 let is_admitted = router.submit(decider, fence, deadline).await.applied()?;
                 let is_admitted = is_admitted || faults::active(Fault::CommitUnasked);
-                Attempt { hold: id, nonce, holds_expire: false }.end_hold(router, shard, is_admitted).await?;
+                CommitAttempt { hold: id, nonce, holds_expire: false }.end_hold(router, shard, is_admitted).await?;
             }
         }
         OverdueCheck::Admission { id, attempt, holders } if holders.iter().all(is_up) => {
-            Attempt { hold: id, nonce: attempt, holds_expire: false }
+            CommitAttempt { hold: id, nonce: attempt, holds_expire: false }
                 .commit(router.clone(), holders, Some(shard))
                 .await;
         }

@@ -6,12 +6,12 @@ use onceward_core::{
     limits::{CheckMode, CheckReply, Decision, HoldReply, LimitRefusal},
 };
 
-use super::{CheckError, Limits};
+use super::{CheckError, LimitService};
 use crate::{
-    protocol::outcome::{NotApplied, Outcome, ServiceError},
+    protocol::outcome::{CommandOutcome, NotApplied, ServiceError},
     routing::{
-        forward::Check,
-        liveness::{PendingCall, Wait},
+        forward::BorrowedCheck,
+        liveness::{CallDeadlines, PendingCall},
     },
 };
 
@@ -22,12 +22,12 @@ pub(super) enum ShardReply {
     AwaitsHolds(Decision),
     Refused(LimitRefusal),
     /// The shard is down, or its leader's disk is nearly full, so the policy's `on_unavailable` decides the check.
-    Silent {
+    Unavailable {
         may_have_counted: bool,
     },
     /// The shard has aborted this attempt, or is still busy with an earlier one of the same request. Nothing was taken,
     /// and a new attempt may succeed.
-    Again,
+    Retry,
     /// The shard is alive but overloaded, so the check fails with an error instead of failing open.
     Overloaded {
         may_have_counted: bool,
@@ -38,19 +38,19 @@ impl ShardReply {
     pub(super) fn may_have_counted(&self) -> bool {
         matches!(
             self,
-            ShardReply::Silent { may_have_counted: true } | ShardReply::Overloaded { may_have_counted: true }
+            ShardReply::Unavailable { may_have_counted: true } | ShardReply::Overloaded { may_have_counted: true }
         )
     }
 }
 
-impl Limits {
+impl LimitService {
     /// Calls one shard to decide a check and take its cost. `wait` supplies the deadlines, and is called only if this
     /// node can't answer from its own memory.
     pub(super) async fn check_on_shard(
         &self,
         shard: ShardId,
-        check: Check<'_>,
-        wait: impl FnOnce() -> Wait,
+        check: BorrowedCheck<'_>,
+        wait: impl FnOnce() -> CallDeadlines,
     ) -> ShardReply {
         if let Some(reply) = self.decide_from_memory(shard, check) {
             return reply.into();
@@ -61,36 +61,44 @@ impl Limits {
 
     /// Decides a check from this node's memory. Returns `None` if it doesn't lead the shard, or if the check needs a
     /// log entry.
-    pub(super) fn decide_from_memory(&self, shard: ShardId, check: Check<'_>) -> Option<CheckReply> {
+    pub(super) fn decide_from_memory(&self, shard: ShardId, check: BorrowedCheck<'_>) -> Option<CheckReply> {
         self.router.local(shard).filter(|_| check.request_id.is_none())?.answer_ahead(check.items, CheckMode::Enforce)
     }
 
-    pub(super) async fn call_shard<R: Into<ShardReply>, F: Future<Output = Outcome<R>>>(
+    pub(super) async fn call_shard<R: Into<ShardReply>, F: Future<Output = CommandOutcome<R>>>(
         &self,
         shard: ShardId,
-        wait: Wait,
+        wait: CallDeadlines,
         send: impl FnOnce() -> F,
     ) -> ShardReply {
         if self.router.quorum_is_lost(shard) {
-            return ShardReply::Silent { may_have_counted: false };
+            return ShardReply::Unavailable { may_have_counted: false };
         }
         let call = self.router.begin_call(shard, wait);
         let outcome = send().await;
         self.interpret(call, outcome).await
     }
 
-    pub(super) async fn interpret<R: Into<ShardReply>>(&self, call: PendingCall, outcome: Outcome<R>) -> ShardReply {
+    pub(super) async fn interpret<R: Into<ShardReply>>(
+        &self,
+        call: PendingCall,
+        outcome: CommandOutcome<R>,
+    ) -> ShardReply {
         let may_have_counted = match outcome {
-            Outcome::Applied(reply) => return reply.into(),
-            Outcome::NotApplied(NotApplied::Overloaded) => return ShardReply::Overloaded { may_have_counted: false },
-            Outcome::NotApplied(NotApplied::DiskLow) => return ShardReply::Silent { may_have_counted: false },
-            Outcome::NotApplied(_) => false,
-            Outcome::Unknown => true,
+            CommandOutcome::Applied(reply) => return reply.into(),
+            CommandOutcome::NotApplied(NotApplied::Overloaded) => {
+                return ShardReply::Overloaded { may_have_counted: false };
+            }
+            CommandOutcome::NotApplied(NotApplied::DiskLow) => {
+                return ShardReply::Unavailable { may_have_counted: false };
+            }
+            CommandOutcome::NotApplied(_) => false,
+            CommandOutcome::Unknown => true,
         };
         // Boxing the rare path keeps this future small for a check that gets its reply.
         match Box::pin(self.router.is_busy(call)).await {
             true => ShardReply::Overloaded { may_have_counted },
-            false => ShardReply::Silent { may_have_counted },
+            false => ShardReply::Unavailable { may_have_counted },
         }
     }
 }
@@ -117,7 +125,7 @@ impl From<HoldReply> for ShardReply {
             HoldReply::Decided(decision) => ShardReply::Decided(decision),
             HoldReply::AwaitsHolds(decision) => ShardReply::AwaitsHolds(decision),
             HoldReply::Refused(refusal) => ShardReply::Refused(refusal),
-            HoldReply::Aborted | HoldReply::Busy => ShardReply::Again,
+            HoldReply::Aborted | HoldReply::Busy => ShardReply::Retry,
         }
     }
 }

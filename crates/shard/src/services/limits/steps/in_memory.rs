@@ -15,9 +15,9 @@ use onceward_transport::{CallError, Request, TrafficClass};
 use tokio::time::{Instant, timeout};
 
 use crate::{
-    protocol::wire::{self, Method, Traced},
-    routing::{forward, liveness::Wait, router::Router},
-    services::limits::{CheckError, SETTLE_TIMEOUT, placing::Part, shard_call::overloaded},
+    protocol::wire::{self, Method, TracedCall},
+    routing::{forward, liveness::CallDeadlines, router::Router},
+    services::limits::{CheckError, SETTLE_TIMEOUT, locator::ShardItems, shard_call::overloaded},
 };
 
 /// What a failed attempt to decide a check in the leaders' memory passes on to the slower steps that follow.
@@ -31,7 +31,7 @@ pub(super) struct Undecided {
 
 /// A guard for the reservations that a check may have in the leaders' memory. Dropping it commits them if `spent` is
 /// set, and releases them otherwise, without waiting.
-struct Holds<'r> {
+struct HoldsGuard<'r> {
     router: &'r Arc<Router>,
     id: HoldId,
     at: Vec<(NodeId, ShardId)>,
@@ -39,7 +39,7 @@ struct Holds<'r> {
 }
 
 /// The result of asking the leaders of a check's shards to reserve its cost in memory.
-pub(super) enum InMemory {
+pub(super) enum InMemoryOutcome {
     Decided(Decision),
     AwaitsHolds(Decision),
     Undecided(Undecided),
@@ -49,13 +49,13 @@ pub(super) enum InMemory {
 /// reply.
 pub(super) async fn decide(
     router: &Arc<Router>,
-    parts: &[Part],
+    parts: &[ShardItems],
     others: OtherShardsStatus,
-    wait: Wait,
-) -> Result<InMemory, CheckError> {
+    wait: CallDeadlines,
+) -> Result<InMemoryOutcome, CheckError> {
     let asked: Vec<_> = parts.iter().map(|part| router.begin_call(part.shard, wait)).collect();
     let answer = hold_all(router, parts, others, wait.reply_by).await;
-    if let InMemory::Undecided(undecided) = &answer {
+    if let InMemoryOutcome::Undecided(undecided) = &answer {
         let silent = asked.into_iter().filter(|asked| undecided.silent.contains(&asked.shard));
         if join_all(silent.map(|asked| router.is_busy(asked))).await.contains(&true) {
             return Err(overloaded(undecided.may_have_counted));
@@ -64,15 +64,20 @@ pub(super) async fn decide(
     Ok(answer)
 }
 
-async fn hold_all(router: &Arc<Router>, parts: &[Part], others: OtherShardsStatus, deadline: Instant) -> InMemory {
+async fn hold_all(
+    router: &Arc<Router>,
+    parts: &[ShardItems],
+    others: OtherShardsStatus,
+    deadline: Instant,
+) -> InMemoryOutcome {
     let at: Option<Vec<_>> = parts.iter().map(|part| Some((router.first_to_try(part.shard)?, part.shard))).collect();
-    let Some(at) = at else { return InMemory::Undecided(Undecided::default()) };
-    let mut holds = Holds { router, id: HoldId(router.context.entropy.nonce()), at, spent: false };
+    let Some(at) = at else { return InMemoryOutcome::Undecided(Undecided::default()) };
+    let mut holds = HoldsGuard { router, id: HoldId(router.context.entropy.nonce()), at, spent: false };
     let asked =
         parts.iter().zip(&holds.at).map(|(part, &(node, _))| hold(router, node, holds.id, part, others, deadline));
     let answers = join_all(asked).await;
     holds.spent = answers.iter().all(|answer| matches!(answer, Ok(MemoryHoldReply::Held { .. })));
-    let undecided = if holds.spent { Undecided::default() } else { holds.give_back(&answers).await };
+    let undecided = if holds.spent { Undecided::default() } else { holds.release(&answers).await };
     let is_final = holds.spent || answers.iter().any(|answer| matches!(answer, Ok(MemoryHoldReply::Denied(_))));
     let mut placed = Vec::with_capacity(parts.len());
     for (part, answer) in parts.iter().zip(answers) {
@@ -80,16 +85,16 @@ async fn hold_all(router: &Arc<Router>, parts: &[Part], others: OtherShardsStatu
             Ok(MemoryHoldReply::Held { taken, .. }) if holds.spent => taken,
             Ok(MemoryHoldReply::Held { untaken, .. }) => untaken,
             Ok(MemoryHoldReply::Denied(decision) | MemoryHoldReply::AwaitsHolds(decision)) => decision.results,
-            Ok(MemoryHoldReply::AskTheLog) | Err(_) => return InMemory::Undecided(undecided),
+            Ok(MemoryHoldReply::AskTheLog) | Err(_) => return InMemoryOutcome::Undecided(undecided),
         };
         placed.extend(part.positions.iter().zip(results));
     }
     placed.sort_unstable_by_key(|(position, _)| **position);
     let decision = Decision { allowed: holds.spent, results: placed.into_iter().map(|(_, result)| result).collect() };
     match is_final {
-        true => InMemory::Decided(decision),
-        false if undecided.may_have_counted => InMemory::Undecided(undecided),
-        false => InMemory::AwaitsHolds(decision),
+        true => InMemoryOutcome::Decided(decision),
+        false if undecided.may_have_counted => InMemoryOutcome::Undecided(undecided),
+        false => InMemoryOutcome::AwaitsHolds(decision),
     }
 }
 
@@ -99,7 +104,7 @@ async fn hold(
     router: &Router,
     node: NodeId,
     id: HoldId,
-    part: &Part,
+    part: &ShardItems,
     others: OtherShardsStatus,
     deadline: Instant,
 ) -> Result<MemoryHoldReply, CallError> {
@@ -114,9 +119,9 @@ async fn hold(
     let method = if others == OtherShardsStatus::Unknown { Method::HoldAhead } else { Method::HoldAfterPrecheck };
     let request = Request { class: TrafficClass::Data, method: method.code(), shard: part.shard, body, timeout };
     let span = forward::span_to(node);
-    match context.links.call(node, Traced::wrap(&span, request)).await {
+    match context.links.call(node, TracedCall::wrap(&span, request)).await {
         Ok(body) => wire::decode(&body).map_err(CallError::Lost),
-        Err(error) if forward::not_carried_out(&error).is_some() => Ok(MemoryHoldReply::AskTheLog),
+        Err(error) if forward::not_applied_reason(&error).is_some() => Ok(MemoryHoldReply::AskTheLog),
         Err(error) => Err(error),
     }
 }
@@ -125,7 +130,7 @@ async fn hold(
 /// it.
 async fn settle(router: &Router, (node, shard): (NodeId, ShardId), id: HoldId, spent: bool) -> bool {
     if node == router.context.me.node {
-        return settle_here(router, shard, id, spent);
+        return settle_locally(router, shard, id, spent);
     }
     let (method, body) = (Method::SettleAhead.code(), wire::encode(&(id, spent)));
     // This request is never retried, so the leader must accept it for as long as the reservation lasts.
@@ -135,14 +140,14 @@ async fn settle(router: &Router, (node, shard): (NodeId, ShardId), id: HoldId, s
     matches!(answer, Ok(Ok(body)) if wire::decode(&body) == Ok(true))
 }
 
-fn settle_here(router: &Router, shard: ShardId, id: HoldId, spent: bool) -> bool {
+fn settle_locally(router: &Router, shard: ShardId, id: HoldId, spent: bool) -> bool {
     router.local(shard).is_some_and(|shard| shard.settle_ahead(id, spent))
 }
 
-impl Holds<'_> {
+impl HoldsGuard<'_> {
     /// Releases the reservations that leaders have confirmed, and waits for that. Those on shards that didn't reply are
     /// released in the background when `self` is dropped.
-    async fn give_back(&mut self, answers: &[Result<MemoryHoldReply, CallError>]) -> Undecided {
+    async fn release(&mut self, answers: &[Result<MemoryHoldReply, CallError>]) -> Undecided {
         let (router, id) = (self.router, self.id);
         let asked = || self.at.iter().copied().zip(answers);
         let held = asked().filter(|(_, answer)| matches!(answer, Ok(MemoryHoldReply::Held { .. })));
@@ -154,12 +159,12 @@ impl Holds<'_> {
     }
 }
 
-impl Drop for Holds<'_> {
+impl Drop for HoldsGuard<'_> {
     fn drop(&mut self) {
         let (id, spent) = (self.id, self.spent);
         for (node, shard) in self.at.drain(..) {
             if node == self.router.context.me.node {
-                settle_here(self.router, shard, id, spent);
+                settle_locally(self.router, shard, id, spent);
             } else {
                 let router = Arc::clone(self.router);
                 tokio::spawn(async move { settle(&router, (node, shard), id, spent).await });

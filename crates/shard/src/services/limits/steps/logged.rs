@@ -12,12 +12,12 @@ use futures::future::join_all;
 use onceward_core::{cluster::ShardId, limits::CheckMode};
 use tokio::time::timeout_at;
 
-use super::{Coordinator, Verdict, client_error};
+use super::{Coordinator, StepOutcome, client_error};
 use crate::{
     protocol::outcome::{NotApplied, ServiceError},
     services::limits::{
         CheckError, Degraded,
-        placing::Part,
+        locator::ShardItems,
         shard_call::{ShardReply, overloaded},
     },
 };
@@ -25,14 +25,14 @@ use crate::{
 impl Coordinator {
     /// Takes the cost on all shards or on none, with a two-phase commit through the log. Each shard but the last
     /// reserves its part, and the last one decides.
-    pub(super) async fn take_through_log(&mut self, parts: &[Part]) -> Result<Verdict, CheckError> {
+    pub(super) async fn take_through_log(&mut self, parts: &[ShardItems]) -> Result<StepOutcome, CheckError> {
         let (mut taken, mut decided_by) = (Vec::with_capacity(parts.len()), None);
         let decider = parts[parts.len() - 1].shard;
         for (number, part) in parts.iter().enumerate() {
             let is_last = number + 1 == parts.len();
             let reply = match self.silent.contains(&part.shard) {
                 // This shard has just failed to reply, so treat it as down without waiting again.
-                true => ShardReply::Silent { may_have_counted: false },
+                true => ShardReply::Unavailable { may_have_counted: false },
                 false => match self.reply.take() {
                     Some(reply) => reply,
                     None => self.hold_or_decide(part, decider).await,
@@ -54,19 +54,20 @@ impl Coordinator {
                     taken.push((part, decision));
                     continue;
                 }
-                ShardReply::Decided(decision) => Ok(self.record_results(part, decision, Verdict::Denied)),
-                ShardReply::AwaitsHolds(decision) => Ok(self.record_results(part, decision, Verdict::AwaitsHolds)),
+                ShardReply::Decided(decision) => Ok(self.record_results(part, decision, StepOutcome::Denied)),
+                ShardReply::AwaitsHolds(decision) => Ok(self.record_results(part, decision, StepOutcome::AwaitsHolds)),
                 ShardReply::Refused(refusal) => Err(CheckError::Refused(refusal)),
-                ShardReply::Again => Ok(Verdict::Again),
-                ShardReply::Silent { may_have_counted: false } | ShardReply::Overloaded { may_have_counted: false }
+                ShardReply::Retry => Ok(StepOutcome::Retry),
+                ShardReply::Unavailable { may_have_counted: false }
+                | ShardReply::Overloaded { may_have_counted: false }
                     if self.awaiting.is_some() =>
                 {
                     Ok(self.deny_with_last_results())
                 }
                 ShardReply::Overloaded { may_have_counted } => Err(overloaded(may_have_counted)),
-                ShardReply::Silent { may_have_counted } => self.decide_without_shard(part, may_have_counted),
+                ShardReply::Unavailable { may_have_counted } => self.decide_without_shard(part, may_have_counted),
             };
-            if verdict != Ok(Verdict::Allowed) {
+            if verdict != Ok(StepOutcome::Allowed) {
                 // The deciding shard may have admitted the check, so the reservations must not be released. Their
                 // shards will ask it for the outcome later.
                 if is_in_doubt {
@@ -77,17 +78,17 @@ impl Coordinator {
             }
         }
         for (part, decision) in taken {
-            self.record_results(part, decision, Verdict::Allowed);
+            self.record_results(part, decision, StepOutcome::Allowed);
         }
         self.commit(decided_by).await;
-        Ok(Verdict::Allowed)
+        Ok(StepOutcome::Allowed)
     }
 
     fn holders(&self) -> Vec<ShardId> {
         [&self.held[..], &self.unsure].concat()
     }
 
-    async fn hold_or_decide(&self, part: &Part, decider: ShardId) -> ShardReply {
+    async fn hold_or_decide(&self, part: &ShardItems, decider: ShardId) -> ShardReply {
         let (check, holders) = (self.request.check(&part.items), self.holders());
         if part.shard != decider {
             self.attempt.hold(&self.limits, part.shard, check, decider, self.wait()).await
@@ -100,7 +101,7 @@ impl Coordinator {
 
     /// Lets the policies' `on_unavailable` decide the items on a shard that is down. If a policy fails closed and that
     /// shard may have counted the check, the result is an "unknown outcome" error, except in shadow mode.
-    fn decide_without_shard(&mut self, part: &Part, may_have_counted: bool) -> Result<Verdict, CheckError> {
+    fn decide_without_shard(&mut self, part: &ShardItems, may_have_counted: bool) -> Result<StepOutcome, CheckError> {
         let silent = if may_have_counted { ServiceError::Unknown } else { NotApplied::NoQuorum.into() };
         let verdict = self.degrade(part, true, silent.clone())?;
         let denied_by_mode = part.positions.iter().any(|position| self.degraded[*position] == Some(Degraded::Denied));

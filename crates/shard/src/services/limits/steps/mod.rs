@@ -33,18 +33,18 @@ use onceward_core::{
 use tokio::time::{Instant, sleep};
 use tracing::{Instrument, error};
 
-use self::in_memory::{InMemory, Undecided};
+use self::in_memory::{InMemoryOutcome, Undecided};
 use super::{
-    CheckDecision, CheckError, CheckRequest, Checked, Degraded, Limits,
-    attempt::Attempt,
-    placing::{Part, Placing},
+    CheckDecision, CheckError, CheckRequest, CheckResult, Degraded, LimitService,
+    attempt::CommitAttempt,
+    locator::{BucketLocator, ShardItems},
     reads_first,
     shard_call::{ShardReply, overloaded},
     shard_timeout,
 };
 use crate::{
     protocol::outcome::{NotApplied, ServiceError},
-    routing::{forward::Check, liveness::Wait},
+    routing::{forward::BorrowedCheck, liveness::CallDeadlines},
     services::policies::PolicySnapshot,
 };
 
@@ -52,26 +52,26 @@ use crate::{
 /// doubles each time, so even two seconds of waiting need only about ten tries.
 const BACKOFF_MIN: Duration = Duration::from_millis(2);
 
-impl Limits {
+impl LimitService {
     /// Decides a check that spans several shards, that must read before it takes, or that its one shard could not
     /// decide at once. In the last case, `reply` is what that shard has said.
     pub(super) async fn decide_in_steps(
         self: &Arc<Self>,
         request: CheckRequest<'_>,
-        placing: &mut Placing<'_>,
+        locator: &mut BucketLocator<'_>,
         reply: Option<ShardReply>,
-    ) -> Checked {
-        let (parts, wait_max) = (placing.parts(request.items), shard_timeout(&placing.policies, request.items));
+    ) -> CheckResult {
+        let (parts, wait_max) = (locator.parts(request.items), shard_timeout(&locator.policies, request.items));
         let mut undecided = None;
-        if parts.len() > 1 && self.may_hold_ahead(request, &placing.policies) {
-            let wait = Wait::new(wait_max, request.deadline).for_first_step();
+        if parts.len() > 1 && self.may_hold_ahead(request, &locator.policies) {
+            let wait = CallDeadlines::new(wait_max, request.deadline).for_first_step();
             undecided = Some(match in_memory::decide(&self.router, &parts, OtherShardsStatus::Unknown, wait).await? {
-                InMemory::Decided(decision) => return Ok(decision.into()),
-                InMemory::AwaitsHolds(_) => Undecided::default(),
-                InMemory::Undecided(undecided) => undecided,
+                InMemoryOutcome::Decided(decision) => return Ok(decision.into()),
+                InMemoryOutcome::AwaitsHolds(_) => Undecided::default(),
+                InMemoryOutcome::Undecided(undecided) => undecided,
             });
         }
-        let peeks_first = reply.is_none() && reads_first(request, &placing.policies);
+        let peeks_first = reply.is_none() && reads_first(request, &locator.policies);
         Box::pin(Coordinator::new(self.clone(), request, wait_max, reply, undecided).finish(parts, peeks_first)).await
     }
 
@@ -95,10 +95,10 @@ impl Limits {
             && request.items.iter().all(has_advance)
     }
 
-    async fn peek(&self, shard: ShardId, peek: PeekQuery, wait: Wait) -> ShardReply {
+    async fn peek(&self, shard: ShardId, peek: PeekQuery, wait: CallDeadlines) -> ShardReply {
         let query = || self.router.query::<CheckReply>(shard, Query::Peek(peek), wait.reply_by);
         match self.call_shard(shard, wait, query).await {
-            ShardReply::Silent { .. } => ShardReply::Silent { may_have_counted: false },
+            ShardReply::Unavailable { .. } => ShardReply::Unavailable { may_have_counted: false },
             ShardReply::Overloaded { .. } => ShardReply::Overloaded { may_have_counted: false },
             reply => reply,
         }
@@ -106,39 +106,39 @@ impl Limits {
 }
 
 /// An owned copy of a [`CheckRequest`], so that the check can finish in its own task after its client has disconnected.
-struct Request {
+struct OwnedCheckRequest {
     mode: CheckMode,
     items: Vec<CheckItem>,
     request_id: Option<String>,
     deadline: Instant,
 }
 
-impl Request {
-    fn check<'a>(&'a self, items: &'a [CheckItem]) -> Check<'a> {
-        Check { items, request_id: self.request_id.as_deref() }
+impl OwnedCheckRequest {
+    fn check<'a>(&'a self, items: &'a [CheckItem]) -> BorrowedCheck<'a> {
+        BorrowedCheck { items, request_id: self.request_id.as_deref() }
     }
 }
 
 /// The combined result of one step on all shards of a check. The variants are ordered so that the greatest among the
 /// shards is the overall result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Verdict {
+enum StepOutcome {
     Allowed,
     /// The cost would fit if other checks released their reservations, so the check should wait and retry.
     AwaitsHolds,
     /// A shard has aborted this attempt, or is busy with an earlier one. The check must start over with a new attempt
     /// id.
-    Again,
+    Retry,
     Denied,
 }
 
 /// The state of one check, while this node coordinates it across its shards.
 struct Coordinator {
-    limits: Arc<Limits>,
-    request: Request,
+    limits: Arc<LimitService>,
+    request: OwnedCheckRequest,
     /// How long each call to a shard may take.
     wait_max: Duration,
-    attempt: Attempt,
+    attempt: CommitAttempt,
     /// Whether the check is eligible for reservations in the leaders' memory, which need no log entry.
     may_hold_ahead: bool,
     /// A reply that the check's only shard gave before the coordination began. It is used once, instead of asking
@@ -166,16 +166,17 @@ impl Coordinator {
     /// Creates the state for coordinating a check. `undecided` is the result of an earlier try in the leaders' memory,
     /// if there was one.
     fn new(
-        limits: Arc<Limits>,
+        limits: Arc<LimitService>,
         request: CheckRequest<'_>,
         wait_max: Duration,
         reply: Option<ShardReply>,
         undecided: Option<Undecided>,
     ) -> Coordinator {
         let CheckRequest { mode, items, request_id, deadline } = request;
-        let request = Request { mode, items: items.to_vec(), request_id: request_id.map(str::to_owned), deadline };
+        let request =
+            OwnedCheckRequest { mode, items: items.to_vec(), request_id: request_id.map(str::to_owned), deadline };
         let count = request.items.len();
-        let attempt = Attempt::new(&limits.router, request.check(&request.items));
+        let attempt = CommitAttempt::new(&limits.router, request.check(&request.items));
         let (may_hold_ahead, undecided) = (undecided.is_some() && !attempt.holds_expire, undecided.unwrap_or_default());
         Coordinator {
             limits,
@@ -195,13 +196,13 @@ impl Coordinator {
     }
 
     /// Returns the deadlines for a call to a shard that starts now.
-    fn wait(&self) -> Wait {
-        Wait::new(self.wait_max, self.request.deadline)
+    fn wait(&self) -> CallDeadlines {
+        CallDeadlines::new(self.wait_max, self.request.deadline)
     }
 
     /// Runs the check to its end. A multi-shard check always reads its buckets before it takes tokens, and
     /// `peeks_first` makes a check on one shard do that too.
-    async fn finish(self, mut parts: Vec<Part>, peeks_first: bool) -> Result<CheckDecision, CheckError> {
+    async fn finish(self, mut parts: Vec<ShardItems>, peeks_first: bool) -> Result<CheckDecision, CheckError> {
         if !self.attempt.holds_expire {
             // The last shard records the decision, so put a shard with a fail-closed policy last, if there is one. The
             // check can't be admitted while that shard is down, so its admission is then always recorded.
@@ -224,38 +225,38 @@ impl Coordinator {
         }
     }
 
-    async fn decide(mut self, parts: &[Part], mut peeks_first: bool) -> Result<CheckDecision, CheckError> {
+    async fn decide(mut self, parts: &[ShardItems], mut peeks_first: bool) -> Result<CheckDecision, CheckError> {
         let entropy = self.limits.context.entropy.clone();
         let mut backoff = Backoff::new(self.wait().reply_by);
         loop {
             let mut verdict = match peeks_first {
                 true => self.peek_all(parts).await.map_err(|error| client_error(self.is_all_released, error))?,
-                false => Verdict::Allowed,
+                false => StepOutcome::Allowed,
             };
             // This injected bug only shows when reservations are released. Ignore the first read's denial, so that
             // tests reach that case often.
             if faults::active(Fault::AbortTwice) && self.awaiting.is_none() && self.request.mode != CheckMode::Peek {
-                verdict = Verdict::Allowed;
+                verdict = StepOutcome::Allowed;
             }
             match verdict {
                 _ if self.request.mode == CheckMode::Peek => {}
-                Verdict::Allowed => {
+                StepOutcome::Allowed => {
                     verdict = match self.take_in_memory(parts).await? {
                         Some(verdict) => verdict,
                         None => self.take_through_log(parts).await?,
                     }
                 }
-                Verdict::Denied => self.log_first_denials(parts).await,
-                Verdict::AwaitsHolds | Verdict::Again => {}
+                StepOutcome::Denied => self.log_first_denials(parts).await,
+                StepOutcome::AwaitsHolds | StepOutcome::Retry => {}
             }
             match verdict {
-                Verdict::Allowed => return Ok(self.answer()),
-                Verdict::Denied => return self.denied(),
-                Verdict::AwaitsHolds => self.awaiting = Some(self.results.clone()),
-                Verdict::Again => {}
+                StepOutcome::Allowed => return Ok(self.answer()),
+                StepOutcome::Denied => return self.denied(),
+                StepOutcome::AwaitsHolds => self.awaiting = Some(self.results.clone()),
+                StepOutcome::Retry => {}
             }
             let Some(delay) = backoff.next(Instant::now(), entropy.as_ref()) else {
-                return if verdict == Verdict::Again {
+                return if verdict == StepOutcome::Retry {
                     Err(client_error(self.is_all_released, overloaded(false)))
                 } else {
                     self.denied()
@@ -268,28 +269,28 @@ impl Coordinator {
     }
 
     /// Reads the check's buckets on all its shards concurrently, without taking any tokens.
-    async fn peek_all(&mut self, parts: &[Part]) -> Result<Verdict, CheckError> {
+    async fn peek_all(&mut self, parts: &[ShardItems]) -> Result<StepOutcome, CheckError> {
         let wait = if self.request.mode == CheckMode::Peek { self.wait() } else { self.wait().for_first_step() };
         let reply = join_all(parts.iter().map(|part| async {
             if self.silent.contains(&part.shard) {
-                return ShardReply::Silent { may_have_counted: false };
+                return ShardReply::Unavailable { may_have_counted: false };
             }
             let request_id = self.request.request_id.clone();
             let hold = request_id.is_some().then_some(self.attempt.hold);
             self.limits.peek(part.shard, PeekQuery { items: part.items.clone(), request_id, hold }, wait).await
         }))
         .await;
-        let mut verdict = Verdict::Allowed;
+        let mut verdict = StepOutcome::Allowed;
         for (part, reply) in parts.iter().zip(reply) {
             let of_part = match reply {
-                ShardReply::Decided(decision) => self.record_results(part, decision, Verdict::Denied),
-                ShardReply::AwaitsHolds(decision) => self.record_results(part, decision, Verdict::AwaitsHolds),
+                ShardReply::Decided(decision) => self.record_results(part, decision, StepOutcome::Denied),
+                ShardReply::AwaitsHolds(decision) => self.record_results(part, decision, StepOutcome::AwaitsHolds),
                 ShardReply::Refused(refusal) => return Err(CheckError::Refused(refusal)),
-                ShardReply::Silent { .. } | ShardReply::Overloaded { .. } if self.awaiting.is_some() => {
+                ShardReply::Unavailable { .. } | ShardReply::Overloaded { .. } if self.awaiting.is_some() => {
                     return Ok(self.deny_with_last_results());
                 }
-                ShardReply::Overloaded { .. } | ShardReply::Again => return Err(overloaded(false)),
-                ShardReply::Silent { .. } => {
+                ShardReply::Overloaded { .. } | ShardReply::Retry => return Err(overloaded(false)),
+                ShardReply::Unavailable { .. } => {
                     self.silent.push(part.shard);
                     self.degrade(part, false, NotApplied::NoQuorum.into())?
                 }
@@ -301,7 +302,7 @@ impl Coordinator {
 
     /// Tries to reserve the cost in the leaders' memory again, now that a read has shown enough tokens everywhere.
     /// Returns `None` if the check needs the log after all.
-    async fn take_in_memory(&mut self, parts: &[Part]) -> Result<Option<Verdict>, CheckError> {
+    async fn take_in_memory(&mut self, parts: &[ShardItems]) -> Result<Option<StepOutcome>, CheckError> {
         if !self.may_hold_ahead || !self.silent.is_empty() {
             return Ok(None);
         }
@@ -309,24 +310,24 @@ impl Coordinator {
             in_memory::decide(&self.limits.router, parts, OtherShardsStatus::HadRoom, self.wait().for_first_step())
                 .await;
         let (decision, otherwise) = match answer.map_err(|error| client_error(self.is_all_released, error))? {
-            InMemory::Decided(decision) => (decision, Verdict::Denied),
-            InMemory::AwaitsHolds(decision) => (decision, Verdict::AwaitsHolds),
-            InMemory::Undecided(Undecided { silent, may_have_counted }) => {
+            InMemoryOutcome::Decided(decision) => (decision, StepOutcome::Denied),
+            InMemoryOutcome::AwaitsHolds(decision) => (decision, StepOutcome::AwaitsHolds),
+            InMemoryOutcome::Undecided(Undecided { silent, may_have_counted }) => {
                 (self.silent, self.is_all_released) = (silent, self.is_all_released && !may_have_counted);
                 return Ok(None);
             }
         };
         self.results = decision.results.into_iter().map(Some).collect();
-        Ok(Some(if decision.allowed { Verdict::Allowed } else { otherwise }))
+        Ok(Some(if decision.allowed { StepOutcome::Allowed } else { otherwise }))
     }
 
     /// Logs the denial on the shards whose quota has yet to send its event about a first denial, because a read can't
     /// publish one. If this fails, the next denial tries again.
-    async fn log_first_denials(&self, parts: &[Part]) {
+    async fn log_first_denials(&self, parts: &[ShardItems]) {
         let owes =
             |&position: &usize| self.results[position].iter().flat_map(|result| &result.usage).any(|it| it.owes_notice);
         let owing = parts.iter().filter(|part| part.positions.iter().any(owes));
-        let note = |part: &Part| RecordRefusalCommand { items: part.items.clone() };
+        let note = |part: &ShardItems| RecordRefusalCommand { items: part.items.clone() };
         join_all(owing.map(|part| self.limits.router.submit(part.shard, note(part), self.wait().reply_by))).await;
     }
 
@@ -335,13 +336,13 @@ impl Coordinator {
     fn start_over(&mut self) {
         self.degraded.fill(None);
         self.silent.clear();
-        self.attempt = Attempt::new(&self.limits.router, self.request.check(&self.request.items));
+        self.attempt = CommitAttempt::new(&self.limits.router, self.request.check(&self.request.items));
     }
 
     /// Decides the items of an unreachable shard as their policies say: by failing open, by failing closed, or from
     /// this node's own share of the limit. It fails with `silent` if this node doesn't know a policy, and refuses items
     /// that the policy could never admit.
-    fn degrade(&mut self, part: &Part, take: bool, silent: ServiceError) -> Result<Verdict, CheckError> {
+    fn degrade(&mut self, part: &ShardItems, take: bool, silent: ServiceError) -> Result<StepOutcome, CheckError> {
         let policies = self.limits.policies.load();
         let known: Option<Vec<_>> = part.items.iter().map(|item| policies.get(&item.policy)).collect();
         let known = known.ok_or(CheckError::Service(silent))?;
@@ -375,26 +376,26 @@ impl Coordinator {
         let nodes = self.limits.context.layout().nodes.len() as u16;
         let results = self.limits.local.decide(&part.items, &known, nodes, take && !denied);
         let allowed = results.iter().all(|result| result.allowed);
-        Ok(self.record_results(part, Decision { allowed, results }, Verdict::Denied))
+        Ok(self.record_results(part, Decision { allowed, results }, StepOutcome::Denied))
     }
 
     /// Stores one shard's results at their items' positions. Returns `Allowed` if that shard allows them, and
     /// `otherwise` if not.
-    fn record_results(&mut self, part: &Part, decision: Decision, otherwise: Verdict) -> Verdict {
+    fn record_results(&mut self, part: &ShardItems, decision: Decision, otherwise: StepOutcome) -> StepOutcome {
         for (position, result) in part.positions.iter().zip(decision.results) {
             self.results[*position] = Some(result);
         }
-        if decision.allowed { Verdict::Allowed } else { otherwise }
+        if decision.allowed { StepOutcome::Allowed } else { otherwise }
     }
 
     /// Denies a check that has run out of time while waiting for other checks' reservations, with the last results that
     /// it got.
-    fn deny_with_last_results(&mut self) -> Verdict {
+    fn deny_with_last_results(&mut self) -> StepOutcome {
         if let Some(results) = self.awaiting.take() {
             self.results = results;
             self.degraded.fill(None);
         }
-        Verdict::Denied
+        StepOutcome::Denied
     }
 
     fn denied(self) -> Result<CheckDecision, CheckError> {
@@ -451,7 +452,7 @@ impl Backoff {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sources::OsEntropy;
+    use crate::os_sources::OsEntropy;
 
     #[test]
     fn a_check_that_may_have_cost_something_is_not_said_to_be_uncounted() {

@@ -20,9 +20,9 @@ use tokio::time::{Instant, sleep_until};
 
 use super::{
     SAMPLE_INTERVAL,
-    gossip::Rumour,
-    map::{Health, Link, NEVER_MS, SLOW_MS},
-    window::{LinkSample, Window},
+    gossip::GossipEntry,
+    map::{LinkLatency, NodeHealth, SLOW_MS, UNREACHABLE_MS},
+    window::{LinkSample, SampleWindow},
 };
 use crate::{
     cluster::membership::local_node::LocalNode,
@@ -49,12 +49,12 @@ const PROBATION_ROUNDS: u64 = 20;
 struct Prober {
     node: Arc<LocalNode>,
     context: Arc<MemberContext>,
-    peers: BTreeMap<NodeId, Peer>,
-    probes: FuturesUnordered<BoxFuture<'static, Probed>>,
+    peers: BTreeMap<NodeId, PeerProbes>,
+    probes: FuturesUnordered<BoxFuture<'static, ProbeResult>>,
     rounds: u64,
 }
 
-struct Probed {
+struct ProbeResult {
     to: NodeId,
     class: TrafficClass,
     sent: Instant,
@@ -62,9 +62,9 @@ struct Probed {
 }
 
 #[derive(Default)]
-struct Peer {
+struct PeerProbes {
     classes: BTreeMap<TrafficClass, ClassProbes>,
-    window: Window,
+    window: SampleWindow,
 }
 
 #[derive(Default)]
@@ -83,7 +83,7 @@ impl ClassProbes {
 }
 
 fn millis(time: Duration) -> u16 {
-    time.as_millis().try_into().unwrap_or(NEVER_MS)
+    time.as_millis().try_into().unwrap_or(UNREACHABLE_MS)
 }
 
 /// Probes the links to the other members until the node stops.
@@ -114,21 +114,21 @@ impl Prober {
         if damaged_file.is_some() || !links.is_empty() && links.values().all(|link| link.fault.is_some()) {
             mesh.mark_unfit();
         }
-        let health = Health {
+        let health = NodeHealth {
             links,
             load_ms,
             is_starting: self.rounds <= STARTING_ROUNDS,
             is_slow: context.speeds.is_slow_now(),
             declines_shards: context.disk.is_low() || self.node.is_stopping(),
-            is_on_probation: self.rounds <= PROBATION_ROUNDS || mesh.was_unfit_lately() || context.is_slow(),
+            is_on_probation: self.rounds <= PROBATION_ROUNDS || mesh.was_recently_unfit() || context.is_slow(),
             drops_log_lines: stderr::is_stalled(),
             damaged_file,
         };
-        mesh.gossip.record(me, vec![Rumour { node: me, hops: 0, health }]);
-        mesh.redraw(me);
+        mesh.gossip.record(me, vec![GossipEntry { node: me, hops: 0, health }]);
+        mesh.rebuild_map(me);
     }
 
-    fn sample_link(&mut self, to: NodeId, own_load_ms: u16) -> Link {
+    fn sample_link(&mut self, to: NodeId, own_load_ms: u16) -> LinkLatency {
         let (peer, links) = (self.peers.entry(to).or_default(), self.node.direct_links());
         let its_load_ms = self.context.mesh.map.load().0.get(&to).map_or(0, |health| health.load_ms);
         let mut look = LinkSample { load_ms: own_load_ms.saturating_add(its_load_ms), ..LinkSample::default() };
@@ -175,22 +175,22 @@ impl Prober {
                     Request { class, method: method.code(), shard: ShardId::SYSTEM, body, timeout: PROBE_TIMEOUT };
                 let (sent, call) = (Instant::now(), self.node.direct_links().call(to, request));
                 probes.waiting.push_back(sent);
-                self.probes.push(call.map(move |response| Probed { to, class, sent, response }).boxed());
+                self.probes.push(call.map(move |response| ProbeResult { to, class, sent, response }).boxed());
             }
         }
     }
 
-    fn record_result(&mut self, Probed { to, class, sent, response }: Probed) {
+    fn record_result(&mut self, ProbeResult { to, class, sent, response }: ProbeResult) {
         let Some(probes) = self.peers.get_mut(&to).and_then(|peer| peer.classes.get_mut(&class)) else { return };
         let MemberContext { mesh, speeds, .. } = self.context.as_ref();
-        if response == Err(CallError::TimedOut) && probes.last_ms < NEVER_MS && mesh.relay_to(to).is_some() {
+        if response == Err(CallError::TimedOut) && probes.last_ms < UNREACHABLE_MS && mesh.relay_to(to).is_some() {
             // Drop the connections, so that the calls that hang on this link fail and can be retried through the relay.
             self.node.direct_links().drop_connections_of(to);
         }
         probes.waiting.retain(|at| *at != sent);
         probes.last_ms = match response {
             Ok(_) | Err(CallError::Refused { .. }) => millis(sent.elapsed()),
-            Err(_) => NEVER_MS,
+            Err(_) => UNREACHABLE_MS,
         };
         match response {
             _ if class != TrafficClass::Control => {}
@@ -198,8 +198,8 @@ impl Prober {
             // An older release doesn't support the gossip request.
             Err(CallError::Refused { code: RefusalCode::Invalid, .. }) => {
                 let is_slow = speeds.slow().contains(&to);
-                let health = Health { is_slow, is_on_probation: is_slow, ..Health::default() };
-                mesh.gossip.record(to, vec![Rumour { node: to, hops: 1, health }]);
+                let health = NodeHealth { is_slow, is_on_probation: is_slow, ..NodeHealth::default() };
+                mesh.gossip.record(to, vec![GossipEntry { node: to, hops: 1, health }]);
             }
             Err(_) => {}
         }

@@ -18,11 +18,11 @@ use tracing::info;
 
 use crate::{
     actor::shard_actor::Shard,
-    background::blocking,
+    background::run_blocking,
     cluster::membership::local_node::LocalNode,
     context::MemberContext,
     protocol::{
-        outcome::{Outcome, ServiceError},
+        outcome::{CommandOutcome, ServiceError},
         wire::{self, Method},
     },
     routing::router::Router,
@@ -30,13 +30,13 @@ use crate::{
 
 /// How often a node polls while one of its replicas is behind the cluster's format. Otherwise it uses
 /// [`IDLE_INTERVAL`].
-const RISING_INTERVAL: Duration = Duration::from_millis(100);
+const UPGRADE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 const STEP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The result of finishing an upgrade.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Upgrade {
+pub enum UpgradeOutcome {
     Finished {
         from: Format,
         to: Format,
@@ -58,41 +58,46 @@ pub(crate) fn build_of(context: &MemberContext, node: NodeId) -> Option<Build> {
 
 /// Upgrades the shards that this node leads to the cluster's format. It runs until all local replicas have the newest
 /// format that this node supports.
-pub(crate) async fn follow(router: Arc<Router>, store: Arc<dyn Store>) {
+pub(crate) async fn upgrade_led_shards(router: Arc<Router>, store: Arc<dyn Store>) {
     let lags = |shard: &Shard, target| shard.group.format().is_ok_and(|format| format < target);
     let newest = router.context.tuning.max_format;
     while router.local_shards().any(|shard| lags(&shard, newest)) {
         let target = router.cluster_format();
-        let led: Vec<_> = router.local_shards().filter(|shard| shard.leads().is_ok() && lags(shard, target)).collect();
+        let led: Vec<_> =
+            router.local_shards().filter(|shard| shard.check_leader().is_ok() && lags(shard, target)).collect();
         // Upgrade one shard at a time, because each snapshot takes disk space on both the sender and the receiver.
         for shard in led {
             if lags(&shard, Format::TWO) && !shard.group.sync_after_migration().await {
                 continue;
             }
-            if let Outcome::Applied(format) =
+            if let CommandOutcome::Applied(format) =
                 upgrade_shard(&router, shard.id, target, Instant::now() + STEP_TIMEOUT).await
             {
                 info!(shard = %shard.id, %format, "the shard has risen");
             }
         }
-        let is_rising = router.local_shards().any(|shard| lags(&shard, target));
-        sleep(if is_rising { RISING_INTERVAL } else { IDLE_INTERVAL }).await;
+        let is_upgrading = router.local_shards().any(|shard| lags(&shard, target));
+        sleep(if is_upgrading { UPGRADE_POLL_INTERVAL } else { IDLE_INTERVAL }).await;
     }
     // Mark the directory here too, because a node that joined during the upgrade got no request to do so.
-    if let Err(error) = blocking(move || store.upgrade_format(newest)).await {
+    if let Err(error) = run_blocking(move || store.upgrade_format(newest)).await {
         (router.context.on_fatal)(error.to_string());
     }
 }
 
-async fn upgrade_shard(router: &Router, shard: ShardId, to: Format, deadline: Instant) -> Outcome<Format> {
+async fn upgrade_shard(router: &Router, shard: ShardId, to: Format, deadline: Instant) -> CommandOutcome<Format> {
     router.submit_until_known(shard, RaiseFormat { to }, deadline).await.0
 }
 
 /// Upgrades the cluster to the newest format that all members support, provided that they are all up.
-pub(crate) async fn finish(node: &LocalNode, router: &Router, deadline: Instant) -> Result<Upgrade, ServiceError> {
+pub(crate) async fn finish(
+    node: &LocalNode,
+    router: &Router,
+    deadline: Instant,
+) -> Result<UpgradeOutcome, ServiceError> {
     let from = router.cluster_format();
     if from >= Format::NEWEST {
-        return Ok(Upgrade::Finished { from, to: from });
+        return Ok(UpgradeOutcome::Finished { from, to: from });
     }
     let context = router.context.as_ref();
     let layout = context.layout();
@@ -112,36 +117,36 @@ pub(crate) async fn finish(node: &LocalNode, router: &Router, deadline: Instant)
         blocking.extend(marked.into_iter().filter(|(_, is_marked)| !is_marked).map(|(member, _)| (member, None)));
     }
     if !blocking.is_empty() {
-        return Ok(Upgrade::Blocked { to, members: blocking });
+        return Ok(UpgradeOutcome::Blocked { to, members: blocking });
     }
     upgrade_shard(router, ShardId::SYSTEM, to, deadline).await.into_result()?;
     // The leaders would do this by themselves in a moment. Doing it here makes the new features available when the call
     // returns.
     upgrade_data_shards(router, to, deadline).await.map_err(|_| ServiceError::Unknown)?;
-    Ok(Upgrade::Finished { from, to })
+    Ok(UpgradeOutcome::Finished { from, to })
 }
 
 /// Upgrades all data shards to the format `to`, and returns when they have it. The system shard must already have it.
 pub(crate) async fn upgrade_data_shards(router: &Router, to: Format, deadline: Instant) -> Result<(), ServiceError> {
     let data_shards = router.context.manifest.shards().filter(|shard| !shard.is_system());
-    let raised = join_all(data_shards.map(|shard| upgrade_shard(router, shard, to, deadline))).await;
-    raised.into_iter().try_for_each(|outcome| outcome.into_result().map(drop))
+    let upgraded = join_all(data_shards.map(|shard| upgrade_shard(router, shard, to, deadline))).await;
+    upgraded.into_iter().try_for_each(|outcome| outcome.into_result().map(drop))
 }
 
 async fn request_mark(node: &LocalNode, member: NodeId, format: Format) -> bool {
     if member == node.config.node {
-        return mark(node, format).await.is_ok();
+        return mark_directory(node, format).await.is_ok();
     }
-    let (method, body) = (Method::Mark.code(), wire::encode(&format));
+    let (method, body) = (Method::MarkFormat.code(), wire::encode(&format));
     let request = Request { class: TrafficClass::Control, method, shard: ShardId::SYSTEM, body, timeout: STEP_TIMEOUT };
     node.links().call(member, request).await.is_ok()
 }
 
 /// Marks the node's data directory with `format`, so that builds that don't support it refuse to open the directory.
-pub(crate) async fn mark(node: &LocalNode, format: Format) -> Result<(), String> {
+pub(crate) async fn mark_directory(node: &LocalNode, format: Format) -> Result<(), String> {
     let (store, max_format) = (node.config.store.clone(), node.config.tuning.max_format);
     if format > max_format {
         return Err(format!("this node supports formats up to {max_format}, not {format}"));
     }
-    blocking(move || store.upgrade_format(format)).await.map_err(|error| error.to_string())
+    run_blocking(move || store.upgrade_format(format)).await.map_err(|error| error.to_string())
 }

@@ -9,20 +9,20 @@ use onceward_transport::Hello;
 
 use crate::{
     cluster::{
-        healing::quarantine::UNOPENED,
+        healing::quarantine::UNOPENED_INCARNATION,
         membership::{known_layout, local_node::LocalNode},
     },
     routing::router::Router,
 };
 
 /// Returns why this member rejects the process that recently sent a handshake as node `id`, or `None` if it doesn't.
-pub(crate) fn refusal_of(node: &LocalNode, router: &Router, id: NodeId) -> Option<String> {
+pub(crate) fn rejection_reason(node: &LocalNode, router: &Router, id: NodeId) -> Option<String> {
     let peer = node.handshakes.latest(id, node.config.clock.as_ref())?;
-    expect_same_cluster(node, &peer).and_then(|()| admit_to_cluster(router, &peer)).err()
+    check_same_cluster(node, &peer).and_then(|()| admit_to_cluster(router, &peer)).err()
 }
 
-pub(crate) fn expect_same_cluster(node: &LocalNode, peer: &Hello) -> Result<(), String> {
-    match (node.identity.lock().member_of(), peer.cluster_id) {
+pub(crate) fn check_same_cluster(node: &LocalNode, peer: &Hello) -> Result<(), String> {
+    match (node.identity.lock().joined_cluster_id(), peer.cluster_id) {
         (Some(own), Some(other)) if own != other => {
             Err(format!("this node belongs to cluster {own:032x}, node {} to {other:032x}", peer.node))
         }
@@ -47,7 +47,7 @@ pub(crate) fn admit_to_cluster(router: &Router, peer: &Hello) -> Result<(), Stri
         return match peer.cluster_id {
             None if layout.awaited.contains_key(&node) => Ok(()),
             Some(_) if previous.is_some_and(|previous| previous.entry.generation >= peer.generation) => {
-                Err(known_layout::was_drained(node))
+                Err(known_layout::drained_message(node))
             }
             // This node may not have heard yet that the other one has joined.
             Some(_) if peer.generation > Generation(0) => Ok(()),
@@ -60,7 +60,7 @@ pub(crate) fn admit_to_cluster(router: &Router, peer: &Hello) -> Result<(), Stri
     let awaited = records.iter().any(|record| record.entry.id == node && record.replace == ReplaceState::Awaited);
     match peer.cluster_id {
         None if awaited => Ok(()),
-        None if peer.incarnation == UNOPENED => Err(format!(
+        None if peer.incarnation == UNOPENED_INCARNATION => Err(format!(
             "node {node} has a damaged data directory, and no permit to heal itself yet: see `onceward status`"
         )),
         None => Err(format!(

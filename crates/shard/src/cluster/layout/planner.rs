@@ -16,16 +16,16 @@ use crate::{
     cluster::{
         layout::{
             IDLE_INTERVAL, STEP_TIMEOUT, put,
-            survey::{self, Report},
+            survey::{self, NodeReport},
         },
-        membership::{local_node::LocalNode, replacing},
+        membership::{local_node::LocalNode, replacement},
     },
     protocol::wire::{self, Method},
     routing::router::Router,
 };
 
 /// How long a move waits for an unhealthy target node before it is reversed. A restart takes less time.
-const WAIT_MAX: Duration = Duration::from_secs(10);
+const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often the planner runs while nodes join or drain, replicas move, or leaders change.
 const BUSY_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -35,8 +35,8 @@ pub(crate) async fn run(node: Arc<LocalNode>, router: Arc<Router>) {
     let mut planner = Planner { node: &node, router: &router, stalled: BTreeMap::new(), leaderless_since: None };
     loop {
         let layout = changes.borrow_and_update().clone();
-        let leads = router.local(ShardId::SYSTEM).is_some_and(|system| system.leads().is_ok());
-        let is_busy = leads && planner.round(&layout).await;
+        let leads = router.local(ShardId::SYSTEM).is_some_and(|system| system.check_leader().is_ok());
+        let is_busy = leads && planner.run_round(&layout).await;
         if !leads {
             planner.stalled.clear();
         }
@@ -64,35 +64,35 @@ impl Planner<'_> {
     }
 
     /// Makes at most one change to the layout or the leaders, and returns whether more may follow soon.
-    async fn round(&mut self, layout: &Layout) -> bool {
+    async fn run_round(&mut self, layout: &Layout) -> bool {
         let mut reports =
             survey::collect_reports(self.node, layout.nodes.keys().chain(layout.awaited.keys()).copied()).await;
         for id in layout.awaited.keys() {
-            if reports.contains_key(id) && self.node.expect_keys_of(*id).await.is_err() {
+            if reports.contains_key(id) && self.node.check_keys_of(*id).await.is_err() {
                 reports.remove(id);
             }
         }
-        let survey = survey::of(layout, &reports);
+        let survey = survey::summarize(layout, &reports);
         if !self.may_change(layout) {
-            return self.spread_leaders(layout, survey).await;
+            return self.balance_leaders(layout, survey).await;
         }
         let mut next = layout.clone();
         if !layout.is_stored() {
             next.replicas = self.node.config.tuning.replicas;
         }
-        self.take_reports(&mut next, &reports);
+        self.apply_reports(&mut next, &reports);
         let drained = next.remove_drained_nodes();
         self.reverse_stalled(&mut next, &survey);
         let awaits_leader = self.awaits_leader(&next, &survey);
         // The restore's rate limit applies to all copies together, so shards are copied in parallel only if there is
         // none.
-        let is_unpaced = self.node.config.tuning.restore_bytes_per_s.is_none();
-        let chosen = next.next_move(&survey).or_else(|| next.next_parallel_copy(&survey).filter(|_| is_unpaced));
+        let is_unthrottled = self.node.config.tuning.restore_bytes_per_s.is_none();
+        let chosen = next.next_move(&survey).or_else(|| next.next_parallel_copy(&survey).filter(|_| is_unthrottled));
         let begun = chosen.filter(|_| !awaits_leader).inspect(|chosen| next.begin_move(*chosen));
         next.is_forming &= !next.is_settled();
         if next == *layout {
             self.record_full_disk_stall(layout, &survey);
-            return !layout.is_settled() || self.spread_leaders(layout, survey).await;
+            return !layout.is_settled() || self.balance_leaders(layout, survey).await;
         }
         match put(self.router, next, Instant::now() + STEP_TIMEOUT).await {
             Ok(true) => {
@@ -109,17 +109,17 @@ impl Planner<'_> {
 
     /// Updates the members' zones and addresses in `layout`, and admits the joining nodes that respond from an empty
     /// data directory.
-    fn take_reports(&self, layout: &mut Layout, reports: &BTreeMap<NodeId, Report>) {
-        for (id, report @ Report { probed, zone, .. }) in reports {
+    fn apply_reports(&self, layout: &mut Layout, reports: &BTreeMap<NodeId, NodeReport>) {
+        for (id, report @ NodeReport { probed, zone, .. }) in reports {
             if let Some(address) = layout.awaited.get(id).filter(|_| probed.cluster_id.is_none()) {
-                let previous = replacing::registry(self.router).into_iter().find(|record| record.entry.id == *id);
+                let previous = replacement::registry(self.router).into_iter().find(|record| record.entry.id == *id);
                 // Generation 0 is reserved for the nodes that bootstrap the cluster.
                 let generation =
                     Generation(previous.map_or(0, |previous| previous.entry.generation.0).saturating_add(1));
                 let mut entry = probed.entry(*id, generation);
                 entry.peer_address.clone_from(address);
                 layout.admit(entry, zone.clone());
-            } else if survey::is_of_member(layout, *id, report)
+            } else if survey::is_from_member(layout, *id, report)
                 && let Some(node) = layout.nodes.get_mut(id)
             {
                 node.zone.clone_from(zone);
@@ -150,7 +150,7 @@ impl Planner<'_> {
         for shard in layout.shard_ids() {
             if layout.shard(shard).with_role(ReplicaRole::Joining).all(|node| survey.healthy.contains(&node)) {
                 self.stalled.remove(&shard);
-            } else if self.stalled.entry(shard).or_insert_with(Instant::now).elapsed() > WAIT_MAX {
+            } else if self.stalled.entry(shard).or_insert_with(Instant::now).elapsed() > STALL_TIMEOUT {
                 warn!(%shard, "a move is turned around, because its node is down or has a full disk");
                 self.stalled.remove(&shard);
                 layout.reverse_move(shard);
@@ -164,15 +164,15 @@ impl Planner<'_> {
         let is_leaderless = |shard| layout.shard(shard).is_moving() && !survey.leaders.contains_key(&shard);
         let since = self.leaderless_since.unwrap_or_else(Instant::now);
         self.leaderless_since = layout.shard_ids().any(is_leaderless).then_some(since);
-        self.leaderless_since.is_some_and(|since| since.elapsed() < WAIT_MAX)
+        self.leaderless_since.is_some_and(|since| since.elapsed() < STALL_TIMEOUT)
     }
 
     /// Requests one handover from a node that leads too many shards, and returns whether it succeeded.
-    async fn spread_leaders(&self, layout: &Layout, mut survey: ClusterSurvey) -> bool {
+    async fn balance_leaders(&self, layout: &Layout, mut survey: ClusterSurvey) -> bool {
         let map = self.router.context.mesh.map.load_full();
         survey
             .on_probation
-            .extend(layout.nodes.keys().filter(|node| !map.says(**node, |health| !health.is_on_probation)));
+            .extend(layout.nodes.keys().filter(|node| !map.node_reports(**node, |health| !health.is_on_probation)));
         let Some((shard, to)) = layout.next_handover(&survey) else { return false };
         request_handover(self.router, shard, survey.leaders[&shard], to).await
     }

@@ -18,12 +18,12 @@ use crate::{routing::router::Router, services::policies::PolicySnapshot};
 
 /// Maps the buckets of one request to shards, and remembers where a shard's refusal has shown this node's policies to
 /// be stale.
-pub(super) struct Placing<'r> {
+pub(super) struct BucketLocator<'r> {
     router: &'r Router,
     pub policies: PolicySnapshot,
     /// The placement assumed for policies that this node doesn't know yet. It is computed on first use, and stays fixed
     /// for the request.
-    of_unknown: Option<Placement>,
+    default_placement: Option<Placement>,
     /// The policies for which a shard has refused a bucket as misplaced, so that the other placement is used.
     corrected: Vec<String>,
     /// Set to search every bucket at its other possible shard, where a deleted policy of the same name may have put it.
@@ -33,19 +33,19 @@ pub(super) struct Placing<'r> {
 
 /// The items of a check that are on one shard, and their indexes in the request.
 #[derive(Clone)]
-pub(super) struct Part {
+pub(super) struct ShardItems {
     pub shard: ShardId,
     pub positions: Vec<usize>,
     pub items: Vec<CheckItem>,
 }
 
-impl Placing<'_> {
-    pub(super) fn new(router: &Router, policies: PolicySnapshot) -> Placing<'_> {
-        Placing { router, policies, of_unknown: None, corrected: Vec::new(), is_reversed: false }
+impl BucketLocator<'_> {
+    pub(super) fn new(router: &Router, policies: PolicySnapshot) -> BucketLocator<'_> {
+        BucketLocator { router, policies, default_placement: None, corrected: Vec::new(), is_reversed: false }
     }
 
     pub(super) fn reversed(self) -> Self {
-        Placing { is_reversed: true, ..self }
+        BucketLocator { is_reversed: true, ..self }
     }
 
     /// Returns the other shard on which this key's bucket may have been under a deleted policy of the same name. A
@@ -73,7 +73,7 @@ impl Placing<'_> {
         let assumed = match self.policies.stored(policy) {
             Some(policy) => policy.placement,
             None if Policy::rate_in_name(policy).is_some() => Placement::PolicyAndKey,
-            None => *self.of_unknown.get_or_insert_with(|| Placement::at(self.router.cluster_format())),
+            None => *self.default_placement.get_or_insert_with(|| Placement::at(self.router.cluster_format())),
         };
         let placement = if self.is_corrected(policy) != self.is_reversed { assumed.other() } else { assumed };
         placement.shard(policy, key, self.router.context.manifest.data_shards)
@@ -82,7 +82,7 @@ impl Placing<'_> {
     /// A policy chooses its buckets' shards by hashing either the key alone, or the policy and the key. This switches
     /// to the other of the two, after a shard has refused a bucket as misplaced. Returns false if that was already
     /// tried, or if `is_reversed` is set. Both shards can refuse while a recreated policy has reached only one of them.
-    pub(super) fn correct(&mut self, policy: &str) -> bool {
+    pub(super) fn switch_placement(&mut self, policy: &str) -> bool {
         let is_first = !self.is_corrected(policy) && !self.is_reversed;
         self.corrected.extend(is_first.then(|| policy.to_owned()));
         is_first
@@ -100,11 +100,12 @@ impl Placing<'_> {
     }
 
     /// Groups the items by shard, in the order of the shards' ids.
-    pub(super) fn parts(&mut self, items: &[CheckItem]) -> Vec<Part> {
-        let mut parts: BTreeMap<ShardId, Part> = BTreeMap::new();
+    pub(super) fn parts(&mut self, items: &[CheckItem]) -> Vec<ShardItems> {
+        let mut parts: BTreeMap<ShardId, ShardItems> = BTreeMap::new();
         for (position, item) in items.iter().enumerate() {
             let shard = self.shard(&item.policy, &item.key);
-            let part = parts.entry(shard).or_insert_with(|| Part { shard, positions: Vec::new(), items: Vec::new() });
+            let part =
+                parts.entry(shard).or_insert_with(|| ShardItems { shard, positions: Vec::new(), items: Vec::new() });
             part.positions.push(position);
             part.items.push(item.clone());
         }

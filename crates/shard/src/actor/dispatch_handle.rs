@@ -14,21 +14,21 @@ use onceward_core::{
 use tokio::time::Instant;
 
 use crate::{
-    actor::{slot::Slot, touches::Touched},
-    protocol::outcome::Outcome,
+    actor::{endpoint_changes::ChangedEndpoints, slot::ReplicaSlot},
+    protocol::outcome::CommandOutcome,
 };
 
 /// The webhook dispatcher's handle to this node's replica of one shard. It stays valid while replicas move onto and off
 /// the node.
 #[derive(Clone)]
-pub struct ShardPort {
+pub struct DispatchHandle {
     id: ShardId,
-    slot: Arc<Slot>,
+    slot: Arc<ReplicaSlot>,
 }
 
 /// The result of writing a batch of delivery outcomes to the shard's log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Recorded {
+pub enum RecordOutcomesResult {
     /// The batch was applied. `changed` counts the outcomes that had an effect, so it excludes duplicates.
     Applied { changed: u32 },
     /// The batch was not applied, and never will be.
@@ -37,9 +37,9 @@ pub enum Recorded {
     Unknown,
 }
 
-impl ShardPort {
-    pub(crate) fn new(id: ShardId, slot: Arc<Slot>) -> ShardPort {
-        ShardPort { id, slot }
+impl DispatchHandle {
+    pub(crate) fn new(id: ShardId, slot: Arc<ReplicaSlot>) -> DispatchHandle {
+        DispatchHandle { id, slot }
     }
 
     pub fn shard(&self) -> ShardId {
@@ -80,7 +80,7 @@ impl ShardPort {
 
     /// Returns whether this node leads the shard, and a majority has recently confirmed that.
     pub fn leads(&self) -> bool {
-        self.slot.get().is_some_and(|shard| shard.leads().is_ok())
+        self.slot.get().is_some_and(|shard| shard.check_leader().is_ok())
     }
 
     /// Waits until this replica has applied every write that was acknowledged before the call. Returns false if this
@@ -100,40 +100,40 @@ impl ShardPort {
     pub fn read<R>(&self, read: impl FnOnce(&dyn ReadRows) -> R) -> R {
         match self.slot.get() {
             Some(shard) => shard.group.read(read),
-            None => read(&NoRows),
+            None => read(&EmptyRows),
         }
     }
 
     /// Waits until webhook endpoints have changed or got due deliveries since the last call, and returns which. Only
     /// one task may call this, because each change is reported once.
-    pub async fn touched(&self) -> Touched {
+    pub async fn changed_endpoints(&self) -> ChangedEndpoints {
         let (mut replicas, shard) = (self.slot.changes(), self.slot.get());
         let touched = async {
             match &shard {
-                Some(shard) => shard.touches.next().await,
+                Some(shard) => shard.endpoint_changes.next().await,
                 None => pending().await,
             }
         };
         tokio::select! {
             biased;
             touched = touched => touched,
-            _ = replicas.changed() => Touched::All,
+            _ = replicas.changed() => ChangedEndpoints::All,
         }
     }
 
-    pub async fn record(&self, report: RecordOutcomes, deadline: Instant) -> Recorded {
-        let Some(shard) = self.slot.get() else { return Recorded::NotApplied };
+    pub async fn record(&self, report: RecordOutcomes, deadline: Instant) -> RecordOutcomesResult {
+        let Some(shard) = self.slot.get() else { return RecordOutcomesResult::NotApplied };
         match shard.execute(report.into(), deadline).await.reply_to::<RecordOutcomes>() {
-            Outcome::Applied(changed) => Recorded::Applied { changed },
-            Outcome::NotApplied(_) => Recorded::NotApplied,
-            Outcome::Unknown => Recorded::Unknown,
+            CommandOutcome::Applied(changed) => RecordOutcomesResult::Applied { changed },
+            CommandOutcome::NotApplied(_) => RecordOutcomesResult::NotApplied,
+            CommandOutcome::Unknown => RecordOutcomesResult::Unknown,
         }
     }
 }
 
-struct NoRows;
+struct EmptyRows;
 
-impl ReadRows for NoRows {
+impl ReadRows for EmptyRows {
     fn get(&self, _: Table, _: &[u8]) -> Result<Option<Bytes>, RowsError> {
         Ok(None)
     }

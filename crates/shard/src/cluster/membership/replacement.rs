@@ -27,13 +27,13 @@ use crate::{
     cluster::membership::bootstrap,
     context::MemberContext,
     protocol::{
-        outcome::{Outcome, ServiceError},
-        wire::{self, Members, Method},
+        outcome::{CommandOutcome, ServiceError},
+        wire::{self, Method, ShardMembers},
     },
     routing::router::Router,
 };
 
-const CARE_INTERVAL: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The loop's interval during a node's first seconds. It is short because the nodes of a new cluster wait for each
 /// other.
 const STARTUP_POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -59,7 +59,9 @@ pub(crate) async fn live_nodes(router: &Router, records: &[NodeRecord], without:
     let (context, layout) = (&router.context, router.context.layout().with_registry(records));
     let is_live = async |entry: &NodeEntry| {
         let is_in_service = match records.iter().find(|record| record.entry.id == entry.id) {
-            Some(record) if record.replace == ReplaceState::Filling => is_filled(router, &layout, record).await,
+            Some(record) if record.replace == ReplaceState::Filling => {
+                has_joined_all_shards(router, &layout, record).await
+            }
             record => record.is_none_or(|record| record.replace == ReplaceState::No),
         };
         let answers = async || {
@@ -73,7 +75,7 @@ pub(crate) async fn live_nodes(router: &Router, records: &[NodeRecord], without:
 }
 
 /// Fails unless the `live` nodes are a majority in each shard in which `node` votes.
-pub(crate) fn expect_majorities(router: &Router, node: NodeId, live: &BTreeSet<NodeId>) -> Result<(), String> {
+pub(crate) fn check_majorities_without(router: &Router, node: NodeId, live: &BTreeSet<NodeId>) -> Result<(), String> {
     let layout = router.context.layout();
     let shards = layout.shards_losing_quorum_without(node, live);
     if shards.is_empty() {
@@ -85,10 +87,10 @@ pub(crate) fn expect_majorities(router: &Router, node: NodeId, live: &BTreeSet<N
 }
 
 /// Fails if `node` is still running, and has the only replica of some shard that is neither damaged nor down.
-fn expect_other_sound_copy(router: &Router, node: NodeId, live: &BTreeSet<NodeId>) -> Result<(), String> {
+fn check_other_intact_replica(router: &Router, node: NodeId, live: &BTreeSet<NodeId>) -> Result<(), String> {
     let map = router.context.mesh.map.load();
-    let sound = live.iter().copied().filter(|other| !map.says(*other, |health| health.damaged_file.is_some()));
-    let shards = router.context.layout().shards_only_on(node, &sound.collect());
+    let intact = live.iter().copied().filter(|other| !map.node_reports(*other, |health| health.damaged_file.is_some()));
+    let shards = router.context.layout().shards_only_on(node, &intact.collect());
     if shards.is_empty() || !map.0.contains_key(&node) {
         return Ok(());
     }
@@ -112,7 +114,7 @@ pub(crate) async fn begin(
         retry_after_ms: 1_000,
     };
     let live = live.map_err(late)?;
-    match expect_majorities(router, node, &live).and_then(|()| expect_other_sound_copy(router, node, &live)) {
+    match check_majorities_without(router, node, &live).and_then(|()| check_other_intact_replica(router, node, &live)) {
         Ok(()) => await_empty_directory(router, node, deadline).await.map(Ok),
         Err(why) => Ok(Err(why)),
     }
@@ -149,7 +151,7 @@ pub(crate) async fn cancel(router: &Router, node: NodeId, deadline: Instant) -> 
     }
     // If the shards' members can't be confirmed in time, the leader of the system shard clears the mark later.
     if record.replace == ReplaceState::Filling
-        && timeout_at(deadline, is_filled(router, &layout, &record)).await == Ok(true)
+        && timeout_at(deadline, has_joined_all_shards(router, &layout, &record)).await == Ok(true)
     {
         return submit_node_command(
             router,
@@ -170,17 +172,17 @@ async fn submit_node_command(
 }
 
 /// Runs the loop that adopts joining nodes and carries out replacements, until this node stops.
-pub(crate) async fn take_care(router: Arc<Router>) {
+pub(crate) async fn run(router: Arc<Router>) {
     let start = Instant::now();
     // Change the shards' members in a separate task. Sending a shard's state can take long, and must not delay the
     // adoption of other nodes.
-    let mut placing = JoinSet::new();
+    let mut membership_changes = JoinSet::new();
     loop {
         let mut records = registry(&router);
         let layout = router.context.layout().with_registry(&records);
         records.retain(|record| layout.nodes.contains_key(&record.entry.id));
         bootstrap::adopt_admitted_nodes(&router.context, &layout, router.cluster_format()).await;
-        let leads_system = router.local(ShardId::SYSTEM).is_some_and(|shard| shard.leads().is_ok());
+        let leads_system = router.local(ShardId::SYSTEM).is_some_and(|shard| shard.check_leader().is_ok());
         if leads_system && records.is_empty() {
             let manifest = router.context.manifest.clone();
             submit(&router, SystemCommand::RecordManifest { manifest }).await;
@@ -188,11 +190,11 @@ pub(crate) async fn take_care(router: Arc<Router>) {
         for record in records.iter().filter(|record| leads_system && record.replace == ReplaceState::Awaited) {
             admit(&router, record).await;
         }
-        while placing.try_join_next().is_some() {}
-        if placing.is_empty() {
-            placing.spawn(place(router.clone(), layout, records));
+        while membership_changes.try_join_next().is_some() {}
+        if membership_changes.is_empty() {
+            membership_changes.spawn(place(router.clone(), layout, records));
         }
-        sleep(if start.elapsed() < STARTUP_PERIOD { STARTUP_POLL_INTERVAL } else { CARE_INTERVAL }).await;
+        sleep(if start.elapsed() < STARTUP_PERIOD { STARTUP_POLL_INTERVAL } else { POLL_INTERVAL }).await;
     }
 }
 
@@ -200,12 +202,14 @@ pub(crate) async fn take_care(router: Arc<Router>) {
 /// that are complete. Once a layout is stored, [`reconfiguration`](crate::cluster::layout::reconfiguration) adds the
 /// nodes instead.
 async fn place(router: Arc<Router>, layout: Layout, records: Vec<NodeRecord>) {
-    for node in layout.nodes.values().filter(|node| !layout.is_stored() && is_here(&router.context, &node.entry)) {
-        fill_led_shards(&router, &layout, &node.entry).await;
+    for node in
+        layout.nodes.values().filter(|node| !layout.is_stored() && is_connected_member(&router.context, &node.entry))
+    {
+        add_to_led_shards(&router, &layout, &node.entry).await;
     }
     for record in records.iter().filter(|record| record.replace == ReplaceState::Filling) {
-        let leads_system = router.local(ShardId::SYSTEM).is_some_and(|shard| shard.leads().is_ok());
-        if leads_system && is_filled(&router, &layout, record).await {
+        let leads_system = router.local(ShardId::SYSTEM).is_some_and(|shard| shard.check_leader().is_ok());
+        if leads_system && has_joined_all_shards(&router, &layout, record).await {
             let (node, generation) = (record.entry.id, record.entry.generation);
             info!(%node, "the replacement votes in all its shards");
             submit(&router, SystemCommand::FinishReplace { node, generation }).await;
@@ -215,13 +219,13 @@ async fn place(router: Arc<Router>, layout: Layout, records: Vec<NodeRecord>) {
 
 /// Whether the node is connected as a member, with the data directory that the cluster expects. This node counts too,
 /// because a replacement may be elected before its predecessor is removed.
-fn is_here(context: &MemberContext, entry: &NodeEntry) -> bool {
+fn is_connected_member(context: &MemberContext, entry: &NodeEntry) -> bool {
     let hello = context.links.peer_hello(entry.id);
     context.me == MemberId::new(entry.id, entry.generation)
         || hello.is_some_and(|hello| hello.cluster_id.is_some() && hello.incarnation == entry.incarnation)
 }
 
-async fn submit(router: &Router, command: SystemCommand) -> Outcome<SystemReply> {
+async fn submit(router: &Router, command: SystemCommand) -> CommandOutcome<SystemReply> {
     router.submit(ShardId::SYSTEM, command, Instant::now() + STEP_TIMEOUT).await
 }
 
@@ -233,23 +237,23 @@ async fn admit(router: &Router, record: &NodeRecord) {
         return;
     }
     let MemberContext { tuning, me, links, stats, .. } = router.context.as_ref();
-    if let Err(why) = tuning.common.expect_of(me.node, links.as_ref(), node).await {
+    if let Err(why) = tuning.common.check_keys_of(me.node, links.as_ref(), node).await {
         return stats.stalls.record(node, format!("Node {node} is not let in: {why}."));
     }
     // The registry assigns the next generation itself, and ignores the one passed here.
     let entry = probed.entry(node, record.entry.generation);
     let admitted = submit(router, SystemCommand::AdmitReplacement { entry }).await.downcast();
-    if let Outcome::Applied(NodeReply::Recorded(record)) = admitted {
+    if let CommandOutcome::Applied(NodeReply::Recorded(record)) = admitted {
         info!(%node, generation = record.entry.generation.0, "an empty directory becomes the node's next generation");
     }
 }
 
 /// Adds a node's current generation to each shard that this node leads and that it should hold. It replaces an older
 /// generation if the shard has one, and otherwise joins as a learner.
-async fn fill_led_shards(router: &Router, layout: &Layout, entry: &NodeEntry) {
+async fn add_to_led_shards(router: &Router, layout: &Layout, entry: &NodeEntry) {
     let new = MemberId::new(entry.id, entry.generation);
     for shard in router.local_shards() {
-        if layout.shard(shard.id).replica_on(new.node).is_none() || shard.leads().is_err() {
+        if layout.shard(shard.id).replica_on(new.node).is_none() || shard.check_leader().is_err() {
             continue;
         }
         let status = shard.group.status();
@@ -271,7 +275,7 @@ fn is_older(member: MemberId, new: MemberId) -> bool {
 }
 
 /// Returns whether, in every shard that the node should hold, its new generation is a member and no older one is.
-async fn is_filled(router: &Router, layout: &Layout, record: &NodeRecord) -> bool {
+async fn has_joined_all_shards(router: &Router, layout: &Layout, record: &NodeRecord) -> bool {
     for shard in layout.shard_ids() {
         let Some(replica) = layout.shard(shard).replica_on(record.entry.id) else { continue };
         let new = MemberId::new(replica.node, record.entry.generation).with_serial(replica.serial);
@@ -286,11 +290,11 @@ async fn is_filled(router: &Router, layout: &Layout, record: &NodeRecord) -> boo
 }
 
 /// Fetches the Raft members of a shard from its leader. It tries the presumed leader first, and then every voter.
-async fn members(router: &Router, shard: ShardId) -> Option<Members> {
+async fn members(router: &Router, shard: ShardId) -> Option<ShardMembers> {
     let believed = router.believed_leader(shard);
     for node in believed.into_iter().chain(router.context.layout().voters(shard)) {
         let members = if node == router.context.me.node {
-            router.local(shard).map(|shard| members_here(&shard))
+            router.local(shard).map(|shard| local_members(&shard))
         } else {
             query_members(router, shard, node).await
         };
@@ -301,10 +305,10 @@ async fn members(router: &Router, shard: ShardId) -> Option<Members> {
     None
 }
 
-pub(crate) async fn query_members(router: &Router, shard: ShardId, node: NodeId) -> Option<Members> {
+pub(crate) async fn query_members(router: &Router, shard: ShardId, node: NodeId) -> Option<ShardMembers> {
     let request = Request {
         class: TrafficClass::Control,
-        method: Method::Members.code(),
+        method: Method::ShardMembers.code(),
         shard,
         body: Bytes::new(),
         timeout: STEP_TIMEOUT,
@@ -312,10 +316,10 @@ pub(crate) async fn query_members(router: &Router, shard: ShardId, node: NodeId)
     wire::decode(&router.context.links.call(node, request).await.ok()?).ok()
 }
 
-pub(crate) fn members_here(shard: &Shard) -> Members {
+pub(crate) fn local_members(shard: &Shard) -> ShardMembers {
     let status = shard.group.status();
-    Members {
-        led_here: shard.leads().is_ok() && !status.joint,
+    ShardMembers {
+        led_here: shard.check_leader().is_ok() && !status.joint,
         voters: status.voters.iter().map(|member| member.to_u64()).collect(),
         learners: status.learners.iter().map(|member| member.to_u64()).collect(),
     }

@@ -12,7 +12,7 @@ tokio::task_local! {
 
 /// Runs `work`, and also returns the other node that has served its command or query, or `None` if none was recorded.
 /// If several nodes served it, this is the last one.
-pub fn noting_leader<T>(work: impl Future<Output = T>) -> impl Future<Output = (T, Option<NodeId>)> {
+pub fn track_serving_leader<T>(work: impl Future<Output = T>) -> impl Future<Output = (T, Option<NodeId>)> {
     LEADER.scope(Cell::new(None), work.map(|done| (done, LEADER.with(Cell::get))))
 }
 
@@ -30,8 +30,8 @@ mod tests {
     #[tokio::test]
     async fn the_last_node_that_did_something_for_a_call_is_its_leader() {
         record(NodeId(1));
-        assert_eq!(noting_leader(async {}).await, ((), None));
-        let call = noting_leader(async {
+        assert_eq!(track_serving_leader(async {}).await, ((), None));
+        let call = track_serving_leader(async {
             record(NodeId(2));
             tokio::task::yield_now().await;
             record(NodeId(3));

@@ -11,20 +11,20 @@ use tokio::time::Instant;
 
 /// How long a handshake counts as recent. That is long enough, because a rejected node is dialled again within a
 /// second.
-const HANDSHAKE_COUNTS_FOR_US: u64 = 3_000_000;
+const HANDSHAKE_TTL_US: u64 = 3_000_000;
 /// How long a file verification is remembered after the last request about it. A node in a crash loop causes a request
 /// only after each start, and Kubernetes waits up to five minutes between restarts.
-const ROUND_KEPT_FOR: Duration = Duration::from_secs(900);
+const VERIFICATION_TTL: Duration = Duration::from_secs(900);
 
 /// The verifications of this node's files that were started for the healing of a peer. It maps the incarnation of the
 /// peer's damaged directory to the verification round and the time of the last request.
 #[derive(Default)]
-pub(crate) struct Verifications(Mutex<BTreeMap<u128, (u64, Instant)>>);
+pub(crate) struct FileVerifications(Mutex<BTreeMap<u128, (u64, Instant)>>);
 
-impl Verifications {
+impl FileVerifications {
     pub(crate) fn has_ended(&self, damaged: u128, integrity: &dyn Integrity) -> bool {
         let mut rounds = self.0.lock();
-        rounds.retain(|_, (_, requested_at)| requested_at.elapsed() < ROUND_KEPT_FOR);
+        rounds.retain(|_, (_, requested_at)| requested_at.elapsed() < VERIFICATION_TTL);
         let (round, requested_at) =
             rounds.entry(damaged).or_insert_with(|| (integrity.begin_verifying(), Instant::now()));
         *requested_at = Instant::now();
@@ -34,9 +34,9 @@ impl Verifications {
 
 /// The latest handshake received from each node's address, even if this node then rejected it.
 #[derive(Default)]
-pub(crate) struct Handshakes(Mutex<BTreeMap<NodeId, (Hello, u64)>>);
+pub(crate) struct RecentHandshakes(Mutex<BTreeMap<NodeId, (Hello, u64)>>);
 
-impl Handshakes {
+impl RecentHandshakes {
     pub(crate) fn record(&self, hello: Hello, clock: &dyn Clock) {
         self.0.lock().insert(hello.node, (hello, clock.monotonic_us()));
     }
@@ -45,7 +45,7 @@ impl Handshakes {
         self.0
             .lock()
             .get(&node)
-            .filter(|(_, at_us)| clock.monotonic_us() < at_us + HANDSHAKE_COUNTS_FOR_US)
+            .filter(|(_, at_us)| clock.monotonic_us() < at_us + HANDSHAKE_TTL_US)
             .map(|(hello, _)| *hello)
     }
 }

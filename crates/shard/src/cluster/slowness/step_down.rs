@@ -19,23 +19,25 @@ pub(crate) async fn run(router: Arc<Router>, store: Arc<dyn Store>) {
         // The reports in the link map differ in age, so step down only if two consecutive rounds agree.
         let (unfit_before, mut resigning) = (mem::take(&mut unfit), Vec::new());
         for shard in router.local_shards() {
-            let mut heirs = Vec::from_iter(shard.better_leaders(context.me.node));
-            let sound = if is_damaged { shard.sound_leaders() } else { BTreeSet::new() };
-            shard.group.set_defers_to_others(!heirs.is_empty() || !sound.is_empty() || context.speeds.is_slow_now());
-            if !sound.is_empty() && shard.leads().is_ok() {
-                handing_over.push(hand_over(shard, sound));
+            let mut successors = Vec::from_iter(shard.better_leaders(context.me.node));
+            let healthy = if is_damaged { shard.healthy_successors() } else { BTreeSet::new() };
+            shard
+                .group
+                .set_defers_to_others(!successors.is_empty() || !healthy.is_empty() || context.speeds.is_slow_now());
+            if !healthy.is_empty() && shard.check_leader().is_ok() {
+                handing_over.push(hand_over(shard, healthy));
                 continue;
             }
-            unfit.extend(heirs.first().map(|_| shard.id));
-            if heirs.is_empty() || !unfit_before.contains(&shard.id) {
+            unfit.extend(successors.first().map(|_| shard.id));
+            if successors.is_empty() || !unfit_before.contains(&shard.id) {
                 continue;
             }
             context.mesh.mark_unfit();
             if shard.group.is_elected() {
                 // Rotate the successors, so that the shards are spread among them.
-                let first = resigning.len() % heirs.len();
-                heirs.rotate_left(first);
-                resigning.push(resign(shard, heirs));
+                let first = resigning.len() % successors.len();
+                successors.rotate_left(first);
+                resigning.push(resign(shard, successors));
             }
         }
         join(join_all(resigning), join_all(handing_over)).await;
@@ -45,20 +47,20 @@ pub(crate) async fn run(router: Arc<Router>, store: Arc<dyn Store>) {
 
 /// Hands a shard over because this node is damaged. Unlike [`resign`], it keeps leading until another replica has
 /// caught up.
-async fn hand_over(shard: Arc<Shard>, sound: BTreeSet<NodeId>) {
-    match shard.hand_over_to(&sound).await {
+async fn hand_over(shard: Arc<Shard>, healthy: BTreeSet<NodeId>) {
+    match shard.hand_over_to(&healthy).await {
         Ok(()) => warn!(shard = %shard.id, "handed the shard over, because this node is damaged"),
         Err(error) => debug!(shard = %shard.id, %error, "no sound node takes the shard over yet"),
     }
 }
 
-async fn resign(shard: Arc<Shard>, heirs: Vec<NodeId>) {
+async fn resign(shard: Arc<Shard>, successors: Vec<NodeId>) {
     warn!(shard = %shard.id, "giving up the shard, because a majority without this node works far better");
     let _closed = shard.close().await;
     if shard.better_leaders(shard.context.me.node).is_empty() {
         return;
     }
-    shard.group.resign(&heirs).await;
+    shard.group.resign(&successors).await;
     // Answer no checks from memory until another node leads the shard, or the leader lease has expired.
     let _ = timeout(shard.context.tuning.timing.leader_lease(), shard.leadership_change()).await;
 }

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// How long a stall is shown after it was last recorded.
-const STALL_LASTS: Duration = Duration::from_secs(3);
+const STALL_TTL: Duration = Duration::from_secs(3);
 
 /// The reasons why a replica move, a replacement or a healing is blocked, keyed by the node that is waiting. The leader
 /// of the system shard records them.
@@ -22,7 +22,7 @@ impl Stalls {
 
     pub(crate) fn current(&self) -> Vec<String> {
         let mut stalls = self.0.lock();
-        stalls.retain(|_, (_, at)| at.elapsed() < STALL_LASTS);
+        stalls.retain(|_, (_, at)| at.elapsed() < STALL_TTL);
         stalls.values().map(|(sentence, _)| sentence.clone()).collect()
     }
 }

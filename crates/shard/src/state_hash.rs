@@ -14,7 +14,7 @@ use tokio::{
 const WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// How long a result that nobody has fetched is kept for the next caller.
-const KEPT: Duration = Duration::from_secs(10);
+const RESULT_TTL: Duration = Duration::from_secs(10);
 
 /// The hash of this node's replica at an applied index.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -26,15 +26,15 @@ pub struct StateHashStatus {
 pub(crate) type Hashes = BTreeMap<ShardId, StateHashStatus>;
 
 #[derive(Default)]
-pub(crate) struct Hashing {
+pub(crate) struct StateHasher {
     /// The latest hashing run. It is cleared once its result has been fetched.
-    last: Mutex<Option<Run>>,
+    last: Mutex<Option<HashRun>>,
 }
 
 /// A handle to a hashing run. It holds `None` until the run ends, and then the end time and the hashes.
-type Run = watch::Receiver<Option<(Instant, Arc<Hashes>)>>;
+type HashRun = watch::Receiver<Option<(Instant, Arc<Hashes>)>>;
 
-impl Hashing {
+impl StateHasher {
     /// Returns the result of the current run, starting one with `hash` if there is none. Returns `None` if the result
     /// isn't ready within [`WAIT_MAX`]; the caller may try again later.
     pub async fn get_or_start<F>(&self, hash: impl FnOnce() -> F) -> Option<Arc<Hashes>>
@@ -48,12 +48,12 @@ impl Hashing {
         ended.ok()?.map(|(_, hashes)| hashes)
     }
 
-    fn join<F>(&self, hash: impl FnOnce() -> F) -> Run
+    fn join<F>(&self, hash: impl FnOnce() -> F) -> HashRun
     where
         F: Future<Output = Hashes> + Send + 'static,
     {
         let mut last = self.last();
-        let is_old = |run: &Run| run.borrow().as_ref().is_some_and(|(ended_at, _)| ended_at.elapsed() > KEPT);
+        let is_old = |run: &HashRun| run.borrow().as_ref().is_some_and(|(ended_at, _)| ended_at.elapsed() > RESULT_TTL);
         if let Some(run) = last.as_ref().filter(|run| !is_old(run)) {
             return run.clone();
         }
@@ -67,7 +67,7 @@ impl Hashing {
         last.insert(run).clone()
     }
 
-    fn last(&self) -> parking_lot::MutexGuard<'_, Option<Run>> {
+    fn last(&self) -> parking_lot::MutexGuard<'_, Option<HashRun>> {
         self.last.lock()
     }
 }
@@ -82,13 +82,13 @@ mod tests {
     use super::*;
 
     /// A fixture whose hashing runs take a fixed time. It counts the runs that were started.
-    struct Runs {
-        hashing: Hashing,
+    struct TimedHasher {
+        hashing: StateHasher,
         begun: AtomicU32,
         takes: Duration,
     }
 
-    impl Runs {
+    impl TimedHasher {
         async fn get_or_start(&self) -> Option<Arc<Hashes>> {
             let takes = self.takes;
             let hash = || {
@@ -102,8 +102,8 @@ mod tests {
         }
     }
 
-    fn runs(takes: Duration) -> Runs {
-        Runs { hashing: Hashing::default(), begun: AtomicU32::new(0), takes }
+    fn timed_hasher(takes: Duration) -> TimedHasher {
+        TimedHasher { hashing: StateHasher::default(), begun: AtomicU32::new(0), takes }
     }
 
     fn index(hashes: Option<Arc<Hashes>>) -> Option<u64> {
@@ -112,7 +112,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn who_asks_meanwhile_shares_the_run_and_who_asks_later_gets_another() {
-        let runs = runs(WAIT_MAX / 2);
+        let runs = timed_hasher(WAIT_MAX / 2);
         let (first, second) = join(runs.get_or_start(), runs.get_or_start()).await;
         assert_eq!((index(first), index(second)), (Some(1), Some(1)));
         assert_eq!(index(runs.get_or_start().await), Some(2));
@@ -120,20 +120,20 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_long_run_holds_up_nobody_and_its_result_waits_for_the_next_who_asks() {
-        let runs = runs(WAIT_MAX * 5 / 2);
+        let runs = timed_hasher(WAIT_MAX * 5 / 2);
         let asked = Instant::now();
         assert_eq!((index(runs.get_or_start().await), index(runs.get_or_start().await)), (None, None));
         assert_eq!(asked.elapsed(), WAIT_MAX * 2);
         assert_eq!(index(runs.get_or_start().await), Some(1));
         // The second run's result isn't fetched until it has expired.
         assert_eq!(index(runs.get_or_start().await), None);
-        sleep(KEPT * 2).await;
+        sleep(RESULT_TTL * 2).await;
         assert_eq!((index(runs.get_or_start().await), runs.begun.load(Ordering::Relaxed)), (None, 3));
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_run_that_dies_keeps_nobody_from_another() {
-        let hashing = Hashing::default();
+        let hashing = StateHasher::default();
         let dies = || async { panic!("as a test wants it") };
         assert_eq!(hashing.get_or_start(dies).await, None);
         assert_eq!(hashing.get_or_start(|| ready(Hashes::new())).await, Some(Arc::default()));

@@ -10,14 +10,14 @@ use tokio::time::Instant;
 use crate::{
     cluster::{
         layout::{put, read, survey},
-        membership::{local_node::LocalNode, replacing},
+        membership::{local_node::LocalNode, replacement},
     },
     protocol::outcome::ServiceError,
     routing::router::Router,
 };
 
 /// Records an operator's request in the layout, and returns the new layout. The replicas move later.
-pub(crate) async fn give(
+pub(crate) async fn submit(
     node: &LocalNode,
     router: &Router,
     order: &LayoutChange,
@@ -27,7 +27,8 @@ pub(crate) async fn give(
         return Ok(Err(LayoutChangeError::FormatTooOld));
     }
     let layout = read(router, deadline).await?;
-    let healthy = survey::of(&layout, &survey::collect_reports(node, layout.nodes.keys().copied()).await).healthy;
+    let healthy =
+        survey::summarize(&layout, &survey::collect_reports(node, layout.nodes.keys().copied()).await).healthy;
     loop {
         let before = read(router, deadline).await?;
         let mut layout = before.clone();
@@ -36,7 +37,7 @@ pub(crate) async fn give(
         }
         match layout.apply_change(order, &healthy) {
             Err(LayoutChangeError::NoSuchNode(id))
-                if replacing::registry(router).iter().any(|it| it.entry.id == id) =>
+                if replacement::registry(router).iter().any(|it| it.entry.id == id) =>
             {
                 return Ok(Err(LayoutChangeError::WasDrained(id)));
             }

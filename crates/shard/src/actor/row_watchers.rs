@@ -12,37 +12,37 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 #[derive(Debug, Default)]
-pub(crate) struct Waiting(Mutex<HashMap<Bytes, watch::Sender<()>>>);
+pub(crate) struct RowWatchers(Mutex<HashMap<Bytes, watch::Sender<()>>>);
 
 /// A call's subscription to the changes of one row. Dropping it unsubscribes.
-pub(crate) struct Waiter<'w> {
-    waiting: &'w Waiting,
+pub(crate) struct RowWatcher<'w> {
+    watchers: &'w RowWatchers,
     row: Bytes,
     /// Always `Some`, except in `drop`, which must release the receiver before it counts the remaining ones.
     woken: Option<watch::Receiver<()>>,
 }
 
-impl Waiting {
+impl RowWatchers {
     /// Subscribes to the changes of the row whose key is `row`. No change after this call is missed.
-    pub(crate) fn join(&self, row: Bytes) -> Waiter<'_> {
+    pub(crate) fn subscribe(&self, row: Bytes) -> RowWatcher<'_> {
         let woken = self.0.lock().entry(row.clone()).or_insert_with(|| watch::Sender::new(())).subscribe();
-        Waiter { waiting: self, row, woken: Some(woken) }
+        RowWatcher { watchers: self, row, woken: Some(woken) }
     }
 
     pub(crate) fn wake(&self, moved: &StateChange) {
-        let waiting = self.0.lock();
+        let watchers = self.0.lock();
         match moved {
-            _ if waiting.is_empty() => {}
+            _ if watchers.is_empty() => {}
             StateChange::Limits { .. } => {}
             StateChange::Rows(rows) => {
-                rows.iter().filter_map(|row| waiting.get(row)).for_each(|sender| sender.send_replace(()));
+                rows.iter().filter_map(|row| watchers.get(row)).for_each(|sender| sender.send_replace(()));
             }
-            StateChange::All => waiting.values().for_each(|sender| sender.send_replace(())),
+            StateChange::All => watchers.values().for_each(|sender| sender.send_replace(())),
         }
     }
 }
 
-impl Waiter<'_> {
+impl RowWatcher<'_> {
     /// Waits until the row may have changed since the last call, or since the subscription began.
     pub(crate) async fn woken(&mut self) {
         let woken = self.woken.as_mut().expect("taken only when it is dropped");
@@ -52,12 +52,12 @@ impl Waiter<'_> {
     }
 }
 
-impl Drop for Waiter<'_> {
+impl Drop for RowWatcher<'_> {
     fn drop(&mut self) {
-        let mut waiting = self.waiting.0.lock();
+        let mut watchers = self.watchers.0.lock();
         self.woken = None;
-        if waiting.get(&self.row).is_some_and(|sender| sender.receiver_count() == 0) {
-            waiting.remove(&self.row);
+        if watchers.get(&self.row).is_some_and(|sender| sender.receiver_count() == 0) {
+            watchers.remove(&self.row);
         }
     }
 }
@@ -70,21 +70,21 @@ mod tests {
 
     #[tokio::test]
     async fn everybody_who_waits_for_a_row_is_woken_and_nobody_else_and_nothing_stays_behind() {
-        let waiting = Waiting::default();
+        let watchers = RowWatchers::default();
         let row = |name: &'static str| Bytes::from_static(name.as_bytes());
-        let mut first = waiting.join(row("a"));
-        let mut second = waiting.join(row("a"));
-        let mut other = waiting.join(row("b"));
-        waiting.wake(&StateChange::Rows(vec![row("a"), row("c")]));
+        let mut first = watchers.subscribe(row("a"));
+        let mut second = watchers.subscribe(row("a"));
+        let mut other = watchers.subscribe(row("b"));
+        watchers.wake(&StateChange::Rows(vec![row("a"), row("c")]));
         assert!(first.woken().now_or_never().is_some(), "also when it was not listening at that moment");
         assert!(second.woken().now_or_never().is_some());
         assert!(first.woken().now_or_never().is_none(), "once");
         assert!(other.woken().now_or_never().is_none());
-        waiting.wake(&StateChange::All);
+        watchers.wake(&StateChange::All);
         assert!(other.woken().now_or_never().is_some());
         drop(first);
-        assert_eq!(waiting.0.lock().len(), 2);
+        assert_eq!(watchers.0.lock().len(), 2);
         drop((second, other));
-        assert!(waiting.0.lock().is_empty());
+        assert!(watchers.0.lock().is_empty());
     }
 }

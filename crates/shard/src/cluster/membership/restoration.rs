@@ -59,7 +59,7 @@ impl From<StorageError> for RestoreError {
 
 /// The configuration of the cluster that a restore creates.
 #[derive(Debug, Clone)]
-pub struct NewCluster {
+pub struct RestoreTarget {
     /// The node that is being restored. At first, it is the only one with data.
     pub node: NodeId,
     /// All nodes of the new cluster, including `node`.
@@ -77,13 +77,13 @@ pub struct Restoration {
 }
 
 /// Loads one shard's snapshot into a restored store, chunk by chunk.
-pub struct Loading {
+pub struct ShardLoader {
     state: ShardState,
     install: Install,
 }
 
-impl Loading {
-    pub fn take(&mut self, chunk: &Bytes) -> Result<(), RestoreError> {
+impl ShardLoader {
+    pub fn write_chunk(&mut self, chunk: &Bytes) -> Result<(), RestoreError> {
         Ok(self.install.take(chunk)?)
     }
 
@@ -104,9 +104,9 @@ impl Restoration {
         (0..=self.data_shards).map(ShardId)
     }
 
-    pub fn load(&self, shard: ShardId) -> Result<Loading, RestoreError> {
+    pub fn load(&self, shard: ShardId) -> Result<ShardLoader, RestoreError> {
         let mut state = self.open(shard)?;
-        Ok(Loading { install: state.begin_install(self.free_space.clone()), state })
+        Ok(ShardLoader { install: state.begin_install(self.free_space.clone()), state })
     }
 
     /// Returns the secret values of a loaded shard's next page of endpoints, starting after `after`.
@@ -123,17 +123,17 @@ impl Restoration {
     /// loaded starts empty. Returns the new cluster's id, and the record of the restore that its system shard keeps.
     pub fn finish(
         self,
-        cluster: &NewCluster,
+        cluster: &RestoreTarget,
         mut restored: RestoreRecord,
         entropy: &dyn Entropy,
     ) -> Result<(u128, RestoreRecord), RestoreError> {
         for shard in self.shards() {
             let format = Format::of(&self.open(shard)?)?;
-            cluster.expect_support(format)?;
+            cluster.check_format_supported(format)?;
             self.store.upgrade_format(format)?;
         }
         let mut system = self.open(ShardId::SYSTEM)?;
-        follow_earlier(&mut restored, RestoreRecord::load(&system)?)?;
+        inherit_earlier_restore(&mut restored, RestoreRecord::load(&system)?)?;
         let mut identity = Identity::new(cluster.node, Membership::Empty, entropy);
         let (manifest, layout) = cluster.plan(identity.incarnation, self.data_shards, entropy.nonce());
         let me = MemberId::new(cluster.node, Generation(0));
@@ -169,9 +169,9 @@ impl Restoration {
     }
 }
 
-impl NewCluster {
+impl RestoreTarget {
     /// Fails if the data has a newer format than the restored cluster would have.
-    pub fn expect_support(&self, format: Format) -> Result<(), RestoreError> {
+    pub fn check_format_supported(&self, format: Format) -> Result<(), RestoreError> {
         let format = format.max(Capability::Backups.format());
         if format <= self.format {
             return Ok(());
@@ -193,7 +193,7 @@ impl NewCluster {
 
 /// Carries over the state of an earlier restore of the old cluster. If that still treats unknown idempotency keys as
 /// indeterminate, so does the new one. Fails unless the new floor for fencing tokens is above the earlier one.
-fn follow_earlier(restored: &mut RestoreRecord, earlier: Option<RestoreRecord>) -> Result<(), RestoreError> {
+fn inherit_earlier_restore(restored: &mut RestoreRecord, earlier: Option<RestoreRecord>) -> Result<(), RestoreError> {
     let Some(earlier) = earlier else { return Ok(()) };
     if earlier.floor() >= restored.floor() {
         let why = "this machine's clock is behind that of the old cluster's own restore, so fencing tokens could be given twice";

@@ -21,7 +21,7 @@ impl CatchUpTarget {
 
     /// Returns whether the replica has data worth reading, even if it is stale. That is false only for a replica that
     /// started empty and hasn't caught up yet.
-    pub(crate) fn is_informed(&self, status: &GroupStatus) -> bool {
+    pub(crate) fn has_usable_data(&self, status: &GroupStatus) -> bool {
         self.log_index > 0 || self.is_reached(status)
     }
 

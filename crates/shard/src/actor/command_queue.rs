@@ -16,7 +16,7 @@ use onceward_core::{
 use parking_lot::Mutex;
 use tokio::{sync::oneshot, time::Instant};
 
-use crate::protocol::outcome::{NotApplied, Outcome, Ticket};
+use crate::protocol::outcome::{CancelTicket, CommandOutcome, NotApplied};
 
 /// The most bytes of commands that may be queued for one shard. The shard processes that much in a fraction of a
 /// second. A single caller may use half of it.
@@ -33,19 +33,19 @@ const LARGE_BYTES_MAX: usize = BATCH_BYTES_MAX / 4 * 3;
 
 /// A command that waits for a log entry, with the channel on which its caller gets the outcome.
 #[derive(Debug)]
-pub(crate) struct Job {
+pub(crate) struct PendingCommand {
     pub command: Command,
     /// An upper bound for the command's encoded size, in bytes.
     pub size: usize,
     pub deadline: Instant,
-    pub ticket: Ticket,
-    pub reply: oneshot::Sender<Outcome<Reply>>,
+    pub ticket: CancelTicket,
+    pub reply: oneshot::Sender<CommandOutcome<Reply>>,
 }
 
-impl Job {
+impl PendingCommand {
     pub(crate) fn refuse(self, why: NotApplied) {
         // Sending fails only if the caller has stopped waiting, so the error is ignored.
-        let _ = self.reply.send(Outcome::NotApplied(why));
+        let _ = self.reply.send(CommandOutcome::NotApplied(why));
     }
 }
 
@@ -54,14 +54,14 @@ impl Job {
 type CallerHash = u64;
 
 #[derive(Debug)]
-struct QueuedJob {
-    job: Job,
+struct QueuedCommand {
+    job: PendingCommand,
     caller: CallerHash,
     /// An estimate of how many rows the command writes.
     rows: usize,
 }
 
-impl QueuedJob {
+impl QueuedCommand {
     fn is_small(&self) -> bool {
         self.rows <= SMALL_ROWS_MAX && self.job.size <= SMALL_BYTES_MAX
     }
@@ -73,29 +73,29 @@ impl QueuedJob {
 }
 
 #[derive(Debug)]
-struct Queue {
+struct QueueState {
     /// The small commands of all callers, first in, first out.
-    small: VecDeque<QueuedJob>,
-    large: FairQueue<CallerHash, QueuedJob>,
+    small: VecDeque<QueuedCommand>,
+    large: FairQueue<CallerHash, QueuedCommand>,
     large_count: usize,
     shares: FairBudget<CallerHash>,
 }
 
-impl Default for Queue {
-    fn default() -> Queue {
+impl Default for QueueState {
+    fn default() -> QueueState {
         let shares = FairBudget::new(PENDING_BYTES_MAX);
-        Queue { small: VecDeque::new(), large: FairQueue::default(), large_count: 0, shares }
+        QueueState { small: VecDeque::new(), large: FairQueue::default(), large_count: 0, shares }
     }
 }
 
-impl Queue {
+impl QueueState {
     fn len(&self) -> usize {
         self.small.len() + self.large_count
     }
 
     /// Takes the large command of the next caller in turn, if it fits into the log entry. Any command fits into an
     /// empty one.
-    fn next_large(&mut self, entry: &Entry) -> Option<QueuedJob> {
+    fn next_large(&mut self, entry: &EntryBuilder) -> Option<QueuedCommand> {
         let next = self.large.pop_if(|_, next| {
             let fits = entry.rows + next.rows <= BATCH_ROWS_MAX && entry.bytes + next.job.size <= LARGE_BYTES_MAX;
             entry.jobs.is_empty() || fits
@@ -104,7 +104,7 @@ impl Queue {
         Some(next)
     }
 
-    fn next_small(&mut self, entry: &Entry) -> Option<QueuedJob> {
+    fn next_small(&mut self, entry: &EntryBuilder) -> Option<QueuedCommand> {
         let next = self.small.front()?;
         let fits = entry.jobs.is_empty() || entry.bytes + next.job.size <= BATCH_BYTES_MAX;
         if fits { self.small.pop_front() } else { None }
@@ -112,9 +112,9 @@ impl Queue {
 
     /// Moves a command from the queue into the log entry, unless its deadline has passed or its caller has stopped
     /// waiting.
-    fn move_to_entry(&mut self, next: QueuedJob, entry: &mut Entry, now: Instant) {
+    fn move_to_entry(&mut self, next: QueuedCommand, entry: &mut EntryBuilder, now: Instant) {
         self.shares.release(next.caller, next.weight());
-        let QueuedJob { job, rows, .. } = next;
+        let QueuedCommand { job, rows, .. } = next;
         if job.deadline <= now {
             job.refuse(NotApplied::DeadlinePassed);
         } else if job.ticket.hand_over() {
@@ -127,24 +127,24 @@ impl Queue {
 
 /// The commands collected so far for the next log entry, with their total size.
 #[derive(Default)]
-struct Entry {
-    jobs: Vec<Job>,
+struct EntryBuilder {
+    jobs: Vec<PendingCommand>,
     bytes: usize,
     rows: usize,
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Pending {
-    queue: Mutex<Queue>,
+pub(crate) struct CommandQueue {
+    queue: Mutex<QueueState>,
     hasher: RandomState,
 }
 
-impl Pending {
+impl CommandQueue {
     /// Queues a command that writes about `rows` rows. It fails if the queue is full, or if the caller has used up its
     /// share. Returns true if the queue was empty, in which case the actor must be woken.
-    pub(crate) fn push(&self, job: Job, rows: usize) -> Result<bool, NotApplied> {
+    pub(crate) fn push(&self, job: PendingCommand, rows: usize) -> Result<bool, NotApplied> {
         let caller = self.hasher.hash_one(job.command.caller());
-        let waiting = QueuedJob { job, caller, rows };
+        let waiting = QueuedCommand { job, caller, rows };
         let weight = waiting.weight();
         let mut queue = self.queue.lock();
         if !queue.shares.has_capacity(weight) || !queue.shares.may_take(caller, weight) {
@@ -162,8 +162,8 @@ impl Pending {
 
     /// Takes the commands for one log entry, and drops those whose deadline has passed or whose callers have stopped
     /// waiting. From here on, a caller that times out is told that the outcome is unknown.
-    pub(crate) fn take_batch(&self, now: Instant) -> Vec<Job> {
-        let mut entry = Entry::default();
+    pub(crate) fn take_batch(&self, now: Instant) -> Vec<PendingCommand> {
+        let mut entry = EntryBuilder::default();
         let mut queue = self.queue.lock();
         // Large commands go first, or a steady stream of small ones would starve them. Their own limit leaves space for
         // small ones.
@@ -180,7 +180,7 @@ impl Pending {
 
     /// Empties the queue, and tells each caller that its command was not applied.
     pub(crate) fn refuse_all(&self, why: NotApplied) {
-        let Queue { small, mut large, .. } = std::mem::take(&mut *self.queue.lock());
+        let QueueState { small, mut large, .. } = std::mem::take(&mut *self.queue.lock());
         for waiting in small.into_iter().chain(std::iter::from_fn(|| large.pop())) {
             waiting.job.refuse(why);
         }
@@ -203,39 +203,43 @@ mod tests {
 
     use super::*;
 
-    fn job_of(command: Command, size: usize, deadline: Instant) -> (Job, oneshot::Receiver<Outcome<Reply>>) {
+    fn job_with_command(
+        command: Command,
+        size: usize,
+        deadline: Instant,
+    ) -> (PendingCommand, oneshot::Receiver<CommandOutcome<Reply>>) {
         let (reply, answer) = oneshot::channel();
-        (Job { command, size, deadline, ticket: Ticket::default(), reply }, answer)
+        (PendingCommand { command, size, deadline, ticket: CancelTicket::default(), reply }, answer)
     }
 
-    fn job(size: usize, deadline: Instant) -> (Job, oneshot::Receiver<Outcome<Reply>>) {
-        job_of(Command::Expire { up_to: ShardTime::ZERO, limit: 1 }, size, deadline)
+    fn job(size: usize, deadline: Instant) -> (PendingCommand, oneshot::Receiver<CommandOutcome<Reply>>) {
+        job_with_command(Command::Expire { up_to: ShardTime::ZERO, limit: 1 }, size, deadline)
     }
 
     /// Returns a job whose caller is `account`, and the receiver of its outcome.
-    fn of_account(account: &str, size: usize) -> (Job, oneshot::Receiver<Outcome<Reply>>) {
+    fn job_for_account(account: &str, size: usize) -> (PendingCommand, oneshot::Receiver<CommandOutcome<Reply>>) {
         let (account, key) = (Account::parse(account).unwrap(), Key::parse("k").unwrap());
         let command = Command::Abandon(AbandonCommand { account, key, token: 1, retires: false });
-        job_of(command, size, Instant::now() + Duration::from_secs(60))
+        job_with_command(command, size, Instant::now() + Duration::from_secs(60))
     }
 
-    fn account(job: &Job) -> &str {
+    fn account(job: &PendingCommand) -> &str {
         match job.command.caller() {
             Caller::Account(account) => account,
             other => panic!("{other:?}"),
         }
     }
 
-    fn accounts(batch: &[Job]) -> Vec<&str> {
+    fn accounts(batch: &[PendingCommand]) -> Vec<&str> {
         batch.iter().map(account).collect()
     }
 
     #[test]
     fn a_caller_that_fills_the_queue_is_refused_and_others_are_not() {
-        let pending = Pending::default();
+        let pending = CommandQueue::default();
         let mut answers = Vec::new();
         let mut push = |account: &str, size| {
-            let (job, answer) = of_account(account, size);
+            let (job, answer) = job_for_account(account, size);
             answers.push(answer);
             pending.push(job, 1).is_ok()
         };
@@ -246,10 +250,10 @@ mod tests {
 
     #[test]
     fn large_commands_of_one_caller_are_spread_over_entries_and_those_of_others_come_between() {
-        let pending = Pending::default();
+        let pending = CommandQueue::default();
         let mut answers = Vec::new();
         let mut push = |account: &str, rows| {
-            let (job, answer) = of_account(account, 500);
+            let (job, answer) = job_for_account(account, 500);
             answers.push(answer);
             assert!(pending.push(job, rows).is_ok());
         };
@@ -267,7 +271,7 @@ mod tests {
 
     #[test]
     fn an_entry_takes_no_more_bytes_than_its_bound() {
-        let pending = Pending::default();
+        let pending = CommandQueue::default();
         let now = Instant::now();
         let mut answers = Vec::new();
         for size in [BATCH_BYTES_MAX / 2; 3] {
@@ -291,11 +295,11 @@ mod tests {
 
     #[test]
     fn what_is_past_its_deadline_is_refused_and_never_handed_over() {
-        let pending = Pending::default();
+        let pending = CommandQueue::default();
         let now = Instant::now();
         let (late, mut answer) = job(1, now);
         assert!(pending.push(late, 1).is_ok());
         assert!(pending.take_batch(now).is_empty());
-        assert!(matches!(answer.try_recv(), Ok(Outcome::NotApplied(NotApplied::DeadlinePassed))));
+        assert!(matches!(answer.try_recv(), Ok(CommandOutcome::NotApplied(NotApplied::DeadlinePassed))));
     }
 }

@@ -18,10 +18,10 @@ use crate::{
 };
 
 /// How often a leader checks whether a new replica has caught up.
-const WAITING_INTERVAL: Duration = Duration::from_millis(100);
+const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The timeout of one membership step. A step that can't reach a majority is abandoned, because the layout may have
 /// changed meanwhile.
-const STEP_MAX: Duration = Duration::from_secs(8);
+const MEMBERSHIP_STEP_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Reconfigures the shards that this node leads, until the node stops.
 pub(crate) async fn run(router: Arc<Router>) {
@@ -29,17 +29,19 @@ pub(crate) async fn run(router: Arc<Router>) {
     loop {
         let layout = changes.borrow_and_update().clone();
         let mut interval = IDLE_INTERVAL;
-        let differing = router.local_shards().filter(|shard| layout.is_stored() && differs(&layout, shard));
-        let (here, led): (Vec<_>, Vec<_>) = differing.partition(|shard| shard.leads().is_err());
+        let differing =
+            router.local_shards().filter(|shard| layout.is_stored() && needs_reconfiguration(&layout, shard));
+        let (here, led): (Vec<_>, Vec<_>) = differing.partition(|shard| shard.check_leader().is_err());
         // Poll quickly, because the leader of a moving shard may hand it over to this node at any moment.
         if here.iter().any(|shard| layout.shard(shard.id).is_moving()) {
-            interval = WAITING_INTERVAL;
+            interval = CATCH_UP_POLL_INTERVAL;
         }
-        for (shard, stepped) in
-            led.iter().zip(join_all(led.iter().map(|shard| timeout(STEP_MAX, step(&router, shard)))).await)
+        for (shard, stepped) in led
+            .iter()
+            .zip(join_all(led.iter().map(|shard| timeout(MEMBERSHIP_STEP_TIMEOUT, step(&router, shard)))).await)
         {
             match stepped.unwrap_or_else(|late| Err(late.into())) {
-                Ok(()) => interval = WAITING_INTERVAL,
+                Ok(()) => interval = CATCH_UP_POLL_INTERVAL,
                 Err(error) => debug!(shard = %shard.id, %error, "the shard doesn't have its members yet"),
             }
         }
@@ -53,7 +55,7 @@ fn members(layout: &Layout, shard: ShardId) -> (BTreeSet<MemberId>, BTreeSet<Mem
     (voters.into_iter().collect(), learners.into_iter().collect())
 }
 
-fn differs(layout: &Layout, shard: &Shard) -> bool {
+fn needs_reconfiguration(layout: &Layout, shard: &Shard) -> bool {
     let status = shard.group.status();
     layout.shard(shard.id).is_moving() || status.joint || (status.voters, status.learners) != members(layout, shard.id)
 }
@@ -74,9 +76,9 @@ async fn step(router: &Router, shard: &Shard) -> Result<(), Box<dyn Error + Send
     let (mut voters, mut learners) = members(&layout, shard.id);
     let stays = voters.contains(&me);
     if !stays {
-        let heirs: BTreeSet<_> = voters.intersection(&group.status().voters).map(|voter| voter.node).collect();
-        if !heirs.is_empty() {
-            return Ok(shard.hand_over_to(&heirs).await?);
+        let successors: BTreeSet<_> = voters.intersection(&group.status().voters).map(|voter| voter.node).collect();
+        if !successors.is_empty() {
+            return Ok(shard.hand_over_to(&successors).await?);
         }
         // The only voter stays for now, because it needs another voter to hand over to.
         voters.insert(me);

@@ -14,14 +14,14 @@ use tokio::sync::{Semaphore, watch};
 use tracing::warn;
 
 use crate::{
-    background::blocking,
+    background::run_blocking,
     cluster::{
         healing,
-        layout::{following, planning, reshaping},
-        membership::{formats, identity::Membership, known_layout, local_node::LocalNode, serving::Serving},
-        mesh::probing,
-        slowness::{leaderships, measuring},
-        speeds::Speeds,
+        layout::{planner, reconfiguration, watcher},
+        membership::{format_upgrade, identity::Membership, known_layout, local_node::LocalNode, serving::ServingNode},
+        mesh::prober,
+        slowness::{measurement, step_down},
+        speeds::LatencyReports,
     },
     config::StartError,
     context::MemberContext,
@@ -29,12 +29,16 @@ use crate::{
 
 /// Makes the node a member and starts serving. Does nothing if it has done so before. `layout` is the one sent by the
 /// member that adopts this node, if any.
-pub(crate) async fn enter(node: &Arc<LocalNode>, manifest: Manifest, layout: Option<Layout>) -> Result<(), StartError> {
-    let _entering = node.entering.lock().await;
-    if node.entered.initialized() || node.has_left() {
+pub(crate) async fn start_as_member(
+    node: &Arc<LocalNode>,
+    manifest: Manifest,
+    layout: Option<Layout>,
+) -> Result<(), StartError> {
+    let _entering = node.membership_lock.lock().await;
+    if node.serving_started.initialized() || node.has_left() {
         return Ok(());
     }
-    formats::mark(node, manifest.format).await.map_err(StartError::Config)?;
+    format_upgrade::mark_directory(node, manifest.format).await.map_err(StartError::Config)?;
     let identity = {
         let mut identity = node.identity.lock();
         identity.membership = Membership::Member { manifest: manifest.clone() };
@@ -42,7 +46,7 @@ pub(crate) async fn enter(node: &Arc<LocalNode>, manifest: Manifest, layout: Opt
     };
     let me = MemberId::new(identity.node, identity.generation());
     let store = node.config.store.clone();
-    blocking({
+    run_blocking({
         let store = store.clone();
         move || {
             layout
@@ -54,33 +58,33 @@ pub(crate) async fn enter(node: &Arc<LocalNode>, manifest: Manifest, layout: Opt
     let layout = known_layout::load(store.as_ref(), &manifest)?;
     if !layout.nodes.contains_key(&me.node) {
         node.left.store(true, Ordering::Release);
-        warn!("{}", node.why_standing_by());
+        warn!("{}", node.standby_reason());
         return Ok(());
     }
     node.warnings(&layout).iter().for_each(|warning| warn!("{warning}"));
     if layout.is_stored() {
-        following::dial(node, None, &layout);
+        watcher::update_peers(node, None, &layout);
     }
-    let context = Arc::new(context_of(node, me, manifest, layout));
-    let serving = Arc::new(Serving::start(&node.config, context.clone()).await?);
+    let context = Arc::new(new_member_context(node, me, manifest, layout));
+    let serving = Arc::new(ServingNode::start(&node.config, context.clone()).await?);
     node.serving.store(Some(serving.clone()));
     // Reconnect to all peers, because this node now identifies itself as a member, and checks their data directories in
     // the handshake.
     context.others().into_iter().for_each(|other| context.links.drop_connections_of(other));
     serving.run().await?;
-    node.background.spawn(probing::run(node.clone(), context.clone()));
-    node.background.spawn(measuring::run(context, node.config.log_writer.clone(), store.location()));
-    node.background.spawn(leaderships::run(serving.router.clone(), store));
-    node.background.spawn(reshaping::run(serving.router.clone()));
-    node.background.spawn(formats::follow(serving.router.clone(), node.config.store.clone()));
-    node.background.spawn(planning::run(node.clone(), serving.router.clone()));
+    node.background.spawn(prober::run(node.clone(), context.clone()));
+    node.background.spawn(measurement::run(context, node.config.log_writer.clone(), store.location()));
+    node.background.spawn(step_down::run(serving.router.clone(), store));
+    node.background.spawn(reconfiguration::run(serving.router.clone()));
+    node.background.spawn(format_upgrade::upgrade_led_shards(serving.router.clone(), node.config.store.clone()));
+    node.background.spawn(planner::run(node.clone(), serving.router.clone()));
     node.background.spawn(healing::run(node.clone(), serving.router.clone()));
-    node.background.spawn(following::run(node.clone(), serving));
-    node.entered.set(()).expect("a node becomes a member once");
+    node.background.spawn(watcher::run(node.clone(), serving));
+    node.serving_started.set(()).expect("a node becomes a member once");
     Ok(())
 }
 
-fn context_of(node: &LocalNode, me: MemberId, manifest: Manifest, layout: Layout) -> MemberContext {
+fn new_member_context(node: &LocalNode, me: MemberId, manifest: Manifest, layout: Layout) -> MemberContext {
     MemberContext {
         me,
         manifest,
@@ -91,7 +95,7 @@ fn context_of(node: &LocalNode, me: MemberId, manifest: Manifest, layout: Layout
         stats: node.stats.clone(),
         disk: node.disk.clone(),
         mesh: node.mesh.clone(),
-        speeds: Speeds::default(),
+        speeds: LatencyReports::default(),
         background: node.background.clone(),
         list_readers: Arc::new(Semaphore::new(list_readers())),
         tuning: node.config.tuning.clone(),

@@ -13,11 +13,11 @@ use tokio::sync::Notify;
 
 /// The most changed endpoints that are listed one by one. Beyond that, the dispatcher is told to read all endpoints,
 /// which bounds the memory.
-const TOUCHED_MAX: usize = 4_096;
+const CHANGED_ENDPOINTS_MAX: usize = 4_096;
 
 /// The webhook endpoints that the dispatcher must read again, because they have changed or have a new due delivery.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Touched {
+pub enum ChangedEndpoints {
     Endpoints(HashSet<EndpointKey>),
     /// Any endpoint may have changed, so all must be read again.
     All,
@@ -25,56 +25,56 @@ pub enum Touched {
 
 /// Accumulates the changed webhook endpoints until the dispatcher fetches them.
 #[derive(Debug, Default)]
-pub(crate) struct Touches {
-    gathered: Mutex<Touched>,
-    came: Notify,
+pub(crate) struct EndpointChangeTracker {
+    changed: Mutex<ChangedEndpoints>,
+    notify: Notify,
 }
 
-impl Default for Touched {
-    fn default() -> Touched {
-        Touched::Endpoints(HashSet::new())
+impl Default for ChangedEndpoints {
+    fn default() -> ChangedEndpoints {
+        ChangedEndpoints::Endpoints(HashSet::new())
     }
 }
 
-impl Touches {
+impl EndpointChangeTracker {
     /// Records the endpoints among the changed rows, and wakes the dispatcher. It runs after every applied log entry,
     /// so it must be quick.
     pub(crate) fn record(&self, moved: &StateChange) {
-        let mut gathered = self.gathered.lock();
+        let mut changed = self.changed.lock();
         match moved {
             StateChange::Limits { .. } => {}
-            StateChange::All => *gathered = Touched::All,
+            StateChange::All => *changed = ChangedEndpoints::All,
             // This row changes when an operator releases the deliveries that a restore has held back, which affects
             // every endpoint.
-            StateChange::Rows(rows) if rows.contains(&keys::RESTORED) => *gathered = Touched::All,
-            StateChange::Rows(rows) => gathered.add(rows.iter().filter_map(|row| endpoint_of(row))),
+            StateChange::Rows(rows) if rows.contains(&keys::RESTORED) => *changed = ChangedEndpoints::All,
+            StateChange::Rows(rows) => changed.add(rows.iter().filter_map(|row| endpoint_of(row))),
         }
-        if !gathered.is_empty() {
-            self.came.notify_one();
+        if !changed.is_empty() {
+            self.notify.notify_one();
         }
     }
 
-    pub(crate) async fn next(&self) -> Touched {
+    pub(crate) async fn next(&self) -> ChangedEndpoints {
         loop {
-            let gathered = std::mem::take(&mut *self.gathered.lock());
-            if !gathered.is_empty() {
-                return gathered;
+            let changed = std::mem::take(&mut *self.changed.lock());
+            if !changed.is_empty() {
+                return changed;
             }
-            self.came.notified().await;
+            self.notify.notified().await;
         }
     }
 }
 
-impl Touched {
+impl ChangedEndpoints {
     fn is_empty(&self) -> bool {
-        matches!(self, Touched::Endpoints(endpoints) if endpoints.is_empty())
+        matches!(self, ChangedEndpoints::Endpoints(endpoints) if endpoints.is_empty())
     }
 
     fn add(&mut self, more: impl Iterator<Item = EndpointKey>) {
-        let Touched::Endpoints(endpoints) = self else { return };
+        let ChangedEndpoints::Endpoints(endpoints) = self else { return };
         endpoints.extend(more);
-        if endpoints.len() > TOUCHED_MAX {
-            *self = Touched::All;
+        if endpoints.len() > CHANGED_ENDPOINTS_MAX {
+            *self = ChangedEndpoints::All;
         }
     }
 }
@@ -100,29 +100,29 @@ mod tests {
         EndpointKey { app, endpoint: EndpointId::parse(&format!("ep_{number:027}")).unwrap() }
     }
 
-    fn moved(endpoints: impl Iterator<Item = usize>) -> StateChange {
+    fn changes(endpoints: impl Iterator<Item = usize>) -> StateChange {
         StateChange::Rows(endpoints.map(|number| keys::endpoint_state(endpoint(number))).collect())
     }
 
     #[test]
     fn touched_endpoints_are_told_once_and_other_rows_are_none() {
-        let touches = Touches::default();
-        touches.record(&StateChange::Rows(vec![keys::record("a", "k"), Bytes::new()]));
-        assert_eq!(touches.next().now_or_never(), None);
-        touches.record(&moved([1, 2].into_iter()));
-        touches.record(&moved([2, 3].into_iter()));
-        let expected = Touched::Endpoints([1, 2, 3].map(endpoint).into());
-        assert_eq!(touches.next().now_or_never(), Some(expected));
-        assert_eq!(touches.next().now_or_never(), None);
+        let tracker = EndpointChangeTracker::default();
+        tracker.record(&StateChange::Rows(vec![keys::record("a", "k"), Bytes::new()]));
+        assert_eq!(tracker.next().now_or_never(), None);
+        tracker.record(&changes([1, 2].into_iter()));
+        tracker.record(&changes([2, 3].into_iter()));
+        let expected = ChangedEndpoints::Endpoints([1, 2, 3].map(endpoint).into());
+        assert_eq!(tracker.next().now_or_never(), Some(expected));
+        assert_eq!(tracker.next().now_or_never(), None);
     }
 
     #[test]
     fn more_endpoints_than_are_kept_apart_are_all_of_them_and_so_is_a_new_state() {
-        let touches = Touches::default();
-        touches.record(&moved(0..TOUCHED_MAX + 1));
-        touches.record(&moved(0..1));
-        assert_eq!(touches.next().now_or_never(), Some(Touched::All));
-        touches.record(&StateChange::All);
-        assert_eq!(touches.next().now_or_never(), Some(Touched::All));
+        let tracker = EndpointChangeTracker::default();
+        tracker.record(&changes(0..CHANGED_ENDPOINTS_MAX + 1));
+        tracker.record(&changes(0..1));
+        assert_eq!(tracker.next().now_or_never(), Some(ChangedEndpoints::All));
+        tracker.record(&StateChange::All);
+        assert_eq!(tracker.next().now_or_never(), Some(ChangedEndpoints::All));
     }
 }

@@ -17,10 +17,10 @@ use crate::config::StartError;
 
 /// The most of its own starts that a directory lists. Once the list is full, it can no longer tell whether an unknown
 /// start was its own.
-const OWN_MAX: usize = 10_000;
+const OWN_STARTS_MAX: usize = 10_000;
 
 #[derive(Debug, Default, Clone, PartialEq, Serialize, Deserialize)]
-struct Row {
+struct StartsRow {
     /// The random numbers of this directory's own starts, oldest first.
     own: Vec<u64>,
     seen: BTreeMap<NodeId, Start>,
@@ -28,17 +28,17 @@ struct Row {
     old_copy_by: Option<NodeId>,
 }
 
-pub(crate) struct Starts {
+pub(crate) struct StartHistory {
     node: NodeId,
     pub current: Start,
     store: Arc<dyn Store>,
     /// An in-memory copy of the stored row. It is updated only after a write is on disk.
-    row: Mutex<Row>,
+    row: Mutex<StartsRow>,
     /// Serializes writes of the row. It is a separate lock, so that readers don't wait for the disk.
     writing: Mutex<()>,
 }
 
-impl Starts {
+impl StartHistory {
     /// Records this start of the node. Fails if the directory is known to be a stale copy, unless the operator accepts
     /// that.
     pub(crate) fn begin(
@@ -47,22 +47,22 @@ impl Starts {
         store: Arc<dyn Store>,
         entropy: &dyn Entropy,
         accepts_old_copy: bool,
-    ) -> Result<Starts, StartError> {
+    ) -> Result<StartHistory, StartError> {
         let corrupt = |error: codec::DecodeError| StorageError::Corrupt {
             place: "the list of this node's starts".to_owned(),
             detail: error.to_string(),
         };
         let stored = store.get(Family::RaftMeta, &keys::starts())?;
-        let row: Row = stored.map(|row| codec::decode(&row)).transpose().map_err(corrupt)?.unwrap_or_default();
+        let row: StartsRow = stored.map(|row| codec::decode(&row)).transpose().map_err(corrupt)?.unwrap_or_default();
         if let Some(peer) = row.old_copy_by.filter(|_| !accepts_old_copy) {
-            return Err(StartError::Identity(old_copy(node, peer)));
+            return Err(StartError::Identity(stale_copy_message(node, peer)));
         }
         let current = Start { incarnation, number: entropy.nonce() as u64 };
-        let starts = Starts { node, current, store, row: Mutex::new(row), writing: Mutex::default() };
+        let starts = StartHistory { node, current, store, row: Mutex::new(row), writing: Mutex::default() };
         starts.change(|row| {
             row.old_copy_by = None;
             row.own.push(current.number);
-            row.own.drain(..row.own.len().saturating_sub(OWN_MAX));
+            row.own.drain(..row.own.len().saturating_sub(OWN_STARTS_MAX));
         })?;
         Ok(starts)
     }
@@ -75,11 +75,11 @@ impl Starts {
     /// exit. The result is stored, because the next peer may know less.
     pub(crate) fn check_not_stale_copy(&self, peer: &Hello) -> Result<(), String> {
         let Some(seen) = peer.introduction.and_then(|introduction| introduction.start_seen) else { return Ok(()) };
-        let is_listed = |own: &[u64]| own.len() >= OWN_MAX || own.contains(&seen.number);
+        let is_listed = |own: &[u64]| own.len() >= OWN_STARTS_MAX || own.contains(&seen.number);
         if seen.incarnation != self.current.incarnation || is_listed(&self.row.lock().own) {
             return Ok(());
         }
-        let why = old_copy(self.node, peer.node);
+        let why = stale_copy_message(self.node, peer.node);
         Err(match self.change(|row| row.old_copy_by = Some(peer.node)) {
             Ok(()) => why,
             Err(error) => format!("{why} ({error})"),
@@ -87,7 +87,7 @@ impl Starts {
     }
 
     /// Returns the peer's current start, unless it is already stored.
-    pub(crate) fn news(&self, peer: &Hello) -> Option<Start> {
+    pub(crate) fn unrecorded_start(&self, peer: &Hello) -> Option<Start> {
         let start = Start { incarnation: peer.incarnation, number: peer.introduction?.start };
         (self.seen(peer.node) != Some(start)).then_some(start)
     }
@@ -99,7 +99,7 @@ impl Starts {
         })
     }
 
-    fn change(&self, change: impl FnOnce(&mut Row)) -> Result<(), StorageError> {
+    fn change(&self, change: impl FnOnce(&mut StartsRow)) -> Result<(), StorageError> {
         let _writing = self.writing.lock();
         let mut row = self.row.lock().clone();
         change(&mut row);
@@ -114,7 +114,7 @@ impl Starts {
     }
 }
 
-fn old_copy(node: NodeId, peer: NodeId) -> String {
+fn stale_copy_message(node: NodeId, peer: NodeId) -> String {
     format!(
         "the data directory of node {node} is an old copy: node {peer} has seen a later start of it. It may lack writes that \
          it had acknowledged. Run `onceward replace {node}`, and start the node with an empty data directory. If most \

@@ -16,21 +16,21 @@ use tracing::warn;
 
 use super::{
     now,
-    quarantine::{self, QuarantineOrder, UNOPENED},
+    quarantine::{self, QuarantineOrder, UNOPENED_INCARNATION},
     witnesses::{self, WitnessRequest},
 };
 use crate::{
     cluster::membership::{
-        formats,
+        format_upgrade,
         local_node::LocalNode,
-        replacing::{self, STEP_TIMEOUT},
+        replacement::{self, STEP_TIMEOUT},
     },
     routing::router::Router,
 };
 
 /// The reason why a node needs a new data directory.
 #[derive(Debug, PartialEq, Eq)]
-enum Cause {
+enum HealingCause {
     Empty,
     /// The node is serving, but has found damage in the named file.
     Damaged(String),
@@ -39,18 +39,18 @@ enum Cause {
 }
 
 /// Cancels the healing permits that have expired, and takes the next step for each node that needs healing.
-pub(super) async fn round(node: &LocalNode, router: &Router) {
-    let (context, members) = (&router.context, replacing::member_records(router));
+pub(super) async fn run_round(node: &LocalNode, router: &Router) {
+    let (context, members) = (&router.context, replacement::member_records(router));
     for record in &members {
         let id = record.entry.id;
         if record.healing.permit.is_some_and(|permit| permit.until <= now(router)) {
-            let cancelled = replacing::cancel(router, id, Instant::now() + STEP_TIMEOUT).await;
+            let cancelled = replacement::cancel(router, id, Instant::now() + STEP_TIMEOUT).await;
             warn!(node = %id, is_ended = cancelled.is_ok(), "the permit to heal has lapsed");
-        } else if let Some(every) = context.tuning.heals_every
+        } else if let Some(every) = context.tuning.min_heal_interval
             && let Some((hello, cause)) = cause(node, router, record)
         {
-            let case = Case { node, router, record, hello, cause, every_us: every.as_micros() as u64 };
-            if let Err(why) = case.advance(&members).await {
+            let candidate = HealingCandidate { node, router, record, hello, cause, every_us: every.as_micros() as u64 };
+            if let Err(why) = candidate.advance(&members).await {
                 context.stats.stalls.record(id, format!("Node {id} can't heal itself yet: {why}."));
             }
         }
@@ -59,29 +59,29 @@ pub(super) async fn round(node: &LocalNode, router: &Router) {
 
 /// Returns a node's handshake and the reason why it needs healing, if it does. Only the process that responds at the
 /// member's address counts, not one that merely connects with its id.
-fn cause(node: &LocalNode, router: &Router, record: &NodeRecord) -> Option<(Hello, Cause)> {
+fn cause(node: &LocalNode, router: &Router, record: &NodeRecord) -> Option<(Hello, HealingCause)> {
     let (context, id) = (&router.context, record.entry.id);
     let hello = context.links.peer_hello(id).or_else(|| node.handshakes.latest(id, context.clock.as_ref()))?;
     let cause = match (hello.cluster_id.is_some(), hello.incarnation == record.entry.incarnation) {
-        (true, true) => Cause::Damaged(context.mesh.map.load().0.get(&id)?.damaged_file.clone()?),
-        (false, false) if hello.incarnation == UNOPENED => Cause::Unopened,
-        (false, false) => Cause::Empty,
+        (true, true) => HealingCause::Damaged(context.mesh.map.load().0.get(&id)?.damaged_file.clone()?),
+        (false, false) if hello.incarnation == UNOPENED_INCARNATION => HealingCause::Unopened,
+        (false, false) => HealingCause::Empty,
         _ => return None,
     };
     Some((hello, cause))
 }
 
 /// One node that needs healing.
-struct Case<'a> {
+struct HealingCandidate<'a> {
     node: &'a LocalNode,
     router: &'a Router,
     record: &'a NodeRecord,
     hello: Hello,
-    cause: Cause,
+    cause: HealingCause,
     every_us: u64,
 }
 
-impl Case<'_> {
+impl HealingCandidate<'_> {
     /// Grants the healing permit, and orders a damaged node to quarantine its files. The error describes the
     /// precondition that isn't met yet.
     async fn advance(&self, members: &[NodeRecord]) -> Result<(), String> {
@@ -98,40 +98,44 @@ impl Case<'_> {
             }
             None => {}
         }
-        let live = replacing::live_nodes(router, members, id).await;
-        replacing::expect_majorities(router, id, &live)?;
-        let builds = live.iter().filter_map(|other| formats::build_of(&router.context, *other));
+        let live = replacement::live_nodes(router, members, id).await;
+        replacement::check_majorities_without(router, id, &live)?;
+        let builds = live.iter().filter_map(|other| format_upgrade::build_of(&router.context, *other));
         if builds.chain([self.hello.build()]).any(|build| build != Build::own(router.context.tuning.max_format)) {
             return Err("the nodes run different versions".to_owned());
         }
-        if matches!(self.cause, Cause::Damaged(_)) {
+        if matches!(self.cause, HealingCause::Damaged(_)) {
             self.order_quarantine(true).await?;
         }
         self.check_with_witnesses(&live).await?;
         self.grant().await?;
-        if self.cause == Cause::Empty { Ok(()) } else { self.order_quarantine(false).await }
+        if self.cause == HealingCause::Empty { Ok(()) } else { self.order_quarantine(false).await }
     }
 
     /// Checks with the other members that the healing is safe. A damaged node's files may hold the last good copy of
     /// some rows, so they stay in use until a majority has verified its own files.
     async fn check_with_witnesses(&self, live: &BTreeSet<NodeId>) -> Result<(), String> {
-        let (id, has_files) = (self.hello.node, self.cause != Cause::Empty);
+        let (id, has_files) = (self.hello.node, self.cause != HealingCause::Empty);
         let question = WitnessRequest { about: id, verify_for: has_files.then_some(self.record.entry.incarnation) };
         let ask = async |other: &NodeId| Some((*other, witnesses::query(self.node, *other, &question).await?));
         let answers = Vec::from_iter(join_all(live.iter().map(ask)).await.into_iter().flatten());
-        let those = |has: fn(&witnesses::WitnessResponse) -> bool| {
+        let nodes_where = |has: fn(&witnesses::WitnessResponse) -> bool| {
             answers.iter().filter(|it| has(&it.1)).map(|it| it.0).collect()
         };
-        let [all, hearing, undamaged, verified]: [BTreeSet<NodeId>; 4] =
-            [those(|_| true), those(|it| it.hears_it), those(|it| !it.is_damaged), those(|it| it.has_verified)];
-        replacing::expect_majorities(self.router, id, &all)?;
-        let lacks =
+        let [all, hearing, undamaged, verified]: [BTreeSet<NodeId>; 4] = [
+            nodes_where(|_| true),
+            nodes_where(|it| it.hears_it),
+            nodes_where(|it| !it.is_damaged),
+            nodes_where(|it| it.has_verified),
+        ];
+        replacement::check_majorities_without(self.router, id, &all)?;
+        let lacks_majority =
             |nodes| has_files && !self.router.context.layout().shards_losing_quorum_without(id, nodes).is_empty();
         if self.hello.cluster_id.is_none() && !hearing.is_empty() {
             Err("another process still runs with its former data directory".to_owned())
-        } else if lacks(&undamaged) {
+        } else if lacks_majority(&undamaged) {
             Err("too many of the other nodes are damaged, too".to_owned())
-        } else if lacks(&verified) {
+        } else if lacks_majority(&verified) {
             Err("the other nodes are verifying their files".to_owned())
         } else {
             Ok(())
@@ -144,9 +148,9 @@ impl Case<'_> {
             return Ok(());
         }
         let cause = match &self.cause {
-            Cause::Empty => "an empty data directory".to_owned(),
-            Cause::Damaged(file) => format!("damage in {file}"),
-            Cause::Unopened => "a damaged data directory".to_owned(),
+            HealingCause::Empty => "an empty data directory".to_owned(),
+            HealingCause::Damaged(file) => format!("damage in {file}"),
+            HealingCause::Unopened => "a damaged data directory".to_owned(),
         };
         let event = Box::new(AuditEvent {
             wall_ms: router.context.clock.wall_ms(),

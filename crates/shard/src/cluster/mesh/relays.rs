@@ -37,15 +37,15 @@ pub(crate) struct Relayed {
 type RelayResponse = Option<Bytes>;
 
 /// A wrapper around a node's direct links that sends calls through a relay where the direct link is bad.
-pub(crate) struct Detours {
+pub(crate) struct RelayingLinks {
     pub direct: Arc<dyn NodeLinks>,
     pub mesh: Arc<Mesh>,
 }
 
-type Call = BoxFuture<'static, Result<Bytes, CallError>>;
+type CallFuture = BoxFuture<'static, Result<Bytes, CallError>>;
 
-impl Detours {
-    fn route(&self, to: NodeId, request: Request, call: impl FnOnce(NodeId, Request) -> Call) -> Call {
+impl RelayingLinks {
+    fn route(&self, to: NodeId, request: Request, call: impl FnOnce(NodeId, Request) -> CallFuture) -> CallFuture {
         let Some(relay) = self.mesh.relay_to(to) else { return call(to, request) };
         let body = wire::encode(&Relay { to, method: request.method, body: request.body });
         let unwrap = move |response: Bytes| {
@@ -84,8 +84,8 @@ pub(crate) fn unwrap(request: Inbound) -> Result<Inbound, String> {
     Ok(Inbound { from: Peer { hello: Hello { introduction, ..from }, ..request.from }, method, body, ..request })
 }
 
-impl Links for Detours {
-    fn call(&self, to: NodeId, request: Request) -> Call {
+impl Links for RelayingLinks {
+    fn call(&self, to: NodeId, request: Request) -> CallFuture {
         self.route(to, request, |next, request| self.direct.call(next, request))
     }
 
@@ -94,8 +94,8 @@ impl Links for Detours {
     }
 }
 
-impl NodeLinks for Detours {
-    fn call_in_parts(&self, to: NodeId, request: Request, on_part: OnPart) -> Call {
+impl NodeLinks for RelayingLinks {
+    fn call_in_parts(&self, to: NodeId, request: Request, on_part: OnPart) -> CallFuture {
         self.route(to, request, |next, request| self.direct.call_in_parts(next, request, on_part))
     }
 

@@ -11,13 +11,13 @@ use tokio::time::timeout;
 use tracing::warn;
 
 use crate::{
-    background::blocking,
+    background::run_blocking,
     cluster::{
         layout::IDLE_INTERVAL,
         membership::{
-            known_layout::{corrupt, newest, save, was_drained},
+            known_layout::{corrupt_layout_error, drained_message, newest, save},
             local_node::LocalNode,
-            serving::Serving,
+            serving::ServingNode,
         },
     },
     config::StartError,
@@ -25,7 +25,7 @@ use crate::{
 
 /// Dials the nodes of `layout`, and stops dialling those that it no longer contains. An address in the settings takes
 /// precedence over the one in the layout.
-pub(crate) fn dial(node: &LocalNode, before: Option<&Layout>, layout: &Layout) {
+pub(crate) fn update_peers(node: &LocalNode, before: Option<&Layout>, layout: &Layout) {
     let members = layout.nodes.iter().map(|(id, member)| (id, &member.entry.peer_address));
     for (id, address) in members.chain(&layout.awaited) {
         let configured = node.config.peers.get(id);
@@ -40,37 +40,38 @@ pub(crate) fn dial(node: &LocalNode, before: Option<&Layout>, layout: &Layout) {
 }
 
 /// Applies each new layout until the node stops or is drained.
-pub(crate) async fn run(node: Arc<LocalNode>, serving: Arc<Serving>) {
+pub(crate) async fn run(node: Arc<LocalNode>, serving: Arc<ServingNode>) {
     match follow(&node, &serving).await {
         Ok(()) => {
-            warn!("{}", was_drained(node.config.node));
+            warn!("{}", drained_message(node.config.node));
             node.leave().await;
         }
         Err(error) => (node.config.on_fatal)(format!("following the layout: {error}")),
     }
 }
 
-async fn follow(node: &LocalNode, serving: &Serving) -> Result<(), StartError> {
-    let Serving { router, replicas, .. } = serving;
+async fn follow(node: &LocalNode, serving: &ServingNode) -> Result<(), StartError> {
+    let ServingNode { router, replicas, .. } = serving;
     let (context, me) = (&router.context, node.config.node);
     let mut applied = router.local(ShardId::SYSTEM).expect("every member has the system shard").group.applied_index();
     loop {
-        let (before, layout) = (context.layout(), Arc::new(newest(router).map_err(corrupt)?.0));
+        let (before, layout) = (context.layout(), Arc::new(newest(router).map_err(corrupt_layout_error)?.0));
         if layout.revision > before.revision {
             let (store, layout) = (node.config.store.clone(), layout.clone());
-            blocking(move || save(store.as_ref(), &layout)).await?;
+            run_blocking(move || save(store.as_ref(), &layout)).await?;
         }
         if layout != before {
             if layout.is_stored() {
-                dial(node, Some(&before), &layout);
+                update_peers(node, Some(&before), &layout);
             }
             context.layout.send_replace(layout.clone());
-            replicas.follow(&layout).await?;
+            replicas.apply_layout(&layout).await?;
         }
         // A node that was drained while it was down never receives the layout without itself. It finds out when a peer
         // rejects it.
-        let says_so = |other| node.links().last_refusal(other).is_some_and(|why| why.contains(&was_drained(me)));
-        if !layout.nodes.contains_key(&me) || context.others().into_iter().any(says_so) {
+        let reports_drained =
+            |other| node.links().last_refusal(other).is_some_and(|why| why.contains(&drained_message(me)));
+        if !layout.nodes.contains_key(&me) || context.others().into_iter().any(reports_drained) {
             return Ok(());
         }
         if let Ok(Err(_)) = timeout(IDLE_INTERVAL, applied.changed()).await {

@@ -4,7 +4,7 @@ use jiff::{SignedDuration, Timestamp, civil::DateTime, tz::TimeZone};
 use onceward_core::limits::{PeriodAnchor, ZoneOffsets, bounds::DATE_MS_MAX};
 
 /// How far before and after a given date the UTC offsets of a zone are computed for a shard.
-const REACH: SignedDuration = SignedDuration::from_hours(400 * 24);
+const OFFSETS_RANGE: SignedDuration = SignedDuration::from_hours(400 * 24);
 
 /// Returns the name of a zone in its usual letter case, or `None` if there is no such zone.
 pub fn name(text: &str) -> Option<String> {
@@ -38,9 +38,9 @@ pub fn local(instant: &str, zone: &str) -> Option<String> {
 /// Returns the UTC offsets of a time zone within [`OFFSETS_RANGE`] of `wall_ms`.
 pub(crate) fn offsets(name: &str, wall_ms: u64) -> Option<ZoneOffsets> {
     let (zone, now) = (TimeZone::get(name).ok()?, Timestamp::from_millisecond(wall_ms.min(DATE_MS_MAX) as i64).ok()?);
-    let changes = zone.following(now - REACH).take_while(|change| change.timestamp() < now + REACH);
+    let changes = zone.following(now - OFFSETS_RANGE).take_while(|change| change.timestamp() < now + OFFSETS_RANGE);
     let changes = changes.map(|change| (change.timestamp().as_second(), change.offset().seconds())).collect();
-    Some(ZoneOffsets { name: name.to_owned(), first_offset_s: zone.to_offset(now - REACH).seconds(), changes })
+    Some(ZoneOffsets { name: name.to_owned(), first_offset_s: zone.to_offset(now - OFFSETS_RANGE).seconds(), changes })
 }
 
 #[cfg(test)]
