@@ -31,7 +31,8 @@ use onceward_core::{
 };
 use onceward_fuzz::{assert_bounded, assert_survives, dispatch, memory_bytes_max};
 use onceward_storage::{
-    DiskSpace, Family, Install, MemoryStore, ShardState, SnapshotReader, StateHash, Store, WriteSet, keys as disk_keys,
+    DiskSpace, Family, MemoryStore, ShardState, SnapshotInstall, SnapshotReader, StateHash, Store, WriteSet,
+    keys as disk_keys,
 };
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -317,12 +318,12 @@ fn snapshot(bytes: &[u8]) {
 
     let mut state = empty_state(SHARD);
     let mut install = begin_install(&mut state);
-    pieces.iter().for_each(|chunk| install.take(chunk).expect("the piece was verified"));
-    state.flip(install.finish().expect("the snapshot was verified")).expect("memory takes every write");
+    pieces.iter().for_each(|chunk| install.load_chunk(chunk).expect("the piece was verified"));
+    state.switch_to(install.finish().expect("the snapshot was verified")).expect("memory takes every write");
     assert_eq!(hash(&mut state), expected);
 }
 
-fn begin_install(state: &mut ShardState) -> Install {
+fn begin_install(state: &mut ShardState) -> SnapshotInstall {
     state.begin_install(DiskSpace::new(Arc::clone(state.rows().store()), 0))
 }
 

@@ -15,7 +15,7 @@ use std::{
 
 use bytes::Bytes;
 use onceward_core::cluster::MemberId;
-use onceward_storage::{Install, LoadedState, StorageError};
+use onceward_storage::{LoadedState, SnapshotInstall, StorageError};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::{
     sync::SetOnce,
@@ -49,7 +49,7 @@ struct LoadState {
     /// The byte offset at which the next chunk must begin.
     offset: u64,
     /// Writes the chunks to the store. It is `None` once the transfer has failed or finished.
-    install: Option<Install>,
+    install: Option<SnapshotInstall>,
     last_chunk_at: Instant,
 }
 
@@ -69,7 +69,7 @@ impl IncomingSnapshot {
             return Err(format!("a piece at {offset} of a snapshot, expected {}", loading.offset));
         }
         let mut install = loading.install.take().ok_or("this transfer of a snapshot has failed")?;
-        install.take(piece).map_err(|error| error.to_string())?;
+        install.load_chunk(piece).map_err(|error| error.to_string())?;
         (loading.offset, loading.install) = (end, Some(install));
         Ok(())
     }

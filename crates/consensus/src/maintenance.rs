@@ -135,7 +135,7 @@ fn purge_through(
     matched: &[(MemberId, u64)],
 ) -> io::Result<Option<u64>> {
     let disk_space = state.disk_space();
-    let keep_bytes = if disk_space.is_short() { keep_bytes.min(KEEP_BYTES_LOW) } else { keep_bytes };
+    let keep_bytes = if disk_space.is_low() { keep_bytes.min(KEEP_BYTES_LOW) } else { keep_bytes };
     let by_entries = written.checked_sub(config.keep_entries);
     let Some(wanted) = by_entries.max(log.index_before(written, keep_bytes)?) else { return Ok(None) };
     let purged = log.purged().map_or(0, |id| id.index);
@@ -145,7 +145,7 @@ fn purge_through(
         // as much new log may also arrive while a snapshot is being sent.
         let state_bytes = Some(state.bytes_on_disk()).filter(|bytes| *bytes > SMALL_STATE_BYTES).unwrap_or_default();
         let bound = config.keep_bytes.saturating_mul(LAGGING_KEEP_FACTOR).max(state_bytes);
-        Ok::<_, io::Error>(held_back <= bound && !disk_space.is_short())
+        Ok::<_, io::Error>(held_back <= bound && !disk_space.is_low())
     })?;
     Ok(Some(through))
 }

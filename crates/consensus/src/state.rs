@@ -31,7 +31,7 @@ use onceward_core::{
     faults::{self, Fault},
 };
 use onceward_storage::{
-    DiskSpace, FrozenState, Install, LoadedState, ShardRows, ShardState, SnapshotChunks, StorageError, Store,
+    DiskSpace, FrozenState, LoadedState, ShardRows, ShardState, SnapshotChunks, SnapshotInstall, StorageError, Store,
 };
 use openraft::{
     OptionalSend, RaftSnapshotBuilder,
@@ -392,7 +392,7 @@ impl ReplicaState {
     }
 
     /// Begins to load a snapshot into the store, beside the current state.
-    pub(crate) fn begin_install(&self) -> Install {
+    pub(crate) fn begin_install(&self) -> SnapshotInstall {
         self.applying().rows.begin_install(self.disk_space.clone())
     }
 
@@ -416,7 +416,7 @@ impl ReplicaState {
             self.check_not_poisoned()?;
             // After a failure the disk may hold either state, so rows of the old state must not be flushed any more.
             let poisoned = |_: &StorageError| self.poisoned.store(true, Ordering::Release);
-            applying.rows.flip(loaded).inspect_err(poisoned)?;
+            applying.rows.switch_to(loaded).inspect_err(poisoned)?;
             applying.machine = Machine::new(self.shard).with_data_shards(self.data_shards);
             self.is_converted.store(is_converted(&applying.rows), Ordering::Release);
             *self.applied() = applied;
@@ -434,7 +434,7 @@ impl ReplicaState {
     pub(crate) fn load(&self, from: &ReplicaState) -> Result<LoadedState, StorageError> {
         let mut install = self.begin_install();
         for chunk in from.snapshot_chunks()? {
-            install.take(&chunk?.0.into())?;
+            install.load_chunk(&chunk?.0.into())?;
         }
         install.finish()
     }

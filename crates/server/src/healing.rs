@@ -5,7 +5,7 @@ use std::{future::pending, time::Duration};
 use onceward_core::cluster::NodeId;
 use onceward_settings::Settings;
 use onceward_shard::await_quarantine_order;
-use onceward_storage::{Integrity, RocksStore, StorageError, quarantine};
+use onceward_storage::{RocksStore, StorageError, StoreIntegrity, quarantine};
 use onceward_transport::Security;
 use tokio::time::sleep;
 use tracing::{error, warn};

@@ -55,7 +55,7 @@ pub fn config(settings: &Settings, security: Security, store: RocksStore, on_fat
     if let Some(StorageError::Corrupt { place, detail }) = store.loss() {
         warn!("acknowledged writes are lost, and node.accept_old_copy accepts that: {place}: {detail}");
     }
-    store.report_to({
+    store.set_error_handler({
         let on_fatal = on_fatal.clone();
         Arc::new(move |error| on_fatal(error.to_string()))
     });

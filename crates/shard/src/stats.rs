@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use onceward_storage::{Durations, StoreStats, WriterStats};
+use onceward_storage::{LatencyHistogram, StoreStats, WriterStats};
 use parking_lot::Mutex;
 
 use crate::problems::{FailedBackup, Stalls, WrongDate};
@@ -43,7 +43,7 @@ pub(crate) struct Stats {
     /// Tokens that this node debited from buckets as a new leader, to cover what the previous leader may have admitted
     /// from memory.
     pub tokens_debited: Counter,
-    pub commit_times: Durations,
+    pub commit_times: LatencyHistogram,
     pub wrong_date: Mutex<Option<WrongDate>>,
     pub failed_backup: Mutex<Option<FailedBackup>>,
     pub stalls: Stalls,
@@ -93,9 +93,9 @@ pub struct NodeStats {
     /// snapshot instead.
     pub replicas_left_behind: u64,
     pub log_writer: WriterStats,
-    pub sync_times: Durations,
+    pub sync_times: LatencyHistogram,
     /// The times from the proposal of a log entry until this node has applied it.
-    pub commit_times: Durations,
+    pub commit_times: LatencyHistogram,
     pub store: StoreStats,
     /// The free disk space at the last poll, or `None` before the first one.
     pub disk_free_bytes: Option<u64>,

@@ -55,7 +55,7 @@ pub(crate) async fn watch(disk: Arc<DiskWatermark>, store: Arc<dyn Store>, route
 async fn poll_free_bytes(store: &Arc<dyn Store>) -> Option<u64> {
     let store = store.clone();
     let polled = spawn_blocking_or_inline(move || {
-        if let Err(error) = store.keep_reserve() {
+        if let Err(error) = store.ensure_reserve() {
             debug!(%error, "there is no room kept for a start on a full disk");
         }
         store.free_bytes()

@@ -19,7 +19,7 @@ impl DiskSpace {
 
     /// Checks that the disk has space for `bytes` of data that could be postponed. It fails unless twice the watermark
     /// would remain free.
-    pub fn expect(&self, bytes: u64) -> Result<(), StorageError> {
+    pub fn check_fits(&self, bytes: u64) -> Result<(), StorageError> {
         let free_bytes = self.store.free_bytes()?;
         let wanted_bytes = self.min_free_bytes.saturating_mul(2).saturating_add(bytes);
         if free_bytes >= wanted_bytes {
@@ -30,7 +30,7 @@ impl DiskSpace {
 
     /// Returns whether the free space is below the watermark. The node then refuses requests that make its data grow,
     /// and drops data that it can do without.
-    pub fn is_short(&self) -> bool {
+    pub fn is_low(&self) -> bool {
         self.store.free_bytes().is_ok_and(|free_bytes| free_bytes < self.min_free_bytes)
     }
 }

@@ -8,7 +8,7 @@ use onceward_core::format::Format;
 use onceward_core::rows::Row;
 use parking_lot::Mutex;
 
-use crate::{Family, Integrity, StorageError, Store, StoreStats, StoreView, WriteSet};
+use crate::{Family, StorageError, Store, StoreIntegrity, StoreStats, StoreView, WriteSet};
 
 /// The faults to inject into a disk.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -105,7 +105,7 @@ impl Store for FailingStore {
         self.store.record_loss(detail)
     }
 
-    fn integrity(&self) -> &dyn Integrity {
+    fn integrity(&self) -> &dyn StoreIntegrity {
         self.store.integrity()
     }
 
@@ -113,8 +113,8 @@ impl Store for FailingStore {
         self.store.read_ahead(family, keys);
     }
 
-    fn keep_reserve(&self) -> Result<(), StorageError> {
-        self.store.keep_reserve()
+    fn ensure_reserve(&self) -> Result<(), StorageError> {
+        self.store.ensure_reserve()
     }
 
     fn free_bytes(&self) -> Result<u64, StorageError> {

@@ -2,7 +2,7 @@
 
 use crate::StorageError;
 
-pub trait Integrity: Send + Sync {
+pub trait StoreIntegrity: Send + Sync {
     /// Returns the name of a file in which this process or an earlier one has found damage.
     fn damaged_file(&self) -> Option<String>;
 

@@ -29,7 +29,7 @@ pub struct KeyRange<const N: usize> {
 
 /// The kinds of metadata rows. The numbers are part of the disk format, so never reuse one.
 #[repr(u8)]
-enum Kind {
+enum MetaKind {
     Vote = 1,
     Committed = 2,
     Purged = 3,
@@ -79,66 +79,66 @@ pub const fn log_between(shard: ShardId, first: u64, last: u64) -> KeyRange<10> 
 
 /// Returns the key of the last vote that this node cast in the shard's group.
 pub const fn vote(shard: ShardId) -> MetaKey {
-    meta(shard, Kind::Vote)
+    meta(shard, MetaKind::Vote)
 }
 
 /// Returns the key of the last log id that is known to be committed.
 pub const fn committed(shard: ShardId) -> MetaKey {
-    meta(shard, Kind::Committed)
+    meta(shard, MetaKind::Committed)
 }
 
 /// Returns the key of the last log id that was purged.
 pub const fn purged(shard: ShardId) -> MetaKey {
-    meta(shard, Kind::Purged)
+    meta(shard, MetaKind::Purged)
 }
 
 /// Returns the key of the clock pair, a periodic record of the shard time and this node's wall-clock time at one
 /// instant.
 pub const fn clock_pair(shard: ShardId) -> MetaKey {
-    meta(shard, Kind::ClockPair)
+    meta(shard, MetaKind::ClockPair)
 }
 
 /// Returns the key of the machine's uptime at the instant of a clock pair.
 pub const fn uptime(shard: ShardId) -> MetaKey {
-    meta(shard, Kind::Uptime)
+    meta(shard, MetaKind::Uptime)
 }
 
 /// Returns the key of the row that names the shard's current generation of rows and its applied position. See
 /// [`crate::ShardState`].
 pub(crate) const fn state_head(shard: ShardId) -> MetaKey {
-    meta(shard, Kind::StateHead)
+    meta(shard, MetaKind::StateHead)
 }
 
 /// Returns the key of the row that identifies this node's replica of the shard. Without that row, the node has the
 /// replica that it got when the cluster was bootstrapped.
 pub const fn replica(shard: ShardId) -> MetaKey {
-    meta(shard, Kind::Replica)
+    meta(shard, MetaKind::Replica)
 }
 
 /// Returns the key of the newest cluster layout that this node has seen.
 pub const fn layout() -> MetaKey {
-    meta(NODE, Kind::Layout)
+    meta(NODE, MetaKind::Layout)
 }
 
 /// Returns the key of the row that says which node this data directory belongs to.
 pub const fn identity() -> MetaKey {
-    meta(NODE, Kind::Identity)
+    meta(NODE, MetaKind::Identity)
 }
 
 /// Returns the key of the manifest with which the cluster was bootstrapped.
 pub const fn manifest() -> MetaKey {
-    meta(NODE, Kind::Manifest)
+    meta(NODE, MetaKind::Manifest)
 }
 
 /// Returns the key of the row that lists this node's process starts, and the latest start that it has seen of each
 /// other node.
 pub const fn starts() -> MetaKey {
-    meta(NODE, Kind::Starts)
+    meta(NODE, MetaKind::Starts)
 }
 
 /// Returns a key that no row has. A disk probe deletes it, so that its sync has something to write.
 pub const fn probe() -> MetaKey {
-    meta(NODE, Kind::Probe)
+    meta(NODE, MetaKind::Probe)
 }
 
 /// Returns the prefix of all keys in one generation of a shard's state.
@@ -175,7 +175,7 @@ pub(crate) fn prefix_end(prefix: &[u8]) -> Option<Vec<u8>> {
     Some(end)
 }
 
-const fn meta(shard: ShardId, kind: Kind) -> MetaKey {
+const fn meta(shard: ShardId, kind: MetaKind) -> MetaKey {
     let [s0, s1] = shard.0.to_be_bytes();
     [s0, s1, kind as u8]
 }

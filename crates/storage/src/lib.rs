@@ -55,41 +55,43 @@
 //! - [`quarantine`], [`working_copy`], [`restore_dir`]: healing, recovery and restores.
 
 mod disk_space;
-mod durations;
 mod error;
 #[cfg(feature = "faults")]
 mod failing;
 mod integrity;
 pub mod keys;
+mod latency;
 pub mod limits;
 mod memory;
-mod private;
+mod permissions;
 pub mod quarantine;
 mod reserve;
+mod restore_dir;
 mod rocks;
 mod snapshot;
-mod stand_in;
 mod state;
 mod store;
-mod unfinished;
 mod version;
 mod wal;
 mod watchdog;
+mod working_copy;
 mod write_set;
 mod writer;
 
 pub use disk_space::DiskSpace;
-pub use durations::Durations;
 pub use error::StorageError;
 #[cfg(feature = "faults")]
 pub use failing::{DiskFaults, FailingStore};
-pub use integrity::Integrity;
+pub use integrity::StoreIntegrity;
+pub use latency::LatencyHistogram;
 pub use memory::MemoryStore;
+pub use restore_dir::RestoreDir;
 pub use rocks::{RocksStore, StoreOptions};
 pub use snapshot::{SnapshotChunks, SnapshotReader, StateHash};
-pub use stand_in::{OriginalLock, open_sound_tables, open_stand_in};
-pub use state::{Flush, FrozenState, Install, LoadedState, RowRange, RowsView, ShardRows, ShardState, erase_shard};
-pub use store::{Family, FamilyStats, Store, StoreStats, StoreView, Visitor};
-pub use unfinished::Unfinished;
+pub use state::{
+    Flush, FrozenState, LoadedState, RowRange, RowsView, ShardRows, ShardState, SnapshotInstall, erase_shard,
+};
+pub use store::{Family, FamilyStats, RowVisitor, Store, StoreStats, StoreView};
+pub use working_copy::{SourceDirLock, open_undamaged_tables, open_working_copy};
 pub use write_set::{Op, WriteSet};
-pub use writer::{LogWrite, LogWriter, Rounds, WriterStats};
+pub use writer::{LogWrite, LogWriter, StepwiseWriter, WriterStats};

@@ -16,7 +16,7 @@ pub const WATCHDOG_INTERVAL: Duration = Duration::from_secs(1);
 pub const WATCHDOG_CHECKS_MAX: u32 = 20;
 
 /// How long a process with a hung disk gets to log the reason before it aborts. Writing a log line takes less.
-pub const TELLING_MAX: Duration = Duration::from_secs(1);
+pub const ABORT_GRACE_PERIOD: Duration = Duration::from_secs(1);
 
 /// A snapshot chunk is closed once it holds this many bytes of rows. Each chunk is one frame between nodes and one
 /// write at the receiver.
@@ -52,14 +52,14 @@ pub const ARENA_PART_BYTES_MAX: usize = ARENA_BLOCK_BYTES / 8;
 /// Each shard caches this many bytes of recently read or flushed rows, including the overhead of each row. With nine
 /// shards that is 18 MiB, or some 70 000 warm buckets per node. A read from the cache costs a tenth of one from
 /// RocksDB.
-pub const RECENT_BYTES_MAX: usize = 2 << 20;
+pub const ROW_CACHE_BYTES_MAX: usize = 2 << 20;
 
 /// Larger values are not cached, because one would evict too many rows that are read far more often. Stored responses
 /// take up to 264 KiB.
-pub const RECENT_VALUE_BYTES_MAX: usize = 4 << 10;
+pub const ROW_CACHE_VALUE_BYTES_MAX: usize = 4 << 10;
 
 /// The memory overhead of a cached row: two allocations and a slot in a hash table that is at most half empty.
-pub const RECENT_ROW_BYTES: usize = 150;
+pub const ROW_CACHE_OVERHEAD_BYTES: usize = 150;
 
 /// The default size of RocksDB's block cache, including index and filter blocks.
 pub const BLOCK_CACHE_BYTES_DEFAULT: usize = 32 << 20;
@@ -102,7 +102,7 @@ pub const BLOB_ROW_BYTES_MIN: u64 = 1 << 10;
 pub const BLOB_ENTRY_BYTES_MIN: u64 = 256;
 
 /// How much the Raft log may grow on disk when its entries move from compressed table files to uncompressed blob files.
-pub const LOG_SWELLING_BYTES_MAX: u64 = 8 << 20;
+pub const LOG_GROWTH_BYTES_MAX: u64 = 8 << 20;
 
 /// By default, RocksDB keeps at most this many table files open. Each costs a few kilobytes of memory besides its
 /// cached blocks.

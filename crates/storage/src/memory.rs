@@ -11,7 +11,7 @@ use onceward_core::rows::Row;
 use parking_lot::{Mutex, MutexGuard};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::{Family, Integrity, Op, StorageError, Store, StoreStats, StoreView, Visitor, WriteSet};
+use crate::{Family, Op, RowVisitor, StorageError, Store, StoreIntegrity, StoreStats, StoreView, WriteSet};
 
 /// The rows of one column family. Views share them, so a write copies them while a view exists.
 type Rows = Arc<BTreeMap<Bytes, Bytes>>;
@@ -99,7 +99,7 @@ impl MemoryStore {
     }
 }
 
-impl Integrity for MemoryStore {
+impl StoreIntegrity for MemoryStore {
     fn damaged_file(&self) -> Option<String> {
         self.lock().is_damaged.then(|| "a simulated file".to_owned())
     }
@@ -127,7 +127,7 @@ impl Integrity for MemoryStore {
 }
 
 impl Store for MemoryStore {
-    fn integrity(&self) -> &dyn Integrity {
+    fn integrity(&self) -> &dyn StoreIntegrity {
         self
     }
 
@@ -159,7 +159,7 @@ impl Store for MemoryStore {
 
     fn write(&self, set: &WriteSet) -> Result<(), StorageError> {
         let mut disk = self.lock();
-        disk.operate("write")?;
+        disk.count_operation("write")?;
         disk.rows.apply(set);
         disk.unsynced.push(set.clone());
         disk.writes += 1;
@@ -169,7 +169,7 @@ impl Store for MemoryStore {
 
     fn sync(&self) -> Result<(), StorageError> {
         let mut disk = self.lock();
-        disk.operate("sync")?;
+        disk.count_operation("sync")?;
         if std::mem::take(&mut disk.fail_sync) {
             return Err(failed("sync"));
         }
@@ -228,7 +228,7 @@ impl StoreView for Families {
         Ok(page(self.range(family, from, to).rev(), limit, bytes_max))
     }
 
-    fn visit(&self, family: Family, from: &[u8], to: &[u8], visit: &mut Visitor<'_>) -> Result<(), StorageError> {
+    fn visit(&self, family: Family, from: &[u8], to: &[u8], visit: &mut RowVisitor<'_>) -> Result<(), StorageError> {
         self.range(family, from, to).try_for_each(|(key, value)| visit(key, value))
     }
 }
@@ -268,7 +268,7 @@ impl Families {
 }
 
 impl Disk {
-    fn operate(&mut self, operation: &str) -> Result<(), StorageError> {
+    fn count_operation(&mut self, operation: &str) -> Result<(), StorageError> {
         match &mut self.operations_left {
             None => Ok(()),
             Some(0) => Err(failed(operation)),

@@ -9,14 +9,14 @@ use rustix::fs::{FallocateFlags, fallocate};
 use crate::StorageError;
 
 /// A ballast file, whose only purpose is to occupy space that can be freed when the disk is full.
-pub(crate) struct Reserve {
+pub(crate) struct ReserveFile {
     dir: PathBuf,
     bytes: u64,
 }
 
-impl Reserve {
-    pub(crate) fn new(dir: &Path, bytes: u64) -> Reserve {
-        Reserve { dir: dir.to_owned(), bytes }
+impl ReserveFile {
+    pub(crate) fn new(dir: &Path, bytes: u64) -> ReserveFile {
+        ReserveFile { dir: dir.to_owned(), bytes }
     }
 
     /// Deletes the reserve if the disk has less than the reserve's size free. Call it just before RocksDB opens.
@@ -29,7 +29,7 @@ impl Reserve {
     }
 
     /// Creates the reserve, unless it exists already or would leave less than `spare_bytes` free.
-    pub(crate) fn keep(&self, spare_bytes: u64) -> Result<(), StorageError> {
+    pub(crate) fn ensure(&self, spare_bytes: u64) -> Result<(), StorageError> {
         if self.bytes == 0 || self.path().exists() || free_bytes(&self.dir)? < spare_bytes.saturating_add(self.bytes) {
             return Ok(());
         }
@@ -62,15 +62,15 @@ mod tests {
     #[test]
     fn the_room_is_given_up_only_where_there_is_no_other() {
         let dir = tempfile::tempdir().unwrap();
-        let reserve = Reserve::new(dir.path(), 1 << 20);
-        reserve.keep(u64::MAX).unwrap();
+        let reserve = ReserveFile::new(dir.path(), 1 << 20);
+        reserve.ensure(u64::MAX).unwrap();
         assert!(!reserve.path().exists(), "something else needs it more");
-        reserve.keep(0).unwrap();
+        reserve.ensure(0).unwrap();
         assert_eq!(reserve.path().metadata().unwrap().len(), 1 << 20);
         reserve.release_if_needed().unwrap();
         assert!(reserve.path().exists());
         // No disk has this much free, so this reserve sees the disk as full.
-        Reserve::new(dir.path(), u64::MAX).release_if_needed().unwrap();
+        ReserveFile::new(dir.path(), u64::MAX).release_if_needed().unwrap();
         assert!(!reserve.path().exists());
     }
 }

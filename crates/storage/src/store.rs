@@ -7,7 +7,7 @@ use bytes::Bytes;
 use onceward_core::format::Format;
 use onceward_core::rows::{Row, Table};
 
-use crate::{Integrity, StorageError, WriteSet};
+use crate::{StorageError, StoreIntegrity, WriteSet};
 
 /// A column family: one of the separate key spaces of a node's store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -128,7 +128,7 @@ pub trait Store: Send + Sync + 'static {
         Ok(())
     }
 
-    fn integrity(&self) -> &dyn Integrity;
+    fn integrity(&self) -> &dyn StoreIntegrity;
 
     /// Estimates how many bytes the rows of `from..to` take on disk.
     fn size_of(&self, _family: Family, _from: &[u8], _to: &[u8]) -> u64 {
@@ -142,7 +142,7 @@ pub trait Store: Send + Sync + 'static {
 
     /// Creates the reserve file if the disk has plenty of space, so that the next start succeeds even if the disk is
     /// full by then.
-    fn keep_reserve(&self) -> Result<(), StorageError> {
+    fn ensure_reserve(&self) -> Result<(), StorageError> {
         Ok(())
     }
 
@@ -150,7 +150,7 @@ pub trait Store: Send + Sync + 'static {
 }
 
 /// A callback that gets each row's key and value.
-pub type Visitor<'v> = dyn FnMut(&[u8], &[u8]) -> Result<(), StorageError> + 'v;
+pub type RowVisitor<'v> = dyn FnMut(&[u8], &[u8]) -> Result<(), StorageError> + 'v;
 
 /// A read-only view of a store as it was at one instant.
 pub trait StoreView: Send {
@@ -179,7 +179,7 @@ pub trait StoreView: Send {
     /// Calls `visit` for the rows of `from..to` in key order, and stops at its first error, which is returned. This is
     /// meant for copying a whole shard. Corrupt data fails the call and marks the store as damaged, but is not fatal to
     /// the process.
-    fn visit(&self, family: Family, from: &[u8], to: &[u8], visit: &mut Visitor<'_>) -> Result<(), StorageError>;
+    fn visit(&self, family: Family, from: &[u8], to: &[u8], visit: &mut RowVisitor<'_>) -> Result<(), StorageError>;
 }
 
 /// A store's statistics, for the metrics. The counters start at zero with the process, and the sizes are RocksDB's

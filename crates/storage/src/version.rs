@@ -13,7 +13,7 @@ use crate::StorageError;
 const FILE: &str = "VERSION";
 /// The file is written under this name and then renamed, so that a crash never leaves a partial version file.
 const NEW_FILE: &str = "VERSION.new";
-const OWN: &str = env!("CARGO_PKG_VERSION");
+const BUILD_VERSION: &str = env!("CARGO_PKG_VERSION");
 /// The content of the file in format 2. The release that introduced format 2 opens a directory only if the file has
 /// exactly this text.
 const FORMAT_2: &str = "0.1.0";
@@ -38,15 +38,18 @@ pub(crate) fn open(dir: &Path) -> Result<Format, StorageError> {
         let detail = format!("it is marked \"{}\", which no version writes", text.trim().escape_debug());
         return Err(StorageError::Corrupt { place: dir.join(FILE).display().to_string(), detail });
     }
-    let other =
-        || StorageError::OtherVersion { dir: dir.to_owned(), found: text.trim().escape_debug().to_string(), own: OWN };
+    let other = || StorageError::OtherVersion {
+        dir: dir.to_owned(),
+        found: text.trim().escape_debug().to_string(),
+        own: BUILD_VERSION,
+    };
     format.filter(|format| (Format::TWO..=Format::NEWEST).contains(format)).ok_or_else(other)
 }
 
 /// Writes the version file. After format 2, it includes this build's version, so that an older build can report which
 /// one is needed.
 pub(crate) fn write(dir: &Path, format: Format) -> Result<(), StorageError> {
-    let text = if format == Format::TWO { FORMAT_2.to_owned() } else { format!("{OWN}, format {format}") };
+    let text = if format == Format::TWO { FORMAT_2.to_owned() } else { format!("{BUILD_VERSION}, format {format}") };
     replace(dir, &text).map_err(|error| StorageError::io(dir, "writing the version", &error))
 }
 

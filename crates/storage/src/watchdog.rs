@@ -12,7 +12,7 @@ use std::{process, thread};
 
 use crate::StorageError;
 use crate::error::OnFatal;
-use crate::limits::{TELLING_MAX, WATCHDOG_CHECKS_MAX};
+use crate::limits::{ABORT_GRACE_PERIOD, WATCHDOG_CHECKS_MAX};
 
 /// Watches a log writer's rounds from a separate thread. The thread exits with the writer, and sleeps while nothing is
 /// written.
@@ -24,7 +24,7 @@ pub(crate) struct Watchdog {
 }
 
 /// A guard that marks a round of the log writer as running until it is dropped.
-pub(crate) struct Round<'w>(&'w AtomicU64);
+pub(crate) struct RoundGuard<'w>(&'w AtomicU64);
 
 impl Watchdog {
     /// Starts the watchdog, which checks a running round once per `interval`. `place` names the disk in the error
@@ -34,8 +34,8 @@ impl Watchdog {
         let (begun, asked) = sync_channel(1);
         let watched = Arc::clone(&epochs);
         let watch = move || {
-            if hangs(&watched, &asked, interval) {
-                end_process(place, on_fatal, interval * WATCHDOG_CHECKS_MAX);
+            if wait_for_hang(&watched, &asked, interval) {
+                abort_process(place, on_fatal, interval * WATCHDOG_CHECKS_MAX);
             }
         };
         let thread = thread::Builder::new().name("log-watchdog".to_owned()).spawn(watch);
@@ -43,22 +43,22 @@ impl Watchdog {
         Watchdog { epochs, begun }
     }
 
-    pub(crate) fn round(&self) -> Round<'_> {
+    pub(crate) fn round(&self) -> RoundGuard<'_> {
         self.epochs.fetch_add(1, Ordering::SeqCst);
         // If the channel is full, a signal is already waiting.
         let _ = self.begun.try_send(());
-        Round(&self.epochs)
+        RoundGuard(&self.epochs)
     }
 }
 
-impl Drop for Round<'_> {
+impl Drop for RoundGuard<'_> {
     fn drop(&mut self) {
         self.0.fetch_add(1, Ordering::SeqCst);
     }
 }
 
 /// Blocks until the disk hangs and returns `true`, or until the log writer has exited and returns `false`.
-fn hangs(epochs: &AtomicU64, begun: &Receiver<()>, interval: Duration) -> bool {
+fn wait_for_hang(epochs: &AtomicU64, begun: &Receiver<()>, interval: Duration) -> bool {
     while begun.recv().is_ok() {
         let mut stalls = StallCounter::default();
         loop {
@@ -67,7 +67,7 @@ fn hangs(epochs: &AtomicU64, begun: &Receiver<()>, interval: Duration) -> bool {
             if epoch.is_multiple_of(2) {
                 break;
             }
-            if stalls.too_many(epoch) {
+            if stalls.is_hung(epoch) {
                 return true;
             }
         }
@@ -84,7 +84,7 @@ struct StallCounter {
 }
 
 impl StallCounter {
-    fn too_many(&mut self, epoch: u64) -> bool {
+    fn is_hung(&mut self, epoch: u64) -> bool {
         self.again = if epoch == self.epoch { self.again + 1 } else { 0 };
         self.epoch = epoch;
         self.again >= WATCHDOG_CHECKS_MAX
@@ -92,11 +92,11 @@ impl StallCounter {
 }
 
 /// Aborts the process, as a crash would. A normal exit would run the engine's shutdown, which also waits for the disk.
-fn end_process(place: String, on_fatal: OnFatal, waited: Duration) -> ! {
+fn abort_process(place: String, on_fatal: OnFatal, waited: Duration) -> ! {
     let detail = format!("the disk hangs: what was to be written has not returned for {waited:?}");
     // `on_fatal` runs on its own thread because it may hang too: it may write to the same disk or drop the log writer.
     drop(thread::Builder::new().spawn(move || on_fatal(StorageError::Failed { place, detail })));
-    thread::sleep(TELLING_MAX);
+    thread::sleep(ABORT_GRACE_PERIOD);
     process::abort()
 }
 
@@ -108,8 +108,8 @@ mod tests {
     fn only_a_round_that_outlasts_all_looks_is_a_disk_that_hangs() {
         let mut stalls = StallCounter::default();
         let rounds = (1..1000).step_by(2);
-        assert!(!rounds.flat_map(|round| [round; WATCHDOG_CHECKS_MAX as usize]).any(|round| stalls.too_many(round)));
-        assert!(stalls.too_many(999));
+        assert!(!rounds.flat_map(|round| [round; WATCHDOG_CHECKS_MAX as usize]).any(|round| stalls.is_hung(round)));
+        assert!(stalls.is_hung(999));
     }
 
     #[cfg(feature = "faults")]
@@ -140,7 +140,7 @@ mod tests {
         let store = FailingStore::new(Arc::new(MemoryStore::new()), Arc::new(Mutex::new(faults)));
         let on_fatal: OnFatal = Arc::new(|error| eprintln!("{error}"));
         let watchdog = Watchdog::start("/data".to_owned(), Arc::clone(&on_fatal), Duration::from_millis(1));
-        let writer = LogWriter::watched(watchdog, Arc::new(store), on_fatal);
+        let writer = LogWriter::with_watchdog(watchdog, Arc::new(store), on_fatal);
         let mut set = WriteSet::new();
         set.put(Family::RaftLog, b"key", b"value");
         writer.submit(LogWrite { set, synced: true, done: None });

@@ -22,14 +22,14 @@ use onceward_core::faults::{self, Fault};
 use parking_lot::Mutex;
 
 use crate::watchdog::Watchdog;
-use crate::{Durations, StorageError, Store, WriteSet};
+use crate::{LatencyHistogram, StorageError, Store, WriteSet};
 use crate::{
     error::OnFatal,
     limits::{ROUND_BYTES_MAX, WATCHDOG_INTERVAL},
 };
 
 /// A callback that is called exactly once with the outcome of a write. See [`LogWrite::done`].
-type Done = Box<dyn FnOnce(Result<(), StorageError>) + Send>;
+type WriteCallback = Box<dyn FnOnce(Result<(), StorageError>) + Send>;
 type OnQueued = Box<dyn Fn() + Send + Sync>;
 
 /// A set of changes for the log writer, and what to do once it is written.
@@ -39,7 +39,7 @@ pub struct LogWrite {
     pub synced: bool,
     /// Called exactly once with the outcome, in the order of submission. It runs on the writer thread, so it must be
     /// quick and must never block. If the writer has already stopped, it runs on the submitting thread.
-    pub done: Option<Done>,
+    pub done: Option<WriteCallback>,
 }
 
 /// Running totals since the log writer was started.
@@ -77,23 +77,23 @@ struct Counters {
     syncs: AtomicU64,
     writes: AtomicU64,
     bytes: AtomicU64,
-    sync_times: Durations,
+    sync_times: LatencyHistogram,
 }
 
 enum Message {
-    Write(Queued),
+    Write(QueuedWrite),
     Stop,
 }
 
 /// A write in the queue. If it is dropped without an outcome, its callback gets an error, so no submitter waits
 /// forever.
-struct Queued {
+struct QueuedWrite {
     set: WriteSet,
     synced: bool,
-    done: Option<Done>,
+    done: Option<WriteCallback>,
 }
 
-impl Queued {
+impl QueuedWrite {
     fn complete(mut self, outcome: Result<(), StorageError>) {
         if let Some(done) = self.done.take() {
             done(outcome);
@@ -101,7 +101,7 @@ impl Queued {
     }
 }
 
-impl Drop for Queued {
+impl Drop for QueuedWrite {
     fn drop(&mut self) {
         if let Some(done) = self.done.take() {
             done(Err(StorageError::Stopped { reason: "it was stopped before this write".to_owned() }));
@@ -115,10 +115,10 @@ impl LogWriter {
     /// process shortly afterwards, whether or not that call has returned.
     pub fn start(store: Arc<dyn Store>, on_fatal: OnFatal) -> LogWriter {
         let watchdog = Watchdog::start(store.location(), Arc::clone(&on_fatal), WATCHDOG_INTERVAL);
-        Self::watched(watchdog, store, on_fatal)
+        Self::with_watchdog(watchdog, store, on_fatal)
     }
 
-    pub(crate) fn watched(watchdog: Watchdog, store: Arc<dyn Store>, on_fatal: OnFatal) -> LogWriter {
+    pub(crate) fn with_watchdog(watchdog: Watchdog, store: Arc<dyn Store>, on_fatal: OnFatal) -> LogWriter {
         let (queue, worker) = Worker::new(store, on_fatal);
         let counters = Arc::clone(&worker.counters);
         let thread = thread::Builder::new()
@@ -130,18 +130,18 @@ impl LogWriter {
 
     /// Creates a writer without a thread, for the deterministic simulation. The caller performs the queued writes
     /// through the returned [`StepwiseWriter`]. `on_queued` is called after each submission, on the submitting thread.
-    pub fn stepwise(store: Arc<dyn Store>, on_fatal: OnFatal, on_queued: OnQueued) -> (LogWriter, Rounds) {
+    pub fn stepwise(store: Arc<dyn Store>, on_fatal: OnFatal, on_queued: OnQueued) -> (LogWriter, StepwiseWriter) {
         let (queue, worker) = Worker::new(store, on_fatal);
         let counters = Arc::clone(&worker.counters);
         let shared = Shared { queue, counters, on_queued: Some(on_queued), thread: Mutex::default() };
-        let rounds = Rounds { worker, round: Vec::new(), joined: WriteSet::new(), next: Next::Round };
+        let rounds = StepwiseWriter { worker, round: Vec::new(), merged: WriteSet::new(), next: NextStep::Round };
         (LogWriter { shared: Arc::new(shared) }, rounds)
     }
 
     /// Queues a write and returns at once. The queue is unbounded, so each caller must limit its own unfinished writes
     /// by waiting for their callbacks.
     pub fn submit(&self, write: LogWrite) {
-        let queued = Queued { set: write.set, synced: write.synced, done: write.done };
+        let queued = QueuedWrite { set: write.set, synced: write.synced, done: write.done };
         self.shared.counters.submitted.fetch_add(1, Ordering::Relaxed);
         self.shared.queue(Message::Write(queued));
     }
@@ -161,7 +161,7 @@ impl LogWriter {
         }
     }
 
-    pub fn sync_times(&self) -> Durations {
+    pub fn sync_times(&self) -> LatencyHistogram {
         self.shared.counters.sync_times.clone()
     }
 
@@ -211,34 +211,34 @@ struct Worker {
 
 /// Performs the writes of a log writer that has no thread, one batch at a time. Dropping it fails all writes that are
 /// still queued.
-pub struct Rounds {
+pub struct StepwiseWriter {
     worker: Worker,
-    round: Vec<Queued>,
-    joined: WriteSet,
-    next: Next,
+    round: Vec<QueuedWrite>,
+    merged: WriteSet,
+    next: NextStep,
 }
 
-impl Rounds {
+impl StepwiseWriter {
     /// Writes the queued changes as one batch, up to a size limit, without syncing them. Returns false if nothing was
     /// queued. Otherwise [`StepwiseWriter::finish`] must follow.
     pub fn begin(&mut self) -> bool {
         let Ok(first) = self.worker.submissions.try_recv() else { return false };
         self.next = self.worker.gather(first, &mut self.round);
-        self.worker.write(&self.round, &mut self.joined);
+        self.worker.write(&self.round, &mut self.merged);
         true
     }
 
     /// Syncs the batch that [`StepwiseWriter::begin`] wrote if it needs a sync, and calls its callbacks. Returns false
     /// if the writer has been stopped, so that no batch will follow.
     pub fn finish(&mut self) -> bool {
-        self.worker.finish(&mut self.round, &self.joined, self.next);
-        self.next == Next::Round
+        self.worker.finish(&mut self.round, &self.merged, self.next);
+        self.next == NextStep::Round
     }
 }
 
 /// Whether the writer continues with another batch after the current one, or exits.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Next {
+enum NextStep {
     Round,
     Stop,
 }
@@ -251,23 +251,23 @@ impl Worker {
 
     fn run(mut self, watchdog: &Watchdog) {
         let mut round = Vec::new();
-        let mut joined = WriteSet::new();
+        let mut merged = WriteSet::new();
         loop {
             // The channel closes when all handles have been dropped, which counts as a request to stop.
             let first = self.submissions.recv().unwrap_or(Message::Stop);
             let next = self.gather(first, &mut round);
             let under_way = watchdog.round();
-            self.write(&round, &mut joined);
-            self.finish(&mut round, &joined, next);
+            self.write(&round, &mut merged);
+            self.finish(&mut round, &merged, next);
             drop(under_way);
-            if next == Next::Stop {
+            if next == NextStep::Stop {
                 return;
             }
         }
     }
 
     /// Collects `first` and whatever else is queued into one batch, up to a size limit, without waiting for more.
-    fn gather(&mut self, first: Message, round: &mut Vec<Queued>) -> Next {
+    fn gather(&mut self, first: Message, round: &mut Vec<QueuedWrite>) -> NextStep {
         let mut bytes = 0;
         let mut message = Ok(first);
         loop {
@@ -276,34 +276,34 @@ impl Worker {
                     bytes += queued.set.bytes();
                     round.push(queued);
                 }
-                Ok(Message::Stop) | Err(TryRecvError::Disconnected) => return Next::Stop,
-                Err(TryRecvError::Empty) => return Next::Round,
+                Ok(Message::Stop) | Err(TryRecvError::Disconnected) => return NextStep::Stop,
+                Err(TryRecvError::Empty) => return NextStep::Round,
             }
             if bytes >= ROUND_BYTES_MAX {
-                return Next::Round;
+                return NextStep::Round;
             }
             message = self.submissions.try_recv();
         }
     }
 
     /// Merges the changes of a batch, and writes them to the store atomically. It does nothing after an earlier error.
-    fn write(&mut self, round: &[Queued], joined: &mut WriteSet) {
-        joined.clear();
+    fn write(&mut self, round: &[QueuedWrite], merged: &mut WriteSet) {
+        merged.clear();
         for queued in round {
-            joined.append(&queued.set);
+            merged.append(&queued.set);
         }
-        if self.failed.is_none() && !joined.is_empty() {
-            let written = self.store.write(joined);
+        if self.failed.is_none() && !merged.is_empty() {
+            let written = self.store.write(merged);
             self.record_failure(&written);
         }
     }
 
     /// Syncs a written batch if any of its writes has asked for that, or if the writer is stopping. It then calls their
     /// callbacks in order, with an error if this or an earlier batch has failed.
-    fn finish(&mut self, round: &mut Vec<Queued>, joined: &WriteSet, next: Next) {
+    fn finish(&mut self, round: &mut Vec<QueuedWrite>, merged: &WriteSet, next: NextStep) {
         let outcome = match &self.failed {
             Some(error) => Err(error.clone()),
-            None => self.sync(round, joined, next),
+            None => self.sync(round, merged, next),
         };
         self.record_failure(&outcome);
         for queued in round.drain(..) {
@@ -321,8 +321,8 @@ impl Worker {
         }
     }
 
-    fn sync(&self, round: &[Queued], joined: &WriteSet, next: Next) -> Result<(), StorageError> {
-        let sync = next == Next::Stop || round.iter().any(|queued| queued.synced);
+    fn sync(&self, round: &[QueuedWrite], merged: &WriteSet, next: NextStep) -> Result<(), StorageError> {
+        let sync = next == NextStep::Stop || round.iter().any(|queued| queued.synced);
         if sync && !faults::active(Fault::SkipFsync) {
             let began = Instant::now();
             self.store.sync()?;
@@ -331,7 +331,7 @@ impl Worker {
         self.counters.rounds.fetch_add(1, Ordering::Relaxed);
         self.counters.syncs.fetch_add(u64::from(sync), Ordering::Relaxed);
         self.counters.writes.fetch_add(round.len() as u64, Ordering::Relaxed);
-        self.counters.bytes.fetch_add(joined.bytes() as u64, Ordering::Relaxed);
+        self.counters.bytes.fetch_add(merged.bytes() as u64, Ordering::Relaxed);
         Ok(())
     }
 }

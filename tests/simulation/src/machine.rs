@@ -23,7 +23,7 @@ use onceward_server::{Frontends, dispatch::feeds};
 use onceward_settings as settings;
 use onceward_settings::Settings;
 use onceward_shard::{ClusterCalls, ClusterStatus, DispatchHandle, Node, NodeConfig, PeerConfig, Tuning, init_cluster};
-use onceward_storage::{LogWriter, MemoryStore, Rounds, Store};
+use onceward_storage::{LogWriter, MemoryStore, StepwiseWriter, Store};
 use tokio::{
     runtime::{Builder, Runtime},
     sync::{Notify, oneshot},
@@ -309,7 +309,7 @@ impl Machine {
 }
 
 /// Does the work of the log writer at the speed of the simulated disk.
-async fn write_log(mut rounds: Rounds, queued: Arc<Notify>, sync: Arc<SyncTime>, world: Arc<World>) {
+async fn write_log(mut rounds: StepwiseWriter, queued: Arc<Notify>, sync: Arc<SyncTime>, world: Arc<World>) {
     loop {
         queued.notified().await;
         while rounds.begin() {

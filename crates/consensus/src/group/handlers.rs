@@ -83,7 +83,7 @@ impl Group {
                     Ok(inner
                         .state
                         .disk_space()
-                        .expect(bytes)
+                        .check_fits(bytes)
                         .map_or_else(|error| error.to_string().into(), |()| Bytes::new()))
                 }
             }

@@ -92,7 +92,7 @@ impl SlowDisk {
 }
 
 impl Store for SlowDisk {
-    fn integrity(&self) -> &dyn onceward_storage::Integrity {
+    fn integrity(&self) -> &dyn onceward_storage::StoreIntegrity {
         self.disk.integrity()
     }
 

@@ -12,7 +12,7 @@ use onceward_backup::{Backup, Location};
 use onceward_core::restore::RestoreRecord;
 use onceward_settings::Settings;
 use onceward_shard::{OsEntropy, Restoration};
-use onceward_storage::Unfinished;
+use onceward_storage::RestoreDir;
 
 use super::{
     begin, check_secrets, claim_data_dir, cluster_id, failed, finish, loader::load_shards, new_cluster, now_ms,
@@ -75,7 +75,7 @@ pub fn restore(args: RestoreArgs) -> Result<ExitCode, ProcessError> {
     let settings = load_settings(args.settings);
     let data_dir = &settings.node.data_dir;
     let dir = match args.if_empty {
-        true => Unfinished::claim(data_dir).map_err(failed)?,
+        true => RestoreDir::claim(data_dir).map_err(failed)?,
         false => Some(claim_data_dir(data_dir)?),
     };
     let Some(dir) = dir else {
@@ -107,7 +107,7 @@ fn remove_stale_copies(parent: &Path) {
     for entry in fs::read_dir(parent).into_iter().flatten().flatten() {
         let is_own = |it: fs::Metadata| it.is_dir() && it.uid() == rustix::process::geteuid().as_raw();
         if entry.file_name().to_string_lossy().starts_with(COPY_PREFIX) && entry.metadata().is_ok_and(is_own) {
-            Unfinished::remove_left(&entry.path());
+            RestoreDir::remove_if_interrupted(&entry.path());
         }
     }
 }
@@ -123,7 +123,7 @@ fn block_on_until_stopped<T>(work: impl Future<Output = Result<T, ProcessError>>
 /// Chooses the backup, and loads it into the directory.
 async fn load(
     source: &Source,
-    dir: &Unfinished,
+    dir: &RestoreDir,
     settings: &Settings,
     checks_keys: bool,
 ) -> Result<(Restoration, RestoreRecord), ProcessError> {

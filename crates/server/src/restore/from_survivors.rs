@@ -8,7 +8,9 @@ use onceward_cli::{EXIT_NO, output::table};
 use onceward_core::{cluster::NodeId, restore::RestoreRecord};
 use onceward_settings::Settings;
 use onceward_shard::{LostRows, OldDirectory, Restoration, RestoreError, ShardSurvivors, Survivors};
-use onceward_storage::{StorageError, Store, StoreOptions, Unfinished, open_sound_tables, open_stand_in, quarantine};
+use onceward_storage::{
+    RestoreDir, StorageError, Store, StoreOptions, open_undamaged_tables, open_working_copy, quarantine,
+};
 
 use super::{begin, check_secrets, claim_data_dir, cluster_id, failed, finish, now_ms};
 use crate::{
@@ -71,7 +73,7 @@ pub fn recover(args: RecoverArgs) -> Result<ExitCode, ProcessError> {
         }
         let (name, options) =
             (old.display().to_string(), StoreOptions { accepts_loss: true, ..StoreOptions::default() });
-        let (store, lock) = match open_stand_in(old, &stand_in(number), &options) {
+        let (store, lock) = match open_working_copy(old, &stand_in(number), &options) {
             Ok(opened) => opened,
             Err(error @ StorageError::Corrupt { .. }) => {
                 damage.push(format!("{name} can't be read: {}.", RestoreError::from(error)));
@@ -108,7 +110,7 @@ pub fn recover(args: RecoverArgs) -> Result<ExitCode, ProcessError> {
         .any(|shard| shard.newer_keys.or(shard.best).is_some_and(|best| best.lost_rows != LostRows::None));
     let mut sound_tables: Vec<Arc<dyn Store>> = Vec::new();
     for number in locks.iter().map(|(number, _)| *number).filter(|_| has_holes) {
-        match open_sound_tables(&stand_in(number), &dir.scratch().join(format!("{number}-tables"))) {
+        match open_undamaged_tables(&stand_in(number), &dir.scratch().join(format!("{number}-tables"))) {
             Ok(store) => sound_tables.push(Arc::new(store)),
             Err(error) => eprintln!("The sound table files of {} can't be read alone: {error}", from[number].display()),
         }
@@ -121,7 +123,7 @@ pub fn recover(args: RecoverArgs) -> Result<ExitCode, ProcessError> {
 fn load(
     survivors: Survivors,
     sound_tables: Vec<Arc<dyn Store>>,
-    dir: &Unfinished,
+    dir: &RestoreDir,
     settings: &Settings,
 ) -> Result<(Restoration, RestoreRecord), ProcessError> {
     let written_ms = |shard: &ShardSurvivors| shard.best.and_then(|best| best.wall_ms).unwrap_or(0);

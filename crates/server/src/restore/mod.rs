@@ -18,7 +18,7 @@ use onceward_core::{
 use onceward_dispatch::SecretPurpose;
 use onceward_settings::Settings;
 use onceward_shard::{OsEntropy, PeerConfig, Restoration, RestoreTarget};
-use onceward_storage::{Store, Unfinished};
+use onceward_storage::{RestoreDir, Store};
 
 use crate::{
     node,
@@ -47,8 +47,8 @@ fn cluster_id(text: &str) -> Result<u128, String> {
     id.ok_or_else(|| "a cluster's id has 32 hexadecimal digits".to_owned())
 }
 
-fn claim_data_dir(dir: &Path) -> Result<Unfinished, ProcessError> {
-    Unfinished::claim(dir).map_err(failed)?.ok_or_else(|| {
+fn claim_data_dir(dir: &Path) -> Result<RestoreDir, ProcessError> {
+    RestoreDir::claim(dir).map_err(failed)?.ok_or_else(|| {
         failed(format!(
             "the data directory {} is not empty, and nothing in it is overwritten: move it away, or name another with --data-dir",
             dir.display()
@@ -56,7 +56,7 @@ fn claim_data_dir(dir: &Path) -> Result<Unfinished, ProcessError> {
     })
 }
 
-fn begin(dir: &Unfinished, settings: &Settings, data_shards: u16) -> Result<Restoration, ProcessError> {
+fn begin(dir: &RestoreDir, settings: &Settings, data_shards: u16) -> Result<Restoration, ProcessError> {
     new_cluster(settings).check_format_supported(Capability::Backups.format()).map_err(failed)?;
     let store = dir.open(&node::store_options(&settings.storage)).map_err(failed)?;
     // Set the format first, because it determines how the store keeps large values.
@@ -116,7 +116,7 @@ fn new_cluster(settings: &Settings) -> RestoreTarget {
 /// operator's next steps.
 fn finish(
     restoration: Restoration,
-    dir: Unfinished,
+    dir: RestoreDir,
     settings: &Settings,
     restored: RestoreRecord,
 ) -> Result<ExitCode, ProcessError> {

@@ -83,7 +83,7 @@ pub(super) fn remove_if_unfinished(dir: &Path, number: u64) {
 /// without copying, if both are intact.
 ///
 /// RocksDB refuses to read anything from such a file, although each record has its own checksums.
-pub(crate) fn copy_with_new_frame(from: &Path, to: &Path) -> io::Result<bool> {
+pub(crate) fn copy_with_repaired_framing(from: &Path, to: &Path) -> io::Result<bool> {
     let (mut file, mut found) = (File::open(from)?, [0; HEADER_BYTES]);
     file.read_exact(&mut found)?;
     // Blob files of rows are always compressed. Those of log entries may be, which one bit of the old header shows.
@@ -111,27 +111,27 @@ fn records_bytes(file: &File) -> io::Result<u64> {
 }
 
 /// A sequential reader of the records in one blob file.
-pub(super) struct Records {
+pub(super) struct BlobReader {
     pub family: Family,
     is_compressed: bool,
     rest: io::Take<BufReader<File>>,
     buffer: Vec<u8>,
 }
 
-pub(super) struct Record<'r> {
+pub(super) struct BlobRecord<'r> {
     pub key: &'r [u8],
     stored: &'r [u8],
     is_compressed: bool,
 }
 
-impl Records {
+impl BlobReader {
     /// Opens a blob file. Fails if it is damaged or still being written.
-    pub(super) fn open(dir: &Path, number: u64) -> io::Result<Records> {
+    pub(super) fn open(dir: &Path, number: u64) -> io::Result<BlobReader> {
         let (mut file, mut header) = (File::open(path(dir, number))?, [0; HEADER_BYTES]);
         let bytes = records_bytes(&file)?;
         file.read_exact(&mut header)?;
         let family = Family::ALL.into_iter().find(|family| header[8..12] == family.id().to_le_bytes());
-        Ok(Records {
+        Ok(BlobReader {
             family: family.filter(|_| header.starts_with(&MAGIC)).ok_or(io::ErrorKind::InvalidData)?,
             is_compressed: header[13] != 0,
             rest: BufReader::with_capacity(READ_BYTES, file).take(bytes),
@@ -139,7 +139,7 @@ impl Records {
         })
     }
 
-    pub(super) fn next(&mut self) -> io::Result<Option<Record<'_>>> {
+    pub(super) fn next(&mut self) -> io::Result<Option<BlobRecord<'_>>> {
         if self.rest.limit() == 0 {
             return Ok(None);
         }
@@ -151,11 +151,11 @@ impl Records {
         self.rest.read_exact(&mut self.buffer)?;
         verify(&self.buffer, &head[28..])?;
         let (key, stored) = self.buffer.split_at_checked(key_bytes as usize).ok_or(io::ErrorKind::InvalidData)?;
-        Ok(Some(Record { key, stored, is_compressed: self.is_compressed }))
+        Ok(Some(BlobRecord { key, stored, is_compressed: self.is_compressed }))
     }
 }
 
-impl Record<'_> {
+impl BlobRecord<'_> {
     /// Returns the record's size in the file, including its header.
     pub(super) fn bytes(&self) -> u64 {
         (RECORD_HEAD_BYTES + self.key.len() + self.stored.len()) as u64

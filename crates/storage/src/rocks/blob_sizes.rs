@@ -9,50 +9,50 @@ use std::path::Path;
 use parking_lot::Mutex;
 
 use super::{
-    blob_file::{self, Records},
-    hint,
+    blob_file::{self, BlobReader},
+    hint_file,
 };
 use crate::{Family, keys::StatePrefix};
 
 const FILE: &str = "BLOB_SIZES";
 /// The sizes are saved once more than one in this many is unsaved. After a restart, the blob files with unsaved sizes
 /// are read again.
-const SAVED_AT_ONE_IN: usize = 64;
+const SAVE_RATIO: usize = 64;
 
-type Sizes = Vec<(StatePrefix, u64)>;
+type SizesByPrefix = Vec<(StatePrefix, u64)>;
 
 pub(super) struct BlobSizes {
-    files: Mutex<Files>,
+    files: Mutex<MeasuredFiles>,
     /// The total bytes of each shard generation over all files. This lock is never held during disk reads.
     totals: Mutex<BTreeMap<StatePrefix, u64>>,
 }
 
-struct Files {
-    by_number: BTreeMap<u64, Sizes>,
+struct MeasuredFiles {
+    by_number: BTreeMap<u64, SizesByPrefix>,
     unsaved: usize,
 }
 
 impl BlobSizes {
     pub(super) fn load(dir: &Path) -> BlobSizes {
-        let by_number = hint::read(&dir.join(FILE)).unwrap_or_default();
-        BlobSizes { totals: Mutex::new(totals(&by_number)), files: Mutex::new(Files { by_number, unsaved: 0 }) }
+        let by_number = hint_file::read(&dir.join(FILE)).unwrap_or_default();
+        BlobSizes { totals: Mutex::new(totals(&by_number)), files: Mutex::new(MeasuredFiles { by_number, unsaved: 0 }) }
     }
 
     /// Returns the blob bytes, including garbage, of the shard generations whose key prefix is in `from..to`.
-    pub(super) fn within(&self, from: &[u8], to: &[u8]) -> u64 {
+    pub(super) fn bytes_in_range(&self, from: &[u8], to: &[u8]) -> u64 {
         let totals = self.totals.lock();
         totals.iter().filter(|(prefix, _)| (from..to).contains(&&prefix[..])).map(|(_, bytes)| bytes).sum()
     }
 
     /// Drops the sizes of deleted blob files, and measures new ones as long as `should_continue` returns true.
-    pub(super) fn refresh(&self, dir: &Path, goes_on: impl Fn() -> bool) {
+    pub(super) fn refresh(&self, dir: &Path, should_continue: impl Fn() -> bool) {
         let Ok(present) = blob_file::numbers(dir) else { return };
-        let Files { by_number, unsaved } = &mut *self.files.lock();
+        let MeasuredFiles { by_number, unsaved } = &mut *self.files.lock();
         by_number.retain(|number, _| present.contains(number));
         for number in present {
             if !by_number.contains_key(&number)
-                && goes_on()
-                && let Ok(records) = Records::open(dir, number)
+                && should_continue()
+                && let Ok(records) = BlobReader::open(dir, number)
             {
                 by_number.insert(number, measure(records).unwrap_or_default());
                 *unsaved += 1;
@@ -60,14 +60,14 @@ impl BlobSizes {
         }
         let sums = totals(by_number);
         *self.totals.lock() = sums;
-        if *unsaved > by_number.len() / SAVED_AT_ONE_IN {
-            hint::write(&dir.join(FILE), by_number);
+        if *unsaved > by_number.len() / SAVE_RATIO {
+            hint_file::write(&dir.join(FILE), by_number);
             *unsaved = 0;
         }
     }
 }
 
-fn measure(mut records: Records) -> io::Result<Sizes> {
+fn measure(mut records: BlobReader) -> io::Result<SizesByPrefix> {
     let mut sizes = BTreeMap::new();
     while records.family == Family::State
         && let Some(record) = records.next()?
@@ -77,7 +77,7 @@ fn measure(mut records: Records) -> io::Result<Sizes> {
     Ok(Vec::from_iter(sizes))
 }
 
-fn totals(files: &BTreeMap<u64, Sizes>) -> BTreeMap<StatePrefix, u64> {
+fn totals(files: &BTreeMap<u64, SizesByPrefix>) -> BTreeMap<StatePrefix, u64> {
     let mut totals = BTreeMap::new();
     for (prefix, bytes) in files.values().flatten() {
         *totals.entry(*prefix).or_default() += bytes;

@@ -7,16 +7,16 @@ use std::{fs, io};
 
 use rocksdb::DB;
 
-use super::blob_file::{self, Records};
+use super::blob_file::{self, BlobReader};
 
 const FILE: &str = "DAMAGED";
 /// The placeholder name for a damaged blob file that the search didn't identify in time.
-pub(super) const SOME_BLOB: &str = "*.blob";
+pub(super) const UNKNOWN_BLOB: &str = "*.blob";
 /// The placeholder name for a damaged table file that RocksDB's error doesn't name.
-const SOME_TABLE: &str = "*.sst";
+const UNKNOWN_TABLE: &str = "*.sst";
 /// The time limit for finding a damaged blob file after a failed read. It is short because the node is about to exit,
 /// and one of its shards may be blocked meanwhile.
-pub(super) const SEARCH_MAX: Duration = Duration::from_secs(2);
+pub(super) const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns whether this is the name of a table file or a blob file.
 pub(crate) fn is_data_file(name: &str) -> bool {
@@ -29,8 +29,8 @@ pub(super) fn named_in(detail: &str) -> Option<&str> {
 }
 
 /// Returns the path of the file that a corruption error names, or a placeholder if it names none.
-pub(super) fn blamed_by(dir: &Path, detail: &str) -> PathBuf {
-    dir.join(named_in(detail).unwrap_or(SOME_TABLE))
+pub(super) fn path_from_error(dir: &Path, detail: &str) -> PathBuf {
+    dir.join(named_in(detail).unwrap_or(UNKNOWN_TABLE))
 }
 
 /// Saves the name of a damaged file in `DAMAGED`. Errors are ignored, because the disk may have failed.
@@ -43,21 +43,21 @@ pub(super) fn recorded(dir: &Path) -> Option<PathBuf> {
 }
 
 pub(super) fn may_exist(file: &Path) -> bool {
-    file.is_file() || file.ends_with(SOME_BLOB) || file.ends_with(SOME_TABLE)
+    file.is_file() || file.ends_with(UNKNOWN_BLOB) || file.ends_with(UNKNOWN_TABLE)
 }
 
 /// Searches for a damaged blob file, which RocksDB's errors don't name. The oldest files come first, because the newest
 /// may still be incomplete.
 pub(super) fn find_blob(dir: &Path, at_most: Duration) -> PathBuf {
     let read = |number| -> io::Result<()> {
-        let mut records = Records::open(dir, number)?;
+        let mut records = BlobReader::open(dir, number)?;
         while records.next()?.is_some() {}
         Ok(())
     };
     let began = Instant::now();
     let mut numbers = blob_file::numbers(dir).unwrap_or_default().into_iter().take_while(|_| began.elapsed() < at_most);
     let found = numbers.find(|number| read(*number).is_err_and(|error| error.kind() != io::ErrorKind::NotFound));
-    found.map_or_else(|| dir.join(SOME_BLOB), |number| blob_file::path(dir, number))
+    found.map_or_else(|| dir.join(UNKNOWN_BLOB), |number| blob_file::path(dir, number))
 }
 
 /// Searches for the table file whose properties caused the error `detail` at open. RocksDB's message blames the

@@ -6,15 +6,17 @@ use std::sync::OnceLock;
 use parking_lot::{Mutex, RwLock};
 use rocksdb::{ColumnFamily, DB, DBPinnableSlice, FlushOptions, Range, ReadOptions, WriteBatch, properties};
 
-use super::{blob_file::BlobFile, blob_sizes::BlobSizes, damaged_file, deleted::Deleted, errors::storage_error};
-use crate::limits::{DELETIONS_SAMPLED, LOG_SWELLING_BYTES_MAX, RECLAIM_BYTES, RECLAIM_BYTES_MIN};
-use crate::{Family, Op, StorageError, WriteSet, error::OnFatal, wal::marker::Engine};
+use super::{
+    blob_file::BlobFile, blob_sizes::BlobSizes, damaged_file, deleted_bytes::DeletedBytes, errors::storage_error,
+};
+use crate::limits::{DELETIONS_SAMPLED, LOG_GROWTH_BYTES_MAX, RECLAIM_BYTES, RECLAIM_BYTES_MIN};
+use crate::{Family, Op, StorageError, WriteSet, error::OnFatal, wal::mark_writer::WalControl};
 
 pub(super) struct Database {
     pub db: DB,
     pub dir: PathBuf,
     pub on_failure: OnceLock<OnFatal>,
-    pub deleted: Deleted,
+    pub deleted: DeletedBytes,
     pub blob_sizes: BlobSizes,
     damaged: Mutex<Option<PathBuf>>,
     damaged_blob: Mutex<Option<PathBuf>>,
@@ -25,7 +27,7 @@ pub(super) struct Database {
 impl Database {
     pub(super) fn new(db: DB, dir: &Path) -> Database {
         Database {
-            deleted: Deleted::load(dir, db.latest_sequence_number() == 0),
+            deleted: DeletedBytes::load(dir, db.latest_sequence_number() == 0),
             blob_sizes: BlobSizes::load(dir),
             db,
             dir: dir.to_owned(),
@@ -59,7 +61,7 @@ impl Database {
             // The search is slow, so its result is cached.
             let mut found = self.damaged_blob.lock();
             found.take_if(|file| !damaged_file::may_exist(file));
-            let file = found.get_or_insert_with(|| damaged_file::find_blob(&self.dir, damaged_file::SEARCH_MAX));
+            let file = found.get_or_insert_with(|| damaged_file::find_blob(&self.dir, damaged_file::SEARCH_TIMEOUT));
             *detail = format!("{detail} in {}", file.display());
         }
         error
@@ -68,7 +70,7 @@ impl Database {
     /// Marks the store as damaged if `error` is a corruption error, and returns the error.
     pub(super) fn record_damage(&self, error: StorageError) -> StorageError {
         if let StorageError::Corrupt { detail, .. } = &error {
-            self.mark_damaged(&damaged_file::blamed_by(&self.dir, detail));
+            self.mark_damaged(&damaged_file::path_from_error(&self.dir, detail));
         }
         error
     }
@@ -97,22 +99,22 @@ impl Database {
                 }
                 Op::DeleteRange { family, from, to } => {
                     // Count all of the Raft log's blob files, because any of them may have entries of the range.
-                    let of_log = if family == Family::RaftLog { self.blob_bytes(family) } else { 0 };
-                    deleted[family.index()] += self.size_of(family, from, to) + of_log;
+                    let log_blob_bytes = if family == Family::RaftLog { self.blob_bytes(family) } else { 0 };
+                    deleted[family.index()] += self.size_of(family, from, to) + log_blob_bytes;
                     batch.delete_range_cf(families[family.index()], from, to);
                 }
             }
         }
         // Estimate the deleted bytes by reading one sample row from each group of deletions. The position of the sample
         // varies, so that no kind of row is always missed.
-        for neighbours in deletions.chunks(deletions.len().div_ceil(DELETIONS_SAMPLED).max(1)) {
-            let (family, key) = neighbours[crc32c::crc32c(neighbours[0].1) as usize % neighbours.len()];
+        for group in deletions.chunks(deletions.len().div_ceil(DELETIONS_SAMPLED).max(1)) {
+            let (family, key) = group[crc32c::crc32c(group[0].1) as usize % group.len()];
             let bytes = match self.get_uncached(family, key) {
                 Ok(value) => value.map_or(0, |value| key.len() + value.len()) as u64,
                 // A damaged row can still be deleted. Count it as large, so that a compaction removes its file soon.
                 Err(_) => RECLAIM_BYTES_MIN,
             };
-            deleted[family.index()] += bytes * neighbours.len() as u64;
+            deleted[family.index()] += bytes * group.len() as u64;
         }
         let shared = self.writing.read();
         self.db.write(batch).map_err(|error| self.error(&error))?;
@@ -165,7 +167,7 @@ impl Database {
         let log = self.family(Family::RaftLog);
         let sums = self.db.property_value_cf(log, properties::AGGREGATED_TABLE_PROPERTIES).ok().flatten();
         let plain_bytes = sums.and_then(|sums| sums.split_once("raw value size=")?.1.split(';').next()?.parse().ok());
-        if plain_bytes.is_some_and(|bytes: u64| bytes <= LOG_SWELLING_BYTES_MAX) {
+        if plain_bytes.is_some_and(|bytes: u64| bytes <= LOG_GROWTH_BYTES_MAX) {
             // This is only an optimization, so errors are ignored.
             drop(self.db.set_options_cf(log, &[("blob_compression_type", "kNoCompression")]));
         }
@@ -174,31 +176,31 @@ impl Database {
     pub(super) fn size_of(&self, family: Family, from: &[u8], to: &[u8]) -> u64 {
         let in_tables: u64 =
             self.db.get_approximate_sizes_cf(self.family(family), &[Range::new(from, to)]).iter().sum();
-        in_tables + if family == Family::State { self.blob_sizes.within(from, to) } else { 0 }
+        in_tables + if family == Family::State { self.blob_sizes.bytes_in_range(from, to) } else { 0 }
     }
 
     /// Returns the value of a numeric RocksDB property, or 0 if it is unavailable.
-    pub(super) fn number(&self, family: Family, property: &properties::PropName) -> u64 {
-        self.named_number(family, property.as_str())
+    pub(super) fn int_property(&self, family: Family, property: &properties::PropName) -> u64 {
+        self.int_property_by_name(family, property.as_str())
     }
 
-    fn named_number(&self, family: Family, property: &str) -> u64 {
+    fn int_property_by_name(&self, family: Family, property: &str) -> u64 {
         self.db.property_int_value_cf(self.family(family), property).ok().flatten().unwrap_or(0)
     }
 
     /// Returns the size of a family's blob files.
     pub(super) fn blob_bytes(&self, family: Family) -> u64 {
-        self.named_number(family, "rocksdb.live-blob-file-size")
+        self.int_property_by_name(family, "rocksdb.live-blob-file-size")
     }
 
     /// Returns how many bytes of a family's blob files no table file refers to any more.
     pub(super) fn blob_garbage_bytes(&self, family: Family) -> u64 {
-        self.named_number(family, "rocksdb.live-blob-file-garbage-size")
+        self.int_property_by_name(family, "rocksdb.live-blob-file-garbage-size")
     }
 
     /// Returns whether a RocksDB snapshot exists that is older than the write with this sequence number.
     pub(super) fn has_view_before(&self, sequence: u64) -> bool {
-        (1..sequence).contains(&self.named_number(Family::State, "rocksdb.oldest-snapshot-sequence"))
+        (1..sequence).contains(&self.int_property_by_name(Family::State, "rocksdb.oldest-snapshot-sequence"))
     }
 
     /// Lists a family's blob files. With many files, this delays writes.
@@ -208,7 +210,7 @@ impl Database {
     }
 }
 
-impl Engine for Database {
+impl WalControl for Database {
     fn sync_log(&self) -> Result<(), StorageError> {
         // Sync the write-ahead log in a separate call, because a synced write would block all other writers of the
         // database during the fsync.

@@ -16,7 +16,7 @@ pub(super) type Warnings = Arc<Mutex<Vec<String>>>;
 const WARNINGS_MAX: usize = 4;
 
 /// Error messages that don't indicate damage, although RocksDB reports some files that it can't open as corrupt.
-const NO_DAMAGE: [&str; 6] = [
+const NON_CORRUPTION_CAUSES: [&str; 6] = [
     "Permission denied",
     "Operation not permitted",
     "Too many open files",
@@ -61,7 +61,7 @@ pub(super) fn storage_error(dir: &Path, error: &rocksdb::Error) -> StorageError 
     let detail = error.to_string();
     let place = dir.display().to_string();
     match error.kind() {
-        _ if NO_DAMAGE.iter().any(|cause| detail.contains(cause)) && !is_lock_failure(&detail) => {
+        _ if NON_CORRUPTION_CAUSES.iter().any(|cause| detail.contains(cause)) && !is_lock_failure(&detail) => {
             StorageError::Failed { place, detail }
         }
         ErrorKind::Corruption => StorageError::Corrupt { place, detail },

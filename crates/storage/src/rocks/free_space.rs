@@ -9,12 +9,12 @@ use crate::{StorageError, limits::RESUME_WRITES_FIFTHS, reserve::free_bytes};
 pub(super) struct FreeSpace {
     dir: PathBuf,
     pub watermark_bytes: u64,
-    is_short: AtomicBool,
+    is_low: AtomicBool,
 }
 
 impl FreeSpace {
     pub(super) fn new(dir: &Path, watermark_bytes: u64) -> FreeSpace {
-        FreeSpace { dir: dir.to_owned(), watermark_bytes, is_short: AtomicBool::new(false) }
+        FreeSpace { dir: dir.to_owned(), watermark_bytes, is_low: AtomicBool::new(false) }
     }
 
     /// Returns the free space, and updates whether it counts as low.
@@ -24,17 +24,17 @@ impl FreeSpace {
 
     /// Returns true from the moment that the free space falls below the watermark until it is a fifth above it. If it
     /// turned true any earlier, the copies made by work that frees little would push the disk below the watermark.
-    pub(super) fn is_short(&self) -> bool {
+    pub(super) fn is_low(&self) -> bool {
         free_bytes(&self.dir).is_ok_and(|bytes| self.update(bytes))
     }
 
     fn update(&self, free_bytes: u64) -> bool {
         if free_bytes < self.watermark_bytes {
-            self.is_short.store(true, Ordering::Relaxed);
+            self.is_low.store(true, Ordering::Relaxed);
         } else if free_bytes >= (self.watermark_bytes / 5).saturating_mul(RESUME_WRITES_FIFTHS) {
-            self.is_short.store(false, Ordering::Relaxed);
+            self.is_low.store(false, Ordering::Relaxed);
         }
-        self.is_short.load(Ordering::Relaxed)
+        self.is_low.load(Ordering::Relaxed)
     }
 }
 

@@ -4,17 +4,17 @@
 //! Callers exchange plain bytes through the [`Store`] trait, and no RocksDB type leaves this module.
 
 mod blob_file;
+mod blob_gc;
 mod blob_sizes;
 mod damaged_file;
 mod database;
-mod deleted;
+mod deleted_bytes;
 mod errors;
 mod free_space;
-mod hint;
+mod hint_file;
 mod options;
 mod read_ahead;
 mod reclaimer;
-mod relocation;
 mod verifier;
 mod view;
 
@@ -33,26 +33,26 @@ use parking_lot::Mutex;
 use rocksdb::{Cache, ColumnFamily, ColumnFamilyDescriptor, DB, Options, ReadOptions, ReadTier, properties};
 
 pub use self::options::StoreOptions;
-pub(crate) use self::{blob_file::copy_with_new_frame, damaged_file::is_data_file};
+pub(crate) use self::{blob_file::copy_with_repaired_framing, damaged_file::is_data_file};
 use self::{
     database::Database,
     errors::{open_error, storage_error},
     free_space::FreeSpace,
-    options::{WITH_BLOBS, database_options, family_options},
+    options::{BLOB_FAMILIES, database_options, family_options},
     reclaimer::Reclaimer,
     verifier::Verifier,
-    view::{RocksView, page, page_back},
+    view::{RocksView, scan_page, scan_page_back},
 };
 use crate::error::OnFatal;
-use crate::reserve::Reserve;
+use crate::reserve::ReserveFile;
 use crate::wal::{
     manifest::TableFile,
-    marker::{Engine, Marker},
-    opening,
+    mark_writer::{MarkWriter, WalControl},
+    recovery,
 };
 use crate::{
-    Family, FamilyStats, Integrity, StorageError, Store, StoreStats, StoreView, WriteSet, private, quarantine,
-    unfinished, version,
+    Family, FamilyStats, StorageError, Store, StoreIntegrity, StoreStats, StoreView, WriteSet, permissions, quarantine,
+    restore_dir, version,
 };
 
 /// A [`Store`] on RocksDB, in its own directory. Dropping it syncs and closes it.
@@ -60,13 +60,13 @@ pub struct RocksStore {
     /// The background thread that frees disk space. It is `None` for a read-only copy.
     reclaimer: Option<Reclaimer>,
     verifier: Option<Verifier>,
-    marker: Marker,
+    marker: MarkWriter,
     engine: Arc<Database>,
     loss: Option<StorageError>,
     /// Read options that make a read fail if it needs the disk.
     cached_only: ReadOptions,
     format: Mutex<Format>,
-    reserve: Reserve,
+    reserve: ReserveFile,
     space: Arc<FreeSpace>,
     writes: AtomicU64,
     syncs: AtomicU64,
@@ -80,7 +80,7 @@ impl RocksStore {
     /// If a power loss left holes in the unsynced end of the write-ahead logs, that end is truncated. Any other damage
     /// is an error.
     pub fn open(dir: &Path, options: &StoreOptions) -> Result<Self, StorageError> {
-        unfinished::refuse(dir)?;
+        restore_dir::check_not_restoring(dir)?;
         quarantine::finish(dir)?;
         RocksStore::open_unguarded(dir, options)
     }
@@ -127,12 +127,12 @@ impl RocksStore {
             adjust(&mut options);
             options
         };
-        private::open(dir)?;
-        refuse_headless(dir)?;
+        permissions::create_private_dir(dir)?;
+        check_current_file(dir)?;
         let format = version::open(dir)?;
-        let reserve = Reserve::new(dir, options.reserve_bytes());
+        let reserve = ReserveFile::new(dir, options.reserve_bytes());
         reserve.release_if_needed()?;
-        let loss = opening::prepare(dir, options.accepts_loss)?;
+        let loss = recovery::prepare(dir, options.accepts_loss)?;
         let cache = Cache::new_lru_cache(options.block_cache_bytes);
         let open = |verifies_logs| {
             let families = Family::ALL.map(|family| {
@@ -154,7 +154,7 @@ impl RocksStore {
         Ok(RocksStore {
             reclaimer: None,
             verifier: None,
-            marker: Marker::start(dir.to_owned(), engine.clone()),
+            marker: MarkWriter::start(dir.to_owned(), engine.clone()),
             engine,
             loss,
             cached_only,
@@ -179,7 +179,7 @@ impl RocksStore {
 
     /// Sets a callback that gets every RocksDB error, regardless of how the caller of the failed operation handles it.
     /// Only the first call has an effect.
-    pub fn report_to(&self, on_failure: OnFatal) {
+    pub fn set_error_handler(&self, on_failure: OnFatal) {
         drop(self.engine.on_failure.set(on_failure));
     }
 
@@ -189,7 +189,7 @@ impl RocksStore {
         let Database { db, dir, .. } = &*self.engine;
         // Keep files from being deleted during the check, because a compaction may be running already.
         db.disable_file_deletions().map_err(|error| self.error(error))?;
-        for file in WITH_BLOBS.into_iter().flat_map(|family| self.engine.blob_files(family)) {
+        for file in BLOB_FAMILIES.into_iter().flat_map(|family| self.engine.blob_files(family)) {
             file.check_size(dir)?;
             found.remove(&file.number);
         }
@@ -206,7 +206,7 @@ impl RocksStore {
     }
 }
 
-impl Integrity for RocksStore {
+impl StoreIntegrity for RocksStore {
     fn damaged_file(&self) -> Option<String> {
         self.engine.damaged_file().map(|file| file.display().to_string())
     }
@@ -252,7 +252,7 @@ impl Store for RocksStore {
         bytes_max: usize,
     ) -> Result<Vec<Row>, StorageError> {
         let open = |options| self.engine.db.raw_iterator_cf_opt(self.family(family), options);
-        page(open, from, to, limit, bytes_max).map_err(|error| self.error(error))
+        scan_page(open, from, to, limit, bytes_max).map_err(|error| self.error(error))
     }
 
     fn scan_back(
@@ -264,7 +264,7 @@ impl Store for RocksStore {
         bytes_max: usize,
     ) -> Result<Vec<Row>, StorageError> {
         let open = |options| self.engine.db.raw_iterator_cf_opt(self.family(family), options);
-        page_back(open, from, to, limit, bytes_max).map_err(|error| self.error(error))
+        scan_page_back(open, from, to, limit, bytes_max).map_err(|error| self.error(error))
     }
 
     fn write(&self, set: &WriteSet) -> Result<(), StorageError> {
@@ -297,7 +297,7 @@ impl Store for RocksStore {
         if to > *format {
             version::write(&self.engine.dir, to)?;
             if to.has(Capability::BlobFiles) {
-                for family in WITH_BLOBS {
+                for family in BLOB_FAMILIES {
                     let changed = self.engine.db.set_options_cf(self.family(family), &[("enable_blob_files", "true")]);
                     changed.map_err(|error| self.error(error))?;
                 }
@@ -310,10 +310,10 @@ impl Store for RocksStore {
 
     fn record_loss(&self, detail: &str) -> Result<(), StorageError> {
         let dir = &self.engine.dir;
-        opening::record_loss(dir, detail).map_err(|error| StorageError::io(dir, "recording a loss", &error))
+        recovery::record_loss(dir, detail).map_err(|error| StorageError::io(dir, "recording a loss", &error))
     }
 
-    fn integrity(&self) -> &dyn Integrity {
+    fn integrity(&self) -> &dyn StoreIntegrity {
         self
     }
 
@@ -329,8 +329,8 @@ impl Store for RocksStore {
         self.space.bytes()
     }
 
-    fn keep_reserve(&self) -> Result<(), StorageError> {
-        self.reserve.keep(self.space.watermark_bytes.saturating_mul(2))
+    fn ensure_reserve(&self) -> Result<(), StorageError> {
+        self.reserve.ensure(self.space.watermark_bytes.saturating_mul(2))
     }
 
     fn stats(&self) -> StoreStats {
@@ -339,14 +339,14 @@ impl Store for RocksStore {
             syncs: self.syncs.load(Ordering::Relaxed),
             bytes_written: self.bytes_written.load(Ordering::Relaxed),
             // One block cache serves all families, so any of them reports its usage.
-            block_cache_bytes: self.engine.number(Family::State, properties::BLOCK_CACHE_USAGE),
+            block_cache_bytes: self.engine.int_property(Family::State, properties::BLOCK_CACHE_USAGE),
             ..StoreStats::default()
         };
         for family in Family::ALL {
-            stats.memtable_bytes += self.engine.number(family, properties::SIZE_ALL_MEM_TABLES);
+            stats.memtable_bytes += self.engine.int_property(family, properties::SIZE_ALL_MEM_TABLES);
             stats.families[family.index()] = FamilyStats {
-                live_bytes: self.engine.number(family, properties::ESTIMATE_LIVE_DATA_SIZE),
-                rows_estimate: self.engine.number(family, properties::ESTIMATE_NUM_KEYS),
+                live_bytes: self.engine.int_property(family, properties::ESTIMATE_LIVE_DATA_SIZE),
+                rows_estimate: self.engine.int_property(family, properties::ESTIMATE_NUM_KEYS),
             };
         }
         stats
@@ -355,7 +355,7 @@ impl Store for RocksStore {
 
 /// Fails if a directory holds data but lacks RocksDB's `CURRENT` file. RocksDB would treat it as empty and create a new
 /// database, and the node would forget its votes and everything that it has acknowledged.
-fn refuse_headless(dir: &Path) -> Result<(), StorageError> {
+fn check_current_file(dir: &Path) -> Result<(), StorageError> {
     let current = dir.join("CURRENT");
     if current.exists() {
         return Ok(());

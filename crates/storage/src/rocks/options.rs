@@ -12,7 +12,7 @@ use crate::limits::{
 };
 
 /// The families whose large values go to blob files, where compactions don't rewrite them.
-pub(super) const WITH_BLOBS: [Family; 2] = [Family::RaftLog, Family::State];
+pub(super) const BLOB_FAMILIES: [Family; 2] = [Family::RaftLog, Family::State];
 
 /// The RocksDB settings that an operator may want to change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -143,7 +143,7 @@ pub(super) fn family_options(family: Family, cache: &Cache, sizes: &StoreOptions
     options.set_target_file_size_base(sizes.wal_bytes() / 8);
     options.set_max_compaction_bytes(sizes.wal_bytes());
     options.set_max_bytes_for_level_base(sizes.wal_bytes() / 2);
-    options.set_enable_blob_files(has_blobs && WITH_BLOBS.contains(&family));
+    options.set_enable_blob_files(has_blobs && BLOB_FAMILIES.contains(&family));
     // Most large values are already compressed, but the responses of webhook receivers and the payloads of older
     // formats are not.
     options.set_blob_compression_type(DBCompressionType::Lz4);

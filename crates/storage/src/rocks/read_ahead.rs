@@ -9,7 +9,7 @@ use crate::Family;
 /// If this many reads take less than [`SLOW_SAMPLE`] in total, the rows are in memory, and threads would cost more than
 /// they save.
 const SAMPLE_ROWS: usize = 16;
-const SLOW: Duration = Duration::from_millis(1);
+const SLOW_SAMPLE: Duration = Duration::from_millis(1);
 /// The number of parallel reads. Network volumes and SSDs serve this many in about the time of one.
 const THREADS: usize = 16;
 
@@ -19,7 +19,7 @@ pub(super) fn read_ahead(engine: &Database, family: Family, keys: &[Vec<u8>]) {
     let began = Instant::now();
     let is_slow = |key| {
         read(key);
-        began.elapsed() >= SLOW
+        began.elapsed() >= SLOW_SAMPLE
     };
     if keys.len() > SAMPLE_ROWS && keys.iter().take(SAMPLE_ROWS).any(is_slow) {
         thread::scope(|scope| {

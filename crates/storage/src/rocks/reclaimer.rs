@@ -13,10 +13,10 @@ use rocksdb::properties;
 
 use super::{
     blob_file,
+    blob_gc::{self, BlobCollector},
     database::Database,
     free_space::FreeSpace,
-    options::WITH_BLOBS,
-    relocation::{self, Relocation},
+    options::BLOB_FAMILIES,
 };
 use crate::Family;
 use crate::limits::RECLAIM_BYTES_MIN;
@@ -25,15 +25,15 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The delay after a round of reclaiming, because each round flushes the memtables.
 const ROUND_DELAY: Duration = Duration::from_secs(5);
 /// After each step, the thread sleeps this many times as long as the step took, unless the disk is nearly full.
-const REST_FACTOR: u32 = 4;
+const SLEEP_FACTOR: u32 = 4;
 
 /// A handle to the reclaimer thread. Dropping it stops the thread, after its current step.
 pub(super) struct Reclaimer(Option<(Sender<()>, JoinHandle<()>)>);
 
 impl Reclaimer {
     pub(super) fn start(engine: Arc<Database>, space: Arc<FreeSpace>) -> Reclaimer {
-        let (open, closes) = channel();
-        let worker = Worker { engine, space, closes, blob_bytes: [u64::MAX; 2], relocations: <_>::default() };
+        let (open, shutdown) = channel();
+        let worker = ReclaimerWorker { engine, space, shutdown, blob_bytes: [u64::MAX; 2], collectors: <_>::default() };
         let thread = thread::Builder::new().name("reclaimer".to_owned()).spawn(move || _ = worker.run());
         Reclaimer(Some((open, thread.expect("a process that has just started can start a thread"))))
     }
@@ -49,62 +49,62 @@ impl Drop for Reclaimer {
 }
 
 /// The state of the reclaimer thread. Its methods return `None` when the store closes or has failed.
-struct Worker {
+struct ReclaimerWorker {
     engine: Arc<Database>,
     space: Arc<FreeSpace>,
-    closes: Receiver<()>,
+    shutdown: Receiver<()>,
     /// The total size of the rows' blob files at the last two polls. Two are kept because files are deleted a moment
     /// after that size changes.
     blob_bytes: [u64; 2],
-    relocations: [Relocation; Family::ALL.len()],
+    collectors: [BlobCollector; Family::ALL.len()],
 }
 
-impl Worker {
+impl ReclaimerWorker {
     fn run(mut self) -> Option<()> {
-        let (mut delay, mut was_short) = (POLL_INTERVAL, false);
+        let (mut delay, mut was_low) = (POLL_INTERVAL, false);
         loop {
-            self.rest(std::mem::replace(&mut delay, POLL_INTERVAL))?;
-            let (is_short, damaged) = (self.space.is_short(), self.engine.damaged_file());
+            self.sleep(std::mem::replace(&mut delay, POLL_INTERVAL))?;
+            let (is_low, damaged) = (self.space.is_low(), self.engine.damaged_file());
             // Don't compact while a table file is damaged, because reading it would make the process exit. Damaged blob
             // files don't matter, because compactions don't read them.
-            if damaged.as_ref().is_some_and(|file| file.extension() == Some("sst".as_ref())) && !is_short {
-                was_short = false;
+            if damaged.as_ref().is_some_and(|file| file.extension() == Some("sst".as_ref())) && !is_low {
+                was_low = false;
                 continue;
             }
             for family in [Family::RaftLog, Family::State, Family::Expiry] {
                 // Overwritten rows are not counted as deleted, so always compact once when the disk becomes low on
                 // space.
-                if is_short && !was_short || self.pays_to_compact(family, is_short) {
+                if is_low && !was_low || self.is_worth_compacting(family, is_low) {
                     delay = ROUND_DELAY;
                     self.compact(family)?;
                 }
-                if (damaged.is_none() || is_short) && self.relocate(family, is_short)? {
+                if (damaged.is_none() || is_low) && self.relocate(family, is_low)? {
                     delay = ROUND_DELAY;
                     self.compact(family)?;
                 }
             }
-            was_short = is_short;
+            was_low = is_low;
         }
     }
 
     /// Returns whether enough was deleted from `family` to justify a compaction. Blob files weigh less than table
     /// files, because a compaction doesn't rewrite them.
-    fn pays_to_compact(&self, family: Family, is_short: bool) -> bool {
-        let deleted = self.engine.deleted.of(family);
+    fn is_worth_compacting(&self, family: Family, is_low: bool) -> bool {
+        let deleted = self.engine.deleted.get(family);
         deleted >= RECLAIM_BYTES_MIN && {
             let (tables, blobs) =
-                (self.engine.number(family, properties::LIVE_SST_FILES_SIZE), self.engine.blob_bytes(family));
-            is_short || deleted >= tables / 2 + blobs / 8
+                (self.engine.int_property(family, properties::LIVE_SST_FILES_SIZE), self.engine.blob_bytes(family));
+            is_low || deleted >= tables / 2 + blobs / 8
         }
     }
 
     fn compact(&mut self, family: Family) -> Option<()> {
-        let (deleted, mut next) = (self.engine.deleted.of(family), Some(Vec::new()));
+        let (deleted, mut next) = (self.engine.deleted.get(family), Some(Vec::new()));
         // Wait for older snapshots, such as a backup's, because the rows that they still see would survive the
         // compaction.
         let sequence = self.engine.db.latest_sequence_number();
-        while self.engine.has_view_before(sequence) && !self.space.is_short() {
-            self.rest(POLL_INTERVAL)?;
+        while self.engine.has_view_before(sequence) && !self.space.is_low() {
+            self.sleep(POLL_INTERVAL)?;
         }
         while let Some(from) = next {
             next = self.step(|engine| engine.compact_from(family, &from))?;
@@ -116,27 +116,27 @@ impl Worker {
 
     fn remove_damaged_blob_if_unused(&self) {
         let number = self.engine.damaged_file().and_then(|file| blob_file::number(&file));
-        let mut used = WITH_BLOBS.into_iter().flat_map(|family| self.engine.blob_files(family));
+        let mut used = BLOB_FAMILIES.into_iter().flat_map(|family| self.engine.blob_files(family));
         if let Some(number) = number.filter(|number| used.all(|file| file.number != *number)) {
             blob_file::remove_if_unfinished(&self.engine.dir, number);
         }
     }
 
     /// Moves the live rows out of blob files that have too much garbage. Returns whether any file was emptied.
-    fn relocate(&mut self, family: Family, is_short: bool) -> Option<bool> {
+    fn relocate(&mut self, family: Family, is_low: bool) -> Option<bool> {
         let garbage_percent = match family {
-            _ if is_short => 0,
+            _ if is_low => 0,
             // Shards purge their logs at different times, so most of these files become empty by themselves.
             Family::RaftLog => 66,
             _ => 25,
         };
         // Limit the rewritten rows, so that they neither push the disk below its watermark nor fill a disk that is
         // already below it.
-        let kept_bytes = if is_short { 0 } else { self.space.watermark_bytes };
+        let kept_bytes = if is_low { 0 } else { self.space.watermark_bytes };
         let space_bytes = self.space.bytes().unwrap_or(0).saturating_sub(kept_bytes) / 4;
         let mut has_emptied = false;
-        for file in self.relocations[family.index()].choose(&self.engine, family, garbage_percent, space_bytes) {
-            has_emptied |= self.step(|engine| relocation::empty(engine, file))?.ok()?;
+        for file in self.collectors[family.index()].choose(&self.engine, family, garbage_percent, space_bytes) {
+            has_emptied |= self.step(|engine| blob_gc::rewrite_live_rows(engine, file))?.ok()?;
         }
         Some(has_emptied)
     }
@@ -144,13 +144,13 @@ impl Worker {
     fn step<T>(&mut self, work: impl FnOnce(&Database) -> T) -> Option<T> {
         let began = Instant::now();
         let done = work(&self.engine);
-        self.rest(if self.space.is_short() { Duration::ZERO } else { began.elapsed() * REST_FACTOR })?;
+        self.sleep(if self.space.is_low() { Duration::ZERO } else { began.elapsed() * SLEEP_FACTOR })?;
         Some(done)
     }
 
     /// Sleeps for `time`, and keeps the shards' blob sizes up to date meanwhile.
-    fn rest(&mut self, mut time: Duration) -> Option<()> {
-        let stays_open = |time| self.closes.recv_timeout(time) == Err(RecvTimeoutError::Timeout);
+    fn sleep(&mut self, mut time: Duration) -> Option<()> {
+        let stays_open = |time| self.shutdown.recv_timeout(time) == Err(RecvTimeoutError::Timeout);
         loop {
             stays_open(time.min(POLL_INTERVAL)).then_some(())?;
             let blob_bytes = self.engine.blob_bytes(Family::State);

@@ -13,8 +13,8 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 use rocksdb::ReadOptions;
 use serde::{Deserialize, Serialize};
 
-use super::{damaged_file, database::Database, hint};
-use crate::{Family, StorageError, version, wal::opening};
+use super::{damaged_file, database::Database, hint_file};
+use crate::{Family, StorageError, version, wal::recovery};
 
 const FILE: &str = "VERIFIED";
 /// A step reads this much and then drops its iterator, because an open iterator keeps obsolete files from being
@@ -22,26 +22,26 @@ const FILE: &str = "VERIFIED";
 const STEP_BYTES: usize = 1 << 20;
 /// After each step, the thread sleeps up to this many times as long as the step took. The factor shrinks to 1 as the
 /// round uses up its interval, so that a large store is verified in time, too.
-const REST_FACTOR_MAX: f64 = 49.0;
+const SLEEP_FACTOR_MAX: f64 = 49.0;
 const INITIAL_DELAY: Duration = Duration::from_secs(1);
 /// The delay between checks for a new round, and after an error.
 const IDLE_DELAY: Duration = Duration::from_secs(60);
 
 /// A handle to the verifier thread. Dropping it stops the thread, after its current step.
 pub(super) struct Verifier {
-    rounds: Arc<Rounds>,
+    rounds: Arc<RoundCounters>,
     thread: Option<(Sender<()>, JoinHandle<()>)>,
 }
 
 /// The number of the last round that was explicitly requested, and of the last such round that has finished.
 #[derive(Default)]
-struct Rounds {
+struct RoundCounters {
     requested: AtomicU64,
     ended: AtomicU64,
 }
 
 #[derive(Default, Serialize, Deserialize)]
-struct Progress {
+struct VerifyProgress {
     /// When the last round began, in seconds since 1970.
     began_s: u64,
     /// The index of the family and the key at which the round continues. It is `None` once the round has finished.
@@ -51,9 +51,9 @@ struct Progress {
 impl Verifier {
     /// Starts the verifier thread, which begins a new round once per interval `every`.
     pub(super) fn start(engine: Arc<Database>, every: Duration) -> Verifier {
-        let ((wake, wakes), rounds) = (channel(), Arc::<Rounds>::default());
-        let progress = hint::read(&engine.dir.join(FILE)).unwrap_or_default();
-        let worker = Worker { engine, every, rounds: rounds.clone(), round: 0, progress };
+        let ((wake, wakes), rounds) = (channel(), Arc::<RoundCounters>::default());
+        let progress = hint_file::read(&engine.dir.join(FILE)).unwrap_or_default();
+        let worker = VerifierWorker { engine, every, rounds: rounds.clone(), round: 0, progress };
         let thread = thread::Builder::new().name("verifier".to_owned()).spawn(move || worker.run(&wakes));
         Verifier { rounds, thread: Some((wake, thread.expect("a process that has just started can start a thread"))) }
     }
@@ -78,16 +78,16 @@ impl Drop for Verifier {
     }
 }
 
-struct Worker {
+struct VerifierWorker {
     engine: Arc<Database>,
     every: Duration,
-    rounds: Arc<Rounds>,
+    rounds: Arc<RoundCounters>,
     /// The number of the last requested round at the time when the current round began.
     round: u64,
-    progress: Progress,
+    progress: VerifyProgress,
 }
 
-impl Worker {
+impl VerifierWorker {
     fn run(mut self, wakes: &Receiver<()>) {
         let mut delay = INITIAL_DELAY;
         while wakes.recv_timeout(delay) != Err(RecvTimeoutError::Disconnected) {
@@ -100,19 +100,20 @@ impl Worker {
     fn step(&mut self) -> Option<Duration> {
         let (now_s, requested) =
             (UNIX_EPOCH.elapsed().unwrap_or_default().as_secs(), self.rounds.requested.load(SeqCst));
-        let time_used = |progress: &Progress| now_s.abs_diff(progress.began_s) as f64 / self.every.as_secs_f64();
+        let time_used = |progress: &VerifyProgress| now_s.abs_diff(progress.began_s) as f64 / self.every.as_secs_f64();
         if requested > self.round || self.progress.next.is_none() && time_used(&self.progress) >= 1.0 {
-            (self.round, self.progress) = (requested, Progress { began_s: now_s, next: Some((0, Vec::new())) });
+            (self.round, self.progress) = (requested, VerifyProgress { began_s: now_s, next: Some((0, Vec::new())) });
         }
         let is_urgent = self.round > self.rounds.ended.load(SeqCst);
-        let rest_factor = if is_urgent { 1.0 } else { (REST_FACTOR_MAX * (1.0 - time_used(&self.progress))).max(1.0) };
+        let sleep_factor =
+            if is_urgent { 1.0 } else { (SLEEP_FACTOR_MAX * (1.0 - time_used(&self.progress))).max(1.0) };
         // Wait while a damaged file exists. If it is deleted together with its last row, the round continues from the
         // same position.
         let (index, from) = self.progress.next.take_if(|_| self.engine.damaged_file().is_none())?;
         let began = Instant::now();
         let read = match Family::ALL.get(index) {
             Some(family) => self.read(*family, &from),
-            None => self.read_files_of_start().map(|()| None),
+            None => self.verify_startup_files().map(|()| None),
         };
         self.progress.next = match read {
             Ok(Some(key)) => Some((index, key)),
@@ -120,7 +121,7 @@ impl Worker {
             Err(error) => {
                 tracing::error!(%error, "the files could not be verified");
                 // Nothing waits for this thread, so it can search for the damaged blob file without a time limit.
-                if self.engine.damaged_file().is_some_and(|file| file.ends_with(damaged_file::SOME_BLOB)) {
+                if self.engine.damaged_file().is_some_and(|file| file.ends_with(damaged_file::UNKNOWN_BLOB)) {
                     self.engine.mark_damaged(&damaged_file::find_blob(&self.engine.dir, Duration::MAX));
                 }
                 self.progress.next = Some((index, from));
@@ -130,14 +131,14 @@ impl Worker {
         if self.progress.next.is_none() {
             self.rounds.ended.store(self.round, SeqCst);
         }
-        hint::write(&self.engine.dir.join(FILE), &self.progress);
-        Some(began.elapsed().mul_f64(rest_factor))
+        hint_file::write(&self.engine.dir.join(FILE), &self.progress);
+        Some(began.elapsed().mul_f64(sleep_factor))
     }
 
     /// Verifies the version file, the manifest and the write-ahead logs. An open store never reads them again, but
     /// needs them for its next start.
-    fn read_files_of_start(&self) -> Result<(), StorageError> {
-        let checked = version::open(&self.engine.dir).and_then(|_| opening::verify(&self.engine.dir));
+    fn verify_startup_files(&self) -> Result<(), StorageError> {
+        let checked = version::open(&self.engine.dir).and_then(|_| recovery::verify(&self.engine.dir));
         if let Err(StorageError::Corrupt { place, .. }) = &checked {
             self.engine.mark_damaged(place.as_ref());
         }

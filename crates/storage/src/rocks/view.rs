@@ -5,7 +5,7 @@ use onceward_core::rows::Row;
 use rocksdb::{DBRawIterator, ReadOptions, Snapshot};
 
 use super::RocksStore;
-use crate::{Family, StorageError, StoreView, Visitor};
+use crate::{Family, RowVisitor, StorageError, StoreView};
 
 pub(super) struct RocksView<'s> {
     pub store: &'s RocksStore,
@@ -28,7 +28,7 @@ impl StoreView for RocksView<'_> {
         bytes_max: usize,
     ) -> Result<Vec<Row>, StorageError> {
         let open = |options| self.snapshot.raw_iterator_cf_opt(self.store.family(family), options);
-        page(open, from, to, limit, bytes_max).map_err(|error| self.store.error(error))
+        scan_page(open, from, to, limit, bytes_max).map_err(|error| self.store.error(error))
     }
 
     fn scan_back(
@@ -40,10 +40,10 @@ impl StoreView for RocksView<'_> {
         bytes_max: usize,
     ) -> Result<Vec<Row>, StorageError> {
         let open = |options| self.snapshot.raw_iterator_cf_opt(self.store.family(family), options);
-        page_back(open, from, to, limit, bytes_max).map_err(|error| self.store.error(error))
+        scan_page_back(open, from, to, limit, bytes_max).map_err(|error| self.store.error(error))
     }
 
-    fn visit(&self, family: Family, from: &[u8], to: &[u8], visit: &mut Visitor<'_>) -> Result<(), StorageError> {
+    fn visit(&self, family: Family, from: &[u8], to: &[u8], visit: &mut RowVisitor<'_>) -> Result<(), StorageError> {
         if from >= to {
             return Ok(());
         }
@@ -68,7 +68,7 @@ impl StoreView for RocksView<'_> {
 }
 
 /// Implements [`Store::scan`] with the iterator that `open` returns.
-pub(super) fn page<'d>(
+pub(super) fn scan_page<'d>(
     open: impl FnOnce(ReadOptions) -> DBRawIterator<'d>,
     from: &[u8],
     to: &[u8],
@@ -84,7 +84,7 @@ pub(super) fn page<'d>(
 }
 
 /// Implements [`Store::scan_back`] with the iterator that `open` returns.
-pub(super) fn page_back<'d>(
+pub(super) fn scan_page_back<'d>(
     open: impl FnOnce(ReadOptions) -> DBRawIterator<'d>,
     from: &[u8],
     to: &[u8],

@@ -8,10 +8,10 @@ use crate::{FrozenState, StorageError, state::RowPosition};
 pub struct SnapshotChunks<'s> {
     frozen: FrozenState<'s>,
     hasher: RowHasher,
-    next: Next,
+    next: NextChunk,
 }
 
-enum Next {
+enum NextChunk {
     Header,
     Chunk(RowPosition),
     Footer,
@@ -20,7 +20,7 @@ enum Next {
 
 impl<'s> FrozenState<'s> {
     pub fn chunks(self) -> SnapshotChunks<'s> {
-        SnapshotChunks { frozen: self, hasher: RowHasher::new(), next: Next::Header }
+        SnapshotChunks { frozen: self, hasher: RowHasher::new(), next: NextChunk::Header }
     }
 }
 
@@ -28,12 +28,12 @@ impl Iterator for SnapshotChunks<'_> {
     type Item = Result<(Vec<u8>, usize), StorageError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        match std::mem::replace(&mut self.next, Next::Nothing) {
-            Next::Header => {
-                self.next = Next::Chunk(RowPosition::default());
+        match std::mem::replace(&mut self.next, NextChunk::Nothing) {
+            NextChunk::Header => {
+                self.next = NextChunk::Chunk(RowPosition::default());
                 Some(Ok((format::header(self.frozen.shard(), self.frozen.applied()), 0)))
             }
-            Next::Chunk(from) => {
+            NextChunk::Chunk(from) => {
                 let mut chunk = format::ChunkBuilder::new();
                 let rest = self.frozen.visit_from(from, |table, key, value| {
                     self.hasher.row(table, key, value);
@@ -41,17 +41,17 @@ impl Iterator for SnapshotChunks<'_> {
                     !chunk.is_full()
                 });
                 match rest {
-                    Ok(rest) => self.next = rest.map_or(Next::Footer, Next::Chunk),
+                    Ok(rest) => self.next = rest.map_or(NextChunk::Footer, NextChunk::Chunk),
                     Err(error) => return Some(Err(error)),
                 }
                 let row_bytes = chunk.row_bytes();
                 if row_bytes == 0 { self.next() } else { Some(Ok((chunk.finish(), row_bytes))) }
             }
-            Next::Footer => {
+            NextChunk::Footer => {
                 let hasher = std::mem::replace(&mut self.hasher, RowHasher::new());
                 Some(Ok((format::footer(hasher.rows(), hasher.finish()), 0)))
             }
-            Next::Nothing => None,
+            NextChunk::Nothing => None,
         }
     }
 }

@@ -45,7 +45,7 @@ pub(super) fn header(shard: ShardId, applied: Option<&Bytes>) -> Vec<u8> {
     chunk.put_u16(shard.0);
     chunk.put_u32(u32::try_from(applied.len()).expect("an applied position is at most a megabyte"));
     chunk.put_slice(applied);
-    sealed(chunk)
+    with_checksum(chunk)
 }
 
 pub(super) fn footer(rows: u64, hash: StateHash) -> Vec<u8> {
@@ -53,7 +53,7 @@ pub(super) fn footer(rows: u64, hash: StateHash) -> Vec<u8> {
     chunk.put_u8(TAG_FOOTER);
     chunk.put_u64(rows);
     chunk.put_u128(hash.0);
-    sealed(chunk)
+    with_checksum(chunk)
 }
 
 /// Collects rows into a snapshot chunk. It can be reused for the next chunk.
@@ -90,7 +90,7 @@ impl ChunkBuilder {
         chunk.put_u32(length(&self.body));
         chunk.put_slice(&packed);
         self.body.clear();
-        sealed(chunk)
+        with_checksum(chunk)
     }
 }
 
@@ -142,13 +142,13 @@ pub(crate) enum DecodedChunk {
 /// Verifies and decodes one complete chunk.
 pub(crate) fn decode(chunk: &Bytes) -> Result<DecodedChunk, String> {
     if let Some(fixed) = chunk.first_chunk::<HEADER_FIXED_BYTES>().filter(|fixed| fixed.starts_with(MAGIC)) {
-        expect_length(chunk, header_length(fixed)?)?;
+        check_length_and_crc(chunk, header_length(fixed)?)?;
         let applied = chunk.slice(HEADER_FIXED_BYTES..chunk.len() - CRC_BYTES);
         let shard = ShardId(u16::from_be_bytes([fixed[10], fixed[11]]));
         return Ok(DecodedChunk::Header { shard, applied: Some(applied).filter(|applied| !applied.is_empty()) });
     }
     let head = chunk.first_chunk::<CHUNK_HEAD_BYTES>().ok_or("a piece is cut short")?;
-    expect_length(chunk, chunk_length(head)?)?;
+    check_length_and_crc(chunk, chunk_length(head)?)?;
     if head[0] == TAG_FOOTER {
         let rows = u64::from_be_bytes(chunk[1..9].try_into().expect("a footer has its fixed length"));
         let hash = u128::from_be_bytes(chunk[9..25].try_into().expect("a footer has its fixed length"));
@@ -166,7 +166,7 @@ pub(crate) fn decode(chunk: &Bytes) -> Result<DecodedChunk, String> {
     }
 }
 
-fn expect_length(chunk: &[u8], length: usize) -> Result<(), String> {
+fn check_length_and_crc(chunk: &[u8], length: usize) -> Result<(), String> {
     if chunk.len() != length {
         return Err(format!("a piece has {} bytes and says {length}", chunk.len()));
     }
@@ -191,7 +191,7 @@ pub(crate) fn take_row<'a>(body: &mut &'a [u8]) -> Result<RowRef<'a>, String> {
 }
 
 /// Appends the checksum to a chunk.
-fn sealed(mut chunk: Vec<u8>) -> Vec<u8> {
+fn with_checksum(mut chunk: Vec<u8>) -> Vec<u8> {
     let crc = crc32c::crc32c(&chunk);
     chunk.put_u32(crc);
     chunk

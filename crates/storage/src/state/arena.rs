@@ -14,7 +14,7 @@ pub(super) struct Arena(BytesMut);
 
 impl Arena {
     /// Copies `bytes` into a block if they are short, and otherwise returns them as they are.
-    pub(super) fn keep(&mut self, bytes: Bytes) -> Bytes {
+    pub(super) fn store(&mut self, bytes: Bytes) -> Bytes {
         if bytes.is_empty() || bytes.len() > ARENA_PART_BYTES_MAX {
             return bytes;
         }

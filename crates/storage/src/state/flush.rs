@@ -8,10 +8,10 @@ use onceward_core::cluster::ShardId;
 use onceward_core::rows::Table;
 
 use super::TABLES;
-use super::layers::Layers;
+use super::layers::OverlayStack;
 use super::overlay::Overlay;
 use super::rows::ShardRows;
-use super::scan::{Order, Span, newest};
+use super::scan::{KeySpan, ScanOrder, merge_overlays};
 use crate::keys::{self, StatePrefix};
 use crate::{Family, StorageError, Store, WriteSet};
 
@@ -21,7 +21,7 @@ pub struct Flush {
     store: Arc<dyn Store>,
     shard: ShardId,
     generation: u32,
-    layers: Layers,
+    layers: OverlayStack,
     head: Bytes,
 }
 
@@ -35,7 +35,9 @@ impl Flush {
         let mut set = WriteSet::with_capacity(rows + 1, bytes + head_key.len() + self.head.len());
         let mut key = keys::state_prefix(self.shard, self.generation).to_vec();
         for table in TABLES {
-            for (row_key, value) in newest(self.layers.newest_first(), table, Span::ALL, Order::Ascending) {
+            for (row_key, value) in
+                merge_overlays(self.layers.newest_first(), table, KeySpan::ALL, ScanOrder::Ascending)
+            {
                 key.truncate(size_of::<StatePrefix>());
                 key.extend_from_slice(row_key);
                 match value {
@@ -80,18 +82,20 @@ impl ShardRows {
     pub fn end_flush(&self, flush: Flush) {
         // The cache is updated first, because the applier looks there for rows that have left the layers. Its lock is
         // taken for one row at a time, so that the applier hardly waits.
-        self.recent().begin_flush();
-        for (row_key, value) in newest(flush.layers.newest_first(), Table::State, Span::ALL, Order::Ascending) {
-            self.recent().put(row_key, value);
+        self.row_cache().begin_flush();
+        for (row_key, value) in
+            merge_overlays(flush.layers.newest_first(), Table::State, KeySpan::ALL, ScanOrder::Ascending)
+        {
+            self.row_cache().put(row_key, value);
         }
-        let arrived = {
+        let flushed_layers = {
             let mut current = self.current();
             assert!(std::mem::take(&mut current.is_flushing), "a flush that ends was begun");
             current.flush += 1;
             current.layers.end_flush()
         };
         // Freeing thousands of rows takes time, so it happens after the lock is released.
-        drop(arrived);
+        drop(flushed_layers);
     }
 
     /// Begins, writes and ends a flush. The caller must make sure that no other flush is running.

@@ -6,7 +6,7 @@ use onceward_core::cluster::ShardId;
 use onceward_core::rows::Table;
 
 use super::TABLES;
-use super::head::Head;
+use super::head::StateHead;
 use super::rows::ShardRows;
 use crate::keys::{self, StatePrefix};
 use crate::snapshot::{RowHasher, StateHash};
@@ -15,7 +15,7 @@ use crate::{Family, StorageError, StoreView};
 /// A consistent view of one shard's flushed rows, together with their applied position.
 pub struct FrozenState<'s> {
     shard: ShardId,
-    pub(super) head: Head,
+    pub(super) head: StateHead,
     pub(super) view: Box<dyn StoreView + 's>,
 }
 
@@ -25,8 +25,8 @@ impl ShardRows {
         let view = self.store().view();
         // The head is read from the view, so that the rows and the position belong to the same instant.
         let head = match view.get(Family::RaftMeta, &keys::state_head(self.shard()))? {
-            Some(row) => Head::decode(self.shard(), row)?,
-            None => Head::default(),
+            Some(row) => StateHead::decode(self.shard(), row)?,
+            None => StateHead::default(),
         };
         Ok(FrozenState { shard: self.shard(), head, view })
     }
@@ -58,13 +58,13 @@ impl FrozenState<'_> {
     pub(crate) fn visit_from(
         &self,
         RowPosition { table: first, mut key }: RowPosition,
-        mut goes_on: impl FnMut(Table, &[u8], &[u8]) -> bool,
+        mut visit: impl FnMut(Table, &[u8], &[u8]) -> bool,
     ) -> Result<Option<RowPosition>, StorageError> {
         let range = keys::state_generation(self.shard, self.head.generation);
         for (at, table) in TABLES.into_iter().enumerate().skip(first) {
             let (from, mut rest) = (key.take().unwrap_or_else(|| range.from.to_vec()), None);
             let visited = self.view.visit(Family::of(table), &from, &range.to, &mut |key, value| {
-                if goes_on(table, &key[size_of::<StatePrefix>()..], value) {
+                if visit(table, &key[size_of::<StatePrefix>()..], value) {
                     return Ok(());
                 }
                 rest = Some(RowPosition { table: at, key: Some([key, &[0]].concat()) });

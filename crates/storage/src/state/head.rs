@@ -15,13 +15,13 @@ const FIXED_BYTES: usize = 5;
 const GENERATION_MAX: u32 = 1 << 31;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(super) struct Head {
+pub(super) struct StateHead {
     pub(super) generation: u32,
     /// The applied position as the consensus crate encoded it. It is never `Some` of empty bytes.
     pub(super) applied: Option<Bytes>,
 }
 
-impl Head {
+impl StateHead {
     /// Encodes the version (u8), the generation (big-endian u32) and the applied position. A missing position takes no
     /// bytes.
     pub(super) fn encode(&self) -> Bytes {
@@ -47,7 +47,7 @@ impl Head {
         if generation > GENERATION_MAX {
             return Err(corrupt(format!("generation {generation} is beyond what installs can have come to")));
         }
-        Ok(Head { generation, applied: Some(row).filter(|applied| !applied.is_empty()) })
+        Ok(StateHead { generation, applied: Some(row).filter(|applied| !applied.is_empty()) })
     }
 }
 
@@ -57,13 +57,13 @@ mod tests {
 
     #[test]
     fn the_head_on_disk_is_pinned_and_refused_when_damaged() {
-        let head = Head { generation: 0x0102_0304, applied: Some(Bytes::from_static(b"at 7")) };
+        let head = StateHead { generation: 0x0102_0304, applied: Some(Bytes::from_static(b"at 7")) };
         assert_eq!(&head.encode()[..], b"\x01\x01\x02\x03\x04at 7");
-        assert_eq!(Head::decode(ShardId(1), head.encode()).unwrap(), head);
-        let empty = Head { generation: 9, applied: None };
-        assert_eq!(Head::decode(ShardId(1), empty.encode()).unwrap(), empty);
+        assert_eq!(StateHead::decode(ShardId(1), head.encode()).unwrap(), head);
+        let empty = StateHead { generation: 9, applied: None };
+        assert_eq!(StateHead::decode(ShardId(1), empty.encode()).unwrap(), empty);
         for damaged in [&b""[..], b"\x01\0\0\0", b"\x02\0\0\0\0", b"\x01\x80\0\0\x01", b"\x01\xff\xff\xff\xff"] {
-            assert!(Head::decode(ShardId(1), Bytes::from_static(damaged)).is_err());
+            assert!(StateHead::decode(ShardId(1), Bytes::from_static(damaged)).is_err());
         }
     }
 }

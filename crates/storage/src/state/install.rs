@@ -12,9 +12,9 @@ use bytes::Bytes;
 use onceward_core::cluster::ShardId;
 use onceward_core::rows::Table;
 
-use super::head::Head;
+use super::head::StateHead;
 use super::overlay::Overlay;
-use super::rows::Current;
+use super::rows::PublishedState;
 use super::{ShardState, TABLES};
 use crate::keys::{self, StatePrefix};
 use crate::limits::INSTALL_SYNC_BYTES;
@@ -24,8 +24,8 @@ use crate::{DiskSpace, Family, StorageError, Store, WriteSet};
 
 /// A snapshot that is being loaded chunk by chunk, while the current state stays in use. Dropping it deletes the rows
 /// that it has loaded.
-pub struct Install {
-    generation: Generation,
+pub struct SnapshotInstall {
+    generation: StagedGeneration,
     disk_space: DiskSpace,
     /// The applied position from the snapshot's header. The outer `Option` is `None` until the header has arrived.
     applied: Option<Option<Bytes>>,
@@ -38,7 +38,7 @@ pub struct Install {
 /// A snapshot whose rows are all written and durable, but that is not the current state yet. Dropping it deletes the
 /// rows.
 pub struct LoadedState {
-    generation: Generation,
+    generation: StagedGeneration,
     applied: Option<Bytes>,
 }
 
@@ -51,14 +51,14 @@ impl LoadedState {
 
 /// A guard that owns the rows that are loaded beside the state. Dropping it deletes them, unless they have become the
 /// state.
-struct Generation {
+struct StagedGeneration {
     store: Arc<dyn Store>,
     shard: ShardId,
     number: u32,
     has_rows: bool,
 }
 
-impl Drop for Generation {
+impl Drop for StagedGeneration {
     fn drop(&mut self) {
         if !self.has_rows {
             return;
@@ -74,11 +74,11 @@ impl Drop for Generation {
 
 impl ShardState {
     /// Begins to load a snapshot, under a generation that was never used.
-    pub fn begin_install(&mut self, disk_space: DiskSpace) -> Install {
+    pub fn begin_install(&mut self, disk_space: DiskSpace) -> SnapshotInstall {
         let number = self.generation_next;
         self.generation_next += 1;
-        Install {
-            generation: Generation {
+        SnapshotInstall {
+            generation: StagedGeneration {
                 store: Arc::clone(self.rows.store()),
                 shard: self.shard(),
                 number,
@@ -100,12 +100,12 @@ impl ShardState {
     /// # Panics
     /// Panics if the generation belongs to another shard or isn't newer than the current one, or if a flush is under
     /// way.
-    pub fn flip(&mut self, loaded: LoadedState) -> Result<(), StorageError> {
+    pub fn switch_to(&mut self, loaded: LoadedState) -> Result<(), StorageError> {
         let shard = self.shard();
         let LoadedState { mut generation, applied } = loaded;
         assert_eq!(generation.shard, shard, "a state is replaced by one of the same shard");
         assert!(generation.number > self.head.generation, "generations only rise");
-        let head = Head { generation: generation.number, applied };
+        let head = StateHead { generation: generation.number, applied };
         let mut set = WriteSet::new();
         set.put(Family::RaftMeta, keys::state_head(shard), head.encode());
         let old = keys::state_before(shard, head.generation);
@@ -120,22 +120,22 @@ impl ShardState {
             let mut current = self.rows.current();
             assert!(!current.is_flushing, "a flush would bring the old head back");
             self.rows.store().write(&set)?;
-            *current = Current::new(head.clone(), current.flush + 1);
-            self.rows.recent().clear();
+            *current = PublishedState::new(head.clone(), current.flush + 1);
+            self.rows.row_cache().clear();
         }
         self.head = head;
-        self.unshared = Overlay::default();
+        self.unpublished = Overlay::default();
         self.layers.take();
         self.expiry_floor.replace(Some(Bytes::new()));
         Ok(())
     }
 }
 
-impl Install {
+impl SnapshotInstall {
     /// Verifies the next chunk and writes its rows, without taking the state's lock. It syncs periodically, so that the
     /// log writer's own sync never waits for more than [`INSTALL_SYNC_BYTES`] of the snapshot. After an error the
     /// install must be dropped.
-    pub fn take(&mut self, chunk: &Bytes) -> Result<(), StorageError> {
+    pub fn load_chunk(&mut self, chunk: &Bytes) -> Result<(), StorageError> {
         let refused = |detail: &str| Err(StorageError::Snapshot { detail: detail.to_owned() });
         let decoded = format::decode(chunk).map_err(|detail| StorageError::Snapshot { detail })?;
         match (decoded, &self.applied) {
@@ -160,7 +160,7 @@ impl Install {
     }
 
     fn write(&mut self, mut body: &[u8]) -> Result<(), StorageError> {
-        self.disk_space.expect(body.len() as u64)?;
+        self.disk_space.check_fits(body.len() as u64)?;
         let generation = &mut self.generation;
         let mut set = WriteSet::new();
         let mut key = keys::state_prefix(generation.shard, generation.number).to_vec();

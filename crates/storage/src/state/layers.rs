@@ -14,13 +14,13 @@ use super::overlay::Overlay;
 /// A stack of overlays, from oldest to newest. A new layer absorbs those below it that are not much larger, so there
 /// are at most about a dozen.
 #[derive(Clone, Default)]
-pub(super) struct Layers {
+pub(super) struct OverlayStack {
     layers: Vec<Arc<Overlay>>,
     /// The number of layers, counted from the oldest, that are being flushed.
     flushing: usize,
 }
 
-impl Layers {
+impl OverlayStack {
     /// Looks up a row. Returns `None` if no layer has changed it, `Some(None)` if it is deleted, and otherwise its
     /// value.
     pub(super) fn get(&self, table: Table, key: &[u8]) -> Option<Option<&Bytes>> {
@@ -35,12 +35,12 @@ impl Layers {
     pub(super) fn add(&mut self, mut newer: Overlay) {
         while let Some(newest) = self.layers[self.flushing..].last_mut() {
             if let Some(newest) = Arc::get_mut(newest) {
-                return newest.cover(newer);
+                return newest.merge_newer(newer);
             }
             if newest.rows_changed() > 2 * newer.rows_changed() {
                 break;
             }
-            newer.lay_under(newest);
+            newer.merge_older(newest);
             self.layers.pop();
         }
         if newer.rows_changed() > 0 {
@@ -75,7 +75,7 @@ mod tests {
 
     #[test]
     fn however_often_rows_are_shared_there_are_few_layers_and_the_newest_row_is_found() {
-        let mut layers = Layers::default();
+        let mut layers = OverlayStack::default();
         let mut views = Vec::new();
         let key = |number: u32| Bytes::copy_from_slice(&(number % 700).to_be_bytes());
         for number in 0..4_000_u32 {
@@ -94,7 +94,7 @@ mod tests {
 
     #[test]
     fn rows_that_nobody_shares_lie_in_one_layer() {
-        let mut layers = Layers::default();
+        let mut layers = OverlayStack::default();
         for number in 0..100_u8 {
             let mut newer = Overlay::default();
             newer.set(Table::State, Bytes::copy_from_slice(&[number]), None);

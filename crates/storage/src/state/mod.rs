@@ -18,7 +18,7 @@ mod head;
 mod install;
 mod layers;
 mod overlay;
-mod recent;
+mod row_cache;
 mod rows;
 mod salvage;
 mod scan;
@@ -35,13 +35,13 @@ pub use self::erase::erase_shard;
 pub use self::flush::Flush;
 pub use self::frozen::FrozenState;
 pub(crate) use self::frozen::RowPosition;
-use self::head::Head;
-pub use self::install::{Install, LoadedState};
-use self::layers::Layers;
+use self::head::StateHead;
+pub use self::install::{LoadedState, SnapshotInstall};
+use self::layers::OverlayStack;
 use self::overlay::Overlay;
 pub use self::rows::{RowsView, ShardRows};
 pub use self::salvage::RowRange;
-use self::scan::{Engine, Stored, is_front};
+use self::scan::{RowSource, StoredRows, is_expiry_front};
 use crate::keys;
 use crate::{Family, StorageError, Store, WriteSet};
 
@@ -50,16 +50,16 @@ pub(crate) const TABLES: [Table; 2] = [Table::State, Table::Expiry];
 /// The exclusive handle to a shard's state, for the thread that applies log entries.
 pub struct ShardState {
     rows: Arc<ShardRows>,
-    head: Head,
+    head: StateHead,
     /// The generation that the next snapshot install gets. A process never uses a generation twice.
     generation_next: u32,
     /// The changes since the applied position was last set. Only the applier sees them.
-    unshared: Overlay,
+    unpublished: Overlay,
     arena: Arena,
     /// The earlier changes that may not be on disk yet. The applier takes this reference when it first needs it, and
     /// releases it with every new applied position. That lets a layer which no reader holds absorb newer rows, and lets
     /// a flushed layer be freed.
-    layers: OnceCell<Layers>,
+    layers: OnceCell<OverlayStack>,
     /// A lower bound on the keys of the Expiry table, or `None` if the table is empty. Rows are deleted from the front
     /// of that table, and RocksDB keeps their tombstones until a compaction. Without the bound, every search for the
     /// first row would walk over them again.
@@ -79,14 +79,14 @@ impl ShardState {
     /// Opens a shard's state without touching its rows, which may be damaged.
     pub fn open_to_read(store: Arc<dyn Store>, shard: ShardId) -> Result<Self, StorageError> {
         let head = match store.get(Family::RaftMeta, &keys::state_head(shard))? {
-            Some(row) => Head::decode(shard, row)?,
-            None => Head::default(),
+            Some(row) => StateHead::decode(shard, row)?,
+            None => StateHead::default(),
         };
         Ok(ShardState {
             rows: Arc::new(ShardRows::new(store, shard, head.clone())),
             generation_next: head.generation + 1,
             head,
-            unshared: Overlay::default(),
+            unpublished: Overlay::default(),
             arena: Arena::default(),
             layers: OnceCell::new(),
             expiry_floor: RefCell::new(Some(Bytes::new())),
@@ -116,17 +116,17 @@ impl ShardState {
     pub fn set_applied(&mut self, applied: Bytes) {
         assert!(!applied.is_empty(), "an applied position is not empty");
         self.head.applied = Some(applied);
-        self.share();
+        self.publish();
     }
 
-    fn share(&mut self) {
+    fn publish(&mut self) {
         self.layers.take();
-        self.rows.advance(&self.head, std::mem::take(&mut self.unshared), self.expiry_floor.get_mut().as_ref());
+        self.rows.publish(&self.head, std::mem::take(&mut self.unpublished), self.expiry_floor.get_mut().as_ref());
     }
 
     /// Flushes all changes. The caller must make sure that no other thread flushes this state.
     pub fn flush(&mut self) -> Result<(), StorageError> {
-        self.share();
+        self.publish();
         self.rows.flush()
     }
 
@@ -139,38 +139,38 @@ impl ShardState {
     /// Undoes all changes since the applied position was last set.
     #[cfg(feature = "faults")]
     pub fn undo(&mut self) {
-        self.unshared = Overlay::default();
+        self.unpublished = Overlay::default();
         self.expiry_floor.replace(Some(Bytes::new()));
     }
 
-    fn stored(&self) -> Stored<'_> {
-        let engine = Engine::Now(self.rows.store().as_ref());
-        Stored { shard: self.rows.shard(), generation: self.head.generation, engine }
+    fn stored(&self) -> StoredRows<'_> {
+        let engine = RowSource::Live(self.rows.store().as_ref());
+        StoredRows { shard: self.rows.shard(), generation: self.head.generation, source: engine }
     }
 
-    fn layers(&self) -> &Layers {
+    fn layers(&self) -> &OverlayStack {
         self.layers.get_or_init(|| self.rows.layers())
     }
 
     fn changed(&self) -> impl Iterator<Item = &Overlay> {
-        std::iter::once(&self.unshared).chain(self.layers().newest_first())
+        std::iter::once(&self.unpublished).chain(self.layers().newest_first())
     }
 }
 
 impl ReadRows for ShardState {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, RowsError> {
-        if let Some(changed) = self.unshared.get(table, key).or_else(|| self.layers().get(table, key)) {
+        if let Some(changed) = self.unpublished.get(table, key).or_else(|| self.layers().get(table, key)) {
             return Ok(changed.cloned());
         }
         if table == Table::State
-            && let Some(value) = self.rows.recent().get(key, u64::MAX)
+            && let Some(value) = self.rows.row_cache().get(key, u64::MAX)
         {
             return Ok(value);
         }
         self.engine_reads.set(self.engine_reads.get() + 1);
         let stored = self.stored().get(table, key)?;
         if table == Table::State {
-            self.rows.recent().put_read(key, stored.as_ref(), u64::MAX);
+            self.rows.row_cache().put_read(key, stored.as_ref(), u64::MAX);
         }
         Ok(stored)
     }
@@ -178,7 +178,7 @@ impl ReadRows for ShardState {
     fn scan(&self, table: Table, prefix: &[u8], after: Option<&[u8]>, limit: usize) -> Result<Vec<Row>, RowsError> {
         let floor = self.expiry_floor.borrow().clone();
         let rows = self.stored().scan(self.changed(), floor.as_deref(), table, prefix, after, limit)?;
-        if is_front(table, prefix) && after.is_none() && limit > 0 {
+        if is_expiry_front(table, prefix) && after.is_none() && limit > 0 {
             self.expiry_floor.replace(rows.first().map(|(key, _)| key.clone()));
         }
         Ok(rows)
@@ -203,11 +203,11 @@ impl Rows for ShardState {
                 *floor = Some(key.clone());
             }
         }
-        self.unshared.set(table, self.arena.keep(key), Some(self.arena.keep(value)));
+        self.unpublished.set(table, self.arena.store(key), Some(self.arena.store(value)));
     }
 
     fn delete(&mut self, table: Table, key: Bytes) {
-        self.unshared.set(table, self.arena.keep(key), None);
+        self.unpublished.set(table, self.arena.store(key), None);
     }
 
     fn read_ahead(&self, keys: &[Bytes]) {

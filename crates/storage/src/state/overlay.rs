@@ -6,7 +6,7 @@ use std::ops::Bound;
 use bytes::Bytes;
 use onceward_core::rows::Table;
 
-use super::scan::Span;
+use super::scan::KeySpan;
 
 /// The new value of each changed row by key, or `None` if the row was deleted.
 type Rows = BTreeMap<Bytes, Option<Bytes>>;
@@ -35,14 +35,14 @@ impl Overlay {
     }
 
     /// Merges in the rows of a newer overlay, which replace the rows with the same keys.
-    pub(super) fn cover(&mut self, newer: Overlay) {
+    pub(super) fn merge_newer(&mut self, newer: Overlay) {
         let Overlay { state, expiry, .. } = newer;
         state.into_iter().for_each(|(key, value)| self.set(Table::State, key, value));
         expiry.into_iter().for_each(|(key, value)| self.set(Table::Expiry, key, value));
     }
 
     /// Merges in those rows of an older overlay that this one doesn't replace.
-    pub(super) fn lay_under(&mut self, older: &Overlay) {
+    pub(super) fn merge_older(&mut self, older: &Overlay) {
         for (table, rows) in [(Table::State, &older.state), (Table::Expiry, &older.expiry)] {
             for (key, value) in rows {
                 if self.get(table, key).is_none() {
@@ -53,10 +53,10 @@ impl Overlay {
     }
 
     /// Iterates over a table's changed rows in `span`, which must not be empty.
-    pub(super) fn within<'o>(
+    pub(super) fn range<'o>(
         &'o self,
         table: Table,
-        span: Span<'_>,
+        span: KeySpan<'_>,
     ) -> impl DoubleEndedIterator<Item = (&'o Bytes, Option<&'o Bytes>)> + use<'o> {
         let to = span.to.map_or(Bound::Unbounded, Bound::Excluded);
         self.rows(table).range::<[u8], _>((Bound::Included(span.from), to)).map(|(key, value)| (key, value.as_ref()))

@@ -10,27 +10,27 @@ use onceward_core::cluster::ShardId;
 use onceward_core::rows::{ReadRows, Row, RowsError, Table};
 
 use super::TABLES;
-use super::head::Head;
-use super::layers::Layers;
+use super::head::StateHead;
+use super::layers::OverlayStack;
 use super::overlay::Overlay;
-use super::recent::Recent;
-use super::scan::{Engine, Stored};
+use super::row_cache::RowCache;
+use super::scan::{RowSource, StoredRows};
 use crate::{Family, Store, StoreView, keys};
 
 pub struct ShardRows {
     store: Arc<dyn Store>,
     shard: ShardId,
     /// A thread that needs both locks takes this one first.
-    current: Mutex<Current>,
-    recent: Mutex<Recent>,
+    current: Mutex<PublishedState>,
+    row_cache: Mutex<RowCache>,
 }
 
 /// The state that readers share, as of the last applied position.
-pub(super) struct Current {
-    pub(super) head: Head,
+pub(super) struct PublishedState {
+    pub(super) head: StateHead,
     /// Whether `head` differs from its row on disk.
     pub(super) head_changed: bool,
-    pub(super) layers: Layers,
+    pub(super) layers: OverlayStack,
     pub(super) is_flushing: bool,
     /// The number of the last completed flush.
     pub(super) flush: u64,
@@ -38,10 +38,10 @@ pub(super) struct Current {
     pub(super) expiry_floor: Option<Bytes>,
 }
 
-impl Current {
-    pub(super) fn new(head: Head, flush: u64) -> Current {
-        let (layers, expiry_floor) = (Layers::default(), Some(Bytes::new()));
-        Current { head, head_changed: false, layers, is_flushing: false, flush, expiry_floor }
+impl PublishedState {
+    pub(super) fn new(head: StateHead, flush: u64) -> PublishedState {
+        let (layers, expiry_floor) = (OverlayStack::default(), Some(Bytes::new()));
+        PublishedState { head, head_changed: false, layers, is_flushing: false, flush, expiry_floor }
     }
 }
 
@@ -50,7 +50,7 @@ impl Current {
 pub struct RowsView<'s> {
     rows: &'s ShardRows,
     generation: u32,
-    layers: Layers,
+    layers: OverlayStack,
     /// The number of the last flush that had completed when the view was taken.
     flush: u64,
     expiry_floor: Option<Bytes>,
@@ -58,8 +58,8 @@ pub struct RowsView<'s> {
 }
 
 impl ShardRows {
-    pub(super) fn new(store: Arc<dyn Store>, shard: ShardId, head: Head) -> ShardRows {
-        ShardRows { store, shard, current: Mutex::new(Current::new(head, 0)), recent: Mutex::default() }
+    pub(super) fn new(store: Arc<dyn Store>, shard: ShardId, head: StateHead) -> ShardRows {
+        ShardRows { store, shard, current: Mutex::new(PublishedState::new(head, 0)), row_cache: Mutex::default() }
     }
 
     pub fn shard(&self) -> ShardId {
@@ -95,9 +95,9 @@ impl ShardRows {
         if let Some(changed) = current.layers.get(Table::State, key) {
             return Some(changed.cloned());
         }
-        let recent = self.recent().get(key, u64::MAX);
+        let row_cache = self.row_cache().get(key, u64::MAX);
         let prefix = keys::state_prefix(self.shard, current.head.generation);
-        recent.or_else(|| self.store.get_cached(Family::State, &[&prefix[..], key].concat()))
+        row_cache.or_else(|| self.store.get_cached(Family::State, &[&prefix[..], key].concat()))
     }
 
     /// Estimates how many rows have changed since the last flush began.
@@ -116,12 +116,12 @@ impl ShardRows {
         TABLES.into_iter().map(|table| self.store.size_of(Family::of(table), &range.from, &range.to)).sum()
     }
 
-    pub(super) fn layers(&self) -> Layers {
+    pub(super) fn layers(&self) -> OverlayStack {
         self.current().layers.clone()
     }
 
     /// Publishes a new applied position together with the rows that have changed since the last one.
-    pub(super) fn advance(&self, head: &Head, changed: Overlay, expiry_floor: Option<&Bytes>) {
+    pub(super) fn publish(&self, head: &StateHead, changed: Overlay, expiry_floor: Option<&Bytes>) {
         let mut current = self.current();
         current.head_changed |= current.head != *head;
         current.head.clone_from(head);
@@ -129,18 +129,18 @@ impl ShardRows {
         current.expiry_floor = expiry_floor.cloned();
     }
 
-    pub(super) fn current(&self) -> MutexGuard<'_, Current> {
+    pub(super) fn current(&self) -> MutexGuard<'_, PublishedState> {
         self.current.lock().expect("a panic while a state changes ends the process")
     }
 
-    pub(super) fn recent(&self) -> MutexGuard<'_, Recent> {
-        self.recent.lock().expect("no code panics while it holds the recent rows")
+    pub(super) fn row_cache(&self) -> MutexGuard<'_, RowCache> {
+        self.row_cache.lock().expect("no code panics while it holds the recent rows")
     }
 }
 
 impl RowsView<'_> {
-    fn stored(&self) -> Stored<'_> {
-        Stored { shard: self.rows.shard, generation: self.generation, engine: Engine::Then(&*self.store) }
+    fn stored(&self) -> StoredRows<'_> {
+        StoredRows { shard: self.rows.shard, generation: self.generation, source: RowSource::View(&*self.store) }
     }
 }
 
@@ -152,11 +152,11 @@ impl ReadRows for RowsView<'_> {
         if table != Table::State {
             return self.stored().get(table, key);
         }
-        if let Some(value) = self.rows.recent().get(key, self.flush) {
+        if let Some(value) = self.rows.row_cache().get(key, self.flush) {
             return Ok(value);
         }
         let stored = self.stored().get(table, key)?;
-        self.rows.recent().put_read(key, stored.as_ref(), self.flush);
+        self.rows.row_cache().put_read(key, stored.as_ref(), self.flush);
         Ok(stored)
     }
 

@@ -4,7 +4,7 @@ use onceward_core::rows::Table;
 
 use super::{FrozenState, TABLES};
 use crate::keys;
-use crate::{Family, StorageError, Visitor};
+use crate::{Family, RowVisitor, StorageError};
 
 /// The search for the end of a damaged block tries keys that are up to this many bytes longer than the last readable
 /// key.
@@ -28,7 +28,7 @@ impl RowRange {
 
 impl FrozenState<'_> {
     /// Visits the readable rows of `range`, and returns the subranges that can't be read.
-    pub fn salvage(&self, range: &RowRange, visit: &mut Visitor<'_>) -> Result<Vec<RowRange>, StorageError> {
+    pub fn salvage(&self, range: &RowRange, visit: &mut RowVisitor<'_>) -> Result<Vec<RowRange>, StorageError> {
         let (family, prefix) =
             (Family::of(range.table), keys::state_generation(self.shard(), self.head.generation).from);
         let stored = |key: &[u8]| [&prefix[..], key].concat();

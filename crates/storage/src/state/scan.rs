@@ -20,13 +20,13 @@ use crate::{Family, StorageError, Store, StoreView};
 
 /// A range of row keys that includes `from` and excludes `to`. If `to` is `None`, it extends to the end of the table.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Span<'k> {
+pub(super) struct KeySpan<'k> {
     pub(super) from: &'k [u8],
     pub(super) to: Option<&'k [u8]>,
 }
 
-impl Span<'_> {
-    pub(super) const ALL: Span<'static> = Span { from: &[], to: None };
+impl KeySpan<'_> {
+    pub(super) const ALL: KeySpan<'static> = KeySpan { from: &[], to: None };
 
     fn is_empty(self) -> bool {
         self.to.is_some_and(|to| to <= self.from)
@@ -35,72 +35,74 @@ impl Span<'_> {
 
 /// The direction of a scan.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Order {
+pub(super) enum ScanOrder {
     Ascending,
     Descending,
 }
 
-impl Order {
+impl ScanOrder {
     /// Returns `Less` if a scan in this direction reaches `left` before `right`.
     fn compare(self, left: &[u8], right: &[u8]) -> Ordering {
         match self {
-            Order::Ascending => left.cmp(right),
-            Order::Descending => right.cmp(left),
+            ScanOrder::Ascending => left.cmp(right),
+            ScanOrder::Descending => right.cmp(left),
         }
     }
 
     fn walk<I: DoubleEndedIterator>(self, ascending: I) -> Either<I, Rev<I>> {
         match self {
-            Order::Ascending => Either::Left(ascending),
-            Order::Descending => Either::Right(ascending.rev()),
+            ScanOrder::Ascending => Either::Left(ascending),
+            ScanOrder::Descending => Either::Right(ascending.rev()),
         }
     }
 }
 
 /// The source of stored rows: the live store, or a view of an earlier instant.
 #[derive(Clone, Copy)]
-pub(super) enum Engine<'s> {
-    Now(&'s dyn Store),
-    Then(&'s dyn StoreView),
+pub(super) enum RowSource<'s> {
+    Live(&'s dyn Store),
+    View(&'s dyn StoreView),
 }
 
-impl Engine<'_> {
+impl RowSource<'_> {
     fn get(self, family: Family, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
         match self {
-            Engine::Now(store) => store.get(family, key),
-            Engine::Then(view) => view.get(family, key),
+            RowSource::Live(store) => store.get(family, key),
+            RowSource::View(view) => view.get(family, key),
         }
     }
 
     fn scan(
         self,
-        order: Order,
+        order: ScanOrder,
         family: Family,
         from: &[u8],
         to: &[u8],
         limit: usize,
     ) -> Result<Vec<Row>, StorageError> {
         match (self, order) {
-            (Engine::Now(store), Order::Ascending) => store.scan(family, from, to, limit, SCAN_PAGE_BYTES),
-            (Engine::Now(store), Order::Descending) => store.scan_back(family, from, to, limit, SCAN_PAGE_BYTES),
-            (Engine::Then(view), Order::Ascending) => view.scan(family, from, to, limit, SCAN_PAGE_BYTES),
-            (Engine::Then(view), Order::Descending) => view.scan_back(family, from, to, limit, SCAN_PAGE_BYTES),
+            (RowSource::Live(store), ScanOrder::Ascending) => store.scan(family, from, to, limit, SCAN_PAGE_BYTES),
+            (RowSource::Live(store), ScanOrder::Descending) => {
+                store.scan_back(family, from, to, limit, SCAN_PAGE_BYTES)
+            }
+            (RowSource::View(view), ScanOrder::Ascending) => view.scan(family, from, to, limit, SCAN_PAGE_BYTES),
+            (RowSource::View(view), ScanOrder::Descending) => view.scan_back(family, from, to, limit, SCAN_PAGE_BYTES),
         }
     }
 }
 
 /// A reader of the stored rows of one generation of a shard's state.
 #[derive(Clone, Copy)]
-pub(super) struct Stored<'s> {
+pub(super) struct StoredRows<'s> {
     pub(super) shard: ShardId,
     pub(super) generation: u32,
-    pub(super) engine: Engine<'s>,
+    pub(super) source: RowSource<'s>,
 }
 
 /// The scans lay changed rows over the stored ones. Their `changed` argument must yield the newest overlay first.
-impl Stored<'_> {
+impl StoredRows<'_> {
     pub(super) fn get(self, table: Table, key: &[u8]) -> Result<Option<Bytes>, RowsError> {
-        self.engine.get(Family::of(table), &self.key(key)).map_err(|error| rows_error(table, &error))
+        self.source.get(Family::of(table), &self.key(key)).map_err(|error| rows_error(table, &error))
     }
 
     /// Implements [`onceward_core::rows::ReadRows::scan`]. `expiry_floor` is a lower bound on the keys of the Expiry
@@ -117,12 +119,12 @@ impl Stored<'_> {
         let to = keys::prefix_end(prefix);
         let from = match (after, expiry_floor) {
             (Some(after), _) if after >= prefix => Cow::Owned(successor(after)),
-            (_, Some(floor)) if is_front(table, prefix) => Cow::Borrowed(floor),
-            (_, None) if is_front(table, prefix) => return Ok(Vec::new()),
+            (_, Some(floor)) if is_expiry_front(table, prefix) => Cow::Borrowed(floor),
+            (_, None) if is_expiry_front(table, prefix) => return Ok(Vec::new()),
             _ => Cow::Borrowed(prefix),
         };
-        let span = Span { from: &from, to: to.as_deref() };
-        self.merge(changed, table, span, Order::Ascending, limit).map_err(|error| rows_error(table, &error))
+        let span = KeySpan { from: &from, to: to.as_deref() };
+        self.merge(changed, table, span, ScanOrder::Ascending, limit).map_err(|error| rows_error(table, &error))
     }
 
     /// Implements [`onceward_core::rows::ReadRows::scan_back`].
@@ -138,8 +140,8 @@ impl Stored<'_> {
         // The span ends at the prefix's end or at `before`, whichever is less. With neither, it extends to the end of
         // the table.
         let to = [end.as_deref(), before].into_iter().flatten().min();
-        let span = Span { from: prefix, to };
-        self.merge(changed, table, span, Order::Descending, limit).map_err(|error| rows_error(table, &error))
+        let span = KeySpan { from: prefix, to };
+        self.merge(changed, table, span, ScanOrder::Descending, limit).map_err(|error| rows_error(table, &error))
     }
 
     /// Returns at most `limit` rows of a span, merged from the changed rows and the stored ones.
@@ -147,8 +149,8 @@ impl Stored<'_> {
         self,
         changed: impl Iterator<Item = &'c Overlay>,
         table: Table,
-        span: Span<'_>,
-        order: Order,
+        span: KeySpan<'_>,
+        order: ScanOrder,
         limit: usize,
     ) -> Result<Vec<Row>, StorageError> {
         let mut rows = Vec::new();
@@ -160,15 +162,15 @@ impl Stored<'_> {
             Some(to) => self.key(to),
             None => keys::state_generation(self.shard, self.generation).to.to_vec(),
         };
-        let mut changed = newest(changed, table, span, order).peekable();
+        let mut changed = merge_overlays(changed, table, span, order).peekable();
         loop {
             let wanted = (limit - rows.len()).min(SCAN_PAGE_ROWS);
-            let page = self.engine.scan(order, Family::of(table), &from, &to, wanted)?;
+            let page = self.source.scan(order, Family::of(table), &from, &to, wanted)?;
             let exhausted = page.len() < wanted && bytes_of(&page) < SCAN_PAGE_BYTES;
             if let Some((last, _)) = page.last() {
                 match order {
-                    Order::Ascending => from = successor(last),
-                    Order::Descending => to = last.to_vec(),
+                    ScanOrder::Ascending => from = successor(last),
+                    ScanOrder::Descending => to = last.to_vec(),
                 }
             }
             for (key, value) in page {
@@ -208,21 +210,21 @@ impl Stored<'_> {
 
 /// Returns whether a scan of this table and prefix starts at the first row of the Expiry table, provided that it has no
 /// `after`.
-pub(super) fn is_front(table: Table, prefix: &[u8]) -> bool {
+pub(super) fn is_expiry_front(table: Table, prefix: &[u8]) -> bool {
     table == Table::Expiry && prefix.is_empty()
 }
 
 type Changes<'c> = Box<dyn Iterator<Item = (&'c Bytes, Option<&'c Bytes>)> + 'c>;
 
 /// Yields each changed row in `span` once, from the newest overlay that has it. The span must not be empty.
-pub(super) fn newest<'c>(
+pub(super) fn merge_overlays<'c>(
     changed: impl Iterator<Item = &'c Overlay>,
     table: Table,
-    span: Span<'_>,
-    order: Order,
+    span: KeySpan<'_>,
+    order: ScanOrder,
 ) -> Changes<'c> {
     changed.fold(Box::new(empty()), |newer, older| {
-        let older = order.walk(older.within(table, span));
+        let older = order.walk(older.range(table, span));
         let compare = move |newer: &(&Bytes, _), older: &(&Bytes, _)| order.compare(newer.0, older.0);
         Box::new(newer.merge_join_by(older, compare).map(|rows| match rows {
             EitherOrBoth::Left(newer) | EitherOrBoth::Both(newer, _) => newer,

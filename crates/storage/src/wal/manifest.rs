@@ -10,10 +10,10 @@ use super::records::{append_record, read_records};
 use crate::Family;
 
 #[derive(Default)]
-pub(super) struct Manifest {
+pub(super) struct RocksManifest {
     pub name: String,
     /// The length of the manifest up to its end or its first damage.
-    pub sound_bytes: u64,
+    pub valid_bytes: u64,
     /// The number of the oldest write-ahead log that is still needed. Older ones are obsolete and only wait to be
     /// removed.
     pub first_needed: u64,
@@ -21,17 +21,17 @@ pub(super) struct Manifest {
     pub synced: BTreeMap<u64, u64>,
 }
 
-impl Manifest {
+impl RocksManifest {
     /// Returns the name of the manifest that is in use.
     pub(super) fn current(dir: &Path) -> io::Result<String> {
         Ok(String::from_utf8_lossy(&fs::read(dir.join("CURRENT"))?).trim_end().to_owned())
     }
 
-    pub(super) fn read(dir: &Path, name: &str) -> io::Result<Manifest> {
-        let mut manifest = Manifest { name: name.to_owned(), ..Manifest::default() };
+    pub(super) fn read(dir: &Path, name: &str) -> io::Result<RocksManifest> {
+        let mut manifest = RocksManifest { name: name.to_owned(), ..RocksManifest::default() };
         let file = File::open(dir.join(name))?;
         let records = read_records(file, usize::MAX, &mut |edit| manifest.apply_edit(edit).unwrap_or_default())?;
-        manifest.sound_bytes = records.sound_bytes();
+        manifest.valid_bytes = records.valid_bytes();
         Ok(manifest)
     }
 
@@ -47,7 +47,7 @@ impl Manifest {
                 // position in an atomic group.
                 2 | 3 | 4 | 9 | 10 | 200 | 203 | 300 => drop(varint(&mut edit)?),
                 WAL_ADDITION => {
-                    let mut addition = prefixed(&mut edit)?;
+                    let mut addition = length_prefixed(&mut edit)?;
                     let number = varint(&mut addition)?;
                     if varint(&mut addition)? == SYNCED_SIZE {
                         let bytes = self.synced.entry(number).or_default();
@@ -55,7 +55,7 @@ impl Manifest {
                     }
                 }
                 WAL_DELETION => {
-                    self.first_needed = varint(&mut prefixed(&mut edit)?)?.max(self.first_needed);
+                    self.first_needed = varint(&mut length_prefixed(&mut edit)?)?.max(self.first_needed);
                 }
                 _ => return None,
             }
@@ -75,7 +75,7 @@ impl TableFile {
     }
 
     /// Removes this table file from the manifest of a closed store, by appending a version edit that deletes it.
-    pub(crate) fn strike_out(&self, dir: &Path) -> io::Result<()> {
+    pub(crate) fn remove_from_manifest(&self, dir: &Path) -> io::Result<()> {
         const DELETED_FILE: u64 = 6;
         const COLUMN_FAMILY: u64 = 200;
         let mut edit = Vec::new();
@@ -86,11 +86,11 @@ impl TableFile {
             }
             edit.push(value as u8);
         }
-        append_record(&mut File::options().append(true).open(dir.join(Manifest::current(dir)?))?, &edit)
+        append_record(&mut File::options().append(true).open(dir.join(RocksManifest::current(dir)?))?, &edit)
     }
 }
 
-fn prefixed<'b>(bytes: &mut &'b [u8]) -> Option<&'b [u8]> {
+fn length_prefixed<'b>(bytes: &mut &'b [u8]) -> Option<&'b [u8]> {
     let length = usize::try_from(varint(bytes)?).ok()?;
     let (content, rest) = bytes.split_at_checked(length)?;
     *bytes = rest;

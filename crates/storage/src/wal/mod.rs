@@ -5,10 +5,10 @@
 //! date while the store is open, and [`recovery`] compares the logs with it.
 
 pub(crate) mod manifest;
-pub(crate) mod mark;
-pub(crate) mod marker;
-pub(crate) mod opening;
+pub(crate) mod mark_writer;
 pub(crate) mod records;
+pub(crate) mod recovery;
+pub(crate) mod sync_mark;
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};

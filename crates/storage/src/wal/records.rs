@@ -16,23 +16,23 @@ const FULL: u8 = 1;
 const FIRST: u8 = 2;
 const LAST: u8 = 4;
 
-pub(super) struct Records {
+pub(super) struct RecordScan {
     /// The offset at which the last complete record ends.
     pub complete_bytes: u64,
-    pub stopped: Stopped,
+    pub stop_reason: StopReason,
 }
 
-impl Records {
+impl RecordScan {
     /// Returns the length of the file up to its end or its first damage. That may be within a record.
-    pub(super) fn sound_bytes(&self) -> u64 {
-        match self.stopped {
-            Stopped::End(offset) | Stopped::Hole(offset) => offset,
-            Stopped::Damage => self.complete_bytes,
+    pub(super) fn valid_bytes(&self) -> u64 {
+        match self.stop_reason {
+            StopReason::End(offset) | StopReason::Hole(offset) => offset,
+            StopReason::Damage => self.complete_bytes,
         }
     }
 }
 
-pub(super) enum Stopped {
+pub(super) enum StopReason {
     /// Reading reached the end of the file, which has this length. The file may end in the middle of a record.
     End(u64),
     /// Reading stopped at a record that has a page of zeros, which begins at this offset.
@@ -41,7 +41,7 @@ pub(super) enum Stopped {
 }
 
 /// Reads records up to the end of the file or the first damaged one. `visit` gets the first `keep` bytes of each.
-pub(super) fn read_records(mut file: File, keep: usize, visit: &mut dyn FnMut(&[u8])) -> io::Result<Records> {
+pub(super) fn read_records(mut file: File, keep: usize, visit: &mut dyn FnMut(&[u8])) -> io::Result<RecordScan> {
     let (mut block, mut begins) = (Vec::with_capacity(BLOCK), 0);
     let (mut record, mut complete_bytes) = (Vec::new(), 0);
     loop {
@@ -50,15 +50,15 @@ pub(super) fn read_records(mut file: File, keep: usize, visit: &mut dyn FnMut(&[
         let mut at = 0;
         while at + HEADER <= block.len() {
             let end = at + HEADER + length(&block, at);
-            if !is_sound(&block, at) {
-                let stopped = if let Some(hole) = hole(&block, at) {
-                    Stopped::Hole(begins + hole as u64)
+            if !has_valid_checksum(&block, at) {
+                let stop_reason = if let Some(hole) = zero_page(&block, at) {
+                    StopReason::Hole(begins + hole as u64)
                 } else if end > block.len() && block.len() < BLOCK {
-                    Stopped::End(begins + block.len() as u64)
+                    StopReason::End(begins + block.len() as u64)
                 } else {
-                    Stopped::Damage
+                    StopReason::Damage
                 };
-                return Ok(Records { complete_bytes, stopped });
+                return Ok(RecordScan { complete_bytes, stop_reason });
             }
             let kind = block[at + HEADER - 1];
             if kind == FULL || kind == FIRST {
@@ -73,7 +73,7 @@ pub(super) fn read_records(mut file: File, keep: usize, visit: &mut dyn FnMut(&[
             at = end;
         }
         if block.len() < BLOCK {
-            return Ok(Records { complete_bytes, stopped: Stopped::End(begins + block.len() as u64) });
+            return Ok(RecordScan { complete_bytes, stop_reason: StopReason::End(begins + block.len() as u64) });
         }
         begins += BLOCK as u64;
     }
@@ -94,7 +94,7 @@ pub(super) fn append_record(file: &mut File, record: &[u8]) -> io::Result<()> {
     file.write_all(&parts.concat())
 }
 
-fn is_sound(block: &[u8], at: usize) -> bool {
+fn has_valid_checksum(block: &[u8], at: usize) -> bool {
     let record = block.get(at + HEADER - 1..at + HEADER + length(block, at));
     record.is_some_and(|record| masked(crc32c::crc32c(record)).to_le_bytes() == block[at..at + 4])
 }
@@ -111,7 +111,7 @@ pub(crate) fn masked(checksum: u32) -> u32 {
 /// Looks for a page of the record at `at` that holds only zeros, and returns the offset at which they begin. In the
 /// record's first page only the bytes from `at` on count. Such a page never reached the disk after the record was
 /// written.
-fn hole(block: &[u8], at: usize) -> Option<usize> {
+fn zero_page(block: &[u8], at: usize) -> Option<usize> {
     let end = (at + HEADER + length(block, at)).min(block.len());
     let pages = (at / PAGE * PAGE..end).step_by(PAGE);
     let mut parts = pages.map(|page| (page.max(at), (page + PAGE).min(block.len())));

@@ -50,22 +50,22 @@ fn a_cold_cache_gives_no_wrong_answer_and_learns_from_ordinary_reads() {
     for open_files_max in [few, many] {
         let store = open(open_files_max);
         // Returns whether the cache-only read is a hit.
-        let knows = |key: u32| {
+        let is_hit = |key: u32| {
             let cached = store.get_cached(Family::State, &key.to_be_bytes());
             cached.inspect(|cached| assert_eq!(*cached, value(key), "key {key}")).is_some()
         };
-        let known = keys.clone().filter(|&key| knows(key) && value(key).is_some()).count();
+        let known = keys.clone().filter(|&key| is_hit(key) && value(key).is_some()).count();
         assert_eq!(known, 0, "no row is read from the disk");
-        let learns = |key: u32| {
+        let is_hit_after_read = |key: u32| {
             assert_eq!(store.get(Family::State, &key.to_be_bytes()).unwrap(), value(key));
-            knows(key)
+            is_hit(key)
         };
         for key in keys.clone().step_by(201) {
             // Try several times, because a compaction may replace a file between the two reads. With few open files,
             // opening one may always close another.
-            assert!((0..10).any(|_| learns(key)) || open_files_max == few, "key {key}");
+            assert!((0..10).any(|_| is_hit_after_read(key)) || open_files_max == few, "key {key}");
         }
-        keys.clone().for_each(|key| _ = knows(key));
+        keys.clone().for_each(|key| _ = is_hit(key));
     }
 
     let store = open(many);

@@ -8,12 +8,12 @@ use std::time::{Duration, Instant};
 
 use onceward_core::format::Format;
 use onceward_storage::{
-    Family, Integrity, RocksStore, StorageError, Store, StoreOptions, WriteSet, open_stand_in, quarantine,
+    Family, RocksStore, StorageError, Store, StoreIntegrity, StoreOptions, WriteSet, open_working_copy, quarantine,
 };
 use tempfile::tempdir;
 
-use crate::engine::{append, count, killed, newest, open};
-use crate::space::noise;
+use crate::engine::{append, copy_as_if_killed, count, newest_file, open};
+use crate::space::random_bytes;
 
 /// Fills a store and closes it, leaving 100 writes in table and blob files, and 200 in the write-ahead log.
 pub fn write_and_close(dir: &Path) {
@@ -30,11 +30,11 @@ pub fn write_and_close(dir: &Path) {
 }
 
 fn copy(dir: &Path, into: &Path) {
-    killed(dir, into);
+    copy_as_if_killed(dir, into);
     drop(fs::copy(dir.join("SYNCED"), into.join("SYNCED")));
 }
 
-fn accepting_loss(dir: &Path) -> RocksStore {
+fn open_accepting_loss(dir: &Path) -> RocksStore {
     RocksStore::open(dir, &StoreOptions { accepts_loss: true, ..StoreOptions::default() }).unwrap()
 }
 
@@ -43,7 +43,7 @@ pub fn count_all(store: RocksStore) -> Result<usize, StorageError> {
 }
 
 /// Returns damaged versions of a file. `None` stands for its deletion.
-fn damaged(bytes: &[u8]) -> Vec<Option<Vec<u8>>> {
+fn damaged_versions(bytes: &[u8]) -> Vec<Option<Vec<u8>>> {
     let offsets = (0..bytes.len()).step_by(bytes.len() / 4 + 1).chain(bytes.len().checked_sub(1));
     let at = |offset: usize| {
         let (mut zeroed, mut flipped) = (bytes.to_vec(), bytes.to_vec());
@@ -60,7 +60,7 @@ fn no_damage_to_any_file_of_a_closed_store_loses_a_write_in_silence() {
     write_and_close(original.path());
     for file in fs::read_dir(original.path()).unwrap().map(Result::unwrap).filter(|it| it.file_name() != "VERSION") {
         let name = file.file_name().into_string().unwrap();
-        for (case, left) in damaged(&fs::read(file.path()).unwrap()).into_iter().enumerate() {
+        for (case, left) in damaged_versions(&fs::read(file.path()).unwrap()).into_iter().enumerate() {
             let dir = tempdir().unwrap();
             let (dir, file) = (dir.path(), dir.path().join(&name));
             copy(original.path(), dir);
@@ -76,7 +76,7 @@ fn no_damage_to_any_file_of_a_closed_store_loses_a_write_in_silence() {
                 }
             }
             if name.ends_with(".log") {
-                let store = accepting_loss(dir);
+                let store = open_accepting_loss(dir);
                 let entries = count(&store, Family::RaftLog);
                 assert!(store.loss().is_some() && (100..300).contains(&entries), "case {case}: {entries}");
                 drop(store);
@@ -96,7 +96,7 @@ fn an_open_store_marks_what_it_has_synced() {
         let misses_last_byte = || {
             let crashed = tempdir().unwrap();
             copy(dir.path(), crashed.path());
-            let log = fs::File::options().write(true).open(newest(crashed.path(), "log")).unwrap();
+            let log = fs::File::options().write(true).open(newest_file(crashed.path(), "log")).unwrap();
             log.set_len(log.metadata().unwrap().len() - 1).unwrap();
             open(crashed.path()).is_err()
         };
@@ -110,7 +110,7 @@ fn an_open_store_marks_what_it_has_synced() {
 fn a_power_loss_behind_the_mark_needs_no_person() {
     let dir = tempdir().unwrap();
     write_and_close(dir.path());
-    let log = newest(dir.path(), "log");
+    let log = newest_file(dir.path(), "log");
     fs::write(&log, [fs::read(&log).unwrap(), vec![0; 9_000], vec![7; 4_096]].concat()).unwrap();
     assert_eq!(open(dir.path()).and_then(count_all), Ok(600));
 }
@@ -150,8 +150,8 @@ fn a_mark_of_any_earlier_time_refuses_nothing() {
 fn without_its_logs_a_store_is_as_it_was_after_one_of_its_writes() {
     let dir = tempdir().unwrap();
     drop(write_unevenly(dir.path()));
-    fs::remove_file(newest(dir.path(), "log")).unwrap();
-    let store = accepting_loss(dir.path());
+    fs::remove_file(newest_file(dir.path(), "log")).unwrap();
+    let store = open_accepting_loss(dir.path());
     let rows = count(&store, Family::State);
     assert!(rows > 0 && rows == count(&store, Family::RaftMeta), "{rows}");
 }
@@ -160,7 +160,7 @@ fn without_its_logs_a_store_is_as_it_was_after_one_of_its_writes() {
 fn a_log_that_is_deleted_or_cut_under_an_open_store_is_saved_from_memory() {
     for (length, is_marked) in [(None, false), (None, true), (Some(0), false), (Some(0), true), (Some(300), true)] {
         let (dir, began) = (tempdir().unwrap(), Instant::now());
-        let (store, log) = (open(dir.path()).unwrap(), newest(dir.path(), "log"));
+        let (store, log) = (open(dir.path()).unwrap(), newest_file(dir.path(), "log"));
         (0..50).for_each(|index| append(&store, index));
         store.sync().unwrap();
         while is_marked && !dir.path().join("SYNCED").exists() {
@@ -179,12 +179,12 @@ fn a_read_that_meets_damage_reports_it_whatever_its_caller_does() {
     for (extension, offset) in [("sst", 5), ("blob", 500)] {
         let dir = tempdir().unwrap();
         write_and_close(dir.path());
-        let table = newest(dir.path(), extension);
+        let table = newest_file(dir.path(), extension);
         let mut bytes = fs::read(&table).unwrap();
         bytes[offset] ^= 1;
         fs::write(&table, bytes).unwrap();
         let (store, (report, reported)) = (open(dir.path()).unwrap(), mpsc::channel());
-        store.report_to(Arc::new(move |error| report.send(error).unwrap()));
+        store.set_error_handler(Arc::new(move |error| report.send(error).unwrap()));
         assert_eq!(count_all(store).unwrap_err(), reported.try_recv().unwrap());
         assert_eq!(open(dir.path()).unwrap().damaged_file().as_deref(), table.to_str());
     }
@@ -194,11 +194,11 @@ fn a_read_that_meets_damage_reports_it_whatever_its_caller_does() {
 fn a_power_loss_among_large_values_leaves_whole_writes_although_a_blob_file_is_unfinished() {
     let original = tempdir().unwrap();
     write_and_close(original.path());
-    let (log, blobs) = (newest(original.path(), "log"), fs::read(newest(original.path(), "blob")).unwrap());
+    let (log, blobs) = (newest_file(original.path(), "log"), fs::read(newest_file(original.path(), "blob")).unwrap());
     let (bytes, mut kept) = (fs::read(&log).unwrap(), 100);
     for page in (0..bytes.len() / 4_096).step_by(3) {
         let (dir, mut bytes) = (tempdir().unwrap(), bytes.clone());
-        killed(original.path(), dir.path());
+        copy_as_if_killed(original.path(), dir.path());
         bytes[page * 4_096..][..4_096].fill(0);
         fs::write(dir.path().join(log.file_name().unwrap()), bytes).unwrap();
         fs::write(dir.path().join("000099.blob"), &blobs[..blobs.len() / 2]).unwrap();
@@ -213,13 +213,13 @@ fn a_power_loss_among_large_values_leaves_whole_writes_although_a_blob_file_is_u
 }
 
 fn value_of(index: u64) -> Vec<u8> {
-    noise(index, if index.is_multiple_of(10) { 5_000 } else { 64 })
+    random_bytes(index, if index.is_multiple_of(10) { 5_000 } else { 64 })
 }
 
 #[test]
 fn damage_at_either_end_of_a_blob_file_costs_a_recovery_only_the_rows_there() {
     let (dir, mut set) = (tempdir().unwrap(), WriteSet::new());
-    let (store, value) = (open(dir.path()).unwrap(), |key: u8| noise(key.into(), 4_096));
+    let (store, value) = (open(dir.path()).unwrap(), |key: u8| random_bytes(key.into(), 4_096));
     store.upgrade_format(Format::SIX).unwrap();
     (0..10).for_each(|key| set.put(Family::State, [key], value(key)));
     store.write(&set).unwrap();
@@ -237,14 +237,14 @@ fn damage_at_either_end_of_a_blob_file_costs_a_recovery_only_the_rows_there() {
     for (bytes, expected) in flipped.chain([(zeroed, 9), (cut, 9)]) {
         fs::write(&file, &bytes).unwrap();
         let copy = tempdir().unwrap();
-        let (store, _lock) = open_stand_in(dir.path(), copy.path(), &StoreOptions::default()).unwrap();
+        let (store, _lock) = open_working_copy(dir.path(), copy.path(), &StoreOptions::default()).unwrap();
         let found = (0..10).filter_map(|key| Some((key, store.get(Family::State, &[key]).ok()??)));
         assert_eq!(found.inspect(|(key, found)| assert!(*found == value(*key))).count(), expected);
         assert!(fs::read(&file).unwrap() == bytes);
     }
 }
 
-fn until(what: &str, holds: impl Fn() -> bool) {
+fn wait_for(what: &str, holds: impl Fn() -> bool) {
     let began = Instant::now();
     while !holds() {
         assert!(began.elapsed() < Duration::from_secs(60), "{what}");
@@ -252,7 +252,7 @@ fn until(what: &str, holds: impl Fn() -> bool) {
     }
 }
 
-fn verifying(dir: &Path, every_s: u64) -> RocksStore {
+fn open_with_verifier(dir: &Path, every_s: u64) -> RocksStore {
     let options = StoreOptions { verify_every: Some(Duration::from_secs(every_s)), ..StoreOptions::default() };
     RocksStore::open(dir, &options).unwrap()
 }
@@ -271,25 +271,25 @@ fn verification_finds_damage_that_nobody_reads_and_only_marks_the_store() {
     ] {
         let dir = tempdir().unwrap();
         write_and_close(dir.path());
-        let (store, (report, reported)) = (verifying(dir.path(), every_s), mpsc::channel());
-        store.report_to(Arc::new(move |error| report.send(error).unwrap()));
+        let (store, (report, reported)) = (open_with_verifier(dir.path(), every_s), mpsc::channel());
+        store.set_error_handler(Arc::new(move |error| report.send(error).unwrap()));
         let mark = || fs::read(dir.path().join("SYNCED")).unwrap_or_default();
         let former = mark();
         append(&store, 1_000);
         store.sync().unwrap();
-        until("the new log and manifest are known to be synced", || mark() != former);
+        wait_for("the new log and manifest are known to be synced", || mark() != former);
         let sound = store.begin_verifying();
-        until("a sound store is verified", || store.has_verified(sound));
+        wait_for("a sound store is verified", || store.has_verified(sound));
         let file = match name {
             "MANIFEST" => dir.path().join(fs::read_to_string(dir.path().join("CURRENT")).unwrap().trim()),
             "CURRENT" | "VERSION" => dir.path().join(name),
-            extension => newest(dir.path(), extension),
+            extension => newest_file(dir.path(), extension),
         };
         let byte = fs::read(&file).unwrap()[offset];
         fs::File::options().write(true).open(&file).unwrap().write_all_at(&[byte ^ 1], offset as u64).unwrap();
         // With a weekly interval, no verification round starts unless one is requested.
         let requested = (every_s > 1).then(|| store.begin_verifying());
-        until(name, || store.damaged_file().as_deref() == file.to_str());
+        wait_for(name, || store.damaged_file().as_deref() == file.to_str());
         assert!(requested.is_none_or(|round| !store.has_verified(round)) && reported.try_recv().is_err());
         drop(store);
         if matches!(name, "sst" | "blob") {
@@ -302,10 +302,10 @@ fn verification_finds_damage_that_nobody_reads_and_only_marks_the_store() {
 fn damage_that_a_copy_meets_marks_the_store_and_is_not_fatal() {
     let dir = tempdir().unwrap();
     write_and_close(dir.path());
-    let file = newest(dir.path(), "blob");
+    let file = newest_file(dir.path(), "blob");
     fs::File::options().write(true).open(&file).unwrap().write_all_at(&[0; 8], 500).unwrap();
     let (store, (report, reported)) = (open(dir.path()).unwrap(), mpsc::channel());
-    store.report_to(Arc::new(move |error| report.send(error).unwrap()));
+    store.set_error_handler(Arc::new(move |error| report.send(error).unwrap()));
     let copied =
         Family::ALL.into_iter().try_for_each(|family| store.view().visit(family, &[], &[255], &mut |_, _| Ok(())));
     assert!(matches!(copied, Err(StorageError::Corrupt { .. })) && reported.try_recv().is_err(), "{copied:?}");
@@ -317,21 +317,21 @@ fn verification_goes_on_after_a_restart() {
     let dir = tempdir().unwrap();
     let (store, mut set) = (open(dir.path()).unwrap(), WriteSet::new());
     store.upgrade_format(Format::NEWEST).unwrap();
-    (0..4_000_u32).for_each(|index| set.put(Family::State, index.to_be_bytes(), noise(index.into(), 8_000)));
+    (0..4_000_u32).for_each(|index| set.put(Family::State, index.to_be_bytes(), random_bytes(index.into(), 8_000)));
     store.write(&set).unwrap();
     store.compact(Family::State);
     drop(store);
-    let file = newest(dir.path(), "blob");
+    let file = newest_file(dir.path(), "blob");
     let mut bytes = fs::read(&file).unwrap();
     let at = bytes.len() - 1_000;
     bytes[at] ^= 1;
-    let (store, position) = (verifying(dir.path(), 604_800), dir.path().join("VERIFIED"));
-    until("the round begins", || position.exists());
+    let (store, position) = (open_with_verifier(dir.path(), 604_800), dir.path().join("VERIFIED"));
+    wait_for("the round begins", || position.exists());
     drop(store);
     fs::write(&file, bytes).unwrap();
     // The interrupted round began less than a week ago, so only resuming it can find the damage.
-    let store = verifying(dir.path(), 604_800);
-    until("the damage at the end is found", || store.damaged_file().is_some());
+    let store = open_with_verifier(dir.path(), 604_800);
+    wait_for("the damage at the end is found", || store.damaged_file().is_some());
 }
 
 #[test]
@@ -340,7 +340,7 @@ fn wherever_a_crash_interrupts_setting_the_files_aside_all_rows_can_be_recovered
     write_and_close(original.path());
     let rows_in = |dir: &Path| {
         let scratch = tempdir().unwrap();
-        open_stand_in(dir, scratch.path(), &StoreOptions::default()).and_then(|(store, _)| count_all(store))
+        open_working_copy(dir, scratch.path(), &StoreOptions::default()).and_then(|(store, _)| count_all(store))
     };
     let names = fs::read_dir(original.path()).unwrap().map(|entry| entry.unwrap().file_name());
     let names = Vec::from_iter(names.filter(|name| name != "LOCK"));
@@ -369,7 +369,7 @@ fn a_stand_in_has_all_rows_whatever_has_become_of_current() {
     for text in ["", "\n", "MANIFEST-0", "\0\0\0\0"] {
         fs::write(dir.path().join("CURRENT"), text).unwrap();
         let scratch = tempdir().unwrap();
-        let opened = open_stand_in(dir.path(), scratch.path(), &StoreOptions::default());
+        let opened = open_working_copy(dir.path(), scratch.path(), &StoreOptions::default());
         assert_eq!(opened.and_then(|(store, _)| count_all(store)), Ok(600), "{text:?}");
         assert!(matches!(open(dir.path()), Err(StorageError::Corrupt { .. })), "{text:?}");
     }

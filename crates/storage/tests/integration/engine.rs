@@ -27,14 +27,14 @@ pub fn count(store: &dyn Store, family: Family) -> usize {
 /// Copies the directory as the next process would find it if this one were killed now. The copy lacks whatever is only
 /// in this process's memory. It has no sync mark, so that a test can treat the end of the log as if it had not been
 /// synced.
-pub fn killed(dir: &Path, into: &Path) {
+pub fn copy_as_if_killed(dir: &Path, into: &Path) {
     fs::create_dir_all(into).unwrap();
     for path in fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).filter(|path| !path.ends_with("SYNCED")) {
         fs::copy(&path, into.join(path.file_name().unwrap())).unwrap();
     }
 }
 
-pub fn newest(dir: &Path, extension: &str) -> PathBuf {
+pub fn newest_file(dir: &Path, extension: &str) -> PathBuf {
     let files = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
     files.filter(|path| path.extension().is_some_and(|e| e == extension)).max().unwrap()
 }
@@ -47,7 +47,7 @@ fn what_was_synced_survives_a_kill_and_a_close_syncs() {
     (0..20).for_each(|index| append(&store, index));
     store.sync().unwrap();
     append(&store, 20);
-    killed(&db, &dir.path().join("killed"));
+    copy_as_if_killed(&db, &dir.path().join("killed"));
     let survivor = open(&dir.path().join("killed")).unwrap();
     assert!(count(&survivor, Family::RaftLog) >= 20);
     drop(store);
@@ -61,12 +61,12 @@ fn a_log_torn_at_any_byte_leaves_whole_writes_in_order() {
     let store = open(&db).unwrap();
     (0..20).for_each(|index| append(&store, index));
     store.sync().unwrap();
-    let length = fs::metadata(newest(&db, "log")).unwrap().len();
+    let length = fs::metadata(newest_file(&db, "log")).unwrap().len();
     let mut counts = Vec::new();
     for missing in [1, 50, 171, 172, 400, 1000] {
         let torn = dir.path().join(format!("torn-{missing}"));
-        killed(&db, &torn);
-        fs::OpenOptions::new().write(true).open(newest(&torn, "log")).unwrap().set_len(length - missing).unwrap();
+        copy_as_if_killed(&db, &torn);
+        fs::OpenOptions::new().write(true).open(newest_file(&torn, "log")).unwrap().set_len(length - missing).unwrap();
         let survivor = open(&torn).unwrap();
         let entries = count(&survivor, Family::RaftLog);
         assert_eq!(count(&survivor, Family::State), entries, "no part of a write survives alone");
@@ -85,20 +85,20 @@ fn a_page_that_a_power_loss_kept_from_the_disk_ends_the_log() {
     let store = open(&db).unwrap();
     (0..20).for_each(|index| append(&store, index));
     store.sync().unwrap();
-    let synced = fs::metadata(newest(&db, "log")).unwrap().len() as usize;
+    let synced = fs::metadata(newest_file(&db, "log")).unwrap().len() as usize;
     // One large write spans many pages, and it is followed by small writes that share pages.
     let mut large = WriteSet::new();
     large.put(Family::RaftLog, keys::log_entry(ShardId(1), 20), vec![20; 200_000]);
     store.write(&large).unwrap();
     (21..400).for_each(|index| append(&store, index));
     store.sync().unwrap();
-    let pages = fs::metadata(newest(&db, "log")).unwrap().len() as usize / PAGE;
+    let pages = fs::metadata(newest_file(&db, "log")).unwrap().len() as usize / PAGE;
     let first = synced.div_ceil(PAGE);
     let mut counts = Vec::new();
     for missing in [first, first + 1, first + 7, first + 8, pages - 9, pages - 2] {
         let torn = dir.path().join(format!("without-page-{missing}"));
-        killed(&db, &torn);
-        let log = newest(&torn, "log");
+        copy_as_if_killed(&db, &torn);
+        let log = newest_file(&torn, "log");
         let mut bytes = fs::read(&log).unwrap();
         bytes[missing * PAGE..][..PAGE].fill(0);
         fs::write(&log, bytes).unwrap();
@@ -114,7 +114,7 @@ fn a_page_that_a_power_loss_kept_from_the_disk_ends_the_log() {
 
 /// Returns the offset of each record in a log of small writes, and the offset at which the last one ends. A record is a
 /// header of checksum, length and type, followed by that many bytes.
-fn records(log: &[u8]) -> Vec<usize> {
+fn record_offsets(log: &[u8]) -> Vec<usize> {
     let mut begins = vec![0];
     while let Some(header) = log.get(begins[begins.len() - 1]..).filter(|rest| rest.len() > 7) {
         begins.push(begins[begins.len() - 1] + 7 + usize::from(u16::from_le_bytes([header[4], header[5]])));
@@ -133,14 +133,14 @@ fn a_torn_end_of_the_older_of_two_logs_takes_the_younger_with_it() {
     store.sync().unwrap();
     // RocksDB switches to a new write-ahead log when a memtable is full. Until the next sync, either log may lack data
     // on disk. The test splits one log in two to imitate that.
-    let whole = fs::read(newest(&db, "log")).unwrap();
-    let begins = records(&whole);
+    let whole = fs::read(newest_file(&db, "log")).unwrap();
+    let begins = record_offsets(&whole);
     assert!(begins.len() == WRITES + 1 && whole.len() < 32 << 10, "one block");
     let (older, younger) = whole.split_at(begins[SWITCHED_AFTER]);
     let entries = |name: &str, older: &[u8]| {
         let lost = dir.path().join(name);
-        killed(&db, &lost);
-        fs::write(newest(&lost, "log"), older).unwrap();
+        copy_as_if_killed(&db, &lost);
+        fs::write(newest_file(&lost, "log"), older).unwrap();
         fs::write(lost.join("000900.log"), younger).unwrap();
         let survivor = open(&lost).unwrap();
         let entries = count(&survivor, Family::RaftLog);
@@ -192,7 +192,7 @@ fn an_older_log_that_lost_what_was_synced_is_refused() {
     with_hole[8 << 10..12 << 10].fill(0);
     for (what, left) in [("torn", &bytes[..bytes.len() - 5]), ("a-page-missing", &with_hole[..])] {
         let damaged = dir.path().join(what);
-        killed(&db, &damaged);
+        copy_as_if_killed(&db, &damaged);
         fs::write(damaged.join(name), left).unwrap();
         let error = open(&damaged).err().unwrap_or_else(|| panic!("{what}: it starts without what was acknowledged"));
         assert!(matches!(&error, StorageError::Corrupt { .. }), "{what}: {error}");
@@ -212,8 +212,8 @@ fn damage_inside_the_log_is_refused() {
     (0..20).for_each(|index| append(&store, index));
     store.sync().unwrap();
     let damaged = dir.path().join("damaged");
-    killed(&db, &damaged);
-    let log = newest(&damaged, "log");
+    copy_as_if_killed(&db, &damaged);
+    let log = newest_file(&damaged, "log");
     let mut bytes = fs::read(&log).unwrap();
     let middle = bytes.len() / 2;
     bytes[middle] ^= 0xff;
@@ -239,7 +239,7 @@ fn a_missing_or_damaged_table_file_is_refused_by_name() {
         }
     }
     drop(store);
-    let table = newest(&db, "sst");
+    let table = newest_file(&db, "sst");
     let name = table.file_name().unwrap().to_str().unwrap().to_owned();
     let bytes = fs::read(&table).unwrap();
 

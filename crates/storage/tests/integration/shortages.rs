@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::Command;
 use std::{env, iter, thread};
 
-use onceward_storage::{Integrity, StorageError};
+use onceward_storage::{StorageError, StoreIntegrity};
 use tempfile::tempdir;
 
 use crate::damage::{count_all, write_and_close};

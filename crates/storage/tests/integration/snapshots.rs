@@ -12,7 +12,7 @@ use crate::disks;
 const SHARD: ShardId = ShardId(3);
 
 /// Returns a flushed state with `rows` rows of a kilobyte each. A few thousand of them fill several chunks.
-fn filled(store: &Arc<dyn Store>, rows: u32, applied: &'static [u8]) -> ShardState {
+fn filled_state(store: &Arc<dyn Store>, rows: u32, applied: &'static [u8]) -> ShardState {
     let mut state = ShardState::open(Arc::clone(store), SHARD).unwrap();
     for number in 0..rows {
         state.put(Table::State, Bytes::copy_from_slice(&number.to_be_bytes()), vec![number as u8; 1000].into());
@@ -44,8 +44,8 @@ fn small(shard: ShardId) -> Vec<Bytes> {
 
 fn install(state: &mut ShardState, pieces: &[Bytes]) -> Result<(), StorageError> {
     let mut install = state.begin_install(disk_space(state));
-    pieces.iter().try_for_each(|chunk| install.take(chunk))?;
-    state.flip(install.finish()?)?;
+    pieces.iter().try_for_each(|chunk| install.load_chunk(chunk))?;
+    state.switch_to(install.finish()?)?;
     state.rows().store().sync()
 }
 
@@ -55,20 +55,20 @@ fn hash(state: &mut ShardState) -> StateHash {
 }
 
 /// Counts a family's stored rows in all generations.
-fn stored(store: &dyn Store, family: Family) -> usize {
+fn count_stored_rows(store: &dyn Store, family: Family) -> usize {
     store.scan(family, &[], &[255; 3], usize::MAX, usize::MAX).unwrap().len()
 }
 
 #[test]
 fn a_state_that_travels_as_a_snapshot_arrives_equal_on_every_store() {
     for source in disks::each() {
-        let mut sender = filled(&source.store, 3000, b"at 3000");
+        let mut sender = filled_state(&source.store, 3000, b"at 3000");
         let sent = chunks(&mut sender);
         assert!(sent.len() >= 5, "header, several chunks, footer");
         let bytes: usize = sent.iter().map(Bytes::len).sum();
         assert!(bytes < 1_000_000, "3 MB of the same bytes are packed");
         for target in disks::each() {
-            let mut receiver = filled(&target.store, 10, b"at 10");
+            let mut receiver = filled_state(&target.store, 10, b"at 10");
             receiver.put(Table::State, Bytes::from_static(b"flushed"), Bytes::new());
             receiver.flush().unwrap();
             receiver.put(Table::State, Bytes::from_static(b"not flushed"), Bytes::new());
@@ -87,10 +87,10 @@ fn a_state_that_travels_as_a_snapshot_arrives_equal_on_every_store() {
 
 #[test]
 fn a_crash_at_any_step_of_an_install_leaves_the_old_state_or_the_new_one() {
-    let mut sender = filled(&(Arc::new(MemoryStore::new()) as Arc<dyn Store>), 3000, b"new");
+    let mut sender = filled_state(&(Arc::new(MemoryStore::new()) as Arc<dyn Store>), 3000, b"new");
     let (pieces, new_hash) = (chunks(&mut sender), hash(&mut sender));
     let base = MemoryStore::new();
-    let old_hash = hash(&mut filled(&(Arc::new(base.clone()) as Arc<dyn Store>), 10, b"old"));
+    let old_hash = hash(&mut filled_state(&(Arc::new(base.clone()) as Arc<dyn Store>), 10, b"old"));
     base.sync().unwrap();
 
     let (mut old, mut new) = (0, 0);
@@ -110,7 +110,7 @@ fn a_crash_at_any_step_of_an_install_leaves_the_old_state_or_the_new_one() {
             assert_eq!(state.applied(), Some(&applied[..]));
             assert!(!installed || applied == b"new", "an install that returned was lost");
             for family in [Family::State, Family::Expiry] {
-                assert_eq!(stored(&*survivor, family), rows, "rows of another generation are left");
+                assert_eq!(count_stored_rows(&*survivor, family), rows, "rows of another generation are left");
             }
             if applied == b"old" { old += 1 } else { new += 1 }
         }
@@ -124,23 +124,23 @@ fn a_crash_at_any_step_of_an_install_leaves_the_old_state_or_the_new_one() {
 #[test]
 fn an_abandoned_install_leaves_nothing_and_never_mixes_into_the_next_one() {
     for disk in disks::each() {
-        let large = chunks(&mut filled(&(Arc::new(MemoryStore::new()) as Arc<dyn Store>), 3000, b"large"));
-        let small = chunks(&mut filled(&(Arc::new(MemoryStore::new()) as Arc<dyn Store>), 5, b"small"));
-        let mut state = filled(&disk.store, 10, b"old");
+        let large = chunks(&mut filled_state(&(Arc::new(MemoryStore::new()) as Arc<dyn Store>), 3000, b"large"));
+        let small = chunks(&mut filled_state(&(Arc::new(MemoryStore::new()) as Arc<dyn Store>), 5, b"small"));
+        let mut state = filled_state(&disk.store, 10, b"old");
         for taken in [2, large.len()] {
             let mut install = state.begin_install(disk_space(&state));
-            large[..taken].iter().for_each(|chunk| install.take(chunk).unwrap());
-            assert!(stored(&*disk.store, Family::State) > 10);
+            large[..taken].iter().for_each(|chunk| install.load_chunk(chunk).unwrap());
+            assert!(count_stored_rows(&*disk.store, Family::State) > 10);
             if taken == large.len() {
                 drop(install.finish().unwrap())
             } else {
                 drop(install)
             }
-            assert_eq!(stored(&*disk.store, Family::State), 10, "{}", disk.name);
+            assert_eq!(count_stored_rows(&*disk.store, Family::State), 10, "{}", disk.name);
         }
         install(&mut state, &small).unwrap();
         assert_eq!(state.scan(Table::State, &[], None, usize::MAX).unwrap().len(), 5);
-        assert_eq!(stored(&*disk.store, Family::State), 5, "{}", disk.name);
+        assert_eq!(count_stored_rows(&*disk.store, Family::State), 5, "{}", disk.name);
     }
 }
 
@@ -173,14 +173,14 @@ fn every_damaged_byte_and_every_missing_one_is_noticed() {
 
 #[test]
 fn a_disk_without_room_refuses_a_snapshot() {
-    let mut state = filled(&(Arc::new(MemoryStore::new()) as Arc<dyn Store>), 3000, b"applied");
+    let mut state = filled_state(&(Arc::new(MemoryStore::new()) as Arc<dyn Store>), 3000, b"applied");
     let pieces = chunks(&mut state);
     let [_, disk] = disks::each();
     let full = DiskSpace::new(Arc::clone(&disk.store), u64::MAX / 2);
     assert!(disk.store.free_bytes().unwrap() < u64::MAX / 2, "a real disk");
     let mut install = state.begin_install(full);
-    install.take(&pieces[0]).unwrap();
-    assert!(matches!(install.take(&pieces[1]), Err(StorageError::NoSpace { .. })));
+    install.load_chunk(&pieces[0]).unwrap();
+    assert!(matches!(install.load_chunk(&pieces[1]), Err(StorageError::NoSpace { .. })));
 }
 
 /// Pins a snapshot's bytes in backups and between nodes. If they change, the format has changed and needs a new

@@ -6,7 +6,9 @@ use std::time::{Duration, Instant};
 use std::{fs, thread};
 
 use onceward_core::{cluster::ShardId, format::Format};
-use onceward_storage::{Family, Integrity, RocksStore, Store, StoreOptions, WriteSet, keys, limits::RECLAIM_BYTES};
+use onceward_storage::{
+    Family, RocksStore, Store, StoreIntegrity, StoreOptions, WriteSet, keys, limits::RECLAIM_BYTES,
+};
 use tempfile::tempdir;
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
@@ -19,7 +21,7 @@ fn open(dir: &Path, format: Format) -> RocksStore {
 }
 
 /// Returns bytes that can't be compressed.
-pub fn noise(seed: u64, bytes: u64) -> Vec<u8> {
+pub fn random_bytes(seed: u64, bytes: u64) -> Vec<u8> {
     Vec::from_iter((0..bytes / 16).map(|at| xxh3_128_with_seed(&at.to_be_bytes(), seed).to_be_bytes())).into_flattened()
 }
 
@@ -53,7 +55,7 @@ fn bytes(dir: &Path) -> u64 {
 }
 
 #[track_caller]
-fn until(mut holds: impl FnMut() -> bool) {
+fn wait_for(mut holds: impl FnMut() -> bool) {
     let began = Instant::now();
     while !holds() {
         assert!(began.elapsed() < Duration::from_secs(120));
@@ -67,7 +69,7 @@ fn the_space_of_deleted_rows_comes_back_whatever_their_size_and_whichever_stay()
         let (dir, numbers) = (tempdir().unwrap(), 0..16 * MIB / row_bytes);
         let (dir, is_kept) = (dir.path(), |number: &u64| number % kept_one_in == kept_one_in - 1);
         let mut store = open(dir, format);
-        change(&store, numbers.clone().map(|number| (key(1, number), Some(noise(number, row_bytes)))));
+        change(&store, numbers.clone().map(|number| (key(1, number), Some(random_bytes(number, row_bytes)))));
         store.compact(Family::State);
         assert_eq!(files(dir, &[".blob"]).is_empty(), format < Format::SIX || row_bytes < 1_024);
         change(&store, numbers.clone().filter(|number| !is_kept(number)).map(|number| (key(1, number), None)));
@@ -79,10 +81,10 @@ fn the_space_of_deleted_rows_comes_back_whatever_their_size_and_whichever_stay()
             }
             store = open(dir, format);
         }
-        until(|| bytes(dir) < 16 * MIB / kept_one_in + 2 * MIB);
+        wait_for(|| bytes(dir) < 16 * MIB / kept_one_in + 2 * MIB);
         for number in numbers {
             let found = store.get(Family::State, &key(1, number)).unwrap().map(Vec::from);
-            assert!(found == is_kept(&number).then(|| noise(number, row_bytes)), "{number}");
+            assert!(found == is_kept(&number).then(|| random_bytes(number, row_bytes)), "{number}");
         }
     };
     thread::scope(|scope| {
@@ -97,11 +99,11 @@ fn the_space_of_deleted_rows_comes_back_whatever_their_size_and_whichever_stay()
 
 #[test]
 fn table_files_of_several_steps_are_freed_to_their_end() {
-    let (dir, row, numbers) = (tempdir().unwrap(), noise(0, MIB), 0..3 * RECLAIM_BYTES as u64 / MIB);
+    let (dir, row, numbers) = (tempdir().unwrap(), random_bytes(0, MIB), 0..3 * RECLAIM_BYTES as u64 / MIB);
     let store = open(dir.path(), Format::FIVE);
     change(&store, numbers.clone().map(|number| (number.to_be_bytes().to_vec(), Some(row.clone()))));
     change(&store, numbers.skip(1).map(|number| (number.to_be_bytes().to_vec(), None)));
-    until(|| bytes(dir.path()) < 8 * MIB);
+    wait_for(|| bytes(dir.path()) < 8 * MIB);
     assert_eq!(crate::engine::count(&store, Family::State), 1);
 }
 
@@ -109,14 +111,14 @@ fn table_files_of_several_steps_are_freed_to_their_end() {
 fn what_a_view_has_kept_comes_back_when_it_ends() {
     let dir = tempdir().unwrap();
     let store = open(dir.path(), Format::SIX);
-    change(&store, (0..2_000).map(|number| (key(1, number), Some(noise(number, 8_000)))));
+    change(&store, (0..2_000).map(|number| (key(1, number), Some(random_bytes(number, 8_000)))));
     let view = store.view();
     change(&store, (0..2_000).filter(|number| number % 20 > 0).map(|number| (key(1, number), None)));
     // Give the reclaimer time to compact while the view is still open, which it must not do.
     thread::sleep(Duration::from_secs(3));
-    assert_eq!(view.get(Family::State, &key(1, 1)).unwrap().unwrap(), noise(1, 8_000));
+    assert_eq!(view.get(Family::State, &key(1, 1)).unwrap().unwrap(), random_bytes(1, 8_000));
     drop(view);
-    until(|| bytes(dir.path()) < 3 * MIB);
+    wait_for(|| bytes(dir.path()) < 3 * MIB);
 }
 
 #[test]
@@ -127,15 +129,15 @@ fn rows_that_change_while_their_files_are_emptied_keep_their_last_values() {
         change(&store, rows.clone());
         model.extend(rows);
     };
-    apply((0..30_000).map(|number| (key(1, number), Some(noise(number, 1_024)))).collect());
+    apply((0..30_000).map(|number| (key(1, number), Some(random_bytes(number, 1_024)))).collect());
     store.compact(Family::State);
     let first_files = files(dir.path(), &[".blob"]);
     apply((0..15_000).map(|number| (key(1, 2 * number), None)).collect());
     // Each row changes once, so that no later write hides a lost one.
     let mut numbers = (0..12_000).map(|number| 2 * (number * 7_919 % 15_000) + 1);
-    until(|| {
+    wait_for(|| {
         for number in numbers.by_ref().take(100) {
-            apply(vec![(key(1, number), (number % 3 == 0).then(|| noise(!number, 1_024)))]);
+            apply(vec![(key(1, number), (number % 3 == 0).then(|| random_bytes(!number, 1_024)))]);
             thread::sleep(Duration::from_micros(300));
         }
         first_files.keys().all(|name| !dir.path().join(name).exists())
@@ -151,7 +153,7 @@ fn a_quiet_shard_keeps_no_purged_entries_of_a_busy_one_on_disk() {
     let store = open(dir.path(), Format::SIX);
     for index in 0..200 {
         set.put(Family::RaftLog, keys::log_entry(ShardId(1), index), vec![0; 100_000]);
-        set.put(Family::RaftLog, keys::log_entry(ShardId(2), index), noise(index, 800));
+        set.put(Family::RaftLog, keys::log_entry(ShardId(2), index), random_bytes(index, 800));
         store.write(&std::mem::take(&mut set)).unwrap();
     }
     store.compact(Family::RaftLog);
@@ -159,11 +161,11 @@ fn a_quiet_shard_keeps_no_purged_entries_of_a_busy_one_on_disk() {
     assert!(files(dir.path(), &[".blob"]).values().sum::<u64>() > 19 * MIB, "entries are not compressed");
     set.delete_range(Family::RaftLog, keys::log(ShardId(1)).from, keys::log(ShardId(1)).to);
     store.write(&set).unwrap();
-    until(|| bytes(dir.path()) < 2 * MIB);
+    wait_for(|| bytes(dir.path()) < 2 * MIB);
     for index in 0..200 {
         assert_eq!(
             store.get(Family::RaftLog, &keys::log_entry(ShardId(2), index)).unwrap().unwrap(),
-            noise(index, 800)
+            random_bytes(index, 800)
         );
     }
 }
@@ -172,7 +174,7 @@ fn a_quiet_shard_keeps_no_purged_entries_of_a_busy_one_on_disk() {
 fn the_size_of_a_shard_includes_its_large_values_and_a_store_without_garbage_is_left_alone() {
     let dir = tempdir().unwrap();
     let store = open(dir.path(), Format::SIX);
-    let row = |shard, number, bytes| (key(shard, number), Some(noise(number, bytes)));
+    let row = |shard, number, bytes| (key(shard, number), Some(random_bytes(number, bytes)));
     change(&store, (0..2_000).flat_map(|number| [row(1, number, 8_000), row(2, number, 800), row(3, number, 2_000)]));
     store.compact(Family::State);
     change(&store, [row(4, 0, 16)]);
@@ -184,7 +186,7 @@ fn the_size_of_a_shard_includes_its_large_values_and_a_store_without_garbage_is_
         let store = open(dir.path(), Format::SIX);
         let before = files(dir.path(), &[".sst", ".blob"]);
         for (shard, bytes) in [(1, 8_000), (2, 800), (3, 2_000)] {
-            until(|| {
+            wait_for(|| {
                 (bytes * 1_900..bytes * 2_200).contains(&store.size_of(Family::State, &[0, shard], &[0, shard + 1]))
             });
         }
@@ -195,13 +197,13 @@ fn the_size_of_a_shard_includes_its_large_values_and_a_store_without_garbage_is_
 
 #[test]
 fn large_values_that_come_uncompressed_are_compressed_and_can_be_moved() {
-    let (dir, value) = (tempdir().unwrap(), |number| noise(number, 4_000).repeat(4));
+    let (dir, value) = (tempdir().unwrap(), |number| random_bytes(number, 4_000).repeat(4));
     let store = open(dir.path(), Format::SIX);
     change(&store, (0..2_000).map(|number| (key(1, number), Some(value(number)))));
     store.compact(Family::State);
     assert!(files(dir.path(), &[".blob"]).values().sum::<u64>() < 9 * MIB);
     change(&store, (0..2_000).filter(|number| number % 20 > 0).map(|number| (key(1, number), None)));
-    until(|| bytes(dir.path()) < 2 * MIB);
+    wait_for(|| bytes(dir.path()) < 2 * MIB);
     assert_eq!(store.get(Family::State, &key(1, 20)).unwrap().unwrap(), value(20));
 }
 
@@ -213,7 +215,9 @@ fn values_of_an_older_format_stay_compressed_when_a_compaction_moves_them() {
         let put_and_compact = |store: &RocksStore, numbers: &mut dyn Iterator<Item = u64>| {
             let (mut set, families) = (WriteSet::new(), [Family::State, Family::RaftLog]);
             for number in numbers {
-                families.iter().for_each(|family| set.put(*family, key(1, number), noise(number, 800).repeat(100)));
+                families
+                    .iter()
+                    .for_each(|family| set.put(*family, key(1, number), random_bytes(number, 800).repeat(100)));
             }
             store.write(&set).unwrap();
             families.into_iter().for_each(|family| store.compact(family));
@@ -234,7 +238,7 @@ fn values_of_an_older_format_stay_compressed_when_a_compaction_moves_them() {
 fn a_damaged_blob_file_goes_with_its_last_row() {
     let dir = tempdir().unwrap();
     let store = open(dir.path(), Format::SIX);
-    change(&store, (0..1_000).map(|number| (key(1, number), Some(noise(number, 8_000)))));
+    change(&store, (0..1_000).map(|number| (key(1, number), Some(random_bytes(number, 8_000)))));
     store.compact(Family::State);
     drop(store);
     let (name, size) = files(dir.path(), &[".blob"]).pop_first().unwrap();
@@ -242,6 +246,6 @@ fn a_damaged_blob_file_goes_with_its_last_row() {
     fs::write(dir.path().join("DAMAGED"), name).unwrap();
     let store = open(dir.path(), Format::SIX);
     change(&store, (0..1_000).map(|number| (key(1, number), None)));
-    until(|| bytes(dir.path()) < MIB);
+    wait_for(|| bytes(dir.path()) < MIB);
     assert_eq!(store.damaged_file(), None);
 }

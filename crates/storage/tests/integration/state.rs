@@ -202,7 +202,7 @@ fn change(state: &mut ShardState, model: &mut Model, changes: &Changes) {
 /// Writes rows that a scan of `shard` must not return. They are at both ends of the neighbouring shards, and in other
 /// generations of the shard itself, like those of a snapshot install in progress. The state's own generation is 0,
 /// because nothing was installed into it.
-fn surround(store: &Arc<dyn Store>, shard: ShardId) {
+fn write_neighbouring_rows(store: &Arc<dyn Store>, shard: ShardId) {
     let mut set = WriteSet::new();
     for (neighbour, generation) in [(shard.0 - 1, 0), (shard.0, 1), (shard.0, u32::MAX), (shard.0 + 1, 0)] {
         for end in [&[][..], &[255; 4]] {
@@ -245,7 +245,7 @@ fn a_scan_back_is_the_scan_turned_round_wherever_the_rows_lie() {
             let shard = ShardId(shards.fetch_add(3, Ordering::Relaxed));
             let mut state = ShardState::open(Arc::clone(&disk.store), shard).unwrap();
             let mut model = Model::default();
-            surround(&disk.store, shard);
+            write_neighbouring_rows(&disk.store, shard);
             change(&mut state, &mut model, &stored);
             assert_scans_back(&state, &model, limit);
             state.flush().unwrap();
@@ -269,7 +269,7 @@ fn a_scan_back_is_the_scan_turned_round_wherever_the_rows_lie() {
 
 /// How far a flush gets between two views of a state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Written {
+enum FlushProgress {
     Nothing,
     Begun,
     All,
@@ -285,7 +285,12 @@ fn assert_gets(rows: &impl ReadRows, model: &Model, known: &BTreeSet<(Table, Vec
 fn a_view_stays_as_it_was_whatever_is_applied_and_written_since() {
     for disk in disks::each() {
         let shards = AtomicU16::new(1);
-        let written = prop::sample::select(vec![Written::Nothing, Written::Nothing, Written::Begun, Written::All]);
+        let written = prop::sample::select(vec![
+            FlushProgress::Nothing,
+            FlushProgress::Nothing,
+            FlushProgress::Begun,
+            FlushProgress::All,
+        ]);
         let mut runner = runner(if disk.name == "memory" { 128 } else { 32 });
         let result = runner.run(&vec((changes(), written), 1..12), |steps| {
             let shard = ShardId(shards.fetch_add(1, Ordering::Relaxed));
@@ -299,15 +304,15 @@ fn a_view_stays_as_it_was_whatever_is_applied_and_written_since() {
                 views.push((rows.view(), before));
                 state.set_applied(Bytes::from_static(b"here"));
                 views.push((rows.view(), model.clone()));
-                if *written != Written::Nothing
+                if *written != FlushProgress::Nothing
                     && let Some(flush) = under_way.take()
                 {
                     rows.end_flush(flush);
                 }
                 match written {
-                    Written::Nothing => {}
-                    Written::Begun => under_way = rows.begin_flush().inspect(|flush| flush.write().unwrap()),
-                    Written::All => rows.flush().unwrap(),
+                    FlushProgress::Nothing => {}
+                    FlushProgress::Begun => under_way = rows.begin_flush().inspect(|flush| flush.write().unwrap()),
+                    FlushProgress::All => rows.flush().unwrap(),
                 }
                 known.extend(model.rows.keys().cloned());
                 // This is checked at every step, because a row that one view has read may be cached for other views and

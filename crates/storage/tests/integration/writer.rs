@@ -10,7 +10,7 @@ use onceward_storage::{Family, LogWrite, LogWriter, MemoryStore, StorageError, S
 
 use crate::disks;
 
-type Outcome = Result<(), StorageError>;
+type WriteResult = Result<(), StorageError>;
 
 fn entry(shard: u16, index: u64, value: &[u8]) -> WriteSet {
     let mut set = WriteSet::new();
@@ -23,7 +23,7 @@ fn no_error() -> Arc<dyn Fn(StorageError) + Send + Sync> {
 }
 
 /// Submits a synced write and returns a channel that receives its outcome.
-fn submit(writer: &LogWriter, set: WriteSet) -> Receiver<Outcome> {
+fn submit(writer: &LogWriter, set: WriteSet) -> Receiver<WriteResult> {
     let (sender, outcome) = channel();
     let done = move |result| sender.send(result).unwrap();
     writer.submit(LogWrite { set, synced: true, done: Some(Box::new(done)) });
@@ -31,10 +31,10 @@ fn submit(writer: &LogWriter, set: WriteSet) -> Receiver<Outcome> {
 }
 
 /// Blocks the writer in a callback until the returned sender is used, so that later submissions queue up.
-fn hold(writer: &LogWriter) -> Sender<()> {
+fn block_writer(writer: &LogWriter) -> Sender<()> {
     let (release, released) = channel();
     let (sender, held) = channel();
-    let done = move |_: Outcome| {
+    let done = move |_: WriteResult| {
         sender.send(()).unwrap();
         released.recv().unwrap();
     };
@@ -47,7 +47,7 @@ fn hold(writer: &LogWriter) -> Sender<()> {
 fn one_sync_serves_all_shards_and_makes_their_writes_durable() {
     let store = MemoryStore::new();
     let writer = LogWriter::start(Arc::new(store.clone()), no_error());
-    let release = hold(&writer);
+    let release = block_writer(&writer);
     let outcomes: Vec<_> = (1..=50).map(|shard| submit(&writer, entry(shard, 7, b"entry"))).collect();
     release.send(()).unwrap();
     outcomes.iter().for_each(|outcome| outcome.recv().unwrap().unwrap());
@@ -66,11 +66,11 @@ fn one_sync_serves_all_shards_and_makes_their_writes_durable() {
 fn writes_and_callbacks_keep_the_order_of_submission() {
     for disk in disks::each() {
         let writer = LogWriter::start(Arc::clone(&disk.store), no_error());
-        let release = hold(&writer);
+        let release = block_writer(&writer);
         let order = Arc::new(Mutex::new(Vec::new()));
         let submit = |set: WriteSet, synced: bool, number: u32| {
             let order = Arc::clone(&order);
-            let done = move |result: Outcome| order.lock().unwrap().push((number, result.is_ok()));
+            let done = move |result: WriteResult| order.lock().unwrap().push((number, result.is_ok()));
             writer.submit(LogWrite { set, synced, done: Some(Box::new(done)) });
         };
         // The test appends entries, truncates some, appends again at the same index, and purges the beginning.
@@ -102,7 +102,7 @@ fn writes_and_callbacks_keep_the_order_of_submission() {
 #[test]
 fn a_round_is_bounded_in_bytes() {
     let writer = LogWriter::start(Arc::new(MemoryStore::new()), no_error());
-    let release = hold(&writer);
+    let release = block_writer(&writer);
     let megabyte = vec![0; 1 << 20];
     let count = 2 * (limits::ROUND_BYTES_MAX >> 20) as u64;
     let outcomes: Vec<_> = (0..count).map(|index| submit(&writer, entry(1, index, &megabyte))).collect();
@@ -168,7 +168,7 @@ fn the_last_handle_to_go_waits_until_everything_is_durable_and_the_store_is_let_
 
     // The last handle may also be dropped in a callback, on the very thread that the drop would otherwise wait for.
     let writer = LogWriter::start(Arc::clone(&store), no_error());
-    let (sender, hears) = channel();
+    let (sender, receiver) = channel();
     let last = writer.clone();
     let done = Box::new(move |_| {
         drop(last);
@@ -176,7 +176,7 @@ fn the_last_handle_to_go_waits_until_everything_is_durable_and_the_store_is_let_
     });
     writer.submit(LogWrite { set: entry(1, 2, b"value"), synced: true, done: Some(done) });
     drop(writer);
-    hears.recv().unwrap();
+    receiver.recv().unwrap();
 }
 
 #[test]
@@ -185,7 +185,7 @@ fn a_panicking_callback_is_fatal_and_leaves_nobody_waiting() {
     let sender = Mutex::new(sender);
     let on_fatal = Arc::new(move |error| sender.lock().unwrap().send(error).unwrap());
     let writer = LogWriter::start(Arc::new(MemoryStore::new()), on_fatal);
-    let release = hold(&writer);
+    let release = block_writer(&writer);
     let done = |_| panic!("the panic that this test is about");
     writer.submit(LogWrite { set: entry(1, 1, b""), synced: true, done: Some(Box::new(done)) });
     let waiting = submit(&writer, entry(1, 2, b""));

@@ -4,7 +4,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use onceward_core::{cluster::NodeId, seams::Clock};
-use onceward_storage::Integrity;
+use onceward_storage::StoreIntegrity;
 use onceward_transport::Hello;
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -22,7 +22,7 @@ const VERIFICATION_TTL: Duration = Duration::from_secs(900);
 pub(crate) struct FileVerifications(Mutex<BTreeMap<u128, (u64, Instant)>>);
 
 impl FileVerifications {
-    pub(crate) fn has_ended(&self, damaged: u128, integrity: &dyn Integrity) -> bool {
+    pub(crate) fn has_ended(&self, damaged: u128, integrity: &dyn StoreIntegrity) -> bool {
         let mut rounds = self.0.lock();
         rounds.retain(|_, (_, requested_at)| requested_at.elapsed() < VERIFICATION_TTL);
         let (round, requested_at) =

@@ -19,7 +19,7 @@ use onceward_core::{
     system::{Gate, gate_set_if_newer},
     webhooks::{EndpointKey, SecretsPage, list_secrets},
 };
-use onceward_storage::{DiskSpace, Install, ShardState, StateHash, StorageError, Store};
+use onceward_storage::{DiskSpace, ShardState, SnapshotInstall, StateHash, StorageError, Store};
 
 use crate::{
     cluster::membership::{
@@ -79,17 +79,17 @@ pub struct Restoration {
 /// Loads one shard's snapshot into a restored store, chunk by chunk.
 pub struct ShardLoader {
     state: ShardState,
-    install: Install,
+    install: SnapshotInstall,
 }
 
 impl ShardLoader {
     pub fn write_chunk(&mut self, chunk: &Bytes) -> Result<(), RestoreError> {
-        Ok(self.install.take(chunk)?)
+        Ok(self.install.load_chunk(chunk)?)
     }
 
     /// Completes the load, and returns the hash of the rows as read back from the store.
     pub fn finish(mut self) -> Result<StateHash, RestoreError> {
-        self.state.flip(self.install.finish()?)?;
+        self.state.switch_to(self.install.finish()?)?;
         Ok(self.state.rows().freeze()?.hash()?)
     }
 }

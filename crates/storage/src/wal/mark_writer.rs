@@ -11,7 +11,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use super::mark::Mark;
+use super::sync_mark::SyncMark;
 use crate::StorageError;
 
 const MEASURE_AFTER: Duration = Duration::from_millis(800);
@@ -19,7 +19,7 @@ const SYNC_WAIT: Duration = Duration::from_millis(100);
 const IDLE_WAIT: Duration = Duration::from_secs(1);
 
 /// The operations on the write-ahead log that the mark writer needs. Implementations report their own errors.
-pub(crate) trait Engine: Send + Sync + 'static {
+pub(crate) trait WalControl: Send + Sync + 'static {
     fn sync_log(&self) -> Result<(), StorageError>;
 
     /// Flushes the memtables to table files and begins a new write-ahead log, which makes the existing logs obsolete.
@@ -27,8 +27,8 @@ pub(crate) trait Engine: Send + Sync + 'static {
 }
 
 /// A handle to the thread that writes the sync mark. Dropping it syncs the log and writes a final mark.
-pub(crate) struct Marker {
-    syncs: Arc<Syncs>,
+pub(crate) struct MarkWriter {
+    syncs: Arc<SyncCounters>,
     synced: SyncSender<()>,
     stop: SyncSender<()>,
     thread: Option<JoinHandle<()>>,
@@ -36,18 +36,26 @@ pub(crate) struct Marker {
 
 /// The sequence numbers of the last sync that has begun, and of the last one that has succeeded.
 #[derive(Default)]
-struct Syncs {
+struct SyncCounters {
     begun: AtomicU64,
     succeeded: AtomicU64,
 }
 
-impl Marker {
-    pub(crate) fn start(dir: PathBuf, engine: Arc<dyn Engine>) -> Marker {
-        let ((synced, wakes), (stop, stops), syncs) = (sync_channel(1), sync_channel(1), Arc::<Syncs>::default());
-        let worker =
-            Worker { dir, engine, syncs: syncs.clone(), stops, is_stopping: false, last: Mark::default(), ends: None };
+impl MarkWriter {
+    pub(crate) fn start(dir: PathBuf, engine: Arc<dyn WalControl>) -> MarkWriter {
+        let ((synced, wakes), (stop, stops), syncs) =
+            (sync_channel(1), sync_channel(1), Arc::<SyncCounters>::default());
+        let worker = MarkWorker {
+            dir,
+            engine,
+            syncs: syncs.clone(),
+            stops,
+            is_stopping: false,
+            last: SyncMark::default(),
+            ends: None,
+        };
         let thread = thread::Builder::new().name("log-marker".to_owned()).spawn(move || worker.run(&wakes));
-        Marker {
+        MarkWriter {
             syncs,
             synced,
             stop,
@@ -66,26 +74,26 @@ impl Marker {
     }
 }
 
-impl Drop for Marker {
+impl Drop for MarkWriter {
     fn drop(&mut self) {
         let _ = (self.stop.try_send(()), self.synced.try_send(()));
         drop(self.thread.take().map(JoinHandle::join));
     }
 }
 
-struct Worker {
+struct MarkWorker {
     dir: PathBuf,
-    engine: Arc<dyn Engine>,
-    syncs: Arc<Syncs>,
+    engine: Arc<dyn WalControl>,
+    syncs: Arc<SyncCounters>,
     stops: Receiver<()>,
     is_stopping: bool,
-    last: Mark,
+    last: SyncMark,
     /// The first and the last marked bytes of the log at the last mark, to detect later changes. It is `None` if the
     /// log has been lost since.
     ends: Option<[Vec<u8>; 2]>,
 }
 
-impl Worker {
+impl MarkWorker {
     fn run(mut self, wakes: &Receiver<()>) {
         let mut outcome = Ok(());
         while outcome.is_ok() && !self.is_stopping && self.wait(wakes) && self.sleep(MEASURE_AFTER) {
@@ -105,14 +113,14 @@ impl Worker {
 
     /// Returns false if another program has truncated the log. RocksDB keeps writing at its own offset, so a truncated
     /// log grows back with zeros in it.
-    fn is_log_intact(&self, mark: &Mark) -> bool {
+    fn is_log_intact(&self, mark: &SyncMark) -> bool {
         let begins_with_zeros = |[first, _]: [Vec<u8>; 2]| first.iter().max() == Some(&0);
         let is_changed =
             || self.ends.as_ref().zip(self.last.ends(&self.dir).ok()).is_some_and(|(old, new)| *old != new);
-        let is_cut = (mark.log, mark.log_bytes) < (self.last.log, self.last.log_bytes)
+        let is_truncated = (mark.log, mark.log_bytes) < (self.last.log, self.last.log_bytes)
             || mark.ends(&self.dir).is_ok_and(begins_with_zeros)
             || mark.log == self.last.log && is_changed();
-        !is_cut
+        !is_truncated
     }
 
     /// Sleeps for `time`. Returns false at once if the store closes.
@@ -122,7 +130,7 @@ impl Worker {
     }
 
     fn mark(&mut self) -> Result<(), StorageError> {
-        let written = match Mark::measure(&self.dir).map(|mark| mark.filter(|mark| self.is_log_intact(mark))) {
+        let written = match SyncMark::measure(&self.dir).map(|mark| mark.filter(|mark| self.is_log_intact(mark))) {
             Ok(Some(mark)) if mark == self.last => Ok(()),
             Ok(Some(mark)) => {
                 let ends = mark.ends(&self.dir).ok();

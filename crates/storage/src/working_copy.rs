@@ -14,26 +14,25 @@ use std::{
 use rustix::fs::{FlockOperation, fcntl_lock};
 
 use crate::{
-    RocksStore, StorageError, StoreOptions, private, quarantine,
-    rocks::{copy_with_new_frame, is_data_file},
-    unfinished,
-    wal::{mark, opening::LOSS_FILE},
+    RocksStore, StorageError, StoreOptions, permissions, quarantine, restore_dir,
+    rocks::{copy_with_repaired_framing, is_data_file},
+    wal::{recovery::LOSS_FILE, sync_mark},
 };
 
 /// A lock that keeps nodes from starting in the original data directory until it is dropped.
-pub struct OriginalLock {
+pub struct SourceDirLock {
     _file: Option<File>,
 }
 
 /// Creates a working copy of the data directory `original` in the new directory `dir`, and opens it.
-pub fn open_stand_in(
+pub fn open_working_copy(
     original: &Path,
     dir: &Path,
     options: &StoreOptions,
-) -> Result<(RocksStore, OriginalLock), StorageError> {
+) -> Result<(RocksStore, SourceDirLock), StorageError> {
     let failed = |error| StorageError::io(original, "reading the data directory", &error);
     let original = original.canonicalize().map_err(failed)?;
-    unfinished::refuse(&original)?;
+    restore_dir::check_not_restoring(&original)?;
     if manifest(&original).map_err(failed)?.is_none() {
         let detail = "this is no data directory of a node".to_owned();
         return Err(StorageError::Failed { place: original.display().to_string(), detail });
@@ -42,27 +41,27 @@ pub fn open_stand_in(
     if lock.as_ref().is_some_and(|lock| fcntl_lock(lock, FlockOperation::NonBlockingLockShared).is_err()) {
         return Err(StorageError::Locked { dir: original });
     }
-    private::open(dir)?;
-    fill(&original, dir)
+    permissions::create_private_dir(dir)?;
+    populate(&original, dir)
         .map_err(|error| StorageError::io(&original, &format!("copying to {}", dir.display()), &error))?;
-    Ok((RocksStore::open_copy(dir, options)?, OriginalLock { _file: lock }))
+    Ok((RocksStore::open_copy(dir, options)?, SourceDirLock { _file: lock }))
 }
 
 /// Opens only the undamaged table files of `working_copy`, in the new directory `dir`. A damaged block makes the rows
 /// of its key range unreadable in all files, and this store exposes those that other files have. They may be outdated.
-pub fn open_sound_tables(stand_in: &Path, dir: &Path) -> Result<RocksStore, StorageError> {
+pub fn open_undamaged_tables(working_copy: &Path, dir: &Path) -> Result<RocksStore, StorageError> {
     let failed = |error| StorageError::io(dir, "linking table files", &error);
-    let (stand_in, sound) = (stand_in.canonicalize().map_err(failed)?, dir.join("sound"));
-    private::open(dir)?;
-    private::open(&sound)?;
-    fill(&stand_in, dir).and_then(|()| link(&stand_in, &sound, false)).map_err(failed)?;
+    let (working_copy, sound) = (working_copy.canonicalize().map_err(failed)?, dir.join("sound"));
+    permissions::create_private_dir(dir)?;
+    permissions::create_private_dir(&sound)?;
+    populate(&working_copy, dir).and_then(|()| link(&working_copy, &sound, false)).map_err(failed)?;
     // RocksDB's repair drops the references to blob files, so it is used only to find out which table files are
     // damaged.
     RocksStore::repair(&sound)?;
     let open = || RocksStore::open_copy(dir, &StoreOptions { accepts_loss: true, ..StoreOptions::default() });
     let tables = open()?.table_files()?;
     for damaged in tables.iter().filter(|table| !sound.join(table.name()).exists()) {
-        damaged.strike_out(dir).map_err(failed)?;
+        damaged.remove_from_manifest(dir).map_err(failed)?;
     }
     open()
 }
@@ -84,7 +83,7 @@ fn entries(dir: &Path) -> io::Result<Vec<fs::DirEntry>> {
 }
 
 /// Populates `dir` as a working copy of the store in `original`.
-fn fill(original: &Path, dir: &Path) -> io::Result<()> {
+fn populate(original: &Path, dir: &Path) -> io::Result<()> {
     link(original, dir, true)?;
     fs::write(dir.join("CURRENT"), manifest(original)?.unwrap_or_default() + "\n")
 }
@@ -97,14 +96,14 @@ fn link(original: &Path, dir: &Path, with_logs: bool) -> io::Result<()> {
         if is_data_file(&name) {
             // If copying a blob file fails, use the partial copy, or a link if there is none. Then only the reads that
             // need the unreadable part fail.
-            if !(name.ends_with(".blob") && copy_with_new_frame(&from, &to).unwrap_or_else(|_| to.exists())) {
+            if !(name.ends_with(".blob") && copy_with_repaired_framing(&from, &to).unwrap_or_else(|_| to.exists())) {
                 symlink(from, to)?;
             }
         } else if name == "VERSION"
             || with_logs
                 && (name.ends_with(".log")
                     || name.starts_with("MANIFEST-")
-                    || [mark::FILE, LOSS_FILE].contains(&&*name))
+                    || [sync_mark::FILE, LOSS_FILE].contains(&&*name))
         {
             // Unlike `fs::copy`, this doesn't copy the permissions, which may be read-only.
             io::copy(&mut File::open(from)?, &mut File::create(to)?)?;

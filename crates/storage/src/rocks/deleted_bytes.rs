@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use parking_lot::{Mutex, MutexGuard};
 
-use super::hint;
+use super::hint_file;
 use crate::{Family, limits::RECLAIM_BYTES_MIN};
 
 type ByFamily = [u64; Family::ALL.len()];
@@ -13,21 +13,21 @@ type ByFamily = [u64; Family::ALL.len()];
 /// The count that is assumed if the saved one is missing. It is larger than any store, so it forces a compaction.
 const UNKNOWN: u64 = 1 << 60;
 
-pub(super) struct Deleted {
+pub(super) struct DeletedBytes {
     file: PathBuf,
     bytes: Mutex<ByFamily>,
 }
 
-impl Deleted {
-    pub(super) fn load(dir: &Path, is_new_store: bool) -> Deleted {
+impl DeletedBytes {
+    pub(super) fn load(dir: &Path, is_new_store: bool) -> DeletedBytes {
         let file = dir.join("DELETED");
         if is_new_store {
-            hint::write(&file, &ByFamily::default());
+            hint_file::write(&file, &ByFamily::default());
         }
-        Deleted { bytes: Mutex::new(hint::read(&file).unwrap_or([UNKNOWN; _])), file }
+        DeletedBytes { bytes: Mutex::new(hint_file::read(&file).unwrap_or([UNKNOWN; _])), file }
     }
 
-    pub(super) fn of(&self, family: Family) -> u64 {
+    pub(super) fn get(&self, family: Family) -> u64 {
         self.lock()[family.index()]
     }
 
@@ -40,7 +40,7 @@ impl Deleted {
         let before = roughly(*bytes);
         bytes.iter_mut().zip(more).for_each(|(bytes, more)| *bytes = bytes.saturating_add(more));
         if roughly(*bytes) != before {
-            hint::write(&self.file, &*bytes);
+            hint_file::write(&self.file, &*bytes);
         }
     }
 
@@ -48,7 +48,7 @@ impl Deleted {
     pub(super) fn subtract(&self, family: Family, freed: u64) {
         let mut bytes = self.lock();
         bytes[family.index()] -= freed;
-        hint::write(&self.file, &*bytes);
+        hint_file::write(&self.file, &*bytes);
     }
 
     fn lock(&self) -> MutexGuard<'_, ByFamily> {

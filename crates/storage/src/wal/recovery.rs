@@ -15,9 +15,9 @@ use rustix::fs::{FlockOperation, fcntl_lock};
 
 use super::{
     log_numbers, log_path,
-    manifest::Manifest,
-    mark::{self, Mark},
-    records::{Records, Stopped, read_records},
+    manifest::RocksManifest,
+    records::{RecordScan, StopReason, read_records},
+    sync_mark::{self, SyncMark},
 };
 use crate::StorageError;
 
@@ -52,11 +52,11 @@ pub(crate) fn prepare(dir: &Path, accepts_loss: bool) -> Result<Option<StorageEr
         false => StorageError::io(dir, "checking the write-ahead logs", &error),
     };
     if !dir.join("CURRENT").exists() {
-        return forget(dir).map(|()| None).map_err(failed);
+        return clear_marks(dir).map(|()| None).map_err(failed);
     }
     let manifest = read_manifest(dir)?;
-    let mark = Mark::read(dir);
-    let logs = Log::read_all(dir, &manifest, mark.as_ref()).map_err(failed)?;
+    let mark = SyncMark::read(dir);
+    let logs = WalFile::read_all(dir, &manifest, mark.as_ref()).map_err(failed)?;
     let gap = first_gap(&logs, accepts_loss).map(|index| (&logs[index], &logs[index + 1..]));
     let loss = recorded_loss(dir).or_else(|| manifest_loss(dir, &manifest, mark.as_ref()?));
     let loss = loss.or_else(|| gap.and_then(|(log, younger)| log.loss(dir, younger)));
@@ -64,7 +64,7 @@ pub(crate) fn prepare(dir: &Path, accepts_loss: bool) -> Result<Option<StorageEr
         return Err(loss);
     }
     if gap.is_some() || loss.is_some() {
-        forget(dir).map_err(failed)?;
+        clear_marks(dir).map_err(failed)?;
     }
     if let Some((log, younger)) = gap {
         if loss.is_none() {
@@ -73,7 +73,7 @@ pub(crate) fn prepare(dir: &Path, accepts_loss: bool) -> Result<Option<StorageEr
                 "a power loss took a part of the log that is not known to have been synced: it is cut there"
             );
         }
-        log.cut(dir, younger).map_err(failed)?;
+        log.truncate(dir, younger).map_err(failed)?;
     }
     Ok(loss)
 }
@@ -82,24 +82,24 @@ pub(crate) fn prepare(dir: &Path, accepts_loss: bool) -> Result<Option<StorageEr
 /// be synced are checked, and a missing log may just have been retired. A corruption error has the damaged file in
 /// `place`.
 pub(crate) fn verify(dir: &Path) -> Result<(), StorageError> {
-    let mark = Mark::read(dir);
+    let mark = SyncMark::read(dir);
     // Try twice, because RocksDB may switch manifests between the read of `CURRENT` and that of the manifest it names.
     let manifest = read_manifest(dir).or_else(|_| read_manifest(dir))?;
-    let logs = Log::read_all(dir, &manifest, mark.as_ref());
+    let logs = WalFile::read_all(dir, &manifest, mark.as_ref());
     let logs = logs.map_err(|error| StorageError::io(dir, "checking the write-ahead logs", &error))?;
     let short = logs.iter().find(|log| log.records.is_some() && log.lacks_synced());
     let loss = mark.and_then(|mark| manifest_loss(dir, &manifest, &mark)).or_else(|| short?.loss(dir, &[]));
     loss.map_or(Ok(()), Err)
 }
 
-fn read_manifest(dir: &Path) -> Result<Manifest, StorageError> {
+fn read_manifest(dir: &Path) -> Result<RocksManifest, StorageError> {
     let current = dir.join("CURRENT");
     let failed = |what: String, error: io::Error| match StorageError::is_damage(&error) {
         true => corrupt(&current, format!("{what} can't be read: {error}")),
         false => StorageError::io(dir, "checking the write-ahead logs", &error),
     };
-    let name = Manifest::current(dir).map_err(|error| failed("it".to_owned(), error))?;
-    Manifest::read(dir, &name).map_err(|error| failed(format!("it names {name:?}, which"), error))
+    let name = RocksManifest::current(dir).map_err(|error| failed("it".to_owned(), error))?;
+    RocksManifest::read(dir, &name).map_err(|error| failed(format!("it names {name:?}, which"), error))
 }
 
 fn corrupt(place: &Path, detail: String) -> StorageError {
@@ -110,18 +110,18 @@ fn recorded_loss(dir: &Path) -> Option<StorageError> {
     Some(corrupt(dir, String::from_utf8_lossy(&fs::read(dir.join(LOSS_FILE)).ok()?).trim_end().to_owned()))
 }
 
-fn manifest_loss(dir: &Path, manifest: &Manifest, mark: &Mark) -> Option<StorageError> {
-    let is_short = mark.manifest == manifest.name && manifest.sound_bytes < mark.manifest_bytes;
-    is_short.then(|| corrupt(&dir.join(&manifest.name), lacks_from(manifest.sound_bytes)))
+fn manifest_loss(dir: &Path, manifest: &RocksManifest, mark: &SyncMark) -> Option<StorageError> {
+    let is_short = mark.manifest == manifest.name && manifest.valid_bytes < mark.manifest_bytes;
+    is_short.then(|| corrupt(&dir.join(&manifest.name), missing_data_message(manifest.valid_bytes)))
 }
 
-fn lacks_from(offset: u64) -> String {
+fn missing_data_message(offset: u64) -> String {
     format!("what was written from byte {offset} on is missing, although it was synced")
 }
 
 /// Deletes the sync mark and the loss file, so that the directory's current contents count as complete.
-fn forget(dir: &Path) -> io::Result<()> {
-    for file in [mark::FILE, LOSS_FILE].map(|name| dir.join(name)).iter().filter(|file| file.exists()) {
+fn clear_marks(dir: &Path) -> io::Result<()> {
+    for file in [sync_mark::FILE, LOSS_FILE].map(|name| dir.join(name)).iter().filter(|file| file.exists()) {
         fs::remove_file(file)?;
         File::open(dir)?.sync_all()?;
     }
@@ -129,10 +129,10 @@ fn forget(dir: &Path) -> io::Result<()> {
 }
 
 /// A write-ahead log file that RocksDB needs.
-struct Log {
+struct WalFile {
     number: u64,
     /// The result of reading the file's records, or `None` if the file is missing.
-    records: Option<Records>,
+    records: Option<RecordScan>,
     /// The sequence number of the log's first write, and the one with which the next log must begin.
     sequences: Option<(u64, u64)>,
     /// The synced length according to the manifest. It may end within a record.
@@ -141,16 +141,16 @@ struct Log {
     marked: u64,
 }
 
-impl Log {
+impl WalFile {
     /// Reads all write-ahead logs that exist or should exist, oldest first.
-    fn read_all(dir: &Path, manifest: &Manifest, mark: Option<&Mark>) -> io::Result<Vec<Log>> {
+    fn read_all(dir: &Path, manifest: &RocksManifest, mark: Option<&SyncMark>) -> io::Result<Vec<WalFile>> {
         let present = log_numbers(dir)?;
         let mut numbers = BTreeSet::from_iter(present.iter().chain(manifest.synced.keys()).copied());
         numbers.extend(mark.map(|mark| mark.log));
         let read = |&number| {
             let synced = manifest.synced.get(&number).copied().unwrap_or(0);
             let marked = mark.filter(|mark| mark.log == number).map_or(0, |mark| mark.log_bytes);
-            let mut log = Log { number, records: None, sequences: None, synced, marked };
+            let mut log = WalFile { number, records: None, sequences: None, synced, marked };
             if present.contains(&number) {
                 let file = File::open(log_path(dir, number))?;
                 log.records =
@@ -171,25 +171,25 @@ impl Log {
     fn lacks_synced(&self) -> bool {
         self.records
             .as_ref()
-            .is_none_or(|records| records.complete_bytes < self.marked || records.sound_bytes() < self.synced)
+            .is_none_or(|records| records.complete_bytes < self.marked || records.valid_bytes() < self.synced)
     }
 
     /// Returns a corruption error for the gap in this log, or `None` if a power loss explains the gap.
-    fn loss(&self, dir: &Path, younger: &[Log]) -> Option<StorageError> {
+    fn loss(&self, dir: &Path, younger: &[WalFile]) -> Option<StorageError> {
         let is_lost = self.lacks_synced() || younger.iter().any(|log| log.synced.max(log.marked) > 0);
         let detail = match self.records {
             None => "this write-ahead log is missing: the *.log files of a data directory hold its data".to_owned(),
-            Some(Records { complete_bytes: whole, stopped: Stopped::Damage }) => {
+            Some(RecordScan { complete_bytes: whole, stop_reason: StopReason::Damage }) => {
                 format!("the record at byte {whole} is damaged")
             }
-            Some(Records { complete_bytes: whole, .. }) => is_lost.then(|| lacks_from(whole))?,
+            Some(RecordScan { complete_bytes: whole, .. }) => is_lost.then(|| missing_data_message(whole))?,
         };
         Some(corrupt(&log_path(dir, self.number), detail))
     }
 
     /// Removes the younger logs, newest first, and then truncates this one after its last complete record. If that is
     /// interrupted, the next start finds the same gap and finishes the work.
-    fn cut(&self, dir: &Path, younger: &[Log]) -> io::Result<()> {
+    fn truncate(&self, dir: &Path, younger: &[WalFile]) -> io::Result<()> {
         for log in younger.iter().rev().filter(|log| log.records.is_some()) {
             fs::remove_file(log_path(dir, log.number))?;
         }
@@ -203,7 +203,7 @@ impl Log {
 
 /// Returns the index of the first log that lacks data. A damaged record that is not known to have been synced is left
 /// for RocksDB to judge, unless `accepts_loss` is set.
-fn first_gap(logs: &[Log], accepts_loss: bool) -> Option<usize> {
+fn first_gap(logs: &[WalFile], accepts_loss: bool) -> Option<usize> {
     let mut before = None;
     for (index, log) in logs.iter().enumerate() {
         if let (Some((index, next)), Some((first, _))) = (before, log.sequences)
@@ -211,9 +211,9 @@ fn first_gap(logs: &[Log], accepts_loss: bool) -> Option<usize> {
         {
             return Some(index);
         }
-        match log.records.as_ref().filter(|_| !log.lacks_synced()).map(|records| &records.stopped) {
-            Some(Stopped::End(_)) => before = log.sequences.map(|(_, next)| (index, next)).or(before),
-            Some(Stopped::Damage) if !accepts_loss => return None,
+        match log.records.as_ref().filter(|_| !log.lacks_synced()).map(|records| &records.stop_reason) {
+            Some(StopReason::End(_)) => before = log.sequences.map(|(_, next)| (index, next)).or(before),
+            Some(StopReason::Damage) if !accepts_loss => return None,
             _ => return Some(index),
         }
     }

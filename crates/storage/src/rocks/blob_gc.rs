@@ -8,18 +8,18 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use super::{
-    blob_file::{BlobFile, Records},
+    blob_file::{BlobFile, BlobReader},
     database::Database,
 };
 use crate::limits::{RECLAIM_BYTES_MIN, REWRITE_BYTES};
-use crate::{Family, StorageError, wal::marker::Engine};
+use crate::{Family, StorageError, wal::mark_writer::WalControl};
 
 /// A blob file with a smaller share of garbage is never emptied.
 const GARBAGE_PERCENT_MIN: u64 = 2;
 
 /// Chooses the blob files of one family to garbage-collect.
 #[derive(Default)]
-pub(super) struct Relocation {
+pub(super) struct BlobCollector {
     /// The files that were already tried. A file can survive an attempt, for example if a backup still reads it. It is
     /// tried again once it has more garbage.
     tried: BTreeSet<BlobFile>,
@@ -28,7 +28,7 @@ pub(super) struct Relocation {
     settled_at: (u64, u64),
 }
 
-impl Relocation {
+impl BlobCollector {
     /// Returns the blob files to empty, or none while at most `percent` of the family's blob bytes is garbage. It picks
     /// files with at least that share of garbage, highest share first, as long as their live rows fit into
     /// `space_bytes`.
@@ -67,9 +67,9 @@ impl Relocation {
 ///
 /// A row that was overwritten with an equal value looks live here, and rewriting it would only make garbage in another
 /// file. So the file is skipped unless at least half of its garbage is confirmed.
-pub(super) fn empty(engine: &Database, file: BlobFile) -> Result<bool, StorageError> {
+pub(super) fn rewrite_live_rows(engine: &Database, file: BlobFile) -> Result<bool, StorageError> {
     // RocksDB may have deleted the file. Damage is reported only when RocksDB itself reads a row.
-    let Ok(mut records) = Records::open(&engine.dir, file.number) else { return Ok(false) };
+    let Ok(mut records) = BlobReader::open(&engine.dir, file.number) else { return Ok(false) };
     let (family, failed) = (records.family, |error| engine.error(&error));
     let (mut batches, mut live_bytes) = (Vec::<Vec<Vec<u8>>>::new(), 0);
     while let Some(record) = records.next().transpose() {

@@ -12,11 +12,11 @@ use std::collections::HashMap;
 use bytes::Bytes;
 use onceward_core::codec::keys::Kind;
 
-use crate::limits::{RECENT_BYTES_MAX, RECENT_ROW_BYTES, RECENT_VALUE_BYTES_MAX};
+use crate::limits::{ROW_CACHE_BYTES_MAX, ROW_CACHE_OVERHEAD_BYTES, ROW_CACHE_VALUE_BYTES_MAX};
 
-type Rows = HashMap<Box<[u8]>, Kept>;
+type Rows = HashMap<Box<[u8]>, CachedRow>;
 
-struct Kept {
+struct CachedRow {
     /// `None` records that the row doesn't exist.
     value: Option<Bytes>,
     /// The disk has held this value since the flush with this number.
@@ -26,7 +26,7 @@ struct Kept {
 /// A row cache with two generations, which approximates LRU. When the young half is full it replaces the old one, which
 /// evicts the rows that were not used since the previous replacement.
 #[derive(Default)]
-pub(super) struct Recent {
+pub(super) struct RowCache {
     young: Rows,
     old: Rows,
     young_bytes: usize,
@@ -34,22 +34,22 @@ pub(super) struct Recent {
     flush: u64,
 }
 
-impl Recent {
+impl RowCache {
     /// Returns a row as it was on disk after flush number `flush`, if the cache knows that. The applier passes
     /// `u64::MAX` to get the latest value.
     pub(super) fn get(&mut self, key: &[u8], flush: u64) -> Option<Option<Bytes>> {
         if !Kind::is_likely_read_again(key) {
             return None;
         }
-        if let Some(kept) = self.young.get(key) {
-            return (kept.since <= flush).then(|| kept.value.clone());
+        if let Some(cached) = self.young.get(key) {
+            return (cached.since <= flush).then(|| cached.value.clone());
         }
         if self.old.get(key)?.since > flush {
             return None;
         }
-        let (key, kept) = self.old.remove_entry(key)?;
-        let value = kept.value.clone();
-        self.insert(key, kept);
+        let (key, cached) = self.old.remove_entry(key)?;
+        let value = cached.value.clone();
+        self.insert(key, cached);
         Some(value)
     }
 
@@ -65,7 +65,9 @@ impl Recent {
         }
         match value {
             // The value is copied, because a slice would keep its whole arena block alive.
-            Some(value) if value.len() <= RECENT_VALUE_BYTES_MAX => self.keep(key, Some(Bytes::copy_from_slice(value))),
+            Some(value) if value.len() <= ROW_CACHE_VALUE_BYTES_MAX => {
+                self.keep(key, Some(Bytes::copy_from_slice(value)))
+            }
             _ => self.remove(key),
         }
     }
@@ -76,7 +78,7 @@ impl Recent {
     /// A row's absence is cached only if its key is just a one-byte tag. A shard has few such keys, and requests read
     /// them all the time.
     pub(super) fn put_read(&mut self, key: &[u8], value: Option<&Bytes>, flush: u64) {
-        let is_worth_it = value.map_or(key.len() == 1, |value| value.len() <= RECENT_VALUE_BYTES_MAX);
+        let is_worth_it = value.map_or(key.len() == 1, |value| value.len() <= ROW_CACHE_VALUE_BYTES_MAX);
         if flush >= self.flush && is_worth_it && Kind::is_likely_read_again(key) {
             self.keep(key, value.cloned());
         }
@@ -84,36 +86,36 @@ impl Recent {
 
     /// Empties the cache, after a snapshot has replaced the state.
     pub(super) fn clear(&mut self) {
-        *self = Recent { flush: self.flush + 1, ..Recent::default() };
+        *self = RowCache { flush: self.flush + 1, ..RowCache::default() };
     }
 
     fn keep(&mut self, key: &[u8], value: Option<Bytes>) {
         self.old.remove(key);
-        self.insert(key.into(), Kept { value, since: self.flush });
+        self.insert(key.into(), CachedRow { value, since: self.flush });
     }
 
     fn remove(&mut self, key: &[u8]) {
         self.old.remove(key);
-        if let Some((key, kept)) = self.young.remove_entry(key) {
-            self.young_bytes -= cost(&key, &kept);
+        if let Some((key, cached)) = self.young.remove_entry(key) {
+            self.young_bytes -= cost(&key, &cached);
         }
     }
 
-    fn insert(&mut self, key: Box<[u8]>, kept: Kept) {
-        self.young_bytes += cost(&key, &kept);
+    fn insert(&mut self, key: Box<[u8]>, cached: CachedRow) {
+        self.young_bytes += cost(&key, &cached);
         if let Some(replaced) = self.young.get(&key) {
             self.young_bytes -= cost(&key, replaced);
         }
-        self.young.insert(key, kept);
-        if self.young_bytes >= RECENT_BYTES_MAX / 2 {
+        self.young.insert(key, cached);
+        if self.young_bytes >= ROW_CACHE_BYTES_MAX / 2 {
             self.old = std::mem::take(&mut self.young);
             self.young_bytes = 0;
         }
     }
 }
 
-fn cost(key: &[u8], kept: &Kept) -> usize {
-    key.len() + kept.value.as_ref().map_or(0, Bytes::len) + RECENT_ROW_BYTES
+fn cost(key: &[u8], cached: &CachedRow) -> usize {
+    key.len() + cached.value.as_ref().map_or(0, Bytes::len) + ROW_CACHE_OVERHEAD_BYTES
 }
 
 #[cfg(test)]
@@ -124,56 +126,57 @@ mod tests {
 
     #[test]
     fn a_large_row_is_not_kept_and_drives_out_what_was_kept_of_it() {
-        let mut recent = Recent::default();
-        recent.put(b"row", Some(&Bytes::from_static(b"small")));
-        recent.put(b"row", Some(&Bytes::from(vec![0; RECENT_VALUE_BYTES_MAX + 1])));
-        assert_eq!(recent.get(b"row", NOW), None);
-        recent.put(b"row", Some(&Bytes::from(vec![0; RECENT_VALUE_BYTES_MAX])));
-        assert!(recent.get(b"row", NOW).is_some());
+        let mut cache = RowCache::default();
+        cache.put(b"row", Some(&Bytes::from_static(b"small")));
+        cache.put(b"row", Some(&Bytes::from(vec![0; ROW_CACHE_VALUE_BYTES_MAX + 1])));
+        assert_eq!(cache.get(b"row", NOW), None);
+        cache.put(b"row", Some(&Bytes::from(vec![0; ROW_CACHE_VALUE_BYTES_MAX])));
+        assert!(cache.get(b"row", NOW).is_some());
     }
 
     #[test]
     fn who_reads_the_disk_as_it_was_gets_no_later_row_and_brings_no_earlier_one_back() {
-        let mut recent = Recent::default();
+        let mut cache = RowCache::default();
         let [old, new] = ["old", "new"].map(Bytes::from);
-        recent.put_read(b"row", Some(&old), 0);
-        assert_eq!(recent.get(b"row", 0), Some(Some(old.clone())));
-        recent.begin_flush();
-        recent.put_read(b"row", Some(&old), 0);
-        recent.put(b"row", Some(&new));
-        recent.put_read(b"row", Some(&old), 0);
-        assert_eq!((recent.get(b"row", 0), recent.get(b"row", 1)), (None, Some(Some(new))));
-        recent.clear();
-        recent.put_read(b"row", Some(&old), 1);
-        assert_eq!(recent.get(b"row", NOW), None, "it was of another state");
+        cache.put_read(b"row", Some(&old), 0);
+        assert_eq!(cache.get(b"row", 0), Some(Some(old.clone())));
+        cache.begin_flush();
+        cache.put_read(b"row", Some(&old), 0);
+        cache.put(b"row", Some(&new));
+        cache.put_read(b"row", Some(&old), 0);
+        assert_eq!((cache.get(b"row", 0), cache.get(b"row", 1)), (None, Some(Some(new))));
+        cache.clear();
+        cache.put_read(b"row", Some(&old), 1);
+        assert_eq!(cache.get(b"row", NOW), None, "it was of another state");
     }
 
     #[test]
     fn a_single_row_is_known_to_be_absent_until_it_is_written() {
-        let (mut recent, row, value) = (Recent::default(), Kind::EventTypes.prefix(), Bytes::from("value"));
-        recent.put_read(&row, None, 0);
-        recent.put_read(b"one of many", None, 0);
-        assert_eq!((recent.get(&row, NOW), recent.get(b"one of many", NOW)), (Some(None), None));
-        recent.begin_flush();
-        recent.put(&row, Some(&value));
-        recent.put_read(&row, None, 0);
-        assert_eq!(recent.get(&row, NOW), Some(Some(value)));
+        let (mut cache, row, value) = (RowCache::default(), Kind::EventTypes.prefix(), Bytes::from("value"));
+        cache.put_read(&row, None, 0);
+        cache.put_read(b"one of many", None, 0);
+        assert_eq!((cache.get(&row, NOW), cache.get(b"one of many", NOW)), (Some(None), None));
+        cache.begin_flush();
+        cache.put(&row, Some(&value));
+        cache.put_read(&row, None, 0);
+        assert_eq!(cache.get(&row, NOW), Some(Some(value)));
     }
 
     #[test]
     fn it_forgets_what_nobody_asks_for_and_keeps_what_is_used() {
-        let mut recent = Recent::default();
+        let mut cache = RowCache::default();
         let value = Bytes::from(vec![0; 1000]);
-        recent.put(b"used", Some(&value));
-        let rows = 10 * RECENT_BYTES_MAX / cost(&[0; 8], &Kept { value: Some(value.clone()), since: 0 });
+        cache.put(b"used", Some(&value));
+        let rows = 10 * ROW_CACHE_BYTES_MAX / cost(&[0; 8], &CachedRow { value: Some(value.clone()), since: 0 });
         for number in 0..rows as u64 {
-            recent.put(&number.to_be_bytes(), Some(&value));
-            assert!(recent.get(b"used", NOW).is_some());
+            cache.put(&number.to_be_bytes(), Some(&value));
+            assert!(cache.get(b"used", NOW).is_some());
         }
-        let kept: usize = [&recent.young, &recent.old].into_iter().flatten().map(|(key, kept)| cost(key, kept)).sum();
-        assert!((RECENT_BYTES_MAX / 2..=RECENT_BYTES_MAX).contains(&kept), "{kept} bytes");
-        assert!(recent.get(&0u64.to_be_bytes(), NOW).is_none());
-        recent.put(b"used", None);
-        assert!(recent.get(b"used", NOW).is_none());
+        let cached: usize =
+            [&cache.young, &cache.old].into_iter().flatten().map(|(key, cached)| cost(key, cached)).sum();
+        assert!((ROW_CACHE_BYTES_MAX / 2..=ROW_CACHE_BYTES_MAX).contains(&cached), "{cached} bytes");
+        assert!(cache.get(&0u64.to_be_bytes(), NOW).is_none());
+        cache.put(b"used", None);
+        assert!(cache.get(b"used", NOW).is_none());
     }
 }

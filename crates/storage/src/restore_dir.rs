@@ -7,7 +7,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::{RocksStore, StorageError, StoreOptions, private};
+use crate::{RocksStore, StorageError, StoreOptions, permissions};
 
 const MARKER: &str = "RESTORING";
 /// A directory that exists in the root of a new file system, and so doesn't count as content.
@@ -16,7 +16,7 @@ const SCRATCH: &str = "scratch";
 
 /// A data directory that a restore is filling, and that no node can open yet. Dropping it unfinished deletes its
 /// contents, so its stores must be dropped first.
-pub struct Unfinished {
+pub struct RestoreDir {
     dir: PathBuf,
     /// The open directory, which holds the lock against a second restore.
     handle: File,
@@ -24,14 +24,14 @@ pub struct Unfinished {
     is_finished: bool,
 }
 
-impl Unfinished {
+impl RestoreDir {
     /// Locks and empties a directory that is absent, empty, or left over from an interrupted restore. Returns `None` if
     /// it contains anything else.
-    pub fn claim(dir: &Path) -> Result<Option<Unfinished>, StorageError> {
+    pub fn claim(dir: &Path) -> Result<Option<RestoreDir>, StorageError> {
         let failed = |error| StorageError::io(dir, "preparing the data directory", &error);
         let was_absent = !dir.exists();
         if was_absent {
-            private::open(dir)?;
+            permissions::create_private_dir(dir)?;
         }
         let handle = File::open(dir).map_err(failed)?;
         handle.try_lock().map_err(|error| match error {
@@ -42,17 +42,17 @@ impl Unfinished {
             if !contents(dir).map_err(failed)?.is_empty() {
                 return Ok(None);
             }
-            private::open(dir)?;
+            permissions::create_private_dir(dir)?;
             File::create(dir.join(MARKER)).and_then(|_| handle.sync_all()).map_err(failed)?;
         }
         clear(dir).map_err(failed)?;
-        Ok(Some(Unfinished { dir: dir.to_owned(), handle, was_absent, is_finished: false }))
+        Ok(Some(RestoreDir { dir: dir.to_owned(), handle, was_absent, is_finished: false }))
     }
 
     /// Removes `dir` if it is left over from an interrupted restore.
-    pub fn remove_left(dir: &Path) {
+    pub fn remove_if_interrupted(dir: &Path) {
         if dir.join(MARKER).exists()
-            && let Ok(Some(mut left)) = Unfinished::claim(dir)
+            && let Ok(Some(mut left)) = RestoreDir::claim(dir)
         {
             left.was_absent = true;
         }
@@ -73,7 +73,7 @@ impl Unfinished {
         let scratch = self.scratch();
         let removed = if scratch.exists() { fs::remove_dir_all(scratch) } else { Ok(()) };
         removed
-            .and_then(|()| self.unmark())
+            .and_then(|()| self.remove_marker())
             .map_err(|error| StorageError::io(&self.dir, "finishing the restore", &error))?;
         self.is_finished = true;
         Ok(())
@@ -81,24 +81,24 @@ impl Unfinished {
 
     /// Removes the marker. The directory is synced first, so that even after a power failure the marker is gone only if
     /// all other changes are durable.
-    fn unmark(&self) -> io::Result<()> {
+    fn remove_marker(&self) -> io::Result<()> {
         self.handle.sync_all()?;
         fs::remove_file(self.dir.join(MARKER))?;
         self.handle.sync_all()
     }
 }
 
-impl Drop for Unfinished {
+impl Drop for RestoreDir {
     fn drop(&mut self) {
         // If this fails, the marker stays, and the next restore deletes the rest.
-        if !self.is_finished && clear(&self.dir).and_then(|()| self.unmark()).is_ok() && self.was_absent {
+        if !self.is_finished && clear(&self.dir).and_then(|()| self.remove_marker()).is_ok() && self.was_absent {
             drop(fs::remove_dir(&self.dir));
         }
     }
 }
 
 /// Fails if `dir` holds a restore that has not finished.
-pub(crate) fn refuse(dir: &Path) -> Result<(), StorageError> {
+pub(crate) fn check_not_restoring(dir: &Path) -> Result<(), StorageError> {
     if !dir.join(MARKER).exists() {
         return Ok(());
     }

@@ -21,13 +21,13 @@ const DEPTH_MAX: usize = 2;
 
 /// Creates the directory if necessary, and removes other users' access to it and its contents. It logs a warning
 /// instead if that fails, or if others can access a directory that also holds unrelated files.
-pub(crate) fn open(dir: &Path) -> Result<(), StorageError> {
+pub(crate) fn create_private_dir(dir: &Path) -> Result<(), StorageError> {
     let failed = |action| move |error| StorageError::io(dir, action, &error);
     DirBuilder::new().recursive(true).mode(DIR_MODE).create(dir).map_err(failed("creating the data directory"))?;
     let mode = fs::metadata(dir).map_err(failed("reading the data directory"))?.mode();
     let is_empty = fs::read_dir(dir).map_err(failed("listing the data directory"))?.next().is_none();
     let is_ours = mode & STICKY == 0 && (is_empty || dir.join("CURRENT").exists());
-    if is_ours && let Err(error) = tighten(dir, DEPTH_MAX) {
+    if is_ours && let Err(error) = restrict_permissions(dir, DEPTH_MAX) {
         tracing::warn!(dir = %dir.display(), %error, "others may read the data directory, and that cannot be changed");
     }
     if !is_ours && mode & OTHERS != 0 {
@@ -36,7 +36,7 @@ pub(crate) fn open(dir: &Path) -> Result<(), StorageError> {
     Ok(())
 }
 
-fn tighten(path: &Path, depth: usize) -> io::Result<()> {
+fn restrict_permissions(path: &Path, depth: usize) -> io::Result<()> {
     let found = fs::metadata(path)?;
     let mode = if found.is_dir() { DIR_MODE } else { FILE_MODE };
     if found.mode() & OTHERS != 0 {
@@ -49,7 +49,7 @@ fn tighten(path: &Path, depth: usize) -> io::Result<()> {
             if entry.file_type()?.is_symlink() {
                 continue;
             }
-            match tighten(&entry.path(), depth - 1) {
+            match restrict_permissions(&entry.path(), depth - 1) {
                 // Another process that has the directory open removed the file. This process will fail on that one's
                 // lock in a moment.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -81,7 +81,7 @@ mod tests {
         }
         fs::write(ours.join("CURRENT"), "").unwrap();
         for dir in [&ours, &made, &foreign] {
-            open(dir).unwrap();
+            create_private_dir(dir).unwrap();
         }
         let modes = |dir: &Path| ["", "snapshots", "snapshots/one"].map(|path| mode(&dir.join(path)));
         assert_eq!((modes(&ours), mode(&made)), ([0o700, 0o700, 0o600], 0o700));

@@ -9,7 +9,7 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use super::{log_numbers, log_path, manifest::Manifest};
+use super::{log_numbers, log_path, manifest::RocksManifest};
 
 pub(crate) const FILE: &str = "SYNCED";
 /// The file is one padded line that is overwritten in place, which needs no free space.
@@ -17,19 +17,19 @@ const LINE_WIDTH: usize = 127;
 const END_BYTES: u64 = 256;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Mark {
+pub(super) struct SyncMark {
     pub log: u64,
     pub log_bytes: u64,
     pub manifest: String,
     pub manifest_bytes: u64,
 }
 
-impl Mark {
+impl SyncMark {
     /// Returns a mark with the current lengths of the newest log and the manifest, or `None` if there is no log.
-    pub(super) fn measure(dir: &Path) -> io::Result<Option<Mark>> {
+    pub(super) fn measure(dir: &Path) -> io::Result<Option<SyncMark>> {
         let Some(log) = log_numbers(dir)?.pop() else { return Ok(None) };
-        let (log_bytes, manifest) = (log_path(dir, log).metadata()?.len(), Manifest::current(dir)?);
-        Ok(Some(Mark { log, log_bytes, manifest_bytes: dir.join(&manifest).metadata()?.len(), manifest }))
+        let (log_bytes, manifest) = (log_path(dir, log).metadata()?.len(), RocksManifest::current(dir)?);
+        Ok(Some(SyncMark { log, log_bytes, manifest_bytes: dir.join(&manifest).metadata()?.len(), manifest }))
     }
 
     /// Returns the first and the last bytes of the part of the log that this mark covers.
@@ -43,17 +43,21 @@ impl Mark {
     }
 
     /// Reads the mark from its file. Returns `None` if the file is missing or torn.
-    pub(super) fn read(dir: &Path) -> Option<Mark> {
+    pub(super) fn read(dir: &Path) -> Option<SyncMark> {
         let line = fs::read_to_string(dir.join(FILE)).ok()?;
         let mut words = line.split(' ');
         let (log, log_bytes) = (words.next()?.strip_suffix(".log")?.parse().ok()?, words.next()?.parse().ok()?);
-        let mark =
-            Mark { log, log_bytes, manifest: words.next()?.to_owned(), manifest_bytes: words.next()?.parse().ok()? };
+        let mark = SyncMark {
+            log,
+            log_bytes,
+            manifest: words.next()?.to_owned(),
+            manifest_bytes: words.next()?.parse().ok()?,
+        };
         (mark.line() == line).then_some(mark)
     }
 
     /// Writes this mark over the previous one, `last`. The log must have been synced since this mark was measured.
-    pub(super) fn write(&self, dir: &Path, last: &Mark) -> io::Result<()> {
+    pub(super) fn write(&self, dir: &Path, last: &SyncMark) -> io::Result<()> {
         let file = File::options().write(true).create(true).truncate(false).open(dir.join(FILE))?;
         if (self.log, &self.manifest, self.manifest_bytes) != (last.log, &last.manifest, last.manifest_bytes) {
             File::open(dir.join(&self.manifest))?.sync_data()?;

@@ -8,15 +8,15 @@ const BOUNDS_S: [f64; 14] = [0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.
 
 /// A histogram of latencies, in seconds. Clones record into the same histogram.
 #[derive(Debug, Clone)]
-pub struct Durations(pub Histogram);
+pub struct LatencyHistogram(pub Histogram);
 
-impl Default for Durations {
-    fn default() -> Durations {
-        Durations(Histogram::new(BOUNDS_S))
+impl Default for LatencyHistogram {
+    fn default() -> LatencyHistogram {
+        LatencyHistogram(Histogram::new(BOUNDS_S))
     }
 }
 
-impl Durations {
+impl LatencyHistogram {
     pub fn observe(&self, took: Duration) {
         self.0.observe(took.as_secs_f64());
     }
