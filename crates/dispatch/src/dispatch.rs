@@ -8,7 +8,7 @@ use onceward_core::{
     seams::{Clock, Entropy},
     webhooks::EndpointKey,
 };
-use onceward_tasks::vital;
+use onceward_tasks::abort_on_panic;
 use parking_lot::Mutex;
 use ractor::{Actor, ActorCell, ActorId, ActorProcessingErr, ActorRef, SpawnErr, SupervisionEvent};
 use tokio::{sync::oneshot, time::timeout};
@@ -88,7 +88,7 @@ impl DispatchService {
         });
         if node.config.upstreams.is_some() {
             let feeds = feeds.iter().map(Arc::downgrade).collect();
-            tokio::spawn(vital(backlogs::count_periodically(Arc::downgrade(&node), feeds)));
+            tokio::spawn(abort_on_panic(backlogs::count_periodically(Arc::downgrade(&node), feeds)));
         }
         let actors = DispatcherRefs::default();
         let supervised =

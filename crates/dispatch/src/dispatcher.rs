@@ -24,7 +24,7 @@ use onceward_core::{
     time::ShardTime,
     webhooks::{self, AppId, DeliveryOutcome, DeliveryTarget, DeliveryVerdict, EndpointKey, Inbox},
 };
-use onceward_tasks::vital;
+use onceward_tasks::abort_on_panic;
 use ractor::{Actor, ActorProcessingErr, ActorRef};
 use tokio::{
     sync::{Notify, oneshot, watch},
@@ -145,8 +145,9 @@ impl Actor for DispatcherActor {
     ) -> Result<Dispatcher, ActorProcessingErr> {
         let changes_received = Arc::<Notify>::default();
         let watches = vec![
-            tokio::spawn(vital(watch_terms(feed.clone(), myself.clone()))).abort_handle(),
-            tokio::spawn(vital(watch_changed_endpoints(feed.clone(), changes_received.clone(), myself))).abort_handle(),
+            tokio::spawn(abort_on_panic(watch_terms(feed.clone(), myself.clone()))).abort_handle(),
+            tokio::spawn(abort_on_panic(watch_changed_endpoints(feed.clone(), changes_received.clone(), myself)))
+                .abort_handle(),
         ];
         Ok(Dispatcher {
             scheduler: EndpointScheduler::new(node.clone()),

@@ -20,7 +20,7 @@ use axum::{
 use bytes::Bytes;
 use futures::{FutureExt, future::BoxFuture};
 use onceward_shard::track_serving_leader;
-use onceward_tasks::vital;
+use onceward_tasks::abort_on_panic;
 use onceward_trace::Span;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -242,7 +242,7 @@ impl HttpEdge {
     /// Serves a listener in a new task. This is not generic, so the listener's code is compiled here and not with the
     /// binary.
     pub fn serve(self, listener: Listener, stop: CancellationToken) -> JoinHandle<()> {
-        tokio::spawn(vital(listener.serve(self, stop)))
+        tokio::spawn(abort_on_panic(listener.serve(self, stop)))
     }
 }
 

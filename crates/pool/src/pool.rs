@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use onceward_tasks::vital;
+use onceward_tasks::abort_on_panic;
 use parking_lot::Mutex;
 use tokio::{
     runtime::Handle,
@@ -128,7 +128,7 @@ impl<C: PoolableConnection> Pool<C> {
             && let Ok(runtime) = Handle::try_current()
         {
             idle.has_sweep_task = true;
-            runtime.spawn(vital(sweep(Arc::downgrade(self))));
+            runtime.spawn(abort_on_panic(sweep(Arc::downgrade(self))));
         }
     }
 

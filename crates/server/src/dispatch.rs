@@ -19,7 +19,7 @@ use onceward_dispatch::{
 use onceward_http::tls::KeyPair;
 use onceward_settings::WebhookSettings;
 use onceward_shard::{DispatchHandle, Node, OsEntropy};
-use onceward_tasks::vital;
+use onceward_tasks::abort_on_panic;
 use tokio::{task::AbortHandle, time::Instant};
 
 use crate::{file_descriptors::DescriptorBudget, node};
@@ -40,7 +40,7 @@ impl RunningDispatchers {
         on_fatal: Arc<dyn Fn(String) + Send + Sync>,
     ) -> RunningDispatchers {
         let started = dispatch.clone();
-        let startup = tokio::spawn(vital(async move {
+        let startup = tokio::spawn(abort_on_panic(async move {
             match start_dispatch(node.shard_ports().await, config).await {
                 // This can't fail, because only this task sets it, once.
                 Ok(dispatch) => drop(started.set(dispatch)),

@@ -14,7 +14,7 @@ use onceward_http::{FrontendState, Listener};
 use onceward_settings as settings;
 use onceward_settings::{Settings, SettingsSources};
 use onceward_shard::Node;
-use onceward_tasks::vital;
+use onceward_tasks::abort_on_panic;
 use onceward_transport::Security;
 use tokio::{
     signal::unix::{Signal, SignalKind, signal},
@@ -132,7 +132,7 @@ pub async fn run(sources: SettingsSources, mut settings: Settings) -> Result<Sto
     let deliveries = RunningDispatchers::start(node.clone(), deliveries, frontends.api.dispatch.clone(), on_fatal);
     node.set_broadcast_handler(frontends.console.peer_request_handler());
     let hung_up = Arc::new(Notify::new());
-    tokio::spawn(vital(certificates::watch(watched, frontends.frontend.clone(), hung_up.clone())));
+    tokio::spawn(abort_on_panic(certificates::watch(watched, frontends.frontend.clone(), hung_up.clone())));
     let address = listener.address().map_err(startup_error)?;
     let stop = CancellationToken::new();
     let mut serving = vec![frontends.edge().serve(listener, stop.clone())];

@@ -3,7 +3,7 @@
 use std::{future::pending, panic::resume_unwind};
 
 use onceward_consensus::spawn_blocking_or_inline;
-use onceward_tasks::vital;
+use onceward_tasks::abort_on_panic;
 use parking_lot::Mutex;
 use tokio::task::AbortHandle;
 
@@ -14,7 +14,7 @@ pub(crate) struct BackgroundTasks(Mutex<Vec<AbortHandle>>);
 impl BackgroundTasks {
     #[track_caller]
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.0.lock().push(tokio::spawn(vital(task)).abort_handle());
+        self.0.lock().push(tokio::spawn(abort_on_panic(task)).abort_handle());
     }
 
     pub(crate) fn stop(&self) {

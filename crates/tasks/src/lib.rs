@@ -15,7 +15,7 @@ use std::{
 
 /// Aborts the process if `task` panics. The other nodes take over as after any crash.
 #[track_caller]
-pub fn vital<F: Future>(task: F) -> impl Future<Output = F::Output> {
+pub fn abort_on_panic<F: Future>(task: F) -> impl Future<Output = F::Output> {
     let (mut task, spawned_at) = (Box::pin(task), Location::caller());
     poll_fn(move |context| {
         catch_unwind(AssertUnwindSafe(|| task.as_mut().poll(context))).unwrap_or_else(|_| {

@@ -11,9 +11,9 @@ use std::{
 use parking_lot::{Condvar, Mutex};
 
 /// New lines are dropped while this many bytes are queued.
-const WAITING_BYTES_MAX: usize = 1 << 20;
+const QUEUED_BYTES_MAX: usize = 1 << 20;
 /// How long [`flush`] waits for the queued lines. A write that takes longer counts as stalled.
-pub const FLUSH_MAX: Duration = Duration::from_secs(1);
+pub const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 struct Queue {
     lines: VecDeque<Vec<u8>>,
@@ -37,7 +37,7 @@ pub fn write(line: impl Into<Vec<u8>>) {
     // If the thread can't be started, lines are dropped and counted once the queue is full.
     STARTED.call_once(|| drop(thread::Builder::new().name("stderr".to_owned()).spawn(drain)));
     let (line, mut queue) = (line.into(), QUEUE.lock());
-    if queue.bytes >= WAITING_BYTES_MAX {
+    if queue.bytes >= QUEUED_BYTES_MAX {
         queue.dropped += 1;
         return;
     }
@@ -48,7 +48,7 @@ pub fn write(line: impl Into<Vec<u8>>) {
 
 /// Waits until all lines are written, for a second at most.
 pub fn flush() {
-    EMPTIED.wait_while_for(&mut QUEUE.lock(), |queue| queue.bytes > 0, FLUSH_MAX);
+    EMPTIED.wait_while_for(&mut QUEUE.lock(), |queue| queue.bytes > 0, FLUSH_TIMEOUT);
 }
 
 /// Returns whether lines are queued and standard error is accepting them.
@@ -64,7 +64,7 @@ pub fn dropped() -> u64 {
 /// Returns whether a write hangs, or lines were dropped and standard error has not caught up since.
 pub fn is_stalled() -> bool {
     let queue = QUEUE.lock();
-    queue.dropped > queue.reported || queue.writing_since.is_some_and(|since| since.elapsed() > FLUSH_MAX)
+    queue.dropped > queue.reported || queue.writing_since.is_some_and(|since| since.elapsed() > FLUSH_TIMEOUT)
 }
 
 fn drain() {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use onceward_core::cluster::NodeId;
-use onceward_tasks::vital;
+use onceward_tasks::abort_on_panic;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -61,7 +61,7 @@ impl LinkContext {
 
     /// Runs a task until the links are stopped.
     pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.tasks.spawn(vital(self.stopped.clone().run_until_cancelled_owned(task)));
+        self.tasks.spawn(abort_on_panic(self.stopped.clone().run_until_cancelled_owned(task)));
     }
 }
 

@@ -49,7 +49,7 @@ use onceward_core::{
     time::{Downtime, ShardTime},
 };
 use onceward_storage::{FrozenState, LogWriter, Store};
-use onceward_tasks::vital;
+use onceward_tasks::abort_on_panic;
 use onceward_transport::Links;
 use openraft::{
     EmptyNode, Instant as _, ReadPolicy, ServerState,
@@ -294,8 +294,8 @@ impl Group {
         );
         let behind = maintenance::write_behind(state, inner.config.flush_after);
         let mut tasks = inner.tasks.lock();
-        tasks.push(tokio::spawn(vital(follow)));
-        tasks.push(tokio::spawn(vital({
+        tasks.push(tokio::spawn(abort_on_panic(follow)));
+        tasks.push(tokio::spawn(abort_on_panic({
             let fatal = fatal.clone();
             async move {
                 if let Some(error) = bound.await {
@@ -303,7 +303,7 @@ impl Group {
                 }
             }
         })));
-        tasks.push(tokio::spawn(vital(async move { fatal(behind.await) })));
+        tasks.push(tokio::spawn(abort_on_panic(async move { fatal(behind.await) })));
     }
 
     /// Bootstraps a new Raft group with these voters. It is enough to call this on one of them, and it does nothing if

@@ -6,7 +6,7 @@ use arc_swap::ArcSwap;
 use onceward_core::{gates::bounds::DOMAIN_BYTES_MAX, system};
 use onceward_http::metrics::Metrics;
 use onceward_shard::GateTable;
-use onceward_tasks::vital;
+use onceward_tasks::abort_on_panic;
 use parking_lot::Mutex;
 use tokio::{
     task::spawn_blocking,
@@ -69,7 +69,7 @@ impl EnvoyDomains {
         let first = files.load_if_changed().expect("nothing was loaded before");
         self.from_files.store(Arc::new(first.map_err(|error| format!("envoy.config: {error}"))?));
         let domains = self.clone();
-        tokio::spawn(vital(async move {
+        tokio::spawn(abort_on_panic(async move {
             loop {
                 sleep(READ_EVERY).await;
                 let (loaded, returned) = match spawn_blocking(move || (files.load_if_changed(), files)).await {

@@ -15,7 +15,7 @@ use onceward_http::{
     problem::{Code, Problem},
 };
 use onceward_settings::Permission;
-use onceward_tasks::vital;
+use onceward_tasks::abort_on_panic;
 use tokio::{
     sync::{Semaphore, SemaphorePermit},
     task::JoinHandle,
@@ -128,7 +128,7 @@ impl EnvoyService {
     /// Serves a listener in a new task. This is not generic, so the listener's code is compiled here and not with the
     /// binary.
     pub fn serve(self, listener: Listener, stop: CancellationToken) -> JoinHandle<()> {
-        tokio::spawn(vital(listener.serve(self, stop)))
+        tokio::spawn(abort_on_panic(listener.serve(self, stop)))
     }
 }
 

@@ -109,7 +109,7 @@ use onceward_http::{
     request_id_of,
 };
 use onceward_shard::OsEntropy;
-use onceward_tasks::vital;
+use onceward_tasks::abort_on_panic;
 use onceward_trace::{Span, SpanKind};
 use receiving::{IncomingWebhook, WebhookHandling};
 use request_context::{RequestContext, gate_of, host_of, with_guess_hint};
@@ -222,7 +222,7 @@ impl Proxy {
     /// Serves a listener in a new task. This is not generic, so the listener's code is compiled here and not with the
     /// binary.
     pub fn serve(self, listener: Listener, stop: CancellationToken) -> JoinHandle<()> {
-        tokio::spawn(vital(listener.serve(self, stop)))
+        tokio::spawn(abort_on_panic(listener.serve(self, stop)))
     }
 }
 

@@ -139,7 +139,7 @@ async fn log(section: AuditSection, event: &AuditEvent, why: &str) {
         status = event.status,
         "audit event"
     );
-    let until = Instant::now() + stderr::FLUSH_MAX;
+    let until = Instant::now() + stderr::FLUSH_TIMEOUT;
     while stderr::is_writing() && Instant::now() < until {
         sleep(Duration::from_millis(1)).await;
     }

@@ -15,7 +15,7 @@ use onceward_core::{
 use onceward_http::FrontendState;
 use onceward_settings::{BackupSettings, Settings};
 use onceward_shard::{BackupStatus, Service, ServiceError, ShardExport};
-use onceward_tasks::vital;
+use onceward_tasks::abort_on_panic;
 use tokio::{
     task::JoinHandle,
     time::{Instant, sleep},
@@ -50,7 +50,7 @@ impl BackupSchedule {
 
     /// Spawns the task that takes backups until the node stops.
     pub(crate) fn spawn(self, service: Arc<dyn Service>, frontend: Arc<FrontendState>) -> JoinHandle<()> {
-        tokio::spawn(vital(BackupScheduler { schedule: self, service, frontend }.run()))
+        tokio::spawn(abort_on_panic(BackupScheduler { schedule: self, service, frontend }.run()))
     }
 }
 

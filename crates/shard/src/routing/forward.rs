@@ -23,7 +23,7 @@ use onceward_core::{
     command::{Command, Reply},
     limits::{CheckCommand, CheckItem},
 };
-use onceward_tasks::vital;
+use onceward_tasks::abort_on_panic;
 use onceward_trace::{Span, SpanKind};
 use onceward_transport::{CallError, RefusalCode, Request, TrafficClass, limits::CALL_TIMEOUT_MAX};
 use parking_lot::Mutex;
@@ -92,7 +92,7 @@ impl Forwarder {
         let begin = || {
             let (queue, jobs) = mpsc::channel(QUEUE_MAX);
             let bytes = Arc::<AtomicUsize>::default();
-            tokio::spawn(vital(forward_to(node, jobs, bytes.clone(), self.context.clone())));
+            tokio::spawn(abort_on_panic(forward_to(node, jobs, bytes.clone(), self.context.clone())));
             ForwardQueue { jobs: queue, bytes }
         };
         self.queues.lock().entry(node).or_insert_with(begin).push(shard, job)

@@ -5,7 +5,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use onceward_api::{App, now_ms};
-use onceward_tasks::vital;
+use onceward_tasks::abort_on_panic;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
@@ -74,7 +74,7 @@ impl History {
 /// Starts the sampling task. It holds only a weak reference to the console, and exits when that is dropped.
 pub fn record(console: &Arc<Console>) {
     let console = Arc::downgrade(console);
-    tokio::spawn(vital(async move {
+    tokio::spawn(abort_on_panic(async move {
         let mut seconds = tokio::time::interval(Duration::from_secs(1));
         loop {
             seconds.tick().await;
