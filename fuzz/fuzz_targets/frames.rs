@@ -44,7 +44,7 @@ fn traffic_class(traffic_class: TrafficClass, input: &[u8]) {
             "where a stream is cut makes no difference"
         );
         for frame in whole.0 {
-            assert_survives(traffic_class, &frame);
+            assert_round_trips(traffic_class, &frame);
         }
     });
 }
@@ -69,11 +69,11 @@ fn frames(lane: TrafficClass, stream: &[u8], chunk_bytes: usize) -> (Vec<Frame>,
 fn frame(bytes: &[u8]) {
     if let Ok(frame) = Frame::decode(Bytes::copy_from_slice(bytes)) {
         assert!(frame.body().len() <= bytes.len());
-        assert_survives(TrafficClass::Data, &frame);
+        assert_round_trips(TrafficClass::Data, &frame);
     }
 }
 
-fn assert_survives(lane: TrafficClass, frame: &Frame) {
+fn assert_round_trips(lane: TrafficClass, frame: &Frame) {
     let mut written = BytesMut::new();
     frame.encode_head(&mut written);
     written.extend_from_slice(frame.body());

@@ -44,25 +44,25 @@ static UPSTREAMS: LazyLock<UpstreamClient> = LazyLock::new(|| {
 });
 
 /// A request parsed from the fuzz input. A part that is listed twice has two values.
-struct Request<'r> {
+struct FuzzRequest<'r> {
     method: &'r str,
     path: &'r str,
     parts: BTreeMap<&'r str, Vec<&'r str>>,
 }
 
-impl<'r> Request<'r> {
-    fn read(lines: &'r str) -> Request<'r> {
+impl<'r> FuzzRequest<'r> {
+    fn read(lines: &'r str) -> FuzzRequest<'r> {
         let (first, rest) = lines.split_once('\n').unwrap_or((lines, ""));
         let (method, path) = first.split_once(' ').unwrap_or(("GET", first));
         let mut parts = BTreeMap::<_, Vec<_>>::new();
         for (name, value) in rest.lines().filter_map(|line| line.split_once('=')) {
             parts.entry(name).or_default().push(value);
         }
-        Request { method, path, parts }
+        FuzzRequest { method, path, parts }
     }
 }
 
-impl RequestPartLookup for Request<'_> {
+impl RequestPartLookup for FuzzRequest<'_> {
     fn value(&self, part: &KeyPart) -> Result<Option<Cow<'_, str>>, DuplicatePart> {
         match self.parts.get(part.to_string().as_str()).map(Vec::as_slice) {
             Some([value]) => Ok(Some(Cow::Borrowed(value))),
@@ -85,7 +85,7 @@ fuzz_target!(|input: &[u8]| {
     let (request, written) = input.split_once("\n\n").unwrap_or((input, ""));
     LazyLock::force(&UPSTREAMS);
     assert_bounded(memory_bytes_max(input.as_bytes()), || {
-        let request = Request::read(request);
+        let request = FuzzRequest::read(request);
         let secrets =
             SecretContext { vault: &Vault::default(), stored: None, masks: SecretMasker(None), format: Format::NEWEST };
         if let Ok(gate) =
@@ -96,7 +96,7 @@ fuzz_target!(|input: &[u8]| {
             for route in &gate.routes {
                 assert_eq!(PathPattern::parse(route.path.as_str()).as_ref(), Ok(&route.path));
             }
-            pass(&gate, &request);
+            route_request(&gate, &request);
         }
         envoy_lookup(written, &request);
         // Looking up a value in a JSON or form body must not panic, whatever its capitalization.
@@ -108,7 +108,7 @@ fuzz_target!(|input: &[u8]| {
 
 /// Routes a request through a gate. Its keys must be within the allowed length, and another encoding of its path must
 /// match the same route.
-fn pass(gate: &GateSpec, request: &Request<'_>) {
+fn route_request(gate: &GateSpec, request: &FuzzRequest<'_>) {
     let Ok(Some(found)) = gate.find(request.method, request.path) else { return };
     if let Some(spec) = &found.route.receive {
         let headers = request.parts.iter().filter_map(|(name, values)| Some((name.strip_prefix("header.")?, values)));
@@ -133,14 +133,14 @@ fn pass(gate: &GateSpec, request: &Request<'_>) {
         ) => {}
     }
     if gate.paths == PathMatching::Any && !found.route.exempt {
-        let other = spelled_otherwise(request.path);
+        let other = equivalent_path(request.path);
         let again = gate.find(request.method, &other).expect("it says the same").expect("a route");
         assert_eq!(again.route, found.route, "{other}");
     }
 }
 
 /// Returns an equivalent path, with its letters percent-encoded and extra slashes.
-fn spelled_otherwise(path: &str) -> String {
+fn equivalent_path(path: &str) -> String {
     let mut codes = 0;
     let letters = path.chars().map(|char| {
         codes = if char == '%' { 2 } else { i32::max(codes - 1, -1) };
@@ -154,7 +154,7 @@ fn spelled_otherwise(path: &str) -> String {
 }
 
 /// Simulates an Envoy's rate limit request, with the request's parts as the entries of the descriptor.
-fn envoy_lookup(written: &str, request: &Request<'_>) {
+fn envoy_lookup(written: &str, request: &FuzzRequest<'_>) {
     let Ok(domain) = DomainConfig::parse(written) else { return };
     let descriptor: Vec<(&str, &str)> = request.parts.iter().map(|(name, values)| (*name, values[0])).collect();
     if let Some((limit, key)) = domain.find(&descriptor) {

@@ -149,7 +149,7 @@ fn assert_response(response: &Response) {
     let Response { status, headers, body } = response;
     assert!(Response::check_status(u64::from(*status)).is_ok() && Response::check_headers(headers).is_ok());
     assert!(body.bytes().len() <= BODY_BYTES_MAX);
-    assert_kept(response);
+    assert_round_trips(response);
 }
 
 fn application(body: &[u8]) {
@@ -157,11 +157,11 @@ fn application(body: &[u8]) {
         assert_app_uid(uid.as_ref());
         assert!((1..=TITLE_BYTES_MAX).contains(&spec.name.len()));
         assert_metadata(&spec.metadata);
-        assert_kept(&spec);
+        assert_round_trips(&spec);
     }
     if let Some(patch) = accepted(app::parse_patch(body)) {
         assert_app_uid(patch.uid.as_ref().and_then(Option::as_ref));
-        assert_kept(&patch);
+        assert_round_trips(&patch);
     }
 }
 
@@ -177,11 +177,11 @@ fn endpoint(body: &[u8]) {
         }));
         assert_metadata(&spec.metadata);
         assert_headers(described.headers.iter().map(|(name, value)| (name.as_str(), value.as_str())));
-        assert_kept(spec);
+        assert_round_trips(spec);
     }
     if let Some(patch) = accepted(endpoint::parse_patch(body)) {
         assert_uid(patch.uid.as_ref().and_then(Option::as_ref));
-        assert_kept(&patch);
+        assert_round_trips(&patch);
     }
     if let Some((_, grace_s)) = accepted(secret::parse(body)) {
         assert!(grace_s <= GRACE_SECONDS_MAX);
@@ -205,7 +205,7 @@ fn publish(body: &[u8]) {
     assert_message(&published.message);
     if let Some(create) = published.application {
         assert_app_uid(create.uid.as_ref());
-        assert_kept(&create.spec);
+        assert_round_trips(&create.spec);
     }
 }
 
@@ -227,20 +227,20 @@ fn assert_message(message: &NewMessage) {
     assert!(payload.len() <= PAYLOAD_BYTES_MAX && payload.first() == Some(&b'{') && payload.last() == Some(&b'}'));
     assert!(ordering_key.as_ref().is_none_or(|key| (1..=ORDERING_KEY_BYTES_MAX).contains(&key.len())));
     assert!(payload_retention_us.is_none_or(|us| us < RETENTION_US));
-    assert_kept(message);
+    assert_round_trips(message);
 }
 
 fn event_type(body: &[u8]) {
     if let Some((name, spec)) = accepted(event_type::parse(body)) {
         assert_eq!(Name::parse(name.as_str()), Ok(name));
         assert!(spec.schemas.as_ref().is_none_or(|schemas| schemas.len() <= SCHEMAS_BYTES_MAX));
-        assert_kept(&spec);
+        assert_round_trips(&spec);
     }
     if let Some(spec) = accepted(event_type::parse_put(body)) {
         assert!(spec.description.len() <= DESCRIPTION_BYTES_MAX);
     }
     if let Some(patch) = accepted(event_type::parse_patch(body)) {
-        assert_kept(&patch);
+        assert_round_trips(&patch);
     }
 }
 
@@ -269,7 +269,7 @@ fn assert_headers<'a>(headers: impl Iterator<Item = (&'a str, &'a str)>) {
 }
 
 /// Checks that the value survives the log's encoding unchanged.
-fn assert_kept<T: Serialize + DeserializeOwned + PartialEq + Debug>(value: &T) {
+fn assert_round_trips<T: Serialize + DeserializeOwned + PartialEq + Debug>(value: &T) {
     assert_eq!(codec::decode::<T>(&codec::encode(value)).as_ref(), Ok(value));
 }
 

@@ -29,7 +29,7 @@ use onceward_core::{
         pending_endpoints, target,
     },
 };
-use onceward_fuzz::{assert_bounded, assert_survives, dispatch, memory_bytes_max};
+use onceward_fuzz::{assert_bounded, assert_round_trips, dispatch, memory_bytes_max};
 use onceward_storage::{
     DiskSpace, Family, MemoryStore, ShardState, SnapshotInstall, SnapshotReader, StateHash, Store, WriteSet,
     keys as disk_keys,
@@ -42,7 +42,7 @@ const READERS: &[fn(&[u8])] = &[
     |input| apply(ShardId::SYSTEM, input),
     |input| apply(ShardId(1), input),
     snapshot,
-    |input| snapshot(&sealed(input)),
+    |input| snapshot(&with_valid_checksums(input)),
     log,
     state_head,
 ];
@@ -50,21 +50,21 @@ const READERS: &[fn(&[u8])] = &[
 fuzz_target!(|input: &[u8]| assert_bounded(2 * memory_bytes_max(input), || dispatch(READERS, input)));
 
 fn values(bytes: &[u8]) {
-    assert_survives::<ShardTime>(bytes);
-    assert_survives::<ClockPair>(bytes);
-    assert_survives::<PolicyChain>(bytes);
-    assert_survives::<Bucket>(bytes);
-    assert_survives::<Fill>(bytes);
-    assert_survives::<LeaderSuccession>(bytes);
-    assert_survives::<PolicyName>(bytes);
-    assert_survives::<PolicySpec>(bytes);
-    assert_survives::<Policy>(bytes);
-    assert_survives::<Manifest>(bytes);
-    assert_survives::<NodeRecord>(bytes);
-    assert_survives::<EntryBatch>(bytes);
-    assert_survives::<Reply>(bytes);
-    assert_survives::<Query>(bytes);
-    assert_survives::<Answer>(bytes);
+    assert_round_trips::<ShardTime>(bytes);
+    assert_round_trips::<ClockPair>(bytes);
+    assert_round_trips::<PolicyChain>(bytes);
+    assert_round_trips::<Bucket>(bytes);
+    assert_round_trips::<Fill>(bytes);
+    assert_round_trips::<LeaderSuccession>(bytes);
+    assert_round_trips::<PolicyName>(bytes);
+    assert_round_trips::<PolicySpec>(bytes);
+    assert_round_trips::<Policy>(bytes);
+    assert_round_trips::<Manifest>(bytes);
+    assert_round_trips::<NodeRecord>(bytes);
+    assert_round_trips::<EntryBatch>(bytes);
+    assert_round_trips::<Reply>(bytes);
+    assert_round_trips::<Query>(bytes);
+    assert_round_trips::<Answer>(bytes);
     idempotency::fuzzing::record(bytes);
     (0..=u8::MAX).filter_map(|tag| Kind::of(&[tag])).for_each(|kind| {
         webhooks::fuzzing::row(kind, bytes);
@@ -114,7 +114,7 @@ fn input_chunks(mut input: &[u8]) -> impl Iterator<Item = (u8, &[u8])> {
 /// The kind of a chunk that is an [`EntryBatch`]. All other chunks are rows.
 const BATCH: u8 = 0x40;
 /// A flag on a row's number that schedules the row for the time (u64 big-endian) in the chunk, instead of writing it.
-const FILED: u8 = 0x80;
+const SCHEDULED: u8 = 0x80;
 
 /// Writes each row chunk under the key that its number selects, and then applies the batches in order. Rows after a
 /// batch are ignored, because only the state machine changes rows while it runs.
@@ -138,11 +138,11 @@ fn apply(shard: ShardId, input: &[u8]) {
             };
             assert_eq!(replies, replies_again);
             assert_eq!(replies.len(), batch.commands.len());
-            assert_survives::<Vec<Reply>>(&codec::encode(replies));
-        } else if let Some(key) = row_keys.get(usize::from(what & !FILED)).filter(|_| !runs) {
+            assert_round_trips::<Vec<Reply>>(&codec::encode(replies));
+        } else if let Some(key) = row_keys.get(usize::from(what & !SCHEDULED)).filter(|_| !runs) {
             let due = || Some(keys::due(ShardTime(u64::from_be_bytes(chunk.try_into().ok()?)), key));
             for rows in [&mut running, &mut restarted] {
-                match what & FILED {
+                match what & SCHEDULED {
                     0 => rows.put(Table::State, key.clone(), Bytes::copy_from_slice(chunk)),
                     _ => due().into_iter().for_each(|due| rows.put(Table::Expiry, due, Bytes::new())),
                 }
@@ -329,29 +329,29 @@ fn begin_install(state: &mut ShardState) -> SnapshotInstall {
 
 /// Builds a snapshot file with valid checksums and a valid footer from the chunks of an input. The first is the applied
 /// position, and the others are the bodies of the file's chunks.
-fn sealed(input: &[u8]) -> Vec<u8> {
+fn with_valid_checksums(input: &[u8]) -> Vec<u8> {
     let mut pieces = input_chunks(input).map(|(_, chunk)| chunk);
     let applied = pieces.next().unwrap_or_default();
     let mut file = [b"ONCESNAP\0\x01\0\x01", &(applied.len() as u32).to_be_bytes()[..], applied].concat();
-    seal(&mut file, 0);
+    append_checksum(&mut file, 0);
     let mut rows = Vec::new();
     for body in pieces {
         let start = file.len();
         file.push(1);
         file.extend_from_slice(&(body.len() as u32).to_be_bytes());
         file.extend_from_slice(body);
-        seal(&mut file, start);
+        append_checksum(&mut file, start);
         rows.extend_from_slice(body);
     }
     let start = file.len();
     file.push(2);
     file.extend_from_slice(&count_rows(&rows).to_be_bytes());
     file.extend_from_slice(&xxh3_128(&rows).to_be_bytes());
-    seal(&mut file, start);
+    append_checksum(&mut file, start);
     file
 }
 
-fn seal(file: &mut Vec<u8>, start: usize) {
+fn append_checksum(file: &mut Vec<u8>, start: usize) {
     let crc = crc32c::crc32c(&file[start..]);
     file.extend_from_slice(&crc.to_be_bytes());
 }

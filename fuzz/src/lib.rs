@@ -25,7 +25,7 @@ pub fn dispatch(readers: &[fn(&[u8])], input: &[u8]) {
 }
 
 /// Checks that any value that decodes from `bytes` survives being encoded and decoded again.
-pub fn assert_survives<T: Serialize + DeserializeOwned + PartialEq + Debug>(bytes: &[u8]) {
+pub fn assert_round_trips<T: Serialize + DeserializeOwned + PartialEq + Debug>(bytes: &[u8]) {
     if let Ok(value) = codec::decode::<T>(bytes) {
         assert_eq!(codec::decode::<T>(&codec::encode(&value)).as_ref(), Ok(&value));
     }

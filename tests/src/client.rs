@@ -16,16 +16,16 @@ use serde_json::{Value, json};
 
 /// The client's timeout. It is longer than any deadline of the product, so a node that is silent for this long is
 /// broken or frozen.
-const SILENCE_MAX: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a call that has no deadline may compute before it counts as hung.
 const COMPUTING_MAX: Duration = Duration::from_secs(120);
 /// How long a write is retried until all nodes have it.
 const SETTLE_MAX: Duration = Duration::from_secs(60);
 /// How long the shards must get no entries to count as idle. A leader logs anything that is pending within a second.
-const REST: Duration = Duration::from_millis(1_200);
+const IDLE_TIME: Duration = Duration::from_millis(1_200);
 
 #[derive(Clone)]
-pub struct Api {
+pub struct ApiClient {
     pub url: String,
     http: reqwest::Client,
 }
@@ -49,7 +49,7 @@ pub enum NoResponse {
 
 /// The outcome of a check or a write, in the classes that the guarantees use.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Outcome {
+pub enum RequestOutcome {
     /// 2xx.
     Done,
     /// 429.
@@ -96,18 +96,18 @@ impl ApiResponse {
     }
 }
 
-impl Outcome {
-    pub fn of(answer: &Result<ApiResponse, NoResponse>) -> Outcome {
+impl RequestOutcome {
+    pub fn of(answer: &Result<ApiResponse, NoResponse>) -> RequestOutcome {
         match answer {
             Ok(answer) => match answer.status {
-                200..300 => Outcome::Done,
-                429 => Outcome::Denied,
-                503 => Outcome::NotApplied,
-                504 => Outcome::Unknown,
-                other => Outcome::Other(other),
+                200..300 => RequestOutcome::Done,
+                429 => RequestOutcome::Denied,
+                503 => RequestOutcome::NotApplied,
+                504 => RequestOutcome::Unknown,
+                other => RequestOutcome::Other(other),
             },
-            Err(NoResponse::NotSent(_)) => Outcome::NotApplied,
-            Err(NoResponse::Lost(_)) => Outcome::Unknown,
+            Err(NoResponse::NotSent(_)) => RequestOutcome::NotApplied,
+            Err(NoResponse::Lost(_)) => RequestOutcome::Unknown,
         }
     }
 }
@@ -170,24 +170,24 @@ pub struct StateHash {
     pub hash: String,
 }
 
-impl Api {
-    pub fn new(url: String) -> Api {
-        Api::with(url, HeaderMap::new(), None, SILENCE_MAX)
+impl ApiClient {
+    pub fn new(url: String) -> ApiClient {
+        ApiClient::with(url, HeaderMap::new(), None, REQUEST_TIMEOUT)
     }
 
     /// Returns a client with a long timeout, for calls that have no deadline and take the debug build seconds of CPU
     /// time, like a large import.
-    pub fn patient(url: String) -> Api {
-        Api::with(url, HeaderMap::new(), None, COMPUTING_MAX)
+    pub fn with_long_timeout(url: String) -> ApiClient {
+        ApiClient::with(url, HeaderMap::new(), None, COMPUTING_MAX)
     }
 
     /// Returns a client that sends an API token, and connects from the local address `from`.
-    pub fn of_stranger(url: String, token: &str, from: IpAddr) -> Api {
+    pub fn with_token(url: String, token: &str, from: IpAddr) -> ApiClient {
         let value = HeaderValue::from_str(&format!("Bearer {token}")).expect("tokens are visible characters");
-        Api::with(url, HeaderMap::from_iter([(AUTHORIZATION, value)]), Some(from), SILENCE_MAX)
+        ApiClient::with(url, HeaderMap::from_iter([(AUTHORIZATION, value)]), Some(from), REQUEST_TIMEOUT)
     }
 
-    fn with(url: String, headers: HeaderMap, from: Option<IpAddr>, timeout: Duration) -> Api {
+    fn with(url: String, headers: HeaderMap, from: Option<IpAddr>, timeout: Duration) -> ApiClient {
         let http = reqwest::Client::builder()
             .no_proxy()
             .timeout(timeout)
@@ -195,7 +195,7 @@ impl Api {
             .local_address(from)
             .build()
             .expect("a client without TLS needs nothing from the system");
-        Api { url, http }
+        ApiClient { url, http }
     }
 
     /// Sends a request exactly as it is given: any method, path, headers and body.
@@ -238,7 +238,7 @@ impl Api {
 
     /// Retries the PUT of a policy or a gate until it is in force everywhere. A shard accepts no policy for two seconds
     /// after a change of leaders.
-    pub async fn settle(&self, path: &str, body: &Value) {
+    pub async fn put_until_in_force(&self, path: &str, body: &Value) {
         let deadline = Instant::now() + SETTLE_MAX;
         loop {
             let answer = self.try_json("PUT", path, body).await.expect("an answer");
@@ -250,8 +250,8 @@ impl Api {
         }
     }
 
-    pub async fn settle_policy(&self, name: &str, policy: Value) {
-        self.settle(&format!("/v1/policies/{name}"), &policy).await;
+    pub async fn put_policy_until_in_force(&self, name: &str, policy: Value) {
+        self.put_until_in_force(&format!("/v1/policies/{name}"), &policy).await;
     }
 
     pub async fn try_check(&self, body: &Value) -> Result<ApiResponse, NoResponse> {
@@ -290,7 +290,7 @@ impl Api {
 }
 
 /// The highest index that one of these nodes has applied, for each data shard.
-pub async fn applied_indexes(apis: &[Api]) -> BTreeMap<u16, u64> {
+pub async fn applied_indexes(apis: &[ApiClient]) -> BTreeMap<u16, u64> {
     let mut highest = BTreeMap::new();
     for api in apis {
         for shard in api.cluster().await.shards.into_iter().filter(|shard| shard.id != 0) {
@@ -303,11 +303,11 @@ pub async fn applied_indexes(apis: &[Api]) -> BTreeMap<u16, u64> {
 
 /// Waits until the data shards get no more entries, and returns their [`applied_indexes`]. After a new policy or a new
 /// leader, shards make a few entries by themselves.
-pub async fn indexes_at_rest(apis: &[Api]) -> BTreeMap<u16, u64> {
+pub async fn indexes_when_idle(apis: &[ApiClient]) -> BTreeMap<u16, u64> {
     let deadline = Instant::now() + SETTLE_MAX;
     loop {
         let before = applied_indexes(apis).await;
-        tokio::time::sleep(REST).await;
+        tokio::time::sleep(IDLE_TIME).await;
         if applied_indexes(apis).await == before {
             return before;
         }

@@ -14,7 +14,7 @@ use serde_json::json;
 use tempfile::TempDir;
 
 use crate::{
-    client::{Api, ClusterStatus, Outcome},
+    client::{ApiClient, ClusterStatus, RequestOutcome},
     config::{NodeAddress, Settings, TOKEN},
     failpoints::{self, Failpoints},
     layout::Layout,
@@ -31,8 +31,8 @@ const LOG_LINES_SHOWN: usize = 60;
 
 pub struct Cluster {
     nodes: Vec<Node>,
-    clients: Vec<Api>,
-    gates: Vec<Api>,
+    clients: Vec<ApiClient>,
+    gates: Vec<ApiClient>,
     network: Option<Network>,
     settings: BTreeMap<u16, Settings>,
     data_shards: u16,
@@ -133,7 +133,7 @@ impl Builder {
                 node.program(program.clone());
             }
             if let Some(Network::Namespaces(namespaces)) = &layout.network {
-                node.run_by(namespaces.prefix(address.id));
+                node.set_command_prefix(namespaces.prefix(address.id));
             }
             let mut own = Settings::new(address, &layout.as_seen_by(address.id), &node.data_dir, self.data_shards);
             if self.with_gates {
@@ -176,8 +176,11 @@ impl Cluster {
         assert!(self.network.is_none(), "only nodes without a network between them can be added");
         let id = self.nodes.len() as u16 + 1;
         let address = NodeAddress { id, ..Layout::new(NetworkKind::Direct, 1).addresses.remove(0) };
-        let node =
-            Node::new(&address, Api::new(format!("http://{}", address.http)), self.dir.path().join(id.to_string()));
+        let node = Node::new(
+            &address,
+            ApiClient::new(format!("http://{}", address.http)),
+            self.dir.path().join(id.to_string()),
+        );
         let own = Settings::new(&address, std::slice::from_ref(&address), &node.data_dir, self.data_shards);
         own.write(&node.config_file);
         self.settings.insert(id, own);
@@ -198,21 +201,21 @@ impl Cluster {
         &mut self.nodes[usize::from(id) - 1]
     }
 
-    pub fn api(&self, id: u16) -> Api {
+    pub fn api(&self, id: u16) -> ApiClient {
         self.nodes[usize::from(id) - 1].api.clone()
     }
 
-    pub fn apis(&self) -> Vec<Api> {
+    pub fn apis(&self) -> Vec<ApiClient> {
         self.nodes.iter().map(|node| node.api.clone()).collect()
     }
 
     /// Like [`Cluster::apis`], but over links that the network can make fail.
-    pub fn clients(&self) -> Vec<Api> {
+    pub fn clients(&self) -> Vec<ApiClient> {
         self.clients.clone()
     }
 
     /// Returns a client for the gates of each node, see [`Builder::with_gates`].
-    pub fn gates(&self) -> Vec<Api> {
+    pub fn gates(&self) -> Vec<ApiClient> {
         self.gates.clone()
     }
 
@@ -266,11 +269,11 @@ impl Cluster {
     /// Sends SIGKILL, and returns when the process is gone.
     pub fn kill(&mut self, id: u16) {
         self.node(id).kill();
-        self.gone(id);
+        self.mark_exited(id);
     }
 
     /// Tells the network that a node's process has exited. Call this when it has exited by itself.
-    pub fn gone(&mut self, id: u16) {
+    pub fn mark_exited(&mut self, id: u16) {
         if let Some(network) = &mut self.network {
             network.down(id);
         }
@@ -315,7 +318,7 @@ impl Cluster {
     }
 
     /// Waits until all nodes lead about as many data shards, so that no more are handed over.
-    pub async fn wait_spread(&self) {
+    pub async fn wait_leaders_balanced(&self) {
         let deadline = Instant::now() + 3 * READY_MAX;
         loop {
             let shards = self.api(1).cluster().await.shards;
@@ -335,7 +338,7 @@ impl Cluster {
         let deadline = Instant::now() + READY_MAX;
         for mut api in self.clients.clone() {
             if api.try_get("/v1/cluster").await.is_ok_and(|answer| answer.status == 401) {
-                api = Api::of_stranger(api.url, TOKEN, Ipv4Addr::LOCALHOST.into());
+                api = ApiClient::with_token(api.url, TOKEN, Ipv4Addr::LOCALHOST.into());
             }
             loop {
                 let answer = api.try_get("/v1/cluster").await.expect("a ready node answers");
@@ -451,7 +454,7 @@ impl Cluster {
             let api = self.api(id);
             for key in &keys {
                 let peek = json!({ "checks": [{ "policy": policy, "key": key, "cost": 0 }], "mode": "peek" });
-                while Outcome::of(&api.try_check(&peek).await) != Outcome::Done {
+                while RequestOutcome::of(&api.try_check(&peek).await) != RequestOutcome::Done {
                     assert!(Instant::now() < deadline, "node {id} does not serve {policy}/{key} after {READY_MAX:?}");
                     tokio::time::sleep(Duration::from_millis(20)).await;
                 }

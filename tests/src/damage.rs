@@ -19,7 +19,7 @@ pub enum Damage {
 }
 
 impl Damage {
-    pub const OF_LOGS: [Damage; 3] = [Damage::LogsDeleted, Damage::LogPageZeroed, Damage::LogCutShort];
+    pub const WAL_KINDS: [Damage; 3] = [Damage::LogsDeleted, Damage::LogPageZeroed, Damage::LogCutShort];
 
     /// Damages the directory, and returns the names of the files that it has hit.
     pub fn inflict(self, dir: &Path) -> Vec<String> {

@@ -10,7 +10,7 @@ use serde_json::json;
 use tokio::task::JoinSet;
 
 use crate::{
-    client::{Api, Outcome},
+    client::{ApiClient, RequestOutcome},
     cluster::Cluster,
 };
 
@@ -34,7 +34,7 @@ pub struct Failover {
 /// Kills the node and measures. The node stays dead. `policy` must exist, must not run out, and must deny when its
 /// shard is unavailable.
 pub async fn measure(cluster: &mut Cluster, policy: &str, victim: u16) -> Failover {
-    let survivors: Vec<Api> = cluster.ids().filter(|id| *id != victim).map(|id| cluster.api(id)).collect();
+    let survivors: Vec<ApiClient> = cluster.ids().filter(|id| *id != victim).map(|id| cluster.api(id)).collect();
     let before = terms(&survivors).await;
     let keys = cluster.key_on_every_shard(policy);
     cluster.node(victim).kill();
@@ -64,7 +64,7 @@ pub async fn measure(cluster: &mut Cluster, policy: &str, victim: u16) -> Failov
 }
 
 /// Repeats a request until it is answered: a check of the key, or a read of the policy if there is no key.
-async fn probe(api: Api, policy: String, key: Option<String>) {
+async fn probe(api: ApiClient, policy: String, key: Option<String>) {
     let headers = [("content-type", "application/json"), ("onceward-timeout-ms", TRY_MS)];
     loop {
         let answer = match &key {
@@ -74,7 +74,7 @@ async fn probe(api: Api, policy: String, key: Option<String>) {
             }
             None => api.send("GET", &format!("/v1/policies/{policy}"), &headers, Vec::new()).await,
         };
-        if Outcome::of(&answer) == Outcome::Done {
+        if RequestOutcome::of(&answer) == RequestOutcome::Done {
             return;
         }
         tokio::time::sleep(Duration::from_millis(5)).await;
@@ -82,7 +82,7 @@ async fn probe(api: Api, policy: String, key: Option<String>) {
 }
 
 /// The newest term and the leader of every shard that one of these nodes knows.
-async fn terms(apis: &[Api]) -> BTreeMap<u16, (u64, Option<u16>)> {
+async fn terms(apis: &[ApiClient]) -> BTreeMap<u16, (u64, Option<u16>)> {
     let mut terms = BTreeMap::new();
     for api in apis {
         for shard in api.cluster().await.shards {

@@ -4,7 +4,7 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use crate::{
-    client::Api,
+    client::ApiClient,
     config::{NodeAddress, TOKEN},
     links::{Flow, Namespaces, Network, NetworkKind, Party, Proxies, Route, namespaces},
     ports::free_port,
@@ -67,31 +67,31 @@ impl Layout {
     }
 
     /// A client over a link that never fails.
-    pub fn observer(&self, id: u16) -> Api {
+    pub fn observer(&self, id: u16) -> ApiClient {
         let url = self.url(id);
         match &self.network {
-            Some(Network::Namespaces(made)) => Api::of_stranger(url, TOKEN, IpAddr::V4(made.observers_address())),
-            Some(Network::Proxies(_)) | None => Api::new(url),
+            Some(Network::Namespaces(made)) => ApiClient::with_token(url, TOKEN, IpAddr::V4(made.observers_address())),
+            Some(Network::Proxies(_)) | None => ApiClient::new(url),
         }
     }
 
     /// A client over a link that can fail, if the network has such links.
-    pub fn client(&self, id: u16) -> Api {
+    pub fn client(&self, id: u16) -> ApiClient {
         match &self.network {
             Some(Network::Namespaces(made)) => {
-                Api::of_stranger(self.url(id), TOKEN, IpAddr::V4(made.clients_address()))
+                ApiClient::with_token(self.url(id), TOKEN, IpAddr::V4(made.clients_address()))
             }
             Some(Network::Proxies(proxies)) => {
                 let port = proxies.port(Flow::new(Party::Clients, Party::Node(id)));
-                Api::new(format!("http://127.0.0.1:{port}"))
+                ApiClient::new(format!("http://127.0.0.1:{port}"))
             }
-            None => Api::new(self.url(id)),
+            None => ApiClient::new(self.url(id)),
         }
     }
 
     /// Returns a client for a node's gates, over a link that never fails. It has no token.
-    pub fn gate(&self, id: u16) -> Api {
-        Api::new(format!("http://{}", self.addresses[usize::from(id) - 1].gate))
+    pub fn gate(&self, id: u16) -> ApiClient {
+        ApiClient::new(format!("http://{}", self.addresses[usize::from(id) - 1].gate))
     }
 
     fn url(&self, id: u16) -> String {

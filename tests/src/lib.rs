@@ -9,7 +9,6 @@ pub mod client;
 pub mod cluster;
 pub mod config;
 pub mod damage;
-pub mod draw;
 pub mod envoy;
 pub mod failover;
 pub mod failpoints;
@@ -22,6 +21,7 @@ pub mod node;
 pub mod ports;
 pub mod prerequisites;
 pub mod process_stats;
+pub mod rng;
 
 pub mod providers;
 pub mod receiver;

@@ -12,32 +12,32 @@ use std::{
 use serde_json::json;
 use tokio::task::JoinSet;
 
-use crate::client::{Api, Outcome};
+use crate::client::{ApiClient, RequestOutcome};
 
 /// How long a worker pauses if a node didn't accept its request, so that a dead node doesn't keep a core busy.
-const REST: Duration = Duration::from_millis(10);
+const BACKOFF: Duration = Duration::from_millis(10);
 
 /// A background load of checks with cost 1. Several workers check one bucket after the other, through all nodes in
 /// turn.
 pub struct Load {
     stop: Arc<AtomicBool>,
-    workers: JoinSet<Tally>,
+    workers: JoinSet<LoadCounts>,
 }
 
 /// The counts of the responses that a load got.
 #[derive(Debug, Default, Clone)]
-pub struct Tally {
+pub struct LoadCounts {
     /// Admitted checks of each key, without degraded ones.
     pub admitted: BTreeMap<String, u64>,
     /// Checks of each key that had a 504 or lost their connection. The product may have counted them or not.
     pub unknown: BTreeMap<String, u64>,
-    pub outcomes: BTreeMap<Outcome, u64>,
+    pub outcomes: BTreeMap<RequestOutcome, u64>,
     /// Answers that `on_unavailable` decided.
     pub degraded: u64,
 }
 
 impl Load {
-    pub fn start(apis: &[Api], policy: &str, keys: &[String], workers: usize) -> Load {
+    pub fn start(apis: &[ApiClient], policy: &str, keys: &[String], workers: usize) -> Load {
         let stop = Arc::new(AtomicBool::new(false));
         let turn = Arc::new(AtomicUsize::new(0));
         let mut tasks = JoinSet::new();
@@ -45,7 +45,7 @@ impl Load {
             let (apis, policy, keys) = (apis.to_vec(), policy.to_owned(), keys.to_vec());
             let (stop, turn) = (stop.clone(), turn.clone());
             tasks.spawn(async move {
-                let mut tally = Tally::default();
+                let mut tally = LoadCounts::default();
                 for round in worker.. {
                     if stop.load(Ordering::Relaxed) {
                         break;
@@ -59,9 +59,9 @@ impl Load {
         Load { stop, workers: tasks }
     }
 
-    pub async fn stop(mut self) -> Tally {
+    pub async fn stop(mut self) -> LoadCounts {
         self.stop.store(true, Ordering::Relaxed);
-        let mut total = Tally::default();
+        let mut total = LoadCounts::default();
         while let Some(tally) = self.workers.join_next().await {
             total.add(tally.expect("workers do not panic"));
         }
@@ -69,25 +69,25 @@ impl Load {
     }
 }
 
-async fn check(api: &Api, policy: &str, key: &str, tally: &mut Tally) {
+async fn check(api: &ApiClient, policy: &str, key: &str, tally: &mut LoadCounts) {
     let answer = api.try_check(&json!({ "checks": [{ "policy": policy, "key": key }] })).await;
-    let outcome = Outcome::of(&answer);
+    let outcome = RequestOutcome::of(&answer);
     let degraded = match &answer {
         Ok(answer) if matches!(answer.status, 200 | 429) => answer.result().degraded.is_some(),
         _ => false,
     };
     match outcome {
         _ if degraded => tally.degraded += 1,
-        Outcome::Done => *tally.admitted.entry(key.to_owned()).or_default() += 1,
-        Outcome::Unknown => *tally.unknown.entry(key.to_owned()).or_default() += 1,
-        Outcome::NotApplied => tokio::time::sleep(REST).await,
-        Outcome::Denied | Outcome::Other(_) => {}
+        RequestOutcome::Done => *tally.admitted.entry(key.to_owned()).or_default() += 1,
+        RequestOutcome::Unknown => *tally.unknown.entry(key.to_owned()).or_default() += 1,
+        RequestOutcome::NotApplied => tokio::time::sleep(BACKOFF).await,
+        RequestOutcome::Denied | RequestOutcome::Other(_) => {}
     }
     *tally.outcomes.entry(outcome).or_default() += 1;
 }
 
-impl Tally {
-    pub fn add(&mut self, other: Tally) {
+impl LoadCounts {
+    pub fn add(&mut self, other: LoadCounts) {
         for (key, count) in other.admitted {
             *self.admitted.entry(key).or_default() += count;
         }
@@ -100,14 +100,14 @@ impl Tally {
         self.degraded += other.degraded;
     }
 
-    pub fn count(&self, outcome: &Outcome) -> u64 {
+    pub fn count(&self, outcome: &RequestOutcome) -> u64 {
         self.outcomes.get(outcome).copied().unwrap_or(0)
     }
 
     /// Panics if there was an answer that clients must not see while nodes come and go.
     pub fn assert_only_expected_statuses(&self) {
-        let others: Vec<&Outcome> =
-            self.outcomes.keys().filter(|outcome| matches!(outcome, Outcome::Other(_))).collect();
+        let others: Vec<&RequestOutcome> =
+            self.outcomes.keys().filter(|outcome| matches!(outcome, RequestOutcome::Other(_))).collect();
         assert!(others.is_empty(), "unexpected statuses {others:?} in {:?}", self.outcomes);
     }
 }

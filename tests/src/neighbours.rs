@@ -20,11 +20,11 @@ use tokio::{
 };
 
 use crate::{
-    client::{Api, ApiResponse, NoResponse},
+    client::{ApiClient, ApiResponse, NoResponse},
     cluster::{Builder, Cluster},
     config::TOKEN,
     receiver::{Behaviour, Receiver},
-    webhooks::Accepted,
+    webhooks::AcceptedMessage,
 };
 
 const NORMAL: &str = "shop";
@@ -55,7 +55,7 @@ const AT_ONCE: usize = 64;
 
 /// The kinds of attacks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Worst {
+pub enum Attack {
     /// Checks that combine the normal account's bucket with an own one that is used up.
     DeniedChecks,
     /// Lists with filters that match nothing.
@@ -72,38 +72,38 @@ pub enum Worst {
     CostlyEndpoints,
 }
 
-impl Worst {
-    pub const ALL: [Worst; 7] = [
-        Worst::DeniedChecks,
-        Worst::EmptyFilters,
-        Worst::HugeBodies,
-        Worst::SlowEndpoints,
-        Worst::WrongTokens,
-        Worst::IdleSockets,
-        Worst::CostlyEndpoints,
+impl Attack {
+    pub const ALL: [Attack; 7] = [
+        Attack::DeniedChecks,
+        Attack::EmptyFilters,
+        Attack::HugeBodies,
+        Attack::SlowEndpoints,
+        Attack::WrongTokens,
+        Attack::IdleSockets,
+        Attack::CostlyEndpoints,
     ];
 
     pub fn name(self) -> &'static str {
         match self {
-            Worst::DeniedChecks => "denied combined checks",
-            Worst::EmptyFilters => "filters that match nothing",
-            Worst::HugeBodies => "huge bodies",
-            Worst::SlowEndpoints => "fan-out to slow endpoints",
-            Worst::WrongTokens => "wrong tokens",
-            Worst::IdleSockets => "idle sockets",
-            Worst::CostlyEndpoints => "costliest filters and templates",
+            Attack::DeniedChecks => "denied combined checks",
+            Attack::EmptyFilters => "filters that match nothing",
+            Attack::HugeBodies => "huge bodies",
+            Attack::SlowEndpoints => "fan-out to slow endpoints",
+            Attack::WrongTokens => "wrong tokens",
+            Attack::IdleSockets => "idle sockets",
+            Attack::CostlyEndpoints => "costliest filters and templates",
         }
     }
 
     /// How many requests to send per second.
     pub fn rate(self) -> u32 {
         match self {
-            Worst::DeniedChecks | Worst::WrongTokens => 300,
-            Worst::EmptyFilters => 100,
-            Worst::HugeBodies => 20,
-            Worst::SlowEndpoints => 3,
-            Worst::CostlyEndpoints => 10,
-            Worst::IdleSockets => 400,
+            Attack::DeniedChecks | Attack::WrongTokens => 300,
+            Attack::EmptyFilters => 100,
+            Attack::HugeBodies => 20,
+            Attack::SlowEndpoints => 3,
+            Attack::CostlyEndpoints => 10,
+            Attack::IdleSockets => 400,
         }
     }
 }
@@ -118,8 +118,8 @@ pub fn cluster() -> Builder {
         .set("http.max_connections", CONNECTIONS_MAX as i64)
 }
 
-fn clients(cluster: &Cluster, from: IpAddr) -> Vec<Api> {
-    cluster.apis().into_iter().map(|api| Api::of_stranger(api.url, TOKEN, from)).collect()
+fn clients(cluster: &Cluster, from: IpAddr) -> Vec<ApiClient> {
+    cluster.apis().into_iter().map(|api| ApiClient::with_token(api.url, TOKEN, from)).collect()
 }
 
 /// The bucket for an order of the normal account.
@@ -128,8 +128,8 @@ fn bucket(order: usize) -> String {
 }
 
 /// An account that works steadily, like a customer.
-pub struct Normal {
-    apis: Vec<Api>,
+pub struct NormalAccount {
+    apis: Vec<ApiClient>,
     receiver: Receiver,
     secret: String,
     orders: Arc<AtomicUsize>,
@@ -137,7 +137,7 @@ pub struct Normal {
 
 /// A call of the normal account.
 #[derive(Debug)]
-pub struct Call {
+pub struct TimedCall {
     pub what: &'static str,
     pub took: Duration,
     /// The response, if it was not the expected one.
@@ -146,14 +146,14 @@ pub struct Call {
 
 /// The results of a number of orders.
 #[derive(Debug, Default)]
-pub struct Orders {
-    pub calls: Vec<Call>,
+pub struct OrderResults {
+    pub calls: Vec<TimedCall>,
     /// Each message with the time at which it was sent.
-    pub messages: Vec<(Accepted, Instant)>,
+    pub messages: Vec<(AcceptedMessage, Instant)>,
 }
 
-impl Orders {
-    pub fn wrong(&self) -> impl Iterator<Item = &Call> {
+impl OrderResults {
+    pub fn wrong(&self) -> impl Iterator<Item = &TimedCall> {
         self.calls.iter().filter(|call| call.wrong.is_some())
     }
 
@@ -169,23 +169,23 @@ impl Orders {
         let right = answer.as_ref().is_ok_and(is_right);
         // A busy machine can't guarantee a response in time, so a 504 is not wrong. A refusal would have another cause.
         let late = answer.as_ref().is_ok_and(|answer| answer.status == 504);
-        self.calls.push(Call { what, took, wrong: (!right && !late).then(|| format!("{answer:?}")) });
+        self.calls.push(TimedCall { what, took, wrong: (!right && !late).then(|| format!("{answer:?}")) });
         answer.ok().filter(|_| right)
     }
 }
 
-impl Normal {
-    pub async fn move_in(cluster: &Cluster) -> Normal {
+impl NormalAccount {
+    pub async fn set_up(cluster: &Cluster) -> NormalAccount {
         let (apis, receiver) = (clients(cluster, NORMAL_ADDRESS), Receiver::start().await);
         let logins = json!({ "rate": "1/d", "burst": LOGINS, "on_unavailable": "deny", "timeout_ms": 2000 });
         apis[0].put_policy("logins", logins).await.expect_status(201);
         apis[0].create_app(NORMAL).await;
         let secret = apis[0].create_endpoint(NORMAL, &receiver, "/", json!({})).await.secret;
-        Normal { apis, receiver, secret, orders: Arc::default() }
+        NormalAccount { apis, receiver, secret, orders: Arc::default() }
     }
 
     /// Makes orders at a steady rate, however long the answers take.
-    pub async fn work(&self, length: Duration) -> Orders {
+    pub async fn work(&self, length: Duration) -> OrderResults {
         let (mut ticks, began) = (interval(Duration::from_secs(1) / ORDERS_PER_S), Instant::now());
         let mut orders = JoinSet::new();
         while began.elapsed() < length {
@@ -193,7 +193,7 @@ impl Normal {
             let number = self.orders.fetch_add(1, Ordering::SeqCst);
             orders.spawn(order(self.apis[number % self.apis.len()].clone(), number));
         }
-        let mut all = Orders::default();
+        let mut all = OrderResults::default();
         for one in orders.join_all().await {
             all.calls.extend(one.calls);
             all.messages.extend(one.messages);
@@ -202,7 +202,7 @@ impl Normal {
     }
 
     /// How long each message took from its publish to its receiver. `None` if it did not arrive.
-    pub async fn arrivals(&self, orders: &Orders) -> Vec<Option<Duration>> {
+    pub async fn arrivals(&self, orders: &OrderResults) -> Vec<Option<Duration>> {
         let deadline = Instant::now() + ARRIVAL_MAX;
         loop {
             let mut arrived = BTreeMap::new();
@@ -210,7 +210,8 @@ impl Normal {
                 assert!(delivery.is_signed_with(&self.secret), "{delivery:?}");
                 arrived.entry(delivery.id().to_owned()).or_insert(delivery.at);
             }
-            let took = |(message, sent): &(Accepted, Instant)| Some(arrived.get(&message.id)?.duration_since(*sent));
+            let took =
+                |(message, sent): &(AcceptedMessage, Instant)| Some(arrived.get(&message.id)?.duration_since(*sent));
             let took: Vec<_> = orders.messages.iter().map(took).collect();
             if took.iter().all(Option::is_some) || Instant::now() >= deadline {
                 return took;
@@ -221,8 +222,8 @@ impl Normal {
 }
 
 /// One order: a login that the limit allows, and a payment that is made once and published as a message.
-async fn order(api: Api, number: usize) -> Orders {
-    let mut orders = Orders::default();
+async fn order(api: ApiClient, number: usize) -> OrderResults {
+    let mut orders = OrderResults::default();
     let check = json!({ "checks": [{ "policy": "logins", "key": bucket(number) }] });
     let is_decided = |answer: &ApiResponse| answer.status == 200 && answer.result().degraded.is_none();
     orders.call("check", api.try_check(&check), is_decided).await;
@@ -243,7 +244,7 @@ async fn order(api: Api, number: usize) -> Orders {
         let completed = api.try_json("POST", "/v1/idempotency/complete", &complete);
         if let Some(completed) = orders.call("complete", completed, |answer| answer.status == 200).await {
             let id = completed.json()["messages"][0]["id"].as_str().unwrap_or_default().to_owned();
-            let message = Accepted { id, event_type: "order".to_owned(), payload: payload.to_string() };
+            let message = AcceptedMessage { id, event_type: "order".to_owned(), payload: payload.to_string() };
             orders.messages.push((message, sent));
             let is_replay = |answer: &ApiResponse| answer.status == 200 && answer.json()["response"]["body"] == *key;
             orders.call("replay", api.try_json("POST", "/v1/idempotency/begin", &begin), is_replay).await;
@@ -257,12 +258,12 @@ async fn order(api: Api, number: usize) -> Orders {
 
 /// The hostile account.
 #[derive(Clone)]
-pub struct Hostile(Arc<Tools>);
+pub struct HostileAccount(Arc<AttackState>);
 
-struct Tools {
-    apis: Vec<Api>,
+struct AttackState {
+    apis: Vec<ApiClient>,
     /// Clients with wrong tokens, at the normal account's address.
-    guessers: Vec<Api>,
+    guessers: Vec<ApiClient>,
     receiver: Receiver,
     /// Applications on the normal account's shard: `read` has stored attempts at `endpoint`, and `slow` has slow
     /// endpoints.
@@ -279,8 +280,8 @@ struct Tools {
     sockets: Mutex<Vec<TcpStream>>,
 }
 
-impl Hostile {
-    pub async fn move_in(cluster: &Cluster, normal: &Normal) -> Hostile {
+impl HostileAccount {
+    pub async fn set_up(cluster: &Cluster, normal: &NormalAccount) -> HostileAccount {
         let (apis, receiver) = (clients(cluster, HOSTILE_ADDRESS), Receiver::start().await);
         let api = &apis[0];
         let used_up = json!({ "rate": "1/d", "burst": 1, "on_unavailable": "deny", "timeout_ms": 2000 });
@@ -322,13 +323,15 @@ impl Hostile {
             }
         }
 
-        let guessers =
-            apis.iter().map(|api| Api::of_stranger(api.url.clone(), "a-guess-of-a-token", NORMAL_ADDRESS)).collect();
+        let guessers = apis
+            .iter()
+            .map(|api| ApiClient::with_token(api.url.clone(), "a-guess-of-a-token", NORMAL_ADDRESS))
+            .collect();
         let huge = format!(
             r#"{{"account":"{read}","key":"k","token":1,"response":{{"status":200,"headers":{{}},"body":""}},"messages":[1{}]}}"#,
             ",1".repeat(1_200_000)
         );
-        Hostile(Arc::new(Tools {
+        HostileAccount(Arc::new(AttackState {
             apis,
             guessers,
             receiver,
@@ -345,16 +348,17 @@ impl Hostile {
     }
 
     /// Runs an attack for this long. Returns how often each status was returned, where 0 stands for no response.
-    pub async fn do_worst(&self, worst: Worst, length: Duration) -> BTreeMap<u16, usize> {
-        let done = self.steadily(worst.rate(), length, |tools, number| tools.harm(worst, number)).await;
+    pub async fn attack(&self, attack: Attack, length: Duration) -> BTreeMap<u16, usize> {
+        let done =
+            self.send_at_rate(attack.rate(), length, |tools, number| tools.send_attack_request(attack, number)).await;
         self.0.sockets.lock().clear();
         done
     }
 
     /// Sends as many requests as this attack for this long, but harmless ones.
-    pub async fn behave(&self, worst: Worst, length: Duration) -> BTreeMap<u16, usize> {
-        self.steadily(worst.rate(), length, |tools, number| async move {
-            if worst == Worst::CostlyEndpoints {
+    pub async fn send_harmless_load(&self, attack: Attack, length: Duration) -> BTreeMap<u16, usize> {
+        self.send_at_rate(attack.rate(), length, |tools, number| async move {
+            if attack == Attack::CostlyEndpoints {
                 return status(tools.api(number).try_publish(&tools.plain, &DEEP_MESSAGE).await);
             }
             let check = json!({ "checks": [{ "policy": "plenty", "key": format!("mallory-{}", number % 100) }] });
@@ -368,11 +372,11 @@ impl Hostile {
         self.0.receiver.count("/slow")
     }
 
-    async fn steadily<F: Future<Output = u16> + Send + 'static>(
+    async fn send_at_rate<F: Future<Output = u16> + Send + 'static>(
         &self,
         rate: u32,
         length: Duration,
-        call: impl Fn(Arc<Tools>, usize) -> F,
+        call: impl Fn(Arc<AttackState>, usize) -> F,
     ) -> BTreeMap<u16, usize> {
         let (mut ticks, began) = (interval(Duration::from_secs(1) / rate), Instant::now());
         ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
@@ -393,22 +397,22 @@ impl Hostile {
     }
 }
 
-impl Tools {
-    fn api(&self, number: usize) -> &Api {
+impl AttackState {
+    fn api(&self, number: usize) -> &ApiClient {
         &self.apis[number % self.apis.len()]
     }
 
-    async fn harm(self: Arc<Self>, worst: Worst, number: usize) -> u16 {
+    async fn send_attack_request(self: Arc<Self>, attack: Attack, number: usize) -> u16 {
         let api = self.api(number);
-        match worst {
-            Worst::DeniedChecks => {
+        match attack {
+            Attack::DeniedChecks => {
                 let owners = bucket(self.orders.load(Ordering::SeqCst));
                 status(api.try_check(&json!({ "checks": [
                     { "policy": "logins", "key": owners, "cost": LOGINS / 2 }, { "policy": "addresses", "key": "mallory" },
                 ] })).await)
             }
-            Worst::EmptyFilters => {
-                let Tools { read, endpoint, .. } = &*self;
+            Attack::EmptyFilters => {
+                let AttackState { read, endpoint, .. } = &*self;
                 let path = match number % 3 {
                     0 => format!("/api/v1/app/{read}/msg?tag=none&limit=250"),
                     1 => format!("/api/v1/app/{read}/attempt/endpoint/{endpoint}?event_types=none&limit=250"),
@@ -416,17 +420,17 @@ impl Tools {
                 };
                 status(api.try_get(&path).await)
             }
-            Worst::HugeBodies => {
+            Attack::HugeBodies => {
                 let headers = [("content-type", "application/json")];
                 status(api.send("POST", "/v1/idempotency/complete", &headers, self.huge.clone()).await)
             }
-            Worst::SlowEndpoints => {
+            Attack::SlowEndpoints => {
                 let message: Value = json!({ "eventType": "e", "payload": { "text": self.payload } });
                 status(api.try_publish(&self.slow, &message.to_string()).await)
             }
-            Worst::CostlyEndpoints => status(api.try_publish(&self.costly, &DEEP_MESSAGE).await),
-            Worst::WrongTokens => status(self.guessers[number % self.guessers.len()].try_get("/v1/policies").await),
-            Worst::IdleSockets => {
+            Attack::CostlyEndpoints => status(api.try_publish(&self.costly, &DEEP_MESSAGE).await),
+            Attack::WrongTokens => status(self.guessers[number % self.guessers.len()].try_get("/v1/policies").await),
+            Attack::IdleSockets => {
                 if self.sockets.lock().len() < self.apis.len() * (CONNECTIONS_MAX + 32)
                     && let Some(socket) = idle_socket(&api.url).await
                 {

@@ -10,7 +10,7 @@ use std::{
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::{client::Api, config::NodeAddress};
+use crate::{client::ApiClient, config::NodeAddress};
 
 /// How long a graceful shutdown may take. It includes handing over leaderships and finishing requests in flight, and
 /// deadlines limit both.
@@ -18,7 +18,7 @@ const STOP_MAX: Duration = Duration::from_secs(20);
 
 pub struct Node {
     pub id: u16,
-    pub api: Api,
+    pub api: ApiClient,
     pub peer_port: u16,
     pub config_file: PathBuf,
     pub data_dir: PathBuf,
@@ -44,7 +44,7 @@ pub fn binary() -> PathBuf {
 
 impl Node {
     /// A node with its files in `dir`. The caller writes the config file.
-    pub fn new(address: &NodeAddress, api: Api, dir: PathBuf) -> Node {
+    pub fn new(address: &NodeAddress, api: ApiClient, dir: PathBuf) -> Node {
         fs::create_dir_all(&dir).expect("a writable directory for the node");
         Node {
             id: address.id,
@@ -66,7 +66,7 @@ impl Node {
     }
 
     /// Runs the program through another one, which gets the command line after `prefix` and must exec it.
-    pub fn run_by(&mut self, prefix: Vec<String>) {
+    pub fn set_command_prefix(&mut self, prefix: Vec<String>) {
         self.prefix = prefix;
     }
 

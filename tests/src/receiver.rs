@@ -118,11 +118,11 @@ pub struct Receiver {
     accepting: Option<JoinHandle<()>>,
 }
 
-type Judge = Box<dyn Fn(&Delivery) -> u16 + Send + Sync>;
+type StatusFn = Box<dyn Fn(&Delivery) -> u16 + Send + Sync>;
 
 #[derive(Default)]
 struct Shared {
-    judge: OnceLock<Judge>,
+    judge: OnceLock<StatusFn>,
     /// What paths without a script do. Otherwise they answer 200.
     default: Mutex<Option<Behaviour>>,
     paths: Mutex<BTreeMap<String, Path>>,
@@ -184,7 +184,7 @@ impl Receiver {
     }
 
     /// Makes this function decide the status of every further response, overriding the behaviours.
-    pub fn judge_with(&self, judge: impl Fn(&Delivery) -> u16 + Send + Sync + 'static) {
+    pub fn set_status_fn(&self, judge: impl Fn(&Delivery) -> u16 + Send + Sync + 'static) {
         assert!(self.shared.judge.set(Box::new(judge)).is_ok(), "it has a judge already");
     }
 
@@ -199,7 +199,7 @@ impl Receiver {
 
     /// Returns the deliveries that are new since the last call. `seen` holds the number of deliveries already returned
     /// for each path, and is updated.
-    pub fn news(&self, seen: &mut BTreeMap<String, usize>) -> Vec<Delivery> {
+    pub fn new_deliveries(&self, seen: &mut BTreeMap<String, usize>) -> Vec<Delivery> {
         let paths = self.shared.paths.lock();
         let mut news = Vec::new();
         for (name, path) in paths.iter() {
@@ -251,7 +251,7 @@ impl Shared {
     }
 
     /// Stores a delivery. Returns what to do with it, and its number on the path.
-    fn take(&self, path: String, headers: HeaderMap, body: Vec<u8>) -> (Behaviour, usize) {
+    fn record(&self, path: String, headers: HeaderMap, body: Vec<u8>) -> (Behaviour, usize) {
         let at = Instant::now();
         self.received.fetch_add(1, Ordering::Relaxed);
         let default = self.default.lock().clone();
@@ -298,7 +298,7 @@ async fn serve(mut stream: TcpStream, shared: &Shared) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let mut buffer = Vec::with_capacity(4 << 10);
     while let Some((path, headers, body)) = read_request(&mut stream, &mut buffer).await? {
-        let (behaviour, number) = shared.take(path, headers, body);
+        let (behaviour, number) = shared.record(path, headers, body);
         match behaviour {
             Behaviour::Answer(status) => answer(&mut stream, status, &[], b"").await?,
             Behaviour::AnswerWith { status, headers, body } => answer(&mut stream, status, &headers, &body).await?,

@@ -81,7 +81,7 @@ impl WallClocks {
             return false;
         }
         for node in cluster.ids() {
-            cluster.node(node).run_by(prefix.iter().map(|word| (*word).to_owned()).collect());
+            cluster.node(node).set_command_prefix(prefix.iter().map(|word| (*word).to_owned()).collect());
         }
         true
     }

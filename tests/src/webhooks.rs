@@ -9,14 +9,14 @@ use std::{
 use serde_json::{Value, json};
 
 use crate::{
-    client::{Api, ApiResponse, NoResponse, Outcome},
+    client::{ApiClient, ApiResponse, NoResponse, RequestOutcome},
     receiver::{Delivery, Receiver},
 };
 
 /// How long a call is repeated before it counts as never answered.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 /// The pause between two tries.
-const REST: Duration = Duration::from_millis(20);
+const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 /// An endpoint of an application, at a path of a receiver.
 #[derive(Debug, Clone)]
@@ -29,7 +29,7 @@ pub struct Endpoint {
 
 /// An accepted message.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Accepted {
+pub struct AcceptedMessage {
     pub id: String,
     pub event_type: String,
     /// The payload as text.
@@ -38,13 +38,13 @@ pub struct Accepted {
 
 /// The counts of what a receiver got at an endpoint, after [`assert_deliveries`] found it correct.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Received {
+pub struct DeliveryCounts {
     pub messages: usize,
     /// Deliveries in addition to the first one of each message.
     pub repeated: usize,
 }
 
-impl Api {
+impl ApiClient {
     /// A call below `/api/v1`.
     pub async fn webhooks(&self, method: &str, path: &str, body: &Value) -> ApiResponse {
         self.try_json(method, &format!("/api/v1{path}"), body)
@@ -99,7 +99,7 @@ impl Api {
     }
 
     /// Publishes a message and returns it. Panics unless the answer is 202.
-    pub async fn publish(&self, app: &str, event_type: &str, payload: &Value) -> Accepted {
+    pub async fn publish(&self, app: &str, event_type: &str, payload: &Value) -> AcceptedMessage {
         let message = json!({ "eventType": event_type, "payload": payload }).to_string();
         let answer = self.try_publish(app, &message).await.unwrap_or_else(|error| panic!("{message}: {error:?}"));
         accepted(&answer.expect_status(202), payload)
@@ -121,7 +121,7 @@ impl Api {
                 return attempts;
             }
             assert!(Instant::now() < deadline, "{count} attempts at {message} in {at_most:?}: {attempts:#?}");
-            tokio::time::sleep(REST).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
 }
@@ -129,42 +129,48 @@ impl Api {
 /// Publishes a message with an event id through one node after the other, until it is certainly accepted. The event id
 /// makes sure that there is only one message. Also returns how often the call was repeated.
 pub async fn publish_until_accepted(
-    apis: &[Api],
+    apis: &[ApiClient],
     turn: usize,
     app: &str,
     event_type: &str,
     event_id: &str,
     payload: &Value,
-) -> (Accepted, usize) {
+) -> (AcceptedMessage, usize) {
     let message = json!({ "eventType": event_type, "eventId": event_id, "payload": payload }).to_string();
     let deadline = Instant::now() + RETRY_TIMEOUT;
     for tries in 0.. {
         let answer = apis[(turn + tries) % apis.len()].try_publish(app, &message).await;
-        match Outcome::of(&answer) {
-            Outcome::Done => {
+        match RequestOutcome::of(&answer) {
+            RequestOutcome::Done => {
                 let answer = answer.expect("it is done").expect_status(202);
                 return (accepted(&answer, payload), tries);
             }
-            Outcome::Unknown | Outcome::NotApplied => {}
+            RequestOutcome::Unknown | RequestOutcome::NotApplied => {}
             other => panic!("{event_id}: {other:?}: {answer:?}"),
         }
         assert!(Instant::now() < deadline, "{event_id} is not accepted: {answer:?}");
-        tokio::time::sleep(REST).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
     unreachable!("the deadline ends it")
 }
 
-fn accepted(answer: &ApiResponse, payload: &Value) -> Accepted {
+fn accepted(answer: &ApiResponse, payload: &Value) -> AcceptedMessage {
     let message = answer.json();
     let text = |name: &str| message[name].as_str().unwrap_or_else(|| panic!("no {name} in {message}")).to_owned();
-    Accepted { id: text("id"), event_type: text("eventType"), payload: payload.to_string() }
+    AcceptedMessage { id: text("id"), event_type: text("eventType"), payload: payload.to_string() }
 }
 
 /// Checks what arrived at an endpoint against all messages that were accepted for it. Panics unless each of them
 /// arrived, nothing else did, and all are signed. Duplicates must have the same id, body and sequence. The sequences
 /// must be 1, 2, 3 … in the order of the messages' ids, which is the order of their commits.
-pub fn judge(what: &str, deliveries: &[Delivery], accepted: &[Accepted], secret: &str) -> Received {
-    let accepted: BTreeMap<&str, &Accepted> = accepted.iter().map(|message| (message.id.as_str(), message)).collect();
+pub fn assert_deliveries(
+    what: &str,
+    deliveries: &[Delivery],
+    accepted: &[AcceptedMessage],
+    secret: &str,
+) -> DeliveryCounts {
+    let accepted: BTreeMap<&str, &AcceptedMessage> =
+        accepted.iter().map(|message| (message.id.as_str(), message)).collect();
     let mut first: BTreeMap<&str, &Delivery> = BTreeMap::new();
     let mut repeated = 0;
     for delivery in deliveries {
@@ -185,7 +191,7 @@ pub fn judge(what: &str, deliveries: &[Delivery], accepted: &[Accepted], secret:
     for (expected, (id, delivery)) in (1..).zip(&first) {
         assert_eq!(delivery.sequence(), expected, "{what}: {id} is number {expected} by its id");
     }
-    Received { messages: first.len(), repeated }
+    DeliveryCounts { messages: first.len(), repeated }
 }
 
 #[cfg(test)]
@@ -208,13 +214,13 @@ mod tests {
         Delivery { at: Instant::now(), path: "/".into(), headers, body: body.into(), status: 200 }
     }
 
-    fn message(id: &str) -> Accepted {
-        Accepted { id: id.into(), event_type: "t".into(), payload: "{}".into() }
+    fn message(id: &str) -> AcceptedMessage {
+        AcceptedMessage { id: id.into(), event_type: "t".into(), payload: "{}".into() }
     }
 
     fn rejects(deliveries: &[Delivery]) -> bool {
         let accepted = [message("msg_1"), message("msg_2")];
-        std::panic::catch_unwind(|| judge("fixture", deliveries, &accepted, SECRET)).is_err()
+        std::panic::catch_unwind(|| assert_deliveries("fixture", deliveries, &accepted, SECRET)).is_err()
     }
 
     #[test]
@@ -222,7 +228,10 @@ mod tests {
         let (one, two) = (delivery("msg_1", 1, "{}"), delivery("msg_2", 2, "{}"));
         let whole = [two.clone(), one.clone(), two.clone()];
         let accepted = [message("msg_1"), message("msg_2")];
-        assert_eq!(judge("fixture", &whole, &accepted, SECRET), Received { messages: 2, repeated: 1 });
+        assert_eq!(
+            assert_deliveries("fixture", &whole, &accepted, SECRET),
+            DeliveryCounts { messages: 2, repeated: 1 }
+        );
         let mut forged = two.clone();
         forged.headers.insert("webhook-timestamp", 1.into());
         for (what, second) in [

@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use onceward_tests::{
-    client::{Api, metric},
+    client::{ApiClient, metric},
     process_stats::{cpu_time, resident_bytes},
 };
 
@@ -18,7 +18,7 @@ pub struct ResourceMeter {
     /// The process of an app in front of the system.
     pub app: Option<u32>,
     /// The nodes, if the system is Onceward.
-    pub nodes: Vec<Api>,
+    pub nodes: Vec<ApiClient>,
 }
 
 pub struct MeterReading {

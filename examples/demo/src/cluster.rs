@@ -13,7 +13,7 @@ use onceward_core::{cluster::Manifest, placement::Placement};
 use reqwest::{Method, header::HeaderMap};
 use serde_json::{Value, json};
 
-pub struct Cluster {
+pub struct DemoCluster {
     http: reqwest::Client,
     /// The id and the URL of each node.
     nodes: Vec<(u16, String)>,
@@ -35,9 +35,9 @@ impl ApiResponse {
     }
 }
 
-impl Cluster {
+impl DemoCluster {
     /// Connects to the first node that responds, and learns the URLs of all nodes from it.
-    pub async fn reach(urls: &[String], script: Option<PathBuf>) -> Result<Cluster> {
+    pub async fn connect(urls: &[String], script: Option<PathBuf>) -> Result<DemoCluster> {
         let http = reqwest::Client::builder().no_proxy().timeout(Duration::from_secs(10)).build()?;
         for url in urls {
             let Ok(response) = http.get(format!("{url}/v1/cluster")).send().await else { continue };
@@ -49,7 +49,7 @@ impl Cluster {
             let data_shards = status["shards"].as_array().context("no list of shards")?.len().saturating_sub(1) as u16;
             ensure!(data_shards > 0, "the cluster at {url} is still being founded");
             let placement = Manifest { cluster_id: 0, data_shards, nodes: Vec::new(), format: Default::default() };
-            return Ok(Cluster { http, nodes: nodes.collect(), dead: None, placement, script });
+            return Ok(DemoCluster { http, nodes: nodes.collect(), dead: None, placement, script });
         }
         bail!("no node answers at {}; start the cluster first: scripts/cluster up", urls.join(", "))
     }
@@ -135,11 +135,11 @@ impl Cluster {
     pub fn kill(&mut self, node: u16) -> Result<()> {
         self.dead = Some(node);
         self.run("kill", node)?;
-        if self.nodes.len() == 1 { self.start_again() } else { Ok(()) }
+        if self.nodes.len() == 1 { self.restart_killed_node() } else { Ok(()) }
     }
 
     /// Starts the killed node again and waits until it is ready.
-    pub fn start_again(&mut self) -> Result<()> {
+    pub fn restart_killed_node(&mut self) -> Result<()> {
         match self.dead.take() {
             Some(node) => self.run("start", node),
             None => Ok(()),
@@ -173,11 +173,11 @@ impl Cluster {
     }
 }
 
-impl Drop for Cluster {
+impl Drop for DemoCluster {
     /// Restarts the killed node, so that a demo that exits early leaves the cluster as it found it.
     fn drop(&mut self) {
         let Some(node) = self.dead else { return };
-        let outcome = match self.start_again() {
+        let outcome = match self.restart_killed_node() {
             Ok(()) => format!("node {node}, which was killed for the story, runs again"),
             Err(error) => format!("node {node} was killed for the demo, and could not be started again: {error:#}"),
         };

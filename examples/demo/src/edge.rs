@@ -15,13 +15,13 @@ use reqwest::{
 use serde_json::{Value, json};
 use standardwebhooks::Webhook;
 
-use crate::{cluster::Cluster, heading};
+use crate::{cluster::DemoCluster, heading};
 
 /// How long an outage or a delivery may take.
 const WAIT_MAX: Duration = Duration::from_secs(20);
 
 /// A client for the upstream API and its gates.
-struct Shop {
+struct GateClient {
     http: reqwest::Client,
     api: String,
     gates: Vec<String>,
@@ -36,7 +36,7 @@ struct GateResponse {
     body: String,
 }
 
-impl Shop {
+impl GateClient {
     async fn post(&self, gate: usize, path: &str, key: Option<&str>, body: &str) -> Result<GateResponse> {
         let url = format!("{}{path}", self.gates[gate % self.gates.len()]);
         let mut request = self.http.post(url).header("x-api-key", &self.customer).body(body.to_owned());
@@ -65,11 +65,11 @@ impl Shop {
 
 pub async fn run_story(urls: &[String], script: PathBuf, api: &str) -> Result<()> {
     let began = Instant::now();
-    let mut cluster = Cluster::reach(urls, Some(script)).await?;
+    let mut cluster = DemoCluster::connect(urls, Some(script)).await?;
     let run = SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis();
-    let gates = cluster.urls().iter().map(|url| gate_of(url)).collect::<Result<Vec<_>>>()?;
+    let gates = cluster.urls().iter().map(|url| gate_url(url)).collect::<Result<Vec<_>>>()?;
     let http = reqwest::Client::builder().no_proxy().timeout(Duration::from_secs(10)).build()?;
-    let shop = Shop { http, api: api.to_owned(), gates, customer: format!("customer-{run:x}") };
+    let shop = GateClient { http, api: api.to_owned(), gates, customer: format!("customer-{run:x}") };
     println!("The API is at {api}. Its gates are at {}.", shop.gates.join(", "));
 
     cluster.put_policy("edge-login", json!({ "rate": "5/h", "burst": 5, "escrow": "off" })).await?;
@@ -86,23 +86,23 @@ pub async fn run_story(urls: &[String], script: PathBuf, api: &str) -> Result<()
     let stored = cluster.call(Method::PUT, "/v1/gates/edge", gate).await?;
     ensure!(matches!(stored.status, 200 | 201), "the gate was not stored: {}", stored.body);
 
-    limit(&shop).await?;
+    show_limits(&shop).await?;
     let account = account(&cluster, &shop).await?;
     let secret = subscribe(&cluster, &shop, &account).await?;
     let paid = pay_once(&shop).await?;
-    event(&shop, &secret, &paid).await?;
+    wait_for_event(&shop, &secret, &paid).await?;
     lose_a_node(&mut cluster, &shop, &paid).await?;
     println!("\nEverything was as promised, in {:.0} s.", began.elapsed().as_secs_f64());
     Ok(())
 }
 
 /// Returns the URL of a node's gate, whose port is 200 higher. See `cluster/local`.
-fn gate_of(url: &str) -> Result<String> {
+fn gate_url(url: &str) -> Result<String> {
     let (host, port) = url.rsplit_once(':').context("a node without a port")?;
     Ok(format!("{host}:{}", port.parse::<u16>()? + 200))
 }
 
-async fn limit(shop: &Shop) -> Result<()> {
+async fn show_limits(shop: &GateClient) -> Result<()> {
     heading("Limits: five logins pass, and the others never reach the API");
     let before = shop.count("logins").await?;
     let responses = join_all((0..8).map(|n| shop.post(n, "/login", None, ""))).await;
@@ -120,7 +120,7 @@ async fn limit(shop: &Shop) -> Result<()> {
     Ok(())
 }
 
-async fn pay_once(shop: &Shop) -> Result<String> {
+async fn pay_once(shop: &GateClient) -> Result<String> {
     heading("Payments: however often a request comes, it is made once");
     let before = shop.count("payments").await?;
     let first = shop.post(0, "/payments", Some("order-1"), "{\"order\": 1}").await?;
@@ -154,13 +154,13 @@ async fn pay_once(shop: &Shop) -> Result<String> {
 }
 
 /// Returns the name of the customer's account, to which the events are published.
-async fn account(cluster: &Cluster, shop: &Shop) -> Result<String> {
+async fn account(cluster: &DemoCluster, shop: &GateClient) -> Result<String> {
     let request = json!({"method": "POST", "path": "/payments", "headers": {"x-api-key": shop.customer}});
     let explained = cluster.call(Method::POST, "/v1/gates/edge/explain", request).await?;
     Ok(explained.body["account"].as_str().with_context(|| format!("no account: {}", explained.body))?.to_owned())
 }
 
-async fn subscribe(cluster: &Cluster, shop: &Shop, account: &str) -> Result<String> {
+async fn subscribe(cluster: &DemoCluster, shop: &GateClient, account: &str) -> Result<String> {
     let app = cluster.webhooks(Method::POST, "/app", json!({ "name": account, "uid": account })).await?;
     ensure!(app.status == 201, "no application: {}", app.body);
     let endpoint = json!({ "url": format!("{}/hook", shop.api) });
@@ -170,7 +170,7 @@ async fn subscribe(cluster: &Cluster, shop: &Shop, account: &str) -> Result<Stri
     Ok(secret.body["key"].as_str().context("no secret")?.to_owned())
 }
 
-async fn event(shop: &Shop, secret: &str, paid: &str) -> Result<()> {
+async fn wait_for_event(shop: &GateClient, secret: &str, paid: &str) -> Result<()> {
     heading("Webhooks: the API announced each payment in its answer");
     let webhook = Webhook::new(secret)?;
     let began = Instant::now();
@@ -195,7 +195,7 @@ async fn event(shop: &Shop, secret: &str, paid: &str) -> Result<()> {
     bail!("the event did not arrive")
 }
 
-async fn lose_a_node(cluster: &mut Cluster, shop: &Shop, paid: &str) -> Result<()> {
+async fn lose_a_node(cluster: &mut DemoCluster, shop: &GateClient, paid: &str) -> Result<()> {
     heading("Node 3 is killed with -9. A client that knows all three goes on");
     cluster.kill(3)?;
     // Start the rotation with the dead node.
@@ -215,5 +215,5 @@ async fn lose_a_node(cluster: &mut Cluster, shop: &Shop, paid: &str) -> Result<(
             "the answer should be the same"
         );
     }
-    cluster.start_again()
+    cluster.restart_killed_node()
 }

@@ -11,7 +11,7 @@ use serde_json::json;
 use tokio::task::JoinSet;
 
 use crate::{
-    cluster::{ApiResponse, Cluster},
+    cluster::{ApiResponse, DemoCluster},
     heading, payments,
 };
 
@@ -27,7 +27,7 @@ const BY_KEY_BURST: u64 = 100;
 const BY_ADDRESS_BURST: u64 = 10;
 const BY_ENDPOINT_BURST: u64 = 3;
 
-pub async fn everything(cluster: &Arc<Cluster>, caller: &str) -> Result<()> {
+pub async fn run_all(cluster: &Arc<DemoCluster>, caller: &str) -> Result<()> {
     burst(cluster, caller).await?;
     combined(cluster, caller).await?;
     exempt(cluster).await
@@ -42,7 +42,7 @@ pub fn endpoint_of(caller: &str) -> String {
 }
 
 /// Writes the policies. They fail closed while the shard is unavailable, so every decision in this demo is exact.
-pub async fn write_policies(cluster: &Cluster) -> Result<()> {
+pub async fn write_policies(cluster: &DemoCluster) -> Result<()> {
     heading("The policies");
     let limit =
         |rate: &str, burst: u64| json!({ "rate": rate, "burst": burst, "on_unavailable": "deny", "timeout_ms": 2000 });
@@ -62,7 +62,7 @@ pub async fn write_policies(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-async fn burst(cluster: &Arc<Cluster>, caller: &str) -> Result<()> {
+async fn burst(cluster: &Arc<DemoCluster>, caller: &str) -> Result<()> {
     wait_full(cluster, caller).await?;
     heading(&format!(
         "{caller} sends {BURST} requests at once, through all nodes. {CAPACITY} may pass, then {REFILL_PER_S} per second"
@@ -101,7 +101,7 @@ async fn burst(cluster: &Arc<Cluster>, caller: &str) -> Result<()> {
 
 /// Waits until the caller's bucket is full. After a leader has died, every bucket of its shard lacks a few tokens for
 /// some seconds.
-async fn wait_full(cluster: &Cluster, caller: &str) -> Result<()> {
+async fn wait_full(cluster: &DemoCluster, caller: &str) -> Result<()> {
     let deadline = Instant::now() + Duration::from_secs(60);
     loop {
         let response = cluster.peek(0, API, caller).await?;
@@ -129,17 +129,17 @@ fn show_headers(denied: &ApiResponse) -> Result<u64> {
     Ok(retry_after)
 }
 
-async fn combined(cluster: &Cluster, caller: &str) -> Result<()> {
+async fn combined(cluster: &DemoCluster, caller: &str) -> Result<()> {
     heading("Each request is checked against three limits: for the API key, the client address and the endpoint");
     let (address, endpoint) = (address_of(caller), endpoint_of(caller));
     let checks = [(BY_KEY, caller), (BY_ADDRESS, address.as_str()), (BY_ENDPOINT, endpoint.as_str())];
     for turn in 0..BY_ENDPOINT_BURST {
         let response = cluster.check(turn as usize, &checks).await?;
-        println!("  request {} → {}  {}", turn + 1, response.status, left(&response));
+        println!("  request {} → {}  {}", turn + 1, response.status, format_remaining(&response));
         ensure!(response.status == 200, "{}", response.body);
     }
     let denied = cluster.check(1, &checks).await?;
-    println!("  request {} → {}  {}", BY_ENDPOINT_BURST + 1, denied.status, left(&denied));
+    println!("  request {} → {}  {}", BY_ENDPOINT_BURST + 1, denied.status, format_remaining(&denied));
     ensure!(denied.status == 429, "the limit for the endpoint is used up, so this must be denied: {}", denied.body);
     let expected = [(checks[0], BY_KEY_BURST - BY_ENDPOINT_BURST), (checks[1], BY_ADDRESS_BURST - BY_ENDPOINT_BURST)];
     for ((policy, key), remaining) in expected {
@@ -152,7 +152,7 @@ async fn combined(cluster: &Cluster, caller: &str) -> Result<()> {
 }
 
 /// Formats the remaining tokens of each limit in a response.
-fn left(response: &ApiResponse) -> String {
+fn format_remaining(response: &ApiResponse) -> String {
     let results = response.body["results"].as_array().map_or(&[][..], Vec::as_slice);
     let parts: Vec<String> = results
         .iter()
@@ -163,7 +163,7 @@ fn left(response: &ApiResponse) -> String {
     format!("left: {}", parts.join(", "))
 }
 
-async fn exempt(cluster: &Cluster) -> Result<()> {
+async fn exempt(cluster: &DemoCluster) -> Result<()> {
     const CHECKS: usize = 50;
     heading(&format!("{CHECKS} health checks with an exempt key"));
     for turn in 0..CHECKS {

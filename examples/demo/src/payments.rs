@@ -8,23 +8,23 @@ use serde_json::{Value, json};
 
 use crate::{
     heading,
-    shop::{LEASE, Reply, Shop, Worker},
+    shop::{LEASE, PaymentResponse, PaymentsService, Worker},
 };
 
 pub const POLICY: &str = "demo-payments";
 
 /// A completed payment whose key is retried later, after a leader was killed.
-pub struct Remembered {
+pub struct CompletedPayment {
     key: &'static str,
     order: Value,
-    reply: Reply,
+    reply: PaymentResponse,
 }
 
-pub async fn everything(shop: &Shop, account: &str) -> Result<Remembered> {
+pub async fn run_all(shop: &PaymentsService, account: &str) -> Result<CompletedPayment> {
     let worker = shop.start(&[])?;
-    let remembered = twice(&worker, account).await?;
-    changed(&worker, account, &remembered).await?;
-    at_once(&worker, account).await?;
+    let remembered = pay_and_retry(&worker, account).await?;
+    reuse_key_for_another_amount(&worker, account, &remembered).await?;
+    pay_concurrently(&worker, account).await?;
     equal_payments(&worker, account).await?;
     a_worker_dies(shop, &worker, account).await?;
     a_worker_sleeps(shop, &worker, account).await?;
@@ -32,9 +32,9 @@ pub async fn everything(shop: &Shop, account: &str) -> Result<Remembered> {
 }
 
 /// Checks that a new process of the service, using the remaining nodes, still replays the earlier response.
-pub async fn still_remembered(shop: &Shop, account: &str, remembered: &Remembered) -> Result<()> {
+pub async fn check_still_replayed(shop: &PaymentsService, account: &str, remembered: &CompletedPayment) -> Result<()> {
     let worker = shop.start(&[])?;
-    let Remembered { key, order, reply } = remembered;
+    let CompletedPayment { key, order, reply } = remembered;
     let (again, _) = worker.pay_with_retries(account, key, order).await?;
     show(key, &again);
     ensure!(again.is_same_as(reply), "the answer has changed since then: {reply:?}");
@@ -46,19 +46,19 @@ fn order(amount_cents: u64) -> Value {
     json!({ "amount_cents": amount_cents, "currency": "EUR", "to": "bob" })
 }
 
-fn show(key: &str, reply: &Reply) {
+fn show(key: &str, reply: &PaymentResponse) {
     let mark = if reply.is_replayed() { "  (replayed)" } else { "" };
     let body: Value = reply.json().unwrap_or_default();
     let gist = ["id", "code"].iter().find_map(|member| body[member].as_str()).unwrap_or_default();
     println!("  {key:<14} → {} {gist}{mark}", reply.status);
 }
 
-fn expect_status(reply: &Reply, status: u16) -> Result<()> {
+fn expect_status(reply: &PaymentResponse, status: u16) -> Result<()> {
     ensure!(reply.status == status, "status {} instead of {status}: {}", reply.status, reply.body);
     Ok(())
 }
 
-fn expect_code(reply: &Reply, status: u16, code: &str) -> Result<()> {
+fn expect_code(reply: &PaymentResponse, status: u16, code: &str) -> Result<()> {
     expect_status(reply, status)?;
     ensure!(reply.json()?["code"] == code, "not {code}: {}", reply.body);
     Ok(())
@@ -70,7 +70,7 @@ async fn expect_rows(worker: &Worker, account: &str, key: &str, expected: usize)
     Ok(())
 }
 
-async fn twice(worker: &Worker, account: &str) -> Result<Remembered> {
+async fn pay_and_retry(worker: &Worker, account: &str) -> Result<CompletedPayment> {
     heading(&format!("{account} sends a payment, gets no answer, and sends it again with the same Idempotency-Key"));
     let (key, order) = ("invoice-1", order(4_200));
     let reply = worker.pay(account, key, &order, None).await?;
@@ -82,10 +82,10 @@ async fn twice(worker: &Worker, account: &str) -> Result<Remembered> {
     ensure!(again.is_replayed() && !reply.is_replayed(), "only the second one should be marked as replayed");
     expect_rows(worker, account, key, 1).await?;
     println!("  there is one payment in the database, and both answers have the same bytes");
-    Ok(Remembered { key, order, reply })
+    Ok(CompletedPayment { key, order, reply })
 }
 
-async fn changed(worker: &Worker, account: &str, remembered: &Remembered) -> Result<()> {
+async fn reuse_key_for_another_amount(worker: &Worker, account: &str, remembered: &CompletedPayment) -> Result<()> {
     heading("Using the same key for another amount is a mistake, and is refused");
     let reply = worker.pay(account, remembered.key, &order(9_900), None).await?;
     show(remembered.key, &reply);
@@ -93,7 +93,7 @@ async fn changed(worker: &Worker, account: &str, remembered: &Remembered) -> Res
     expect_rows(worker, account, remembered.key, 1).await
 }
 
-async fn at_once(worker: &Worker, account: &str) -> Result<()> {
+async fn pay_concurrently(worker: &Worker, account: &str) -> Result<()> {
     heading("Two requests at once with the same key: one pays, and the other is told when to ask again");
     let (key, order) = ("invoice-2", order(1_000));
     let slow = worker.pay(account, key, &order, Some("after-begin=600"));
@@ -129,13 +129,13 @@ async fn equal_payments(worker: &Worker, account: &str) -> Result<()> {
     Ok(())
 }
 
-async fn a_worker_dies(shop: &Shop, worker: &Worker, account: &str) -> Result<()> {
+async fn a_worker_dies(shop: &PaymentsService, worker: &Worker, account: &str) -> Result<()> {
     heading("A worker pays, and dies before it tells Onceward");
     let (key, order) = ("invoice-3", order(7_700));
     let doomed = shop.start(&["--crash-at", "after-commit"])?;
     let lost = doomed.pay(account, key, &order, None).await;
     ensure!(lost.is_err(), "the worker should have died, but answers {lost:?}");
-    doomed.wait_end().await?;
+    doomed.wait_for_exit().await?;
     println!("  {key:<14} → connection lost");
     expect_rows(worker, account, key, 1).await?;
     let began = Instant::now();
@@ -152,7 +152,7 @@ async fn a_worker_dies(shop: &Shop, worker: &Worker, account: &str) -> Result<()
     Ok(())
 }
 
-async fn a_worker_sleeps(shop: &Shop, worker: &Worker, account: &str) -> Result<()> {
+async fn a_worker_sleeps(shop: &PaymentsService, worker: &Worker, account: &str) -> Result<()> {
     heading("A worker falls asleep before it pays. Another one takes over and pays. Then the first one wakes up");
     let (key, order) = ("invoice-4", order(8_800));
     let sleeper = shop.start(&[])?;

@@ -22,12 +22,12 @@ use tokio::{net::TcpListener, task::AbortHandle};
 
 pub struct Receiver {
     url: String,
-    inbox: Arc<Mutex<Inbox>>,
+    inbox: Arc<Mutex<ReceiverState>>,
     serving: AbortHandle,
 }
 
 #[derive(Default)]
-pub struct Inbox {
+pub struct ReceiverState {
     /// The signature verifier. Until it is set, no delivery is accepted.
     webhook: Option<Webhook>,
     down: bool,
@@ -38,7 +38,7 @@ pub struct Inbox {
     /// The number of deliveries that got a 500 while the receiver was down.
     pub failed: usize,
     /// The number of deliveries of a message that had already been accepted.
-    pub repeated: usize,
+    pub duplicates: usize,
     /// How many deliveries had no valid signature.
     pub forged: usize,
 }
@@ -47,7 +47,7 @@ impl Receiver {
     pub async fn start() -> Result<Receiver> {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let url = format!("http://{}/webhooks", listener.local_addr()?);
-        let inbox = Arc::<Mutex<Inbox>>::default();
+        let inbox = Arc::<Mutex<ReceiverState>>::default();
         let routes = Router::new().route("/webhooks", post(receive)).with_state(inbox.clone());
         let serving = tokio::spawn(async move { axum::serve(listener, routes).await }).abort_handle();
         Ok(Receiver { url, inbox, serving })
@@ -67,14 +67,14 @@ impl Receiver {
         self.inbox().down = down;
     }
 
-    pub fn inbox(&self) -> MutexGuard<'_, Inbox> {
+    pub fn inbox(&self) -> MutexGuard<'_, ReceiverState> {
         self.inbox.lock()
     }
 
     /// Waits until `condition` is true for the received events. Returns how long that took.
-    pub async fn wait(&self, at_most: Duration, came: impl Fn(&Inbox) -> bool) -> Result<Duration> {
+    pub async fn wait(&self, at_most: Duration, condition: impl Fn(&ReceiverState) -> bool) -> Result<Duration> {
         let began = Instant::now();
-        while !came(&self.inbox()) {
+        while !condition(&self.inbox()) {
             if began.elapsed() > at_most {
                 let inbox = self.inbox();
                 bail!("after {at_most:?} it has {} events, and failed {}", inbox.events.len(), inbox.failed);
@@ -91,28 +91,28 @@ impl Drop for Receiver {
     }
 }
 
-async fn receive(State(inbox): State<Arc<Mutex<Inbox>>>, headers: HeaderMap, body: Bytes) -> StatusCode {
+async fn receive(State(inbox): State<Arc<Mutex<ReceiverState>>>, headers: HeaderMap, body: Bytes) -> StatusCode {
     let mut inbox = inbox.lock();
     if inbox.down {
         inbox.failed += 1;
         return StatusCode::INTERNAL_SERVER_ERROR;
     }
-    inbox.take(&headers, &body).unwrap_or_else(|| {
+    inbox.accept(&headers, &body).unwrap_or_else(|| {
         inbox.forged += 1;
         StatusCode::UNAUTHORIZED
     })
 }
 
-impl Inbox {
+impl ReceiverState {
     /// Accepts a delivery. Returns `None` if its signature is invalid.
-    fn take(&mut self, headers: &HeaderMap, body: &[u8]) -> Option<StatusCode> {
+    fn accept(&mut self, headers: &HeaderMap, body: &[u8]) -> Option<StatusCode> {
         self.webhook.as_ref()?.verify(body, headers).ok()?;
         let text = |name: &str| headers.get(name)?.to_str().ok();
         let (id, sequence) = (text("webhook-id")?, text("onceward-sequence")?.parse().ok()?);
         if self.seen.insert(id.to_owned()) {
             self.events.insert(sequence, serde_json::from_slice(body).ok()?);
         } else {
-            self.repeated += 1;
+            self.duplicates += 1;
         }
         Some(StatusCode::NO_CONTENT)
     }

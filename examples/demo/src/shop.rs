@@ -16,7 +16,7 @@ use tempfile::TempDir;
 pub const LEASE: Duration = Duration::from_millis(1_500);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 
-pub struct Shop {
+pub struct PaymentsService {
     binary: PathBuf,
     onceward: Vec<String>,
     policy: &'static str,
@@ -33,18 +33,18 @@ pub struct Worker {
 }
 
 #[derive(Debug, Clone)]
-pub struct Reply {
+pub struct PaymentResponse {
     pub status: u16,
     pub headers: HeaderMap,
     pub body: String,
 }
 
-impl Shop {
-    pub fn open(binary: PathBuf, onceward: Vec<String>, policy: &'static str) -> Result<Shop> {
+impl PaymentsService {
+    pub fn open(binary: PathBuf, onceward: Vec<String>, policy: &'static str) -> Result<PaymentsService> {
         ensure!(binary.is_file(), "there is no payments service at {}", binary.display());
         let http = reqwest::Client::builder().no_proxy().timeout(RESPONSE_TIMEOUT).build()?;
         let dir = tempfile::Builder::new().prefix("onceward-demo-").tempdir()?;
-        Ok(Shop { binary, onceward, policy, http, dir })
+        Ok(PaymentsService { binary, onceward, policy, http, dir })
     }
 
     pub fn start(&self, arguments: &[&str]) -> Result<Worker> {
@@ -69,7 +69,13 @@ impl Shop {
 
 impl Worker {
     /// Sends `POST /payments`. `pause` makes the service stall at a given step.
-    pub async fn pay(&self, account: &str, key: &str, order: &Value, pause: Option<&str>) -> reqwest::Result<Reply> {
+    pub async fn pay(
+        &self,
+        account: &str,
+        key: &str,
+        order: &Value,
+        pause: Option<&str>,
+    ) -> reqwest::Result<PaymentResponse> {
         let mut request = self.http.post(format!("{}/payments", self.url)).bearer_auth(account);
         request = request.header("idempotency-key", format!("\"{key}\"")).json(order);
         if let Some(pause) = pause {
@@ -77,11 +83,11 @@ impl Worker {
         }
         let response = request.send().await?;
         let (status, headers) = (response.status().as_u16(), response.headers().clone());
-        Ok(Reply { status, headers, body: response.text().await? })
+        Ok(PaymentResponse { status, headers, body: response.text().await? })
     }
 
     /// Retries [`Worker::pay`] with the same key until it gets a final response. Also returns the number of retries.
-    pub async fn pay_with_retries(&self, account: &str, key: &str, order: &Value) -> Result<(Reply, u32)> {
+    pub async fn pay_with_retries(&self, account: &str, key: &str, order: &Value) -> Result<(PaymentResponse, u32)> {
         let began = Instant::now();
         let mut refused = 0;
         loop {
@@ -107,7 +113,7 @@ impl Worker {
     }
 
     /// Waits until the process exits by itself.
-    pub async fn wait_end(mut self) -> Result<()> {
+    pub async fn wait_for_exit(mut self) -> Result<()> {
         let began = Instant::now();
         while self.child.try_wait()?.is_none() {
             ensure!(began.elapsed() < RESPONSE_TIMEOUT, "the worker should have died, but still runs");
@@ -125,7 +131,7 @@ impl Drop for Worker {
     }
 }
 
-impl Reply {
+impl PaymentResponse {
     pub fn json(&self) -> Result<Value> {
         serde_json::from_str(&self.body).with_context(|| format!("status {}, no JSON: {}", self.status, self.body))
     }
@@ -135,8 +141,8 @@ impl Reply {
     }
 
     /// Returns whether the two responses are equal, except for the header that marks a replay.
-    pub fn is_same_as(&self, other: &Reply) -> bool {
-        let kept = |reply: &Reply| ["content-type", "location"].map(|name| reply.headers.get(name).cloned());
+    pub fn is_same_as(&self, other: &PaymentResponse) -> bool {
+        let kept = |reply: &PaymentResponse| ["content-type", "location"].map(|name| reply.headers.get(name).cloned());
         self.status == other.status && self.body == other.body && kept(self) == kept(other)
     }
 }

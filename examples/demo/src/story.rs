@@ -9,33 +9,33 @@ use std::{
 use anyhow::{Result, ensure};
 
 use crate::{
-    cluster::Cluster,
+    cluster::DemoCluster,
     heading, limits,
-    payments::{self, Remembered},
-    shop::Shop,
-    webhooks::{self, Watch},
+    payments::{self, CompletedPayment},
+    shop::PaymentsService,
+    webhooks::{self, Subscription},
 };
 
 pub async fn run_story(urls: &[String], script: Option<PathBuf>, payments_binary: PathBuf) -> Result<()> {
     let began = Instant::now();
-    let mut cluster = Arc::new(Cluster::reach(urls, script).await?);
+    let mut cluster = Arc::new(DemoCluster::connect(urls, script).await?);
     println!("Onceward, {}", cluster.describe());
     limits::write_policies(&cluster).await?;
-    let shop = Shop::open(payments_binary, cluster.urls(), payments::POLICY)?;
+    let shop = PaymentsService::open(payments_binary, cluster.urls(), payments::POLICY)?;
 
     let run = SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis();
     let caller = format!("alice-{run:x}");
     let shard = cluster.shard_of(limits::API, &caller);
     let account = account_on(&cluster, shard, &format!("shop-{run:x}"));
-    limits::everything(&cluster, &caller).await?;
-    let remembered = payments::everything(&shop, &account).await?;
+    limits::run_all(&cluster, &caller).await?;
+    let remembered = payments::run_all(&shop, &account).await?;
     let mut watch = webhooks::subscribe(&cluster, &shop, &account).await?;
-    watch.fail(&shop).await?;
+    watch.pay_while_receiver_is_down(&shop).await?;
 
     let inner = Arc::get_mut(&mut cluster).expect("the burst is over");
     if !inner.can_kill() {
         println!("\n(No leader is killed, because there is no script that could start it again.)");
-        return watch.mend(&shop).await;
+        return watch.restore_receiver(&shop).await;
     }
     let leader = inner.leader(shard).await?;
     heading(&format!(
@@ -43,25 +43,31 @@ pub async fn run_story(urls: &[String], script: Option<PathBuf>, payments_binary
          of {account}"
     ));
     inner.kill(leader)?;
-    let before = Before { caller, account, remembered, watch };
+    let before = StateBeforeKill { caller, account, remembered, watch };
     let outcome = after_the_kill(&mut cluster, &shop, before, shard, run).await;
     let inner = Arc::get_mut(&mut cluster).expect("nobody else holds it");
-    inner.start_again()?;
+    inner.restart_killed_node()?;
     outcome?;
     println!("\nNode {leader} runs again. Everything was as promised, in {:.0} s.", began.elapsed().as_secs_f64());
     Ok(())
 }
 
 /// The state of the demo from before the leader was killed.
-struct Before {
+struct StateBeforeKill {
     caller: String,
     account: String,
-    remembered: Remembered,
-    watch: Watch,
+    remembered: CompletedPayment,
+    watch: Subscription,
 }
 
-async fn after_the_kill(cluster: &mut Arc<Cluster>, shop: &Shop, before: Before, shard: u16, run: u128) -> Result<()> {
-    let Before { caller, account, remembered, mut watch } = before;
+async fn after_the_kill(
+    cluster: &mut Arc<DemoCluster>,
+    shop: &PaymentsService,
+    before: StateBeforeKill,
+    shard: u16,
+    run: u128,
+) -> Result<()> {
+    let StateBeforeKill { caller, account, remembered, mut watch } = before;
     let (caller, account) = (caller.as_str(), account.as_str());
     let (waited, refused) = cluster.wait_until_available(limits::API, caller).await?;
     println!("  requests are served again after {:.1} s and {refused} × 503", waited.as_secs_f64());
@@ -72,8 +78,8 @@ async fn after_the_kill(cluster: &mut Arc<Cluster>, shop: &Shop, before: Before,
     ensure!(spent.result("remaining") == 0, "the limit for the endpoint should still be used up: {}", spent.body);
     println!("  the limit for the endpoint is still used up, so nothing was forgotten");
     cluster.wait_until_available(payments::POLICY, account).await?;
-    payments::still_remembered(shop, account, &remembered).await?;
-    watch.mend(shop).await?;
+    payments::check_still_replayed(shop, account, &remembered).await?;
+    watch.restore_receiver(shop).await?;
 
     let another = (0..)
         .map(|n| format!("bob-{run:x}-{n}"))
@@ -84,14 +90,14 @@ async fn after_the_kill(cluster: &mut Arc<Cluster>, shop: &Shop, before: Before,
     for (policy, key) in [(limits::BY_KEY, another.as_str()), (payments::POLICY, account.as_str())] {
         cluster.wait_until_available(policy, key).await?;
     }
-    limits::everything(cluster, &another).await?;
-    payments::everything(shop, &account).await?;
+    limits::run_all(cluster, &another).await?;
+    payments::run_all(shop, &account).await?;
     webhooks::subscribe(cluster, shop, &account).await?;
     Ok(())
 }
 
 /// Returns the first account name with this prefix whose keys are on the shard.
-fn account_on(cluster: &Cluster, shard: u16, prefix: &str) -> String {
+fn account_on(cluster: &DemoCluster, shard: u16, prefix: &str) -> String {
     (0..)
         .map(|n| format!("{prefix}-{n}"))
         .find(|account| cluster.shard_of_account(account) == shard)

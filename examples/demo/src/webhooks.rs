@@ -8,19 +8,19 @@ use reqwest::Method;
 use serde_json::{Value, json};
 
 use crate::{
-    cluster::Cluster,
+    cluster::DemoCluster,
     heading,
     receiver::Receiver,
-    shop::{Shop, Worker},
+    shop::{PaymentsService, Worker},
 };
 
-const ARRIVES_MAX: Duration = Duration::from_secs(5);
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout for a redelivery: enough for the first backoff of the retry schedule, its jitter, and an election.
-const RETRIED_MAX: Duration = Duration::from_secs(20);
-const WHILE_DOWN: usize = 3;
+const REDELIVERY_TIMEOUT: Duration = Duration::from_secs(20);
+const PAYMENTS_WHILE_DOWN: usize = 3;
 
 /// An account's webhook receiver, and the payments for which it must eventually get an event.
-pub struct Watch {
+pub struct Subscription {
     receiver: Receiver,
     account: String,
     /// The ids of all payments since the receiver was registered.
@@ -28,7 +28,7 @@ pub struct Watch {
 }
 
 /// Registers a receiver for the account, and waits for the webhook of its next payment.
-pub async fn subscribe(cluster: &Cluster, shop: &Shop, account: &str) -> Result<Watch> {
+pub async fn subscribe(cluster: &DemoCluster, shop: &PaymentsService, account: &str) -> Result<Subscription> {
     heading(&format!(
         "{account} wants webhooks about its payments. It registers an endpoint and gets a secret to verify them"
     ));
@@ -44,11 +44,11 @@ pub async fn subscribe(cluster: &Cluster, shop: &Shop, account: &str) -> Result<
     let secret = cluster.webhooks(Method::GET, &format!("{path}/{id}/secret"), Value::Null).await?;
     receiver.set_secret(secret.body["key"].as_str().context("no key")?)?;
 
-    let mut watch = Watch { receiver, account: account.to_owned(), payments: Vec::new() };
+    let mut watch = Subscription { receiver, account: account.to_owned(), payments: Vec::new() };
     let worker = shop.start(&[])?;
     let began = Instant::now();
     watch.pay(&worker, "told-1").await?;
-    let after = watch.arrived(ARRIVES_MAX).await?;
+    let after = watch.wait_for_all_events(DELIVERY_TIMEOUT).await?;
     println!(
         "  told-1         → paid in {} ms. The webhook was stored in the same log entry, and arrived {} ms later",
         (began.elapsed() - after).as_millis(),
@@ -58,29 +58,32 @@ pub async fn subscribe(cluster: &Cluster, shop: &Shop, account: &str) -> Result<
     Ok(watch)
 }
 
-impl Watch {
+impl Subscription {
     /// Makes the receiver respond with 500, and makes more payments. Onceward keeps the events that it can't deliver.
-    pub async fn fail(&mut self, shop: &Shop) -> Result<()> {
-        heading(&format!("The receiver of {} is down, and there are {WHILE_DOWN} more payments", self.account));
+    pub async fn pay_while_receiver_is_down(&mut self, shop: &PaymentsService) -> Result<()> {
+        heading(&format!(
+            "The receiver of {} is down, and there are {PAYMENTS_WHILE_DOWN} more payments",
+            self.account
+        ));
         self.receiver.set_down(true);
         let worker = shop.start(&[])?;
-        for n in 0..WHILE_DOWN {
+        for n in 0..PAYMENTS_WHILE_DOWN {
             self.pay(&worker, &format!("untold-{}", n + 1)).await?;
         }
-        self.receiver.wait(ARRIVES_MAX, |inbox| inbox.failed >= WHILE_DOWN).await?;
+        self.receiver.wait(DELIVERY_TIMEOUT, |inbox| inbox.failed >= PAYMENTS_WHILE_DOWN).await?;
         println!(
-            "  {WHILE_DOWN} × 201 for the client, {WHILE_DOWN} × 500 from the receiver. The next attempt is due in 5 s"
+            "  {PAYMENTS_WHILE_DOWN} × 201 for the client, {PAYMENTS_WHILE_DOWN} × 500 from the receiver. The next attempt is due in 5 s"
         );
         Ok(())
     }
 
     /// Makes the receiver work again. All events arrive, although the shard has another leader now.
-    pub async fn mend(&mut self, shop: &Shop) -> Result<()> {
+    pub async fn restore_receiver(&mut self, shop: &PaymentsService) -> Result<()> {
         heading(&format!("The receiver of {} works again", self.account));
         self.receiver.set_down(false);
         let worker = shop.start(&[])?;
         self.pay(&worker, "told-2").await?;
-        let after = self.arrived(RETRIED_MAX).await?;
+        let after = self.wait_for_all_events(REDELIVERY_TIMEOUT).await?;
         let inbox = self.receiver.inbox();
         println!(
             "  after {:.1} s it has all {}, with numbers 1 to {} and no gap. {} deliveries failed, {} were repeated with the \
@@ -89,7 +92,7 @@ impl Watch {
             self.payments.len(),
             inbox.events.len(),
             inbox.failed,
-            inbox.repeated,
+            inbox.duplicates,
             inbox.forged
         );
         Ok(())
@@ -105,7 +108,7 @@ impl Watch {
 
     /// Waits until there are as many events as payments. Fails unless each event is about one payment and the sequence
     /// has no gap.
-    async fn arrived(&self, at_most: Duration) -> Result<Duration> {
+    async fn wait_for_all_events(&self, at_most: Duration) -> Result<Duration> {
         let after = self.receiver.wait(at_most, |inbox| inbox.events.len() >= self.payments.len()).await?;
         let inbox = self.receiver.inbox();
         ensure!(inbox.forged == 0, "{} deliveries had an invalid signature", inbox.forged);

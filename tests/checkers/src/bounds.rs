@@ -14,7 +14,7 @@ pub(crate) const LEASE_MAX_US: u64 = 100 * (100 + DRIFT_PERCENT) * (100 + DRIFT_
 
 /// A token bucket's advance, which a leader may admit before logging it, is the burst divided by `ADVANCE_DIVISOR`. It
 /// is capped at the tokens that refill in `ADVANCE_REFILL_US`.
-const ADVANCE_PART: u64 = 8;
+const ADVANCE_DIVISOR: u64 = 8;
 const ADVANCE_REFILL_US: u64 = 15_000_000;
 /// The smallest burst for which a bucket has an advance.
 const ADVANCE_BURST_MIN: u64 = 5;
@@ -54,18 +54,18 @@ pub const LEADER_LOSS_MEDIAN_MAX_US: u64 = 1_500_000;
 
 /// The shortest real time in which `us` pass on a shard's clock. That clock may run slow, but it runs fast only by the
 /// drift.
-pub(crate) fn at_least_us(us: u64) -> u64 {
+pub(crate) fn min_real_time_us(us: u64) -> u64 {
     us - us.saturating_mul(DRIFT_PERCENT).div_ceil(100 + DRIFT_PERCENT)
 }
 
 /// The least time that passes on a node's monotonic clock in `us` of real time.
-pub(crate) fn least_passed_us(us: u64) -> u64 {
+pub(crate) fn min_clock_time_us(us: u64) -> u64 {
     us - us.saturating_mul(DRIFT_PERCENT).div_ceil(100)
 }
 
 /// Returns the most tokens that a bucket can lose without any client taking them: one advance for each recent leader
 /// crash, and one for the holds in a leader's memory. Returns `None` if no bound is guaranteed.
-pub(crate) fn may_lack(terms: &PolicyLimit, history: &History) -> Option<u64> {
+pub(crate) fn max_lost_tokens(terms: &PolicyLimit, history: &History) -> Option<u64> {
     if !terms.escrow {
         return Some(0);
     }
@@ -77,7 +77,7 @@ pub(crate) fn may_lack(terms: &PolicyLimit, history: &History) -> Option<u64> {
 }
 
 /// Like [`max_lost_tokens`], but for a meter. A key whose plan changes may pay the advance of each of its plans.
-pub(crate) fn crashes_cost(meter: &Meter) -> u64 {
+pub(crate) fn max_lost_meter_tokens(meter: &Meter) -> u64 {
     let advances = meter.plans.values().chain([&meter.default]).map(|plan| match meter.kind {
         _ if !meter.escrow => 0,
         MeterKind::Bucket => advance(plan.limit, plan.per_minute, 60_000_000),
@@ -88,6 +88,6 @@ pub(crate) fn crashes_cost(meter: &Meter) -> u64 {
 }
 
 fn advance(burst: u64, amount: u64, window_us: u64) -> u64 {
-    let part = (burst / ADVANCE_PART).max((burst >= ADVANCE_BURST_MIN).into());
+    let part = (burst / ADVANCE_DIVISOR).max((burst >= ADVANCE_BURST_MIN).into());
     part.min(amount.saturating_mul(ADVANCE_REFILL_US) / window_us.max(1))
 }

@@ -9,20 +9,20 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use crate::{
     bounds::DELIVERY_ATTEMPTS,
     endpoints::{self, EndpointName},
-    history::{Call, Delivery, History, Message, ORDERED, Operation, Reply},
-    messages::{self, Event, Published},
+    history::{ClientCall, Delivery, History, Message, ORDERED, Operation, Reply},
+    messages::{self, Event, MessageHistory},
     time::seconds,
     verdict::{Checker, Verdict},
 };
 
-pub struct Delivered;
+pub struct DeliveryChecker;
 
 /// The delivery status `pending`. Only `success` has a lower number.
 const PENDING: u8 = 1;
 /// The status `fail`.
 const FAILED: u8 = 2;
 
-impl Checker for Delivered {
+impl Checker for DeliveryChecker {
     fn promise(&self) -> &'static str {
         "G5"
     }
@@ -36,20 +36,20 @@ impl Checker for Delivered {
             log.entry((endpoint, &delivery.event_id)).or_default().push(delivery);
         }
         verdict.judged("requests received", history.deliveries.len());
-        everything_arrives(history, &published, &log, &mut verdict);
-        nothing_else_arrives(history, &published, &mut verdict);
-        repeats_are_alike(&log, &mut verdict);
-        an_event_has_one_content(history, &published, &mut verdict);
+        check_accepted_messages_arrive(history, &published, &log, &mut verdict);
+        check_only_published_messages_arrive(history, &published, &mut verdict);
+        check_duplicates_are_identical(&log, &mut verdict);
+        check_one_payload_per_event(history, &published, &mut verdict);
         verdict.truncated()
     }
 }
 
-type Log<'a> = HashMap<(EndpointName<'a>, &'a str), Vec<&'a Delivery>>;
+type DeliveryLog<'a> = HashMap<(EndpointName<'a>, &'a str), Vec<&'a Delivery>>;
 
-fn everything_arrives<'a>(
+fn check_accepted_messages_arrive<'a>(
     history: &'a History,
-    published: &BTreeMap<Event<'a>, Published<'a>>,
-    log: &Log<'a>,
+    published: &BTreeMap<Event<'a>, MessageHistory<'a>>,
+    log: &DeliveryLog<'a>,
     verdict: &mut Verdict,
 ) {
     let (last_told, blockers, resent) = (final_statuses(history), blockers(history), resent(history));
@@ -64,7 +64,7 @@ fn everything_arrives<'a>(
         let blocker = blockers.get(&endpoint).and_then(|event_id| published.get_key_value(&(app, *event_id)));
         let of_app = published.range((app, "")..).take_while(|((of, _), _)| *of == app);
         for ((_, event_id), message) in of_app {
-            if message.accepted_us.is_none() || !message.possible() || known.created_us >= message.first_us {
+            if message.accepted_us.is_none() || !message.may_be_published() || known.created_us >= message.first_us {
                 continue;
             }
             let has_recovered = known.has_recovered(message.accepted_us);
@@ -136,12 +136,12 @@ fn final_statuses(history: &History) -> HashMap<(EndpointName<'_>, &str), FinalS
     let mut told: HashMap<(EndpointName<'_>, &str), FinalStatus> = HashMap::new();
     for operation in history.operations.iter().filter(|operation| operation.last) {
         match (&operation.call, operation.reply()) {
-            (Call::GetDelivery { app, endpoint, event_id }, Some(reply)) => {
+            (ClientCall::GetDelivery { app, endpoint, event_id }, Some(reply)) => {
                 let status = if let Reply::DeliveryStatus { status } = reply { Some(*status) } else { None };
                 let new = FinalStatus { at_us: operation.returned_us, status, attempts: None };
                 told.insert(((app, endpoint), event_id), new);
             }
-            (Call::GetAttempts { app, endpoint, event_id }, Some(Reply::Attempts { count })) => {
+            (ClientCall::GetAttempts { app, endpoint, event_id }, Some(Reply::Attempts { count })) => {
                 let known = told.get_mut(&((app.as_str(), endpoint.as_str()), event_id.as_str()));
                 if let Some(known) = known.filter(|known| known.at_us < operation.invoked_us) {
                     known.attempts = Some(*count);
@@ -157,7 +157,9 @@ fn final_statuses(history: &History) -> HashMap<(EndpointName<'_>, &str), FinalS
 fn blockers(history: &History) -> HashMap<EndpointName<'_>, &str> {
     let final_reads = history.operations.iter().filter(|operation| operation.last);
     let blockers = final_reads.filter_map(|operation| match (&operation.call, operation.reply()?) {
-        (Call::GetBlocker { app, endpoint, .. }, Reply::Blocker { event_id, .. }) if endpoint.starts_with(ORDERED) => {
+        (ClientCall::GetBlocker { app, endpoint, .. }, Reply::Blocker { event_id, .. })
+            if endpoint.starts_with(ORDERED) =>
+        {
             Some(((app.as_str(), endpoint.as_str()), event_id.as_deref()?))
         }
         _ => None,
@@ -168,7 +170,7 @@ fn blockers(history: &History) -> HashMap<EndpointName<'_>, &str> {
 /// Returns the exhausted deliveries for which the API has accepted a resend, which guarantees one more attempt.
 fn resent(history: &History) -> HashSet<(EndpointName<'_>, &str)> {
     let resent = history.operations.iter().filter_map(|operation| match (&operation.call, operation.reply()?) {
-        (Call::Resend { app, endpoint, event_id }, Reply::Resending) => {
+        (ClientCall::Resend { app, endpoint, event_id }, Reply::Resending) => {
             Some(((app.as_str(), endpoint.as_str()), event_id.as_str()))
         }
         _ => None,
@@ -176,9 +178,9 @@ fn resent(history: &History) -> HashSet<(EndpointName<'_>, &str)> {
     resent.collect()
 }
 
-fn nothing_else_arrives<'a>(
+fn check_only_published_messages_arrive<'a>(
     history: &'a History,
-    published: &BTreeMap<Event<'a>, Published<'a>>,
+    published: &BTreeMap<Event<'a>, MessageHistory<'a>>,
     verdict: &mut Verdict,
 ) {
     let mut events: HashMap<&str, &str> = HashMap::new();
@@ -190,7 +192,7 @@ fn nothing_else_arrives<'a>(
         let message = published.get(&(app.as_str(), event_id.as_str())).expect("deliveries are among what is known");
         if message.first_us > *at_us && !message.refused {
             verdict.violated(format!("{request} was never published"));
-        } else if message.possible() && !message.digests.contains(digest.as_str()) {
+        } else if message.may_be_published() && !message.digests.contains(digest.as_str()) {
             verdict.violated(format!("{request} has the digest {digest}, but {:?} was published", message.digests));
         }
         if !message.ids.is_empty() && !message.ids.contains(message_id.as_str()) {
@@ -204,7 +206,7 @@ fn nothing_else_arrives<'a>(
     }
 }
 
-fn repeats_are_alike(log: &Log<'_>, verdict: &mut Verdict) {
+fn check_duplicates_are_identical(log: &DeliveryLog<'_>, verdict: &mut Verdict) {
     let mut repeated = 0;
     for (((app, endpoint), event_id), requests) in log {
         let same = |delivery: &Delivery| (delivery.message_id.clone(), delivery.digest.clone(), delivery.sequence);
@@ -223,12 +225,12 @@ fn repeats_are_alike(log: &Log<'_>, verdict: &mut Verdict) {
 
 /// Checks that an event id is never accepted with two different payloads, and that a publish gets a conflict only if
 /// another payload may have come first.
-fn an_event_has_one_content<'a>(
+fn check_one_payload_per_event<'a>(
     history: &'a History,
-    published: &BTreeMap<Event<'a>, Published<'a>>,
+    published: &BTreeMap<Event<'a>, MessageHistory<'a>>,
     verdict: &mut Verdict,
 ) {
-    for ((app, event_id), Published { accepted, .. }) in published {
+    for ((app, event_id), MessageHistory { accepted, .. }) in published {
         let contents = accepted.len();
         if contents > 1 {
             verdict.violated(format!("message {app}/{event_id} was accepted with {contents} contents: {accepted:?}"));
@@ -255,8 +257,8 @@ fn an_event_has_one_content<'a>(
 /// Returns the messages of a call that failed with a conflict over one of their payloads.
 fn conflicting(operation: &Operation) -> Option<&[Message]> {
     match (&operation.call, operation.reply()?) {
-        (Call::Publish { message, .. }, Reply::Conflict) => Some(std::slice::from_ref(message)),
-        (Call::Complete { messages, .. }, Reply::MessageRefused { code }) if code == "conflict" => Some(messages),
+        (ClientCall::Publish { message, .. }, Reply::Conflict) => Some(std::slice::from_ref(message)),
+        (ClientCall::Complete { messages, .. }, Reply::MessageRefused { code }) if code == "conflict" => Some(messages),
         _ => None,
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::history::{Call, History, Operation, Reply};
+use crate::history::{ClientCall, History, Operation, Reply};
 
 /// An application and one of its endpoints.
 pub(crate) type EndpointName<'a> = (&'a str, &'a str);
@@ -27,9 +27,9 @@ pub(crate) fn endpoints(history: &History) -> BTreeMap<EndpointName<'_>, Endpoin
     let mut endpoints: BTreeMap<EndpointName<'_>, EndpointHistory> = BTreeMap::new();
     for operation in history.operations.iter().filter(|operation| operation.may_have_applied()) {
         let name = match &operation.call {
-            Call::PutEndpoint { app, endpoint, .. }
-            | Call::DeleteEndpoint { app, endpoint }
-            | Call::Recover { app, endpoint } => (app.as_str(), endpoint.as_str()),
+            ClientCall::PutEndpoint { app, endpoint, .. }
+            | ClientCall::DeleteEndpoint { app, endpoint }
+            | ClientCall::Recover { app, endpoint } => (app.as_str(), endpoint.as_str()),
             _ => continue,
         };
         let new = EndpointHistory {
@@ -40,15 +40,15 @@ pub(crate) fn endpoints(history: &History) -> BTreeMap<EndpointName<'_>, Endpoin
             disabled_until_us: 0,
             recovered_us: None,
         };
-        endpoints.entry(name).or_insert(new).take(operation);
+        endpoints.entry(name).or_insert(new).record(operation);
     }
     endpoints
 }
 
 impl EndpointHistory {
-    fn take(&mut self, operation: &Operation) {
+    fn record(&mut self, operation: &Operation) {
         match (&operation.call, operation.reply()) {
-            (Call::PutEndpoint { disabled, .. }, None | Some(Reply::Endpoint { .. })) => {
+            (ClientCall::PutEndpoint { disabled, .. }, None | Some(Reply::Endpoint { .. })) => {
                 self.may_be_disabled |= disabled;
                 if *disabled {
                     self.disabled_until_us = self.disabled_until_us.max(operation.effective_until_us());
@@ -56,8 +56,8 @@ impl EndpointHistory {
                 self.first_us = self.first_us.min(operation.invoked_us);
                 self.created_us = self.created_us.min(operation.effective_until_us());
             }
-            (Call::DeleteEndpoint { .. }, None | Some(Reply::Deleted)) => self.may_be_deleted = true,
-            (Call::Recover { .. }, Some(Reply::Recovering)) => {
+            (ClientCall::DeleteEndpoint { .. }, None | Some(Reply::Deleted)) => self.may_be_deleted = true,
+            (ClientCall::Recover { .. }, Some(Reply::Recovering)) => {
                 self.recovered_us = self.recovered_us.max(Some(operation.invoked_us));
             }
             _ => {}

@@ -3,10 +3,10 @@
 //!
 //! Times are microseconds since the start of the run, on the monotonic clock of the process that records.
 
+mod availability;
 mod meters;
 mod nodes;
 mod rates;
-mod service;
 
 use std::{
     collections::BTreeMap,
@@ -15,10 +15,10 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
+pub use self::availability::{LastingFault, Probe, Saturation};
 pub use self::meters::{Allowance, Charge, Closed, Count, KeyPeriod, Lease, Meter, MeterKind, Threshold, WallClock};
 pub use self::nodes::{Members, Start};
 pub use self::rates::parse_rate;
-pub use self::service::{LastingFault, Probe, Saturation};
 
 /// The name prefix of endpoints that get their messages one at a time, in order.
 pub const ORDERED: &str = "fifo";
@@ -105,8 +105,8 @@ pub struct Operation {
     /// The workload that made the call, if that is known.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub workload: String,
-    pub call: Call,
-    pub outcome: Outcome,
+    pub call: ClientCall,
+    pub outcome: CallOutcome,
 }
 
 impl Operation {
@@ -117,13 +117,13 @@ impl Operation {
 
     /// Whether the call can have taken effect at all.
     pub fn may_have_applied(&self) -> bool {
-        self.outcome != Outcome::Refused
+        self.outcome != CallOutcome::Refused
     }
 
     pub fn reply(&self) -> Option<&Reply> {
         match &self.outcome {
-            Outcome::Answered { reply } => Some(reply),
-            Outcome::Refused | Outcome::Unknown | Outcome::Unexpected { .. } => None,
+            CallOutcome::Answered { reply } => Some(reply),
+            CallOutcome::Refused | CallOutcome::Unknown | CallOutcome::Unexpected { .. } => None,
         }
     }
 }
@@ -131,7 +131,7 @@ impl Operation {
 /// How a call ended, in the classes of the HTTP contract.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "class", rename_all = "snake_case")]
-pub enum Outcome {
+pub enum CallOutcome {
     /// Answered with a definite statement about the state: 200, 404, 409, 422 or 429.
     Answered { reply: Reply },
     /// 503, or never sent: definitely not applied.
@@ -144,7 +144,7 @@ pub enum Outcome {
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(tag = "call", rename_all = "snake_case")]
-pub enum Call {
+pub enum ClientCall {
     /// A rate-limit check.
     Check {
         items: Vec<Item>,
@@ -387,18 +387,18 @@ impl PolicyLimit {
     }
 
     /// Returns this limit with `escrow: "auto"`, so that checks may be answered from memory.
-    pub fn ahead(self) -> PolicyLimit {
+    pub fn with_escrow(self) -> PolicyLimit {
         PolicyLimit { escrow: true, ..self }
     }
 
     /// Returns this limit with the defaults of a policy: `escrow: "auto"` and `on_unavailable: "local"`.
     pub fn with_defaults(self) -> PolicyLimit {
-        PolicyLimit { on_unavailable: "local".to_owned(), ..self.ahead() }
+        PolicyLimit { on_unavailable: "local".to_owned(), ..self.with_escrow() }
     }
 
     /// Returns the effective limit of a key, with its override applied and the list of overrides emptied. `None` stands
     /// for a key that has no override.
-    pub fn of_key(&self, key: Option<&str>) -> PolicyLimit {
+    pub fn for_key(&self, key: Option<&str>) -> PolicyLimit {
         let terms = PolicyLimit { overrides: BTreeMap::new(), ..self.clone() };
         match key.and_then(|key| self.overrides.get(key)) {
             Some(&Override { amount, window_us, burst }) => PolicyLimit { amount, window_us, burst, ..terms },

@@ -12,38 +12,38 @@ pub mod bounds;
 pub mod history;
 pub mod verdict;
 
+mod atomic_publish;
+mod coverage;
 mod delivered;
 mod durable;
 mod endpoints;
-mod exercised;
+mod inbound_events;
 mod limits;
-mod linear;
+mod linearizability;
 mod messages;
 mod meters;
-mod neighbours;
 mod owner;
 mod reads;
-mod received;
-mod record;
+mod record_model;
 mod recovery;
 mod refusals;
 mod replicas;
+mod restores;
 mod sequences;
-mod surviving;
+mod tenant_isolation;
 mod time;
-mod together;
 
-pub use exercised::exercised;
+pub use coverage::coverage_gaps;
 use history::History;
+pub use inbound_events::unforwarded_events;
 pub use limits::SHARES_USED_UP;
-pub use meters::{periods_seen, untold_periods, untold_thresholds};
-pub use received::not_handed_over;
-pub use surviving::surviving;
+pub use meters::{periods_seen, unnotified_periods, unnotified_thresholds};
+pub use restores::surviving_history;
 use verdict::{Checker, Verdict};
 
 /// Checks a history against every guarantee, and returns the verdicts in the order of the guarantees.
-pub fn judge(history: &History) -> Vec<Verdict> {
-    let surviving = surviving(history);
+pub fn check_history(history: &History) -> Vec<Verdict> {
+    let surviving = surviving_history(history);
     let judge = |checker: Box<dyn Checker>| {
         let mut verdict = checker.check(&surviving);
         if !history.restores.is_empty() {
@@ -57,22 +57,22 @@ pub fn judge(history: &History) -> Vec<Verdict> {
 /// Returns one checker for each guarantee, in the order of the guarantees.
 pub fn all() -> Vec<Box<dyn Checker>> {
     vec![
-        Box::new(limits::Limits),
-        Box::new(owner::Owner),
-        Box::new(durable::Durable),
-        Box::new(together::Together),
-        Box::new(delivered::Delivered),
-        Box::new(sequences::Sequences),
-        Box::new(reads::Reads),
-        Box::new(replicas::Replicas),
-        Box::new(refusals::Refusals),
-        Box::new(recovery::Recoveries),
-        Box::new(neighbours::Neighbours),
-        Box::new(meters::Plans),
-        Box::new(meters::Quotas),
-        Box::new(meters::Reservations),
-        Box::new(meters::Slots),
-        Box::new(received::Received),
-        Box::new(meters::Periods),
+        Box::new(limits::RateLimitChecker),
+        Box::new(owner::SingleOwnerChecker),
+        Box::new(durable::DurabilityChecker),
+        Box::new(atomic_publish::AtomicPublishChecker),
+        Box::new(delivered::DeliveryChecker),
+        Box::new(sequences::SequenceChecker),
+        Box::new(reads::LinearizableReadsChecker),
+        Box::new(replicas::ReplicaChecker),
+        Box::new(refusals::RefusalChecker),
+        Box::new(recovery::RecoveryChecker),
+        Box::new(tenant_isolation::TenantIsolationChecker),
+        Box::new(meters::PlanChecker),
+        Box::new(meters::QuotaChecker),
+        Box::new(meters::ReservationChecker),
+        Box::new(meters::SlotChecker),
+        Box::new(inbound_events::InboundEventChecker),
+        Box::new(meters::PeriodChecker),
     ]
 }

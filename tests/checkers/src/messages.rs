@@ -4,15 +4,15 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use crate::{
-    history::{Call, History, Message, Operation, Reply},
-    record::KeyName,
+    history::{ClientCall, History, Message, Operation, Reply},
+    record_model::KeyName,
 };
 
 /// An application, and the event id of one of its messages.
 pub(crate) type Event<'a> = (&'a str, &'a str);
 
 #[derive(Debug, Clone)]
-pub(crate) struct Published<'a> {
+pub(crate) struct MessageHistory<'a> {
     /// When the first call that may have published the message began. `u64::MAX` if there was none.
     pub first_us: u64,
     /// The time by which the message was certainly published, because it had been acknowledged, read or delivered.
@@ -29,10 +29,10 @@ pub(crate) struct Published<'a> {
     pub refused: bool,
 }
 
-pub(crate) fn published(history: &History) -> BTreeMap<Event<'_>, Published<'_>> {
+pub(crate) fn published(history: &History) -> BTreeMap<Event<'_>, MessageHistory<'_>> {
     let mut messages = Messages { all: BTreeMap::new(), of_completions: HashMap::new() };
-    history.operations.iter().for_each(|operation| messages.send(operation));
-    history.operations.iter().for_each(|operation| messages.see(operation));
+    history.operations.iter().for_each(|operation| messages.record_request(operation));
+    history.operations.iter().for_each(|operation| messages.record_reply(operation));
     for delivery in &history.deliveries {
         messages.entry((&delivery.app, &delivery.event_id)).accept(delivery.at_us);
     }
@@ -40,13 +40,13 @@ pub(crate) fn published(history: &History) -> BTreeMap<Event<'_>, Published<'_>>
 }
 
 struct Messages<'a> {
-    all: BTreeMap<Event<'a>, Published<'a>>,
+    all: BTreeMap<Event<'a>, MessageHistory<'a>>,
     of_completions: HashMap<(KeyName<'a>, &'a str), &'a [Message]>,
 }
 
 impl<'a> Messages<'a> {
-    fn entry(&mut self, event: Event<'a>) -> &mut Published<'a> {
-        self.all.entry(event).or_insert_with(|| Published {
+    fn entry(&mut self, event: Event<'a>) -> &mut MessageHistory<'a> {
+        self.all.entry(event).or_insert_with(|| MessageHistory {
             first_us: u64::MAX,
             accepted_us: None,
             absent_us: None,
@@ -57,10 +57,10 @@ impl<'a> Messages<'a> {
         })
     }
 
-    fn send(&mut self, operation: &'a Operation) {
+    fn record_request(&mut self, operation: &'a Operation) {
         let messages = match &operation.call {
-            Call::Publish { message, .. } => std::slice::from_ref(message),
-            Call::Complete { account, key, body, messages, .. } => {
+            ClientCall::Publish { message, .. } => std::slice::from_ref(message),
+            ClientCall::Complete { account, key, body, messages, .. } => {
                 if operation.may_have_applied() {
                     self.of_completions.insert(((account, key), body), messages);
                 }
@@ -86,28 +86,28 @@ impl<'a> Messages<'a> {
         }
     }
 
-    fn see(&mut self, operation: &'a Operation) {
+    fn record_reply(&mut self, operation: &'a Operation) {
         let at_us = operation.returned_us;
         match (&operation.call, operation.reply()) {
-            (Call::Publish { message, .. }, Some(Reply::Message { id, .. })) => {
+            (ClientCall::Publish { message, .. }, Some(Reply::Message { id, .. })) => {
                 self.entry((&message.app, &message.event_id)).accept(at_us).ids.insert(id);
             }
-            (Call::GetMessage { app, event_id }, Some(Reply::Message { id, .. })) => {
+            (ClientCall::GetMessage { app, event_id }, Some(Reply::Message { id, .. })) => {
                 self.entry((app, event_id)).accept(at_us).ids.insert(id);
             }
-            (Call::GetMessage { app, event_id }, Some(Reply::NotFound)) => {
+            (ClientCall::GetMessage { app, event_id }, Some(Reply::NotFound)) => {
                 if let Some(known) = self.all.get_mut(&(app.as_str(), event_id.as_str())) {
                     known.absent_us = known.absent_us.max(Some(operation.invoked_us));
                 }
             }
-            (Call::Complete { messages, .. }, Some(Reply::Completed { messages: ids })) => {
+            (ClientCall::Complete { messages, .. }, Some(Reply::Completed { messages: ids })) => {
                 for (place, message) in messages.iter().enumerate() {
                     let known = self.entry((&message.app, &message.event_id)).accept(at_us);
                     known.ids.extend(ids.get(place).map(String::as_str));
                 }
             }
-            (Call::Begin { account, key, .. }, Some(Reply::Replayed { body, .. }))
-            | (Call::GetRecord { account, key }, Some(Reply::Record { body: Some(body), .. })) => {
+            (ClientCall::Begin { account, key, .. }, Some(Reply::Replayed { body, .. }))
+            | (ClientCall::GetRecord { account, key }, Some(Reply::Record { body: Some(body), .. })) => {
                 let messages = self.of_completions.get(&((account, key), body)).copied().unwrap_or_default();
                 for message in messages {
                     self.entry((&message.app, &message.event_id)).accept(at_us);
@@ -118,14 +118,14 @@ impl<'a> Messages<'a> {
     }
 }
 
-impl Published<'_> {
+impl MessageHistory<'_> {
     fn accept(&mut self, at_us: u64) -> &mut Self {
         self.accepted_us = Some(self.accepted_us.map_or(at_us, |known| known.min(at_us)));
         self
     }
 
     /// Returns whether any call may have published the message.
-    pub(crate) fn possible(&self) -> bool {
+    pub(crate) fn may_be_published(&self) -> bool {
         self.first_us != u64::MAX
     }
 }

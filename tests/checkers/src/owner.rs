@@ -4,42 +4,42 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
-    history::{Call, History, Operation, Outcome, Reply},
-    linear::Judgement,
-    record::{self, KeyName},
+    history::{CallOutcome, ClientCall, History, Operation, Reply},
+    linearizability::Linearizability,
+    record_model::{self, KeyName},
     time::seconds,
     verdict::{Checker, Verdict},
 };
 
-pub struct Owner;
+pub struct SingleOwnerChecker;
 
-impl Checker for Owner {
+impl Checker for SingleOwnerChecker {
     fn promise(&self) -> &'static str {
         "G2"
     }
 
     fn check(&self, history: &History) -> Verdict {
         let mut verdict = Verdict::new(self.promise());
-        let keys = record::by_key(history);
+        let keys = record_model::by_key(history);
         let (mut wins, mut linearizable, mut undecided, mut judged) = (0, 0, 0, 0);
         for (name, operations) in &keys {
             let writes = || operations.iter().copied().filter(|operation| !is_read(operation));
             judged += usize::from(writes().next().is_some());
-            wins += won(operations).count();
+            wins += acquisitions(operations).count();
             let told = verdict.violations.len();
             tokens_increase(name, operations, &mut verdict);
             fenced_changes_nothing(name, operations, &mut verdict);
-            replays_are_alike(name, operations, &mut verdict);
+            check_replays_are_identical(name, operations, &mut verdict);
             if verdict.violations.len() > told {
                 continue;
             }
-            match record::judge(writes(), &history.restores) {
-                (Judgement::Linearizable, _) => linearizable += 1,
-                (Judgement::Undecided, _) => undecided += 1,
-                (Judgement::Violated(_), blamed) => verdict.violated(unexplained(name, blamed)),
+            match record_model::judge(writes(), &history.restores) {
+                (Linearizability::Linearizable, _) => linearizable += 1,
+                (Linearizability::Undecided, _) => undecided += 1,
+                (Linearizability::Violated(_), blamed) => verdict.violated(violation_message(name, blamed)),
             }
         }
-        let paid = gates_call_once(history, &mut verdict);
+        let paid = check_gates_call_upstream_once(history, &mut verdict);
         verdict.judged("keys", judged);
         verdict.judged("keys sent through gates", paid);
         verdict.judged("wins of a key", wins);
@@ -53,8 +53,8 @@ impl Checker for Owner {
     fn check_across_restores(&self, history: &History, verdict: &mut Verdict) {
         // These are the least and the greatest token that each cluster gave to each account.
         let mut given: BTreeMap<&str, BTreeMap<usize, (u64, u64)>> = BTreeMap::new();
-        for ((account, _), operations) in record::by_key(history) {
-            for (operation, _, token) in won(&operations) {
+        for ((account, _), operations) in record_model::by_key(history) {
+            for (operation, _, token) in acquisitions(&operations) {
                 let cluster = history.restores_before(operation.invoked_us);
                 if cluster == history.restores_before(operation.returned_us) {
                     let (least, greatest) = given.entry(account).or_default().entry(cluster).or_insert((token, token));
@@ -77,7 +77,7 @@ impl Checker for Owner {
     }
 }
 
-pub(crate) fn unexplained((account, key): &KeyName<'_>, blamed: Option<&Operation>) -> String {
+pub(crate) fn violation_message((account, key): &KeyName<'_>, blamed: Option<&Operation>) -> String {
     let Some(operation) = blamed else { return format!("key {account}/{key} is not linearizable") };
     let Operation { call, outcome, invoked_us, returned_us, .. } = operation;
     let (invoked, returned) = (seconds(*invoked_us), seconds(*returned_us));
@@ -85,13 +85,13 @@ pub(crate) fn unexplained((account, key): &KeyName<'_>, blamed: Option<&Operatio
 }
 
 fn is_read(operation: &Operation) -> bool {
-    matches!(operation.call, Call::GetRecord { .. })
+    matches!(operation.call, ClientCall::GetRecord { .. })
 }
 
 /// Returns the `Begin` calls that acquired the key, with their attempt id and fencing token.
-fn won<'a>(operations: &[&'a Operation]) -> impl Iterator<Item = (&'a Operation, &'a str, u64)> {
+fn acquisitions<'a>(operations: &[&'a Operation]) -> impl Iterator<Item = (&'a Operation, &'a str, u64)> {
     operations.iter().filter_map(|operation| match (&operation.call, operation.reply()) {
-        (Call::Begin { attempt_id, .. }, Some(Reply::Started { token })) => {
+        (ClientCall::Begin { attempt_id, .. }, Some(Reply::Started { token })) => {
             Some((*operation, attempt_id.as_str(), *token))
         }
         _ => None,
@@ -100,15 +100,15 @@ fn won<'a>(operations: &[&'a Operation]) -> impl Iterator<Item = (&'a Operation,
 
 fn tokens_increase((account, key): &KeyName<'_>, operations: &[&Operation], verdict: &mut Verdict) {
     let mut owners: BTreeMap<u64, &str> = BTreeMap::new();
-    for (operation, attempt, token) in won(operations) {
+    for (operation, attempt, token) in acquisitions(operations) {
         let owner = *owners.entry(token).or_insert(attempt);
         if owner != attempt {
             let at = seconds(operation.returned_us);
             verdict.violated(format!("key {account}/{key}: token {token} given to {owner} and, at {at}, to {attempt}"));
         }
     }
-    let wins = Wins::of(operations);
-    for (operation, attempt, token) in won(operations) {
+    let wins = Acquisitions::of(operations);
+    for (operation, attempt, token) in acquisitions(operations) {
         if let Some(newer) = wins.newest_before(operation.invoked_us).filter(|newer| newer.token > token) {
             let (at, since) = (seconds(operation.returned_us), seconds(newer.since_us));
             verdict.violated(format!(
@@ -120,19 +120,19 @@ fn tokens_increase((account, key): &KeyName<'_>, operations: &[&Operation], verd
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Win<'a> {
+struct Acquisition<'a> {
     since_us: u64,
     token: u64,
     attempt: &'a str,
 }
 
 /// The acquisitions of a key in time order. Each entry holds the greatest fencing token so far.
-struct Wins<'a>(Vec<Win<'a>>);
+struct Acquisitions<'a>(Vec<Acquisition<'a>>);
 
-impl<'a> Wins<'a> {
-    fn of(operations: &[&'a Operation]) -> Wins<'a> {
-        let mut wins: Vec<_> = won(operations)
-            .map(|(operation, attempt, token)| Win { since_us: operation.returned_us, token, attempt })
+impl<'a> Acquisitions<'a> {
+    fn of(operations: &[&'a Operation]) -> Acquisitions<'a> {
+        let mut wins: Vec<_> = acquisitions(operations)
+            .map(|(operation, attempt, token)| Acquisition { since_us: operation.returned_us, token, attempt })
             .collect();
         wins.sort_by_key(|win| win.since_us);
         for at in 1..wins.len() {
@@ -140,10 +140,10 @@ impl<'a> Wins<'a> {
                 wins[at] = wins[at - 1];
             }
         }
-        Wins(wins)
+        Acquisitions(wins)
     }
 
-    fn newest_before(&self, us: u64) -> Option<Win<'a>> {
+    fn newest_before(&self, us: u64) -> Option<Acquisition<'a>> {
         let before = self.0.partition_point(|win| win.since_us < us);
         self.0[..before].last().copied()
     }
@@ -151,12 +151,12 @@ impl<'a> Wins<'a> {
 
 /// A call must not be accepted with a token if a greater one had been given before the call was made.
 fn fenced_changes_nothing((account, key): &KeyName<'_>, operations: &[&Operation], verdict: &mut Verdict) {
-    let wins = Wins::of(operations);
+    let wins = Acquisitions::of(operations);
     for operation in operations {
         let (what, token) = match (&operation.call, operation.reply()) {
-            (Call::Complete { token, .. }, Some(Reply::Completed { .. })) => ("completed", *token),
-            (Call::Abandon { token, .. }, Some(Reply::Abandoned)) => ("abandoned", *token),
-            (Call::Extend { token, .. }, Some(Reply::Extended)) => ("extended", *token),
+            (ClientCall::Complete { token, .. }, Some(Reply::Completed { .. })) => ("completed", *token),
+            (ClientCall::Abandon { token, .. }, Some(Reply::Abandoned)) => ("abandoned", *token),
+            (ClientCall::Extend { token, .. }, Some(Reply::Extended)) => ("extended", *token),
             _ => continue,
         };
         if let Some(newer) = wins.newest_before(operation.invoked_us).filter(|newer| newer.token > token) {
@@ -171,7 +171,7 @@ fn fenced_changes_nothing((account, key): &KeyName<'_>, operations: &[&Operation
 
 /// Checks that the upstream gets each key at most once, and that every client that sends the key gets the response of
 /// that call. Returns the number of keys.
-fn gates_call_once(history: &History, verdict: &mut Verdict) -> usize {
+fn check_gates_call_upstream_once(history: &History, verdict: &mut Verdict) -> usize {
     let mut calls: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
     for call in &history.upstream_calls {
         calls.entry(&call.key).or_default().push(call.at_us);
@@ -181,7 +181,7 @@ fn gates_call_once(history: &History, verdict: &mut Verdict) -> usize {
         verdict.violated(format!("payment {key}: a gate called the API at {}", times.join(" and ")));
     }
     let payments = history.operations.iter().filter_map(|operation| match &operation.call {
-        Call::Pay { key } => Some((key.as_str(), operation)),
+        ClientCall::Pay { key } => Some((key.as_str(), operation)),
         _ => None,
     });
     let payments: Vec<(&str, &Operation)> = payments.collect();
@@ -209,10 +209,10 @@ fn gates_call_once(history: &History, verdict: &mut Verdict) -> usize {
 }
 
 /// Every replay must be byte for byte that of a completion, always with the same status.
-fn replays_are_alike((account, key): &KeyName<'_>, operations: &[&Operation], verdict: &mut Verdict) {
+fn check_replays_are_identical((account, key): &KeyName<'_>, operations: &[&Operation], verdict: &mut Verdict) {
     let mut stored: BTreeMap<&str, u64> = BTreeMap::new();
     for operation in operations {
-        if let Call::Complete { body, .. } = &operation.call
+        if let ClientCall::Complete { body, .. } = &operation.call
             && matches!(operation.reply(), None | Some(Reply::Completed { .. }))
         {
             let first_us = stored.entry(body).or_insert(operation.invoked_us);
@@ -221,7 +221,7 @@ fn replays_are_alike((account, key): &KeyName<'_>, operations: &[&Operation], ve
     }
     let mut statuses: BTreeMap<&str, BTreeSet<u16>> = BTreeMap::new();
     for operation in operations {
-        let Outcome::Answered { reply: Reply::Replayed { status, body } } = &operation.outcome else { continue };
+        let CallOutcome::Answered { reply: Reply::Replayed { status, body } } = &operation.outcome else { continue };
         let at = seconds(operation.returned_us);
         if stored.get(body.as_str()).is_none_or(|first_us| *first_us > operation.returned_us) {
             verdict.violated(format!("key {account}/{key}: {body:?} was replayed at {at}, but nobody had stored it"));

@@ -14,11 +14,11 @@ use crate::{
 };
 
 /// The fewest samples for which the median is checked. With fewer, it says no more than the single samples do.
-const MEDIAN_OF_MIN: usize = 3;
+const MEDIAN_SAMPLES_MIN: usize = 3;
 
-pub struct Recoveries;
+pub struct RecoveryChecker;
 
-impl Checker for Recoveries {
+impl Checker for RecoveryChecker {
     fn promise(&self) -> &'static str {
         "G10"
     }
@@ -39,7 +39,7 @@ impl Checker for Recoveries {
                 let Recovery { from_us, took_us, nemesis, .. } = recovery;
                 let (from, took, max) = (seconds(*from_us), seconds(*took_us), seconds(max_us));
                 let sentence = format!("{nemesis}: {what} at {from} took {took}, more than {max}");
-                missed(&mut verdict, sentence, is_excused(recovery));
+                report_missed_deadline(&mut verdict, sentence, is_excused(recovery));
             }
             let mut by_nemesis: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
             for recovery in recoveries() {
@@ -53,12 +53,12 @@ impl Checker for Recoveries {
                 continue;
             }
             let median_us = median(all.clone());
-            let is_judged = after == RecoveryFrom::LeaderLoss && all.len() >= MEDIAN_OF_MIN;
+            let is_judged = after == RecoveryFrom::LeaderLoss && all.len() >= MEDIAN_SAMPLES_MIN;
             if is_judged && median_us > LEADER_LOSS_MEDIAN_MAX_US {
                 let at_best_us = median(recoveries().map(|it| if is_excused(it) { 0 } else { it.took_us }).collect());
                 let (median, max) = (seconds(median_us), seconds(LEADER_LOSS_MEDIAN_MAX_US));
                 let sentence = format!("the median {what} took {median}, more than {max}");
-                missed(&mut verdict, sentence, at_best_us <= LEADER_LOSS_MEDIAN_MAX_US);
+                report_missed_deadline(&mut verdict, sentence, at_best_us <= LEADER_LOSS_MEDIAN_MAX_US);
             }
             verdict.measured(what, summary(all));
         }
@@ -77,13 +77,17 @@ fn judge_lasting_faults(history: &History, verdict: &mut Verdict) {
             let (nemesis, from, at) = (&fault.nemesis, seconds(fault.from_us), seconds(*invoked_us));
             let sentence =
                 format!("{nemesis} since {from}: shard {shard} did not serve through node {node} at {at}: {failure}");
-            missed(verdict, sentence, probe.was_late() && was_saturated(history, fault.from_us, *returned_us));
+            report_missed_deadline(
+                verdict,
+                sentence,
+                probe.was_late() && was_saturated(history, fault.from_us, *returned_us),
+            );
         }
     }
     verdict.judged("probes during lasting faults", judged);
 }
 
-fn missed(verdict: &mut Verdict, sentence: String, is_excused: bool) {
+fn report_missed_deadline(verdict: &mut Verdict, sentence: String, is_excused: bool) {
     match is_excused {
         true => {
             verdict.inconclusive.push(format!("G10 is inconclusive, because the machine was saturated: {sentence}"))

@@ -7,15 +7,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
     bounds::LEASE_MAX_US,
-    history::{Call, History, Operation, Outcome, Reply},
-    record,
+    history::{CallOutcome, ClientCall, History, Operation, Reply},
+    record_model,
     time::seconds,
     verdict::{Checker, Verdict},
 };
 
-pub struct Refusals;
+pub struct RefusalChecker;
 
-impl Checker for Refusals {
+impl Checker for RefusalChecker {
     fn promise(&self) -> &'static str {
         "G9"
     }
@@ -23,8 +23,8 @@ impl Checker for Refusals {
     fn check(&self, history: &History) -> Verdict {
         let mut verdict = Verdict::new(self.promise());
         let mut effects = Effects::default();
-        history.operations.iter().for_each(|operation| effects.send(operation));
-        history.operations.iter().for_each(|operation| effects.see(operation));
+        history.operations.iter().for_each(|operation| effects.record_request(operation));
+        history.operations.iter().for_each(|operation| effects.record_reply(operation));
         for delivery in &history.deliveries {
             effects.seen(message(&delivery.app, &delivery.event_id), delivery.at_us, "delivered");
         }
@@ -36,13 +36,13 @@ impl Checker for Refusals {
             }
         }
         for operation in &history.operations {
-            if let Outcome::Unexpected { status, body } = &operation.outcome {
+            if let CallOutcome::Unexpected { status, body } = &operation.outcome {
                 let (at, call) = (seconds(operation.returned_us), &operation.call);
                 verdict.violated(format!("node {} answered {status} at {at} to {call:?}: {body}", operation.node));
             }
         }
         let alone = judge_isolated(history, &mut verdict);
-        let refused = |operation: &&Operation| operation.outcome == Outcome::Refused;
+        let refused = |operation: &&Operation| operation.outcome == CallOutcome::Refused;
         let effects = effects.traces.values().filter(|trace| trace.refused_us.is_some() && !trace.sent_otherwise);
         verdict.judged("refused calls whose effect would be seen", effects.count());
         verdict.judged("calls to isolated nodes", alone);
@@ -61,7 +61,8 @@ fn judge_isolated(history: &History, verdict: &mut Verdict) -> usize {
             if operation.invoked_us <= isolation.from_us + LEASE_MAX_US && is_check_of(&ahead, &operation.call) {
                 continue;
             }
-            if let (Call::Receive { forged: true, .. }, Some(Reply::Unverified)) = (&operation.call, operation.reply())
+            if let (ClientCall::Receive { forged: true, .. }, Some(Reply::Unverified)) =
+                (&operation.call, operation.reply())
             {
                 continue;
             }
@@ -77,18 +78,20 @@ fn judge_isolated(history: &History, verdict: &mut Verdict) -> usize {
 /// The policy that this call sets, if its checks may be answered from memory.
 fn escrow_policy(operation: &Operation) -> Option<&str> {
     match &operation.call {
-        Call::PutPolicy { policy, terms } if terms.escrow => Some(policy),
-        Call::PutMeter { policy, meter } if meter.escrow => Some(policy),
+        ClientCall::PutPolicy { policy, terms } if terms.escrow => Some(policy),
+        ClientCall::PutMeter { policy, meter } if meter.escrow => Some(policy),
         _ => None,
     }
 }
 
-fn is_check_of(policies: &BTreeSet<&str>, call: &Call) -> bool {
+fn is_check_of(policies: &BTreeSet<&str>, call: &ClientCall) -> bool {
     match call {
-        Call::Check { items, request_id: None, .. } => {
+        ClientCall::Check { items, request_id: None, .. } => {
             items.iter().all(|item| item.rate().is_some() || policies.contains(item.policy.as_str()))
         }
-        Call::Spend { items, request_id: None, .. } => items.iter().all(|item| policies.contains(item.policy.as_str())),
+        ClientCall::Spend { items, request_id: None, .. } => {
+            items.iter().all(|item| policies.contains(item.policy.as_str()))
+        }
         _ => false,
     }
 }
@@ -105,11 +108,11 @@ fn is_degraded(reply: &Reply) -> bool {
 /// violation message.
 #[derive(Default)]
 struct Effects {
-    traces: BTreeMap<String, Trace>,
+    traces: BTreeMap<String, EffectEvidence>,
 }
 
 #[derive(Default)]
-struct Trace {
+struct EffectEvidence {
     /// When a call that would have had this effect was refused.
     refused_us: Option<u64>,
     /// Whether another call, which may have been applied, would have had the same effect.
@@ -121,12 +124,12 @@ fn message(app: &str, event_id: &str) -> String {
     format!("message {app}/{event_id}")
 }
 
-fn completion((account, key): record::KeyName<'_>, body: &str) -> String {
+fn completion((account, key): record_model::KeyName<'_>, body: &str) -> String {
     format!("key {account}/{key}: completion with {body:?}")
 }
 
 impl Effects {
-    fn send(&mut self, operation: &Operation) {
+    fn record_request(&mut self, operation: &Operation) {
         for effect in effects(&operation.call) {
             let trace = self.traces.entry(effect).or_default();
             match operation.may_have_applied() {
@@ -142,26 +145,26 @@ impl Effects {
         }
     }
 
-    fn see(&mut self, operation: &Operation) {
+    fn record_reply(&mut self, operation: &Operation) {
         let Some(reply) = operation.reply() else { return };
         let at_us = operation.returned_us;
         match (&operation.call, reply) {
-            (Call::GetPolicy { policy }, Reply::Policy { terms, .. }) => {
+            (ClientCall::GetPolicy { policy }, Reply::Policy { terms, .. }) => {
                 self.seen(format!("policy {policy}: {terms:?}"), at_us, "read");
             }
-            (Call::GetEndpoint { app, endpoint }, Reply::Endpoint { description, .. }) => {
+            (ClientCall::GetEndpoint { app, endpoint }, Reply::Endpoint { description, .. }) => {
                 self.seen(format!("endpoint {app}/{endpoint}: {description:?}"), at_us, "read");
             }
-            (Call::GetMessage { app, event_id }, Reply::Message { .. }) => {
+            (ClientCall::GetMessage { app, event_id }, Reply::Message { .. }) => {
                 self.seen(message(app, event_id), at_us, "read");
             }
-            (Call::Publish { app, .. }, Reply::Message { .. }) => {
+            (ClientCall::Publish { app, .. }, Reply::Message { .. }) => {
                 self.seen(format!("application {app}"), at_us, "published to");
             }
-            (Call::Begin { account, key, .. }, Reply::Replayed { body, .. }) => {
+            (ClientCall::Begin { account, key, .. }, Reply::Replayed { body, .. }) => {
                 self.seen(completion((account, key), body), at_us, "replayed");
             }
-            (Call::GetRecord { account, key }, Reply::Record { body, .. }) => {
+            (ClientCall::GetRecord { account, key }, Reply::Record { body, .. }) => {
                 self.seen(format!("key {account}/{key}"), at_us, "there");
                 if let Some(body) = body {
                     self.seen(completion((account, key), body), at_us, "read");
@@ -172,16 +175,16 @@ impl Effects {
     }
 }
 
-fn effects(call: &Call) -> Vec<String> {
+fn effects(call: &ClientCall) -> Vec<String> {
     match call {
-        Call::PutPolicy { policy, terms } => vec![format!("policy {policy}: {terms:?}")],
-        Call::PutEndpoint { app, endpoint, description, .. } => {
+        ClientCall::PutPolicy { policy, terms } => vec![format!("policy {policy}: {terms:?}")],
+        ClientCall::PutEndpoint { app, endpoint, description, .. } => {
             vec![format!("endpoint {app}/{endpoint}: {description:?}")]
         }
-        Call::CreateApp { app } => vec![format!("application {app}")],
-        Call::Publish { app, message: sent } => vec![message(app, &sent.event_id)],
-        Call::Begin { account, key, .. } => vec![format!("key {account}/{key}")],
-        Call::Complete { account, key, body, messages, .. } => {
+        ClientCall::CreateApp { app } => vec![format!("application {app}")],
+        ClientCall::Publish { app, message: sent } => vec![message(app, &sent.event_id)],
+        ClientCall::Begin { account, key, .. } => vec![format!("key {account}/{key}")],
+        ClientCall::Complete { account, key, body, messages, .. } => {
             let messages = messages.iter().map(|sent| message(&sent.app, &sent.event_id));
             messages.chain([completion((account, key), body)]).collect()
         }

@@ -9,9 +9,9 @@ use crate::{
     verdict::{Checker, Verdict},
 };
 
-pub struct Replicas;
+pub struct ReplicaChecker;
 
-impl Checker for Replicas {
+impl Checker for ReplicaChecker {
     fn promise(&self) -> &'static str {
         "G8"
     }
@@ -41,12 +41,12 @@ impl Checker for Replicas {
             }
         }
         verdict.judged("states of several replicas compared", compared);
-        names_are_new(history, &mut verdict);
+        check_serials_are_not_reused(history, &mut verdict);
         verdict.truncated()
     }
 }
 
-fn names_are_new(history: &History, verdict: &mut Verdict) {
+fn check_serials_are_not_reused(history: &History, verdict: &mut Verdict) {
     let mut had: BTreeMap<(usize, u16, u16), Vec<Option<u16>>> = BTreeMap::new();
     let mut returns = 0;
     for &Replica { at_us, node, shard, serial } in &history.replicas {

@@ -7,17 +7,17 @@ use std::collections::{BTreeMap, btree_map::Entry};
 use crate::{
     endpoints::{self, EndpointName},
     history::{Delivery, History, ORDERED},
-    messages::{self, Event, Published},
+    messages::{self, Event, MessageHistory},
     time::seconds,
     verdict::{Checker, Verdict},
 };
 
-pub struct Sequences;
+pub struct SequenceChecker;
 
 /// No endpoint of a run gets this many messages, so a greater step between two numbers is a jump and not a gap.
 const JUMP_MIN: u64 = 1_000_000;
 
-impl Checker for Sequences {
+impl Checker for SequenceChecker {
     fn promise(&self) -> &'static str {
         "G6"
     }
@@ -32,14 +32,14 @@ impl Checker for Sequences {
                 unjudged += 1;
                 continue;
             }
-            let numbered = numbered(name, &log, &mut verdict);
+            let numbered = events_by_number(name, &log, &mut verdict);
             let created = known.get(&name).map(|known| known.first_us).filter(|first_us| *first_us != u64::MAX);
             let first_us = created.unwrap_or(0);
             let jumps = jumps(&numbered, history.restores.len());
             has_no_gaps(name, &log, &numbered, &jumps, first_us, &published, &mut verdict);
             keeps_order(name, &numbered, &published, &mut verdict);
             if name.1.starts_with(ORDERED) {
-                one_after_the_other(name, &log, &jumps, &mut verdict);
+                check_fifo_delivery(name, &log, &jumps, &mut verdict);
             }
             endpoints += 1;
             numbers += numbered.len();
@@ -91,7 +91,7 @@ fn jumps(numbered: &BTreeMap<u64, &str>, restores: usize) -> BTreeMap<u64, u64> 
     steps.filter(|(to, from)| to - from > JUMP_MIN).take(restores).collect()
 }
 
-fn numbered<'a>(
+fn events_by_number<'a>(
     (app, endpoint): EndpointName<'_>,
     log: &[&'a Delivery],
     verdict: &mut Verdict,
@@ -124,7 +124,7 @@ fn has_no_gaps(
     numbered: &BTreeMap<u64, &str>,
     jumps: &BTreeMap<u64, u64>,
     first_us: u64,
-    published: &BTreeMap<Event<'_>, Published<'_>>,
+    published: &BTreeMap<Event<'_>, MessageHistory<'_>>,
     verdict: &mut Verdict,
 ) {
     let Some(last) = numbered.last_key_value().map(|(last, _)| *last) else { return };
@@ -138,7 +138,7 @@ fn has_no_gaps(
     let elsewhere =
         published.range((app, "")..).take_while(|((of, _), _)| *of == app).filter(|((_, event_id), message)| {
             let before = message.accepted_us.is_some_and(|accepted_us| accepted_us < first_us);
-            message.possible() && !before && message.absent_us <= last_us && !arrived.contains(event_id)
+            message.may_be_published() && !before && message.absent_us <= last_us && !arrived.contains(event_id)
         });
     let unseen = elsewhere.count() as u64;
     if missing > unseen {
@@ -152,7 +152,7 @@ fn has_no_gaps(
 }
 
 /// An ordered endpoint gets a message only after it has accepted the one before.
-fn one_after_the_other(
+fn check_fifo_delivery(
     (app, endpoint): EndpointName<'_>,
     log: &[&Delivery],
     jumps: &BTreeMap<u64, u64>,
@@ -179,10 +179,10 @@ fn one_after_the_other(
 fn keeps_order(
     (app, endpoint): EndpointName<'_>,
     numbered: &BTreeMap<u64, &str>,
-    published: &BTreeMap<Event<'_>, Published<'_>>,
+    published: &BTreeMap<Event<'_>, MessageHistory<'_>>,
     verdict: &mut Verdict,
 ) {
-    let mut by_begin: Vec<(u64, &str, &Published<'_>)> = numbered
+    let mut by_begin: Vec<(u64, &str, &MessageHistory<'_>)> = numbered
         .iter()
         .filter_map(|(number, event_id)| Some((*number, *event_id, published.get(&(app, event_id))?)))
         .collect();
@@ -190,7 +190,7 @@ fn keeps_order(
     by_begin.sort_by_key(|(_, _, message)| message.first_us);
     by_end.sort_by_key(|(_, _, message)| message.accepted_us);
     let (mut ended, mut newest) = (by_end.into_iter().peekable(), None);
-    for (number, event_id, message) in by_begin.into_iter().filter(|(_, _, message)| message.possible()) {
+    for (number, event_id, message) in by_begin.into_iter().filter(|(_, _, message)| message.may_be_published()) {
         while let Some(earlier) = ended.next_if(|(_, _, earlier)| earlier.accepted_us < Some(message.first_us)) {
             newest = newest.max(Some((earlier.0, earlier.1)));
         }

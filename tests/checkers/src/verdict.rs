@@ -63,7 +63,7 @@ impl Verdict {
         self
     }
 
-    pub fn kept(&self) -> bool {
+    pub fn holds(&self) -> bool {
         self.violations.is_empty()
     }
 

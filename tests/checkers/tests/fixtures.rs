@@ -250,16 +250,16 @@ fn text(name: &str, twin: &str) -> String {
     fs::read_to_string(path).expect("it is in the repository")
 }
 
-fn judge(name: &str, twin: &str) -> Vec<Verdict> {
+fn check_history(name: &str, twin: &str) -> Vec<Verdict> {
     let history = History::read(text(name, twin).as_bytes()).expect("every line is a record");
-    onceward_checkers::judge(&history)
+    onceward_checkers::check_history(&history)
 }
 
 #[test]
 fn broken_histories_are_rejected() {
     for (name, says) in FIXTURES {
         let promise = name.split('-').next().unwrap().to_uppercase();
-        let verdicts = judge(name, "broken");
+        let verdicts = check_history(name, "broken");
         let verdict = verdicts.iter().find(|verdict| verdict.promise == promise).unwrap();
         let said = verdict.violations.iter().any(|violation| violation.contains(says));
         assert!(said, "{name}: {promise} should say {says:?}, and says {:#?}", verdict.violations);
@@ -269,8 +269,8 @@ fn broken_histories_are_rejected() {
 #[test]
 fn their_correct_twins_are_accepted() {
     for (name, _) in FIXTURES {
-        for verdict in judge(name, "correct") {
-            assert!(verdict.kept(), "{name}: {} says {:#?}", verdict.promise, verdict.violations);
+        for verdict in check_history(name, "correct") {
+            assert!(verdict.holds(), "{name}: {} says {:#?}", verdict.promise, verdict.violations);
         }
     }
 }
@@ -289,7 +289,8 @@ fn every_promise_is_tested_by_a_correct_fixture() {
     for checker in all() {
         let promise = checker.promise().to_lowercase() + "-";
         let mut fixtures = FIXTURES.iter().filter(|(name, _)| name.starts_with(&promise));
-        let tested = |name: &str| judge(name, "correct").iter().any(|v| v.promise == checker.promise() && v.tested());
+        let tested =
+            |name: &str| check_history(name, "correct").iter().any(|v| v.promise == checker.promise() && v.tested());
         assert!(fixtures.any(|(name, _)| tested(name)), "{promise}");
     }
 }
@@ -307,9 +308,11 @@ fn every_fixture_is_listed() {
 fn a_saturated_machine_makes_a_missed_time_inconclusive_and_excuses_nothing_else() {
     let read = |name: &str| History::read(text(name, "broken").as_bytes()).unwrap();
     let is_excused = |history: History, until_us| {
-        let verdicts =
-            onceward_checkers::judge(&History { saturations: vec![Saturation { from_us: 0, until_us }], ..history });
-        let is_kept = verdicts.iter().all(Verdict::kept);
+        let verdicts = onceward_checkers::check_history(&History {
+            saturations: vec![Saturation { from_us: 0, until_us }],
+            ..history
+        });
+        let is_kept = verdicts.iter().all(Verdict::holds);
         assert_eq!(verdicts.iter().any(|verdict| !verdict.inconclusive.is_empty() && !verdict.tested()), is_kept);
         is_kept
     };

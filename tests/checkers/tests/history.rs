@@ -3,7 +3,7 @@
 use std::{fs, path::Path};
 
 use onceward_checkers::{
-    exercised,
+    coverage_gaps,
     history::{Effect, History, Nemesis, Record},
 };
 
@@ -53,15 +53,15 @@ fn with_nemesis(from_us: u64, until_us: u64, count: u64) -> History {
 
 #[test]
 fn a_run_whose_nemesis_bit_was_exercised() {
-    assert_eq!(exercised(&with_nemesis(0, 2_000_000, 3)), Vec::<String>::new());
+    assert_eq!(coverage_gaps(&with_nemesis(0, 2_000_000, 3)), Vec::<String>::new());
 }
 
 #[test]
 fn a_run_that_proves_nothing_says_why() {
-    let nothing = exercised(&History::default());
+    let nothing = coverage_gaps(&History::default());
     assert_eq!(nothing, ["no call was answered"]);
-    let toothless = exercised(&with_nemesis(0, 2_000_000, 0));
+    let toothless = coverage_gaps(&with_nemesis(0, 2_000_000, 0));
     assert_eq!(toothless, ["nemesis halves had no effect (played: 1)"]);
-    let lonely = exercised(&with_nemesis(5_000_000, 6_000_000, 3));
+    let lonely = coverage_gaps(&with_nemesis(5_000_000, 6_000_000, 3));
     assert_eq!(lonely, ["there were no calls while nemesis halves acted (played: 1)"]);
 }

@@ -9,8 +9,8 @@ use std::{
 
 use onceward_checkers::{
     bounds::SLOTS_FREE_MAX_US,
-    history::{Call, Charge, History, Message, ORDERED, Operation, Outcome, Reply},
-    not_handed_over, untold_periods, untold_thresholds,
+    history::{CallOutcome, Charge, ClientCall, History, Message, ORDERED, Operation, Reply},
+    unforwarded_events, unnotified_periods, unnotified_thresholds,
 };
 use parking_lot::Mutex;
 use tokio::{task::JoinSet, time::Instant};
@@ -19,7 +19,7 @@ use crate::{
     load::{Client, Load},
     workload::{billing, ordered::resend_blocker},
 };
-use onceward_tests::draw::Draw;
+use onceward_tests::rng::SeededRng;
 
 /// How long to wait for deliveries to finish. It is longer than the retry schedule of these runs.
 const SETTLE_MAX: Duration = Duration::from_secs(30);
@@ -37,18 +37,18 @@ const TRIES: u64 = 20;
 /// also waits until all thresholds and final periods are notified and all inbound events are forwarded. Meanwhile it
 /// resends messages that block a queue. It returns after a timeout in any case, and leaves it to the checkers to report
 /// what is missing.
-pub async fn settle(load: &Arc<Load>) {
+pub async fn wait_for_deliveries(load: &Arc<Load>) {
     let deadline = Instant::now() + SETTLE_MAX;
     let mut over = BTreeSet::new();
-    let mut draw = Draw::new(load.seed, "settle");
+    let mut rng = SeededRng::new(load.seed, "settle");
     let mut operator = load.client("operator after the healing", 1.0);
     while Instant::now() < deadline {
         let mut open = load.recorder.with(undelivered);
         open.retain(|delivery| !over.contains(delivery));
         if open.is_empty()
-            && load.recorder.with(untold_thresholds).is_empty()
-            && load.recorder.with(untold_periods).is_empty()
-            && load.recorder.with(not_handed_over) == 0
+            && load.recorder.with(unnotified_thresholds).is_empty()
+            && load.recorder.with(unnotified_periods).is_empty()
+            && load.recorder.with(unforwarded_events) == 0
         {
             return;
         }
@@ -56,9 +56,9 @@ pub async fn settle(load: &Arc<Load>) {
         for (app, endpoint) in ordered.map(|(app, endpoint, _)| (app, endpoint)).collect::<BTreeSet<_>>() {
             resend_blocker(&mut operator, app, endpoint).await;
         }
-        draw.shuffle(&mut open);
+        rng.shuffle(&mut open);
         for delivery in open.into_iter().take(POLLED_MAX) {
-            if is_over(load, &delivery).await {
+            if is_finished(load, &delivery).await {
                 over.insert(delivery);
             }
         }
@@ -67,16 +67,16 @@ pub async fn settle(load: &Arc<Load>) {
 }
 
 /// Returns whether a delivery needs no more waiting. The call is not recorded in the history.
-async fn is_over(load: &Load, (app, endpoint, event_id): &(String, String, String)) -> bool {
+async fn is_finished(load: &Load, (app, endpoint, event_id): &(String, String, String)) -> bool {
     let is_ordered = endpoint.starts_with(ORDERED);
     let (app, endpoint, event_id) = (app.clone(), endpoint.clone(), event_id.clone());
     let (_, node) = load.node(0);
-    match node.perform(&load.targets, &Call::GetDelivery { app, endpoint, event_id }).await {
+    match node.perform(&load.targets, &ClientCall::GetDelivery { app, endpoint, event_id }).await {
         // The message waits for its turn in the queue.
-        Outcome::Answered { reply: Reply::DeliveryStatus { status: PENDING } } if is_ordered => false,
-        Outcome::Answered { reply: Reply::DeliveryStatus { status } } => status != SENDING,
-        Outcome::Answered { .. } | Outcome::Unexpected { .. } => true,
-        Outcome::Refused | Outcome::Unknown => false,
+        CallOutcome::Answered { reply: Reply::DeliveryStatus { status: PENDING } } if is_ordered => false,
+        CallOutcome::Answered { reply: Reply::DeliveryStatus { status } } => status != SENDING,
+        CallOutcome::Answered { .. } | CallOutcome::Unexpected { .. } => true,
+        CallOutcome::Refused | CallOutcome::Unknown => false,
     }
 }
 
@@ -101,25 +101,25 @@ pub async fn read_all(load: &Arc<Load>) -> usize {
 
 /// Makes a final read. If its answer has several pages, this reads all of them. Slots are read until they are free, or
 /// overdue.
-async fn is_answered(client: &mut Client, mut call: Call) -> bool {
+async fn is_answered(client: &mut Client, mut call: ClientCall) -> bool {
     let (mut failures, mut overdue) = (0, None);
     while failures < TRIES {
         let asked = Instant::now();
-        match (client.last(call.clone()).await, &mut call) {
+        match (client.final_read(call.clone()).await, &mut call) {
             (
-                Outcome::Answered { reply: Reply::Blocker { next: Some(next), .. } },
-                Call::GetBlocker { iterator, .. },
+                CallOutcome::Answered { reply: Reply::Blocker { next: Some(next), .. } },
+                ClientCall::GetBlocker { iterator, .. },
             ) => {
                 *iterator = Some(next);
             }
-            (Outcome::Answered { reply: Reply::Usage { algorithm, count } }, _)
+            (CallOutcome::Answered { reply: Reply::Usage { algorithm, count } }, _)
                 if algorithm == "concurrency" && count.used > 0 && overdue.is_none_or(|overdue| asked < overdue) =>
             {
                 overdue.get_or_insert(Instant::now() + Duration::from_micros(SLOTS_FREE_MAX_US));
                 tokio::time::sleep(Duration::from_millis(250)).await;
             }
-            (Outcome::Answered { .. } | Outcome::Unexpected { .. }, _) => return true,
-            (Outcome::Refused | Outcome::Unknown, _) => {
+            (CallOutcome::Answered { .. } | CallOutcome::Unexpected { .. }, _) => return true,
+            (CallOutcome::Refused | CallOutcome::Unknown, _) => {
                 failures += 1;
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
@@ -130,30 +130,31 @@ async fn is_answered(client: &mut Client, mut call: Call) -> bool {
 
 /// One read for every record, policy, usage, endpoint and message that a call may have written. Deliveries are read
 /// only if their receivers did not accept them. Each ordered endpoint is also asked for the message that blocks it.
-fn calls(history: &History) -> Vec<Call> {
+fn calls(history: &History) -> Vec<ClientCall> {
     let mut calls = BTreeMap::new();
-    let taken = taken(history);
+    let taken = successful_deliveries(history);
     let endpoints = endpoints(history);
     for operation in &history.operations {
         match operation.call.clone() {
-            Call::PutPolicy { policy, .. } | Call::DeletePolicy { policy } => {
-                calls.insert(format!("policy {policy}"), Call::GetPolicy { policy });
+            ClientCall::PutPolicy { policy, .. } | ClientCall::DeletePolicy { policy } => {
+                calls.insert(format!("policy {policy}"), ClientCall::GetPolicy { policy });
             }
-            Call::Spend { items, .. } => {
+            ClientCall::Spend { items, .. } => {
                 for Charge { policy, key, .. } in items {
                     read_key(&mut calls, policy, key);
                 }
             }
-            Call::AddCredits { policy, key, .. } => read_key(&mut calls, policy, key),
-            Call::Begin { account, key, .. } => {
-                calls.insert(format!("record {account} {key}"), Call::GetRecord { account, key });
+            ClientCall::AddCredits { policy, key, .. } => read_key(&mut calls, policy, key),
+            ClientCall::Begin { account, key, .. } => {
+                calls.insert(format!("record {account} {key}"), ClientCall::GetRecord { account, key });
             }
-            Call::PutEndpoint { app, endpoint, .. } | Call::DeleteEndpoint { app, endpoint } => {
+            ClientCall::PutEndpoint { app, endpoint, .. } | ClientCall::DeleteEndpoint { app, endpoint } => {
                 if endpoint.starts_with(ORDERED) {
-                    let blocker = Call::GetBlocker { app: app.clone(), endpoint: endpoint.clone(), iterator: None };
+                    let blocker =
+                        ClientCall::GetBlocker { app: app.clone(), endpoint: endpoint.clone(), iterator: None };
                     calls.insert(format!("blocker {app} {endpoint}"), blocker);
                 }
-                calls.insert(format!("endpoint {app} {endpoint}"), Call::GetEndpoint { app, endpoint });
+                calls.insert(format!("endpoint {app} {endpoint}"), ClientCall::GetEndpoint { app, endpoint });
             }
             _ => {}
         }
@@ -162,30 +163,33 @@ fn calls(history: &History) -> Vec<Call> {
                 if !taken.contains(&(app.as_str(), endpoint, &event_id)) {
                     let (app, endpoint, event_id) = (app.clone(), (*endpoint).to_owned(), event_id.clone());
                     let name = format!("{app} {endpoint} {event_id}");
-                    let tries =
-                        Call::GetAttempts { app: app.clone(), endpoint: endpoint.clone(), event_id: event_id.clone() };
+                    let tries = ClientCall::GetAttempts {
+                        app: app.clone(),
+                        endpoint: endpoint.clone(),
+                        event_id: event_id.clone(),
+                    };
                     // Read the attempts after the delivery: if it has ended, there will be no more.
                     calls.insert(format!("tries {name}"), tries);
-                    calls.insert(format!("delivery {name}"), Call::GetDelivery { app, endpoint, event_id });
+                    calls.insert(format!("delivery {name}"), ClientCall::GetDelivery { app, endpoint, event_id });
                 }
             }
-            calls.insert(format!("message {app} {event_id}"), Call::GetMessage { app, event_id });
+            calls.insert(format!("message {app} {event_id}"), ClientCall::GetMessage { app, event_id });
         }
     }
     calls.into_values().collect()
 }
 
-fn read_key(calls: &mut BTreeMap<String, Call>, policy: String, key: String) {
+fn read_key(calls: &mut BTreeMap<String, ClientCall>, policy: String, key: String) {
     if policy == billing::POLICY {
-        calls.insert(format!("periods {key}"), Call::GetPeriods { policy: policy.clone(), key: key.clone() });
+        calls.insert(format!("periods {key}"), ClientCall::GetPeriods { policy: policy.clone(), key: key.clone() });
     }
-    calls.insert(format!("usage {policy} {key}"), Call::GetUsage { policy, key });
+    calls.insert(format!("usage {policy} {key}"), ClientCall::GetUsage { policy, key });
 }
 
-fn messages(call: &Call) -> &[Message] {
+fn messages(call: &ClientCall) -> &[Message] {
     match call {
-        Call::Complete { messages, .. } => messages,
-        Call::Publish { message, .. } => std::slice::from_ref(message),
+        ClientCall::Complete { messages, .. } => messages,
+        ClientCall::Publish { message, .. } => std::slice::from_ref(message),
         _ => &[],
     }
 }
@@ -194,7 +198,7 @@ fn messages(call: &Call) -> &[Message] {
 fn endpoints(history: &History) -> BTreeMap<&String, BTreeSet<&str>> {
     let mut endpoints: BTreeMap<&String, BTreeSet<&str>> = BTreeMap::new();
     for operation in &history.operations {
-        if let Call::PutEndpoint { app, endpoint, .. } = &operation.call {
+        if let ClientCall::PutEndpoint { app, endpoint, .. } = &operation.call {
             endpoints.entry(app).or_default().insert(endpoint);
         }
     }
@@ -202,14 +206,14 @@ fn endpoints(history: &History) -> BTreeMap<&String, BTreeSet<&str>> {
 }
 
 /// (application, endpoint, event id) of deliveries that were answered with 2xx.
-fn taken(history: &History) -> BTreeSet<(&str, &str, &String)> {
+fn successful_deliveries(history: &History) -> BTreeSet<(&str, &str, &String)> {
     let taken = history.deliveries.iter().filter(|delivery| delivery.answered.is_some_and(|status| status / 100 == 2));
     taken.map(|delivery| (delivery.app.as_str(), delivery.endpoint.as_str(), &delivery.event_id)).collect()
 }
 
 /// (application, endpoint, event id) of messages that may be accepted, and were not answered with 2xx.
 fn undelivered(history: &History) -> Vec<(String, String, String)> {
-    let (taken, endpoints) = (taken(history), endpoints(history));
+    let (taken, endpoints) = (successful_deliveries(history), endpoints(history));
     let accepted = history.operations.iter().filter(|operation| may_be_accepted(operation));
     let messages = accepted.flat_map(|operation| messages(&operation.call));
     let deliveries = messages.flat_map(|message| {
@@ -224,6 +228,7 @@ fn undelivered(history: &History) -> Vec<(String, String, String)> {
 fn may_be_accepted(operation: &Operation) -> bool {
     matches!(
         &operation.outcome,
-        Outcome::Unknown | Outcome::Answered { reply: Reply::Completed { .. } | Reply::Message { digest: None, .. } }
+        CallOutcome::Unknown
+            | CallOutcome::Answered { reply: Reply::Completed { .. } | Reply::Message { digest: None, .. } }
     )
 }

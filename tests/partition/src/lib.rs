@@ -2,12 +2,10 @@
 //! recorded in a history, which is checked against every guarantee. `nemesis` has the faults that can be injected, and
 //! `workload` has the calls that clients make. `onceward-checkers` decides whether a history is correct.
 
-pub mod arena;
+pub mod availability;
 pub mod final_reads;
-pub mod lasting;
 pub mod load;
 pub mod message;
-pub mod mixed;
 pub mod month_end;
 pub mod mutations;
 pub mod nemesis;
@@ -18,5 +16,7 @@ pub mod recorder;
 pub mod run;
 mod saturation;
 pub mod summary;
+pub mod test_cluster;
+pub mod upgrade_coverage;
 pub mod wire;
 pub mod workload;

@@ -9,15 +9,15 @@ use std::{
     time::Duration,
 };
 
-use onceward_checkers::history::{Call, Operation, Outcome, Record, Reply};
-use onceward_tests::draw::Draw;
+use onceward_checkers::history::{CallOutcome, ClientCall, Operation, Record, Reply};
+use onceward_tests::rng::SeededRng;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
     recorder::Recorder,
-    wire::{NodeAccess, Targets, batches::Batch},
+    wire::{NodeAccess, ReceiverUrls, batches::Batch},
 };
 
 /// If a client is further behind than this, it skips the missed calls, so that an outage is not followed by a burst.
@@ -49,7 +49,7 @@ impl Pause {
 pub struct Load {
     pub seed: u64,
     pub recorder: Recorder,
-    pub targets: Targets,
+    pub targets: ReceiverUrls,
     /// When this is cancelled, every client ends after its current call.
     pub stop: CancellationToken,
     pub pause: Pause,
@@ -60,7 +60,7 @@ pub struct Load {
 }
 
 pub struct Client {
-    pub draw: Draw,
+    pub rng: SeededRng,
     load: Arc<Load>,
     process: u64,
     every: Duration,
@@ -68,29 +68,29 @@ pub struct Client {
 }
 
 impl Load {
-    pub fn new(seed: u64, nodes: Vec<Arc<dyn NodeAccess>>, targets: Targets, recorder: Recorder) -> Arc<Load> {
+    pub fn new(seed: u64, nodes: Vec<Arc<dyn NodeAccess>>, targets: ReceiverUrls, recorder: Recorder) -> Arc<Load> {
         let (stop, pause) = (CancellationToken::new(), Pause::default());
         Arc::new(Load { seed, recorder, targets, stop, pause, nodes, processes: Arc::default(), workload: "" })
     }
 
     /// Returns a load for more clients of the same run, over other links to the same nodes. It must be stopped
     /// separately.
-    pub fn by(&self, nodes: Vec<Arc<dyn NodeAccess>>) -> Arc<Load> {
+    pub fn with_nodes(&self, nodes: Vec<Arc<dyn NodeAccess>>) -> Arc<Load> {
         Arc::new(Load { stop: CancellationToken::new(), pause: Pause::default(), nodes, ..self.clone() })
     }
 
     /// The same load, for clients whose calls are recorded as those of a workload.
-    pub fn of(&self, workload: &'static str) -> Arc<Load> {
+    pub fn for_workload(&self, workload: &'static str) -> Arc<Load> {
         Arc::new(Load { workload, ..self.clone() })
     }
 
     /// A client that makes `rate` steps a second. Its decisions depend on the seed and its name.
     pub fn client(self: &Arc<Load>, name: &str, rate: f64) -> Client {
-        let mut draw = Draw::new(self.seed, name);
+        let mut rng = SeededRng::new(self.seed, name);
         let every = Duration::from_secs_f64(1.0 / rate);
         // Don't let all clients begin at the same moment.
-        let next = Instant::now() + every.mul_f64(draw.below(1_000) as f64 / 1e3);
-        Client { draw, process: self.new_process(), load: self.clone(), every, next }
+        let next = Instant::now() + every.mul_f64(rng.below(1_000) as f64 / 1e3);
+        Client { rng, process: self.new_process(), load: self.clone(), every, next }
     }
 
     fn new_process(&self) -> u64 {
@@ -113,7 +113,7 @@ impl Client {
             self.next = now;
         }
         let due = self.next;
-        self.next += self.every.mul_f64(0.5 + self.draw.below(1_000) as f64 / 1e3);
+        self.next += self.every.mul_f64(0.5 + self.rng.below(1_000) as f64 / 1e3);
         tokio::select! {
             () = self.load.stop.cancelled() => false,
             () = tokio::time::sleep_until(due) => !self.load.stop.is_cancelled(),
@@ -133,31 +133,31 @@ impl Client {
     }
 
     pub async fn sleep_ms(&mut self, least: u64, most: u64) -> bool {
-        let pause = Duration::from_millis(self.draw.between(least, most));
+        let pause = Duration::from_millis(self.rng.between(least, most));
         self.sleep(pause).await
     }
 
     /// A name that no other call of the run uses.
     pub fn unique(&mut self, prefix: &str) -> String {
-        format!("{prefix}-{}-{:08x}", self.process, self.draw.draw() as u32)
+        format!("{prefix}-{}-{:08x}", self.process, self.rng.next_u64() as u32)
     }
 
     /// Makes a call through a random node.
-    pub async fn call(&mut self, call: Call) -> Outcome {
-        let at = self.draw.draw() >> 1;
+    pub async fn call(&mut self, call: ClientCall) -> CallOutcome {
+        let at = self.rng.next_u64() >> 1;
         self.call_at(at, call, false).await
     }
 
     /// Makes a call through the node at index `at`, modulo the number of nodes.
-    pub async fn call_through(&mut self, at: u64, call: Call) -> Outcome {
+    pub async fn call_through(&mut self, at: u64, call: ClientCall) -> CallOutcome {
         self.call_at(at, call, false).await
     }
 
     /// Sends calls as one batch through a random node. They run at the same time, so each is recorded as the call of a
     /// process of its own.
-    pub async fn batch(&mut self, calls: Vec<Call>) -> Vec<Outcome> {
+    pub async fn batch(&mut self, calls: Vec<ClientCall>) -> Vec<CallOutcome> {
         let Load { recorder, targets, .. } = &*self.load;
-        let (node, access) = self.load.node(self.draw.draw() >> 1);
+        let (node, access) = self.load.node(self.rng.next_u64() >> 1);
         let invoked_us = recorder.now_us();
         let received = access.send_batch(Batch::of(targets, &calls), recorder).await;
         let ended_us = recorder.now_us();
@@ -185,20 +185,20 @@ impl Client {
     }
 
     /// Makes a call as a final read.
-    pub async fn last(&mut self, call: Call) -> Outcome {
-        let at = self.draw.draw() >> 1;
+    pub async fn final_read(&mut self, call: ClientCall) -> CallOutcome {
+        let at = self.rng.next_u64() >> 1;
         self.call_at(at, call, true).await
     }
 
     /// Retries a call on one node after the other until it is answered, at most `tries` times. Use it only for
     /// idempotent calls.
-    pub async fn insist(&mut self, call: Call, tries: u64) -> Option<Reply> {
-        let first = self.draw.draw() >> 1;
+    pub async fn call_with_retries(&mut self, call: ClientCall, tries: u64) -> Option<Reply> {
+        let first = self.rng.next_u64() >> 1;
         for at in 0..tries {
             match self.call_at(first + at, call.clone(), false).await {
-                Outcome::Answered { reply } => return Some(reply),
-                Outcome::Unexpected { .. } => return None,
-                Outcome::Refused | Outcome::Unknown => {}
+                CallOutcome::Answered { reply } => return Some(reply),
+                CallOutcome::Unexpected { .. } => return None,
+                CallOutcome::Refused | CallOutcome::Unknown => {}
             }
             if !self.sleep_ms(20, 200).await {
                 return None;
@@ -207,7 +207,7 @@ impl Client {
         None
     }
 
-    async fn call_at(&mut self, at: u64, call: Call, last: bool) -> Outcome {
+    async fn call_at(&mut self, at: u64, call: ClientCall, last: bool) -> CallOutcome {
         let load = self.load.clone();
         let (node, access) = load.node(at);
         let invoked_us = load.recorder.now_us();
@@ -226,7 +226,7 @@ impl Client {
             outcome: outcome.clone(),
         };
         load.recorder.record(Record::Operation(operation));
-        if outcome == Outcome::Unknown {
+        if outcome == CallOutcome::Unknown {
             self.process = load.new_process();
         }
         outcome
@@ -235,7 +235,7 @@ impl Client {
 
 /// A pool of key names that are retired after a number of uses, so that the history of each stays short enough to be
 /// checked exactly.
-pub struct Rotation {
+pub struct KeyRotation {
     prefix: &'static str,
     uses_max: u64,
     slots: Mutex<Slots>,
@@ -247,16 +247,16 @@ struct Slots {
     next: u64,
 }
 
-impl Rotation {
+impl KeyRotation {
     /// Keeps `width` names at any time. Each is used at most `uses_max` times.
-    pub fn new(prefix: &'static str, width: u64, uses_max: u64) -> Rotation {
+    pub fn new(prefix: &'static str, width: u64, uses_max: u64) -> KeyRotation {
         let slots = (0..width).map(|number| (0, number)).collect();
-        Rotation { prefix, uses_max, slots: Mutex::new(Slots { slots, next: width }) }
+        KeyRotation { prefix, uses_max, slots: Mutex::new(Slots { slots, next: width }) }
     }
 
     /// Picks a name, and counts `uses` uses of it.
-    pub fn take(&self, draw: &mut Draw, uses: u64) -> String {
-        self.name(self.number(draw, uses))
+    pub fn take(&self, rng: &mut SeededRng, uses: u64) -> String {
+        self.name(self.number(rng, uses))
     }
 
     pub fn name(&self, number: u64) -> String {
@@ -272,9 +272,9 @@ impl Rotation {
     }
 
     /// Like [`KeyRotation::take`], but returns the number of the name.
-    pub fn number(&self, draw: &mut Draw, uses: u64) -> u64 {
+    pub fn number(&self, rng: &mut SeededRng, uses: u64) -> u64 {
         let mut slots = self.slots.lock();
-        let at = usize::try_from(draw.below(slots.slots.len() as u64)).expect("an index fits");
+        let at = usize::try_from(rng.below(slots.slots.len() as u64)).expect("an index fits");
         if slots.slots[at].0 + uses > self.uses_max {
             slots.slots[at] = (0, slots.next);
             slots.next += 1;
@@ -292,14 +292,14 @@ mod tests {
 
     #[test]
     fn no_name_is_used_more_often_than_it_may_be() {
-        let (rotation, mut draw) = (Rotation::new("k", 3, 10), Draw::new(1, "rotation"));
+        let (rotation, mut rng) = (KeyRotation::new("k", 3, 10), SeededRng::new(1, "rotation"));
         let mut used: BTreeMap<u64, u64> = BTreeMap::new();
         for _ in 0..1_000 {
-            *used.entry(rotation.number(&mut draw, 3)).or_default() += 3;
+            *used.entry(rotation.number(&mut rng, 3)).or_default() += 3;
         }
         assert_eq!(used.values().max(), Some(&9));
         let spent = *used.keys().last().unwrap();
         rotation.spend(spent, 10);
-        assert!((0..100).all(|_| rotation.number(&mut draw, 1) != spent));
+        assert!((0..100).all(|_| rotation.number(&mut rng, 1) != spent));
     }
 }

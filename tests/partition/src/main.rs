@@ -15,13 +15,13 @@ use clap::{Parser, Subcommand, ValueEnum};
 use futures::FutureExt as _;
 use jiff::Timestamp;
 use onceward_partition::{
-    arena::{Net, Old},
     mutations,
-    nemesis::{self, Kind, Order},
-    options::{Chosen, Options, duration},
-    progress::Progress,
-    run::{self, Finished, Outcome},
+    nemesis::{self, NemesisKind, Order},
+    options::{Options, Selection, duration},
+    progress::ProgressDisplay,
+    run::{self, RunOutcome, RunResults},
     summary::summary,
+    test_cluster::{NetworkMode, Old},
     workload::{self, Workload},
 };
 use onceward_tests::config::LAST_RELEASED_FORMAT;
@@ -40,8 +40,8 @@ struct Arguments {
     #[arg(long, default_value = "all", value_parser = |words: &str| Ok::<_, String>(words.to_owned()))]
     nemesis: String,
     /// Whether to run one nemesis after the other, or several at once.
-    #[arg(long, value_enum, default_value_t = OrderWord::InTurn)]
-    order: OrderWord,
+    #[arg(long, value_enum, default_value_t = OrderArg::InTurn)]
+    order: OrderArg,
     /// How long to run nemeses, like 90s, 10m or 2h. In turn, each one acts at least once, even if that takes longer.
     #[arg(long, default_value = "10m", value_parser = duration)]
     time: Duration,
@@ -52,13 +52,13 @@ struct Arguments {
     nodes: u16,
     /// The workloads of the clients: names with commas between them, or all.
     #[arg(long, default_value = "all", value_parser = workloads)]
-    workload: Chosen<Workload>,
+    workload: Selection<Workload>,
     /// Calls per second, of all clients together.
     #[arg(long, default_value_t = 150.0, value_parser = rate)]
     rate: f64,
     /// How to break links: with proxies, or with network namespaces (Linux, as root).
-    #[arg(long, value_enum, default_value_t = NetWord::Proxy)]
-    net: NetWord,
+    #[arg(long, value_enum, default_value_t = NetArg::Proxy)]
+    net: NetArg,
     /// The directory for history and report. Default: partition-runs/<time>-<seed>.
     #[arg(long)]
     out: Option<PathBuf>,
@@ -94,13 +94,13 @@ enum Command {
 }
 
 #[derive(Clone, Copy, ValueEnum)]
-enum OrderWord {
+enum OrderArg {
     InTurn,
     Combined,
 }
 
 #[derive(Clone, Copy, ValueEnum)]
-enum NetWord {
+enum NetArg {
     Proxy,
     Netns,
 }
@@ -131,8 +131,8 @@ fn old_format(text: &str) -> Result<u16, String> {
     format.ok_or_else(|| format!("the older formats that this build can act as are 2 to {LAST_RELEASED_FORMAT}"))
 }
 
-fn workloads(words: &str) -> Result<Chosen<Workload>, String> {
-    Ok(Chosen::new(words, workload::parse(words)?))
+fn workloads(words: &str) -> Result<Selection<Workload>, String> {
+    Ok(Selection::new(words, workload::parse(words)?))
 }
 
 fn rate(text: &str) -> Result<f64, String> {
@@ -148,26 +148,26 @@ async fn main() -> ExitCode {
     // If this is interrupted, all futures are dropped, and with them every process that was started.
     tokio::select! {
         // The test kit panics if a cluster does not start, and has printed the reason.
-        status = AssertUnwindSafe(obey(arguments)).catch_unwind() => status.unwrap_or(ExitCode::from(CANNOT_RUN)),
+        status = AssertUnwindSafe(execute(arguments)).catch_unwind() => status.unwrap_or(ExitCode::from(CANNOT_RUN)),
         () = interrupted() => ExitCode::from(INTERRUPTED),
     }
 }
 
-async fn obey(arguments: Arguments) -> ExitCode {
+async fn execute(arguments: Arguments) -> ExitCode {
     let outcome = match &arguments.command {
         Some(Command::Check { dir }) => run::check(dir).map(|finished| print_summary(&finished, dir)),
         Some(Command::Mutations { fault, out }) => mutations::run_all(fault.as_deref(), out)
             .await
-            .map(|caught| if caught { Outcome::Passed } else { Outcome::Failed }),
+            .map(|caught| if caught { RunOutcome::Passed } else { RunOutcome::Failed }),
         None => match options(arguments) {
             Ok(options) => test(&options).await,
             Err(error) => Err(anyhow::Error::msg(error)),
         },
     };
     match outcome {
-        Ok(Outcome::Passed) => ExitCode::SUCCESS,
-        Ok(Outcome::Failed) => ExitCode::FAILURE,
-        Ok(Outcome::Inconclusive) => ExitCode::from(INCONCLUSIVE),
+        Ok(RunOutcome::Passed) => ExitCode::SUCCESS,
+        Ok(RunOutcome::Failed) => ExitCode::FAILURE,
+        Ok(RunOutcome::Inconclusive) => ExitCode::from(INCONCLUSIVE),
         Err(error) => {
             eprintln!("scripts/partition: {error:#}");
             ExitCode::from(CANNOT_RUN)
@@ -198,31 +198,31 @@ fn ignores_hangup() -> bool {
     ignored.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).is_some_and(|mask| mask & 1 != 0)
 }
 
-async fn test(options: &Options) -> Result<Outcome> {
+async fn test(options: &Options) -> Result<RunOutcome> {
     if options.out.join(run::HISTORY_FILE).exists() {
         bail!("{} already contains a run: choose another --out", options.out.display());
     }
-    println!("seed {}; again: {}", options.seed, options.again());
+    println!("seed {}; again: {}", options.seed, options.command_line());
     if let Some(warning) =
         nemesis::too_short(options.planner(), &options.nemesis.items, options.order, options.time, options.seed)
     {
         println!("{warning}");
     }
-    let finished = run::run(options, &Progress::new()).await?;
+    let finished = run::run(options, &ProgressDisplay::new()).await?;
     let outcome = print_summary(&finished, &options.out);
-    if outcome != Outcome::Passed {
-        println!("\nAgain: {}", options.again());
+    if outcome != RunOutcome::Passed {
+        println!("\nAgain: {}", options.command_line());
     }
     Ok(outcome)
 }
 
-fn print_summary(finished: &Finished, dir: &Path) -> Outcome {
+fn print_summary(finished: &RunResults, dir: &Path) -> RunOutcome {
     println!("\n{}", summary(finished));
     let outcome = finished.outcome();
     let word = match outcome {
-        Outcome::Passed => "Passed",
-        Outcome::Inconclusive => "INCONCLUSIVE: every promise was kept, but the run shows less than it should",
-        Outcome::Failed => "FAILED",
+        RunOutcome::Passed => "Passed",
+        RunOutcome::Inconclusive => "INCONCLUSIVE: every promise was kept, but the run shows less than it should",
+        RunOutcome::Failed => "FAILED",
     };
     println!("{word}. Report: {}", dir.join("index.html").display());
     outcome
@@ -245,13 +245,13 @@ fn options(arguments: Arguments) -> Result<Options, String> {
         old_format,
         self_healing,
     } = arguments;
-    let kinds: Vec<Kind> = nemesis::parse(&nemesis, nodes, old.is_some() || old_format.is_some())?;
+    let kinds: Vec<NemesisKind> = nemesis::parse(&nemesis, nodes, old.is_some() || old_format.is_some())?;
     let seed = seed.unwrap_or_else(|| getrandom::u32().map(u64::from).unwrap_or_default());
     Ok(Options {
-        nemesis: Chosen::new(&nemesis, kinds),
+        nemesis: Selection::new(&nemesis, kinds),
         order: match order {
-            OrderWord::InTurn => Order::InTurn,
-            OrderWord::Combined => Order::Combined,
+            OrderArg::InTurn => Order::InTurn,
+            OrderArg::Combined => Order::Combined,
         },
         time,
         seed,
@@ -259,8 +259,8 @@ fn options(arguments: Arguments) -> Result<Options, String> {
         workload,
         rate,
         net: match net {
-            NetWord::Proxy => Net::Proxy,
-            NetWord::Netns => Net::Netns,
+            NetArg::Proxy => NetworkMode::Proxy,
+            NetArg::Netns => NetworkMode::Netns,
         },
         out: out.unwrap_or_else(|| PathBuf::from("partition-runs").join(format!("{}-{seed}", now()))),
         fault,

@@ -12,15 +12,15 @@ pub const EVENT_TYPE: &str = "partition.tested";
 const VARIANTS: [&str; 2] = ["first", "other"];
 
 pub fn message(app: &str, event_id: &str) -> Message {
-    of_variant(app, event_id, VARIANTS[0])
+    with_variant(app, event_id, VARIANTS[0])
 }
 
 /// A message for the same event with another content, as if it were sent by mistake.
-pub fn contradiction(message: &Message) -> Message {
-    of_variant(&message.app, &message.event_id, VARIANTS[1])
+pub fn conflicting_message(message: &Message) -> Message {
+    with_variant(&message.app, &message.event_id, VARIANTS[1])
 }
 
-fn of_variant(app: &str, event_id: &str, variant: &str) -> Message {
+fn with_variant(app: &str, event_id: &str, variant: &str) -> Message {
     let digest = digest(payload_of_variant(event_id, variant).as_bytes());
     Message { app: app.to_owned(), event_id: event_id.to_owned(), digest }
 }

@@ -7,12 +7,12 @@ use std::{fmt::Write as _, path::Path, time::Duration};
 use anyhow::{Result, bail};
 
 use crate::{
-    arena::{Net, Old},
     nemesis::{self, Order},
-    options::{Chosen, Options},
-    progress::Progress,
-    run::{self, Finished},
+    options::{Options, Selection},
+    progress::ProgressDisplay,
+    run::{self, RunResults},
     summary::summary,
+    test_cluster::{NetworkMode, Old},
     workload,
 };
 
@@ -30,7 +30,7 @@ pub struct Mutation {
     /// The format that the nodes act as before they are upgraded, if the run is mixed.
     pub old_format: Option<u16>,
     /// The guarantees of which at least one must be violated.
-    pub promises: &'static [&'static str],
+    pub guarantees: &'static [&'static str],
 }
 
 pub const MUTATIONS: [Mutation; 38] = [
@@ -43,7 +43,7 @@ pub const MUTATIONS: [Mutation; 38] = [
         seconds: 20,
         rate: 150.0,
         old_format: None,
-        promises: &["G3", "G7"],
+        guarantees: &["G3", "G7"],
     },
     Mutation {
         fault: "read-without-read-index",
@@ -54,7 +54,7 @@ pub const MUTATIONS: [Mutation; 38] = [
         seconds: 20,
         rate: 150.0,
         old_format: None,
-        promises: &["G7"],
+        guarantees: &["G7"],
     },
     Mutation {
         fault: "answer-before-apply",
@@ -65,7 +65,7 @@ pub const MUTATIONS: [Mutation; 38] = [
         seconds: 20,
         rate: 150.0,
         old_format: None,
-        promises: &["G3", "G7"],
+        guarantees: &["G3", "G7"],
     },
     Mutation {
         fault: "forget-token",
@@ -76,7 +76,7 @@ pub const MUTATIONS: [Mutation; 38] = [
         seconds: 10,
         rate: 100.0,
         old_format: None,
-        promises: &["G2"],
+        guarantees: &["G2"],
     },
     Mutation {
         fault: "refill-on-leader-change",
@@ -87,7 +87,7 @@ pub const MUTATIONS: [Mutation; 38] = [
         seconds: 20,
         rate: 150.0,
         old_format: None,
-        promises: &["G1"],
+        guarantees: &["G1"],
     },
     Mutation {
         fault: "apply-forwarded-twice",
@@ -98,7 +98,7 @@ pub const MUTATIONS: [Mutation; 38] = [
         seconds: 10,
         rate: 100.0,
         old_format: None,
-        promises: &["G1"],
+        guarantees: &["G1"],
     },
     Mutation {
         fault: "drop-due-on-leader-change",
@@ -109,7 +109,7 @@ pub const MUTATIONS: [Mutation; 38] = [
         seconds: 20,
         rate: 60.0,
         old_format: None,
-        promises: &["G5"],
+        guarantees: &["G5"],
     },
     Mutation {
         fault: "refuse-after-hand-over",
@@ -120,7 +120,7 @@ pub const MUTATIONS: [Mutation; 38] = [
         seconds: 20,
         rate: 150.0,
         old_format: None,
-        promises: &["G9"],
+        guarantees: &["G9"],
     },
     Mutation {
         fault: "abort-twice",
@@ -131,7 +131,7 @@ pub const MUTATIONS: [Mutation; 38] = [
         seconds: 10,
         rate: 150.0,
         old_format: None,
-        promises: &["G1"],
+        guarantees: &["G1"],
     },
     Mutation {
         fault: "pass-refunded",
@@ -142,7 +142,7 @@ pub const MUTATIONS: [Mutation; 38] = [
         seconds: 10,
         rate: 150.0,
         old_format: None,
-        promises: &["G1"],
+        guarantees: &["G1"],
     },
     Mutation {
         fault: "clock-follows-wall",
@@ -153,7 +153,7 @@ pub const MUTATIONS: [Mutation; 38] = [
         seconds: 20,
         rate: 150.0,
         old_format: None,
-        promises: &["G1"],
+        guarantees: &["G1"],
     },
     Mutation {
         fault: "complete-without-messages",
@@ -164,7 +164,7 @@ pub const MUTATIONS: [Mutation; 38] = [
         seconds: 10,
         rate: 60.0,
         old_format: None,
-        promises: &["G4"],
+        guarantees: &["G4"],
     },
     Mutation {
         fault: "number-twice",
@@ -175,7 +175,7 @@ pub const MUTATIONS: [Mutation; 38] = [
         seconds: 10,
         rate: 60.0,
         old_format: None,
-        promises: &["G6"],
+        guarantees: &["G6"],
     },
     Mutation {
         fault: "apply-by-chance",
@@ -186,7 +186,7 @@ pub const MUTATIONS: [Mutation; 38] = [
         seconds: 10,
         rate: 60.0,
         old_format: None,
-        promises: &["G8"],
+        guarantees: &["G8"],
     },
     Mutation {
         fault: "forget-advance",
@@ -197,7 +197,7 @@ pub const MUTATIONS: [Mutation; 38] = [
         seconds: 15,
         rate: 150.0,
         old_format: None,
-        promises: &["G1"],
+        guarantees: &["G1"],
     },
     Mutation {
         fault: "keep-nothing-back",
@@ -208,7 +208,7 @@ pub const MUTATIONS: [Mutation; 38] = [
         seconds: 15,
         rate: 150.0,
         old_format: None,
-        promises: &["G1"],
+        guarantees: &["G1"],
     },
     Mutation {
         fault: "ignore-lease",
@@ -219,7 +219,7 @@ pub const MUTATIONS: [Mutation; 38] = [
         seconds: 30,
         rate: 150.0,
         old_format: None,
-        promises: &["G1"],
+        guarantees: &["G1"],
     },
     Mutation {
         fault: "log-spends-last",
@@ -230,7 +230,7 @@ pub const MUTATIONS: [Mutation; 38] = [
         seconds: 20,
         rate: 150.0,
         old_format: None,
-        promises: &["G1"],
+        guarantees: &["G1"],
     },
     Mutation {
         fault: "two-entries-in-flight",
@@ -241,7 +241,7 @@ pub const MUTATIONS: [Mutation; 38] = [
         seconds: 20,
         rate: 150.0,
         old_format: None,
-        promises: &["G1"],
+        guarantees: &["G1"],
     },
     Mutation {
         fault: "store-duplicate",
@@ -252,7 +252,7 @@ pub const MUTATIONS: [Mutation; 38] = [
         seconds: 10,
         rate: 40.0,
         old_format: None,
-        promises: &["G16"],
+        guarantees: &["G16"],
     },
     Mutation {
         fault: "answer-unstored",
@@ -263,7 +263,7 @@ pub const MUTATIONS: [Mutation; 38] = [
         seconds: 10,
         rate: 40.0,
         old_format: None,
-        promises: &["G16"],
+        guarantees: &["G16"],
     },
     Mutation {
         fault: "call-before-begin",
@@ -274,7 +274,7 @@ pub const MUTATIONS: [Mutation; 38] = [
         seconds: 10,
         rate: 40.0,
         old_format: None,
-        promises: &["G2"],
+        guarantees: &["G2"],
     },
     Mutation {
         fault: "jump-the-queue",
@@ -285,7 +285,7 @@ pub const MUTATIONS: [Mutation; 38] = [
         seconds: 15,
         rate: 60.0,
         old_format: None,
-        promises: &["G6"],
+        guarantees: &["G6"],
     },
     Mutation {
         fault: "skip-in-job",
@@ -296,7 +296,7 @@ pub const MUTATIONS: [Mutation; 38] = [
         seconds: 15,
         rate: 100.0,
         old_format: None,
-        promises: &["G5"],
+        guarantees: &["G5"],
     },
     Mutation {
         fault: "commit-on-read",
@@ -307,7 +307,7 @@ pub const MUTATIONS: [Mutation; 38] = [
         seconds: 15,
         rate: 60.0,
         old_format: None,
-        promises: &["G5"],
+        guarantees: &["G5"],
     },
     Mutation {
         fault: "row-before-rise",
@@ -318,7 +318,7 @@ pub const MUTATIONS: [Mutation; 38] = [
         seconds: 10,
         rate: 60.0,
         old_format: Some(2),
-        promises: &["G8"],
+        guarantees: &["G8"],
     },
     Mutation {
         fault: "tokens-from-backup",
@@ -329,7 +329,7 @@ pub const MUTATIONS: [Mutation; 38] = [
         seconds: 10,
         rate: 100.0,
         old_format: None,
-        promises: &["G2"],
+        guarantees: &["G2"],
     },
     Mutation {
         fault: "reuse-replica-name",
@@ -340,7 +340,7 @@ pub const MUTATIONS: [Mutation; 38] = [
         seconds: 30,
         rate: 60.0,
         old_format: None,
-        promises: &["G8"],
+        guarantees: &["G8"],
     },
     Mutation {
         fault: "switch-refills",
@@ -351,7 +351,7 @@ pub const MUTATIONS: [Mutation; 38] = [
         seconds: 10,
         rate: 100.0,
         old_format: None,
-        promises: &["G12"],
+        guarantees: &["G12"],
     },
     Mutation {
         fault: "date-by-one-clock",
@@ -362,7 +362,7 @@ pub const MUTATIONS: [Mutation; 38] = [
         seconds: 10,
         rate: 100.0,
         old_format: None,
-        promises: &["G13"],
+        guarantees: &["G13"],
     },
     Mutation {
         fault: "forget-debt",
@@ -373,7 +373,7 @@ pub const MUTATIONS: [Mutation; 38] = [
         seconds: 10,
         rate: 100.0,
         old_format: None,
-        promises: &["G14"],
+        guarantees: &["G14"],
     },
     Mutation {
         fault: "refund-to-next-period",
@@ -384,7 +384,7 @@ pub const MUTATIONS: [Mutation; 38] = [
         seconds: 60,
         rate: 100.0,
         old_format: None,
-        promises: &["G14"],
+        guarantees: &["G14"],
     },
     Mutation {
         fault: "close-early",
@@ -395,7 +395,7 @@ pub const MUTATIONS: [Mutation; 38] = [
         seconds: 60,
         rate: 100.0,
         old_format: None,
-        promises: &["G17"],
+        guarantees: &["G17"],
     },
     Mutation {
         fault: "add-credits-twice",
@@ -406,7 +406,7 @@ pub const MUTATIONS: [Mutation; 38] = [
         seconds: 60,
         rate: 100.0,
         old_format: None,
-        promises: &["G17"],
+        guarantees: &["G17"],
     },
     Mutation {
         fault: "forget-ban",
@@ -417,7 +417,7 @@ pub const MUTATIONS: [Mutation; 38] = [
         seconds: 30,
         rate: 100.0,
         old_format: None,
-        promises: &["G1"],
+        guarantees: &["G1"],
     },
     Mutation {
         fault: "release-any-slot",
@@ -428,7 +428,7 @@ pub const MUTATIONS: [Mutation; 38] = [
         seconds: 15,
         rate: 100.0,
         old_format: None,
-        promises: &["G15"],
+        guarantees: &["G15"],
     },
     Mutation {
         fault: "local-share-anew",
@@ -440,7 +440,7 @@ pub const MUTATIONS: [Mutation; 38] = [
         seconds: 40,
         rate: 100.0,
         old_format: None,
-        promises: &["G1"],
+        guarantees: &["G1"],
     },
     Mutation {
         fault: "batch-lines-swapped",
@@ -451,7 +451,7 @@ pub const MUTATIONS: [Mutation; 38] = [
         seconds: 10,
         rate: 60.0,
         old_format: None,
-        promises: &["G9"],
+        guarantees: &["G9"],
     },
 ];
 
@@ -462,13 +462,13 @@ impl Mutation {
         let kinds = nemesis::parse(self.nemesis, u16::MAX, self.old_format.is_some()).expect("the table names nemeses");
         Options {
             nodes: kinds.iter().map(|kind| kind.nodes_min()).max().expect("a list has a nemesis"),
-            nemesis: Chosen::new(self.nemesis, kinds),
+            nemesis: Selection::new(self.nemesis, kinds),
             order: Order::InTurn,
             time: Duration::from_secs(self.seconds),
             seed: self.seed,
-            workload: Chosen::new(self.workload, workload::parse(self.workload).expect("the table names workloads")),
+            workload: Selection::new(self.workload, workload::parse(self.workload).expect("the table names workloads")),
             rate: self.rate,
-            net: Net::Proxy,
+            net: NetworkMode::Proxy,
             out: out.join(name),
             fault: with_fault.then(|| self.fault.to_owned()),
             old: self.old_format.map(Old::Format),
@@ -477,10 +477,10 @@ impl Mutation {
     }
 
     /// Returns the mutation's expected guarantees that the run found violated.
-    pub fn caught(&self, finished: &Finished) -> Vec<String> {
+    pub fn caught(&self, finished: &RunResults) -> Vec<String> {
         let violated =
-            finished.verdicts.iter().filter(|verdict| !verdict.kept()).map(|verdict| verdict.promise.as_str());
-        violated.filter(|promise| self.promises.contains(promise)).map(str::to_owned).collect()
+            finished.verdicts.iter().filter(|verdict| !verdict.holds()).map(|verdict| verdict.promise.as_str());
+        violated.filter(|promise| self.guarantees.contains(promise)).map(str::to_owned).collect()
     }
 }
 
@@ -499,9 +499,9 @@ pub async fn run_all(fault: Option<&str>, out: &Path) -> Result<bool> {
     for mutation in chosen {
         let Mutation { fault, workload, nemesis, seed, seconds, .. } = mutation;
         eprintln!("-- {fault}: {}", mutation.what);
-        let broken = run::run(&mutation.options(out, true), &Progress::new()).await?;
+        let broken = run::run(&mutation.options(out, true), &ProgressDisplay::new()).await?;
         let caught = mutation.caught(&broken);
-        let sound = run::run(&mutation.options(out, false), &Progress::new()).await?;
+        let sound = run::run(&mutation.options(out, false), &ProgressDisplay::new()).await?;
         all_well &= !caught.is_empty() && sound.is_clean();
         let caught = if caught.is_empty() { "NOT CAUGHT".to_owned() } else { caught.join(", ") };
         if !sound.is_clean() {
@@ -522,7 +522,7 @@ mod tests {
     fn every_fault_has_a_run_of_at_most_a_minute_and_a_promise_that_it_breaks() {
         for mutation in MUTATIONS {
             let options = mutation.options(Path::new("out"), true);
-            assert!(options.time <= Duration::from_secs(60) && !mutation.promises.is_empty(), "{mutation:?}");
+            assert!(options.time <= Duration::from_secs(60) && !mutation.guarantees.is_empty(), "{mutation:?}");
             assert!(!options.nemesis.items.is_empty() && !options.workload.items.is_empty(), "{mutation:?}");
         }
         let others = MUTATIONS.iter().map(|mutation| mutation.fault).collect::<std::collections::BTreeSet<_>>();

@@ -3,23 +3,23 @@
 use std::{path::PathBuf, time::Duration};
 
 use crate::{
-    arena::{Net, Old},
-    nemesis::{self, Kind, Order, Planner},
+    nemesis::{self, NemesisKind, Order, Planner},
+    test_cluster::{NetworkMode, Old},
     workload::Workload,
 };
 
 #[derive(Debug, Clone)]
 pub struct Options {
-    pub nemesis: Chosen<Kind>,
+    pub nemesis: Selection<NemesisKind>,
     pub order: Order,
     /// How long nemeses run. The set-up and the final reads take additional time.
     pub time: Duration,
     pub seed: u64,
     pub nodes: u16,
-    pub workload: Chosen<Workload>,
+    pub workload: Selection<Workload>,
     /// Calls per second, of all clients together.
     pub rate: f64,
-    pub net: Net,
+    pub net: NetworkMode,
     /// The directory for the results of the run.
     pub out: PathBuf,
     /// A fault of the product that the run should catch.
@@ -32,14 +32,14 @@ pub struct Options {
 
 /// A parsed list from the command line, together with its original text without spaces.
 #[derive(Debug, Clone)]
-pub struct Chosen<T> {
+pub struct Selection<T> {
     pub words: String,
     pub items: Vec<T>,
 }
 
-impl<T> Chosen<T> {
-    pub fn new(words: &str, items: Vec<T>) -> Chosen<T> {
-        Chosen { words: words.split_whitespace().collect(), items }
+impl<T> Selection<T> {
+    pub fn new(words: &str, items: Vec<T>) -> Selection<T> {
+        Selection { words: words.split_whitespace().collect(), items }
     }
 }
 
@@ -48,15 +48,15 @@ const TIME_MAX: Duration = Duration::from_secs(7 * 24 * 3_600);
 
 impl Options {
     /// The command line for these options.
-    pub fn again(&self) -> String {
+    pub fn command_line(&self) -> String {
         let Options { nemesis, order, time, seed, nodes, workload, rate, net, fault, old, .. } = self;
         let order = match order {
             Order::InTurn => "in-turn",
             Order::Combined => "combined",
         };
         let net = match net {
-            Net::Proxy => "proxy",
-            Net::Netns => "netns",
+            NetworkMode::Proxy => "proxy",
+            NetworkMode::Netns => "netns",
         };
         let fault = fault.as_ref().map(|fault| format!(" --fault {fault}")).unwrap_or_default();
         let old = match old {

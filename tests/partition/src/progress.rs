@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use onceward_checkers::history::Outcome;
+use onceward_checkers::history::CallOutcome;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
@@ -16,7 +16,7 @@ const TICK: Duration = Duration::from_millis(500);
 
 /// The progress display of a run. Clones write to the same line.
 #[derive(Clone)]
-pub struct Progress {
+pub struct ProgressDisplay {
     inner: Arc<Inner>,
 }
 
@@ -27,14 +27,14 @@ struct Inner {
     doing: Mutex<String>,
 }
 
-impl Progress {
-    pub fn new() -> Progress {
+impl ProgressDisplay {
+    pub fn new() -> ProgressDisplay {
         let inner = Inner { started: Instant::now(), terminal: stderr().is_terminal(), doing: Mutex::default() };
-        Progress { inner: Arc::new(inner) }
+        ProgressDisplay { inner: Arc::new(inner) }
     }
 
     /// Sets the description of the current activity.
-    pub fn say(&self, doing: &str) {
+    pub fn set_status(&self, doing: &str) {
         doing.clone_into(&mut self.inner.doing.lock());
         if !self.inner.terminal {
             eprintln!("{}  {doing}", self.elapsed());
@@ -72,9 +72,9 @@ impl Progress {
     }
 }
 
-impl Default for Progress {
-    fn default() -> Progress {
-        Progress::new()
+impl Default for ProgressDisplay {
+    fn default() -> ProgressDisplay {
+        ProgressDisplay::new()
     }
 }
 
@@ -86,12 +86,12 @@ struct Counts {
 }
 
 impl Counts {
-    fn add(&mut self, outcome: &Outcome) {
+    fn add(&mut self, outcome: &CallOutcome) {
         self.seen += 1;
         match outcome {
-            Outcome::Refused => self.refused += 1,
-            Outcome::Unknown => self.unknown += 1,
-            Outcome::Answered { .. } | Outcome::Unexpected { .. } => {}
+            CallOutcome::Refused => self.refused += 1,
+            CallOutcome::Unknown => self.unknown += 1,
+            CallOutcome::Answered { .. } | CallOutcome::Unexpected { .. } => {}
         }
     }
 }

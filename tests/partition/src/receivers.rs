@@ -10,9 +10,9 @@ use std::{
 
 use onceward_checkers::history::{Delivery, Record, UpstreamCall};
 use onceward_tests::{
-    client::{Api, ApiResponse},
-    draw::Draw,
+    client::{ApiClient, ApiResponse},
     receiver::{self, Behaviour, Receiver},
+    rng::SeededRng,
 };
 use reqwest::header::{HeaderMap, HeaderName, HeaderValue};
 use serde_json::Value;
@@ -22,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     message::{digest, event_id},
     recorder::Recorder,
-    wire::{Targets, events, notice},
+    wire::{ReceiverUrls, events, parse_notification},
 };
 
 /// The number of receivers. There are several, so that one can be down while others work.
@@ -32,7 +32,7 @@ const POLL: Duration = Duration::from_millis(250);
 /// How long the upstream takes for a request: long enough that nodes die meanwhile.
 const UPSTREAM_LATENCY: Duration = Duration::from_millis(50);
 /// The longest time for which a receiver misbehaves. It is much shorter than the schedule of retries in these runs.
-const TROUBLE_MS_MAX: u64 = 2_500;
+const MISBEHAVIOR_MS_MAX: u64 = 2_500;
 
 /// The mock servers of a run: webhook receivers and the upstreams of gates. Clones share them.
 #[derive(Clone)]
@@ -43,7 +43,7 @@ pub struct Receivers {
     api: Arc<Receiver>,
     /// The upstream of the gate that receives webhooks.
     app: Arc<Receiver>,
-    pub app_state: Arc<parking_lot::Mutex<events::App>>,
+    pub app_state: Arc<parking_lot::Mutex<events::MockUpstream>>,
     /// The receiver of threshold notifications. It never misbehaves either.
     operator: Arc<Receiver>,
     /// Endpoints, by application and name, whose messages are read by [`Receivers::consume`].
@@ -62,9 +62,9 @@ impl Receivers {
         api.behave_by_default(Behaviour::Count(UPSTREAM_LATENCY));
         let (api, operator) = (Arc::new(api), Arc::new(Receiver::start_on(host).await));
         let app = Arc::new(Receiver::start_on(host).await);
-        let app_state = Arc::<parking_lot::Mutex<events::App>>::default();
+        let app_state = Arc::<parking_lot::Mutex<events::MockUpstream>>::default();
         let state = app_state.clone();
-        app.judge_with(move |got| state.lock().status(got));
+        app.set_status_fn(move |got| state.lock().status(got));
         Receivers {
             receivers: Arc::new(Mutex::new(receivers)),
             urls,
@@ -84,12 +84,12 @@ impl Receivers {
         self.app.url("")
     }
 
-    pub fn targets(&self) -> Targets {
-        Targets { receivers: self.urls.clone(), thresholds: self.operator.url("/thresholds") }
+    pub fn targets(&self) -> ReceiverUrls {
+        ReceiverUrls { receivers: self.urls.clone(), thresholds: self.operator.url("/thresholds") }
     }
 
     /// Adds an endpoint to those that [`Receivers::consume`] polls.
-    pub fn read(&self, app: &str, endpoint: &str) {
+    pub fn add_polled_endpoint(&self, app: &str, endpoint: &str) {
         self.polled.lock().push((app.to_owned(), endpoint.to_owned()));
     }
 
@@ -98,7 +98,7 @@ impl Receivers {
     /// each response that the API's contract doesn't allow.
     pub async fn consume(
         self,
-        nodes: Vec<Api>,
+        nodes: Vec<ApiClient>,
         recorder: Recorder,
         seed: u64,
         stop: CancellationToken,
@@ -106,7 +106,7 @@ impl Receivers {
         /// How often the last messages are asked for. Everything has healed by then.
         const LAST_TRIES: usize = 100;
         const WAIT_MAX: Duration = Duration::from_secs(3);
-        let mut draw = Draw::new(seed, "consumer");
+        let mut rng = SeededRng::new(seed, "consumer");
         let mut secrets = Secrets { nodes: nodes.clone(), known: BTreeMap::new() };
         let (mut last_tries, mut unexpected) = (0, BTreeSet::new());
         loop {
@@ -114,9 +114,9 @@ impl Receivers {
             let mut is_all = true;
             let polled = self.polled.lock().clone();
             for (app, endpoint) in polled {
-                let node = draw.pick(&nodes).clone();
+                let node = rng.pick(&nodes).clone();
                 let path = format!("/api/v1/app/{app}/poller/{endpoint}/consumer/one");
-                let dies = !over && draw.chance(30);
+                let dies = !over && rng.chance(30);
                 let answer = tokio::time::timeout(WAIT_MAX, node.try_get(&format!("{path}?limit=20"))).await;
                 let answer = answer.ok().and_then(Result::ok);
                 unexpected.extend(not_allowed(&path, answer.as_ref()));
@@ -128,7 +128,7 @@ impl Receivers {
                 for message in &read {
                     let path = format!("/{app}/{endpoint}");
                     let delivery = received(message, path, if dies { 0 } else { 200 });
-                    recorder.record(Record::Delivery(secrets.judge(&delivery, &recorder).await));
+                    recorder.record(Record::Delivery(secrets.verify(&delivery, &recorder).await));
                 }
                 if !read.is_empty() && !dies {
                     let commit = serde_json::json!({ "offset": reached }).to_string().into_bytes();
@@ -149,13 +149,13 @@ impl Receivers {
     }
 
     /// Makes an endpoint respond to all further requests with 500.
-    pub async fn bury(&self, app: &str, endpoint: &str) {
+    pub async fn fail_permanently(&self, app: &str, endpoint: &str) {
         let receiver = self.targets().receiver(endpoint);
         self.receivers.lock().await[receiver].behave(&format!("/{app}/{endpoint}"), Behaviour::Answer(500));
     }
 
     /// Records deliveries until it is stopped, and then the last ones. The secrets of endpoints are read from `nodes`.
-    pub async fn record(self, nodes: Vec<Api>, recorder: Recorder, stop: CancellationToken) {
+    pub async fn record(self, nodes: Vec<ApiClient>, recorder: Recorder, stop: CancellationToken) {
         let mut seen = vec![BTreeMap::new(); RECEIVERS];
         let (mut calls, mut thresholds, mut handed) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
         let mut secrets = Secrets { nodes, known: BTreeMap::new() };
@@ -163,21 +163,21 @@ impl Receivers {
             let over = stop.is_cancelled();
             let mut news = Vec::new();
             for (receiver, seen) in self.receivers.lock().await.iter().zip(&mut seen) {
-                news.extend(receiver.news(seen));
+                news.extend(receiver.new_deliveries(seen));
             }
             for delivery in &news {
-                let record = secrets.judge(delivery, &recorder).await;
+                let record = secrets.verify(delivery, &recorder).await;
                 recorder.record(Record::Delivery(record));
             }
-            for call in self.api.news(&mut calls) {
+            for call in self.api.new_deliveries(&mut calls) {
                 let key = call.path.trim_start_matches('/').to_owned();
                 recorder.record(Record::ApiCall(UpstreamCall { at_us: recorder.at_us(call.at), key }));
             }
-            for got in self.app.news(&mut handed) {
+            for got in self.app.new_deliveries(&mut handed) {
                 recorder.record(Record::HandOver(events::forwarded_event(recorder.at_us(got.at), &got)));
             }
-            for told in self.operator.news(&mut thresholds) {
-                recorder.record(notice(recorder.at_us(told.at), told.id(), &told.body));
+            for told in self.operator.new_deliveries(&mut thresholds) {
+                recorder.record(parse_notification(recorder.at_us(told.at), told.id(), &told.body));
             }
             if over {
                 return;
@@ -189,24 +189,24 @@ impl Receivers {
     /// Makes one receiver or endpoint after the other misbehave for a while, until it is stopped. At the end all of
     /// them work again.
     pub async fn misbehave(self, endpoints: Vec<(String, String)>, seed: u64, stop: CancellationToken) {
-        let mut draw = Draw::new(seed, "receivers");
+        let mut rng = SeededRng::new(seed, "receivers");
         while !stop.is_cancelled() {
-            let trouble = Duration::from_millis(draw.between(500, TROUBLE_MS_MAX));
-            if draw.chance(30) {
-                let which = usize::try_from(draw.below(RECEIVERS as u64)).expect("few receivers");
+            let trouble = Duration::from_millis(rng.between(500, MISBEHAVIOR_MS_MAX));
+            if rng.chance(30) {
+                let which = usize::try_from(rng.below(RECEIVERS as u64)).expect("few receivers");
                 self.receivers.lock().await[which].stop().await;
                 wait(trouble, &stop).await;
                 self.receivers.lock().await[which].listen().await;
             } else {
-                let (app, endpoint) = draw.pick(&endpoints);
+                let (app, endpoint) = rng.pick(&endpoints);
                 let which = self.targets().receiver(endpoint);
-                let behaviour = bad(&mut draw);
+                let behaviour = random_misbehavior(&mut rng);
                 let path = format!("/{app}/{endpoint}");
                 self.receivers.lock().await[which].behave(&path, behaviour);
                 wait(trouble, &stop).await;
                 self.receivers.lock().await[which].behave(&path, Behaviour::Answer(200));
             }
-            wait(Duration::from_millis(draw.between(200, 2_000)), &stop).await;
+            wait(Duration::from_millis(rng.between(200, 2_000)), &stop).await;
         }
     }
 }
@@ -238,11 +238,11 @@ fn received(message: &Value, path: String, status: u16) -> receiver::Delivery {
     receiver::Delivery { at: std::time::Instant::now(), path, headers, body, status }
 }
 
-fn bad(draw: &mut Draw) -> Behaviour {
-    match draw.below(6) {
+fn random_misbehavior(rng: &mut SeededRng) -> Behaviour {
+    match rng.below(6) {
         0 | 1 => Behaviour::Answer(500),
         2 => Behaviour::Hang,
-        3 => Behaviour::Slow(Duration::from_millis(draw.between(100, 900)), 200),
+        3 => Behaviour::Slow(Duration::from_millis(rng.between(100, 900)), 200),
         4 => Behaviour::DripHead,
         _ => Behaviour::Reset,
     }
@@ -254,12 +254,12 @@ async fn wait(pause: Duration, stop: &CancellationToken) {
 
 /// The signing secrets of endpoints, read from the cluster.
 struct Secrets {
-    nodes: Vec<Api>,
+    nodes: Vec<ApiClient>,
     known: BTreeMap<String, String>,
 }
 
 impl Secrets {
-    async fn judge(&mut self, delivery: &receiver::Delivery, recorder: &Recorder) -> Delivery {
+    async fn verify(&mut self, delivery: &receiver::Delivery, recorder: &Recorder) -> Delivery {
         let header = |name: &str| {
             let value = delivery.headers.get(name).and_then(|value| value.to_str().ok());
             value.unwrap_or_default().to_owned()

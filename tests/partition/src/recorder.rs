@@ -39,11 +39,14 @@ impl Recorder {
     /// Starts the clock of a history that is written to `path`.
     pub fn create(path: &Path) -> io::Result<Recorder> {
         let (file, started) = (BufWriter::new(File::create(path)?), Instant::now());
-        Ok(Recorder::over(move || micros(started.elapsed()), file))
+        Ok(Recorder::with_clock(move || micros(started.elapsed()), file))
     }
 
     /// A history with another clock, which returns microseconds since the start of the run. It is written to `sink`.
-    pub fn over(clock: impl Fn() -> u64 + Send + Sync + 'static, sink: impl io::Write + Send + 'static) -> Recorder {
+    pub fn with_clock(
+        clock: impl Fn() -> u64 + Send + Sync + 'static,
+        sink: impl io::Write + Send + 'static,
+    ) -> Recorder {
         let log = Log { sink: Box::new(sink), history: History::default(), error: None };
         let inner = Inner { started: Instant::now(), clock: Box::new(clock), log: Mutex::new(log) };
         Recorder { inner: Arc::new(inner) }

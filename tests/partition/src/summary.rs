@@ -3,24 +3,24 @@
 use std::{collections::BTreeMap, fmt::Write as _};
 
 use onceward_checkers::{
-    history::{Effect, History, Outcome, RecoveryFrom},
+    history::{CallOutcome, Effect, History, RecoveryFrom},
     verdict::Verdict,
 };
 
-use crate::{mixed::Mixed, run::Finished};
+use crate::{run::RunResults, upgrade_coverage::UpgradeCoverage};
 
 /// How many violations are shown for each guarantee. The report has the rest.
 const VIOLATIONS_SHOWN: usize = 5;
 
-pub fn summary(finished: &Finished) -> String {
+pub fn summary(finished: &RunResults) -> String {
     let mut text = String::new();
     write(&mut text, finished).expect("a string takes all that is written");
     text
 }
 
-fn write(text: &mut String, finished: &Finished) -> std::fmt::Result {
+fn write(text: &mut String, finished: &RunResults) -> std::fmt::Result {
     writeln!(text, "{}", calls(&finished.history))?;
-    if let Some(mixed) = Mixed::of(&finished.history) {
+    if let Some(mixed) = UpgradeCoverage::of(&finished.history) {
         writeln!(text, "{mixed}")?;
     }
     writeln!(text, "\n{:<9}{:<10}judged", "promise", "")?;
@@ -33,7 +33,7 @@ fn write(text: &mut String, finished: &Finished) -> std::fmt::Result {
         let (lost, healed) = (median_and_max(row.leader_losses), median_and_max(row.healings));
         writeln!(text, "{name:<24}{:>5}  {lost:<22}{healed:<22}{}", row.times, effects.join(", "))?;
     }
-    for verdict in finished.verdicts.iter().filter(|verdict| !verdict.kept()) {
+    for verdict in finished.verdicts.iter().filter(|verdict| !verdict.holds()) {
         writeln!(text, "\n{} is violated:", verdict.promise)?;
         for violation in verdict.violations.iter().take(VIOLATIONS_SHOWN) {
             writeln!(text, "  {violation}")?;
@@ -53,7 +53,7 @@ fn write(text: &mut String, finished: &Finished) -> std::fmt::Result {
 }
 
 fn word(verdict: &Verdict) -> &'static str {
-    match (verdict.kept(), verdict.tested()) {
+    match (verdict.holds(), verdict.tested()) {
         (false, _) => "VIOLATED",
         (true, true) => "kept",
         (true, false) => "untested",
@@ -68,14 +68,15 @@ fn judged(verdict: &Verdict) -> String {
 }
 
 fn calls(history: &History) -> String {
-    let count =
-        |class: fn(&Outcome) -> bool| history.operations.iter().filter(|operation| class(&operation.outcome)).count();
+    let count = |class: fn(&CallOutcome) -> bool| {
+        history.operations.iter().filter(|operation| class(&operation.outcome)).count()
+    };
     format!(
         "{} calls: {} answered, {} refused, {} unknown; {} of them in batches; {} deliveries",
         history.operations.len(),
-        count(|outcome| matches!(outcome, Outcome::Answered { .. })),
-        count(|outcome| *outcome == Outcome::Refused),
-        count(|outcome| *outcome == Outcome::Unknown),
+        count(|outcome| matches!(outcome, CallOutcome::Answered { .. })),
+        count(|outcome| *outcome == CallOutcome::Refused),
+        count(|outcome| *outcome == CallOutcome::Unknown),
         history.operations.iter().filter(|operation| operation.batched).count(),
         history.deliveries.len()
     )

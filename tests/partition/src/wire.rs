@@ -13,16 +13,17 @@ use std::{
 
 use futures::future::BoxFuture;
 use onceward_checkers::history::{
-    Algorithm, Call, Item, ItemResult, Message, Mode, ORDERED, Outcome, Override, PolicyLimit, Reply, parse_rate,
+    Algorithm, CallOutcome, ClientCall, Item, ItemResult, Message, Mode, ORDERED, Override, PolicyLimit, Reply,
+    parse_rate,
 };
 use onceward_tests::{
-    client::{Api, ApiResponse, NoResponse},
+    client::{ApiClient, ApiResponse, NoResponse},
     config::TOKEN,
 };
 use serde_json::{Value, json};
 
-use self::batches::{Batch, Received};
-pub use self::meters::notice;
+use self::batches::{Batch, BatchResponse};
+pub use self::meters::parse_notification;
 use crate::{
     message::{EVENT_TYPE, digest, payload},
     recorder::Recorder,
@@ -34,19 +35,19 @@ use crate::{
 const WAIT_MAX: Duration = Duration::from_secs(3);
 
 /// The short deadline that some calls get. It is enough for a write on a healthy cluster, and too short on a slow one.
-const HURRY_MS: &str = "20";
-const HURRY_EVERY: u64 = 12;
+const SHORT_DEADLINE_MS: &str = "20";
+const SHORT_DEADLINE_EVERY: u64 = 12;
 
 /// The URLs that webhook endpoints point to.
 #[derive(Debug, Clone)]
-pub struct Targets {
+pub struct ReceiverUrls {
     /// The base URLs of receivers, like `http://127.0.0.1:4000`.
     pub receivers: Vec<String>,
     /// The URL of the operational endpoint that is notified of thresholds.
     pub thresholds: String,
 }
 
-impl Targets {
+impl ReceiverUrls {
     /// The receiver of an endpoint, chosen by the endpoint's name.
     pub fn receiver(&self, endpoint: &str) -> usize {
         endpoint.bytes().map(usize::from).sum::<usize>() % self.receivers.len()
@@ -60,41 +61,45 @@ impl Targets {
 /// A connection to one node.
 pub trait NodeAccess: Send + Sync {
     /// Makes the call, and returns its outcome.
-    fn perform<'c>(&'c self, targets: &'c Targets, call: &'c Call) -> BoxFuture<'c, Outcome>;
+    fn perform<'c>(&'c self, targets: &'c ReceiverUrls, call: &'c ClientCall) -> BoxFuture<'c, CallOutcome>;
 
     /// Sends a batch. If no answer begins, the error is the outcome of all its calls.
-    fn send_batch<'c>(&'c self, batch: Batch, recorder: &'c Recorder) -> BoxFuture<'c, Result<Received, Outcome>>;
+    fn send_batch<'c>(
+        &'c self,
+        batch: Batch,
+        recorder: &'c Recorder,
+    ) -> BoxFuture<'c, Result<BatchResponse, CallOutcome>>;
 }
 
 /// Calls a node over HTTP.
 pub struct HttpAccess {
-    api: Api,
+    api: ApiClient,
     /// The client for the node's gates.
-    gate: Api,
+    gate: ApiClient,
     batches: reqwest::Client,
     /// The access token, if the node wants one.
     token: Option<&'static str>,
     /// One call in this many gets a short deadline, so that some deadlines pass before a write is handed to the log,
     /// and some after it.
-    hurry_every: u64,
+    short_deadline_every: u64,
     calls: AtomicU64,
 }
 
 impl HttpAccess {
-    pub fn hurried(api: Api, gate: Api, host: IpAddr) -> HttpAccess {
-        HttpAccess { hurry_every: HURRY_EVERY, ..HttpAccess::patient(api, gate, host) }
+    pub fn with_short_deadlines(api: ApiClient, gate: ApiClient, host: IpAddr) -> HttpAccess {
+        HttpAccess { short_deadline_every: SHORT_DEADLINE_EVERY, ..HttpAccess::new(api, gate, host) }
     }
 
     /// Batches are sent from the address `host`.
-    pub fn patient(api: Api, gate: Api, host: IpAddr) -> HttpAccess {
+    pub fn new(api: ApiClient, gate: ApiClient, host: IpAddr) -> HttpAccess {
         let batches = reqwest::Client::builder().no_proxy().local_address(host).timeout(WAIT_MAX).build();
         let batches = batches.expect("a client without TLS needs nothing from the system");
         let token = (!host.is_loopback()).then_some(TOKEN);
-        HttpAccess { api, gate, batches, token, hurry_every: u64::MAX, calls: AtomicU64::new(0) }
+        HttpAccess { api, gate, batches, token, short_deadline_every: u64::MAX, calls: AtomicU64::new(0) }
     }
 
-    async fn send(&self, targets: &Targets, call: &Call) -> Result<ApiResponse, NoResponse> {
-        if let Call::Receive { event_id, copy, forged } = call {
+    async fn send(&self, targets: &ReceiverUrls, call: &ClientCall) -> Result<ApiResponse, NoResponse> {
+        if let ClientCall::Receive { event_id, copy, forged } = call {
             return events::send(&self.gate, event_id, *copy, *forged).await;
         }
         let (method, path, body) = request(targets, call);
@@ -102,11 +107,11 @@ impl HttpAccess {
         let mut headers = vec![("content-type", "application/json")];
         // An operational endpoint is copied to the shards until the deadline, and the answer doesn't say if all have
         // it.
-        if self.next_has_short_deadline() && *call != Call::WatchThresholds {
-            headers.push(("onceward-timeout-ms", HURRY_MS));
+        if self.next_has_short_deadline() && *call != ClientCall::WatchThresholds {
+            headers.push(("onceward-timeout-ms", SHORT_DEADLINE_MS));
         }
         let mut api = &self.api;
-        if let Call::Pay { key } = call {
+        if let ClientCall::Pay { key } = call {
             api = &self.gate;
             headers.extend([("x-api-key", "a customer"), ("idempotency-key", key.as_str())]);
         }
@@ -115,25 +120,30 @@ impl HttpAccess {
 
     /// Counts a call, and returns whether it gets the short deadline.
     fn next_has_short_deadline(&self) -> bool {
-        (self.calls.fetch_add(1, Ordering::Relaxed) + 1).is_multiple_of(self.hurry_every)
+        (self.calls.fetch_add(1, Ordering::Relaxed) + 1).is_multiple_of(self.short_deadline_every)
     }
 }
 
 impl NodeAccess for HttpAccess {
-    fn perform<'c>(&'c self, targets: &'c Targets, call: &'c Call) -> BoxFuture<'c, Outcome> {
+    fn perform<'c>(&'c self, targets: &'c ReceiverUrls, call: &'c ClientCall) -> BoxFuture<'c, CallOutcome> {
         Box::pin(async move {
             match tokio::time::timeout(WAIT_MAX, self.send(targets, call)).await {
                 Ok(Ok(answer)) => {
-                    let decided = matches!(call, Call::Receive { .. }).then(|| events::decided(&answer)).flatten();
+                    let decided =
+                        matches!(call, ClientCall::Receive { .. }).then(|| events::gate_outcome(&answer)).flatten();
                     decided.unwrap_or_else(|| outcome(call, answer.status, &answer.body))
                 }
-                Ok(Err(NoResponse::NotSent(_))) => Outcome::Refused,
-                Ok(Err(NoResponse::Lost(_))) | Err(_) => Outcome::Unknown,
+                Ok(Err(NoResponse::NotSent(_))) => CallOutcome::Refused,
+                Ok(Err(NoResponse::Lost(_))) | Err(_) => CallOutcome::Unknown,
             }
         })
     }
 
-    fn send_batch<'c>(&'c self, batch: Batch, recorder: &'c Recorder) -> BoxFuture<'c, Result<Received, Outcome>> {
+    fn send_batch<'c>(
+        &'c self,
+        batch: Batch,
+        recorder: &'c Recorder,
+    ) -> BoxFuture<'c, Result<BatchResponse, CallOutcome>> {
         Box::pin(async move {
             let url = format!("{}{}", self.api.url, batch.path);
             let mut request = self.batches.post(url).header("content-type", "application/json").body(batch.body);
@@ -141,60 +151,64 @@ impl NodeAccess for HttpAccess {
                 request = request.bearer_auth(token);
             }
             if self.next_has_short_deadline() {
-                request = request.header("onceward-timeout-ms", HURRY_MS);
+                request = request.header("onceward-timeout-ms", SHORT_DEADLINE_MS);
             }
             match request.send().await {
-                Ok(response) => Ok(Received::read(response, recorder).await),
-                Err(error) if error.is_connect() => Err(Outcome::Refused),
-                Err(_) => Err(Outcome::Unknown),
+                Ok(response) => Ok(BatchResponse::read(response, recorder).await),
+                Err(error) if error.is_connect() => Err(CallOutcome::Refused),
+                Err(_) => Err(CallOutcome::Unknown),
             }
         })
     }
 }
 
 /// The call as HTTP: method, path and JSON.
-pub fn request(targets: &Targets, call: &Call) -> (&'static str, String, Option<Value>) {
+pub fn request(targets: &ReceiverUrls, call: &ClientCall) -> (&'static str, String, Option<Value>) {
     let post = |path: &str, body: Value| ("POST", path.to_owned(), Some(body));
     match call {
-        Call::Check { items, mode, request_id } => post("/v1/limits/check", check(items, *mode, request_id.as_deref())),
-        Call::Refund { policy, key, cost, request_id } => {
+        ClientCall::Check { items, mode, request_id } => {
+            post("/v1/limits/check", check(items, *mode, request_id.as_deref()))
+        }
+        ClientCall::Refund { policy, key, cost, request_id } => {
             post("/v1/limits/refund", json!({ "policy": policy, "key": key, "cost": cost, "request_id": request_id }))
         }
-        Call::Reset { policy, key } => ("DELETE", format!("/v1/limits/{policy}/{key}"), None),
-        Call::Ban { policy, key, ban_ms } => {
+        ClientCall::Reset { policy, key } => ("DELETE", format!("/v1/limits/{policy}/{key}"), None),
+        ClientCall::Ban { policy, key, ban_ms } => {
             ("PUT", format!("/v1/limits/{policy}/{key}/ban"), Some(json!({ "ban_ms": ban_ms })))
         }
-        Call::PutPolicy { policy, terms } => ("PUT", format!("/v1/policies/{policy}"), Some(policy_body(terms))),
-        Call::GetPolicy { policy } => ("GET", format!("/v1/policies/{policy}"), None),
-        Call::DeletePolicy { policy } => ("DELETE", format!("/v1/policies/{policy}"), None),
-        Call::PutMeter { policy, meter } => ("PUT", format!("/v1/policies/{policy}"), Some(meters::policy(meter))),
-        Call::WatchThresholds => {
+        ClientCall::PutPolicy { policy, terms } => ("PUT", format!("/v1/policies/{policy}"), Some(policy_body(terms))),
+        ClientCall::GetPolicy { policy } => ("GET", format!("/v1/policies/{policy}"), None),
+        ClientCall::DeletePolicy { policy } => ("DELETE", format!("/v1/policies/{policy}"), None),
+        ClientCall::PutMeter { policy, meter } => {
+            ("PUT", format!("/v1/policies/{policy}"), Some(meters::policy(meter)))
+        }
+        ClientCall::WatchThresholds => {
             let body = json!({ "url": targets.thresholds, "uid": "thresholds", "filterTypes": ["limit.threshold.reached", "limit.period.closed"] });
             ("PUT", "/api/v1/operational-webhook/endpoint/thresholds".to_owned(), Some(body))
         }
-        Call::Assign { policy, key, plan } => {
+        ClientCall::Assign { policy, key, plan } => {
             ("PUT", format!("/v1/limits/{policy}/{key}"), Some(json!({ "plan": plan })))
         }
-        Call::Spend { items, request_id, lease_ms } => {
+        ClientCall::Spend { items, request_id, lease_ms } => {
             post("/v1/limits/check", meters::check(items, request_id.as_deref(), *lease_ms))
         }
-        Call::ExtendLeases { items, request_id, lease_ms } => {
+        ClientCall::ExtendLeases { items, request_id, lease_ms } => {
             post("/v1/limits/extend", meters::leases(items, request_id, Some(*lease_ms)))
         }
-        Call::Settle { items, request_id } => post("/v1/limits/settle", meters::leases(items, request_id, None)),
-        Call::GetUsage { policy, key } => ("GET", format!("/v1/limits/{policy}/{key}"), None),
-        Call::GetPeriods { policy, key } => ("GET", format!("/v1/limits/{policy}/{key}/periods"), None),
-        Call::AddCredits { policy, key, id, amount } => {
+        ClientCall::Settle { items, request_id } => post("/v1/limits/settle", meters::leases(items, request_id, None)),
+        ClientCall::GetUsage { policy, key } => ("GET", format!("/v1/limits/{policy}/{key}"), None),
+        ClientCall::GetPeriods { policy, key } => ("GET", format!("/v1/limits/{policy}/{key}/periods"), None),
+        ClientCall::AddCredits { policy, key, id, amount } => {
             post(&format!("/v1/limits/{policy}/{key}/credits"), json!({ "id": id, "amount": amount }))
         }
-        Call::Begin { account, key, fingerprint, attempt_id, lease_ms, ttl_ms, hold } => post(
+        ClientCall::Begin { account, key, fingerprint, attempt_id, lease_ms, ttl_ms, hold } => post(
             "/v1/idempotency/begin",
             json!({
                 "account": account, "key": key, "fingerprint": fingerprint, "attempt_id": attempt_id,
                 "lease_ms": lease_ms, "ttl_ms": ttl_ms, "on_lease_expiry": if *hold { "hold" } else { "takeover" },
             }),
         ),
-        Call::Complete { account, key, token, body, messages } => {
+        ClientCall::Complete { account, key, token, body, messages } => {
             let response = json!({ "status": 201, "headers": {}, "body": body });
             let messages: Vec<Value> = messages.iter().map(message_in).collect();
             let call = json!({
@@ -202,19 +216,19 @@ pub fn request(targets: &Targets, call: &Call) -> (&'static str, String, Option<
             });
             post("/v1/idempotency/complete", call)
         }
-        Call::Abandon { account, key, token } => {
+        ClientCall::Abandon { account, key, token } => {
             post("/v1/idempotency/abandon", json!({ "account": account, "key": key, "token": token }))
         }
-        Call::Extend { account, key, token, lease_ms } => post(
+        ClientCall::Extend { account, key, token, lease_ms } => post(
             "/v1/idempotency/extend",
             json!({ "account": account, "key": key, "token": token, "lease_ms": lease_ms }),
         ),
-        Call::DeleteRecord { account, key } => ("DELETE", format!("/v1/idempotency/{account}/{key}"), None),
-        Call::GetRecord { account, key } => ("GET", format!("/v1/idempotency/{account}/{key}"), None),
-        Call::Pay { key } => post(&format!("/{key}"), json!({})),
-        Call::Receive { .. } => unreachable!("an event is no call of the API"),
-        Call::CreateApp { app } => post("/api/v1/app?get_if_exists=true", json!({ "name": app, "uid": app })),
-        Call::PutEndpoint { app, endpoint, description, disabled } => {
+        ClientCall::DeleteRecord { account, key } => ("DELETE", format!("/v1/idempotency/{account}/{key}"), None),
+        ClientCall::GetRecord { account, key } => ("GET", format!("/v1/idempotency/{account}/{key}"), None),
+        ClientCall::Pay { key } => post(&format!("/{key}"), json!({})),
+        ClientCall::Receive { .. } => unreachable!("an event is no call of the API"),
+        ClientCall::CreateApp { app } => post("/api/v1/app?get_if_exists=true", json!({ "name": app, "uid": app })),
+        ClientCall::PutEndpoint { app, endpoint, description, disabled } => {
             let url = targets.url(app, endpoint);
             let ordering = if endpoint.starts_with(ORDERED) { "fifo" } else { "best_effort" };
             let body = json!({
@@ -223,26 +237,28 @@ pub fn request(targets: &Targets, call: &Call) -> (&'static str, String, Option<
             });
             ("PUT", format!("/api/v1/app/{app}/endpoint/{endpoint}"), Some(body))
         }
-        Call::GetEndpoint { app, endpoint } => ("GET", format!("/api/v1/app/{app}/endpoint/{endpoint}"), None),
-        Call::DeleteEndpoint { app, endpoint } => ("DELETE", format!("/api/v1/app/{app}/endpoint/{endpoint}"), None),
-        Call::Recover { app, endpoint } => {
+        ClientCall::GetEndpoint { app, endpoint } => ("GET", format!("/api/v1/app/{app}/endpoint/{endpoint}"), None),
+        ClientCall::DeleteEndpoint { app, endpoint } => {
+            ("DELETE", format!("/api/v1/app/{app}/endpoint/{endpoint}"), None)
+        }
+        ClientCall::Recover { app, endpoint } => {
             // Everything that failed, or came while the endpoint was disabled.
             let failed = json!({ "since": "1970-01-01T00:00:00Z", "status": 2 });
             post(&format!("/api/v1/app/{app}/endpoint/{endpoint}/bulk-replay"), failed)
         }
-        Call::Resend { app, endpoint, event_id } => {
+        ClientCall::Resend { app, endpoint, event_id } => {
             ("POST", format!("/api/v1/app/{app}/msg/{event_id}/endpoint/{endpoint}/resend"), None)
         }
-        Call::GetBlocker { app, endpoint, iterator } => {
+        ClientCall::GetBlocker { app, endpoint, iterator } => {
             let page = iterator.as_ref().map(|iterator| format!("&iterator={iterator}")).unwrap_or_default();
             ("GET", format!("/api/v1/app/{app}/endpoint/{endpoint}/msg?status=2&with_content=false{page}"), None)
         }
-        Call::Publish { app, message } => post(&format!("/api/v1/app/{app}/msg"), message_in(message)),
-        Call::GetMessage { app, event_id } => ("GET", format!("/api/v1/app/{app}/msg/{event_id}"), None),
-        Call::GetDelivery { app, event_id, .. } => {
+        ClientCall::Publish { app, message } => post(&format!("/api/v1/app/{app}/msg"), message_in(message)),
+        ClientCall::GetMessage { app, event_id } => ("GET", format!("/api/v1/app/{app}/msg/{event_id}"), None),
+        ClientCall::GetDelivery { app, event_id, .. } => {
             ("GET", format!("/api/v1/app/{app}/msg/{event_id}/endpoint?limit=250"), None)
         }
-        Call::GetAttempts { app, endpoint, event_id } => {
+        ClientCall::GetAttempts { app, endpoint, event_id } => {
             let which = format!("endpoint_id={endpoint}&with_content=false&limit=250");
             ("GET", format!("/api/v1/app/{app}/attempt/msg/{event_id}?{which}"), None)
         }
@@ -295,62 +311,62 @@ fn message_in(message: &Message) -> Value {
 }
 
 /// The outcome that an answer to the call means.
-pub fn outcome(call: &Call, status: u16, body: &str) -> Outcome {
+pub fn outcome(call: &ClientCall, status: u16, body: &str) -> CallOutcome {
     match status {
-        503 => return Outcome::Refused,
-        504 => return Outcome::Unknown,
+        503 => return CallOutcome::Refused,
+        504 => return CallOutcome::Unknown,
         _ => {}
     }
     let parsed = serde_json::from_str(body).unwrap_or(Value::Null);
     match reply(call, status, &parsed) {
-        Some(reply) => Outcome::Answered { reply },
-        None => Outcome::Unexpected { status, body: body.to_owned() },
+        Some(reply) => CallOutcome::Answered { reply },
+        None => CallOutcome::Unexpected { status, body: body.to_owned() },
     }
 }
 
 /// The reply, if the contract allows this answer to the call.
-fn reply(call: &Call, status: u16, body: &Value) -> Option<Reply> {
+fn reply(call: &ClientCall, status: u16, body: &Value) -> Option<Reply> {
     match call {
-        Call::Check { .. }
-        | Call::Refund { .. }
-        | Call::Reset { .. }
-        | Call::Ban { .. }
-        | Call::PutPolicy { .. }
-        | Call::GetPolicy { .. }
-        | Call::DeletePolicy { .. } => limits_reply(call, status, body),
-        Call::PutMeter { .. }
-        | Call::WatchThresholds
-        | Call::Assign { .. }
-        | Call::Spend { .. }
-        | Call::ExtendLeases { .. }
-        | Call::Settle { .. }
-        | Call::GetPeriods { .. }
-        | Call::AddCredits { .. }
-        | Call::GetUsage { .. } => meters::reply(call, status, body),
-        Call::Begin { .. }
-        | Call::Complete { .. }
-        | Call::Abandon { .. }
-        | Call::Extend { .. }
-        | Call::DeleteRecord { .. }
-        | Call::GetRecord { .. }
-        | Call::Pay { .. } => idempotency_reply(call, status, body),
+        ClientCall::Check { .. }
+        | ClientCall::Refund { .. }
+        | ClientCall::Reset { .. }
+        | ClientCall::Ban { .. }
+        | ClientCall::PutPolicy { .. }
+        | ClientCall::GetPolicy { .. }
+        | ClientCall::DeletePolicy { .. } => limits_reply(call, status, body),
+        ClientCall::PutMeter { .. }
+        | ClientCall::WatchThresholds
+        | ClientCall::Assign { .. }
+        | ClientCall::Spend { .. }
+        | ClientCall::ExtendLeases { .. }
+        | ClientCall::Settle { .. }
+        | ClientCall::GetPeriods { .. }
+        | ClientCall::AddCredits { .. }
+        | ClientCall::GetUsage { .. } => meters::reply(call, status, body),
+        ClientCall::Begin { .. }
+        | ClientCall::Complete { .. }
+        | ClientCall::Abandon { .. }
+        | ClientCall::Extend { .. }
+        | ClientCall::DeleteRecord { .. }
+        | ClientCall::GetRecord { .. }
+        | ClientCall::Pay { .. } => idempotency_reply(call, status, body),
         _ => webhooks_reply(call, status, body),
     }
 }
 
-fn limits_reply(call: &Call, status: u16, body: &Value) -> Option<Reply> {
+fn limits_reply(call: &ClientCall, status: u16, body: &Value) -> Option<Reply> {
     match (call, status) {
-        (Call::Check { .. }, 200 | 429) => checked(body),
-        (Call::Check { .. } | Call::Refund { .. }, 422) => Some(Reply::Mismatch),
-        (Call::Refund { .. }, 200) => Some(Reply::Refunded),
-        (Call::Reset { .. }, 204) => Some(Reply::Reset),
-        (Call::Ban { .. }, 200) => Some(Reply::Banned),
-        (Call::PutPolicy { .. }, 200..=202) | (Call::GetPolicy { .. }, 200) => {
+        (ClientCall::Check { .. }, 200 | 429) => checked(body),
+        (ClientCall::Check { .. } | ClientCall::Refund { .. }, 422) => Some(Reply::Mismatch),
+        (ClientCall::Refund { .. }, 200) => Some(Reply::Refunded),
+        (ClientCall::Reset { .. }, 204) => Some(Reply::Reset),
+        (ClientCall::Ban { .. }, 200) => Some(Reply::Banned),
+        (ClientCall::PutPolicy { .. }, 200..=202) | (ClientCall::GetPolicy { .. }, 200) => {
             let revision = body["revision"].as_u64()?;
             Some(Reply::Policy { terms: parse_limit(body)?, revision, pending: status == 202 })
         }
-        (Call::DeletePolicy { .. }, 202 | 204) => Some(Reply::Deleted),
-        (_, 404) if !matches!(call, Call::PutPolicy { .. }) => Some(Reply::NotFound),
+        (ClientCall::DeletePolicy { .. }, 202 | 204) => Some(Reply::Deleted),
+        (_, 404) if !matches!(call, ClientCall::PutPolicy { .. }) => Some(Reply::NotFound),
         _ => None,
     }
 }
@@ -397,57 +413,59 @@ fn rate(body: &Value) -> Option<(u64, u64)> {
     parse_rate(body["rate"].as_str()?)
 }
 
-fn idempotency_reply(call: &Call, status: u16, body: &Value) -> Option<Reply> {
+fn idempotency_reply(call: &ClientCall, status: u16, body: &Value) -> Option<Reply> {
     let code = body["code"].as_str().unwrap_or_default();
     match (call, status) {
-        (Call::Begin { .. }, 201) => Some(Reply::Started { token: body["token"].as_u64()? }),
-        (Call::Begin { .. }, 200) => {
+        (ClientCall::Begin { .. }, 201) => Some(Reply::Started { token: body["token"].as_u64()? }),
+        (ClientCall::Begin { .. }, 200) => {
             let status = u16::try_from(body["response"]["status"].as_u64()?).ok()?;
             Some(Reply::Replayed { status, body: body["response"]["body"].as_str()?.to_owned() })
         }
-        (Call::Begin { .. }, 422) => Some(Reply::FingerprintMismatch),
-        (Call::Pay { .. }, 200) => Some(Reply::Paid { calls: body.as_u64()? }),
-        (Call::Begin { .. } | Call::Pay { .. }, 409) => match code {
+        (ClientCall::Begin { .. }, 422) => Some(Reply::FingerprintMismatch),
+        (ClientCall::Pay { .. }, 200) => Some(Reply::Paid { calls: body.as_u64()? }),
+        (ClientCall::Begin { .. } | ClientCall::Pay { .. }, 409) => match code {
             "in_progress" => Some(Reply::InProgress),
             "indeterminate" => Some(Reply::Indeterminate),
             _ => None,
         },
-        (Call::Complete { .. }, 200) => {
+        (ClientCall::Complete { .. }, 200) => {
             let ids = body["messages"].as_array()?.iter().map(|message| Some(message["id"].as_str()?.to_owned()));
             Some(Reply::Completed { messages: ids.collect::<Option<Vec<_>>>()? })
         }
-        (Call::Complete { messages, .. }, 404) if !messages.is_empty() => {
+        (ClientCall::Complete { messages, .. }, 404) if !messages.is_empty() => {
             Some(Reply::MessageRefused { code: code.to_owned() })
         }
-        (Call::Complete { .. } | Call::Abandon { .. } | Call::Extend { .. }, 409) => match (call, code) {
-            (_, "fenced") => Some(Reply::Fenced),
-            (_, "already_completed") => Some(Reply::AlreadyCompleted),
-            (Call::Complete { .. }, "conflict") => Some(Reply::MessageRefused { code: code.to_owned() }),
-            _ => None,
-        },
-        (Call::Abandon { .. }, 200) => Some(Reply::Abandoned),
-        (Call::Extend { .. }, 200) => Some(Reply::Extended),
-        (Call::GetRecord { .. }, 200) => {
+        (ClientCall::Complete { .. } | ClientCall::Abandon { .. } | ClientCall::Extend { .. }, 409) => {
+            match (call, code) {
+                (_, "fenced") => Some(Reply::Fenced),
+                (_, "already_completed") => Some(Reply::AlreadyCompleted),
+                (ClientCall::Complete { .. }, "conflict") => Some(Reply::MessageRefused { code: code.to_owned() }),
+                _ => None,
+            }
+        }
+        (ClientCall::Abandon { .. }, 200) => Some(Reply::Abandoned),
+        (ClientCall::Extend { .. }, 200) => Some(Reply::Extended),
+        (ClientCall::GetRecord { .. }, 200) => {
             let body_text = body["response"]["body"].as_str().map(str::to_owned);
             Some(Reply::Record { state: body["state"].as_str()?.to_owned(), body: body_text })
         }
-        (Call::DeleteRecord { .. }, 204) => Some(Reply::Deleted),
-        (Call::GetRecord { .. } | Call::DeleteRecord { .. }, 404) => Some(Reply::NotFound),
+        (ClientCall::DeleteRecord { .. }, 204) => Some(Reply::Deleted),
+        (ClientCall::GetRecord { .. } | ClientCall::DeleteRecord { .. }, 404) => Some(Reply::NotFound),
         _ => None,
     }
 }
 
-fn webhooks_reply(call: &Call, status: u16, body: &Value) -> Option<Reply> {
+fn webhooks_reply(call: &ClientCall, status: u16, body: &Value) -> Option<Reply> {
     match (call, status) {
-        (Call::CreateApp { .. }, 200 | 201) => Some(Reply::AppCreated),
-        (Call::PutEndpoint { .. }, 200 | 201) | (Call::GetEndpoint { .. }, 200) => Some(Reply::Endpoint {
+        (ClientCall::CreateApp { .. }, 200 | 201) => Some(Reply::AppCreated),
+        (ClientCall::PutEndpoint { .. }, 200 | 201) | (ClientCall::GetEndpoint { .. }, 200) => Some(Reply::Endpoint {
             description: body["description"].as_str()?.to_owned(),
             disabled: body["disabled"].as_bool()?,
         }),
-        (Call::DeleteEndpoint { .. }, 204) => Some(Reply::Deleted),
-        (Call::Recover { .. }, 202) => Some(Reply::Recovering),
-        (Call::Resend { .. }, 202) => Some(Reply::Resending),
-        (Call::GetBlocker { .. }, 200) => {
+        (ClientCall::DeleteEndpoint { .. }, 204) => Some(Reply::Deleted),
+        (ClientCall::Recover { .. }, 202) => Some(Reply::Recovering),
+        (ClientCall::Resend { .. }, 202) => Some(Reply::Resending),
+        (ClientCall::GetBlocker { .. }, 200) => {
             let event_id = match body["data"].as_array()?.iter().find(|failed| failed["blocking"] == true) {
                 Some(blocker) => Some(blocker["eventId"].as_str()?.to_owned()),
                 None => None,
@@ -456,21 +474,21 @@ fn webhooks_reply(call: &Call, status: u16, body: &Value) -> Option<Reply> {
             let next = if is_last { None } else { Some(body["iterator"].as_str()?.to_owned()) };
             Some(Reply::Blocker { event_id, next })
         }
-        (Call::Publish { .. }, 202) => Some(Reply::Message { id: body["id"].as_str()?.to_owned(), digest: None }),
-        (Call::Publish { .. }, 409) => Some(Reply::Conflict),
-        (Call::GetMessage { .. }, 200) => {
+        (ClientCall::Publish { .. }, 202) => Some(Reply::Message { id: body["id"].as_str()?.to_owned(), digest: None }),
+        (ClientCall::Publish { .. }, 409) => Some(Reply::Conflict),
+        (ClientCall::GetMessage { .. }, 200) => {
             let payload = digest(body.get("payload")?.to_string().as_bytes());
             Some(Reply::Message { id: body["id"].as_str()?.to_owned(), digest: Some(payload) })
         }
-        (Call::GetDelivery { endpoint, .. }, 200) => {
+        (ClientCall::GetDelivery { endpoint, .. }, 200) => {
             let of_endpoint = body["data"].as_array()?.iter().find(|found| found["uid"] == endpoint.as_str());
             match of_endpoint {
                 Some(found) => Some(Reply::DeliveryStatus { status: u8::try_from(found["status"].as_u64()?).ok()? }),
                 None => Some(Reply::NotFound),
             }
         }
-        (Call::GetAttempts { .. }, 200) => Some(Reply::Attempts { count: body["data"].as_array()?.len() as u64 }),
-        (Call::CreateApp { .. }, _) => None,
+        (ClientCall::GetAttempts { .. }, 200) => Some(Reply::Attempts { count: body["data"].as_array()?.len() as u64 }),
+        (ClientCall::CreateApp { .. }, _) => None,
         (_, 404) => Some(Reply::NotFound),
         _ => None,
     }
@@ -480,25 +498,25 @@ fn webhooks_reply(call: &Call, status: u16, body: &Value) -> Option<Reply> {
 mod tests {
     use super::*;
 
-    fn complete() -> Call {
+    fn complete() -> ClientCall {
         let messages = vec![crate::message::message("shop", "e")];
-        Call::Complete { account: "shop".into(), key: "k".into(), token: 7, body: "b".into(), messages }
+        ClientCall::Complete { account: "shop".into(), key: "k".into(), token: 7, body: "b".into(), messages }
     }
 
     #[test]
     fn an_answer_is_classed_by_the_contract_alone() {
-        let answered = |reply| Outcome::Answered { reply };
-        let unexpected = |status, body: &str| Outcome::Unexpected { status, body: body.into() };
-        let policy = Call::GetPolicy { policy: "p".into() };
+        let answered = |reply| CallOutcome::Answered { reply };
+        let unexpected = |status, body: &str| CallOutcome::Unexpected { status, body: body.into() };
+        let policy = ClientCall::GetPolicy { policy: "p".into() };
         let stored = r#"{"revision":3,"algorithm":"token_bucket","rate":"5/15min","burst":9,"on_unavailable":"deny","escrow":"auto",
             "overrides":{"k":{"rate":"2/s","burst":7}}}"#;
-        let mut terms = PolicyLimit::bucket(5, 900_000_000, 9).ahead();
+        let mut terms = PolicyLimit::bucket(5, 900_000_000, 9).with_escrow();
         terms.overrides.insert("k".into(), Override { amount: 2, window_us: 1_000_000, burst: 7 });
         for (call, status, body, expected) in [
             (&policy, 200, stored, answered(Reply::Policy { terms, revision: 3, pending: false })),
             (&policy, 404, "{}", answered(Reply::NotFound)),
-            (&policy, 503, "", Outcome::Refused),
-            (&policy, 504, "", Outcome::Unknown),
+            (&policy, 503, "", CallOutcome::Refused),
+            (&policy, 504, "", CallOutcome::Unknown),
             (&policy, 200, "{}", unexpected(200, "{}")),
             (&policy, 500, "", unexpected(500, "")),
             (&complete(), 409, r#"{"code":"fenced"}"#, answered(Reply::Fenced)),
@@ -511,26 +529,26 @@ mod tests {
 
     #[test]
     fn the_search_for_a_blocker_ends_when_it_is_found_or_the_list_is_done() {
-        let call = Call::GetBlocker { app: "shop".into(), endpoint: ORDERED.into(), iterator: None };
+        let call = ClientCall::GetBlocker { app: "shop".into(), endpoint: ORDERED.into(), iterator: None };
         for (blocking, done, event_id, next) in
             [(true, false, Some("e"), None), (false, false, None, Some("msg_1")), (false, true, None, None)]
         {
             let page = json!({ "data": [{ "eventId": "e", "blocking": blocking }], "iterator": "msg_1", "done": done });
             let reply = Reply::Blocker { event_id: event_id.map(str::to_owned), next: next.map(str::to_owned) };
-            assert_eq!(outcome(&call, 200, &page.to_string()), Outcome::Answered { reply });
+            assert_eq!(outcome(&call, 200, &page.to_string()), CallOutcome::Answered { reply });
         }
     }
 
     #[test]
     fn a_message_that_is_read_has_the_digest_that_it_was_published_with() {
-        let targets = Targets { receivers: vec!["http://127.0.0.1:1".into()], thresholds: String::new() };
+        let targets = ReceiverUrls { receivers: vec!["http://127.0.0.1:1".into()], thresholds: String::new() };
         let (_, _, body) = request(&targets, &complete());
         let body = body.unwrap();
         let published = &body["messages"][0];
         let read = json!({ "id": "msg_1", "payload": published["payload"] }).to_string();
-        let call = Call::GetMessage { app: "shop".into(), event_id: "e".into() };
-        let Call::Complete { messages, .. } = complete() else { unreachable!("it is one") };
+        let call = ClientCall::GetMessage { app: "shop".into(), event_id: "e".into() };
+        let ClientCall::Complete { messages, .. } = complete() else { unreachable!("it is one") };
         let expected = Reply::Message { id: "msg_1".into(), digest: Some(messages[0].digest.clone()) };
-        assert_eq!(outcome(&call, 200, &read), Outcome::Answered { reply: expected });
+        assert_eq!(outcome(&call, 200, &read), CallOutcome::Answered { reply: expected });
     }
 }

@@ -6,7 +6,9 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 
 use onceward_checkers::bounds::DRIFT_PERCENT;
-use onceward_checkers::history::{Algorithm, Call, History, Item, Mode, Operation, Outcome, PolicyLimit, Reply};
+use onceward_checkers::history::{
+    Algorithm, CallOutcome, ClientCall, History, Item, Mode, Operation, PolicyLimit, Reply,
+};
 
 /// The number of points of a curve. A small plot doesn't have more pixels.
 const CURVE_POINTS_MAX: usize = 240;
@@ -19,13 +21,13 @@ pub struct Bucket {
     pub denied: u64,
     /// The cost that was certainly admitted, minus refunds.
     pub admitted: u64,
-    pub worst: Worst,
+    pub worst: WorstInterval,
     pub curve: Vec<Point>,
 }
 
 /// The interval that came closest to the limit.
 #[derive(Debug, Default, Clone, Copy, PartialEq)]
-pub struct Worst {
+pub struct WorstInterval {
     /// What was admitted minus what was refilled meanwhile, as a share of the capacity. The limit is 1.
     pub share: f64,
     pub from_us: u64,
@@ -75,12 +77,12 @@ pub fn buckets(history: &History) -> Vec<Bucket> {
 fn most_generous_limits(history: &History) -> HashMap<&str, PolicyLimit> {
     let mut most: HashMap<&str, PolicyLimit> = HashMap::new();
     for operation in &history.operations {
-        let Call::PutPolicy { policy, terms } = &operation.call else { continue };
-        if operation.outcome == Outcome::Refused {
+        let ClientCall::PutPolicy { policy, terms } = &operation.call else { continue };
+        if operation.outcome == CallOutcome::Refused {
             continue;
         }
         let known = most.entry(policy).or_insert_with(|| terms.clone());
-        for terms in terms.overrides.keys().map(|key| terms.of_key(Some(key))).chain([terms.of_key(None)]) {
+        for terms in terms.overrides.keys().map(|key| terms.for_key(Some(key))).chain([terms.for_key(None)]) {
             known.burst = known.burst.max(terms.burst);
             if rate_per_us(&terms) > rate_per_us(known) {
                 (known.amount, known.window_us) = (terms.amount, terms.window_us);
@@ -95,19 +97,19 @@ fn rate_per_us(terms: &PolicyLimit) -> f64 {
 }
 
 fn record_operation<'a>(events: &mut BTreeMap<(&'a str, &'a str), Events<'a>>, operation: &'a Operation) {
-    let open_end_us = if operation.outcome == Outcome::Unknown { u64::MAX } else { operation.returned_us };
+    let open_end_us = if operation.outcome == CallOutcome::Unknown { u64::MAX } else { operation.returned_us };
     match &operation.call {
-        Call::Check { items, mode: Mode::Enforce, request_id } => {
+        ClientCall::Check { items, mode: Mode::Enforce, request_id } => {
             record_check(events, operation, items, request_id.as_deref())
         }
-        Call::Refund { policy, key, cost, request_id } if operation.outcome != Outcome::Refused => {
+        ClientCall::Refund { policy, key, cost, request_id } if operation.outcome != CallOutcome::Refused => {
             let charge = Charge { invoked_us: operation.invoked_us, returned_us: open_end_us, cost: -(*cost as f64) };
             let events = events.entry((policy, key)).or_default();
             events.charges.push(charge);
             // After this, a check with the id takes tokens again.
             events.admitted_ids.remove(request_id.as_str());
         }
-        Call::Reset { policy, key } if operation.outcome != Outcome::Refused => {
+        ClientCall::Reset { policy, key } if operation.outcome != CallOutcome::Refused => {
             events.entry((policy, key)).or_default().resets.push(operation.invoked_us);
         }
         _ => {}
@@ -120,7 +122,7 @@ fn record_check<'a>(
     items: &'a [Item],
     request_id: Option<&'a str>,
 ) {
-    let Outcome::Answered { reply: Reply::Checked { allowed, results } } = &operation.outcome else { return };
+    let CallOutcome::Answered { reply: Reply::Checked { allowed, results } } = &operation.outcome else { return };
     for (item, result) in items.iter().zip(results).filter(|(_, result)| !result.degraded) {
         let events = events.entry((&item.policy, &item.key)).or_default();
         events.checks += 1;
@@ -140,13 +142,13 @@ fn bucket(policy: &str, key: &str, terms: PolicyLimit, mut events: Events) -> Bu
         returned_us: u64::MAX,
         cost: -capacity,
     }));
-    let (charges, gifts): (Vec<Charge>, Vec<Charge>) = events.charges.iter().partition(|charge| charge.cost >= 0.0);
-    let refunded: f64 = gifts.iter().filter(|gift| gift.returned_us != u64::MAX).map(|gift| gift.cost).sum();
+    let (charges, top_ups): (Vec<Charge>, Vec<Charge>) = events.charges.iter().partition(|charge| charge.cost >= 0.0);
+    let refunded: f64 = top_ups.iter().filter(|top_up| top_up.returned_us != u64::MAX).map(|top_up| top_up.cost).sum();
     let worst = match terms.algorithm {
         Algorithm::TokenBucket => {
-            worst_interval(&charges, &gifts, capacity, rate_per_us(&terms) * (1.0 + DRIFT_PERCENT as f64 / 100.0))
+            worst_interval(&charges, &top_ups, capacity, rate_per_us(&terms) * (1.0 + DRIFT_PERCENT as f64 / 100.0))
         }
-        Algorithm::SlidingWindow => worst_window(&charges, &gifts, capacity, terms.window_us),
+        Algorithm::SlidingWindow => worst_window(&charges, &top_ups, capacity, terms.window_us),
     };
     Bucket {
         policy: policy.to_owned(),
@@ -155,23 +157,23 @@ fn bucket(policy: &str, key: &str, terms: PolicyLimit, mut events: Events) -> Bu
         denied: events.denied,
         admitted: (charges.iter().map(|charge| charge.cost).sum::<f64>() + refunded).max(0.0) as u64,
         worst,
-        curve: curve(&charges, &gifts, &terms),
+        curve: curve(&charges, &top_ups, &terms),
         terms,
     }
 }
 
 /// Finds the worst of all intervals. An interval counts what was taken in it, minus what was given back and what was
 /// refilled meanwhile.
-fn worst_interval(charges: &[Charge], gifts: &[Charge], capacity: f64, rate_per_us: f64) -> Worst {
+fn worst_interval(charges: &[Charge], top_ups: &[Charge], capacity: f64, rate_per_us: f64) -> WorstInterval {
     let mut starts: Vec<u64> = charges.iter().map(|charge| charge.invoked_us).collect();
     starts.sort_unstable();
     starts.dedup();
     let mut ends: Vec<(u64, &Charge)> = charges.iter().map(|charge| (charge.returned_us, charge)).collect();
-    ends.extend(gifts.iter().map(|gift| (gift.invoked_us, gift)));
+    ends.extend(top_ups.iter().map(|top_up| (top_up.invoked_us, top_up)));
     ends.sort_by(|a, b| (a.0, a.1.cost).partial_cmp(&(b.0, b.1.cost)).expect("costs are numbers"));
 
-    let mut suffixes = Suffixes::new(starts.len());
-    let mut worst = Worst::default();
+    let mut suffixes = MaxSuffixTree::new(starts.len());
+    let mut worst = WorstInterval::default();
     for (end_us, charge) in ends {
         if charge.cost >= 0.0 {
             let start = starts.partition_point(|&start_us| start_us < charge.invoked_us);
@@ -182,26 +184,26 @@ fn worst_interval(charges: &[Charge], gifts: &[Charge], capacity: f64, rate_per_
         let (most, start) = suffixes.most();
         let share = (most - end_us as f64 * rate_per_us) / capacity.max(1.0);
         if share > worst.share {
-            worst = Worst { share, from_us: starts[start], until_us: end_us };
+            worst = WorstInterval { share, from_us: starts[start], until_us: end_us };
         }
     }
     worst
 }
 
 /// Finds the worst of all windows. A window counts what was taken in it, minus what was given back meanwhile.
-fn worst_window(charges: &[Charge], gifts: &[Charge], capacity: f64, window_us: u64) -> Worst {
+fn worst_window(charges: &[Charge], top_ups: &[Charge], capacity: f64, window_us: u64) -> WorstInterval {
     let mut charges = charges.to_vec();
     charges.sort_by_key(|charge| charge.returned_us);
-    let mut worst = Worst::default();
+    let mut worst = WorstInterval::default();
     for (last, charge) in charges.iter().enumerate() {
         let until_us = charge.returned_us;
         let from_us = until_us.saturating_sub(window_us);
         let recent = charges[..=last].iter().rev().take_while(|charge| charge.returned_us >= from_us);
         let charged: f64 = recent.filter(|charge| charge.invoked_us >= from_us).map(|charge| charge.cost).sum();
-        let meanwhile = gifts.iter().filter(|gift| gift.invoked_us <= until_us && gift.returned_us >= from_us);
-        let share = (charged + meanwhile.map(|gift| gift.cost).sum::<f64>()) / capacity.max(1.0);
+        let meanwhile = top_ups.iter().filter(|top_up| top_up.invoked_us <= until_us && top_up.returned_us >= from_us);
+        let share = (charged + meanwhile.map(|top_up| top_up.cost).sum::<f64>()) / capacity.max(1.0);
         if share > worst.share {
-            worst = Worst { share, from_us, until_us };
+            worst = WorstInterval { share, from_us, until_us };
         }
     }
     worst
@@ -209,7 +211,7 @@ fn worst_window(charges: &[Charge], gifts: &[Charge], capacity: f64, window_us: 
 
 /// A segment tree over amounts. It tracks the maximum, over all indexes, of the index's offset plus the sum of the
 /// amounts from that index to the end. It is stored in an array: the children of `i` are `2i` and `2i + 1`.
-struct Suffixes {
+struct MaxSuffixTree {
     nodes: Vec<Suffix>,
     leaves: usize,
 }
@@ -221,12 +223,12 @@ struct Suffix {
     from: usize,
 }
 
-impl Suffixes {
-    fn new(count: usize) -> Suffixes {
+impl MaxSuffixTree {
+    fn new(count: usize) -> MaxSuffixTree {
         let leaves = count.next_power_of_two();
         let nodes =
             (0..2 * leaves).map(|i| Suffix { sum: 0.0, most: f64::NEG_INFINITY, from: i.saturating_sub(leaves) });
-        Suffixes { nodes: nodes.collect(), leaves }
+        MaxSuffixTree { nodes: nodes.collect(), leaves }
     }
 
     /// Adds an amount at an index. An interval can start at an index once that index has been given an offset.
@@ -250,13 +252,14 @@ impl Suffixes {
 }
 
 /// What was admitted and what was allowed since the first charge.
-fn curve(charges: &[Charge], gifts: &[Charge], terms: &PolicyLimit) -> Vec<Point> {
+fn curve(charges: &[Charge], top_ups: &[Charge], terms: &PolicyLimit) -> Vec<Point> {
     let times = charges.iter().map(|charge| charge.returned_us);
     let (Some(from_us), Some(until_us)) = (charges.iter().map(|charge| charge.invoked_us).min(), times.max()) else {
         return Vec::new();
     };
     // A top-up without an end, such as a reset, raises the allowed amount. A refund lowers the admitted amount.
-    let (resets, refunds): (Vec<Charge>, Vec<Charge>) = gifts.iter().partition(|gift| gift.returned_us == u64::MAX);
+    let (resets, refunds): (Vec<Charge>, Vec<Charge>) =
+        top_ups.iter().partition(|top_up| top_up.returned_us == u64::MAX);
     let mut steps: Vec<(u64, f64)> = charges.iter().map(|charge| (charge.returned_us, charge.cost)).collect();
     steps.extend(refunds.iter().map(|refund| (refund.returned_us, refund.cost)));
     steps.sort_by_key(|step| step.0);

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::io::{self, Write};
 
-use onceward_checkers::history::{Delivery, History, Nemesis, Operation, Outcome, Reply};
+use onceward_checkers::history::{CallOutcome, Delivery, History, Nemesis, Operation, Reply};
 use serde_json::Value;
 
 use crate::edn::Edn;
@@ -96,7 +96,7 @@ impl ProcessNames {
             self.next += 1;
         }
         let name = *self.names.get(&call.process).unwrap_or(&call.process);
-        if matches!(call.outcome, Outcome::Unknown | Outcome::Unexpected { .. }) {
+        if matches!(call.outcome, CallOutcome::Unknown | CallOutcome::Unexpected { .. }) {
             self.gone.insert(call.process);
         }
         name
@@ -104,12 +104,12 @@ impl ProcessNames {
 }
 
 /// The type, value and error of the completion. Where there is no answer, Jepsen repeats the arguments.
-fn completion(outcome: &Outcome, arguments: &Edn) -> (&'static str, Edn, Option<Edn>) {
+fn completion(outcome: &CallOutcome, arguments: &Edn) -> (&'static str, Edn, Option<Edn>) {
     match outcome {
-        Outcome::Answered { reply } => ("ok", answer(reply), None),
-        Outcome::Refused => ("fail", arguments.clone(), Some(Edn::keyword("refused"))),
-        Outcome::Unknown => ("info", arguments.clone(), Some(Edn::keyword("unknown"))),
-        Outcome::Unexpected { status, body } => {
+        CallOutcome::Answered { reply } => ("ok", answer(reply), None),
+        CallOutcome::Refused => ("fail", arguments.clone(), Some(Edn::keyword("refused"))),
+        CallOutcome::Unknown => ("info", arguments.clone(), Some(Edn::keyword("unknown"))),
+        CallOutcome::Unexpected { status, body } => {
             let error =
                 Edn::map([("unexpected", Edn::Integer(i128::from(*status))), ("body", Edn::string(body.as_str()))]);
             ("info", arguments.clone(), Some(error))

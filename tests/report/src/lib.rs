@@ -5,11 +5,11 @@
 
 mod buckets;
 mod edn;
+mod guarantees;
 mod jepsen;
 mod page;
 mod plot;
 mod plots;
-mod promises;
 mod text;
 mod timeline;
 

@@ -9,8 +9,8 @@ use maud::{DOCTYPE, Markup, PreEscaped, html};
 use onceward_checkers::history::{History, Nemesis, Recovery, RecoveryFrom, Run};
 use onceward_checkers::verdict::Verdict;
 
+use crate::guarantees::{self, GuaranteeStatus};
 use crate::plots;
-use crate::promises::{self, PromiseStatus};
 use crate::text;
 use crate::timeline::{Timeline, quantile};
 
@@ -19,7 +19,7 @@ const SCRIPT: &str = include_str!("page.js");
 
 pub fn page(history: &History, verdicts: &[Verdict], shortcomings: &[String]) -> String {
     let timeline = Timeline::of(history);
-    let outcome = Outcome::of(verdicts, shortcomings);
+    let outcome = RunSummary::of(verdicts, shortcomings);
     let title = format!("{} · seed {}", outcome.headline(), history.run.as_ref().map_or(0, |run| run.seed));
     let page = html! {
         (DOCTYPE)
@@ -34,7 +34,7 @@ pub fn page(history: &History, verdicts: &[Verdict], shortcomings: &[String]) ->
             body {
                 main {
                     (header(history, &timeline, &outcome))
-                    (promise_table(verdicts))
+                    (guarantee_table(verdicts))
                     (plots::over_time(history, verdicts, &timeline))
                     (nemesis_table(history))
                     (plots::recoveries(history))
@@ -50,23 +50,23 @@ pub fn page(history: &History, verdicts: &[Verdict], shortcomings: &[String]) ->
 }
 
 /// The result of the run as a whole.
-struct Outcome {
+struct RunSummary {
     violated: Vec<String>,
     untested: Vec<String>,
     kept: usize,
     shortcomings: Vec<String>,
 }
 
-impl Outcome {
-    fn of(verdicts: &[Verdict], shortcomings: &[String]) -> Outcome {
-        let with = |status: PromiseStatus| {
-            let those = verdicts.iter().filter(move |verdict| promises::status(verdict) == status);
+impl RunSummary {
+    fn of(verdicts: &[Verdict], shortcomings: &[String]) -> RunSummary {
+        let with = |status: GuaranteeStatus| {
+            let those = verdicts.iter().filter(move |verdict| guarantees::status(verdict) == status);
             those.map(|verdict| verdict.promise.clone()).collect::<Vec<_>>()
         };
-        Outcome {
-            violated: with(PromiseStatus::Violated),
-            untested: with(PromiseStatus::Untested),
-            kept: with(PromiseStatus::Kept).iter().filter(|kept| promises::is_promise(kept)).count(),
+        RunSummary {
+            violated: with(GuaranteeStatus::Violated),
+            untested: with(GuaranteeStatus::Untested),
+            kept: with(GuaranteeStatus::Kept).iter().filter(|kept| guarantees::is_guarantee(kept)).count(),
             shortcomings: shortcomings.to_vec(),
         }
     }
@@ -93,7 +93,7 @@ impl Outcome {
     }
 }
 
-fn header(history: &History, timeline: &Timeline, outcome: &Outcome) -> Markup {
+fn header(history: &History, timeline: &Timeline, outcome: &RunSummary) -> Markup {
     let (class, word) = outcome.class();
     html! {
         header class=(class) {
@@ -158,23 +158,23 @@ fn facts(run: &Run, timeline: &Timeline) -> Markup {
     }
 }
 
-fn promise_table(verdicts: &[Verdict]) -> Markup {
+fn guarantee_table(verdicts: &[Verdict]) -> Markup {
     html! {
         section id="promises" {
             h2 { "Promises" }
             div .wide {
                 table .promises {
                     thead { tr { th { "" } th { "Promise" } th { "Verdict" } th { "Judged" } } }
-                    tbody { @for verdict in verdicts { (promise_row(verdict)) } }
+                    tbody { @for verdict in verdicts { (guarantee_row(verdict)) } }
                 }
             }
         }
     }
 }
 
-fn promise_row(verdict: &Verdict) -> Markup {
-    let (name, words) = promises::words(&verdict.promise);
-    let status = promises::status(verdict);
+fn guarantee_row(verdict: &Verdict) -> Markup {
+    let (name, words) = guarantees::description(&verdict.promise);
+    let status = guarantees::status(verdict);
     html! {
         tr id=(verdict.promise) {
             th scope="row" { (verdict.promise) }
@@ -214,7 +214,7 @@ const VIOLATIONS_SHOWN_MAX: usize = 200;
 /// Renders a violation. Each time in it links to that position in the plots.
 fn sentence(text: &str) -> Markup {
     let (mut parts, mut rest) = (Vec::new(), text);
-    while let Some((before, at_us, time, after)) = promises::next_time(rest) {
+    while let Some((before, at_us, time, after)) = guarantees::next_time(rest) {
         parts.push(html! { (before) a href="#timeline" data-at=(at_us) { (time) } });
         rest = after;
     }
@@ -231,7 +231,7 @@ struct Rounds<'a> {
 }
 
 impl Rounds<'_> {
-    fn bit(&self) -> bool {
+    fn had_effect(&self) -> bool {
         self.effects.values().any(|count| *count > 0)
     }
 }
@@ -289,7 +289,7 @@ fn nemesis_row(name: &str, rounds: &Rounds) -> Markup {
             td .number { (rounds.rounds.len()) }
             td .judged {
                 @for (effect, count) in &rounds.effects { span { b { (text::count(*count)) } " " (effect.replace('_', " ")) } }
-                @if !rounds.bit() && !rounds.rounds.is_empty() { span .badge.doubt { "No effect" } }
+                @if !rounds.had_effect() && !rounds.rounds.is_empty() { span .badge.doubt { "No effect" } }
             }
             td .number { (median_and_worst(&rounds.leader_losses_us)) }
             td .number { (median_and_worst(&rounds.healings_us)) }

@@ -9,10 +9,10 @@ use onceward_checkers::verdict::Verdict;
 use serde_json::json;
 
 use crate::buckets::{self, Bucket, Point};
+use crate::guarantees;
 use crate::plot::{Plot, Scale, Shape, percent, time_axis, time_ticks};
-use crate::promises;
 use crate::text;
-use crate::timeline::{Reign, Step, Timeline, quantile, reigns};
+use crate::timeline::{LeaderSpan, Step, Timeline, leader_spans, quantile};
 
 /// How many violations are marked on the time axis. That is enough to see where they are.
 const MARKS_MAX: usize = 100;
@@ -20,7 +20,7 @@ const MARKS_MAX: usize = 100;
 const BUCKETS_LISTED_MAX: usize = 12;
 const BUCKETS_DRAWN_MAX: usize = 6;
 /// How many spans of leadership are drawn for each shard.
-const REIGNS_MAX: usize = 400;
+const LEADER_SPANS_MAX: usize = 400;
 
 /// All plots that share the time axis.
 pub fn over_time(history: &History, verdicts: &[Verdict], timeline: &Timeline) -> Markup {
@@ -48,7 +48,7 @@ pub fn over_time(history: &History, verdicts: &[Verdict], timeline: &Timeline) -
 /// The bands of nemeses and the marks of violations, which every plot over time has under its shapes.
 fn under(history: &History, verdicts: &[Verdict], timeline: &Timeline) -> Markup {
     html! {
-        @for (from_us, until_us) in united(&history.nemeses) { (span("band", timeline, from_us, until_us, "", "")) }
+        @for (from_us, until_us) in merged_intervals(&history.nemeses) { (span("band", timeline, from_us, until_us, "", "")) }
         @for at_us in marks(verdicts) { i .mark style={ "left:" (percent(timeline.position(at_us))) } {} }
     }
 }
@@ -57,7 +57,7 @@ fn marks(verdicts: &[Verdict]) -> Vec<u64> {
     let mut marks = Vec::new();
     for violation in verdicts.iter().flat_map(|verdict| &verdict.violations) {
         let mut rest = violation.as_str();
-        while let Some((_, at_us, _, after)) = promises::next_time(rest) {
+        while let Some((_, at_us, _, after)) = guarantees::next_time(rest) {
             marks.push(at_us);
             rest = after;
         }
@@ -67,7 +67,7 @@ fn marks(verdicts: &[Verdict]) -> Vec<u64> {
 }
 
 /// Returns the merged intervals in which any nemesis acted.
-fn united(nemeses: &[Nemesis]) -> Vec<(u64, u64)> {
+fn merged_intervals(nemeses: &[Nemesis]) -> Vec<(u64, u64)> {
     let mut times: Vec<(u64, u64)> = nemeses.iter().map(|nemesis| (nemesis.from_us, nemesis.until_us)).collect();
     times.sort_unstable();
     times.dedup_by(|next, kept| {
@@ -199,7 +199,7 @@ fn latency(timeline: &Timeline) -> Plot {
 
 /// Renders one row for each shard. Each span in it shows which node was the leader.
 fn leader_lanes(history: &History, timeline: &Timeline, ticks: &[(f64, String)]) -> Markup {
-    let reigns = reigns(history, timeline.end_us);
+    let reigns = leader_spans(history, timeline.end_us);
     html! {
         @if !reigns.is_empty() {
             figure .plot.lanes {
@@ -209,7 +209,7 @@ fn leader_lanes(history: &History, timeline: &Timeline, ticks: &[(f64, String)])
                 }
                 @for (shard, reigns) in &reigns { div .frame {
                     div .scale { span { @if *shard == 0 { "system" } @else { "shard " (shard) } } }
-                    div .area { @for reign in reigns.iter().take(REIGNS_MAX) { (leader(reign, timeline)) } div .cursor {} }
+                    div .area { @for reign in reigns.iter().take(LEADER_SPANS_MAX) { (leader(reign, timeline)) } div .cursor {} }
                 } }
                 (time_axis(ticks))
             }
@@ -217,7 +217,7 @@ fn leader_lanes(history: &History, timeline: &Timeline, ticks: &[(f64, String)])
     }
 }
 
-fn leader(reign: &Reign, timeline: &Timeline) -> Markup {
+fn leader(reign: &LeaderSpan, timeline: &Timeline) -> Markup {
     let (class, label) = match reign.node {
         Some(node) => (format!("leader node-{}", (node.max(1) - 1) % NODE_COLOURS), node.to_string()),
         None => ("leader nobody".to_owned(), String::new()),
@@ -279,7 +279,7 @@ fn histogram(title: &'static str, sorted_us: &[u64], bound_us: u64) -> Markup {
 
 /// What buckets admitted, compared with their limits.
 pub fn buckets(history: &History, timeline: &Timeline) -> Markup {
-    let history = onceward_checkers::surviving(history);
+    let history = onceward_checkers::surviving_history(history);
     let mut buckets = buckets::buckets(&history);
     if buckets.is_empty() {
         return html! {};
@@ -367,10 +367,10 @@ pub fn readout_data(history: &History, timeline: &Timeline) -> Markup {
             [step.answered, step.denied, step.refused, step.unknown, step.unexpected, step.delivered, step.repeated];
         json!([counts, latency])
     };
-    let leaders: BTreeMap<u16, Vec<_>> = reigns(history, timeline.end_us)
+    let leaders: BTreeMap<u16, Vec<_>> = leader_spans(history, timeline.end_us)
         .into_iter()
         .map(|(shard, reigns)| {
-            (shard, reigns.iter().take(REIGNS_MAX).map(|reign| json!([reign.from_us, reign.node])).collect())
+            (shard, reigns.iter().take(LEADER_SPANS_MAX).map(|reign| json!([reign.from_us, reign.node])).collect())
         })
         .collect();
     let nemeses =

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, HashSet};
 
-use onceward_checkers::history::{History, Operation, Outcome, Reply};
+use onceward_checkers::history::{CallOutcome, History, Operation, Reply};
 
 /// The most steps in a timeline. A screen doesn't have many more pixels, and at one step per second it covers a
 /// ten-minute run and its final phase.
@@ -47,7 +47,7 @@ pub struct Latency {
 
 /// The outcome of a call, as it is counted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Class {
+pub enum OutcomeClass {
     Answered,
     Denied,
     Refused,
@@ -55,15 +55,15 @@ pub enum Class {
     Unexpected,
 }
 
-pub fn class(operation: &Operation) -> Class {
+pub fn class(operation: &Operation) -> OutcomeClass {
     match &operation.outcome {
-        Outcome::Answered { reply: Reply::Checked { allowed: false, .. } | Reply::Counted { allowed: false, .. } } => {
-            Class::Denied
-        }
-        Outcome::Answered { .. } => Class::Answered,
-        Outcome::Refused => Class::Refused,
-        Outcome::Unknown => Class::Unknown,
-        Outcome::Unexpected { .. } => Class::Unexpected,
+        CallOutcome::Answered {
+            reply: Reply::Checked { allowed: false, .. } | Reply::Counted { allowed: false, .. },
+        } => OutcomeClass::Denied,
+        CallOutcome::Answered { .. } => OutcomeClass::Answered,
+        CallOutcome::Refused => OutcomeClass::Refused,
+        CallOutcome::Unknown => OutcomeClass::Unknown,
+        CallOutcome::Unexpected { .. } => OutcomeClass::Unexpected,
     }
 }
 
@@ -80,13 +80,13 @@ impl Timeline {
             let at = step_at(operation.returned_us);
             let (step, class) = (&mut steps[at], class(operation));
             match class {
-                Class::Answered => step.answered += 1,
-                Class::Denied => step.denied += 1,
-                Class::Refused => step.refused += 1,
-                Class::Unknown => step.unknown += 1,
-                Class::Unexpected => step.unexpected += 1,
+                OutcomeClass::Answered => step.answered += 1,
+                OutcomeClass::Denied => step.denied += 1,
+                OutcomeClass::Refused => step.refused += 1,
+                OutcomeClass::Unknown => step.unknown += 1,
+                OutcomeClass::Unexpected => step.unexpected += 1,
             }
-            if matches!(class, Class::Answered | Class::Denied) {
+            if matches!(class, OutcomeClass::Answered | OutcomeClass::Denied) {
                 latencies[at].push(operation.returned_us.saturating_sub(operation.invoked_us));
             }
         }
@@ -154,7 +154,7 @@ pub fn quantile(sorted: &[u64], percent: usize) -> u64 {
 
 /// The time in which one node is the leader of a shard.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Reign {
+pub struct LeaderSpan {
     pub from_us: u64,
     pub until_us: u64,
     pub term: u64,
@@ -162,10 +162,10 @@ pub struct Reign {
 }
 
 /// The leaders of each shard, one after the other. Before the first observation no leader is known.
-pub fn reigns(history: &History, end_us: u64) -> BTreeMap<u16, Vec<Reign>> {
+pub fn leader_spans(history: &History, end_us: u64) -> BTreeMap<u16, Vec<LeaderSpan>> {
     let mut leaders: Vec<_> = history.leaders.iter().collect();
     leaders.sort_by_key(|leader| leader.at_us);
-    let mut shards: BTreeMap<u16, Vec<Reign>> = BTreeMap::new();
+    let mut shards: BTreeMap<u16, Vec<LeaderSpan>> = BTreeMap::new();
     for leader in leaders {
         let shard = shards.entry(leader.shard).or_default();
         if let Some(last) = shard.last_mut() {
@@ -175,7 +175,7 @@ pub fn reigns(history: &History, end_us: u64) -> BTreeMap<u16, Vec<Reign>> {
                 continue;
             }
         }
-        shard.push(Reign { from_us: leader.at_us, until_us: end_us, term: leader.term, node: leader.node });
+        shard.push(LeaderSpan { from_us: leader.at_us, until_us: end_us, term: leader.term, node: leader.node });
     }
     shards
 }

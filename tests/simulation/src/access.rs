@@ -4,23 +4,23 @@
 use std::{sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
-use onceward_checkers::history::{Call, Outcome};
+use onceward_checkers::history::{CallOutcome, ClientCall};
 use onceward_core::cluster::NodeId;
 use onceward_partition::{
     recorder::Recorder,
     wire::{
-        self, NodeAccess, Targets,
-        batches::{Batch, Received},
+        self, NodeAccess, ReceiverUrls,
+        batches::{Batch, BatchResponse},
     },
 };
 use tokio::time::{sleep, timeout};
 
-use crate::{cluster::Controls, machine::HttpResponse};
+use crate::{cluster::ClusterHandle, machine::HttpResponse};
 
 /// How long a client waits for an answer. This is more than the product's own deadline of 2 s.
 const WAIT_MAX: Duration = Duration::from_secs(3);
 
-pub fn access(controls: &Controls) -> Vec<Arc<dyn NodeAccess>> {
+pub fn access(controls: &ClusterHandle) -> Vec<Arc<dyn NodeAccess>> {
     let access =
         |node: &NodeId| Arc::new(SimulatedAccess { node: *node, controls: controls.clone() }) as Arc<dyn NodeAccess>;
     controls.nodes.iter().map(access).collect()
@@ -28,28 +28,28 @@ pub fn access(controls: &Controls) -> Vec<Arc<dyn NodeAccess>> {
 
 struct SimulatedAccess {
     node: NodeId,
-    controls: Controls,
+    controls: ClusterHandle,
 }
 
 impl SimulatedAccess {
     /// Sends a request, and returns the complete response. If there is none, the error is the outcome of the call.
-    async fn send(&self, method: &'static str, path: String, body: String) -> Result<HttpResponse, Outcome> {
-        self.travel().await;
+    async fn send(&self, method: &'static str, path: String, body: String) -> Result<HttpResponse, CallOutcome> {
+        self.network_delay().await;
         let Some(answer) = self.controls.call(self.node, method, path, body).await else {
-            return Err(Outcome::Refused);
+            return Err(CallOutcome::Refused);
         };
-        let Ok(Ok(answer)) = timeout(WAIT_MAX, answer).await else { return Err(Outcome::Unknown) };
-        self.travel().await;
+        let Ok(Ok(answer)) = timeout(WAIT_MAX, answer).await else { return Err(CallOutcome::Unknown) };
+        self.network_delay().await;
         Ok(answer)
     }
 
-    async fn travel(&self) {
+    async fn network_delay(&self) {
         sleep(Duration::from_millis(self.controls.world.between(0, 2))).await;
     }
 }
 
 impl NodeAccess for SimulatedAccess {
-    fn perform<'c>(&'c self, targets: &'c Targets, call: &'c Call) -> BoxFuture<'c, Outcome> {
+    fn perform<'c>(&'c self, targets: &'c ReceiverUrls, call: &'c ClientCall) -> BoxFuture<'c, CallOutcome> {
         Box::pin(async move {
             let (method, path, body) = wire::request(targets, call);
             match self.send(method, path, body.map(|body| body.to_string()).unwrap_or_default()).await {
@@ -59,10 +59,14 @@ impl NodeAccess for SimulatedAccess {
         })
     }
 
-    fn send_batch<'c>(&'c self, batch: Batch, recorder: &'c Recorder) -> BoxFuture<'c, Result<Received, Outcome>> {
+    fn send_batch<'c>(
+        &'c self,
+        batch: Batch,
+        recorder: &'c Recorder,
+    ) -> BoxFuture<'c, Result<BatchResponse, CallOutcome>> {
         Box::pin(async move {
             let (status, body) = self.send("POST", batch.path.to_owned(), batch.body).await?;
-            Ok(Received::complete(status, body, recorder.now_us()))
+            Ok(BatchResponse::complete(status, body, recorder.now_us()))
         })
     }
 }

@@ -10,7 +10,7 @@ use onceward_checkers::{
 };
 use onceward_core::cluster::NodeId;
 use onceward_partition::month_end::{AHEAD_MS, jump_ms};
-use onceward_tests::draw::Draw;
+use onceward_tests::rng::SeededRng;
 
 /// The nemesis name under which the history records the clock that is ahead.
 pub const MONTH_END: &str = "month-end";
@@ -27,9 +27,9 @@ pub struct Calendar {
 
 impl Calendar {
     pub fn new(seed: u64, nodes: u16, has_quotas: bool) -> Calendar {
-        let mut draw = Draw::new(seed, MONTH_END);
-        let left = Duration::from_millis(draw.between(LEFT_MS.0, LEFT_MS.1));
-        let ahead = NodeId(u16::try_from(draw.between(1, nodes.into())).expect("it is one of the nodes"));
+        let mut rng = SeededRng::new(seed, MONTH_END);
+        let left = Duration::from_millis(rng.between(LEFT_MS.0, LEFT_MS.1));
+        let ahead = NodeId(u16::try_from(rng.between(1, nodes.into())).expect("it is one of the nodes"));
         let start_ms = SOME_TIME_MS.cast_signed() + jump_ms(SOME_TIME_MS, left);
         Calendar { start_ms, ahead: has_quotas.then_some(ahead) }
     }

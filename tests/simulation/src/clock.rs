@@ -9,7 +9,7 @@ use onceward_core::{
     seams::{Clock, Entropy},
     time::Uptime,
 };
-use onceward_tests::draw::Draw;
+use onceward_tests::rng::SeededRng;
 use parking_lot::Mutex;
 
 use crate::world::World;
@@ -65,17 +65,17 @@ impl Clock for MachineClock {
 }
 
 /// Random numbers from the seed.
-pub struct MachineEntropy(Mutex<Draw>);
+pub struct MachineEntropy(Mutex<SeededRng>);
 
 impl MachineEntropy {
     pub fn new(seed: u64, machine: u16) -> Arc<MachineEntropy> {
-        Arc::new(MachineEntropy(Mutex::new(Draw::new(seed, &format!("entropy of machine {machine}")))))
+        Arc::new(MachineEntropy(Mutex::new(SeededRng::new(seed, &format!("entropy of machine {machine}")))))
     }
 }
 
 impl Entropy for MachineEntropy {
     fn nonce(&self) -> u128 {
-        let mut draw = self.0.lock();
-        u128::from(draw.draw()) << 64 | u128::from(draw.draw())
+        let mut rng = self.0.lock();
+        u128::from(rng.next_u64()) << 64 | u128::from(rng.next_u64())
     }
 }

@@ -29,7 +29,7 @@ const TIME_MS_MAX: u64 = 300_000;
 const OBSERVE_INTERVAL_MS: u64 = 20;
 
 /// An action on a machine, which the scenario queues.
-pub enum Order {
+pub enum MachineCommand {
     Start,
     Crash {
         power_loss: bool,
@@ -62,7 +62,7 @@ pub enum Order {
 
 /// The scenario's access to the cluster. This is cheap to clone.
 #[derive(Clone)]
-pub struct Controls {
+pub struct ClusterHandle {
     pub world: Arc<World>,
     pub net: Net,
     pub nodes: Vec<NodeId>,
@@ -73,7 +73,7 @@ pub struct Controls {
     /// Whether a node has lost its disk. At most one does in each run, because two could have had the only copies of
     /// some entry.
     pub has_lost_disk: Arc<AtomicBool>,
-    orders: Arc<Mutex<Vec<(NodeId, Order)>>>,
+    commands: Arc<Mutex<Vec<(NodeId, MachineCommand)>>>,
     leaders: Arc<Mutex<Leaders>>,
 }
 
@@ -83,9 +83,9 @@ struct Leaders {
     changes: u64,
 }
 
-impl Controls {
-    pub fn order(&self, node: NodeId, order: Order) {
-        self.orders.lock().push((node, order));
+impl ClusterHandle {
+    pub fn command(&self, node: NodeId, command: MachineCommand) {
+        self.commands.lock().push((node, command));
     }
 
     /// Starts the process of a machine that has none, and records that.
@@ -121,14 +121,14 @@ impl Controls {
         body: String,
     ) -> Option<oneshot::Receiver<HttpResponse>> {
         let (reply, asked) = oneshot::channel();
-        self.order(node, Order::Ask { method, path, body, reply });
+        self.command(node, MachineCommand::Ask { method, path, body, reply });
         asked.await.ok().flatten()
     }
 
     /// The status of a node and its replicas, with their hashes.
     pub async fn status(&self, node: NodeId) -> Option<ClusterStatus> {
         let (reply, asked) = oneshot::channel();
-        self.order(node, Order::Status { reply });
+        self.command(node, MachineCommand::Status { reply });
         asked.await.ok().flatten()?.await.ok()
     }
 }
@@ -137,7 +137,7 @@ impl Controls {
 pub fn run<F, T>(
     options: &Options,
     recorder: impl FnOnce(Arc<World>) -> Recorder,
-    scenario: impl FnOnce(Controls) -> F,
+    scenario: impl FnOnce(ClusterHandle) -> F,
 ) -> Result<T, String>
 where
     F: Future<Output = Result<T, String>> + Send + 'static,
@@ -161,7 +161,7 @@ where
             Arc::new(move |what| failures.lock().push(what))
         },
     };
-    let controls = Controls {
+    let controls = ClusterHandle {
         net: context.net.clone(),
         nodes: context.nodes.clone(),
         replicas: options.replicas,
@@ -169,7 +169,7 @@ where
         recorder,
         receivers,
         has_lost_disk: Arc::default(),
-        orders: Arc::default(),
+        commands: Arc::default(),
         leaders: Arc::default(),
     };
     let machines = context.nodes.iter();
@@ -188,7 +188,7 @@ where
         world.tick();
         cluster.step();
         own.block_on(async { sleep(Duration::from_millis(1)).await });
-        cluster.obey();
+        cluster.execute_commands();
         let failure = failures.lock().first().cloned().or_else(|| (options.panics)());
         if let Some(failure) = failure {
             return Err(format!("at {} ms: {failure}", world.now_ms()));
@@ -213,7 +213,7 @@ pub struct Options {
 
 struct Cluster {
     machines: Vec<Machine>,
-    controls: Controls,
+    controls: ClusterHandle,
 }
 
 impl Cluster {
@@ -244,26 +244,26 @@ impl Cluster {
         }
     }
 
-    fn obey(&mut self) {
-        let orders = std::mem::take(&mut *self.controls.orders.lock());
-        for (node, order) in orders {
+    fn execute_commands(&mut self) {
+        let commands = std::mem::take(&mut *self.controls.commands.lock());
+        for (node, order) in commands {
             let machine = &mut self.machines[usize::from(node.0) - 1];
             match order {
-                Order::Start => self.controls.start(machine),
-                Order::Crash { power_loss } => machine.crash(power_loss),
-                Order::LoseDisk => machine.lose_disk(),
-                Order::Damage => machine.damage(),
-                Order::Freeze => machine.freeze(),
-                Order::Thaw => machine.thaw(),
-                Order::WallOffset { ms } => {
+                MachineCommand::Start => self.controls.start(machine),
+                MachineCommand::Crash { power_loss } => machine.crash(power_loss),
+                MachineCommand::LoseDisk => machine.lose_disk(),
+                MachineCommand::Damage => machine.damage(),
+                MachineCommand::Freeze => machine.freeze(),
+                MachineCommand::Thaw => machine.thaw(),
+                MachineCommand::WallOffset { ms } => {
                     machine.clock().set_wall_offset(ms);
                     self.controls.record_wall_clock(machine);
                 }
-                Order::Drift { every } => machine.set_drift(every),
-                Order::SyncSpike { ms } => machine.set_sync_spike(ms),
+                MachineCommand::Drift { every } => machine.set_drift(every),
+                MachineCommand::SyncSpike { ms } => machine.set_sync_spike(ms),
                 // The sender of the command may have given up.
-                Order::Ask { method, path, body, reply } => drop(reply.send(machine.call(method, path, body))),
-                Order::Status { reply } => drop(reply.send(machine.status())),
+                MachineCommand::Ask { method, path, body, reply } => drop(reply.send(machine.call(method, path, body))),
+                MachineCommand::Status { reply } => drop(reply.send(machine.status())),
             }
         }
     }

@@ -6,14 +6,14 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use onceward_checkers::history::{Effect, LastingFault, Nemesis, Record};
 use onceward_core::cluster::NodeId;
-use onceward_partition::lasting::{self, Caller};
-use onceward_tests::draw::Draw;
+use onceward_partition::availability::{self, ProbeClient};
+use onceward_tests::rng::SeededRng;
 use tokio::time::{sleep, timeout};
 
 use crate::{
-    cluster::{Controls, Order},
-    nemesis::{around, heal},
-    net::Way,
+    cluster::{ClusterHandle, MachineCommand},
+    nemesis::{heal, links_of},
+    net::DirectedLink,
 };
 
 pub const NAME: &str = "lasting-faults";
@@ -29,12 +29,12 @@ enum LinkFault {
 }
 
 impl LinkFault {
-    fn draw(draw: &mut Draw) -> LinkFault {
+    fn draw(draw: &mut SeededRng) -> LinkFault {
         let (bytes_max, ms) = (*draw.pick(&[500, 1_400, 8_000]), *draw.pick(&[150, 300, 700, 2_500]));
         *draw.pick(&[LinkFault::Cut, LinkFault::Firewall, LinkFault::Narrow { bytes_max }, LinkFault::Slow { ms }])
     }
 
-    fn inflict(self, controls: &Controls, way: Way) {
+    fn inflict(self, controls: &ClusterHandle, way: DirectedLink) {
         match self {
             LinkFault::Cut => controls.net.cut([way]),
             LinkFault::Firewall => controls.net.firewall(way),
@@ -45,16 +45,16 @@ impl LinkFault {
 }
 
 /// Inflicts the faults, probes the shards, and heals the cluster.
-pub async fn run(controls: &Controls, mut draw: Draw) {
+pub async fn run(controls: &ClusterHandle, mut draw: SeededRng) {
     let voters = settled_voters(controls).await;
     let (from_us, changes) = (controls.world.now_us(), controls.leader_changes());
     let mut fault = LastingFault { from_us, nemesis: NAME.to_owned(), voters, ..LastingFault::default() };
     let mut nodes = controls.nodes.clone();
     draw.shuffle(&mut nodes);
     let done: Vec<_> =
-        nodes[..nodes.len() / 2].iter().flat_map(|it| harm(controls, *it, &mut fault, &mut draw)).collect();
+        nodes[..nodes.len() / 2].iter().flat_map(|it| inject_fault(controls, *it, &mut fault, &mut draw)).collect();
     let callers: Vec<_> = nodes.iter().map(|node| (node.0, DirectCaller { controls, node: *node })).collect();
-    lasting::probe(fault, &callers, &controls.recorder).await;
+    availability::probe(fault, &callers, &controls.recorder).await;
     heal(controls);
     let effects = vec![Effect { name: "leaders_changed".to_owned(), count: controls.leader_changes() - changes }];
     let (until_us, name, target) = (controls.world.now_us(), NAME.to_owned(), done.join(", "));
@@ -62,17 +62,17 @@ pub async fn run(controls: &Controls, mut draw: Draw) {
 }
 
 /// Injects a random fault into a node or its links, adds it to `fault`, and returns its description.
-fn harm(controls: &Controls, node: NodeId, fault: &mut LastingFault, draw: &mut Draw) -> Vec<String> {
-    let (mut ways, common) = (around(controls, node), Some(LinkFault::draw(draw)).filter(|_| draw.chance(60)));
+fn inject_fault(controls: &ClusterHandle, node: NodeId, fault: &mut LastingFault, draw: &mut SeededRng) -> Vec<String> {
+    let (mut ways, common) = (links_of(controls, node), Some(LinkFault::draw(draw)).filter(|_| draw.chance(60)));
     let (_, other) = ways[2 * draw.below(ways.len() as u64 / 2) as usize];
     match draw.below(9) {
         0 => {
-            controls.order(node, Order::Crash { power_loss: draw.chance(50) });
+            controls.command(node, MachineCommand::Crash { power_loss: draw.chance(50) });
             fault.dead.push(node.0);
             return vec![format!("{node} dead")];
         }
         1 => {
-            controls.order(node, Order::SyncSpike { ms: draw.between(600, 4_000) });
+            controls.command(node, MachineCommand::SyncSpike { ms: draw.between(600, 4_000) });
             fault.slow.push(node.0);
             return vec![format!("{node} with a slow disk")];
         }
@@ -82,7 +82,7 @@ fn harm(controls: &Controls, node: NodeId, fault: &mut LastingFault, draw: &mut 
         6 | 7 => ways.retain(|_| draw.chance(40)),
         _ => {}
     }
-    let inflict = |way @ (from, to): Way| {
+    let inflict = |way @ (from, to): DirectedLink| {
         let kind = common.unwrap_or_else(|| LinkFault::draw(draw));
         kind.inflict(controls, way);
         fault.links.push((from.0, to.0));
@@ -92,7 +92,7 @@ fn harm(controls: &Controls, node: NodeId, fault: &mut LastingFault, draw: &mut 
 }
 
 /// Waits until no replica moves, and returns the voters of each shard.
-pub async fn settled_voters(controls: &Controls) -> Vec<Vec<u16>> {
+pub async fn settled_voters(controls: &ClusterHandle) -> Vec<Vec<u16>> {
     loop {
         if let Some(layout) = controls.status(controls.nodes[0]).await.and_then(|status| status.layout)
             && layout.is_settled()
@@ -105,11 +105,11 @@ pub async fn settled_voters(controls: &Controls) -> Vec<Vec<u16>> {
 }
 
 struct DirectCaller<'c> {
-    controls: &'c Controls,
+    controls: &'c ClusterHandle,
     node: NodeId,
 }
 
-impl Caller for DirectCaller<'_> {
+impl ProbeClient for DirectCaller<'_> {
     fn call(&self, method: &'static str, path: &'static str, body: String) -> BoxFuture<'_, Option<(u16, String)>> {
         Box::pin(async move {
             timeout(CALL_MAX, self.controls.call(self.node, method, path.to_owned(), body).await?).await.ok()?.ok()

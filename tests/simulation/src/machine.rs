@@ -80,12 +80,12 @@ pub struct Machine {
 
 struct Process {
     runtime: Runtime,
-    live: Arc<OnceLock<Live>>,
+    live: Arc<OnceLock<RunningNode>>,
     ended: Arc<AtomicBool>,
 }
 
 /// A started node that responds to calls, even if only with refusals.
-pub struct Live {
+pub struct RunningNode {
     pub node: Node,
     edge: HttpEdge,
     /// Set once the node is a member.
@@ -126,7 +126,7 @@ impl Machine {
         self.process.is_some()
     }
 
-    pub fn live(&self) -> Option<&Live> {
+    pub fn live(&self) -> Option<&RunningNode> {
         self.process.as_ref()?.live.get()
     }
 
@@ -221,7 +221,7 @@ impl Machine {
         self.starts += 1;
         let runtime = Builder::new_current_thread().enable_time().start_paused(true).build();
         let runtime = runtime.expect("a runtime without threads and sockets can be made");
-        let (live, ended) = (Arc::<OnceLock<Live>>::default(), Arc::<AtomicBool>::default());
+        let (live, ended) = (Arc::<OnceLock<RunningNode>>::default(), Arc::<AtomicBool>::default());
         let on_fatal: Arc<dyn Fn(String) + Send + Sync> = {
             let (id, ended, on_failure) = (self.id, ended.clone(), self.context.on_failure.clone());
             Arc::new(move |what| {
@@ -326,7 +326,7 @@ async fn write_log(mut rounds: StepwiseWriter, queued: Arc<Notify>, sync: Arc<Sy
 async fn serve(
     config: NodeConfig,
     context: ClusterContext,
-    live: Arc<OnceLock<Live>>,
+    live: Arc<OnceLock<RunningNode>>,
     clock: Arc<MachineClock>,
     on_fatal: Arc<dyn Fn(String) + Send + Sync>,
 ) {
@@ -338,7 +338,7 @@ async fn serve(
     let doors = Frontends::new(&settings(id, &context), Arc::new(node.clone()), Arc::new(AnyUrl));
     let doors = doors.expect("the settings name no file");
     // Only this task sets these two, and each only once.
-    drop(live.set(Live { node: node.clone(), edge: doors.edge(), ports: OnceLock::new() }));
+    drop(live.set(RunningNode { node: node.clone(), edge: doors.edge(), ports: OnceLock::new() }));
     let ports = node.shard_ports().await;
     let feeds = feeds(ports.clone());
     if let Some(live) = live.get() {

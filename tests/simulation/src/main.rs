@@ -18,12 +18,12 @@ use clap::Parser;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use onceward_partition::workload::Workload;
 use onceward_simulation::{
-    overdue::overdue,
     panics,
     randomness::seeded,
-    run::{self, Finished},
+    run::{self, RunResults},
+    watchdog::wait_for_time_limit,
 };
-use onceward_tests::draw::Draw;
+use onceward_tests::rng::SeededRng;
 use tokio::{
     process::Command,
     signal::unix::{SignalKind, signal},
@@ -90,15 +90,15 @@ struct Options {
 
 impl Options {
     /// The command that repeats a seed.
-    fn again(&self, seed: u64) -> String {
+    fn rerun_command(&self, seed: u64) -> String {
         format!(
             "scripts/simulate --first {seed} --seeds 1{}",
-            self.chosen().map(|option| format!(" {option}")).collect::<String>()
+            self.seed_arguments().map(|option| format!(" {option}")).collect::<String>()
         )
     }
 
     /// The options that change what a seed does.
-    fn chosen(&self) -> impl Iterator<Item = String> {
+    fn seed_arguments(&self) -> impl Iterator<Item = String> {
         let fault = self.fault.as_ref().map(|fault| format!("--fault={fault}"));
         let workload = self.workload.map(|workload| format!("--workload={}", workload.name()));
         let liveness = self.liveness.then_some("--liveness").or(self.no_liveness.then_some("--no-liveness"));
@@ -107,8 +107,12 @@ impl Options {
     }
 
     fn phases(&self, seed: u64) -> run::Phases {
-        let is_drawn = !self.no_liveness && Draw::new(seed, "phases").chance(25);
-        run::Phases { torment: !self.liveness, self_healing: self.self_healing, liveness: self.liveness || is_drawn }
+        let is_drawn = !self.no_liveness && SeededRng::new(seed, "phases").chance(25);
+        run::Phases {
+            random_faults: !self.liveness,
+            self_healing: self.self_healing,
+            liveness: self.liveness || is_drawn,
+        }
     }
 }
 
@@ -125,7 +129,7 @@ fn promise(name: &str) -> Result<String, String> {
 
 fn main() -> ExitCode {
     let options = Options::parse();
-    let clean = if options.alone { alone(&options) } else { many(&options) };
+    let clean = if options.alone { alone(&options) } else { run_until_interrupted(&options) };
     match clean {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
@@ -144,7 +148,7 @@ fn alone(options: &Options) -> Result<bool> {
         tracing_subscriber::fmt().with_env_filter(filter).without_time().with_writer(io::stderr).init();
     }
     panics::watch();
-    let (seed, again) = (options.first, options.again(options.first));
+    let (seed, again) = (options.first, options.rerun_command(options.first));
     let finished = seeded(seed, || run::run(seed, options.workload, options.phases(seed), again))
         .map_err(|_| anyhow!("the simulation itself failed"))?;
     println!("{COVERAGE_PREFIX}{}", finished.coverage().collect::<Vec<_>>().join(" "));
@@ -159,7 +163,7 @@ fn alone(options: &Options) -> Result<bool> {
     Ok(clean)
 }
 
-fn write(dir: &Path, finished: &Finished) -> Result<()> {
+fn write(dir: &Path, finished: &RunResults) -> Result<()> {
     fs::create_dir_all(dir).with_context(|| format!("cannot make {}", dir.display()))?;
     onceward_report::write(dir, &finished.history, &finished.verdicts, &[])?;
     onceward_report::write_history(&dir.join("history.jsonl"), &finished.history)?;
@@ -189,7 +193,7 @@ fn choose_fault(name: Option<&str>) -> Result<()> {
 
 /// Runs all seeds, each in its own process. Returns whether all guarantees held in all of them.
 #[tokio::main(flavor = "current_thread")]
-async fn many(options: &Options) -> Result<bool> {
+async fn run_until_interrupted(options: &Options) -> Result<bool> {
     choose_fault(options.fault.as_deref())?;
     // When this returns, everything unfinished is dropped, and with it all processes that were started.
     tokio::select! {
@@ -211,7 +215,7 @@ async fn interrupted() {
 async fn all(options: &Options) -> Result<bool> {
     let (began, mut failed) = (Instant::now(), 0);
     let seeds = stream::iter((options.first..=u64::MAX).take(usize::try_from(options.seeds)?));
-    let mut ended = pin!(seeds.map(|seed| one(options, seed)).buffer_unordered(options.jobs.max(1)));
+    let mut ended = pin!(seeds.map(|seed| run_seed_process(options, seed)).buffer_unordered(options.jobs.max(1)));
     let (mut done, mut shown) = (0, BTreeSet::new());
     while let Some(seed) = ended.try_next().await? {
         done += 1;
@@ -233,18 +237,18 @@ async fn all(options: &Options) -> Result<bool> {
 }
 
 /// The result of a seed.
-struct Seed {
+struct SeedResult {
     /// A description of the failure, if it failed.
     failure: Option<String>,
     shown: Vec<String>,
 }
 
 /// Runs a seed in a process of its own.
-async fn one(options: &Options, seed: u64) -> Result<Seed> {
+async fn run_seed_process(options: &Options, seed: u64) -> Result<SeedResult> {
     let mut command = Command::new(env::current_exe().context("the file of this program no longer exists")?);
     command.arg("--alone").args(["--first", &seed.to_string()]).arg("--out").arg(&options.out);
     command.args(options.keep.then_some("--keep"));
-    command.args(options.chosen());
+    command.args(options.seed_arguments());
     let logs = if env::var_os("RUST_LOG").is_some() { Stdio::inherit() } else { Stdio::piped() };
     // The process gets its own group, so that Ctrl-C reaches only this one. Otherwise the seed would seem to have
     // failed.
@@ -253,12 +257,12 @@ async fn one(options: &Options, seed: u64) -> Result<Seed> {
     let pid = process.id().context("a seed has no process")?;
     let (told, shown) = tokio::select! {
         output = process.wait_with_output() => told(&output?),
-        () = overdue(pid, REAL_TIME_MAX) => {
+        () = wait_for_time_limit(pid, REAL_TIME_MAX) => {
             (Some(format!("  it was killed after {REAL_TIME_MAX:?}: it hangs\n")), Vec::new())
         }
     };
-    let failure = told.map(|told| format!("seed {seed} failed; again: {}\n{told}", options.again(seed)));
-    Ok(Seed { failure, shown })
+    let failure = told.map(|told| format!("seed {seed} failed; again: {}\n{told}", options.rerun_command(seed)));
+    Ok(SeedResult { failure, shown })
 }
 
 /// Parses the output of a seed into a description of its failure, if there was one, and its coverage. A process that

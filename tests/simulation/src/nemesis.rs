@@ -5,12 +5,12 @@ use std::{sync::atomic::Ordering, time::Duration};
 
 use onceward_checkers::history::{Effect, Nemesis, Record};
 use onceward_core::cluster::NodeId;
-use onceward_tests::draw::Draw;
+use onceward_tests::rng::SeededRng;
 use tokio::time::{sleep, sleep_until, timeout};
 
 use crate::{
-    cluster::{Controls, Order},
-    net::Way,
+    cluster::{ClusterHandle, MachineCommand},
+    net::DirectedLink,
 };
 
 /// How far wall clocks jump: one hour.
@@ -23,7 +23,7 @@ const REPLACE_ASK_EVERY: Duration = Duration::from_millis(100);
 const HEALED_ASK_EVERY: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub enum FaultKind {
     PowerLoss,
     PowerLossOfLeader,
     PowerLossOfAll,
@@ -39,54 +39,54 @@ pub enum Kind {
     ReplaceNode,
 }
 
-impl Kind {
-    pub const ALL: [Kind; 13] = [
-        Kind::PowerLoss,
-        Kind::PowerLossOfLeader,
-        Kind::PowerLossOfAll,
-        Kind::Kill,
-        Kind::Isolated,
-        Kind::LeaderIsolated,
-        Kind::OneWay,
-        Kind::SlowLinks,
-        Kind::Frozen,
-        Kind::WallClock,
-        Kind::Drift,
-        Kind::SlowSync,
-        Kind::ReplaceNode,
+impl FaultKind {
+    pub const ALL: [FaultKind; 13] = [
+        FaultKind::PowerLoss,
+        FaultKind::PowerLossOfLeader,
+        FaultKind::PowerLossOfAll,
+        FaultKind::Kill,
+        FaultKind::Isolated,
+        FaultKind::LeaderIsolated,
+        FaultKind::OneWay,
+        FaultKind::SlowLinks,
+        FaultKind::Frozen,
+        FaultKind::WallClock,
+        FaultKind::Drift,
+        FaultKind::SlowSync,
+        FaultKind::ReplaceNode,
     ];
 
     pub const fn name(self) -> &'static str {
         match self {
-            Kind::PowerLoss => "power-loss",
-            Kind::PowerLossOfLeader => "power-loss-of-leader",
-            Kind::PowerLossOfAll => "power-loss-of-all",
-            Kind::Kill => "kill-one",
-            Kind::Isolated => "isolated",
-            Kind::LeaderIsolated => "leader-isolated",
-            Kind::OneWay => "one-way",
-            Kind::SlowLinks => "slow-links",
-            Kind::Frozen => "frozen",
-            Kind::WallClock => "wall-clock",
-            Kind::Drift => "drift",
-            Kind::SlowSync => "slow-sync",
-            Kind::ReplaceNode => "replace-node",
+            FaultKind::PowerLoss => "power-loss",
+            FaultKind::PowerLossOfLeader => "power-loss-of-leader",
+            FaultKind::PowerLossOfAll => "power-loss-of-all",
+            FaultKind::Kill => "kill-one",
+            FaultKind::Isolated => "isolated",
+            FaultKind::LeaderIsolated => "leader-isolated",
+            FaultKind::OneWay => "one-way",
+            FaultKind::SlowLinks => "slow-links",
+            FaultKind::Frozen => "frozen",
+            FaultKind::WallClock => "wall-clock",
+            FaultKind::Drift => "drift",
+            FaultKind::SlowSync => "slow-sync",
+            FaultKind::ReplaceNode => "replace-node",
         }
     }
 }
 
 /// Injects one random fault after the other until `until`.
-pub async fn torment(controls: Controls, mut draw: Draw, until: tokio::time::Instant) {
+pub async fn inject_faults(controls: ClusterHandle, mut rng: SeededRng, until: tokio::time::Instant) {
     loop {
-        sleep(Duration::from_millis(draw.between(50, 2_000))).await;
+        sleep(Duration::from_millis(rng.between(50, 2_000))).await;
         let left = until.saturating_duration_since(tokio::time::Instant::now());
         if left.is_zero() {
             return;
         }
-        let kind = *draw.pick(&Kind::ALL);
-        let lasts = Duration::from_millis(length_ms(&mut draw)).min(left);
+        let kind = *rng.pick(&FaultKind::ALL);
+        let lasts = Duration::from_millis(length_ms(&mut rng)).min(left);
         let (from_us, changes, held) = (controls.world.now_us(), controls.leader_changes(), controls.net.held_up());
-        let target = inflict(&controls, kind, lasts, &mut draw).await;
+        let target = inflict(&controls, kind, lasts, &mut rng).await;
         let effect = |name: &str, count| Effect { name: name.to_owned(), count };
         controls.recorder.record(Record::Nemesis(Nemesis {
             from_us,
@@ -102,15 +102,15 @@ pub async fn torment(controls: Controls, mut draw: Draw, until: tokio::time::Ins
 }
 
 /// Wipes or damages one disk `within` this time, and waits until its node has another one. No operator helps.
-pub async fn spoil_disk(controls: Controls, mut draw: Draw, within: Duration) {
+pub async fn wipe_or_damage_disk(controls: ClusterHandle, mut rng: SeededRng, within: Duration) {
     controls.has_lost_disk.store(true, Ordering::Relaxed);
-    sleep(Duration::from_millis(draw.below(within.as_millis() as u64))).await;
-    let (from_us, node, is_lost) = (controls.world.now_us(), *draw.pick(&controls.nodes), draw.chance(40));
+    sleep(Duration::from_millis(rng.below(within.as_millis() as u64))).await;
+    let (from_us, node, is_lost) = (controls.world.now_us(), *rng.pick(&controls.nodes), rng.chance(40));
     if is_lost {
-        controls.order(node, Order::LoseDisk);
-        controls.order(node, Order::Start);
+        controls.command(node, MachineCommand::LoseDisk);
+        controls.command(node, MachineCommand::Start);
     } else {
-        controls.order(node, Order::Damage);
+        controls.command(node, MachineCommand::Damage);
     }
     loop {
         if let Some(answer) = controls.call(node, "GET", "/metrics".to_owned(), String::new()).await
@@ -130,114 +130,114 @@ pub async fn spoil_disk(controls: Controls, mut draw: Draw, within: Duration) {
 }
 
 /// A random length. Most are about as long as an election, and some are so long that connections die.
-fn length_ms(draw: &mut Draw) -> u64 {
-    match draw.below(10) {
-        0..5 => draw.between(50, 1_500),
-        5..9 => draw.between(1_000, 5_000),
-        _ => draw.between(8_000, 14_000),
+fn length_ms(rng: &mut SeededRng) -> u64 {
+    match rng.below(10) {
+        0..5 => rng.between(50, 1_500),
+        5..9 => rng.between(1_000, 5_000),
+        _ => rng.between(8_000, 14_000),
     }
 }
 
 /// Undoes all faults, so that all machines run and all links are open.
-pub fn heal(controls: &Controls) {
-    controls.net.mend_all();
+pub fn heal(controls: &ClusterHandle) {
+    controls.net.heal_all();
     for node in &controls.nodes {
-        controls.order(*node, Order::Thaw);
-        controls.order(*node, Order::Drift { every: 0 });
-        controls.order(*node, Order::SyncSpike { ms: 0 });
-        controls.order(*node, Order::Start);
+        controls.command(*node, MachineCommand::Thaw);
+        controls.command(*node, MachineCommand::Drift { every: 0 });
+        controls.command(*node, MachineCommand::SyncSpike { ms: 0 });
+        controls.command(*node, MachineCommand::Start);
     }
 }
 
-async fn inflict(controls: &Controls, kind: Kind, lasts: Duration, draw: &mut Draw) -> String {
-    let any = *draw.pick(&controls.nodes);
+async fn inflict(controls: &ClusterHandle, kind: FaultKind, lasts: Duration, rng: &mut SeededRng) -> String {
+    let any = *rng.pick(&controls.nodes);
     let leaders = controls.leaders();
-    let leader = if leaders.is_empty() { any } else { *draw.pick(&leaders) };
+    let leader = if leaders.is_empty() { any } else { *rng.pick(&leaders) };
     let over = tokio::time::Instant::now() + lasts;
     let of = |node: NodeId| format!("node {node}");
     match kind {
-        Kind::PowerLoss | Kind::Kill => {
-            crash(controls, &[any], kind == Kind::PowerLoss, over).await;
+        FaultKind::PowerLoss | FaultKind::Kill => {
+            crash(controls, &[any], kind == FaultKind::PowerLoss, over).await;
             of(any)
         }
-        Kind::PowerLossOfLeader => {
+        FaultKind::PowerLossOfLeader => {
             crash(controls, &[leader], true, over).await;
             of(leader)
         }
-        Kind::PowerLossOfAll => {
+        FaultKind::PowerLossOfAll => {
             crash(controls, &controls.nodes, true, over).await;
             "all nodes".to_owned()
         }
-        Kind::Isolated | Kind::LeaderIsolated => {
-            let node = if kind == Kind::Isolated { any } else { leader };
-            cut(controls, around(controls, node), over).await;
+        FaultKind::Isolated | FaultKind::LeaderIsolated => {
+            let node = if kind == FaultKind::Isolated { any } else { leader };
+            cut(controls, links_of(controls, node), over).await;
             of(node)
         }
-        Kind::OneWay => {
-            let mut ways = around(controls, any);
-            let outwards = draw.chance(50);
+        FaultKind::OneWay => {
+            let mut ways = links_of(controls, any);
+            let outwards = rng.chance(50);
             ways.retain(|(from, _)| (*from == any) == outwards);
             cut(controls, ways, over).await;
             format!("{} node {any}", if outwards { "from" } else { "to" })
         }
-        Kind::SlowLinks => {
-            let ms = draw.between(10, 400);
-            around(controls, any).into_iter().for_each(|way| controls.net.slow(way, 0, ms));
+        FaultKind::SlowLinks => {
+            let ms = rng.between(10, 400);
+            links_of(controls, any).into_iter().for_each(|way| controls.net.slow(way, 0, ms));
             sleep_until(over).await;
-            around(controls, any).into_iter().for_each(|way| controls.net.slow(way, 0, 0));
+            links_of(controls, any).into_iter().for_each(|way| controls.net.slow(way, 0, 0));
             format!("up to {ms} ms around node {any}")
         }
-        Kind::Frozen => {
-            controls.order(leader, Order::Freeze);
+        FaultKind::Frozen => {
+            controls.command(leader, MachineCommand::Freeze);
             sleep_until(over).await;
-            controls.order(leader, Order::Thaw);
+            controls.command(leader, MachineCommand::Thaw);
             of(leader)
         }
-        Kind::WallClock => {
-            let ms = if draw.chance(50) { JUMP_MS } else { -JUMP_MS };
-            controls.order(any, Order::WallOffset { ms });
+        FaultKind::WallClock => {
+            let ms = if rng.chance(50) { JUMP_MS } else { -JUMP_MS };
+            controls.command(any, MachineCommand::WallOffset { ms });
             sleep_until(over).await;
             // Sometimes the clock stays wrong.
-            if draw.chance(50) {
-                controls.order(any, Order::WallOffset { ms: 0 });
+            if rng.chance(50) {
+                controls.command(any, MachineCommand::WallOffset { ms: 0 });
             }
             format!("node {any} by {ms} ms")
         }
-        Kind::Drift => {
-            let every = i64::try_from(DRIFT_EVERY).expect("a small number") * if draw.chance(50) { 1 } else { -1 };
-            controls.order(any, Order::Drift { every });
+        FaultKind::Drift => {
+            let every = i64::try_from(DRIFT_EVERY).expect("a small number") * if rng.chance(50) { 1 } else { -1 };
+            controls.command(any, MachineCommand::Drift { every });
             sleep_until(over).await;
-            controls.order(any, Order::Drift { every: 0 });
+            controls.command(any, MachineCommand::Drift { every: 0 });
             format!("node {any}, one in {every} milliseconds")
         }
-        Kind::SlowSync => {
-            let ms = draw.between(20, 500);
-            controls.order(any, Order::SyncSpike { ms });
+        FaultKind::SlowSync => {
+            let ms = rng.between(20, 500);
+            controls.command(any, MachineCommand::SyncSpike { ms });
             sleep_until(over).await;
-            controls.order(any, Order::SyncSpike { ms: 0 });
+            controls.command(any, MachineCommand::SyncSpike { ms: 0 });
             format!("up to {ms} ms on node {any}")
         }
-        Kind::ReplaceNode if controls.has_lost_disk.swap(true, Ordering::Relaxed) => {
+        FaultKind::ReplaceNode if controls.has_lost_disk.swap(true, Ordering::Relaxed) => {
             "nothing, because a node has lost its disk before".to_owned()
         }
-        Kind::ReplaceNode => {
-            controls.order(any, Order::LoseDisk);
+        FaultKind::ReplaceNode => {
+            controls.command(any, MachineCommand::LoseDisk);
             sleep_until(over).await;
-            controls.order(any, Order::Start);
+            controls.command(any, MachineCommand::Start);
             replace(controls, any).await;
             of(any)
         }
     }
 }
 
-async fn crash(controls: &Controls, nodes: &[NodeId], power_loss: bool, over: tokio::time::Instant) {
-    nodes.iter().for_each(|node| controls.order(*node, Order::Crash { power_loss }));
+async fn crash(controls: &ClusterHandle, nodes: &[NodeId], power_loss: bool, over: tokio::time::Instant) {
+    nodes.iter().for_each(|node| controls.command(*node, MachineCommand::Crash { power_loss }));
     sleep_until(over).await;
-    nodes.iter().for_each(|node| controls.order(*node, Order::Start));
+    nodes.iter().for_each(|node| controls.command(*node, MachineCommand::Start));
 }
 
 /// Asks the other nodes to take in the one with the empty disk, until one of them does.
-async fn replace(controls: &Controls, lost: NodeId) {
+async fn replace(controls: &ClusterHandle, lost: NodeId) {
     let others = controls.nodes.iter().filter(|node| **node != lost);
     for node in others.cycle() {
         let path = format!("/v1/cluster/nodes/{lost}/replace");
@@ -251,14 +251,14 @@ async fn replace(controls: &Controls, lost: NodeId) {
     }
 }
 
-async fn cut(controls: &Controls, ways: Vec<Way>, over: tokio::time::Instant) {
+async fn cut(controls: &ClusterHandle, ways: Vec<DirectedLink>, over: tokio::time::Instant) {
     controls.net.cut(ways.clone());
     sleep_until(over).await;
-    controls.net.mend(ways);
+    controls.net.heal(ways);
 }
 
 /// Returns both directions of every link of a node.
-pub(crate) fn around(controls: &Controls, node: NodeId) -> Vec<Way> {
+pub(crate) fn links_of(controls: &ClusterHandle, node: NodeId) -> Vec<DirectedLink> {
     let others = controls.nodes.iter().copied().filter(|other| *other != node);
     others.flat_map(|other| [(node, other), (other, node)]).collect()
 }

@@ -38,7 +38,7 @@ const DIAL_MS_MAX: u64 = BACKOFF_MAX.as_millis() as u64;
 const LATENCY_MS_MAX: u64 = 3;
 
 /// The direction from a sending node to a receiving node.
-pub type Way = (NodeId, NodeId);
+pub type DirectedLink = (NodeId, NodeId);
 type Answer = Result<Bytes, CallError>;
 
 /// A handle to the simulated network. It is cheap to clone, and all clones refer to the same network.
@@ -51,20 +51,20 @@ pub struct Net {
 #[derive(Default)]
 struct State {
     ports: BTreeMap<NodeId, Port>,
-    connections: BTreeMap<Way, Connection>,
-    cut: BTreeSet<Way>,
+    connections: BTreeMap<DirectedLink, Connection>,
+    cut: BTreeSet<DirectedLink>,
     /// The least and the greatest additional latency in milliseconds.
-    slow: BTreeMap<Way, (u64, u64)>,
+    slow: BTreeMap<DirectedLink, (u64, u64)>,
     /// For each link with a wrong MTU, the size of the largest body that passes.
-    narrow: BTreeMap<Way, usize>,
+    narrow: BTreeMap<DirectedLink, usize>,
     /// The connections, by traffic class, that are stuck behind a large packet, each with the time at which it is
     /// dialled again.
-    stuck: BTreeMap<(Way, TrafficClass), u64>,
+    stuck: BTreeMap<(DirectedLink, TrafficClass), u64>,
     /// The connections that a firewall stops.
-    firewalled: BTreeSet<Way>,
+    firewalled: BTreeSet<DirectedLink>,
     /// Nodes that neither receive nor send, and have not closed any connection: they are frozen or without power.
     silent: BTreeSet<NodeId>,
-    held: BTreeMap<Way, Vec<Packet>>,
+    held: BTreeMap<DirectedLink, Vec<Packet>>,
     epochs: u64,
     calls: u64,
     /// How many packets were held up by a cut, which shows whether the cut had an effect.
@@ -110,13 +110,13 @@ struct Established {
 #[expect(clippy::large_enum_variant, reason = "most packets are calls")]
 enum Packet {
     Call {
-        connection: Way,
+        connection: DirectedLink,
         on: Established,
         call: u64,
         request: Request,
     },
     Part {
-        connection: Way,
+        connection: DirectedLink,
         lane: TrafficClass,
         call: u64,
         body: Bytes,
@@ -124,7 +124,7 @@ enum Packet {
     /// The final response to a call. It repeats the parts that were sent before it, because packets can overtake each
     /// other here, unlike on a real connection.
     Answer {
-        connection: Way,
+        connection: DirectedLink,
         lane: TrafficClass,
         call: u64,
         parts: Vec<Bytes>,
@@ -134,7 +134,7 @@ enum Packet {
 
 impl Packet {
     /// Returns the connection and the traffic class that carry the packet, and the size of its body.
-    fn load(&self) -> ((Way, TrafficClass), usize) {
+    fn load(&self) -> ((DirectedLink, TrafficClass), usize) {
         match self {
             Packet::Call { connection, request, .. } => ((*connection, request.class), request.body.len()),
             Packet::Part { connection, lane, body, .. } => ((*connection, *lane), body.len()),
@@ -144,7 +144,7 @@ impl Packet {
         }
     }
 
-    fn way(&self) -> Way {
+    fn way(&self) -> DirectedLink {
         match self {
             Packet::Call { connection, .. } => *connection,
             Packet::Part { connection: (caller, callee), .. } | Packet::Answer { connection: (caller, callee), .. } => {
@@ -164,14 +164,14 @@ impl Net {
         Arc::new(MachineNetwork { net: self.clone(), me, process, peers })
     }
 
-    pub fn cut(&self, ways: impl IntoIterator<Item = Way>) {
+    pub fn cut(&self, ways: impl IntoIterator<Item = DirectedLink>) {
         for way in ways {
             self.state.lock().cut.insert(way);
             self.watch(way);
         }
     }
 
-    pub fn mend(&self, ways: impl IntoIterator<Item = Way>) {
+    pub fn heal(&self, ways: impl IntoIterator<Item = DirectedLink>) {
         for way in ways {
             let held = {
                 let mut state = self.state.lock();
@@ -182,8 +182,8 @@ impl Net {
         }
     }
 
-    pub fn mend_all(&self) {
-        let (cut, held): (Vec<Way>, Vec<Way>) = {
+    pub fn heal_all(&self) {
+        let (cut, held): (Vec<DirectedLink>, Vec<DirectedLink>) = {
             let mut state = self.state.lock();
             state.slow.clear();
             state.narrow.clear();
@@ -191,21 +191,21 @@ impl Net {
             state.firewalled.clear();
             (state.cut.iter().copied().collect(), state.held.keys().copied().collect())
         };
-        self.mend(cut.into_iter().chain(held));
+        self.heal(cut.into_iter().chain(held));
     }
 
-    pub fn slow(&self, way: Way, least_ms: u64, most_ms: u64) {
+    pub fn slow(&self, way: DirectedLink, least_ms: u64, most_ms: u64) {
         self.state.lock().slow.insert(way, (least_ms, most_ms));
     }
 
     /// Simulates a wrong MTU: holds up bodies larger than `bytes_max`, and everything that follows one in its traffic
     /// class.
-    pub fn narrow(&self, way: Way, bytes_max: usize) {
+    pub fn narrow(&self, way: DirectedLink, bytes_max: usize) {
         self.state.lock().narrow.insert(way, bytes_max);
     }
 
     /// Stops the connection that the first node dials to the second. The opposite one still works.
-    pub fn firewall(&self, connection: Way) {
+    pub fn firewall(&self, connection: DirectedLink) {
         self.state.lock().firewalled.insert(connection);
         self.watch(connection);
     }
@@ -231,11 +231,11 @@ impl Net {
 
     /// Closes a node's listener and its own connections, because its process has exited. Other nodes' connections to it
     /// end at once if `resets_peers` is set, and otherwise when those nodes find that they are dead.
-    pub fn close_port(&self, node: NodeId, says_so: bool) {
+    pub fn close_port(&self, node: NodeId, resets_peers: bool) {
         self.state.lock().ports.remove(&node);
         for other in self.others(node) {
             self.hang_up((node, other));
-            match says_so {
+            match resets_peers {
                 true => self.hang_up((other, node)),
                 false => self.watch((other, node)),
             }
@@ -253,7 +253,7 @@ impl Net {
     }
 
     /// Closes the connections between two nodes if nothing gets through for a long time.
-    fn watch(&self, (a, b): Way) {
+    fn watch(&self, (a, b): DirectedLink) {
         let epochs = {
             let state = self.state.lock();
             [(a, b), (b, a)].map(|way| state.connections.get(&way).map(|connection| connection.epoch))
@@ -274,7 +274,7 @@ impl Net {
     }
 
     /// Ends a connection. The calls on it are lost, and the caller dials again.
-    fn hang_up(&self, way: Way) {
+    fn hang_up(&self, way: DirectedLink) {
         let calls = {
             let mut state = self.state.lock();
             state.stuck.retain(|(connection, _), _| *connection != way);
@@ -291,7 +291,7 @@ impl Net {
         self.dial_later(way);
     }
 
-    fn dial_later(&self, way: Way) {
+    fn dial_later(&self, way: DirectedLink) {
         {
             let mut state = self.state.lock();
             let Some(connection) = state.connections.get_mut(&way) else { return };
@@ -313,7 +313,7 @@ impl Net {
         });
     }
 
-    fn dial(&self, way: Way) {
+    fn dial(&self, way: DirectedLink) {
         let (caller, callee, blocked) = {
             let state = self.state.lock();
             (state.ports.get(&way.0).cloned(), state.ports.get(&way.1).cloned(), !state.can_dial(way))
@@ -391,13 +391,13 @@ impl Net {
     }
 
     /// Gives a call to the called process, which answers it.
-    fn handle(&self, port: &Port, connection: Way, hello: Hello, call: u64, request: Request) {
+    fn handle(&self, port: &Port, connection: DirectedLink, hello: Hello, call: u64, request: Request) {
         let (net, handler) = (self.clone(), port.handler.clone());
         port.runtime.spawn(async move {
             let deadline = Instant::now() + request.timeout.min(CALL_TIMEOUT_MAX);
             let Request { class: lane, method, shard, body, .. } = request;
             let from = Peer { hello, address: address(hello.node) };
-            let caller = Arc::new(Remote { net: net.clone(), connection, lane, call, parts: Mutex::default() });
+            let caller = Arc::new(RemoteCaller { net: net.clone(), connection, lane, call, parts: Mutex::default() });
             let inbound = Inbound { from, class: lane, method, shard, body, deadline, caller: caller.clone() };
             let answer = match handler.try_respond_inline(method, shard, &inbound.body) {
                 Some(body) => Ok(body),
@@ -415,7 +415,7 @@ impl Net {
     /// Adds a call to those that wait on its connection.
     fn begin(
         &self,
-        way: Way,
+        way: DirectedLink,
         on_part: Option<OnPart>,
     ) -> Result<(Established, u64, oneshot::Receiver<Answer>), CallError> {
         let mut state = self.state.lock();
@@ -428,7 +428,7 @@ impl Net {
         Ok((on, *calls, answer))
     }
 
-    fn forget(&self, way: Way, call: u64) {
+    fn forget(&self, way: DirectedLink, call: u64) {
         if let Some(connection) = self.state.lock().connections.get_mut(&way) {
             connection.calls.remove(&call);
         }
@@ -437,15 +437,15 @@ impl Net {
 
 /// The caller of a request, as its handler sees it. The number of requests that are handled at the same time is not
 /// limited here.
-struct Remote {
+struct RemoteCaller {
     net: Net,
-    connection: Way,
+    connection: DirectedLink,
     lane: TrafficClass,
     call: u64,
     parts: Mutex<Vec<Bytes>>,
 }
 
-impl Caller for Remote {
+impl Caller for RemoteCaller {
     fn send_part(&self, body: Bytes) {
         self.parts.lock().push(body.clone());
         self.net.send(Packet::Part { connection: self.connection, lane: self.lane, call: self.call, body });
@@ -469,7 +469,7 @@ impl State {
     }
 
     /// A handshake takes at least three round trips.
-    fn can_dial(&self, (a, b): Way) -> bool {
+    fn can_dial(&self, (a, b): DirectedLink) -> bool {
         let round_trip_ms = [(a, b), (b, a)].iter().filter_map(|way| Some(self.slow.get(way)?.0)).sum();
         !self.is_blocked(a, b) && 3 * Duration::from_millis(round_trip_ms) < HANDSHAKE_TIMEOUT
     }
@@ -526,13 +526,13 @@ struct MachineLinks {
 
 /// A guard for a call that waits for its response. If the caller gives up, dropping the guard removes the call from its
 /// connection.
-struct Waiting {
+struct PendingCallGuard {
     net: Net,
-    way: Way,
+    way: DirectedLink,
     call: u64,
 }
 
-impl Drop for Waiting {
+impl Drop for PendingCallGuard {
     fn drop(&mut self) {
         self.net.forget(self.way, self.call);
     }
@@ -544,7 +544,7 @@ impl MachineLinks {
         Box::pin(async move {
             let (on, call, answer) = net.begin(way, on_part)?;
             let wait_max: Duration = request.timeout.min(CALL_TIMEOUT_MAX);
-            let waiting = Waiting { net: net.clone(), way, call };
+            let waiting = PendingCallGuard { net: net.clone(), way, call };
             net.send(Packet::Call { connection: way, on, call, request });
             let answered = timeout(wait_max, answer).await;
             drop(waiting);

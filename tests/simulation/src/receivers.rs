@@ -15,8 +15,8 @@ use onceward_dispatch::{AttemptFailure, AttemptResponse, WebhookClient, WebhookR
 use onceward_partition::{
     message::{digest, event_id},
     recorder::Recorder,
-    wire::notice,
-    workload::webhooks::GRAVE,
+    wire::parse_notification,
+    workload::webhooks::ALWAYS_FAILING,
 };
 use tokio::time::sleep;
 
@@ -32,30 +32,30 @@ pub const THRESHOLDS_URL: &str = "http://operator.simulation/thresholds";
 pub struct Receivers {
     world: Arc<World>,
     recorder: Recorder,
-    well: Arc<AtomicBool>,
+    is_healthy: Arc<AtomicBool>,
 }
 
 impl Receivers {
     pub fn new(world: Arc<World>, recorder: Recorder) -> Receivers {
-        Receivers { world, recorder, well: Arc::default() }
+        Receivers { world, recorder, is_healthy: Arc::default() }
     }
 
     /// Makes all receivers work from now on.
-    pub fn get_well(&self) {
-        self.well.store(true, Ordering::Relaxed);
+    pub fn stop_misbehaving(&self) {
+        self.is_healthy.store(true, Ordering::Relaxed);
     }
 
     async fn receive(&self, post: &WebhookRequest<'_>) -> AttemptResponse {
         let world = &self.world;
         sleep(Duration::from_millis(world.between(1, 10))).await;
         if post.url == THRESHOLDS_URL {
-            self.recorder.record(notice(world.now_us(), post.message_id, &post.body));
+            self.recorder.record(parse_notification(world.now_us(), post.message_id, &post.body));
             return AttemptResponse { status: 200, ..AttemptResponse::default() };
         }
         let (app, endpoint) = path(post.url);
-        let trouble = if self.well.load(Ordering::Relaxed) { 100 } else { world.between(0, 99) };
+        let trouble = if self.is_healthy.load(Ordering::Relaxed) { 100 } else { world.between(0, 99) };
         let answered = match trouble {
-            _ if app == GRAVE => Some(500),
+            _ if app == ALWAYS_FAILING => Some(500),
             0..10 => Some(500),
             10..14 => None,
             _ => Some(200),

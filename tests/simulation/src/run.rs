@@ -4,21 +4,21 @@
 use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 
 use onceward_checkers::{
-    history::{Call, History, Nemesis, Outcome, PolicyLimit, Record, Reply, Run, StateHash},
+    history::{CallOutcome, ClientCall, History, Nemesis, PolicyLimit, Record, Reply, Run, StateHash},
     verdict::Verdict,
 };
 use onceward_partition::{
-    final_reads::{read_all, settle},
+    final_reads::{read_all, wait_for_deliveries},
     load::Load,
     recorder::Recorder,
     run::CLUSTER,
-    wire::Targets,
+    wire::ReceiverUrls,
     workload::{
         Workload, ahead, bans, batches, billing, fresh, idempotency, limits, local, ordered, plans, publishing, quotas,
         registers, reservations, slots, webhooks,
     },
 };
-use onceward_tests::draw::Draw;
+use onceward_tests::rng::SeededRng;
 use parking_lot::Mutex;
 use tokio::{
     task::JoinSet,
@@ -28,12 +28,12 @@ use tokio::{
 use crate::{
     access::access,
     calendar::Calendar,
-    cluster::{self, Controls, Options},
+    cluster::{self, ClusterHandle, Options},
     liveness, nemesis, receivers,
 };
 
 /// How long the nemeses act, in virtual time.
-const TORMENT: Duration = Duration::from_secs(12);
+const FAULT_PHASE: Duration = Duration::from_secs(12);
 /// The calls per second of all clients together.
 const RATE: f64 = 90.0;
 /// The simulated workloads, each with its share of the call rate when all of them run.
@@ -62,29 +62,29 @@ const READY_MAX: Duration = Duration::from_secs(60);
 /// How long after that every shard must commit.
 const COMMIT_MAX: Duration = Duration::from_secs(5);
 /// How long the load continues after the healing.
-const CALM: Duration = Duration::from_secs(2);
+const FAULT_FREE_TIME: Duration = Duration::from_secs(2);
 /// How long it may take until all replicas have applied the same entries.
-const LEVEL_MAX: Duration = Duration::from_secs(20);
+const CATCH_UP_MAX: Duration = Duration::from_secs(20);
 
 /// The phases of fault injection that a run has, in this order.
 #[derive(Clone, Copy)]
 pub struct Phases {
     /// Whether random faults come and go.
-    pub torment: bool,
+    pub random_faults: bool,
     /// Whether a node has to heal itself meanwhile.
     pub self_healing: bool,
     /// Whether the run ends with lasting faults, as [`liveness`] describes.
     pub liveness: bool,
 }
 
-pub struct Finished {
+pub struct RunResults {
     pub history: History,
     pub verdicts: Vec<Verdict>,
 }
 
-impl Finished {
+impl RunResults {
     pub fn is_clean(&self) -> bool {
-        self.verdicts.iter().all(Verdict::kept)
+        self.verdicts.iter().all(Verdict::holds)
     }
 
     /// Returns the run's coverage: the guarantees that it could check, and the nemeses that had an effect.
@@ -103,11 +103,11 @@ pub fn reports_violation(output: &str, promise: &str) -> bool {
 /// Runs a seed. With `only`, the clients do nothing else; without it, the seed decides.
 /// `again` is the command that repeats the run. A process must run only one seed, inside
 /// [`seeded`](crate::randomness::seeded).
-pub fn run(seed: u64, only: Option<Workload>, phases: Phases, again: String) -> Finished {
-    let mut draw = Draw::new(seed, "cluster");
-    let nodes = if draw.chance(if phases.liveness { 50 } else { 20 }) { 5 } else { 3 };
+pub fn run(seed: u64, only: Option<Workload>, phases: Phases, again: String) -> RunResults {
+    let mut rng = SeededRng::new(seed, "cluster");
+    let nodes = if rng.chance(if phases.liveness { 50 } else { 20 }) { 5 } else { 3 };
     // A draw of 0 runs all workloads.
-    let drawn = usize::try_from(Draw::new(seed, "workloads").below(WORKLOADS.len() as u64 + 1)).expect("few");
+    let drawn = usize::try_from(SeededRng::new(seed, "workloads").below(WORKLOADS.len() as u64 + 1)).expect("few");
     let only = only.or_else(|| Some(WORKLOADS[drawn.checked_sub(1)?].0));
     let has_quotas = matches!(
         only,
@@ -118,8 +118,8 @@ pub fn run(seed: u64, only: Option<Workload>, phases: Phases, again: String) -> 
     let options = Options {
         seed,
         nodes,
-        data_shards: u16::try_from(draw.between(1, 3)).expect("few"),
-        replicas: if phases.liveness && nodes == 5 && draw.chance(50) { 5 } else { 3 },
+        data_shards: u16::try_from(rng.between(1, 3)).expect("few"),
+        replicas: if phases.liveness && nodes == 5 && rng.chance(50) { 5 } else { 3 },
         self_healing: phases.self_healing,
         calendar: Calendar::new(seed, nodes, has_quotas),
         panics: crate::panics::first,
@@ -128,18 +128,18 @@ pub fn run(seed: u64, only: Option<Workload>, phases: Phases, again: String) -> 
     let recorder = {
         let made = made.clone();
         move |world: Arc<crate::world::World>| {
-            let recorder = Recorder::over(move || world.now_us(), io::sink());
+            let recorder = Recorder::with_clock(move || world.now_us(), io::sink());
             *made.lock() = Some(recorder.clone());
             recorder
         }
     };
-    let description = described(&options, again);
+    let description = run_record(&options, again);
     let ended = cluster::run(&options, recorder, |controls| scenario(controls, seed, only, phases, description));
     let recorder = made.lock().take().expect("a run makes its recorder");
     let mut history = recorder.finish().expect("nothing is written while it runs");
     history.nemeses.extend(options.calendar.nemesis(&history));
     let verdicts = judge(&history, ended);
-    Finished { history, verdicts }
+    RunResults { history, verdicts }
 }
 
 /// Returns the verdicts of a run. A history that ended early is not checked, because everything after its end would
@@ -158,7 +158,7 @@ fn judge(history: &History, ended: Result<Vec<String>, String>) -> Vec<Verdict> 
 /// Runs everything from bootstrapping the cluster to the final reads. Returns the failures of the cluster at the end.
 /// An error means that the run ended early.
 async fn scenario(
-    controls: Controls,
+    controls: ClusterHandle,
     seed: u64,
     only: Option<Workload>,
     phases: Phases,
@@ -168,40 +168,40 @@ async fn scenario(
     all_ready(&controls).await.map_err(|node| format!("node {node} does not become ready"))?;
     liveness::settled_voters(&controls).await;
     let targets =
-        Targets { receivers: vec![receivers::URL.to_owned()], thresholds: receivers::THRESHOLDS_URL.to_owned() };
+        ReceiverUrls { receivers: vec![receivers::URL.to_owned()], thresholds: receivers::THRESHOLDS_URL.to_owned() };
     let load = Load::new(seed, access(&controls), targets, controls.recorder.clone());
-    let mut clients = work(&load, only).await;
+    let mut clients = start_workloads(&load, only).await;
     let not_ready = |node| format!("node {node} is not ready {READY_MAX:?} after the healing");
-    if phases.torment {
-        torment(&controls, seed, phases.self_healing).await?;
+    if phases.random_faults {
+        random_faults(&controls, seed, phases.self_healing).await?;
     }
     if phases.liveness {
         all_ready(&controls).await.map_err(not_ready)?;
-        liveness::run(&controls, Draw::new(seed, "liveness")).await;
+        liveness::run(&controls, SeededRng::new(seed, "liveness")).await;
     }
-    controls.receivers.get_well();
-    sleep(CALM).await;
+    controls.receivers.stop_misbehaving();
+    sleep(FAULT_FREE_TIME).await;
     all_ready(&controls).await.map_err(not_ready)?;
     all_commit(&load).await?;
     load.stop.cancel();
     while let Some(ended) = clients.join_next().await {
         ended.map_err(|error| format!("a client failed: {error}"))?;
     }
-    settle(&load).await;
-    let unanswered = read_all(&load.by(access(&controls))).await;
+    wait_for_deliveries(&load).await;
+    let unanswered = read_all(&load.with_nodes(access(&controls))).await;
     let unread = (unanswered > 0).then(|| format!("{unanswered} of the final reads were never answered"));
-    Ok(unread.into_iter().chain(level(&controls).await.err()).collect())
+    Ok(unread.into_iter().chain(wait_caught_up(&controls).await.err()).collect())
 }
 
 /// Disturbs the cluster as the seed decides, and then heals it.
-async fn torment(controls: &Controls, seed: u64, self_healing: bool) -> Result<(), String> {
-    let until = Instant::now() + TORMENT;
+async fn random_faults(controls: &ClusterHandle, seed: u64, self_healing: bool) -> Result<(), String> {
+    let until = Instant::now() + FAULT_PHASE;
     let mut tasks = JoinSet::new();
     if self_healing {
-        tasks.spawn(nemesis::spoil_disk(controls.clone(), Draw::new(seed, "disk"), TORMENT / 2));
+        tasks.spawn(nemesis::wipe_or_damage_disk(controls.clone(), SeededRng::new(seed, "disk"), FAULT_PHASE / 2));
     }
     for hand in 0..NEMESIS_TASKS {
-        tasks.spawn(nemesis::torment(controls.clone(), Draw::new(seed, &format!("hand {hand}")), until));
+        tasks.spawn(nemesis::inject_faults(controls.clone(), SeededRng::new(seed, &format!("hand {hand}")), until));
     }
     while let Some(ended) = tasks.join_next().await {
         ended.map_err(|error| format!("a nemesis failed: {error}"))?;
@@ -211,7 +211,7 @@ async fn torment(controls: &Controls, seed: u64, self_healing: bool) -> Result<(
 }
 
 /// Starts the clients, either of all workloads or of only one.
-async fn work(load: &Arc<Load>, only: Option<Workload>) -> JoinSet<()> {
+async fn start_workloads(load: &Arc<Load>, only: Option<Workload>) -> JoinSet<()> {
     let mut clients = JoinSet::new();
     for (workload, part) in WORKLOADS {
         let rate = match only {
@@ -245,7 +245,7 @@ async fn work(load: &Arc<Load>, only: Option<Workload>) -> JoinSet<()> {
 }
 
 /// Waits until every node is ready. The error is the first node that isn't.
-async fn all_ready(controls: &Controls) -> Result<(), onceward_core::cluster::NodeId> {
+async fn all_ready(controls: &ClusterHandle) -> Result<(), onceward_core::cluster::NodeId> {
     let deadline = Instant::now() + READY_MAX;
     for node in &controls.nodes {
         loop {
@@ -270,8 +270,9 @@ async fn all_commit(load: &Arc<Load>) -> Result<(), String> {
     let mut client = load.client("writes after the healing", 1.0);
     let committed = async {
         loop {
-            let call = Call::PutPolicy { policy: client.unique("healed"), terms: PolicyLimit::bucket(1, 1_000_000, 1) };
-            if let Outcome::Answered { reply: Reply::Policy { pending: false, .. } } = client.call(call).await {
+            let call =
+                ClientCall::PutPolicy { policy: client.unique("healed"), terms: PolicyLimit::bucket(1, 1_000_000, 1) };
+            if let CallOutcome::Answered { reply: Reply::Policy { pending: false, .. } } = client.call(call).await {
                 return;
             }
             sleep(Duration::from_millis(100)).await;
@@ -282,25 +283,25 @@ async fn all_commit(load: &Arc<Load>) -> Result<(), String> {
 }
 
 /// Records the hash of every replica once all replicas of a shard have applied the same entries.
-async fn level(controls: &Controls) -> Result<(), String> {
-    let deadline = Instant::now() + LEVEL_MAX;
+async fn wait_caught_up(controls: &ClusterHandle) -> Result<(), String> {
+    let deadline = Instant::now() + CATCH_UP_MAX;
     loop {
         let hashes = hashes(controls).await;
         if let Ok(hashes) = &hashes
-            && are_level(hashes)
+            && are_caught_up(hashes)
         {
             hashes.iter().cloned().for_each(|hash| controls.recorder.record(Record::StateHash(hash)));
             return Ok(());
         }
         if Instant::now() > deadline {
-            return Err(format!("not all replicas have caught up {LEVEL_MAX:?} after the last call: {hashes:?}"));
+            return Err(format!("not all replicas have caught up {CATCH_UP_MAX:?} after the last call: {hashes:?}"));
         }
         sleep(Duration::from_millis(100)).await;
     }
 }
 
 /// Asks for the hashes of all replicas. The error names a node that doesn't answer.
-async fn hashes(controls: &Controls) -> Result<Vec<StateHash>, String> {
+async fn hashes(controls: &ClusterHandle) -> Result<Vec<StateHash>, String> {
     let mut hashes = Vec::new();
     for node in &controls.nodes {
         let status = controls.status(*node).await.filter(|status| status.cluster_id.is_some());
@@ -314,19 +315,19 @@ async fn hashes(controls: &Controls) -> Result<Vec<StateHash>, String> {
     Ok(hashes)
 }
 
-fn are_level(hashes: &[StateHash]) -> bool {
+fn are_caught_up(hashes: &[StateHash]) -> bool {
     let mut applied = BTreeMap::new();
     hashes.iter().all(|hash| *applied.entry(hash.shard).or_insert(hash.applied_index) == hash.applied_index)
 }
 
-fn described(options: &Options, again: String) -> Run {
+fn run_record(options: &Options, again: String) -> Run {
     Run {
         seed: options.seed,
         nodes: options.nodes,
         data_shards: options.data_shards,
         nemesis: "drawn from the seed".to_owned(),
         workload: "drawn from the seed".to_owned(),
-        duration_ms: u64::try_from(TORMENT.as_millis()).expect("a few seconds"),
+        duration_ms: u64::try_from(FAULT_PHASE.as_millis()).expect("a few seconds"),
         version: String::new(),
         started_at: String::new(),
         command: again,

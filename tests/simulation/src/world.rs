@@ -12,19 +12,19 @@ use std::{
     },
 };
 
-use onceward_tests::draw::Draw;
+use onceward_tests::rng::SeededRng;
 use parking_lot::Mutex;
 
 type Event = Box<dyn FnOnce() + Send>;
 
 pub struct World {
     now_ms: AtomicU64,
-    agenda: Mutex<Agenda>,
-    draw: Mutex<Draw>,
+    queue: Mutex<EventQueue>,
+    rng: Mutex<SeededRng>,
 }
 
 #[derive(Default)]
-struct Agenda {
+struct EventQueue {
     /// The scheduled events, by time and then by the order in which they were scheduled.
     events: BTreeMap<(u64, u64), Event>,
     planned: u64,
@@ -34,8 +34,8 @@ impl World {
     pub fn new(seed: u64) -> Arc<World> {
         Arc::new(World {
             now_ms: AtomicU64::new(0),
-            agenda: Mutex::default(),
-            draw: Mutex::new(Draw::new(seed, "world")),
+            queue: Mutex::default(),
+            rng: Mutex::new(SeededRng::new(seed, "world")),
         })
     }
 
@@ -50,19 +50,19 @@ impl World {
     /// Schedules an event in `delay_ms`, but at least 1, so that an effect is always later than its cause.
     pub fn after(&self, delay_ms: u64, event: impl FnOnce() + Send + 'static) {
         let at = self.now_ms() + delay_ms.max(1);
-        let mut agenda = self.agenda.lock();
-        agenda.planned += 1;
-        let place = (at, agenda.planned);
-        agenda.events.insert(place, Box::new(event));
+        let mut queue = self.queue.lock();
+        queue.planned += 1;
+        let place = (at, queue.planned);
+        queue.events.insert(place, Box::new(event));
     }
 
     /// A random number from `least` to `most`, both included.
     pub fn between(&self, least: u64, most: u64) -> u64 {
-        self.draw.lock().between(least, most)
+        self.rng.lock().between(least, most)
     }
 
     pub fn chance(&self, percent: u64) -> bool {
-        self.draw.lock().chance(percent)
+        self.rng.lock().chance(percent)
     }
 
     /// Moves the time by one millisecond and runs all events that are due.
@@ -74,8 +74,8 @@ impl World {
     }
 
     fn next_due(&self, now: u64) -> Option<Event> {
-        let mut agenda = self.agenda.lock();
-        let first = agenda.events.first_entry()?;
+        let mut queue = self.queue.lock();
+        let first = queue.events.first_entry()?;
         (first.key().0 <= now).then(|| first.remove())
     }
 }

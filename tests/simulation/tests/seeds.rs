@@ -7,7 +7,7 @@ use std::{
     process::{Command, Output},
 };
 
-use onceward_simulation::{calendar::MONTH_END, liveness, nemesis::Kind};
+use onceward_simulation::{calendar::MONTH_END, liveness, nemesis::FaultKind};
 use onceward_tests::is_long;
 
 fn simulate(arguments: &[&str], out: &Path, logged: Option<&str>) -> Output {
@@ -64,7 +64,7 @@ fn seeds_are_clean_and_together_show_every_promise_and_every_nemesis() {
     // Gates are not simulated. The partition suite tests their guarantee.
     let promises = onceward_checkers::all().into_iter().map(|checker| checker.promise());
     let promises = promises.filter(|name| *name != "G16");
-    for name in promises.chain(Kind::ALL.map(Kind::name)).chain([MONTH_END, liveness::NAME]) {
+    for name in promises.chain(FaultKind::ALL.map(FaultKind::name)).chain([MONTH_END, liveness::NAME]) {
         assert!(shown.contains(name), "nothing showed {name}: {shown:?}");
     }
 }
@@ -125,7 +125,9 @@ fn every_seeded_fault_is_caught_by_its_checker_within_four_hundred_seeds() {
         };
         let promises = match fault {
             Fault::DebitOnlyRows | Fault::ForgetRefusedSpends | Fault::ChangeUndrained | Fault::GiveBackAdds => &["G1"],
-            _ => MUTATIONS.iter().find(|mutation| mutation.fault == name).expect("a fault names its promises").promises,
+            _ => {
+                MUTATIONS.iter().find(|mutation| mutation.fault == name).expect("a fault names its promises").guarantees
+            }
         };
         // Start at a seed that is known to catch the fault. If a change makes it miss the fault, the search only takes
         // longer.

@@ -30,7 +30,7 @@ pub struct Flow {
 
 /// What happens to the data of a flow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Condition {
+pub struct LinkCondition {
     pub mode: FlowMode,
     /// Each packet waits for `delay`, and for up to `jitter` in addition.
     pub delay: Duration,
@@ -58,13 +58,13 @@ pub enum FlowMode {
     Reset,
 }
 
-impl Condition {
-    pub fn hold() -> Condition {
-        Condition { mode: FlowMode::Hold, ..Condition::default() }
+impl LinkCondition {
+    pub fn hold() -> LinkCondition {
+        LinkCondition { mode: FlowMode::Hold, ..LinkCondition::default() }
     }
 
-    pub fn reset() -> Condition {
-        Condition { mode: FlowMode::Reset, ..Condition::default() }
+    pub fn reset() -> LinkCondition {
+        LinkCondition { mode: FlowMode::Reset, ..LinkCondition::default() }
     }
 }
 
@@ -77,7 +77,7 @@ impl Flow {
         Flow::new(Party::Node(from), Party::Node(to))
     }
 
-    pub fn back(self) -> Flow {
+    pub fn reversed(self) -> Flow {
         Flow { from: self.to, to: self.from }
     }
 }
@@ -101,7 +101,7 @@ pub enum Network {
 
 impl Network {
     /// Sets conditions, which stay until others are set.
-    pub fn set(&mut self, conditions: &[(Flow, Condition)]) {
+    pub fn set(&mut self, conditions: &[(Flow, LinkCondition)]) {
         match self {
             Network::Proxies(proxies) => conditions.iter().for_each(|(flow, condition)| proxies.set(*flow, *condition)),
             Network::Namespaces(namespaces) => block_in_place(|| namespaces.set(conditions)),

@@ -16,7 +16,7 @@ use std::{
 
 use tokio::{task::block_in_place, time::sleep};
 
-use super::{Condition, Flow, FlowMode, Party, SMALL_BYTES_MAX};
+use super::{Flow, FlowMode, LinkCondition, Party, SMALL_BYTES_MAX};
 
 /// The ports of the nodes. They can be the same, because each namespace has its own.
 pub const HTTP_PORT: u16 = 4001;
@@ -36,7 +36,7 @@ const RESET_FOR: Duration = Duration::from_millis(400);
 /// The namespaces of all nodes. Dropping this removes them and kills what still runs in them.
 pub struct Namespaces {
     nodes: u16,
-    conditions: BTreeMap<Flow, Condition>,
+    conditions: BTreeMap<Flow, LinkCondition>,
     /// The counts of rules that were replaced.
     counted: BTreeMap<&'static str, u64>,
     delays: bool,
@@ -117,7 +117,7 @@ impl Namespaces {
         self.delays
     }
 
-    pub fn set(&mut self, conditions: &[(Flow, Condition)]) {
+    pub fn set(&mut self, conditions: &[(Flow, LinkCondition)]) {
         self.conditions.extend(conditions.iter().copied());
         let parties: BTreeSet<Party> = conditions.iter().flat_map(|(flow, _)| [flow.from, flow.to]).collect();
         for party in parties {
@@ -128,9 +128,9 @@ impl Namespaces {
     }
 
     pub async fn reset(&mut self, flow: Flow) {
-        let both = [flow, flow.back()];
+        let both = [flow, flow.reversed()];
         let before = both.map(|flow| (flow, self.condition(flow)));
-        block_in_place(|| self.set(&both.map(|flow| (flow, Condition::reset()))));
+        block_in_place(|| self.set(&both.map(|flow| (flow, LinkCondition::reset()))));
         sleep(RESET_FOR).await;
         block_in_place(|| self.set(&before));
     }
@@ -148,7 +148,7 @@ impl Namespaces {
         counters
     }
 
-    fn condition(&self, flow: Flow) -> Condition {
+    fn condition(&self, flow: Flow) -> LinkCondition {
         self.conditions.get(&flow).copied().unwrap_or_default()
     }
 
@@ -197,7 +197,7 @@ impl Namespaces {
         let tc = |arguments: &str| run(&format!("ip netns exec {} tc {arguments}", namespace(node)), "");
         // This fails if the interface has no queueing discipline yet.
         let _ = try_run(&format!("ip netns exec {} tc qdisc del dev eth0 root", namespace(node)), "");
-        let slow = |(flow, condition): &(&Flow, &Condition)| {
+        let slow = |(flow, condition): &(&Flow, &LinkCondition)| {
             flow.from == Party::Node(node) && (condition.bytes_per_s.is_some() || !condition.delay.is_zero())
         };
         for (index, (flow, condition)) in self.conditions.iter().filter(slow).enumerate() {

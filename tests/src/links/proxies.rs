@@ -27,8 +27,8 @@ use tokio::{
     time::{Instant, sleep, sleep_until, timeout},
 };
 
-use super::{Condition, Flow, FlowMode, Party, SMALL_BYTES_MAX};
-use crate::{draw::Draw, ports::free_port};
+use super::{Flow, FlowMode, LinkCondition, Party, SMALL_BYTES_MAX};
+use crate::{ports::free_port, rng::SeededRng};
 
 const CHUNK_BYTES: usize = 16 << 10;
 /// The most chunks that are queued for one direction of a connection. With [`CHUNK_BYTES`] that is one MiB, which is
@@ -53,7 +53,7 @@ pub struct Route {
 
 /// The proxies of all routes. Dropping them ends all connections through them.
 pub struct Proxies {
-    ways: BTreeMap<Flow, Arc<Way>>,
+    ways: BTreeMap<Flow, Arc<FlowControl>>,
     listeners: BTreeMap<Flow, Listener>,
     counters: Arc<Counters>,
 }
@@ -66,14 +66,14 @@ struct Listener {
 }
 
 /// One direction of all connections between two parties.
-struct Way {
+struct FlowControl {
     state: watch::Sender<State>,
     counters: Arc<Counters>,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
 struct State {
-    condition: Condition,
+    condition: LinkCondition,
     /// How often connections were reset or half closed on request.
     resets: u64,
     half_closes: u64,
@@ -127,7 +127,7 @@ impl Proxies {
     }
 
     fn listen(&mut self, flow: Flow) {
-        let (there, back) = (self.way(flow), self.way(flow.back()));
+        let (there, back) = (self.way(flow), self.way(flow.reversed()));
         let listener = self.listeners.get_mut(&flow).expect("a route of this network");
         let (port, target) = (listener.port, listener.target);
         let bound = bind(port);
@@ -157,9 +157,9 @@ impl Proxies {
         }
     }
 
-    fn way(&mut self, flow: Flow) -> Arc<Way> {
+    fn way(&mut self, flow: Flow) -> Arc<FlowControl> {
         let counters = &self.counters;
-        let fresh = || Arc::new(Way { state: watch::Sender::default(), counters: counters.clone() });
+        let fresh = || Arc::new(FlowControl { state: watch::Sender::default(), counters: counters.clone() });
         self.ways.entry(flow).or_insert_with(fresh).clone()
     }
 
@@ -172,7 +172,7 @@ impl Proxies {
         self.ways.get(&flow).expect("a flow of this network").state.send_modify(change);
     }
 
-    pub fn set(&self, flow: Flow, condition: Condition) {
+    pub fn set(&self, flow: Flow, condition: LinkCondition) {
         self.change(flow, |state| state.condition = condition);
     }
 
@@ -185,7 +185,7 @@ impl Proxies {
     }
 
     pub fn heal(&self) {
-        self.ways.values().for_each(|way| way.state.send_modify(|state| state.condition = Condition::default()));
+        self.ways.values().for_each(|way| way.state.send_modify(|state| state.condition = LinkCondition::default()));
     }
 
     pub fn counters(&self) -> BTreeMap<&'static str, u64> {
@@ -239,13 +239,13 @@ async fn bind_when_free(port: u16) -> TcpListener {
 }
 
 /// Accepts connections. They end together with this task.
-async fn listen(listener: TcpListener, target: SocketAddr, there: Arc<Way>, back: Arc<Way>) {
+async fn listen(listener: TcpListener, target: SocketAddr, there: Arc<FlowControl>, back: Arc<FlowControl>) {
     let mut connections = JoinSet::new();
     loop {
         tokio::select! {
             accepted = listener.accept() => match accepted {
                 Ok((dialler, _)) => {
-                    connections.spawn(carry(dialler, target, there.clone(), back.clone()));
+                    connections.spawn(proxy_connection(dialler, target, there.clone(), back.clone()));
                 }
                 // There are no free file descriptors. Connections that wait may find some later.
                 Err(_) => sleep(POLL_INTERVAL).await,
@@ -255,7 +255,7 @@ async fn listen(listener: TcpListener, target: SocketAddr, there: Arc<Way>, back
     }
 }
 
-async fn carry(mut dialler: TcpStream, target: SocketAddr, there: Arc<Way>, back: Arc<Way>) {
+async fn proxy_connection(mut dialler: TcpStream, target: SocketAddr, there: Arc<FlowControl>, back: Arc<FlowControl>) {
     count(&there.counters.connections, 1);
     let mut reset = pin!(wait_for_reset(&there, &back));
     let connected = tokio::select! {
@@ -298,8 +298,8 @@ fn end_abruptly<const N: usize>(counters: &Counters, streams: [TcpStream; N]) {
 }
 
 /// Waits until the current connections must be reset.
-async fn wait_for_reset(there: &Way, back: &Way) {
-    let one = async |way: &Way| {
+async fn wait_for_reset(there: &FlowControl, back: &FlowControl) {
+    let one = async |way: &FlowControl| {
         let mut state = way.state.subscribe();
         let resets = state.borrow().resets;
         let _ = state.wait_for(|state| state.resets != resets || state.condition.mode == FlowMode::Reset).await;
@@ -311,7 +311,12 @@ async fn wait_for_reset(there: &Way, back: &Way) {
 }
 
 /// Dials the target as soon as packets pass in both directions. `None` if the dialler is gone or nobody answers.
-async fn connect(dialler: &TcpStream, target: SocketAddr, there: &Way, back: &Way) -> Option<TcpStream> {
+async fn connect(
+    dialler: &TcpStream,
+    target: SocketAddr,
+    there: &FlowControl,
+    back: &FlowControl,
+) -> Option<TcpStream> {
     let is_open = || there.state.borrow().passes(Sender::Dialler, 0) && back.state.borrow().passes(Sender::Acceptor, 0);
     if !is_open() {
         count(&there.counters.connections_held, 1);
@@ -337,15 +342,15 @@ enum Chunk {
 }
 
 /// Carries one direction of a connection. Returns an error if the sender broke off.
-async fn pump(from: ReadHalf<'_>, to: WriteHalf<'_>, way: &Way, sender: Sender) -> io::Result<()> {
+async fn pump(from: ReadHalf<'_>, to: WriteHalf<'_>, way: &FlowControl, sender: Sender) -> io::Result<()> {
     let (queue, queued) = mpsc::channel(QUEUED_CHUNKS_MAX);
     let ((), written) = tokio::join!(read(from, queue, way, sender), write(queued, to, way, sender));
     written
 }
 
-async fn read(mut from: ReadHalf<'_>, queue: mpsc::Sender<(Instant, Chunk)>, way: &Way, sender: Sender) {
+async fn read(mut from: ReadHalf<'_>, queue: mpsc::Sender<(Instant, Chunk)>, way: &FlowControl, sender: Sender) {
     // These numbers need not come from the seed of the run, because the timing of bytes doesn't either.
-    let mut draw = Draw::new(way.counters.connections.load(Ordering::Relaxed), "read");
+    let mut rng = SeededRng::new(way.counters.connections.load(Ordering::Relaxed), "read");
     let mut last_due = Instant::now();
     loop {
         let mut bytes = vec![0; CHUNK_BYTES];
@@ -358,7 +363,7 @@ async fn read(mut from: ReadHalf<'_>, queue: mpsc::Sender<(Instant, Chunk)>, way
             Err(_) => Chunk::Broken,
         };
         let condition = way.state.borrow().condition;
-        let jitter = condition.jitter.mul_f64(draw.below(1000) as f64 / 1000.0);
+        let jitter = condition.jitter.mul_f64(rng.below(1000) as f64 / 1000.0);
         // Data is never due before earlier data, because TCP keeps the order.
         last_due = last_due.max(Instant::now() + condition.delay + jitter);
         let last = !matches!(chunk, Chunk::Bytes(_));
@@ -374,12 +379,12 @@ async fn read(mut from: ReadHalf<'_>, queue: mpsc::Sender<(Instant, Chunk)>, way
 async fn write(
     mut queued: mpsc::Receiver<(Instant, Chunk)>,
     mut to: WriteHalf<'_>,
-    way: &Way,
+    way: &FlowControl,
     sender: Sender,
 ) -> io::Result<()> {
     let mut state = way.state.subscribe();
     let half_closes = state.borrow().half_closes;
-    let mut draw = Draw::new(way.counters.connections.load(Ordering::Relaxed), "write");
+    let mut rng = SeededRng::new(way.counters.connections.load(Ordering::Relaxed), "write");
     let mut half_closed = way.state.subscribe();
     let carrying = async {
         while let Some((due, chunk)) = queued.recv().await {
@@ -390,8 +395,8 @@ async fn write(
             }
             match chunk {
                 Chunk::Bytes(mut bytes) => {
-                    way.corrupt(&mut bytes, &mut draw);
-                    if write_paced(&mut to, &bytes, way).await.is_err() {
+                    way.corrupt(&mut bytes, &mut rng);
+                    if write_throttled(&mut to, &bytes, way).await.is_err() {
                         // The receiver is gone. The sender learns that from the other direction.
                         return Ok(());
                     }
@@ -417,7 +422,7 @@ async fn write(
 }
 
 /// Writes as fast as the flow's rate allows, and reads that rate again for each chunk.
-async fn write_paced(to: &mut WriteHalf<'_>, bytes: &[u8], way: &Way) -> io::Result<()> {
+async fn write_throttled(to: &mut WriteHalf<'_>, bytes: &[u8], way: &FlowControl) -> io::Result<()> {
     let mut rest = bytes;
     while !rest.is_empty() {
         let bytes_per_s = way.state.borrow().condition.bytes_per_s;
@@ -433,8 +438,8 @@ async fn write_paced(to: &mut WriteHalf<'_>, bytes: &[u8], way: &Way) -> io::Res
     Ok(())
 }
 
-impl Way {
-    fn count_read(&self, condition: &Condition, sender: Sender, bytes: usize) {
+impl FlowControl {
+    fn count_read(&self, condition: &LinkCondition, sender: Sender, bytes: usize) {
         count(&self.counters.bytes, bytes);
         if condition.mode != FlowMode::Reset && !self.state.borrow().passes(sender, bytes) {
             count(&self.counters.bytes_held, bytes);
@@ -444,10 +449,10 @@ impl Way {
         }
     }
 
-    fn corrupt(&self, bytes: &mut [u8], draw: &mut Draw) {
-        if draw.below(1000) < u64::from(self.state.borrow().condition.corrupt_per_1000) {
-            let at = draw.below(bytes.len() as u64) as usize;
-            bytes[at] ^= 1 << draw.below(8);
+    fn corrupt(&self, bytes: &mut [u8], rng: &mut SeededRng) {
+        if rng.below(1000) < u64::from(self.state.borrow().condition.corrupt_per_1000) {
+            let at = rng.below(bytes.len() as u64) as usize;
+            bytes[at] ^= 1 << rng.below(8);
             count(&self.counters.bytes_corrupted, 1);
         }
     }

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use onceward_tests::{
-    client::{Api, applied_indexes, indexes_at_rest, metric},
+    client::{ApiClient, applied_indexes, indexes_when_idle, metric},
     cluster::Cluster,
     envoy::route,
     ports::free_port,
@@ -32,7 +32,7 @@ const UNLOGGED: u64 = 5;
 
 /// Runs a step. Returns how many checks the nodes answered from memory meanwhile, how many waited for the log, and how
 /// many entries the data shards got.
-async fn counted(apis: &[Api], step: impl Future<Output = Result<(), String>>) -> Result<[u64; 3], String> {
+async fn counted(apis: &[ApiClient], step: impl Future<Output = Result<(), String>>) -> Result<[u64; 3], String> {
     let counts = async || {
         let texts = join_all(apis.iter().map(|api| api.get("/metrics"))).await;
         let sum = |name| texts.iter().map(|text| metric(&text.body, name) as u64).sum();
@@ -46,8 +46,8 @@ async fn counted(apis: &[Api], step: impl Future<Output = Result<(), String>>) -
 }
 
 /// Fails unless the checks of the step are answered from memory, and nothing is logged.
-async fn from_memory(apis: &[Api], step: impl Future<Output = Result<(), String>>) -> Result<(), String> {
-    indexes_at_rest(apis).await;
+async fn from_memory(apis: &[ApiClient], step: impl Future<Output = Result<(), String>>) -> Result<(), String> {
+    indexes_when_idle(apis).await;
     let [ahead, logged_first, entries] = counted(apis, step).await?;
     same((ahead > 0, logged_first, entries), (true, 0, 0))
 }
@@ -55,7 +55,7 @@ async fn from_memory(apis: &[Api], step: impl Future<Output = Result<(), String>
 /// Stores a [`window`], and takes [`UNLOGGED`] tokens from memory on each shard. Returns the keys.
 async fn leave_unlogged(cluster: &Cluster, policy: &str) -> Result<Vec<String>, String> {
     let (api, keys) = (cluster.api(1), cluster.key_on_every_shard(policy));
-    api.settle_policy(policy, window()).await;
+    api.put_policy_until_in_force(policy, window()).await;
     from_memory(&cluster.apis(), async {
         for key in &keys {
             same_left(admit(&api, &[item(policy, key, UNLOGGED)], "enforce").await?, [LIMIT - UNLOGGED])?;
@@ -90,14 +90,14 @@ async fn checks_are_answered_from_memory_at_every_door_and_counted_exactly() {
 async fn first_checks(cluster: &Cluster, policy: &str) -> Result<(), String> {
     const KEYS: u64 = 30;
     let apis = cluster.apis();
-    apis[0].settle_policy(policy, strict(json!({ "rate": "100/min" }))).await;
-    indexes_at_rest(&apis).await;
+    apis[0].put_policy_until_in_force(policy, strict(json!({ "rate": "100/min" }))).await;
+    indexes_when_idle(&apis).await;
     let counts = counted(&apis, async {
         for (n, api) in (0..KEYS).zip(apis.iter().cycle()) {
             let mode = if n % 2 == 0 { "enforce" } else { "shadow" };
             same_left(admit(api, &[item(policy, &format!("k{n}"), 1)], mode).await?, [99])?;
         }
-        indexes_at_rest(&apis).await;
+        indexes_when_idle(&apis).await;
         Ok(())
     });
     same(counts.await?, [KEYS, 0, 0])
@@ -111,7 +111,7 @@ async fn slow_policies_and_escrow_off_wait(cluster: &Cluster, n: u32) -> Result<
         json!({ "rate": "100/s", "burst": 4 }),
         json!({ "rate": "1000000/day", "algorithm": "sliding_window" }),
     ] {
-        apis[0].settle_policy(&name, strict(policy.clone())).await;
+        apis[0].put_policy_until_in_force(&name, strict(policy.clone())).await;
         let key = policy.to_string();
         let checks = async {
             for api in &apis {
@@ -128,7 +128,7 @@ async fn slow_policies_and_escrow_off_wait(cluster: &Cluster, n: u32) -> Result<
 
 async fn two_shards(cluster: &Cluster, policy: &str) -> Result<(), String> {
     let apis = cluster.apis();
-    apis[0].settle_policy(policy, window()).await;
+    apis[0].put_policy_until_in_force(policy, window()).await;
     for (n, api) in apis.iter().enumerate() {
         let [a, b, c, spent] =
             [(2, 0), (1, 0), (2, 1), (1, 1)].map(|(on, nth)| cluster.key_on(on, policy, 2 * n + nth));
@@ -153,7 +153,7 @@ async fn two_shards(cluster: &Cluster, policy: &str) -> Result<(), String> {
 async fn race(cluster: &Cluster, policy: &str) -> Result<(), String> {
     const FITS: u64 = 50;
     let apis = cluster.apis();
-    apis[0].settle_policy(policy, window()).await;
+    apis[0].put_policy_until_in_force(policy, window()).await;
     let (large, small) = (cluster.key_on(1, policy, 0), cluster.key_on(2, policy, 0));
     admit(&apis[0], &[item(policy, &small, LIMIT - FITS)], "enforce").await?;
     let items = [item(policy, &large, 1), item(policy, &small, 1)];
@@ -168,7 +168,7 @@ async fn change_and_reset(cluster: &Cluster, policy: &str) -> Result<(), String>
     let (key, api) = (&leave_unlogged(cluster, policy).await?[0], cluster.api(2));
     let mut doubled = window();
     doubled["rate"] = json!(format!("{}/h", 2 * LIMIT));
-    api.settle_policy(policy, doubled).await;
+    api.put_policy_until_in_force(policy, doubled).await;
     same_left([left(&api, policy, key).await?], [2 * LIMIT - UNLOGGED])?;
 
     let take = async |cost, left| same_left(admit(&api, &[item(policy, key, cost)], "enforce").await?, [left]);
@@ -180,9 +180,12 @@ async fn change_and_reset(cluster: &Cluster, policy: &str) -> Result<(), String>
 }
 
 async fn gate(cluster: &Cluster, upstream: &Receiver, policy: &str) -> Result<(), String> {
-    cluster.api(1).settle_policy(policy, window()).await;
+    cluster.api(1).put_policy_until_in_force(policy, window()).await;
     let routes = json!([{ "path": "/**", "limits": [{ "policy": policy, "key": "{client}" }] }]);
-    cluster.api(1).settle("/v1/gates/shop", &json!({ "upstream": upstream.url(""), "routes": routes })).await;
+    cluster
+        .api(1)
+        .put_until_in_force("/v1/gates/shop", &json!({ "upstream": upstream.url(""), "routes": routes }))
+        .await;
     from_memory(&cluster.apis(), async {
         for (taken, gate) in (1..).zip(cluster.gates()) {
             let answer = with_status(gate.send("POST", "/orders", &[], Vec::new()).await.unwrap(), 200)?;
@@ -243,7 +246,7 @@ async fn a_crash_costs_a_key_at_most_its_advance_and_never_adds_a_token() {
     let table: Vec<_> = (0..).map(|n| format!("p{n}")).zip(crash_table()).collect();
     let (minutely, per_s) = ("p0", 100.0 / 60.0);
     for (name, (policy, ..)) in &table {
-        cluster.api(1).settle_policy(name, strict(policy.clone())).await;
+        cluster.api(1).put_policy_until_in_force(name, strict(policy.clone())).await;
     }
     let (began, run, exact, used) = attempt("tokens are taken", &cluster.apis(), async |n| {
         let (api, exact) = (cluster.api(1), format!("exact-{n}"));
@@ -261,7 +264,7 @@ async fn a_crash_costs_a_key_at_most_its_advance_and_never_adds_a_token() {
     let victim = cluster.leader_of_shard(1).await;
     let killed = Instant::now();
     cluster.kill(victim);
-    let survivors: Vec<Api> = cluster.ids().filter(|id| *id != victim).map(|id| cluster.api(id)).collect();
+    let survivors: Vec<ApiClient> = cluster.ids().filter(|id| *id != victim).map(|id| cluster.api(id)).collect();
     let peek = async |policy: &str, key: &str| {
         attempt("a peek", &survivors, async |_| left(&survivors[0], policy, key).await).await
     };

@@ -5,7 +5,7 @@
 use std::{fmt::Debug, time::Duration};
 
 use onceward_tests::{
-    client::{Api, ApiResponse, Item},
+    client::{ApiClient, ApiResponse, Item},
     prerequisites::note,
 };
 use serde_json::{Value, json};
@@ -31,7 +31,7 @@ pub fn strict(mut policy: Value) -> Value {
 }
 
 /// Runs `step` with the number of the attempt, and retries it if it fails while these nodes show a disturbance.
-pub async fn attempt<T>(what: &str, apis: &[Api], mut step: impl AsyncFnMut(u32) -> Result<T, String>) -> T {
+pub async fn attempt<T>(what: &str, apis: &[ApiClient], mut step: impl AsyncFnMut(u32) -> Result<T, String>) -> T {
     until_undisturbed(what, async |number| {
         let watch = Watch::begin(apis).await;
         watch.judge(step(number).await.map_err(|failure| format!("{what}: {failure}"))).await
@@ -78,12 +78,12 @@ pub fn with_status(answer: ApiResponse, status: u16) -> Result<ApiResponse, Stri
 }
 
 /// Sends a check that must be admitted, and returns what each item has left.
-pub async fn admit(api: &Api, items: &[Item<'_>], mode: &str) -> Result<Vec<u64>, String> {
+pub async fn admit(api: &ApiClient, items: &[Item<'_>], mode: &str) -> Result<Vec<u64>, String> {
     let answer = with_status(api.check_items(items, mode).await, 200)?;
     Ok(answer.results().iter().map(|result| result.remaining).collect())
 }
 
-pub async fn left(api: &Api, policy: &str, key: &str) -> Result<u64, String> {
+pub async fn left(api: &ApiClient, policy: &str, key: &str) -> Result<u64, String> {
     Ok(admit(api, &[Item { policy, key, cost: 0 }], "peek").await?[0])
 }
 

@@ -4,7 +4,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use onceward_tests::{
-    client::{Api, ApiResponse},
+    client::{ApiClient, ApiResponse},
     cluster::Cluster,
 };
 use serde_json::{Value, json};
@@ -42,14 +42,14 @@ fn lines(text: &str) -> Vec<Value> {
 }
 
 /// Returns an event that has all fields of `wanted`.
-async fn find(api: &Api, wanted: &Value) -> Option<Value> {
+async fn find(api: &ApiClient, wanted: &Value) -> Option<Value> {
     let page = call(api, OPERATOR, "GET", "/v1/audit", "", "").await;
     let fits = |event: &Value| wanted.as_object().unwrap().iter().all(|(name, value)| event[name] == *value);
     lines(&page.body).into_iter().find(fits)
 }
 
 /// Waits for an event with all fields of `wanted`, because a busy node may replicate it after it has responded.
-async fn logged(api: &Api, wanted: Value) -> Value {
+async fn logged(api: &ApiClient, wanted: Value) -> Value {
     let mut found = None;
     until(&format!("the audit log has {wanted}"), WAIT_MAX, async || {
         found = find(api, &wanted).await;
@@ -60,7 +60,7 @@ async fn logged(api: &Api, wanted: Value) -> Value {
 }
 
 /// Sends a request as if through a proxy, as a program or as a browser. Retries while a shard has no leader.
-async fn call(api: &Api, token: &str, method: &str, path: &str, body: &str, id: &str) -> ApiResponse {
+async fn call(api: &ApiClient, token: &str, method: &str, path: &str, body: &str, id: &str) -> ApiResponse {
     let credentials = match path.split('/').nth(1).unwrap() {
         pages @ ("console" | "portal") => ("cookie", format!("onceward-{pages}={token}")),
         _ => ("authorization", format!("Bearer {token}")),

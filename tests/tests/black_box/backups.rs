@@ -7,11 +7,11 @@ use std::{
 };
 
 use onceward_tests::{
-    client::{Api, applied_indexes},
+    client::{ApiClient, applied_indexes},
     cluster::Cluster,
-    draw::Draw,
     node::{Node, binary},
     prerequisites::skip,
+    rng::SeededRng,
 };
 use serde_json::{Value, json};
 
@@ -27,7 +27,7 @@ fn text(path: &Path) -> &str {
 }
 
 /// Retries a call until its outcome is known, and returns the response body.
-async fn settled(api: &Api, method: &str, path: &str, body: Value) -> Value {
+async fn call_until_definite(api: &ApiClient, method: &str, path: &str, body: Value) -> Value {
     let mut last = None;
     until(path, WAIT_MAX, async || last.insert(api.try_json(method, path, &body).await.unwrap()).status < 500).await;
     let answer = last.unwrap();
@@ -45,16 +45,16 @@ fn complete(place: &Path) -> Vec<Value> {
 }
 
 /// A running backup process. It uses node 1, and can fall back on the other nodes.
-struct Running(Child);
+struct BackupProcess(Child);
 
-impl Running {
+impl BackupProcess {
     /// Returns when the backup has begun to write a shard, or has ended.
-    async fn begin(cluster: &Cluster, place: &Path) -> Running {
+    async fn begin(cluster: &Cluster, place: &Path) -> BackupProcess {
         let mut command = Command::new(binary());
         command.args(["backup", "--to", text(place)]).stdout(Stdio::null());
         command.args(cluster.apis().iter().flat_map(|api| ["--url", &api.url]));
         let folders = || fs::read_dir(place).map_or(0, Iterator::count);
-        let (before, running) = (folders(), Running(command.spawn().unwrap()));
+        let (before, running) = (folders(), BackupProcess(command.spawn().unwrap()));
         until("the backup has a folder", WAIT_MAX, async || folders() > before).await;
         running
     }
@@ -64,7 +64,7 @@ impl Running {
     }
 }
 
-impl Drop for Running {
+impl Drop for BackupProcess {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
@@ -76,16 +76,22 @@ async fn a_backup_has_the_rows_of_the_cluster_and_outlasts_kills() {
     let builder = Cluster::builder().data_shards(1).set("webhooks.allow_private", vec!["127.0.0.0/8".to_owned()]);
     let mut cluster = builder.set("backup.bytes_per_s", 1 << 20).start().await;
     let (api, place) = (cluster.api(1), cluster.dir().join("backups"));
-    settled(&api, "POST", "/api/v1/app?get_if_exists=true", json!({ "name": "shop", "uid": "shop" })).await;
-    settled(&api, "POST", "/api/v1/app/shop/endpoint", json!({ "url": "http://127.0.0.1:9/", "disabled": true })).await;
+    call_until_definite(&api, "POST", "/api/v1/app?get_if_exists=true", json!({ "name": "shop", "uid": "shop" })).await;
+    call_until_definite(
+        &api,
+        "POST",
+        "/api/v1/app/shop/endpoint",
+        json!({ "url": "http://127.0.0.1:9/", "disabled": true }),
+    )
+    .await;
     // These records fill several chunks, which take two seconds at the configured rate.
     for n in 0..10 {
         let (key, response) =
-            (format!("key-{n}"), json!({ "status": 200, "body": Draw::new(n, "body").letters(220_000) }));
+            (format!("key-{n}"), json!({ "status": 200, "body": SeededRng::new(n, "body").letters(220_000) }));
         let begin = json!({ "account": "shop", "key": key, "fingerprint": "f", "attempt_id": "attempt-number-one", "lease_ms": 600_000 });
-        let token = &settled(&api, "POST", "/v1/idempotency/begin", begin).await["token"];
+        let token = &call_until_definite(&api, "POST", "/v1/idempotency/begin", begin).await["token"];
         let done = json!({ "account": "shop", "key": key, "token": token, "response": response });
-        settled(&api, "POST", "/v1/idempotency/complete", done).await;
+        call_until_definite(&api, "POST", "/v1/idempotency/complete", done).await;
     }
     assert_eq!(api.metric(LAST_GOOD).await, 0.0);
 
@@ -109,10 +115,10 @@ async fn a_backup_has_the_rows_of_the_cluster_and_outlasts_kills() {
 
     // The test starts three backups and kills the first. Then it kills the node that sends a shard to the other two.
     let leader = cluster.leader_of_shard(1).await;
-    drop(Running::begin(&cluster, &place).await);
-    let running = [Running::begin(&cluster, &place).await, Running::begin(&cluster, &place).await];
+    drop(BackupProcess::begin(&cluster, &place).await);
+    let running = [BackupProcess::begin(&cluster, &place).await, BackupProcess::begin(&cluster, &place).await];
     cluster.kill(leader);
-    assert_eq!(running.map(Running::succeeds), [true, true]);
+    assert_eq!(running.map(BackupProcess::succeeds), [true, true]);
     let all = complete(&place);
     assert!(all.len() >= 3 && list(&place).len() == 4, "{:#?}", list(&place));
     for manifest in all {
@@ -215,10 +221,10 @@ async fn the_golden_backup_of_format_3_is_restored() {
     cluster.start_all();
     cluster.wait_all_ready().await;
     let api = cluster.api(1);
-    assert_eq!(settled(&api, "GET", "/v1/policies/api", json!({})).await["rate"], "100/min");
+    assert_eq!(call_until_definite(&api, "GET", "/v1/policies/api", json!({})).await["rate"], "100/min");
     let begin = json!({ "account": "shop", "key": "order-17", "fingerprint": "9f86d081" });
-    assert_eq!(settled(&api, "POST", "/v1/idempotency/begin", begin).await["response"]["body"], "paid");
-    let secret = settled(&api, "GET", "/api/v1/app/shop/endpoint/orders/secret", json!({})).await;
+    assert_eq!(call_until_definite(&api, "POST", "/v1/idempotency/begin", begin).await["response"]["body"], "paid");
+    let secret = call_until_definite(&api, "GET", "/api/v1/app/shop/endpoint/orders/secret", json!({})).await;
     assert_eq!(secret["key"], "whsec_YSBnb2xkZW4gc2VjcmV0IG9mIDMyIGJ5dGVzIGxvbmc=");
 
     // A backup of it needs the same key, and has no secret in clear text.

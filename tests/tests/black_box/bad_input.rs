@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use onceward_tests::{
-    client::{Api, ApiResponse},
+    client::{ApiClient, ApiResponse},
     cluster::Cluster,
 };
 use serde_json::{Value, json};
@@ -18,7 +18,7 @@ use crate::{fixed, item};
 const JSON: &str = "application/json";
 
 /// An invalid request, and the response expected for it.
-struct Wrong {
+struct InvalidRequest {
     method: &'static str,
     path: String,
     content_type: &'static str,
@@ -28,8 +28,21 @@ struct Wrong {
     names: String,
 }
 
-fn wrong(method: &'static str, path: &str, body: impl Into<Vec<u8>>, status: u16, names: &str) -> Wrong {
-    Wrong { method, path: path.to_owned(), content_type: JSON, body: body.into(), status, names: names.to_owned() }
+fn invalid_request(
+    method: &'static str,
+    path: &str,
+    body: impl Into<Vec<u8>>,
+    status: u16,
+    names: &str,
+) -> InvalidRequest {
+    InvalidRequest {
+        method,
+        path: path.to_owned(),
+        content_type: JSON,
+        body: body.into(),
+        status,
+        names: names.to_owned(),
+    }
 }
 
 /// Wrong JSON values for each field of a policy.
@@ -91,15 +104,15 @@ const POLICY_FIELDS: &[(&str, &[&str])] = &[
 ];
 
 /// Policies with one wrong field each.
-fn policies() -> Vec<Wrong> {
-    let put = |body: String, names: &str| wrong("PUT", "/v1/policies/bad", body, 400, names);
+fn policies() -> Vec<InvalidRequest> {
+    let put = |body: String, names: &str| invalid_request("PUT", "/v1/policies/bad", body, 400, names);
     let mut rows = Vec::new();
     for body in ["", "[]", "null", "1", "\"x\"", "{\"rate\": \"1/s\"", "{rate: 1}", "{}x"] {
         rows.push(put(body.to_owned(), ""));
     }
     rows.push(put("[".repeat(100_000), ""));
     rows.push(put(format!("{{\"rate\": {}", "{\"a\":".repeat(100_000)), ""));
-    rows.push(wrong("PUT", "/v1/policies/bad", b"{\"rate\": \"\xff\xfe/s\"}".to_vec(), 400, ""));
+    rows.push(invalid_request("PUT", "/v1/policies/bad", b"{\"rate\": \"\xff\xfe/s\"}".to_vec(), 400, ""));
     rows.push(put(r#"{"rate": "1/s", "rate": "2/s"}"#.to_owned(), "rate"));
     rows.push(put(r#"{"burst": 3}"#.to_owned(), "rate"));
     for (field, values) in POLICY_FIELDS {
@@ -119,13 +132,13 @@ fn policies() -> Vec<Wrong> {
     rows.push(put(json!({ "algorithm": "sliding_window", "rate": "1/s", "burst": 3 }).to_string(), "burst"));
     let long = "p".repeat(64);
     for name in ["A", "-a", ".a", "_a", "a%20b", "%C3%A4", "%FF", "a*", long.as_str()] {
-        rows.push(wrong("PUT", &format!("/v1/policies/{name}"), r#"{"rate": "1/s"}"#, 400, ""));
+        rows.push(invalid_request("PUT", &format!("/v1/policies/{name}"), r#"{"rate": "1/s"}"#, 400, ""));
     }
     rows
 }
 
-fn checks() -> Vec<Wrong> {
-    let post = |body: String, names: &str| wrong("POST", "/v1/limits/check", body, 400, names);
+fn checks() -> Vec<InvalidRequest> {
+    let post = |body: String, names: &str| invalid_request("POST", "/v1/limits/check", body, 400, names);
     let mut rows = Vec::new();
     for body in ["", "[]", "null", "{\"checks\": [", "{\"checks\": [{\"policy\": \"p\", \"key\": \"\\ud800\"}]}"] {
         rows.push(post(body.to_owned(), ""));
@@ -162,8 +175,8 @@ fn checks() -> Vec<Wrong> {
     rows
 }
 
-fn refunds_and_resets() -> Vec<Wrong> {
-    let post = |body: Value, names: &str| wrong("POST", "/v1/limits/refund", body.to_string(), 400, names);
+fn refunds_and_resets() -> Vec<InvalidRequest> {
+    let post = |body: Value, names: &str| invalid_request("POST", "/v1/limits/refund", body.to_string(), 400, names);
     let right = json!({ "policy": "p", "key": "k", "cost": 1, "request_id": "r" });
     let mut rows = vec![post(json!([]), ""), post(json!(null), "")];
     for field in ["policy", "key", "request_id"] {
@@ -187,13 +200,13 @@ fn refunds_and_resets() -> Vec<Wrong> {
     let mut unknown = right;
     unknown["reason"] = json!("x");
     rows.push(post(unknown, "reason"));
-    rows.push(wrong("DELETE", "/v1/limits/p/%FF", "", 400, ""));
-    rows.push(wrong("DELETE", &format!("/v1/limits/p/{}", "k".repeat(513)), "", 400, "key"));
+    rows.push(invalid_request("DELETE", "/v1/limits/p/%FF", "", 400, ""));
+    rows.push(invalid_request("DELETE", &format!("/v1/limits/p/{}", "k".repeat(513)), "", 400, "key"));
     rows
 }
 
 /// Returns invalid idempotency requests. The key `k` of account `a` is in progress, and none of them may change that.
-fn idempotency() -> Vec<Wrong> {
+fn idempotency() -> Vec<InvalidRequest> {
     let long = "x".repeat(256);
     let controls = json!("a\u{0}b");
     let names = [json!(null), json!(1.5), json!(""), json!([]), json!(long), controls, json!("tab\t")];
@@ -205,7 +218,7 @@ fn idempotency() -> Vec<Wrong> {
     let mut rows = Vec::new();
     for (call, right) in &calls {
         let path = format!("/v1/idempotency/{call}");
-        let mut refuse = |body: String, names: &str| rows.push(wrong("POST", &path, body, 400, names));
+        let mut refuse = |body: String, names: &str| rows.push(invalid_request("POST", &path, body, 400, names));
         for body in ["", "[]", "null", "{", "{\"account\": \"\\ud800\"}"] {
             refuse(body.to_owned(), "");
         }
@@ -231,8 +244,8 @@ fn idempotency() -> Vec<Wrong> {
         for key in ["\"k", "\"k\"x", "\"\"", "\"\\k\""] {
             refuse(with("key", &json!(key)), "key");
         }
-        rows.push(wrong("POST", &path, with("key", &json!(long)), 413, "key"));
-        let mut refuse = |body: String, names: &str| rows.push(wrong("POST", &path, body, 400, names));
+        rows.push(invalid_request("POST", &path, with("key", &json!(long)), 413, "key"));
+        let mut refuse = |body: String, names: &str| rows.push(invalid_request("POST", &path, body, 400, names));
         if right.get("token").is_some() {
             for token in ["0", "-1", "1.5", "\"1\"", "null", "9007199254740992", "18446744073709551616", "1e400"] {
                 refuse(right.to_string().replace("\"token\":1", &format!("\"token\":{token}")), "");
@@ -253,13 +266,13 @@ fn idempotency() -> Vec<Wrong> {
         for value in values {
             let mut body = right.clone();
             body[field] = value.clone();
-            rows.push(wrong("POST", &format!("/v1/idempotency/{call}"), body.to_string(), 400, field));
+            rows.push(invalid_request("POST", &format!("/v1/idempotency/{call}"), body.to_string(), 400, field));
         }
     }
     let mut refuse = |response: Value, names: &str| {
         let mut body = complete.clone();
         body["response"] = response;
-        rows.push(wrong("POST", "/v1/idempotency/complete", body.to_string(), 400, names));
+        rows.push(invalid_request("POST", "/v1/idempotency/complete", body.to_string(), 400, names));
     };
     for response in [json!(null), json!(1), json!([]), json!("ok")] {
         refuse(response, "response");
@@ -294,15 +307,15 @@ fn idempotency() -> Vec<Wrong> {
     for messages in [json!({}), json!("m"), json!([1]), json!([{}]), json!([{ "eventType": "a b", "payload": {} }])] {
         let mut body = complete.clone();
         body["messages"] = messages;
-        rows.push(wrong("POST", "/v1/idempotency/complete", body.to_string(), 400, "messages"));
+        rows.push(invalid_request("POST", "/v1/idempotency/complete", body.to_string(), 400, "messages"));
     }
     let paths = ["/v1/idempotency/%00/k", "/v1/idempotency/a/%FF", "/v1/idempotency/a/%0A", "/v1/idempotency/a/%22k"];
     for path in paths {
-        rows.push(wrong("GET", path, "", 400, ""));
-        rows.push(wrong("DELETE", path, "", 400, ""));
+        rows.push(invalid_request("GET", path, "", 400, ""));
+        rows.push(invalid_request("DELETE", path, "", 400, ""));
     }
-    rows.push(wrong("GET", &format!("/v1/idempotency/{long}/k"), "", 400, "account"));
-    rows.push(wrong("GET", "/v1/idempotency/a/unheard-of", "", 404, "unheard-of"));
+    rows.push(invalid_request("GET", &format!("/v1/idempotency/{long}/k"), "", 400, "account"));
+    rows.push(invalid_request("GET", "/v1/idempotency/a/unheard-of", "", 404, "unheard-of"));
     for (query, names) in [
         ("state=held", "state"),
         ("state=", "state"),
@@ -314,28 +327,28 @@ fn idempotency() -> Vec<Wrong> {
         ("iterator=", "iterator"),
         ("order=asc", "order"),
     ] {
-        rows.push(wrong("GET", &format!("/v1/idempotency/a?{query}"), "", 400, names));
+        rows.push(invalid_request("GET", &format!("/v1/idempotency/a?{query}"), "", 400, names));
     }
     rows
 }
 
-fn elsewhere() -> Vec<Wrong> {
+fn other_routes() -> Vec<InvalidRequest> {
     let mut rows = vec![
-        wrong("GET", "/", "", 404, ""),
-        wrong("GET", "/v1", "", 404, ""),
-        wrong("GET", "/v2/policies", "", 404, ""),
-        wrong("GET", "/v1/policies/p/q", "", 404, ""),
-        wrong("GET", "/v1/policies/unheard-of", "", 404, "unheard-of"),
-        wrong("GET", "/v1/limits/check", "", 405, ""),
-        wrong("POST", "/v1/policies", "{}", 405, ""),
-        wrong("PATCH", "/v1/policies/p", "{}", 405, ""),
-        wrong("DELETE", "/v1/cluster", "", 405, ""),
-        wrong("BREW", "/v1/cluster", "", 405, ""),
-        wrong("POST", "/v1/cluster/nodes/x/replace", "", 400, ""),
-        wrong("POST", "/v1/cluster/nodes/99999/replace", "", 400, ""),
+        invalid_request("GET", "/", "", 404, ""),
+        invalid_request("GET", "/v1", "", 404, ""),
+        invalid_request("GET", "/v2/policies", "", 404, ""),
+        invalid_request("GET", "/v1/policies/p/q", "", 404, ""),
+        invalid_request("GET", "/v1/policies/unheard-of", "", 404, "unheard-of"),
+        invalid_request("GET", "/v1/limits/check", "", 405, ""),
+        invalid_request("POST", "/v1/policies", "{}", 405, ""),
+        invalid_request("PATCH", "/v1/policies/p", "{}", 405, ""),
+        invalid_request("DELETE", "/v1/cluster", "", 405, ""),
+        invalid_request("BREW", "/v1/cluster", "", 405, ""),
+        invalid_request("POST", "/v1/cluster/nodes/x/replace", "", 400, ""),
+        invalid_request("POST", "/v1/cluster/nodes/99999/replace", "", 400, ""),
     ];
     for content_type in ["text/plain", "application/x-www-form-urlencoded", "application/jsonx", ""] {
-        rows.push(Wrong {
+        rows.push(InvalidRequest {
             method: "POST",
             path: "/v1/limits/check".to_owned(),
             content_type,
@@ -344,7 +357,7 @@ fn elsewhere() -> Vec<Wrong> {
             names: "application/json".to_owned(),
         });
     }
-    rows.push(wrong("POST", "/v1/limits/check", vec![b' '; 8 << 20], 413, ""));
+    rows.push(invalid_request("POST", "/v1/limits/check", vec![b' '; 8 << 20], 413, ""));
     rows
 }
 
@@ -355,17 +368,17 @@ async fn every_wrong_field_of_every_request_is_told_by_name_and_changes_no_shard
     cluster.api(1).check("p", "k").await.expect_status(200);
     let held = json!({ "account": "a", "key": "k", "fingerprint": "f", "lease_ms": 3_600_000 });
     cluster.api(1).try_json("POST", "/v1/idempotency/begin", &held).await.unwrap().expect_status(201);
-    let told = async |api: Api| api.get("/v1/policies").await.expect_status(200).body;
+    let told = async |api: ApiClient| api.get("/v1/policies").await.expect_status(200).body;
     let before = (told(cluster.api(2)).await, cluster.assert_equal_data().await);
 
     let mut failures = Vec::new();
-    let rows: Vec<Wrong> =
-        [policies(), checks(), refunds_and_resets(), idempotency(), elsewhere()].into_iter().flatten().collect();
+    let rows: Vec<InvalidRequest> =
+        [policies(), checks(), refunds_and_resets(), idempotency(), other_routes()].into_iter().flatten().collect();
     for (n, row) in rows.iter().enumerate() {
         let api = cluster.api((n % 3 + 1) as u16);
         let answer = api.send(row.method, &row.path, &[("content-type", row.content_type)], row.body.clone()).await;
         let complaint = match answer {
-            Ok(answer) => complaint(row, &answer),
+            Ok(answer) => response_mismatch(row, &answer),
             Err(error) => Some(format!("{error:?}")),
         };
         if let Some(complaint) = complaint {
@@ -379,7 +392,7 @@ async fn every_wrong_field_of_every_request_is_told_by_name_and_changes_no_shard
 }
 
 /// Returns what is wrong with the response, if anything.
-fn complaint(row: &Wrong, answer: &ApiResponse) -> Option<String> {
+fn response_mismatch(row: &InvalidRequest, answer: &ApiResponse) -> Option<String> {
     let Ok(body) = serde_json::from_str::<Value>(&answer.body) else { return Some(format!("{answer:?}")) };
     let filled = |field: &str| body[field].as_str().is_some_and(|text| !text.is_empty());
     let right = answer.status == row.status

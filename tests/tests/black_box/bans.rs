@@ -1,7 +1,7 @@
 //! Tests that a key stays refused once a policy with `ban_ms` has refused it, or an operator has banned it.
 
 use onceward_tests::{
-    client::{ApiResponse, applied_indexes, indexes_at_rest},
+    client::{ApiResponse, applied_indexes, indexes_when_idle},
     cluster::Cluster,
 };
 use serde_json::{Value, json};
@@ -28,18 +28,18 @@ fn banned(answer: ApiResponse) -> u64 {
 async fn a_ban_is_logged_before_its_refusal_and_further_requests_cost_no_entry() {
     let mut cluster = Cluster::builder().data_shards(2).start().await;
     let api = cluster.api(1);
-    api.settle_policy("login", login()).await;
-    api.settle_policy("other", plenty()).await;
+    api.put_policy_until_in_force("login", login()).await;
+    api.put_policy_until_in_force("other", plenty()).await;
     api.check_items(&[item("login", "eve", 2)], "enforce").await.expect_status(200);
     let first = banned(api.check("login", "eve").await);
     assert!((DAY_MS - 60_000..=DAY_MS).contains(&first), "{first}");
     cluster.kill_all();
     cluster.start_all();
     cluster.wait_all_ready().await;
-    cluster.wait_spread().await;
+    cluster.wait_leaders_balanced().await;
     cluster.wait_serving("other").await;
 
-    let (before, mut wait_ms) = (indexes_at_rest(&cluster.apis()).await, first);
+    let (before, mut wait_ms) = (indexes_when_idle(&cluster.apis()).await, first);
     let elsewhere = cluster.key_on(3 - cluster.shard_of("login", "eve"), "other", 0);
     for (round, api) in cluster.apis().into_iter().cycle().take(30).enumerate() {
         for other in ["eve", &elsewhere] {
@@ -65,8 +65,8 @@ async fn a_ban_is_logged_before_its_refusal_and_further_requests_cost_no_entry()
 async fn only_an_enforced_refusal_by_the_policy_itself_begins_a_ban() {
     let cluster = Cluster::builder().nodes(1).data_shards(2).start().await;
     let api = cluster.api(1);
-    api.settle_policy("login", login()).await;
-    api.settle_policy("closed", json!({ "rate": "1/h", "overrides": { "ann": "deny" } })).await;
+    api.put_policy_until_in_force("login", login()).await;
+    api.put_policy_until_in_force("closed", json!({ "rate": "1/h", "overrides": { "ann": "deny" } })).await;
     let is_banned =
         async |key: &str| api.get(&format!("/v1/limits/login/{key}")).await.json()["banned_for_ms"].is_u64();
 
@@ -95,7 +95,7 @@ async fn only_an_enforced_refusal_by_the_policy_itself_begins_a_ban() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_persons_ban_holds_against_memory_a_crash_an_edit_and_a_services_reset() {
     let mut cluster = Cluster::builder().data_shards(1).start().await;
-    cluster.api(1).settle_policy("api", plenty()).await;
+    cluster.api(1).put_policy_until_in_force("api", plenty()).await;
     for api in cluster.apis() {
         api.check("api", "eve").await.expect_status(200);
     }
@@ -109,7 +109,7 @@ async fn a_persons_ban_holds_against_memory_a_crash_an_edit_and_a_services_reset
     cluster.start(leader);
     cluster.wait_serving("api").await;
     let api = cluster.api(leader);
-    api.settle_policy("api", json!({ "rate": "5/s", "exempt": ["ops"], "timeout_ms": 2000 })).await;
+    api.put_policy_until_in_force("api", json!({ "rate": "5/s", "exempt": ["ops"], "timeout_ms": 2000 })).await;
     let reset = json!({ "policy": "api", "key": "eve" });
     api.try_json("POST", "/v1/limits/reset", &reset).await.unwrap().expect_status(204);
     banned(api.check("api", "eve").await);
@@ -138,7 +138,7 @@ async fn bans_and_shadows_wait_for_the_end_of_the_upgrade() {
 async fn the_running_bans_are_listed_with_who_began_them_after_a_crash() {
     let mut cluster = Cluster::builder().data_shards(3).start().await;
     let api = cluster.api(1);
-    api.settle_policy("login", login()).await;
+    api.put_policy_until_in_force("login", login()).await;
     let mut expected = Vec::new();
     for key in (10..30).map(|number| format!("bot-{number}")) {
         api.check_items(&[item("login", &key, 2)], "enforce").await.expect_status(200);

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use futures::future::join_all;
 use onceward_tests::{
-    client::{Api, ApiResponse},
+    client::{ApiClient, ApiResponse},
     cluster::Cluster,
 };
 use serde_json::{Value, json};
@@ -36,7 +36,7 @@ pub fn in_order(answer: ApiResponse, count: usize) -> Vec<Value> {
     lines
 }
 
-pub async fn batch(api: &Api, requests: &[Value]) -> Vec<Value> {
+pub async fn batch(api: &ApiClient, requests: &[Value]) -> Vec<Value> {
     in_order(api.try_json("POST", PATH, &json!({ "requests": requests })).await.unwrap(), requests.len())
 }
 
@@ -198,7 +198,7 @@ async fn a_bound_token_is_refused_only_the_requests_that_are_not_its_own() {
         { "name": "admin", "secret": onceward_tests::config::TOKEN, "role": "admin" },
     ]);
     let cluster = Cluster::builder().nodes(1).set("auth.tokens", toml::Value::try_from(tokens).unwrap()).start().await;
-    let client = |token| Api::of_stranger(cluster.api(1).url, token, [127, 0, 0, 1].into());
+    let client = |token| ApiClient::with_token(cluster.api(1).url, token, [127, 0, 0, 1].into());
     let (ann, admin) = (client(SECRET), client(onceward_tests::config::TOKEN));
     admin.put_policy("one", fixed(1)).await.expect_status(201);
     let rate = json!({ "checks": [{ "rate": "9/s", "key": "ann" }] });

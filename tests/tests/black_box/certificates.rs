@@ -12,16 +12,16 @@ use rustix::process::Signal;
 
 use crate::{WAIT_MAX, command, until};
 
-pub type Authority = CertifiedIssuer<'static, KeyPair>;
+pub type TestCa = CertifiedIssuer<'static, KeyPair>;
 
-pub fn authority() -> Authority {
+pub fn test_ca() -> TestCa {
     let mut parameters = CertificateParams::default();
     parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     CertifiedIssuer::self_signed(parameters, KeyPair::generate().unwrap()).unwrap()
 }
 
 /// Writes a node's certificate, key and CA files into `dir`. Returns the certificate, and when it expires.
-pub fn issue(dir: &Path, node: u16, authority: &Authority, year: i32) -> (String, f64) {
+pub fn issue(dir: &Path, node: u16, authority: &TestCa, year: i32) -> (String, f64) {
     let mut parameters = CertificateParams::new([format!("node-{node}.onceward"), "127.0.0.1".to_owned()]).unwrap();
     parameters.not_after = date_time_ymd(year, 1, 1);
     let key = KeyPair::generate().unwrap();
@@ -32,7 +32,7 @@ pub fn issue(dir: &Path, node: u16, authority: &Authority, year: i32) -> (String
     (certificate, parameters.not_after.unix_timestamp() as f64)
 }
 
-fn shows(address: &str, certificate: &str) -> bool {
+fn serves_certificate(address: &str, certificate: &str) -> bool {
     let output = Command::new("openssl").args(["s_client", "-connect", address]).stdin(Stdio::null()).output().unwrap();
     String::from_utf8_lossy(&output.stdout).contains(certificate.trim())
 }
@@ -52,7 +52,7 @@ async fn wait_healthy(cluster: &Cluster) {
 async fn every_port_takes_a_renewed_certificate_and_keeps_its_old_one_while_the_files_are_wrong() {
     require!("openssl");
     let mut cluster = Cluster::builder().nodes(1).data_shards(1).prepare();
-    let (authority, dir) = (authority(), cluster.dir().to_owned());
+    let (authority, dir) = (test_ca(), cluster.dir().to_owned());
     let (first, _) = issue(&dir, 1, &authority, 2_100);
     let tls = serde_json::json!({ "cert": file(&cluster, 1, "cert"), "key": file(&cluster, 1, "key") });
     let tls = toml::Value::try_from(tls).unwrap();
@@ -65,7 +65,7 @@ async fn every_port_takes_a_renewed_certificate_and_keeps_its_old_one_while_the_
     cluster.set(1, "envoy.tls", tls.clone());
     cluster.set(1, "gates.tls", vec![tls]);
     cluster.start(1);
-    let all_show = |certificate: &str| addresses.iter().all(|address| shows(address, certificate));
+    let all_show = |certificate: &str| addresses.iter().all(|address| serves_certificate(address, certificate));
     until("the first certificate", WAIT_MAX, async || all_show(&first)).await;
 
     let (renewed, _) = issue(&dir, 1, &authority, 2_101);
@@ -85,7 +85,7 @@ async fn every_port_takes_a_renewed_certificate_and_keeps_its_old_one_while_the_
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_command_line_trusts_a_node_only_with_the_authority_that_signed_its_certificate() {
     let mut cluster = Cluster::builder().nodes(1).data_shards(1).prepare();
-    (1..=2).for_each(|node| drop(issue(cluster.dir(), node, &authority(), 2_100)));
+    (1..=2).for_each(|node| drop(issue(cluster.dir(), node, &test_ca(), 2_100)));
     let tls = serde_json::json!({ "cert": file(&cluster, 1, "cert"), "key": file(&cluster, 1, "key") });
     cluster.set(1, "http.tls", toml::Value::try_from(tls).unwrap());
     cluster.node(1).init();
@@ -105,7 +105,7 @@ async fn the_command_line_trusts_a_node_only_with_the_authority_that_signed_its_
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_restarts_after_the_certificates_were_renewed_is_let_in() {
     let mut cluster = Cluster::builder().data_shards(1).set("peers.security", "mtls").prepare();
-    let (first, dir) = (authority(), cluster.dir().to_owned());
+    let (first, dir) = (test_ca(), cluster.dir().to_owned());
     for node in 1..=3 {
         issue(&dir, node, &first, 2_100);
         for name in ["cert", "key", "ca"] {
@@ -116,7 +116,7 @@ async fn a_node_that_restarts_after_the_certificates_were_renewed_is_let_in() {
     cluster.start_all();
     cluster.wait_all_ready().await;
 
-    let second = authority();
+    let second = test_ca();
     for node in 1..=3 {
         let (_, expires) = issue(&dir, node, &second, 2_101);
         let gauge = "onceward_certificate_expiry_timestamp_seconds{setting=\"peers.cert\"}";
@@ -150,8 +150,8 @@ async fn the_secret_of_the_peers_changes_node_by_node() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn gates_and_the_command_line_trust_the_cas_that_the_environment_names() {
     let mut server = Cluster::builder().nodes(1).data_shards(1).prepare();
-    issue(server.dir(), 1, &authority(), 2_100);
-    issue(server.dir(), 2, &authority(), 2_100);
+    issue(server.dir(), 1, &test_ca(), 2_100);
+    issue(server.dir(), 2, &test_ca(), 2_100);
     let tls = serde_json::json!({ "cert": file(&server, 1, "cert"), "key": file(&server, 1, "key") });
     server.set(1, "http.tls", toml::Value::try_from(tls).unwrap());
     server.start(1);
@@ -171,7 +171,7 @@ async fn gates_and_the_command_line_trust_the_cas_that_the_environment_names() {
     let builder = builder.env(1, "SSL_CERT_FILE", &right);
     let mut cluster = builder.env(2, "SSL_CERT_FILE", &wrong).env(3, "SSL_CERT_FILE", &no_ca).start().await;
     let gate = serde_json::json!({ "upstream": url, "routes": [{ "path": "/**", "exempt": true }] });
-    cluster.api(1).settle("/v1/gates/api", &gate).await;
+    cluster.api(1).put_until_in_force("/v1/gates/api", &gate).await;
     for (gate, status) in cluster.gates().iter().zip([200, 503, 503]) {
         gate.get("/livez").await.expect_status(status);
     }

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use onceward_tests::{client::indexes_at_rest, cluster::Cluster, wall_clocks::WallClocks};
+use onceward_tests::{client::indexes_when_idle, cluster::Cluster, wall_clocks::WallClocks};
 use serde_json::json;
 
 use crate::{attempts::strict, item};
@@ -198,7 +198,7 @@ async fn a_replica_that_catches_up_from_old_entries_costs_its_shard_no_time() {
             tokio::time::sleep(IDLE).await;
             cluster.start(3);
             cluster.wait_ready(3).await;
-            indexes_at_rest(&cluster.apis()).await;
+            indexes_when_idle(&cluster.apis()).await;
             cluster.kill_all();
         } else {
             cluster.kill_together(&[1, 2]);

@@ -42,7 +42,7 @@ impl Shell {
     /// Runs a command with `input` on its stdin, and asserts its exit status and some parts of its output, in which
     /// several spaces count as one. Returns the exact output.
     #[track_caller]
-    fn fed(&self, input: &str, line: &str, status: i32, parts: &[&str]) -> String {
+    fn expect_with_input(&self, input: &str, line: &str, status: i32, parts: &[&str]) -> String {
         let (actual, text) = self.run(line, input);
         let words = text.split(' ').filter(|word| !word.is_empty()).collect::<Vec<_>>().join(" ");
         assert!(actual == status && parts.iter().all(|part| words.contains(part)), "{line}: status {actual}\n{text}");
@@ -51,7 +51,7 @@ impl Shell {
 
     #[track_caller]
     fn expect(&self, line: &str, status: i32, parts: &[&str]) -> String {
-        self.fed("", line, status, parts)
+        self.expect_with_input("", line, status, parts)
     }
 
     #[track_caller]
@@ -123,7 +123,7 @@ async fn a_customer_gets_a_plan_reserves_and_settles() {
         ("login", json!({ "rate": "5/d" })),
     ] {
         policy["timeout_ms"] = json!(2000);
-        cluster.api(1).settle(&format!("/v1/policies/{name}"), &policy).await;
+        cluster.api(1).put_until_in_force(&format!("/v1/policies/{name}"), &policy).await;
     }
     shell.expect("limit check tokens ann", 1, &["refused: the policy tokens blocks ann"]);
     shell.expect("limit assign ann --plan por", 3, &["no policy has the plan \"por\"; they have free, pro"]);
@@ -210,17 +210,22 @@ async fn an_import_says_what_it_stored_and_reads_what_the_list_prints() {
     assert_eq!(listed.lines().map(|line| serde_json::from_str(line).unwrap()).collect::<Vec<Value>>(), expected);
     for (copy, list) in [("of-json", listed.clone()), ("of-csv", shell.expect("limit assignments daily", 0, &[]))] {
         shell.expect(&calendar(copy), 0, &[]);
-        shell.fed(&list, &format!("limit import - --policy {copy}"), 0, &[&format!("assignments: 4 in {copy}\n")]);
+        shell.expect_with_input(
+            &list,
+            &format!("limit import - --policy {copy}"),
+            0,
+            &[&format!("assignments: 4 in {copy}\n")],
+        );
         assert_eq!(shell.expect(&format!("limit assignments {copy} --json"), 0, &[]), listed);
     }
 
     let keys = |policy: &str| shell.expect(&format!("limit assignments {policy}"), 0, &[]).matches("\nkey-").count();
     let good: String = (1..=1_500).map(|n| format!("key-{n},pro\n")).collect();
     let parts = ["standard input, line 1501: no policy has the plan \"\\u{1b}[2J\"", "Nothing was stored"];
-    shell.fed(&format!("{good}key-a,\x1b[2J\nkey-b,pro\n"), "limit import -", 3, &parts);
+    shell.expect_with_input(&format!("{good}key-a,\x1b[2J\nkey-b,pro\n"), "limit import -", 3, &parts);
     // Only a node knows the valid range of anchors.
     let parts = ["line 1501: for daily, the anchor must be", "Nothing was stored"];
-    shell.fed(&format!("{good}key-0,pro,1969-01-01\n"), "limit import -", 3, &parts);
+    shell.expect_with_input(&format!("{good}key-0,pro,1969-01-01\n"), "limit import -", 3, &parts);
     std::fs::write(&file, format!("{good}key-1,pro,31/01/2026\nkey-2,pro,04/03/2026\n")).unwrap();
     shell.expect(&import, 3, &["line 1502: ", "--date-order", "Nothing was stored"]);
     shell.expect(
@@ -232,11 +237,11 @@ async fn an_import_says_what_it_stored_and_reads_what_the_list_prints() {
     shell.expect(&format!("{import} --date-order day-first"), 0, &["stored 1502"]);
     shell.expect("limit assignments daily", 0, &["key-1,pro,2026-01-31T", "key-2,pro,2026-03-04T"]);
     assert_eq!((keys("daily"), keys("rate")), (1_500, 1_500));
-    shell.fed(&good.replace("pro", "-"), "limit import - --policy rate", 0, &["stored 1500"]);
+    shell.expect_with_input(&good.replace("pro", "-"), "limit import - --policy rate", 0, &["stored 1500"]);
     assert_eq!((keys("daily"), keys("rate")), (1_500, 0));
     // In JSON, these keys are six times as long, so a batch has fewer of them.
     let long: String = (0..400).map(|n| format!("{n:\u{1}>512},pro\n")).collect();
-    shell.fed(&long, "limit import - --policy rate", 0, &["stored 400"]);
+    shell.expect_with_input(&long, "limit import - --policy rate", 0, &["stored 400"]);
     shell.expect("limit import -", 3, &["standard input is empty", "Nothing was stored"]);
 }
 
@@ -248,7 +253,7 @@ async fn an_import_reads_what_spreadsheets_write_and_an_export_gives_them_no_for
         shell.expect(&format!("policy set {name} 1/day --algorithm calendar --plan pro=9/day"), 0, &[]);
     }
     let import = "limit import - --policy daily";
-    shell.fed(
+    shell.expect_with_input(
         "Customer,Tier,Anchor\na,pro,2026/03/15\nb,pro,2026-3-15\nc,pro,2026.3.5 9:30\n",
         import,
         0,
@@ -256,17 +261,22 @@ async fn an_import_reads_what_spreadsheets_write_and_an_export_gives_them_no_for
     );
     let anchors = ["a,pro,2026-03-15T00:00", "b,pro,2026-03-15T00:00", "c,pro,2026-03-05T09:30"];
     shell.expect("limit assignments daily", 0, &anchors);
-    shell.fed("Kunde,Tarif\nd,pro\n", import, 3, &["line 1: ", "If this line is a header"]);
-    shell.fed("1.23457E+11,pro\n", import, 3, &["line 1: a spreadsheet has rounded"]);
+    shell.expect_with_input("Kunde,Tarif\nd,pro\n", import, 3, &["line 1: ", "If this line is a header"]);
+    shell.expect_with_input("1.23457E+11,pro\n", import, 3, &["line 1: a spreadsheet has rounded"]);
     let parts = ["line 2: for daily, the anchor must be", "Nothing was stored"];
-    shell.fed("d,pro\ne,pro,1969-01-01\n", &format!("{import} --dry-run"), 3, &parts);
+    shell.expect_with_input("d,pro\ne,pro,1969-01-01\n", &format!("{import} --dry-run"), 3, &parts);
 
     let keys = ["=1+1", "'=1+1", "+4930123", "-1", "@SUM(A1)", "\t=1", "'quoted", "1.5E+11"];
-    shell.fed(&keys.map(|key| json!({ "key": key, "plan": "pro" }).to_string()).join("\n"), import, 0, &[]);
+    shell.expect_with_input(
+        &keys.map(|key| json!({ "key": key, "plan": "pro" }).to_string()).join("\n"),
+        import,
+        0,
+        &[],
+    );
     let list = shell.expect("limit assignments daily", 0, &["\n'=1+1,pro", "\n'quoted,pro"]);
     let is_formula = |line: &str| line.trim_start_matches(['"', '\t']).starts_with(['=', '+', '-', '@']);
     assert!(!list.lines().any(is_formula), "{list}");
-    shell.fed(&list, "limit import - --policy copy", 0, &["stored 11"]);
+    shell.expect_with_input(&list, "limit import - --policy copy", 0, &["stored 11"]);
     let [original, copy] =
         ["daily", "copy"].map(|name| shell.expect(&format!("limit assignments {name} --json"), 0, &[]));
     assert_eq!(copy, original);
@@ -290,7 +300,7 @@ async fn text_stays_text_and_numbers_keep_their_digits() {
     api.create_endpoint("shop", &receiver, "/", json!({})).await;
     let payload = r#"{"z":123456789012345678901,"amount":10.10}"#;
     shell.expect(&format!("message send shop paid {payload}"), 0, &[]);
-    shell.fed(&format!("\u{feff}{payload}\r\n"), "message send shop paid -", 0, &[]);
+    shell.expect_with_input(&format!("\u{feff}{payload}\r\n"), "message send shop paid -", 0, &[]);
     assert!(receiver.wait("/", 2, WAIT_MAX).await.iter().all(|delivery| delivery.text() == payload));
     let begin = json!({ "account": "shop", "key": "k", "fingerprint": "-" });
     let token = &api.try_json("POST", "/v1/idempotency/begin", &begin).await.unwrap().json()["token"];
@@ -357,20 +367,25 @@ async fn an_import_stores_nothing_before_its_input_ends_and_outlasts_a_node() {
 async fn a_gate_is_put_shown_explained_and_deleted() {
     let cluster = Cluster::builder().nodes(1).data_shards(1).with_gates().start().await;
     let shell = Shell::of(&cluster);
-    cluster.api(1).settle("/v1/policies/api", &fixed(2)).await;
+    cluster.api(1).put_until_in_force("/v1/policies/api", &fixed(2)).await;
     shell.expect("gate list", 0, &["onceward gate put"]);
     let limits = [json!({ "policy": "api", "key": "{account}", "cost": 2 })];
     let routes =
         json!([{ "path": "/health", "exempt": true }, { "path": "/orders", "methods": ["POST"], "limits": limits }]);
     let gate = json!({ "upstream": "http://127.0.0.1:1", "account": "{header.x-api-key|hash}", "routes": routes });
-    shell.fed(
+    shell.expect_with_input(
         &format!("\u{feff}{gate:#}"),
         "gate put shop",
         0,
         &["/health all – exempt", "/orders POST – api for {account}, cost 2"],
     );
-    shell.fed("{\n\"upstream\": ,", "gate put shop -", 3, &["standard input is not JSON", "line 2"]);
-    shell.fed(&gate.to_string().replacen('{', "{\"routes\": [],", 1), "gate put shop", 3, &["routes", "appears twice"]);
+    shell.expect_with_input("{\n\"upstream\": ,", "gate put shop -", 3, &["standard input is not JSON", "line 2"]);
+    shell.expect_with_input(
+        &gate.to_string().replacen('{', "{\"routes\": [],", 1),
+        "gate put shop",
+        3,
+        &["routes", "appears twice"],
+    );
     let (stored, file) = (shell.json("gate show shop"), cluster.dir().join("shop.json"));
     std::fs::write(&file, stored.to_string()).unwrap();
     assert_eq!(shell.json(&format!("gate put shop {}", file.display()))["routes"], stored["routes"]);
@@ -391,15 +406,15 @@ async fn event_types_are_managed_and_failed_messages_are_sent_again() {
     let cluster = builder.set("webhooks.retry_schedule_ms", Vec::<i64>::new()).start().await;
     let (shell, api, receiver) = (Shell::of(&cluster), cluster.api(1), Receiver::start().await);
     let schema = r#"{"type":"object","properties":{"z":{},"a":{}}}"#;
-    shell.fed(schema, "event-type create order.paid Paid --group orders --schema - --validate", 0, &[]);
+    shell.expect_with_input(schema, "event-type create order.paid Paid --group orders --schema - --validate", 0, &[]);
     let stored = api.webhooks_get("/event-type/order.paid").await.body;
     assert!(stored.contains(&format!("{{\"1\":{schema}}},\"validatePayloads\":true")), "{stored}");
     shell.expect("event-type create order.paid", 3, &["exists already"]);
     shell.expect("event-type list", 0, &["order.paid orders active Paid"]);
     let document = "openapi: 3.1.0\r\nwebhooks:\r\n  order.lost:\r\n    post:\r\n      description: Lost\r\n";
     let parts = ["would write 1 event type: order.lost", "would archive 1 event type: order.paid"];
-    shell.fed(document, "event-type import - --replace-all --dry-run", 0, &parts);
-    shell.fed(document, "event-type import -", 0, &["wrote 1 event type: order.lost"]);
+    shell.expect_with_input(document, "event-type import - --replace-all --dry-run", 0, &parts);
+    shell.expect_with_input(document, "event-type import -", 0, &["wrote 1 event type: order.lost"]);
     shell.expect("event-type list --limit 1", 0, &["order.lost – active Lost", "--after"]);
     shell.expect("event-type archive order.lost", 0, &[]);
     assert!(!shell.expect("event-type list", 0, &["order.paid"]).contains("order.lost"));
@@ -456,7 +471,7 @@ async fn a_restored_event_type_keeps_what_the_command_does_not_name() {
         (" --schema -", "/schemas/1", json!({ "title": "c" }), "use version 2"),
     ] {
         shell.expect("event-type archive paid", 0, &[]);
-        shell.fed(&value.to_string(), &format!("event-type create paid{arguments}"), 0, &[says]);
+        shell.expect_with_input(&value.to_string(), &format!("event-type create paid{arguments}"), 0, &[says]);
         *expected.pointer_mut(field).unwrap() = value;
         let stored = api.webhooks_get("/event-type/paid").await.json();
         assert!(expected.as_object().unwrap().iter().all(|(name, value)| stored[name] == *value), "{stored}");

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use onceward_tests::{
-    client::{Api, ApiResponse},
+    client::{ApiClient, ApiResponse},
     cluster::Cluster,
     receiver::{Behaviour, Receiver},
 };
@@ -15,9 +15,9 @@ use tokio::{
 
 use crate::{
     WAIT_MAX,
-    certificates::{authority, issue},
+    certificates::{issue, test_ca},
     fixed,
-    scripts::{JAVASCRIPT, PYTHON, installed, works},
+    scripts::{JAVASCRIPT, PYTHON, assert_script_passes, installed},
     until,
 };
 
@@ -28,7 +28,7 @@ async fn a_person_finds_a_limited_key_changes_its_policy_and_can_use_every_page_
         Cluster::builder().with_gates().set("webhooks.allow_private", vec!["127.0.0.0/8".to_owned()]).start().await;
     let mut script = Command::new("node");
     script.arg("sdk/console.mjs").arg(installed(JAVASCRIPT));
-    works(script, &mut cluster).await;
+    assert_script_passes(script, &mut cluster).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -38,7 +38,7 @@ async fn a_person_sees_what_an_inbox_has_got_and_refused_and_resends_an_event() 
     let mut script = Command::new("node");
     script.arg("sdk/inbox.mjs").arg(installed(JAVASCRIPT));
     script.env("GATES", cluster.gates().into_iter().map(|gate| gate.url).collect::<Vec<_>>().join(" "));
-    works(script, &mut cluster).await;
+    assert_script_passes(script, &mut cluster).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -48,7 +48,7 @@ async fn overrides_warnings_and_failing_endpoints_can_be_read_on_any_screen() {
     let mut cluster = builder.set("webhooks.allow_private", vec!["127.0.0.0/8".to_owned()]).start().await;
     let mut script = Command::new("node");
     script.arg("sdk/attention.mjs").arg(installed(JAVASCRIPT));
-    works(script, &mut cluster).await;
+    assert_script_passes(script, &mut cluster).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -58,7 +58,7 @@ async fn a_person_creates_policies_of_all_kinds_and_assigns_a_plan_whose_usage_t
     let mut cluster = builder.set("webhooks.allow_private", vec!["127.0.0.0/8".to_owned()]).start().await;
     let mut script = Command::new("node");
     script.arg("sdk/customers.mjs").arg(installed(JAVASCRIPT));
-    works(script, &mut cluster).await;
+    assert_script_passes(script, &mut cluster).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -68,14 +68,14 @@ async fn the_audit_log_and_the_nodes_that_are_awaited_can_be_read_on_any_screen(
     let mut cluster = builder.set("webhooks.allow_private", vec!["127.0.0.0/8".to_owned()]).start().await;
     let mut script = Command::new("node");
     script.arg("sdk/audit.mjs").arg(installed(JAVASCRIPT));
-    works(script, &mut cluster).await;
+    assert_script_passes(script, &mut cluster).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_query_of_the_board_and_the_alerts_finds_data_in_a_real_prometheus() {
     require!(PYTHON, "prometheus");
     let dir = tempfile::tempdir().unwrap();
-    issue(dir.path(), 1, &authority(), 2_100);
+    issue(dir.path(), 1, &test_ca(), 2_100);
     let file = |name: &str| dir.path().join(name).to_str().unwrap().to_owned();
     let builder =
         Cluster::builder().with_gates().set("webhooks.cert", file("1.cert")).set("webhooks.key", file("1.key"));
@@ -83,11 +83,11 @@ async fn every_query_of_the_board_and_the_alerts_finds_data_in_a_real_prometheus
     let mut script = Command::new(installed(PYTHON));
     script.arg("sdk/monitoring.py").env("GATE", &cluster.gates()[0].url);
     script.env("ONCEWARD_BIN", onceward_tests::node::binary());
-    works(script, &mut cluster).await;
+    assert_script_passes(script, &mut cluster).await;
 }
 
 /// Sends a request as a browser that has this token in its cookie.
-async fn browser_request(api: &Api, token: &str, method: &str, path: &str, site: &str) -> ApiResponse {
+async fn browser_request(api: &ApiClient, token: &str, method: &str, path: &str, site: &str) -> ApiResponse {
     let cookie = format!("onceward-console={token}");
     let kind = ("content-type", "application/x-www-form-urlencoded");
     api.send(method, path, &[("cookie", &cookie), ("sec-fetch-site", site), kind], Vec::new()).await.unwrap()
@@ -195,7 +195,7 @@ async fn an_endpoint_leaves_the_failing_ones_when_it_is_deleted_or_moved_or_answ
         .await;
     let (receiver, api) = (Receiver::start().await, cluster.api(1));
     receiver.behave_by_default(Behaviour::Answer(500));
-    let until_listed = async |api: &Api, present: &[&str], absent: &[&str]| {
+    let until_listed = async |api: &ApiClient, present: &[&str], absent: &[&str]| {
         until(&format!("the list has {present:?} and not {absent:?}"), WAIT_MAX, async || {
             let page = api.get("/console/webhooks").await.body;
             present.iter().all(|text| page.contains(text)) && !absent.iter().any(|text| page.contains(text))

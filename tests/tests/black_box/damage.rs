@@ -5,11 +5,11 @@ use std::{fs, ops::Range, path::PathBuf};
 
 use onceward_core::format::Format;
 use onceward_tests::{
-    client::{Api, ApiResponse},
+    client::{ApiClient, ApiResponse},
     cluster::Cluster,
     damage::{Damage, files},
-    draw::Draw,
     node::Node,
+    rng::SeededRng,
 };
 use serde_json::json;
 
@@ -18,26 +18,26 @@ use crate::{WAIT_MAX, old_copies::post, until};
 /// The formats to test. The first stores responses in table files, not in blob files.
 const FORMATS: [u16; 2] = [5, Format::NEWEST.0];
 
-async fn begin(api: &Api, key: u32) -> ApiResponse {
+async fn begin(api: &ApiClient, key: u32) -> ApiResponse {
     let body = json!({ "account": format!("a{key}"), "key": "k", "fingerprint": "f", "attempt_id": "one" });
     post(api, "/v1/idempotency/begin", body).await
 }
 
-pub async fn pay(api: &Api, keys: Range<u32>) {
+pub async fn pay(api: &ApiClient, keys: Range<u32>) {
     pay_with(api, keys, 200).await;
 }
 
-async fn pay_with(api: &Api, keys: Range<u32>, status: u16) {
+async fn pay_with(api: &ApiClient, keys: Range<u32>, status: u16) {
     for key in keys {
-        let (token, mut draw) = (begin(api, key).await.json()["token"].take(), Draw::new(key.into(), "body"));
+        let (token, mut draw) = (begin(api, key).await.json()["token"].take(), SeededRng::new(key.into(), "body"));
         let response =
-            json!({ "status": status, "body": (0..100).map(|_| draw.draw().to_string()).collect::<String>() });
+            json!({ "status": status, "body": (0..100).map(|_| draw.next_u64().to_string()).collect::<String>() });
         let completion = json!({ "account": format!("a{key}"), "key": "k", "token": token, "response": response });
         post(api, "/v1/idempotency/complete", completion).await.expect_status(200);
     }
 }
 
-pub async fn assert_paid(api: &Api, keys: Range<u32>) {
+pub async fn assert_paid(api: &ApiClient, keys: Range<u32>) {
     for key in keys {
         assert_eq!(begin(api, key).await.json()["response"]["status"], 200, "key {key}");
     }
@@ -129,7 +129,7 @@ fn recover(mut old: Cluster, id: &str, options: &[&str]) -> (Cluster, String) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_with_a_damaged_log_forms_no_majority_with_one_that_was_away() {
-    for damage in Damage::OF_LOGS {
+    for damage in Damage::WAL_KINDS {
         let mut cluster = restarted(3, 1).await;
         cluster.node(2).stop().await;
         pay(&cluster.api(1), 40..60).await;
@@ -196,7 +196,7 @@ async fn if_all_nodes_are_damaged_recover_takes_what_is_left_and_says_that_write
     pay(&old.api(1), 40..80).await;
     let (new, said) = recovered(old, &[], |old| {
         named.push(damage_rows(old.node(3), 50));
-        for (node, damage) in old.ids().zip(Damage::OF_LOGS) {
+        for (node, damage) in old.ids().zip(Damage::WAL_KINDS) {
             let dir = &old.node(node).data_dir;
             named.push(format!("{}/{}", dir.display(), damage.inflict(dir)[0]));
         }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use onceward_tests::{
     cluster::Cluster,
-    links::{Condition, Flow, NetworkKind},
+    links::{Flow, LinkCondition, NetworkKind},
 };
 use serde_json::json;
 
@@ -17,7 +17,7 @@ use crate::{
 async fn a_delayed_copy_of_a_refunded_check_charges_nothing() {
     let mut cluster = Cluster::builder().nodes(3).data_shards(1).network(NetworkKind::Proxies).start().await;
     let policy = json!({ "rate": "1/h", "burst": 100, "on_unavailable": "deny", "timeout_ms": 250, "escrow": "off" });
-    cluster.api(1).settle_policy("api", policy).await;
+    cluster.api(1).put_policy_until_in_force("api", policy).await;
     for is_batch in [false, true] {
         attempt("a delayed check", &cluster.apis(), async |n| {
             let outcome = delay_retry_and_refund(&mut cluster, &format!("{is_batch}-{n}"), is_batch).await;
@@ -33,7 +33,7 @@ async fn delay_retry_and_refund(cluster: &mut Cluster, key: &str, is_batch: bool
     let leader = cluster.leader_of_shard(1).await;
     let (first, second) = (cluster.api(leader % 3 + 1), cluster.api(leader));
     let check = |key| json!({ "checks": [{ "policy": "api", "key": key, "cost": 32 }], "request_id": "r" });
-    cluster.network().set(&[(Flow::between_nodes(leader % 3 + 1, leader), Condition::hold())]);
+    cluster.network().set(&[(Flow::between_nodes(leader % 3 + 1, leader), LinkCondition::hold())]);
     let status = match is_batch {
         true => batch(&first, &[check(key)]).await[0]["status"].as_u64(),
         false => Some(first.try_check(&check(key)).await.unwrap().status.into()),

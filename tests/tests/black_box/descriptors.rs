@@ -22,7 +22,7 @@ async fn idle_clients_and_receivers_that_hang_leave_storage_its_descriptors() {
     let loopback = vec!["127.0.0.0/8".to_owned()];
     let builder = builder.set("webhooks.allow_private", loopback.clone()).set("http.trusted_proxies", loopback);
     let mut cluster = builder.set("webhooks.timeout_ms", 120_000).prepare();
-    cluster.node(1).run_by(vec!["prlimit".to_owned(), format!("--nofile={LIMIT}")]);
+    cluster.node(1).set_command_prefix(vec!["prlimit".to_owned(), format!("--nofile={LIMIT}")]);
     cluster.node(1).init();
     cluster.start(1);
     cluster.wait_ready(1).await;

@@ -11,7 +11,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use onceward_tests::{client::Api, loopback::rerun_in_namespace, node::binary, prerequisites::skip};
+use onceward_tests::{client::ApiClient, loopback::rerun_in_namespace, node::binary, prerequisites::skip};
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 use tempfile::TempDir;
 
@@ -25,7 +25,7 @@ struct User {
 }
 
 /// A running `onceward dev`.
-struct Dev {
+struct DevProcess {
     process: Child,
     output: BufReader<ChildStdout>,
     /// The output that it printed until it was ready.
@@ -58,13 +58,13 @@ impl User {
     }
 
     /// Runs a command and returns its exit status and everything that it prints.
-    fn says(&self, args: &[&str]) -> (i32, String) {
+    fn run_with_output(&self, args: &[&str]) -> (i32, String) {
         let Output { status, stdout, stderr } = self.run(args);
         (status.code().unwrap(), String::from_utf8([stdout, stderr].concat()).unwrap())
     }
 
-    fn dev(&self, args: &[&str]) -> Dev {
-        Dev::start(&mut self.command(&[&["dev"], args].concat()))
+    fn dev(&self, args: &[&str]) -> DevProcess {
+        DevProcess::start(&mut self.command(&[&["dev"], args].concat()))
     }
 
     fn temporary_data(&self) -> Vec<PathBuf> {
@@ -73,11 +73,11 @@ impl User {
     }
 }
 
-impl Dev {
-    fn start(command: &mut Command) -> Dev {
+impl DevProcess {
+    fn start(command: &mut Command) -> DevProcess {
         let mut process = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
         let output = BufReader::new(process.stdout.take().unwrap());
-        let mut dev = Dev { process, output, welcome: String::new() };
+        let mut dev = DevProcess { process, output, welcome: String::new() };
         dev.welcome = dev.read_until("Ctrl-C");
         dev
     }
@@ -117,7 +117,7 @@ impl Dev {
     }
 }
 
-impl Drop for Dev {
+impl Drop for DevProcess {
     fn drop(&mut self) {
         // Its nodes stop together with it.
         let _ = self.process.kill();
@@ -136,7 +136,7 @@ fn wait_for(what: &str, mut holds: impl FnMut() -> bool) {
 #[test]
 fn the_first_minute_has_no_surprises() {
     let user = User::new();
-    let (status, text) = user.says(&["policy", "list", "--url", "127.0.0.1:1"]);
+    let (status, text) = user.run_with_output(&["policy", "list", "--url", "127.0.0.1:1"]);
     assert_eq!(status, 3);
     assert!(text.contains("no node answers") && text.contains("`onceward dev`"), "{text}");
 
@@ -146,13 +146,13 @@ fn the_first_minute_has_no_surprises() {
     assert_eq!(dev.welcome.contains("not for benchmarks or production"), is_debug, "{}", dev.welcome);
     let first_node = dev.welcome.split_whitespace().find(|word| word.starts_with("http://")).unwrap();
     assert_eq!(dev.welcome.lines().nth(2).unwrap().trim(), format!("Open the console:  {first_node}/console"));
-    let (status, text) = user.says(&["status"]);
+    let (status, text) = user.run_with_output(&["status"]);
     assert!(status == 0 && text.starts_with("3 of 3 nodes are up"), "{text}");
-    assert!(user.says(&["policy", "list"]).1.contains("onceward policy set"));
-    let (status, text) = user.says(&["limit", "check", "api", "alice"]);
+    assert!(user.run_with_output(&["policy", "list"]).1.contains("onceward policy set"));
+    let (status, text) = user.run_with_output(&["limit", "check", "api", "alice"]);
     assert!(status == 3 && text.contains("onceward policy set api 10/min"), "{text}");
-    assert_eq!(user.says(&["policy", "set", "api", "10/min", "--burst", "2"]).0, 0);
-    let checks = [0, 1, 2].map(|_| user.says(&["limit", "check", "api", "alice"]));
+    assert_eq!(user.run_with_output(&["policy", "set", "api", "10/min", "--burst", "2"]).0, 0);
+    let checks = [0, 1, 2].map(|_| user.run_with_output(&["limit", "check", "api", "alice"]));
     assert_eq!(checks.each_ref().map(|(status, _)| *status), [0, 0, 1]);
     assert!(checks[2].1.starts_with("refused: 0 of 2 left, allowed again in"), "{}", checks[2].1);
     let peeked = user.run(&["limit", "peek", "api", "alice", "--json"]);
@@ -174,12 +174,12 @@ fn a_file_is_applied_before_the_cluster_is_announced_and_a_wrong_one_ends_the_co
     let file = user.home.path().join("onceward.yaml");
     let args = ["dev", "--nodes", "1", "--apply", file.to_str().unwrap()];
     fs::write(&file, "policies:\n  api: {rate: often}").unwrap();
-    let (status, said) = user.says(&args);
+    let (status, said) = user.run_with_output(&args);
     assert!(status == 3 && said.contains("onceward.yaml:2: policies.api.rate"), "{said}");
     assert_eq!(user.temporary_data(), [] as [PathBuf; 0]);
     fs::write(&file, "policies:\n  api: {rate: 1/s}").unwrap();
     let _dev = user.dev(&args[1..]);
-    assert_eq!(user.says(&["diff", "-f", args[4]]).0, 0);
+    assert_eq!(user.run_with_output(&["diff", "-f", args[4]]).0, 0);
 }
 
 #[test]
@@ -193,7 +193,7 @@ fn a_setting_reaches_the_nodes_or_the_command_says_why_not() {
     let dev = user.dev(&[&args[..], &["cluster.data_shards=2", "--apply", file.to_str().unwrap()]].concat());
     let status: serde_json::Value = serde_json::from_slice(&user.run(&["status", "--json"]).stdout).unwrap();
     assert_eq!(status["shards"].as_array().unwrap().len(), 3);
-    assert_eq!(user.says(&["policy", "list", "--token", "another-token"]).0, 3);
+    assert_eq!(user.run_with_output(&["policy", "list", "--token", "another-token"]).0, 3);
     dev.stop();
 
     for (more, status, words) in [
@@ -205,7 +205,7 @@ fn a_setting_reaches_the_nodes_or_the_command_says_why_not() {
         (&["http.tls.cert=cert.pem"], 2, "onceward start"),
         (&["webhooks.ca"], 2, "KEY=VALUE"),
     ] {
-        let said = user.says(&[&["dev"], &args[..], more].concat());
+        let said = user.run_with_output(&[&["dev"], &args[..], more].concat());
         assert!(said.0 == status && said.1.contains(words), "{more:?}: {said:?}");
     }
 }
@@ -236,7 +236,7 @@ fn a_killed_node_comes_back_and_no_node_outlives_the_command() {
     let nodes = dev.nodes();
     kill_process(nodes[0], Signal::KILL).unwrap();
     dev.read_until("Node ");
-    wait_for("all nodes are up again", || user.says(&["status"]).0 == 0);
+    wait_for("all nodes are up again", || user.run_with_output(&["status"]).0 == 0);
     let nodes = dev.nodes();
     assert_eq!(nodes.len(), 3);
     dev.signal(Signal::KILL);
@@ -250,16 +250,16 @@ fn a_named_directory_keeps_the_data_and_one_of_a_later_format_is_refused() {
     // Other tests take the default ports while this cluster is stopped.
     let args = ["--nodes", "1", "--port", "5001", "--data", data.to_str().unwrap()];
     let dev = user.dev(&args);
-    assert_eq!(user.says(&["policy", "set", "api", "5/min"]).0, 0);
+    assert_eq!(user.run_with_output(&["policy", "set", "api", "5/min"]).0, 0);
     dev.stop();
-    let (status, text) = user.says(&["dev", "--data", data.to_str().unwrap(), "--nodes", "3"]);
+    let (status, text) = user.run_with_output(&["dev", "--data", data.to_str().unwrap(), "--nodes", "3"]);
     assert!(status == 3 && text.contains("has 1 node"), "{text}");
     let dev = user.dev(&args[4..]);
-    assert!(user.says(&["policy", "get", "api"]).1.contains("5/min"));
+    assert!(user.run_with_output(&["policy", "get", "api"]).1.contains("5/min"));
     dev.stop();
 
     fs::write(data.join("node-1/VERSION"), "9.0.0, format 99\n").unwrap();
-    let (status, text) = user.says(&["dev", "--data", data.to_str().unwrap()]);
+    let (status, text) = user.run_with_output(&["dev", "--data", data.to_str().unwrap()]);
     assert!(status == 3 && text.contains("is marked \"9.0.0, format 99\""), "{text}");
 }
 
@@ -277,7 +277,7 @@ async fn an_exposed_cluster_answers_at_any_address_but_only_with_its_token() {
     let status = async |port: u16, token: &str| {
         let headers = [("host", "container"), ("authorization", &format!("Bearer {token}"))];
         let answer =
-            Api::new(format!("http://127.0.0.2:{port}")).send("GET", "/v1/cluster", &headers, Vec::new()).await;
+            ApiClient::new(format!("http://127.0.0.2:{port}")).send("GET", "/v1/cluster", &headers, Vec::new()).await;
         answer.unwrap().status
     };
 
@@ -286,11 +286,11 @@ async fn an_exposed_cluster_answers_at_any_address_but_only_with_its_token() {
     assert_eq!(listening(), [true, false, true, true]);
     kill_process(dev.nodes()[0], Signal::KILL).unwrap();
     dev.read_until("Node");
-    wait_for("the node is back", || user.says(&["status"]).0 == 0);
+    wait_for("the node is back", || user.run_with_output(&["status"]).0 == 0);
     for port in 4001..=4003 {
         assert_eq!([status(port, &token).await, status(port, "a-guess-of-it").await], [200, 401]);
     }
-    let (_, said) = user.says(&["status", "--url", "127.0.0.2:4001"]);
+    let (_, said) = user.run_with_output(&["status", "--url", "127.0.0.2:4001"]);
     assert!(said.contains("ONCEWARD_TOKEN"), "the token went to an address that is not noted: {said}");
     dev.stop();
 
@@ -302,7 +302,7 @@ async fn an_exposed_cluster_answers_at_any_address_but_only_with_its_token() {
     dev.stop();
 
     user.token = Some("short");
-    assert!(user.says(&["dev", "--expose"]).1.contains("ONCEWARD_TOKEN must have 8 or more"));
+    assert!(user.run_with_output(&["dev", "--expose"]).1.contains("ONCEWARD_TOKEN must have 8 or more"));
     user.token = Some("a-chosen-token");
     let dev = user.dev(&args[..3]);
     assert!(!dev.welcome.contains("a-chosen-token"));
@@ -315,22 +315,22 @@ fn every_command_shows_its_answer_for_people_and_for_programs() {
     let user = User::new();
     let _dev = user.dev(&["--nodes", "1"]);
     let ok = |args: &[&str]| {
-        let (status, text) = user.says(args);
+        let (status, text) = user.run_with_output(args);
         assert_eq!(status, 0, "{args:?}: {text}");
         text
     };
     let begun = ok(&["key", "begin", "jobs", "nightly/1"]);
     let token = begun.trim().rsplit(' ').next().unwrap();
-    let (status, text) = user.says(&["key", "begin", "jobs", "nightly/1"]);
+    let (status, text) = user.run_with_output(&["key", "begin", "jobs", "nightly/1"]);
     assert_eq!(status, 1, "{text}");
     ok(&["key", "complete", "jobs", "nightly/1", "--fencing-token", token, "--status", "201", "--body", "done\x1b[2J"]);
-    let (status, text) = user.says(&["key", "begin", "jobs", "nightly/1"]);
+    let (status, text) = user.run_with_output(&["key", "begin", "jobs", "nightly/1"]);
     assert!(status == 1 && text.contains("status 201") && text.contains("done\\u{1b}[2J"), "{text}");
     assert!(ok(&["key", "list", "jobs", "--state", "completed"]).contains("nightly/1"));
     ok(&["key", "free", "jobs", "nightly/1"]);
-    assert_eq!(user.says(&["key", "get", "jobs", "nightly/1"]).0, 3);
+    assert_eq!(user.run_with_output(&["key", "get", "jobs", "nightly/1"]).0, 3);
 
-    let (status, text) = user.says(&["message", "send", "shop", "order.paid"]);
+    let (status, text) = user.run_with_output(&["message", "send", "shop", "order.paid"]);
     assert!(status == 3 && text.contains("onceward endpoint add shop"), "{text}");
     assert!(ok(&["endpoint", "add", "shop", "http://127.0.0.1:1/"]).contains("whsec_"));
     assert!(ok(&["endpoint", "list", "shop"]).contains("http://127.0.0.1:1/"));
@@ -370,7 +370,7 @@ fn killed_nodes_can_stay_down_until_enter_is_pressed() {
     }
     writeln!(dev.process.stdin.as_ref().unwrap()).unwrap();
     dev.read_until("  Node 3");
-    wait_for("all nodes are up", || user.says(&["status"]).1.starts_with("3 of 3 nodes are up"));
+    wait_for("all nodes are up", || user.run_with_output(&["status"]).1.starts_with("3 of 3 nodes are up"));
     dev.stop();
 }
 
@@ -384,7 +384,7 @@ fn a_job_in_the_background_runs_on_and_takes_enter_once_it_is_in_the_foreground(
     if Command::new("script").arg("--version").output().is_err() {
         return skip("a terminal needs the program script of util-linux");
     }
-    let mut dev = Dev::start(&mut terminal);
+    let mut dev = DevProcess::start(&mut terminal);
     let mut keyboard = dev.process.stdin.take().unwrap();
     let pid = dev.welcome.split_once(", process ").unwrap().1.lines().next().unwrap().parse().unwrap();
     kill_process(Pid::from_raw(pid).unwrap(), Signal::KILL).unwrap();

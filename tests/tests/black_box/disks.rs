@@ -11,10 +11,10 @@ use std::{
 };
 
 use onceward_tests::{
-    client::{Api, ApiResponse, Outcome},
+    client::{ApiClient, ApiResponse, RequestOutcome},
     cluster::{Builder, Cluster},
-    draw::Draw,
     prerequisites::skip,
+    rng::SeededRng,
 };
 use serde_json::{Value, json};
 
@@ -102,15 +102,15 @@ fn builder() -> Builder {
     Cluster::builder().set("storage.min_free_bytes", WATERMARK_BYTES as i64)
 }
 
-async fn post(api: &Api, call: &str, body: &Value) -> ApiResponse {
+async fn post(api: &ApiClient, call: &str, body: &Value) -> ApiResponse {
     api.try_json("POST", &format!("/v1/idempotency/{call}"), body).await.unwrap()
 }
 
-async fn begin(api: &Api, key: &str) -> ApiResponse {
+async fn begin(api: &ApiClient, key: &str) -> ApiResponse {
     post(api, "begin", &json!({ "account": "a", "key": key, "fingerprint": "f", "lease_ms": 600_000 })).await
 }
 
-async fn token(api: &Api, key: &str) -> u64 {
+async fn token(api: &ApiClient, key: &str) -> u64 {
     begin(api, key).await.expect_status(201).json()["token"].as_u64().unwrap()
 }
 
@@ -129,7 +129,7 @@ fn expect_nearly_full(answer: &ApiResponse) {
 
 /// Waits until `/readyz` says that the disk is nearly full. A node that starts doesn't listen yet, or says at first
 /// that a shard has no leader.
-async fn wait_nearly_full(api: &Api) {
+async fn wait_nearly_full(api: &ApiClient) {
     let deadline = Instant::now() + WAIT_MAX;
     loop {
         let answer = api.try_get("/readyz").await;
@@ -186,7 +186,7 @@ async fn a_disk_that_is_really_full_ends_the_process_and_nothing_acknowledged_is
     let Some(disk) = SmallDisk::under(&mut cluster, 1).await else { return };
     let api = cluster.api(1);
     // Together, the responses exceed the space that the storage engine preallocates for its log.
-    let response = Draw::new(1, "body").letters(200_000);
+    let response = SeededRng::new(1, "body").letters(200_000);
     let mut tokens = Vec::new();
     for n in 0..200 {
         tokens.push((format!("k{n}"), token(&api, &format!("k{n}")).await));
@@ -198,9 +198,9 @@ async fn a_disk_that_is_really_full_ends_the_process_and_nothing_acknowledged_is
             disk.fill_up_to(0);
         }
         let answer = api.try_json("POST", "/v1/idempotency/complete", &complete(key, *token, &response)).await;
-        match Outcome::of(&answer) {
-            Outcome::Done => acknowledged.push(key),
-            Outcome::NotApplied | Outcome::Unknown => break,
+        match RequestOutcome::of(&answer) {
+            RequestOutcome::Done => acknowledged.push(key),
+            RequestOutcome::NotApplied | RequestOutcome::Unknown => break,
             other => panic!("{other:?}: {answer:?}"),
         }
     }

@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use onceward_tests::client::{Api, ShardStatus, metric, slow_syncs};
+use onceward_tests::client::{ApiClient, ShardStatus, metric, slow_syncs};
 use tokio::{
     task::JoinHandle,
     time::{Instant, sleep},
@@ -32,18 +32,18 @@ impl Disturbed {
 
 /// The Raft terms and counters of some nodes before a step. These nodes must be reachable when the step is judged.
 pub struct Watch {
-    apis: Vec<Api>,
-    before: Reading,
+    apis: Vec<ApiClient>,
+    before: ClusterSample,
     counts_degraded: bool,
-    stall: Stall,
+    stall: StallDetector,
 }
 
 /// A task that finishes when it detects a stall of the machine.
-struct Stall(JoinHandle<()>);
+struct StallDetector(JoinHandle<()>);
 
-impl Stall {
-    fn watch() -> Stall {
-        Stall(tokio::spawn(async {
+impl StallDetector {
+    fn watch() -> StallDetector {
+        StallDetector(tokio::spawn(async {
             let mut woken = Instant::now();
             while woken.elapsed() < TICK + STALL {
                 woken = Instant::now();
@@ -53,14 +53,14 @@ impl Stall {
     }
 }
 
-impl Drop for Stall {
+impl Drop for StallDetector {
     fn drop(&mut self) {
         self.0.abort();
     }
 }
 
 #[derive(Default)]
-struct Reading {
+struct ClusterSample {
     nodes: Vec<u16>,
     /// The status of each shard, from the node that knows its newest term.
     shards: BTreeMap<u16, ShardStatus>,
@@ -69,9 +69,9 @@ struct Reading {
     slow_syncs: f64,
 }
 
-impl Reading {
-    async fn of(apis: &[Api]) -> Reading {
-        let mut reading = Reading::default();
+impl ClusterSample {
+    async fn of(apis: &[ApiClient]) -> ClusterSample {
+        let mut reading = ClusterSample::default();
         for api in apis {
             let (metrics, status) = (api.get("/metrics").await.expect_status(200).body, api.cluster().await);
             reading.lapsed += metric(&metrics, LAPSED);
@@ -90,14 +90,20 @@ impl Reading {
 }
 
 impl Watch {
-    pub async fn begin(apis: &[Api]) -> Watch {
-        Watch { apis: apis.to_vec(), before: Reading::of(apis).await, counts_degraded: true, stall: Stall::watch() }
+    pub async fn begin(apis: &[ApiClient]) -> Watch {
+        Watch {
+            apis: apis.to_vec(),
+            before: ClusterSample::of(apis).await,
+            counts_degraded: true,
+            stall: StallDetector::watch(),
+        }
     }
 
     /// Begins a watch for a step that kills, stops or freezes `node`. Degraded responses don't count as evidence, nor
     /// does one new term in the shards that the node leads.
-    pub async fn despite_loss_of(node: u16, apis: &[Api]) -> Watch {
-        let others: Vec<Api> = (1..).zip(apis).filter(|(id, _)| *id != node).map(|(_, api)| api.clone()).collect();
+    pub async fn despite_loss_of(node: u16, apis: &[ApiClient]) -> Watch {
+        let others: Vec<ApiClient> =
+            (1..).zip(apis).filter(|(id, _)| *id != node).map(|(_, api)| api.clone()).collect();
         Watch::begin(&others).await.despite_degraded()
     }
 
@@ -112,20 +118,20 @@ impl Watch {
         match outcome {
             Ok(done) => Ok(done),
             Err(failure) => {
-                let after = Reading::of(&self.apis).await;
+                let after = ClusterSample::of(&self.apis).await;
                 Err(Disturbed::by(self.evidence_in(&after).or_else(|| self.stall_behind(&failure, &after)), &failure))
             }
         }
     }
 
     /// Returns a stall as evidence, but only if the failure is a timeout.
-    fn stall_behind(&self, failure: &str, after: &Reading) -> Option<String> {
+    fn stall_behind(&self, failure: &str, after: &ClusterSample) -> Option<String> {
         let stalls = [(after.slow_syncs > self.before.slow_syncs, "disk"), (self.stall.0.is_finished(), "machine")];
         let is_timeout = TIMEOUTS.iter().any(|words| failure.contains(words));
         stalls.iter().find(|(is_seen, _)| *is_seen && is_timeout).map(|(_, what)| format!("the {what} has stalled"))
     }
 
-    fn evidence_in(&self, after: &Reading) -> Option<String> {
+    fn evidence_in(&self, after: &ClusterSample) -> Option<String> {
         for (id, before) in &self.before.shards {
             let now = &after.shards[id];
             let has_left =
@@ -146,18 +152,19 @@ async fn what_a_step_has_caused_itself_is_no_evidence() {
     let reading = |leader, term| {
         let shard =
             ShardStatus { leader: Some(leader), term: Some(term), members: vec![1, 2, 3], ..Default::default() };
-        Reading { nodes: vec![1, 2], shards: [(1, shard)].into(), ..Reading::default() }
+        ClusterSample { nodes: vec![1, 2], shards: [(1, shard)].into(), ..ClusterSample::default() }
     };
     for (leader, counts_degraded, after, is_evidence) in [
         (1, true, reading(1, 5), false),
         (1, true, reading(2, 6), true),
         (3, false, reading(2, 6), false),
         (3, false, reading(2, 7), true),
-        (1, false, Reading { lapsed: 1.0, ..reading(1, 5) }, true),
-        (1, true, Reading { degraded: 1.0, ..reading(1, 5) }, true),
-        (1, false, Reading { degraded: 1.0, ..reading(1, 5) }, false),
+        (1, false, ClusterSample { lapsed: 1.0, ..reading(1, 5) }, true),
+        (1, true, ClusterSample { degraded: 1.0, ..reading(1, 5) }, true),
+        (1, false, ClusterSample { degraded: 1.0, ..reading(1, 5) }, false),
     ] {
-        let watch = Watch { apis: Vec::new(), before: reading(leader, 5), counts_degraded, stall: Stall::watch() };
+        let watch =
+            Watch { apis: Vec::new(), before: reading(leader, 5), counts_degraded, stall: StallDetector::watch() };
         assert_eq!(watch.evidence_in(&after).is_some(), is_evidence, "{leader} {:?}", after.shards);
     }
 }
@@ -165,8 +172,9 @@ async fn what_a_step_has_caused_itself_is_no_evidence() {
 #[tokio::test]
 async fn a_stall_explains_a_timeout_and_nothing_else() {
     let watch = Watch::begin(&[]).await;
-    let explains =
-        |failure, slow_syncs| watch.stall_behind(failure, &Reading { slow_syncs, ..Reading::default() }).is_some();
+    let explains = |failure, slow_syncs| {
+        watch.stall_behind(failure, &ClusterSample { slow_syncs, ..ClusterSample::default() }).is_some()
+    };
     assert!(explains("504: the deadline passed", 1.0));
     assert!(!explains("504: the deadline passed", 0.0) && !explains("2 instead of 0", 1.0));
 }

@@ -10,7 +10,7 @@ use tokio::process::Command;
 
 use crate::{
     command,
-    scripts::{JAVASCRIPT, installed, works},
+    scripts::{JAVASCRIPT, assert_script_passes, installed},
 };
 
 const POLICY: &str = "/v1/policies/api";
@@ -22,7 +22,7 @@ async fn a_form_or_an_sdk_that_saves_a_resource_unchanged_changes_nothing() {
     let mut cluster = builder.set("webhooks.allow_private", vec!["127.0.0.0/8".to_owned()]).start().await;
     let mut script = Command::new("node");
     script.arg("sdk/edits.mjs").arg(installed(JAVASCRIPT));
-    works(script, &mut cluster).await;
+    assert_script_passes(script, &mut cluster).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

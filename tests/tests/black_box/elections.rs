@@ -5,7 +5,7 @@ use std::{cell::Cell, time::Duration};
 
 use futures::future::join_all;
 use onceward_tests::{
-    client::{Api, ApiResponse},
+    client::{ApiClient, ApiResponse},
     cluster::Cluster,
     receiver::Receiver,
 };
@@ -21,23 +21,23 @@ use crate::{
 };
 
 /// Sends a check with the timeout that the clients' middleware gives a node.
-async fn check(api: &Api, checks: Value) -> ApiResponse {
+async fn check(api: &ApiClient, checks: Value) -> ApiResponse {
     let headers = [("content-type", "application/json"), ("onceward-timeout-ms", "800")];
     api.send("POST", "/v1/limits/check", &headers, json!({ "checks": checks }).to_string().into()).await.unwrap()
 }
 
 /// Puts a gate with a route for each policy in front of the upstream.
-async fn put_gate(api: &Api, upstream: &Receiver, policies: &[&str]) {
+async fn put_gate(api: &ApiClient, upstream: &Receiver, policies: &[&str]) {
     let route = |policy| {
         let limits = json!([{ "policy": policy, "key": "{account}" }]);
         json!({ "path": format!("/{policy}"), "limits": limits })
     };
     let routes: Vec<Value> = policies.iter().map(route).collect();
     let gate = json!({ "upstream": upstream.url(""), "account": "{header.x-user|hash}", "routes": routes });
-    api.settle("/v1/gates/api", &gate).await;
+    api.put_until_in_force("/v1/gates/api", &gate).await;
 }
 
-async fn through(gate: &Api, policy: &str, user: &str) -> ApiResponse {
+async fn through(gate: &ApiClient, policy: &str, user: &str) -> ApiResponse {
     gate.send("POST", &format!("/{policy}"), &[("x-user", user)], Vec::new()).await.unwrap()
 }
 
@@ -146,7 +146,7 @@ async fn a_flood_that_makes_checks_miss_their_timeout_opens_no_limit() {
 }
 
 /// Floods one key through the API, one through the gates and one as nginx. Returns how many checks timed out.
-async fn flood_three_keys(apis: &[Api], gates: &[Api], name: &str) -> Result<usize, Disturbed> {
+async fn flood_three_keys(apis: &[ApiClient], gates: &[ApiClient], name: &str) -> Result<usize, Disturbed> {
     let (user, asked) = (format!("user-{name}"), format!("asked-{name}"));
     let request = one("once", &user);
     let nginx = [("x-original-method", "GET"), ("x-original-uri", "/once"), ("x-user", &asked)];

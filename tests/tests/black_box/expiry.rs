@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use onceward_tests::{client::Api, cluster::Cluster};
+use onceward_tests::{client::ApiClient, cluster::Cluster};
 use serde_json::json;
 use tokio::task::JoinSet;
 
@@ -10,7 +10,7 @@ const KEYS: usize = 600;
 const CALLERS: usize = 20;
 
 /// Begins keys that nobody completes. Their records expire soon afterwards.
-async fn begin_keys(api: Api, caller: usize) {
+async fn begin_keys(api: ApiClient, caller: usize) {
     for number in 0..KEYS / CALLERS {
         let key = format!("{caller}-{number}");
         let begin = json!({ "account": "a", "key": key, "fingerprint": "f", "lease_ms": 100, "ttl_ms": 1_000 });
@@ -19,7 +19,7 @@ async fn begin_keys(api: Api, caller: usize) {
     }
 }
 
-async fn sum(apis: &[Api], metric: &str) -> f64 {
+async fn sum(apis: &[ApiClient], metric: &str) -> f64 {
     let mut sum = 0.0;
     for api in apis {
         sum += api.metric(metric).await;

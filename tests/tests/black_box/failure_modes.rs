@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use onceward_tests::{client::Outcome, cluster::Cluster};
+use onceward_tests::{client::RequestOutcome, cluster::Cluster};
 use serde_json::json;
 use tokio::task::JoinSet;
 
@@ -84,9 +84,9 @@ async fn a_deadline_is_kept_and_what_is_refused_with_503_is_never_applied() {
         let answer = api.send("PUT", &format!("/v1/policies/{name}"), &headers, br#"{"rate": "1/s"}"#.to_vec()).await;
         // The default of 2 s would be noticeable.
         assert!(began.elapsed() < Duration::from_millis(1500), "took {:?}", began.elapsed());
-        match Outcome::of(&answer) {
-            Outcome::NotApplied => refused.push(name),
-            Outcome::Unknown => unknown.push(name),
+        match RequestOutcome::of(&answer) {
+            RequestOutcome::NotApplied => refused.push(name),
+            RequestOutcome::Unknown => unknown.push(name),
             other => panic!("{other:?}: {answer:?}"),
         }
     }
@@ -118,15 +118,15 @@ async fn overload_is_refused_with_retry_after_and_counts_nothing() {
         let (mut admitted, mut refused, mut unknown) = (0, 0, 0);
         let answers = tasks.join_all().await;
         for answer in &answers {
-            match Outcome::of(answer) {
-                Outcome::Done => admitted += 1,
-                Outcome::NotApplied => {
+            match RequestOutcome::of(answer) {
+                RequestOutcome::Done => admitted += 1,
+                RequestOutcome::NotApplied => {
                     if let Ok(answer) = answer {
                         assert!(answer.header("retry-after").is_some(), "{answer:?}");
                     }
                     refused += 1;
                 }
-                Outcome::Unknown => unknown += 1,
+                RequestOutcome::Unknown => unknown += 1,
                 other => panic!("{other:?}: {answer:?}"),
             }
         }
@@ -174,7 +174,7 @@ async fn commands_that_wait_for_a_majority_hold_up_none_for_another_shard_of_the
             let (api, waits, serves) = (cluster.api(5), waits.clone(), serves.clone());
             waiting.spawn({
                 let api = api.clone();
-                async move { Outcome::of(&api.try_check(&waits).await) }
+                async move { RequestOutcome::of(&api.try_check(&waits).await) }
             });
             serving.spawn(async move { api.try_check(&serves).await });
         }
@@ -185,5 +185,8 @@ async fn commands_that_wait_for_a_majority_hold_up_none_for_another_shard_of_the
     }
     let waited = waiting.join_all().await;
     frozen.iter().for_each(|node| cluster.node(*node).resume());
-    assert!(waited.iter().any(|outcome| *outcome == Outcome::Unknown || *outcome == Outcome::NotApplied), "{waited:?}");
+    assert!(
+        waited.iter().any(|outcome| *outcome == RequestOutcome::Unknown || *outcome == RequestOutcome::NotApplied),
+        "{waited:?}"
+    );
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use onceward_tests::{
-    client::{Api, Outcome},
+    client::{ApiClient, RequestOutcome},
     cluster::Cluster,
     load::Load,
     receiver::Receiver,
@@ -51,7 +51,7 @@ pub async fn drain(cluster: &Cluster, asked: u16, nodes: &[&str]) {
     .await;
 }
 
-async fn status(api: &Api) -> Value {
+async fn status(api: &ApiClient) -> Value {
     api.get("/v1/cluster").await.expect_status(200).json()
 }
 
@@ -81,7 +81,7 @@ pub async fn settled(cluster: &Cluster, nodes: &[u16]) -> Vec<Vec<u16>> {
     seen["shards"].as_array().unwrap().iter().map(voters).collect()
 }
 
-async fn begin(api: &Api, account: &str) -> Option<Value> {
+async fn begin(api: &ApiClient, account: &str) -> Option<Value> {
     let body = json!({ "account": account, "key": "k", "fingerprint": "f", "attempt_id": "a", "lease_ms": 600_000 });
     let answer = api.try_json("POST", "/v1/idempotency/begin", &body).await.ok()?;
     (answer.status < 300).then(|| answer.json())
@@ -99,7 +99,7 @@ async fn one_node_grows_to_three_and_nine_and_shrinks_to_three_others_under_load
         Cluster::builder().nodes(1).data_shards(3).set("raft.snapshot_entries", 100).set("raft.snapshot_bytes", 16_384);
     let mut cluster = builder.set("webhooks.allow_private", vec!["127.0.0.0/8".to_owned()]).start().await;
     let (first, receiver) = (cluster.api(1), Receiver::start().await);
-    first.settle_policy("p", fixed(BURST)).await;
+    first.put_policy_until_in_force("p", fixed(BURST)).await;
     first.create_event_type("order.paid").await;
     let (keys, accounts) = (cluster.key_on_every_shard("p"), accounts(&cluster));
     for account in &accounts {
@@ -362,7 +362,7 @@ async fn a_dead_node_is_exchanged_as_the_runbook_says_and_a_refused_drain_change
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn moves_go_on_after_kills_and_a_number_joins_again_with_replicas_of_new_names() {
     let mut cluster = Cluster::builder().data_shards(4).start().await;
-    cluster.api(1).settle_policy("p", fixed(10)).await;
+    cluster.api(1).put_policy_until_in_force("p", fixed(10)).await;
     let (accounts, mut tokens) = (accounts(&cluster), Vec::new());
     for account in &accounts {
         tokens.push(begin(&cluster.api(1), account).await.unwrap()["token"].clone());
@@ -422,7 +422,7 @@ async fn moves_go_on_after_kills_and_a_number_joins_again_with_replicas_of_new_n
 async fn a_leader_that_is_drained_costs_no_token() {
     until_undisturbed("a join and a drain", async |_| {
         let mut cluster = Cluster::builder().data_shards(3).start().await;
-        cluster.api(1).settle_policy("p", json!({ "rate": "1000/s", "burst": 1_000_000 })).await;
+        cluster.api(1).put_policy_until_in_force("p", json!({ "rate": "1000/s", "burst": 1_000_000 })).await;
         let watch = Watch::begin(&cluster.apis()).await.despite_degraded();
         let load = Load::start(&cluster.apis(), "p", &cluster.key_on_every_shard("p"), 2);
         let new = add(&mut cluster, 1);
@@ -436,7 +436,7 @@ async fn a_leader_that_is_drained_costs_no_token() {
         settled(&cluster, &nodes).await;
         cluster.kill(old);
         let outcome = no_token_is_taken(&cluster, &nodes).await;
-        assert!(load.stop().await.count(&Outcome::Done) > 0);
+        assert!(load.stop().await.count(&RequestOutcome::Done) > 0);
         watch.judge(outcome).await
     })
     .await;
@@ -455,7 +455,7 @@ async fn no_token_is_taken(cluster: &Cluster, nodes: &[u16]) -> Result<(), Strin
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn wrong_orders_are_refused_with_the_reason() {
     let mut cluster = Cluster::builder().nodes(1).data_shards(1).set("node.max_format", 2).start().await;
-    let refused = async |api: &Api, method: &str, path: &str, body: Value, status: u16, reason: &str| {
+    let refused = async |api: &ApiClient, method: &str, path: &str, body: Value, status: u16, reason: &str| {
         let answer = api.try_json(method, &format!("/v1/cluster/{path}"), &body).await.unwrap().expect_status(status);
         assert!(answer.json()["detail"].as_str().unwrap().contains(reason), "{answer:?}");
     };

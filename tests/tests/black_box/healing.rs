@@ -54,7 +54,7 @@ async fn stopped_after_verifying(builder: Builder) -> Cluster {
 }
 
 /// Damages a response on a stopped node, and makes the node verify its files as soon as it starts. Returns the file.
-fn rot(cluster: &mut Cluster, node: u16) -> String {
+fn corrupt_response(cluster: &mut Cluster, node: u16) -> String {
     cluster.set(node, "storage.verify_every_s", 1);
     damage_rows(cluster.node(node), 50)
 }
@@ -108,7 +108,7 @@ async fn assert_heals(cluster: &mut Cluster, node: u16) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_damaged_node_says_so_and_lets_the_sound_one_refill_a_third() {
     let mut cluster = stopped(Cluster::builder()).await;
-    let file = rot(&mut cluster, 1);
+    let file = corrupt_response(&mut cluster, 1);
     cluster.start_all();
     cluster.wait_all_ready().await;
     let (status, said) = wait_for_status(&cluster, 2, &file).await;
@@ -279,7 +279,7 @@ async fn an_empty_node_heals_only_at_its_own_address_with_the_secret_and_the_ver
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_heals_itself_whether_it_can_run_with_its_damage_or_not() {
     let mut cluster = stopped(healing()).await;
-    rot(&mut cluster, 2);
+    corrupt_response(&mut cluster, 2);
     cluster.start_all();
     let process = cluster.node(2).pid();
     assert_heals(&mut cluster, 2).await;
@@ -301,7 +301,7 @@ async fn a_node_heals_itself_whether_it_can_run_with_its_damage_or_not() {
 async fn if_two_of_three_nodes_are_damaged_neither_moves_a_file() {
     let mut cluster = stopped_after_verifying(healing()).await;
     // Node 2 finds its damage only because it is asked to verify its files.
-    let files = [rot(&mut cluster, 1), damage_rows(cluster.node(2), 50)];
+    let files = [corrupt_response(&mut cluster, 1), damage_rows(cluster.node(2), 50)];
     cluster.start_all();
     for node in [1, 2] {
         wait_for_status(
@@ -329,7 +329,7 @@ async fn if_two_of_three_nodes_are_damaged_neither_moves_a_file() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_damaged_node_waits_for_the_upgrade_and_for_room() {
     let mut cluster = stopped(healing().set("node.max_format", 6)).await;
-    rot(&mut cluster, 2);
+    corrupt_response(&mut cluster, 2);
     // The free disk space is above this watermark, but below twice it.
     let disk = rustix::fs::statvfs(cluster.dir()).unwrap();
     cluster.set(2, "storage.min_free_bytes", (disk.f_bavail * disk.f_frsize / 4 * 3) as i64);

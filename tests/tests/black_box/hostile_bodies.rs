@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use onceward_tests::{client::Api, cluster::Cluster, process_stats::peak_resident_bytes};
+use onceward_tests::{client::ApiClient, cluster::Cluster, process_stats::peak_resident_bytes};
 use serde_json::Value;
 
 /// How much the node's memory may grow over all bodies. The largest ones have 4 MiB, and two are read at a time.
@@ -51,7 +51,7 @@ fn fields(
 }
 
 /// Returns the largest body size that an operation accepts, as stated in its 413 response.
-async fn body_bytes_max(api: &Api, method: &str, path: &str) -> usize {
+async fn body_bytes_max(api: &ApiClient, method: &str, path: &str) -> usize {
     // The node ends the connection without reading everything.
     let headers = [("content-type", "application/json"), ("connection", "close")];
     let refused = api.send(method, path, &headers, vec![b' '; 9 << 20]).await.unwrap().expect_status(413);
@@ -59,7 +59,7 @@ async fn body_bytes_max(api: &Api, method: &str, path: &str) -> usize {
     said.split(' ').next().unwrap().parse().unwrap()
 }
 
-async fn send(api: &Api, method: &str, path: &str, body: Vec<u8>) -> (u16, String) {
+async fn send(api: &ApiClient, method: &str, path: &str, body: Vec<u8>) -> (u16, String) {
     let answer = api.send(method, path, &[("content-type", "application/json")], body).await.unwrap();
     // The line of a batch has the status of its request.
     let line = serde_json::from_str::<Value>(&answer.body).ok().filter(|_| path.ends_with("batch"));

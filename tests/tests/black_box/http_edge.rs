@@ -8,7 +8,7 @@ use std::{
 };
 
 use onceward_tests::{
-    client::{Api, ApiResponse, ClusterStatus},
+    client::{ApiClient, ApiResponse, ClusterStatus},
     cluster::Cluster,
     node::Node,
 };
@@ -32,14 +32,14 @@ const CHECK: &str = r#"{"checks": [{"policy": "p", "key": "k"}]}"#;
 const LARGE: usize = 16 << 20;
 
 /// Connects from 127.0.0.`host`.
-async fn connect(api: &Api, host: u8) -> TcpStream {
+async fn connect(api: &ApiClient, host: u8) -> TcpStream {
     let socket = TcpSocket::new_v4().unwrap();
     socket.bind(([127, 0, 0, host], 0).into()).unwrap();
     socket.connect(api.url.strip_prefix("http://").unwrap().parse().unwrap()).await.unwrap()
 }
 
 /// Sends the whole request before it reads. Returns the status and the text of the response.
-async fn exchange(api: &Api, request: &str) -> (u16, String) {
+async fn exchange(api: &ApiClient, request: &str) -> (u16, String) {
     let mut stream = connect(api, 1).await;
     timeout(WAIT_MAX, stream.write_all(request.as_bytes())).await.expect("the node reads on").expect("all is taken");
     let mut answer = String::new();
@@ -52,8 +52,8 @@ fn token(name: &str, role: &str) -> Value {
     Value::Table(fields.into_iter().map(|(name, value)| (name.to_owned(), value.into())).collect::<Table>())
 }
 
-fn as_client(api: &Api, token: &str, host: u8) -> Api {
-    Api::of_stranger(api.url.clone(), token, IpAddr::from([127, 0, 0, host]))
+fn as_client(api: &ApiClient, token: &str, host: u8) -> ApiClient {
+    ApiClient::with_token(api.url.clone(), token, IpAddr::from([127, 0, 0, host]))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -178,7 +178,7 @@ async fn an_address_with_more_idle_connections_than_there_may_be_silences_neithe
     let mut cluster = Cluster::builder().nodes(1).start().await;
     // This allows half as many connections as open files, and a quarter of those from one address.
     cluster.node(1).stop().await;
-    cluster.node(1).run_by(["sh", "-c", "ulimit -n 800; exec \"$@\"", "sh"].map(str::to_owned).to_vec());
+    cluster.node(1).set_command_prefix(["sh", "-c", "ulimit -n 800; exec \"$@\"", "sh"].map(str::to_owned).to_vec());
     cluster.node(1).start();
     cluster.wait_ready(1).await;
     let api = cluster.api(1);

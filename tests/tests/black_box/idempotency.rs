@@ -11,7 +11,7 @@ use std::{
 };
 
 use onceward_tests::{
-    client::{Api, ApiResponse, NoResponse, Outcome},
+    client::{ApiClient, ApiResponse, NoResponse, RequestOutcome},
     cluster::Cluster,
 };
 use serde_json::{Value, json};
@@ -44,15 +44,15 @@ fn owned(key: &str, token: u64) -> Value {
     json!({ "account": ACCOUNT, "key": key, "token": token })
 }
 
-async fn post(api: &Api, call: &str, body: &Value) -> ApiResponse {
+async fn post(api: &ApiClient, call: &str, body: &Value) -> ApiResponse {
     try_post(api, call, body).await.unwrap_or_else(|error| panic!("{call} {body}: {error:?}"))
 }
 
-async fn try_post(api: &Api, call: &str, body: &Value) -> Result<ApiResponse, NoResponse> {
+async fn try_post(api: &ApiClient, call: &str, body: &Value) -> Result<ApiResponse, NoResponse> {
     api.try_json("POST", &format!("/v1/idempotency/{call}"), body).await
 }
 
-async fn read(api: &Api, key: &str) -> ApiResponse {
+async fn read(api: &ApiClient, key: &str) -> ApiResponse {
     api.get(&format!("/v1/idempotency/{ACCOUNT_PATH}/{key}")).await
 }
 
@@ -643,9 +643,9 @@ async fn accounts_cannot_see_probe_or_disturb_each_other() {
 
 /// The observations that the clients of the kill test have made of one key.
 #[derive(Default)]
-struct Seen {
+struct KeyObservations {
     /// For each token, the interval in which the attempt certainly had its lease, unless it ended the lease itself.
-    leases: Vec<Held>,
+    leases: Vec<ObservedLease>,
     /// The acknowledged bodies by token.
     completed: BTreeMap<u64, String>,
     /// The tokens of the completions whose outcome is unknown.
@@ -653,7 +653,7 @@ struct Seen {
 }
 
 #[derive(Debug, Clone)]
-struct Held {
+struct ObservedLease {
     token: u64,
     asked: Instant,
     answered: Instant,
@@ -666,7 +666,7 @@ async fn kill_9_of_all_nodes_ten_times_under_load_loses_no_completion_and_no_key
     const WORKERS: u64 = 24;
     const LEASE: Duration = Duration::from_millis(400);
     let mut cluster = Cluster::builder().start().await;
-    let seen: Arc<std::sync::Mutex<BTreeMap<String, Seen>>> = Arc::default();
+    let seen: Arc<std::sync::Mutex<BTreeMap<String, KeyObservations>>> = Arc::default();
     let fresh = Arc::new(AtomicU64::new(0));
     for round in 0..10_u64 {
         let stop = Arc::new(AtomicBool::new(false));
@@ -729,7 +729,7 @@ async fn kill_9_of_all_nodes_ten_times_under_load_loses_no_completion_and_no_key
 
 /// Returns whether a key without an acknowledged completion was completed by a call whose outcome was unknown. It can
 /// have no other completion, because a refused one is never applied.
-async fn has_unknown_outcome(api: &Api, key: &str, seen: &Seen) -> bool {
+async fn has_unknown_outcome(api: &ApiClient, key: &str, seen: &KeyObservations) -> bool {
     let body = begin(key);
     let answer = until("begin", || post(api, "begin", &body), |answer| answer.status != 503).await;
     if answer.status != 200 {
@@ -749,26 +749,28 @@ fn work_body(key: &str, token: u64) -> String {
 
 /// One attempt at a key. With `often_dies`, three of four attempts don't complete it.
 async fn work(
-    api: &Api,
+    api: &ApiClient,
     key: &str,
     lease: Duration,
     often_dies: bool,
-    seen: &std::sync::Mutex<BTreeMap<String, Seen>>,
+    seen: &std::sync::Mutex<BTreeMap<String, KeyObservations>>,
 ) {
     let asked = Instant::now();
     let body = begin_with(key, json!({ "lease_ms": lease.as_millis() as u64 }));
     let answer = try_post(api, "begin", &body).await;
-    match Outcome::of(&answer) {
-        Outcome::NotApplied | Outcome::Unknown => return tokio::time::sleep(Duration::from_millis(10)).await,
-        Outcome::Other(409) => return tokio::time::sleep(Duration::from_millis(10)).await,
-        Outcome::Done => {}
+    match RequestOutcome::of(&answer) {
+        RequestOutcome::NotApplied | RequestOutcome::Unknown => {
+            return tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        RequestOutcome::Other(409) => return tokio::time::sleep(Duration::from_millis(10)).await,
+        RequestOutcome::Done => {}
         other => panic!("{other:?}: {answer:?}"),
     }
     let answer = answer.unwrap();
     if answer.status == 200 {
         return;
     }
-    let held = Held { token: token(&answer), asked, answered: Instant::now(), until: asked + lease };
+    let held = ObservedLease { token: token(&answer), asked, answered: Instant::now(), until: asked + lease };
     let token = held.token;
     seen.lock().unwrap().entry(key.to_owned()).or_default().leases.push(held);
     if often_dies && !token.is_multiple_of(4) {
@@ -782,16 +784,16 @@ async fn work(
     if let Some(held) = seen.leases.iter_mut().find(|held| held.token == token) {
         held.until = held.until.min(ending);
     }
-    match Outcome::of(&answer) {
-        Outcome::Done => drop(seen.completed.insert(token, body)),
-        Outcome::Unknown => drop(seen.unknown.insert(token)),
-        Outcome::NotApplied | Outcome::Other(409) => {}
+    match RequestOutcome::of(&answer) {
+        RequestOutcome::Done => drop(seen.completed.insert(token, body)),
+        RequestOutcome::Unknown => drop(seen.unknown.insert(token)),
+        RequestOutcome::NotApplied | RequestOutcome::Other(409) => {}
         other => panic!("{other:?}: {answer:?}"),
     }
 }
 
 /// Checks that no other attempt was let in while one certainly had its lease, and that tokens grow with time.
-fn assert_one_owner(key: &str, seen: &Seen) {
+fn assert_one_owner(key: &str, seen: &KeyObservations) {
     for held in &seen.leases {
         for other in seen.leases.iter().filter(|other| other.token != held.token) {
             let within = held.answered < other.asked && other.answered < held.until;

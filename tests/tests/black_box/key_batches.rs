@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use onceward_tests::{client::Api, cluster::Cluster};
+use onceward_tests::{client::ApiClient, cluster::Cluster};
 use serde_json::{Value, json};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -14,7 +14,7 @@ use crate::batches::{in_order, parse, statuses};
 
 const PATH: &str = "/v1/idempotency-batch";
 
-async fn batch(api: &Api, requests: &[Value]) -> Vec<Value> {
+async fn batch(api: &ApiClient, requests: &[Value]) -> Vec<Value> {
     in_order(api.try_json("POST", PATH, &json!({ "requests": requests })).await.unwrap(), requests.len())
 }
 
@@ -116,7 +116,7 @@ async fn a_token_has_no_more_rights_in_a_batch_of_keys() {
         { "name": "admin", "secret": onceward_tests::config::TOKEN, "role": "admin" },
     ]);
     let cluster = Cluster::builder().nodes(1).set("auth.tokens", toml::Value::try_from(tokens).unwrap()).start().await;
-    let ann = Api::of_stranger(cluster.api(1).url, SECRET, [127, 0, 0, 1].into());
+    let ann = ApiClient::with_token(cluster.api(1).url, SECRET, [127, 0, 0, 1].into());
     let message = json!([{ "eventType": "paid", "payload": {} }]);
     let requests =
         [begin("bob", "k"), begin("ann", "k"), with(complete("ann", "k", &json!(1), ""), "messages", message)];
@@ -154,7 +154,7 @@ async fn failed_lines_count_as_failed_requests_of_their_single_calls() {
     let mut cluster = Cluster::builder().start().await;
     let api = cluster.api(1);
     let policy = json!({ "rate": "1/hour", "on_unavailable": "deny", "escrow": "off" });
-    api.settle("/v1/policies/strict", &policy).await;
+    api.put_until_in_force("/v1/policies/strict", &policy).await;
     cluster.kill_together(&[2, 3]);
     batch(&api, &[begin("ann", "a"), begin("ann", "b"), complete("ann", "c", &json!(1), "")]).await;
     let checks = json!({ "requests": vec![json!({ "checks": [{ "policy": "strict", "key": "ann" }] }); 3] });

@@ -1,23 +1,23 @@
 //! Tests that every list in the CLI, the console or the portal is complete, is paginated, or says that it is truncated.
 
 use futures::future::join_all;
-use onceward_tests::{client::Api, cluster::Cluster, receiver::Receiver, wall_clocks::WallClocks};
+use onceward_tests::{client::ApiClient, cluster::Cluster, receiver::Receiver, wall_clocks::WallClocks};
 use serde_json::{Value, json};
 
 use crate::{WAIT_MAX, command, plans::quotas::offset_s, until};
 
 /// Returns a cookie that opens the portal of `ann`.
-async fn portal_cookie(api: &Api) -> String {
+async fn portal_cookie(api: &ApiClient) -> String {
     let link = api.webhooks("POST", "/auth/app-portal-access/ann", &json!({})).await.expect_status(200).json();
     format!("onceward-portal={}", link["token"].as_str().unwrap())
 }
 
-async fn page(api: &Api, cookie: &str, path: &str) -> String {
+async fn page(api: &ApiClient, cookie: &str, path: &str) -> String {
     api.send("GET", path, &[("cookie", cookie)], Vec::new()).await.unwrap().expect_status(200).body
 }
 
 /// Counts the attempts on a page, and on those that its links lead to.
-async fn attempts_from(api: &Api, cookie: &str, first: &str) -> usize {
+async fn attempts_from(api: &ApiClient, cookie: &str, first: &str) -> usize {
     let (mut count, mut path) = (0, first.to_owned());
     loop {
         let page = page(api, cookie, &path).await;
@@ -97,7 +97,7 @@ async fn a_customer_and_an_operator_see_every_period_that_is_kept() {
     let cluster = clocks.builder_of(1).data_shards(1).start().await;
     let api = cluster.api(1);
     let daily = json!({ "algorithm": "calendar", "rate": "9/day", "keep_periods": 24, "timeout_ms": 2_000 });
-    api.settle_policy("daily", daily).await;
+    api.put_policy_until_in_force("daily", daily).await;
     let mut before = Value::Null;
     for day in 0..DAYS {
         clocks.set(1, offset_s(day) + 3_600);

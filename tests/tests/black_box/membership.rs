@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use onceward_tests::{client::Outcome, cluster::Cluster, load::Load, node::Node};
+use onceward_tests::{client::RequestOutcome, cluster::Cluster, load::Load, node::Node};
 use serde_json::json;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -151,7 +151,7 @@ async fn noise_on_the_peer_port_is_refused_without_harm() {
 
     let tally = load.stop().await;
     tally.assert_only_expected_statuses();
-    assert_eq!(tally.count(&Outcome::Unknown), 0);
+    assert_eq!(tally.count(&RequestOutcome::Unknown), 0);
     assert_eq!(cluster.pids(), pids);
     assert_eq!(terms(cluster.api(1).cluster().await), before, "no leader was disturbed");
     for id in cluster.ids() {

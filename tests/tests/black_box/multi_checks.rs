@@ -9,7 +9,7 @@ use std::{
 };
 
 use onceward_tests::{
-    client::{Api, Outcome},
+    client::{ApiClient, RequestOutcome},
     cluster::Cluster,
 };
 use serde_json::json;
@@ -203,20 +203,20 @@ async fn a_coordinator_killed_in_multi_checks_costs_admits_and_never_adds_one() 
 }
 
 /// Sends checks until the node is gone. Returns how many were admitted, and how many have an unknown outcome.
-async fn check_both_until_gone(api: Api, wide: String, narrow: String) -> (u64, u64) {
+async fn check_both_until_gone(api: ApiClient, wide: String, narrow: String) -> (u64, u64) {
     let check = json!({ "checks": [
         { "policy": "wide", "key": wide }, { "policy": "narrow", "key": narrow },
     ] });
     let (mut admitted, mut unknown) = (0, 0);
     loop {
         let answer = api.try_check(&check).await;
-        match Outcome::of(&answer) {
-            Outcome::Done => admitted += 1,
-            Outcome::Unknown => unknown += 1,
-            Outcome::Denied => {}
-            Outcome::NotApplied if answer.is_ok() => {}
-            Outcome::NotApplied => return (admitted, unknown),
-            Outcome::Other(_) => panic!("{answer:?}"),
+        match RequestOutcome::of(&answer) {
+            RequestOutcome::Done => admitted += 1,
+            RequestOutcome::Unknown => unknown += 1,
+            RequestOutcome::Denied => {}
+            RequestOutcome::NotApplied if answer.is_ok() => {}
+            RequestOutcome::NotApplied => return (admitted, unknown),
+            RequestOutcome::Other(_) => panic!("{answer:?}"),
         }
     }
 }

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use onceward_tests::neighbours::{Hostile, Normal, Orders, Worst, cluster};
+use onceward_tests::neighbours::{Attack, HostileAccount, NormalAccount, OrderResults, cluster};
 
 fn p99(mut took: Vec<Duration>) -> Duration {
     took.sort();
@@ -14,14 +14,14 @@ fn p99(mut took: Vec<Duration>) -> Duration {
 async fn a_hostile_account_takes_nothing_from_a_normal_one_in_any_mechanism() {
     let length = Duration::from_secs(if onceward_tests::is_long() { 20 } else { 4 });
     let cluster = cluster().start().await;
-    let normal = Normal::move_in(&cluster).await;
-    let hostile = Hostile::move_in(&cluster, &normal).await;
+    let normal = NormalAccount::set_up(&cluster).await;
+    let hostile = HostileAccount::set_up(&cluster, &normal).await;
     let mut harmed = Vec::new();
-    for worst in Worst::ALL {
-        let (orders, did) = tokio::join!(normal.work(length), hostile.do_worst(worst, length));
+    for worst in Attack::ALL {
+        let (orders, did) = tokio::join!(normal.work(length), hostile.attack(worst, length));
         let arrivals = normal.arrivals(&orders).await;
         let missing = arrivals.iter().filter(|arrival| arrival.is_none()).count();
-        let Orders { calls, .. } = &orders;
+        let OrderResults { calls, .. } = &orders;
         println!(
             "{}: p99 of {} calls {:?}, of deliveries {:?}; the other one was answered {did:?}",
             worst.name(),
@@ -30,12 +30,12 @@ async fn a_hostile_account_takes_nothing_from_a_normal_one_in_any_mechanism() {
             p99(arrivals.into_iter().flatten().collect()),
         );
         let acted = did.keys().any(|status| match worst {
-            Worst::DeniedChecks => *status == 429,
-            Worst::EmptyFilters => *status == 200,
-            Worst::HugeBodies => (400..500).contains(status),
-            Worst::SlowEndpoints | Worst::CostlyEndpoints => *status == 202,
-            Worst::WrongTokens => *status == 401,
-            Worst::IdleSockets => *status == 0,
+            Attack::DeniedChecks => *status == 429,
+            Attack::EmptyFilters => *status == 200,
+            Attack::HugeBodies => (400..500).contains(status),
+            Attack::SlowEndpoints | Attack::CostlyEndpoints => *status == 202,
+            Attack::WrongTokens => *status == 401,
+            Attack::IdleSockets => *status == 0,
         });
         if !acted {
             harmed.push(format!("{}: it did nothing: {did:?}", worst.name()));

@@ -3,7 +3,7 @@
 use std::{fs, path::PathBuf, process::Command};
 
 use onceward_tests::{
-    client::{Api, ApiResponse},
+    client::{ApiClient, ApiResponse},
     cluster::Cluster,
 };
 use serde_json::json;
@@ -13,7 +13,7 @@ use crate::{WAIT_MAX, command, until};
 const KEYS: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
 
 /// Repeats a call while the cluster has no leader for it.
-pub async fn post(api: &Api, path: &str, body: serde_json::Value) -> ApiResponse {
+pub async fn post(api: &ApiClient, path: &str, body: serde_json::Value) -> ApiResponse {
     let mut answer = None;
     until(path, WAIT_MAX, async || {
         answer = api.try_json("POST", path, &body).await.ok().filter(|answer| answer.status < 500);
@@ -23,7 +23,7 @@ pub async fn post(api: &Api, path: &str, body: serde_json::Value) -> ApiResponse
     answer.unwrap()
 }
 
-async fn begin(api: &Api, key: &str) -> ApiResponse {
+async fn begin(api: &ApiClient, key: &str) -> ApiResponse {
     post(api, "/v1/idempotency/begin", json!({ "account": key, "key": "k", "fingerprint": "f", "attempt_id": "one" }))
         .await
 }

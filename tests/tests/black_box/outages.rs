@@ -11,10 +11,10 @@ use std::{
 };
 
 use onceward_tests::{
-    client::{Api, ApiResponse, Outcome},
+    client::{ApiClient, ApiResponse, RequestOutcome},
     cluster::Cluster,
     failover,
-    load::{Load, Tally},
+    load::{Load, LoadCounts},
 };
 use serde_json::json;
 use tokio::task::JoinHandle;
@@ -32,7 +32,7 @@ async fn kill_9_of_all_nodes_ten_times_under_load_loses_no_policy_and_refills_no
     cluster.api(1).put_policy("tight", fixed(LIMIT)).await.expect_status(201);
     cluster.api(1).put_policy("wide", fixed(PLENTY)).await.expect_status(201);
     let keys: Vec<String> = (0..16).map(|n| format!("k{n}")).collect();
-    let (mut tight, mut wide, mut acknowledged) = (Tally::default(), Tally::default(), BTreeSet::new());
+    let (mut tight, mut wide, mut acknowledged) = (LoadCounts::default(), LoadCounts::default(), BTreeSet::new());
     for round in 0..10 {
         let writer = PolicyWriter::start(cluster.apis(), round);
         let load_tight = Load::start(&cluster.apis(), "tight", &keys, WORKERS / 2);
@@ -62,7 +62,7 @@ async fn kill_9_of_all_nodes_ten_times_under_load_loses_no_policy_and_refills_no
     }
     tight.assert_only_expected_statuses();
     wide.assert_only_expected_statuses();
-    assert!(tight.count(&Outcome::Denied) > 0, "the limit was reached: {:?}", tight.outcomes);
+    assert!(tight.count(&RequestOutcome::Denied) > 0, "the limit was reached: {:?}", tight.outcomes);
     cluster.wait_serving("wide").await;
     assert_accounts(&cluster, "tight", LIMIT, &tight).await;
     assert_accounts(&cluster, "wide", PLENTY, &wide).await;
@@ -71,7 +71,7 @@ async fn kill_9_of_all_nodes_ten_times_under_load_loses_no_policy_and_refills_no
 
 /// Checks for each bucket that no more was admitted than it had, and that the missing tokens are the admitted ones,
 /// except for unknown outcomes.
-async fn assert_accounts(cluster: &Cluster, policy: &str, burst: u64, tally: &Tally) {
+async fn assert_accounts(cluster: &Cluster, policy: &str, burst: u64, tally: &LoadCounts) {
     for (key, admitted) in &tally.admitted {
         let unknown = tally.unknown.get(key).copied().unwrap_or(0);
         let spent = burst - cluster.api(1).remaining(policy, key).await;
@@ -90,7 +90,7 @@ struct PolicyWriter {
 }
 
 impl PolicyWriter {
-    fn start(apis: Vec<Api>, round: u64) -> PolicyWriter {
+    fn start(apis: Vec<ApiClient>, round: u64) -> PolicyWriter {
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = stop.clone();
         let task = tokio::spawn(async move {
@@ -102,9 +102,11 @@ impl PolicyWriter {
                 let name = format!("written-{round}-{n}");
                 let path = format!("/v1/policies/{name}");
                 let answer = apis[n % apis.len()].try_json("PUT", &path, &json!({ "rate": "1/s" })).await;
-                match Outcome::of(&answer) {
-                    Outcome::Done => acknowledged.push(name),
-                    Outcome::NotApplied | Outcome::Unknown => tokio::time::sleep(Duration::from_millis(10)).await,
+                match RequestOutcome::of(&answer) {
+                    RequestOutcome::Done => acknowledged.push(name),
+                    RequestOutcome::NotApplied | RequestOutcome::Unknown => {
+                        tokio::time::sleep(Duration::from_millis(10)).await
+                    }
                     other => panic!("{other:?}: {answer:?}"),
                 }
             }
@@ -124,7 +126,7 @@ async fn a_leader_killed_ten_times_under_load_leaves_every_shard_serving_without
     let mut cluster = Cluster::builder().start().await;
     cluster.api(1).put_policy("wide", fixed(PLENTY)).await.expect_status(201);
     let keys: Vec<String> = (0..16).map(|n| format!("k{n}")).collect();
-    let mut total = Tally::default();
+    let mut total = LoadCounts::default();
     let mut outages = Vec::new();
     let mut false_elections = 0;
     for round in 0..10 {
@@ -168,7 +170,7 @@ async fn a_rolling_restart_under_load_shows_only_503_and_504_and_refills_no_limi
         cluster.node(id).start();
         cluster.wait_ready(id).await;
     }
-    cluster.wait_spread().await;
+    cluster.wait_leaders_balanced().await;
     for key in &keys {
         let peek = json!({ "checks": [{ "policy": "tight", "key": key }], "mode": "peek" });
         let is_used_up = |answer: ApiResponse| answer.status < 500 && answer.result().remaining == 0;
@@ -197,7 +199,7 @@ async fn a_leader_frozen_past_its_lease_and_thawed_admits_nothing_of_its_own() {
     let mut cluster = Cluster::builder().start().await;
     cluster.api(1).put_policy("p", fixed(LIMIT)).await.expect_status(201);
     let frozen = cluster.leader_of("p", "k").await;
-    let others: Vec<Api> = cluster.ids().filter(|id| *id != frozen).map(|id| cluster.api(id)).collect();
+    let others: Vec<ApiClient> = cluster.ids().filter(|id| *id != frozen).map(|id| cluster.api(id)).collect();
     let old_leader = cluster.api(frozen);
     cluster.node(frozen).pause();
     // Requests that wait in the socket of the frozen node are answered when it continues.
@@ -210,9 +212,9 @@ async fn a_leader_frozen_past_its_lease_and_thawed_admits_nothing_of_its_own() {
     let mut admitted = 0;
     let deadline = Instant::now() + Duration::from_secs(30);
     while admitted < LIMIT / 2 {
-        match Outcome::of(&others[0].try_check(&json!({ "checks": [{ "policy": "p", "key": "k" }] })).await) {
-            Outcome::Done => admitted += 1,
-            Outcome::NotApplied | Outcome::Unknown => assert!(Instant::now() < deadline, "no new leader"),
+        match RequestOutcome::of(&others[0].try_check(&json!({ "checks": [{ "policy": "p", "key": "k" }] })).await) {
+            RequestOutcome::Done => admitted += 1,
+            RequestOutcome::NotApplied | RequestOutcome::Unknown => assert!(Instant::now() < deadline, "no new leader"),
             other => panic!("{other:?}"),
         }
     }
@@ -239,7 +241,8 @@ async fn sigterm_hands_leadership_over_and_answers_what_is_in_flight() {
     cluster.api(1).put_policy("wide", plenty()).await.expect_status(201);
     let keys: Vec<String> = (0..16).map(|n| format!("k{n}")).collect();
     for id in cluster.ids() {
-        let through_others: Vec<Api> = cluster.ids().filter(|other| *other != id).map(|id| cluster.api(id)).collect();
+        let through_others: Vec<ApiClient> =
+            cluster.ids().filter(|other| *other != id).map(|id| cluster.api(id)).collect();
         let load = Load::start(&through_others, "wide", &keys, WORKERS / 2);
         let through_it = Load::start(&[cluster.api(id)], "wide", &keys, WORKERS / 2);
         tokio::time::sleep(Duration::from_millis(300)).await;

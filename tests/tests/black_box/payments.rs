@@ -15,7 +15,7 @@ use std::{
 };
 
 use onceward_tests::{
-    client::{Api, ApiResponse, NoResponse},
+    client::{ApiClient, ApiResponse, NoResponse},
     cluster::Cluster,
     node,
     receiver::Receiver,
@@ -37,8 +37,8 @@ const LATE_MS: u64 = LONG_LEASE_MS + 3_500;
 const ANSWER_MAX: Duration = Duration::from_secs(30);
 
 /// A process of the service. Dropping this kills it.
-struct Payments {
-    api: Api,
+struct PaymentsProcess {
+    api: ApiClient,
     child: Child,
 }
 
@@ -54,7 +54,7 @@ impl Shop {
         Shop { dir, nodes: cluster.apis().into_iter().map(|api| api.url).collect() }
     }
 
-    fn start(&self, arguments: &[&str]) -> Payments {
+    fn start(&self, arguments: &[&str]) -> PaymentsProcess {
         let log = File::options().create(true).append(true).open(self.log()).unwrap();
         let mut command = Command::new(node::binary().with_file_name("onceward-payments"));
         command.args(["--demo", "--listen", "127.0.0.1:0", "--database"]).arg(self.dir.path().join("ledger.sqlite"));
@@ -69,7 +69,7 @@ impl Shop {
         let mut line = String::new();
         BufReader::new(child.stdout.take().unwrap()).read_line(&mut line).unwrap();
         let url = line.trim().strip_prefix("listening on ").unwrap_or_else(|| panic!("it says {line:?}"));
-        Payments { api: Api::new(url.to_owned()), child }
+        PaymentsProcess { api: ApiClient::new(url.to_owned()), child }
     }
 
     fn log(&self) -> PathBuf {
@@ -85,13 +85,13 @@ impl Drop for Shop {
     }
 }
 
-impl Drop for Payments {
+impl Drop for PaymentsProcess {
     fn drop(&mut self) {
         self.kill();
     }
 }
 
-impl Payments {
+impl PaymentsProcess {
     fn kill(&mut self) {
         // An error means that it is gone already.
         let _ = self.child.kill();
@@ -130,7 +130,7 @@ impl Payments {
     }
 }
 
-async fn post(api: &Api, key: &str, more: &[(&str, &str)], body: &Value) -> Result<ApiResponse, NoResponse> {
+async fn post(api: &ApiClient, key: &str, more: &[(&str, &str)], body: &Value) -> Result<ApiResponse, NoResponse> {
     let authorization = format!("Bearer {ACCOUNT}");
     let mut headers =
         vec![("authorization", authorization.as_str()), ("content-type", "application/json"), ("idempotency-key", key)];
@@ -138,7 +138,7 @@ async fn post(api: &Api, key: &str, more: &[(&str, &str)], body: &Value) -> Resu
     api.send("POST", "/payments", &headers, body.to_string().into_bytes()).await
 }
 
-async fn until_answered(api: &Api, key: &str, body: &Value) -> ApiResponse {
+async fn until_answered(api: &ApiClient, key: &str, body: &Value) -> ApiResponse {
     let deadline = Instant::now() + ANSWER_MAX;
     loop {
         let wait_ms = match post(api, key, &[], body).await {
@@ -155,7 +155,7 @@ async fn until_answered(api: &Api, key: &str, body: &Value) -> ApiResponse {
 }
 
 /// Waits until an attempt has the key.
-async fn wait_held(onceward: &Api, key: &str) {
+async fn wait_held(onceward: &ApiClient, key: &str) {
     let deadline = Instant::now() + ANSWER_MAX;
     let path = format!("/v1/idempotency/{ACCOUNT}/{key}");
     loop {
@@ -378,7 +378,7 @@ async fn payments_made_while_a_leader_and_the_service_are_killed_are_each_made_o
     let (shop, receiver) = (Shop::new(&cluster), Receiver::start().await);
     let endpoint = subscribe(&cluster, &receiver).await;
     let mut services = [shop.start(&[]), shop.start(&[])];
-    let addresses = services.iter().map(|service| service.api.clone()).collect::<Vec<Api>>();
+    let addresses = services.iter().map(|service| service.api.clone()).collect::<Vec<ApiClient>>();
     let (sender, addresses) = tokio::sync::watch::channel(addresses);
     let (over, lost, refused) =
         (Arc::new(AtomicBool::new(false)), Arc::<AtomicU64>::default(), Arc::<AtomicU64>::default());

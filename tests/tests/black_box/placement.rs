@@ -3,9 +3,9 @@
 
 use onceward_core::placement::Placement;
 use onceward_tests::{
-    client::{applied_indexes, indexes_at_rest},
+    client::{applied_indexes, indexes_when_idle},
     cluster::Cluster,
-    links::{Condition, Flow, NetworkKind},
+    links::{Flow, LinkCondition, NetworkKind},
 };
 use serde_json::json;
 
@@ -29,7 +29,7 @@ fn key_where(fits: impl Fn(&str) -> bool) -> String {
 
 /// Returns the data shards to whose logs a step adds entries.
 async fn written(cluster: &Cluster, step: impl Future<Output = Result<(), String>>) -> Result<Vec<u16>, String> {
-    let before = indexes_at_rest(&cluster.apis()).await;
+    let before = indexes_when_idle(&cluster.apis()).await;
     step.await?;
     let after = applied_indexes(&cluster.apis()).await;
     Ok((1..=SHARDS).filter(|shard| before[shard] != after[shard]).collect())
@@ -40,10 +40,10 @@ async fn new_policies_place_buckets_by_key_older_ones_keep_their_place_and_no_no
     let builder = Cluster::builder().nodes(5).data_shards(SHARDS).network(NetworkKind::Proxies);
     let mut cluster = builder.set("node.max_format", 2).start().await;
     let key = key_where(|key| former_shard("old", key) != cluster.shard_of("old", key));
-    cluster.api(1).settle_policy("old", fixed(100)).await;
+    cluster.api(1).put_policy_until_in_force("old", fixed(100)).await;
     cluster.api(1).check_items(&[item("old", &key, 30)], "enforce").await.expect_status(200);
     for n in 0..ATTEMPTS {
-        cluster.api(1).settle_policy(&format!("replaced-{n}"), window()).await;
+        cluster.api(1).put_policy_until_in_force(&format!("replaced-{n}"), window()).await;
     }
 
     cluster.kill_all();
@@ -53,7 +53,7 @@ async fn new_policies_place_buckets_by_key_older_ones_keep_their_place_and_no_no
     until("the upgrade is finished", WAIT_MAX, async || command(&cluster, 1, &["upgrade", "finish"]).0 == 0).await;
 
     for burst in [100, 200] {
-        cluster.api(1).settle_policy("old", fixed(burst)).await;
+        cluster.api(1).put_policy_until_in_force("old", fixed(burst)).await;
         for api in cluster.apis() {
             assert_eq!(
                 attempt("a peek", &cluster.apis(), async |_| left(&api, "old", &key).await).await,
@@ -78,7 +78,7 @@ async fn new_policies_place_buckets_by_key_older_ones_keep_their_place_and_no_no
 
 async fn one_keys_limits_are_decided_on_one_shard(cluster: &Cluster) {
     for policy in ["rate", "quota"] {
-        cluster.api(1).settle_policy(policy, fixed(100)).await;
+        cluster.api(1).put_policy_until_in_force(policy, fixed(100)).await;
     }
     for (shard, api) in (1..=SHARDS).zip(cluster.apis()) {
         let differs = |key: &str| former_shard("rate", key) != former_shard("quota", key);
@@ -102,12 +102,12 @@ async fn a_stale_node_counts_on_the_right_shard(cluster: &mut Cluster, policy: &
     };
     let (key, other) = (moving(0, 1), moving(1, 0));
     let cut = Flow::between_nodes(5, leader);
-    cluster.network().set(&[(cut, Condition::reset()), (cut.back(), Condition::reset())]);
+    cluster.network().set(&[(cut, LinkCondition::reset()), (cut.reversed(), LinkCondition::reset())]);
     let known = async || stale.cluster().await.shards[0].applied_index;
     let known_before = known().await;
     let deleted = fresh.send("DELETE", &format!("/v1/policies/{policy}"), &[], Vec::new()).await.unwrap();
     with_status(deleted, 204)?;
-    fresh.settle_policy(policy, window()).await;
+    fresh.put_policy_until_in_force(policy, window()).await;
 
     // The leader's memory decides the first two checks, and the log the third.
     same_left(admit(&stale, &[item(policy, &key, 1)], "enforce").await?, [LIMIT - 1])?;

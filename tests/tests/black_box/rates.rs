@@ -1,14 +1,14 @@
 //! Tests of the spellings of rates, and of checks with an inline rate instead of a policy name.
 
 use onceward_tests::{
-    client::{Api, ApiResponse},
+    client::{ApiClient, ApiResponse},
     cluster::Cluster,
 };
 use serde_json::{Value, json};
 
 use crate::attempts::strict;
 
-async fn post(api: &Api, token: &str, path: &str, body: Value) -> ApiResponse {
+async fn post(api: &ApiClient, token: &str, path: &str, body: Value) -> ApiResponse {
     let authorization = format!("Bearer {token}");
     let headers = [("content-type", "application/json"), ("authorization", &authorization)];
     api.send("POST", path, &headers, body.to_string().into_bytes()).await.unwrap()

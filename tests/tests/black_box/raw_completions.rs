@@ -3,24 +3,24 @@
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use onceward_tests::{
-    client::{Api, ApiResponse},
+    client::{ApiClient, ApiResponse},
     cluster::Cluster,
 };
 use serde_json::{Value, json};
 
 const PATH: &str = "/v1/idempotency/complete";
 
-async fn begin(api: &Api, key: &str) -> Value {
+async fn begin(api: &ApiClient, key: &str) -> Value {
     let body = json!({ "account": "ann", "key": key, "fingerprint": "f", "lease_ms": 600_000 });
     api.try_json("POST", "/v1/idempotency/begin", &body).await.unwrap().json()
 }
 
 /// Begins the key, and returns a completion without a body.
-async fn completion(api: &Api, key: &str) -> Value {
+async fn completion(api: &ApiClient, key: &str) -> Value {
     json!({ "account": "ann", "key": key, "token": begin(api, key).await["token"], "response": { "status": 201 } })
 }
 
-async fn send(api: &Api, start: String, rest: &[u8]) -> ApiResponse {
+async fn send(api: &ApiClient, start: String, rest: &[u8]) -> ApiResponse {
     let body = [start.as_bytes(), rest].concat();
     api.send("POST", PATH, &[("content-type", "application/octet-stream")], body).await.unwrap()
 }
@@ -45,7 +45,7 @@ async fn a_raw_body_is_stored_byte_for_byte_and_outlasts_a_kill() {
     cluster.kill_all();
     cluster.start_all();
     cluster.wait_all_ready().await;
-    cluster.wait_spread().await;
+    cluster.wait_leaders_balanced().await;
     for (key, response) in responses.iter().enumerate() {
         assert!(begin(&cluster.api(2), &key.to_string()).await["response"] == *response, "key {key}");
     }

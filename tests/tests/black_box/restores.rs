@@ -12,7 +12,7 @@ use std::{
 };
 
 use onceward_tests::{
-    client::{Api, ApiResponse},
+    client::{ApiClient, ApiResponse},
     cluster::{Builder, Cluster},
     node::{Node, binary},
     receiver::{Behaviour, Delivery, Receiver},
@@ -49,7 +49,7 @@ fn assert_says((status, said): (i32, String), expected: i32, words: &str) -> Str
 }
 
 /// Sends a call that is safe to repeat, until its outcome is known.
-async fn post(api: &Api, path: &str, body: Value) -> ApiResponse {
+async fn post(api: &ApiClient, path: &str, body: Value) -> ApiResponse {
     let mut known = None;
     until(path, WAIT_MAX, async || {
         known = api.try_json("POST", path, &body).await.ok().filter(|answer| !matches!(answer.status, 503 | 504));
@@ -59,24 +59,24 @@ async fn post(api: &Api, path: &str, body: Value) -> ApiResponse {
     known.unwrap()
 }
 
-async fn begin(api: &Api, account: &str, key: &str) -> ApiResponse {
+async fn begin(api: &ApiClient, account: &str, key: &str) -> ApiResponse {
     let body = json!({ "account": account, "key": key, "fingerprint": "f", "attempt_id": "1", "lease_ms": 3_600_000 });
     post(api, "/v1/idempotency/begin", body).await
 }
 
-async fn start(api: &Api, account: &str, key: &str) -> u64 {
+async fn start(api: &ApiClient, account: &str, key: &str) -> u64 {
     begin(api, account, key).await.expect_status(201).json()["token"].as_u64().unwrap()
 }
 
 /// Begins and completes a key, and returns its fencing token.
-async fn pay(api: &Api, account: &str, key: &str) -> u64 {
+async fn pay(api: &ApiClient, account: &str, key: &str) -> u64 {
     let token = start(api, account, key).await;
     let body = json!({ "account": account, "key": key, "token": token, "response": { "status": 201, "body": key } });
     post(api, "/v1/idempotency/complete", body).await.expect_status(200);
     token
 }
 
-async fn publish(api: &Api, event_id: &str) {
+async fn publish(api: &ApiClient, event_id: &str) {
     let answer =
         post(api, "/api/v1/app/shop/msg", json!({ "eventType": "t", "eventId": event_id, "payload": {} })).await;
     assert!(matches!(answer.status, 200 | 202), "{answer:?}");
@@ -108,24 +108,24 @@ fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 }
 
 /// A command whose standard error is full, so that it hangs at its first line of progress. Dropping this kills it.
-struct Hanging {
+struct BlockedCommand {
     child: Child,
     _unread: UnixStream,
 }
 
-impl Hanging {
-    fn start(node: &Node, arguments: &[&str]) -> Hanging {
+impl BlockedCommand {
+    fn start(node: &Node, arguments: &[&str]) -> BlockedCommand {
         let (mut full, _unread) = UnixStream::pair().unwrap();
         full.set_nonblocking(true).unwrap();
         while full.write(&[0; 4_096]).is_ok() {}
         full.set_nonblocking(false).unwrap();
         let mut command = Command::new(binary());
         command.args(arguments).args(["--config", text(&node.config_file)]).stderr(OwnedFd::from(full));
-        Hanging { child: command.spawn().unwrap(), _unread }
+        BlockedCommand { child: command.spawn().unwrap(), _unread }
     }
 }
 
-impl Drop for Hanging {
+impl Drop for BlockedCommand {
     fn drop(&mut self) {
         drop((self.child.kill(), self.child.wait()));
     }
@@ -135,7 +135,7 @@ impl Drop for Hanging {
 async fn a_restored_cluster_of_another_size_gives_no_token_or_number_twice_and_holds_deliveries() {
     let (mut old, receiver) = (builder(1).start().await, Receiver::start().await);
     let (api, place) = (old.api(1), old.dir().join("backups"));
-    api.settle_policy("api", fixed(10)).await;
+    api.put_policy_until_in_force("api", fixed(10)).await;
     let check = json!({ "checks": [{ "policy": "api", "key": "k" }], "request_id": "1" });
     until("a check is admitted", WAIT_MAX, async || api.try_check(&check).await.unwrap().status == 200).await;
     api.create_app("shop").await;
@@ -203,7 +203,7 @@ async fn a_restored_cluster_of_another_size_gives_no_token_or_number_twice_and_h
     // The same backup is restored again, by a command that is killed at first.
     let mut again = builder(1).prepare();
     let (node, restore) = (again.node(1), ["restore", "--from", text(&place)]);
-    let hanging = Hanging::start(node, &restore);
+    let hanging = BlockedCommand::start(node, &restore);
     until("the restore has begun", WAIT_MAX, async || node.data_dir.join("CURRENT").exists()).await;
     assert_says(offline(node, &restore), FAILED, "in use by another process");
     drop(hanging);

@@ -5,7 +5,7 @@ use std::{cell::Cell, collections::BTreeSet, time::Duration};
 
 use futures::future::join_all;
 use onceward_tests::{
-    client::{Api, ApiResponse},
+    client::{ApiClient, ApiResponse},
     cluster::Cluster,
 };
 use rustix::process::Signal;
@@ -176,7 +176,7 @@ const OPERATIONS: &[(&str, &str, RequiredAuth)] = &[
 ];
 
 /// The operations that a customer may use with a portal token, for one application.
-const OF_CUSTOMERS: &[(&str, &str)] = &[
+const CUSTOMER_OPERATIONS: &[(&str, &str)] = &[
     ("GET", "/api/v1/app/{app_id}"),
     ("GET", "/api/v1/app/{app_id}/endpoint"),
     ("POST", "/api/v1/app/{app_id}/endpoint"),
@@ -260,7 +260,7 @@ fn request(method: &str, path: &str, account: &str) -> (String, Vec<u8>) {
     (target, if method == "GET" { Vec::new() } else { body.to_string().into_bytes() })
 }
 
-async fn call(api: &Api, name: &str, method: &str, target: &str, body: Vec<u8>) -> ApiResponse {
+async fn call(api: &ApiClient, name: &str, method: &str, target: &str, body: Vec<u8>) -> ApiResponse {
     let authorization = format!("Bearer {}", secret(name));
     let mut headers = vec![("content-type", "application/json")];
     // A proxy forwards its clients' `Authorization`, so it authenticates itself with another header.
@@ -272,7 +272,7 @@ async fn call(api: &Api, name: &str, method: &str, target: &str, body: Vec<u8>) 
     api.send(method, target, &headers, body).await.unwrap()
 }
 
-async fn post(api: &Api, name: &str, target: &str, body: Value) -> ApiResponse {
+async fn post(api: &ApiClient, name: &str, target: &str, body: Value) -> ApiResponse {
     call(api, name, "POST", target, body.to_string().into_bytes()).await
 }
 
@@ -375,7 +375,7 @@ async fn a_customer_manages_the_endpoints_of_one_application_and_nothing_else() 
         let (target, body) = request(method, path, "acme");
         let answer = as_customer(method, &target, body, &customer).await;
         let what = format!("{method} {path} by a customer");
-        match OF_CUSTOMERS.contains(&(method, path)) {
+        match CUSTOMER_OPERATIONS.contains(&(method, path)) {
             true => assert!(!matches!(answer.status, 401 | 403 | 405 | 500..), "{what}: {answer:?}"),
             false => expect(&answer, &what, 403, "forbidden"),
         }

@@ -47,7 +47,7 @@ pub fn installed(variable: &str) -> OsString {
 }
 
 /// Runs a script with the URLs of the nodes as arguments, and asserts that it succeeds.
-pub async fn works(mut script: Command, cluster: &mut Cluster) {
+pub async fn assert_script_passes(mut script: Command, cluster: &mut Cluster) {
     script.args(cluster.apis().into_iter().map(|api| api.url));
     script.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
     let output = tokio::time::timeout(SCRIPT_MAX, script.output()).await.expect("the script ends").unwrap();

@@ -3,7 +3,7 @@
 
 use axum::{Router, body::Bytes, extract::DefaultBodyLimit};
 use onceward_tests::{
-    client::{Api, metric},
+    client::{ApiClient, metric},
     cluster::Cluster,
 };
 use serde_json::{Value, json};
@@ -17,7 +17,7 @@ fn shadow(burst: u64) -> Value {
     policy
 }
 
-async fn wait_verdicts(api: &Api, allowed: f64, would_refuse: f64) {
+async fn wait_verdicts(api: &ApiClient, allowed: f64, would_refuse: f64) {
     until("the shadow's verdicts are counted", WAIT_MAX, async || {
         let text = api.get("/metrics").await.body;
         let of = |outcome: &str| {
@@ -33,8 +33,8 @@ async fn wait_verdicts(api: &Api, allowed: f64, would_refuse: f64) {
 async fn a_shadow_refuses_nothing_sets_no_header_and_keeps_its_counts_when_it_is_enforced() {
     let cluster = Cluster::builder().data_shards(2).start().await;
     let api = cluster.api(2);
-    api.settle_policy("new", shadow(2)).await;
-    api.settle_policy("old", fixed(100)).await;
+    api.put_policy_until_in_force("new", shadow(2)).await;
+    api.put_policy_until_in_force("old", fixed(100)).await;
     let checks = [item("new", "ann", 1), item("old", "ann", 1)];
     for (allowed, would_refuse) in [(1, 0), (2, 0), (2, 1)] {
         let answer = api.check_items(&checks, "enforce").await.expect_status(200);
@@ -82,8 +82,8 @@ async fn a_shadow_refuses_nothing_sets_no_header_and_keeps_its_counts_when_it_is
 async fn a_shadow_that_fails_closed_refuses_nothing_while_its_shard_is_down() {
     let mut cluster = Cluster::builder().data_shards(1).start().await;
     let api = cluster.api(1);
-    api.settle_policy("new", shadow(2)).await;
-    api.settle_policy("old", json!({ "rate": "1000/s" })).await;
+    api.put_policy_until_in_force("new", shadow(2)).await;
+    api.put_policy_until_in_force("old", json!({ "rate": "1000/s" })).await;
     until("the node knows the policy", WAIT_MAX, async || api.check("new", "a").await.header("ratelimit").is_none())
         .await;
     cluster.kill_together(&[2, 3]);
@@ -96,9 +96,9 @@ async fn a_shadow_that_fails_closed_refuses_nothing_while_its_shard_is_down() {
 async fn a_gate_forwards_what_a_shadow_would_refuse() {
     let cluster = Cluster::builder().nodes(1).data_shards(2).with_gates().start().await;
     let (api, gate) = (cluster.api(1), cluster.gates().remove(0));
-    api.settle_policy("new", shadow(1)).await;
-    api.settle_policy("old", fixed(6)).await;
-    api.settle_policy("wide", fixed(100)).await;
+    api.put_policy_until_in_force("new", shadow(1)).await;
+    api.put_policy_until_in_force("old", fixed(6)).await;
+    api.put_policy_until_in_force("wide", fixed(100)).await;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let upstream = format!("http://{}", listener.local_addr().unwrap());
     tokio::spawn(

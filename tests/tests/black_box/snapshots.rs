@@ -6,9 +6,9 @@ use std::{
 };
 
 use onceward_tests::{
-    client::{Api, Outcome},
+    client::{ApiClient, RequestOutcome},
     cluster::{Builder, Cluster},
-    load::{Load, Tally},
+    load::{Load, LoadCounts},
 };
 
 use crate::{fixed, plenty};
@@ -21,13 +21,13 @@ const WAIT_MAX: Duration = Duration::from_secs(300);
 
 /// Returns a builder for a cluster with one data shard, which truncates its log every few entries and keeps few of
 /// them.
-fn forgetful() -> Builder {
+fn with_short_log() -> Builder {
     Cluster::builder().data_shards(1).set("raft.snapshot_entries", 100).set("raft.snapshot_bytes", 16 << 10)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_missed_purged_entries_catches_up_by_snapshot() {
-    let mut cluster = forgetful().start().await;
+    let mut cluster = with_short_log().start().await;
     cluster.api(1).put_policy("tight", fixed(5)).await.expect_status(201);
     cluster.api(1).put_policy("wide", plenty()).await.expect_status(201);
     let keys: Vec<String> = (0..200).map(|n| format!("k{n}")).collect();
@@ -64,7 +64,7 @@ async fn a_node_that_missed_purged_entries_catches_up_by_snapshot() {
 }
 
 /// The last applied index of each shard on a node.
-async fn applied(api: &Api) -> BTreeMap<u16, Option<u64>> {
+async fn applied(api: &ApiClient) -> BTreeMap<u16, Option<u64>> {
     api.cluster().await.shards.into_iter().map(|shard| (shard.id, shard.applied_index)).collect()
 }
 
@@ -79,11 +79,11 @@ async fn entries_proposed(cluster: &Cluster) -> f64 {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn kill_9_while_snapshots_are_taken_and_installed_leaves_every_node_startable_and_equal() {
-    let mut cluster = forgetful().start().await;
+    let mut cluster = with_short_log().start().await;
     // Each check of this policy is logged, so the load triggers snapshots.
     cluster.api(1).put_policy("wide", fixed(1_000_000_000)).await.expect_status(201);
     let keys: Vec<String> = (0..500).map(|n| format!("k{n}")).collect();
-    let mut total = Tally::default();
+    let mut total = LoadCounts::default();
     for round in 0..6u64 {
         // Node 3 is always some snapshots behind, and dies while it catches up.
         cluster.node(3).kill();
@@ -98,7 +98,7 @@ async fn kill_9_while_snapshots_are_taken_and_installed_leaves_every_node_starta
         cluster.wait_all_ready().await;
     }
     total.assert_only_expected_statuses();
-    assert!(total.count(&Outcome::Done) > 1000, "{:?}", total.outcomes);
+    assert!(total.count(&RequestOutcome::Done) > 1000, "{:?}", total.outcomes);
     cluster.wait_serving("wide").await;
     cluster.assert_equal_state().await;
 }

@@ -2,31 +2,31 @@
 
 use std::time::Duration;
 
-use onceward_tests::{client::Api, cluster::Cluster, damage::files, draw::Draw, receiver::Receiver};
+use onceward_tests::{client::ApiClient, cluster::Cluster, damage::files, receiver::Receiver, rng::SeededRng};
 use serde_json::{Value, json};
 
 use crate::{WAIT_MAX, command, old_copies::post, until};
 
 const MB: u64 = 1_000_000;
 
-async fn begin(api: &Api, key: u64, ttl_ms: u64) -> Value {
+async fn begin(api: &ApiClient, key: u64, ttl_ms: u64) -> Value {
     let body =
         json!({ "account": format!("a{key}"), "key": "k", "fingerprint": "f", "attempt_id": "1", "ttl_ms": ttl_ms });
     post(api, "/v1/idempotency/begin", body).await.json()
 }
 
 fn response(key: u64) -> String {
-    Draw::new(key, "body").letters(200_000)
+    SeededRng::new(key, "body").letters(200_000)
 }
 
-pub async fn store(api: &Api, key: u64, ttl_ms: u64) {
+pub async fn store(api: &ApiClient, key: u64, ttl_ms: u64) {
     let (token, response) =
         (begin(api, key, ttl_ms).await["token"].take(), json!({ "status": 200, "body": response(key) }));
     let body = json!({ "account": format!("a{key}"), "key": "k", "token": token, "response": response });
     post(api, "/v1/idempotency/complete", body).await.expect_status(200);
 }
 
-pub async fn assert_stored(api: &Api, key: u64) {
+pub async fn assert_stored(api: &ApiClient, key: u64) {
     assert!(begin(api, key, 1_000).await["response"]["body"] == response(key), "key {key}");
 }
 
@@ -56,7 +56,8 @@ async fn payloads_are_compressed_only_after_an_upgrade_and_no_caller_can_tell() 
     let api = cluster.api(1);
     api.create_app("shop").await;
     let endpoint = api.create_endpoint("shop", &receiver, "/", json!({})).await;
-    let payload = |word: &str| json!({ "noise": Draw::new(1, "noise").letters(2_000), "text": word.repeat(100_000) });
+    let payload =
+        |word: &str| json!({ "noise": SeededRng::new(1, "noise").letters(2_000), "text": word.repeat(100_000) });
     let publish = async |id: &str, word: &str| {
         post(&api, "/api/v1/app/shop/msg", json!({ "eventType": "t", "eventId": id, "payload": payload(word) })).await
     };

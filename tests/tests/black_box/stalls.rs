@@ -13,12 +13,12 @@ async fn a_node_whose_standard_error_nobody_reads_serves_and_stops() {
     assert!(Command::new("mkfifo").arg(&pipe).status().unwrap().success());
     cluster.kill(1);
     cluster.set(1, "log.level", "trace");
-    cluster.node(1).run_by(["sh", "-c", r#"exec "$@" 2<>"$0""#, &pipe].map(str::to_owned).to_vec());
+    cluster.node(1).set_command_prefix(["sh", "-c", r#"exec "$@" 2<>"$0""#, &pipe].map(str::to_owned).to_vec());
     cluster.start(1);
     cluster.wait_ready(1).await;
     let api = cluster.api(1);
     until("lines are dropped", WAIT_MAX, async || api.metric("onceward_stderr_lines_dropped_total").await > 0.0).await;
-    api.settle_policy("api", fixed(1_000)).await;
+    api.put_policy_until_in_force("api", fixed(1_000)).await;
     cluster.kill(3);
     cluster.wait_serving_through(&[1, 2], "api").await;
     until("the node is named", WAIT_MAX, async || {
@@ -57,7 +57,7 @@ async fn a_node_whose_first_name_server_is_down_rejoins() {
     assert_ne!(by_name, settings);
     fs::write(&node.config_file, by_name).unwrap();
     let script = r#"mount --bind "$0" /etc/resolv.conf && exec "$@""#;
-    node.run_by(["unshare", "--mount", "sh", "-c", script, &resolvers].map(str::to_owned).to_vec());
+    node.set_command_prefix(["unshare", "--mount", "sh", "-c", script, &resolvers].map(str::to_owned).to_vec());
     node.start();
     until("node 1 reaches the others", WAIT_MAX, async || command(&cluster, 1, &["status"]).0 == 0).await;
 }

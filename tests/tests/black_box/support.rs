@@ -31,7 +31,7 @@ async fn a_support_token_explains_and_lifts_a_refusal_in_a_browser() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_command_line_finds_the_key_that_was_refused_and_says_which_node_is_missing() {
     let mut cluster = Cluster::builder().data_shards(1).start().await;
-    cluster.api(1).settle_policy("api", fixed(1)).await;
+    cluster.api(1).put_policy_until_in_force("api", fixed(1)).await;
     cluster.wait_serving("api").await;
     let check = json!({ "checks": [{ "rate": "1/day", "key": "VIEW:cus_1" }] });
     for (node, status) in [(1, 200), (1, 429), (2, 429), (3, 429)] {
@@ -64,7 +64,7 @@ async fn the_console_finds_a_customer_and_shows_what_has_counted() {
     };
     let plans = json!({ "free": { "rate": "100/month" }, "pro": { "rate": "100000/month" } });
     let quota = json!({ "algorithm": "calendar", "rate": "1/month", "plans": plans, "timeout_ms": 2000 });
-    api.settle_policy("calls", quota).await;
+    api.put_policy_until_in_force("calls", quota).await;
     api.check("calls", "Spent").await.expect_status(200);
     shows("customers?q=Spent", "1 of 1 ").await;
 
@@ -79,12 +79,12 @@ async fn the_console_finds_a_customer_and_shows_what_has_counted() {
         shows("customer?key=ann", words).await;
     }
 
-    api.settle_policy("daily", json!({ "rate": "10/day", "timeout_ms": 2000 })).await;
+    api.put_policy_until_in_force("daily", json!({ "rate": "10/day", "timeout_ms": 2000 })).await;
     api.try_check(&json!({ "checks": [{ "policy": "daily", "key": "bob", "cost": 10 }] }))
         .await
         .unwrap()
         .expect_status(200);
-    api.settle_policy("daily", json!({ "rate": "100/day", "timeout_ms": 2000 })).await;
+    api.put_policy_until_in_force("daily", json!({ "rate": "100/day", "timeout_ms": 2000 })).await;
     for words in ["<strong>0</strong> of 100 tokens left", "Next token in "] {
         shows("customer?key=bob", words).await;
     }
@@ -108,8 +108,8 @@ async fn a_shadows_page_says_whom_it_would_have_refused_beside_a_flood() {
     let mut cluster = Cluster::builder().data_shards(1).start().await;
     let (api, mut shadow) = (cluster.api(1), fixed(1));
     shadow["shadow"] = true.into();
-    api.settle_policy("trial", shadow).await;
-    api.settle_policy("flooded", fixed(1)).await;
+    api.put_policy_until_in_force("trial", shadow).await;
+    api.put_policy_until_in_force("flooded", fixed(1)).await;
     cluster.wait_serving("flooded").await;
     for (node, key) in [(1, "ann"), (2, "ann"), (3, "ann"), (1, "ann"), (2, "bob"), (2, "bob")] {
         cluster.api(node).check("trial", key).await.expect_status(200);
@@ -138,7 +138,7 @@ async fn a_shadows_page_says_whom_it_would_have_refused_beside_a_flood() {
     assert!(card.find(">ann<").unwrap() < card.find(">bob<").unwrap() && !card.contains("bot-"), "{card}");
     let mut lenient = fixed(1);
     lenient["shadow"] = true.into();
-    api.settle_policy("flooded", lenient).await;
+    api.put_policy_until_in_force("flooded", lenient).await;
     until("a former limit lists only what it would refuse as a shadow", WAIT_MAX, async || {
         api.check("flooded", "newcomer").await;
         let page = api.get("/console/policy/flooded").await.body;
@@ -153,7 +153,7 @@ async fn a_shadows_page_says_whom_it_would_have_refused_beside_a_flood() {
 async fn a_customers_ban_stands_before_similar_ones_and_a_refused_key_is_banned_without_a_warning() {
     let cluster = Cluster::builder().nodes(1).data_shards(1).start().await;
     let api = cluster.api(1);
-    api.settle_policy("api", fixed(1)).await;
+    api.put_policy_until_in_force("api", fixed(1)).await;
     for status in [200, 429] {
         api.check("api", "view:cus_1").await.expect_status(status);
     }
@@ -184,7 +184,7 @@ async fn every_bar_fills_with_use_and_is_red_only_if_it_refuses_now() {
         api.try_check(&check).await.unwrap().expect_status(200);
     };
     for (name, algorithm, rate) in [("bucket", "token_bucket", "4/day"), ("quota", "calendar", "4/month")] {
-        api.settle_policy(name, json!({ "algorithm": algorithm, "rate": rate, "timeout_ms": 2000 })).await;
+        api.put_policy_until_in_force(name, json!({ "algorithm": algorithm, "rate": rate, "timeout_ms": 2000 })).await;
         spend(name, "ann", 1).await;
         assert_eq!(bar(name, "ann").await, ["info", "25.00%"]);
         spend(name, "ann", 3).await;
@@ -192,6 +192,6 @@ async fn every_bar_fills_with_use_and_is_red_only_if_it_refuses_now() {
     }
     assert_eq!(command(&cluster, 1, &["limit", "ban", "bucket", "bob", "--for", "1h"]).0, 0);
     assert_eq!(bar("bucket", "bob").await, ["bad", "100.00%"]);
-    api.settle_policy("bucket", json!({ "rate": "4/day", "shadow": true, "timeout_ms": 2000 })).await;
+    api.put_policy_until_in_force("bucket", json!({ "rate": "4/day", "shadow": true, "timeout_ms": 2000 })).await;
     assert_eq!(bar("bucket", "ann").await, ["neutral", "100.00%"]);
 }

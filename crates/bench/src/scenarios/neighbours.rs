@@ -4,7 +4,7 @@
 use std::{sync::Arc, time::Duration};
 
 use hdrhistogram::Histogram;
-use onceward_tests::neighbours::{Hostile, Normal, Worst, cluster};
+use onceward_tests::neighbours::{Attack, HostileAccount, NormalAccount, cluster};
 use tokio::runtime::Builder;
 
 use super::report;
@@ -26,7 +26,7 @@ impl NormalAccountStats {
         NormalAccountStats { calls: histogram(), arrivals: histogram(), wrong: 0 }
     }
 
-    async fn work(&mut self, normal: &Normal, length: Duration) {
+    async fn work(&mut self, normal: &NormalAccount, length: Duration) {
         let orders = normal.work(length).await;
         for call in &orders.calls {
             self.calls.saturating_record(call.took.as_micros() as u64);
@@ -49,24 +49,24 @@ pub async fn neighbours(options: &Options) {
     );
     // Unlike the clusters of the other scenarios, this one requires API tokens and allows few connections.
     let cluster = Arc::new(cluster().start().await);
-    let normal = Arc::new(Normal::move_in(&cluster).await);
+    let normal = Arc::new(NormalAccount::set_up(&cluster).await);
     // The other account has its own thread, so that its work isn't counted as work of the nodes.
     let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("a thread");
     let moving_in = {
         let (cluster, normal) = (cluster.clone(), normal.clone());
-        runtime.spawn(async move { Hostile::move_in(&cluster, &normal).await })
+        runtime.spawn(async move { HostileAccount::set_up(&cluster, &normal).await })
     };
     let hostile = moving_in.await.expect("it does not panic");
-    for worst in Worst::ALL.into_iter().filter(|worst| worst.name().contains(&options.attack)) {
+    for worst in Attack::ALL.into_iter().filter(|worst| worst.name().contains(&options.attack)) {
         let (mut beside_harmless, mut beside_hostile) = (NormalAccountStats::new(), NormalAccountStats::new());
         // Harmless and hostile accounts take turns, so that both run under the same conditions.
         for _ in 0..turns {
             let other = hostile.clone();
-            let harmless = runtime.spawn(async move { other.behave(worst, turn).await });
+            let harmless = runtime.spawn(async move { other.send_harmless_load(worst, turn).await });
             beside_harmless.work(&normal, turn).await;
             harmless.await.expect("it does not panic");
             let other = hostile.clone();
-            let harm = runtime.spawn(async move { other.do_worst(worst, turn).await });
+            let harm = runtime.spawn(async move { other.attack(worst, turn).await });
             beside_hostile.work(&normal, turn).await;
             harm.await.expect("it does not panic");
             tokio::time::sleep(COOLDOWN).await;

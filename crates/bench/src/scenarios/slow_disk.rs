@@ -7,7 +7,7 @@ use std::{
 };
 
 use anyhow::{Context, ensure};
-use onceward_tests::client::Api;
+use onceward_tests::client::ApiClient;
 use serde_json::json;
 use tokio::{task::JoinSet, time::interval};
 
@@ -56,7 +56,7 @@ pub async fn slow_disk(options: &Options) -> anyhow::Result<()> {
 
 /// Begins new keys at a fixed rate, without waiting for earlier calls. A call that gets no response is counted as
 /// status 0.
-async fn begin_keys(api: Api, options: &Options) -> LoadStats {
+async fn begin_keys(api: ApiClient, options: &Options) -> LoadStats {
     let (run, mut ticks, mut calls) =
         (RecordSettings::new(options), interval(Duration::from_secs(1) / RATE_PER_S), JoinSet::new());
     for number in 0..(options.length() * RATE_PER_S).as_secs() as u32 {

@@ -12,7 +12,7 @@ use anyhow::{Context, ensure};
 use onceward_client::Onceward;
 use onceward_core::placement::Placement;
 use onceward_tests::{
-    client::Api,
+    client::ApiClient,
     cluster::{Builder, Cluster},
 };
 use serde_json::json;
@@ -43,7 +43,7 @@ pub struct TargetCluster {
     /// The client for setup calls. The load itself doesn't use it, because it must be cheaper than a client library.
     pub client: Onceward,
     /// A client for each node, to read its status and metrics.
-    pub apis: Vec<Api>,
+    pub apis: Vec<ApiClient>,
     /// `host:port` of every node.
     pub addresses: Vec<String>,
     own: Option<Cluster>,
@@ -73,7 +73,7 @@ impl TargetCluster {
         let own = if options.url.is_empty() || is_other { Some(builder(options, variant).start().await) } else { None };
         let apis = match &own {
             Some(cluster) => cluster.apis(),
-            None => options.url.iter().map(|url| Api::new(url.trim_end_matches('/').to_owned())).collect(),
+            None => options.url.iter().map(|url| ApiClient::new(url.trim_end_matches('/').to_owned())).collect(),
         };
         let mut addresses = Vec::new();
         for api in &apis {
@@ -88,7 +88,7 @@ impl TargetCluster {
                 "rate": format!("{}/{}s", limit.tokens, limit.period_s), "burst": limit.burst,
                 "on_unavailable": "deny", "timeout_ms": 2000, "escrow": if is_logged { "off" } else { "auto" },
             });
-            apis[0].settle(&format!("/v1/policies/{}", limit.name), &policy).await;
+            apis[0].put_until_in_force(&format!("/v1/policies/{}", limit.name), &policy).await;
         }
         let count = apis[0].cluster().await.shards.len() as u16 - 1;
         let placement = if is_other && count > 1 { detect_placement(&apis[0], count).await? } else { Placement::Key };
@@ -159,7 +159,7 @@ pub fn builder(options: &Options, variant: ClusterVariant<'_>) -> Builder {
 
 /// Detects how a build assigns buckets to shards, which the API doesn't report. It checks keys that one placement puts
 /// on shard 1 and the other on shard 2, and sees which of the two logs grows.
-async fn detect_placement(api: &Api, data_shards: u16) -> anyhow::Result<Placement> {
+async fn detect_placement(api: &ApiClient, data_shards: u16) -> anyhow::Result<Placement> {
     let lead_of_first = async || {
         let shards = api.cluster().await.shards;
         let applied = |id: u16| shards.iter().find(|shard| shard.id == id).and_then(|shard| shard.applied_index);

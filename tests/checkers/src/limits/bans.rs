@@ -5,8 +5,8 @@
 
 use super::{Bucket, BucketName, policy_timeline::Policy};
 use crate::{
-    bounds::at_least_us,
-    history::{Call, Operation, Reply},
+    bounds::min_real_time_us,
+    history::{ClientCall, Operation, Reply},
     time::seconds,
     verdict::Verdict,
 };
@@ -25,16 +25,17 @@ pub(super) fn judge(name: BucketName<'_>, policy: &Policy, bucket: &Bucket<'_>, 
 fn certainly_banned(name: BucketName<'_>, policy: &Policy, bucket: &Bucket<'_>) -> Option<(u64, u64)> {
     let all = || bucket.operations.iter().chain(&bucket.bans);
     let from_us = all().filter(|it| reports_ban(name, it)).map(|it| it.returned_us).min()?;
-    let by_people = all().filter_map(|it| if let Call::Ban { ban_ms, .. } = it.call { Some(ban_ms) } else { None });
+    let by_people =
+        all().filter_map(|it| if let ClientCall::Ban { ban_ms, .. } = it.call { Some(ban_ms) } else { None });
     let shortest_ms = by_people.chain(policy.constant_limit()?.ban_ms).min()?;
-    let ends_us = all().map(|it| it.invoked_us).min()? + at_least_us(shortest_ms * 1_000);
-    let resets = all().filter(|it| matches!(it.call, Call::Reset { .. }));
+    let ends_us = all().map(|it| it.invoked_us).min()? + min_real_time_us(shortest_ms * 1_000);
+    let resets = all().filter(|it| matches!(it.call, ClientCall::Reset { .. }));
     Some((from_us, resets.map(|it| it.invoked_us).fold(ends_us, u64::min)))
 }
 
 fn reports_ban(name: BucketName<'_>, operation: &Operation) -> bool {
     match (&operation.call, operation.reply()) {
-        (Call::Check { items, .. }, Some(Reply::Checked { results, .. })) => {
+        (ClientCall::Check { items, .. }, Some(Reply::Checked { results, .. })) => {
             items.iter().zip(results).any(|(item, result)| result.banned && (&*item.policy, &*item.key) == name)
         }
         (_, reply) => reply == Some(&Reply::Banned),

@@ -9,29 +9,33 @@ use super::{
     policy_timeline::{Policy, TOKEN},
 };
 use crate::{
-    bounds::{REQUEST_ID_US, at_least_us},
-    history::{Algorithm, Call, Mode, Operation, Reply},
-    linear::{self, Judgement, Model, Span},
+    bounds::{REQUEST_ID_US, min_real_time_us},
+    history::{Algorithm, ClientCall, Mode, Operation, Reply},
+    linearizability::{self, Linearizability, Model, Span},
 };
 
 /// Judges the bucket if its level can be known. Also returns the call that is to blame, if there is one.
-pub(super) fn judge<'a>(policy: &Policy, bucket: &Bucket<'a>) -> Option<(Judgement, &'a Operation)> {
+pub(super) fn judge<'a>(policy: &Policy, bucket: &Bucket<'a>) -> Option<(Linearizability, &'a Operation)> {
     let terms = policy.constant_limit().filter(|terms| terms.algorithm == Algorithm::TokenBucket && !terms.escrow)?;
     let first = bucket.operations.iter().map(|operation| operation.invoked_us).min()?;
     let last = bucket.operations.iter().map(|operation| operation.returned_us).max()?;
     let stands_still = policy.refilled(last) - policy.refilled(first) + policy.rounding() < TOKEN;
     // A forgotten request_id could be admitted again.
-    let remembers = last - first < at_least_us(REQUEST_ID_US);
+    let remembers = last - first < min_real_time_us(REQUEST_ID_US);
     let exists = !bucket.operations.iter().any(|operation| {
-        matches!((&operation.call, operation.reply()), (Call::Check { .. } | Call::Reset { .. }, Some(Reply::NotFound)))
+        matches!(
+            (&operation.call, operation.reply()),
+            (ClientCall::Check { .. } | ClientCall::Reset { .. }, Some(Reply::NotFound))
+        )
     });
     let may_be_banned = terms.ban_ms.is_some() || !bucket.bans.is_empty();
-    if !bucket.in_company.is_empty() || may_be_banned || !stands_still || !remembers || !exists {
+    if !bucket.multi_bucket_checks.is_empty() || may_be_banned || !stands_still || !remembers || !exists {
         return None;
     }
     let spans: Vec<Span<&Operation>> = bucket.operations.iter().map(|operation| span(operation)).collect();
-    let judgement = linear::judge(&Level { capacity: terms.burst, history: PhantomData }, &spans);
-    let blamed = if let Judgement::Violated(at) = judgement { at } else { 0 };
+    let judgement =
+        linearizability::check_linearizable(&BucketModel { capacity: terms.burst, history: PhantomData }, &spans);
+    let blamed = if let Linearizability::Violated(at) = judgement { at } else { 0 };
     Some((judgement, spans[blamed].call))
 }
 
@@ -47,7 +51,7 @@ fn span(operation: &Operation) -> Span<&Operation> {
 }
 
 /// A bucket that only its calls change.
-struct Level<'a> {
+struct BucketModel<'a> {
     capacity: u64,
     history: PhantomData<&'a Operation>,
 }
@@ -56,12 +60,12 @@ struct Level<'a> {
 struct State<'a> {
     left: u64,
     resets: u32,
-    admitted: BTreeMap<&'a str, Admitted>,
+    admitted: BTreeMap<&'a str, AdmittedRequest>,
 }
 
 /// The last admission of a request_id. Until it is refunded, the id gets the same answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-struct Admitted {
+struct AdmittedRequest {
     cost: u64,
     remaining: u64,
     resets: u32,
@@ -78,7 +82,7 @@ enum ModelReply {
     Reset,
 }
 
-impl<'a> Model for Level<'a> {
+impl<'a> Model for BucketModel<'a> {
     type Call = &'a Operation;
     type State = State<'a>;
 
@@ -89,8 +93,8 @@ impl<'a> Model for Level<'a> {
     fn step(&self, state: &State<'a>, operation: &&'a Operation, _until_us: u64) -> Vec<State<'a>> {
         let mut next = state.clone();
         let answer = match &operation.call {
-            Call::Check { items, mode, request_id } => next.check(items[0].cost, *mode, request_id.as_deref()),
-            Call::Refund { cost, request_id, .. } => next.refund(*cost, request_id, self.capacity),
+            ClientCall::Check { items, mode, request_id } => next.check(items[0].cost, *mode, request_id.as_deref()),
+            ClientCall::Refund { cost, request_id, .. } => next.refund(*cost, request_id, self.capacity),
             _ => {
                 (next.left, next.resets) = (self.capacity, next.resets + 1);
                 ModelReply::Reset
@@ -99,14 +103,14 @@ impl<'a> Model for Level<'a> {
         if span(operation).returned_us.is_none() || answer.is(operation.reply()) { vec![next] } else { Vec::new() }
     }
 
-    fn are_alike(&self, one: &&'a Operation, other: &&'a Operation) -> bool {
+    fn are_equivalent(&self, one: &&'a Operation, other: &&'a Operation) -> bool {
         one.call == other.call
     }
 }
 
 impl<'a> State<'a> {
     fn check(&mut self, cost: u64, mode: Mode, request_id: Option<&'a str>) -> ModelReply {
-        let is_admitted = |earlier: &&Admitted| earlier.refunded.is_none();
+        let is_admitted = |earlier: &&AdmittedRequest| earlier.refunded.is_none();
         if let Some(earlier) = request_id.and_then(|id| self.admitted.get(id)).filter(is_admitted) {
             return match earlier.cost == cost {
                 true => ModelReply::Checked { allowed: true, remaining: earlier.remaining },
@@ -119,7 +123,7 @@ impl<'a> State<'a> {
         };
         self.left = after;
         if let Some(id) = request_id {
-            let admitted = Admitted { cost, remaining: after, resets: self.resets, refunded: None };
+            let admitted = AdmittedRequest { cost, remaining: after, resets: self.resets, refunded: None };
             self.admitted.insert(id, admitted);
         }
         ModelReply::Checked { allowed: true, remaining: after }

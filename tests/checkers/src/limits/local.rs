@@ -9,12 +9,12 @@ use std::collections::BTreeMap;
 
 use super::{
     BucketName,
-    most::{self, Admission},
+    over_admission::{self, Admission},
     policy_timeline::{Policies, Policy},
 };
 use crate::{
-    bounds::{DEGRADED_WAIT_MS_MAX, STEP_US, SUB_WINDOWS, least_passed_us},
-    history::{Algorithm, Call, History, ItemResult, Members, Mode, Operation, PolicyLimit, Reply, Start},
+    bounds::{DEGRADED_WAIT_MS_MAX, STEP_US, SUB_WINDOWS, min_clock_time_us},
+    history::{Algorithm, ClientCall, History, ItemResult, Members, Mode, Operation, PolicyLimit, Reply, Start},
     time::seconds,
     verdict::Verdict,
 };
@@ -23,7 +23,7 @@ use crate::{
 pub const SHARES_USED_UP: &str = "local shares that were used up";
 
 /// One check's use of one local bucket.
-struct Use<'a> {
+struct BucketUse<'a> {
     operation: &'a Operation,
     cost: u64,
     /// The result, if it is degraded.
@@ -51,19 +51,21 @@ pub(super) fn judge(history: &History, policies: &Policies<'_>, verdict: &mut Ve
         let mut violated = |what: String| verdict.violated(format!("share of node {node} in {policy}/{key}: {what}"));
         let refusals = || uses.iter().filter(|it| it.is_refusal() && !it.may_be_old(history));
         waits += refusals().count();
-        refusals().find_map(Use::long_wait).into_iter().for_each(&mut violated);
+        refusals().find_map(BucketUse::long_wait).into_iter().for_each(&mut violated);
         let Some((least, greatest)) = policies.of(policy, key).and_then(Policy::local_limit_range) else { continue };
         for (epoch, answered) in by_epoch(history, &uses) {
             let admissions: Vec<Admission> = answered.iter().filter_map(|it| it.admission()).collect();
             admitted += admissions.len();
             used_up += usize::from(!admissions.is_empty() && answered.iter().any(|it| it.is_refusal()));
             let bound = Policy::constant(share(greatest, epoch.members));
-            most::excess(&bound, admissions, Vec::new()).into_iter().for_each(|excess| violated(excess.to_string()));
+            over_admission::excess(&bound, admissions, Vec::new())
+                .into_iter()
+                .for_each(|excess| violated(excess.to_string()));
             if epoch.is_old {
                 continue;
             }
             let share = share(least, epoch.members);
-            let fits: Vec<(&Use<'_>, u64)> =
+            let fits: Vec<(&BucketUse<'_>, u64)> =
                 answered.into_iter().filter_map(|it| Some((it, it.fits_beside(&uses, &share, epoch)?))).collect();
             fitting += fits.len();
             if let Some((refusal, missing)) = fits.into_iter().find(|(it, _)| it.is_refusal()) {
@@ -79,10 +81,10 @@ pub(super) fn judge(history: &History, policies: &Policies<'_>, verdict: &mut Ve
 }
 
 /// Returns the uses that may have reached a local bucket, by node and bucket.
-fn gather(history: &History) -> BTreeMap<(u16, BucketName<'_>), Vec<Use<'_>>> {
-    let mut buckets: BTreeMap<_, Vec<Use<'_>>> = BTreeMap::new();
+fn gather(history: &History) -> BTreeMap<(u16, BucketName<'_>), Vec<BucketUse<'_>>> {
+    let mut buckets: BTreeMap<_, Vec<BucketUse<'_>>> = BTreeMap::new();
     for operation in &history.operations {
-        let Call::Check { items, mode, .. } = &operation.call else { continue };
+        let ClientCall::Check { items, mode, .. } = &operation.call else { continue };
         let (allowed, results) = match operation.reply() {
             Some(Reply::Checked { allowed, results }) => (*allowed, results.as_slice()),
             _ => (false, [].as_slice()),
@@ -102,7 +104,7 @@ fn gather(history: &History) -> BTreeMap<(u16, BucketName<'_>), Vec<Use<'_>>> {
             let is_empty = |result: &ItemResult| !result.degraded && !result.allowed && result.remaining == 0;
             let may_empty = is_unknown || results.get(index).is_some_and(is_empty);
             if may_take || may_empty || degraded.is_some() {
-                let one = Use { operation, cost, degraded, is_admission, may_take, may_empty };
+                let one = BucketUse { operation, cost, degraded, is_admission, may_take, may_empty };
                 buckets.entry((operation.node, name)).or_default().push(one);
             }
         }
@@ -111,8 +113,8 @@ fn gather(history: &History) -> BTreeMap<(u16, BucketName<'_>), Vec<Use<'_>>> {
 }
 
 /// Sorts the degraded answers by their epochs. It leaves out those that may belong to more than one.
-fn by_epoch<'u, 'a>(history: &History, uses: &'u [Use<'a>]) -> BTreeMap<Epoch, Vec<&'u Use<'a>>> {
-    let mut epochs: BTreeMap<Epoch, Vec<&Use<'_>>> = BTreeMap::new();
+fn by_epoch<'u, 'a>(history: &History, uses: &'u [BucketUse<'a>]) -> BTreeMap<Epoch, Vec<&'u BucketUse<'a>>> {
+    let mut epochs: BTreeMap<Epoch, Vec<&BucketUse<'_>>> = BTreeMap::new();
     for one in uses.iter().filter(|it| it.degraded.is_some()) {
         let Operation { node, invoked_us, returned_us, .. } = *one.operation;
         if let [Start { at_us: started_us, is_old, .. }] = history.processes(node, invoked_us, returned_us)[..]
@@ -149,7 +151,7 @@ fn missing_max(share: &PolicyLimit, costs_by_age_us: &[(u64, u64)]) -> u64 {
     missing
 }
 
-impl Use<'_> {
+impl BucketUse<'_> {
     fn is_refusal(&self) -> bool {
         self.degraded.is_some_and(|result| !result.allowed)
     }
@@ -175,7 +177,7 @@ impl Use<'_> {
 
     /// If the cost certainly fits into the share, returns the most tokens that the other checks may have left the share
     /// short of.
-    fn fits_beside(&self, uses: &[Use<'_>], share: &PolicyLimit, epoch: Epoch) -> Option<u64> {
+    fn fits_beside(&self, uses: &[BucketUse<'_>], share: &PolicyLimit, epoch: Epoch) -> Option<u64> {
         let mut costs_by_age_us = Vec::new();
         for other in uses.iter().filter(|other| (other.may_take || other.may_empty) && !std::ptr::eq(*other, self)) {
             let (from_us, until_us) = (other.operation.invoked_us, other.operation.effective_until_us());
@@ -187,7 +189,7 @@ impl Use<'_> {
                 return None;
             }
             let age_us = self.operation.invoked_us.saturating_sub(until_us).saturating_sub(STEP_US);
-            costs_by_age_us.push((least_passed_us(age_us), if other.may_empty { share.burst } else { other.cost }));
+            costs_by_age_us.push((min_clock_time_us(age_us), if other.may_empty { share.burst } else { other.cost }));
         }
         costs_by_age_us.sort_unstable();
         Some(missing_max(share, &costs_by_age_us)).filter(|missing| missing + self.cost <= share.burst)

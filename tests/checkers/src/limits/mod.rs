@@ -9,28 +9,28 @@
 //! its smallest capacity, less what leader crashes may cost it. The exception is [`bans`].
 
 mod bans;
-mod denied;
-mod identified;
+mod false_denials;
 mod level;
 mod local;
-mod most;
+mod over_admission;
 mod policy_timeline;
+mod request_ids;
 
 use std::collections::{BTreeMap, HashMap};
 
 use crate::{
-    history::{Call, History, Item, Mode, Operation, Reply},
-    linear::Judgement,
+    history::{ClientCall, History, Item, Mode, Operation, Reply},
+    linearizability::Linearizability,
     time::seconds,
     verdict::{Checker, Verdict},
 };
 
-use identified::Identified;
 pub use local::SHARES_USED_UP;
-use most::{Admission, Gift};
+use over_admission::{Admission, TopUp};
 use policy_timeline::{Policies, Policy};
+use request_ids::RequestIdCalls;
 
-pub struct Limits;
+pub struct RateLimitChecker;
 
 /// A policy and a key.
 type BucketName<'a> = (&'a str, &'a str);
@@ -39,18 +39,18 @@ type BucketName<'a> = (&'a str, &'a str);
 #[derive(Default)]
 struct Bucket<'a> {
     admissions: Vec<Admission>,
-    gifts: Vec<Gift>,
+    top_ups: Vec<TopUp>,
     /// The checks and refunds that carried a request_id, by that id.
-    identified: HashMap<&'a str, Identified>,
+    by_request_id: HashMap<&'a str, RequestIdCalls>,
     /// All calls on the bucket except those in `bans`.
     operations: Vec<&'a Operation>,
     /// The API calls that may have banned the key.
     bans: Vec<&'a Operation>,
     /// The multi-bucket checks that included this bucket, each as its start time and its cost here.
-    in_company: Vec<(u64, u64)>,
+    multi_bucket_checks: Vec<(u64, u64)>,
 }
 
-impl Checker for Limits {
+impl Checker for RateLimitChecker {
     fn promise(&self) -> &'static str {
         "G1"
     }
@@ -66,22 +66,22 @@ impl Checker for Limits {
                 unknown += 1;
                 continue;
             };
-            if let Some(denied) = denied::without_cause(policy, &bucket, history) {
+            if let Some(denied) = false_denials::find_false_denial(policy, &bucket, history) {
                 verdict.violated(format!("bucket {name}: {denied}"));
             }
             banned += bans::judge((policy_name, key), policy, &bucket, &mut verdict);
             let exact = level::judge(policy, &bucket);
-            let (admissions, gifts) = bucket.settled(policy);
+            let (admissions, top_ups) = bucket.admissions_and_top_ups(policy);
             admitted += admissions.len();
             buckets += 1;
-            if let Some(excess) = most::excess(policy, admissions, gifts) {
+            if let Some(excess) = over_admission::excess(policy, admissions, top_ups) {
                 verdict.violated(format!("bucket {name}: {excess}"));
             }
             match exact {
                 None => {}
-                Some((Judgement::Linearizable, _)) => levels += 1,
-                Some((Judgement::Undecided, _)) => undecided += 1,
-                Some((Judgement::Violated(_), at)) => verdict.violated(format!(
+                Some((Linearizability::Linearizable, _)) => levels += 1,
+                Some((Linearizability::Undecided, _)) => undecided += 1,
+                Some((Linearizability::Violated(_), at)) => verdict.violated(format!(
                     "bucket {name}: not linearizable, because no order of calls explains the answer at {} to {:?}",
                     seconds(at.returned_us),
                     at.outcome
@@ -103,7 +103,7 @@ fn gather(history: &History) -> BTreeMap<BucketName<'_>, Bucket<'_>> {
     let mut buckets: BTreeMap<BucketName<'_>, Bucket<'_>> = BTreeMap::new();
     for operation in history.operations.iter().filter(|operation| operation.may_have_applied()) {
         match &operation.call {
-            Call::Check { items, mode, request_id } => {
+            ClientCall::Check { items, mode, request_id } => {
                 for (place, item) in items.iter().enumerate() {
                     let bucket = buckets.entry((&item.policy, &item.key)).or_default();
                     bucket.operations.push(operation);
@@ -121,28 +121,28 @@ fn gather(history: &History) -> BTreeMap<BucketName<'_>, Bucket<'_>> {
                     }
                 }
             }
-            Call::Refund { policy, key, cost, request_id } => {
+            ClientCall::Refund { policy, key, cost, request_id } => {
                 let bucket = buckets.entry((policy, key)).or_default();
                 bucket.operations.push(operation);
                 bucket.refund(operation, *cost, request_id);
             }
-            Call::Reset { policy, key } => {
+            ClientCall::Reset { policy, key } => {
                 let bucket = buckets.entry((policy, key)).or_default();
                 bucket.operations.push(operation);
                 if !matches!(operation.reply(), Some(Reply::NotFound)) {
                     let until_us = operation.effective_until_us();
-                    bucket.gifts.push(Gift { from_us: operation.invoked_us, until_us, amount: u64::MAX });
+                    bucket.top_ups.push(TopUp { from_us: operation.invoked_us, until_us, amount: u64::MAX });
                 }
             }
-            Call::Ban { policy, key, .. } => buckets.entry((policy, key)).or_default().bans.push(operation),
+            ClientCall::Ban { policy, key, .. } => buckets.entry((policy, key)).or_default().bans.push(operation),
             _ => {}
         }
     }
     for operation in &history.operations {
-        let Call::Check { items, .. } = &operation.call else { continue };
+        let ClientCall::Check { items, .. } = &operation.call else { continue };
         for item in items.iter().filter(|_| items.len() > 1) {
             if let Some(bucket) = buckets.get_mut(&(item.policy.as_str(), item.key.as_str())) {
-                bucket.in_company.push((operation.invoked_us, item.cost));
+                bucket.multi_bucket_checks.push((operation.invoked_us, item.cost));
             }
         }
     }
@@ -163,7 +163,7 @@ impl<'a> Bucket<'a> {
         match (request_id, admitted) {
             (None, Some(true)) => self.admissions.push(admission),
             (Some(id), Some(true)) => {
-                self.identified.entry(id).or_default().record_check(
+                self.by_request_id.entry(id).or_default().record_check(
                     operation.invoked_us,
                     Some(operation.returned_us),
                     cost,
@@ -177,28 +177,28 @@ impl<'a> Bucket<'a> {
     /// Records a check that may have been admitted, because later checks with its request_id may be retries of it.
     fn may_be_admitted(&mut self, operation: &Operation, cost: u64, request_id: Option<&'a str>) {
         if let Some(id) = request_id {
-            self.identified.entry(id).or_default().record_check(operation.invoked_us, None, cost);
+            self.by_request_id.entry(id).or_default().record_check(operation.invoked_us, None, cost);
         }
     }
 
     fn refund(&mut self, operation: &Operation, cost: u64, request_id: &'a str) {
         if matches!(operation.reply(), None | Some(Reply::Refunded)) {
             let refunded_us = operation.reply().map(|_| operation.returned_us);
-            self.identified.entry(request_id).or_default().refunded(operation.invoked_us, refunded_us, cost);
+            self.by_request_id.entry(request_id).or_default().record_refund(operation.invoked_us, refunded_us, cost);
         }
     }
 
-    fn settled(self, policy: &Policy) -> (Vec<Admission>, Vec<Gift>) {
+    fn admissions_and_top_ups(self, policy: &Policy) -> (Vec<Admission>, Vec<TopUp>) {
         let mut admissions = self.admissions;
-        let mut gifts = self.gifts;
-        for gift in &mut gifts {
+        let mut top_ups = self.top_ups;
+        for gift in &mut top_ups {
             gift.amount = gift.amount.min(policy.reset_max(gift.from_us, gift.until_us));
         }
-        for mut identified in self.identified.into_values() {
-            admissions.extend(identified.admissions());
-            gifts.extend(identified.gifts());
+        for mut by_request_id in self.by_request_id.into_values() {
+            admissions.extend(by_request_id.admissions());
+            top_ups.extend(by_request_id.top_ups());
         }
-        gifts.extend(policy.gifts());
-        (admissions, gifts)
+        top_ups.extend(policy.top_ups());
+        (admissions, top_ups)
     }
 }

@@ -3,17 +3,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::most::Gift;
+use super::over_admission::TopUp;
 use crate::{
-    bounds::{DRIFT_PERCENT, may_lack},
-    history::{Algorithm, Call, History, Operation, PolicyLimit, Reply},
+    bounds::{DRIFT_PERCENT, max_lost_tokens},
+    history::{Algorithm, ClientCall, History, Operation, PolicyLimit, Reply},
 };
 
 /// Amounts are in millionths of a token, so that sums are exact enough for every rate and every length of a run.
 pub(super) const TOKEN: i128 = 1_000_000;
 
 /// A change of a policy that may have taken effect, and the time in which it may have been in force.
-struct Change {
+struct PolicyChange {
     /// `None` if the policy was deleted.
     terms: Option<PolicyLimit>,
     from_us: u64,
@@ -26,10 +26,10 @@ struct Change {
 
 /// The history of a policy.
 pub(super) struct Policy {
-    changes: Vec<Change>,
+    changes: Vec<PolicyChange>,
     /// The segments of the timeline, in time order. The first begins at 0, and each lasts until the next one begins.
     segments: Vec<Segment>,
-    gifts: Vec<Gift>,
+    top_ups: Vec<TopUp>,
 }
 
 struct Segment {
@@ -61,7 +61,7 @@ impl<'a> Policies<'a> {
 fn rates(operations: &[Operation]) -> ByName<'_> {
     let mut policies = BTreeMap::new();
     for operation in operations {
-        let Call::Check { items, .. } = &operation.call else { continue };
+        let ClientCall::Check { items, .. } = &operation.call else { continue };
         for (name, terms) in items.iter().filter_map(|item| Some((item.policy.as_str(), item.inline_limit()?))) {
             policies.entry((name, None)).or_insert_with(|| Policy::constant(terms));
         }
@@ -70,16 +70,18 @@ fn rates(operations: &[Operation]) -> ByName<'_> {
 }
 
 fn stored(operations: &[Operation]) -> ByName<'_> {
-    let mut changes: BTreeMap<&str, Vec<Change>> = BTreeMap::new();
+    let mut changes: BTreeMap<&str, Vec<PolicyChange>> = BTreeMap::new();
     for operation in operations.iter().filter(|operation| operation.may_have_applied()) {
         let (policy, terms) = match (&operation.call, operation.reply()) {
-            (Call::PutPolicy { policy, terms }, None | Some(Reply::Policy { .. })) => (policy, Some(terms.clone())),
-            (Call::DeletePolicy { policy }, None | Some(Reply::Deleted)) => (policy, None),
+            (ClientCall::PutPolicy { policy, terms }, None | Some(Reply::Policy { .. })) => {
+                (policy, Some(terms.clone()))
+            }
+            (ClientCall::DeletePolicy { policy }, None | Some(Reply::Deleted)) => (policy, None),
             _ => continue,
         };
         let stored_us = operation.effective_until_us();
         let pending = matches!(operation.reply(), Some(Reply::Policy { pending: true, .. }));
-        changes.entry(policy).or_default().push(Change {
+        changes.entry(policy).or_default().push(PolicyChange {
             terms,
             from_us: operation.invoked_us,
             effective_us: if pending { u64::MAX } else { stored_us },
@@ -92,8 +94,10 @@ fn stored(operations: &[Operation]) -> ByName<'_> {
         let terms = changes.iter().filter_map(|change| change.terms.as_ref());
         let overridden: BTreeSet<&String> = terms.flat_map(|terms| terms.overrides.keys()).collect();
         for key in overridden.into_iter().map(|key| Some(key.as_str())).chain([None]) {
-            let of_key =
-                |change: &Change| Change { terms: change.terms.as_ref().map(|terms| terms.of_key(key)), ..*change };
+            let of_key = |change: &PolicyChange| PolicyChange {
+                terms: change.terms.as_ref().map(|terms| terms.for_key(key)),
+                ..*change
+            };
             policies.insert((policy, key.map(str::to_owned)), Policy::new(changes.iter().map(of_key).collect()));
         }
     }
@@ -104,10 +108,16 @@ impl Policy {
     /// Returns a policy that has always had this limit.
     pub(super) fn constant(terms: PolicyLimit) -> Policy {
         let (from_us, effective_us, stored_us) = (0, 0, 0);
-        Policy::new(vec![Change { terms: Some(terms), from_us, effective_us, stored_us, superseded_us: u64::MAX }])
+        Policy::new(vec![PolicyChange {
+            terms: Some(terms),
+            from_us,
+            effective_us,
+            stored_us,
+            superseded_us: u64::MAX,
+        }])
     }
 
-    fn new(mut changes: Vec<Change>) -> Policy {
+    fn new(mut changes: Vec<PolicyChange>) -> Policy {
         changes.sort_by_key(|change| change.from_us);
         for at in 0..changes.len() {
             let after = changes[at..].iter().filter(|later| later.from_us > changes[at].stored_us);
@@ -116,9 +126,9 @@ impl Policy {
             // By then every shard has the later change. So it has this one, too, or will never get it.
             changes[at].effective_us = changes[at].effective_us.min(superseded_us);
         }
-        let mut policy = Policy { changes, segments: Vec::new(), gifts: Vec::new() };
+        let mut policy = Policy { changes, segments: Vec::new(), top_ups: Vec::new() };
         policy.build_segments();
-        policy.gifts = policy.changes.iter().filter_map(|change| policy.gift(change)).collect();
+        policy.top_ups = policy.changes.iter().filter_map(|change| policy.top_up(change)).collect();
         policy
     }
 
@@ -131,7 +141,7 @@ impl Policy {
         cuts.dedup();
         let mut refilled = 0;
         for (place, &from_us) in cuts.iter().enumerate() {
-            let in_force: Vec<&Change> = self.in_force(from_us, from_us).collect();
+            let in_force: Vec<&PolicyChange> = self.in_force(from_us, from_us).collect();
             let terms = || in_force.iter().filter_map(|change| change.terms.as_ref());
             let rate = terms().map(PolicyLimit::rate).max().unwrap_or(0);
             // Under a policy that doesn't exist yet, every bucket is full.
@@ -146,7 +156,7 @@ impl Policy {
         }
     }
 
-    fn in_force(&self, from_us: u64, until_us: u64) -> impl Iterator<Item = &Change> {
+    fn in_force(&self, from_us: u64, until_us: u64) -> impl Iterator<Item = &PolicyChange> {
         self.changes.iter().filter(move |change| change.from_us <= until_us && change.superseded_us >= from_us)
     }
 
@@ -200,9 +210,9 @@ impl Policy {
 
     /// Returns the most tokens that one of the policy's buckets can lose without any client taking them. `None` if no
     /// bound is guaranteed.
-    pub(super) fn may_lack(&self, history: &History) -> Option<u64> {
+    pub(super) fn max_lost_tokens(&self, history: &History) -> Option<u64> {
         // If the limit changes, the tokens that a crash has cost may refill more slowly.
-        if self.terms().any(|terms| terms.escrow) { may_lack(self.constant_limit()?, history) } else { Some(0) }
+        if self.terms().any(|terms| terms.escrow) { max_lost_tokens(self.constant_limit()?, history) } else { Some(0) }
     }
 
     /// Returns the policy's limit if every change set the same one. It is in force from the first change on.
@@ -216,7 +226,8 @@ impl Policy {
     /// because that may refill a bucket.
     pub(super) fn local_limit_range(&self) -> Option<(&PolicyLimit, &PolicyLimit)> {
         let least = self.terms().min_by_key(|terms| terms.burst)?;
-        let keeps_counts = |terms: &PolicyLimit| terms.algorithm == Algorithm::SlidingWindow && terms.is_alike(least);
+        let keeps_counts =
+            |terms: &PolicyLimit| terms.algorithm == Algorithm::SlidingWindow && terms.shares_counts_with(least);
         let is_known = |terms: &PolicyLimit| terms.on_unavailable == "local" && (terms == least || keeps_counts(terms));
         let are_known = self.changes.iter().all(|change| change.terms.as_ref().is_some_and(is_known));
         are_known.then_some((least, self.terms().max_by_key(|terms| terms.burst)?))
@@ -227,28 +238,29 @@ impl Policy {
     }
 
     /// Returns the tokens that changes of the policy may have added to a bucket.
-    pub(super) fn gifts(&self) -> impl Iterator<Item = Gift> {
-        self.gifts.iter().copied()
+    pub(super) fn top_ups(&self) -> impl Iterator<Item = TopUp> {
+        self.top_ups.iter().copied()
     }
 
     /// Returns the tokens that a change may have added to a bucket. A full bucket is also full under the new limit, and
     /// so is one whose policy was deleted and created again. A sliding window keeps its counts while its length stays
     /// the same, so only the limit in force matters.
-    fn gift(&self, change: &Change) -> Option<Gift> {
+    fn top_up(&self, change: &PolicyChange) -> Option<TopUp> {
         let terms = change.terms.as_ref()?;
         if terms.algorithm == Algorithm::SlidingWindow {
             let mut before = self.in_force(change.from_us, change.effective_us);
-            let keeps_counts = before.all(|before| before.terms.as_ref().is_some_and(|before| before.is_alike(terms)));
+            let keeps_counts =
+                before.all(|before| before.terms.as_ref().is_some_and(|before| before.shares_counts_with(terms)));
             let amount = self.capacity_max(0, change.effective_us);
-            return (!keeps_counts).then_some(Gift { from_us: change.from_us, until_us: change.effective_us, amount });
+            return (!keeps_counts).then_some(TopUp { from_us: change.from_us, until_us: change.effective_us, amount });
         }
         let before = self.in_force(change.from_us, change.effective_us).filter(|before| !std::ptr::eq(*before, change));
-        let kept = |before: &Change| {
-            before.terms.as_ref().filter(|before| before.is_alike(terms)).map_or(0, PolicyLimit::capacity)
+        let kept = |before: &PolicyChange| {
+            before.terms.as_ref().filter(|before| before.shares_counts_with(terms)).map_or(0, PolicyLimit::capacity)
         };
         // Before the first change, every bucket is full.
         let amount = terms.capacity().saturating_sub(before.map(kept).min()?);
-        (amount > 0).then_some(Gift { from_us: change.from_us, until_us: change.effective_us, amount })
+        (amount > 0).then_some(TopUp { from_us: change.from_us, until_us: change.effective_us, amount })
     }
 }
 
@@ -273,7 +285,7 @@ impl PolicyLimit {
     }
 
     /// Returns whether the costs that a bucket counted under this limit also count under `other`.
-    fn is_alike(&self, other: &PolicyLimit) -> bool {
+    fn shares_counts_with(&self, other: &PolicyLimit) -> bool {
         self.algorithm == other.algorithm
             && (self.algorithm == Algorithm::TokenBucket || self.window_us == other.window_us)
     }

@@ -11,16 +11,16 @@ use crate::{
 };
 
 /// A client repeats a check within this time.
-const REPEATS_US: u64 = 10_000_000;
+const RETRY_WINDOW_US: u64 = 10_000_000;
 
-pub(crate) fn judge_wholeness(history: &History, verdict: &mut Verdict) {
+pub(crate) fn check_all_or_nothing(history: &History, verdict: &mut Verdict) {
     let counters = counters(history);
     let mut checks: HashMap<(u64, u64), Vec<&Counter<'_>>> = HashMap::new();
     for counter in counters.iter().filter(|it| it.meter.kind == MeterKind::Month && !it.meter.is_lenient) {
         if let [request] = &counter.requests[..]
             && !request.charge.reserve
             && !history.is_of_older_format(request.first)
-            && !meets_backup(history, request.first)
+            && !overlaps_backup(history, request.first)
         {
             checks.entry((request.asked_us, request.first.process)).or_default().push(counter);
         }
@@ -44,11 +44,11 @@ pub(crate) fn judge_wholeness(history: &History, verdict: &mut Verdict) {
 
 /// Returns whether the check may have overlapped with a backup. A backup reads one shard after the other, so it may
 /// contain only a part of such a check.
-fn meets_backup(history: &History, check: &Operation) -> bool {
+fn overlaps_backup(history: &History, check: &Operation) -> bool {
     history
         .restores
         .iter()
-        .any(|it| check.invoked_us <= it.formed_us && it.backup_from_us <= check.returned_us + REPEATS_US)
+        .any(|it| check.invoked_us <= it.formed_us && it.backup_from_us <= check.returned_us + RETRY_WINDOW_US)
 }
 
 impl Counter<'_> {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use super::{Counter, Reading, Request, STEP_US};
 use crate::{
-    bounds::{DRIFT_PERCENT, LEASE_MAX_US, at_least_us},
+    bounds::{DRIFT_PERCENT, LEASE_MAX_US, min_real_time_us},
     history::MeterKind,
     time::seconds,
     verdict::Verdict,
@@ -34,7 +34,7 @@ impl Counter<'_> {
                 let plans = self.meter.plans.values().map(|plan| plan.per_minute);
                 Some(plans.fold(self.meter.default.per_minute, u64::max) * us * (100 + DRIFT_PERCENT) / 100 / MINUTE_US)
             }
-            MeterKind::Window { window_us } => (us < at_least_us(window_us)).then_some(0),
+            MeterKind::Window { window_us } => (us < min_real_time_us(window_us)).then_some(0),
             MeterKind::Month | MeterKind::Slots => Some(0),
         }
     }
@@ -58,7 +58,7 @@ impl Counter<'_> {
                 let until_us = admission.until_us();
                 let Some(refill) = self.refill(from_us, until_us) else { break };
                 let sum: u64 = within[..=last].iter().map(|(request, _)| request.least_cost(until_us)).sum();
-                let most = self.greatest_limit() + self.greatest_beyond(until_us) + refill;
+                let most = self.greatest_limit() + self.max_credits_and_overage(until_us) + refill;
                 let (from, until) = (seconds(from_us), seconds(until_us));
                 if sum > most {
                     return Some(format!("admitted {sum} between {from} and {until}, where at most {most} fit"));
@@ -78,7 +78,7 @@ impl Counter<'_> {
             ..*reading
         };
         let least =
-            self.requests.iter().map(|request| request.least(&known)).sum::<u64>().saturating_sub(self.crashes_cost);
+            self.requests.iter().map(|request| request.least(&known)).sum::<u64>().saturating_sub(self.max_lost_tokens);
         let least = self.refill(self.first_us(), reading.until_us()).map_or(0, |refill| least.saturating_sub(refill));
         let most: u64 = self.requests.iter().map(|request| request.most(reading)).sum();
         // A quota shows holds as reserved, until a held lease has expired.
@@ -88,8 +88,9 @@ impl Counter<'_> {
             .filter(|it| it.takes_max > 0 || it.charge.reserve || self.meter.kind != MeterKind::Month);
         let used_max = lasting.map(|request| request.most(reading)).sum::<u64>();
         // A bucket that changes its rate rounds its level down.
-        let most =
-            most + u64::from(self.meter.kind == MeterKind::Bucket && !self.meter.plans.is_empty()) + self.crashes_cost;
+        let most = most
+            + u64::from(self.meter.kind == MeterKind::Bucket && !self.meter.plans.is_empty())
+            + self.max_lost_tokens;
         let denied = reading.charge.filter(|charge| !count.allowed && most + charge.cost <= limit);
         // Credits and overage also admit a key whose allowance has paid more under an earlier plan.
         let earlier = if count.beyond > 0 { self.greatest_limit().saturating_sub(limit - count.beyond) } else { 0 };

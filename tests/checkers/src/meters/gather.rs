@@ -4,17 +4,17 @@ use std::collections::{BTreeMap, HashMap};
 
 use super::{Counter, Reading, Request, STEP_US, Settlement};
 use crate::{
-    bounds::{REQUEST_ID_US, at_least_us, crashes_cost},
-    history::{Call, Charge, Count, History, Lease, Meter, Operation, Reply},
+    bounds::{REQUEST_ID_US, max_lost_meter_tokens, min_real_time_us},
+    history::{Charge, ClientCall, Count, History, Lease, Meter, Operation, Reply},
 };
 
-struct Gathered<'a> {
+struct CounterIndex<'a> {
     meters: HashMap<&'a str, &'a Meter>,
     counters: BTreeMap<(&'a str, &'a str), Counter<'a>>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Holds {
+enum HoldBehavior {
     EndAsDecided,
     /// The cluster has an older format, in which a hold may expire. It then counts as spent, and is not stored under
     /// its request_id.
@@ -31,25 +31,29 @@ pub(super) fn counters(history: &History) -> Vec<Counter<'_>> {
     let may_count = |it: &&Operation| it.may_have_applied() || spans_keys(&it.call);
     let mut operations: Vec<&Operation> = history.operations.iter().filter(may_count).collect();
     // A settlement without an answer may be applied after a check that began later.
-    operations.sort_by_key(|operation| (matches!(operation.call, Call::Settle { .. }), operation.invoked_us));
-    let mut all = Gathered { meters: HashMap::new(), counters: BTreeMap::new() };
+    operations.sort_by_key(|operation| (matches!(operation.call, ClientCall::Settle { .. }), operation.invoked_us));
+    let mut all = CounterIndex { meters: HashMap::new(), counters: BTreeMap::new() };
     for operation in operations {
         match &operation.call {
-            Call::PutMeter { policy, meter } => drop(all.meters.insert(policy, meter)),
-            Call::Assign { policy, key, plan } if operation.reply() != Some(&Reply::NotFound) => {
+            ClientCall::PutMeter { policy, meter } => drop(all.meters.insert(policy, meter)),
+            ClientCall::Assign { policy, key, plan } if operation.reply() != Some(&Reply::NotFound) => {
                 if let Some(counter) = all.counter(policy, key) {
                     counter.assignments.push((operation, plan.as_deref()));
                 }
             }
-            Call::Spend { items, request_id, lease_ms } => {
-                let holds = if history.is_of_older_format(operation) { Holds::MayExpire } else { Holds::EndAsDecided };
+            ClientCall::Spend { items, request_id, lease_ms } => {
+                let holds = if history.is_of_older_format(operation) {
+                    HoldBehavior::MayExpire
+                } else {
+                    HoldBehavior::EndAsDecided
+                };
                 let spans = spans_keys(&operation.call).then_some(holds);
                 for (place, charge) in items.iter().enumerate() {
                     let Some(counter) = all.counter(&charge.policy, &charge.key) else { continue };
                     counter.spend((operation, place), charge, (request_id.as_deref(), *lease_ms), spans);
                 }
             }
-            Call::ExtendLeases { items, request_id, lease_ms } if operation.reply().is_some_and(is_accepted) => {
+            ClientCall::ExtendLeases { items, request_id, lease_ms } if operation.reply().is_some_and(is_accepted) => {
                 for Lease { policy, key, .. } in items {
                     let Some(request) = all.counter(policy, key).and_then(|it| it.request(request_id)) else {
                         continue;
@@ -57,33 +61,33 @@ pub(super) fn counters(history: &History) -> Vec<Counter<'_>> {
                     request.lasts_until_us = request.lasts_until_us.max(lasts_until_us(operation, *lease_ms));
                 }
             }
-            Call::Settle { items, request_id } => {
+            ClientCall::Settle { items, request_id } => {
                 for (place, lease) in items.iter().enumerate() {
                     let Some(counter) = all.counter(&lease.policy, &lease.key) else { continue };
                     counter.settle((operation, place), request_id, lease.cost, items.len() == 1);
                 }
             }
-            Call::GetUsage { policy, key } => {
+            ClientCall::GetUsage { policy, key } => {
                 if let (Some(counter), Some(Reply::Usage { count, .. })) = (all.counter(policy, key), operation.reply())
                 {
                     let from_us = operation.invoked_us;
                     counter.readings.push(Reading { operation, from_us, count, charge: None, is_admission: false });
                 }
             }
-            Call::GetPeriods { policy, key } => {
+            ClientCall::GetPeriods { policy, key } => {
                 if let (Some(counter), Some(Reply::Periods { periods })) = (all.counter(policy, key), operation.reply())
                 {
-                    counter.histories.push((operation, periods));
+                    counter.period_reads.push((operation, periods));
                 }
             }
-            Call::AddCredits { policy, key, id, amount } => {
+            ClientCall::AddCredits { policy, key, id, amount } => {
                 all.counter(policy, key).into_iter().for_each(|it| it.purchases.push((operation, id, *amount)));
             }
             _ => {}
         }
     }
     for operation in history.operations.iter().filter(|operation| operation.may_have_applied()) {
-        if let Call::PutMeter { policy, meter } = &operation.call {
+        if let ClientCall::PutMeter { policy, meter } = &operation.call {
             let own = all.counters.values_mut().filter(|counter| counter.policy == policy);
             own.for_each(|counter| counter.defaults.push((operation, meter.default.limit)));
         }
@@ -91,7 +95,7 @@ pub(super) fn counters(history: &History) -> Vec<Counter<'_>> {
     all.counters.into_values().collect()
 }
 
-impl<'a> Gathered<'a> {
+impl<'a> CounterIndex<'a> {
     /// Returns `None` if the history doesn't define the policy.
     fn counter(&mut self, policy: &'a str, key: &'a str) -> Option<&mut Counter<'a>> {
         let meter = *self.meters.get(policy)?;
@@ -102,9 +106,9 @@ impl<'a> Gathered<'a> {
             meter,
             requests,
             readings,
-            crashes_cost: crashes_cost(meter),
+            max_lost_tokens: max_lost_meter_tokens(meter),
             assignments,
-            histories,
+            period_reads: histories,
             purchases,
             defaults: Vec::new(),
         };
@@ -124,7 +128,7 @@ impl<'a> Counter<'a> {
         (operation, place): (&'a Operation, usize),
         charge: &'a Charge,
         (id, lease_ms): (Option<&'a str>, Option<u64>),
-        spans: Option<Holds>,
+        spans: Option<HoldBehavior>,
     ) {
         let earlier = self.requests.iter().position(|request| id.is_some() && request.id == id);
         // A request_id that may be forgotten may take its cost again, and its answer may be the first one or a new one.
@@ -136,7 +140,7 @@ impl<'a> Counter<'a> {
                 charge,
                 asked_us: operation.invoked_us,
                 takes_max: 0,
-                may_have_lapsed: false,
+                hold_may_have_expired: false,
                 may_be_held: spans.is_some(),
                 admitted: None,
                 lasts_until_us: lasts_until_us(operation, lease_ms.unwrap_or(0)),
@@ -148,9 +152,9 @@ impl<'a> Counter<'a> {
         let is_admission = operation.reply().is_some_and(is_accepted);
         let is_degraded = (0..).map_while(|place| count(operation, place)).any(|count| count.degraded);
         let (may_expire, is_unknown) =
-            (spans == Some(Holds::MayExpire), operation.reply().is_none() && operation.may_have_applied());
-        if (may_expire || request.takes_max > 0 && request.may_have_lapsed) && !charge.reserve {
-            (request.takes_max, request.may_have_lapsed) = (request.takes_max + 1, true);
+            (spans == Some(HoldBehavior::MayExpire), operation.reply().is_none() && operation.may_have_applied());
+        if (may_expire || request.takes_max > 0 && request.hold_may_have_expired) && !charge.reserve {
+            (request.takes_max, request.hold_may_have_expired) = (request.takes_max + 1, true);
         } else if may_expire || is_admission || is_degraded || is_unknown {
             request.takes_max = 1;
         }
@@ -190,11 +194,11 @@ impl<'a> Counter<'a> {
 }
 
 fn is_a_minute_later(first: &Operation, later: &Operation) -> bool {
-    later.returned_us >= first.invoked_us + at_least_us(REQUEST_ID_US)
+    later.returned_us >= first.invoked_us + min_real_time_us(REQUEST_ID_US)
 }
 
-fn spans_keys(call: &Call) -> bool {
-    matches!(call, Call::Spend { items, .. } if items.iter().any(|item| item.key != items[0].key))
+fn spans_keys(call: &ClientCall) -> bool {
+    matches!(call, ClientCall::Spend { items, .. } if items.iter().any(|item| item.key != items[0].key))
 }
 
 fn is_accepted(reply: &Reply) -> bool {
@@ -207,5 +211,5 @@ fn count(operation: &Operation, place: usize) -> Option<&Count> {
 }
 
 fn lasts_until_us(operation: &Operation, lease_ms: u64) -> u64 {
-    operation.invoked_us + at_least_us(lease_ms * 1_000).saturating_sub(STEP_US)
+    operation.invoked_us + min_real_time_us(lease_ms * 1_000).saturating_sub(STEP_US)
 }

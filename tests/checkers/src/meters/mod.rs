@@ -11,12 +11,12 @@ mod quotas;
 mod reservations;
 mod slots;
 
-pub(crate) use atomicity::judge_wholeness;
-pub use periods::{Periods, untold_periods};
-pub use plans::Plans;
-pub use quotas::{Quotas, periods_seen, untold_thresholds};
-pub use reservations::Reservations;
-pub use slots::Slots;
+pub(crate) use atomicity::check_all_or_nothing;
+pub use periods::{PeriodChecker, unnotified_periods};
+pub use plans::PlanChecker;
+pub use quotas::{QuotaChecker, periods_seen, unnotified_thresholds};
+pub use reservations::ReservationChecker;
+pub use slots::SlotChecker;
 
 use std::{collections::BTreeMap, fmt, ptr};
 
@@ -33,10 +33,10 @@ struct Counter<'a> {
     requests: Vec<Request<'a>>,
     readings: Vec<Reading<'a>>,
     /// The most tokens by which a rate that is answered from memory may be off after leader crashes.
-    crashes_cost: u64,
+    max_lost_tokens: u64,
     assignments: Vec<(&'a Operation, Option<&'a str>)>,
     /// The reads of its periods.
-    histories: Vec<(&'a Operation, &'a [KeyPeriod])>,
+    period_reads: Vec<(&'a Operation, &'a [KeyPeriod])>,
     /// The calls that may have added credits, each with its id and its amount.
     purchases: Vec<(&'a Operation, &'a str, u64)>,
     /// The writes of its policy, each with the limit of the default.
@@ -53,7 +53,7 @@ struct Request<'a> {
     takes_max: u64,
     /// Whether the check began at an older format, where an expired hold may count as spent without being stored under
     /// its request_id.
-    may_have_lapsed: bool,
+    hold_may_have_expired: bool,
     /// Whether the check spans shards, so that other calls may see its hold even if it takes nothing in the end.
     may_be_held: bool,
     /// The first answer that admitted it.
@@ -103,7 +103,7 @@ impl Counter<'_> {
     }
 
     /// Returns the most that credits and overage may have added to a period by this time.
-    fn greatest_beyond(&self, until_us: u64) -> u64 {
+    fn max_credits_and_overage(&self, until_us: u64) -> u64 {
         let begun = self.purchases.iter().filter(|(call, ..)| call.invoked_us <= until_us);
         let by_id: BTreeMap<_, _> = begun.map(|(_, id, amount)| (id, amount)).collect();
         by_id.into_values().sum::<u64>() + self.meter.overage.unwrap_or(0)

@@ -6,14 +6,14 @@ use std::collections::{BTreeMap, HashMap};
 use super::{Counter, Request, gather::billed_counters};
 use crate::{
     history::{History, KeyPeriod, Operation},
-    surviving,
+    surviving_history,
     time::seconds,
     verdict::{Checker, Verdict},
 };
 
-pub struct Periods;
+pub struct PeriodChecker;
 
-impl Checker for Periods {
+impl Checker for PeriodChecker {
     fn promise(&self) -> &'static str {
         "G17"
     }
@@ -21,22 +21,22 @@ impl Checker for Periods {
     fn check(&self, history: &History) -> Verdict {
         let (mut verdict, counters) = (Verdict::new(self.promise()), billed_counters(history));
         for counter in &counters {
-            let wrong_sum = || counter.histories.iter().find_map(|(read, periods)| counter.wrong_sum(read, periods));
+            let wrong_sum = || counter.period_reads.iter().find_map(|(read, periods)| counter.wrong_sum(read, periods));
             if let Some(wrong) = wrong_sum().or_else(|| counter.wrong_credits()).or_else(|| counter.changed()) {
                 verdict.violated(format!("{counter}: {wrong}"));
             }
         }
-        untold(history, &counters).into_iter().for_each(|sentence| verdict.violated(sentence));
+        unnotified(history, &counters).into_iter().for_each(|sentence| verdict.violated(sentence));
         check_notified_once(history, &counters, &mut verdict);
-        verdict.judged("keys", counters.iter().filter(|counter| !counter.histories.is_empty()).count());
+        verdict.judged("keys", counters.iter().filter(|counter| !counter.period_reads.is_empty()).count());
         verdict.judged("keys with credits", counters.iter().filter(|counter| !counter.purchases.is_empty()).count());
         verdict.truncated()
     }
 }
 
 /// Returns a sentence for each period that was read as final, and that no receiver has got yet.
-pub fn untold_periods(history: &History) -> Vec<String> {
-    untold(history, &billed_counters(&surviving(history)))
+pub fn unnotified_periods(history: &History) -> Vec<String> {
+    unnotified(history, &billed_counters(&surviving_history(history)))
 }
 
 fn sum(periods: &[KeyPeriod], part: fn(&KeyPeriod) -> u64) -> u64 {
@@ -83,7 +83,7 @@ impl Counter<'_> {
 
     /// Compares the credits that are left or spent in the end with those that were added.
     fn wrong_credits(&self) -> Option<String> {
-        let (_, periods) = self.histories.iter().rfind(|(read, _)| read.last)?;
+        let (_, periods) = self.period_reads.iter().rfind(|(read, _)| read.last)?;
         let left = self.readings.iter().rfind(|reading| reading.operation.last)?.count.credits;
         let added = |is_meant: fn(&Operation) -> bool| {
             let by_id = self.purchases.iter().filter(|(call, ..)| is_meant(call)).map(|(_, id, amount)| (id, amount));
@@ -99,14 +99,14 @@ impl Counter<'_> {
     }
 
     fn finals(&self) -> impl Iterator<Item = (&Operation, &KeyPeriod)> {
-        self.histories
+        self.period_reads
             .iter()
             .flat_map(|(read, periods)| periods.iter().filter(|it| it.is_final).map(move |it| (*read, it)))
     }
 
     fn changed(&self) -> Option<String> {
         self.finals().find_map(|(first, period)| {
-            let mut later = self.histories.iter().filter(|(read, _)| first.returned_us < read.invoked_us);
+            let mut later = self.period_reads.iter().filter(|(read, _)| first.returned_us < read.invoked_us);
             let (read, _) = later.find(|(_, periods)| !periods.contains(period))?;
             Some(format!(
                 "a period that was final at {} has changed by {}",
@@ -119,7 +119,7 @@ impl Counter<'_> {
 
 /// Returns a violation for each key with a final period that no event announced. Periods that only the final reads
 /// found are skipped, because the run doesn't wait for their events.
-fn untold(history: &History, counters: &[Counter<'_>]) -> Vec<String> {
+fn unnotified(history: &History, counters: &[Counter<'_>]) -> Vec<String> {
     let untold = |counter: &Counter<'_>| {
         let event: Vec<_> =
             history.closed.iter().filter(|it| (&*it.policy, &*it.key) == (counter.policy, counter.key)).collect();
@@ -148,7 +148,7 @@ fn check_notified_once(history: &History, counters: &[Counter<'_>], verdict: &mu
         }
         let Some(counter) = counters.iter().find(|counter| (counter.policy, counter.key) == name) else { continue };
         if counter
-            .histories
+            .period_reads
             .iter()
             .any(|(read, periods)| event.at_us < read.invoked_us && !periods.contains(&event.period))
         {

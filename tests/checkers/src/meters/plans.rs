@@ -4,14 +4,14 @@
 use super::{Counter, Reading, counts, gather::counters};
 use crate::{
     bounds::LEASE_MAX_US,
-    history::{Call, History, MeterKind, Operation, Reply},
+    history::{ClientCall, History, MeterKind, Operation, Reply},
     time::seconds,
     verdict::{Checker, Verdict},
 };
 
-pub struct Plans;
+pub struct PlanChecker;
 
-impl Checker for Plans {
+impl Checker for PlanChecker {
     fn promise(&self) -> &'static str {
         "G12"
     }
@@ -61,7 +61,7 @@ impl Counter<'_> {
             Some(plan) => self.meter.plans.get(plan).is_some_and(|it| it.limit == allowance),
             None => self.in_force(&self.defaults, reading).0.contains(&allowance),
         };
-        if !is_known || reading.count.beyond > self.greatest_beyond(reading.until_us()) {
+        if !is_known || reading.count.beyond > self.max_credits_and_overage(reading.until_us()) {
             return Some(format!("the limit {} at {at} is not that of {}", reading.count.limit, name(plan)));
         }
         let possible = match reading.charge.and_then(|charge| charge.plan.as_deref()) {
@@ -71,8 +71,8 @@ impl Counter<'_> {
         // Without an assignment, a usage read reports the plan that a check named last. A settlement always reports
         // that plan.
         let is_open = match reading.operation.call {
-            Call::Settle { .. } => true,
-            Call::GetUsage { .. } => possible.contains(&None),
+            ClientCall::Settle { .. } => true,
+            ClientCall::GetUsage { .. } => possible.contains(&None),
             _ => false,
         };
         (!is_open && !possible.contains(&plan)).then(|| {

@@ -8,7 +8,7 @@ use super::{Counter, Reading, counts, gather::counters};
 use crate::{
     bounds::DRIFT_PERCENT,
     history::{History, MeterKind, Threshold},
-    surviving,
+    surviving_history,
     time::seconds,
     verdict::{Checker, Verdict},
 };
@@ -16,9 +16,9 @@ use crate::{
 /// The system's clock may be corrected by this much during a run.
 const CORRECTION_MS: u64 = 1_000;
 
-pub struct Quotas;
+pub struct QuotaChecker;
 
-impl Checker for Quotas {
+impl Checker for QuotaChecker {
     fn promise(&self) -> &'static str {
         "G13"
     }
@@ -32,7 +32,7 @@ impl Checker for Quotas {
             }
         }
         verdict.judged("keys in several periods", counters.iter().filter(|it| it.periods().len() > 1).count());
-        untold(history, &counters).into_iter().for_each(|sentence| verdict.violated(sentence));
+        unnotified(history, &counters).into_iter().for_each(|sentence| verdict.violated(sentence));
         check_notified_once(history, &mut verdict);
         counters.retain(|counter| !counter.has_leases());
         counts::judge(&counters, &mut verdict);
@@ -46,8 +46,8 @@ pub fn periods_seen(history: &History) -> usize {
 }
 
 /// Returns a sentence for each threshold that was reached, and that no receiver has got yet.
-pub fn untold_thresholds(history: &History) -> Vec<String> {
-    untold(history, &quotas(&surviving(history)))
+pub fn unnotified_thresholds(history: &History) -> Vec<String> {
+    unnotified(history, &quotas(&surviving_history(history)))
 }
 
 fn quotas(history: &History) -> Vec<Counter<'_>> {
@@ -90,7 +90,7 @@ fn name(event: &Threshold) -> (&str, &str, u64, u64, Option<u64>) {
     (&event.policy, &event.key, event.period_ms, event.percent, event.limit)
 }
 
-fn untold(history: &History, counters: &[Counter<'_>]) -> Vec<String> {
+fn unnotified(history: &History, counters: &[Counter<'_>]) -> Vec<String> {
     // For each threshold, the highest limit under which it was notified.
     let mut known = BTreeMap::new();
     for (policy, key, period_ms, percent, limit) in history.thresholds.iter().map(name) {

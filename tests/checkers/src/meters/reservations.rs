@@ -8,9 +8,9 @@ use crate::{
     verdict::{Checker, Verdict},
 };
 
-pub struct Reservations;
+pub struct ReservationChecker;
 
-impl Checker for Reservations {
+impl Checker for ReservationChecker {
     fn promise(&self) -> &'static str {
         "G14"
     }

@@ -14,9 +14,9 @@ use crate::{
     verdict::{Checker, Verdict},
 };
 
-pub struct Slots;
+pub struct SlotChecker;
 
-impl Checker for Slots {
+impl Checker for SlotChecker {
     fn promise(&self) -> &'static str {
         "G15"
     }

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use onceward_checkers::history::{Algorithm, Call, Item, ItemResult, Message, Mode, PolicyLimit, Reply};
+use onceward_checkers::history::{Algorithm, ClientCall, Item, ItemResult, Message, Mode, PolicyLimit, Reply};
 
 /// How many units of a bucket's level make one token.
 const TOKEN: u128 = 1_000_000_000;
@@ -21,13 +21,13 @@ pub struct Reference {
     records: HashMap<String, Record>,
     endpoints: BTreeMap<String, Endpoint>,
     messages: BTreeMap<String, Published>,
-    due: Vec<Due>,
+    due: Vec<DueDelivery>,
     asked: BTreeSet<String>,
-    reads: Vec<Call>,
+    reads: Vec<ClientCall>,
 }
 
 /// Endpoint, event id, message id, sequence and digest of a delivery.
-pub type Due = (String, String, String, u64, String);
+pub type DueDelivery = (String, String, String, u64, String);
 
 struct Policy {
     terms: PolicyLimit,
@@ -116,46 +116,44 @@ impl Reference {
         self.token
     }
 
-    pub fn due(&mut self) -> Vec<Due> {
+    pub fn due(&mut self) -> Vec<DueDelivery> {
         std::mem::take(&mut self.due)
     }
 
     /// Reads of everything that was ever written.
-    pub fn reads(&self) -> Vec<Call> {
+    pub fn reads(&self) -> Vec<ClientCall> {
         self.reads.clone()
     }
 
-    pub fn apply(&mut self, call: &Call, real_us: u64) -> Reply {
+    pub fn apply(&mut self, call: &ClientCall, real_us: u64) -> Reply {
         self.now_us = real_us * self.clock_per_mille / 1_000;
         self.record_final_reads(call);
         match call {
-            Call::Check { items, mode, request_id } => self.check(items, *mode, request_id.as_deref()),
-            Call::Refund { policy, key, cost, request_id } => self.refund(policy, key, *cost, request_id),
-            Call::Reset { policy, key } => self.reset(policy, key),
-            Call::PutPolicy { policy, terms } => self.put_policy(policy, terms),
-            Call::GetPolicy { policy } => self.policies.get(policy).map_or(Reply::NotFound, |policy| Reply::Policy {
-                terms: policy.terms.clone(),
-                revision: policy.revision,
-                pending: false,
+            ClientCall::Check { items, mode, request_id } => self.check(items, *mode, request_id.as_deref()),
+            ClientCall::Refund { policy, key, cost, request_id } => self.refund(policy, key, *cost, request_id),
+            ClientCall::Reset { policy, key } => self.reset(policy, key),
+            ClientCall::PutPolicy { policy, terms } => self.put_policy(policy, terms),
+            ClientCall::GetPolicy { policy } => self.policies.get(policy).map_or(Reply::NotFound, |policy| {
+                Reply::Policy { terms: policy.terms.clone(), revision: policy.revision, pending: false }
             }),
-            Call::DeletePolicy { policy } => match self.policies.remove(policy) {
+            ClientCall::DeletePolicy { policy } => match self.policies.remove(policy) {
                 Some(_) => Reply::Deleted,
                 None => Reply::NotFound,
             },
-            Call::Begin { key, fingerprint, attempt_id, lease_ms, ttl_ms, hold, .. } => {
+            ClientCall::Begin { key, fingerprint, attempt_id, lease_ms, ttl_ms, hold, .. } => {
                 let ends_us = self.now_us + lease_ms * 1_000;
                 let state = State::Held { attempt: attempt_id.clone(), hold: *hold, ends_us };
                 self.begin(key, Record { token: 0, fingerprint: fingerprint.clone(), ttl_us: ttl_ms * 1_000, state })
             }
-            Call::Complete { key, token, body, messages, .. } => self.complete(key, *token, body, messages),
-            Call::Abandon { key, token, .. } => match self.held_by(key, *token) {
+            ClientCall::Complete { key, token, body, messages, .. } => self.complete(key, *token, body, messages),
+            ClientCall::Abandon { key, token, .. } => match self.held_by(key, *token) {
                 Ok(_) => {
                     self.records.remove(key);
                     Reply::Abandoned
                 }
                 Err(reply) => reply,
             },
-            Call::Extend { key, token, lease_ms, .. } => {
+            ClientCall::Extend { key, token, lease_ms, .. } => {
                 let until_us = self.now_us + lease_ms * 1_000;
                 match self.held_by(key, *token) {
                     Ok(ends_us) => {
@@ -165,65 +163,69 @@ impl Reference {
                     Err(reply) => reply,
                 }
             }
-            Call::DeleteRecord { key, .. } => match self.live_record(key) {
+            ClientCall::DeleteRecord { key, .. } => match self.live_record(key) {
                 Some(_) => {
                     self.records.remove(key);
                     Reply::Deleted
                 }
                 None => Reply::NotFound,
             },
-            Call::GetRecord { key, .. } => self.get_record(key),
-            Call::PutEndpoint { endpoint, description, disabled, .. } => {
+            ClientCall::GetRecord { key, .. } => self.get_record(key),
+            ClientCall::PutEndpoint { endpoint, description, disabled, .. } => {
                 let new = Endpoint { description: String::new(), disabled: false, sequence: 0 };
                 let stored = self.endpoints.entry(endpoint.clone()).or_insert(new);
                 (stored.description, stored.disabled) = (description.clone(), *disabled);
                 Reply::Endpoint { description: description.clone(), disabled: *disabled }
             }
-            Call::GetEndpoint { endpoint, .. } => self.endpoints.get(endpoint).map_or(Reply::NotFound, |stored| {
-                Reply::Endpoint { description: stored.description.clone(), disabled: stored.disabled }
-            }),
-            Call::DeleteEndpoint { endpoint, .. } => match self.endpoints.remove(endpoint) {
+            ClientCall::GetEndpoint { endpoint, .. } => {
+                self.endpoints.get(endpoint).map_or(Reply::NotFound, |stored| Reply::Endpoint {
+                    description: stored.description.clone(),
+                    disabled: stored.disabled,
+                })
+            }
+            ClientCall::DeleteEndpoint { endpoint, .. } => match self.endpoints.remove(endpoint) {
                 Some(_) => Reply::Deleted,
                 None => Reply::NotFound,
             },
-            Call::Publish { message, .. } => match self.publish(message) {
+            ClientCall::Publish { message, .. } => match self.publish(message) {
                 Some(id) => Reply::Message { id, digest: None },
                 None => Reply::Conflict,
             },
-            Call::GetMessage { event_id, .. } => self.messages.get(event_id).map_or(Reply::NotFound, |stored| {
+            ClientCall::GetMessage { event_id, .. } => self.messages.get(event_id).map_or(Reply::NotFound, |stored| {
                 Reply::Message { id: stored.id.clone(), digest: Some(stored.digest.clone()) }
             }),
-            Call::CreateApp { .. }
-            | Call::Recover { .. }
-            | Call::Resend { .. }
-            | Call::GetBlocker { .. }
-            | Call::GetDelivery { .. }
-            | Call::GetAttempts { .. }
-            | Call::PutMeter { .. }
-            | Call::WatchThresholds
-            | Call::Assign { .. }
-            | Call::Spend { .. }
-            | Call::ExtendLeases { .. }
-            | Call::Settle { .. }
-            | Call::GetPeriods { .. }
-            | Call::AddCredits { .. }
-            | Call::Ban { .. }
-            | Call::GetUsage { .. }
-            | Call::Receive { .. }
-            | Call::Pay { .. } => Reply::NotFound,
+            ClientCall::CreateApp { .. }
+            | ClientCall::Recover { .. }
+            | ClientCall::Resend { .. }
+            | ClientCall::GetBlocker { .. }
+            | ClientCall::GetDelivery { .. }
+            | ClientCall::GetAttempts { .. }
+            | ClientCall::PutMeter { .. }
+            | ClientCall::WatchThresholds
+            | ClientCall::Assign { .. }
+            | ClientCall::Spend { .. }
+            | ClientCall::ExtendLeases { .. }
+            | ClientCall::Settle { .. }
+            | ClientCall::GetPeriods { .. }
+            | ClientCall::AddCredits { .. }
+            | ClientCall::Ban { .. }
+            | ClientCall::GetUsage { .. }
+            | ClientCall::Receive { .. }
+            | ClientCall::Pay { .. } => Reply::NotFound,
         }
     }
 
     /// Records the final reads that will find what a call may have written.
-    fn record_final_reads(&mut self, call: &Call) {
+    fn record_final_reads(&mut self, call: &ClientCall) {
         let reads = match call.clone() {
-            Call::PutPolicy { policy, .. } => vec![Call::GetPolicy { policy }],
-            Call::Begin { account, key, .. } => vec![Call::GetRecord { account, key }],
-            Call::PutEndpoint { app, endpoint, .. } => vec![Call::GetEndpoint { app, endpoint }],
-            Call::Publish { app, message } => vec![Call::GetMessage { app, event_id: message.event_id }],
-            Call::Complete { messages, .. } => {
-                messages.into_iter().map(|sent| Call::GetMessage { app: sent.app, event_id: sent.event_id }).collect()
-            }
+            ClientCall::PutPolicy { policy, .. } => vec![ClientCall::GetPolicy { policy }],
+            ClientCall::Begin { account, key, .. } => vec![ClientCall::GetRecord { account, key }],
+            ClientCall::PutEndpoint { app, endpoint, .. } => vec![ClientCall::GetEndpoint { app, endpoint }],
+            ClientCall::Publish { app, message } => vec![ClientCall::GetMessage { app, event_id: message.event_id }],
+            ClientCall::Complete { messages, .. } => messages
+                .into_iter()
+                .map(|sent| ClientCall::GetMessage { app: sent.app, event_id: sent.event_id })
+                .collect(),
             _ => Vec::new(),
         };
         for read in reads {

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::context::{Bite, NemesisContext};
-use crate::{arena::SLOW_POLICY, month_end::AHEAD_MS};
+use super::context::{NemesisContext, NemesisReport};
+use crate::{month_end::AHEAD_MS, test_cluster::SLOW_POLICY};
 
 const HOUR_MS: i64 = 3_600_000;
 /// The month ends this long after the clocks have jumped.
@@ -26,13 +26,13 @@ const READINGS: usize = 5;
 const ROUNDED_MS: u64 = 2;
 
 /// One node's wall clock is an hour off in either direction. The node may be a leader.
-pub async fn wall_clock(ctx: &mut NemesisContext) -> Bite {
-    let _clocks = ctx.arena.take_wall_clocks().await;
+pub async fn wall_clock(ctx: &mut NemesisContext) -> NemesisReport {
+    let _clocks = ctx.cluster.lock_wall_clocks().await;
     let node = ctx.draw_node();
-    let offset_ms = if ctx.draw.below(2) == 0 { HOUR_MS } else { -HOUR_MS };
-    ctx.arena.fail(node, |failpoints| failpoints.wall_offset_ms = offset_ms).await;
-    let seen = stay_off(ctx, node, offset_ms, ctx.left()).await;
-    NemesisContext::bite(format!("node {node} by {} min", offset_ms / 60_000), [("seen_by_others", seen)])
+    let offset_ms = if ctx.rng.below(2) == 0 { HOUR_MS } else { -HOUR_MS };
+    ctx.cluster.update_failpoints(node, |failpoints| failpoints.wall_offset_ms = offset_ms).await;
+    let seen = hold_offset(ctx, node, offset_ms, ctx.time_left()).await;
+    NemesisContext::report(format!("node {node} by {} min", offset_ms / 60_000), [("seen_by_others", seen)])
 }
 
 /// A month ends while one node's wall clock is a month ahead of the others.
@@ -40,107 +40,107 @@ pub async fn wall_clock(ctx: &mut NemesisContext) -> Bite {
 /// If all replicas of a shard restart, an earlier release guesses its clock from wall clocks alone, and one of these
 /// must be right. While such a program runs, no process ends until each shard has logged an entry that relates its
 /// clock to the new date.
-pub async fn month_end(ctx: &mut NemesisContext) -> Bite {
-    let _clocks = ctx.arena.take_wall_clocks().await;
+pub async fn month_end(ctx: &mut NemesisContext) -> NemesisReport {
+    let _clocks = ctx.cluster.lock_wall_clocks().await;
     let node = ctx.draw_node();
     let mut processes = None;
-    if ctx.arena.has_old_program() && ctx.recorder.with(|history| history.began_below_format(4)) {
-        processes = Some(ctx.arena.take_processes().await);
-        ctx.arena.wait_healed().await;
+    if ctx.cluster.has_old_program() && ctx.recorder.with(|history| history.began_below_format(4)) {
+        processes = Some(ctx.cluster.lock_processes().await);
+        ctx.cluster.wait_healed().await;
     }
-    ctx.arena.end_month_in(MONTH_LEFT).await;
-    ctx.arena.fail(node, |failpoints| failpoints.wall_offset_ms = AHEAD_MS).await;
+    ctx.cluster.end_month_in(MONTH_LEFT).await;
+    ctx.cluster.update_failpoints(node, |failpoints| failpoints.wall_offset_ms = AHEAD_MS).await;
     if let Some(_processes) = processes {
         sleep(CLOCK_PAIR_AFTER).await;
-        ctx.arena.wait_healed().await;
+        ctx.cluster.wait_healed().await;
     }
-    let seen = stay_off(ctx, node, AHEAD_MS, ctx.left().max(MONTH_LEFT)).await;
-    NemesisContext::bite(format!("node {node} is a month ahead"), [("seen_by_others", seen)])
+    let seen = hold_offset(ctx, node, AHEAD_MS, ctx.time_left().max(MONTH_LEFT)).await;
+    NemesisContext::report(format!("node {node} is a month ahead"), [("seen_by_others", seen)])
 }
 
 /// Leaves a node's wall clock wrong for the duration `lasts`, and then corrects it. Returns how often other nodes saw
 /// the offset.
-async fn stay_off(ctx: &NemesisContext, node: u16, offset_ms: i64, lasts: Duration) -> u64 {
+async fn hold_offset(ctx: &NemesisContext, node: u16, offset_ms: i64, lasts: Duration) -> u64 {
     let (until, mut seen) = (Instant::now() + lasts, 0);
     while Instant::now() < until {
         sleep_until(until.min(Instant::now() + POLL_INTERVAL)).await;
         seen += u64::from(is_seen(ctx, node, offset_ms));
     }
-    ctx.arena.fail(node, |failpoints| failpoints.wall_offset_ms = 0).await;
-    ctx.undone().await;
+    ctx.cluster.update_failpoints(node, |failpoints| failpoints.wall_offset_ms = 0).await;
+    ctx.record_recovery().await;
     seen
 }
 
 /// A wall clock jumps up to an hour to and fro, many times a second.
-pub async fn wall_clock_strobe(ctx: &mut NemesisContext) -> Bite {
-    let _clocks = ctx.arena.take_wall_clocks().await;
+pub async fn wall_clock_strobe(ctx: &mut NemesisContext) -> NemesisReport {
+    let _clocks = ctx.cluster.lock_wall_clocks().await;
     let node = ctx.draw_node();
     let mut seen = 0;
-    while !ctx.left().is_zero() {
-        let size_ms = ctx.draw.between(0, HOUR_MS.unsigned_abs()).cast_signed();
-        let offset_ms = if ctx.draw.below(2) == 0 { size_ms } else { -size_ms };
-        ctx.arena.fail(node, |failpoints| failpoints.wall_offset_ms = offset_ms).await;
+    while !ctx.time_left().is_zero() {
+        let size_ms = ctx.rng.between(0, HOUR_MS.unsigned_abs()).cast_signed();
+        let offset_ms = if ctx.rng.below(2) == 0 { size_ms } else { -size_ms };
+        ctx.cluster.update_failpoints(node, |failpoints| failpoints.wall_offset_ms = offset_ms).await;
         let moment = ctx.draw_ms(60, 200);
-        ctx.last_for(moment).await;
+        ctx.wait_at_most(moment).await;
         // Either of the two values counts.
         seen += u64::from(is_seen(ctx, node, HOUR_MS / 10) || is_seen(ctx, node, -HOUR_MS / 10));
     }
-    ctx.arena.fail(node, |failpoints| failpoints.wall_offset_ms = 0).await;
-    ctx.undone().await;
-    NemesisContext::bite(format!("node {node} within an hour"), [("seen_by_others", seen)])
+    ctx.cluster.update_failpoints(node, |failpoints| failpoints.wall_offset_ms = 0).await;
+    ctx.record_recovery().await;
+    NemesisContext::report(format!("node {node} within an hour"), [("seen_by_others", seen)])
 }
 
 /// Whether another node sees the clock off in this direction, by at least half of the offset.
 fn is_seen(ctx: &NemesisContext, node: u16, offset_ms: i64) -> bool {
-    let seen_ms = ctx.arena.observed(|observed| observed.wall_clock_offsets_ms.get(&node).copied()).unwrap_or(0);
+    let seen_ms = ctx.cluster.observed(|observed| observed.wall_clock_offsets_ms.get(&node).copied()).unwrap_or(0);
     seen_ms.signum() == offset_ms.signum() && seen_ms.abs() >= offset_ms.abs() / 2
 }
 
 /// Every node's monotonic clock runs at its own rate, within the assumed drift.
-pub async fn clock_rate(ctx: &mut NemesisContext) -> Bite {
+pub async fn clock_rate(ctx: &mut NemesisContext) -> NemesisReport {
     let mut rates = Vec::new();
-    for node in ctx.arena.nodes() {
-        let ppm = ctx.draw.between(RATE_PPM.0, RATE_PPM.1).cast_signed();
-        let ppm = if ctx.draw.below(2) == 0 { ppm } else { -ppm };
+    for node in ctx.cluster.nodes() {
+        let ppm = ctx.rng.between(RATE_PPM.0, RATE_PPM.1).cast_signed();
+        let ppm = if ctx.rng.below(2) == 0 { ppm } else { -ppm };
         rates.push((node, ppm));
-        ctx.arena.fail(node, |failpoints| failpoints.monotonic_rate_ppm = ppm).await;
+        ctx.cluster.update_failpoints(node, |failpoints| failpoints.monotonic_rate_ppm = ppm).await;
     }
     let key = format!("{:x}", ctx.step.seed);
-    ctx.arena.reset_after_ms(SLOW_POLICY, &key, SPENT).await;
-    let first = Reading::take(ctx, &key).await;
-    ctx.last().await;
-    let last = Reading::take(ctx, &key).await;
+    ctx.cluster.reset_after_ms(SLOW_POLICY, &key, SPENT).await;
+    let first = ClockReading::take(ctx, &key).await;
+    ctx.wait_until_end().await;
+    let last = ClockReading::take(ctx, &key).await;
     let off_ms = first.zip(last).map_or(0, |(first, last)| first.off_ms(&last));
-    for node in ctx.arena.nodes() {
-        ctx.arena.fail(node, |failpoints| failpoints.monotonic_rate_ppm = 0).await;
+    for node in ctx.cluster.nodes() {
+        ctx.cluster.update_failpoints(node, |failpoints| failpoints.monotonic_rate_ppm = 0).await;
     }
-    ctx.undone().await;
+    ctx.record_recovery().await;
     let told: Vec<String> = rates.iter().map(|(node, ppm)| format!("node {node} {ppm:+} ppm")).collect();
-    NemesisContext::bite(told.join(", "), [("shard_clock_off_ms", off_ms)])
+    NemesisContext::report(told.join(", "), [("shard_clock_off_ms", off_ms)])
 }
 
 /// A reading of a shard's clock: how long a bucket needs to be full. It was true at some time between the request and
 /// its response.
-struct Reading {
+struct ClockReading {
     full_after_ms: u64,
     asked: Instant,
     answered: Instant,
 }
 
-impl Reading {
-    async fn take(ctx: &NemesisContext, key: &str) -> Option<Reading> {
+impl ClockReading {
+    async fn take(ctx: &NemesisContext, key: &str) -> Option<ClockReading> {
         let mut readings = Vec::new();
         for _ in 0..READINGS {
             let asked = Instant::now();
-            if let Some(full_after_ms) = ctx.arena.reset_after_ms(SLOW_POLICY, key, 0).await {
-                readings.push(Reading { full_after_ms, asked, answered: Instant::now() });
+            if let Some(full_after_ms) = ctx.cluster.reset_after_ms(SLOW_POLICY, key, 0).await {
+                readings.push(ClockReading { full_after_ms, asked, answered: Instant::now() });
             }
         }
         readings.into_iter().min_by_key(|reading| reading.answered - reading.asked)
     }
 
     /// By how much the shard's clock certainly differed from real time between two readings.
-    fn off_ms(&self, later: &Reading) -> u64 {
+    fn off_ms(&self, later: &ClockReading) -> u64 {
         let passed_ms = self.full_after_ms.saturating_sub(later.full_after_ms);
         let between = |from: Instant, to: Instant| to.saturating_duration_since(from).as_millis() as u64;
         let (least_ms, most_ms) = (between(self.answered, later.asked), between(self.asked, later.answered));
@@ -157,7 +157,7 @@ mod tests {
         let start = Instant::now();
         let reading = |full_after_ms, asked_ms, answered_ms| {
             let at = |ms| start + Duration::from_millis(ms);
-            Reading { full_after_ms, asked: at(asked_ms), answered: at(answered_ms) }
+            ClockReading { full_after_ms, asked: at(asked_ms), answered: at(answered_ms) }
         };
         let first = reading(100_000, 0, 10);
         assert_eq!(first.off_ms(&reading(90_000, 9_990, 10_040)), 0);

@@ -4,7 +4,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use onceward_checkers::history::{Effect, LastingFault, Record, Recovery, RecoveryFrom};
-use onceward_tests::{client::Api, draw::Draw};
+use onceward_tests::{client::ApiClient, rng::SeededRng};
 use tokio::{
     task::JoinHandle,
     time::{Instant, sleep, sleep_until},
@@ -12,10 +12,10 @@ use tokio::{
 
 use super::Step;
 use crate::{
-    arena::{Arena, Observed, Tally},
-    lasting,
+    availability,
     load::Pause,
     recorder::Recorder,
+    test_cluster::{Observations, ProbeCounts, TestCluster},
 };
 
 /// The effect of killing leaders that had answered checks and not applied them yet.
@@ -25,10 +25,10 @@ pub const KILLED_WITH_UNAPPLIED: &str = "killed_with_unapplied_checks";
 pub const REPLICAS_CHANGED: &str = "replicas_changed";
 
 pub struct NemesisContext {
-    pub arena: Arena,
+    pub cluster: TestCluster,
     pub recorder: Recorder,
     pub step: Step,
-    pub draw: Draw,
+    pub rng: SeededRng,
     /// The id of the layer that holds this nemesis's network conditions.
     pub layer: u64,
     /// Whether no other nemesis is acting, so that recovery times are due to this one alone.
@@ -38,66 +38,73 @@ pub struct NemesisContext {
 }
 
 /// The result of a nemesis: what it acted on, for people to read, and the counts that show its effect.
-pub struct Bite {
+pub struct NemesisReport {
     pub target: String,
     pub effects: Vec<Effect>,
 }
 
 /// The counters before the nemesis acted.
-pub struct Before {
+pub struct CounterSnapshot {
     counted: BTreeMap<&'static str, u64>,
 }
 
 /// A running measurement of how long shards take to serve again after losing their leader.
-pub struct Loss {
+pub struct FailoverTimer {
     began: Instant,
     shards: Vec<JoinHandle<Duration>>,
 }
 
 impl NemesisContext {
-    pub fn new(arena: Arena, recorder: Recorder, pause: Pause, step: Step, layer: u64, alone: bool) -> NemesisContext {
-        let draw = Draw::new(step.seed, step.kind.name());
-        NemesisContext { arena, recorder, step, draw, layer, alone, pause, ends: Instant::now() + step.lasts }
+    pub fn new(
+        cluster: TestCluster,
+        recorder: Recorder,
+        pause: Pause,
+        step: Step,
+        layer: u64,
+        alone: bool,
+    ) -> NemesisContext {
+        let rng = SeededRng::new(step.seed, step.kind.name());
+        NemesisContext { cluster, recorder, step, rng, layer, alone, pause, ends: Instant::now() + step.lasts }
     }
 
-    pub fn bite(target: impl Into<String>, effects: impl IntoIterator<Item = (&'static str, u64)>) -> Bite {
+    pub fn report(target: impl Into<String>, effects: impl IntoIterator<Item = (&'static str, u64)>) -> NemesisReport {
         let effects = effects.into_iter().map(|(name, count)| Effect { name: name.to_owned(), count }).collect();
-        Bite { target: target.into(), effects }
+        NemesisReport { target: target.into(), effects }
     }
 
     /// Returns the time that the nemesis has left.
-    pub fn left(&self) -> Duration {
+    pub fn time_left(&self) -> Duration {
         self.ends.saturating_duration_since(Instant::now())
     }
 
     /// Waits until the nemesis's time is over.
-    pub async fn last(&self) {
+    pub async fn wait_until_end(&self) {
         sleep_until(self.ends).await;
     }
 
     /// Probes whether shards serve without these links, records the results, and waits until the nemesis's time is
     /// over. The probes may take longer than that. They are skipped if other nemeses are acting or the cluster mixes
     /// versions.
-    pub async fn last_probing(&self, links: Vec<(u16, u16)>) {
-        let NemesisContext { arena, recorder, .. } = self;
-        if self.alone && !arena.is_mixed() {
+    pub async fn wait_checking_availability(&self, links: Vec<(u16, u16)>) {
+        let NemesisContext { cluster, recorder, .. } = self;
+        if self.alone && !cluster.is_mixed() {
             let (from_us, nemesis) = (recorder.now_us(), self.step.kind.name().to_owned());
-            let voters = arena.shards().into_iter().map(|shard| arena.voters(shard)).collect();
+            let voters = cluster.shards().into_iter().map(|shard| cluster.voters(shard)).collect();
             let nodes: Vec<_> =
-                arena.members().into_iter().map(|node| (node, arena.observer_of(node).clone())).collect();
+                cluster.members().into_iter().map(|node| (node, cluster.direct_client(node).clone())).collect();
             let fault = LastingFault { from_us, nemesis, links, voters, ..LastingFault::default() };
-            lasting::probe(fault, &nodes, recorder).await;
+            availability::probe(fault, &nodes, recorder).await;
         }
-        self.last().await;
+        self.wait_until_end().await;
     }
 
     /// Waits for `at_most`, or until the nemesis's time is over.
-    pub async fn last_for(&self, at_most: Duration) {
-        sleep(at_most.min(self.left())).await;
+    pub async fn wait_at_most(&self, at_most: Duration) {
+        sleep(at_most.min(self.time_left())).await;
     }
 
     /// Waits for this long, and meanwhile sends requests to shards through some nodes.
-    pub async fn wait_probing(&self, at_most: Duration, through: Vec<Api>, shards: &[u16]) -> Arc<Tally> {
+    pub async fn wait_probing(&self, at_most: Duration, through: Vec<ApiClient>, shards: &[u16]) -> Arc<ProbeCounts> {
         self.wait_probing_latency(at_most, through, shards, Duration::MAX).await
     }
 
@@ -105,56 +112,60 @@ impl NemesisContext {
     pub async fn wait_probing_latency(
         &self,
         at_most: Duration,
-        through: Vec<Api>,
+        through: Vec<ApiClient>,
         shards: &[u16],
         slow: Duration,
-    ) -> Arc<Tally> {
-        let tally = Arc::new(Tally::default());
+    ) -> Arc<ProbeCounts> {
+        let tally = Arc::new(ProbeCounts::default());
         tokio::select! {
-            () = self.last_for(at_most) => {}
-            () = self.arena.keep_probing(through, shards.to_vec(), slow, tally.clone()) => {}
+            () = self.wait_at_most(at_most) => {}
+            () = self.cluster.keep_probing(through, shards.to_vec(), slow, tally.clone()) => {}
         }
         tally
     }
 
     pub fn draw_ms(&mut self, least: u64, most: u64) -> Duration {
-        Duration::from_millis(self.draw.between(least, most))
+        Duration::from_millis(self.rng.between(least, most))
     }
 
     /// A random member.
     pub fn draw_node(&mut self) -> u16 {
-        *self.draw.pick(&self.arena.members())
+        *self.rng.pick(&self.cluster.members())
     }
 
     /// The leader of a random shard, which may be the system shard.
     pub async fn draw_leader(&mut self) -> u16 {
-        let shard = *self.draw.pick(&self.arena.shards());
-        self.arena.leader_of(shard).await
+        let shard = *self.rng.pick(&self.cluster.shards());
+        self.cluster.leader_of(shard).await
     }
 
-    pub fn nodes_but(&self, node: u16) -> Vec<u16> {
-        self.arena.nodes().into_iter().filter(|other| *other != node).collect()
+    pub fn nodes_except(&self, node: u16) -> Vec<u16> {
+        self.cluster.nodes().into_iter().filter(|other| *other != node).collect()
     }
 
-    pub fn member_but(&self, node: u16) -> u16 {
-        self.arena.members().into_iter().find(|other| *other != node).expect("a cluster has three members or more")
+    pub fn member_except(&self, node: u16) -> u16 {
+        self.cluster.members().into_iter().find(|other| *other != node).expect("a cluster has three members or more")
     }
 
     async fn counters(&self) -> BTreeMap<&'static str, u64> {
-        let mut counted = self.arena.network_counters().await;
-        counted.insert("leaders_changed", self.arena.observed(|observed| observed.leaders_changed));
-        counted.insert(KILLED_WITH_UNAPPLIED, self.arena.observed(|observed| observed.killed_with_unapplied));
-        counted.insert(REPLICAS_CHANGED, self.arena.observed(Observed::replicas_changed));
+        let mut counted = self.cluster.network_counters().await;
+        counted.insert("leaders_changed", self.cluster.observed(|observed| observed.leaders_changed));
+        counted.insert(KILLED_WITH_UNAPPLIED, self.cluster.observed(|observed| observed.killed_with_unapplied));
+        counted.insert(REPLICAS_CHANGED, self.cluster.observed(Observations::replicas_changed));
         counted
     }
 
-    pub async fn before(&self) -> Before {
-        Before { counted: self.counters().await }
+    pub async fn before(&self) -> CounterSnapshot {
+        CounterSnapshot { counted: self.counters().await }
     }
 
     /// Returns how much the named counters have grown since `before`. The first name is always included, and the others
     /// only if they have grown.
-    pub async fn since<const N: usize>(&self, before: &Before, names: [&'static str; N]) -> Vec<(&'static str, u64)> {
+    pub async fn since<const N: usize>(
+        &self,
+        before: &CounterSnapshot,
+        names: [&'static str; N],
+    ) -> Vec<(&'static str, u64)> {
         let now = self.counters().await;
         let of = |counters: &BTreeMap<&'static str, u64>, name| counters.get(name).copied().unwrap_or(0);
         let grown = names.map(|name| (name, of(&now, name).saturating_sub(of(&before.counted, name))));
@@ -163,20 +174,20 @@ impl NemesisContext {
 
     /// Begins to measure how soon each of these shards serves again through all of these nodes. They lost their leader
     /// at the given time.
-    pub fn lost(&self, began: Instant, shards: &[u16], through: &[u16]) -> Loss {
+    pub fn start_failover_timer(&self, began: Instant, shards: &[u16], through: &[u16]) -> FailoverTimer {
         let serving = |shard: &u16| {
-            let (arena, through, shard) = (self.arena.clone(), through.to_vec(), *shard);
+            let (cluster, through, shard) = (self.cluster.clone(), through.to_vec(), *shard);
             tokio::spawn(async move {
-                arena.wait_serving(&through, &[shard]).await;
+                cluster.wait_serving(&through, &[shard]).await;
                 began.elapsed()
             })
         };
-        Loss { began, shards: shards.iter().map(serving).collect() }
+        FailoverTimer { began, shards: shards.iter().map(serving).collect() }
     }
 
     /// Ends a measurement, and records how long each shard took to serve again. For a shard that doesn't serve yet, it
     /// records the time until now. Call this before the fault is undone.
-    pub async fn record_failover(&self, loss: Loss) {
+    pub async fn record_failover(&self, loss: FailoverTimer) {
         for serving in loss.shards {
             // This changes nothing if the task is finished.
             serving.abort();
@@ -189,10 +200,10 @@ impl NemesisContext {
 
     /// Waits until every shard serves through every node, and records how long that took. Call this as soon as the
     /// fault is undone. It does nothing if other nemeses are acting.
-    pub async fn undone(&self) {
+    pub async fn record_recovery(&self) {
         if self.alone {
             let began = Instant::now();
-            let took = self.arena.wait_healed().await;
+            let took = self.cluster.wait_healed().await;
             self.record(began, took, RecoveryFrom::Healing);
         }
     }
@@ -200,8 +211,8 @@ impl NemesisContext {
     /// Compares the replicas of a mixed-version cluster while the clients pause. If other nemeses are acting, they need
     /// the load, and the comparison is left to the next fault-free pause.
     pub async fn compare_builds(&self) {
-        if self.alone && self.arena.is_mixed() {
-            self.pause.during(self.arena.compare_builds()).await;
+        if self.alone && self.cluster.is_mixed() {
+            self.pause.during(self.cluster.compare_builds()).await;
         }
     }
 

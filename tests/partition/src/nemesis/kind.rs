@@ -2,10 +2,10 @@
 
 use std::{ops::RangeInclusive, time::Duration};
 
-use self::Kind::*;
+use self::NemesisKind::*;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Kind {
+pub enum NemesisKind {
     LeaderIsolated,
     RandomHalves,
     OneWay,
@@ -45,7 +45,7 @@ pub enum Kind {
 
 /// What a nemesis acts on. Two nemeses of one group would undo or hide each other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Group {
+enum ExclusionGroup {
     /// Which nodes reach each other.
     Cut,
     /// Which links fail partially.
@@ -63,9 +63,9 @@ enum Group {
     Other,
 }
 
-impl Kind {
+impl NemesisKind {
     /// The nemeses that can be chosen by name. The plan of a mixed run adds the other two.
-    pub const ALL: [Kind; 33] = [
+    pub const ALL: [NemesisKind; 33] = [
         LeaderIsolated,
         RandomHalves,
         OneWay,
@@ -148,7 +148,7 @@ impl Kind {
     }
 
     /// How long the nemesis acts. Undoing it may take longer.
-    pub fn lasts(self) -> RangeInclusive<Duration> {
+    pub fn duration_range(self) -> RangeInclusive<Duration> {
         let seconds = |least, most| Duration::from_secs(least)..=Duration::from_secs(most);
         match self {
             // Each of these ends when it has done its work.
@@ -164,64 +164,65 @@ impl Kind {
         }
     }
 
-    fn group(self) -> Group {
+    fn group(self) -> ExclusionGroup {
         match self {
-            LeaderIsolated | RandomHalves | OneWay | Bridge | Snapshots => Group::Cut,
-            CutLink | WrongMtu | Firewall | DistantNode | LoneLink => Group::Links,
+            LeaderIsolated | RandomHalves | OneWay | Bridge | Snapshots => ExclusionGroup::Cut,
+            CutLink | WrongMtu | Firewall | DistantNode | LoneLink => ExclusionGroup::Links,
             KillOne | KillLeader | KillAll | PauseLeader | RollingRestart | FsyncError | ChangeBuilds
-            | FinishUpgrade => Group::Processes,
-            ReplaceNode | DamagedLog | DamagedTable => Group::Membership,
-            Drain | Join | BackupRestore => Group::Layout,
-            WallClock | WallClockStrobe | MonthEnd => Group::WallClocks,
-            SlowLinks | FlakyLinks | Corrupt | ClientLinks | ClockRate | DiskFull => Group::Other,
-            SlowFsync | SlowDisk => Group::Syncs,
+            | FinishUpgrade => ExclusionGroup::Processes,
+            ReplaceNode | DamagedLog | DamagedTable => ExclusionGroup::Membership,
+            Drain | Join | BackupRestore => ExclusionGroup::Layout,
+            WallClock | WallClockStrobe | MonthEnd => ExclusionGroup::WallClocks,
+            SlowLinks | FlakyLinks | Corrupt | ClientLinks | ClockRate | DiskFull => ExclusionGroup::Other,
+            SlowFsync | SlowDisk => ExclusionGroup::Syncs,
         }
     }
 
     /// Whether the nemesis decides which nodes reach each other.
-    pub fn cuts(self) -> bool {
-        matches!(self.group(), Group::Cut | Group::Links | Group::Membership)
+    pub fn cuts_links(self) -> bool {
+        matches!(self.group(), ExclusionGroup::Cut | ExclusionGroup::Links | ExclusionGroup::Membership)
     }
 
     /// Whether the nemesis decides which processes run.
     pub fn runs_processes(self) -> bool {
-        matches!(self.group(), Group::Processes | Group::Membership)
+        matches!(self.group(), ExclusionGroup::Processes | ExclusionGroup::Membership)
     }
 
     /// Whether the two may act at the same time. A node is replaced only while no other nemesis takes away nodes or
     /// links and no disk is full, because the other nodes must have all of its data and must be able to send it. A
     /// client that is cut off during a restore might build on an answer of the old cluster, and a restore refuses a
     /// backup from a clock that is a month ahead.
-    pub fn goes_with(self, other: Kind) -> bool {
-        let apart = |one: Kind, two: Kind| {
-            let disturbs = two.cuts() || two.runs_processes() || two == DiskFull || two.group() == Group::Layout;
-            (one.group() == Group::Membership && disturbs)
+    pub fn can_overlap(self, other: NemesisKind) -> bool {
+        let apart = |one: NemesisKind, two: NemesisKind| {
+            let disturbs =
+                two.cuts_links() || two.runs_processes() || two == DiskFull || two.group() == ExclusionGroup::Layout;
+            (one.group() == ExclusionGroup::Membership && disturbs)
                 || (one == BackupRestore && matches!(two, ClientLinks | MonthEnd))
         };
-        let same_group = self.group() == other.group() && self.group() != Group::Other;
+        let same_group = self.group() == other.group() && self.group() != ExclusionGroup::Other;
         self != other && !same_group && !apart(self, other) && !apart(other, self)
     }
 }
 
 /// Reads `all`, or names with commas between them, for a cluster with this many nodes, which may be mixed.
-pub fn parse(spec: &str, nodes: u16, is_mixed: bool) -> Result<Vec<Kind>, String> {
-    let lack = |kind: Kind| match kind {
+pub fn parse(spec: &str, nodes: u16, is_mixed: bool) -> Result<Vec<NemesisKind>, String> {
+    let unmet_requirement = |kind: NemesisKind| match kind {
         _ if nodes < kind.nodes_min() => Some(format!("{} nodes", kind.nodes_min())),
-        _ if is_mixed && (kind.group() == Group::Layout || matches!(kind, DamagedLog | DamagedTable)) => {
+        _ if is_mixed && (kind.group() == ExclusionGroup::Layout || matches!(kind, DamagedLog | DamagedTable)) => {
             Some("a cluster without old nodes".to_owned())
         }
         _ => None,
     };
     if spec == "all" {
-        return Ok(Kind::ALL.into_iter().filter(|kind| lack(*kind).is_none()).collect());
+        return Ok(NemesisKind::ALL.into_iter().filter(|kind| unmet_requirement(*kind).is_none()).collect());
     }
-    let known = || Kind::ALL.map(Kind::name).join(", ");
+    let known = || NemesisKind::ALL.map(NemesisKind::name).join(", ");
     let mut kinds = Vec::new();
     for name in spec.split(',').map(str::trim).filter(|name| !name.is_empty()) {
-        let kind = Kind::ALL.into_iter().find(|kind| kind.name() == name);
+        let kind = NemesisKind::ALL.into_iter().find(|kind| kind.name() == name);
         let kind = kind.ok_or_else(|| format!("there is no nemesis `{name}`; the nemeses are: all, {}", known()))?;
-        if let Some(lack) = lack(kind) {
-            return Err(format!("{name} needs {lack}"));
+        if let Some(unmet_requirement) = unmet_requirement(kind) {
+            return Err(format!("{name} needs {unmet_requirement}"));
         }
         kinds.push(kind);
     }
@@ -232,7 +233,7 @@ pub fn parse(spec: &str, nodes: u16, is_mixed: bool) -> Result<Vec<Kind>, String
 }
 
 /// The settings that nodes need for these nemeses: the log is cut every few entries, and almost nothing of it is kept.
-pub fn settings(kinds: &[Kind]) -> Vec<(String, toml::Value)> {
+pub fn settings(kinds: &[NemesisKind]) -> Vec<(String, toml::Value)> {
     let settings = [("raft.snapshot_entries", 100), ("raft.snapshot_bytes", 16 << 10)];
     let wanted = settings.into_iter().filter(|_| kinds.contains(&Snapshots));
     wanted.map(|(name, value)| (name.to_owned(), value.into())).collect()
@@ -247,7 +248,7 @@ mod tests {
         assert!(parse("backup-restore", 3, true).unwrap_err().contains("old nodes"));
         assert!(!parse("all", 5, true).unwrap().contains(&Drain));
         let parse = |spec, nodes| parse(spec, nodes, false);
-        for kind in Kind::ALL {
+        for kind in NemesisKind::ALL {
             assert_eq!(parse(kind.name(), 5), Ok(vec![kind]));
         }
         assert_eq!(parse("kill-one, corrupt", 3), Ok(vec![KillOne, Corrupt]));
@@ -259,10 +260,10 @@ mod tests {
 
     #[test]
     fn whether_two_go_together_does_not_depend_on_which_was_first() {
-        for one in Kind::ALL {
-            assert!(!one.goes_with(one));
-            for two in Kind::ALL {
-                assert_eq!(one.goes_with(two), two.goes_with(one), "{one:?} {two:?}");
+        for one in NemesisKind::ALL {
+            assert!(!one.can_overlap(one));
+            for two in NemesisKind::ALL {
+                assert_eq!(one.can_overlap(two), two.can_overlap(one), "{one:?} {two:?}");
             }
         }
     }

@@ -6,22 +6,22 @@
 
 use std::{fmt, time::Duration};
 
-use onceward_tests::draw::Draw;
+use onceward_tests::rng::SeededRng;
 
-use super::Kind;
+use super::NemesisKind;
 
 /// The length of the fault-free pause after a round. It is for comparing state hashes, and lets limits and leases run
 /// without faults.
 const CALM_MS: (u64, u64) = (2_500, 4_500);
 /// The average extra time that a round takes for undoing, healing and hashing.
-const BETWEEN: Duration = Duration::from_millis(2_500);
+const ROUND_OVERHEAD: Duration = Duration::from_millis(2_500);
 /// If the first pass over all kinds does not fit, its steps are shortened, but not below this fraction of their length,
 /// because nemeses need time to have an effect.
 const SHORTENED_MIN: f64 = 0.5;
 /// The length of a round of overlapping nemeses.
-const BOUT_MS: (u64, u64) = (35_000, 55_000);
+const ROUND_MS: (u64, u64) = (35_000, 55_000);
 /// The time between the starts of two nemeses of a round.
-const APART_MS: (u64, u64) = (500, 4_000);
+const START_GAP_MS: (u64, u64) = (500, 4_000);
 /// How much longer than planned a nemesis may occupy its group while it undoes its fault.
 const SLACK: Duration = Duration::from_secs(3);
 /// The most nemeses that act at once. With more, there is nothing left to observe.
@@ -43,12 +43,12 @@ pub enum Order {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Plan {
     pub seed: u64,
-    pub bouts: Vec<Bout>,
+    pub rounds: Vec<Round>,
 }
 
 /// The nemeses that act between two fault-free pauses.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Bout {
+pub struct Round {
     /// The steps, in the order in which they start.
     pub steps: Vec<Step>,
     pub calm: Duration,
@@ -60,7 +60,7 @@ pub struct Step {
     /// The time since the start of the round.
     pub after: Duration,
     pub lasts: Duration,
-    pub kind: Kind,
+    pub kind: NemesisKind,
     /// Decides what the nemesis acts on.
     pub seed: u64,
 }
@@ -68,47 +68,48 @@ pub struct Step {
 /// Plans the nemeses of a run. With `Order::InTurn`, every kind acts at least once, even if that takes longer than the
 /// duration. The first pass has the given order, and each further pass is shuffled. With `Order::Combined`, all kinds
 /// act equally often, as far as they can overlap.
-pub fn plan(kinds: &[Kind], order: Order, duration: Duration, seed: u64) -> Plan {
-    let mut draw = Draw::new(seed, "nemeses");
-    let bouts = match order {
-        Order::InTurn => in_turn(kinds, duration, &mut draw),
-        Order::Combined => combined(kinds, duration, Vec::new(), &mut draw),
+pub fn plan(kinds: &[NemesisKind], order: Order, duration: Duration, seed: u64) -> Plan {
+    let mut rng = SeededRng::new(seed, "nemeses");
+    let rounds = match order {
+        Order::InTurn => in_turn(kinds, duration, &mut rng),
+        Order::Combined => combined(kinds, duration, Vec::new(), &mut rng),
     };
-    Plan { seed, bouts }
+    Plan { seed, rounds }
 }
 
 /// Plans a mixed-version run. A change of builds comes first, and is one of the nemeses until the upgrade is finished.
 /// After that the other nemeses go on, if there is time for a whole round.
-pub fn mixed_plan(kinds: &[Kind], order: Order, duration: Duration, seed: u64) -> Plan {
-    let mut draw = Draw::new(seed, "nemeses");
+pub fn mixed_plan(kinds: &[NemesisKind], order: Order, duration: Duration, seed: u64) -> Plan {
+    let mut rng = SeededRng::new(seed, "nemeses");
     let rest = duration / FINISHED_PARTS;
-    let with_changes = [&[Kind::ChangeBuilds], kinds].concat();
-    let mut bouts = match order {
-        Order::InTurn => in_turn(&with_changes, duration - rest, &mut draw),
-        Order::Combined => combined(&with_changes, duration - rest, vec![Kind::ChangeBuilds], &mut draw),
+    let with_changes = [&[NemesisKind::ChangeBuilds], kinds].concat();
+    let mut rounds = match order {
+        Order::InTurn => in_turn(&with_changes, duration - rest, &mut rng),
+        Order::Combined => combined(&with_changes, duration - rest, vec![NemesisKind::ChangeBuilds], &mut rng),
     };
-    let finish = step(Kind::FinishUpgrade, Duration::ZERO, &mut draw);
-    bouts.push(Bout { steps: vec![finish], calm: between(CALM_MS, &mut draw) });
-    if rest >= Duration::from_millis(BOUT_MS.0) {
+    let finish = step(NemesisKind::FinishUpgrade, Duration::ZERO, &mut rng);
+    rounds.push(Round { steps: vec![finish], calm: between(CALM_MS, &mut rng) });
+    if rest >= Duration::from_millis(ROUND_MS.0) {
         let mut begins = Duration::ZERO;
-        let later = plan(kinds, order, rest, draw.draw()).bouts.into_iter();
-        bouts.extend(later.take_while(|bout| {
+        let later = plan(kinds, order, rest, rng.next_u64()).rounds.into_iter();
+        rounds.extend(later.take_while(|round| {
             let is_in_time = begins < rest;
-            begins += bout.length();
+            begins += round.length();
             is_in_time
         }));
     }
-    Plan { seed, bouts }
+    Plan { seed, rounds }
 }
 
 /// [`plan`] or [`mixed_plan`].
-pub type Planner = fn(&[Kind], Order, Duration, u64) -> Plan;
+pub type Planner = fn(&[NemesisKind], Order, Duration, u64) -> Plan;
 
 /// Says which kinds would not act, because the duration is too short for all of them, and how long it must be.
-pub fn too_short(plan: Planner, kinds: &[Kind], order: Order, duration: Duration, seed: u64) -> Option<String> {
+pub fn too_short(plan: Planner, kinds: &[NemesisKind], order: Order, duration: Duration, seed: u64) -> Option<String> {
     let missing = |duration| {
         let plan = plan(kinds, order, duration, seed);
-        let acts = |kind: &Kind| plan.bouts.iter().flat_map(|bout| &bout.steps).any(|step| step.kind == *kind);
+        let acts =
+            |kind: &NemesisKind| plan.rounds.iter().flat_map(|round| &round.steps).any(|step| step.kind == *kind);
         kinds.iter().filter(|kind| !acts(kind)).map(|kind| kind.name()).collect::<Vec<_>>()
     };
     let left_out = missing(duration);
@@ -120,31 +121,31 @@ pub fn too_short(plan: Planner, kinds: &[Kind], order: Order, duration: Duration
     Some(format!("{} s are too short for {}{}", duration.as_secs(), left_out.join(", "), advice.unwrap_or_default()))
 }
 
-fn in_turn(kinds: &[Kind], duration: Duration, draw: &mut Draw) -> Vec<Bout> {
-    let mut round = kinds.to_vec();
-    let (mut bouts, mut elapsed) = (Vec::new(), Duration::ZERO);
+fn in_turn(kinds: &[NemesisKind], duration: Duration, rng: &mut SeededRng) -> Vec<Round> {
+    let mut pass = kinds.to_vec();
+    let (mut rounds, mut elapsed) = (Vec::new(), Duration::ZERO);
     let mut first = true;
     loop {
-        let mut steps: Vec<Step> = round.iter().map(|kind| step(*kind, Duration::ZERO, draw)).collect();
+        let mut steps: Vec<Step> = pass.iter().map(|kind| step(*kind, Duration::ZERO, rng)).collect();
         if first {
             shorten(&mut steps, duration);
         }
         for step in steps {
-            let bout = Bout { steps: vec![step], calm: between(CALM_MS, draw) };
+            let bout = Round { steps: vec![step], calm: between(CALM_MS, rng) };
             elapsed += bout.length();
             if !first && elapsed > duration {
-                return bouts;
+                return rounds;
             }
-            bouts.push(bout);
+            rounds.push(bout);
         }
         first = false;
-        draw.shuffle(&mut round);
+        rng.shuffle(&mut pass);
     }
 }
 
 /// Shortens the steps so that all fit one after the other, if that is possible.
 fn shorten(steps: &mut [Step], duration: Duration) {
-    let beside = (BETWEEN + Duration::from_millis(CALM_MS.1)) * steps.len() as u32;
+    let beside = (ROUND_OVERHEAD + Duration::from_millis(CALM_MS.1)) * steps.len() as u32;
     let acting: Duration = steps.iter().map(|step| step.lasts).sum();
     let part = duration.saturating_sub(beside).as_secs_f64() / acting.as_secs_f64();
     for step in steps {
@@ -153,64 +154,75 @@ fn shorten(steps: &mut [Step], duration: Duration) {
 }
 
 /// Plans rounds of overlapping nemeses. The kinds in `waiting` act first.
-fn combined(kinds: &[Kind], duration: Duration, mut waiting: Vec<Kind>, draw: &mut Draw) -> Vec<Bout> {
-    let (mut bouts, mut elapsed): (Vec<Bout>, _) = (Vec::new(), Duration::ZERO);
-    while elapsed < duration || bouts.is_empty() {
+fn combined(
+    kinds: &[NemesisKind],
+    duration: Duration,
+    mut waiting: Vec<NemesisKind>,
+    rng: &mut SeededRng,
+) -> Vec<Round> {
+    let (mut rounds, mut elapsed): (Vec<Round>, _) = (Vec::new(), Duration::ZERO);
+    while elapsed < duration || rounds.is_empty() {
         let left = duration.saturating_sub(elapsed);
-        let length = between(BOUT_MS, draw);
+        let length = between(ROUND_MS, rng);
         // It is better to make the last round longer than to add a short one in which little overlaps.
-        let length = if left < length + Duration::from_millis(BOUT_MS.0) { left } else { length };
-        let bout = Bout { steps: overlapping(kinds, length, &mut waiting, draw), calm: between(CALM_MS, draw) };
-        elapsed += bout.length();
-        bouts.push(bout);
+        let length = if left < length + Duration::from_millis(ROUND_MS.0) { left } else { length };
+        let round = Round { steps: overlapping(kinds, length, &mut waiting, rng), calm: between(CALM_MS, rng) };
+        elapsed += round.length();
+        rounds.push(round);
     }
-    bouts
+    rounds
 }
 
 /// Plans the steps of one round. `waiting` holds the kinds that have not acted yet in the current pass.
-fn overlapping(kinds: &[Kind], length: Duration, waiting: &mut Vec<Kind>, draw: &mut Draw) -> Vec<Step> {
+fn overlapping(
+    kinds: &[NemesisKind],
+    length: Duration,
+    waiting: &mut Vec<NemesisKind>,
+    rng: &mut SeededRng,
+) -> Vec<Step> {
     let mut steps: Vec<Step> = Vec::new();
     let mut after = Duration::ZERO;
     loop {
         if waiting.is_empty() {
             waiting.extend(kinds);
-            draw.shuffle(waiting);
+            rng.shuffle(waiting);
         }
         let active: Vec<&Step> = steps.iter().filter(|step| after < step.after + step.lasts + SLACK).collect();
-        let fits = |kind: &Kind| active.len() < AT_ONCE_MAX && active.iter().all(|step| kind.goes_with(step.kind));
+        let fits =
+            |kind: &NemesisKind| active.len() < AT_ONCE_MAX && active.iter().all(|step| kind.can_overlap(step.kind));
         if let Some(next) = waiting.iter().position(fits) {
-            let step = step(waiting.remove(next), after, draw);
+            let step = step(waiting.remove(next), after, rng);
             if !steps.is_empty() && step.after + step.lasts > length {
                 return steps;
             }
             steps.push(step);
         }
-        after += between(APART_MS, draw);
+        after += between(START_GAP_MS, rng);
         if after >= length {
             return steps;
         }
     }
 }
 
-fn step(kind: Kind, after: Duration, draw: &mut Draw) -> Step {
-    let lasts = kind.lasts();
-    let lasts = between((lasts.start().as_millis() as u64, lasts.end().as_millis() as u64), draw);
-    Step { after, lasts, kind, seed: draw.draw() }
+fn step(kind: NemesisKind, after: Duration, rng: &mut SeededRng) -> Step {
+    let lasts = kind.duration_range();
+    let lasts = between((lasts.start().as_millis() as u64, lasts.end().as_millis() as u64), rng);
+    Step { after, lasts, kind, seed: rng.next_u64() }
 }
 
-fn between((least_ms, most_ms): (u64, u64), draw: &mut Draw) -> Duration {
-    Duration::from_millis(draw.between(least_ms, most_ms))
+fn between((least_ms, most_ms): (u64, u64), rng: &mut SeededRng) -> Duration {
+    Duration::from_millis(rng.between(least_ms, most_ms))
 }
 
 fn to_millis(duration: Duration) -> Duration {
     Duration::from_millis(duration.as_millis() as u64)
 }
 
-impl Bout {
+impl Round {
     /// Returns the estimated length of the round, including its pause.
     pub fn length(&self) -> Duration {
         let acting = self.steps.iter().map(|step| step.after + step.lasts).max().unwrap_or_default();
-        acting + BETWEEN + self.calm
+        acting + ROUND_OVERHEAD + self.calm
     }
 }
 
@@ -223,12 +235,12 @@ impl fmt::Display for Step {
 impl fmt::Display for Plan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut begins = Duration::ZERO;
-        for bout in &self.bouts {
-            for step in &bout.steps {
+        for round in &self.rounds {
+            for step in &round.steps {
                 writeln!(f, "{:>7.1} s  {step}", (begins + step.after).as_secs_f64())?;
             }
-            begins += bout.length();
-            writeln!(f, "{:>7.1} s  calm", begins.saturating_sub(bout.calm).as_secs_f64())?;
+            begins += round.length();
+            writeln!(f, "{:>7.1} s  calm", begins.saturating_sub(round.calm).as_secs_f64())?;
         }
         Ok(())
     }

@@ -6,12 +6,12 @@ use std::{collections::BTreeMap, time::Duration};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-use super::context::{Bite, NemesisContext};
-use crate::arena::Build;
+use super::context::{NemesisContext, NemesisReport};
+use crate::test_cluster::Build;
 
 /// The names of the effects.
 pub const UPGRADES: &str = "upgrades";
-pub const STEPS_BACK: &str = "steps_back";
+pub const ROLLBACKS: &str = "steps_back";
 pub const AFTER_KILL: &str = "after_kill";
 pub const REPLICAS_UPGRADED: &str = "replicas_risen";
 pub const SYSTEM_STATES_COMPARED: &str = "system_states_compared";
@@ -24,39 +24,39 @@ const FINISH_MAX: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The changes of builds that one nemesis has made.
-struct Changes {
+struct BuildChanges {
     /// Whether the next node is killed. Kills alternate with graceful stops.
     kills_next: bool,
     descriptions: Vec<String>,
     effects: BTreeMap<&'static str, u64>,
 }
 
-impl Changes {
-    fn new(ctx: &mut NemesisContext) -> Changes {
-        Changes { kills_next: ctx.draw.below(2) == 0, descriptions: Vec::new(), effects: BTreeMap::new() }
+impl BuildChanges {
+    fn new(ctx: &mut NemesisContext) -> BuildChanges {
+        BuildChanges { kills_next: ctx.rng.below(2) == 0, descriptions: Vec::new(), effects: BTreeMap::new() }
     }
 
     /// Picks a random node that runs the other build, and restarts it with `build`.
-    async fn make(&mut self, ctx: &mut NemesisContext, build: Build) {
+    async fn switch_node_to(&mut self, ctx: &mut NemesisContext, build: Build) {
         let (other, effect, verb) = match build {
             Build::New => (Build::Old, UPGRADES, "upgraded"),
-            Build::Old => (Build::New, STEPS_BACK, "stepped back"),
+            Build::Old => (Build::New, ROLLBACKS, "stepped back"),
         };
-        let node = *ctx.draw.pick(&ctx.arena.running(other));
-        let before = ctx.arena.build_seen(node).await;
+        let node = *ctx.rng.pick(&ctx.cluster.running(other));
+        let before = ctx.cluster.build_seen(node).await;
         let was_killed = if self.kills_next {
-            ctx.arena.kill(&[node]).await;
+            ctx.cluster.kill(&[node]).await;
             true
         } else {
-            !ctx.arena.terminate(node).await
+            !ctx.cluster.terminate(node).await
         };
         self.kills_next = !self.kills_next;
-        ctx.arena.install(node, build).await;
-        ctx.arena.start_node(node).await;
-        ctx.undone().await;
+        ctx.cluster.install(node, build).await;
+        ctx.cluster.start_node(node).await;
+        ctx.record_recovery().await;
         // The change counts only if the node itself says that it now supports a newer format, or an older one. If both
         // builds have the same format, its process must run another program.
-        let after = ctx.arena.build_seen(node).await;
+        let after = ctx.cluster.build_seen(node).await;
         if before.zip(after).is_some_and(|((format_before, program_before), (format, program))| {
             format.cmp(&format_before) == build.cmp(&other) || (format == format_before && program != program_before)
         }) {
@@ -64,63 +64,63 @@ impl Changes {
             *self.effects.entry(AFTER_KILL).or_default() += u64::from(was_killed);
         }
         self.descriptions.push(format!("node {node} {verb} after {}", if was_killed { "SIGKILL" } else { "SIGTERM" }));
-        ctx.arena.wait_ready(node).await;
+        ctx.cluster.wait_ready(node).await;
         ctx.compare_builds().await;
     }
 
     /// Returns the nemesis's report. Its effects include the states that were compared in the fault-free pauses since
     /// the last change of builds.
-    fn bite(mut self, ctx: &NemesisContext) -> Bite {
-        let data_states = (1..=ctx.arena.data_shards()).map(|shard| ctx.arena.take_compared(shard)).sum();
+    fn into_report(mut self, ctx: &NemesisContext) -> NemesisReport {
+        let data_states = (1..=ctx.cluster.data_shards()).map(|shard| ctx.cluster.take_compared(shard)).sum();
         self.effects.insert(DATA_STATES_COMPARED, data_states);
-        self.effects.insert(SYSTEM_STATES_COMPARED, ctx.arena.take_compared(0));
-        NemesisContext::bite(self.descriptions.join(", "), self.effects)
+        self.effects.insert(SYSTEM_STATES_COMPARED, ctx.cluster.take_compared(0));
+        NemesisContext::report(self.descriptions.join(", "), self.effects)
     }
 }
 
 /// Upgrades a node and rolls one back. Then random nodes change their builds, at least one, until the builds are mixed.
 /// So the cluster is mixed whenever other nemeses stop its processes.
-pub async fn change_builds(ctx: &mut NemesisContext) -> Bite {
-    let _processes = ctx.arena.take_processes().await;
-    let mut changes = Changes::new(ctx);
-    while !ctx.arena.has_diverged() {
+pub async fn change_builds(ctx: &mut NemesisContext) -> NemesisReport {
+    let _processes = ctx.cluster.lock_processes().await;
+    let mut changes = BuildChanges::new(ctx);
+    while !ctx.cluster.has_diverged() {
         let node = ctx.draw_node();
         let build = match changes.descriptions.len() {
             0 => Build::New,
             1 => Build::Old,
-            3.. if ctx.arena.is_mixed() => break,
-            _ if ctx.arena.running(Build::Old).contains(&node) => Build::New,
+            3.. if ctx.cluster.is_mixed() => break,
+            _ if ctx.cluster.running(Build::Old).contains(&node) => Build::New,
             _ => Build::Old,
         };
-        changes.make(ctx, build).await;
+        changes.switch_node_to(ctx, build).await;
     }
-    changes.bite(ctx)
+    changes.into_report(ctx)
 }
 
 /// Upgrades the remaining nodes, and then the cluster's format, while the clients keep running.
-pub async fn finish_upgrade(ctx: &mut NemesisContext) -> Bite {
-    let _processes = ctx.arena.take_processes().await;
-    let mut changes = Changes::new(ctx);
-    while let Some(old) = ctx.arena.running(Build::Old).first() {
-        if let Some(upgraded) = ctx.arena.running(Build::New).first()
+pub async fn finish_upgrade(ctx: &mut NemesisContext) -> NemesisReport {
+    let _processes = ctx.cluster.lock_processes().await;
+    let mut changes = BuildChanges::new(ctx);
+    while let Some(old) = ctx.cluster.running(Build::Old).first() {
+        if let Some(upgraded) = ctx.cluster.running(Build::New).first()
             && !have_same_format(ctx, *old, *upgraded).await
             && finish(ctx, *upgraded).await
         {
-            ctx.arena.record_failure(format!("the upgrade was finished although node {old} ran the old build"));
+            ctx.cluster.record_failure(format!("the upgrade was finished although node {old} ran the old build"));
         }
-        changes.make(ctx, Build::New).await;
+        changes.switch_node_to(ctx, Build::New).await;
     }
     let upgraded_replicas = upgrade_format(ctx).await.unwrap_or_else(|wrong| {
-        ctx.arena.record_failure(wrong);
+        ctx.cluster.record_failure(wrong);
         0
     });
     changes.effects.insert(REPLICAS_UPGRADED, upgraded_replicas);
-    changes.bite(ctx)
+    changes.into_report(ctx)
 }
 
 /// If two builds have the same format, there is nothing to finish, and so nothing to refuse.
 async fn have_same_format(ctx: &NemesisContext, one: u16, other: u16) -> bool {
-    let (one, other) = (ctx.arena.formats(one).await, ctx.arena.formats(other).await);
+    let (one, other) = (ctx.cluster.formats(one).await, ctx.cluster.formats(other).await);
     one.zip(other).is_some_and(|(one, other)| one.supported == other.supported)
 }
 
@@ -136,9 +136,9 @@ async fn upgrade_format(ctx: &mut NemesisContext) -> Result<u64, String> {
         wait_or(format!("node {asked} did not finish the upgrade")).await?;
     }
     let mut upgraded_replicas = 0;
-    for node in ctx.arena.nodes() {
+    for node in ctx.cluster.nodes() {
         loop {
-            match ctx.arena.formats(node).await {
+            match ctx.cluster.formats(node).await {
                 Some(formats) if formats.replicas.iter().all(|format| *format == formats.supported) => {
                     upgraded_replicas += formats.replicas.len() as u64;
                     break;
@@ -152,9 +152,12 @@ async fn upgrade_format(ctx: &mut NemesisContext) -> Result<u64, String> {
 
 /// Asks a node once to finish the upgrade. Returns whether it did.
 async fn finish(ctx: &NemesisContext, node: u16) -> bool {
-    let Ok(answer) = ctx.arena.observer_of(node).try_json("POST", FINISH_PATH, &json!({})).await else { return false };
+    let Ok(answer) = ctx.cluster.direct_client(node).try_json("POST", FINISH_PATH, &json!({})).await else {
+        return false;
+    };
     if ![200, 409, 503, 504].contains(&answer.status) {
-        ctx.arena.record_failure(format!("node {node} answered {FINISH_PATH} with {}: {}", answer.status, answer.body));
+        ctx.cluster
+            .record_failure(format!("node {node} answered {FINISH_PATH} with {}: {}", answer.status, answer.body));
     }
     answer.status == 200
 }

@@ -1,15 +1,15 @@
 //! Encodes checks, or begins and completions, as one batch request, and maps each line of the response to the outcome
 //! of its call.
 
-use onceward_checkers::history::{Call, Outcome};
+use onceward_checkers::history::{CallOutcome, ClientCall};
 use serde_json::{Value, json};
 
-use super::{Targets, outcome, request};
+use super::{ReceiverUrls, outcome, request};
 use crate::recorder::Recorder;
 
 /// The response to a batch, as far as it has arrived.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Received {
+pub struct BatchResponse {
     pub status: u16,
     /// The chunks of the body, each with the time of its arrival on the clock of the history.
     pub chunks: Vec<(u64, Vec<u8>)>,
@@ -17,36 +17,38 @@ pub struct Received {
     pub is_complete: bool,
 }
 
-impl Received {
+impl BatchResponse {
     /// Returns an answer that has arrived all at once.
-    pub fn complete(status: u16, body: String, at_us: u64) -> Received {
-        Received { status, chunks: vec![(at_us, body.into_bytes())], is_complete: true }
+    pub fn complete(status: u16, body: String, at_us: u64) -> BatchResponse {
+        BatchResponse { status, chunks: vec![(at_us, body.into_bytes())], is_complete: true }
     }
 
     /// Reads a response until it ends, breaks off or times out.
-    pub(super) async fn read(mut response: reqwest::Response, recorder: &Recorder) -> Received {
+    pub(super) async fn read(mut response: reqwest::Response, recorder: &Recorder) -> BatchResponse {
         let (status, mut chunks) = (response.status().as_u16(), Vec::new());
         loop {
             match response.chunk().await {
                 Ok(Some(chunk)) => chunks.push((recorder.now_us(), chunk.to_vec())),
-                end => return Received { status, chunks, is_complete: end.is_ok() },
+                end => return BatchResponse { status, chunks, is_complete: end.is_ok() },
             }
         }
     }
 
     /// Returns the outcome of each call, and when it became known. `ended_us` is when the client stopped reading, and
     /// `may_lack_route` says whether the node may run an earlier release.
-    pub fn outcomes(&self, calls: &[Call], ended_us: u64, may_lack_route: bool) -> Vec<(u64, Outcome)> {
+    pub fn outcomes(&self, calls: &[ClientCall], ended_us: u64, may_lack_route: bool) -> Vec<(u64, CallOutcome)> {
         let unexpected =
-            |why: &str| Outcome::Unexpected { status: self.status, body: format!("{why}: {}", self.text()) };
+            |why: &str| CallOutcome::Unexpected { status: self.status, body: format!("{why}: {}", self.text()) };
         let of_all = match self.status {
             200 => match self.outcomes_of_lines(calls) {
-                Ok(lines) => return lines.into_iter().map(|it| it.unwrap_or((ended_us, Outcome::Unknown))).collect(),
+                Ok(lines) => {
+                    return lines.into_iter().map(|it| it.unwrap_or((ended_us, CallOutcome::Unknown))).collect();
+                }
                 Err(why) => unexpected(&why),
             },
-            404 if may_lack_route => Outcome::Refused,
-            503 => Outcome::Refused,
-            504 => Outcome::Unknown,
+            404 if may_lack_route => CallOutcome::Refused,
+            503 => CallOutcome::Refused,
+            504 => CallOutcome::Unknown,
             _ => unexpected("the whole batch failed"),
         };
         vec![(ended_us, of_all); calls.len()]
@@ -54,7 +56,7 @@ impl Received {
 
     /// Returns the outcome of each call, or `None` if the response broke off before its line. The error says how the
     /// response violates the contract.
-    fn outcomes_of_lines(&self, calls: &[Call]) -> Result<Vec<Option<(u64, Outcome)>>, String> {
+    fn outcomes_of_lines(&self, calls: &[ClientCall]) -> Result<Vec<Option<(u64, CallOutcome)>>, String> {
         let (mut outcomes, mut rest) = (vec![None; calls.len()], Vec::new());
         for (at_us, chunk) in &self.chunks {
             rest.extend(chunk);
@@ -85,20 +87,20 @@ pub struct Batch {
 
 impl Batch {
     /// Builds a batch. The calls must be either all checks, or all begins and completions.
-    pub fn of(targets: &Targets, calls: &[Call]) -> Batch {
+    pub fn of(targets: &ReceiverUrls, calls: &[ClientCall]) -> Batch {
         let item = |call| match (call, request(targets, call).2) {
-            (Call::Begin { .. }, body) => json!({ "begin": body }),
-            (Call::Complete { .. }, body) => json!({ "complete": body }),
+            (ClientCall::Begin { .. }, body) => json!({ "begin": body }),
+            (ClientCall::Complete { .. }, body) => json!({ "complete": body }),
             (_, body) => json!(body),
         };
-        let is_of_keys = matches!(calls, [Call::Begin { .. } | Call::Complete { .. }, ..]);
+        let is_of_keys = matches!(calls, [ClientCall::Begin { .. } | ClientCall::Complete { .. }, ..]);
         let path = if is_of_keys { "/v1/idempotency-batch" } else { "/v1/limits/batch" };
         Batch { path, body: json!({ "requests": calls.iter().map(item).collect::<Vec<_>>() }).to_string() }
     }
 }
 
 /// Returns the index of a line, and what it means for that call.
-fn read_line(calls: &[Call], bytes: &[u8]) -> Result<(usize, Outcome), String> {
+fn read_line(calls: &[ClientCall], bytes: &[u8]) -> Result<(usize, CallOutcome), String> {
     let line: Value = serde_json::from_slice(bytes).map_err(|_| "a line is no JSON")?;
     let index = line["index"].as_u64().and_then(|index| usize::try_from(index).ok());
     let index = index.filter(|index| *index < calls.len()).ok_or(format!("the index {} is foreign", line["index"]))?;
@@ -109,10 +111,10 @@ fn read_line(calls: &[Call], bytes: &[u8]) -> Result<(usize, Outcome), String> {
     Ok((index, outcome(&calls[index], status, &String::from_utf8_lossy(bytes))))
 }
 
-fn are_about(results: &[Value], call: &Call) -> bool {
+fn are_about(results: &[Value], call: &ClientCall) -> bool {
     let asked: Vec<(&str, &str)> = match call {
-        Call::Check { items, .. } => items.iter().map(|item| (&*item.policy, &*item.key)).collect(),
-        Call::Spend { items, .. } => items.iter().map(|item| (&*item.policy, &*item.key)).collect(),
+        ClientCall::Check { items, .. } => items.iter().map(|item| (&*item.policy, &*item.key)).collect(),
+        ClientCall::Spend { items, .. } => items.iter().map(|item| (&*item.policy, &*item.key)).collect(),
         _ => unreachable!("only a check has results"),
     };
     let named = results.iter().map(|result| result["policy"].as_str().zip(result["key"].as_str()));
@@ -127,10 +129,10 @@ mod tests {
 
     const ENDED_US: u64 = 9;
 
-    fn calls() -> [Call; 2] {
+    fn calls() -> [ClientCall; 2] {
         ["a", "b"].map(|key| {
             let items = vec![Item { policy: "p".into(), key: key.into(), cost: 1 }];
-            Call::Check { items, mode: Mode::Enforce, request_id: None }
+            ClientCall::Check { items, mode: Mode::Enforce, request_id: None }
         })
     }
 
@@ -142,15 +144,15 @@ mod tests {
     #[test]
     fn a_check_ends_when_its_line_is_whole_and_is_unknown_if_the_answer_breaks_off_before() {
         let admitted = outcome(&calls()[0], 200, &line(0, "a"));
-        assert!(matches!(admitted, Outcome::Answered { .. }));
+        assert!(matches!(admitted, CallOutcome::Answered { .. }));
         let body = line(1, "b") + "{\"index\":0,\"status\":503}\n";
         let (first, second) = (&body[..9], &body[9..body.len() - 1]);
         let chunks = [(1, first), (2, second), (3, "\n")].map(|(at_us, text)| (at_us, text.as_bytes().to_vec()));
-        let mut received = Received { status: 200, chunks: chunks.to_vec(), is_complete: true };
-        assert_eq!(received.outcomes(&calls(), ENDED_US, false), [(3, Outcome::Refused), (2, admitted.clone())]);
+        let mut received = BatchResponse { status: 200, chunks: chunks.to_vec(), is_complete: true };
+        assert_eq!(received.outcomes(&calls(), ENDED_US, false), [(3, CallOutcome::Refused), (2, admitted.clone())]);
         received.chunks.pop();
         received.is_complete = false;
-        assert_eq!(received.outcomes(&calls(), ENDED_US, false), [(ENDED_US, Outcome::Unknown), (2, admitted)]);
+        assert_eq!(received.outcomes(&calls(), ENDED_US, false), [(ENDED_US, CallOutcome::Unknown), (2, admitted)]);
     }
 
     #[test]
@@ -164,16 +166,17 @@ mod tests {
             (vec![line(0, "a"), line(1, "b"), "{".to_owned()], "something follows the last line"),
             (vec!["\n".to_owned()], "a line is no JSON"),
         ] {
-            let outcomes = Received::complete(200, lines.concat(), 1).outcomes(&calls(), ENDED_US, false);
-            let unexpected = Outcome::Unexpected { status: 200, body: format!("{why}: {}", lines.concat()) };
+            let outcomes = BatchResponse::complete(200, lines.concat(), 1).outcomes(&calls(), ENDED_US, false);
+            let unexpected = CallOutcome::Unexpected { status: 200, body: format!("{why}: {}", lines.concat()) };
             assert_eq!(outcomes, vec![(ENDED_US, unexpected); 2]);
         }
     }
 
     #[test]
     fn only_an_earlier_release_may_lack_the_route() {
-        let first = |is_old| Received::complete(404, String::new(), 1).outcomes(&calls(), ENDED_US, is_old).remove(0).1;
-        assert_eq!(first(true), Outcome::Refused);
-        assert!(matches!(first(false), Outcome::Unexpected { status: 404, .. }));
+        let first =
+            |is_old| BatchResponse::complete(404, String::new(), 1).outcomes(&calls(), ENDED_US, is_old).remove(0).1;
+        assert_eq!(first(true), CallOutcome::Refused);
+        assert!(matches!(first(false), CallOutcome::Unexpected { status: 404, .. }));
     }
 }

@@ -7,9 +7,9 @@
 
 use std::collections::BTreeSet;
 
-use onceward_checkers::history::{ForwardedEvent, Outcome, Reply};
+use onceward_checkers::history::{CallOutcome, ForwardedEvent, Reply};
 use onceward_tests::{
-    client::{Api, ApiResponse, NoResponse},
+    client::{ApiClient, ApiResponse, NoResponse},
     providers::{GITHUB_ID, GITHUB_SIGNATURE, github},
     receiver::Delivery,
 };
@@ -18,11 +18,11 @@ use serde_json::{Value, json};
 pub const GATE: &str = "/v1/gates/hooks";
 const HOST: &str = "hooks.example";
 const MESSAGE_ID: &str = "onceward-message-id";
-const KEPT: &str = "the secret of the first subscriber";
-const OF_THIRD: &str = "the secret of the third subscriber";
+const FIRST_SECRET: &str = "the secret of the first subscriber";
+const THIRD_SECRET: &str = "the secret of the third subscriber";
 /// The secrets of the second subscriber. The last three are used in rotation. From format 6 on, the route keeps the
 /// first and names its successor. So the subscriber stays the same even if a restore makes the route skip a rotation.
-const OF_SECOND: [&str; 4] = ["the oldest secret", "a secret", "the next secret", "the one after that"];
+const SECOND_SECRETS: [&str; 4] = ["the oldest secret", "a secret", "the next secret", "the one after that"];
 /// The suffixes that the history appends to the provider's event id for the second and the third subscriber.
 pub const SECOND: &str = "?to=second";
 pub const THIRD: &str = "+third";
@@ -31,16 +31,16 @@ const SUBSCRIBER: &str = "x-subscriber";
 
 /// How many edits the route has had. They add a secret, remove the one before it, and change the path, in turn.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Edits(pub usize);
+pub struct RouteEdits(pub usize);
 
-impl Edits {
+impl RouteEdits {
     /// Returns whether the route still has the secret before the newest.
     pub fn is_rotating(self) -> bool {
         self.0 % 3 == 1
     }
 
     fn newest_secret(self) -> &'static str {
-        OF_SECOND[1 + self.0.div_ceil(3) % 3]
+        SECOND_SECRETS[1 + self.0.div_ceil(3) % 3]
     }
 
     fn path(self, event: &str) -> String {
@@ -60,16 +60,17 @@ fn split(event_id: &str) -> (&str, &str) {
 
 fn secrets_of(event_id: &str) -> &'static [&'static str] {
     match split(event_id).1 {
-        SECOND => &OF_SECOND,
-        THIRD => &[OF_THIRD],
-        _ => &[KEPT],
+        SECOND => &SECOND_SECRETS,
+        THIRD => &[THIRD_SECRET],
+        _ => &[FIRST_SECRET],
     }
 }
 
 /// Returns the gate's definition. Without `edits`, the route has only the first subscriber.
-pub fn gate(upstream: &str, edits: Option<Edits>, has_successors: bool) -> Value {
-    let rotated =
-        edits.into_iter().flat_map(|edits| [edits, Edits(edits.0.saturating_sub(1))].map(Edits::newest_secret));
+pub fn gate(upstream: &str, edits: Option<RouteEdits>, has_successors: bool) -> Value {
+    let rotated = edits
+        .into_iter()
+        .flat_map(|edits| [edits, RouteEdits(edits.0.saturating_sub(1))].map(RouteEdits::newest_secret));
     let scheme = json!({
         "signature_header": GITHUB_SIGNATURE,
         "signature_prefix": "sha256=",
@@ -80,14 +81,14 @@ pub fn gate(upstream: &str, edits: Option<Edits>, has_successors: bool) -> Value
     let mut receive = json!({ "scheme": scheme });
     if has_successors {
         let successor = edits.unwrap_or_default().newest_secret();
-        secrets.insert(OF_SECOND[0]);
+        secrets.insert(SECOND_SECRETS[0]);
         let older = secrets.iter().filter(|secret| **secret != successor);
         receive["successors"] = older.map(|secret| json!({ "secret": secret, "successor": successor })).collect();
     }
     // The route has the third subscriber's secret from the start, because a secret that is added later counts as the
     // replacement of any that was removed without a successor.
-    secrets.extend(edits.map(|_| OF_THIRD));
-    receive["secrets"] = secrets.into_iter().chain([KEPT]).collect();
+    secrets.extend(edits.map(|_| THIRD_SECRET));
+    receive["secrets"] = secrets.into_iter().chain([FIRST_SECRET]).collect();
     let route = json!({ "path": edits.unwrap_or_default().path("{event}"), "receive": receive });
     json!({ "upstream": upstream, "hosts": [HOST], "routes": [route] })
 }
@@ -96,17 +97,22 @@ fn body(event_id: &str, copy: u64) -> String {
     format!("{copy} of {event_id}")
 }
 
-pub(super) async fn send(gate: &Api, event_id: &str, copy: u64, is_forged: bool) -> Result<ApiResponse, NoResponse> {
+pub(super) async fn send(
+    gate: &ApiClient,
+    event_id: &str,
+    copy: u64,
+    is_forged: bool,
+) -> Result<ApiResponse, NoResponse> {
     let body = body(event_id, copy).into_bytes();
     let secrets = if is_forged { &["a guess"] } else { secrets_of(event_id) };
     let signatures = Vec::from_iter(secrets.iter().map(|secret| github(secret, &body))).join(" ");
     let (id, suffix) = split(event_id);
     let headers = [("host", HOST), (GITHUB_ID, id), (SUBSCRIBER, suffix), (GITHUB_SIGNATURE, &signatures)];
-    gate.send("POST", &Edits::default().target(event_id), &headers, body).await
+    gate.send("POST", &RouteEdits::default().target(event_id), &headers, body).await
 }
 
 /// Returns the outcome if the answer is a gate's decision about an event.
-pub(super) fn decided(answer: &ApiResponse) -> Option<Outcome> {
+pub(super) fn gate_outcome(answer: &ApiResponse) -> Option<CallOutcome> {
     let reply = match answer.status {
         200 => Reply::Received {
             message_id: answer.header(MESSAGE_ID)?.to_owned(),
@@ -115,19 +121,19 @@ pub(super) fn decided(answer: &ApiResponse) -> Option<Outcome> {
         401 => Reply::Unverified,
         _ => return None,
     };
-    Some(Outcome::Answered { reply })
+    Some(CallOutcome::Answered { reply })
 }
 
 /// The mock upstream of the receiving gate. It serves only the route's current path, and has only the newest secret of
 /// each subscriber.
 #[derive(Default)]
-pub struct App {
-    pub edits: Edits,
+pub struct MockUpstream {
+    pub edits: RouteEdits,
     /// The next attempt for each of these events fails.
     pub failing: BTreeSet<String>,
 }
 
-impl App {
+impl MockUpstream {
     pub fn status(&mut self, got: &Delivery) -> u16 {
         let event_id = event_id(got);
         let secret = if event_id.ends_with(SECOND) { self.edits.newest_secret() } else { secrets_of(&event_id)[0] };

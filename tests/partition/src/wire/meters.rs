@@ -2,7 +2,7 @@
 
 use jiff::Timestamp;
 use onceward_checkers::history::{
-    Allowance, Call, Charge, Closed, Count, KeyPeriod, Lease, Meter, MeterKind, Record, Reply, Threshold,
+    Allowance, Charge, ClientCall, Closed, Count, KeyPeriod, Lease, Meter, MeterKind, Record, Reply, Threshold,
 };
 use serde_json::{Value, json};
 
@@ -39,39 +39,41 @@ pub(super) fn policy(meter: &Meter) -> Value {
 pub(super) fn check(items: &[Charge], request_id: Option<&str>, lease_ms: Option<u64>) -> Value {
     let item = |Charge { policy, key, cost, plan, reserve }: &Charge| {
         let reserve = lease_ms.map(|_| reserve);
-        given(json!({ "policy": policy, "key": key, "cost": cost, "plan": plan, "reserve": reserve }))
+        without_nulls(json!({ "policy": policy, "key": key, "cost": cost, "plan": plan, "reserve": reserve }))
     };
     let checks: Vec<Value> = items.iter().map(item).collect();
-    given(json!({ "checks": checks, "request_id": request_id, "lease_ms": lease_ms }))
+    without_nulls(json!({ "checks": checks, "request_id": request_id, "lease_ms": lease_ms }))
 }
 
 pub(super) fn leases(items: &[Lease], request_id: &str, lease_ms: Option<u64>) -> Value {
-    given(json!({ "checks": items, "request_id": request_id, "lease_ms": lease_ms }))
+    without_nulls(json!({ "checks": items, "request_id": request_id, "lease_ms": lease_ms }))
 }
 
 /// Leaves out the members that are null.
-fn given(mut object: Value) -> Value {
+fn without_nulls(mut object: Value) -> Value {
     object.as_object_mut().expect("it is an object").retain(|_, value| !value.is_null());
     object
 }
 
-pub(super) fn reply(call: &Call, status: u16, body: &Value) -> Option<Reply> {
+pub(super) fn reply(call: &ClientCall, status: u16, body: &Value) -> Option<Reply> {
     match (call, status) {
-        (Call::PutMeter { .. }, 200..=202) => Some(Reply::Stored { pending: status == 202 }),
-        (Call::Assign { .. }, 200) | (Call::WatchThresholds | Call::AddCredits { .. }, 200 | 201) => {
+        (ClientCall::PutMeter { .. }, 200..=202) => Some(Reply::Stored { pending: status == 202 }),
+        (ClientCall::Assign { .. }, 200) | (ClientCall::WatchThresholds | ClientCall::AddCredits { .. }, 200 | 201) => {
             Some(Reply::Stored { pending: false })
         }
-        (Call::Spend { .. }, 200 | 429) | (Call::ExtendLeases { .. } | Call::Settle { .. }, 200) => {
+        (ClientCall::Spend { .. }, 200 | 429) | (ClientCall::ExtendLeases { .. } | ClientCall::Settle { .. }, 200) => {
             let results = body["results"].as_array()?.iter().map(count).collect::<Option<_>>()?;
             Some(Reply::Counted { allowed: body["allowed"].as_bool()?, results })
         }
-        (Call::Spend { .. } | Call::ExtendLeases { .. }, 409) if body["code"] == "conflict" => Some(Reply::Conflict),
-        (Call::ExtendLeases { .. } | Call::Settle { .. }, 404) => Some(Reply::NotFound),
-        (Call::Settle { .. }, 422) => Some(Reply::Mismatch),
-        (Call::GetUsage { .. }, 200) => {
+        (ClientCall::Spend { .. } | ClientCall::ExtendLeases { .. }, 409) if body["code"] == "conflict" => {
+            Some(Reply::Conflict)
+        }
+        (ClientCall::ExtendLeases { .. } | ClientCall::Settle { .. }, 404) => Some(Reply::NotFound),
+        (ClientCall::Settle { .. }, 422) => Some(Reply::Mismatch),
+        (ClientCall::GetUsage { .. }, 200) => {
             Some(Reply::Usage { algorithm: body["algorithm"].as_str()?.to_owned(), count: count(body)? })
         }
-        (Call::GetPeriods { .. }, 200) if body["done"] == true => {
+        (ClientCall::GetPeriods { .. }, 200) if body["done"] == true => {
             let periods = body["data"].as_array()?.iter().map(|it| period(it, "start", it["final"] == true));
             Some(Reply::Periods { periods: periods.collect::<Option<_>>()? })
         }
@@ -111,7 +113,7 @@ fn instant_ms(text: &Value) -> Option<u64> {
 
 /// Parses a quota notification into a history record. Missing fields get default values, so the checker reports that
 /// threshold or period as not notified.
-pub fn notice(at_us: u64, message_id: &str, body: &[u8]) -> Record {
+pub fn parse_notification(at_us: u64, message_id: &str, body: &[u8]) -> Record {
     let body: Value = serde_json::from_slice(body).unwrap_or(Value::Null);
     let (data, message_id) = (&body["data"], message_id.to_owned());
     let [policy, key] = ["policy", "key"].map(|name| data[name].as_str().unwrap_or_default().to_owned());

@@ -4,11 +4,11 @@
 
 use std::{collections::VecDeque, sync::Arc};
 
-use onceward_checkers::history::{Call, Item, Mode, PolicyLimit};
+use onceward_checkers::history::{ClientCall, Item, Mode, PolicyLimit};
 use tokio::task::JoinSet;
 
 use super::{meters, set_up, spawn};
-use crate::load::{Client, Load, Rotation};
+use crate::load::{Client, KeyRotation, Load};
 
 const CLIENTS: u32 = 4;
 /// The weight of one step in the call rate. A step makes about five checks, which cost the cluster less than as many
@@ -29,11 +29,11 @@ const REMEMBERED: usize = 4;
 
 /// The keys of all clients of this workload. Each is asked for more than it has.
 struct Keys {
-    exact: Rotation,
-    ahead: Rotation,
-    held: Rotation,
-    rated: Rotation,
-    quotas: Rotation,
+    exact: KeyRotation,
+    ahead: KeyRotation,
+    held: KeyRotation,
+    rated: KeyRotation,
+    quotas: KeyRotation,
 }
 
 /// Starts the workload. Without `has_format_3`, no check has a quota or an inline rate, which the release of format 2
@@ -46,17 +46,17 @@ pub async fn start(load: &Arc<Load>, rate: f64, clients: &mut JoinSet<()>, has_f
         (HELD, PolicyLimit::bucket(1, HOUR_US, 12)),
         (DRY, PolicyLimit::bucket(1, HOUR_US, 1)),
     ] {
-        set_up(&mut first, Call::PutPolicy { policy: policy.to_owned(), terms }).await;
+        set_up(&mut first, ClientCall::PutPolicy { policy: policy.to_owned(), terms }).await;
     }
     if has_format_3 {
         meters::create(load, "quotas of batches", QUOTAS).await;
     }
     let keys = Arc::new(Keys {
-        exact: Rotation::new("e", 3, 24),
-        ahead: Rotation::new("a", 2, 16),
-        held: Rotation::new("m", 2, 30),
-        rated: Rotation::new("r", 2, 16),
-        quotas: Rotation::new("batched", 2, 24),
+        exact: KeyRotation::new("e", 3, 24),
+        ahead: KeyRotation::new("a", 2, 16),
+        held: KeyRotation::new("m", 2, 30),
+        rated: KeyRotation::new("r", 2, 16),
+        quotas: KeyRotation::new("batched", 2, 24),
     });
     spawn(load, "batches", CLIENTS, rate / CALLS_PER_TURN, clients, |client| {
         run_client(client, keys.clone(), has_format_3)
@@ -66,14 +66,14 @@ pub async fn start(load: &Arc<Load>, rate: f64, clients: &mut JoinSet<()>, has_f
 async fn run_client(mut client: Client, keys: Arc<Keys>, has_format_3: bool) {
     let mut identified = VecDeque::new();
     while client.next_step().await {
-        let size = match client.draw.below(100) {
+        let size = match client.rng.below(100) {
             0..30 => None,
-            30..98 => Some(client.draw.between(1, 10)),
+            30..98 => Some(client.rng.between(1, 10)),
             _ => Some(50),
         };
         let drawn = std::iter::repeat_with(|| draw(&mut client, &keys, &mut identified));
         let known = drawn.filter(|call| has_format_3 || !needs_format_3(call));
-        let mut calls: Vec<Call> = known.take(size.unwrap_or(1) as usize).collect();
+        let mut calls: Vec<ClientCall> = known.take(size.unwrap_or(1) as usize).collect();
         match size {
             Some(_) => drop(client.batch(calls).await),
             None => drop(client.call(calls.remove(0)).await),
@@ -82,35 +82,35 @@ async fn run_client(mut client: Client, keys: Arc<Keys>, has_format_3: bool) {
 }
 
 /// Returns a new random check, or repeats one of the earlier checks with a request id in `identified`.
-fn draw(client: &mut Client, keys: &Keys, identified: &mut VecDeque<Call>) -> Call {
-    if !identified.is_empty() && client.draw.chance(12) {
-        return client.draw.pick(identified.make_contiguous()).clone();
+fn draw(client: &mut Client, keys: &Keys, identified: &mut VecDeque<ClientCall>) -> ClientCall {
+    if !identified.is_empty() && client.rng.chance(12) {
+        return client.rng.pick(identified.make_contiguous()).clone();
     }
-    let request_id = client.draw.chance(25).then(|| client.unique("r"));
-    let call = match client.draw.chance(20) {
+    let request_id = client.rng.chance(25).then(|| client.unique("r"));
+    let call = match client.rng.chance(20) {
         true => spend(client, &keys.quotas, request_id),
         false => check(client, keys, request_id),
     };
-    if matches!(call, Call::Check { request_id: Some(_), .. } | Call::Spend { request_id: Some(_), .. }) {
+    if matches!(call, ClientCall::Check { request_id: Some(_), .. } | ClientCall::Spend { request_id: Some(_), .. }) {
         identified.push_front(call.clone());
         identified.truncate(REMEMBERED);
     }
     call
 }
 
-fn needs_format_3(call: &Call) -> bool {
-    !matches!(call, Call::Check { items, .. } if items.iter().all(|item| item.rate().is_none()))
+fn needs_format_3(call: &ClientCall) -> bool {
+    !matches!(call, ClientCall::Check { items, .. } if items.iter().all(|item| item.rate().is_none()))
 }
 
-fn spend(client: &mut Client, keys: &Rotation, request_id: Option<String>) -> Call {
+fn spend(client: &mut Client, keys: &KeyRotation, request_id: Option<String>) -> ClientCall {
     let items = meters::charges(client, QUOTAS, keys);
     // Without a request_id, a check on several shards could leave any number of holds.
     let request_id = request_id.or_else(|| (items.len() > 1).then(|| client.unique("r")));
-    Call::Spend { items, request_id, lease_ms: None }
+    ClientCall::Spend { items, request_id, lease_ms: None }
 }
 
-fn check(client: &mut Client, keys: &Keys, request_id: Option<String>) -> Call {
-    let draw = &mut client.draw;
+fn check(client: &mut Client, keys: &Keys, request_id: Option<String>) -> ClientCall {
+    let draw = &mut client.rng;
     let item = |policy: &str, key, cost| Item { policy: policy.to_owned(), key, cost };
     let items = match draw.below(20) {
         0..6 => vec![item(EXACT, keys.exact.take(draw, 1), draw.between(1, 2))],
@@ -121,5 +121,5 @@ fn check(client: &mut Client, keys: &Keys, request_id: Option<String>) -> Call {
         _ => vec![item(HELD, keys.held.take(draw, 1), 1), item(DRY, format!("k-{}", draw.below(5)), 1)],
     };
     let mode = if request_id.is_none() && draw.chance(5) { Mode::Peek } else { Mode::Enforce };
-    Call::Check { items, mode, request_id }
+    ClientCall::Check { items, mode, request_id }
 }

@@ -4,7 +4,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use onceward_checkers::history::{Call, Item, Mode, Outcome, PolicyLimit, Reply};
+use onceward_checkers::history::{CallOutcome, ClientCall, Item, Mode, PolicyLimit, Reply};
 use tokio::{task::JoinSet, time::Instant};
 
 use super::{set_up, spawn};
@@ -31,8 +31,12 @@ struct Policy {
 }
 
 fn policies() -> [Policy; 4] {
-    let policy =
-        |name, terms: PolicyLimit, advance, pause_ms_max| Policy { name, terms: terms.ahead(), advance, pause_ms_max };
+    let policy = |name, terms: PolicyLimit, advance, pause_ms_max| Policy {
+        name,
+        terms: terms.with_escrow(),
+        advance,
+        pause_ms_max,
+    };
     [
         // These two have the lowest rate that allows their advance, so a single token too many is noticed.
         policy("fresh-small", PolicyLimit::bucket(1, 15_000_000, 5), 1, PAUSE_MS_MAX),
@@ -44,7 +48,7 @@ fn policies() -> [Policy; 4] {
 }
 
 /// A key that was used, and is not used up yet.
-struct Begun {
+struct PendingKey {
     policy: &'static str,
     key: String,
     due: Instant,
@@ -53,19 +57,19 @@ struct Begun {
 pub async fn start(load: &Arc<Load>, rate: f64, clients: &mut JoinSet<()>) {
     let mut first = load.client("fresh", 10.0);
     for Policy { name, terms, .. } in policies() {
-        set_up(&mut first, Call::PutPolicy { policy: name.to_owned(), terms }).await;
+        set_up(&mut first, ClientCall::PutPolicy { policy: name.to_owned(), terms }).await;
     }
     spawn(load, "fresh", CLIENTS, rate / CALLS_PER_TURN, clients, run_client);
 }
 
 async fn run_client(mut client: Client) {
     let policies = policies();
-    let mut waiting: Vec<Begun> = Vec::new();
+    let mut waiting: Vec<PendingKey> = Vec::new();
     while client.next_step().await {
         let begun = match waiting.iter().position(|begun| begun.due <= Instant::now()) {
             Some(at) => waiting.remove(at),
             None => {
-                let policy = client.draw.pick(&policies);
+                let policy = client.rng.pick(&policies);
                 let Some(begun) = begin(&mut client, policy).await else { continue };
                 begun
             }
@@ -73,27 +77,27 @@ async fn run_client(mut client: Client) {
         if begun.due > Instant::now() {
             waiting.push(begun);
         } else if use_up(&mut client, &begun).await.is_none() {
-            waiting.push(Begun { due: Instant::now() + RETRY, ..begun });
+            waiting.push(PendingKey { due: Instant::now() + RETRY, ..begun });
         }
     }
 }
 
 /// Takes the advance of a new key. `None` means that the check was not answered.
-async fn begin(client: &mut Client, policy: &Policy) -> Option<Begun> {
+async fn begin(client: &mut Client, policy: &Policy) -> Option<PendingKey> {
     let key = client.unique("k");
     checked(client.call(check(policy.name, &key, policy.advance)).await)?;
-    let pause = Duration::from_millis(client.draw.between(0, policy.pause_ms_max));
-    Some(Begun { policy: policy.name, key, due: Instant::now() + pause })
+    let pause = Duration::from_millis(client.rng.between(0, policy.pause_ms_max));
+    Some(PendingKey { policy: policy.name, key, due: Instant::now() + pause })
 }
 
 /// Takes one token, and then all that is said to remain, until a check is denied. `None` means that one was not
 /// answered.
-async fn use_up(client: &mut Client, begun: &Begun) -> Option<()> {
+async fn use_up(client: &mut Client, begun: &PendingKey) -> Option<()> {
     let mut cost = 1;
     for _ in 0..CALLS_MAX {
-        let node = client.draw.draw() >> 1;
+        let node = client.rng.next_u64() >> 1;
         let outcome = client.call_through(node, check(begun.policy, &begun.key, cost)).await;
-        if outcome == Outcome::Unknown {
+        if outcome == CallOutcome::Unknown {
             // The node may be a leader that is cut off, and still has its lease. What it has sent to its log is lost.
             client.call_through(node, check(begun.policy, &begun.key, 1)).await;
         }
@@ -106,15 +110,17 @@ async fn use_up(client: &mut Client, begun: &Begun) -> Option<()> {
     Some(())
 }
 
-fn check(policy: &str, key: &str, cost: u64) -> Call {
+fn check(policy: &str, key: &str, cost: u64) -> ClientCall {
     let items = vec![Item { policy: policy.to_owned(), key: key.to_owned(), cost }];
-    Call::Check { items, mode: Mode::Enforce, request_id: None }
+    ClientCall::Check { items, mode: Mode::Enforce, request_id: None }
 }
 
 /// Returns whether the cost was admitted, and what remains.
-fn checked(outcome: Outcome) -> Option<(bool, u64)> {
+fn checked(outcome: CallOutcome) -> Option<(bool, u64)> {
     match outcome {
-        Outcome::Answered { reply: Reply::Checked { allowed, results } } => Some((allowed, results.first()?.remaining)),
+        CallOutcome::Answered { reply: Reply::Checked { allowed, results } } => {
+            Some((allowed, results.first()?.remaining))
+        }
         _ => None,
     }
 }

@@ -3,11 +3,11 @@
 
 use std::sync::Arc;
 
-use onceward_checkers::history::Call;
+use onceward_checkers::history::ClientCall;
 use tokio::task::JoinSet;
 
 use super::spawn;
-use crate::load::{Client, Load, Rotation};
+use crate::load::{Client, KeyRotation, Load};
 
 const CLIENTS: u32 = 8;
 /// How many keys the clients send at a time.
@@ -17,13 +17,13 @@ const KEY_USES: u64 = 12;
 const TRIES: u64 = 3;
 
 pub fn start(load: &Arc<Load>, rate: f64, clients: &mut JoinSet<()>) {
-    let keys = Arc::new(Rotation::new("pay", KEYS, KEY_USES));
+    let keys = Arc::new(KeyRotation::new("pay", KEYS, KEY_USES));
     spawn(load, "gates", CLIENTS, rate, clients, |client| pay(client, keys.clone()));
 }
 
-async fn pay(mut client: Client, keys: Arc<Rotation>) {
+async fn pay(mut client: Client, keys: Arc<KeyRotation>) {
     while client.next_step().await {
-        let key = keys.take(&mut client.draw, 1);
-        client.insist(Call::Pay { key }, TRIES).await;
+        let key = keys.take(&mut client.rng, 1);
+        client.call_with_retries(ClientCall::Pay { key }, TRIES).await;
     }
 }

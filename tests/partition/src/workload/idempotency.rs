@@ -5,11 +5,11 @@
 
 use std::sync::Arc;
 
-use onceward_checkers::history::{Call, Message, Outcome, Reply};
+use onceward_checkers::history::{CallOutcome, ClientCall, Message, Reply};
 use tokio::task::JoinSet;
 
 use super::spawn;
-use crate::load::{Client, Load, Rotation};
+use crate::load::{Client, KeyRotation, Load};
 
 const CLIENTS: u32 = 16;
 const BATCHING_CLIENTS: u32 = 4;
@@ -31,7 +31,7 @@ const SHORT_TTL_MS: u64 = 1_500;
 
 /// `has_batches` says whether all nodes take batches of keys.
 pub fn start(load: &Arc<Load>, rate: f64, clients: &mut JoinSet<()>, has_batches: bool) {
-    let keys = Arc::new(Rotation::new("i", KEYS, KEY_USES));
+    let keys = Arc::new(KeyRotation::new("i", KEYS, KEY_USES));
     // An attempt makes about three calls.
     spawn(load, "idempotency", CLIENTS, rate / 3.0, clients, |client| use_keys(client, keys.clone()));
     if has_batches {
@@ -43,11 +43,11 @@ pub fn start(load: &Arc<Load>, rate: f64, clients: &mut JoinSet<()>, has_batches
 
 /// Runs a client that sends batches. Each batch begins some keys, completes those that the previous batch has begun,
 /// and retries that batch's refused or unknown calls once.
-async fn use_keys_in_batches(mut client: Client, keys: Arc<Rotation>) {
-    let mut due: Vec<(Attempt, Call, bool)> = Vec::new();
+async fn use_keys_in_batches(mut client: Client, keys: Arc<KeyRotation>) {
+    let mut due: Vec<(Attempt, ClientCall, bool)> = Vec::new();
     while client.next_step().await {
-        for _ in 0..client.draw.between(1, BATCH_KEYS_MAX) {
-            let number = keys.number(&mut client.draw, ATTEMPT_CALLS);
+        for _ in 0..client.rng.between(1, BATCH_KEYS_MAX) {
+            let number = keys.number(&mut client.rng, ATTEMPT_CALLS);
             let attempt = Attempt::at(number, &mut client);
             let begin = attempt.begin_call(&mut client);
             due.push((attempt, begin, false));
@@ -55,26 +55,26 @@ async fn use_keys_in_batches(mut client: Client, keys: Arc<Rotation>) {
         let outcomes = client.batch(due.iter().map(|(_, call, _)| call.clone()).collect()).await;
         for ((attempt, call, is_repeated), outcome) in std::mem::take(&mut due).into_iter().zip(outcomes) {
             match outcome {
-                Outcome::Answered { reply: Reply::Started { token } } => {
+                CallOutcome::Answered { reply: Reply::Started { token } } => {
                     let complete = attempt.complete_call(&mut client, token, Vec::new());
                     due.push((attempt, complete, false));
                 }
-                Outcome::Refused | Outcome::Unknown if !is_repeated => due.push((attempt, call, true)),
+                CallOutcome::Refused | CallOutcome::Unknown if !is_repeated => due.push((attempt, call, true)),
                 _ => {}
             }
         }
     }
 }
 
-async fn use_keys(mut client: Client, keys: Arc<Rotation>) {
+async fn use_keys(mut client: Client, keys: Arc<KeyRotation>) {
     while client.next_step().await {
-        let number = keys.number(&mut client.draw, ATTEMPT_CALLS);
+        let number = keys.number(&mut client.rng, ATTEMPT_CALLS);
         let attempt = Attempt::at(number, &mut client);
-        if number % 5 == 3 && client.draw.chance(15) {
+        if number % 5 == 3 && client.rng.chance(15) {
             client.call(attempt.delete()).await;
             continue;
         }
-        if attempt.run(&mut client).await == Seen::Completed {
+        if attempt.run(&mut client).await == KeyState::Completed {
             keys.spend(number, COMPLETED_USES);
         }
     }
@@ -82,7 +82,7 @@ async fn use_keys(mut client: Client, keys: Arc<Rotation>) {
 
 /// What an attempt saw of its key.
 #[derive(Debug, PartialEq, Eq)]
-enum Seen {
+enum KeyState {
     Open,
     Completed,
 }
@@ -102,27 +102,27 @@ impl Attempt {
         Attempt {
             account: format!("acct-{}", number % ACCOUNTS),
             key: format!("i-{number}"),
-            lease_ms: *client.draw.pick(&[100, 300, 700, 1_500]),
+            lease_ms: *client.rng.pick(&[100, 300, 700, 1_500]),
             ttl_ms: if number % 6 == 1 { SHORT_TTL_MS } else { TTL_MS },
             hold: number.is_multiple_of(4),
         }
     }
 
-    async fn run(&self, client: &mut Client) -> Seen {
-        if client.draw.chance(10) {
+    async fn run(&self, client: &mut Client) -> KeyState {
+        if client.rng.chance(10) {
             client.call(self.read()).await;
-            return Seen::Open;
+            return KeyState::Open;
         }
         let token = match self.begin(client).await {
             Some(Reply::Started { token }) => token,
-            Some(Reply::Replayed { .. }) => return Seen::Completed,
-            _ => return Seen::Open,
+            Some(Reply::Replayed { .. }) => return KeyState::Completed,
+            _ => return KeyState::Open,
         };
         let seen = self.work(client, token).await;
-        if client.draw.chance(50) {
+        if client.rng.chance(50) {
             client.call(self.read()).await;
         }
-        if client.draw.chance(20) {
+        if client.rng.chance(20) {
             self.begin(client).await;
         }
         seen
@@ -130,15 +130,15 @@ impl Attempt {
 
     /// Simulates the work under a lease. At random, the client dies, sleeps past its lease, abandons the key, extends
     /// the lease, or completes in time.
-    async fn work(&self, client: &mut Client, token: u64) -> Seen {
+    async fn work(&self, client: &mut Client, token: u64) -> KeyState {
         let (abandon, extend) = (self.abandon(token), self.extend(token));
-        let (least_ms, most_ms) = match client.draw.below(100) {
-            0..15 => return Seen::Open,
+        let (least_ms, most_ms) = match client.rng.below(100) {
+            0..15 => return KeyState::Open,
             // This client is a zombie: its lease has ended when it wakes up.
             15..45 => (self.lease_ms, self.lease_ms + 800),
             45..55 => {
                 client.call(abandon).await;
-                return Seen::Open;
+                return KeyState::Open;
             }
             55..70 => {
                 client.call(extend).await;
@@ -147,23 +147,23 @@ impl Attempt {
             _ => (0, 100),
         };
         if !client.sleep_ms(least_ms, most_ms).await {
-            return Seen::Open;
+            return KeyState::Open;
         }
         match self.complete(client, token, Vec::new()).await {
-            Some(Reply::Completed { .. } | Reply::AlreadyCompleted) => Seen::Completed,
-            _ => Seen::Open,
+            Some(Reply::Completed { .. } | Reply::AlreadyCompleted) => KeyState::Completed,
+            _ => KeyState::Open,
         }
     }
 
     /// Begins the key. If the answer is lost, the call is repeated with the same attempt.
     pub async fn begin(&self, client: &mut Client) -> Option<Reply> {
         let call = self.begin_call(client);
-        client.insist(call, TRIES).await
+        client.call_with_retries(call, TRIES).await
     }
 
-    fn begin_call(&self, client: &mut Client) -> Call {
-        let fingerprint = if client.draw.chance(1) { "another request" } else { "the request" };
-        Call::Begin {
+    fn begin_call(&self, client: &mut Client) -> ClientCall {
+        let fingerprint = if client.rng.chance(1) { "another request" } else { "the request" };
+        ClientCall::Begin {
             account: self.account.clone(),
             key: self.key.clone(),
             fingerprint: fingerprint.to_owned(),
@@ -176,29 +176,29 @@ impl Attempt {
 
     pub async fn complete(&self, client: &mut Client, token: u64, messages: Vec<Message>) -> Option<Reply> {
         let call = self.complete_call(client, token, messages);
-        client.insist(call, TRIES).await
+        client.call_with_retries(call, TRIES).await
     }
 
-    fn complete_call(&self, client: &mut Client, token: u64, messages: Vec<Message>) -> Call {
+    fn complete_call(&self, client: &mut Client, token: u64, messages: Vec<Message>) -> ClientCall {
         // Some are large enough to be compressed.
         let body = client.unique("body").repeat(if token.is_multiple_of(16) { 80 } else { 1 });
-        Call::Complete { account: self.account.clone(), key: self.key.clone(), token, body, messages }
+        ClientCall::Complete { account: self.account.clone(), key: self.key.clone(), token, body, messages }
     }
 
-    fn abandon(&self, token: u64) -> Call {
-        Call::Abandon { account: self.account.clone(), key: self.key.clone(), token }
+    fn abandon(&self, token: u64) -> ClientCall {
+        ClientCall::Abandon { account: self.account.clone(), key: self.key.clone(), token }
     }
 
-    fn extend(&self, token: u64) -> Call {
+    fn extend(&self, token: u64) -> ClientCall {
         let lease_ms = self.lease_ms;
-        Call::Extend { account: self.account.clone(), key: self.key.clone(), token, lease_ms }
+        ClientCall::Extend { account: self.account.clone(), key: self.key.clone(), token, lease_ms }
     }
 
-    fn delete(&self) -> Call {
-        Call::DeleteRecord { account: self.account.clone(), key: self.key.clone() }
+    fn delete(&self) -> ClientCall {
+        ClientCall::DeleteRecord { account: self.account.clone(), key: self.key.clone() }
     }
 
-    pub fn read(&self) -> Call {
-        Call::GetRecord { account: self.account.clone(), key: self.key.clone() }
+    pub fn read(&self) -> ClientCall {
+        ClientCall::GetRecord { account: self.account.clone(), key: self.key.clone() }
     }
 }

@@ -10,12 +10,12 @@ use std::{
     },
 };
 
-use onceward_checkers::history::{Call, Item, Mode, Outcome, PolicyLimit, Reply};
+use onceward_checkers::history::{CallOutcome, ClientCall, Item, Mode, PolicyLimit, Reply};
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
 
 use super::{set_up, spawn};
-use crate::load::{Client, Load, Rotation};
+use crate::load::{Client, KeyRotation, Load};
 
 const CLIENTS: u32 = 12;
 /// How often a bucket that is judged exactly is used. With more uses, the search takes long.
@@ -67,18 +67,18 @@ fn changing(number: usize) -> String {
 
 /// What all clients of this workload share.
 struct Shared {
-    exact: Rotation,
-    hourly: Rotation,
-    held: Rotation,
-    counted: Rotation,
+    exact: KeyRotation,
+    hourly: KeyRotation,
+    held: KeyRotation,
+    counted: KeyRotation,
     /// The number of the policy that is being changed.
     changing: AtomicUsize,
     /// Request ids that were used recently.
-    ids: Mutex<VecDeque<Used>>,
+    ids: Mutex<VecDeque<UsedRequestId>>,
 }
 
 #[derive(Clone)]
-struct Used {
+struct UsedRequestId {
     policy: &'static str,
     key: String,
     cost: u64,
@@ -88,13 +88,13 @@ struct Used {
 pub async fn start(load: &Arc<Load>, rate: f64, clients: &mut JoinSet<()>) {
     let mut first = load.client("limits", 10.0);
     for (policy, terms) in policies() {
-        set_up(&mut first, Call::PutPolicy { policy: policy.to_owned(), terms }).await;
+        set_up(&mut first, ClientCall::PutPolicy { policy: policy.to_owned(), terms }).await;
     }
     let shared = Arc::new(Shared {
-        exact: Rotation::new("e", 4, EXACT_USES),
-        hourly: Rotation::new("h", 6, 400),
-        held: Rotation::new("m", 3, 150),
-        counted: Rotation::new("w", 3, 10),
+        exact: KeyRotation::new("e", 4, EXACT_USES),
+        hourly: KeyRotation::new("h", 6, 400),
+        held: KeyRotation::new("m", 3, 150),
+        counted: KeyRotation::new("w", 3, 10),
         changing: AtomicUsize::default(),
         ids: Mutex::default(),
     });
@@ -104,35 +104,35 @@ pub async fn start(load: &Arc<Load>, rate: f64, clients: &mut JoinSet<()>) {
 
 async fn run_client(mut client: Client, shared: Arc<Shared>) {
     while client.next_step().await {
-        match client.draw.below(100) {
-            0..20 => single(&mut client, "fast", "hot").await,
+        match client.rng.below(100) {
+            0..20 => check_single(&mut client, "fast", "hot").await,
             20..30 => {
-                let key = format!("k-{}", client.draw.below(60));
-                single(&mut client, "fast", &key).await;
+                let key = format!("k-{}", client.rng.below(60));
+                check_single(&mut client, "fast", &key).await;
             }
             30..48 => {
-                let key = shared.exact.take(&mut client.draw, 1);
-                single(&mut client, "exact", &key).await;
+                let key = shared.exact.take(&mut client.rng, 1);
+                check_single(&mut client, "exact", &key).await;
             }
             48..60 => hourly(&mut client, &shared).await,
             60..66 => {
-                let key = format!("k-{}", client.draw.below(3));
-                single(&mut client, "window-short", &key).await;
+                let key = format!("k-{}", client.rng.below(3));
+                check_single(&mut client, "window-short", &key).await;
             }
             66..69 => {
-                let key = format!("k-{}", client.draw.below(2));
-                single(&mut client, "window-long", &key).await;
+                let key = format!("k-{}", client.rng.below(2));
+                check_single(&mut client, "window-long", &key).await;
             }
             69..72 => {
-                let key = shared.counted.take(&mut client.draw, 1);
-                single(&mut client, CHANGING_WINDOW, &key).await;
+                let key = shared.counted.take(&mut client.rng, 1);
+                check_single(&mut client, CHANGING_WINDOW, &key).await;
             }
             72..75 => {
-                let key = format!("k-{}", client.draw.below(4));
-                single(&mut client, "local", &key).await;
+                let key = format!("k-{}", client.rng.below(4));
+                check_single(&mut client, "local", &key).await;
             }
-            75..80 => single(&mut client, &changing(shared.changing.load(Ordering::Relaxed)), "k").await,
-            80..92 => several(&mut client, &shared).await,
+            75..80 => check_single(&mut client, &changing(shared.changing.load(Ordering::Relaxed)), "k").await,
+            80..92 => check_several(&mut client, &shared).await,
             _ => with_id(&mut client, &shared).await,
         }
     }
@@ -142,47 +142,47 @@ fn item(policy: &str, key: &str, cost: u64) -> Item {
     Item { policy: policy.to_owned(), key: key.to_owned(), cost }
 }
 
-fn check(items: Vec<Item>, request_id: Option<String>) -> Call {
-    Call::Check { items, mode: Mode::Enforce, request_id }
+fn check(items: Vec<Item>, request_id: Option<String>) -> ClientCall {
+    ClientCall::Check { items, mode: Mode::Enforce, request_id }
 }
 
 /// Checks one bucket, sometimes in the modes peek or shadow.
-async fn single(client: &mut Client, policy: &str, key: &str) {
-    let mode = match client.draw.below(20) {
+async fn check_single(client: &mut Client, policy: &str, key: &str) {
+    let mode = match client.rng.below(20) {
         0 => Mode::Peek,
         1 if policy != "exact" => Mode::Shadow,
         _ => Mode::Enforce,
     };
-    let cost = client.draw.between(1, 2);
-    client.call(Call::Check { items: vec![item(policy, key, cost)], mode, request_id: None }).await;
+    let cost = client.rng.between(1, 2);
+    client.call(ClientCall::Check { items: vec![item(policy, key, cost)], mode, request_id: None }).await;
 }
 
 /// Checks long-lived buckets that are soon empty. A few are reset.
 async fn hourly(client: &mut Client, shared: &Shared) {
-    let key = shared.hourly.take(&mut client.draw, 1);
-    if client.draw.chance(1) {
-        client.call(Call::Reset { policy: "hourly".to_owned(), key }).await;
+    let key = shared.hourly.take(&mut client.rng, 1);
+    if client.rng.chance(1) {
+        client.call(ClientCall::Reset { policy: "hourly".to_owned(), key }).await;
     } else {
-        single(client, "hourly", &key).await;
+        check_single(client, "hourly", &key).await;
     }
 }
 
 /// Checks buckets on several shards at once. The empty `dry` bucket denies, so the holds on the others must be
 /// released.
-async fn several(client: &mut Client, shared: &Shared) {
-    let held = shared.held.take(&mut client.draw, 1);
+async fn check_several(client: &mut Client, shared: &Shared) {
+    let held = shared.held.take(&mut client.rng, 1);
     let mut items = vec![item("hourly", &held, 1)];
-    match client.draw.below(4) {
+    match client.rng.below(4) {
         0 => {}
-        1 => items.push(item("fast", &format!("k-{}", client.draw.below(60)), 1)),
-        _ => items.push(item("dry", &format!("k-{}", client.draw.below(5)), 1)),
+        1 => items.push(item("fast", &format!("k-{}", client.rng.below(60)), 1)),
+        _ => items.push(item("dry", &format!("k-{}", client.rng.below(5)), 1)),
     }
-    if client.draw.chance(30) {
+    if client.rng.chance(30) {
         items.push(item("fast", "hot", 1));
     }
-    let request_id = client.draw.chance(25).then(|| client.unique("r"));
+    let request_id = client.rng.chance(25).then(|| client.unique("r"));
     let call = check(items, request_id.clone());
-    if client.call(call.clone()).await == Outcome::Unknown && request_id.is_some() {
+    if client.call(call.clone()).await == CallOutcome::Unknown && request_id.is_some() {
         // With its id, the check counts once on every shard.
         client.call(call).await;
     }
@@ -193,18 +193,18 @@ async fn several(client: &mut Client, shared: &Shared) {
 /// once.
 async fn with_id(client: &mut Client, shared: &Shared) {
     const REMEMBERED: usize = 20;
-    let known: Vec<Used> = shared.ids.lock().iter().cloned().collect();
-    let used = (!known.is_empty() && client.draw.chance(60)).then(|| client.draw.pick(&known).clone());
-    let Some(Used { policy, key, cost, request_id }) = used else {
-        let (policy, key) = match client.draw.chance(50) {
-            true => ("exact", shared.exact.take(&mut client.draw, ID_USES)),
-            false => ("ids", format!("k-{}", client.draw.below(4))),
+    let known: Vec<UsedRequestId> = shared.ids.lock().iter().cloned().collect();
+    let used = (!known.is_empty() && client.rng.chance(60)).then(|| client.rng.pick(&known).clone());
+    let Some(UsedRequestId { policy, key, cost, request_id }) = used else {
+        let (policy, key) = match client.rng.chance(50) {
+            true => ("exact", shared.exact.take(&mut client.rng, ID_USES)),
+            false => ("ids", format!("k-{}", client.rng.below(4))),
         };
-        let used = Used { policy, key, cost: client.draw.between(1, 3), request_id: client.unique("r") };
+        let used = UsedRequestId { policy, key, cost: client.rng.between(1, 3), request_id: client.unique("r") };
         let items = vec![item(policy, &used.key, used.cost)];
         let call = check(items, Some(used.request_id.clone()));
         let outcome = client.call(call.clone()).await;
-        if outcome == Outcome::Unknown {
+        if outcome == CallOutcome::Unknown {
             // A client that doesn't know the outcome repeats the call with the same id.
             client.call(call).await;
         }
@@ -215,10 +215,14 @@ async fn with_id(client: &mut Client, shared: &Shared) {
         }
         return;
     };
-    let call = match client.draw.below(10) {
+    let call = match client.rng.below(10) {
         0..3 => {
-            let refund =
-                Call::Refund { policy: policy.to_owned(), key: key.clone(), cost, request_id: request_id.clone() };
+            let refund = ClientCall::Refund {
+                policy: policy.to_owned(),
+                key: key.clone(),
+                cost,
+                request_id: request_id.clone(),
+            };
             client.call(refund).await;
             // After a refund, the id takes tokens like a new one.
             check(vec![item(policy, &key, cost)], Some(request_id))
@@ -236,12 +240,12 @@ async fn change(mut client: Client, shared: Arc<Shared>) {
         if !client.next_step().await {
             return;
         }
-        client.call(Call::PutPolicy { policy: CHANGING_WINDOW.to_owned(), terms: window }).await;
+        client.call(ClientCall::PutPolicy { policy: CHANGING_WINDOW.to_owned(), terms: window }).await;
         let (number, policy) = (count / CHANGES, changing(count / CHANGES));
-        let outcome = client.call(Call::PutPolicy { policy: policy.clone(), terms }).await;
-        if let Outcome::Answered { reply: Reply::Policy { .. } } = outcome {
+        let outcome = client.call(ClientCall::PutPolicy { policy: policy.clone(), terms }).await;
+        if let CallOutcome::Answered { reply: Reply::Policy { .. } } = outcome {
             shared.changing.store(number, Ordering::Relaxed);
-            client.call(Call::GetPolicy { policy }).await;
+            client.call(ClientCall::GetPolicy { policy }).await;
         }
     }
 }

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use onceward_checkers::history::{Call, Item, Mode, Outcome, PolicyLimit, Reply};
+use onceward_checkers::history::{CallOutcome, ClientCall, Item, Mode, PolicyLimit, Reply};
 use tokio::task::JoinSet;
 
 use super::{set_up, spawn};
@@ -36,7 +36,7 @@ fn policies() -> [(&'static str, PolicyLimit); 4] {
 pub async fn start(load: &Arc<Load>, rate: f64, clients: &mut JoinSet<()>, has_format_3: bool) {
     let mut first = load.client("local", 10.0);
     for (policy, terms) in policies() {
-        set_up(&mut first, Call::PutPolicy { policy: policy.to_owned(), terms: terms.with_defaults() }).await;
+        set_up(&mut first, ClientCall::PutPolicy { policy: policy.to_owned(), terms: terms.with_defaults() }).await;
     }
     let rates = RATES.into_iter().filter(|_| has_format_3);
     let names: Vec<&str> = policies().into_iter().map(|(name, _)| name).chain(rates).collect();
@@ -46,12 +46,13 @@ pub async fn start(load: &Arc<Load>, rate: f64, clients: &mut JoinSet<()>, has_f
 
 async fn run_client(mut client: Client, policies: Vec<&str>) {
     while client.next_step().await {
-        let policy = *client.draw.pick(&policies);
-        let key = if client.draw.chance(50) { client.unique("k") } else { format!("lasting-{}", client.draw.below(3)) };
-        let (node, mut cost) = (client.draw.draw() >> 1, 1);
+        let policy = *client.rng.pick(&policies);
+        let key = if client.rng.chance(50) { client.unique("k") } else { format!("lasting-{}", client.rng.below(3)) };
+        let (node, mut cost) = (client.rng.next_u64() >> 1, 1);
         for _ in 0..CALLS_MAX {
             let items = vec![Item { policy: policy.to_owned(), key: key.clone(), cost }];
-            let outcome = client.call_through(node, Call::Check { items, mode: Mode::Enforce, request_id: None }).await;
+            let outcome =
+                client.call_through(node, ClientCall::Check { items, mode: Mode::Enforce, request_id: None }).await;
             let Some(remaining) = left_of_share(&outcome).filter(|_| !client.is_stopped()) else { break };
             cost = remaining.max(1);
         }
@@ -59,8 +60,8 @@ async fn run_client(mut client: Client, policies: Vec<&str>) {
 }
 
 /// Returns the reported remaining tokens, if the node admitted the check locally.
-fn left_of_share(outcome: &Outcome) -> Option<u64> {
-    let Outcome::Answered { reply: Reply::Checked { allowed: true, results } } = outcome else { return None };
+fn left_of_share(outcome: &CallOutcome) -> Option<u64> {
+    let CallOutcome::Answered { reply: Reply::Checked { allowed: true, results } } = outcome else { return None };
     results.first().filter(|result| result.degraded).map(|result| result.remaining)
 }
 
@@ -70,6 +71,6 @@ async fn change(mut client: Client) {
             return;
         }
         let terms = PolicyLimit::window(limit, HOUR_US).with_defaults();
-        client.call(Call::PutPolicy { policy: CHANGING.to_owned(), terms }).await;
+        client.call(ClientCall::PutPolicy { policy: CHANGING.to_owned(), terms }).await;
     }
 }

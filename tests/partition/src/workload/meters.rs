@@ -3,10 +3,10 @@
 
 use std::sync::Arc;
 
-use onceward_checkers::history::{Allowance, Call, Charge, Lease, Meter, MeterKind, Reply};
+use onceward_checkers::history::{Allowance, Charge, ClientCall, Lease, Meter, MeterKind, Reply};
 
 use super::set_up;
-use crate::load::{Client, Load, Rotation};
+use crate::load::{Client, KeyRotation, Load};
 
 /// The plan that every policy has besides its default.
 pub(super) const PRO: &str = "pro";
@@ -47,31 +47,31 @@ pub(super) async fn create(load: &Arc<Load>, name: &str, checks: &[&[&str]]) {
     policies.dedup();
     let watches = policies.iter().any(|policy| !meter(policy).notify_at.is_empty() || meter(policy).overage.is_some());
     if watches {
-        set_up(&mut client, Call::WatchThresholds).await;
+        set_up(&mut client, ClientCall::WatchThresholds).await;
     }
     for policy in policies {
-        let call = Call::PutMeter { policy: policy.to_owned(), meter: meter(policy) };
+        let call = ClientCall::PutMeter { policy: policy.to_owned(), meter: meter(policy) };
         while set_up(&mut client, call.clone()).await == (Reply::Stored { pending: true }) {
             client.sleep_ms(20, 200).await;
         }
     }
     // Every shard has just served, so this reaches one that had no leader the first time.
     if watches {
-        set_up(&mut client, Call::WatchThresholds).await;
+        set_up(&mut client, ClientCall::WatchThresholds).await;
     }
 }
 
 /// Draws the items of one of these checks. Most have one key, and so one shard. The others usually span shards.
-pub(super) fn charges(client: &mut Client, checks: &[&[&str]], keys: &Rotation) -> Vec<Charge> {
-    let draw = &mut client.draw;
-    let (policies, key, spans) = (*draw.pick(checks), keys.take(draw, 1), draw.chance(30));
+pub(super) fn charges(client: &mut Client, checks: &[&[&str]], keys: &KeyRotation) -> Vec<Charge> {
+    let rng = &mut client.rng;
+    let (policies, key, spans) = (*rng.pick(checks), keys.take(rng, 1), rng.chance(30));
     let charge = |(place, policy): (usize, &&str)| {
         let is_budget = policy.starts_with("budget");
         Charge {
             policy: (*policy).to_owned(),
-            key: if spans && place > 0 { keys.take(draw, 1) } else { key.clone() },
-            cost: draw.between(1, if is_budget { 12 } else { 2 }),
-            plan: draw.chance(5).then(|| PRO.to_owned()),
+            key: if spans && place > 0 { keys.take(rng, 1) } else { key.clone() },
+            cost: rng.between(1, if is_budget { 12 } else { 2 }),
+            plan: rng.chance(5).then(|| PRO.to_owned()),
             reserve: is_budget || policy.starts_with("slots"),
         }
     };
@@ -82,19 +82,19 @@ pub(super) fn charges(client: &mut Client, checks: &[&[&str]], keys: &Rotation) 
 
 /// Gives the key of an item a plan, or takes it away.
 pub(super) async fn assign(client: &mut Client, Charge { policy, key, .. }: Charge) {
-    let plan = meter(&policy).plans.into_keys().next().filter(|_| client.draw.chance(60));
-    client.call(Call::Assign { policy, key, plan }).await;
+    let plan = meter(&policy).plans.into_keys().next().filter(|_| client.rng.chance(60));
+    client.call(ClientCall::Assign { policy, key, plan }).await;
 }
 
 pub(super) async fn read_usage(client: &mut Client, Charge { policy, key, .. }: Charge) {
-    client.call(Call::GetUsage { policy, key }).await;
+    client.call(ClientCall::GetUsage { policy, key }).await;
 }
 
 /// Runs a client that mostly makes calls under leases, and sometimes changes a plan or reads a usage.
-pub(super) async fn lease(mut client: Client, checks: &[&[&str]], keys: Arc<Rotation>) {
+pub(super) async fn lease(mut client: Client, checks: &[&[&str]], keys: Arc<KeyRotation>) {
     while client.next_step().await {
         let mut items = charges(&mut client, checks, &keys);
-        match client.draw.below(20) {
+        match client.rng.below(20) {
             0 => assign(&mut client, items.remove(0)).await,
             1 | 2 => read_usage(&mut client, items.remove(0)).await,
             _ => call_under_lease(&mut client, items).await,
@@ -104,28 +104,29 @@ pub(super) async fn lease(mut client: Client, checks: &[&[&str]], keys: Arc<Rota
 
 /// Reserves, works for a while, and settles. A caller may extend its lease, be late, repeat itself, or die.
 async fn call_under_lease(client: &mut Client, items: Vec<Charge>) {
-    let (request_id, lease_ms) = (client.unique("r"), *client.draw.pick(&LEASES_MS));
-    let check = Call::Spend { items: items.clone(), request_id: Some(request_id.clone()), lease_ms: Some(lease_ms) };
-    if let Some(Reply::Counted { allowed: false, .. }) = client.insist(check.clone(), TRIES).await {
+    let (request_id, lease_ms) = (client.unique("r"), *client.rng.pick(&LEASES_MS));
+    let check =
+        ClientCall::Spend { items: items.clone(), request_id: Some(request_id.clone()), lease_ms: Some(lease_ms) };
+    if let Some(Reply::Counted { allowed: false, .. }) = client.call_with_retries(check.clone(), TRIES).await {
         return;
     }
     let leased = || items.iter().filter(|item| item.reserve);
     let lease = |item: &Charge, cost| Lease { policy: item.policy.clone(), key: item.key.clone(), cost };
-    if client.draw.chance(25) && client.sleep_ms(0, 300).await {
-        let (items, lease_ms) = (leased().map(|item| lease(item, None)).collect(), *client.draw.pick(&LEASES_MS));
-        client.call(Call::ExtendLeases { items, request_id: request_id.clone(), lease_ms }).await;
+    if client.rng.chance(25) && client.sleep_ms(0, 300).await {
+        let (items, lease_ms) = (leased().map(|item| lease(item, None)).collect(), *client.rng.pick(&LEASES_MS));
+        client.call(ClientCall::ExtendLeases { items, request_id: request_id.clone(), lease_ms }).await;
     }
-    let work_ms_max = if client.draw.chance(25) { 2_000 } else { 400 };
-    if !client.sleep_ms(0, work_ms_max).await || client.draw.chance(10) {
+    let work_ms_max = if client.rng.chance(25) { 2_000 } else { 400 };
+    if !client.sleep_ms(0, work_ms_max).await || client.rng.chance(10) {
         return;
     }
     let settle = |client: &mut Client| {
-        let cost = |item| lease(item, Some(client.draw.between(0, 2 * item.cost)).filter(|cost| *cost != item.cost));
-        Call::Settle { items: leased().map(cost).collect(), request_id: request_id.clone() }
+        let cost = |item| lease(item, Some(client.rng.between(0, 2 * item.cost)).filter(|cost| *cost != item.cost));
+        ClientCall::Settle { items: leased().map(cost).collect(), request_id: request_id.clone() }
     };
     let settlement = settle(client);
-    client.insist(settlement.clone(), TRIES).await;
-    let again = match client.draw.below(20) {
+    client.call_with_retries(settlement.clone(), TRIES).await;
+    let again = match client.rng.below(20) {
         0..3 => settlement,
         3 => settle(client),
         4 => check,

@@ -26,10 +26,10 @@ pub mod webhooks;
 
 use std::{future::Future, sync::Arc};
 
-use onceward_checkers::history::{Call, Reply};
+use onceward_checkers::history::{ClientCall, Reply};
 use tokio::task::JoinSet;
 
-use self::webhooks::GRAVE;
+use self::webhooks::ALWAYS_FAILING;
 use crate::{
     load::{Client, Load},
     receivers::Receivers,
@@ -163,7 +163,7 @@ pub async fn start(
     let shares: f64 = workloads.iter().map(|workload| workload.share()).sum();
     let mut clients = JoinSet::new();
     for workload in workloads {
-        let (load, rate) = (&load.of(workload.name()), rate * workload.share() / shares);
+        let (load, rate) = (&load.for_workload(workload.name()), rate * workload.share() / shares);
         match workload {
             Workload::Limits => limits::start(load, rate, &mut clients).await,
             Workload::Ahead => ahead::start(load, rate, &mut clients).await,
@@ -172,7 +172,7 @@ pub async fn start(
             Workload::Publishing => publishing::start(load, rate, &mut clients).await,
             Workload::Webhooks => {
                 let endpoints = webhooks::start(load, rate, &mut clients).await;
-                receivers.bury(GRAVE, GRAVE).await;
+                receivers.fail_permanently(ALWAYS_FAILING, ALWAYS_FAILING).await;
                 clients.spawn(receivers.clone().misbehave(endpoints, load.seed, load.stop.clone()));
             }
             Workload::Registers => registers::start(load, rate, &mut clients).await,
@@ -212,18 +212,21 @@ fn spawn<F>(
 }
 
 /// Repeats a call of the set-up until it is answered.
-async fn set_up(client: &mut Client, call: Call) -> Reply {
+async fn set_up(client: &mut Client, call: ClientCall) -> Reply {
     /// The number of tries. No nemesis has begun yet, so if the set-up needs more, something is broken.
     const TRIES: u64 = 100;
-    client.insist(call.clone(), TRIES).await.unwrap_or_else(|| panic!("the set-up is not answered: {call:?}"))
+    client
+        .call_with_retries(call.clone(), TRIES)
+        .await
+        .unwrap_or_else(|| panic!("the set-up is not answered: {call:?}"))
 }
 
 async fn create_app(client: &mut Client, app: &str) {
-    set_up(client, Call::CreateApp { app: app.to_owned() }).await;
+    set_up(client, ClientCall::CreateApp { app: app.to_owned() }).await;
 }
 
 async fn create_endpoint(client: &mut Client, app: &str, endpoint: &str) {
-    let call = Call::PutEndpoint {
+    let call = ClientCall::PutEndpoint {
         app: app.to_owned(),
         endpoint: endpoint.to_owned(),
         description: "set up".to_owned(),

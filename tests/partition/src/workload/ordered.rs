@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use onceward_checkers::history::{Call, Outcome, Reply};
+use onceward_checkers::history::{CallOutcome, ClientCall, Reply};
 use tokio::task::JoinSet;
 
 use super::{create_app, create_endpoint, spawn};
@@ -33,15 +33,15 @@ pub async fn start(load: &Arc<Load>, rate: f64, clients: &mut JoinSet<()>) {
 
 async fn publish(mut client: Client) {
     while client.next_step().await {
-        let app = format!("line-{}", client.draw.below(APPS));
+        let app = format!("line-{}", client.rng.below(APPS));
         let message = message(&app, &client.unique("event"));
-        client.insist(Call::Publish { app, message }, TRIES).await;
+        client.call_with_retries(ClientCall::Publish { app, message }, TRIES).await;
     }
 }
 
 async fn operate(mut client: Client) {
     while client.next_step().await {
-        let app = format!("line-{}", client.draw.below(APPS));
+        let app = format!("line-{}", client.rng.below(APPS));
         resend_blocker(&mut client, &app, ENDPOINT).await;
     }
 }
@@ -51,11 +51,11 @@ pub async fn resend_blocker(client: &mut Client, app: &str, endpoint: &str) {
     let (app, endpoint) = (app.to_owned(), endpoint.to_owned());
     let mut iterator = None;
     let event_id = loop {
-        match client.call(Call::GetBlocker { app: app.clone(), endpoint: endpoint.clone(), iterator }).await {
-            Outcome::Answered { reply: Reply::Blocker { event_id: Some(event_id), .. } } => break event_id,
-            Outcome::Answered { reply: Reply::Blocker { next: Some(next), .. } } => iterator = Some(next),
+        match client.call(ClientCall::GetBlocker { app: app.clone(), endpoint: endpoint.clone(), iterator }).await {
+            CallOutcome::Answered { reply: Reply::Blocker { event_id: Some(event_id), .. } } => break event_id,
+            CallOutcome::Answered { reply: Reply::Blocker { next: Some(next), .. } } => iterator = Some(next),
             _ => return,
         }
     };
-    client.call(Call::Resend { app, endpoint, event_id }).await;
+    client.call(ClientCall::Resend { app, endpoint, event_id }).await;
 }

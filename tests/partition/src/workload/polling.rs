@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use onceward_checkers::history::Call;
+use onceward_checkers::history::ClientCall;
 use tokio::task::JoinSet;
 
 use super::{create_app, create_endpoint, spawn};
@@ -25,15 +25,15 @@ pub async fn start(load: &Arc<Load>, rate: f64, clients: &mut JoinSet<()>, recei
     for app in (0..APPS).map(|app| format!("inbox-{app}")) {
         create_app(&mut first, &app).await;
         create_endpoint(&mut first, &app, ENDPOINT).await;
-        receivers.read(&app, ENDPOINT);
+        receivers.add_polled_endpoint(&app, ENDPOINT);
     }
     spawn(load, "polling", CLIENTS, rate, clients, publish);
 }
 
 async fn publish(mut client: Client) {
     while client.next_step().await {
-        let app = format!("inbox-{}", client.draw.below(APPS));
+        let app = format!("inbox-{}", client.rng.below(APPS));
         let message = message(&app, &client.unique("event"));
-        client.insist(Call::Publish { app, message }, TRIES).await;
+        client.call_with_retries(ClientCall::Publish { app, message }, TRIES).await;
     }
 }

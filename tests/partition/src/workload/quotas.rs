@@ -2,35 +2,35 @@
 
 use std::sync::Arc;
 
-use onceward_checkers::history::{Call, Charge};
+use onceward_checkers::history::{Charge, ClientCall};
 use tokio::task::JoinSet;
 
 use super::{meters, spawn};
-use crate::load::{Client, Load, Rotation};
+use crate::load::{Client, KeyRotation, Load};
 
 const CLIENTS: u32 = 6;
 const CHECKS: &[&[&str]] = &[&["monthly"], &["monthly"], &["monthly-lenient"], &["monthly", "tier"]];
 
 pub async fn start(load: &Arc<Load>, rate: f64, clients: &mut JoinSet<()>) {
     meters::create(load, "quotas", CHECKS).await;
-    let keys = Arc::new(Rotation::new("subscriber", 4, 40));
+    let keys = Arc::new(KeyRotation::new("subscriber", 4, 40));
     spawn(load, "quotas", CLIENTS, rate, clients, |client| run_client(client, keys.clone()));
 }
 
-async fn run_client(mut client: Client, keys: Arc<Rotation>) {
+async fn run_client(mut client: Client, keys: Arc<KeyRotation>) {
     while client.next_step().await {
         let mut items = meters::charges(&mut client, CHECKS, &keys);
-        match client.draw.below(20) {
+        match client.rng.below(20) {
             0 => meters::assign(&mut client, items.remove(0)).await,
             1 => meters::read_usage(&mut client, items.remove(0)).await,
             2..6 => check_new_keys(&mut client).await,
             // At an older format, a check on several shards without a request_id could leave any number of holds.
             6..13 if items.len() == 1 => {
-                client.call(Call::Spend { items, request_id: None, lease_ms: None }).await;
+                client.call(ClientCall::Spend { items, request_id: None, lease_ms: None }).await;
             }
             _ => {
                 let request_id = Some(client.unique("r"));
-                client.insist(Call::Spend { items, request_id, lease_ms: None }, meters::TRIES).await;
+                client.call_with_retries(ClientCall::Spend { items, request_id, lease_ms: None }, meters::TRIES).await;
             }
         }
     }
@@ -44,9 +44,9 @@ async fn check_new_keys(client: &mut Client) {
     for item in &items {
         meters::read_usage(client, item.clone()).await;
     }
-    let request_id = Some(client.unique("r")).filter(|_| client.draw.chance(50));
-    let tries = if request_id.is_some() { client.draw.between(1, meters::TRIES) } else { 1 };
-    client.insist(Call::Spend { items: items.clone(), request_id, lease_ms: None }, tries).await;
+    let request_id = Some(client.unique("r")).filter(|_| client.rng.chance(50));
+    let tries = if request_id.is_some() { client.rng.between(1, meters::TRIES) } else { 1 };
+    client.call_with_retries(ClientCall::Spend { items: items.clone(), request_id, lease_ms: None }, tries).await;
     for item in items {
         meters::read_usage(client, item).await;
     }

@@ -3,8 +3,8 @@
 
 use std::{sync::Arc, time::Duration};
 
-use onceward_checkers::history::Call;
-use onceward_tests::client::Api;
+use onceward_checkers::history::ClientCall;
+use onceward_tests::client::ApiClient;
 use tokio::{
     task::JoinSet,
     time::{sleep, timeout},
@@ -12,9 +12,9 @@ use tokio::{
 
 use super::spawn;
 use crate::{
-    load::{Client, Load, Rotation},
+    load::{Client, KeyRotation, Load},
     receivers::Receivers,
-    wire::events::{self, Edits, SECOND, THIRD},
+    wire::events::{self, RouteEdits, SECOND, THIRD},
 };
 
 const CLIENTS: u32 = 6;
@@ -33,31 +33,31 @@ pub fn has_successors(format: u64) -> bool {
 }
 
 pub fn start(load: &Arc<Load>, rate: f64, clients: &mut JoinSet<()>, receivers: &Receivers, format: u64) {
-    let events = Arc::new(Rotation::new("event", EVENTS, COPIES));
+    let events = Arc::new(KeyRotation::new("event", EVENTS, COPIES));
     spawn(load, "receiving", CLIENTS, rate, clients, |client| send(client, events.clone(), receivers.clone(), format));
 }
 
-async fn send(mut client: Client, events: Arc<Rotation>, receivers: Receivers, format: u64) {
+async fn send(mut client: Client, events: Arc<KeyRotation>, receivers: Receivers, format: u64) {
     let subscribers =
         &["", SECOND, THIRD][..1 + usize::from(has_subscribers(format)) + usize::from(has_successors(format))];
     while client.next_step().await {
-        let subscriber = *client.draw.pick(subscribers);
-        let event_id = events.take(&mut client.draw, 1) + subscriber;
-        if client.draw.chance(10) {
+        let subscriber = *client.rng.pick(subscribers);
+        let event_id = events.take(&mut client.rng, 1) + subscriber;
+        if client.rng.chance(10) {
             receivers.app_state.lock().failing.insert(event_id.clone());
         }
-        let (copy, forged) = (client.draw.draw() >> 32, client.draw.chance(10));
-        client.call(Call::Receive { event_id, copy, forged }).await;
+        let (copy, forged) = (client.rng.next_u64() >> 32, client.rng.chance(10));
+        client.call(ClientCall::Receive { event_id, copy, forged }).await;
     }
 }
 
 /// Edits the route repeatedly, and applies each stored edit to the mock upstream as well.
-pub async fn edit_route(load: Arc<Load>, nodes: Vec<Api>, receivers: Receivers, format: u64) {
+pub async fn edit_route(load: Arc<Load>, nodes: Vec<ApiClient>, receivers: Receivers, format: u64) {
     let mut editor = load.client("editor of the route", EDITS_PER_S);
     loop {
         let is_last = !editor.next_step().await;
-        let next = Edits(receivers.app_state.lock().edits.0 + 1);
-        let node = editor.draw.pick(&nodes);
+        let next = RouteEdits(receivers.app_state.lock().edits.0 + 1);
+        let node = editor.rng.pick(&nodes);
         let write = async |has_successors| {
             let gate = events::gate(&receivers.app_url(), Some(next), has_successors);
             Some(timeout(EDIT_WAIT_MAX, node.try_json("PUT", events::GATE, &gate)).await.ok()?.ok()?.status)

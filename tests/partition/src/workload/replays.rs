@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use onceward_checkers::history::{Call, Reply};
+use onceward_checkers::history::{ClientCall, Reply};
 use tokio::task::JoinSet;
 
 use super::spawn;
@@ -33,20 +33,20 @@ async fn replay(mut client: Client) {
 /// response.
 async fn replay_once(client: &mut Client) -> Option<Reply> {
     let app = client.unique("replay");
-    let put = |client: &mut Client, disabled| Call::PutEndpoint {
+    let put = |client: &mut Client, disabled| ClientCall::PutEndpoint {
         app: app.clone(),
         endpoint: ENDPOINT.to_owned(),
         description: client.unique("late"),
         disabled,
     };
-    client.insist(Call::CreateApp { app: app.clone() }, TRIES).await?;
+    client.call_with_retries(ClientCall::CreateApp { app: app.clone() }, TRIES).await?;
     let disable = put(client, true);
-    client.insist(disable, TRIES).await?;
+    client.call_with_retries(disable, TRIES).await?;
     for _ in 0..MESSAGES {
         let message = message(&app, &client.unique("event"));
-        client.insist(Call::Publish { app: app.clone(), message }, TRIES).await?;
+        client.call_with_retries(ClientCall::Publish { app: app.clone(), message }, TRIES).await?;
     }
     let enable = put(client, false);
-    client.insist(enable, TRIES).await?;
-    client.insist(Call::Recover { app, endpoint: ENDPOINT.to_owned() }, TRIES).await
+    client.call_with_retries(enable, TRIES).await?;
+    client.call_with_retries(ClientCall::Recover { app, endpoint: ENDPOINT.to_owned() }, TRIES).await
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tokio::task::JoinSet;
 
 use super::{meters, spawn};
-use crate::load::{Load, Rotation};
+use crate::load::{KeyRotation, Load};
 
 /// A client waits for its call, so it takes many to have several leases at once.
 const CLIENTS: u32 = 16;
@@ -15,7 +15,7 @@ const CHECKS: &[&[&str]] =
 
 pub async fn start(load: &Arc<Load>, rate: f64, clients: &mut JoinSet<()>) {
     meters::create(load, "reservations", CHECKS).await;
-    let keys = Arc::new(Rotation::new("team", 3, 35));
+    let keys = Arc::new(KeyRotation::new("team", 3, 35));
     let lease = |client| meters::lease(client, CHECKS, keys.clone());
     spawn(load, "reservations", CLIENTS, rate / CALLS_PER_TURN, clients, lease);
 }

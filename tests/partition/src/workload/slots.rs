@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tokio::task::JoinSet;
 
 use super::{meters, spawn};
-use crate::load::{Load, Rotation};
+use crate::load::{KeyRotation, Load};
 
 /// The number of clients, which is greater than the number of slots.
 const CLIENTS: u32 = 16;
@@ -14,6 +14,6 @@ const CHECKS: &[&[&str]] = &[&["slots"], &["slots"], &["slots-lenient"], &["slot
 
 pub async fn start(load: &Arc<Load>, rate: f64, clients: &mut JoinSet<()>) {
     meters::create(load, "slots", CHECKS).await;
-    let keys = Arc::new(Rotation::new("worker", 2, 50));
+    let keys = Arc::new(KeyRotation::new("worker", 2, 50));
     spawn(load, "slots", CLIENTS, rate / CALLS_PER_TURN, clients, |client| meters::lease(client, CHECKS, keys.clone()));
 }

@@ -4,13 +4,13 @@
 
 use std::sync::Arc;
 
-use onceward_checkers::history::Call;
+use onceward_checkers::history::ClientCall;
 use tokio::task::JoinSet;
 
 use super::{create_app, create_endpoint, spawn};
 use crate::{
     load::{Client, Load},
-    message::{contradiction, message},
+    message::{conflicting_message, message},
 };
 
 const CLIENTS: u32 = 8;
@@ -20,7 +20,7 @@ const ENDPOINTS: u64 = 2;
 const TOGGLED: (&str, &str) = ("hook-toggled", "e-0");
 /// The name of an application and its only endpoint, whose receiver responds to all requests with 500. The API must
 /// show its messages as exhausted.
-pub const GRAVE: &str = "grave";
+pub const ALWAYS_FAILING: &str = "grave";
 /// How often a publish is tried. It takes effect only once.
 const TRIES: u64 = 5;
 
@@ -35,7 +35,7 @@ pub async fn start(load: &Arc<Load>, rate: f64, clients: &mut JoinSet<()>) -> Ve
             endpoints.push((app.clone(), endpoint));
         }
     }
-    for (app, endpoint) in [TOGGLED, (GRAVE, GRAVE)] {
+    for (app, endpoint) in [TOGGLED, (ALWAYS_FAILING, ALWAYS_FAILING)] {
         create_app(&mut first, app).await;
         create_endpoint(&mut first, app, endpoint).await;
     }
@@ -46,20 +46,22 @@ pub async fn start(load: &Arc<Load>, rate: f64, clients: &mut JoinSet<()>) -> Ve
 
 async fn publish(mut client: Client) {
     while client.next_step().await {
-        let app = match client.draw.below(40) {
-            0 => GRAVE.to_owned(),
+        let app = match client.rng.below(40) {
+            0 => ALWAYS_FAILING.to_owned(),
             1..7 => TOGGLED.0.to_owned(),
-            _ => format!("hook-{}", client.draw.below(APPS)),
+            _ => format!("hook-{}", client.rng.below(APPS)),
         };
         let event_id = client.unique("event");
         let sent = message(&app, &event_id);
-        let call = Call::Publish { app: app.clone(), message: sent.clone() };
-        client.insist(call.clone(), TRIES).await;
-        match client.draw.below(10) {
+        let call = ClientCall::Publish { app: app.clone(), message: sent.clone() };
+        client.call_with_retries(call.clone(), TRIES).await;
+        match client.rng.below(10) {
             // This publisher repeats a call although it got the answer.
             0 => drop(client.call(call).await),
-            1 => drop(client.insist(Call::Publish { message: contradiction(&sent), app }, TRIES).await),
-            2..5 => drop(client.call(Call::GetMessage { app, event_id }).await),
+            1 => drop(
+                client.call_with_retries(ClientCall::Publish { message: conflicting_message(&sent), app }, TRIES).await,
+            ),
+            2..5 => drop(client.call(ClientCall::GetMessage { app, event_id }).await),
             _ => {}
         }
     }
@@ -70,12 +72,12 @@ async fn toggle(mut client: Client) {
     let mut disabled = false;
     while client.next_step().await {
         disabled = !disabled;
-        let call = Call::PutEndpoint {
+        let call = ClientCall::PutEndpoint {
             app: app.to_owned(),
             endpoint: endpoint.to_owned(),
             description: client.unique("toggled"),
             disabled,
         };
-        client.insist(call, TRIES).await;
+        client.call_with_retries(call, TRIES).await;
     }
 }

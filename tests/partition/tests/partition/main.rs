@@ -10,13 +10,13 @@ use std::{collections::BTreeSet, fs, path::Path, process::Command, time::Duratio
 
 use onceward_checkers::history::History;
 use onceward_partition::{
-    arena::{Net, Old},
     mutations::MUTATIONS,
-    nemesis::{self, Kind, Order},
-    options::{Chosen, Options},
-    progress::Progress,
+    nemesis::{self, NemesisKind, Order},
+    options::{Options, Selection},
+    progress::ProgressDisplay,
     run,
     summary::summary,
+    test_cluster::{NetworkMode, Old},
     workload::{self, Workload},
 };
 use onceward_tests::{
@@ -46,8 +46,8 @@ fn out() -> &'static Path {
     Path::new(env!("CARGO_TARGET_TMPDIR"))
 }
 
-fn nemeses(words: &str) -> Chosen<Kind> {
-    Chosen::new(words, nemesis::parse(words, 5, false).unwrap())
+fn nemeses(words: &str) -> Selection<NemesisKind> {
+    Selection::new(words, nemesis::parse(words, 5, false).unwrap())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -76,9 +76,9 @@ fn combined() -> Options {
         time: Duration::from_secs(45),
         seed: SEED,
         nodes: NODES,
-        workload: Chosen::new("all", workload::parse("all").unwrap()),
+        workload: Selection::new("all", workload::parse("all").unwrap()),
         rate: 150.0,
-        net: Net::Proxy,
+        net: NetworkMode::Proxy,
         out: out().join("combined"),
         fault: None,
         old: None,
@@ -91,13 +91,13 @@ async fn assert_passes(options: &Options) {
 }
 
 /// Asserts that a run violates no guarantee and has full coverage. `extra_gaps` returns further gaps in its coverage.
-async fn assert_passes_with(options: &Options, lacks: fn(&History) -> Vec<String>) {
+async fn assert_passes_with(options: &Options, extra_gaps: fn(&History) -> Vec<String>) {
     let mut shortcomings = Vec::new();
     for _ in 0..ATTEMPTS {
-        let finished = run::run(options, &Progress::new()).await.unwrap();
+        let finished = run::run(options, &ProgressDisplay::new()).await.unwrap();
         println!("{}", summary(&finished));
-        assert!(finished.is_clean(), "again: {}", options.again());
-        shortcomings = [lacks(&finished.history), finished.shortcomings].concat();
+        assert!(finished.is_clean(), "again: {}", options.command_line());
+        shortcomings = [extra_gaps(&finished.history), finished.shortcomings].concat();
         // Only the deadlines of G10 are left here. These runs load the machine, so
         // `recovery_stays_within_the_times_of_g10` checks them.
         for late in finished.verdicts.iter().flat_map(|verdict| verdict.violations.iter().chain(&verdict.inconclusive))
@@ -109,7 +109,7 @@ async fn assert_passes_with(options: &Options, lacks: fn(&History) -> Vec<String
             return;
         }
     }
-    panic!("{shortcomings:?}; again: {}", options.again());
+    panic!("{shortcomings:?}; again: {}", options.command_line());
 }
 
 /// The load is light, so only another program can saturate the machine. The test is skipped if that explains a delay.
@@ -119,14 +119,14 @@ async fn the_times_of_g10_hold() {
         nemesis: nemeses("kill-leader,pause-leader,leader-isolated,kill-all,cut-link,wrong-mtu,slow-disk,replace-node"),
         order: Order::InTurn,
         time: Duration::from_secs(120),
-        workload: Chosen::new(MIXED_WORKLOADS, workload::parse(MIXED_WORKLOADS).unwrap()),
+        workload: Selection::new(MIXED_WORKLOADS, workload::parse(MIXED_WORKLOADS).unwrap()),
         rate: 40.0,
         out: out().join("recovery"),
         ..combined()
     };
-    let finished = run::run(&options, &Progress::new()).await.unwrap();
+    let finished = run::run(&options, &ProgressDisplay::new()).await.unwrap();
     println!("{}", summary(&finished));
-    assert!(!finished.violated(), "again: {}", options.again());
+    assert!(!finished.violated(), "again: {}", options.command_line());
     let g10 = finished.verdicts.iter().find(|verdict| verdict.promise == "G10").unwrap();
     assert!(g10.judged.iter().all(|(_, count)| *count >= 3), "too few times were measured: {:?}", g10.judged);
     g10.inconclusive.iter().for_each(|late| skip(late));
@@ -155,7 +155,7 @@ async fn in_network_namespaces_every_promise_is_kept_too() {
         nemesis: nemeses("leader-isolated,client-links"),
         order: Order::InTurn,
         time: Duration::from_secs(20),
-        net: Net::Netns,
+        net: NetworkMode::Netns,
         out: out().join("netns"),
         ..combined()
     };
@@ -180,7 +180,7 @@ fn mixed(format: u16, workloads: &str) -> Options {
         time: Duration::from_secs(14),
         // With this seed, the links are slow while builds change.
         seed: 2,
-        workload: Chosen::new(workloads, workload::parse(workloads).unwrap()),
+        workload: Selection::new(workloads, workload::parse(workloads).unwrap()),
         rate: 100.0,
         out: out().join(format!("mixed-{format}")),
         old: Some(Old::Format(format)),
@@ -195,7 +195,7 @@ async fn while_nodes_leave_and_join_and_after_a_restore_every_promise_is_kept() 
         order: Order::InTurn,
         time: Duration::from_secs(1),
         nodes: 5,
-        workload: Chosen::new(RESTORED_WORKLOADS, workload::parse(RESTORED_WORKLOADS).unwrap()),
+        workload: Selection::new(RESTORED_WORKLOADS, workload::parse(RESTORED_WORKLOADS).unwrap()),
         rate: 60.0,
         out: out().join("restored"),
         ..combined()
@@ -210,7 +210,7 @@ async fn when_a_month_ends_while_one_clock_is_a_month_ahead_every_promise_is_kep
         nemesis: nemeses("month-end"),
         order: Order::InTurn,
         time: Duration::from_secs(1),
-        workload: Chosen::new(QUOTA_WORKLOADS, workload::parse(QUOTA_WORKLOADS).unwrap()),
+        workload: Selection::new(QUOTA_WORKLOADS, workload::parse(QUOTA_WORKLOADS).unwrap()),
         rate: 60.0,
         out: out().join("month-end"),
         ..combined()
@@ -220,7 +220,7 @@ async fn when_a_month_ends_while_one_clock_is_a_month_ahead_every_promise_is_kep
 
 /// Checks the history of a run with this workload and command, in which a node was cut off and no call was made.
 /// `wrong` lists the failures of its cluster.
-fn judge_nothing(workload: &str, command: &str, wrong: &str) -> (Option<i32>, String) {
+fn check_empty_run(workload: &str, command: &str, wrong: &str) -> (Option<i32>, String) {
     let dir = out().join(format!("nothing-{workload}{command}"));
     fs::create_dir_all(&dir).unwrap();
     let run = r#"{"record": "run", "seed": 1, "nodes": 3, "data_shards": 4, "nemesis": "kill-one", "workload": "WORKLOAD",
@@ -235,16 +235,16 @@ fn judge_nothing(workload: &str, command: &str, wrong: &str) -> (Option<i32>, St
 
 #[test]
 fn a_run_that_breaks_no_promise_and_shows_too_little_is_inconclusive() {
-    let (status, said) = judge_nothing("slots", "", "");
+    let (status, said) = check_empty_run("slots", "", "");
     assert!(status == Some(3) && said.contains("INCONCLUSIVE") && !said.contains("FAILED"), "{status:?} {said}");
-    let (status, said) = judge_nothing("slots", "", "node 1 ended");
+    let (status, said) = check_empty_run("slots", "", "node 1 ended");
     assert!(status == Some(1) && said.contains("FAILED") && !said.contains("INCONCLUSIVE"), "{status:?} {said}");
 }
 
 #[test]
 fn only_a_mixed_run_is_inconclusive_for_lack_of_upgrades_and_steps_back() {
     for (command, is_mixed) in [(" --old-format 2", true), (" --old program", true), (" --seed 1", false)] {
-        let (_, said) = judge_nothing("slots", command, "");
+        let (_, said) = check_empty_run("slots", command, "");
         for lack in ["no node was upgraded", "no node was stepped back", "the upgrade was not finished"] {
             assert_eq!(said.contains(lack), is_mixed, "{command}: {said}");
         }
@@ -253,11 +253,11 @@ fn only_a_mixed_run_is_inconclusive_for_lack_of_upgrades_and_steps_back() {
 
 #[test]
 fn a_run_is_inconclusive_if_no_batch_was_decided_or_a_node_that_was_cut_off_used_up_no_share() {
-    for (workload, lacks) in [("batches", [true, false]), ("local", [false, true]), ("limits", [false, false])] {
-        let (_, said) = judge_nothing(workload, "", "");
+    for (workload, extra_gaps) in [("batches", [true, false]), ("local", [false, true]), ("limits", [false, false])] {
+        let (_, said) = check_empty_run(workload, "", "");
         assert_eq!(
             ["no batch was decided", "no local share was used up"].map(|lack| said.contains(lack)),
-            lacks,
+            extra_gaps,
             "{said}"
         );
     }
@@ -267,9 +267,9 @@ fn a_run_is_inconclusive_if_no_batch_was_decided_or_a_node_that_was_cut_off_used
 async fn seeded_faults_are_caught() {
     for mutation in MUTATIONS.iter().filter(|mutation| FAULTS.contains(&mutation.fault)) {
         let options = mutation.options(&out().join("mutations"), true);
-        let finished = run::run(&options, &Progress::new()).await.unwrap();
+        let finished = run::run(&options, &ProgressDisplay::new()).await.unwrap();
         let caught = mutation.caught(&finished);
         println!("{}: caught by {}\n{}", mutation.fault, caught.join(", "), summary(&finished));
-        assert!(!caught.is_empty(), "{} is not caught; again: {}", mutation.fault, options.again());
+        assert!(!caught.is_empty(), "{} is not caught; again: {}", mutation.fault, options.command_line());
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::{HashMap, HashSet};
 
-use onceward_checkers::history::{Call, Effect, History, Nemesis, Operation, Outcome, Reply};
+use onceward_checkers::history::{CallOutcome, ClientCall, Effect, History, Nemesis, Operation, Reply};
 
 use crate::edn_reader::{Form, read};
 use crate::sample;
@@ -15,8 +15,8 @@ fn written(history: &History) -> String {
     std::fs::read_to_string(dir.path().join("history.edn")).expect("it is there")
 }
 
-fn get_policy(process: u64, times_us: (u64, u64), outcome: Outcome) -> Operation {
-    let call = Call::GetPolicy { policy: "p".to_owned() };
+fn get_policy(process: u64, times_us: (u64, u64), outcome: CallOutcome) -> Operation {
+    let call = ClientCall::GetPolicy { policy: "p".to_owned() };
     let (invoked_us, returned_us) = times_us;
     Operation {
         process,
@@ -31,8 +31,8 @@ fn get_policy(process: u64, times_us: (u64, u64), outcome: Outcome) -> Operation
     }
 }
 
-fn not_found() -> Outcome {
-    Outcome::Answered { reply: Reply::NotFound }
+fn not_found() -> CallOutcome {
+    CallOutcome::Answered { reply: Reply::NotFound }
 }
 
 #[test]
@@ -64,8 +64,12 @@ fn every_call_is_an_invocation_and_a_completion_in_the_order_of_time() {
 
 #[test]
 fn outcomes_are_told_apart() {
-    let outcomes =
-        [not_found(), Outcome::Refused, Outcome::Unknown, Outcome::Unexpected { status: 500, body: "?".to_owned() }];
+    let outcomes = [
+        not_found(),
+        CallOutcome::Refused,
+        CallOutcome::Unknown,
+        CallOutcome::Unexpected { status: 500, body: "?".to_owned() },
+    ];
     let operations = outcomes.into_iter().enumerate().map(|(i, outcome)| get_policy(i as u64, (1, 2), outcome));
     let ops = read(&written(&History { operations: operations.collect(), ..History::default() }));
     let completed: Vec<&str> = ops[4..].iter().map(|op| op.keyword("type")).collect();
@@ -74,7 +78,7 @@ fn outcomes_are_told_apart() {
 
 #[test]
 fn strings_read_back_as_they_were_and_an_op_stays_on_its_line() {
-    let call = Call::CreateApp { app: HOSTILE.to_owned() };
+    let call = ClientCall::CreateApp { app: HOSTILE.to_owned() };
     let history =
         History { operations: vec![Operation { call, ..get_policy(0, (1, 2), not_found()) }], ..History::default() };
     let text = written(&history);
@@ -86,7 +90,7 @@ fn strings_read_back_as_they_were_and_an_op_stays_on_its_line() {
 #[test]
 fn numbers_that_no_long_holds_are_big_integers() {
     let (account, key, messages) = ("a".to_owned(), "k".to_owned(), Vec::new());
-    let call = Call::Complete { account, key, token: u64::MAX, body: String::new(), messages };
+    let call = ClientCall::Complete { account, key, token: u64::MAX, body: String::new(), messages };
     let history =
         History { operations: vec![Operation { call, ..get_policy(0, (1, 2), not_found()) }], ..History::default() };
     let text = written(&history);
@@ -107,7 +111,7 @@ fn calls_that_touch_are_concurrent_and_those_of_one_process_are_not() {
 
 #[test]
 fn a_process_that_goes_on_after_an_unknown_outcome_gets_a_new_number() {
-    let operations = vec![get_policy(0, (1, 2), Outcome::Unknown), get_policy(0, (3, 4), not_found())];
+    let operations = vec![get_policy(0, (1, 2), CallOutcome::Unknown), get_policy(0, (3, 4), not_found())];
     let ops = read(&written(&History { operations, ..History::default() }));
     let processes: Vec<i128> = ops.iter().map(|op| op.integer("process")).collect();
     assert_eq!(processes, [0, 0, 1, 1]);

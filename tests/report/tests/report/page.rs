@@ -1,7 +1,7 @@
 //! The page is small, needs nothing from outside, and shows the result at its top.
 
 use onceward_checkers::history::{
-    Call, Effect, History, Item, ItemResult, Mode, Nemesis, Operation, Outcome, PolicyLimit, Reply, Run,
+    CallOutcome, ClientCall, Effect, History, Item, ItemResult, Mode, Nemesis, Operation, PolicyLimit, Reply, Run,
 };
 use onceward_checkers::verdict::Verdict;
 
@@ -63,7 +63,7 @@ fn whatever_the_history_holds_stays_text() {
         effects: vec![Effect { name: hostile(), count: 1 }],
     });
     history.operations.iter_mut().for_each(|operation| {
-        if let Call::Check { items, .. } = &mut operation.call {
+        if let ClientCall::Check { items, .. } = &mut operation.call {
             items[0].key = hostile();
         }
     });
@@ -106,21 +106,21 @@ fn a_time_that_a_violation_names_leads_to_the_plots() {
 /// A bucket that refills nothing during a run.
 fn bucket_of_ten(admits: u64, extra: impl IntoIterator<Item = Operation>) -> History {
     let terms = PolicyLimit::bucket(1, 86_400 * SECOND, 10);
-    let put = Call::PutPolicy { policy: "p".to_owned(), terms: terms.clone() };
+    let put = ClientCall::PutPolicy { policy: "p".to_owned(), terms: terms.clone() };
     let mut operations = vec![answered(0, put, Reply::Policy { terms, revision: 1, pending: false })];
     let item = Item { policy: "p".to_owned(), key: "k".to_owned(), cost: 1 };
     let result =
         ItemResult { allowed: true, limit: 10, remaining: 0, retry_after_ms: None, degraded: false, banned: false };
     for i in 0..admits {
-        let call = Call::Check { items: vec![item.clone()], mode: Mode::Enforce, request_id: None };
+        let call = ClientCall::Check { items: vec![item.clone()], mode: Mode::Enforce, request_id: None };
         operations.push(answered(i + 1, call, Reply::Checked { allowed: true, results: vec![result.clone()] }));
     }
     operations.extend(extra);
     History { operations, ..History::default() }
 }
 
-fn answered(at: u64, call: Call, reply: Reply) -> Operation {
-    let (invoked_us, outcome) = (at * 1_000, Outcome::Answered { reply });
+fn answered(at: u64, call: ClientCall, reply: Reply) -> Operation {
+    let (invoked_us, outcome) = (at * 1_000, CallOutcome::Answered { reply });
     Operation {
         process: 1,
         node: 1,
@@ -143,10 +143,11 @@ fn a_bucket_beyond_its_bound_is_shown_as_such() {
 
 #[test]
 fn what_was_given_back_does_not_count_against_a_bucket() {
-    let refund = Call::Refund { policy: "p".to_owned(), key: "k".to_owned(), cost: 2, request_id: "r".to_owned() };
+    let refund =
+        ClientCall::Refund { policy: "p".to_owned(), key: "k".to_owned(), cost: 2, request_id: "r".to_owned() };
     let refunded = page(&bucket_of_ten(12, [answered(5, refund, Reply::Refunded)]), &[], &[]);
     assert!(refunded.contains("used 100 %"));
-    let reset = Call::Reset { policy: "p".to_owned(), key: "k".to_owned() };
+    let reset = ClientCall::Reset { policy: "p".to_owned(), key: "k".to_owned() };
     let reset = page(&bucket_of_ten(14, [answered(5, reset, Reply::Reset)]), &[], &[]);
     assert!(!reset.contains(">over<"));
 }

@@ -2,8 +2,8 @@
 //! deliveries.
 
 use onceward_checkers::history::{
-    Algorithm, Call, Delivery, Effect, History, Item, ItemResult, Leader, Message, Mode, Nemesis, Operation, Outcome,
-    PolicyLimit, Recovery, RecoveryFrom, Reply, Run,
+    Algorithm, CallOutcome, ClientCall, Delivery, Effect, History, Item, ItemResult, Leader, Message, Mode, Nemesis,
+    Operation, PolicyLimit, Recovery, RecoveryFrom, Reply, Run,
 };
 
 const SECOND: u64 = 1_000_000;
@@ -25,7 +25,7 @@ impl Draw {
 
 /// A run with `per_second` calls per second for `seconds`.
 pub fn run(seed: u64, seconds: u64, per_second: u64) -> History {
-    let mut draw = Draw(seed);
+    let mut rng = Draw(seed);
     let mut history = History { run: Some(about(seed, seconds)), ..History::default() };
     put_policies(&mut history);
     let end = seconds * SECOND;
@@ -34,12 +34,12 @@ pub fn run(seed: u64, seconds: u64, per_second: u64) -> History {
         history.leaders.push(Leader { at_us: 300_000, shard, term: 1, node });
     }
     for (round, from_us) in (1..).map(|round| (round, round * ROUND)).take_while(|(_, from_us)| from_us + ROUND < end) {
-        fault(&mut history, &mut draw, round, from_us);
+        fault(&mut history, &mut rng, round, from_us);
     }
     let mut levels = [20_000_000u64; 8];
     for i in 0..seconds * per_second {
-        let invoked_us = SECOND / 2 + i * SECOND / per_second + draw.below(4_000);
-        call(&mut history, &mut draw, &mut levels, i, invoked_us);
+        let invoked_us = SECOND / 2 + i * SECOND / per_second + rng.below(4_000);
+        call(&mut history, &mut rng, &mut levels, i, invoked_us);
     }
     history
 }
@@ -62,8 +62,8 @@ fn put_policies(history: &mut History) {
     for (policy, algorithm, burst) in [("small", Algorithm::TokenBucket, 20), ("window", Algorithm::SlidingWindow, 40)]
     {
         let terms = PolicyLimit { algorithm, ..PolicyLimit::bucket(40, SECOND, burst) };
-        let call = Call::PutPolicy { policy: policy.to_owned(), terms: terms.clone() };
-        let outcome = Outcome::Answered { reply: Reply::Policy { terms, revision: 1, pending: false } };
+        let call = ClientCall::PutPolicy { policy: policy.to_owned(), terms: terms.clone() };
+        let outcome = CallOutcome::Answered { reply: Reply::Policy { terms, revision: 1, pending: false } };
         let (process, node) = (1_000_000 + burst, 1);
         history.operations.push(Operation {
             process,
@@ -79,51 +79,51 @@ fn put_policies(history: &mut History) {
     }
 }
 
-fn fault(history: &mut History, draw: &mut Draw, round: u64, from_us: u64) {
+fn fault(history: &mut History, rng: &mut Draw, round: u64, from_us: u64) {
     let name = FAULTS[(round as usize - 1) % FAULTS.len()];
-    let until_us = from_us + 9 * SECOND + draw.below(2 * SECOND);
-    let mut effects = vec![Effect { name: "refused".to_owned(), count: 20 + draw.below(60) }];
+    let until_us = from_us + 9 * SECOND + rng.below(2 * SECOND);
+    let mut effects = vec![Effect { name: "refused".to_owned(), count: 20 + rng.below(60) }];
     if name != "slow-fsync" && name != "wall-clock" {
-        let shard = draw.below(u64::from(SHARDS) + 1) as u16;
+        let shard = rng.below(u64::from(SHARDS) + 1) as u16;
         let lost = history.leaders.iter().rev().find(|leader| leader.shard == shard).expect("each shard has a leader");
         let (term, node) = (lost.term + 1, lost.node.map(|node| node % NODES + 1));
-        let took_us = 600_000 + draw.below(900_000);
+        let took_us = 600_000 + rng.below(900_000);
         history.leaders.push(Leader { at_us: from_us + 200_000, shard, term: term - 1, node: None });
         history.leaders.push(Leader { at_us: from_us + took_us, shard, term, node });
         let (after, nemesis) = (RecoveryFrom::LeaderLoss, name.to_owned());
         history.recoveries.push(Recovery { from_us, took_us, after, nemesis });
         effects.push(Effect { name: "leaders_changed".to_owned(), count: 1 });
     }
-    let took_us = 200_000 + draw.below(1_800_000);
+    let took_us = 200_000 + rng.below(1_800_000);
     let nemesis = name.to_owned();
     history.recoveries.push(Recovery { from_us: until_us, took_us, after: RecoveryFrom::Healing, nemesis });
-    let target = format!("node {}", draw.below(u64::from(NODES)) + 1);
+    let target = format!("node {}", rng.below(u64::from(NODES)) + 1);
     history.nemeses.push(Nemesis { from_us, until_us, name: name.to_owned(), target, effects });
 }
 
-fn call(history: &mut History, draw: &mut Draw, levels: &mut [u64; 8], i: u64, invoked_us: u64) {
+fn call(history: &mut History, rng: &mut Draw, levels: &mut [u64; 8], i: u64, invoked_us: u64) {
     let at_work = history.nemeses.iter().find(|nemesis| nemesis.from_us <= invoked_us && invoked_us < nemesis.until_us);
     let fresh = at_work.is_some_and(|nemesis| invoked_us < nemesis.from_us + 1_200_000);
     let slow = if at_work.is_some_and(|nemesis| nemesis.name == "slow-fsync") { 60_000 } else { 0 };
-    let took_us = 1_200 + draw.below(1_500) + slow + if draw.below(60) == 0 { draw.below(40_000) } else { 0 };
+    let took_us = 1_200 + rng.below(1_500) + slow + if rng.below(60) == 0 { rng.below(40_000) } else { 0 };
     let mut returned_us = invoked_us + took_us;
-    let chance = draw.below(100);
+    let chance = rng.below(100);
     let failure = match (fresh, at_work.is_some()) {
-        (true, _) if chance < 45 => Some(Outcome::Refused),
-        (true, _) if chance < 60 => Some(Outcome::Unknown),
-        (_, true) if chance < 3 => Some(Outcome::Refused),
-        (_, true) if chance < 4 => Some(Outcome::Unknown),
+        (true, _) if chance < 45 => Some(CallOutcome::Refused),
+        (true, _) if chance < 60 => Some(CallOutcome::Unknown),
+        (_, true) if chance < 3 => Some(CallOutcome::Refused),
+        (_, true) if chance < 4 => Some(CallOutcome::Unknown),
         _ => None,
     };
-    if failure == Some(Outcome::Unknown) {
+    if failure == Some(CallOutcome::Unknown) {
         returned_us += SECOND;
     }
     let (call, reply) = match i % 4 {
-        0 | 1 => check(draw, levels, i, invoked_us),
+        0 | 1 => check(rng, levels, i, invoked_us),
         2 => begin(i),
         _ => publish(history, i, returned_us, failure.is_none()),
     };
-    let outcome = failure.unwrap_or(Outcome::Answered { reply });
+    let outcome = failure.unwrap_or(CallOutcome::Answered { reply });
     let node = (i % u64::from(NODES)) as u16 + 1;
     history.operations.push(Operation {
         process: i,
@@ -139,8 +139,8 @@ fn call(history: &mut History, draw: &mut Draw, levels: &mut [u64; 8], i: u64, i
 }
 
 /// Levels are in millionths of a token. The first bucket gets most of the calls.
-fn check(draw: &mut Draw, levels: &mut [u64; 8], i: u64, at_us: u64) -> (Call, Reply) {
-    let which = if draw.below(2) == 0 { 0 } else { draw.below(8) as usize };
+fn check(rng: &mut Draw, levels: &mut [u64; 8], i: u64, at_us: u64) -> (ClientCall, Reply) {
+    let which = if rng.below(2) == 0 { 0 } else { rng.below(8) as usize };
     let last_us = levels[which] >> 32;
     let now_10ms = at_us / 10_000;
     let level = ((levels[which] & 0xffff_ffff) + now_10ms.saturating_sub(last_us) * 400_000).min(20_000_000);
@@ -156,12 +156,12 @@ fn check(draw: &mut Draw, levels: &mut [u64; 8], i: u64, at_us: u64) -> (Call, R
         degraded: false,
         banned: false,
     };
-    let call = Call::Check { items: vec![item], mode: Mode::Enforce, request_id: Some(format!("r{i}")) };
+    let call = ClientCall::Check { items: vec![item], mode: Mode::Enforce, request_id: Some(format!("r{i}")) };
     (call, Reply::Checked { allowed, results: vec![result] })
 }
 
-fn begin(i: u64) -> (Call, Reply) {
-    let call = Call::Begin {
+fn begin(i: u64) -> (ClientCall, Reply) {
+    let call = ClientCall::Begin {
         account: format!("account-{}", i % 5),
         key: format!("k{i}"),
         fingerprint: "f".to_owned(),
@@ -173,7 +173,7 @@ fn begin(i: u64) -> (Call, Reply) {
     (call, Reply::Started { token: i })
 }
 
-fn publish(history: &mut History, i: u64, at_us: u64, accepted: bool) -> (Call, Reply) {
+fn publish(history: &mut History, i: u64, at_us: u64, accepted: bool) -> (ClientCall, Reply) {
     let app = format!("account-{}", i % 5);
     let event_id = format!("e{i}");
     let message_id = format!("msg_{i}");
@@ -192,5 +192,5 @@ fn publish(history: &mut History, i: u64, at_us: u64, accepted: bool) -> (Call, 
         });
     }
     let message = Message { app: app.clone(), event_id, digest: "00".to_owned() };
-    (Call::Publish { app, message }, Reply::Message { id: message_id, digest: None })
+    (ClientCall::Publish { app, message }, Reply::Message { id: message_id, digest: None })
 }

@@ -7,9 +7,9 @@ use tokio::{
 };
 
 use super::{Proxies, Route};
-use crate::links::{Condition, Flow, Party};
+use crate::links::{Flow, LinkCondition, Party};
 
-const THERE: Flow = Flow { from: Party::Node(1), to: Party::Node(2) };
+const FORWARD: Flow = Flow { from: Party::Node(1), to: Party::Node(2) };
 /// The longest wait for data that must arrive. It is enough for a few bytes over loopback on a loaded machine.
 const WAIT_MAX: Duration = Duration::from_secs(20);
 /// How long to wait for data that must not arrive.
@@ -25,8 +25,8 @@ struct Pair {
 /// A connection through a proxy.
 async fn pair() -> Pair {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let proxies = Proxies::start(&[Route { flow: THERE, target: listener.local_addr().unwrap() }]);
-    let mut dialler = TcpStream::connect(("127.0.0.1", proxies.port(THERE))).await.unwrap();
+    let proxies = Proxies::start(&[Route { flow: FORWARD, target: listener.local_addr().unwrap() }]);
+    let mut dialler = TcpStream::connect(("127.0.0.1", proxies.port(FORWARD))).await.unwrap();
     let (mut acceptor, _) = timeout(WAIT_MAX, listener.accept()).await.unwrap().unwrap();
     // Until this arrives, the proxy may still be dialling.
     dialler.write_all(b"!").await.unwrap();
@@ -47,7 +47,7 @@ async fn is_silent(at: &mut TcpStream) {
 #[tokio::test]
 async fn a_held_flow_delivers_nothing_and_everything_once_it_is_healed_while_the_other_direction_goes_on() {
     let mut pair = pair().await;
-    pair.proxies.set(THERE, Condition::hold());
+    pair.proxies.set(FORWARD, LinkCondition::hold());
     pair.dialler.write_all(b"there").await.unwrap();
     pair.acceptor.write_all(b"back").await.unwrap();
     arrives(&mut pair.dialler, b"back").await;
@@ -60,7 +60,7 @@ async fn a_held_flow_delivers_nothing_and_everything_once_it_is_healed_while_the
 #[tokio::test]
 async fn the_end_of_a_connection_passes_no_held_flow_either() {
     let mut pair = pair().await;
-    pair.proxies.set(THERE, Condition::hold());
+    pair.proxies.set(FORWARD, LinkCondition::hold());
     drop(pair.dialler);
     is_silent(&mut pair.acceptor).await;
     pair.proxies.heal();
@@ -70,9 +70,9 @@ async fn the_end_of_a_connection_passes_no_held_flow_either() {
 #[tokio::test]
 async fn a_connection_through_a_held_flow_is_made_when_it_is_healed_unless_its_dialler_gave_up() {
     let pair = pair().await;
-    pair.proxies.set(THERE.back(), Condition::hold());
-    let mut patient = TcpStream::connect(("127.0.0.1", pair.proxies.port(THERE))).await.unwrap();
-    let mut hasty = TcpStream::connect(("127.0.0.1", pair.proxies.port(THERE))).await.unwrap();
+    pair.proxies.set(FORWARD.reversed(), LinkCondition::hold());
+    let mut patient = TcpStream::connect(("127.0.0.1", pair.proxies.port(FORWARD))).await.unwrap();
+    let mut hasty = TcpStream::connect(("127.0.0.1", pair.proxies.port(FORWARD))).await.unwrap();
     patient.write_all(b"patient").await.unwrap();
     hasty.write_all(b"hasty").await.unwrap();
     drop(hasty);
@@ -86,7 +86,7 @@ async fn a_connection_through_a_held_flow_is_made_when_it_is_healed_unless_its_d
 #[tokio::test]
 async fn a_reset_is_seen_as_one_by_both_ends() {
     let mut pair = pair().await;
-    pair.proxies.reset(THERE.back());
+    pair.proxies.reset(FORWARD.reversed());
     for end in [&mut pair.dialler, &mut pair.acceptor] {
         let error = timeout(WAIT_MAX, end.read(&mut [0])).await.expect("it is told").unwrap_err();
         assert_eq!(error.kind(), std::io::ErrorKind::ConnectionReset);
@@ -97,9 +97,9 @@ async fn a_reset_is_seen_as_one_by_both_ends() {
 #[tokio::test]
 async fn while_a_flow_is_reset_no_connection_lasts() {
     let mut pair = pair().await;
-    pair.proxies.set(THERE, Condition::reset());
+    pair.proxies.set(FORWARD, LinkCondition::reset());
     assert!(timeout(WAIT_MAX, pair.dialler.read(&mut [0])).await.unwrap().is_err());
-    let mut again = TcpStream::connect(("127.0.0.1", pair.proxies.port(THERE))).await.unwrap();
+    let mut again = TcpStream::connect(("127.0.0.1", pair.proxies.port(FORWARD))).await.unwrap();
     assert!(timeout(WAIT_MAX, again.read(&mut [0])).await.unwrap().is_err());
 }
 
@@ -108,7 +108,7 @@ async fn a_half_closed_flow_ends_and_the_other_direction_goes_on() {
     let mut pair = pair().await;
     pair.dialler.write_all(b"before").await.unwrap();
     arrives(&mut pair.acceptor, b"before").await;
-    pair.proxies.half_close(THERE);
+    pair.proxies.half_close(FORWARD);
     assert_eq!(timeout(WAIT_MAX, pair.acceptor.read(&mut [0])).await.unwrap().unwrap(), 0);
     pair.acceptor.write_all(b"still").await.unwrap();
     arrives(&mut pair.dialler, b"still").await;
@@ -118,13 +118,13 @@ async fn a_half_closed_flow_ends_and_the_other_direction_goes_on() {
 async fn delays_and_rates_hold_bytes_up_for_at_least_as_long_as_they_say() {
     const DELAY: Duration = Duration::from_millis(200);
     let mut pair = pair().await;
-    pair.proxies.set(THERE, Condition { delay: DELAY, ..Condition::default() });
+    pair.proxies.set(FORWARD, LinkCondition { delay: DELAY, ..LinkCondition::default() });
     let began = Instant::now();
     pair.dialler.write_all(b"late").await.unwrap();
     arrives(&mut pair.acceptor, b"late").await;
     assert!(began.elapsed() >= DELAY);
 
-    pair.proxies.set(THERE, Condition { bytes_per_s: Some(10_000), ..Condition::default() });
+    pair.proxies.set(FORWARD, LinkCondition { bytes_per_s: Some(10_000), ..LinkCondition::default() });
     let began = Instant::now();
     pair.dialler.write_all(&[7; 5000]).await.unwrap();
     arrives(&mut pair.acceptor, &[7; 5000]).await;
@@ -137,7 +137,7 @@ async fn a_delay_costs_no_throughput() {
     const DELAY: Duration = Duration::from_millis(300);
     const CHUNKS: usize = 20;
     let mut pair = pair().await;
-    pair.proxies.set(THERE, Condition { delay: DELAY, ..Condition::default() });
+    pair.proxies.set(FORWARD, LinkCondition { delay: DELAY, ..LinkCondition::default() });
     let began = Instant::now();
     for _ in 0..CHUNKS {
         pair.dialler.write_all(&[7; 100]).await.unwrap();
@@ -151,7 +151,7 @@ async fn a_delay_costs_no_throughput() {
 async fn a_corrupting_flow_changes_as_many_bytes_as_it_counts() {
     const SENT: usize = 1 << 20;
     let pair = pair().await;
-    pair.proxies.set(THERE, Condition { corrupt_per_1000: 500, ..Condition::default() });
+    pair.proxies.set(FORWARD, LinkCondition { corrupt_per_1000: 500, ..LinkCondition::default() });
     let Pair { proxies, mut dialler, mut acceptor, .. } = pair;
     let sending = tokio::spawn(async move {
         dialler.write_all(&vec![0; SENT]).await.unwrap();
@@ -168,11 +168,11 @@ async fn a_corrupting_flow_changes_as_many_bytes_as_it_counts() {
 #[tokio::test]
 async fn whoever_dials_a_party_that_is_down_is_refused() {
     let mut pair = pair().await;
-    let port = pair.proxies.port(THERE);
-    pair.proxies.down(THERE.to);
+    let port = pair.proxies.port(FORWARD);
+    pair.proxies.down(FORWARD.to);
     let refused = timeout(WAIT_MAX, async { while TcpStream::connect(("127.0.0.1", port)).await.is_ok() {} });
     refused.await.expect("the listener goes away");
-    pair.proxies.up(THERE.to);
+    pair.proxies.up(FORWARD.to);
     let taken = timeout(WAIT_MAX, async { while TcpStream::connect(("127.0.0.1", port)).await.is_err() {} });
     taken.await.expect("it listens again");
 }

@@ -9,7 +9,7 @@ use onceward_tests::{loopback::rerun_in_namespace, node::Node};
 use serde_json::{Value, json};
 
 use crate::{WAIT_MAX, docs::ROOT, until};
-use release::{Release, of_kind, render, render_chart};
+use release::{HelmRelease, of_kind, render, render_chart};
 
 const SETTINGS: &str = "[storage]\nmin_free_bytes = 0\n";
 
@@ -22,7 +22,7 @@ fn values(more: Value) -> Value {
 }
 
 /// Repeats a command in a pod until it succeeds, because a leader may change at any time. Returns what it printed.
-async fn exec(release: &Release, pod: u16, line: &str) -> String {
+async fn exec(release: &HelmRelease, pod: u16, line: &str) -> String {
     let mut said = Err(String::new());
     until(line, WAIT_MAX, async || {
         said = release.exec(pod, line).inspect_err(|why| println!("{line}: {why}"));
@@ -33,14 +33,14 @@ async fn exec(release: &Release, pod: u16, line: &str) -> String {
 }
 
 /// Runs a command that the runbook shows.
-async fn exec_as_documented(release: &Release, pod: u16, line: &str) -> String {
+async fn exec_as_documented(release: &HelmRelease, pod: u16, line: &str) -> String {
     let page = fs::read_to_string(format!("{ROOT}/docs/runbook/kubernetes.md")).unwrap();
     assert!(page.contains(&format!("kubectl exec onceward-{pod} -- {line}")), "the runbook lacks {line}");
     exec(release, pod, line).await
 }
 
 /// Repeats the upgrade until its job succeeds, and returns whether it has replaced the pods.
-async fn upgrade(release: &mut Release, name: &str, value: Value) -> bool {
+async fn upgrade(release: &mut HelmRelease, name: &str, value: Value) -> bool {
     let mut outcome = Err(String::new());
     until("the upgrade succeeds", WAIT_MAX, async || {
         outcome = release.upgrade(name, value.clone()).await.inspect_err(|why| println!("the job failed: {why}"));
@@ -50,12 +50,12 @@ async fn upgrade(release: &mut Release, name: &str, value: Value) -> bool {
     outcome.unwrap()
 }
 
-async fn cluster(release: &Release) -> Value {
+async fn cluster(release: &HelmRelease) -> Value {
     release.api(2, "admin.token").get("/v1/cluster").await.json()
 }
 
 /// Waits until the members are the pods, and no replica moves.
-async fn wait_settled(release: &Release) {
+async fn wait_settled(release: &HelmRelease) {
     release.wait_all_started().await;
     until("the members are the pods", WAIT_MAX, async || {
         let cluster = cluster(release).await;
@@ -65,7 +65,7 @@ async fn wait_settled(release: &Release) {
     .await;
 }
 
-async fn store_key(release: &Release) {
+async fn store_key(release: &HelmRelease) {
     until("the key is stored", WAIT_MAX, async || {
         // An attempt whose outcome was unknown may have stored it.
         let _ = release.exec(1, "onceward key begin shop order-17 --lease 3600");
@@ -74,12 +74,12 @@ async fn store_key(release: &Release) {
     .await;
 }
 
-async fn assert_has_key(release: &Release) {
+async fn assert_has_key(release: &HelmRelease) {
     assert!(exec(release, 1, "onceward key list shop").await.contains("order-17"));
 }
 
 /// Gives the pod a new, empty volume, and waits until its log tells the operator to replace it.
-async fn lose_volume(release: &mut Release, pod: u16) {
+async fn lose_volume(release: &mut HelmRelease, pod: u16) {
     release.lose_volume(pod);
     let advice = format!("`onceward replace {pod}`");
     until("the pod is told what to do", WAIT_MAX, async || release.log(pod).contains(&advice)).await;
@@ -94,7 +94,7 @@ async fn a_release_is_installed_upgraded_scaled_and_mended() {
     }
     // The nodes begin as if they ran the previous release.
     let held_back = format!("{SETTINGS}[node]\nmax_format = 2\n");
-    let mut release = Release::install(values(json!({ "settings": held_back })), None);
+    let mut release = HelmRelease::install(values(json!({ "settings": held_back })), None);
     release.wait_all_started().await;
     assert!(exec_as_documented(&release, 1, "onceward status").await.starts_with("3 of 3 nodes are up"));
     store_key(&release).await;
@@ -139,7 +139,7 @@ async fn a_release_is_installed_upgraded_scaled_and_mended() {
 
 /// Waits until a pod with an old volume has quarantined its data. It does that only if a bootstrap node is ready as it
 /// starts. Otherwise the runbook says to delete the pod.
-async fn wait_settled_with_old_volume(release: &mut Release, pod: u16) {
+async fn wait_settled_with_old_volume(release: &mut HelmRelease, pod: u16) {
     until("the pod sets its old data aside", WAIT_MAX, async || {
         let log = release.log(pod);
         let is_aside = log.contains("so it starts empty");
@@ -164,7 +164,7 @@ async fn a_scheduled_backup_is_restored_into_a_new_release() {
         "volumes": [{ "name": "shared", "hostPath": { "path": shared.path() } }],
         "volumeMounts": [{ "name": "shared", "mountPath": "/mnt/backups" }],
     }));
-    let mut former = Release::install(values.clone(), None);
+    let mut former = HelmRelease::install(values.clone(), None);
     former.wait_all_started().await;
     store_key(&former).await;
     let former_id = cluster(&former).await["cluster_id"].clone();
@@ -181,7 +181,7 @@ async fn a_scheduled_backup_is_restored_into_a_new_release() {
 
     values["existingSecret"] = json!("former");
     values["restore"] = json!({ "from": "/mnt/backups", "doubtUnknownKeys": true });
-    let mut release = Release::install(values, Some(secret));
+    let mut release = HelmRelease::install(values, Some(secret));
     wait_settled(&release).await;
     assert_ne!(cluster(&release).await["cluster_id"], former_id);
     assert_has_key(&release).await;
@@ -204,7 +204,7 @@ async fn a_job_applies_the_configuration() {
     }
     let policies =
         json!({ "policies": { "api": { "rate": "1/s", "burst": 1_000_000_000 }, "old": { "rate": "1/s" } } });
-    let mut release = Release::install(values(json!({ "configuration": policies })), None);
+    let mut release = HelmRelease::install(values(json!({ "configuration": policies })), None);
     assert!(release.apply().unwrap().ends_with("Applied 2 changes.\n"));
     release.wait_all_started().await;
     let text = json!("policies:\n  api: {rate: 1/s, burst: 5}\n");

@@ -12,7 +12,7 @@ use std::{
     process::{Child, Command, Output, Stdio},
 };
 
-use onceward_tests::{client::Api, node::binary};
+use onceward_tests::{client::ApiClient, node::binary};
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -67,7 +67,7 @@ impl Drop for Container {
     }
 }
 
-pub struct Release {
+pub struct HelmRelease {
     values: Value,
     objects: Vec<Value>,
     /// The keys and values of the Secret.
@@ -76,12 +76,13 @@ pub struct Release {
     dir: TempDir,
 }
 
-impl Release {
+impl HelmRelease {
     /// Starts all pods. `secret` is the existing Secret, if the values name one.
-    pub fn install(values: Value, secret: Option<Value>) -> Release {
+    pub fn install(values: Value, secret: Option<Value>) -> HelmRelease {
         let objects = render(&values).unwrap();
         let secret = secret.unwrap_or_else(|| of_kind(&objects, "Secret").unwrap()["stringData"].clone());
-        let mut release = Release { values, objects, secret, pods: BTreeMap::new(), dir: tempfile::tempdir().unwrap() };
+        let mut release =
+            HelmRelease { values, objects, secret, pods: BTreeMap::new(), dir: tempfile::tempdir().unwrap() };
         // Argo CD runs the pre-upgrade hook on the first install too.
         release.run_job(&release.objects, "drain", "pre-upgrade").unwrap();
         release.scale();
@@ -181,9 +182,9 @@ impl Release {
     }
 
     /// Returns an API client for the pod, with the token stored under `key` in the Secret.
-    pub fn api(&self, id: u16, key: &str) -> Api {
+    pub fn api(&self, id: u16, key: &str) -> ApiClient {
         let port = &self.node_container()["ports"][0]["containerPort"];
-        Api::of_stranger(format!("http://127.0.0.{id}:{port}"), text(&self.secret[key]), [127, 0, 0, 1].into())
+        ApiClient::with_token(format!("http://127.0.0.{id}:{port}"), text(&self.secret[key]), [127, 0, 0, 1].into())
     }
 
     pub async fn passes(&self, id: u16, probe: &str) -> bool {
@@ -284,7 +285,7 @@ impl Release {
     }
 }
 
-impl Drop for Release {
+impl Drop for HelmRelease {
     fn drop(&mut self) {
         for id in self.pods.keys().filter(|_| std::thread::panicking()) {
             let log = self.log(*id);

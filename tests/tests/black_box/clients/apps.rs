@@ -8,7 +8,7 @@ use std::{
 };
 
 use futures::future::join_all;
-use onceward_tests::{client::Api, cluster::Cluster, ports::free_port};
+use onceward_tests::{client::ApiClient, cluster::Cluster, ports::free_port};
 use reqwest::{Client, Method, RequestBuilder, header::HeaderMap, redirect::Policy};
 use rustix::process::{Pid, Signal, kill_process_group};
 use serde_json::Value;
@@ -47,7 +47,7 @@ pub struct App {
 }
 
 #[derive(Debug)]
-pub struct Reply {
+pub struct AppResponse {
     pub status: u16,
     pub headers: HeaderMap,
     pub body: Vec<u8>,
@@ -91,7 +91,7 @@ impl App {
         command.env("ONCEWARD_NODES", nodes.join(" ")).envs([go::HALT_ON_RACE]);
         command.envs(variables).stdin(Stdio::null()).stdout(file.try_clone().unwrap()).stderr(file).process_group(0);
         app.server = Some((command.spawn().unwrap(), log));
-        let api = Api::new(format!("http://127.0.0.1:{port}"));
+        let api = ApiClient::new(format!("http://127.0.0.1:{port}"));
         eventually(&format!("{name} listens"), async || api.try_get("/ping").await.ok()).await;
         app
     }
@@ -116,7 +116,7 @@ impl App {
     }
 
     /// Sends a request, and retries it as a client does until its outcome is final.
-    pub async fn until_final(&self, request: RequestBuilder) -> Reply {
+    pub async fn until_final(&self, request: RequestBuilder) -> AppResponse {
         eventually(&format!("{} answers {request:?} finally", self.name), async || {
             let reply = send(request.try_clone().unwrap()).await;
             (!matches!(reply.code().as_str(), "in_progress" | "unavailable" | "outcome_unknown")).then_some(reply)
@@ -124,7 +124,7 @@ impl App {
         .await
     }
 
-    pub async fn pay(&self, order: &str, query: &str) -> Reply {
+    pub async fn pay(&self, order: &str, query: &str) -> AppResponse {
         self.until_final(self.payment(order, query)).await
     }
 
@@ -134,7 +134,7 @@ impl App {
     }
 
     #[track_caller]
-    pub fn expect(&self, reply: &Reply, status: u16, code: &str) {
+    pub fn expect(&self, reply: &AppResponse, status: u16, code: &str) {
         let body = String::from_utf8_lossy(&reply.body[..reply.body.len().min(1_000)]);
         assert_eq!((reply.status, reply.code().as_str()), (status, code), "{}: {body}", self.name);
     }
@@ -157,13 +157,13 @@ impl Drop for App {
     }
 }
 
-pub async fn send(request: RequestBuilder) -> Reply {
+pub async fn send(request: RequestBuilder) -> AppResponse {
     let response = request.send().await.unwrap();
     let (status, headers) = (response.status().as_u16(), response.headers().clone());
-    Reply { status, headers, body: response.bytes().await.unwrap().into() }
+    AppResponse { status, headers, body: response.bytes().await.unwrap().into() }
 }
 
-impl Reply {
+impl AppResponse {
     pub fn json(&self) -> Value {
         serde_json::from_slice(&self.body).unwrap_or_default()
     }

@@ -18,7 +18,7 @@ use onceward_client::{
     Cost, Onceward,
     middleware::{Attempt, Idempotency, RateLimit},
 };
-use onceward_tests::client::Api;
+use onceward_tests::client::ApiClient;
 use serde_json::{Value, json};
 use tokio::{
     net::{TcpListener, TcpSocket},
@@ -77,12 +77,12 @@ async fn serve(listener: TcpListener, nodes: Vec<String>, bank: String) {
         .layer(from_fn(async |request: Request, next: Next| {
             AssertUnwindSafe(next.run(request)).catch_unwind().await.map_err(|_| StatusCode::INTERNAL_SERVER_ERROR)
         }))
-        .with_state(Api::new(bank));
+        .with_state(ApiClient::new(bank));
     axum::serve(listener, app.into_make_service_with_connect_info::<SocketAddr>()).await.unwrap();
 }
 
 async fn pay(
-    State(bank): State<Api>,
+    State(bank): State<ApiClient>,
     Query(query): Query<HashMap<String, String>>,
     attempt: Option<Extension<Attempt>>,
     Extension(cost): Extension<Cost>,
@@ -116,7 +116,7 @@ async fn pay(
     (head.0, head.1, length, Body::from_stream(stream::iter([chunk.clone(), chunk]))).into_response()
 }
 
-fn streamed(bank: Api, rest: String, cost: Cost) -> Body {
+fn streamed(bank: ApiClient, rest: String, cost: Cost) -> Body {
     if rest == "endless" {
         let tick = |chunk| async move {
             tokio::time::sleep(Duration::from_millis(50)).await;

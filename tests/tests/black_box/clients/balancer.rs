@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, fs, path::PathBuf, process::Stdio};
 
 use futures::future::join_all;
-use onceward_tests::{client::Api, cluster::Cluster, ports::free_port};
+use onceward_tests::{client::ApiClient, cluster::Cluster, ports::free_port};
 use serde_json::json;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -44,7 +44,7 @@ impl HaProxy {
         fs::write(&file, settings).unwrap();
         let mut command = Command::new("haproxy");
         let process = command.args(["-db", "-f"]).arg(file).stdin(Stdio::null()).kill_on_drop(true).spawn().unwrap();
-        let api = Api::new(format!("http://127.0.0.1:{port}"));
+        let api = ApiClient::new(format!("http://127.0.0.1:{port}"));
         eventually("HAProxy listens", async || api.try_get("/livez").await.ok()).await;
         HaProxy { url: api.url, socket, _process: process }
     }

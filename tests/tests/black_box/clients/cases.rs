@@ -1,7 +1,7 @@
 //! The table of cases that the application of every framework must pass while all nodes are up.
 
 use futures::{StreamExt, stream::FuturesUnordered};
-use onceward_tests::client::Api;
+use onceward_tests::client::ApiClient;
 use serde_json::json;
 use tokio::{io::AsyncWriteExt, net::TcpStream};
 
@@ -10,7 +10,7 @@ use super::{
     eventually,
 };
 
-pub async fn run_all(app: &App, node: Api) {
+pub async fn run_all(app: &App, node: ApiClient) {
     a_burst_meets_429_with_retry_after(app).await;
     no_key_of_a_client_gets_around_a_limit(app).await;
     a_payment_posted_twice_is_made_once(app).await;
@@ -120,7 +120,7 @@ async fn connect_and_send(app: &App, order: &str, body: &str) -> TcpStream {
     stream
 }
 
-async fn a_client_hangs_up_and_its_retry_gets_the_answer(app: &App, node: &Api) {
+async fn a_client_hangs_up_and_its_retry_gets_the_answer(app: &App, node: &ApiClient) {
     app.bank.hold("gone");
     let stream = connect_and_send(app, "gone", r#"{"amount": 42}"#).await;
     app.wait_for_charge("gone").await;
@@ -202,7 +202,7 @@ async fn streams_are_replayed_if_they_can_be_kept(app: &App) {
     app.expect_charges("large", 1);
 }
 
-async fn an_event_is_published_once_with_the_completion(app: &App, node: &Api) {
+async fn an_event_is_published_once_with_the_completion(app: &App, node: &ApiClient) {
     let paid = app.pay("event", "&event=order.paid").await;
     app.pay("event", "&event=order.paid").await;
     app.pay("crashed-event", "&event=order.paid&crash=1").await;

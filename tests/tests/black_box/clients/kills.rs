@@ -71,7 +71,7 @@ pub async fn no_dead_node_gets_a_modest_key_refused(cluster: &mut Cluster, apps:
         }));
         cluster.start(victim);
         cluster.wait_all_ready().await;
-        cluster.wait_spread().await;
+        cluster.wait_leaders_balanced().await;
     }
     cluster.wait_serving("strict").await;
     faults

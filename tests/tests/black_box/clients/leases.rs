@@ -4,19 +4,19 @@
 use std::future::pending;
 
 use futures::future::join;
-use onceward_tests::client::Api;
+use onceward_tests::client::ApiClient;
 use reqwest::{Method, RequestBuilder, Response};
 use serde_json::{Value, json};
 use tokio::sync::Notify;
 
 use super::{
-    apps::{App, Reply, send},
+    apps::{App, AppResponse, send},
     eventually,
 };
 
 /// Stores the policies for these cases. Their buckets refill one token a day, and no check is decided without its
 /// shard.
-pub async fn put_policies(node: &Api) {
+pub async fn put_policies(node: &ApiClient) {
     let bucket = |burst: u64| json!({ "rate": "1/day", "burst": burst, "plans": { "pro": { "rate": "1/day", "burst": 9_000 } } });
     let slots = json!({ "algorithm": "concurrency", "limit": 1, "plans": { "pro": { "limit": 2 } } });
     for (name, mut policy) in
@@ -27,7 +27,7 @@ pub async fn put_policies(node: &Api) {
     }
 }
 
-pub async fn run_all(app: &App, node: Api) {
+pub async fn run_all(app: &App, node: ApiClient) {
     run(app, &node, "sequence", each_way_out_frees_the_slot_before_the_client_knows).await;
     run(app, &node, "busy", a_refusal_for_slots_takes_nothing).await;
     run(app, &node, "plan", a_request_may_name_its_plan).await;
@@ -38,7 +38,7 @@ pub async fn run_all(app: &App, node: Api) {
 }
 
 /// Runs a case, and restarts it with a new user if a shard doesn't respond in time.
-async fn run(app: &App, node: &Api, name: &str, case: impl AsyncFn(&User<'_>)) {
+async fn run(app: &App, node: &ApiClient, name: &str, case: impl AsyncFn(&User<'_>)) {
     for round in 0..10 {
         let user = User { app, node, name: format!("{}-{name}-{round}", app.name), outage: Notify::new() };
         tokio::select! {
@@ -51,7 +51,7 @@ async fn run(app: &App, node: &Api, name: &str, case: impl AsyncFn(&User<'_>)) {
 
 struct User<'a> {
     app: &'a App,
-    node: &'a Api,
+    node: &'a ApiClient,
     /// The user's name, which is also the id of their order.
     name: String,
     outage: Notify,
@@ -67,7 +67,7 @@ impl User<'_> {
         self.post(query).header("x-limit", "paid")
     }
 
-    async fn send(&self, request: RequestBuilder) -> Reply {
+    async fn send(&self, request: RequestBuilder) -> AppResponse {
         let reply = send(request).await;
         let is_misconfigured = String::from_utf8_lossy(&reply.body).contains("its owner finds the reason");
         self.unless(matches!(reply.status, 503 | 504) && !is_misconfigured, reply).await

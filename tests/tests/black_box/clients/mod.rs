@@ -35,7 +35,7 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use crate::scripts::{GO, JAVASCRIPT, PYTHON, SCRIPT_MAX, installed, works};
+use crate::scripts::{GO, JAVASCRIPT, PYTHON, SCRIPT_MAX, assert_script_passes, installed};
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 /// How long a test waits for what must happen.
@@ -91,7 +91,7 @@ async fn the_client_for_python_does_what_its_readme_says() {
     require!(PYTHON);
     let mut script = Command::new(installed(PYTHON));
     script.arg("sdk/client.py");
-    works(script, &mut Cluster::builder().start().await).await;
+    assert_script_passes(script, &mut Cluster::builder().start().await).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -99,7 +99,7 @@ async fn the_client_for_javascript_does_what_its_readme_says() {
     require!(JAVASCRIPT);
     let mut script = Command::new("node");
     script.arg("sdk/client.mjs").arg(installed(JAVASCRIPT));
-    works(script, &mut Cluster::builder().start().await).await;
+    assert_script_passes(script, &mut Cluster::builder().start().await).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

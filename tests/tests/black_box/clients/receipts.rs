@@ -61,30 +61,30 @@ async fn the_recipes_work_with_their_frameworks() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn payments_in_django_outlast_kills_and_freezes() {
     require!(PYTHON, JAVASCRIPT, "initdb");
-    payments_outlast_faults("django").await;
+    assert_payments_survive_faults("django").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn payments_in_sqlalchemy_outlast_kills_and_freezes() {
     require!(PYTHON, JAVASCRIPT, "initdb");
-    payments_outlast_faults("flask or fastapi").await;
+    assert_payments_survive_faults("flask or fastapi").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn payments_in_node_outlast_kills_and_freezes() {
     require!(PYTHON, JAVASCRIPT, "initdb");
-    payments_outlast_faults("express or prisma").await;
+    assert_payments_survive_faults("express or prisma").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn payments_in_go_outlast_kills_and_freezes() {
     require!(PYTHON, JAVASCRIPT, GO, "initdb");
     // Each test of Django also has "go" in its name.
-    payments_outlast_faults("golang").await;
+    assert_payments_survive_faults("golang").await;
 }
 
 /// Runs the script that injects faults into the applications, while killing and freezing the nodes.
-async fn payments_outlast_faults(apps: &str) {
+async fn assert_payments_survive_faults(apps: &str) {
     let (mut cluster, mut pytest, _project) = start("test_faults.py").await;
     let faults = async {
         for (node, is_kill) in (1..=3).cycle().zip([true, false].into_iter().cycle()) {

@@ -26,7 +26,7 @@ use onceward_client::{
     middleware::{Idempotency, RateLimit},
     send_once,
 };
-use onceward_tests::{client::Api, cluster::Cluster};
+use onceward_tests::{client::ApiClient, cluster::Cluster};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::{net::TcpListener, sync::Notify};
@@ -101,7 +101,7 @@ async fn one_route_has_a_limit_and_keys_for_the_authenticated_user(onceward: Onc
     let export = post(export).route_layer(limit).route_layer(Idempotency::new(&onceward, user));
     let app = Router::new().route("/exports", export).route("/reports", post(report)).layer(from_fn(authenticate));
 
-    let app = Api::new(serve(app).await);
+    let app = ApiClient::new(serve(app).await);
     let send = async |path, user, key| {
         app.send("POST", path, &[("authorization", user), ("idempotency-key", key)], Vec::new()).await.unwrap()
     };
@@ -135,7 +135,7 @@ async fn the_client_for_rust_does_what_its_readme_says() -> Result<(), Box<dyn E
         use onceward_client::{Onceward, middleware::Idempotency};
         let onceward = Onceward::new(urls(&cluster))?;
         let app = app.layer(Idempotency::new(&onceward, |head| Some(head.extensions.get::<User>()?.id.clone())));
-        Api::new(serve(app.layer(Extension(User { id: "ann".to_owned() }))).await)
+        ApiClient::new(serve(app.layer(Extension(User { id: "ann".to_owned() }))).await)
     };
     let pay = async || app.send("POST", "/", &[("idempotency-key", "k")], Vec::new()).await.unwrap().expect_status(200);
     let (first, retry) = (pay().await, pay().await);

@@ -13,7 +13,7 @@ use axum::{
     routing::get,
 };
 use onceward_client::{Assign, Credits, Error, InvalidCost, Limit, Onceward, ReserveError, middleware::RateLimit};
-use onceward_tests::client::Api;
+use onceward_tests::client::ApiClient;
 use serde_json::{Value, json};
 
 use super::{
@@ -23,9 +23,9 @@ use super::{
 
 const HOUR: Duration = Duration::from_secs(3_600);
 
-pub async fn run_all(onceward: &Onceward, node: Api) {
+pub async fn run_all(onceward: &Onceward, node: ApiClient) {
     leases::put_policies(&node).await;
-    the_readme_reserves(onceward).await.unwrap();
+    readme_reservation_example_works(onceward).await.unwrap();
     plans_are_assigned_or_named(onceward).await;
     credits_and_overage_are_billed(onceward).await;
     a_lease_is_extended_and_settled_by_hand(onceward).await;
@@ -47,7 +47,7 @@ fn limits(key: &str) -> [Limit<'_>; 2] {
     [Limit::new("slots", key), Limit::new("tokens", key).cost(100)]
 }
 
-async fn the_readme_reserves(onceward: &Onceward) -> Result<(), Box<dyn std::error::Error>> {
+async fn readme_reservation_example_works(onceward: &Onceward) -> Result<(), Box<dyn std::error::Error>> {
     let generate = async || 1_230;
     let limits = [Limit::new("slots", "alice"), Limit::new("tokens", "alice").cost(4_000)];
     let reservation = onceward.reserve(&limits, Duration::from_secs(30)).await?;
@@ -124,12 +124,12 @@ async fn a_reservation_is_settled_when_it_is_dropped(onceward: &Onceward) {
 }
 
 /// The operation, the request id and the status of each call that a relay has seen.
-type Seen = Arc<Mutex<Vec<(String, Value, u16)>>>;
+type RelayedCalls = Arc<Mutex<Vec<(String, Value, u16)>>>;
 
 /// Returns a client whose first call of each `lost` operation gets a 504 with this `Retry-After`. Of those calls, only
 /// a check reaches the node. Each lease lasts for an hour there, so none expires on a slow machine.
-async fn lossy(node: Api, lost: &'static [&str], retry_after: &'static str) -> (Onceward, Seen) {
-    let seen = Seen::default();
+async fn lossy(node: ApiClient, lost: &'static [&str], retry_after: &'static str) -> (Onceward, RelayedCalls) {
+    let seen = RelayedCalls::default();
     let calls = seen.clone();
     let relay = async move |uri: Uri, Json(mut body): Json<Value>| {
         let operation = uri.path().rsplit('/').next().unwrap().to_owned();
@@ -157,7 +157,7 @@ async fn lossy(node: Api, lost: &'static [&str], retry_after: &'static str) -> (
     (Onceward::new([serve(Router::new().fallback(relay)).await]).unwrap().with_deadline(DEADLINE), seen)
 }
 
-async fn lost_responses_leak_no_slot(onceward: &Onceward, node: Api) {
+async fn lost_responses_leak_no_slot(onceward: &Onceward, node: ApiClient) {
     let (client, seen) = lossy(node.clone(), &["check", "settle"], "0").await;
     client.reserve(&limits("retried"), HOUR).await.unwrap().settle().await.unwrap();
     assert_eq!(state(onceward, "retried").await, (0, 100));

@@ -179,7 +179,7 @@ async fn a_host_moves_between_gates_and_a_gate_is_yaml_everywhere() {
     assert_eq!(steps, ["delete gate c", "update gate b", "create gate a", "delete gate d", "Applied 4 changes."]);
 
     let api = cluster.api(1);
-    api.settle_policy("api", json!({ "rate": "1/s" })).await;
+    api.put_policy_until_in_force("api", json!({ "rate": "1/s" })).await;
     let yaml =
         "upstream: http://127.0.0.1:9\nroutes:\n  - path: /**\n    limits:\n      - {policy: api, key: {client}}\n";
     shell.write("gate.yaml", yaml);

@@ -99,7 +99,7 @@ async fn references_work_in_numbers_and_names_and_apply_warns_of_what_is_hardly_
     shell.with(&format!("policies:\n  api-${{STAGE}}: {{rate: 1/s, burst: '${{BURST}}', {plans}}}"), "apply", 0);
     let stored = cluster.api(1).get("/v1/policies/api-test").await.json();
     assert_eq!(json!([stored["burst"], stored["overrides"]]), json!([7, { "0123": "deny" }]));
-    cluster.api(1).settle("/v1/limits/api-test/ann", &json!({ "plan": "pro" })).await;
+    cluster.api(1).put_until_in_force("/v1/limits/api-test/ann", &json!({ "plan": "pro" })).await;
     let route = "{path: /hooks, receive: {provider: stripe, secrets: [$STRIPE_SECRET]}}";
     let gates = format!("gates: {{shop: {{upstream: 'http://127.0.0.1:9', routes: [{route}]}}}}");
     shell.write("onceward.yaml", &format!("policies: {{api-test: {{rate: 1/s}}}}\n{gates}"));

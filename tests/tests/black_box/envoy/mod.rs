@@ -13,7 +13,7 @@ use std::{
 };
 
 use onceward_tests::{
-    client::{Api, ApiResponse},
+    client::{ApiClient, ApiResponse},
     cluster::{Builder, Cluster},
     envoy,
     ports::free_port,
@@ -166,7 +166,7 @@ const EXAMPLES: [Example; 16] = [
 pub struct Envoy {
     process: Child,
     port: u16,
-    client: Api,
+    client: ApiClient,
 }
 
 impl Drop for Envoy {
@@ -231,7 +231,7 @@ impl Envoy {
         let mut command = Command::new("envoy");
         command.args(["--disable-hot-restart", "--concurrency", "1", "--log-level", "warn", "-c"]).arg(file);
         let process = command.stdout(Stdio::null()).stderr(fs::File::create(&log).unwrap()).spawn().unwrap();
-        let mut envoy = Envoy { process, port, client: Api::new(format!("http://127.0.0.1:{port}")) };
+        let mut envoy = Envoy { process, port, client: ApiClient::new(format!("http://127.0.0.1:{port}")) };
         let deadline = Instant::now() + WAIT_MAX;
         while !envoy.client.send("POST", "/health", &[], Vec::new()).await.is_ok_and(|answer| answer.status == 200) {
             let is_starting = Instant::now() < deadline && envoy.process.try_wait().unwrap().is_none();

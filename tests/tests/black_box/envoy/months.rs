@@ -30,7 +30,7 @@ async fn a_month_is_a_calendar_month_if_the_setting_says_so_and_the_format_allow
                 return same(usage["used"].as_u64(), Some(2));
             }
             // A stored quota reports when this month ends.
-            node.settle_policy("month", json!({"algorithm": "calendar", "rate": "2/month"})).await;
+            node.put_policy_until_in_force("month", json!({"algorithm": "calendar", "rate": "2/month"})).await;
             let quota = with_status(node.check("month", &user).await, 200)?.json();
             let left_s = quota["results"][0]["reset_after_ms"].as_u64().unwrap() / 1_000;
             let reset_s: u64 = refused.header("x-ratelimit-reset").unwrap().parse().unwrap();

@@ -4,7 +4,7 @@
 use std::{net::Ipv4Addr, time::Duration};
 
 use futures::future::join_all;
-use onceward_tests::{client::Api, cluster::Cluster, ports::free_port, receiver::Receiver};
+use onceward_tests::{client::ApiClient, cluster::Cluster, ports::free_port, receiver::Receiver};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::sleep;
 
@@ -74,7 +74,8 @@ async fn the_settings_of_the_page_let_nobody_pass_the_limit() {
     let mut others_pass = async || {
         until("another client passes", WAIT_MAX, async || {
             client = client % 250 + 1;
-            let other = Api::of_stranger(envoy.client.url.clone(), "none", Ipv4Addr::new(127, 0, 1, client).into());
+            let other =
+                ApiClient::with_token(envoy.client.url.clone(), "none", Ipv4Addr::new(127, 0, 1, client).into());
             other.send("POST", "/login", &[], Vec::new()).await.unwrap().status == 200
         })
         .await;

@@ -6,7 +6,7 @@ mod importing_again;
 mod schemas;
 
 use onceward_tests::{
-    client::{Api, ApiResponse},
+    client::{ApiClient, ApiResponse},
     cluster::Cluster,
 };
 use serde_json::{Value, json};
@@ -14,17 +14,17 @@ use tokio::process::Command;
 
 use crate::{
     WAIT_MAX,
-    scripts::{PYTHON, installed, works},
+    scripts::{PYTHON, assert_script_passes, installed},
     until,
 };
 
 const IMPORT: &str = "/event-type/import/openapi";
 
 /// Starts one node with the application `acme`. It may deliver to receivers on loopback.
-async fn node() -> (Cluster, Api) {
+async fn node() -> (Cluster, ApiClient) {
     let loopback = toml::Value::Array(vec!["127.0.0.0/8".into()]);
     let cluster = Cluster::builder().nodes(1).data_shards(1).set("webhooks.allow_private", loopback).start().await;
-    let api = Api::patient(cluster.api(1).url);
+    let api = ApiClient::with_long_timeout(cluster.api(1).url);
     api.create_app("acme").await;
     (cluster, api)
 }
@@ -35,24 +35,24 @@ fn webhook(media_type: Value) -> Value {
 }
 
 /// Imports a document, and returns the response's `data`.
-async fn import(api: &Api, document: &Value) -> Value {
+async fn import(api: &ApiClient, document: &Value) -> Value {
     api.webhooks("POST", IMPORT, &json!({ "spec": document })).await.expect_status(200).json()["data"].take()
 }
 
-async fn stored(api: &Api, name: &str) -> Value {
+async fn stored(api: &ApiClient, name: &str) -> Value {
     api.webhooks_get(&format!("/event-type/{name}")).await.expect_status(200).json()
 }
 
-async fn patch(api: &Api, name: &str, body: Value) {
+async fn patch(api: &ApiClient, name: &str, body: Value) {
     api.webhooks("PATCH", &format!("/event-type/{name}"), &body).await.expect_status(200);
 }
 
-async fn publish(api: &Api, event_type: &str, payload: &Value) -> ApiResponse {
+async fn publish(api: &ApiClient, event_type: &str, payload: &Value) -> ApiResponse {
     api.webhooks("POST", "/app/acme/msg", &json!({ "eventType": event_type, "payload": payload })).await
 }
 
 /// Turns `validatePayloads` on, and waits until the node refuses this payload.
-async fn validate(api: &Api, event_type: &str, wrong: &Value) {
+async fn validate(api: &ApiClient, event_type: &str, wrong: &Value) {
     patch(api, event_type, json!({"validatePayloads": true})).await;
     let is_refused = async || publish(api, event_type, wrong).await.status == 422;
     until(&format!("{event_type} refuses {wrong}"), WAIT_MAX, is_refused).await;
@@ -69,5 +69,5 @@ async fn each_parameter_of_the_svix_sdk_works_or_is_refused_by_name() {
     let (mut cluster, _) = node().await;
     let mut script = Command::new(installed(PYTHON));
     script.arg("tests/black_box/event_types/sdk.py");
-    works(script, &mut cluster).await;
+    assert_script_passes(script, &mut cluster).await;
 }

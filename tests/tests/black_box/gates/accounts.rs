@@ -5,20 +5,20 @@ use serde_json::{Value, json};
 
 use super::{
     cluster,
-    site::{Gate, Site, exempt, limited, merged},
+    site::{GateCluster, TestGate, exempt, limited, merged},
     tokens::{Signer, by_token},
     wire::response,
 };
 use crate::command;
 
-async fn name(gate: &Gate, credential: &str, status: u16) -> Value {
+async fn look_up_account(gate: &TestGate, credential: &str, status: u16) -> Value {
     let (path, body) = (format!("/v1/gates/{}/account", gate.name), json!({"credential": credential}));
     gate.api.try_json("POST", &path, &body).await.unwrap().expect_status(status).json()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_kind_of_account_is_named_as_its_requests_are_counted() {
-    let mut site = Site::start(cluster().set("http.trusted_proxies", vec!["127.0.0.0/8"])).await;
+    let mut site = GateCluster::start(cluster().set("http.trusted_proxies", vec!["127.0.0.0/8"])).await;
     let signer = Signer::new("one");
     let token = signer.token(json!({}));
     let by = |template: &str| json!({"account": template});
@@ -40,7 +40,7 @@ async fn every_kind_of_account_is_named_as_its_requests_are_counted() {
             gate.upstream.answer("/who", response(200, &[], r#"{"account": "cus_6"}"#));
         }
         gate.settle(spec).await;
-        let account = name(&gate, credential, 200).await["account"].as_str().unwrap().to_owned();
+        let account = look_up_account(&gate, credential, 200).await["account"].as_str().unwrap().to_owned();
         let (request, headers) = (format!("GET {target}"), [header.as_str(), "onceward-account: forged"]);
         gate.send_to(2, &request, &headers, "").await.expect_status(200);
         gate.upstream.last(target).expect_header("onceward-account", &account);
@@ -50,13 +50,13 @@ async fn every_kind_of_account_is_named_as_its_requests_are_counted() {
         gate.upstream.last("/health").expect_header("onceward-account", "");
         gates.push((gate, account));
     }
-    name(&gates[5].0, "not a token", 404).await;
+    look_up_account(&gates[5].0, "not a token", 404).await;
     gates[6].0.upstream.answer("/who", response(401, &[], ""));
-    name(&gates[6].0, "sk-unknown", 404).await;
+    look_up_account(&gates[6].0, "sk-unknown", 404).await;
     for wrong in ["", "a\nb"] {
-        name(&gates[0].0, wrong, 400).await;
+        look_up_account(&gates[0].0, wrong, 400).await;
     }
-    name(&site.gate("anonymous", json!({"account": null})).await, "sk-1", 409).await;
+    look_up_account(&site.gate("anonymous", json!({"account": null})).await, "sk-1", 409).await;
 
     site.cluster.kill_all();
     site.cluster.start_all();

@@ -7,7 +7,7 @@ use std::{
 };
 
 use onceward_tests::{
-    client::{Api, ApiResponse, NoResponse},
+    client::{ApiClient, ApiResponse, NoResponse},
     cluster::Cluster,
     receiver::{Behaviour, Receiver},
     webhooks::Endpoint,
@@ -39,7 +39,7 @@ fn payments() -> Value {
     ])
 }
 
-async fn post(gate: &Api, path: &str, key: &str, body: &str) -> Result<ApiResponse, NoResponse> {
+async fn post(gate: &ApiClient, path: &str, key: &str, body: &str) -> Result<ApiResponse, NoResponse> {
     gate.send("POST", path, &[USER, ("idempotency-key", key)], body.as_bytes().to_vec()).await
 }
 
@@ -78,7 +78,7 @@ async fn a_client_hangs_up_and_its_retry_gets_the_answer_of_the_one_call() {
 }
 
 /// Sends retries of one request through all gates, until each has an outcome that isn't "try again".
-async fn retries(gates: &[Api], number: usize, key: &str) -> Vec<(u16, String)> {
+async fn retries(gates: &[ApiClient], number: usize, key: &str) -> Vec<(u16, String)> {
     let mut all = JoinSet::new();
     for (place, gate) in gates.iter().cycle().take(number).enumerate() {
         let (gates, gate, key) = (gates.to_vec(), gate.clone(), key.to_owned());

@@ -3,8 +3,8 @@
 use serde_json::json;
 
 use super::{
-    site::{ANN, Case, Site, cases, keyed, limited, merged},
-    wire::{LAST_CHUNK, Message, chunk, response, stream_head},
+    site::{ANN, Case, GateCluster, cases, keyed, limited, merged},
+    wire::{HttpMessage, LAST_CHUNK, chunk, response, stream_head},
 };
 use crate::fixed;
 
@@ -17,7 +17,7 @@ const ALLOW_ORIGIN: &str = "access-control-allow-origin";
 const ALLOW_CREDENTIALS: &str = "access-control-allow-credentials";
 const EXPOSE: &str = "access-control-expose-headers";
 
-pub fn cases(site: &Site) -> Vec<Case<'_>> {
+pub fn cases(site: &GateCluster) -> Vec<Case<'_>> {
     cases![site:
         the_gate_does_cors_for_a_listed_origin,
         a_wildcard_allows_the_origins_below_a_name,
@@ -30,27 +30,27 @@ pub fn cases(site: &Site) -> Vec<Case<'_>> {
 }
 
 #[track_caller]
-fn expect_exposed(answer: &Message, more: &[&str]) {
+fn expect_exposed(answer: &HttpMessage, more: &[&str]) {
     let ours = ["retry-after", "ratelimit", "ratelimit-remaining", "idempotent-replayed", "x-request-id"];
     assert!(ours.iter().chain(more).all(|name| answer.lists(EXPOSE, name)), "{answer:?}");
 }
 
 #[track_caller]
-fn expect_readable_by_shop(answer: Message) {
+fn expect_readable_by_shop(answer: HttpMessage) {
     expect_exposed(&answer, &[]);
     assert!(answer.lists("vary", "origin"), "{answer:?}");
     answer.expect_header(ALLOW_ORIGIN, SHOP).expect_header(ALLOW_CREDENTIALS, "true");
 }
 
 #[track_caller]
-fn expect_preflight_allowed(answer: Message, origin: &str) -> Message {
+fn expect_preflight_allowed(answer: HttpMessage, origin: &str) -> HttpMessage {
     assert!(answer.lists("access-control-allow-methods", "POST"), "{answer:?}");
     assert!(answer.lists("access-control-allow-headers", "idempotency-key"), "{answer:?}");
     assert!(!answer.header("access-control-max-age").is_empty(), "{answer:?}");
     answer.expect_header(ALLOW_ORIGIN, origin)
 }
 
-async fn the_gate_does_cors_for_a_listed_origin(site: &Site) {
+async fn the_gate_does_cors_for_a_listed_origin(site: &GateCluster) {
     site.policy("listed", fixed(1)).await;
     let routes = [keyed("/pay"), keyed("/stream"), limited("/once", "listed", "{account}")];
     let gate = site.gate("listed", json!({"cors_origins": [SHOP], "routes": routes})).await;
@@ -78,7 +78,7 @@ async fn the_gate_does_cors_for_a_listed_origin(site: &Site) {
     assert!(plain.lists("vary", "origin"), "{plain:?}");
 }
 
-async fn a_wildcard_allows_the_origins_below_a_name(site: &Site) {
+async fn a_wildcard_allows_the_origins_below_a_name(site: &GateCluster) {
     let gate = site.gate("previews", json!({"cors_origins": ["https://*.shop.test"]})).await;
     for (origin, is_allowed) in
         [("https://a.b.shop.test", true), (SHOP, false), ("https://myshop.test", false), ("http://a.shop.test", false)]
@@ -88,7 +88,7 @@ async fn a_wildcard_allows_the_origins_below_a_name(site: &Site) {
     }
 }
 
-async fn a_star_allows_every_origin_without_credentials(site: &Site) {
+async fn a_star_allows_every_origin_without_credentials(site: &GateCluster) {
     let gate = site.gate("star", json!({"cors_origins": ["*"], "routes": [keyed("/pay")]})).await;
     assert_eq!(gate.stored().await["cors_origins"], json!(["*"]));
     let allowed = gate.send("OPTIONS /pay", &PREFLIGHT, "").await.expect_status(204);
@@ -99,7 +99,7 @@ async fn a_star_allows_every_origin_without_credentials(site: &Site) {
     }
 }
 
-async fn a_preflight_reaches_an_upstream_that_does_cors(site: &Site) {
+async fn a_preflight_reaches_an_upstream_that_does_cors(site: &GateCluster) {
     let routes = [keyed("/pay"), limited("/orders", "many", "{account}")];
     let gate = site.gate("preflights", json!({"cors_origins": ["https://admin.test"], "routes": routes})).await;
     for path in ["/pay", "/orders"] {
@@ -130,7 +130,7 @@ async fn a_preflight_reaches_an_upstream_that_does_cors(site: &Site) {
     assert_eq!(said.get("status"), None, "{said}");
 }
 
-async fn a_replay_keeps_what_the_upstream_allowed_its_origin(site: &Site) {
+async fn a_replay_keeps_what_the_upstream_allowed_its_origin(site: &GateCluster) {
     let gate = site.gate("replays", json!({"routes": [keyed("/**")]})).await;
     let exposes = "access-control-expose-headers: X-Own";
     let own = ["access-control-allow-origin: https://shop.test", "access-control-allow-credentials: true", exposes];
@@ -153,7 +153,7 @@ async fn a_replay_keeps_what_the_upstream_allowed_its_origin(site: &Site) {
     }
 }
 
-async fn exposed_headers_are_merged(site: &Site) {
+async fn exposed_headers_are_merged(site: &GateCluster) {
     let exposes = ["access-control-expose-headers: X-One, X-Two", "access-control-expose-headers: X-Three"];
     let allows = [&exposes[..], &["access-control-allow-origin: https://shop.test"]].concat();
     for (name, origins, headers) in [
@@ -170,7 +170,7 @@ async fn exposed_headers_are_merged(site: &Site) {
     }
 }
 
-async fn forward_auth_does_cors(site: &Site) {
+async fn forward_auth_does_cors(site: &GateCluster) {
     site.policy("asked", fixed(1)).await;
     let routes = [merged(limited("/orders", "asked", "{account}"), json!({"methods": ["POST"]}))];
     let gate = site.gate("asked", json!({"cors_origins": [SHOP], "routes": routes})).await;

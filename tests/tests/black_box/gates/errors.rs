@@ -3,13 +3,13 @@
 use serde_json::json;
 
 use super::{
-    site::{ANN, Case, Site, cases, exempt, keyed, limited, merged},
+    site::{ANN, Case, GateCluster, cases, exempt, keyed, limited, merged},
     upstream::dead,
-    wire::{Message, response},
+    wire::{HttpMessage, response},
 };
 use crate::fixed;
 
-pub fn cases(site: &Site) -> Vec<Case<'_>> {
+pub fn cases(site: &GateCluster) -> Vec<Case<'_>> {
     cases![site:
         errors_of_keys_say_whether_a_retry_can_help,
         errors_of_the_gate_and_of_forward_auth_have_an_error_object,
@@ -17,14 +17,14 @@ pub fn cases(site: &Site) -> Vec<Case<'_>> {
 }
 
 #[track_caller]
-fn expect_error(answer: Message, status: u16, code: &str, kind: &str) -> Message {
+fn expect_error(answer: HttpMessage, status: u16, code: &str, kind: &str) -> HttpMessage {
     let problem = answer.json();
     assert!(problem["detail"].is_string(), "{answer:?}");
     assert_eq!(problem["error"], json!({"message": problem["detail"], "type": kind, "code": code}), "{answer:?}");
     answer.expect_problem(status, code)
 }
 
-async fn errors_of_keys_say_whether_a_retry_can_help(site: &Site) {
+async fn errors_of_keys_say_whether_a_retry_can_help(site: &GateCluster) {
     const KIND: &str = "idempotency_error";
     let gate = site.gate("hints", json!({"routes": [keyed("/**")]})).await;
     let headers = [ANN, &gate.key("k")];
@@ -47,7 +47,7 @@ async fn errors_of_keys_say_whether_a_retry_can_help(site: &Site) {
     }
 }
 
-async fn errors_of_the_gate_and_of_forward_auth_have_an_error_object(site: &Site) {
+async fn errors_of_the_gate_and_of_forward_auth_have_an_error_object(site: &GateCluster) {
     site.policy("minute", merged(fixed(1), json!({"rate": "1/min"}))).await;
     site.policy("hour", fixed(1)).await;
     let routes = [limited("/minute", "minute", "{client}"), limited("/hour", "hour", "{account}"), exempt("/own")];

@@ -5,14 +5,14 @@ use serde_json::json;
 use super::{
     WAIT_MAX, cluster,
     fingerprints::form,
-    site::{ANN, Site, exempt, keyed, keyed_with, merged},
+    site::{ANN, GateCluster, exempt, keyed, keyed_with, merged},
     upstream::dead,
 };
 use crate::{command, until};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn new_fields_wait_for_format_3_and_older_records_are_still_replayed() {
-    let mut site = Site::start(cluster().data_shards(1).set("node.max_format", 2)).await;
+    let mut site = GateCluster::start(cluster().data_shards(1).set("node.max_format", 2)).await;
     let spec = json!({"routes": [keyed("/**")]});
     let (gate, other) = (site.gate("old", spec.clone()).await, site.gate("other", spec).await);
     let stored = gate.stored().await;

@@ -7,8 +7,8 @@ use tokio::{net::TcpStream, time::timeout};
 
 use super::{
     WAIT_MAX,
-    site::{ANN, Case, Site, cases, exempt, keyed, limited, limited_by_part},
-    wire::{LAST_CHUNK, Wire, chunk, head},
+    site::{ANN, Case, GateCluster, cases, exempt, keyed, limited, limited_by_part},
+    wire::{LAST_CHUNK, RawConnection, chunk, head},
 };
 use crate::fixed;
 
@@ -19,7 +19,7 @@ const BARE_LINE_FEEDS: [&str; 3] =
     ["0\r\nx-sum: 1\nx-more: 2\r\n\r\n", "0\r\nx-sum: 1\n\r\n\r\n", "0\r\n\nx-sum: 1\r\n\r\n"];
 const TRAILERS: &str = "0\r\nx-sum: 1\r\n\r\n";
 
-pub fn cases(site: &Site) -> Vec<Case<'_>> {
+pub fn cases(site: &GateCluster) -> Vec<Case<'_>> {
     cases![site:
         a_bare_line_feed_in_trailers_is_refused_at_a_gate,
         a_bare_line_feed_in_trailers_is_refused_at_the_api_port,
@@ -28,7 +28,7 @@ pub fn cases(site: &Site) -> Vec<Case<'_>> {
     ]
 }
 
-async fn a_bare_line_feed_in_trailers_is_refused_at_a_gate(site: &Site) {
+async fn a_bare_line_feed_in_trailers_is_refused_at_a_gate(site: &GateCluster) {
     let routes = [keyed("/pay"), limited_by_part("/read", "many", "{body.a}"), exempt("/plain")];
     let gate = site.gate("trailers", json!({"routes": routes})).await;
     let headers = [CHUNKED, ANN, &gate.key("k")];
@@ -45,20 +45,20 @@ async fn a_bare_line_feed_in_trailers_is_refused_at_a_gate(site: &Site) {
     }
 }
 
-async fn a_bare_line_feed_in_trailers_is_refused_at_the_api_port(site: &Site) {
+async fn a_bare_line_feed_in_trailers_is_refused_at_the_api_port(site: &GateCluster) {
     site.policy("trailers", fixed(10)).await;
     let api = site.cluster.api(1);
     let check = head("POST /v1/limits/check HTTP/1.1", &["host: localhost", "content-type: application/json", CHUNKED])
         + &chunk(r#"{"checks": [{"policy": "trailers", "key": "k"}]}"#);
     for (end, status) in BARE_LINE_FEEDS.map(|end| (end, 400)).into_iter().chain([(TRAILERS, 200)]) {
-        let mut client = Wire::connect(&api.url).await;
+        let mut client = RawConnection::connect(&api.url).await;
         client.write(&format!("{check}{end}")).await;
         assert_eq!(client.message().await.unwrap().status(), status, "{end:?}");
     }
     assert_eq!(api.remaining("trailers", "k").await, 9);
 }
 
-async fn a_chunked_body_arrives_with_every_method(site: &Site) {
+async fn a_chunked_body_arrives_with_every_method(site: &GateCluster) {
     let routes = [limited_by_part("/read", "many", "{body.a}"), exempt("/plain")];
     let gate = site.gate("bodies", json!({"routes": routes})).await;
     for path in ["/read", "/plain"] {
@@ -72,7 +72,7 @@ async fn a_chunked_body_arrives_with_every_method(site: &Site) {
     }
 }
 
-async fn grpc_is_refused_in_a_way_that_its_clients_show(site: &Site) {
+async fn grpc_is_refused_in_a_way_that_its_clients_show(site: &GateCluster) {
     const METHOD: &str = "/shop.Orders/List";
     const EMPTY_MESSAGE: &str = "\0\0\0\0\0";
     let gate = site.gate("grpc", json!({"routes": [limited("/**", "many", "{account}")]})).await;

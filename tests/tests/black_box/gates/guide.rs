@@ -7,8 +7,8 @@ use serde_json::json;
 
 use super::{
     cluster,
-    site::Site,
-    wire::{Message, response},
+    site::GateCluster,
+    wire::{HttpMessage, response},
 };
 use crate::{
     attempts::{same, until_undisturbed},
@@ -21,7 +21,7 @@ const ANN: &[&str] = &["authorization: Bearer sk-ann"];
 
 /// Expects a 429 whose headers show that `policy` has nothing left.
 #[track_caller]
-fn refused_by(answer: &Message, policy: &str) -> Result<(), String> {
+fn refused_by(answer: &HttpMessage, policy: &str) -> Result<(), String> {
     let is_empty = answer.header("ratelimit").contains(&format!("\"{policy}\";r=0"));
     same((answer.status(), is_empty), (429, true)).map_err(|error| format!("{error}: {answer:?}"))
 }
@@ -36,14 +36,14 @@ async fn the_guide_sets_up_all_four_limits_in_25_lines() {
     assert!(spec.lines().count() + commands.lines().count() <= LINES_MAX);
 
     until_undisturbed("the guide", async |_| {
-        let site = Site::start(cluster()).await;
+        let site = GateCluster::start(cluster()).await;
         let watch = Watch::begin(&site.cluster.apis()).await;
         watch.judge(follow(&site, spec, commands).await).await
     })
     .await;
 }
 
-async fn follow(site: &Site, spec: &str, commands: &str) -> Result<(), String> {
+async fn follow(site: &GateCluster, spec: &str, commands: &str) -> Result<(), String> {
     let (gate, api, dir) = (site.draft("api").await, site.cluster.api(1), site.cluster.dir());
     fs::write(dir.join("gate.json"), spec.replace("http://127.0.0.1:8080", &gate.upstream.url)).unwrap();
     let script = format!("onceward() {{ \"$PROGRAM\" \"$@\"; }}\n{commands}");

@@ -3,23 +3,23 @@
 use serde_json::json;
 
 use super::{
-    site::{ANN, Case, Site, cases, exempt, keyed, limited_by_part},
+    site::{ANN, Case, GateCluster, cases, exempt, keyed, limited_by_part},
     wire::{head, response},
 };
 use crate::fixed;
 
-pub fn cases(site: &Site) -> Vec<Case<'_>> {
+pub fn cases(site: &GateCluster) -> Vec<Case<'_>> {
     cases![site:
         a_header_with_an_underscore_passes_unless_it_could_pose_as_another,
         the_stricter_rate_limit_is_shown,
-        the_upstream_gets_a_via,
+        upstream_gets_a_via_header,
         headers_that_connection_names_are_removed,
         an_old_upstream_does_not_change_the_version,
         max_forwards_is_counted_down,
     ]
 }
 
-async fn a_header_with_an_underscore_passes_unless_it_could_pose_as_another(site: &Site) {
+async fn a_header_with_an_underscore_passes_unless_it_could_pose_as_another(site: &GateCluster) {
     site.policy("underscores", fixed(1)).await;
     let routes = [
         limited_by_part("/counted", "underscores", "{header.api_key}"),
@@ -61,7 +61,7 @@ async fn a_header_with_an_underscore_passes_unless_it_could_pose_as_another(site
     passed("/pay", &[ANN, "x_api_key: bob"]).await.expect_header("x-api-key", "ann").expect_header("x_api_key", "");
 }
 
-async fn the_stricter_rate_limit_is_shown(site: &Site) {
+async fn the_stricter_rate_limit_is_shown(site: &GateCluster) {
     site.policy("ours", fixed(100)).await;
     let gate =
         site.gate("stricter", json!({"routes": [limited_by_part("/{n}", "ours", "{path.n}"), exempt("/")]})).await;
@@ -89,7 +89,7 @@ async fn the_stricter_rate_limit_is_shown(site: &Site) {
     gate.send("GET /", &[], "").await.expect_header("ratelimit-remaining", "100");
 }
 
-async fn the_upstream_gets_a_via(site: &Site) {
+async fn upstream_gets_a_via_header(site: &GateCluster) {
     let gate = site.gate("via", json!({"routes": [keyed("/pay"), exempt("/**")]})).await;
     let key = gate.key("k");
     for (request, path, headers, via) in [
@@ -103,7 +103,7 @@ async fn the_upstream_gets_a_via(site: &Site) {
     }
 }
 
-async fn headers_that_connection_names_are_removed(site: &Site) {
+async fn headers_that_connection_names_are_removed(site: &GateCluster) {
     site.policy("hops", fixed(1)).await;
     let routes = [limited_by_part("/counted", "hops", "{header.x-tenant}"), keyed("/pay"), exempt("/**")];
     let gate = site.gate("hops", json!({"routes": routes})).await;
@@ -138,7 +138,7 @@ async fn headers_that_connection_names_are_removed(site: &Site) {
     }
 }
 
-async fn an_old_upstream_does_not_change_the_version(site: &Site) {
+async fn an_old_upstream_does_not_change_the_version(site: &GateCluster) {
     let gate = site.gate("versions", json!({})).await;
     gate.upstream.answer("/sized", head("HTTP/1.0 200 OK", &["content-length: 3"]) + "old");
     gate.upstream.answer("/unsized", head("HTTP/1.0 200 OK", &[]) + "old");
@@ -152,7 +152,7 @@ async fn an_old_upstream_does_not_change_the_version(site: &Site) {
     }
 }
 
-async fn max_forwards_is_counted_down(site: &Site) {
+async fn max_forwards_is_counted_down(site: &GateCluster) {
     let gate = site.gate("forwards", json!({})).await;
     for (method, passed) in [("OPTIONS", "2"), ("TRACE", "2"), ("GET", "3")] {
         gate.send(&format!("{method} /"), &["max-forwards: 3"], "").await.expect_status(200);

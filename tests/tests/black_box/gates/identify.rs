@@ -5,8 +5,8 @@ use serde_json::{Value, json};
 
 use super::{
     WAIT_MAX, cluster, run_cases,
-    site::{Case, Gate, Site, cases, exempt, limited, merged},
-    wire::{Message, response},
+    site::{Case, GateCluster, TestGate, cases, exempt, limited, merged},
+    wire::{HttpMessage, response},
 };
 use crate::{
     attempts::{attempt, same, strict},
@@ -14,71 +14,73 @@ use crate::{
 };
 
 /// Stores a gate with `identify`, and a quota that has the gate's name.
-async fn identifying_gate(site: &Site, name: &str, identify: Value) -> Gate {
+async fn identifying_gate(site: &GateCluster, name: &str, identify: Value) -> TestGate {
     let gate = site.draft(name).await;
     let plans = json!({"pro": {"rate": "5000/month"}});
-    gate.api.settle_policy(name, strict(json!({"algorithm": "calendar", "rate": "1000/month", "plans": plans}))).await;
-    gate.api.settle(&format!("/v1/gates/{name}"), &spec(&gate, identify)).await;
+    gate.api
+        .put_policy_until_in_force(name, strict(json!({"algorithm": "calendar", "rate": "1000/month", "plans": plans})))
+        .await;
+    gate.api.put_until_in_force(&format!("/v1/gates/{name}"), &spec(&gate, identify)).await;
     gate
 }
 
-fn spec(gate: &Gate, identify: Value) -> Value {
+fn spec(gate: &TestGate, identify: Value) -> Value {
     let identify = merged(json!({"url": format!("{}/who", gate.upstream.url)}), identify);
     let routes = [exempt("/health"), limited("/**", &gate.name, "{account}")];
     json!({"hosts": [gate.host()], "upstream": gate.upstream.url, "identify": identify, "routes": routes})
 }
 
-fn says(gate: &Gate, status: u16, body: Value) {
+fn set_identify_response(gate: &TestGate, status: u16, body: Value) {
     gate.upstream.answer("/who", response(status, &[], &body.to_string()));
 }
 
-async fn call(gate: &Gate, node: usize, key: &str) -> Message {
+async fn call(gate: &TestGate, node: usize, key: &str) -> HttpMessage {
     gate.send_to(node, "GET /call", &[&format!("authorization: Bearer {key}"), "onceward-account: forged"], "").await
 }
 
-async fn await_status(gate: &Gate, key: &str, status: u16) {
+async fn await_status(gate: &TestGate, key: &str, status: u16) {
     until(&format!("{key} gets {status}"), WAIT_MAX, async || call(gate, 1, key).await.status() == status).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_api_says_who_calls() {
-    let mut site = Site::start(cluster()).await;
+    let mut site = GateCluster::start(cluster()).await;
     run_cases(&site, &[cases]).await;
 
     let gate = identifying_gate(&site, "killed", json!({})).await;
-    says(&gate, 200, json!({"account": "ann"}));
+    set_identify_response(&gate, 200, json!({"account": "ann"}));
     await_status(&gate, "sk-secret", 200).await;
-    says(&gate, 500, json!({}));
+    set_identify_response(&gate, 500, json!({}));
     site.cluster.kill(1);
     site.cluster.start(1);
     site.cluster.wait_ready(1).await;
     call(&gate, 1, "sk-secret").await.expect_status(503);
-    says(&gate, 200, json!({"account": "ann"}));
+    set_identify_response(&gate, 200, json!({"account": "ann"}));
     await_status(&gate, "sk-secret", 200).await;
     let found = std::process::Command::new("grep").args(["-rl", "sk-secret"]).arg(site.cluster.dir()).output().unwrap();
     assert_eq!(found.status.code(), Some(1), "neither the data nor a log has an API key: {found:?}");
 }
 
-fn cases(site: &Site) -> Vec<Case<'_>> {
+fn cases(site: &GateCluster) -> Vec<Case<'_>> {
     cases![site:
         all_keys_of_a_customer_share_the_count_and_the_plan,
         a_revoked_key_stops_working_and_an_outage_stops_only_new_keys,
-        concurrent_misses_make_one_call,
+        concurrent_cache_misses_make_one_identify_call,
         made_up_keys_are_limited_before_they_cause_a_call,
-        real_keys_are_no_guesses,
+        valid_api_keys_do_not_count_toward_unknown_rate,
         an_upgrade_ends_a_refusal_at_once,
-        what_cannot_work_is_refused,
+        invalid_identify_settings_are_rejected,
     ]
 }
 
-async fn all_keys_of_a_customer_share_the_count_and_the_plan(site: &Site) {
+async fn all_keys_of_a_customer_share_the_count_and_the_plan(site: &GateCluster) {
     attempt("rotation", &site.cluster.apis(), async |number| {
         let gate = identifying_gate(site, &format!("rotate-{number}"), json!({})).await;
-        says(&gate, 200, json!({"account": "Zoë", "plan": "pro"}));
+        set_identify_response(&gate, 200, json!({"account": "Zoë", "plan": "pro"}));
         for (node, key, left) in [(1, "sk-old", "4999"), (1, " sk-old", "4998"), (2, "sk-new", "4997")] {
             same(call(&gate, node, key).await.header("ratelimit-remaining").as_str(), left)?;
         }
-        let asked: Vec<_> = gate.upstream.requests("/who").iter().map(Message::json).collect();
+        let asked: Vec<_> = gate.upstream.requests("/who").iter().map(HttpMessage::json).collect();
         same(asked, vec![json!({"credential": "sk-old"}), json!({"credential": "sk-new"})])?;
         gate.upstream.last("/call").expect_header("onceward-account", "Zoë");
         gate.send("GET /health", &["onceward-account: forged"], "").await.expect_status(200);
@@ -87,28 +89,28 @@ async fn all_keys_of_a_customer_share_the_count_and_the_plan(site: &Site) {
 
         // Cached identities are not shared with another gate, or with this one after its URL changes.
         let other = identifying_gate(site, &format!("rotate-other-{number}"), json!({})).await;
-        says(&other, 401, json!({}));
+        set_identify_response(&other, 401, json!({}));
         same(call(&other, 1, "sk-old").await.status(), 401)?;
         let moved = spec(&gate, json!({"url": format!("{}/who", other.upstream.url)}));
-        gate.api.settle(&format!("/v1/gates/{}", gate.name), &moved).await;
+        gate.api.put_until_in_force(&format!("/v1/gates/{}", gate.name), &moved).await;
         same(call(&gate, 1, "sk-old").await.status(), 401)
     })
     .await;
 }
 
-async fn a_revoked_key_stops_working_and_an_outage_stops_only_new_keys(site: &Site) {
+async fn a_revoked_key_stops_working_and_an_outage_stops_only_new_keys(site: &GateCluster) {
     let gate = identifying_gate(site, "revoke", json!({"cache_ms": 100})).await;
-    says(&gate, 200, json!({"account": "ann"}));
+    set_identify_response(&gate, 200, json!({"account": "ann"}));
     await_status(&gate, "sk-ann", 200).await;
     for status in [401, 404] {
-        says(&gate, status, json!({}));
+        set_identify_response(&gate, status, json!({}));
         await_status(&gate, "sk-ann", 401).await;
-        says(&gate, 200, json!({"account": "ann"}));
+        set_identify_response(&gate, 200, json!({"account": "ann"}));
         await_status(&gate, "sk-ann", 200).await;
     }
 
     for (status, body) in [(500, json!({})), (200, json!({"id": "ann"})), (405, json!({}))] {
-        says(&gate, status, body);
+        set_identify_response(&gate, status, body);
         let asked = gate.upstream.count("/who");
         until("the answer is too old", WAIT_MAX, async || {
             let answer = call(&gate, 1, "sk-ann").await;
@@ -119,13 +121,13 @@ async fn a_revoked_key_stops_working_and_an_outage_stops_only_new_keys(site: &Si
         call(&gate, 1, "sk-new").await.expect_problem(503, "unavailable");
     }
     site.wait_warning(&["identify gives no answer", "it answers 500"]).await;
-    gate.api.settle("/v1/gates/revoke", &spec(&gate, json!({"cache_ms": 100, "outage_ms": 0}))).await;
+    gate.api.put_until_in_force("/v1/gates/revoke", &spec(&gate, json!({"cache_ms": 100, "outage_ms": 0}))).await;
     for _ in 0..2 {
         await_status(&gate, "sk-ann", 503).await;
     }
 }
 
-async fn concurrent_misses_make_one_call(site: &Site) {
+async fn concurrent_cache_misses_make_one_identify_call(site: &GateCluster) {
     attempt("one call", &site.cluster.apis(), async |number| {
         let gate = identifying_gate(site, &format!("misses-{number}"), json!({})).await;
         gate.upstream.hold("/who");
@@ -144,13 +146,13 @@ async fn concurrent_misses_make_one_call(site: &Site) {
     .await;
 }
 
-async fn made_up_keys_are_limited_before_they_cause_a_call(site: &Site) {
+async fn made_up_keys_are_limited_before_they_cause_a_call(site: &GateCluster) {
     let gate = identifying_gate(site, "guess", json!({"unknown_rate": "20/d"})).await;
-    says(&gate, 200, json!({"account": "ann"}));
+    set_identify_response(&gate, 200, json!({"account": "ann"}));
     for key in 0..25 {
         await_status(&gate, &format!("sk-real-{key}"), 200).await;
     }
-    says(&gate, 401, json!({}));
+    set_identify_response(&gate, 401, json!({}));
     let asked = gate.upstream.count("/who");
     let guesses = (0..300).map(async |key| call(&gate, key % 3 + 1, &format!("sk-{key}")).await.status());
     let statuses = join_all(guesses).await;
@@ -159,25 +161,25 @@ async fn made_up_keys_are_limited_before_they_cause_a_call(site: &Site) {
     await_status(&gate, "sk-real-0", 200).await;
 
     let gate = identifying_gate(site, "broken", json!({"unknown_rate": "5/d"})).await;
-    says(&gate, 422, json!({}));
+    set_identify_response(&gate, 422, json!({}));
     for _ in 0..20 {
         assert_eq!(call(&gate, 1, "sk-real").await.status(), 503, "one key is one guess");
     }
     assert!(gate.upstream.count("/who") < 20);
 
     let gate = identifying_gate(site, "malformed", json!({"unknown_rate": "5/d"})).await;
-    says(&gate, 422, json!({}));
+    set_identify_response(&gate, 422, json!({}));
     for key in 0..20 {
         call(&gate, 1, &format!("sk-{key}")).await;
     }
     assert!((1..=5).contains(&gate.upstream.count("/who")), "keys that the API can't read are guesses too");
 }
 
-async fn real_keys_are_no_guesses(site: &Site) {
+async fn valid_api_keys_do_not_count_toward_unknown_rate(site: &GateCluster) {
     attempt("real keys", &site.cluster.apis(), async |number| {
         let gate = identifying_gate(site, &format!("real-{number}"), json!({"unknown_rate": "20/d"})).await;
         for status in [503, 200] {
-            says(&gate, status, json!({"account": "ann"}));
+            set_identify_response(&gate, status, json!({"account": "ann"}));
             let calls = (0..60).map(async |key| call(&gate, key % 3 + 1, &format!("sk-{key}")).await.status());
             same(join_all(calls).await, vec![status; 60])?;
         }
@@ -186,13 +188,13 @@ async fn real_keys_are_no_guesses(site: &Site) {
     .await;
 }
 
-async fn an_upgrade_ends_a_refusal_at_once(site: &Site) {
+async fn an_upgrade_ends_a_refusal_at_once(site: &GateCluster) {
     attempt("an upgrade", &site.cluster.apis(), async |number| {
         let gate = identifying_gate(site, &format!("upgrade-{number}"), json!({})).await;
         let quota = json!({"algorithm": "calendar", "rate": "1/month", "plans": {"pro": {"rate": "2/month"}}});
-        gate.api.settle_policy(&gate.name, strict(quota)).await;
+        gate.api.put_policy_until_in_force(&gate.name, strict(quota)).await;
         for plan in ["free", "pro"] {
-            says(&gate, 200, json!({"account": "ann", "plan": plan}));
+            set_identify_response(&gate, 200, json!({"account": "ann", "plan": plan}));
             same(call(&gate, 1, "sk-ann").await.status(), 200)?;
         }
         let began = std::time::Instant::now();
@@ -205,7 +207,7 @@ async fn an_upgrade_ends_a_refusal_at_once(site: &Site) {
     .await;
 }
 
-async fn what_cannot_work_is_refused(site: &Site) {
+async fn invalid_identify_settings_are_rejected(site: &GateCluster) {
     let gate = identifying_gate(site, "wrong", json!({})).await;
     assert_eq!(gate.stored().await["identify"]["cache_ms"], 60_000);
     assert!(gate.stored().await["warnings"].to_string().contains("lets clients call /who"));

@@ -7,14 +7,14 @@ use tokio::time::sleep;
 
 use super::{
     WAIT_MAX,
-    site::{Case, Gate, Site, cases},
+    site::{Case, GateCluster, TestGate, cases},
     tokens::{Signer, by_token, unusable_keys},
     upstream::{Ca, Upstream, dead},
     wire::response,
 };
 use crate::until;
 
-pub fn cases(site: &Site) -> Vec<Case<'_>> {
+pub fn cases(site: &GateCluster) -> Vec<Case<'_>> {
     cases![site:
         a_known_key_does_not_wait_for_the_fetch_of_a_new_one,
         keys_that_cannot_be_fetched_are_no_fault_of_the_token,
@@ -29,11 +29,11 @@ fn key_set(keys: &[Value]) -> String {
 }
 
 /// Stores a gate that fetches its keys from `/keys` of this server.
-async fn gate(site: &Site, name: &str, server: &str) -> Gate {
+async fn gate(site: &GateCluster, name: &str, server: &str) -> TestGate {
     site.gate(name, by_token(json!({"jwks_url": format!("{server}/keys")}))).await
 }
 
-async fn a_known_key_does_not_wait_for_the_fetch_of_a_new_one(site: &Site) {
+async fn a_known_key_does_not_wait_for_the_fetch_of_a_new_one(site: &GateCluster) {
     let (provider, old, new) = (Upstream::start().await, Signer::new("old"), Signer::new("new"));
     let (began, known, unknown) = (Instant::now(), old.bearer(), new.bearer());
     provider.answer("/keys", key_set(&[old.jwk(json!({}))]));
@@ -60,7 +60,7 @@ async fn a_known_key_does_not_wait_for_the_fetch_of_a_new_one(site: &Site) {
     }
 }
 
-async fn keys_that_cannot_be_fetched_are_no_fault_of_the_token(site: &Site) {
+async fn keys_that_cannot_be_fetched_are_no_fault_of_the_token(site: &GateCluster) {
     let (provider, signer) = (Upstream::start().await, Signer::new("k"));
     let (began, bearer) = (Instant::now(), signer.bearer());
     provider.answer("/keys", response(500, &["connection: close"], ""));
@@ -90,7 +90,7 @@ async fn keys_that_cannot_be_fetched_are_no_fault_of_the_token(site: &Site) {
     failing.send("GET /", &[&Signer::new("unknown").bearer()], "").await.expect_status(401);
 }
 
-async fn a_fetch_names_its_sender_and_skips_what_it_cannot_use(site: &Site) {
+async fn a_fetch_names_its_sender_and_skips_what_it_cannot_use(site: &GateCluster) {
     let (provider, signing, encrypting) = (Upstream::start().await, Signer::new("k"), Signer::new("k"));
     let own = vec![encrypting.jwk(json!({"use": "enc"})), signing.jwk(json!({}))];
     provider.answer("/keys", key_set(&[unusable_keys(), own].concat()));
@@ -100,7 +100,7 @@ async fn a_fetch_names_its_sender_and_skips_what_it_cannot_use(site: &Site) {
     provider.last("/keys").expect_header("user-agent", concat!("onceward/", env!("CARGO_PKG_VERSION")));
 }
 
-async fn a_fetch_follows_five_redirects_to_allowed_servers(site: &Site) {
+async fn a_fetch_follows_five_redirects_to_allowed_servers(site: &GateCluster) {
     let signer = Signer::new("k");
     let (allowed, forbidden) = (Upstream::start().await, Upstream::start_on("127.0.0.2", None).await);
     for (name, redirects, end, status) in
@@ -120,7 +120,7 @@ async fn a_fetch_follows_five_redirects_to_allowed_servers(site: &Site) {
     }
 }
 
-async fn a_fetch_trusts_the_private_ca(site: &Site) {
+async fn a_fetch_trusts_the_private_ca(site: &GateCluster) {
     let signer = Signer::new("k");
     for (name, ca, status) in [("trusted", &site.ca, 200), ("untrusted", &Ca::new("unknown"), 503)] {
         let provider = Upstream::with_tls(ca.certify("127.0.0.1")).await;

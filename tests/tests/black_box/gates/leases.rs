@@ -6,9 +6,9 @@ use serde_json::json;
 
 use super::{
     WAIT_MAX, cluster,
-    paid::{ESTIMATE, Paid, relay, usage, used},
+    paid::{ESTIMATE, MeteredGate, relay, usage, used},
     run_cases,
-    site::{ANN, Case, Site, cases, keyed, limited, merged},
+    site::{ANN, Case, GateCluster, cases, keyed, limited, merged},
     upstream::dead,
     wire::{LAST_CHUNK, chunk, head, response, stream_head},
 };
@@ -20,17 +20,20 @@ use crate::{
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_way_out_of_a_call_frees_its_slot_and_settles_its_estimate() {
-    let mut site = Site::start(cluster().set("gates.stop_timeout_ms", 100)).await;
+    let mut site = GateCluster::start(cluster().set("gates.stop_timeout_ms", 100)).await;
     run_cases(&site, &[cases, super::plans::cases, super::usage::cases]).await;
-    plain_rates_are_not_logged(&site).await;
+    plain_rate_checks_at_a_gate_skip_the_log(&site).await;
     until_undisturbed("an unknown outcome", async |number| {
         lease_of_a_timed_out_check_is_released(&mut site, number).await
     })
     .await;
-    until_undisturbed("nodes end", async |number| nodes_end(&mut site, number).await).await;
+    until_undisturbed("nodes end", async |number| {
+        leases_of_killed_and_stopped_nodes_end_while_others_are_renewed(&mut site, number).await
+    })
+    .await;
 }
 
-fn cases(site: &Site) -> Vec<Case<'_>> {
+fn cases(site: &GateCluster) -> Vec<Case<'_>> {
     cases![site:
         a_call_is_settled_before_its_client_sees_its_end,
         an_answer_without_a_usable_cost_costs_the_estimate,
@@ -44,9 +47,9 @@ fn cases(site: &Site) -> Vec<Case<'_>> {
     ]
 }
 
-async fn a_client_cannot_guess_the_id_of_its_lease(site: &Site) {
+async fn a_client_cannot_guess_the_id_of_its_lease(site: &GateCluster) {
     attempt("guesses", &site.cluster.apis(), async |number| {
-        let paid = Paid::new(site, format!("guess-{number}"), json!({}), json!({})).await;
+        let paid = MeteredGate::new(site, format!("guess-{number}"), json!({}), json!({})).await;
         let api = site.cluster.api(3);
         let next_id =
             async || u128::from_str_radix(api.get("/livez").await.header("x-request-id").unwrap(), 16).unwrap();
@@ -62,9 +65,9 @@ async fn a_client_cannot_guess_the_id_of_its_lease(site: &Site) {
     .await;
 }
 
-async fn a_call_is_settled_before_its_client_sees_its_end(site: &Site) {
+async fn a_call_is_settled_before_its_client_sees_its_end(site: &GateCluster) {
     attempt("in turn", &site.cluster.apis(), async |number| {
-        let paid = Paid::new(site, format!("turn-{number}"), json!({}), json!({})).await;
+        let paid = MeteredGate::new(site, format!("turn-{number}"), json!({}), json!({})).await;
         let large = format!(r#"{{"text":"{}","usage":{{"total_tokens":7}}}}"#, "a".repeat(3 << 20));
         let chunked = stream_head(200, "application/json", &[]) + &chunk(&used(7)) + LAST_CHUNK;
         let answers = [response(200, &[], &used(7)), response(200, &[], &large), chunked];
@@ -83,7 +86,8 @@ async fn a_call_is_settled_before_its_client_sees_its_end(site: &Site) {
         relay(&mut api, &mut client, "[DONE]").await;
         paid.is_settled(30).await?;
 
-        let paid = Paid::new(site, format!("turn-header-{number}"), json!({"settle": "header"}), json!({})).await;
+        let paid =
+            MeteredGate::new(site, format!("turn-header-{number}"), json!({"settle": "header"}), json!({})).await;
         for (total, body) in [(250, ""), (500, "text")] {
             let answer = paid.call(1, &["accept-encoding: gzip"], response(200, &["onceward-cost: 250"], body)).await;
             same(answer.expect_header("onceward-cost", "").status(), 200)?;
@@ -95,7 +99,7 @@ async fn a_call_is_settled_before_its_client_sees_its_end(site: &Site) {
     .await;
 }
 
-async fn an_answer_without_a_usable_cost_costs_the_estimate(site: &Site) {
+async fn an_answer_without_a_usable_cost_costs_the_estimate(site: &GateCluster) {
     // No other case has responses with a missing or invalid cost.
     let counted = async || {
         let text = site.cluster.api(1).get("/metrics").await.body;
@@ -106,7 +110,8 @@ async fn an_answer_without_a_usable_cost_costs_the_estimate(site: &Site) {
         let bodies = ["{}", "<html>", &used(-5), &used(u64::MAX)].map(|body| response(200, &[], body));
         let headers = [&[][..], &["x: y"], &["onceward-cost: -5"], &["onceward-cost: 1", "onceward-cost: 2"]];
         for (source, answers) in [("openai", bodies), ("header", headers.map(|headers| response(200, headers, "")))] {
-            let paid = Paid::new(site, format!("none-{source}-{number}"), json!({"settle": source}), json!({})).await;
+            let paid =
+                MeteredGate::new(site, format!("none-{source}-{number}"), json!({"settle": source}), json!({})).await;
             for answer in answers {
                 same(paid.call(1, &[], answer).await.status(), 200)?;
             }
@@ -117,10 +122,11 @@ async fn an_answer_without_a_usable_cost_costs_the_estimate(site: &Site) {
     .await;
 }
 
-async fn a_call_that_is_cut_short_costs_the_estimate_or_more(site: &Site) {
+async fn a_call_that_is_cut_short_costs_the_estimate_or_more(site: &GateCluster) {
     attempt("cut short", &site.cluster.apis(), async |number| {
         // A call without a status counts, whatever `counts` says.
-        let paid = Paid::new(site, format!("cut-{number}"), json!({"counts": [200]}), json!({"read_on_ms": 300})).await;
+        let paid =
+            MeteredGate::new(site, format!("cut-{number}"), json!({"counts": [200]}), json!({"read_on_ms": 300})).await;
         let (client, _api) = paid.open(1, &[]).await?;
         drop(client);
         paid.settles(ESTIMATE).await?;
@@ -136,7 +142,7 @@ async fn a_call_that_is_cut_short_costs_the_estimate_or_more(site: &Site) {
         paid.is_settled(3 * ESTIMATE + 300).await?;
 
         let timeouts = json!({"timeout_ms": 500, "idle_timeout_ms": 500});
-        let paid = Paid::new(site, format!("silent-{number}"), json!({}), timeouts).await;
+        let paid = MeteredGate::new(site, format!("silent-{number}"), json!({}), timeouts).await;
         let (mut client, _api) = paid.open(1, &[]).await?;
         client.message().await.unwrap().expect_status(504);
         paid.is_settled(ESTIMATE).await?;
@@ -147,9 +153,9 @@ async fn a_call_that_is_cut_short_costs_the_estimate_or_more(site: &Site) {
     .await;
 }
 
-async fn a_call_that_never_reached_the_api_costs_nothing(site: &Site) {
+async fn a_call_that_never_reached_the_api_costs_nothing(site: &GateCluster) {
     attempt("never sent", &site.cluster.apis(), async |number| {
-        let paid = Paid::new(site, format!("unsent-{number}"), json!({}), keyed("/**")).await;
+        let paid = MeteredGate::new(site, format!("unsent-{number}"), json!({}), keyed("/**")).await;
         let routes = paid.gate.api.get(&format!("/v1/gates/{}", paid.gate.name)).await.json()["routes"].take();
         paid.gate.settle(json!({"upstream": dead(), "routes": routes})).await;
         let key = paid.gate.key("a");
@@ -164,10 +170,10 @@ async fn a_call_that_never_reached_the_api_costs_nothing(site: &Site) {
     .await;
 }
 
-async fn a_keyed_call_goes_on_without_its_client_and_is_paid_once(site: &Site) {
+async fn a_keyed_call_goes_on_without_its_client_and_is_paid_once(site: &GateCluster) {
     attempt("keyed", &site.cluster.apis(), async |number| {
         let route = merged(keyed("/**"), json!({"methods": ["GET", "POST"]}));
-        let paid = Paid::new(site, format!("keyed-{number}"), json!({}), route).await;
+        let paid = MeteredGate::new(site, format!("keyed-{number}"), json!({}), route).await;
         let headers = [ANN, &paid.gate.key("stream")];
         let (client, mut api) = paid.stream(1, &headers).await?;
         drop(client);
@@ -189,9 +195,9 @@ async fn a_keyed_call_goes_on_without_its_client_and_is_paid_once(site: &Site) {
     .await;
 }
 
-async fn a_websocket_keeps_its_slot_until_it_closes(site: &Site) {
+async fn a_websocket_keeps_its_slot_until_it_closes(site: &GateCluster) {
     attempt("websocket", &site.cluster.apis(), async |number| {
-        let paid = Paid::new(site, format!("socket-{number}"), json!({"settle": "header"}), json!({})).await;
+        let paid = MeteredGate::new(site, format!("socket-{number}"), json!({"settle": "header"}), json!({})).await;
         let upgrade = ["connection: upgrade", "upgrade: websocket", "onceward-cost: 7"];
         let (mut client, mut api) = paid.open(1, &upgrade).await?;
         api.write(&head("HTTP/1.1 101 Switching Protocols", &upgrade)).await;
@@ -204,10 +210,10 @@ async fn a_websocket_keeps_its_slot_until_it_closes(site: &Site) {
     .await;
 }
 
-async fn only_the_statuses_in_counts_cost_something(site: &Site) {
+async fn only_the_statuses_in_counts_cost_something(site: &GateCluster) {
     attempt("counts", &site.cluster.apis(), async |number| {
         let name = format!("login-{number}");
-        site.cluster.api(1).settle_policy(&name, crate::fixed(3)).await;
+        site.cluster.api(1).put_policy_until_in_force(&name, crate::fixed(3)).await;
         let gate = site.draft(&name).await;
         // Both limits have the same bucket, so they share a lease. The second one's `counts` lists no status that
         // occurs.
@@ -224,7 +230,7 @@ async fn only_the_statuses_in_counts_cost_something(site: &Site) {
             same(login(path, status).await?, left)?;
         }
         // The token is reserved before the call, so a concurrent login attempt finds none.
-        let paid = Paid { gate, slots: name.clone(), tokens: name };
+        let paid = MeteredGate { gate, slots: name.clone(), tokens: name };
         let (mut client, mut api) = paid.open(1, &[]).await?;
         is_limited(paid.call(2, &[], response(200, &[], "")).await.status())?;
         api.write(&stream_head(200, "text/html", &[])).await;
@@ -234,9 +240,9 @@ async fn only_the_statuses_in_counts_cost_something(site: &Site) {
     .await;
 }
 
-async fn a_proxy_that_only_asks_gets_no_lease(site: &Site) {
+async fn a_proxy_that_only_asks_gets_no_lease(site: &GateCluster) {
     attempt("forward-auth", &site.cluster.apis(), async |number| {
-        let paid = Paid::new(site, format!("asking-{number}"), json!({}), json!({})).await;
+        let paid = MeteredGate::new(site, format!("asking-{number}"), json!({}), json!({})).await;
         let counts = json!({"path": "/counts", "limits": [{"policy": paid.tokens, "key": "ann", "counts": [401]}]});
         let settle = json!({"path": "/settle", "limits": [{"policy": paid.tokens, "key": "ann", "settle": "header"}]});
         paid.gate.settle(json!({"routes": [counts, settle, limited("/slots", &paid.slots, "ann")]})).await;
@@ -251,15 +257,15 @@ async fn a_proxy_that_only_asks_gets_no_lease(site: &Site) {
 }
 
 /// The policy was a concurrency limit before, which the gate must forget.
-async fn plain_rates_are_not_logged(site: &Site) {
+async fn plain_rate_checks_at_a_gate_skip_the_log(site: &GateCluster) {
     const REQUESTS: u64 = 200;
     let gate = site.draft("plain").await;
-    gate.api.settle_policy("plenty", strict(json!({"algorithm": "concurrency", "limit": 1}))).await;
+    gate.api.put_policy_until_in_force("plenty", strict(json!({"algorithm": "concurrency", "limit": 1}))).await;
     gate.settle(json!({"routes": [limited("/**", "plenty", "ann")]})).await;
     attempt("a slot", &site.cluster.apis(), async |_| same(gate.send("GET /", &[], "").await.status(), 200)).await;
     let delete = async || gate.api.send("DELETE", "/v1/policies/plenty", &[], Vec::new()).await.unwrap().status;
     until("the policy is gone", WAIT_MAX, async || delete().await == 404).await;
-    gate.api.settle_policy("plenty", plenty()).await;
+    gate.api.put_policy_until_in_force("plenty", plenty()).await;
     let entries = async || applied_indexes(&site.cluster.apis()).await.values().sum::<u64>();
     attempt("plain rates", &site.cluster.apis(), async |_| {
         let before = entries().await;
@@ -272,11 +278,11 @@ async fn plain_rates_are_not_logged(site: &Site) {
 }
 
 /// The leader's followers are paused, so the gate times out on a check that is committed later.
-async fn lease_of_a_timed_out_check_is_released(site: &mut Site, number: u32) -> Result<(), Disturbed> {
+async fn lease_of_a_timed_out_check_is_released(site: &mut GateCluster, number: u32) -> Result<(), Disturbed> {
     let watch = Watch::begin(&site.cluster.apis()).await;
-    let paid = Paid::new(site, format!("unknown-{number}"), json!({}), json!({})).await;
+    let paid = MeteredGate::new(site, format!("unknown-{number}"), json!({}), json!({})).await;
     let (api, calls) = (&paid.gate.api, format!("unknown-{number}-calls"));
-    api.settle_policy(&calls, strict(json!({"algorithm": "calendar", "rate": "9/month"}))).await;
+    api.put_policy_until_in_force(&calls, strict(json!({"algorithm": "calendar", "rate": "9/month"}))).await;
     let limits = json!([
         {"policy": calls, "key": "ann"},
         {"policy": paid.slots, "key": "ann"},
@@ -299,10 +305,13 @@ async fn lease_of_a_timed_out_check_is_released(site: &mut Site, number: u32) ->
 }
 
 /// One node is killed and one is stopped, while each of the three has a call.
-async fn nodes_end(site: &mut Site, number: u32) -> Result<(), Disturbed> {
+async fn leases_of_killed_and_stopped_nodes_end_while_others_are_renewed(
+    site: &mut GateCluster,
+    number: u32,
+) -> Result<(), Disturbed> {
     let watch = Watch::begin(&site.cluster.apis()).await;
-    let paid = Paid::new(site, format!("ending-{number}"), json!({}), json!({})).await;
-    paid.gate.api.settle_policy(&paid.slots, strict(json!({"algorithm": "concurrency", "limit": 3}))).await;
+    let paid = MeteredGate::new(site, format!("ending-{number}"), json!({}), json!({})).await;
+    paid.gate.api.put_policy_until_in_force(&paid.slots, strict(json!({"algorithm": "concurrency", "limit": 3}))).await;
     let stream = async |node| watch.judge(paid.stream(node, &[]).await).await;
     let ((mut client, mut api), mut stopped, _killed) = (stream(1).await?, stream(2).await?, stream(3).await?);
     relay(&mut stopped.1, &mut stopped.0, &used(5_000)).await;

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use onceward_tests::links::{Condition, Flow, NetworkKind};
+use onceward_tests::links::{Flow, LinkCondition, NetworkKind};
 use serde_json::json;
 
 use super::{
     WAIT_MAX, cluster,
     paid::usage,
-    site::{Site, exempt, limited_by_part},
+    site::{GateCluster, exempt, limited_by_part},
     upstream::{dead, unresponsive},
 };
 use crate::{
@@ -25,7 +25,7 @@ async fn a_write_waits_for_a_link_that_is_dialled_again() {
         let leader = cluster.leader_of_shard(0).await;
         let cut = Flow::between_nodes(leader % 3 + 1, (leader + 1) % 3 + 1);
         let (api, path) = (cluster.api(leader % 3 + 1), format!("/v1/gates/g{n}"));
-        cluster.network().set(&[(cut, Condition::reset()), (cut.back(), Condition::reset())]);
+        cluster.network().set(&[(cut, LinkCondition::reset()), (cut.reversed(), LinkCondition::reset())]);
         let gate = json!({"hosts": [format!("g{n}.test")], "upstream": dead(), "routes": [exempt("/**")]});
         let (answer, ()) = tokio::join!(api.try_json("PUT", &path, &gate), async {
             tokio::time::sleep(Duration::from_millis(300)).await;
@@ -38,8 +38,11 @@ async fn a_write_waits_for_a_link_that_is_dialled_again() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_gates_own_503_refunds_a_quota_over_a_link_that_is_held_up() {
-    let mut site = Site::start(cluster().data_shards(1).network(NetworkKind::Proxies)).await;
-    site.cluster.api(1).settle_policy("calls", strict(json!({"algorithm": "calendar", "rate": "9/month"}))).await;
+    let mut site = GateCluster::start(cluster().data_shards(1).network(NetworkKind::Proxies)).await;
+    site.cluster
+        .api(1)
+        .put_policy_until_in_force("calls", strict(json!({"algorithm": "calendar", "rate": "9/month"})))
+        .await;
     let (gone, port) = unresponsive().await;
     let routes = [limited_by_part("/", "calls", "{query.user}")];
     let gate = site.gate("held", json!({"upstream": gone, "routes": routes})).await;
@@ -50,7 +53,7 @@ async fn the_gates_own_503_refunds_a_quota_over_a_link_that_is_held_up() {
     let mut wire = gate.open(follower.into(), "GET /?user=ann", &[], "").await;
     until("the request is charged", WAIT_MAX, async || has_used(1).await).await;
     // Neither the link to the leader nor a relay through the third node gets the refund through.
-    let others = [leader, follower % 3 + 1].map(|to| (Flow::between_nodes(follower, to), Condition::hold()));
+    let others = [leader, follower % 3 + 1].map(|to| (Flow::between_nodes(follower, to), LinkCondition::hold()));
     site.cluster.network().set(&others);
     drop(port);
     assert_eq!(wire.message().await.unwrap().status(), 503);

@@ -34,7 +34,7 @@ use std::{panic::AssertUnwindSafe, time::Duration};
 
 use futures::{FutureExt, StreamExt, stream};
 use onceward_tests::cluster::{Builder, Cluster};
-use site::{Case, Site};
+use site::{Case, GateCluster};
 
 const WAIT_MAX: Duration = Duration::from_secs(30);
 /// The number of cases that run concurrently. Several cases wait for a timeout, and the others run meanwhile.
@@ -47,7 +47,7 @@ fn cluster() -> Builder {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn gates_work_with_ordinary_clients_and_upstreams() {
     require!("openssl");
-    let site = Site::start(cluster()).await;
+    let site = GateCluster::start(cluster()).await;
     // The topics that wait longest come first.
     let topics = [
         jwks::cases,
@@ -69,10 +69,10 @@ async fn gates_work_with_ordinary_clients_and_upstreams() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_guess_harms_an_ordinary_request() {
-    run_cases(&Site::start(cluster()).await, &[readings::cases]).await;
+    run_cases(&GateCluster::start(cluster()).await, &[readings::cases]).await;
 }
 
-async fn run_cases(site: &Site, topics: &[fn(&Site) -> Vec<Case<'_>>]) {
+async fn run_cases(site: &GateCluster, topics: &[fn(&GateCluster) -> Vec<Case<'_>>]) {
     let cases = stream::iter(topics.iter().flat_map(|cases| cases(site)));
     let outcomes = cases.map(async |(name, case)| AssertUnwindSafe(case).catch_unwind().await.map_err(|_| name));
     let outcomes: Vec<_> = outcomes.buffer_unordered(CASES_AT_ONCE).collect().await;

@@ -2,12 +2,12 @@
 
 use std::time::{Duration, Instant};
 
-use onceward_tests::client::Api;
+use onceward_tests::client::ApiClient;
 use serde_json::{Value, json};
 
 use super::{
-    site::{Gate, Site, merged},
-    wire::{Message, Wire, chunk, stream_head},
+    site::{GateCluster, TestGate, merged},
+    wire::{HttpMessage, RawConnection, chunk, stream_head},
 };
 use crate::attempts::{same, strict};
 
@@ -16,32 +16,32 @@ pub const ESTIMATE: u64 = 100;
 const SOON: Duration = Duration::from_secs(6);
 
 /// A gate whose calls take the only slot, and an estimate from a quota.
-pub struct Paid {
-    pub gate: Gate,
+pub struct MeteredGate {
+    pub gate: TestGate,
     pub slots: String,
     pub tokens: String,
 }
 
-impl Paid {
+impl MeteredGate {
     /// Stores the policies and the gate. `limit` and `route` are merged into the gate's defaults.
-    pub async fn new(site: &Site, name: String, limit: Value, route: Value) -> Paid {
+    pub async fn new(site: &GateCluster, name: String, limit: Value, route: Value) -> MeteredGate {
         let (slots, tokens, api) = (format!("{name}-slots"), format!("{name}-tokens"), site.cluster.api(1));
-        api.settle_policy(&slots, strict(json!({"algorithm": "concurrency", "limit": 1}))).await;
-        api.settle_policy(&tokens, strict(json!({"algorithm": "calendar", "rate": "100000/month"}))).await;
+        api.put_policy_until_in_force(&slots, strict(json!({"algorithm": "concurrency", "limit": 1}))).await;
+        api.put_policy_until_in_force(&tokens, strict(json!({"algorithm": "calendar", "rate": "100000/month"}))).await;
         let estimate = json!({"policy": tokens, "key": "ann", "cost": ESTIMATE, "settle": "openai"});
         let limits = json!({"path": "/**", "limits": [{"policy": slots, "key": "ann"}, merged(estimate, limit)]});
         let gate = site.draft(&name).await;
         gate.settle(json!({"routes": [merged(limits, route)]})).await;
-        Paid { gate, slots, tokens }
+        MeteredGate { gate, slots, tokens }
     }
 
-    pub async fn call(&self, node: usize, headers: &[&str], answer: String) -> Message {
+    pub async fn call(&self, node: usize, headers: &[&str], answer: String) -> HttpMessage {
         self.gate.upstream.answer("/call", answer);
         self.gate.send_to(node, "POST /call", headers, "").await
     }
 
     /// Begins a call, and returns the connections of its client and of the upstream.
-    pub async fn open(&self, node: usize, headers: &[&str]) -> Result<(Wire, Wire), String> {
+    pub async fn open(&self, node: usize, headers: &[&str]) -> Result<(RawConnection, RawConnection), String> {
         self.gate.upstream.hold("/held");
         let mut client = self.gate.open(node, "GET /held", headers, "").await;
         tokio::select! {
@@ -51,7 +51,7 @@ impl Paid {
     }
 
     /// Begins a call whose client has got the head of a stream.
-    pub async fn stream(&self, node: usize, headers: &[&str]) -> Result<(Wire, Wire), String> {
+    pub async fn stream(&self, node: usize, headers: &[&str]) -> Result<(RawConnection, RawConnection), String> {
         let (mut client, mut api) = self.open(node, headers).await?;
         api.write(&stream_head(200, "text/event-stream", &[])).await;
         same(client.head().await.unwrap().status(), 200)?;
@@ -84,7 +84,7 @@ impl Paid {
     }
 }
 
-pub async fn usage(api: &Api, policy: &str) -> Result<Value, String> {
+pub async fn usage(api: &ApiClient, policy: &str) -> Result<Value, String> {
     let answer = api.get(&format!("/v1/limits/{policy}/ann")).await;
     same(answer.status, 200).map(|()| answer.json())
 }
@@ -94,7 +94,7 @@ pub fn used(total: impl std::fmt::Display) -> String {
 }
 
 /// Sends an event, which must reach the client before anything else is sent.
-pub async fn relay(api: &mut Wire, client: &mut Wire, data: &str) {
+pub async fn relay(api: &mut RawConnection, client: &mut RawConnection, data: &str) {
     let event = format!("data: {data}\n\n");
     for piece in <[&str; 2]>::from(event.split_at(event.len() - 5)) {
         api.write(&chunk(piece)).await;

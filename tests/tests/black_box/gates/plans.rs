@@ -3,12 +3,12 @@
 use serde_json::{Value, json};
 
 use super::{
-    site::{Case, Site, cases, merged},
+    site::{Case, GateCluster, cases, merged},
     tokens::{Signer, by_token},
 };
 use crate::attempts::{attempt, same, strict};
 
-pub fn cases(site: &Site) -> Vec<Case<'_>> {
+pub fn cases(site: &GateCluster) -> Vec<Case<'_>> {
     cases![site: a_plan_comes_from_a_verified_claim_or_else_from_the_assignment, limits_that_cannot_work_are_refused]
 }
 
@@ -17,10 +17,10 @@ fn quota() -> Value {
     strict(json!({"algorithm": "calendar", "rate": "5/month", "plans": plans}))
 }
 
-async fn a_plan_comes_from_a_verified_claim_or_else_from_the_assignment(site: &Site) {
+async fn a_plan_comes_from_a_verified_claim_or_else_from_the_assignment(site: &GateCluster) {
     let (api, signer) = (site.cluster.api(1), Signer::new("plans"));
-    api.settle_policy("by-plan", quota()).await;
-    api.settle("/v1/limits/by-plan/bob", &json!({"plan": "team"})).await;
+    api.put_policy_until_in_force("by-plan", quota()).await;
+    api.put_until_in_force("/v1/limits/by-plan/bob", &json!({"plan": "team"})).await;
     let route = |path: &str, key: &str, plan: &str| json!({"path": path, "limits": [{"policy": "by-plan", "key": key, "plan": plan}]});
     let routes = [
         route("/claim", "{account}", "{claim.plan}"),
@@ -48,10 +48,10 @@ async fn a_plan_comes_from_a_verified_claim_or_else_from_the_assignment(site: &S
     }
 }
 
-async fn limits_that_cannot_work_are_refused(site: &Site) {
+async fn limits_that_cannot_work_are_refused(site: &GateCluster) {
     let (api, gate) = (site.cluster.api(1), site.draft("fields").await);
-    api.settle_policy("sized", quota()).await;
-    api.settle_policy("seats", strict(json!({"algorithm": "concurrency", "limit": 1}))).await;
+    api.put_policy_until_in_force("sized", quota()).await;
+    api.put_policy_until_in_force("seats", strict(json!({"algorithm": "concurrency", "limit": 1}))).await;
     let with = |more| {
         let limit = merged(json!({"policy": "sized", "key": "ann"}), more);
         json!({"account": null, "routes": [{"path": "/**", "limits": [limit]}]})

@@ -5,14 +5,14 @@ use serde_json::json;
 use tokio::net::TcpListener;
 
 use super::{
-    site::{ANN, Case, Site, cases, exempt, keyed, limited_by_part},
+    site::{ANN, Case, GateCluster, cases, exempt, keyed, limited_by_part},
     tokens::{Signer, by_token},
     upstream::Upstream,
-    wire::{Wire, response},
+    wire::{RawConnection, response},
 };
 use crate::fixed;
 
-pub fn cases(site: &Site) -> Vec<Case<'_>> {
+pub fn cases(site: &GateCluster) -> Vec<Case<'_>> {
     cases![site:
         an_offer_to_upgrade_is_ignored_with_a_key,
         a_connection_that_one_user_authenticated_serves_no_other,
@@ -25,7 +25,7 @@ pub fn cases(site: &Site) -> Vec<Case<'_>> {
 }
 
 /// envoyproxy/envoy#7973: Java's HttpClient offers h2c with every request.
-async fn an_offer_to_upgrade_is_ignored_with_a_key(site: &Site) {
+async fn an_offer_to_upgrade_is_ignored_with_a_key(site: &GateCluster) {
     let gate = site.gate("offers", json!({"routes": [keyed("/pay")]})).await;
     let key = gate.key("k");
     let offer = |upgrade| [ANN, &key, "connection: Upgrade, HTTP2-Settings", "http2-settings: AAMAAABk", upgrade];
@@ -36,7 +36,7 @@ async fn an_offer_to_upgrade_is_ignored_with_a_key(site: &Site) {
 }
 
 /// Regression test for traefik/traefik#13902: NTLM and Negotiate authenticate a connection, not a request.
-async fn a_connection_that_one_user_authenticated_serves_no_other(site: &Site) {
+async fn a_connection_that_one_user_authenticated_serves_no_other(site: &GateCluster) {
     for (name, authorization) in [("ntlm", "authorization: NTLM AAAA"), ("negotiate", "authorization: negotiate AAAA")]
     {
         let gate = site.gate(name, json!({"routes": [keyed("/pay"), exempt("/**")]})).await;
@@ -55,7 +55,7 @@ async fn a_connection_that_one_user_authenticated_serves_no_other(site: &Site) {
 }
 
 /// Regression test for envoyproxy/envoy#31009, h2o/h2o#1733 and gofiber/fiber#4693.
-async fn a_response_with_odd_or_many_headers_passes_and_is_replayed(site: &Site) {
+async fn a_response_with_odd_or_many_headers_passes_and_is_replayed(site: &GateCluster) {
     let gate = site.gate("odd", json!({"routes": [keyed("/**")]})).await;
     let many: Vec<String> = (0..120).map(|number| format!("x-{number}: {number}")).collect();
     let (many, large) = (many.join("\r\n"), format!("x-large: {}", "x".repeat(33_000)));
@@ -85,7 +85,7 @@ async fn a_response_with_odd_or_many_headers_passes_and_is_replayed(site: &Site)
 }
 
 /// Regression test for caddyserver/caddy#6452.
-async fn only_a_safe_request_is_repeated_if_an_idle_connection_closes(site: &Site) {
+async fn only_a_safe_request_is_repeated_if_an_idle_connection_closes(site: &GateCluster) {
     for (name, request, status) in [("safe", "GET /next", 200), ("unsafe", "POST /next", 504)] {
         let gate = site.gate(name, json!({})).await;
         gate.upstream.hold("/first");
@@ -103,7 +103,7 @@ async fn only_a_safe_request_is_repeated_if_an_idle_connection_closes(site: &Sit
 }
 
 /// Regression test for aspnet/KestrelHttpServer#1076.
-async fn a_cookie_counts_beside_one_that_is_not_ascii(site: &Site) {
+async fn a_cookie_counts_beside_one_that_is_not_ascii(site: &GateCluster) {
     site.policy("cookies", fixed(1)).await;
     let gate = site.gate("cookies", json!({"routes": [limited_by_part("/", "cookies", "{cookie.sid}")]})).await;
     for (cookie, status) in [("cookie: sid=a", 200), ("cookie: name=æ; sid=a", 429), ("cookie: name=æ; sid=b", 200)] {
@@ -112,7 +112,7 @@ async fn a_cookie_counts_beside_one_that_is_not_ascii(site: &Site) {
 }
 
 /// Regression test for quarkusio/quarkus#41931, keycloak/keycloak#15114 and kjur/jsrsasign#591.
-async fn every_key_that_could_fit_a_token_is_tried(site: &Site) {
+async fn every_key_that_could_fit_a_token_is_tried(site: &GateCluster) {
     let (provider, first, twin) = (Upstream::start().await, Signer::new("same"), Signer::new("same"));
     let (mut anonymous, unnamed, rsa) = (Signer::new("named"), Signer::new("any"), Signer::rsa("rsa").await);
     let mut keys = [&first, &twin, &anonymous, &rsa].map(|signer| signer.jwk(json!({})));
@@ -136,13 +136,13 @@ async fn every_key_that_could_fit_a_token_is_tried(site: &Site) {
 }
 
 /// envoyproxy/envoy#2929. The upstream's reset races with the gate's writes, so the case makes several uploads.
-async fn an_early_refusal_of_an_upload_reaches_the_client(site: &Site) {
+async fn an_early_refusal_of_an_upload_reaches_the_client(site: &GateCluster) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let gate = site.gate("uploads", json!({"upstream": format!("http://{}", listener.local_addr().unwrap())})).await;
     let body = "x".repeat(4 << 20);
     for _ in 0..10 {
         let refuse = async {
-            let mut call = Wire::new(listener.accept().await.unwrap().0);
+            let mut call = RawConnection::new(listener.accept().await.unwrap().0);
             call.head().await.unwrap();
             call.write(&response(413, &["connection: close"], "too large")).await;
         };

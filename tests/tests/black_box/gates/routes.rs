@@ -3,10 +3,10 @@
 
 use serde_json::{Value, json};
 
-use super::site::{ANN, Case, Site, cases, exempt, keyed, keyed_with, limited, limited_by_part, merged};
+use super::site::{ANN, Case, GateCluster, cases, exempt, keyed, keyed_with, limited, limited_by_part, merged};
 use crate::fixed;
 
-pub fn cases(site: &Site) -> Vec<Case<'_>> {
+pub fn cases(site: &GateCluster) -> Vec<Case<'_>> {
     cases![site:
         an_exact_host_wins_and_then_the_longest_wildcard,
         what_could_never_match_is_refused,
@@ -18,7 +18,7 @@ pub fn cases(site: &Site) -> Vec<Case<'_>> {
 }
 
 /// This is the only case with a gate for the host `*`.
-async fn an_exact_host_wins_and_then_the_longest_wildcard(site: &Site) {
+async fn an_exact_host_wins_and_then_the_longest_wildcard(site: &GateCluster) {
     let short = site.gate("short", json!({"hosts": ["*.shop.test"]})).await;
     let long = site.gate("long", json!({"hosts": ["*.eu.shop.test"]})).await;
     let exact = site.gate("exact", json!({"hosts": ["a.eu.shop.test"]})).await;
@@ -53,7 +53,7 @@ async fn an_exact_host_wins_and_then_the_longest_wildcard(site: &Site) {
     }
 }
 
-async fn what_could_never_match_is_refused(site: &Site) {
+async fn what_could_never_match_is_refused(site: &GateCluster) {
     let gate = site.draft("never").await;
     for path in ["/users/:id", "/users/:id/orders", "/users/<id>", "/users/<int:id>", "/users/[id]"] {
         gate.refuses(json!({"routes": [exempt(path)]}), &["routes[0].path", "{id}"]).await;
@@ -66,7 +66,7 @@ async fn what_could_never_match_is_refused(site: &Site) {
     gate.send("POST /v1/items:batch", &[], "").await.expect_status(200);
 }
 
-async fn a_gate_that_may_surprise_is_stored_with_warnings(site: &Site) {
+async fn a_gate_that_may_surprise_is_stored_with_warnings(site: &GateCluster) {
     let gate = site.gate("warned", json!({})).await;
     let on = |method: &str, route: Value| merged(route, json!({"methods": [method]}));
     let counted = |path: &str| limited(path, "many", "{client}");
@@ -93,7 +93,7 @@ async fn a_gate_that_may_surprise_is_stored_with_warnings(site: &Site) {
     }
 }
 
-async fn head_counts_as_get_unless_a_route_names_it(site: &Site) {
+async fn head_counts_as_get_unless_a_route_names_it(site: &GateCluster) {
     site.policy("head", fixed(1)).await;
     let get = |path: &str| merged(limited(path, "head", "{client}"), json!({"methods": ["GET"]}));
     let named = merged(exempt("/named"), json!({"methods": ["HEAD"]}));
@@ -108,7 +108,7 @@ async fn head_counts_as_get_unless_a_route_names_it(site: &Site) {
     assert_eq!(gate.explain(json!({"method": "HEAD", "path": "/report"})).await["route"]["number"], 0);
 }
 
-async fn limits_read_nested_values_of_large_bodies(site: &Site) {
+async fn limits_read_nested_values_of_large_bodies(site: &GateCluster) {
     site.policy("nested", fixed(1)).await;
     let routes = [
         limited_by_part("/login", "nested", "{body.user.email}"),
@@ -151,7 +151,7 @@ async fn limits_read_nested_values_of_large_bodies(site: &Site) {
     assert_eq!(said["limits"][0]["key"], "large");
 }
 
-async fn a_percent_sign_passes_unless_decoding_again_would_change_the_path(site: &Site) {
+async fn a_percent_sign_passes_unless_decoding_again_would_change_the_path(site: &GateCluster) {
     let routes = [exempt("/files/**"), limited("/**", "many", "{client}")];
     let gate = site.gate("percent", json!({"routes": routes})).await;
     for (path, route) in [("/files/50%25%20off.pdf", 0), ("/files/100%25Baumwolle", 0), ("/sale/50%25", 1)] {

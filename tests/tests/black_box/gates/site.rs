@@ -4,7 +4,7 @@ use std::{fs, path::PathBuf};
 
 use futures::future::LocalBoxFuture;
 use onceward_tests::{
-    client::{Api, ApiResponse},
+    client::{ApiClient, ApiResponse},
     cluster::{Builder, Cluster},
 };
 use serde_json::{Value, json};
@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use super::{
     WAIT_MAX,
     upstream::{Ca, Upstream},
-    wire::{Message, Wire, head},
+    wire::{HttpMessage, RawConnection, head},
 };
 use crate::{fixed, until};
 
@@ -29,16 +29,16 @@ macro_rules! cases {
 }
 pub(super) use cases;
 
-pub struct Site {
+pub struct GateCluster {
     pub cluster: Cluster,
     /// A private CA that the nodes trust through `gates.ca`.
     pub ca: Ca,
     log_file: PathBuf,
 }
 
-impl Site {
+impl GateCluster {
     /// Starts three nodes with the policy `many`, whose buckets never run out.
-    pub async fn start(builder: Builder) -> Site {
+    pub async fn start(builder: Builder) -> GateCluster {
         let mut cluster = builder.set("gates.upstreams", vec!["http://127.0.0.1:*", "https://127.0.0.1:*"]).prepare();
         let (ca, file) = (Ca::new("private"), cluster.dir().join("ca.pem"));
         fs::write(&file, Ca::new("unused").pem() + &ca.pem()).unwrap();
@@ -49,7 +49,7 @@ impl Site {
         cluster.start_all();
         cluster.wait_all_ready().await;
         cluster.wait_linked().await;
-        let site = Site { log_file: cluster.node(1).log_file().to_owned(), cluster, ca };
+        let site = GateCluster { log_file: cluster.node(1).log_file().to_owned(), cluster, ca };
         site.policy("many", fixed(1_000_000)).await;
         site
     }
@@ -59,16 +59,16 @@ impl Site {
     }
 
     /// Stores a gate in front of a new upstream.
-    pub async fn gate(&self, name: &str, spec: Value) -> Gate {
+    pub async fn gate(&self, name: &str, spec: Value) -> TestGate {
         let gate = self.draft(name).await;
         gate.put(spec).await.expect_status(201);
         gate
     }
 
     /// A gate that is not stored yet.
-    pub async fn draft(&self, name: &str) -> Gate {
+    pub async fn draft(&self, name: &str) -> TestGate {
         let (api, ports) = (self.cluster.api(1), self.cluster.gates());
-        Gate { name: name.to_owned(), upstream: Upstream::start().await, api, ports }
+        TestGate { name: name.to_owned(), upstream: Upstream::start().await, api, ports }
     }
 
     /// Waits until node 1 has logged a warning with all these words.
@@ -79,14 +79,14 @@ impl Site {
     }
 }
 
-pub struct Gate {
+pub struct TestGate {
     pub name: String,
     pub upstream: Upstream,
-    pub api: Api,
-    ports: Vec<Api>,
+    pub api: ApiClient,
+    ports: Vec<ApiClient>,
 }
 
-impl Gate {
+impl TestGate {
     pub fn host(&self) -> String {
         format!("{}.test", self.name)
     }
@@ -99,7 +99,7 @@ impl Gate {
 
     /// Repeats the PUT until the gate is in force everywhere.
     pub async fn settle(&self, spec: Value) {
-        self.api.settle(&format!("/v1/gates/{}", self.name), &self.full_spec(spec)).await;
+        self.api.put_until_in_force(&format!("/v1/gates/{}", self.name), &self.full_spec(spec)).await;
     }
 
     pub fn full_spec(&self, spec: Value) -> Value {
@@ -135,25 +135,25 @@ impl Gate {
     }
 
     /// Sends a request like `GET /a` to a node. It adds the version, the host and the length, unless they are given.
-    pub async fn open(&self, node: usize, request: &str, headers: &[&str], body: &str) -> Wire {
+    pub async fn open(&self, node: usize, request: &str, headers: &[&str], body: &str) -> RawConnection {
         let has = |name: &str| headers.iter().any(|header| header.starts_with(name));
         let (host, length) = (format!("host: {}", self.host()), format!("content-length: {}", body.len()));
         let mut all = headers.to_vec();
         all.extend((!has("host:")).then_some(host.as_str()));
         all.extend((!body.is_empty() && !has("transfer-encoding:")).then_some(length.as_str()));
         let version = if request.contains(" HTTP/") { "" } else { " HTTP/1.1" };
-        let mut wire = Wire::connect(&self.ports[node - 1].url).await;
+        let mut wire = RawConnection::connect(&self.ports[node - 1].url).await;
         wire.write(&(head(&format!("{request}{version}"), &all) + body)).await;
         wire
     }
 
     /// Sends a request to node 1.
-    pub async fn send(&self, request: &str, headers: &[&str], body: &str) -> Message {
+    pub async fn send(&self, request: &str, headers: &[&str], body: &str) -> HttpMessage {
         self.send_to(1, request, headers, body).await
     }
 
     /// Sends a request to node 2, and repeats it for as long as the response is `in_progress`.
-    pub async fn retry(&self, request: &str, headers: &[&str], body: &str) -> Message {
+    pub async fn retry(&self, request: &str, headers: &[&str], body: &str) -> HttpMessage {
         let mut last = None;
         until("the first request ends", WAIT_MAX, async || {
             let answer = last.insert(self.send_to(2, request, headers, body).await);
@@ -163,19 +163,19 @@ impl Gate {
         last.unwrap()
     }
 
-    pub async fn send_to(&self, node: usize, request: &str, headers: &[&str], body: &str) -> Message {
+    pub async fn send_to(&self, node: usize, request: &str, headers: &[&str], body: &str) -> HttpMessage {
         let mut wire = self.open(node, request, headers, body).await;
         let answer = if request.starts_with("HEAD ") { wire.head().await } else { wire.message().await };
         answer.unwrap_or_else(|error| panic!("{error}: no answer to {request} {headers:?}"))
     }
 
     /// Sends the forward-auth request that `proxy` would send for a request like `GET /a`.
-    pub async fn forward_auth(&self, proxy: &str, request: &str, headers: &[&str]) -> Message {
+    pub async fn forward_auth(&self, proxy: &str, request: &str, headers: &[&str]) -> HttpMessage {
         let (method, uri) = request.split_once(' ').unwrap();
         let prefix = if proxy == "nginx" { "x-original" } else { "x-forwarded" };
         let own = ["host: localhost", &format!("{prefix}-method: {method}"), &format!("{prefix}-uri: {uri}")];
         let line = format!("GET /v1/gates/{}/auth/{proxy} HTTP/1.1", self.name);
-        let mut wire = Wire::connect(&self.api.url).await;
+        let mut wire = RawConnection::connect(&self.api.url).await;
         wire.write(&head(&line, &[&own, headers].concat())).await;
         wire.message().await.unwrap()
     }

@@ -8,14 +8,14 @@ use tokio::time::timeout;
 
 use super::{
     WAIT_MAX, cluster,
-    site::{ANN, Case, Gate, Site, cases, keyed, keyed_with},
-    wire::{LAST_CHUNK, Message, Wire, chunk, head, response, stream_head},
+    site::{ANN, Case, GateCluster, TestGate, cases, keyed, keyed_with},
+    wire::{HttpMessage, LAST_CHUNK, RawConnection, chunk, head, response, stream_head},
 };
 use crate::until;
 
 pub const EVENTS: &str = "text/event-stream";
 
-pub fn cases(site: &Site) -> Vec<Case<'_>> {
+pub fn cases(site: &GateCluster) -> Vec<Case<'_>> {
     cases![site:
         a_stream_is_passed_on_as_it_comes_and_replayed_at_once,
         a_stream_that_ends_with_its_connection_is_replayed,
@@ -29,7 +29,7 @@ pub fn cases(site: &Site) -> Vec<Case<'_>> {
 
 /// Posts to `/{key}` at node 1, and returns the client's and the upstream's connection once the chunk "first" has
 /// passed.
-pub async fn begin(gate: &Gate, key: &str, head: &str) -> (Wire, Wire) {
+pub async fn begin(gate: &TestGate, key: &str, head: &str) -> (RawConnection, RawConnection) {
     gate.upstream.hold(&format!("/{key}"));
     let headers = [ANN, &gate.key(key), "accept: text/event-stream"];
     let mut client = gate.open(1, &format!("POST /{key}"), &headers, "").await;
@@ -41,11 +41,11 @@ pub async fn begin(gate: &Gate, key: &str, head: &str) -> (Wire, Wire) {
 }
 
 /// Retries the request of [`begin`] at node 2.
-pub async fn retry(gate: &Gate, key: &str) -> Message {
+pub async fn retry(gate: &TestGate, key: &str) -> HttpMessage {
     gate.retry(&format!("POST /{key}"), &[ANN, &gate.key(key)], "").await
 }
 
-async fn a_stream_is_passed_on_as_it_comes_and_replayed_at_once(site: &Site) {
+async fn a_stream_is_passed_on_as_it_comes_and_replayed_at_once(site: &GateCluster) {
     let gate = site.gate("streams", json!({"routes": [keyed("/**")]})).await;
     for (key, kind) in [("a", "text/event-stream; charset=utf-8"), ("b", "application/x-ndjson"), ("c", "text/plain")] {
         let (mut client, mut call) = begin(&gate, key, &stream_head(200, kind, &["x-own: 1"])).await;
@@ -59,7 +59,7 @@ async fn a_stream_is_passed_on_as_it_comes_and_replayed_at_once(site: &Site) {
     }
 }
 
-async fn a_stream_that_ends_with_its_connection_is_replayed(site: &Site) {
+async fn a_stream_that_ends_with_its_connection_is_replayed(site: &GateCluster) {
     let gate = site.gate("unframed", json!({"routes": [keyed("/**")]})).await;
     gate.upstream.hold("/k");
     let mut client = gate.open(1, "POST /k", &[ANN, &gate.key("k")], "").await;
@@ -72,7 +72,7 @@ async fn a_stream_that_ends_with_its_connection_is_replayed(site: &Site) {
     retry(&gate, "k").await.expect_replay("first");
 }
 
-async fn the_gate_reads_on_when_the_client_hangs_up(site: &Site) {
+async fn the_gate_reads_on_when_the_client_hangs_up(site: &GateCluster) {
     let gate = site.gate("left", json!({"routes": [keyed("/**")]})).await;
     for (key, chunks) in [("small", 100), ("large", 1_000)] {
         let (client, mut call) = begin(&gate, key, &stream_head(200, EVENTS, &[])).await;
@@ -89,7 +89,7 @@ async fn the_gate_reads_on_when_the_client_hangs_up(site: &Site) {
     }
 }
 
-async fn a_stream_that_is_too_large_arrives_and_is_not_kept(site: &Site) {
+async fn a_stream_that_is_too_large_arrives_and_is_not_kept(site: &GateCluster) {
     const KEPT_MAX: usize = 256 * 1024;
     let gate = site.gate("lengthy", json!({"routes": [keyed("/**")]})).await;
     for (key, bytes) in [("fits", KEPT_MAX), ("over", KEPT_MAX + 1), ("far", 4 << 20)] {
@@ -105,7 +105,7 @@ async fn a_stream_that_is_too_large_arrives_and_is_not_kept(site: &Site) {
     }
 }
 
-async fn a_stream_that_breaks_off_does_so_for_the_client(site: &Site) {
+async fn a_stream_that_breaks_off_does_so_for_the_client(site: &GateCluster) {
     let routes = [keyed("/hold"), keyed_with("/takeover", json!({"on_lease_expiry": "takeover"}))];
     let gate = site.gate("broken", json!({"routes": routes})).await;
     for key in ["hold", "takeover"] {
@@ -119,7 +119,7 @@ async fn a_stream_that_breaks_off_does_so_for_the_client(site: &Site) {
     assert_eq!((gate.upstream.count("/hold"), gate.upstream.count("/takeover")), (1, 2));
 }
 
-async fn the_status_of_a_stream_decides_about_its_key(site: &Site) {
+async fn the_status_of_a_stream_decides_about_its_key(site: &GateCluster) {
     let gate = site.gate("statuses", json!({"routes": [keyed("/**")]})).await;
     for (status, first, second) in [(429, 429, 201), (502, 504, 409), (500, 500, 500)] {
         let (key, path) = (status.to_string(), format!("/{status}"));
@@ -130,7 +130,7 @@ async fn the_status_of_a_stream_decides_about_its_key(site: &Site) {
     }
 }
 
-async fn a_streamed_answer_publishes_its_event(site: &Site) {
+async fn a_streamed_answer_publishes_its_event(site: &GateCluster) {
     let gate = site.gate("announcing", json!({"routes": [keyed_with("/**", json!({"events": ["paid"]}))]})).await;
     let headers = ["x-api-key: announcing", &gate.key("k")];
     let said = gate.explain(json!({"method": "POST", "path": "/k", "headers": {"x-api-key": "announcing"}})).await;
@@ -149,7 +149,7 @@ async fn a_streamed_answer_publishes_its_event(site: &Site) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stream_ends_only_when_it_is_stored_and_a_killed_node_causes_no_second_call() {
-    let mut site = Site::start(cluster()).await;
+    let mut site = GateCluster::start(cluster()).await;
     let routes = [keyed_with("/takeover", json!({"on_lease_expiry": "takeover"})), keyed("/**")];
     let gate = site.gate("killed", json!({"routes": routes})).await;
     let head = stream_head(200, EVENTS, &[]);

@@ -7,16 +7,16 @@ use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use super::{
-    site::{ANN, Case, Site, cases, exempt, keyed, keyed_with, merged},
+    site::{ANN, Case, GateCluster, cases, exempt, keyed, keyed_with, merged},
     streams::{EVENTS, begin, retry},
     upstream::{Upstream, unresponsive},
-    wire::{LAST_CHUNK, Wire, chunk, stream_head},
+    wire::{LAST_CHUNK, RawConnection, chunk, stream_head},
 };
 
 const SHORT_MS: u64 = 200;
 const LONG_MS: u64 = 4_000;
 
-pub fn cases(site: &Site) -> Vec<Case<'_>> {
+pub fn cases(site: &GateCluster) -> Vec<Case<'_>> {
     cases![site:
         a_timeout_bounds_each_silence_and_not_the_length,
         a_body_may_be_silent_for_longer_than_its_head,
@@ -32,7 +32,7 @@ fn with(route: Value, timeout: &str, ms: u64) -> Value {
 }
 
 /// Writes small chunks for longer than [`LONG_MS`], and ends the body.
-async fn drip(wire: &mut Wire) {
+async fn drip(wire: &mut RawConnection) {
     let began = Instant::now();
     while began.elapsed() < Duration::from_millis(LONG_MS + 500) {
         wire.write(&chunk("x")).await;
@@ -41,7 +41,7 @@ async fn drip(wire: &mut Wire) {
     wire.write(LAST_CHUNK).await;
 }
 
-async fn a_timeout_bounds_each_silence_and_not_the_length(site: &Site) {
+async fn a_timeout_bounds_each_silence_and_not_the_length(site: &GateCluster) {
     let routes = [
         keyed_with("/keyed", json!({"timeout_ms": LONG_MS})),
         with(exempt("/download"), "idle_timeout_ms", LONG_MS),
@@ -58,7 +58,7 @@ async fn a_timeout_bounds_each_silence_and_not_the_length(site: &Site) {
     upload.message().await.unwrap().expect_status(200);
 }
 
-async fn a_body_may_be_silent_for_longer_than_its_head(site: &Site) {
+async fn a_body_may_be_silent_for_longer_than_its_head(site: &GateCluster) {
     let gate = site.gate("quiet", json!({"routes": [with(exempt("/**"), "timeout_ms", LONG_MS)]})).await;
     let (mut client, mut call) = begin(&gate, "events", &stream_head(200, EVENTS, &[])).await;
     sleep(Duration::from_millis(LONG_MS + 500)).await;
@@ -66,7 +66,7 @@ async fn a_body_may_be_silent_for_longer_than_its_head(site: &Site) {
     assert_eq!(client.chunks().await.unwrap(), b"late");
 }
 
-async fn a_silent_stream_is_cut_off(site: &Site) {
+async fn a_silent_stream_is_cut_off(site: &GateCluster) {
     let routes = [
         with(exempt("/plain"), "idle_timeout_ms", LONG_MS),
         with(keyed_with("/idle", json!({"timeout_ms": 600_000})), "idle_timeout_ms", LONG_MS),
@@ -86,7 +86,7 @@ async fn a_silent_stream_is_cut_off(site: &Site) {
     }
 }
 
-async fn an_upstream_without_an_answer_gets_504(site: &Site) {
+async fn an_upstream_without_an_answer_gets_504(site: &GateCluster) {
     let routes = [with(keyed("/keyed"), "timeout_ms", LONG_MS), with(exempt("/plain"), "timeout_ms", LONG_MS)];
     let gate = site.gate("slow", json!({"routes": routes})).await;
     gate.upstream.hold("/keyed");
@@ -100,7 +100,7 @@ async fn an_upstream_without_an_answer_gets_504(site: &Site) {
     assert!(stuck.body.contains(r#""request":"POST /keyed""#), "{stuck:?}");
 }
 
-async fn an_upstream_that_does_not_connect_was_not_called(site: &Site) {
+async fn an_upstream_that_does_not_connect_was_not_called(site: &GateCluster) {
     let routes =
         [with(keyed("/keyed"), "connect_timeout_ms", SHORT_MS), with(exempt("/**"), "connect_timeout_ms", SHORT_MS)];
     let (gone, _port) = unresponsive().await;
@@ -124,7 +124,7 @@ async fn an_upstream_that_does_not_connect_was_not_called(site: &Site) {
     retry(&gate, "keyed").await.expect_status(200);
 }
 
-async fn timeouts_have_bounds_and_defaults(site: &Site) {
+async fn timeouts_have_bounds_and_defaults(site: &GateCluster) {
     let routes = [
         with(keyed("/a"), "timeout_ms", 100),
         with(keyed("/b"), "timeout_ms", 3_600_000),

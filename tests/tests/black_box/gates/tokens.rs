@@ -14,10 +14,10 @@ use ring::{
 use serde_json::{Value, json};
 use tempfile::NamedTempFile;
 
-use super::site::{Case, Site, cases, exempt, limited, merged};
+use super::site::{Case, GateCluster, cases, exempt, limited, merged};
 use crate::fixed;
 
-pub fn cases(site: &Site) -> Vec<Case<'_>> {
+pub fn cases(site: &GateCluster) -> Vec<Case<'_>> {
     cases![site:
         a_signing_key_that_cannot_be_used_is_refused,
         a_key_for_encryption_verifies_no_token,
@@ -160,14 +160,14 @@ pub fn unusable_keys() -> Vec<Value> {
     ]
 }
 
-async fn a_signing_key_that_cannot_be_used_is_refused(site: &Site) {
+async fn a_signing_key_that_cannot_be_used_is_refused(site: &GateCluster) {
     let (gate, good) = (site.draft("unusable").await, Signer::new("good").jwk(json!({})));
     for key in unusable_keys() {
         gate.refuses(with_keys(&[good.clone(), key]), &["keys[1]"]).await;
     }
 }
 
-async fn a_key_for_encryption_verifies_no_token(site: &Site) {
+async fn a_key_for_encryption_verifies_no_token(site: &GateCluster) {
     let (mut signing, encrypting) = (Signer::new("signing"), Signer::new("encrypting"));
     let good = signing.jwk(json!({"use": "sig", "key_ops": ["verify"], "alg": "ES256"}));
     let gate = site.gate("uses", with_keys(std::slice::from_ref(&good))).await;
@@ -185,7 +185,7 @@ async fn a_key_for_encryption_verifies_no_token(site: &Site) {
     gate.send("GET /", &[&signing.bearer()], "").await.expect_status(200);
 }
 
-async fn a_token_must_have_the_algorithm_of_its_key(site: &Site) {
+async fn a_token_must_have_the_algorithm_of_its_key(site: &GateCluster) {
     let mut signer = Signer::rsa("rsa").await;
     let named = site.gate("alg", with_keys(&[signer.jwk(json!({"alg": "RS256"}))])).await;
     let unnamed = site.gate("no-alg", with_keys(&[signer.jwk(json!({}))])).await;
@@ -197,7 +197,7 @@ async fn a_token_must_have_the_algorithm_of_its_key(site: &Site) {
     }
 }
 
-async fn every_algorithm_admits_its_own_signatures_and_no_others(site: &Site) {
+async fn every_algorithm_admits_its_own_signatures_and_no_others(site: &GateCluster) {
     const RSA: [&str; 6] = ["RS256", "RS384", "RS512", "PS256", "PS384", "PS512"];
     let mut signers = vec![
         (Signer::new("k"), &["ES256"][..]),
@@ -222,7 +222,7 @@ async fn every_algorithm_admits_its_own_signatures_and_no_others(site: &Site) {
     }
 }
 
-async fn a_gate_without_an_audience_has_a_warning(site: &Site) {
+async fn a_gate_without_an_audience_has_a_warning(site: &GateCluster) {
     let signer = Signer::new("k");
     let (gate, mut spec) = (site.draft("anybody").await, with_keys(&[signer.jwk(json!({}))]));
     spec["jwt"].as_object_mut().unwrap().remove("audience");
@@ -234,7 +234,7 @@ async fn a_gate_without_an_audience_has_a_warning(site: &Site) {
     gate.send("GET /", &[&foreign], "").await.expect_status(200);
 }
 
-async fn limits_read_nested_claims(site: &Site) {
+async fn limits_read_nested_claims(site: &GateCluster) {
     site.policy("orgs", fixed(1)).await;
     let signer = Signer::new("k");
     let routes = [

@@ -19,7 +19,7 @@ use tokio_rustls::{TlsAcceptor, rustls::ServerConfig};
 
 use super::{
     WAIT_MAX,
-    wire::{Message, Wire, response},
+    wire::{HttpMessage, RawConnection, response},
 };
 
 /// A private CA.
@@ -63,7 +63,7 @@ pub struct Tls {
 pub struct Upstream {
     pub url: String,
     paths: Arc<Paths>,
-    held: tokio::sync::Mutex<mpsc::UnboundedReceiver<Wire>>,
+    held: tokio::sync::Mutex<mpsc::UnboundedReceiver<RawConnection>>,
     accepting: JoinHandle<()>,
 }
 
@@ -72,7 +72,7 @@ type Paths = Mutex<BTreeMap<String, Path>>;
 #[derive(Default)]
 struct Path {
     reaction: Reaction,
-    requests: Vec<Message>,
+    requests: Vec<HttpMessage>,
 }
 
 #[derive(Clone, Default)]
@@ -121,7 +121,7 @@ impl Upstream {
     }
 
     /// Waits for the next request that is held, and returns its connection.
-    pub async fn held(&self) -> Wire {
+    pub async fn held(&self) -> RawConnection {
         timeout(WAIT_MAX, self.held.lock().await.recv()).await.expect("a request at the upstream").unwrap()
     }
 
@@ -129,12 +129,12 @@ impl Upstream {
         self.with(path, |path| path.requests.len())
     }
 
-    pub fn requests(&self, path: &str) -> Vec<Message> {
+    pub fn requests(&self, path: &str) -> Vec<HttpMessage> {
         self.with(path, |path| path.requests.clone())
     }
 
     #[track_caller]
-    pub fn last(&self, path: &str) -> Message {
+    pub fn last(&self, path: &str) -> HttpMessage {
         self.requests(path).pop().expect("a request to this path")
     }
 
@@ -149,13 +149,13 @@ impl Drop for Upstream {
     }
 }
 
-async fn serve(stream: TcpStream, tls: Option<Tls>, paths: Arc<Paths>, hold: mpsc::UnboundedSender<Wire>) {
+async fn serve(stream: TcpStream, tls: Option<Tls>, paths: Arc<Paths>, hold: mpsc::UnboundedSender<RawConnection>) {
     let mut wire = match tls {
-        None => Wire::new(stream),
+        None => RawConnection::new(stream),
         Some(tls) => {
             sleep(tls.delay).await;
             let Ok(stream) = tls.acceptor.accept(stream).await else { return };
-            Wire::new(stream)
+            RawConnection::new(stream)
         }
     };
     while wire.has_more().await

@@ -8,11 +8,11 @@ use serde_json::json;
 
 use super::{
     WAIT_MAX,
-    site::{ANN, Case, Site, cases, exempt, keyed},
+    site::{ANN, Case, GateCluster, cases, exempt, keyed},
     upstream::{Ca, Upstream, dead},
 };
 
-pub fn cases(site: &Site) -> Vec<Case<'_>> {
+pub fn cases(site: &GateCluster) -> Vec<Case<'_>> {
     cases![site:
         requests_go_to_the_servers_in_turn,
         the_next_server_is_tried_if_nothing_was_sent,
@@ -27,7 +27,7 @@ fn address(url: &str) -> &str {
     url.split_once("://").unwrap().1
 }
 
-async fn requests_go_to_the_servers_in_turn(site: &Site) {
+async fn requests_go_to_the_servers_in_turn(site: &GateCluster) {
     let servers = [Upstream::start().await, Upstream::start().await, Upstream::start().await];
     let spec =
         json!({"upstreams": servers.each_ref().map(|server| &server.url), "routes": [keyed("/pay"), exempt("/**")]});
@@ -44,7 +44,7 @@ async fn requests_go_to_the_servers_in_turn(site: &Site) {
     assert_eq!(servers.map(|server| (server.count("/"), server.count("/pay"))), [(2, 2); 3]);
 }
 
-async fn the_next_server_is_tried_if_nothing_was_sent(site: &Site) {
+async fn the_next_server_is_tried_if_nothing_was_sent(site: &GateCluster) {
     let url = dead();
     let untrusted = Upstream::with_tls(Ca::new("unknown").certify("127.0.0.1")).await;
     let gate = site.draft("failover").await;
@@ -71,7 +71,7 @@ async fn the_next_server_is_tried_if_nothing_was_sent(site: &Site) {
     gate.retry("POST /pay", &headers, "").await.expect_status(200);
 }
 
-async fn no_other_server_gets_what_one_may_have_done(site: &Site) {
+async fn no_other_server_gets_what_one_may_have_done(site: &GateCluster) {
     let servers = [Upstream::start().await, Upstream::start().await];
     let spec =
         json!({"upstreams": servers.each_ref().map(|server| &server.url), "routes": [keyed("/pay"), exempt("/**")]});
@@ -83,7 +83,7 @@ async fn no_other_server_gets_what_one_may_have_done(site: &Site) {
     }
 }
 
-async fn a_list_of_servers_is_checked_and_shown(site: &Site) {
+async fn a_list_of_servers_is_checked_and_shown(site: &GateCluster) {
     let urls: Vec<String> = (0..33).map(|_| dead()).collect();
     let gate = site.gate("lists", json!({"upstreams": urls[..32]})).await;
     let stored = gate.stored().await;
@@ -107,7 +107,7 @@ async fn a_list_of_servers_is_checked_and_shown(site: &Site) {
     }
 }
 
-async fn an_upstream_can_get_its_own_host(site: &Site) {
+async fn an_upstream_can_get_its_own_host(site: &GateCluster) {
     let gate = site.gate("hosted", json!({})).await;
     let (own, client) = (address(&gate.upstream.url), gate.host());
     for (number, (mut spec, host)) in [
@@ -128,7 +128,7 @@ async fn an_upstream_can_get_its_own_host(site: &Site) {
     }
 }
 
-async fn a_private_ca_is_trusted_and_the_log_says_why_a_connection_failed(site: &Site) {
+async fn a_private_ca_is_trusted_and_the_log_says_why_a_connection_failed(site: &GateCluster) {
     let trusted = Upstream::with_tls(site.ca.certify("127.0.0.1")).await;
     let gate = site.gate("tls", json!({"upstream": trusted.url, "routes": [keyed("/pay"), exempt("/**")]})).await;
     gate.send("GET /", &[], "").await.expect_status(200);

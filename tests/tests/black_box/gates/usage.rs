@@ -3,14 +3,14 @@
 use serde_json::{Value, json};
 
 use super::{
-    paid::{ESTIMATE, Paid, relay, usage, used},
-    site::{ANN, Case, Site, cases, keyed, merged},
+    paid::{ESTIMATE, MeteredGate, relay, usage, used},
+    site::{ANN, Case, GateCluster, cases, keyed, merged},
     upstream::dead,
     wire::{LAST_CHUNK, chunk, response, stream_head},
 };
 use crate::attempts::{attempt, is_limited, same, strict};
 
-pub fn cases(site: &Site) -> Vec<Case<'_>> {
+pub fn cases(site: &GateCluster) -> Vec<Case<'_>> {
     cases![site:
         a_client_that_leaves_keeps_its_slot_and_pays_what_the_answer_reports,
         the_gate_asks_for_the_usage_of_a_stream_and_keeps_it_to_itself,
@@ -26,9 +26,9 @@ pub fn cases(site: &Site) -> Vec<Case<'_>> {
     ]
 }
 
-async fn a_client_that_leaves_keeps_its_slot_and_pays_what_the_answer_reports(site: &Site) {
+async fn a_client_that_leaves_keeps_its_slot_and_pays_what_the_answer_reports(site: &GateCluster) {
     attempt("read on", &site.cluster.apis(), async |number| {
-        let paid = Paid::new(site, format!("leave-{number}"), json!({}), json!({})).await;
+        let paid = MeteredGate::new(site, format!("leave-{number}"), json!({}), json!({})).await;
         let is_refused = async || is_limited(paid.call(1, &[], response(200, &[], "")).await.status());
         let (mut client, mut api) = paid.stream(1, &[]).await?;
         relay(&mut api, &mut client, r#"{"choices":[{"finish_reason":"stop"}]}"#).await;
@@ -47,7 +47,7 @@ async fn a_client_that_leaves_keeps_its_slot_and_pays_what_the_answer_reports(si
         api.write(&response(200, &[], &used(7))).await;
         paid.settles(9_007).await?;
 
-        let paid = Paid::new(site, format!("leave-cut-{number}"), json!({}), json!({"read_on_ms": 0})).await;
+        let paid = MeteredGate::new(site, format!("leave-cut-{number}"), json!({}), json!({"read_on_ms": 0})).await;
         let (client, mut api) = paid.stream(1, &[]).await?;
         drop(client);
         assert!(!api.has_more().await, "the API sees the call end");
@@ -56,7 +56,7 @@ async fn a_client_that_leaves_keeps_its_slot_and_pays_what_the_answer_reports(si
     .await;
 }
 
-async fn the_gate_asks_for_the_usage_of_a_stream_and_keeps_it_to_itself(site: &Site) {
+async fn the_gate_asks_for_the_usage_of_a_stream_and_keeps_it_to_itself(site: &GateCluster) {
     const TEXT: &str = "data: {\"choices\":[{}]}\n\n";
     const USAGE: &str = "data: {\"choices\":[],\"usage\":{\"total_tokens\":7}}\n\n";
     let (asking, plain) = (json!({"stream": true, "stream_options": {"include_usage": true}}), json!({"stream": true}));
@@ -72,7 +72,7 @@ async fn the_gate_asks_for_the_usage_of_a_stream_and_keeps_it_to_itself(site: &S
     ];
     for (row, (limit, route, path, body, is_added)) in rows.into_iter().enumerate() {
         attempt(path, &site.cluster.apis(), async |number| {
-            let paid = Paid::new(site, format!("ask-{row}-{number}"), limit.clone(), route.clone()).await;
+            let paid = MeteredGate::new(site, format!("ask-{row}-{number}"), limit.clone(), route.clone()).await;
             let stream = stream_head(200, "text/event-stream", &[]) + &chunk(&[TEXT, USAGE].concat()) + LAST_CHUNK;
             paid.gate.upstream.answer(path, stream);
             let answer = paid.gate.send(&format!("POST {path}"), &[ANN, &paid.gate.key("a")], &body.to_string()).await;
@@ -85,20 +85,20 @@ async fn the_gate_asks_for_the_usage_of_a_stream_and_keeps_it_to_itself(site: &S
     }
 }
 
-async fn a_route_that_reads_usage_takes_no_websocket(site: &Site) {
+async fn a_route_that_reads_usage_takes_no_websocket(site: &GateCluster) {
     for (row, limit) in [json!({}), json!({"settle": "header", "counts": [200]})].into_iter().enumerate() {
-        let paid = Paid::new(site, format!("no-socket-{row}"), limit, json!({})).await;
+        let paid = MeteredGate::new(site, format!("no-socket-{row}"), limit, json!({})).await;
         let answer = paid.gate.send("GET /v1/realtime", &["connection: upgrade", "upgrade: websocket"], "").await;
         assert!(answer.expect_status(400).text().contains("WebSockets"));
         assert_eq!(paid.gate.upstream.count("/v1/realtime"), 0);
     }
 }
 
-async fn the_estimate_comes_from_the_request(site: &Site) {
+async fn the_estimate_comes_from_the_request(site: &GateCluster) {
     let from = |from: Value| json!({"estimate": {"from": from, "min": 10, "max": 60_000}});
     attempt("estimates", &site.cluster.apis(), async |number| {
         let limit = from(json!(["{body.max_tokens}", "{body.max_completion_tokens}"]));
-        let paid = Paid::new(site, format!("estimate-{number}"), limit, json!({})).await;
+        let paid = MeteredGate::new(site, format!("estimate-{number}"), limit, json!({})).await;
         paid.gate.upstream.hold("/held");
         for (body, reserved) in [
             (json!({"max_tokens": 500}), 500),
@@ -132,10 +132,10 @@ async fn the_estimate_comes_from_the_request(site: &Site) {
     }
 }
 
-async fn only_a_client_that_avoids_the_usage_pays_its_ceiling(site: &Site) {
+async fn only_a_client_that_avoids_the_usage_pays_its_ceiling(site: &GateCluster) {
     attempt("ceilings", &site.cluster.apis(), async |number| {
         let limit = json!({"estimate": {"from": ["{header.x-max}"], "max": 9_000}});
-        let paid = Paid::new(site, format!("ceiling-{number}"), limit, json!({"read_on_ms": 0})).await;
+        let paid = MeteredGate::new(site, format!("ceiling-{number}"), limit, json!({"read_on_ms": 0})).await;
         assert!(paid.gate.stored().await["warnings"].to_string().contains("lacks background"));
         let mut bill = 0;
         for (words, leaves, cost) in [(1, false, ESTIMATE), (300, false, 300), (1, true, 9_000)] {
@@ -150,10 +150,10 @@ async fn only_a_client_that_avoids_the_usage_pays_its_ceiling(site: &Site) {
     .await;
 }
 
-async fn a_call_that_is_not_read_to_its_end_pays_its_ceiling(site: &Site) {
+async fn a_call_that_is_not_read_to_its_end_pays_its_ceiling(site: &GateCluster) {
     attempt("reading on", &site.cluster.apis(), async |number| {
         let limit = json!({"estimate": {"from": ["{header.x-max}"], "max": 9_000}});
-        let paid = Paid::new(site, format!("given-up-{number}"), limit, json!({"read_on_ms": 100})).await;
+        let paid = MeteredGate::new(site, format!("given-up-{number}"), limit, json!({"read_on_ms": 100})).await;
         let _without_head = paid.open(1, &["x-max: 9000"]).await?.1;
         paid.settles(9_000).await?;
         let _streaming = paid.stream(1, &["x-max: 9000"]).await?.1;
@@ -162,9 +162,9 @@ async fn a_call_that_is_not_read_to_its_end_pays_its_ceiling(site: &Site) {
     .await;
 }
 
-async fn the_text_of_an_error_is_no_output(site: &Site) {
+async fn the_text_of_an_error_is_no_output(site: &GateCluster) {
     attempt("echoes", &site.cluster.apis(), async |number| {
-        let paid = Paid::new(site, format!("echo-{number}"), json!({}), json!({})).await;
+        let paid = MeteredGate::new(site, format!("echo-{number}"), json!({}), json!({})).await;
         let echo = json!({"detail": [{"input": {"content": "word".repeat(5_000)}}]}).to_string();
         same(paid.call(1, &[], response(422, &[], &echo)).await.status(), 422)?;
         paid.settles(ESTIMATE).await
@@ -172,11 +172,11 @@ async fn the_text_of_an_error_is_no_output(site: &Site) {
     .await;
 }
 
-async fn a_billed_quota_charges_no_replay(site: &Site) {
+async fn a_billed_quota_charges_no_replay(site: &GateCluster) {
     attempt("replays", &site.cluster.apis(), async |number| {
         let gate = site.draft(&format!("replayed-{number}")).await;
         let quota = json!({"algorithm": "calendar", "rate": "9/month", "keep_periods": 1});
-        gate.api.settle_policy(&gate.name, strict(quota)).await;
+        gate.api.put_policy_until_in_force(&gate.name, strict(quota)).await;
         let route = merged(keyed("/**"), json!({"limits": [{"policy": gate.name, "key": "ann"}]}));
         gate.settle(json!({"routes": [route]})).await;
         for node in 1..=3 {
@@ -190,11 +190,11 @@ async fn a_billed_quota_charges_no_replay(site: &Site) {
     .await;
 }
 
-async fn the_gates_own_503_uses_up_no_quota(site: &Site) {
+async fn the_gates_own_503_uses_up_no_quota(site: &GateCluster) {
     attempt("503", &site.cluster.apis(), async |number| {
-        let paid = Paid::new(site, format!("refund-{number}"), json!({}), json!({})).await;
+        let paid = MeteredGate::new(site, format!("refund-{number}"), json!({}), json!({})).await;
         let (gate, calls) = (&paid.gate, format!("refund-{number}-calls"));
-        gate.api.settle_policy(&calls, strict(json!({"algorithm": "calendar", "rate": "9/month"}))).await;
+        gate.api.put_policy_until_in_force(&calls, strict(json!({"algorithm": "calendar", "rate": "9/month"}))).await;
         let (quota, slot) = (json!({"policy": calls, "key": "ann"}), json!({"policy": paid.slots, "key": "ann"}));
         let routes = json!([{"path": "/leased", "limits": [quota, slot]}, {"path": "/**", "limits": [quota]}]);
         gate.settle(json!({"routes": routes})).await;
@@ -210,7 +210,7 @@ async fn the_gates_own_503_uses_up_no_quota(site: &Site) {
     .await;
 }
 
-async fn every_spelling_of_a_credential_has_the_account_of_the_usual_one(site: &Site) {
+async fn every_spelling_of_a_credential_has_the_account_of_the_usual_one(site: &GateCluster) {
     let gate = site.draft("spelling").await;
     let by = |account: &str| json!({"account": account, "routes": [keyed("/**")]});
     let account = async |value: &str| {
@@ -227,8 +227,8 @@ async fn every_spelling_of_a_credential_has_the_account_of_the_usual_one(site: &
     assert_ne!(account("Bearer sk-Ann").await, usual);
 }
 
-async fn a_plan_below_the_estimate_gets_a_warning(site: &Site) {
-    let paid = Paid::new(site, "small-plan".to_owned(), json!({}), json!({})).await;
+async fn a_plan_below_the_estimate_gets_a_warning(site: &GateCluster) {
+    let paid = MeteredGate::new(site, "small-plan".to_owned(), json!({}), json!({})).await;
     let policy = json!({"algorithm": "calendar", "rate": "1000/month", "plans": {"free": {"rate": "99/month"}}});
     let warning = "routes[0].limits[1].cost is never admitted under the plan \\\"free\\\"";
     attempt("the warnings", &site.cluster.apis(), async |_| {

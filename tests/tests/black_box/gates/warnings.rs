@@ -8,16 +8,16 @@ use serde_json::{Value, json};
 
 use super::{
     WAIT_MAX, cluster, run_cases,
-    site::{ANN, Case, Site, cases, keyed_with, limited, limited_by_part, merged},
+    site::{ANN, Case, GateCluster, cases, keyed_with, limited, limited_by_part, merged},
 };
 use crate::{command, fixed, until};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_option_without_effect_has_a_warning() {
-    run_cases(&Site::start(cluster()).await, &[all]).await;
+    run_cases(&GateCluster::start(cluster()).await, &[all]).await;
 }
 
-fn all(site: &Site) -> Vec<Case<'_>> {
+fn all(site: &GateCluster) -> Vec<Case<'_>> {
     cases![site:
         either_write_warns_of_a_pair_that_does_not_fit,
         a_gate_warns_of_what_it_never_reads,
@@ -34,7 +34,7 @@ fn warnings(answer: &ApiResponse) -> String {
     answer.json()["warnings"].as_array().into_iter().flatten().filter_map(Value::as_str).collect()
 }
 
-async fn either_write_warns_of_a_pair_that_does_not_fit(site: &Site) {
+async fn either_write_warns_of_a_pair_that_does_not_fit(site: &GateCluster) {
     let by = |key: &str| json!({"key": key});
     // Each row has the policy's options, a limit that conflicts with them, a limit that doesn't, and words of the
     // warning.
@@ -66,7 +66,7 @@ async fn either_write_warns_of_a_pair_that_does_not_fit(site: &Site) {
             let account = (limit["key"] == "{account}").then_some("{header.x-api-key|hash}");
             json!({"account": account, "routes": [{"path": "/a", "limits": limits}]})
         };
-        api.settle_policy(&name, policy.clone()).await;
+        api.put_policy_until_in_force(&name, policy.clone()).await;
         let file = site.cluster.dir().join(format!("{name}.json"));
         for (limit, is_spoiled) in [(&spoiled, true), (&sound, false)] {
             let of_gate = warnings(&gate.put(spec(limit)).await);
@@ -84,7 +84,7 @@ async fn either_write_warns_of_a_pair_that_does_not_fit(site: &Site) {
     }
 }
 
-async fn a_gate_warns_of_what_it_never_reads(site: &Site) {
+async fn a_gate_warns_of_what_it_never_reads(site: &GateCluster) {
     site.policy("hasty", json!({"rate": "5/s"})).await;
     site.policy("tiers", merged(fixed(5), json!({"plans": {"pro": {"rate": "9/h"}}}))).await;
     let (gate, route) = (site.draft("unread").await, limited("/a", "many", "{account}"));
@@ -109,11 +109,11 @@ async fn a_gate_warns_of_what_it_never_reads(site: &Site) {
 }
 
 /// The gate's own response shows whether each assignment has had an effect.
-async fn a_named_key_has_a_warning_exactly_if_it_has_no_effect(site: &Site) {
+async fn a_named_key_has_a_warning_exactly_if_it_has_no_effect(site: &GateCluster) {
     let api = site.cluster.api(1);
     for (at, template) in ["{account}", "{client}", "user:{query.user}", "{route}:{client}"].into_iter().enumerate() {
         let name = format!("named-{at}");
-        api.settle_policy(&name, merged(fixed(100), json!({"plans": {"unpaid": "deny"}}))).await;
+        api.put_policy_until_in_force(&name, merged(fixed(100), json!({"plans": {"unpaid": "deny"}}))).await;
         let gate = site.gate(&name, json!({"routes": [limited_by_part("/a", &name, template)]})).await;
         let explained = gate.explain(json!({"path": "/a?user=ann", "headers": {"x-api-key": "ann"}})).await;
         let own = explained["limits"][0]["key"].as_str().unwrap();
@@ -128,7 +128,7 @@ async fn a_named_key_has_a_warning_exactly_if_it_has_no_effect(site: &Site) {
             assert_eq!(assign(Value::Null).await, "");
         }
     }
-    api.settle_policy(
+    api.put_policy_until_in_force(
         "named-quota",
         json!({"algorithm": "calendar", "rate": "5/month", "keep_periods": 1, "exempt": ["ab*"], "plans": {"gold": "deny"}}),
     )
@@ -155,7 +155,7 @@ async fn a_named_key_has_a_warning_exactly_if_it_has_no_effect(site: &Site) {
     );
 }
 
-async fn a_quota_warns_until_an_endpoint_gets_its_events(site: &Site) {
+async fn a_quota_warns_until_an_endpoint_gets_its_events(site: &GateCluster) {
     let (api, file) = (site.cluster.api(1), site.cluster.dir().join("quota.json"));
     let quota = json!({"algorithm": "calendar", "rate": "5/month", "notify_at": [80], "notify_below": 3});
     let diff = |configuration: Value| {
@@ -179,7 +179,7 @@ async fn a_quota_warns_until_an_endpoint_gets_its_events(site: &Site) {
     }
 }
 
-async fn an_exempt_address_behind_a_scope_is_reported(site: &Site) {
+async fn an_exempt_address_behind_a_scope_is_reported(site: &GateCluster) {
     let (api, policy) = (site.cluster.api(1), merged(fixed(1), json!({"exempt": ["10.0.0.0/8"]})));
     assert_eq!(warnings(&api.put_policy("scoped", policy.clone()).await), "");
     for status in [200, 429] {
@@ -190,7 +190,7 @@ async fn an_exempt_address_behind_a_scope_is_reported(site: &Site) {
     assert!(warnings(&site.cluster.api(3).put_policy("scoped", policy).await).contains("without a scope"));
 }
 
-async fn an_ipv6_address_finds_the_key_of_its_network(site: &Site) {
+async fn an_ipv6_address_finds_the_key_of_its_network(site: &GateCluster) {
     let (api, address) = (site.cluster.api(1), "2001:db8:6::5");
     site.policy("six", fixed(1)).await;
     let keys = ["2001:db8:6::", "2001:db8:6::/64", "/a:2001%3Adb8%3A6%3A%3A"];
@@ -220,9 +220,9 @@ async fn an_ipv6_address_finds_the_key_of_its_network(site: &Site) {
 }
 
 /// Each request passes the shadow policy and is listed. Each gets an error once the policy is enforced.
-async fn a_shadow_lists_the_requests_that_would_get_an_error(site: &Site) {
+async fn a_shadow_lists_the_requests_that_would_get_an_error(site: &GateCluster) {
     let api = site.cluster.api(1);
-    api.settle_policy("trial", merged(fixed(100), json!({"shadow": true}))).await;
+    api.put_policy_until_in_force("trial", merged(fixed(100), json!({"shadow": true}))).await;
     let counted = json!({"path": "/counted", "limits": [{"policy": "trial", "key": "{client}", "counts": [401]}]});
     let gate = site.gate("trial", json!({"routes": [limited_by_part("/a", "trial", "{query.user}"), counted]})).await;
     let statuses = async || {
@@ -245,6 +245,6 @@ async fn a_shadow_lists_the_requests_that_would_get_an_error(site: &Site) {
         rows == expected
     })
     .await;
-    api.settle_policy("trial", fixed(100)).await;
+    api.put_policy_until_in_force("trial", fixed(100)).await;
     until("the shadow is enforced", WAIT_MAX, async || statuses().await == [404, 400, 400]).await;
 }

@@ -17,7 +17,7 @@ pub const LAST_CHUNK: &str = "0\r\n\r\n";
 
 /// A request or a response.
 #[derive(Clone)]
-pub struct Message {
+pub struct HttpMessage {
     /// The request line or the status line.
     pub line: String,
     /// The headers, with names in lower case.
@@ -25,7 +25,7 @@ pub struct Message {
     pub body: Vec<u8>,
 }
 
-impl Message {
+impl HttpMessage {
     pub fn status(&self) -> u16 {
         self.target().parse().unwrap()
     }
@@ -56,32 +56,32 @@ impl Message {
     }
 
     #[track_caller]
-    pub fn expect_status(self, status: u16) -> Message {
+    pub fn expect_status(self, status: u16) -> HttpMessage {
         assert_eq!(self.status(), status, "{self:?}");
         self
     }
 
     /// Asserts the value of a header. An empty value means that the header must be absent.
     #[track_caller]
-    pub fn expect_header(self, name: &str, value: &str) -> Message {
+    pub fn expect_header(self, name: &str, value: &str) -> HttpMessage {
         assert_eq!(self.header(name), value, "{name} of {self:?}");
         self
     }
 
     #[track_caller]
-    pub fn expect_problem(self, status: u16, code: &str) -> Message {
+    pub fn expect_problem(self, status: u16, code: &str) -> HttpMessage {
         assert!(self.status() == status && self.json()["code"] == code, "expected {status} {code}: {self:?}");
         self
     }
 
     #[track_caller]
-    pub fn expect_replay(self, body: &str) -> Message {
+    pub fn expect_replay(self, body: &str) -> HttpMessage {
         assert!(self.header("idempotent-replayed") == "true" && self.text() == body, "expected a replay: {self:?}");
         self
     }
 }
 
-impl fmt::Debug for Message {
+impl fmt::Debug for HttpMessage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let start = String::from_utf8_lossy(&self.body[..self.body.len().min(500)]);
         write!(f, "{} {:?} {start}", self.line, self.headers)
@@ -93,15 +93,15 @@ pub trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Socket for S {}
 
 /// One end of a connection. A read fails if the connection ends early, and panics if the other end stays silent.
-pub struct Wire(BufReader<Box<dyn Socket>>);
+pub struct RawConnection(BufReader<Box<dyn Socket>>);
 
-impl Wire {
-    pub fn new(socket: impl Socket + 'static) -> Wire {
-        Wire(BufReader::new(Box::new(socket)))
+impl RawConnection {
+    pub fn new(socket: impl Socket + 'static) -> RawConnection {
+        RawConnection(BufReader::new(Box::new(socket)))
     }
 
-    pub async fn connect(url: &str) -> Wire {
-        Wire::new(TcpStream::connect(url.strip_prefix("http://").unwrap()).await.unwrap())
+    pub async fn connect(url: &str) -> RawConnection {
+        RawConnection::new(TcpStream::connect(url.strip_prefix("http://").unwrap()).await.unwrap())
     }
 
     pub async fn write(&mut self, text: &str) {
@@ -121,7 +121,7 @@ impl Wire {
     }
 
     /// Reads a head and its body.
-    pub async fn message(&mut self) -> io::Result<Message> {
+    pub async fn message(&mut self) -> io::Result<HttpMessage> {
         let mut message = self.head().await?;
         if message.lists("transfer-encoding", "chunked") {
             message.body = self.chunks().await?;
@@ -131,12 +131,12 @@ impl Wire {
         Ok(message)
     }
 
-    pub async fn head(&mut self) -> io::Result<Message> {
+    pub async fn head(&mut self) -> io::Result<HttpMessage> {
         let (line, mut headers) = (self.line().await?, Vec::new());
         while let Some((name, value)) = self.line().await?.split_once(':') {
             headers.push((name.to_ascii_lowercase(), value.trim().to_owned()));
         }
-        Ok(Message { line, headers, body: Vec::new() })
+        Ok(HttpMessage { line, headers, body: Vec::new() })
     }
 
     /// Reads the next chunk. The last one is empty.

@@ -1,7 +1,7 @@
 //! Tests that invalid policies, assignments and leases are rejected, and that plans, quotas and leases are rejected
 //! before format 3.
 
-use onceward_tests::{client::Api, cluster::Cluster};
+use onceward_tests::{client::ApiClient, cluster::Cluster};
 use serde_json::{Value, json};
 
 use super::{call, item, usage};
@@ -9,7 +9,7 @@ use crate::{WAIT_MAX, attempts::strict, command, until};
 
 const ENVOYS_MONTH: &str = "/v1/limits/=2%2Fcalendar-month/k";
 
-async fn expect(api: &Api, (method, path): (&str, &str), body: Value, status: u16, words: &str) {
+async fn expect(api: &ApiClient, (method, path): (&str, &str), body: Value, status: u16, words: &str) {
     let answer = call(api, method, path, body.clone()).await;
     assert!(answer.status == status && answer.body.contains(words), "{path} {body}: {answer:?}");
 }
@@ -31,7 +31,7 @@ async fn bad_input_is_told_what_is_allowed_and_changes_nothing() {
     let settled =
         |cost: Value| json!({ "request_id": "r", "checks": [{ "policy": "rate", "key": "k", "cost": cost }] });
 
-    api.settle_policy("rate", crate::fixed(5)).await;
+    api.put_policy_until_in_force("rate", crate::fixed(5)).await;
     super::check(&api, json!([item("rate", "k", 2)])).await.expect_status(200);
     assert_eq!(usage(&api, "rate", "k", &["used"]).await, json!([2]));
     for (call, body) in [
@@ -51,7 +51,7 @@ async fn bad_input_is_told_what_is_allowed_and_changes_nothing() {
     cluster.wait_all_ready().await;
     until("the upgrade is finished", WAIT_MAX, async || command(&cluster, 1, &["upgrade", "finish"]).0 == 0).await;
     for (name, policy) in [("rate", planned), ("quota", strict(calendar(json!({})))), ("slots", slots)] {
-        api.settle_policy(name, policy).await;
+        api.put_policy_until_in_force(name, policy).await;
     }
 
     let window = json!({ "algorithm": "sliding_window", "rate": "9/min", "plans": { "pro": { "rate": "99/h" } } });
@@ -108,8 +108,8 @@ async fn wrong_credits_and_periods_are_told_what_is_allowed_and_change_nothing()
     let cluster = Cluster::builder().nodes(1).data_shards(2).start().await;
     let api = cluster.api(1);
     let quota = |field: &str, value: Value| strict(json!({ "algorithm": "calendar", "rate": "9/month", field: value }));
-    api.settle_policy("kept", quota("keep_periods", json!(2))).await;
-    api.settle_policy("rate", crate::fixed(5)).await;
+    api.put_policy_until_in_force("kept", quota("keep_periods", json!(2))).await;
+    api.put_policy_until_in_force("rate", crate::fixed(5)).await;
     let (policy, credits) = (("PUT", "/v1/policies/p"), ("POST", "/v1/limits/kept/k/credits"));
     let get = |path| ("GET", path);
     for (call, body, status, words) in [

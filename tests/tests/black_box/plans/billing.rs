@@ -17,7 +17,7 @@ fn tokens(allowance: u64) -> Value {
 }
 
 /// Returns the sorted lines of an export, unless it fails.
-fn export(api: &Api, options: &[&str]) -> Option<Vec<String>> {
+fn export(api: &ApiClient, options: &[&str]) -> Option<Vec<String>> {
     let output =
         Node::run(&[&["limit", "export", "tokens", "--period", "2032-01", "--url", &api.url], options].concat());
     let mut lines: Vec<String> = String::from_utf8(output.stdout).unwrap().lines().map(str::to_owned).collect();
@@ -27,7 +27,7 @@ fn export(api: &Api, options: &[&str]) -> Option<Vec<String>> {
 }
 
 /// Returns whether a command succeeds, and all that it prints.
-fn run(api: &Api, line: &str) -> (bool, String) {
+fn run(api: &ApiClient, line: &str) -> (bool, String) {
     let output = Node::run(&line.split(' ').chain(["--url", &api.url]).collect::<Vec<_>>());
     (output.status.success(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
 }
@@ -50,7 +50,7 @@ async fn a_month_is_closed_once_for_each_key_and_its_export_never_changes() {
     let api = cluster.api(1);
     let watch = json!({ "url": receiver.url("/ops"), "filterTypes": ["limit.period.closed"] });
     api.webhooks("POST", "/operational-webhook/endpoint", &watch).await.expect_status(201);
-    api.settle_policy("tokens", tokens(100)).await;
+    api.put_policy_until_in_force("tokens", tokens(100)).await;
     let spend = async |key, cost| check(&api, json!([item("tokens", key, cost)])).await.status;
 
     reserve(&api, "long", 600_000, json!([item("tokens", "=cy", 9)])).await.expect_status(200);
@@ -66,7 +66,7 @@ async fn a_month_is_closed_once_for_each_key_and_its_export_never_changes() {
     for key in 0..IDLE_KEYS {
         check(&api, json!([item("tokens", &format!("idle-{key}"), 3)])).await.expect_status(200);
     }
-    api.settle_policy("tokens", tokens(200)).await;
+    api.put_policy_until_in_force("tokens", tokens(200)).await;
     assert_eq!(export(&api, &["--final"]), None, "the month is not over");
     assert!(export(&api, &[]).unwrap().contains(&format!("ann,{JANUARY},pro,100,150,30,20,false,0")));
 
@@ -88,7 +88,7 @@ async fn a_month_is_closed_once_for_each_key_and_its_export_never_changes() {
     expected.sort();
 
     assert_eq!([spend("bob", 19).await, spend("bob", 18).await, spend("ann", 7).await], [429, 200, 200]);
-    api.settle_policy("tokens", tokens(5)).await;
+    api.put_policy_until_in_force("tokens", tokens(5)).await;
     restart(&mut cluster).await;
     assert_eq!(export(&cluster.api(3), &["--final"]).unwrap(), expected);
     let lines = export(&api, &["--json"]).unwrap();
@@ -113,7 +113,7 @@ async fn the_final_export_of_an_idle_month_outlasts_a_restart_with_earlier_clock
     set_before_february(600);
     let mut cluster = clocks.builder().data_shards(1).start().await;
     let api = cluster.api(1);
-    api.settle_policy("tokens", tokens(100)).await;
+    api.put_policy_until_in_force("tokens", tokens(100)).await;
 
     set_before_february(4);
     until("January is over", WAIT_MAX, async || export(&api, &["--final"]).is_some()).await;
@@ -150,7 +150,7 @@ async fn a_deleted_policy_comes_back_whole_after_a_kill_of_all_nodes() {
         }
         all
     };
-    api.settle_policy("tokens", tokens(100)).await;
+    api.put_policy_until_in_force("tokens", tokens(100)).await;
     for key in keys {
         assign(&api, "tokens", key, json!({ "plan": "pro" })).await;
         says(&format!("limit credit tokens {key} 30 --id pi_1 --expires 2033-01-01"), "has 30 now");
@@ -169,12 +169,12 @@ async fn a_deleted_policy_comes_back_whole_after_a_kill_of_all_nodes() {
     says("policy delete tokens", "onceward policy restore tokens");
     restart(&mut cluster).await;
     check(&api, json!([item("tokens", "ann", 1)])).await.expect_status(404);
-    api.settle_policy("tokens", tokens(5)).await;
+    api.put_policy_until_in_force("tokens", tokens(5)).await;
     check(&api, json!([item("tokens", "ann", 3)])).await.expect_status(200);
     assert_eq!(usage(&api, "tokens", "ann", &["plan", "used"]).await, json!([null, 3]));
     says("policy restore tokens", "not merged");
     restart(&mut cluster).await;
-    api.settle_policy("tokens", tokens(100)).await;
+    api.put_policy_until_in_force("tokens", tokens(100)).await;
     assert!(!run("policy restore tokens").0, "a second run doesn't undo the first");
     // No list is complete while the closing task reviews the restored policy.
     until("the review is done", WAIT_MAX, async || export(&api, &["--final"]).is_some()).await;
@@ -199,11 +199,11 @@ async fn an_export_is_final_only_with_all_that_was_charged_under_its_name() {
     set_day(0);
     let mut cluster = clocks.builder().data_shards(2).start().await;
     let api = cluster.api(1);
-    api.settle_policy("tokens", tokens(1_000)).await;
+    api.put_policy_until_in_force("tokens", tokens(1_000)).await;
     assign(&api, "tokens", "ann", json!({ "plan": "pro" })).await;
     reserve(&api, "r", 600_000, json!([item("tokens", "ann", 900)])).await.expect_status(200);
-    api.settle_policy("tokens", strict(json!({ "algorithm": "calendar", "rate": "10/month" }))).await;
-    api.settle_policy("tokens", tokens(1_000)).await;
+    api.put_policy_until_in_force("tokens", strict(json!({ "algorithm": "calendar", "rate": "10/month" }))).await;
+    api.put_policy_until_in_force("tokens", tokens(1_000)).await;
     assert!(run(&api, "policy delete tokens").0);
     restart(&mut cluster).await;
     settle(&api, "r", json!([item("tokens", "ann", 700)])).await.expect_status(200);
@@ -215,7 +215,7 @@ async fn an_export_is_final_only_with_all_that_was_charged_under_its_name() {
     let of_deleted = commands(&run(&api, january).1).remove(0);
     until("January is final", WAIT_MAX, async || run(&api, &of_deleted).0).await;
 
-    api.settle_policy("tokens", tokens(1_000)).await;
+    api.put_policy_until_in_force("tokens", tokens(1_000)).await;
     restart(&mut cluster).await;
     let (succeeds, said) = run(&api, january);
     let parts: Vec<_> = commands(&said).iter().map(|command| run(&api, command)).collect();
@@ -242,8 +242,11 @@ async fn a_reservation_outlasts_an_upgrade_a_revocation_and_kills() {
         assert!(succeeds && said.contains(words), "{line}: {said}");
     };
     for name in ["tokens", "other"] {
-        api.settle_policy(name, strict(json!({ "algorithm": "calendar", "rate": "0/month", "overage": "unlimited" })))
-            .await;
+        api.put_policy_until_in_force(
+            name,
+            strict(json!({ "algorithm": "calendar", "rate": "0/month", "overage": "unlimited" })),
+        )
+        .await;
     }
     says("policy delete other", "can't be restored");
     for (key, id) in [("ann", "a"), ("bob", "a"), ("bob", "b")] {
@@ -275,7 +278,11 @@ async fn a_month_that_is_not_kept_whole_is_not_exported_as_final() {
     set_day(0);
     let cluster = clocks.builder().data_shards(1).start().await;
     let api = cluster.api(1);
-    api.settle_policy("tokens", strict(json!({ "algorithm": "calendar", "rate": "9/day", "keep_periods": 5 }))).await;
+    api.put_policy_until_in_force(
+        "tokens",
+        strict(json!({ "algorithm": "calendar", "rate": "9/day", "keep_periods": 5 })),
+    )
+    .await;
     api.check_items(&[crate::item("tokens", "ann", 7)], "enforce").await.expect_status(200);
     set_day(14);
     until("the period is gone", WAIT_MAX, async || export(&api, &["--json"]) == Some(Vec::new())).await;
@@ -287,7 +294,7 @@ async fn a_month_that_is_not_kept_whole_is_not_exported_as_final() {
 async fn the_calls_of_a_deleted_policy_end_although_its_successor_has_another_placement() {
     let mut cluster = Cluster::builder().nodes(1).set("node.max_format", 2).start().await;
     let (api, keys) = (cluster.api(1), ["a", "b", "c", "d", "e", "f"]);
-    api.settle_policy("tokens", strict(json!({ "rate": "1/s" }))).await;
+    api.put_policy_until_in_force("tokens", strict(json!({ "rate": "1/s" }))).await;
     cluster.set(1, "node.max_format", 6);
     restart(&mut cluster).await;
     until("the upgrade is finished", WAIT_MAX, async || run(&api, "upgrade finish").0).await;
@@ -304,7 +311,7 @@ async fn the_calls_of_a_deleted_policy_end_although_its_successor_has_another_pl
         call(&api, "POST", "/v1/limits/check", check).await.expect_status(200);
     }
     assert!(run(&api, "policy delete tokens").0);
-    api.settle_policy("tokens", tokens(100)).await;
+    api.put_policy_until_in_force("tokens", tokens(100)).await;
     for key in keys {
         let refund = json!({ "policy": "tokens", "key": key, "cost": 3, "request_id": "refunded" });
         call(&api, "POST", "/v1/limits/refund", refund).await.expect_status(200);

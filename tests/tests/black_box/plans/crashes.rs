@@ -21,7 +21,7 @@ enum CallerOutcome {
     Nothing,
 }
 
-struct Check {
+struct SentCheck {
     id: String,
     outcome: CallerOutcome,
     is_retried: bool,
@@ -37,13 +37,13 @@ fn body(id: &str) -> Value {
 }
 
 /// Sends a check, and retries it once after the pause if it gets no response.
-async fn send(apis: &[Api], first: usize, id: String, retry: Option<Duration>) -> Check {
-    let mut check = Check { id, outcome: CallerOutcome::NotApplied, is_retried: false, may_be_degraded: false };
+async fn send(apis: &[ApiClient], first: usize, id: String, retry: Option<Duration>) -> SentCheck {
+    let mut check = SentCheck { id, outcome: CallerOutcome::NotApplied, is_retried: false, may_be_degraded: false };
     for api in [&apis[first], &apis[(first + 1) % 3]] {
         match api.try_json("POST", "/v1/limits/check", &body(&check.id)).await {
             Ok(answer) if answer.status == 200 => {
                 check.may_be_degraded |= answer.body.contains("\"degraded\":\"");
-                return Check { outcome: CallerOutcome::Admitted, ..check };
+                return SentCheck { outcome: CallerOutcome::Admitted, ..check };
             }
             Ok(answer) if answer.status == 503 => {}
             Ok(answer) if answer.status != 504 => panic!("{answer:?}"),
@@ -57,7 +57,7 @@ async fn send(apis: &[Api], first: usize, id: String, retry: Option<Duration>) -
 }
 
 /// Returns whether the check was charged, or an error if its counts contradict the response that its caller got.
-async fn is_taken(api: &Api, check: &Check) -> Result<bool, String> {
+async fn is_taken(api: &ApiClient, check: &SentCheck) -> Result<bool, String> {
     let mut counts = Vec::new();
     for (place, (policy, cost)) in ITEMS.into_iter().enumerate() {
         let count = usage(api, policy, &format!("{}-{place}", check.id), &["used", "reserved"]).await;

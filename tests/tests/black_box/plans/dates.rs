@@ -37,14 +37,14 @@ async fn quotas_follow_a_leap_of_all_clocks_only_at_an_order_and_keep_their_coun
         let monthly = |limit| strict(json!({ "algorithm": "calendar", "rate": format!("{limit}/month") }));
         let state = async |key| usage(&api, "monthly", key, &["used", "period"]).await;
         let january = period("2032-01-01T00", "2032-02-01T00");
-        api.settle_policy("monthly", monthly(100)).await;
+        api.put_policy_until_in_force("monthly", monthly(100)).await;
         check(&api, json!([item("monthly", "ann", 70)])).await.expect_status(200);
 
         set_day(TEN_YEARS);
         await_alarm(&cluster, true).await;
         let said = command(&cluster, 1, &["status"]).1;
         assert!(said.contains("Quotas have the date 2032-01-20") && said.contains("clocks say 2042-01-20"), "{said}");
-        api.settle_policy("monthly", monthly(90)).await;
+        api.put_policy_until_in_force("monthly", monthly(90)).await;
         restart(&mut cluster).await;
         check(&api, json!([item("monthly", "ann", 21)])).await.expect_status(429);
         let order = async |today| call(&api, "POST", "/v1/cluster/date", json!({ "today": today })).await;
@@ -64,7 +64,7 @@ async fn quotas_follow_a_leap_of_all_clocks_only_at_an_order_and_keep_their_coun
         set_date(&cluster, "2042-01-20").await;
         assert_eq!(state("ann").await, json!([0, period("2042-01-01T00", "2042-02-01T00")]));
         check(&api, json!([item("monthly", "bob", 40)])).await.expect_status(200);
-        api.settle_policy("monthly", monthly(100)).await;
+        api.put_policy_until_in_force("monthly", monthly(100)).await;
 
         set_day(1);
         await_alarm(&cluster, true).await;
@@ -87,7 +87,7 @@ async fn an_order_whose_node_is_killed_is_repeated_and_changes_no_count() {
     let mut cluster = clocks.builder().data_shards(4).start().await;
     let (doomed, api) = (cluster.api(1), cluster.api(2));
     let monthly = |limit: u64| strict(json!({ "algorithm": "calendar", "rate": format!("{limit}/month") }));
-    api.settle_policy("monthly", monthly(1_000_000)).await;
+    api.put_policy_until_in_force("monthly", monthly(1_000_000)).await;
     let keys = cluster.key_on_every_shard("monthly");
 
     for (round, kill_after_ms) in [1, 5, 25].into_iter().enumerate() {
@@ -108,7 +108,7 @@ async fn an_order_whose_node_is_killed_is_repeated_and_changes_no_count() {
             count
         };
         let ordering = async {
-            api.settle_policy("monthly", monthly(2_000_000 + round as u64)).await;
+            api.put_policy_until_in_force("monthly", monthly(2_000_000 + round as u64)).await;
             let today = json!({ "today": "2032-01-20" });
             let kill = async {
                 tokio::time::sleep(Duration::from_millis(kill_after_ms)).await;

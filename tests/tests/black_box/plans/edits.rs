@@ -19,7 +19,11 @@ async fn an_edit_keeps_the_count_of_a_key_that_nobody_asks_for_until_after_a_cra
     let mut cluster = clocks.builder().data_shards(2).start().await;
     let api = cluster.api(1);
     let edit = async |rate: &str, zone: &str| {
-        api.settle_policy("monthly", strict(json!({ "algorithm": "calendar", "rate": rate, "time_zone": zone }))).await;
+        api.put_policy_until_in_force(
+            "monthly",
+            strict(json!({ "algorithm": "calendar", "rate": rate, "time_zone": zone })),
+        )
+        .await;
     };
     edit("100/day", "UTC").await;
     check(&api, json!([item("monthly", "ann", 100)])).await.expect_status(200);
@@ -51,10 +55,13 @@ async fn the_usage_has_the_count_of_a_denied_key_and_no_plan_that_the_key_lacks(
     let cluster = Cluster::builder().start().await;
     let api = cluster.api(1);
     let plans = |rate: &str| json!({ "pro": { "rate": rate }, "unpaid": "deny" });
-    api.settle_policy("monthly", json!({ "algorithm": "calendar", "rate": "100/month", "plans": plans("900/month") }))
-        .await;
-    api.settle_policy("api", json!({ "rate": "600/min", "plans": plans("6000/min") })).await;
-    api.settle_policy("closed", json!({ "default": "deny", "plans": plans("60/day") })).await;
+    api.put_policy_until_in_force(
+        "monthly",
+        json!({ "algorithm": "calendar", "rate": "100/month", "plans": plans("900/month") }),
+    )
+    .await;
+    api.put_policy_until_in_force("api", json!({ "rate": "600/min", "plans": plans("6000/min") })).await;
+    api.put_policy_until_in_force("closed", json!({ "default": "deny", "plans": plans("60/day") })).await;
 
     check(&api, json!([item("monthly", "ann", 42)])).await.expect_status(200);
     assign(&api, "monthly", "ann", json!({ "plan": "unpaid" })).await;

@@ -1,7 +1,7 @@
 //! Reservations and slots: alone, with other limits, over two shards, and without a majority.
 
 use futures::future::join_all;
-use onceward_tests::{client::Api, cluster::Cluster};
+use onceward_tests::{client::ApiClient, cluster::Cluster};
 use serde_json::{Value, json};
 
 use super::{call, check, item, reserve, restart, settle, usage};
@@ -13,7 +13,7 @@ fn lease(policy: &str, key: &str) -> Value {
     json!({ "policy": policy, "key": key })
 }
 
-async fn extend(api: &Api, id: &str, key: &str) -> u16 {
+async fn extend(api: &ApiClient, id: &str, key: &str) -> u16 {
     let body = json!({ "request_id": id, "lease_ms": LONG_MS, "checks": [lease("slots", key)] });
     call(api, "POST", "/v1/limits/extend", body).await.status
 }
@@ -22,11 +22,11 @@ async fn extend(api: &Api, id: &str, key: &str) -> u16 {
 async fn slots_and_estimates_never_exceed_their_limits_and_never_leak() {
     let mut cluster = Cluster::builder().data_shards(2).start().await;
     let (apis, api) = (cluster.apis(), cluster.api(1));
-    api.settle_policy("slots", strict(json!({ "algorithm": "concurrency", "limit": 5 }))).await;
+    api.put_policy_until_in_force("slots", strict(json!({ "algorithm": "concurrency", "limit": 5 }))).await;
     let stored = call(&api, "GET", "/v1/policies/slots", Value::Null).await.json();
     assert_eq!(stored["rate"], "none", "programs of earlier releases expect a rate");
     assert_eq!(call(&api, "PUT", "/v1/policies/slots", stored.clone()).await.json()["revision"], stored["revision"]);
-    api.settle_policy("tokens", fixed(10_000)).await;
+    api.put_policy_until_in_force("tokens", fixed(10_000)).await;
     let state = async |key: &str| usage(&api, "tokens", key, &["used", "reserved", "debt", "remaining"]).await;
 
     // The slots are on the shard that takes the hold in one check, and on the shard that decides in the other.
@@ -68,7 +68,7 @@ async fn slots_and_estimates_never_exceed_their_limits_and_never_leak() {
     assert_eq!(refused.result().retry_after_ms.unwrap() / 3_600_000, 2_000, "the wait includes the debt");
     reserve(&api, "more", LONG_MS, json!([item("slots", "ann", 1)])).await.expect_status(429);
 
-    api.settle_policy("slots", strict(json!({ "algorithm": "concurrency", "limit": 2 }))).await;
+    api.put_policy_until_in_force("slots", strict(json!({ "algorithm": "concurrency", "limit": 2 }))).await;
     assert_eq!(extend(&api, "long", "ann").await, 200, "a lowered limit evicts nobody");
 
     without_a_majority(&mut cluster).await;
@@ -89,7 +89,7 @@ async fn without_a_majority(cluster: &mut Cluster) {
         ),
     ];
     for (name, policy, ..) in &kinds {
-        api.settle_policy(name, policy.clone()).await;
+        api.put_policy_until_in_force(name, policy.clone()).await;
     }
     cluster.assert_equal_state_of(&[1, 2, 3]).await;
     cluster.kill_together(&[2, 3]);

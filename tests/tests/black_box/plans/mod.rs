@@ -13,7 +13,7 @@ mod refusals;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use onceward_tests::{
-    client::{Api, ApiResponse, applied_indexes, indexes_at_rest},
+    client::{ApiClient, ApiResponse, applied_indexes, indexes_when_idle},
     cluster::Cluster,
 };
 use serde_json::{Value, json};
@@ -25,7 +25,7 @@ use crate::{
 };
 
 /// Makes a call that is safe to repeat, until its outcome is known.
-async fn call(api: &Api, method: &str, path: &str, body: Value) -> ApiResponse {
+async fn call(api: &ApiClient, method: &str, path: &str, body: Value) -> ApiResponse {
     let mut known = None;
     until(&format!("{method} {path} is answered"), WAIT_MAX, async || {
         let answer = if method == "GET" { api.try_get(path).await } else { api.try_json(method, path, &body).await };
@@ -41,26 +41,26 @@ fn item(policy: &str, key: &str, cost: u64) -> Value {
 }
 
 /// Sends a check with a new `request_id`.
-async fn check(api: &Api, checks: Value) -> ApiResponse {
+async fn check(api: &ApiClient, checks: Value) -> ApiResponse {
     static IDS: AtomicU64 = AtomicU64::new(0);
     let id = IDS.fetch_add(1, Ordering::Relaxed).to_string();
     call(api, "POST", "/v1/limits/check", json!({ "request_id": id, "checks": checks })).await
 }
 
-async fn reserve(api: &Api, id: &str, lease_ms: u64, checks: Value) -> ApiResponse {
+async fn reserve(api: &ApiClient, id: &str, lease_ms: u64, checks: Value) -> ApiResponse {
     call(api, "POST", "/v1/limits/check", json!({ "request_id": id, "lease_ms": lease_ms, "checks": checks })).await
 }
 
-async fn settle(api: &Api, id: &str, checks: Value) -> ApiResponse {
+async fn settle(api: &ApiClient, id: &str, checks: Value) -> ApiResponse {
     call(api, "POST", "/v1/limits/settle", json!({ "request_id": id, "checks": checks })).await
 }
 
-async fn assign(api: &Api, policy: &str, key: &str, body: Value) {
+async fn assign(api: &ApiClient, policy: &str, key: &str, body: Value) {
     call(api, "PUT", &format!("/v1/limits/{policy}/{key}"), body).await.expect_status(200);
 }
 
 /// Returns these fields of a key's usage.
-async fn usage(api: &Api, policy: &str, key: &str, fields: &[&str]) -> Value {
+async fn usage(api: &ApiClient, policy: &str, key: &str, fields: &[&str]) -> Value {
     let usage = call(api, "GET", &format!("/v1/limits/{policy}/{key}"), Value::Null).await.expect_status(200).json();
     fields.iter().map(|field| usage[field].clone()).collect()
 }
@@ -77,7 +77,7 @@ async fn a_plan_counts_at_once_keeps_what_was_used_and_survives_a_crash() {
     let (api, other) = (cluster.api(1), cluster.api(2));
     let slow = |burst: u64| json!({ "rate": "1/d", "burst": burst });
     let policy = |plans: Value| strict(json!({ "rate": "1/d", "burst": 10, "plans": plans }));
-    api.settle_policy("api", policy(json!({ "pro": slow(100), "team": slow(50), "unpaid": "deny" }))).await;
+    api.put_policy_until_in_force("api", policy(json!({ "pro": slow(100), "team": slow(50), "unpaid": "deny" }))).await;
     let state = async |key| usage(&other, "api", key, &["plan", "limit", "used", "remaining", "debt"]).await;
 
     check(&api, json!([item("api", "ann", 10)])).await.expect_status(200);
@@ -116,7 +116,7 @@ async fn a_plan_counts_at_once_keeps_what_was_used_and_survives_a_crash() {
 
     call(&api, "DELETE", "/v1/limits/api/ann", json!({})).await.expect_status(204);
     assert_eq!(state("ann").await, json!(["pro", 100, 0, 100, 0]));
-    api.settle_policy("api", policy(json!({ "team": slow(50) }))).await;
+    api.put_policy_until_in_force("api", policy(json!({ "team": slow(50) }))).await;
     assert_eq!(state("ann").await, json!([null, 10, 0, 10, 0]));
     let named = check(&api, json!([{ "policy": "api", "key": "cy", "plan": "pro" }])).await;
     assert_eq!(named.expect_status(200).result().limit, 10, "a deleted plan means the default");
@@ -128,12 +128,12 @@ async fn a_plan_counts_at_once_keeps_what_was_used_and_survives_a_crash() {
 async fn keys_with_plans_are_answered_from_memory(cluster: &Cluster) {
     let api = cluster.api(1);
     let plans = json!({ "pro": { "rate": "1000/s", "burst": 8_000 } });
-    api.settle_policy("fast", strict(json!({ "default": "deny", "plans": plans }))).await;
+    api.put_policy_until_in_force("fast", strict(json!({ "default": "deny", "plans": plans }))).await;
     assign(&api, "fast", "ann", json!({ "plan": "pro" })).await;
     check(&api, json!([item("fast", "stranger", 1)])).await.expect_status(429);
     for checked in [item("fast", "ann", 1), json!({ "policy": "fast", "key": "bob", "plan": "pro" })] {
         attempt("checks without an entry", &cluster.apis(), async |_| {
-            let before = indexes_at_rest(&cluster.apis()).await;
+            let before = indexes_when_idle(&cluster.apis()).await;
             for _ in 0..20 {
                 let answer = with_status(api.try_check(&json!({ "checks": [checked] })).await.unwrap(), 200)?;
                 assert_eq!(answer.json()["results"][0]["plan"], "pro");

@@ -13,7 +13,11 @@ use crate::{WAIT_MAX, attempts::strict, until};
 async fn periods_add_up_to_what_was_charged_and_a_final_one_outlasts_a_kill_of_all_nodes() {
     let mut cluster = Cluster::builder().data_shards(1).start().await;
     let api = cluster.api(1);
-    api.settle_policy("daily", strict(json!({ "algorithm": "calendar", "rate": "0/day", "keep_periods": 3 }))).await;
+    api.put_policy_until_in_force(
+        "daily",
+        strict(json!({ "algorithm": "calendar", "rate": "0/day", "keep_periods": 3 })),
+    )
+    .await;
     let buy = async || call(&api, "POST", "/v1/limits/daily/ann/credits", json!({ "id": "pi_1", "amount": 30 })).await;
     let periods = async || call(&api, "GET", "/v1/limits/daily/ann/periods", Value::Null).await.json()["data"].take();
     let anchor = Timestamp::now() + Duration::from_secs(15) - Duration::from_secs(86_400);

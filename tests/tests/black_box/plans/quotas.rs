@@ -5,7 +5,7 @@ use std::{
     time::{SystemTime, UNIX_EPOCH},
 };
 
-use onceward_tests::{client::Api, cluster::Cluster, receiver::Receiver, wall_clocks::WallClocks};
+use onceward_tests::{client::ApiClient, cluster::Cluster, receiver::Receiver, wall_clocks::WallClocks};
 use serde_json::{Value, json};
 
 use super::{assign, call, check, item, reserve, restart, settle, usage};
@@ -44,7 +44,7 @@ fn threshold_events(receiver: &Receiver) -> Vec<String> {
     lines
 }
 
-pub(super) async fn await_period(api: &Api, key: &str, expected: Value) {
+pub(super) async fn await_period(api: &ApiClient, key: &str, expected: Value) {
     until("the next period", WAIT_MAX, async || usage(api, "monthly", key, &["period"]).await[0] == expected).await;
 }
 
@@ -67,8 +67,8 @@ async fn a_quota_is_renewed_by_a_majority_of_clocks_and_tells_each_threshold_onc
     let watch = json!({ "url": receiver.url("/ops"), "filterTypes": ["limit.threshold.reached"] });
     api.webhooks("POST", "/operational-webhook/endpoint", &watch).await.expect_status(201);
     let monthly = json!({ "algorithm": "calendar", "rate": "100 per month", "time_zone": "europe/berlin", "notify_at": [100, 80] });
-    api.settle_policy("monthly", strict(monthly)).await;
-    api.settle_policy("plenty", crate::plenty()).await;
+    api.put_policy_until_in_force("monthly", strict(monthly)).await;
+    api.put_policy_until_in_force("plenty", crate::plenty()).await;
     let stored = call(&api, "GET", "/v1/policies/monthly", Value::Null).await.json();
     assert_eq!((&stored["rate"], &stored["time_zone"]), (&json!("100/month"), &json!("Europe/Berlin")));
     assert_eq!(call(&api, "PUT", "/v1/policies/monthly", stored.clone()).await.json()["revision"], stored["revision"]);

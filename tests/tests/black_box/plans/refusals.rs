@@ -18,7 +18,7 @@ async fn a_refusal_names_the_limit_that_refuses_longest() {
         ("paid", json!({ "default": "deny", "plans": { "pro": { "rate": "5/s" } } })),
     ] {
         (policy["timeout_ms"], policy["on_unavailable"]) = (json!(2_000), json!("deny"));
-        api.settle_policy(name, policy).await;
+        api.put_policy_until_in_force(name, policy).await;
     }
     let ask = async |policies: &[&str], id: &str| {
         let checks: Vec<_> = policies.iter().map(|policy| item(policy, "k", 1)).collect();
@@ -51,10 +51,10 @@ async fn every_refusal_of_a_flood_names_the_quota_through_a_kill_and_an_edit() {
     let mut cluster = Cluster::builder().data_shards(2).start().await;
     let api = cluster.api(1);
     let quota = |limit: u64| strict(json!({ "algorithm": "calendar", "rate": format!("{limit}/month") }));
-    api.settle_policy("ample", strict(json!({ "rate": "1000000/s" }))).await;
+    api.put_policy_until_in_force("ample", strict(json!({ "rate": "1000000/s" }))).await;
     let asked = |key| json!([item("ample", "all", 1), item("paid", key, 1)]);
     for limit in [50, 100] {
-        api.settle_policy("paid", quota(limit)).await;
+        api.put_policy_until_in_force("paid", quota(limit)).await;
         let flood = join_all((0..600).map(|_| check(&api, asked("ann"))));
         let beside = async {
             check(&api, asked("bob")).await.expect_status(200);

@@ -5,7 +5,7 @@ use std::process::Stdio;
 use tokio::{process::Command, time::timeout};
 
 use super::{
-    ORIGIN, PROXY_TOKEN, Site,
+    ORIGIN, PROXY_TOKEN, ProxyFixture,
     recipes::{Mode, Proxy},
     wire::Head,
 };
@@ -121,7 +121,7 @@ const CASES: &[Case] = &[
     ("GET /nowhere", &[LISTED], Refused(&[404])),
 ];
 
-pub async fn run(site: &Site, proxy: &Proxy) {
+pub async fn run(site: &ProxyFixture, proxy: &Proxy) {
     // Large heads must not look like a node's failure, after which nginx would let the request pass.
     let large = format!("access-control-request-headers: x-api-key{}", ",x-a".repeat(1_500));
     let padding = format!("x-padding: {}", "a".repeat(7_000));
@@ -143,7 +143,7 @@ pub async fn run(site: &Site, proxy: &Proxy) {
     }
 }
 
-async fn check(site: &Site, proxy: &Proxy, (line, headers, expect): Case<'_>) -> Result<(), String> {
+async fn check(site: &ProxyFixture, proxy: &Proxy, (line, headers, expect): Case<'_>) -> Result<(), String> {
     let mut call = proxy.send(line, headers).await?;
     let response = call.response().await?;
     let (status, received) = (response.status(), site.upstream.received(&call.id));
@@ -196,7 +196,7 @@ fn check_cors(line: &str, origin: &str, response: &Head) -> Result<(), String> {
     Ok(())
 }
 
-async fn another_client_has_its_own_limit(site: &Site, proxy: &Proxy) -> Result<(), String> {
+async fn another_client_has_its_own_limit(site: &ProxyFixture, proxy: &Proxy) -> Result<(), String> {
     let mut call = proxy.send_from(2, "POST /login", &[]).await?;
     let status = call.response().await?.status();
     ensure!(status == 200 && site.upstream.received(&call.id).is_some(), "the status is {status}");
@@ -204,7 +204,7 @@ async fn another_client_has_its_own_limit(site: &Site, proxy: &Proxy) -> Result<
 }
 
 /// The gate has `identify`, and the upstream says that each API key is Ann's.
-pub async fn the_upstream_learns_the_account(site: &Site, proxy: &Proxy) -> Result<(), String> {
+pub async fn the_upstream_learns_the_account(site: &ProxyFixture, proxy: &Proxy) -> Result<(), String> {
     for (line, account) in [("PUT /orders", "ann"), ("GET /files/a", "")] {
         let mut call = proxy.send(line, &[&["authorization: Bearer sk-ann"], FORGED].concat()).await?;
         let status = call.response().await?.status();
@@ -226,7 +226,7 @@ async fn a_refusal_says_what_ran_out(proxy: &Proxy) -> Result<(), String> {
 }
 
 /// Another gate has this host, so the proxy must pass `Host` on.
-async fn a_retry_is_replayed(site: &Site, proxy: &Proxy) -> Result<(), String> {
+async fn a_retry_is_replayed(site: &ProxyFixture, proxy: &Proxy) -> Result<(), String> {
     let key = format!("idempotency-key: {}", proxy.port);
     for is_retry in [false, true] {
         let mut call = proxy.send("POST /payments", &["host: keys.example", "api_key: ann", &key]).await?;
@@ -239,7 +239,7 @@ async fn a_retry_is_replayed(site: &Site, proxy: &Proxy) -> Result<(), String> {
 }
 
 /// Chromium loads `page.html`, which calls every proxy.
-pub async fn run_in_browser(site: &Site) {
+pub async fn run_in_browser(site: &ProxyFixture) {
     let profile = tempfile::tempdir().unwrap();
     let ports: Vec<String> = site.proxies.iter().map(|proxy| proxy.port.to_string()).collect();
     let mut browser = Command::new("chromium");

@@ -20,7 +20,7 @@ mod wire;
 use std::{cell::RefCell, net::Ipv4Addr, sync::Arc};
 
 use futures::future::join_all;
-use onceward_tests::{client::Api, cluster::Cluster, config::TOKEN, loopback::rerun_in_namespace};
+use onceward_tests::{client::ApiClient, cluster::Cluster, config::TOKEN, loopback::rerun_in_namespace};
 use outages::LongCalls;
 use recipes::{Proxy, RECIPES};
 use serde_json::{Value, json};
@@ -33,17 +33,17 @@ const ORIGIN: &str = "http://localhost:8080";
 const PROXY_TOKEN: &str = "the-token-of-the-proxies";
 
 /// The proxies and their upstream. Failures are collected, so that one run shows those of all recipes.
-struct Site {
+struct ProxyFixture {
     proxies: Vec<Proxy>,
     upstream: Arc<Upstream>,
     /// A client of node 1 with all permissions.
-    admin: Api,
+    admin: ApiClient,
     failures: RefCell<Vec<String>>,
 }
 
-impl Site {
-    async fn start(cluster: &Cluster) -> Site {
-        let admin = Api::of_stranger(cluster.api(1).url, TOKEN, Ipv4Addr::LOCALHOST.into());
+impl ProxyFixture {
+    async fn start(cluster: &Cluster) -> ProxyFixture {
+        let admin = ApiClient::with_token(cluster.api(1).url, TOKEN, Ipv4Addr::LOCALHOST.into());
         put_gates(&admin).await;
         let upstream = Upstream::start().await;
         let mut proxies = Vec::new();
@@ -56,7 +56,7 @@ impl Site {
             let serves = async || proxy.fetch("GET /files/a", &[]).await.is_ok_and(|response| response.status() == 200);
             until(&format!("{} serves", proxy.name), WAIT_MAX, serves).await;
         }
-        Site { proxies, upstream, admin, failures: RefCell::default() }
+        ProxyFixture { proxies, upstream, admin, failures: RefCell::default() }
     }
 
     fn record<T>(&self, proxy: &Proxy, case: &str, outcome: Result<T, String>) -> Option<T> {
@@ -69,7 +69,7 @@ impl Site {
 
     async fn use_identify(&self) {
         let identify = json!({ "url": format!("http://{}/identify", upstream::ADDRESS) });
-        self.admin.settle("/v1/gates/api", &gate_with("identify", identify)).await;
+        self.admin.put_until_in_force("/v1/gates/api", &gate_with("identify", identify)).await;
     }
 
     fn assert_no_failures(&self) {
@@ -101,7 +101,7 @@ fn gate_with(field: &str, value: Value) -> Value {
     ]})
 }
 
-async fn put_gates(admin: &Api) {
+async fn put_gates(admin: &ApiClient) {
     admin.put_policy("once", fixed(1)).await.expect_status(201);
     // This policy never refuses, not even while the nodes elect a leader.
     admin.put_policy("plenty", json!({ "rate": "1000000/s", "on_unavailable": "allow" })).await.expect_status(201);
@@ -120,7 +120,7 @@ async fn every_recipe_holds_against_forged_headers_and_bad_paths() {
         return;
     }
     let cluster = start_cluster().await;
-    let site = Site::start(&cluster).await;
+    let site = ProxyFixture::start(&cluster).await;
     join_all(site.proxies.iter().map(|proxy| cases::run(&site, proxy))).await;
     if have(&["chromium"]) {
         cases::run_in_browser(&site).await;
@@ -137,7 +137,7 @@ async fn every_recipe_outlasts_failing_nodes() {
         return;
     }
     let mut cluster = start_cluster().await;
-    let site = Site::start(&cluster).await;
+    let site = ProxyFixture::start(&cluster).await;
     let mut long_calls = Vec::new();
     for proxy in &site.proxies {
         let opened = LongCalls::open(&site, proxy).await;

@@ -7,9 +7,9 @@ use onceward_tests::cluster::Cluster;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{
-    Site,
+    ProxyFixture,
     recipes::{Mode, Proxy},
-    wire::{Call, SILENCE_MAX},
+    wire::{SILENCE_MAX, SentRequest},
 };
 
 /// A request that took less than this was not sent to a frozen node. The recipes wait 4 s for such a node, or 2 s once
@@ -23,12 +23,12 @@ const HEALTH_CHECKS: Duration = Duration::from_secs(5);
 /// Sends a request until it reaches the upstream through node 1, or through another node if `on_node_1` is false. No
 /// other request may run meanwhile, because the count of node 1's checks shows where it went.
 async fn send_via_node(
-    site: &Site,
+    site: &ProxyFixture,
     proxy: &Proxy,
     on_node_1: bool,
     line: &str,
     headers: &[&str],
-) -> Result<Call, String> {
+) -> Result<SentRequest, String> {
     let deadline = Instant::now() + SILENCE_MAX;
     loop {
         let checks = site.admin.metric("onceward_checks_total").await;
@@ -45,7 +45,7 @@ async fn send_via_node(
 
 /// Makes the upstream hold a POST from each proxy that came through node 1. After an outage, that also shows that the
 /// proxy uses the node again.
-async fn hold_posts(site: &Site) -> Vec<(&Proxy, Call)> {
+async fn hold_posts(site: &ProxyFixture) -> Vec<(&Proxy, SentRequest)> {
     let mut held = Vec::new();
     for proxy in &site.proxies {
         let call = send_via_node(site, proxy, true, "POST /files/held", &[]).await;
@@ -55,7 +55,7 @@ async fn hold_posts(site: &Site) -> Vec<(&Proxy, Call)> {
 }
 
 /// Releases a held request, which must get 200 unless it was cut off.
-async fn finish(site: &Site, call: &mut Call, is_cut_off: bool) -> Result<(), String> {
+async fn finish(site: &ProxyFixture, call: &mut SentRequest, is_cut_off: bool) -> Result<(), String> {
     site.upstream.release(&call.id);
     let status = call.response().await?.status();
     ensure!(if is_cut_off { matches!(status, 0 | 502) } else { status == 200 }, "the status is {status}");
@@ -100,7 +100,7 @@ async fn avoids_the_node(proxy: &Proxy) -> Result<(), String> {
     }
 }
 
-pub async fn a_node_dies(site: &Site, cluster: &mut Cluster) {
+pub async fn a_node_dies(site: &ProxyFixture, cluster: &mut Cluster) {
     let held = hold_posts(site).await;
     cluster.kill(1);
     site.for_all("a dead node", no_request_fails).await;
@@ -112,7 +112,7 @@ pub async fn a_node_dies(site: &Site, cluster: &mut Cluster) {
 }
 
 /// Stops node 1 gracefully. It keeps draining for longer than this step takes.
-pub async fn a_node_stops(site: &Site, cluster: &mut Cluster) {
+pub async fn a_node_stops(site: &ProxyFixture, cluster: &mut Cluster) {
     let held = hold_posts(site).await;
     cluster.node(1).terminate();
     site.for_all("a stopping node", no_request_fails).await;
@@ -125,7 +125,7 @@ pub async fn a_node_stops(site: &Site, cluster: &mut Cluster) {
     cluster.wait_ready(1).await;
 }
 
-pub async fn a_node_freezes(site: &Site, cluster: &mut Cluster) {
+pub async fn a_node_freezes(site: &ProxyFixture, cluster: &mut Cluster) {
     let held = hold_posts(site).await;
     // HAProxy aborts the requests that wait for the node. The other proxies send no new ones there, but can't abort
     // those in flight.
@@ -143,7 +143,7 @@ pub async fn a_node_freezes(site: &Site, cluster: &mut Cluster) {
     }
 }
 
-pub async fn all_nodes_die(site: &Site, cluster: &mut Cluster) {
+pub async fn all_nodes_die(site: &ProxyFixture, cluster: &mut Cluster) {
     cluster.kill_all();
     site.for_all("no node", async |proxy: &Proxy| {
         let status = proxy.fetch("POST /files/a", &[]).await?.status();
@@ -156,14 +156,14 @@ pub async fn all_nodes_die(site: &Site, cluster: &mut Cluster) {
 /// Three long-lived calls: a slow response, a stream and a WebSocket. They stay silent during the outages, on nodes
 /// that stay healthy.
 pub struct LongCalls {
-    slow: Call,
-    stream: Call,
-    socket: Call,
+    slow: SentRequest,
+    stream: SentRequest,
+    socket: SentRequest,
     opened: Instant,
 }
 
 impl LongCalls {
-    pub async fn open(site: &Site, proxy: &Proxy) -> Result<LongCalls, String> {
+    pub async fn open(site: &ProxyFixture, proxy: &Proxy) -> Result<LongCalls, String> {
         let open = async |line: &str, headers: &[&str]| match proxy.mode {
             Mode::Gate => send_via_node(site, proxy, false, line, headers).await,
             Mode::ForwardAuth => {
@@ -181,7 +181,7 @@ impl LongCalls {
         Ok(LongCalls { slow, stream, socket, opened: Instant::now() })
     }
 
-    pub async fn finish(mut self, site: &Site, proxy: &Proxy) {
+    pub async fn finish(mut self, site: &ProxyFixture, proxy: &Proxy) {
         sleep_until(self.opened + LONG_SILENCE).await;
         site.record(proxy, "a slow answer", finish(site, &mut self.slow, false).await);
         site.upstream.release(&self.stream.id);

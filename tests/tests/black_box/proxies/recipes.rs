@@ -14,7 +14,7 @@ use onceward_tests::{cluster::Cluster, ports::free_port};
 
 use super::{
     ORIGIN, PROXY_TOKEN,
-    wire::{Call, Head},
+    wire::{Head, SentRequest},
 };
 use crate::docs::{ROOT, split};
 
@@ -77,12 +77,12 @@ impl Proxy {
         Ipv4Addr::new(127, 0, self.number, client)
     }
 
-    pub async fn send_from(&self, client: u8, line: &str, headers: &[&str]) -> Result<Call, String> {
+    pub async fn send_from(&self, client: u8, line: &str, headers: &[&str]) -> Result<SentRequest, String> {
         let id = format!("{} {}", self.name, self.sent.fetch_add(1, Ordering::Relaxed));
-        Call::send(self.client(client), self.port, id, line, headers).await.map_err(|error| error.to_string())
+        SentRequest::send(self.client(client), self.port, id, line, headers).await.map_err(|error| error.to_string())
     }
 
-    pub async fn send(&self, line: &str, headers: &[&str]) -> Result<Call, String> {
+    pub async fn send(&self, line: &str, headers: &[&str]) -> Result<SentRequest, String> {
         self.send_from(1, line, headers).await
     }
 

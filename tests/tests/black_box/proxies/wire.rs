@@ -57,16 +57,16 @@ impl Head {
 }
 
 /// A request that was sent, with its open connection.
-pub struct Call {
+pub struct SentRequest {
     /// The value of the request's `X-Id`, by which the upstream identifies it.
     pub id: String,
     stream: BufReader<TcpStream>,
 }
 
-impl Call {
+impl SentRequest {
     /// Sends a request. `line` is the method and the target. A POST gets a body, because some proxies can't retry a
     /// request that has one.
-    pub async fn send(from: Ipv4Addr, port: u16, id: String, line: &str, headers: &[&str]) -> io::Result<Call> {
+    pub async fn send(from: Ipv4Addr, port: u16, id: String, line: &str, headers: &[&str]) -> io::Result<SentRequest> {
         let socket = TcpSocket::new_v4()?;
         socket.bind((from, 0).into())?;
         let mut stream = socket.connect((Ipv4Addr::LOCALHOST, port).into()).await?;
@@ -77,7 +77,7 @@ impl Call {
         text.extend(headers.iter().flat_map(|header| [header, "\r\n"]));
         text.push_str(if line.starts_with("POST") { "content-length: 2\r\n\r\n{}" } else { "\r\n" });
         stream.write_all(text.as_bytes()).await?;
-        Ok(Call { id, stream: BufReader::new(stream) })
+        Ok(SentRequest { id, stream: BufReader::new(stream) })
     }
 
     pub async fn response(&mut self) -> Result<Head, String> {

@@ -5,7 +5,7 @@
 //! merged.
 
 use futures::future::join_all;
-use onceward_tests::draw::Draw;
+use onceward_tests::rng::SeededRng;
 
 use super::*;
 
@@ -16,8 +16,8 @@ const STEPS: usize = 20;
 const HANDLERS: [&str; 3] = ["test", "test", "deploy"];
 
 /// The last segment and the subscribers of each route. `None` is a wildcard.
-type Layout = &'static [(Option<&'static str>, &'static [usize])];
-const LAYOUTS: [Layout; 3] = [
+type RouteLayout = &'static [(Option<&'static str>, &'static [usize])];
+const LAYOUTS: [RouteLayout; 3] = [
     &[(None, &[0, 1, 2])],
     &[(Some("test"), &[0, 1]), (Some("deploy"), &[2])],
     &[(Some("test"), &[0, 1]), (None, &[2])],
@@ -34,7 +34,7 @@ enum Rotation {
 
 #[derive(Debug)]
 struct Routes {
-    layout: Layout,
+    layout: RouteLayout,
     /// The first segment of the paths. The app's handlers move with it.
     mount: &'static str,
     is_upper_case: bool,
@@ -82,9 +82,9 @@ impl Routes {
     }
 }
 
-struct Story {
+struct EditScenario {
     name: String,
-    draw: Draw,
+    draw: SeededRng,
     app: Receiver,
     /// Whether the scenario moves its routes. If not, it splits and merges them. It never does both, because events
     /// follow a move only with their inbox.
@@ -97,12 +97,12 @@ struct Story {
     trace: Vec<String>,
 }
 
-impl Story {
-    async fn begin(cluster: &Cluster, seed: u64) -> Story {
-        let (mut draw, app) = (Draw::new(seed, "edits"), Receiver::start().await);
+impl EditScenario {
+    async fn begin(cluster: &Cluster, seed: u64) -> EditScenario {
+        let (mut draw, app) = (SeededRng::new(seed, "edits"), Receiver::start().await);
         app.behave_by_default(Behaviour::Answer(500));
         let routes = Routes {
-            layout: draw.pick::<Layout>(&LAYOUTS),
+            layout: draw.pick::<RouteLayout>(&LAYOUTS),
             mount: "hooks",
             is_upper_case: false,
             slash: "",
@@ -113,7 +113,8 @@ impl Story {
         };
         let (name, moves) = (format!("story-{seed}"), draw.chance(40));
         let (names_inboxes, paths) = (moves || draw.chance(50), if moves && draw.chance(50) { "exact" } else { "any" });
-        let mut story = Story { name, draw, app, moves, names_inboxes, paths, routes, sent: vec![], trace: vec![] };
+        let mut story =
+            EditScenario { name, draw, app, moves, names_inboxes, paths, routes, sent: vec![], trace: vec![] };
         story.write_gate(cluster).await;
         story.send(cluster, 0, HANDLERS[0]).await;
         story
@@ -172,9 +173,9 @@ impl Story {
     }
 
     /// Checks all attempts so far. Returns whether each subscriber's handler has all its events.
-    fn judge(&self, trace: &str) -> bool {
+    fn check_attempts(&self, trace: &str) -> bool {
         let (newest, mut arrived) = (self.routes.generations, BTreeSet::new());
-        for got in self.app.news(&mut Default::default()) {
+        for got in self.app.new_deliveries(&mut Default::default()) {
             let id: usize = id_of(&got).parse().unwrap();
             let ((subscriber, handler), path) = (self.sent[id], got.path.trim_end_matches('/').to_lowercase());
             let has = |subscriber, generation| signed_at(&got, &secret(subscriber, generation)).is_some();
@@ -189,7 +190,7 @@ impl Story {
 }
 
 /// Gives each waiting event of a gate an attempt, however long its backoff has become.
-async fn wake(api: &Api, gate: &str) {
+async fn wake(api: &ApiClient, gate: &str) {
     for inbox in read(api, &format!("/v1/gates/{gate}/inboxes")).await["inboxes"].as_array().unwrap() {
         if let Some((app, endpoint)) = inbox["app_id"].as_str().zip(inbox["endpoint_id"].as_str()) {
             let _ = api.send("POST", &format!("/api/v1/app/{app}/endpoint/{endpoint}/wake"), &[], Vec::new()).await;
@@ -200,7 +201,7 @@ async fn wake(api: &Api, gate: &str) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_waiting_event_gets_its_subscribers_new_secret_however_the_routes_are_written() {
     let mut cluster = builder().start().await;
-    let mut stories = join_all((0..STORIES).map(|seed| Story::begin(&cluster, seed))).await;
+    let mut stories = join_all((0..STORIES).map(|seed| EditScenario::begin(&cluster, seed))).await;
     for step in 0..STEPS {
         if step == STEPS / 2 {
             cluster.kill_all();
@@ -212,18 +213,18 @@ async fn a_waiting_event_gets_its_subscribers_new_secret_however_the_routes_are_
     }
     stories.iter_mut().for_each(|story| story.routes.rotations = [Rotation::Over; 3]);
     join_all(stories.iter_mut().map(|story| story.write_gate(&cluster))).await;
-    for Story { name, app, routes, .. } in &stories {
+    for EditScenario { name, app, routes, .. } in &stories {
         // An attempt may have begun before the last edit.
         let (mount, secrets) = (format!("/{}/", routes.mount), [0, 1, 2].map(|it| routes.newest(it)));
-        app.judge_with(move |got| {
+        app.set_status_fn(move |got| {
             let is_signed = secrets.iter().any(|secret| signed_at(got, secret).is_some());
             if is_signed && got.path.to_lowercase().starts_with(&mount) { 200 } else { 400 }
         });
         wake(&cluster.api(1), name).await;
     }
-    for story @ Story { name, paths, names_inboxes, trace, .. } in &stories {
+    for story @ EditScenario { name, paths, names_inboxes, trace, .. } in &stories {
         let trace = format!("{name}, paths: {paths}, named inboxes: {names_inboxes}: {trace:#?}");
-        until(&format!("all events arrive in {trace}"), WAIT_MAX, async || story.judge(&trace)).await;
+        until(&format!("all events arrive in {trace}"), WAIT_MAX, async || story.check_attempts(&trace)).await;
     }
     cluster.assert_equal_state().await;
 }

@@ -63,10 +63,13 @@ async fn check(cluster: &Cluster, number: usize, (writes, expected): Case<'_>) {
     let letters = |got: &Delivery| {
         String::from_iter(('A'..='Z').filter(|letter| signed_at(got, &secret(&letter.to_string())).is_some()))
     };
-    let got = last_app.news(&mut Default::default()).first().map(|got| (got.path.clone(), letters(got)));
+    let got = last_app.new_deliveries(&mut Default::default()).first().map(|got| (got.path.clone(), letters(got)));
     assert_eq!(got.as_ref().map(|(path, letters)| (&**path, &**letters)), expected, "{writes:?}");
     let allowed = |letter| letter == 'S' || letter == 'N' && writes[1].contains('N') || expected.is_some();
-    assert!(app.news(&mut Default::default()).iter().all(|got| letters(got).chars().all(allowed)), "{writes:?}");
+    assert!(
+        app.new_deliveries(&mut Default::default()).iter().all(|got| letters(got).chars().all(allowed)),
+        "{writes:?}"
+    );
 }
 
 async fn check_all(builder: Builder, cases: &[Case<'_>]) {

@@ -14,7 +14,7 @@ mod writing;
 use std::{collections::BTreeSet, time::SystemTime};
 
 use onceward_tests::{
-    client::{Api, ApiResponse, NoResponse, applied_indexes, indexes_at_rest},
+    client::{ApiClient, ApiResponse, NoResponse, applied_indexes, indexes_when_idle},
     cluster::{Builder, Cluster},
     providers::stripe,
     receiver::{Behaviour, Delivery, Receiver},
@@ -70,12 +70,12 @@ fn event(id: &str) -> Vec<u8> {
     json!({ "id": id, "type": "invoice.paid" }).to_string().into_bytes()
 }
 
-async fn try_send(gate: &Api, path: &str, secret: &str, body: Vec<u8>) -> Result<ApiResponse, NoResponse> {
+async fn try_send(gate: &ApiClient, path: &str, secret: &str, body: Vec<u8>) -> Result<ApiResponse, NoResponse> {
     gate.send("POST", path, &[("stripe-signature", &stripe(secret, now_s(), &body))], body).await
 }
 
 /// Sends an event until its response has a status below 500, as a provider does.
-async fn send(gate: &Api, path: &str, secret: &str, body: Vec<u8>) -> ApiResponse {
+async fn send(gate: &ApiClient, path: &str, secret: &str, body: Vec<u8>) -> ApiResponse {
     let mut known = None;
     until("the event is answered", WAIT_MAX, async || {
         known = try_send(gate, path, secret, body.clone()).await.ok().filter(|it| it.status < 500);
@@ -96,7 +96,7 @@ fn id_of(got: &Delivery) -> String {
     serde_json::from_slice::<Value>(&got.body).unwrap()["id"].as_str().unwrap().to_owned()
 }
 
-async fn read(api: &Api, path: &str) -> Value {
+async fn read(api: &ApiClient, path: &str) -> Value {
     let mut found = None;
     until(path, WAIT_MAX, async || {
         found = api.try_get(path).await.ok().filter(|it| it.status < 500);
@@ -106,13 +106,13 @@ async fn read(api: &Api, path: &str) -> Value {
     found.unwrap().expect_status(200).json()
 }
 
-async fn inbox(api: &Api, name: &str) -> Value {
+async fn inbox(api: &ApiClient, name: &str) -> Value {
     let all = read(api, "/v1/gates/api/inboxes").await;
     all["inboxes"].as_array().unwrap().iter().find(|inbox| inbox["name"] == name).unwrap().clone()
 }
 
 /// Waits until a command prints these words.
-async fn says(cluster: &Cluster, arguments: &[&str], words: &str) -> String {
+async fn wait_for_output(cluster: &Cluster, arguments: &[&str], words: &str) -> String {
     let mut said = String::new();
     until(words, WAIT_MAX, async || {
         said = tokio::task::block_in_place(|| command(cluster, 1, arguments).1);
@@ -142,15 +142,15 @@ async fn an_event_is_stored_once_and_handed_on_as_it_came_with_a_new_signature()
 
     // A customer's endpoint would be disabled by 410.
     until("the app is tried twice", WAIT_MAX, async || app.received() >= 2).await;
-    says(&cluster, &["inbox", "events", "api", "hooks-stripe"], "waits until").await;
+    wait_for_output(&cluster, &["inbox", "events", "api", "hooks-stripe"], "waits until").await;
     app.behave_by_default(Behaviour::Answer(200));
-    let listed = says(&cluster, &["inbox", "events", "api", "hooks-stripe"], "delivered").await;
+    let listed = wait_for_output(&cluster, &["inbox", "events", "api", "hooks-stripe"], "delivered").await;
     let row: Vec<&str> = listed.lines().nth(1).unwrap().split_whitespace().collect();
     assert_eq!([row[0], row[1], row[3]], ["evt_1", "invoice.paid", "2"], "{listed}");
     let tried = app.received();
-    says(&cluster, &["inbox", "resend", "api", "hooks-stripe", "evt_1"], "queued evt_1 again").await;
+    wait_for_output(&cluster, &["inbox", "resend", "api", "hooks-stripe", "evt_1"], "queued evt_1 again").await;
     until("the event is resent", WAIT_MAX, async || app.received() > tried).await;
-    for got in app.news(&mut Default::default()) {
+    for got in app.new_deliveries(&mut Default::default()) {
         assert_eq!((got.path.as_str(), &got.body, got.header("authorization")), (target, &body, "Basic YTpi"));
         assert_eq!(got.headers.get_all("x-own").iter().collect::<Vec<_>>(), ["a", "b"]);
         assert_eq!(Some(got.header("onceward-message-id")), first.header("onceward-message-id"));
@@ -160,8 +160,8 @@ async fn an_event_is_stored_once_and_handed_on_as_it_came_with_a_new_signature()
     let found = inbox(&api, "hooks-stripe").await;
     let id = found["app_id"].as_str().unwrap();
     assert_eq!((&found["stored"], &found["path"]), (&json!(1), &json!("/hooks/stripe")));
-    says(&cluster, &["inbox", "list", "api"], id).await;
-    says(&cluster, &["message", "attempts", id, "evt_1"], "(410)").await;
+    wait_for_output(&cluster, &["inbox", "list", "api"], id).await;
+    wait_for_output(&cluster, &["message", "attempts", id, "evt_1"], "(410)").await;
     let payload = &read(&api, &format!("/api/v1/app/{id}/msg/evt_1")).await["payload"];
     assert_eq!(
         [&payload["path"], &payload["headers"]["authorization"], &payload["json"]["id"]],
@@ -186,7 +186,7 @@ async fn a_request_that_is_not_verified_costs_no_entry_and_uses_up_no_id() {
         ("t=1,v0=ab".to_owned(), "wrong_header", "stripe-signature has no signature"),
     ];
     attempt("forgeries without an entry", &cluster.apis(), async |_| {
-        let before = indexes_at_rest(&cluster.apis()).await;
+        let before = indexes_when_idle(&cluster.apis()).await;
         for (signature, _, words) in wrong.iter().cycle().take(30) {
             let answer = gate.send("POST", "/hooks", &[("stripe-signature", signature)], body.clone()).await.unwrap();
             assert!(answer.status == 401 && answer.body.contains(words), "{answer:?}");
@@ -214,8 +214,12 @@ async fn the_events_of_a_route_that_is_gone_fail_visibly_and_arrive_when_a_route
     app.listen().await;
     let left = inbox(&cluster.api(1), "old").await;
     assert_eq!((&left["path"], &left["waiting"]), (&Value::Null, &json!(1)));
-    says(&cluster, &["message", "attempts", left["app_id"].as_str().unwrap(), "evt_1"], "no route of the gate has")
-        .await;
+    wait_for_output(
+        &cluster,
+        &["message", "attempts", left["app_id"].as_str().unwrap(), "evt_1"],
+        "no route of the gate has",
+    )
+    .await;
 
     put_routes(&cluster, &app, json!([route("/new", json!({ "inbox": "old" }))])).await.expect_status(200);
     app.wait("/new", 1, WAIT_MAX).await;

@@ -11,8 +11,8 @@ use std::{
 
 use futures::future::join_all;
 use onceward_tests::{
-    draw::Draw,
     providers::{GITHUB_ID, GITHUB_SIGNATURE, github, paddle, standard},
+    rng::SeededRng,
 };
 
 use super::*;
@@ -37,12 +37,12 @@ enum Routes {
 /// A secret and its successors. Each rotation has three steps: the app gets the new secret and the gate names it as the
 /// successor, the provider signs with it, and the gate loses the old one.
 #[derive(Debug, Clone, Copy)]
-struct Line {
+struct SecretChain {
     number: usize,
     steps: usize,
 }
 
-impl Line {
+impl SecretChain {
     fn secret(self, generation: usize) -> String {
         format!("whsec_{:016}{generation:016}", self.number)
     }
@@ -61,16 +61,16 @@ impl Line {
 }
 
 /// The secrets that the provider and the app share, and whether the app is down.
-struct Site {
+struct SharedSecrets {
     provider: &'static str,
-    lines: [Line; 3],
+    lines: [SecretChain; 3],
     /// For each subscriber, the index of its secret in `lines`. Two handlers may share one.
     line_of: [usize; 3],
     is_down: bool,
 }
 
-impl Site {
-    fn line(&self, subscriber: usize) -> Line {
+impl SharedSecrets {
+    fn line(&self, subscriber: usize) -> SecretChain {
         self.lines[self.line_of[subscriber]]
     }
 
@@ -119,10 +119,10 @@ struct Request {
     body: Vec<u8>,
 }
 
-struct Story {
+struct DeliveryScenario {
     name: String,
-    draw: Draw,
-    site: Arc<Mutex<Site>>,
+    draw: SeededRng,
+    site: Arc<Mutex<SharedSecrets>>,
     app: Receiver,
     routes: Routes,
     recorded: Vec<Request>,
@@ -131,20 +131,20 @@ struct Story {
     trace: Vec<String>,
 }
 
-impl Story {
-    async fn begin(cluster: &Cluster, seed: u64) -> Story {
-        let mut draw = Draw::new(seed, "story");
-        let site = Arc::new(Mutex::new(Site {
+impl DeliveryScenario {
+    async fn begin(cluster: &Cluster, seed: u64) -> DeliveryScenario {
+        let mut draw = SeededRng::new(seed, "story");
+        let site = Arc::new(Mutex::new(SharedSecrets {
             provider: PROVIDERS[seed as usize % PROVIDERS.len()],
-            lines: [0, 1, 2].map(|number| Line { number, steps: 0 }),
+            lines: [0, 1, 2].map(|number| SecretChain { number, steps: 0 }),
             line_of: [0, 1, *draw.pick(&[0, 2])],
             is_down: false,
         }));
         let (app, judge) = (Receiver::start().await, site.clone());
-        app.judge_with(move |got| judge.lock().unwrap().status(got));
+        app.set_status_fn(move |got| judge.lock().unwrap().status(got));
         let (name, routes) = (format!("story-{seed}"), Routes::Open("name"));
         let (recorded, inboxes, trace) = Default::default();
-        let story = Story { name, draw, site, app, routes, recorded, inboxes, trace };
+        let story = DeliveryScenario { name, draw, site, app, routes, recorded, inboxes, trace };
         story.write_gate(cluster).await;
         story
     }
@@ -256,7 +256,7 @@ impl Story {
         let inboxes = read(&cluster.api(1), &format!("/v1/gates/{}/inboxes", self.name)).await;
         let is_over = inboxes["inboxes"].as_array().unwrap().iter().all(|inbox| inbox["waiting"] == 0);
         // The app calls its callback under its own lock, so read the app before locking `site`.
-        let all = self.app.news(&mut BTreeMap::new());
+        let all = self.app.new_deliveries(&mut BTreeMap::new());
         let (site, mut wrong) = (self.site.lock().unwrap(), Vec::new());
         let mut accepted = BTreeMap::<_, BTreeSet<String>>::new();
         for got in all {
@@ -284,7 +284,7 @@ impl Story {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_delivery_reaches_its_handler_with_its_signature_and_no_copy_does() {
     let mut cluster = builder().start().await;
-    let mut stories = join_all((0..STORIES).map(|seed| Story::begin(&cluster, seed))).await;
+    let mut stories = join_all((0..STORIES).map(|seed| DeliveryScenario::begin(&cluster, seed))).await;
     for step in 0..STEPS {
         if step == STEPS / 2 {
             cluster.kill_all();

@@ -82,7 +82,7 @@ async fn a_secret_is_reencrypted_and_a_backup_has_it_with_the_ids_and_the_waitin
     for ids in [&[1][..], &[2, 1]] {
         crate::growing::restart_with(&mut old, 1, "webhooks.keys", keys(ids));
         old.wait_ready(1).await;
-        says(&old, &["reencrypt"], "1 value").await;
+        wait_for_output(&old, &["reencrypt"], "1 value").await;
     }
     let place = tempfile::tempdir().unwrap();
     let backups = place.path().to_str().unwrap();
@@ -136,7 +136,7 @@ async fn a_token_reaches_the_app_after_a_crash_and_is_neither_stored_nor_shown_n
         gate.send("POST", target, &[*header, ("x-original-uri", target)], event("1")).await.unwrap().expect_status(200);
         let id = inbox(&cluster.api(1), name).await["app_id"].as_str().unwrap().to_owned();
         let events = read(&cluster.api(1), &format!("/api/v1/app/{id}/msg")).await;
-        let attempts = says(
+        let attempts = wait_for_output(
             &cluster,
             &["message", "attempts", &id, events["data"][0]["id"].as_str().unwrap(), "--json"],
             "can't take",

@@ -36,7 +36,7 @@ async fn a_subscriber_that_is_refused_blocks_no_other_and_keeps_its_order_throug
     };
     let is_fixed = Arc::new(AtomicBool::new(false));
     let fixed = is_fixed.clone();
-    app.judge_with(move |got| {
+    app.set_status_fn(move |got| {
         let is_fine = signed_at(got, NEW).is_some() && (fixed.load(Relaxed) || id_of(got) != "1");
         if is_fine || signed_at(got, OTHER).is_some() { 200 } else { 400 }
     });
@@ -74,7 +74,7 @@ async fn a_route_whose_only_secret_is_replaced_keeps_its_order_and_its_duplicate
     until("the first event arrives", WAIT_MAX, async || handled() == ["paid"]).await;
     let is_fixed = Arc::new(AtomicBool::new(false));
     let fixed = is_fixed.clone();
-    app.judge_with(move |got| {
+    app.set_status_fn(move |got| {
         if signed_at(got, NEW).is_some() && (fixed.load(Relaxed) || id_of(got) != "created") { 200 } else { 500 }
     });
     send(SECRET, "created").await;
@@ -143,12 +143,17 @@ async fn a_split_gives_an_event_no_other_secret_than_a_successor() {
     assert!(split.body.contains("/hooks/test has left the inbox hooks-name"), "{split:?}");
     let id = inbox(&api, "hooks-name").await["app_id"].take();
     for event in ["copied", "unrouted"] {
-        says(&cluster, &["message", "attempts", id.as_str().unwrap(), event], "both the event's path and its").await;
+        wait_for_output(
+            &cluster,
+            &["message", "attempts", id.as_str().unwrap(), event],
+            "both the event's path and its",
+        )
+        .await;
     }
     let is_signed = |got: &Delivery| signed_at(got, NEW).is_some();
     until("it has the new secret", WAIT_MAX, async || app.deliveries("/hooks/test").iter().any(is_signed)).await;
     let is_foreign = |got: &Delivery| signed_at(got, OTHER).or(signed_at(got, "whsec_added")).is_some();
-    assert!(!app.news(&mut Default::default()).iter().any(is_foreign));
+    assert!(!app.new_deliveries(&mut Default::default()).iter().any(is_foreign));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -169,7 +174,8 @@ async fn at_format_5_an_event_follows_a_rename_with_a_rotation_and_no_split() {
     let is_signed = |path, secret| app.deliveries(path).iter().any(|got| signed_at(got, secret).is_some());
     until("it has the new secret", WAIT_MAX, async || is_signed("/b/t", NEW)).await;
     cluster.wait_ready(1).await;
-    says(&cluster, &["message", "attempts", id.as_str().unwrap(), "1"], "both the event's path and its").await;
+    wait_for_output(&cluster, &["message", "attempts", id.as_str().unwrap(), "1"], "both the event's path and its")
+        .await;
     assert!(!is_signed("/a/t", NEW) && !is_signed("/b/t", OTHER));
 }
 
@@ -186,7 +192,8 @@ async fn an_event_of_format_4_follows_a_move_and_no_split() {
         .await
         .expect_status(200);
     let id = inbox(&cluster.api(1), "hooks-name").await["app_id"].take();
-    says(&cluster, &["message", "attempts", id.as_str().unwrap(), "1"], "both the event's path and its").await;
+    wait_for_output(&cluster, &["message", "attempts", id.as_str().unwrap(), "1"], "both the event's path and its")
+        .await;
     app.wait("/new", 1, WAIT_MAX).await;
     assert_eq!(app.count("/hooks/deploy"), 0);
 }
@@ -226,7 +233,7 @@ async fn the_ids_of_format_5_stay_recognized_and_successors_wait_for_the_upgrade
     assert!(!is_duplicate(SECRET).await);
     crate::growing::restart_with(&mut cluster, 1, "node.max_format", 6);
     cluster.wait_ready(1).await;
-    says(&cluster, &["upgrade", "finish"], "format 6").await;
+    wait_for_output(&cluster, &["upgrade", "finish"], "format 6").await;
     assert_eq!([is_duplicate(SECRET).await, is_duplicate(OTHER).await, is_duplicate(OTHER).await], [true, false, true]);
     put_routes(&cluster, &app, with(named)).await.expect_status(200);
 }

@@ -57,13 +57,13 @@ async fn events_follow_an_edit_of_the_path_and_deleting_the_gate_says_how_many_w
         send(gate, "/hook?a", SECRET, event(id)).await.expect_status(200);
     }
     app.wait("/hook?a", 2, WAIT_MAX).await;
-    says(&cluster, &["gate", "delete", "api"], "the inbox hook has 2 events waiting").await;
+    wait_for_output(&cluster, &["gate", "delete", "api"], "the inbox hook has 2 events waiting").await;
 
     put_routes(&cluster, &app, json!([route("/hook/", json!({}))])).await.expect_status(201);
-    says(&cluster, &["inbox", "wake", "api", "hook"], "queued").await;
+    wait_for_output(&cluster, &["inbox", "wake", "api", "hook"], "queued").await;
     app.wait("/hook/?a", 2, WAIT_MAX).await;
     assert_eq!(send(gate, "/hook/?a", SECRET, event("1")).await.header("onceward-duplicate"), Some("true"));
-    says(&cluster, &["inbox", "resend", "api", "hook", "1"], "queued 1 again").await;
+    wait_for_output(&cluster, &["inbox", "resend", "api", "hook", "1"], "queued 1 again").await;
     app.wait("/hook/?a", 3, WAIT_MAX).await;
     // The provider still has the former URL.
     app.behave("/hook?b", Behaviour::Answer(301));
@@ -92,7 +92,7 @@ async fn a_command_wakes_an_ordinary_endpoint_and_uses_up_none_of_its_attempts()
         if wakes == 11 {
             receiver.behave("/shop", Behaviour::Answer(200));
         }
-        says(&cluster, &["endpoint", "wake", "shop", "main"], "queued 1 message again").await;
+        wait_for_output(&cluster, &["endpoint", "wake", "shop", "main"], "queued 1 message again").await;
     }
     until("all arrive", WAIT_MAX, async || receiver.distinct("/shop") == 3).await;
     let last = receiver.deliveries("/shop").pop().unwrap();

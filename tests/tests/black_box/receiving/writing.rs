@@ -71,5 +71,5 @@ async fn what_a_node_of_format_4_could_not_verify_waits_for_the_upgrade() {
     put_routes(&cluster, &app, json!([with(json!({}))])).await.expect_status(201);
     send(&cluster.gates()[0], "/hooks", SECRET, event("1")).await.expect_status(200);
     assert!(signed_at(&app.wait("/hooks", 1, WAIT_MAX).await[0], SECRET).is_some());
-    says(&cluster, &["inbox", "wake", "api", "hooks"], "onceward upgrade finish").await;
+    wait_for_output(&cluster, &["inbox", "wake", "api", "hooks"], "onceward upgrade finish").await;
 }

@@ -7,24 +7,24 @@ use onceward_tests::receiver::Behaviour;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use super::{SOON, Svix, id};
+use super::{SOON, SvixFixture, id};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn attempts() {
-    let svix = Svix::start(&[50, 50]).await;
-    pages(&svix).await;
-    pages_of_a_message(&svix).await;
-    there_and_back(&svix).await;
-    filters(&svix).await;
-    destinations(&svix).await;
-    outcomes(&svix).await;
-    sending_again(&svix).await;
+    let svix = SvixFixture::start(&[50, 50]).await;
+    endpoint_attempts_are_paginated(&svix).await;
+    message_attempts_are_paginated(&svix).await;
+    attempts_page_forwards_and_backwards(&svix).await;
+    attempts_are_filtered(&svix).await;
+    message_destinations_are_listed(&svix).await;
+    attempt_outcomes_are_counted(&svix).await;
+    failed_messages_are_resent(&svix).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_message_without_an_answer_is_being_sent_only_while_its_schedule_goes_on() {
     for (waits_ms, status) in [(&[600_000][..], 3), (&[], 2)] {
-        let svix = Svix::start(waits_ms).await;
+        let svix = SvixFixture::start(waits_ms).await;
         let app = svix.app().await;
         svix.receiver.behave("/resets", Behaviour::Reset);
         let endpoint = svix.endpoint(&app, "/resets").await;
@@ -44,7 +44,7 @@ fn instant(attempt: &Value) -> Timestamp {
     attempt["timestamp"].as_str().unwrap().parse().unwrap()
 }
 
-async fn publish(svix: &Svix, app: &str, count: usize) {
+async fn publish(svix: &SvixFixture, app: &str, count: usize) {
     for n in 0..count {
         svix.publish(app, json!({ "eventType": "event.type", "payload": { "n": n } })).await;
         sleep(Duration::from_millis(5)).await;
@@ -52,7 +52,7 @@ async fn publish(svix: &Svix, app: &str, count: usize) {
 }
 
 /// Reads a list of six attempts forwards and backwards, and returns them.
-async fn six_in_pages(svix: &Svix, path: &str) -> Vec<Value> {
+async fn six_in_pages(svix: &SvixFixture, path: &str) -> Vec<Value> {
     let all = svix.wait(path, 6).await;
     let first = svix.get(&format!("{path}?limit=3")).await;
     assert_eq!(first["data"], json!(all[..3]));
@@ -69,7 +69,7 @@ async fn six_in_pages(svix: &Svix, path: &str) -> Vec<Value> {
     all
 }
 
-async fn pages_of_a_message(svix: &Svix) {
+async fn message_attempts_are_paginated(svix: &SvixFixture) {
     let app = svix.app().await;
     for _ in 0..6 {
         svix.endpoint(&app, "/six").await;
@@ -84,7 +84,7 @@ async fn pages_of_a_message(svix: &Svix) {
     }
 }
 
-async fn pages(svix: &Svix) {
+async fn endpoint_attempts_are_paginated(svix: &SvixFixture) {
     let app = svix.app().await;
     let endpoint = svix.endpoint(&app, "/pages").await;
     let path = format!("{app}/attempt/endpoint/{endpoint}/");
@@ -106,7 +106,7 @@ async fn pages(svix: &Svix) {
     }
 }
 
-async fn there_and_back(svix: &Svix) {
+async fn attempts_page_forwards_and_backwards(svix: &SvixFixture) {
     let app = svix.app().await;
     let endpoint = svix.endpoint(&app, "/many").await;
     let path = format!("{app}/attempt/endpoint/{endpoint}/");
@@ -131,7 +131,7 @@ async fn there_and_back(svix: &Svix) {
     assert_eq!(returned, [there[1].clone(), there[0].clone()]);
 }
 
-async fn filters(svix: &Svix) {
+async fn attempts_are_filtered(svix: &SvixFixture) {
     let app = svix.app().await;
     let endpoint = svix.endpoint(&app, "/filtered").await;
     publish(svix, &app, 2).await;
@@ -153,7 +153,7 @@ async fn filters(svix: &Svix) {
     }
 }
 
-async fn destinations(svix: &Svix) {
+async fn message_destinations_are_listed(svix: &SvixFixture) {
     let app = svix.app().await;
     let mut endpoints = Vec::new();
     for path in ["/first", "/second", "/third"] {
@@ -174,7 +174,7 @@ async fn destinations(svix: &Svix) {
     assert_eq!(ids(&back), endpoints[..1]);
 }
 
-async fn outcomes(svix: &Svix) {
+async fn attempt_outcomes_are_counted(svix: &SvixFixture) {
     for (answer, status, attempts) in [(200, 0, 1), (403, 2, 3), (500, 2, 3)] {
         let (app, receiver) = (svix.app().await, format!("/answers-{answer}"));
         svix.receiver.behave(&receiver, Behaviour::Answer(answer));
@@ -197,7 +197,7 @@ async fn outcomes(svix: &Svix) {
     }
 }
 
-async fn sending_again(svix: &Svix) {
+async fn failed_messages_are_resent(svix: &SvixFixture) {
     let app = svix.app().await;
     svix.receiver.behave("/recovers", Behaviour::Answer(500));
     let endpoint = svix.endpoint(&app, "/recovers").await;

@@ -3,7 +3,7 @@
 use onceward_tests::{loopback::rerun_in_namespace, receiver::Behaviour};
 use serde_json::{Value, json};
 
-use super::{SOON, Svix, id};
+use super::{SOON, SvixFixture, id};
 
 const ED25519: &str = "6Xb/dCcHpPea21PS1N9VY/NZW723CEc77N4rJCubMbfVKIDij2HKpMKkioLlX0dRqSKJp4AJ6p9lMicMFs6Kvg==";
 const LONG: &str = "whsec_TUdfVE5UMnZlci1TeWxOYXQtX1ZlTW1kLTRtMFdhYmEwanIxdHJvenRCbmlTQ2hFdzBnbHhFbWdFaTJLdzQwSA==";
@@ -14,17 +14,17 @@ async fn endpoints() {
     if rerun_in_namespace() {
         return;
     }
-    let svix = Svix::start(&[50, 50, 50, 50, 50]).await;
-    settings(&svix).await;
-    uids(&svix).await;
-    filters(&svix).await;
+    let svix = SvixFixture::start(&[50, 50, 50, 50, 50]).await;
+    endpoint_settings_are_stored(&svix).await;
+    endpoint_uids_are_unique(&svix).await;
+    endpoint_filters_are_validated_and_applied(&svix).await;
     secrets(&svix).await;
-    signatures(&svix).await;
-    headers(&svix).await;
-    operational(&svix).await;
+    deliveries_are_signed_with_each_secret(&svix).await;
+    endpoint_headers_are_validated_and_stored(&svix).await;
+    endpoint_events_reach_operational_endpoints(&svix).await;
 }
 
-async fn settings(svix: &Svix) {
+async fn endpoint_settings_are_stored(svix: &SvixFixture) {
     let app = svix.app().await;
     let list = format!("{app}/endpoint/");
     svix.pages(&list, true, |n| json!({ "url": format!("https://example.com/{n}") })).await;
@@ -61,7 +61,7 @@ async fn settings(svix: &Svix) {
     svix.call("GET", &path, Value::Null, 404).await;
 }
 
-async fn uids(svix: &Svix) {
+async fn endpoint_uids_are_unique(svix: &SvixFixture) {
     let (app, other) = (svix.app().await, svix.app().await);
     let list = format!("{app}/endpoint/");
     let named = json!({ "url": "http://example.com/", "uid": "one" });
@@ -75,7 +75,7 @@ async fn uids(svix: &Svix) {
     svix.post(&list, named).await;
 }
 
-async fn filters(svix: &Svix) {
+async fn endpoint_filters_are_validated_and_applied(svix: &SvixFixture) {
     let app = svix.app().await;
     let list = format!("{app}/endpoint/");
     let with = |name: &str, value: Value| json!({ "url": svix.receiver.url("/filters"), name: value });
@@ -106,7 +106,7 @@ async fn filters(svix: &Svix) {
     }
 }
 
-async fn secrets(svix: &Svix) {
+async fn secrets(svix: &SvixFixture) {
     let app = svix.app().await;
     let list = format!("{app}/endpoint/");
     for wrong in [
@@ -129,7 +129,7 @@ async fn secrets(svix: &Svix) {
     svix.call("POST", &rotate, json!({ "key": null }), 400).await;
 }
 
-async fn signatures(svix: &Svix) {
+async fn deliveries_are_signed_with_each_secret(svix: &SvixFixture) {
     let app = svix.app().await;
     let endpoint = svix.endpoint(&app, "/signed").await;
     let path = format!("{app}/endpoint/{endpoint}/secret/");
@@ -147,7 +147,7 @@ async fn signatures(svix: &Svix) {
     assert_eq!(kinds, ["v1,", "v1a", "v1,", "v1,"]);
 }
 
-async fn headers(svix: &Svix) {
+async fn endpoint_headers_are_validated_and_stored(svix: &SvixFixture) {
     let app = svix.app().await;
     let endpoint = svix.endpoint(&app, "/headers").await;
     let path = format!("{app}/endpoint/{endpoint}/headers/");
@@ -170,7 +170,7 @@ async fn headers(svix: &Svix) {
     assert_eq!((delivery.header("x-api-test"), delivery.header("authorization")), ("5", "secret"));
 }
 
-async fn operational(svix: &Svix) {
+async fn endpoint_events_reach_operational_endpoints(svix: &SvixFixture) {
     let app = svix.app().await;
     svix.post("/operational-webhook/endpoint/", json!({ "url": svix.receiver.url("/ops") })).await;
     svix.receiver.behave("/junk", Behaviour::Answer(500));

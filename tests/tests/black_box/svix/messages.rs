@@ -3,18 +3,18 @@
 use onceward_tests::receiver::Behaviour;
 use serde_json::{Value, json};
 
-use super::{SOON, Svix, id};
+use super::{SOON, SvixFixture, id};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn messages() {
-    let svix = Svix::start(&[100, 100, 100]).await;
-    contents(&svix).await;
-    refusals(&svix).await;
-    retries(&svix).await;
-    applications_made_on_the_way(&svix).await;
+    let svix = SvixFixture::start(&[100, 100, 100]).await;
+    message_contents_are_stored(&svix).await;
+    invalid_or_conflicting_messages_are_rejected(&svix).await;
+    failed_deliveries_are_retried(&svix).await;
+    publishing_can_create_the_application(&svix).await;
 }
 
-async fn contents(svix: &Svix) {
+async fn message_contents_are_stored(svix: &SvixFixture) {
     let app = svix.app().await;
     let payload = json!({ "test": "value" });
     let message = |event_type: &str| json!({ "eventType": event_type, "payload": payload });
@@ -34,7 +34,7 @@ async fn contents(svix: &Svix) {
     assert_eq!(svix.get(&format!("{app}/msg/{}/", id(&first))).await["payload"], json!({ "expired": true }));
 }
 
-async fn refusals(svix: &Svix) {
+async fn invalid_or_conflicting_messages_are_rejected(svix: &SvixFixture) {
     let app = svix.app().await;
     let message =
         |n: u8| json!({ "eventType": "a", "payload": { "n": n }, "payloadRetentionPeriod": 5, "eventId": "e1" });
@@ -45,7 +45,7 @@ async fn refusals(svix: &Svix) {
     svix.call("POST", &format!("{app}/msg/"), large, 413).await;
 }
 
-async fn retries(svix: &Svix) {
+async fn failed_deliveries_are_retried(svix: &SvixFixture) {
     let app = svix.app().await;
     for path in ["/good", "/bad", "/fine"] {
         svix.endpoint(&app, path).await;
@@ -64,7 +64,7 @@ async fn retries(svix: &Svix) {
     assert_eq!(statuses, [200, 200, 200, 500]);
 }
 
-async fn applications_made_on_the_way(svix: &Svix) {
+async fn publishing_can_create_the_application(svix: &SvixFixture) {
     let message = |application: Value| json!({ "eventType": "a", "payload": {}, "application": application });
     svix.call("POST", "/app/made/msg/", json!({ "eventType": "a", "payload": {} }), 404).await;
     for name in ["first", "second"] {

@@ -20,21 +20,21 @@ use tokio::time::{Instant, sleep};
 const SOON: Duration = Duration::from_secs(20);
 
 /// A cluster with a receiver. Successive calls go to different nodes.
-struct Svix {
+struct SvixFixture {
     cluster: Cluster,
     receiver: Receiver,
     turn: AtomicUsize,
 }
 
-impl Svix {
+impl SvixFixture {
     /// Starts a cluster whose retry schedule is `waits_ms`.
-    async fn start(waits_ms: &[i64]) -> Svix {
+    async fn start(waits_ms: &[i64]) -> SvixFixture {
         let schedule: Vec<toml::Value> = waits_ms.iter().map(|wait_ms| (*wait_ms).into()).collect();
         let cluster = Cluster::builder()
             .set("webhooks.strict_event_types", true)
             .set("webhooks.allow_private", toml::Value::Array(vec!["127.0.0.0/8".into()]))
             .set("webhooks.retry_schedule_ms", toml::Value::Array(schedule));
-        Svix { cluster: cluster.start().await, receiver: Receiver::start().await, turn: AtomicUsize::new(0) }
+        SvixFixture { cluster: cluster.start().await, receiver: Receiver::start().await, turn: AtomicUsize::new(0) }
     }
 
     #[track_caller]

@@ -1,26 +1,26 @@
 //! Applications, event types, and tokens for customers.
 
-use onceward_tests::client::Api;
+use onceward_tests::client::ApiClient;
 use reqwest::header::AUTHORIZATION;
 use serde_json::{Value, json};
 
-use super::{Svix, id};
+use super::{SvixFixture, id};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn applications_and_event_types() {
-    let svix = Svix::start(&[]).await;
-    applications(&svix).await;
-    uids(&svix).await;
+    let svix = SvixFixture::start(&[]).await;
+    applications_are_managed(&svix).await;
+    application_uids_are_unique(&svix).await;
     svix.pages("/event-type/", false, |n| json!({ "name": format!("type-{n}"), "description": "" })).await;
-    event_types(&svix).await;
-    customers(&svix).await;
+    event_types_are_managed(&svix).await;
+    customer_token_is_limited_to_its_application(&svix).await;
     for path in ["/health/ping/", "/health/ping"] {
         svix.call("GET", path, Value::Null, 204).await;
         svix.call("HEAD", path, Value::Null, 204).await;
     }
 }
 
-async fn applications(svix: &Svix) {
+async fn applications_are_managed(svix: &SvixFixture) {
     svix.pages("/app/", false, |n| json!({ "name": format!("application {n}") })).await;
     let made = svix.post("/app/", json!({ "name": "first" })).await;
     assert_eq!((&made["uid"], &made["rateLimit"], &made["metadata"]), (&Value::Null, &Value::Null, &json!({})));
@@ -48,7 +48,7 @@ async fn applications(svix: &Svix) {
     assert!(made.iter().all(|app| *app == made[0]), "{made:?}");
 }
 
-async fn uids(svix: &Svix) {
+async fn application_uids_are_unique(svix: &SvixFixture) {
     let named = |name: &str, uid: &str| json!({ "name": name, "uid": uid });
     let one = svix.post("/app/", named("one", "app1")).await;
     assert_eq!(svix.call("PUT", "/app/app-x/", json!({ "name": "by its path" }), 201).await["uid"], "app-x");
@@ -61,7 +61,7 @@ async fn uids(svix: &Svix) {
     svix.call("PUT", &format!("/app/{}/", id(&again)), named("one more", "app1"), 200).await;
 }
 
-async fn event_types(svix: &Svix) {
+async fn event_types_are_managed(svix: &SvixFixture) {
     let schema = json!({ "1": {
         "type": "object", "title": "A place", "required": ["latitude"],
         "properties": { "latitude": { "type": "number", "minimum": -90, "maximum": 90 } },
@@ -88,7 +88,7 @@ async fn event_types(svix: &Svix) {
 }
 
 /// A customer's token gives access to one application, and shows event types according to their feature flags.
-async fn customers(svix: &Svix) {
+async fn customer_token_is_limited_to_its_application(svix: &SvixFixture) {
     let flagged = json!({ "name": "flagged", "description": "", "featureFlag": "beta" });
     svix.post("/event-type/", flagged).await;
     let (mine, other) = (svix.app().await, svix.app().await);
@@ -99,7 +99,7 @@ async fn customers(svix: &Svix) {
         let path = format!("/auth/app-portal-access/{app}/");
         let token = svix.call("POST", &path, json!({ "featureFlags": flags }), 200).await["token"].clone();
         let bearer = format!("Bearer {}", token.as_str().unwrap());
-        let ask = async |api: Api, method: &str, path: &str| {
+        let ask = async |api: ApiClient, method: &str, path: &str| {
             let headers = [(AUTHORIZATION.as_str(), bearer.as_str()), ("content-type", "application/json")];
             api.send(method, &format!("/api/v1{path}"), &headers, br#"{"name": "x"}"#.to_vec()).await.unwrap().status
         };

@@ -12,7 +12,7 @@ use std::{
 
 use jiff::Timestamp;
 use onceward_tests::{
-    client::Api,
+    client::ApiClient,
     cluster::Cluster,
     providers::{GITHUB_ID, GITHUB_SIGNATURE, github},
     receiver::Receiver,
@@ -27,7 +27,7 @@ use crate::{WAIT_MAX, command, growing, until};
 const COUNTDOWNS: [&str; 4] = ["reset_after_ms", "retry_after_ms", "reset_ms", "banned_for_ms"];
 
 #[derive(Deserialize)]
-struct Expected {
+struct RecordedExpectations {
     made_unix_s: i64,
     /// The newest fencing token of the account `shop`, before the load.
     token: u64,
@@ -45,25 +45,25 @@ struct Exchange {
     answer: (u16, Value),
 }
 
-struct Stored {
+struct ReleaseFixture {
     cluster: Cluster,
     clocks: WallClocks,
-    expected: Expected,
+    expected: RecordedExpectations,
 }
 
-impl Expected {
+impl RecordedExpectations {
     fn keys(&self) -> toml::Value {
         toml::Value::try_from(self.key.iter().map(|key| json!({ "id": 1, "secret": key })).collect::<Vec<_>>()).unwrap()
     }
 }
 
-impl Stored {
-    fn unpack(name: &str) -> Stored {
+impl ReleaseFixture {
+    fn unpack(name: &str) -> ReleaseFixture {
         let (clocks, unpacked) = (WallClocks::new(), tempfile::tempdir().unwrap());
         let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("releases/data/{name}.tar.gz"));
         let tar = Command::new("tar").args(["--no-same-owner", "-xzf"]).arg(archive).current_dir(&unpacked).status();
         assert!(tar.unwrap().success());
-        let expected: Expected =
+        let expected: RecordedExpectations =
             serde_json::from_slice(&fs::read(unpacked.path().join("expected.json")).unwrap()).unwrap();
         let builder = clocks.builder().data_shards(2).set("webhooks.allow_private", vec!["127.0.0.0/8".to_owned()]);
         let mut cluster = builder.with_gates().set("webhooks.keys", expected.keys()).prepare();
@@ -74,7 +74,7 @@ impl Stored {
                 fs::rename(unpacked.path().join(node.to_string()), &cluster.node(node).data_dir).unwrap();
             }
         }
-        let stored = Stored { cluster, clocks, expected };
+        let stored = ReleaseFixture { cluster, clocks, expected };
         stored.set_clocks(60);
         stored
     }
@@ -84,7 +84,7 @@ impl Stored {
         (1..=3).for_each(|node| self.clocks.set(node, self.expected.made_unix_s + seconds_later - now_s));
     }
 
-    async fn assert_answers(&self, api: &Api) {
+    async fn assert_answers(&self, api: &ApiClient) {
         assert!(self.expected.answers.len() > 25);
         for Exchange { request, answer: (status, body) } in &self.expected.answers {
             let text = |at: usize| request.get(at).and_then(Value::as_str);
@@ -106,7 +106,7 @@ impl Stored {
     }
 
     /// Asserts that the pending deliveries become due, and arrive with their ids, numbers, headers and both secrets.
-    async fn assert_goes_on(&mut self) {
+    async fn assert_deliveries_resume(&mut self) {
         let (receiver, api) = (Receiver::start().await, self.cluster.api(1));
         for app in ["shop", "busy"] {
             let url = json!({ "url": receiver.url(&format!("/{app}")) });
@@ -145,7 +145,7 @@ impl Stored {
         let (app, api) = (Receiver::start().await, self.cluster.api(1));
         let mut gate = api.get("/v1/gates/hooks").await.json();
         gate["upstream"] = json!(app.url(""));
-        api.settle("/v1/gates/hooks", &gate).await;
+        api.put_until_in_force("/v1/gates/hooks", &gate).await;
         for (event, is_duplicate) in [("first", "true"), ("third", "false")] {
             let signature = github(&self.expected.former_secret, event.as_bytes());
             let headers = [("host", "hooks.test"), (GITHUB_ID, event), (GITHUB_SIGNATURE, &signature)];
@@ -223,9 +223,9 @@ fn assert_contains(found: &Value, expected: &Value, place: &str) {
     }
 }
 
-async fn opens(name: &str, format: u64) {
+async fn assert_data_directory_opens(name: &str, format: u64) {
     require!("faketime");
-    let mut stored = Stored::unpack(name);
+    let mut stored = ReleaseFixture::unpack(name);
     stored.cluster.start_all();
     stored.cluster.wait_all_ready().await;
     stored.wait_format(format).await;
@@ -238,7 +238,7 @@ async fn opens(name: &str, format: u64) {
         stored.assert_bans_are_listed().await;
     }
     let app = if format >= 4 { Some(stored.assert_inbox().await) } else { None };
-    stored.assert_goes_on().await;
+    stored.assert_deliveries_resume().await;
     if let Some(app) = app {
         for event in ["first", "second", "third"] {
             until(event, WAIT_MAX, async || app.deliveries("/hooks").iter().any(|got| got.text() == event)).await;
@@ -257,72 +257,72 @@ async fn opens(name: &str, format: u64) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn format_1_opens_after_a_clean_stop() {
-    opens("format-1-stopped", 3).await;
+    assert_data_directory_opens("format-1-stopped", 3).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn format_1_opens_after_a_kill_under_load() {
-    opens("format-1-killed", 3).await;
+    assert_data_directory_opens("format-1-killed", 3).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn format_2_opens_after_a_clean_stop() {
-    opens("format-2-stopped", 2).await;
+    assert_data_directory_opens("format-2-stopped", 2).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn format_2_opens_after_a_kill_under_load() {
-    opens("format-2-killed", 2).await;
+    assert_data_directory_opens("format-2-killed", 2).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn format_3_opens_after_a_clean_stop() {
-    opens("format-3-stopped", 3).await;
+    assert_data_directory_opens("format-3-stopped", 3).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn format_3_opens_after_a_kill_under_load() {
-    opens("format-3-killed", 3).await;
+    assert_data_directory_opens("format-3-killed", 3).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn format_4_opens_after_a_clean_stop() {
-    opens("format-4-stopped", 4).await;
+    assert_data_directory_opens("format-4-stopped", 4).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn format_4_opens_after_a_kill_under_load() {
-    opens("format-4-killed", 4).await;
+    assert_data_directory_opens("format-4-killed", 4).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn format_5_opens_after_a_clean_stop() {
-    opens("format-5-stopped", 5).await;
+    assert_data_directory_opens("format-5-stopped", 5).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn format_5_opens_after_a_kill_under_load() {
-    opens("format-5-killed", 5).await;
+    assert_data_directory_opens("format-5-killed", 5).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn format_6_opens_after_a_clean_stop() {
-    opens("format-6-stopped", 6).await;
+    assert_data_directory_opens("format-6-stopped", 6).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn format_6_opens_after_a_kill_under_load() {
-    opens("format-6-killed", 6).await;
+    assert_data_directory_opens("format-6-killed", 6).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn format_7_opens_after_a_clean_stop() {
-    opens("format-7-stopped", 7).await;
+    assert_data_directory_opens("format-7-stopped", 7).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn format_7_opens_after_a_kill_under_load() {
-    opens("format-7-killed", 7).await;
+    assert_data_directory_opens("format-7-killed", 7).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -355,12 +355,12 @@ async fn a_backup_of_format_7_is_restored() {
     restored("format-7-backup").await.assert_inbox().await;
 }
 
-async fn restored(name: &str) -> Stored {
-    let mut stored = Stored::unpack(name);
+async fn restored(name: &str) -> ReleaseFixture {
+    let mut stored = ReleaseFixture::unpack(name);
     let backup = stored.cluster.dir().join("backup").display().to_string();
     // The restore runs before the node's own command, so that it has the node's settings and its wall clock.
     let script = r#""$1" restore --from "$0" "$3" "$4" && exec "$@""#;
-    stored.cluster.node(1).run_by(["sh", "-c", script, &backup].map(str::to_owned).to_vec());
+    stored.cluster.node(1).set_command_prefix(["sh", "-c", script, &backup].map(str::to_owned).to_vec());
     stored.cluster.start_all();
     stored.cluster.wait_all_ready().await;
     growing::settled(&stored.cluster, &[1, 2, 3]).await;
@@ -373,7 +373,7 @@ async fn restored(name: &str) -> Stored {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_conversion_waits_for_room_and_two_nodes_serve_before_the_third_is_converted() {
     require!("faketime");
-    let mut stored = Stored::unpack("format-1-killed");
+    let mut stored = ReleaseFixture::unpack("format-1-killed");
     let cluster = &mut stored.cluster;
     cluster.set(1, "storage.min_free_bytes", 1_i64 << 44);
     cluster.start(1);
@@ -402,7 +402,7 @@ async fn a_conversion_waits_for_room_and_two_nodes_serve_before_the_third_is_con
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_counts_of_format_3_become_the_first_kept_periods() {
     require!("faketime");
-    let mut stored = Stored::unpack("format-3-killed");
+    let mut stored = ReleaseFixture::unpack("format-3-killed");
     stored.cluster.start_all();
     stored.cluster.wait_all_ready().await;
     assert_eq!(command(&stored.cluster, 2, &["upgrade", "finish"]).0, 0);
@@ -410,7 +410,7 @@ async fn the_counts_of_format_3_become_the_first_kept_periods() {
     let plans = json!({ "pro": { "rate": "900/month", "overage": 50 } });
     let policy =
         json!({ "algorithm": "calendar", "rate": "100/month", "keep_periods": 3, "plans": plans, "timeout_ms": 2_000 });
-    api.settle_policy("monthly", policy).await;
+    api.put_policy_until_in_force("monthly", policy).await;
     let credit = json!({ "id": "pi_1", "amount": 10 });
     api.try_json("POST", "/v1/limits/monthly/ann/credits", &credit).await.unwrap().expect_status(201);
     // The release has charged Ann 300. Bob has 7, and nobody charges him again.

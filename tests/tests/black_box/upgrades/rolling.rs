@@ -4,7 +4,9 @@
 use std::{env, fs, process::Command};
 
 use onceward_core::format::Format;
-use onceward_tests::{client::Outcome, cluster::Cluster, config::LAST_RELEASED_FORMAT, load::Load, node::binary};
+use onceward_tests::{
+    client::RequestOutcome, cluster::Cluster, config::LAST_RELEASED_FORMAT, load::Load, node::binary,
+};
 use serde_json::json;
 
 use crate::{WAIT_MAX, command, fixed};
@@ -83,7 +85,7 @@ async fn upgrade_from(old: i64) {
     for key in &keys {
         taken += BURST - cluster.api(2).remaining("api", key).await;
     }
-    assert!(tally.count(&Outcome::Done) > 0 && taken >= tally.count(&Outcome::Done), "{taken}");
+    assert!(tally.count(&RequestOutcome::Done) > 0 && taken >= tally.count(&RequestOutcome::Done), "{taken}");
     assert_eq!(cluster.api(2).metric("onceward_cluster_format").await, NEWEST as f64);
     let console = cluster.api(1).get("/console/cluster").await.body;
     assert!(

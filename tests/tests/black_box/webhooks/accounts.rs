@@ -3,7 +3,7 @@
 use std::net::Ipv4Addr;
 
 use onceward_tests::{
-    client::{Api, ApiResponse},
+    client::{ApiClient, ApiResponse},
     cluster::Builder,
     config::TOKEN,
     receiver::{Behaviour, Receiver},
@@ -36,7 +36,7 @@ pub fn with_gates() -> Builder {
 }
 
 /// Stores a gate whose upstream announces an event with each response.
-pub async fn put_gate(api: &Api, upstream: &Receiver) {
+pub async fn put_gate(api: &ApiClient, upstream: &Receiver) {
     let headers = vec![("onceward-event".to_owned(), "paid".to_owned())];
     upstream.behave("/pay", Behaviour::AnswerWith { status: 200, headers, body: br#"{"paid":true}"#.to_vec() });
     let route = json!({"path": "/pay", "idempotency": {"on_lease_expiry": "hold", "events": ["paid"]}});
@@ -45,7 +45,7 @@ pub async fn put_gate(api: &Api, upstream: &Receiver) {
 }
 
 /// Sends a request through the gate, as soon as the node has it.
-pub async fn pay(gate: &Api, account: &str, key: &str) {
+pub async fn pay(gate: &ApiClient, account: &str, key: &str) {
     let headers = [("x-user", account), ("idempotency-key", key)];
     until("the gate answers", SOON, async || {
         gate.send("POST", "/pay", &headers, b"{}".to_vec()).await.unwrap().status == 200
@@ -54,7 +54,7 @@ pub async fn pay(gate: &Api, account: &str, key: &str) {
 }
 
 /// Begins a key, and completes it with a message.
-pub async fn complete(api: &Api, account: &str, payload: &Value) -> ApiResponse {
+pub async fn complete(api: &ApiClient, account: &str, payload: &Value) -> ApiResponse {
     let begin = json!({"account": account, "key": "direct", "fingerprint": "f"});
     let token = api.try_json("POST", "/v1/idempotency/begin", &begin).await.unwrap().json()["token"].take();
     let (response, messages) = (json!({"status": 200}), json!([{"eventType": "done", "payload": payload}]));
@@ -62,8 +62,8 @@ pub async fn complete(api: &Api, account: &str, payload: &Value) -> ApiResponse 
     api.try_json("POST", "/v1/idempotency/complete", &body).await.unwrap()
 }
 
-fn with_token(api: &Api, token: &str) -> Api {
-    Api::of_stranger(api.url.clone(), token, Ipv4Addr::LOCALHOST.into())
+fn with_token(api: &ApiClient, token: &str) -> ApiClient {
+    ApiClient::with_token(api.url.clone(), token, Ipv4Addr::LOCALHOST.into())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -82,7 +82,7 @@ async fn every_account_has_an_application_that_gates_completions_and_its_tokens_
     let tokens = ACCOUNTS.iter().enumerate().map(|(n, account)| token(format!("t{n}"), bound(n), Some(account)));
     let tokens: Vec<_> = tokens.chain([token("kit".to_owned(), TOKEN.to_owned(), None)]).collect();
     let cluster = with_gates().data_shards(3).set("auth.tokens", tokens).start().await;
-    let apis: Vec<Api> = cluster.apis().iter().map(|api| with_token(api, TOKEN)).collect();
+    let apis: Vec<ApiClient> = cluster.apis().iter().map(|api| with_token(api, TOKEN)).collect();
     let (receiver, gates) = (Receiver::start().await, cluster.gates());
     put_gate(&apis[0], &receiver).await;
 

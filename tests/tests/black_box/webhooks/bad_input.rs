@@ -2,14 +2,14 @@
 //! part, and changes nothing.
 
 use onceward_tests::{
-    client::{Api, ApiResponse},
+    client::{ApiClient, ApiResponse},
     cluster::Cluster,
     loopback::rerun_in_namespace,
 };
 use serde_json::{Value, json};
 
 /// An invalid call, and what its response must mention.
-struct Wrong {
+struct InvalidCall {
     method: &'static str,
     path: String,
     body: Vec<u8>,
@@ -18,8 +18,15 @@ struct Wrong {
     names: String,
 }
 
-fn wrong(method: &'static str, path: &str, body: impl Into<Vec<u8>>, status: u16, names: &str) -> Wrong {
-    Wrong { method, path: path.to_owned(), body: body.into(), headers: Vec::new(), status, names: names.to_owned() }
+fn invalid_call(method: &'static str, path: &str, body: impl Into<Vec<u8>>, status: u16, names: &str) -> InvalidCall {
+    InvalidCall {
+        method,
+        path: path.to_owned(),
+        body: body.into(),
+        headers: Vec::new(),
+        status,
+        names: names.to_owned(),
+    }
 }
 
 /// A secret of 24 bytes.
@@ -164,23 +171,23 @@ fn event_type_fields() -> Fields {
 }
 
 /// Returns calls that replace one field of a valid body with each of its invalid values, or leave out a required field.
-fn bodies(method: &'static str, path: &str, right: &Value, fields: Fields, needed: &[&str]) -> Vec<Wrong> {
+fn bodies(method: &'static str, path: &str, right: &Value, fields: Fields, needed: &[&str]) -> Vec<InvalidCall> {
     let mut rows = Vec::new();
     for body in ["", "[1]", "null", "1", "{", "{}x"] {
-        rows.push(wrong(method, path, body, 422, ""));
+        rows.push(invalid_call(method, path, body, 422, ""));
     }
-    rows.push(wrong(method, path, b"{\"name\": \"\xff\xfe\"}".to_vec(), 422, ""));
-    rows.push(wrong(method, path, format!("{{\"x\": {}", "[".repeat(10_000)), 422, ""));
+    rows.push(invalid_call(method, path, b"{\"name\": \"\xff\xfe\"}".to_vec(), 422, ""));
+    rows.push(invalid_call(method, path, format!("{{\"x\": {}", "[".repeat(10_000)), 422, ""));
     for field in needed {
         let mut missing = right.clone();
         missing.as_object_mut().unwrap().remove(*field);
-        rows.push(wrong(method, path, missing.to_string(), 422, field));
+        rows.push(invalid_call(method, path, missing.to_string(), 422, field));
     }
     for (field, values) in fields {
         for value in values {
             let mut body = right.clone();
             body[field] = value;
-            rows.push(wrong(method, path, body.to_string(), 422, field));
+            rows.push(invalid_call(method, path, body.to_string(), 422, field));
         }
     }
     rows
@@ -190,11 +197,11 @@ fn without(fields: Fields, names: &[&str]) -> Fields {
     fields.into_iter().filter(|(name, _)| !names.contains(name)).collect()
 }
 
-fn applications_and_endpoints() -> Vec<Wrong> {
+fn applications_and_endpoints() -> Vec<InvalidCall> {
     let app = json!({ "name": "x" });
     let endpoint = json!({ "url": "https://example.com/" });
     let mut rows = bodies("POST", "/app", &app, app_fields(), &["name"]);
-    rows.push(wrong("POST", "/app", r#"{"name": "\ud800"}"#, 422, "JSON"));
+    rows.push(invalid_call("POST", "/app", r#"{"name": "\ud800"}"#, 422, "JSON"));
     rows.extend(bodies("PUT", "/app/shop", &app, app_fields(), &["name"]));
     rows.extend(bodies("PATCH", "/app/shop", &json!({}), app_fields(), &[]));
     for (path, operational) in [("/app/shop/endpoint", false), ("/operational-webhook/endpoint", true)] {
@@ -207,9 +214,9 @@ fn applications_and_endpoints() -> Vec<Wrong> {
         rows.extend(bodies("PATCH", &one, &json!({}), without(endpoint_fields(), &left_out), &[]));
         for (url, names) in URLS {
             let body = json!({ "url": url }).to_string();
-            rows.push(wrong("POST", path, body.clone(), 422, names));
-            rows.push(wrong("PATCH", &one, body.clone(), 422, names));
-            rows.push(wrong("PUT", &one, body, 422, names));
+            rows.push(invalid_call("POST", path, body.clone(), 422, names));
+            rows.push(invalid_call("PATCH", &one, body.clone(), 422, names));
+            rows.push(invalid_call("PUT", &one, body, 422, names));
         }
         let keys = ["", "whsec_", "whsec_!!!!", "whsec_AAAA"].map(|key| json!(key));
         let grace = [json!(-1), json!(604_801), json!("1"), json!(1.5)];
@@ -220,12 +227,12 @@ fn applications_and_endpoints() -> Vec<Wrong> {
     }
     let patch = vec![("headers", header_values())];
     rows.extend(bodies("PATCH", "/app/shop/endpoint/ep/headers", &json!({ "headers": {} }), patch, &["headers"]));
-    rows.push(wrong("POST", "/app/shop/endpoint", both_names().to_string(), 422, "eventTypes"));
+    rows.push(invalid_call("POST", "/app/shop/endpoint", both_names().to_string(), 422, "eventTypes"));
     rows
 }
 
 /// Removes the cases with an empty body, for calls whose body is optional.
-fn without_empty(rows: Vec<Wrong>) -> Vec<Wrong> {
+fn without_empty(rows: Vec<InvalidCall>) -> Vec<InvalidCall> {
     rows.into_iter().filter(|row| !row.body.is_empty()).collect()
 }
 
@@ -233,7 +240,7 @@ fn both_names() -> Value {
     json!({ "url": "https://example.com/", "eventTypes": ["a"], "filterTypes": ["b"] })
 }
 
-fn messages_and_types() -> Vec<Wrong> {
+fn messages_and_types() -> Vec<InvalidCall> {
     let message = json!({ "eventType": "t", "payload": {} });
     let mut rows = bodies("POST", "/app/shop/msg", &message, message_fields(), &["eventType", "payload"]);
     let event_type = json!({ "name": "other", "description": "" });
@@ -242,19 +249,19 @@ fn messages_and_types() -> Vec<Wrong> {
     rows.extend(bodies("PUT", "/event-type/other", &json!({ "description": "" }), fields(), &["description"]));
     rows.extend(bodies("PATCH", "/event-type/t", &json!({}), without(fields(), &["description"]), &[]));
     let large = json!({ "eventType": "t", "payload": { "x": "x".repeat(1 << 20) } }).to_string();
-    rows.push(wrong("POST", "/app/shop/msg", large, 413, ""));
+    rows.push(invalid_call("POST", "/app/shop/msg", large, 413, ""));
     let schemas = json!({ "name": "other", "description": "", "schemas": { "1": "x".repeat(70_000) } }).to_string();
-    rows.push(wrong("POST", "/event-type", schemas, 413, "schemas"));
-    rows.push(wrong("POST", "/app/shop/msg", vec![b' '; 8 << 20], 413, ""));
+    rows.push(invalid_call("POST", "/event-type", schemas, 413, "schemas"));
+    rows.push(invalid_call("POST", "/app/shop/msg", vec![b' '; 8 << 20], 413, ""));
     for key in ["x".repeat(256), String::new()] {
-        let mut row = wrong("POST", "/app/shop/msg", message.to_string(), 422, "dempotency-");
+        let mut row = invalid_call("POST", "/app/shop/msg", message.to_string(), 422, "dempotency-");
         row.headers.push(("idempotency-key", key));
         rows.push(row);
     }
     rows
 }
 
-fn queries() -> Vec<Wrong> {
+fn queries() -> Vec<InvalidCall> {
     let lists = [
         "/app",
         "/app/shop/endpoint",
@@ -267,10 +274,10 @@ fn queries() -> Vec<Wrong> {
     let mut rows = Vec::new();
     for list in lists {
         for query in ["limit=0", "limit=251", "limit=x", "limit=-1"] {
-            rows.push(wrong("GET", &format!("{list}?{query}"), "", 422, "limit"));
+            rows.push(invalid_call("GET", &format!("{list}?{query}"), "", 422, "limit"));
         }
-        rows.push(wrong("GET", &format!("{list}?iterator=%00"), "", 422, "iterator"));
-        rows.push(wrong("GET", &format!("{list}?sincee=1"), "", 422, "sincee"));
+        rows.push(invalid_call("GET", &format!("{list}?iterator=%00"), "", 422, "iterator"));
+        rows.push(invalid_call("GET", &format!("{list}?sincee=1"), "", 422, "sincee"));
     }
     // These filters exist, but not for these calls.
     for (path, filter) in [
@@ -284,14 +291,14 @@ fn queries() -> Vec<Wrong> {
         ("/app/shop/poller/ep/consumer/c", "channel"),
         ("/background-task", "before"),
     ] {
-        rows.push(wrong("GET", &format!("{path}?{filter}=0"), "", 422, filter));
+        rows.push(invalid_call("GET", &format!("{path}?{filter}=0"), "", 422, filter));
     }
     for (job, filter) in [("recover", "channel"), ("replay-missing", "tag"), ("bulk-replay", "endpointId")] {
         let body = json!({ "since": "2999-01-01T00:00:00Z", filter: "x" }).to_string();
-        rows.push(wrong("POST", &format!("/app/shop/endpoint/ep/{job}"), body, 422, filter));
+        rows.push(invalid_call("POST", &format!("/app/shop/endpoint/ep/{job}"), body, 422, filter));
     }
     for list in ["/app", "/app/shop/endpoint", "/event-type"] {
-        rows.push(wrong("GET", &format!("{list}?order=upwards"), "", 422, "order"));
+        rows.push(invalid_call("GET", &format!("{list}?order=upwards"), "", 422, "order"));
     }
     for (query, names) in [
         ("status=9", "status"),
@@ -300,39 +307,40 @@ fn queries() -> Vec<Wrong> {
         ("before=yesterday", "before"),
         ("after=1", "after"),
     ] {
-        rows.push(wrong("GET", &format!("/app/shop/attempt/msg/e?{query}"), "", 422, names));
-        rows.push(wrong("GET", &format!("/app/shop/attempt/endpoint/ep?{query}"), "", 422, names));
+        rows.push(invalid_call("GET", &format!("/app/shop/attempt/msg/e?{query}"), "", 422, names));
+        rows.push(invalid_call("GET", &format!("/app/shop/attempt/endpoint/ep?{query}"), "", 422, names));
     }
     rows
 }
 
 /// Paths that don't exist.
-fn elsewhere() -> Vec<Wrong> {
+fn unknown_paths() -> Vec<InvalidCall> {
     let mut rows = Vec::new();
     for path in ["", "/nothing", "/app/shop/nothing", "/app/shop/msg/e/nothing"] {
-        rows.push(wrong("GET", path, "", 404, ""));
+        rows.push(invalid_call("GET", path, "", 404, ""));
     }
     for (method, path) in [("PUT", "/app"), ("POST", "/app/shop"), ("DELETE", "/app/shop/msg"), ("BREW", "/event-type")]
     {
-        rows.push(wrong(method, path, "{}", 405, ""));
+        rows.push(invalid_call(method, path, "{}", 405, ""));
     }
     rows
 }
 
 /// Well-formed calls that are refused because of what exists or doesn't.
-fn refused_by_what_is_there() -> Vec<Wrong> {
+fn conflicting_calls() -> Vec<InvalidCall> {
     let mut rows = Vec::new();
     for (method, body) in [("PUT", json!({ "name": "x", "uid": "other" })), ("PATCH", json!({ "uid": "other" }))] {
-        rows.push(wrong(method, "/app/shop", body.to_string(), 422, "uid"));
+        rows.push(invalid_call(method, "/app/shop", body.to_string(), 422, "uid"));
     }
-    rows.push(wrong("POST", "/app", json!({ "name": "x", "uid": "shop" }).to_string(), 409, ""));
-    rows.push(wrong("POST", "/event-type", json!({ "name": "t", "description": "" }).to_string(), 409, ""));
+    rows.push(invalid_call("POST", "/app", json!({ "name": "x", "uid": "shop" }).to_string(), 409, ""));
+    rows.push(invalid_call("POST", "/event-type", json!({ "name": "t", "description": "" }).to_string(), 409, ""));
     let other = json!({ "eventType": "t", "eventId": "e", "payload": { "other": 1 } });
-    rows.push(wrong("POST", "/app/shop/msg", other.to_string(), 409, ""));
+    rows.push(invalid_call("POST", "/app/shop/msg", other.to_string(), 409, ""));
     let endpoint = json!({ "url": "https://example.com/" }).to_string();
     let message = json!({ "eventType": "t", "payload": {} }).to_string();
     for app in ["nobody", NO_APP] {
-        let not_found = |method, path: &str, body: &str| wrong(method, &format!("/app/{app}{path}"), body, 404, "");
+        let not_found =
+            |method, path: &str, body: &str| invalid_call(method, &format!("/app/{app}{path}"), body, 404, "");
         rows.push(not_found("GET", "", ""));
         rows.push(not_found("PATCH", "", "{}"));
         rows.push(not_found("DELETE", "", ""));
@@ -346,8 +354,9 @@ fn refused_by_what_is_there() -> Vec<Wrong> {
     }
     for base in ["/app/shop/endpoint", "/operational-webhook/endpoint"] {
         for endpoint in ["nobody", "ep_000000000000000000000000000", NO_APP] {
-            let not_found =
-                |method, path: &str, body: &str| wrong(method, &format!("{base}/{endpoint}{path}"), body, 404, "");
+            let not_found = |method, path: &str, body: &str| {
+                invalid_call(method, &format!("{base}/{endpoint}{path}"), body, 404, "")
+            };
             rows.push(not_found("GET", "", ""));
             rows.push(not_found("PATCH", "", "{}"));
             rows.push(not_found("DELETE", "", ""));
@@ -359,17 +368,17 @@ fn refused_by_what_is_there() -> Vec<Wrong> {
     }
     let id = "msg_000000000000000000000000000";
     for path in ["/app/shop/msg/nothing", &format!("/app/shop/msg/{id}"), "/app/shop/attempt/msg/nothing"] {
-        rows.push(wrong("GET", path, "", 404, ""));
+        rows.push(invalid_call("GET", path, "", 404, ""));
     }
-    rows.push(wrong("GET", "/app/shop/msg/e/attempt/atmpt_000000000000000000000000000", "", 404, ""));
-    rows.push(wrong("GET", "/app/shop/attempt/endpoint/nobody", "", 404, ""));
-    rows.push(wrong("GET", "/event-type/nothing", "", 404, ""));
-    rows.push(wrong("DELETE", "/event-type/nothing", "", 404, ""));
+    rows.push(invalid_call("GET", "/app/shop/msg/e/attempt/atmpt_000000000000000000000000000", "", 404, ""));
+    rows.push(invalid_call("GET", "/app/shop/attempt/endpoint/nobody", "", 404, ""));
+    rows.push(invalid_call("GET", "/event-type/nothing", "", 404, ""));
+    rows.push(invalid_call("DELETE", "/event-type/nothing", "", 404, ""));
     rows
 }
 
 /// Sends all calls, and panics with those that got an unexpected response.
-async fn refuse_all(cluster: &Cluster, rows: &[Wrong]) {
+async fn refuse_all(cluster: &Cluster, rows: &[InvalidCall]) {
     let mut failures = Vec::new();
     for (n, row) in rows.iter().enumerate() {
         let mut headers = vec![("content-type", "application/json")];
@@ -377,7 +386,7 @@ async fn refuse_all(cluster: &Cluster, rows: &[Wrong]) {
         let path = format!("/api/v1{}", row.path);
         let answer = cluster.api((n % 3 + 1) as u16).send(row.method, &path, &headers, row.body.clone()).await;
         let complaint = match answer {
-            Ok(answer) => complaint(row, &answer),
+            Ok(answer) => response_mismatch(row, &answer),
             Err(error) => Some(format!("{error:?}")),
         };
         if let Some(complaint) = complaint {
@@ -389,7 +398,7 @@ async fn refuse_all(cluster: &Cluster, rows: &[Wrong]) {
 }
 
 /// Returns all stored objects, as the API shows them.
-async fn everything(api: &Api) -> Vec<String> {
+async fn everything(api: &ApiClient) -> Vec<String> {
     let endpoints = ["/app/shop/endpoint", "/operational-webhook/endpoint"];
     let mut paths = vec!["/app".to_owned(), "/app/shop/msg".to_owned(), "/event-type".to_owned()];
     paths.extend(endpoints.map(str::to_owned));
@@ -423,11 +432,11 @@ async fn every_wrong_call_of_the_webhooks_api_is_told_in_svix_form_and_changes_n
     let before = cluster.assert_equal_data().await;
 
     let told = everything(&api).await;
-    let rows = [applications_and_endpoints(), messages_and_types(), queries(), elsewhere()];
-    refuse_all(&cluster, &rows.into_iter().flatten().collect::<Vec<Wrong>>()).await;
+    let rows = [applications_and_endpoints(), messages_and_types(), queries(), unknown_paths()];
+    refuse_all(&cluster, &rows.into_iter().flatten().collect::<Vec<InvalidCall>>()).await;
     assert_eq!(cluster.assert_equal_data().await, before, "a refused call changed a shard's state");
     // These need a log entry, which advances the shard's clock.
-    refuse_all(&cluster, &refused_by_what_is_there()).await;
+    refuse_all(&cluster, &conflicting_calls()).await;
     assert_eq!(everything(&cluster.api(2)).await, told);
     for id in cluster.ids() {
         let log = cluster.node(id).log();
@@ -438,7 +447,7 @@ async fn every_wrong_call_of_the_webhooks_api_is_told_in_svix_form_and_changes_n
 }
 
 /// Returns what is wrong with the response, if anything.
-fn complaint(row: &Wrong, answer: &ApiResponse) -> Option<String> {
+fn response_mismatch(row: &InvalidCall, answer: &ApiResponse) -> Option<String> {
     let Ok(body) = serde_json::from_str::<Value>(&answer.body) else { return Some(format!("{answer:?}")) };
     let told = match body["detail"].as_array() {
         Some(items) => {

@@ -11,13 +11,13 @@ use std::{
 };
 
 use onceward_tests::{
-    client::{Api, ApiResponse, Outcome},
+    client::{ApiClient, ApiResponse, RequestOutcome},
     cluster::Cluster,
     config::TOKEN,
-    draw::Draw,
     is_long,
     receiver::Receiver,
-    webhooks::{Accepted, judge},
+    rng::SeededRng,
+    webhooks::{AcceptedMessage, assert_deliveries},
 };
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
@@ -37,12 +37,12 @@ fn message(event_id: &str, n: usize) -> Value {
     json!({ "eventType": "payment.created", "eventId": event_id, "payload": { "event": event_id, "n": n } })
 }
 
-async fn token(api: &Api, account: &str, key: &str) -> u64 {
+async fn token(api: &ApiClient, account: &str, key: &str) -> u64 {
     let answer = api.try_json("POST", "/v1/idempotency/begin", &begin(account, key)).await.unwrap();
     answer.expect_status(201).json()["token"].as_u64().unwrap()
 }
 
-async fn post(api: &Api, body: &Value) -> ApiResponse {
+async fn post(api: &ApiClient, body: &Value) -> ApiResponse {
     api.try_json("POST", "/v1/idempotency/complete", body).await.unwrap()
 }
 
@@ -104,7 +104,7 @@ async fn a_completion_stores_its_messages_with_it_or_refuses_all_and_names_which
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Ending {
+enum CompletionOutcome {
     Acknowledged,
     /// 503: it was not applied, and won't be.
     Refused,
@@ -113,11 +113,11 @@ enum Ending {
 
 /// A key that was begun, and the outcome of its completion.
 #[derive(Debug, Clone)]
-struct Try {
+struct AttemptedCompletion {
     account: String,
     key: String,
     messages: usize,
-    ending: Ending,
+    ending: CompletionOutcome,
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -134,7 +134,7 @@ async fn no_kill_at_any_instant_leaves_a_completion_without_its_messages_or_mess
         let endpoint = api.create_endpoint(account, &receiver, &format!("/{account}"), json!({})).await;
         secrets.insert(account.clone(), endpoint.secret);
     }
-    let (tries, stop) = (Arc::<Mutex<Vec<Try>>>::default(), Arc::<AtomicBool>::default());
+    let (tries, stop) = (Arc::<Mutex<Vec<AttemptedCompletion>>>::default(), Arc::<AtomicBool>::default());
     let interrupted = Arc::<AtomicUsize>::default();
     let mut workers = JoinSet::new();
     for worker in 0..WORKERS {
@@ -147,7 +147,7 @@ async fn no_kill_at_any_instant_leaves_a_completion_without_its_messages_or_mess
                 }
                 let (account, api) = (&accounts[(worker + n) % ACCOUNTS], &apis[(worker + n / 2) % apis.len()]);
                 let done = begin_and_complete(api, account, &format!("k{worker}-{n}"), n % 3 + 1).await;
-                if done.as_ref().is_none_or(|done| done.ending != Ending::Acknowledged) {
+                if done.as_ref().is_none_or(|done| done.ending != CompletionOutcome::Acknowledged) {
                     interrupted.fetch_add(1, Ordering::Relaxed);
                 }
                 tries.lock().unwrap().extend(done);
@@ -157,7 +157,7 @@ async fn no_kill_at_any_instant_leaves_a_completion_without_its_messages_or_mess
     }
     let seed = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_nanos() as u64 | 1;
     println!("seed {seed}");
-    kill_at_random(&mut cluster, &mut Draw::new(seed, "kills"), kills).await;
+    kill_at_random(&mut cluster, &mut SeededRng::new(seed, "kills"), kills).await;
     stop.store(true, Ordering::Relaxed);
     workers.join_all().await;
 
@@ -166,17 +166,17 @@ async fn no_kill_at_any_instant_leaves_a_completion_without_its_messages_or_mess
     let accepted = join(&cluster, tries).await;
     for (account, secret) in &secrets {
         let path = format!("/{account}");
-        let expected: Vec<Accepted> =
+        let expected: Vec<AcceptedMessage> =
             accepted.iter().filter(|(of, _)| of == account).map(|(_, message)| message.clone()).collect();
         until(&format!("{} at {path}", expected.len()), 3 * SOON, async || receiver.distinct(&path) >= expected.len())
             .await;
-        judge(&path, &receiver.deliveries(&path), &expected, secret);
+        assert_deliveries(&path, &receiver.deliveries(&path), &expected, secret);
     }
     cluster.assert_equal_state().await;
 }
 
 /// Begins and completes a key. Returns `None` if the key could not be begun.
-async fn begin_and_complete(api: &Api, account: &str, key: &str, messages: usize) -> Option<Try> {
+async fn begin_and_complete(api: &ApiClient, account: &str, key: &str, messages: usize) -> Option<AttemptedCompletion> {
     let begun = api.try_json("POST", "/v1/idempotency/begin", &begin(account, key)).await.ok()?;
     if begun.status != 201 {
         assert!([503, 504].contains(&begun.status), "{begun:?}");
@@ -185,17 +185,17 @@ async fn begin_and_complete(api: &Api, account: &str, key: &str, messages: usize
     let token = begun.json()["token"].as_u64().unwrap();
     let bodies: Vec<Value> = (0..messages).map(|n| message(&format!("{key}-{n}"), n)).collect();
     let answer = api.try_json("POST", "/v1/idempotency/complete", &complete(account, key, token, &bodies)).await;
-    let ending = match Outcome::of(&answer) {
-        Outcome::Done => Ending::Acknowledged,
-        Outcome::NotApplied => Ending::Refused,
-        Outcome::Unknown => Ending::Unknown,
+    let ending = match RequestOutcome::of(&answer) {
+        RequestOutcome::Done => CompletionOutcome::Acknowledged,
+        RequestOutcome::NotApplied => CompletionOutcome::Refused,
+        RequestOutcome::Unknown => CompletionOutcome::Unknown,
         other => panic!("{other:?}: {answer:?}"),
     };
-    Some(Try { account: account.to_owned(), key: key.to_owned(), messages, ending })
+    Some(AttemptedCompletion { account: account.to_owned(), key: key.to_owned(), messages, ending })
 }
 
 /// Repeatedly kills one node, or sometimes all, at random moments, and starts them again.
-async fn kill_at_random(cluster: &mut Cluster, draw: &mut Draw, kills: usize) {
+async fn kill_at_random(cluster: &mut Cluster, draw: &mut SeededRng, kills: usize) {
     let began = Instant::now();
     for kill in 0..kills {
         tokio::time::sleep(Duration::from_millis(100 + draw.below(500))).await;
@@ -215,11 +215,11 @@ async fn kill_at_random(cluster: &mut Cluster, draw: &mut Draw, kills: usize) {
 }
 
 /// Checks the completed keys against the stored messages, and returns all existing messages.
-async fn join(cluster: &Cluster, tries: Vec<Try>) -> Vec<(String, Accepted)> {
+async fn join(cluster: &Cluster, tries: Vec<AttemptedCompletion>) -> Vec<(String, AcceptedMessage)> {
     const READERS: usize = 8;
-    let count = |ending: Ending| tries.iter().filter(|done| done.ending == ending).count();
+    let count = |ending: CompletionOutcome| tries.iter().filter(|done| done.ending == ending).count();
     let (acknowledged, refused, unknown) =
-        (count(Ending::Acknowledged), count(Ending::Refused), count(Ending::Unknown));
+        (count(CompletionOutcome::Acknowledged), count(CompletionOutcome::Refused), count(CompletionOutcome::Unknown));
     assert!(acknowledged > 100, "no load: {acknowledged} acknowledged");
     let total = tries.len();
     let queue = Arc::new(Mutex::new(tries));
@@ -234,8 +234,11 @@ async fn join(cluster: &Cluster, tries: Vec<Try>) -> Vec<(String, Accepted)> {
                 let messages = messages_of(&api, &done).await;
                 let expected = if completed { done.messages } else { 0 };
                 assert_eq!(messages.len(), expected, "completed: {completed}, of {done:?} there are {messages:?}");
-                assert!(completed || done.ending != Ending::Acknowledged, "lost: {done:?}");
-                assert!(!completed || done.ending != Ending::Refused, "applied although it was refused: {done:?}");
+                assert!(completed || done.ending != CompletionOutcome::Acknowledged, "lost: {done:?}");
+                assert!(
+                    !completed || done.ending != CompletionOutcome::Refused,
+                    "applied although it was refused: {done:?}"
+                );
                 found.extend(messages.into_iter().map(|message| (done.account.clone(), message)));
             }
         });
@@ -248,13 +251,13 @@ async fn join(cluster: &Cluster, tries: Vec<Try>) -> Vec<(String, Accepted)> {
     accepted
 }
 
-async fn is_completed(api: &Api, done: &Try) -> bool {
+async fn is_completed(api: &ApiClient, done: &AttemptedCompletion) -> bool {
     let path = format!("/v1/idempotency/{}/{}", done.account, done.key);
     let answer = until_served(api, &path).await.expect_status(200);
     answer.json()["state"] == "completed"
 }
 
-async fn messages_of(api: &Api, done: &Try) -> Vec<Accepted> {
+async fn messages_of(api: &ApiClient, done: &AttemptedCompletion) -> Vec<AcceptedMessage> {
     let mut found = Vec::new();
     for n in 0..done.messages {
         let path = format!("/api/v1/app/{}/msg/{}-{n}", done.account, done.key);
@@ -264,12 +267,16 @@ async fn messages_of(api: &Api, done: &Try) -> Vec<Accepted> {
         }
         let message = answer.expect_status(200).json();
         let text = |name: &str| message[name].as_str().unwrap().to_owned();
-        found.push(Accepted { id: text("id"), event_type: text("eventType"), payload: message["payload"].to_string() });
+        found.push(AcceptedMessage {
+            id: text("id"),
+            event_type: text("eventType"),
+            payload: message["payload"].to_string(),
+        });
     }
     found
 }
 
-async fn until_served(api: &Api, path: &str) -> ApiResponse {
+async fn until_served(api: &ApiClient, path: &str) -> ApiResponse {
     let deadline = Instant::now() + SOON;
     loop {
         let answer = api.get(path).await;
@@ -291,7 +298,7 @@ async fn the_largest_response_and_the_largest_payload_pass_through_each_node_in_
     for (number, api) in apis.iter().enumerate() {
         let (key, messages) = (number.to_string(), [json!({ "eventType": "t", "payload": payload })]);
         let mut body = complete("shop", &key, token(api, "shop", &key).await, &messages);
-        body["response"]["body"] = Draw::new(1, "body").letters(256 << 10).into();
+        body["response"]["body"] = SeededRng::new(1, "body").letters(256 << 10).into();
         post(api, &body).await.expect_status(200);
     }
     assert!(receiver.wait("/", 3, SOON).await.iter().all(|delivery| delivery.body.len() == 1 << 20));
@@ -310,7 +317,7 @@ async fn a_completion_and_a_settlement_create_the_application_that_a_message_nam
     ];
     let tokens = Vec::from(tokens.map(|token| toml::Value::try_from(token).unwrap()));
     let mut cluster = cluster().set("auth.tokens", tokens).start().await;
-    let with_token = |api: Api, token| Api::of_stranger(api.url, token, [127, 0, 0, 1].into());
+    let with_token = |api: ApiClient, token| ApiClient::with_token(api.url, token, [127, 0, 0, 1].into());
     let api = with_token(cluster.api(1), TOKEN);
     let with = |application: Value| {
         let mut second = message("e2", 2);

@@ -1,6 +1,6 @@
 //! An endpoint can't get both credentials in its URL and an `Authorization` header.
 
-use onceward_tests::client::Api;
+use onceward_tests::client::ApiClient;
 use serde_json::{Value, json};
 
 use super::cluster;
@@ -8,7 +8,7 @@ use super::cluster;
 const PLAIN: &str = "http://127.0.0.1:9/";
 
 /// Tries each call that could bring the two together, for an application and for operational endpoints.
-pub async fn the_pair_is_refused(api: &Api) {
+pub async fn assert_both_credentials_are_refused(api: &ApiClient) {
     api.create_app("pair").await;
     let (header, refusal) = (json!({"authoriZation": "Bearer x"}), "both credentials in its URL and an Authorization");
     let owners = ["/app/pair/endpoint", "/operational-webhook/endpoint"];
@@ -43,7 +43,7 @@ pub async fn the_pair_is_refused(api: &Api) {
 async fn credentials_in_a_url_and_an_authorization_header_are_refused_together_also_from_two_calls_at_once() {
     let cluster = cluster().nodes(1).data_shards(1).start().await;
     let api = cluster.api(1);
-    the_pair_is_refused(&api).await;
+    assert_both_credentials_are_refused(&api).await;
     let (url, headers) = (json!({"url": "http://a:b@127.0.0.1:9/"}), json!({"headers": {"Authorization": "x"}}));
     for number in 0..20 {
         let path = format!("/app/pair/endpoint/e{number}");

@@ -4,10 +4,10 @@
 use std::time::{Duration, Instant};
 
 use onceward_tests::{
-    client::Api,
+    client::ApiClient,
     cluster::Cluster,
     receiver::{Behaviour, Delivery, Receiver},
-    webhooks::{Endpoint, judge},
+    webhooks::{Endpoint, assert_deliveries},
 };
 use serde_json::{Value, json};
 
@@ -22,17 +22,17 @@ fn answers(status: u16, headers: &[(&str, &str)], body: &[u8]) -> Behaviour {
     Behaviour::AnswerWith { status, headers, body: body.to_vec() }
 }
 
-async fn app(api: &Api, uid: &str, receiver: &Receiver, path: &str) -> Endpoint {
+async fn app(api: &ApiClient, uid: &str, receiver: &Receiver, path: &str) -> Endpoint {
     api.create_app(uid).await;
     api.create_endpoint(uid, receiver, path, json!({ "uid": "ep" })).await
 }
 
-async fn endpoint(api: &Api, app: &str) -> Value {
+async fn endpoint(api: &ApiClient, app: &str) -> Value {
     api.webhooks_get(&format!("/app/{app}/endpoint/ep")).await.expect_status(200).json()
 }
 
 /// Creates an operational endpoint at a path of the receiver, and returns its secret.
-async fn watch(api: &Api, receiver: &Receiver, path: &str) -> String {
+async fn watch(api: &ApiClient, receiver: &Receiver, path: &str) -> String {
     let types = ["endpoint.disabled", "endpoint.enabled", "message.attempt.exhausted", "message.attempt.recovered"];
     let body = json!({ "url": receiver.url(path), "filterTypes": types });
     let made = api.webhooks("POST", "/operational-webhook/endpoint", &body).await.expect_status(201).json();
@@ -357,7 +357,7 @@ async fn a_throttle_is_kept_in_every_interval_and_headers_go_along_but_cannot_re
             assert!((count + 1) as f64 <= admitted + 1.0, "{} within {:?}", count + 1, to.at - from.at);
         }
     }
-    judge("/throttled", &deliveries, &accepted, &throttled.secret);
+    assert_deliveries("/throttled", &deliveries, &accepted, &throttled.secret);
     for delivery in &deliveries {
         assert_eq!((delivery.header("x-tenant"), delivery.header("authorization")), ("acme", "Basic eDp5"));
         assert_eq!(delivery.header("content-type"), "application/json");

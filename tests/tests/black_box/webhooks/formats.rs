@@ -6,8 +6,8 @@ use serde_json::json;
 use super::{
     SOON,
     accounts::{complete, pay, put_gate, with_gates},
-    credentials::the_pair_is_refused,
-    resends::Failing,
+    credentials::assert_both_credentials_are_refused,
+    resends::FailingMessage,
 };
 use crate::{WAIT_MAX, command, until};
 
@@ -24,7 +24,7 @@ async fn what_older_nodes_would_not_understand_waits_for_format_3() {
     cluster.start(1);
     cluster.wait_all_ready().await;
     put_gate(&api, &receiver).await;
-    let failing = Failing::new(&api, &receiver, "shop", json!({"retryScheduleSeconds": [3_600, 7_200]})).await;
+    let failing = FailingMessage::new(&api, &receiver, "shop", json!({"retryScheduleSeconds": [3_600, 7_200]})).await;
     let planned = failing.delivery().await;
     let by_class = json!({"since": planned["createdAt"], "statusCodeClass": 500});
     let novelties = [
@@ -46,7 +46,7 @@ async fn what_older_nodes_would_not_understand_waits_for_format_3() {
     failing.resend().await;
     let moved = failing.delivery().await;
     assert!(moved["nextAttempt"].as_str() > planned["nextAttempt"].as_str(), "{moved}");
-    the_pair_is_refused(&api).await;
+    assert_both_credentials_are_refused(&api).await;
 
     cluster.stop_all().await;
     cluster.set(1, "node.max_format", 3);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use onceward_tests::{client::Api, receiver::Receiver, webhooks::judge};
+use onceward_tests::{client::ApiClient, receiver::Receiver, webhooks::assert_deliveries};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
@@ -124,7 +124,7 @@ async fn endpoints_get_what_they_want_under_both_names_of_the_filter_from_the_mo
     let two: Vec<_> = accepted.into_iter().filter(|message| message.event_type != "c").collect();
     for endpoint in &endpoints[1..3] {
         until("both arrive", SOON, async || receiver.distinct(&endpoint.path) >= two.len()).await;
-        judge(&endpoint.path, &receiver.deliveries(&endpoint.path), &two, &endpoint.secret);
+        assert_deliveries(&endpoint.path, &receiver.deliveries(&endpoint.path), &two, &endpoint.secret);
     }
     assert_eq!(receiver.deliveries("/channel")[0].id(), in_channel["id"].as_str().unwrap());
     assert_eq!((receiver.count("/none"), receiver.count("/all")), (0, 5));
@@ -221,7 +221,7 @@ async fn a_token_of_an_account_sees_and_touches_its_own_application_alone() {
     assert_eq!(call("all", "GET", "/app/b/endpoint/ep", json!({})).await.expect_status(200).json()["uid"], "ep");
 }
 
-async fn wait_served(api: &Api, secret: &str) {
+async fn wait_served(api: &ApiClient, secret: &str) {
     let authorization = format!("Bearer {secret}");
     until("it serves", SOON, async || {
         let answer = api.send("GET", "/api/v1/app", &[("authorization", &authorization)], Vec::new()).await;

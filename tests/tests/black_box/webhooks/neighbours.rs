@@ -8,13 +8,13 @@ use std::{
 };
 
 use onceward_tests::{
-    client::Api,
+    client::ApiClient,
     cluster::Cluster,
     is_long,
     ports::free_port,
     process_stats::resident_bytes,
     receiver::{Behaviour, Delivery, Receiver},
-    webhooks::{Accepted, judge, publish_until_accepted},
+    webhooks::{AcceptedMessage, assert_deliveries, publish_until_accepted},
 };
 use serde_json::json;
 use tokio::{sync::mpsc, task::JoinSet};
@@ -31,12 +31,12 @@ const GROWTH_MAX: u64 = 160 << 20;
 /// Publishes at a steady rate, however long the responses take. Returns the accepted messages, and when each publish
 /// began.
 async fn publish_steadily(
-    apis: &[Api],
+    apis: &[ApiClient],
     event_type: &'static str,
     rate: u32,
     length: Duration,
-) -> Vec<(Accepted, Instant)> {
-    let accepted = Arc::<Mutex<Vec<(Accepted, Instant)>>>::default();
+) -> Vec<(AcceptedMessage, Instant)> {
+    let accepted = Arc::<Mutex<Vec<(AcceptedMessage, Instant)>>>::default();
     let mut ticks = tokio::time::interval(Duration::from_secs(1) / rate);
     let (mut publishes, end) = (JoinSet::new(), Instant::now() + length);
     // Messages of two runs must differ.
@@ -57,7 +57,7 @@ async fn publish_steadily(
 }
 
 /// The median and the 99th percentile of the time from the start of a publish until its first delivery was read.
-fn latencies(deliveries: &[Delivery], accepted: &[(Accepted, Instant)]) -> (Duration, Duration) {
+fn latencies(deliveries: &[Delivery], accepted: &[(AcceptedMessage, Instant)]) -> (Duration, Duration) {
     let mut first = BTreeMap::new();
     for delivery in deliveries {
         first.entry(delivery.id()).or_insert(delivery.at);
@@ -101,8 +101,8 @@ async fn a_healthy_endpoint_is_unmoved_by_twenty_that_hang_drip_refuse_reset_and
     for (before, after) in before.iter().zip(&after) {
         assert!(after.saturating_sub(*before) < GROWTH_MAX, "a node grew from {before} to {after} bytes");
     }
-    let accepted: Vec<Accepted> = warm_up.into_iter().chain(measured).map(|(message, _)| message).collect();
-    judge("/good", &deliveries, &accepted, &good.secret);
+    let accepted: Vec<AcceptedMessage> = warm_up.into_iter().chain(measured).map(|(message, _)| message).collect();
+    assert_deliveries("/good", &deliveries, &accepted, &good.secret);
     let tried = (0..BAD).filter(|n| n % KINDS == REFUSES || receiver.count(&bad_path(*n)) > 0).count();
     assert_eq!(tried, BAD, "the bad ones were tried");
     cluster.assert_equal_state().await;
@@ -116,7 +116,7 @@ fn bad_path(n: usize) -> String {
     format!("/bad/{n}")
 }
 
-async fn make_bad_endpoints(api: &Api, receiver: &Receiver) {
+async fn make_bad_endpoints(api: &ApiClient, receiver: &Receiver) {
     let behaviours =
         [Behaviour::Hang, Behaviour::DripHead, Behaviour::DripBody, Behaviour::Reset, Behaviour::Answer(500)];
     let refusing = format!("http://127.0.0.1:{}/", free_port());
@@ -163,7 +163,7 @@ async fn an_account_with_a_hundred_slow_receivers_and_large_messages_delays_no_o
         accepted.push(api.publish("normal", "t", &json!({ "n": n, "text": "x".repeat(100 << 10) })).await);
     }
     until("all arrive", SOON, async || receiver.distinct("/normal") == accepted.len()).await;
-    judge("/normal", &receiver.deliveries("/normal"), &accepted, &normal.secret);
+    assert_deliveries("/normal", &receiver.deliveries("/normal"), &accepted, &normal.secret);
 }
 
 /// A log entry must also be limited by its work: sixteen messages to a hundred endpoints have few bytes.

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, process::Stdio, time::Duration};
 
 use jiff::Timestamp;
 use onceward_tests::{
-    client::Api,
+    client::ApiClient,
     receiver::{Behaviour, Receiver},
 };
 use serde_json::{Value, json};
@@ -16,7 +16,7 @@ use tokio::{
 use super::{SOON, cluster, schedule, until};
 use crate::{
     WAIT_MAX, command,
-    scripts::{JAVASCRIPT, installed, works},
+    scripts::{JAVASCRIPT, assert_script_passes, installed},
 };
 
 const ENDPOINT: &str = "/app/shop/endpoint/e";
@@ -26,7 +26,7 @@ fn answer(status: u16, body: Value) -> Behaviour {
 }
 
 /// Publishes a message, and returns the stored status and response of its first attempt.
-async fn first_attempt(api: &Api) -> (u64, String) {
+async fn first_attempt(api: &ApiClient) -> (u64, String) {
     let message = api.publish("shop", "e", &json!({})).await;
     let attempt = api.wait_attempts("shop", &message.id, 1, SOON).await.remove(0);
     (attempt["responseStatusCode"].as_u64().unwrap(), attempt["response"].as_str().unwrap().to_owned())
@@ -299,7 +299,7 @@ async fn a_quotas_threshold_reaches_a_chat() {
     let chat = json!({ "url": receiver.url("/"), "preset": "slack", "filter": { "data": { "policy": "calls" } } });
     api.webhooks("POST", "/operational-webhook/endpoint", &chat).await.expect_status(201);
     let quota = json!({ "algorithm": "calendar", "rate": "1/month", "notify_at": [80], "timeout_ms": 2000 });
-    api.settle_policy("calls", quota).await;
+    api.put_policy_until_in_force("calls", quota).await;
     api.check("calls", "<!channel>").await.expect_status(200);
     let delivery = receiver.wait("/", 1, SOON).await.remove(0);
     assert!(
@@ -365,7 +365,7 @@ async fn hookdecks_matcher_agrees_on_generated_filters() {
     require!(JAVASCRIPT);
     let mut script = Command::new("node");
     script.arg("sdk/filters.mjs").arg(installed(JAVASCRIPT));
-    works(script, &mut cluster().nodes(1).data_shards(1).start().await).await;
+    assert_script_passes(script, &mut cluster().nodes(1).data_shards(1).start().await).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -373,5 +373,5 @@ async fn the_portal_previews_a_filter_and_a_template_in_a_browser() {
     require!(JAVASCRIPT, "chromium");
     let mut script = Command::new("node");
     script.arg("sdk/portal_options.mjs").arg(installed(JAVASCRIPT));
-    works(script, &mut cluster().nodes(1).data_shards(1).start().await).await;
+    assert_script_passes(script, &mut cluster().nodes(1).data_shards(1).start().await).await;
 }

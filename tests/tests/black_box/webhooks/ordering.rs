@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use onceward_tests::{
-    client::Api,
+    client::ApiClient,
     receiver::{Behaviour, Receiver},
-    webhooks::judge,
+    webhooks::assert_deliveries,
 };
 use serde_json::{Value, json};
 
@@ -13,7 +13,7 @@ use super::{SOON, cluster, schedule, until};
 
 const MESSAGES: usize = 120;
 
-async fn publish(api: &Api, key: &str, n: usize) -> String {
+async fn publish(api: &ApiClient, key: &str, n: usize) -> String {
     let message = json!({ "eventType": "t", "payload": { "n": n }, "orderingKey": key }).to_string();
     let answer = api.try_publish("shop", &message).await.unwrap().expect_status(202).json();
     answer["id"].as_str().unwrap().to_owned()
@@ -117,7 +117,7 @@ async fn a_receiver_that_polls_waits_for_messages_and_loses_none_if_it_dies() {
         read.len() >= accepted.len()
     })
     .await;
-    judge("inbox", &read, &accepted, &secret);
+    assert_deliveries("inbox", &read, &accepted, &secret);
 }
 
 /// Converts a polled message into the delivery that a push would have made.

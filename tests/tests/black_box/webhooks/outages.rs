@@ -10,12 +10,12 @@ use std::{
 };
 
 use onceward_tests::{
-    client::Api,
+    client::ApiClient,
     cluster::Cluster,
     is_long,
     node::Node,
     receiver::{Behaviour, Delivery, Receiver},
-    webhooks::{Accepted, Endpoint, judge, publish_until_accepted},
+    webhooks::{AcceptedMessage, Endpoint, assert_deliveries, publish_until_accepted},
 };
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
@@ -33,15 +33,15 @@ struct Subscription {
 }
 
 impl Subscription {
-    fn accepted(&self, all: &[(String, Accepted)]) -> Vec<Accepted> {
-        let matches = |message: &Accepted| self.wants.is_none_or(|wanted| wanted == message.event_type);
+    fn accepted(&self, all: &[(String, AcceptedMessage)]) -> Vec<AcceptedMessage> {
+        let matches = |message: &AcceptedMessage| self.wants.is_none_or(|wanted| wanted == message.event_type);
         let own = all.iter().filter(|(app, message)| *app == self.endpoint.app && matches(message));
         own.map(|(_, message)| message.clone()).collect()
     }
 }
 
 /// Creates four endpoints for each application: two that get everything, one of them slow, and one for each type.
-async fn subscribe(api: &Api, receiver: &Receiver, apps: &[String]) -> Vec<Subscription> {
+async fn subscribe(api: &ApiClient, receiver: &Receiver, apps: &[String]) -> Vec<Subscription> {
     let mut subscriptions = Vec::new();
     for app in apps {
         api.create_app(app).await;
@@ -62,11 +62,11 @@ async fn subscribe(api: &Api, receiver: &Receiver, apps: &[String]) -> Vec<Subsc
 struct Publishers {
     stop: Arc<AtomicBool>,
     retried: Arc<AtomicUsize>,
-    workers: JoinSet<Vec<(String, Accepted)>>,
+    workers: JoinSet<Vec<(String, AcceptedMessage)>>,
 }
 
 impl Publishers {
-    fn start(apis: Vec<Api>, apps: &[String]) -> Publishers {
+    fn start(apis: Vec<ApiClient>, apps: &[String]) -> Publishers {
         let (stop, retried) = (Arc::<AtomicBool>::default(), Arc::<AtomicUsize>::default());
         let mut workers = JoinSet::new();
         for worker in 0..WORKERS {
@@ -92,7 +92,7 @@ impl Publishers {
     }
 
     /// Stops the tasks, and returns all accepted messages and the number of retried publishes.
-    async fn stop(self) -> (Vec<(String, Accepted)>, usize) {
+    async fn stop(self) -> (Vec<(String, AcceptedMessage)>, usize) {
         self.stop.store(true, Ordering::Relaxed);
         let accepted = self.workers.join_all().await.concat();
         (accepted, self.retried.load(Ordering::Relaxed))
@@ -127,7 +127,7 @@ async fn leaders_killed_every_few_seconds_lose_no_accepted_message_and_keep_sequ
     let (mut messages, mut repeated) = (0, 0);
     for subscription in &subscriptions {
         let Endpoint { path, secret, .. } = &subscription.endpoint;
-        let found = judge(path, &receiver.deliveries(path), &subscription.accepted(&accepted), secret);
+        let found = assert_deliveries(path, &receiver.deliveries(path), &subscription.accepted(&accepted), secret);
         messages += found.messages;
         repeated += found.repeated;
     }
@@ -143,7 +143,11 @@ async fn leaders_killed_every_few_seconds_lose_no_accepted_message_and_keep_sequ
 }
 
 /// Checks for some of the messages that a success is recorded for every endpoint that they matched.
-async fn all_outcomes_are_recorded(cluster: &Cluster, subscriptions: &[Subscription], accepted: &[(String, Accepted)]) {
+async fn all_outcomes_are_recorded(
+    cluster: &Cluster,
+    subscriptions: &[Subscription],
+    accepted: &[(String, AcceptedMessage)],
+) {
     const SAMPLES: usize = 40;
     for (n, (app, message)) in accepted.iter().enumerate().step_by(accepted.len() / SAMPLES + 1) {
         let (api, matched) = (cluster.api((n % 3 + 1) as u16), |other: &&Subscription| {
@@ -291,7 +295,7 @@ async fn a_message_stored_when_every_node_dies_is_sent_and_its_publish_repeated_
         apis[*n % 3].webhooks("POST", "/app/shop/msg", &other).await.expect_status(409);
     }
     until("all arrive", SOON, async || receiver.distinct("/") >= MESSAGES).await;
-    judge("/", &receiver.deliveries("/"), &accepted, &endpoint.secret);
+    assert_deliveries("/", &receiver.deliveries("/"), &accepted, &endpoint.secret);
     println!("{} of {MESSAGES} were acknowledged before the nodes died", before.len());
     assert!(before.len() < MESSAGES, "nothing was under way");
     cluster.assert_equal_state().await;
@@ -327,7 +331,7 @@ async fn a_node_that_lost_its_disk_and_was_replaced_delivers_what_was_pending_be
             receiver.distinct(path) >= expected.len()
         })
         .await;
-        judge(path, &receiver.deliveries(path), &expected, secret);
+        assert_deliveries(path, &receiver.deliveries(path), &expected, secret);
     }
     let shards = cluster.api(3).cluster().await.shards;
     let led = shards.iter().filter(|shard| shard.leader == Some(3)).count();

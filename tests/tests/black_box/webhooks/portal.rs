@@ -1,7 +1,7 @@
 //! Tests of the portal where customers manage their endpoints, in Chromium and as a browser without JavaScript uses it.
 
 use onceward_tests::{
-    client::{Api, ApiResponse},
+    client::{ApiClient, ApiResponse},
     loopback::rerun_in_namespace,
     receiver::{Behaviour, Receiver},
 };
@@ -11,7 +11,7 @@ use tokio::process::Command;
 use super::{SOON, cluster, schedule, until};
 use crate::{
     WAIT_MAX,
-    scripts::{JAVASCRIPT, installed, works},
+    scripts::{JAVASCRIPT, assert_script_passes, installed},
 };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -20,7 +20,7 @@ async fn a_customer_needs_only_the_keyboard_and_can_use_every_page_on_any_screen
     let mut cluster = cluster().start().await;
     let mut script = Command::new("node");
     script.arg("sdk/portal.mjs").arg(installed(JAVASCRIPT));
-    works(script, &mut cluster).await;
+    assert_script_passes(script, &mut cluster).await;
 }
 
 /// A simulated customer's browser, with the token of a portal link in its cookie.
@@ -29,7 +29,7 @@ struct Browser {
 }
 
 impl Browser {
-    async fn open(api: &Api, app: &str) -> Browser {
+    async fn open(api: &ApiClient, app: &str) -> Browser {
         let link = api.webhooks("POST", &format!("/auth/app-portal-access/{app}"), &json!({})).await;
         let link = link.expect_status(200).json();
         let (page, token) = link["url"].as_str().unwrap().split_once('#').unwrap();
@@ -37,12 +37,12 @@ impl Browser {
         Browser { cookie: format!("onceward-portal={token}") }
     }
 
-    async fn get(&self, api: &Api, path: &str) -> ApiResponse {
+    async fn get(&self, api: &ApiClient, path: &str) -> ApiResponse {
         api.send("GET", path, &[("cookie", &self.cookie)], Vec::new()).await.unwrap()
     }
 
     /// Polls a page until it contains `text`, and returns it.
-    async fn sees(&self, api: &Api, path: &str, text: &str) -> ApiResponse {
+    async fn sees(&self, api: &ApiClient, path: &str, text: &str) -> ApiResponse {
         let mut last = None;
         until(&format!("{path} has {text}"), WAIT_MAX, async || {
             last.insert(self.get(api, path).await).body.contains(text)
@@ -52,11 +52,11 @@ impl Browser {
     }
 
     /// Sends a form, and returns the page that follows.
-    async fn post(&self, api: &Api, path: &str, form: &str) -> ApiResponse {
+    async fn post(&self, api: &ApiClient, path: &str, form: &str) -> ApiResponse {
         self.post_from(api, path, form, "same-origin").await
     }
 
-    async fn post_from(&self, api: &Api, path: &str, form: &str, site: &str) -> ApiResponse {
+    async fn post_from(&self, api: &ApiClient, path: &str, form: &str, site: &str) -> ApiResponse {
         let kind = ("content-type", "application/x-www-form-urlencoded");
         let headers = [("cookie", self.cookie.as_str()), kind, ("sec-fetch-site", site)];
         api.send("POST", path, &headers, form.as_bytes().to_vec()).await.unwrap()
@@ -148,7 +148,7 @@ async fn a_tab_of_one_customer_never_changes_another() {
     let mut cluster = cluster().nodes(1).data_shards(2).start().await;
     let mut script = Command::new("node");
     script.arg("sdk/portal_tabs.mjs").arg(installed(JAVASCRIPT));
-    works(script, &mut cluster).await;
+    assert_script_passes(script, &mut cluster).await;
 }
 
 /// Returns the ids of the messages listed on a page, in order.

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use onceward_tests::{
-    client::Api,
+    client::ApiClient,
     receiver::{Behaviour, Receiver},
 };
 use serde_json::{Value, json};
@@ -12,7 +12,7 @@ use super::{SOON, cluster, schedule, until};
 
 const MESSAGES: usize = 2_000;
 
-async fn messages_of(api: &Api, endpoint: &str, query: &str) -> Vec<Value> {
+async fn messages_of(api: &ApiClient, endpoint: &str, query: &str) -> Vec<Value> {
     let page = api.webhooks_get(&format!("/app/shop/endpoint/{endpoint}/msg?limit=250{query}")).await;
     page.expect_status(200).json()["data"].as_array().unwrap().clone()
 }

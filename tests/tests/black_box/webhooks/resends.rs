@@ -1,7 +1,7 @@
 //! Resending a message leaves its retry schedule alone.
 
 use onceward_tests::{
-    client::Api,
+    client::ApiClient,
     receiver::{Behaviour, Receiver},
 };
 use serde_json::{Value, json};
@@ -9,14 +9,14 @@ use serde_json::{Value, json};
 use super::{SOON, cluster, until};
 
 /// A message whose first attempt has failed, in an application of its own.
-pub struct Failing<'a> {
-    api: &'a Api,
+pub struct FailingMessage<'a> {
+    api: &'a ApiClient,
     app: &'a str,
     message: String,
 }
 
-impl<'a> Failing<'a> {
-    pub async fn new(api: &'a Api, receiver: &Receiver, app: &'a str, mut endpoint: Value) -> Failing<'a> {
+impl<'a> FailingMessage<'a> {
+    pub async fn new(api: &'a ApiClient, receiver: &Receiver, app: &'a str, mut endpoint: Value) -> FailingMessage<'a> {
         let path = format!("/{app}");
         receiver.behave(&path, Behaviour::Answer(500));
         endpoint["uid"] = "ep".into();
@@ -24,7 +24,7 @@ impl<'a> Failing<'a> {
         api.create_endpoint(app, receiver, &path, endpoint).await;
         let message = api.publish(app, "t", &json!({})).await.id;
         api.wait_attempts(app, &message, 1, SOON).await;
-        Failing { api, app, message }
+        FailingMessage { api, app, message }
     }
 
     pub async fn delivery(&self) -> Value {
@@ -51,12 +51,12 @@ impl<'a> Failing<'a> {
 async fn a_failed_resend_neither_uses_up_nor_moves_a_retry() {
     let cluster = cluster().nodes(1).data_shards(1).start().await;
     let (receiver, api) = (Receiver::start().await, cluster.api(1));
-    let soon = Failing::new(&api, &receiver, "soon", json!({"retryScheduleSeconds": [3, 1]})).await;
+    let soon = FailingMessage::new(&api, &receiver, "soon", json!({"retryScheduleSeconds": [3, 1]})).await;
     soon.resend().await;
 
     for ordering in ["best_effort", "fifo"] {
         let endpoint = json!({"retryScheduleSeconds": [3_600], "ordering": ordering});
-        let late = Failing::new(&api, &receiver, ordering, endpoint).await;
+        let late = FailingMessage::new(&api, &receiver, ordering, endpoint).await;
         let (planned, base) = (late.delivery().await, format!("/app/{ordering}/endpoint/ep"));
         assert_eq!(planned["statusText"], "sending");
         for _ in 0..3 {

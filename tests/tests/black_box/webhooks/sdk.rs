@@ -5,7 +5,7 @@ use onceward_tests::loopback::rerun_in_namespace;
 use tokio::process::Command;
 
 use super::{cluster, schedule};
-use crate::scripts::{JAVASCRIPT, PYTHON, installed, works};
+use crate::scripts::{JAVASCRIPT, PYTHON, assert_script_passes, installed};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_official_svix_sdk_for_python_works_with_only_its_server_url_changed() {
@@ -21,7 +21,7 @@ async fn the_official_svix_sdk_for_python_works_with_only_its_server_url_changed
         .await;
     let mut script = Command::new(installed(PYTHON));
     script.arg("sdk/webhooks.py");
-    works(script, &mut cluster).await;
+    assert_script_passes(script, &mut cluster).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -30,7 +30,7 @@ async fn the_official_svix_sdk_for_javascript_works_with_only_its_server_url_cha
     let mut cluster = cluster().set("webhooks.retry_schedule_ms", schedule(&[200, 200])).start().await;
     let mut script = Command::new("node");
     script.arg("sdk/webhooks.mjs").arg(installed(JAVASCRIPT));
-    works(script, &mut cluster).await;
+    assert_script_passes(script, &mut cluster).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -43,5 +43,5 @@ async fn each_call_and_parameter_of_the_svix_sdk_for_python_works_or_is_refused_
     let mut cluster = cluster().data_shards(2).set("webhooks.retry_schedule_ms", schedule(&[1])).start().await;
     let mut script = Command::new(installed(PYTHON));
     script.args(["-B", "sdk/svix_calls.py"]);
-    works(script, &mut cluster).await;
+    assert_script_passes(script, &mut cluster).await;
 }

@@ -6,9 +6,9 @@ use std::sync::{
 };
 
 use onceward_tests::{
-    client::Api,
+    client::ApiClient,
     receiver::Receiver,
-    webhooks::{Accepted, Endpoint},
+    webhooks::{AcceptedMessage, Endpoint},
 };
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
@@ -21,7 +21,7 @@ const ATTEMPTS: usize = 1_200;
 const SEARCHERS: usize = 16;
 const PUBLISHERS: usize = 16;
 
-async fn publish_all(apis: &[Api]) -> Vec<Accepted> {
+async fn publish_all(apis: &[ApiClient]) -> Vec<AcceptedMessage> {
     let mut publishing = JoinSet::new();
     for publisher in 0..PUBLISHERS {
         let api = apis[publisher % apis.len()].clone();
@@ -37,7 +37,7 @@ async fn publish_all(apis: &[Api]) -> Vec<Accepted> {
 }
 
 /// Reads all attempts of the endpoint. Returns how many there are.
-async fn walk(api: &Api, endpoint: &Endpoint, filter: &str) -> usize {
+async fn walk(api: &ApiClient, endpoint: &Endpoint, filter: &str) -> usize {
     let (mut found, mut iterator) = (0, String::new());
     loop {
         let path = format!("/app/searched/attempt/endpoint/{}?limit=250{filter}{iterator}", endpoint.id);

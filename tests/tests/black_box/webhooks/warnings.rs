@@ -1,6 +1,6 @@
 //! Tests that every field written to an endpoint takes effect, or gets a warning.
 
-use onceward_tests::{client::Api, receiver::Receiver};
+use onceward_tests::{client::ApiClient, receiver::Receiver};
 use serde_json::{Value, json};
 
 use super::cluster;
@@ -11,7 +11,7 @@ const OWN: &str = "/app/ann/endpoint";
 const OPERATIONAL: &str = "/operational-webhook/endpoint";
 
 /// Expects one warning for each of `words`, and returns the endpoint.
-async fn write(api: &Api, method: &str, path: &str, body: Value, words: &[&str]) -> Value {
+async fn write(api: &ApiClient, method: &str, path: &str, body: Value, words: &[&str]) -> Value {
     let answer = api.webhooks(method, path, &body).await;
     let endpoint = answer.json();
     let warnings: Vec<String> = serde_json::from_value(endpoint["warnings"].clone()).unwrap_or_default();

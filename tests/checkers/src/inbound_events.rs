@@ -6,13 +6,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
-    history::{Call, ForwardedEvent, History, Operation, Reply},
-    surviving,
+    history::{ClientCall, ForwardedEvent, History, Operation, Reply},
+    surviving_history,
     time::seconds,
     verdict::{Checker, Verdict},
 };
 
-pub(crate) struct Received;
+pub(crate) struct InboundEventChecker;
 
 /// Everything that the history says about one inbound event.
 #[derive(Default)]
@@ -33,7 +33,7 @@ pub(crate) fn acknowledgement(operation: &Operation) -> Option<(&String, bool)> 
 fn events(history: &History) -> BTreeMap<&str, Event<'_>> {
     let mut events = BTreeMap::<&str, Event<'_>>::new();
     for operation in &history.operations {
-        if let Call::Receive { event_id, copy, forged } = &operation.call {
+        if let ClientCall::Receive { event_id, copy, forged } = &operation.call {
             events.entry(event_id).or_default().sent.push((operation, *copy, *forged));
         }
     }
@@ -44,8 +44,8 @@ fn events(history: &History) -> BTreeMap<&str, Event<'_>> {
 }
 
 /// Returns how many events were acknowledged with 200 but have not reached the upstream yet.
-pub fn not_handed_over(history: &History) -> usize {
-    events(&surviving(history)).values().filter(|event| event.is_owed()).count()
+pub fn unforwarded_events(history: &History) -> usize {
+    events(&surviving_history(history)).values().filter(|event| event.awaits_forwarding()).count()
 }
 
 impl Event<'_> {
@@ -59,7 +59,7 @@ impl Event<'_> {
         self.answers().map(|(sent, ..)| sent.returned_us).min()
     }
 
-    fn is_owed(&self) -> bool {
+    fn awaits_forwarding(&self) -> bool {
         self.acknowledged_us().is_some() && !self.forwarded.iter().any(|it| it.accepted)
     }
 
@@ -94,7 +94,7 @@ impl Event<'_> {
                 wrong.push(format!("the upstream got a wrong signature at {}", seconds(*at_us)));
             }
         }
-        if self.is_owed() {
+        if self.awaits_forwarding() {
             wrong
                 .push(format!("answered with 200 at {}, but the upstream never accepted it", seconds(acknowledged_us)));
         }
@@ -102,7 +102,7 @@ impl Event<'_> {
     }
 }
 
-impl Checker for Received {
+impl Checker for InboundEventChecker {
     fn promise(&self) -> &'static str {
         "G16"
     }

@@ -30,7 +30,7 @@ pub(crate) trait Model {
 
     /// Whether `step` does the same for these two calls, which never returned. `false` is always correct, but then the
     /// search tries every subset of such calls.
-    fn are_alike(&self, _one: &Self::Call, _other: &Self::Call) -> bool {
+    fn are_equivalent(&self, _one: &Self::Call, _other: &Self::Call) -> bool {
         false
     }
 }
@@ -44,7 +44,7 @@ pub(crate) struct Span<C> {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Judgement {
+pub(crate) enum Linearizability {
     Linearizable,
     /// No order of the calls explains all responses up to that of the call at this index.
     Violated(usize),
@@ -58,7 +58,7 @@ struct Configuration<S> {
     done: u128,
 }
 
-pub(crate) fn judge<M: Model>(model: &M, spans: &[Span<M::Call>]) -> Judgement {
+pub(crate) fn check_linearizable<M: Model>(model: &M, spans: &[Span<M::Call>]) -> Linearizability {
     let mut search = Search {
         model,
         spans,
@@ -71,17 +71,19 @@ pub(crate) fn judge<M: Model>(model: &M, spans: &[Span<M::Call>]) -> Judgement {
     for event in events(spans) {
         match event {
             Event::Invoked(at) => {
-                let Some(slot) = search.slots.iter().position(Option::is_none) else { return Judgement::Undecided };
+                let Some(slot) = search.slots.iter().position(Option::is_none) else {
+                    return Linearizability::Undecided;
+                };
                 search.begin(at, slot);
             }
             Event::Returned { at, at_us } => match search.finish(at, at_us) {
-                None => return Judgement::Undecided,
-                Some(0) => return Judgement::Violated(at),
+                None => return Linearizability::Undecided,
+                Some(0) => return Linearizability::Violated(at),
                 Some(_) => {}
             },
         }
     }
-    Judgement::Linearizable
+    Linearizability::Linearizable
 }
 
 enum Event {
@@ -123,7 +125,7 @@ impl<M: Model> Search<'_, M> {
         let span = &self.spans[call];
         if span.returned_us.is_none() {
             for (other, at) in self.slots.iter().enumerate() {
-                let is_alike = |at: usize| self.model.are_alike(&self.spans[at].call, &span.call);
+                let is_alike = |at: usize| self.model.are_equivalent(&self.spans[at].call, &span.call);
                 if self.open & 1 << other != 0 && at.is_some_and(is_alike) {
                     self.alike_before[slot] |= 1 << other;
                 }
@@ -143,7 +145,7 @@ impl<M: Model> Search<'_, M> {
         while let Some(configuration) = waiting.pop_front() {
             if configuration.done & bit != 0 {
                 let done = configuration.done & !bit;
-                if finished.gains(&configuration.state, done) {
+                if finished.insert(&configuration.state, done) {
                     self.configurations.push(Configuration { done, ..configuration });
                 }
                 continue;
@@ -156,7 +158,7 @@ impl<M: Model> Search<'_, M> {
                 self.steps_left = self.steps_left.checked_sub(1)?;
                 let done = configuration.done | 1 << other;
                 for state in self.model.step(&configuration.state, &self.spans[at].call, now_us) {
-                    if seen.gains(&state, done) {
+                    if seen.insert(&state, done) {
                         waiting.push_back(Configuration { state, done });
                     }
                 }
@@ -180,7 +182,7 @@ impl<S: Clone + Eq + Hash> Frontier<S> {
     }
 
     /// Adds the configuration unless it is redundant, and returns whether it was added.
-    fn gains(&mut self, state: &S, done: u128) -> bool {
+    fn insert(&mut self, state: &S, done: u128) -> bool {
         let needs = done & self.open;
         let others = self.least.entry((state.clone(), done & !self.open)).or_default();
         let gains = others.iter().all(|other| other & needs != *other);
@@ -225,7 +227,7 @@ mod tests {
             }
         }
 
-        fn are_alike(&self, one: &Access, other: &Access) -> bool {
+        fn are_equivalent(&self, one: &Access, other: &Access) -> bool {
             one == other
         }
     }
@@ -239,22 +241,22 @@ mod tests {
     #[test]
     fn calls_under_way_at_once_take_effect_in_any_order() {
         let history = [span(0, 9, Write(1)), span(1, 8, Write(2)), span(10, 11, Read(1)), span(12, 13, Read(1))];
-        assert_eq!(judge(&Register, &history), Judgement::Linearizable);
+        assert_eq!(check_linearizable(&Register, &history), Linearizability::Linearizable);
     }
 
     #[test]
     fn a_read_that_goes_back_is_told() {
         let history = [span(0, 9, Write(1)), span(1, 2, Read(1)), span(3, 4, Read(0))];
-        assert_eq!(judge(&Register, &history), Judgement::Violated(2));
+        assert_eq!(check_linearizable(&Register, &history), Linearizability::Violated(2));
     }
 
     #[test]
     fn a_call_of_unknown_outcome_takes_effect_late_or_never_but_once() {
         let history =
             |last| [span(0, None, Write(1)), span(1, 2, Read(0)), span(3, 4, Write(2)), span(5, 6, Read(last))];
-        assert_eq!(judge(&Register, &history(1)), Judgement::Linearizable);
-        assert_eq!(judge(&Register, &history(2)), Judgement::Linearizable);
-        assert_eq!(judge(&Register, &history(0)), Judgement::Violated(3));
+        assert_eq!(check_linearizable(&Register, &history(1)), Linearizability::Linearizable);
+        assert_eq!(check_linearizable(&Register, &history(2)), Linearizability::Linearizable);
+        assert_eq!(check_linearizable(&Register, &history(0)), Linearizability::Violated(3));
         let twice = [
             span(0, None, Write(1)),
             span(1, 2, Read(1)),
@@ -262,23 +264,26 @@ mod tests {
             span(5, 6, Read(2)),
             span(7, 8, Read(1)),
         ];
-        assert_eq!(judge(&Register, &twice), Judgement::Violated(4));
+        assert_eq!(check_linearizable(&Register, &twice), Linearizability::Violated(4));
     }
 
     #[test]
     fn too_many_calls_under_way_are_undecided() {
         let history: Vec<_> = (0..200).map(|_| span(0, None, Write(1))).collect();
-        assert_eq!(judge(&Register, &history), Judgement::Undecided);
+        assert_eq!(check_linearizable(&Register, &history), Linearizability::Undecided);
     }
 
     #[test]
     fn many_equal_calls_of_unknown_outcome_are_decided() {
         let judged = |read| {
             let unknown = (0..100).map(|_| span(0, None, Increase));
-            judge(&Register, &unknown.chain([span(1, 2, Read(50)), span(3, 4, Read(read))]).collect::<Vec<_>>())
+            check_linearizable(
+                &Register,
+                &unknown.chain([span(1, 2, Read(50)), span(3, 4, Read(read))]).collect::<Vec<_>>(),
+            )
         };
-        assert_eq!([50, 100].map(judged), [Judgement::Linearizable; 2]);
-        assert_eq!([49, 101].map(judged), [Judgement::Violated(101); 2]);
+        assert_eq!([50, 100].map(judged), [Linearizability::Linearizable; 2]);
+        assert_eq!([49, 101].map(judged), [Linearizability::Violated(101); 2]);
     }
 
     /// Decides linearizability by brute force, trying every order of the calls.
@@ -312,7 +317,7 @@ mod tests {
         #[test]
         fn the_judgement_is_that_of_trying_all_orders(spans in prop::collection::vec(any_span(), 0..7)) {
             let expected = is_linearizable(0, &spans.iter().collect::<Vec<_>>());
-            prop_assert_eq!(judge(&Register, &spans) == Judgement::Linearizable, expected);
+            prop_assert_eq!(check_linearizable(&Register, &spans) == Linearizability::Linearizable, expected);
         }
     }
 }

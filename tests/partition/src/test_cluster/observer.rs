@@ -15,13 +15,13 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::{Arena, Inner, RESPONSE_TIMEOUT, layouts::Layouts};
+use super::{Inner, RESPONSE_TIMEOUT, TestCluster, layouts::Layouts};
 
 const OBSERVE_INTERVAL: Duration = Duration::from_millis(200);
 
 /// What the observer has learned about the cluster.
 #[derive(Debug, Default)]
-pub struct Observed {
+pub struct Observations {
     /// The newest term of each shard, and its leader.
     leaders: BTreeMap<u16, (u64, Option<u16>)>,
     /// The newest term of each shard that had a leader.
@@ -33,13 +33,13 @@ pub struct Observed {
     /// How far each node's wall clock is off, according to the last other node that was asked.
     pub wall_clock_offsets_ms: BTreeMap<u16, i64>,
     /// See [`TestCluster::failures`].
-    pub wrong: Vec<String>,
+    pub failures: Vec<String>,
     /// Whether [`TestCluster::abort_run`] was called.
-    pub is_given_up: bool,
+    pub is_aborted: bool,
     pub(super) layouts: Layouts,
 }
 
-impl Observed {
+impl Observations {
     pub fn leader(&self, shard: u16) -> Option<u16> {
         self.leaders.get(&shard).and_then(|(_, leader)| *leader)
     }
@@ -57,7 +57,7 @@ impl Observed {
     }
 
     /// Adds what the nodes said at about the same time. Returns the shards that changed.
-    fn take(&mut self, statuses: &[ClusterStatus]) -> Vec<(u16, u64, Option<u16>)> {
+    fn update(&mut self, statuses: &[ClusterStatus]) -> Vec<(u16, u64, Option<u16>)> {
         let mut newest: BTreeMap<u16, (u64, Option<u16>)> = BTreeMap::new();
         for status in statuses {
             for shard in &status.shards {
@@ -91,7 +91,7 @@ impl Observed {
 }
 
 /// Starts the observer task, which runs until it is aborted or the cluster is dropped.
-pub fn start(arena: &Arena) -> JoinHandle<()> {
+pub fn start(arena: &TestCluster) -> JoinHandle<()> {
     let inner = Arc::downgrade(&arena.inner);
     tokio::spawn(async move {
         while poll_cluster(&inner).await.is_some() {
@@ -101,7 +101,7 @@ pub fn start(arena: &Arena) -> JoinHandle<()> {
 }
 
 async fn poll_cluster(inner: &Weak<Inner>) -> Option<()> {
-    let arena = Arena { inner: inner.upgrade()? };
+    let arena = TestCluster { inner: inner.upgrade()? };
     let mut asked = JoinSet::new();
     for api in arena.direct() {
         asked.spawn(async move { Some(timeout(RESPONSE_TIMEOUT, api.try_get("/v1/cluster")).await.ok()?.ok()?.body) });
@@ -109,20 +109,20 @@ async fn poll_cluster(inner: &Weak<Inner>) -> Option<()> {
     let bodies: Vec<String> = asked.join_all().await.into_iter().flatten().collect();
     let statuses: Vec<ClusterStatus> = bodies.iter().filter_map(|body| serde_json::from_str(body).ok()).collect();
     let at_us = arena.inner.recorder.now_us();
-    for (shard, term, node) in arena.inner.observed.lock().take(&statuses) {
+    for (shard, term, node) in arena.inner.observed.lock().update(&statuses) {
         arena.inner.recorder.record(Record::Leader(Leader { at_us, shard, term, node }));
     }
     let views = bodies.iter().filter_map(|body| serde_json::from_str(body).ok());
-    for (node, shard, serial) in arena.inner.observed.lock().layouts.take(views) {
+    for (node, shard, serial) in arena.inner.observed.lock().layouts.update(views) {
         arena.inner.recorder.record(Record::Replica(Replica { at_us, node, shard, serial }));
     }
-    arena.restart_ended().await;
+    arena.restart_exited().await;
     Some(())
 }
 
-impl Arena {
+impl TestCluster {
     /// Records which processes ended unexpectedly, and starts them again, as an operator would.
-    pub(super) async fn restart_ended(&self) {
+    pub(super) async fn restart_exited(&self) {
         let mut cluster = self.inner.cluster.lock().await;
         for node in self.nodes() {
             if self.inner.faults.lock().down.contains(&node) {
@@ -159,15 +159,15 @@ mod tests {
 
     #[test]
     fn the_newest_term_decides_who_leads_and_an_old_leader_that_does_not_know_it_changes_nothing() {
-        let mut observed = Observed::default();
-        assert_eq!(observed.take(&[says(1, 4, Some(1)), says(2, 4, None)]), [(1, 4, Some(1))]);
-        assert_eq!(observed.take(&[says(1, 4, Some(1)), says(2, 5, Some(2))]), [(1, 5, Some(2))]);
-        assert_eq!(observed.take(&[says(1, 4, Some(1))]), []);
-        assert_eq!(observed.take(&[says(2, 5, None), says(3, 5, None)]), [(1, 5, None)]);
+        let mut observed = Observations::default();
+        assert_eq!(observed.update(&[says(1, 4, Some(1)), says(2, 4, None)]), [(1, 4, Some(1))]);
+        assert_eq!(observed.update(&[says(1, 4, Some(1)), says(2, 5, Some(2))]), [(1, 5, Some(2))]);
+        assert_eq!(observed.update(&[says(1, 4, Some(1))]), []);
+        assert_eq!(observed.update(&[says(2, 5, None), says(3, 5, None)]), [(1, 5, None)]);
         assert_eq!((observed.leader(1), observed.leaders_changed), (None, 1));
         // First it is known that there is an election, and then who won it.
-        observed.take(&[says(3, 6, None)]);
-        observed.take(&[says(3, 6, Some(3))]);
+        observed.update(&[says(3, 6, None)]);
+        observed.update(&[says(3, 6, Some(3))]);
         assert_eq!((observed.leader(1), observed.leaders_changed), (Some(3), 2));
     }
 }

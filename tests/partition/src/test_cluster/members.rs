@@ -12,15 +12,15 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::{Arena, POLL_INTERVAL, READY_MAX, RESPONSE_TIMEOUT};
+use super::{POLL_INTERVAL, READY_MAX, RESPONSE_TIMEOUT, TestCluster};
 
 /// The shards have this many replicas between two nemeses.
 pub const REPLICAS: u8 = 3;
 /// How long a membership change may take. Other nemeses may block it for as long as they act.
 pub(super) const CHANGE_MAX: Duration = Duration::from_secs(120);
-pub(super) const ORDER_EVERY: Duration = Duration::from_millis(200);
+pub(super) const ADMIN_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
-impl Arena {
+impl TestCluster {
     pub(crate) fn members(&self) -> Vec<u16> {
         self.inner.members.lock().iter().copied().collect()
     }
@@ -30,13 +30,13 @@ impl Arena {
     }
 
     /// Returns the nodes that stand by.
-    pub(crate) fn outsiders(&self) -> Vec<u16> {
+    pub(crate) fn standby_nodes(&self) -> Vec<u16> {
         self.nodes().into_iter().filter(|node| !self.is_member(*node)).collect()
     }
 
     /// Like [`TestCluster::lock_links`], for the members and their directories. Take this lock before those for links
     /// and processes.
-    pub(crate) async fn take_layout(&self) -> OwnedMutexGuard<()> {
+    pub(crate) async fn lock_layout(&self) -> OwnedMutexGuard<()> {
         self.inner.layout.clone().lock_owned().await
     }
 
@@ -46,7 +46,7 @@ impl Arena {
         let drain = async |node: &u16| -> Result<()> {
             // A node may show an old layout, but the response to a drain request comes from the newest one.
             let path = format!("/v1/cluster/nodes/{node}/drain");
-            self.order("POST", &path, json!({}), |answer| answer.status == 404).await?;
+            self.admin_request("POST", &path, json!({}), |answer| answer.status == 404).await?;
             self.inner.members.lock().remove(node);
             let mut cluster = self.inner.cluster.lock().await;
             cluster.kill(*node);
@@ -58,24 +58,26 @@ impl Arena {
     }
 
     /// Adds the standby nodes to the cluster. Replicas move to them afterwards.
-    pub(crate) async fn admit_outsiders(&self) -> Result<()> {
+    pub(crate) async fn join_standby_nodes(&self) -> Result<()> {
         self.record_members(None);
         let admit = async |node: u16| -> Result<()> {
-            let (host, _) = self.observer_of(node).url.rsplit_once(':').expect("a node has a port");
+            let (host, _) = self.direct_client(node).url.rsplit_once(':').expect("a node has a port");
             let port = self.inner.cluster.lock().await.node(node).peer_port;
             let body = json!({ "peer_address": format!("{}:{port}", host.trim_start_matches("http://")) });
             let is_in = |answer: &ApiResponse| answer.status == 200 && answer.json()["state"] == "member";
-            self.order("POST", &format!("/v1/cluster/nodes/{node}/join"), body, is_in).await?;
+            self.admin_request("POST", &format!("/v1/cluster/nodes/{node}/join"), body, is_in).await?;
             self.inner.members.lock().insert(node);
             Ok(())
         };
-        futures::future::try_join_all(self.outsiders().into_iter().map(admit)).await.map(drop)
+        futures::future::try_join_all(self.standby_nodes().into_iter().map(admit)).await.map(drop)
     }
 
     /// Gives the shards this many replicas, and waits until they have them.
     pub(crate) async fn set_replicas(&self, replicas: u8) -> Result<()> {
-        self.order("PUT", "/v1/cluster/replicas", json!({ "replicas": replicas }), |answer| answer.status == 200)
-            .await?;
+        self.admin_request("PUT", "/v1/cluster/replicas", json!({ "replicas": replicas }), |answer| {
+            answer.status == 200
+        })
+        .await?;
         self.wait_settled(replicas).await
     }
 
@@ -103,7 +105,7 @@ impl Arena {
 
     /// Retries an admin request on one member after the other, until `is_done` accepts the response. It also waits for
     /// the response of a frozen node, which might otherwise apply the request after a later, opposite one.
-    pub(super) async fn order(
+    pub(super) async fn admin_request(
         &self,
         method: &str,
         path: &str,
@@ -114,7 +116,7 @@ impl Arena {
         let insist = async {
             for turn in 0.. {
                 let members = self.members();
-                let answer = self.observer_of(members[turn % members.len()]).try_json(method, path, &body).await;
+                let answer = self.direct_client(members[turn % members.len()]).try_json(method, path, &body).await;
                 match answer {
                     Ok(answer) if is_done(&answer) => return,
                     Ok(ApiResponse { status: 200 | 409 | 503 | 504, body, .. }) => last = body,
@@ -123,7 +125,7 @@ impl Arena {
                     }
                     Err(_) => {}
                 }
-                sleep(ORDER_EVERY).await;
+                sleep(ADMIN_RETRY_INTERVAL).await;
             }
         };
         timeout(CHANGE_MAX, insist).await.map_err(|_| self.stuck(&format!("{path} is still answered with {last}")))
@@ -139,7 +141,7 @@ impl Arena {
         nodes.iter().for_each(|node| self.launch(cluster, *node));
         let wait = async {
             for &node in nodes {
-                let ask = || timeout(RESPONSE_TIMEOUT, self.observer_of(node).try_get("/readyz"));
+                let ask = || timeout(RESPONSE_TIMEOUT, self.direct_client(node).try_get("/readyz"));
                 while cluster.node(node).is_running() && !matches!(ask().await, Ok(Ok(_))) {
                     sleep(POLL_INTERVAL).await;
                 }

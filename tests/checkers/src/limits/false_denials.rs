@@ -6,18 +6,18 @@
 
 use super::{Bucket, policy_timeline::Policy};
 use crate::{
-    history::{Call, History, Mode, Operation, Reply},
+    history::{ClientCall, History, Mode, Operation, Reply},
     time::seconds,
 };
 
 /// Describes the first check that was denied although the bucket must have had enough tokens.
-pub(super) fn without_cause(policy: &Policy, bucket: &Bucket<'_>, history: &History) -> Option<String> {
-    let lacking = policy.may_lack(history)?;
+pub(super) fn find_false_denial(policy: &Policy, bucket: &Bucket<'_>, history: &History) -> Option<String> {
+    let lacking = policy.max_lost_tokens(history)?;
     // A check of several buckets may hold tokens of each for a while, whatever its answer. G11 judges that they come
     // back.
-    let alone = bucket.operations.iter().filter(|operation| !is_of_several(operation));
+    let alone = bucket.operations.iter().filter(|operation| !is_multi_bucket(operation));
     let mut taken: Vec<(u64, u64)> =
-        alone.filter_map(|operation| may_take(operation)).chain(bucket.in_company.clone()).collect();
+        alone.filter_map(|operation| may_take(operation)).chain(bucket.multi_bucket_checks.clone()).collect();
     taken.sort_unstable();
     let mut sum = 0;
     for (_, cost) in &mut taken {
@@ -26,7 +26,7 @@ pub(super) fn without_cause(policy: &Policy, bucket: &Bucket<'_>, history: &Hist
     }
     let banned_us = bucket.bans.iter().map(|ban| ban.invoked_us).min().unwrap_or(u64::MAX);
     bucket.operations.iter().filter(|operation| operation.returned_us < banned_us).find_map(|operation| {
-        let cost = denied(operation).filter(|_| !is_of_several(operation))?;
+        let cost = denied(operation).filter(|_| !is_multi_bucket(operation))?;
         let before = taken.partition_point(|(invoked_us, _)| *invoked_us <= operation.returned_us);
         let taken = before.checked_sub(1).map_or(0, |last| taken[last].1);
         let capacity = policy.capacity_min(operation.returned_us).saturating_sub(lacking);
@@ -37,14 +37,14 @@ pub(super) fn without_cause(policy: &Policy, bucket: &Bucket<'_>, history: &Hist
     })
 }
 
-fn is_of_several(operation: &Operation) -> bool {
-    matches!(&operation.call, Call::Check { items, .. } if items.len() > 1)
+fn is_multi_bucket(operation: &Operation) -> bool {
+    matches!(&operation.call, ClientCall::Check { items, .. } if items.len() > 1)
 }
 
 /// For a check that may have taken something: when it was made, and how much it may have taken.
 fn may_take(operation: &Operation) -> Option<(u64, u64)> {
     match &operation.call {
-        Call::Check { items, mode: Mode::Enforce | Mode::Shadow, .. } if denied(operation).is_none() => {
+        ClientCall::Check { items, mode: Mode::Enforce | Mode::Shadow, .. } if denied(operation).is_none() => {
             Some((operation.invoked_us, items.iter().map(|item| item.cost).sum()))
         }
         _ => None,
@@ -53,7 +53,7 @@ fn may_take(operation: &Operation) -> Option<(u64, u64)> {
 
 /// The cost of a check that was denied by the shard of this bucket.
 fn denied(operation: &Operation) -> Option<u64> {
-    let (Call::Check { items, .. }, Some(Reply::Checked { allowed: false, results })) =
+    let (ClientCall::Check { items, .. }, Some(Reply::Checked { allowed: false, results })) =
         (&operation.call, operation.reply())
     else {
         return None;

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{Arena, FAULT_VARIABLE, POLL_INTERVAL, READY_MAX};
+use super::{FAULT_VARIABLE, POLL_INTERVAL, READY_MAX, TestCluster};
 
 const MAX_FORMAT_VARIABLE: &str = "ONCEWARD_NODE__MAX_FORMAT";
 /// The format of the release whose responses don't report any format.
@@ -46,7 +46,7 @@ pub(super) struct Builds {
     fault: Option<String>,
     upgraded: Mutex<BTreeSet<u16>>,
     comparison: Mutex<Comparison>,
-    /// How many compared states of each shard [`Arena::take_compared`] has returned.
+    /// How many compared states of each shard [`TestCluster::take_compared`] has returned.
     taken: Mutex<BTreeMap<u16, u64>>,
 }
 
@@ -127,7 +127,7 @@ impl Formats {
     }
 }
 
-impl Arena {
+impl TestCluster {
     fn builds(&self) -> &Builds {
         self.inner.builds.as_ref().expect("only the plan of a mixed run changes builds")
     }
@@ -156,7 +156,7 @@ impl Arena {
     /// Asks a node until it answers. Returns `None` if it doesn't within [`READY_MAX`].
     pub(crate) async fn formats(&self, node: u16) -> Option<Formats> {
         let ask = async || {
-            let answer = timeout(STATUS_MAX, self.observer_of(node).try_get("/v1/cluster")).await.ok()?.ok()?;
+            let answer = timeout(STATUS_MAX, self.direct_client(node).try_get("/v1/cluster")).await.ok()?.ok()?;
             Formats::of(&serde_json::from_str(&answer.body).ok()?)
         };
         let deadline = Instant::now() + READY_MAX;

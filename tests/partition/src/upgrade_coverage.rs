@@ -6,15 +6,15 @@ use std::fmt;
 use onceward_checkers::history::{History, Run};
 
 use crate::nemesis::upgrade::{
-    AFTER_KILL, DATA_STATES_COMPARED, REPLICAS_UPGRADED, STEPS_BACK, SYSTEM_STATES_COMPARED, UPGRADES,
+    AFTER_KILL, DATA_STATES_COMPARED, REPLICAS_UPGRADED, ROLLBACKS, SYSTEM_STATES_COMPARED, UPGRADES,
 };
 
-pub struct Mixed<'h>(&'h History);
+pub struct UpgradeCoverage<'h>(&'h History);
 
-impl Mixed<'_> {
+impl UpgradeCoverage<'_> {
     /// Returns `None` if the run had only one build.
-    pub fn of(history: &History) -> Option<Mixed<'_>> {
-        history.run.as_ref().is_some_and(Run::is_mixed).then_some(Mixed(history))
+    pub fn of(history: &History) -> Option<UpgradeCoverage<'_>> {
+        history.run.as_ref().is_some_and(Run::is_mixed).then_some(UpgradeCoverage(history))
     }
 
     fn count(&self, name: &str) -> u64 {
@@ -26,7 +26,7 @@ impl Mixed<'_> {
     pub fn shortcomings(&self) -> Vec<String> {
         let required = [
             (UPGRADES, "no node was upgraded"),
-            (STEPS_BACK, "no node was stepped back"),
+            (ROLLBACKS, "no node was stepped back"),
             (SYSTEM_STATES_COMPARED, "the system shard was not compared between the builds"),
             (DATA_STATES_COMPARED, "no data shard was compared between the builds"),
             (REPLICAS_UPGRADED, "the upgrade was not finished"),
@@ -35,14 +35,14 @@ impl Mixed<'_> {
     }
 }
 
-impl fmt::Display for Mixed<'_> {
+impl fmt::Display for UpgradeCoverage<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
             "upgrades: {}, steps back: {} ({} of these restarts after kill -9); states compared between the builds: {}; \
              replicas with the newest format in the end: {}",
             self.count(UPGRADES),
-            self.count(STEPS_BACK),
+            self.count(ROLLBACKS),
             self.count(AFTER_KILL),
             self.count(SYSTEM_STATES_COMPARED) + self.count(DATA_STATES_COMPARED),
             self.count(REPLICAS_UPGRADED),

@@ -3,11 +3,11 @@
 //! An admitted id counts once, however often it is used, until it is refunded. The next check with it takes tokens
 //! again, and may be refunded again.
 
-use super::most::{Admission, Gift};
+use super::over_admission::{Admission, TopUp};
 
 /// The calls with a request_id on one bucket that may have taken effect.
 #[derive(Default)]
-pub(super) struct Identified {
+pub(super) struct RequestIdCalls {
     checks: Vec<PossibleAdmission>,
     refunds: Vec<Refund>,
 }
@@ -33,12 +33,12 @@ impl Refund {
     }
 }
 
-impl Identified {
+impl RequestIdCalls {
     pub(super) fn record_check(&mut self, invoked_us: u64, admitted_us: Option<u64>, cost: u64) {
         self.checks.push(PossibleAdmission { invoked_us, admitted_us, cost });
     }
 
-    pub(super) fn refunded(&mut self, invoked_us: u64, refunded_us: Option<u64>, cost: u64) {
+    pub(super) fn record_refund(&mut self, invoked_us: u64, refunded_us: Option<u64>, cost: u64) {
         self.refunds.push(Refund { invoked_us, refunded_us, cost });
     }
 
@@ -74,15 +74,15 @@ impl Identified {
 
     /// Returns the most that refunds may have given back. A retried refund gives tokens back only once, unless the id
     /// may have taken tokens again in between.
-    pub(super) fn gifts(&mut self) -> Vec<Gift> {
+    pub(super) fn top_ups(&mut self) -> Vec<TopUp> {
         self.refunds.sort_unstable_by_key(|refund| refund.invoked_us);
-        let mut gifts: Vec<Gift> = Vec::new();
+        let mut gifts: Vec<TopUp> = Vec::new();
         // The latest time at which any refund of the last top-up may have taken effect.
         let mut latest_us = 0;
         for refund in &self.refunds {
             let until_us = refund.until_us();
             latest_us = until_us.max(latest_us);
-            let charged_between = |gift: &Gift| {
+            let charged_between = |gift: &TopUp| {
                 self.checks.len() > 1
                     && self.checks.iter().any(|check| {
                         check.admitted_us.is_none_or(|at_us| at_us >= gift.from_us) && check.invoked_us <= latest_us
@@ -94,7 +94,7 @@ impl Identified {
                     gift.amount = gift.amount.max(refund.cost);
                 }
                 None => {
-                    gifts.push(Gift { from_us: refund.invoked_us, until_us, amount: refund.cost });
+                    gifts.push(TopUp { from_us: refund.invoked_us, until_us, amount: refund.cost });
                     latest_us = until_us;
                 }
             }

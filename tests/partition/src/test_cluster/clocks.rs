@@ -7,12 +7,12 @@ use onceward_checkers::history::{Record, WallClock};
 use onceward_tests::{cluster::Cluster, failpoints::Failpoints};
 use tokio::sync::OwnedMutexGuard;
 
-use super::{ActiveFaults, Arena};
+use super::{ActiveFaults, TestCluster};
 use crate::month_end;
 
-impl Arena {
+impl TestCluster {
     /// Like [`TestCluster::lock_links`], for wall clocks. Take this lock before the one for processes.
-    pub(crate) async fn take_wall_clocks(&self) -> OwnedMutexGuard<()> {
+    pub(crate) async fn lock_wall_clocks(&self) -> OwnedMutexGuard<()> {
         self.inner.wall_clocks.clone().lock_owned().await
     }
 

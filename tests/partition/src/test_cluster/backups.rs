@@ -18,8 +18,8 @@ use tokio::{
 };
 
 use super::{
-    Arena, FAULT_VARIABLE,
-    members::{CHANGE_MAX, ORDER_EVERY},
+    FAULT_VARIABLE, TestCluster,
+    members::{ADMIN_RETRY_INTERVAL, CHANGE_MAX},
 };
 
 pub(crate) struct Backup {
@@ -28,7 +28,7 @@ pub(crate) struct Backup {
     pub taken_us: RangeInclusive<u64>,
 }
 
-impl Arena {
+impl TestCluster {
     /// Takes a backup. If that fails, as it may while other nemeses act, the same command is given again.
     pub(crate) async fn back_up(&self) -> Result<Backup> {
         let dir = self.inner.cluster.lock().await.dir().join("backup");
@@ -36,7 +36,7 @@ impl Arena {
         let mut command = self.command("backup");
         command.arg("--to").arg(&dir);
         for member in self.members() {
-            command.arg("--url").arg(&self.observer_of(member).url);
+            command.arg("--url").arg(&self.direct_client(member).url);
         }
         if !self.host().is_loopback() {
             command.env("ONCEWARD_TOKEN", TOKEN);
@@ -46,7 +46,7 @@ impl Arena {
             match run(&mut command).await {
                 Ok(()) => return Ok(Backup { dir, taken_us: from_us..=recorder.now_us() }),
                 Err(error) if Instant::now() >= deadline => return Err(error.context("no backup succeeds")),
-                Err(_) => sleep(ORDER_EVERY).await,
+                Err(_) => sleep(ADMIN_RETRY_INTERVAL).await,
             }
         }
     }
@@ -78,7 +78,8 @@ impl Arena {
     }
 
     pub(crate) async fn release_deliveries(&self) -> Result<()> {
-        self.order("POST", "/v1/cluster/restored/release-deliveries", json!({}), |answer| answer.status == 200).await
+        self.admin_request("POST", "/v1/cluster/restored/release-deliveries", json!({}), |answer| answer.status == 200)
+            .await
     }
 
     fn command(&self, name: &str) -> Command {

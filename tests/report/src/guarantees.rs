@@ -3,45 +3,45 @@
 use onceward_checkers::verdict::Verdict;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum PromiseStatus {
+pub enum GuaranteeStatus {
     Kept,
     Violated,
     Untested,
 }
 
-impl PromiseStatus {
+impl GuaranteeStatus {
     pub fn word(self) -> &'static str {
         match self {
-            PromiseStatus::Kept => "Kept",
-            PromiseStatus::Violated => "Violated",
-            PromiseStatus::Untested => "Untested",
+            GuaranteeStatus::Kept => "Kept",
+            GuaranteeStatus::Violated => "Violated",
+            GuaranteeStatus::Untested => "Untested",
         }
     }
 
     pub fn class(self) -> &'static str {
         match self {
-            PromiseStatus::Kept => "good",
-            PromiseStatus::Violated => "bad",
-            PromiseStatus::Untested => "doubt",
+            GuaranteeStatus::Kept => "good",
+            GuaranteeStatus::Violated => "bad",
+            GuaranteeStatus::Untested => "doubt",
         }
     }
 }
 
-pub fn status(verdict: &Verdict) -> PromiseStatus {
-    match (verdict.kept(), verdict.tested()) {
-        (false, _) => PromiseStatus::Violated,
-        (true, true) => PromiseStatus::Kept,
-        (true, false) => PromiseStatus::Untested,
+pub fn status(verdict: &Verdict) -> GuaranteeStatus {
+    match (verdict.holds(), verdict.tested()) {
+        (false, _) => GuaranteeStatus::Violated,
+        (true, true) => GuaranteeStatus::Kept,
+        (true, false) => GuaranteeStatus::Untested,
     }
 }
 
 /// Returns whether this is one of the product's guarantees G1 to G17. The others are requirements on the run itself.
-pub fn is_promise(name: &str) -> bool {
+pub fn is_guarantee(name: &str) -> bool {
     name.starts_with('G')
 }
 
 /// Returns the name of a guarantee, and a sentence that explains it.
-pub fn words(promise: &str) -> (&'static str, &'static str) {
+pub fn description(promise: &str) -> (&'static str, &'static str) {
     match promise {
         "G1" => (
             "Limits never over-admit",

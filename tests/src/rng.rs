@@ -3,19 +3,19 @@
 
 /// A seeded random number generator (SplitMix64). It visits every state, and every seed is a good one.
 #[derive(Debug, Clone)]
-pub struct Draw(u64);
+pub struct SeededRng(u64);
 
-impl Draw {
+impl SeededRng {
     /// Returns a generator for a seed and a name. Different names give independent numbers.
-    pub fn new(seed: u64, name: &str) -> Draw {
-        let mut draw = Draw(seed);
+    pub fn new(seed: u64, name: &str) -> SeededRng {
+        let mut draw = SeededRng(seed);
         for byte in name.bytes() {
-            draw.0 = draw.draw() ^ u64::from(byte);
+            draw.0 = draw.next_u64() ^ u64::from(byte);
         }
         draw
     }
 
-    pub fn draw(&mut self) -> u64 {
+    pub fn next_u64(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
@@ -24,7 +24,7 @@ impl Draw {
 
     /// A number from 0 to `bound` − 1, which must not be 0. The distribution is even enough for small bounds.
     pub fn below(&mut self, bound: u64) -> u64 {
-        self.draw() % bound
+        self.next_u64() % bound
     }
 
     /// A number from `least` to `most`, both included.
@@ -56,17 +56,17 @@ impl Draw {
 
 #[cfg(test)]
 mod tests {
-    use super::Draw;
+    use super::SeededRng;
 
     #[test]
     fn a_seed_draws_the_same_for_ever_and_names_draw_apart() {
         let of = |seed, name| {
-            let mut draw = Draw::new(seed, name);
-            [draw.draw(), draw.draw()]
+            let mut draw = SeededRng::new(seed, name);
+            [draw.next_u64(), draw.next_u64()]
         };
         assert_eq!(of(7, "limits"), of(7, "limits"));
         assert_ne!(of(7, "limits"), of(7, "limit"));
         assert_ne!(of(7, "limits"), of(8, "limits"));
-        assert_eq!(Draw(0).draw(), 0xe220_a839_7b1d_cdaf, "the published first number of SplitMix64");
+        assert_eq!(SeededRng(0).next_u64(), 0xe220_a839_7b1d_cdaf, "the published first number of SplitMix64");
     }
 }

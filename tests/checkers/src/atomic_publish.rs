@@ -4,14 +4,14 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use crate::{
-    bounds::at_least_us,
-    history::{Call, History, Message, Operation, Reply},
-    record::KeyName,
+    bounds::min_real_time_us,
+    history::{ClientCall, History, Message, Operation, Reply},
+    record_model::KeyName,
     time::seconds,
     verdict::{Checker, Verdict},
 };
 
-pub struct Together;
+pub struct AtomicPublishChecker;
 
 /// An application, and the event id of one of its messages.
 type Event<'a> = (&'a str, &'a str);
@@ -36,23 +36,23 @@ struct LastRecord<'a> {
 
 /// What is known about a message.
 #[derive(Default)]
-struct Seen<'a> {
+struct MessageEvidence<'a> {
     /// The evidence that the message exists, such as `delivered at …`, for violation messages.
     exists: Option<String>,
-    last: Option<Last<'a>>,
+    last: Option<FinalRead<'a>>,
 }
 
-enum Last<'a> {
+enum FinalRead<'a> {
     Absent,
     Found { id: &'a str, digest: Option<&'a str> },
 }
 
 /// What the history says about completions, records and messages, indexed for the check.
-struct Facts<'a> {
+struct HistoryIndex<'a> {
     completions: BTreeMap<CompletionName<'a>, Completion<'a>>,
     records: HashMap<KeyName<'a>, LastRecord<'a>>,
     ttl_us: HashMap<KeyName<'a>, u64>,
-    seen: HashMap<Event<'a>, Seen<'a>>,
+    seen: HashMap<Event<'a>, MessageEvidence<'a>>,
     /// Keys that may have been deleted. Their stored completions cannot be read any more.
     deleted: HashSet<KeyName<'a>>,
     /// Events that may have been published without a completion.
@@ -61,14 +61,14 @@ struct Facts<'a> {
     publishers: HashMap<Event<'a>, BTreeSet<CompletionName<'a>>>,
 }
 
-impl Checker for Together {
+impl Checker for AtomicPublishChecker {
     fn promise(&self) -> &'static str {
         "G4"
     }
 
     fn check(&self, history: &History) -> Verdict {
         let mut verdict = Verdict::new(self.promise());
-        let facts = Facts::of(history);
+        let facts = HistoryIndex::of(history);
         let (mut whole, mut absent, mut unjudged) = (0, 0, 0);
         for (name, completion) in &facts.completions {
             match facts.is_stored(name, completion) {
@@ -90,9 +90,9 @@ impl Checker for Together {
     }
 }
 
-impl<'a> Facts<'a> {
-    fn of(history: &'a History) -> Facts<'a> {
-        let mut facts = Facts {
+impl<'a> HistoryIndex<'a> {
+    fn of(history: &'a History) -> HistoryIndex<'a> {
+        let mut facts = HistoryIndex {
             completions: BTreeMap::new(),
             records: HashMap::new(),
             ttl_us: HashMap::new(),
@@ -101,7 +101,7 @@ impl<'a> Facts<'a> {
             published: HashSet::new(),
             publishers: HashMap::new(),
         };
-        history.operations.iter().for_each(|operation| facts.take(operation));
+        history.operations.iter().for_each(|operation| facts.record(operation));
         for delivery in &history.deliveries {
             let seen = facts.seen.entry((&delivery.app, &delivery.event_id)).or_default();
             seen.exists.get_or_insert_with(|| format!("delivered at {}", seconds(delivery.at_us)));
@@ -115,9 +115,9 @@ impl<'a> Facts<'a> {
         facts
     }
 
-    fn take(&mut self, operation: &'a Operation) {
+    fn record(&mut self, operation: &'a Operation) {
         match (&operation.call, operation.reply()) {
-            (Call::Complete { account, key, body, messages, .. }, reply) if !messages.is_empty() => {
+            (ClientCall::Complete { account, key, body, messages, .. }, reply) if !messages.is_empty() => {
                 let completion = self.completions.entry(((account, key), body)).or_insert(Completion {
                     messages,
                     first_us: operation.invoked_us,
@@ -131,22 +131,28 @@ impl<'a> Facts<'a> {
                 completion.possible |=
                     operation.may_have_applied() && matches!(reply, None | Some(Reply::Completed { .. }));
             }
-            (Call::Begin { account, key, ttl_ms, .. }, _) => {
-                let ttl_us = at_least_us(ttl_ms * 1_000);
+            (ClientCall::Begin { account, key, ttl_ms, .. }, _) => {
+                let ttl_us = min_real_time_us(ttl_ms * 1_000);
                 let least = self.ttl_us.entry((account, key)).or_insert(ttl_us);
                 *least = ttl_us.min(*least);
             }
-            (Call::GetRecord { account, key }, Some(reply)) if operation.last => {
+            (ClientCall::GetRecord { account, key }, Some(reply)) if operation.last => {
                 let body = if let Reply::Record { body, .. } = reply { body.as_deref() } else { None };
                 self.records.insert((account, key), LastRecord { read_us: operation.returned_us, body });
             }
-            (Call::Publish { app, message }, None | Some(Reply::Message { .. })) if operation.may_have_applied() => {
+            (ClientCall::Publish { app, message }, None | Some(Reply::Message { .. }))
+                if operation.may_have_applied() =>
+            {
                 self.published.insert((app, &message.event_id));
             }
-            (Call::DeleteRecord { account, key }, None | Some(Reply::Deleted)) if operation.may_have_applied() => {
+            (ClientCall::DeleteRecord { account, key }, None | Some(Reply::Deleted))
+                if operation.may_have_applied() =>
+            {
                 self.deleted.insert((account, key));
             }
-            (Call::GetMessage { app, event_id }, Some(reply)) => self.record_read(operation, (app, event_id), reply),
+            (ClientCall::GetMessage { app, event_id }, Some(reply)) => {
+                self.record_read(operation, (app, event_id), reply)
+            }
             _ => {}
         }
     }
@@ -156,9 +162,9 @@ impl<'a> Facts<'a> {
         let last = match reply {
             Reply::Message { id, digest } => {
                 seen.exists.get_or_insert_with(|| format!("read at {}", seconds(operation.returned_us)));
-                Last::Found { id, digest: digest.as_deref() }
+                FinalRead::Found { id, digest: digest.as_deref() }
             }
-            _ => Last::Absent,
+            _ => FinalRead::Absent,
         };
         if operation.last {
             seen.last = Some(last);
@@ -194,11 +200,11 @@ impl<'a> Facts<'a> {
             let Some(seen) = self.seen.get(&event) else { continue };
             let said = completion.answered.and_then(|ids| ids.get(place));
             let wrong = match &seen.last {
-                Some(Last::Absent) => "does not exist".to_owned(),
-                Some(Last::Found { id, .. }) if said.is_some_and(|said| said != id) => {
+                Some(FinalRead::Absent) => "does not exist".to_owned(),
+                Some(FinalRead::Found { id, .. }) if said.is_some_and(|said| said != id) => {
                     format!("is {id}, and not {} as answered", said.map_or("", String::as_str))
                 }
-                Some(Last::Found { digest: Some(digest), .. }) if *digest != message.digest => {
+                Some(FinalRead::Found { digest: Some(digest), .. }) if *digest != message.digest => {
                     format!("has the digest {digest} instead of {}", message.digest)
                 }
                 _ => continue,

@@ -6,7 +6,7 @@ use serde::Deserialize;
 
 /// A part of a node's answer to `GET /v1/cluster`. Nodes of older releases and nodes that are no members have none.
 #[derive(Debug, Deserialize)]
-pub(super) struct View {
+pub(super) struct LayoutView {
     node_id: u16,
     replicas: u8,
     settled: bool,
@@ -35,7 +35,7 @@ struct Replica {
 #[derive(Debug, Default)]
 pub(super) struct Layouts {
     /// The view of each node that responded to the last poll.
-    views: BTreeMap<u16, View>,
+    views: BTreeMap<u16, LayoutView>,
     /// The serial of the replica that each node has of each shard, according to that node.
     serials: BTreeMap<(u16, u16), Option<u16>>,
     /// How often a node gained or lost a replica.
@@ -44,7 +44,7 @@ pub(super) struct Layouts {
 
 impl Layouts {
     /// Updates the views from one round of polling. Returns the node, shard and serial of each replica that changed.
-    pub(super) fn take(&mut self, views: impl Iterator<Item = View>) -> Vec<(u16, u16, Option<u16>)> {
+    pub(super) fn update(&mut self, views: impl Iterator<Item = LayoutView>) -> Vec<(u16, u16, Option<u16>)> {
         self.views = views.map(|view| (view.node_id, view)).collect();
         let mut changed = Vec::new();
         for (&node, view) in &self.views {
@@ -68,7 +68,7 @@ impl Layouts {
 
     /// Returns whether all members agree on a layout with these members and this many replicas, in which nothing moves.
     pub(super) fn are_settled(&self, members: &BTreeSet<u16>, replicas: u8) -> bool {
-        let views: Option<Vec<&View>> = members.iter().map(|member| self.views.get(member)).collect();
+        let views: Option<Vec<&LayoutView>> = members.iter().map(|member| self.views.get(member)).collect();
         views.is_some_and(|views| {
             views.iter().all(|view| {
                 (view.settled, view.replicas, &view.shards) == (true, replicas, &views[0].shards)
@@ -79,7 +79,7 @@ impl Layouts {
 
     /// Says what each node is waiting for.
     pub(super) fn describe(&self) -> String {
-        let describe = |view: &View| {
+        let describe = |view: &LayoutView| {
             let replicas = view.shards.iter().flat_map(|shard| shard.replicas.iter().map(|it| (shard.id, it)));
             let moving = replicas.filter(|(_, it)| it.role == "joining" || it.role == "leaving");
             let moving: Vec<_> =

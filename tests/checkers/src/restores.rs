@@ -4,14 +4,14 @@
 use std::{borrow::Cow, collections::HashSet};
 
 use crate::{
-    history::{Call, History, Operation, Outcome, Reply, Restore},
-    received,
+    history::{CallOutcome, ClientCall, History, Operation, Reply, Restore},
+    inbound_events,
 };
 
 /// Returns the history as the last restored cluster may have seen it. A call that was answered before a backup began
 /// stays as it is. A call that ran during the backup gets an unknown outcome, and one between the backup and its
 /// restore is left out.
-pub fn surviving(history: &History) -> Cow<'_, History> {
+pub fn surviving_history(history: &History) -> Cow<'_, History> {
     if history.restores.is_empty() {
         return Cow::Borrowed(history);
     }
@@ -30,14 +30,14 @@ pub fn surviving(history: &History) -> Cow<'_, History> {
     }
     left.upstream_calls.retain(|call| !forgotten.contains(call.key.as_str()));
     left.operations
-        .retain(|operation| !matches!(&operation.call, Call::Pay { key } if forgotten.contains(key.as_str())));
+        .retain(|operation| !matches!(&operation.call, ClientCall::Pay { key } if forgotten.contains(key.as_str())));
 
     // The final reads find every message that the backup had.
     let found: HashSet<(&str, &str)> = left.operations.iter().filter_map(found_message).collect();
     left.deliveries.retain(|it| !may_be_lost(it.at_us) || found.contains(&(&it.event_id, &it.message_id)));
     // An event that the backup lacks is stored anew when it comes again.
     let known: HashSet<&String> =
-        left.operations.iter().filter_map(|it| Some(received::acknowledgement(it)?.0)).collect();
+        left.operations.iter().filter_map(|it| Some(inbound_events::acknowledgement(it)?.0)).collect();
     left.forwarded_events.retain(|it| !may_be_lost(it.at_us) || known.contains(&it.message_id));
 
     let meets = |restore: &Restore, from_us, until_us| from_us <= restore.formed_us && restore.at_us <= until_us;
@@ -51,15 +51,15 @@ fn survives(operation: &mut Operation, restore: &Restore) -> bool {
     if operation.reply().is_none() || returned_us < restore.backup_from_us || invoked_us > restore.at_us {
         return true;
     }
-    operation.outcome = Outcome::Unknown;
+    operation.outcome = CallOutcome::Unknown;
     invoked_us <= restore.backup_until_us || returned_us > restore.at_us
 }
 
 /// Returns the event id and the id of the message that a call has published or read.
 fn found_message(operation: &Operation) -> Option<(&str, &str)> {
     match (&operation.call, operation.reply()?) {
-        (Call::GetMessage { event_id, .. }, Reply::Message { id, .. }) => Some((event_id, id)),
-        (Call::Publish { message, .. }, Reply::Message { id, .. }) => Some((&message.event_id, id)),
+        (ClientCall::GetMessage { event_id, .. }, Reply::Message { id, .. }) => Some((event_id, id)),
+        (ClientCall::Publish { message, .. }, Reply::Message { id, .. }) => Some((&message.event_id, id)),
         _ => None,
     }
 }

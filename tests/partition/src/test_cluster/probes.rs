@@ -15,16 +15,16 @@ use onceward_checkers::{
     bounds::NEVER_HEALED_US,
     history::{Record, StateHash},
 };
-use onceward_tests::client::{Api, ApiResponse, ClusterStatus, NoResponse, Outcome, metric};
+use onceward_tests::client::{ApiClient, ApiResponse, ClusterStatus, NoResponse, RequestOutcome, metric};
 use serde_json::json;
 use tokio::{
     task::JoinSet,
     time::{Instant, sleep, timeout},
 };
 
-use super::{Arena, READY_MAX, RESPONSE_TIMEOUT};
+use super::{READY_MAX, RESPONSE_TIMEOUT, TestCluster};
 use crate::{
-    wire::events::{self, Edits},
+    wire::events::{self, RouteEdits},
     workload::receiving::{has_subscribers, has_successors},
 };
 
@@ -42,11 +42,11 @@ const HASH_MAX: Duration = Duration::from_secs(10);
 const HASH_ROUNDS: u32 = 3;
 const HASH_PAUSE: Duration = Duration::from_millis(300);
 /// If a replica has nothing else to do, it applies what it missed within this time.
-const LEVEL_MAX: Duration = Duration::from_secs(20);
+const CATCH_UP_MAX: Duration = Duration::from_secs(20);
 
 /// Counts of probe results.
 #[derive(Debug, Default)]
-pub struct Tally {
+pub struct ProbeCounts {
     served: AtomicU64,
     /// Probes that got a 503, or no response in time.
     refused: AtomicU64,
@@ -54,7 +54,7 @@ pub struct Tally {
     slow: AtomicU64,
 }
 
-impl Tally {
+impl ProbeCounts {
     pub fn served(&self) -> u64 {
         self.served.load(Ordering::Relaxed)
     }
@@ -68,7 +68,7 @@ impl Tally {
     }
 }
 
-impl Arena {
+impl TestCluster {
     pub(super) async fn create_policies(&self) -> anyhow::Result<()> {
         for (policy, rate) in [(PROBE_POLICY, "1000000/s"), (SLOW_POLICY, "1/s")] {
             // With `escrow` off, a successful check proves that the shard commits entries.
@@ -97,16 +97,16 @@ impl Arena {
 
     /// Creates the gate that receives webhooks for `upstream`.
     pub async fn create_receiving_gate(&self, upstream: &str, format: u64) -> anyhow::Result<()> {
-        let edits = has_subscribers(format).then(Edits::default);
+        let edits = has_subscribers(format).then(RouteEdits::default);
         self.put(events::GATE, &events::gate(upstream, edits, has_successors(format))).await
     }
 
     async fn put(&self, path: &str, body: &serde_json::Value) -> anyhow::Result<()> {
         let deadline = Instant::now() + READY_MAX;
         loop {
-            let answer = self.observer_of(1).try_json("PUT", path, body).await;
-            match Outcome::of(&answer) {
-                Outcome::Done => return Ok(()),
+            let answer = self.direct_client(1).try_json("PUT", path, body).await;
+            match RequestOutcome::of(&answer) {
+                RequestOutcome::Done => return Ok(()),
                 _ if Instant::now() < deadline => sleep(PROBE_PAUSE).await,
                 _ => return Err(anyhow::anyhow!("{answer:?}")).context("the set-up was refused"),
             }
@@ -114,7 +114,7 @@ impl Arena {
     }
 
     /// Sends one probe: a check on a data shard, or a read from the system shard.
-    async fn probe(&self, api: &Api, shard: u16) -> Result<ApiResponse, NoResponse> {
+    async fn probe(&self, api: &ApiClient, shard: u16) -> Result<ApiResponse, NoResponse> {
         let headers = [("content-type", "application/json"), ("onceward-timeout-ms", TRY_MS)];
         let asked = async {
             if shard == 0 {
@@ -126,14 +126,14 @@ impl Arena {
         };
         let silent = || Err(NoResponse::Lost("silence".to_owned()));
         let answer = timeout(RESPONSE_TIMEOUT, asked).await.unwrap_or_else(|_| silent());
-        if let (Outcome::Other(status), Ok(ApiResponse { body, .. })) = (Outcome::of(&answer), &answer) {
+        if let (RequestOutcome::Other(status), Ok(ApiResponse { body, .. })) = (RequestOutcome::of(&answer), &answer) {
             self.record_failure(format!("{} answered a probe of shard {shard} with {status}: {body}", api.url));
         }
         answer
     }
 
     pub(crate) async fn serves(&self, node: u16, shard: u16) -> bool {
-        Outcome::of(&self.probe(self.observer_of(node), shard).await) == Outcome::Done
+        RequestOutcome::of(&self.probe(self.direct_client(node), shard).await) == RequestOutcome::Done
     }
 
     /// Waits until each of these shards has served through each of these nodes that is a member.
@@ -141,9 +141,9 @@ impl Arena {
         let mut probes = JoinSet::new();
         for &node in nodes {
             for &shard in shards {
-                let arena = self.clone();
+                let cluster = self.clone();
                 probes.spawn(async move {
-                    while arena.is_member(node) && !arena.serves(node, shard).await {
+                    while cluster.is_member(node) && !cluster.serves(node, shard).await {
                         sleep(PROBE_PAUSE).await;
                     }
                 });
@@ -160,7 +160,7 @@ impl Arena {
     }
 
     /// Sends requests to a shard through a node as fast as it answers, until the future is dropped.
-    pub(crate) async fn press(&self, node: u16, shard: u16) {
+    pub(crate) async fn keep_busy(&self, node: u16, shard: u16) {
         loop {
             if !self.serves(node, shard).await {
                 sleep(PROBE_PAUSE).await;
@@ -169,20 +169,26 @@ impl Arena {
     }
 
     /// Sends requests to shards through these clients in turn and counts the answers, until the future is dropped.
-    pub(crate) async fn keep_probing(&self, apis: Vec<Api>, shards: Vec<u16>, slow_after: Duration, tally: Arc<Tally>) {
+    pub(crate) async fn keep_probing(
+        &self,
+        apis: Vec<ApiClient>,
+        shards: Vec<u16>,
+        slow_after: Duration,
+        tally: Arc<ProbeCounts>,
+    ) {
         loop {
             for &shard in &shards {
                 for api in &apis {
                     let asked = Instant::now();
                     let answer = self.probe(api, shard).await;
-                    match Outcome::of(&answer) {
-                        Outcome::Done => {
+                    match RequestOutcome::of(&answer) {
+                        RequestOutcome::Done => {
                             tally.served.fetch_add(1, Ordering::Relaxed);
                         }
-                        Outcome::NotApplied | Outcome::Unknown => {
+                        RequestOutcome::NotApplied | RequestOutcome::Unknown => {
                             tally.refused.fetch_add(1, Ordering::Relaxed);
                         }
-                        Outcome::Denied | Outcome::Other(_) => {}
+                        RequestOutcome::Denied | RequestOutcome::Other(_) => {}
                     }
                     tally.slow.fetch_add(u64::from(asked.elapsed() >= slow_after), Ordering::Relaxed);
                     sleep(PROBE_PAUSE).await;
@@ -197,7 +203,7 @@ impl Arena {
         let mode = if cost == 0 { "peek" } else { "enforce" };
         let check = json!({ "checks": [{ "policy": policy, "key": key, "cost": cost }], "mode": mode });
         for node in self.nodes() {
-            let answer = timeout(RESPONSE_TIMEOUT, self.observer_of(node).try_check(&check)).await;
+            let answer = timeout(RESPONSE_TIMEOUT, self.direct_client(node).try_check(&check)).await;
             if let Ok(Ok(answer)) = answer
                 && answer.status == 200
             {
@@ -209,22 +215,22 @@ impl Arena {
 
     /// Returns how many snapshots the node has installed since its process started, or 0 if it doesn't respond.
     pub(crate) async fn snapshots_installed(&self, node: u16) -> u64 {
-        match timeout(RESPONSE_TIMEOUT, self.observer_of(node).try_get("/metrics")).await {
+        match timeout(RESPONSE_TIMEOUT, self.direct_client(node).try_get("/metrics")).await {
             Ok(Ok(answer)) => metric(&answer.body, "onceward_snapshots_installed_total") as u64,
             _ => 0,
         }
     }
 
     /// Whether a node says that it is not ready because its disk is full.
-    pub(crate) async fn says_disk_full(&self, node: u16) -> bool {
-        match timeout(RESPONSE_TIMEOUT, self.observer_of(node).try_get("/readyz")).await {
+    pub(crate) async fn reports_disk_full(&self, node: u16) -> bool {
+        match timeout(RESPONSE_TIMEOUT, self.direct_client(node).try_get("/readyz")).await {
             Ok(Ok(answer)) => answer.status == 503 && answer.body.to_lowercase().contains("disk"),
             _ => false,
         }
     }
 
-    pub(crate) async fn says_disk_slow(&self, node: u16) -> bool {
-        let metrics = timeout(RESPONSE_TIMEOUT, self.observer_of(node).try_get("/metrics")).await;
+    pub(crate) async fn reports_disk_slow(&self, node: u16) -> bool {
+        let metrics = timeout(RESPONSE_TIMEOUT, self.direct_client(node).try_get("/metrics")).await;
         matches!(metrics, Ok(Ok(answer)) if metric(&answer.body, "onceward_disk_slow") > 0.0)
     }
 
@@ -238,12 +244,15 @@ impl Arena {
 
     /// Polls until all replicas of each shard have applied the same entries. No client may write meanwhile. Returns a
     /// sentence for each shard whose replicas never catch up.
-    pub(crate) async fn wait_level(&self) -> Vec<String> {
-        let deadline = Instant::now() + LEVEL_MAX;
+    pub(crate) async fn wait_caught_up(&self) -> Vec<String> {
+        let deadline = Instant::now() + CATCH_UP_MAX;
         loop {
             let hashes = self.fetch_hashes().await;
-            let apart: Vec<String> =
-                self.shards().into_iter().filter_map(|shard| apart(shard, &self.voters(shard), &hashes)).collect();
+            let apart: Vec<String> = self
+                .shards()
+                .into_iter()
+                .filter_map(|shard| replication_lag(shard, &self.voters(shard), &hashes))
+                .collect();
             if apart.is_empty() || Instant::now() >= deadline {
                 return apart;
             }
@@ -278,7 +287,7 @@ impl Arena {
 }
 
 /// Describes the applied indexes of a shard's replicas, if they differ or a voter has reported none.
-fn apart(shard: u16, voters: &[u16], hashes: &[StateHash]) -> Option<String> {
+fn replication_lag(shard: u16, voters: &[u16], hashes: &[StateHash]) -> Option<String> {
     let applied: BTreeMap<u16, u64> =
         hashes.iter().filter(|hash| hash.shard == shard).map(|hash| (hash.node, hash.applied_index)).collect();
     let all_told = voters.iter().all(|voter| applied.contains_key(voter));
@@ -294,7 +303,7 @@ mod tests {
     #[test]
     fn replicas_are_level_when_every_voter_says_so() {
         let at = |node, applied_index| StateHash { at_us: 0, node, shard: 1, applied_index, hash: String::new() };
-        let told = |hashes: &[StateHash]| apart(1, &[1, 2, 3], hashes).is_some();
+        let told = |hashes: &[StateHash]| replication_lag(1, &[1, 2, 3], hashes).is_some();
         assert!(!told(&[at(1, 7), at(2, 7), at(3, 7)]));
         assert!(told(&[at(1, 7), at(2, 7), at(3, 6)]));
         assert!(told(&[at(1, 7), at(2, 7)]), "one that says nothing");

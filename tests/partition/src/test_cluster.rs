@@ -22,11 +22,11 @@ use std::{
 use anyhow::{Context as _, bail};
 use onceward_checkers::history::{Record, Start};
 use onceward_tests::{
-    client::Api,
+    client::ApiClient,
     cluster::Cluster,
     damage::Damage,
     failpoints::Failpoints,
-    links::{Condition, Flow, FlowMode, Namespaces, Network, NetworkKind},
+    links::{Flow, FlowMode, LinkCondition, Namespaces, Network, NetworkKind},
     node,
 };
 use parking_lot::Mutex;
@@ -39,8 +39,8 @@ use tokio::{
 use self::builds::Builds;
 pub use self::builds::{Build, Old};
 pub use self::members::REPLICAS;
-pub use self::observer::Observed;
-pub use self::probes::{PROBE_POLICY, SLOW_POLICY, Tally};
+pub use self::observer::Observations;
+pub use self::probes::{PROBE_POLICY, ProbeCounts, SLOW_POLICY};
 use crate::recorder::Recorder;
 
 /// How long a node may take to be ready after its start, on a busy machine.
@@ -58,7 +58,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Net {
+pub enum NetworkMode {
     /// Proxies in this process, which need no privileges.
     #[default]
     Proxy,
@@ -67,10 +67,10 @@ pub enum Net {
 }
 
 #[derive(Debug, Clone)]
-pub struct ArenaOptions {
+pub struct TestClusterOptions {
     pub nodes: u16,
     pub data_shards: u16,
-    pub net: Net,
+    pub net: NetworkMode,
     /// A deliberate mistake that the program makes. In a mixed cluster, only upgraded nodes make it.
     pub fault: Option<String>,
     /// The old build that bootstraps a mixed-version cluster.
@@ -82,7 +82,7 @@ pub struct ArenaOptions {
 
 /// A handle to the cluster under test. It is cheap to clone, and all clones refer to the same cluster.
 #[derive(Clone)]
-pub struct Arena {
+pub struct TestCluster {
     inner: Arc<Inner>,
 }
 
@@ -91,9 +91,9 @@ struct Inner {
     data_shards: u16,
     self_healing: bool,
     host: IpAddr,
-    clients: Vec<Api>,
-    direct: Vec<Api>,
-    gates: Vec<Api>,
+    clients: Vec<ApiClient>,
+    direct: Vec<ApiClient>,
+    gates: Vec<ApiClient>,
     /// A key of the probes' policy on every data shard.
     probe_keys: Vec<String>,
     /// The voters of every shard when the cluster was bootstrapped.
@@ -107,7 +107,7 @@ struct Inner {
     /// The old and the new build. `None` unless the cluster runs mixed versions.
     builds: Option<Builds>,
     faults: Mutex<ActiveFaults>,
-    observed: Mutex<Observed>,
+    observed: Mutex<Observations>,
     observer: Mutex<Option<JoinHandle<()>>>,
     /// A nemesis holds `links` while it decides which nodes reach each other, and `processes` while it decides which
     /// processes run.
@@ -125,7 +125,7 @@ type NemesisLock = Arc<tokio::sync::Mutex<()>>;
 /// The faults that are injected at the moment. Network conditions are kept in one layer for each nemesis.
 #[derive(Default)]
 struct ActiveFaults {
-    layers: BTreeMap<u64, BTreeMap<Flow, Condition>>,
+    layers: BTreeMap<u64, BTreeMap<Flow, LinkCondition>>,
     failpoints: BTreeMap<u16, Failpoints>,
     /// How far the date of all nodes is ahead of the true one.
     date_offset_ms: i64,
@@ -153,12 +153,12 @@ fn launch(cluster: &mut Cluster, node: u16, builds: Option<&Builds>, recorder: &
     cluster.start(node);
 }
 
-impl Arena {
+impl TestCluster {
     /// Bootstraps a cluster, and waits until all of it serves.
-    pub async fn start(options: ArenaOptions, recorder: Recorder) -> anyhow::Result<Arena> {
+    pub async fn start(options: TestClusterOptions, recorder: Recorder) -> anyhow::Result<TestCluster> {
         let kind = match options.net {
-            Net::Proxy => NetworkKind::Proxies,
-            Net::Netns => NetworkKind::Namespaces,
+            NetworkMode::Proxy => NetworkKind::Proxies,
+            NetworkMode::Netns => NetworkKind::Namespaces,
         };
         if kind == NetworkKind::Namespaces
             && let Some(why) = Namespaces::unavailable()
@@ -219,10 +219,10 @@ impl Arena {
             layout: NemesisLock::default(),
             wall_clocks: NemesisLock::default(),
         };
-        let arena = Arena { inner: Arc::new(inner) };
+        let arena = TestCluster { inner: Arc::new(inner) };
         for node in arena.nodes() {
             // This records the wall clock.
-            arena.fail(node, |_| {}).await;
+            arena.update_failpoints(node, |_| {}).await;
         }
         arena.create_policies().await?;
         *arena.inner.observer.lock() = Some(observer::start(&arena));
@@ -231,17 +231,17 @@ impl Arena {
     }
 
     /// One client for each node, over links that nemeses can cut.
-    pub fn clients(&self) -> Vec<Api> {
+    pub fn clients(&self) -> Vec<ApiClient> {
         self.inner.clients.clone()
     }
 
     /// One client for each node, over links that never fail.
-    pub fn direct(&self) -> Vec<Api> {
+    pub fn direct(&self) -> Vec<ApiClient> {
         self.inner.direct.clone()
     }
 
     /// One client for each node's gates, over links that never fail.
-    pub fn gates(&self) -> Vec<Api> {
+    pub fn gates(&self) -> Vec<ApiClient> {
         self.inner.gates.clone()
     }
 
@@ -272,14 +272,14 @@ impl Arena {
 
     /// Returns one sentence for each failure of the cluster that the history doesn't show, such as a process that
     /// exited unexpectedly. Such a process is restarted.
-    pub async fn wrong(&self) -> Vec<String> {
-        self.restart_ended().await;
-        self.inner.observed.lock().wrong.clone()
+    pub async fn failures(&self) -> Vec<String> {
+        self.restart_exited().await;
+        self.inner.observed.lock().failures.clone()
     }
 
     /// Fails the run for this reason.
     pub(crate) fn record_failure(&self, sentence: String) {
-        let wrong = &mut self.inner.observed.lock().wrong;
+        let wrong = &mut self.inner.observed.lock().failures;
         if !wrong.contains(&sentence) {
             wrong.push(sentence);
         }
@@ -287,8 +287,8 @@ impl Arena {
 
     /// Fails the run because a change never finished. No further nemesis acts, because each would only wait for its
     /// timeout.
-    pub(crate) fn give_up(&self, sentence: String) {
-        self.inner.observed.lock().is_given_up = true;
+    pub(crate) fn abort_run(&self, sentence: String) {
+        self.inner.observed.lock().is_aborted = true;
         self.record_failure(sentence);
     }
 
@@ -304,7 +304,7 @@ impl Arena {
     /// Undoes everything that was done to links, clocks, disks and processes. Dead nodes are started, and must become
     /// ready.
     pub async fn heal(&mut self) {
-        self.restart_ended().await;
+        self.restart_exited().await;
         for node in self.nodes() {
             self.resume(node).await;
         }
@@ -335,15 +335,15 @@ impl Arena {
     }
 
     /// Returns a client of the node, over a link that no nemesis affects.
-    pub(crate) fn observer_of(&self, node: u16) -> &Api {
+    pub(crate) fn direct_client(&self, node: u16) -> &ApiClient {
         &self.inner.direct[usize::from(node) - 1]
     }
 
-    pub(crate) fn client_of(&self, node: u16) -> &Api {
+    pub(crate) fn client_of(&self, node: u16) -> &ApiClient {
         &self.inner.clients[usize::from(node) - 1]
     }
 
-    pub(crate) fn observed<T>(&self, look: impl FnOnce(&Observed) -> T) -> T {
+    pub(crate) fn observed<T>(&self, look: impl FnOnce(&Observations) -> T) -> T {
         look(&self.inner.observed.lock())
     }
 
@@ -379,18 +379,18 @@ impl Arena {
 }
 
 /// Network faults.
-impl Arena {
+impl TestCluster {
     /// Waits until no other nemesis cuts links. The plan keeps them apart, but undoing a cut may take longer than
     /// planned.
-    pub(crate) async fn take_links(&self) -> OwnedMutexGuard<()> {
+    pub(crate) async fn lock_links(&self) -> OwnedMutexGuard<()> {
         self.inner.links.clone().lock_owned().await
     }
 
     /// Applies a condition to flows until [`TestCluster::remove_layer`] is called for the same layer. The conditions of
     /// other layers stay.
-    pub(crate) async fn lay(&self, layer: u64, flows: &[Flow], condition: Condition) {
+    pub(crate) async fn add_layer(&self, layer: u64, flows: &[Flow], condition: LinkCondition) {
         let mut cluster = self.inner.cluster.lock().await;
-        let combined: Vec<(Flow, Condition)> = {
+        let combined: Vec<(Flow, LinkCondition)> = {
             let mut faults = self.inner.faults.lock();
             faults.layers.entry(layer).or_default().extend(flows.iter().map(|flow| (*flow, condition)));
             flows.iter().map(|flow| (*flow, faults.condition(*flow))).collect()
@@ -398,9 +398,9 @@ impl Arena {
         cluster.network().set(&combined);
     }
 
-    pub(crate) async fn lift(&self, layer: u64) {
+    pub(crate) async fn remove_layer(&self, layer: u64) {
         let mut cluster = self.inner.cluster.lock().await;
-        let left: Vec<(Flow, Condition)> = {
+        let left: Vec<(Flow, LinkCondition)> = {
             let mut faults = self.inner.faults.lock();
             let flows = faults.layers.remove(&layer).unwrap_or_default().into_keys();
             flows.map(|flow| (flow, faults.condition(flow))).collect()
@@ -424,7 +424,7 @@ impl Arena {
 
 impl ActiveFaults {
     /// The condition of a flow with all layers together.
-    fn condition(&self, flow: Flow) -> Condition {
+    fn condition(&self, flow: Flow) -> LinkCondition {
         let strictness = |passage| match passage {
             FlowMode::Open => 0,
             FlowMode::SmallOnly => 1,
@@ -433,7 +433,7 @@ impl ActiveFaults {
             FlowMode::Hold => 4,
         };
         let layers = self.layers.values().filter_map(|layer| layer.get(&flow));
-        layers.fold(Condition::default(), |sum, next| Condition {
+        layers.fold(LinkCondition::default(), |sum, next| LinkCondition {
             mode: std::cmp::max_by_key(sum.mode, next.mode, |passage| strictness(*passage)),
             delay: sum.delay + next.delay,
             jitter: sum.jitter + next.jitter,
@@ -444,15 +444,15 @@ impl ActiveFaults {
 }
 
 /// Process faults.
-impl Arena {
+impl TestCluster {
     /// Like [`TestCluster::lock_links`], for processes.
-    pub(crate) async fn take_processes(&self) -> OwnedMutexGuard<()> {
+    pub(crate) async fn lock_processes(&self) -> OwnedMutexGuard<()> {
         self.inner.processes.clone().lock_owned().await
     }
 
     /// Sends SIGKILL.
     pub(crate) async fn kill(&self, nodes: &[u16]) {
-        self.restart_ended().await;
+        self.restart_exited().await;
         let mut cluster = self.inner.cluster.lock().await;
         self.inner.faults.lock().down.extend(nodes);
         let running: Vec<u16> = nodes.iter().copied().filter(|node| cluster.node(*node).is_running()).collect();
@@ -496,7 +496,7 @@ impl Arena {
 
     /// Sends SIGTERM. Returns whether the process ended by itself in time. If not, it is killed.
     pub(crate) async fn terminate(&self, node: u16) -> bool {
-        self.restart_ended().await;
+        self.restart_exited().await;
         {
             let mut cluster = self.inner.cluster.lock().await;
             self.inner.faults.lock().down.insert(node);
@@ -523,7 +523,7 @@ impl Arena {
             }
             sleep(POLL_INTERVAL).await;
         }
-        self.inner.cluster.lock().await.gone(node);
+        self.inner.cluster.lock().await.mark_exited(node);
         true
     }
 
@@ -566,7 +566,7 @@ impl Arena {
     }
 
     pub(crate) async fn is_ready(&self, node: u16) -> bool {
-        timeout(RESPONSE_TIMEOUT, self.observer_of(node).is_ready()).await.unwrap_or(false)
+        timeout(RESPONSE_TIMEOUT, self.direct_client(node).is_ready()).await.unwrap_or(false)
     }
 
     /// Whether a node is ready within [`READY_MAX`], or stands by.
@@ -581,14 +581,14 @@ impl Arena {
 }
 
 /// Clock and disk faults.
-impl Arena {
+impl TestCluster {
     /// Damages the directory of a stopped node.
     pub(crate) async fn damage(&self, node: u16, damage: Damage) {
         damage.inflict(&self.inner.cluster.lock().await.node(node).data_dir);
     }
 
     /// Damages the directory of a stopped node and starts it. Returns whether it exits and names a damaged file.
-    pub(crate) async fn refuses(&self, node: u16, damage: Damage) -> bool {
+    pub(crate) async fn refuses_to_start_with(&self, node: u16, damage: Damage) -> bool {
         let (files, logged) = {
             let mut cluster = self.inner.cluster.lock().await;
             let before = (damage.inflict(&cluster.node(node).data_dir), cluster.node(node).log().len());
@@ -601,7 +601,7 @@ impl Arena {
         has_exited && said.contains("onceward replace") && files.iter().any(|file| said.contains(file))
     }
 
-    pub(crate) async fn fail(&self, node: u16, change: impl FnOnce(&mut Failpoints)) {
+    pub(crate) async fn update_failpoints(&self, node: u16, change: impl FnOnce(&mut Failpoints)) {
         let cluster = self.inner.cluster.lock().await;
         let mut faults = self.inner.faults.lock();
         change(faults.failpoints.entry(node).or_default());
@@ -616,15 +616,18 @@ mod tests {
     #[test]
     fn a_flow_suffers_what_all_layers_ask_for_until_each_of_them_is_lifted() {
         let (flow, ms) = (Flow::between_nodes(1, 2), Duration::from_millis);
-        let slow = |delay_ms, rate| Condition { delay: ms(delay_ms), bytes_per_s: rate, ..Condition::default() };
+        let slow =
+            |delay_ms, rate| LinkCondition { delay: ms(delay_ms), bytes_per_s: rate, ..LinkCondition::default() };
         let mut faults = ActiveFaults::default();
         faults.layers.insert(0, BTreeMap::from([(flow, slow(10, Some(500)))]));
-        faults.layers.insert(1, BTreeMap::from([(flow, Condition::hold())]));
-        faults.layers.insert(2, BTreeMap::from([(flow, slow(5, Some(200))), (flow.back(), Condition::reset())]));
-        assert_eq!(faults.condition(flow), Condition { mode: FlowMode::Hold, ..slow(15, Some(200)) });
+        faults.layers.insert(1, BTreeMap::from([(flow, LinkCondition::hold())]));
+        faults
+            .layers
+            .insert(2, BTreeMap::from([(flow, slow(5, Some(200))), (flow.reversed(), LinkCondition::reset())]));
+        assert_eq!(faults.condition(flow), LinkCondition { mode: FlowMode::Hold, ..slow(15, Some(200)) });
         faults.layers.remove(&1);
         assert_eq!(faults.condition(flow), slow(15, Some(200)));
         faults.layers.clear();
-        assert_eq!(faults.condition(flow), Condition::default());
+        assert_eq!(faults.condition(flow), LinkCondition::default());
     }
 }

@@ -7,9 +7,9 @@
 use std::{collections::BTreeMap, marker::PhantomData};
 
 use crate::{
-    bounds::{RESEND_BACKOFF_US, at_least_us},
-    history::{Call, History, Message, Operation, Reply, Restore},
-    linear::{self, Judgement, Model, Span},
+    bounds::{RESEND_BACKOFF_US, min_real_time_us},
+    history::{ClientCall, History, Message, Operation, Reply, Restore},
+    linearizability::{self, Linearizability, Model, Span},
 };
 
 /// An account and one of its keys.
@@ -26,14 +26,14 @@ pub(crate) fn by_key(history: &History) -> BTreeMap<KeyName<'_>, Vec<&Operation>
     keys
 }
 
-pub(crate) fn key_of(call: &Call) -> Option<KeyName<'_>> {
+pub(crate) fn key_of(call: &ClientCall) -> Option<KeyName<'_>> {
     match call {
-        Call::Begin { account, key, .. }
-        | Call::Complete { account, key, .. }
-        | Call::Abandon { account, key, .. }
-        | Call::Extend { account, key, .. }
-        | Call::DeleteRecord { account, key }
-        | Call::GetRecord { account, key } => Some((account, key)),
+        ClientCall::Begin { account, key, .. }
+        | ClientCall::Complete { account, key, .. }
+        | ClientCall::Abandon { account, key, .. }
+        | ClientCall::Extend { account, key, .. }
+        | ClientCall::DeleteRecord { account, key }
+        | ClientCall::GetRecord { account, key } => Some((account, key)),
         _ => None,
     }
 }
@@ -42,28 +42,28 @@ pub(crate) fn key_of(call: &Call) -> Option<KeyName<'_>> {
 pub(crate) fn judge<'a>(
     operations: impl Iterator<Item = &'a Operation>,
     restores: &[Restore],
-) -> (Judgement, Option<&'a Operation>) {
+) -> (Linearizability, Option<&'a Operation>) {
     let restore =
         |restore: &Restore| Span { invoked_us: restore.at_us, returned_us: Some(restore.at_us + 1), call: None };
     let mut spans: Vec<_> = restores.iter().map(restore).collect();
     for operation in operations {
         let reply = operation.reply();
-        if reply.is_none() && matches!(operation.call, Call::GetRecord { .. }) {
+        if reply.is_none() && matches!(operation.call, ClientCall::GetRecord { .. }) {
             continue;
         }
         let returned_us = reply.map(|_| operation.returned_us);
         spans.push(Span { invoked_us: operation.invoked_us, returned_us, call: Some(RecordCall { operation, reply }) });
-        spans.extend(second_win(operation));
+        spans.extend(delayed_duplicate(operation));
     }
-    let judgement = linear::judge(&Record(PhantomData), &spans);
-    let blamed = if let Judgement::Violated(at) = judgement { spans[at].call.as_ref() } else { None };
+    let judgement = linearizability::check_linearizable(&RecordModel(PhantomData), &spans);
+    let blamed = if let Linearizability::Violated(at) = judgement { spans[at].call.as_ref() } else { None };
     (judgement, blamed.map(|asked| asked.operation))
 }
 
 /// Whether the key may have been deleted.
 pub(crate) fn may_be_deleted(operations: &[&Operation]) -> bool {
     operations.iter().any(|operation| {
-        matches!((&operation.call, operation.reply()), (Call::DeleteRecord { .. }, None | Some(Reply::Deleted)))
+        matches!((&operation.call, operation.reply()), (ClientCall::DeleteRecord { .. }, None | Some(Reply::Deleted)))
     })
 }
 
@@ -71,8 +71,8 @@ pub(crate) fn may_be_deleted(operations: &[&Operation]) -> bool {
 /// the outcome of a `begin` resends it with the same attempt id. A copy that the network delayed acquires the key if
 /// the key is free again, because it was abandoned or deleted or its lease expired. So one call can acquire a key
 /// twice.
-fn second_win(operation: &Operation) -> Option<Span<Option<RecordCall<'_>>>> {
-    let Call::Begin { .. } = &operation.call else { return None };
+fn delayed_duplicate(operation: &Operation) -> Option<Span<Option<RecordCall<'_>>>> {
+    let ClientCall::Begin { .. } = &operation.call else { return None };
     let took_us = operation.returned_us - operation.invoked_us;
     let may_be_resent = operation.reply().is_none() || took_us >= RESEND_BACKOFF_US;
     let call = Some(RecordCall { operation, reply: None });
@@ -86,7 +86,7 @@ struct RecordCall<'a> {
 }
 
 /// The sequential model of one idempotency record.
-struct Record<'a>(PhantomData<&'a Operation>);
+struct RecordModel<'a>(PhantomData<&'a Operation>);
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct State<'a> {
@@ -98,12 +98,12 @@ struct State<'a> {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 enum RecordState<'a> {
     Absent,
-    Held(Holding<'a>),
+    Held(ActiveAttempt<'a>),
     Completed { token: u64, fingerprint: &'a str, body: &'a str, messages: &'a [Message], expires_us: u64 },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-struct Holding<'a> {
+struct ActiveAttempt<'a> {
     /// The fencing token. `None` if the response to the call that acquired the key was lost.
     token: Option<u64>,
     attempt: &'a str,
@@ -114,7 +114,7 @@ struct Holding<'a> {
     ttl_us: u64,
 }
 
-impl<'a> Model for Record<'a> {
+impl<'a> Model for RecordModel<'a> {
     /// `None` stands for a restore.
     type Call = Option<RecordCall<'a>>;
     type State = State<'a>;
@@ -147,7 +147,7 @@ impl<'a> State<'a> {
     /// A restore makes a record in progress indeterminate, with a token that nobody has.
     fn restored(mut self) -> State<'a> {
         if let RecordState::Held(holding) = &mut self.record {
-            *holding = Holding { token: Some(u64::MAX), attempt: "", hold: true, lease_end_us: 0, ..*holding };
+            *holding = ActiveAttempt { token: Some(u64::MAX), attempt: "", hold: true, lease_end_us: 0, ..*holding };
         }
         self
     }
@@ -155,16 +155,16 @@ impl<'a> State<'a> {
     fn after(self, asked: &RecordCall<'a>, until_us: u64) -> Vec<State<'a>> {
         let (operation, reply) = (asked.operation, asked.reply);
         match &operation.call {
-            Call::Begin { .. } => self.begin(operation, reply, until_us),
-            Call::Complete { token, body, messages, .. } => {
+            ClientCall::Begin { .. } => self.begin(operation, reply, until_us),
+            ClientCall::Complete { token, body, messages, .. } => {
                 self.complete(operation, *token, body, messages, reply).into_iter().collect()
             }
-            Call::Abandon { token, .. } => self.abandon(*token, reply).into_iter().collect(),
-            Call::Extend { token, lease_ms, .. } => {
-                let lease_end_us = operation.invoked_us.saturating_add(at_least_us(lease_ms * 1_000));
+            ClientCall::Abandon { token, .. } => self.abandon(*token, reply).into_iter().collect(),
+            ClientCall::Extend { token, lease_ms, .. } => {
+                let lease_end_us = operation.invoked_us.saturating_add(min_real_time_us(lease_ms * 1_000));
                 self.extend(*token, lease_end_us, reply).into_iter().collect()
             }
-            Call::DeleteRecord { .. } => self.delete(reply).into_iter().collect(),
+            ClientCall::DeleteRecord { .. } => self.delete(reply).into_iter().collect(),
             _ => {
                 if self.reads_as(reply, until_us) {
                     vec![self]
@@ -176,11 +176,11 @@ impl<'a> State<'a> {
     }
 
     fn begin(self, operation: &'a Operation, reply: Option<&Reply>, until_us: u64) -> Vec<State<'a>> {
-        let Call::Begin { fingerprint, attempt_id, .. } = &operation.call else { return Vec::new() };
+        let ClientCall::Begin { fingerprint, attempt_id, .. } = &operation.call else { return Vec::new() };
         let same = |known: &str| known == fingerprint.as_str();
         match (&self.record, reply) {
-            (RecordState::Absent, _) => self.won(operation, reply).into_iter().collect(),
-            (RecordState::Held(Holding { fingerprint, .. }) | RecordState::Completed { fingerprint, .. }, _)
+            (RecordState::Absent, _) => self.acquire(operation, reply).into_iter().collect(),
+            (RecordState::Held(ActiveAttempt { fingerprint, .. }) | RecordState::Completed { fingerprint, .. }, _)
                 if !same(fingerprint) =>
             {
                 if matches!(reply, Some(Reply::FingerprintMismatch)) {
@@ -204,27 +204,29 @@ impl<'a> State<'a> {
                     _ => {}
                 }
                 if lapsed && !hold {
-                    states.extend(self.won(operation, reply));
+                    states.extend(self.acquire(operation, reply));
                 }
                 states
             }
         }
     }
 
-    fn won(self, operation: &'a Operation, reply: Option<&Reply>) -> Option<State<'a>> {
-        let Call::Begin { fingerprint, attempt_id, lease_ms, ttl_ms, hold, .. } = &operation.call else { return None };
+    fn acquire(self, operation: &'a Operation, reply: Option<&Reply>) -> Option<State<'a>> {
+        let ClientCall::Begin { fingerprint, attempt_id, lease_ms, ttl_ms, hold, .. } = &operation.call else {
+            return None;
+        };
         let (token, token_max) = match reply {
             None => (None, self.token_max),
             Some(Reply::Started { token }) if *token > self.token_max => (Some(*token), *token),
             Some(_) => return None,
         };
-        let record = RecordState::Held(Holding {
+        let record = RecordState::Held(ActiveAttempt {
             token,
             attempt: attempt_id,
             fingerprint,
             hold: *hold,
-            lease_end_us: operation.invoked_us.saturating_add(at_least_us(lease_ms * 1_000)),
-            ttl_us: at_least_us(ttl_ms * 1_000),
+            lease_end_us: operation.invoked_us.saturating_add(min_real_time_us(lease_ms * 1_000)),
+            ttl_us: min_real_time_us(ttl_ms * 1_000),
         });
         Some(State { token_max, record })
     }
@@ -235,7 +237,7 @@ impl<'a> State<'a> {
         match holding.token {
             Some(known) if known == token => Some(self),
             None if token > self.token_max => {
-                let record = RecordState::Held(Holding { token: Some(token), ..holding.clone() });
+                let record = RecordState::Held(ActiveAttempt { token: Some(token), ..holding.clone() });
                 Some(State { token_max: token, record })
             }
             _ => None,
@@ -272,7 +274,7 @@ impl<'a> State<'a> {
             Some(Reply::Completed { .. }) if self.is_completed_by(token) => self.stores(body, messages).then_some(self),
             Some(Reply::Completed { .. }) | None => {
                 let State { token_max, record } = self.owned_by(token)?;
-                let RecordState::Held(Holding { fingerprint, ttl_us, .. }) = record else { return None };
+                let RecordState::Held(ActiveAttempt { fingerprint, ttl_us, .. }) = record else { return None };
                 let expires_us = operation.invoked_us.saturating_add(ttl_us);
                 Some(State {
                     token_max,
@@ -306,7 +308,7 @@ impl<'a> State<'a> {
             Some(Reply::Extended) | None => {
                 let State { token_max, record } = self.owned_by(token)?;
                 let RecordState::Held(holding) = record else { return None };
-                Some(State { token_max, record: RecordState::Held(Holding { lease_end_us, ..holding }) })
+                Some(State { token_max, record: RecordState::Held(ActiveAttempt { lease_end_us, ..holding }) })
             }
             Some(_) => None,
         }

@@ -5,31 +5,31 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
-    bounds::{HEALING_MAX_US, may_lack},
-    history::{Algorithm, Call, History, Item, Mode, Operation, Outcome, PolicyLimit, Reply},
+    bounds::{HEALING_MAX_US, max_lost_tokens},
+    history::{Algorithm, CallOutcome, ClientCall, History, Item, Mode, Operation, PolicyLimit, Reply},
     meters,
     time::seconds,
     verdict::{Checker, Verdict},
 };
 
 /// The time within which a denied check's holds are released, unless a fault is injected.
-const GIVEN_BACK_US: u64 = 1_000_000;
+const HOLD_RELEASE_US: u64 = 1_000_000;
 
-pub struct Neighbours;
+pub struct TenantIsolationChecker;
 
 /// The checks that may have taken tokens from a bucket, each as its start time and cost.
-type Taken = Vec<(u64, u64)>;
+type PossibleCharges = Vec<(u64, u64)>;
 
 #[derive(Default)]
 struct Bucket<'a> {
-    taken: Taken,
+    taken: PossibleCharges,
     /// Checks of only this bucket.
     alone: Vec<(&'a Operation, &'a Item)>,
     /// Denied checks of this bucket together with others.
     denied_with_others: usize,
 }
 
-impl Checker for Neighbours {
+impl Checker for TenantIsolationChecker {
     fn promise(&self) -> &'static str {
         "G11"
     }
@@ -45,7 +45,7 @@ impl Checker for Neighbours {
             }
             for (operation, item) in &bucket.alone {
                 let before = bucket.taken.iter().filter(|(began_us, _)| *began_us <= operation.returned_us);
-                let own = if takes(operation) { item.cost } else { 0 };
+                let own = if may_have_charged(operation) { item.cost } else { 0 };
                 let taken = before.map(|(_, cost)| cost).sum::<u64>() - own;
                 if taken + item.cost > capacity {
                     continue;
@@ -60,9 +60,11 @@ impl Checker for Neighbours {
             }
         }
         verdict.judged("checks beside denied ones of others", judged);
-        meters::judge_wholeness(history, &mut verdict);
-        let causeless =
-            history.operations.iter().filter(|call| call.outcome == Outcome::Refused && is_calm(call, history));
+        meters::check_all_or_nothing(history, &mut verdict);
+        let causeless = history
+            .operations
+            .iter()
+            .filter(|call| call.outcome == CallOutcome::Refused && is_fault_free(call, history));
         verdict.measured("calls refused while nothing was done to the cluster", causeless.count().to_string());
         verdict.truncated()
     }
@@ -73,13 +75,13 @@ impl Checker for Neighbours {
 fn capacities(history: &History) -> BTreeMap<&str, u64> {
     let mut only: BTreeMap<&str, Option<&PolicyLimit>> = BTreeMap::new();
     for operation in &history.operations {
-        if let Call::PutPolicy { policy, terms } = &operation.call {
+        if let ClientCall::PutPolicy { policy, terms } = &operation.call {
             only.entry(policy).or_insert(Some(terms)).take_if(|known| *known != terms);
         }
     }
     let certain = |terms: Option<&PolicyLimit>| {
         let terms = terms.filter(|terms| terms.algorithm == Algorithm::TokenBucket && terms.overrides.is_empty())?;
-        terms.burst.checked_sub(may_lack(terms, history)?)
+        terms.burst.checked_sub(max_lost_tokens(terms, history)?)
     };
     only.into_iter().filter_map(|(policy, terms)| Some((policy, certain(terms)?))).collect()
 }
@@ -87,21 +89,21 @@ fn capacities(history: &History) -> BTreeMap<&str, u64> {
 fn buckets(history: &History) -> BTreeMap<(&str, &str), Bucket<'_>> {
     let mut buckets: BTreeMap<(&str, &str), Bucket<'_>> = BTreeMap::new();
     let from_memory = history.operations.iter().filter_map(|operation| match &operation.call {
-        Call::PutPolicy { policy, terms } if terms.escrow => Some(policy.as_str()),
+        ClientCall::PutPolicy { policy, terms } if terms.escrow => Some(policy.as_str()),
         _ => None,
     });
     let from_memory: BTreeSet<&str> = from_memory.collect();
     for operation in &history.operations {
-        let Call::Check { items, mode, .. } = &operation.call else { continue };
+        let ClientCall::Check { items, mode, .. } = &operation.call else { continue };
         for item in items {
             let bucket = buckets.entry((&item.policy, &item.key)).or_default();
-            if takes(operation) {
+            if may_have_charged(operation) {
                 bucket.taken.push((operation.invoked_us, item.cost));
             }
             // A fault may cost a bucket the tokens that were held in a leader's memory. At an older format, it may cost
             // any hold.
             let may_expire = from_memory.contains(item.policy.as_str()) || history.is_of_older_format(operation);
-            if items.len() > 1 && *mode != Mode::Peek && may_expire && !is_calm(operation, history) {
+            if items.len() > 1 && *mode != Mode::Peek && may_expire && !is_fault_free(operation, history) {
                 bucket.taken.push((operation.invoked_us, item.cost));
             }
             if items.len() > 1 {
@@ -124,16 +126,16 @@ fn is_banned(operation: &Operation) -> bool {
 }
 
 /// Whether the call may have taken its cost.
-fn takes(operation: &Operation) -> bool {
-    !matches!(&operation.call, Call::Check { mode: Mode::Peek, .. })
+fn may_have_charged(operation: &Operation) -> bool {
+    !matches!(&operation.call, ClientCall::Check { mode: Mode::Peek, .. })
         && operation.may_have_applied()
         && !is_denied(operation)
 }
 
 /// Returns whether no fault was injected shortly before, during or shortly after the call.
-fn is_calm(operation: &Operation, history: &History) -> bool {
+fn is_fault_free(operation: &Operation, history: &History) -> bool {
     let met = |from_us: u64, until_us: u64| {
-        operation.returned_us + GIVEN_BACK_US >= from_us && operation.invoked_us <= until_us + HEALING_MAX_US
+        operation.returned_us + HOLD_RELEASE_US >= from_us && operation.invoked_us <= until_us + HEALING_MAX_US
     };
     !history.nemeses.iter().any(|nemesis| met(nemesis.from_us, nemesis.until_us))
 }

@@ -8,7 +8,7 @@
 use std::fmt;
 
 use super::policy_timeline::{Policy, TOKEN};
-use crate::{bounds::at_least_us, time::seconds};
+use crate::{bounds::min_real_time_us, time::seconds};
 
 /// A cost that was certainly admitted at some moment between these times.
 #[derive(Debug, Clone, Copy)]
@@ -20,7 +20,7 @@ pub(super) struct Admission {
 
 /// Tokens that a refund, a reset or a policy change may have added to the bucket at some moment between these times.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Gift {
+pub(super) struct TopUp {
     pub(super) from_us: u64,
     pub(super) until_us: u64,
     pub(super) amount: u64,
@@ -44,9 +44,9 @@ impl fmt::Display for Excess {
 }
 
 /// The interval that admitted the most above its limit, if there is one.
-pub(super) fn excess(policy: &Policy, mut admissions: Vec<Admission>, mut gifts: Vec<Gift>) -> Option<Excess> {
+pub(super) fn excess(policy: &Policy, mut admissions: Vec<Admission>, mut top_ups: Vec<TopUp>) -> Option<Excess> {
     admissions.sort_unstable_by_key(|admission| admission.until_us);
-    gifts.sort_unstable_by_key(|gift| gift.from_us);
+    top_ups.sort_unstable_by_key(|gift| gift.from_us);
     let mut begins: Vec<u64> = admissions.iter().map(|admission| admission.from_us).collect();
     begins.sort_unstable();
     begins.dedup();
@@ -60,11 +60,11 @@ pub(super) fn excess(policy: &Policy, mut admissions: Vec<Admission>, mut gifts:
         None => 0,
         Some(_) => i128::from(policy.capacity_max(admission.from_us, admission.until_us)) * TOKEN,
     };
-    let mut held = Tree::new(begins.iter().map(|from_us| empty(*from_us)));
+    let mut held = SegmentTree::new(begins.iter().map(|from_us| empty(*from_us)));
     let (mut given, mut worst) = (0, None);
     for (place, admission) in admissions.iter().enumerate() {
         let until_us = admission.until_us;
-        while let Some(gift) = gifts.get(given).filter(|gift| gift.from_us <= until_us) {
+        while let Some(gift) = top_ups.get(given).filter(|gift| gift.from_us <= until_us) {
             held.add(begins.partition_point(|from_us| *from_us <= gift.until_us), -i128::from(gift.amount) * TOKEN);
             given += 1;
         }
@@ -73,7 +73,8 @@ pub(super) fn excess(policy: &Policy, mut admissions: Vec<Admission>, mut gifts:
         if admissions.get(place + 1).is_some_and(|next| next.until_us == until_us) {
             continue;
         }
-        let first_us = policy.window_us().map_or(0, |window_us| (until_us + 2).saturating_sub(at_least_us(window_us)));
+        let first_us =
+            policy.window_us().map_or(0, |window_us| (until_us + 2).saturating_sub(min_real_time_us(window_us)));
         let first = begins.partition_point(|from_us| *from_us < first_us);
         let end = begins.partition_point(|from_us| *from_us <= until_us);
         let Some((most, at)) = held.most(first, end) else { continue };
@@ -90,7 +91,7 @@ pub(super) fn excess(policy: &Policy, mut admissions: Vec<Admission>, mut gifts:
 }
 
 /// A segment tree that supports adding an amount to a prefix, and finding the maximum of a range.
-struct Tree {
+struct SegmentTree {
     /// For each inner node and leaf, the maximum of its subtree and that value's index, without the amounts that were
     /// added at its ancestors.
     most: Vec<(i128, usize)>,
@@ -101,15 +102,15 @@ struct Tree {
 /// A sentinel that is less than any sum, and far from overflowing.
 const LEAST: i128 = i128::MIN / 4;
 
-impl Tree {
-    fn new(values: impl ExactSizeIterator<Item = i128>) -> Tree {
+impl SegmentTree {
+    fn new(values: impl ExactSizeIterator<Item = i128>) -> SegmentTree {
         let leaves = values.len().next_power_of_two();
         let mut most = vec![(LEAST, 0); 2 * leaves];
         values.enumerate().for_each(|(place, value)| most[leaves + place] = (value, place));
         for node in (1..leaves).rev() {
             most[node] = most[2 * node].max(most[2 * node + 1]);
         }
-        Tree { most, added: vec![0; 2 * leaves], leaves }
+        SegmentTree { most, added: vec![0; 2 * leaves], leaves }
     }
 
     /// Adds `amount` to all values before the index `end`.
@@ -135,10 +136,10 @@ impl Tree {
 
     /// Returns the maximum in `first..end`, and its index.
     fn most(&self, first: usize, end: usize) -> Option<(i128, usize)> {
-        self.most_below(1, 0, self.leaves, first, end)
+        self.max_below(1, 0, self.leaves, first, end)
     }
 
-    fn most_below(&self, node: usize, from: usize, size: usize, first: usize, end: usize) -> Option<(i128, usize)> {
+    fn max_below(&self, node: usize, from: usize, size: usize, first: usize, end: usize) -> Option<(i128, usize)> {
         if end <= from || first >= from + size {
             return None;
         }
@@ -146,8 +147,8 @@ impl Tree {
             return Some(self.most[node]);
         }
         let half = size / 2;
-        let left = self.most_below(2 * node, from, half, first, end);
-        let right = self.most_below(2 * node + 1, from + half, half, first, end);
+        let left = self.max_below(2 * node, from, half, first, end);
+        let right = self.max_below(2 * node + 1, from + half, half, first, end);
         left.max(right).map(|(most, at)| (most + self.added[node], at))
     }
 }
