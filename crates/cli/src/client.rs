@@ -17,7 +17,7 @@ use hyper_util::{
     client::legacy,
     rt::{TokioExecutor, TokioIo},
 };
-use onceward_tls::Trust;
+use onceward_tls::TrustRoots;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
@@ -198,7 +198,7 @@ impl Client {
                 .iter()
                 .for_each(|warning| crate::output::print_notice(&format!("warning: {warning}")));
         }
-        let trust = if needs_usual { Trust::Usual } else { Trust::OnlyGiven };
+        let trust = if needs_usual { TrustRoots::WithDefaults } else { TrustRoots::OnlyGiven };
         let tls = trust.client_with_file("--ca", ca.as_deref()).map_err(CliError::new)?;
         let connector = HttpsConnectorBuilder::new().with_tls_config(tls).https_or_http().enable_http1().build();
         // Use a new connection for each request. If a pooled one broke, we couldn't tell whether the request was sent.

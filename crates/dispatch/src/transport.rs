@@ -8,7 +8,7 @@ use hyper_util::{
     client::legacy::connect::proxy::{SocksV5, Tunnel},
     rt::TokioIo,
 };
-use onceward_tls::Trust;
+use onceward_tls::TrustRoots;
 use percent_encoding::percent_decode_str;
 use tokio::net::TcpStream;
 use tokio_rustls::rustls::{self, ClientConfig, client::ResolvesClientCert, pki_types::CertificateDer};
@@ -35,7 +35,7 @@ pub(crate) const HTTP2: &[u8] = b"h2";
 
 impl TransportConfig {
     pub(crate) fn tls(&self) -> Result<ClientConfig, rustls::Error> {
-        let mut config = Trust::Usual.client(&self.extra_cas)?;
+        let mut config = TrustRoots::WithDefaults.client(&self.extra_cas)?;
         if let Some(client) = &self.client {
             config.client_auth_cert_resolver = client.clone();
         }

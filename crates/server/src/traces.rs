@@ -12,7 +12,7 @@ use hyper_util::{
 };
 use onceward_gateway::proxy::error_chain;
 use onceward_settings::Settings;
-use onceward_tls::Trust;
+use onceward_tls::TrustRoots;
 use opentelemetry::{KeyValue, global::BoxedTracer, trace::TracerProvider};
 use opentelemetry_http::{HttpClient, HttpError};
 use opentelemetry_otlp::{SpanExporter, WithExportConfig, WithHttpConfig};
@@ -71,8 +71,10 @@ impl CollectorClient {
     fn new(settings: &Settings) -> Result<CollectorClient, String> {
         let mut tcp = HttpConnector::new();
         tcp.enforce_http(false);
-        let connector =
-            HttpsConnector::from((tcp, Trust::Usual.client_with_file("traces.ca", settings.traces.ca.as_deref())?));
+        let connector = HttpsConnector::from((
+            tcp,
+            TrustRoots::WithDefaults.client_with_file("traces.ca", settings.traces.ca.as_deref())?,
+        ));
         Ok(CollectorClient {
             client: Client::builder(TokioExecutor::new()).build(connector),
             runtime: Handle::current(),

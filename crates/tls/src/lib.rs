@@ -18,7 +18,7 @@ use tokio_rustls::rustls::{
 };
 
 /// The default CAs, and warnings about those that could not be loaded.
-static USUAL: LazyLock<(RootCertStore, Vec<String>)> = LazyLock::new(|| {
+static DEFAULT_ROOTS: LazyLock<(RootCertStore, Vec<String>)> = LazyLock::new(|| {
     let mut roots = RootCertStore { roots: webpki_roots::TLS_SERVER_ROOTS.to_vec() };
     let mut warnings = Vec::new();
     let mut add = |variable: &str, found: CertificateResult| {
@@ -50,7 +50,7 @@ static USUAL: LazyLock<(RootCertStore, Vec<String>)> = LazyLock::new(|| {
 /// Loads the default CAs, and returns warnings about the files that `SSL_CERT_FILE` and `SSL_CERT_DIR` name. These are
 /// not errors, because the variables may be meant for another program.
 pub fn warnings() -> &'static [String] {
-    &USUAL.1
+    &DEFAULT_ROOTS.1
 }
 
 /// Returns the crypto provider for all TLS connections, including those of listeners and peers. It has no post-quantum
@@ -62,15 +62,15 @@ pub fn provider() -> Arc<CryptoProvider> {
 
 /// Whether a TLS client trusts the default CAs in addition to those that it is given.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Trust {
-    Usual,
+pub enum TrustRoots {
+    WithDefaults,
     OnlyGiven,
 }
 
-impl Trust {
+impl TrustRoots {
     /// Returns a client configuration that trusts the CAs in `given`, plus the default ones if `self` includes them.
     pub fn client(self, given: &[CertificateDer<'static>]) -> Result<ClientConfig, rustls::Error> {
-        let mut roots = if self == Trust::Usual { USUAL.0.clone() } else { RootCertStore::empty() };
+        let mut roots = if self == TrustRoots::WithDefaults { DEFAULT_ROOTS.0.clone() } else { RootCertStore::empty() };
         given.iter().try_for_each(|certificate| roots.add(certificate.clone()))?;
         Ok(ClientConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()?

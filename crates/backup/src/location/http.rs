@@ -27,7 +27,7 @@ use object_store::{
     },
 };
 use onceward_dispatch::OutboundProxy;
-use onceward_tls::Trust;
+use onceward_tls::TrustRoots;
 use tokio::{net::TcpStream, time::timeout};
 use tower::Service;
 
@@ -41,7 +41,7 @@ pub(super) struct Connector(Client<HttpsConnector<Dialer>, HttpRequestBody>);
 impl Connector {
     /// Creates a client that trusts the default CAs and those in the file `ca`.
     pub(super) fn new(ca: Option<&Path>, proxy: Option<OutboundProxy>) -> Result<Connector, String> {
-        let tls = Trust::Usual.client_with_file("its CAs", ca)?;
+        let tls = TrustRoots::WithDefaults.client_with_file("its CAs", ca)?;
         let mut tcp = connect::HttpConnector::new();
         tcp.enforce_http(false);
         tcp.set_nodelay(true);

@@ -28,7 +28,7 @@ use onceward_http::{
 };
 use onceward_pool::Pool;
 use onceward_settings::{AllowedUpstream, Settings, is_link_local, origin};
-use onceward_tls::Trust;
+use onceward_tls::TrustRoots;
 use onceward_trace::{Span, SpanKind};
 use parking_lot::RwLock;
 use tokio::time::timeout;
@@ -103,7 +103,7 @@ impl UpstreamClient {
             upstreams: settings.gates.upstreams.0.clone(),
             allowed: RwLock::default(),
             own_ports: settings.own_ports(),
-            tls: Arc::new(Trust::Usual.client_with_file("gates.ca", settings.gates.ca.as_deref())?),
+            tls: Arc::new(TrustRoots::WithDefaults.client_with_file("gates.ca", settings.gates.ca.as_deref())?),
             pool: Pool::new(UPSTREAM_IDLE_TIMEOUT, settings.http.max_connections as usize),
         })
     }
