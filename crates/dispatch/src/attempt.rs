@@ -279,7 +279,7 @@ impl DispatchContext {
         StartedDelivery { endpoint, item, began, .. }: StartedDelivery,
         PreparedAttempt { found: DeliveryRows { target, delivery, .. }, outgoing, is_probe, renewal, started_wall_ms }: PreparedAttempt,
     ) -> (DeliveryOutcome, bool) {
-        let span = delivery.trace.map(|trace| Span::part_of(trace, "deliver", SpanKind::Client)).unwrap_or_default();
+        let span = delivery.trace.map(|trace| Span::child_of(trace, "deliver", SpanKind::Client)).unwrap_or_default();
         let (timestamp_s, is_of_inbox) = (started_wall_ms / 1_000, matches!(outgoing, AttemptRequest::ToUpstream(..)));
         let (answered, was_sent) = match outgoing {
             AttemptRequest::Unsendable(failure) => {
@@ -311,7 +311,7 @@ impl DispatchContext {
             AttemptRequest::ToUpstream(inbox, request) => {
                 drop(delivery.payload);
                 let event = InboxEvent { message: item.message, tries: delivery.tries, request, timestamp_s };
-                span.around(self.forward_to_upstream(&inbox, event)).await
+                span.in_scope(self.forward_to_upstream(&inbox, event)).await
             }
         };
         self.stats.record_attempt(&answered);

@@ -125,7 +125,7 @@ impl HttpEdge {
             Err(problem) => (None, ready(problem.into_response()).boxed()),
         };
         async move {
-            let (mut response, leader) = track_serving_leader(traced.around(routed.instrument(span.clone()))).await;
+            let (mut response, leader) = track_serving_leader(traced.in_scope(routed.instrument(span.clone()))).await;
             drop(slot);
             if is_webhooks {
                 response = svix::rewrite(response);

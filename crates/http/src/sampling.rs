@@ -31,10 +31,10 @@ impl TraceSampler {
     pub fn span(&self, headers: &HeaderMap) -> Span {
         let Some(one_in) = self.one_in else { return Span::default() };
         match parent_span(headers) {
-            Some((parent, true)) => Span::part_of(parent, "request", SpanKind::Server),
+            Some((parent, true)) => Span::child_of(parent, "request", SpanKind::Server),
             Some((_, false)) => Span::default(),
             None if one_in > 0 && self.next_random().is_multiple_of(one_in.into()) => {
-                Span::first("request", SpanKind::Server)
+                Span::root("request", SpanKind::Server)
             }
             None => Span::default(),
         }

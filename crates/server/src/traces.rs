@@ -44,7 +44,7 @@ impl TraceExporter {
         ]);
         let provider =
             SdkTracerProvider::builder().with_resource(resource.build()).with_batch_exporter(exporter).build();
-        onceward_trace::send_to(BoxedTracer::new(Box::new(provider.tracer("onceward"))));
+        onceward_trace::set_tracer(BoxedTracer::new(Box::new(provider.tracer("onceward"))));
         Ok(TraceExporter(Some(provider)))
     }
 

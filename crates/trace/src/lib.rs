@@ -17,7 +17,7 @@ use opentelemetry::{
 static TRACER: OnceLock<BoxedTracer> = OnceLock::new();
 
 /// Sets the tracer that gets the spans of this process. Only the first call has an effect.
-pub fn send_to(tracer: BoxedTracer) {
+pub fn set_tracer(tracer: BoxedTracer) {
     // A second tracer is dropped.
     let _ = TRACER.set(tracer);
 }
@@ -42,12 +42,12 @@ pub struct Span(Option<Context>);
 
 impl Span {
     /// Starts the root span of a new trace.
-    pub fn first(name: &'static str, kind: SpanKind) -> Span {
+    pub fn root(name: &'static str, kind: SpanKind) -> Span {
         Span::start(&Context::new(), name, kind)
     }
 
     /// Starts a child of the current span, or a no-op span if that isn't traced.
-    pub fn part(name: &'static str, kind: SpanKind) -> Span {
+    pub fn child(name: &'static str, kind: SpanKind) -> Span {
         Context::map_current(|now| match now.span().span_context().is_sampled() {
             true => Span::start(now, name, kind),
             false => Span::default(),
@@ -55,7 +55,7 @@ impl Span {
     }
 
     /// Starts a child of `parent`, which may be on another node or may have ended.
-    pub fn part_of(parent: TraceContext, name: &'static str, kind: SpanKind) -> Span {
+    pub fn child_of(parent: TraceContext, name: &'static str, kind: SpanKind) -> Span {
         let (trace, span) = (TraceId::from(parent.trace_id), SpanId::from(parent.span_id));
         let parent = SpanContext::new(trace, span, TraceFlags::SAMPLED, true, TraceState::default());
         Span::start(&Context::new().with_remote_span_context(parent), name, kind)
@@ -95,7 +95,7 @@ impl Span {
     }
 
     /// Runs `work` with this span as the current span.
-    pub async fn around<T>(&self, work: impl Future<Output = T>) -> T {
+    pub async fn in_scope<T>(&self, work: impl Future<Output = T>) -> T {
         let mut work = pin!(work);
         poll_fn(|task| {
             let _current = self.0.clone().map(Context::attach);
@@ -114,13 +114,13 @@ mod tests {
     /// The no-op tracer records nothing, but still propagates the ids.
     #[test]
     fn a_part_belongs_to_the_trace_that_runs_now_and_to_none_elsewhere() {
-        let part = || Span::part("part", SpanKind::Internal);
+        let part = || Span::child("part", SpanKind::Internal);
         assert!(!part().is_traced() && current().is_none());
-        send_to(BoxedTracer::new(Box::new(NoopTracer::new())));
+        set_tracer(BoxedTracer::new(Box::new(NoopTracer::new())));
         assert!(!part().is_traced(), "what is not traced has no parts");
         let parent = TraceContext { trace_id: 7, span_id: 9 };
-        let span = Span::part_of(parent, "work", SpanKind::Server);
-        let mut work = pin!(span.around(async { (current(), part().context()) }));
+        let span = Span::child_of(parent, "work", SpanKind::Server);
+        let mut work = pin!(span.in_scope(async { (current(), part().context()) }));
         let waker = std::task::Waker::noop();
         let seen = work.as_mut().poll(&mut std::task::Context::from_waker(waker));
         assert_eq!(seen, std::task::Poll::Ready((Some(parent), Some(parent))));

@@ -147,7 +147,7 @@ impl RequestHandler for EnvoyService {
         Box::pin(async move {
             let span = self.app.frontend.sampling.span(request.headers());
             span.rename("envoy");
-            span.around(self.try_respond(peer, request)).await.unwrap_or_else(Status::into_http)
+            span.in_scope(self.try_respond(peer, request)).await.unwrap_or_else(Status::into_http)
         })
     }
 

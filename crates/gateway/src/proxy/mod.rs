@@ -196,7 +196,7 @@ impl Proxy {
         let answer = {
             // Pin this large future here, so that its wrappers hold only a pointer to it.
             let passing = pin!(self.0.handle(peer, request, &request_id, &mut extras));
-            traced.around(passing.instrument(span)).await
+            traced.in_scope(passing.instrument(span)).await
         };
         let mut response =
             answer.unwrap_or_else(|problem| error_response::respond_with_template(extras.refusal.as_ref(), problem));
@@ -488,10 +488,10 @@ impl ProxyState {
             ));
         };
         let (client, answer) = oneshot::channel();
-        let span = Span::part("attempt", SpanKind::Internal);
+        let span = Span::child("attempt", SpanKind::Internal);
         self.calls.spawn(
             async move {
-                span.around(request.run(lease_guard, client)).await;
+                span.in_scope(request.run(lease_guard, client)).await;
                 drop(permit);
             }
             .in_current_span(),

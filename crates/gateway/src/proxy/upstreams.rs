@@ -267,7 +267,7 @@ pub(super) fn request_to(method: &Method, uri: &Uri, headers: HeaderMap, body: B
 
 /// Starts a client span under the current one, and passes it to the upstream in `traceparent`.
 fn span_of(request: &mut Request<Body>) -> Span {
-    let span = Span::part("call", SpanKind::Client);
+    let span = Span::child("call", SpanKind::Client);
     if let Some(trace) = span.context() {
         let parent = HeaderValue::from_str(&trace.to_string()).expect("hex digits and hyphens");
         request.headers_mut().insert(TRACEPARENT, parent);

@@ -269,7 +269,7 @@ impl Shard {
         if matches!(command, Command::Check(_)) {
             self.context.stats.checks_logged_first.add(1);
         }
-        let span = Span::part("log", SpanKind::Internal);
+        let span = Span::child("log", SpanKind::Internal);
         span.set("onceward.shard", i64::from(self.id.0));
         let ticket = CancelTicket::default();
         let mut answer = match self.enqueue(command, deadline, ticket.clone()) {

@@ -136,9 +136,9 @@ impl PeerPort {
         if method == Method::TracedCall.code() {
             return refuse("a traced call in a traced call".to_owned());
         }
-        let span = Span::part_of(parent, "lead", SpanKind::Server);
+        let span = Span::child_of(parent, "lead", SpanKind::Server);
         let handled = self.handle_unwrapped(Inbound { method, body, ..request });
-        Box::pin(async move { span.around(handled).await })
+        Box::pin(async move { span.in_scope(handled).await })
     }
 
     /// Handles a relayed call, provided that the original caller would have been allowed to connect directly.

@@ -360,7 +360,7 @@ impl ForwardedChecks {
 
 /// Starts a tracing span for a call to the leader on `node`, as a child of the current span.
 pub(crate) fn span_to(node: NodeId) -> Span {
-    let span = Span::part("forward", SpanKind::Client);
+    let span = Span::child("forward", SpanKind::Client);
     span.set("onceward.node", i64::from(node.0));
     span
 }

@@ -167,9 +167,9 @@ impl CallLeases {
         // Use a fresh id rather than the client's request id, which a client could reuse.
         let (request_id, asked) = (secret_id(), items.clone());
         let task = LeaseTask::new(context, request_id.clone(), report, ended.clone());
-        let (span, uncertain_calls) = (Span::part("lease", SpanKind::Internal), self.uncertain_calls.clone());
+        let (span, uncertain_calls) = (Span::child("lease", SpanKind::Internal), self.uncertain_calls.clone());
         self.tasks.spawn(
-            async move { span.around(task.run(asked, tell, settling, &uncertain_calls)).await }.in_current_span(),
+            async move { span.in_scope(task.run(asked, tell, settling, &uncertain_calls)).await }.in_current_span(),
         );
         // The sender is dropped without a result only if the task panicked.
         let checked: CheckResult = told.await.unwrap_or(Err(CheckError::Service(ServiceError::Unknown)));
