@@ -42,7 +42,7 @@ use onceward_dispatch::{DispatchService, DispatchStats, Vault};
 use onceward_http::FrontendState;
 use onceward_settings::{Settings, WebhookSettings};
 use onceward_shard::{CheckDecision, Degraded, Service};
-use onceward_traffic::{CheckOutcome, Checked, Traffic};
+use onceward_traffic::{CheckOutcome, CheckedItem, TrafficStats};
 pub use routes::routes;
 use tokio::sync::Semaphore;
 use webhooks::{UrlGuard, schemas::SchemaCache};
@@ -55,7 +55,7 @@ pub struct ApiState {
     pub frontend: Arc<FrontendState>,
     pub service: Arc<dyn Service>,
     /// Statistics of the recent rate-limit checks on this node.
-    pub traffic: Traffic,
+    pub traffic: TrafficStats,
     /// When this node began to collect `traffic`, in milliseconds since 1970.
     started_ms: u64,
     check_permits: BatchPermits,
@@ -89,7 +89,7 @@ impl App {
         App(Arc::new(ApiState {
             frontend,
             service,
-            traffic: Traffic::default(),
+            traffic: TrafficStats::default(),
             started_ms: now_ms(),
             check_permits: BatchPermits::new(bounds::BATCH_CHECKS_IN_FLIGHT_MAX),
             key_permits: BatchPermits::new(bounds::BATCH_KEYS_IN_FLIGHT_MAX),
@@ -141,7 +141,7 @@ impl App {
             CheckOutcome::Denied(Some(reason).filter(|_| self.service.format().has(Capability::UncheckedShadows)));
         let (policy, key, plan) = (item.policy.as_str(), item.key.as_str(), item.options.plan.name());
         let checked =
-            Checked { policy, key, plan, names_plan: plan.is_some(), cost: item.cost, outcome, is_shadow: true };
+            CheckedItem { policy, key, plan, names_plan: plan.is_some(), cost: item.cost, outcome, is_shadow: true };
         self.traffic.record_separate_item(checked, now_ms());
     }
 
@@ -156,7 +156,7 @@ fn traffic_record<'c>(
     result: &'c ItemResult,
     degraded: Option<Degraded>,
     mode: CheckMode,
-) -> Checked<'c> {
+) -> CheckedItem<'c> {
     let outcome = match result.allowed {
         true => CheckOutcome::Allowed,
         false => CheckOutcome::Denied(limits::result::reason(result, degraded)),
@@ -164,7 +164,7 @@ fn traffic_record<'c>(
     let plan = result.usage.as_ref().and_then(|usage| usage.plan.as_deref());
     let (names_plan, is_shadow) =
         (item.options.plan != PlanChoice::Assigned && plan.is_some(), mode == CheckMode::Shadow);
-    Checked { policy: &item.policy, key: &item.key, plan, names_plan, cost: item.cost, outcome, is_shadow }
+    CheckedItem { policy: &item.policy, key: &item.key, plan, names_plan, cost: item.cost, outcome, is_shadow }
 }
 
 impl Deref for App {

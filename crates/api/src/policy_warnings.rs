@@ -13,7 +13,7 @@ use onceward_core::{
     },
 };
 use onceward_http::{bounds::FIELD_ERRORS_MAX, json::excerpt};
-use onceward_traffic::{Search, Selection};
+use onceward_traffic::{RefusalFilter, RefusalSearch};
 use tokio::time::Instant;
 
 use crate::{
@@ -125,8 +125,8 @@ pub fn unmatchable_key_warnings(gates: &[&Gate], policy: &Policy) -> Vec<String>
 /// which only shows in actual checks.
 pub async fn denied_exemption_warning(app: &App, policy: &Policy) -> Option<String> {
     policy.spec.exempt.patterns().iter().find(|pattern| parse_range(pattern).is_some())?;
-    let selection = Selection { policy: Some(policy.name.to_string()), ..Selection::default() };
-    let refusals = refusal_list::list(app, &Search { selection, ..Search::default() }).await.ok()?.data;
+    let selection = RefusalFilter { policy: Some(policy.name.to_string()), ..RefusalFilter::default() };
+    let refusals = refusal_list::list(app, &RefusalSearch { selection, ..RefusalSearch::default() }).await.ok()?.data;
     refusals.iter().find_map(|row| key_warnings::missed_exemption_warning(policy, &row.key))
 }
 

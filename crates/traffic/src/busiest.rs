@@ -47,47 +47,47 @@ pub struct KeyRate {
 }
 
 #[derive(Default)]
-pub(crate) struct Busiest {
+pub(crate) struct BusiestKeys {
     /// The current counting window and the previous one, oldest first.
-    windows: Vec<Window>,
+    windows: Vec<SketchWindow>,
     /// A reused buffer for a sketch's item: the policy and the key, separated by a line break, which no policy name
     /// contains. For a denial, it starts with the digit of the reason.
     name: String,
 }
 
-struct Window {
+struct SketchWindow {
     began_ms: u64,
     checked: CuckooTopK<String>,
     refused: CuckooTopK<String>,
 }
 
-impl fmt::Debug for Busiest {
+impl fmt::Debug for BusiestKeys {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Busiest").finish_non_exhaustive()
     }
 }
 
-impl Window {
-    fn new(began_ms: u64) -> Window {
+impl SketchWindow {
+    fn new(began_ms: u64) -> SketchWindow {
         // Use a random seed, so that callers can't choose keys that collide.
         let seed = RandomState::new().hash_one(began_ms);
         let sketch = || CuckooTopK::with_seed(KEYS_REPORTED, BUCKETS, SLOTS_PER_BUCKET, DECAY, seed);
-        Window { began_ms, checked: sketch(), refused: sketch() }
+        SketchWindow { began_ms, checked: sketch(), refused: sketch() }
     }
 }
 
-impl Busiest {
+impl BusiestKeys {
     pub(crate) fn record(&mut self, policy: &str, key: &str, outcome: CheckOutcome, now_ms: u64) {
         // Checks may be recorded out of order, so compare the absolute difference of the times.
-        let is_over = |window: &Window| now_ms.abs_diff(window.began_ms) >= WINDOW_MS;
+        let is_over = |window: &SketchWindow| now_ms.abs_diff(window.began_ms) >= WINDOW_MS;
         if self.windows.last().is_none_or(is_over) {
             self.windows.retain(|window| now_ms.abs_diff(window.began_ms) < 2 * WINDOW_MS);
             if self.windows.len() > 1 {
                 self.windows.remove(0);
             }
-            self.windows.push(Window::new(now_ms));
+            self.windows.push(SketchWindow::new(now_ms));
         }
-        let Busiest { windows, name } = self;
+        let BusiestKeys { windows, name } = self;
         let Some(window) = windows.last_mut() else { return };
         name.clear();
         name.extend([policy, "\n", key]);
@@ -101,10 +101,10 @@ impl Busiest {
     /// Returns the rates of the most checked keys and of the most denied keys, each highest first.
     pub(crate) fn rates(&self, now_ms: u64) -> (Vec<KeyRate>, Vec<KeyRate>) {
         let recent = self.windows.iter().filter(|window| now_ms.abs_diff(window.began_ms) < 2 * WINDOW_MS);
-        let recent: Vec<&Window> = recent.collect();
+        let recent: Vec<&SketchWindow> = recent.collect();
         // Divide by at least half a window, so that a burst that has just begun isn't shown as a high rate.
         let span_ms = recent.first().map_or(0, |first| now_ms.saturating_sub(first.began_ms)).max(WINDOW_MS / 2);
-        let rates = |sketch: fn(&Window) -> &CuckooTopK<String>, digits: usize| {
+        let rates = |sketch: fn(&SketchWindow) -> &CuckooTopK<String>, digits: usize| {
             let mut counts: HashMap<String, u64> = HashMap::new();
             for found in recent.iter().flat_map(|window| sketch(window).list()) {
                 *counts.entry(found.item).or_default() += found.count;
@@ -117,14 +117,14 @@ impl Busiest {
                 Some(KeyRate { policy: policy.to_owned(), key: key.to_owned(), per_s, reason })
             };
             let mut rates = counts.into_iter().filter_map(rate).collect();
-            keep_most(&mut rates, KEYS_REPORTED);
+            keep_top(&mut rates, KEYS_REPORTED);
             rates
         };
         (rates(|window| &window.checked, 0), rates(|window| &window.refused, 1))
     }
 }
 
-fn keep_most(rates: &mut Vec<KeyRate>, count: usize) {
+fn keep_top(rates: &mut Vec<KeyRate>, count: usize) {
     let name = |rate: &KeyRate| (rate.policy.clone(), rate.key.clone());
     rates.sort_by(|one, other| other.per_s.total_cmp(&one.per_s).then_with(|| name(one).cmp(&name(other))));
     rates.truncate(count);
@@ -141,7 +141,7 @@ pub(crate) fn add(sum: &mut Vec<KeyRate>, other: Vec<KeyRate>) {
             None => sum.push(rate),
         }
     }
-    keep_most(sum, KEYS_REPORTED);
+    keep_top(sum, KEYS_REPORTED);
 }
 
 #[cfg(test)]
@@ -157,7 +157,7 @@ mod tests {
 
     #[test]
     fn frequent_keys_are_found_among_a_million() {
-        let mut busiest = Busiest::default();
+        let mut busiest = BusiestKeys::default();
         for n in 0..1_000_000_u64 {
             busiest.record("api", &format!("rare-{n}"), CheckOutcome::Allowed, AT);
             if n % 100 == 0 {
@@ -179,7 +179,7 @@ mod tests {
 
     #[test]
     fn a_key_appears_at_once_and_is_gone_twenty_seconds_after_its_last_check() {
-        let mut busiest = Busiest::default();
+        let mut busiest = BusiestKeys::default();
         busiest.record("api", "early", DENIED, AT);
         assert_eq!(names(&busiest.rates(AT).1), ["early"]);
         for later in [1, 11_000, 21_500] {
@@ -192,7 +192,7 @@ mod tests {
 
     #[test]
     fn a_check_that_is_noted_late_ends_no_window() {
-        let mut busiest = Busiest::default();
+        let mut busiest = BusiestKeys::default();
         busiest.record("api", "first", CheckOutcome::Allowed, AT);
         busiest.record("api", "next", CheckOutcome::Allowed, AT + WINDOW_MS);
         busiest.record("api", "late", CheckOutcome::Allowed, AT + WINDOW_MS - 1);

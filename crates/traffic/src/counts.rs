@@ -6,20 +6,20 @@ use serde::{Deserialize, Serialize};
 
 /// The numbers of allowed and denied checks in one span of time.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Tally {
+pub struct CheckCounts {
     pub allowed: u64,
     pub refused: u64,
 }
 
-impl Tally {
+impl CheckCounts {
     pub fn total(self) -> u64 {
         self.allowed + self.refused
     }
 }
 
-impl Sum for Tally {
-    fn sum<I: Iterator<Item = Tally>>(tallies: I) -> Tally {
-        tallies.fold(Tally::default(), |sum, next| Tally {
+impl Sum for CheckCounts {
+    fn sum<I: Iterator<Item = CheckCounts>>(tallies: I) -> CheckCounts {
+        tallies.fold(CheckCounts::default(), |sum, next| CheckCounts {
             allowed: sum.allowed + next.allowed,
             refused: sum.refused + next.refused,
         })
@@ -28,16 +28,16 @@ impl Sum for Tally {
 
 /// A ring buffer of check counts for the most recent time slots, which all have the same length.
 #[derive(Debug)]
-pub(crate) struct Counts {
-    slots: Box<[Tally]>,
+pub(crate) struct CountsRing {
+    slots: Box<[CheckCounts]>,
     slot_ms: u64,
     /// The number of the newest slot, counted from the Unix epoch.
     newest: u64,
 }
 
-impl Counts {
-    pub(crate) fn new(slots: usize, slot_ms: u64) -> Counts {
-        Counts { slots: vec![Tally::default(); slots].into(), slot_ms, newest: 0 }
+impl CountsRing {
+    pub(crate) fn new(slots: usize, slot_ms: u64) -> CountsRing {
+        CountsRing { slots: vec![CheckCounts::default(); slots].into(), slot_ms, newest: 0 }
     }
 
     pub(crate) fn record(&mut self, allowed: bool, now_ms: u64) {
@@ -45,12 +45,12 @@ impl Counts {
         let len = self.slots.len() as u64;
         let passed = number.saturating_sub(self.newest).min(len);
         for skipped in 0..passed {
-            self.slots[((number - skipped) % len) as usize] = Tally::default();
+            self.slots[((number - skipped) % len) as usize] = CheckCounts::default();
         }
         self.newest = self.newest.max(number);
         // The clock was set back by more than the whole buffer, so all stored counts lie in the future. Discard them.
         if self.newest - number >= len {
-            self.slots.fill(Tally::default());
+            self.slots.fill(CheckCounts::default());
             self.newest = number;
         }
         let slot = &mut self.slots[(number % len) as usize];
@@ -58,20 +58,20 @@ impl Counts {
     }
 
     /// Returns the counts of all slots up to `now_ms`, oldest first.
-    pub(crate) fn until(&self, now_ms: u64) -> Vec<Tally> {
+    pub(crate) fn until(&self, now_ms: u64) -> Vec<CheckCounts> {
         let (now, len) = (now_ms / self.slot_ms, self.slots.len() as u64);
         let slot = |number: u64| {
             let is_known = number <= self.newest && self.newest - number < len;
-            if is_known { self.slots[(number % len) as usize] } else { Tally::default() }
+            if is_known { self.slots[(number % len) as usize] } else { CheckCounts::default() }
         };
         ((now + 1).saturating_sub(len)..=now).map(slot).collect()
     }
 }
 
 /// Adds another node's counts to `sum`, slot by slot.
-pub(crate) fn add(sum: &mut Vec<Tally>, other: &[Tally]) {
+pub(crate) fn add(sum: &mut Vec<CheckCounts>, other: &[CheckCounts]) {
     if sum.len() < other.len() {
-        sum.resize(other.len(), Tally::default());
+        sum.resize(other.len(), CheckCounts::default());
     }
     for (sum, other) in sum.iter_mut().zip(other) {
         *sum = [*sum, *other].into_iter().sum();
@@ -84,8 +84,9 @@ mod tests {
 
     #[test]
     fn slots_are_those_of_the_last_time_and_old_ones_are_empty_again() {
-        let mut counts = Counts::new(3, 10);
-        let allowed = |counts: &Counts, now| counts.until(now).iter().map(|tally| tally.allowed).collect::<Vec<_>>();
+        let mut counts = CountsRing::new(3, 10);
+        let allowed =
+            |counts: &CountsRing, now| counts.until(now).iter().map(|tally| tally.allowed).collect::<Vec<_>>();
         for at in [100, 105, 110, 129] {
             counts.record(true, at);
         }

@@ -11,9 +11,9 @@
 //! - [`refusals`]: the keys that were denied in the last day
 //! - [`sample`]: all requests of a sample of keys in the last hour, and what another policy would have done to them
 
+mod buffer;
 mod busiest;
 mod counts;
-mod pending;
 mod refusals;
 mod sample;
 
@@ -24,15 +24,15 @@ use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use thread_local::ThreadLocal;
 
-use busiest::Busiest;
+use buffer::CheckBuffer;
+use busiest::BusiestKeys;
 pub use busiest::{KEYS_SHOWN, KeyRate};
-use counts::Counts;
-pub use counts::Tally;
-use pending::Pending;
-use refusals::Refusals;
-pub use refusals::{Match, REFUSALS_KEPT_MS, REFUSALS_SHOWN, RefusalList, Refused, Search, Selection};
-use sample::Sample;
-pub use sample::{Estimate, SAMPLE_S};
+pub use counts::CheckCounts;
+use counts::CountsRing;
+use refusals::RefusalTable;
+pub use refusals::{KeyMatch, REFUSALS_KEPT_MS, REFUSALS_SHOWN, RefusalFilter, RefusalList, RefusalSearch, RefusedKey};
+use sample::KeySample;
+pub use sample::{PolicyEstimate, SAMPLE_S};
 
 const SECONDS: usize = 300;
 const MINUTES: usize = 60;
@@ -48,33 +48,33 @@ const BUFFER_MAX: usize = 4_096;
 /// One node's statistics about its rate-limit checks. All times are wall-clock milliseconds, so that the time slots of
 /// different nodes line up.
 #[derive(Debug)]
-pub struct Traffic {
-    pending: ThreadLocal<Mutex<Pending>>,
+pub struct TrafficStats {
+    pending: ThreadLocal<Mutex<CheckBuffer>>,
     aggregates: Mutex<Aggregates>,
 }
 
 #[derive(Debug)]
 struct Aggregates {
-    busiest: Busiest,
-    seconds: Counts,
-    policies: HashMap<String, OfPolicy>,
-    refusals: Refusals,
+    busiest: BusiestKeys,
+    seconds: CountsRing,
+    policies: HashMap<String, PolicyStats>,
+    refusals: RefusalTable,
     /// Empty buffers, which are swapped with the threads' buffers when those are drained.
-    spares: Vec<Pending>,
+    spares: Vec<CheckBuffer>,
 }
 
 #[derive(Debug)]
-struct OfPolicy {
-    minutes: Counts,
-    sample: Sample,
+struct PolicyStats {
+    minutes: CountsRing,
+    sample: KeySample,
     checked_at_ms: u64,
 }
 
 /// A report of the current traffic: the requests per second, and the busiest and most denied keys.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct Now {
+pub struct LiveReport {
     /// The allowed and denied requests in each second of the last five minutes, oldest first.
-    pub seconds: Vec<Tally>,
+    pub seconds: Vec<CheckCounts>,
     /// The keys with the most checks, busiest first.
     pub busiest: Vec<KeyRate>,
     pub refused: Vec<KeyRate>,
@@ -89,7 +89,7 @@ pub enum CheckOutcome {
 
 /// One item of a rate-limit check, with its outcome.
 #[derive(Debug, Clone, Copy)]
-pub struct Checked<'c> {
+pub struct CheckedItem<'c> {
     pub policy: &'c str,
     pub key: &'c str,
     pub plan: Option<&'c str>,
@@ -103,23 +103,23 @@ pub struct Checked<'c> {
 
 /// A report of one policy's checks in the last hour.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct Hour {
+pub struct HourReport {
     /// The allowed and denied checks in each minute, oldest first.
-    pub minutes: Vec<Tally>,
-    sample: Sample,
+    pub minutes: Vec<CheckCounts>,
+    sample: KeySample,
 }
 
-impl Default for Traffic {
-    fn default() -> Traffic {
+impl Default for TrafficStats {
+    fn default() -> TrafficStats {
         let (busiest, policies, refusals, spares) = Default::default();
-        let aggregates = Aggregates { busiest, seconds: Counts::new(SECONDS, 1_000), policies, refusals, spares };
-        Traffic { pending: ThreadLocal::new(), aggregates: Mutex::new(aggregates) }
+        let aggregates = Aggregates { busiest, seconds: CountsRing::new(SECONDS, 1_000), policies, refusals, spares };
+        TrafficStats { pending: ThreadLocal::new(), aggregates: Mutex::new(aggregates) }
     }
 }
 
-impl Traffic {
+impl TrafficStats {
     /// Records the outcome of each item of a request. The request counts as denied if any item is.
-    pub fn record<'c>(&self, items: impl IntoIterator<Item = Checked<'c>>, now_ms: u64) {
+    pub fn record<'c>(&self, items: impl IntoIterator<Item = CheckedItem<'c>>, now_ms: u64) {
         self.buffer(now_ms, |pending| {
             let mut is_allowed = true;
             for checked in items {
@@ -131,11 +131,11 @@ impl Traffic {
     }
 
     /// Records an item that was checked separately from its request, without counting another request.
-    pub fn record_separate_item(&self, checked: Checked<'_>, now_ms: u64) {
+    pub fn record_separate_item(&self, checked: CheckedItem<'_>, now_ms: u64) {
         self.buffer(now_ms, |pending| pending.push_item(checked, now_ms));
     }
 
-    fn buffer(&self, now_ms: u64, push: impl FnOnce(&mut Pending)) {
+    fn buffer(&self, now_ms: u64, push: impl FnOnce(&mut CheckBuffer)) {
         let own = self.pending.get_or_default();
         let mut pending = own.lock();
         // Buffers are drained whole, in the order of their first checks. That keeps all checks roughly in order only if
@@ -161,41 +161,41 @@ impl Traffic {
         aggregates
     }
 
-    pub fn refusals(&self, search: &Search, now_ms: u64) -> RefusalList {
+    pub fn refusals(&self, search: &RefusalSearch, now_ms: u64) -> RefusalList {
         self.aggregates().refusals.list(search, now_ms)
     }
 
-    pub fn now(&self, now_ms: u64) -> Now {
+    pub fn now(&self, now_ms: u64) -> LiveReport {
         let aggregates = self.aggregates();
         let (busiest, refused) = aggregates.busiest.rates(now_ms);
-        Now { seconds: aggregates.seconds.until(now_ms), busiest, refused }
+        LiveReport { seconds: aggregates.seconds.until(now_ms), busiest, refused }
     }
 
     /// Returns the allowed and denied checks of each policy in the last hour, by policy name.
-    pub fn policies(&self, now_ms: u64) -> BTreeMap<String, Tally> {
-        let total = |(name, of_policy): (&String, &OfPolicy)| {
-            (name.clone(), of_policy.minutes.until(now_ms).into_iter().sum::<Tally>())
+    pub fn policies(&self, now_ms: u64) -> BTreeMap<String, CheckCounts> {
+        let total = |(name, policy_stats): (&String, &PolicyStats)| {
+            (name.clone(), policy_stats.minutes.until(now_ms).into_iter().sum::<CheckCounts>())
         };
         self.aggregates().policies.iter().map(total).collect()
     }
 
     /// Returns the report of a policy's last hour. It is empty if the policy was not checked.
-    pub fn hour(&self, policy: &str, now_ms: u64) -> Hour {
+    pub fn hour(&self, policy: &str, now_ms: u64) -> HourReport {
         let aggregates = self.aggregates();
-        aggregates.policies.get(policy).map_or_else(Hour::default, |of_policy| Hour {
-            minutes: of_policy.minutes.until(now_ms),
-            sample: of_policy.sample.clone(),
+        aggregates.policies.get(policy).map_or_else(HourReport::default, |policy_stats| HourReport {
+            minutes: policy_stats.minutes.until(now_ms),
+            sample: policy_stats.sample.clone(),
         })
     }
 }
 
 impl Aggregates {
     /// Drains the buffers of all threads into the statistics. Each is locked only while it is swapped for an empty one.
-    fn count(&mut self, buffers: &ThreadLocal<Mutex<Pending>>) {
+    fn count(&mut self, buffers: &ThreadLocal<Mutex<CheckBuffer>>) {
         let mut taken = std::mem::take(&mut self.spares);
         for (at, buffer) in buffers.iter().enumerate() {
             if at == taken.len() {
-                taken.push(Pending::default());
+                taken.push(CheckBuffer::default());
             }
             std::mem::swap(&mut taken[at], &mut *buffer.lock());
         }
@@ -208,53 +208,53 @@ impl Aggregates {
         self.spares = taken;
     }
 
-    fn count_item(&mut self, checked: Checked<'_>, at_ms: u64) {
-        let Checked { policy, key, cost, outcome, .. } = checked;
+    fn count_item(&mut self, checked: CheckedItem<'_>, at_ms: u64) {
+        let CheckedItem { policy, key, cost, outcome, .. } = checked;
         self.busiest.record(policy, key, outcome, at_ms);
         if let CheckOutcome::Denied(reason) = outcome {
             self.refusals.record(checked, reason, at_ms);
         }
-        let of_policy = match self.policies.get_mut(policy) {
-            Some(of_policy) => of_policy,
-            None => self.begin(policy),
+        let policy_stats = match self.policies.get_mut(policy) {
+            Some(policy_stats) => policy_stats,
+            None => self.insert_policy(policy),
         };
-        of_policy.checked_at_ms = at_ms;
-        of_policy.minutes.record(outcome == CheckOutcome::Allowed, at_ms);
-        of_policy.sample.record(key, cost, at_ms);
+        policy_stats.checked_at_ms = at_ms;
+        policy_stats.minutes.record(outcome == CheckOutcome::Allowed, at_ms);
+        policy_stats.sample.record(key, cost, at_ms);
     }
 
-    fn begin(&mut self, policy: &str) -> &mut OfPolicy {
+    fn insert_policy(&mut self, policy: &str) -> &mut PolicyStats {
         let oldest =
             self.policies.iter().min_by_key(|(_, aggregates)| aggregates.checked_at_ms).map(|(name, _)| name.clone());
         if let Some(oldest) = oldest.filter(|_| self.policies.len() >= POLICIES_MAX) {
             self.policies.remove(&oldest);
         }
-        self.policies.entry(policy.to_owned()).or_insert_with(|| OfPolicy {
-            minutes: Counts::new(MINUTES, 60_000),
-            sample: Sample::default(),
+        self.policies.entry(policy.to_owned()).or_insert_with(|| PolicyStats {
+            minutes: CountsRing::new(MINUTES, 60_000),
+            sample: KeySample::default(),
             checked_at_ms: 0,
         })
     }
 }
 
-impl Now {
+impl LiveReport {
     /// Merges another node's report into this one.
-    pub fn add(&mut self, other: Now) {
+    pub fn add(&mut self, other: LiveReport) {
         counts::add(&mut self.seconds, &other.seconds);
         busiest::add(&mut self.busiest, other.busiest);
         busiest::add(&mut self.refused, other.refused);
     }
 }
 
-impl Hour {
+impl HourReport {
     /// Merges another node's report into this one.
-    pub fn add(&mut self, other: Hour) {
+    pub fn add(&mut self, other: HourReport) {
         counts::add(&mut self.minutes, &other.minutes);
         self.sample.add(other.sample);
     }
 
     /// Estimates, from a sample of the keys, what `policy` would have done to the requests of the last hour.
-    pub fn estimate(&self, policy: &PolicySpec, now_ms: u64) -> Estimate {
+    pub fn estimate(&self, policy: &PolicySpec, now_ms: u64) -> PolicyEstimate {
         self.sample.estimate(policy, now_ms)
     }
 }
@@ -263,13 +263,13 @@ impl Hour {
 mod tests {
     use super::*;
 
-    pub(crate) fn checked<'c>(policy: &'c str, key: &'c str, outcome: CheckOutcome) -> Checked<'c> {
-        Checked { policy, key, plan: None, names_plan: false, cost: 1, outcome, is_shadow: false }
+    pub(crate) fn checked<'c>(policy: &'c str, key: &'c str, outcome: CheckOutcome) -> CheckedItem<'c> {
+        CheckedItem { policy, key, plan: None, names_plan: false, cost: 1, outcome, is_shadow: false }
     }
 
     #[test]
     fn checks_are_noted_while_the_counts_are_locked_and_none_is_lost() {
-        let (traffic, at) = (Traffic::default(), 1_800_000_000_000);
+        let (traffic, at) = (TrafficStats::default(), 1_800_000_000_000);
         let note = |count: usize| {
             std::thread::scope(|scope| {
                 for _ in 0..4 {
@@ -289,7 +289,7 @@ mod tests {
 
     #[test]
     fn a_check_is_counted_for_its_key_its_second_and_its_policy() {
-        let (one, other) = (Traffic::default(), Traffic::default());
+        let (one, other) = (TrafficStats::default(), TrafficStats::default());
         let at = 1_800_000_000_000;
         one.record([checked("api", "a/b", CheckOutcome::Allowed)], at);
         one.record([checked("api", "a/b", CheckOutcome::Denied(Some(DenialReason::Quota)))], at + 1);
@@ -300,17 +300,20 @@ mod tests {
         let refused: Vec<_> = now.refused.iter().map(|rate| (rate.policy.as_str(), rate.key.as_str())).collect();
         assert_eq!(refused, [("api", "a/b")]);
         assert_eq!(now.busiest.len(), 2);
-        assert_eq!(now.seconds[SECONDS - 2..], [Tally { allowed: 1, refused: 2 }, Tally { allowed: 1, refused: 0 }]);
-        assert_eq!(other.policies(at + 1_000)["login"], Tally { allowed: 1, refused: 0 });
+        assert_eq!(
+            now.seconds[SECONDS - 2..],
+            [CheckCounts { allowed: 1, refused: 2 }, CheckCounts { allowed: 1, refused: 0 }]
+        );
+        assert_eq!(other.policies(at + 1_000)["login"], CheckCounts { allowed: 1, refused: 0 });
         let mut hour = one.hour("api", at);
         hour.add(other.hour("api", at));
-        assert_eq!(hour.minutes.iter().copied().sum::<Tally>(), Tally { allowed: 1, refused: 2 });
-        assert_eq!(one.hour("unknown", at), Hour::default());
+        assert_eq!(hour.minutes.iter().copied().sum::<CheckCounts>(), CheckCounts { allowed: 1, refused: 2 });
+        assert_eq!(one.hour("unknown", at), HourReport::default());
     }
 
     #[test]
     fn a_request_counts_once_and_is_denied_by_any_of_its_limits() {
-        let (traffic, items) = (Traffic::default(), ["a", "b", "c", "d"]);
+        let (traffic, items) = (TrafficStats::default(), ["a", "b", "c", "d"]);
         let answers = [
             CheckOutcome::Allowed,
             CheckOutcome::Denied(Some(DenialReason::Slots)),
@@ -319,7 +322,7 @@ mod tests {
         ];
         traffic.record(items.into_iter().zip(answers).map(|(policy, it)| checked(policy, "k", it)), 1_000_000);
         let now = traffic.now(1_000_000);
-        assert_eq!(now.seconds.into_iter().sum::<Tally>(), Tally { allowed: 0, refused: 1 });
+        assert_eq!(now.seconds.into_iter().sum::<CheckCounts>(), CheckCounts { allowed: 0, refused: 1 });
         assert_eq!(
             now.refused.iter().map(|it| (&*it.policy, it.reason)).collect::<Vec<_>>(),
             [("b", Some(DenialReason::Slots)), ("c", None)]
@@ -328,7 +331,7 @@ mod tests {
 
     #[test]
     fn the_policies_that_were_checked_last_are_known() {
-        let traffic = Traffic::default();
+        let traffic = TrafficStats::default();
         (0..=POLICIES_MAX as u64)
             .for_each(|n| traffic.record([checked(&n.to_string(), "k", CheckOutcome::Allowed)], n));
         let aggregates = traffic.policies(300);

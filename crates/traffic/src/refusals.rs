@@ -11,7 +11,7 @@ use std::{
 use onceward_core::limits::{AddressKeys, DenialReason};
 use serde::{Deserialize, Serialize};
 
-use crate::Checked;
+use crate::CheckedItem;
 
 pub const REFUSALS_KEPT_MS: u64 = 86_400_000;
 /// The most rows that a search returns.
@@ -26,7 +26,7 @@ const ROW_BYTES: usize = 184;
 
 /// A summary of the denials of one key under one limit.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Refused {
+pub struct RefusedKey {
     pub policy: String,
     pub key: String,
     /// Whether the limit is in shadow mode, so that these requests were let through anyway.
@@ -43,19 +43,19 @@ pub struct Refused {
 /// A case-insensitive search for denied keys that contain a text. An IPv6 address also matches the keys of its /64
 /// prefix.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Search {
+pub struct RefusalSearch {
     pub text: String,
     /// Whether the text must be a whole segment of the key: `cus_1` matches `view:cus_1`, but not `cus_12` or
     /// `cus_1_eu`.
     pub only_parts: bool,
     /// The filter and the sort order. Nodes know this field from format 8 on.
-    #[serde(default, skip_serializing_if = "Selection::is_default")]
-    pub selection: Selection,
+    #[serde(default, skip_serializing_if = "RefusalFilter::is_default")]
+    pub selection: RefusalFilter,
 }
 
 /// Filters denied keys by their limit, and chooses their sort order.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Selection {
+pub struct RefusalFilter {
     /// The limit to filter by: a policy's name, or a rate with or without its leading `=`.
     pub policy: Option<String>,
     /// Whether to sort by the number of denials, instead of by the time of the last one.
@@ -64,22 +64,22 @@ pub struct Selection {
     pub only_shadow: bool,
 }
 
-impl Search {
+impl RefusalSearch {
     /// Returns the search terms in lower case. A matching key contains at least one of them.
     pub fn texts(&self) -> Vec<String> {
-        let Texts { given, of_client } = Texts::of(self);
-        of_client.into_iter().chain([given]).collect()
+        let SearchTerms { given, client_keys } = SearchTerms::of(self);
+        client_keys.into_iter().chain([given]).collect()
     }
 
     /// Returns how well a key matches the search, or `None` if it doesn't.
-    pub fn match_in(&self, key: &str) -> Option<Match> {
-        Texts::of(self).match_in(key).filter(|it| *it == Match::Part || !self.only_parts)
+    pub fn match_in(&self, key: &str) -> Option<KeyMatch> {
+        SearchTerms::of(self).match_in(key).filter(|it| *it == KeyMatch::WholeSegment || !self.only_parts)
     }
 }
 
-impl Selection {
+impl RefusalFilter {
     fn is_default(&self) -> bool {
-        *self == Selection::default()
+        *self == RefusalFilter::default()
     }
 
     fn has(&self, policy: &str) -> bool {
@@ -99,7 +99,7 @@ impl Selection {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RefusalList {
     /// The matching keys. Those with the text as a whole segment come first, and then the latest or most often denied.
-    pub rows: Vec<Refused>,
+    pub rows: Vec<RefusedKey>,
     /// Whether more than [`REFUSALS_SHOWN`] keys have matched.
     pub has_more: bool,
     /// The limits that have evicted denials of the last day, each with the time of the latest evicted denial.
@@ -109,24 +109,24 @@ pub struct RefusalList {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Refusals {
+pub(crate) struct RefusalTable {
     /// The denials of each policy: at index 0 for enforced checks, and at index 1 for shadow mode.
-    shares: [HashMap<String, Share>; 2],
+    shares: [HashMap<String, LimitRefusals>; 2],
     bytes: usize,
     limits_forgotten_ms: u64,
 }
 
 /// The denied keys of one limit, and the memory that they take.
 #[derive(Debug, Default)]
-struct Share {
-    rows: HashMap<Box<str>, Row>,
+struct LimitRefusals {
+    rows: HashMap<Box<str>, RefusalRow>,
     bytes: usize,
     last_ms: u64,
     forgotten_ms: u64,
 }
 
 #[derive(Debug)]
-struct Row {
+struct RefusalRow {
     plan: Option<Box<str>>,
     names_plan: bool,
     reason: Option<DenialReason>,
@@ -143,8 +143,8 @@ fn bytes_of(key: &str, plan: Option<&str>) -> usize {
     ROW_BYTES + key.len() + plan.map_or(0, str::len)
 }
 
-impl Refusals {
-    pub(crate) fn record(&mut self, checked: Checked<'_>, reason: Option<DenialReason>, now_ms: u64) {
+impl RefusalTable {
+    pub(crate) fn record(&mut self, checked: CheckedItem<'_>, reason: Option<DenialReason>, now_ms: u64) {
         let side = usize::from(checked.is_shadow);
         let share = match self.shares[side].get_mut(checked.policy) {
             Some(share) => share,
@@ -160,12 +160,12 @@ impl Refusals {
             && let Some(largest) = self.shares.iter_mut().flat_map(HashMap::values_mut).max_by_key(|it| it.bytes)
         {
             self.bytes -= largest.bytes;
-            largest.forget_oldest();
+            largest.evict_oldest();
             self.bytes += largest.bytes;
         }
     }
 
-    fn all(&self) -> impl Iterator<Item = (bool, &String, &Share)> {
+    fn all(&self) -> impl Iterator<Item = (bool, &String, &LimitRefusals)> {
         let sides = [false, true].into_iter().zip(&self.shares);
         sides.flat_map(|(is_shadow, shares)| shares.iter().map(move |(policy, share)| (is_shadow, policy, share)))
     }
@@ -181,8 +181,8 @@ impl Refusals {
         }
     }
 
-    pub(crate) fn list(&self, search: &Search, now_ms: u64) -> RefusalList {
-        let (text, mut list, mut found) = (Texts::of(search), RefusalList::default(), Vec::new());
+    pub(crate) fn list(&self, search: &RefusalSearch, now_ms: u64) -> RefusalList {
+        let (text, mut list, mut found) = (SearchTerms::of(search), RefusalList::default(), Vec::new());
         let selection = &search.selection;
         for (is_shadow, policy, share) in
             self.all().filter(|(is_shadow, policy, _)| selection.has_rows(policy, *is_shadow))
@@ -191,7 +191,7 @@ impl Refusals {
                 list.record_eviction(policy.clone(), share.forgotten_ms);
             }
             for (key, row) in share.rows.iter().filter(|(_, row)| is_recent(row.last_ms, now_ms)) {
-                let key_match = text.match_in(key).filter(|it| *it == Match::Part || !search.only_parts);
+                let key_match = text.match_in(key).filter(|it| *it == KeyMatch::WholeSegment || !search.only_parts);
                 found.extend(key_match.map(|key_match| {
                     ((key_match, selection.rank(row.count, row.last_ms)), is_shadow, policy, key, row)
                 }));
@@ -201,24 +201,30 @@ impl Refusals {
         list.has_more = found.len() > REFUSALS_SHOWN;
         for (_, is_shadow, policy, key, row) in found.into_iter().take(REFUSALS_SHOWN) {
             let (policy, key, plan) = (policy.clone(), key.to_string(), row.plan.as_deref().map(str::to_owned));
-            let Row { names_plan, reason, count, first_ms, last_ms, .. } = *row;
-            list.rows.push(Refused { policy, key, is_shadow, plan, names_plan, reason, count, first_ms, last_ms });
+            let RefusalRow { names_plan, reason, count, first_ms, last_ms, .. } = *row;
+            list.rows.push(RefusedKey { policy, key, is_shadow, plan, names_plan, reason, count, first_ms, last_ms });
         }
         RefusalList { limits_forgotten_ms: Some(self.limits_forgotten_ms).filter(|at| is_recent(*at, now_ms)), ..list }
     }
 }
 
-impl Share {
+impl LimitRefusals {
     fn record(
         &mut self,
-        Checked { key, plan, names_plan, .. }: Checked<'_>,
+        CheckedItem { key, plan, names_plan, .. }: CheckedItem<'_>,
         reason: Option<DenialReason>,
         now_ms: u64,
     ) {
         self.last_ms = self.last_ms.max(now_ms);
         let Some(row) = self.rows.get_mut(key) else {
-            let row =
-                Row { plan: plan.map(Box::from), names_plan, reason, count: 1, first_ms: now_ms, last_ms: now_ms };
+            let row = RefusalRow {
+                plan: plan.map(Box::from),
+                names_plan,
+                reason,
+                count: 1,
+                first_ms: now_ms,
+                last_ms: now_ms,
+            };
             self.rows.insert(key.into(), row);
             self.bytes += bytes_of(key, plan);
             return;
@@ -235,7 +241,7 @@ impl Share {
     }
 
     /// Evicts the oldest quarter of the rows. It rebuilds the hash table, because that never shrinks by itself.
-    fn forget_oldest(&mut self) {
+    fn evict_oldest(&mut self) {
         let mut rows = Vec::from_iter(std::mem::take(&mut self.rows));
         let kept = rows.len() * 3 / 4;
         rows.select_nth_unstable_by_key(kept, |(_, row)| Reverse(row.last_ms));
@@ -248,43 +254,46 @@ impl Share {
 
 /// How closely a key matches a search text. The better match sorts first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Match {
+pub enum KeyMatch {
     /// The text is a whole segment of the key: no letter, digit or one of `_-.@+` is next to it.
-    Part,
-    Within,
+    WholeSegment,
+    Substring,
 }
 
 /// The terms that a search looks for, in lower case.
-struct Texts {
+struct SearchTerms {
     given: String,
     /// If the search text ends with an IP address, the keys that gates and middleware use for that client. That
     /// includes the escaped form that a gate puts inside a longer key.
-    of_client: Vec<String>,
+    client_keys: Vec<String>,
 }
 
-impl Texts {
-    fn of(search: &Search) -> Texts {
+impl SearchTerms {
+    fn of(search: &RefusalSearch) -> SearchTerms {
         let keys = AddressKeys::parse(&search.text).into_iter();
-        let of_client = keys.flat_map(|it| [it.at_gate.replace(':', "%3A"), it.at_gate, it.in_middleware]);
-        Texts { given: search.text.to_lowercase(), of_client: of_client.map(|key| key.to_lowercase()).collect() }
+        let client_keys = keys.flat_map(|it| [it.at_gate.replace(':', "%3A"), it.at_gate, it.in_middleware]);
+        SearchTerms {
+            given: search.text.to_lowercase(),
+            client_keys: client_keys.map(|key| key.to_lowercase()).collect(),
+        }
     }
 
-    fn match_in(&self, key: &str) -> Option<Match> {
-        let has_client = self.of_client.iter().any(|text| match_of(key, text) == Some(Match::Part));
-        if has_client { Some(Match::Part) } else { match_of(key, &self.given) }
+    fn match_in(&self, key: &str) -> Option<KeyMatch> {
+        let has_client = self.client_keys.iter().any(|text| match_of(key, text) == Some(KeyMatch::WholeSegment));
+        if has_client { Some(KeyMatch::WholeSegment) } else { match_of(key, &self.given) }
     }
 }
 
 /// Returns how closely `key` matches `text`, which must be in lower case.
-fn match_of(key: &str, text: &str) -> Option<Match> {
+fn match_of(key: &str, text: &str) -> Option<KeyMatch> {
     if text.is_empty() {
-        return Some(Match::Within);
+        return Some(KeyMatch::Substring);
     }
     let key = key.to_lowercase();
     let is_of_id = |char: char| char.is_alphanumeric() || "_-.@+".contains(char);
     let kind = |(at, _)| match key[..at].ends_with(is_of_id) || key[at + text.len()..].starts_with(is_of_id) {
-        true => Match::Within,
-        false => Match::Part,
+        true => KeyMatch::Substring,
+        false => KeyMatch::WholeSegment,
     };
     key.match_indices(text).map(kind).min()
 }
@@ -292,7 +301,7 @@ fn match_of(key: &str, text: &str) -> Option<Match> {
 impl RefusalList {
     /// Merges another node's result of the same search into this one. It applies the filter again, because a node of an
     /// older release ignores it.
-    pub fn add(&mut self, other: RefusalList, search: &Search) {
+    pub fn add(&mut self, other: RefusalList, search: &RefusalSearch) {
         let selection = &search.selection;
         for row in other.rows.into_iter().filter(|row| selection.has_rows(&row.policy, row.is_shadow)) {
             let name = (&row.policy, &row.key, row.is_shadow);
@@ -306,7 +315,7 @@ impl RefusalList {
                 known.names_plan = row.names_plan;
             }
         }
-        let text = Texts::of(search);
+        let text = SearchTerms::of(search);
         self.rows.sort_by_cached_key(|row| (text.match_in(&row.key), selection.rank(row.count, row.last_ms)));
         self.has_more |= other.has_more || self.rows.len() > REFUSALS_SHOWN;
         self.rows.truncate(REFUSALS_SHOWN);
@@ -331,7 +340,7 @@ mod tests {
 
     const AT: u64 = 1_800_000_000_000;
 
-    fn refuse(refusals: &mut Refusals, policy: &str, key: &str, at_ms: u64) {
+    fn refuse(refusals: &mut RefusalTable, policy: &str, key: &str, at_ms: u64) {
         refusals.record(
             checked(policy, key, CheckOutcome::Denied(Some(DenialReason::Rate))),
             Some(DenialReason::Rate),
@@ -339,8 +348,8 @@ mod tests {
         );
     }
 
-    fn search(text: &str) -> Search {
-        Search { text: text.to_owned(), ..Search::default() }
+    fn search(text: &str) -> RefusalSearch {
+        RefusalSearch { text: text.to_owned(), ..RefusalSearch::default() }
     }
 
     fn keys(list: &RefusalList) -> Vec<&str> {
@@ -349,7 +358,7 @@ mod tests {
 
     #[test]
     fn the_rows_of_two_nodes_add_up_and_last_for_a_day() {
-        let (mut one, mut other, all) = (Refusals::default(), Refusals::default(), search(""));
+        let (mut one, mut other, all) = (RefusalTable::default(), RefusalTable::default(), search(""));
         refuse(&mut one, "api", "ann", AT + 1);
         refuse(&mut one, "api", "ann", AT + 2);
         refuse(&mut other, "api", "ann", AT);
@@ -373,28 +382,32 @@ mod tests {
 
     #[test]
     fn a_customer_is_found_among_many_with_longer_ids() {
-        let mut refusals = Refusals::default();
+        let mut refusals = RefusalTable::default();
         refuse(&mut refusals, "=5/d", "View:cus_1", AT);
         (0..1_000).for_each(|n| refuse(&mut refusals, "=5/d", &format!("View:cus_1{n}"), AT + 1));
         ["cus_1_eu", "eu-cus_1", "cus_1@b.example"].into_iter().for_each(|key| refuse(&mut refusals, "=5/d", key, AT));
         let list = refusals.list(&search("CUS_1"), AT + 1);
         assert_eq!((keys(&list)[0], list.rows.len(), list.has_more), ("View:cus_1", REFUSALS_SHOWN, true));
-        assert_eq!(keys(&refusals.list(&Search { only_parts: true, ..search("cus_1") }, AT + 1)), ["View:cus_1"]);
+        assert_eq!(
+            keys(&refusals.list(&RefusalSearch { only_parts: true, ..search("cus_1") }, AT + 1)),
+            ["View:cus_1"]
+        );
     }
 
     #[test]
     fn a_flood_under_one_limit_spares_the_others_and_stays_within_the_budget() {
-        let mut refusals = Refusals::default();
+        let mut refusals = RefusalTable::default();
         for (limit, key) in (1..LIMITS_MAX).flat_map(|limit| (0..100).map(move |key| (limit, key))) {
             refuse(&mut refusals, &format!("calm-{limit}"), &format!("{limit}:{key}"), AT);
         }
         for n in 0..1_000_000 {
             refuse(&mut refusals, "flooded", &format!("bot-{n}"), AT + n);
         }
-        let tables = refusals.all().map(|(.., it)| it.rows.capacity() * 8 / 7 * (size_of::<(Box<str>, Row)>() + 1));
+        let tables =
+            refusals.all().map(|(.., it)| it.rows.capacity() * 8 / 7 * (size_of::<(Box<str>, RefusalRow)>() + 1));
         let texts = refusals.all().flat_map(|(.., it)| it.rows.keys()).map(|key| key.len().next_multiple_of(16));
         assert!(tables.chain(texts).sum::<usize>() <= BYTES_MAX);
-        let found = |text| refusals.list(&Search { only_parts: true, ..search(text) }, AT + 1_000_000);
+        let found = |text| refusals.list(&RefusalSearch { only_parts: true, ..search(text) }, AT + 1_000_000);
         assert_eq!([found("7").rows.len(), found("bot-999999").rows.len(), found("bot-0").rows.len()], [200, 1, 0]);
         assert!(refusals.all().all(|(_, policy, share)| policy == "flooded" || share.rows.len() == 100));
         assert_eq!(Vec::from_iter(found("7").forgotten.into_keys()), ["flooded"]);

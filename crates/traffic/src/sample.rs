@@ -17,9 +17,9 @@ const BYTES_MAX: usize = 96 << 10;
 const STEPS_MAX: u64 = 16;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Sample {
+pub(crate) struct KeySample {
     /// The requests of the sampled keys, by the hash of the key.
-    keys: BTreeMap<u64, Requests>,
+    keys: BTreeMap<u64, KeyRequests>,
     /// The sampling threshold. Keys with a greater hash are left out.
     up_to: u64,
     bytes: usize,
@@ -29,14 +29,14 @@ pub(crate) struct Sample {
 
 /// The recorded requests of one sampled key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct Requests {
+struct KeyRequests {
     key: String,
     /// The checks in each second that had any, oldest first.
-    seconds: Vec<Second>,
+    seconds: Vec<SecondTotals>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-struct Second {
+struct SecondTotals {
     at_s: u64,
     checks: u32,
     cost: u64,
@@ -44,7 +44,7 @@ struct Second {
 
 /// An estimate of what a policy would have done to the requests of a sample.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Estimate {
+pub struct PolicyEstimate {
     /// The number of keys in the sample. `keys_in_all` is the estimated number of all keys.
     pub keys: u64,
     pub keys_in_all: u64,
@@ -52,19 +52,19 @@ pub struct Estimate {
     pub refused: u64,
 }
 
-impl Default for Sample {
-    fn default() -> Sample {
-        Sample { keys: BTreeMap::new(), up_to: u64::MAX, bytes: 0, cut_at_s: 0 }
+impl Default for KeySample {
+    fn default() -> KeySample {
+        KeySample { keys: BTreeMap::new(), up_to: u64::MAX, bytes: 0, cut_at_s: 0 }
     }
 }
 
-impl Requests {
+impl KeyRequests {
     fn bytes(&self) -> usize {
-        size_of::<Requests>() + self.key.len() + self.seconds.len() * size_of::<Second>()
+        size_of::<KeyRequests>() + self.key.len() + self.seconds.len() * size_of::<SecondTotals>()
     }
 }
 
-impl Sample {
+impl KeySample {
     pub(crate) fn record(&mut self, key: &str, cost: u64, now_ms: u64) {
         let (hash, now_s) = (xxh3_64(key.as_bytes()), now_ms / 1_000);
         // Reset the threshold once the requests that filled the sample have expired.
@@ -74,7 +74,8 @@ impl Sample {
         if hash > self.up_to {
             return;
         }
-        let requests = self.keys.entry(hash).or_insert_with(|| Requests { key: key.to_owned(), seconds: Vec::new() });
+        let requests =
+            self.keys.entry(hash).or_insert_with(|| KeyRequests { key: key.to_owned(), seconds: Vec::new() });
         match requests.seconds.last_mut() {
             // Add to the last second, even if the clock went back a little.
             Some(last) if last.at_s >= now_s => {
@@ -83,10 +84,10 @@ impl Sample {
             }
             _ => {
                 let is_new = requests.seconds.is_empty();
-                requests.seconds.push(Second { at_s: now_s, checks: 1, cost });
-                self.bytes += if is_new { requests.bytes() } else { size_of::<Second>() };
+                requests.seconds.push(SecondTotals { at_s: now_s, checks: 1, cost });
+                self.bytes += if is_new { requests.bytes() } else { size_of::<SecondTotals>() };
                 if self.bytes > BYTES_MAX {
-                    self.cut(now_s);
+                    self.shrink(now_s);
                 }
             }
         }
@@ -94,12 +95,12 @@ impl Sample {
 
     /// Shrinks the sample by dropping expired requests. If that isn't enough, it lowers the threshold and drops the
     /// keys above it.
-    fn cut(&mut self, now_s: u64) {
+    fn shrink(&mut self, now_s: u64) {
         for requests in self.keys.values_mut() {
             requests.seconds.retain(|second| second.at_s + SAMPLE_S > now_s);
         }
         self.keys.retain(|_, requests| !requests.seconds.is_empty());
-        self.bytes = self.keys.values().map(Requests::bytes).sum();
+        self.bytes = self.keys.values().map(KeyRequests::bytes).sum();
         while self.bytes > BYTES_MAX / 4 * 3 && self.keys.len() > 1 {
             let Some((hash, requests)) = self.keys.pop_last() else { return };
             self.bytes -= requests.bytes();
@@ -108,21 +109,21 @@ impl Sample {
     }
 
     /// Merges another node's sample into this one.
-    pub(crate) fn add(&mut self, other: Sample) {
+    pub(crate) fn add(&mut self, other: KeySample) {
         self.up_to = self.up_to.min(other.up_to);
         for (hash, requests) in other.keys {
-            let known = self.keys.entry(hash).or_insert_with(|| Requests { key: requests.key, seconds: Vec::new() });
+            let known = self.keys.entry(hash).or_insert_with(|| KeyRequests { key: requests.key, seconds: Vec::new() });
             known.seconds.extend(requests.seconds);
             known.seconds.sort_by_key(|second| second.at_s);
         }
         self.keys.retain(|hash, _| *hash <= self.up_to);
     }
 
-    pub(crate) fn estimate(&self, policy: &PolicySpec, now_ms: u64) -> Estimate {
-        let mut estimate = Estimate::default();
+    pub(crate) fn estimate(&self, policy: &PolicySpec, now_ms: u64) -> PolicyEstimate {
+        let mut estimate = PolicyEstimate::default();
         for requests in self.keys.values() {
             let recent = requests.seconds.iter().filter(|second| second.at_s + SAMPLE_S > now_ms / 1_000);
-            let recent: Vec<Second> = recent.copied().collect();
+            let recent: Vec<SecondTotals> = recent.copied().collect();
             let checks = recent.iter().map(|second| u64::from(second.checks)).sum::<u64>();
             estimate.keys += u64::from(checks > 0);
             estimate.checks += checks;
@@ -139,7 +140,7 @@ impl Sample {
 }
 
 /// Simulates these requests against a bucket that starts full, and returns how many it would have denied.
-fn refused(effective_limit: &EffectiveLimit, seconds: &[Second]) -> u64 {
+fn refused(effective_limit: &EffectiveLimit, seconds: &[SecondTotals]) -> u64 {
     let Some(first) = seconds.first() else { return 0 };
     let mut bucket = LocalBucket::new(effective_limit, 0);
     // A new bucket starts empty, so begin the simulation after it has had time to fill.
@@ -176,7 +177,7 @@ mod tests {
 
     #[test]
     fn a_policy_is_judged_by_the_requests_of_the_last_hour() {
-        let mut sample = Sample::default();
+        let mut sample = KeySample::default();
         // One key makes ten requests per second for a minute, and another makes a single request.
         (0..600).for_each(|n| sample.record("busy", 1, AT + n * 100));
         sample.record("calm", 1, AT);
@@ -188,12 +189,12 @@ mod tests {
         assert_eq!(refused("1/d", 100), 500);
         let estimate = sample.estimate(&policy("5/s", 5), now);
         assert_eq!((estimate.keys, estimate.keys_in_all, estimate.checks), (2, 2, 601));
-        assert_eq!(sample.estimate(&policy("5/s", 5), now + 3_600_000), Estimate::default());
+        assert_eq!(sample.estimate(&policy("5/s", 5), now + 3_600_000), PolicyEstimate::default());
     }
 
     #[test]
     fn a_sample_has_a_bounded_size_and_all_nodes_choose_the_same_keys() {
-        let (mut all, mut one, mut other) = (Sample::default(), Sample::default(), Sample::default());
+        let (mut all, mut one, mut other) = (KeySample::default(), KeySample::default(), KeySample::default());
         for n in 0..100_000_u64 {
             let (key, at) = (format!("key-{}", n % 20_000), AT + n * 20);
             all.record(&key, 1, at);
@@ -213,7 +214,7 @@ mod tests {
 
     #[test]
     fn a_key_that_asks_all_the_time_stays_in_the_sample_and_later_there_is_room_for_others() {
-        let mut sample = Sample::default();
+        let mut sample = KeySample::default();
         for second in 0..SAMPLE_S * 2 {
             (0..3).for_each(|key| sample.record(&format!("key-{key}"), 1, AT + second * 1_000));
         }

@@ -16,7 +16,7 @@ use onceward_core::{
 };
 use onceward_http::{call::Deadline, json::Validator, openapi::NoQuorum, problem::Problem};
 use onceward_shard::ServiceError;
-use onceward_traffic::Search;
+use onceward_traffic::RefusalSearch;
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -101,7 +101,7 @@ pub async fn page(
     if let Some(name) = &policy {
         reset::resolve_policy(app, name, deadline).await?;
     }
-    let texts = text.map(|text| Search { text, ..Search::default() }.texts()).unwrap_or_default();
+    let texts = text.map(|text| RefusalSearch { text, ..RefusalSearch::default() }.texts()).unwrap_or_default();
     find(app, BansQuery { policy, texts, after, limit: limit as u32 }, deadline).await
 }
 

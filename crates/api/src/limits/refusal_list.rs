@@ -18,14 +18,14 @@ use onceward_http::{
     json::{Validator, excerpt},
     problem::Problem,
 };
-use onceward_traffic::{REFUSALS_KEPT_MS, REFUSALS_SHOWN, RefusalList, Refused, Search, Selection};
+use onceward_traffic::{REFUSALS_KEPT_MS, REFUSALS_SHOWN, RefusalFilter, RefusalList, RefusalSearch, RefusedKey};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::{key_warnings, reset};
 use crate::{App, instant::Instant, now_ms};
 
-/// The prefix of the request to other nodes, which is followed by an encoded [`Search`]. No other request between nodes
+/// The prefix of the request to other nodes, which is followed by an encoded [`RefusalSearch`]. No other request between nodes
 /// starts with it.
 const REQUEST_PREFIX: &[u8] = b"refusals?";
 /// The maximum number of limits that a warning lists by name.
@@ -74,9 +74,9 @@ pub struct RefusedBody {
     pub last_at: Instant,
 }
 
-impl From<Refused> for RefusedBody {
-    fn from(refused: Refused) -> RefusedBody {
-        let Refused { policy, key, is_shadow, plan, names_plan, reason, count, first_ms, last_ms } = refused;
+impl From<RefusedKey> for RefusedBody {
+    fn from(refused: RefusedKey) -> RefusedBody {
+        let RefusedKey { policy, key, is_shadow, plan, names_plan, reason, count, first_ms, last_ms } = refused;
         let [first_at, last_at] = [first_ms, last_ms].map(Instant::from_wall_ms);
         let reason = reason.map_or("unavailable", DenialReason::as_str);
         RefusedBody { policy, key, plan, names_plan, reason, shadow: is_shadow, count, first_at, last_at }
@@ -114,28 +114,28 @@ pub async fn list_refusals(
     }
     validator.finish(Some(()))?;
     let selection = selection(&policy.unwrap_or_default(), &order.unwrap_or_default())?;
-    list(&app, &Search { text: text.unwrap_or_default(), only_parts: false, selection }).await.map(Json)
+    list(&app, &RefusalSearch { text: text.unwrap_or_default(), only_parts: false, selection }).await.map(Json)
 }
 
 /// Parses the query parameters `policy` and `order`. An empty value means the default.
-pub fn selection(policy: &str, order: &str) -> Result<Selection, Problem> {
+pub fn selection(policy: &str, order: &str) -> Result<RefusalFilter, Problem> {
     if !["", "latest", "count"].contains(&order) {
         return Err(Problem::invalid("order must be latest or count"));
     }
-    Ok(Selection { policy: reset::selected_policy(policy)?, by_count: order == "count", only_shadow: false })
+    Ok(RefusalFilter { policy: reset::selected_policy(policy)?, by_count: order == "count", only_shadow: false })
 }
 
 /// Handles a request from another node for this node's refusals. Returns `None` if the request is of another kind.
 pub fn answer(app: &App, request: &[u8]) -> Option<Bytes> {
-    let search: Search = codec::decode(request.strip_prefix(REQUEST_PREFIX)?).ok()?;
+    let search: RefusalSearch = codec::decode(request.strip_prefix(REQUEST_PREFIX)?).ok()?;
     Some(codec::encode(&local_refusals(app, &search)))
 }
 
-fn local_refusals(app: &App, search: &Search) -> NodeRefusals {
+fn local_refusals(app: &App, search: &RefusalSearch) -> NodeRefusals {
     NodeRefusals { list: app.traffic.refusals(search, now_ms()), started_ms: app.started_ms }
 }
 
-pub async fn list(app: &App, search: &Search) -> Result<RefusalsBody, Problem> {
+pub async fn list(app: &App, search: &RefusalSearch) -> Result<RefusalsBody, Problem> {
     if search.text.len() > KEY_BYTES_MAX {
         return Err(Problem::invalid(format!("a key has at most {KEY_BYTES_MAX} bytes, and so has the text to find")));
     }
@@ -168,21 +168,25 @@ pub async fn list(app: &App, search: &Search) -> Result<RefusalsBody, Problem> {
         return Err(Problem::not_found(format!("there is no policy {:?}", excerpt(name))));
     }
     let missed =
-        |row: &Refused| key_warnings::missed_exemption_warning(&*app.service.cached_policy(&row.policy)?, &row.key);
+        |row: &RefusedKey| key_warnings::missed_exemption_warning(&*app.service.cached_policy(&row.policy)?, &row.key);
     let by_policy = BTreeMap::from_iter(sum.rows.iter().filter_map(|row| Some((&row.policy, missed(row)?))));
     let warnings = by_policy.into_values().collect();
     Ok(RefusalsBody { data: sum.rows.into_iter().map(RefusedBody::from).collect(), incomplete, warnings })
 }
 
 /// Returns the response of each node, and adds a sentence to `incomplete` for those that are missing.
-async fn query_nodes(app: &App, search: &Search, incomplete: &mut Vec<String>) -> BTreeMap<NodeId, NodeRefusals> {
+async fn query_nodes(
+    app: &App,
+    search: &RefusalSearch,
+    incomplete: &mut Vec<String>,
+) -> BTreeMap<NodeId, NodeRefusals> {
     if !app.service.format().has(Capability::Support) {
         incomplete.push("only this node was asked, because `onceward upgrade finish` has not run yet".to_owned());
         return [(NodeId(app.frontend.node), local_refusals(app, search))].into();
     }
     let mut search = search.clone();
     if !app.service.format().has(Capability::SelectedRefusals) {
-        search.selection = Selection::default();
+        search.selection = RefusalFilter::default();
     }
     let request = Bytes::from([REQUEST_PREFIX, &codec::encode(&search)[..]].concat());
     let (answers, status) = tokio::join!(app.service.query_all_nodes(request), app.service.cluster(false));

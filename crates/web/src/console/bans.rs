@@ -23,7 +23,7 @@ use onceward_http::{
     problem::Problem,
 };
 use onceward_settings::Permission;
-use onceward_traffic::Search;
+use onceward_traffic::RefusalSearch;
 use tokio::time::Instant;
 
 use super::{
@@ -53,11 +53,11 @@ pub async fn list(
 }
 
 /// Finds the active bans for a customer page, with the best matches first.
-pub async fn find(app: &App, session: &Session, searches: &[Search], deadline: Instant) -> CustomerBans {
+pub async fn find(app: &App, session: &Session, searches: &[RefusalSearch], deadline: Instant) -> CustomerBans {
     if !session.may(Permission::Policies) && !session.may(Permission::Support) {
         return CustomerBans::default();
     }
-    let texts = searches.iter().flat_map(Search::texts).collect();
+    let texts = searches.iter().flat_map(RefusalSearch::texts).collect();
     let query = BansQuery { texts, limit: BANS_MAX as u32, ..BansQuery::default() };
     let BansBody { data: mut bans, done, .. } = match ban_list::find(app, query, deadline).await {
         Ok(found) => found,

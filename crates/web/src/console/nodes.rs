@@ -14,7 +14,7 @@ use onceward_gateway::proxy::{
     receiving::inboxes::{RejectionsByCause, VerificationStats},
     traffic::CountsByRoute,
 };
-use onceward_traffic::{Hour, Now, Tally};
+use onceward_traffic::{CheckCounts, HourReport, LiveReport};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::{sync::Mutex, time::Instant};
 
@@ -30,7 +30,7 @@ enum NodeQuery {
     Now,
     /// Requests the totals of each policy in the last hour.
     Policies,
-    /// Requests one policy's last hour, as an [`Hour`].
+    /// Requests one policy's last hour, as an [`HourReport`].
     Policy(String),
     /// Requests a [`NodeReport`].
     Node,
@@ -163,17 +163,17 @@ async fn query_all_nodes<T: DeserializeOwned>(console: &Console, query: NodeQuer
     responses.iter().filter_map(|(node, answer)| Some((*node, codec::decode(answer).ok()?))).collect()
 }
 
-pub async fn now(console: &Console) -> Now {
-    let mut sum = Now::default();
-    query_all_nodes::<Now>(console, NodeQuery::Now).await.into_values().for_each(|now| sum.add(now));
+pub async fn now(console: &Console) -> LiveReport {
+    let mut sum = LiveReport::default();
+    query_all_nodes::<LiveReport>(console, NodeQuery::Now).await.into_values().for_each(|now| sum.add(now));
     sum
 }
 
 /// Returns the check counts of each policy in the last hour, summed over all nodes.
-pub async fn policies(console: &Console) -> BTreeMap<String, Tally> {
-    let mut sum: BTreeMap<String, Tally> = BTreeMap::new();
+pub async fn policies(console: &Console) -> BTreeMap<String, CheckCounts> {
+    let mut sum: BTreeMap<String, CheckCounts> = BTreeMap::new();
     for (name, tally) in
-        query_all_nodes::<BTreeMap<String, Tally>>(console, NodeQuery::Policies).await.into_values().flatten()
+        query_all_nodes::<BTreeMap<String, CheckCounts>>(console, NodeQuery::Policies).await.into_values().flatten()
     {
         let known = sum.entry(name).or_default();
         *known = [*known, tally].into_iter().sum();
@@ -181,8 +181,8 @@ pub async fn policies(console: &Console) -> BTreeMap<String, Tally> {
     sum
 }
 
-pub async fn hour(console: &Console, policy: &str) -> Hour {
-    let mut hours = query_all_nodes::<Hour>(console, NodeQuery::Policy(policy.to_owned())).await.into_values();
+pub async fn hour(console: &Console, policy: &str) -> HourReport {
+    let mut hours = query_all_nodes::<HourReport>(console, NodeQuery::Policy(policy.to_owned())).await.into_values();
     let mut sum = hours.next().unwrap_or_default();
     hours.for_each(|hour| sum.add(hour));
     sum

@@ -24,7 +24,7 @@ use onceward_http::{
     problem::Problem,
 };
 use onceward_settings::Permission;
-use onceward_traffic::{Search, Selection};
+use onceward_traffic::{RefusalFilter, RefusalSearch};
 use tokio::time::Instant;
 
 use super::{
@@ -48,22 +48,24 @@ pub async fn list(
 ) -> Result<Markup, ErrorPage> {
     session.check(Unbound(Permission::Support))?;
     let selection = refusal_list::selection(&shown.policy, &shown.order)?;
-    let search = Search { text: shown.q.trim().to_owned(), only_parts: false, selection };
+    let search = RefusalSearch { text: shown.q.trim().to_owned(), only_parts: false, selection };
     let table = table(&console.api, &session, refusal_list::list(&console.api, &search).await?, deadline).await;
     Ok(session.page(pages::REFUSALS, pages::refusals::content(&table, &search, &shown.done)))
 }
 
 /// Returns the searches for the keys that contain `text` anywhere, and for those that have one of the `customers` as a
 /// complete segment.
-pub fn searches(text: Option<&str>, customers: &[&str]) -> Vec<Search> {
+pub fn searches(text: Option<&str>, customers: &[&str]) -> Vec<RefusalSearch> {
     let wanted = customers.iter().map(|key| (*key, true)).chain(text.map(|text| (text, false)));
-    wanted.map(|(text, only_parts)| Search { text: text.to_owned(), only_parts, ..Search::default() }).collect()
+    wanted
+        .map(|(text, only_parts)| RefusalSearch { text: text.to_owned(), only_parts, ..RefusalSearch::default() })
+        .collect()
 }
 
 pub async fn find(
     app: &App,
     session: &Session,
-    searches: &[Search],
+    searches: &[RefusalSearch],
     deadline: Instant,
 ) -> Result<RefusalTable, Problem> {
     let lists = try_join_all(searches.iter().map(|search| refusal_list::list(app, search))).await?;
@@ -90,8 +92,8 @@ pub async fn of_policy(
 ) -> Result<(RefusalTable, bool), Problem> {
     // For a shadow policy, leave out the real refusals from before it became one.
     let selection =
-        Selection { policy: Some(policy.name.to_string()), by_count: true, only_shadow: policy.spec.is_shadow };
-    let mut found = refusal_list::list(app, &Search { selection, ..Search::default() }).await?;
+        RefusalFilter { policy: Some(policy.name.to_string()), by_count: true, only_shadow: policy.spec.is_shadow };
+    let mut found = refusal_list::list(app, &RefusalSearch { selection, ..RefusalSearch::default() }).await?;
     let has_more = found.data.len() > OF_POLICY_SHOWN;
     found.data.truncate(OF_POLICY_SHOWN);
     // The policy's page already shows these among the policy's own warnings.
@@ -101,8 +103,8 @@ pub async fn of_policy(
 
 /// Returns whether a limit has refused exactly this key in the last day.
 pub async fn has_refused(app: &App, policy: &str, key: &str) -> bool {
-    let selection = Selection { policy: Some(policy.to_owned()), ..Selection::default() };
-    let found = refusal_list::list(app, &Search { text: key.to_owned(), only_parts: true, selection }).await;
+    let selection = RefusalFilter { policy: Some(policy.to_owned()), ..RefusalFilter::default() };
+    let found = refusal_list::list(app, &RefusalSearch { text: key.to_owned(), only_parts: true, selection }).await;
     found.is_ok_and(|found| found.data.iter().any(|row| row.key == key))
 }
 

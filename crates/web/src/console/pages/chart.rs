@@ -1,7 +1,7 @@
 //! Charts of rates over time. `console.js` draws the lines, and the legend shows the values without JavaScript.
 
 use maud::{Markup, html};
-use onceward_traffic::Tally;
+use onceward_traffic::CheckCounts;
 use serde::Serialize;
 use serde_json::json;
 
@@ -30,8 +30,8 @@ pub struct Chart<'c> {
 }
 
 impl<'c> Chart<'c> {
-    pub fn of_checks(id: &'c str, tallies: &[Tally], slot_s: u64) -> Chart<'c> {
-        let series = |name: &str, colour, count: fn(&Tally) -> u64| Series {
+    pub fn of_checks(id: &'c str, tallies: &[CheckCounts], slot_s: u64) -> Chart<'c> {
+        let series = |name: &str, colour, count: fn(&CheckCounts) -> u64| Series {
             name: name.to_owned(),
             colour,
             counts: tallies.iter().map(count).collect(),

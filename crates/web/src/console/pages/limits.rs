@@ -2,7 +2,7 @@
 
 use maud::{Markup, html};
 use onceward_core::limits::{DenialReason, Policy};
-use onceward_traffic::{KEYS_SHOWN, KeyRate, Now};
+use onceward_traffic::{KEYS_SHOWN, KeyRate, LiveReport};
 
 use super::{CUSTOMERS, chart::Chart, live, pause, policy_path, refusals::reason_label};
 use crate::page::{
@@ -18,12 +18,12 @@ pub fn content(now: &Markup) -> Markup {
     }
 }
 
-pub fn chart(now: &Now) -> Chart<'static> {
+pub fn chart(now: &LiveReport) -> Chart<'static> {
     // Leave out the current second, which is incomplete.
     Chart::of_checks("seconds", &now.seconds[..now.seconds.len().saturating_sub(1)], 1)
 }
 
-pub fn now(now: &Now) -> Markup {
+pub fn now(now: &LiveReport) -> Markup {
     html! {
         (chart(now).card())
         div.columns {

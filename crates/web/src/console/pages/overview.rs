@@ -2,7 +2,7 @@
 
 use maud::{Markup, html};
 use onceward_shard::ClusterStatus;
-use onceward_traffic::Now;
+use onceward_traffic::LiveReport;
 
 use super::{limits, live, pause, webhooks};
 use crate::{
@@ -24,7 +24,7 @@ pub fn content(now: &Markup) -> Markup {
 pub fn now(
     findings: &[Finding],
     status: &ClusterStatus,
-    checks: Option<&Now>,
+    checks: Option<&LiveReport>,
     activity: Option<&Activities>,
 ) -> Markup {
     let (checks, deliveries) = (checks.map(limits::chart), activity.map(webhooks::chart));

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use maud::{Markup, html};
 use onceward_core::limits::Policy;
-use onceward_traffic::Tally;
+use onceward_traffic::CheckCounts;
 
 use super::{POLICIES, policy_path};
 use crate::page::{
@@ -19,7 +19,7 @@ const POLICIES_SHOWN: usize = 200;
 /// The most plan names that a row shows.
 const PLANS_SHOWN: usize = 3;
 
-pub fn content(found: &[Policy], checks: &BTreeMap<String, Tally>, search: &str, may_create: bool) -> Markup {
+pub fn content(found: &[Policy], checks: &BTreeMap<String, CheckCounts>, search: &str, may_create: bool) -> Markup {
     let actions = html! {
         (ui::search(POLICIES.address, "q", "Name", search, ""))
         @if may_create { a.button.primary href="/console/policies/new" { (icon::PLUS) "Create policy" } }
@@ -51,7 +51,7 @@ pub fn content(found: &[Policy], checks: &BTreeMap<String, Tally>, search: &str,
     }
 }
 
-fn row(Policy { name, spec, .. }: &Policy, tally: Tally) -> Markup {
+fn row(Policy { name, spec, .. }: &Policy, tally: CheckCounts) -> Markup {
     let plans = &spec.plans;
     html! {
         tr {

@@ -4,7 +4,7 @@ use maud::{Markup, html};
 use onceward_api::limits::assignments::PageBody;
 use onceward_core::limits::Policy;
 use onceward_http::problem::Problem;
-use onceward_traffic::{Estimate, Tally};
+use onceward_traffic::{CheckCounts, PolicyEstimate};
 
 use super::{
     CUSTOMERS, POLICIES, bans,
@@ -32,7 +32,7 @@ pub struct PolicyPage<'p> {
     pub policy: &'p Policy,
     pub warnings: Vec<String>,
     /// The check counts for each minute of the last hour.
-    pub minutes: &'p [Tally],
+    pub minutes: &'p [CheckCounts],
     /// The most frequent refusals, and whether there are more. `None` without the permission `support`.
     pub refusals: Option<Result<(RefusalTable, bool), Problem>>,
     /// The usage of the key that the user searched for.
@@ -89,7 +89,7 @@ impl PolicyPage<'_> {
     }
 
     fn last_hour(&self) -> Markup {
-        let hour = self.minutes.iter().copied().sum::<Tally>();
+        let hour = self.minutes.iter().copied().sum::<CheckCounts>();
         if hour.total() == 0 {
             return ui::card(
                 "Checks",
@@ -207,8 +207,8 @@ impl PolicyPage<'_> {
 }
 
 /// Renders the preview that compares how the current and the edited policy would have handled the last hour's requests.
-pub fn estimate(present: Estimate, wanted: Estimate) -> Markup {
-    let Estimate { keys, keys_in_all, checks, .. } = wanted;
+pub fn estimate(present: PolicyEstimate, wanted: PolicyEstimate) -> Markup {
+    let PolicyEstimate { keys, keys_in_all, checks, .. } = wanted;
     html! {
         div.result role="status" {
             @if checks == 0 {

@@ -4,7 +4,7 @@ use maud::{Markup, html};
 use onceward_api::limits::refusal_list::{RefusalsBody, RefusedBody};
 use onceward_core::limits::Policy;
 use onceward_http::problem::Problem;
-use onceward_traffic::Search;
+use onceward_traffic::RefusalSearch;
 
 use super::{REFUSALS, customer_path, done, key_actions, policy_path, warning};
 use crate::page::{
@@ -34,7 +34,7 @@ pub enum BanState {
     Unknown,
 }
 
-pub fn content(table: &RefusalTable, Search { text, selection, .. }: &Search, what: &str) -> Markup {
+pub fn content(table: &RefusalTable, RefusalSearch { text, selection, .. }: &RefusalSearch, what: &str) -> Markup {
     let (policy, order) = (selection.policy.as_deref().unwrap_or(""), if selection.by_count { "count" } else { "" });
     let kept = html! { (ui::hidden("policy", policy)) (ui::hidden("order", order)) };
     let about = match policy {

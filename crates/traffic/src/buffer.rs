@@ -1,13 +1,13 @@
 //! A per-thread buffer of checks that haven't been added to the statistics yet. Recording a check copies it into reused
 //! storage, so it neither allocates nor waits for another thread's check.
 
-use crate::{CheckOutcome, Checked};
+use crate::{CheckOutcome, CheckedItem};
 
 #[derive(Debug, Default)]
-pub(crate) struct Pending {
+pub(crate) struct CheckBuffer {
     /// The policy, key and plan strings of all items, concatenated.
     text: String,
-    items: Vec<Item>,
+    items: Vec<BufferedItem>,
     /// For each request, whether it was allowed, and its time in milliseconds.
     requests: Vec<(bool, u64)>,
     /// The time of the first buffered check, or `None` if the buffer is empty.
@@ -15,7 +15,7 @@ pub(crate) struct Pending {
 }
 
 #[derive(Debug)]
-struct Item {
+struct BufferedItem {
     /// The byte lengths of the item's policy, key and plan. A length of 0 means no plan, because no plan has an empty
     /// name.
     lengths: [usize; 3],
@@ -26,16 +26,16 @@ struct Item {
     at_ms: u64,
 }
 
-impl Pending {
+impl CheckBuffer {
     pub(crate) fn len(&self) -> usize {
         self.items.len().max(self.requests.len())
     }
 
-    pub(crate) fn push_item(&mut self, checked: Checked<'_>, at_ms: u64) {
-        let Checked { policy, key, plan, names_plan, cost, outcome, is_shadow } = checked;
+    pub(crate) fn push_item(&mut self, checked: CheckedItem<'_>, at_ms: u64) {
+        let CheckedItem { policy, key, plan, names_plan, cost, outcome, is_shadow } = checked;
         let texts = [policy, key, plan.unwrap_or_default()];
         self.text.extend(texts);
-        self.items.push(Item { lengths: texts.map(str::len), names_plan, cost, outcome, is_shadow, at_ms });
+        self.items.push(BufferedItem { lengths: texts.map(str::len), names_plan, cost, outcome, is_shadow, at_ms });
         self.since_ms.get_or_insert(at_ms);
     }
 
@@ -45,16 +45,16 @@ impl Pending {
     }
 
     /// Returns the items with their times.
-    pub(crate) fn items(&self) -> impl Iterator<Item = (Checked<'_>, u64)> {
+    pub(crate) fn items(&self) -> impl Iterator<Item = (CheckedItem<'_>, u64)> {
         let mut rest = self.text.as_str();
-        self.items.iter().map(move |&Item { lengths, names_plan, cost, outcome, is_shadow, at_ms }| {
+        self.items.iter().map(move |&BufferedItem { lengths, names_plan, cost, outcome, is_shadow, at_ms }| {
             let [policy, key, plan] = lengths.map(|length| {
                 let (text, after) = rest.split_at(length);
                 rest = after;
                 text
             });
             let plan = Some(plan).filter(|it| !it.is_empty());
-            (Checked { policy, key, plan, names_plan, cost, outcome, is_shadow }, at_ms)
+            (CheckedItem { policy, key, plan, names_plan, cost, outcome, is_shadow }, at_ms)
         })
     }
 
