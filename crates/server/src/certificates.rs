@@ -12,7 +12,7 @@ use std::{
 
 use onceward_http::{FrontendState, tls::KeyPair};
 use onceward_settings::PeerSettings;
-use onceward_transport::Tls;
+use onceward_transport::PeerTls;
 use tokio::{sync::Notify, task::spawn_blocking, time::timeout};
 use tracing::{info, warn};
 use x509_cert::{Certificate, der::Decode};
@@ -38,7 +38,7 @@ impl WatchedCertificate {
         WatchedCertificate { section, certificates, key, reload: Box::new(move || pair.reload()), last_contents: None }
     }
 
-    pub fn peers(settings: &PeerSettings, tls: Tls) -> Option<WatchedCertificate> {
+    pub fn peers(settings: &PeerSettings, tls: PeerTls) -> Option<WatchedCertificate> {
         let certificates = vec![("cert", settings.cert.clone()?), ("ca", settings.ca.clone()?)];
         let (key, settings) = (settings.key.clone()?, settings.clone());
         let reload = Box::new(move || node::peer_tls(&settings).map(|newer| tls.replace(&newer)));

@@ -6,7 +6,7 @@ use onceward_core::cluster::NodeId;
 use onceward_settings::Settings;
 use onceward_shard::await_quarantine_order;
 use onceward_storage::{RocksStore, StorageError, StoreIntegrity, quarantine};
-use onceward_transport::Security;
+use onceward_transport::PeerAuth;
 use tokio::time::sleep;
 use tracing::{error, warn};
 
@@ -22,7 +22,7 @@ const FREE_SPACE_POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// damaged to open, this waits for the permit indefinitely.
 pub async fn open_store(
     settings: &Settings,
-    security: &Security,
+    security: &PeerAuth,
     budget: &DescriptorBudget,
 ) -> Result<RocksStore, String> {
     let check_free_space = || quarantine::check_space(&settings.node.data_dir, settings.storage.min_free_bytes);

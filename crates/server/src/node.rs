@@ -12,7 +12,7 @@ use onceward_core::{
 use onceward_settings::{PeerSecurity, PeerSettings, RaftSettings, Settings, StorageSettings};
 use onceward_shard::{CommonSettings, NodeConfig, OsEntropy, PeerConfig, SystemClock, Tuning};
 use onceward_storage::{LogWriter, RocksStore, StorageError, Store, StoreOptions};
-use onceward_transport::{Security, TcpConfig, Tls};
+use onceward_transport::{PeerAuth, PeerTls, TcpConfig};
 use tokio::task::spawn_blocking;
 use tracing::warn;
 
@@ -36,7 +36,7 @@ pub async fn open_store(settings: &Settings, budget: &DescriptorBudget) -> Resul
     })?
 }
 
-pub fn network(settings: &Settings, security: Security) -> TcpConfig {
+pub fn network(settings: &Settings, security: PeerAuth) -> TcpConfig {
     let peers = settings.nodes().into_iter().map(|node| (NodeId(node.id), node.peer_address)).collect();
     TcpConfig { listen: settings.peers.listen, peers, security, timing: Default::default() }
 }
@@ -46,7 +46,7 @@ pub fn max_format(settings: &Settings) -> Format {
 }
 
 /// Returns the configuration of a node that uses this machine's disk, network and clocks.
-pub fn config(settings: &Settings, security: Security, store: RocksStore, on_fatal: OnFatal) -> NodeConfig {
+pub fn config(settings: &Settings, security: PeerAuth, store: RocksStore, on_fatal: OnFatal) -> NodeConfig {
     let peers = settings
         .nodes()
         .into_iter()
@@ -155,7 +155,7 @@ fn tuning(settings: &RaftSettings, move_bytes_per_s: u64) -> Tuning {
     }
 }
 
-pub fn security(settings: &PeerSettings) -> Result<Security, String> {
+pub fn security(settings: &PeerSettings) -> Result<PeerAuth, String> {
     match settings.security {
         PeerSecurity::Hmac => {
             let secret = match &settings.secret {
@@ -164,17 +164,17 @@ pub fn security(settings: &PeerSettings) -> Result<Security, String> {
                 None => OsEntropy.nonce().to_le_bytes().to_vec(),
             };
             let accepted = settings.accepted_secret.as_ref().map(|secret| secret.reveal().as_bytes().to_vec());
-            Ok(Security::Hmac { secret, accepted })
+            Ok(PeerAuth::Hmac { secret, accepted })
         }
-        PeerSecurity::Mtls => peer_tls(settings).map(Security::Mtls),
+        PeerSecurity::Mtls => peer_tls(settings).map(PeerAuth::Mtls),
     }
 }
 
-pub fn peer_tls(settings: &PeerSettings) -> Result<Tls, String> {
+pub fn peer_tls(settings: &PeerSettings) -> Result<PeerTls, String> {
     let file = |name: &str, path: &Option<std::path::PathBuf>| {
         let path: &Path = path.as_deref().expect("checked settings have all three files with mtls");
         fs::read(path).map_err(|error| format!("peers.{name}: {}: {error}", path.display()))
     };
     let (cert, key, ca) = (file("cert", &settings.cert)?, file("key", &settings.key)?, file("ca", &settings.ca)?);
-    Tls::from_pem(&cert, &key, &ca).map_err(|error| format!("peers: {error}"))
+    PeerTls::from_pem(&cert, &key, &ca).map_err(|error| format!("peers: {error}"))
 }

@@ -15,7 +15,7 @@ use onceward_settings as settings;
 use onceward_settings::{Settings, SettingsSources};
 use onceward_shard::Node;
 use onceward_tasks::abort_on_panic;
-use onceward_transport::Security;
+use onceward_transport::PeerAuth;
 use tokio::{
     signal::unix::{Signal, SignalKind, signal},
     sync::{Notify, mpsc},
@@ -94,7 +94,7 @@ pub async fn run(sources: SettingsSources, mut settings: Settings) -> Result<Sto
     let listeners = [Some(&listener), gate_listener.as_ref(), envoy_listener.as_ref()].into_iter().flatten();
     let pairs = listeners.flat_map(Listener::key_pairs).cloned().chain(client);
     let mut watched: Vec<WatchedCertificate> = pairs.map(WatchedCertificate::key_pair).collect();
-    if let Security::Mtls(tls) = &security {
+    if let PeerAuth::Mtls(tls) = &security {
         watched.extend(WatchedCertificate::peers(&settings.peers, tls.clone()));
     }
     let domains = Arc::<EnvoyDomains>::default();

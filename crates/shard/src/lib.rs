@@ -61,7 +61,7 @@ pub use config::{NodeConfig, PeerConfig, StartError, Tuning};
 #[cfg(feature = "faults")]
 pub use faulty_clock::{ClockFaults, FaultyClock};
 pub use node::Node;
-pub use onceward_transport::Build;
+pub use onceward_transport::BuildInfo;
 pub use os_sources::{OsEntropy, SystemClock};
 pub use protocol::outcome::ServiceError;
 pub use routing::leader_hint::track_serving_leader;

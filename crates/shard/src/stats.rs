@@ -52,7 +52,7 @@ pub(crate) struct Stats {
 /// A snapshot of a node's counters and gauges.
 #[derive(Debug, Clone, Default)]
 pub struct NodeStats {
-    pub build: Option<onceward_transport::Build>,
+    pub build: Option<onceward_transport::BuildInfo>,
     /// The format of the cluster, once the node is a member.
     pub format: Option<onceward_core::format::Format>,
     pub entries_proposed: u64,

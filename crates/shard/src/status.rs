@@ -14,7 +14,7 @@ use onceward_core::format::Format;
 use onceward_core::layout::{Layout, ReplicaRole};
 use onceward_core::restore::RestoreRecord;
 use onceward_core::system::ReplaceState;
-use onceward_transport::{Build, CallError, Request, TrafficClass};
+use onceward_transport::{BuildInfo, CallError, Request, TrafficClass};
 use serde::de::DeserializeOwned;
 use tokio::time::{sleep, timeout};
 use tracing::warn;
@@ -72,7 +72,7 @@ pub struct NodeStatus {
     /// The reason why the cluster rejects the process at this node's address, if it does.
     pub refusal: Option<String>,
     /// The node's build, or `None` if the node is unreachable.
-    pub build: Option<Build>,
+    pub build: Option<BuildInfo>,
     /// The reason why the node is not ready. `Some(None)` means that it is ready, and `None` that it didn't respond.
     pub not_ready: Option<Option<String>>,
     /// A message that is set if the node's disk is far slower than those of the other nodes.

@@ -16,25 +16,25 @@ use tokio::time::{sleep, timeout};
 
 /// How long to wait for a DNS lookup or a connection attempt before trying the next option, as in RFC 8305 (Happy
 /// Eyeballs).
-const NEXT_CHOICE_AFTER: Duration = Duration::from_millis(250);
+const FALLBACK_DELAY: Duration = Duration::from_millis(250);
 
 type Lookup = Shared<BoxFuture<'static, Result<Vec<SocketAddr>, Arc<io::Error>>>>;
 
 /// The `host:port` of a peer, with its cached DNS result. The connections of all traffic classes share its lookups.
-pub(crate) struct Address {
+pub(crate) struct PeerAddress {
     pub text: String,
-    state: Mutex<State>,
+    state: Mutex<LookupState>,
 }
 
 #[derive(Default)]
-struct State {
+struct LookupState {
     last_found: Option<Vec<SocketAddr>>,
     lookup: Option<Lookup>,
 }
 
-impl Address {
-    pub fn new(text: String) -> Arc<Address> {
-        Arc::new(Address { text, state: Mutex::default() })
+impl PeerAddress {
+    pub fn new(text: String) -> Arc<PeerAddress> {
+        Arc::new(PeerAddress { text, state: Mutex::default() })
     }
 
     /// Resolves the host name, and returns at least one socket address.
@@ -42,13 +42,13 @@ impl Address {
         let (lookup, last_found) = {
             let mut state = self.state.lock();
             if let Some(ended) = state.lookup.clone().and_then(FutureExt::now_or_never) {
-                *state = State { last_found: ended.ok().or(state.last_found.take()), lookup: None };
+                *state = LookupState { last_found: ended.ok().or(state.last_found.take()), lookup: None };
             }
             let lookup = state.lookup.get_or_insert_with(|| look_up(self.text.clone()).boxed().shared()).clone();
             (lookup, state.last_found.clone())
         };
         match last_found {
-            Some(last) => Ok(timeout(NEXT_CHOICE_AFTER, lookup).await.ok().and_then(Result::ok).unwrap_or(last)),
+            Some(last) => Ok(timeout(FALLBACK_DELAY, lookup).await.ok().and_then(Result::ok).unwrap_or(last)),
             None => lookup.await.map_err(io::Error::other),
         }
     }
@@ -64,7 +64,7 @@ async fn look_up(text: String) -> Result<Vec<SocketAddr>, Arc<io::Error>> {
 pub(crate) async fn connect(addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
     let attempts = (0..).zip(addresses).map(|(index, address)| {
         Box::pin(async move {
-            sleep(NEXT_CHOICE_AFTER * index).await;
+            sleep(FALLBACK_DELAY * index).await;
             TcpStream::connect(address).await
         })
     });

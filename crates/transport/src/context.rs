@@ -11,13 +11,13 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::limits;
-use crate::links::{Doorkeeper, Handler, Hello, TrafficClass};
-use crate::notices::Notices;
-use crate::security::Security;
+use crate::links::{Hello, PeerAuthorizer, RequestHandler, TrafficClass};
+use crate::log_limiter::LogLimiter;
+use crate::security::PeerAuth;
 
 /// The timeouts and intervals of peer connections. The defaults are in [`limits`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Timing {
+pub struct LinkTiming {
     pub handshake: Duration,
     pub ping_every: Duration,
     pub dead_after: Duration,
@@ -26,9 +26,9 @@ pub struct Timing {
     pub snapshot_idle: Duration,
 }
 
-impl Default for Timing {
-    fn default() -> Timing {
-        Timing {
+impl Default for LinkTiming {
+    fn default() -> LinkTiming {
+        LinkTiming {
             handshake: limits::HANDSHAKE_TIMEOUT,
             ping_every: limits::PING_EVERY,
             dead_after: limits::DEAD_AFTER,
@@ -41,11 +41,11 @@ impl Default for Timing {
 
 /// The configuration and state that all of a node's connection tasks share.
 pub(crate) struct LinkContext {
-    pub security: Security,
-    pub timing: Timing,
-    pub doorkeeper: Arc<dyn Doorkeeper>,
-    pub handler: Arc<dyn Handler>,
-    pub notices: Notices,
+    pub security: PeerAuth,
+    pub timing: LinkTiming,
+    pub authorizer: Arc<dyn PeerAuthorizer>,
+    pub handler: Arc<dyn RequestHandler>,
+    pub log_limiter: LogLimiter,
     pub inbound: InboundConnections,
     pub stopped: CancellationToken,
     pub tasks: TaskTracker,
@@ -55,8 +55,8 @@ impl LinkContext {
     /// Returns whether the result of a handshake that has just finished is still valid. During the handshake, this node
     /// may have changed its identity or its decision about the peer, and [`NodeLinks::drop_connections_of`] could not
     /// close the connection yet.
-    pub fn still_holds(&self, own: &Hello, peer: &Hello) -> bool {
-        self.doorkeeper.hello() == *own && self.doorkeeper.admit(peer).is_ok()
+    pub fn is_handshake_still_valid(&self, own: &Hello, peer: &Hello) -> bool {
+        self.authorizer.hello() == *own && self.authorizer.admit(peer).is_ok()
     }
 
     /// Runs a task until the links are stopped.
@@ -74,7 +74,7 @@ pub(crate) struct InboundConnections {
 impl InboundConnections {
     /// Registers a connection, and closes the previous one of the same peer and traffic class. The peer has abandoned
     /// that one, even if this side hasn't noticed yet.
-    pub fn enter(&self, node: NodeId, class: TrafficClass, token: CancellationToken) {
+    pub fn register(&self, node: NodeId, class: TrafficClass, token: CancellationToken) {
         let mut connections = self.connections.lock();
         if let Some(before) = connections.insert((node, class), token) {
             before.cancel();

@@ -15,21 +15,21 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::limits::{CLOCK_DRIFT_DIVISOR, DELAY_IGNORED};
+use crate::limits::{CLOCK_DRIFT_DIVISOR, DELAY_TOLERANCE};
 
 /// The caller's clock, from which its requests get their timestamps.
 #[derive(Debug)]
-pub(crate) struct Stamps {
+pub(crate) struct CallerClock {
     /// The instant at which the clock showed `time`.
     at: Instant,
     time: Duration,
     last_ms: u64,
 }
 
-impl Stamps {
+impl CallerClock {
     /// Starts the clock. `dialled` must be before the handshake, so that it precedes the listener's zero.
-    pub fn new(dialled: Instant) -> Stamps {
-        Stamps { at: dialled, time: Duration::ZERO, last_ms: 0 }
+    pub fn new(dialled: Instant) -> CallerClock {
+        CallerClock { at: dialled, time: Duration::ZERO, last_ms: 0 }
     }
 
     fn read(&self, now: Instant) -> Duration {
@@ -51,16 +51,16 @@ impl Stamps {
 
 /// The listener's lower bound of the caller's clock, from which it estimates the delay of requests.
 #[derive(Debug)]
-pub(crate) struct Delays {
+pub(crate) struct DelayEstimator {
     /// An instant by which the caller's clock had reached `time`.
     at: Instant,
     time: Duration,
     last_stamp: Option<Duration>,
 }
 
-impl Delays {
-    pub fn new(now: Instant) -> Delays {
-        Delays { at: now, time: Duration::ZERO, last_stamp: None }
+impl DelayEstimator {
+    pub fn new(now: Instant) -> DelayEstimator {
+        DelayEstimator { at: now, time: Duration::ZERO, last_stamp: None }
     }
 
     fn bound(&self, now: Instant) -> Duration {
@@ -71,7 +71,7 @@ impl Delays {
     /// Records the timestamp of the requests that follow. If it is late, returns the bound to report to the caller.
     pub fn record_stamp(&mut self, stamp_ms: u64, now: Instant) -> Option<u64> {
         let stamp = Duration::from_millis(stamp_ms);
-        *self = Delays { at: now, time: self.bound(now).max(stamp), last_stamp: Some(stamp) };
+        *self = DelayEstimator { at: now, time: self.bound(now).max(stamp), last_stamp: Some(stamp) };
         (!self.delay(now).is_zero()).then(|| millis(self.time))
     }
 
@@ -79,7 +79,7 @@ impl Delays {
     pub fn delay(&self, now: Instant) -> Duration {
         self.last_stamp
             .map_or(Duration::ZERO, |stamp| self.bound(now).saturating_sub(stamp))
-            .saturating_sub(DELAY_IGNORED)
+            .saturating_sub(DELAY_TOLERANCE)
     }
 }
 
@@ -100,7 +100,7 @@ mod tests {
     #[test]
     fn a_request_is_as_late_as_its_stamp_is_behind() {
         let start = Instant::now();
-        let mut delays = Delays::new(start);
+        let mut delays = DelayEstimator::new(start);
         assert_eq!(delays.delay(start + ms(60_000)), Duration::ZERO, "an older release sends no stamps");
         assert_eq!(delays.record_stamp(1_000, start), None);
         assert_eq!(delays.delay(start + ms(1_000)), ms(980), "its stamp has come, and the request was held up");
@@ -112,13 +112,13 @@ mod tests {
     #[test]
     fn the_first_request_of_a_connection_can_be_late() {
         let start = Instant::now();
-        assert_eq!(Delays::new(start).record_stamp(5, start + ms(3_000)), Some(2_970));
+        assert_eq!(DelayEstimator::new(start).record_stamp(5, start + ms(3_000)), Some(2_970));
     }
 
     #[test]
     fn a_caller_whose_clock_has_stood_still_is_late_for_one_round_trip() {
         let start = Instant::now();
-        let (mut stamps, mut delays) = (Stamps::new(start), Delays::new(start));
+        let (mut stamps, mut delays) = (CallerClock::new(start), DelayEstimator::new(start));
         let (caller, listener) = (start + ms(100), start + ms(5_100));
         let bound_ms = delays.record_stamp(stamps.next(caller).unwrap(), listener).unwrap();
         stamps.catch_up(bound_ms, caller + ms(2));
@@ -134,7 +134,7 @@ mod tests {
         ) {
             let start = Instant::now();
             let (mut sent, mut arrived) = (ms(handshake_ms), ms(handshake_ms));
-            let (mut stamps, mut delays) = (Stamps::new(start), Delays::new(start + arrived));
+            let (mut stamps, mut delays) = (CallerClock::new(start), DelayEstimator::new(start + arrived));
             for (pause_ms, latency_ms) in calls {
                 sent += ms(pause_ms);
                 arrived = arrived.max(sent + ms(latency_ms));

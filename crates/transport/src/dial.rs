@@ -14,27 +14,27 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-use crate::address::{self, Address};
+use crate::address::{self, PeerAddress};
 use crate::context::LinkContext;
-use crate::delay::Stamps;
+use crate::delay::CallerClock;
 use crate::frame::{Frame, body_bytes_max};
-use crate::handshake::{self, HandshakeError, Proofs};
+use crate::handshake::{self, Credentials, HandshakeError};
 use crate::limits::CALL_TIMEOUT_MAX;
-use crate::links::{CallError, Hello, OnPart, Refusal, Request, TrafficClass};
-use crate::notices::{Subject, clean};
-use crate::outbox::Calls;
-use crate::security::{Security, certificate_name};
+use crate::links::{CallError, CallRefusal, Hello, OnPart, Request, TrafficClass};
+use crate::log_limiter::{LogSubject, sanitize};
+use crate::outbox::CallQueue;
+use crate::security::{PeerAuth, certificate_name};
 use crate::stream::{FrameReader, FrameWriter, ReadHalf, WriteHalf};
 
 /// The connections that this node dials to one peer.
 pub(crate) struct PeerLinks {
     node: NodeId,
-    address: Mutex<Arc<Address>>,
+    address: Mutex<Arc<PeerAddress>>,
     links: [ClassLink; 4],
     /// The reason that the peer gave when it last refused this node. It is reset once the peer admits this node.
     refusal: Mutex<Option<String>>,
     /// Cancelled when the peer is removed, which stops its dialling tasks.
-    pub forgotten: CancellationToken,
+    pub removed: CancellationToken,
 }
 
 struct ClassLink {
@@ -47,7 +47,7 @@ struct ClassLink {
 #[derive(Clone)]
 enum LinkState {
     Down { reason: Arc<str>, failures: u64 },
-    Up { peer: Hello, calls: Arc<Calls> },
+    ConnectedGuard { peer: Hello, calls: Arc<CallQueue> },
 }
 
 impl PeerLinks {
@@ -62,10 +62,10 @@ impl PeerLinks {
         });
         PeerLinks {
             node,
-            address: Mutex::new(Address::new(address)),
+            address: Mutex::new(PeerAddress::new(address)),
             links,
             refusal: Mutex::new(None),
-            forgotten: CancellationToken::new(),
+            removed: CancellationToken::new(),
         }
     }
 
@@ -83,13 +83,13 @@ impl PeerLinks {
         self.link(lane).calls().is_ok_and(|calls| calls.is_open())
     }
 
-    pub fn work_done(&self, lane: TrafficClass) -> u64 {
-        self.link(lane).calls().map_or(0, |calls| calls.work_done())
+    pub fn bytes_completed(&self, lane: TrafficClass) -> u64 {
+        self.link(lane).calls().map_or(0, |calls| calls.bytes_completed())
     }
 
     pub fn hello(&self) -> Option<Hello> {
         match &*self.link(TrafficClass::Data).state.borrow() {
-            LinkState::Up { peer, .. } => Some(*peer),
+            LinkState::ConnectedGuard { peer, .. } => Some(*peer),
             LinkState::Down { .. } => None,
         }
     }
@@ -102,14 +102,14 @@ impl PeerLinks {
         *self.refusal.lock() = text;
     }
 
-    fn address(&self) -> Arc<Address> {
+    fn address(&self) -> Arc<PeerAddress> {
         self.address.lock().clone()
     }
 
     /// Changes the peer's address, and reconnects if it differs from the current one.
     pub fn set_address(&self, address: String) {
         if address != self.address().text {
-            *self.address.lock() = Address::new(address);
+            *self.address.lock() = PeerAddress::new(address);
             self.close("its address changed");
         }
     }
@@ -141,40 +141,40 @@ impl PeerLinks {
 }
 
 impl ClassLink {
-    fn calls(&self) -> Result<Arc<Calls>, Arc<str>> {
+    fn calls(&self) -> Result<Arc<CallQueue>, Arc<str>> {
         match &*self.state.borrow() {
-            LinkState::Up { calls, .. } => Ok(calls.clone()),
+            LinkState::ConnectedGuard { calls, .. } => Ok(calls.clone()),
             LinkState::Down { reason, .. } => Err(reason.clone()),
         }
     }
 
     /// Returns the connection's call queue. If the connection is down, this triggers a dial and waits for that attempt.
-    async fn calls_on_demand(&self, deadline: Instant) -> Result<Arc<Calls>, Arc<str>> {
+    async fn calls_on_demand(&self, deadline: Instant) -> Result<Arc<CallQueue>, Arc<str>> {
         let mut state = self.state.subscribe();
         let failures_before = match &*state.borrow_and_update() {
-            LinkState::Up { calls, .. } if calls.is_open() => return Ok(calls.clone()),
+            LinkState::ConnectedGuard { calls, .. } if calls.is_open() => return Ok(calls.clone()),
             // The connection is about to go down, and its failure count then starts from zero.
-            LinkState::Up { .. } => 0,
+            LinkState::ConnectedGuard { .. } => 0,
             LinkState::Down { failures, .. } => *failures,
         };
         self.wanted.notify_one();
         let settled = state.wait_for(|state| match state {
-            LinkState::Up { calls, .. } => calls.is_open(),
+            LinkState::ConnectedGuard { calls, .. } => calls.is_open(),
             LinkState::Down { failures, .. } => *failures > failures_before,
         });
         let late = || Arc::from("the snapshot lane did not come up in time");
         let settled = timeout_at(deadline, settled).await.map_err(|_| late())?;
         match &*settled.map_err(|_| late())? {
-            LinkState::Up { calls, .. } => Ok(calls.clone()),
+            LinkState::ConnectedGuard { calls, .. } => Ok(calls.clone()),
             LinkState::Down { reason, .. } => Err(reason.clone()),
         }
     }
 
-    fn down(&self, reason: &str, failed: bool) {
+    fn set_down(&self, reason: &str, failed: bool) {
         self.state.send_modify(|state| {
             let failures = match state {
                 LinkState::Down { failures, .. } => *failures,
-                LinkState::Up { .. } => 0,
+                LinkState::ConnectedGuard { .. } => 0,
             };
             *state = LinkState::Down { reason: reason.into(), failures: failures + u64::from(failed) };
         });
@@ -182,7 +182,7 @@ impl ClassLink {
 }
 
 /// Keeps the connection of one traffic class to a peer up, redialling it for as long as this future is polled.
-pub(crate) async fn keep(shared: Arc<LinkContext>, peer: Arc<PeerLinks>, lane: TrafficClass) {
+pub(crate) async fn maintain_connection(shared: Arc<LinkContext>, peer: Arc<PeerLinks>, lane: TrafficClass) {
     let link = peer.link(lane);
     let timing = shared.timing;
     let mut backoff = timing.backoff_min;
@@ -191,14 +191,14 @@ pub(crate) async fn keep(shared: Arc<LinkContext>, peer: Arc<PeerLinks>, lane: T
             link.wanted.notified().await;
         }
         let began = Instant::now();
-        let own = shared.doorkeeper.hello();
+        let own = shared.authorizer.hello();
         match connect(&shared, &peer, lane).await {
             Ok((hello, reader, writer)) => {
                 peer.set_refusal(None);
                 let reason = run(&shared, link, &own, hello, began, reader, writer).await;
                 tracing::debug!(node = %peer.node, %lane, "connection over: {reason}");
             }
-            Err(error) => failed(&shared, &peer, link, &error),
+            Err(error) => on_dial_failure(&shared, &peer, link, &error),
         }
         // A connection that has lasted resets the backoff. One that ended at once counts as a failure.
         if began.elapsed() > timing.backoff_max + timing.handshake {
@@ -209,20 +209,20 @@ pub(crate) async fn keep(shared: Arc<LinkContext>, peer: Arc<PeerLinks>, lane: T
     }
 }
 
-fn failed(shared: &LinkContext, peer: &PeerLinks, link: &ClassLink, error: &HandshakeError) {
+fn on_dial_failure(shared: &LinkContext, peer: &PeerLinks, link: &ClassLink, error: &HandshakeError) {
     let (node, address) = (peer.node, peer.address().text.clone());
-    link.down(&format!("no connection to node {node}: {}", clean(&error.to_string())), true);
+    link.set_down(&format!("no connection to node {node}: {}", sanitize(&error.to_string())), true);
     match error {
         HandshakeError::Io(_) | HandshakeError::TimedOut => {
-            if shared.notices.should_log(Subject::Unreachable(node)) {
+            if shared.log_limiter.should_log(LogSubject::Unreachable(node)) {
                 tracing::info!(%node, peer = %address, "cannot reach peer: {error}");
             }
             return;
         }
         HandshakeError::RefusedByPeer(text) => peer.set_refusal(Some(text.clone())),
-        HandshakeError::Foreign(_) | HandshakeError::Unproven(_) | HandshakeError::RefusedHere { .. } => {}
+        HandshakeError::Incompatible(_) | HandshakeError::Unauthenticated(_) | HandshakeError::RefusedHere { .. } => {}
     }
-    if shared.notices.should_log(Subject::Refused(node)) {
+    if shared.log_limiter.should_log(LogSubject::Refused(node)) {
         tracing::warn!(%node, peer = %address, "no connection with peer: {error}");
     }
 }
@@ -236,20 +236,20 @@ async fn connect(
     let attempt = async {
         let mut stream = address::connect(addresses).await?;
         stream.set_nodelay(true)?;
-        handshake::preamble_dialling(&mut stream, &shared.security).await?;
-        let doorkeeper = &*shared.doorkeeper;
+        handshake::dial_preamble(&mut stream, &shared.security).await?;
+        let authorizer = &*shared.authorizer;
         match &shared.security {
-            Security::Hmac { secret, accepted } => {
-                let proofs = Proofs::Secret { secret, accepted: accepted.as_deref() };
-                let hello = handshake::dial(&mut stream, &proofs, doorkeeper, peer.node, lane).await?;
+            PeerAuth::Hmac { secret, accepted } => {
+                let proofs = Credentials::Secret { secret, accepted: accepted.as_deref() };
+                let hello = handshake::dial(&mut stream, &proofs, authorizer, peer.node, lane).await?;
                 let (read, write) = stream.into_split();
                 Ok((hello, Box::new(read) as ReadHalf, Box::new(write) as WriteHalf))
             }
-            Security::Mtls(tls) => {
+            PeerAuth::Mtls(tls) => {
                 let mut stream = tls.connector().connect(certificate_name(peer.node), stream).await?;
                 let certificate = handshake::certificate(stream.get_ref().1.peer_certificates())?;
-                let proofs = Proofs::Certificate(certificate);
-                let hello = handshake::dial(&mut stream, &proofs, doorkeeper, peer.node, lane).await?;
+                let proofs = Credentials::Certificate(certificate);
+                let hello = handshake::dial(&mut stream, &proofs, authorizer, peer.node, lane).await?;
                 let (read, write) = tokio::io::split(stream);
                 Ok((hello, Box::new(read) as ReadHalf, Box::new(write) as WriteHalf))
             }
@@ -271,15 +271,15 @@ async fn run(
     half: WriteHalf,
 ) -> String {
     // Only the data class gets timestamps. Raft's messages are useful however late they are, and do no harm.
-    let calls = Arc::new(Calls::new((link.lane == TrafficClass::Data).then(|| Stamps::new(dialled))));
+    let calls = Arc::new(CallQueue::new((link.lane == TrafficClass::Data).then(|| CallerClock::new(dialled))));
     let timing = shared.timing;
     let writer =
         FrameWriter { half, outbox: calls.clone(), ping_every: Some(timing.ping_every), dead_after: timing.dead_after };
     let mut writer = shared.tasks.spawn(writer.run());
     // This guard fails the pending calls even if this future is dropped.
-    let up = Up { link, calls: &calls };
-    link.state.send_replace(LinkState::Up { peer, calls: calls.clone() });
-    if !shared.still_holds(own, &peer) {
+    let up = ConnectedGuard { link, calls: &calls };
+    link.state.send_replace(LinkState::ConnectedGuard { peer, calls: calls.clone() });
+    if !shared.is_handshake_still_valid(own, &peer) {
         calls.close("overtaken by a change of this node");
     }
     let idle = match link.lane {
@@ -293,41 +293,41 @@ async fn run(
             Ok(Err(reason)) => reason,
             Err(panicked) => panicked.to_string(),
         },
-        () = idle_for(idle, &calls) => "idle".to_owned(),
+        () = close_when_idle(idle, &calls) => "idle".to_owned(),
     };
     let reason = format!("the connection to node {} ended: {reason}", peer.node);
     calls.close(&reason);
-    link.down(&reason, false);
+    link.set_down(&reason, false);
     drop(up);
     reason
 }
 
-struct Up<'a> {
+struct ConnectedGuard<'a> {
     link: &'a ClassLink,
-    calls: &'a Calls,
+    calls: &'a CallQueue,
 }
 
-impl Drop for Up<'_> {
+impl Drop for ConnectedGuard<'_> {
     fn drop(&mut self) {
         const STOPPED: &str = "this node's links are stopped";
         self.calls.close(STOPPED);
         if self.link.calls().is_ok() {
-            self.link.down(STOPPED, true);
+            self.link.set_down(STOPPED, true);
         }
     }
 }
 
 /// Reads the peer's responses and completes the matching calls, until the connection ends. Returns why it ended.
-async fn read(mut reader: FrameReader, calls: &Calls) -> String {
+async fn read(mut reader: FrameReader, calls: &CallQueue) -> String {
     loop {
         match reader.next().await {
-            Ok(Frame::Response { id, body }) => calls.settle(id, Ok(body)),
-            Ok(Frame::Part { id, body }) => calls.part(id, body),
+            Ok(Frame::Response { id, body }) => calls.complete(id, Ok(body)),
+            Ok(Frame::Part { id, body }) => calls.deliver_part(id, body),
             Ok(Frame::Refused { id, code, message }) => {
-                let Refusal { code, message } = Refusal { code, message: text(&message) };
-                calls.settle(id, Err(CallError::Refused { code, message }));
+                let CallRefusal { code, message } = CallRefusal { code, message: text(&message) };
+                calls.complete(id, Err(CallError::Refused { code, message }));
             }
-            Ok(Frame::Lost { id, message }) => calls.settle(id, Err(CallError::Lost(text(&message)))),
+            Ok(Frame::Lost { id, message }) => calls.complete(id, Err(CallError::Lost(text(&message)))),
             Ok(Frame::Pong) => {}
             Ok(Frame::Late { bound_ms }) => calls.catch_up(bound_ms),
             Ok(Frame::Request { .. } | Frame::Ping | Frame::Stamp { .. }) => {
@@ -339,11 +339,11 @@ async fn read(mut reader: FrameReader, calls: &Calls) -> String {
 }
 
 fn text(message: &[u8]) -> String {
-    clean(&String::from_utf8_lossy(message))
+    sanitize(&String::from_utf8_lossy(message))
 }
 
 /// Closes the connection and returns once it has had no call for `limit`. Without a limit, it never returns.
-async fn idle_for(limit: Option<Duration>, calls: &Calls) {
+async fn close_when_idle(limit: Option<Duration>, calls: &CallQueue) {
     let Some(limit) = limit else { return std::future::pending().await };
     let mut count = calls.count();
     loop {

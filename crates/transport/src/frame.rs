@@ -27,7 +27,7 @@ pub enum FrameError {
     #[error("a frame that changed on its way: its checksum is wrong")]
     Checksum,
     #[error("a frame without a readable head")]
-    Head,
+    FrameHead,
     #[error("a frame of unknown kind {0}")]
     Kind(u8),
     #[error("a refusal of unknown code {0}")]
@@ -93,7 +93,7 @@ const PREFIX_BYTES: usize = LENGTH_BYTES + CHECKSUM_BYTES;
 /// A frame's head: `id, kind, detail, shard, timeout_ms`. `detail` is the method of a request or the code of a refusal.
 /// `Stamp` and `Late` are encoded as a ping and a pong with their time in place of `id`. Numbers that a kind doesn't
 /// use are 0.
-type Head = (u64, u8, u8, u16, u32);
+type FrameHead = (u64, u8, u8, u16, u32);
 
 impl Frame {
     pub fn body(&self) -> &[u8] {
@@ -104,7 +104,7 @@ impl Frame {
         }
     }
 
-    fn head(&self) -> Head {
+    fn head(&self) -> FrameHead {
         match *self {
             Frame::Request { id, method, shard, timeout_ms, .. } => (id, REQUEST, method, shard.0, timeout_ms),
             Frame::Response { id, .. } => (id, RESPONSE, 0, 0, 0),
@@ -137,7 +137,8 @@ impl Frame {
     pub fn decode(bytes: Bytes) -> Result<Frame, FrameError> {
         let mut rest = &bytes[..bytes.len().min(HEAD_BYTES_MAX)];
         let available = rest.len();
-        let head = Head::deserialize(&mut rmp_serde::Deserializer::new(&mut rest)).map_err(|_| FrameError::Head)?;
+        let head =
+            FrameHead::deserialize(&mut rmp_serde::Deserializer::new(&mut rest)).map_err(|_| FrameError::FrameHead)?;
         let body = bytes.slice(available - rest.len()..);
         let (id, kind, detail, shard, timeout_ms) = head;
         match kind {
@@ -183,7 +184,7 @@ impl FrameDecoder {
         let Some(mut prefix) = received.get(..PREFIX_BYTES) else { return Ok(None) };
         let computed = crc32c::crc32c(&prefix[..LENGTH_BYTES]);
         let length = prefix.get_u32() as usize;
-        check(computed, prefix.get_u32())?;
+        verify_checksum(computed, prefix.get_u32())?;
         if length > self.frame_bytes_max {
             return Err(FrameError::TooLong { max: self.frame_bytes_max });
         }
@@ -195,12 +196,12 @@ impl FrameDecoder {
         received.advance(PREFIX_BYTES);
         let mut bytes = received.split_to(length).freeze();
         let checksum = bytes.try_get_u32().map_err(|_| FrameError::Checksum)?;
-        check(crc32c::crc32c(&bytes), checksum)?;
+        verify_checksum(crc32c::crc32c(&bytes), checksum)?;
         Frame::decode(bytes).map(Some)
     }
 }
 
-fn check(computed: u32, expected: u32) -> Result<(), FrameError> {
+fn verify_checksum(computed: u32, expected: u32) -> Result<(), FrameError> {
     // Skip the check when fuzzing, because a fuzzer would never produce valid checksums.
     if cfg!(fuzzing) || computed == expected { Ok(()) } else { Err(FrameError::Checksum) }
 }

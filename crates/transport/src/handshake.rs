@@ -32,9 +32,9 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio_rustls::rustls::pki_types::CertificateDer;
 
 use crate::limits::{HANDSHAKE_FRAME_BYTES_MAX, REFUSAL_TEXT_BYTES_MAX};
-use crate::links::{Doorkeeper, Hello, Introduction, PROTOCOL_VERSION, Start, TrafficClass};
-use crate::notices::clean;
-use crate::security::{Security, certificate_is_of};
+use crate::links::{Hello, Introduction, NodeStart, PROTOCOL_VERSION, PeerAuthorizer, TrafficClass};
+use crate::log_limiter::sanitize;
+use crate::security::{PeerAuth, verify_certificate_name};
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum HandshakeError {
@@ -44,10 +44,10 @@ pub(crate) enum HandshakeError {
     TimedOut,
     /// The other side speaks another protocol, or another version or security mode of this one.
     #[error("{0}")]
-    Foreign(String),
+    Incompatible(String),
     /// The peer failed to authenticate.
     #[error("{0}")]
-    Unproven(String),
+    Unauthenticated(String),
     #[error("it refused this node: {0}")]
     RefusedByPeer(String),
     #[error("node {node}: {reason}")]
@@ -55,7 +55,7 @@ pub(crate) enum HandshakeError {
 }
 
 /// The credentials with which the two sides of a connection authenticate.
-pub(crate) enum Proofs<'a> {
+pub(crate) enum Credentials<'a> {
     /// This side proves that it knows `secret`. The peer may prove `secret` or `accepted`.
     Secret { secret: &'a [u8], accepted: Option<&'a [u8]> },
     /// TLS has verified the peer's certificate. It must still be compared with the peer's Hello.
@@ -69,7 +69,7 @@ const LISTENER: &[u8] = b"onceward peer 1: listener proves and decides";
 const DIALLER_VERDICT: &[u8] = b"onceward peer 1: dialler decides";
 
 type Nonce = [u8; 32];
-type Code = [u8; 32];
+type MacTag = [u8; 32];
 
 #[derive(Serialize, Deserialize)]
 struct Opening {
@@ -87,20 +87,20 @@ struct Challenge {
 
 #[derive(Serialize, Deserialize)]
 struct Proof {
-    mac: Option<Code>,
+    mac: Option<MacTag>,
 }
 
 #[derive(Serialize, Deserialize)]
-struct Verdict {
-    mac: Option<Code>,
+struct HandshakeVerdict {
+    mac: Option<MacTag>,
     refusal: Option<String>,
 }
 
-fn preamble(security: &Security) -> [u8; PREAMBLE_BYTES] {
+fn preamble(security: &PeerAuth) -> [u8; PREAMBLE_BYTES] {
     let [version_high, version_low] = PROTOCOL_VERSION.to_be_bytes();
     let kind = match security {
-        Security::Hmac { .. } => 1,
-        Security::Mtls(_) => 2,
+        PeerAuth::Hmac { .. } => 1,
+        PeerAuth::Mtls(_) => 2,
     };
     [MAGIC[0], MAGIC[1], MAGIC[2], MAGIC[3], version_high, version_low, kind, 0]
 }
@@ -109,7 +109,7 @@ async fn read_magic(stream: &mut (impl AsyncRead + Unpin)) -> Result<[u8; PREAMB
     let mut theirs = [0; PREAMBLE_BYTES];
     stream.read_exact(&mut theirs).await?;
     if theirs[..MAGIC.len()] != MAGIC {
-        return Err(HandshakeError::Foreign("it doesn't speak the peer protocol of Onceward".to_owned()));
+        return Err(HandshakeError::Incompatible("it doesn't speak the peer protocol of Onceward".to_owned()));
     }
     Ok(theirs)
 }
@@ -118,19 +118,19 @@ fn compare(theirs: [u8; PREAMBLE_BYTES], ours: [u8; PREAMBLE_BYTES]) -> Result<(
     let version = u16::from_be_bytes([theirs[4], theirs[5]]);
     if version != PROTOCOL_VERSION {
         let text = format!("it speaks version {version} of the peer protocol, this node version {PROTOCOL_VERSION}");
-        return Err(HandshakeError::Foreign(text));
+        return Err(HandshakeError::Incompatible(text));
     }
     if theirs[6..] != ours[6..] {
         let text = "it is set to another kind of peer security (shared secret or TLS) than this node";
-        return Err(HandshakeError::Foreign(text.to_owned()));
+        return Err(HandshakeError::Incompatible(text.to_owned()));
     }
     Ok(())
 }
 
 /// Exchanges the protocol preamble, as the dialler.
-pub(crate) async fn preamble_dialling(
+pub(crate) async fn dial_preamble(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
-    security: &Security,
+    security: &PeerAuth,
 ) -> Result<(), HandshakeError> {
     let ours = preamble(security);
     stream.write_all(&ours).await?;
@@ -139,9 +139,9 @@ pub(crate) async fn preamble_dialling(
 
 /// Exchanges the protocol preamble, as the listener. A client of another protocol gets no response. A peer with another
 /// version or security mode gets this node's preamble, so that it can report the mismatch.
-pub(crate) async fn preamble_listening(
+pub(crate) async fn accept_preamble(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
-    security: &Security,
+    security: &PeerAuth,
 ) -> Result<(), HandshakeError> {
     let ours = preamble(security);
     let theirs = read_magic(stream).await?;
@@ -154,29 +154,31 @@ pub(crate) fn certificate(
     chain: Option<&[CertificateDer<'static>]>,
 ) -> Result<CertificateDer<'static>, HandshakeError> {
     let own = chain.and_then(|chain| chain.first());
-    own.cloned().ok_or_else(|| HandshakeError::Unproven("it showed no certificate".to_owned()))
+    own.cloned().ok_or_else(|| HandshakeError::Unauthenticated("it showed no certificate".to_owned()))
 }
 
 /// Performs the dialler's side of the handshake, after the preamble and any TLS handshake.
 pub(crate) async fn dial(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
-    proofs: &Proofs<'_>,
-    doorkeeper: &dyn Doorkeeper,
+    credentials: &Credentials<'_>,
+    authorizer: &dyn PeerAuthorizer,
     to: NodeId,
     lane: TrafficClass,
 ) -> Result<Hello, HandshakeError> {
-    let own = doorkeeper.hello();
-    let opening = introduced(&Opening { hello: own, to, lane, nonce: nonce()? }, &own, doorkeeper.start_seen(to));
+    let own = authorizer.hello();
+    let opening =
+        encode_with_introduction(&Opening { hello: own, to, lane, nonce: nonce()? }, &own, authorizer.start_seen(to));
     send(stream, &opening).await?;
     let challenge_bytes = receive(stream).await?;
-    let (mut challenge, introduction) = decode_introduced::<Challenge>(&challenge_bytes)?;
+    let (mut challenge, introduction) = decode_with_introduction::<Challenge>(&challenge_bytes)?;
     challenge.hello.introduction = introduction;
     let transcript = Transcript { opening: &opening, challenge: &challenge_bytes };
-    send(stream, &encode(&Proof { mac: transcript.mac(proofs, DIALLER, None) })).await?;
+    send(stream, &encode(&Proof { mac: transcript.mac(credentials, DIALLER, None) })).await?;
 
-    let verdict: Verdict = decode(&receive(stream).await?)?;
-    let refusal = verdict.refusal.as_deref().map(clean);
-    let proven = transcript.verify(proofs, LISTENER, verdict.refusal.as_deref(), verdict.mac, challenge.hello.node);
+    let verdict: HandshakeVerdict = decode(&receive(stream).await?)?;
+    let refusal = verdict.refusal.as_deref().map(sanitize);
+    let proven =
+        transcript.verify(credentials, LISTENER, verdict.refusal.as_deref(), verdict.mac, challenge.hello.node);
     match (proven, refusal) {
         // Report a refusal even if it is not authenticated, because that is what a wrong secret looks like. This is
         // safe, because it admits no peer.
@@ -185,37 +187,37 @@ pub(crate) async fn dial(
         (Ok(()), None) => {}
     }
     let decision = if challenge.hello.node == to {
-        doorkeeper.on_peer_reached(&challenge.hello);
-        match admit(&challenge.hello, doorkeeper) {
-            Ok(()) => doorkeeper.welcome(&challenge.hello).await,
+        authorizer.on_peer_reached(&challenge.hello);
+        match admit(&challenge.hello, authorizer) {
+            Ok(()) => authorizer.on_admitted(&challenge.hello).await,
             refused => refused,
         }
     } else {
         Err(format!("node {} answers at the address of node {to}: check the peer addresses", challenge.hello.node))
     };
-    decide(stream, &transcript, proofs, DIALLER_VERDICT, &challenge.hello, decision).await?;
+    send_verdict(stream, &transcript, credentials, DIALLER_VERDICT, &challenge.hello, decision).await?;
     Ok(challenge.hello)
 }
 
 /// Performs the listener's side of the handshake, after the preamble and any TLS handshake.
 pub(crate) async fn accept(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
-    proofs: &Proofs<'_>,
-    doorkeeper: &dyn Doorkeeper,
+    credentials: &Credentials<'_>,
+    authorizer: &dyn PeerAuthorizer,
 ) -> Result<(Hello, TrafficClass), HandshakeError> {
     let opening_bytes = receive(stream).await?;
-    let (mut opening, introduction) = decode_introduced::<Opening>(&opening_bytes)?;
+    let (mut opening, introduction) = decode_with_introduction::<Opening>(&opening_bytes)?;
     opening.hello.introduction = introduction;
-    let own = doorkeeper.hello();
-    let seen = doorkeeper.start_seen(opening.hello.node);
-    let challenge = introduced(&Challenge { hello: own, nonce: nonce()? }, &own, seen);
+    let own = authorizer.hello();
+    let seen = authorizer.start_seen(opening.hello.node);
+    let challenge = encode_with_introduction(&Challenge { hello: own, nonce: nonce()? }, &own, seen);
     send(stream, &challenge).await?;
     let transcript = Transcript { opening: &opening_bytes, challenge: &challenge };
 
     let proof: Proof = decode(&receive(stream).await?)?;
-    if let Err(error) = transcript.verify(proofs, DIALLER, None, proof.mac, opening.hello.node) {
+    if let Err(error) = transcript.verify(credentials, DIALLER, None, proof.mac, opening.hello.node) {
         let refusal = Some(error.to_string());
-        send(stream, &encode(&Verdict { mac: None, refusal })).await?;
+        send(stream, &encode(&HandshakeVerdict { mac: None, refusal })).await?;
         return Err(error);
     }
     let decision = if opening.hello.node == own.node {
@@ -223,39 +225,39 @@ pub(crate) async fn accept(
     } else if opening.to != own.node {
         Err(format!("this is node {}, not node {}: check the peer addresses", own.node, opening.to))
     } else {
-        admit(&opening.hello, doorkeeper)
+        admit(&opening.hello, authorizer)
     };
-    decide(stream, &transcript, proofs, LISTENER, &opening.hello, decision).await?;
+    send_verdict(stream, &transcript, credentials, LISTENER, &opening.hello, decision).await?;
 
-    let verdict: Verdict = decode(&receive(stream).await?)?;
-    transcript.verify(proofs, DIALLER_VERDICT, verdict.refusal.as_deref(), verdict.mac, opening.hello.node)?;
+    let verdict: HandshakeVerdict = decode(&receive(stream).await?)?;
+    transcript.verify(credentials, DIALLER_VERDICT, verdict.refusal.as_deref(), verdict.mac, opening.hello.node)?;
     if let Some(text) = verdict.refusal {
-        return Err(HandshakeError::RefusedByPeer(clean(&text)));
+        return Err(HandshakeError::RefusedByPeer(sanitize(&text)));
     }
     let peer = opening.hello;
-    doorkeeper.welcome(&peer).await.map_err(|reason| HandshakeError::RefusedHere { node: peer.node, reason })?;
+    authorizer.on_admitted(&peer).await.map_err(|reason| HandshakeError::RefusedHere { node: peer.node, reason })?;
     Ok((peer, opening.lane))
 }
 
-fn admit(peer: &Hello, doorkeeper: &dyn Doorkeeper) -> Result<(), String> {
+fn admit(peer: &Hello, authorizer: &dyn PeerAuthorizer) -> Result<(), String> {
     if peer.version != PROTOCOL_VERSION {
         return Err(format!("version {} of the peer protocol instead of {PROTOCOL_VERSION}", peer.version));
     }
-    doorkeeper.admit(peer)
+    authorizer.admit(peer)
 }
 
 /// Sends this side's decision to the peer, authenticated by a MAC. Returns an error if the decision is a refusal.
-async fn decide(
+async fn send_verdict(
     stream: &mut (impl AsyncWrite + Unpin),
     transcript: &Transcript<'_>,
-    proofs: &Proofs<'_>,
+    credentials: &Credentials<'_>,
     role: &[u8],
     peer: &Hello,
     decision: Result<(), String>,
 ) -> Result<(), HandshakeError> {
-    let refusal = decision.err().map(|reason| clean(&reason));
-    let mac = transcript.mac(proofs, role, refusal.as_deref());
-    send(stream, &encode(&Verdict { mac, refusal: refusal.clone() })).await?;
+    let refusal = decision.err().map(|reason| sanitize(&reason));
+    let mac = transcript.mac(credentials, role, refusal.as_deref());
+    send(stream, &encode(&HandshakeVerdict { mac, refusal: refusal.clone() })).await?;
     match refusal {
         Some(reason) => Err(HandshakeError::RefusedHere { node: peer.node, reason }),
         None => Ok(()),
@@ -278,33 +280,33 @@ impl Transcript<'_> {
         mac
     }
 
-    fn mac(&self, proofs: &Proofs<'_>, role: &[u8], refusal: Option<&str>) -> Option<Code> {
-        match proofs {
-            Proofs::Secret { secret, .. } => Some(self.hash(secret, role, refusal).finalize().into_bytes().into()),
-            Proofs::Certificate(_) => None,
+    fn mac(&self, credentials: &Credentials<'_>, role: &[u8], refusal: Option<&str>) -> Option<MacTag> {
+        match credentials {
+            Credentials::Secret { secret, .. } => Some(self.hash(secret, role, refusal).finalize().into_bytes().into()),
+            Credentials::Certificate(_) => None,
         }
     }
 
     /// Verifies the peer's MAC in constant time, or checks that its certificate belongs to the node `peer`.
     fn verify(
         &self,
-        proofs: &Proofs<'_>,
+        credentials: &Credentials<'_>,
         role: &[u8],
         refusal: Option<&str>,
-        mac: Option<Code>,
+        mac: Option<MacTag>,
         peer: NodeId,
     ) -> Result<(), HandshakeError> {
-        match proofs {
-            Proofs::Secret { secret, accepted } => {
+        match credentials {
+            Credentials::Secret { secret, accepted } => {
                 let is_proven =
                     |secret| self.hash(secret, role, refusal).verify_slice(&mac.unwrap_or_default()).is_ok();
                 if is_proven(secret) || accepted.is_some_and(is_proven) {
                     return Ok(());
                 }
-                Err(HandshakeError::Unproven("the peer secrets of the two nodes differ".to_owned()))
+                Err(HandshakeError::Unauthenticated("the peer secrets of the two nodes differ".to_owned()))
             }
-            Proofs::Certificate(certificate) => certificate_is_of(certificate, peer).map_err(|error| {
-                HandshakeError::Unproven(format!("its certificate is not that of node {peer}: {error}"))
+            Credentials::Certificate(certificate) => verify_certificate_name(certificate, peer).map_err(|error| {
+                HandshakeError::Unauthenticated(format!("its certificate is not that of node {peer}: {error}"))
             }),
         }
     }
@@ -321,19 +323,21 @@ fn encode(value: &impl Serialize) -> Vec<u8> {
 }
 
 /// Encodes a message, followed by the introduction of the node that sends it.
-fn introduced(message: &impl Serialize, own: &Hello, start_seen: Option<Start>) -> Vec<u8> {
+fn encode_with_introduction(message: &impl Serialize, own: &Hello, start_seen: Option<NodeStart>) -> Vec<u8> {
     let mut bytes = encode(message);
     bytes.extend(own.introduction.iter().flat_map(|own| encode(&Introduction { start_seen, ..*own })));
     bytes
 }
 
-fn decode_introduced<T: DeserializeOwned>(mut bytes: &[u8]) -> Result<(T, Option<Introduction>), HandshakeError> {
+fn decode_with_introduction<T: DeserializeOwned>(
+    mut bytes: &[u8],
+) -> Result<(T, Option<Introduction>), HandshakeError> {
     let message = rmp_serde::from_read(&mut bytes).map_err(unreadable)?;
     Ok((message, (!bytes.is_empty()).then(|| decode(bytes)).transpose()?))
 }
 
 fn unreadable(_: rmp_serde::decode::Error) -> HandshakeError {
-    HandshakeError::Foreign("an unreadable handshake".to_owned())
+    HandshakeError::Incompatible("an unreadable handshake".to_owned())
 }
 
 fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, HandshakeError> {
@@ -351,7 +355,7 @@ async fn send(stream: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> Result<()
 async fn receive(stream: &mut (impl AsyncRead + Unpin)) -> Result<Vec<u8>, HandshakeError> {
     let length = stream.read_u32().await? as usize;
     if length > HANDSHAKE_FRAME_BYTES_MAX {
-        return Err(HandshakeError::Foreign(format!("a handshake longer than {HANDSHAKE_FRAME_BYTES_MAX} bytes")));
+        return Err(HandshakeError::Incompatible(format!("a handshake longer than {HANDSHAKE_FRAME_BYTES_MAX} bytes")));
     }
     let mut bytes = vec![0; length];
     stream.read_exact(&mut bytes).await?;

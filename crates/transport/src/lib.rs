@@ -65,21 +65,21 @@ mod error;
 mod handshake;
 mod links;
 mod listen;
-mod notices;
+mod log_limiter;
 mod outbox;
 mod security;
 mod stream;
 mod tcp;
 
-pub use context::Timing;
+pub use context::LinkTiming;
 pub use error::TransportError;
 #[cfg(any(test, fuzzing))]
 pub use handshake::fuzzing;
 pub use links::{
-    Build, CallError, Caller, Doorkeeper, Handler, Hello, Inbound, Introduction, Links, Network, NodeLinks, OnPart,
-    PROTOCOL_VERSION, Peer, Refusal, RefusalCode, Request, Start, TrafficClass,
+    BuildInfo, CallError, CallRefusal, CallerHandle, Hello, InboundRequest, Introduction, Links, Network, NodeLinks,
+    NodeStart, OnPart, PROTOCOL_VERSION, Peer, PeerAuthorizer, RefusalCode, Request, RequestHandler, TrafficClass,
 };
-pub use security::{Security, Tls};
+pub use security::{PeerAuth, PeerTls};
 pub use tcp::{TcpConfig, TcpLinks};
 
 #[cfg(test)]

@@ -21,16 +21,16 @@ pub const SECRET_BYTES_MIN: usize = 16;
 pub const UNAUTHENTICATED_MAX: usize = 64;
 
 /// How many calls may be queued for the socket of one connection.
-pub const WAITING_CALLS_MAX: usize = 4096;
+pub const QUEUED_CALLS_MAX: usize = 4096;
 /// The limit on the total body size of the calls that are queued for one connection.
-pub const WAITING_BYTES_MAX: usize = 32 << 20;
+pub const QUEUED_CALL_BYTES_MAX: usize = 32 << 20;
 /// How many calls of one connection may be queued or awaiting their response.
-pub const UNANSWERED_CALLS_MAX: usize = 16_384;
+pub const PENDING_CALLS_MAX: usize = 16_384;
 /// The fixed number of bytes that each call adds to a connection's traffic count, in addition to its bodies.
-pub const CALL_WORK_BYTES: usize = 1 << 10;
+pub const CALL_OVERHEAD_BYTES: usize = 1 << 10;
 /// How many bytes are written to the socket in one batch. If the connection breaks, the calls that are still queued
 /// count as not sent.
-pub const WRITE_ROUND_BYTES: usize = 256 << 10;
+pub const WRITE_BATCH_BYTES: usize = 256 << 10;
 /// Bodies up to this size are copied into the write buffer, so that many frames leave in one system call. Larger bodies
 /// are written without a copy.
 pub const COPIED_BODY_BYTES_MAX: usize = 16 << 10;
@@ -55,7 +55,7 @@ pub const QUEUED_RESPONSE_BYTES_MAX: usize = 64 << 20;
 /// The longest timeout of a call.
 pub const CALL_TIMEOUT_MAX: Duration = Duration::from_secs(600);
 /// A request's delay counts only beyond this, so that ordinary jitter and the rounding of timestamps have no effect.
-pub const DELAY_IGNORED: Duration = Duration::from_millis(10);
+pub const DELAY_TOLERANCE: Duration = Duration::from_millis(10);
 /// The monotonic clocks of two nodes may drift apart by one part in this many. All guarantees about time assume the
 /// same bound.
 pub const CLOCK_DRIFT_DIVISOR: u32 = 100;

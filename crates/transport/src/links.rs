@@ -44,34 +44,34 @@ pub struct Hello {
 /// An extension of [`Hello`] with the node's build, and the process starts that it knows of.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Introduction {
-    pub build: Build,
+    pub build: BuildInfo,
     /// A random number that identifies the sender's current process start.
     pub start: u64,
     /// The latest process start of the receiver that the sender has seen. The handshake fills it in.
-    pub start_seen: Option<Start>,
+    pub start_seen: Option<NodeStart>,
 }
 
 /// Identifies one process start of a node on a particular data directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Start {
+pub struct NodeStart {
     pub incarnation: u128,
     pub number: u64,
 }
 
 /// The version of the program that a node runs, and the storage formats that it supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Build {
+pub struct BuildInfo {
     /// Major, minor and patch.
     pub version: [u16; 3],
     /// The newest storage format that the node supports.
     pub max_format: Format,
 }
 
-impl Build {
+impl BuildInfo {
     /// Returns this program's version, with its supported formats limited to `max_format`.
-    pub fn own(max_format: Format) -> Build {
+    pub fn own(max_format: Format) -> BuildInfo {
         let parts = [env!("CARGO_PKG_VERSION_MAJOR"), env!("CARGO_PKG_VERSION_MINOR"), env!("CARGO_PKG_VERSION_PATCH")];
-        Build { version: parts.map(|part| part.parse().expect("a version has small numbers")), max_format }
+        BuildInfo { version: parts.map(|part| part.parse().expect("a version has small numbers")), max_format }
     }
 
     /// Formats the version as `major.minor.patch`.
@@ -83,9 +83,9 @@ impl Build {
 
 impl Hello {
     /// Returns the sender's build. A `Hello` without an introduction can only come from 0.1.0, the release of format 2.
-    pub fn build(&self) -> Build {
+    pub fn build(&self) -> BuildInfo {
         self.introduction
-            .map_or(Build { version: [0, 1, 0], max_format: Format::TWO }, |introduction| introduction.build)
+            .map_or(BuildInfo { version: [0, 1, 0], max_format: Format::TWO }, |introduction| introduction.build)
     }
 }
 
@@ -162,7 +162,7 @@ pub struct Request {
 
 /// A call from another node.
 #[derive(Clone)]
-pub struct Inbound {
+pub struct InboundRequest {
     pub from: Peer,
     pub class: TrafficClass,
     pub method: u8,
@@ -171,11 +171,11 @@ pub struct Inbound {
     /// When the caller stops waiting: its timeout, counted from the arrival on this node. For [`TrafficClass::Data`],
     /// the request's provable delay in transit is subtracted.
     pub deadline: tokio::time::Instant,
-    pub caller: Arc<dyn Caller>,
+    pub caller: Arc<dyn CallerHandle>,
 }
 
 /// A handle to the caller of an [`InboundRequest`], which a handler can use before its final response is ready.
-pub trait Caller: Send + Sync {
+pub trait CallerHandle: Send + Sync {
     /// Sends a part of the response before the rest. Only [`NodeLinks::call_in_parts`] receives such parts.
     fn send_part(&self, body: Bytes);
 
@@ -216,15 +216,15 @@ impl CallError {
 /// A handler's refusal of a request, which guarantees that nothing was done and nothing will be. Any other outcome must
 /// be encoded in a response.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Refusal {
+pub struct CallRefusal {
     pub code: RefusalCode,
     /// A description for the log. It is truncated to [`REFUSAL_TEXT_BYTES_MAX`](crate::limits::REFUSAL_TEXT_BYTES_MAX).
     pub message: String,
 }
 
-impl Refusal {
-    pub fn new(code: RefusalCode, message: impl Into<String>) -> Refusal {
-        Refusal { code, message: message.into() }
+impl CallRefusal {
+    pub fn new(code: RefusalCode, message: impl Into<String>) -> CallRefusal {
+        CallRefusal { code, message: message.into() }
     }
 }
 
@@ -285,7 +285,7 @@ pub trait NodeLinks: Links {
 
     /// Returns the bytes of the completed calls on the current connection of a traffic class, plus a fixed amount for
     /// each call. A connection on which this grows quickly is busy, not broken.
-    fn work_done(&self, _node: NodeId, _lane: TrafficClass) -> u64 {
+    fn bytes_completed(&self, _node: NodeId, _lane: TrafficClass) -> u64 {
         0
     }
 
@@ -315,14 +315,14 @@ pub trait Network: Send + Sync + 'static {
     /// Begins to listen, and to dial all peers.
     fn open(
         &self,
-        doorkeeper: Arc<dyn Doorkeeper>,
-        handler: Arc<dyn Handler>,
+        authorizer: Arc<dyn PeerAuthorizer>,
+        handler: Arc<dyn RequestHandler>,
     ) -> BoxFuture<'_, Result<Arc<dyn NodeLinks>, TransportError>>;
 }
 
 /// The server side of the RPC between nodes. Calls of one connection are handled concurrently and in no particular
 /// order.
-pub trait Handler: Send + Sync + 'static {
+pub trait RequestHandler: Send + Sync + 'static {
     /// Returns the response to a request that needs no waiting, or `None` to pass the request to
     /// [`RequestHandler::handle`]. This runs in the task that reads the connection, so it must be quick.
     fn try_respond_inline(&self, _method: u8, _shard: ShardId, _body: &Bytes) -> Option<Bytes> {
@@ -331,7 +331,7 @@ pub trait Handler: Send + Sync + 'static {
 
     /// Handles a request. The future is dropped at [`InboundRequest::deadline`], when the caller has stopped waiting.
     /// Work that must not stop halfway needs its own task.
-    fn handle(&self, request: Inbound) -> BoxFuture<'static, Result<Bytes, Refusal>>;
+    fn handle(&self, request: InboundRequest) -> BoxFuture<'static, Result<Bytes, CallRefusal>>;
 }
 
 /// Provides this node's identity, and decides which peers may connect, by their cluster, incarnation and generation.
@@ -340,7 +340,7 @@ pub trait Handler: Send + Sync + 'static {
 /// most a second later. To re-check peers that are already connected, call [`NodeLinks::drop_connections_of`]. Before
 /// it is consulted, the handshake has checked that both nodes have the same protocol version, and that the dialler
 /// reached the node that it meant.
-pub trait Doorkeeper: Send + Sync + 'static {
+pub trait PeerAuthorizer: Send + Sync + 'static {
     /// Returns the identity that this node presents. Its `node` never changes while the process runs.
     fn hello(&self) -> Hello;
 
@@ -353,12 +353,12 @@ pub trait Doorkeeper: Send + Sync + 'static {
     fn on_peer_reached(&self, _peer: &Hello) {}
 
     /// Returns the latest process start of a peer that this node has seen.
-    fn start_seen(&self, _of: NodeId) -> Option<Start> {
+    fn start_seen(&self, _of: NodeId) -> Option<NodeStart> {
         None
     }
 
     /// Called once both sides have admitted each other. The connection is used only after this has succeeded.
-    fn welcome(&self, _peer: &Hello) -> BoxFuture<'_, Result<(), String>> {
+    fn on_admitted(&self, _peer: &Hello) -> BoxFuture<'_, Result<(), String>> {
         Box::pin(std::future::ready(Ok(())))
     }
 }

@@ -15,14 +15,14 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::context::LinkContext;
-use crate::delay::Delays;
+use crate::delay::DelayEstimator;
 use crate::frame::{Frame, body_bytes_max};
-use crate::handshake::{self, HandshakeError, Proofs};
+use crate::handshake::{self, Credentials, HandshakeError};
 use crate::limits::{CALL_TIMEOUT_MAX, INBOUND_BYTES_MAX, INBOUND_REQUESTS_MAX, UNAUTHENTICATED_MAX};
-use crate::links::{Caller, Handler, Hello, Inbound, Peer, Refusal, RefusalCode, TrafficClass};
-use crate::notices::{Subject, clean};
-use crate::outbox::{Held, ResponseQueue};
-use crate::security::Security;
+use crate::links::{CallRefusal, CallerHandle, Hello, InboundRequest, Peer, RefusalCode, RequestHandler, TrafficClass};
+use crate::log_limiter::{LogSubject, sanitize};
+use crate::outbox::{RequestPermits, ResponseQueue};
+use crate::security::PeerAuth;
 use crate::stream::{FrameReader, FrameWriter, ReadHalf, WriteHalf};
 
 /// The backoff after a failure to accept a connection, for example for lack of file descriptors.
@@ -30,7 +30,7 @@ const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// Accepts peer connections for as long as this future is polled.
 pub(crate) async fn listen(shared: Arc<LinkContext>, listener: TcpListener) {
-    let strangers = Arc::new(Semaphore::new(UNAUTHENTICATED_MAX));
+    let unauthenticated = Arc::new(Semaphore::new(UNAUTHENTICATED_MAX));
     loop {
         let (stream, address) = match listener.accept().await {
             Ok(accepted) => accepted,
@@ -40,9 +40,9 @@ pub(crate) async fn listen(shared: Arc<LinkContext>, listener: TcpListener) {
                 continue;
             }
         };
-        match strangers.clone().try_acquire_owned() {
-            Ok(permit) => drop(shared.tasks.spawn(welcome(shared.clone(), stream, address, permit))),
-            Err(_) if shared.notices.should_log(Subject::Caller(address.ip())) => {
+        match unauthenticated.clone().try_acquire_owned() {
+            Ok(permit) => drop(shared.tasks.spawn(handle_connection(shared.clone(), stream, address, permit))),
+            Err(_) if shared.log_limiter.should_log(LogSubject::Caller(address.ip())) => {
                 tracing::warn!(peer = %address, "connection closed: too many whose peer has not proved who it is");
             }
             Err(_) => {}
@@ -50,45 +50,54 @@ pub(crate) async fn listen(shared: Arc<LinkContext>, listener: TcpListener) {
     }
 }
 
-async fn welcome(shared: Arc<LinkContext>, stream: TcpStream, address: SocketAddr, permit: OwnedSemaphorePermit) {
-    let own = shared.doorkeeper.hello();
-    let entered = tokio::select! {
-        entered = timeout(shared.timing.handshake, enter(&shared, stream)) => entered,
+async fn handle_connection(
+    shared: Arc<LinkContext>,
+    stream: TcpStream,
+    address: SocketAddr,
+    permit: OwnedSemaphorePermit,
+) {
+    let own = shared.authorizer.hello();
+    let authenticated = tokio::select! {
+        authenticated = timeout(shared.timing.handshake, authenticate(&shared, stream)) => authenticated,
         () = shared.stopped.cancelled() => return,
     };
     drop(permit);
-    match entered.unwrap_or(Err(HandshakeError::TimedOut)) {
+    match authenticated.unwrap_or(Err(HandshakeError::TimedOut)) {
         Ok((hello, lane, read, write)) => {
             let reader = FrameReader::new(read, lane, shared.timing.dead_after);
             let reason = serve(&shared, &own, Peer { hello, address }, lane, reader, write).await;
             tracing::debug!(node = %hello.node, peer = %address, %lane, "connection over: {reason}");
         }
-        Err(error) if shared.notices.should_log(Subject::Caller(address.ip())) => {
+        Err(error) if shared.log_limiter.should_log(LogSubject::Caller(address.ip())) => {
             tracing::warn!(peer = %address, "peer connection refused: {error}");
         }
         Err(_) => {}
     }
 }
 
-async fn enter(
+async fn authenticate(
     shared: &LinkContext,
     mut stream: TcpStream,
 ) -> Result<(Hello, TrafficClass, ReadHalf, WriteHalf), HandshakeError> {
     stream.set_nodelay(true)?;
-    handshake::preamble_listening(&mut stream, &shared.security).await?;
-    let doorkeeper = &*shared.doorkeeper;
+    handshake::accept_preamble(&mut stream, &shared.security).await?;
+    let authorizer = &*shared.authorizer;
     match &shared.security {
-        Security::Hmac { secret, accepted } => {
-            let (hello, lane) =
-                handshake::accept(&mut stream, &Proofs::Secret { secret, accepted: accepted.as_deref() }, doorkeeper)
-                    .await?;
+        PeerAuth::Hmac { secret, accepted } => {
+            let (hello, lane) = handshake::accept(
+                &mut stream,
+                &Credentials::Secret { secret, accepted: accepted.as_deref() },
+                authorizer,
+            )
+            .await?;
             let (read, write) = stream.into_split();
             Ok((hello, lane, Box::new(read), Box::new(write)))
         }
-        Security::Mtls(tls) => {
+        PeerAuth::Mtls(tls) => {
             let mut stream = tls.acceptor().accept(stream).await?;
             let certificate = handshake::certificate(stream.get_ref().1.peer_certificates())?;
-            let (hello, lane) = handshake::accept(&mut stream, &Proofs::Certificate(certificate), doorkeeper).await?;
+            let (hello, lane) =
+                handshake::accept(&mut stream, &Credentials::Certificate(certificate), authorizer).await?;
             let (read, write) = tokio::io::split(stream);
             Ok((hello, lane, Box::new(read), Box::new(write)))
         }
@@ -105,15 +114,15 @@ async fn serve(
     half: WriteHalf,
 ) -> String {
     let token = shared.stopped.child_token();
-    shared.inbound.enter(peer.hello.node, lane, token.clone());
-    if !shared.still_holds(own, &peer.hello) {
+    shared.inbound.register(peer.hello.node, lane, token.clone());
+    if !shared.is_handshake_still_valid(own, &peer.hello) {
         token.cancel();
     }
     let responses = Arc::new(ResponseQueue::default());
     let writer =
         FrameWriter { half, outbox: responses.clone(), ping_every: None, dead_after: shared.timing.dead_after };
     let mut writer = shared.tasks.spawn(writer.run());
-    let service = Service {
+    let service = InboundConnection {
         peer,
         lane,
         handler: shared.handler.clone(),
@@ -137,25 +146,25 @@ async fn serve(
     reason
 }
 
-struct Service {
+struct InboundConnection {
     peer: Peer,
     lane: TrafficClass,
-    handler: Arc<dyn Handler>,
+    handler: Arc<dyn RequestHandler>,
     responses: Arc<ResponseQueue>,
     requests: Arc<Semaphore>,
     bytes: Arc<Semaphore>,
 }
 
-impl Service {
+impl InboundConnection {
     async fn read(&self, mut reader: FrameReader) -> String {
-        let mut delays = Delays::new(Instant::now());
+        let mut delays = DelayEstimator::new(Instant::now());
         loop {
             self.responses.space_available().await;
             match reader.next().await {
                 Ok(Frame::Request { id, method, shard, timeout_ms, body }) => {
                     let (now, timeout) = (Instant::now(), Duration::from_millis(timeout_ms.into()));
                     match timeout.min(CALL_TIMEOUT_MAX).checked_sub(delays.delay(now)) {
-                        Some(left) => self.take(id, method, shard, now + left, body),
+                        Some(left) => self.dispatch(id, method, shard, now + left, body),
                         // If the caller is still waiting, its clock was paused, and the refusal lets it retry.
                         None => self.refuse(id, RefusalCode::Unavailable, "it arrived after its deadline"),
                     }
@@ -181,38 +190,42 @@ impl Service {
         }
     }
 
-    fn take(&self, id: u64, method: u8, shard: ShardId, deadline: Instant, body: Bytes) {
+    fn dispatch(&self, id: u64, method: u8, shard: ShardId, deadline: Instant, body: Bytes) {
         if let Some(body) = self.handler.try_respond_inline(method, shard, &body) {
             return self.responses.push(Frame::Response { id, body }, None);
         }
-        let Some(held) = self.hold(body.len()) else {
+        let Some(permits) = self.try_acquire_permits(body.len()) else {
             return self.refuse(id, RefusalCode::Overloaded, "too many requests are being handled");
         };
-        let caller =
-            Arc::new(RemoteCaller { id, lane: self.lane, responses: self.responses.clone(), held: Some(held).into() });
-        let reply = Reply { caller: caller.clone(), said: false };
-        let inbound = Inbound { from: self.peer, class: self.lane, method, shard, body, deadline, caller };
-        tokio::spawn(handle(self.handler.clone(), inbound, reply));
+        let caller = Arc::new(RemoteCaller {
+            id,
+            lane: self.lane,
+            responses: self.responses.clone(),
+            permits: Some(permits).into(),
+        });
+        let responder = Responder { caller: caller.clone(), is_done: false };
+        let inbound = InboundRequest { from: self.peer, class: self.lane, method, shard, body, deadline, caller };
+        tokio::spawn(handle(self.handler.clone(), inbound, responder));
     }
 
     fn refuse(&self, id: u64, code: RefusalCode, message: &'static str) {
         self.responses.push(Frame::Refused { id, code, message: message.into() }, None);
     }
 
-    fn hold(&self, body_bytes: usize) -> Option<Held> {
+    fn try_acquire_permits(&self, body_bytes: usize) -> Option<RequestPermits> {
         let request = self.requests.clone().try_acquire_owned().ok()?;
         let bytes = u32::try_from(body_bytes).ok()?;
         let bytes = self.bytes.clone().try_acquire_many_owned(bytes).ok()?;
-        Some(Held { _request: request, _bytes: bytes })
+        Some(RequestPermits { _request: request, _bytes: bytes })
     }
 }
 
-async fn handle(handler: Arc<dyn Handler>, inbound: Inbound, reply: Reply) {
+async fn handle(handler: Arc<dyn RequestHandler>, inbound: InboundRequest, responder: Responder) {
     let deadline = inbound.deadline;
     match timeout_at(deadline, handler.handle(inbound)).await {
-        Ok(Ok(body)) => reply.respond(body),
-        Ok(Err(refusal)) => reply.refuse(refusal),
-        Err(_) => reply.forgo(),
+        Ok(Ok(body)) => responder.respond(body),
+        Ok(Err(refusal)) => responder.refuse(refusal),
+        Err(_) => responder.abandon(),
     }
 }
 
@@ -222,12 +235,12 @@ struct RemoteCaller {
     lane: TrafficClass,
     responses: Arc<ResponseQueue>,
     /// The request's permits under the connection's limits. They are held until the writer takes the response.
-    held: Mutex<Option<Held>>,
+    permits: Mutex<Option<RequestPermits>>,
 }
 
 impl RemoteCaller {
-    fn take_permits(&self) -> Option<Held> {
-        self.held.lock().take()
+    fn take_permits(&self) -> Option<RequestPermits> {
+        self.permits.lock().take()
     }
 
     fn fits(&self, body: &Bytes) -> bool {
@@ -239,7 +252,7 @@ impl RemoteCaller {
     }
 }
 
-impl Caller for RemoteCaller {
+impl CallerHandle for RemoteCaller {
     fn send_part(&self, body: Bytes) {
         // An oversized part is dropped. The caller then doesn't learn its outcome, as after a lost response.
         if self.fits(&body) {
@@ -253,42 +266,42 @@ impl Caller for RemoteCaller {
 }
 
 /// A guard that responds to one request. If it is dropped without a response, it reports the call as lost.
-struct Reply {
+struct Responder {
     caller: Arc<RemoteCaller>,
-    said: bool,
+    is_done: bool,
 }
 
-impl Reply {
+impl Responder {
     fn respond(mut self, body: Bytes) {
         let id = self.caller.id;
         if self.caller.fits(&body) {
-            self.say(Frame::Response { id, body });
+            self.send(Frame::Response { id, body });
         } else {
-            self.say(Frame::Lost { id, message: Bytes::from_static(b"the answer is too long for its lane") });
+            self.send(Frame::Lost { id, message: Bytes::from_static(b"the answer is too long for its lane") });
         }
     }
 
-    fn refuse(mut self, refusal: Refusal) {
-        let message = clean(&refusal.message).into();
-        self.say(Frame::Refused { id: self.caller.id, code: refusal.code, message });
+    fn refuse(mut self, refusal: CallRefusal) {
+        let message = sanitize(&refusal.message).into();
+        self.send(Frame::Refused { id: self.caller.id, code: refusal.code, message });
     }
 
     /// Sends no response, because the caller has stopped waiting.
-    fn forgo(mut self) {
-        self.said = true;
+    fn abandon(mut self) {
+        self.is_done = true;
         self.caller.release_permit();
     }
 
-    fn say(&mut self, frame: Frame) {
-        self.said = true;
+    fn send(&mut self, frame: Frame) {
+        self.is_done = true;
         self.caller.responses.push(frame, self.caller.take_permits());
     }
 }
 
-impl Drop for Reply {
+impl Drop for Responder {
     fn drop(&mut self) {
-        if !self.said {
-            self.say(Frame::Lost { id: self.caller.id, message: Bytes::from_static(b"its handler failed") });
+        if !self.is_done {
+            self.send(Frame::Lost { id: self.caller.id, message: Bytes::from_static(b"its handler failed") });
         }
     }
 }

@@ -13,16 +13,16 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, OwnedSemaphorePermit, oneshot};
 use tokio::time::Instant;
 
-use crate::delay::Stamps;
+use crate::delay::CallerClock;
 use crate::frame::Frame;
 use crate::limits::{
-    CALL_WORK_BYTES, QUEUED_RESPONSE_BYTES_MAX, QUEUED_RESPONSES_MAX, UNANSWERED_CALLS_MAX, WAITING_BYTES_MAX,
-    WAITING_CALLS_MAX, WRITE_ROUND_BYTES,
+    CALL_OVERHEAD_BYTES, PENDING_CALLS_MAX, QUEUED_CALL_BYTES_MAX, QUEUED_CALLS_MAX, QUEUED_RESPONSE_BYTES_MAX,
+    QUEUED_RESPONSES_MAX, WRITE_BATCH_BYTES,
 };
 use crate::links::{CallError, OnPart};
 
 /// The permits that an inbound request holds under its connection's limits on requests and bytes.
-pub(crate) struct Held {
+pub(crate) struct RequestPermits {
     pub _request: OwnedSemaphorePermit,
     pub _bytes: OwnedSemaphorePermit,
 }
@@ -31,32 +31,32 @@ pub(crate) struct Held {
 pub(crate) trait Outbox: Send + Sync + 'static {
     /// Moves frames into `batch`: up to [`WRITE_BATCH_BYTES`], but at least one if there is any. From then on they
     /// count as sent. Returns false once the outbox is closed and empty.
-    fn drain(&self, round: &mut Vec<Frame>) -> bool;
+    fn drain(&self, batch: &mut Vec<Frame>) -> bool;
 
     /// Returns the signal that is notified whenever there is a frame to take, or when the outbox is closed.
     fn wake(&self) -> &Notify;
 }
 
-type Outcome = Result<Bytes, CallError>;
+type CallResult = Result<Bytes, CallError>;
 
 /// The queued and the sent calls of a connection that this node dialled.
 #[derive(Default)]
-pub(crate) struct Calls {
-    state: Mutex<CallsState>,
+pub(crate) struct CallQueue {
+    state: Mutex<CallQueueState>,
     wake: Notify,
 }
 
 #[derive(Default)]
-struct CallsState {
+struct CallQueueState {
     next_id: u64,
     /// The calls that the writer has not taken yet. Their ids are in the order in which they were made.
     waiting: BTreeMap<u64, QueuedCall>,
     waiting_bytes: usize,
     /// The calls that the writer has taken, and that await their response.
     sent: HashMap<u64, CallWaiter>,
-    work_done: u64,
+    bytes_completed: u64,
     /// The clock for the requests' timestamps, or `None` if this traffic class has none.
-    stamps: Option<Stamps>,
+    stamps: Option<CallerClock>,
     /// Why the connection ended, once it has.
     closed: Option<String>,
 }
@@ -71,17 +71,17 @@ struct QueuedCall {
 
 /// The channel and the callback through which a caller gets the result of its call.
 struct CallWaiter {
-    outcome: oneshot::Sender<Outcome>,
+    outcome: oneshot::Sender<CallResult>,
     on_part: Option<OnPart>,
     request_bytes: usize,
 }
 
-impl Calls {
-    pub fn new(stamps: Option<Stamps>) -> Calls {
-        Calls { state: Mutex::new(CallsState { stamps, ..CallsState::default() }), wake: Notify::new() }
+impl CallQueue {
+    pub fn new(stamps: Option<CallerClock>) -> CallQueue {
+        CallQueue { state: Mutex::new(CallQueueState { stamps, ..CallQueueState::default() }), wake: Notify::new() }
     }
 
-    fn state(&self) -> MutexGuard<'_, CallsState> {
+    fn state(&self) -> MutexGuard<'_, CallQueueState> {
         // No code panics in the middle of changing this state.
         self.state.lock()
     }
@@ -95,19 +95,19 @@ impl Calls {
         body: Bytes,
         deadline: Instant,
         on_part: Option<OnPart>,
-    ) -> Outcome {
+    ) -> CallResult {
         let (outcome, mut receiver) = oneshot::channel();
         let waiter = CallWaiter { outcome, on_part, request_bytes: body.len() };
         let id = self.enqueue(QueuedCall { method, shard, body, deadline, waiter })?;
-        let slot = Slot { calls: &self, id };
+        let guard = CallGuard { calls: &self, id };
         if let Ok(outcome) = tokio::time::timeout_at(deadline, &mut receiver).await {
             return outcome.unwrap_or_else(|_| Err(CallError::Lost("the connection is gone".to_owned())));
         }
-        match slot.calls.forget(id) {
-            Some(Forgotten::Waiting) => {
+        match guard.calls.cancel(id) {
+            Some(CancelledWhile::Waiting) => {
                 Err(CallError::NotSent("its time was over before the connection could take it".to_owned()))
             }
-            Some(Forgotten::Sent) => Err(CallError::TimedOut),
+            Some(CancelledWhile::Sent) => Err(CallError::TimedOut),
             // The result arrived after the timer fired, but before the lock was taken.
             None => receiver.try_recv().unwrap_or(Err(CallError::TimedOut)),
         }
@@ -118,9 +118,9 @@ impl Calls {
         if let Some(reason) = &state.closed {
             return Err(CallError::NotSent(reason.clone()));
         }
-        let full = state.waiting.len() >= WAITING_CALLS_MAX
-            || state.waiting_bytes + call.body.len() > WAITING_BYTES_MAX
-            || state.sent.len() + state.waiting.len() >= UNANSWERED_CALLS_MAX;
+        let full = state.waiting.len() >= QUEUED_CALLS_MAX
+            || state.waiting_bytes + call.body.len() > QUEUED_CALL_BYTES_MAX
+            || state.sent.len() + state.waiting.len() >= PENDING_CALLS_MAX;
         if full {
             return Err(CallError::NotSent("too many calls wait for this connection".to_owned()));
         }
@@ -133,21 +133,21 @@ impl Calls {
         Ok(id)
     }
 
-    fn forget(&self, id: u64) -> Option<Forgotten> {
+    fn cancel(&self, id: u64) -> Option<CancelledWhile> {
         let mut state = self.state();
         if let Some(call) = state.waiting.remove(&id) {
             state.waiting_bytes -= call.body.len();
-            return Some(Forgotten::Waiting);
+            return Some(CancelledWhile::Waiting);
         }
-        state.sent.remove(&id).map(|_| Forgotten::Sent)
+        state.sent.remove(&id).map(|_| CancelledWhile::Sent)
     }
 
     /// Completes a call with the peer's response or error. It is ignored if the call was cancelled or never sent.
-    pub fn settle(&self, id: u64, outcome: Outcome) {
+    pub fn complete(&self, id: u64, outcome: CallResult) {
         let mut state = self.state();
         let waiter = state.sent.remove(&id);
         let bytes = waiter.as_ref().map_or(0, |waiter| waiter.request_bytes) + outcome.as_ref().map_or(0, Bytes::len);
-        state.work_done += (CALL_WORK_BYTES + bytes) as u64;
+        state.bytes_completed += (CALL_OVERHEAD_BYTES + bytes) as u64;
         drop(state);
         if let Some(waiter) = waiter {
             // The caller may have stopped waiting, in which case the result is dropped.
@@ -156,10 +156,10 @@ impl Calls {
     }
 
     /// Delivers a part of a call's response. It is ignored if the caller has set no callback for parts.
-    pub fn part(&self, id: u64, body: Bytes) {
+    pub fn deliver_part(&self, id: u64, body: Bytes) {
         let mut state = self.state();
         let on_part = state.sent.get(&id).and_then(|waiter| waiter.on_part.clone());
-        state.work_done += body.len() as u64;
+        state.bytes_completed += body.len() as u64;
         drop(state);
         if let Some(on_part) = on_part {
             on_part(body);
@@ -199,8 +199,8 @@ impl Calls {
     }
 
     /// See [`NodeLinks::bytes_completed`](crate::NodeLinks::bytes_completed).
-    pub fn work_done(&self) -> u64 {
-        self.state().work_done
+    pub fn bytes_completed(&self) -> u64 {
+        self.state().bytes_completed
     }
 
     /// Returns the number of calls so far.
@@ -226,12 +226,12 @@ impl Calls {
     }
 }
 
-impl Outbox for Calls {
-    fn drain(&self, round: &mut Vec<Frame>) -> bool {
+impl Outbox for CallQueue {
+    fn drain(&self, batch: &mut Vec<Frame>) -> bool {
         let mut state = self.state();
         let now = Instant::now();
         let mut bytes = 0;
-        while bytes < WRITE_ROUND_BYTES
+        while bytes < WRITE_BATCH_BYTES
             && let Some((id, call)) = state.waiting.pop_first()
         {
             state.waiting_bytes -= call.body.len();
@@ -246,8 +246,8 @@ impl Outbox for Calls {
             // Round up, so that the peer doesn't give up before the caller does.
             let timeout_ms = u32::try_from(left.as_millis() + 1).unwrap_or(u32::MAX);
             let (method, shard, body) = (call.method, call.shard, call.body);
-            round.extend(state.stamps.as_mut().and_then(|stamps| stamps.next(now)).map(|ms| Frame::Stamp { ms }));
-            round.push(Frame::Request { id, method, shard, timeout_ms, body });
+            batch.extend(state.stamps.as_mut().and_then(|stamps| stamps.next(now)).map(|ms| Frame::Stamp { ms }));
+            batch.push(Frame::Request { id, method, shard, timeout_ms, body });
         }
         state.closed.is_none()
     }
@@ -257,20 +257,20 @@ impl Outbox for Calls {
     }
 }
 
-enum Forgotten {
+enum CancelledWhile {
     Waiting,
     Sent,
 }
 
 /// A guard that removes a call from the queue when the call's future is dropped.
-struct Slot<'a> {
-    calls: &'a Calls,
+struct CallGuard<'a> {
+    calls: &'a CallQueue,
     id: u64,
 }
 
-impl Drop for Slot<'_> {
+impl Drop for CallGuard<'_> {
     fn drop(&mut self) {
-        self.calls.forget(self.id);
+        self.calls.cancel(self.id);
     }
 }
 
@@ -287,7 +287,7 @@ pub(crate) struct ResponseQueue {
 struct ResponseQueueState {
     /// The queued responses, each with its request's permits. Those are released when the writer takes the response, so
     /// they are free before the peer can see it.
-    waiting: VecDeque<(Frame, Option<Held>)>,
+    waiting: VecDeque<(Frame, Option<RequestPermits>)>,
     waiting_bytes: usize,
     closed: bool,
     overflowed: bool,
@@ -299,7 +299,7 @@ impl ResponseQueue {
         self.state.lock()
     }
 
-    pub fn push(&self, frame: Frame, held: Option<Held>) {
+    pub fn push(&self, frame: Frame, permits: Option<RequestPermits>) {
         let mut state = self.state();
         if state.closed {
             return;
@@ -312,7 +312,7 @@ impl ResponseQueue {
             state.waiting.clear();
         } else {
             state.waiting_bytes += frame.body().len();
-            state.waiting.push_back((frame, held));
+            state.waiting.push_back((frame, permits));
         }
         drop(state);
         self.wake.notify_one();
@@ -343,17 +343,17 @@ impl ResponseQueue {
 }
 
 impl Outbox for ResponseQueue {
-    fn drain(&self, round: &mut Vec<Frame>) -> bool {
+    fn drain(&self, batch: &mut Vec<Frame>) -> bool {
         let mut state = self.state();
         let mut bytes = 0;
-        while bytes < WRITE_ROUND_BYTES
-            && let Some((frame, _held)) = state.waiting.pop_front()
+        while bytes < WRITE_BATCH_BYTES
+            && let Some((frame, _permits)) = state.waiting.pop_front()
         {
             bytes += frame.body().len();
-            round.push(frame);
+            batch.push(frame);
         }
         state.waiting_bytes -= bytes;
-        let open = !state.closed || !round.is_empty();
+        let open = !state.closed || !batch.is_empty();
         drop(state);
         self.space_available.notify_one();
         open

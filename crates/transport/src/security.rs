@@ -20,7 +20,7 @@ use crate::limits::SECRET_BYTES_MIN;
 
 /// How the nodes of a cluster authenticate each other. All nodes must have the same setting.
 #[derive(Clone)]
-pub enum Security {
+pub enum PeerAuth {
     /// Both sides prove that they know the secret, with HMAC-SHA256 over new nonces and both Hellos. Connections are
     /// not encrypted, and not protected against an attacker who can modify packets in transit. Use it on loopback and
     /// in trusted networks.
@@ -31,25 +31,25 @@ pub enum Security {
         accepted: Option<Vec<u8>>,
     },
     /// TLS 1.3 with certificates on both sides.
-    Mtls(Tls),
+    Mtls(PeerTls),
 }
 
-impl Security {
+impl PeerAuth {
     pub(crate) fn check(&self) -> Result<(), TransportError> {
         match self {
-            Security::Hmac { secret, .. } if secret.len() < SECRET_BYTES_MIN => {
+            PeerAuth::Hmac { secret, .. } if secret.len() < SECRET_BYTES_MIN => {
                 Err(TransportError::SecretTooShort { actual: secret.len(), min: SECRET_BYTES_MIN })
             }
-            Security::Hmac { .. } | Security::Mtls(_) => Ok(()),
+            PeerAuth::Hmac { .. } | PeerAuth::Mtls(_) => Ok(()),
         }
     }
 }
 
-impl fmt::Debug for Security {
+impl fmt::Debug for PeerAuth {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Security::Hmac { .. } => "Hmac",
-            Security::Mtls(_) => "Mtls",
+            PeerAuth::Hmac { .. } => "Hmac",
+            PeerAuth::Mtls(_) => "Mtls",
         })
     }
 }
@@ -61,17 +61,17 @@ impl fmt::Debug for Security {
 /// `node-N.onceward`, where N is the node in the peer's Hello. Revocation lists are not read: to revoke a certificate,
 /// replace the CA.
 #[derive(Clone)]
-pub struct Tls(Arc<ArcSwap<Sides>>);
+pub struct PeerTls(Arc<ArcSwap<TlsEndpoints>>);
 
-struct Sides {
+struct TlsEndpoints {
     acceptor: TlsAcceptor,
     connector: TlsConnector,
 }
 
-impl Tls {
+impl PeerTls {
     /// Builds the configuration from PEM texts: this node's certificate chain (with its own certificate first), its
     /// private key, and the CAs that sign the nodes' certificates.
-    pub fn from_pem(chain: &[u8], key: &[u8], authority: &[u8]) -> Result<Tls, TransportError> {
+    pub fn from_pem(chain: &[u8], key: &[u8], authority: &[u8]) -> Result<PeerTls, TransportError> {
         let chain = certificates(chain, "certificate chain")?;
         let key = PrivateKeyDer::from_pem_slice(key).map_err(|error| tls(format!("private key: {error}")))?;
         let mut roots = RootCertStore::empty();
@@ -80,14 +80,14 @@ impl Tls {
         }
         let roots = Arc::new(roots);
         let provider = onceward_tls::provider();
-        Ok(Tls(Arc::new(ArcSwap::from_pointee(Sides {
+        Ok(PeerTls(Arc::new(ArcSwap::from_pointee(TlsEndpoints {
             acceptor: acceptor(chain.clone(), key.clone_key(), roots.clone(), provider.clone())?,
             connector: connector(chain, key, roots, provider)?,
         }))))
     }
 
     /// Makes this configuration and its clones use the certificates of `newer` for all further connections.
-    pub fn replace(&self, newer: &Tls) {
+    pub fn replace(&self, newer: &PeerTls) {
         self.0.store(newer.0.load_full());
     }
 
@@ -150,6 +150,6 @@ pub(crate) fn certificate_name(node: NodeId) -> ServerName<'static> {
 }
 
 /// Checks that a verified certificate has the DNS name of `node`.
-pub(crate) fn certificate_is_of(certificate: &CertificateDer<'_>, node: NodeId) -> Result<(), rustls::Error> {
+pub(crate) fn verify_certificate_name(certificate: &CertificateDer<'_>, node: NodeId) -> Result<(), rustls::Error> {
     rustls::client::verify_server_name(&ParsedCertificate::try_from(certificate)?, &certificate_name(node))
 }

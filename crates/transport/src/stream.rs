@@ -25,11 +25,11 @@ pub(crate) struct FrameReader {
     half: ReadHalf,
     received: BytesMut,
     decoder: FrameDecoder,
-    heard: Instant,
+    last_received: Instant,
     dead_after: Duration,
     /// A timer that fires at `last_received + dead_after` or earlier. It is reset only when it fires, so that a frame
     /// costs no timer operation.
-    watch: Pin<Box<Sleep>>,
+    idle_timer: Pin<Box<Sleep>>,
 }
 
 impl FrameReader {
@@ -38,9 +38,9 @@ impl FrameReader {
             half,
             received: BytesMut::new(),
             decoder: FrameDecoder::new(class),
-            heard: Instant::now(),
+            last_received: Instant::now(),
             dead_after,
-            watch: Box::pin(sleep(dead_after)),
+            idle_timer: Box::pin(sleep(dead_after)),
         }
     }
 
@@ -57,15 +57,15 @@ impl FrameReader {
                 biased;
                 read = self.half.read_buf(&mut self.received) => match read {
                     Ok(0) => return Err("it closed the connection".to_owned()),
-                    Ok(_) => self.heard = Instant::now(),
+                    Ok(_) => self.last_received = Instant::now(),
                     Err(error) => return Err(error.to_string()),
                 },
-                () = &mut self.watch => {
-                    let dead_at = self.heard + self.dead_after;
+                () = &mut self.idle_timer => {
+                    let dead_at = self.last_received + self.dead_after;
                     if Instant::now() >= dead_at {
                         return Err(format!("not a word from it in {:?}", self.dead_after));
                     }
-                    self.watch.as_mut().reset(dead_at);
+                    self.idle_timer.as_mut().reset(dead_at);
                 }
             }
         }
@@ -89,13 +89,13 @@ impl<O: Outbox> FrameWriter<O> {
             ping.set_missed_tick_behavior(MissedTickBehavior::Delay);
             ping
         });
-        let mut round = Vec::new();
+        let mut batch = Vec::new();
         let mut buffer = BytesMut::new();
         loop {
-            let open = self.outbox.drain(&mut round);
-            if !round.is_empty() {
+            let open = self.outbox.drain(&mut batch);
+            if !batch.is_empty() {
                 let limit = if open { self.dead_after } else { LAST_WRITES_TIMEOUT.min(self.dead_after) };
-                match timeout(limit, write(&mut self.half, &mut buffer, &mut round)).await {
+                match timeout(limit, write(&mut self.half, &mut buffer, &mut batch)).await {
                     Ok(Ok(())) => continue,
                     Ok(Err(error)) => return Err(error.to_string()),
                     Err(_) => return Err(format!("it took nothing in {limit:?}")),
@@ -112,7 +112,7 @@ impl<O: Outbox> FrameWriter<O> {
                 // With echoing handlers and 16 or more callers, this reduces the CPU time of a call to a third. A
                 // single caller takes 8 µs more.
                 () = self.outbox.wake().notified() => tokio::task::yield_now().await,
-                () = tick(ping.as_mut()) => round.push(Frame::Ping),
+                () = tick(ping.as_mut()) => batch.push(Frame::Ping),
             }
         }
     }
@@ -127,8 +127,8 @@ async fn tick(interval: Option<&mut Interval>) {
 
 /// Writes one batch of frames and flushes once. Heads and small bodies are copied into `buffer`, and large bodies are
 /// written directly.
-async fn write(half: &mut WriteHalf, buffer: &mut BytesMut, round: &mut Vec<Frame>) -> io::Result<()> {
-    for frame in round.iter() {
+async fn write(half: &mut WriteHalf, buffer: &mut BytesMut, batch: &mut Vec<Frame>) -> io::Result<()> {
+    for frame in batch.iter() {
         frame.encode_head(buffer);
         let body = frame.body();
         if body.len() <= COPIED_BODY_BYTES_MAX {
@@ -140,7 +140,7 @@ async fn write(half: &mut WriteHalf, buffer: &mut BytesMut, round: &mut Vec<Fram
     }
     half.write_all_buf(buffer).await?;
     half.flush().await?;
-    round.clear();
+    batch.clear();
     buffer.clear();
     Ok(())
 }

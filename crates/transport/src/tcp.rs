@@ -14,13 +14,15 @@ use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::context::{InboundConnections, LinkContext, Timing};
+use crate::context::{InboundConnections, LinkContext, LinkTiming};
 use crate::dial::{self, PeerLinks};
 use crate::error::TransportError;
-use crate::links::{CallError, Doorkeeper, Handler, Hello, Links, Network, NodeLinks, OnPart, Request, TrafficClass};
+use crate::links::{
+    CallError, Hello, Links, Network, NodeLinks, OnPart, PeerAuthorizer, Request, RequestHandler, TrafficClass,
+};
 use crate::listen;
-use crate::notices::Notices;
-use crate::security::Security;
+use crate::log_limiter::LogLimiter;
+use crate::security::PeerAuth;
 
 /// The configuration of a node's TCP links: its listen address, its peers, and how they authenticate.
 #[derive(Clone)]
@@ -29,8 +31,8 @@ pub struct TcpConfig {
     pub listen: SocketAddr,
     /// `host:port` of each node. An entry for this node itself is ignored.
     pub peers: BTreeMap<NodeId, String>,
-    pub security: Security,
-    pub timing: Timing,
+    pub security: PeerAuth,
+    pub timing: LinkTiming,
 }
 
 /// The TCP links of one node. Dropping this stops them at once, without the graceful shutdown of [`NodeLinks::stop`].
@@ -45,20 +47,20 @@ impl TcpLinks {
     /// Listens, and begins to dial all peers. It needs a tokio runtime.
     pub async fn start(
         config: TcpConfig,
-        doorkeeper: Arc<dyn Doorkeeper>,
-        handler: Arc<dyn Handler>,
+        authorizer: Arc<dyn PeerAuthorizer>,
+        handler: Arc<dyn RequestHandler>,
     ) -> Result<Arc<TcpLinks>, TransportError> {
         config.security.check()?;
         let cannot_listen = |source| TransportError::Listen { address: config.listen, source };
         let listener = TcpListener::bind(config.listen).await.map_err(cannot_listen)?;
         let local = listener.local_addr().map_err(cannot_listen)?;
-        let own = doorkeeper.hello().node;
+        let own = authorizer.hello().node;
         let shared = Arc::new(LinkContext {
             security: config.security,
             timing: config.timing,
-            doorkeeper,
+            authorizer,
             handler,
-            notices: Notices::default(),
+            log_limiter: LogLimiter::default(),
             inbound: InboundConnections::default(),
             stopped: CancellationToken::new(),
             tasks: TaskTracker::new(),
@@ -121,8 +123,8 @@ impl NodeLinks for TcpLinks {
         self.call_peer(to, request, Some(on_part))
     }
 
-    fn work_done(&self, node: NodeId, class: TrafficClass) -> u64 {
-        self.peer(node).map_or(0, |peer| peer.work_done(class))
+    fn bytes_completed(&self, node: NodeId, class: TrafficClass) -> u64 {
+        self.peer(node).map_or(0, |peer| peer.bytes_completed(class))
     }
 
     fn peer_hello(&self, node: NodeId) -> Option<Hello> {
@@ -144,8 +146,8 @@ impl NodeLinks for TcpLinks {
         }
         let peer = Arc::new(PeerLinks::new(node, address));
         for class in TrafficClass::ALL {
-            let keep = dial::keep(self.shared.clone(), peer.clone(), class);
-            self.shared.spawn(peer.forgotten.clone().run_until_cancelled_owned(keep).map(drop));
+            let maintain = dial::maintain_connection(self.shared.clone(), peer.clone(), class);
+            self.shared.spawn(peer.removed.clone().run_until_cancelled_owned(maintain).map(drop));
         }
         peers.insert(node, peer);
     }
@@ -153,7 +155,7 @@ impl NodeLinks for TcpLinks {
     fn forget_peer(&self, node: NodeId) {
         self.drop_connections_of(node);
         if let Some(peer) = self.peers.write().remove(&node) {
-            peer.forgotten.cancel();
+            peer.removed.cancel();
         }
     }
 
@@ -176,11 +178,11 @@ impl NodeLinks for TcpLinks {
 impl Network for TcpConfig {
     fn open(
         &self,
-        doorkeeper: Arc<dyn Doorkeeper>,
-        handler: Arc<dyn Handler>,
+        authorizer: Arc<dyn PeerAuthorizer>,
+        handler: Arc<dyn RequestHandler>,
     ) -> BoxFuture<'_, Result<Arc<dyn NodeLinks>, TransportError>> {
         Box::pin(async {
-            let links: Arc<dyn NodeLinks> = TcpLinks::start(self.clone(), doorkeeper, handler).await?;
+            let links: Arc<dyn NodeLinks> = TcpLinks::start(self.clone(), authorizer, handler).await?;
             Ok(links)
         })
     }

@@ -14,8 +14,9 @@ use futures::future::{BoxFuture, join_all};
 use onceward_core::cluster::{Generation, NodeId, ShardId};
 use onceward_transport::limits::INBOUND_REQUESTS_MAX;
 use onceward_transport::{
-    CallError, Doorkeeper, Handler, Hello, Inbound, Links, NodeLinks as _, OnPart, PROTOCOL_VERSION, Refusal,
-    RefusalCode, Request, Security, TcpConfig, TcpLinks, Timing, Tls, TrafficClass, TransportError,
+    CallError, CallRefusal, Hello, InboundRequest, LinkTiming, Links, NodeLinks as _, OnPart, PROTOCOL_VERSION,
+    PeerAuth, PeerAuthorizer, PeerTls, RefusalCode, Request, RequestHandler, TcpConfig, TcpLinks, TrafficClass,
+    TransportError,
 };
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -46,7 +47,7 @@ impl TestAuthorizer {
     }
 }
 
-impl Doorkeeper for TestAuthorizer {
+impl PeerAuthorizer for TestAuthorizer {
     fn hello(&self) -> Hello {
         self.hello
     }
@@ -60,15 +61,15 @@ impl Doorkeeper for TestAuthorizer {
 }
 
 /// An authorizer whose node changes to the next generation during its first handshake.
-struct Changing(Mutex<Hello>);
+struct ChangingAuthorizer(Mutex<Hello>);
 
-impl Changing {
-    fn new(node: u16) -> Arc<Changing> {
-        Arc::new(Changing(Mutex::new(TestAuthorizer::new(node, 9, 7).hello)))
+impl ChangingAuthorizer {
+    fn new(node: u16) -> Arc<ChangingAuthorizer> {
+        Arc::new(ChangingAuthorizer(Mutex::new(TestAuthorizer::new(node, 9, 7).hello)))
     }
 }
 
-impl Doorkeeper for Changing {
+impl PeerAuthorizer for ChangingAuthorizer {
     fn hello(&self) -> Hello {
         *self.0.lock().unwrap()
     }
@@ -89,22 +90,22 @@ const HOLD: u8 = 5;
 const PARTS: u8 = 6;
 
 #[derive(Default)]
-struct Methods {
-    seen: Mutex<Option<Inbound>>,
+struct HandlerState {
+    seen: Mutex<Option<InboundRequest>>,
     held: AtomicUsize,
     release: Notify,
 }
 
-struct Answering(Arc<Methods>);
+struct TestHandler(Arc<HandlerState>);
 
-impl Handler for Answering {
-    fn handle(&self, request: Inbound) -> BoxFuture<'static, Result<Bytes, Refusal>> {
+impl RequestHandler for TestHandler {
+    fn handle(&self, request: InboundRequest) -> BoxFuture<'static, Result<Bytes, CallRefusal>> {
         let methods = self.0.clone();
         Box::pin(async move {
             *methods.seen.lock().unwrap() = Some(request.clone());
             match request.method {
                 ECHO => Ok(request.body),
-                REFUSE => Err(Refusal::new(RefusalCode::WrongMember, "moved")),
+                REFUSE => Err(CallRefusal::new(RefusalCode::WrongMember, "moved")),
                 PANIC => panic!("asked to"),
                 NEVER => std::future::pending().await,
                 HOLD => {
@@ -127,22 +128,22 @@ impl Handler for Answering {
     }
 }
 
-fn secret(text: &str) -> Security {
-    Security::Hmac { secret: text.as_bytes().to_vec(), accepted: None }
+fn secret(text: &str) -> PeerAuth {
+    PeerAuth::Hmac { secret: text.as_bytes().to_vec(), accepted: None }
 }
 
 const SECRET: &str = "a secret of the cluster";
 
-async fn start<D: Doorkeeper>(
+async fn start<D: PeerAuthorizer>(
     authorizer: &Arc<D>,
-    methods: &Arc<Methods>,
-    security: Security,
+    methods: &Arc<HandlerState>,
+    security: PeerAuth,
     listen: SocketAddr,
     peers: &[(u16, SocketAddr)],
 ) -> Arc<TcpLinks> {
     let peers: BTreeMap<_, _> = peers.iter().map(|(node, address)| (NodeId(*node), address.to_string())).collect();
-    let config = TcpConfig { listen, peers, security, timing: Timing::default() };
-    TcpLinks::start(config, authorizer.clone(), Arc::new(Answering(methods.clone()))).await.unwrap()
+    let config = TcpConfig { listen, peers, security, timing: LinkTiming::default() };
+    TcpLinks::start(config, authorizer.clone(), Arc::new(TestHandler(methods.clone()))).await.unwrap()
 }
 
 fn any_port() -> SocketAddr {
@@ -154,16 +155,16 @@ struct Pair {
     one: Arc<TcpLinks>,
     two: Arc<TcpLinks>,
     authorizer_two: Arc<TestAuthorizer>,
-    methods: Arc<Methods>,
+    methods: Arc<HandlerState>,
 }
 
 async fn pair_of(
     authorizer_one: Arc<TestAuthorizer>,
     authorizer_two: Arc<TestAuthorizer>,
-    security_one: Security,
-    security_two: Security,
+    security_one: PeerAuth,
+    security_two: PeerAuth,
 ) -> Pair {
-    let methods = Arc::new(Methods::default());
+    let methods = Arc::new(HandlerState::default());
     let two = start(&authorizer_two, &methods, security_two, any_port(), &[]).await;
     let one = start(&authorizer_one, &Arc::default(), security_one, any_port(), &[(2, two.local_addr())]).await;
     Pair { one, two, authorizer_two, methods }
@@ -305,8 +306,8 @@ async fn a_wrong_secret_keeps_a_node_out_and_it_is_told_so() {
 #[tokio::test]
 async fn a_secret_that_could_be_guessed_is_refused_at_the_start() {
     let (listen, peers, security) = (any_port(), BTreeMap::new(), secret("short"));
-    let config = TcpConfig { listen, peers, security, timing: Timing::default() };
-    let started = TcpLinks::start(config, TestAuthorizer::new(1, 9, 1), Arc::new(Answering(Arc::default()))).await;
+    let config = TcpConfig { listen, peers, security, timing: LinkTiming::default() };
+    let started = TcpLinks::start(config, TestAuthorizer::new(1, 9, 1), Arc::new(TestHandler(Arc::default()))).await;
     assert!(matches!(started, Err(TransportError::SecretTooShort { .. })));
 }
 
@@ -364,29 +365,31 @@ async fn calls_resume_when_a_peer_restarts_and_when_it_moves() {
 }
 
 /// A CA that issues node certificates.
-struct Authority(CertifiedIssuer<'static, KeyPair>);
+struct TestCa(CertifiedIssuer<'static, KeyPair>);
 
-impl Authority {
-    fn new(name: &str) -> Authority {
+impl TestCa {
+    fn new(name: &str) -> TestCa {
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, name);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        Authority(CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap())
+        TestCa(CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap())
     }
 
     /// Returns the mTLS setting of a node whose certificate is from this CA, and which trusts `trusted`.
-    fn node(&self, node: u16, trusted: &Authority) -> Security {
+    fn node(&self, node: u16, trusted: &TestCa) -> PeerAuth {
         let key = KeyPair::generate().unwrap();
         let params = CertificateParams::new([format!("node-{node}.onceward")]).unwrap();
         let certificate = params.signed_by(&key, &self.0).unwrap();
         let key = key.serialize_pem();
-        Security::Mtls(Tls::from_pem(certificate.pem().as_bytes(), key.as_bytes(), trusted.0.pem().as_bytes()).unwrap())
+        PeerAuth::Mtls(
+            PeerTls::from_pem(certificate.pem().as_bytes(), key.as_bytes(), trusted.0.pem().as_bytes()).unwrap(),
+        )
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn certificates_of_one_authority_connect() {
-    let authority = Authority::new("ours");
+    let authority = TestCa::new("ours");
     let (first, second) = (authority.node(1, &authority), authority.node(2, &authority));
     let pair = pair_of(TestAuthorizer::new(1, 9, 1), TestAuthorizer::new(2, 9, 2), first, second).await;
     eventually("connected", || pair.one.connected(NodeId(2))).await;
@@ -398,7 +401,7 @@ async fn certificates_of_one_authority_connect() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_certificate_of_another_authority_or_node_keeps_its_bearer_out() {
-    let (authority, other) = (Authority::new("ours"), Authority::new("theirs"));
+    let (authority, other) = (TestCa::new("ours"), TestCa::new("theirs"));
     let cases = [
         ("stranger dials", other.node(1, &authority), authority.node(2, &authority), "UnknownCA"),
         ("stranger listens", authority.node(1, &authority), other.node(2, &authority), "UnknownIssuer"),
@@ -419,8 +422,8 @@ async fn a_certificate_of_another_authority_or_node_keeps_its_bearer_out() {
 #[tokio::test]
 async fn a_node_that_changes_during_a_handshake_is_known_by_what_it_became() {
     for dialler_changes in [true, false] {
-        let methods = Arc::new(Methods::default());
-        let (changing_one, changing_two) = (Changing::new(1), Changing::new(2));
+        let methods = Arc::new(HandlerState::default());
+        let (changing_one, changing_two) = (ChangingAuthorizer::new(1), ChangingAuthorizer::new(2));
         let two = if dialler_changes {
             start(&TestAuthorizer::new(2, 9, 7), &methods, secret(SECRET), any_port(), &[]).await
         } else {
@@ -474,7 +477,7 @@ async fn proxy(target: SocketAddr) -> (SocketAddr, Arc<RwLock<()>>) {
 
 #[tokio::test]
 async fn a_delay_counts_against_the_timeout_of_a_call_but_not_on_the_lanes_of_raft() {
-    let (methods, began) = (Arc::new(Methods::default()), Instant::now());
+    let (methods, began) = (Arc::new(HandlerState::default()), Instant::now());
     let two = start(&TestAuthorizer::new(2, 9, 2), &methods, secret(SECRET), any_port(), &[]).await;
     let (address, hold) = proxy(two.local_addr()).await;
     let one = start(&TestAuthorizer::new(1, 9, 1), &Arc::default(), secret(SECRET), any_port(), &[(2, address)]).await;

@@ -17,8 +17,8 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use onceward_core::cluster::NodeId;
 use onceward_transport::{
-    CallError, Caller, Doorkeeper, Handler, Hello, Inbound, Links, Network, NodeLinks, OnPart, Peer, Refusal, Request,
-    TrafficClass, TransportError,
+    CallError, CallRefusal, CallerHandle, Hello, InboundRequest, Links, Network, NodeLinks, OnPart, Peer,
+    PeerAuthorizer, Request, RequestHandler, TrafficClass, TransportError,
     limits::{BACKOFF_MAX, BACKOFF_MIN, CALL_TIMEOUT_MAX, DEAD_AFTER, HANDSHAKE_TIMEOUT},
 };
 use parking_lot::Mutex;
@@ -75,8 +75,8 @@ struct State {
 #[derive(Clone)]
 struct Port {
     process: u64,
-    handler: Arc<dyn Handler>,
-    doorkeeper: Arc<dyn Doorkeeper>,
+    handler: Arc<dyn RequestHandler>,
+    doorkeeper: Arc<dyn PeerAuthorizer>,
     runtime: Handle,
 }
 
@@ -398,7 +398,7 @@ impl Net {
             let Request { class: lane, method, shard, body, .. } = request;
             let from = Peer { hello, address: address(hello.node) };
             let caller = Arc::new(RemoteCaller { net: net.clone(), connection, lane, call, parts: Mutex::default() });
-            let inbound = Inbound { from, class: lane, method, shard, body, deadline, caller: caller.clone() };
+            let inbound = InboundRequest { from, class: lane, method, shard, body, deadline, caller: caller.clone() };
             let answer = match handler.try_respond_inline(method, shard, &inbound.body) {
                 Some(body) => Ok(body),
                 None => match timeout_at(deadline, handler.handle(inbound)).await {
@@ -406,7 +406,7 @@ impl Net {
                     Err(_) => return,
                 },
             };
-            let answer = answer.map_err(|Refusal { code, message }| CallError::Refused { code, message });
+            let answer = answer.map_err(|CallRefusal { code, message }| CallError::Refused { code, message });
             let parts = std::mem::take(&mut *caller.parts.lock());
             net.send(Packet::Answer { connection, lane, call, parts, answer });
         });
@@ -445,7 +445,7 @@ struct RemoteCaller {
     parts: Mutex<Vec<Bytes>>,
 }
 
-impl Caller for RemoteCaller {
+impl CallerHandle for RemoteCaller {
     fn send_part(&self, body: Bytes) {
         self.parts.lock().push(body.clone());
         self.net.send(Packet::Part { connection: self.connection, lane: self.lane, call: self.call, body });
@@ -501,8 +501,8 @@ pub struct MachineNetwork {
 impl Network for MachineNetwork {
     fn open(
         &self,
-        doorkeeper: Arc<dyn Doorkeeper>,
-        handler: Arc<dyn Handler>,
+        doorkeeper: Arc<dyn PeerAuthorizer>,
+        handler: Arc<dyn RequestHandler>,
     ) -> BoxFuture<'_, Result<Arc<dyn NodeLinks>, TransportError>> {
         let (net, me, process) = (self.net.clone(), self.me, self.process);
         let port = Port { process, handler, doorkeeper, runtime: Handle::current() };

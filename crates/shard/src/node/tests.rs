@@ -25,7 +25,7 @@ use onceward_core::{
     },
 };
 use onceward_storage::{LogWriter, RocksStore, Store, StoreOptions};
-use onceward_transport::{Caller, Doorkeeper as _, Inbound, Peer, Security, TcpConfig, TrafficClass};
+use onceward_transport::{CallerHandle, InboundRequest, Peer, PeerAuth, PeerAuthorizer as _, TcpConfig, TrafficClass};
 use tempfile::TempDir;
 use tokio::{
     sync::mpsc,
@@ -97,7 +97,7 @@ impl TestCluster {
         let network = TcpConfig {
             listen: self.peers[&NodeId(id)].peer_address.parse().unwrap(),
             peers: self.peers.iter().map(|(node, peer)| (*node, peer.peer_address.clone())).collect(),
-            security: Security::Hmac { secret: vec![7; 32], accepted: None },
+            security: PeerAuth::Hmac { secret: vec![7; 32], accepted: None },
             timing: Default::default(),
         };
         let node = Node::start(NodeConfig {
@@ -292,7 +292,7 @@ async fn a_command_or_query_of_a_later_format_is_refused_until_the_cluster_has_r
 /// A mock caller that sends each part of a streamed response to a channel.
 struct PartCollector(mpsc::UnboundedSender<Bytes>);
 
-impl Caller for PartCollector {
+impl CallerHandle for PartCollector {
     fn send_part(&self, body: Bytes) {
         self.0.send(body).unwrap();
     }
@@ -313,7 +313,7 @@ async fn a_shard_that_stalls_holds_up_no_command_for_another_in_the_same_bundle(
         command: command.clone(),
     });
     let (sender, mut parts) = mpsc::unbounded_channel();
-    let request = Inbound {
+    let request = InboundRequest {
         from: Peer { hello: PeerPort::new(&cluster.nodes[&1].local).hello(), address: ([127, 0, 0, 1], 1).into() },
         class: TrafficClass::Data,
         method: Method::ForwardBatch.code(),
@@ -358,7 +358,7 @@ async fn a_delayed_bundle_loses_only_the_commands_whose_deadlines_have_passed() 
     let items = [(None, 2_000), (Some("late"), 2_000), (Some("timely"), long_ms)]
         .map(|(id, remaining_ms)| ForwardItem { shard, remaining_ms, command: Command::Check(check(id)) });
     let (sender, mut parts) = mpsc::unbounded_channel();
-    let request = Inbound {
+    let request = InboundRequest {
         from: Peer { hello: PeerPort::new(&node.local).hello(), address: ([127, 0, 0, 1], 1).into() },
         class: TrafficClass::Data,
         method: Method::ForwardBatch.code(),

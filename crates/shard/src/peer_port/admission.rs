@@ -6,7 +6,8 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use onceward_core::cluster::{DATA_SHARDS_MAX, Manifest, NodeId};
 use onceward_transport::{
-    Build, Doorkeeper, Hello, Inbound, Introduction, PROTOCOL_VERSION, Refusal, RefusalCode, Start,
+    BuildInfo, CallRefusal, Hello, InboundRequest, Introduction, NodeStart, PROTOCOL_VERSION, PeerAuthorizer,
+    RefusalCode,
 };
 
 use super::{PeerPort, STOPPED};
@@ -21,7 +22,7 @@ use crate::{
 };
 
 pub(super) fn hello(node: &LocalNode) -> Hello {
-    let (identity, build) = (node.identity.lock(), Build::own(node.config.tuning.max_format));
+    let (identity, build) = (node.identity.lock(), BuildInfo::own(node.config.tuning.max_format));
     Hello {
         version: PROTOCOL_VERSION,
         cluster_id: identity.joined_cluster_id(),
@@ -32,7 +33,7 @@ pub(super) fn hello(node: &LocalNode) -> Hello {
     }
 }
 
-impl Doorkeeper for PeerPort {
+impl PeerAuthorizer for PeerPort {
     fn hello(&self) -> Hello {
         self.node.upgrade().map_or(self.last_hello, |node| hello(&node))
     }
@@ -61,11 +62,11 @@ impl Doorkeeper for PeerPort {
         self.node.upgrade().inspect(|node| node.handshakes.record(*peer, node.config.clock.as_ref()));
     }
 
-    fn start_seen(&self, of: NodeId) -> Option<Start> {
+    fn start_seen(&self, of: NodeId) -> Option<NodeStart> {
         self.node.upgrade()?.starts.seen(of)
     }
 
-    fn welcome(&self, peer: &Hello) -> BoxFuture<'_, Result<(), String>> {
+    fn on_admitted(&self, peer: &Hello) -> BoxFuture<'_, Result<(), String>> {
         let peer = *peer;
         Box::pin(async move {
             let node = self.node.upgrade().ok_or(STOPPED)?;
@@ -75,13 +76,13 @@ impl Doorkeeper for PeerPort {
     }
 }
 
-pub(super) async fn adopt(node: &Arc<LocalNode>, request: Inbound) -> Result<Bytes, Refusal> {
+pub(super) async fn adopt(node: &Arc<LocalNode>, request: InboundRequest) -> Result<Bytes, CallRefusal> {
     let Adoption { manifest, layout } =
-        wire::decode(&request.body).map_err(|error| Refusal::new(RefusalCode::Invalid, error))?;
+        wire::decode(&request.body).map_err(|error| CallRefusal::new(RefusalCode::Invalid, error))?;
     check_adoption(&node.identity.lock(), &request.from.hello, &manifest)
-        .map_err(|why| Refusal::new(RefusalCode::WrongMember, why))?;
+        .map_err(|why| CallRefusal::new(RefusalCode::WrongMember, why))?;
     if layout.as_ref().is_some_and(|layout| layout.shards.len() != manifest.shards().count()) {
-        return Err(Refusal::new(RefusalCode::Invalid, "the layout has other shards than the manifest"));
+        return Err(CallRefusal::new(RefusalCode::Invalid, "the layout has other shards than the manifest"));
     }
     // Run in a separate task, so that the adoption isn't cancelled half-way if the caller disconnects.
     let entering = node.clone();
@@ -94,7 +95,7 @@ pub(super) async fn adopt(node: &Arc<LocalNode>, request: Inbound) -> Result<Byt
     // The node is already stored as a member, so it won't be adopted again, but it isn't serving. Exit, so that a
     // restart tries again.
     (node.config.on_fatal)(format!("entering the cluster: {failed}"));
-    Err(Refusal::new(RefusalCode::Unavailable, failed))
+    Err(CallRefusal::new(RefusalCode::Unavailable, failed))
 }
 
 /// Checks a request to adopt this node. It must come from a member of the cluster, with a manifest that names this data

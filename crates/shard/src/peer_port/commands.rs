@@ -10,7 +10,7 @@ use onceward_core::{
     faults::{self, Fault},
     limits::{CheckCommand, CheckMode},
 };
-use onceward_transport::Inbound;
+use onceward_transport::InboundRequest;
 use tokio::time::Instant;
 
 use crate::{
@@ -24,7 +24,7 @@ use crate::{
 /// Executes the commands that another node has forwarded, without forwarding any of them again. The response is
 /// streamed: the first part has the checks that were answered from memory, and commands that finish together share a
 /// part. A command whose deadline has passed in transit is refused.
-pub(crate) async fn execute(router: &Router, request: Inbound) -> Result<Bytes, String> {
+pub(crate) async fn execute(router: &Router, request: InboundRequest) -> Result<Bytes, String> {
     let ForwardBatch { items } = wire::decode(&request.body)?;
     let now = Instant::now();
     let sent = forward::sent_at(&items, request.deadline, now);

@@ -20,7 +20,7 @@ use onceward_core::{
     limits::{CheckCommand, CheckItem, HoldId, OtherShardsStatus},
 };
 use onceward_trace::{Span, SpanKind};
-use onceward_transport::{Doorkeeper, Handler, Hello, Inbound, Refusal, RefusalCode};
+use onceward_transport::{CallRefusal, Hello, InboundRequest, PeerAuthorizer, RefusalCode, RequestHandler};
 use tokio::time::Instant;
 
 use self::{
@@ -60,7 +60,7 @@ impl PeerPort {
     }
 }
 
-impl Handler for PeerPort {
+impl RequestHandler for PeerPort {
     fn try_respond_inline(&self, method: u8, shard: ShardId, body: &Bytes) -> Option<Bytes> {
         let method = Method::from_code(method)?;
         let node = self.node.upgrade()?;
@@ -85,7 +85,7 @@ impl Handler for PeerPort {
         }
     }
 
-    fn handle(&self, request: Inbound) -> BoxFuture<'static, Result<Bytes, Refusal>> {
+    fn handle(&self, request: InboundRequest) -> BoxFuture<'static, Result<Bytes, CallRefusal>> {
         match Method::from_code(request.method) {
             Some(Method::TracedCall) => return self.handle_traced(request),
             Some(Method::Relayed) => return self.handle_relayed(request),
@@ -93,14 +93,14 @@ impl Handler for PeerPort {
         }
         let node = self.node.upgrade();
         Box::pin(async move {
-            let node = node.ok_or_else(|| Refusal::new(RefusalCode::Unavailable, STOPPED))?;
+            let node = node.ok_or_else(|| CallRefusal::new(RefusalCode::Unavailable, STOPPED))?;
             match Method::from_code(request.method) {
                 Some(Method::Probe) => Ok(wire::encode(&node.probe_response())),
                 Some(Method::Report) => Ok(wire::encode(&survey::report(&node))),
                 Some(Method::Readiness) => Ok(wire::encode(&status::readiness(&node).not_ready_reason())),
                 Some(Method::CommonSettings) => Ok(wire::encode(&node.config.tuning.common)),
                 Some(Method::MarkFormat) => {
-                    let invalid = |why| Refusal::new(RefusalCode::Invalid, why);
+                    let invalid = |why| CallRefusal::new(RefusalCode::Invalid, why);
                     format_upgrade::mark_directory(&node, wire::decode(&request.body).map_err(invalid)?)
                         .await
                         .map_err(invalid)?;
@@ -108,18 +108,18 @@ impl Handler for PeerPort {
                 }
                 Some(Method::Witness) => match wire::decode(&request.body) {
                     Ok(witness_request) => Ok(wire::encode(&witnesses::respond(&node, &witness_request))),
-                    Err(why) => Err(Refusal::new(RefusalCode::Invalid, why)),
+                    Err(why) => Err(CallRefusal::new(RefusalCode::Invalid, why)),
                 },
                 Some(Method::Quarantine) => quarantine::handle_order(node, request).await,
                 Some(Method::Adoption) => adopt(&node, request).await,
                 Some(Method::Broadcast) => match node.broadcast_handler.get() {
                     Some(answer) => Ok(answer(&request.body)),
-                    None => Err(Refusal::new(RefusalCode::Unavailable, "the node is starting")),
+                    None => Err(CallRefusal::new(RefusalCode::Unavailable, "the node is starting")),
                 },
                 method => match node.serving.load_full() {
                     Some(_) if method == Some(Method::Relay) => relays::relay(node.direct_links(), request).await,
                     Some(serving) => handle(&serving, request, method).await,
-                    None => Err(Refusal::new(RefusalCode::Unavailable, "the node is not a serving member yet")),
+                    None => Err(CallRefusal::new(RefusalCode::Unavailable, "the node is not a serving member yet")),
                 },
             }
         })
@@ -128,7 +128,7 @@ impl Handler for PeerPort {
 
 impl PeerPort {
     /// Unwraps a [`TracedCall`], and handles the call inside it in a span of the caller's trace.
-    fn handle_traced(&self, request: Inbound) -> BoxFuture<'static, Result<Bytes, Refusal>> {
+    fn handle_traced(&self, request: InboundRequest) -> BoxFuture<'static, Result<Bytes, CallRefusal>> {
         let TracedCall { parent, method, body } = match wire::decode(&request.body) {
             Ok(traced) => traced,
             Err(error) => return refuse(error),
@@ -137,13 +137,13 @@ impl PeerPort {
             return refuse("a traced call in a traced call".to_owned());
         }
         let span = Span::child_of(parent, "lead", SpanKind::Server);
-        let handled = self.handle_unwrapped(Inbound { method, body, ..request });
+        let handled = self.handle_unwrapped(InboundRequest { method, body, ..request });
         Box::pin(async move { span.in_scope(handled).await })
     }
 
     /// Handles a relayed call, provided that the original caller would have been allowed to connect directly.
-    fn handle_relayed(&self, request: Inbound) -> BoxFuture<'static, Result<Bytes, Refusal>> {
-        let admit = |request: Inbound| match self.is_member(&request.from.hello) {
+    fn handle_relayed(&self, request: InboundRequest) -> BoxFuture<'static, Result<Bytes, CallRefusal>> {
+        let admit = |request: InboundRequest| match self.is_member(&request.from.hello) {
             true => Ok(request),
             false => self.admit(&request.from.hello).map(|()| request),
         };
@@ -158,7 +158,7 @@ impl PeerPort {
         })
     }
 
-    fn handle_unwrapped(&self, request: Inbound) -> BoxFuture<'static, Result<Bytes, Refusal>> {
+    fn handle_unwrapped(&self, request: InboundRequest) -> BoxFuture<'static, Result<Bytes, CallRefusal>> {
         if matches!(Method::from_code(request.method), Some(Method::Relay | Method::Relayed)) {
             return refuse("a relayed call in another call".to_owned());
         }
@@ -169,13 +169,13 @@ impl PeerPort {
     }
 }
 
-fn refuse(why: String) -> BoxFuture<'static, Result<Bytes, Refusal>> {
-    Box::pin(ready(Err(Refusal::new(RefusalCode::Invalid, why))))
+fn refuse(why: String) -> BoxFuture<'static, Result<Bytes, CallRefusal>> {
+    Box::pin(ready(Err(CallRefusal::new(RefusalCode::Invalid, why))))
 }
 
-async fn handle(serving: &ServingNode, request: Inbound, method: Option<Method>) -> Result<Bytes, Refusal> {
+async fn handle(serving: &ServingNode, request: InboundRequest, method: Option<Method>) -> Result<Bytes, CallRefusal> {
     let router = &serving.router;
-    let invalid = |error: String| Refusal::new(RefusalCode::Invalid, error);
+    let invalid = |error: String| CallRefusal::new(RefusalCode::Invalid, error);
     if method == Some(Method::ForwardBatch) {
         return execute(router, request).await.map_err(invalid);
     }
@@ -183,22 +183,22 @@ async fn handle(serving: &ServingNode, request: Inbound, method: Option<Method>)
         let exported =
             export::response(router, &serving.exports, request.shard, wire::decode(&request.body).map_err(invalid)?)
                 .await;
-        return exported.map(|it| wire::encode(&it)).map_err(|why| Refusal::new(RefusalCode::Unavailable, why));
+        return exported.map(|it| wire::encode(&it)).map_err(|why| CallRefusal::new(RefusalCode::Unavailable, why));
     }
     let Some(shard) = router.local(request.shard) else {
-        return Err(Refusal::new(RefusalCode::Unavailable, format!("shard {} is not on this node", request.shard)));
+        return Err(CallRefusal::new(RefusalCode::Unavailable, format!("shard {} is not on this node", request.shard)));
     };
     match method {
         None if request.method < FIRST_METHOD_CODE => {
             let hello = request.from.hello;
             let from = MemberId::new(hello.node, hello.generation);
-            let refuse = |why| Refusal::new(RefusalCode::Unavailable, why);
+            let refuse = |why| CallRefusal::new(RefusalCode::Unavailable, why);
             shard.group.handle(from, request.class, request.method, request.body).await.map_err(refuse)
         }
         Some(Method::Query) => {
             let QueryRequest { query } = wire::decode(&request.body).map_err(invalid)?;
             let Ok(_permit) = shard.peer_reads.try_acquire() else {
-                return Err(Refusal::new(RefusalCode::Overloaded, "too many reads of the shard wait"));
+                return Err(CallRefusal::new(RefusalCode::Overloaded, "too many reads of the shard wait"));
             };
             request.caller.release_permit();
             Ok(wire::encode(&match router::query_local(&shard, &query).await {
@@ -237,7 +237,7 @@ async fn handle(serving: &ServingNode, request: Inbound, method: Option<Method>)
         Some(Method::HandOver) => {
             let to: NodeId = wire::decode(&request.body).map_err(invalid)?;
             let handed = shard.hand_over_to(&[to].into()).await;
-            handed.map(|()| Bytes::new()).map_err(|error| Refusal::new(RefusalCode::Unavailable, error.to_string()))
+            handed.map(|()| Bytes::new()).map_err(|error| CallRefusal::new(RefusalCode::Unavailable, error.to_string()))
         }
         _ => Err(invalid(format!("method {} is unknown", request.method))),
     }

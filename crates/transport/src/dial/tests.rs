@@ -7,9 +7,9 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 
 use super::*;
-use crate::context::Timing;
+use crate::context::LinkTiming;
 use crate::limits::UNAUTHENTICATED_MAX;
-use crate::links::{Doorkeeper, Handler, Inbound, Links, NodeLinks as _, PROTOCOL_VERSION};
+use crate::links::{InboundRequest, Links, NodeLinks as _, PROTOCOL_VERSION, PeerAuthorizer, RequestHandler};
 use crate::outbox::ResponseQueue;
 use crate::tcp::{TcpConfig, TcpLinks};
 
@@ -18,7 +18,7 @@ const WAIT_MAX: Duration = Duration::from_secs(30);
 
 struct AdmitAll(u16);
 
-impl Doorkeeper for AdmitAll {
+impl PeerAuthorizer for AdmitAll {
     fn hello(&self) -> Hello {
         let (node, generation) = (NodeId(self.0), Generation(1));
         Hello { version: PROTOCOL_VERSION, introduction: None, cluster_id: Some(1), node, generation, incarnation: 1 }
@@ -32,17 +32,17 @@ impl Doorkeeper for AdmitAll {
 /// A handler that responds with the request's body.
 struct Echo;
 
-impl Handler for Echo {
-    fn handle(&self, request: Inbound) -> BoxFuture<'static, Result<Bytes, Refusal>> {
+impl RequestHandler for Echo {
+    fn handle(&self, request: InboundRequest) -> BoxFuture<'static, Result<Bytes, CallRefusal>> {
         Box::pin(async move { Ok(request.body) })
     }
 }
 
-async fn node(number: u16, peers: &[(u16, String)], timing: Timing) -> Arc<TcpLinks> {
+async fn node(number: u16, peers: &[(u16, String)], timing: LinkTiming) -> Arc<TcpLinks> {
     let config = TcpConfig {
         listen: ([127, 0, 0, 1], 0).into(),
         peers: peers.iter().map(|(node, address)| (NodeId(*node), address.clone())).collect(),
-        security: Security::Hmac { secret: SECRET.to_vec(), accepted: None },
+        security: PeerAuth::Hmac { secret: SECRET.to_vec(), accepted: None },
         timing,
     };
     TcpLinks::start(config, Arc::new(AdmitAll(number)), Arc::new(Echo)).await.unwrap()
@@ -55,11 +55,11 @@ async fn fake_peer() -> (String, mpsc::Receiver<(TrafficClass, TcpStream)>) {
     let address = listener.local_addr().unwrap().to_string();
     let (sender, receiver) = mpsc::channel(16);
     tokio::spawn(async move {
-        let security = Security::Hmac { secret: SECRET.to_vec(), accepted: None };
+        let security = PeerAuth::Hmac { secret: SECRET.to_vec(), accepted: None };
         while let Ok((mut stream, _)) = listener.accept().await {
-            handshake::preamble_listening(&mut stream, &security).await.unwrap();
+            handshake::accept_preamble(&mut stream, &security).await.unwrap();
             let (_, class) =
-                handshake::accept(&mut stream, &Proofs::Secret { secret: SECRET, accepted: None }, &AdmitAll(2))
+                handshake::accept(&mut stream, &Credentials::Secret { secret: SECRET, accepted: None }, &AdmitAll(2))
                     .await
                     .unwrap();
             if sender.send((class, stream)).await.is_err() {
@@ -118,7 +118,7 @@ async fn eventually(what: &str, condition: impl Fn() -> bool) {
 #[tokio::test(flavor = "multi_thread")]
 async fn control_and_log_pass_a_clogged_data_lane_and_a_break_tells_sent_from_not_sent() {
     let (address, mut peer) = fake_peer().await;
-    let links = node(1, &[(2, address)], Timing::default()).await;
+    let links = node(1, &[(2, address)], LinkTiming::default()).await;
     let (clogged, others) = accept_connections(&mut peer).await;
     others.into_iter().for_each(|(class, stream)| echo(stream, class));
     eventually("connected", || links.connected(NodeId(2))).await;
@@ -149,7 +149,7 @@ async fn control_and_log_pass_a_clogged_data_lane_and_a_break_tells_sent_from_no
 async fn a_peer_that_falls_silent_is_asked_for_a_sign_of_life_and_then_given_up() {
     let (address, mut peer) = fake_peer().await;
     let brisk = Duration::from_millis(50);
-    let timing = Timing { ping_every: brisk, dead_after: 4 * brisk, ..Timing::default() };
+    let timing = LinkTiming { ping_every: brisk, dead_after: 4 * brisk, ..LinkTiming::default() };
     let links = node(1, &[(2, address)], timing).await;
     let (mut data, _others) = accept_connections(&mut peer).await;
     let mut received = bytes::BytesMut::new();
@@ -166,7 +166,7 @@ async fn a_peer_that_falls_silent_is_asked_for_a_sign_of_life_and_then_given_up(
 #[tokio::test(flavor = "multi_thread")]
 async fn the_snapshot_lane_is_dialled_by_a_call_and_closed_when_idle() {
     let (address, mut peer) = fake_peer().await;
-    let timing = Timing { snapshot_idle: Duration::from_secs(1), ..Timing::default() };
+    let timing = LinkTiming { snapshot_idle: Duration::from_secs(1), ..LinkTiming::default() };
     let links = node(1, &[(2, address)], timing).await;
     let _lanes = accept_connections(&mut peer).await;
     for _ in 0..2 {
@@ -195,9 +195,9 @@ async fn the_snapshot_lane_is_dialled_by_a_call_and_closed_when_idle() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn garbage_before_and_after_the_handshake_harms_nobody_else() {
-    let one = node(1, &[], Timing::default()).await;
+    let one = node(1, &[], LinkTiming::default()).await;
     let address = one.local_addr().to_string();
-    let two = node(2, &[(1, address.clone())], Timing::default()).await;
+    let two = node(2, &[(1, address.clone())], LinkTiming::default()).await;
     eventually("connected", || two.connected(NodeId(1))).await;
 
     for seed in 0..200_u64 {
@@ -209,9 +209,9 @@ async fn garbage_before_and_after_the_handshake_harms_nobody_else() {
             1 => noise[..8].copy_from_slice(b"1WRD\0\x01\x01\0"),
             2 => noise[..12].copy_from_slice(b"1WRD\0\x01\x01\0\xff\xff\xff\xff"),
             _ => {
-                let security = Security::Hmac { secret: SECRET.to_vec(), accepted: None };
-                handshake::preamble_dialling(&mut stream, &security).await.unwrap();
-                let proofs = Proofs::Secret { secret: SECRET, accepted: None };
+                let security = PeerAuth::Hmac { secret: SECRET.to_vec(), accepted: None };
+                handshake::dial_preamble(&mut stream, &security).await.unwrap();
+                let proofs = Credentials::Secret { secret: SECRET, accepted: None };
                 handshake::dial(&mut stream, &proofs, &AdmitAll(3), NodeId(1), TrafficClass::Data).await.unwrap();
             }
         }
@@ -227,7 +227,7 @@ async fn garbage_before_and_after_the_handshake_harms_nobody_else() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn strangers_who_say_nothing_are_bounded_and_cut_off() {
-    let timing = Timing { handshake: Duration::from_millis(300), ..Timing::default() };
+    let timing = LinkTiming { handshake: Duration::from_millis(300), ..LinkTiming::default() };
     let one = node(1, &[], timing).await;
     let address = one.local_addr().to_string();
     let mut silent = Vec::new();
@@ -238,7 +238,7 @@ async fn strangers_who_say_nothing_are_bounded_and_cut_off() {
         // The connection has ended, whether it was reset or closed.
         let _ = timeout(WAIT_MAX, stream.read_to_end(&mut Vec::new())).await.expect("cut off");
     }
-    let two = node(2, &[(1, address)], Timing::default()).await;
+    let two = node(2, &[(1, address)], LinkTiming::default()).await;
     eventually("connected", || two.connected(NodeId(1))).await;
     one.stop().await;
     two.stop().await;
@@ -247,7 +247,7 @@ async fn strangers_who_say_nothing_are_bounded_and_cut_off() {
 #[tokio::test(flavor = "multi_thread")]
 async fn stopping_settles_every_call_as_what_it_is() {
     let (address, mut peer) = fake_peer().await;
-    let links = node(1, &[(2, address)], Timing::default()).await;
+    let links = node(1, &[(2, address)], LinkTiming::default()).await;
     let (data, _others) = accept_connections(&mut peer).await;
     eventually("connected", || links.connected(NodeId(2))).await;
     let sent = tokio::spawn(links.call(NodeId(2), request(TrafficClass::Data, vec![1])));

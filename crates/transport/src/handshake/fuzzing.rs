@@ -12,7 +12,7 @@ use super::*;
 /// Admits every authenticated peer.
 struct AdmitAll;
 
-impl Doorkeeper for AdmitAll {
+impl PeerAuthorizer for AdmitAll {
     fn hello(&self) -> Hello {
         Hello {
             version: PROTOCOL_VERSION,
@@ -35,11 +35,11 @@ const SECRET: &[u8] = b"a secret that no stranger knows";
 ///
 /// # Panics
 /// Panics if the client is admitted.
-pub fn stranger_dials(mut said: &[u8]) {
-    let stream = &mut tokio::io::join(&mut said, tokio::io::sink());
+pub fn stranger_dials(mut input: &[u8]) {
+    let stream = &mut tokio::io::join(&mut input, tokio::io::sink());
     let admitted = block_on(async {
-        preamble_listening(stream, &Security::Hmac { secret: SECRET.to_vec(), accepted: None }).await?;
-        accept(stream, &Proofs::Secret { secret: SECRET, accepted: None }, &AdmitAll).await
+        accept_preamble(stream, &PeerAuth::Hmac { secret: SECRET.to_vec(), accepted: None }).await?;
+        accept(stream, &Credentials::Secret { secret: SECRET, accepted: None }, &AdmitAll).await
     });
     assert_refused(admitted);
 }
@@ -48,11 +48,12 @@ pub fn stranger_dials(mut said: &[u8]) {
 ///
 /// # Panics
 /// Panics if the server is accepted as that node.
-pub fn stranger_answers(mut said: &[u8]) {
-    let stream = &mut tokio::io::join(&mut said, tokio::io::sink());
+pub fn stranger_answers(mut input: &[u8]) {
+    let stream = &mut tokio::io::join(&mut input, tokio::io::sink());
     let admitted = block_on(async {
-        preamble_dialling(stream, &Security::Hmac { secret: SECRET.to_vec(), accepted: None }).await?;
-        dial(stream, &Proofs::Secret { secret: SECRET, accepted: None }, &AdmitAll, NodeId(2), TrafficClass::Data).await
+        dial_preamble(stream, &PeerAuth::Hmac { secret: SECRET.to_vec(), accepted: None }).await?;
+        dial(stream, &Credentials::Secret { secret: SECRET, accepted: None }, &AdmitAll, NodeId(2), TrafficClass::Data)
+            .await
     });
     assert_refused(admitted);
 }
@@ -67,13 +68,13 @@ fn assert_refused(admitted: Result<impl Debug, HandshakeError>) {
 /// # Panics
 /// Panics if the new encoding decodes to a different value.
 pub fn handshake_messages(bytes: &[u8]) {
-    assert_survives::<Opening>(bytes);
-    assert_survives::<Challenge>(bytes);
-    assert_survives::<Proof>(bytes);
-    assert_survives::<Verdict>(bytes);
+    assert_round_trip::<Opening>(bytes);
+    assert_round_trip::<Challenge>(bytes);
+    assert_round_trip::<Proof>(bytes);
+    assert_round_trip::<HandshakeVerdict>(bytes);
 }
 
-fn assert_survives<T: Serialize + DeserializeOwned>(bytes: &[u8]) {
+fn assert_round_trip<T: Serialize + DeserializeOwned>(bytes: &[u8]) {
     if let Ok(message) = decode::<T>(bytes) {
         let written = encode(&message);
         let read = decode::<T>(&written).expect("what was written is readable");
@@ -92,13 +93,13 @@ mod tests {
 
     #[test]
     fn a_stranger_that_keeps_to_the_protocol_is_refused_for_its_proof_alone() {
-        let preamble = preamble(&Security::Hmac { secret: Vec::new(), accepted: None });
+        let preamble = preamble(&PeerAuth::Hmac { secret: Vec::new(), accepted: None });
         let hello = Hello { node: NodeId(2), ..AdmitAll.hello() };
         let opening = Opening { hello, to: NodeId(1), lane: TrafficClass::Data, nonce: [0; 32] };
         let proof = Proof { mac: Some([0; 32]) };
         stranger_dials(&[&preamble[..], &framed(&opening), &framed(&proof)].concat());
         let challenge = Challenge { hello, nonce: [0; 32] };
-        let verdict = Verdict { mac: Some([0; 32]), refusal: None };
+        let verdict = HandshakeVerdict { mac: Some([0; 32]), refusal: None };
         stranger_answers(&[&preamble[..], &framed(&challenge), &framed(&verdict)].concat());
         for message in [encode(&opening), encode(&verdict)] {
             handshake_messages(&message);

@@ -13,12 +13,12 @@ struct TestAuthorizer {
 }
 
 impl TestAuthorizer {
-    fn of(node: u16) -> TestAuthorizer {
+    fn for_node(node: u16) -> TestAuthorizer {
         TestAuthorizer { hello: hello(node), verdict: Ok(()), seen: Mutex::new(None) }
     }
 }
 
-impl Doorkeeper for TestAuthorizer {
+impl PeerAuthorizer for TestAuthorizer {
     fn hello(&self) -> Hello {
         self.hello
     }
@@ -40,17 +40,17 @@ fn hello(node: u16) -> Hello {
     }
 }
 
-const SECRET: Proofs<'static> = Proofs::Secret { secret: b"a secret of the cluster", accepted: None };
-const OTHER: Proofs<'static> = Proofs::Secret { secret: b"a secret of another one", accepted: None };
+const SECRET: Credentials<'static> = Credentials::Secret { secret: b"a secret of the cluster", accepted: None };
+const OTHER: Credentials<'static> = Credentials::Secret { secret: b"a secret of another one", accepted: None };
 
 type Dialled = Result<Hello, HandshakeError>;
 type Accepted = Result<(Hello, TrafficClass), HandshakeError>;
 
-async fn shake(
+async fn run_handshake(
     dialler: &TestAuthorizer,
     listener: &TestAuthorizer,
     to: u16,
-    secrets: (&Proofs<'_>, &Proofs<'_>),
+    secrets: (&Credentials<'_>, &Credentials<'_>),
 ) -> (Dialled, Accepted) {
     let (mut left, mut right) = duplex(HANDSHAKE_FRAME_BYTES_MAX);
     tokio::join!(
@@ -61,7 +61,7 @@ async fn shake(
 
 #[test]
 fn hello_and_preamble_keep_their_bytes() {
-    assert_wire("preamble_hmac", &preamble(&Security::Hmac { secret: Vec::new(), accepted: None }));
+    assert_wire("preamble_hmac", &preamble(&PeerAuth::Hmac { secret: Vec::new(), accepted: None }));
     for (name, hello) in [("hello_standby", Hello { cluster_id: None, ..hello(1) }), ("hello_member", hello(3))] {
         assert_wire(name, &encode(&hello));
         assert_eq!(decode::<Hello>(&encode(&hello)).unwrap(), hello);
@@ -80,8 +80,8 @@ fn proofs_keep_their_bytes_and_differ_by_role_and_refusal() {
 
 #[tokio::test]
 async fn both_sides_learn_who_the_other_is() {
-    let (one, two) = (TestAuthorizer::of(1), TestAuthorizer::of(2));
-    let (dialled, accepted) = shake(&one, &two, 2, (&SECRET, &SECRET)).await;
+    let (one, two) = (TestAuthorizer::for_node(1), TestAuthorizer::for_node(2));
+    let (dialled, accepted) = run_handshake(&one, &two, 2, (&SECRET, &SECRET)).await;
     assert_eq!(dialled.unwrap(), hello(2));
     assert_eq!(accepted.unwrap(), (hello(1), TrafficClass::Control));
     assert_eq!(*one.seen.lock().unwrap(), Some(hello(2)));
@@ -90,35 +90,39 @@ async fn both_sides_learn_who_the_other_is() {
 
 #[tokio::test]
 async fn a_wrong_secret_is_refused_by_both_before_the_doorkeepers_are_asked() {
-    let (one, two) = (TestAuthorizer::of(1), TestAuthorizer::of(2));
-    let (dialled, accepted) = shake(&one, &two, 2, (&SECRET, &OTHER)).await;
+    let (one, two) = (TestAuthorizer::for_node(1), TestAuthorizer::for_node(2));
+    let (dialled, accepted) = run_handshake(&one, &two, 2, (&SECRET, &OTHER)).await;
     assert!(matches!(dialled, Err(HandshakeError::RefusedByPeer(text)) if text.contains("secrets")));
-    assert!(matches!(accepted, Err(HandshakeError::Unproven(_))));
+    assert!(matches!(accepted, Err(HandshakeError::Unauthenticated(_))));
     assert!(one.seen.lock().unwrap().is_none() && two.seen.lock().unwrap().is_none());
 }
 
 #[tokio::test]
 async fn a_doorkeepers_refusal_is_told_to_the_other_side_whichever_side_it_is() {
-    let refusing = |node| TestAuthorizer { verdict: Err("another cluster\n".to_owned()), ..TestAuthorizer::of(node) };
-    let (dialled, accepted) = shake(&TestAuthorizer::of(1), &refusing(2), 2, (&SECRET, &SECRET)).await;
+    let refusing =
+        |node| TestAuthorizer { verdict: Err("another cluster\n".to_owned()), ..TestAuthorizer::for_node(node) };
+    let (dialled, accepted) = run_handshake(&TestAuthorizer::for_node(1), &refusing(2), 2, (&SECRET, &SECRET)).await;
     assert!(matches!(dialled, Err(HandshakeError::RefusedByPeer(text)) if text == "another cluster "));
     assert!(matches!(accepted, Err(HandshakeError::RefusedHere { node: NodeId(1), .. })));
 
-    let (dialled, accepted) = shake(&refusing(1), &TestAuthorizer::of(2), 2, (&SECRET, &SECRET)).await;
+    let (dialled, accepted) = run_handshake(&refusing(1), &TestAuthorizer::for_node(2), 2, (&SECRET, &SECRET)).await;
     assert!(matches!(dialled, Err(HandshakeError::RefusedHere { node: NodeId(2), .. })));
     assert!(matches!(accepted, Err(HandshakeError::RefusedByPeer(text)) if text == "another cluster "));
 }
 
 #[tokio::test]
 async fn a_node_that_was_not_meant_or_has_the_same_number_or_another_version_is_refused() {
-    let (dialled, _) = shake(&TestAuthorizer::of(1), &TestAuthorizer::of(3), 2, (&SECRET, &SECRET)).await;
+    let (dialled, _) =
+        run_handshake(&TestAuthorizer::for_node(1), &TestAuthorizer::for_node(3), 2, (&SECRET, &SECRET)).await;
     assert!(matches!(dialled, Err(HandshakeError::RefusedByPeer(text)) if text.contains("this is node 3, not node 2")));
 
-    let (dialled, _) = shake(&TestAuthorizer::of(2), &TestAuthorizer::of(2), 2, (&SECRET, &SECRET)).await;
+    let (dialled, _) =
+        run_handshake(&TestAuthorizer::for_node(2), &TestAuthorizer::for_node(2), 2, (&SECRET, &SECRET)).await;
     assert!(matches!(dialled, Err(HandshakeError::RefusedByPeer(text)) if text.contains("calls itself node 2")));
 
-    let newer = TestAuthorizer { hello: Hello { version: PROTOCOL_VERSION + 1, ..hello(1) }, ..TestAuthorizer::of(1) };
-    let (dialled, _) = shake(&newer, &TestAuthorizer::of(2), 2, (&SECRET, &SECRET)).await;
+    let newer =
+        TestAuthorizer { hello: Hello { version: PROTOCOL_VERSION + 1, ..hello(1) }, ..TestAuthorizer::for_node(1) };
+    let (dialled, _) = run_handshake(&newer, &TestAuthorizer::for_node(2), 2, (&SECRET, &SECRET)).await;
     assert!(
         matches!(dialled, Err(HandshakeError::RefusedByPeer(text)) if text.contains(&format!("version {}", newer.hello.version)))
     );
@@ -128,15 +132,15 @@ async fn a_node_that_was_not_meant_or_has_the_same_number_or_another_version_is_
 #[tokio::test]
 async fn a_reflected_proof_proves_nothing() {
     let (mut left, mut right) = duplex(HANDSHAKE_FRAME_BYTES_MAX);
-    let one = TestAuthorizer::of(1);
+    let one = TestAuthorizer::for_node(1);
     let attacker = async {
         let opening: Opening = decode(&receive(&mut right).await.unwrap()).unwrap();
         send(&mut right, &encode(&Challenge { hello: hello(2), nonce: opening.nonce })).await.unwrap();
         let proof: Proof = decode(&receive(&mut right).await.unwrap()).unwrap();
-        send(&mut right, &encode(&Verdict { mac: proof.mac, refusal: None })).await.unwrap();
+        send(&mut right, &encode(&HandshakeVerdict { mac: proof.mac, refusal: None })).await.unwrap();
     };
     let (dialled, ()) = tokio::join!(dial(&mut left, &SECRET, &one, NodeId(2), TrafficClass::Data), attacker);
-    assert!(matches!(dialled, Err(HandshakeError::Unproven(_))));
+    assert!(matches!(dialled, Err(HandshakeError::Unauthenticated(_))));
     assert!(one.seen.lock().unwrap().is_none());
 }
 
@@ -145,13 +149,13 @@ async fn a_reflected_proof_proves_nothing() {
 async fn a_replayed_handshake_proves_nothing() {
     let (mut left, mut heard_left) = duplex(HANDSHAKE_FRAME_BYTES_MAX);
     let (mut right, mut heard_right) = duplex(HANDSHAKE_FRAME_BYTES_MAX);
-    let (one, two) = (TestAuthorizer::of(1), TestAuthorizer::of(2));
+    let (one, two) = (TestAuthorizer::for_node(1), TestAuthorizer::for_node(2));
     let relay = async {
-        let opening = pass(&mut heard_left, &mut heard_right).await;
-        pass(&mut heard_right, &mut heard_left).await;
-        let proof = pass(&mut heard_left, &mut heard_right).await;
-        pass(&mut heard_right, &mut heard_left).await;
-        pass(&mut heard_left, &mut heard_right).await;
+        let opening = relay_frame(&mut heard_left, &mut heard_right).await;
+        relay_frame(&mut heard_right, &mut heard_left).await;
+        let proof = relay_frame(&mut heard_left, &mut heard_right).await;
+        relay_frame(&mut heard_right, &mut heard_left).await;
+        relay_frame(&mut heard_left, &mut heard_right).await;
         [opening, proof]
     };
     let (dialled, accepted, recorded) = tokio::join!(
@@ -167,14 +171,14 @@ async fn a_replayed_handshake_proves_nothing() {
             send(&mut replaying, frame).await.unwrap();
         }
         receive(&mut replaying).await.unwrap();
-        decode::<Verdict>(&receive(&mut replaying).await.unwrap()).unwrap()
+        decode::<HandshakeVerdict>(&receive(&mut replaying).await.unwrap()).unwrap()
     };
     let (accepted, verdict) = tokio::join!(accept(&mut right, &SECRET, &two), replay);
-    assert!(matches!(accepted, Err(HandshakeError::Unproven(_))));
+    assert!(matches!(accepted, Err(HandshakeError::Unauthenticated(_))));
     assert!(verdict.refusal.is_some() && verdict.mac.is_none());
 }
 
-async fn pass(from: &mut DuplexStream, to: &mut DuplexStream) -> Vec<u8> {
+async fn relay_frame(from: &mut DuplexStream, to: &mut DuplexStream) -> Vec<u8> {
     let frame = receive(from).await.unwrap();
     send(to, &frame).await.unwrap();
     frame
@@ -184,22 +188,22 @@ async fn pass(from: &mut DuplexStream, to: &mut DuplexStream) -> Vec<u8> {
 async fn a_frame_too_long_for_a_handshake_is_refused_unread() {
     let (mut left, mut right) = duplex(16);
     left.write_u32(HANDSHAKE_FRAME_BYTES_MAX as u32 + 1).await.unwrap();
-    let accepted = accept(&mut right, &SECRET, &TestAuthorizer::of(2)).await;
-    assert!(matches!(accepted, Err(HandshakeError::Foreign(_))));
+    let accepted = accept(&mut right, &SECRET, &TestAuthorizer::for_node(2)).await;
+    assert!(matches!(accepted, Err(HandshakeError::Incompatible(_))));
 }
 
 #[tokio::test]
 async fn an_introduction_reaches_the_peer_and_a_reader_of_format_2_ignores_it() {
-    let build = crate::Build { version: [0, 2, 0], max_format: onceward_core::format::Format::THREE };
+    let build = crate::BuildInfo { version: [0, 2, 0], max_format: onceward_core::format::Format::THREE };
     let newer = Hello { introduction: Some(Introduction { build, start: 7, start_seen: None }), ..hello(1) };
-    let (one, two) = (TestAuthorizer { hello: newer, ..TestAuthorizer::of(1) }, TestAuthorizer::of(2));
-    assert_eq!(shake(&one, &two, 2, (&SECRET, &SECRET)).await.1.unwrap().0, newer);
-    let (dialled, accepted) = shake(&two, &one, 1, (&SECRET, &SECRET)).await;
+    let (one, two) = (TestAuthorizer { hello: newer, ..TestAuthorizer::for_node(1) }, TestAuthorizer::for_node(2));
+    assert_eq!(run_handshake(&one, &two, 2, (&SECRET, &SECRET)).await.1.unwrap().0, newer);
+    let (dialled, accepted) = run_handshake(&two, &one, 1, (&SECRET, &SECRET)).await;
     assert_eq!(dialled.unwrap().build(), build);
     assert_eq!(accepted.unwrap().0.build().name(), "0.1.0");
 
     let challenge = Challenge { hello: newer, nonce: [1; 32] };
-    let bytes = introduced(&challenge, &newer, Some(Start { incarnation: 3, number: 9 }));
+    let bytes = encode_with_introduction(&challenge, &newer, Some(NodeStart { incarnation: 3, number: 9 }));
     assert_eq!(decode::<Challenge>(&bytes).unwrap().hello, hello(1));
     let appended: String = bytes[encode(&challenge).len()..].iter().map(|byte| format!("{byte:02x}")).collect();
     assert_eq!(appended, "939293000200030792c4100000000000000000000000000000000309");

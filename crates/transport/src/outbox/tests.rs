@@ -5,21 +5,21 @@ use futures::FutureExt;
 
 use super::*;
 
-const FAR: Duration = Duration::from_secs(60);
+const LONG_TIMEOUT: Duration = Duration::from_secs(60);
 
-fn call(calls: &Arc<Calls>, body: &[u8], timeout: Duration) -> futures::future::BoxFuture<'static, Outcome> {
+fn call(calls: &Arc<CallQueue>, body: &[u8], timeout: Duration) -> futures::future::BoxFuture<'static, CallResult> {
     calls.clone().call(1, ShardId(0), Bytes::copy_from_slice(body), Instant::now() + timeout, None).boxed()
 }
 
 fn drain(outbox: &impl Outbox) -> Vec<Frame> {
-    let mut round = Vec::new();
-    outbox.drain(&mut round);
-    round
+    let mut batch = Vec::new();
+    outbox.drain(&mut batch);
+    batch
 }
 
 #[tokio::test]
 async fn a_call_is_not_sent_while_it_waits_and_unknown_once_it_was_drained() {
-    let calls = Arc::new(Calls::default());
+    let calls = Arc::new(CallQueue::default());
     assert!(matches!(call(&calls, b"", Duration::ZERO).await, Err(CallError::NotSent(_))));
     assert!(drain(&*calls).is_empty(), "what timed out while waiting is never sent");
 
@@ -28,28 +28,28 @@ async fn a_call_is_not_sent_while_it_waits_and_unknown_once_it_was_drained() {
     assert_eq!(drain(&*calls).len(), 1);
     assert_eq!(drained.await, Err(CallError::TimedOut));
 
-    let (mut sent, mut waiting) = (call(&calls, b"s", FAR), call(&calls, b"w", FAR));
+    let (mut sent, mut waiting) = (call(&calls, b"s", LONG_TIMEOUT), call(&calls, b"w", LONG_TIMEOUT));
     assert!((&mut sent).now_or_never().is_none());
     assert_eq!(drain(&*calls).len(), 1);
     assert!((&mut waiting).now_or_never().is_none());
     calls.close("gone");
     assert_eq!(sent.await, Err(CallError::Lost("gone".to_owned())));
     assert_eq!(waiting.await, Err(CallError::NotSent("gone".to_owned())));
-    assert_eq!(call(&calls, b"", FAR).await, Err(CallError::NotSent("gone".to_owned())));
+    assert_eq!(call(&calls, b"", LONG_TIMEOUT).await, Err(CallError::NotSent("gone".to_owned())));
     assert_eq!(calls.slots(), (0, 0, 0));
 }
 
 #[tokio::test]
 async fn a_dropped_call_frees_its_slot_and_is_not_sent_any_more() {
-    let calls = Arc::new(Calls::default());
-    let mut waiting = call(&calls, b"xyz", FAR);
+    let calls = Arc::new(CallQueue::default());
+    let mut waiting = call(&calls, b"xyz", LONG_TIMEOUT);
     assert!((&mut waiting).now_or_never().is_none());
     assert_eq!(calls.slots(), (1, 3, 0));
     drop(waiting);
     assert_eq!(calls.slots(), (0, 0, 0));
     assert!(drain(&*calls).is_empty());
 
-    let mut sent = call(&calls, b"xyz", FAR);
+    let mut sent = call(&calls, b"xyz", LONG_TIMEOUT);
     assert!((&mut sent).now_or_never().is_none());
     drain(&*calls);
     assert_eq!(calls.slots(), (0, 0, 1));
@@ -59,18 +59,18 @@ async fn a_dropped_call_frees_its_slot_and_is_not_sent_any_more() {
 
 #[tokio::test]
 async fn the_queue_is_bounded_by_count_and_by_bytes() {
-    let calls = Arc::new(Calls::default());
-    let body = vec![0; WAITING_BYTES_MAX / 4];
-    let mut kept: Vec<_> = (0..4).map(|_| call(&calls, &body, FAR)).collect();
+    let calls = Arc::new(CallQueue::default());
+    let body = vec![0; QUEUED_CALL_BYTES_MAX / 4];
+    let mut kept: Vec<_> = (0..4).map(|_| call(&calls, &body, LONG_TIMEOUT)).collect();
     kept.iter_mut().for_each(|call| assert!(call.now_or_never().is_none()));
-    assert!(matches!(call(&calls, b"x", FAR).now_or_never(), Some(Err(CallError::NotSent(_)))));
+    assert!(matches!(call(&calls, b"x", LONG_TIMEOUT).now_or_never(), Some(Err(CallError::NotSent(_)))));
     kept.clear();
-    for _ in 0..WAITING_CALLS_MAX {
-        let mut waiting = call(&calls, b"", FAR);
+    for _ in 0..QUEUED_CALLS_MAX {
+        let mut waiting = call(&calls, b"", LONG_TIMEOUT);
         assert!((&mut waiting).now_or_never().is_none());
         kept.push(waiting);
     }
-    assert!(matches!(call(&calls, b"", FAR).now_or_never(), Some(Err(CallError::NotSent(_)))));
+    assert!(matches!(call(&calls, b"", LONG_TIMEOUT).now_or_never(), Some(Err(CallError::NotSent(_)))));
 }
 
 /// Timeouts, drops, the writer and the end of the connection race each other. Whichever wins, a call that is reported
@@ -78,7 +78,7 @@ async fn the_queue_is_bounded_by_count_and_by_bytes() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn not_sent_is_told_of_exactly_the_calls_that_the_writer_never_took() {
     for _ in 0..20 {
-        let calls = Arc::new(Calls::default());
+        let calls = Arc::new(CallQueue::default());
         let callers: Vec<_> = (0..400_u64)
             .map(|number| {
                 let call = call(&calls, &number.to_be_bytes(), Duration::from_micros(number * 7));
@@ -89,10 +89,10 @@ async fn not_sent_is_told_of_exactly_the_calls_that_the_writer_never_took() {
             let calls = calls.clone();
             tokio::task::spawn_blocking(move || {
                 let mut taken = HashSet::new();
-                let mut round = Vec::new();
+                let mut batch = Vec::new();
                 let mut rounds = 0;
-                while calls.drain(&mut round) {
-                    for frame in round.drain(..) {
+                while calls.drain(&mut batch) {
+                    for frame in batch.drain(..) {
                         let Frame::Request { body, .. } = frame else { panic!("only requests were queued") };
                         assert!(taken.insert(u64::from_be_bytes(body[..].try_into().unwrap())), "sent twice");
                     }

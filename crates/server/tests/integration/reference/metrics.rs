@@ -10,7 +10,7 @@ use std::{
 use onceward_core::{format::Format, webhooks::Inbox};
 use onceward_dispatch::{DispatchStats, InboxBacklog};
 use onceward_shard::{CheckDecision, Degraded, NodeStats};
-use onceward_transport::Build;
+use onceward_transport::BuildInfo;
 
 use crate::support::{allowed, answer, api};
 
@@ -44,7 +44,7 @@ async fn the_reference_of_metrics_is_up_to_date() {
     metrics.record_unknown_domain("api");
     api.call("GET", "/livez", "").await;
     let backlogs = vec![InboxBacklog { inbox: Inbox::from_url("inbox:shop/hooks").unwrap(), events: 0, oldest_s: 0 }];
-    let build = Some(Build::own(Format::NEWEST));
+    let build = Some(BuildInfo::own(Format::NEWEST));
     let stats = NodeStats { build, disk_free_bytes: Some(0), ..api.frontends.api.service.stats() };
     let text = metrics.render(&stats, &DispatchStats { backlogs, ..DispatchStats::default() });
 

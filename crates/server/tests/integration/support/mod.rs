@@ -41,10 +41,10 @@ use onceward_http::HttpEdge;
 use onceward_server::Frontends;
 use onceward_settings::{List, Permission, Role, Secret, Settings, TokenSettings};
 use onceward_shard::{
-    BeginOutcome, BeginRequest, Build, CheckDecision, CheckError, CheckRequest, ClusterCalls, ClusterStatus, GateCalls,
-    GateTable, IdempotencyCalls, LimitCalls, NodeStats, NodeStatus, PutDomainOutcome, PutGateOutcome, PutPolicyOutcome,
-    Readiness, ReencryptCursor, ReencryptFn, ReencryptProgress, ResponseFuture, ServiceError, ShardStatus,
-    StateHashStatus, UpgradeOutcome, WebhookCalls, WebhookWrite,
+    BeginOutcome, BeginRequest, BuildInfo, CheckDecision, CheckError, CheckRequest, ClusterCalls, ClusterStatus,
+    GateCalls, GateTable, IdempotencyCalls, LimitCalls, NodeStats, NodeStatus, PutDomainOutcome, PutGateOutcome,
+    PutPolicyOutcome, Readiness, ReencryptCursor, ReencryptFn, ReencryptProgress, ResponseFuture, ServiceError,
+    ShardStatus, StateHashStatus, UpgradeOutcome, WebhookCalls, WebhookWrite,
 };
 use serde_json::Value;
 use shards::MemoryShards;
@@ -485,7 +485,7 @@ impl ClusterCalls for FakeService {
             layout: None,
             awaited: BTreeMap::new(),
             nodes: vec![NodeStatus {
-                build: Some(Build { version: [0, 1, 0], max_format: Format::TWO }),
+                build: Some(BuildInfo { version: [0, 1, 0], max_format: Format::TWO }),
                 not_ready: None,
                 slow_disk: None,
                 damaged_file: None,

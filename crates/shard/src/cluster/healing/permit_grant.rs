@@ -10,7 +10,7 @@ use onceward_core::{
     format::Capability,
     system::{GrantPermit, NodeRecord, NodeReply, PermitRefusal, SystemCommand},
 };
-use onceward_transport::{Build, Hello};
+use onceward_transport::{BuildInfo, Hello};
 use tokio::time::Instant;
 use tracing::warn;
 
@@ -101,7 +101,7 @@ impl HealingCandidate<'_> {
         let live = replacement::live_nodes(router, members, id).await;
         replacement::check_majorities_without(router, id, &live)?;
         let builds = live.iter().filter_map(|other| format_upgrade::build_of(&router.context, *other));
-        if builds.chain([self.hello.build()]).any(|build| build != Build::own(router.context.tuning.max_format)) {
+        if builds.chain([self.hello.build()]).any(|build| build != BuildInfo::own(router.context.tuning.max_format)) {
             return Err("the nodes run different versions".to_owned());
         }
         if matches!(self.cause, HealingCause::Damaged(_)) {

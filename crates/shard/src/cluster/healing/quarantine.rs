@@ -10,8 +10,8 @@ use onceward_core::{
     format::Format,
 };
 use onceward_transport::{
-    Build, CallError, Doorkeeper, Handler, Hello, Inbound, Introduction, Links, Network, PROTOCOL_VERSION, Refusal,
-    RefusalCode, TransportError,
+    BuildInfo, CallError, CallRefusal, Hello, InboundRequest, Introduction, Links, Network, PROTOCOL_VERSION,
+    PeerAuthorizer, RefusalCode, RequestHandler, TransportError,
 };
 use serde::{Deserialize, Serialize};
 use tokio::sync::SetOnce;
@@ -44,18 +44,18 @@ pub(super) async fn order(links: &dyn Links, to: NodeId, order: &QuarantineOrder
 }
 
 /// Decodes a quarantine order. Fails unless it comes from a member and names this data directory.
-fn decode_order(request: &Inbound, incarnation: u128) -> Result<QuarantineOrder, String> {
+fn decode_order(request: &InboundRequest, incarnation: u128) -> Result<QuarantineOrder, String> {
     let order: QuarantineOrder = wire::decode(&request.body)?;
     let is_for_this_directory = request.from.hello.cluster_id.is_some() && order.incarnation == incarnation;
     is_for_this_directory.then_some(order).ok_or_else(|| "it has another data directory by now".to_owned())
 }
 
-fn refusal(why: String) -> Refusal {
-    Refusal::new(RefusalCode::Unavailable, why)
+fn refusal(why: String) -> CallRefusal {
+    CallRefusal::new(RefusalCode::Unavailable, why)
 }
 
 /// Handles a quarantine order on a node that is serving. Its process then restarts.
-pub(crate) async fn handle_order(node: Arc<LocalNode>, request: Inbound) -> Result<Bytes, Refusal> {
+pub(crate) async fn handle_order(node: Arc<LocalNode>, request: InboundRequest) -> Result<Bytes, CallRefusal> {
     let order = decode_order(&request, node.identity.lock().incarnation).map_err(refusal)?;
     // A caller that disconnects doesn't cancel this task, so once the decision is on disk, the restart always follows.
     let handled = run_blocking(move || {
@@ -82,7 +82,7 @@ pub async fn await_quarantine_order(
     max_format: Format,
     give_up: impl Future<Output = ()>,
 ) -> Result<bool, TransportError> {
-    let introduction = Some(Introduction { build: Build::own(max_format), start: 0, start_seen: None });
+    let introduction = Some(Introduction { build: BuildInfo::own(max_format), start: 0, start_seen: None });
     let hello = Hello {
         version: PROTOCOL_VERSION,
         cluster_id: None,
@@ -112,7 +112,7 @@ impl DamagedNodePort {
     }
 }
 
-impl Doorkeeper for DamagedNodePort {
+impl PeerAuthorizer for DamagedNodePort {
     fn hello(&self) -> Hello {
         self.hello
     }
@@ -122,8 +122,8 @@ impl Doorkeeper for DamagedNodePort {
     }
 }
 
-impl Handler for DamagedNodePort {
-    fn handle(&self, request: Inbound) -> BoxFuture<'static, Result<Bytes, Refusal>> {
+impl RequestHandler for DamagedNodePort {
+    fn handle(&self, request: InboundRequest) -> BoxFuture<'static, Result<Bytes, CallRefusal>> {
         let order = if request.method == Method::Quarantine.code() {
             decode_order(&request, UNOPENED_INCARNATION)
         } else {

@@ -12,7 +12,7 @@ use onceward_core::{
     format::{Format, RaiseFormat},
 };
 use onceward_storage::Store;
-use onceward_transport::{Build, Request, TrafficClass};
+use onceward_transport::{BuildInfo, Request, TrafficClass};
 use tokio::time::{Instant, sleep};
 use tracing::info;
 
@@ -44,14 +44,14 @@ pub enum UpgradeOutcome {
     /// These members block the upgrade. Each comes with its build, if it is reachable.
     Blocked {
         to: Format,
-        members: Vec<(NodeId, Option<Build>)>,
+        members: Vec<(NodeId, Option<BuildInfo>)>,
     },
 }
 
 /// Returns the build of a member, if it is connected.
-pub(crate) fn build_of(context: &MemberContext, node: NodeId) -> Option<Build> {
+pub(crate) fn build_of(context: &MemberContext, node: NodeId) -> Option<BuildInfo> {
     if node == context.me.node {
-        return Some(Build::own(context.tuning.max_format));
+        return Some(BuildInfo::own(context.tuning.max_format));
     }
     context.links.peer_hello(node).map(|hello| hello.build())
 }

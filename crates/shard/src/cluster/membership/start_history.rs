@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use onceward_core::{cluster::NodeId, codec, seams::Entropy};
 use onceward_storage::{Family, StorageError, Store, WriteSet, keys};
-use onceward_transport::{Hello, Start};
+use onceward_transport::{Hello, NodeStart};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
@@ -23,14 +23,14 @@ const OWN_STARTS_MAX: usize = 10_000;
 struct StartsRow {
     /// The random numbers of this directory's own starts, oldest first.
     own: Vec<u64>,
-    seen: BTreeMap<NodeId, Start>,
+    seen: BTreeMap<NodeId, NodeStart>,
     /// The peer that has exposed this directory as a stale copy, by reporting a start that it doesn't list.
     old_copy_by: Option<NodeId>,
 }
 
 pub(crate) struct StartHistory {
     node: NodeId,
-    pub current: Start,
+    pub current: NodeStart,
     store: Arc<dyn Store>,
     /// An in-memory copy of the stored row. It is updated only after a write is on disk.
     row: Mutex<StartsRow>,
@@ -57,7 +57,7 @@ impl StartHistory {
         if let Some(peer) = row.old_copy_by.filter(|_| !accepts_old_copy) {
             return Err(StartError::Identity(stale_copy_message(node, peer)));
         }
-        let current = Start { incarnation, number: entropy.nonce() as u64 };
+        let current = NodeStart { incarnation, number: entropy.nonce() as u64 };
         let starts = StartHistory { node, current, store, row: Mutex::new(row), writing: Mutex::default() };
         starts.change(|row| {
             row.old_copy_by = None;
@@ -67,7 +67,7 @@ impl StartHistory {
         Ok(starts)
     }
 
-    pub(crate) fn seen(&self, of: NodeId) -> Option<Start> {
+    pub(crate) fn seen(&self, of: NodeId) -> Option<NodeStart> {
         self.row.lock().seen.get(&of).copied()
     }
 
@@ -87,13 +87,13 @@ impl StartHistory {
     }
 
     /// Returns the peer's current start, unless it is already stored.
-    pub(crate) fn unrecorded_start(&self, peer: &Hello) -> Option<Start> {
-        let start = Start { incarnation: peer.incarnation, number: peer.introduction?.start };
+    pub(crate) fn unrecorded_start(&self, peer: &Hello) -> Option<NodeStart> {
+        let start = NodeStart { incarnation: peer.incarnation, number: peer.introduction?.start };
         (self.seen(peer.node) != Some(start)).then_some(start)
     }
 
     /// Stores the start of a peer, and blocks until it is on disk.
-    pub(crate) fn remember(&self, node: NodeId, start: Start) -> Result<(), StorageError> {
+    pub(crate) fn remember(&self, node: NodeId, start: NodeStart) -> Result<(), StorageError> {
         self.change(|row| {
             row.seen.insert(node, start);
         })

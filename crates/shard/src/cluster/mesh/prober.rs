@@ -133,7 +133,7 @@ impl Prober {
         let its_load_ms = self.context.mesh.map.load().0.get(&to).map_or(0, |health| health.load_ms);
         let mut look = LinkSample { load_ms: own_load_ms.saturating_add(its_load_ms), ..LinkSample::default() };
         for class in TrafficClass::ALL {
-            let (probes, work_done) = (peer.classes.entry(class).or_default(), links.work_done(to, class));
+            let (probes, work_done) = (peer.classes.entry(class).or_default(), links.bytes_completed(to, class));
             let is_busy = work_done >= std::mem::replace(&mut probes.work_done, work_done) + BUSY_BYTES;
             if class == TrafficClass::Control {
                 look.control_ms = probes.ms();

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures::{FutureExt, future::BoxFuture};
 use onceward_core::cluster::NodeId;
 use onceward_transport::{
-    CallError, Hello, Inbound, Introduction, Links, NodeLinks, OnPart, Peer, Refusal, RefusalCode, Request,
+    CallError, CallRefusal, Hello, InboundRequest, Introduction, Links, NodeLinks, OnPart, Peer, RefusalCode, Request,
     TrafficClass,
 };
 use serde::{Deserialize, Serialize};
@@ -59,9 +59,9 @@ impl RelayingLinks {
 }
 
 /// Acts as the relay: forwards a call to its destination, and returns the response. It always uses the direct link.
-pub(crate) async fn relay(direct: &dyn NodeLinks, request: Inbound) -> Result<Bytes, Refusal> {
-    let Inbound { from: Peer { hello, .. }, class: lane, shard, body, deadline, caller, .. } = request;
-    let Relay { to, method, body } = wire::decode(&body).map_err(|why| Refusal::new(RefusalCode::Invalid, why))?;
+pub(crate) async fn relay(direct: &dyn NodeLinks, request: InboundRequest) -> Result<Bytes, CallRefusal> {
+    let InboundRequest { from: Peer { hello, .. }, class: lane, shard, body, deadline, caller, .. } = request;
+    let Relay { to, method, body } = wire::decode(&body).map_err(|why| CallRefusal::new(RefusalCode::Invalid, why))?;
     let introduction = hello.introduction.map(|introduction| Introduction { start_seen: None, ..introduction });
     let body = wire::encode(&Relayed { from: hello, introduction, method, body });
     let timeout = deadline.saturating_duration_since(Instant::now());
@@ -69,19 +69,19 @@ pub(crate) async fn relay(direct: &dyn NodeLinks, request: Inbound) -> Result<By
     caller.release_permit();
     let request = Request { class: lane, method: Method::Relayed.code(), shard, body, timeout };
     match direct.call_in_parts(to, request, Arc::new(move |part| caller.send_part(part))).await {
-        Err(CallError::NotSent(why)) => Err(Refusal::new(RefusalCode::Unavailable, why)),
-        Err(CallError::Refused { code, message }) => Err(Refusal { code, message }),
+        Err(CallError::NotSent(why)) => Err(CallRefusal::new(RefusalCode::Unavailable, why)),
+        Err(CallError::Refused { code, message }) => Err(CallRefusal { code, message }),
         response => Ok(wire::encode::<RelayResponse>(&response.ok())),
     }
 }
 
 /// Unpacks a relayed call into the request that the original caller made.
-pub(crate) fn unwrap(request: Inbound) -> Result<Inbound, String> {
+pub(crate) fn unwrap(request: InboundRequest) -> Result<InboundRequest, String> {
     let Relayed { from, introduction, method, body } = wire::decode(&request.body)?;
     if from.cluster_id.is_none() || from.cluster_id != request.from.hello.cluster_id {
         return Err("only members relay for each other".to_owned());
     }
-    Ok(Inbound { from: Peer { hello: Hello { introduction, ..from }, ..request.from }, method, body, ..request })
+    Ok(InboundRequest { from: Peer { hello: Hello { introduction, ..from }, ..request.from }, method, body, ..request })
 }
 
 impl Links for RelayingLinks {
@@ -99,8 +99,8 @@ impl NodeLinks for RelayingLinks {
         self.route(to, request, |next, request| self.direct.call_in_parts(next, request, on_part))
     }
 
-    fn work_done(&self, node: NodeId, lane: TrafficClass) -> u64 {
-        self.direct.work_done(node, lane)
+    fn bytes_completed(&self, node: NodeId, lane: TrafficClass) -> u64 {
+        self.direct.bytes_completed(node, lane)
     }
 
     fn peer_hello(&self, node: NodeId) -> Option<Hello> {

@@ -11,7 +11,7 @@ use crate::limits::{LOG_EVERY, LOG_PEERS_MAX, REFUSAL_TEXT_BYTES_MAX};
 
 /// The peer and the kind of event that a log line is about. Each is rate-limited separately.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(crate) enum Subject {
+pub(crate) enum LogSubject {
     /// An inbound connection from this address was rejected.
     Caller(IpAddr),
     /// This node could not reach another one.
@@ -22,16 +22,16 @@ pub(crate) enum Subject {
 
 /// A rate limiter for log lines, which allows one per subject in each [`LOG_EVERY`].
 #[derive(Default)]
-pub(crate) struct Notices {
-    last: Mutex<HashMap<Subject, Instant>>,
+pub(crate) struct LogLimiter {
+    last: Mutex<HashMap<LogSubject, Instant>>,
 }
 
-impl Notices {
-    pub fn should_log(&self, subject: Subject) -> bool {
+impl LogLimiter {
+    pub fn should_log(&self, subject: LogSubject) -> bool {
         self.should_log_at(Instant::now(), subject)
     }
 
-    fn should_log_at(&self, now: Instant, subject: Subject) -> bool {
+    fn should_log_at(&self, now: Instant, subject: LogSubject) -> bool {
         let mut last = self.last.lock();
         if last.len() >= LOG_PEERS_MAX {
             last.retain(|_, logged| now - *logged < LOG_EVERY);
@@ -49,7 +49,7 @@ impl Notices {
 
 /// Makes a text from or for a peer safe for one log line: replaces its control characters, and truncates it to
 /// [`REFUSAL_TEXT_BYTES_MAX`].
-pub(crate) fn clean(text: &str) -> String {
+pub(crate) fn sanitize(text: &str) -> String {
     let mut end = text.len().min(REFUSAL_TEXT_BYTES_MAX);
     while !text.is_char_boundary(end) {
         end -= 1;
@@ -63,24 +63,24 @@ mod tests {
 
     #[test]
     fn a_subject_is_told_once_in_its_time_and_many_subjects_take_bounded_memory() {
-        let notices = Notices::default();
+        let limiter = LogLimiter::default();
         let now = Instant::now();
-        let first = Subject::Unreachable(NodeId(1));
-        assert!(notices.should_log_at(now, first));
-        assert!(!notices.should_log_at(now, first));
-        assert!(notices.should_log_at(now, Subject::Refused(NodeId(1))));
+        let first = LogSubject::Unreachable(NodeId(1));
+        assert!(limiter.should_log_at(now, first));
+        assert!(!limiter.should_log_at(now, first));
+        assert!(limiter.should_log_at(now, LogSubject::Refused(NodeId(1))));
         for last_octets in 0..=u16::MAX {
             let [third, fourth] = last_octets.to_be_bytes();
-            notices.should_log_at(now, Subject::Caller(IpAddr::from([10, 0, third, fourth])));
+            limiter.should_log_at(now, LogSubject::Caller(IpAddr::from([10, 0, third, fourth])));
         }
-        assert_eq!(notices.last.lock().len(), LOG_PEERS_MAX);
-        assert!(notices.should_log_at(now + LOG_EVERY, first));
+        assert_eq!(limiter.last.lock().len(), LOG_PEERS_MAX);
+        assert!(limiter.should_log_at(now + LOG_EVERY, first));
     }
 
     #[test]
     fn texts_are_cut_at_a_character_and_lose_line_breaks() {
-        assert_eq!(clean("no\nway"), "no way");
+        assert_eq!(sanitize("no\nway"), "no way");
         let long = "é".repeat(REFUSAL_TEXT_BYTES_MAX);
-        assert!(clean(&long).len() <= REFUSAL_TEXT_BYTES_MAX && clean(&long).ends_with('é'));
+        assert!(sanitize(&long).len() <= REFUSAL_TEXT_BYTES_MAX && sanitize(&long).ends_with('é'));
     }
 }
