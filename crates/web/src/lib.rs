@@ -7,7 +7,7 @@ mod console;
 mod page;
 mod portal;
 mod reference;
-mod slowed;
+mod slowed_endpoints;
 
 use std::sync::Arc;
 

@@ -11,7 +11,7 @@ use onceward_http::{Pages, Routes, audit::AuditMode::Unaudited};
 
 use crate::page::{self, REFERENCE, REFERENCE_STYLE, VIEWER, VIEWER_STYLE};
 
-const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src data:; connect-src 'self'; \
+const CSP: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src data:; connect-src 'self'; \
                       form-action 'none'; base-uri 'none'; frame-ancestors 'none'";
 
 pub fn routes() -> Routes {
@@ -48,5 +48,5 @@ async fn reference() -> impl IntoResponse {
             }
         }
     };
-    ([(CONTENT_SECURITY_POLICY, POLICY), (X_CONTENT_TYPE_OPTIONS, "nosniff")], page)
+    ([(CONTENT_SECURITY_POLICY, CSP), (X_CONTENT_TYPE_OPTIONS, "nosniff")], page)
 }

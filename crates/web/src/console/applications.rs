@@ -26,11 +26,11 @@ use tokio::time::Instant;
 use super::{
     Console, ConsoleQuery,
     pages::{self, ErrorPage},
-    session::Session,
+    session::ConsoleSession,
 };
 use crate::{
     page::Form,
-    portal::{self, deliveries::Health},
+    portal::{self, deliveries::EndpointHealth},
 };
 
 /// How many pages of applications the list reads and then sorts by name, because names have no index.
@@ -42,7 +42,7 @@ const APPLICATIONS_SHOWN: usize = 50;
 const PORTAL_TTL: Duration = Duration::from_secs(3_600);
 
 /// One page of the applications that were found.
-pub struct Listed {
+pub struct ApplicationListPage {
     pub items: Vec<AppView>,
     /// The index of the first item among all matches. `found` is their total number.
     pub first: usize,
@@ -53,7 +53,7 @@ pub struct Listed {
 
 pub async fn list(
     State(console): State<Arc<Console>>,
-    session: Session,
+    session: ConsoleSession,
     Deadline(deadline): Deadline,
     Query(shown): Query<ConsoleQuery>,
 ) -> Result<Markup, ErrorPage> {
@@ -66,7 +66,10 @@ pub async fn list(
     items.sort_by_cached_key(|app| (app.spec.name.to_lowercase(), app.id));
     let (found, first) = (items.len(), shown.after.parse::<usize>().unwrap_or(0).min(items.len()));
     let items = items.into_iter().skip(first).take(APPLICATIONS_SHOWN).collect();
-    Ok(session.page(pages::APPLICATIONS, pages::applications::content(&Listed { items, first, found, older }, &shown)))
+    Ok(session.page(
+        pages::APPLICATIONS,
+        pages::applications::content(&ApplicationListPage { items, first, found, older }, &shown),
+    ))
 }
 
 /// Returns the applications before the cursor `older` whose name or account contains the text, and the cursor at which
@@ -104,22 +107,26 @@ pub async fn find(app: &App, name: &str, deadline: Instant) -> Result<Option<App
 }
 
 /// An application with its newest endpoints, and the health of each.
-pub struct Application {
+pub struct ApplicationWithEndpoints {
     pub view: AppView,
     pub endpoints: ListPage<EndpointView>,
-    pub health: Vec<Health>,
+    pub health: Vec<EndpointHealth>,
 }
 
-pub async fn with_endpoints(app: &App, name: &str, deadline: Instant) -> Result<Option<Application>, Problem> {
+pub async fn with_endpoints(
+    app: &App,
+    name: &str,
+    deadline: Instant,
+) -> Result<Option<ApplicationWithEndpoints>, Problem> {
     let Some(view) = find(app, name, deadline).await? else { return Ok(None) };
     let (endpoints, health) = portal::deliveries::endpoints(app, view.id, None, deadline).await?;
-    Ok(Some(Application { view, endpoints, health }))
+    Ok(Some(ApplicationWithEndpoints { view, endpoints, health }))
 }
 
 /// Opens the portal of an application, with its endpoints, messages and attempts.
 pub async fn open(
     State(console): State<Arc<Console>>,
-    session: Session,
+    session: ConsoleSession,
     Deadline(deadline): Deadline,
     form: Form,
 ) -> Result<Response, ErrorPage> {

@@ -10,7 +10,7 @@ use onceward_settings::Permission;
 use onceward_shard::ClusterStatus;
 use tokio::time::Instant;
 
-use super::{Console, failing, keys::UNSETTLED_MAX, nodes, pages, session::Session};
+use super::{Console, failing_endpoints, keys::UNSETTLED_MAX, nodes, pages, session::ConsoleSession};
 use crate::page::{
     text::{count, duration},
     ui::Tone,
@@ -27,7 +27,7 @@ const WAITING_S_MAX: u64 = 900;
 const KEYS_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Debug, PartialEq, Eq)]
-pub struct Finding {
+pub struct AttentionItem {
     pub tone: Tone,
     pub text: String,
     /// The URL and the label of a link to the page that helps.
@@ -35,42 +35,42 @@ pub struct Finding {
 }
 
 /// Returns all findings, the most urgent first.
-pub async fn findings(console: &Console, session: &Session, status: &ClusterStatus) -> Vec<Finding> {
+pub async fn findings(console: &Console, session: &ConsoleSession, status: &ClusterStatus) -> Vec<AttentionItem> {
     let (reports, keys, inboxes, endpoints) = tokio::join!(
         nodes::reports(console),
-        of_keys(console, session),
-        of_inboxes(console, session),
-        of_endpoints(console, session)
+        indeterminate_keys_finding(console, session),
+        inbox_findings(console, session),
+        endpoint_findings(console, session)
     );
     let nodes = pages::cluster::problems(status, &reports).into_iter();
-    let nodes = nodes.map(|text| Finding {
+    let nodes = nodes.map(|text| AttentionItem {
         tone: Tone::Bad,
         text,
         link: Some((pages::CLUSTER.address.into(), "View cluster")),
     });
-    let backup = last_backup_ms(console, session).and_then(|began_ms| of_backup(began_ms, now_ms()));
-    let mut all: Vec<Finding> = nodes.chain(keys).chain(inboxes).chain(endpoints).chain(backup).collect();
+    let backup = last_backup_ms(console, session).and_then(|began_ms| backup_finding(began_ms, now_ms()));
+    let mut all: Vec<AttentionItem> = nodes.chain(keys).chain(inboxes).chain(endpoints).chain(backup).collect();
     all.sort_by_key(|finding| finding.tone);
     all
 }
 
 /// Returns the time of the last backup if the session may see it. The API reveals it in the backup status and as a
 /// metric, so either permission is enough.
-fn last_backup_ms(console: &Console, session: &Session) -> Option<u64> {
+fn last_backup_ms(console: &Console, session: &ConsoleSession) -> Option<u64> {
     let may_see = session.may(Permission::Backups) || session.may(Permission::Metrics);
     console.api.service.stats().last_backup_ms.filter(|_| may_see)
 }
 
-fn of_backup(began_ms: u64, now_ms: u64) -> Option<Finding> {
+fn backup_finding(began_ms: u64, now_ms: u64) -> Option<AttentionItem> {
     let age_ms = Some(now_ms.saturating_sub(began_ms)).filter(|age_ms| *age_ms > BACKUP_AGE_MS_MAX)?;
-    Some(Finding {
+    Some(AttentionItem {
         tone: Tone::Warning,
         text: format!("The last good backup is {} old.", duration(age_ms)),
         link: None,
     })
 }
 
-async fn of_keys(console: &Console, session: &Session) -> Option<Finding> {
+async fn indeterminate_keys_finding(console: &Console, session: &ConsoleSession) -> Option<AttentionItem> {
     session.check(Permission::Keys).ok()?;
     let text =
         match console.api.service.unsettled(UNSETTLED_MAX, Instant::now() + KEYS_TIMEOUT).await.map(|all| all.len()) {
@@ -80,16 +80,16 @@ async fn of_keys(console: &Console, session: &Session) -> Option<Finding> {
             Ok(keys) => format!("At least {keys} idempotency keys wait for a decision."),
             Err(_) => "A shard doesn't answer, so idempotency keys may wait for a decision.".to_owned(),
         };
-    Some(Finding { tone: Tone::Warning, text, link: Some((pages::KEYS.address.into(), "Review keys")) })
+    Some(AttentionItem { tone: Tone::Warning, text, link: Some((pages::KEYS.address.into(), "Review keys")) })
 }
 
-async fn of_inboxes(console: &Console, session: &Session) -> Vec<Finding> {
+async fn inbox_findings(console: &Console, session: &ConsoleSession) -> Vec<AttentionItem> {
     if session.check(Unbound(Permission::Webhooks)).is_err() {
         return Vec::new();
     }
     let (reports, gates) = (nodes::gates(console).await, console.api.service.local_gates().unwrap_or_default());
     let finding =
-        |tone, inbox: &Inbox, text| Finding { tone, text, link: Some((pages::inbox::path(inbox), "View inbox")) };
+        |tone, inbox: &Inbox, text| AttentionItem { tone, text, link: Some((pages::inbox::path(inbox), "View inbox")) };
     let mut by_inbox = BTreeMap::<_, Vec<_>>::new();
     for of_node in reports.iter().flat_map(|report| &report.verifications) {
         by_inbox.entry(&of_node.inbox).or_default().push(of_node);
@@ -126,17 +126,17 @@ fn worrying_refusal<'v>(of_nodes: &[&'v VerificationStats], now_ms: u64) -> Opti
     worrying.map(|(_, refused)| refused).max_by_key(|refused| refused.last_wall_ms)
 }
 
-async fn of_endpoints(console: &Console, session: &Session) -> Vec<Finding> {
+async fn endpoint_findings(console: &Console, session: &ConsoleSession) -> Vec<AttentionItem> {
     if !session.may(Permission::Webhooks) {
         return Vec::new();
     }
-    let list = failing::list(console).await;
+    let list = failing_endpoints::list(console).await;
     let kinds = [(false, "failing"), (true, "disabled after failures")];
     let findings = kinds.into_iter().filter_map(|(is_disabled, state)| {
         let rows = list.rows.iter().filter(|row| row.is_disabled == is_disabled).count() as u64;
         let (least, verb) = (if list.has_more { "At least " } else { "" }, if rows == 1 { "is" } else { "are" });
         let text = format!("{least}{} {verb} {state}.", count(rows, "endpoint"));
-        (rows > 0).then_some(Finding {
+        (rows > 0).then_some(AttentionItem {
             tone: Tone::Warning,
             text,
             link: Some((pages::DELIVERIES.address.into(), "View endpoints")),
@@ -165,7 +165,7 @@ mod tests {
 
     #[test]
     fn a_backup_needs_attention_after_26_hours() {
-        let text = |began_ms, now_ms| of_backup(began_ms, now_ms).map(|finding| finding.text);
+        let text = |began_ms, now_ms| backup_finding(began_ms, now_ms).map(|finding| finding.text);
         assert_eq!((text(0, BACKUP_AGE_MS_MAX), text(9, 0)), (None, None));
         assert_eq!(text(0, 3 * 86_400_000).as_deref(), Some("The last good backup is 3 days old."));
     }

@@ -13,14 +13,14 @@ use tokio::time::Instant;
 use super::{
     Console, ConsoleQuery, applications,
     pages::{self, ErrorPage},
-    session::Session,
+    session::ConsoleSession,
 };
 
 const EVENTS_SHOWN: usize = 50;
 
 pub async fn list(
     State(console): State<Arc<Console>>,
-    session: Session,
+    session: ConsoleSession,
     Deadline(deadline): Deadline,
     Query(shown): Query<ConsoleQuery>,
 ) -> Result<Markup, ErrorPage> {

@@ -30,7 +30,7 @@ use super::{
     Console, ConsoleQuery, customers,
     pages::{self, ErrorPage, bans::CustomerBans},
     refusals,
-    session::Session,
+    session::ConsoleSession,
 };
 use crate::page::{Form, duration};
 
@@ -39,7 +39,7 @@ const BANS_SHOWN: usize = 20;
 
 pub async fn list(
     State(console): State<Arc<Console>>,
-    session: Session,
+    session: ConsoleSession,
     Deadline(deadline): Deadline,
     Query(shown): Query<ConsoleQuery>,
 ) -> Result<Markup, ErrorPage> {
@@ -53,7 +53,7 @@ pub async fn list(
 }
 
 /// Finds the active bans for a customer page, with the best matches first.
-pub async fn find(app: &App, session: &Session, searches: &[RefusalSearch], deadline: Instant) -> CustomerBans {
+pub async fn find(app: &App, session: &ConsoleSession, searches: &[RefusalSearch], deadline: Instant) -> CustomerBans {
     if !session.may(Permission::Policies) && !session.may(Permission::Support) {
         return CustomerBans::default();
     }
@@ -75,7 +75,7 @@ pub async fn find(app: &App, session: &Session, searches: &[RefusalSearch], dead
 /// Bans a key, and redirects back to the page that had the form, or else to the key's customer page.
 pub async fn ban(
     State(console): State<Arc<Console>>,
-    session: Session,
+    session: ConsoleSession,
     Deadline(deadline): Deadline,
     form: Form,
 ) -> Result<Redirect, ErrorPage> {
@@ -88,5 +88,5 @@ pub async fn ban(
     let before = customers::meter(app, &reset::resolve_policy(app, &policy, deadline).await?, &key, deadline).await;
     ban::ban(app, policy.clone(), key.clone(), ban_ms, deadline).await?;
     let is_unused = before.is_ok_and(|meter| !meter.is_used()) && !refusals::has_refused(app, &policy, &key).await;
-    Ok(pages::key_actions::go_back(&form, &key, if is_unused { "banned-unused" } else { "banned" }))
+    Ok(pages::key_actions::redirect_back(&form, &key, if is_unused { "banned-unused" } else { "banned" }))
 }

@@ -28,12 +28,12 @@ use tokio::time::Instant;
 
 use super::{
     Console, ConsoleQuery, applications, bans,
-    customers::{AT_ONCE, meter, meters},
+    customers::{READ_CONCURRENCY, meter, meters},
     pages::{self, ErrorPage, customers::OtherSearchResults},
     refusals,
-    session::Session,
+    session::ConsoleSession,
 };
-use crate::page::{Form, usage::Meter};
+use crate::page::{Form, usage::UsageMeter};
 
 const CUSTOMERS_SHOWN: usize = 50;
 /// The most customers for which a search by name looks up refusals and usage. Each costs a query to all nodes and
@@ -43,24 +43,24 @@ const NAMES_LOOKED_UP: usize = 10;
 pub const ASSIGNMENTS_READ: usize = 1_000;
 
 #[derive(Default)]
-pub struct Customer<'p> {
+pub struct CustomerRow<'p> {
     /// The name of the customer's application.
     pub name: Option<String>,
     /// For each of the customer's plans, the policies in which it is assigned.
     pub plans: BTreeMap<&'p str, Vec<&'p Policy>>,
     /// The customer's usage under one policy, preferably a quota.
-    pub meter: Option<Meter>,
+    pub meter: Option<UsageMeter>,
 }
 
-pub struct Customers<'p> {
-    pub by_key: BTreeMap<String, Customer<'p>>,
+pub struct CustomerListPage<'p> {
+    pub by_key: BTreeMap<String, CustomerRow<'p>>,
     /// The next page begins after this key.
     pub more_after: Option<String>,
 }
 
 pub async fn list(
     State(console): State<Arc<Console>>,
-    session: Session,
+    session: ConsoleSession,
     Deadline(deadline): Deadline,
     Query(shown): Query<ConsoleQuery>,
 ) -> Result<Markup, ErrorPage> {
@@ -70,7 +70,8 @@ pub async fn list(
     let mut policies = app.service.policies(deadline).await.map_err(Problem::from)?;
     policies.retain(|policy| !policy.spec.plans.is_empty());
     let count = if text.is_empty() && shown.plan.is_empty() { CUSTOMERS_SHOWN } else { ASSIGNMENTS_READ };
-    let Customers { mut by_key, mut more_after } = assigned(app, &policies, &shown.after, count, deadline).await?;
+    let CustomerListPage { mut by_key, mut more_after } =
+        read_assignments(app, &policies, &shown.after, count, deadline).await?;
     let mut has_unread_names = false;
     if sees_names && !text.is_empty() {
         let (found, older) = applications::search(app, &text, None, deadline).await?;
@@ -92,7 +93,7 @@ pub async fn list(
         let (bans, used, refused) = tokio::join!(
             bans::find(app, &session, searches, deadline),
             try_join_all(keys.iter().map(|key| most_used(app, key, deadline))),
-            session.with(Permission::Support, refusals::find(app, &session, searches, deadline))
+            session.if_permitted(Permission::Support, refusals::find(app, &session, searches, deadline))
         );
         (found.bans, found.refusals) = (bans, refused.transpose()?);
         if let Some(table) = found.refusals.as_mut().filter(|_| !left_out.is_empty()) {
@@ -113,8 +114,9 @@ pub async fn list(
         by_key.split_off(&first_hidden);
         more_after = by_key.keys().next_back().cloned();
     }
-    join_all(by_key.iter_mut().map(|(key, customer)| customer.complete(app, key, sees_names, deadline))).await;
-    let content = pages::customers::content(&Customers { by_key, more_after }, &found, &policies, &gates(app), &shown);
+    join_all(by_key.iter_mut().map(|(key, customer)| customer.load_details(app, key, sees_names, deadline))).await;
+    let content =
+        pages::customers::content(&CustomerListPage { by_key, more_after }, &found, &policies, &gates(app), &shown);
     Ok(session.page(pages::CUSTOMERS, content))
 }
 
@@ -128,7 +130,7 @@ fn gates(app: &App) -> Vec<Arc<Gate>> {
 /// shown.
 pub async fn find_by_credential(
     State(console): State<Arc<Console>>,
-    session: Session,
+    session: ConsoleSession,
     form: Form,
 ) -> Result<Redirect, ErrorPage> {
     session.check(Either(Permission::Limits, Permission::Support))?;
@@ -139,23 +141,23 @@ pub async fn find_by_credential(
 }
 
 /// Returns the meter under which this exact key has the smallest share left, if it has used any.
-async fn most_used(app: &App, key: &str, deadline: Instant) -> Result<Option<Meter>, Problem> {
+async fn most_used(app: &App, key: &str, deadline: Instant) -> Result<Option<UsageMeter>, Problem> {
     let enforced = meters(app, key, deadline).await?.policies.into_iter().filter(|(policy, _)| !policy.spec.is_shadow);
-    let used = enforced.filter_map(|(_, meter)| meter.ok()).filter(Meter::is_used);
+    let used = enforced.filter_map(|(_, meter)| meter.ok()).filter(UsageMeter::is_used);
     Ok(used.min_by_key(|it| u128::from(it.usage.remaining) * 1_000 / u128::from(it.usage.limit.max(1))))
 }
 
 /// Reads `count` assignments of each policy. Keys after `more_after` may be missing some of their plans.
-async fn assigned<'p>(
+async fn read_assignments<'p>(
     app: &App,
     policies: &'p [Policy],
     after: &str,
     count: usize,
     deadline: Instant,
-) -> Result<Customers<'p>, Problem> {
-    let mut all = Customers { by_key: BTreeMap::new(), more_after: None };
+) -> Result<CustomerListPage<'p>, Problem> {
+    let mut all = CustomerListPage { by_key: BTreeMap::new(), more_after: None };
     let after = Some(after.to_owned()).filter(|after| !after.is_empty());
-    for batch in policies.chunks(AT_ONCE) {
+    for batch in policies.chunks(READ_CONCURRENCY) {
         let read = |policy| assignments::page(app, policy, after.clone(), count, deadline);
         for (policy, found) in batch.iter().zip(try_join_all(batch.iter().map(read)).await?) {
             let last = found.data.last().filter(|_| !found.done).map(|last| last.key.clone());
@@ -171,9 +173,9 @@ async fn assigned<'p>(
     Ok(all)
 }
 
-impl Customer<'_> {
+impl CustomerRow<'_> {
     /// Loads the customer's name and usage. A value that can't be read stays empty.
-    async fn complete(&mut self, app: &App, key: &str, sees_names: bool, deadline: Instant) {
+    async fn load_details(&mut self, app: &App, key: &str, sees_names: bool, deadline: Instant) {
         if sees_names && self.name.is_none() {
             self.name = applications::find(app, key, deadline).await.ok().flatten().map(|found| found.spec.name);
         }

@@ -33,14 +33,14 @@ use super::{
     Console, ConsoleQuery, applications, bans,
     pages::{self, ErrorPage, customer::CustomerPage},
     refusals,
-    session::Session,
+    session::ConsoleSession,
 };
-use crate::page::{self, Form, usage::Meter};
+use crate::page::{self, Form, usage::UsageMeter};
 
 /// The most policies whose usage a customer's page reads. Those with plans come first.
 const POLICIES_SHOWN: usize = 100;
 /// The number of policies that are read concurrently.
-pub const AT_ONCE: usize = 8;
+pub const READ_CONCURRENCY: usize = 8;
 const KEYS_SHOWN: u32 = 10;
 /// The form value that means "no plan". No plan can have this name.
 pub const NO_PLAN: &str = "-";
@@ -48,7 +48,7 @@ pub const NO_PLAN: &str = "-";
 /// Shows a customer's page. Each section needs its own permission, and can fail without affecting the others.
 pub async fn show(
     State(console): State<Arc<Console>>,
-    session: Session,
+    session: ConsoleSession,
     Deadline(deadline): Deadline,
     Query(shown): Query<ConsoleQuery>,
 ) -> Result<Markup, ErrorPage> {
@@ -62,36 +62,36 @@ pub async fn show(
     let searches = &refusals::searches(None, &[key]);
     let (bans, refusals, usage, keys, application) = tokio::join!(
         bans::find(app, &session, searches, deadline),
-        session.with(Permission::Support, refusals::find(app, &session, searches, deadline)),
-        session.about_customer(Permission::Limits, meters(app, key, deadline)),
-        session.about_customer(Permission::Keys, records(app, key, deadline)),
-        session.about_customer(Permission::Webhooks, applications::with_endpoints(app, key, deadline)),
+        session.if_permitted(Permission::Support, refusals::find(app, &session, searches, deadline)),
+        session.if_permitted_or_support(Permission::Limits, meters(app, key, deadline)),
+        session.if_permitted_or_support(Permission::Keys, records(app, key, deadline)),
+        session.if_permitted_or_support(Permission::Webhooks, applications::with_endpoints(app, key, deadline)),
     );
     let page = CustomerPage { key, bans, refusals, usage, keys, application, session: &session };
     Ok(session.page_in(pages::CUSTOMERS, key, page.content(&shown.done)))
 }
 
-pub async fn meter(app: &App, policy: &Policy, key: &str, deadline: Instant) -> Result<Meter, Problem> {
+pub async fn meter(app: &App, policy: &Policy, key: &str, deadline: Instant) -> Result<UsageMeter, Problem> {
     let key = reset::command(policy.name.to_string(), key.to_owned())?.key;
-    Meter::read(app, policy, &key, deadline).await
+    UsageMeter::read(app, policy, &key, deadline).await
 }
 
 /// A customer's usage under each policy.
-pub struct Usage {
-    pub policies: Vec<(Policy, Result<Meter, Problem>)>,
+pub struct CustomerUsage {
+    pub policies: Vec<(Policy, Result<UsageMeter, Problem>)>,
     pub left_out: usize,
 }
 
-pub async fn meters(app: &App, key: &str, deadline: Instant) -> Result<Usage, Problem> {
+pub async fn meters(app: &App, key: &str, deadline: Instant) -> Result<CustomerUsage, Problem> {
     let mut policies = app.service.policies(deadline).await?;
     policies.sort_by_key(|policy| (policy.spec.plans.is_empty(), policy.spec.is_plain_rate()));
     let left_out = policies.len().saturating_sub(POLICIES_SHOWN);
     policies.truncate(POLICIES_SHOWN);
     let mut meters = Vec::new();
-    for batch in policies.chunks(AT_ONCE) {
+    for batch in policies.chunks(READ_CONCURRENCY) {
         meters.extend(join_all(batch.iter().map(|policy| meter(app, policy, key, deadline))).await);
     }
-    Ok(Usage { policies: policies.into_iter().zip(meters).collect(), left_out })
+    Ok(CustomerUsage { policies: policies.into_iter().zip(meters).collect(), left_out })
 }
 
 /// Returns some idempotency keys of an account, and whether there are more. Indeterminate keys come first.
@@ -109,7 +109,7 @@ async fn records(app: &App, account: &str, deadline: Instant) -> Result<(Vec<Rec
 /// Gives a customer a plan or an anchor, in one policy or in all to which it applies.
 pub async fn assign(
     State(console): State<Arc<Console>>,
-    session: Session,
+    session: ConsoleSession,
     Deadline(deadline): Deadline,
     form: Form,
 ) -> Result<Redirect, ErrorPage> {

@@ -18,30 +18,30 @@ use onceward_settings::Permission;
 use super::{
     Console, ConsoleQuery,
     pages::{self, ErrorPage, endpoint::EndpointPage},
-    session::Session,
+    session::ConsoleSession,
 };
-use crate::{page::Form, portal::deliveries::Deliveries};
+use crate::{page::Form, portal::deliveries::DeliveryReader};
 
 const ATTEMPTS_SHOWN: u32 = 25;
 
-fn names(app: &str, endpoint: &str) -> Result<(AppRef, EndpointRef), Problem> {
+fn parse_endpoint_ids(app: &str, endpoint: &str) -> Result<(AppRef, EndpointRef), Problem> {
     let names = AppId::parse(app).map(AppRef::Id).zip(EndpointRef::parse(endpoint).ok());
     names.ok_or_else(|| Problem::not_found("there is no such endpoint"))
 }
 
 pub async fn show(
     State(console): State<Arc<Console>>,
-    session: Session,
+    session: ConsoleSession,
     Deadline(deadline): Deadline,
     Query(shown): Query<ConsoleQuery>,
 ) -> Result<Markup, ErrorPage> {
     session.check(Either(Permission::Webhooks, Permission::Support))?;
-    let (app, (owner, endpoint)) = (&console.api, names(&shown.app, &shown.endpoint)?);
+    let (app, (owner, endpoint)) = (&console.api, parse_endpoint_ids(&shown.app, &shown.endpoint)?);
     let (owner, endpoint): (AppView, EndpointView) = tokio::try_join!(
         run_query(app, WebhookQuery::App { app: owner.clone() }, deadline),
         run_query(app, WebhookQuery::Endpoint { app: owner, endpoint }, deadline),
     )?;
-    let deliveries = Deliveries { app, owner: owner.id, endpoint: &endpoint, deadline };
+    let deliveries = DeliveryReader { app, owner: owner.id, endpoint: &endpoint, deadline };
     let before = MessageId::parse(&shown.before).map(|id| id.0);
     let (messages, attempts, health) = tokio::try_join!(
         deliveries.list(shown.q.trim(), false, before),
@@ -56,7 +56,7 @@ pub async fn show(
 
 pub async fn resend(
     State(console): State<Arc<Console>>,
-    session: Session,
+    session: ConsoleSession,
     Deadline(deadline): Deadline,
     form: Form,
 ) -> Result<Redirect, ErrorPage> {
@@ -66,7 +66,7 @@ pub async fn resend(
         audit::detail(name, value);
     }
     let back = pages::endpoint::path(owner, endpoint, &[("done", "resent")]);
-    let (app, endpoint) = names(owner, endpoint)?;
+    let (app, endpoint) = parse_endpoint_ids(owner, endpoint)?;
     let message = MessageRef::parse(message).map_err(|_| Problem::not_found("there is no such message"))?;
     submit_action::<()>(&console.api, WebhookAction::Resend(Resend { app, message, endpoint }), None, deadline).await?;
     Ok(Redirect::to(&back))

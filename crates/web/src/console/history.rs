@@ -40,7 +40,7 @@ impl Activity {
 }
 
 #[derive(Debug, Default)]
-pub struct History(Mutex<HistoryState>);
+pub struct ActivityHistory(Mutex<HistoryState>);
 
 #[derive(Debug, Default)]
 struct HistoryState {
@@ -49,7 +49,7 @@ struct HistoryState {
     slots: BTreeMap<u64, Activity>,
 }
 
-impl History {
+impl ActivityHistory {
     fn record_totals(&self, totals: Activity, now_ms: u64) {
         let now = now_ms / 1_000 / SLOT_S;
         let mut state = self.0.lock();
@@ -72,7 +72,7 @@ impl History {
 }
 
 /// Starts the sampling task. It holds only a weak reference to the console, and exits when that is dropped.
-pub fn record(console: &Arc<Console>) {
+pub fn start_recording(console: &Arc<Console>) {
     let console = Arc::downgrade(console);
     tokio::spawn(abort_on_panic(async move {
         let mut seconds = tokio::time::interval(Duration::from_secs(1));
@@ -90,7 +90,7 @@ mod tests {
 
     #[test]
     fn a_slot_has_what_the_counters_grew_by_and_old_slots_are_forgotten() {
-        let (history, at_ms) = (History::default(), 1_800_000_000_000);
+        let (history, at_ms) = (ActivityHistory::default(), 1_800_000_000_000);
         for (after_ms, delivered) in [(0, 2), (4_000, 3), (10_000, 10)] {
             history.record_totals(Activity { delivered, ..Activity::default() }, at_ms + after_ms);
         }

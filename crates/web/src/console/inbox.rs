@@ -28,11 +28,11 @@ use tokio::time::Instant;
 use super::{
     Console, ConsoleQuery, nodes,
     pages::{self, ErrorPage},
-    session::Session,
+    session::ConsoleSession,
 };
 use crate::{
     page::Form,
-    portal::deliveries::{Deliveries, attempts_of_message},
+    portal::deliveries::{DeliveryReader, attempts_of_message},
 };
 
 /// Returns the inbox with these names, and its stored state, which exists once it has received an event.
@@ -66,7 +66,7 @@ async fn find_event(
 
 pub async fn show(
     State(console): State<Arc<Console>>,
-    session: Session,
+    session: ConsoleSession,
     PathSegments((gate, name)): PathSegments<(String, String)>,
     Deadline(deadline): Deadline,
     Query(shown): Query<ConsoleQuery>,
@@ -80,7 +80,7 @@ pub async fn show(
             let query = WebhookQuery::Endpoint { app: AppRef::Id(*app), endpoint: EndpointRef::Id(*endpoint) };
             let endpoint: EndpointView = run_query(api, query, deadline).await?;
             let before: Option<Id> = MessageId::parse(&shown.before).map(|id| id.0);
-            let deliveries = Deliveries { app: api, owner: *app, endpoint: &endpoint, deadline };
+            let deliveries = DeliveryReader { app: api, owner: *app, endpoint: &endpoint, deadline };
             deliveries.list(shown.q.trim(), shown.status == "failed", before).await?
         }
         None if route.is_some() => ListPage { items: Vec::new(), done: true, cursor: None },
@@ -94,7 +94,7 @@ pub async fn show(
 
 pub async fn show_event(
     State(console): State<Arc<Console>>,
-    session: Session,
+    session: ConsoleSession,
     PathSegments(names): PathSegments<(String, String, String)>,
     Deadline(deadline): Deadline,
     Query(shown): Query<ConsoleQuery>,
@@ -110,9 +110,9 @@ pub async fn show_event(
 }
 
 /// Resends an event, or skips it.
-pub async fn act(
+pub async fn resend_or_skip(
     State(console): State<Arc<Console>>,
-    session: Session,
+    session: ConsoleSession,
     PathSegments(names): PathSegments<(String, String, String)>,
     Deadline(deadline): Deadline,
     form: Form,

@@ -20,7 +20,7 @@ use serde_json::json;
 use super::{
     Console, ConsoleQuery,
     pages::{self, ErrorPage},
-    session::Session,
+    session::ConsoleSession,
 };
 use crate::page::Form;
 
@@ -29,7 +29,7 @@ pub const UNSETTLED_MAX: u32 = 50;
 
 pub async fn list(
     State(console): State<Arc<Console>>,
-    session: Session,
+    session: ConsoleSession,
     Deadline(deadline): Deadline,
     Query(shown): Query<ConsoleQuery>,
 ) -> Result<Markup, ErrorPage> {
@@ -40,7 +40,7 @@ pub async fn list(
 
 pub async fn show(
     State(console): State<Arc<Console>>,
-    session: Session,
+    session: ConsoleSession,
     Deadline(deadline): Deadline,
     Query(ConsoleQuery { account, key, .. }): Query<ConsoleQuery>,
 ) -> Result<Markup, ErrorPage> {
@@ -56,7 +56,7 @@ pub async fn show(
 /// Resolves an indeterminate key: `done` stores a response for it, and `free` releases it.
 pub async fn settle(
     State(console): State<Arc<Console>>,
-    session: Session,
+    session: ConsoleSession,
     PathSegments(action): PathSegments<String>,
     Deadline(deadline): Deadline,
     form: Form,

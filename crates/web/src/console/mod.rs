@@ -9,7 +9,8 @@ mod bans;
 mod customer_list;
 mod customers;
 mod endpoint;
-mod failing;
+mod failing_endpoints;
+mod form_merge;
 mod history;
 mod inbox;
 mod keys;
@@ -19,7 +20,6 @@ mod policies;
 mod policy_form;
 mod refusals;
 mod session;
-mod stale_form;
 
 use std::sync::Arc;
 
@@ -45,7 +45,7 @@ use onceward_settings::Permission;
 use pages::ErrorPage;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use session::Session;
+use session::ConsoleSession;
 
 use crate::page::{self, Form, ui};
 
@@ -55,8 +55,8 @@ pub struct Console {
     gateway: Arc<Gateway>,
     /// The cached responses to the console's recent queries of all nodes.
     response_cache: nodes::ResponseCache,
-    failing: failing::Cache,
-    history: history::History,
+    failing: failing_endpoints::FailingEndpointCache,
+    history: history::ActivityHistory,
 }
 
 impl Console {
@@ -68,7 +68,7 @@ impl Console {
     /// Starts recording the node's history, and returns the handler for queries from other nodes' consoles. The node
     /// keeps that handler, so it holds only a weak reference, to avoid a cycle.
     pub fn peer_request_handler(self: &Arc<Console>) -> impl Fn(&[u8]) -> Bytes + Send + Sync + use<> {
-        history::record(self);
+        history::start_recording(self);
         let console = Arc::downgrade(self);
         move |peer_request| console.upgrade().map(|console| nodes::response(&console, peer_request)).unwrap_or_default()
     }
@@ -103,7 +103,7 @@ pub fn pages() -> Pages<Arc<Console>> {
         .route("/console/gates", post(explain_request), Unaudited)
         .route("/console/inbox/{gate}/{inbox}", get(inbox::show), Unaudited)
         .route("/console/inbox/{gate}/{inbox}/{event}", get(inbox::show_event), Unaudited)
-        .route("/console/inbox/{gate}/{inbox}/{event}", post(inbox::act), Change(AuditSection::Cluster))
+        .route("/console/inbox/{gate}/{inbox}/{event}", post(inbox::resend_or_skip), Change(AuditSection::Cluster))
         .route("/console/webhooks", get(webhooks_page), Unaudited)
         .route("/console/webhooks/failing", get(webhooks_part), Unaudited)
         .route("/console/webhooks/open", post(applications::open), Change(AuditSection::Cluster))
@@ -112,7 +112,7 @@ pub fn pages() -> Pages<Arc<Console>> {
         .route("/console/audit", get(audit::list), Unaudited)
         .route("/console/session", post(session::open), Change(AuditSection::Cluster))
         .route("/console/sign-out", post(session::close), Change(AuditSection::Cluster))
-        .guarded_by(page::protect)
+        .guarded_by(page::security_middleware)
         .route("/console/assets/{file}", get(page::asset), Unaudited)
         .route("/", get(root), Unaudited)
 }
@@ -157,41 +157,41 @@ pub struct ConsoleQuery {
     done: String,
 }
 
-async fn overview_page(State(console): State<Arc<Console>>, session: Session) -> Response {
+async fn overview_page(State(console): State<Arc<Console>>, session: ConsoleSession) -> Response {
     if !session.may(Permission::Cluster) {
         return Redirect::to(pages::CUSTOMERS.address).into_response();
     }
     session.page(pages::OVERVIEW, pages::overview::content(&overview_now(&console, &session).await)).into_response()
 }
 
-async fn overview_part(State(console): State<Arc<Console>>, session: Session) -> Result<Markup, ErrorPage> {
+async fn overview_part(State(console): State<Arc<Console>>, session: ConsoleSession) -> Result<Markup, ErrorPage> {
     session.check(Permission::Cluster)?;
     Ok(overview_now(&console, &session).await)
 }
 
-async fn overview_now(console: &Console, session: &Session) -> Markup {
+async fn overview_now(console: &Console, session: &ConsoleSession) -> Markup {
     let (status, checks, activity) = tokio::join!(
         console.api.service.cluster(false),
-        session.with(Permission::Limits, nodes::now(console)),
-        session.with(Permission::Webhooks, nodes::activity(console)),
+        session.if_permitted(Permission::Limits, nodes::now(console)),
+        session.if_permitted(Permission::Webhooks, nodes::activity(console)),
     );
     let findings = attention::findings(console, session, &status).await;
     pages::overview::now(&findings, &status, checks.as_ref(), activity.as_ref())
 }
 
-async fn limits_page(State(console): State<Arc<Console>>, session: Session) -> Result<Markup, ErrorPage> {
+async fn limits_page(State(console): State<Arc<Console>>, session: ConsoleSession) -> Result<Markup, ErrorPage> {
     session.check(Permission::Limits)?;
     Ok(session.page(pages::TRAFFIC, pages::limits::content(&pages::limits::now(&nodes::now(&console).await))))
 }
 
-async fn limits_part(State(console): State<Arc<Console>>, session: Session) -> Result<Markup, ErrorPage> {
+async fn limits_part(State(console): State<Arc<Console>>, session: ConsoleSession) -> Result<Markup, ErrorPage> {
     session.check(Permission::Limits)?;
     Ok(pages::limits::now(&nodes::now(&console).await))
 }
 
 async fn gates_page(
     State(console): State<Arc<Console>>,
-    session: Session,
+    session: ConsoleSession,
     Deadline(deadline): Deadline,
 ) -> Result<Markup, ErrorPage> {
     session.check(Unbound(Permission::Gates))?;
@@ -201,7 +201,7 @@ async fn gates_page(
 
 async fn explain_request(
     State(console): State<Arc<Console>>,
-    session: Session,
+    session: ConsoleSession,
     Deadline(deadline): Deadline,
     form: Form,
 ) -> Result<Markup, ErrorPage> {
@@ -220,28 +220,31 @@ async fn explain_request(
         .page(pages::GATES, pages::gates::content(&gates, &nodes::gates(&console).await, &form, Some(&result_markup))))
 }
 
-async fn webhooks_page(State(console): State<Arc<Console>>, session: Session) -> Result<Markup, ErrorPage> {
+async fn webhooks_page(State(console): State<Arc<Console>>, session: ConsoleSession) -> Result<Markup, ErrorPage> {
     session.check(Permission::Webhooks)?;
     Ok(session.page(pages::DELIVERIES, pages::webhooks::content(&webhooks_now(&console).await)))
 }
 
-async fn webhooks_part(State(console): State<Arc<Console>>, session: Session) -> Result<Markup, ErrorPage> {
+async fn webhooks_part(State(console): State<Arc<Console>>, session: ConsoleSession) -> Result<Markup, ErrorPage> {
     session.check(Permission::Webhooks)?;
     Ok(webhooks_now(&console).await)
 }
 
 async fn webhooks_now(console: &Console) -> Markup {
-    let (activity, failing, (slowed, more)) =
-        tokio::join!(nodes::activity(console), failing::list(console), failing::slowed_rows(&console.api));
+    let (activity, failing, (slowed, more)) = tokio::join!(
+        nodes::activity(console),
+        failing_endpoints::list(console),
+        failing_endpoints::slowed_rows(&console.api)
+    );
     pages::webhooks::now(&activity, &failing, &pages::webhooks::slowed(&slowed, more))
 }
 
-async fn cluster_page(State(console): State<Arc<Console>>, session: Session) -> Result<Markup, ErrorPage> {
+async fn cluster_page(State(console): State<Arc<Console>>, session: ConsoleSession) -> Result<Markup, ErrorPage> {
     session.check(Permission::Cluster)?;
     Ok(session.page(pages::CLUSTER, pages::cluster::content(&cluster_now(&console).await)))
 }
 
-async fn cluster_part(State(console): State<Arc<Console>>, session: Session) -> Result<Markup, ErrorPage> {
+async fn cluster_part(State(console): State<Arc<Console>>, session: ConsoleSession) -> Result<Markup, ErrorPage> {
     session.check(Permission::Cluster)?;
     Ok(cluster_now(&console).await)
 }

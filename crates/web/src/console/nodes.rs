@@ -19,10 +19,10 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::{sync::Mutex, time::Instant};
 
 use super::{Console, history::Activity};
-use crate::slowed;
+use crate::slowed_endpoints;
 
 /// How long the nodes' responses are cached, so that the load doesn't grow with the number of viewers.
-pub const FRESH: Duration = Duration::from_secs(1);
+pub const CACHE_TTL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Serialize, Deserialize)]
 enum NodeQuery {
@@ -64,12 +64,12 @@ pub struct NodeReport {
     /// The number of webhook deliveries in flight.
     pub in_flight: u64,
     pub expiry_late_s: u64,
-    pub replicas: Vec<Replica>,
+    pub replicas: Vec<ReplicaReport>,
 }
 
 /// The state of a node's replica of one shard.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Replica {
+pub struct ReplicaReport {
     pub shard: u16,
     pub leader: Option<u16>,
     pub term: Option<u64>,
@@ -85,7 +85,7 @@ pub struct ResponseCache(Mutex<HashMap<Bytes, (Instant, NodeResponses)>>);
 
 /// Returns this node's response to a console's query. It is empty if the query is unknown.
 pub fn response(console: &Console, query: &[u8]) -> Bytes {
-    let answerers = [refusal_list::answer, slowed::handle_peer_request, token_renewal::handle_peer_request];
+    let answerers = [refusal_list::answer, slowed_endpoints::handle_peer_request, token_renewal::handle_peer_request];
     if let Some(answer) = answerers.into_iter().find_map(|answer| answer(&console.api, query)) {
         return answer;
     }
@@ -121,7 +121,7 @@ fn report(console: &Console) -> NodeReport {
         in_flight: console.api.dispatch_stats().in_flight,
         expiry_late_s: stats.expiry_late.as_secs(),
         replicas: replicas
-            .map(|shard| Replica {
+            .map(|shard| ReplicaReport {
                 shard: shard.id.0,
                 leader: shard.leader.map(|leader| leader.0),
                 term: shard.term,
@@ -149,7 +149,7 @@ fn failing_here(console: &Console) -> Vec<FailingEndpoint> {
 async fn query_all_nodes<T: DeserializeOwned>(console: &Console, query: NodeQuery) -> BTreeMap<NodeId, T> {
     let query = codec::encode(&query);
     let mut asked = console.response_cache.0.lock().await;
-    asked.retain(|_, (at, _)| at.elapsed() < FRESH);
+    asked.retain(|_, (at, _)| at.elapsed() < CACHE_TTL);
     let responses = match asked.get(&query) {
         Some((_, responses)) => responses.clone(),
         None => {

@@ -27,11 +27,10 @@ use tokio::time::Instant;
 use super::{
     Console, ConsoleQuery,
     customer_list::ASSIGNMENTS_READ,
-    customers, nodes,
+    customers, form_merge, nodes,
     pages::{self, ErrorPage, policy::PolicyPage},
     policy_form, refusals,
-    session::Session,
-    stale_form,
+    session::ConsoleSession,
 };
 use crate::page::{
     Form,
@@ -46,7 +45,7 @@ const ASSIGNMENTS_SHOWN: usize = 10;
 
 pub async fn list(
     State(console): State<Arc<Console>>,
-    session: Session,
+    session: ConsoleSession,
     Deadline(deadline): Deadline,
     Query(shown): Query<ConsoleQuery>,
 ) -> Result<Markup, ErrorPage> {
@@ -57,7 +56,7 @@ pub async fn list(
     Ok(session.page(pages::POLICIES, pages::policies::content(&found, &checks, &shown.q, may_create)))
 }
 
-pub async fn new(session: Session) -> Result<Markup, ErrorPage> {
+pub async fn new(session: ConsoleSession) -> Result<Markup, ErrorPage> {
     session.check(Unbound(Permission::Policies))?;
     let form = Form(vec![("algorithm".to_owned(), "token_bucket".to_owned())]);
     Ok(session.page_in(pages::POLICIES, "Create policy", pages::policy_form::new(&form, None)))
@@ -65,7 +64,7 @@ pub async fn new(session: Session) -> Result<Markup, ErrorPage> {
 
 pub async fn create(
     State(console): State<Arc<Console>>,
-    session: Session,
+    session: ConsoleSession,
     Deadline(deadline): Deadline,
     request: Request,
 ) -> Result<Response, ErrorPage> {
@@ -93,7 +92,7 @@ async fn store_new(console: &Console, name: &str, form: &Form, deadline: Instant
 
 /// Builds the policy that a form describes, and validates it as the API validates a request body.
 fn wanted(name: &PolicyName, stored: &Value, form: &Form) -> Result<PolicySpec, Problem> {
-    policies::parse(name, policy_form::changed(stored, form)?.to_string().as_bytes())
+    policies::parse(name, policy_form::apply_form(stored, form)?.to_string().as_bytes())
 }
 
 fn as_json(policy: &Policy) -> Value {
@@ -102,21 +101,21 @@ fn as_json(policy: &Policy) -> Value {
 
 pub async fn show(
     State(console): State<Arc<Console>>,
-    session: Session,
+    session: ConsoleSession,
     PathSegments(policy): PathSegments<String>,
     Deadline(deadline): Deadline,
     Query(shown): Query<ConsoleQuery>,
 ) -> Result<Markup, ErrorPage> {
     session.check(Permission::Limits)?;
     let policy = policies::stored_policy(&console.api, &policy, deadline).await?;
-    let form = policy_form::of_policy(&as_json(&policy));
+    let form = policy_form::from_policy(&as_json(&policy));
     Ok(render(&console, &session, &policy, &form, &shown, None, deadline).await)
 }
 
 /// Renders a policy's page. `form_feedback` is the preview of an edit, or the reason why it wasn't saved.
 async fn render(
     console: &Console,
-    session: &Session,
+    session: &ConsoleSession,
     policy: &Policy,
     form: &Form,
     shown: &ConsoleQuery,
@@ -138,14 +137,14 @@ async fn render(
     };
     let (hour, refusals, warnings, meter, assignments) = tokio::join!(
         nodes::hour(console, policy.name.as_str()),
-        session.with(Permission::Support, refusals::of_policy(&console.api, session, policy, deadline)),
+        session.if_permitted(Permission::Support, refusals::most_refused_keys(&console.api, session, policy, deadline)),
         policy_warnings::all_warnings(&console.api, policy),
         meter,
         assignments
     );
     let may_change = session.may(Permission::Policies);
     let may_reset = session.may_reset(policy);
-    let (minutes, original) = (&hour.minutes, &policy_form::of_policy(&as_json(policy)));
+    let (minutes, original) = (&hour.minutes, &policy_form::from_policy(&as_json(policy)));
     let page = PolicyPage {
         policy,
         warnings,
@@ -166,7 +165,7 @@ async fn render(
 
 pub async fn change(
     State(console): State<Arc<Console>>,
-    session: Session,
+    session: ConsoleSession,
     PathSegments(name): PathSegments<String>,
     Deadline(deadline): Deadline,
     request: Request,
@@ -175,7 +174,7 @@ pub async fn change(
     let form = Form::read(request, FORM_BYTES_MAX).await?;
     let (policy, merged, form_feedback, refused) = loop {
         let before = policies::stored_policy(&console.api, &name, deadline).await?;
-        if let Some((merged, changes)) = stale_form::merge(&form, &policy_form::of_policy(&as_json(&before))) {
+        if let Some((merged, changes)) = form_merge::merge(&form, &policy_form::from_policy(&as_json(&before))) {
             audit::detail("saved", "no");
             break (before, Some(merged), pages::policy::stale_warning(&changes), None);
         }
@@ -185,7 +184,7 @@ pub async fn change(
             // shown again with 200.
             Err(problem) => break (before, None, ui::error(&problem), Some(Extension(problem))),
         };
-        if let Some(form_feedback) = instead_of_saving(&console, &before, &wanted, &form, deadline).await? {
+        if let Some(form_feedback) = preview_or_confirmation(&console, &before, &wanted, &form, deadline).await? {
             audit::detail("saved", "no");
             break (before, None, form_feedback, None);
         }
@@ -213,7 +212,7 @@ fn condition(console: &Console, condition: WriteCondition) -> Option<WriteCondit
 
 /// Returns what to show instead of saving: the preview that the form asks for, or a confirmation prompt if the edit
 /// would lose data.
-async fn instead_of_saving(
+async fn preview_or_confirmation(
     console: &Console,
     before: &Policy,
     wanted: &PolicySpec,

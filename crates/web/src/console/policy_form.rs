@@ -59,7 +59,7 @@ pub fn keys(lines: &str) -> Vec<String> {
 
 /// Builds the form with a policy's editable fields. Each plan has one value in `plan_name`, `plan_limit`, `plan_burst`
 /// and `plan_overage`.
-pub fn of_policy(stored: &Value) -> Form {
+pub fn from_policy(stored: &Value) -> Form {
     let list = |name: &str| stored[name].as_array().into_iter().flatten().map(text).collect::<Vec<_>>();
     let denied = stored["overrides"].as_object().into_iter().flatten().filter(|(_, value)| value.is_string());
     let shown = |name: &str| match stored[name].as_u64() {
@@ -102,7 +102,7 @@ fn limit(algorithm: &str, [rate, burst, slots, overage]: [&str; 4]) -> Map<Strin
 }
 
 /// Applies the form to the stored policy, and returns the result as a body for the API.
-pub fn changed(stored: &Value, form: &Form) -> Result<Value, Problem> {
+pub fn apply_form(stored: &Value, form: &Form) -> Result<Value, Problem> {
     let mut policy = stored.as_object().cloned().unwrap_or_default();
     let (algorithm, one) = (form.one("algorithm"), |name: &str| form.one(name).trim());
     policy.insert("algorithm".to_owned(), algorithm.into());
@@ -171,9 +171,9 @@ mod tests {
             "name": "api", "algorithm": "token_bucket", "rate": "5/s", "burst": 9, "timeout_ms": 70, "exempt": ["a*"],
             "overrides": { "vip": { "rate": "9/s" }, "bad": "deny" }, "plans": { "pro": { "rate": "50/s" } },
         });
-        let shown = of_policy(&stored);
+        let shown = from_policy(&stored);
         assert_eq!((shown.one("burst"), shown.one("exempt"), shown.one("deny")), ("9", "a*", "bad"));
-        assert_eq!(changed(&stored, &shown).unwrap(), stored);
+        assert_eq!(apply_form(&stored, &shown).unwrap(), stored);
         let edited = form(&[
             ("algorithm", "sliding_window"),
             ("rate", " 7/s "),
@@ -185,14 +185,14 @@ mod tests {
             "name": "api", "algorithm": "sliding_window", "rate": "7/s", "timeout_ms": 70, "exempt": ["x", "y"],
             "overrides": { "vip": { "rate": "9/s" } }, "plans": { "pro": { "rate": "50/s" } },
         });
-        assert_eq!(changed(&stored, &edited).unwrap(), expected);
+        assert_eq!(apply_form(&stored, &edited).unwrap(), expected);
     }
 
     #[test]
     fn a_ban_is_shown_and_entered_with_a_unit() {
         let stored = json!({ "algorithm": "token_bucket", "rate": "5/s", "ban_ms": 900_000 });
-        assert_eq!(of_policy(&stored).one("ban_ms"), "15min");
-        let saved = |ban| changed(&stored, &form(&[("algorithm", "token_bucket"), ("ban_ms", ban)]));
+        assert_eq!(from_policy(&stored).one("ban_ms"), "15min");
+        let saved = |ban| apply_form(&stored, &form(&[("algorithm", "token_bucket"), ("ban_ms", ban)]));
         let bans = ["2h", ""].map(|ban| saved(ban).unwrap()["ban_ms"].as_u64());
         assert_eq!((bans, saved("3600").is_err()), ([Some(7_200_000), None], true));
     }
@@ -202,14 +202,14 @@ mod tests {
         let plans = json!({ "pro": { "rate": "9/day", "overage": "unlimited" }, "prepaid": { "rate": "0/day" } });
         let stored = json!({ "algorithm": "calendar", "rate": "5/day", "overage": 3, "keep_periods": 12, "plans": plans,
             "notify_at": [], "exempt": [], "overrides": {} });
-        assert_eq!(changed(&stored, &of_policy(&stored)).unwrap(), stored);
+        assert_eq!(apply_form(&stored, &from_policy(&stored)).unwrap(), stored);
     }
 
     #[test]
     fn a_default_burst_follows_its_rate() {
         let limit = json!({ "rate": "2/s", "burst": 2 });
         let shown =
-            of_policy(&json!({ "algorithm": "token_bucket", "rate": "2/s", "burst": 2, "plans": { "pro": limit } }));
+            from_policy(&json!({ "algorithm": "token_bucket", "rate": "2/s", "burst": 2, "plans": { "pro": limit } }));
         assert_eq!([shown.one("burst"), shown.one("plan_burst")], ["", ""]);
     }
 
@@ -218,15 +218,15 @@ mod tests {
         let keys = ["eve ", "mallory\nann", "\"quoted\"", "a\rb", "\u{a0}", "17"];
         let denied: Map<_, _> = keys.iter().map(|key| ((*key).to_owned(), "deny".into())).collect();
         let stored = json!({ "algorithm": "token_bucket", "rate": "5/s", "exempt": keys, "overrides": denied });
-        let mut sent = of_policy(&stored);
+        let mut sent = from_policy(&stored);
         // Browsers send every line ending as CRLF.
         sent.0.iter_mut().for_each(|(_, value)| *value = value.replace('\r', "\n").replace('\n', "\r\n"));
-        assert_eq!(changed(&stored, &sent).unwrap(), stored);
+        assert_eq!(apply_form(&stored, &sent).unwrap(), stored);
     }
 
     #[test]
     fn two_plans_cannot_have_one_name() {
         let plan = [("plan_name", "pro"), ("plan_limit", "5")];
-        assert!(changed(&Value::Null, &form(&[plan, plan].concat())).is_err());
+        assert!(apply_form(&Value::Null, &form(&[plan, plan].concat())).is_err());
     }
 }

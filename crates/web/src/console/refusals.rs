@@ -31,18 +31,18 @@ use super::{
     Console, ConsoleQuery,
     pages::{
         self, ErrorPage,
-        refusals::{BanState, RefusalTable, RowState},
+        refusals::{BanState, RefusalTable, RefusedKeyState},
     },
-    session::Session,
+    session::ConsoleSession,
 };
 use crate::page::Form;
 
 /// The most refused keys that a policy's page shows.
-const OF_POLICY_SHOWN: usize = 10;
+const POLICY_REFUSALS_SHOWN: usize = 10;
 
 pub async fn list(
     State(console): State<Arc<Console>>,
-    session: Session,
+    session: ConsoleSession,
     Deadline(deadline): Deadline,
     Query(shown): Query<ConsoleQuery>,
 ) -> Result<Markup, ErrorPage> {
@@ -64,7 +64,7 @@ pub fn searches(text: Option<&str>, customers: &[&str]) -> Vec<RefusalSearch> {
 
 pub async fn find(
     app: &App,
-    session: &Session,
+    session: &ConsoleSession,
     searches: &[RefusalSearch],
     deadline: Instant,
 ) -> Result<RefusalTable, Problem> {
@@ -84,9 +84,9 @@ fn add_new<T, K: PartialEq>(all: &mut Vec<T>, more: Vec<T>, identity: impl Fn(&T
 }
 
 /// Returns the keys that a policy has refused most often, and whether there are more.
-pub async fn of_policy(
+pub async fn most_refused_keys(
     app: &App,
-    session: &Session,
+    session: &ConsoleSession,
     policy: &Policy,
     deadline: Instant,
 ) -> Result<(RefusalTable, bool), Problem> {
@@ -94,8 +94,8 @@ pub async fn of_policy(
     let selection =
         RefusalFilter { policy: Some(policy.name.to_string()), by_count: true, only_shadow: policy.spec.is_shadow };
     let mut found = refusal_list::list(app, &RefusalSearch { selection, ..RefusalSearch::default() }).await?;
-    let has_more = found.data.len() > OF_POLICY_SHOWN;
-    found.data.truncate(OF_POLICY_SHOWN);
+    let has_more = found.data.len() > POLICY_REFUSALS_SHOWN;
+    found.data.truncate(POLICY_REFUSALS_SHOWN);
     // The policy's page already shows these among the policy's own warnings.
     found.warnings.clear();
     Ok((table(app, session, found, deadline).await, has_more))
@@ -108,14 +108,14 @@ pub async fn has_refused(app: &App, policy: &str, key: &str) -> bool {
     found.is_ok_and(|found| found.data.iter().any(|row| row.key == key))
 }
 
-async fn table(app: &App, session: &Session, found: RefusalsBody, deadline: Instant) -> RefusalTable {
+async fn table(app: &App, session: &ConsoleSession, found: RefusalsBody, deadline: Instant) -> RefusalTable {
     let state = async |row: &RefusedBody| {
         let Some(policy) = app.service.cached_policy(&row.policy) else {
-            return RowState { may_reset: false, may_ban: false, ban: BanState::Over };
+            return RefusedKeyState { may_reset: false, may_ban: false, ban: BanState::Over };
         };
         let may_be_banned = ["banned", "rate"].contains(&row.reason) && !row.shadow;
         let ban = if may_be_banned { ban_of(app, &policy, &row.key, deadline).await } else { BanState::Unknown };
-        RowState { may_reset: session.may_reset(&policy), may_ban: session.may_ban(&policy), ban }
+        RefusedKeyState { may_reset: session.may_reset(&policy), may_ban: session.may_ban(&policy), ban }
     };
     RefusalTable { states: join_all(found.data.iter().map(state)).await, found }
 }
@@ -130,7 +130,7 @@ async fn ban_of(app: &App, policy: &Policy, key: &str, deadline: Instant) -> Ban
 
 pub async fn reset(
     State(console): State<Arc<Console>>,
-    session: Session,
+    session: ConsoleSession,
     PathSegments(policy): PathSegments<String>,
     Deadline(deadline): Deadline,
     form: Form,
@@ -139,5 +139,5 @@ pub async fn reset(
     let key = form.one("key");
     audit::detail("key", key);
     reset::reset_bucket(&console.api, &caller, policy, key.to_owned(), deadline).await?;
-    Ok(pages::key_actions::go_back(&form, key, "filled"))
+    Ok(pages::key_actions::redirect_back(&form, key, "filled"))
 }

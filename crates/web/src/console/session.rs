@@ -23,18 +23,18 @@ use onceward_http::{
 use onceward_settings::Permission;
 
 use super::{Console, pages, pages::ErrorPage};
-use crate::page::{self, Form, Frame, Link};
+use crate::page::{self, Form, NavLink, PageLayout};
 
-const NAME: &str = "onceward-console";
+const COOKIE_NAME: &str = "onceward-console";
 
-pub struct Session {
+pub struct ConsoleSession {
     caller: Caller,
     /// Whether the user has signed in with a token. It is false for a local browser on a node without configured
     /// tokens.
     has_token: bool,
 }
 
-impl Session {
+impl ConsoleSession {
     /// Checks that the session has the access that the equivalent API operation requires.
     pub fn check(&self, access: impl Into<Access>) -> Result<Caller, Problem> {
         self.caller.check_access(access.into())?;
@@ -55,41 +55,41 @@ impl Session {
 
     /// Like [`ConsoleSession::if_permitted`], for a section of a customer's page, which the permission `support` may
     /// also see.
-    pub async fn about_customer<T>(&self, right: Permission, read: impl Future<Output = T>) -> Option<T> {
-        self.with(if self.may(right) { right } else { Permission::Support }, read).await
+    pub async fn if_permitted_or_support<T>(&self, right: Permission, read: impl Future<Output = T>) -> Option<T> {
+        self.if_permitted(if self.may(right) { right } else { Permission::Support }, read).await
     }
 
     /// Runs `read` only if the session has the permission, and otherwise returns `None`.
-    pub async fn with<T>(&self, right: Permission, read: impl Future<Output = T>) -> Option<T> {
+    pub async fn if_permitted<T>(&self, right: Permission, read: impl Future<Output = T>) -> Option<T> {
         if self.may(right) { Some(read.await) } else { None }
     }
 
-    pub fn page(&self, link: Link, content: Markup) -> Markup {
+    pub fn page(&self, link: NavLink, content: Markup) -> Markup {
         self.page_in(link, link.name, content)
     }
 
     /// Renders a subpage of a navigation link. The navigation lists only the pages that the session may open.
-    pub fn page_in(&self, link: Link, title: &str, content: Markup) -> Markup {
-        let links: Vec<Link> = pages::LINKS
+    pub fn page_in(&self, link: NavLink, title: &str, content: Markup) -> Markup {
+        let links: Vec<NavLink> = pages::LINKS
             .iter()
             .filter(|(_, rights)| rights.iter().any(|right| self.may(*right)))
             .map(|(link, _)| *link)
             .chain([pages::REFERENCE])
             .collect();
         let sign_out = self.has_token.then(|| "/console/sign-out".to_owned());
-        Frame { links: &links, current: link.name, sign_out, ..pages::frame(title) }.around(&content)
+        PageLayout { links: &links, current: link.name, sign_out, ..pages::frame(title) }.around(&content)
     }
 }
 
-impl FromRequestParts<Arc<Console>> for Session {
+impl FromRequestParts<Arc<Console>> for ConsoleSession {
     type Rejection = Response;
 
     /// Authenticates the request, and responds with the sign-in page if it has no valid token. If no tokens are
     /// configured, local clients may do everything, and that includes a local browser.
-    async fn from_request_parts(parts: &mut Parts, console: &Arc<Console>) -> Result<Session, Response> {
+    async fn from_request_parts(parts: &mut Parts, console: &Arc<Console>) -> Result<ConsoleSession, Response> {
         let client = context(&parts.extensions).client;
         let mut headers = parts.headers.clone();
-        let token = page::cookie(&parts.headers, NAME).and_then(bearer);
+        let token = page::cookie(&parts.headers, COOKIE_NAME).and_then(bearer);
         let has_token = token.is_some();
         if let Some(token) = token {
             headers.insert(AUTHORIZATION, token);
@@ -103,7 +103,7 @@ impl FromRequestParts<Arc<Console>> for Session {
             Err(problem) => Err(problem),
         };
         match caller {
-            Ok(caller) => Ok(Session { caller, has_token }),
+            Ok(caller) => Ok(ConsoleSession { caller, has_token }),
             Err(problem) if problem.code == Code::Unauthorized && !has_token => Err(sign_in(None)),
             Err(problem) => Err(sign_in(Some(&problem))),
         }
@@ -129,7 +129,7 @@ pub async fn close(State(console): State<Arc<Console>>) -> Result<Response, Erro
 }
 
 fn enter(console: &Console, token: &str) -> Result<Response, ErrorPage> {
-    let cookie = page::set_cookie(&console.api, "/console", NAME, token)?;
+    let cookie = page::set_cookie(&console.api, "/console", COOKIE_NAME, token)?;
     Ok(([(SET_COOKIE, cookie)], Redirect::to("/console")).into_response())
 }
 
@@ -143,9 +143,9 @@ mod tests {
     fn a_cookie_becomes_a_bearer_token() {
         let mut headers = HeaderMap::new();
         headers.insert("cookie", HeaderValue::from_static("a=b; onceward-console=secret; c=d"));
-        let token = page::cookie(&headers, NAME).and_then(bearer);
+        let token = page::cookie(&headers, COOKIE_NAME).and_then(bearer);
         assert_eq!(token, Some(HeaderValue::from_static("Bearer secret")));
         headers.insert("cookie", HeaderValue::from_static("onceward-console="));
-        assert_eq!(page::cookie(&headers, NAME), None);
+        assert_eq!(page::cookie(&headers, COOKIE_NAME), None);
     }
 }

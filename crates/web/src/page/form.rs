@@ -12,11 +12,11 @@ use url::form_urlencoded;
 const FORM_BYTES_MAX: usize = 384 << 10;
 
 /// The name of a field that wraps another field's name and value in query encoding, so that browsers don't alter them.
-pub(super) const ENCODED: &str = "encoded";
+pub(super) const ENCODED_FIELD: &str = "encoded";
 
 /// The name of the hidden field that holds the form's initial values, so that a save can tell what the user has
 /// changed.
-pub(super) const ORIGINAL: &str = "original";
+pub(super) const ORIGINAL_FIELD: &str = "original";
 
 /// The fields of a form. A field may have several values.
 #[derive(Debug, Default)]
@@ -35,7 +35,7 @@ impl Form {
         let context = context(request.extensions());
         let body = read_whole(request.into_body(), bytes_max, &context.frontend).await?;
         let fields = |text: &[u8]| form_urlencoded::parse(text).into_owned().collect::<Vec<_>>();
-        let decoded = |(name, value): (String, String)| match name == ENCODED {
+        let decoded = |(name, value): (String, String)| match name == ENCODED_FIELD {
             true => fields(value.as_bytes()),
             false => vec![(name, value)],
         };
@@ -44,7 +44,7 @@ impl Form {
 
     /// Returns the form as it was first shown, or `None` for a page from an older node, which doesn't include that.
     pub fn original(&self) -> Option<Form> {
-        serde_json::from_str(self.one(ORIGINAL)).ok().map(Form)
+        serde_json::from_str(self.one(ORIGINAL_FIELD)).ok().map(Form)
     }
 
     pub fn all<'f>(&'f self, name: &str) -> impl Iterator<Item = &'f str> {

@@ -7,14 +7,14 @@ use onceward_shard::time_zones;
 use super::{
     text::{count, number},
     ui::{Tone, badge, card},
-    usage::Meter,
+    usage::UsageMeter,
 };
 
 /// The number of periods shown: the current one and the twelve before it. Older ones are collapsed.
 const PERIODS_SHOWN: usize = 13;
 
 /// Returns a card for each meter that has periods.
-pub fn cards<'m>(meters: impl IntoIterator<Item = &'m Meter>) -> Markup {
+pub fn cards<'m>(meters: impl IntoIterator<Item = &'m UsageMeter>) -> Markup {
     html! {
         @for meter in meters.into_iter().filter(|meter| !meter.periods.is_empty()) {
             @let (latest, older) = meter.periods.split_at(meter.periods.len().min(PERIODS_SHOWN));
@@ -28,7 +28,7 @@ pub fn cards<'m>(meters: impl IntoIterator<Item = &'m Meter>) -> Markup {
     }
 }
 
-fn table(meter: &Meter, periods: &[KeyPeriodBody]) -> Markup {
+fn table(meter: &UsageMeter, periods: &[KeyPeriodBody]) -> Markup {
     let local = |instant: String| {
         let text = time_zones::local(&instant, &meter.zone).unwrap_or(instant);
         text.trim_end_matches(" 00:00:00").to_owned()

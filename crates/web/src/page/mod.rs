@@ -6,10 +6,10 @@
 
 pub mod duration;
 mod form;
-mod frame;
 pub mod history;
 pub mod icon;
 pub mod json;
+mod layout;
 pub mod text;
 pub mod ui;
 pub mod usage;
@@ -26,8 +26,8 @@ use axum::{
     response::{IntoResponse, Response},
 };
 pub use form::{Form, query};
-pub use frame::{Frame, Link};
 pub use json::json;
+pub use layout::{NavLink, PageLayout};
 use onceward_api::App;
 use onceward_http::{
     auth,
@@ -49,8 +49,8 @@ pub const REFERENCE_STYLE: &str = concat!("reference-", env!("CARGO_PKG_VERSION"
 
 /// Middleware that rejects cross-site requests other than GET, and adds security headers. The CSP allows only content
 /// from the node itself.
-pub async fn protect(request: Request, next: Next) -> Response {
-    const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
+pub async fn security_middleware(request: Request, next: Next) -> Response {
+    const CSP: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
                           form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
     let is_foreign = request.method() != Method::GET && auth::cross_site_header(request.headers()).is_some();
     let mut response = match is_foreign {
@@ -58,7 +58,7 @@ pub async fn protect(request: Request, next: Next) -> Response {
         false => next.run(request).await,
     };
     let headers = response.headers_mut();
-    headers.insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static(POLICY));
+    headers.insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static(CSP));
     headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     headers.insert(REFERRER_POLICY, HeaderValue::from_static("same-origin"));
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));

@@ -20,12 +20,12 @@ pub fn time(wall_ms: u64) -> Markup {
 /// Renders an instant as a relative time like "3 min ago", with the exact time in a tooltip. `live.js` keeps the text
 /// up to date.
 pub fn instant(at: Instant) -> Markup {
-    html! { time datetime=(at.to_string()) title=(on_clock(at, "UTC")) { (from_now(at.wall_ms(), now_ms())) } }
+    html! { time datetime=(at.to_string()) title=(local_time_text(at, "UTC")) { (relative_time_text(at.wall_ms(), now_ms())) } }
 }
 
 /// Like [`instant`], but also shows the exact time, because a phone has no tooltips.
 pub fn exact_instant(at: Instant) -> Markup {
-    html! { (instant(at)) div.quiet { (on_clock(at, "UTC")) } }
+    html! { (instant(at)) div.quiet { (local_time_text(at, "UTC")) } }
 }
 
 pub fn exact_time(wall_ms: u64) -> Markup {
@@ -34,15 +34,15 @@ pub fn exact_time(wall_ms: u64) -> Markup {
 
 /// Renders an instant as the local time in a time zone.
 pub fn instant_in(at: Instant, zone: &str) -> Markup {
-    html! { time datetime=(at.to_string()) { (on_clock(at, zone)) } }
+    html! { time datetime=(at.to_string()) { (local_time_text(at, zone)) } }
 }
 
-fn on_clock(at: Instant, zone: &str) -> String {
+fn local_time_text(at: Instant, zone: &str) -> String {
     let text = at.to_string();
     onceward_shard::time_zones::local(&text, zone).map_or(text, |local| format!("{local} {zone}"))
 }
 
-fn from_now(wall_ms: u64, now_ms: u64) -> String {
+fn relative_time_text(wall_ms: u64, now_ms: u64) -> String {
     let rounded = |unit_s: u64| (wall_ms.abs_diff(now_ms) + unit_s * 500) / (unit_s * 1_000);
     let span = match rounded(1) {
         0 => return "now".to_owned(),
@@ -103,9 +103,9 @@ mod tests {
     #[test]
     fn a_time_says_how_far_it_is_from_now() {
         let now_ms = 1_000_000_000;
-        let past = [0, 40_000, 185_000, 18_000_000, 259_200_000].map(|ms| from_now(now_ms - ms, now_ms));
+        let past = [0, 40_000, 185_000, 18_000_000, 259_200_000].map(|ms| relative_time_text(now_ms - ms, now_ms));
         assert_eq!(past, ["now", "40 s ago", "3 min ago", "5 h ago", "3 days ago"]);
-        assert_eq!(from_now(now_ms + 899_990, now_ms), "in 15 min");
+        assert_eq!(relative_time_text(now_ms + 899_990, now_ms), "in 15 min");
     }
 
     #[test]

@@ -4,7 +4,7 @@ use maud::{Markup, Render, html};
 use onceward_http::problem::Problem;
 
 use super::{
-    form::{ENCODED, Form, ORIGINAL, query},
+    form::{ENCODED_FIELD, Form, ORIGINAL_FIELD, query},
     icon::{self, Icon},
     text::sentence,
 };
@@ -127,14 +127,14 @@ pub fn hidden(name: &str, value: &str) -> Markup {
 /// control characters is encoded.
 pub fn hidden_exactly(name: &str, value: &str) -> Markup {
     match value.contains(char::is_control) {
-        true => hidden(ENCODED, &query(&[(name, value)])),
+        true => hidden(ENCODED_FIELD, &query(&[(name, value)])),
         false => hidden(name, value),
     }
 }
 
 /// Renders the hidden field for [`Form::original`].
 pub fn original(form: &Form) -> Markup {
-    hidden(ORIGINAL, &serde_json::json!(form.0).to_string())
+    hidden(ORIGINAL_FIELD, &serde_json::json!(form.0).to_string())
 }
 
 /// A button that opens a form in a dialog. The dialog is a popover, which needs no JavaScript.

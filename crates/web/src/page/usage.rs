@@ -60,7 +60,7 @@ pub fn default_limit(spec: &PolicySpec) -> Override {
 }
 
 /// A key's usage under one policy, with the description of its limit.
-pub struct Meter {
+pub struct UsageMeter {
     pub usage: UsageBody,
     limit: String,
     /// The time zone in which the quota's periods begin.
@@ -70,9 +70,9 @@ pub struct Meter {
     pub periods: Vec<KeyPeriodBody>,
 }
 
-impl Meter {
+impl UsageMeter {
     /// Reads the meter of an already validated key, under the plan that its last check was counted under.
-    pub async fn read(app: &App, policy: &Policy, key: &str, deadline: Instant) -> Result<Meter, Problem> {
+    pub async fn read(app: &App, policy: &Policy, key: &str, deadline: Instant) -> Result<UsageMeter, Problem> {
         let plan =
             if app.service.format().has(Capability::Support) { PlanChoice::Counted } else { PlanChoice::LastUsed };
         let (usage, periods) = tokio::try_join!(
@@ -83,7 +83,7 @@ impl Meter {
         let own = spec.overrides.get(&usage.key).or_else(|| spec.plans.get(usage.plan.as_deref()?));
         let zone = spec.kind.calendar().map_or("UTC", |calendar| &calendar.time_zone).to_owned();
         let limit = limit_text(spec, own.copied().unwrap_or_else(|| default_limit(spec)));
-        Ok(Meter { limit, zone, usage, overage_cap, is_shadow: spec.is_shadow, periods })
+        Ok(UsageMeter { limit, zone, usage, overage_cap, is_shadow: spec.is_shadow, periods })
     }
 
     pub fn is_used(&self) -> bool {

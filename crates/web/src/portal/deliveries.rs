@@ -17,23 +17,23 @@ use onceward_dispatch::SlowedEndpoint;
 use onceward_http::problem::{Code, Problem};
 use tokio::time::Instant;
 
-use crate::slowed;
+use crate::slowed_endpoints;
 
 /// The number of messages on a page.
-const MESSAGES: u32 = 25;
+const MESSAGES_PER_PAGE: u32 = 25;
 /// The most queries for one list or one count. Each reads a bounded number of rows.
 const QUERIES_MAX: usize = 4;
 /// The number of most recent attempts over which the success rate is computed.
-const ATTEMPTS_RATED: u32 = 100;
+const ATTEMPTS_SAMPLED: u32 = 100;
 const DAY_MS: u64 = 86_400_000;
 
 /// A message in an endpoint's list.
-pub struct Delivery {
+pub struct DeliveryRow {
     pub message: EndpointMessageView,
     pub last_attempt: Option<AttemptView>,
 }
 
-impl Delivery {
+impl DeliveryRow {
     pub fn is_retrying(&self) -> bool {
         self.message.status == DeliveryStatus::Pending && self.last_attempt.as_ref().is_some_and(has_failed)
     }
@@ -44,12 +44,12 @@ impl Delivery {
 }
 
 /// An endpoint's current health: its last attempt, and whether it is throttled.
-pub struct Health {
+pub struct EndpointHealth {
     pub last_attempt: Option<AttemptView>,
     pub slowed: Option<SlowedEndpoint>,
 }
 
-pub struct Stats {
+pub struct EndpointStats {
     /// The number of recent attempts that were sampled. `succeeded` is how many of them succeeded.
     pub attempts: u64,
     pub succeeded: u64,
@@ -61,21 +61,22 @@ pub struct Stats {
 
 /// Reads the deliveries to one endpoint.
 #[derive(Clone, Copy)]
-pub struct Deliveries<'d> {
+pub struct DeliveryReader<'d> {
     pub app: &'d App,
     pub owner: AppId,
     pub endpoint: &'d EndpointView,
     pub deadline: Instant,
 }
 
-impl Deliveries<'_> {
+impl DeliveryReader<'_> {
     fn names(self) -> (AppRef, EndpointRef) {
         (AppRef::Id(self.owner), EndpointRef::Id(self.endpoint.id))
     }
 
-    pub async fn health(self) -> Result<Health, Problem> {
-        let (last_attempt, slowed) = tokio::join!(self.last_attempt(), slowed::find(self.app, Some(self.owner)));
-        Ok(Health { last_attempt: last_attempt?, slowed: slowed.get(&self.key()).copied() })
+    pub async fn health(self) -> Result<EndpointHealth, Problem> {
+        let (last_attempt, slowed) =
+            tokio::join!(self.last_attempt(), slowed_endpoints::find(self.app, Some(self.owner)));
+        Ok(EndpointHealth { last_attempt: last_attempt?, slowed: slowed.get(&self.key()).copied() })
     }
 
     fn key(self) -> EndpointKey {
@@ -97,8 +98,8 @@ impl Deliveries<'_> {
         Ok(self.attempts(AttemptFilter::default(), newest(None, count)).await?.items)
     }
 
-    pub async fn stats(self) -> Result<Stats, Problem> {
-        let attempts = self.latest_attempts(ATTEMPTS_RATED).await?;
+    pub async fn stats(self) -> Result<EndpointStats, Problem> {
+        let attempts = self.latest_attempts(ATTEMPTS_SAMPLED).await?;
         let answered = attempts.iter().filter(|attempt| attempt.answer.status_code != 0);
         let mut times: Vec<u32> = answered.map(|attempt| attempt.answer.duration_ms).collect();
         times.sort_unstable();
@@ -116,7 +117,7 @@ impl Deliveries<'_> {
                 break;
             }
         }
-        Ok(Stats {
+        Ok(EndpointStats {
             attempts: attempts.len() as u64,
             succeeded: attempts.iter().filter(|attempt| !has_failed(attempt)).count() as u64,
             median_ms: times.get(times.len() / 2).copied(),
@@ -132,10 +133,10 @@ impl Deliveries<'_> {
         search: &str,
         only_failed: bool,
         before: Option<Id>,
-    ) -> Result<ListPage<Delivery>, Problem> {
+    ) -> Result<ListPage<DeliveryRow>, Problem> {
         let status_code = search.parse::<u16>().ok().filter(|code| (100..600).contains(code));
         let named = match MessageRef::parse(search) {
-            Ok(message) => self.one(message).await?,
+            Ok(message) => self.find_delivery(message).await?,
             Err(_) => None,
         };
         let mut found = match (named, status_code, Name::parse(search)) {
@@ -157,11 +158,11 @@ impl Deliveries<'_> {
         filter: MessageFilter,
         only_failed: bool,
         before: Option<Id>,
-    ) -> Result<ListPage<Delivery>, Problem> {
+    ) -> Result<ListPage<DeliveryRow>, Problem> {
         let mut found = ListPage { items: Vec::new(), done: false, cursor: before };
         for _ in 0..QUERIES_MAX {
             let ((app, endpoint), filter) = (self.names(), filter.clone());
-            let page = newest(found.cursor, if only_failed { PAGE_MAX } else { MESSAGES });
+            let page = newest(found.cursor, if only_failed { PAGE_MAX } else { MESSAGES_PER_PAGE });
             let query =
                 WebhookQuery::MessagesOfEndpoint { app, endpoint, filter, status: None, with_payload: false, page };
             let ListPage::<EndpointMessageView> { mut items, done, cursor } =
@@ -169,18 +170,18 @@ impl Deliveries<'_> {
             items.retain(|message| !only_failed || has_ended_undelivered(message) || self.may_be_retrying(message));
             found.items.append(&mut items);
             (found.done, found.cursor) = (done, cursor);
-            if done || found.items.len() >= MESSAGES as usize {
+            if done || found.items.len() >= MESSAGES_PER_PAGE as usize {
                 break;
             }
         }
-        if found.items.len() > MESSAGES as usize {
-            found.items.truncate(MESSAGES as usize);
+        if found.items.len() > MESSAGES_PER_PAGE as usize {
+            found.items.truncate(MESSAGES_PER_PAGE as usize);
             (found.done, found.cursor) = (false, found.items.last().map(|last| last.message.id.0));
         }
         // On the first page, fetch the newest attempts at once. They cover most of its messages, which saves a query
         // for each.
         let recent = match before {
-            None => self.latest_attempts(2 * MESSAGES).await?,
+            None => self.latest_attempts(2 * MESSAGES_PER_PAGE).await?,
             Some(_) => Vec::new(),
         };
         let items = try_join_all(found.items.into_iter().map(|message| self.with_attempt(message, &recent))).await?;
@@ -188,12 +189,13 @@ impl Deliveries<'_> {
     }
 
     /// Returns a page of the messages whose last attempt got this status code. The cursor is an attempt id.
-    async fn with_status_code(self, code: u16, before: Option<Id>) -> Result<ListPage<Delivery>, Problem> {
+    async fn with_status_code(self, code: u16, before: Option<Id>) -> Result<ListPage<DeliveryRow>, Problem> {
         let filter = AttemptFilter { status_code_class: Some((code / 100) as u8), ..AttemptFilter::default() };
-        let ListPage { items: attempts, done, cursor } = self.attempts(filter, newest(before, MESSAGES)).await?;
+        let ListPage { items: attempts, done, cursor } =
+            self.attempts(filter, newest(before, MESSAGES_PER_PAGE)).await?;
         let mut items = Vec::new();
         for attempt in attempts.into_iter().filter(|attempt| attempt.answer.status_code == code) {
-            let delivery = self.one(MessageRef::Id(attempt.message)).await?;
+            let delivery = self.find_delivery(MessageRef::Id(attempt.message)).await?;
             items
                 .extend(delivery.filter(|found| found.last_attempt.as_ref().is_some_and(|last| last.id == attempt.id)));
         }
@@ -201,7 +203,7 @@ impl Deliveries<'_> {
     }
 
     /// Returns the delivery of one message, or `None` if there is no such message or it was not for this endpoint.
-    async fn one(self, message: MessageRef) -> Result<Option<Delivery>, Problem> {
+    async fn find_delivery(self, message: MessageRef) -> Result<Option<DeliveryRow>, Problem> {
         let query = WebhookQuery::Message { app: AppRef::Id(self.owner), message, with_payload: false };
         let message: MessageView = match run_query(self.app, query, self.deadline).await {
             Err(problem) if problem.code == Code::NotFound => return Ok(None),
@@ -238,20 +240,20 @@ impl Deliveries<'_> {
 
     /// Adds the last attempt to a message. `recent` has the endpoint's latest attempts, newest first, which are
     /// searched before a query is made.
-    async fn with_attempt(self, message: EndpointMessageView, recent: &[AttemptView]) -> Result<Delivery, Problem> {
+    async fn with_attempt(self, message: EndpointMessageView, recent: &[AttemptView]) -> Result<DeliveryRow, Problem> {
         let has_ended = matches!(message.status, DeliveryStatus::Succeeded | DeliveryStatus::Failed);
         if !has_ended && !self.may_be_retrying(&message) {
-            return Ok(Delivery { message, last_attempt: None });
+            return Ok(DeliveryRow { message, last_attempt: None });
         }
         if let Some(attempt) = recent.iter().find(|attempt| attempt.message == message.message.id) {
-            return Ok(Delivery { message, last_attempt: Some(attempt.clone()) });
+            return Ok(DeliveryRow { message, last_attempt: Some(attempt.clone()) });
         }
         let (app, endpoint) = self.names();
         let filter = AttemptFilter { endpoint: Some(endpoint), ..AttemptFilter::default() };
         let (id, page) = (MessageRef::Id(message.message.id), newest(None, 1));
         let query = WebhookQuery::AttemptsOfMessage { app, message: id, filter, page };
         let mut found: ListPage<AttemptView> = run_query(self.app, query, self.deadline).await?;
-        Ok(Delivery { message, last_attempt: found.items.pop() })
+        Ok(DeliveryRow { message, last_attempt: found.items.pop() })
     }
 
     async fn attempts(self, filter: AttemptFilter, page: PageRequest) -> Result<ListPage<AttemptView>, Problem> {
@@ -266,16 +268,18 @@ pub async fn endpoints(
     owner: AppId,
     before: Option<Id>,
     deadline: Instant,
-) -> Result<(ListPage<EndpointView>, Vec<Health>), Problem> {
+) -> Result<(ListPage<EndpointView>, Vec<EndpointHealth>), Problem> {
     /// The page size. Each endpoint takes one more query.
     const ENDPOINTS: u32 = 50;
     let query = WebhookQuery::Endpoints { app: AppRef::Id(owner), page: newest(before, ENDPOINTS) };
     let found: ListPage<EndpointView> = run_query(app, query, deadline).await?;
-    let all = Vec::from_iter(found.items.iter().map(|endpoint| Deliveries { app, owner, endpoint, deadline }));
+    let all = Vec::from_iter(found.items.iter().map(|endpoint| DeliveryReader { app, owner, endpoint, deadline }));
     let (attempts, slowed) =
-        tokio::join!(try_join_all(all.iter().map(|it| it.last_attempt())), slowed::find(app, Some(owner)));
-    let health =
-        |(it, last_attempt): (&Deliveries<'_>, _)| Health { last_attempt, slowed: slowed.get(&it.key()).copied() };
+        tokio::join!(try_join_all(all.iter().map(|it| it.last_attempt())), slowed_endpoints::find(app, Some(owner)));
+    let health = |(it, last_attempt): (&DeliveryReader<'_>, _)| EndpointHealth {
+        last_attempt,
+        slowed: slowed.get(&it.key()).copied(),
+    };
     let health = all.iter().zip(attempts?).map(health).collect();
     Ok((found, health))
 }

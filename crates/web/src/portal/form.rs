@@ -21,7 +21,7 @@ const HOURS_MAX: u64 = 14 * 24;
 
 impl Form {
     /// Builds the form for editing an endpoint.
-    pub fn of(endpoint: &EndpointView) -> Form {
+    pub fn from_endpoint(endpoint: &EndpointView) -> Form {
         let field = |name: &str, value: &str| (name.to_owned(), value.to_owned());
         let types = endpoint.spec.event_types.iter().flatten().map(|name| field("eventTypes", name.as_str()));
         let texts = [
@@ -67,7 +67,7 @@ impl Form {
     }
 
     /// Returns an API request body with only the fields that a preview needs.
-    pub fn previewed(&self) -> Result<Vec<u8>, Problem> {
+    pub fn preview_body(&self) -> Result<Vec<u8>, Problem> {
         object(
             self.fields().into_iter().filter(|(name, _)| ["eventTypes", "filter", "template", "preset"].contains(name)),
         )

@@ -17,7 +17,7 @@ use axum::{
     response::{IntoResponse, Redirect, Response},
     routing::{get, post},
 };
-use deliveries::Deliveries;
+use deliveries::DeliveryReader;
 use maud::Markup;
 use onceward_api::{
     App,
@@ -45,12 +45,12 @@ use onceward_http::{
 use pages::{
     ErrorPage,
     endpoint::EndpointPage,
-    endpoint_form::{self, Outcome},
+    endpoint_form::{self, FormOutcome},
     page,
 };
 use serde::Deserialize;
 use serde_json::json;
-use session::Session;
+use session::PortalSession;
 pub use session::enter;
 use tokio::time::Instant;
 
@@ -73,28 +73,32 @@ pub fn pages() -> Pages<App> {
         .route("/portal/endpoint/{endpoint}/edit", get(edit_page), Unaudited)
         .route("/portal/endpoint/{endpoint}/edit", post(edit), Change(AuditSection::Cluster))
         .route("/portal/endpoint/{endpoint}/edit/preview", post(preview_page), Unaudited)
-        .route("/portal/endpoint/{endpoint}/{action}", post(act), Change(AuditSection::Cluster))
+        .route("/portal/endpoint/{endpoint}/{action}", post(endpoint_action), Change(AuditSection::Cluster))
         .route("/portal/endpoint/{endpoint}/message/{message}", get(message_page), Unaudited)
         .route("/portal/endpoint/{endpoint}/message/{message}/resend", post(resend), Change(AuditSection::Cluster))
         .route("/portal/endpoint/{endpoint}/message/{message}/skip", post(skip), Change(AuditSection::Cluster))
-        .guarded_by(page::protect)
+        .guarded_by(page::security_middleware)
         .route("/portal/assets/{file}", get(page::asset), Unaudited)
 }
 
 async fn endpoints(
     State(app): State<App>,
-    session: Session,
+    session: PortalSession,
     Query(shown): Query<PortalQuery>,
     Deadline(deadline): Deadline,
 ) -> Result<Markup, ErrorPage> {
     let before = EndpointId::parse(&shown.before).map(|id| id.0);
     let (found, health) = deliveries::endpoints(&app, session.app.id, before, deadline).await?;
-    Ok(page(Some(&session), "Endpoints", pages::endpoints::content(&found, &health, &session.own("/portal/new"))))
+    Ok(page(
+        Some(&session),
+        "Endpoints",
+        pages::endpoints::content(&found, &health, &session.scoped_url("/portal/new")),
+    ))
 }
 
 async fn usage_page(
     State(app): State<App>,
-    session: Session,
+    session: PortalSession,
     Deadline(deadline): Deadline,
 ) -> Result<Markup, ErrorPage> {
     let meters = usage::meters(&app, &session.app.account(), deadline).await?;
@@ -102,13 +106,13 @@ async fn usage_page(
 }
 
 /// Returns the event types that the customer may see, sorted by name.
-async fn catalogue(app: &App, session: &Session, deadline: Instant) -> Result<Vec<EventTypeView>, Problem> {
+async fn catalogue(app: &App, session: &PortalSession, deadline: Instant) -> Result<Vec<EventTypeView>, Problem> {
     event_type::all(app, |found| session.sees(&found.spec).then_some(found), deadline).await
 }
 
 async fn event_types(
     State(app): State<App>,
-    session: Session,
+    session: PortalSession,
     Deadline(deadline): Deadline,
 ) -> Result<Markup, ErrorPage> {
     let all = catalogue(&app, &session, deadline).await?;
@@ -117,16 +121,16 @@ async fn event_types(
 
 async fn new_endpoint(
     State(app): State<App>,
-    session: Session,
+    session: PortalSession,
     uri: Uri,
     Deadline(deadline): Deadline,
 ) -> Result<Response, ErrorPage> {
-    form_page(&app, &session, &uri, (&Form::default(), None), Outcome::None, deadline).await
+    form_page(&app, &session, &uri, (&Form::default(), None), FormOutcome::None, deadline).await
 }
 
 async fn create_endpoint(
     State(app): State<App>,
-    session: Session,
+    session: PortalSession,
     uri: Uri,
     Deadline(deadline): Deadline,
     form: Form,
@@ -137,79 +141,82 @@ async fn create_endpoint(
     };
     match made {
         Ok((endpoint, _)) => Ok(Redirect::to(&pages::endpoint_path(endpoint.id, "?done=created")).into_response()),
-        Err(problem) => form_page(&app, &session, &uri, (&form, None), Outcome::Refused(problem), deadline).await,
+        Err(problem) => form_page(&app, &session, &uri, (&form, None), FormOutcome::Refused(problem), deadline).await,
     }
 }
 
 async fn preview_page(
     State(app): State<App>,
-    session: Session,
+    session: PortalSession,
     uri: Uri,
     Deadline(deadline): Deadline,
     form: Form,
 ) -> Result<Response, ErrorPage> {
     let channels = match uri.path().strip_prefix("/portal/endpoint/").and_then(|rest| rest.split('/').next()) {
-        Some(endpoint) => one_endpoint(&app, &session, endpoint, deadline).await?.spec.channels,
+        Some(endpoint) => fetch_endpoint(&app, &session, endpoint, deadline).await?.spec.channels,
         None => None,
     };
-    let outcome = preview::of(&app, session.owner(), &form, channels, deadline).await;
-    let outcome = outcome.map_or_else(Outcome::Refused, Outcome::Previewed);
+    let outcome = preview::preview_messages(&app, session.owner(), &form, channels, deadline).await;
+    let outcome = outcome.map_or_else(FormOutcome::Refused, FormOutcome::Previewed);
     form_page(&app, &session, &uri, (&form, form.original().as_ref()), outcome, deadline).await
 }
 
 /// Renders an endpoint's form, with its errors or its preview. The form posts back to the path that it came from.
 async fn form_page(
     app: &App,
-    session: &Session,
+    session: &PortalSession,
     uri: &Uri,
     (form, original): (&Form, Option<&Form>),
-    outcome: Outcome,
+    outcome: FormOutcome,
     deadline: Instant,
 ) -> Result<Response, ErrorPage> {
     let types = catalogue(app, session, deadline).await?;
     let title = endpoint_form::title(original);
     let path = uri.path().trim_end_matches("/preview");
-    let actions = [session.own(path), session.own(&format!("{path}/preview"))];
+    let actions = [session.scoped_url(path), session.scoped_url(&format!("{path}/preview"))];
     let form = endpoint_form::content(actions, (form, original), &types, &outcome);
-    let status = if let Outcome::Refused(problem) = outcome { problem.status } else { StatusCode::OK };
+    let status = if let FormOutcome::Refused(problem) = outcome { problem.status } else { StatusCode::OK };
     Ok((status, page(Some(session), title, form)).into_response())
 }
 
 /// Parses the endpoint id or uid in a URL path.
-fn named(text: &str) -> Result<EndpointRef, Problem> {
+fn parse_endpoint_ref(text: &str) -> Result<EndpointRef, Problem> {
     EndpointRef::parse(text).map_err(|_| Problem::not_found("there is no such endpoint"))
 }
 
-async fn one_endpoint(
+async fn fetch_endpoint(
     app: &App,
-    session: &Session,
+    session: &PortalSession,
     endpoint: &str,
     deadline: Instant,
 ) -> Result<EndpointView, Problem> {
-    run_query(app, WebhookQuery::Endpoint { app: session.owner(), endpoint: named(endpoint)? }, deadline).await
+    run_query(app, WebhookQuery::Endpoint { app: session.owner(), endpoint: parse_endpoint_ref(endpoint)? }, deadline)
+        .await
 }
 
 async fn edit_page(
     State(app): State<App>,
-    session: Session,
+    session: PortalSession,
     uri: Uri,
     PathSegments(endpoint): PathSegments<String>,
     Deadline(deadline): Deadline,
 ) -> Result<Response, ErrorPage> {
-    let form = Form::of(&one_endpoint(&app, &session, &endpoint, deadline).await?);
-    form_page(&app, &session, &uri, (&form, Some(&form)), Outcome::None, deadline).await
+    let form = Form::from_endpoint(&fetch_endpoint(&app, &session, &endpoint, deadline).await?);
+    form_page(&app, &session, &uri, (&form, Some(&form)), FormOutcome::None, deadline).await
 }
 
 async fn edit(
     State(app): State<App>,
-    session: Session,
+    session: PortalSession,
     uri: Uri,
     PathSegments(endpoint): PathSegments<String>,
     Deadline(deadline): Deadline,
     form: Form,
 ) -> Result<Response, ErrorPage> {
     let changed = match form.endpoint().and_then(|body| endpoint::parse_patch(&body)) {
-        Ok(patch) => endpoint::patch(&app, ResourceOwner(session.owner()), named(&endpoint)?, patch, deadline).await,
+        Ok(patch) => {
+            endpoint::patch(&app, ResourceOwner(session.owner()), parse_endpoint_ref(&endpoint)?, patch, deadline).await
+        }
         Err(problem) => Err(problem),
     };
     match changed {
@@ -217,9 +224,9 @@ async fn edit(
         Err(problem) => {
             let original = match form.original() {
                 Some(original) => original,
-                None => Form::of(&one_endpoint(&app, &session, &endpoint, deadline).await?),
+                None => Form::from_endpoint(&fetch_endpoint(&app, &session, &endpoint, deadline).await?),
             };
-            form_page(&app, &session, &uri, (&form, Some(&original)), Outcome::Refused(problem), deadline).await
+            form_page(&app, &session, &uri, (&form, Some(&original)), FormOutcome::Refused(problem), deadline).await
         }
     }
 }
@@ -248,12 +255,12 @@ impl PortalQuery {
 
 async fn messages(
     app: &App,
-    session: &Session,
+    session: &PortalSession,
     endpoint: &EndpointView,
     shown: &PortalQuery,
     deadline: Instant,
 ) -> Result<Markup, Problem> {
-    let deliveries = Deliveries { app, owner: session.app.id, endpoint, deadline };
+    let deliveries = DeliveryReader { app, owner: session.app.id, endpoint, deadline };
     let before = MessageId::parse(&shown.before).map(|id| id.0);
     let found = deliveries.list(shown.q.trim(), shown.only_failed(), before).await?;
     let job = match JobId::parse(&shown.job) {
@@ -266,48 +273,48 @@ async fn messages(
 
 async fn messages_part(
     State(app): State<App>,
-    session: Session,
+    session: PortalSession,
     PathSegments(endpoint): PathSegments<String>,
     Query(shown): Query<PortalQuery>,
     Deadline(deadline): Deadline,
 ) -> Result<Markup, ErrorPage> {
-    let found = one_endpoint(&app, &session, &endpoint, deadline).await?;
+    let found = fetch_endpoint(&app, &session, &endpoint, deadline).await?;
     Ok(messages(&app, &session, &found, &shown, deadline).await?)
 }
 
 async fn state_part(
     State(app): State<App>,
-    session: Session,
+    session: PortalSession,
     PathSegments(endpoint): PathSegments<String>,
     Deadline(deadline): Deadline,
 ) -> Result<Markup, ErrorPage> {
-    let found = one_endpoint(&app, &session, &endpoint, deadline).await?;
-    let health = Deliveries { app: &app, owner: session.app.id, endpoint: &found, deadline }.health().await?;
+    let found = fetch_endpoint(&app, &session, &endpoint, deadline).await?;
+    let health = DeliveryReader { app: &app, owner: session.app.id, endpoint: &found, deadline }.health().await?;
     Ok(pages::endpoint::state(&found, &health))
 }
 
 async fn stats_part(
     State(app): State<App>,
-    session: Session,
+    session: PortalSession,
     PathSegments(endpoint): PathSegments<String>,
     Deadline(deadline): Deadline,
 ) -> Result<Markup, ErrorPage> {
-    let found = one_endpoint(&app, &session, &endpoint, deadline).await?;
-    let stats = Deliveries { app: &app, owner: session.app.id, endpoint: &found, deadline }.stats().await?;
+    let found = fetch_endpoint(&app, &session, &endpoint, deadline).await?;
+    let stats = DeliveryReader { app: &app, owner: session.app.id, endpoint: &found, deadline }.stats().await?;
     Ok(pages::endpoint::stats(&stats))
 }
 
 async fn endpoint_page(
     State(app): State<App>,
-    session: Session,
+    session: PortalSession,
     PathSegments(endpoint): PathSegments<String>,
     Query(shown): Query<PortalQuery>,
     Deadline(deadline): Deadline,
 ) -> Result<Markup, ErrorPage> {
-    let found = one_endpoint(&app, &session, &endpoint, deadline).await?;
+    let found = fetch_endpoint(&app, &session, &endpoint, deadline).await?;
     let types = catalogue(&app, &session, deadline).await?;
     let with_example = |event_type: &EventTypeView| endpoint_message::example(event_type.clone()).is_ok();
-    let deliveries = Deliveries { app: &app, owner: session.app.id, endpoint: &found, deadline };
+    let deliveries = DeliveryReader { app: &app, owner: session.app.id, endpoint: &found, deadline };
     let shown = EndpointPage {
         endpoint: &found,
         health: deliveries.health().await?,
@@ -322,14 +329,14 @@ async fn endpoint_page(
 }
 
 /// Handles the buttons on an endpoint's page.
-async fn act(
+async fn endpoint_action(
     State(app): State<App>,
-    session: Session,
+    session: PortalSession,
     PathSegments((endpoint, action)): PathSegments<(String, String)>,
     Deadline(deadline): Deadline,
     form: Form,
 ) -> Result<Redirect, ErrorPage> {
-    let found = one_endpoint(&app, &session, &endpoint, deadline).await?.id;
+    let found = fetch_endpoint(&app, &session, &endpoint, deadline).await?.id;
     let (owner, endpoint) = (session.owner(), EndpointRef::Id(found));
     let done = match action.as_str() {
         "enable" | "disable" => {
@@ -373,43 +380,52 @@ async fn act(
 
 async fn message_page(
     State(app): State<App>,
-    session: Session,
+    session: PortalSession,
     PathSegments((endpoint, message)): PathSegments<(String, String)>,
     Query(shown): Query<PortalQuery>,
     Deadline(deadline): Deadline,
 ) -> Result<Markup, ErrorPage> {
-    let found = one_endpoint(&app, &session, &endpoint, deadline).await?;
-    let query = WebhookQuery::Message { app: session.owner(), message: one_message(&message)?, with_payload: true };
+    let found = fetch_endpoint(&app, &session, &endpoint, deadline).await?;
+    let query =
+        WebhookQuery::Message { app: session.owner(), message: parse_message_ref(&message)?, with_payload: true };
     let message_view: MessageView = run_query(&app, query, deadline).await?;
     let key = EndpointKey { app: session.app.id, endpoint: found.id };
     let attempts = deliveries::attempts_of_message(&app, (key, message_view.id), &shown.before, deadline).await?;
     Ok(page(Some(&session), "Message", pages::messages::message(&found, &message_view, &attempts, &shown.done)))
 }
 
-fn one_message(text: &str) -> Result<MessageRef, Problem> {
+fn parse_message_ref(text: &str) -> Result<MessageRef, Problem> {
     MessageRef::parse(text).map_err(|_| Problem::not_found("there is no such message"))
 }
 
 async fn resend(
     State(app): State<App>,
-    session: Session,
+    session: PortalSession,
     PathSegments((endpoint, message)): PathSegments<(String, String)>,
     Deadline(deadline): Deadline,
 ) -> Result<Redirect, ErrorPage> {
     let back = format!("/portal/endpoint/{endpoint}/message/{message}?done=resent");
-    let resend = Resend { app: session.owner(), message: one_message(&message)?, endpoint: named(&endpoint)? };
+    let resend = Resend {
+        app: session.owner(),
+        message: parse_message_ref(&message)?,
+        endpoint: parse_endpoint_ref(&endpoint)?,
+    };
     submit_action::<()>(&app, WebhookAction::Resend(resend), None, deadline).await?;
     Ok(Redirect::to(&back))
 }
 
 async fn skip(
     State(app): State<App>,
-    session: Session,
+    session: PortalSession,
     PathSegments((endpoint, message)): PathSegments<(String, String)>,
     Deadline(deadline): Deadline,
 ) -> Result<Redirect, ErrorPage> {
     let back = format!("/portal/endpoint/{endpoint}/message/{message}?done=skipped");
-    let skip = SkipDelivery { app: session.owner(), message: one_message(&message)?, endpoint: named(&endpoint)? };
+    let skip = SkipDelivery {
+        app: session.owner(),
+        message: parse_message_ref(&message)?,
+        endpoint: parse_endpoint_ref(&endpoint)?,
+    };
     submit_action::<()>(&app, WebhookAction::Skip(skip), None, deadline).await?;
     Ok(Redirect::to(&back))
 }

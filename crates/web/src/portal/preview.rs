@@ -17,7 +17,7 @@ use crate::page::Form;
 
 pub const MESSAGES_SHOWN: u32 = 10;
 
-pub struct Previewed {
+pub struct MessagePreview {
     pub message: MessageView,
     pub is_matched: bool,
     /// The body that would be sent, or an error text that completes the sentence "The template …".
@@ -25,14 +25,14 @@ pub struct Previewed {
 }
 
 /// Applies the form's filter and template to the latest messages of its event types and of the endpoint's channels.
-pub async fn of(
+pub async fn preview_messages(
     app: &App,
     owner: AppRef,
     form: &Form,
     channels: Option<BTreeSet<String>>,
     deadline: Instant,
-) -> Result<Vec<Previewed>, Problem> {
-    let patch = endpoint::parse_patch(&form.previewed()?)?;
+) -> Result<Vec<MessagePreview>, Problem> {
+    let patch = endpoint::parse_patch(&form.preview_body()?)?;
     let options = patch.options.apply_to(EndpointOptions::default());
     if options.template.is_some() && options.preset.is_some() {
         return Err(onceward_api::webhooks::options::options_problem(OptionsRefusal::TemplateAndPreset));
@@ -56,7 +56,7 @@ pub async fn of(
         };
         let is_matched = filter.as_ref().is_none_or(|filter| filter.matches_payload(&payload));
         let body = if is_matched { options.body(&event, &payload) } else { Ok(payload) };
-        Some(Previewed { message, is_matched, body: body.map(Vec::from) })
+        Some(MessagePreview { message, is_matched, body: body.map(Vec::from) })
     };
     Ok(latest.into_values().rev().take(MESSAGES_SHOWN as usize).filter_map(previewed).collect())
 }

@@ -25,9 +25,9 @@ use super::{
 };
 use crate::{page, page::Form};
 
-const NAME: &str = "onceward-portal";
+const COOKIE_NAME: &str = "onceward-portal";
 
-pub struct Session {
+pub struct PortalSession {
     pub app: AppView,
     /// Whether the navigation includes the *Usage* page.
     pub shows_usage: bool,
@@ -35,13 +35,13 @@ pub struct Session {
     caller: Caller,
 }
 
-impl Session {
+impl PortalSession {
     pub fn owner(&self) -> AppRef {
         AppRef::Id(self.app.id)
     }
 
     /// Returns a URL for this path that works only while the current application is signed in.
-    pub fn own(&self, path: &str) -> String {
+    pub fn scoped_url(&self, path: &str) -> String {
         format!("{path}?app={}", self.app.id)
     }
 
@@ -61,12 +61,14 @@ impl Session {
     }
 }
 
-impl FromRequestParts<App> for Session {
+impl FromRequestParts<App> for PortalSession {
     type Rejection = Response;
 
     /// Authenticates the request, and responds with the sign-in page if it has no valid token.
-    async fn from_request_parts(parts: &mut Parts, app: &App) -> Result<Session, Response> {
-        let Some(text) = page::cookie(&parts.headers, NAME).map(str::to_owned) else { return Err(sign_in(None)) };
+    async fn from_request_parts(parts: &mut Parts, app: &App) -> Result<PortalSession, Response> {
+        let Some(text) = page::cookie(&parts.headers, COOKIE_NAME).map(str::to_owned) else {
+            return Err(sign_in(None));
+        };
         let context = context(&parts.extensions);
         let recognised = match Deadline::from_headers(&context, &parts.headers) {
             Ok(Deadline(deadline)) => customer::authenticate(&app.frontend, &text, context.client, deadline).await,
@@ -77,7 +79,7 @@ impl FromRequestParts<App> for Session {
                 // The fragments that htmx loads have no navigation, so skip this lookup for them.
                 let shows_usage = !parts.headers.contains_key("hx-request") && usage::is_offered(app).await;
                 let session =
-                    Session { app: view.app.clone(), shows_usage, token, caller: Caller::customer(token, view) };
+                    PortalSession { app: view.app.clone(), shows_usage, token, caller: Caller::customer(token, view) };
                 audit::set_caller(&session.caller, true).await;
                 session.check_address(&parts.uri).map_err(|problem| ErrorPage(problem).into_response())?;
                 Ok(session)
@@ -96,14 +98,14 @@ fn sign_in(why: Option<&str>) -> Response {
 
 /// Stores the token in the cookie, and redirects to the portal.
 pub fn enter(app: &App, token: &str) -> Result<Response, Problem> {
-    Ok(([(SET_COOKIE, page::set_cookie(app, "/portal", NAME, token)?)], Redirect::to("/portal")).into_response())
+    Ok(([(SET_COOKIE, page::set_cookie(app, "/portal", COOKIE_NAME, token)?)], Redirect::to("/portal")).into_response())
 }
 
 /// Signs in with the token from a portal link.
 pub async fn open(
     State(app): State<App>,
     Deadline(deadline): Deadline,
-    client: Client,
+    client: ClientIp,
     form: Form,
 ) -> Result<Response, Response> {
     let text = form.one("token").trim();
@@ -117,7 +119,7 @@ pub async fn open(
 /// Signs out, and revokes the token.
 pub async fn close(
     State(app): State<App>,
-    session: Session,
+    session: PortalSession,
     Deadline(deadline): Deadline,
 ) -> Result<Response, ErrorPage> {
     submit_action::<()>(&app, WebhookAction::DeletePortalToken { token: session.token }, None, deadline).await?;
@@ -125,12 +127,12 @@ pub async fn close(
 }
 
 /// An extractor for the client's IP address.
-pub struct Client(std::net::IpAddr);
+pub struct ClientIp(std::net::IpAddr);
 
-impl FromRequestParts<App> for Client {
+impl FromRequestParts<App> for ClientIp {
     type Rejection = Problem;
 
-    async fn from_request_parts(parts: &mut Parts, _: &App) -> Result<Client, Problem> {
-        Ok(Client(context(&parts.extensions).client))
+    async fn from_request_parts(parts: &mut Parts, _: &App) -> Result<ClientIp, Problem> {
+        Ok(ClientIp(context(&parts.extensions).client))
     }
 }

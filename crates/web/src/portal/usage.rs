@@ -12,10 +12,10 @@ use onceward_core::limits::Policy;
 use onceward_http::problem::Problem;
 use tokio::time::Instant;
 
-use crate::page::usage::Meter;
+use crate::page::usage::UsageMeter;
 
 /// The number of policies that are read concurrently.
-const AT_ONCE: usize = 8;
+const READ_CONCURRENCY: usize = 8;
 /// How long the webhook pages wait for the list of policies, which they need only for the navigation.
 const POLICIES_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -31,7 +31,7 @@ pub async fn is_offered(app: &App) -> bool {
     app.service.policies(Instant::now() + POLICIES_TIMEOUT).await.is_ok_and(|all| all.iter().any(may_be_sold))
 }
 
-pub async fn meters(app: &App, account: &str, deadline: Instant) -> Result<Vec<Meter>, Problem> {
+pub async fn meters(app: &App, account: &str, deadline: Instant) -> Result<Vec<UsageMeter>, Problem> {
     let (mut policies, gates) = tokio::try_join!(app.service.policies(deadline), app.service.gates(deadline))?;
     policies.retain(may_be_sold);
     let mut by_account = BTreeSet::new();
@@ -41,7 +41,7 @@ pub async fn meters(app: &App, account: &str, deadline: Instant) -> Result<Vec<M
         }
     }
     let mut meters = Vec::new();
-    for batch in policies.chunks(AT_ONCE) {
+    for batch in policies.chunks(READ_CONCURRENCY) {
         let read =
             batch.iter().map(|policy| meter(app, policy, account, by_account.contains(policy.name.as_str()), deadline));
         meters.extend(try_join_all(read).await?.into_iter().flatten());
@@ -57,12 +57,12 @@ async fn meter(
     account: &str,
     is_gated: bool,
     deadline: Instant,
-) -> Result<Option<Meter>, Problem> {
+) -> Result<Option<UsageMeter>, Problem> {
     // Outside of gates, the key `a:b` belongs to the account `a`, as it does for bound tokens. So escape colons in the
     // account's name.
     let key = if is_gated { account.to_owned() } else { account.replace('%', "%25").replace(':', "%3A") };
     // Replace the API's error, which may reveal the policy's name.
-    let meter = Meter::read(app, policy, &key, deadline)
+    let meter = UsageMeter::read(app, policy, &key, deadline)
         .await
         .map_err(|_| Problem::unavailable("usage can't be read right now"))?;
     let is_counted = meter.usage.plan.is_some() || meter.is_used() || (is_gated && !policy.spec.denies_default);

@@ -4,7 +4,7 @@ use maud::{Markup, html};
 
 use super::{APPLICATIONS, customer_path, open_portal};
 use crate::{
-    console::{ConsoleQuery, applications::Listed},
+    console::{ConsoleQuery, applications::ApplicationListPage},
     page::{
         icon, query,
         text::{number, time},
@@ -13,7 +13,7 @@ use crate::{
 };
 
 pub fn content(
-    Listed { items, first, found, older }: &Listed,
+    ApplicationListPage { items, first, found, older }: &ApplicationListPage,
     ConsoleQuery { q, before, .. }: &ConsoleQuery,
 ) -> Markup {
     let end = first + items.len();

@@ -4,7 +4,7 @@ use maud::{Markup, html};
 use onceward_core::audit::{Actor, AuditEntry, AuditOutcome, AuditSection};
 use onceward_http::FrontendState;
 
-use super::{AUDIT, audit_actions::Action};
+use super::{AUDIT, audit_actions::ActionDescription};
 use crate::page::{
     duration, icon, query,
     text::{exact_time, sentence},
@@ -46,7 +46,7 @@ impl AuditPage<'_> {
                 @if entries.is_empty() { (ui::empty(icon::LIST, "No events", why_empty)) } @else {
                     table.audit {
                         thead { tr { th { "Time" } th { "Actor" } th { "IP address" } th { "Action" } th { "Outcome" } } }
-                        tbody { @for entry in entries { (row(entry, &Action::of(&entry.event, frontend))) } }
+                        tbody { @for entry in entries { (row(entry, &ActionDescription::of(&entry.event, frontend))) } }
                     }
                 }
                 @if let Some(older) = older { div.pager { a.button href=(address(section, &older.to_string())) { "Older events" } } }
@@ -55,7 +55,7 @@ impl AuditPage<'_> {
     }
 }
 
-fn row(AuditEntry { number, event, .. }: &AuditEntry, action: &Action<'_>) -> Markup {
+fn row(AuditEntry { number, event, .. }: &AuditEntry, action: &ActionDescription<'_>) -> Markup {
     let outcome = event.outcome();
     let tone = match outcome {
         AuditOutcome::Done => Tone::Good,

@@ -6,7 +6,7 @@ use onceward_http::FrontendState;
 use percent_encoding::percent_decode_str;
 
 /// The method, path and description of each audited action that is not in the API reference.
-const OUTSIDE_API: [(&str, &str, &str); 29] = [
+const NON_API_ACTIONS: [(&str, &str, &str); 29] = [
     ("POST", "/console/session", "Signs in to the console."),
     ("POST", "/console/sign-out", "Signs out of the console."),
     ("POST", "/console/policies/new", "Creates a policy."),
@@ -38,21 +38,21 @@ const OUTSIDE_API: [(&str, &str, &str); 29] = [
     ("RESTORE", "", "Restores the cluster."),
 ];
 
-pub struct Action<'e> {
+pub struct ActionDescription<'e> {
     pub summary: &'static str,
     /// The subjects of the call as names and values, like the key `cus_1`. They come from its path and from the event.
     pub names: Vec<(&'e str, String)>,
 }
 
-impl Action<'_> {
-    pub fn of<'e>(event: &'e AuditEvent, frontend: &FrontendState) -> Action<'e> {
+impl ActionDescription<'_> {
+    pub fn of<'e>(event: &'e AuditEvent, frontend: &FrontendState) -> ActionDescription<'e> {
         let calls =
-            frontend.audited_operations().iter().chain(&OUTSIDE_API).filter(|(method, ..)| *method == event.method);
+            frontend.audited_operations().iter().chain(&NON_API_ACTIONS).filter(|(method, ..)| *method == event.method);
         let fitting = calls.filter_map(|(_, pattern, summary)| Some((*summary, parameters(pattern, &event.path)?)));
         // As in the router, a fixed segment wins over a parameter.
         let (summary, mut names) = fitting.min_by_key(|(_, names)| names.len()).unwrap_or_default();
         names.extend(event.about.iter().map(|(name, value)| (name.as_str(), value.clone())));
-        Action { summary, names }
+        ActionDescription { summary, names }
     }
 }
 

@@ -30,7 +30,7 @@ pub struct Chart<'c> {
 }
 
 impl<'c> Chart<'c> {
-    pub fn of_checks(id: &'c str, tallies: &[CheckCounts], slot_s: u64) -> Chart<'c> {
+    pub fn from_checks(id: &'c str, tallies: &[CheckCounts], slot_s: u64) -> Chart<'c> {
         let series = |name: &str, colour, count: fn(&CheckCounts) -> u64| Series {
             name: name.to_owned(),
             colour,

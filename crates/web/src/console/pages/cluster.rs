@@ -11,12 +11,12 @@ use onceward_shard::ClusterStatus;
 
 use super::{
     chart::{Chart, Series},
-    live, pause,
+    live, pause_button,
 };
 use crate::{
     console::{
         history::{Activity, SLOT_S},
-        nodes::{Activities, NodeReport, Replica},
+        nodes::{Activities, NodeReport, ReplicaReport},
     },
     page::{
         text::{count, number},
@@ -30,7 +30,7 @@ const CLOCK_OFFSET_MAX_MS: i64 = 1_000;
 
 pub fn content(now: &Markup) -> Markup {
     html! {
-        (ui::heading("Cluster", "The nodes, and the shards that they replicate.", pause()))
+        (ui::heading("Cluster", "The nodes, and the shards that they replicate.", pause_button()))
         (live("/console/cluster/now", now))
     }
 }
@@ -61,14 +61,15 @@ pub fn problems(status: &ClusterStatus, reports: &BTreeMap<NodeId, NodeReport>) 
             problems.push(format!("Node {node} removes expired rows {} s late.", report.expiry_late_s));
         }
         for replica in &report.replicas {
-            if replica.leader.is_none() && stays(status, replica.shard, *node) {
+            if replica.leader.is_none() && is_stable_replica(status, replica.shard, *node) {
                 problems.push(format!("Node {node} knows no leader of shard {}.", replica.shard));
             }
         }
     }
     for shard in status.shards.iter().map(|shard| shard.id.0) {
-        for (node, lag) in
-            lags(shard, reports).into_iter().filter(|(node, lag)| *lag > LAG_MAX && stays(status, shard, *node))
+        for (node, lag) in lags(shard, reports)
+            .into_iter()
+            .filter(|(node, lag)| *lag > LAG_MAX && is_stable_replica(status, shard, *node))
         {
             problems.push(format!("Node {node} is {lag} entries behind in shard {shard}."));
         }
@@ -85,7 +86,7 @@ fn is_draining(status: &ClusterStatus, node: NodeId) -> bool {
 }
 
 /// Returns `false` for a replica that is joining or leaving, for which it is normal to lag or to know no leader.
-fn stays(status: &ClusterStatus, shard: u16, node: NodeId) -> bool {
+fn is_stable_replica(status: &ClusterStatus, shard: u16, node: NodeId) -> bool {
     let Some(shard) = status.layout.as_ref().and_then(|layout| layout.shards.get(usize::from(shard))) else {
         return true;
     };
@@ -117,7 +118,7 @@ fn changes(status: &ClusterStatus) -> Vec<String> {
 }
 
 /// Lists the nodes that have a replica of a shard.
-fn holders(shard: &ShardLayout) -> String {
+fn replica_nodes(shard: &ShardLayout) -> String {
     let holders = shard.replicas.iter().map(|replica| match replica.role {
         ReplicaRole::Voter => replica.node.to_string(),
         ReplicaRole::Joining => format!("{} (joining)", replica.node),
@@ -127,14 +128,14 @@ fn holders(shard: &ShardLayout) -> String {
     holders.collect::<Vec<_>>().join(", ")
 }
 
-fn replica(report: &NodeReport, shard: u16) -> Option<&Replica> {
+fn replica(report: &NodeReport, shard: u16) -> Option<&ReplicaReport> {
     report.replicas.iter().find(|replica| replica.shard == shard)
 }
 
 /// Returns how many entries of a shard each node has yet to apply.
 fn lags(shard: u16, reports: &BTreeMap<NodeId, NodeReport>) -> BTreeMap<NodeId, u64> {
     let replicas = reports.iter().filter_map(|(node, report)| Some((*node, replica(report, shard)?)));
-    let replicas: Vec<(NodeId, &Replica)> = replicas.collect();
+    let replicas: Vec<(NodeId, &ReplicaReport)> = replicas.collect();
     // Compare with the highest applied index, because the leader's last entries may not be committed yet.
     let newest = replicas.iter().map(|(_, replica)| replica.applied_index).max().unwrap_or(0);
     replicas.into_iter().map(|(node, replica)| (node, newest - replica.applied_index)).collect()
@@ -238,7 +239,7 @@ fn shards(status: &ClusterStatus, reports: &BTreeMap<NodeId, NodeReport>) -> Mar
                     tr {
                         td.name { @if shard.id.is_system() { "System" } @else { "Shard " (shard.id) } }
                         td data-label="Leader" { @if let Some(leader) = shard.leader { "Node " (leader) } @else { (badge(Tone::Bad, "None")) } }
-                        td data-label="Replicas on nodes" { @if let Some(layout) = &status.layout { (holders(layout.shard(shard.id))) } }
+                        td data-label="Replicas on nodes" { @if let Some(layout) = &status.layout { (replica_nodes(layout.shard(shard.id))) } }
                         td data-label="Lag" { @if behind.is_empty() { "In sync" } @else { (behind.join(", ")) } }
                         td.number data-label="Log entries" { (number(entries.unwrap_or(0))) }
                     }
@@ -280,7 +281,7 @@ mod tests {
         let replicas = &mut layout.shards[1].replicas;
         replicas.sort_by_key(|replica| replica.node);
         (replicas[1].role, replicas[2].role) = (ReplicaRole::Joining, ReplicaRole::Leaving);
-        assert_eq!(holders(&layout.shards[1]), "1, 2 (joining), 3 (leaving)");
+        assert_eq!(replica_nodes(&layout.shards[1]), "1, 2 (joining), 3 (leaving)");
         let status = ClusterStatus {
             cluster_id: Some(1),
             node: NodeId(1),
@@ -293,7 +294,7 @@ mod tests {
             layout: Some(layout.into()),
             awaited: [(NodeId(4), "it is silent".to_owned())].into(),
         };
-        let leaderless = || Replica { shard: 1, leader: None, term: None, last_log_index: 0, applied_index: 0 };
+        let leaderless = || ReplicaReport { shard: 1, leader: None, term: None, last_log_index: 0, applied_index: 0 };
         let report = |node| (NodeId(node), NodeReport { replicas: vec![leaderless()], ..NodeReport::default() });
         assert_eq!(problems(&status, &(1..=3).map(report).collect()), ["Node 1 knows no leader of shard 1."]);
         let page = now(&status, &BTreeMap::new(), &BTreeMap::new()).into_string();

@@ -17,34 +17,34 @@ use super::{
 };
 use crate::{
     console::{
-        applications::Application,
-        customers::{NO_PLAN, Usage},
-        session::Session,
+        applications::ApplicationWithEndpoints,
+        customers::{CustomerUsage, NO_PLAN},
+        session::ConsoleSession,
     },
     page::{
         history, icon, query,
         text::{instant_in, sentence, time},
         ui::{self, Dialog, Tone, badge},
-        usage::Meter,
+        usage::UsageMeter,
     },
     portal,
 };
 
 /// The data of one section of the page. It is `None` if the session may not see it.
-type Part<T> = Option<Result<T, Problem>>;
+type SectionData<T> = Option<Result<T, Problem>>;
 
 pub struct CustomerPage<'p> {
     pub key: &'p str,
     pub bans: CustomerBans,
-    pub refusals: Part<RefusalTable>,
-    pub usage: Part<Usage>,
+    pub refusals: SectionData<RefusalTable>,
+    pub usage: SectionData<CustomerUsage>,
     /// The first idempotency keys, and whether there are more.
-    pub keys: Part<(Vec<RecordSummary>, bool)>,
-    pub application: Part<Option<Application>>,
-    pub session: &'p Session,
+    pub keys: SectionData<(Vec<RecordSummary>, bool)>,
+    pub application: SectionData<Option<ApplicationWithEndpoints>>,
+    pub session: &'p ConsoleSession,
 }
 
-fn part<T>(title: &str, part: &Part<T>, show: impl Fn(&T) -> (Markup, Markup)) -> Markup {
+fn part<T>(title: &str, part: &SectionData<T>, show: impl Fn(&T) -> (Markup, Markup)) -> Markup {
     match part {
         None => html! {},
         Some(Err(problem)) => ui::card(title, "", ui::error(problem)),
@@ -109,8 +109,9 @@ impl CustomerPage<'_> {
 
     /// Returns whether none of the sections that the session may see has any data for this key.
     pub fn is_blank(&self) -> bool {
-        let is_unused = |(policy, meter): &(Policy, Result<Meter, Problem>)| {
-            let is_fresh = |meter: &Meter| !meter.is_used() && meter.usage.assignment.is_none() && !meter.usage.exempt;
+        let is_unused = |(policy, meter): &(Policy, Result<UsageMeter, Problem>)| {
+            let is_fresh =
+                |meter: &UsageMeter| !meter.is_used() && meter.usage.assignment.is_none() && !meter.usage.exempt;
             !policy.spec.overrides.contains_key(self.key) && meter.as_ref().is_ok_and(is_fresh)
         };
         matches!(&self.usage, Some(Ok(usage)) if usage.policies.iter().all(is_unused))
@@ -120,8 +121,8 @@ impl CustomerPage<'_> {
             && self.application.iter().all(|found| matches!(found, Ok(None)))
     }
 
-    fn usage(&self, usage: &Usage) -> Markup {
-        let concerns = |(policy, meter): &&(Policy, Result<Meter, Problem>)| {
+    fn usage(&self, usage: &CustomerUsage) -> Markup {
+        let concerns = |(policy, meter): &&(Policy, Result<UsageMeter, Problem>)| {
             let is_listed = policy.spec.overrides.contains_key(self.key) || !policy.spec.is_plain_rate();
             is_listed || !meter.as_ref().is_ok_and(|meter| !meter.is_used() && !meter.usage.exempt)
         };
@@ -159,7 +160,7 @@ impl CustomerPage<'_> {
         refused.iter().find(|it| it.policy == policy && it.key == self.key && it.names_plan)?.plan.as_deref()
     }
 
-    fn footer(&self, policy: &Policy, meter: &Meter) -> Markup {
+    fn footer(&self, policy: &Policy, meter: &UsageMeter) -> Markup {
         let name = policy.name.as_str();
         html! {
             @if let Some(anchor) = meter.usage.assignment.as_ref().and_then(|assignment| assignment.anchor) {
@@ -225,8 +226,8 @@ fn takes_assignments(policy: &Policy) -> bool {
     !policy.spec.plans.is_empty() || is_quota(policy)
 }
 
-fn endpoints(application: Option<&Application>, sees_secrets: bool) -> (Markup, Markup) {
-    let Some(Application { view, endpoints, health }) = application else {
+fn endpoints(application: Option<&ApplicationWithEndpoints>, sees_secrets: bool) -> (Markup, Markup) {
+    let Some(ApplicationWithEndpoints { view, endpoints, health }) = application else {
         return (
             html! {},
             ui::empty(icon::SEND, "No application", "No application has this key as its UID, so it gets no webhooks."),

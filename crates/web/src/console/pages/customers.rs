@@ -9,7 +9,7 @@ use super::{CUSTOMERS, bans::CustomerBans, customer_path, done, refusals::Refusa
 use crate::{
     console::{
         ConsoleQuery,
-        customer_list::{Customer, Customers},
+        customer_list::{CustomerListPage, CustomerRow},
     },
     page::{
         icon, query,
@@ -27,7 +27,7 @@ pub struct OtherSearchResults {
 
 /// Renders the page. `gates` are the gates that can identify a customer by an API key.
 pub fn content(
-    customers: &Customers<'_>,
+    customers: &CustomerListPage<'_>,
     OtherSearchResults { has_unread_names, bans, refusals }: &OtherSearchResults,
     policies: &[Policy],
     gates: &[Arc<Gate>],
@@ -109,7 +109,7 @@ fn find_by_credential(gates: &[Arc<Gate>]) -> Markup {
     })
 }
 
-fn row(key: &str, Customer { name, plans, meter }: &Customer<'_>) -> Markup {
+fn row(key: &str, CustomerRow { name, plans, meter }: &CustomerRow<'_>) -> Markup {
     html! {
         tr {
             td.name {

@@ -13,7 +13,7 @@ use crate::{
         ui,
     },
     portal::{
-        deliveries::{Delivery, Health},
+        deliveries::{DeliveryRow, EndpointHealth},
         pages::{endpoints, messages},
     },
 };
@@ -21,9 +21,9 @@ use crate::{
 pub struct EndpointPage<'p> {
     pub owner: &'p AppView,
     pub endpoint: &'p EndpointView,
-    pub messages: ListPage<Delivery>,
+    pub messages: ListPage<DeliveryRow>,
     pub attempts: ListPage<AttemptView>,
-    pub health: Health,
+    pub health: EndpointHealth,
     pub shown: &'p ConsoleQuery,
     pub sees_urls: bool,
 }
@@ -78,7 +78,7 @@ impl EndpointPage<'_> {
         }
     }
 
-    fn message(&self, delivery: &Delivery) -> Markup {
+    fn message(&self, delivery: &DeliveryRow) -> Markup {
         let (message, id) = (&delivery.message.message, delivery.message.message.id.to_string());
         html! {
             tr {

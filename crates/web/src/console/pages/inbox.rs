@@ -16,7 +16,7 @@ use crate::{
         ui::{self, Tone, badge},
     },
     portal::{
-        deliveries::Delivery,
+        deliveries::DeliveryRow,
         pages::{done, messages},
     },
 };
@@ -37,7 +37,7 @@ pub struct InboxPage<'p> {
     pub route: Option<(&'p RouteSpec, &'p ReceiveSpec)>,
     pub stored: Option<&'p InboxView>,
     pub refusals: &'p RejectionsByCause,
-    pub events: &'p ListPage<Delivery>,
+    pub events: &'p ListPage<DeliveryRow>,
 }
 
 impl InboxPage<'_> {
@@ -107,7 +107,7 @@ impl InboxPage<'_> {
         }
     }
 
-    fn row(&self, delivery: &Delivery) -> Markup {
+    fn row(&self, delivery: &DeliveryRow) -> Markup {
         let event = &delivery.message.message;
         html! {
             tr {

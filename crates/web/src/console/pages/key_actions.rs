@@ -12,7 +12,7 @@ use crate::page::{
 
 /// Redirects to the page that showed the form, or else to the key's customer page. That page shows the confirmation for
 /// `done`.
-pub fn go_back(form: &Form, key: &str, done: &str) -> Redirect {
+pub fn redirect_back(form: &Form, key: &str, done: &str) -> Redirect {
     let back = form.one("back");
     let is_own = back.starts_with("/console/") && back.bytes().all(|byte| byte.is_ascii_graphic());
     let back = if is_own { back.to_owned() } else { customer_path(key) };

@@ -4,7 +4,7 @@ use maud::{Markup, html};
 use onceward_core::limits::{DenialReason, Policy};
 use onceward_traffic::{KEYS_SHOWN, KeyRate, LiveReport};
 
-use super::{CUSTOMERS, chart::Chart, live, pause, policy_path, refusals::reason_label};
+use super::{CUSTOMERS, chart::Chart, live, pause_button, policy_path, refusals::reason_label};
 use crate::page::{
     icon,
     text::decimal,
@@ -13,14 +13,14 @@ use crate::page::{
 
 pub fn content(now: &Markup) -> Markup {
     html! {
-        (ui::heading("Traffic", "The checks of all policies, on all nodes.", pause()))
+        (ui::heading("Traffic", "The checks of all policies, on all nodes.", pause_button()))
         (live("/console/now", now))
     }
 }
 
 pub fn chart(now: &LiveReport) -> Chart<'static> {
     // Leave out the current second, which is incomplete.
-    Chart::of_checks("seconds", &now.seconds[..now.seconds.len().saturating_sub(1)], 1)
+    Chart::from_checks("seconds", &now.seconds[..now.seconds.len().saturating_sub(1)], 1)
 }
 
 pub fn now(now: &LiveReport) -> Markup {

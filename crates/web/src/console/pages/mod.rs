@@ -28,31 +28,31 @@ use onceward_http::problem::Problem;
 use onceward_settings::Permission;
 
 use crate::page::{
-    self, Frame, Link,
+    self, NavLink, PageLayout,
     icon::{self, Icon},
     ui::{self, Tone},
 };
 
-const fn link(group: &'static str, name: &'static str, address: &'static str, icon: Icon) -> Link {
-    Link { group, address, name, icon }
+const fn link(group: &'static str, name: &'static str, address: &'static str, icon: Icon) -> NavLink {
+    NavLink { group, address, name, icon }
 }
 
-pub const OVERVIEW: Link = link("", "Overview", "/console", icon::HOME);
-pub const TRAFFIC: Link = link("Limits", "Traffic", "/console/limits", icon::PULSE);
-pub const POLICIES: Link = link("Limits", "Policies", "/console/policies", icon::SLIDERS);
-pub const CUSTOMERS: Link = link("Limits", "Customers", "/console/customers", icon::PERSON);
-pub const REFUSALS: Link = link("Limits", "Refusals", "/console/refusals", icon::ALERT);
-pub const BANS: Link = link("Limits", "Bans", "/console/bans", icon::BAN);
-pub const GATES: Link = link("Requests", "Gates", "/console/gates", icon::GATE);
-pub const KEYS: Link = link("Requests", "Idempotency keys", "/console/keys", icon::KEY);
-pub const APPLICATIONS: Link = link("Webhooks", "Applications", "/console/applications", icon::GRID);
-pub const DELIVERIES: Link = link("Webhooks", "Deliveries", "/console/webhooks", icon::SEND);
-pub const CLUSTER: Link = link("Operations", "Cluster", "/console/cluster", icon::NODES);
-pub const AUDIT: Link = link("Operations", "Audit log", "/console/audit", icon::LIST);
-pub const REFERENCE: Link = link("Operations", "API reference", "/docs", icon::CODE);
+pub const OVERVIEW: NavLink = link("", "Overview", "/console", icon::HOME);
+pub const TRAFFIC: NavLink = link("Limits", "Traffic", "/console/limits", icon::PULSE);
+pub const POLICIES: NavLink = link("Limits", "Policies", "/console/policies", icon::SLIDERS);
+pub const CUSTOMERS: NavLink = link("Limits", "Customers", "/console/customers", icon::PERSON);
+pub const REFUSALS: NavLink = link("Limits", "Refusals", "/console/refusals", icon::ALERT);
+pub const BANS: NavLink = link("Limits", "Bans", "/console/bans", icon::BAN);
+pub const GATES: NavLink = link("Requests", "Gates", "/console/gates", icon::GATE);
+pub const KEYS: NavLink = link("Requests", "Idempotency keys", "/console/keys", icon::KEY);
+pub const APPLICATIONS: NavLink = link("Webhooks", "Applications", "/console/applications", icon::GRID);
+pub const DELIVERIES: NavLink = link("Webhooks", "Deliveries", "/console/webhooks", icon::SEND);
+pub const CLUSTER: NavLink = link("Operations", "Cluster", "/console/cluster", icon::NODES);
+pub const AUDIT: NavLink = link("Operations", "Audit log", "/console/audit", icon::LIST);
+pub const REFERENCE: NavLink = link("Operations", "API reference", "/docs", icon::CODE);
 
 /// The navigation links. A session needs one of the listed permissions to see a link.
-pub const LINKS: [(Link, &[Permission]); 12] = [
+pub const LINKS: [(NavLink, &[Permission]); 12] = [
     (OVERVIEW, &[Permission::Cluster]),
     (TRAFFIC, &[Permission::Limits]),
     (POLICIES, &[Permission::Limits]),
@@ -84,8 +84,8 @@ impl IntoResponse for ErrorPage {
 }
 
 /// Returns the layout of a console page, without the navigation.
-pub fn frame(title: &str) -> Frame<'_> {
-    Frame {
+pub fn frame(title: &str) -> PageLayout<'_> {
+    PageLayout {
         root: "/console",
         name: "Onceward",
         logo: icon::LOGO.render(),
@@ -153,7 +153,7 @@ fn live(path: &str, part: &Markup) -> Markup {
 }
 
 /// Renders the button that pauses the updates of a [`live`] fragment.
-fn pause() -> Markup {
+fn pause_button() -> Markup {
     html! { button.live type="button" data-pause { "Pause updates" } }
 }
 

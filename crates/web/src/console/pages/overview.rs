@@ -4,9 +4,9 @@ use maud::{Markup, html};
 use onceward_shard::ClusterStatus;
 use onceward_traffic::LiveReport;
 
-use super::{limits, live, pause, webhooks};
+use super::{limits, live, pause_button, webhooks};
 use crate::{
-    console::{attention::Finding, nodes::Activities},
+    console::{attention::AttentionItem, nodes::Activities},
     page::{
         text::{count, percent},
         ui::{self, Tone},
@@ -15,14 +15,14 @@ use crate::{
 
 pub fn content(now: &Markup) -> Markup {
     html! {
-        (ui::heading("Overview", "What needs your attention, and what the cluster does right now.", pause()))
+        (ui::heading("Overview", "What needs your attention, and what the cluster does right now.", pause_button()))
         (live("/console/overview", now))
     }
 }
 
 /// Renders the auto-refreshing part of the page. `checks` and `activity` are `None` if the session may not see them.
 pub fn now(
-    findings: &[Finding],
+    findings: &[AttentionItem],
     status: &ClusterStatus,
     checks: Option<&LiveReport>,
     activity: Option<&Activities>,
@@ -35,7 +35,7 @@ pub fn now(
         } @else {
             (ui::card("Needs attention", count(findings.len() as u64, "item"), html! {
                 ul.rows.findings {
-                    @for Finding { tone, text, link } in findings {
+                    @for AttentionItem { tone, text, link } in findings {
                         li {
                             span class=(tone.class()) { (tone.icon()) }
                             div { (text) }

@@ -19,7 +19,7 @@ use crate::{
         Form, icon,
         text::{count, duration, number, percent, sentence},
         ui::{self, Tone},
-        usage::{Meter, kind, limit_text, plan_text},
+        usage::{UsageMeter, kind, limit_text, plan_text},
     },
 };
 
@@ -36,7 +36,7 @@ pub struct PolicyPage<'p> {
     /// The most frequent refusals, and whether there are more. `None` without the permission `support`.
     pub refusals: Option<Result<(RefusalTable, bool), Problem>>,
     /// The usage of the key that the user searched for.
-    pub meter: Option<Result<Meter, Problem>>,
+    pub meter: Option<Result<UsageMeter, Problem>>,
     /// The first assignments of a policy with plans.
     pub assignments: Option<Result<PageBody, Problem>>,
     pub form: &'p Form,
@@ -77,7 +77,7 @@ impl PolicyPage<'_> {
         }
     }
 
-    fn usage(&self, meter: Result<&Meter, &Problem>) -> Markup {
+    fn usage(&self, meter: Result<&UsageMeter, &Problem>) -> Markup {
         let (name, key) = (self.policy.name.as_str(), self.shown.key.as_str());
         let here = policy_path(name, &[("key", key)]);
         let actions = html! {
@@ -99,7 +99,7 @@ impl PolicyPage<'_> {
         }
         let values =
             [hour.allowed, hour.refused].map(|part| format!("{} ({})", number(part), percent(part, hour.total())));
-        let mut chart = Chart::of_checks("minutes", self.minutes, 60);
+        let mut chart = Chart::from_checks("minutes", self.minutes, 60);
         if self.policy.spec.is_shadow {
             (chart.series[1].name, chart.series[1].colour) = ("Would be denied".to_owned(), "two");
         }

@@ -16,11 +16,11 @@ use crate::page::{
 pub struct RefusalTable {
     pub found: RefusalsBody,
     /// The current state of each row's key, in the same order.
-    pub states: Vec<RowState>,
+    pub states: Vec<RefusedKeyState>,
 }
 
 /// The current state of a refused key: whether it is banned, and what the session may do to it.
-pub struct RowState {
+pub struct RefusedKeyState {
     pub may_reset: bool,
     pub may_ban: bool,
     pub ban: BanState,
@@ -88,7 +88,7 @@ impl RefusalTable {
     }
 }
 
-fn row(at: usize, refused: &RefusedBody, state: &RowState, here: &str) -> Markup {
+fn row(at: usize, refused: &RefusedBody, state: &RefusedKeyState, here: &str) -> Markup {
     let (policy, key) = (refused.policy.as_str(), refused.key.as_str());
     // A reset or a ban has no effect on refusals with these reasons.
     let is_counted = !["no_plan", "unknown_plan", "unreadable"].contains(&refused.reason);

@@ -5,11 +5,11 @@ use onceward_core::webhooks::{AppId, Inbox};
 
 use super::{
     chart::{Chart, Series},
-    customer_path, inbox, live, open_portal, pause,
+    customer_path, inbox, live, open_portal, pause_button,
 };
 use crate::{
     console::{
-        failing::{FailingList, FailingRow, SlowedRow},
+        failing_endpoints::{FailingEndpointList, FailingEndpointRow, SlowedEndpointRow},
         history::{Activity, SLOT_S, SLOTS},
         nodes::Activities,
     },
@@ -18,12 +18,12 @@ use crate::{
         text::{count, number, percent, time},
         ui::{self, Tone},
     },
-    slowed::how,
+    slowed_endpoints::describe_throttling,
 };
 
 pub fn content(now: &Markup) -> Markup {
     html! {
-        (ui::heading("Deliveries", "The attempts to deliver webhooks, for all applications.", pause()))
+        (ui::heading("Deliveries", "The attempts to deliver webhooks, for all applications.", pause_button()))
         (live("/console/webhooks/failing", now))
     }
 }
@@ -48,7 +48,7 @@ pub fn success_rate(chart: &Chart<'_>) -> Markup {
     ui::stat("Delivery success rate", percent(succeeded, all), format!("{} in 10 minutes", count(all, "attempt")))
 }
 
-pub fn now(activity: &Activities, list: &FailingList, slowed: &Markup) -> Markup {
+pub fn now(activity: &Activities, list: &FailingEndpointList, slowed: &Markup) -> Markup {
     let chart = chart(activity);
     let [succeeded, failed] = totals(&chart);
     let more = html! { @if list.has_more { "These are the " (list.rows.len()) " that have been failing for the longest time. Others appear when these recover." } };
@@ -75,18 +75,18 @@ pub fn now(activity: &Activities, list: &FailingList, slowed: &Markup) -> Markup
     }
 }
 
-pub fn slowed(rows: &[SlowedRow], more: usize) -> Markup {
+pub fn slowed(rows: &[SlowedEndpointRow], more: usize) -> Markup {
     let table = html! {
         table {
             thead { tr { th { "Endpoint" } th { "Customer" } th { "Deliveries are" } } }
             tbody {
-                @for SlowedRow { slowed, address, account } in rows {
+                @for SlowedEndpointRow { slowed, address, account } in rows {
                     tr {
                         td.name { (address) }
                         td data-label="Customer" {
                             @if let Some(account) = account { a href=(customer_path(account)) { (account) } } @else { "Operational endpoint" }
                         }
-                        td data-label="Deliveries are" { (how(slowed)) }
+                        td data-label="Deliveries are" { (describe_throttling(slowed)) }
                     }
                 }
             }
@@ -96,7 +96,7 @@ pub fn slowed(rows: &[SlowedRow], more: usize) -> Markup {
     html! { @if !rows.is_empty() { (ui::card("Slowed endpoints", "Their receivers have answered 429.", table)) } }
 }
 
-fn row(FailingRow { reported, address, account, is_disabled }: &FailingRow) -> Markup {
+fn row(FailingEndpointRow { reported, address, account, is_disabled }: &FailingEndpointRow) -> Markup {
     let (is_operational, inbox) = (reported.app == AppId::OPERATIONAL, Inbox::from_url(&reported.url));
     html! {
         tr {

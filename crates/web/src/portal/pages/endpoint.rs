@@ -16,9 +16,9 @@ use crate::{
     },
     portal::{
         PortalQuery,
-        deliveries::{Health, Stats, has_failed},
+        deliveries::{EndpointHealth, EndpointStats, has_failed},
     },
-    slowed,
+    slowed_endpoints,
 };
 
 /// The words that mark a header's value as secret if its name contains one. The API hides only a few well-known
@@ -27,8 +27,8 @@ const SECRET_WORDS: [&str; 8] = ["auth", "credential", "key", "pass", "secret", 
 
 pub struct EndpointPage<'p> {
     pub endpoint: &'p EndpointView,
-    pub health: Health,
-    pub stats: Stats,
+    pub health: EndpointHealth,
+    pub stats: EndpointStats,
     pub secret: String,
     pub headers: HeadersOut,
     /// The event types that have an example.
@@ -208,12 +208,12 @@ impl EndpointPage<'_> {
 }
 
 /// Renders an endpoint's status, with notices if it is throttled or failing.
-pub fn state(endpoint: &EndpointView, health: &Health) -> Markup {
+pub fn state(endpoint: &EndpointView, health: &EndpointHealth) -> Markup {
     html! {
         p.state { (status(endpoint, health)) span.quiet { "Subscribed to" } " " (event_types(endpoint, usize::MAX)) }
         @if let Some(slowed) = health.slowed.as_ref().filter(|_| !endpoint.spec.disabled) {
             (ui::notice(Tone::Warning, html! {
-                "The receiver has answered 429, so deliveries are " (slowed::how(slowed)) ". "
+                "The receiver has answered 429, so deliveries are " (slowed_endpoints::describe_throttling(slowed)) ". "
                 "They speed up while it accepts them, and no message is dropped for waiting."
             }))
         }
@@ -229,7 +229,7 @@ pub fn state(endpoint: &EndpointView, health: &Health) -> Markup {
     }
 }
 
-pub fn stats(Stats { attempts, succeeded, median_ms, messages }: &Stats) -> Markup {
+pub fn stats(EndpointStats { attempts, succeeded, median_ms, messages }: &EndpointStats) -> Markup {
     let basis =
         if *attempts == 0 { "No attempts yet".to_owned() } else { format!("Last {}", count(*attempts, "attempt")) };
     let parts = [

@@ -12,7 +12,7 @@ use crate::{
         Form,
         ui::{self, Tone},
     },
-    portal::preview::Previewed,
+    portal::preview::MessagePreview,
 };
 
 /// The ordering modes of an endpoint, with their labels.
@@ -54,11 +54,11 @@ const REWORDED: [(&str, &str); 6] = [
 ];
 
 /// The validation errors of a submitted form.
-pub struct Faults<'p>(Option<&'p Problem>);
+pub struct FormErrors<'p>(Option<&'p Problem>);
 
-impl Faults<'_> {
+impl FormErrors<'_> {
     /// Returns the error for a field, as a phrase that completes the sentence "It …".
-    pub fn of(&self, field: &str) -> Option<String> {
+    pub fn for_field(&self, field: &str) -> Option<String> {
         let errors = self.0.into_iter().flat_map(|problem| &problem.errors);
         let is_its = |name: &str| name.starts_with(field) || (name, field) == ("oauth", "oauth.tokenUrl");
         let own = Vec::from_iter(errors.filter(|error| is_its(&error.field)).map(|error| error.message.as_str()));
@@ -69,7 +69,7 @@ impl Faults<'_> {
     /// Renders the list of invalid fields above the form, because they may be scrolled out of view.
     fn summary(&self) -> Markup {
         let Some(problem) = self.0 else { return html! {} };
-        let wrong = Vec::from_iter(LABELS.into_iter().filter(|(name, _)| self.of(name).is_some()));
+        let wrong = Vec::from_iter(LABELS.into_iter().filter(|(name, _)| self.for_field(name).is_some()));
         let list = html! {
             "Nothing is saved. Correct "
             @for (at, (name, label)) in wrong.iter().enumerate() { @if at > 0 { ", " } a href={ "#" (name) } { (label) } }
@@ -84,10 +84,10 @@ impl Faults<'_> {
 }
 
 /// The result of submitting a form, which is shown with it.
-pub enum Outcome {
+pub enum FormOutcome {
     None,
     Refused(Problem),
-    Previewed(Vec<Previewed>),
+    Previewed(Vec<MessagePreview>),
 }
 
 /// Renders the form. It posts to `action`, or to `preview_action` for a preview. Without an `original`, it is for a new
@@ -96,11 +96,11 @@ pub fn content(
     [action, preview_action]: [String; 2],
     (form, original): (&Form, Option<&Form>),
     types: &[EventTypeView],
-    outcome: &Outcome,
+    outcome: &FormOutcome,
 ) -> Markup {
-    let problem = if let Outcome::Refused(problem) = outcome { Some(problem) } else { None };
-    let faults = Faults(problem);
-    let wrong = |field: &str| faults.of(field);
+    let problem = if let FormOutcome::Refused(problem) = outcome { Some(problem) } else { None };
+    let form_errors = FormErrors(problem);
+    let wrong = |field: &str| form_errors.for_field(field);
     let mut unlisted = BTreeSet::from_iter(original.into_iter().chain([form]).flat_map(|it| it.all("eventTypes")));
     unlisted.retain(|name| types.iter().all(|listed| listed.name.as_str() != *name));
     let choices = types.iter().map(|it| (it.name.as_str(), it.spec.description.as_str()));
@@ -108,7 +108,7 @@ pub fn content(
     html! {
         (ui::back("/portal", "Endpoints"))
         (ui::heading(title(original), "", ""))
-        (faults.summary())
+        (form_errors.summary())
         // Turn off autocomplete. Otherwise, after Back, a browser would restore the old input next to a newer hidden
         // original.
         form.card.narrow method="post" autocomplete="off" action=(action) {
@@ -117,7 +117,7 @@ pub fn content(
                 (ui::hidden("polling", "true"))
             } @else {
                 (field("url", "Endpoint URL", "It gets POST requests. For example, https://shop.example/webhooks.", form.one("url"), wrong("url")))
-                (select("preset", "Chat message", "For a chat's webhook URL: each event becomes a message in its channel.", &PRESETS, form, &faults))
+                (select("preset", "Chat message", "For a chat's webhook URL: each event becomes a message in its channel.", &PRESETS, form, &form_errors))
             }
             (field("description", "Description", "Optional.", form.one("description"), wrong("description")))
             fieldset.field #eventTypes {
@@ -146,7 +146,7 @@ pub fn content(
                 }
                 (field("throttleRate", "Messages per second", "Optional. Without a limit, deliveries slow down when your server answers 429.", form.one("throttleRate"), wrong("throttleRate")))
             }
-            (endpoint_options::fields(form, &faults))
+            (endpoint_options::fields(form, &form_errors))
             // Save comes first, because the Enter key submits with the first button.
             div.buttons {
                 a.button href="/portal" { "Cancel" }
@@ -154,7 +154,7 @@ pub fn content(
                 button formaction={ (preview_action) "#preview" } formnovalidate { "Preview" }
             }
         }
-        @if let Outcome::Previewed(all) = outcome { (endpoint_options::preview(all)) }
+        @if let FormOutcome::Previewed(all) = outcome { (endpoint_options::preview(all)) }
     }
 }
 
@@ -181,7 +181,7 @@ pub(super) fn select(
     about: &str,
     choices: &[(&str, &str)],
     form: &Form,
-    faults: &Faults<'_>,
+    form_errors: &FormErrors<'_>,
 ) -> Markup {
     html! {
         div.field {
@@ -189,7 +189,7 @@ pub(super) fn select(
             select id=(name) name=(name) aria-describedby={ (name) "-hint" } {
                 @for (value, label) in choices { option value=(value) selected[form.one(name) == *value] { (label) } }
             }
-            (hint(name, about, faults.of(name)))
+            (hint(name, about, form_errors.for_field(name)))
         }
     }
 }

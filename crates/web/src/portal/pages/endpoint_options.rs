@@ -3,7 +3,7 @@
 
 use maud::{Markup, html};
 
-use super::endpoint_form::{Faults, field, hint, select};
+use super::endpoint_form::{FormErrors, field, hint, select};
 use crate::{
     page::{
         Form,
@@ -11,24 +11,25 @@ use crate::{
         text::time,
         ui::{self, Tone},
     },
-    portal::preview::{MESSAGES_SHOWN, Previewed},
+    portal::preview::{MESSAGES_SHOWN, MessagePreview},
 };
 
 const CLIENT_AUTHS: [(&str, &str); 2] = [("basic", "As Basic authentication"), ("body", "In the request's body")];
 
-pub fn fields(form: &Form, faults: &Faults<'_>) -> Markup {
-    let is_used = |names: &[&str]| names.iter().any(|name| !form.one(name).is_empty() || faults.of(name).is_some());
+pub fn fields(form: &Form, faults: &FormErrors<'_>) -> Markup {
+    let is_used =
+        |names: &[&str]| names.iter().any(|name| !form.one(name).is_empty() || faults.for_field(name).is_some());
     let area = |name: &str, label: &str, about: &str| {
         html! {
             div.field {
                 label for=(name) { (label) }
                 textarea id=(name) name=(name) rows="4" spellcheck="false" aria-describedby={ (name) "-hint" }
-                    aria-invalid=(faults.of(name).is_some()) { (form.one(name)) }
-                (hint(name, about, faults.of(name)))
+                    aria-invalid=(faults.for_field(name).is_some()) { (form.one(name)) }
+                (hint(name, about, faults.for_field(name)))
             }
         }
     };
-    let text = |name: &str, label: &str, about: &str| field(name, label, about, form.one(name), faults.of(name));
+    let text = |name: &str, label: &str, about: &str| field(name, label, about, form.one(name), faults.for_field(name));
     html! {
         details.fold open[is_used(&["filter"])] {
             summary { "Filter by payload" }
@@ -53,10 +54,10 @@ pub fn fields(form: &Form, faults: &Faults<'_>) -> Markup {
     }
 }
 
-pub fn preview(all: &[Previewed]) -> Markup {
+pub fn preview(all: &[MessagePreview]) -> Markup {
     let list = html! {
         @if all.is_empty() { p.quiet { "There are no messages of these event types yet." } }
-        @for (index, Previewed { message, is_matched, body }) in all.iter().enumerate() {
+        @for (index, MessagePreview { message, is_matched, body }) in all.iter().enumerate() {
             details.fold open[all.iter().position(|it| it.is_matched) == Some(index)] {
                 summary {
                     @match (is_matched, body) {

@@ -9,13 +9,13 @@ use crate::page::{
     text::{NONE, time},
     ui::{self, Tone},
 };
-use crate::portal::deliveries::{Health, has_failed};
+use crate::portal::deliveries::{EndpointHealth, has_failed};
 
 /// The most event types that a row lists. The endpoint's own page lists all.
 const TYPES_SHOWN: usize = 3;
 
 /// Renders the page. `health` has one entry for each endpoint.
-pub fn content(found: &ListPage<EndpointView>, health: &[Health], add_address: &str) -> Markup {
+pub fn content(found: &ListPage<EndpointView>, health: &[EndpointHealth], add_address: &str) -> Markup {
     let add = html! { a.button.primary href=(add_address) { (icon::PLUS) "Add endpoint" } };
     html! {
         (ui::heading("Endpoints", "The URLs that get a message when something happens.", add))
@@ -32,7 +32,7 @@ pub fn content(found: &ListPage<EndpointView>, health: &[Health], add_address: &
     }
 }
 
-pub fn table(endpoints: &[EndpointView], health: &[Health], link: impl Fn(&EndpointView) -> Markup) -> Markup {
+pub fn table(endpoints: &[EndpointView], health: &[EndpointHealth], link: impl Fn(&EndpointView) -> Markup) -> Markup {
     html! {
         table {
             thead { tr { th { "URL" } th { "Status" } th { "Event types" } th { "Last attempt" } } }
@@ -61,7 +61,7 @@ pub fn address(endpoint: &EndpointView) -> &str {
     if endpoint.spec.polled { "Polling endpoint" } else { &endpoint.spec.url }
 }
 
-pub fn status(endpoint: &EndpointView, health: &Health) -> Markup {
+pub fn status(endpoint: &EndpointView, health: &EndpointHealth) -> Markup {
     match (endpoint.spec.disabled, health.last_attempt.as_ref().is_some_and(has_failed)) {
         (true, _) => ui::badge(Tone::Neutral, "Disabled"),
         _ if health.slowed.is_some() => ui::badge(Tone::Warning, "Slowed"),

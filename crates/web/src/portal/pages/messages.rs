@@ -15,11 +15,11 @@ use crate::{
     },
     portal::{
         PortalQuery,
-        deliveries::{Delivery, has_failed},
+        deliveries::{DeliveryRow, has_failed},
     },
 };
 
-pub fn status(delivery: &Delivery) -> Markup {
+pub fn status(delivery: &DeliveryRow) -> Markup {
     let message = &delivery.message;
     if delivery.is_retrying() {
         return html! {
@@ -45,7 +45,7 @@ pub fn status(delivery: &Delivery) -> Markup {
 }
 
 /// Renders the messages of an endpoint, newest first, and the progress of a recovery job.
-pub fn list(endpoint: EndpointId, found: &ListPage<Delivery>, shown: &PortalQuery, job: Option<&JobView>) -> Markup {
+pub fn list(endpoint: EndpointId, found: &ListPage<DeliveryRow>, shown: &PortalQuery, job: Option<&JobView>) -> Markup {
     html! {
         @if let Some(job) = job {
             (ui::success(html! {
@@ -78,7 +78,7 @@ pub fn list(endpoint: EndpointId, found: &ListPage<Delivery>, shown: &PortalQuer
     }
 }
 
-fn row(endpoint: EndpointId, delivery: &Delivery) -> Markup {
+fn row(endpoint: EndpointId, delivery: &DeliveryRow) -> Markup {
     let message = &delivery.message.message;
     let id = message.id.to_string();
     html! {

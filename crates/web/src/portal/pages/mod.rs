@@ -13,15 +13,16 @@ use maud::{Markup, Render, html};
 use onceward_core::webhooks::EndpointId;
 use onceward_http::problem::Problem;
 
-use super::session::Session;
+use super::session::PortalSession;
 use crate::page::{
-    self, Frame, Link, icon,
+    self, NavLink, PageLayout, icon,
     ui::{self, Tone},
 };
 
-const ENDPOINTS: Link = Link { group: "", address: "/portal", name: "Endpoints", icon: icon::SEND };
-const EVENT_TYPES: Link = Link { group: "", address: "/portal/event-types", name: "Event types", icon: icon::LIST };
-const USAGE: Link = Link { group: "", address: "/portal/usage", name: "Usage", icon: icon::GAUGE };
+const ENDPOINTS: NavLink = NavLink { group: "", address: "/portal", name: "Endpoints", icon: icon::SEND };
+const EVENT_TYPES: NavLink =
+    NavLink { group: "", address: "/portal/event-types", name: "Event types", icon: icon::LIST };
+const USAGE: NavLink = NavLink { group: "", address: "/portal/usage", name: "Usage", icon: icon::GAUGE };
 
 /// An error that is rendered as an HTML page.
 pub struct ErrorPage(pub Problem);
@@ -42,22 +43,22 @@ pub fn endpoint_path(endpoint: EndpointId, query: &str) -> String {
     format!("/portal/endpoint/{endpoint}{query}")
 }
 
-pub fn page(session: Option<&Session>, title: &str, content: Markup) -> Markup {
+pub fn page(session: Option<&PortalSession>, title: &str, content: Markup) -> Markup {
     let name = session.map_or("", |session| session.app.spec.name.as_str());
-    let links: &[Link] = match session {
+    let links: &[NavLink] = match session {
         None => &[],
         Some(session) if session.shows_usage => &[ENDPOINTS, EVENT_TYPES, USAGE],
         Some(_) => &[ENDPOINTS, EVENT_TYPES],
     };
     let initial = name.chars().find(|letter| letter.is_alphanumeric());
-    let frame = Frame {
+    let frame = PageLayout {
         root: "/portal",
         name: if name.is_empty() { "Webhooks" } else { name },
         logo: initial.map_or_else(|| icon::SEND.render(), |letter| letter.to_uppercase().to_string().render()),
         title,
         links,
         current: if links.iter().any(|link| link.name == title) { title } else { ENDPOINTS.name },
-        sign_out: session.map(|session| session.own("/portal/sign-out")),
+        sign_out: session.map(|session| session.scoped_url("/portal/sign-out")),
         styles: &[],
         scripts: &[page::PORTAL],
     };

@@ -2,9 +2,9 @@
 
 use maud::{Markup, html};
 
-use crate::page::{history, icon, ui, usage::Meter};
+use crate::page::{history, icon, ui, usage::UsageMeter};
 
-pub fn content(meters: &[Meter]) -> Markup {
+pub fn content(meters: &[UsageMeter]) -> Markup {
     html! {
         (ui::heading("Usage", "What you have used of your limits, and when they reset.", ""))
         (ui::card("Your limits", "", html! {

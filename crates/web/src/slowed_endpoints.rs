@@ -43,7 +43,7 @@ pub async fn find(app: &App, owner: Option<AppId>) -> BTreeMap<EndpointKey, Slow
 }
 
 /// Describes the throttling, like "limited to 0.7 messages a second".
-pub fn how(slowed: &SlowedEndpoint) -> Markup {
+pub fn describe_throttling(slowed: &SlowedEndpoint) -> Markup {
     html! {
         @if slowed.paused_ms > 0 { "paused for up to a minute" }
         @else { "limited to " (decimal(slowed.per_second)) " messages a second" }

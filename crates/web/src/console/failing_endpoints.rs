@@ -19,26 +19,26 @@ use super::{
     Console, nodes,
     pages::endpoint::{address, origin},
 };
-use crate::slowed;
+use crate::slowed_endpoints;
 
 /// The most failing endpoints that are listed.
 const ROWS_MAX: usize = 100;
 const SLOWED_ROWS_MAX: usize = 20;
 /// The number of reports that are checked concurrently. The API's lists use the same readers, and must not wait for the
 /// console.
-const CHECKS_AT_ONCE: usize = 8;
+const CHECK_CONCURRENCY: usize = 8;
 /// The timeout for all checks together. A report that can't be checked in time is shown unverified.
 const CHECKS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The endpoints that have been failing for the longest time.
 #[derive(Clone, Default)]
-pub struct FailingList {
-    pub rows: Vec<FailingRow>,
+pub struct FailingEndpointList {
+    pub rows: Vec<FailingEndpointRow>,
     pub has_more: bool,
 }
 
 #[derive(Clone)]
-pub struct FailingRow {
+pub struct FailingEndpointRow {
     pub reported: FailingEndpoint,
     /// The part of the endpoint's URL that the console may show.
     pub address: String,
@@ -48,12 +48,12 @@ pub struct FailingRow {
 }
 
 #[derive(Default)]
-pub struct Cache(Mutex<Checked>);
+pub struct FailingEndpointCache(Mutex<CacheState>);
 
 #[derive(Default)]
-struct Checked {
+struct CacheState {
     /// The last list, and when it was built.
-    last: Option<(Instant, FailingList)>,
+    last: Option<(Instant, FailingEndpointList)>,
     /// Reports that turned out to be outdated. They are not checked again.
     outdated: HashSet<ReportKey>,
 }
@@ -65,16 +65,16 @@ fn key(report: &FailingEndpoint) -> ReportKey {
     (report.endpoint, report.last_wall_ms)
 }
 
-pub async fn list(console: &Console) -> FailingList {
+pub async fn list(console: &Console) -> FailingEndpointList {
     let mut checked = console.failing.0.lock().await;
-    if let Some((_, list)) = checked.last.as_ref().filter(|(at, _)| at.elapsed() < nodes::FRESH) {
+    if let Some((_, list)) = checked.last.as_ref().filter(|(at, _)| at.elapsed() < nodes::CACHE_TTL) {
         return list.clone();
     }
     let mut reports = nodes::failing(console).await;
     checked.outdated = reports.iter().map(key).filter(|key| checked.outdated.contains(key)).collect();
     reports.retain(|report| !checked.outdated.contains(&key(report)));
     let (mut rows, deadline) = (Vec::new(), Instant::now() + CHECKS_TIMEOUT);
-    for batch in reports.chunks(CHECKS_AT_ONCE) {
+    for batch in reports.chunks(CHECK_CONCURRENCY) {
         let results = join_all(batch.iter().map(|report| check(&console.api, report, deadline))).await;
         for (report, answer) in batch.iter().zip(results) {
             match answer {
@@ -82,7 +82,12 @@ pub async fn list(console: &Console) -> FailingList {
                 Err(problem) if problem.code != Code::NotFound => {
                     let is_of_inbox = Inbox::from_url(&report.url).is_some();
                     let address = if is_of_inbox { report.url.clone() } else { origin(&report.url) };
-                    rows.push(FailingRow { reported: report.clone(), address, account: None, is_disabled: false });
+                    rows.push(FailingEndpointRow {
+                        reported: report.clone(),
+                        address,
+                        account: None,
+                        is_disabled: false,
+                    });
                 }
                 Ok(None) | Err(_) => drop(checked.outdated.insert(key(report))),
             }
@@ -93,14 +98,14 @@ pub async fn list(console: &Console) -> FailingList {
     }
     let has_more = rows.len() > ROWS_MAX;
     rows.truncate(ROWS_MAX);
-    let list = FailingList { rows, has_more };
+    let list = FailingEndpointList { rows, has_more };
     checked.last = Some((Instant::now(), list.clone()));
     list
 }
 
 /// Checks that a report is still valid. Returns `None` if the endpoint has a different URL or has succeeded since, and
 /// a `not_found` error if it is deleted.
-async fn check(api: &App, report: &FailingEndpoint, deadline: Instant) -> Result<Option<FailingRow>, Problem> {
+async fn check(api: &App, report: &FailingEndpoint, deadline: Instant) -> Result<Option<FailingEndpointRow>, Problem> {
     let app = owner(report.app);
     let endpoint = EndpointRef::Id(report.endpoint);
     let query = WebhookQuery::Endpoint { app: app.clone(), endpoint: endpoint.clone() };
@@ -116,10 +121,10 @@ async fn check(api: &App, report: &FailingEndpoint, deadline: Instant) -> Result
     }
     let view: AppView = run_query(api, WebhookQuery::App { app }, deadline).await?;
     let (address, account) = (address(&found, true), Some(view.account()));
-    Ok(Some(FailingRow { reported: report.clone(), address, account, is_disabled: found.spec.disabled }))
+    Ok(Some(FailingEndpointRow { reported: report.clone(), address, account, is_disabled: found.spec.disabled }))
 }
 
-pub struct SlowedRow {
+pub struct SlowedEndpointRow {
     pub slowed: SlowedEndpoint,
     pub address: String,
     /// The endpoint's account, or `None` for an operational endpoint.
@@ -127,8 +132,8 @@ pub struct SlowedRow {
 }
 
 /// Returns the first throttled endpoints, and how many more there are.
-pub async fn slowed_rows(api: &App) -> (Vec<SlowedRow>, usize) {
-    let (all, deadline) = (slowed::find(api, None).await, Instant::now() + CHECKS_TIMEOUT);
+pub async fn slowed_rows(api: &App) -> (Vec<SlowedEndpointRow>, usize) {
+    let (all, deadline) = (slowed_endpoints::find(api, None).await, Instant::now() + CHECKS_TIMEOUT);
     let row = async |slowed: &SlowedEndpoint| {
         let (app, endpoint) = (owner(slowed.endpoint.app), EndpointRef::Id(slowed.endpoint.endpoint));
         let found: EndpointView =
@@ -137,7 +142,7 @@ pub async fn slowed_rows(api: &App) -> (Vec<SlowedRow>, usize) {
             AppRef::Operational => None,
             app => Some(run_query::<AppView>(api, WebhookQuery::App { app }, deadline).await.ok()?.account()),
         };
-        (!found.spec.disabled).then(|| SlowedRow { slowed: *slowed, address: address(&found, true), account })
+        (!found.spec.disabled).then(|| SlowedEndpointRow { slowed: *slowed, address: address(&found, true), account })
     };
     let rows = join_all(all.values().take(SLOWED_ROWS_MAX).map(row)).await;
     (rows.into_iter().flatten().collect(), all.len().saturating_sub(SLOWED_ROWS_MAX))

@@ -9,7 +9,7 @@ use super::{
 
 /// An entry of the navigation.
 #[derive(Debug, Clone, Copy)]
-pub struct Link {
+pub struct NavLink {
     /// The heading of the link's group, or an empty string.
     pub group: &'static str,
     pub address: &'static str,
@@ -17,7 +17,7 @@ pub struct Link {
     pub icon: Icon,
 }
 
-pub struct Frame<'p> {
+pub struct PageLayout<'p> {
     /// The base path of the pages: `/portal` or `/console`.
     pub root: &'static str,
     /// The brand name in the header and the page title.
@@ -25,7 +25,7 @@ pub struct Frame<'p> {
     pub logo: Markup,
     pub title: &'p str,
     /// The navigation links. Without any, the content is one card in the middle of the screen.
-    pub links: &'p [Link],
+    pub links: &'p [NavLink],
     /// The name of the link that this page belongs to.
     pub current: &'p str,
     /// The URL that the sign-out button posts to, if there is one.
@@ -34,7 +34,7 @@ pub struct Frame<'p> {
     pub scripts: &'static [&'static str],
 }
 
-impl Frame<'_> {
+impl PageLayout<'_> {
     pub fn around(&self, content: &Markup) -> Markup {
         let file = |name: &str| format!("{}/assets/{name}", self.root);
         let layout = if self.links.is_empty() { "alone" } else { self.root.trim_start_matches('/') };

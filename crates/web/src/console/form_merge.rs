@@ -10,27 +10,34 @@ const LISTS: [&str; 2] = ["exempt", "deny"];
 
 /// The unit of merging: a field, a key in one of the [`LISTS`], or a plan.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-enum Setting {
+enum PolicySetting {
     Field(&'static str, String),
     Key(&'static str, String),
     Plan([String; 4]),
 }
 
-impl Setting {
-    fn is_version_of(&self, other: &Setting) -> bool {
+impl PolicySetting {
+    fn is_version_of(&self, other: &PolicySetting) -> bool {
         match (self, other) {
-            (Setting::Field(own, _), Setting::Field(other, _)) => own == other,
-            (Setting::Plan([own, ..]), Setting::Plan([other, ..])) => own == other,
+            (PolicySetting::Field(own, _), PolicySetting::Field(other, _)) => own == other,
+            (PolicySetting::Plan([own, ..]), PolicySetting::Plan([other, ..])) => own == other,
             _ => self == other,
         }
     }
 
     /// Merges a plan cell by cell, taking `theirs` wherever this one is unchanged from `original`. Any other setting is
     /// returned as it is.
-    fn on_top_of(&self, original: &[Setting], theirs: &[Setting]) -> Setting {
+    fn on_top_of(&self, original: &[PolicySetting], theirs: &[PolicySetting]) -> PolicySetting {
         match (self, [original, theirs].map(|all| all.iter().find(|it| it.is_version_of(self)))) {
-            (Setting::Plan(mine), [Some(Setting::Plan(original)), Some(Setting::Plan(theirs))]) => {
-                Setting::Plan(array::from_fn(|at| if mine[at] == original[at] { theirs } else { mine }[at].clone()))
+            (PolicySetting::Plan(mine), [Some(PolicySetting::Plan(original)), Some(PolicySetting::Plan(theirs))]) => {
+                PolicySetting::Plan(array::from_fn(|at| {
+                    if mine[at] == original[at] {
+                        theirs
+                    } else {
+                        mine
+                    }
+                    [at].clone()
+                }))
             }
             _ => self.clone(),
         }
@@ -39,32 +46,33 @@ impl Setting {
     /// Describes this setting as newly set if `is_new`, and otherwise as removed.
     fn describe(&self, is_new: bool) -> String {
         match (self, if is_new { "now" } else { "no longer" }) {
-            (Setting::Field(name, value), _) if is_new => format!("the field {name} is now {value}"),
-            (Setting::Field(name, _), _) => format!("the field {name} is now empty"),
-            (Setting::Key("deny", key), when) => format!("the key {key:?} is {when} denied"),
-            (Setting::Key(_, key), when) => format!("the key {key:?} is {when} exempt"),
-            (Setting::Plan([name, limit, burst, overage]), _) if is_new => {
+            (PolicySetting::Field(name, value), _) if is_new => format!("the field {name} is now {value}"),
+            (PolicySetting::Field(name, _), _) => format!("the field {name} is now empty"),
+            (PolicySetting::Key("deny", key), when) => format!("the key {key:?} is {when} denied"),
+            (PolicySetting::Key(_, key), when) => format!("the key {key:?} is {when} exempt"),
+            (PolicySetting::Plan([name, limit, burst, overage]), _) if is_new => {
                 let more = [("burst", burst), ("overage", overage)].into_iter().filter(|(_, value)| !value.is_empty());
                 more.fold(format!("the plan {name} is now {limit}"), |text, (name, value)| {
                     format!("{text} with the {name} {value}")
                 })
             }
-            (Setting::Plan([name, ..]), _) => format!("the plan {name} is gone"),
+            (PolicySetting::Plan([name, ..]), _) => format!("the plan {name} is gone"),
         }
     }
 }
 
 /// Returns the form's non-empty settings.
-fn settings(form: &Form) -> Vec<Setting> {
+fn settings(form: &Form) -> Vec<PolicySetting> {
     let names = PLAIN_FIELDS.into_iter().chain(["burst", "notify_at"]).filter(|name| !form.one(name).trim().is_empty());
-    let fields = names.map(|name| Setting::Field(name, form.one(name).trim().to_owned()));
-    let listed =
-        LISTS.into_iter().flat_map(|list| keys(form.one(list)).into_iter().map(move |key| Setting::Key(list, key)));
-    fields.chain(listed).chain(plans(form).map(|row| Setting::Plan(row.map(str::to_owned)))).collect()
+    let fields = names.map(|name| PolicySetting::Field(name, form.one(name).trim().to_owned()));
+    let listed = LISTS
+        .into_iter()
+        .flat_map(|list| keys(form.one(list)).into_iter().map(move |key| PolicySetting::Key(list, key)));
+    fields.chain(listed).chain(plans(form).map(|row| PolicySetting::Plan(row.map(str::to_owned)))).collect()
 }
 
 /// Returns the settings in `all` that are not in `others`.
-fn without<'s>(all: &'s [Setting], others: &[Setting]) -> Vec<&'s Setting> {
+fn without<'s>(all: &'s [PolicySetting], others: &[PolicySetting]) -> Vec<&'s PolicySetting> {
     let others = BTreeSet::from_iter(others);
     all.iter().filter(|setting| !others.contains(setting)).collect()
 }
@@ -87,14 +95,14 @@ pub fn merge(typed: &Form, stored: &Form) -> Option<(Form, Vec<String>)> {
     let mut fields = Vec::new();
     for setting in &merged {
         match setting {
-            Setting::Field(name, value) => fields.push(((*name).to_owned(), value.clone())),
-            Setting::Plan(row) => fields.extend(PLAN.map(str::to_owned).into_iter().zip(row.clone())),
-            Setting::Key(..) => {}
+            PolicySetting::Field(name, value) => fields.push(((*name).to_owned(), value.clone())),
+            PolicySetting::Plan(row) => fields.extend(PLAN.map(str::to_owned).into_iter().zip(row.clone())),
+            PolicySetting::Key(..) => {}
         }
     }
     for list in LISTS {
         let listed = merged.iter().filter_map(|setting| match setting {
-            Setting::Key(own, key) if *own == list => Some(key.as_str()),
+            PolicySetting::Key(own, key) if *own == list => Some(key.as_str()),
             _ => None,
         });
         fields.push((list.to_owned(), key_lines(listed)));
@@ -107,7 +115,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::console::policy_form::{changed, of_policy};
+    use crate::console::policy_form::{apply_form, from_policy};
 
     fn policy(rate: &str, denied: &[&str], plans: &[(&str, &str)]) -> Value {
         let overrides = Value::from_iter(denied.iter().map(|key| (*key, "deny")));
@@ -119,12 +127,15 @@ mod tests {
     fn both_edits_are_kept_and_the_typed_one_wins() {
         let original = policy("5/s", &["a", "b"], &[("free", "1/s"), ("pro", "9/s")]);
         let stored = policy("6/s", &["b", "c"], &[("free", "2/s"), ("new", "3/s")]);
-        let mut typed = of_policy(&policy("7/s", &["a", "d"], &[("free", "1/s"), ("pro", "9/s")]));
-        typed.0.push(("original".to_owned(), json!(of_policy(&original).0).to_string()));
-        assert!(merge(&typed, &of_policy(&original)).is_none());
+        let mut typed = from_policy(&policy("7/s", &["a", "d"], &[("free", "1/s"), ("pro", "9/s")]));
+        typed.0.push(("original".to_owned(), json!(from_policy(&original).0).to_string()));
+        assert!(merge(&typed, &from_policy(&original)).is_none());
 
-        let (merged, changes) = merge(&typed, &of_policy(&stored)).unwrap();
-        assert_eq!(changed(&stored, &merged).unwrap(), policy("7/s", &["c", "d"], &[("free", "2/s"), ("new", "3/s")]));
+        let (merged, changes) = merge(&typed, &from_policy(&stored)).unwrap();
+        assert_eq!(
+            apply_form(&stored, &merged).unwrap(),
+            policy("7/s", &["c", "d"], &[("free", "2/s"), ("new", "3/s")])
+        );
         let expected = "the field rate is now 6/s; the key \"c\" is now denied; the plan free is now 2/s; the plan new is now 3/s; \
                         the key \"a\" is no longer denied; the plan pro is gone";
         assert_eq!(changes.join("; "), expected);
