@@ -8,7 +8,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use onceward_yaml::Node;
+use onceward_yaml::YamlNode;
 use serde_json::value::RawValue;
 
 use crate::{error::CliError, output::print_notice};
@@ -161,14 +161,14 @@ impl LineReader {
 }
 
 /// Reads a JSON or YAML file and returns it as JSON. If it is YAML, `prepare` may modify it first.
-pub fn read_document(path: &Path, prepare: impl FnOnce(&mut Node)) -> Result<Box<RawValue>, CliError> {
+pub fn read_document(path: &Path, prepare: impl FnOnce(&mut YamlNode)) -> Result<Box<RawValue>, CliError> {
     let mut lines = LineReader::open(path)?;
     let text = lines.read_to_end()?;
     let not_json = match serde_json::from_str(&text) {
         Ok(json) => return Ok(json),
         Err(error) => CliError::new(format!("{} is not JSON: {error}", lines.name)),
     };
-    let mut node = match Node::read(&text) {
+    let mut node = match YamlNode::read(&text) {
         Ok(node) if !node.members().is_empty() => node,
         Err(why) if !text.trim_start().starts_with('{') => {
             return Err(CliError::new(format!("{} is not YAML: {why}", lines.name)));

@@ -15,27 +15,27 @@ const JSON_BYTES_MAX: usize = 16 << 20;
 /// Converts a YAML document to JSON. The error includes the position of the mistake.
 pub fn to_json(yaml: &str) -> Result<String, String> {
     let options = crate::options_for(yaml, Budget::default().max_depth)?;
-    let Json(json) = serde_saphyr::from_str_with_options(yaml, options).map_err(|error| error.to_string())?;
+    let JsonWriter(json) = serde_saphyr::from_str_with_options(yaml, options).map_err(|error| error.to_string())?;
     Ok(String::from_utf8(json).expect("JSON is written in UTF-8"))
 }
 
 /// Returns the JSON without whitespace and needless escapes, keeping the order of its keys.
 pub fn compact(json: &str) -> Option<String> {
-    let Json(json) = serde_json::from_str(json).ok()?;
+    let JsonWriter(json) = serde_json::from_str(json).ok()?;
     String::from_utf8(json).ok()
 }
 
-struct Json(Vec<u8>);
+struct JsonWriter(Vec<u8>);
 
-impl<'de> Deserialize<'de> for Json {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Json, D::Error> {
-        let mut json = Json(Vec::new());
+impl<'de> Deserialize<'de> for JsonWriter {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<JsonWriter, D::Error> {
+        let mut json = JsonWriter(Vec::new());
         deserializer.deserialize_any(&mut json)?;
         Ok(json)
     }
 }
 
-impl Json {
+impl JsonWriter {
     fn write<E: Error>(&mut self, scalar: impl Serialize) -> Result<(), E> {
         serde_json::to_writer(&mut self.0, &scalar).map_err(E::custom)?;
         match self.0.len() > JSON_BYTES_MAX {
@@ -51,7 +51,7 @@ impl Json {
     }
 }
 
-impl<'de> DeserializeSeed<'de> for &mut Json {
+impl<'de> DeserializeSeed<'de> for &mut JsonWriter {
     type Value = ();
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<(), D::Error> {
@@ -59,7 +59,7 @@ impl<'de> DeserializeSeed<'de> for &mut Json {
     }
 }
 
-impl<'de> Visitor<'de> for &mut Json {
+impl<'de> Visitor<'de> for &mut JsonWriter {
     type Value = ();
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

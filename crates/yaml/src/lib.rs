@@ -6,13 +6,13 @@
 
 pub mod aliases;
 mod json;
-mod slips;
+mod mistakes;
 mod tree;
 
 pub use json::{compact, to_json};
+pub use mistakes::find_no_break_space;
 use serde_saphyr::{Options, options::NonFiniteFloatPolicy};
-pub use slips::no_break_space;
-pub use tree::{Content, Node, Scalar, SyntaxError};
+pub use tree::{NodeContent, Scalar, SyntaxError, YamlNode};
 
 /// The most keys and values in a document. Real documents have at most one per 20 bytes.
 const NODES_MAX: usize = 1_000_000;

@@ -8,26 +8,26 @@ use serde::{
 };
 use serde_saphyr::Spanned;
 
-use crate::slips;
+use crate::mistakes;
 
 /// The deepest nesting. A JSON Schema may have 128 levels, and is itself a few levels deep in its file.
 const DEPTH_MAX: usize = 136;
 
 #[derive(Debug, Clone, PartialEq)]
-pub struct Node {
+pub struct YamlNode {
     /// The line number. For a value in a mapping, it is that of its key. It is 0 for a node that was not parsed from
     /// text.
     pub line: u64,
-    pub content: Content,
+    pub content: NodeContent,
 }
 
 #[derive(Debug, Clone, PartialEq)]
-pub enum Content {
+pub enum NodeContent {
     /// A value that is not a string, with its source text.
     Scalar(Scalar, String),
     Text(String),
-    List(Vec<Node>),
-    Map(Vec<(String, Node)>),
+    List(Vec<YamlNode>),
+    Map(Vec<(String, YamlNode)>),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Serialize)]
@@ -71,112 +71,114 @@ impl fmt::Display for SyntaxError {
     }
 }
 
-impl Node {
+impl YamlNode {
     /// Parses all documents in a text, and leaves out empty ones.
-    pub fn read_all(text: &str) -> Result<Vec<Node>, SyntaxError> {
-        Node::read_within(text, DEPTH_MAX)
+    pub fn read_all(text: &str) -> Result<Vec<YamlNode>, SyntaxError> {
+        YamlNode::read_within(text, DEPTH_MAX)
     }
 
-    fn read_within(text: &str, depth_max: usize) -> Result<Vec<Node>, SyntaxError> {
+    fn read_within(text: &str, depth_max: usize) -> Result<Vec<YamlNode>, SyntaxError> {
         let text = text.strip_prefix('\u{feff}').unwrap_or(text);
         let options = crate::options_for(text, depth_max).map_err(|message| SyntaxError { line: None, message })?;
-        slips::check_tags(text)?;
-        let documents = serde_saphyr::from_multiple_with_options::<Placed>(text, options);
+        mistakes::check_tags(text)?;
+        let documents = serde_saphyr::from_multiple_with_options::<LocatedValue>(text, options);
         let documents = documents.map_err(|error| SyntaxError::of(&error, text))?;
-        Ok(documents.into_iter().map(|read| Node::of(read, text)).filter(|node| !node.is_null()).collect())
+        Ok(documents.into_iter().map(|read| YamlNode::of(read, text)).filter(|node| !node.is_null()).collect())
     }
 
     /// Reads a text that must have one document.
-    pub fn read(text: &str) -> Result<Node, SyntaxError> {
-        Node::read_nested(text, DEPTH_MAX)
+    pub fn read(text: &str) -> Result<YamlNode, SyntaxError> {
+        YamlNode::read_with_depth(text, DEPTH_MAX)
     }
 
     /// Like [`YamlNode::read`], with a lower depth limit. Each level uses much stack, and only the main thread has
     /// enough for the default depth.
-    pub fn read_nested(text: &str, depth_max: usize) -> Result<Node, SyntaxError> {
-        let [node] = Node::read_within(text, depth_max)?.try_into().map_err(|all: Vec<Node>| SyntaxError {
+    pub fn read_with_depth(text: &str, depth_max: usize) -> Result<YamlNode, SyntaxError> {
+        let [node] = YamlNode::read_within(text, depth_max)?.try_into().map_err(|all: Vec<YamlNode>| SyntaxError {
             line: None,
             message: format!("the text must have one document, not {}", all.len()),
         })?;
         Ok(node)
     }
 
-    fn of(read: Placed, text: &str) -> Node {
+    fn of(read: LocatedValue, text: &str) -> YamlNode {
         let content = match read.value {
-            Read::Scalar(scalar) => {
+            ParsedValue::Scalar(scalar) => {
                 let written = text.get(read.bytes.start as usize..read.bytes.end as usize);
-                Content::Scalar(scalar, written.unwrap_or_default().to_owned())
+                NodeContent::Scalar(scalar, written.unwrap_or_default().to_owned())
             }
-            Read::Text(text) => Content::Text(text),
-            Read::List(elements) => Content::List(elements.into_iter().map(|read| Node::of(read, text)).collect()),
-            Read::Map(members) => {
-                Content::Map(members.into_iter().map(|(name, it)| (name, Node::of(it, text))).collect())
+            ParsedValue::Text(text) => NodeContent::Text(text),
+            ParsedValue::List(elements) => {
+                NodeContent::List(elements.into_iter().map(|read| YamlNode::of(read, text)).collect())
+            }
+            ParsedValue::Map(members) => {
+                NodeContent::Map(members.into_iter().map(|(name, it)| (name, YamlNode::of(it, text))).collect())
             }
         };
-        Node { line: read.line, content }
+        YamlNode { line: read.line, content }
     }
 
-    pub fn text(text: impl Into<String>) -> Node {
-        Node { line: 0, content: Content::Text(text.into()) }
+    pub fn text(text: impl Into<String>) -> YamlNode {
+        YamlNode { line: 0, content: NodeContent::Text(text.into()) }
     }
 
-    pub fn map(members: Vec<(String, Node)>) -> Node {
-        Node { line: 0, content: Content::Map(members) }
+    pub fn map(members: Vec<(String, YamlNode)>) -> YamlNode {
+        YamlNode { line: 0, content: NodeContent::Map(members) }
     }
 
     pub fn is_null(&self) -> bool {
-        matches!(self.content, Content::Scalar(Scalar::Null, _))
+        matches!(self.content, NodeContent::Scalar(Scalar::Null, _))
     }
 
     pub fn as_text(&self) -> Option<&str> {
-        if let Content::Text(text) = &self.content { Some(text) } else { None }
+        if let NodeContent::Text(text) = &self.content { Some(text) } else { None }
     }
 
     /// Returns the entries of a mapping, or none for any other node.
-    pub fn members(&self) -> &[(String, Node)] {
-        if let Content::Map(members) = &self.content { members } else { &[] }
+    pub fn members(&self) -> &[(String, YamlNode)] {
+        if let NodeContent::Map(members) = &self.content { members } else { &[] }
     }
 
     /// Returns the elements of a list, or none for any other node.
-    pub fn elements(&self) -> &[Node] {
-        if let Content::List(elements) = &self.content { elements } else { &[] }
+    pub fn elements(&self) -> &[YamlNode] {
+        if let NodeContent::List(elements) = &self.content { elements } else { &[] }
     }
 
-    pub fn get(&self, name: &str) -> Option<&Node> {
+    pub fn get(&self, name: &str) -> Option<&YamlNode> {
         self.members().iter().find(|(found, _)| found == name).map(|(_, node)| node)
     }
 
-    pub fn get_mut(&mut self, name: &str) -> Option<&mut Node> {
-        let Content::Map(members) = &mut self.content else { return None };
+    pub fn get_mut(&mut self, name: &str) -> Option<&mut YamlNode> {
+        let NodeContent::Map(members) = &mut self.content else { return None };
         members.iter_mut().find(|(found, _)| found == name).map(|(_, node)| node)
     }
 
     /// Keeps only the entries of a mapping for which `keeps` returns true.
-    pub fn retain(&mut self, mut keeps: impl FnMut(&str, &Node) -> bool) {
-        if let Content::Map(members) = &mut self.content {
+    pub fn retain(&mut self, mut keeps: impl FnMut(&str, &YamlNode) -> bool) {
+        if let NodeContent::Map(members) = &mut self.content {
             members.retain(|(name, node)| keeps(name, node));
         }
     }
 
     /// Replaces a member of a mapping, or adds it at the end.
-    pub fn set(&mut self, name: &str, node: Node) {
+    pub fn set(&mut self, name: &str, node: YamlNode) {
         self.retain(|found, _| found != name);
-        if let Content::Map(members) = &mut self.content {
+        if let NodeContent::Map(members) = &mut self.content {
             members.push((name.to_owned(), node));
         }
     }
 
     /// Returns the elements of a list, or the values of a mapping.
-    pub fn children_mut(&mut self) -> Vec<&mut Node> {
+    pub fn children_mut(&mut self) -> Vec<&mut YamlNode> {
         match &mut self.content {
-            Content::List(elements) => elements.iter_mut().collect(),
-            Content::Map(members) => members.iter_mut().map(|(_, node)| node).collect(),
+            NodeContent::List(elements) => elements.iter_mut().collect(),
+            NodeContent::Map(members) => members.iter_mut().map(|(_, node)| node).collect(),
             _ => Vec::new(),
         }
     }
 
     /// Returns the deepest existing node along a path like `.routes[0].limits` or `["a b"].rate`.
-    pub fn nearest(&self, path: &str) -> &Node {
+    pub fn nearest(&self, path: &str) -> &YamlNode {
         let elements = self.elements().iter().enumerate().map(|(at, node)| (format!("[{at}]"), node));
         let members = self.members().iter();
         let members = members.flat_map(|(name, node)| [(format!("[{name:?}]"), node), (format!(".{name}"), node)]);
@@ -188,22 +190,23 @@ impl Node {
     /// Restores unquoted key templates. YAML parses `key: {account}` as a mapping with a null value, and this turns it
     /// back into a string.
     pub fn restore_templates(&mut self) {
-        if let [(name, Node { content: Content::Scalar(Scalar::Null, written), .. })] = self.members()
+        if let [(name, YamlNode { content: NodeContent::Scalar(Scalar::Null, written), .. })] = self.members()
             && written.is_empty()
             && is_template_part(name)
         {
-            self.content = Content::Text(format!("{{{name}}}"));
+            self.content = NodeContent::Text(format!("{{{name}}}"));
         }
         // A key without a value means that the lines below it are missing. As null, it would silently switch the
         // feature off or match all hosts, so make it empty instead.
         for name in ["idempotency", "receive", "jwt", "identify", "hosts"] {
             if let Some(bare) =
-                self.get_mut(name).filter(|it| it.content == Content::Scalar(Scalar::Null, String::new()))
+                self.get_mut(name).filter(|it| it.content == NodeContent::Scalar(Scalar::Null, String::new()))
             {
-                bare.content = if name == "hosts" { Content::List(Vec::new()) } else { Content::Map(Vec::new()) };
+                bare.content =
+                    if name == "hosts" { NodeContent::List(Vec::new()) } else { NodeContent::Map(Vec::new()) };
             }
         }
-        self.children_mut().into_iter().for_each(Node::restore_templates);
+        self.children_mut().into_iter().for_each(YamlNode::restore_templates);
     }
 
     pub fn to_json(&self) -> String {
@@ -222,101 +225,102 @@ fn is_template_part(name: &str) -> bool {
     name.contains(['.', '|']) || ["account", "client", "method", "route"].contains(&name)
 }
 
-impl Serialize for Node {
+impl Serialize for YamlNode {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match &self.content {
-            Content::Scalar(scalar, _) => scalar.serialize(serializer),
-            Content::Text(text) => serializer.serialize_str(text),
-            Content::List(elements) => serializer.collect_seq(elements),
-            Content::Map(members) => serializer.collect_map(members.iter().map(|(name, node)| (name, node))),
+            NodeContent::Scalar(scalar, _) => scalar.serialize(serializer),
+            NodeContent::Text(text) => serializer.serialize_str(text),
+            NodeContent::List(elements) => serializer.collect_seq(elements),
+            NodeContent::Map(members) => serializer.collect_map(members.iter().map(|(name, node)| (name, node))),
         }
     }
 }
 
 /// A value as the parser delivers it.
-enum Read {
+enum ParsedValue {
     Scalar(Scalar),
     Text(String),
-    List(Box<[Placed]>),
-    Map(Box<[(String, Placed)]>),
+    List(Box<[LocatedValue]>),
+    Map(Box<[(String, LocatedValue)]>),
 }
 
 /// A parsed value with its position. It takes less than half the memory of a [`Spanned`].
-struct Placed {
+struct LocatedValue {
     line: u64,
     bytes: Range<u32>,
-    value: Read,
+    value: ParsedValue,
 }
 
-impl<'de> Deserialize<'de> for Placed {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Placed, D::Error> {
+impl<'de> Deserialize<'de> for LocatedValue {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<LocatedValue, D::Error> {
         let Spanned { value, defined, .. } = Spanned::deserialize(deserializer)?;
         let (at, length) = defined.span().byte_offset().zip(defined.span().byte_len()).unwrap_or_default();
-        Ok(Placed { line: defined.line(), bytes: at as u32..(at + length) as u32, value })
+        Ok(LocatedValue { line: defined.line(), bytes: at as u32..(at + length) as u32, value })
     }
 }
 
-struct Reader;
+struct ValueVisitor;
 
-impl<'de> Deserialize<'de> for Read {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Read, D::Error> {
-        deserializer.deserialize_any(Reader)
+impl<'de> Deserialize<'de> for ParsedValue {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<ParsedValue, D::Error> {
+        deserializer.deserialize_any(ValueVisitor)
     }
 }
 
-impl<'de> Visitor<'de> for Reader {
-    type Value = Read;
+impl<'de> Visitor<'de> for ValueVisitor {
+    type Value = ParsedValue;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("a value that JSON has, too")
     }
 
-    fn visit_unit<E: Error>(self) -> Result<Read, E> {
-        Ok(Read::Scalar(Scalar::Null))
+    fn visit_unit<E: Error>(self) -> Result<ParsedValue, E> {
+        Ok(ParsedValue::Scalar(Scalar::Null))
     }
 
-    fn visit_none<E: Error>(self) -> Result<Read, E> {
+    fn visit_none<E: Error>(self) -> Result<ParsedValue, E> {
         self.visit_unit()
     }
 
-    fn visit_bool<E: Error>(self, value: bool) -> Result<Read, E> {
-        Ok(Read::Scalar(Scalar::Bool(value)))
+    fn visit_bool<E: Error>(self, value: bool) -> Result<ParsedValue, E> {
+        Ok(ParsedValue::Scalar(Scalar::Bool(value)))
     }
 
-    fn visit_i64<E: Error>(self, value: i64) -> Result<Read, E> {
+    fn visit_i64<E: Error>(self, value: i64) -> Result<ParsedValue, E> {
         self.visit_i128(value.into())
     }
 
-    fn visit_u64<E: Error>(self, value: u64) -> Result<Read, E> {
+    fn visit_u64<E: Error>(self, value: u64) -> Result<ParsedValue, E> {
         self.visit_i128(value.into())
     }
 
-    fn visit_i128<E: Error>(self, value: i128) -> Result<Read, E> {
-        Ok(Read::Scalar(Scalar::Integer(value)))
+    fn visit_i128<E: Error>(self, value: i128) -> Result<ParsedValue, E> {
+        Ok(ParsedValue::Scalar(Scalar::Integer(value)))
     }
 
-    fn visit_u128<E: Error>(self, value: u128) -> Result<Read, E> {
+    fn visit_u128<E: Error>(self, value: u128) -> Result<ParsedValue, E> {
         self.visit_i128(value.try_into().map_err(|_| E::custom("the number is too large"))?)
     }
 
-    fn visit_f64<E: Error>(self, value: f64) -> Result<Read, E> {
-        Ok(Read::Scalar(Scalar::Float(value)))
+    fn visit_f64<E: Error>(self, value: f64) -> Result<ParsedValue, E> {
+        Ok(ParsedValue::Scalar(Scalar::Float(value)))
     }
 
-    fn visit_str<E: Error>(self, value: &str) -> Result<Read, E> {
-        Ok(Read::Text(value.to_owned()))
+    fn visit_str<E: Error>(self, value: &str) -> Result<ParsedValue, E> {
+        Ok(ParsedValue::Text(value.to_owned()))
     }
 
-    fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Read, A::Error> {
-        std::iter::from_fn(|| list.next_element().transpose()).collect::<Result<_, _>>().map(Read::List)
+    fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<ParsedValue, A::Error> {
+        std::iter::from_fn(|| list.next_element().transpose()).collect::<Result<_, _>>().map(ParsedValue::List)
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Read, A::Error> {
-        let member = |(name, value): (Spanned<String>, _)| (name.value, Placed { line: name.defined.line(), ..value });
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<ParsedValue, A::Error> {
+        let member =
+            |(name, value): (Spanned<String>, _)| (name.value, LocatedValue { line: name.defined.line(), ..value });
         std::iter::from_fn(|| map.next_entry().transpose())
             .map(|entry| entry.map(member))
             .collect::<Result<_, _>>()
-            .map(Read::Map)
+            .map(ParsedValue::Map)
     }
 }
 
@@ -327,7 +331,7 @@ mod tests {
     use super::*;
 
     fn value(text: &str) -> Value {
-        let mut node = Node::read(text).unwrap();
+        let mut node = YamlNode::read(text).unwrap();
         node.restore_templates();
         serde_json::from_str(&node.to_json()).unwrap()
     }
@@ -352,11 +356,11 @@ mod tests {
 
     #[test]
     fn a_path_leads_to_the_nearest_line() {
-        let node = Node::read("a:\n  b c:\n    - x: 1\n    - x: 2\n      y: 1.10\nab: 3").unwrap();
+        let node = YamlNode::read("a:\n  b c:\n    - x: 1\n    - x: 2\n      y: 1.10\nab: 3").unwrap();
         let lines =
             [".a[\"b c\"][1].y", ".a[\"b c\"][1].missing", ".a.other", ".ab"].map(|path| node.nearest(path).line);
         assert_eq!(lines, [5, 4, 1, 6]);
-        assert_eq!(node.nearest(".a.b c[1].y").content, Content::Scalar(Scalar::Float(1.1), "1.10".to_owned()));
+        assert_eq!(node.nearest(".a.b c[1].y").content, NodeContent::Scalar(Scalar::Float(1.1), "1.10".to_owned()));
     }
 
     #[test]
@@ -370,7 +374,7 @@ mod tests {
             "a: 1\nb: !whsec_1",
             "a: 1\nb: !Sub [whsec_1]",
         ] {
-            let error = Node::read(text).unwrap_err().to_string();
+            let error = YamlNode::read(text).unwrap_err().to_string();
             assert!(error.contains("line 2") && !error.contains("whsec"), "{error}");
         }
     }
@@ -403,6 +407,6 @@ mod tests {
         let members: serde_json::Map<_, _> =
             texts.iter().map(|text| ((*text).to_owned(), json!([text, {"k": text}]))).collect();
         let original = json!({"texts": members, "others": [null, true, -1, u64::MAX, 0.5, 1e300, [], {}, [[]]]});
-        assert_eq!(value(&Node::read(&original.to_string()).unwrap().to_yaml().unwrap()), original);
+        assert_eq!(value(&YamlNode::read(&original.to_string()).unwrap().to_yaml().unwrap()), original);
     }
 }

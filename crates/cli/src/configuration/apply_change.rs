@@ -1,7 +1,7 @@
 //! Applies one configuration change through the API. Each call is idempotent.
 
 use hyper::Method;
-use onceward_yaml::Node;
+use onceward_yaml::YamlNode;
 use serde_json::json;
 
 use super::{
@@ -62,12 +62,12 @@ async fn write(client: &Client, change: &EntryChange, configuration: &Configurat
 
 /// Creates or updates an operational endpoint. An update needs separate calls for the secret and the headers, which
 /// only a creation accepts inline.
-async fn write_endpoint(client: &Client, change: &EntryChange, entry: &Node) -> Result<(), CliError> {
-    let call = async |method: Method, below: &[&str], body: &Node| {
+async fn write_endpoint(client: &Client, change: &EntryChange, entry: &YamlNode) -> Result<(), CliError> {
+    let call = async |method: Method, below: &[&str], body: &YamlNode| {
         client.send_with_retries(&ApiRequest::new(method, &change.section.path(below), None).with_body(body)?).await
     };
     let mut endpoint = entry.clone();
-    endpoint.set("uid", Node::text(&change.name));
+    endpoint.set("uid", YamlNode::text(&change.name));
     if change.action == ChangeAction::Create {
         let response = call(Method::POST, &[], &endpoint).await?;
         // A 409 means that an earlier attempt or another run has created the endpoint, so fall through and update it.
@@ -78,10 +78,10 @@ async fn write_endpoint(client: &Client, change: &EntryChange, entry: &Node) -> 
     let id = change.id.as_ref().unwrap_or(&change.name).as_str();
     let differs = |name: &str| change.fields.is_empty() || change.fields.iter().any(|it| it.field.starts_with(name));
     let given = |name: &str| entry.get(name).filter(|node| !node.is_null()).cloned();
-    let object = |name: &str, node: Node| Node::map(vec![(name.to_owned(), node)]);
+    let object = |name: &str, node: YamlNode| YamlNode::map(vec![(name.to_owned(), node)]);
     call(Method::PUT, &[id], &endpoint).await?.error_for_status()?;
     if differs("headers") {
-        let headers = given("headers").unwrap_or(Node::map(Vec::new()));
+        let headers = given("headers").unwrap_or(YamlNode::map(Vec::new()));
         call(Method::PUT, &[id, "headers"], &object("headers", headers)).await?.error_for_status()?;
     }
     if let Some(secret) = given("secret").filter(|_| differs("secret")) {

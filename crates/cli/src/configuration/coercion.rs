@@ -1,6 +1,6 @@
 //! Converts configuration values between strings and numbers to match their field's type, where that is unambiguous.
 
-use onceward_yaml::{Content, Node, Scalar};
+use onceward_yaml::{NodeContent, Scalar, YamlNode};
 
 use super::section::Section;
 
@@ -18,7 +18,7 @@ const STRING_FIELDS: [&str; 8] =
 
 /// Converts a quoted number or boolean where the field takes no string, and a number to its text where the field takes
 /// a string. `at` is the field's path.
-pub fn convert(node: &mut Node, at: &str) {
+pub fn convert(node: &mut YamlNode, at: &str) {
     // A filter, a template and a gate's refusal are the user's own JSON.
     let is_users = |field: &str| at.contains(&format!(".{field}.")) || at.contains(&format!(".{field}["));
     let is_refusal = at.strip_prefix("gates.").is_some_and(|at| at.contains(".refusal.") || at.contains(".refusal["));
@@ -32,25 +32,25 @@ pub fn convert(node: &mut Node, at: &str) {
             || (is_own && !is_non_string_field(at) && !at.contains(".schemas.") && !at.starts_with("envoy_domains."))
     };
     match &node.content {
-        Content::Text(text) if is_non_string_field(at) => {
-            if let Ok(Node { content: content @ Content::Scalar(..), .. }) = Node::read(text) {
+        NodeContent::Text(text) if is_non_string_field(at) => {
+            if let Ok(YamlNode { content: content @ NodeContent::Scalar(..), .. }) = YamlNode::read(text) {
                 node.content = content;
             }
         }
-        Content::Scalar(Scalar::Integer(_) | Scalar::Float(_), written) if takes_string() => {
-            node.content = Content::Text(written.clone());
+        NodeContent::Scalar(Scalar::Integer(_) | Scalar::Float(_), written) if takes_string() => {
+            node.content = NodeContent::Text(written.clone());
         }
         _ => {}
     }
 }
 
 /// Adds an empty description to an event type that has none, so that a name alone is a valid entry.
-pub fn fill_defaults(section: Section, entry: &mut Node) {
-    if section == Section::EventTypes && entry.get("description").is_none_or(Node::is_null) {
+pub fn fill_defaults(section: Section, entry: &mut YamlNode) {
+    if section == Section::EventTypes && entry.get("description").is_none_or(YamlNode::is_null) {
         if entry.is_null() {
-            entry.content = Content::Map(Vec::new());
+            entry.content = NodeContent::Map(Vec::new());
         }
-        entry.set("description", Node::text(""));
+        entry.set("description", YamlNode::text(""));
     }
 }
 

@@ -4,7 +4,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use hyper::Method;
-use onceward_yaml::Node;
+use onceward_yaml::YamlNode;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -30,7 +30,7 @@ const ERRORS_MAX: usize = 16;
 #[derive(Serialize)]
 struct DiffRequest<'c> {
     #[serde(flatten)]
-    sections: BTreeMap<Section, BTreeMap<&'c str, &'c Node>>,
+    sections: BTreeMap<Section, BTreeMap<&'c str, &'c YamlNode>>,
     prune: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     owners: Option<&'c BTreeMap<String, BTreeMap<Section, Vec<String>>>>,

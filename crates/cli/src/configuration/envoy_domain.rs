@@ -2,7 +2,7 @@
 //!
 //! Envoy compares a value like `1.10` or `0x1F` as text, so each number stays as it was written.
 
-use onceward_yaml::{Content, Node, Scalar};
+use onceward_yaml::{NodeContent, Scalar, YamlNode};
 use serde_json::Value;
 
 #[derive(Default)]
@@ -13,23 +13,23 @@ pub struct DomainText {
 }
 
 impl DomainText {
-    pub fn from_node(name: &str, domain: &Node) -> DomainText {
+    pub fn from_node(name: &str, domain: &YamlNode) -> DomainText {
         let mut written = DomainText::default();
         if domain.get("domain").is_none() {
-            written.write("domain:", &Node { line: domain.line, ..Node::text(name) }, 0);
+            written.write("domain:", &YamlNode { line: domain.line, ..YamlNode::text(name) }, 0);
         }
         domain.members().iter().for_each(|(name, member)| written.write(&key(name), member, 0));
         written
     }
 
     /// Writes a node and its children. `lead` is a member's name with its colon, or the dash of a list element.
-    fn write(&mut self, lead: &str, node: &Node, indent: usize) {
+    fn write(&mut self, lead: &str, node: &YamlNode, indent: usize) {
         let value = match &node.content {
-            Content::Scalar(Scalar::Null, _) => String::new(),
-            Content::Scalar(_, written) => written.clone(),
-            Content::Text(text) => Value::from(text.as_str()).to_string(),
-            Content::List(elements) => if elements.is_empty() { "[]" } else { "" }.to_owned(),
-            Content::Map(members) => if members.is_empty() { "{}" } else { "" }.to_owned(),
+            NodeContent::Scalar(Scalar::Null, _) => String::new(),
+            NodeContent::Scalar(_, written) => written.clone(),
+            NodeContent::Text(text) => Value::from(text.as_str()).to_string(),
+            NodeContent::List(elements) => if elements.is_empty() { "[]" } else { "" }.to_owned(),
+            NodeContent::Map(members) => if members.is_empty() { "{}" } else { "" }.to_owned(),
         };
         self.text += format!("{:indent$}{lead} {value}", "").trim_end();
         self.text.push('\n');

@@ -4,7 +4,7 @@
 use std::process::ExitCode;
 
 use clap::Args;
-use onceward_yaml::{Content, Node, Scalar};
+use onceward_yaml::{NodeContent, Scalar, YamlNode};
 
 use super::{references::escape, section::Section};
 use crate::{
@@ -41,9 +41,9 @@ pub async fn run(ExportArgs { sections, json: as_json, target }: ExportArgs) -> 
         (Exporter { client: target.checked_client().await?, variables: Vec::new() }, Vec::new());
     for section in Section::ALL.into_iter().filter(|section| sections.is_empty() || sections.contains(section)) {
         let entries = export.section(section).await.map_err(|failure| failure.at(section.name()))?;
-        file.push((section.name().to_owned(), Node::map(entries)));
+        file.push((section.name().to_owned(), YamlNode::map(entries)));
     }
-    let file = Node::map(file);
+    let file = YamlNode::map(file);
     print_unescaped(&match as_json {
         true => json(&serde_json::to_string_pretty(&file).expect("names are strings")),
         false => match file.to_yaml().map_err(CliError::new)? {
@@ -60,15 +60,15 @@ pub async fn run(ExportArgs { sections, json: as_json, target }: ExportArgs) -> 
 }
 
 impl Exporter {
-    async fn section(&mut self, section: Section) -> Result<Vec<(String, Node)>, CliError> {
+    async fn section(&mut self, section: Section) -> Result<Vec<(String, YamlNode)>, CliError> {
         let mut entries = Vec::new();
         for mut entry in self.list(section).await? {
-            let text = |name: &str| entry.get(name).and_then(Node::as_text).map(str::to_owned);
+            let text = |name: &str| entry.get(name).and_then(YamlNode::as_text).map(str::to_owned);
             let id = text("id").unwrap_or_default();
             let name = entry.as_text().map(str::to_owned).or_else(|| text("name")).or_else(|| text("uid"));
             let name = name.unwrap_or_else(|| id.replace('_', "-"));
             if section == Section::EnvoyDomains {
-                entry = Node::text(
+                entry = YamlNode::text(
                     self.client
                         .send_with_retries(&ApiRequest::get(&section.path(&[&name])))
                         .await?
@@ -90,13 +90,13 @@ impl Exporter {
         Ok(entries)
     }
 
-    async fn get(&self, request: &ApiRequest) -> Result<Node, CliError> {
+    async fn get(&self, request: &ApiRequest) -> Result<YamlNode, CliError> {
         let response = self.client.send_with_retries(request).await?.error_for_status()?;
         // Escape control characters, which JSON allows and YAML doesn't.
-        Node::read(&json(&response.text)).map_err(|why| CliError::new(format!("cannot read the answer: {why}")))
+        YamlNode::read(&json(&response.text)).map_err(|why| CliError::new(format!("cannot read the answer: {why}")))
     }
 
-    async fn list(&self, section: Section) -> Result<Vec<Node>, CliError> {
+    async fn list(&self, section: Section) -> Result<Vec<YamlNode>, CliError> {
         let (mut all, mut iterator) = (Vec::new(), None::<String>);
         loop {
             let request = ApiRequest::get(&section.path(&[]));
@@ -108,7 +108,7 @@ impl Exporter {
             let page = self.get(&iterator.iter().fold(request, |list, after| list.query("iterator", after))).await?;
             // The list is the only array of a page.
             all.extend(page.members().iter().flat_map(|(_, member)| member.elements()).cloned());
-            iterator = page.get("iterator").and_then(Node::as_text).map(str::to_owned);
+            iterator = page.get("iterator").and_then(YamlNode::as_text).map(str::to_owned);
             if iterator.is_none() || !page.get("done").is_some_and(is_empty) {
                 return Ok(all);
             }
@@ -125,11 +125,11 @@ impl Exporter {
         format!("${{{name}}}")
     }
 
-    fn tidy_gate(&mut self, name: &str, gate: &mut Node) {
+    fn tidy_gate(&mut self, name: &str, gate: &mut YamlNode) {
         let has_several = gate.get("upstreams").is_some();
         gate.retain(|field, _| field != "upstream" || !has_several);
         remove_redundant_fields(gate, &["name", "revision", "warnings"], &["cors_origins"]);
-        for route in gate.get_mut("routes").map(Node::children_mut).unwrap_or_default() {
+        for route in gate.get_mut("routes").map(YamlNode::children_mut).unwrap_or_default() {
             // A route with `idempotency` or `receive` has different default methods, so an empty list must be kept.
             let has_own_default = route.get("idempotency").or(route.get("receive")).is_some();
             remove_redundant_fields(
@@ -142,41 +142,41 @@ impl Exporter {
                 .into_iter()
                 .for_each(|keys| remove_redundant_fields(keys, &[], &["required", "events"]));
             let Some(receive) = route.get_mut("receive") else { continue };
-            let inbox = receive.get("inbox").and_then(Node::as_text).unwrap_or_default().to_owned();
+            let inbox = receive.get("inbox").and_then(YamlNode::as_text).unwrap_or_default().to_owned();
             let mut references = Vec::new();
-            for secret in receive.get_mut("secrets").map(Node::children_mut).unwrap_or_default() {
+            for secret in receive.get_mut("secrets").map(YamlNode::children_mut).unwrap_or_default() {
                 let reference = self.variable(&["gate", name, &inbox, "secret"]);
                 references.push((secret.as_text().map(str::to_owned), reference.clone()));
-                *secret = Node::text(reference);
+                *secret = YamlNode::text(reference);
             }
-            let successors = receive.get_mut("successors").map(Node::children_mut).unwrap_or_default();
-            for secret in successors.into_iter().flat_map(Node::children_mut) {
+            let successors = receive.get_mut("successors").map(YamlNode::children_mut).unwrap_or_default();
+            for secret in successors.into_iter().flat_map(YamlNode::children_mut) {
                 if let Some((_, reference)) = references.iter().find(|(mask, _)| mask.as_deref() == secret.as_text()) {
-                    *secret = Node::text(reference.clone());
+                    *secret = YamlNode::text(reference.clone());
                 }
             }
             if let Some(token) = receive.get_mut("verify_token") {
-                *token = Node::text(self.variable(&["gate", name, &inbox, "verify_token"]));
+                *token = YamlNode::text(self.variable(&["gate", name, &inbox, "verify_token"]));
             }
         }
     }
 
-    async fn tidy_endpoint(&mut self, name: &str, id: &str, endpoint: &mut Node) -> Result<(), CliError> {
+    async fn tidy_endpoint(&mut self, name: &str, id: &str, endpoint: &mut YamlNode) -> Result<(), CliError> {
         let response_only = ["id", "uid", "version", "createdAt", "updatedAt", "rateLimit", "filterTypes", "ordering"];
         remove_redundant_fields(endpoint, &response_only, &["description", "disabled", "metadata", "polling"]);
-        endpoint.set("secret", Node::text(self.variable(&["endpoint", name, "secret"])));
+        endpoint.set("secret", YamlNode::text(self.variable(&["endpoint", name, "secret"])));
         if let Some(oauth) = endpoint.get_mut("oauth") {
             remove_redundant_fields(oauth, &[], &["scopes"]);
-            oauth.set("clientSecret", Node::text(self.variable(&["endpoint", name, "client", "secret"])));
+            oauth.set("clientSecret", YamlNode::text(self.variable(&["endpoint", name, "client", "secret"])));
         }
         let response = self.get(&ApiRequest::get(&Section::OperationalEndpoints.path(&[id, "headers"]))).await?;
         let shown =
-            response.get("headers").map(Node::members).unwrap_or_default().iter().map(|(name, _)| name.as_str());
+            response.get("headers").map(YamlNode::members).unwrap_or_default().iter().map(|(name, _)| name.as_str());
         let sensitive =
-            response.get("sensitive").map(Node::elements).unwrap_or_default().iter().filter_map(Node::as_text);
+            response.get("sensitive").map(YamlNode::elements).unwrap_or_default().iter().filter_map(YamlNode::as_text);
         let mut names: Vec<&str> = shown.chain(sensitive).collect();
         // In a file, credentials belong in a header and not in the URL.
-        if let Some(Node { content: Content::Text(url), .. }) = endpoint.get_mut("url")
+        if let Some(YamlNode { content: NodeContent::Text(url), .. }) = endpoint.get_mut("url")
             && let Some(plain) = without_credentials(url)
         {
             *url = plain;
@@ -184,40 +184,40 @@ impl Exporter {
         }
         // The URL of a chat webhook is itself a secret.
         if endpoint.get("preset").or(endpoint.get("template")).is_some() {
-            endpoint.set("url", Node::text(self.variable(&["endpoint", name, "url"])));
+            endpoint.set("url", YamlNode::text(self.variable(&["endpoint", name, "url"])));
         }
-        let header = |header: &str| (header.to_owned(), Node::text(self.variable(&["endpoint", name, header])));
+        let header = |header: &str| (header.to_owned(), YamlNode::text(self.variable(&["endpoint", name, header])));
         let headers: Vec<_> = names.into_iter().map(header).collect();
         if !headers.is_empty() {
-            endpoint.set("headers", Node::map(headers));
+            endpoint.set("headers", YamlNode::map(headers));
         }
         Ok(())
     }
 }
 
-fn tidy_policy(policy: &mut Node) {
+fn tidy_policy(policy: &mut YamlNode) {
     policy.retain(|field, value| (field, value.as_text()) != ("rate", Some("none")));
     remove_redundant_fields(policy, &["name", "revision"], &["exempt", "overrides"]);
 }
 
-fn tidy_event_type(event_type: &mut Node) {
+fn tidy_event_type(event_type: &mut YamlNode) {
     let response_only = ["name", "createdAt", "updatedAt", "featureFlags"];
     remove_redundant_fields(event_type, &response_only, &["archived", "deprecated", "validatePayloads"]);
 }
 
 /// Removes the members that are null, those in `response_only`, and those in `by_default` whose value is empty.
-fn remove_redundant_fields(entry: &mut Node, response_only: &[&str], by_default: &[&str]) {
+fn remove_redundant_fields(entry: &mut YamlNode, response_only: &[&str], by_default: &[&str]) {
     entry.retain(|field, value| {
         !(value.is_null() || response_only.contains(&field) || by_default.contains(&field) && is_empty(value))
     });
 }
 
-fn is_empty(node: &Node) -> bool {
+fn is_empty(node: &YamlNode) -> bool {
     match &node.content {
-        Content::Scalar(scalar, _) => *scalar == Scalar::Bool(false),
-        Content::Text(text) => text.is_empty(),
-        Content::List(elements) => elements.is_empty(),
-        Content::Map(members) => members.is_empty(),
+        NodeContent::Scalar(scalar, _) => *scalar == Scalar::Bool(false),
+        NodeContent::Text(text) => text.is_empty(),
+        NodeContent::List(elements) => elements.is_empty(),
+        NodeContent::Map(members) => members.is_empty(),
     }
 }
 

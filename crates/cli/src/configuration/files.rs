@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use onceward_yaml::{Content, Node, SyntaxError, no_break_space};
+use onceward_yaml::{NodeContent, SyntaxError, YamlNode, find_no_break_space};
 
 use super::{
     coercion,
@@ -39,9 +39,9 @@ pub struct Configuration {
 pub(super) struct ConfigurationEntry {
     pub file: String,
     /// The entry as it is written in the file, with its references unresolved.
-    pub written: Node,
+    pub written: YamlNode,
     /// The entry as it is sent to the API.
-    pub body: Node,
+    pub body: YamlNode,
     /// For an Envoy domain that is written as a mapping, the source line of each line of its generated text.
     pub domain_lines: Vec<u64>,
 }
@@ -91,16 +91,16 @@ impl Configuration {
         let failure = |SyntaxError { line, message }| {
             CliError::new(message).at(line.map_or(file.clone(), |line| format!("{file}:{line}")))
         };
-        if let Some(space) = no_break_space(&text) {
+        if let Some(space) = find_no_break_space(&text) {
             print_notice(&format!("warning: {}", failure(space)));
         }
-        let documents = Node::read_all(&text).map_err(failure)?;
+        let documents = YamlNode::read_all(&text).map_err(failure)?;
         let mut refuse = |line: u64, what: String| errors.push(format!("{file}:{line}: {what}"));
         self.size.1 += documents.iter().map(values_in).sum::<usize>();
         if self.is_too_large() {
             return Ok(());
         }
-        let mut owner_in = |document: &Node| {
+        let mut owner_in = |document: &YamlNode| {
             let node = document.get("owner")?;
             let text = node.as_text().filter(|text| !text.is_empty()).ok_or("must be a name, like billing".into());
             let owner = text.and_then(|text| self.secrets.resolved(text, folder_of(path)));
@@ -112,7 +112,7 @@ impl Configuration {
         for (mut document, named) in documents.into_iter().zip(named) {
             owner = named.unwrap_or(owner);
             document.retain(|name, _| name != "owner");
-            let Content::Map(members) = document.content else {
+            let NodeContent::Map(members) = document.content else {
                 refuse(document.line, format!("a file must be a mapping with some of: {}", section_names()));
                 continue;
             };
@@ -127,7 +127,7 @@ impl Configuration {
                     self.has_bare_section = true;
                     continue;
                 }
-                let Content::Map(entries) = node.content else {
+                let NodeContent::Map(entries) = node.content else {
                     refuse(node.line, format!("{name} must be a mapping with an entry for each name"));
                     continue;
                 };
@@ -151,7 +151,7 @@ impl Configuration {
     fn add_entry(
         &mut self,
         (section, name): (Section, &str),
-        written: Node,
+        written: YamlNode,
         (file, path): (&str, &Path),
         refuse: &mut impl FnMut(u64, String),
     ) {
@@ -166,9 +166,9 @@ impl Configuration {
             ));
         });
         self.secrets.resolve(&mut body, &at, folder_of(path), refuse);
-        if section == Section::EnvoyDomains && matches!(body.content, Content::Map(_)) {
+        if section == Section::EnvoyDomains && matches!(body.content, NodeContent::Map(_)) {
             let DomainText { text, lines } = DomainText::from_node(name, &body);
-            (body, domain_lines) = (Node::text(text), lines);
+            (body, domain_lines) = (YamlNode::text(text), lines);
         }
         let (line, entry) = (written.line, ConfigurationEntry { file: file.to_owned(), written, body, domain_lines });
         if let Some(other) = self.sections.entry(section).or_default().insert(name.to_owned(), entry) {
@@ -197,7 +197,7 @@ fn folder_of(file: &Path) -> &Path {
     file.parent().unwrap_or(Path::new(""))
 }
 
-fn values_in(node: &Node) -> usize {
+fn values_in(node: &YamlNode) -> usize {
     let children = node.elements().iter().chain(node.members().iter().map(|(_, member)| member));
     1 + children.map(values_in).sum::<usize>()
 }

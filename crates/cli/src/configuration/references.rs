@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, env, path::Path};
 
-use onceward_yaml::{Content, Node};
+use onceward_yaml::{NodeContent, YamlNode};
 
 use super::coercion;
 use crate::input::{DOCUMENT_BYTES_MAX, LineReader};
@@ -27,18 +27,18 @@ pub struct Secrets {
 impl Secrets {
     /// Resolves the references in all names and strings of a node, and converts its values to their fields' types. File
     /// paths are relative to `folder`.
-    pub fn resolve(&mut self, node: &mut Node, at: &str, folder: &Path, refuse: &mut impl FnMut(u64, String)) {
+    pub fn resolve(&mut self, node: &mut YamlNode, at: &str, folder: &Path, refuse: &mut impl FnMut(u64, String)) {
         match &mut node.content {
-            Content::Text(text) => match self.resolved(text, folder) {
+            NodeContent::Text(text) => match self.resolved(text, folder) {
                 Ok(resolved) => *text = resolved,
                 Err(why) => refuse(node.line, format!("{at}: {why}")),
             },
-            Content::List(elements) => {
+            NodeContent::List(elements) => {
                 for (index, element) in elements.iter_mut().enumerate() {
                     self.resolve(element, &format!("{at}[{index}]"), folder, refuse);
                 }
             }
-            Content::Map(members) => {
+            NodeContent::Map(members) => {
                 for (name, member) in members {
                     let at = format!("{at}.{name}");
                     match self.resolved(name, folder) {
@@ -48,7 +48,7 @@ impl Secrets {
                     self.resolve(member, &at, folder, refuse);
                 }
             }
-            Content::Scalar(..) => {}
+            NodeContent::Scalar(..) => {}
         }
         coercion::convert(node, at);
     }
@@ -96,7 +96,7 @@ impl Secrets {
 
 /// Finds words that look like a misspelt reference (`$NAME` or `$(NAME)`), and passes the line and name of each to
 /// `found`.
-pub fn find_misspelt_references(node: &Node, found: &mut impl FnMut(u64, &str)) {
+pub fn find_misspelt_references(node: &YamlNode, found: &mut impl FnMut(u64, &str)) {
     let words = node.as_text().unwrap_or_default().split([' ', '/', ':', '=', '&', '@']);
     for name in words.filter_map(|word| Some(word.strip_prefix('$')?.trim_matches(['(', ')']))) {
         let is_in_capitals = name.starts_with(|letter: char| letter.is_ascii_uppercase())
@@ -131,18 +131,18 @@ fn look_up(reference: &str, folder: &Path) -> Result<String, String> {
 }
 
 /// Returns whether a string in the node has a reference.
-pub fn has_reference(node: &Node) -> bool {
+pub fn has_reference(node: &YamlNode) -> bool {
     node.as_text().is_some_and(|text| text.replace(ESCAPED, "").contains(OPENING))
         || node.elements().iter().any(has_reference)
         || node.members().iter().any(|(_, member)| has_reference(member))
 }
 
 /// Escapes `${` in all names and strings of a node, so that it isn't read back as a reference.
-pub fn escape(node: &mut Node) {
+pub fn escape(node: &mut YamlNode) {
     match &mut node.content {
-        Content::Text(text) => *text = text.replace(OPENING, ESCAPED),
-        Content::Map(members) => members.iter_mut().for_each(|(name, _)| *name = name.replace(OPENING, ESCAPED)),
-        Content::Scalar(..) | Content::List(_) => {}
+        NodeContent::Text(text) => *text = text.replace(OPENING, ESCAPED),
+        NodeContent::Map(members) => members.iter_mut().for_each(|(name, _)| *name = name.replace(OPENING, ESCAPED)),
+        NodeContent::Scalar(..) | NodeContent::List(_) => {}
     }
     node.children_mut().into_iter().for_each(escape);
 }
@@ -158,7 +158,7 @@ fn references_are_resolved_once_and_escaped_text_stays() {
         assert!(secrets.resolved(wrong, folder.path()).is_err(), "{wrong}");
     }
     for text in ["${a}", "$${a}", "$$${a} ${", "$$"] {
-        let mut node = Node::text(text);
+        let mut node = YamlNode::text(text);
         escape(&mut node);
         assert!(!has_reference(&node));
         assert_eq!(secrets.resolved(node.as_text().unwrap(), folder.path()).unwrap(), text);

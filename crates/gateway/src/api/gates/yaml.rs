@@ -10,7 +10,7 @@ use onceward_http::{
     call::{JsonBody, TextBody},
     problem::{Code, Problem},
 };
-use onceward_yaml::{Node, no_break_space};
+use onceward_yaml::{YamlNode, find_no_break_space};
 use tokio::{sync::Semaphore, task::spawn_blocking};
 
 /// The media types of YAML. RFC 9512 registers the first, and lists the others as deprecated aliases.
@@ -43,10 +43,10 @@ impl<S: Send + Sync> FromRequest<S> for JsonOrYaml {
 
 fn to_json(yaml: &str) -> Result<Bytes, Problem> {
     let invalid = |why| {
-        let cause = no_break_space(yaml).map(|cause| format!("; {cause}")).unwrap_or_default();
+        let cause = find_no_break_space(yaml).map(|cause| format!("; {cause}")).unwrap_or_default();
         Problem::invalid(format!("the body is not valid YAML: {why}{cause}"))
     };
-    let mut gate = Node::read_nested(yaml, DEPTH_MAX).map_err(invalid)?;
+    let mut gate = YamlNode::read_with_depth(yaml, DEPTH_MAX).map_err(invalid)?;
     gate.restore_templates();
     match gate.to_json() {
         json if json.len() <= POLICY_BODY_BYTES_MAX => Ok(json.into()),

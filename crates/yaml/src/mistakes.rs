@@ -28,7 +28,7 @@ pub(crate) fn check_tags(text: &str) -> Result<(), SyntaxError> {
 }
 
 /// Returns an error for the first no-break space where YAML needs a plain one, as a hint at why a file was rejected.
-pub fn no_break_space(text: &str) -> Option<SyntaxError> {
+pub fn find_no_break_space(text: &str) -> Option<SyntaxError> {
     let has_one = |line: &str| {
         !line.trim_start_matches(' ').starts_with('#')
             && line.match_indices(NO_BREAK).any(|(at, space)| {
