@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_wall_clock_has_an_instant() {
+    fn any_wall_clock_time_is_formatted_as_rfc_3339() {
         for (wall_ms, text) in [
             (0, "1970-01-01T00:00:00.000Z"),
             (1_767_323_045_006, "2026-01-02T03:04:05.006Z"),

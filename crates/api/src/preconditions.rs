@@ -68,7 +68,7 @@ pub(crate) fn precondition_failed() -> Problem {
 }
 
 #[test]
-fn tags_are_read_as_proxies_and_shells_leave_them() {
+fn weak_and_unquoted_etags_are_accepted() {
     for tags in [r#""7""#, r#"W/"7""#, "7", r#" "7" "#] {
         assert_eq!(parse(Some(tags), None), Ok(Some(WriteCondition::Revisions(vec![7]))), "{tags}");
     }

@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_caller_gets_half_of_the_permits_and_another_one_still_gets_some() {
+    fn flooding_caller_gets_half_of_the_permits_and_leaves_some_for_others() {
         let permits = BatchPermits::new(8_000);
         let take = |client: &str| permits.try_take(&Caller::default(), client.parse().unwrap(), 1_000);
         let flood: Vec<Permit> = (0..1_000).map_while(|_| take("192.0.2.1")).collect();

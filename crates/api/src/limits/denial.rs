@@ -75,7 +75,7 @@ fn format_duration(ms: u64) -> String {
 }
 
 #[test]
-fn times_are_written_as_people_say_them() {
+fn durations_are_formatted_in_readable_units() {
     let times = [250, 1_000, 1_001, 60_000, 3_600_000, 441_529_463].map(format_duration);
     assert_eq!(times, ["250 ms", "1 second", "2 seconds", "60 seconds", "60 minutes", "about 5 days"]);
 }

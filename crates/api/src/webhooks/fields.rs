@@ -374,7 +374,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn header_names_are_tokens_that_nobody_else_uses() {
+    fn invalid_and_reserved_header_names_are_rejected() {
         for good in ["X-Api-Key", "authorization", "x.y_z~", "cookie", "Accept", "webhook"] {
             assert_eq!(check_header_name(good), Ok(()), "{good}");
         }
@@ -404,7 +404,7 @@ mod tests {
     }
 
     #[test]
-    fn header_values_cannot_end_their_line() {
+    fn header_values_with_line_breaks_or_invalid_characters_are_rejected() {
         for good in ["", "a", "Bearer a.b/c=", "a b\tc"] {
             assert_eq!(check_header_value(good), Ok(()), "{good:?}");
         }

@@ -268,7 +268,7 @@ mod tests {
 
     /// An empty page occurs in a filtered list, when thousands of rows were scanned and none matched.
     #[test]
-    fn an_empty_page_leads_on_and_back() {
+    fn empty_page_has_next_and_previous_iterators() {
         let MessageId(id) = MessageId::parse("msg_0000000000000000000000000Ab").unwrap();
         for backwards in [false, true] {
             let page = ListPage { items: Vec::new(), done: false, cursor: Some(id) };

@@ -132,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn schemas_are_compiled_without_the_network_and_their_errors_are_told_by_version() {
+    fn schemas_compile_offline_and_errors_are_reported_per_version() {
         let schemas = r#"{
             "1": {"type": "object"}, "2": {"readOnly": 15}, "3": {"$ref": "https://example.com/x"},
             "4": {"pattern": "(a*"}, "5": {"pattern": "(a*)*b(?=c)"}, "10": true
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reason_is_a_whole_sentence_unless_it_lists_long_names() {
+    fn error_message_is_truncated_only_if_it_lists_long_names() {
         let (_, reason) = errors(r#"{"1": {"type": 7}}"#).remove(0);
         assert!(reason.ends_with("listed in the 'anyOf' keyword, at /type"), "{reason}");
         let schema = CompiledSchema::new(&serde_json::json!({ "required": ["a".repeat(1_000)] })).unwrap();
