@@ -129,7 +129,7 @@ fn open(dir: &Path) -> Location {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_shard_that_arrives_broken_is_read_again_and_the_system_shard_comes_last() {
+async fn corrupt_shard_stream_is_retried_and_the_system_shard_is_copied_last() {
     let store = TestLocation::new();
     let faults = vec![StreamFault::EndsEarly, StreamFault::FlipsABit, StreamFault::LacksItsRows].into();
     let source = FakeCluster { faults, ..FakeCluster::default() };
@@ -151,7 +151,7 @@ async fn a_shard_that_arrives_broken_is_read_again_and_the_system_shard_comes_la
 }
 
 #[tokio::test]
-async fn a_backup_that_fails_or_is_stopped_leaves_nothing_and_disturbs_no_other() {
+async fn failed_or_cancelled_backup_removes_only_its_own_files() {
     let store = TestLocation::new();
     for (fault, cause) in
         [(StreamFault::EndsEarly, "stopped sending"), (StreamFault::OtherCluster, "different clusters")]
@@ -176,7 +176,7 @@ async fn a_backup_that_fails_or_is_stopped_leaves_nothing_and_disturbs_no_other(
 }
 
 #[tokio::test]
-async fn every_changed_missing_or_added_byte_is_noticed() {
+async fn verification_detects_every_changed_missing_or_added_byte() {
     let store = TestLocation::new();
     let manifest = store.take(1, 1).await;
     for name in ["manifest.json", "shard-01.rows"] {
@@ -211,7 +211,7 @@ async fn every_changed_missing_or_added_byte_is_noticed() {
 }
 
 #[tokio::test]
-async fn the_newest_backup_is_chosen_unless_that_would_be_a_guess() {
+async fn newest_complete_backup_is_chosen_unless_it_is_damaged_or_ambiguous() {
     let store = TestLocation::new();
     assert!(store.verify_error(None).await.contains("there is no backup in"));
     let (newer, older, cut_off) = (store.take(1, 2).await, store.take(1, 1).await, store.take(1, 3).await);
@@ -232,7 +232,7 @@ async fn the_newest_backup_is_chosen_unless_that_would_be_a_guess() {
 }
 
 #[tokio::test]
-async fn retention_counts_only_whole_scheduled_backups_of_its_own_cluster() {
+async fn retention_counts_only_complete_scheduled_backups_of_its_own_cluster() {
     let store = TestLocation::new();
     let (foreign, foreign_cut_off) = (store.take(2, 1).await, store.take(2, 2).await);
     let source = FakeCluster { cluster: 1, hour: 3, ..FakeCluster::default() };
@@ -286,7 +286,7 @@ impl FileStore for LockedFolder {
 }
 
 #[tokio::test]
-async fn retention_goes_on_past_a_backup_that_cannot_be_deleted() {
+async fn retention_skips_a_backup_that_cannot_be_deleted() {
     let mut store = TestLocation::new();
     let (oldest, locked, newest) = (store.take(1, 1).await, store.take(1, 2).await, store.take(1, 3).await);
     store.location.files = Arc::new(LockedFolder(store.location.files.clone(), locked.id.clone()));
@@ -295,7 +295,7 @@ async fn retention_goes_on_past_a_backup_that_cannot_be_deleted() {
 }
 
 #[tokio::test]
-async fn a_backup_that_cannot_be_read_is_in_the_way_of_no_other() {
+async fn unreadable_backup_does_not_block_other_backups() {
     let store = TestLocation::new();
     let (oldest, unreadable) = (store.take(1, 1).await, store.take(1, 3).await);
     // File permissions don't stop root, but reading a directory as a file fails for every user.

@@ -122,7 +122,7 @@ fn http_error(kind: HttpErrorKind, error: &(dyn Error + 'static)) -> HttpError {
 }
 
 #[test]
-fn only_the_addresses_of_a_role_pass_by_the_proxy() {
+fn only_metadata_service_addresses_bypass_the_proxy() {
     let hosts = ["169.254.170.2", "[fd00:ec2::23]", "10.0.0.1", "[fd00::1]", "s3.example.com"];
     assert_eq!(hosts.map(is_metadata_address), [true, true, false, false, false]);
 }

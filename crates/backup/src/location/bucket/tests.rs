@@ -53,7 +53,7 @@ async fn write(location: &Location) {
 }
 
 #[tokio::test]
-async fn an_upload_goes_through_the_proxy_to_the_host_of_its_bucket_and_has_a_checksum() {
+async fn upload_uses_the_proxy_the_virtual_host_and_a_checksum() {
     let (location, heads) = mock_s3(|_| http_response("200 OK", "")).await;
     write(&location).await;
     let heads = heads.lock().unwrap();
@@ -63,7 +63,7 @@ async fn an_upload_goes_through_the_proxy_to_the_host_of_its_bucket_and_has_a_ch
 }
 
 #[tokio::test]
-async fn a_store_that_refuses_checksums_is_asked_once() {
+async fn checksums_are_not_sent_again_after_the_server_rejects_one() {
     let (location, heads) = mock_s3(|head| match head.contains("x-amz-checksum") {
         true => http_response("400 Bad Request", "Unsupported header 'x-amz-checksum-sha256'"),
         false => http_response("200 OK", ""),
@@ -76,7 +76,7 @@ async fn a_store_that_refuses_checksums_is_asked_once() {
 
 /// Without an ETag, `object_store` doesn't resume a download itself, just as after its retry timeout.
 #[tokio::test]
-async fn a_download_goes_on_after_each_break_while_bytes_arrive() {
+async fn download_resumes_after_disconnects_as_long_as_it_makes_progress() {
     fn two_bytes(head: &str, until: usize) -> String {
         let range = head.lines().find_map(|line| line.strip_prefix("range: bytes=")?.strip_suffix('-'));
         let from: usize = range.map_or(0, |from| from.parse().unwrap());
@@ -91,7 +91,7 @@ async fn a_download_goes_on_after_each_break_while_bytes_arrive() {
 
 /// Opening a bucket sends no request, so this test contacts no address even if the validation is broken.
 #[test]
-fn a_bucket_is_refused_without_both_keys_and_with_values_that_fit_no_request() {
+fn opening_a_bucket_fails_with_missing_credentials_or_invalid_settings() {
     let text = |text: &str| Some(text.to_owned());
     let good = S3 { access_key_id: text("id"), secret_access_key: text("secret"), ..S3::default() };
     assert!(Bucket::open("bucket/a/b/", &good).is_ok());
