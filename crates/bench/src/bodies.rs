@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_body_is_json_of_exactly_its_size() {
+    fn body_is_valid_json_of_exactly_the_requested_size() {
         for bytes in [EMPTY.len(), 100, 10_000, 256 << 10] {
             let body: String = serde_json::from_str(&format!("\"{}\"", escaped(7, bytes))).unwrap();
             assert_eq!(body.len(), bytes);

@@ -176,7 +176,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_chunked_answer_is_known_when_its_last_byte_is_there_and_not_before() {
+    fn chunked_response_is_complete_only_after_its_last_byte() {
         let answer =
             b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\nb\r\nfirst\n0\r\n\r\n\r\n2\r\nb\n\r\n0\r\n\r\n";
         for part in 0..answer.len() {

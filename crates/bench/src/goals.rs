@@ -106,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_table_has_ratios_of_medians_and_a_dash_for_what_is_missing() {
+    fn table_shows_ratios_of_medians_and_a_dash_for_missing_results() {
         let mut results = BenchmarkResults::default();
         let app = |per_s, app_cpu_us| Sample { app_cpu_us, ..Sample::too_slow(per_s) };
         let fastapi = results.throughput.entry((Workload::Fastapi, 64)).or_default();

@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_in_place_and_keys_as_text_are_the_same() {
+    fn key_written_in_place_equals_the_formatted_key() {
         for number in [0, 7, 123_456_789, 999_999_999] {
             let mut bytes = [0; KEY_BYTES];
             write_key(number, &mut bytes);
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn frequencies_of_zipf_fall_with_the_rank() {
+    fn zipf_frequency_is_inversely_proportional_to_rank() {
         const COUNT: u32 = 1_000;
         const DRAWS: u32 = 1_000_000;
         let mut zipf = Zipf::new(COUNT, Xorshift::new(1));
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn scattering_loses_no_number() {
+    fn scattering_zipf_ranks_is_a_permutation() {
         for count in [1_000_u32, 1_000_000] {
             let mut seen = vec![false; count as usize];
             (0..u64::from(count)).for_each(|n| seen[(n * Zipf::SCATTER % u64::from(count)) as usize] = true);

@@ -186,7 +186,7 @@ mod tests {
     use crate::measurement::WARM_UP;
 
     #[test]
-    fn requests_are_due_evenly_however_late_they_are_taken() {
+    fn requests_stay_evenly_scheduled_even_if_they_are_taken_late() {
         let began = Instant::now();
         let scheduler = RequestScheduler::new(Schedule::new(began, 100, WARM_UP, Duration::from_secs(2)));
         let late = began + Duration::from_millis(500);
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn no_request_is_handed_out_before_it_is_due_and_all_are() {
+    async fn every_request_is_handed_out_and_none_before_its_scheduled_time() {
         let scheduler = RequestScheduler::new(Schedule::new(Instant::now(), 2_000, WARM_UP, Duration::ZERO));
         scheduler.start_timer_thread(1);
         let mut taken = 0;

@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_means_one_workload_with_and_without_a_comparison() {
+    fn workload_names_mean_the_same_with_and_without_compare() {
         let alone = groups("many-keys multi-check --connections 8");
         assert_eq!(alone, [(vec![Onceward], vec![Throughput(ManyKeys, 8), Throughput(TwoShards, 8)])]);
         for compare in ["--compare", "compare"] {
@@ -228,13 +228,13 @@ mod tests {
     }
 
     #[test]
-    fn half_of_the_maximum_follows_a_measurement_of_the_maximum() {
+    fn half_rate_trial_is_preceded_by_a_throughput_trial() {
         let trials = vec![Throughput(Pairs, 256), Throughput(ManyKeys, 256), Latency(Rate::HalfOfMaximum, 256)];
         assert_eq!(groups("pairs --rates half --other /"), [(vec![Onceward, OncewardOther], trials)]);
     }
 
     #[test]
-    fn each_row_of_the_aims_can_be_measured_alone() {
+    fn each_performance_goal_can_be_measured_alone() {
         assert_eq!(plan("--aims").unwrap().aims.len(), 9);
         let app = (vec![Onceward, Redis, Nothing], vec![Throughput(Express, 1)]);
         assert_eq!(groups("--aims express --connections 1"), [app]);
@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn what_would_be_ignored_is_refused() {
+    fn options_that_would_be_ignored_are_rejected() {
         for (arguments, reason) in [
             ("idle --other /", "is a scenario"),
             ("idle --rates 100", "need a workload"),

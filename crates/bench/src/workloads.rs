@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_lie_on_the_shards_that_their_workload_names() {
+    fn each_workload_draws_keys_on_its_intended_shards() {
         let leaders = [1, 2, 3, 1, 2, 3, 1, 2];
         for placement in [Placement::Key, Placement::PolicyAndKey] {
             let sent = |workload: Workload| {
@@ -332,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn pairs_are_new_and_go_to_the_leader_of_their_account() {
+    fn pairs_to_leader_sends_new_keys_to_the_leader_of_their_account() {
         let (leaders, run) =
             (vec![1, 2, 3, 1, 2, 3, 1, 2], RecordSettings { id: 0, body_bytes: 0, accounts: 100, takes_raw: false });
         let keys = WorkloadKeys { first: 0, count: 0, run, numbers: counter(), leaders: leaders.clone() };
@@ -348,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn every_limit_is_used_up_before_keys_are_drawn() {
+    fn all_denied_workload_exhausts_every_key_before_drawing_at_random() {
         let (used_up, mut draw) = (counter(), Xorshift::new(1));
         let mut taken = [0; DENIED_KEYS as usize];
         (0..CHECKS_UNTIL_DENIED).for_each(|_| taken[denied_key(&used_up, &mut draw) as usize] += 1);

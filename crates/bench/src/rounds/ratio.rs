@@ -52,7 +52,7 @@ mod tests {
     }
 
     #[test]
-    fn each_round_has_its_own_ratio_and_a_wide_range_is_marked() {
+    fn ratio_is_computed_per_round_and_a_wide_range_is_flagged() {
         assert_eq!(shown([3.0], [2.0]), "1.50");
         assert_eq!(shown([9.0, 100.0, 11.0], [10.0, 100.0, 10.0]), "1.00 (0.90–1.10)");
         assert_eq!(shown([8.0, 100.0, 12.0], [10.0, 100.0, 10.0]), "1.00 (0.80–1.20)?");

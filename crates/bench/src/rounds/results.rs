@@ -292,19 +292,19 @@ mod tests {
     }
 
     #[test]
-    fn a_median_is_the_middle_or_the_mean_of_the_two_in_the_middle() {
+    fn median_is_the_middle_value_or_the_mean_of_the_middle_two() {
         assert_eq!(median(&samples(&[3.0, 100.0, 2.0]), |sample| sample.per_s), 3.0);
         assert_eq!(median(&samples(&[4.0, 100.0, 2.0, 3.0]), |sample| sample.per_s), 3.5);
     }
 
     #[test]
-    fn numbers_have_three_digits() {
+    fn numbers_are_rounded_to_three_significant_digits() {
         let written = [0.0, 7.4, 1_234.0, 12_345.0, 999_900.0, 1_234_567.0].map(format_thousands);
         assert_eq!(written, ["0", "7", "1 230", "12 300", "1 000 000", "1 230 000"]);
     }
 
     #[test]
-    fn tables_show_a_workload_over_another_one_of_the_same_system() {
+    fn tables_show_the_ratio_between_two_workloads_on_one_system() {
         let mut results = BenchmarkResults::default();
         for (workload, per_s) in [(Workload::ColdKeys, 20_000.0), (Workload::TenMillionKeys, 18_000.0)] {
             results.throughput.entry((workload, 64)).or_default().insert(System::Onceward, samples(&[per_s]));
@@ -314,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn tables_show_medians_ratios_and_what_did_not_keep_up() {
+    fn tables_show_medians_ratios_and_systems_that_fell_behind() {
         let mut results = BenchmarkResults::default();
         for connections in [64, 256] {
             let of = results.throughput.entry((Workload::OneKey, connections)).or_default();

@@ -211,7 +211,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_is_wrong_unless_the_limiter_has_admitted_it() {
+    fn app_response_is_invalid_unless_the_limiter_admitted_the_request() {
         for (limiter, status, rest, is_wrong) in [
             (AppMiddleware::Onceward, 200, "RateLimit-Remaining: 9\r\n\r\n", false),
             (AppMiddleware::Redis, 200, "x-ratelimit-remaining: 9\r\n\r\n", false),

@@ -302,7 +302,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_checks_with_a_line_of_their_own_count_as_decided() {
+    fn batched_check_without_a_response_line_counts_as_failed() {
         let statuses = |status, response: &str| {
             let mut statuses = Vec::new();
             batch_statuses(status, response.as_bytes(), &mut statuses);

@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages_carry_their_length_without_their_kind() {
+    fn message_length_excludes_the_type_byte() {
         assert_eq!(query("SELECT 1"), b"Q\0\0\0\x0dSELECT 1\0");
         assert_eq!(
             execute("s", &["ab"]),
@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_ends_when_the_server_is_ready_for_the_next_request() {
+    fn postgres_response_ends_with_ready_for_query() {
         let ready = message(b'Z', &[b"I"]);
         let one_row = [message(b'2', &[]), message(b'D', &[b"Z"]), message(b'C', &[b"INSERT 0 1\0"]), ready.clone()];
         let no_row = [message(b'C', &[b"UPDATE 0\0"]), ready.clone()];

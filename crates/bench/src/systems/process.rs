@@ -180,27 +180,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_user_is_found_by_the_whole_name() {
+    fn passwd_lookup_matches_the_whole_user_name() {
         let passwd = "postgres-old:x:1:2::/:/bin/sh\npostgres:x:106:113:,,,:/var/lib/postgresql:/bin/bash\n";
         assert_eq!(user_and_group(passwd, "postgres"), Some((106, 113)));
         assert_eq!(user_and_group(passwd, "post"), None);
     }
 
     #[test]
-    fn versions_are_found_as_each_program_tells_them() {
+    fn version_is_parsed_from_the_output_of_each_program() {
         assert_eq!(version_in("Redis server v=7.0.15 sha=00000000:0 malloc=jemalloc-5.3.0 bits=64"), Some("7.0.15"));
         assert_eq!(version_in("postgres (PostgreSQL) 15.18 (Debian 15.18-0+deb12u1)"), Some("15.18"));
         assert_eq!(version_in("throttlecrab-server 0.4.40"), Some("0.4.40"));
     }
 
     #[test]
-    fn cpu_time_counts_children_that_ended() {
+    fn cpu_time_includes_exited_children() {
         let stat = "7 (a (strange) name) S 1 7 7 0 -1 4194560 1 2 3 4 100 20 3 4 20 0 1 0 55";
         assert_eq!(ticks(stat), Some(127));
     }
 
     #[test]
-    fn a_dropped_process_is_gone_and_its_files_too() {
+    fn drop_stops_the_process_and_removes_its_directory() {
         let home = WorkDir::new().unwrap();
         let dir = home.path("");
         let process = home.start("sleep", home.command(Path::new("sleep")).arg("600"), Signal::TERM).unwrap();

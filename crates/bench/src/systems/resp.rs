@@ -83,12 +83,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn commands_are_lists_of_strings_with_their_lengths() {
+    fn command_is_encoded_as_an_array_of_bulk_strings() {
         assert_eq!(command(&["GET", "key"]), b"*2\r\n$3\r\nGET\r\n$3\r\nkey\r\n");
     }
 
     #[test]
-    fn a_pipeline_is_answered_when_all_its_commands_are() {
+    fn pipeline_is_complete_only_when_all_replies_have_arrived() {
         let response = [b"*3\r\n:1\r\n:7\r\n:0\r\n".repeat(BATCH - 1), b"*3\r\n:0\r\n:0\r\n:9\r\n".to_vec()].concat();
         assert_eq!((PIPELINED.status_and_length)(&response[..response.len() - 1]).unwrap(), None);
         assert_eq!((PIPELINED.status_and_length)(&response).unwrap(), Some((200, response.len())));
@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_is_known_when_its_last_byte_is_there_and_not_before() {
+    fn redis_reply_is_complete_only_after_its_last_byte() {
         let responses: [(u16, &[u8]); 8] = [
             (200, b"+OK\r\n"),
             (200, b":0\r\n"),
