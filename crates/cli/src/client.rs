@@ -322,7 +322,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whatever_a_key_contains_stays_in_its_segment() {
+    fn special_characters_in_paths_and_queries_are_percent_encoded() {
         let api_request = ApiRequest::get(&["v1", "idempotency", "shop/1", ".."]).query("iterator", "a&b=c");
         assert_eq!(api_request.target, "/v1/idempotency/shop%2F1/%2E%2E?iterator=a%26b%3Dc");
     }

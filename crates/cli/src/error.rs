@@ -91,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_forms_of_errors_are_told_in_words() {
+    fn problem_details_and_svix_errors_are_both_rendered_as_text() {
         let problem = r#"{"type":"about:blank","status":404,"detail":"there is no policy apii","code":"not_found"}"#;
         let advice = "onceward policy list shows all policies";
         let told = CliError::from_response(404, problem).with_advice_for_code("not_found", advice).to_string();

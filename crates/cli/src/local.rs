@@ -151,7 +151,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_ports_are_found_again_and_all_nodes_know_one_secret() {
+    fn written_settings_keep_their_ports_and_share_one_peer_secret() {
         let dir = tempfile::tempdir().unwrap();
         assert!(read_ports(dir.path()).unwrap().is_empty());
         let files = write(dir.path(), 3, 5001).unwrap();

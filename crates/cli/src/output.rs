@@ -208,13 +208,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn columns_are_aligned_and_lines_have_no_spaces_at_their_end() {
+    fn table_columns_are_aligned_without_trailing_spaces() {
         let rows = [["1", "127.0.0.1:4001"], ["2", "up"]].map(|row| row.map(str::to_owned));
         assert_eq!(table(["NODE", "HTTP"], rows), "NODE   HTTP\n1      127.0.0.1:4001\n2      up");
     }
 
     #[test]
-    fn a_key_gives_no_commands_to_the_terminal() {
+    fn terminal_escape_sequences_in_table_cells_are_escaped() {
         let key = "\x1b]0;owned\x07 ü \u{9b}2J".to_owned();
         let shown = table(["KEY"], [[key.clone()]]);
         assert_eq!(shown, "KEY\n\\u{1b}]0;owned\\u{7} ü \\u{9b}2J");

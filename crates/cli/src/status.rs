@@ -217,7 +217,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_keeps_a_cluster_from_being_healthy_is_named() {
+    fn status_names_each_problem_of_an_unhealthy_cluster() {
         let waiting = json!({ "node_id": 2, "version": "0.1.0", "nodes": [], "shards": [] });
         let (shown, code) = text(&ApiResponse { status: 200, etag: None, text: waiting.to_string() }).unwrap();
         assert!(shown.starts_with("Node 2 is not a member") && code == ExitCode::from(EXIT_NO));

@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_url_may_lack_its_scheme_but_not_its_host() {
+    fn node_url_may_omit_the_scheme_but_not_the_host() {
         assert_eq!(node_url("localhost:4001").unwrap(), "http://localhost:4001/");
         assert_eq!(node_url("https://[::1]:4001/limits").unwrap(), "https://[::1]:4001/limits");
         for refused in ["", "http://", "ftp://localhost", "http://a b", "localhost?x=1"] {

@@ -50,14 +50,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_duration_is_read_as_it_is_printed() {
+    fn printed_durations_parse_back_to_the_same_value() {
         for ms in [850, 5_200, 11_000, 720_000, 10_800_000, 259_200_000] {
             assert_eq!(duration_ms(&crate::output::duration(ms)), Some(ms));
         }
     }
 
     #[test]
-    fn a_time_that_could_mean_two_things_is_refused() {
+    fn ambiguous_times_are_rejected() {
         let read = ["500ms", "60", "60s", "15 min", "2h", "7d"].map(|text| duration_ms(text).unwrap());
         assert_eq!(read, [500, 60_000, 60_000, 900_000, 7_200_000, 604_800_000]);
         for wrong in ["", "h", "-1s", "1,5h", "1month", "99999999999999999d"] {

@@ -66,7 +66,7 @@ fn is_non_string_field(at: &str) -> bool {
 }
 
 #[test]
-fn a_reference_is_a_number_or_a_flag_wherever_the_schema_has_one() {
+fn non_string_fields_match_the_json_schema() {
     let schema: serde_json::Value =
         serde_json::from_str(&std::fs::read_to_string("../../docs/onceward.schema.json").unwrap()).unwrap();
     let bodies = schema["definitions"].as_object().unwrap().values();

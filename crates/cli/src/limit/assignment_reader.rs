@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn every_way_to_write_a_file_gives_the_same_assignments() {
+    fn all_supported_file_formats_parse_to_the_same_assignments() {
         let set = |text: &str| FieldUpdate::Set(text.to_owned());
         let expected = vec![
             Assignment { key: "007".to_owned(), plan: set("pro"), anchor: set("2026-01-31") },
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn an_error_names_its_line_and_its_cause() {
+    fn import_error_names_its_line_and_its_cause() {
         let endless = format!("ann,pro\n\"bob,pro\n{}", "cy,pro\n".repeat(ROW_BYTES_MAX / 6));
         let cases: [(&[u8], &str); 17] = [
             (b" \n", "file is empty"),

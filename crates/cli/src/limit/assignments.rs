@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_gives_no_commands_to_the_terminal() {
+    fn control_characters_in_csv_keys_are_escaped_only_for_a_terminal() {
         let listed = ListedAssignment { key: "\x1b[2J".to_owned(), plan: Some("pro".to_owned()), anchor: None };
         assert_eq!([listed.csv(true), listed.csv(false)], ["\"\\u{1b}[2J\",pro,", "\"\x1b[2J\",pro,"]);
     }

@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_says_when_to_come_back_and_is_told_by_the_exit_status() {
+    fn denied_check_shows_the_retry_time_and_exits_with_status_1() {
         let result = json!({ "allowed": true, "limit": 2, "remaining": 1, "retry_after_ms": 0, "reset_after_ms": 6_000,
             "degraded": null });
         assert_eq!(shown(200, result), ("allowed: 1 of 2 left, full again in 6.0 s".to_owned(), ExitCode::SUCCESS));

@@ -93,7 +93,7 @@ fn parse_date_parts(date: &str, order: Option<DateOrder>) -> Option<[usize; 3]> 
 }
 
 #[test]
-fn a_date_is_read_if_it_has_one_meaning() {
+fn only_unambiguous_dates_are_converted() {
     for text in ["15.03.2026", "15. 3. 2026", "15 Mar 2026", "15-MAR-2026", "March 15, 2026", "3/15/2026", "2026/3/15"]
     {
         assert_eq!([iso_date(text, None), iso_date(&format!("{text} 9:30"), None)], ["2026-03-15", "2026-03-15 09:30"]);
@@ -104,7 +104,7 @@ fn a_date_is_read_if_it_has_one_meaning() {
 }
 
 #[test]
-fn with_an_order_every_day_of_a_year_is_read_and_never_in_the_other_order() {
+fn explicit_date_order_parses_every_day_and_never_swaps_day_and_month() {
     for day in jiff::civil::date(2028, 1, 1).series(jiff::Span::new().days(1)).take(366) {
         for (form, order) in [("%d/%m/%Y", DateOrder::DayFirst), ("%-m.%-d.%Y", DateOrder::MonthFirst)] {
             assert_eq!(iso_date(&day.strftime(form).to_string(), Some(order)), day.to_string());
@@ -115,7 +115,7 @@ fn with_an_order_every_day_of_a_year_is_read_and_never_in_the_other_order() {
 }
 
 #[test]
-fn the_dates_of_databases_become_instants() {
+fn database_timestamp_formats_parse_as_instants() {
     for end in ["00:00:00 UTC", "0:00:00.000 GMT", "00:00:00+00", "01:00:00 +0100", "00:00:00 +0000 UTC"] {
         let instant = iso_date(&format!("2026-03-15 {end}"), None).parse::<jiff::Timestamp>();
         assert_eq!(instant.unwrap().to_string(), "2026-03-15T00:00:00Z");

@@ -240,21 +240,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn own_limits_have_a_key_a_rate_and_perhaps_a_burst() {
+    fn named_limit_parses_a_name_a_rate_and_an_optional_burst() {
         assert_eq!(parse_named_limit("a=b=50/s:500"), Ok(("a=b".to_owned(), json!({ "rate": "50/s", "burst": 500 }))));
         assert_eq!(parse_named_limit("alice=50/s"), Ok(("alice".to_owned(), json!({ "rate": "50/s" }))));
         assert!(parse_named_limit("alice").is_err() && parse_named_limit("alice=50/s:many").is_err());
     }
 
     #[test]
-    fn a_default_burst_follows_its_rate() {
+    fn default_burst_is_reset_when_the_rate_changes() {
         let Value::Object(mut policy) = json!({ "rate": "2/s", "burst": 2 }) else { unreachable!() };
         PolicyChange { rate: Some("200/s".to_owned()), ..PolicyChange::default() }.apply(&mut policy);
         assert_eq!(policy.get("burst"), None);
     }
 
     #[test]
-    fn a_change_keeps_what_it_does_not_name() {
+    fn policy_change_keeps_the_fields_that_it_does_not_set() {
         let policy = json!({ "algorithm": "token_bucket", "rate": "10/min", "burst": 20, "exempt": ["health", "probe"],
             "overrides": { "bad": "deny", "big": { "rate": "50/s" } } });
         let Value::Object(mut policy) = policy else { unreachable!() };
