@@ -56,7 +56,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_is_found_among_the_nodes_and_then_asked_first() {
+    fn leader_is_discovered_from_headers_and_then_called_first() {
         let mut leaders = LeaderCache::default();
         assert_eq!(leaders.first("a", 3), 0);
         leaders.learn("a", 0, &response_headers("7", Some("9")));
@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn behind_a_load_balancer_there_is_one_node() {
+    fn single_load_balancer_url_is_used_whichever_node_leads() {
         let mut leaders = LeaderCache::default();
         leaders.learn("a", 0, &response_headers("7", Some("9")));
         assert_eq!(leaders.first("a", 1), 0);

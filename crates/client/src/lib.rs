@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_one_node_cannot_answer_another_is_asked_with_the_same_identity() {
+    async fn failed_call_is_retried_on_another_node_with_the_same_attempt_id() {
         let (first, asked_first) = node(vec![(504, "{}")]).await;
         let (second, asked_second) = node(vec![(503, "{}"), (201, r#"{"state": "started", "token": 7}"#)]).await;
         let onceward = client(&["http://127.0.0.1:1", &first, &second]);
@@ -288,7 +288,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn without_an_answer_it_gives_up_at_its_deadline() {
+    async fn call_fails_at_its_deadline_if_no_node_gives_a_final_response() {
         let (node, asked) = node(vec![(503, "{}")]).await;
         let error = client(&["http://127.0.0.1:1", &node]).begin(&BEGIN).await.unwrap_err();
         assert!(matches!(error, Error::Unavailable(_)), "{error}");
@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn refusals_are_told_apart_by_their_codes() {
+    async fn begin_maps_each_error_code_to_its_own_result() {
         let in_progress = (409, r#"{"code": "in_progress", "retry_after_ms": 250}"#);
         let mismatch = (422, r#"{"code": "fingerprint_mismatch"}"#);
         let indeterminate = (409, r#"{"code": "indeterminate"}"#);

@@ -28,7 +28,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_client_has_one_key_for_all_its_addresses() {
+    fn address_key_ignores_port_zone_and_ipv6_host_bits() {
         for text in ["2001:db8:1:2:3:4:5:6", "[2001:db8:1:2::1]", "[2001:db8:1:2::1]:4711", "[2001:db8:1:2::1%eth0]:1"]
         {
             assert_eq!(address_key(text).as_deref(), Some("2001:db8:1:2::/64"), "{text}");

@@ -68,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn only_ten_refusals_in_a_row_within_a_second_are_repeated_and_not_beyond_their_wait() {
+    fn denial_is_cached_after_ten_in_a_second_and_never_beyond_its_retry_time() {
         let start = Instant::now();
         let at = |ms| start + Duration::from_millis(ms);
         // Each case has the response statuses, the time between them, their retry time, and how long the last one is
@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn the_memory_is_bounded() {
+    fn denial_cache_size_is_bounded() {
         let (mut refusals, now) = (DenialCache::default(), Instant::now());
         (0..3 * STREAKS_MAX).for_each(|key| refusals.record(key.to_string(), &answer(429, 1), now, now));
         assert!(refusals.0.len() <= STREAKS_MAX);

@@ -129,7 +129,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cors_headers_are_left_out_if_they_might_not_fit() {
+    fn cors_headers_are_not_stored_if_they_might_exceed_the_header_limits() {
         for (others, length, kept) in [(31, 1, 32), (32, 1, 32), (1, HEADER_BYTES_MAX - 10, 1)] {
             let other = |n| (format!("x-{n}").parse().unwrap(), "a".repeat(length).parse().unwrap());
             let mut headers: HeaderMap = (0..others).map(other).collect();

@@ -178,7 +178,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_stall_of_the_process_is_no_time_of_listening() {
+    async fn process_stall_does_not_use_up_a_timeout() {
         let listening = tokio::spawn(stall_tolerant_sleep(Duration::from_millis(50)));
         tokio::task::yield_now().await;
         std::thread::sleep(Duration::from_millis(100));

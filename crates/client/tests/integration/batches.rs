@@ -54,7 +54,7 @@ fn assert_each_key_got_its_own_response(keys: &[String], answers: Vec<Result<Dec
 }
 
 #[tokio::test]
-async fn a_lone_check_goes_singly_and_a_crowd_shares_a_few_calls() {
+async fn single_check_is_sent_alone_and_concurrent_checks_are_batched() {
     let node = MockNode::start(MockMode::Healthy);
     let onceward = client(&[&node.url]);
     assert!(onceward.check("api", "ann").await.unwrap().allowed);
@@ -66,7 +66,7 @@ async fn a_lone_check_goes_singly_and_a_crowd_shares_a_few_calls() {
 }
 
 #[tokio::test]
-async fn a_batch_has_at_most_a_mebibyte_and_a_larger_check_goes_alone() {
+async fn batch_is_at_most_one_mib_and_a_larger_check_is_sent_alone() {
     let node = MockNode::start(MockMode::Healthy);
     let mut keys: Vec<_> = keys(150, &["ann"]).into_iter().map(|key| key + &"x".repeat(30_000)).collect();
     keys[100] = "x".repeat(1_100_000);
@@ -79,7 +79,7 @@ async fn a_batch_has_at_most_a_mebibyte_and_a_larger_check_goes_alone() {
 }
 
 #[tokio::test]
-async fn a_slow_check_or_a_caller_that_leaves_holds_up_no_other() {
+async fn slow_or_cancelled_check_does_not_delay_other_checks() {
     let node = MockNode::start(MockMode::Frozen);
     let app = app(limit(&client(&[&node.url])).timeout(10 * WAIT_MAX));
     let keys = keys(300, &["slow", "ann", "gone"]);
@@ -97,7 +97,7 @@ async fn a_slow_check_or_a_caller_that_leaves_holds_up_no_other() {
 }
 
 #[tokio::test]
-async fn only_the_undecided_checks_of_a_batch_go_to_the_next_node() {
+async fn only_the_undecided_checks_of_a_batch_are_retried_on_the_next_node() {
     for mode in [MockMode::Flaky, MockMode::BreaksOff] {
         let (first, second) = (MockNode::start(MockMode::Frozen), MockNode::start(MockMode::Healthy));
         let app = app(limit(&client(&[&first.url, &second.url])).timeout(WAIT_MAX));
@@ -114,7 +114,7 @@ async fn only_the_undecided_checks_of_a_batch_go_to_the_next_node() {
 }
 
 #[tokio::test]
-async fn checks_go_singly_or_in_smaller_batches_over_few_connections_if_a_batch_is_refused() {
+async fn rejected_batch_is_resent_singly_or_in_smaller_batches_over_few_connections() {
     for (most, refusal) in [(0, 404), (0, 405), (0, 403), (5, 413)] {
         let node = MockNode::start(MockMode::Frozen);
         let app = app(limit(&client(&[&node.url])).timeout(WAIT_MAX));
@@ -152,7 +152,7 @@ async fn a_check_is_sent_with_the_token_of_its_own_caller() {
 }
 
 #[tokio::test]
-async fn what_exceeds_the_queue_is_refused() {
+async fn checks_are_rejected_when_the_queue_is_full() {
     let node = MockNode::start(MockMode::Frozen);
     let app = app(limit(&client(&[&node.url])).timeout(10 * WAIT_MAX));
     // Each of these checks holds one of the connections.
@@ -170,7 +170,7 @@ async fn what_exceeds_the_queue_is_refused() {
 }
 
 #[tokio::test]
-async fn a_flood_of_begins_holds_up_neither_checks_nor_the_end_of_an_attempt() {
+async fn flood_of_begins_does_not_delay_checks_or_abandon_calls() {
     let node = MockNode::start(MockMode::Frozen);
     let onceward = client(&[&node.url]);
     let _begins = begun((0..1_000).map(|_| onceward.once("ann", "k", async || Ok::<_, &str>(1)))).await;
@@ -181,7 +181,7 @@ async fn a_flood_of_begins_holds_up_neither_checks_nor_the_end_of_an_attempt() {
 }
 
 #[test]
-fn a_client_depends_on_no_runtime_that_has_used_it() {
+fn client_keeps_working_after_a_callers_runtime_stalls_or_shuts_down() {
     let node = MockNode::start(MockMode::Healthy);
     let onceward = client(&[&node.url]);
     let runtime = || Builder::new_current_thread().enable_all().build().unwrap();
@@ -197,7 +197,7 @@ fn a_client_depends_on_no_runtime_that_has_used_it() {
 }
 
 #[test]
-fn a_reservation_is_settled_after_its_runtime_has_ended() {
+fn reservation_is_settled_after_its_runtime_has_shut_down() {
     let node = MockNode::start(MockMode::Healthy);
     let (onceward, limits) = (client(&[&node.url]), [onceward_client::Limit::new("slots", "ann")]);
     let runtime = || Builder::new_current_thread().enable_all().build().unwrap();

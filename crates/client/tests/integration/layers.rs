@@ -52,7 +52,7 @@ fn cors() -> CorsLayer {
 }
 
 #[tokio::test]
-async fn a_status_of_resets_clears_its_user_and_all_others_count() {
+async fn status_in_resets_clears_the_key_and_other_statuses_count() {
     let cluster = FakeCluster::start().await.unwrap();
     cluster.limit("api", 2);
     let log_in = async |uri: Uri| uri.path()[1..].parse::<StatusCode>().unwrap();
@@ -67,7 +67,7 @@ async fn a_status_of_resets_clears_its_user_and_all_others_count() {
 }
 
 #[tokio::test]
-async fn a_decision_tells_the_verdict_of_a_shadow_and_has_the_numbers_of_the_other_limit() {
+async fn decision_reports_a_shadow_denial_but_has_the_numbers_of_the_enforced_limit() {
     let cluster = FakeCluster::start().await.unwrap();
     let onceward = client(&[&cluster.url]);
     onceward.put_policy("new", &json!({ "rate": "1/year", "shadow": true })).await.unwrap();
@@ -78,7 +78,7 @@ async fn a_decision_tells_the_verdict_of_a_shadow_and_has_the_numbers_of_the_oth
 }
 
 #[tokio::test]
-async fn a_redirect_that_keeps_the_method_frees_its_key_whatever_frees_says() {
+async fn redirects_307_and_308_always_free_the_idempotency_key() {
     let (cluster, runs) = (FakeCluster::start().await.unwrap(), Arc::new(AtomicUsize::new(0)));
     let counted = runs.clone();
     let handler = async move |uri: Uri| {
@@ -106,7 +106,7 @@ async fn a_replay_keeps_the_headers_of_an_inner_cors_layer_for_the_same_origin()
 }
 
 #[tokio::test]
-async fn an_outer_cors_layer_makes_replays_and_refusals_readable() {
+async fn outer_cors_layer_adds_its_headers_to_replays_and_429s() {
     let cluster = FakeCluster::start().await.unwrap();
     let limit = RateLimit::new(&client(&[&cluster.url]), "2/hour").key(|_| Some("ann".to_owned()));
     let app = Router::new().route("/", post(async || ())).layer(idempotency_layer(&cluster)).layer(limit).layer(cors());
@@ -118,7 +118,7 @@ async fn an_outer_cors_layer_makes_replays_and_refusals_readable() {
 }
 
 #[tokio::test]
-async fn a_check_that_was_just_refused_ten_times_is_refused_without_a_call_for_a_moment() {
+async fn repeatedly_denied_check_is_briefly_denied_without_calling_a_node() {
     let node = MockNode::start(MockMode::Healthy);
     let (app, mut requests) = (app(limit(&client(&[&node.url])).timeout(WAIT_MAX)), 0);
     let is_refused_locally = async || {
@@ -135,7 +135,7 @@ async fn a_check_that_was_just_refused_ten_times_is_refused_without_a_call_for_a
 }
 
 #[tokio::test]
-async fn admissions_degraded_refusals_leases_and_waits_that_are_over_always_go_to_a_node() {
+async fn allowed_degraded_leased_and_zero_wait_checks_are_never_cached() {
     let node = MockNode::start(MockMode::Healthy);
     let plain = limit(&client(&[&node.url])).timeout(WAIT_MAX);
     let (leased, plain) = (app(plain.clone().slots("slots")), app(plain));
@@ -148,7 +148,7 @@ async fn admissions_degraded_refusals_leases_and_waits_that_are_over_always_go_t
 }
 
 #[tokio::test]
-async fn a_refusal_of_ones_own_keeps_the_status_and_the_headers_of_the_limit() {
+async fn custom_denial_response_keeps_status_429_and_the_rate_limit_headers() {
     let cluster = FakeCluster::start().await.unwrap();
     cluster.limit("api", 0);
     let own = |head: &Parts, decision: &Decision| {
@@ -164,7 +164,7 @@ async fn a_refusal_of_ones_own_keeps_the_status_and_the_headers_of_the_limit() {
 }
 
 #[tokio::test]
-async fn a_reset_of_the_fake_cluster_holds_at_once_and_keeps_its_limits() {
+async fn fake_cluster_reset_takes_effect_at_once_and_keeps_its_limits() {
     let cluster = FakeCluster::start().await.unwrap();
     cluster.limit("api", 1);
     let onceward = client(&[&cluster.url]);
@@ -179,7 +179,7 @@ async fn a_reset_of_the_fake_cluster_holds_at_once_and_keeps_its_limits() {
 }
 
 #[tokio::test]
-async fn after_a_hang_up_an_empty_or_streamed_response_is_stored_and_its_slot_is_free() {
+async fn response_is_stored_and_slot_is_freed_after_the_client_disconnects() {
     let cluster = FakeCluster::start().await.unwrap();
     let onceward = client(&[&cluster.url]);
     onceward.put_policy("slots", &json!({ "algorithm": "concurrency", "limit": 1 })).await.unwrap();
@@ -206,7 +206,7 @@ async fn after_a_hang_up_an_empty_or_streamed_response_is_stored_and_its_slot_is
 }
 
 #[tokio::test]
-async fn an_api_keeps_its_own_header_and_says_what_a_retry_must_repeat() {
+async fn idempotency_layer_supports_a_custom_key_header_and_fingerprint() {
     let (cluster, runs) = (FakeCluster::start().await.unwrap(), Arc::new(AtomicUsize::new(0)));
     let amount = |_: &Parts, body: &[u8]| {
         Some(serde_json::from_slice::<serde_json::Value>(body).ok()?["amount"].to_string().into_bytes())

@@ -21,7 +21,7 @@ fn panic_message<T>(set_up: impl FnOnce() -> T) -> Option<String> {
 }
 
 #[test]
-fn a_limit_is_accepted_exactly_if_a_node_accepts_it() {
+fn layer_accepts_the_same_rates_and_policy_names_as_a_node() {
     let onceward = client(&[DEAD_URL]);
     let amounts =
         ["1", " 010 ", "0", "1.5", ".5", "5.", "1.500", "0.500", "1000.500", "1.2.3", "-1", "10r", "9 Requests"];
@@ -44,7 +44,7 @@ fn a_limit_is_accepted_exactly_if_a_node_accepts_it() {
 }
 
 #[test]
-fn a_wrong_option_says_what_is_allowed() {
+fn invalid_option_panics_with_a_message_that_says_what_is_allowed() {
     let onceward = client(&[DEAD_URL]);
     let (limit, keys) = (|text| RateLimit::new(&onceward, text), || Idempotency::new(&onceward, |_| None));
     for (message, allowed) in [
@@ -64,7 +64,7 @@ fn a_wrong_option_says_what_is_allowed() {
 }
 
 #[tokio::test]
-async fn several_rates_in_one_text_are_a_list() {
+async fn string_with_several_rates_enforces_all_of_them() {
     let cluster = FakeCluster::start().await.unwrap();
     for (user, text) in [("ann", "200 per day; 1 per hour"), ("bob", "200/day,1/hour"), ("cy", "9/s | 200/day | 1/h")] {
         let app = app(RateLimit::new(&client(&[&cluster.url]), text).key(|_| Some(user.to_owned())));
@@ -73,7 +73,7 @@ async fn several_rates_in_one_text_are_a_list() {
 }
 
 #[tokio::test]
-async fn a_node_without_a_scheme_has_http_and_any_other_bad_url_is_an_error() {
+async fn node_url_defaults_to_http_and_an_invalid_url_is_an_error() {
     let cluster = FakeCluster::start().await.unwrap();
     for node in [cluster.url.replace("http://", ""), cluster.url.replace("http://127.0.0.1", "localhost") + "/"] {
         assert!(client(&[&node]).check("api", "ann").await.unwrap().allowed, "{node}");

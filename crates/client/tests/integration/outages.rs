@@ -19,7 +19,7 @@ use crate::{
 const SHORT_TIMEOUT: Duration = Duration::from_millis(100);
 
 #[tokio::test]
-async fn an_overloaded_node_opens_no_door() {
+async fn overloaded_node_does_not_make_the_layer_fail_open() {
     let node = MockNode::start(MockMode::Overloaded);
     let app = app(limit(&client(&[DEAD_URL, &node.url])).timeout(WAIT_MAX));
     for refused in join_all((0..50).map(|_| ping(&app, "ann"))).await {
@@ -28,13 +28,13 @@ async fn an_overloaded_node_opens_no_door() {
 }
 
 #[tokio::test]
-async fn a_node_that_answers_other_calls_is_not_silent() {
+async fn timeout_on_a_node_that_responds_to_other_calls_does_not_fail_open() {
     let node = MockNode::start(MockMode::Healthy);
     assert_eq!(status(&app(limit(&client(&[&node.url]))), "slow").await, 503);
 }
 
 #[tokio::test]
-async fn a_stalled_runtime_opens_no_door() {
+async fn stalled_application_runtime_does_not_make_the_layer_fail_open() {
     let node = MockNode::start(MockMode::Healthy);
     let app = app(limit(&client(&[&node.url])));
     let keys: Vec<_> = (0..20).map(|n| format!("empty-{n}")).collect();
@@ -67,7 +67,7 @@ async fn node_that_closes(answers: usize) -> String {
 }
 
 #[tokio::test]
-async fn a_kept_connection_that_the_node_has_closed_opens_no_door() {
+async fn pooled_connection_closed_by_the_node_does_not_make_the_layer_fail_open() {
     let own = reqwest::Client::builder().no_proxy().build().unwrap();
     let url = node_that_closes(2).await;
     for onceward in [client(&[&url]), client(&[&url]).with_http(own)] {
@@ -79,8 +79,8 @@ async fn a_kept_connection_that_the_node_has_closed_opens_no_door() {
 }
 
 #[tokio::test]
-async fn a_process_without_descriptors_opens_no_door() {
-    const NAME: &str = "outages::a_process_without_descriptors_opens_no_door";
+async fn running_out_of_file_descriptors_does_not_make_the_layer_fail_open() {
+    const NAME: &str = "outages::running_out_of_file_descriptors_does_not_make_the_layer_fail_open";
     if env::var_os("FEW_DESCRIPTORS").is_none() {
         let mut alone = Command::new("sh");
         alone.args(["-c", r#"ulimit -n 64 && exec "$0" --exact "$1""#]).arg(env::current_exe().unwrap()).arg(NAME);
@@ -101,7 +101,7 @@ async fn a_process_without_descriptors_opens_no_door() {
 }
 
 #[tokio::test]
-async fn requests_pass_if_every_node_is_dead_frozen_or_gone_behind_a_proxy() {
+async fn layer_fails_open_if_every_node_is_dead_frozen_or_down_behind_a_proxy() {
     let (frozen, gone, broken) =
         (MockNode::start(MockMode::Frozen), MockNode::start(MockMode::Gone), node_that_closes(0).await);
     for urls in
@@ -126,7 +126,7 @@ async fn the_first_request_after_an_outage_is_checked() {
 }
 
 #[tokio::test]
-async fn the_checks_of_a_node_that_dies_in_a_batch_go_to_the_next_one() {
+async fn checks_are_retried_on_the_next_node_if_a_node_dies_during_a_batch() {
     let (first, second) = (MockNode::start(MockMode::Frozen), MockNode::start(MockMode::Healthy));
     let app = app(limit(&client(&[&first.url, &second.url])).timeout(WAIT_MAX));
     let keys: Vec<_> = (0..500).map(|n| format!("empty-{n}")).collect();
@@ -138,7 +138,7 @@ async fn the_checks_of_a_node_that_dies_in_a_batch_go_to_the_next_one() {
 }
 
 #[tokio::test]
-async fn nobody_waits_for_a_frozen_node_until_it_answers_again() {
+async fn checks_skip_a_frozen_node_until_it_responds_again() {
     let node = MockNode::start(MockMode::Frozen);
     let onceward = client(&[&node.url]);
     let (hasty, patient) = (app(limit(&onceward).timeout(SHORT_TIMEOUT)), app(limit(&onceward).timeout(WAIT_MAX)));
@@ -166,7 +166,7 @@ async fn checks_avoid_a_frozen_node_that_leads_their_key() {
 }
 
 #[tokio::test]
-async fn the_log_names_the_nodes_and_the_reason_of_an_outage_but_not_each_request() {
+async fn outage_is_logged_with_its_nodes_and_reason_but_not_for_each_request() {
     const ONLY_HERE: &str = "127.0.0.1:2";
     let log = CapturedLog::default();
     let writer = log.clone();

@@ -18,7 +18,7 @@ use tower::ServiceExt;
 use crate::{WAIT_MAX, app, client, limit, log::CapturedLog, mock::DEAD_URL, status};
 
 #[tokio::test]
-async fn an_inner_layer_names_its_ignored_options_once() {
+async fn inner_idempotency_layer_warns_once_about_its_ignored_options() {
     let cluster = FakeCluster::start().await.unwrap();
     let of = |account: &'static str| Idempotency::new(&client(&[&cluster.url]), move |_| Some(account.to_owned()));
     let (minute, day) = (Duration::from_secs(60), Duration::from_secs(86_400));
@@ -50,7 +50,7 @@ async fn an_inner_layer_names_its_ignored_options_once() {
 }
 
 #[test]
-fn a_scope_before_the_addresses_of_a_stored_policy_warns_once() {
+fn scope_with_address_keys_and_a_stored_policy_warns_once() {
     let onceward = client(&[DEAD_URL]);
     for (layer, count) in [
         (RateLimit::new(&onceward, "api").scope("shop"), 1),
@@ -65,7 +65,7 @@ fn a_scope_before_the_addresses_of_a_stored_policy_warns_once() {
 }
 
 #[tokio::test]
-async fn resets_warns_once_of_a_login_without_a_key() {
+async fn resets_option_warns_once_if_a_matching_request_has_no_key() {
     let cluster = FakeCluster::start().await.unwrap();
     let onceward = client(&[&cluster.url]);
     for (key, resets, count) in [(Some("ann"), 200, 0), (None, 302, 0), (None, 200, 1)] {

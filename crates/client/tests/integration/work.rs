@@ -28,7 +28,7 @@ use tower::ServiceExt;
 use crate::{WAIT_MAX, client};
 
 #[tokio::test]
-async fn a_shutdown_waits_for_work_whose_caller_has_hung_up() {
+async fn shutdown_waits_for_work_whose_caller_has_disconnected() {
     for is_layer in [true, false] {
         let (cluster, gate) = (FakeCluster::start().await.unwrap(), Arc::new(Barrier::new(2)));
         let (onceward, inside, options) = (client(&[&cluster.url]), gate.clone(), OnceOptions::default());
@@ -57,7 +57,7 @@ async fn a_shutdown_waits_for_work_whose_caller_has_hung_up() {
 }
 
 #[tokio::test]
-async fn only_work_that_was_not_done_runs_again() {
+async fn once_or_free_reruns_failed_work_only_if_it_had_no_effect() {
     let (cluster, mut options) = (FakeCluster::start().await.unwrap(), OnceOptions::default());
     let onceward = client(&[&cluster.url]);
     options.lease = Duration::from_millis(100);
@@ -83,7 +83,7 @@ async fn a_retry_takes_over_from_work_that_hangs() {
 }
 
 #[tokio::test]
-async fn a_binary_answer_keeps_its_bytes() {
+async fn send_once_binary_returns_the_exact_response_bytes() {
     let (listener, http) =
         (TcpListener::bind("127.0.0.1:0").await.unwrap(), reqwest::Client::builder().no_proxy().build().unwrap());
     let request = http.post(format!("http://{}", listener.local_addr().unwrap())).build().unwrap();
@@ -99,7 +99,7 @@ fn debug_shows_the_nodes_and_no_secret() {
 }
 
 #[tokio::test]
-async fn a_long_text_is_sent_raw_and_in_json_after_an_older_node_has_refused_that() {
+async fn long_response_is_sent_raw_and_falls_back_to_json_for_an_older_node() {
     for (is_older, expected) in [(false, ["raw", "raw"].as_slice()), (true, &["raw", "json", "json"])] {
         let (text, forms) = ("\"€\n".repeat(10_000), Arc::new(Mutex::new(Vec::new())));
         let (seen, end) = (forms.clone(), format!("}}\n{}", json!(text)));
@@ -124,7 +124,7 @@ async fn a_long_text_is_sent_raw_and_in_json_after_an_older_node_has_refused_tha
 }
 
 #[tokio::test]
-async fn a_key_whose_caller_is_gone_is_freed_only_after_its_begin_has_arrived() {
+async fn key_of_a_cancelled_call_is_freed_only_after_its_begin_has_arrived() {
     let (gate, calls) = (Arc::new(Barrier::new(2)), Arc::new(Mutex::new(Vec::new())));
     let (inside, seen, is_first) = (gate.clone(), calls.clone(), Arc::new(AtomicBool::new(true)));
     let node = async move |uri: Uri| {
