@@ -85,7 +85,7 @@ fn masked(value: &Value) -> Value {
 }
 
 #[test]
-fn only_what_differs_is_listed_and_no_secret_is_shown() {
+fn diff_lists_only_changed_fields_and_masks_secrets() {
     let before = json!({"routes": [{"path": "/a"}, {"path": "/**"}], "key": secret(b"one"), "by name": {"a": 1}});
     let added = json!({"path": "/b", "secrets": [secret(b"new")]});
     let after = json!({"routes": [{"path": "/a"}, added, {"path": "/**"}], "key": secret(b"two"), "by name": {}});
