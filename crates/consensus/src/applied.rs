@@ -64,7 +64,7 @@ mod tests {
     use crate::types::log_id;
 
     #[test]
-    fn the_applied_position_on_disk_is_pinned() {
+    fn applied_position_encoding_matches_the_golden_bytes() {
         let members = Members::new_with_defaults(vec![[1, 0x1_0002].into()], []);
         let applied = AppliedPosition::new(Some(log_id(3, 9)), StoredMembers::new(Some(log_id(1, 0)), members));
         let expected = [

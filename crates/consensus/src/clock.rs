@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_lives_by_what_it_receives_and_a_jump_of_the_wall_clock_changes_nothing() {
+    fn clock_follows_received_timestamps_and_ignores_wall_clock_jumps() {
         let manual_clock = Arc::new(ManualClock::default());
         let clock = GroupClock::new(manual_clock.clone(), None);
         assert_eq!(clock.now(), None);
@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restarted_process_guesses_from_the_pair_and_never_below_the_last_stamp() {
+    fn restart_estimates_time_from_the_clock_pair_but_never_below_the_last_timestamp() {
         let manual_clock = Arc::new(ManualClock::default());
         manual_clock.wall_ms.store(10_000, Ordering::Relaxed);
         let pair = ClockPair { stamp: ShardTime(1_000_000), wall_ms: 9_000 };
@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn a_guess_is_bounded_by_the_uptime_of_the_same_boot_alone() {
+    fn uptime_caps_the_time_estimate_only_if_the_machine_has_not_rebooted() {
         let pair = ClockPair { stamp: ShardTime(1_000_000), wall_ms: 9_000 };
         let stored = StoredPair { pair, uptime: Some(Uptime { boot: 1, us: 5_000_000 }) };
         let passed_ms = |wall_ms, boot, us| {
@@ -308,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn an_uptime_counts_only_with_the_pair_that_it_was_stored_with() {
+    fn stored_uptime_is_ignored_if_it_belongs_to_another_clock_pair() {
         let (store, shard) = (onceward_storage::MemoryStore::new(), ShardId(1));
         let stored = |wall_ms, uptime| StoredPair { pair: ClockPair { stamp: ShardTime(5), wall_ms }, uptime };
         for pair in [stored(1, Some(Uptime { boot: 1, us: 2 })), stored(2, None)] {
@@ -320,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn pairs_are_taken_once_a_second_and_only_of_a_living_clock() {
+    fn clock_pairs_are_taken_once_a_second_while_the_clock_runs() {
         let manual_clock = Arc::new(ManualClock::default());
         let clock = GroupClock::new(manual_clock.clone(), None);
         assert_eq!(clock.take_pair_if_due(), None);
@@ -336,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pair_that_is_ahead_of_what_comes_in_is_replaced_with_it() {
+    fn clock_pair_that_is_ahead_of_a_received_timestamp_is_replaced() {
         let manual_clock = Arc::new(ManualClock::default());
         let clock = GroupClock::new(manual_clock.clone(), None);
         clock.set_from_stamp(ShardTime(3_600_000_000));
@@ -348,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn an_estimate_that_comes_behind_an_entry_changes_nothing() {
+    fn time_estimate_is_ignored_once_an_entry_has_started_the_clock() {
         let clock = GroupClock::new(Arc::new(ManualClock::default()), None);
         clock.set_from_stamp(ShardTime(5));
         clock.start_from_estimate(ShardTime(3_600_000_000));

@@ -62,12 +62,12 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_commit_goes_with_the_next_entry_and_entries_never_wait() {
+    async fn commit_index_is_piggybacked_on_the_next_entry_without_delaying_it() {
         assert_eq!(sent(&[(0, 1, 1), (0, 2, 0), (1, 2, 1), (1, 3, 1)]).await, [(0, 1, 1), (1, 2, 1), (1, 3, 1)]);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_last_commit_goes_alone_if_no_entry_follows() {
+    async fn commit_index_is_sent_alone_if_no_entry_follows() {
         assert_eq!(sent(&[(0, 1, 0), (1, 2, 0), (50, 2, 1), (60, 3, 0)]).await, [(2, 2, 0), (50, 2, 1), (60, 3, 0)]);
     }
 }

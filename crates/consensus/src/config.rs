@@ -195,7 +195,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn voters_that_split_the_votes_once_do_not_try_again_at_the_same_moment() {
+    fn election_timeout_ranges_of_voters_are_at_least_a_round_trip_apart() {
         let timing = Timing::default();
         let timeouts: Vec<_> =
             (0..REPLICATION_FACTOR).map(|voter_index| timing.election_timeouts(voter_index)).collect();

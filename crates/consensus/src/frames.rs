@@ -426,13 +426,13 @@ mod tests {
     }
 
     #[test]
-    fn frames_are_as_the_golden_file_says() {
+    fn frame_encoding_matches_the_golden_file() {
         let lines: String = frames().iter().map(|(name, frame, _)| format!("{name} {}\n", hex(frame))).collect();
         assert_eq!(lines, include_str!("../golden/frames.txt"));
     }
 
     #[test]
-    fn frames_come_back_as_they_were_sent() {
+    fn frames_survive_a_round_trip() {
         let (target, reader) = read_request_header(append_request(TARGET, &append())).unwrap();
         let read = read_append_request(reader).unwrap();
         assert_eq!(target, TARGET);
@@ -444,7 +444,7 @@ mod tests {
     }
 
     #[test]
-    fn cut_or_foreign_frames_are_errors_and_no_panic() {
+    fn truncated_frames_are_rejected_and_corrupt_ones_never_panic() {
         for (name, frame, is_readable) in frames() {
             // A chunk has no length field, so truncating its bytes goes unnoticed here. The snapshot's checksums detect
             // it.
@@ -466,7 +466,7 @@ mod tests {
     }
 
     #[test]
-    fn a_handover_overrides_only_the_lease_of_the_leader_that_asked_for_it() {
+    fn handover_vote_overrides_only_the_lease_of_the_leader_that_requested_it() {
         let leader = Vote::new_committed(4, 1);
         let plain = VoteRequest::new(Vote::new(5, 2), None);
         let handover = VoteRequest { leadership_transfer_from: Some(leader), ..plain.clone() };
@@ -478,7 +478,7 @@ mod tests {
     }
 
     #[test]
-    fn a_response_never_acknowledges_more_than_was_sent() {
+    fn append_response_that_acknowledges_unsent_entries_is_rejected() {
         let read =
             |index| AppendResponse::of(Ok(Some(log_id(4, index))), append().last_log_id()).into_result(&append());
         assert_eq!([read(9), read(10)], [9, 10].map(|index| Ok(Ok(Some(log_id(4, index))))));
@@ -487,7 +487,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_that_do_not_follow_one_another_are_refused() {
+    fn append_request_with_non_consecutive_entries_is_rejected() {
         let mut rpc = append();
         rpc.entries.remove(1);
         let (_, reader) = read_request_header(append_request(TARGET, &rpc)).unwrap();

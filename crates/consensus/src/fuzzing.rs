@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_golden_frames_survive() {
+    fn golden_frames_pass_the_fuzzer_round_trip() {
         for line in include_str!("../golden/frames.txt").lines() {
             let (name, hex) = line.split_once(' ').unwrap();
             let bytes: Vec<u8> =
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_is_whole_or_refused() {
+    fn valid_log_opens_and_corrupt_log_is_rejected() {
         let mut set = WriteSet::new();
         set.put(Family::RaftLog, keys::log_entry(SHARD, 0), b"\x01\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x09\0");
         let store = MemoryStore::new();

@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_log_waits_for_the_slowest_member_for_a_while_and_from_its_snapshot_on() {
+    fn purge_keeps_entries_for_a_lagging_member_up_to_a_limit_and_after_its_snapshot() {
         let [near, far] = [2, 3].map(|node| MemberId::new(NodeId(node), Generation(0)));
         let lagging = LaggingFollowers::default();
         let purge_cutoff = |far_at, keep_from: u64| {

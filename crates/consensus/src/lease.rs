@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn it_runs_from_the_sending_of_what_a_majority_answered_last() {
+    fn lease_starts_when_the_last_append_acknowledged_by_a_majority_was_sent() {
         let voters = [BTreeSet::from([1, 2, 3, 4, 5])];
         let lease = lease(&[(2, 7, 100), (3, 7, 300), (4, 7, 200), (3, 7, 50)]);
         assert_eq!(lease.renewed_us(1, 7, voters.iter(), 200 + LEADER_LEASE_US - 1), Some(200));
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_of_other_terms_and_of_others_than_voters_are_none() {
+    fn acks_from_other_terms_or_from_non_voters_do_not_renew_the_lease() {
         let voters = [BTreeSet::from([1, 2, 3])];
         assert_eq!(lease(&[(2, 6, 0), (3, 8, 0)]).renewed_us(1, 7, voters.iter(), 1), None);
         assert_eq!(lease(&[(4, 7, 0), (5, 7, 0)]).renewed_us(1, 7, voters.iter(), 1), None);
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn while_members_change_both_sets_of_voters_have_to_agree() {
+    fn lease_needs_a_majority_of_both_voter_sets_during_joint_consensus() {
         let voters = [BTreeSet::from([1, 2, 3]), BTreeSet::from([1, 4, 5])];
         assert_eq!(lease(&[(2, 7, 0), (3, 7, 0)]).renewed_us(1, 7, voters.iter(), 1), None);
         assert_eq!(lease(&[(2, 7, 5), (5, 7, 3)]).renewed_us(1, 7, voters.iter(), 9), Some(3));

@@ -157,7 +157,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_log_is_cut_after_so_many_bytes_or_entries() {
+    fn log_purge_is_due_at_the_byte_limit_or_the_entry_limit() {
         let member = MemberId::new(NodeId(1), Generation(0));
         let mut config = GroupConfig::new(ShardId(1), member);
         (config.snapshot_every_bytes, config.snapshot_every_entries) = (1_000, 10);

@@ -262,7 +262,7 @@ mod tests {
     use crate::types::{Members, StoredMembers, log_id};
 
     #[test]
-    fn only_who_lacks_little_and_answered_lately_can_take_over() {
+    fn only_a_caught_up_and_responsive_follower_is_chosen_for_a_handover() {
         let [me, near, far] = [1, 2, 3].map(|node| MemberId::new(NodeId(node), Generation(0)));
         let voters = [me, near, far].map(MemberId::to_u64);
         let responded = TokioInstant::now();

@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_in_flight_stays_and_the_rest_is_bounded_in_bytes() {
+    fn tail_keeps_unsynced_entries_and_evicts_durable_ones_over_the_byte_limit() {
         let mut tail = LogTail::default();
         for index in 0..64 {
             append(&mut tail, 1, index..index + 1, 128 << 10);
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_are_bounded_in_bytes_and_make_progress() {
+    fn tail_read_stops_at_the_byte_limit_but_returns_at_least_one_entry() {
         let mut tail = LogTail::default();
         append(&mut tail, 1, 5..9, 1000);
         let read = |from, to, bytes_max| {
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_written_anew_after_a_cut_is_flushed_when_its_own_append_is() {
+    fn entry_appended_again_after_truncation_is_durable_only_after_its_own_sync() {
         let mut tail = LogTail::default();
         append(&mut tail, 1, 5..11, 10);
         tail.truncate_after(Some(7));

@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn positions_that_no_log_can_be_at_are_refused() {
+    fn impossible_log_positions_are_rejected() {
         const SHARD: ShardId = ShardId(1);
         let blank = |index| Entry { log_id: log_id(1, index), payload: Payload::Blank };
         // Each argument is an index and a running total of bytes: first of the last purged entry, then of the next
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn the_log_on_disk_is_pinned() {
+    fn log_encoding_matches_the_golden_bytes() {
         let batch = Batch { stamp: ShardTime(0x0102), encoded: Bytes::from_static(b"batch") };
         let members = Members::new_with_defaults(vec![[1, 2].into(), [2, 3].into()], [9]);
         let golden = [

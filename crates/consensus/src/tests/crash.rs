@@ -131,12 +131,12 @@ async fn write_until_stopped(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn three_members_lose_nothing_acknowledged_however_often_their_power_is_cut() {
+async fn three_members_keep_acknowledged_writes_across_power_cuts() {
     run_with_power_cuts(3, 1, |config| config.flush_rows = 1).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nor_while_they_snapshot_and_purge_all_the_time() {
+async fn acknowledged_writes_survive_power_cuts_during_constant_snapshots_and_purges() {
     run_with_power_cuts(3, 2, |config| {
         config.snapshot_every_bytes = 8 << 10;
         config.keep_bytes = 2 << 10;
@@ -146,6 +146,6 @@ async fn nor_while_they_snapshot_and_purge_all_the_time() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nor_does_a_member_alone() {
+async fn single_member_keeps_acknowledged_writes_across_power_cuts() {
     run_with_power_cuts(1, 3, |config| config.flush_rows = 1).await;
 }

@@ -31,7 +31,7 @@ fn filler_command(bytes: usize) -> Command {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_acknowledged_is_on_all_members_and_their_states_are_equal() {
+async fn acknowledged_writes_reach_all_members_and_their_states_are_equal() {
     let cluster = TestCluster::bootstrap(3, |_| {}).await;
     let groups = cluster.groups();
     let writes = (0..64).map(|number| {
@@ -48,7 +48,7 @@ async fn what_is_acknowledged_is_on_all_members_and_their_states_are_equal() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_alone_leads_itself() {
+async fn single_member_group_elects_itself_and_serves_requests() {
     let mut cluster = TestCluster::bootstrap(1, |_| {}).await;
     assert!(write(&cluster.groups(), "alone").await);
     let leader = cluster.leader().await;
@@ -62,7 +62,7 @@ async fn a_member_alone_leads_itself() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_isolated_leader_serves_no_read_and_loses_its_leadership_to_the_others() {
+async fn isolated_leader_refuses_reads_and_is_replaced() {
     let cluster = TestCluster::bootstrap(3, |_| {}).await;
     let old = cluster.leader().await;
     old.read_index().await.unwrap();
@@ -85,7 +85,7 @@ async fn an_isolated_leader_serves_no_read_and_loses_its_leadership_to_the_other
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_follower_refuses_proposals_for_certain_and_names_the_leader() {
+async fn follower_rejects_proposals_with_a_leader_hint() {
     let cluster = TestCluster::bootstrap(3, |_| {}).await;
     let leader = cluster.leader().await;
     let follower = cluster.groups().into_iter().find(|group| group.me() != leader.me()).unwrap();
@@ -101,7 +101,7 @@ async fn a_follower_refuses_proposals_for_certain_and_names_the_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leadership_moves_on_demand_and_the_new_leader_knows_the_time() {
+async fn handover_moves_leadership_and_the_shard_clock_continues() {
     let cluster = TestCluster::bootstrap(3, |_| {}).await;
     assert!(write(&cluster.groups(), "before").await);
     cluster.wait_until_converged().await;
@@ -122,7 +122,7 @@ async fn leadership_moves_on_demand_and_the_new_leader_knows_the_time() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leadership_goes_to_nobody_but_those_who_may_have_it() {
+async fn handover_goes_only_to_the_allowed_nodes() {
     let cluster = TestCluster::bootstrap(3, |_| {}).await;
     assert!(write(&cluster.groups(), "before").await);
     let old = cluster.leader().await;
@@ -134,7 +134,7 @@ async fn leadership_goes_to_nobody_but_those_who_may_have_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restarted_member_guesses_the_time_from_what_it_stored() {
+async fn restarted_member_estimates_the_shard_time_from_its_stored_clock() {
     let mut cluster = TestCluster::bootstrap(1, |_| {}).await;
     let leader = cluster.leader().await;
     leader.adopt_clock(ShardTime(50_000_000));
@@ -149,7 +149,7 @@ async fn a_restarted_member_guesses_the_time_from_what_it_stored() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_knows_what_its_log_holds_before_it_runs() {
+async fn last_log_index_is_available_before_the_group_runs() {
     let mut cluster = TestCluster::bootstrap(1, |_| {}).await;
     assert!(write(&cluster.groups(), "held").await);
     let last = cluster.leader().await.last_log_index();
@@ -162,7 +162,7 @@ async fn a_member_knows_what_its_log_holds_before_it_runs() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_that_lags_is_sent_bounded_pieces_and_too_large_a_batch_is_refused() {
+async fn appends_to_a_lagging_member_are_size_limited_and_oversized_batches_are_rejected() {
     const BATCH_BYTES: usize = 300 << 10;
     let cluster = TestCluster::bootstrap(3, |_| {}).await;
     let leader = cluster.leader().await;
@@ -179,7 +179,7 @@ async fn a_member_that_lags_is_sent_bounded_pieces_and_too_large_a_batch_is_refu
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_failing_disk_is_told_and_acknowledges_nothing() {
+async fn failed_sync_is_reported_as_fatal_and_the_write_is_not_acknowledged() {
     let cluster = TestCluster::bootstrap(1, |_| {}).await;
     assert!(write(&cluster.groups(), "before").await);
     let member = &cluster.members[&1];
@@ -200,7 +200,7 @@ async fn a_failing_disk_is_told_and_acknowledges_nothing() {
 
 /// This test runs on a paused clock that jumps to the next timer, and its log writer writes only when the test says so.
 #[tokio::test(start_paused = true)]
-async fn a_member_whose_disk_hung_for_minutes_goes_on() {
+async fn member_recovers_after_its_disk_stalled_for_minutes() {
     let me = member(1, 0);
     let store: Arc<dyn Store> = Arc::new(MemoryStore::new());
     let queued = Arc::new(Notify::new());
@@ -228,7 +228,7 @@ async fn a_member_whose_disk_hung_for_minutes_goes_on() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn of_an_entry_that_fails_half_way_nothing_reaches_the_disk() {
+async fn partly_applied_entry_is_never_written_to_disk() {
     let cluster = TestCluster::bootstrap(1, |_| {}).await;
     assert!(write(&cluster.groups(), "before").await);
     let member = &cluster.members[&1];

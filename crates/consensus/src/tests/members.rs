@@ -29,7 +29,7 @@ fn small_log_limits(config: &mut GroupConfig) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_that_lags_behind_the_purged_log_gets_a_snapshot() {
+async fn member_that_lags_behind_the_purged_log_gets_a_snapshot() {
     let mut cluster = TestCluster::bootstrap(3, small_log_limits).await;
     assert!(write(&cluster.groups(), "first").await);
     cluster.wait_until_converged().await;
@@ -60,7 +60,7 @@ async fn a_member_that_lags_behind_the_purged_log_gets_a_snapshot() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_that_takes_little_at_a_time_does_not_hold_back_the_log_for_ever() {
+async fn slow_follower_does_not_block_log_purging_indefinitely() {
     let cluster = TestCluster::bootstrap(3, small_log_limits).await;
     assert!(write(&cluster.groups(), "first").await);
     cluster.wait_until_converged().await;
@@ -179,7 +179,7 @@ fn snapshot(leader: u16, entries: u64) -> (Transfer, Vec<SnapshotChunk>) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_snapshot_whose_pieces_come_twice_and_among_appends_is_installed() {
+async fn snapshot_is_installed_despite_duplicate_chunks_and_concurrent_appends() {
     let follower = Follower::start(SlowDisk::new(MemoryStore::new(), Duration::from_millis(100))).await;
     let (transfer, chunks) = snapshot(SECOND_LEADER, 16);
     for chunk in &chunks {
@@ -196,7 +196,7 @@ async fn a_snapshot_whose_pieces_come_twice_and_among_appends_is_installed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_snapshot_is_installed_behind_an_append_whose_sender_gave_up() {
+async fn snapshot_is_installed_after_a_stalled_append_was_cancelled() {
     let disk = SlowDisk::new(MemoryStore::new(), Duration::ZERO);
     let stall_log = Arc::clone(&disk.stall_log);
     let follower = Follower::start(disk).await;
@@ -215,7 +215,7 @@ async fn a_snapshot_is_installed_behind_an_append_whose_sender_gave_up() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_snapshot_that_ends_within_what_its_leader_has_sent_holds_up_no_later_entry() {
+async fn snapshot_that_ends_inside_the_log_does_not_block_later_entries() {
     let follower = Follower::start(SlowDisk::new(MemoryStore::new(), Duration::ZERO)).await;
     let (transfer, chunks) = snapshot(FIRST_LEADER, 16);
     for chunk in &chunks {
@@ -229,7 +229,7 @@ async fn a_snapshot_that_ends_within_what_its_leader_has_sent_holds_up_no_later_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_follower_knows_a_new_leader_before_its_disk_does_and_ignores_the_old_one() {
+async fn follower_reports_a_new_leader_before_syncing_and_ignores_the_old_one() {
     let disk = SlowDisk::new(MemoryStore::new(), Duration::ZERO);
     let stall_log = Arc::clone(&disk.stall_log);
     let follower = Follower::start(disk).await;
@@ -245,7 +245,7 @@ async fn a_follower_knows_a_new_leader_before_its_disk_does_and_ignores_the_old_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_follower_takes_no_entries_while_too_many_wait_to_be_applied() {
+async fn follower_accepts_no_entries_while_its_apply_backlog_is_too_large() {
     let disk = SlowDisk::new(MemoryStore::new(), Duration::ZERO);
     let stall_log = Arc::clone(&disk.stall_log);
     let follower = Follower::start(disk).await;
@@ -262,7 +262,7 @@ async fn a_follower_takes_no_entries_while_too_many_wait_to_be_applied() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_leaders_snapshot_takes_the_place_of_an_old_ones_and_not_the_other_way_round() {
+async fn snapshot_from_a_newer_leader_replaces_an_older_transfer_but_not_the_reverse() {
     let follower = Follower::start(SlowDisk::new(MemoryStore::new(), Duration::ZERO)).await;
     let (old, old_chunks) = snapshot(FIRST_LEADER, 10);
     let (new, new_chunks) = snapshot(SECOND_LEADER, 16);
@@ -280,7 +280,7 @@ async fn a_new_leaders_snapshot_takes_the_place_of_an_old_ones_and_not_the_other
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_that_lags_far_behind_does_not_take_over_and_the_leader_goes_on() {
+async fn handover_to_a_lagging_member_is_refused_and_the_leader_stays() {
     let cluster = TestCluster::bootstrap(3, small_log_limits).await;
     assert!(write(&cluster.groups(), "first").await);
     cluster.wait_until_converged().await;
@@ -299,7 +299,7 @@ async fn a_member_that_lags_far_behind_does_not_take_over_and_the_leader_goes_on
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_snapshot_brings_a_clock_that_ran_slow_meanwhile_and_is_followed() {
+async fn follower_sets_its_shard_clock_back_to_match_an_installed_snapshot() {
     let mut cluster = TestCluster::bootstrap(3, small_log_limits).await;
     assert!(write(&cluster.groups(), "first").await);
     cluster.wait_until_converged().await;
@@ -344,7 +344,7 @@ async fn a_snapshot_brings_a_clock_that_ran_slow_meanwhile_and_is_followed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_whose_disk_is_lost_is_replaced_by_its_next_generation() {
+async fn member_with_a_lost_disk_is_replaced_by_its_next_generation() {
     let mut cluster = TestCluster::bootstrap(3, small_log_limits).await;
     for number in 0..40 {
         assert!(write(&cluster.groups(), &format!("policy-{number}")).await);
@@ -368,7 +368,7 @@ async fn a_member_whose_disk_is_lost_is_replaced_by_its_next_generation() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_learner_follows_and_does_not_vote() {
+async fn learner_replicates_the_log_but_does_not_vote() {
     let mut cluster = TestCluster::bootstrap(3, |_| {}).await;
     let learner = member(4, 0);
     cluster.start(learner, MemoryStore::new()).await;
@@ -380,7 +380,7 @@ async fn a_learner_follows_and_does_not_vote() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_replica_that_moves_gets_a_snapshot_although_the_log_is_whole() {
+async fn moving_replica_gets_a_snapshot_even_if_the_log_was_never_purged() {
     let mut cluster = TestCluster::bootstrap(1, |_| {}).await;
     for number in 0..20 {
         assert!(write(&cluster.groups(), &format!("policy-{number}")).await);
@@ -399,7 +399,7 @@ async fn a_replica_that_moves_gets_a_snapshot_although_the_log_is_whole() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_meant_for_another_generation_or_speaks_for_another_member_is_refused() {
+async fn request_for_another_generation_or_with_a_false_sender_is_rejected() {
     let cluster = TestCluster::bootstrap(1, |_| {}).await;
     let group = cluster.leader().await;
     let before = group.status();

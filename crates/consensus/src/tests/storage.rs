@@ -73,7 +73,7 @@ async fn append(log: &mut RaftLog, entries: Vec<Entry>) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_storage_does_on_the_engine_what_openraft_asks_of_one() {
+async fn openraft_storage_suite_passes_on_rocksdb() {
     let builder = Builder(|dir: &TempDir| {
         let store = RocksStore::open(&dir.path().join("store"), &StoreOptions::default()).unwrap();
         Arc::new(store) as Arc<dyn Store>
@@ -82,14 +82,14 @@ async fn the_storage_does_on_the_engine_what_openraft_asks_of_one() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_storage_does_on_the_simulated_disk_what_openraft_asks_of_one() {
+async fn openraft_storage_suite_passes_on_the_simulated_disk() {
     let builder =
         Builder(|_: &TempDir| Arc::new(SlowDisk::new(MemoryStore::new(), Duration::from_millis(1))) as Arc<dyn Store>);
     Suite::test_all(builder).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_entry_is_applied_only_when_it_is_on_disk_here() {
+async fn entry_is_applied_only_after_it_is_durable_locally() {
     let disk = MemoryStore::new();
     // The sync takes longer than anything else in this test.
     let (mut log, mut machine) = open(Arc::new(SlowDisk::new(disk.clone(), Duration::from_millis(200))));
@@ -106,7 +106,7 @@ fn stamped_entry(index: u64, commands: Vec<Command>) -> Entry {
 }
 
 #[test]
-fn a_read_that_takes_its_time_holds_up_no_entry_and_sees_nothing_of_it() {
+fn slow_read_neither_blocks_nor_sees_later_entries() {
     let state = ReplicaState::open(&config(member(1, 0)), Arc::new(MemoryStore::new())).unwrap();
     state.apply(stamped_entry(1, Vec::new())).unwrap();
     // If the read held a lock that applying or flushing needs, this would deadlock.
@@ -119,7 +119,7 @@ fn a_read_that_takes_its_time_holds_up_no_entry_and_sees_nothing_of_it() {
 }
 
 #[test]
-fn rows_are_read_and_written_behind_while_an_entry_waits_for_the_disk() {
+fn reads_and_flushes_proceed_while_applying_an_entry_waits_for_the_disk() {
     let disk = SlowDisk::new(MemoryStore::new(), Duration::ZERO);
     let (reads, begun) = (Arc::clone(&disk.reads), Arc::clone(&disk.reads_begun));
     let state = ReplicaState::open(&config(member(1, 0)), Arc::new(disk)).unwrap();
@@ -144,7 +144,7 @@ fn rows_are_read_and_written_behind_while_an_entry_waits_for_the_disk() {
 }
 
 #[test]
-fn rows_are_applied_and_read_while_the_engine_stalls_a_write_of_rows() {
+fn applies_and_reads_proceed_while_a_flush_is_stalled() {
     let disk = SlowDisk::new(MemoryStore::new(), Duration::ZERO);
     let stall = Arc::clone(&disk.rows);
     let state = ReplicaState::open(&config(member(1, 0)), Arc::new(disk)).unwrap();
@@ -168,7 +168,7 @@ fn rows_are_applied_and_read_while_the_engine_stalls_a_write_of_rows() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nothing_is_written_behind_a_snapshot_that_may_not_have_reached_the_disk() {
+async fn no_rows_are_flushed_after_a_snapshot_install_fails_to_sync() {
     let disk = MemoryStore::new();
     let (log, state) = open_state(Arc::new(disk.clone()));
     let (_, elsewhere) = open_state(Arc::new(MemoryStore::new()));
@@ -181,7 +181,7 @@ async fn nothing_is_written_behind_a_snapshot_that_may_not_have_reached_the_disk
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_vote_is_on_disk_when_it_is_given_and_the_committed_position_with_the_next_append() {
+async fn vote_is_synced_at_once_and_the_commit_index_with_the_next_append() {
     let disk = MemoryStore::new();
     let (mut log, _machine) = open(Arc::new(disk.clone()));
     let vote = Vote::new_committed(7, 3);
@@ -196,7 +196,7 @@ async fn a_vote_is_on_disk_when_it_is_given_and_the_committed_position_with_the_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_log_is_cut_and_purged_in_the_order_in_which_it_was_asked_for() {
+async fn truncations_purges_and_appends_reach_the_disk_in_order() {
     let disk = MemoryStore::new();
     let (mut log, _machine) = open(Arc::new(disk.clone()));
     append(&mut log, (0..10).map(|index| blank(1, index)).collect()).await;
@@ -224,7 +224,7 @@ async fn a_log_is_cut_and_purged_in_the_order_in_which_it_was_asked_for() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_log_with_a_hole_or_garbage_is_refused() {
+async fn log_with_a_missing_or_corrupt_entry_is_rejected() {
     let disk = MemoryStore::new();
     let (mut log, _machine) = open(Arc::new(disk.clone()));
     append(&mut log, (0..3).map(|index| blank(1, index)).collect()).await;
