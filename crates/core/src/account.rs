@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn the_quoted_and_the_bare_form_name_the_same_key() {
+    fn quoted_and_unquoted_forms_parse_to_the_same_key() {
         assert_eq!(key("abc"), key("\"abc\""));
         assert_eq!(key(r#""a\"b\\c""#), Ok(r#"a"b\c"#.to_owned()));
         assert_eq!(key(r#"a"b\c"#), Ok(r#"a"b\c"#.to_owned()), "a bare key is taken as it is");
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_shown_of_a_key_names_it_again() {
+    fn displayed_key_parses_back_to_the_same_key() {
         for bare in ["abc", "a\"b", "\"abc\"", "\"", "\\\"", "ü \u{2028} %2F/"] {
             let key = Key(bare.to_owned());
             assert_eq!(Key::parse(&key.to_string()), Ok(key));

@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn placements_are_pinned() {
+    fn account_and_voter_placement_match_golden_values() {
         let manifest = manifest(8, 5);
         let keys = ["key_123", "", "ü", "a_b"];
         assert_eq!(keys.map(|account| manifest.account_shard(account).0), [8, 6, 5, 1]);
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_node_led_falls_to_all_others_alike() {
+    fn shards_of_a_failed_leader_are_spread_evenly_over_the_other_nodes() {
         let manifest = manifest(11, 3);
         let followers = |first| {
             let led = manifest.shards().map(|shard| manifest.voters(shard)).filter(move |voters| voters[0] == first);
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn member_ids_survive_packing() {
+    fn member_id_round_trips_through_u64() {
         let member = MemberId::new(NodeId(3), Generation(70_000)).with_serial(40_000);
         assert_eq!(MemberId::from_u64(member.to_u64()), member);
     }

@@ -102,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn callers_take_turns_and_one_whose_next_does_not_fit_holds_up_nobody_and_keeps_its_turn() {
+    fn queue_is_round_robin_and_a_skipped_caller_keeps_its_position() {
         let mut turns = FairQueue::default();
         for (caller, item) in [(1, 10), (1, 11), (1, 12), (2, 20), (3, 30)] {
             turns.push(caller, item);
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn a_caller_alone_takes_half_and_the_next_one_half_of_what_is_left() {
+    fn first_caller_gets_half_of_the_budget_and_the_next_half_of_the_rest() {
         let mut shares = FairBudget::new(120);
         let mut take_all = |caller| {
             let mut taken = 0;

@@ -315,7 +315,7 @@ mod chosen {
         use super::*;
 
         #[test]
-        fn a_fault_is_known_by_its_name_and_an_unknown_name_is_told_all_of_them() {
+        fn faults_parse_by_name_and_the_error_for_an_unknown_name_lists_them_all() {
             for fault in Fault::ALL {
                 assert_eq!(fault.name().parse(), Ok(fault));
             }

@@ -183,7 +183,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_sort_by_time_and_counter_name_their_shard_and_survive_their_text() {
+    fn ids_sort_by_time_and_counter_contain_their_shard_and_round_trip_as_text() {
         let id = |at, counter| AppId(Id::new(ShardTime(at), counter, ShardId(7), [1, 2, 3, 4, 5, 255]));
         let mut last = String::new();
         for (at, counter) in [(0, 0), (0, 1), (1, 0), (255, 9), (256, 0), (u64::MAX, u32::MAX)] {
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn what_only_looks_like_an_id_is_none() {
+    fn malformed_ids_are_rejected() {
         let text = AppId(Id::new(ShardTime(5), 0, ShardId(1), [0; 6])).to_string();
         assert!(is_id(&text) && is_id(&text.replace("app_", "msg_")));
         let too_great = format!("app_{}", "z".repeat(27));

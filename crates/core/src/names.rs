@@ -178,7 +178,7 @@ mod tests {
     use crate::{cluster::ShardId, id::Id, time::ShardTime};
 
     #[test]
-    fn names_keep_to_the_pattern() {
+    fn names_are_validated_for_length_and_characters() {
         for good in ["a", "user.created", "A-_.9"] {
             assert!(Name::parse(good).is_ok());
         }
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn the_uid_of_an_application_is_any_account_from_format_3_on() {
+    fn any_account_name_is_a_valid_app_uid_from_format_3() {
         let id = MessageId(Id::new(ShardTime(1), 0, ShardId(1), [9; 6])).to_string();
         for account in ["auth0|123", "ann@example.com", "a/b %2F ü", id.as_str()] {
             assert_eq!(Name::parse_app_uid(account).map(|uid| uid.required_format_as_app_uid()), Ok(Format::THREE));
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn an_id_is_no_uid_and_a_path_tells_them_apart() {
+    fn ids_are_rejected_as_uids_and_references_distinguish_the_two() {
         let id = AppId(Id::new(ShardTime(1), 0, ShardId(1), [9; 6]));
         assert_eq!(Name::parse_uid(&id.to_string()), Err(NameError::IsId));
         assert_eq!(AppRef::parse(&id.to_string()), Ok(AppRef::Id(id)));

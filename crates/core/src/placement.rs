@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_hash_is_pinned_and_tells_parts_apart() {
+    fn hash_matches_golden_values_and_depends_on_part_boundaries() {
         assert_ne!(stable_hash(&[b"a_b", b"c"]), stable_hash(&[b"a", b"b_c"]));
         assert_ne!(stable_hash(&[b"ab", b""]), stable_hash(&[b"", b"ab"]));
         // Changing this number moves every bucket of every existing cluster to another shard.
@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn placements_are_pinned() {
+    fn bucket_placement_matches_golden_values() {
         let shards = |placement: Placement| ["key_123", "", "ü", "a_b"].map(|key| placement.shard("api", key, 8).0);
         assert_eq!([shards(Placement::PolicyAndKey), shards(Placement::Key)], [[5, 5, 6, 8], [8, 6, 5, 1]]);
     }

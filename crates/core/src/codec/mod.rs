@@ -112,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_survives_its_bytes_and_nothing_else_passes() {
+    fn value_round_trips_and_malformed_bytes_are_rejected() {
         let value = (u128::MAX, u64::MAX, String::from("ü"), Some(-1_i64), vec![1_u8, 2]);
         let bytes = encode(&value);
         assert_eq!(decode::<(u128, u64, String, Option<i64>, Vec<u8>)>(&bytes), Ok(value));

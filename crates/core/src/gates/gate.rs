@@ -417,7 +417,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_route_that_fits_counts() {
+    fn first_matching_route_applies() {
         let gate = gate();
         assert_eq!(gate.check(), []);
         let pattern = |method: &str, path: &str| {
@@ -433,7 +433,7 @@ mod tests {
     }
 
     #[test]
-    fn a_guessed_route_adds_its_limits_and_honours_its_key() {
+    fn guessed_route_adds_its_limits_and_its_idempotency() {
         let mut gate = gate();
         gate.routes[1].limits[0].options.resets.push(302);
         gate.routes.insert(2, route(&[], "/login.css", Vec::new()));
@@ -469,7 +469,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_probably_not_meant_is_a_warning() {
+    fn likely_configuration_mistakes_produce_warnings() {
         let mut gate = gate();
         assert!(gate.warnings().is_empty());
         gate.routes.push(route(&["GET"], "/users/:id", Vec::new()));
@@ -483,7 +483,7 @@ mod tests {
     }
 
     #[test]
-    fn a_plan_has_a_key_for_each_limit() {
+    fn request_plan_has_a_key_for_each_limit() {
         let gate = gate();
         let account = plan(&gate, "/a", &Request(Some("key_1"), false)).expect("a plan").account.expect("an account");
         let planned = plan(&gate, "/users/Ann:1/payments", &Request(Some("key_1"), false)).expect("a plan");
@@ -498,7 +498,7 @@ mod tests {
     }
 
     #[test]
-    fn a_blank_part_is_a_missing_part() {
+    fn blank_request_part_is_treated_as_missing() {
         let mut gate = gate();
         gate.account = Some(KeyTemplate::parse("{header.x-user|trim|hash}").expect("valid"));
         assert_eq!(plan(&gate, "/a", &Request(Some(" "), true)), Err(PlanError::NoAccount));
@@ -510,7 +510,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_does_not_say_who_calls_is_refused() {
+    fn request_without_a_valid_account_is_refused() {
         let mut gate = gate();
         assert_eq!(plan(&gate, "/a", &Request(None, true)), Err(PlanError::NoAccount));
         assert_eq!(plan(&gate, "/a", &Request(Some(""), true)), Err(PlanError::NoAccount));
@@ -556,7 +556,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gate_that_would_not_do_what_it_says_is_refused() {
+    fn invalid_gate_spec_is_rejected_with_the_offending_field() {
         let template = |text: &str| Some(KeyTemplate::parse(text).expect(text));
         assert_eq!(invalid_fields(|gate| gate.account = None), ["account"]);
         for account in

@@ -436,7 +436,7 @@ mod tests {
     }
 
     #[test]
-    fn a_template_writes_keys() {
+    fn template_renders_keys_with_filters_and_escaping() {
         assert_eq!(fill("everybody", ""), "everybody");
         assert_eq!(fill("{account}", "a:b%"), "a:b%");
         assert_eq!(fill("{ body.email | trim | lower }", " Ann@Example.com "), "ann@example.com");
@@ -446,7 +446,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hash_depends_on_secret_and_value_and_bounds_the_length() {
+    fn hash_depends_on_secret_and_value_and_replaces_overlong_keys() {
         let hash = fill("{header.x|hash}", "a");
         assert!(hash.len() == 32 && hash.bytes().all(|byte| byte.is_ascii_hexdigit()), "{hash}");
         assert_ne!(hash, fill("{header.x|hash}", "b"));
@@ -457,7 +457,7 @@ mod tests {
     }
 
     #[test]
-    fn a_credential_is_the_same_in_any_spelling_and_keeps_its_hash() {
+    fn credential_filter_gives_the_same_value_and_hash_for_any_spelling() {
         let before = fill("{header.authorization|hash}", "Bearer sk-ann");
         for value in ["Bearer sk-ann", "bearer sk-ann", " Bearer \t sk-ann ", "Token sk-ann x", "sk-ann"] {
             assert_eq!(fill("{header.authorization|credential}", value), "sk-ann");
@@ -469,7 +469,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_template_is_refused() {
+    fn malformed_templates_are_rejected() {
         for text in [
             "",
             "a\n",
@@ -495,7 +495,7 @@ mod tests {
     }
 
     #[test]
-    fn parts_read_as_they_are_written() {
+    fn request_parts_round_trip_through_parse_and_display() {
         for text in
             ["account", "client", "method", "route", "path.a", "header.b", "query.c", "cookie.d", "body.e", "claim.f"]
         {

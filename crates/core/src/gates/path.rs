@@ -99,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_spellings_of_a_path_are_the_same() {
+    fn all_spellings_of_a_path_normalize_to_the_same_segments() {
         for raw in ["/a/b", "/a/b/", "//a///b", "/A/%62", "/%61/%42/", "/%2561/b"] {
             assert_eq!(RequestPath::read(raw, PathMatching::Any).expect(raw).segments, ["a", "b"], "{raw}");
         }
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn a_path_that_can_be_read_in_two_ways_is_refused() {
+    fn ambiguous_or_malformed_path_is_rejected() {
         for raw in [
             "",
             "*",
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn an_exact_path_is_left_as_it_is() {
+    fn exact_matching_does_not_normalize_the_path() {
         assert_eq!(RequestPath::read("/A;b/..%2f", PathMatching::Exact).expect("a path").segments, ["A;b", "..%2f"]);
     }
 }

@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn a_path_follows_an_edit_of_its_pattern() {
+    fn path_is_rewritten_to_match_its_edited_pattern() {
         for (previous, path, edited, expected) in [
             ("/hook", "/hook", "/hook/", Some("/hook/")),
             ("/hook/", "/HOOK/", "/", Some("/")),
@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn patterns_fit_what_they_describe() {
+    fn patterns_match_the_expected_paths() {
         for (pattern, path, expected) in [
             ("/", "/", (true, true)),
             ("/", "/a", (false, false)),
@@ -356,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pattern_that_would_never_fit_is_refused() {
+    fn malformed_pattern_is_rejected() {
         for text in [
             "", "a", "*", "//", "/a//b", "/a//", "/./a", "/..", "/a%20b", "/a;b", "/a\\b", "/a?b", "/a#b", "/a\n",
             "/a*", "/***", "/**/a", "/a**", "/{}", "/{a-b}", "/{a}b", "/{a", "/a}", "/{a}/{a}",
@@ -382,7 +382,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_spelling_slips_past_a_pattern(
+        fn pattern_matches_every_spelling_of_a_path_alike(
             pattern in "(/([abü]{1,2}|\\*|\\{n\\})){0,3}(/\\*\\*|/)",
             path in "(/[abü]{1,2}){0,4}/?",
             ways in prop::collection::vec(0_u8..4, 1..12),
@@ -395,7 +395,7 @@ mod tests {
         }
 
         #[test]
-        fn any_text_is_a_pattern_and_a_path_or_an_error(pattern in "/\\PC{0,12}", path in "/[a-c%/.;*0-9F]{0,12}") {
+        fn parsing_never_panics_and_an_exact_match_implies_a_normalized_match(pattern in "/\\PC{0,12}", path in "/[a-c%/.;*0-9F]{0,12}") {
             let (Ok(pattern), Ok(path)) = (PathPattern::parse(&pattern), RequestPath::read(&path, PathMatching::Any)) else {
                 return Ok(());
             };

@@ -231,7 +231,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_form_gives_its_value_once() {
+    fn form_value_is_decoded_and_a_duplicate_field_is_an_error() {
         assert_eq!(form_value("a=1&b=%C3%A4+%2B&c", "b"), Ok(Some("ä +".into())));
         assert_eq!(form_value("a=1&b=2&c", "c"), Ok(Some("".into())));
         assert_eq!(form_value("a=1", "b"), Ok(None));
@@ -241,14 +241,14 @@ mod tests {
     }
 
     #[test]
-    fn a_cookie_gives_its_value_once() {
+    fn cookie_value_is_found_and_a_duplicate_cookie_is_an_error() {
         assert_eq!(cookie_value("a=1; b=\"x=y\"; c", "b"), Ok(Some("x=y")));
         assert_eq!(cookie_value("a=1", "b"), Ok(None));
         assert_eq!(cookie_value("b=1;b=2", "b"), Err(DuplicatePart));
     }
 
     #[test]
-    fn json_gives_its_value_once() {
+    fn json_scalar_is_found_and_a_duplicate_member_is_an_error() {
         let value = |body: &str| json_value(body.as_bytes(), "email");
         for (body, expected) in [
             (r#"{"a": {"email": 1}, "email": "x\n"}"#, Some("x\n")),
@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn a_dot_leads_into_a_nested_value() {
+    fn dotted_name_selects_a_nested_value() {
         for (body, name, expected) in [
             (r#"{"user": {"email": "a"}, "email": "b"}"#, "user.email", Ok(Some("a"))),
             (r#"{"user.email": "a", "user": 1}"#, "user.email", Ok(Some("a"))),

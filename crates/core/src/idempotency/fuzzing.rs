@@ -26,7 +26,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_golden_rows_survive() {
+    fn golden_rows_pass_the_fuzz_target() {
         for line in include_str!("../../tests/golden/idempotency_rows.hex").lines() {
             let (_, hex) = line.rsplit_once(' ').expect("a key and a value");
             let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).expect("hex");

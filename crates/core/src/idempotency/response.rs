@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn the_digest_tells_contents_apart_and_not_the_order_of_names() {
+    fn digest_depends_on_content_but_not_on_header_order() {
         let plain = response(&[("a", "b"), ("c", "d")]);
         assert_eq!(plain.digest(), response(&[("c", "d"), ("a", "b")]).digest());
         let others = [
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn bodies_and_statuses_have_bounds() {
+    fn oversized_bodies_and_invalid_statuses_are_rejected() {
         let body = |len| Response::check_body(&Body::Binary(Bytes::from(vec![0; len])));
         assert_eq!(body(BODY_BYTES_MAX), Ok(()));
         assert_eq!(body(BODY_BYTES_MAX + 1), Err(ResponseError::BodyTooLarge(BODY_BYTES_MAX + 1)));

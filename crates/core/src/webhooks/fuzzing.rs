@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_golden_rows_survive() {
+    fn golden_rows_pass_the_fuzz_target() {
         let bytes = |hex: &str| -> Vec<u8> {
             let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).expect("hex");
             (0..hex.len()).step_by(2).map(byte).collect()

@@ -62,7 +62,7 @@ fn row_advance(shard: &Shard, key: &str) -> Option<(u64, u64)> {
 }
 
 #[test]
-fn a_crash_costs_a_key_the_advance_of_its_policy() {
+fn leader_crash_costs_each_key_the_tokens_of_its_policys_advance() {
     let advances = [
         (token_bucket("100/min", 100), 12),
         (token_bucket("10/s", 20), 2),
@@ -91,7 +91,7 @@ fn a_crash_costs_a_key_the_advance_of_its_policy() {
 }
 
 #[test]
-fn a_debit_is_kept_back_until_the_former_leader_is_silent_and_is_taken_then() {
+fn debit_is_withheld_until_the_previous_leaders_lease_ends_and_then_charged() {
     let mut shard = Shard::opened(standard_bucket());
     shard.check(40);
     shard.change_leader();
@@ -107,7 +107,7 @@ fn a_debit_is_kept_back_until_the_former_leader_is_silent_and_is_taken_then() {
 }
 
 #[test]
-fn debits_to_come_add_up_and_take_no_more_than_there_is() {
+fn pending_debits_add_up_but_never_take_a_bucket_below_zero() {
     let mut shard = Shard::opened(standard_bucket());
     shard.check(80);
     shard.change_leader();
@@ -119,7 +119,7 @@ fn debits_to_come_add_up_and_take_no_more_than_there_is() {
 }
 
 #[test]
-fn the_successor_on_a_closed_shard_adds_no_debit() {
+fn new_leader_adds_no_debit_if_the_shard_was_closed() {
     let mut shard = Shard::opened(standard_bucket());
     shard.check(40);
     shard.ahead(Close);
@@ -132,7 +132,7 @@ fn the_successor_on_a_closed_shard_adds_no_debit() {
 }
 
 #[test]
-fn four_debits_keep_a_shard_closed_until_the_first_is_two_minutes_old() {
+fn after_four_crashes_answering_from_memory_stays_off_until_the_first_is_two_minutes_old() {
     let mut shard = Shard::opened(standard_bucket());
     let first_debit = shard.now + 2 * SECOND;
     for _ in 0..4 {
@@ -147,7 +147,7 @@ fn four_debits_keep_a_shard_closed_until_the_first_is_two_minutes_old() {
 }
 
 #[test]
-fn each_debit_takes_the_advance_of_its_time() {
+fn each_debit_uses_the_advance_of_the_policy_in_force_at_the_time() {
     let mut shard = Shard::opened(standard_bucket());
     shard.check(40);
     shard.crash_and_recover();
@@ -169,7 +169,7 @@ fn a_debit_costs_nothing_while_escrow_is_off() {
 }
 
 #[test]
-fn a_window_counts_a_debit_for_as_long_as_a_check() {
+fn sliding_window_counts_a_debit_for_as_long_as_it_counts_a_check() {
     let mut shard = Shard::opened(sliding_window("100/min"));
     let released = shard.now + 60 * SECOND * 17 / 16;
     shard.crash_and_recover();
@@ -180,7 +180,7 @@ fn a_window_counts_a_debit_for_as_long_as_a_check() {
 }
 
 #[test]
-fn a_row_older_than_a_forgotten_debit_was_empty_then_unless_it_had_no_advance() {
+fn bucket_older_than_the_debit_history_is_assumed_emptied_unless_it_had_no_advance() {
     const BURST: u64 = 1_000_000;
     let (spec, debits) = (token_bucket("1/s", BURST), DEBITS_MAX as u64);
     let since_empty = (debits + 1) * 40 - 2 - debits * 15;
@@ -200,7 +200,7 @@ fn a_row_older_than_a_forgotten_debit_was_empty_then_unless_it_had_no_advance() 
 }
 
 #[test]
-fn a_debit_under_forgotten_terms_empties_a_row() {
+fn debit_older_than_the_limit_history_empties_the_bucket() {
     for (command, changes, tokens) in
         [(Open, LIMIT_CHANGES_MAX - 1, 32), (Open, LIMIT_CHANGES_MAX, 0), (Close, LIMIT_CHANGES_MAX, 40)]
     {
@@ -214,7 +214,7 @@ fn a_debit_under_forgotten_terms_empties_a_row() {
 }
 
 #[test]
-fn no_policy_changes_before_the_former_leader_is_silent() {
+fn policy_changes_wait_until_the_previous_leaders_lease_ends() {
     let mut shard = Shard::opened(standard_bucket());
     shard.change_leader();
     let changes = vec![PolicyChange { name: "api".into(), revision: 2, policy: None, restorable: Vec::new() }];
@@ -244,7 +244,7 @@ fn keys_without_a_row_keep_their_debit_when_the_rate_changes() {
 }
 
 #[test]
-fn a_change_writes_the_buckets_of_keys_that_have_or_get_an_override_unless_they_are_full() {
+fn policy_change_stores_the_buckets_of_overridden_keys_unless_they_are_full() {
     let kept = [("keeps", "1/s", 40), ("slow", "1/h", 90)];
     let mut shard = Shard::opened(overriding(overriding(standard_bucket(), &kept), &[("loses", "1/s", 40)]));
     shard.crash_and_recover();
@@ -254,7 +254,7 @@ fn a_change_writes_the_buckets_of_keys_that_have_or_get_an_override_unless_they_
 }
 
 #[test]
-fn a_logged_fill_replaces_that_of_the_row_as_of_its_entry() {
+fn flushed_fill_replaces_the_stored_fill_at_the_time_of_its_entry() {
     let mut shard = Shard::opened(denying(standard_bucket(), "denied"));
     shard.ahead(set_fill("gone", "k", 3, 0));
     shard.ahead(set_fill("api", "denied", 3, 0));
@@ -272,7 +272,7 @@ fn a_logged_fill_replaces_that_of_the_row_as_of_its_entry() {
 }
 
 #[test]
-fn the_holds_in_a_logged_fill_count_for_its_entry_alone() {
+fn holds_in_a_flushed_fill_count_only_within_the_same_log_entry() {
     let mut shard = Shard::opened(standard_bucket());
     let check = |cost| Command::Check(CheckCommand { items: items_of(&[("api", "k", cost)]), request_id: None });
     let replies = shard.apply_all(vec![Command::Ahead(set_fill("api", "k", 5, 3)), check(6), check(3), check(2)]);
@@ -291,7 +291,7 @@ fn the_holds_in_a_logged_fill_count_for_its_entry_alone() {
 }
 
 #[test]
-fn expiry_writes_a_row_anew_that_lags_behind_a_debit_and_removes_it_when_it_is_full() {
+fn expiry_rewrites_a_bucket_with_an_unapplied_debit_and_removes_it_once_full() {
     for (command, tokens) in [(Open, 96_400 - 15), (Close, 96_400)] {
         // Expiry visits such a row after a day, when it is not full yet.
         let mut shard = Shard::opened(token_bucket("1/s", 100_000));
@@ -310,7 +310,7 @@ fn expiry_writes_a_row_anew_that_lags_behind_a_debit_and_removes_it_when_it_is_f
 }
 
 #[test]
-fn expiry_writes_the_default_bucket_anew_after_a_change_and_removes_it_when_it_is_full() {
+fn expiry_rewrites_the_default_bucket_after_a_policy_change_and_removes_it_once_full() {
     let mut shard = Shard::opened(standard_bucket());
     shard.crash_and_recover();
     shard.policy("api", token_bucket("1/h", 80));
@@ -325,7 +325,7 @@ fn expiry_writes_the_default_bucket_anew_after_a_change_and_removes_it_when_it_i
 }
 
 #[test]
-fn the_waits_in_a_result_are_long_enough_while_debits_are_to_come() {
+fn reported_wait_times_allow_for_pending_debits() {
     let specs = [standard_bucket(), token_bucket("50/s", 80), sliding_window("80/s"), sliding_window("80/min")];
     for (spec, taken, debits) in specs.iter().flat_map(|spec| [(spec, 1, 1), (spec, 60, 2), (spec, 80, 1)]) {
         let mut shard = Shard::opened(spec.clone());
@@ -349,7 +349,7 @@ fn the_waits_in_a_result_are_long_enough_while_debits_are_to_come() {
 }
 
 #[test]
-fn the_commands_of_a_leader_do_nothing_at_format_2() {
+fn answer_ahead_commands_do_nothing_at_format_2() {
     let mut shard = Shard::with_leader(standard_bucket());
     let before = shard.rows.clone();
     for command in [Open, set_fill("api", "k", 3, 0), Close] {
@@ -359,7 +359,7 @@ fn the_commands_of_a_leader_do_nothing_at_format_2() {
 }
 
 #[test]
-fn at_format_2_a_row_gets_the_advance_that_replicas_of_that_format_give_it() {
+fn format_2_bucket_rows_get_the_same_advance_as_on_format_2_replicas() {
     let advances = [
         (token_bucket("100/min", 100), Some(1)),
         (token_bucket("10/s", 20), Some(2)),
@@ -386,7 +386,7 @@ fn at_format_2_a_row_gets_the_advance_that_replicas_of_that_format_give_it() {
 }
 
 #[test]
-fn the_advance_in_a_row_is_paid_once_and_none_is_given_after_the_shard_was_opened() {
+fn per_row_advance_is_charged_once_and_not_granted_after_the_shard_opens() {
     // Rows of this policy get an advance of 1, and debits cost it nothing.
     let mut shard = Shard::with_leader(token_bucket("1/day", 80));
     shard.checks(&[("api", "k", 1), ("api", "idle", 5)]);
@@ -409,7 +409,7 @@ fn the_advance_in_a_row_is_paid_once_and_none_is_given_after_the_shard_was_opene
 }
 
 #[test]
-fn a_change_that_comes_again_with_the_next_one_is_not_made_twice() {
+fn policy_change_resent_with_the_next_one_is_applied_only_once() {
     let [once, twice] = [1, 0].map(|from| {
         let mut shard = Shard::opened(standard_bucket());
         shard.now += HOUR;

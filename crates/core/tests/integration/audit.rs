@@ -55,14 +55,14 @@ fn numbers(shard: &Shard, section: Option<AuditSection>, from: AuditCursor, limi
 }
 
 #[test]
-fn nothing_is_stored_before_the_rise() {
+fn audit_events_are_not_stored_before_the_format_upgrade() {
     let mut shard = Shard::system();
     assert_eq!(append(&mut shard, command(AuditSection::Cluster, "/a", None)), None);
     assert!(shard.rows.state.keys().all(|key| !key.starts_with(&keys::AUDIT_HEAD)));
 }
 
 #[test]
-fn an_outcome_replaces_its_start_and_a_resent_event_is_stored_once() {
+fn outcome_event_replaces_its_start_event_and_a_resent_event_is_stored_once() {
     let mut shard = shard_with_audit_log();
     let started = append(&mut shard, command(AuditSection::Cluster, "/a", None));
     append(&mut shard, command(AuditSection::Cluster, "/killed", None));
@@ -74,7 +74,7 @@ fn an_outcome_replaces_its_start_and_a_resent_event_is_stored_once() {
 }
 
 #[test]
-fn pages_merge_the_sections_in_both_directions() {
+fn audit_pages_merge_all_sections_in_both_directions() {
     let mut shard = shard_with_audit_log();
     for section in AuditSection::ALL.into_iter().cycle().take(300) {
         append(&mut shard, command(section, "/a", Some(200)));
@@ -87,7 +87,7 @@ fn pages_merge_the_sections_in_both_directions() {
 }
 
 #[test]
-fn a_full_section_drops_its_own_oldest_events_and_no_others() {
+fn full_audit_section_drops_only_its_own_oldest_events() {
     let mut shard = shard_with_audit_log();
     append(&mut shard, command(AuditSection::Cluster, "/first", Some(200)));
     // A call counts once, although it has two events. Each flood of calls is one log entry, because the test kit checks
@@ -107,7 +107,7 @@ fn a_full_section_drops_its_own_oldest_events_and_no_others() {
 }
 
 #[test]
-fn a_restore_is_recorded_above_all_numbers_of_the_old_cluster() {
+fn restore_event_is_numbered_above_all_events_of_the_old_cluster() {
     let mut shard = shard_with_audit_log();
     append(&mut shard, command(AuditSection::Tenants, "/before", Some(200)));
     let restored = RestoreRecord {
@@ -126,7 +126,7 @@ fn a_restore_is_recorded_above_all_numbers_of_the_old_cluster() {
 }
 
 #[test]
-fn the_bytes_of_format_3_are_pinned() {
+fn format_3_audit_encoding_matches_the_golden_file() {
     let actors = [
         Actor::Anybody,
         Actor::Token { name: "ops".into(), account: None },

@@ -33,7 +33,7 @@ fn apply_at(shard: &mut Shard, second: u64, command: BackupCommand) -> u64 {
 }
 
 #[test]
-fn a_turn_is_one_nodes_until_it_runs_out_and_the_interval_counts_from_the_start_of_a_good_backup() {
+fn backup_lease_is_exclusive_and_the_interval_starts_with_the_last_successful_backup() {
     let shard = &mut Shard::system();
     assert_eq!([apply_at(shard, 10, take_turn(1)), apply_at(shard, 11, take_turn(2))], [0, 9]);
     assert_eq!(
@@ -60,7 +60,7 @@ fn a_turn_is_one_nodes_until_it_runs_out_and_the_interval_counts_from_the_start_
 }
 
 #[test]
-fn the_commands_and_the_row_are_as_the_golden_file_has_them() {
+fn backup_commands_and_row_match_the_golden_file() {
     let mut shard = Shard::system();
     let mut lines = Vec::new();
     for (second, name, command) in [

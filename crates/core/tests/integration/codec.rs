@@ -56,7 +56,7 @@ fn values() -> impl Strategy<Value = Value> {
 
 proptest! {
     #[test]
-    fn all_that_was_written_is_read_and_damage_means_no_more_than_to_rmp_serde(value in values(), at: Index) {
+    fn values_round_trip_and_corrupt_bytes_that_decode_agree_with_rmp_serde(value in values(), at: Index) {
         let mut bytes = encode(&value).to_vec();
         prop_assert_eq!(decode(&bytes), Ok(value));
         prop_assert!(decode::<Value>(&bytes[..at.index(bytes.len())]).is_err());
@@ -72,12 +72,12 @@ proptest! {
 }
 
 #[test]
-fn the_limit_of_nesting_counts_no_siblings() {
+fn nesting_limit_does_not_count_siblings() {
     let wide = Value::List(vec![Value::List(vec![Value::Empty]); 70_000]);
     assert_eq!(decode(&encode(&wide)), Ok(wide));
 }
 
 #[test]
-fn an_item_too_many_is_not_taken_for_the_next_value() {
+fn extra_array_item_is_an_error_and_not_read_as_the_next_value() {
     assert!(decode::<((u8,), u8)>(&[1, 0x92, 0x92, 7, 8]).is_err());
 }

@@ -25,7 +25,7 @@ fn costs_on_the_same_bucket_add_up() {
 }
 
 #[test]
-fn an_unknown_policy_refuses_the_whole() {
+fn unknown_policy_rejects_the_whole_check() {
     let mut shard = Shard::with("1/h", 5);
     let before = shard.rows.clone();
     let reply = shard.check_as(CheckMode::Enforce, &[("api", "k", 1), ("nope", "k", 1)], None);
@@ -53,7 +53,7 @@ fn exempt_keys_are_never_counted_and_denied_ones_never_allowed() {
 }
 
 #[test]
-fn a_peek_says_what_enforce_would_and_what_is_there_now() {
+fn peek_reports_what_a_check_would_decide_and_the_current_remainder() {
     let mut shard = Shard::with("1/s", 5);
     shard.check(3);
     for (cost, allowed) in [(0, true), (2, true), (3, false)] {
@@ -68,7 +68,7 @@ fn a_peek_says_what_enforce_would_and_what_is_there_now() {
 }
 
 #[test]
-fn what_an_earlier_attempt_holds_is_there_for_a_peek_of_the_same_request() {
+fn peek_counts_tokens_held_by_an_earlier_attempt_of_the_same_request_as_available() {
     let mut shard = Shard::with("1/h", 5);
     let items = [("api", "k", 5)];
     let held = shard.hold_with_id(1, 1, &items, SECOND_US, Some("a"));
@@ -84,7 +84,7 @@ fn what_an_earlier_attempt_holds_is_there_for_a_peek_of_the_same_request() {
 
 /// One token is left, and three are held and may be released.
 #[test]
-fn a_check_is_denied_only_if_it_would_be_without_the_holds_of_others() {
+fn check_waits_instead_of_being_denied_when_only_other_holds_block_it() {
     for spec in [token_bucket("1/h", 5), sliding_window("5/h")] {
         let mut shard = Shard::data();
         shard.policy("api", denying(spec, "bad"));
@@ -112,7 +112,7 @@ fn a_check_is_denied_only_if_it_would_be_without_the_holds_of_others() {
 
 /// A hold may last an hour before it expires, but most holds are settled at once.
 #[test]
-fn a_hold_that_is_not_settled_yet_makes_no_wait_longer() {
+fn unsettled_hold_does_not_lengthen_retry_after() {
     let mut shard = Shard::with("1/s", 2);
     shard.check(1);
     shard.hold(1, 1, &[("api", "k", 1)], 3_600 * SECOND_US);
@@ -123,7 +123,7 @@ fn a_hold_that_is_not_settled_yet_makes_no_wait_longer() {
 }
 
 #[test]
-fn an_admitted_request_id_counts_once_for_sixty_seconds() {
+fn admitted_request_id_is_deduplicated_for_sixty_seconds() {
     let mut shard = Shard::with("1/h", 5);
     let first = shard.check_with_id(2, "a");
     shard.now += 60 * SECOND_US - 1;
@@ -140,7 +140,7 @@ fn an_admitted_request_id_counts_once_for_sixty_seconds() {
 }
 
 #[test]
-fn denials_are_not_remembered_and_half_remembered_checks_count_the_rest() {
+fn denials_are_not_deduplicated_and_a_retry_is_charged_only_for_new_items() {
     let mut shard = Shard::with("1/s", 2);
     shard.policy("ip", token_bucket("1/s", 2));
     shard.check(2);
@@ -156,7 +156,7 @@ fn denials_are_not_remembered_and_half_remembered_checks_count_the_rest() {
 
 /// Regression test: if a refunded request id were still remembered as admitted, it would pass again for free.
 #[test]
-fn a_refunded_request_id_is_charged_anew_and_may_be_refunded_anew() {
+fn refunded_request_id_can_be_charged_and_refunded_again() {
     let mut shard = Shard::with("1/d", 4);
     for cost in [4, 1, 3] {
         assert_eq!(decided(shard.check_with_id(cost, "a")).results[0].remaining, 4 - cost);
@@ -173,7 +173,7 @@ fn a_refunded_request_id_is_charged_anew_and_may_be_refunded_anew() {
 }
 
 #[test]
-fn a_refund_gives_back_to_a_denied_key_what_is_there_when_the_denial_ends() {
+fn refund_to_a_denied_key_is_available_once_the_denial_is_lifted() {
     let mut shard = Shard::with("1/d", 5);
     shard.check_with_id(3, "a");
     shard.policy("api", denying(token_bucket("1/d", 5), "k"));
@@ -183,7 +183,7 @@ fn a_refund_gives_back_to_a_denied_key_what_is_there_when_the_denial_ends() {
 }
 
 #[test]
-fn a_refund_after_a_reset_credits_nothing_to_the_new_epoch() {
+fn refund_of_a_charge_from_before_a_reset_credits_nothing() {
     let mut shard = Shard::with("1/h", 5);
     shard.check_with_id(3, "a");
     shard.reset();
@@ -195,7 +195,7 @@ fn a_refund_after_a_reset_credits_nothing_to_the_new_epoch() {
 }
 
 #[test]
-fn a_refund_of_a_sliding_window_frees_only_what_is_still_in_it() {
+fn sliding_window_refund_credits_only_charges_still_in_the_window() {
     let mut shard = Shard::data();
     shard.policy("api", sliding_window("10/s"));
     shard.check_with_id(4, "a");
@@ -207,7 +207,7 @@ fn a_refund_of_a_sliding_window_frees_only_what_is_still_in_it() {
 }
 
 #[test]
-fn a_hold_is_taken_once_and_comes_back_on_abort() {
+fn hold_is_idempotent_and_abort_returns_its_tokens() {
     let mut shard = Shard::with("1/h", 5);
     let items = [("api", "k", 2), ("api", "k", 1)];
     let first = shard.hold(1, 1, &items, SECOND_US);
@@ -232,7 +232,7 @@ fn a_denied_hold_takes_nothing() {
 }
 
 #[test]
-fn a_hold_that_lapses_counts_as_spent() {
+fn expired_hold_counts_as_spent() {
     let mut shard = Shard::with("1/h", 5);
     shard.hold(1, 1, &[("api", "k", 3)], SECOND_US);
     shard.now += SECOND_US;
@@ -241,7 +241,7 @@ fn a_hold_that_lapses_counts_as_spent() {
 }
 
 #[test]
-fn a_newer_attempt_shares_the_hold_and_the_older_ones_abort_changes_nothing() {
+fn retry_shares_the_hold_so_aborting_the_first_attempt_releases_nothing() {
     let mut shard = Shard::with("1/h", 5);
     let items = [("api", "k", 3)];
     let first = shard.hold(1, 1, &items, SECOND_US);
@@ -257,7 +257,7 @@ fn a_newer_attempt_shares_the_hold_and_the_older_ones_abort_changes_nothing() {
 
 /// Another shard may have admitted either attempt, whatever happens to the other attempt.
 #[test]
-fn what_two_attempts_hold_goes_back_only_when_both_have_aborted() {
+fn shared_hold_is_released_only_when_both_attempts_have_aborted() {
     let (commit, abort) = (true, false);
     let orders: [(&[(u128, bool)], u64); 9] = [
         (&[(2, abort), (1, commit)], 2),
@@ -282,7 +282,7 @@ fn what_two_attempts_hold_goes_back_only_when_both_have_aborted() {
 }
 
 #[test]
-fn a_hold_of_more_attempts_than_are_remembered_never_goes_back() {
+fn hold_shared_by_too_many_attempts_is_never_released() {
     for (attempts, remaining) in [(ABORTED_ATTEMPTS_MAX, 5), (ABORTED_ATTEMPTS_MAX + 1, 2)] {
         let mut shard = Shard::with("1/h", 5);
         let attempts = 0..attempts as u128;
@@ -309,7 +309,7 @@ fn an_abort_that_overtakes_its_hold_leaves_a_tombstone() {
 }
 
 #[test]
-fn a_spent_hold_remembers_its_request_id() {
+fn committed_hold_records_its_request_id() {
     let mut shard = Shard::with("1/h", 5);
     let items = [("api", "k", 2)];
     let HoldReply::Decided(decision) = shard.hold_with_id(1, 1, &items, SECOND_US, Some("a")) else { panic!() };
@@ -323,7 +323,7 @@ fn a_spent_hold_remembers_its_request_id() {
 }
 
 #[test]
-fn a_refunded_request_id_is_held_and_spent_anew() {
+fn refunded_request_id_can_be_held_and_charged_again() {
     let mut shard = Shard::with("1/d", 5);
     let items = [("api", "k", 2)];
     for attempt in 1..4 {
@@ -336,7 +336,7 @@ fn a_refunded_request_id_is_held_and_spent_anew() {
 
 /// The hold's commit arrives after the response, when the admission that it retried has already been refunded.
 #[test]
-fn a_hold_that_repeated_an_admission_does_not_renew_it_after_the_refund() {
+fn hold_that_retried_an_admission_does_not_restore_it_after_a_refund() {
     let mut shard = Shard::with("1/d", 5);
     shard.policy("ip", token_bucket("1/d", 5));
     shard.check_with_id(2, "a");
@@ -352,7 +352,7 @@ fn a_hold_that_repeated_an_admission_does_not_renew_it_after_the_refund() {
 }
 
 #[test]
-fn a_hold_of_other_items_under_the_same_id_is_refused() {
+fn hold_with_the_same_id_but_different_items_is_refused() {
     let mut shard = Shard::with("1/h", 5);
     shard.hold_with_id(1, 1, &[("api", "k", 2)], SECOND_US, Some("a"));
     let reply = shard.hold_with_id(1, 2, &[("api", "k", 3)], SECOND_US, Some("a"));
@@ -360,7 +360,7 @@ fn a_hold_of_other_items_under_the_same_id_is_refused() {
 }
 
 #[test]
-fn a_reset_bucket_is_full_once_the_holds_of_that_moment_have_aborted() {
+fn reset_bucket_is_full_once_its_outstanding_holds_have_aborted() {
     let window = sliding_window("5/h");
     for policy in [token_bucket("1/h", 5), window] {
         let mut shard = Shard::data();
@@ -378,7 +378,7 @@ fn a_reset_bucket_is_full_once_the_holds_of_that_moment_have_aborted() {
 }
 
 #[test]
-fn beyond_the_bound_the_grant_soonest_to_end_is_spent() {
+fn exceeding_the_hold_limit_spends_the_hold_that_expires_first() {
     let (burst, held) = (1000, GRANTS_MAX as u64 + 1);
     let mut shard = Shard::with("1/365d", burst);
     for id in 0..u128::from(held) {
@@ -391,7 +391,7 @@ fn beyond_the_bound_the_grant_soonest_to_end_is_spent() {
 }
 
 #[test]
-fn a_policy_made_anew_starts_with_full_buckets_and_forgets_ids() {
+fn recreated_policy_starts_with_full_buckets_and_no_request_ids() {
     let mut shard = Shard::with("1/h", 5);
     shard.check_with_id(5, "a");
     shard.copy("api", None);
@@ -404,7 +404,7 @@ fn a_policy_made_anew_starts_with_full_buckets_and_forgets_ids() {
 }
 
 #[test]
-fn copied_policies_leave_no_gap_and_a_stale_copy_changes_nothing() {
+fn policy_copy_that_is_stale_or_skips_a_revision_changes_nothing() {
     let mut shard = Shard::with("1/h", 5);
     let before = shard.rows.clone();
     for (from, to) in [(2, 3), (0, 1), (0, 0)] {
@@ -430,7 +430,7 @@ fn copied_policies_leave_no_gap_and_a_stale_copy_changes_nothing() {
 }
 
 #[test]
-fn only_full_buckets_expire_and_only_what_is_due() {
+fn expiry_removes_only_buckets_that_are_full_and_due() {
     let mut shard = Shard::with("1/s", 10);
     shard.check(1);
     assert_eq!(shard.machine.next_due(&shard.rows).unwrap(), Some(ShardTime(shard.now + 61 * SECOND_US)));
@@ -446,7 +446,7 @@ fn only_full_buckets_expire_and_only_what_is_due() {
 }
 
 #[test]
-fn a_slow_bucket_goes_soon_after_its_policy_is_gone_or_fills_it_faster() {
+fn slow_bucket_expires_soon_after_its_policy_is_deleted_or_made_faster() {
     const DAY_US: u64 = 86_400 * SECOND_US;
     for faster in [None, Some("1000000/s")] {
         let mut shard = Shard::with("1/d", 10_000);
@@ -465,7 +465,7 @@ fn a_slow_bucket_goes_soon_after_its_policy_is_gone_or_fills_it_faster() {
 }
 
 #[test]
-fn expire_works_off_as_many_rows_as_asked_and_none_ahead_of_the_clock() {
+fn expire_respects_its_row_limit_and_the_shard_clock() {
     let mut shard = Shard::with("1/ms", 1);
     for key in 0..10 {
         shard.checks(&[("api", &key.to_string(), 1)]);
@@ -495,7 +495,7 @@ fn the_clock_never_goes_back() {
 }
 
 #[test]
-fn a_name_that_says_its_rate_is_a_policy_that_nobody_stores() {
+fn inline_rate_as_policy_name_works_without_a_stored_policy() {
     let mut shard = Shard::data();
     let mut check = |policy: &str, cost| match shard.check_as(CheckMode::Enforce, &[(policy, "k", cost)], None) {
         CheckReply::Decided(decision) => Some((decision.allowed, decision.results[0].limit)),
@@ -515,7 +515,7 @@ fn a_name_that_says_its_rate_is_a_policy_that_nobody_stores() {
 }
 
 #[test]
-fn a_credit_gives_back_what_still_counts_and_never_more() {
+fn give_back_credits_at_most_the_tokens_still_charged() {
     let mut shard = Shard::with("1/h", 5);
     let credit = |shard: &mut Shard, policy: &str, cost| {
         let command = GiveBackCommand { policy: policy.into(), key: "k".into(), cost };

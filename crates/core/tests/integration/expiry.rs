@@ -54,7 +54,7 @@ impl Rows for PrefetchCheckingRows<'_> {
 }
 
 #[test]
-fn keys_buckets_and_messages_are_announced_in_large_groups_before_expiry_reads_them() {
+fn expiry_prefetches_records_buckets_and_messages_in_large_batches() {
     let mut shard = Shard::with_acme();
     shard.policy("api", token_bucket("1/h", 10));
     for name in (0..EACH).map(|number| number.to_string()) {

@@ -18,6 +18,6 @@ fn files_with_capability_checks(folder: &Path) -> Vec<String> {
 }
 
 #[test]
-fn only_the_files_of_former_formats_ask_for_a_capability() {
+fn only_modules_for_older_formats_check_capabilities() {
     assert_eq!(files_with_capability_checks(Path::new("src")), [""; 0]);
 }

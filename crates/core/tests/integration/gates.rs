@@ -88,7 +88,7 @@ fn page(shard: &Shard, after: Option<&str>) -> GatePage {
 }
 
 #[test]
-fn each_write_has_a_revision_and_a_host_has_one_gate() {
+fn gate_changes_get_revisions_and_a_host_belongs_to_one_gate() {
     let mut shard = Shard::system();
     assert_eq!(page(&shard, None), GatePage { gates: vec![], more: false });
     assert_eq!(shard.run_query(Query::GatesHead), Answer::GatesHead(None));
@@ -107,7 +107,7 @@ fn each_write_has_a_revision_and_a_host_has_one_gate() {
 }
 
 #[test]
-fn domains_share_their_revisions_with_gates() {
+fn envoy_domains_and_gates_share_one_revision_counter() {
     let mut shard = Shard::system();
     let stored = |revision, created| GateReply::DomainStored { revision, created };
     assert_eq!(apply(&mut shard, put_domain("a", "1")), stored(1, true));
@@ -130,7 +130,7 @@ fn domains_share_their_revisions_with_gates() {
 }
 
 #[test]
-fn the_first_secret_stays() {
+fn hash_secret_of_the_first_gate_is_never_replaced() {
     let mut shard = Shard::system();
     apply(&mut shard, put_with("a", "one", 1));
     apply(&mut shard, put_with("b", "two", 2));
@@ -143,7 +143,7 @@ fn the_first_secret_stays() {
 }
 
 #[test]
-fn there_is_a_bound_on_gates_and_on_a_page() {
+fn gate_count_and_page_size_are_limited() {
     let mut shard = Shard::system();
     for number in 0..GATES_MAX {
         apply(&mut shard, put(&format!("g{number:02}"), &format!("h{number}")));

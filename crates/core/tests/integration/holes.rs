@@ -31,7 +31,7 @@ fn lose_and_salvage_row(shard: &mut Shard, row: &Bytes, older: &MemoryRows) {
 }
 
 #[test]
-fn rows_of_an_earlier_use_fill_no_hole_of_a_key() {
+fn lost_row_is_not_replaced_by_a_row_from_an_earlier_use_of_the_key() {
     let record = record_row("acme", "k");
     for (has_expired, lost) in
         [true, false].into_iter().flat_map(|it| [(it, record.clone()), (it, keys::response(&record))])
@@ -54,7 +54,7 @@ fn rows_of_an_earlier_use_fill_no_hole_of_a_key() {
 }
 
 #[test]
-fn the_rest_of_the_log_gets_the_same_tokens_although_their_row_is_lost() {
+fn log_replay_assigns_the_same_fencing_tokens_after_the_counter_row_is_lost() {
     let mut shard = Shard::data();
     let other = |shard: &mut Shard, name| shard.start(BeginCommand { key: key(name), ..shard.begin_command("1") });
     other(&mut shard, "z");

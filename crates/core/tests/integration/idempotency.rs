@@ -86,7 +86,7 @@ fn an_unseen_key_is_started_with_a_token_and_a_lease() {
 }
 
 #[test]
-fn a_key_in_progress_is_told_from_its_own_attempt_by_the_attempt_id() {
+fn attempt_id_distinguishes_a_retried_begin_from_a_competing_attempt() {
     let mut shard = Shard::data();
     let drawn = |shard: &Shard, nonce| BeginCommand { attempt: AttemptId::Drawn(nonce), ..shard.begin_command("") };
     let token = shard.start(drawn(&shard, 7));
@@ -147,7 +147,7 @@ fn a_late_begin_of_a_retired_attempt_does_not_take_the_key() {
 }
 
 #[test]
-fn a_completed_key_is_replayed_to_whoever_asks_with_its_fingerprint() {
+fn completed_key_is_replayed_to_any_attempt_with_the_same_fingerprint() {
     let (mut shard, _) = stage("completed");
     let completed_wall_ms = shard.wall_ms();
     shard.now += TTL_US - 1;
@@ -183,7 +183,7 @@ fn another_fingerprint_is_a_mismatch_whatever_the_state_and_changes_nothing() {
 }
 
 #[test]
-fn a_lapsed_lease_is_taken_over_by_whoever_comes_next_and_the_old_token_is_fenced() {
+fn expired_lease_is_taken_over_by_the_next_attempt_and_the_old_token_is_fenced() {
     for attempt in ["1", "2"] {
         let (mut shard, old) = stage("lapsed");
         let created_wall_ms = shard.record().expect("it is there until then").created_wall_ms;
@@ -211,7 +211,7 @@ fn a_lease_lasts_up_to_its_last_microsecond() {
 }
 
 #[test]
-fn a_key_to_hold_is_indeterminate_for_every_attempt_once_its_lease_ended() {
+fn key_in_hold_mode_is_indeterminate_for_every_attempt_after_its_lease_expires() {
     for name in ["to hold, lapsed", "indeterminate"] {
         let (mut shard, token) = stage(name);
         shard.now += 400 * TTL_US;
@@ -227,7 +227,7 @@ fn a_key_to_hold_is_indeterminate_for_every_attempt_once_its_lease_ended() {
 }
 
 #[test]
-fn the_newest_token_completes_in_every_state_and_answers_alike_ever_after() {
+fn newest_token_can_complete_in_every_state_and_completion_is_idempotent() {
     for (stage, mut shard, token) in stages() {
         let first = shard.completed_now();
         assert_eq!(shard.complete(token, response("ok")), first, "{stage}");
@@ -241,7 +241,7 @@ fn the_newest_token_completes_in_every_state_and_answers_alike_ever_after() {
 }
 
 #[test]
-fn the_same_content_in_another_order_of_names_is_the_same_completion() {
+fn retried_completion_is_recognized_with_its_headers_in_another_order() {
     let (mut shard, token) = stage("leased");
     let header = |name: &str| (name.to_owned(), HeaderValues::One("v".to_owned()));
     let ordered = |headers| Response { headers, ..response("ok") };
@@ -253,7 +253,7 @@ fn the_same_content_in_another_order_of_names_is_the_same_completion() {
 }
 
 #[test]
-fn the_newest_token_abandons_whatever_is_not_completed() {
+fn newest_token_can_abandon_any_uncompleted_record() {
     for (stage, mut shard, token) in stages() {
         assert_eq!(shard.abandon(token + 1), AbandonReply::Fenced, "{stage}");
         if stage == "completed" {
@@ -271,7 +271,7 @@ fn the_newest_token_abandons_whatever_is_not_completed() {
 }
 
 #[test]
-fn the_newest_token_extends_whatever_is_not_completed_also_to_less() {
+fn newest_token_can_extend_or_shorten_the_lease_of_any_uncompleted_record() {
     for (stage, mut shard, token) in stages() {
         assert_eq!(shard.extend(token + 1, LEASE_US), ExtendReply::Fenced, "{stage}");
         let lease_us = SECOND_US;
@@ -309,7 +309,7 @@ fn delete_frees_a_key_in_every_state() {
 }
 
 #[test]
-fn settle_completes_what_is_indeterminate_once_and_nothing_else() {
+fn settle_completes_only_indeterminate_records_and_is_idempotent() {
     for (stage, mut shard, token) in stages() {
         shard.apply_all(vec![]);
         let rows = shard.rows.clone();
@@ -361,7 +361,7 @@ fn any_call_on_a_missing_record_is_fenced() {
 }
 
 #[test]
-fn what_expired_is_absent_before_it_is_removed() {
+fn expired_record_is_treated_as_absent_before_it_is_removed() {
     for (stage, mut shard, token) in expired_records() {
         shard.apply_all(vec![]);
         assert!(shard.rows.state.contains_key(&the_row()[0]), "{stage}");
@@ -391,7 +391,7 @@ fn what_expired_is_absent_before_it_is_removed() {
 }
 
 #[test]
-fn a_record_nobody_takes_over_goes_at_the_end_of_its_lease_and_ttl() {
+fn record_without_a_takeover_expires_after_its_lease_plus_ttl() {
     let (mut shard, token) = stage("lapsed");
     shard.expire();
     shard.now += TTL_US - 1;
@@ -419,7 +419,7 @@ fn ttl_counts_from_completion() {
 }
 
 #[test]
-fn an_expire_works_off_its_limit_and_not_what_is_due_later_than_it_says() {
+fn expire_respects_its_row_limit_and_its_cutoff_time() {
     let mut shard = Shard::data();
     for n in 0..5 {
         shard.start(BeginCommand { key: key(&n.to_string()), ..shard.holding("1") });
@@ -435,7 +435,7 @@ fn an_expire_works_off_its_limit_and_not_what_is_due_later_than_it_says() {
 }
 
 #[test]
-fn what_waits_for_a_person_is_listed_over_all_accounts_until_it_is_settled() {
+fn indeterminate_records_are_listed_across_accounts_until_settled() {
     let mut shard = Shard::data();
     for (of, name) in [("b", "1"), ("acme", "k"), ("a", "2")] {
         shard.start(BeginCommand { account: account(of), key: key(name), ..shard.holding("1") });
@@ -458,7 +458,7 @@ fn what_waits_for_a_person_is_listed_over_all_accounts_until_it_is_settled() {
 }
 
 #[test]
-fn a_key_is_the_same_quoted_and_bare() {
+fn quoted_and_unquoted_forms_of_a_key_are_the_same_key() {
     let mut shard = Shard::data();
     let begin = |shard: &Shard, text: &str| BeginCommand { key: key(text), ..shard.begin_command(text) };
     let token = shard.start(begin(&shard, "8e03-978e"));
@@ -471,7 +471,7 @@ fn a_key_is_the_same_quoted_and_bare() {
 }
 
 #[test]
-fn accounts_and_keys_that_look_alike_do_not_meet() {
+fn similar_accounts_and_keys_do_not_collide() {
     let mut shard = Shard::data();
     let names = [
         ("a", "b_c"),
@@ -498,7 +498,7 @@ fn accounts_and_keys_that_look_alike_do_not_meet() {
 }
 
 #[test]
-fn a_list_has_the_records_of_its_account_page_by_page_in_the_order_of_keys() {
+fn listing_pages_through_one_accounts_records_in_key_order() {
     let mut shard = Shard::data();
     for of in ["a", "aa", "ab", "b"] {
         for n in 0..70 {
@@ -532,7 +532,7 @@ fn a_list_has_the_records_of_its_account_page_by_page_in_the_order_of_keys() {
 }
 
 #[test]
-fn a_page_takes_what_was_asked_for_within_its_bounds_and_ends_short_where_few_match() {
+fn page_size_is_clamped_and_a_page_ends_early_when_few_records_match() {
     let mut shard = Shard::data();
     let rows = PAGE_READS_MAX + 500;
     let begins =
@@ -548,7 +548,7 @@ fn a_page_takes_what_was_asked_for_within_its_bounds_and_ends_short_where_few_ma
 }
 
 #[test]
-fn waiters_are_told_of_every_attempt_that_ended_and_of_nothing_else() {
+fn waiters_are_notified_exactly_when_an_attempt_ends() {
     let none = Vec::<Bytes>::new();
     for (stage, shard, token) in stages() {
         let has_attempt = stage != "completed";
@@ -603,7 +603,7 @@ fn waiters_are_told_of_every_attempt_that_ended_and_of_nothing_else() {
 }
 
 #[test]
-fn an_attempt_has_moved_on_only_as_far_as_the_rows_know() {
+fn lagging_replica_does_not_report_an_unknown_attempt_as_ended() {
     let mut shard = Shard::data();
     assert!(!shard.has_moved_on(1), "rows that are behind don't know of it yet");
     let behind = shard.reopened();
@@ -631,7 +631,7 @@ fn an_attempt_has_moved_on_only_as_far_as_the_rows_know() {
 }
 
 #[test]
-fn commands_of_one_entry_see_each_other() {
+fn commands_in_one_log_entry_see_the_writes_of_earlier_ones() {
     let mut shard = Shard::data();
     let (account, key, token) = (account("acme"), key("k"), 1);
     let abandon = AbandonCommand { account: account.clone(), key: key.clone(), token, retires: false };
@@ -767,7 +767,7 @@ fn the_size_of_a_command_is_never_underestimated_and_the_largest_fits_an_entry()
 }
 
 #[test]
-fn values_of_headers_are_bounded_in_number_though_they_are_empty() {
+fn empty_header_values_count_toward_the_header_size_limit() {
     let headers = |values| vec![("x".to_owned(), HeaderValues::Many(vec![String::new(); values]))];
     assert_eq!(Response::check_headers(&headers(HEADER_BYTES_MAX - 1)), Ok(()));
     let refused = Response::check_headers(&headers(HEADER_BYTES_MAX)).expect_err("one too many");

@@ -121,7 +121,7 @@ fn event() -> impl Strategy<Value = Event> {
 
 proptest! {
     #[test]
-    fn any_orders_end_in_a_layout_that_is_spread(
+    fn any_sequence_of_layout_changes_ends_with_replicas_spread_evenly(
         founded in prop_oneof![Just(1_u16), Just(3), Just(5)],
         data_shards in 1..=12_u16,
         zones in 1..=4_u16,
@@ -160,7 +160,7 @@ prop_assert!(has_its_number);
 }
 
 #[test]
-fn nine_nodes_get_their_shares_with_the_fewest_moves_and_lead_in_turn() {
+fn growing_to_nine_nodes_balances_replicas_and_leaders_with_the_fewest_moves() {
     let mut model = Model::new(3, 9, 1);
     (4..=9).for_each(|id| model.order(&join(id)).unwrap());
     assert_eq!(model.settle(), 18 + 2, "three replicas for each new node, and two more voters of the system shard");
@@ -177,7 +177,7 @@ fn nine_nodes_get_their_shares_with_the_fewest_moves_and_lead_in_turn() {
 }
 
 #[test]
-fn the_system_shard_has_five_voters_unless_that_lets_a_zone_stop_it() {
+fn system_shard_has_five_voters_unless_one_zone_would_hold_a_majority() {
     for (zones, voters, vital) in [("aaabc", 3, ""), ("aabbc", 5, ""), ("aaabb", 5, "ab")] {
         let mut model = Model::new(5, 6, 1);
         model.layout.nodes.values_mut().zip(zones.chars()).for_each(|(node, zone)| node.zone = zone.into());
@@ -188,7 +188,7 @@ fn the_system_shard_has_five_voters_unless_that_lets_a_zone_stop_it() {
 }
 
 #[test]
-fn full_nodes_give_replicas_away_and_get_none() {
+fn nodes_with_full_disks_give_up_replicas_and_receive_none() {
     let mut model = Model::new(3, 4, 1);
     (4..=6).for_each(|id| model.order(&join(id)).unwrap());
     let (full, healthy) = ([1, 2, 3].map(NodeId).into(), [4, 5, 6].map(NodeId).into());
@@ -212,7 +212,7 @@ fn full_nodes_give_replicas_away_and_get_none() {
 }
 
 #[test]
-fn of_equal_nodes_the_one_with_the_most_bytes_gives_a_replica() {
+fn replica_moves_from_the_node_with_the_most_bytes_when_counts_are_equal() {
     let mut model = Model::new(5, 5, 1);
     model.settle();
     model.order(&join(6)).unwrap();
@@ -222,7 +222,7 @@ fn of_equal_nodes_the_one_with_the_most_bytes_gives_a_replica() {
 }
 
 #[test]
-fn orders_that_would_cost_replicas_or_a_majority_are_refused_and_change_nothing() {
+fn layout_changes_that_would_lose_replicas_or_a_majority_are_rejected() {
     let mut model = Model::new(3, 4, 1);
     let refused = |model: &mut Model, order: LayoutChange| {
         let before = model.layout.clone();

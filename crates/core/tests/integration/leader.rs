@@ -108,7 +108,7 @@ impl Leader {
 }
 
 #[test]
-fn a_leader_admits_the_advance_from_memory_and_more_once_that_is_logged() {
+fn leader_admits_its_advance_from_memory_and_more_after_each_flush() {
     let mut leader = Leader::with(standard_bucket());
     for round in 1..=8 {
         assert_eq!(leader.admits("k", 10), Some(true));
@@ -120,7 +120,7 @@ fn a_leader_admits_the_advance_from_memory_and_more_once_that_is_logged() {
 }
 
 #[test]
-fn a_leader_only_denies_from_memory_until_it_can_open_its_shard() {
+fn leader_can_deny_but_not_admit_from_memory_before_its_shard_is_open() {
     let mut leader = Leader::of(Shard::with_leader(standard_bucket()));
     leader.check_in_log(75);
     assert_eq!([6, 5].map(|cost| leader.admits("k", cost)), [Some(false), None]);
@@ -139,7 +139,7 @@ fn a_million_cold_keys_are_answered_from_bounded_memory_and_none_is_logged() {
 }
 
 #[test]
-fn windows_beyond_the_room_are_logged_and_leave_the_memory() {
+fn sliding_windows_beyond_the_cache_capacity_are_flushed_and_evicted() {
     let (mut leader, keys) = (Leader::with(sliding_window("100/min")), 2 * CACHED_BUCKETS_MAX);
     leader.admit_new_keys(keys, 250);
     assert_eq!(leader.shard.rows_of(Kind::Bucket) + leader.memory.size(), keys);
@@ -149,7 +149,7 @@ fn windows_beyond_the_room_are_logged_and_leave_the_memory() {
 }
 
 #[test]
-fn a_change_of_policy_waits_until_its_buckets_are_logged_in_pieces() {
+fn policy_change_waits_until_its_buckets_are_flushed_in_batches() {
     let (mut leader, keys) = (Leader::with(standard_bucket()), 2 * FLUSH_BATCH_MAX + 5);
     leader.admit_new_keys(keys, 0);
     let policy = Some(leader.shard.next_policy("api", token_bucket("2/s", 80)));
@@ -164,7 +164,7 @@ fn a_change_of_policy_waits_until_its_buckets_are_logged_in_pieces() {
 }
 
 #[test]
-fn a_shard_closes_after_its_buckets_are_logged_in_pieces() {
+fn shard_closes_after_its_buckets_are_flushed_in_batches() {
     let (mut leader, keys) = (Leader::with(standard_bucket()), 2 * FLUSH_BATCH_MAX + 5);
     leader.admit_new_keys(keys, 0);
     leader.memory.set_closing(true);
@@ -179,7 +179,7 @@ fn a_shard_closes_after_its_buckets_are_logged_in_pieces() {
 }
 
 #[test]
-fn a_shard_stays_open_until_its_holds_have_ended_and_a_lapsed_hold_is_spent() {
+fn shard_stays_open_until_its_holds_end_and_an_expired_hold_is_spent() {
     let mut leader = Leader::with(sliding_window("100/min"));
     assert!(leader.holds(1, 3));
     leader.memory.set_closing(true);
@@ -192,7 +192,7 @@ fn a_shard_stays_open_until_its_holds_have_ended_and_a_lapsed_hold_is_spent() {
 }
 
 #[test]
-fn a_wait_counts_the_holds_in_memory_as_spent() {
+fn reset_time_counts_in_memory_holds_as_spent() {
     let mut leader = Leader::with(standard_bucket());
     assert!(leader.holds(1, 4));
     assert_eq!(leader.answer_under(None, 1).unwrap().reset_after_us, 5 * SECOND);
@@ -201,7 +201,7 @@ fn a_wait_counts_the_holds_in_memory_as_spent() {
 proptest! {
     /// Each step lets time pass, and then begins, commits or aborts one of three holds.
     #[test]
-    fn a_hold_in_memory_leaves_as_many_tokens_as_one_in_the_ledger(
+    fn in_memory_hold_leaves_as_many_tokens_as_a_logged_hold(
         is_window: bool,
         steps in vec((0..HOLD_LEASE_US / 12, 0..3_usize, 1..=3_u64, any::<bool>()), 1..12),
     ) {
@@ -226,7 +226,7 @@ proptest! {
 }
 
 #[test]
-fn a_check_that_waits_for_holds_pauses_new_ones_for_a_second() {
+fn check_that_waits_for_holds_blocks_new_holds_for_a_second() {
     for is_in_log in [false, true] {
         let mut leader = Leader::with(standard_bucket());
         leader.check_in_log(75);
@@ -244,7 +244,7 @@ fn a_check_that_waits_for_holds_pauses_new_ones_for_a_second() {
 }
 
 #[test]
-fn a_check_that_has_looked_is_held_in_a_pause_and_told_of_holds_in_its_way() {
+fn check_that_fits_its_other_shards_may_hold_while_new_holds_are_blocked() {
     let mut leader = Leader::with(standard_bucket());
     leader.check_in_log(75);
     assert!(leader.holds(1, 2));
@@ -258,7 +258,7 @@ fn a_check_that_has_looked_is_held_in_a_pause_and_told_of_holds_in_its_way() {
 }
 
 #[test]
-fn a_key_with_a_plan_is_answered_from_memory_and_only_a_switch_needs_the_log() {
+fn key_with_a_plan_is_answered_from_memory_and_only_a_plan_switch_needs_the_log() {
     let mut leader = Leader::with(bucket("1/s:80", &[("pro", "2/s:160")]));
     let left = |leader: &mut Leader, plan| leader.answer_under(plan, 5).map(|result| result.remaining);
     assert_eq!([Some("pro"), Some("pro"), None].map(|plan| left(&mut leader, plan)), [Some(155), Some(150), None]);
@@ -279,7 +279,7 @@ fn quotas_slots_and_their_refusals_are_never_answered_from_memory() {
 }
 
 #[test]
-fn a_switch_is_noticed_although_the_row_comes_up_for_expiry_in_the_same_entry() {
+fn plan_switch_is_noticed_when_expiry_visits_the_row_in_the_same_entry() {
     let mut leader = Leader::with(bucket("80/day", &[("pro", "100/s:160")]));
     leader.entry(vec![checking(vec![item(1, Some("pro"), None)], None)]);
     leader.wait(61 * SECOND);
@@ -289,7 +289,7 @@ fn a_switch_is_noticed_although_the_row_comes_up_for_expiry_in_the_same_entry() 
 }
 
 #[test]
-fn a_debt_waits_for_the_holds_in_memory() {
+fn settlement_that_causes_debt_waits_for_in_memory_holds() {
     let mut leader = Leader::with(standard_bucket());
     leader.entry(vec![checking(vec![item(1, None, Some(SECOND))], Some("r"))]);
     assert!(leader.holds(1, 10));
@@ -301,7 +301,7 @@ fn a_debt_waits_for_the_holds_in_memory() {
 }
 
 #[test]
-fn a_crash_gives_nothing_to_a_key_without_a_row_that_names_another_plan() {
+fn switching_plans_after_a_crash_gives_a_key_without_a_row_no_extra_tokens() {
     for (slow, from_memory) in [("1/h:70", 10), ("1/h:76", 4), ("1/h:80", 0)] {
         let mut leader = Leader::with(bucket("deny", &[("fast", "1/s:80"), ("slow", slow)]));
         let admitted = (0..20).filter(|_| leader.answer_under(Some("fast"), 1).is_some()).count() as u64;
@@ -311,14 +311,14 @@ fn a_crash_gives_nothing_to_a_key_without_a_row_that_names_another_plan() {
 }
 
 #[test]
-fn a_peek_under_a_plan_leaves_the_key_without_it() {
+fn peek_under_a_plan_does_not_switch_the_key_to_that_plan() {
     let mut leader = Leader::with(bucket("1/s:80", &[("pro", "100/s:160")]));
     leader.memory.answer(&[item(0, Some("pro"), None)], CheckMode::Peek, leader.leading(), &leader.shard.rows);
     assert_eq!(leader.answer_under(None, 1).map(|result| result.limit), Some(80));
 }
 
 #[test]
-fn a_peek_in_the_rows_sees_the_memory_of_their_term_alone() {
+fn peek_query_uses_the_leader_cache_only_in_the_same_term() {
     let mut leader = Leader::with(standard_bucket());
     leader.admits("k", 4);
     let peek = |Leader { shard, memory, .. }: &mut Leader| {
@@ -331,7 +331,7 @@ fn a_peek_in_the_rows_sees_the_memory_of_their_term_alone() {
 }
 
 #[test]
-fn a_memory_answers_only_in_its_own_term() {
+fn leader_cache_answers_only_in_its_own_term() {
     let mut leader = Leader::with(standard_bucket());
     leader.shard.term += 1;
     assert_eq!(leader.admits("k", 1), None);

@@ -24,7 +24,7 @@ use crate::kit::{
 const SECOND_US: u64 = 1_000_000;
 
 #[test]
-fn a_bucket_that_emptied_does_not_admit_most_of_another_burst_shortly_after() {
+fn emptied_bucket_admits_only_its_refill_and_no_second_burst() {
     let mut shard = Shard::with("2/s", 20);
     assert!(shard.check(20).allowed);
     let mut admitted = 0;
@@ -42,7 +42,7 @@ fn reset_after_a_single_hit_is_the_time_of_one_token() {
 }
 
 #[test]
-fn waiting_retry_after_out_succeeds_and_one_microsecond_less_never_does() {
+fn retry_succeeds_exactly_at_retry_after_and_not_a_microsecond_earlier() {
     let mut shard = Shard::with("3/7s", 5);
     shard.check(5);
     let wait_us = shard.check(1).retry_after_us.expect("a wait");
@@ -54,7 +54,7 @@ fn waiting_retry_after_out_succeeds_and_one_microsecond_less_never_does() {
 }
 
 #[test]
-fn the_longest_period_times_the_largest_burst_panics_nobody() {
+fn longest_period_with_the_largest_burst_does_not_overflow() {
     let mut shard = Shard::with("1/365d", bounds::BURST_MAX);
     assert!(shard.check(bounds::BURST_MAX).allowed);
     let denied = shard.check(bounds::BURST_MAX);
@@ -65,7 +65,7 @@ fn the_longest_period_times_the_largest_burst_panics_nobody() {
 }
 
 #[test]
-fn more_than_a_thousand_a_second_is_no_zero_rate() {
+fn rate_above_a_thousand_per_second_is_not_rounded_to_zero() {
     let mut shard = Shard::with("1000000000/s", 1_000);
     shard.check(1_000);
     shard.now += 1;
@@ -73,7 +73,7 @@ fn more_than_a_thousand_a_second_is_no_zero_rate() {
 }
 
 #[test]
-fn a_millisecond_interval_and_fifty_idle_days_wrap_nothing() {
+fn millisecond_rate_does_not_overflow_after_fifty_idle_days() {
     let mut shard = Shard::with("1/ms", 3);
     shard.check(3);
     shard.now += 50 * 86_400 * SECOND_US;
@@ -94,7 +94,7 @@ fn refunds_mint_no_tokens_above_the_capacity() {
 }
 
 #[test]
-fn a_refund_gives_all_back_though_the_bucket_refilled_a_little_meanwhile() {
+fn refund_is_credited_in_full_after_a_partial_refill() {
     let mut shard = Shard::with("1/h", 5);
     shard.check_with_id(2, "a");
     shard.now += 1_000;
@@ -115,7 +115,7 @@ fn a_refund_gives_back_at_most_what_its_request_took() {
 }
 
 #[test]
-fn joined_names_do_not_share_a_counter() {
+fn policy_and_key_pairs_with_the_same_concatenation_do_not_share_a_counter() {
     let mut shard = Shard::data();
     for name in ["a", "a_b"] {
         shard.policy(name, token_bucket("1/h", 1));
@@ -136,7 +136,7 @@ fn joined_names_do_not_share_a_counter() {
 }
 
 #[test]
-fn a_policy_changes_at_every_level_up_and_down() {
+fn raising_or_lowering_a_policy_keeps_the_right_remainder_at_every_fill_level() {
     for left in 0..=10_u64 {
         for burst in [1, 5, 10, 20] {
             // A sliding window counts the tokens that were taken, unless more than that were left in a larger bucket.
@@ -158,7 +158,7 @@ fn a_policy_changes_at_every_level_up_and_down() {
 }
 
 #[test]
-fn a_denied_request_burns_nothing() {
+fn denied_request_consumes_no_tokens() {
     let mut shard = Shard::with("1/h", 5);
     shard.check(3);
     let before = shard.rows.clone();
@@ -169,7 +169,7 @@ fn a_denied_request_burns_nothing() {
 }
 
 #[test]
-fn a_denied_multi_check_burns_none_of_its_limits() {
+fn denied_multi_check_consumes_none_of_its_limits() {
     let mut shard = Shard::with("1/h", 5);
     shard.policy("ip", token_bucket("1/h", 1));
     assert!(shard.checks(&[("ip", "x", 1)]).allowed);
@@ -196,7 +196,7 @@ fn live_buckets_are_never_evicted_by_a_spray_of_keys() {
 }
 
 #[test]
-fn a_new_machine_over_the_same_rows_does_not_begin_at_full() {
+fn restart_does_not_refill_buckets() {
     let mut shard = Shard::with("1/h", 10);
     for _ in 0..10 {
         assert!(shard.check(1).allowed);
@@ -206,7 +206,7 @@ fn a_new_machine_over_the_same_rows_does_not_begin_at_full() {
 }
 
 #[test]
-fn there_are_only_units_of_fixed_length() {
+fn rates_accept_only_time_units_of_fixed_length() {
     for text in ["1/y", "1/w", "1/mo", "1/M", "1/us", "1/ns"] {
         assert!(text.parse::<Rate>().is_err(), "{text}");
     }
@@ -216,7 +216,7 @@ fn there_are_only_units_of_fixed_length() {
 }
 
 #[test]
-fn a_slow_handler_does_not_overwrite_the_newer_result_of_the_one_that_took_over() {
+fn slow_handler_cannot_overwrite_the_result_of_the_attempt_that_took_over() {
     let mut shard = Shard::data();
     let slow = shard.start(shard.begin_command("slow"));
     shard.now += LEASE_US;
@@ -247,7 +247,7 @@ fn abandon_does_not_delete_a_completed_key() {
 }
 
 #[test]
-fn an_orphaned_lease_does_not_block_a_key_for_as_long_as_a_record_is_kept() {
+fn orphaned_key_is_blocked_only_for_its_lease_not_its_ttl() {
     let mut shard = Shard::data();
     let ttl_us = 3 * 86_400 * SECOND_US;
     let lasting = |shard: &Shard, attempt: &str| BeginCommand { ttl_us, ..shard.begin_command(attempt) };
@@ -273,7 +273,7 @@ fn an_orphaned_lease_does_not_block_a_key_for_as_long_as_a_record_is_kept() {
 }
 
 #[test]
-fn of_a_thousand_concurrent_first_requests_one_executes() {
+fn only_one_of_a_thousand_concurrent_first_requests_executes() {
     let mut shard = Shard::data();
     let begins: Vec<Command> = (0..1_000).map(|n| Command::Begin(shard.begin_command(&n.to_string()))).collect();
     let mut replies = Vec::new();
@@ -345,7 +345,7 @@ fn a_stored_response_keeps_its_status_its_headers_and_every_byte_of_its_body() {
 }
 
 #[test]
-fn a_message_and_its_due_deliveries_are_stored_in_one_entry_and_its_retry_is_the_same_message() {
+fn message_and_deliveries_are_stored_atomically_and_a_retry_returns_the_same_message() {
     let mut shard = Shard::with_acme();
     let endpoints = [(); 3].map(|()| shard.endpoint(catch_all_endpoint()));
     let id = shard.publish(message_with_id("evt", "{}"));
@@ -381,7 +381,7 @@ fn a_payload_is_delivered_byte_for_byte_as_it_came_in() {
 }
 
 #[test]
-fn retries_never_stop_silently_what_is_pending_is_in_the_due_index_of_whoever_leads() {
+fn pending_retries_stay_scheduled_across_leader_changes() {
     let mut shard = Shard::with_acme();
     let endpoint = shard.endpoint(catch_all_endpoint());
     let id = shard.publish(message("{}"));
@@ -400,7 +400,7 @@ fn retries_never_stop_silently_what_is_pending_is_in_the_due_index_of_whoever_le
 }
 
 #[test]
-fn a_permanently_failing_delivery_ends_and_is_seen_to_have_failed() {
+fn permanently_failing_delivery_stops_and_is_marked_failed() {
     let mut shard = Shard::with_acme();
     let endpoint = shard.endpoint(catch_all_endpoint());
     let id = shard.publish(message("{}"));
@@ -413,7 +413,7 @@ fn a_permanently_failing_delivery_ends_and_is_seen_to_have_failed() {
 }
 
 #[test]
-fn a_receiver_that_answers_410_is_left_alone() {
+fn response_410_disables_the_endpoint() {
     let mut shard = Shard::with_acme();
     let (endpoint, other) = (shard.endpoint(catch_all_endpoint()), shard.endpoint(catch_all_endpoint()));
     let (first, second) = (shard.publish(message("1")), shard.publish(message("2")));
@@ -442,7 +442,7 @@ fn events_of_a_disabled_endpoint_are_kept_and_numbered() {
 }
 
 #[test]
-fn a_rotated_secret_signs_from_its_log_index_on_though_traffic_keeps_the_cache_warm() {
+fn rotated_secret_takes_effect_at_once_even_with_a_warm_cache() {
     let mut shard = Shard::with_acme();
     let endpoint = shard.endpoint(catch_all_endpoint());
     for n in 2..6 {

@@ -33,7 +33,7 @@ fn a_policy_keeps_the_placement_of_the_format_at_which_it_was_created() {
 }
 
 #[test]
-fn a_shard_refuses_a_bucket_that_only_the_other_placement_puts_on_it() {
+fn shard_rejects_a_bucket_that_the_policys_placement_assigns_to_another_shard() {
     for placement in [Placement::Key, Placement::PolicyAndKey] {
         let mut shard = Shard { term: 1, ..Shard::data() };
         let seat = ShardPosition { shard: shard.id, data_shards: 8 };

@@ -40,7 +40,7 @@ fn left_after(policy: &PolicySpec, taken: u64, changes: &[PolicySpec]) -> u64 {
 /// Regression test: raising and restoring a limit must not lock out, for a day, a customer who has used one of a
 /// thousand.
 #[test]
-fn a_limit_that_is_raised_and_restored_is_as_it_was() {
+fn raising_and_restoring_a_limit_leaves_the_remainder_unchanged() {
     let window = || sliding_window("1000/d");
     let bucket = || token_bucket("1000/d", 1000);
     for taken in [1, 400, 1000] {
@@ -67,7 +67,7 @@ fn a_limit_that_is_raised_and_restored_is_as_it_was() {
 }
 
 #[test]
-fn a_raised_window_admits_more_at_once_and_a_lowered_one_waits_for_what_it_counted() {
+fn raised_window_admits_more_at_once_and_a_lowered_one_keeps_counting_past_usage() {
     let mut shard = Shard::data();
     shard.policy("api", sliding_window("5/h"));
     assert!(shard.check(5).allowed);
@@ -83,7 +83,7 @@ fn a_raised_window_admits_more_at_once_and_a_lowered_one_waits_for_what_it_count
 }
 
 #[test]
-fn what_still_counts_is_taken_when_the_windows_length_or_the_algorithm_changes() {
+fn usage_carries_over_when_the_window_length_or_algorithm_changes() {
     for (change, left) in [
         (sliding_window("5/min"), 1),
         (sliding_window("50/d"), 46),
@@ -104,7 +104,7 @@ fn what_still_counts_is_taken_when_the_windows_length_or_the_algorithm_changes()
 }
 
 #[test]
-fn a_denial_stops_the_refill_while_it_lasts() {
+fn bucket_does_not_refill_while_its_key_is_denied() {
     let mut shard = Shard::with("1/s", 10);
     shard.check(8);
     shard.policy("api", denying(token_bucket("1/s", 10), "k"));
@@ -143,7 +143,7 @@ fn overrides_of_other_keys_cost_a_bucket_nothing() {
 }
 
 #[test]
-fn more_changes_than_are_remembered_take_nothing_away_and_give_nothing_for_the_time_before() {
+fn overflowing_the_limit_history_keeps_tokens_but_gives_no_refill_for_forgotten_time() {
     let mut shard = Shard::with("1/s", 1000);
     shard.check(900);
     for number in 0..=bounds::LIMIT_CHANGES_MAX as u64 {
@@ -163,7 +163,7 @@ fn more_changes_than_are_remembered_take_nothing_away_and_give_nothing_for_the_t
 }
 
 #[test]
-fn a_bucket_that_is_full_again_is_full_under_a_greater_burst() {
+fn refilled_bucket_stays_full_when_the_burst_is_raised() {
     let mut shard = Shard::with("1/s", 10);
     shard.check(1);
     shard.now += 1_000_000;

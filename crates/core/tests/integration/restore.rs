@@ -94,7 +94,7 @@ fn limit(data: &mut Shard, policy: &str) -> Option<u64> {
 }
 
 #[test]
-fn attempts_become_indeterminate_and_their_owners_are_fenced() {
+fn restore_makes_running_attempts_indeterminate_and_fences_their_owners() {
     let mut shard = Shard::data();
     let named = |shard: &Shard, name: &str| BeginCommand { key: key(name), ..shard.begin_command("1") };
     shard.start(named(&shard, "expired"));
@@ -121,7 +121,7 @@ fn attempts_become_indeterminate_and_their_owners_are_fenced() {
 }
 
 #[test]
-fn two_restores_of_the_same_rows_give_no_token_twice() {
+fn two_restores_of_the_same_backup_never_reuse_a_fencing_token() {
     let mut backup = Shard::data();
     let token = backup.start(backup.begin_command("1"));
     backup.abandon(token);
@@ -135,7 +135,7 @@ fn two_restores_of_the_same_rows_give_no_token_twice() {
 }
 
 #[test]
-fn unknown_keys_are_indeterminate_until_they_are_settled_or_trusted() {
+fn after_a_restore_unknown_keys_are_indeterminate_until_settled_or_trusted() {
     let mut shard = Shard::data();
     assert_eq!(shard.apply(Resume::UnknownKeys.into()), Reply::Resume(None));
     restore(&mut shard, &RestoreRecord { doubts_keys: true, ..restored_at(RESTORED_MS) });
@@ -156,7 +156,7 @@ fn unknown_keys_are_indeterminate_until_they_are_settled_or_trusted() {
 }
 
 #[test]
-fn deliveries_are_held_and_their_numbers_jump_with_a_mark() {
+fn restore_holds_deliveries_and_marks_the_skipped_sequence_numbers() {
     let mut shard = Shard::with_acme();
     let endpoint = shard.endpoint(catch_all_endpoint());
     let numbers = |shard: &Shard, message| {
@@ -184,7 +184,7 @@ fn deliveries_are_held_and_their_numbers_jump_with_a_mark() {
 }
 
 #[test]
-fn portal_tokens_are_dropped_with_the_replies_that_name_them() {
+fn restore_drops_portal_tokens_and_the_stored_replies_that_contain_them() {
     let mut shard = Shard::with_acme();
     let create = CreatePortalToken { app: acme(), hash: [1; 32], ttl_us: SECOND, feature_flags: Vec::new() };
     shard.act_once("portal", "1", 1, WebhookAction::CreatePortalToken(create));
@@ -249,7 +249,7 @@ fn a_deleted_policy_can_be_restored_whichever_shard_has_missed_its_deletion() {
 }
 
 #[test]
-fn the_first_leader_takes_what_the_old_one_may_have_admitted_from_memory() {
+fn first_leader_after_a_restore_charges_the_debit() {
     let (mut system, mut data) = (Shard::system(), Shard::opened(standard_bucket()));
     put_policy(&mut system, "api", standard_bucket());
     restore_with(&mut system, &mut data, &restored_at(RESTORED_MS));
@@ -258,7 +258,7 @@ fn the_first_leader_takes_what_the_old_one_may_have_admitted_from_memory() {
 }
 
 #[test]
-fn assignments_quotas_and_leases_are_kept_and_a_quota_waits_for_the_date() {
+fn restore_keeps_assignments_quotas_and_leases_and_quotas_wait_for_the_date() {
     let (mut system, mut data) = (Shard::system(), Shard::opened(plans::quota("10/month", &[("pro", "100/month")])));
     put_policy(&mut system, "api", plans::quota("10/month", &[("pro", "100/month")]));
     data.set_date(DATE_MS);
@@ -279,7 +279,7 @@ fn assignments_quotas_and_leases_are_kept_and_a_quota_waits_for_the_date() {
 }
 
 #[test]
-fn the_system_shard_forgets_the_old_nodes_and_backups() {
+fn restore_removes_the_old_nodes_and_backups_from_the_system_shard() {
     let (mut system, mut data, old) = (Shard::system(), Shard::data(), manifest(7, &[1, 2, 3]));
     system.apply(SystemCommand::RecordManifest { manifest: old.clone() }.into());
     system.apply(SystemCommand::PutLayout(Box::new(Layout::restored(&old, 3, Default::default()))).into());
@@ -296,7 +296,7 @@ fn the_system_shard_forgets_the_old_nodes_and_backups() {
 }
 
 #[test]
-fn the_bytes_of_a_restore_are_pinned() {
+fn restore_encoding_matches_the_golden_file() {
     let mut shard = Shard::with_acme();
     let endpoint = shard.endpoint(catch_all_endpoint());
     let restored = Box::new(restore(&mut shard, &RestoreRecord { doubts_keys: true, ..restored_at(RESTORED_MS) }));

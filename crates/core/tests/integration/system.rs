@@ -55,7 +55,7 @@ fn changes(shard: &Shard, since: u64, bytes_max: u32) -> (u64, Vec<(u64, bool)>,
 }
 
 #[test]
-fn the_same_specification_again_keeps_its_revision() {
+fn storing_an_unchanged_policy_keeps_its_revision() {
     let mut shard = Shard::system();
     let (first, created) = put(&mut shard, "a", 1);
     assert_eq!((first.revision, created), (1, true));
@@ -65,7 +65,7 @@ fn the_same_specification_again_keeps_its_revision() {
 }
 
 #[test]
-fn a_policy_deleted_and_made_again_is_another_one() {
+fn recreated_policy_gets_a_new_creation_revision() {
     let mut shard = Shard::system();
     put(&mut shard, "a", 1);
     assert_eq!(delete(&mut shard, "a"), PolicyReply::Deleted { revision: 2 });
@@ -77,7 +77,7 @@ fn a_policy_deleted_and_made_again_is_another_one() {
 }
 
 #[test]
-fn changes_come_in_order_and_in_pieces_that_always_get_further() {
+fn policy_changes_are_returned_in_order_in_batches_that_always_make_progress() {
     let mut shard = Shard::system();
     for (policy, burst) in [("a", 1), ("b", 1), ("c", 1), ("a", 2)] {
         put(&mut shard, policy, burst);
@@ -91,7 +91,7 @@ fn changes_come_in_order_and_in_pieces_that_always_get_further() {
 }
 
 #[test]
-fn tombstones_go_when_every_shard_has_seen_them() {
+fn tombstones_are_removed_once_every_shard_has_seen_them() {
     let mut shard = Shard::system();
     put(&mut shard, "a", 1);
     put(&mut shard, "b", 1);
@@ -125,7 +125,7 @@ fn policies_are_listed_by_name_in_pages() {
 }
 
 #[test]
-fn there_is_a_bound_on_policies_and_on_tombstones() {
+fn policy_and_tombstone_counts_are_limited() {
     let mut shard = Shard::system();
     let limited = |shard: &mut Shard, policy: &str| {
         let command = SystemCommand::PutPolicy { name: name(policy), spec: token_bucket("1/s", 1) };
@@ -144,7 +144,7 @@ fn there_is_a_bound_on_policies_and_on_tombstones() {
 }
 
 #[test]
-fn there_is_a_bound_on_the_bytes_of_all_policies() {
+fn total_size_of_policies_is_limited() {
     let mut shard = Shard::system();
     let mut spec = token_bucket("1/s", 1);
     spec.exempt = (0..500).map(|n| format!("{n:0>500}")).collect::<Vec<_>>().into();
@@ -188,7 +188,7 @@ fn node(shard: &mut Shard, command: SystemCommand) -> NodeReply {
 }
 
 #[test]
-fn a_node_comes_back_under_the_next_generation_and_every_step_can_be_repeated() {
+fn replaced_node_gets_the_next_generation_and_every_step_is_idempotent() {
     let mut shard = Shard::system();
     let manifest =
         Manifest { cluster_id: 1, data_shards: 8, nodes: vec![entry(1, 11), entry(2, 22)], format: Default::default() };
@@ -239,7 +239,7 @@ pub fn permit(node: u16, former: u128, incarnation: u128) -> SystemCommand {
 }
 
 #[test]
-fn permits_to_heal_are_granted_one_at_a_time_for_one_directory_and_once_a_day() {
+fn heal_permits_are_granted_one_at_a_time_for_one_data_directory_and_once_a_day() {
     let mut shard = Shard::system();
     let manifest =
         Manifest { cluster_id: 1, data_shards: 8, nodes: vec![entry(1, 11), entry(2, 22)], format: Format::SEVEN };
@@ -277,7 +277,7 @@ fn permits_to_heal_are_granted_one_at_a_time_for_one_directory_and_once_a_day() 
 }
 
 #[test]
-fn queries_know_their_kind_of_shard() {
+fn queries_to_the_wrong_kind_of_shard_are_reported_as_misrouted() {
     let (system, data) = (Shard::system(), Shard::with("1/s", 1));
     assert_eq!(query_shard(&system, Query::SyncedRevision), Answer::Misrouted);
     assert_eq!(query_shard(&data, Query::SyncedRevision), Answer::SyncedRevision(1));

@@ -60,7 +60,7 @@ const EXERCISED: [(CoverageCase, u64); 27] = [
 
 // This is a single test, because an injected fault applies to the whole process.
 #[test]
-fn no_succession_of_leaders_admits_too_much_and_each_rule_is_needed() {
+fn leader_changes_never_admit_too_much_and_each_safety_rule_is_needed() {
     let is_long = std::env::var_os("ONCEWARD_LONG").is_some_and(|value| value == "1");
     let schedules = if is_long { LONG_SCHEDULES } else { SCHEDULES };
     let mut tally = Coverage::default();

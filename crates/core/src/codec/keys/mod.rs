@@ -99,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_never_run_into_each_other() {
+    fn different_key_parts_never_encode_to_the_same_key() {
         assert_ne!(bucket("a_b", "c"), bucket("a", "b_c"));
         assert_ne!(bucket("a", "bc"), bucket("ab", "c"));
         assert_ne!(admitted_id("a", "b", "cd"), admitted_id("a", "bc", "d"));
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn due_rows_sort_by_time_and_come_apart_again() {
+    fn expiry_keys_sort_by_time_and_parse_back() {
         let row = bucket("api", "k");
         let early = due(ShardTime(255), &row);
         assert!(early < due(ShardTime(256), b""));

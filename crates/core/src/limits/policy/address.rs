@@ -65,7 +65,7 @@ pub fn parse_range(text: &str) -> Option<IpNet> {
 }
 
 #[test]
-fn every_spelling_of_an_address_is_told_its_key_and_a_key_is_not() {
+fn noncanonical_address_gets_a_hint_with_its_key_and_a_canonical_one_does_not() {
     for text in ["2001:db8:1:2::5", "2001:DB8:1:2::", "2001:db8:1:2:0:0:0:5/128", "2001:0db8:1:2::/64"] {
         let keys = AddressKeys::parse(text).unwrap();
         assert_eq!([&keys.at_gate, &keys.in_middleware], ["2001:db8:1:2::", "2001:db8:1:2::/64"]);
@@ -80,7 +80,7 @@ fn every_spelling_of_an_address_is_told_its_key_and_a_key_is_not() {
 }
 
 #[test]
-fn an_address_at_the_end_of_a_key_is_told_its_key_too() {
+fn noncanonical_address_at_the_end_of_a_key_also_gets_a_hint() {
     let keys = ["ann:2001%3Adb8%3A%3A", "ann:2001:db8::/64"];
     for text in ["ann:2001:db8::5", "ann:2001:db8::", "ann:2001%3Adb8%3A%3A5"] {
         assert!(

@@ -100,7 +100,7 @@ impl From<Exemptions> for Vec<String> {
 }
 
 #[test]
-fn ranges_hold_only_where_they_are_stored_as_such() {
+fn address_ranges_match_only_once_enabled_and_stay_enabled_when_stored() {
     let patterns = ["10.0.0.0/16", "10.1.2.3/8", "10.2.0.0/16", "fd00::/8"].map(str::to_owned).to_vec();
     let mut exemptions = Exemptions::from(patterns.clone());
     assert!(exemptions.contains("fd00::/8") && !exemptions.contains("10.0.0.1"));
@@ -117,7 +117,7 @@ fn ranges_hold_only_where_they_are_stored_as_such() {
 }
 
 #[test]
-fn an_address_inside_a_key_is_found_but_not_exempt() {
+fn exempt_address_at_the_end_of_a_key_is_found_but_does_not_exempt_the_key() {
     let mut exemptions = Exemptions::from(["10.0.0.0/8", "fd00::/8", "203.0.113.9"].map(str::to_owned).to_vec());
     exemptions.enable_ranges();
     for (key, address) in [

@@ -192,7 +192,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_ordering_key_has_its_own_queue_where_keys_count() {
+    fn only_fifo_by_key_gives_each_ordering_key_its_own_queue() {
         let queues = |ordering: DeliveryOrder| [Some("a"), Some("b"), None].map(|key| ordering.queue(key));
         assert_eq!(queues(DeliveryOrder::BestEffort), [None; 3]);
         assert_eq!(queues(DeliveryOrder::Fifo), [Some(QueueId::default()); 3]);

@@ -517,7 +517,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_password_is_hidden_and_can_be_put_back() {
+    fn url_password_is_masked_and_can_be_restored() {
         for (url, shown, password) in [
             ("https://a.example/x", "https://a.example/x", None),
             ("https://u:p@a.example", "https://u:****@a.example", Some("p")),

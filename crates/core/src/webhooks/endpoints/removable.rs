@@ -28,7 +28,7 @@ mod tests {
     struct Patch(#[serde(with = "super")] Option<Option<u32>>);
 
     #[test]
-    fn leaving_removing_and_setting_survive_their_bytes() {
+    fn unchanged_removed_and_set_fields_round_trip() {
         for patch in [Patch(None), Patch(Some(None)), Patch(Some(Some(7)))] {
             assert_eq!(decode::<Patch>(&encode(&patch)).as_ref(), Ok(&patch));
         }

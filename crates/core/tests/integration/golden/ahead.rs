@@ -14,7 +14,7 @@ use super::{assert_golden, bytes_of, policy, result};
 use crate::kit::{Shard, ahead::standard_bucket, token_bucket};
 
 #[test]
-fn format_3_adds_debits_and_the_commands_of_a_leader() {
+fn format_3_adds_debits_and_answer_ahead_commands() {
     let mut shard = Shard::opened_at(Format::THREE, standard_bucket());
     shard.crash_and_recover();
     shard.crash_and_recover();

@@ -44,7 +44,7 @@ fn format_4_adds_periods_overage_and_credits() {
 }
 
 #[test]
-fn format_4_adds_to_gates_what_a_paid_api_needs() {
+fn format_4_adds_gate_options_for_paid_apis() {
     let SystemCommand::PutGate { spec: plain, .. } = crate::gates::put("shop", "example.com") else { panic!() };
     let template = |text| KeyTemplate::parse(text).unwrap();
     let mut specs = [(); 4].map(|()| plain.clone());
@@ -118,7 +118,7 @@ fn format_5_adds_purchases_deleted_policies_and_owners() {
 }
 
 #[test]
-fn format_6_adds_journals_namesakes_and_ranges() {
+fn format_6_adds_journals_policy_generations_and_ranges() {
     let (spec, name) = (quota_keeping_periods(2, "1/day+9", &[]), PolicyName::parse("api").unwrap());
     let (mut system, mut shard, mut lines) = (Shard::system(), Shard::dated_at(Format::FOUR, spec.clone()), Vec::new());
     ["a", "b"].into_iter().for_each(|id| _ = shard.add_credits(id, 7, None));

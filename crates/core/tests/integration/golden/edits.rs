@@ -13,7 +13,7 @@ use super::{assert_golden, bytes_of};
 use crate::kit::{Shard, round_trip, token_bucket};
 
 #[test]
-fn format_7_writes_a_policy_only_if_it_is_as_expected() {
+fn format_7_adds_conditional_policy_writes() {
     let put = |burst, condition| {
         let (name, spec) = (PolicyName::parse("api").unwrap(), token_bucket("1/s", burst));
         Command::from(SystemCommand::PutPolicyIf { name, spec, condition })
@@ -45,7 +45,7 @@ fn format_7_writes_a_policy_only_if_it_is_as_expected() {
 }
 
 #[test]
-fn format_7_lets_a_gate_say_how_requests_are_read() {
+fn format_7_adds_gate_options_for_request_parsing() {
     let SystemCommand::PutGate { spec, .. } = crate::gates::put("shop", "example.com") else { panic!() };
     let [mut literal, mut for_rails, mut with_formats] = [(); 3].map(|()| spec.clone());
     with_formats.paths = PathMatching::Rails;
@@ -60,7 +60,7 @@ fn format_7_lets_a_gate_say_how_requests_are_read() {
 }
 
 #[test]
-fn format_8_lets_a_gate_keep_the_contract_of_its_api() {
+fn format_8_adds_custom_key_headers_and_refusal_bodies_to_gates() {
     let SystemCommand::PutGate { spec, .. } = crate::gates::put("shop", "example.com") else { panic!() };
     let [mut with_header, mut with_refusal] = [(); 2].map(|()| spec.clone());
     with_header.options.key_header = Some("X-Idempotency-Key".to_owned());

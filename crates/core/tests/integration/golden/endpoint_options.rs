@@ -56,7 +56,7 @@ fn format_7_has_the_options_of_endpoints_and_counts_their_deliveries() {
 }
 
 #[test]
-fn format_8_has_second_signatures_and_resources() {
+fn format_8_adds_second_signatures_and_oauth_resources() {
     let oauth = OAuth {
         token_url: "https://login.example/token".to_owned(),
         client_id: "shop".to_owned(),

@@ -53,7 +53,7 @@ fn every_command_of_format_1_converts_and_only_a_peek_is_dropped() {
 }
 
 #[test]
-fn the_rows_of_format_1_convert_from_wherever_a_conversion_stopped() {
+fn format_1_row_conversion_resumes_wherever_it_stopped() {
     for file in ["data_shard_rows.hex", "webhook_rows.hex", "webhook_system_rows.hex"] {
         let mut converted = rows(&format!("format-1/{file}"));
         let (before, mut left) = (converted.state.len(), measure(&converted).unwrap().rows);
@@ -80,7 +80,7 @@ fn the_rows_of_format_1_convert_from_wherever_a_conversion_stopped() {
 }
 
 #[test]
-fn a_converted_entry_makes_the_ids_that_format_1_made() {
+fn converted_entry_generates_the_same_ids_as_format_1() {
     // Format 1 had no event about a new endpoint. Such an event would take the next id of its entry.
     let message_id = |operational_endpoints: usize, format: Option<Format>| {
         let mut shard = Shard::with_acme();
@@ -101,7 +101,7 @@ fn a_converted_entry_makes_the_ids_that_format_1_made() {
 }
 
 #[test]
-fn in_a_converted_entry_any_failed_attempt_may_disable_its_endpoint() {
+fn entry_converted_from_format_1_may_disable_an_endpoint_on_any_failed_attempt() {
     for (term, is_disabled) in [(0, true), (1, false)] {
         let mut shard = Shard::with_acme();
         let (endpoint, message) = (shard.endpoint(catch_all_endpoint()), shard.publish(message("{}")));
@@ -147,7 +147,7 @@ fn values_are_reencrypted_only_at_format_3_and_only_if_they_are_unchanged() {
 }
 
 #[test]
-fn a_layout_is_stored_only_over_the_revision_before_it() {
+fn layout_is_stored_only_on_top_of_the_previous_revision() {
     use onceward_core::{
         cluster::{NodeEntry, NodeId, ShardId},
         layout::{Layout, ReplicaMove},
@@ -176,7 +176,7 @@ fn a_layout_is_stored_only_over_the_revision_before_it() {
 }
 
 #[test]
-fn a_result_says_when_more_is_left_only_at_format_3() {
+fn check_result_has_more_after_only_from_format_3() {
     let mut shard = Shard::with("1/s", 5);
     assert_eq!(shard.check(2).more_after_us, None);
     shard.apply(RaiseFormat { to: Format::THREE }.into());
@@ -186,7 +186,7 @@ fn a_result_says_when_more_is_left_only_at_format_3() {
 }
 
 #[test]
-fn format_3_adds_to_deliveries_jobs_and_refusals() {
+fn format_3_adds_fields_to_deliveries_jobs_and_refusals() {
     let mut shard = Shard::with_acme();
     shard.upgrade_to_format_3();
     let (endpoint, id) = (shard.endpoint(catch_all_endpoint()), shard.publish(message("{}")));
@@ -203,7 +203,7 @@ fn format_3_adds_to_deliveries_jobs_and_refusals() {
 }
 
 #[test]
-fn format_3_adds_to_gates_and_routes() {
+fn format_3_adds_options_to_gates_and_routes() {
     let SystemCommand::PutGate { mut spec, .. } = crate::gates::put("shop", "example.com") else { panic!() };
     assert_eq!(spec.required_format(), None);
     spec.options = GateOptions {

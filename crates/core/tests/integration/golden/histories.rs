@@ -234,7 +234,7 @@ impl History {
 }
 
 #[test]
-fn histories_of_limits_end_as_they_did_in_the_release_of_their_format() {
+fn random_limit_histories_give_the_same_results_as_in_each_formats_release() {
     let line = |(format, seed)| (format!("format {format}, seed {seed}"), History::hash_of(format, seed));
     let runs = (0..40).map(|seed| (Format::TWO, seed)).chain((0..200).map(|seed| (Format::THREE, seed)));
     assert_golden("format-3/histories.hex", &runs.map(line).collect::<Vec<_>>());

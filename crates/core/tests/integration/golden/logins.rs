@@ -11,7 +11,7 @@ use super::{assert_golden, bytes_of};
 use crate::kit::{Shard, round_trip, token_bucket};
 
 #[test]
-fn format_5_resets_only_rates() {
+fn format_5_adds_a_reset_that_applies_only_to_rate_policies() {
     let command = Command::from(ResetCommand { policy: "api".into(), key: "k".into(), only_rates: true });
     assert_eq!(command.required_format(), Format::FIVE);
     let mut shard = Shard::with("1/h", 5);

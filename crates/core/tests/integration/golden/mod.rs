@@ -289,7 +289,7 @@ fn settling() -> (Command, [Reply; 4]) {
 }
 
 #[test]
-fn entries_and_their_replies() {
+fn log_entries_and_replies_match_the_golden_file() {
     let batch = EntryBatch { stamp: ShardTime(1 << 40), commands: commands(), term: 7 };
     let mut lines = vec![("EntryBatch".to_owned(), bytes_of(&batch))];
     let numbered = |what: &str, n: usize, bytes| (format!("{what}-{n:02}"), bytes);
@@ -314,7 +314,7 @@ fn entries_and_their_replies() {
 }
 
 #[test]
-fn queries_and_their_answers() {
+fn queries_and_answers_match_the_golden_file() {
     let change = PolicyChange { name: "api".into(), revision: 7, policy: Some(policy()), restorable: Vec::new() };
     let queries = [
         Query::Policy { name: "api".into() },
@@ -392,7 +392,7 @@ fn queries_and_their_answers() {
 }
 
 #[test]
-fn keys_of_all_tables() {
+fn row_keys_of_all_tables_match_the_golden_file() {
     let lines = [
         ("clock", keys::CLOCK.clone()),
         ("synced_revision", keys::SYNCED_REVISION.clone()),
@@ -426,7 +426,7 @@ fn assert_rows(file: &str, shard: &Shard) {
 }
 
 #[test]
-fn rows_of_a_data_shard() {
+fn data_shard_rows_match_the_golden_file() {
     let mut shard = Shard::data();
     shard.policy("api", policy().spec);
     shard.policy("window", sliding_window("100/h"));
@@ -450,7 +450,7 @@ fn rows_of_a_data_shard() {
 }
 
 #[test]
-fn a_hold_written_before_attempts_could_share_it_is_that_of_one() {
+fn hold_stored_before_holds_were_shared_decodes_with_one_attempt() {
     let mut shard = Shard::with("5000/15min", 15);
     shard.policy("window", sliding_window("100/h"));
     shard.hold_with_id(1, 10, &[("api", "held", 4), ("window", "held", 4)], 5_000_000, Some("id"));
@@ -464,7 +464,7 @@ fn a_hold_written_before_attempts_could_share_it_is_that_of_one() {
 }
 
 #[test]
-fn a_bucket_written_before_there_were_advances_has_none() {
+fn bucket_stored_before_advances_existed_decodes_without_an_advance() {
     let mut shard = Shard::with("5000/15min", 15);
     let (row, bytes) = include_str!("../../golden/before_advances.hex").trim_end().rsplit_once(' ').unwrap();
     let row = bytes_of_hex(row.strip_prefix("state ").unwrap());
@@ -502,12 +502,12 @@ fn shard_with_idempotency_keys() -> Shard {
 }
 
 #[test]
-fn rows_of_idempotency_keys() {
+fn idempotency_rows_match_the_golden_file() {
     assert_rows("idempotency_rows.hex", &shard_with_idempotency_keys());
 }
 
 #[test]
-fn completions_written_before_they_could_publish_are_completions_without_messages() {
+fn completions_stored_before_webhooks_existed_decode_without_messages() {
     let (commands, replies) = (idempotency_commands(), idempotency_replies());
     let shard = shard_with_idempotency_keys();
     let mut older = shard.reopened();
@@ -533,7 +533,7 @@ fn completions_written_before_they_could_publish_are_completions_without_message
 }
 
 #[test]
-fn rows_of_the_system_shard() {
+fn system_shard_rows_match_the_golden_file() {
     let mut shard = Shard::system();
     for command in commands().into_iter().filter(|command| matches!(command, Command::System(_))) {
         shard.apply(command);
@@ -549,7 +549,7 @@ fn rows_of_the_system_shard() {
 }
 
 #[test]
-fn gates() {
+fn gate_commands_and_rows_match_the_golden_file() {
     let put = crate::gates::put("api", "api.example.com");
     let mut shard = Shard::system();
     let Reply::System(stored) = shard.apply(Command::System(put.clone())) else { panic!() };
@@ -582,13 +582,13 @@ fn gates() {
 }
 
 #[test]
-fn rows_of_webhooks() {
+fn webhook_rows_match_the_golden_file() {
     assert_rows("webhook_rows.hex", &webhooks::data_shard());
     assert_rows("webhook_system_rows.hex", &webhooks::system_shard());
 }
 
 #[test]
-fn a_tag_names_its_own_kind() {
+fn every_row_tag_maps_to_the_kind_with_that_prefix() {
     use onceward_core::codec::keys::Kind;
     let known: Vec<(u8, Kind)> = (0..=u8::MAX).filter_map(|tag| Some((tag, Kind::of(&[tag])?))).collect();
     assert!(known.len() >= 46 && known.iter().all(|(tag, kind)| kind.prefix() == [*tag]), "{known:?}");

@@ -63,7 +63,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn nobody_can_tell_which_payloads_were_compressed(
+    fn payload_compression_is_invisible_to_callers_and_receivers(
         texts in [("\\PC{1,40}", 1..200_usize), ("\\PC{1,40}", 1..200_usize)],
         calls in vec((0..3_u8, 0..3_u8, 0..2_usize, any::<bool>()), 1..12),
     ) {

@@ -65,7 +65,7 @@ fn a_completion_is_recognised_whether_or_not_its_node_compressed_it() {
 }
 
 #[test]
-fn format_5_settles_with_messages() {
+fn format_5_adds_messages_to_settlements() {
     let command = |messages| {
         let (account, key, response) = (account("acme"), key("k"), response("paid"));
         let publishing = Outbox { messages, retention_us: 3, ..Outbox::default() };

@@ -286,7 +286,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_a_value_or_an_error(mut bytes in vec(any::<u8>(), 0..300), batch in batch(), flip in any::<prop::sample::Index>()) {
+    fn decoding_arbitrary_bytes_never_panics(mut bytes in vec(any::<u8>(), 0..300), batch in batch(), flip in any::<prop::sample::Index>()) {
         // An almost valid entry gets further into the decoder than random bytes.
         let mut nearly = codec::encode(&batch).to_vec();
         let at = flip.index(nearly.len());
@@ -361,7 +361,7 @@ proptest! {
     }
 
     #[test]
-    fn any_query_is_answered(
+    fn arbitrary_queries_never_panic(
         name in policy_text(),
         number in number(),
         limit in any::<u32>(),
@@ -400,7 +400,7 @@ proptest! {
 }
 
 #[test]
-fn a_fill_whose_window_is_longer_than_any_is_refused() {
+fn fill_with_an_out_of_range_window_fails_to_decode() {
     // The row encoding of a sliding window: its length, its limit, the current sub-window, and the counts.
     let fill = |window_us: u64| codec::encode(&BTreeMap::from([("w", (window_us, 5_u64, u64::MAX, [9_u64; 17]))]));
     assert!(codec::decode::<Fill>(&fill(bounds::WINDOW_US_MAX)).is_ok());
@@ -410,7 +410,7 @@ fn a_fill_whose_window_is_longer_than_any_is_refused() {
 }
 
 #[test]
-fn the_longest_times_at_every_stage_of_a_key_and_at_the_end_of_time_overflow_nothing() {
+fn extreme_ttls_leases_and_stamps_never_overflow_an_idempotency_record() {
     for stamps in [[0, 0, 0], [1, u64::MAX - 1, u64::MAX], [u64::MAX; 3]] {
         for times in [0, 1, u64::MAX - 1, u64::MAX] {
             for on_lease_expiry in [OnLeaseExpiry::Takeover, OnLeaseExpiry::Hold] {
@@ -454,7 +454,7 @@ fn the_longest_times_at_every_stage_of_a_key_and_at_the_end_of_time_overflow_not
 }
 
 #[test]
-fn a_shard_whose_tokens_are_used_up_gives_out_none_twice() {
+fn shard_that_runs_out_of_fencing_tokens_never_reuses_one() {
     let mut shard = Shard::data();
     shard.rows.state.insert(keys::TOKENS.clone(), codec::encode(&(TOKEN_MAX - 1)));
     assert_eq!(shard.start(shard.begin_command("1")), TOKEN_MAX);
@@ -468,7 +468,7 @@ fn a_shard_whose_tokens_are_used_up_gives_out_none_twice() {
 }
 
 #[test]
-fn names_that_no_row_key_can_hold_are_refused_when_they_are_read() {
+fn invalid_account_and_key_names_fail_to_decode() {
     // Encode the command as a peer would.
     let delete = |account: &str, key: &str| codec::encode(&BTreeMap::from([("DeleteRecord", (account, key))]));
     let read = |bytes: Bytes| codec::decode::<Command>(&bytes);

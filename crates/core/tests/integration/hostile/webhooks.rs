@@ -371,7 +371,7 @@ proptest! {
     }
 
     #[test]
-    fn any_query_of_webhooks_is_answered(queries in vec(query(), 1..20), commands in vec(command(), 0..6)) {
+    fn arbitrary_webhook_queries_never_panic(queries in vec(query(), 1..20), commands in vec(command(), 0..6)) {
         let mut shard = shard();
         shard.machine.apply(&mut shard.rows, &batch_of(commands)).unwrap();
         dispatch(&shard).unwrap();
@@ -387,7 +387,7 @@ proptest! {
 }
 
 #[test]
-fn the_longest_times_of_webhooks_at_the_end_of_time_overflow_nothing() {
+fn extreme_durations_and_stamps_never_overflow_in_webhooks() {
     for stamp in [0, u64::MAX - 1, u64::MAX] {
         let mut shard = Shard::data();
         shard.now = stamp;
@@ -416,7 +416,7 @@ fn the_longest_times_of_webhooks_at_the_end_of_time_overflow_nothing() {
 }
 
 #[test]
-fn tries_do_not_wrap() {
+fn delivery_attempt_counter_does_not_wrap() {
     let mut shard = Shard::with_acme();
     let endpoint = shard.endpoint(catch_all_endpoint());
     let message = shard.publish(message("{}"));
@@ -491,7 +491,7 @@ fn longest_outcome() -> DeliveryOutcome {
 }
 
 #[test]
-fn the_size_of_a_command_of_webhooks_is_never_underestimated_and_the_largest_fit_an_entry() {
+fn webhook_command_sizes_are_never_underestimated_and_the_largest_fit_a_log_entry() {
     let request =
         RequestKey { scope: "s".repeat(255), key: Key::parse(&"k".repeat(255)).unwrap(), fingerprint: [255; 32] };
     let longest_uid = AppRef::Uid(name(&"u".repeat(NAME_BYTES_MAX)));
@@ -577,7 +577,7 @@ fn the_size_of_a_command_of_webhooks_is_never_underestimated_and_the_largest_fit
 }
 
 #[test]
-fn the_largest_completion_reaches_every_endpoint_in_its_entry() {
+fn largest_completion_creates_all_its_deliveries_in_one_log_entry() {
     let mut shard = Shard::with_acme();
     let number = COMPLETION_DELIVERIES_MAX / COMPLETION_MESSAGES_MAX;
     let endpoints: Vec<_> = (0..number).map(|_| shard.endpoint(catch_all_endpoint())).collect();

@@ -496,7 +496,7 @@ proptest! {
     })]
 
     #[test]
-    fn idempotency_keys_are_their_reference(steps in steps(), limit in 1_u32..6) {
+    fn idempotency_keys_match_the_reference_model(steps in steps(), limit in 1_u32..6) {
         let mut trial = ModelRun::new();
         for step in &steps {
             trial.step(step);

@@ -419,7 +419,7 @@ proptest! {
     })]
 
     #[test]
-    fn the_limiter_is_its_exact_model(policy in 0..policies().len(), steps in steps()) {
+    fn rate_limiter_matches_the_exact_model(policy in 0..policies().len(), steps in steps()) {
         for (format, ban_ms) in [(Format::THREE, 0), (Format::NEWEST, 0), (Format::NEWEST, 1_500)] {
             let mut trial = ModelRun::new(policy, format, ban_ms);
             // These holds expire, and the newest format has no such holds. `plans_model` tests its holds.
@@ -435,7 +435,7 @@ proptest! {
 
     /// Makes more changes than the shard's history keeps, without touching the bucket's row in between.
     #[test]
-    fn a_window_keeps_its_counts_through_any_number_of_limits_and_denials(
+    fn sliding_window_keeps_its_counts_through_any_number_of_limit_changes_and_denials(
         takes in prop::collection::vec((0_u64..300_000, 1_u64..20), 1..6),
         changes in prop::collection::vec((0_u64..50_000, prop::option::weighted(0.8, 1_u64..100)), 0..100),
         last in 1_u64..100,

@@ -18,7 +18,7 @@ fn ban(shard: &mut Shard, for_us: u64) -> Reply {
 }
 
 #[test]
-fn only_what_a_key_has_spent_owes_a_ban() {
+fn ban_is_triggered_only_by_spent_tokens_not_by_holds_or_reservations() {
     for mut shard in ["token_bucket", "sliding_window"].map(banning) {
         assert!(shard.check(2).allowed && shard.reserve("call", 4, 60 * SECOND).allowed);
         shard.apply(holding(1, 1, item(4, None, None)));
@@ -43,7 +43,7 @@ fn only_what_a_key_has_spent_owes_a_ban() {
 }
 
 #[test]
-fn a_ban_outlasts_plans_edits_and_expiry_and_then_leaves_no_row() {
+fn ban_survives_plan_changes_edits_and_expiry_and_leaves_no_row_when_it_ends() {
     let mut shard = banning("token_bucket");
     ban(&mut shard, 100 * DAY_US);
     shard.assign(Some("pro"));
@@ -56,7 +56,7 @@ fn a_ban_outlasts_plans_edits_and_expiry_and_then_leaves_no_row() {
 }
 
 #[test]
-fn a_ban_waits_until_no_former_leader_can_admit_its_key() {
+fn ban_waits_until_the_previous_leader_can_no_longer_admit_the_key() {
     let mut shard = Shard::opened_at(Format::NEWEST, bucket("100/s", &[]));
     shard.change_leader();
     assert_eq!(ban(&mut shard, SECOND), Reply::Ban(BanReply::Waits));
@@ -126,7 +126,7 @@ fn the_bans_from_before_format_8_are_listed_right_after_the_upgrade() {
 }
 
 #[test]
-fn the_pages_of_several_shards_have_each_ban_once() {
+fn listing_bans_across_shards_returns_each_ban_once() {
     let mut shards = [(); 2].map(|()| banning("token_bucket"));
     let keys = Vec::from_iter((0..2 * bounds::BANS_SEARCHED_MAX).map(|number| format!("Key-{number:05}")));
     // One shard's index needs several scans, and the other's only one.

@@ -14,7 +14,7 @@ fn with_override(rate: Option<(&str, u64)>) -> PolicySpec {
 }
 
 #[test]
-fn a_key_that_switches_to_and_fro_after_a_crash_runs_up_no_debt_for_that() {
+fn switching_plans_repeatedly_after_a_crash_causes_no_debt() {
     let mut shard = Shard::dated(bucket("1/s:40", &[("free", "1/s:40"), ("pro", "1/s:80")]));
     shard.change_leader();
     for plan in ["free", "pro"].into_iter().cycle().take(200) {
@@ -25,7 +25,7 @@ fn a_key_that_switches_to_and_fro_after_a_crash_runs_up_no_debt_for_that() {
 }
 
 #[test]
-fn a_key_that_alternates_between_plans_pays_a_crash_once() {
+fn key_that_alternates_between_plans_pays_the_crash_debit_once() {
     let mut shard = Shard::dated(bucket("1000/min", &[("a", "1000/min"), ("b", "1600/min")]));
     shard.crash_and_recover();
     shard.now += 3 * SECOND;
@@ -33,7 +33,7 @@ fn a_key_that_alternates_between_plans_pays_a_crash_once() {
 }
 
 #[test]
-fn a_debt_waits_until_a_former_leader_is_silent() {
+fn settlement_that_causes_debt_waits_for_the_previous_leaders_lease_to_end() {
     let mut shard = Shard::dated(bucket("1/s:80", &[]));
     shard.reserve("r", 1, 60 * SECOND);
     shard.change_leader();
@@ -46,7 +46,7 @@ fn a_debt_waits_until_a_former_leader_is_silent() {
 }
 
 #[test]
-fn a_settlement_that_fits_beside_a_debit_does_not_wait_and_a_debit_adds_to_a_debt() {
+fn settlement_that_fits_despite_the_debit_does_not_wait_and_debits_add_to_debt() {
     let mut shard = Shard::dated(bucket("1/s:80", &[]));
     shard.reserve("fits", 1, 60 * SECOND);
     shard.reserve("owes", 1, 60 * SECOND);
@@ -60,14 +60,14 @@ fn a_settlement_that_fits_beside_a_debit_does_not_wait_and_a_debit_adds_to_a_deb
 }
 
 #[test]
-fn a_switch_pays_the_advance_of_the_new_plan_once() {
+fn plan_switch_after_a_crash_pays_the_new_plans_advance_once() {
     let mut shard = Shard::dated(bucket("1/s:40", &[("free", "1/s:40"), ("pro", "1/s:80")]));
     shard.crash_and_recover();
     assert_eq!(["free", "pro", "free", "pro"].map(|plan| shard.check_under(plan, 1).remaining), [34, 63, 22, 61]);
 }
 
 #[test]
-fn a_key_without_a_row_takes_its_debit_into_an_assigned_plan() {
+fn key_without_a_row_keeps_its_debit_when_assigned_a_plan() {
     let mut shard = Shard::dated(bucket("1/s:80", &[("small", "1/s:16")]));
     shard.crash_and_recover();
     shard.assign(Some("small"));
@@ -75,7 +75,7 @@ fn a_key_without_a_row_takes_its_debit_into_an_assigned_plan() {
 }
 
 #[test]
-fn a_key_without_a_row_takes_the_least_of_any_plan_into_an_override() {
+fn key_without_a_row_starts_an_override_with_the_lowest_level_of_any_plan() {
     let mut shard = Shard::dated(with_override(None));
     shard.crash_and_recover();
     shard.policy("api", with_override(Some(("1/s", 100))));
@@ -83,7 +83,7 @@ fn a_key_without_a_row_takes_the_least_of_any_plan_into_an_override() {
 }
 
 #[test]
-fn format_3_knows_only_the_assigned_plan_of_a_key_that_gets_an_override() {
+fn format_3_considers_only_the_assigned_plan_when_a_key_gets_an_override() {
     for (format, remaining) in [(Format::THREE, 100), (Format::NEWEST, 70)] {
         let mut spec = bucket("1/s:4", &[("pro", "1/s:80")]);
         let mut shard = Shard::dated_at(format, spec.clone());
@@ -95,7 +95,7 @@ fn format_3_knows_only_the_assigned_plan_of_a_key_that_gets_an_override() {
 }
 
 #[test]
-fn a_key_without_a_row_leaves_an_override_under_the_plan_that_it_names_next() {
+fn key_without_a_row_uses_the_plan_of_its_next_check_when_its_override_is_removed() {
     for (crashes, remaining) in [(1, 35), (2, 32)] {
         let mut shard = Shard::dated(with_override(Some(("1/s", 40))));
         for left in (0..crashes).rev() {
@@ -107,7 +107,7 @@ fn a_key_without_a_row_leaves_an_override_under_the_plan_that_it_names_next() {
 }
 
 #[test]
-fn a_key_with_a_row_leaves_an_override_under_the_plan_that_it_had() {
+fn key_with_a_row_returns_to_its_previous_plan_when_its_override_is_removed() {
     let mut shard = Shard::dated(with_override(Some(("1/s", 40))));
     shard.check_under("pro", 30);
     shard.crash_and_recover();
@@ -116,7 +116,7 @@ fn a_key_with_a_row_leaves_an_override_under_the_plan_that_it_had() {
 }
 
 #[test]
-fn an_edit_keeps_the_debit_of_each_plan_and_adds_none() {
+fn policy_edit_keeps_each_plans_debit_and_adds_none() {
     for (before, remaining) in [("1/s:80", 70), ("1/s:4", 80)] {
         let mut shard = Shard::dated(bucket("1/s:4", &[("pro", before)]));
         shard.crash_and_recover();
@@ -126,7 +126,7 @@ fn an_edit_keeps_the_debit_of_each_plan_and_adds_none() {
 }
 
 #[test]
-fn a_row_whose_plan_is_not_known_stays_for_a_day() {
+fn bucket_row_with_an_unknown_plan_is_kept_for_a_day() {
     for (plans, rows) in [(&[("pro", "1/s:80")][..], [1, 0]), (&[], [0, 0])] {
         let mut shard = Shard::dated(PolicySpec {
             overrides: with_override(Some(("1/s", 40))).overrides,
@@ -139,7 +139,7 @@ fn a_row_whose_plan_is_not_known_stays_for_a_day() {
 }
 
 #[test]
-fn a_row_whose_plan_is_not_known_stays_beyond_a_day_until_it_is_full() {
+fn bucket_row_with_an_unknown_plan_is_kept_beyond_a_day_until_it_is_full() {
     let mut shard = Shard::dated(with_override(None));
     shard.crash_and_recover();
     shard.policy("api", with_override(Some(("1/30d", 100))));

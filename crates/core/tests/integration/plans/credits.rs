@@ -25,7 +25,7 @@ fn added(credits: u64, is_new: bool) -> CreditsReply {
 }
 
 #[test]
-fn a_key_uses_its_allowance_then_its_credits_then_its_overage_and_keeps_its_credits() {
+fn key_spends_allowance_then_credits_then_overage_and_unspent_credits_carry_over() {
     let mut shard = Shard::dated(quota("10/day+5", &[]));
     shard.add_credits("a", 20, None);
     let result = shard.check(13);
@@ -40,7 +40,7 @@ fn a_key_uses_its_allowance_then_its_credits_then_its_overage_and_keeps_its_cred
 }
 
 #[test]
-fn an_unlimited_overage_refuses_nothing_and_belongs_to_its_plan_or_its_key() {
+fn unlimited_overage_never_denies_and_applies_only_to_its_plan_or_key() {
     let plans = [("pro", "10/day+unlimited"), ("free", "10/day")];
     let mut shard = Shard::dated(quota("10/day+1", &plans));
     assert_eq!(
@@ -59,7 +59,7 @@ fn an_unlimited_overage_refuses_nothing_and_belongs_to_its_plan_or_its_key() {
 }
 
 #[test]
-fn an_estimate_leaves_no_overage_and_no_spent_credit_and_changes_no_earlier_unit() {
+fn settling_below_the_estimate_undoes_its_overage_and_spent_credits() {
     let mut shard = Shard::dated(quota("10/day+unlimited", &[("pro", "100/day")]));
     shard.add_credits("a", 5, None);
     shard.reserve("1", 50, SECOND);
@@ -74,7 +74,7 @@ fn an_estimate_leaves_no_overage_and_no_spent_credit_and_changes_no_earlier_unit
 }
 
 #[test]
-fn reservations_and_holds_that_have_taken_the_credits_are_worth_waiting_for() {
+fn denial_has_a_retry_after_if_reservations_or_holds_took_the_credits() {
     let mut shard = Shard::dated(quota("0/day", &[]));
     shard.add_credits("a", 5, None);
     shard.apply(holding(1, 1, item(4, None, None)));
@@ -87,7 +87,7 @@ fn reservations_and_holds_that_have_taken_the_credits_are_worth_waiting_for() {
 }
 
 #[test]
-fn a_plan_without_an_allowance_is_paid_by_credits_alone_and_they_pay_its_debt_first() {
+fn plan_without_an_allowance_uses_only_credits_and_new_credits_pay_its_debt_first() {
     let mut shard = Shard::dated(quota("0/day", &[]));
     let refused = shard.check(1);
     assert_eq!(
@@ -105,7 +105,7 @@ fn a_plan_without_an_allowance_is_paid_by_credits_alone_and_they_pay_its_debt_fi
 }
 
 #[test]
-fn a_debt_beyond_the_cap_is_paid_before_the_next_admission() {
+fn debt_beyond_the_overage_cap_must_be_paid_before_the_next_admission() {
     let mut shard = Shard::dated(quota("10/day+5", &[]));
     shard.reserve("1", 1, SECOND);
     shard.settle_at("1", 38);
@@ -121,7 +121,7 @@ fn a_debt_beyond_the_cap_is_paid_before_the_next_admission() {
 }
 
 #[test]
-fn credits_come_back_from_a_period_that_has_ended_and_from_before_a_reset() {
+fn unused_reserved_credits_are_returned_after_the_period_ends_or_a_reset() {
     for is_reset in [false, true] {
         let mut shard = Shard::dated(quota_keeping_periods(9, "10/day", &[]));
         shard.add_credits("a", 20, None);
@@ -152,7 +152,7 @@ fn a_late_settlement_lowers_the_debt_of_its_period_before_it_returns_credits() {
 }
 
 #[test]
-fn the_credits_that_expire_first_are_spent_first_and_the_rest_of_them_is_lost() {
+fn credits_are_spent_in_order_of_expiry_and_expired_ones_are_lost() {
     let mut shard = Shard::dated(quota("0/day", &[]));
     for (id, expires_ms) in [("a", None), ("b", Some(DATE_MS + 2 * DAY_MS)), ("c", Some(DATE_MS + DAY_MS))] {
         shard.add_credits(id, 10, expires_ms);
@@ -174,7 +174,7 @@ fn the_credits_that_expire_first_are_spent_first_and_the_rest_of_them_is_lost() 
 }
 
 #[test]
-fn a_wait_counts_only_on_credits_that_last() {
+fn retry_after_counts_only_credits_that_will_not_have_expired() {
     for (expires_ms, is_told) in [(DATE_MS + DAY_MS / 2, false), (DATE_MS + 2 * DAY_MS, true)] {
         let mut shard = Shard::dated(quota("10/day", &[]));
         shard.check(10);
@@ -184,7 +184,7 @@ fn a_wait_counts_only_on_credits_that_last() {
 }
 
 #[test]
-fn an_id_adds_credits_once_for_as_long_as_its_policy_exists() {
+fn adding_credits_is_idempotent_by_id_for_the_life_of_the_policy() {
     let (mut shard, later) = (Shard::dated(quota("1/day", &[])), Some(DATE_MS + DAY_MS));
     assert_eq!([(); 2].map(|()| shard.add_credits("a", 5, later)), [added(5, true), added(5, false)]);
     shard.idle(100 * DAY_US);
@@ -220,7 +220,7 @@ fn credits_are_bounded_and_need_a_quota_with_a_date_and_format_4() {
 }
 
 #[test]
-fn credits_outlast_a_reset_a_denial_and_another_algorithm() {
+fn credits_survive_a_reset_a_denial_and_an_algorithm_change() {
     let spec = || quota("deny", &[("pro", "1/day+1")]);
     let mut shard = Shard::dated(spec());
     shard.add_credits("a", 5, None);
@@ -236,7 +236,7 @@ fn credits_outlast_a_reset_a_denial_and_another_algorithm() {
 }
 
 #[test]
-fn a_key_that_changes_its_source_all_the_time_keeps_its_sums_and_a_small_row() {
+fn alternating_between_allowance_credits_and_overage_keeps_totals_right_and_the_row_small() {
     let mut shard = Shard::dated(quota_keeping_periods(1, "0/day+unlimited", &[("pro", "1000/day")]));
     let mut sizes = Vec::new();
     for round in 0..4 * SOURCES_MAX {
@@ -251,7 +251,7 @@ fn a_key_that_changes_its_source_all_the_time_keeps_its_sums_and_a_small_row() {
 }
 
 #[test]
-fn a_row_keeps_nothing_of_calls_that_are_over() {
+fn quota_row_does_not_grow_with_settled_reservations() {
     let mut shard = Shard::dated(quota("0/month+unlimited", &[]));
     shard.add_credits("a", 5, None);
     let mut estimate = |id: &str, cost| {
@@ -276,7 +276,7 @@ fn a_row_keeps_nothing_of_calls_that_are_over() {
 }
 
 #[test]
-fn a_row_that_has_only_overage_is_kept_and_a_plain_quota_tells_of_none() {
+fn row_with_only_overage_is_kept_and_a_plain_quota_reports_no_overage() {
     let mut shard = Shard::dated(quota("0/month+5", &[("pro", "9/month")]));
     shard.check(3);
     shard.idle(2 * DAY_US);

@@ -24,7 +24,7 @@ fn with_70_used(format: Format) -> Shard {
 }
 
 #[test]
-fn a_leap_of_the_clocks_either_way_changes_neither_the_date_nor_the_offsets_of_a_zone() {
+fn large_wall_clock_jump_changes_neither_the_date_nor_zone_offsets() {
     for wrong_ms in [DATE_MS + TEN_YEARS_MS, DATE_MS + DATE_LEAP_MS_MAX + 1, DATE_MS - TEN_YEARS_MS] {
         let mut shard = with_70_used(Format::NEWEST);
         shard.apply(setting_date(wrong_ms, zone("UTC", 3_600)));
@@ -35,7 +35,7 @@ fn a_leap_of_the_clocks_either_way_changes_neither_the_date_nor_the_offsets_of_a
 }
 
 #[test]
-fn the_date_follows_the_clocks_for_half_a_year_and_further_at_an_order() {
+fn date_follows_the_wall_clock_up_to_half_a_year_and_further_only_on_operator_order() {
     let mut shard = with_70_used(Format::NEWEST);
     shard.set_date(DATE_MS + DATE_LEAP_MS_MAX);
     assert_eq!(usage_and_period_start(&mut shard), (0, 180));
@@ -44,7 +44,7 @@ fn the_date_follows_the_clocks_for_half_a_year_and_further_at_an_order() {
 }
 
 #[test]
-fn a_restart_with_a_clock_that_has_leapt_renews_no_quota() {
+fn restart_after_a_wall_clock_jump_renews_no_quota() {
     let mut shard = with_70_used(Format::NEWEST);
     shard.now += TEN_YEARS_MS * 1_000;
     shard.change_leader();
@@ -54,7 +54,7 @@ fn a_restart_with_a_clock_that_has_leapt_renews_no_quota() {
 }
 
 #[test]
-fn a_new_zone_is_known_while_the_clocks_are_refused() {
+fn new_time_zone_is_accepted_even_while_the_wall_clock_is_rejected() {
     let mut shard = with_70_used(Format::NEWEST);
     shard.apply(setting_date(DATE_MS + TEN_YEARS_MS, zone("Etc/GMT", 0)));
     shard.policy(
@@ -65,7 +65,7 @@ fn a_new_zone_is_known_while_the_clocks_are_refused() {
 }
 
 #[test]
-fn a_count_from_the_future_lasts_until_the_period_ends_to_which_the_date_was_set_back() {
+fn usage_under_a_future_date_counts_until_the_corrected_period_ends() {
     for (ahead_ms, is_asked) in [(DAY_MS, true), (100 * DAY_MS, true), (100 * DAY_MS, false)] {
         let mut shard = Shard::dated(quota("100/day", &[]));
         shard.set_date(DATE_MS + ahead_ms);
@@ -87,7 +87,7 @@ fn a_count_from_the_future_lasts_until_the_period_ends_to_which_the_date_was_set
 }
 
 #[test]
-fn a_key_that_was_not_used_under_the_wrong_date_has_its_count_again() {
+fn key_unused_under_a_wrong_date_gets_its_count_back_after_the_correction() {
     let mut shard = with_70_used(Format::NEWEST);
     shard.set_date(DATE_MS + 100 * DAY_MS);
     assert_eq!(usage_and_period_start(&mut shard), (0, 100));
@@ -96,7 +96,7 @@ fn a_key_that_was_not_used_under_the_wrong_date_has_its_count_again() {
 }
 
 #[test]
-fn an_order_moves_no_date_back_that_is_about_right() {
+fn operator_order_does_not_set_back_a_date_that_is_nearly_right() {
     let mut shard = Shard::dated(quota("100/day", &[]));
     shard.check(70);
     shard.order_date(DATE_MS - DATE_AHEAD_MS_MAX);
@@ -104,7 +104,7 @@ fn an_order_moves_no_date_back_that_is_about_right() {
 }
 
 #[test]
-fn a_date_that_has_leapt_at_format_3_is_set_right_after_the_rise() {
+fn date_that_jumped_at_format_3_can_be_corrected_after_the_upgrade() {
     let mut shard = Shard::dated_at(Format::THREE, quota("100/day", &[]));
     shard.set_date(DATE_MS + TEN_YEARS_MS);
     shard.check(70);
@@ -116,7 +116,7 @@ fn a_date_that_has_leapt_at_format_3_is_set_right_after_the_rise() {
 }
 
 #[test]
-fn a_count_outlasts_several_edits_under_a_wrong_date() {
+fn usage_survives_several_policy_edits_under_a_wrong_date() {
     for (rates, begins_on) in [(["200/day", "300/day"], 0), (["200/month", "300/month"], -24)] {
         let mut shard = Shard::dated(quota("100/day", &[]));
         shard.set_date(DATE_MS + 100 * DAY_MS);

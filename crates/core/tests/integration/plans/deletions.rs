@@ -85,7 +85,7 @@ impl SystemAndDataShards {
 }
 
 #[test]
-fn a_restore_brings_all_back_and_what_was_under_way_has_ended() {
+fn restoring_a_policy_brings_back_its_data_with_pending_leases_and_holds_ended() {
     let mut both = SystemAndDataShards::new();
     both.data.reserve_priced("r", 20, 2);
     both.data.apply(holding(1, 1, item(7, None, None)));
@@ -104,7 +104,7 @@ fn a_restore_brings_all_back_and_what_was_under_way_has_ended() {
 }
 
 #[test]
-fn a_new_policy_of_the_name_starts_empty_and_neither_loses_anything() {
+fn new_policy_with_a_deleted_name_starts_empty_and_both_keep_their_own_data() {
     for misses_deletion in [false, true] {
         let mut both = SystemAndDataShards::new();
         both.delete();
@@ -123,7 +123,7 @@ fn a_new_policy_of_the_name_starts_empty_and_neither_loses_anything() {
 }
 
 #[test]
-fn a_flood_of_deletions_keeps_the_first_and_nothing_stays_in_the_end() {
+fn many_deletions_keep_the_first_policy_restorable_and_leave_no_rows_in_the_end() {
     for purges in [false, true] {
         let mut both = SystemAndDataShards::new();
         for _ in 0..2 * RESTORABLE_MAX {
@@ -146,7 +146,7 @@ fn a_flood_of_deletions_keeps_the_first_and_nothing_stays_in_the_end() {
 }
 
 #[test]
-fn a_deleted_policy_knows_whether_it_was_the_last_and_gets_its_owner_back() {
+fn deleted_policy_records_whether_it_is_the_latest_and_regains_its_owner_on_restore() {
     let mut both = SystemAndDataShards::new();
     let set_owner = |owner: Option<&str>| {
         let (section, name) = ("policies".into(), "api".into());

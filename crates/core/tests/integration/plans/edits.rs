@@ -37,7 +37,7 @@ fn use_up(shard: &mut Shard) {
 }
 
 #[test]
-fn a_longer_unit_keeps_the_count_until_its_own_period_ends() {
+fn edit_to_a_longer_period_keeps_the_count_until_the_new_period_ends() {
     let edit = |shard: &mut Shard| shard.policy("api", quota("100/month", &[]));
     for mut shard in with_and_without_row_writes(quota("100/day", &[]), &[&use_up, &edit, &|it| it.now += 2 * DAY_US]) {
         shard.expire();
@@ -47,7 +47,7 @@ fn a_longer_unit_keeps_the_count_until_its_own_period_ends() {
 }
 
 #[test]
-fn a_shorter_unit_keeps_the_count_only_until_its_own_period_ends() {
+fn edit_to_a_shorter_period_keeps_the_count_only_until_the_new_period_ends() {
     let edit = |shard: &mut Shard| shard.policy("api", quota("10/day", &[]));
     for mut shard in with_and_without_row_writes(quota("300/month", &[]), &[&use_up, &edit]) {
         assert_eq!(shard.check(1).retry_after_us, Some(DAY_US));
@@ -57,7 +57,7 @@ fn a_shorter_unit_keeps_the_count_only_until_its_own_period_ends() {
 }
 
 #[test]
-fn a_move_to_the_west_brings_no_month_back() {
+fn moving_the_time_zone_west_does_not_reopen_the_previous_month() {
     let february = |shard: &mut Shard| shard.now += UNTIL_FEBRUARY_US + HOUR_US;
     let west = |shard: &mut Shard| move_to(shard, "Pacific/Honolulu", -10);
     for mut shard in with_and_without_row_writes(
@@ -70,7 +70,7 @@ fn a_move_to_the_west_brings_no_month_back() {
 }
 
 #[test]
-fn a_move_to_the_east_bills_no_month_again() {
+fn moving_the_time_zone_east_and_back_does_not_renew_a_month_twice() {
     let last_hour = |shard: &mut Shard| shard.now += UNTIL_FEBRUARY_US - HOUR_US;
     let east = |shard: &mut Shard| move_to(shard, "Asia/Tokyo", 9);
     for mut shard in with_and_without_row_writes(quota("100/month", &[]), &[&use_up, &last_hour, &east]) {
@@ -82,7 +82,7 @@ fn a_move_to_the_east_bills_no_month_again() {
 }
 
 #[test]
-fn a_raised_limit_erases_no_debt_that_was_carried_before() {
+fn raising_the_limit_does_not_erase_debt_carried_from_earlier_periods() {
     let overshoot = |shard: &mut Shard| {
         shard.reserve("r", 1, SECOND);
         shard.settle_at("r", 350);
@@ -96,7 +96,7 @@ fn a_raised_limit_erases_no_debt_that_was_carried_before() {
 }
 
 #[test]
-fn a_row_of_format_3_follows_an_edit_that_comes_before_it_is_read_again() {
+fn format_3_quota_row_applies_an_edit_made_before_its_next_read() {
     let mut shard = Shard::dated_at(Format::THREE, quota("100/day", &[]));
     use_up(&mut shard);
     shard.apply(RaiseFormat { to: Format::NEWEST }.into());
@@ -106,7 +106,7 @@ fn a_row_of_format_3_follows_an_edit_that_comes_before_it_is_read_again() {
 }
 
 #[test]
-fn a_row_follows_more_edits_than_its_shard_remembers() {
+fn quota_count_survives_more_edits_than_the_edit_history_holds() {
     let mut shard = Shard::dated(quota("100/month", &[]));
     use_up(&mut shard);
     for edit in 0..2 * bounds::QUOTA_EDITS_MAX {
@@ -119,7 +119,7 @@ fn a_row_follows_more_edits_than_its_shard_remembers() {
 }
 
 #[test]
-fn a_row_keeps_an_edit_that_its_shard_forgets() {
+fn quota_row_keeps_the_effect_of_an_edit_dropped_from_the_history() {
     let mut shard = Shard::dated(quota("100/day", &[]));
     use_up(&mut shard);
     for edit in 0..=bounds::QUOTA_EDITS_MAX {
@@ -132,7 +132,7 @@ fn a_row_keeps_an_edit_that_its_shard_forgets() {
 }
 
 #[test]
-fn the_periods_before_an_edit_pay_a_debt_by_the_limit_of_the_plan() {
+fn periods_before_an_edit_pay_debt_with_the_plans_old_limit() {
     let mut shard = Shard::dated(quota("10/day", &[("pro", "100/day")]));
     shard.assign(Some("pro"));
     shard.reserve("r", 1, SECOND);
@@ -143,7 +143,7 @@ fn the_periods_before_an_edit_pay_a_debt_by_the_limit_of_the_plan() {
 }
 
 #[test]
-fn newer_offsets_of_a_zone_renew_no_count_twice() {
+fn updated_zone_offsets_do_not_renew_a_quota_twice() {
     let mut shard = Shard::dated(quota("100/day", &[]));
     shard.check(70);
     shard.apply(setting_date(DATE_MS, zone("UTC", -3_600)));

@@ -13,7 +13,7 @@ fn month(shard: &Shard, month: u8) -> (usize, bool) {
 }
 
 #[test]
-fn two_periods_of_a_key_that_come_up_together_both_stay_listed() {
+fn two_periods_of_a_key_that_are_due_together_both_stay_listed() {
     for format in [Format::SEVEN, Format::NEWEST] {
         let mut shard = Shard::dated_at(format, quota_keeping_periods(9, "10/month", &[]));
         for (request_id, days) in [("january", 10), ("february", 40)] {
@@ -26,7 +26,7 @@ fn two_periods_of_a_key_that_come_up_together_both_stay_listed() {
 }
 
 #[test]
-fn a_month_that_the_date_has_jumped_over_is_complete_only_when_its_debts_are_paid() {
+fn month_skipped_by_a_date_jump_is_complete_only_after_debt_payments_are_recorded() {
     let mut shard = Shard::dated(quota_keeping_periods(9, "10/month+50", &[]));
     shard.reserve("r", 1, SECOND);
     shard.settle_at("r", 500);
@@ -53,7 +53,7 @@ fn a_month_with_an_open_period_that_has_no_tally_is_never_complete() {
 }
 
 #[test]
-fn a_key_that_is_used_just_after_skipped_periods_have_paid_its_debt_keeps_all_its_lines() {
+fn key_used_right_after_skipped_periods_paid_its_debt_keeps_all_its_periods() {
     let mut shard = Shard::dated(quota_keeping_periods(900, "10/day+50", &[]));
     shard.reserve("r", 1, SECOND);
     shard.settle_at("r", 200);

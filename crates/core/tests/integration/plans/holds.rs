@@ -43,7 +43,7 @@ fn a_hold_waits_for_its_outcome_and_a_retry_shares_it() {
 }
 
 #[test]
-fn an_admission_is_known_until_it_is_forgotten_and_a_question_fences_an_attempt() {
+fn decider_remembers_an_admission_until_told_to_forget_and_a_fence_aborts_an_attempt() {
     let mut shard = Shard::dated(quota("10/month", &[]));
     assert_eq!(shard.apply(FenceCommand { attempt: 7 }.into()), Reply::Fence(false));
     shard.apply(ForgetOutcome { attempt: 7 }.into());
@@ -79,7 +79,7 @@ fn a_hold_has_a_bounded_number_of_attempts() {
 }
 
 #[test]
-fn a_check_waits_for_a_hold_only_if_nothing_else_is_in_its_way() {
+fn check_waits_for_a_hold_only_if_it_would_fit_without_the_hold() {
     let rates = [bucket("10/day", &[]), window("10/day"), quota("10/day", &[])];
     let with_leases =
         rates.iter().chain([&slots("10", &[])]).map(|spec| (spec.clone(), Some(SECOND))).collect::<Vec<_>>();
@@ -93,7 +93,7 @@ fn a_check_waits_for_a_hold_only_if_nothing_else_is_in_its_way() {
 }
 
 #[test]
-fn only_the_same_check_shares_a_hold() {
+fn hold_is_shared_only_by_retries_of_the_same_check() {
     let mut shard = Shard::dated(quota("10/month", &[]));
     let items = vec![item(3, None, None), CheckItem::new("api", "other", 1)];
     let hold = HoldCommand { id: HoldId(1), attempt: 7, decider: ShardId(2), items, request_id: Some("1".into()) };
@@ -122,7 +122,7 @@ fn a_hold_is_overdue_a_second_after_its_oldest_attempt() {
 }
 
 #[test]
-fn a_fence_stands_for_a_day_although_its_attempt_was_admitted_and_forgotten() {
+fn fence_lasts_a_day_even_if_its_attempt_was_admitted_and_forgotten() {
     let mut shard = Shard::dated(quota("10/month", &[]));
     shard.apply(deciding(7));
     shard.apply(ForgetOutcome { attempt: 7 }.into());

@@ -9,7 +9,7 @@ fn lines(shard: &Shard) -> Vec<[u64; 3]> {
 }
 
 #[test]
-fn a_reservation_that_expires_costs_what_it_has_named_and_can_still_be_settled() {
+fn expired_reservation_is_charged_its_expiry_cost_and_can_still_be_settled() {
     let mut shard = Shard::dated(quota_keeping_periods(9, "100/day+unlimited", &[]));
     shard.now += DAY_US - 10 * SECOND;
     ["a", "b"].into_iter().for_each(|id| shard.reserve_priced(id, 640, 40));
@@ -27,7 +27,7 @@ fn a_reservation_that_expires_costs_what_it_has_named_and_can_still_be_settled()
 }
 
 #[test]
-fn a_tenant_cannot_name_what_the_lease_of_its_service_costs() {
+fn tenant_cannot_set_the_expiry_cost_of_a_services_lease() {
     let mut shard = Shard::dated(quota_keeping_periods(9, "100/day", &[]));
     shard.reserve_priced("a", 50, 0);
     let mut of_service = item(50, None, Some(SECOND));
@@ -38,7 +38,7 @@ fn a_tenant_cannot_name_what_the_lease_of_its_service_costs() {
 }
 
 #[test]
-fn an_estimate_leaves_no_overage_behind_a_purchase_an_upgrade_or_midnight() {
+fn settled_estimate_leaves_no_overage_after_a_purchase_a_plan_upgrade_or_midnight() {
     for (is_upgrade, expected) in [(false, [70_500, 29_500, 0, 0]), (true, [0; 4])] {
         let mut shard = Shard::dated(quota_keeping_periods(9, "1000/day+unlimited", &[("pro", "50000/day")]));
         shard.reserve("r", 64_000, HOUR_US);
@@ -62,7 +62,7 @@ fn an_estimate_leaves_no_overage_behind_a_purchase_an_upgrade_or_midnight() {
 }
 
 #[test]
-fn a_line_shows_the_debt_that_it_began_with() {
+fn period_shows_the_debt_carried_into_it() {
     let mut shard = Shard::dated(quota_keeping_periods(9, "1000/day+100", &[]));
     shard.reserve("r", 1, SECOND);
     shard.settle_at("r", 1_400);
@@ -85,7 +85,7 @@ fn without_an_allowance_the_overage_of_each_period_pays_a_debt() {
 }
 
 #[test]
-fn periods_that_the_date_jumps_over_pay_a_debt_as_those_that_pass() {
+fn periods_skipped_by_a_date_jump_pay_debt_like_periods_that_pass_normally() {
     let idle_key = |format, (rate, cost): (&str, u64), has_jump: bool| {
         let mut shard = Shard::dated_at(format, quota_keeping_periods(200, rate, &[]));
         shard.reserve("r", 100, SECOND);
@@ -108,7 +108,7 @@ fn periods_that_the_date_jumps_over_pay_a_debt_as_those_that_pass() {
 }
 
 #[test]
-fn an_idle_key_pays_its_debt_in_each_period_even_if_none_is_kept() {
+fn idle_key_pays_its_debt_in_each_period_even_if_no_periods_are_kept() {
     for is_edited in [false, true] {
         let mut shard = Shard::dated(quota("0/day+1000", &[]));
         shard.reserve("r", 1, SECOND);
@@ -122,7 +122,7 @@ fn an_idle_key_pays_its_debt_in_each_period_even_if_none_is_kept() {
 }
 
 #[test]
-fn an_overage_that_was_taken_away_pays_no_debt() {
+fn overage_removed_from_the_policy_no_longer_pays_debt() {
     let mut shard = Shard::dated(quota("0/day+1000", &[]));
     shard.reserve("r", 1, SECOND);
     shard.settle_at("r", 5_100);
@@ -134,7 +134,7 @@ fn an_overage_that_was_taken_away_pays_no_debt() {
 }
 
 #[test]
-fn each_period_of_an_idle_key_pays_its_debt_by_the_cap_that_it_ends_with() {
+fn each_idle_period_pays_debt_up_to_the_overage_cap_in_force_at_its_end() {
     for caps in [[1_000, 1_000, 10], [10, 1_000, 10], [1_000, 10, 0], [1_000, 0, 500]] {
         let mut shard = Shard::dated(quota("0/day+1", &[]));
         shard.reserve("r", 1, SECOND);
@@ -150,7 +150,7 @@ fn each_period_of_an_idle_key_pays_its_debt_by_the_cap_that_it_ends_with() {
 }
 
 #[test]
-fn a_new_billing_day_begins_no_period_before_the_last_has_ended() {
+fn changing_the_anchor_does_not_make_periods_overlap() {
     let mut shard = Shard::dated(quota_keeping_periods(9, "100/month", &[]));
     shard.check(5);
     (0..2).for_each(|_| shard.idle(8 * DAY_US));
@@ -162,7 +162,7 @@ fn a_new_billing_day_begins_no_period_before_the_last_has_ended() {
 }
 
 #[test]
-fn a_month_that_has_lost_a_period_is_never_complete() {
+fn export_of_a_month_with_a_discarded_period_is_never_marked_complete() {
     let state = |shard: &Shard| Some(shard.periods_page(JANUARY, None, 9)).map(|it| (it.is_complete, it.has_lost));
     for format in [Format::FOUR, Format::NEWEST] {
         let mut shard = Shard::dated_at(format, quota_keeping_periods(30, "100/day", &[]));

@@ -37,7 +37,7 @@ fn an_expired_reservation_counts_as_spent_until_a_late_settle_corrects_it() {
 }
 
 #[test]
-fn what_comes_back_goes_to_the_period_or_sub_window_that_was_charged() {
+fn unused_tokens_return_to_the_period_or_sub_window_that_was_charged() {
     for (spec, lease_us, later_us) in [(window("10/min"), SECOND, 120 * SECOND), (quota("10/day", &[]), DAY_US, DAY_US)]
     {
         let mut shard = Shard::dated(spec);
@@ -64,7 +64,7 @@ fn a_window_pays_a_debt_at_its_rate() {
 }
 
 #[test]
-fn a_debt_outlasts_a_change_of_the_algorithm_or_the_window() {
+fn debt_survives_a_change_of_algorithm_or_window_length() {
     let specs = [window("100/s"), window("200/2s"), bucket("100/s", &[])];
     for (from, to) in [(0, 1), (0, 2), (2, 0)] {
         let mut shard = Shard::dated(specs[from].clone());
@@ -79,7 +79,7 @@ fn a_debt_outlasts_a_change_of_the_algorithm_or_the_window() {
 }
 
 #[test]
-fn a_debt_outlasts_a_change_of_the_algorithm_while_its_plan_is_denied() {
+fn debt_survives_a_change_of_algorithm_while_its_plan_is_denied() {
     for [from, to] in [["sliding_window", "token_bucket"], ["token_bucket", "sliding_window"]] {
         let mut shard = Shard::dated(draft(from, "100/s", &[("old", "100/s")]).check().unwrap());
         shard.assign(Some("old"));
@@ -93,7 +93,7 @@ fn a_debt_outlasts_a_change_of_the_algorithm_while_its_plan_is_denied() {
 }
 
 #[test]
-fn reservations_save_up_no_tokens() {
+fn reservations_cannot_be_used_to_stockpile_tokens() {
     for spec in [bucket("100/s", &[]), window("100/s")] {
         for lease_us in [60 * SECOND, SECOND / 10] {
             let mut shard = Shard::dated(spec.clone());
@@ -112,7 +112,7 @@ fn reservations_save_up_no_tokens() {
 }
 
 #[test]
-fn a_window_that_becomes_a_smaller_bucket_gains_nothing_by_what_comes_back() {
+fn returned_tokens_do_not_overfill_a_window_changed_to_a_smaller_bucket() {
     let mut shard = Shard::dated(window("100/h"));
     shard.reserve("r", 40, DAY_US);
     shard.check(60);
@@ -134,7 +134,7 @@ fn an_estimate_that_is_settled_in_the_next_period_lowers_the_debt_that_it_has_ca
 }
 
 #[test]
-fn a_lease_of_format_3_is_charged_once_after_the_rise() {
+fn format_3_lease_is_charged_once_after_the_format_upgrade() {
     use onceward_core::format::{Format, RaiseFormat};
     for spec in [window("100/h"), bucket("1/day:100", &[]), quota("100/day", &[])] {
         let mut shard = Shard::dated_at(Format::THREE, spec);
@@ -148,7 +148,7 @@ fn a_lease_of_format_3_is_charged_once_after_the_rise() {
 }
 
 #[test]
-fn more_leases_than_a_bucket_has_grants_lose_no_refund_and_no_slot() {
+fn very_many_leases_on_one_key_lose_no_refund_and_no_slot() {
     let many = 2 * GRANTS_MAX as u64;
     for spec in [bucket(&format!("1/day:{many}"), &[]), slots(&many.to_string(), &[])] {
         let mut shard = Shard::dated(spec);
@@ -161,7 +161,7 @@ fn more_leases_than_a_bucket_has_grants_lose_no_refund_and_no_slot() {
 }
 
 #[test]
-fn each_lease_expires_by_itself_and_is_never_revived() {
+fn each_lease_expires_independently_and_cannot_be_revived() {
     let mut shard = Shard::dated(slots("2", &[]));
     shard.reserve("left", 1, 32 * SECOND);
     shard.reserve("kept", 1, 32 * SECOND);
@@ -175,7 +175,7 @@ fn each_lease_expires_by_itself_and_is_never_revived() {
 }
 
 #[test]
-fn a_lowered_limit_evicts_nobody() {
+fn lowering_a_concurrency_limit_keeps_existing_leases() {
     let mut shard = Shard::dated(slots("2", &[]));
     shard.reserve("a", 1, SECOND);
     shard.reserve("b", 1, SECOND);
@@ -189,7 +189,7 @@ fn a_lowered_limit_evicts_nobody() {
 }
 
 #[test]
-fn a_rate_a_quota_and_a_slot_are_taken_together_or_not_at_all_and_each_is_settled_by_itself() {
+fn rate_quota_and_slot_are_taken_atomically_and_settled_separately() {
     let mut shard = Shard::dated(slots("1", &[]));
     shard.policy("rate", bucket("10/day", &[]));
     shard.policy("quota", quota("10/day", &[]));
@@ -219,7 +219,7 @@ fn a_rate_a_quota_and_a_slot_are_taken_together_or_not_at_all_and_each_is_settle
 }
 
 #[test]
-fn a_request_id_has_one_lease_under_each_policy_and_not_under_any_number_of_them() {
+fn request_id_gets_one_lease_per_policy_under_a_limited_number_of_policies() {
     let mut shard = Shard::dated(bucket("1/day:10", &[]));
     let spent =
         |policy: &str| CheckReply::Refused(LimitRefusal::RequestIdSpent { policy: policy.into(), key: "k".into() });
@@ -247,7 +247,7 @@ fn a_lease_from_before_a_reset_gives_nothing_back() {
 }
 
 #[test]
-fn a_window_counts_a_lease_once_from_when_it_was_taken_or_has_lapsed() {
+fn sliding_window_counts_a_lease_once_from_its_start_or_its_expiry() {
     // This lease ends at a power of two, so its end is not rounded.
     let (start_us, lease_us) = (1 << 30, 1 << 23);
     for (settled_after_us, remaining) in [(lease_us - 1, [6, 10]), (lease_us, [6, 6])] {
@@ -261,7 +261,7 @@ fn a_window_counts_a_lease_once_from_when_it_was_taken_or_has_lapsed() {
 }
 
 #[test]
-fn an_edit_keeps_the_lease_and_the_ages_in_a_window() {
+fn editing_a_sliding_window_keeps_its_leases_and_the_age_of_its_charges() {
     let mut shard = Shard::dated(window("10/16s"));
     shard.reserve("r", 10, 60 * SECOND);
     shard.policy("api", window("20/16s"));
@@ -273,7 +273,7 @@ fn an_edit_keeps_the_lease_and_the_ages_in_a_window() {
 }
 
 #[test]
-fn a_reset_ends_the_leases_of_slots_alone() {
+fn reset_ends_leases_only_under_concurrency_limits() {
     for (spec, is_ended) in [(slots("1", &[]), true), (bucket("1/s", &[]), false), (quota("1/day", &[]), false)] {
         let mut shard = Shard::dated(spec);
         shard.reserve("r", 1, SECOND);
@@ -283,7 +283,7 @@ fn a_reset_ends_the_leases_of_slots_alone() {
 }
 
 #[test]
-fn a_lease_ends_and_is_forgotten_at_the_very_time() {
+fn lease_expires_and_is_forgotten_at_the_exact_microsecond() {
     // This lease ends at a power of two, so its end is not rounded.
     let (mut shard, lease_us) = (Shard { now: 1 << 30, ..Shard::dated(slots("1", &[])) }, 1 << 23);
     shard.reserve("r", 1, lease_us);
@@ -294,7 +294,7 @@ fn a_lease_ends_and_is_forgotten_at_the_very_time() {
 }
 
 #[test]
-fn a_tenant_gets_nothing_back_once_a_service_has_repeated_its_request_id() {
+fn tenant_cannot_refund_a_request_id_that_a_service_has_also_used() {
     for (lease_us, is_hold) in [(None, false), (None, true), (Some(SECOND), false), (Some(SECOND), true)] {
         let (mut shard, mut asked) = (Shard::dated(bucket("1/h:10", &[])), item(4, None, lease_us));
         shard.apply(checking(vec![asked.clone()], Some("1")));
@@ -315,7 +315,7 @@ fn a_tenant_gets_nothing_back_once_a_service_has_repeated_its_request_id() {
 }
 
 #[test]
-fn a_repeat_guards_only_what_a_service_repeats_and_keeps_that_beside_a_new_lease() {
+fn retry_guards_a_lease_only_if_a_service_sent_it_even_when_it_adds_a_lease() {
     for is_guarded in [false, true] {
         let (mut shard, mut asked) = (Shard::dated(bucket("1/h:10", &[])), item(4, None, Some(SECOND)));
         shard.policy("other", bucket("1/h:10", &[]));
@@ -331,7 +331,7 @@ fn a_repeat_guards_only_what_a_service_repeats_and_keeps_that_beside_a_new_lease
 }
 
 #[test]
-fn one_refilled_token_stands_for_those_of_only_one_late_settlement() {
+fn refilled_tokens_are_deducted_from_only_one_late_settlement() {
     let mut shard = Shard::dated(bucket("60/min", &[]));
     shard.check(20);
     for id in ["a", "b"] {
@@ -342,7 +342,7 @@ fn one_refilled_token_stands_for_those_of_only_one_late_settlement() {
 }
 
 #[test]
-fn late_settlements_share_a_refill_only_if_their_leases_had_lapsed_together() {
+fn late_settlements_share_a_refill_only_if_their_leases_were_expired_at_the_same_time() {
     let returned = |shard: &mut Shard, id: &str| {
         let before = shard.peek(0).remaining;
         shard.settle_at(id, 0).remaining - before
@@ -366,7 +366,7 @@ fn late_settlements_share_a_refill_only_if_their_leases_had_lapsed_together() {
 }
 
 #[test]
-fn the_row_of_slots_outlasts_the_lease_that_has_made_it() {
+fn slots_row_is_kept_after_the_lease_that_created_it_ends() {
     let mut shard = Shard::dated(slots("2", &[]));
     shard.reserve("short", 1, SECOND);
     shard.reserve("long", 1, DAY_US);

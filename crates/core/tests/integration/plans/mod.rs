@@ -58,7 +58,7 @@ fn keys_of(page: Vec<(String, Assignment)>) -> Vec<String> {
 }
 
 #[test]
-fn an_upgrade_works_at_once_and_a_downgrade_keeps_what_was_used() {
+fn plan_upgrade_applies_at_once_and_a_downgrade_keeps_the_usage() {
     for mut shard in each_kind() {
         assert!(shard.check(10).allowed && !shard.check(1).allowed);
         shard.assign(Some("pro"));
@@ -72,7 +72,7 @@ fn an_upgrade_works_at_once_and_a_downgrade_keeps_what_was_used() {
 }
 
 #[test]
-fn an_old_and_a_new_token_in_turn_gain_nothing() {
+fn alternating_between_two_plans_gains_no_tokens() {
     for mut shard in each_kind() {
         let plans = ["free", "pro"].into_iter().cycle().take(400);
         assert_eq!(plans.filter(|plan| shard.check_under(plan, 1).allowed).count(), 100);
@@ -80,7 +80,7 @@ fn an_old_and_a_new_token_in_turn_gain_nothing() {
 }
 
 #[test]
-fn a_reset_and_expiry_keep_the_assignment_and_a_deleted_plan_means_the_default() {
+fn assignment_survives_reset_and_expiry_and_a_deleted_plan_falls_back_to_the_default() {
     let mut shard = Shard::dated(bucket("10/s", &[("pro", "100/s")]));
     shard.assign(Some("pro"));
     shard.check(60);
@@ -96,7 +96,7 @@ fn a_reset_and_expiry_keep_the_assignment_and_a_deleted_plan_means_the_default()
 }
 
 #[test]
-fn a_named_plan_must_exist_unless_the_caller_says_otherwise() {
+fn check_that_names_an_unknown_plan_fails_unless_the_plan_is_optional() {
     let mut shard = Shard::dated(bucket("10/s", &[("pro", "100/s"), ("max", "500/s")]));
     let refusal = LimitRefusal::PlanNotFound { policy: "api".into(), plan: "gold".into() };
     assert_eq!(shard.check_items(vec![item(1, Some("gold"), None)], None), CheckReply::Refused(refusal));
@@ -112,7 +112,7 @@ fn a_named_plan_must_exist_unless_the_caller_says_otherwise() {
 }
 
 #[test]
-fn the_default_and_a_plan_may_deny_and_a_detour_through_them_gains_nothing() {
+fn switching_to_a_denying_plan_and_back_gains_no_tokens() {
     let plans = [("pro", "100/day"), ("closed", "deny")];
     for mut shard in [bucket("deny", &plans), quota("deny", &plans)].map(Shard::dated) {
         for (plan, remaining) in [(None, 60), (Some("closed"), 20)] {
@@ -136,7 +136,7 @@ fn a_bucket_that_leaves_a_denied_plan_refills_at_the_rate_of_its_new_one() {
 }
 
 #[test]
-fn assignments_are_imported_all_or_none_and_listed_and_go_with_their_policy() {
+fn assignments_are_imported_atomically_listed_and_deleted_with_their_policy() {
     let spec = || bucket("10/s", &[("pro", "100/s")]);
     let mut shard = Shard::dated(spec());
     let change = |key: usize, plan: &str| AssignmentChange {
@@ -172,7 +172,7 @@ fn assignments_are_imported_all_or_none_and_listed_and_go_with_their_policy() {
 }
 
 #[test]
-fn a_plan_that_was_taken_away_no_longer_shows() {
+fn unassigned_plan_is_no_longer_shown_in_usage() {
     let mut shard = Shard::dated(bucket("deny", &[("pro", "1/h:10")]));
     let shown = |shard: &mut Shard| usage(last_used(shard)).plan;
     shard.assign(Some("pro"));

@@ -150,7 +150,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: ProptestConfig::default().cases.max(500), ..ProptestConfig::default() })]
 
     #[test]
-    fn an_export_is_final_exactly_if_it_has_all_that_was_charged(steps in prop::collection::vec(step(), 1..25)) {
+    fn export_is_final_exactly_when_it_has_every_charge(steps in prop::collection::vec(step(), 1..25)) {
         let both = SystemAndDataShards::at(Format::NEWEST);
         let mut trial = ModelRun { began_us: both.data.now, both, charges: Vec::new() };
         for step in [Step::Put(90), Step::WaitHours(1)].iter().chain(&steps) {

@@ -28,7 +28,7 @@ fn before_midnight(us: u64) -> Shard {
 }
 
 #[test]
-fn the_period_of_an_idle_key_is_closed_and_told_once_and_removed_in_the_end() {
+fn idle_keys_period_is_closed_with_one_event_and_eventually_removed() {
     let mut shard = Shard::dated(quota_keeping_periods(2, "1/day", &[("pro", "10/day+9")]));
     shard.add_credits("a", 2, None);
     shard.check_under("pro", 15);
@@ -78,7 +78,7 @@ fn a_period_is_final_only_when_nothing_can_change_it() {
 }
 
 #[test]
-fn a_debt_is_charged_in_its_own_period_alone() {
+fn debt_is_billed_only_in_the_period_that_caused_it() {
     let mut shard = before_midnight(SECOND);
     shard.reserve("r", 10, SECOND);
     shard.settle_at("r", 130);
@@ -87,7 +87,7 @@ fn a_debt_is_charged_in_its_own_period_alone() {
 }
 
 #[test]
-fn many_periods_are_closed_in_pieces_as_soon_as_the_date_says_so() {
+fn many_periods_are_closed_in_batches_as_soon_as_the_date_passes_their_end() {
     let (mut shard, keys) = (Shard::dated(quota_keeping_periods(1, "100/month", &[])), 3 * CLOSING_BATCH_MAX + 1);
     (0..keys).for_each(|key| _ = shard.checks(&[("api", &key.to_string(), 1 + key as u64)]));
     assert!(!shard.periods_page(JANUARY, None, 1).is_complete);
@@ -106,7 +106,7 @@ fn many_periods_are_closed_in_pieces_as_soon_as_the_date_says_so() {
 }
 
 #[test]
-fn the_expiry_of_their_rows_closes_no_more_periods_than_a_piece() {
+fn one_expiry_run_closes_at_most_one_batch_of_periods() {
     let mut shard = before_midnight(HOUR_US);
     for key in 0..3 * CLOSING_BATCH_MAX {
         shard.apply(checking(vec![CheckItem::new("api", key.to_string(), 1)], None));
@@ -117,7 +117,7 @@ fn the_expiry_of_their_rows_closes_no_more_periods_than_a_piece() {
 }
 
 #[test]
-fn a_period_is_listed_under_the_last_day_that_its_anchor_gives_it() {
+fn period_is_listed_under_the_end_date_that_follows_from_its_anchor() {
     let mut shard = Shard::dated(quota_keeping_periods(1, "100/month", &[]));
     shard.check(5);
     // This timestamp is 15 January.
@@ -129,7 +129,7 @@ fn a_period_is_listed_under_the_last_day_that_its_anchor_gives_it() {
 }
 
 #[test]
-fn an_edit_reaches_the_periods_of_idle_keys() {
+fn policy_edit_also_applies_to_the_periods_of_idle_keys() {
     let (mut shard, keys) = (Shard::dated(quota("100/month", &[])), 2 * CLOSING_BATCH_MAX);
     (0..keys).for_each(|key| _ = shard.checks(&[("api", &key.to_string(), 1)]));
     assert_eq!(shard.rows_of_periods(), [0; 5]);
@@ -147,7 +147,7 @@ fn an_edit_reaches_the_periods_of_idle_keys() {
 }
 
 #[test]
-fn what_is_kept_follows_the_policy_and_goes_with_it() {
+fn period_retention_follows_policy_edits_and_periods_are_deleted_with_the_policy() {
     let mut shard = Shard::dated(quota_keeping_periods(2, "100/day", &[]));
     shard.check(5);
     shard.idle(DAY_US);
@@ -174,7 +174,7 @@ fn what_is_kept_follows_the_policy_and_goes_with_it() {
 }
 
 #[test]
-fn a_quota_that_keeps_periods_gets_no_other_algorithm() {
+fn quota_that_keeps_periods_cannot_change_its_algorithm() {
     let mut system = Shard::system();
     let replies = [
         quota_keeping_periods(1, "1/day", &[]),
@@ -203,7 +203,7 @@ fn a_final_period_stays_as_it_is_when_the_date_is_set_back() {
 }
 
 #[test]
-fn the_count_of_format_3_is_the_first_charge_of_its_period() {
+fn usage_from_format_3_becomes_the_first_charge_of_its_period() {
     let mut shard = Shard::dated_at(Format::THREE, quota("100/day", &[]));
     shard.check(80);
     shard.reserve("r", 10, DAY_US);
@@ -226,7 +226,7 @@ fn the_count_of_format_3_is_the_first_charge_of_its_period() {
 }
 
 #[test]
-fn pages_of_any_length_have_each_period_once() {
+fn paging_with_any_page_size_returns_each_period_once() {
     let mut shard = Shard::dated(quota_keeping_periods(9, "100/day", &[]));
     for cost in 1..=5 {
         shard.idle(DAY_US);
@@ -243,7 +243,7 @@ fn pages_of_any_length_have_each_period_once() {
 }
 
 #[test]
-fn a_period_is_kept_until_the_longest_further_ones_would_have_ended() {
+fn period_is_retained_for_keep_periods_times_the_longest_period_length() {
     let mut shard = Shard::dated(quota_keeping_periods(1, "100/day", &[]));
     let kept_until = shard.now + 2 * DAY_US + 2 * HOUR_US;
     shard.check(5);
@@ -266,7 +266,7 @@ fn a_settlement_counts_in_its_own_period_while_an_earlier_one_is_open() {
 }
 
 #[test]
-fn an_open_period_is_filed_once_and_not_looked_at_before_it_can_be_final() {
+fn open_period_is_scheduled_once_and_not_visited_before_it_can_be_final() {
     let mut shard = before_midnight(SECOND);
     shard.reserve("r", 10, HOUR_US);
     shard.idle(2 * SECOND);
@@ -289,7 +289,7 @@ fn an_open_period_is_filed_once_and_not_looked_at_before_it_can_be_final() {
 }
 
 #[test]
-fn the_end_of_a_hold_of_format_3_makes_no_period_final() {
+fn ending_a_format_3_hold_does_not_finalize_a_period_with_another_open_hold() {
     let mut shard = before_midnight(SECOND);
     shard.apply(holding(1, 1, item(10, None, None)));
     let (id, items) = (HoldId(2), vec![item(5, None, None)]);
@@ -314,7 +314,7 @@ fn move_to(shard: &mut Shard, rate: &str, offset_h: i32) {
 }
 
 #[test]
-fn a_move_of_the_zone_leaves_each_charge_within_the_bounds_of_its_period() {
+fn time_zone_change_leaves_each_charge_within_the_bounds_of_its_period() {
     const HOUR_MS: u64 = 3_600_000;
     let february_ms = DATE_MS + 7 * DAY_MS;
     let end_ms = |shard: &Shard| shard.history()[0].count.end_ms;

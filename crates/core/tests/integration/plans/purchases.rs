@@ -30,7 +30,7 @@ fn shard_with_purchases(purchases: &[(&str, Option<u64>)]) -> Shard {
 }
 
 #[test]
-fn only_what_is_left_of_a_purchase_is_taken_back_and_only_once() {
+fn revocation_takes_back_only_the_unspent_credits_and_only_once() {
     let mut shard = shard_with_purchases(&[("z", None), ("y", None), ("x", None), ("soon", Some(DATE_MS + 60_000))]);
     shard.check(13);
     assert_eq!(remaining_per_purchase(&shard), ["soon 0", "x 10", "y 10", "z 7"]);
@@ -52,7 +52,7 @@ fn revoked_credits_do_not_return_with_a_settlement() {
 }
 
 #[test]
-fn each_shortage_is_told_once_and_no_estimate_causes_one() {
+fn credit_shortage_events_fire_once_and_never_for_an_estimate() {
     let told = |shard: &Shard| {
         ["credits.low", "credits.exhausted", "overage.capped"]
             .map(|it| shard.events_of_type(&format!("limit.{it}")).len())
@@ -78,7 +78,7 @@ fn each_shortage_is_told_once_and_no_estimate_causes_one() {
 }
 
 #[test]
-fn a_revocation_takes_back_its_own_purchase_as_if_the_estimate_had_been_right() {
+fn revocation_takes_back_its_purchase_as_if_the_estimate_had_been_exact() {
     let mut shard = Shard::dated(quota_keeping_periods(9, "1000/month", &[]));
     shard.add_credits("january", 1_000, None);
     shard.check(2_000);
@@ -103,7 +103,7 @@ fn a_revocation_takes_back_its_own_purchase_as_if_the_estimate_had_been_right() 
 }
 
 #[test]
-fn no_number_of_top_ups_during_a_call_leaves_overage_behind() {
+fn any_number_of_top_ups_during_a_reservation_leaves_no_false_overage() {
     for top_ups in [20, JOURNAL_STEPS_MAX as u64] {
         let mut shard = Shard::dated(quota_keeping_periods(9, "0/month+unlimited", &[]));
         shard.add_credits("first", 1_000, None);
@@ -118,7 +118,7 @@ fn no_number_of_top_ups_during_a_call_leaves_overage_behind() {
 }
 
 #[test]
-fn a_revocation_says_when_it_had_to_guess_the_order_of_purchases() {
+fn revocation_reports_when_it_had_to_guess_the_order_of_purchases() {
     for (spent, expected) in [(0, false), (5, true), (20, false)] {
         let mut shard = Shard::dated_at(Format::FOUR, quota("0/day", &[]));
         ["b", "a"].into_iter().for_each(|id| _ = shard.add_credits(id, 10, None));
@@ -135,7 +135,7 @@ fn a_revocation_says_when_it_had_to_guess_the_order_of_purchases() {
 }
 
 #[test]
-fn a_revocation_gets_what_was_reserved_however_many_steps_follow() {
+fn revocation_recovers_reserved_credits_even_after_the_journal_overflows() {
     let (steps, expiries) = (2 * JOURNAL_STEPS_MAX as u64, [None, Some(2 * DATE_MS)]);
     for (are_top_ups, expected) in [(false, [0, 500, steps - 1, 0]), (true, [steps, 500, 0, 0])] {
         let mut shard = Shard::dated(quota_keeping_periods(
@@ -158,7 +158,7 @@ fn a_revocation_gets_what_was_reserved_however_many_steps_follow() {
 }
 
 #[test]
-fn credits_that_a_call_of_an_earlier_count_has_reserved_are_not_exhausted() {
+fn credits_reserved_before_a_reset_or_period_end_do_not_count_as_exhausted() {
     for (is_reset, cost) in [(true, 0), (false, 0), (false, 10)] {
         let mut shard = shard_with_purchases(&[("a", None)]);
         shard.reserve("r", 10, 2 * DAY_US);

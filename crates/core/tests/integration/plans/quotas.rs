@@ -19,7 +19,7 @@ fn in_berlin(rate: &str) -> PolicySpec {
 }
 
 #[test]
-fn the_31st_falls_on_the_last_day_of_a_shorter_month_and_comes_back() {
+fn anchor_on_the_31st_uses_the_last_day_of_shorter_months_without_drifting() {
     let mut shard = Shard::dated(quota("10/month", &[]));
     let mut start_ms = FEBRUARY_MS - DAY_MS;
     shard.set_anchor((start_ms / 1_000) as i64);
@@ -33,7 +33,7 @@ fn the_31st_falls_on_the_last_day_of_a_shorter_month_and_comes_back() {
 }
 
 #[test]
-fn a_day_has_23_or_25_hours_by_the_offsets_in_the_entry() {
+fn daily_period_has_23_or_25_hours_when_daylight_saving_time_changes() {
     // Berlin changes its clocks on 29 March and on 25 October, at one o'clock in UTC.
     let changes_ms = [63, 273].map(|days| DATE_MS + days * DAY_MS + HOUR_MS);
     let changes = vec![((changes_ms[0] / 1_000) as i64, 7_200), ((changes_ms[1] / 1_000) as i64, 3_600)];
@@ -49,7 +49,7 @@ fn a_day_has_23_or_25_hours_by_the_offsets_in_the_entry() {
 }
 
 #[test]
-fn a_period_needs_no_job_and_never_comes_back() {
+fn period_rolls_over_without_a_background_job_and_never_reopens() {
     let mut shard = Shard::dated(quota("10/month", &[]));
     shard.check(10);
     shard.now += 7 * DAY_US - 1;
@@ -63,7 +63,7 @@ fn a_period_needs_no_job_and_never_comes_back() {
 }
 
 #[test]
-fn newer_offsets_that_move_the_end_of_a_period_renew_nothing() {
+fn updated_zone_offsets_that_move_a_periods_end_do_not_renew_the_quota() {
     let mut shard = Shard::dated(quota("10/month", &[]));
     shard.check(10);
     shard.apply(setting_date(FEBRUARY_MS, zone("UTC", -3_600)));
@@ -71,7 +71,7 @@ fn newer_offsets_that_move_the_end_of_a_period_renew_nothing() {
 }
 
 #[test]
-fn a_crash_changes_no_count() {
+fn leader_crash_does_not_change_a_quotas_count() {
     let mut shard = Shard::dated(quota("1000000/day", &[]));
     shard.check(7);
     shard.crash_and_recover();
@@ -80,7 +80,7 @@ fn a_crash_changes_no_count() {
 }
 
 #[test]
-fn one_cost_may_cross_two_thresholds_and_nothing_arms_them_again_in_that_period() {
+fn one_check_may_cross_two_thresholds_and_each_fires_once_per_period() {
     let mut shard = Shard::dated(quota("5/month", &[("pro", "10/month")]));
     shard.assign(Some("pro"));
     shard.check(7);
@@ -107,7 +107,7 @@ fn one_cost_may_cross_two_thresholds_and_nothing_arms_them_again_in_that_period(
 }
 
 #[test]
-fn estimates_fire_no_threshold_and_the_first_refusal_for_real_use_fires_100() {
+fn estimates_fire_no_threshold_and_the_first_real_denial_fires_100_percent() {
     let mut shard = Shard::dated(quota("10/day", &[]));
     shard.reserve("r", 10, SECOND);
     let refused = shard.check(4);
@@ -125,7 +125,7 @@ fn estimates_fire_no_threshold_and_the_first_refusal_for_real_use_fires_100() {
 }
 
 #[test]
-fn an_anchor_leaves_a_key_under_the_plan_that_its_checks_name() {
+fn setting_an_anchor_keeps_the_plan_that_the_keys_checks_name() {
     let mut shard = Shard::dated(quota("10/month", &[("pro", "100/month")]));
     shard.check_under("pro", 50);
     shard.set_anchor((DATE_MS / 1_000) as i64);
@@ -133,7 +133,7 @@ fn an_anchor_leaves_a_key_under_the_plan_that_its_checks_name() {
 }
 
 #[test]
-fn only_an_unpaid_overshoot_goes_into_the_next_period() {
+fn only_unpaid_debt_carries_into_the_next_period() {
     let mut shard = Shard::dated(quota("10/day", &[("pro", "100/day")]));
     shard.assign(Some("pro"));
     shard.reserve("a", 50, SECOND);
@@ -149,7 +149,7 @@ fn only_an_unpaid_overshoot_goes_into_the_next_period() {
 }
 
 #[test]
-fn the_row_of_a_quota_goes_although_its_new_zone_came_late() {
+fn quota_row_expires_even_if_its_new_time_zone_arrives_late() {
     let mut shard = Shard::dated(quota("10/day", &[]));
     shard.check(1);
     shard.policy("api", in_berlin("10/day"));
@@ -162,14 +162,14 @@ fn the_row_of_a_quota_goes_although_its_new_zone_came_late() {
 }
 
 #[test]
-fn a_name_stands_for_a_quota_of_calendar_months() {
+fn inline_policy_name_can_define_a_calendar_month_quota() {
     let (mut shard, name) = (Shard::dated(quota("1/day", &[])), Policy::name_of_calendar_month(5));
     assert!(shard.checks(&[(&name, "k", 5)]).allowed);
     assert_eq!(shard.checks(&[(&name, "k", 1)]).results[0].retry_after_us, Some(7 * DAY_US));
 }
 
 #[test]
-fn a_cost_that_can_never_fit_tells_no_threshold() {
+fn cost_above_the_limit_fires_no_threshold() {
     let mut shard = Shard::dated(quota("100/day", &[("pro", "1000/day")]));
     assert!(!shard.check(101).allowed && shard.notices().is_empty());
     shard.check(100);
@@ -186,7 +186,7 @@ fn a_key_that_is_denied_still_shows_what_it_has_used() {
 }
 
 #[test]
-fn an_anchor_moves_the_period_of_a_key_that_has_nothing_used() {
+fn anchor_moves_the_period_of_a_key_without_usage() {
     let mut shard = Shard::dated(quota("10/month", &[]));
     shard.check(10);
     shard.reset();
@@ -196,7 +196,7 @@ fn an_anchor_moves_the_period_of_a_key_that_has_nothing_used() {
 }
 
 #[test]
-fn the_first_refusal_under_a_lowered_limit_tells_every_threshold() {
+fn first_denial_under_a_lowered_limit_fires_every_threshold() {
     let mut shard = Shard::dated(quota("10/day", &[]));
     shard.check(7);
     shard.policy("api", quota("5/day", &[]));
@@ -205,7 +205,7 @@ fn the_first_refusal_under_a_lowered_limit_tells_every_threshold() {
 }
 
 #[test]
-fn thresholds_are_told_again_under_a_higher_limit_and_never_twice_under_one() {
+fn thresholds_fire_again_under_a_higher_limit_but_never_twice_under_the_same_limit() {
     let mut shard = Shard::dated(quota("10/day", &[("pro", "100/day"), ("free", "10/day")]));
     shard.check(10);
     shard.assign(Some("pro"));

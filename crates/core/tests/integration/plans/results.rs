@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn an_exempt_key_reads_as_full_whatever_its_request_id_has_had() {
+fn exempt_key_reads_as_full_even_if_its_request_id_was_charged_before() {
     let mut shard = Shard::dated(bucket("1/s:10", &[]));
     shard.check_with_id(1, "r");
     shard.policy("api", PolicySpec { exempt: vec!["k".to_owned()].into(), ..bucket("1/s:10", &[]) });
@@ -13,7 +13,7 @@ fn an_exempt_key_reads_as_full_whatever_its_request_id_has_had() {
 }
 
 #[test]
-fn a_denied_plan_is_named() {
+fn result_names_the_plan_that_denies_the_key() {
     let mut shard = Shard::dated(bucket("1/s:10", &[("unpaid", "deny")]));
     shard.check(4);
     let usage = Some(Box::new(Usage { plan: Some("unpaid".into()), ..Usage::default() }));
@@ -21,7 +21,7 @@ fn a_denied_plan_is_named() {
 }
 
 #[test]
-fn a_plain_rate_tells_its_usage_and_its_next_token_by_what_remains() {
+fn plain_rate_derives_its_usage_and_next_token_time_from_the_remainder() {
     let mut shard = Shard::dated(bucket("1/s:10", &[]));
     assert_eq!(shard.peek(0).more_after_us, None);
     let result = shard.check(3);
@@ -30,7 +30,7 @@ fn a_plain_rate_tells_its_usage_and_its_next_token_by_what_remains() {
 }
 
 #[test]
-fn slots_tell_when_one_may_be_free_and_when_all_are() {
+fn concurrency_result_reports_when_one_slot_and_when_all_slots_are_free() {
     let mut shard = Shard { now: 1 << 30, ..Shard::dated(slots("1", &[("pro", "3")])) };
     shard.assign(Some("pro"));
     shard.reserve("long", 1, 1 << 28);
@@ -52,7 +52,7 @@ fn slots_tell_when_one_may_be_free_and_when_all_are() {
 }
 
 #[test]
-fn the_wait_after_a_debt_of_several_periods_is_long_enough() {
+fn retry_after_covers_a_debt_of_several_periods() {
     let mut shard = Shard::dated(quota("100/day", &[]));
     shard.reserve("r", 1, SECOND);
     shard.settle_at("r", 350);
@@ -61,7 +61,7 @@ fn the_wait_after_a_debt_of_several_periods_is_long_enough() {
 }
 
 #[test]
-fn a_refusal_says_what_has_run_out() {
+fn denial_reason_names_the_exhausted_limit() {
     let reasons = [
         bucket("1/day", &[]),
         quota("1/day", &[]),

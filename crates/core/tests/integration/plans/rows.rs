@@ -6,7 +6,7 @@ use super::*;
 use crate::kit::denying;
 
 #[test]
-fn a_check_without_a_cost_and_a_credit_to_a_full_bucket_write_no_row() {
+fn zero_cost_check_and_give_back_to_a_full_bucket_write_no_row() {
     let mut shard = Shard::dated(bucket("1/s:10", &[]));
     shard.check(0);
     shard.apply(Command::GiveBack(GiveBackCommand { policy: "api".into(), key: "k".into(), cost: 1 }));
@@ -14,7 +14,7 @@ fn a_check_without_a_cost_and_a_credit_to_a_full_bucket_write_no_row() {
 }
 
 #[test]
-fn the_row_of_a_denied_key_goes_only_if_it_was_full_when_the_denial_began() {
+fn denied_keys_row_expires_only_if_it_was_full_when_the_denial_began() {
     for spec in [bucket("10/s", &[]), window("10/s")] {
         for (pause_us, rows) in [(0, 1), (2 * SECOND, 0)] {
             let mut shard = Shard::dated(spec.clone());
@@ -27,7 +27,7 @@ fn the_row_of_a_denied_key_goes_only_if_it_was_full_when_the_denial_began() {
 }
 
 #[test]
-fn the_row_of_slots_is_small_and_stays_as_long_as_a_lease() {
+fn slots_row_is_small_and_kept_while_a_lease_lasts() {
     let mut shard = Shard::dated(slots("100", &[]));
     for id in 0..100 {
         shard.now += 10_000;
@@ -38,7 +38,7 @@ fn the_row_of_slots_is_small_and_stays_as_long_as_a_lease() {
 }
 
 #[test]
-fn a_denied_row_is_looked_at_rarely_unless_it_is_full() {
+fn expiry_rarely_revisits_a_denied_keys_row_unless_it_is_full() {
     let mut shard = Shard::dated(bucket("10/s", &[]));
     shard.check(1);
     shard.policy("api", denying(bucket("10/s", &[]), "k"));
@@ -70,7 +70,7 @@ fn a_full_row_stays_for_a_minute_after_a_reset_and_while_a_leader_may_use_its_ad
 }
 
 #[test]
-fn a_shard_forgets_the_oldest_of_too_many_former_overrides() {
+fn history_of_removed_overrides_drops_the_oldest_when_full() {
     let spec = |keys: &[String]| keys.iter().fold(bucket("10/s", &[]), |spec, key| denying(spec, key));
     let mut shard = Shard::dated(spec(&["oldest".into()]));
     shard.policy("api", spec(&(0..bounds::REMOVED_OVERRIDES_MAX).map(|n| format!("later-{n}")).collect::<Vec<_>>()));
@@ -80,7 +80,7 @@ fn a_shard_forgets_the_oldest_of_too_many_former_overrides() {
 }
 
 #[test]
-fn the_row_of_a_long_lease_is_looked_at_first_after_two_minutes() {
+fn expiry_first_visits_the_row_of_a_long_lease_after_two_minutes() {
     let mut shard = Shard::dated(slots("1", &[]));
     shard.reserve("r", 1, HOUR_US);
     shard.settle_at("r", 1);
@@ -88,7 +88,7 @@ fn the_row_of_a_long_lease_is_looked_at_first_after_two_minutes() {
 }
 
 #[test]
-fn a_full_row_outlasts_the_moment_of_its_writing_only_if_it_may_have_a_plan() {
+fn freshly_written_full_row_is_kept_only_if_the_policy_has_plans() {
     for (plans, rows) in [(&[("pro", "20/s")][..], 1), (&[], 0)] {
         let mut shard = Shard::dated(bucket("10/s", plans));
         shard.check(1);

@@ -9,7 +9,7 @@ fn retry_after_us(shard: &mut Shard, cost: u64) -> Option<u64> {
 }
 
 #[test]
-fn a_wait_ends_before_a_debit_or_includes_it() {
+fn retry_after_either_ends_before_a_pending_debit_or_includes_it() {
     let mut shard = Shard::dated(bucket("1/s:80", &[]));
     shard.check(69);
     shard.change_leader();
@@ -23,7 +23,7 @@ fn a_wait_ends_before_a_debit_or_includes_it() {
 }
 
 #[test]
-fn only_a_cost_that_needs_a_settlement_waits_a_second_for_it() {
+fn retry_after_is_one_second_only_if_the_cost_needs_reserved_tokens() {
     let mut shard = Shard::dated(bucket("100/s", &[]));
     shard.check(10);
     let reserved = shard.reserve("r", 60, 60 * SECOND);
@@ -34,7 +34,7 @@ fn only_a_cost_that_needs_a_settlement_waits_a_second_for_it() {
 }
 
 #[test]
-fn a_window_pays_its_debt_with_what_its_leases_leave() {
+fn sliding_window_pays_debt_only_with_capacity_that_is_not_leased() {
     let indebted = |set_aside: fn(&mut Shard)| {
         let mut shard = Shard::dated(window("10/16s"));
         set_aside(&mut shard);
@@ -47,7 +47,7 @@ fn a_window_pays_its_debt_with_what_its_leases_leave() {
 }
 
 #[test]
-fn a_window_pays_a_debt_alike_whether_or_not_anybody_asks() {
+fn sliding_window_pays_debt_at_the_same_rate_whether_or_not_it_is_accessed() {
     for (real_cost, pause_s) in [(20, 17), (30, 34), (35, 50), (35, 51), (95, 100), (95, 170)] {
         let [mut asked, mut unasked] = [(); 2].map(|()| {
             let mut shard = Shard::dated(window("10/16s"));
@@ -68,7 +68,7 @@ fn a_window_pays_a_debt_alike_whether_or_not_anybody_asks() {
 }
 
 #[test]
-fn a_window_tells_the_end_of_a_huge_debt_at_once() {
+fn sliding_window_computes_retry_after_for_a_huge_debt_quickly() {
     let mut shard = Shard::dated(window("10/16s"));
     shard.reserve("r", 1, SECOND);
     shard.settle_at("r", 100_000_000_005);
@@ -79,7 +79,7 @@ fn a_window_tells_the_end_of_a_huge_debt_at_once() {
 }
 
 #[test]
-fn an_edit_of_the_rate_keeps_parts_of_tokens_and_of_debts() {
+fn rate_edit_keeps_fractional_tokens_and_fractional_debt() {
     for (real_cost, cost, wait_s) in [(10, 4, 90), (15, 1, 210)] {
         let mut shard = Shard::dated(bucket("1/s:10", &[]));
         shard.reserve("r", 1, SECOND);
@@ -91,7 +91,7 @@ fn an_edit_of_the_rate_keeps_parts_of_tokens_and_of_debts() {
 }
 
 #[test]
-fn a_wait_counts_no_sub_window_that_has_just_left() {
+fn retry_after_ignores_a_sub_window_that_has_just_expired() {
     let mut shard = Shard::dated(window("10/16s"));
     shard.check(4);
     shard.now += 5 * SECOND;
@@ -101,7 +101,7 @@ fn a_wait_counts_no_sub_window_that_has_just_left() {
 }
 
 #[test]
-fn a_window_pays_no_debt_before_it_has_room() {
+fn sliding_window_pays_no_debt_until_it_has_free_capacity() {
     let mut shard = Shard::dated(window("10/16s"));
     shard.reserve("r", 1, SECOND);
     shard.settle_at("r", 15);
@@ -112,7 +112,7 @@ fn a_window_pays_no_debt_before_it_has_room() {
 }
 
 #[test]
-fn a_window_pays_no_debt_for_the_time_in_which_a_lease_had_all_of_it() {
+fn sliding_window_pays_no_debt_while_a_lease_takes_its_whole_limit() {
     let mut shard = Shard::dated(window("10/16s"));
     shard.reserve("r", 0, SECOND);
     shard.reserve("long", 10, HOUR_US);
@@ -124,7 +124,7 @@ fn a_window_pays_no_debt_for_the_time_in_which_a_lease_had_all_of_it() {
 }
 
 #[test]
-fn a_window_pays_no_debt_for_the_time_in_which_a_hold_of_format_3_had_all_of_it() {
+fn sliding_window_pays_no_debt_while_a_format_3_hold_takes_its_whole_limit() {
     let mut shard = Shard::dated_at(Format::THREE, window("10/s"));
     shard.hold(1, 7, &[("api", "k", 10)], 4 * SECOND);
     shard.apply(RaiseFormat { to: Format::NEWEST }.into());

@@ -362,7 +362,7 @@ proptest! {
     }
 
     #[test]
-    fn under_one_allowance_exactly_the_rest_is_prepaid_or_overage(unit in prop::sample::select(&UNITS[..]), actions in actions()) {
+    fn with_a_constant_allowance_exactly_the_excess_is_prepaid_or_overage(unit in prop::sample::select(&UNITS[..]), actions in actions()) {
         ModelRun::new(unit, [3; 3], true).run(&actions);
     }
 }

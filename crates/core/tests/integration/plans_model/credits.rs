@@ -370,17 +370,17 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: ProptestConfig::default().cases.max(1_500), ..ProptestConfig::default() })]
 
     #[test]
-    fn the_books_read_as_if_no_estimate_had_been_too_high(steps in prop::collection::vec(step(), 1..40)) {
+    fn ledger_reads_as_if_no_estimate_had_been_too_high(steps in prop::collection::vec(step(), 1..40)) {
         ModelRun::new(Format::NEWEST).finish(&steps);
     }
 
     #[test]
-    fn no_estimate_distorts_the_books_of_a_key_that_changes_its_plan_in_debt(steps in steps_in_debt()) {
+    fn estimates_do_not_distort_the_ledger_of_a_key_that_changes_plans_while_in_debt(steps in steps_in_debt()) {
         ModelRun::new(Format::NEWEST).finish(&steps);
     }
 
     #[test]
-    fn so_they_do_with_calls_that_began_before_the_upgrade(
+    fn ledger_is_also_right_for_calls_that_began_before_the_format_upgrade(
         purchases in prop::collection::vec(buy(), 0..3),
         calls in prop::collection::vec(call(), 1..4),
         steps in prop::collection::vec(step(), 1..20),
@@ -418,7 +418,7 @@ fn ledger_after(estimate: u64, cost: u64, steps: &str) -> (impl PartialEq + std:
 }
 
 #[test]
-fn what_becomes_of_a_debt_under_a_larger_plan_does_not_depend_on_an_estimate() {
+fn debt_after_a_move_to_a_larger_plan_does_not_depend_on_estimates() {
     let all = ["c", "d", "e", "f", "buy", "wait"];
     let endings = all.map(|first| all.map(|second| all.map(|third| format!("{first} {second} {third}"))));
     // A second wait would make a period final.
@@ -433,7 +433,7 @@ fn what_becomes_of_a_debt_under_a_larger_plan_does_not_depend_on_an_estimate() {
 }
 
 #[test]
-fn a_larger_plan_that_was_charged_nothing_forgives_no_debt() {
+fn moving_to_a_larger_plan_and_back_without_a_charge_forgives_no_debt() {
     for steps in ["overrun b call d", "overrun f call d", "call overrun f d"] {
         assert_eq!(ledger_after(9, 0, steps).0, ledger_after(9, 0, "call overrun").0, "{steps}");
     }

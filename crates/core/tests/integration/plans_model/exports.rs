@@ -253,7 +253,7 @@ impl ExportScenario {
 }
 
 #[test]
-fn a_complete_export_has_every_line_through_jumps_of_the_date_and_new_terms() {
+fn complete_export_has_every_period_despite_date_jumps_and_leader_changes() {
     let stories = std::env::var_os("ONCEWARD_STORIES").map_or(STORIES, |it| it.to_str().unwrap().parse().unwrap());
     let mut exports = 0;
     for seed in 0..stories {

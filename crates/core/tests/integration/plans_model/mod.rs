@@ -520,17 +520,17 @@ proptest! {
     })]
 
     #[test]
-    fn a_token_bucket_with_plans_and_reservations_is_its_model(steps in steps()) {
+    fn token_bucket_with_plans_and_reservations_matches_the_model(steps in steps()) {
         ModelRun::run(CounterKind::Bucket, &steps);
     }
 
     #[test]
-    fn a_sliding_window_with_plans_and_reservations_is_its_model(steps in steps()) {
+    fn sliding_window_with_plans_and_reservations_matches_the_model(steps in steps()) {
         ModelRun::run(CounterKind::Window, &steps);
     }
 
     #[test]
-    fn a_calendar_quota_is_its_model(
+    fn calendar_quota_matches_the_model(
         unit in prop::sample::select(&UNITS[..]),
         steps in steps(),
     ) {
@@ -538,7 +538,7 @@ proptest! {
     }
 
     #[test]
-    fn slots_are_their_model(steps in steps()) {
+    fn concurrency_slots_match_the_model(steps in steps()) {
         ModelRun::run(CounterKind::Slots, &steps);
     }
 }
@@ -546,7 +546,7 @@ proptest! {
 #[cfg(feature = "faults")]
 #[test]
 #[ignore = "a fault holds for the whole process, so this has to run alone"]
-fn each_seeded_fault_departs_from_a_model() {
+fn models_detect_each_injected_fault() {
     use onceward_core::faults::{Fault, choose};
     use proptest::{strategy::ValueTree, test_runner::TestRunner};
     let quota = CounterKind::Quota(PeriodUnit::Month);

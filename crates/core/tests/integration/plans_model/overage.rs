@@ -26,7 +26,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: ProptestConfig::default().cases.max(1_000), ..ProptestConfig::default() })]
 
     #[test]
-    fn no_overage_is_billed_that_exact_estimates_would_have_spared(steps in prop::collection::vec(step(), 1..20)) {
+    fn no_overage_is_billed_that_exact_estimates_would_have_avoided(steps in prop::collection::vec(step(), 1..20)) {
         let mut shard = Shard::dated(quota_keeping_periods(9, "10/day+unlimited", &[("pro", "40/day+unlimited")]));
         let (mut funds, mut upgrade, mut owed, mut open) = (10_u64, 30, 0, Vec::new());
         for (number, step) in steps.iter().enumerate() {

@@ -13,14 +13,14 @@ fn faulty_fields(draft: PolicyDraft) -> Vec<String> {
 }
 
 #[test]
-fn defaults_are_those_of_the_contract() {
+fn policy_defaults_match_the_api_contract() {
     let spec = draft("100/min").check().expect("valid");
     assert_eq!((&spec.kind, spec.burst, spec.timeout_ms), (&PolicyKind::TokenBucket, 100, 250));
     assert_eq!((spec.on_unavailable, spec.escrow), (OnUnavailable::Local, Escrow::Auto));
 }
 
 #[test]
-fn all_faults_are_told_at_once() {
+fn validation_reports_all_errors_at_once() {
     let fields = faulty_fields(PolicyDraft {
         algorithm: Some("leaky".into()),
         rate: Some("1/fortnight".into()),
@@ -56,7 +56,7 @@ fn all_faults_are_told_at_once() {
 }
 
 #[test]
-fn an_error_quotes_only_the_beginning_of_a_wrong_text() {
+fn validation_error_truncates_a_long_invalid_value() {
     let long = || Some("x".repeat(100_000));
     let draft = PolicyDraft { rate: long(), algorithm: long(), on_unavailable: long(), ..PolicyDraft::default() };
     let faults = draft.check().expect_err("faults");
@@ -73,7 +73,7 @@ fn a_sliding_window_has_no_burst() {
 }
 
 #[test]
-fn bounds_of_capacity_and_lists_hold() {
+fn burst_and_list_size_limits_are_enforced() {
     assert!(PolicyDraft { burst: Some(BURST_MAX), ..draft("1/365d") }.check().is_ok());
     assert_eq!(faulty_fields(draft("2000000000000/h")), ["burst"]);
     assert_eq!(faulty_fields(PolicyDraft::default()), ["rate"]);

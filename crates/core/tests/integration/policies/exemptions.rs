@@ -5,7 +5,7 @@ use proptest::prelude::*;
 
 proptest! {
     #[test]
-    fn the_fast_lookup_agrees_with_reading_the_list(
+    fn exemption_lookup_agrees_with_a_linear_scan(
         patterns in prop::collection::vec("[ab]{0,3}\\*?", 0..8),
         key in "[ab*]{0,5}",
     ) {

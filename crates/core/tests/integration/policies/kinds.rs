@@ -5,7 +5,7 @@ use onceward_core::limits::*;
 use crate::kit::{denying, plans::*};
 
 #[test]
-fn each_kind_is_written_as_it_was_given_and_only_a_rate_without_plans_is_plain() {
+fn each_policy_kind_round_trips_and_only_a_rate_without_plans_is_plain() {
     for (algorithm, limit, rate, is_plain) in [
         ("token_bucket", "5/s", Some("5/s"), true),
         ("sliding_window", "5/min", Some("5/min"), true),

@@ -6,7 +6,7 @@ use proptest::prelude::*;
 use crate::kit::{Shard, token_bucket};
 
 #[test]
-fn policy_names_are_what_the_contract_says() {
+fn policy_name_validation_matches_the_api_contract() {
     let long = "a".repeat(POLICY_NAME_BYTES_MAX);
     for name in ["a", "0", "api", "a_b.c-d", long.as_str()] {
         assert_eq!(PolicyName::parse(name).expect(name).as_str(), name);
@@ -17,7 +17,7 @@ fn policy_names_are_what_the_contract_says() {
 }
 
 #[test]
-fn a_shard_counts_under_the_longest_name() {
+fn checks_work_under_the_longest_policy_name() {
     let (mut shard, name) = (Shard::data(), "a".repeat(POLICY_NAME_BYTES_MAX));
     shard.policy(&name, token_bucket("1/s", 5));
     assert_eq!(shard.reopened().checks(&[(&name, "k", 1)]).results[0].remaining, 4);
@@ -25,7 +25,7 @@ fn a_shard_counts_under_the_longest_name() {
 
 proptest! {
     #[test]
-    fn any_text_is_a_name_or_an_error(text in "\\PC*") {
+    fn parsing_any_text_as_a_policy_name_keeps_it_unchanged_or_fails(text in "\\PC*") {
         prop_assert!(PolicyName::parse(&text).ok().is_none_or(|name| name.as_str() == text));
     }
 }

@@ -18,7 +18,7 @@ fn each_unit_has_its_fixed_length() {
 }
 
 #[test]
-fn rates_are_read_as_people_write_them_and_written_in_one_spelling() {
+fn rates_parse_from_common_spellings_and_format_canonically() {
     let spellings: &[(&str, &[&str])] = &[
         ("100/min", &["100/minute", "100 per minute", "100/MIN", "100/m", "100r/m", "100 PER Minute", "100/1min"]),
         ("100/min", &[" 100 / min\r\n", "100\u{a0}per\u{a0}minute", "100 requests per minute", "100.0/m"]),
@@ -40,7 +40,7 @@ fn rates_are_read_as_people_write_them_and_written_in_one_spelling() {
 }
 
 #[test]
-fn a_refusal_says_what_to_write_instead() {
+fn rate_parse_error_suggests_a_valid_spelling() {
     for text in ["1000000000/s", "1000000/ms", "31536000000000000/365d", "1/365d"] {
         assert!(text.parse::<Rate>().is_ok(), "{text}");
     }
@@ -64,14 +64,14 @@ fn a_refusal_says_what_to_write_instead() {
 
 proptest! {
     #[test]
-    fn a_rate_reads_as_it_is_written(amount in 1_u64..=1_000_000, every in 1_u32..=365, unit in prop::sample::select(&UNITS[..])) {
+    fn rate_round_trips_through_its_text_form(amount in 1_u64..=1_000_000, every in 1_u32..=365, unit in prop::sample::select(&UNITS[..])) {
         let rate = Rate { amount, every, unit };
         prop_assume!(amount <= TOKENS_PER_US_MAX * rate.window_us());
         prop_assert_eq!(rate.to_string().parse::<Rate>(), Ok(rate));
     }
 
     #[test]
-    fn any_text_is_an_error_or_a_rate_that_reads_as_it_is_written(
+    fn any_text_fails_to_parse_or_gives_a_rate_that_round_trips(
         text in "\\PC*|[0-9.]{0,22} ?r? ?(/|per) ?[0-9.]{0,12} ?(ms|s|m|M|hour|week|year)"
     ) {
         if let Ok(rate) = text.parse::<Rate>() {

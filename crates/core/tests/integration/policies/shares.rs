@@ -7,7 +7,7 @@ fn share(algorithm: Algorithm, rate: &str, burst: u64) -> EffectiveLimit {
 }
 
 #[test]
-fn a_share_is_a_part_of_the_rate_and_at_least_one_token() {
+fn local_share_is_a_fraction_of_the_limit_and_at_least_one_token() {
     let share_of_seven = share(Algorithm::TokenBucket, "3/s", 7);
     assert_eq!((share_of_seven.burst(), share_of_seven.amount(), share_of_seven.window_us()), (2, 3, 3_000_000));
     assert_eq!(share(Algorithm::TokenBucket, "1/365d", 1).burst(), 1);
@@ -15,7 +15,7 @@ fn a_share_is_a_part_of_the_rate_and_at_least_one_token() {
 }
 
 #[test]
-fn it_starts_empty_and_fills_at_its_share() {
+fn local_bucket_starts_empty_and_refills_at_its_share_of_the_rate() {
     let share = share(Algorithm::TokenBucket, "3/s", 6);
     let mut bucket = LocalBucket::new(&share, 5);
     let denied = bucket.take(&share, 1, 5);
@@ -29,7 +29,7 @@ fn it_starts_empty_and_fills_at_its_share() {
 }
 
 #[test]
-fn a_sliding_share_starts_used_up_for_a_whole_window() {
+fn local_sliding_window_starts_exhausted_for_a_whole_window() {
     let share = share(Algorithm::SlidingWindow, "6/s", 6);
     let mut bucket = LocalBucket::new(&share, 0);
     assert_eq!(bucket.take(&share, 2, 0).retry_after_us, Some(1_062_500));
@@ -39,7 +39,7 @@ fn a_sliding_share_starts_used_up_for_a_whole_window() {
 }
 
 #[test]
-fn another_share_keeps_what_is_left_and_another_plan_what_is_missing() {
+fn local_bucket_keeps_its_remainder_on_a_share_change_and_its_usage_on_a_plan_switch() {
     let [small, large] = [12, 30].map(|burst| share(Algorithm::TokenBucket, "3/s", burst));
     let mut bucket = LocalBucket::full_minus(&large, 3, 0);
     let mut switched = bucket.clone();
@@ -50,7 +50,7 @@ fn another_share_keeps_what_is_left_and_another_plan_what_is_missing() {
 }
 
 #[test]
-fn terms_without_a_refill_promise_only_what_is_there() {
+fn bucket_without_refill_never_resets_once_used() {
     let terms = EffectiveLimit::from((Algorithm::TokenBucket, 0, 1_000_000, 5));
     let resets = [0, 1].map(|taken| LocalBucket::full_minus(&terms, taken, 0).level(0).reset_after_us);
     assert_eq!(resets, [0, u64::MAX]);

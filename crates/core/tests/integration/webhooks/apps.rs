@@ -27,7 +27,7 @@ fn manifest() -> Manifest {
 }
 
 #[test]
-fn ids_sort_by_age_and_say_where_they_were_made() {
+fn application_ids_sort_by_age_and_encode_their_shard() {
     let mut shard = Shard::data();
     let mut last = String::new();
     for entry in 0..4 {
@@ -58,7 +58,7 @@ fn ids_sort_by_age_and_say_where_they_were_made() {
 }
 
 #[test]
-fn an_application_is_the_account_of_its_uid_or_of_its_id_where_it_has_none() {
+fn applications_account_is_its_uid_or_else_its_id() {
     let mut shard = Shard::data();
     let named = shard.app("acme");
     let unnamed = shard.create_app(None);
@@ -79,7 +79,7 @@ fn an_application_is_the_account_of_its_uid_or_of_its_id_where_it_has_none() {
 }
 
 #[test]
-fn an_applications_uid_is_fixed_when_it_is_made() {
+fn application_uid_cannot_change_after_creation() {
     let mut shard = Shard::data();
     let named = AppRef::Id(shard.app("acme").id);
     let unnamed = AppRef::Id(shard.create_app(None).id);
@@ -111,7 +111,7 @@ fn an_applications_uid_is_fixed_when_it_is_made() {
 }
 
 #[test]
-fn creating_an_application_twice_is_refused_unless_the_one_that_is_there_will_do() {
+fn creating_an_application_twice_fails_unless_get_if_exists_is_set() {
     let mut shard = Shard::data();
     let first = shard.app("acme");
     let again = |get_if_exists| {
@@ -125,7 +125,7 @@ fn creating_an_application_twice_is_refused_unless_the_one_that_is_there_will_do
 }
 
 #[test]
-fn put_makes_what_its_path_names_by_a_uid_and_never_by_an_id() {
+fn put_creates_a_missing_object_by_uid_but_never_by_id() {
     let mut shard = Shard::data();
     let put = |app: &str| {
         WebhookAction::PutApp(PutApp { app: AppRef::parse(app).unwrap(), uid: None, spec: app_spec("Acme") })
@@ -181,7 +181,7 @@ fn a_changed_rate_limit_of_an_application_reaches_all_of_its_endpoints() {
 }
 
 #[test]
-fn a_token_for_the_portal_opens_its_application_until_it_ends_or_is_withdrawn() {
+fn portal_token_grants_access_to_its_application_until_it_expires_or_is_revoked() {
     let mut shard = Shard::with_acme();
     let create = |app: AppRef| {
         WebhookAction::CreatePortalToken(CreatePortalToken {

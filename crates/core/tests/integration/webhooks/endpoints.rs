@@ -9,7 +9,7 @@ use super::{HOUR_US, expire_all};
 use crate::kit::{Shard, webhooks::*};
 
 #[test]
-fn an_application_has_a_thousand_endpoints_and_the_cluster_ten() {
+fn endpoints_are_limited_to_1000_per_application_and_10_operational_ones() {
     for (mut shard, app, max) in
         [(Shard::with_acme(), acme(), ENDPOINTS_MAX), (Shard::system(), AppRef::Operational, OPERATIONAL_ENDPOINTS_MAX)]
     {
@@ -24,7 +24,7 @@ fn an_application_has_a_thousand_endpoints_and_the_cluster_ten() {
 }
 
 #[test]
-fn a_rotated_secret_signs_from_its_entry_on_and_the_former_one_until_its_grace_is_over() {
+fn new_secret_signs_at_once_and_the_old_one_until_its_grace_period_ends() {
     let mut shard = Shard::with_acme();
     let endpoint = shard.endpoint(catch_all_endpoint());
     assert_eq!(shard.secrets_of(endpoint), [secret(1)]);
@@ -99,7 +99,7 @@ fn headers_are_replaced_or_patched_whatever_their_case() {
 }
 
 #[test]
-fn an_endpoint_that_is_put_by_its_uid_keeps_it_and_by_its_id_has_what_the_call_says() {
+fn put_by_uid_keeps_an_endpoints_uid_and_put_by_id_takes_it_from_the_request() {
     let mut shard = Shard::with_acme();
     let put = |shard: &mut Shard, endpoint: EndpointRef| {
         let (app, spec, secret) = (acme(), catch_all_endpoint(), secret(1));
@@ -123,7 +123,7 @@ fn an_endpoint_that_is_put_by_its_uid_keeps_it_and_by_its_id_has_what_the_call_s
 }
 
 #[test]
-fn what_a_disabled_endpoint_has_pending_has_no_next_attempt() {
+fn pending_deliveries_of_a_disabled_endpoint_show_no_next_attempt() {
     let mut shard = Shard::with_acme();
     let endpoint = shard.endpoint(catch_all_endpoint());
     let message = shard.publish(message("{}"));
@@ -142,7 +142,7 @@ fn what_a_disabled_endpoint_has_pending_has_no_next_attempt() {
 }
 
 #[test]
-fn a_password_stays_if_the_url_comes_back_as_it_is_shown_and_goes_to_no_other() {
+fn masked_url_password_is_kept_for_the_same_url_and_never_moves_to_another() {
     let mut shard = Shard::with_acme();
     let (url, other) = ("https://ann:****@receiver.example/hook", "https://ann:****@other.example/hook");
     let with = |url: &str, password: Option<&str>| EndpointSpec {
@@ -176,7 +176,7 @@ fn a_password_stays_if_the_url_comes_back_as_it_is_shown_and_goes_to_no_other() 
 }
 
 #[test]
-fn a_message_names_its_deleted_endpoints_for_a_while() {
+fn deliveries_still_show_a_deleted_endpoint_until_it_expires() {
     let mut shard = Shard::with_acme();
     let endpoint = shard.endpoint(catch_all_endpoint());
     let id = shard.publish(message("{}"));
@@ -189,7 +189,7 @@ fn a_message_names_its_deleted_endpoints_for_a_while() {
 }
 
 #[test]
-fn operational_endpoints_hear_of_each_change_that_a_person_makes() {
+fn operational_endpoints_get_an_event_for_each_manual_endpoint_change() {
     let mut shard = Shard::with_acme();
     let watching = endpoint_subscribed_to(&["endpoint.created", "endpoint.updated", "endpoint.deleted"], &[]);
     let watching = OperationalEndpoint { spec: watching, ..operational(operational_ids(1)[0]) };

@@ -26,7 +26,7 @@ fn is_completed(reply: &Reply) -> bool {
 }
 
 #[test]
-fn an_event_is_published_in_the_entry_of_its_answer_and_makes_its_application() {
+fn announced_event_is_published_with_the_completion_and_creates_its_application() {
     let mut shard = Shard::data();
     let token = shard.start(shard.begin_command("1"));
     let complete = announcing(&shard, token, "acme", Ok(message_with_id("evt", "{}")));
@@ -39,7 +39,7 @@ fn an_event_is_published_in_the_entry_of_its_answer_and_makes_its_application() 
 }
 
 #[test]
-fn an_event_that_cannot_be_published_costs_nobody_an_answer_and_operational_endpoints_are_told() {
+fn unpublishable_event_still_stores_the_response_and_notifies_operational_endpoints() {
     for (of, message, reason) in [
         ("acme", Err("is no JSON".to_owned()), "is no JSON"),
         ("acme", Ok(message_with_id("evt", "{\"other\": 1}")), "its event id was published with other content"),

@@ -55,7 +55,7 @@ fn step() -> impl Strategy<Value = (Step, Index, Index)> {
 
 proptest! {
     #[test]
-    fn the_statistics_of_any_time_are_those_of_its_listed_messages(steps in prop::collection::vec(step(), 1..50)) {
+    fn statistics_for_any_time_range_match_the_listed_messages(steps in prop::collection::vec(step(), 1..50)) {
         let mut shard = Shard::with_acme();
         shard.apply(RaiseFormat { to: Format::SIX }.into());
         let polled = EndpointSpec { url: String::new(), polled: true, ..catch_all_endpoint() };
@@ -100,7 +100,7 @@ proptest! {
 }
 
 #[test]
-fn one_query_counts_a_long_history_and_finds_a_time_in_it() {
+fn one_query_suffices_to_count_a_long_history_or_to_seek_by_time() {
     let mut shard = Shard::with_acme();
     shard.apply(RaiseFormat { to: Format::SEVEN }.into());
     let (endpoint, mut times) = (shard.endpoint(catch_all_endpoint()), Vec::new());

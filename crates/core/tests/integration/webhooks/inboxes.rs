@@ -35,7 +35,7 @@ fn inboxes(shard: &Shard, gate: &str) -> Vec<InboxView> {
 }
 
 #[test]
-fn the_same_id_with_other_bytes_is_a_duplicate_and_a_command_that_is_sent_again_is_none() {
+fn repeated_event_id_is_a_duplicate_but_a_resent_command_is_not() {
     let mut shard = shard_with_inboxes();
     let (first, _) = receive(&mut shard, "evt", "first", 1);
     for (body, nonce, duplicates) in [("first", 1, 0), ("other", 2, 1), ("other", 2, 1), ("first", 3, 2)] {
@@ -63,7 +63,7 @@ fn the_same_id_with_other_bytes_is_a_duplicate_and_a_command_that_is_sent_again_
 }
 
 #[test]
-fn each_subscriber_has_its_copy_also_of_an_event_that_format_4_has_stored() {
+fn each_subscriber_gets_its_own_copy_even_of_an_event_stored_at_format_4() {
     let (mut shard, long) = (shard_with_inboxes(), "x".repeat(256));
     receive(&mut shard, "old", "", 0);
     assert_eq!(shard.refused(receiving_for("old", 1, "/hooks")), WebhookRefusal::NotRisen);
@@ -85,7 +85,7 @@ fn each_subscriber_has_its_copy_also_of_an_event_that_format_4_has_stored() {
 }
 
 #[test]
-fn a_secret_tells_subscribers_apart_also_from_those_of_format_5_and_no_mark_outlives_its_event() {
+fn subscribers_are_distinguished_by_secret_and_their_marks_expire_with_the_event() {
     let mut shard = shard_with_inboxes();
     shard.apply(RaiseFormat { to: Format::FIVE }.into());
     // Secret number 2 has verified this event.
@@ -125,7 +125,7 @@ fn a_secret_tells_subscribers_apart_also_from_those_of_format_5_and_no_mark_outl
 }
 
 #[test]
-fn each_subscriber_has_its_queue_through_a_rotation_and_behind_the_events_of_format_5() {
+fn subscriber_queues_keep_their_order_across_secret_rotation_and_format_upgrade() {
     let mut shard = shard_with_inboxes();
     shard.apply(RaiseFormat { to: Format::FIVE }.into());
     let WebhookAction::Receive(mut old) = receiving_for("old", 1, "/hooks") else { panic!("it receives") };
@@ -148,7 +148,7 @@ fn each_subscriber_has_its_queue_through_a_rotation_and_behind_the_events_of_for
 }
 
 #[test]
-fn a_failed_probe_is_listed_once_and_leaves_the_schedule_alone() {
+fn failed_probe_is_listed_once_and_does_not_change_the_retry_schedule() {
     let mut shard = shard_with_inboxes();
     shard.apply(RaiseFormat { to: Format::SIX }.into());
     let (event, endpoint) = (receive(&mut shard, "evt", "", 1).0.id, inboxes(&shard, "api")[0].endpoint);
@@ -163,7 +163,7 @@ fn a_failed_probe_is_listed_once_and_leaves_the_schedule_alone() {
 }
 
 #[test]
-fn an_event_that_fails_after_each_wake_is_woken_by_fewer_and_fewer_probes() {
+fn event_that_keeps_failing_is_woken_by_probes_less_and_less_often() {
     let wakes_in_ten_minutes = |format| {
         let (mut shard, late) = (shard_with_inboxes(), DeliveryVerdict::Retry { after_us: DAY_US });
         shard.apply(RaiseFormat { to: format }.into());
@@ -188,7 +188,7 @@ fn an_event_that_fails_after_each_wake_is_woken_by_fewer_and_fewer_probes() {
 }
 
 #[test]
-fn a_redelivery_starts_an_attempt_unless_the_upstream_has_the_event_or_is_getting_it() {
+fn provider_redelivery_starts_an_attempt_unless_the_event_is_delivered_or_in_flight() {
     let (mut shard, late) = (shard_with_inboxes(), DeliveryVerdict::Retry { after_us: DAY_US });
     shard.apply(RaiseFormat { to: Format::FIVE }.into());
     let ids = ["delivered", "running", "waiting", "failed", "without-payload"];
@@ -253,14 +253,14 @@ fn a_job_resends_the_failed_events_of_an_inbox() {
 }
 
 #[test]
-fn an_older_format_has_no_inboxes() {
+fn receiving_events_is_rejected_before_format_4() {
     let mut shard = Shard::data();
     shard.upgrade_to_format_3();
     assert_eq!(shard.refused(receiving("evt", "")), WebhookRefusal::NotRisen);
 }
 
 #[test]
-fn nobody_publishes_to_an_inbox_redirects_it_or_opens_its_portal() {
+fn inbox_rejects_publishing_endpoint_changes_and_portal_tokens() {
     let mut shard = shard_with_inboxes();
     receive(&mut shard, "evt", "", 1);
     let key = inboxes(&shard, "api")[0].endpoint;
@@ -295,7 +295,7 @@ fn nobody_publishes_to_an_inbox_redirects_it_or_opens_its_portal() {
 }
 
 #[test]
-fn a_restart_of_the_upstream_is_not_told_and_no_failure_disables_an_inbox() {
+fn brief_upstream_outage_sends_no_event_and_failures_never_disable_an_inbox() {
     let mut shard = shard_with_inboxes();
     shard.copy_operational(1, operational_ids(1).into_iter().map(operational).collect());
     let [first, second] = ["1", "2"].map(|id| receive(&mut shard, id, "", 1).0.id);

@@ -88,7 +88,7 @@ fn assert_pages<T: Clone + PartialEq + std::fmt::Debug>(expected: &[T], list: im
 }
 
 #[test]
-fn every_list_has_everything_once_whichever_way_it_is_walked() {
+fn every_list_returns_each_item_once_in_any_order_and_direction() {
     let mut shard = Shard::with_acme();
     let apps: Vec<_> = std::iter::once(shard.app_id()).chain((0..20).map(|_| shard.create_app(None).id)).collect();
     assert_pages(&apps, |page| match shard.query_webhooks(WebhookQuery::Apps { page }) {
@@ -241,7 +241,7 @@ fn messages_are_listed_by_type_channel_tag_and_time() {
 }
 
 #[test]
-fn a_page_comes_short_rather_than_slow_or_large_and_goes_on() {
+fn page_ends_early_at_its_read_or_size_budget_and_the_next_continues() {
     let mut shard = Shard::with_acme();
     let large = "x".repeat(PAYLOAD_BYTES_MAX);
     let messages: Vec<_> = (0..9).map(|_| shard.publish(message(&large))).collect();
@@ -314,10 +314,7 @@ impl ReadRows for ReadCountingRows<'_> {
 
 /// Pages through a list whose filter matches nothing. Asserts that each page reads about as much as its budget allows
 /// and advances the cursor, and that the list ends.
-fn assert_a_vain_search_is_paid_by_the_page(
-    shard: &Shard,
-    query: impl Fn(PageRequest) -> (WebhookQuery, &'static str),
-) {
+fn assert_empty_search_is_bounded_per_page(shard: &Shard, query: impl Fn(PageRequest) -> (WebhookQuery, &'static str)) {
     let (mut asked, mut pages) = (full_page(), 0);
     loop {
         let rows = ReadCountingRows { rows: &shard.rows, reads: Cell::new(0), bytes: Cell::new(0) };
@@ -343,7 +340,7 @@ fn assert_a_vain_search_is_paid_by_the_page(
 }
 
 #[test]
-fn a_filter_that_matches_nothing_takes_no_more_work_than_a_page_may() {
+fn filter_that_matches_nothing_stays_within_the_read_budget_of_a_page() {
     let mut shard = Shard::with_acme();
     let endpoint = shard.endpoint(catch_all_endpoint());
     let messages: Vec<_> = (0..PAGE_READS_MAX / 2).map(|_| shard.publish(message("{}"))).collect();
@@ -351,7 +348,7 @@ fn a_filter_that_matches_nothing_takes_no_more_work_than_a_page_may() {
         shard.report(some.iter().map(|message| outcome(endpoint, *message, 0, DeliveryVerdict::Succeeded)).collect());
     }
     let tag = || MessageFilter { tag: Some("none".to_owned()), ..MessageFilter::default() };
-    assert_a_vain_search_is_paid_by_the_page(&shard, |page| {
+    assert_empty_search_is_bounded_per_page(&shard, |page| {
         let filter = AttemptFilter { message: tag(), ..AttemptFilter::default() };
         let endpoint = EndpointRef::Id(endpoint.endpoint);
         (WebhookQuery::AttemptsOfEndpoint { app: acme(), endpoint, filter, page }, "attempts of an endpoint")
@@ -359,13 +356,13 @@ fn a_filter_that_matches_nothing_takes_no_more_work_than_a_page_may() {
     let more = (0..PAGE_READS_MAX).map(|_| Command::Webhook(Box::new(shard.webhook(publishing(message("{}"))))));
     let more = more.collect();
     shard.apply_all(more);
-    assert_a_vain_search_is_paid_by_the_page(&shard, |page| {
+    assert_empty_search_is_bounded_per_page(&shard, |page| {
         (WebhookQuery::Messages { app: acme(), filter: tag(), with_payload: true, page }, "messages")
     });
 }
 
 #[test]
-fn archived_event_types_that_are_not_wanted_are_passed_over_page_by_page() {
+fn skipping_archived_event_types_stays_within_the_read_budget_of_a_page() {
     let mut shard = Shard::system();
     let schemas = Some(format!("\"{}\"", "x".repeat(SCHEMAS_BYTES_MAX - 2)));
     let types = PAGE_READ_BYTES_MAX / SCHEMAS_BYTES_MAX + 20;

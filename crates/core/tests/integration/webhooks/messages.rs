@@ -54,7 +54,7 @@ fn a_message_goes_to_the_endpoints_that_want_its_type_and_one_of_its_channels() 
 }
 
 #[test]
-fn an_endpoints_messages_are_numbered_one_by_one() {
+fn endpoint_sequence_numbers_are_consecutive() {
     let mut shard = Shard::with_acme();
     let all = shard.endpoint(catch_all_endpoint());
     let paid = shard.endpoint(endpoint_subscribed_to(&["invoice.paid"], &[]));
@@ -78,7 +78,7 @@ fn an_endpoints_messages_are_numbered_one_by_one() {
 }
 
 #[test]
-fn a_repeated_event_id_answers_the_first_message_or_is_refused_with_other_content() {
+fn repeated_event_id_returns_the_first_message_or_fails_if_the_content_differs() {
     let mut shard = Shard::with_acme();
     let endpoint = shard.endpoint(catch_all_endpoint());
     let first = message_with_id("evt", "{\"id\": 1}");
@@ -106,7 +106,7 @@ fn a_repeated_event_id_answers_the_first_message_or_is_refused_with_other_conten
 }
 
 #[test]
-fn a_completion_and_its_messages_are_both_there_or_neither() {
+fn completion_and_its_messages_are_stored_atomically() {
     let published = message_with_id("taken", "{}");
     let good = message_with_id("good", "{}");
     let other = |message: &NewMessage| NewMessage { payload: Bytes::from_static(b"[]"), ..message.clone() };
@@ -138,7 +138,7 @@ fn a_completion_and_its_messages_are_both_there_or_neither() {
 }
 
 #[test]
-fn a_repeated_completion_answers_the_messages_that_it_published() {
+fn retried_completion_returns_the_messages_it_published() {
     let mut shard = Shard::with_acme();
     let endpoint = shard.endpoint(catch_all_endpoint());
     let known = shard.publish(message_with_id("known", "{}"));
@@ -167,7 +167,7 @@ fn a_repeated_completion_answers_the_messages_that_it_published() {
 }
 
 #[test]
-fn a_call_repeated_under_its_idempotency_key_is_answered_alike_for_a_day() {
+fn call_retried_with_its_idempotency_key_gets_the_same_reply_for_a_day() {
     let mut shard = Shard::with_acme();
     let first = shard.act_once("acme", "k", 1, creating(acme(), None, catch_all_endpoint()));
     let published = shard.act_once("acme", "k2", 1, publishing(message("{}")));
@@ -207,7 +207,7 @@ fn a_call_repeated_under_its_idempotency_key_is_answered_alike_for_a_day() {
 }
 
 #[test]
-fn a_call_that_was_refused_is_not_remembered() {
+fn rejected_call_is_not_stored_under_its_idempotency_key() {
     let mut shard = Shard::data();
     let create = || creating(acme(), None, catch_all_endpoint());
     assert_eq!(shard.act_once("acme", "k", 1, create()), WebhookReply::Refused(WebhookRefusal::NoApp));
@@ -216,7 +216,7 @@ fn a_call_that_was_refused_is_not_remembered() {
 }
 
 #[test]
-fn a_message_is_found_by_an_event_id_that_reads_as_an_id() {
+fn message_is_found_by_an_event_id_that_looks_like_a_message_id() {
     let mut shard = Shard::with_acme();
     let plain = shard.publish(message("{}"));
     let other_cluster = format!("msg_{:027}", 4_711);
@@ -235,7 +235,7 @@ fn a_message_is_found_by_an_event_id_that_reads_as_an_id() {
 }
 
 #[test]
-fn the_answers_of_a_deleted_application_are_none_for_its_successor() {
+fn recreated_application_does_not_replay_the_deleted_ones_idempotent_replies() {
     let mut shard = Shard::with_acme();
     let publish = || publishing(message("{}"));
     let published = |reply| match reply {

@@ -31,7 +31,7 @@ fn rendered(template: &str, payload: &str) -> Result<String, String> {
 }
 
 #[test]
-fn a_filter_compares_values_and_never_their_spelling_or_another_type() {
+fn filter_compares_json_values_not_their_spelling_and_never_coerces_types() {
     for (filter, payload, is_matched) in [
         (r#"{"id": 9007199254740993}"#, r#"{"id": 9007199254740992}"#, false),
         (r#"{"n": 100}"#, r#" { "n" : 1e2 } "#, true),
@@ -53,7 +53,7 @@ fn a_filter_compares_values_and_never_their_spelling_or_another_type() {
 }
 
 #[test]
-fn a_filter_that_could_never_work_is_refused_with_what_is_allowed() {
+fn invalid_filter_is_rejected_with_a_hint_at_what_is_allowed() {
     let (deep, long) = (format!("{}1{}", r#"{"a":"#.repeat(9), "}".repeat(9)), json!({ "a": { "$in": vec![1; 99] } }));
     for (filter, advice) in [
         (r#"{"a": {"$regex": "b"}}"#, "$eq, $neq"),
@@ -71,7 +71,7 @@ fn a_filter_that_could_never_work_is_refused_with_what_is_allowed() {
 }
 
 #[test]
-fn a_filter_decides_at_publishing_and_for_a_job_and_leaves_no_gap() {
+fn filter_applies_to_publishing_and_to_jobs_without_sequence_gaps() {
     let mut shard = shard_with_endpoint_options();
     let large = |n: u32| json!({ "text": "x".repeat(400_000), "n": n }).to_string();
     let earlier = [1, 2, 3, 4, 5, 6].map(|n| shard.publish(message(&large(n))));
@@ -87,7 +87,7 @@ fn a_filter_decides_at_publishing_and_for_a_job_and_leaves_no_gap() {
 }
 
 #[test]
-fn the_filters_of_an_application_have_a_bound() {
+fn total_filter_terms_per_application_are_limited() {
     let (mut shard, full) =
         (shard_with_endpoint_options(), filtered(&json!({ "a": { "$in": vec![1; 98] } }).to_string()));
     let endpoints = [(); 20].map(|()| shard.endpoint(full.clone()));
@@ -99,7 +99,7 @@ fn the_filters_of_an_application_have_a_bound() {
 }
 
 #[test]
-fn a_placeholder_keeps_its_type_alone_and_is_text_among_others() {
+fn placeholder_keeps_its_json_type_alone_and_becomes_text_inside_a_string() {
     let payload = r#"{"id": 12345678901234567890.50, "who": "a \"b\"", "items": [{"ok": true}], "none": null}"#;
     for (template, expected) in [
         (
@@ -144,7 +144,7 @@ proptest! {
 
     /// The limits are from each service's documentation.
     #[test]
-    fn a_preset_stays_within_its_services_limits_and_has_no_markup(payload in any_payload(), length in 1_usize..=256) {
+    fn chat_presets_stay_within_each_services_size_limits_and_contain_no_markup(payload in any_payload(), length in 1_usize..=256) {
         let [slack, discord, teams] = Preset::ALL.map(|preset| {
             let options = EndpointOptions { preset: Some(preset), ..Default::default() };
             body(options, &"_".repeat(length), &payload.to_string()).unwrap()

@@ -36,7 +36,7 @@ fn blocks(shard: &Shard, message: MessageId) -> bool {
 }
 
 #[test]
-fn a_message_is_due_when_the_one_before_it_is_delivered() {
+fn fifo_message_is_due_only_after_the_previous_one_is_delivered() {
     let mut shard = Shard::with_acme();
     let endpoint = shard.endpoint(ordered(DeliveryOrder::Fifo));
     let ids = [1, 2, 3].map(|_| shard.publish(message("{}")));
@@ -53,7 +53,7 @@ fn a_message_is_due_when_the_one_before_it_is_delivered() {
 }
 
 #[test]
-fn with_keys_only_messages_with_the_same_one_wait_for_each_other() {
+fn fifo_by_key_orders_only_messages_with_the_same_key() {
     let mut shard = Shard::with_acme();
     let endpoint = shard.endpoint(ordered(DeliveryOrder::FifoByKey));
     let [a, b] = ["a", "b"].map(|key| [1, 2].map(|_| shard.publish(message_with_key(key))));
@@ -65,7 +65,7 @@ fn with_keys_only_messages_with_the_same_one_wait_for_each_other() {
 }
 
 #[test]
-fn a_message_that_is_given_up_blocks_its_queue_until_a_person_decides() {
+fn exhausted_message_blocks_its_queue_until_it_is_skipped_or_resent() {
     let (mut shard, _) = with_operational();
     let endpoint = shard.endpoint(ordered(DeliveryOrder::FifoByKey));
     let [first, second, third] = [1, 2, 3].map(|_| shard.publish(message_with_key("a")));
@@ -92,7 +92,7 @@ fn a_message_that_is_given_up_blocks_its_queue_until_a_person_decides() {
 }
 
 #[test]
-fn a_receiver_that_refuses_a_message_gets_the_next_one_and_one_that_is_gone_gets_the_same_later() {
+fn refused_message_is_skipped_but_a_410_keeps_it_at_the_head_of_the_queue() {
     let mut shard = Shard::with_acme();
     let endpoint = shard.endpoint(ordered(DeliveryOrder::Fifo));
     let [first, second] = [1, 2].map(|_| shard.publish(message("{}")));
@@ -106,7 +106,7 @@ fn a_receiver_that_refuses_a_message_gets_the_next_one_and_one_that_is_gone_gets
 }
 
 #[test]
-fn a_payload_that_is_removed_holds_nobody_up() {
+fn message_with_a_removed_payload_does_not_block_its_queue() {
     let mut shard = Shard::with_acme();
     let endpoint = shard.endpoint(ordered(DeliveryOrder::Fifo));
     let [first, second, third, fourth] = [1, 2, 3, 4].map(|_| shard.publish(message("{}")));
@@ -122,7 +122,7 @@ fn a_payload_that_is_removed_holds_nobody_up() {
 }
 
 #[test]
-fn queues_go_with_their_endpoint() {
+fn queues_are_deleted_with_their_endpoint() {
     let mut shard = Shard::with_acme();
     for ordering in [DeliveryOrder::Fifo, DeliveryOrder::FifoByKey] {
         let endpoint = shard.endpoint(ordered(ordering));
@@ -135,7 +135,7 @@ fn queues_go_with_their_endpoint() {
 }
 
 #[test]
-fn a_job_keeps_the_order_too() {
+fn redelivery_job_keeps_the_message_order() {
     let mut shard = Shard::with_acme();
     let endpoint = shard.endpoint(ordered(DeliveryOrder::Fifo));
     shard.set_disabled(endpoint, true);
@@ -156,7 +156,7 @@ fn a_job_keeps_the_order_too() {
 }
 
 #[test]
-fn a_job_waits_for_the_queue_of_a_key_only_while_that_moves() {
+fn redelivery_job_does_not_wait_for_a_stalled_queue() {
     for verdict in [DeliveryVerdict::Exhausted, DeliveryVerdict::Retry { after_us: HOUR_US }] {
         let mut shard = Shard::with_acme();
         let stuck: Vec<MessageId> = (0..600).map(|_| shard.publish(message_with_key("stuck"))).collect();
@@ -200,7 +200,7 @@ fn step() -> impl Strategy<Value = Step> {
 proptest! {
     /// In each queue, only the first message is ever due, whatever happens to the others.
     #[test]
-    fn a_queue_is_a_queue(steps in prop::collection::vec(step(), 0..60)) {
+    fn only_the_first_message_of_each_queue_is_ever_due(steps in prop::collection::vec(step(), 0..60)) {
         let mut shard = Shard::with_acme();
         let endpoint = shard.endpoint(ordered(DeliveryOrder::FifoByKey));
         // The messages of each queue that are not settled, and whether the first one blocks.

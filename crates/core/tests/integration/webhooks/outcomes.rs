@@ -10,7 +10,7 @@ use super::{HOUR_US, RETRY, SECOND_US, with_operational};
 use crate::kit::{Shard, webhooks::*};
 
 #[test]
-fn an_outcome_counts_once() {
+fn duplicate_delivery_outcome_is_recorded_once() {
     let mut shard = Shard::with_acme();
     let endpoint = shard.endpoint(catch_all_endpoint());
     let message = shard.publish(message("{}"));
@@ -39,7 +39,7 @@ fn an_outcome_counts_once() {
 }
 
 #[test]
-fn an_outcome_of_what_is_not_there_changes_nothing() {
+fn outcome_for_an_unknown_delivery_changes_nothing() {
     let mut shard = Shard::with_acme();
     let endpoint = shard.endpoint(endpoint_subscribed_to(&["invoice.paid"], &[]));
     let other = shard.endpoint(endpoint_subscribed_to(&["nothing"], &[]));
@@ -59,7 +59,7 @@ fn an_outcome_of_what_is_not_there_changes_nothing() {
 }
 
 #[test]
-fn a_retry_is_due_again_when_its_time_has_come() {
+fn retry_becomes_due_after_its_backoff() {
     let mut shard = Shard::with_acme();
     let endpoint = shard.endpoint(catch_all_endpoint());
     let (first, second) = (shard.publish(message("1")), shard.publish(message("2")));
@@ -87,7 +87,7 @@ fn a_retry_is_due_again_when_its_time_has_come() {
 }
 
 #[test]
-fn what_is_pending_is_listed_by_endpoint_and_time() {
+fn pending_deliveries_are_listed_by_endpoint_and_due_time() {
     let mut shard = Shard::with_acme();
     let mut endpoints: Vec<_> = (0..5).map(|_| shard.endpoint(catch_all_endpoint())).collect();
     let mut messages = Vec::new();
@@ -125,7 +125,7 @@ fn what_is_pending_is_listed_by_endpoint_and_time() {
 }
 
 #[test]
-fn the_fourth_failure_is_told_and_so_is_the_success_behind_it() {
+fn fourth_failure_and_the_later_success_each_send_an_operational_event() {
     let (mut shard, _) = with_operational();
     let endpoint = shard.endpoint(catch_all_endpoint());
     let ids = ["1", "2"].map(|payload| shard.publish(message(payload)));
@@ -142,7 +142,7 @@ fn the_fourth_failure_is_told_and_so_is_the_success_behind_it() {
 }
 
 #[test]
-fn a_delivery_given_up_is_told_in_the_entry_that_gives_it_up() {
+fn exhausted_delivery_sends_its_operational_event_in_the_same_log_entry() {
     let (mut shard, told) = with_operational();
     let endpoint = shard.endpoint_of(acme(), Some("hook"), catch_all_endpoint());
     let message = shard.publish(message_with_id("evt", "{}"));
@@ -175,7 +175,7 @@ fn a_delivery_given_up_is_told_in_the_entry_that_gives_it_up() {
 }
 
 #[test]
-fn an_endpoint_that_is_gone_or_fails_for_too_long_is_disabled_and_that_is_told_once() {
+fn endpoint_is_disabled_with_one_event_after_a_410_or_prolonged_failure() {
     for is_gone in [true, false] {
         let (mut shard, told) = with_operational();
         let endpoint = shard.endpoint(catch_all_endpoint());
@@ -205,7 +205,7 @@ fn an_endpoint_that_is_gone_or_fails_for_too_long_is_disabled_and_that_is_told_o
 }
 
 #[test]
-fn success_starts_an_endpoints_time_of_failing_anew_and_so_does_enabling_it() {
+fn success_or_re_enabling_resets_an_endpoints_failure_timer() {
     for by_success in [true, false] {
         let mut shard = Shard::with_acme();
         let endpoint = shard.endpoint(catch_all_endpoint());
@@ -229,7 +229,7 @@ fn success_starts_an_endpoints_time_of_failing_anew_and_so_does_enabling_it() {
 
 /// Regression test: the first failed attempt after a quiet time must not disable an endpoint.
 #[test]
-fn only_messages_that_are_given_up_disable_an_endpoint_and_an_old_one_is_forgotten() {
+fn only_exhausted_messages_disable_an_endpoint_and_old_failures_are_forgotten() {
     let mut shard = Shard::with_acme();
     let endpoint = shard.endpoint(catch_all_endpoint());
     let is_disabled = |shard: &Shard| shard.view_of(endpoint).spec.disabled;
@@ -250,7 +250,7 @@ fn only_messages_that_are_given_up_disable_an_endpoint_and_an_old_one_is_forgott
 }
 
 #[test]
-fn nothing_is_told_where_nobody_listens_and_nothing_about_who_is_told() {
+fn no_operational_event_is_sent_without_subscribers_or_about_operational_endpoints() {
     let mut shard = Shard::with_acme();
     let endpoint = shard.endpoint(catch_all_endpoint());
     let messages = [(); 2].map(|()| shard.publish(message("{}")));
@@ -275,7 +275,7 @@ fn nothing_is_told_where_nobody_listens_and_nothing_about_who_is_told() {
 }
 
 #[test]
-fn an_endpoint_that_is_enabled_again_goes_on_with_what_was_pending() {
+fn re_enabled_endpoint_resumes_its_pending_deliveries() {
     let mut shard = Shard::with_acme();
     let endpoint = shard.endpoint(catch_all_endpoint());
     let (first, second) = (shard.publish(message("1")), shard.publish(message("2")));

@@ -43,7 +43,7 @@ fn move_consumer(shard: &mut Shard, endpoint: EndpointKey, consumer: &str, to: C
 }
 
 #[test]
-fn consumers_read_everything_in_order_and_go_on_behind_what_they_committed() {
+fn consumers_read_in_order_and_resume_after_their_committed_position() {
     let mut shard = Shard::with_acme();
     let endpoint = shard.endpoint(polled());
     let ids = [1, 2, 3].map(|_| shard.publish(message("{}")));
@@ -71,7 +71,7 @@ fn consumers_read_everything_in_order_and_go_on_behind_what_they_committed() {
 }
 
 #[test]
-fn a_consumer_can_go_to_a_number_and_to_a_time() {
+fn consumer_can_seek_to_a_number_or_a_time() {
     let mut shard = Shard::with_acme();
     let endpoint = shard.endpoint(polled());
     let mut times = Vec::new();
@@ -91,7 +91,7 @@ fn a_consumer_can_go_to_a_number_and_to_a_time() {
 }
 
 #[test]
-fn a_filter_skips_messages_and_says_how_far_it_has_looked() {
+fn filtered_poll_skips_messages_and_reports_how_far_it_scanned() {
     let mut shard = Shard::with_acme();
     let endpoint = shard.endpoint(polled());
     for n in 0..10 {
@@ -104,7 +104,7 @@ fn a_filter_skips_messages_and_says_how_far_it_has_looked() {
 }
 
 #[test]
-fn a_message_that_is_sent_again_comes_again_at_the_end() {
+fn resent_message_moves_to_the_end_of_a_polled_endpoint() {
     let mut shard = Shard::with_acme();
     let endpoint = shard.endpoint(polled());
     let [first, second] = [1, 2].map(|_| shard.publish(message("{}")));
@@ -120,7 +120,7 @@ fn a_message_that_is_sent_again_comes_again_at_the_end() {
 }
 
 #[test]
-fn what_is_expired_or_deleted_leaves_nothing_behind() {
+fn expired_messages_and_deleted_polled_endpoints_leave_no_rows() {
     let mut shard = Shard::with_acme();
     let endpoint = shard.endpoint(polled());
     shard.publish(message("{}"));
@@ -135,7 +135,7 @@ fn what_is_expired_or_deleted_leaves_nothing_behind() {
 }
 
 #[test]
-fn an_endpoint_has_some_consumers_and_others_none() {
+fn consumers_are_limited_to_100_and_to_polled_endpoints() {
     let mut shard = Shard::with_acme();
     let (endpoint, sent) = (shard.endpoint(polled()), shard.endpoint(catch_all_endpoint()));
     for n in 0..100 {

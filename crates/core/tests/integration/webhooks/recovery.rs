@@ -18,7 +18,7 @@ fn resend(shard: &mut Shard, endpoint: EndpointKey, message: MessageId) -> Webho
 }
 
 #[test]
-fn a_message_is_sent_once_more_whatever_became_of_it() {
+fn resend_makes_one_more_attempt_for_succeeded_and_failed_deliveries() {
     let mut shard = Shard::with_acme();
     let endpoint = shard.endpoint(catch_all_endpoint());
     let ids = ["1", "2"].map(|payload| shard.publish(message(payload)));
@@ -47,7 +47,7 @@ fn a_message_is_sent_once_more_whatever_became_of_it() {
 }
 
 #[test]
-fn an_attempt_that_a_person_asked_for_is_made_although_an_earlier_one_ends_meanwhile() {
+fn manual_resend_still_happens_if_an_earlier_attempt_ends_meanwhile() {
     let ended = [DeliveryVerdict::Succeeded, DeliveryVerdict::Exhausted, RETRY];
     for (first, then) in ended.into_iter().flat_map(|first| ended.map(|then| (first, then))) {
         let mut shard = Shard::with_acme();
@@ -73,7 +73,7 @@ fn an_attempt_that_a_person_asked_for_is_made_although_an_earlier_one_ends_meanw
 }
 
 #[test]
-fn from_format_3_on_a_resend_leaves_the_schedule_alone_also_if_it_overtakes_a_running_attempt() {
+fn from_format_3_a_resend_leaves_the_retry_schedule_unchanged() {
     for (overtakes, failure) in [false, true].into_iter().flat_map(|it| [(it, RETRY), (it, DeliveryVerdict::Exhausted)])
     {
         let mut shard = Shard::with_acme();
@@ -102,7 +102,7 @@ fn from_format_3_on_a_resend_leaves_the_schedule_alone_also_if_it_overtakes_a_ru
 }
 
 #[test]
-fn a_job_finds_the_last_answer_of_its_endpoint_behind_more_attempts_than_a_piece_reads() {
+fn job_finds_an_endpoints_last_response_behind_more_attempts_than_one_batch_reads() {
     let mut shard = Shard::with_acme();
     shard.upgrade_to_format_3();
     let (endpoint, noisy) = (shard.endpoint(catch_all_endpoint()), shard.endpoint(catch_all_endpoint()));
@@ -137,7 +137,7 @@ fn before_format_3_a_resend_takes_the_place_of_the_next_retry() {
 }
 
 #[test]
-fn an_endpoint_that_did_not_match_gets_the_next_number() {
+fn resend_to_an_endpoint_that_did_not_match_assigns_the_next_sequence_number() {
     let mut shard = Shard::with_acme();
     let endpoint = shard.endpoint(endpoint_subscribed_to(&["other"], &[]));
     let id = shard.publish(message("{}"));
@@ -150,7 +150,7 @@ fn an_endpoint_that_did_not_match_gets_the_next_number() {
 }
 
 #[test]
-fn a_payload_can_be_removed_and_is_then_sent_to_nobody() {
+fn expunged_payload_is_no_longer_delivered() {
     let mut shard = Shard::with_acme();
     let endpoint = shard.endpoint(catch_all_endpoint());
     let id = shard.publish(message("{\"secret\": 1}"));
@@ -179,7 +179,7 @@ fn deliver(shard: &mut Shard, endpoint: EndpointKey) -> Vec<MessageId> {
 }
 
 #[test]
-fn a_job_sends_what_it_is_for_and_nothing_else() {
+fn job_redelivers_only_the_selected_kind_of_messages() {
     use DeliveryStatus::{Failed, Pending, Succeeded, Withheld};
     let set_up = || {
         let mut shard = Shard::with_acme();
@@ -217,7 +217,7 @@ fn a_job_sends_what_it_is_for_and_nothing_else() {
 }
 
 #[test]
-fn a_job_leaves_room_for_new_messages_and_goes_on_until_all_are_sent() {
+fn job_leaves_capacity_for_new_messages_and_runs_until_all_are_sent() {
     const MESSAGES: usize = 3_000;
     let mut shard = Shard::with_acme();
     let endpoint = shard.endpoint(catch_all_endpoint());
@@ -246,7 +246,7 @@ fn a_job_leaves_room_for_new_messages_and_goes_on_until_all_are_sent() {
 }
 
 #[test]
-fn a_job_without_room_looks_again_soon_and_then_less_and_less_often() {
+fn job_backs_off_while_its_endpoint_has_no_capacity() {
     let mut shard = Shard::with_acme();
     let endpoint = shard.endpoint(catch_all_endpoint());
     for _ in 0..512 {
@@ -280,7 +280,7 @@ fn run_entries(shard: &mut Shard, entries: usize) {
 }
 
 #[test]
-fn jobs_and_removals_wait_for_no_rows_that_expire() {
+fn jobs_and_removals_are_not_delayed_by_an_expiry_backlog() {
     let (mut shard, [endpoint, deleted]) = with_missed();
     shard.now += RETENTION_US;
     let job = shard.job(endpoint, JobSelection::Missing);
@@ -291,7 +291,7 @@ fn jobs_and_removals_wait_for_no_rows_that_expire() {
 }
 
 #[test]
-fn jobs_take_turns_however_often_one_is_resumed() {
+fn jobs_are_scheduled_fairly_however_often_one_is_resumed() {
     let (mut shard, endpoints) = with_missed::<2>();
     let jobs = endpoints.map(|endpoint| shard.job(endpoint, JobSelection::Missing));
     for cancel in [true, false].repeat(5) {
@@ -303,7 +303,7 @@ fn jobs_take_turns_however_often_one_is_resumed() {
 }
 
 #[test]
-fn jobs_without_room_use_up_no_turn_of_another() {
+fn blocked_jobs_do_not_use_up_another_jobs_turn() {
     let (mut shard, [full, other]) = with_missed();
     for _ in 0..8 {
         shard.job(full, JobSelection::Missing);
@@ -315,7 +315,7 @@ fn jobs_without_room_use_up_no_turn_of_another() {
 }
 
 #[test]
-fn an_application_with_many_jobs_gets_no_more_pieces_than_one_with_a_single_job() {
+fn application_with_many_jobs_gets_no_more_batches_than_one_with_a_single_job() {
     let (mut shard, endpoints) = with_missed::<5>();
     let neighbour = AppRef::Id(shard.app("neighbour").id);
     for _ in 0..500 {
@@ -330,7 +330,7 @@ fn an_application_with_many_jobs_gets_no_more_pieces_than_one_with_a_single_job(
 }
 
 #[test]
-fn retries_that_are_due_later_neither_stop_a_job_nor_lift_its_bound() {
+fn future_retries_neither_block_a_job_nor_raise_its_pending_limit() {
     for retries in [1, 512] {
         let (mut shard, [endpoint]) = with_missed();
         for _ in 0..retries {
@@ -344,7 +344,7 @@ fn retries_that_are_due_later_neither_stop_a_job_nor_lift_its_bound() {
 }
 
 #[test]
-fn jobs_and_removals_that_were_filed_in_the_expiry_table_go_on() {
+fn jobs_and_removals_scheduled_in_the_expiry_table_by_older_versions_continue() {
     let (mut shard, [endpoint, deleted]) = with_missed();
     let job = shard.job(endpoint, JobSelection::Missing);
     shard.delete_endpoint(deleted);
@@ -391,7 +391,7 @@ fn a_job_finds_its_deliveries_among_those_of_any_number_of_endpoints() {
 }
 
 #[test]
-fn a_job_begins_at_its_time_and_ends_there() {
+fn job_covers_exactly_its_time_range() {
     let mut shard = Shard::with_acme();
     let endpoint = shard.endpoint(catch_all_endpoint());
     shard.set_disabled(endpoint, true);
@@ -446,7 +446,7 @@ fn a_job_can_be_cancelled_and_resumed_and_ends_with_its_endpoint() {
 }
 
 #[test]
-fn an_example_goes_to_its_endpoint_alone() {
+fn example_message_goes_only_to_the_named_endpoint() {
     let mut shard = Shard::with_acme();
     let (one, other) = (shard.endpoint(endpoint_subscribed_to(&["x"], &[])), shard.endpoint(catch_all_endpoint()));
     let only = Some(EndpointRef::Id(one.endpoint));
@@ -456,7 +456,7 @@ fn an_example_goes_to_its_endpoint_alone() {
 }
 
 #[test]
-fn the_messages_of_an_endpoint_are_listed_and_counted_by_what_became_of_them() {
+fn endpoint_messages_are_listed_and_counted_by_delivery_status() {
     let mut shard = Shard::with_acme();
     shard.publish(message("0"));
     let endpoint = shard.endpoint(catch_all_endpoint());

@@ -167,7 +167,7 @@ fn run_removals_checking_scans(shard: &mut Shard) -> usize {
 }
 
 #[test]
-fn a_removal_goes_on_where_it_was_and_reads_little_at_a_time() {
+fn removal_resumes_at_its_cursor_and_reads_little_per_entry() {
     let mut shard = Shard::with_acme();
     let (busy, other) = (shard.endpoint(catch_all_endpoint()), shard.endpoint(catch_all_endpoint()));
     let payload = Bytes::from(vec![b'1'; PAYLOAD_BYTES_MAX]);
@@ -189,7 +189,7 @@ fn a_removal_goes_on_where_it_was_and_reads_little_at_a_time() {
 }
 
 #[test]
-fn a_removal_that_never_noted_how_far_it_was_leaves_nothing_behind_either() {
+fn removal_without_a_stored_cursor_also_leaves_no_rows() {
     let (mut shard, ..) = shard_with_many_rows();
     shard.act(WebhookAction::DeleteApp { app: acme() });
     // Simulate an older removal, which deleted messages and attempts before their dependent rows.
@@ -205,7 +205,7 @@ fn a_removal_that_never_noted_how_far_it_was_leaves_nothing_behind_either() {
 }
 
 #[test]
-fn a_deleted_endpoint_has_nothing_pending_and_its_neighbour_keeps_everything() {
+fn deleting_an_endpoint_drops_its_pending_deliveries_and_leaves_other_endpoints_alone() {
     let (mut shard, one, two) = shard_with_many_rows();
     let (kept, attempts) = (shard.pending(two), shard.rows_of(Kind::Attempt));
     let (late, view) = (shard.pending(one)[0].message, shard.view_of(one));
@@ -242,7 +242,7 @@ fn a_deleted_endpoint_has_nothing_pending_and_its_neighbour_keeps_everything() {
 }
 
 #[test]
-fn a_message_goes_with_all_that_belongs_to_it_when_its_retention_is_over() {
+fn message_and_all_its_rows_are_deleted_when_its_retention_ends() {
     let mut shard = Shard::with_acme();
     let (one, two) = (shard.endpoint(catch_all_endpoint()), shard.endpoint(catch_all_endpoint()));
     let message = shard.publish(message_with_id("evt", "{}"));
@@ -259,7 +259,7 @@ fn a_message_goes_with_all_that_belongs_to_it_when_its_retention_is_over() {
 }
 
 #[test]
-fn a_message_with_more_attempts_than_one_step_removes_goes_in_several() {
+fn message_with_very_many_attempts_is_deleted_in_several_steps() {
     let mut shard = Shard::with_acme();
     let endpoint = shard.endpoint(catch_all_endpoint());
     let message = shard.publish(message("{}"));
@@ -301,7 +301,7 @@ fn a_pending_delivery_keeps_its_message_unless_its_endpoint_is_disabled_or_gone(
 }
 
 #[test]
-fn a_payload_goes_before_the_rest_where_its_publisher_asked_for_it() {
+fn payload_with_a_shorter_retention_is_deleted_before_its_message() {
     let mut shard = Shard::with_acme();
     let endpoint = shard.endpoint(catch_all_endpoint());
     let sensitive = |id: &str| NewMessage { payload_retention_us: Some(DAY_US), ..message_with_id(id, "{}") };
@@ -339,7 +339,7 @@ fn a_payload_goes_before_the_rest_where_its_publisher_asked_for_it() {
 }
 
 #[test]
-fn what_goes_in_masses_goes_in_entries_that_hold_nobody_up() {
+fn bulk_deletes_are_split_so_other_commands_are_not_blocked() {
     let mut shard = Shard::with_acme();
     let endpoints: Vec<_> = (0..100).map(|_| shard.endpoint(catch_all_endpoint())).collect();
     for _ in 0..80 {

@@ -11,7 +11,7 @@ use super::{HOUR_US, SECOND_US, event_type_spec, expire_all, rows_of_messages, w
 use crate::kit::{Shard, webhooks::*};
 
 #[test]
-fn operational_endpoints_are_copied_whole_and_only_upwards() {
+fn copy_of_operational_endpoints_replaces_the_whole_set_only_if_newer() {
     let (mut shard, told) = with_operational();
     let endpoint = shard.endpoint(catch_all_endpoint());
     let messages = [(); 2].map(|()| shard.publish(message("{}")));
@@ -48,7 +48,7 @@ fn operational_endpoints_are_copied_whole_and_only_upwards() {
 }
 
 #[test]
-fn the_system_shard_counts_each_change_of_an_operational_endpoint() {
+fn each_change_of_an_operational_endpoint_increments_the_revision() {
     let mut shard = Shard::system();
     let all = |shard: &Shard| match shard.query_webhooks(WebhookQuery::Operational) {
         WebhookAnswer::Operational(copy) => copy,
@@ -103,7 +103,7 @@ fn the_system_shard_counts_each_change_of_an_operational_endpoint() {
 }
 
 #[test]
-fn event_types_are_archived_and_come_back_or_are_expunged() {
+fn event_types_can_be_archived_restored_and_expunged() {
     let mut shard = Shard::system();
     let change = |change| WebhookAction::EventType(change);
     let (create, put) = (

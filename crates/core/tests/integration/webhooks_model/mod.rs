@@ -527,7 +527,7 @@ proptest! {
     })]
 
     #[test]
-    fn webhooks_are_their_reference(steps in steps(), limit in 1_u32..6) {
+    fn webhooks_match_the_reference_model(steps in steps(), limit in 1_u32..6) {
         let mut trial = ModelRun::new();
         for step in &steps {
             trial.step(step);

@@ -152,7 +152,7 @@ impl Shard {
         assert_eq!(replies.len(), batch.commands.len());
         let replies = round_trip(replies);
         self.assert_expiry_is_scheduled();
-        self.assert_what_is_pending_is_due();
+        self.assert_pending_deliveries_are_indexed();
         self.assert_tallies_are_scheduled();
         replies
     }

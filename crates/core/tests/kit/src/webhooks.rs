@@ -467,7 +467,7 @@ impl Shard {
     /// Asserts that the due index has each pending delivery of an existing endpoint once, at its due time. Its only
     /// other entries may belong to endpoints that are being removed. Deliveries that wait for others are in their queue
     /// instead. Every pending delivery has its payload.
-    pub(super) fn assert_what_is_pending_is_due(&self) {
+    pub(super) fn assert_pending_deliveries_are_indexed(&self) {
         let of_kind = |kind: Kind| {
             let from = Bytes::copy_from_slice(&kind.prefix());
             self.rows.state.range(from..).take_while(move |(key, _)| key[0] == kind as u8)
