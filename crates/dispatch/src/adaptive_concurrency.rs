@@ -61,7 +61,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_receiver_gets_many_at_once_and_one_that_is_busy_gets_few() {
+    fn slow_receiver_gets_high_concurrency_and_saturated_receiver_gets_low() {
         assert_eq!(
             steady_state_limit(&mut AdaptiveConcurrency::new(HEALTHY_CONCURRENCY_MAX), 100, 1_000),
             HEALTHY_CONCURRENCY_MAX

@@ -332,7 +332,7 @@ mod tests {
 
     /// A million pending deliveries take disk space, not memory.
     #[test]
-    fn it_reads_a_little_ahead_and_no_more_until_that_is_started() {
+    fn queue_reads_one_batch_and_no_more_until_it_is_started() {
         let mut queue = changed_queue();
         assert_eq!(queue.next_read(), Some((None, READ_AHEAD)));
         queue.buffer_rows(dues(0..READ_AHEAD as u64), READ_AHEAD, None, ShardTime(1_000));
@@ -351,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_are_read_from_behind_what_is_recorded_and_never_past_what_may_still_come_in() {
+    fn read_position_skips_recorded_deliveries_but_not_running_or_future_ones() {
         let mut queue = changed_queue();
         queue.buffer_rows(dues([10, 20, 30]), 64, None, ShardTime(100));
         (0..3).for_each(|_| assert!(queue.start(Instant::now()).is_some()));
@@ -376,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn new_messages_overtake_those_of_a_job_but_do_not_starve_them() {
+    fn new_messages_overtake_redeliveries_without_starving_them() {
         let again = |at| DueDelivery { item: DueItem { at: ShardTime(1_000), ..item(at) }, payload_bytes: 100 };
         let deliver = |queue: &mut EndpointQueue, rows: &mut Vec<DueDelivery>| {
             if let Some((_, limit)) = queue.next_read() {
@@ -398,7 +398,7 @@ mod tests {
     }
 
     #[test]
-    fn successes_widen_its_window_and_failures_close_it() {
+    fn successes_raise_the_concurrency_limit_and_failures_lower_it() {
         let mut queue = changed_queue();
         let started = |queue: &mut EndpointQueue| {
             queue.buffer_rows(dues(0..64), 64, None, ShardTime(1_000));
@@ -426,7 +426,7 @@ mod tests {
     }
 
     #[test]
-    fn it_sleeps_until_something_is_due_and_is_forgotten_when_nothing_was_for_a_while() {
+    fn queue_sleeps_until_a_delivery_is_due_and_is_dropped_when_idle() {
         let now = Instant::now();
         let due = now + Duration::from_secs(300);
         let mut queue = EndpointQueue::new(now, HEALTHY_CONCURRENCY_MAX);

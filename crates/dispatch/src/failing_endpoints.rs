@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn an_endpoint_is_listed_from_its_first_failure_until_a_success() {
+    fn endpoint_is_listed_from_its_first_failure_until_a_success() {
         let failing = FailingEndpoints::default();
         let retry = DeliveryVerdict::Retry { after_us: 1 };
         failing.record_outcome(&outcome(1, 5, 500, retry));

@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hundred_slow_endpoints_leave_half_to_others_and_some_to_each_other() {
+    fn app_with_many_slow_endpoints_takes_at_most_half_and_shares_it_among_them() {
         for (bytes, node_has) in [(100, 1_024), (LARGE, PAYLOAD_BYTES_MAX / LARGE)] {
             let (mut shares, permits) = (AppShares::default(), AttemptPermits::new(1_024));
             let hostile = fill(&mut shares, &permits, app(1), 99, bytes);
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_has_nothing_in_flight_may_start_and_whoever_is_held_back_is_released_by_an_end() {
+    fn idle_app_may_always_start_and_held_back_endpoints_resume_when_an_attempt_ends() {
         let (mut shares, permits) = (AppShares::default(), AttemptPermits::new(4));
         let _all = permits.track_payload(PAYLOAD_BYTES_MAX);
         let may_start = |shares: &AppShares| {

@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_are_named_for_what_they_are() {
+    fn blocked_address_is_described_by_its_kind() {
         for (address, kind) in [
             ("127.0.0.1", "a loopback address"),
             ("::1", "a loopback address"),
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn public_addresses_right_beside_the_special_ranges_pass() {
+    fn public_addresses_adjacent_to_special_ranges_are_allowed() {
         for address in [
             "1.1.1.1",
             "9.255.255.255",
@@ -328,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_allowed_is_allowed_in_its_mapped_form_too_and_nothing_beside_it() {
+    fn allow_list_covers_ipv4_mapped_form_but_no_other_address() {
         let guard = guard(&["127.0.0.0/8", "fd00:1::/32"]);
         let vet = |text: &str| guard.check_address(text.parse().unwrap());
         assert_eq!(vet("::ffff:127.0.0.1"), Ok(IpAddr::V4(Ipv4Addr::LOCALHOST)));
@@ -341,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn where_a_form_is_allowed_that_carries_an_ipv4_address_that_one_is_judged_too() {
+    fn embedded_ipv4_address_is_checked_even_if_its_ipv6_range_is_allowed() {
         let forms = ["64:ff9b::/96", "64:ff9b:1::/48", "2002::/16", "2001::/32", "::/96", "::ffff:0:0:0/96"];
         let allowing = guard(&forms);
         let vet =
@@ -367,7 +367,7 @@ mod tests {
 
     /// A private address must not be reachable by another notation, such as other literals and mapped forms.
     #[test]
-    fn a_url_to_an_inner_address_is_refused_in_every_notation() {
+    fn url_with_private_address_is_rejected_in_every_notation() {
         for host in [
             "127.0.0.1",
             "127.1",
@@ -412,7 +412,7 @@ mod tests {
     }
 
     #[test]
-    fn urls_that_are_none_or_none_of_ours_are_refused_with_the_reason() {
+    fn malformed_and_non_http_urls_are_rejected_with_a_reason() {
         let long = format!("https://example.com/{}", "a".repeat(URL_BYTES_MAX));
         for (text, error) in [
             ("", UrlError::Scheme),
@@ -438,7 +438,7 @@ mod tests {
     }
 
     #[test]
-    fn urls_of_receivers_pass() {
+    fn ordinary_receiver_urls_are_accepted() {
         let guard = guard(&["127.0.0.0/8"]);
         for text in [
             "https://example.com/webhooks?a=b&c=%20#top",

@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn one_report_is_under_way_and_what_comes_meanwhile_is_the_next() {
+    fn outcomes_that_arrive_while_a_report_is_in_flight_go_into_the_next() {
         let mut unrecorded = with_outcomes(3, 0);
         assert_eq!(unrecorded.next_report(Instant::now()).map(|report| report.len()), Some(3));
         let (delivery, made) = outcome(9, 0);
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn successes_gather_behind_a_report_unless_something_waits_for_an_outcome() {
+    fn successes_are_batched_after_a_report_unless_an_outcome_is_urgent() {
         let now = Instant::now();
         let behind_a_report = |verdict, is_ordered| {
             let mut unrecorded = with_outcomes(1, 0);
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn reports_are_bounded_in_outcomes_and_bytes_and_so_is_what_waits() {
+    fn reports_and_the_outcome_queue_are_bounded_in_count_and_bytes() {
         let mut many = with_outcomes(OUTCOMES_MAX as u64 + 1, 0);
         assert_eq!(many.next_report(Instant::now()).map(|report| report.len()), Some(OUTCOMES_MAX));
         let mut large = with_outcomes(100, 16 << 10);
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn an_application_with_large_answers_has_half_of_what_waits_and_others_are_in_the_next_report() {
+    fn app_with_large_responses_gets_half_the_queue_and_does_not_delay_others() {
         let count = UNRECORDED_BYTES_MAX / 2 / (16 << 10);
         let mut unrecorded = with_outcomes(count as u64, 16 << 10);
         assert!(!unrecorded.has_share(AppId::OPERATIONAL));

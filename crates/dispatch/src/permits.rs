@@ -127,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_kind_finds_permits_that_the_worse_ones_cannot_have_and_what_is_dropped_is_free_again() {
+    fn each_health_class_has_reserved_permits_and_dropped_permits_are_released() {
         let permits = AttemptPermits::new(8);
         let all_of = |health| std::iter::from_fn(|| permits.try_take(health)).collect::<Vec<Permit>>();
         let left = || EndpointHealth::ALL.map(|health| permits.available(health).attempts);
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn large_payloads_are_prepared_one_at_a_time_and_small_ones_meanwhile() {
+    fn large_payloads_are_prepared_one_at_a_time_without_blocking_small_ones() {
         let permits = AttemptPermits::new(8);
         let turn = |bytes| permits.acquire_for_signing(bytes).now_or_never();
         let first = turn(LARGE_PAYLOAD_BYTES + 1).expect("nobody else has it");
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn large_payloads_to_failing_endpoints_leave_room_for_others() {
+    fn large_payloads_to_failing_endpoints_leave_capacity_for_others() {
         let permits = AttemptPermits::new(8);
         let left = || EndpointHealth::ALL.map(|health| permits.available(health).payload_bytes * 4 / PAYLOAD_BYTES_MAX);
         let half = permits.track_payload(PAYLOAD_BYTES_MAX / 2);

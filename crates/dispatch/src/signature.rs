@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn the_published_vectors_hold() {
+    fn signatures_match_the_published_test_vectors() {
         let vectors = vectors();
         assert!(vectors.len() >= 2);
         for vector in vectors {
@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn each_valid_secret_has_its_entry_and_none_is_no_entry() {
+    fn header_has_one_signature_per_key_and_is_empty_without_keys() {
         let (first, second) =
             (secret("whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw"), secret("whsec_C2FVsBQIhrscChlQIMV+b5sSYspob7oD"));
         let alone = |secret: &SigningKey| sign([secret], "msg_1", 7, b"\x00\xff");
@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn who_has_the_public_half_of_a_key_can_verify() {
+    fn ed25519_signature_verifies_with_the_public_key() {
         // The first key of RFC 8032, section 7.1.
         let private = "9d61b19deffd5a60ba844af492ec2cc44449c5697b326919703bac031cae7f60";
         let public = "d75a980182b10ab7d54bfed3c964073a0ee172f3daa62325af021a68f707511a";

@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_second_sees_more_than_the_rate_and_a_beginning_sees_nothing() {
+    fn throttle_starts_empty_and_never_exceeds_its_rate_in_any_second() {
         let start = Instant::now();
         let mut throttle = Throttle::new(5, start);
         let mut admitted: Vec<u64> = Vec::new();
@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn what_one_of_two_refuses_costs_the_other_nothing() {
+    fn denial_by_one_throttle_takes_no_token_from_the_other() {
         let start = Instant::now();
         let now = start + Duration::from_secs(2);
         let (mut wide, mut narrow) = (Throttle::new(2, start), Throttle::new(1, start));

@@ -161,7 +161,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_stands_for_itself_and_those_below_it_and_a_range_for_addresses() {
+    fn no_proxy_domain_matches_subdomains_and_range_matches_ip_addresses() {
         for (entry, host, is_direct) in [
             ("Corp.Example", "corp.example", true),
             (".corp.example", "a.b.corp.example.", true),
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn a_proxy_is_named_by_its_url_and_shown_without_its_password() {
+    fn proxy_url_is_parsed_and_printed_without_its_password() {
         for good in ["http://proxy.example:3128", "http://u:p@10.0.0.1/", "socks5://[::1]:1080", "socks5://p.example"] {
             assert!(OutboundProxy::parse(good).is_some(), "{good}");
         }

@@ -146,7 +146,7 @@ mod tests {
     const NEW: (u32, &[u8]) = (2, b"the second key of this cluster, long enough");
 
     #[test]
-    fn a_value_comes_back_by_its_key_for_its_use_alone() {
+    fn value_decrypts_only_with_the_same_key_and_purpose() {
         let vault = Vault::new([OLD]);
         let sealed = vault.seal(SecretPurpose::Header, b"Bearer abc");
         assert_eq!(
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn equal_values_look_alike_and_others_do_not() {
+    fn encryption_is_deterministic_per_value_and_purpose() {
         let vault = Vault::new([OLD]);
         let seal = |of, value: &[u8]| vault.seal(of, value);
         assert_eq!(seal(SecretPurpose::Signing, b"a"), seal(SecretPurpose::Signing, b"a"));
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_is_added_without_losing_what_the_old_one_encrypted() {
+    fn old_ciphertexts_stay_readable_after_a_key_is_added() {
         let (before, between, after) = (Vault::new([OLD]), Vault::new([OLD, NEW]), Vault::new([NEW, OLD]));
         let sealed = before.seal(SecretPurpose::Password, b"x");
         assert_eq!(between.seal(SecretPurpose::Password, b"x"), sealed);
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn without_keys_values_stay_as_they_are() {
+    fn values_are_stored_in_clear_text_without_keys() {
         let vault = Vault::default();
         assert_eq!(vault.seal(SecretPurpose::Header, b"v"), SealedSecret::Clear(Bytes::from_static(b"v")));
         assert_eq!(vault.digest([7; 32]), [7; 32]);

@@ -91,7 +91,7 @@ mod tests {
 
     /// A delivery that always fails must not be retried for ever.
     #[test]
-    fn the_schedule_is_followed_to_its_end_and_then_the_delivery_is_given_up() {
+    fn delivery_is_exhausted_after_the_last_scheduled_retry() {
         let pauses_s = [5, 300, 1_800, 7_200, 18_000, 36_000, 50_400, 72_000, 86_400];
         for (tries, pause_s) in (0..).zip(pauses_s) {
             assert_eq!(of(500, tries, None), retry_s(pause_s));
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn success_is_a_complete_answer_with_2xx_and_gone_is_410() {
+    fn complete_2xx_response_means_success_and_410_means_gone() {
         for status in [200, 204, 299] {
             assert_eq!(of(status, 9, None), DeliveryVerdict::Succeeded);
         }
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn retry_after_makes_a_pause_longer_and_never_shorter_up_to_a_day() {
+    fn retry_after_extends_the_delay_up_to_a_day_but_never_shortens_it() {
         assert_eq!(of(503, 0, Some(60)), retry_s(60));
         assert_eq!(of(429, 1, Some(60)), retry_s(300));
         assert_eq!(of(503, 0, Some(u64::MAX)), retry_s(86_400));
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn a_receiver_can_refuse_a_message_or_all() {
+    fn receiver_can_abort_one_message_or_disable_the_endpoint() {
         let of = |status, directive| {
             let response = AttemptResponse { status, directive: Some(directive), ..AttemptResponse::default() };
             verdict(&response, 0, &DispatchConfig::default().schedule, 0)
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn pauses_are_spread_by_a_fifth_in_both_directions() {
+    fn retry_delays_have_20_percent_jitter_in_both_directions() {
         let delay = Duration::from_secs(10);
         assert_eq!(jittered(delay, 0), Duration::from_secs(8));
         assert_eq!(jittered(delay, 1 << 20), delay);

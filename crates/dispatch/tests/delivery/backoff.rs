@@ -148,7 +148,7 @@ impl Setup {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_receiver_that_takes_one_a_second_has_190_of_200_within_five_minutes_also_from_all_nodes() {
+async fn receiver_limited_to_1_per_second_gets_190_of_200_in_five_minutes_from_1_or_3_nodes() {
     for shards in [&[1][..], &[8], &[3, 3, 2]] {
         for (retry_after_s, latency_ms) in
             [None, Some(1), Some(2), Some(5)].into_iter().flat_map(|it| [(it, 2), (it, 300)])
@@ -163,7 +163,7 @@ async fn a_receiver_that_takes_one_a_second_has_190_of_200_within_five_minutes_a
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_receiver_that_takes_100_a_second_gets_at_least_50() {
+async fn receiver_limited_to_100_per_second_gets_at_least_50_per_second() {
     let rules: [fn() -> StatusRule; 3] =
         [|| token_bucket(100.0, 100.0), || token_bucket(100.0, 5.0), || fixed_window(100, 1.0)];
     for (kind, rule) in rules.into_iter().enumerate() {
@@ -178,7 +178,7 @@ async fn a_receiver_that_takes_100_a_second_gets_at_least_50() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_message_that_always_gets_429_holds_the_others_up_once_and_for_at_most_a_minute() {
+async fn message_that_always_gets_429_delays_others_once_for_at_most_a_minute() {
     for retry_after_s in [None, Some(20), Some(60), Some(3_600)] {
         let setup = Setup::new(&[1], Box::new(refuse_null), retry_after_s, 20).await;
         setup.shards[0].publish(URL, "null");
@@ -201,7 +201,7 @@ async fn a_burst_behind_a_message_that_always_gets_429_arrives_within_a_minute()
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_receiver_that_refuses_some_messages_at_any_rate_gets_the_others_after_one_pause() {
+async fn receiver_that_always_rejects_some_messages_gets_the_rest_after_one_pause() {
     type IsRefused = fn(usize) -> bool;
     let patterns: [(&str, IsRefused); 5] = [
         ("every 5th", |number| number % 5 == 0),
@@ -219,7 +219,7 @@ async fn a_receiver_that_refuses_some_messages_at_any_rate_gets_the_others_after
 }
 
 #[tokio::test(start_paused = true)]
-async fn such_a_receiver_recovers_after_it_has_refused_everything() {
+async fn rate_recovers_after_an_overload_even_if_some_messages_still_get_429() {
     let rule = Box::new(|at_s, body: &[u8]| if at_s < 20.0 { 429 } else { refuse_null(at_s, body) });
     let setup = Setup::new(&[1], rule, None, 20).await;
     let waits = setup.waits(2.0, 1_800, |number| number % 10 == 0).await;
@@ -237,7 +237,7 @@ async fn steady_traffic_above_a_receivers_limit_is_slowed_too() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_new_url_is_not_paused() {
+async fn changing_the_endpoint_url_ends_its_429_pause() {
     let setup = Setup::new(&[1], Box::new(refuse_null), Some(60), 20).await;
     setup.shards[0].publish(URL, "null");
     sleep(Duration::from_secs(1)).await;
@@ -263,7 +263,7 @@ async fn nothing_is_sent_during_a_pause_and_the_limit_ends_after_the_last_429() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_chat_is_retried_within_a_minute_and_only_discord_is_disabled_by_404() {
+async fn chat_endpoint_is_retried_within_a_minute_and_only_discord_is_disabled_by_404() {
     for (preset, requests) in [(None, 1), (Some(Preset::Discord), 2)] {
         let setup = Setup::new(&[1], Box::new(|_, _| 429), Some(2_000), 20).await;
         preset.into_iter().for_each(|preset| setup.set_preset(preset));

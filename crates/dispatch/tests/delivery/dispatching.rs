@@ -24,7 +24,7 @@ fn signed_with(received: &CapturedRequest, fills: &[u8]) -> bool {
 }
 
 #[tokio::test]
-async fn a_message_arrives_signed_in_sequence_and_byte_for_byte_and_is_recorded() {
+async fn message_is_delivered_signed_numbered_and_unchanged_and_its_outcome_is_recorded() {
     let receiver = TestReceiver::always(ok(200)).await;
     let shard = FakeShard::leading();
     let endpoint = shard.endpoint(&receiver.url());
@@ -54,7 +54,7 @@ async fn a_message_arrives_signed_in_sequence_and_byte_for_byte_and_is_recorded(
 
 /// A rotated secret must be used at once, even while steady traffic keeps caches warm.
 #[tokio::test]
-async fn a_rotated_secret_signs_at_once_and_the_former_one_beside_it_for_its_grace() {
+async fn rotated_secret_signs_at_once_and_the_old_one_too_during_its_grace_period() {
     let receiver = TestReceiver::always(ok(200)).await;
     let shard = FakeShard::leading();
     let endpoint = shard.endpoint(&receiver.url());
@@ -99,7 +99,7 @@ async fn a_failed_delivery_is_retried_by_the_schedule_with_the_same_id_sequence_
 
 /// A delivery that always fails must not be retried for ever.
 #[tokio::test]
-async fn when_the_schedule_ends_the_delivery_is_given_up() {
+async fn delivery_is_exhausted_when_the_retry_schedule_ends() {
     let receiver = TestReceiver::always(ok(503)).await;
     let shard = FakeShard::leading();
     shard.endpoint(&receiver.url());
@@ -112,7 +112,7 @@ async fn when_the_schedule_ends_the_delivery_is_given_up() {
 }
 
 #[tokio::test]
-async fn an_endpoint_may_have_its_own_schedule() {
+async fn endpoint_can_override_the_retry_schedule() {
     let receiver = TestReceiver::always(ok(503)).await;
     let shard = FakeShard::leading();
     let endpoint = shard.endpoint(&receiver.url());
@@ -128,7 +128,7 @@ async fn an_endpoint_may_have_its_own_schedule() {
 
 /// The status 410 Gone must not be ignored.
 #[tokio::test]
-async fn an_endpoint_that_is_gone_is_disabled_and_one_that_is_enabled_again_receives() {
+async fn status_410_disables_the_endpoint_and_re_enabling_it_resumes_deliveries() {
     let receiver = TestReceiver::start(|number, _| if number == 0 { ok(410) } else { ok(200) }).await;
     let shard = FakeShard::leading();
     let endpoint = shard.endpoint(&receiver.url());
@@ -145,7 +145,7 @@ async fn an_endpoint_that_is_gone_is_disabled_and_one_that_is_enabled_again_rece
 }
 
 #[tokio::test]
-async fn a_disabled_endpoint_gets_nothing_that_is_due_and_a_new_url_gets_the_retry() {
+async fn disabled_endpoint_gets_no_retries_and_a_changed_url_gets_the_next_one() {
     let (old, new) = (TestReceiver::always(ok(500)).await, TestReceiver::always(ok(200)).await);
     let shard = FakeShard::leading();
     let endpoint = shard.endpoint(&old.url());
@@ -163,7 +163,7 @@ async fn a_disabled_endpoint_gets_nothing_that_is_due_and_a_new_url_gets_the_ret
 
 /// Outcomes are recorded in batches: far fewer log entries than attempts.
 #[tokio::test]
-async fn many_outcomes_share_a_report_and_nothing_is_sent_twice() {
+async fn outcomes_are_recorded_in_batches_and_no_message_is_sent_twice() {
     let receiver = TestReceiver::always(ok(200)).await;
     let shard = FakeShard::leading();
     shard.endpoint(&receiver.url());
@@ -185,7 +185,7 @@ async fn many_outcomes_share_a_report_and_nothing_is_sent_twice() {
 }
 
 #[tokio::test]
-async fn a_report_that_is_refused_or_unknown_is_repeated_and_counts_once() {
+async fn failed_or_uncertain_outcome_write_is_retried_and_applied_once() {
     let receiver = TestReceiver::always(ok(200)).await;
     let shard = FakeShard::leading();
     shard.endpoint(&receiver.url());
@@ -200,7 +200,7 @@ async fn a_report_that_is_refused_or_unknown_is_repeated_and_counts_once() {
 
 /// Retries must not stop silently: a new leader resumes them, and so does a restarted node.
 #[tokio::test]
-async fn a_new_leader_resumes_what_is_due_now_and_what_is_due_later() {
+async fn new_leader_resumes_due_deliveries_and_scheduled_retries() {
     let receiver = TestReceiver::start(|number, _| if number == 0 { ok(500) } else { ok(200) }).await;
     let shard = FakeShard::leading();
     shard.endpoint(&receiver.url());
@@ -217,7 +217,7 @@ async fn a_new_leader_resumes_what_is_due_now_and_what_is_due_later() {
 }
 
 #[tokio::test]
-async fn only_a_leader_that_is_sure_starts_attempts() {
+async fn only_a_leader_with_a_valid_lease_starts_attempts() {
     let receiver = TestReceiver::always(ok(200)).await;
     let shard = FakeShard::new();
     shard.endpoint(&receiver.url());
@@ -240,7 +240,7 @@ async fn only_a_leader_that_is_sure_starts_attempts() {
 }
 
 #[tokio::test]
-async fn a_leader_whose_majority_is_silent_reads_nothing_however_much_is_due() {
+async fn leader_without_a_quorum_reads_no_rows_however_many_deliveries_are_due() {
     let receiver = TestReceiver::always(ok(200)).await;
     let shard = FakeShard::leading();
     for _ in 0..50 {
@@ -260,7 +260,7 @@ async fn a_leader_whose_majority_is_silent_reads_nothing_however_much_is_due() {
 }
 
 #[tokio::test]
-async fn what_ends_after_leadership_was_lost_is_left_to_the_next_leader_and_starts_nothing() {
+async fn attempt_that_ends_after_leadership_is_lost_is_not_recorded_and_starts_no_other() {
     let MockResponse::Bytes(bytes) = ok(200) else { unreachable!() };
     let receiver = TestReceiver::always(MockResponse::Late(bytes, Duration::from_millis(100))).await;
     let shard = FakeShard::leading();
@@ -284,7 +284,7 @@ async fn what_ends_after_leadership_was_lost_is_left_to_the_next_leader_and_star
 }
 
 #[tokio::test]
-async fn a_stop_waits_for_what_runs_and_records_it() {
+async fn shutdown_waits_for_running_attempts_and_records_their_outcomes() {
     let MockResponse::Bytes(bytes) = ok(200) else { unreachable!() };
     let receiver = TestReceiver::always(MockResponse::Late(bytes, Duration::from_millis(150))).await;
     let shard = FakeShard::leading();
@@ -299,7 +299,7 @@ async fn a_stop_waits_for_what_runs_and_records_it() {
 }
 
 #[tokio::test]
-async fn a_shard_whose_work_has_ended_starts_nothing_while_another_still_ends_its_own() {
+async fn stopped_shard_starts_no_attempt_while_another_shard_is_still_stopping() {
     let MockResponse::Bytes(bytes) = ok(200) else { unreachable!() };
     let slow = TestReceiver::always(MockResponse::Late(bytes, Duration::from_millis(300))).await;
     let quick = TestReceiver::always(ok(200)).await;
@@ -317,7 +317,7 @@ async fn a_shard_whose_work_has_ended_starts_nothing_while_another_still_ends_it
 }
 
 #[tokio::test]
-async fn an_attempt_that_crashes_keeps_neither_its_place_nor_its_permit() {
+async fn panicking_attempt_releases_its_delivery_and_its_permit() {
     let receiver = TestReceiver::always(ok(200)).await;
     let shard = FakeShard::leading();
     shard.endpoint(&receiver.url());

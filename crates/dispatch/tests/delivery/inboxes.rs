@@ -107,7 +107,7 @@ impl InboxFixture {
 }
 
 #[tokio::test(start_paused = true)]
-async fn after_an_outage_the_backlog_flows_at_the_pace_of_the_route_without_a_new_event_also_under_a_new_leader() {
+async fn backlog_drains_at_the_route_rate_after_an_outage_even_under_a_new_leader() {
     let site = InboxFixture::start(500).await;
     site.receive("event", 1_500);
     sleep(Duration::from_secs(1_800)).await;
@@ -123,7 +123,7 @@ async fn after_an_outage_the_backlog_flows_at_the_pace_of_the_route_without_a_ne
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_success_wakes_the_backlog_and_what_fails_in_a_relapse_is_woken_again() {
+async fn success_retries_the_backlog_at_once_and_does_so_again_after_a_second_outage() {
     let site = InboxFixture::start(503).await;
     site.receive("event", 1_500);
     sleep(Duration::from_secs(1_807)).await;
@@ -139,7 +139,7 @@ async fn a_success_wakes_the_backlog_and_what_fails_in_a_relapse_is_woken_again(
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_event_that_always_fails_among_successes_keeps_its_schedule_and_is_rarely_tried() {
+async fn poison_event_keeps_its_retry_schedule_and_gets_few_extra_attempts() {
     let site = InboxFixture::start(200).await;
     site.receive("poison", 1);
     for number in 0..720 {
@@ -154,7 +154,7 @@ async fn an_event_that_always_fails_among_successes_keeps_its_schedule_and_is_ra
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_event_that_crashes_its_handler_is_rarely_probed_and_each_run_is_listed_while_other_events_are_probed() {
+async fn event_that_crashes_the_upstream_is_rarely_probed_and_each_attempt_is_listed() {
     let site = InboxFixture::start(502).await;
     site.receive("crash", 1);
     sleep(Duration::from_secs(4 * 3_600)).await;
@@ -177,7 +177,7 @@ async fn an_event_that_crashes_its_handler_is_rarely_probed_and_each_run_is_list
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_quiet_inbox_soon_notices_that_its_app_is_back_behind_a_proxy() {
+async fn idle_inbox_detects_recovery_from_502_within_minutes() {
     let site = InboxFixture::start(502).await;
     site.receive("event", 1);
     sleep(Duration::from_secs(4 * 3_600)).await;
@@ -187,7 +187,7 @@ async fn a_quiet_inbox_soon_notices_that_its_app_is_back_behind_a_proxy() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn handlers_that_hang_delay_no_other_event_below_the_concurrency() {
+async fn hanging_events_do_not_delay_others_while_below_the_concurrency_limit() {
     let site = InboxFixture::start(200).await;
     site.receive("hang", 31);
     for number in 1..=10 {

@@ -12,7 +12,7 @@ use crate::kit::{
 
 /// One slow endpoint must not delay all others.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_healthy_endpoint_does_not_feel_fifty_that_hang_drip_reset_and_fail() {
+async fn healthy_endpoint_is_not_delayed_by_fifty_slow_or_failing_ones() {
     let drip =
         MockResponse::Drip(b"HTTP/1.1 200 OK\r\ncontent-length: 9000\r\n\r\n".to_vec(), Duration::from_millis(50));
     let mut bad = Vec::new();
@@ -53,7 +53,7 @@ async fn a_healthy_endpoint_does_not_feel_fifty_that_hang_drip_reset_and_fail() 
 
 /// Payloads of hanging endpoints must not use up the budget that all attempts of a node share.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn large_messages_to_many_that_hang_delay_no_other_application_also_on_another_shard() {
+async fn large_payloads_to_hanging_endpoints_do_not_delay_an_app_on_another_shard() {
     let (slow, healthy) = (TestReceiver::always(MockResponse::Hang).await, TestReceiver::always(ok(200)).await);
     let (hostile, normal) = (FakeShard::leading(), FakeShard::leading());
     for _ in 0..99 {
@@ -77,7 +77,7 @@ async fn large_messages_to_many_that_hang_delay_no_other_application_also_on_ano
 /// A failing endpoint is limited to a few attempts, like a circuit breaker, and gets full concurrency again once it
 /// responds.
 #[tokio::test]
-async fn an_endpoint_that_hangs_has_few_attempts_in_flight_until_it_answers() {
+async fn hanging_endpoint_gets_few_concurrent_attempts_until_it_responds() {
     let receiver = TestReceiver::start(|number, _| if number < 8 { MockResponse::Hang } else { ok(200) }).await;
     let shard = FakeShard::leading();
     shard.endpoint(&receiver.url());
@@ -108,7 +108,7 @@ fn spread(received: &[CapturedRequest]) -> Duration {
 
 /// The throttle of an endpoint must be applied, not only accepted.
 #[tokio::test]
-async fn a_rate_limit_of_an_endpoint_holds_also_over_a_change_of_leaders() {
+async fn endpoint_rate_limit_holds_across_a_leader_change() {
     let receiver = TestReceiver::always(ok(200)).await;
     let shard = FakeShard::leading();
     shard.endpoint_with(&receiver.url(), Some(10));
@@ -126,7 +126,7 @@ async fn a_rate_limit_of_an_endpoint_holds_also_over_a_change_of_leaders() {
 }
 
 #[tokio::test]
-async fn a_rate_limit_of_an_application_holds_over_its_endpoints_and_one_at_rest_does_not_wait() {
+async fn app_rate_limit_is_shared_by_its_endpoints_and_does_not_delay_an_idle_app() {
     let (one, other) = (TestReceiver::always(ok(200)).await, TestReceiver::always(ok(200)).await);
     let shard = FakeShard::leading();
     let patch = AppPatch { rate_limit: Some(Some(10)), ..AppPatch::default() };

@@ -56,7 +56,7 @@ async fn post_to_receiver_that_sends(answer: MockResponse) -> AttemptResponse {
 }
 
 #[tokio::test]
-async fn a_delivery_carries_its_headers_and_its_payload_byte_for_byte_and_nothing_else() {
+async fn delivery_has_exactly_the_expected_headers_and_an_unchanged_payload() {
     let receiver = TestReceiver::always(ok(200)).await;
     let url = format!("{}?q=%20a#part", receiver.url());
     let headers = [
@@ -104,7 +104,7 @@ async fn a_delivery_carries_its_headers_and_its_payload_byte_for_byte_and_nothin
 
 /// The deadline must cover the whole response, or a receiver that trickles its body would hold a worker for minutes.
 #[tokio::test]
-async fn one_deadline_covers_a_handshake_a_head_and_a_body_that_drip_or_hang() {
+async fn one_deadline_covers_a_slow_or_hanging_handshake_head_and_body() {
     let every = Duration::from_millis(20);
     for (answer, failure) in [
         (
@@ -126,7 +126,7 @@ async fn one_deadline_covers_a_handshake_a_head_and_a_body_that_drip_or_hang() {
 }
 
 #[tokio::test]
-async fn refusing_resetting_closing_and_talking_nonsense_are_failures_that_say_so() {
+async fn refused_reset_closed_and_non_http_connections_fail_with_their_reason() {
     let gone = TestReceiver::always(ok(200)).await;
     let url = gone.url();
     drop(gone);
@@ -150,7 +150,7 @@ async fn refusing_resetting_closing_and_talking_nonsense_are_failures_that_say_s
 
 /// Redirects must not lead into the private network.
 #[tokio::test]
-async fn a_redirect_is_an_answer_and_is_not_followed() {
+async fn redirect_is_recorded_as_the_response_and_not_followed() {
     let inner = TestReceiver::always(ok(200)).await;
     for status in ["301 Moved", "302 Found", "307 Temporary", "308 Permanent"] {
         let head = format!("location: {}\r\ncontent-length: 0\r\n", inner.url());
@@ -162,7 +162,7 @@ async fn a_redirect_is_an_answer_and_is_not_followed() {
 }
 
 #[tokio::test]
-async fn an_answer_with_odd_or_many_headers_counts() {
+async fn response_with_obsolete_or_many_headers_is_accepted() {
     for head in ["x-folded: a\r\n b\r\n".to_owned(), "x-old : 1\r\n".to_owned(), "link: </a>\r\n".repeat(120)] {
         let receiver =
             TestReceiver::always(MockResponse::Bytes(http("200 OK", &format!("{head}content-length: 0\r\n"), b"")))
@@ -174,7 +174,7 @@ async fn an_answer_with_odd_or_many_headers_counts() {
 
 /// The stored text must stay text if the body is cut inside a UTF-8 character.
 #[tokio::test]
-async fn a_long_answer_is_cut_between_characters_and_its_connection_closed() {
+async fn long_response_is_truncated_at_a_char_boundary_and_its_connection_closed() {
     let body = format!("a{}", "é".repeat(RESPONSE_BYTES_MAX));
     let receiver = TestReceiver::always(MockResponse::Bytes(http(
         "200 OK",
@@ -203,7 +203,7 @@ async fn a_long_answer_is_cut_between_characters_and_its_connection_closed() {
 
 /// The sender reads 16 KiB of an endless body, and treats that as the response.
 #[tokio::test]
-async fn an_endless_answer_is_read_as_far_as_it_is_kept() {
+async fn endless_response_is_read_only_up_to_the_size_limit() {
     let body = vec![b'a'; RESPONSE_BYTES_MAX + 1];
     let answered =
         post_to_receiver_that_sends(MockResponse::Drip(http("200 OK", "", &body), Duration::from_millis(10))).await;
@@ -237,7 +237,7 @@ fn httpdate(from_now: Duration) -> String {
 
 /// DNS rebinding must not make a private address reachable.
 #[tokio::test]
-async fn a_name_is_resolved_once_and_exactly_that_address_is_judged_and_dialled() {
+async fn host_is_resolved_once_and_only_the_checked_address_is_dialled() {
     if rerun_in_namespace() {
         return;
     }
@@ -262,7 +262,7 @@ async fn a_name_is_resolved_once_and_exactly_that_address_is_judged_and_dialled(
 }
 
 #[tokio::test]
-async fn literal_addresses_are_judged_at_connect_and_refused_ones_of_a_name_are_left_out() {
+async fn ip_literals_are_checked_on_connect_and_blocked_dns_results_are_skipped() {
     if rerun_in_namespace() {
         return;
     }
@@ -283,7 +283,7 @@ async fn literal_addresses_are_judged_at_connect_and_refused_ones_of_a_name_are_
 }
 
 #[tokio::test]
-async fn a_name_is_refused_when_made_only_if_it_leads_to_refused_addresses_and_nowhere_else() {
+async fn new_endpoint_url_is_rejected_only_if_all_its_addresses_are_blocked() {
     if rerun_in_namespace() {
         return;
     }
@@ -318,7 +318,7 @@ impl Resolve for SlowResolver {
 }
 
 #[tokio::test]
-async fn a_name_that_hangs_is_asked_for_once_ends_at_the_deadline_and_holds_up_no_other() {
+async fn hanging_dns_lookup_is_shared_times_out_and_does_not_block_other_hosts() {
     let receiver = TestReceiver::always(ok(200)).await;
     let lookups = Arc::<AtomicUsize>::default();
     let resolver = Box::new(SlowResolver(lookups.clone()));
@@ -340,7 +340,7 @@ async fn a_name_that_hangs_is_asked_for_once_ends_at_the_deadline_and_holds_up_n
 
 /// Hanging DNS lookups must not use up all lookup permits, or make creating an endpoint outlast its caller's timeout.
 #[tokio::test]
-async fn an_application_whose_names_hang_holds_up_its_own_lookups_only() {
+async fn hanging_dns_lookups_of_one_app_do_not_delay_other_apps() {
     let receiver = TestReceiver::always(ok(200)).await;
     let resolver = Box::new(SlowResolver(Arc::default()));
     let sender = HttpSender::new(
@@ -366,7 +366,7 @@ async fn an_application_whose_names_hang_holds_up_its_own_lookups_only() {
 }
 
 #[tokio::test]
-async fn connections_are_used_again_and_one_that_the_receiver_closed_costs_no_attempt() {
+async fn connections_are_reused_and_a_stale_one_does_not_fail_the_attempt() {
     let receiver = TestReceiver::start(|number, _| match number {
         0 | 1 => ok(200),
         2 => match ok(200) {

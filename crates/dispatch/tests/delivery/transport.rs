@@ -59,7 +59,7 @@ fn sender_over(transport: &TransportConfig) -> HttpSender {
 
 /// Some receivers compare header names case-sensitively.
 #[tokio::test]
-async fn own_headers_keep_their_capitals() {
+async fn custom_header_names_keep_their_case() {
     let receiver = TestReceiver::always(ok(200)).await;
     let headers = vec![("X-Api-KEY", &b"1"[..]), ("x-small", b"2")];
     let sender = sender(TIMEOUT);
@@ -94,7 +94,7 @@ async fn tls_checks_the_certificate_against_the_name_of_the_url() {
 }
 
 #[tokio::test]
-async fn the_certificate_of_a_ca_is_refused_with_its_reason() {
+async fn ca_certificate_used_as_a_server_certificate_is_rejected_with_a_hint() {
     let mut params = CertificateParams::new(["hooks.example".to_owned()]).unwrap();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let signing_key = KeyPair::generate().unwrap();
@@ -107,7 +107,7 @@ async fn the_certificate_of_a_ca_is_refused_with_its_reason() {
 }
 
 #[tokio::test]
-async fn a_body_without_a_length_may_end_without_the_goodbye_of_tls() {
+async fn body_without_a_length_may_end_without_tls_close_notify() {
     let made = self_signed("hooks.example");
     let acceptor = TlsAcceptor::from(Arc::new(tls(&made, None)));
     let answer = |_, _: &_| MockResponse::Abrupt(b"HTTP/1.1 200 OK\r\n\r\nthanks".to_vec());
@@ -119,7 +119,7 @@ async fn a_body_without_a_length_may_end_without_the_goodbye_of_tls() {
 }
 
 #[tokio::test]
-async fn a_receiver_that_asks_for_a_certificate_gets_the_one_that_is_set() {
+async fn configured_client_certificate_is_sent_for_mutual_tls() {
     let (made, mine) = (self_signed("hooks.example"), self_signed("sender.example"));
     let acceptor = TlsAcceptor::from(Arc::new(tls(&made, Some(&mine))));
     let receiver = TestReceiver::start_with(|_, _| ok(200), Some(acceptor)).await;
@@ -165,7 +165,7 @@ async fn start_http2_receiver(tls: ServerConfig, seen: SeenRequests) -> SocketAd
 }
 
 #[tokio::test]
-async fn a_receiver_may_choose_http2_and_its_connection_is_used_again() {
+async fn receiver_can_negotiate_http2_and_the_connection_is_reused() {
     if rerun_in_namespace() {
         return;
     }
@@ -246,7 +246,7 @@ async fn socks(stream: &mut TcpStream) -> String {
 }
 
 #[tokio::test]
-async fn with_a_proxy_every_delivery_goes_through_it_and_it_resolves_the_names() {
+async fn configured_proxy_carries_every_delivery_and_resolves_host_names() {
     if rerun_in_namespace() {
         return;
     }
@@ -282,7 +282,7 @@ async fn with_a_proxy_every_delivery_goes_through_it_and_it_resolves_the_names()
 }
 
 #[tokio::test]
-async fn a_host_that_bypasses_the_proxy_meets_the_guard() {
+async fn no_proxy_host_is_still_checked_by_the_ssrf_guard() {
     let (receiver, asked) = (TestReceiver::always(ok(200)).await, Arc::<Mutex<Vec<String>>>::default());
     let proxy =
         OutboundProxy::parse(&format!("http://ann:secret@{}", proxy(receiver.address, false, asked.clone()).await));
@@ -303,7 +303,7 @@ async fn a_host_that_bypasses_the_proxy_meets_the_guard() {
 }
 
 #[tokio::test]
-async fn a_proxy_that_refuses_or_is_gone_is_named_as_the_cause() {
+async fn refusing_or_unreachable_proxy_is_reported_as_the_cause() {
     let refusing = TestReceiver::start(|_, _| ok(403)).await;
     let gone = TestReceiver::always(ok(200)).await.address;
     for address in [refusing.address, gone] {
