@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn aliases_that_multiply_are_refused_before_they_are_expanded() {
+    fn yaml_alias_bomb_is_rejected_before_it_is_expanded() {
         let text = |levels| {
             let level = |at: usize| {
                 let below = (0..12).map(|key| format!("{{key: k{key}, descriptors: *l{at}}}")).collect::<Vec<_>>();
@@ -336,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn the_most_specific_rule_of_the_same_depth_holds() {
+    fn most_specific_rule_at_the_descriptor_depth_applies() {
         let domain = domain(
             "- {key: ip, limit: any;}\n- {key: ip, value: 10.*, limit: pattern;}\n- {key: ip, value: 10.0.0.5, limit: exact;}\n\
              - {key: ip, value: '*', limit: later pattern;}\n- {key: a, limit: outer;, descriptors: [{key: b, limit: inner;}]}",
@@ -354,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn a_star_stands_for_any_text() {
+    fn star_in_a_value_matches_any_text() {
         for (pattern, value, fits) in [
             ("*", "", true),
             ("a*", "a", true),
@@ -375,7 +375,7 @@ mod tests {
     }
 
     #[test]
-    fn values_of_a_shared_pattern_have_one_bucket() {
+    fn values_matching_a_share_threshold_pattern_share_one_bucket() {
         let domain = domain(
             "- {key: f, value: 'x/*', share_threshold: true, descriptors: [{key: m, limit: shared;}]}\n\
              - {key: f, value: 'y/*', limit: own;}",
@@ -387,7 +387,7 @@ mod tests {
     }
 
     #[test]
-    fn no_two_descriptors_have_one_bucket_and_no_key_is_too_long() {
+    fn bucket_keys_are_unique_per_descriptor_and_bounded_in_length() {
         let long = "x".repeat(600);
         let descriptors: [&[(&str, &str)]; 9] = [
             &[("a", "b,c=d")],
@@ -410,7 +410,7 @@ mod tests {
     }
 
     #[test]
-    fn an_error_says_what_is_wrong_and_where() {
+    fn config_error_names_the_problem_and_its_line() {
         for (text, expected) in [
             ("", "line 1"),
             ("descriptors: []", "missing field `domain`"),
@@ -437,7 +437,7 @@ mod tests {
     }
 
     #[test]
-    fn texts_of_other_editors_are_read() {
+    fn config_with_bom_crlf_or_json_syntax_is_accepted() {
         for text in [
             "\u{feff}domain: a\r\ndescriptors:\r\n- key: 7\r\n",
             "{\"domain\": \"a\", \"descriptors\": [{\"key\": \"7\"}]}",
@@ -448,7 +448,7 @@ mod tests {
     }
 
     #[test]
-    fn every_limit_has_a_policy() {
+    fn every_time_unit_maps_to_an_implicit_policy_name() {
         let names = TimeUnit::ALL.map(|(_, unit)| EnvoyRate { requests: u32::MAX, unit }.policy());
         let expected = [
             "1000000000/s",

@@ -124,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_wildcard_fits_only_names_below_its_own() {
+    fn wildcard_origin_matches_only_subdomains() {
         for (origin, expected) in [
             ("https://a.example.com", true),
             ("https://a.b.example.com", true),

@@ -213,7 +213,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_value_that_a_framework_finds_is_read_or_doubted() {
+    fn every_value_a_framework_could_read_is_found_or_flagged_as_ambiguous() {
         let part = |head: &str| format!("--x\r\nContent-Disposition: form-data; {head}\r\n\r\nann\r\n--x--\r\n");
         let (parts, json) = ("multipart/form-data; boundary=x", "application/json");
         for (query, kind, body, expected) in [

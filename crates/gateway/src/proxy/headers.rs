@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_cannot_forge_who_it_is_or_what_it_asks() {
+    fn client_cannot_forge_forwarding_or_override_headers() {
         let forged = [
             ("x-forwarded-for", "6.6.6.6"),
             ("x-forwarded-proto", "https"),
@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn a_trusted_proxy_is_believed_and_named_itself() {
+    fn trusted_proxy_headers_are_kept_and_its_address_is_appended() {
         let told =
             [("x-forwarded-for", "192.0.2.1"), ("x-forwarded-proto", "https"), ("x-forwarded-host", "shop.example")];
         let headers = forwarded_headers(&told, "10.0.0.1", "192.0.2.1");
@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn a_websocket_and_trailers_are_passed_on() {
+    fn websocket_upgrade_and_te_trailers_are_forwarded() {
         let headers = forwarded_headers(&[("connection", "Upgrade"), ("upgrade", "WebSocket")], "::1", "::1");
         assert_eq!(
             (all(&headers, "connection"), all(&headers, "upgrade")),
@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn what_connection_names_is_removed_unless_the_api_needs_it() {
+    fn headers_named_in_connection_are_removed_and_naming_essential_ones_is_rejected() {
         let left = |value: &'static str| {
             let own = (HeaderName::from_static("x-own"), HeaderValue::from(1));
             let mut headers = HeaderMap::from_iter([(header::CONNECTION, HeaderValue::from_static(value)), own]);
@@ -324,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn an_underscore_passes_unless_a_server_could_mistake_the_header() {
+    fn header_with_underscore_is_forwarded_unless_it_could_be_confused_with_another() {
         let names = ["api_key", "api-key", "x_user", "x_own", "x_role", "x-role", "onceward_token", "content_length"];
         let headers = forwarded_headers(&names.map(|name| (name, "1")), "::1", "::1");
         let passed: Vec<&str> = names.into_iter().filter(|name| headers.contains_key(*name)).collect();
@@ -332,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_has_nothing_of_ours_and_nothing_of_its_connection() {
+    fn response_loses_onceward_and_hop_by_hop_headers() {
         let names =
             ["onceward-event", "connection", "keep-alive", "upgrade", "transfer-encoding", "x-own", "content-length"];
         let headers = || names.map(|name| (HeaderName::from_static(name), HeaderValue::from_static("1")));

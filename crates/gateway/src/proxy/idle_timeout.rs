@@ -117,7 +117,7 @@ mod tests {
     const MINUTE: Duration = Duration::from_secs(60);
 
     #[tokio::test(start_paused = true)]
-    async fn only_silence_counts_and_not_the_length_of_an_upload() {
+    async fn slow_upload_times_out_only_when_it_stops_making_progress() {
         let slow = stream::unfold(0, async |sent| {
             sleep(MINUTE / 2).await;
             (sent < 5).then(|| (Ok::<_, std::io::Error>(Bytes::from_static(b"x")), sent + 1))

@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_field_is_found_once_or_refused() {
+    fn multipart_field_is_found_and_duplicates_are_rejected() {
         let kind = HeaderValue::from_static("Multipart/form-data; charset=utf-8; boundary=\"x\"");
         let headers = HeaderMap::from_iter([(CONTENT_TYPE, kind)]);
         let part =

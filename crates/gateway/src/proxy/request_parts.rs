@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn each_part_is_found_once_or_refused() {
+    fn request_part_is_extracted_and_duplicates_are_rejected() {
         let text = |text: &str| text.to_owned();
         for (part, expected) in [
             (KeyPart::Method, Ok(Some("GET"))),
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn a_body_is_read_as_what_it_is() {
+    fn body_format_is_detected_from_its_content() {
         let email = KeyPart::Body("email".to_owned());
         for (body, expected) in [
             (r#"{"email": "ann@example.com"}"#, Ok(Some("ann@example.com"))),

@@ -74,7 +74,7 @@ pub fn sum<'p>(parts: impl Iterator<Item = &'p CountsByRoute>) -> CountsByRoute 
 }
 
 #[test]
-fn an_answer_counts_for_an_hour() {
+fn response_is_counted_for_one_hour() {
     let (traffic, route) = (RouteTraffic::default(), RouteId(1));
     for (status, minute) in [(500, 0), (200, 10), (429, 59), (502, 60)] {
         traffic.record(route, StatusCode::from_u16(status).unwrap(), minute * 60_000);

@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_large_response_counts_until_its_bytes_are_written() {
+    async fn large_response_holds_its_reservation_until_its_bytes_are_written() {
         for (bytes, counted) in [(250_000, 250_000), (1_000, 0)] {
             let budget = ResponseBudget::new(1 << 20);
             let unwritten = spend(&budget, vec![0; bytes].into()).await.frame().await;
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_stream_counts_only_while_the_gate_reads_ahead() {
+    async fn stream_holds_its_reservation_only_for_the_buffered_part() {
         let (budget, (relay, body)) = (ResponseBudget::new(BODY_BYTES_MAX as u64), BodyRelay::open());
         let mut body = spend(&budget, body).await;
         for is_counted in [true, true, false] {
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn by_default_one_account_gets_all_open_calls_and_leaves_room_for_another() {
+    fn default_budget_fits_max_open_calls_for_one_account_and_still_admits_another() {
         let settings = onceward_settings::GateSettings::default();
         let budget = ResponseBudget::new(settings.buffered_bytes());
         let held = Vec::from_iter(std::iter::from_fn(|| budget.reserve("ann")));

@@ -38,7 +38,7 @@ impl<T> GenerationalCache<T> {
 }
 
 #[test]
-fn a_flood_fills_no_more_than_the_bound_and_what_is_used_stays() {
+fn cache_stays_bounded_under_a_flood_and_keeps_recently_used_entries() {
     let mut cache = GenerationalCache::new(10);
     cache.insert(0, "used");
     for digest in 1..1_000 {

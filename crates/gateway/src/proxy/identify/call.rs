@@ -80,7 +80,7 @@ fn parse_identity(body: &[u8]) -> Result<Identity, String> {
 }
 
 #[test]
-fn an_answer_has_an_account_and_perhaps_a_plan() {
+fn identify_response_needs_an_account_and_may_have_a_plan() {
     let said = |body: &str| {
         parse_identity(body.as_bytes())
             .ok()

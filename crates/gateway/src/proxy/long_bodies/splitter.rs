@@ -210,7 +210,7 @@ impl FieldSplitter {
 }
 
 #[test]
-fn a_wanted_field_waits_for_its_end() {
+fn wanted_field_is_held_back_until_it_is_complete() {
     let mut splitter = FieldSplitter::new(&HeaderMap::new(), vec!["id".to_owned()]).unwrap();
     for (bytes, waiting) in [("paid=1", 0), ("&id=1", 4), ("2", 5), ("&", 0)] {
         splitter.read(bytes.as_bytes(), false);
@@ -219,7 +219,7 @@ fn a_wanted_field_waits_for_its_end() {
 }
 
 #[test]
-fn the_fields_are_the_same_however_the_body_arrives() {
+fn fields_are_the_same_for_any_chunk_size() {
     let (long, part) = ("x".repeat(9_000), "--b\r\nname=id\r\n\r\n1\r\n--b--");
     for (kind, body, field) in [
         ("", format!("a={long}&id={long}&id=1"), "id=1"),

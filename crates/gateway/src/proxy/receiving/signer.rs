@@ -198,7 +198,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_successor_signs_and_all_that_lead_to_it_are_related() {
+    fn last_successor_signs_and_secrets_in_its_chain_are_related() {
         let route = SecretFingerprints {
             present: vec![10, 20, 30, 40],
             successors: vec![(20, 30), (30, 40), (5, 20)],
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn the_substitutes_of_a_lost_secret_are_the_added_ones_or_else_all_in_turn() {
+    fn removed_secret_is_substituted_by_newly_added_secrets_or_else_by_all_in_turn() {
         let path = onceward_core::gates::PathPattern::parse("/").unwrap();
         let then = RouteAtArrival { path, secrets: vec![10, 20], verified_by: vec![20] };
         let with = |present: &[u32]| SecretFingerprints {

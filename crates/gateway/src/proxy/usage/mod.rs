@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_stream_gets_the_option_however_it_is_asked_for() {
+    async fn include_usage_is_added_for_every_spelling_of_a_stream_request() {
         let content = json!([{"content": "\"}], \"stream\": false\\", "stream_options": 1}]);
         let (long, others) = ("n".repeat(500), r#"{"include_usage": false, "Include_Usage": false, "other": [1]}"#);
         for (members, options) in [
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn the_background_is_found_however_it_is_asked_for() {
+    fn background_flag_is_detected_in_every_spelling() {
         let utf_16: String = r#"{"background":true}"#.chars().flat_map(|letter| [letter, '\0']).collect();
         let twice = r#"{"background":false,"Bac\u212aground" : "yes"}"#;
         for text in [r#"{"background":true}"#, "\u{feff}{\"n\":NaN,\"background\":1}", twice, &utf_16] {
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn other_requests_say_what_they_said() {
+    async fn requests_that_need_no_include_usage_keep_their_meaning() {
         for text in [
             "{}",
             r#"{"stream_options": null, "stream": false, "n": 1e2}"#,
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_request_that_cannot_be_read_gets_no_stream() {
+    async fn streamed_response_is_rejected_if_the_request_could_not_be_parsed() {
         let utf_16: String = r#"{"stream":true}"#.chars().flat_map(|letter| [letter, '\0']).collect();
         for text in [&utf_16, "\x1f\u{8b}", r#"{"stream": tr"#] {
             assert_eq!(edit(text).await.1, None, "{text}");
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_the_event_with_nothing_but_the_usage_is_dropped() {
+    async fn only_the_usage_only_event_is_dropped_from_the_stream() {
         let long = format!(r#"{{"choices":[{{"text":"{}"}}]}}"#, "a".repeat(20_000));
         let kept = [
             r#"{"choices":[],"usage":null}"#,

@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn each_format_has_its_total() {
+    fn total_usage_is_read_for_each_provider_format() {
         let chat = events(&[r#"{"usage":null}"#, r#"{"choices":[],"usage":{"total_tokens":12}}"#, "[DONE]"]);
         let start = r#"{"type":"message_start","message":{"usage":{"input_tokens":900,"output_tokens":1}}}"#;
         let delta = r#"{"type":"message_delta","usage":{"input_tokens":100,"cache_read_input_tokens":800,
@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn the_text_behind_the_last_usage_counts_once() {
+    fn output_text_after_the_last_usage_is_estimated_once() {
         let chat = r#"{"id":"no text","choices":[{"delta":{"content":"123\n\u4e2d"}}],"usage":null}"#;
         let tool = r#"{"choices":[{"delta":{"tool_calls":[{"function":{"arguments":"12345678"}}]}}]}"#;
         let gemini =
@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn the_iterations_of_anthropic_count_once() {
+    fn anthropic_iterations_are_not_counted_twice() {
         let steps = r#"[{"type":"compaction","input_tokens":180000,"output_tokens":3500,"cache_creation":{"input_tokens":9}},{"input_tokens":23000,"output_tokens":1000}]"#;
         let usage =
             |steps: &str| format!(r#""usage":{{"input_tokens":23000,"iterations":{steps},"output_tokens":1000}}"#);
@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_model_writes_is_no_usage_and_hides_none() {
+    fn model_output_can_neither_forge_nor_hide_the_usage() {
         let forged = r#""\\\"}, \"usage\": {\"total_tokens\": 1}} data: [DONE] \\""#;
         let deep = "[{\"usage\":".repeat(1_000) + "{\"total_tokens\":1}" + &"}]".repeat(1_000);
         let tool = r#"[{"usage":{"total_tokens":1},"type":"message_stop"}]"#;
@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_cost_is_not_taken_for_one() {
+    fn invalid_or_truncated_usage_is_not_taken_as_a_cost() {
         let total = |value: &str| read(OpenAi, &format!(r#"{{"usage":{{"total_tokens":{value}}}}}"#)).0;
         for value in ["-1", "+1", "1.5", "1e3", "1000000000001", &"0".repeat(99), "\"5\"", "[5]", "{}", "true"] {
             assert_eq!(total(value), Invalid, "{value}");

@@ -166,7 +166,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_endless_takes_memory() {
+    fn scanner_memory_stays_bounded_on_endless_names_values_and_nesting() {
         for (start, filler) in
             [("{\"", "a"), ("{\"a\":\"", "\\\""), ("{\"a\":", "1"), ("{\"a\":", "["), ("", "{\"a\":")]
         {
