@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn headers_are_believed_from_trusted_proxies_alone_and_only_as_far_as_those_wrote_them() {
+    fn only_forwarded_addresses_written_by_trusted_proxies_are_used() {
         for (peer, lines, expected) in [
             ("192.0.2.9", &["XFF 192.0.2.1"][..], "192.0.2.9"),
             ("192.0.2.9", &["Forwarded for=192.0.2.1"], "192.0.2.9"),
@@ -152,7 +152,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_header_names_some_client(value in "[ -~]{0,80}", other in r#"(for=|"|,|;|\[|\]|:|=|\\|1\.1\.1\.1){0,20}"#) {
+        fn arbitrary_forwarding_headers_do_not_panic(value in "[ -~]{0,80}", other in r#"(for=|"|,|;|\[|\]|:|=|\\|1\.1\.1\.1){0,20}"#) {
             client(PROXY, &[&format!("XFF {value}")]);
             client(PROXY, &[&format!("Forwarded {other}"), &format!("Forwarded {value}")]);
         }

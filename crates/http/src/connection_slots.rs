@@ -168,7 +168,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_client_gets_half_and_a_trusted_proxy_all() {
+    fn client_gets_half_of_the_slots_and_a_trusted_proxy_gets_all() {
         let slots = ConnectionSlots::new(8, vec!["10.0.0.0/8".parse().expect("a range")]);
         let take = |client: &str| slots.take(client.parse().expect("an address"));
         let full = |taken: Result<ConnectionSlot, NoSlot>| taken.err();
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn an_idle_connection_yields_only_to_its_own_client_or_one_with_fewer() {
+    fn idle_connection_is_evicted_only_by_its_own_client_or_one_with_fewer_connections() {
         let slots = ConnectionSlots::new(8, Vec::new());
         let take = |host: u8| slots.take([192, 0, 2, host].into());
         let [modest, hoarded @ ..] = [1, 2, 2, 2, 2, 3, 3, 3].map(|host| take(host).expect("there is room"));

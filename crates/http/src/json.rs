@@ -660,7 +660,7 @@ mod tests {
     }
 
     #[test]
-    fn no_more_is_kept_of_a_list_or_an_object_than_is_allowed_and_all_are_counted() {
+    fn oversized_lists_and_objects_are_truncated_but_fully_counted() {
         for count in 0..9 {
             let list = format!("[{}]", vec!["1"; count].join(","));
             let Ok(Field::Given(list)) = serde_json::from_str::<Field<BoundedList<u64, 4>>>(&list) else { panic!() };

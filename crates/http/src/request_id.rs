@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn a_callers_id_is_kept_when_it_can_be_logged() {
+    fn callers_request_id_is_kept_if_it_is_short_visible_ascii() {
         assert_eq!(from_headers(&with(b"req-1/{a}")), "req-1/{a}");
         assert_ne!(from_headers(&with(b"a b")), "a b");
         assert_ne!(from_headers(&with(b"\xc3\xa4")).as_bytes(), b"\xc3\xa4");
@@ -102,12 +102,12 @@ mod tests {
     }
 
     #[test]
-    fn fresh_ids_differ() {
+    fn generated_request_ids_are_unique() {
         assert_ne!(from_headers(&HeaderMap::new()), from_headers(&HeaderMap::new()));
     }
 
     #[test]
-    fn a_sender_says_in_the_flags_whether_it_traces() {
+    fn sampled_flag_is_read_from_traceparent() {
         let mut headers = HeaderMap::new();
         assert_eq!(parent_span(&headers), None);
         for (flags, is_traced) in [("00", false), ("01", true), ("02", false), ("03", true)] {
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_valid_traceparent_is_passed_on() {
+    fn only_a_valid_traceparent_is_propagated() {
         let valid = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
         assert!(is_traceparent(valid.as_bytes()));
         assert!(is_traceparent(valid.replacen("00", "01", 1).as_bytes()));

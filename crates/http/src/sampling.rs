@@ -54,7 +54,7 @@ mod tests {
     }
 
     #[test]
-    fn one_in_so_many_requests_is_drawn() {
+    fn about_one_in_n_requests_is_sampled() {
         let sampling = sampling(10);
         let drawn = (0..10_000).filter(|_| sampling.next_random().is_multiple_of(10)).count();
         assert!((700..1_300).contains(&drawn), "{drawn} of 10000");

@@ -164,7 +164,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_paths_below_api_v1_are_svixs() {
+    fn only_paths_below_api_v1_belong_to_the_webhooks_api() {
         for path in ["/api/v1", "/api/v1/", "/api/v1/app/x"] {
             assert!(is_webhooks_path(path), "{path}");
         }
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn a_path_is_told_step_by_step() {
+    fn json_path_is_split_into_segments() {
         let steps = |path| path_segments(path).collect::<Vec<_>>();
         assert_eq!(steps("url"), ["url"]);
         assert_eq!(steps("channels[3]"), ["channels", "[3]"]);

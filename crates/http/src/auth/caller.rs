@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn no_two_accounts_have_a_key_of_limits_in_common() {
+    fn no_limit_key_is_accessible_to_two_accounts() {
         let accounts = ["a", "a:b", "a%3Ab", "a%", "a%25", "ab", ":", "%3A"];
         let keys = ["a", "a:", "a:b", "a%3Ab", "a%3Ab:x", "a%253Ab", "a%25", "a%25:1", "a%2525", "ab", "%3A", "%253A:"];
         for key in keys {

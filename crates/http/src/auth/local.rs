@@ -66,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn only_loopback_is_a_host() {
+    fn only_loopback_host_headers_are_accepted() {
         for host in [
             "localhost",
             "localhost:4001",
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_browser_sends_for_a_web_page_is_refused() {
+    fn cross_site_browser_requests_are_rejected() {
         const HOST: (&str, &str) = ("host", "localhost:4001");
         for (more, expected) in [
             (("sec-fetch-site", "none"), true),

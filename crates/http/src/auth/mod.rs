@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_is_wrong_from_its_expiry_on_and_known_by_its_hash_alone() {
+    fn token_configured_by_hash_is_accepted_until_it_expires() {
         let expiring = |name: &str, at: &str| TokenSettings {
             secret: None,
             secret_sha256: Some(SecretHash::of(format!("secret-of-{name}").as_bytes())),
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn without_tokens_everything_is_allowed_and_a_reload_changes_that() {
+    fn everything_is_allowed_until_a_reload_adds_tokens() {
         let authenticator = Authenticator::new(&AuthSettings::default());
         let anybody = authenticator.identify(&HeaderMap::new(), CLIENT).expect("no token is asked for");
         assert!(Permission::ALL.iter().all(|right| anybody.check_access(Access::Unbound(*right)).is_ok()));
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_tokens_slow_down_wrong_ones_and_a_right_one_always_passes() {
+    fn invalid_tokens_are_rate_limited_but_a_valid_one_always_passes() {
         let authenticator = authenticator();
         let codes = (0..200).map(|_| code(authenticator.identify(&with("Bearer guess-guess"), CLIENT)));
         assert_eq!(codes.last(), Some(Some(Code::RateLimited)));

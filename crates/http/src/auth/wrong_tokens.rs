@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn tries_are_earned_back_one_by_one_however_many_were_refused() {
+    fn tries_refill_at_a_fixed_rate_regardless_of_rejected_attempts() {
         let start = Instant::now();
         let wrong_tokens = AuthFailureLimiter::new(start);
         let client = IpAddr::from([192, 0, 2, 1]);
@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn a_v6_network_counts_as_one_client_and_the_next_one_as_another() {
+    fn each_ipv6_64_network_counts_as_one_client() {
         let now = Instant::now();
         let wrong_tokens = AuthFailureLimiter::new(now);
         for host in 0..AUTH_FAILURES_BURST as u16 {

@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_lag_is_a_histogram_with_cumulative_ranges() {
+    fn lag_histogram_has_cumulative_buckets() {
         let mut stats = DispatchStats { attempts_2xx: 3, lag_sum_us: 1_500_000, ..DispatchStats::default() };
         stats.lag_counts[0] = 2;
         stats.lag_counts[LAG_BOUNDS_MS.len()] = 1;
