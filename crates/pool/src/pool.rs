@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn the_owner_with_the_most_idle_connections_makes_room_for_another() {
+    fn full_pool_evicts_from_the_owner_with_the_most_idle_connections() {
         let pool = Pool::<u32>::new(Duration::MAX, 3);
         for (owner, server, connection) in [('a', "x", 2), ('a', "x", 4), ('a', "x", 6), ('a', "x", 8), ('b', "y", 10)]
         {
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn a_connection_that_was_idle_for_too_long_is_not_used() {
+    fn connection_is_not_reused_after_the_idle_timeout() {
         let pool = Pool::<u32>::new(Duration::ZERO, 3);
         pool.put('a', "x", 2);
         assert_eq!(pool.take(&"x"), None);
