@@ -384,13 +384,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_presets_keep_the_rules_of_all_schemes() {
+    fn presets_pass_scheme_validation() {
         assert!(PRESETS.values().all(|scheme| scheme.check().is_ok()));
         assert!(ALIASES.iter().all(|(alias, _)| SigningScheme::of(&SignedBy::Provider((*alias).to_owned())).is_ok()));
     }
 
     #[test]
-    fn a_scheme_that_would_trust_something_unsigned_is_refused() {
+    fn scheme_that_would_trust_unsigned_data_is_rejected() {
         for (mut scheme, words) in [
             (json!({ "signed": "v0:" }), "{body} or {form}"),
             (json!({ "signed": "{form}" }), "must sign {url}"),

@@ -51,7 +51,7 @@ fn verify(
 }
 
 #[test]
-fn each_preset_verifies_and_makes_the_signature_of_its_sdk() {
+fn each_preset_verifies_and_reproduces_the_signature_of_its_official_sdk() {
     for (provider, lines) in VECTORS {
         let (given, content) = (headers(lines), if provider == "twilio" { FORM } else { JSON });
         assert_eq!(verify(provider, &given, content, &[OTHER, SECRET], AT_S + 300), Ok(()), "{provider}");
@@ -83,7 +83,7 @@ fn each_preset_verifies_and_makes_the_signature_of_its_sdk() {
 }
 
 #[test]
-fn a_list_has_a_signature_for_each_secret_under_each_name_that_the_provider_has_used() {
+fn signing_writes_one_signature_per_secret_to_each_header_the_provider_used() {
     let scheme = scheme("onceward");
     let mut signed = headers("webhook-id: a\nsvix-id: a\nwebhook-signature: x\nsvix-signature: x\nsvix-timestamp: 1");
     scheme.sign(&mut signed, JSON, &[SECRET, OTHER].map(|it| scheme.key(it).unwrap()), AT_S).unwrap();
