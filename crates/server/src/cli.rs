@@ -271,6 +271,6 @@ fn init(_sources: SettingsSources, settings: Settings) -> Result<(), ProcessErro
 /// An optimised build skips clap's assertions, and would then fail at run time on a command with two arguments of the
 /// same name.
 #[test]
-fn no_two_arguments_of_a_command_clash() {
+fn no_command_has_conflicting_argument_names() {
     Cli::command().debug_assert();
 }

@@ -117,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_says_what_is_wrong_and_none_or_an_empty_one_that_nothing_is() {
+    fn failpoints_file_is_parsed_and_a_missing_or_empty_one_means_no_faults() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("failpoints.toml");
         assert_eq!(read(&file), Ok(Faults::default()));

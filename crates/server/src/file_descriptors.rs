@@ -106,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn settings_are_lowered_only_as_far_as_the_limit_requires() {
+    fn settings_are_lowered_only_as_far_as_the_open_file_limit_requires() {
         let mut settings = Settings::default();
         for gates in [None, Some(([127, 0, 0, 1], 8_000).into())] {
             settings.gates.listen = gates;

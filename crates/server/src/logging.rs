@@ -77,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_that_is_down_floods_no_log_unless_that_is_asked_for() {
+    fn openraft_warnings_are_hidden_unless_debug_logging_is_on() {
         let says = |level, target, of| filter(level).would_enable(target, &of);
         assert!(!says(LogLevel::Info, "openraft::replication", Level::WARN));
         assert!(says(LogLevel::Debug, "openraft::replication", Level::WARN));
@@ -86,7 +86,7 @@ mod tests {
 
     /// An explicit list of crates in the filter would hide the log lines of a crate that somebody forgot to add.
     #[test]
-    fn every_crate_of_ours_is_heard_at_the_level_that_is_set() {
+    fn every_onceward_crate_logs_at_the_configured_level() {
         let ours = include_str!("../Cargo.toml")
             .lines()
             .filter_map(|line| line.split(['.', ' ']).next())

@@ -49,7 +49,7 @@ async fn an_allowed_check_is_200_with_results_and_headers() {
 }
 
 #[tokio::test]
-async fn a_denied_check_is_429_with_the_same_members_and_the_problems() {
+async fn denied_check_is_429_with_results_and_problem_details() {
     let api = api();
     api.fake.set(|script| script.check = Ok(answer(vec![denied()])));
     let answer = api.check(ONE).await;
@@ -80,7 +80,7 @@ async fn retry_after_is_at_least_one_second_and_absent_when_no_wait_helps() {
 }
 
 #[tokio::test]
-async fn no_number_is_too_large_for_common_clients() {
+async fn huge_retry_delays_are_clamped_for_common_clients() {
     let api = api();
     let wait = |us| ItemResult { retry_after_us: Some(us), reset_after_us: us, ..denied() };
     let year_us = 365 * 86_400 * 1_000_000;
@@ -103,7 +103,7 @@ async fn no_number_is_too_large_for_common_clients() {
 }
 
 #[tokio::test]
-async fn headers_of_a_429_tell_of_the_limit_that_refuses_longest() {
+async fn headers_of_a_429_describe_the_limit_with_the_longest_wait() {
     let api = api();
     let refuses = |us| ItemResult { limit: us, retry_after_us: Some(us), ..denied() };
     let nearer = ItemResult { limit: 100, remaining: 0, reset_after_us: 3_600_000_000, ..allowed() };
@@ -115,7 +115,7 @@ async fn headers_of_a_429_tell_of_the_limit_that_refuses_longest() {
 }
 
 #[tokio::test]
-async fn shadow_is_always_200_and_says_what_it_would_have_been() {
+async fn shadow_mode_returns_200_with_the_real_decision_in_the_body() {
     let api = api();
     let body = r#"{"checks": [{"policy": "api", "key": "k"}], "mode": "shadow"}"#;
     for check in [Ok(answer(vec![denied()])), Err(CheckError::DeniedUnavailable(answer(vec![denied()])))] {
@@ -128,7 +128,7 @@ async fn shadow_is_always_200_and_says_what_it_would_have_been() {
 }
 
 #[tokio::test]
-async fn headers_tell_of_the_policy_nearest_to_its_limit_and_list_each_policy_once() {
+async fn headers_describe_the_policy_nearest_to_its_limit_and_list_each_policy_once() {
     let api = api();
     let nearer = ItemResult { limit: 1_000, remaining: 100, ..allowed() };
     let nearest =
@@ -151,7 +151,7 @@ async fn reset_in_delta_format_is_seconds_from_now() {
 }
 
 #[tokio::test]
-async fn degraded_answers_say_who_answered() {
+async fn degraded_results_name_the_fallback_that_decided() {
     let api = api();
     let mut local = answer(vec![allowed(), allowed()]);
     local.degraded = vec![Some(Degraded::Local), Some(Degraded::Allowed)];
@@ -185,7 +185,7 @@ async fn degraded_answers_say_who_answered() {
 }
 
 #[tokio::test]
-async fn refused_checks_have_their_codes() {
+async fn each_check_error_has_its_status_and_code() {
     let api = api();
     let (policy, key) = ("api".to_owned(), "k".to_owned());
     for (refusal, status, code, names) in [
@@ -206,7 +206,7 @@ async fn refused_checks_have_their_codes() {
 }
 
 #[tokio::test]
-async fn a_definite_no_is_503_and_an_unknown_outcome_504_on_every_operation() {
+async fn unavailable_is_503_and_unknown_outcome_is_504_on_every_operation() {
     let api = api();
     for (error, status, code) in [(unavailable(), 503, "unavailable"), (ServiceError::Unknown, 504, "outcome_unknown")]
     {
@@ -275,7 +275,7 @@ async fn a_sliding_window_has_no_burst() {
 }
 
 #[tokio::test]
-async fn refunds_and_resets_answer_as_the_contract_says() {
+async fn refund_and_reset_return_the_documented_responses() {
     let api = api();
     let refund = r#"{"policy": "api", "key": "k", "cost": 1, "request_id": "r"}"#;
     let answer = api.call("POST", "/v1/limits/refund", refund).await;
@@ -296,7 +296,7 @@ async fn refunds_and_resets_answer_as_the_contract_says() {
 }
 
 #[tokio::test]
-async fn the_cluster_is_described_with_hashes_when_asked() {
+async fn cluster_status_includes_state_hashes_on_request() {
     let api = api();
     let body = api.call("GET", "/v1/cluster", "").await.json();
     assert_eq!((&body["cluster_id"], &body["node_id"]), (&json!(format!("{:032x}", 0xabc)), &json!(1)));
@@ -321,7 +321,7 @@ async fn the_cluster_is_described_with_hashes_when_asked() {
 }
 
 #[tokio::test]
-async fn health_follows_the_node() {
+async fn health_endpoints_reflect_the_nodes_readiness() {
     let api = api();
     assert_eq!(api.call("GET", "/livez", "").await.status, 200);
     assert_eq!(api.call("GET", "/readyz", "").await.status, 200);
@@ -344,7 +344,7 @@ async fn a_stopping_node_is_not_ready() {
 }
 
 #[tokio::test]
-async fn every_answer_has_a_request_id_and_passes_the_trace_on() {
+async fn every_response_has_a_request_id_and_echoes_traceparent() {
     let api = api();
     let trace = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
     for target in ["/livez", "/nowhere", "/v1/cluster?x", "/v1/policies/api"] {
@@ -362,7 +362,7 @@ async fn every_answer_has_a_request_id_and_passes_the_trace_on() {
 }
 
 #[tokio::test]
-async fn the_callers_timeout_lowers_the_deadline_and_nothing_else() {
+async fn timeout_header_can_lower_the_deadline_but_not_raise_it() {
     let api = api();
     let with = |value: &str| {
         let request = Request::post("/v1/limits/check").header("content-type", "application/json");
@@ -380,7 +380,7 @@ async fn the_callers_timeout_lowers_the_deadline_and_nothing_else() {
 }
 
 #[tokio::test]
-async fn a_bound_token_uses_the_limits_of_its_account_alone() {
+async fn account_bound_token_can_use_only_its_own_limit_keys() {
     let api = api_with(&with_tokens());
     let refund = r#"{"policy": "api", "key": "KEY", "cost": 1, "request_id": "r"}"#;
     let check = r#"{"checks": [{"policy": "api", "key": "acme"}, {"policy": "api", "key": "KEY"}]}"#;
@@ -397,7 +397,7 @@ async fn a_bound_token_uses_the_limits_of_its_account_alone() {
 }
 
 #[tokio::test]
-async fn wrong_tokens_are_counted_by_the_client_that_a_trusted_proxy_names() {
+async fn invalid_tokens_are_counted_per_client_behind_a_trusted_proxy() {
     let mut settings = with_tokens();
     settings.http.trusted_proxies.0.push("127.0.0.1".parse::<IpAddr>().unwrap().into());
     let api = api_with(&settings);
@@ -421,7 +421,7 @@ async fn wrong_tokens_are_counted_by_the_client_that_a_trusted_proxy_names() {
 }
 
 #[tokio::test]
-async fn a_node_without_tokens_serves_no_web_page() {
+async fn node_without_tokens_rejects_cross_site_browser_requests() {
     let api = api();
     let status = async |method: &str, target: &str, header: (&str, &str)| {
         let request = Request::builder().method(method).uri(target).header(header.0, header.1);
@@ -444,7 +444,7 @@ async fn a_node_without_tokens_serves_no_web_page() {
 }
 
 #[tokio::test]
-async fn requests_over_the_bound_in_flight_are_503_but_health_is_not() {
+async fn requests_over_the_in_flight_limit_get_503_except_health_checks() {
     let mut settings = Settings::default();
     settings.http.max_in_flight = 0;
     let api = api_with(&settings);

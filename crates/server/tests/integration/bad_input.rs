@@ -133,7 +133,7 @@ const POLICIES: &[(&str, &[&str])] = &[
 ];
 
 #[tokio::test]
-async fn every_wrong_body_is_refused_in_words_that_help() {
+async fn invalid_bodies_are_rejected_with_helpful_messages() {
     let api = api();
     for (method, target, table) in [
         ("POST", "/v1/limits/check", CHECKS),
@@ -167,7 +167,7 @@ async fn invalid_fields_are_listed_by_their_paths() {
 }
 
 #[tokio::test]
-async fn a_missing_field_is_told_once_and_an_error_lists_no_more_than_a_screenful() {
+async fn missing_field_is_reported_once_and_at_most_16_errors_are_listed() {
     let refund = r#"{"key": "k", "cost": 1, "request_id": "r"}"#;
     let answer = api().call("POST", "/v1/limits/refund", refund).await;
     assert_eq!(answer.json()["errors"].as_array().map(Vec::len), Some(1), "{}", answer.detail());
@@ -177,7 +177,7 @@ async fn a_missing_field_is_told_once_and_an_error_lists_no_more_than_a_screenfu
 }
 
 #[tokio::test]
-async fn lengths_are_counted_in_bytes_and_the_longest_is_taken() {
+async fn length_limits_count_bytes_and_the_maximum_is_accepted() {
     let api = api();
     let check =
         |key: &str, id: &str| format!(r#"{{"checks": [{{"policy": "api", "key": "{key}"}}], "request_id": "{id}"}}"#);
@@ -198,7 +198,7 @@ async fn lengths_are_counted_in_bytes_and_the_longest_is_taken() {
 }
 
 #[tokio::test]
-async fn what_an_answer_repeats_of_a_request_is_cut() {
+async fn request_text_quoted_in_an_error_is_truncated() {
     let answer = api().check(&format!(r#"{{"{}": 1}}"#, "x".repeat(10_000))).await;
     answer.assert_problem(400, "invalid_request");
     assert!(answer.detail().len() < 600 && answer.detail().contains("checks is missing"), "{}", answer.detail());
@@ -255,7 +255,7 @@ async fn the_content_type_must_be_json() {
 }
 
 #[tokio::test]
-async fn encodings_that_are_not_read_are_named() {
+async fn unsupported_content_encoding_is_named_in_the_error() {
     let api = api();
     let body = r#"{"checks": [{"policy": "api", "key": "k"}]}"#;
     let post = || Request::post("/v1/limits/check").header("content-type", "application/json");
@@ -274,7 +274,7 @@ async fn encodings_that_are_not_read_are_named() {
 }
 
 #[tokio::test]
-async fn a_request_has_one_host_which_its_target_may_name() {
+async fn request_needs_exactly_one_host_header_which_an_absolute_target_overrides() {
     let api = api();
     let answer = async |version, target: &str, hosts: &[&str]| {
         let mut request = Request::get(target).version(version);
@@ -304,7 +304,7 @@ async fn a_request_has_one_host_which_its_target_may_name() {
 }
 
 #[tokio::test]
-async fn unknown_paths_and_methods_are_told() {
+async fn unknown_paths_get_404_and_unknown_methods_get_405() {
     let api = api();
     for target in [
         "/",
@@ -359,7 +359,7 @@ async fn paths_that_cannot_be_decoded_are_refused() {
 }
 
 #[tokio::test]
-async fn huge_heads_are_refused() {
+async fn oversized_request_headers_get_431() {
     let api = api();
     let mut request = Request::get("/livez").body("").unwrap();
     request.headers_mut().insert("x-big", HeaderValue::from_str(&"a".repeat(17_000)).unwrap());
@@ -473,7 +473,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 500, ..ProptestConfig::default() })]
 
     #[test]
-    fn arbitrary_bytes_never_make_a_5xx_or_a_panic(body in bodies(), segment in "[!-~]{0,20}") {
+    fn arbitrary_bytes_never_cause_a_5xx_or_a_panic(body in bodies(), segment in "[!-~]{0,20}") {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(send_everywhere(&api(), &body, &segment));
     }

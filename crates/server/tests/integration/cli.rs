@@ -104,7 +104,7 @@ impl Drop for RunningNode {
 }
 
 #[test]
-fn wrong_usage_and_wrong_settings_exit_with_2_and_say_why() {
+fn invalid_usage_or_settings_exit_with_code_2_and_an_explanation() {
     for (args, says) in [
         (&["start", "--no-such-flag"][..], "--no-such-flag"),
         (&["start", "--set", "http.listen"], "KEY=VALUE"),
@@ -121,7 +121,7 @@ fn wrong_usage_and_wrong_settings_exit_with_2_and_say_why() {
 }
 
 #[test]
-fn config_check_prints_what_is_in_effect_and_no_secret() {
+fn config_check_prints_the_effective_settings_without_secrets() {
     let output = onceward(&["config", "check", "--set", "peers.secret=correct-horse-battery", "--node-id", "1"]);
     let text = String::from_utf8(output.stdout).unwrap();
     assert!(output.status.success() && text.contains("secret = \"(hidden)\"") && !text.contains("horse"), "{text}");
@@ -150,13 +150,13 @@ fn start_with_peer_port_in_use(environment: &[(&str, &str)]) -> Output {
 /// Library destructors would destroy RocksDB's locks while another thread may still be closing the store.
 #[cfg(target_env = "gnu")]
 #[test]
-fn a_node_ends_without_running_the_destructors_of_its_libraries() {
+fn node_exits_without_running_library_destructors() {
     let said = stderr(&start_with_peer_port_in_use(&[("LD_DEBUG", "files")]));
     assert!(said.contains("calling init") && !said.contains("calling fini"), "{said}");
 }
 
 #[test]
-fn a_peer_port_in_use_ends_the_start_with_3_and_only_when_the_data_directory_is_closed() {
+fn peer_port_in_use_exits_with_code_3_after_closing_the_data_directory() {
     let started = start_with_peer_port_in_use(&[]);
     assert_eq!(started.status.code(), Some(3), "{}", stderr(&started));
     assert!(stderr(&started).contains("in use"), "{}", stderr(&started));
@@ -166,7 +166,7 @@ fn a_peer_port_in_use_ends_the_start_with_3_and_only_when_the_data_directory_is_
 }
 
 #[test]
-fn a_node_serves_reloads_its_tokens_and_stops_in_order() {
+fn node_serves_reloads_its_tokens_and_shuts_down_gracefully() {
     let dir = tempfile::tempdir().unwrap();
     let secret_file = dir.path().join("token");
     fs::write(&secret_file, "the-first-secret\n").unwrap();

@@ -94,7 +94,7 @@ fn check(more_headers: &str) -> String {
 }
 
 #[tokio::test]
-async fn pipelined_requests_are_answered_in_order_on_one_connection() {
+async fn pipelined_requests_get_their_responses_in_order() {
     let server = serve(|_| {}).await;
     let requests = [
         check("x-request-id: one\r\n"),
@@ -109,7 +109,7 @@ async fn pipelined_requests_are_answered_in_order_on_one_connection() {
 }
 
 #[tokio::test]
-async fn a_chunked_body_is_read_and_one_over_its_bound_is_413_though_the_client_still_sends() {
+async fn chunked_body_is_accepted_and_an_oversized_one_gets_413_while_still_being_sent() {
     let server = serve(|_| {}).await;
     let head = "POST /v1/limits/check HTTP/1.1\r\nhost: localhost\r\ncontent-type: application/json\r\nconnection: close\r\ntransfer-encoding: chunked\r\n\r\n";
     let (first, second) = CHECK_BODY.split_at(20);
@@ -122,7 +122,7 @@ async fn a_chunked_body_is_read_and_one_over_its_bound_is_413_though_the_client_
 }
 
 #[tokio::test]
-async fn what_is_not_http_is_a_4xx_and_harms_nobody() {
+async fn malformed_http_gets_a_4xx_and_the_server_keeps_working() {
     let server = serve(|_| {}).await;
     let huge = |size: usize| {
         format!("GET /livez HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\nx-big: {}\r\n\r\n", "a".repeat(size))
@@ -145,7 +145,7 @@ async fn what_is_not_http_is_a_4xx_and_harms_nobody() {
 }
 
 #[tokio::test]
-async fn one_connection_too_many_is_503_and_a_closed_one_makes_room() {
+async fn connection_over_the_limit_gets_503_until_another_one_closes() {
     let server = serve(|settings| settings.http.max_connections = 1).await;
     let first = server.connect().await;
     let refused = server.exchange(check("").as_bytes()).await;
@@ -164,7 +164,7 @@ async fn one_connection_too_many_is_503_and_a_closed_one_makes_room() {
 }
 
 #[tokio::test]
-async fn idle_connections_make_room_and_busy_ones_stay() {
+async fn idle_connections_are_evicted_at_the_limit_but_busy_ones_are_not() {
     let server = serve(|settings| settings.http.max_connections = 8).await;
     let ask = async |stream: &mut TcpStream, request: &str| {
         stream.write_all(request.as_bytes()).await.unwrap();
@@ -197,7 +197,7 @@ async fn idle_connections_make_room_and_busy_ones_stay() {
 const LARGE: usize = 16 << 20;
 
 #[tokio::test]
-async fn an_early_refusal_reaches_a_client_that_sends_all_before_it_reads() {
+async fn early_error_response_reaches_a_client_that_sends_its_whole_body_first() {
     let post = |target: &str, more: &str| {
         format!(
             "POST {target} HTTP/1.1\r\nhost: localhost\r\ncontent-length: {LARGE}\r\n{more}\r\n{}",
@@ -236,7 +236,7 @@ fn token(secret: &str) -> TokenSettings {
 }
 
 #[tokio::test]
-async fn one_address_gets_half_of_the_connections_and_health_is_told_beyond_every_bound() {
+async fn one_address_gets_half_of_the_connections_and_health_checks_still_pass() {
     let server = serve(|settings| settings.http.max_connections = 8).await;
     let check = check("connection: close\r\n");
     let from = async |host: u8, request: &str| exchange(server.connect_from(host).await, request.as_bytes()).await;
@@ -262,7 +262,7 @@ async fn one_address_gets_half_of_the_connections_and_health_is_told_beyond_ever
 }
 
 #[tokio::test]
-async fn a_head_that_drips_is_cut_off() {
+async fn client_that_stalls_in_the_request_headers_is_disconnected() {
     let server = serve(|settings| settings.http.idle_timeout_ms = 100).await;
     let mut stream = server.connect().await;
     stream.write_all(b"GET /livez HTTP/1.1\r\nhost:").await.unwrap();
@@ -270,7 +270,7 @@ async fn a_head_that_drips_is_cut_off() {
 }
 
 #[tokio::test]
-async fn a_client_that_takes_nothing_of_its_answers_is_cut_off() {
+async fn client_that_never_reads_its_responses_is_disconnected() {
     let server = serve(|settings| settings.http.idle_timeout_ms = 100).await;
     let mut stream = server.connect().await;
     let requests = "GET /openapi.json HTTP/1.1\r\nhost: localhost\r\n\r\n".repeat(1_000);
@@ -280,7 +280,7 @@ async fn a_client_that_takes_nothing_of_its_answers_is_cut_off() {
 }
 
 #[tokio::test]
-async fn stopping_answers_what_is_in_flight_and_closes_what_is_idle() {
+async fn shutdown_finishes_requests_in_flight_and_closes_idle_connections() {
     let server = serve(|_| {}).await;
     let mut idle = server.connect().await;
     idle.write_all(check("").as_bytes()).await.unwrap();
@@ -321,7 +321,7 @@ async fn the_api_is_served_over_tls_when_a_certificate_is_set() {
 }
 
 #[tokio::test]
-async fn a_certificate_that_cannot_be_read_is_named() {
+async fn unreadable_certificate_error_names_the_setting_and_the_file() {
     let mut settings = Settings::default();
     settings.http.tls = TlsSettings { cert: Some("/nowhere.pem".into()), key: Some("/nowhere.key".into()) };
     let error = Listener::bind(&settings.http).await.err().expect("refused").to_string();
@@ -384,7 +384,7 @@ fn begin(wait_ms: u64, more_headers: &str) -> String {
 }
 
 #[tokio::test]
-async fn large_answers_count_until_they_are_written_and_one_too_many_is_503() {
+async fn large_responses_hold_the_memory_budget_until_written_and_excess_gets_503() {
     const BUDGET: usize = 4 << 20;
     const TEXT: usize = 256 << 10;
     let server = serve(|settings| settings.http.max_buffered_bytes = BUDGET as u32).await;
@@ -428,7 +428,7 @@ async fn large_answers_count_until_they_are_written_and_one_too_many_is_503() {
 }
 
 #[tokio::test]
-async fn nothing_cuts_off_who_waits() {
+async fn idle_timeout_does_not_disconnect_a_waiting_begin_call() {
     let server = serve(|settings| settings.http.idle_timeout_ms = 100).await;
     server.api.fake.set(|script| script.waits = true);
     let answer = server.exchange(begin(600, "connection: close\r\n").as_bytes()).await;

@@ -115,7 +115,7 @@ descriptors:
 ";
 
 #[tokio::test]
-async fn each_descriptor_is_answered_in_order_and_one_that_refuses_is_enough() {
+async fn descriptors_get_statuses_in_order_and_one_over_limit_denies_the_request() {
     let service = EnvoyTestServer::with(LIMITS).await;
     let ask = ["five", "other", "free"].map(|key| descriptor(&[(key, "x")])).to_vec();
     for left in (0..5).rev() {
@@ -140,7 +140,7 @@ async fn each_descriptor_is_answered_in_order_and_one_that_refuses_is_enough() {
 }
 
 #[tokio::test]
-async fn shadows_never_refuse_quotas_refuse_together_and_a_replaced_limit_doesnt_count() {
+async fn shadow_limits_never_deny_quotas_deny_together_and_replaced_limits_are_ignored() {
     let service = EnvoyTestServer::with(LIMITS).await;
     let ask = |keys: &[&str]| keys.iter().map(|key| descriptor(&[(key, "x")])).collect::<Vec<_>>();
     for _ in 0..3 {
@@ -157,7 +157,7 @@ async fn shadows_never_refuse_quotas_refuse_together_and_a_replaced_limit_doesnt
 }
 
 #[tokio::test]
-async fn hits_that_have_happened_use_up_the_rest_and_can_be_given_back() {
+async fn hits_over_the_limit_exhaust_it_and_negative_hits_refund() {
     let service = EnvoyTestServer::with(LIMITS).await;
     let one = |descriptor| service.statuses(vec![descriptor]);
     assert_eq!(one(hits("five", 0)).await.1, [(true, 5)], "a question takes nothing");
@@ -177,7 +177,7 @@ async fn hits_that_have_happened_use_up_the_rest_and_can_be_given_back() {
 }
 
 #[tokio::test]
-async fn a_descriptor_can_bring_its_own_limit() {
+async fn descriptor_can_override_the_configured_limit() {
     let service = EnvoyTestServer::with(LIMITS).await;
     let with = |requests_per_unit, unit| Descriptor {
         limit: Some(Limit { requests_per_unit, unit }),
@@ -196,7 +196,7 @@ async fn a_descriptor_can_bring_its_own_limit() {
 }
 
 #[tokio::test]
-async fn limits_change_at_once_and_wrong_ones_are_refused_with_their_line() {
+async fn limit_changes_apply_at_once_and_invalid_config_is_rejected_with_its_line() {
     let service =
         EnvoyTestServer::with("domain: a\ndescriptors: [{key: k, rate_limit: {unit: day, requests_per_unit: 5}}]")
             .await;
@@ -220,7 +220,7 @@ async fn limits_change_at_once_and_wrong_ones_are_refused_with_their_line() {
 }
 
 #[tokio::test]
-async fn files_go_first_are_read_again_and_stay_as_they_were_if_a_new_one_is_wrong() {
+async fn config_files_take_precedence_are_reloaded_and_an_invalid_update_is_ignored() {
     let service = EnvoyTestServer::with(LIMITS).await;
     let dir = tempfile::tempdir().unwrap();
     let write = |name: &str, text: &str| std::fs::write(dir.path().join(name), text).unwrap();
@@ -252,7 +252,7 @@ async fn files_go_first_are_read_again_and_stay_as_they_were_if_a_new_one_is_wro
 }
 
 #[tokio::test]
-async fn a_node_answers_before_its_envoy_gives_up() {
+async fn deadline_is_shorter_than_envoys_grpc_timeout() {
     let service = EnvoyTestServer::with(LIMITS).await;
     for (timeout, wait_max) in
         [("20m", 0..=15), ("4m", 0..=2), ("1S", 16..=995), ("99999999H", 996..=1_995), ("x", 996..=1_995)]
@@ -271,7 +271,7 @@ async fn a_node_answers_before_its_envoy_gives_up() {
 }
 
 #[tokio::test]
-async fn only_tokens_with_the_right_may_ask_and_each_for_its_own_account() {
+async fn calls_need_the_permission_and_a_bound_token_is_limited_to_its_account() {
     let service = EnvoyTestServer::start(with_tokens()).await;
     for domain in ["a", "acme"] {
         let text = LIMITS.replace("domain: a", &format!("domain: {domain}"));
@@ -302,7 +302,7 @@ async fn only_tokens_with_the_right_may_ask_and_each_for_its_own_account() {
 }
 
 #[tokio::test]
-async fn bad_questions_are_refused_and_end_no_connection() {
+async fn invalid_requests_are_rejected_without_closing_the_connection() {
     let service = EnvoyTestServer::with(LIMITS).await;
     let long = descriptor(&[("five", &"x".repeat(70_000))]);
     let no_domain = RateLimitRequest { domain: String::new(), ..request(vec![long.clone()]) };

@@ -207,7 +207,7 @@ fn status(answer: &str) -> &str {
 }
 
 #[tokio::test]
-async fn a_request_is_passed_on_as_it_is_but_for_what_deceives() {
+async fn request_is_forwarded_unchanged_except_for_spoofable_headers() {
     let gate = TestGate::before(CREATED_RESPONSE, Duration::ZERO, exempt_gate_spec()).await;
     let answer = gate
         .post("/a%20b?c=d&&", "x-own: 1\r\nX-Forwarded-For: 6.6.6.6\r\nx_own: 1\r\nOnceward-Token: 1\r\n", "body")
@@ -222,7 +222,7 @@ async fn a_request_is_passed_on_as_it_is_but_for_what_deceives() {
 }
 
 #[tokio::test]
-async fn a_body_streams_whatever_its_length() {
+async fn bodies_of_unknown_length_are_streamed() {
     let gate = TestGate::before(
         "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n2\r\nok\r\n0\r\n\r\n",
         Duration::ZERO,
@@ -243,7 +243,7 @@ async fn a_body_streams_whatever_its_length() {
 }
 
 #[tokio::test]
-async fn trailers_pass_in_both_directions_and_early_hints_are_not_taken_for_the_answer() {
+async fn trailers_are_forwarded_both_ways_and_early_hints_are_not_the_final_response() {
     const ANSWER: &str = "HTTP/1.1 103 Early Hints\r\nlink: </a.css>\r\n\r\n\
                           HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\ntrailer: x-sum\r\n\r\n\
                           2\r\nok\r\n0\r\nx-sum: 7\r\n\r\n";
@@ -261,7 +261,7 @@ async fn trailers_pass_in_both_directions_and_early_hints_are_not_taken_for_the_
 }
 
 #[tokio::test]
-async fn requests_that_servers_could_read_in_two_ways_reach_the_api_in_one_or_not_at_all() {
+async fn ambiguous_requests_are_normalized_or_rejected_to_prevent_smuggling() {
     let gate = TestGate::before(CREATED_RESPONSE, Duration::ZERO, exempt_gate_spec()).await;
     // With both `content-length` and `transfer-encoding`, the body is chunked, and only that header is forwarded.
     let both = "POST /1 HTTP/1.1\r\nhost: a\r\ncontent-length: 4\r\ntransfer-encoding: chunked\r\n\r\n0\r\n\r\n";
@@ -295,7 +295,7 @@ async fn requests_that_servers_could_read_in_two_ways_reach_the_api_in_one_or_no
 }
 
 #[tokio::test]
-async fn a_host_has_its_own_gate_and_an_unknown_one_has_none() {
+async fn gate_is_chosen_by_host_and_an_unknown_host_gets_421() {
     let spec = json!({"hosts": ["api.example"], "routes": [{"path": "/only", "exempt": true}]});
     let gate = TestGate::before(CREATED_RESPONSE, Duration::ZERO, spec).await;
     let get = async |path: &str, host: &str| {
@@ -309,7 +309,7 @@ async fn a_host_has_its_own_gate_and_an_unknown_one_has_none() {
 }
 
 #[tokio::test]
-async fn a_limit_refuses_before_the_api_and_tells_how_long() {
+async fn rate_limited_request_gets_429_with_retry_after_and_is_not_forwarded() {
     let spec = json!({"routes": [{"path": "/login", "limits": [
         {"policy": "a", "key": "{body.email|lower}"}, {"policy": "b", "key": "{client}"},
     ]}]});
@@ -334,7 +334,7 @@ async fn a_limit_refuses_before_the_api_and_tells_how_long() {
 }
 
 #[tokio::test]
-async fn an_api_that_fails_is_told_apart_by_whether_it_got_the_request() {
+async fn upstream_failure_is_504_if_the_request_was_sent_and_503_if_not() {
     let gate = TestGate::before("", Duration::ZERO, exempt_gate_spec()).await;
     let lost = gate.post("/", "", "").await;
     assert!(status(&lost) == "504" && lost.contains("outcome_unknown"), "{lost}");
@@ -345,7 +345,7 @@ async fn an_api_that_fails_is_told_apart_by_whether_it_got_the_request() {
 }
 
 #[tokio::test]
-async fn a_websocket_passes_and_no_other_protocol() {
+async fn only_websocket_upgrades_are_forwarded() {
     const SWITCHES: &str = "HTTP/1.1 101 Switching Protocols\r\nconnection: upgrade\r\nupgrade: websocket\r\n\r\n";
     let gate = TestGate::before(SWITCHES, Duration::ZERO, exempt_gate_spec()).await;
     let mut stream = TcpStream::connect(gate.address).await.unwrap();
@@ -364,7 +364,7 @@ async fn a_websocket_passes_and_no_other_protocol() {
 const KEY: &str = "x-api-key: secret\r\nidempotency-key: \"k\"\r\n";
 
 #[tokio::test]
-async fn a_keyed_request_is_begun_called_once_and_completed_before_its_answer() {
+async fn idempotent_request_is_forwarded_once_and_stored_before_the_response_is_sent() {
     let gate = TestGate::before(CREATED_RESPONSE, Duration::ZERO, idempotent_gate_spec()).await;
     let paid = gate.post("/payments", KEY, r#"{"amount": 1}"#).await;
     assert!(status(&paid) == "201" && paid.ends_with("ok") && paid.contains("set-cookie"), "{paid}");
@@ -379,7 +379,7 @@ async fn a_keyed_request_is_begun_called_once_and_completed_before_its_answer() 
 }
 
 #[tokio::test]
-async fn a_client_that_leaves_does_not_end_its_call() {
+async fn client_disconnect_does_not_cancel_an_idempotent_upstream_call() {
     let gate = TestGate::before(CREATED_RESPONSE, Duration::from_millis(300), idempotent_gate_spec()).await;
     let request = format!("POST /payments HTTP/1.1\r\nhost: a\r\ncontent-length: 0\r\n{KEY}\r\n");
     let mut stream = TcpStream::connect(gate.address).await.unwrap();
@@ -391,7 +391,7 @@ async fn a_client_that_leaves_does_not_end_its_call() {
 }
 
 #[tokio::test]
-async fn a_client_that_leaves_in_the_middle_of_its_request_begins_nothing() {
+async fn client_disconnect_mid_request_does_not_begin_the_idempotency_key() {
     let gate = TestGate::before(CREATED_RESPONSE, Duration::ZERO, idempotent_gate_spec()).await;
     let request = format!("POST /payments HTTP/1.1\r\nhost: a\r\ncontent-length: 9\r\n{KEY}\r\nhalf");
     for end in [20, request.len() - 4, request.len()] {
@@ -406,7 +406,7 @@ async fn a_client_that_leaves_in_the_middle_of_its_request_begins_nothing() {
 }
 
 #[tokio::test]
-async fn what_the_api_did_decides_about_the_key() {
+async fn upstream_response_decides_whether_the_key_is_completed_abandoned_or_extended() {
     for (answer, expected, asked) in [
         ("HTTP/1.1 500 No\r\ncontent-length: 0\r\n\r\n", "500", "complete"),
         ("HTTP/1.1 401 No\r\ncontent-length: 0\r\n\r\n", "401", "abandon"),
@@ -429,7 +429,7 @@ async fn what_the_api_did_decides_about_the_key() {
 }
 
 #[tokio::test]
-async fn a_retry_gets_the_stored_answer_or_what_to_do() {
+async fn retry_gets_the_stored_response_or_an_error_for_the_keys_state() {
     let gate = TestGate::before(CREATED_RESPONSE, Duration::ZERO, idempotent_gate_spec()).await;
     let stored = |headers: &[(&str, &str)]| {
         let headers = headers.iter().map(|(name, value)| ((*name).to_owned(), HeaderValues::One((*value).to_owned())));
@@ -463,7 +463,7 @@ async fn a_retry_gets_the_stored_answer_or_what_to_do() {
 }
 
 #[tokio::test]
-async fn an_answer_that_is_too_large_to_keep_still_arrives() {
+async fn response_too_large_to_store_still_reaches_the_client() {
     static LARGE: std::sync::LazyLock<String> = std::sync::LazyLock::new(|| {
         format!("HTTP/1.1 200 OK\r\ncontent-length: 400000\r\n\r\n{}", "x".repeat(400_000))
     });
@@ -475,7 +475,7 @@ async fn an_answer_that_is_too_large_to_keep_still_arrives() {
 }
 
 #[tokio::test]
-async fn an_event_is_published_with_the_answer() {
+async fn upstream_event_is_published_with_the_stored_response() {
     const ANNOUNCES: &str = "HTTP/1.1 200 OK\r\ncontent-length: 9\r\nonceward-event: paid\r\n\r\n{\"id\": 1}";
     let gate = TestGate::before(ANNOUNCES, Duration::ZERO, idempotent_gate_spec()).await;
     assert!(!gate.post("/payments", KEY, "").await.contains("onceward-event"));
@@ -491,7 +491,7 @@ async fn an_event_is_published_with_the_answer() {
 }
 
 #[tokio::test]
-async fn keys_are_checked_before_anything_is_begun() {
+async fn invalid_idempotency_keys_are_rejected_before_begin() {
     let gate = TestGate::with(
         &settings(&[("gates.max_body_bytes", "1024")]),
         CREATED_RESPONSE,
@@ -518,7 +518,7 @@ async fn keys_are_checked_before_anything_is_begun() {
 }
 
 #[tokio::test]
-async fn a_web_page_of_a_listed_origin_may_read_what_the_gate_says() {
+async fn gate_responses_have_cors_headers_only_for_listed_origins() {
     let mut spec = idempotent_gate_spec();
     spec["cors_origins"] = json!(["https://shop.example"]);
     let gate = TestGate::before(CREATED_RESPONSE, Duration::ZERO, spec).await;
@@ -594,7 +594,7 @@ async fn a_gate_is_stored_as_it_was_sent_and_errors_name_its_fields() {
 }
 
 #[tokio::test]
-async fn explain_says_what_would_happen_and_does_nothing() {
+async fn explain_describes_a_request_without_side_effects() {
     let gate = TestGate::before(CREATED_RESPONSE, Duration::ZERO, idempotent_gate_spec()).await;
     let explain = async |request: Value| gate.api.call("POST", "/v1/gates/g/explain", request.to_string()).await.json();
     let limited = explain(json!({"path": "/orders?page=1", "client": "192.0.2.1"})).await;
@@ -613,7 +613,7 @@ async fn explain_says_what_would_happen_and_does_nothing() {
 }
 
 #[tokio::test]
-async fn proxies_ask_with_their_own_headers_and_get_answers_that_they_pass_on() {
+async fn forward_auth_uses_each_proxys_own_headers_and_denial_status() {
     let gate = TestGate::before(CREATED_RESPONSE, Duration::ZERO, idempotent_gate_spec()).await;
     let ask = async |proxy: &str, headers: &[(&str, &str)]| {
         let answer = gate.api.call_streaming("GET", &format!("/v1/gates/g/auth/{proxy}"), "", headers).await;
@@ -683,7 +683,7 @@ fn jwt_gate_spec(keys: Value) -> Value {
 }
 
 #[tokio::test]
-async fn a_token_says_who_calls_only_if_its_signature_and_its_claims_are_right() {
+async fn jwt_identifies_the_caller_only_with_a_valid_signature_and_claims() {
     let own = signer();
     let keys = key_set(&own);
     let gate = TestGate::before(CREATED_RESPONSE, Duration::ZERO, jwt_gate_spec(json!({"jwks": keys}))).await;
@@ -718,7 +718,7 @@ async fn a_token_says_who_calls_only_if_its_signature_and_its_claims_are_right()
 }
 
 #[tokio::test]
-async fn the_keys_of_tokens_are_fetched_from_their_url() {
+async fn jwt_keys_are_fetched_from_the_jwks_url() {
     let own = signer();
     let keys = key_set(&own).to_string();
     let answer = format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{keys}", keys.len());
@@ -733,7 +733,7 @@ async fn the_keys_of_tokens_are_fetched_from_their_url() {
 }
 
 #[tokio::test]
-async fn a_client_gets_the_certificate_of_the_name_that_it_asks_for() {
+async fn certificate_is_chosen_by_sni() {
     let dir = tempfile::tempdir().unwrap();
     let mut roots = RootCertStore::empty();
     let files = ["a.example", "b.example"].map(|name| {

@@ -31,7 +31,7 @@ fn text(answer: &TestResponse) -> &str {
 }
 
 #[tokio::test]
-async fn a_begin_that_gets_the_key_is_201_with_its_token_and_lease() {
+async fn begin_that_acquires_the_key_returns_201_with_a_fencing_token_and_a_lease() {
     let api = api();
     let answer = post(&api, "begin", BEGIN).await;
     assert_eq!((answer.status, answer.header("content-type")), (201, Some("application/json")));
@@ -54,7 +54,7 @@ async fn a_begin_that_gets_the_key_is_201_with_its_token_and_lease() {
 }
 
 #[tokio::test]
-async fn every_other_answer_of_begin_has_its_status_and_code() {
+async fn each_unsuccessful_begin_has_its_status_and_code() {
     let api = api();
     api.fake.set(|script| script.begin = Ok(BeginOutcome::InProgress { retry_after_ms: 1_001 }));
     let answer = post(&api, "begin", BEGIN).await;
@@ -73,7 +73,7 @@ async fn every_other_answer_of_begin_has_its_status_and_code() {
 }
 
 #[tokio::test]
-async fn a_replay_is_what_was_stored_byte_for_byte_and_says_so() {
+async fn replay_returns_the_stored_response_byte_for_byte_with_the_replayed_header() {
     let api = api();
     let text_response = r#"{"status":201,"headers":{"Z-Last":"1","a-first":["x","","y"],"empty":[],"tab":"a\tü"},"body":"{\"id\": 1}\n\u0000\u2028ü"}"#;
     let binary = r#"{"status":599,"headers":{},"body":"AP+AfwA=","body_encoding":"base64"}"#;
@@ -103,7 +103,7 @@ async fn a_replay_is_what_was_stored_byte_for_byte_and_says_so() {
 }
 
 #[tokio::test]
-async fn complete_abandon_and_extend_answer_as_the_contract_says() {
+async fn complete_abandon_and_extend_return_the_documented_responses() {
     let api = api();
     let answer = post(&api, "complete", COMPLETE).await;
     let expected = format!(
@@ -141,7 +141,7 @@ async fn complete_abandon_and_extend_answer_as_the_contract_says() {
 }
 
 #[tokio::test]
-async fn large_answers_share_a_budget_and_wait_for_room_in_it() {
+async fn large_responses_wait_for_the_shared_memory_budget() {
     const BUDGET: usize = 700_000;
     let mut settings = Settings::default();
     settings.http.max_buffered_bytes = BUDGET as u32;
@@ -215,7 +215,7 @@ fn view(state: RecordState) -> RecordView {
 }
 
 #[tokio::test]
-async fn a_key_is_read_by_either_form_and_its_token_never_shown() {
+async fn key_is_readable_quoted_or_bare_and_its_fencing_token_is_never_shown() {
     let api = api();
     for (state, rest) in [
         (
@@ -263,7 +263,7 @@ async fn a_key_is_read_by_either_form_and_its_token_never_shown() {
 }
 
 #[tokio::test]
-async fn a_key_is_deleted_once() {
+async fn deleting_a_key_returns_204_or_404_if_it_is_missing() {
     let api = api();
     let answer = api.call("DELETE", "/v1/idempotency/acme/%22k%22", "").await;
     assert_eq!((answer.status, answer.body.len()), (204, 0));
@@ -287,7 +287,7 @@ fn summary(key: &str, state: RecordState) -> RecordSummary {
 }
 
 #[tokio::test]
-async fn a_list_goes_on_from_page_to_page_behind_any_key() {
+async fn key_list_paginates_after_keys_with_any_characters() {
     let api = api();
     let list = "/v1/idempotency/acme";
     let answer = api.call("GET", list, "").await;
@@ -326,7 +326,7 @@ async fn a_list_goes_on_from_page_to_page_behind_any_key() {
 }
 
 #[tokio::test]
-async fn wrong_queries_of_a_list_are_refused_by_name() {
+async fn invalid_list_parameters_are_rejected_by_name() {
     let api = api();
     for (query, says) in [
         ("limit=0", "limit must be a whole number from 1 to 250, not \"0\""),
@@ -561,7 +561,7 @@ const RESPONSES: &[(&str, &[&str])] = &[
 ];
 
 #[tokio::test]
-async fn every_wrong_body_is_refused_in_words_that_help_and_reaches_nobody() {
+async fn invalid_bodies_get_helpful_errors_and_never_reach_the_service() {
     let api = api();
     let completes = RESPONSES.iter().map(|(response, says)| {
         let body = format!(r#"{{"account": "a", "key": "k", "token": 1, "response": {{{response}}}}}"#);
@@ -605,7 +605,7 @@ async fn every_wrong_body_is_refused_in_words_that_help_and_reaches_nobody() {
 }
 
 #[tokio::test]
-async fn names_are_taken_up_to_their_bounds_and_not_a_byte_more() {
+async fn names_are_accepted_up_to_exactly_their_length_limits() {
     let api = api();
     let begin = |account: &str, key: &str, fingerprint: &str, attempt: &str| {
         json!({"account": account, "key": key, "fingerprint": fingerprint, "attempt_id": attempt}).to_string()
@@ -639,7 +639,7 @@ fn complete(response: &str) -> String {
 }
 
 #[tokio::test]
-async fn the_largest_response_is_taken_however_it_is_written_and_a_byte_more_is_413() {
+async fn largest_response_is_accepted_in_any_encoding_and_one_more_byte_gets_413() {
     const MAX: usize = 256 << 10;
     let api = api();
     // One-byte values maximize the number of quotes and commas.
@@ -730,7 +730,7 @@ const OPERATIONS: [(&str, &str, &str); 8] = [
 ];
 
 #[tokio::test]
-async fn tokens_reach_what_the_contract_says() {
+async fn each_api_token_can_call_only_its_permitted_operations() {
     let api = api_with(&with_tokens());
     api.fake.set(|script| script.record = Ok(Some(view(RecordState::Completed))));
     for (method, target, body) in OPERATIONS {
@@ -749,7 +749,7 @@ async fn tokens_reach_what_the_contract_says() {
 }
 
 #[tokio::test]
-async fn a_token_for_one_account_learns_nothing_of_any_other() {
+async fn account_bound_token_learns_nothing_about_other_accounts() {
     let api = api_with(&with_tokens());
     for (method, target, body) in OPERATIONS {
         // The account is compared byte for byte, and before anything else is checked.
@@ -795,7 +795,7 @@ async fn a_token_for_one_account_learns_nothing_of_any_other() {
 }
 
 #[tokio::test]
-async fn a_definite_no_is_503_and_an_unknown_outcome_504() {
+async fn unavailable_is_503_and_unknown_outcome_is_504() {
     let api = api();
     let unavailable = ServiceError::Unavailable { reason: "no quorum".to_owned(), retry_after_ms: 1_001 };
     for (error, status, code) in [(unavailable, 503, "unavailable"), (ServiceError::Unknown, 504, "outcome_unknown")] {
@@ -818,7 +818,7 @@ async fn a_definite_no_is_503_and_an_unknown_outcome_504() {
 }
 
 #[tokio::test]
-async fn settle_answers_what_became_of_the_key() {
+async fn settle_returns_a_status_for_each_state_of_the_key() {
     let api = api();
     let answer = post(&api, "settle", SETTLE).await;
     let expected = json!({"state": "completed", "completed_at": AT, "expires_at": "2026-01-02T03:04:06.006Z"});
@@ -837,7 +837,7 @@ async fn settle_answers_what_became_of_the_key() {
 }
 
 #[tokio::test]
-async fn a_call_is_no_account_but_an_account_may_be_named_like_one() {
+async fn account_named_like_an_operation_is_listed_only_when_percent_encoded() {
     let api = api();
     for name in ["begin", "complete", "abandon", "extend", "settle"] {
         for target in [format!("/v1/idempotency/{name}"), format!("/v1/idempotency/{name}?state=indeterminate")] {
@@ -852,7 +852,7 @@ async fn a_call_is_no_account_but_an_account_may_be_named_like_one() {
 }
 
 #[tokio::test]
-async fn outcomes_are_counted() {
+async fn begin_and_complete_outcomes_are_counted_in_metrics() {
     let api = api();
     post(&api, "begin", BEGIN).await;
     post(&api, "complete", COMPLETE).await;

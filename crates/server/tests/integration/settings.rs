@@ -40,13 +40,13 @@ fn uncommented() -> String {
 }
 
 #[test]
-fn the_example_states_every_default() {
+fn example_file_has_the_default_values() {
     let example = from_file(EXAMPLE).expect("the example is valid");
     assert_eq!(effective_toml(&example), effective_toml(&Settings::default()));
 }
 
 #[test]
-fn the_example_documents_every_setting_and_no_other() {
+fn example_file_documents_exactly_the_existing_settings() {
     let table: toml::Table = uncommented().parse().expect("the example is TOML with everything switched on");
     for declared in Settings::declared() {
         let mut value = Some(&toml::Value::Table(table.clone())).cloned();
@@ -65,7 +65,7 @@ fn the_example_documents_every_setting_and_no_other() {
 }
 
 #[test]
-fn the_local_cluster_is_valid_and_agrees_with_itself() {
+fn local_cluster_settings_are_valid_and_consistent() {
     let written = tempfile::tempdir().unwrap();
     onceward_cli::local::write(written.path(), 5, 4001).expect("written");
     for (directory, nodes) in [(Path::new("../../cluster/local"), 3), (written.path(), 5)] {
@@ -81,7 +81,7 @@ fn the_local_cluster_is_valid_and_agrees_with_itself() {
 }
 
 #[test]
-fn the_environment_goes_over_the_file_and_the_command_line_over_both() {
+fn environment_overrides_the_file_and_the_command_line_overrides_both() {
     let file = "[http]\nmax_in_flight = 1\nmax_headers = 17\nmax_connections = 2";
     let environment = [("ONCEWARD_HTTP__MAX_IN_FLIGHT", "3"), ("ONCEWARD_HTTP__MAX_HEADERS", "18"), ("HOME", "/")];
     let settings = from(file, &environment, &[("http.max_in_flight", "4"), ("http.reset_format", "delta")]).unwrap();
@@ -90,21 +90,21 @@ fn the_environment_goes_over_the_file_and_the_command_line_over_both() {
 }
 
 #[test]
-fn loopback_of_both_families_needs_no_tokens() {
+fn listening_on_ipv4_or_ipv6_loopback_needs_no_tokens() {
     for listen in ["127.0.0.1:4001", "127.9.9.9:4001", "[::1]:4001"] {
         from("", &[], &[("http.listen", listen)]).expect(listen);
     }
 }
 
 #[test]
-fn lists_can_be_set_as_toml() {
+fn list_settings_can_be_overridden_with_inline_toml() {
     let nodes = r#"[{id = 7, http_address = "a:1", peer_address = "b:2"}]"#;
     let settings = from("", &[], &[("cluster.nodes", nodes), ("node.id", "7")]).unwrap();
     assert_eq!(settings.nodes()[0].peer_address, "b:2");
 }
 
 #[test]
-fn a_node_without_a_list_is_a_cluster_of_its_own() {
+fn node_without_a_node_list_is_a_single_node_cluster() {
     let settings = from_file("[http]\nlisten = \"127.0.0.1:9\"").unwrap();
     assert_eq!(settings.nodes().len(), 1);
     assert_eq!(settings.nodes()[0].http_address, "127.0.0.1:9");
@@ -251,7 +251,7 @@ const REFUSED: &[(&str, &[&str])] = &[
 ];
 
 #[test]
-fn what_is_wrong_is_named_with_what_is_allowed() {
+fn errors_name_the_invalid_setting_and_its_allowed_values() {
     for (file, says) in REFUSED {
         let error = from_file(file).err().unwrap_or_else(|| panic!("{file}: accepted"));
         for part in *says {
@@ -261,7 +261,7 @@ fn what_is_wrong_is_named_with_what_is_allowed() {
 }
 
 #[test]
-fn webhooks_are_dispatched_as_it_is_set_and_by_default_as_the_dispatcher_would() {
+fn webhook_settings_map_to_the_dispatch_config_and_share_its_defaults() {
     let standard = Settings::default().webhooks.dispatch(TransportConfig::default());
     assert_eq!(format!("{standard:?}"), format!("{:?}", DispatchConfig::default()));
     let file = "[webhooks]\nretry_schedule_ms = [1, 2000]\nallow_private = [\"127.0.0.0/8\"]\nhttps_only = true";
@@ -272,13 +272,13 @@ fn webhooks_are_dispatched_as_it_is_set_and_by_default_as_the_dispatcher_would()
 }
 
 #[test]
-fn all_faults_are_told_at_once() {
+fn all_settings_errors_are_reported_together() {
     let error = from_file("[http]\nlisen = 1\nmax_headers = 1\n[log]\nlevel = \"loud\"").unwrap_err();
     assert_eq!(error.lines().count(), 3, "{error}");
 }
 
 #[test]
-fn misspelt_variables_and_overrides_are_refused_and_foreign_ones_are_not() {
+fn misspelt_variables_and_overrides_are_rejected_but_unrelated_ones_are_ignored() {
     let error = from("", &[("ONCEWARD_HTTP__LISEN", "127.0.0.1:1")], &[]).unwrap_err();
     assert!(error.contains("http.lisen is not a setting; did you mean http.listen?"), "{error}");
     let error = from("", &[("ONCEWARD_HTTP_LISTEN", "127.0.0.1:1")], &[]).unwrap_err();
@@ -296,7 +296,7 @@ fn misspelt_variables_and_overrides_are_refused_and_foreign_ones_are_not() {
 }
 
 #[test]
-fn an_expiry_is_a_string_or_an_instant_of_toml() {
+fn token_expiry_can_be_a_string_or_a_toml_datetime() {
     for at in ["2027-01-31T00:00:00Z", "2027-01-31 01:00:00+01:00", "\"2027-01-31T00:00:00Z\""] {
         let token = "name = \"a\", role = \"service\", secret = \"0123456789abcdef\"";
         let settings = from_file(&format!("auth.tokens = [{{{token}, expires_at = {at}}}]")).unwrap();
@@ -336,7 +336,7 @@ fn secrets_are_read_from_files_and_never_shown() {
 }
 
 #[test]
-fn a_secret_from_an_editor_of_windows_is_refused_with_its_cause() {
+fn secret_file_with_a_bom_or_in_utf16_is_rejected_with_the_cause() {
     let file = tempfile::NamedTempFile::new().unwrap();
     let text = "\u{feff}0123456789abcdef\r\n";
     let wide: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();

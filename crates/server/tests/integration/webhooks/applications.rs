@@ -3,7 +3,7 @@
 use super::*;
 
 #[tokio::test]
-async fn an_application_is_made_once_read_by_id_or_uid_changed_and_deleted() {
+async fn application_is_created_once_read_by_id_or_uid_updated_and_deleted() {
     let api = api();
     let body = json!({"name": "Acme", "uid": "acme", "throttleRate": 7, "metadata": {"a": "b"}, "from": {"later": 1}});
     let app = expect_json(call(&api, "POST", "/app", body).await, 201);
@@ -43,7 +43,7 @@ async fn an_application_is_made_once_read_by_id_or_uid_changed_and_deleted() {
 }
 
 #[tokio::test]
-async fn an_application_without_a_uid_shows_none_and_its_id_is_not_taken_for_one() {
+async fn application_without_a_uid_omits_it_and_its_id_cannot_be_used_as_a_uid() {
     let api = api();
     let app = expect_json(call(&api, "POST", "/app", json!({"name": "x", "uid": null})).await, 201);
     assert_eq!(app.get("uid"), None);
@@ -55,7 +55,7 @@ async fn an_application_without_a_uid_shows_none_and_its_id_is_not_taken_for_one
 }
 
 #[tokio::test]
-async fn lists_go_on_at_their_iterators_forwards_and_backwards_in_both_orders() {
+async fn lists_paginate_forwards_and_backwards_in_both_orders() {
     let api = api();
     let mut made_in_order = Vec::new();
     for n in 0..5 {

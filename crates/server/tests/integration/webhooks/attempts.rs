@@ -28,7 +28,7 @@ async fn record(api: &TestApi, message: &str, tries_before: u16, status_code: u1
 }
 
 #[tokio::test]
-async fn attempts_are_listed_as_svix_numbers_them_and_a_delivery_says_when_it_goes_on() {
+async fn attempts_use_svix_status_numbers_and_a_delivery_shows_its_next_attempt() {
     let api = with_endpoint().await;
     let message = publish(&api, json!({"eventType": "a", "eventId": "e", "payload": {}})).await;
     let due = expect_json(get(&api, "/app/acme/msg/e/endpoint").await, 200);
@@ -84,7 +84,7 @@ async fn attempts_are_listed_as_svix_numbers_them_and_a_delivery_says_when_it_go
 
 /// Messages to a disabled endpoint are kept and listed.
 #[tokio::test]
-async fn what_came_while_an_endpoint_was_disabled_is_listed_as_failed() {
+async fn message_published_to_a_disabled_endpoint_is_listed_as_failed() {
     let api = with_endpoint().await;
     expect_json(call(&api, "PATCH", "/app/acme/endpoint/one", json!({"disabled": true})).await, 200);
     publish(&api, json!({"eventType": "a", "eventId": "e", "payload": {}})).await;

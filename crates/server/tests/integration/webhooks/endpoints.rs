@@ -4,7 +4,7 @@ use super::*;
 
 /// A slow DNS lookup must not use up the call's whole timeout.
 #[tokio::test]
-async fn an_endpoint_whose_name_resolves_slowly_is_made_with_time_left_to_store_it() {
+async fn slow_dns_lookup_leaves_time_to_store_the_endpoint() {
     let api = api_with_slow_dns();
     expect_json(call(&api, "POST", "/app", json!({"name": "Acme", "uid": "acme"})).await, 201);
     expect_json(call(&api, "POST", "/app/acme/endpoint", json!({"url": "https://slow.example/"})).await, 201);
@@ -13,7 +13,7 @@ async fn an_endpoint_whose_name_resolves_slowly_is_made_with_time_left_to_store_
 }
 
 #[tokio::test]
-async fn a_url_is_stored_in_its_normal_form() {
+async fn endpoint_url_is_normalized() {
     let api = with_endpoint().await;
     let path = "/app/acme/endpoint/one";
     expect_json(call(&api, "PATCH", path, json!({"url": "HTTPS://Example.com:443/a/../Hook"})).await, 200);
@@ -32,7 +32,7 @@ async fn the_password_of_a_url_is_never_shown() {
 }
 
 #[tokio::test]
-async fn of_an_ed25519_key_only_the_public_half_is_shown() {
+async fn only_the_public_half_of_an_ed25519_key_is_shown() {
     let api = with_endpoint().await;
     let private = "nWGxne/9WmC6hEr0kuwsxERJxWl7MmkZcDusAxyuf2A=";
     let public = "11qYAYKxCrfVS/7TyWQHOg7hcvPapiMlrwIaaPcHURo=";
@@ -48,7 +48,7 @@ async fn of_an_ed25519_key_only_the_public_half_is_shown() {
 }
 
 #[tokio::test]
-async fn an_endpoint_has_the_newer_and_the_older_names_of_its_fields() {
+async fn endpoint_supports_both_current_and_legacy_field_names() {
     let api = with_endpoint().await;
     let body = json!({"url": "https://example.com/a?b=c", "description": "d", "filterTypes": ["b.c", "a", "a"],
         "rateLimit": 5, "channels": ["x:1", "y+z"], "metadata": {"k": "v"}, "version": 3, "disabled": true});
@@ -90,7 +90,7 @@ async fn an_endpoint_has_the_newer_and_the_older_names_of_its_fields() {
 }
 
 #[tokio::test]
-async fn the_thousand_and_first_endpoint_is_refused_with_the_limit() {
+async fn endpoint_beyond_the_limit_of_1000_is_rejected() {
     let api = with_endpoint().await;
     for _ in 1..1_000 {
         expect_json(call(&api, "POST", "/app/acme/endpoint", json!({"url": "https://example.com"})).await, 201);
@@ -102,7 +102,7 @@ async fn the_thousand_and_first_endpoint_is_refused_with_the_limit() {
 
 /// Private addresses in any notation are refused, when an endpoint is created and when it is changed.
 #[tokio::test]
-async fn a_url_that_webhooks_may_not_reach_is_422_and_names_the_reason() {
+async fn forbidden_endpoint_url_gets_422_with_the_reason() {
     let api = with_endpoint().await;
     for (url, reason) in [
         ("http://127.0.0.1/", "loopback"),
@@ -137,7 +137,7 @@ async fn a_url_that_webhooks_may_not_reach_is_422_and_names_the_reason() {
 }
 
 #[tokio::test]
-async fn a_secret_is_told_by_its_own_path_alone_and_rotates() {
+async fn secret_is_shown_only_by_its_own_route_and_can_be_rotated() {
     let api = with_endpoint().await;
     let drawn = expect_json(get(&api, "/app/acme/endpoint/one/secret").await, 200)["key"].as_str().unwrap().to_owned();
     assert!(drawn.starts_with("whsec_") && drawn.len() == 6 + 32, "{drawn}");
@@ -167,7 +167,7 @@ async fn a_secret_is_told_by_its_own_path_alone_and_rotates() {
 }
 
 #[tokio::test]
-async fn a_bad_secret_is_refused_without_being_repeated() {
+async fn invalid_secret_is_rejected_without_being_quoted() {
     let api = with_endpoint().await;
     let long = format!("whsec_{}", "A".repeat(104));
     for secret in [
@@ -196,7 +196,7 @@ async fn a_bad_secret_is_refused_without_being_repeated() {
 }
 
 #[tokio::test]
-async fn headers_are_set_changed_and_told_but_for_sensitive_values() {
+async fn headers_can_be_set_patched_and_read_except_for_sensitive_values() {
     let api = with_endpoint().await;
     let path = "/app/acme/endpoint/one/headers";
     assert_eq!(expect_json(get(&api, path).await, 200), json!({"headers": {}, "sensitive": []}));
@@ -241,7 +241,7 @@ async fn headers_are_set_changed_and_told_but_for_sensitive_values() {
 }
 
 #[tokio::test]
-async fn operational_endpoints_are_endpoints_of_the_cluster() {
+async fn operational_endpoints_are_managed_without_an_application() {
     let api = api();
     let path = "/operational-webhook/endpoint";
     let body = json!({"url": "https://example.com/ops", "uid": "ops", "filterTypes": ["endpoint.disabled"],
@@ -270,7 +270,7 @@ async fn operational_endpoints_are_endpoints_of_the_cluster() {
 }
 
 #[tokio::test]
-async fn a_receiver_that_polls_has_no_url_and_reads_signed_messages() {
+async fn polling_endpoint_has_no_url_and_returns_signed_messages() {
     let api = with_endpoint().await;
     let body = json!({"uid": "inbox", "polling": true, "secret": WHSEC});
     let endpoint = expect_json(call(&api, "POST", "/app/acme/endpoint", body).await, 201);
@@ -320,7 +320,7 @@ async fn a_receiver_that_polls_has_no_url_and_reads_signed_messages() {
 }
 
 #[tokio::test]
-async fn an_order_and_a_retry_schedule_are_part_of_an_endpoint() {
+async fn endpoint_stores_and_validates_its_ordering_and_retry_schedule() {
     let api = with_endpoint().await;
     let ordered = json!({"ordering": "fifo_by_key", "retryScheduleSeconds": [5, 604_800]});
     let patched = expect_json(call(&api, "PATCH", "/app/acme/endpoint/one", ordered.clone()).await, 200);

@@ -3,7 +3,7 @@
 use super::*;
 
 #[tokio::test]
-async fn every_error_below_api_v1_is_written_as_svix_writes_it() {
+async fn every_error_below_api_v1_has_svixs_format() {
     let mut settings = Settings::default();
     settings.http.max_body_bytes = 16_384;
     let api = api_with(&settings);
@@ -41,7 +41,7 @@ async fn every_error_below_api_v1_is_written_as_svix_writes_it() {
 }
 
 #[tokio::test]
-async fn a_definite_no_is_503_and_an_unknown_outcome_504_on_every_operation() {
+async fn unavailable_is_503_and_unknown_outcome_is_504_on_every_operation() {
     let api = with_endpoint().await;
     let unavailable = ServiceError::Unavailable { reason: "no quorum".to_owned(), retry_after_ms: 1_001 };
     for (error, status, code) in [(unavailable, 503, "unavailable"), (ServiceError::Unknown, 504, "outcome_unknown")] {
@@ -270,7 +270,7 @@ const REFUSED: &[(&str, &str, &str, &[&str])] = &[
 ];
 
 #[tokio::test]
-async fn every_wrong_field_is_422_with_its_place_and_reaches_no_shard() {
+async fn invalid_field_gets_422_with_its_location_and_reaches_no_shard() {
     let api = with_endpoint().await;
     api.fake.calls();
     for (method, path, body, says) in REFUSED {
@@ -290,7 +290,7 @@ async fn every_wrong_field_is_422_with_its_place_and_reaches_no_shard() {
 }
 
 #[tokio::test]
-async fn what_an_error_repeats_of_a_request_is_cut() {
+async fn request_text_quoted_in_an_error_is_truncated() {
     let api = with_endpoint().await;
     let long = "x".repeat(10_000);
     for (path, body) in [

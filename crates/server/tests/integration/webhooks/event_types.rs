@@ -3,7 +3,7 @@
 use super::*;
 
 #[tokio::test]
-async fn event_types_are_made_archived_and_expunged() {
+async fn event_types_are_created_archived_and_expunged() {
     let api = api();
     let body = json!({"name": "user.signup", "description": "d", "schemas": {"1": {"b": 1, "a": 2}}, "groupName": "user",
         "featureFlags": ["beta"]});
@@ -48,7 +48,7 @@ async fn event_types_are_made_archived_and_expunged() {
 }
 
 #[tokio::test]
-async fn event_types_whose_names_begin_as_iterators_backwards_do_are_listed_once_each() {
+async fn event_types_whose_names_begin_with_a_hyphen_paginate_correctly() {
     let api = api();
     let names = ["-", "--a", "-b", "c"];
     for name in names {
@@ -69,7 +69,7 @@ async fn event_types_whose_names_begin_as_iterators_backwards_do_are_listed_once
 }
 
 #[tokio::test]
-async fn messages_match_the_schema_if_the_type_asks_for_it() {
+async fn payloads_are_validated_only_if_the_event_type_enables_it() {
     let api = with_endpoint().await;
     let schema =
         |kind: &str| json!({"type": "object", "properties": {"amount": {"type": kind}}, "required": ["amount"]});
@@ -94,7 +94,7 @@ async fn messages_match_the_schema_if_the_type_asks_for_it() {
 }
 
 #[tokio::test]
-async fn unknown_types_and_schemas_that_do_not_compile_are_refused_only_where_that_is_asked_for() {
+async fn unknown_types_and_invalid_schemas_are_rejected_only_if_checking_is_enabled() {
     let (schemas, refusal) = (json!({"1": {"readOnly": 15}}), "body.schemas.[\"1\"] is not a JSON schema");
     let bad = json!({"name": "bad", "description": "", "schemas": schemas});
     let endpoint = json!({"url": "https://example.com/", "filterTypes": ["a", "b.c"]});

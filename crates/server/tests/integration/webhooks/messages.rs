@@ -5,7 +5,7 @@ use onceward_core::paging::PAGE_READS_MAX;
 use super::*;
 
 #[tokio::test]
-async fn a_payload_stays_as_it_came_in_byte_for_byte() {
+async fn payload_is_preserved_byte_for_byte() {
     let api = with_endpoint().await;
     let payload = "{ \"b\":1.50,\"a\" : [1e2,\"\\u00e9\\/é\", -0, {}],\n\t\"b\": 12345678901234567890123 }";
     let body = format!(r#"{{"eventType": "a.b", "payload": {payload}  , "eventId": "e-1", "tags": ["t/1"]}}"#);
@@ -30,7 +30,7 @@ async fn a_payload_stays_as_it_came_in_byte_for_byte() {
 /// The message was stored, but the response was lost. The retry gets the first message, and different content is a
 /// conflict.
 #[tokio::test]
-async fn publishing_an_event_id_again_answers_the_first_message_or_409() {
+async fn republishing_an_event_id_returns_the_first_message_or_409() {
     let api = with_endpoint().await;
     let body = json!({"eventType": "a", "eventId": "e", "payload": {"n": 1}, "channels": ["y", "x"]});
     let first = publish(&api, body).await;
@@ -42,7 +42,7 @@ async fn publishing_an_event_id_again_answers_the_first_message_or_409() {
 }
 
 #[tokio::test]
-async fn a_payload_over_its_limit_is_413_and_one_too_deep_422() {
+async fn oversized_payload_gets_413_and_too_deeply_nested_one_gets_422() {
     let api = with_endpoint().await;
     let of = |bytes: usize| format!(r#"{{"a":"{}"}}"#, "x".repeat(bytes - 8));
     let send = async |payload: String| {
@@ -64,7 +64,7 @@ async fn a_payload_over_its_limit_is_413_and_one_too_deep_422() {
 }
 
 #[tokio::test]
-async fn older_sdks_send_a_slash_behind_collections() {
+async fn trailing_slash_from_older_sdks_is_accepted() {
     let api = api();
     expect_json(call(&api, "POST", "/app/", json!({"name": "Acme", "uid": "acme"})).await, 201);
     assert_eq!(ids(&expect_json(get(&api, "/app/?limit=1").await, 200)).len(), 1);
@@ -72,7 +72,7 @@ async fn older_sdks_send_a_slash_behind_collections() {
 }
 
 #[tokio::test]
-async fn a_message_may_bring_its_application_along() {
+async fn publishing_can_create_the_application_inline() {
     let api = api();
     let body = json!({"eventType": "a", "payload": {}, "application": {"name": "Acme", "uid": "acme"}});
     let other = call(&api, "POST", "/app/other/msg", body.clone()).await;
@@ -83,7 +83,7 @@ async fn a_message_may_bring_its_application_along() {
 }
 
 #[tokio::test]
-async fn messages_are_listed_newest_first_and_by_what_they_are() {
+async fn messages_are_listed_newest_first_and_can_be_filtered() {
     let api = with_endpoint().await;
     let mut published = Vec::new();
     for (event_type, channel, tag) in [("a", "x", "t"), ("b", "x", "u"), ("c", "y", "t")] {
@@ -117,7 +117,7 @@ async fn messages_are_listed_newest_first_and_by_what_they_are() {
 }
 
 #[tokio::test]
-async fn a_search_reads_on_past_empty_pages_and_returns_the_last_one_if_the_shard_gets_busy() {
+async fn filtered_list_skips_empty_pages_but_returns_one_if_the_shard_gets_busy() {
     let api = with_endpoint().await;
     let wanted = publish(&api, json!({"eventType": "a", "payload": {}, "tags": ["wanted"]})).await;
     for _ in 0..PAGE_READS_MAX + 200 {
@@ -136,7 +136,7 @@ async fn a_search_reads_on_past_empty_pages_and_returns_the_last_one_if_the_shar
 }
 
 #[tokio::test]
-async fn complete_takes_messages_and_answers_what_became_of_them() {
+async fn complete_accepts_messages_and_reports_their_outcome() {
     let api = api();
     let complete = async |account: &str, messages: &str| {
         let body = format!(
@@ -192,7 +192,7 @@ async fn complete_takes_messages_and_answers_what_became_of_them() {
 }
 
 #[tokio::test]
-async fn times_are_read_in_the_forms_that_svix_reads() {
+async fn timestamps_are_accepted_in_all_formats_that_svix_accepts() {
     let api = with_endpoint().await;
     let message = publish(&api, json!({"eventType": "t", "payload": {}})).await;
     assert_eq!(message["timestamp"], "2026-01-02T03:04:07.006Z");

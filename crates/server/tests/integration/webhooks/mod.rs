@@ -64,7 +64,7 @@ async fn publish(api: &TestApi, body: Value) -> Value {
 }
 
 #[tokio::test]
-async fn a_post_repeated_with_its_idempotency_key_is_answered_alike_and_done_once() {
+async fn post_retried_with_its_idempotency_key_gets_the_same_response_and_runs_once() {
     let api = with_endpoint().await;
     let send = async |path: &str, key: &str, body: &Value| {
         let request = Request::post(format!("/api/v1{path}")).header("content-type", "application/json");
@@ -101,7 +101,7 @@ async fn a_post_repeated_with_its_idempotency_key_is_answered_alike_and_done_onc
 }
 
 #[tokio::test]
-async fn a_bound_token_reaches_its_own_application_and_learns_of_no_other() {
+async fn account_bound_token_accesses_its_own_application_and_learns_of_no_other() {
     let mut settings = with_tokens();
     let api = api_with(&settings);
     let send = async |name: &str, method: &str, path: &str, body: &str| {
