@@ -149,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_upstream_allows_its_own_server_alone() {
+    fn allowed_upstream_matches_only_its_own_scheme_host_and_port() {
         for (upstream, url, expected) in [
             ("http://127.0.0.1:8080", "http://127.0.0.1:8080", true),
             ("http://127.0.0.1:8080", "http://127.0.0.1:8081", false),

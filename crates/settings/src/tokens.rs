@@ -227,7 +227,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_expiry_is_any_instant_of_rfc_3339() {
+    fn token_expiry_accepts_any_rfc_3339_time() {
         for (text, shown, has_passed) in [
             ("2020-01-31T00:00:00Z", "2020-01-31T00:00:00Z", true),
             ("9999-12-31T23:59:59Z", "9999-12-31T23:59:59Z", false),
