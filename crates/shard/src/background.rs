@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_panic_in_a_task_ends_the_process() {
+    async fn panic_in_a_background_task_aborts_the_process() {
         /// The environment variable that is set when the test runs itself as a child process.
         const PANICS: &str = "ONCEWARD_TEST_TASK_PANICS";
         const SIGABRT: i32 = 6;
@@ -50,7 +50,7 @@ mod tests {
             return tokio::task::yield_now().await;
         }
         let mut again = Command::new(env::current_exe().unwrap());
-        let ended = again.arg("a_panic_in_a_task_ends_the_process").env(PANICS, "1").output().unwrap();
+        let ended = again.arg("panic_in_a_background_task_aborts_the_process").env(PANICS, "1").output().unwrap();
         assert_eq!(ended.status.signal(), Some(SIGABRT), "{ended:?}");
     }
 }

@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn below_the_watermark_only_what_grows_is_refused_and_a_little_above_it_still() {
+    fn low_disk_refuses_only_commands_that_add_data_until_well_above_the_watermark() {
         let disk = DiskWatermark::new(1_000);
         let (account, key) = (Account::parse("a").unwrap(), Key::parse("k").unwrap());
         let delete = Command::DeleteRecord(DeleteRecordCommand { account: account.clone(), key: key.clone() });
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn the_next_look_comes_before_the_watermark_could_be_reached() {
+    fn next_poll_comes_before_the_watermark_could_be_reached() {
         let disk = DiskWatermark::new(1 << 30);
         assert_eq!(disk.poll_interval(1 << 40), POLL_INTERVAL_MAX);
         assert_eq!(disk.poll_interval((1 << 30) + (50 << 20)), Duration::from_millis(200));
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_watermark_no_disk_is_too_small() {
+    fn disk_is_never_low_when_the_watermark_is_zero() {
         let disk = DiskWatermark::new(0);
         assert!(!disk.counts_as_low(0));
     }

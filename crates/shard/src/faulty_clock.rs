@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rate_holds_from_when_it_is_set_and_the_clock_never_goes_back() {
+    fn drift_applies_from_when_it_is_set_and_the_clock_never_goes_backwards() {
         let true_clock = ManualClock::default();
         let clock = FaultyClock::new(true_clock.clone());
         let after = |true_us: u64, monotonic_rate_ppm: i64| {
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wall_clock_is_off_by_what_it_is_told_and_never_before_its_epoch() {
+    fn wall_clock_has_the_injected_offset_but_never_precedes_the_epoch() {
         let clock = FaultyClock::new(ManualClock::default());
         let off = |wall_offset_ms| {
             clock.set(ClockFaults { wall_offset_ms, ..ClockFaults::default() });

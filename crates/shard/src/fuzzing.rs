@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_golden_bodies_survive() {
+    fn golden_peer_messages_round_trip() {
         for line in include_str!("../golden/wire.txt").lines() {
             let (_, hex) = line.split_once(": ").unwrap();
             let bytes: Vec<u8> =

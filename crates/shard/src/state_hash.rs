@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_asks_meanwhile_shares_the_run_and_who_asks_later_gets_another() {
+    async fn concurrent_callers_share_a_hashing_run_and_a_later_caller_starts_a_new_one() {
         let runs = timed_hasher(WAIT_MAX / 2);
         let (first, second) = join(runs.get_or_start(), runs.get_or_start()).await;
         assert_eq!((index(first), index(second)), (Some(1), Some(1)));
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_long_run_holds_up_nobody_and_its_result_waits_for_the_next_who_asks() {
+    async fn slow_hashing_run_does_not_block_callers_and_its_result_is_kept_for_the_next() {
         let runs = timed_hasher(WAIT_MAX * 5 / 2);
         let asked = Instant::now();
         assert_eq!((index(runs.get_or_start().await), index(runs.get_or_start().await)), (None, None));
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_run_that_dies_keeps_nobody_from_another() {
+    async fn panicked_hashing_run_does_not_prevent_the_next_one() {
         let hashing = StateHasher::default();
         let dies = || async { panic!("as a test wants it") };
         assert_eq!(hashing.get_or_start(dies).await, None);

@@ -510,7 +510,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_replacement_has_its_place_once_it_votes_and_its_predecessor_does_not() {
+    fn replacement_counts_as_voter_only_once_its_predecessor_no_longer_votes() {
         let member = |node, generation| MemberId::new(NodeId(node), Generation(generation));
         let votes = |generations: &[u32]| {
             let voters = [member(1, 0), member(2, 4)].into_iter().chain(generations.iter().map(|it| member(3, *it)));

@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_anchor_is_read_as_databases_export_it() {
+    fn anchor_parses_the_timestamp_formats_of_database_exports() {
         for end in ["00:00:00 UTC", "00:00:00.000000 utc", "00:00:00+00", "01:00:00 +0100", "00:00:00 +0000 UTC"] {
             let read = anchor(&format!("2026-03-15 {end}"), "Asia/Tokyo");
             assert_eq!(read.map(|it| it.wall_ms), Some(1_773_532_800_000), "{end}");
@@ -60,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn names_and_anchors_are_read_as_people_write_them() {
+    fn zone_names_and_anchors_are_parsed_in_their_common_spellings() {
         assert_eq!(name("europe/berlin").as_deref(), Some("Europe/Berlin"));
         assert_eq!(name("utc").as_deref(), Some("UTC"));
         for wrong in ["", "+01:00", "Berlin", "Etc/Unknown", "../etc/passwd"] {
@@ -78,7 +78,7 @@ mod tests {
 
     /// These zones change their clocks at midnight, by half an hour, or several times a year.
     #[test]
-    fn the_periods_that_apply_computes_are_those_of_the_library() {
+    fn quota_periods_of_the_state_machine_match_the_time_zone_library() {
         let zones =
             ["UTC", "Europe/Berlin", "America/Santiago", "America/Havana", "Australia/Lord_Howe", "Africa/Casablanca"];
         let anchors = ["2024-01-31", "2024-02-29T02:30", "2030-08-30T23:59:59"];

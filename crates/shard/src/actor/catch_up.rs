@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_replica_that_was_away_is_caught_up_once_it_applied_what_was_committed_when_it_first_heard_of_it() {
+    fn restarted_replica_is_caught_up_once_it_applies_the_first_commit_index_it_learns() {
         let target = CatchUpTarget { log_index: 7, committed_index: OnceLock::new() };
         let is_reached = |committed_index, applied_index| {
             let last_log_index = Some(applied_index);

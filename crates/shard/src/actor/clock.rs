@@ -146,19 +146,19 @@ mod tests {
     }
 
     #[test]
-    fn a_wall_clock_set_forward_does_not_lead_the_majority() {
+    fn wall_clock_that_was_set_forward_does_not_advance_the_recovered_time() {
         assert_eq!(choose_time(guess(3_600_000_000), &[guess(5)], 3), Some(ShardTime(5)));
     }
 
     #[test]
-    fn one_wall_clock_that_was_behind_and_another_that_is_ahead_add_only_the_time_that_passed() {
+    fn recovered_time_is_right_if_one_wall_clock_was_behind_and_another_is_ahead() {
         let (was_behind, is_ahead) = (rebooted(0, 5_002), rebooted(5_000, 9_000));
         assert_eq!(choose_time(was_behind, &[is_ahead], 3), Some(ShardTime(2_000)));
         assert_eq!(choose_time(is_ahead, &[was_behind], 3), Some(ShardTime(2_000)));
     }
 
     #[test]
-    fn an_older_leader_gets_a_reading_that_it_can_decode() {
+    fn leader_of_an_older_release_gets_a_clock_reading_that_it_can_decode() {
         let reading = rebooted(0, 7);
         let older: (Option<u64>, Option<ShardTime>, ShardTime) =
             wire::decode(&response(reading, &Bytes::new())).unwrap();
@@ -167,12 +167,12 @@ mod tests {
     }
 
     #[test]
-    fn a_living_clock_beats_every_guess() {
+    fn running_clock_is_preferred_to_earlier_estimates() {
         assert_eq!(choose_time(guess(5), &[living(70)], 3), Some(ShardTime(70)));
     }
 
     #[test]
-    fn a_clock_that_old_entries_have_started_gives_way_only_to_a_confirmed_guess() {
+    fn clock_started_from_old_entries_is_overridden_only_by_a_confirmed_estimate() {
         let caught_up = ClockReading { living: Some(ShardTime(70)), ..rebooted(0, 20_000) };
         assert_eq!(choose_time(guess(19_000_000), &[caught_up], 3), Some(ShardTime(19_000_000)));
         assert_eq!(choose_time(rebooted(0, 20_100), &[caught_up], 3), Some(ShardTime(20_000_000)));
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_lags_behind_the_leaders_log_does_not_count() {
+    fn lagging_replica_does_not_count_toward_the_majority_for_clock_recovery() {
         let an_hour = ShardTime(3_600_000_000);
         let lagging = ClockReading { log_term: Some(6), living: Some(an_hour), ..guess(an_hour.0) };
         assert_eq!(choose_time(guess(5), &[lagging], 3), None);
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn the_guess_of_one_that_lags_counts_if_it_is_the_smallest_unless_it_has_nothing() {
+    fn smallest_estimate_wins_even_from_a_lagging_replica_unless_its_log_is_empty() {
         let (fast, slow) = (guess(3_600_000_000), ClockReading { log_term: Some(6), ..guess(5) });
         assert_eq!(choose_time(fast, &[fast, slow], 3), Some(ShardTime(5)));
         let empty = ClockReading { log_term: None, ..guess(0) };
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn alone_is_a_majority_only_of_one() {
+    fn leader_recovers_the_clock_alone_only_if_it_is_the_only_voter() {
         assert_eq!(choose_time(guess(5), &[], 1), Some(ShardTime(5)));
         assert_eq!(choose_time(guess(5), &[], 3), None);
     }

@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn a_caller_that_fills_the_queue_is_refused_and_others_are_not() {
+    fn caller_that_fills_its_share_of_the_queue_is_refused_but_others_are_not() {
         let pending = CommandQueue::default();
         let mut answers = Vec::new();
         let mut push = |account: &str, size| {
@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn large_commands_of_one_caller_are_spread_over_entries_and_those_of_others_come_between() {
+    fn large_commands_of_different_callers_are_interleaved_across_entries() {
         let pending = CommandQueue::default();
         let mut answers = Vec::new();
         let mut push = |account: &str, rows| {
@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_takes_no_more_bytes_than_its_bound() {
+    fn log_entry_stays_within_its_size_limit() {
         let pending = CommandQueue::default();
         let now = Instant::now();
         let mut answers = Vec::new();
@@ -294,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_past_its_deadline_is_refused_and_never_handed_over() {
+    fn command_past_its_deadline_is_refused_and_never_proposed() {
         let pending = CommandQueue::default();
         let now = Instant::now();
         let (late, mut answer) = job(1, now);

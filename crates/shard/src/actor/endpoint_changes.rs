@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn touched_endpoints_are_told_once_and_other_rows_are_none() {
+    fn changed_endpoints_are_reported_once_and_other_rows_are_ignored() {
         let tracker = EndpointChangeTracker::default();
         tracker.record(&StateChange::Rows(vec![keys::record("a", "k"), Bytes::new()]));
         assert_eq!(tracker.next().now_or_never(), None);
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn more_endpoints_than_are_kept_apart_are_all_of_them_and_so_is_a_new_state() {
+    fn too_many_changes_or_a_snapshot_report_all_endpoints_as_changed() {
         let tracker = EndpointChangeTracker::default();
         tracker.record(&changes(0..CHANGED_ENDPOINTS_MAX + 1));
         tracker.record(&changes(0..1));

@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn a_backlog_delays_quick_entries_only_briefly() {
+    fn expiry_backlog_delays_fast_log_entries_only_briefly() {
         for row_us in [2, 100, 800] {
             let (_, _, longest) = simulate(1e9, Duration::from_millis(1), Duration::from_micros(row_us));
             assert!(longest <= STEP_TIME, "{row_us} µs: {longest:?}");

@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pieces_keep_their_rate_but_rest_as_long_as_they_take() {
+    fn job_batches_keep_their_rate_but_use_at_most_half_of_the_time() {
         let now = Instant::now();
         let mut throttle = JobThrottle::new(now, 100 * BATCH_SENT_MAX as u32);
         let rests_ms = [0, 3, 70].map(|took_ms| {

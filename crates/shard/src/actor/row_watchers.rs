@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn everybody_who_waits_for_a_row_is_woken_and_nobody_else_and_nothing_stays_behind() {
+    async fn row_change_wakes_only_its_watchers_and_dropped_watchers_are_removed() {
         let watchers = RowWatchers::default();
         let row = |name: &'static str| Bytes::from_static(name.as_bytes());
         let mut first = watchers.subscribe(row("a"));

@@ -750,7 +750,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_actor_is_told_that_its_work_is_over_also_when_that_panics() {
+    async fn actor_is_notified_of_the_end_of_a_task_even_if_the_task_panics() {
         let (sender, mut heard) = mpsc::unbounded_channel();
         let (actor, _) = Actor::spawn(None, RecordingActor(sender), ()).await.unwrap();
         let notify = NotifyOnDrop::new(&actor, ShardMessage::Proposed);

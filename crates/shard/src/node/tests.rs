@@ -207,7 +207,7 @@ async fn hold(node: &Node, key: &str, ends: Option<bool>) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_check_waits_for_the_holds_of_others_without_writing_and_is_denied_only_when_its_time_is_up() {
+async fn check_waits_for_other_holds_without_writing_and_is_denied_only_at_its_timeout() {
     let cluster = TestCluster::start(1).await;
     let node = &cluster.nodes[&1];
     let draft = PolicyDraft { rate: Some("1/h".to_owned()), burst: Some(3), ..PolicyDraft::default() };
@@ -251,7 +251,7 @@ async fn a_check_waits_for_the_holds_of_others_without_writing_and_is_denied_onl
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_crashed_shard_actor_is_restarted_and_the_node_goes_on() {
+async fn crashed_shard_actor_is_restarted_and_the_node_keeps_serving() {
     let cluster = TestCluster::start(1).await;
     let node = &cluster.nodes[&1];
     put_policy(node).await;
@@ -271,7 +271,7 @@ async fn a_crashed_shard_actor_is_restarted_and_the_node_goes_on() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_command_or_query_of_a_later_format_is_refused_until_the_cluster_has_risen() {
+async fn command_or_query_of_a_newer_format_is_refused_until_the_cluster_is_upgraded() {
     let mut cluster = TestCluster::start_at(Format::TWO, 1).await;
     let refusals = async |node: &Node| {
         let fence = Command::Fence(FenceCommand { attempt: 1 });
@@ -301,7 +301,7 @@ impl CallerHandle for PartCollector {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_shard_that_stalls_holds_up_no_command_for_another_in_the_same_bundle() {
+async fn stalled_shard_does_not_block_commands_for_other_shards_in_the_same_bundle() {
     let cluster = TestCluster::start(1).await;
     let serving = cluster.nodes[&1].serving().unwrap();
     serving.router.local(ShardId(1)).unwrap().notify_actor(ShardMessage::Stall);
@@ -345,7 +345,7 @@ async fn a_shard_that_stalls_holds_up_no_command_for_another_in_the_same_bundle(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_delayed_bundle_loses_only_the_commands_whose_deadlines_have_passed() {
+async fn delayed_bundle_of_forwarded_commands_drops_only_those_past_their_deadline() {
     let cluster = TestCluster::start(1).await;
     let (node, long_ms) = (&cluster.nodes[&1], WAIT_MAX.as_millis() as u32);
     put_policy(node).await;
@@ -380,7 +380,7 @@ async fn a_delayed_bundle_loses_only_the_commands_whose_deadlines_have_passed() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restarted_node_knows_its_buckets_and_a_directory_is_founded_once() {
+async fn restarted_node_keeps_its_buckets_and_a_second_init_changes_nothing() {
     let mut cluster = TestCluster::start(1).await;
     put_policy(&cluster.nodes[&1]).await;
     assert_eq!(remaining_after_check(&cluster.nodes[&1], "k").await, 2);
@@ -420,7 +420,7 @@ async fn put_gate(node: &Node, host: &str) -> PutGateOutcome {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_node_uses_a_gate_once_its_write_is_answered() {
+async fn gate_is_active_on_every_node_when_its_write_returns() {
     let mut cluster = TestCluster::start(3).await;
     let has = |node: &Node, host: &str| node.local_gates().is_some_and(|gates| gates.for_host(host).is_some());
     for (writer, host) in [(1, "a"), (2, "b"), (3, "c")] {
@@ -448,7 +448,7 @@ async fn every_node_uses_a_gate_once_its_write_is_answered() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn five_nodes_serve_everything_and_one_that_only_follows_the_system_shard_is_replaced() {
+async fn five_nodes_all_serve_checks_and_a_learner_of_the_system_shard_can_be_replaced() {
     let mut cluster = TestCluster::start(5).await;
     put_policy(&cluster.nodes[&4]).await;
     for (id, node) in &cluster.nodes {
@@ -487,7 +487,7 @@ async fn five_nodes_serve_everything_and_one_that_only_follows_the_system_shard_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_replacement_that_leads_removes_its_predecessor_itself() {
+async fn replacement_node_that_becomes_leader_removes_its_predecessor_itself() {
     let mut cluster = TestCluster::start(3).await;
     cluster.lose_disk(3).await;
     cluster.nodes[&1].replace(NodeId(3), deadline()).await.unwrap().unwrap();
@@ -510,7 +510,7 @@ async fn a_replacement_that_leads_removes_its_predecessor_itself() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_without_a_replica_notices_that_a_shard_is_back() {
+async fn node_without_a_replica_notices_when_a_shard_regains_its_quorum() {
     let mut cluster = TestCluster::start(5).await;
     put_policy(&cluster.nodes[&5]).await;
     let shard = ShardId(1);
@@ -541,7 +541,7 @@ async fn a_node_without_a_replica_notices_that_a_shard_is_back() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_with_a_replica_knows_that_a_shard_is_lost_before_anybody_asks() {
+async fn node_with_a_replica_detects_a_lost_quorum_without_any_request() {
     let mut cluster = TestCluster::start(3).await;
     cluster.stop_node(2).await;
     cluster.stop_node(3).await;
@@ -603,7 +603,7 @@ async fn app(node: &Node, call: WebhookWrite) -> AppView {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_list_of_applications_is_one_over_all_shards_and_its_iterator_outlives_a_restart() {
+async fn application_list_merges_all_shards_and_its_iterator_survives_a_restart() {
     let mut cluster = TestCluster::start(1).await;
     let mut expected = Vec::new();
     // A uid's shard is given by a stable hash. Applications without a uid get a random shard.
@@ -635,7 +635,7 @@ async fn the_list_of_applications_is_one_over_all_shards_and_its_iterator_outliv
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn operational_endpoints_are_on_every_shard_when_their_change_is_answered_and_otherwise_follow() {
+async fn operational_endpoints_are_copied_to_all_shards_before_the_response_or_in_the_background() {
     let cluster = TestCluster::start(1).await;
     let serving = cluster.nodes[&1].serving().unwrap();
     let copied = |shard: &Shard| {
@@ -661,7 +661,7 @@ async fn operational_endpoints_are_on_every_shard_when_their_change_is_answered_
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_call_that_is_sent_again_does_not_undo_what_came_in_between() {
+async fn resent_webhook_command_does_not_undo_later_changes() {
     let cluster = TestCluster::start(1).await;
     let node = &cluster.nodes[&1];
     let serving = node.serving().unwrap();
@@ -685,7 +685,7 @@ async fn a_call_that_is_sent_again_does_not_undo_what_came_in_between() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_dispatcher_hears_of_what_came_due_on_its_shard_and_reports_what_came_of_it() {
+async fn dispatcher_is_notified_of_due_deliveries_and_records_their_outcomes() {
     let cluster = TestCluster::start(1).await;
     let node = &cluster.nodes[&1];
     let ports = node.shard_ports().await;
@@ -745,7 +745,7 @@ async fn create_abandoned_hold(node: &Node) -> Arc<Shard> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_export_begins_after_the_holds_that_it_finds_have_ended() {
+async fn export_waits_until_existing_holds_have_ended() {
     let cluster = TestCluster::start(1).await;
     let shard = create_abandoned_hold(&cluster.nodes[&1]).await;
     let export = cluster.nodes[&1].export(shard.id, u64::MAX, deadline()).await.unwrap().unwrap();
@@ -765,20 +765,20 @@ async fn cost_of_abandoned_hold() -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_hold_that_was_never_admitted_is_given_back() {
+async fn hold_of_a_check_that_was_never_admitted_is_released() {
     assert_eq!(cost_of_abandoned_hold().await, 0);
 }
 
 #[cfg(feature = "faults")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "a fault holds for the whole process, so this has to run alone"]
-async fn a_seeded_fault_spends_a_hold_that_was_never_admitted() {
+async fn injected_fault_spends_the_hold_of_a_check_that_was_never_admitted() {
     onceward_core::faults::choose(onceward_core::faults::Fault::CommitUnasked);
     assert_eq!(cost_of_abandoned_hold().await, 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_row_that_cannot_be_decoded_fails_only_its_read() {
+async fn undecodable_row_fails_only_the_reads_of_that_row() {
     use onceward_core::{
         idempotency::{Account, Key},
         rows::{Rows, Table},

@@ -172,7 +172,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_deadline_that_loses_against_the_hand_over_is_unknown() {
+    fn command_cannot_be_abandoned_after_it_was_handed_over() {
         let ticket = CancelTicket::default();
         assert!(ticket.hand_over());
         assert!(!ticket.abandon());

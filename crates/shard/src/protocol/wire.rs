@@ -409,12 +409,12 @@ mod tests {
     }
 
     #[test]
-    fn bodies_on_the_wire_are_as_the_golden_file_has_them() {
+    fn peer_messages_match_the_golden_file() {
         assert_golden("golden/wire.txt", bodies());
     }
 
     #[test]
-    fn format_3_adds_holds_in_memory() {
+    fn in_memory_hold_messages_of_format_3_match_the_golden_file() {
         let result = |remaining| ItemResult {
             allowed: true,
             exempt: false,
@@ -441,7 +441,7 @@ mod tests {
     }
 
     #[test]
-    fn format_3_adds_exports() {
+    fn export_messages_of_format_3_match_the_golden_file() {
         use crate::services::export::{ExportRequest, ExportResponse};
         let bodies = [
             ("begin", encode(&ExportRequest::Begin { id: 7, bytes_per_s: 1 << 20 })),
@@ -456,7 +456,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reading_of_the_clock_has_a_downtime_on_request() {
+    fn clock_reading_with_downtime_matches_the_golden_file() {
         let since = onceward_core::time::ClockPair { stamp: ShardTime(5), wall_ms: 6 };
         let downtime = Some(Downtime { since, until_ms: 7 });
         let reading = ClockReading { log_term: Some(4), living: None, guess: ShardTime(9), downtime };
@@ -466,7 +466,7 @@ mod tests {
     }
 
     #[test]
-    fn format_4_adds_holds_after_a_look() {
+    fn prechecked_hold_messages_of_format_4_match_the_golden_file() {
         let awaits = MemoryHoldReply::AwaitsHolds(Decision { allowed: false, results: Vec::new() });
         let bodies = [("request", encode(&(HoldId(5), check().items))), ("awaits holds", encode(&awaits))];
         let named = bodies.map(|(what, body)| (format!("{} {what}", Method::HoldAfterPrecheck.code()), body));
@@ -474,7 +474,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_tell_each_other_their_speeds() {
+    fn latency_reports_match_the_golden_file() {
         use crate::cluster::speeds::{LatencyReport, SlowComponent};
         let (sync, round_trip) = (Duration::from_millis(1_300), Duration::from_micros(7));
         let named = [None, Some(SlowComponent::Disk), Some(SlowComponent::Links)].map(|part| {
@@ -485,7 +485,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_gossip_and_relay() {
+    fn gossip_and_relay_messages_match_the_golden_file() {
         use onceward_transport::Hello;
 
         use crate::cluster::mesh::{gossip::GossipEntry, map::*, relays::*};
@@ -512,7 +512,7 @@ mod tests {
     }
 
     #[test]
-    fn format_7_adds_healing() {
+    fn healing_messages_of_format_7_match_the_golden_file() {
         use crate::cluster::healing::{quarantine::QuarantineOrder, witnesses};
         let named = [
             ("question", encode(&witnesses::WitnessRequest { about: NodeId(2), verify_for: Some(3) })),
@@ -523,7 +523,7 @@ mod tests {
     }
 
     #[test]
-    fn a_borrowed_check_is_encoded_as_its_command() {
+    fn borrowed_check_has_the_same_encoding_as_the_owned_command() {
         for request_id in [None, Some("req-1")] {
             let command = CheckCommand { request_id: request_id.map(str::to_owned), ..check() };
             assert_eq!(encode(&BorrowedCheck { items: &command.items, request_id }), encode(&command));

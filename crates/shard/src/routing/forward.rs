@@ -388,7 +388,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_call_that_may_have_been_carried_out_is_no_definite_no() {
+    fn timed_out_or_lost_call_is_not_reported_as_not_applied() {
         let refused = |code| not_applied_reason(&CallError::Refused { code, message: String::new() });
         assert_eq!(refused(RefusalCode::Overloaded), Some(NotApplied::Overloaded), "it has a leader, and is busy");
         assert_eq!(refused(RefusalCode::Unavailable), Some(NotApplied::NotLeader { hint: None }));
@@ -397,7 +397,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_queue_takes_no_more_bytes_than_its_bound_and_forgets_what_it_refused() {
+    async fn forward_queue_enforces_its_byte_limit_and_does_not_count_refused_commands() {
         let (jobs, mut taken) = mpsc::channel(8);
         let queue = ForwardQueue { jobs, bytes: Arc::default() };
         let push = |size| {
@@ -416,7 +416,7 @@ mod tests {
     }
 
     #[test]
-    fn the_leader_has_less_time_than_the_caller_and_some_even_of_little() {
+    fn leader_gets_the_callers_time_minus_a_margin_of_at_most_a_quarter() {
         let ms = Duration::from_millis;
         assert_eq!([0, 8, 250].map(|left| leader_time_budget(ms(left))), [ms(0), ms(6), ms(230)]);
     }

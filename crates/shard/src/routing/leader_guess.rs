@@ -56,7 +56,7 @@ mod tests {
     const VOTERS: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 
     #[test]
-    fn only_news_of_the_leader_itself_replaces_it() {
+    fn responses_from_other_nodes_do_not_replace_the_believed_leader() {
         let [previous, leader, next] = VOTERS;
         let guess = LeaderGuess::default();
         guess.served_by(leader);
@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn silent_voters_are_asked_in_turn() {
+    fn unresponsive_voters_are_tried_round_robin() {
         let guess = LeaderGuess::default();
         for voter in VOTERS {
             assert_eq!(guess.next_voter(&VOTERS, 0), Some(voter));

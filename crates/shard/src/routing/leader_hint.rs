@@ -28,7 +28,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_last_node_that_did_something_for_a_call_is_its_leader() {
+    async fn last_node_that_served_a_request_is_reported_as_its_leader() {
         record(NodeId(1));
         assert_eq!(track_serving_leader(async {}).await, ((), None));
         let call = track_serving_leader(async {

@@ -156,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_late_timer_excuses_silence_for_all_checks_but_only_for_a_while() {
+    fn local_overload_temporarily_extends_the_tolerated_silence_of_a_leader() {
         let (liveness, began, ms) = (Liveness::default(), Instant::now(), Duration::from_millis);
         for (at, lateness, grace) in [(0, 5, 0), (0, 50, 400), (900, 20, 400), (1_500, 0, 0), (1_600, 9_000, 1_500)] {
             assert_eq!(liveness.grace(ms(lateness), began + ms(at)), ms(grace), "at {at} ms");

@@ -614,7 +614,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_shard_known_to_be_lost_is_still_probed_where_no_replica_would_tell_of_its_return() {
+    fn shard_without_quorum_is_still_probed_by_a_node_that_has_no_replica_of_it() {
         let since = Instant::now();
         let mut leaderless = LeaderlessPeriod { since, probe_at: since };
         let after = Duration::from_secs(2);
@@ -627,7 +627,7 @@ mod tests {
     }
 
     #[test]
-    fn tries_pause_ever_longer_and_leave_time_for_a_last_one() {
+    fn backoff_doubles_up_to_its_limit_and_leaves_time_for_a_last_try() {
         let now = Instant::now();
         let mut backoff = Backoff::new(now + Duration::from_secs(60));
         let delays: Vec<_> = (0..6).filter_map(|_| backoff.next_delay(now)).map(|delay| delay.as_millis()).collect();

@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn a_local_bucket_admits_the_nodes_share_from_the_first_request_on() {
+    fn fallback_bucket_starts_with_the_nodes_full_share() {
         for (policy, share) in [(policy(), 3), (hourly(), 333)] {
             let local = FallbackBuckets::new(Arc::new(ManualClock::default()), 7);
             let admitted = (0..400).take_while(|_| take(&local, &policy, item("k", 1)).allowed).count();
@@ -314,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_names_a_short_wait_but_the_share_comes_back_only_at_its_rate() {
+    fn fallback_denial_reports_a_short_wait_but_the_bucket_refills_only_at_its_rate() {
         let clock = Arc::new(ManualClock::default());
         let (local, policy) = (FallbackBuckets::new(clock.clone(), 7), hourly());
         assert!(take(&local, &policy, item("k", 333)).allowed);
@@ -325,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flood_of_other_keys_gives_a_key_no_second_share_and_takes_little_from_new_ones() {
+    fn eviction_by_a_flood_of_keys_does_not_refill_a_bucket_and_rarely_denies_new_keys() {
         let clock = Arc::new(ManualClock::default());
         let (local, policy) = (FallbackBuckets::new(clock.clone(), 7), hourly());
         assert!(take(&local, &policy, item("spent", 333)).allowed);
@@ -338,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_that_its_shard_has_refused_gets_no_share_unless_the_shard_had_tokens_again() {
+    fn key_that_its_shard_last_reported_as_exhausted_starts_with_an_empty_fallback_bucket() {
         let (local, policy) = (FallbackBuckets::new(Arc::new(ManualClock::default()), 7), hourly());
         let effective_limit = policy.spec.effective_limit();
         for key in ["over", "reset"] {
@@ -364,14 +364,14 @@ mod tests {
 
     /// The shard itself would admit a cost of 9 at once.
     #[test]
-    fn a_cost_above_the_nodes_share_may_be_asked_for_again() {
+    fn cost_above_the_nodes_share_is_denied_with_a_retry_delay() {
         let (local, policy) = (FallbackBuckets::new(Arc::new(ManualClock::default()), 7), policy());
         let result = &local.decide(&[item("k", 9)], std::slice::from_ref(&policy), 3, true)[0];
         assert_eq!((result.allowed, result.limit, result.retry_after_us), (false, 3, Some(RETRY_AFTER_US)));
     }
 
     #[test]
-    fn what_is_allowed_without_a_bucket_has_the_limit_of_its_key() {
+    fn fail_open_result_reports_the_keys_own_limit() {
         let more = OverrideDraft::Limit { rate: Some("5/s".to_owned()), burst: Some(50), overage: None };
         let policy = policy_from(PolicyDraft {
             on_unavailable: Some("allow".to_owned()),
@@ -387,7 +387,7 @@ mod tests {
     }
 
     #[test]
-    fn a_denied_group_takes_nothing_and_says_what_is_left() {
+    fn denied_multi_item_check_takes_no_tokens_and_reports_the_remaining_ones() {
         let clock = Arc::new(ManualClock::default());
         let (local, policy) = (FallbackBuckets::new(clock.clone(), 7), policy());
         assert_eq!(allowed(&local.decide(&[item("empty", 3)], std::slice::from_ref(&policy), 3, true)), [true]);

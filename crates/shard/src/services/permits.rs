@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn an_account_that_asks_for_everything_leaves_permits_to_others_and_is_forgotten_afterwards() {
+    async fn greedy_account_leaves_permits_for_others_and_its_state_is_removed_afterwards() {
         let permits = FairSemaphore::new(4, 2);
         let deadline = Instant::now() + Duration::from_secs(1);
         let mut greedy: Vec<_> = (0..CALLS_MAX).map(|_| Box::pin(permits.acquire("greedy", deadline))).collect();
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_call_waits_until_its_deadline_and_no_longer() {
+    async fn call_waits_for_a_permit_only_until_its_deadline() {
         let permits = FairSemaphore::new(1, 1);
         let _taken = permits.acquire("one", Instant::now()).await;
         let deadline = Instant::now() + Duration::from_secs(1);

@@ -333,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn an_iterator_over_all_shards_meets_everything_once_in_order_also_backwards_and_where_pages_come_short() {
+    fn merged_pages_list_every_item_once_in_order_even_backwards_or_with_short_pages() {
         let names: Vec<_> = (0..40).map(|n| format!("app_{:027}", n * 7 % 1_000)).collect();
         let all = ids(&names);
         let shards: Vec<Vec<Id>> = (0..3)

@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn whichever_links_of_five_nodes_fail_one_handover_gives_a_leader_that_every_sound_majority_reaches() {
+    fn one_handover_finds_a_well_connected_leader_for_any_link_failures_among_five_nodes() {
         let pairs: Vec<[NodeId; 2]> = NODES.into_iter().array_combinations().collect();
         for (bad, ms) in pairs.iter().powerset().cartesian_product([300, UNREACHABLE_MS]) {
             let map = map(&NODES, |from, to| if bad.contains(&&[from, to]) { (ms, ms) } else { (1, 3) });
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn a_distant_leader_gives_way_to_a_majority_that_is_not_close_either() {
+    fn distant_leader_steps_down_for_a_faster_majority_even_if_that_is_slow_too() {
         for (near_ms, far_ms, successors) in [(90, 420, 2), (70, 300, 2), (70, 200, 0), (250, 420, 0)] {
             let map = map(&NODES[..3], |from, _| if from == NODES[0] { (far_ms, far_ms) } else { (near_ms, near_ms) });
             assert_eq!(
@@ -215,13 +215,13 @@ mod tests {
     }
 
     #[test]
-    fn nothing_changes_for_what_load_explains() {
+    fn latency_that_load_explains_causes_no_relay_or_leader_change() {
         let map = map(&NODES[..3], |from, _| if from == NODES[0] { (400, 900) } else { (0, 300) });
         assert!(map.better_leaders(NODES[0], &NODES[..3], 2).is_empty() && map.relay(NODES[0], NODES[1]).is_none());
     }
 
     #[test]
-    fn nodes_without_space_take_over_only_from_a_leader_that_is_cut_off() {
+    fn nodes_with_full_disks_take_over_only_from_an_unreachable_leader() {
         for (ms, successors) in [(300, 0), (UNREACHABLE_MS, 2)] {
             let mut map = map(&NODES[..3], |from, _| if from == NODES[0] { (ms, ms) } else { (1, 1) });
             map.0.values_mut().skip(1).for_each(|health| health.declines_shards = true);

@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stall_rules_a_link_out_as_an_alternative_at_once_and_counts_against_it_only_if_it_lasts() {
+    fn stall_raises_the_high_estimate_at_once_and_the_low_estimate_only_if_it_lasts() {
         let mut window = SampleWindow::default();
         let links = [500, 1_000, 1_500, 2_000, 2, 2, 2]
             .map(|slowest_ms| window.record(LinkSample { slowest_ms, control_ms: 2, load_ms: 80 }));

@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_that_comes_and_goes_or_stays_near_the_limit_does_not_flap() {
+    fn intermittently_slow_or_borderline_disk_does_not_flap() {
         assert_eq!(changes(|sample| if sample % 50 < 10 { 300 } else { 2 }, &[2, 2]), [6]);
         assert_eq!(changes(|sample| if sample % 100 < 10 { 55 } else { 45 }, &[2, 2]), [6]);
     }

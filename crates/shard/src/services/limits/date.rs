@@ -191,7 +191,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_clock_neither_leads_the_date_nor_holds_it_back() {
+    fn one_wrong_wall_clock_cannot_advance_or_hold_back_the_date() {
         let date = |readings: &[u64]| {
             WallClocks((1..).map(NodeId).zip(readings.iter().copied()).collect()).majority_time(&[1, 2, 3].map(NodeId))
         };

@@ -455,7 +455,7 @@ mod tests {
     use crate::os_sources::OsEntropy;
 
     #[test]
-    fn a_check_that_may_have_cost_something_is_not_said_to_be_uncounted() {
+    fn error_is_unknown_outcome_if_the_check_may_have_taken_tokens() {
         let overloaded = || CheckError::Service(NotApplied::Overloaded.into());
         assert_eq!(client_error(true, overloaded()), overloaded());
         assert_eq!(client_error(false, overloaded()), CheckError::Service(ServiceError::Unknown));
@@ -466,7 +466,7 @@ mod tests {
     }
 
     #[test]
-    fn a_check_that_waits_for_holds_asks_ten_times_in_two_seconds_and_never_past_its_time() {
+    fn check_waiting_for_holds_retries_about_ten_times_in_two_seconds_and_stops_at_its_deadline() {
         let began = Instant::now();
         let (mut now, until) = (began, began + Duration::from_secs(2));
         let mut backoff = Backoff::new(until);
