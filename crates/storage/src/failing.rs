@@ -132,7 +132,7 @@ mod tests {
     use crate::MemoryStore;
 
     #[test]
-    fn what_was_not_synced_is_lost_and_what_is_free_is_what_was_told() {
+    fn injected_sync_failure_loses_writes_and_injected_free_space_is_reported() {
         let (disk, faults) = (MemoryStore::new(), Arc::<Mutex<DiskFaults>>::default());
         let store = FailingStore::new(Arc::new(disk.clone()), faults.clone());
         let mut set = WriteSet::new();

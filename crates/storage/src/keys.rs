@@ -196,7 +196,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_on_disk_are_pinned() {
+    fn key_encoding_matches_the_golden_bytes() {
         let shard = ShardId(0x0102);
         assert_eq!(log_entry(shard, 0x0a0b_0c0d_0e0f_1011), [1, 2, 0x0a, 0x0b, 0x0c, 0x0d, 0x0e, 0x0f, 0x10, 0x11]);
         assert_eq!(vote(shard), [1, 2, 1]);
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn ranges_end_where_the_neighbour_begins_even_at_the_last_number() {
+    fn key_ranges_are_adjacent_even_at_the_maximum_index_or_generation() {
         let (shard, neighbour) = (ShardId(7), ShardId(8));
         assert_eq!(log_through(shard, 9).to, log_entry(shard, 10));
         assert_eq!(log_through(shard, u64::MAX), log(shard));
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn a_prefix_ends_behind_everything_that_starts_with_it() {
+    fn prefix_end_is_greater_than_every_key_with_the_prefix() {
         assert_eq!(prefix_end(b"ab").as_deref(), Some(&b"ac"[..]));
         assert_eq!(prefix_end(&[1, 255, 255]).as_deref(), Some(&[2][..]));
         assert_eq!(prefix_end(&[255]), None);

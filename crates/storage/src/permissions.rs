@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn a_data_directory_of_before_becomes_private_and_what_is_not_ours_is_left_alone() {
+    fn existing_data_directory_is_made_private_and_unrelated_directories_are_untouched() {
         let top = tempfile::tempdir().unwrap();
         let (ours, made, foreign) = (top.path().join("ours"), top.path().join("a/b"), top.path().join("foreign"));
         for dir in [&ours, &foreign] {

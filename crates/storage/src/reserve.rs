@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_room_is_given_up_only_where_there_is_no_other() {
+    fn reserve_file_is_deleted_only_when_the_disk_is_full() {
         let dir = tempfile::tempdir().unwrap();
         let reserve = ReserveFile::new(dir.path(), 1 << 20);
         reserve.ensure(u64::MAX).unwrap();

@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_format_decides_whether_a_directory_opens() {
+    fn data_directory_opens_only_if_its_format_is_supported() {
         let dir = tempfile::tempdir().unwrap();
         let (dir, file) = (dir.path(), dir.path().join(FILE));
         assert_eq!(open(dir).unwrap(), Format::TWO);

@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_round_that_outlasts_all_looks_is_a_disk_that_hangs() {
+    fn disk_counts_as_hung_only_if_one_write_spans_the_maximum_number_of_checks() {
         let mut stalls = StallCounter::default();
         let rounds = (1..1000).step_by(2);
         assert!(!rounds.flat_map(|round| [round; WATCHDOG_CHECKS_MAX as usize]).any(|round| stalls.is_hung(round)));
@@ -114,7 +114,7 @@ mod tests {
 
     #[cfg(feature = "faults")]
     #[test]
-    fn a_disk_that_hangs_ends_the_process_which_says_so() {
+    fn process_exits_with_a_message_when_the_disk_hangs() {
         use std::{env, os::unix::process::ExitStatusExt, process::Command};
 
         use parking_lot::Mutex;
@@ -123,7 +123,7 @@ mod tests {
 
         /// The test runs itself again in a child process with this variable set, and that child must abort.
         const HANGS: &str = "ONCEWARD_TEST_DISK_HANGS";
-        const NAME: &str = "watchdog::tests::a_disk_that_hangs_ends_the_process_which_says_so";
+        const NAME: &str = "watchdog::tests::process_exits_with_a_message_when_the_disk_hangs";
         /// This is far longer than a busy machine needs.
         const WAIT_MAX: Duration = Duration::from_secs(60);
 

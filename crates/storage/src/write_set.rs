@@ -124,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn changes_come_back_in_the_order_in_which_they_were_added_and_joined() {
+    fn write_set_iterates_its_changes_in_insertion_order_after_a_merge() {
         let mut first = WriteSet::new();
         first.put(Family::State, b"key", b"value");
         first.delete(Family::Expiry, b"");

@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn space_is_short_only_once_it_was_below_the_watermark() {
+    fn space_is_low_from_below_the_watermark_until_a_fifth_above_it() {
         let space = FreeSpace::new(Path::new("."), 100);
         assert_eq!([110, 99, 119, 120, 100].map(|bytes| space.update(bytes)), [false, true, true, false, false]);
     }

@@ -158,7 +158,7 @@ pub(super) fn family_options(family: Family, cache: &Cache, sizes: &StoreOptions
 }
 
 #[test]
-fn background_jobs_grow_with_the_cores_as_far_as_the_watermark_allows() {
+fn background_job_count_scales_with_cores_and_is_capped_by_the_disk_watermark() {
     let jobs = |min_free_bytes| {
         [1, 4, 8, 16, 128]
             .map(|cores| StoreOptions { min_free_bytes, ..StoreOptions::default() }.background_jobs(cores))

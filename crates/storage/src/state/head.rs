@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_head_on_disk_is_pinned_and_refused_when_damaged() {
+    fn state_head_matches_the_golden_bytes_and_is_rejected_when_corrupt() {
         let head = StateHead { generation: 0x0102_0304, applied: Some(Bytes::from_static(b"at 7")) };
         assert_eq!(&head.encode()[..], b"\x01\x01\x02\x03\x04at 7");
         assert_eq!(StateHead::decode(ShardId(1), head.encode()).unwrap(), head);

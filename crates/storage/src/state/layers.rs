@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn however_often_rows_are_shared_there_are_few_layers_and_the_newest_row_is_found() {
+    fn layer_count_stays_small_with_many_views_and_reads_find_the_newest_row() {
         let mut layers = OverlayStack::default();
         let mut views = Vec::new();
         let key = |number: u32| Bytes::copy_from_slice(&(number % 700).to_be_bytes());
@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_that_nobody_shares_lie_in_one_layer() {
+    fn changes_merge_into_one_layer_if_no_view_holds_them() {
         let mut layers = OverlayStack::default();
         for number in 0..100_u8 {
             let mut newer = Overlay::default();

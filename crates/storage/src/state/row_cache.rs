@@ -125,7 +125,7 @@ mod tests {
     const NOW: u64 = u64::MAX;
 
     #[test]
-    fn a_large_row_is_not_kept_and_drives_out_what_was_kept_of_it() {
+    fn oversized_value_is_not_cached_and_evicts_the_previous_value() {
         let mut cache = RowCache::default();
         cache.put(b"row", Some(&Bytes::from_static(b"small")));
         cache.put(b"row", Some(&Bytes::from(vec![0; ROW_CACHE_VALUE_BYTES_MAX + 1])));
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn who_reads_the_disk_as_it_was_gets_no_later_row_and_brings_no_earlier_one_back() {
+    fn old_view_neither_gets_a_newer_cached_row_nor_caches_a_stale_one() {
         let mut cache = RowCache::default();
         let [old, new] = ["old", "new"].map(Bytes::from);
         cache.put_read(b"row", Some(&old), 0);
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn a_single_row_is_known_to_be_absent_until_it_is_written() {
+    fn absence_is_cached_only_for_singleton_keys_and_only_until_they_are_written() {
         let (mut cache, row, value) = (RowCache::default(), Kind::EventTypes.prefix(), Bytes::from("value"));
         cache.put_read(&row, None, 0);
         cache.put_read(b"one of many", None, 0);
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn it_forgets_what_nobody_asks_for_and_keeps_what_is_used() {
+    fn row_cache_evicts_unused_rows_and_keeps_hot_ones() {
         let mut cache = RowCache::default();
         let value = Bytes::from(vec![0; 1000]);
         cache.put(b"used", Some(&value));

@@ -119,7 +119,7 @@ fn zero_page(block: &[u8], at: usize) -> Option<usize> {
 }
 
 #[test]
-fn appended_records_are_read_again_wherever_a_block_ends() {
+fn appended_records_round_trip_across_any_block_boundary() {
     for first in BLOCK - 40..=BLOCK - HEADER {
         let (mut file, mut read) = (tempfile::NamedTempFile::new().unwrap(), Vec::new());
         let records = [vec![1; first], vec![2; 9], vec![3; 9]];

@@ -26,7 +26,7 @@ fn first_value(key: u32) -> Bytes {
 }
 
 #[test]
-fn a_cold_cache_gives_no_wrong_answer_and_learns_from_ordinary_reads() {
+fn cache_only_read_is_never_wrong_and_hits_after_an_ordinary_read() {
     let dir = tempdir().unwrap();
     let open = |open_files_max| {
         RocksStore::open(&dir.path().join("db"), &StoreOptions { open_files_max, ..StoreOptions::default() }).unwrap()
@@ -83,7 +83,7 @@ fn a_cold_cache_gives_no_wrong_answer_and_learns_from_ordinary_reads() {
 }
 
 #[test]
-fn a_shards_cached_rows_are_those_of_its_last_applied_position() {
+fn cache_only_read_of_a_shard_reflects_its_last_applied_position() {
     let dir = tempdir().unwrap();
     let open = || {
         let store = RocksStore::open(&dir.path().join("db"), &StoreOptions::default()).unwrap();

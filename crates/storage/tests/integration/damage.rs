@@ -55,7 +55,7 @@ fn damaged_versions(bytes: &[u8]) -> Vec<Option<Vec<u8>>> {
 }
 
 #[test]
-fn no_damage_to_any_file_of_a_closed_store_loses_a_write_in_silence() {
+fn damage_to_any_file_of_a_closed_store_never_loses_a_write_silently() {
     let original = tempdir().unwrap();
     write_and_close(original.path());
     for file in fs::read_dir(original.path()).unwrap().map(Result::unwrap).filter(|it| it.file_name() != "VERSION") {
@@ -87,7 +87,7 @@ fn no_damage_to_any_file_of_a_closed_store_loses_a_write_in_silence() {
 }
 
 #[test]
-fn an_open_store_marks_what_it_has_synced() {
+fn open_store_records_its_synced_log_length() {
     let (dir, began) = (tempdir().unwrap(), Instant::now());
     let store = open(dir.path()).unwrap();
     for index in 0..2 {
@@ -107,7 +107,7 @@ fn an_open_store_marks_what_it_has_synced() {
 }
 
 #[test]
-fn a_power_loss_behind_the_mark_needs_no_person() {
+fn torn_log_tail_after_the_synced_length_is_repaired_automatically() {
     let dir = tempdir().unwrap();
     write_and_close(dir.path());
     let log = newest_file(dir.path(), "log");
@@ -130,7 +130,7 @@ fn write_unevenly(dir: &Path) -> RocksStore {
 
 /// Releases up to 0.4.0 don't update the sync mark, so a stale one must be harmless.
 #[test]
-fn a_mark_of_any_earlier_time_refuses_nothing() {
+fn stale_sync_mark_never_prevents_opening() {
     let dir = tempdir().unwrap();
     let (dir, file, mut marks) = (dir.path(), dir.path().join("SYNCED"), Vec::new());
     let runs: [fn(&Path); 3] = [|dir| drop(open(dir)), write_and_close, |dir| drop(write_unevenly(dir))];
@@ -147,7 +147,7 @@ fn a_mark_of_any_earlier_time_refuses_nothing() {
 }
 
 #[test]
-fn without_its_logs_a_store_is_as_it_was_after_one_of_its_writes() {
+fn store_is_consistent_across_column_families_after_losing_its_wal() {
     let dir = tempdir().unwrap();
     drop(write_unevenly(dir.path()));
     fs::remove_file(newest_file(dir.path(), "log")).unwrap();
@@ -157,7 +157,7 @@ fn without_its_logs_a_store_is_as_it_was_after_one_of_its_writes() {
 }
 
 #[test]
-fn a_log_that_is_deleted_or_cut_under_an_open_store_is_saved_from_memory() {
+fn open_store_flushes_its_memtables_if_its_wal_is_deleted_or_truncated() {
     for (length, is_marked) in [(None, false), (None, true), (Some(0), false), (Some(0), true), (Some(300), true)] {
         let (dir, began) = (tempdir().unwrap(), Instant::now());
         let (store, log) = (open(dir.path()).unwrap(), newest_file(dir.path(), "log"));
@@ -175,7 +175,7 @@ fn a_log_that_is_deleted_or_cut_under_an_open_store_is_saved_from_memory() {
 }
 
 #[test]
-fn a_read_that_meets_damage_reports_it_whatever_its_caller_does() {
+fn read_of_corrupt_data_always_calls_the_error_handler() {
     for (extension, offset) in [("sst", 5), ("blob", 500)] {
         let dir = tempdir().unwrap();
         write_and_close(dir.path());
@@ -191,7 +191,7 @@ fn a_read_that_meets_damage_reports_it_whatever_its_caller_does() {
 }
 
 #[test]
-fn a_power_loss_among_large_values_leaves_whole_writes_although_a_blob_file_is_unfinished() {
+fn power_loss_with_an_unfinished_blob_file_leaves_only_complete_writes() {
     let original = tempdir().unwrap();
     write_and_close(original.path());
     let (log, blobs) = (newest_file(original.path(), "log"), fs::read(newest_file(original.path(), "blob")).unwrap());
@@ -217,7 +217,7 @@ fn value_of(index: u64) -> Vec<u8> {
 }
 
 #[test]
-fn damage_at_either_end_of_a_blob_file_costs_a_recovery_only_the_rows_there() {
+fn recovery_from_a_blob_file_with_a_damaged_end_loses_only_the_rows_there() {
     let (dir, mut set) = (tempdir().unwrap(), WriteSet::new());
     let (store, value) = (open(dir.path()).unwrap(), |key: u8| random_bytes(key.into(), 4_096));
     store.upgrade_format(Format::SIX).unwrap();
@@ -258,7 +258,7 @@ fn open_with_verifier(dir: &Path, every_s: u64) -> RocksStore {
 }
 
 #[test]
-fn verification_finds_damage_that_nobody_reads_and_only_marks_the_store() {
+fn verifier_finds_damage_in_unread_data_and_marks_the_store_without_failing() {
     let week = 604_800;
     for (name, offset, every_s) in [
         ("sst", 5, 1),
@@ -299,7 +299,7 @@ fn verification_finds_damage_that_nobody_reads_and_only_marks_the_store() {
 }
 
 #[test]
-fn damage_that_a_copy_meets_marks_the_store_and_is_not_fatal() {
+fn corruption_found_while_copying_marks_the_store_and_is_not_fatal() {
     let dir = tempdir().unwrap();
     write_and_close(dir.path());
     let file = newest_file(dir.path(), "blob");
@@ -313,7 +313,7 @@ fn damage_that_a_copy_meets_marks_the_store_and_is_not_fatal() {
 }
 
 #[test]
-fn verification_goes_on_after_a_restart() {
+fn verification_resumes_after_a_restart() {
     let dir = tempdir().unwrap();
     let (store, mut set) = (open(dir.path()).unwrap(), WriteSet::new());
     store.upgrade_format(Format::NEWEST).unwrap();
@@ -335,7 +335,7 @@ fn verification_goes_on_after_a_restart() {
 }
 
 #[test]
-fn wherever_a_crash_interrupts_setting_the_files_aside_all_rows_can_be_recovered_and_the_store_opens_empty() {
+fn interrupted_quarantine_keeps_all_rows_recoverable_and_the_store_opens_empty() {
     let original = tempdir().unwrap();
     write_and_close(original.path());
     let rows_in = |dir: &Path| {
@@ -363,7 +363,7 @@ fn wherever_a_crash_interrupts_setting_the_files_aside_all_rows_can_be_recovered
 }
 
 #[test]
-fn a_stand_in_has_all_rows_whatever_has_become_of_current() {
+fn working_copy_has_all_rows_even_if_the_current_file_is_corrupt() {
     let dir = tempdir().unwrap();
     write_and_close(dir.path());
     for text in ["", "\n", "MANIFEST-0", "\0\0\0\0"] {

@@ -40,7 +40,7 @@ pub fn newest_file(dir: &Path, extension: &str) -> PathBuf {
 }
 
 #[test]
-fn what_was_synced_survives_a_kill_and_a_close_syncs() {
+fn synced_writes_survive_a_kill_and_closing_syncs_the_rest() {
     let dir = tempdir().unwrap();
     let db = dir.path().join("db");
     let store = open(&db).unwrap();
@@ -55,7 +55,7 @@ fn what_was_synced_survives_a_kill_and_a_close_syncs() {
 }
 
 #[test]
-fn a_log_torn_at_any_byte_leaves_whole_writes_in_order() {
+fn wal_torn_at_any_byte_leaves_a_prefix_of_complete_writes() {
     let dir = tempdir().unwrap();
     let db = dir.path().join("db");
     let store = open(&db).unwrap();
@@ -78,7 +78,7 @@ fn a_log_torn_at_any_byte_leaves_whole_writes_in_order() {
 }
 
 #[test]
-fn a_page_that_a_power_loss_kept_from_the_disk_ends_the_log() {
+fn wal_is_truncated_at_the_first_page_lost_in_a_power_failure() {
     const PAGE: usize = 4 << 10;
     let dir = tempdir().unwrap();
     let db = dir.path().join("db");
@@ -123,7 +123,7 @@ fn record_offsets(log: &[u8]) -> Vec<usize> {
 }
 
 #[test]
-fn a_torn_end_of_the_older_of_two_logs_takes_the_younger_with_it() {
+fn newer_wal_is_discarded_if_the_older_one_is_torn() {
     const WRITES: usize = 120;
     const SWITCHED_AFTER: usize = 80;
     let dir = tempdir().unwrap();
@@ -165,7 +165,7 @@ fn a_torn_end_of_the_older_of_two_logs_takes_the_younger_with_it() {
 }
 
 #[test]
-fn an_older_log_that_lost_what_was_synced_is_refused() {
+fn open_fails_if_an_older_wal_lost_synced_data() {
     let dir = tempdir().unwrap();
     let db = dir.path().join("db");
     drop(open(&db).unwrap());
@@ -205,7 +205,7 @@ fn an_older_log_that_lost_what_was_synced_is_refused() {
 }
 
 #[test]
-fn damage_inside_the_log_is_refused() {
+fn open_fails_on_corruption_in_the_middle_of_the_wal() {
     let dir = tempdir().unwrap();
     let db = dir.path().join("db");
     let store = open(&db).unwrap();
@@ -224,7 +224,7 @@ fn damage_inside_the_log_is_refused() {
 }
 
 #[test]
-fn a_missing_or_damaged_table_file_is_refused_by_name() {
+fn missing_or_damaged_table_file_is_named_in_the_error() {
     let dir = tempdir().unwrap();
     let db = dir.path().join("db");
     // With small memtables, a few writes are enough to produce table files.
@@ -258,7 +258,7 @@ fn a_missing_or_damaged_table_file_is_refused_by_name() {
 }
 
 #[test]
-fn a_directory_without_its_current_file_is_not_taken_for_an_empty_one() {
+fn directory_without_its_current_file_is_not_treated_as_empty() {
     let dir = tempdir().unwrap();
     let store = open(dir.path()).unwrap();
     append(&store, 1);
@@ -270,7 +270,7 @@ fn a_directory_without_its_current_file_is_not_taken_for_an_empty_one() {
 }
 
 #[test]
-fn a_directory_in_use_and_one_that_cannot_be_are_named() {
+fn locked_or_invalid_data_directory_is_named_in_the_error() {
     let dir = tempdir().unwrap();
     let _first = open(dir.path()).unwrap();
     let error = open(dir.path()).err().expect("one process at a time");
@@ -284,7 +284,7 @@ fn a_directory_in_use_and_one_that_cannot_be_are_named() {
 }
 
 #[test]
-fn stats_count_what_was_done() {
+fn stats_count_writes_syncs_and_rows() {
     let dir = tempdir().unwrap();
     let store: Arc<dyn Store> = Arc::new(open(dir.path()).unwrap());
     (0..5).for_each(|index| append(&*store, index));

@@ -46,7 +46,7 @@ fn fails_without_damage<S>(begin: impl FnOnce(&Path) -> S, end: impl FnOnce(S)) 
 }
 
 #[test]
-fn a_lack_of_descriptors_at_any_step_is_no_damage() {
+fn running_out_of_file_descriptors_is_not_reported_as_corruption() {
     if rerun_through(&["prlimit", "--nofile=256"]) {
         return;
     }
@@ -60,7 +60,7 @@ fn a_lack_of_descriptors_at_any_step_is_no_damage() {
 }
 
 #[test]
-fn a_file_that_may_not_be_read_is_no_damage() {
+fn permission_error_is_not_reported_as_corruption() {
     // Drop root's capabilities, because root can read a file regardless of its permissions.
     let without_privileges = ["setpriv", "--bounding-set=-dac_override,-dac_read_search", "--inh-caps=-all"];
     if rustix::process::geteuid().is_root() && rerun_through(&without_privileges) {

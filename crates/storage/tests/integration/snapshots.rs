@@ -60,7 +60,7 @@ fn count_stored_rows(store: &dyn Store, family: Family) -> usize {
 }
 
 #[test]
-fn a_state_that_travels_as_a_snapshot_arrives_equal_on_every_store() {
+fn snapshot_round_trip_preserves_the_state_on_every_store() {
     for source in disks::each() {
         let mut sender = filled_state(&source.store, 3000, b"at 3000");
         let sent = chunks(&mut sender);
@@ -86,7 +86,7 @@ fn a_state_that_travels_as_a_snapshot_arrives_equal_on_every_store() {
 }
 
 #[test]
-fn a_crash_at_any_step_of_an_install_leaves_the_old_state_or_the_new_one() {
+fn crash_at_any_step_of_a_snapshot_install_leaves_the_old_state_or_the_new_one() {
     let mut sender = filled_state(&(Arc::new(MemoryStore::new()) as Arc<dyn Store>), 3000, b"new");
     let (pieces, new_hash) = (chunks(&mut sender), hash(&mut sender));
     let base = MemoryStore::new();
@@ -122,7 +122,7 @@ fn a_crash_at_any_step_of_an_install_leaves_the_old_state_or_the_new_one() {
 }
 
 #[test]
-fn an_abandoned_install_leaves_nothing_and_never_mixes_into_the_next_one() {
+fn abandoned_snapshot_install_is_deleted_and_does_not_affect_the_next_one() {
     for disk in disks::each() {
         let large = chunks(&mut filled_state(&(Arc::new(MemoryStore::new()) as Arc<dyn Store>), 3000, b"large"));
         let small = chunks(&mut filled_state(&(Arc::new(MemoryStore::new()) as Arc<dyn Store>), 5, b"small"));
@@ -145,7 +145,7 @@ fn an_abandoned_install_leaves_nothing_and_never_mixes_into_the_next_one() {
 }
 
 #[test]
-fn every_damaged_byte_and_every_missing_one_is_noticed() {
+fn snapshot_install_detects_every_corrupt_or_missing_byte() {
     let good = small(SHARD);
     let mut state = ShardState::open(Arc::new(MemoryStore::new()), SHARD).unwrap();
     let mut refused = |pieces: &[Bytes]| {
@@ -172,7 +172,7 @@ fn every_damaged_byte_and_every_missing_one_is_noticed() {
 }
 
 #[test]
-fn a_disk_without_room_refuses_a_snapshot() {
+fn snapshot_install_fails_without_enough_free_space() {
     let mut state = filled_state(&(Arc::new(MemoryStore::new()) as Arc<dyn Store>), 3000, b"applied");
     let pieces = chunks(&mut state);
     let [_, disk] = disks::each();
@@ -186,7 +186,7 @@ fn a_disk_without_room_refuses_a_snapshot() {
 /// Pins a snapshot's bytes in backups and between nodes. If they change, the format has changed and needs a new
 /// version.
 #[test]
-fn the_snapshot_format_is_pinned() {
+fn snapshot_encoding_matches_the_golden_file() {
     let bytes = small(SHARD).concat();
     let hex: String =
         bytes.chunks(16).map(|line| line.iter().map(|b| format!("{b:02x}")).collect::<String>() + "\n").collect();
@@ -194,7 +194,7 @@ fn the_snapshot_format_is_pinned() {
 }
 
 #[test]
-fn logs_of_shards_do_not_touch_each_other() {
+fn deleting_one_shards_log_leaves_the_other_shards_logs_intact() {
     for disk in disks::each() {
         let mut set = onceward_storage::WriteSet::new();
         for shard in [2, 3, 4] {

@@ -64,7 +64,7 @@ fn wait_for(mut holds: impl FnMut() -> bool) {
 }
 
 #[test]
-fn the_space_of_deleted_rows_comes_back_whatever_their_size_and_whichever_stay() {
+fn space_of_deleted_rows_is_reclaimed_for_any_row_size_and_deletion_pattern() {
     let case = |format, row_bytes: u64, kept_one_in: u64, restarts: bool| {
         let (dir, numbers) = (tempdir().unwrap(), 0..16 * MIB / row_bytes);
         let (dir, is_kept) = (dir.path(), |number: &u64| number % kept_one_in == kept_one_in - 1);
@@ -98,7 +98,7 @@ fn the_space_of_deleted_rows_comes_back_whatever_their_size_and_whichever_stay()
 }
 
 #[test]
-fn table_files_of_several_steps_are_freed_to_their_end() {
+fn reclaiming_completes_when_it_needs_several_compaction_steps() {
     let (dir, row, numbers) = (tempdir().unwrap(), random_bytes(0, MIB), 0..3 * RECLAIM_BYTES as u64 / MIB);
     let store = open(dir.path(), Format::FIVE);
     change(&store, numbers.clone().map(|number| (number.to_be_bytes().to_vec(), Some(row.clone()))));
@@ -108,7 +108,7 @@ fn table_files_of_several_steps_are_freed_to_their_end() {
 }
 
 #[test]
-fn what_a_view_has_kept_comes_back_when_it_ends() {
+fn space_pinned_by_a_view_is_reclaimed_after_the_view_is_dropped() {
     let dir = tempdir().unwrap();
     let store = open(dir.path(), Format::SIX);
     change(&store, (0..2_000).map(|number| (key(1, number), Some(random_bytes(number, 8_000)))));
@@ -122,7 +122,7 @@ fn what_a_view_has_kept_comes_back_when_it_ends() {
 }
 
 #[test]
-fn rows_that_change_while_their_files_are_emptied_keep_their_last_values() {
+fn rows_updated_during_blob_garbage_collection_keep_their_latest_values() {
     let dir = tempdir().unwrap();
     let (store, mut model) = (open(dir.path(), Format::SIX), BTreeMap::new());
     let mut apply = |rows: Vec<_>| {
@@ -148,7 +148,7 @@ fn rows_that_change_while_their_files_are_emptied_keep_their_last_values() {
 }
 
 #[test]
-fn a_quiet_shard_keeps_no_purged_entries_of_a_busy_one_on_disk() {
+fn purged_log_entries_are_reclaimed_even_if_they_share_files_with_another_shard() {
     let (dir, mut set) = (tempdir().unwrap(), WriteSet::new());
     let store = open(dir.path(), Format::SIX);
     for index in 0..200 {
@@ -171,7 +171,7 @@ fn a_quiet_shard_keeps_no_purged_entries_of_a_busy_one_on_disk() {
 }
 
 #[test]
-fn the_size_of_a_shard_includes_its_large_values_and_a_store_without_garbage_is_left_alone() {
+fn shard_size_includes_blob_files_and_a_store_without_garbage_is_not_rewritten() {
     let dir = tempdir().unwrap();
     let store = open(dir.path(), Format::SIX);
     let row = |shard, number, bytes| (key(shard, number), Some(random_bytes(number, bytes)));
@@ -196,7 +196,7 @@ fn the_size_of_a_shard_includes_its_large_values_and_a_store_without_garbage_is_
 }
 
 #[test]
-fn large_values_that_come_uncompressed_are_compressed_and_can_be_moved() {
+fn blob_values_are_compressed_and_survive_garbage_collection() {
     let (dir, value) = (tempdir().unwrap(), |number| random_bytes(number, 4_000).repeat(4));
     let store = open(dir.path(), Format::SIX);
     change(&store, (0..2_000).map(|number| (key(1, number), Some(value(number)))));
@@ -208,7 +208,7 @@ fn large_values_that_come_uncompressed_are_compressed_and_can_be_moved() {
 }
 
 #[test]
-fn values_of_an_older_format_stay_compressed_when_a_compaction_moves_them() {
+fn values_of_an_older_format_stay_compressed_when_moved_to_blob_files() {
     for restarts in [false, true] {
         let dir = tempdir().unwrap();
         let mut store = open(dir.path(), Format::FIVE);
@@ -235,7 +235,7 @@ fn values_of_an_older_format_stay_compressed_when_a_compaction_moves_them() {
 }
 
 #[test]
-fn a_damaged_blob_file_goes_with_its_last_row() {
+fn damaged_blob_file_is_removed_when_its_last_row_is_deleted() {
     let dir = tempdir().unwrap();
     let store = open(dir.path(), Format::SIX);
     change(&store, (0..1_000).map(|number| (key(1, number), Some(random_bytes(number, 8_000)))));

@@ -164,7 +164,7 @@ fn runner(cases: u32) -> TestRunner {
 }
 
 #[test]
-fn a_state_reads_like_a_sorted_map_and_restarts_at_its_last_flush() {
+fn shard_state_behaves_like_a_sorted_map_and_restarts_at_its_last_flush() {
     for disk in disks::each() {
         let shards = AtomicU16::new(0);
         let mut runner = runner(if disk.name == "memory" { 512 } else { 128 });
@@ -236,7 +236,7 @@ fn assert_scans_back(state: &impl ReadRows, model: &Model, limit: usize) {
 }
 
 #[test]
-fn a_scan_back_is_the_scan_turned_round_wherever_the_rows_lie() {
+fn backward_scan_is_the_reverse_of_a_forward_scan_for_flushed_and_unflushed_rows() {
     for disk in disks::each() {
         let shards = AtomicU16::new(1);
         let steps = (changes(), changes(), changes(), 0..4usize);
@@ -282,7 +282,7 @@ fn assert_gets(rows: &impl ReadRows, model: &Model, known: &BTreeSet<(Table, Vec
 }
 
 #[test]
-fn a_view_stays_as_it_was_whatever_is_applied_and_written_since() {
+fn view_is_unaffected_by_later_applies_and_flushes() {
     for disk in disks::each() {
         let shards = AtomicU16::new(1);
         let written = prop::sample::select(vec![
@@ -328,7 +328,7 @@ fn a_view_stays_as_it_was_whatever_is_applied_and_written_since() {
 }
 
 #[test]
-fn a_scan_goes_on_behind_a_page_full_of_deleted_rows() {
+fn scan_continues_past_a_page_of_deleted_rows() {
     for disk in disks::each() {
         let mut state = ShardState::open(Arc::clone(&disk.store), ShardId(1)).unwrap();
         let key = |number: u32| Bytes::copy_from_slice(&number.to_be_bytes());
@@ -349,7 +349,7 @@ fn a_scan_goes_on_behind_a_page_full_of_deleted_rows() {
 }
 
 #[test]
-fn a_scan_goes_on_behind_a_page_full_of_bytes() {
+fn scan_continues_after_a_page_reaches_its_byte_limit() {
     for disk in disks::each() {
         let mut state = ShardState::open(Arc::clone(&disk.store), ShardId(1)).unwrap();
         let rows: Vec<Row> = (0..10u8).map(|n| (Bytes::from(vec![n]), Bytes::from(vec![n; 400 << 10]))).collect();
@@ -382,7 +382,7 @@ fn rows_and_applied_position_survive_a_crash_together_or_not_at_all() {
 }
 
 #[test]
-fn the_hash_tells_rows_apart_and_nothing_else() {
+fn state_hash_depends_only_on_the_rows() {
     for disk in disks::each() {
         let hash = |shard: u16, rows: &[(Table, &'static str, &'static str)]| {
             let mut state = ShardState::open(Arc::clone(&disk.store), ShardId(shard)).unwrap();
@@ -401,7 +401,7 @@ fn the_hash_tells_rows_apart_and_nothing_else() {
 }
 
 #[test]
-fn a_frozen_state_stays_as_it_was() {
+fn frozen_state_is_unaffected_by_later_writes() {
     for disk in disks::each() {
         let mut state = ShardState::open(Arc::clone(&disk.store), ShardId(1)).unwrap();
         state.put(Table::State, Bytes::from_static(b"a"), Bytes::from_static(b"1"));
@@ -419,7 +419,7 @@ fn a_frozen_state_stays_as_it_was() {
 }
 
 #[test]
-fn a_damaged_head_row_is_refused_and_names_the_shard() {
+fn corrupt_state_head_fails_the_open_and_the_error_names_the_shard() {
     let store: Arc<dyn Store> = Arc::new(MemoryStore::new());
     let mut set = WriteSet::new();
     // The key of shard 7's state head, as `key_encoding_matches_the_golden_bytes` lays it out.

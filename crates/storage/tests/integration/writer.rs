@@ -100,7 +100,7 @@ fn writes_and_callbacks_keep_the_order_of_submission() {
 }
 
 #[test]
-fn a_round_is_bounded_in_bytes() {
+fn group_commit_batch_is_limited_in_bytes() {
     let writer = LogWriter::start(Arc::new(MemoryStore::new()), no_error());
     let release = block_writer(&writer);
     let megabyte = vec![0; 1 << 20];
@@ -113,7 +113,7 @@ fn a_round_is_bounded_in_bytes() {
 }
 
 #[test]
-fn the_first_error_stops_the_writer_for_good_and_is_told_once() {
+fn first_error_stops_the_writer_permanently_and_is_reported_once() {
     let store = MemoryStore::new();
     let fatal = Arc::new(AtomicUsize::new(0));
     let on_fatal = {
@@ -141,7 +141,7 @@ fn the_first_error_stops_the_writer_for_good_and_is_told_once() {
 }
 
 #[test]
-fn a_stop_makes_everything_durable_and_later_writes_are_told_so() {
+fn stop_syncs_queued_writes_and_later_writes_fail() {
     let store = MemoryStore::new();
     let writer = LogWriter::start(Arc::new(store.clone()), no_error());
     writer.submit(LogWrite { set: entry(1, 1, b"unsynced"), synced: false, done: None });
@@ -154,7 +154,7 @@ fn a_stop_makes_everything_durable_and_later_writes_are_told_so() {
 }
 
 #[test]
-fn the_last_handle_to_go_waits_until_everything_is_durable_and_the_store_is_let_go() {
+fn dropping_the_last_writer_handle_syncs_and_releases_the_store() {
     let disk = MemoryStore::new();
     let store: Arc<dyn Store> = Arc::new(disk.clone());
     let writer = LogWriter::start(Arc::clone(&store), no_error());
@@ -180,7 +180,7 @@ fn the_last_handle_to_go_waits_until_everything_is_durable_and_the_store_is_let_
 }
 
 #[test]
-fn a_panicking_callback_is_fatal_and_leaves_nobody_waiting() {
+fn panicking_callback_is_fatal_and_fails_the_pending_writes() {
     let (sender, fatal) = channel();
     let sender = Mutex::new(sender);
     let on_fatal = Arc::new(move |error| sender.lock().unwrap().send(error).unwrap());
@@ -196,7 +196,7 @@ fn a_panicking_callback_is_fatal_and_leaves_nobody_waiting() {
 }
 
 #[test]
-fn a_writer_without_a_thread_writes_and_syncs_when_it_is_told_to() {
+fn stepwise_writer_writes_and_syncs_only_when_stepped() {
     let store = MemoryStore::new();
     let queued = Arc::new(AtomicUsize::new(0));
     let on_queued = {
