@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_clock_counts_microseconds_and_belongs_to_no_boot() {
+    fn portable_clock_counts_microseconds_and_has_no_boot_id() {
         let (outer, start_us) = (std::time::Instant::now(), monotonic_us());
         thread::sleep(Duration::from_millis(5));
         let passed_us = u128::from(monotonic_us() - start_us);
@@ -56,7 +56,7 @@ mod tests {
     }
 
     #[test]
-    fn the_process_keeps_its_priority() {
+    fn lowering_the_thread_priority_does_not_change_the_process_priority() {
         let before = getpriority_process(None);
         lower_thread_priority();
         assert_eq!(getpriority_process(None), before);
