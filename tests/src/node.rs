@@ -247,7 +247,7 @@ fn ends_with_closing(log: &str) -> bool {
 }
 
 #[test]
-fn only_lines_of_earlier_events_may_follow_the_closing_of_the_store() {
+fn clean_shutdown_allows_only_older_log_lines_after_the_store_closes() {
     let closing = "2026-01-01T00:00:02Z  INFO closing the data directory\n";
     for (after, is_closed) in [
         ("", true),

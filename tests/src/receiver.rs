@@ -403,7 +403,7 @@ mod tests {
     }
 
     #[test]
-    fn a_signature_from_long_ago_is_right_but_for_its_time_and_of_other_bytes_it_is_wrong() {
+    fn signature_check_can_ignore_an_old_timestamp_but_not_a_changed_body() {
         const SECRET: &str = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw";
         let signature = Webhook::new(SECRET).unwrap().sign("msg_1", 1_000, b"{}").unwrap();
         let mut headers = HeaderMap::new();
@@ -417,7 +417,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn it_behaves_as_scripted_keeps_what_came_and_comes_back_on_its_port() {
+    async fn receiver_follows_its_script_records_deliveries_and_restarts_on_its_port() {
         let mut receiver = Receiver::start().await;
         receiver.script("/a", [Behaviour::Answer(500), Behaviour::Slow(Duration::from_millis(10), 204)]);
         for status in [500, 204, 204] {

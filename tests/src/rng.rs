@@ -59,7 +59,7 @@ mod tests {
     use super::SeededRng;
 
     #[test]
-    fn a_seed_draws_the_same_for_ever_and_names_draw_apart() {
+    fn same_seed_and_name_repeat_their_numbers_and_others_differ() {
         let of = |seed, name| {
             let mut draw = SeededRng::new(seed, name);
             [draw.next_u64(), draw.next_u64()]

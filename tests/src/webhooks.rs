@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn the_judge_accepts_a_whole_history_and_rejects_each_broken_one() {
+    fn delivery_check_accepts_a_complete_history_and_rejects_broken_ones() {
         let (one, two) = (delivery("msg_1", 1, "{}"), delivery("msg_2", 2, "{}"));
         let whole = [two.clone(), one.clone(), two.clone()];
         let accepted = [message("msg_1"), message("msg_2")];

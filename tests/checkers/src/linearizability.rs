@@ -239,19 +239,19 @@ mod tests {
     use Access::{Increase, Read, Write};
 
     #[test]
-    fn calls_under_way_at_once_take_effect_in_any_order() {
+    fn concurrent_calls_take_effect_in_any_order() {
         let history = [span(0, 9, Write(1)), span(1, 8, Write(2)), span(10, 11, Read(1)), span(12, 13, Read(1))];
         assert_eq!(check_linearizable(&Register, &history), Linearizability::Linearizable);
     }
 
     #[test]
-    fn a_read_that_goes_back_is_told() {
+    fn stale_read_is_reported_as_a_violation() {
         let history = [span(0, 9, Write(1)), span(1, 2, Read(1)), span(3, 4, Read(0))];
         assert_eq!(check_linearizable(&Register, &history), Linearizability::Violated(2));
     }
 
     #[test]
-    fn a_call_of_unknown_outcome_takes_effect_late_or_never_but_once() {
+    fn call_with_unknown_outcome_may_apply_late_but_at_most_once() {
         let history =
             |last| [span(0, None, Write(1)), span(1, 2, Read(0)), span(3, 4, Write(2)), span(5, 6, Read(last))];
         assert_eq!(check_linearizable(&Register, &history(1)), Linearizability::Linearizable);
@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn too_many_calls_under_way_are_undecided() {
+    fn too_many_concurrent_calls_leave_the_result_undecided() {
         let history: Vec<_> = (0..200).map(|_| span(0, None, Write(1))).collect();
         assert_eq!(check_linearizable(&Register, &history), Linearizability::Undecided);
     }
@@ -315,7 +315,7 @@ mod tests {
         #![proptest_config(ProptestConfig { cases: 2_000, ..ProptestConfig::default() })]
 
         #[test]
-        fn the_judgement_is_that_of_trying_all_orders(spans in prop::collection::vec(any_span(), 0..7)) {
+        fn result_matches_a_brute_force_search(spans in prop::collection::vec(any_span(), 0..7)) {
             let expected = is_linearizable(0, &spans.iter().collect::<Vec<_>>());
             prop_assert_eq!(check_linearizable(&Register, &spans) == Linearizability::Linearizable, expected);
         }

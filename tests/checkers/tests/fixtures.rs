@@ -267,7 +267,7 @@ fn broken_histories_are_rejected() {
 }
 
 #[test]
-fn their_correct_twins_are_accepted() {
+fn corrected_histories_are_accepted() {
     for (name, _) in FIXTURES {
         for verdict in check_history(name, "correct") {
             assert!(verdict.holds(), "{name}: {} says {:#?}", verdict.promise, verdict.violations);
@@ -276,7 +276,7 @@ fn their_correct_twins_are_accepted() {
 }
 
 #[test]
-fn twins_differ_in_one_line() {
+fn broken_and_corrected_fixtures_differ_in_one_line() {
     for (name, _) in FIXTURES {
         let (broken, correct) = (text(name, "broken"), text(name, "correct"));
         assert_eq!(broken.lines().count(), correct.lines().count(), "{name}");
@@ -285,7 +285,7 @@ fn twins_differ_in_one_line() {
 }
 
 #[test]
-fn every_promise_is_tested_by_a_correct_fixture() {
+fn every_guarantee_is_tested_by_a_correct_fixture() {
     for checker in all() {
         let promise = checker.promise().to_lowercase() + "-";
         let mut fixtures = FIXTURES.iter().filter(|(name, _)| name.starts_with(&promise));
@@ -305,7 +305,7 @@ fn every_fixture_is_listed() {
 }
 
 #[test]
-fn a_saturated_machine_makes_a_missed_time_inconclusive_and_excuses_nothing_else() {
+fn cpu_saturation_makes_only_missed_deadlines_inconclusive() {
     let read = |name: &str| History::read(text(name, "broken").as_bytes()).unwrap();
     let is_excused = |history: History, until_us| {
         let verdicts = onceward_checkers::check_history(&History {

@@ -30,14 +30,14 @@ fn a_history_reads_back_as_it_was_written() {
 }
 
 #[test]
-fn a_line_that_was_being_written_when_the_recorder_died_is_left_out() {
+fn truncated_last_line_is_ignored() {
     let text = fixture("g8-states.correct.jsonl");
     let torn = &text[..text.len() - 20];
     assert_eq!(history(torn).state_hashes.len(), history(&text).state_hashes.len() - 1);
 }
 
 #[test]
-fn a_line_that_is_no_record_is_named() {
+fn parse_error_names_the_line_number() {
     let text = fixture("g8-states.correct.jsonl").replacen("\n", "\n?\n", 1);
     let error = History::read(text.as_bytes()).unwrap_err();
     assert!(error.to_string().starts_with("line 2: "), "{error}");
@@ -52,12 +52,12 @@ fn with_nemesis(from_us: u64, until_us: u64, count: u64) -> History {
 }
 
 #[test]
-fn a_run_whose_nemesis_bit_was_exercised() {
+fn run_with_an_effective_nemesis_has_no_coverage_gaps() {
     assert_eq!(coverage_gaps(&with_nemesis(0, 2_000_000, 3)), Vec::<String>::new());
 }
 
 #[test]
-fn a_run_that_proves_nothing_says_why() {
+fn run_without_calls_or_nemesis_effects_reports_coverage_gaps() {
     let nothing = coverage_gaps(&History::default());
     assert_eq!(nothing, ["no call was answered"]);
     let toothless = coverage_gaps(&with_nemesis(0, 2_000_000, 0));

@@ -291,7 +291,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_name_is_used_more_often_than_it_may_be() {
+    fn rotation_retires_a_key_before_it_exceeds_its_uses() {
         let (rotation, mut rng) = (KeyRotation::new("k", 3, 10), SeededRng::new(1, "rotation"));
         let mut used: BTreeMap<u64, u64> = BTreeMap::new();
         for _ in 0..1_000 {

@@ -519,7 +519,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_fault_has_a_run_of_at_most_a_minute_and_a_promise_that_it_breaks() {
+    fn every_mutation_runs_at_most_a_minute_and_names_a_violated_guarantee() {
         for mutation in MUTATIONS {
             let options = mutation.options(Path::new("out"), true);
             assert!(options.time <= Duration::from_secs(60) && !mutation.guarantees.is_empty(), "{mutation:?}");

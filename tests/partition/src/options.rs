@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_time_is_from_a_second_to_a_week() {
+    fn duration_must_be_between_a_second_and_a_week() {
         assert_eq!(duration("90s"), Ok(Duration::from_secs(90)));
         assert_eq!(duration("168h"), Ok(TIME_MAX));
         for refused in ["", "s", "10", "0s", "-1s", "1.5h", "169h", "5124095576030432h", "99999999999999999999s"] {

@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_processors_that_the_run_may_use_count() {
+    fn ticks_count_only_cpus_in_the_affinity_mask() {
         let stat = "cpu  9 9 9 9 9 9 9 9 0 0\ncpu0 0 0 0 900 0 0 0 0 0 0\ncpu1 50 1 20 4 2 0 3 20 7 0\nintr 5 1\n";
         assert_eq!(ticks(stat, |cpu| cpu == 1), Ticks { idle: 6, all: 100 });
     }

@@ -614,7 +614,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_flow_suffers_what_all_layers_ask_for_until_each_of_them_is_lifted() {
+    fn flow_combines_the_conditions_of_all_active_layers() {
         let (flow, ms) = (Flow::between_nodes(1, 2), Duration::from_millis);
         let slow =
             |delay_ms, rate| LinkCondition { delay: ms(delay_ms), bytes_per_s: rate, ..LinkCondition::default() };

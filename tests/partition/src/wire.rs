@@ -504,7 +504,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_is_classed_by_the_contract_alone() {
+    fn responses_map_to_outcomes_as_the_api_contract_says() {
         let answered = |reply| CallOutcome::Answered { reply };
         let unexpected = |status, body: &str| CallOutcome::Unexpected { status, body: body.into() };
         let policy = ClientCall::GetPolicy { policy: "p".into() };
@@ -528,7 +528,7 @@ mod tests {
     }
 
     #[test]
-    fn the_search_for_a_blocker_ends_when_it_is_found_or_the_list_is_done() {
+    fn paging_for_a_blocking_message_stops_when_found_or_at_the_last_page() {
         let call = ClientCall::GetBlocker { app: "shop".into(), endpoint: ORDERED.into(), iterator: None };
         for (blocking, done, event_id, next) in
             [(true, false, Some("e"), None), (false, false, None, Some("msg_1")), (false, true, None, None)]

@@ -29,7 +29,7 @@ fn history(seed: &str, logged: Option<&str>) -> Vec<u8> {
 }
 
 #[test]
-fn a_seed_leaves_the_same_history_every_time_whatever_is_logged() {
+fn same_seed_gives_the_same_history_at_any_log_level() {
     for seed in ["3", "4"] {
         let first = history(seed, None);
         for logged in [None, Some("info")] {
@@ -54,7 +54,7 @@ fn in_each_seed_a_node_heals_itself_while_others_fail() {
 }
 
 #[test]
-fn seeds_are_clean_and_together_show_every_promise_and_every_nemesis() {
+fn seeds_pass_and_together_cover_every_guarantee_and_nemesis() {
     let out = tempfile::tempdir().expect("a directory can be made");
     let output = simulate(&["--seeds", if is_long() { "200" } else { "40" }], out.path(), None);
     let text = text(&output);

@@ -67,7 +67,7 @@ async fn leave_unlogged(cluster: &Cluster, policy: &str) -> Result<Vec<String>, 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn checks_are_answered_from_memory_at_every_door_and_counted_exactly() {
+async fn checks_are_answered_from_memory_by_every_front_end_and_counted_exactly() {
     let ports = [free_port(), free_port(), free_port()];
     let mut cluster = listening(Cluster::builder().data_shards(3).with_gates(), &ports).start().await;
     attempt("first checks", &cluster.apis(), async |n| first_checks(&cluster, &format!("first-{n}")).await).await;

@@ -89,6 +89,6 @@ pub async fn left(api: &ApiClient, policy: &str, key: &str) -> Result<u64, Strin
 
 #[tokio::test]
 #[should_panic(expected = "no disturbance explains this")]
-async fn a_step_that_fails_only_once_fails_its_test_without_evidence() {
+async fn failed_step_is_not_retried_without_evidence_of_a_disturbance() {
     attempt("a step", &[], async |number| same(number, 1)).await;
 }

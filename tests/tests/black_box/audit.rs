@@ -81,7 +81,7 @@ async fn call(api: &ApiClient, token: &str, method: &str, path: &str, body: &str
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_change_and_every_read_of_a_secret_is_recorded_with_its_caller_and_without_the_secret() {
+async fn changes_and_secret_reads_are_audited_with_their_caller_and_without_the_secret() {
     let tokens = [
         json!({ "name": "operator", "secret": OPERATOR, "role": "admin" }),
         json!({ "name": "monitor", "secret": "the-secret-of-monitor", "rights": ["metrics"] }),
@@ -210,7 +210,7 @@ async fn every_change_and_every_read_of_a_secret_is_recorded_with_its_caller_and
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_killed_node_leaves_a_trace_and_calls_go_on_while_the_system_shard_has_no_quorum() {
+async fn killed_nodes_calls_are_audited_and_calls_continue_without_a_system_shard_quorum() {
     let builder = Cluster::builder().nodes(5).data_shards(4);
     let mut cluster = builder.set("webhooks.allow_private", vec!["127.0.0.0/8".to_owned()]).start().await;
     let killed = cluster.voters(0)[..2].to_vec();
@@ -257,7 +257,7 @@ async fn a_killed_node_leaves_a_trace_and_calls_go_on_while_the_system_shard_has
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn before_the_rise_events_go_to_the_log_of_the_node() {
+async fn audit_events_go_to_the_nodes_own_log_before_the_format_upgrade() {
     let mut cluster = Cluster::builder().nodes(1).data_shards(1).set("node.max_format", 2).start().await;
     let api = cluster.api(1);
     let answer = call(&api, "", "POST", "/console/keys/free", "account=shop%0Aforged%1B&key=k", "").await;

@@ -72,7 +72,7 @@ impl Drop for BackupProcess {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_backup_has_the_rows_of_the_cluster_and_outlasts_kills() {
+async fn backup_matches_the_clusters_rows_and_survives_killed_processes() {
     let builder = Cluster::builder().data_shards(1).set("webhooks.allow_private", vec!["127.0.0.0/8".to_owned()]);
     let mut cluster = builder.set("backup.bytes_per_s", 1 << 20).start().await;
     let (api, place) = (cluster.api(1), cluster.dir().join("backups"));
@@ -130,7 +130,7 @@ async fn a_backup_has_the_rows_of_the_cluster_and_outlasts_kills() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_schedule_goes_on_past_a_broken_store_and_a_dead_node_and_keeps_so_many() {
+async fn scheduled_backups_survive_a_broken_store_and_a_dead_node_and_prune_old_ones() {
     let dir = tempfile::tempdir().unwrap();
     let (place, broken) = (dir.path().join("backups"), dir.path().join("file"));
     fs::write(&broken, "").unwrap();
@@ -171,7 +171,7 @@ async fn the_schedule_goes_on_past_a_broken_store_and_a_dead_node_and_keeps_so_m
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_backup_is_refused_with_the_cause_and_works_once_that_is_gone() {
+async fn refused_backup_names_the_cause_and_works_once_it_is_fixed() {
     let token = |name: &str, rights: &[&str]| {
         let token = json!({ "name": name, "secret": format!("the-secret-of-{name}"), "rights": rights });
         toml::Value::try_from(token).unwrap()

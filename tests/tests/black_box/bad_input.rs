@@ -362,7 +362,7 @@ fn other_routes() -> Vec<InvalidRequest> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_wrong_field_of_every_request_is_told_by_name_and_changes_no_shard() {
+async fn every_invalid_field_is_reported_by_name_and_changes_no_shard() {
     let mut cluster = Cluster::builder().start().await;
     cluster.api(1).put_policy("p", fixed(10)).await.expect_status(201);
     cluster.api(1).check("p", "k").await.expect_status(200);
@@ -405,7 +405,7 @@ fn response_mismatch(row: &InvalidRequest, answer: &ApiResponse) -> Option<Strin
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_well_formed_and_cannot_be_done_takes_nothing() {
+async fn well_formed_but_impossible_checks_consume_no_tokens() {
     let cluster = Cluster::builder().start().await;
     let api = cluster.api(1);
     api.put_policy("p", fixed(10)).await.expect_status(201);
@@ -428,7 +428,7 @@ async fn what_is_well_formed_and_cannot_be_done_takes_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn broken_http_is_refused_and_the_node_serves_on() {
+async fn malformed_http_is_rejected_and_the_node_keeps_serving() {
     let cluster = Cluster::builder().nodes(1).start().await;
     cluster.api(1).put_policy("p", fixed(10)).await.expect_status(201);
     let address = cluster.api(1).url.strip_prefix("http://").unwrap().to_owned();

@@ -25,7 +25,7 @@ fn banned(answer: ApiResponse) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_ban_is_logged_before_its_refusal_and_further_requests_cost_no_entry() {
+async fn ban_is_durable_before_its_429_and_further_requests_write_no_log_entry() {
     let mut cluster = Cluster::builder().data_shards(2).start().await;
     let api = cluster.api(1);
     api.put_policy_until_in_force("login", login()).await;
@@ -93,7 +93,7 @@ async fn only_an_enforced_refusal_by_the_policy_itself_begins_a_ban() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_persons_ban_holds_against_memory_a_crash_an_edit_and_a_services_reset() {
+async fn manual_ban_overrides_the_leader_cache_and_survives_crash_edit_and_service_reset() {
     let mut cluster = Cluster::builder().data_shards(1).start().await;
     cluster.api(1).put_policy_until_in_force("api", plenty()).await;
     for api in cluster.apis() {
@@ -135,7 +135,7 @@ async fn bans_and_shadows_wait_for_the_end_of_the_upgrade() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_running_bans_are_listed_with_who_began_them_after_a_crash() {
+async fn active_bans_are_listed_with_their_origin_after_a_crash() {
     let mut cluster = Cluster::builder().data_shards(3).start().await;
     let api = cluster.api(1);
     api.put_policy_until_in_force("login", login()).await;

@@ -45,7 +45,7 @@ pub fn statuses(lines: &[Value]) -> Vec<u64> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_line_of_a_batch_is_what_its_request_gets_alone() {
+async fn batch_line_equals_the_response_to_the_same_request_sent_alone() {
     let cluster = Cluster::builder().set("http.reset_format", "delta").start().await;
     let api = cluster.api(1);
     let slots = json!({ "algorithm": "concurrency", "limit": 1, "timeout_ms": 2000 });
@@ -142,7 +142,7 @@ async fn batches_through_all_nodes_admit_exactly_the_limit_and_are_answered_from
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_frozen_leader_holds_up_only_its_own_lines_and_a_killed_one_leaves_none_out() {
+async fn a_frozen_leader_delays_only_its_own_batch_lines_and_a_killed_one_drops_none() {
     let mut cluster = Cluster::builder().start().await;
     cluster.api(1).put_policy("strict", fixed(1_000)).await.expect_status(201);
     cluster.api(1).put_policy("usual", json!({ "rate": "1000/min" })).await.expect_status(201);
@@ -191,7 +191,7 @@ async fn a_frozen_leader_holds_up_only_its_own_lines_and_a_killed_one_leaves_non
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_bound_token_is_refused_only_the_requests_that_are_not_its_own() {
+async fn account_bound_token_is_refused_only_the_batch_requests_of_other_accounts() {
     const SECRET: &str = "secret-of-ann-0123456789";
     let tokens = json!([
         { "name": "ann", "secret": SECRET, "rights": ["limits"], "account": "ann" },

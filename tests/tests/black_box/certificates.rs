@@ -49,7 +49,7 @@ async fn wait_healthy(cluster: &Cluster) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_port_takes_a_renewed_certificate_and_keeps_its_old_one_while_the_files_are_wrong() {
+async fn every_listener_reloads_a_renewed_certificate_and_keeps_the_old_one_if_files_are_invalid() {
     require!("openssl");
     let mut cluster = Cluster::builder().nodes(1).data_shards(1).prepare();
     let (authority, dir) = (test_ca(), cluster.dir().to_owned());
@@ -83,7 +83,7 @@ async fn every_port_takes_a_renewed_certificate_and_keeps_its_old_one_while_the_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_command_line_trusts_a_node_only_with_the_authority_that_signed_its_certificate() {
+async fn cli_trusts_a_node_only_with_the_ca_that_signed_its_certificate() {
     let mut cluster = Cluster::builder().nodes(1).data_shards(1).prepare();
     (1..=2).for_each(|node| drop(issue(cluster.dir(), node, &test_ca(), 2_100)));
     let tls = serde_json::json!({ "cert": file(&cluster, 1, "cert"), "key": file(&cluster, 1, "key") });
@@ -103,7 +103,7 @@ async fn the_command_line_trusts_a_node_only_with_the_authority_that_signed_its_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_restarts_after_the_certificates_were_renewed_is_let_in() {
+async fn node_restarted_after_certificate_renewal_rejoins_the_cluster() {
     let mut cluster = Cluster::builder().data_shards(1).set("peers.security", "mtls").prepare();
     let (first, dir) = (test_ca(), cluster.dir().to_owned());
     for node in 1..=3 {
@@ -128,7 +128,7 @@ async fn a_node_that_restarts_after_the_certificates_were_renewed_is_let_in() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_secret_of_the_peers_changes_node_by_node() {
+async fn peer_secret_can_be_rotated_with_a_rolling_restart() {
     const NEXT: &str = "the next secret of these nodes";
     const UNUSED: &str = "a secret that no node proves";
     let mut cluster = Cluster::builder().data_shards(1).start().await;

@@ -55,7 +55,7 @@ fn run(home: &Path, checkout: &str, command: &str) -> (bool, String) {
 }
 
 #[test]
-fn each_checkout_keeps_its_own_program_and_shares_its_build_with_cargo() {
+fn each_checkout_keeps_its_own_binary_and_shares_its_build_with_cargo() {
     let (home, names) = (tempfile::tempdir().unwrap(), ["first", "second one"]);
     for name in names {
         check_out(home.path(), name);
@@ -69,7 +69,7 @@ fn each_checkout_keeps_its_own_program_and_shares_its_build_with_cargo() {
 }
 
 #[test]
-fn a_run_installs_nothing_more_names_what_it_skipped_and_fails_if_it_ran_nothing() {
+fn test_script_installs_nothing_lists_skipped_tests_and_fails_if_none_ran() {
     let home = tempfile::tempdir().unwrap();
     check_out(home.path(), "clone");
     let (browser, flood) = ("keys_in_a_browser: skipped: no browser", "keys_in_a_flood: skipped: it needs --release");

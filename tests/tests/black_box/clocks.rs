@@ -11,7 +11,7 @@ use crate::{attempts::strict, item};
 const HOUR_S: i64 = 3600;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_wall_clock_moved_by_an_hour_either_way_changes_no_level_and_no_expiry() {
+async fn wall_clock_jump_of_an_hour_changes_no_bucket_level_and_no_expiry() {
     require!("faketime");
     let clocks = WallClocks::new();
     let mut cluster = clocks.start_cluster().await;
@@ -88,7 +88,7 @@ async fn a_reboot_with_one_wall_clock_an_hour_ahead_refills_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_reboot_of_a_bare_majority_refills_nothing_if_one_wall_clock_was_behind_and_the_other_is_ahead() {
+async fn reboot_of_a_bare_majority_with_skewed_wall_clocks_refills_nothing() {
     require!("faketime");
     let clocks = WallClocks::new();
     clocks.set(1, -HOUR_S);
@@ -112,7 +112,7 @@ async fn a_reboot_of_a_bare_majority_refills_nothing_if_one_wall_clock_was_behin
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn only_a_reboot_lets_the_wall_clocks_say_how_long_all_nodes_were_down() {
+async fn wall_clocks_measure_the_clusters_downtime_only_after_a_reboot() {
     require!("faketime");
     for nodes in [1, 3] {
         let clocks = WallClocks::new();
@@ -143,7 +143,7 @@ async fn only_a_reboot_lets_the_wall_clocks_say_how_long_all_nodes_were_down() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_wall_clock_moved_by_an_hour_either_way_ends_no_lease_and_forgets_no_completion() {
+async fn wall_clock_jump_of_an_hour_expires_no_lease_and_no_completed_key() {
     require!("faketime");
     let clocks = WallClocks::new();
     let mut cluster = clocks.start_cluster().await;
@@ -186,7 +186,7 @@ async fn a_wall_clock_moved_by_an_hour_either_way_ends_no_lease_and_forgets_no_c
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_replica_that_catches_up_from_old_entries_costs_its_shard_no_time() {
+async fn shard_clock_loses_no_time_when_a_replica_catches_up_from_old_entries() {
     const IDLE: Duration = Duration::from_secs(12);
     let scenario = async |catches_up_before_the_stop: bool| {
         let mut cluster = Cluster::builder().data_shards(1).start().await;

@@ -66,7 +66,7 @@ fn finish(process: Child) -> (i32, String) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn policies_keep_what_a_change_does_not_name() {
+async fn policy_set_keeps_the_fields_that_it_does_not_mention() {
     let cluster = Cluster::builder().nodes(1).data_shards(1).start().await;
     let shell = Shell::of(&cluster);
     let policies = [
@@ -108,7 +108,7 @@ async fn policies_keep_what_a_change_does_not_name() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_customer_gets_a_plan_reserves_and_settles() {
+async fn cli_assigns_a_plan_then_reserves_and_settles() {
     let cluster = Cluster::builder().nodes(1).data_shards(2).start().await;
     let shell = Shell::of(&cluster);
     // These periods don't end while the test runs.
@@ -177,7 +177,7 @@ fn yesterday() -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_import_says_what_it_stored_and_reads_what_the_list_prints() {
+async fn import_reports_what_it_stored_and_accepts_the_output_of_list() {
     let cluster = Cluster::builder().nodes(1).data_shards(2).start().await;
     let shell = Shell::of(&cluster);
     let calendar =
@@ -246,7 +246,7 @@ async fn an_import_says_what_it_stored_and_reads_what_the_list_prints() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_import_reads_what_spreadsheets_write_and_an_export_gives_them_no_formula() {
+async fn import_accepts_spreadsheet_csv_and_export_escapes_formulas() {
     let cluster = Cluster::builder().nodes(1).data_shards(1).start().await;
     let shell = Shell::of(&cluster);
     for name in ["daily", "copy"] {
@@ -283,7 +283,7 @@ async fn an_import_reads_what_spreadsheets_write_and_an_export_gives_them_no_for
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn text_stays_text_and_numbers_keep_their_digits() {
+async fn cli_escapes_control_characters_and_preserves_number_precision() {
     let cluster = Cluster::builder().nodes(1).data_shards(1).set("webhooks.allow_private", vec!["127.0.0.0/8"]);
     let cluster = cluster.start().await;
     let (shell, api, receiver) = (Shell::of(&cluster), cluster.api(1), Receiver::start().await);
@@ -310,7 +310,7 @@ async fn text_stays_text_and_numbers_keep_their_digits() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn options_take_what_is_printed_and_operators_find_what_waits_for_them() {
+async fn cli_options_accept_printed_values_and_lists_show_what_needs_attention() {
     let cluster = Cluster::builder().nodes(1).data_shards(3).set("webhooks.allow_private", vec!["127.0.0.0/8"]);
     let cluster = cluster.start().await;
     let (shell, api) = (Shell::of(&cluster), cluster.api(1));
@@ -345,7 +345,7 @@ async fn options_take_what_is_printed_and_operators_find_what_waits_for_them() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_import_stores_nothing_before_its_input_ends_and_outlasts_a_node() {
+async fn import_stores_nothing_until_its_input_ends_and_survives_a_node_failure() {
     let mut cluster = Cluster::builder().data_shards(3).start().await;
     let shell = Shell::of(&cluster);
     until("the policy is stored", WAIT_MAX, async || shell.run("policy set api 1/s --plan pro=9/s", "").0 == 0).await;
@@ -401,7 +401,7 @@ async fn a_gate_is_put_shown_explained_and_deleted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn event_types_are_managed_and_failed_messages_are_sent_again() {
+async fn cli_manages_event_types_and_resends_failed_messages() {
     let builder = Cluster::builder().nodes(1).data_shards(1).set("webhooks.allow_private", vec!["127.0.0.0/8"]);
     let cluster = builder.set("webhooks.retry_schedule_ms", Vec::<i64>::new()).start().await;
     let (shell, api, receiver) = (Shell::of(&cluster), cluster.api(1), Receiver::start().await);
@@ -455,7 +455,7 @@ async fn event_types_are_managed_and_failed_messages_are_sent_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restored_event_type_keeps_what_the_command_does_not_name() {
+async fn restored_event_type_keeps_the_fields_that_the_command_does_not_mention() {
     let cluster = Cluster::builder().nodes(1).data_shards(1).start().await;
     let (shell, api) = (Shell::of(&cluster), cluster.api(1));
     let mut expected = json!({

@@ -32,7 +32,7 @@ async fn a_person_finds_a_limited_key_changes_its_policy_and_can_use_every_page_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_person_sees_what_an_inbox_has_got_and_refused_and_resends_an_event() {
+async fn operator_sees_an_inboxs_accepted_and_rejected_events_and_resends_one() {
     require!(JAVASCRIPT, "chromium");
     let mut cluster = Cluster::builder().data_shards(1).with_gates().start().await;
     let mut script = Command::new("node");
@@ -42,7 +42,7 @@ async fn a_person_sees_what_an_inbox_has_got_and_refused_and_resends_an_event() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn overrides_warnings_and_failing_endpoints_can_be_read_on_any_screen() {
+async fn overrides_warnings_and_failing_endpoints_are_readable_on_any_screen_size() {
     require!(JAVASCRIPT, "chromium");
     let builder = Cluster::builder().nodes(1).data_shards(1).with_gates();
     let mut cluster = builder.set("webhooks.allow_private", vec!["127.0.0.0/8".to_owned()]).start().await;
@@ -62,7 +62,7 @@ async fn a_person_creates_policies_of_all_kinds_and_assigns_a_plan_whose_usage_t
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_audit_log_and_the_nodes_that_are_awaited_can_be_read_on_any_screen() {
+async fn the_audit_log_and_joining_nodes_are_readable_on_any_screen_size() {
     require!(JAVASCRIPT, "chromium");
     let builder = Cluster::builder().nodes(1).data_shards(1).set("node.zone", "west-1");
     let mut cluster = builder.set("webhooks.allow_private", vec!["127.0.0.0/8".to_owned()]).start().await;
@@ -72,7 +72,7 @@ async fn the_audit_log_and_the_nodes_that_are_awaited_can_be_read_on_any_screen(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_query_of_the_board_and_the_alerts_finds_data_in_a_real_prometheus() {
+async fn every_dashboard_and_alert_query_finds_data_in_a_real_prometheus() {
     require!(PYTHON, "prometheus");
     let dir = tempfile::tempdir().unwrap();
     issue(dir.path(), 1, &test_ca(), 2_100);
@@ -94,7 +94,7 @@ async fn browser_request(api: &ApiClient, token: &str, method: &str, path: &str,
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn only_tokens_with_the_right_open_the_console_and_no_other_site_can_use_it() {
+async fn only_tokens_with_permission_open_the_console_and_cross_site_requests_fail() {
     require!(JAVASCRIPT, "chromium");
     let token = |name: &str, rights: &[&str]| {
         let token = json!({ "name": name, "secret": format!("the-secret-of-{name}"), "rights": rights });
@@ -156,7 +156,7 @@ async fn only_tokens_with_the_right_open_the_console_and_no_other_site_can_use_i
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_node_shows_what_all_nodes_answered_also_after_one_has_died() {
+async fn every_node_shows_cluster_wide_check_statistics_even_after_a_node_dies() {
     let mut cluster = Cluster::builder().start().await;
     cluster.api(1).put_policy("login", fixed(1)).await.expect_status(201);
     let refuse = async |cluster: &Cluster, nodes: &[u16], key: &str| {
@@ -186,7 +186,7 @@ async fn every_node_shows_what_all_nodes_answered_also_after_one_has_died() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_endpoint_leaves_the_failing_ones_when_it_is_deleted_or_moved_or_answers_another_leader() {
+async fn endpoint_leaves_the_failing_list_when_deleted_moved_or_recovered_under_a_new_leader() {
     let mut cluster = Cluster::builder()
         .data_shards(1)
         .set("webhooks.allow_private", vec!["127.0.0.0/8".to_owned()])

@@ -128,7 +128,7 @@ fn recover(mut old: Cluster, id: &str, options: &[&str]) -> (Cluster, String) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_with_a_damaged_log_forms_no_majority_with_one_that_was_away() {
+async fn node_with_a_damaged_log_forms_no_majority_with_a_stale_node() {
     for damage in Damage::WAL_KINDS {
         let mut cluster = restarted(3, 1).await;
         cluster.node(2).stop().await;
@@ -147,7 +147,7 @@ async fn a_node_with_a_damaged_log_forms_no_majority_with_one_that_was_away() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_follower_that_lacks_what_it_has_acknowledged_exits_and_its_leader_goes_on() {
+async fn follower_missing_acknowledged_entries_exits_and_its_leader_keeps_serving() {
     let mut cluster = restarted(3, 1).await;
     let leader = cluster.leader_of_shard(1).await;
     let (follower, api) = (leader % 3 + 1, cluster.api(leader));
@@ -172,7 +172,7 @@ async fn a_follower_that_lacks_what_it_has_acknowledged_exits_and_its_leader_goe
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_read_that_meets_a_damaged_table_file_ends_the_node() {
+async fn node_exits_when_a_read_hits_a_damaged_table_file() {
     for format in FORMATS {
         let mut cluster = restarted_at(format, 1, 1).await;
         cluster.stop_all().await;
@@ -191,7 +191,7 @@ async fn a_read_that_meets_a_damaged_table_file_ends_the_node() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn if_all_nodes_are_damaged_recover_takes_what_is_left_and_says_that_writes_are_lost() {
+async fn recover_salvages_what_is_left_and_reports_lost_writes_if_all_nodes_are_damaged() {
     let (old, mut named) = (restarted(3, 2).await, Vec::new());
     pay(&old.api(1), 40..80).await;
     let (new, said) = recovered(old, &[], |old| {
@@ -225,7 +225,7 @@ async fn recover_takes_each_row_from_a_replica_that_can_read_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_wrong_bit_in_the_only_replica_costs_only_the_keys_of_its_block() {
+async fn a_wrong_bit_in_the_only_replica_loses_only_the_keys_in_its_block() {
     for format in FORMATS {
         for percent in [30, 48, 52, 56, 70, 90] {
             let damage = |old: &mut Cluster| drop(damage_rows(old.node(1), percent));
@@ -244,7 +244,7 @@ async fn a_wrong_bit_in_the_only_replica_costs_only_the_keys_of_its_block() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn recover_passes_over_a_founder_that_has_lost_all_it_did_as_a_member() {
+async fn recover_skips_a_bootstrap_node_that_has_lost_its_logs() {
     let mut old = Cluster::builder().data_shards(1).start().await;
     pay(&old.api(1), 0..10).await;
     old.assert_equal_state().await;
@@ -253,7 +253,7 @@ async fn recover_passes_over_a_founder_that_has_lost_all_it_did_as_a_member() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_damaged_table_file_costs_no_key_that_another_one_has() {
+async fn a_damaged_table_file_loses_no_key_stored_in_another_file() {
     for format in FORMATS {
         for (family, percent) in [("state", 50), ("raft_log", 1), ("raft_log", 50), ("expiry", 1)] {
             let mut old = restarted_at(format, 1, 4).await;
@@ -270,7 +270,7 @@ async fn a_damaged_table_file_costs_no_key_that_another_one_has() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stale_replica_neither_hides_newer_keys_nor_gives_them_its_responses() {
+async fn recovery_never_lets_a_stale_replica_hide_newer_keys_or_supply_their_responses() {
     for format in FORMATS {
         let mut old = restarted_at(format, 3, 1).await;
         old.node(3).stop().await;
@@ -299,7 +299,7 @@ async fn a_stale_replica_neither_hides_newer_keys_nor_gives_them_its_responses()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_key_with_a_message_is_replayed_although_its_shard_has_a_hole() {
+async fn key_with_a_message_is_still_replayed_after_its_shard_lost_rows() {
     for format in FORMATS {
         let mut old = restarted_at(format, 1, 1).await;
         let (api, table) = (old.api(1), values_of(old.node(1), "state"));
@@ -314,7 +314,7 @@ async fn a_key_with_a_message_is_replayed_although_its_shard_has_a_hole() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn keys_come_from_the_newest_replica_and_its_lost_webhooks_from_a_stale_one() {
+async fn recover_uses_the_newest_replica_for_keys_and_a_stale_one_for_lost_webhook_rows() {
     let mut old = restarted(3, 1).await;
     let id = old.api(1).get("/v1/cluster").await.json()["cluster_id"].take();
     post(&old.api(1), "/api/v1/app", json!({ "name": "shop", "uid": "shop" })).await.expect_status(201);
@@ -331,7 +331,7 @@ async fn keys_come_from_the_newest_replica_and_its_lost_webhooks_from_a_stale_on
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn damage_to_old_entries_of_the_log_costs_no_new_ones() {
+async fn damage_to_old_log_entries_loses_no_newer_entries() {
     for format in FORMATS {
         let mut old = restarted_at(format, 1, 1).await;
         let id = old.api(1).get("/v1/cluster").await.json()["cluster_id"].take();

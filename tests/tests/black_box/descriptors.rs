@@ -15,7 +15,7 @@ use crate::{WAIT_MAX, until};
 const LIMIT: usize = 1_024;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn idle_clients_and_receivers_that_hang_leave_storage_its_descriptors() {
+async fn idle_clients_and_hanging_receivers_cannot_exhaust_file_descriptors_for_storage() {
     let own = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: own.maximum, ..own }).unwrap();
     let builder = Cluster::builder().nodes(1).data_shards(2).set("storage.memtable_bytes", 8 << 20);

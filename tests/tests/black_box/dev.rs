@@ -134,7 +134,7 @@ fn wait_for(what: &str, mut holds: impl FnMut() -> bool) {
 }
 
 #[test]
-fn the_first_minute_has_no_surprises() {
+fn dev_starts_a_usable_cluster_and_cleans_up_when_stopped() {
     let user = User::new();
     let (status, text) = user.run_with_output(&["policy", "list", "--url", "127.0.0.1:1"]);
     assert_eq!(status, 3);
@@ -169,7 +169,7 @@ fn the_first_minute_has_no_surprises() {
 }
 
 #[test]
-fn a_file_is_applied_before_the_cluster_is_announced_and_a_wrong_one_ends_the_command() {
+fn dev_applies_its_file_before_announcing_readiness_and_exits_if_the_file_is_invalid() {
     let user = User::new();
     let file = user.home.path().join("onceward.yaml");
     let args = ["dev", "--nodes", "1", "--apply", file.to_str().unwrap()];
@@ -183,7 +183,7 @@ fn a_file_is_applied_before_the_cluster_is_announced_and_a_wrong_one_ends_the_co
 }
 
 #[test]
-fn a_setting_reaches_the_nodes_or_the_command_says_why_not() {
+fn dev_passes_settings_to_its_nodes_or_explains_why_it_cannot() {
     let mut user = User::new();
     user.token = Some("a-chosen-token");
     let (data, file) = (user.home.path().join("data"), user.home.path().join("onceward.yaml"));
@@ -211,7 +211,7 @@ fn a_setting_reaches_the_nodes_or_the_command_says_why_not() {
 }
 
 #[test]
-fn each_ignored_variable_is_named_with_its_remedy_and_without_its_value() {
+fn dev_warns_of_each_ignored_environment_variable_without_printing_its_value() {
     let user = User::new();
     // The command exits after its warnings, because its data directory is a file.
     let warnings = |variables: &[(&str, &str)]| {
@@ -230,7 +230,7 @@ fn each_ignored_variable_is_named_with_its_remedy_and_without_its_value() {
 }
 
 #[test]
-fn a_killed_node_comes_back_and_no_node_outlives_the_command() {
+fn dev_restarts_a_killed_node_and_its_nodes_exit_with_it() {
     let user = User::new();
     let mut dev = user.dev(&["--data", user.home.path().join("data").to_str().unwrap()]);
     let nodes = dev.nodes();
@@ -244,7 +244,7 @@ fn a_killed_node_comes_back_and_no_node_outlives_the_command() {
 }
 
 #[test]
-fn a_named_directory_keeps_the_data_and_one_of_a_later_format_is_refused() {
+fn dev_keeps_data_in_a_named_directory_and_rejects_one_of_a_newer_format() {
     let user = User::new();
     let data = user.home.path().join("my data");
     // Other tests take the default ports while this cluster is stopped.
@@ -265,7 +265,7 @@ fn a_named_directory_keeps_the_data_and_one_of_a_later_format_is_refused() {
 
 /// A node that listens on 127.0.0.1 is not reachable at 127.0.0.2, which stands for the address of a container here.
 #[tokio::test]
-async fn an_exposed_cluster_answers_at_any_address_but_only_with_its_token() {
+async fn exposed_dev_cluster_listens_on_all_addresses_but_requires_its_token() {
     if rerun_in_namespace() {
         return;
     }
@@ -311,7 +311,7 @@ async fn an_exposed_cluster_answers_at_any_address_but_only_with_its_token() {
 }
 
 #[test]
-fn every_command_shows_its_answer_for_people_and_for_programs() {
+fn every_command_has_human_readable_and_json_output() {
     let user = User::new();
     let _dev = user.dev(&["--nodes", "1"]);
     let ok = |args: &[&str]| {
@@ -375,7 +375,7 @@ fn killed_nodes_can_stay_down_until_enter_is_pressed() {
 }
 
 #[test]
-fn a_job_in_the_background_runs_on_and_takes_enter_once_it_is_in_the_foreground() {
+fn dev_keeps_running_as_a_background_job_and_reads_enter_once_in_the_foreground() {
     // `wait` also returns if the job is stopped. The first Ctrl-C reaches the shell, and the second one the job.
     let shell = r#"set -m; trap 'kill -9 $!' EXIT; trap fg INT; "$PROGRAM" dev --nodes 1 --no-restart & wait $!"#;
     let (user, mut terminal) = (User::new(), Command::new("script"));

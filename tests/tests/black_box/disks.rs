@@ -142,8 +142,7 @@ async fn wait_nearly_full(api: &ApiClient) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_alone_with_a_nearly_full_disk_refuses_what_grows_takes_what_ends_or_removes_and_serves_once_there_is_room()
- {
+async fn nearly_full_single_node_rejects_new_data_allows_cleanup_and_recovers_with_free_space() {
     let mut cluster = builder().nodes(1).start().await;
     let Some(disk) = SmallDisk::under(&mut cluster, 1).await else { return };
     let api = cluster.api(1);
@@ -181,7 +180,7 @@ async fn a_node_alone_with_a_nearly_full_disk_refuses_what_grows_takes_what_ends
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_disk_that_is_really_full_ends_the_process_and_nothing_acknowledged_is_lost() {
+async fn completely_full_disk_makes_the_node_exit_without_losing_acknowledged_writes() {
     let mut cluster = builder().nodes(1).start().await;
     let Some(disk) = SmallDisk::under(&mut cluster, 1).await else { return };
     let api = cluster.api(1);
@@ -228,7 +227,7 @@ async fn a_disk_that_is_really_full_ends_the_process_and_nothing_acknowledged_is
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn among_others_with_room_a_node_with_a_nearly_full_disk_leads_nothing_and_nobody_is_refused() {
+async fn nearly_full_node_gives_up_leadership_and_the_cluster_rejects_no_request() {
     let mut cluster = builder().start().await;
     let Some(disk) = SmallDisk::under(&mut cluster, 1).await else { return };
     // The other nodes hand their leaderships to node 1, the last one that is left.
@@ -271,7 +270,7 @@ async fn among_others_with_room_a_node_with_a_nearly_full_disk_leads_nothing_and
 /// The directory contains signing secrets and stored responses, so its permissions must be fixed even if it already
 /// exists.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_data_directory_is_its_owners_alone_also_one_of_before() {
+async fn data_directory_is_private_to_its_owner_even_if_it_already_existed() {
     fn walk(path: &Path, visit: &mut impl FnMut(&Path, bool)) {
         let is_dir = path.is_dir();
         visit(path, is_dir);
@@ -314,7 +313,7 @@ fn noise(bytes: usize, mut seed: u64) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_is_given_more_than_its_disk_takes_refuses_in_time_and_starts_again() {
+async fn a_node_that_is_given_more_data_than_fits_rejects_writes_in_time_and_can_restart() {
     let mut cluster = Cluster::builder().set("storage.min_free_bytes", 16 << 20).nodes(1).start().await;
     let Some(disk) = SmallDisk::sized(&mut cluster, 1, 300).await else { return };
     let api = cluster.api(1);

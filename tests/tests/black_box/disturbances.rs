@@ -148,7 +148,7 @@ impl Watch {
 }
 
 #[tokio::test]
-async fn what_a_step_has_caused_itself_is_no_evidence() {
+async fn disturbance_caused_by_the_step_itself_is_not_evidence() {
     let reading = |leader, term| {
         let shard =
             ShardStatus { leader: Some(leader), term: Some(term), members: vec![1, 2, 3], ..Default::default() };
@@ -170,7 +170,7 @@ async fn what_a_step_has_caused_itself_is_no_evidence() {
 }
 
 #[tokio::test]
-async fn a_stall_explains_a_timeout_and_nothing_else() {
+async fn machine_stall_counts_as_a_disturbance_only_for_timeouts() {
     let watch = Watch::begin(&[]).await;
     let explains = |failure, slow_syncs| {
         watch.stall_behind(failure, &ClusterSample { slow_syncs, ..ClusterSample::default() }).is_some()

@@ -206,7 +206,7 @@ fn the_examples_of_the_manual_work_on_a_new_cluster() {
 }
 
 #[test]
-fn the_quickstart_lasts_a_first_year() {
+fn the_quickstart_and_the_first_year_guide_work_in_sequence() {
     let (pages, dir) = (pages(), tempfile::tempdir().unwrap());
     let login = pages["docs/reference/gates.md"].split('`').find(|code| code.starts_with("{policy: login,")).unwrap();
     assert!(pages[FIRST_YEAR].contains(login), "the reference has another login than the guide: {login}");

@@ -26,7 +26,7 @@ async fn a_form_or_an_sdk_that_saves_a_resource_unchanged_changes_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_command_that_succeeds_is_lost_beside_others_or_in_a_crash() {
+async fn successful_policy_edits_are_never_lost_to_concurrent_edits_or_a_crash() {
     let mut cluster = Cluster::builder().data_shards(1).start().await;
     let urls = Vec::from_iter(cluster.apis().into_iter().map(|api| api.url));
     let deny = async |number: usize| {
@@ -72,7 +72,7 @@ async fn a_write_with_a_stale_etag_changes_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn commands_and_forms_need_no_finished_upgrade() {
+async fn policy_commands_and_forms_work_before_the_upgrade_is_finished() {
     let cluster = Cluster::builder().nodes(1).data_shards(1).with_gates().set("node.max_format", 6).start().await;
     let api = cluster.api(1);
     for arguments in [&["policy", "set", "api", "1/s"][..], &["policy", "set", "api", "--deny", "eve"]] {
@@ -105,7 +105,7 @@ async fn commands_and_forms_need_no_finished_upgrade() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_person_at_a_terminal_is_asked_before_a_command_loses_counts() {
+async fn cli_asks_for_confirmation_at_a_terminal_before_an_edit_discards_counts() {
     require!("script");
     let cluster = Cluster::builder().nodes(1).data_shards(1).start().await;
     let api = cluster.api(1);
@@ -133,7 +133,7 @@ async fn a_person_at_a_terminal_is_asked_before_a_command_loses_counts() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_endpoint_is_added_through_a_named_node_and_the_list_has_all() {
+async fn endpoint_add_works_with_a_node_url_and_endpoint_list_shows_all_pages() {
     let builder = Cluster::builder().nodes(1).data_shards(1);
     let cluster = builder.set("webhooks.allow_private", vec!["127.0.0.0/8".to_owned()]).start().await;
     let (status, said) = command(&cluster, 1, &["endpoint", "add", "shop", "http://127.0.0.1:9/0"]);

@@ -95,7 +95,7 @@ async fn killing_or_freezing_any_node_refuses_no_key_below_a_quarter_of_its_rate
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_admits_its_share_once_however_often_the_shard_comes_and_goes() {
+async fn node_admits_its_local_share_only_once_across_repeated_shard_outages() {
     let mut cluster = Cluster::builder().data_shards(1).start().await;
     let api = cluster.api(1);
     api.put_policy("probe", json!({ "rate": "1000/s", "on_unavailable": "allow" })).await.expect_status(201);
@@ -124,7 +124,7 @@ async fn a_node_admits_its_share_once_however_often_the_shard_comes_and_goes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_flood_that_makes_checks_miss_their_timeout_opens_no_limit() {
+async fn a_flood_that_makes_checks_time_out_does_not_fail_open() {
     const FLOODS: u32 = 4;
     let builder = Cluster::builder().data_shards(1).with_gates().set("http.max_connections", 8_000);
     let mut cluster = builder.start().await;

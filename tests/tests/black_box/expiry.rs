@@ -28,7 +28,7 @@ async fn sum(apis: &[ApiClient], metric: &str) -> f64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_comes_due_together_is_removed_and_counted_until_nothing_is_late() {
+async fn rows_that_expire_together_are_removed_and_counted_until_there_is_no_lag() {
     let cluster = Cluster::builder().start().await;
     let apis = cluster.apis();
     let callers: JoinSet<()> = (0..CALLERS).map(|caller| begin_keys(apis[caller % 3].clone(), caller)).collect();

@@ -10,7 +10,7 @@ use crate::attempts::{attempt, left, with_status};
 use crate::{WAIT_MAX, fixed, item, until};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_a_majority_each_policy_fails_the_way_it_says_and_tells() {
+async fn without_a_majority_each_policy_follows_on_unavailable_and_marks_it_degraded() {
     let mut cluster = Cluster::builder().start().await;
     let api = cluster.api(1);
     for (mode, burst) in [("local", 30), ("allow", 30), ("deny", 30)] {
@@ -101,7 +101,7 @@ async fn a_deadline_is_kept_and_what_is_refused_with_503_is_never_applied() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn overload_is_refused_with_retry_after_and_counts_nothing() {
+async fn overload_is_rejected_with_retry_after_and_consumes_no_tokens() {
     const REQUESTS: u64 = 3000;
     // Each request may have its own connection, and one address gets half of all.
     let builder = Cluster::builder().set("http.max_connections", 8000);
@@ -143,7 +143,7 @@ async fn overload_is_refused_with_retry_after_and_counts_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn commands_that_wait_for_a_majority_hold_up_none_for_another_shard_of_the_same_leader() {
+async fn shard_without_a_majority_does_not_delay_other_shards_of_the_same_leader() {
     // Shard 9 begins on node 5, and nodes 1 and 2 have the other replicas.
     const SERVING: u16 = 9;
     let mut cluster = Cluster::builder().nodes(5).data_shards(10).start().await;

@@ -164,7 +164,7 @@ async fn one_node_grows_to_three_and_nine_and_shrinks_to_three_others_under_load
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn five_replicas_serve_every_account_with_two_nodes_dead_and_three_spread_over_the_zones() {
+async fn five_replicas_survive_two_dead_nodes_and_three_replicas_are_spread_over_the_zones() {
     let mut cluster = Cluster::builder().nodes(5).data_shards(5).set("cluster.replicas", 5).prepare();
     let zones = ["a", "a", "a", "b", "c"];
     cluster.ids().for_each(|node| cluster.set(node, "node.zone", zones[usize::from(node) - 1]));
@@ -213,7 +213,7 @@ pub fn restart_with(cluster: &mut Cluster, node: u16, name: &str, value: impl In
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn full_nodes_give_their_replicas_away_and_a_move_without_room_says_so() {
+async fn full_nodes_give_up_their_replicas_and_a_move_without_free_space_is_reported() {
     let mut cluster = Cluster::builder().data_shards(2).start().await;
     let (accounts, mut tokens) = (accounts(&cluster), Vec::new());
     for account in &accounts {
@@ -257,7 +257,7 @@ async fn full_nodes_give_their_replicas_away_and_a_move_without_room_says_so() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_without_the_keys_of_the_cluster_is_not_let_in() {
+async fn node_without_the_clusters_encryption_keys_cannot_join() {
     let keys = |secret: &str| toml::Value::try_from(json!([{ "id": 7, "secret": secret.repeat(32) }])).unwrap();
     let mut cluster = Cluster::builder().data_shards(1).set("webhooks.keys", keys("a")).prepare();
     cluster.set(3, "webhooks.keys", keys("b"));
@@ -285,7 +285,7 @@ async fn a_node_without_the_keys_of_the_cluster_is_not_let_in() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn keys_change_node_by_node_and_a_member_that_starts_without_them_ends() {
+async fn encryption_keys_rotate_one_node_at_a_time_and_a_member_without_them_exits() {
     let keys = |ids: &[u8]| {
         let keys = ids.iter().map(|id| json!({ "id": id, "secret": id.to_string().repeat(32) }));
         toml::Value::try_from(keys.collect::<Value>()).unwrap()
@@ -317,7 +317,7 @@ async fn keys_change_node_by_node_and_a_member_that_starts_without_them_ends() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_is_held_at_an_older_format_needs_the_keys_too() {
+async fn node_pinned_to_an_older_format_also_needs_the_encryption_keys() {
     let keys = toml::Value::try_from(json!([{ "id": 7, "secret": "a".repeat(32) }])).unwrap();
     let mut cluster = Cluster::builder().data_shards(1).set("node.max_format", 3).set("webhooks.keys", keys).prepare();
     cluster.set(3, "webhooks.keys", Vec::<toml::Value>::new());
@@ -339,7 +339,7 @@ async fn the_status_names_settings_that_differ_between_nodes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_dead_node_is_exchanged_as_the_runbook_says_and_a_refused_drain_changes_nothing() {
+async fn dead_node_is_replaced_as_the_runbook_says_and_a_refused_drain_changes_nothing() {
     let mut cluster = Cluster::builder().data_shards(2).start().await;
     cluster.kill(3);
     let new = cluster.add_node();
@@ -360,7 +360,7 @@ async fn a_dead_node_is_exchanged_as_the_runbook_says_and_a_refused_drain_change
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn moves_go_on_after_kills_and_a_number_joins_again_with_replicas_of_new_names() {
+async fn replica_moves_survive_kills_and_a_reused_node_id_gets_new_replica_names() {
     let mut cluster = Cluster::builder().data_shards(4).start().await;
     cluster.api(1).put_policy_until_in_force("p", fixed(10)).await;
     let (accounts, mut tokens) = (accounts(&cluster), Vec::new());
@@ -419,7 +419,7 @@ async fn moves_go_on_after_kills_and_a_number_joins_again_with_replicas_of_new_n
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_is_drained_costs_no_token() {
+async fn draining_a_leader_costs_no_rate_limit_tokens() {
     until_undisturbed("a join and a drain", async |_| {
         let mut cluster = Cluster::builder().data_shards(3).start().await;
         cluster.api(1).put_policy_until_in_force("p", json!({ "rate": "1000/s", "burst": 1_000_000 })).await;
@@ -453,7 +453,7 @@ async fn no_token_is_taken(cluster: &Cluster, nodes: &[u16]) -> Result<(), Strin
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn wrong_orders_are_refused_with_the_reason() {
+async fn invalid_join_and_drain_requests_are_rejected_with_a_reason() {
     let mut cluster = Cluster::builder().nodes(1).data_shards(1).set("node.max_format", 2).start().await;
     let refused = async |api: &ApiClient, method: &str, path: &str, body: Value, status: u16, reason: &str| {
         let answer = api.try_json(method, &format!("/v1/cluster/{path}"), &body).await.unwrap().expect_status(status);

@@ -106,7 +106,7 @@ async fn assert_heals(cluster: &mut Cluster, node: u16) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_damaged_node_says_so_and_lets_the_sound_one_refill_a_third() {
+async fn damaged_node_reports_its_damage_and_lets_the_healthy_node_rebuild_a_third() {
     let mut cluster = stopped(Cluster::builder()).await;
     let file = corrupt_response(&mut cluster, 1);
     cluster.start_all();
@@ -135,7 +135,7 @@ async fn a_damaged_node_says_so_and_lets_the_sound_one_refill_a_third() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nodes_that_find_their_damage_only_while_they_refill_a_third_go_on_serving() {
+async fn nodes_that_detect_their_damage_while_rebuilding_a_third_keep_serving() {
     let mut cluster = stopped_after_verifying(healing()).await;
     let files = [1, 2].map(|node| damage_rows(cluster.node(node), 50));
     cluster.node(3).wipe();
@@ -152,7 +152,7 @@ async fn nodes_that_find_their_damage_only_while_they_refill_a_third_go_on_servi
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_replacement_must_leave_a_majority_and_can_be_cancelled_until_the_new_node_has_come() {
+async fn node_replacement_must_leave_a_majority_and_can_be_cancelled_until_the_new_node_joins() {
     let mut cluster = Cluster::builder().data_shards(2).start().await;
     pay(&cluster.api(1), 0..4).await;
     cluster.kill(3);
@@ -179,7 +179,7 @@ async fn a_replacement_must_leave_a_majority_and_can_be_cancelled_until_the_new_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_empty_node_heals_itself_once_a_day() {
+async fn wiped_node_heals_itself_at_most_once_a_day() {
     let mut cluster = stopped(healing()).await;
     cluster.node(1).wipe();
     // The chart does this before each start of the first node.
@@ -198,7 +198,7 @@ async fn an_empty_node_heals_itself_once_a_day() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_whose_volume_is_mounted_after_its_healing_names_the_repair() {
+async fn node_whose_old_volume_is_mounted_after_healing_explains_the_fix() {
     let mut cluster = stopped(healing()).await;
     let (data, volume) = (cluster.node(2).data_dir.clone(), cluster.dir().join("volume"));
     fs::rename(&data, &volume).unwrap();
@@ -225,7 +225,7 @@ async fn a_node_whose_volume_is_mounted_after_its_healing_names_the_repair() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_empty_node_heals_only_at_its_own_address_with_the_secret_and_the_version_and_once_the_former_is_gone() {
+async fn wiped_node_heals_only_with_the_right_address_secret_and_version_and_no_live_twin() {
     let mut cluster = healing().data_shards(2).start().await;
     pay(&cluster.api(1), 0..4).await;
     cluster.node(3).stop().await;
@@ -298,7 +298,7 @@ async fn a_node_heals_itself_whether_it_can_run_with_its_damage_or_not() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn if_two_of_three_nodes_are_damaged_neither_moves_a_file() {
+async fn if_two_of_three_nodes_are_damaged_neither_quarantines_its_files() {
     let mut cluster = stopped_after_verifying(healing()).await;
     // Node 2 finds its damage only because it is asked to verify its files.
     let files = [corrupt_response(&mut cluster, 1), damage_rows(cluster.node(2), 50)];
@@ -327,7 +327,7 @@ async fn if_two_of_three_nodes_are_damaged_neither_moves_a_file() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_damaged_node_waits_for_the_upgrade_and_for_room() {
+async fn self_healing_waits_for_the_format_upgrade_and_for_free_disk_space() {
     let mut cluster = stopped(healing().set("node.max_format", 6)).await;
     corrupt_response(&mut cluster, 2);
     // The free disk space is above this watermark, but below twice it.

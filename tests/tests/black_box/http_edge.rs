@@ -57,7 +57,7 @@ fn as_client(api: &ApiClient, token: &str, host: u8) -> ApiClient {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_wrong_with_a_request_is_named_and_reaches_a_client_that_sends_all_before_it_reads() {
+async fn request_errors_are_explained_even_to_a_client_that_sends_everything_before_reading() {
     let cluster = Cluster::builder().nodes(1).start().await;
     let api = cluster.api(1);
     api.put_policy("p", fixed(10)).await.expect_status(201);
@@ -96,7 +96,7 @@ async fn what_is_wrong_with_a_request_is_named_and_reaches_a_client_that_sends_a
 /// Clients switch to the node that a response names as leader. If a read through another node didn't name it, they
 /// would stay on that node.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn writes_and_reads_through_any_node_name_the_one_that_leads() {
+async fn responses_from_any_node_name_the_shards_leader() {
     let cluster = Cluster::builder().start().await;
     let apis = cluster.apis();
     let about = |answer: ApiResponse| {
@@ -115,7 +115,7 @@ async fn writes_and_reads_through_any_node_name_the_one_that_leads() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn guesses_from_an_address_never_keep_a_right_token_out() {
+async fn token_guessing_from_an_address_never_blocks_a_valid_token() {
     let tokens = vec![token("admin", "admin"), token("orders", "service")];
     let cluster = Cluster::builder().nodes(1).set("auth.tokens", Value::Array(tokens));
     let cluster = cluster.set("http.trusted_proxies", Value::Array(vec!["127.0.0.3".into()])).start().await;
@@ -151,7 +151,7 @@ async fn guesses_from_an_address_never_keep_a_right_token_out() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn state_hashes_are_for_operators_who_share_them_when_they_ask_at_once() {
+async fn state_hashes_are_for_operators_only_and_concurrent_requests_share_them() {
     let tokens = vec![token("admin", "admin"), token("orders", "service")];
     let cluster = Cluster::builder().nodes(1).set("auth.tokens", Value::Array(tokens)).start().await;
     let hashes = |token: &str| {
@@ -174,7 +174,7 @@ async fn state_hashes_are_for_operators_who_share_them_when_they_ask_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_address_with_more_idle_connections_than_there_may_be_silences_neither_others_nor_health() {
+async fn too_many_idle_connections_from_one_address_block_neither_others_nor_health_checks() {
     let mut cluster = Cluster::builder().nodes(1).start().await;
     // This allows half as many connections as open files, and a quarter of those from one address.
     cluster.node(1).stop().await;
@@ -194,7 +194,7 @@ async fn an_address_with_more_idle_connections_than_there_may_be_silences_neithe
 }
 
 #[test]
-fn idle_connections_outlive_those_of_load_balancers() {
+fn default_idle_timeout_is_longer_than_that_of_load_balancers() {
     let output = Node::run(&["config", "check"]);
     let settings: Table = String::from_utf8(output.stdout).unwrap().parse().unwrap();
     assert_eq!(settings["http"]["idle_timeout_ms"].as_integer(), Some(75_000));

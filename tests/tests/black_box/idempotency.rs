@@ -92,7 +92,7 @@ async fn until<F: Future<Output = ApiResponse>>(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_thousand_concurrent_begins_of_a_key_have_one_winner_and_then_the_same_replay_fifty_times() {
+async fn a_thousand_concurrent_begins_of_a_key_have_one_winner_and_identical_replays() {
     let cluster = Cluster::builder().start().await;
     let apis = Arc::new(cluster.apis());
     for round in 0..50 {
@@ -141,7 +141,7 @@ async fn a_late_begin_does_not_take_a_key_that_was_freed_even_after_a_kill() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_answer_of_the_contract_comes_through_every_node() {
+async fn every_answer_of_the_contract_is_returned_by_every_node() {
     let cluster = Cluster::builder().start().await;
     let apis = cluster.apis();
     let other = |n: usize| &apis[(n + 1) % apis.len()];
@@ -194,7 +194,7 @@ async fn every_answer_of_the_contract_comes_through_every_node() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_response_comes_back_byte_for_byte_up_to_the_limit_and_one_over_it_leaves_the_key_held() {
+async fn response_up_to_the_size_limit_replays_exactly_and_a_larger_one_leaves_the_key_held() {
     const BODY_MAX: usize = 256 << 10;
     let cluster = Cluster::builder().start().await;
     let response = |status: u16, headers: Value, body: &str, encoding: Option<&str>| {
@@ -244,7 +244,7 @@ async fn a_response_comes_back_byte_for_byte_up_to_the_limit_and_one_over_it_lea
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn hundreds_of_large_replays_at_once_leave_the_links_to_everybody_else() {
+async fn hundreds_of_concurrent_large_replays_do_not_starve_other_requests() {
     let cluster = Cluster::builder().start().await;
     cluster.api(1).put_policy("wide", crate::plenty()).await.expect_status(201);
     let held = token(&post(&cluster.api(1), "begin", &begin("large")).await);
@@ -277,7 +277,7 @@ async fn hundreds_of_large_replays_at_once_leave_the_links_to_everybody_else() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn large_responses_are_compressed_once_the_upgrade_is_finished_and_both_kinds_outlast_a_kill() {
+async fn large_responses_are_compressed_after_the_upgrade_and_both_encodings_survive_a_kill() {
     let mut cluster = Cluster::builder().data_shards(1).set("node.max_format", 4).start().await;
     let body = r#"{"name": "Zoë", "paid": true}"#.repeat(8_000);
     let store = async |cluster: &mut Cluster, key: &str| {
@@ -320,7 +320,7 @@ fn base64_of_zeros(bytes: usize) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn whoever_waits_gets_the_outcome_or_takes_over_when_the_holder_died() {
+async fn waiting_begin_gets_the_result_or_takes_over_when_the_owner_dies() {
     // With five nodes, two have no replica of the shard. They wait in another way.
     for nodes in [3, 5] {
         let cluster = Cluster::builder().nodes(nodes).start().await;
@@ -367,7 +367,7 @@ async fn whoever_waits_gets_the_outcome_or_takes_over_when_the_holder_died() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn waiters_are_answered_although_the_leader_dies_and_none_keeps_a_node_from_stopping() {
+async fn waiters_get_a_response_when_the_leader_dies_and_do_not_block_shutdown() {
     let mut cluster = Cluster::builder().start().await;
     let held = token(&post(&cluster.api(1), "begin", &begin("k")).await);
     let shard = cluster.shard_of_account(ACCOUNT);
@@ -404,7 +404,7 @@ async fn waiters_are_answered_although_the_leader_dies_and_none_keeps_a_node_fro
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_idle_shard_forgets_what_expired_and_notices_what_became_indeterminate() {
+async fn idle_shard_still_expires_keys_and_marks_them_indeterminate() {
     let mut cluster = Cluster::builder().start().await;
     let api = cluster.api(1);
     let short = token(&post(&api, "begin", &begin_with("short", json!({ "ttl_ms": 1_000, "lease_ms": 60_000 }))).await);
@@ -523,7 +523,7 @@ async fn without_a_majority_every_call_is_refused_and_none_was_applied() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_person_settles_an_indeterminate_key_once_and_all_get_that_answer() {
+async fn operator_settles_an_indeterminate_key_once_and_every_retry_replays_it() {
     let cluster = Cluster::builder().start().await;
     let (one, two, three) = (cluster.api(1), cluster.api(2), cluster.api(3));
     let settle = |key: &str, body: &str| {
@@ -555,7 +555,7 @@ async fn a_person_settles_an_indeterminate_key_once_and_all_get_that_answer() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_call_is_no_account_but_an_account_may_be_named_like_one() {
+async fn operation_paths_are_not_accounts_but_an_account_may_have_an_operations_name() {
     let cluster = Cluster::builder().nodes(1).data_shards(1).start().await;
     let api = cluster.api(1);
     for name in ["begin", "complete", "abandon", "extend", "settle"] {
@@ -662,7 +662,7 @@ struct ObservedLease {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn kill_9_of_all_nodes_ten_times_under_load_loses_no_completion_and_no_key_has_two_owners() {
+async fn kill_9_of_all_nodes_ten_times_under_load_loses_no_completion_and_never_shares_a_key() {
     const WORKERS: u64 = 24;
     const LEASE: Duration = Duration::from_millis(400);
     let mut cluster = Cluster::builder().start().await;

@@ -11,7 +11,7 @@ const DIRECTORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/releases/interface
 const RELEASES: [&str; 7] = ["9e1fab4", "2f53880", "956aa47", "301cd3a0", "9dfae52c", "d9763243", "ca13673b"];
 
 #[test]
-fn the_openapi_document_has_all_that_a_release_had() {
+fn openapi_document_is_backward_compatible_with_every_release() {
     require!("python3");
     compare("openapi");
 }
@@ -23,7 +23,7 @@ fn the_settings_of_every_release_are_accepted() {
 }
 
 #[test]
-fn the_command_line_has_all_that_a_release_had() {
+fn command_line_is_backward_compatible_with_every_release() {
     require!("python3");
     compare("command-line");
 }
@@ -35,14 +35,14 @@ fn the_metrics_of_every_release_keep_their_names_types_and_labels() {
 }
 
 #[test]
-fn the_clients_for_python_and_javascript_export_all_that_a_release_did() {
+fn python_and_javascript_clients_keep_the_exports_of_every_release() {
     require!(PYTHON, JAVASCRIPT);
     let printed = succeeds(python().args(["clients.py", "compare", "../../../clients"]));
     assert!(RELEASES[1..].iter().all(|release| printed.contains(release)), "{printed}");
 }
 
 #[test]
-fn the_comparisons_name_each_kind_of_break() {
+fn compatibility_checks_detect_each_kind_of_breaking_change() {
     require!("python3");
     let printed = succeeds(python().args(["-m", "unittest", "test_comparisons"]).env("ONCEWARD_BIN", program()));
     assert!(!printed.contains("Ran 0 tests"), "{printed}");

@@ -32,7 +32,7 @@ fn with(mut request: Value, field: &str, value: Value) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_line_of_a_batch_of_keys_is_what_its_request_gets_alone() {
+async fn idempotency_batch_line_equals_the_response_to_the_same_request_sent_alone() {
     let cluster = Cluster::builder().nodes(1).start().await;
     let api = cluster.api(1);
     api.create_app("ann").await;
@@ -76,7 +76,7 @@ async fn a_line_of_a_batch_of_keys_is_what_its_request_gets_alone() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_waiting_begin_holds_up_no_other_line() {
+async fn waiting_begin_does_not_delay_other_batch_lines() {
     let cluster = Cluster::builder().nodes(1).start().await;
     let api = cluster.api(1);
     let token = batch(&api, &[begin("ann", "k")]).await[0]["token"].clone();
@@ -90,7 +90,7 @@ async fn a_waiting_begin_holds_up_no_other_line() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn each_line_tells_the_truth_when_a_node_is_killed() {
+async fn each_batch_line_reports_its_real_outcome_when_a_node_is_killed() {
     let mut cluster = Cluster::builder().start().await;
     let victim = cluster.leader_of_shard(cluster.shard_of_account("0")).await;
     let api = cluster.api(victim % 3 + 1);
@@ -109,7 +109,7 @@ async fn each_line_tells_the_truth_when_a_node_is_killed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_token_has_no_more_rights_in_a_batch_of_keys() {
+async fn batch_gives_a_token_no_more_permissions_than_single_calls() {
     const SECRET: &str = "secret-of-ann-0123456789";
     let tokens = json!([
         { "name": "ann", "secret": SECRET, "rights": ["keys"], "account": "ann" },
@@ -124,7 +124,7 @@ async fn a_token_has_no_more_rights_in_a_batch_of_keys() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn lines_that_wait_leave_room_for_checks_and_sent_ones_for_keys() {
+async fn waiting_batch_lines_do_not_block_checks_and_finished_lines_free_their_permits() {
     let cluster = Cluster::builder().nodes(1).start().await;
     let api = cluster.api(1);
     batch(&api, &[begin("ann", "k")]).await;
@@ -150,7 +150,7 @@ async fn lines_that_wait_leave_room_for_checks_and_sent_ones_for_keys() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn failed_lines_count_as_failed_requests_of_their_single_calls() {
+async fn failed_batch_lines_count_in_the_error_metrics_of_their_single_calls() {
     let mut cluster = Cluster::builder().start().await;
     let api = cluster.api(1);
     let policy = json!({ "rate": "1/hour", "on_unavailable": "deny", "escrow": "off" });

@@ -41,7 +41,7 @@ async fn ordinary_calls_of_a_public_api_are_billed_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_api_takes_json_as_other_languages_write_it() {
+async fn api_accepts_json_as_serializers_of_other_languages_write_it() {
     require!(PYTHON);
     passes("languages/test_api.py").await;
 }
@@ -53,7 +53,7 @@ async fn generated_clients_check_replay_and_publish() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_gate_and_one_table_let_rails_pay_once_on_postgresql_and_mysql() {
+async fn a_gate_and_one_table_make_rails_payments_idempotent_on_postgresql_and_mysql() {
     require!(PYTHON, "puma", "initdb", "mysqld");
     passes("languages/test_once.py").await;
 }

@@ -31,7 +31,7 @@ async fn a_thousand_concurrent_checks_of_a_bucket_through_all_nodes_admit_exactl
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_answer_and_its_headers_tell_the_bucket() {
+async fn check_response_and_headers_report_the_buckets_state() {
     let cluster = Cluster::builder().start().await;
     cluster.api(1).put_policy("api", json!({ "rate": "2/s", "burst": 20 })).await.expect_status(201);
 
@@ -57,7 +57,7 @@ async fn the_answer_and_its_headers_tell_the_bucket() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn t_is_the_time_until_more_is_available() {
+async fn ratelimit_header_t_is_the_time_until_the_next_token() {
     let mut cluster = Cluster::builder().data_shards(1).start().await;
     // A new cluster upgrades to its format just after it is bootstrapped.
     let leader = cluster.leader_of_shard(1).await;
@@ -120,7 +120,7 @@ async fn deny(cluster: &Cluster, policy: &str, key: &str, cost: u64) -> ApiRespo
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn names_and_keys_that_look_alike_joined_are_other_buckets() {
+async fn policy_and_key_pairs_with_the_same_concatenation_use_separate_buckets() {
     let cluster = Cluster::builder().start().await;
     let api = cluster.api(1);
     for policy in ["a", "a_b", "a.b", "a-b"] {
@@ -153,7 +153,7 @@ async fn names_and_keys_that_look_alike_joined_are_other_buckets() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_denied_request_of_five_with_two_left_takes_nothing() {
+async fn denied_check_consumes_none_of_the_remaining_tokens() {
     let cluster = Cluster::builder().start().await;
     cluster.api(1).put_policy("p", fixed(10)).await.expect_status(201);
     cluster.api(1).check_items(&[item("p", "k", 8)], "enforce").await.expect_status(200);
@@ -163,7 +163,7 @@ async fn a_denied_request_of_five_with_two_left_takes_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn headers_of_a_429_are_those_of_the_limit_that_refuses_and_a_denied_key_is_never_full_again() {
+async fn headers_of_a_429_describe_the_refusing_limit_and_a_denied_key_has_no_reset_time() {
     let cluster = Cluster::builder().start().await;
     let api = cluster.api(1);
     let hourly = json!({ "rate": "100/h", "burst": 2, "overrides": { "banned": "deny" } });
@@ -180,7 +180,7 @@ async fn headers_of_a_429_are_those_of_the_limit_that_refuses_and_a_denied_key_i
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn peek_takes_nothing_and_shadow_counts_but_never_denies() {
+async fn peek_mode_consumes_nothing_and_shadow_mode_counts_but_never_denies() {
     let cluster = Cluster::builder().start().await;
     let api = cluster.api(1);
     api.put_policy("p", fixed(2)).await.expect_status(201);
@@ -248,7 +248,7 @@ async fn a_refunded_request_id_is_charged_again() {
 
 /// A refund must not overtake the commits on the other shards.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_combined_check_is_refunded_on_every_shard_as_soon_as_it_is_answered() {
+async fn multi_shard_check_can_be_refunded_on_every_shard_right_after_its_response() {
     let cluster = Cluster::builder().start().await;
     cluster.api(1).put_policy("p", fixed(10)).await.expect_status(201);
     let keys = cluster.key_on_every_shard("p");
@@ -269,7 +269,7 @@ async fn a_combined_check_is_refunded_on_every_shard_as_soon_as_it_is_answered()
 
 /// The reset must not lose the tokens that denied checks were holding at that moment.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_bucket_that_is_reset_beside_denied_combined_checks_is_full() {
+async fn bucket_reset_during_denied_multi_shard_checks_ends_up_full() {
     let cluster = Cluster::builder().start().await;
     cluster.api(1).put_policy("all", fixed(1000)).await.expect_status(201);
     cluster.api(1).put_policy("own", fixed(1)).await.expect_status(201);
@@ -308,7 +308,7 @@ async fn a_reset_fills_one_bucket_and_no_other() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn exempt_keys_are_never_counted_and_overrides_hold_for_their_subject_alone() {
+async fn exempt_keys_are_never_counted_and_overrides_apply_only_to_their_key() {
     let cluster = Cluster::builder().start().await;
     let policy = json!({
         "rate": "1/h", "burst": 1,
@@ -332,7 +332,7 @@ async fn exempt_keys_are_never_counted_and_overrides_hold_for_their_subject_alon
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn spraying_thousands_of_keys_forgets_no_limit() {
+async fn thousands_of_other_keys_do_not_evict_a_keys_usage() {
     /// More keys than a shard keeps in memory. One shard is enough for all of them.
     const SPRAYED: usize = 20_000;
     let cluster = Cluster::builder().data_shards(1).start().await;

@@ -29,7 +29,7 @@ async fn attempts_from(api: &ApiClient, cookie: &str, first: &str) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_attempt_can_be_seen() {
+async fn every_delivery_attempt_is_reachable_beyond_the_first_page() {
     /// One more than the largest page of the API, and than a page of the portal.
     const ATTEMPTS: usize = 251;
     const OF_ONE_ENDPOINT: usize = 51;
@@ -73,7 +73,7 @@ async fn every_attempt_can_be_seen() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_console_says_that_more_keys_may_wait_for_a_decision() {
+async fn console_says_when_its_list_of_indeterminate_keys_is_truncated() {
     let cluster = Cluster::builder().nodes(1).data_shards(1).start().await;
     let api = cluster.api(1);
     let begin = async |key: u32| {

@@ -17,7 +17,7 @@ use crate::{fixed, plenty};
 const REFUSED_WITHIN: Duration = Duration::from_secs(20);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_wiped_node_is_refused_by_name_of_the_remedy_replaced_while_the_cluster_serves_and_counts_again() {
+async fn a_wiped_node_is_refused_with_instructions_and_can_be_replaced_without_downtime() {
     let mut cluster = Cluster::builder().start().await;
     cluster.api(1).put_policy("p", fixed(10)).await.expect_status(201);
     // Each of its checks is logged, so the logs grow while the node is replaced.
@@ -114,7 +114,7 @@ async fn a_node_of_another_cluster_is_refused_and_both_sides_say_so() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn noise_on_the_peer_port_is_refused_without_harm() {
+async fn garbage_on_the_peer_port_is_rejected_without_harm() {
     const CONNECTIONS: usize = 200;
     let mut cluster = Cluster::builder().start().await;
     cluster.api(1).put_policy("p", plenty()).await.expect_status(201);
@@ -162,7 +162,7 @@ async fn noise_on_the_peer_port_is_refused_without_harm() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_is_founded_once() {
+async fn cluster_is_bootstrapped_only_once() {
     let mut cluster = Cluster::builder().start().await;
     let config = cluster.node(1).config_file.clone();
     let again = Node::run(&["init", "--config", config.to_str().unwrap()]);

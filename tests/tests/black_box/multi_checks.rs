@@ -85,7 +85,7 @@ async fn concurrent_multi_checks_over_two_shards_admit_exactly_what_the_smaller_
 
 /// A client whose own limit is used up must not hold tokens of the account while it is being denied.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn clients_without_a_limit_of_their_own_left_never_deny_the_owner_of_an_account() {
+async fn denied_clients_never_lock_out_the_owner_of_a_shared_account_limit() {
     const LOGINS: u64 = 200;
     let cluster = Cluster::builder().start().await;
     cluster.api(1).put_policy("account", fixed(LOGINS)).await.expect_status(201);
@@ -122,7 +122,7 @@ async fn clients_without_a_limit_of_their_own_left_never_deny_the_owner_of_an_ac
 
 /// In each round, the address has one token for ten clients. All of them see it, so nine must release their holds.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn whoever_only_meets_holds_that_are_given_back_is_admitted() {
+async fn check_blocked_only_by_holds_that_are_later_released_is_admitted() {
     let cluster = Cluster::builder().start().await;
     cluster.api(1).put_policy("account", fixed(10)).await.expect_status(201);
     cluster.api(1).put_policy("address", fixed(1)).await.expect_status(201);
@@ -147,7 +147,7 @@ async fn whoever_only_meets_holds_that_are_given_back_is_admitted() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn right_after_an_admitted_check_the_wait_that_is_told_is_no_longer_than_the_refill() {
+async fn retry_after_right_after_a_multi_check_is_no_longer_than_the_refill() {
     let cluster = Cluster::builder().start().await;
     let policy = json!({ "rate": "2/s", "burst": 2, "on_unavailable": "deny", "timeout_ms": 2000 });
     cluster.api(1).put_policy("p", policy).await.expect_status(201);
@@ -163,7 +163,7 @@ async fn right_after_an_admitted_check_the_wait_that_is_told_is_no_longer_than_t
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_coordinator_killed_in_multi_checks_costs_admits_and_never_adds_one() {
+async fn a_coordinator_killed_during_multi_checks_may_lose_tokens_but_never_over_admits() {
     const BURST: u64 = 100_000;
     const LIMIT: u64 = 500;
     let mut cluster = Cluster::builder().start().await;

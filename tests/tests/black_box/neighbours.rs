@@ -11,7 +11,7 @@ fn p99(mut took: Vec<Duration>) -> Duration {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_hostile_account_takes_nothing_from_a_normal_one_in_any_mechanism() {
+async fn hostile_account_cannot_degrade_limits_keys_or_webhooks_of_another_account() {
     let length = Duration::from_secs(if onceward_tests::is_long() { 20 } else { 4 });
     let cluster = cluster().start().await;
     let normal = NormalAccount::set_up(&cluster).await;

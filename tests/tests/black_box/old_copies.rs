@@ -45,7 +45,7 @@ fn put_back(cluster: &mut Cluster, copy: PathBuf) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_old_copy_is_refused_and_completed_keys_stay_completed() {
+async fn rolled_back_data_directory_is_refused_and_completed_keys_stay_completed() {
     let mut cluster = Cluster::builder().data_shards(2).start().await;
     let copy = copy(&mut cluster).await;
     cluster.node(2).stop().await;
@@ -80,7 +80,7 @@ async fn an_old_copy_is_refused_and_completed_keys_stay_completed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_operator_may_accept_an_old_copy_for_one_start() {
+async fn operator_may_accept_a_rolled_back_data_directory_for_one_start() {
     let mut cluster = Cluster::builder().data_shards(1).start().await;
     let copy = copy(&mut cluster).await;
     cluster.kill_all();

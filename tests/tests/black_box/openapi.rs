@@ -11,7 +11,7 @@ const CHECKS: &str = "not_a_server_error,status_code_conformance,content_type_co
                       response_headers_conformance";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_request_gets_an_answer_that_the_openapi_document_does_not_declare() {
+async fn every_response_conforms_to_the_openapi_document() {
     require!(PYTHON);
     // The endpoint URLs are generated, so nothing may be sent to them. Nothing listens at this proxy.
     let mut cluster = Cluster::builder().set("webhooks.proxy", "http://127.0.0.1:9").start().await;

@@ -194,7 +194,7 @@ async fn a_rolling_restart_under_load_shows_only_503_and_504_and_refills_no_limi
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_frozen_past_its_lease_and_thawed_admits_nothing_of_its_own() {
+async fn leader_frozen_past_its_lease_admits_nothing_from_stale_state_when_it_resumes() {
     const LIMIT: u64 = 100;
     let mut cluster = Cluster::builder().start().await;
     cluster.api(1).put_policy("p", fixed(LIMIT)).await.expect_status(201);
@@ -236,7 +236,7 @@ async fn a_leader_frozen_past_its_lease_and_thawed_admits_nothing_of_its_own() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn sigterm_hands_leadership_over_and_answers_what_is_in_flight() {
+async fn sigterm_hands_over_leadership_and_finishes_requests_in_flight() {
     let mut cluster = Cluster::builder().start().await;
     cluster.api(1).put_policy("wide", plenty()).await.expect_status(201);
     let keys: Vec<String> = (0..16).map(|n| format!("k{n}")).collect();

@@ -214,7 +214,7 @@ async fn assert_webhooks_delivered(receiver: &Receiver, endpoint: &Endpoint, pay
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn killed_at_every_step_the_service_pays_once_and_answers_alike() {
+async fn service_killed_at_any_step_pays_once_and_returns_the_same_response() {
     let cluster = cluster_with_policy().await;
     let (shop, receiver) = (Shop::new(&cluster), Receiver::start().await);
     let endpoint = subscribe(&cluster, &receiver).await;
@@ -268,7 +268,7 @@ async fn an_attempt_that_sleeps_past_its_lease_and_wakes_up_late_does_not_pay_ag
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn hundreds_at_once_with_one_key_pay_once() {
+async fn hundreds_of_concurrent_requests_with_one_key_pay_once() {
     let cluster = cluster_with_policy().await;
     let shop = Shop::new(&cluster);
     let services = [shop.start(&["--lease-ms", "30000"]), shop.start(&["--lease-ms", "30000"])];

@@ -36,7 +36,7 @@ async fn written(cluster: &Cluster, step: impl Future<Output = Result<(), String
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn new_policies_place_buckets_by_key_older_ones_keep_their_place_and_no_node_counts_elsewhere() {
+async fn new_policies_shard_by_key_old_ones_keep_their_shards_and_no_check_is_misplaced() {
     let builder = Cluster::builder().nodes(5).data_shards(SHARDS).network(NetworkKind::Proxies);
     let mut cluster = builder.set("node.max_format", 2).start().await;
     let key = key_where(|key| former_shard("old", key) != cluster.shard_of("old", key));
@@ -69,7 +69,8 @@ async fn new_policies_place_buckets_by_key_older_ones_keep_their_place_and_no_no
     .await;
     one_keys_limits_are_decided_on_one_shard(&cluster).await;
     attempt("a stale view", &cluster.apis(), async |n| {
-        let outcome = a_stale_node_counts_on_the_right_shard(&mut cluster, &format!("replaced-{n}")).await;
+        let outcome =
+            node_with_a_stale_policy_still_counts_on_the_right_shard(&mut cluster, &format!("replaced-{n}")).await;
         cluster.network().heal();
         outcome
     })
@@ -94,7 +95,10 @@ async fn one_keys_limits_are_decided_on_one_shard(cluster: &Cluster) {
 
 /// Node 5 is cut off from the leader of the system shard, so it never learns that the policy is deleted and created
 /// again. It still reaches the shards that have no replica on this leader.
-async fn a_stale_node_counts_on_the_right_shard(cluster: &mut Cluster, policy: &str) -> Result<(), String> {
+async fn node_with_a_stale_policy_still_counts_on_the_right_shard(
+    cluster: &mut Cluster,
+    policy: &str,
+) -> Result<(), String> {
     let (stale, fresh, leader) = (cluster.api(5), cluster.api(4), cluster.leader_of_shard(0).await);
     let reached: Vec<u16> = (1..=SHARDS).filter(|shard| !cluster.voters(*shard).contains(&leader)).collect();
     let moving = |from: usize, to: usize| {

@@ -7,7 +7,7 @@ use tokio::task::JoinSet;
 use crate::{command, fixed, item};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_policy_is_in_force_on_every_node_once_its_write_is_answered() {
+async fn a_policy_is_in_force_on_every_node_once_its_write_is_acknowledged() {
     let cluster = Cluster::builder().start().await;
     for round in 0..20u64 {
         let burst = 10 + round;
@@ -25,7 +25,7 @@ async fn a_policy_is_in_force_on_every_node_once_its_write_is_answered() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_deleted_policy_is_unknown_on_every_node_and_starts_full_when_made_again() {
+async fn deleted_policy_is_unknown_on_every_node_and_starts_full_when_recreated() {
     let cluster = Cluster::builder().start().await;
     cluster.api(1).put_policy("p", fixed(1)).await.expect_status(201);
     cluster.api(1).check("p", "k").await.expect_status(200);
@@ -41,7 +41,7 @@ async fn a_deleted_policy_is_unknown_on_every_node_and_starts_full_when_made_aga
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_changed_policy_keeps_what_is_left_cuts_it_and_never_tops_it_up() {
+async fn policy_change_keeps_or_caps_the_remaining_tokens_but_never_refills() {
     let cluster = Cluster::builder().start().await;
     let api = cluster.api(1);
     api.put_policy("p", fixed(10)).await.expect_status(201);
@@ -64,7 +64,7 @@ async fn a_changed_policy_keeps_what_is_left_cuts_it_and_never_tops_it_up() {
 
 /// A change of the limit must not make a customer who has used one of a thousand wait for a day.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_window_keeps_what_it_counted_while_limits_and_overrides_come_and_go() {
+async fn sliding_window_keeps_its_count_through_limit_and_override_changes() {
     let cluster = Cluster::builder().start().await;
     let api = cluster.api(1);
     // A node must not fall back to a local decision if the shard is slow.
@@ -96,7 +96,7 @@ async fn a_window_keeps_what_it_counted_while_limits_and_overrides_come_and_go()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rates_from_one_a_year_to_a_billion_a_second_are_kept() {
+async fn rates_from_one_a_year_to_a_billion_a_second_are_supported() {
     let cluster = Cluster::builder().start().await;
     let api = cluster.api(1);
     for (rate, default_burst) in [
@@ -122,7 +122,7 @@ async fn rates_from_one_a_year_to_a_billion_a_second_are_kept() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_policy_can_be_written_as_it_was_read() {
+async fn writing_back_a_policy_as_it_was_read_changes_nothing() {
     let cluster = Cluster::builder().start().await;
     let all = json!({
         "rate": "5000/15min", "burst": 7, "on_unavailable": "allow", "timeout_ms": 90, "escrow": "off",
@@ -142,7 +142,7 @@ async fn a_policy_can_be_written_as_it_was_read() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_key_that_looks_like_a_pattern_and_is_none_gets_a_warning() {
+async fn key_that_looks_like_an_unsupported_pattern_gets_a_warning() {
     let cluster = Cluster::builder().nodes(1).data_shards(1).start().await;
     let policy = json!({
         "rate": "1/h", "exempt": ["internal:*", "*.example.com", "2001:db8::/64"],
@@ -161,7 +161,7 @@ async fn a_key_that_looks_like_a_pattern_and_is_none_gets_a_warning() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_wait_is_told_that_common_clients_cannot_take() {
+async fn retry_after_is_capped_at_a_value_that_common_clients_can_handle() {
     const YEAR_S: u64 = 365 * 86_400;
     let cluster = Cluster::builder().start().await;
     let slow = json!({ "rate": "1/365d", "burst": 1_000_000_000_000_u64 });
@@ -177,7 +177,7 @@ async fn no_wait_is_told_that_common_clients_cannot_take() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_timeout_above_the_most_counts_as_the_most() {
+async fn timeout_header_above_the_maximum_is_clamped() {
     let cluster = Cluster::builder().nodes(1).start().await;
     for timeout_ms in ["2000", "2001", "60000", "99999999999999999999"] {
         let headers = [("onceward-timeout-ms", timeout_ms)];
@@ -186,7 +186,7 @@ async fn a_timeout_above_the_most_counts_as_the_most() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_node_alone_serves_and_keeps_its_state_over_kill_and_stop() {
+async fn single_node_serves_and_keeps_its_state_across_kill_and_stop() {
     let mut cluster = Cluster::builder().nodes(1).start().await;
     cluster.api(1).put_policy("p", fixed(3)).await.expect_status(201);
     for left in [2, 1] {

@@ -15,7 +15,7 @@ async fn post(api: &ApiClient, token: &str, path: &str, body: Value) -> ApiRespo
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn all_spellings_of_a_rate_share_a_bucket_that_outlives_its_leader() {
+async fn all_spellings_of_an_inline_rate_share_a_bucket_that_survives_a_leader_change() {
     let mut cluster = Cluster::builder().start().await;
     let policy = strict(json!({ "rate": "100 per Minute", "overrides": { "big": { "rate": "10r/s" } } }));
     let stored = cluster.api(1).put_policy("api", policy).await.expect_status(201).json();
@@ -41,7 +41,7 @@ async fn all_spellings_of_a_rate_share_a_bucket_that_outlives_its_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_token_that_is_bound_to_an_account_cannot_bring_a_rate() {
+async fn account_bound_token_cannot_use_an_inline_rate() {
     const BOUND: &str = "secret-of-ann-0123456789";
     const UNBOUND: &str = "secret-of-all-0123456789";
     let tokens = json!([

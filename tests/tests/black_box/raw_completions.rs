@@ -26,7 +26,7 @@ async fn send(api: &ApiClient, start: String, rest: &[u8]) -> ApiResponse {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_raw_body_is_stored_byte_for_byte_and_outlasts_a_kill() {
+async fn raw_body_is_stored_byte_for_byte_and_survives_a_kill() {
     let mut cluster = Cluster::builder().start().await;
     let large = r#"{"event_type":"€"}"#.repeat(13_000);
     let bodies: [&[u8]; 5] = [b"", b"\n\r\n\"\\\0\n", "\u{feff}a".as_bytes(), large.as_bytes(), &[0xff; 256 << 10]];
@@ -52,7 +52,7 @@ async fn a_raw_body_is_stored_byte_for_byte_and_outlasts_a_kill() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_wrong_raw_completion_leaves_the_key_held_and_messages_may_be_in_snake_case() {
+async fn invalid_raw_completion_leaves_the_key_held_and_messages_may_use_snake_case() {
     let cluster = Cluster::builder().nodes(1).start().await;
     let api = &cluster.api(1);
     api.create_app("ann").await;

@@ -6,7 +6,7 @@ use memchr::memmem;
 use onceward_tests::node::binary;
 
 #[test]
-fn nothing_of_the_faults_that_tests_choose_is_in_the_program() {
+fn release_binary_contains_no_fault_injection_code() {
     let program = binary();
     let bytes = fs::read(&program).unwrap();
     for name in ["ONCEWARD_FAULT", "answer-before-apply", "monotonic_rate_ppm"] {

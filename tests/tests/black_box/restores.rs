@@ -132,7 +132,7 @@ impl Drop for BlockedCommand {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restored_cluster_of_another_size_gives_no_token_or_number_twice_and_holds_deliveries() {
+async fn restored_cluster_of_another_size_reuses_no_token_or_sequence_and_holds_deliveries() {
     let (mut old, receiver) = (builder(1).start().await, Receiver::start().await);
     let (api, place) = (old.api(1), old.dir().join("backups"));
     api.put_policy_until_in_force("api", fixed(10)).await;
@@ -280,7 +280,7 @@ async fn a_backup_that_cannot_be_restored_is_refused_and_leaves_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_directories_of_five_make_a_cluster_of_their_most_advanced_replicas() {
+async fn recovery_from_two_of_five_directories_uses_the_most_advanced_replicas() {
     let mut old = builder(5).data_shards(5).start().await;
     let account_on = |shard| (0..).map(|number| format!("a{number}")).find(|name| old.shard_of_account(name) == shard);
     let accounts: Vec<(String, Vec<u16>)> =
@@ -357,7 +357,7 @@ async fn two_directories_of_five_make_a_cluster_of_their_most_advanced_replicas(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restore_keeps_to_a_pace_that_was_set_shows_its_progress_and_goes_on_after_a_kill() {
+async fn a_restore_keeps_to_a_pace_limit_shows_progress_and_resumes_after_a_kill() {
     let old = builder(1).start().await;
     let place = old.dir().join("backups");
     for key in 0..100 {

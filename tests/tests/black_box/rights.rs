@@ -282,7 +282,7 @@ fn expect(answer: &ApiResponse, what: &str, status: u16, code: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn each_operation_opens_to_its_right_alone_and_to_bound_tokens_for_their_own_account() {
+async fn each_operation_requires_its_permission_and_bound_tokens_reach_only_their_account() {
     let mut tokens: Vec<toml::Value> =
         PERMISSIONS.iter().map(|right| token(right, json!({ "rights": [right] }))).collect();
     tokens.push(token("admin", json!({ "role": "admin" })));
@@ -409,7 +409,7 @@ async fn a_customer_manages_the_endpoints_of_one_application_and_nothing_else() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_bound_token_drains_no_bucket_but_those_of_its_account() {
+async fn account_bound_token_can_consume_only_its_own_accounts_buckets() {
     let tokens = vec![
         token("admin", json!({ "role": "admin" })),
         token("a", json!({ "role": "service", "account": "a" })),
@@ -500,7 +500,7 @@ async fn a_bound_token_settles_extends_and_refunds_only_what_it_took_itself() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_tenant_that_floods_with_the_ids_of_a_service_gets_no_call_free() {
+async fn tenant_that_floods_with_a_services_request_ids_gets_no_free_calls() {
     let tokens =
         vec![token("admin", json!({ "role": "admin" })), token("a", json!({ "role": "service", "account": "a" }))];
     let mut cluster = Cluster::builder().data_shards(2).set("auth.tokens", tokens).start().await;
@@ -574,7 +574,7 @@ async fn a_tenant_that_floods_with_the_ids_of_a_service_gets_no_call_free() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_bound_token_learns_of_no_plan_but_its_own() {
+async fn account_bound_token_sees_only_its_own_plan() {
     let tokens =
         vec![token("admin", json!({ "role": "admin" })), token("a", json!({ "role": "service", "account": "a" }))];
     let cluster = Cluster::builder().nodes(1).data_shards(1).set("auth.tokens", tokens).start().await;
@@ -592,7 +592,7 @@ async fn a_bound_token_learns_of_no_plan_but_its_own() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn tokens_are_known_by_their_hash_expire_and_are_read_again_on_sighup() {
+async fn api_tokens_can_be_configured_by_hash_expire_and_are_reloaded_on_sighup() {
     let admin = || token("admin", json!({ "role": "admin" }));
     // The hash of "a-token-known-by-its-hash".
     let hash = "ebbd2281d10cf82816f5a357e212be18f5718d1748fc5bd50cdf47df2c9bb0db";

@@ -30,7 +30,7 @@ async fn wait_verdicts(api: &ApiClient, allowed: f64, would_refuse: f64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_shadow_refuses_nothing_sets_no_header_and_keeps_its_counts_when_it_is_enforced() {
+async fn shadow_policy_refuses_nothing_sets_no_header_and_keeps_its_counts_when_enforced() {
     let cluster = Cluster::builder().data_shards(2).start().await;
     let api = cluster.api(2);
     api.put_policy_until_in_force("new", shadow(2)).await;

@@ -92,7 +92,7 @@ impl Effect {
 }
 
 #[test]
-fn a_command_runs_unless_an_earlier_one_has_the_same_effect() {
+fn shortener_skips_a_command_that_is_equivalent_to_an_earlier_one() {
     let mut shortener = Shortener::default();
     for (command, runs) in [
         ("scripts/bench many-keys", true),

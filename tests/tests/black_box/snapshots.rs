@@ -78,7 +78,7 @@ async fn entries_proposed(cluster: &Cluster) -> f64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn kill_9_while_snapshots_are_taken_and_installed_leaves_every_node_startable_and_equal() {
+async fn kill_9_during_snapshots_leaves_every_node_startable_with_equal_state() {
     let mut cluster = with_short_log().start().await;
     // Each check of this policy is logged, so the load triggers snapshots.
     cluster.api(1).put_policy("wide", fixed(1_000_000_000)).await.expect_status(201);

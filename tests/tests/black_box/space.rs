@@ -31,7 +31,7 @@ pub async fn assert_stored(api: &ApiClient, key: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_space_of_expired_keys_comes_back_although_all_nodes_are_killed() {
+async fn the_space_of_expired_keys_is_reclaimed_even_if_all_nodes_are_killed() {
     let mut cluster = Cluster::builder().data_shards(2).start().await;
     for key in 0..200 {
         store(&cluster.api(1), key, if key % 20 == 0 { 3_600_000 } else { 15_000 }).await;
@@ -50,7 +50,7 @@ async fn the_space_of_expired_keys_comes_back_although_all_nodes_are_killed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn payloads_are_compressed_only_after_an_upgrade_and_no_caller_can_tell() {
+async fn payload_compression_starts_after_the_upgrade_and_is_invisible_to_callers() {
     let builder = Cluster::builder().data_shards(1).set("webhooks.allow_private", vec!["127.0.0.0/8"]);
     let (mut cluster, receiver) = (builder.set("node.max_format", 5).start().await, Receiver::start().await);
     let api = cluster.api(1);

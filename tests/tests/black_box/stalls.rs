@@ -7,7 +7,7 @@ use onceward_tests::{cluster::Cluster, loopback::rerun_in_namespace};
 use crate::{WAIT_MAX, command, fixed, until};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_whose_standard_error_nobody_reads_serves_and_stops() {
+async fn node_with_a_blocked_stderr_still_serves_and_stops() {
     let mut cluster = Cluster::builder().data_shards(1).start().await;
     let pipe = cluster.dir().join("pipe").display().to_string();
     assert!(Command::new("mkfifo").arg(&pipe).status().unwrap().success());

@@ -11,7 +11,7 @@ fn nodes(http_addresses: &[String]) -> toml::Value {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn configured_nodes_that_are_no_members_and_new_addresses_are_shown() {
+async fn status_shows_configured_non_members_and_changed_addresses() {
     let mut cluster = Cluster::builder().nodes(1).data_shards(1).start().await;
     assert_eq!(command(&cluster, 1, &["status"]).0, 0);
     cluster.kill(1);
@@ -43,7 +43,7 @@ async fn a_node_that_is_up_but_not_ready_fails_the_status() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn init_founds_a_cluster_after_a_first_start_and_changes_nothing_when_repeated() {
+async fn init_bootstraps_a_cluster_after_a_first_start_and_is_idempotent() {
     let mut cluster = Cluster::builder().data_shards(1).prepare();
     cluster.start_all();
     cluster.node(1).wait_log(0, "standing by", WAIT_MAX).await;
@@ -61,7 +61,7 @@ async fn init_founds_a_cluster_after_a_first_start_and_changes_nothing_when_repe
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nodes_that_all_ran_init_say_so() {
+async fn running_init_on_every_node_is_reported_as_an_error() {
     let mut cluster = Cluster::builder().data_shards(1).prepare();
     (1..=3).for_each(|node| cluster.node(node).init());
     cluster.start_all();

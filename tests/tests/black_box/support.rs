@@ -29,7 +29,7 @@ async fn a_support_token_explains_and_lifts_a_refusal_in_a_browser() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_command_line_finds_the_key_that_was_refused_and_says_which_node_is_missing() {
+async fn cli_finds_a_refused_key_and_names_the_node_that_did_not_respond() {
     let mut cluster = Cluster::builder().data_shards(1).start().await;
     cluster.api(1).put_policy_until_in_force("api", fixed(1)).await;
     cluster.wait_serving("api").await;
@@ -55,7 +55,7 @@ async fn the_command_line_finds_the_key_that_was_refused_and_says_which_node_is_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_console_finds_a_customer_and_shows_what_has_counted() {
+async fn console_finds_a_customer_and_shows_their_usage() {
     let cluster = Cluster::builder().nodes(1).data_shards(1).start().await;
     let api = cluster.api(1);
     let shows = async |page: &str, words: &str| {
@@ -104,7 +104,7 @@ async fn the_console_finds_a_customer_and_shows_what_has_counted() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_shadows_page_says_whom_it_would_have_refused_beside_a_flood() {
+async fn shadow_page_lists_the_keys_it_would_refuse_despite_a_flood_on_another_policy() {
     let mut cluster = Cluster::builder().data_shards(1).start().await;
     let (api, mut shadow) = (cluster.api(1), fixed(1));
     shadow["shadow"] = true.into();
@@ -150,7 +150,7 @@ async fn a_shadows_page_says_whom_it_would_have_refused_beside_a_flood() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_customers_ban_stands_before_similar_ones_and_a_refused_key_is_banned_without_a_warning() {
+async fn exact_ban_match_is_listed_first_and_banning_a_refused_key_gives_no_warning() {
     let cluster = Cluster::builder().nodes(1).data_shards(1).start().await;
     let api = cluster.api(1);
     api.put_policy_until_in_force("api", fixed(1)).await;
@@ -171,7 +171,7 @@ async fn a_customers_ban_stands_before_similar_ones_and_a_refused_key_is_banned_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_bar_fills_with_use_and_is_red_only_if_it_refuses_now() {
+async fn usage_bar_grows_with_usage_and_is_red_only_while_the_limit_refuses() {
     let cluster = Cluster::builder().nodes(1).data_shards(1).start().await;
     let api = cluster.api(1);
     let bar = async |policy: &str, key: &str| {

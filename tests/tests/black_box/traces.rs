@@ -58,7 +58,7 @@ async fn traced_cluster(collector: &Receiver) -> Cluster {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_message_is_one_trace_from_the_call_that_published_it_to_its_receiver_over_all_nodes() {
+async fn message_has_one_trace_from_publish_to_delivery_across_all_nodes() {
     let (collector, receiver) = (Receiver::start().await, Receiver::start().await);
     let mut cluster = traced_cluster(&collector).await;
     cluster.api(1).create_app("acme").await;
@@ -102,7 +102,7 @@ async fn a_message_is_one_trace_from_the_call_that_published_it_to_its_receiver_
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_request_through_a_gate_is_one_trace_with_the_call_to_the_api() {
+async fn gate_request_and_its_upstream_call_share_one_trace() {
     let (collector, behind) = (Receiver::start().await, Receiver::start().await);
     let mut cluster = traced_cluster(&collector).await;
     let routes = json!([{ "path": "/payments", "idempotency": { "on_lease_expiry": "hold" } }, { "path": "/**", "exempt": true }]);

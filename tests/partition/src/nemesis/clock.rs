@@ -153,7 +153,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_clock_is_off_by_what_the_time_that_asking_took_does_not_explain() {
+    fn measured_clock_error_excludes_the_round_trip_time() {
         let start = Instant::now();
         let reading = |full_after_ms, asked_ms, answered_ms| {
             let at = |ms| start + Duration::from_millis(ms);

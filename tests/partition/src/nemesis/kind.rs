@@ -244,7 +244,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_name_is_read_back_and_an_unknown_one_is_told_which_there_are() {
+    fn every_name_parses_and_an_unknown_one_lists_the_valid_names() {
         assert!(parse("backup-restore", 3, true).unwrap_err().contains("old nodes"));
         assert!(!parse("all", 5, true).unwrap().contains(&Drain));
         let parse = |spec, nodes| parse(spec, nodes, false);
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn whether_two_go_together_does_not_depend_on_which_was_first() {
+    fn can_overlap_is_symmetric() {
         for one in NemesisKind::ALL {
             assert!(!one.can_overlap(one));
             for two in NemesisKind::ALL {

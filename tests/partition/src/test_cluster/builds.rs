@@ -212,7 +212,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_state_counts_as_compared_only_if_both_builds_report_the_same_shard_at_the_same_index() {
+    fn builds_are_compared_only_at_the_same_shard_and_applied_index() {
         let mut comparison = Comparison::default();
         let mut add = |build, shard, applied_index, hash: &str| {
             comparison.add(build, &StateHash { at_us: 0, node: 1, shard, applied_index, hash: hash.to_owned() });

@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_term_decides_who_leads_and_an_old_leader_that_does_not_know_it_changes_nothing() {
+    fn leader_is_taken_from_the_newest_term_and_stale_reports_are_ignored() {
         let mut observed = Observations::default();
         assert_eq!(observed.update(&[says(1, 4, Some(1)), says(2, 4, None)]), [(1, 4, Some(1))]);
         assert_eq!(observed.update(&[says(1, 4, Some(1)), says(2, 5, Some(2))]), [(1, 5, Some(2))]);

@@ -301,7 +301,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn replicas_are_level_when_every_voter_says_so() {
+    fn replicas_are_caught_up_when_all_voters_report_the_same_index() {
         let at = |node, applied_index| StateHash { at_us: 0, node, shard: 1, applied_index, hash: String::new() };
         let told = |hashes: &[StateHash]| replication_lag(1, &[1, 2, 3], hashes).is_some();
         assert!(!told(&[at(1, 7), at(2, 7), at(3, 7)]));

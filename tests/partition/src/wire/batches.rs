@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn a_check_ends_when_its_line_is_whole_and_is_unknown_if_the_answer_breaks_off_before() {
+    fn batched_check_ends_with_its_line_and_is_unknown_if_the_response_breaks_off() {
         let admitted = outcome(&calls()[0], 200, &line(0, "a"));
         assert!(matches!(admitted, CallOutcome::Answered { .. }));
         let body = line(1, "b") + "{\"index\":0,\"status\":503}\n";
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_that_has_not_one_line_for_each_check_is_unexpected() {
+    fn response_without_exactly_one_line_per_check_is_unexpected() {
         for (lines, why) in [
             (vec![line(0, "a")], "the index 1 is missing"),
             (vec![line(0, "a"), line(1, "b"), line(0, "a")], "the index 0 is repeated"),
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn only_an_earlier_release_may_lack_the_route() {
+    fn batch_route_may_return_404_only_on_an_earlier_release() {
         let first =
             |is_old| BatchResponse::complete(404, String::new(), 1).outcomes(&calls(), ENDED_US, is_old).remove(0).1;
         assert_eq!(first(true), CallOutcome::Refused);

@@ -51,12 +51,12 @@ fn nemeses(words: &str) -> Selection<NemesisKind> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn under_combined_nemeses_every_promise_is_kept_and_every_nemesis_bites() {
+async fn guarantees_hold_under_combined_nemeses_and_each_has_an_effect() {
     assert_passes(&combined()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_workload_meets_an_isolated_node_and_every_promise_is_kept() {
+async fn guarantees_hold_when_every_workload_meets_an_isolated_node() {
     let nemesis = nemeses("kill-leader,leader-isolated,pause-leader");
     let options = Options { nemesis, seed: 543_419_023, out: out().join("isolated"), ..combined() };
     assert_passes_with(&options, never_isolated).await;
@@ -114,7 +114,7 @@ async fn assert_passes_with(options: &Options, extra_gaps: fn(&History) -> Vec<S
 
 /// The load is light, so only another program can saturate the machine. The test is skipped if that explains a delay.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_times_of_g10_hold() {
+async fn recovery_stays_within_the_times_of_g10() {
     let options = Options {
         nemesis: nemeses("kill-leader,pause-leader,leader-isolated,kill-all,cut-link,wrong-mtu,slow-disk,replace-node"),
         order: Order::InTurn,
@@ -147,7 +147,7 @@ async fn wiped_and_damaged_nodes_heal_themselves_while_nodes_are_killed() {
 
 /// Only root can make network namespaces. If this process can't, the test is skipped, or fails with `CI=true`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn in_network_namespaces_every_promise_is_kept_too() {
+async fn guarantees_hold_with_network_namespaces() {
     if let Some(why) = Namespaces::unavailable() {
         return skip(&format!("it needs root and the tools of scripts/setup: {why}"));
     }
@@ -165,12 +165,12 @@ async fn in_network_namespaces_every_promise_is_kept_too() {
 /// The run is inconclusive unless nodes are both upgraded and rolled back, the builds are compared, and the upgrade is
 /// finished.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn while_nodes_of_the_last_release_are_upgraded_and_stepped_back_every_promise_is_kept() {
+async fn guarantees_hold_during_upgrade_and_rollback_from_the_last_release() {
     assert_passes(&mixed(LAST_RELEASED_FORMAT, "all")).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn while_nodes_of_format_2_are_upgraded_and_stepped_back_every_promise_is_kept() {
+async fn guarantees_hold_during_upgrade_and_rollback_from_format_2() {
     assert_passes(&mixed(2, MIXED_WORKLOADS)).await;
 }
 
@@ -189,7 +189,7 @@ fn mixed(format: u16, workloads: &str) -> Options {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn while_nodes_leave_and_join_and_after_a_restore_every_promise_is_kept() {
+async fn guarantees_hold_while_nodes_leave_and_join_and_after_a_restore() {
     let options = Options {
         nemesis: nemeses("join,backup-restore"),
         order: Order::InTurn,
@@ -205,7 +205,7 @@ async fn while_nodes_leave_and_join_and_after_a_restore_every_promise_is_kept() 
 
 /// The run is inconclusive unless the other nodes see that a clock is ahead, and quotas begin a new period.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn when_a_month_ends_while_one_clock_is_a_month_ahead_every_promise_is_kept() {
+async fn guarantees_hold_at_month_end_with_one_clock_a_month_ahead() {
     let options = Options {
         nemesis: nemeses("month-end"),
         order: Order::InTurn,
@@ -234,7 +234,7 @@ fn check_empty_run(workload: &str, command: &str, wrong: &str) -> (Option<i32>, 
 }
 
 #[test]
-fn a_run_that_breaks_no_promise_and_shows_too_little_is_inconclusive() {
+fn run_without_violations_but_with_coverage_gaps_is_inconclusive() {
     let (status, said) = check_empty_run("slots", "", "");
     assert!(status == Some(3) && said.contains("INCONCLUSIVE") && !said.contains("FAILED"), "{status:?} {said}");
     let (status, said) = check_empty_run("slots", "", "node 1 ended");
@@ -242,7 +242,7 @@ fn a_run_that_breaks_no_promise_and_shows_too_little_is_inconclusive() {
 }
 
 #[test]
-fn only_a_mixed_run_is_inconclusive_for_lack_of_upgrades_and_steps_back() {
+fn only_mixed_version_run_is_inconclusive_without_upgrades_and_rollbacks() {
     for (command, is_mixed) in [(" --old-format 2", true), (" --old program", true), (" --seed 1", false)] {
         let (_, said) = check_empty_run("slots", command, "");
         for lack in ["no node was upgraded", "no node was stepped back", "the upgrade was not finished"] {
@@ -252,7 +252,7 @@ fn only_a_mixed_run_is_inconclusive_for_lack_of_upgrades_and_steps_back() {
 }
 
 #[test]
-fn a_run_is_inconclusive_if_no_batch_was_decided_or_a_node_that_was_cut_off_used_up_no_share() {
+fn run_is_inconclusive_without_a_decided_batch_or_a_used_up_local_share() {
     for (workload, extra_gaps) in [("batches", [true, false]), ("local", [false, true]), ("limits", [false, false])] {
         let (_, said) = check_empty_run(workload, "", "");
         assert_eq!(

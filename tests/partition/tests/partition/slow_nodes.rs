@@ -95,7 +95,7 @@ impl Fixture {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_call_waits_for_one_slow_disk_and_its_node_leads_again_after_it_has_been_well_for_a_while() {
+async fn node_with_a_slow_disk_delays_no_call_and_leads_again_after_it_recovers() {
     let mut fixture = Fixture::start(Cluster::builder()).await;
     let (slow, fast) = (fixture.cluster.api(1), fixture.cluster.api(2));
     fixture.delay_syncs(1, SYNC);
@@ -147,7 +147,7 @@ async fn no_leader_moves_while_every_majority_needs_a_slow_disk() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_with_slow_links_leads_nothing_although_the_cluster_spreads_its_leaders() {
+async fn node_with_slow_links_leads_no_shard_despite_leader_balancing() {
     let mut fixture = Fixture::start(Cluster::builder().network(NetworkKind::Proxies).set("node.zone", "a")).await;
     let slow = LinkCondition { delay: Duration::from_millis(70), ..LinkCondition::default() };
     let flows = [(1, 2), (2, 1), (1, 3), (3, 1)].map(|(from, to)| (Flow::between_nodes(from, to), slow));
@@ -169,7 +169,7 @@ async fn a_read_waits_for_a_slow_leader_while_its_heartbeats_arrive() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_dead_node_and_a_disk_that_is_slower_than_an_election_leave_every_shard_a_leader() {
+async fn every_shard_elects_a_leader_with_one_dead_node_and_one_very_slow_disk() {
     for sync_ms in [600, 1_500] {
         let mut fixture = Fixture::start(Cluster::builder()).await;
         fixture.delay_syncs(1, Duration::from_millis(sync_ms));
@@ -184,7 +184,7 @@ async fn a_dead_node_and_a_disk_that_is_slower_than_an_election_leave_every_shar
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn while_links_fail_by_halves_shards_serve_and_the_status_names_the_links() {
+async fn shards_serve_during_partial_link_failures_and_status_names_the_links() {
     let with = |passage| LinkCondition { mode: passage, ..LinkCondition::default() };
     let slow = LinkCondition { delay: Duration::from_millis(300), ..LinkCondition::default() };
     for (links, condition, through, (code, named)) in [

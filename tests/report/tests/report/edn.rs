@@ -63,7 +63,7 @@ fn every_call_is_an_invocation_and_a_completion_in_the_order_of_time() {
 }
 
 #[test]
-fn outcomes_are_told_apart() {
+fn outcomes_map_to_ok_fail_and_info() {
     let outcomes = [
         not_found(),
         CallOutcome::Refused,
@@ -77,7 +77,7 @@ fn outcomes_are_told_apart() {
 }
 
 #[test]
-fn strings_read_back_as_they_were_and_an_op_stays_on_its_line() {
+fn special_characters_round_trip_and_each_op_stays_on_one_line() {
     let call = ClientCall::CreateApp { app: HOSTILE.to_owned() };
     let history =
         History { operations: vec![Operation { call, ..get_policy(0, (1, 2), not_found()) }], ..History::default() };
@@ -88,7 +88,7 @@ fn strings_read_back_as_they_were_and_an_op_stays_on_its_line() {
 }
 
 #[test]
-fn numbers_that_no_long_holds_are_big_integers() {
+fn numbers_beyond_i64_are_written_as_big_integers() {
     let (account, key, messages) = ("a".to_owned(), "k".to_owned(), Vec::new());
     let call = ClientCall::Complete { account, key, token: u64::MAX, body: String::new(), messages };
     let history =
@@ -98,7 +98,7 @@ fn numbers_that_no_long_holds_are_big_integers() {
 }
 
 #[test]
-fn calls_that_touch_are_concurrent_and_those_of_one_process_are_not() {
+fn calls_with_equal_end_and_start_times_overlap_unless_from_one_process() {
     let operations = vec![
         get_policy(0, (1, 5), not_found()),
         get_policy(0, (5, 9), not_found()),

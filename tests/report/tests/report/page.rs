@@ -32,7 +32,7 @@ fn headline(page: &str) -> String {
 }
 
 #[test]
-fn the_headline_says_how_it_went() {
+fn headline_states_the_overall_result() {
     let history = sample::run(1, 20, 20);
     let kept = [verdict("G1", 9, &[]), verdict("G2", 9, &[]), verdict("cluster", 3, &[])];
     let violated = [verdict("G1", 9, &[]), verdict("G2", 9, &["key k is owned twice"])];
@@ -50,7 +50,7 @@ fn the_headline_says_how_it_went() {
 }
 
 #[test]
-fn whatever_the_history_holds_stays_text() {
+fn html_in_the_history_is_escaped() {
     const HOSTILE: &str = "</script><script>alert(1)</script><img src=x onerror=alert(1)>\"'&";
     let mut history = sample::run(1, 20, 20);
     let hostile = || HOSTILE.to_owned();
@@ -74,7 +74,7 @@ fn whatever_the_history_holds_stays_text() {
 }
 
 #[test]
-fn the_page_needs_nothing_from_elsewhere() {
+fn page_loads_no_external_resources() {
     let page = page(&sample::run(1, 20, 20), &[], &[]);
     for elsewhere in ["http:", "https:", "//cdn", "<link", "@import", "url(", "src="] {
         assert!(!page.contains(elsewhere), "{elsewhere}");
@@ -82,7 +82,7 @@ fn the_page_needs_nothing_from_elsewhere() {
 }
 
 #[test]
-fn a_page_does_not_grow_with_the_run() {
+fn page_size_stays_bounded_for_long_runs() {
     let verdicts = [verdict("G1", 9, &vec!["a bucket at 1.000000 s"; 100_000])];
     let size = page(&sample::run(1, 600, 170), &verdicts, &[]).len();
     assert!(size < 600_000, "{size} bytes for ten minutes of 100 000 calls");
@@ -96,7 +96,7 @@ fn an_empty_history_has_a_page() {
 }
 
 #[test]
-fn a_time_that_a_violation_names_leads_to_the_plots() {
+fn timestamps_in_violations_link_to_the_plots() {
     let violations = ["node 2: token 7 at 3.250000 s, within 5 s of 1.5 s; then 12.000001 s"];
     let page = page(&sample::run(1, 20, 20), &[verdict("G2", 1, &violations)], &[]);
     assert!(page.contains(r##"<a href="#timeline" data-at="3250000">3.250000 s</a>, within 5 s of 1.5 s; then <a"##));
@@ -135,14 +135,14 @@ fn answered(at: u64, call: ClientCall, reply: Reply) -> Operation {
 }
 
 #[test]
-fn a_bucket_beyond_its_bound_is_shown_as_such() {
+fn bucket_over_its_limit_is_flagged() {
     assert!(page(&bucket_of_ten(10, []), &[], &[]).contains("used 100 %"));
     let over = page(&bucket_of_ten(12, []), &[], &[]);
     assert!(over.contains("used 120 %") && over.contains(">over<"));
 }
 
 #[test]
-fn what_was_given_back_does_not_count_against_a_bucket() {
+fn refunds_and_resets_do_not_count_against_a_bucket() {
     let refund =
         ClientCall::Refund { policy: "p".to_owned(), key: "k".to_owned(), cost: 2, request_id: "r".to_owned() };
     let refunded = page(&bucket_of_ten(12, [answered(5, refund, Reply::Refunded)]), &[], &[]);

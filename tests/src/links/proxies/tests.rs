@@ -45,7 +45,7 @@ async fn is_silent(at: &mut TcpStream) {
 }
 
 #[tokio::test]
-async fn a_held_flow_delivers_nothing_and_everything_once_it_is_healed_while_the_other_direction_goes_on() {
+async fn held_flow_buffers_data_until_healed_while_the_other_direction_works() {
     let mut pair = pair().await;
     pair.proxies.set(FORWARD, LinkCondition::hold());
     pair.dialler.write_all(b"there").await.unwrap();
@@ -58,7 +58,7 @@ async fn a_held_flow_delivers_nothing_and_everything_once_it_is_healed_while_the
 }
 
 #[tokio::test]
-async fn the_end_of_a_connection_passes_no_held_flow_either() {
+async fn held_flow_delays_the_close_of_a_connection() {
     let mut pair = pair().await;
     pair.proxies.set(FORWARD, LinkCondition::hold());
     drop(pair.dialler);
@@ -68,7 +68,7 @@ async fn the_end_of_a_connection_passes_no_held_flow_either() {
 }
 
 #[tokio::test]
-async fn a_connection_through_a_held_flow_is_made_when_it_is_healed_unless_its_dialler_gave_up() {
+async fn held_connection_attempt_completes_after_healing_unless_the_client_gave_up() {
     let pair = pair().await;
     pair.proxies.set(FORWARD.reversed(), LinkCondition::hold());
     let mut patient = TcpStream::connect(("127.0.0.1", pair.proxies.port(FORWARD))).await.unwrap();
@@ -84,7 +84,7 @@ async fn a_connection_through_a_held_flow_is_made_when_it_is_healed_unless_its_d
 }
 
 #[tokio::test]
-async fn a_reset_is_seen_as_one_by_both_ends() {
+async fn reset_reaches_both_ends_as_connection_reset() {
     let mut pair = pair().await;
     pair.proxies.reset(FORWARD.reversed());
     for end in [&mut pair.dialler, &mut pair.acceptor] {
@@ -95,7 +95,7 @@ async fn a_reset_is_seen_as_one_by_both_ends() {
 }
 
 #[tokio::test]
-async fn while_a_flow_is_reset_no_connection_lasts() {
+async fn reset_condition_resets_existing_and_new_connections() {
     let mut pair = pair().await;
     pair.proxies.set(FORWARD, LinkCondition::reset());
     assert!(timeout(WAIT_MAX, pair.dialler.read(&mut [0])).await.unwrap().is_err());
@@ -115,7 +115,7 @@ async fn a_half_closed_flow_ends_and_the_other_direction_goes_on() {
 }
 
 #[tokio::test]
-async fn delays_and_rates_hold_bytes_up_for_at_least_as_long_as_they_say() {
+async fn delay_and_bandwidth_limit_slow_data_by_at_least_the_configured_amount() {
     const DELAY: Duration = Duration::from_millis(200);
     let mut pair = pair().await;
     pair.proxies.set(FORWARD, LinkCondition { delay: DELAY, ..LinkCondition::default() });
@@ -166,7 +166,7 @@ async fn a_corrupting_flow_changes_as_many_bytes_as_it_counts() {
 }
 
 #[tokio::test]
-async fn whoever_dials_a_party_that_is_down_is_refused() {
+async fn connections_to_a_node_that_is_down_are_refused() {
     let mut pair = pair().await;
     let port = pair.proxies.port(FORWARD);
     pair.proxies.down(FORWARD.to);

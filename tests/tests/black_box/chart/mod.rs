@@ -87,7 +87,7 @@ async fn lose_volume(release: &mut HelmRelease, pod: u16) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_release_is_installed_upgraded_scaled_and_mended() {
+async fn helm_release_is_installed_upgraded_scaled_and_repaired() {
     require!("helm");
     if rerun_in_namespace() {
         return;
@@ -215,7 +215,7 @@ async fn a_job_applies_the_configuration() {
 }
 
 #[test]
-fn bad_values_are_refused_by_name_and_good_ones_fit_together() {
+fn invalid_helm_values_are_rejected_by_name_and_valid_ones_render_consistently() {
     require!("helm");
     for (bad, named) in [
         (json!({ "image": {} }), "image.repository is missing"),
@@ -250,7 +250,7 @@ fn bad_values_are_refused_by_name_and_good_ones_fit_together() {
 }
 
 #[test]
-fn the_chart_is_a_subchart_with_a_condition_names_of_its_own_and_ipv6() {
+fn chart_works_as_a_subchart_with_a_condition_custom_names_and_ipv6() {
     require!("helm");
     let parent = tempfile::tempdir().unwrap();
     let chart = "{ apiVersion: v2, name: shop, version: 1.0.0, dependencies: [{ name: onceward, version: '*', condition: onceward.enabled }] }";

@@ -59,7 +59,7 @@ impl HaProxy {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn behind_haproxy_a_flood_passes_only_if_all_nodes_are_down() {
+async fn behind_haproxy_a_flood_is_admitted_only_if_all_nodes_are_down() {
     require!(PYTHON, JAVASCRIPT, GO, "haproxy");
     let mut cluster = Cluster::builder().start().await;
     let proxy = HaProxy::start(&cluster).await;

@@ -11,22 +11,22 @@ use super::{
 };
 
 pub async fn run_all(app: &App, node: ApiClient) {
-    a_burst_meets_429_with_retry_after(app).await;
-    no_key_of_a_client_gets_around_a_limit(app).await;
+    burst_gets_429_with_retry_after(app).await;
+    unusual_client_keys_cannot_bypass_a_limit(app).await;
     a_payment_posted_twice_is_made_once(app).await;
-    a_key_belongs_to_one_request_of_one_account(app).await;
-    of_eight_at_once_one_runs(app).await;
-    a_client_hangs_up_and_its_retry_gets_the_answer(app, &node).await;
-    an_upload_that_breaks_off_takes_no_key(app).await;
-    an_upload_may_have_a_new_boundary(app).await;
+    idempotency_key_is_bound_to_one_request_and_one_account(app).await;
+    only_one_of_eight_concurrent_requests_runs(app).await;
+    retry_after_a_disconnect_gets_the_stored_response(app, &node).await;
+    aborted_upload_does_not_take_the_key(app).await;
+    retried_upload_may_have_a_new_multipart_boundary(app).await;
     failures_are_replayed_unless_nothing_was_done(app).await;
     a_redirect_that_keeps_the_method_frees_its_key(app).await;
-    streams_are_replayed_if_they_can_be_kept(app).await;
+    streamed_responses_are_replayed_if_small_enough_to_store(app).await;
     an_event_is_published_once_with_the_completion(app, &node).await;
     bad_requests_never_reach_the_handler(app).await;
 }
 
-async fn a_burst_meets_429_with_retry_after(app: &App) {
+async fn burst_gets_429_with_retry_after(app: &App) {
     for remaining in ["2", "1", "0"] {
         let reply = send(app.ping("user").header("x-user", app.name)).await;
         app.expect(&reply, 200, "");
@@ -52,7 +52,7 @@ async fn a_burst_meets_429_with_retry_after(app: &App) {
     app.expect(&send(app.ping("none")).await, 200, "");
 }
 
-async fn no_key_of_a_client_gets_around_a_limit(app: &App) {
+async fn unusual_client_keys_cannot_bypass_a_limit(app: &App) {
     let long = app.name.repeat(300);
     for status in [200, 200, 200, 429] {
         assert_eq!(send(app.ping("user").header("x-user", &long)).await.status, status, "{}", app.name);
@@ -82,7 +82,7 @@ async fn a_payment_posted_twice_is_made_once(app: &App) {
     app.expect_charges("keyless", 2);
 }
 
-async fn a_key_belongs_to_one_request_of_one_account(app: &App) {
+async fn idempotency_key_is_bound_to_one_request_and_one_account(app: &App) {
     app.expect(&app.pay("changed", "").await, 201, "");
     for changed in [app.payment("changed", "").body(r#"{"amount": 43}"#), app.payment("changed", "&status=200")] {
         app.expect(&app.until_final(changed).await, 422, "fingerprint_mismatch");
@@ -92,7 +92,7 @@ async fn a_key_belongs_to_one_request_of_one_account(app: &App) {
     assert_eq!(app.until_final(other.header("x-user", format!("{}-other", app.name))).await.json()["charge"], 2);
 }
 
-async fn of_eight_at_once_one_runs(app: &App) {
+async fn only_one_of_eight_concurrent_requests_runs(app: &App) {
     app.bank.hold("eight");
     let mut replies: FuturesUnordered<_> = (0..8).map(|_| send(app.payment("eight", ""))).collect();
     // The server worker that runs the handler takes no other request, so the seven others can all get responses.
@@ -120,7 +120,7 @@ async fn connect_and_send(app: &App, order: &str, body: &str) -> TcpStream {
     stream
 }
 
-async fn a_client_hangs_up_and_its_retry_gets_the_answer(app: &App, node: &ApiClient) {
+async fn retry_after_a_disconnect_gets_the_stored_response(app: &App, node: &ApiClient) {
     app.bank.hold("gone");
     let stream = connect_and_send(app, "gone", r#"{"amount": 42}"#).await;
     app.wait_for_charge("gone").await;
@@ -140,7 +140,7 @@ async fn a_client_hangs_up_and_its_retry_gets_the_answer(app: &App, node: &ApiCl
     app.expect_charges("gone", 1);
 }
 
-async fn an_upload_that_breaks_off_takes_no_key(app: &App) {
+async fn aborted_upload_does_not_take_the_key(app: &App) {
     let mut stream = connect_and_send(app, "cut", r#"{"amo"#).await;
     stream.shutdown().await.unwrap();
     // The server closes the connection when it is done with the request.
@@ -148,7 +148,7 @@ async fn an_upload_that_breaks_off_takes_no_key(app: &App) {
     app.expect(&app.pay("cut", "").await, 201, "");
 }
 
-async fn an_upload_may_have_a_new_boundary(app: &App) {
+async fn retried_upload_may_have_a_new_multipart_boundary(app: &App) {
     let upload = async |boundary: &str, content: &str| {
         let body = format!(
             "--{boundary}\r\ncontent-disposition: form-data; name=\"f\"; filename=\"a\"\r\n\r\n{content}\r\n--{boundary}--\r\n"
@@ -190,7 +190,7 @@ async fn a_redirect_that_keeps_the_method_frees_its_key(app: &App) {
     }
 }
 
-async fn streams_are_replayed_if_they_can_be_kept(app: &App) {
+async fn streamed_responses_are_replayed_if_small_enough_to_store(app: &App) {
     for _ in 0..2 {
         let reply = app.pay("stream", "&size=262144").await;
         assert!(reply.status == 201 && reply.body == [255; 262_144], "{}: {}", app.name, reply.status);
@@ -232,7 +232,7 @@ async fn bad_requests_never_reach_the_handler(app: &App) {
 }
 
 /// Next.js bundles the package separately for the proxy and for the route.
-pub async fn a_proxy_and_a_route_of_next_share_one_client(app: &App) {
+pub async fn nextjs_proxy_and_route_share_one_client(app: &App) {
     for (status, code) in [(200, ""), (429, "rate_limited")] {
         app.expect(&send(app.request(reqwest::Method::GET, "/proxied")).await, status, code);
     }

@@ -35,7 +35,7 @@ struct Caller<'a> {
 }
 
 /// Returns a description of each failure.
-pub async fn no_dead_node_gets_a_modest_key_refused(cluster: &mut Cluster, apps: &[App]) -> Vec<String> {
+pub async fn killing_a_node_refuses_no_key_well_below_its_rate(cluster: &mut Cluster, apps: &[App]) -> Vec<String> {
     let mut faults = Vec::new();
     for victim in cluster.ids() {
         cluster.wait_serving("strict").await;

@@ -28,13 +28,13 @@ pub async fn put_policies(node: &ApiClient) {
 }
 
 pub async fn run_all(app: &App, node: ApiClient) {
-    run(app, &node, "sequence", each_way_out_frees_the_slot_before_the_client_knows).await;
-    run(app, &node, "busy", a_refusal_for_slots_takes_nothing).await;
+    run(app, &node, "sequence", slot_is_freed_before_the_response_however_the_handler_ends).await;
+    run(app, &node, "busy", refusal_by_the_concurrency_limit_consumes_no_tokens).await;
     run(app, &node, "plan", a_request_may_name_its_plan).await;
     run(app, &node, "stream", a_stream_keeps_its_slot_until_it_ends).await;
     run(app, &node, "left", a_client_that_hangs_up_pays_at_least_the_estimate).await;
-    run(app, &node, "keyed", a_call_with_a_key_keeps_its_slot_and_is_paid_once).await;
-    run(app, &node, "login", only_failures_count_but_each_try_takes_first).await;
+    run(app, &node, "keyed", idempotent_call_keeps_its_slot_after_a_disconnect_and_is_charged_once).await;
+    run(app, &node, "login", login_limit_reserves_for_each_attempt_but_charges_only_failures).await;
 }
 
 /// Runs a case, and restarts it with a new user if a shard doesn't respond in time.
@@ -109,7 +109,7 @@ impl User<'_> {
     }
 }
 
-async fn each_way_out_frees_the_slot_before_the_client_knows(user: &User<'_>) {
+async fn slot_is_freed_before_the_response_however_the_handler_ends(user: &User<'_>) {
     let ping = |method| user.app.request(method, "/ping").header("x-limit", "paid").header("x-user", &user.name);
     let mut spent = 0;
     for (request, status, cost) in [
@@ -131,7 +131,7 @@ async fn each_way_out_frees_the_slot_before_the_client_knows(user: &User<'_>) {
     assert_eq!(user.usage("requests").await["remaining"], 50 - 9, "{}", user.name);
 }
 
-async fn a_refusal_for_slots_takes_nothing(user: &User<'_>) {
+async fn refusal_by_the_concurrency_limit_consumes_no_tokens(user: &User<'_>) {
     user.app.bank.hold(&user.name);
     let (first, ()) = join(user.send(user.paid("&cost=30")), async {
         user.app.wait_for_charge(&user.name).await;
@@ -172,7 +172,7 @@ async fn a_client_that_hangs_up_pays_at_least_the_estimate(user: &User<'_>) {
     }
 }
 
-async fn a_call_with_a_key_keeps_its_slot_and_is_paid_once(user: &User<'_>) {
+async fn idempotent_call_keeps_its_slot_after_a_disconnect_and_is_charged_once(user: &User<'_>) {
     let request = || user.post("&cost=150").header("x-outer", "paid").header("idempotency-key", "k");
     user.app.bank.hold(&user.name);
     tokio::select! {
@@ -195,7 +195,7 @@ async fn a_call_with_a_key_keeps_its_slot_and_is_paid_once(user: &User<'_>) {
     user.expect([0, 150, 0]).await;
 }
 
-async fn only_failures_count_but_each_try_takes_first(user: &User<'_>) {
+async fn login_limit_reserves_for_each_attempt_but_charges_only_failures(user: &User<'_>) {
     let login = |status: u16| user.send(user.post(&format!("&status={status}")).header("x-limit", "login"));
     user.app.bank.hold(&user.name);
     join(login(200), async {

@@ -42,7 +42,7 @@ const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 const WAIT_MAX: Duration = Duration::from_secs(300);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_middleware_of_every_framework_answers_as_a_gate_does() {
+async fn the_middleware_of_every_framework_behaves_like_a_gate() {
     require!(PYTHON, JAVASCRIPT, GO);
     let mut cluster = Cluster::builder().start().await;
     let strict = json!({ "rate": "1000/s", "on_unavailable": "deny" });
@@ -52,11 +52,11 @@ async fn the_middleware_of_every_framework_answers_as_a_gate_does() {
     floods::allow_open_files();
     let apps = apps::start_all(&cluster, javascript.path()).await;
     let mut faults = floods::no_flood_on_empty_buckets_is_admitted(&cluster, &apps).await;
-    faults.extend(kills::no_dead_node_gets_a_modest_key_refused(&mut cluster, &apps).await);
+    faults.extend(kills::killing_a_node_refuses_no_key_well_below_its_rate(&mut cluster, &apps).await);
     assert!(faults.is_empty(), "{}", faults.join("\n"));
     join_all(apps.iter().map(|app| cases::run_all(app, cluster.api(1)))).await;
     for app in apps.iter().filter(|app| app.name == "next") {
-        cases::a_proxy_and_a_route_of_next_share_one_client(app).await;
+        cases::nextjs_proxy_and_route_share_one_client(app).await;
     }
     join_all(apps.iter().map(|app| leases::run_all(app, cluster.api(1)))).await;
     let dead = outages::a_node_is_killed_while_handlers_run(&mut cluster, &apps).await;
@@ -103,7 +103,7 @@ async fn the_client_for_javascript_does_what_its_readme_says() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_fakes_answer_as_a_node_does() {
+async fn the_fakes_in_the_clients_respond_like_a_real_node() {
     require!(PYTHON, JAVASCRIPT);
     let (cluster, project) = (Cluster::builder().nodes(1).start().await, javascript_project(ROOT.as_ref()).await);
     let fake = onceward_client::testing::FakeCluster::start().await.unwrap();

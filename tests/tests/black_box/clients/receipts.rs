@@ -23,14 +23,14 @@ async fn start(file: &str) -> (Cluster, Command, TempDir) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_way_out_of_a_request_commits_all_or_nothing() {
+async fn every_request_commits_atomically_however_it_ends() {
     require!(PYTHON, JAVASCRIPT, GO, "initdb");
     let (_cluster, mut pytest, _project) = start("test_requests.py").await;
     succeeds(&mut pytest).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_receipt_in_python_takes_effect_or_warns() {
+async fn python_receipt_either_takes_effect_or_logs_a_warning() {
     require!(PYTHON, JAVASCRIPT, "initdb");
     let (_cluster, mut pytest, _project) = start("test_layers.py").await;
     succeeds(&mut pytest).await;
@@ -44,7 +44,7 @@ async fn a_receipt_in_go_shares_its_table_with_javascript() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn handlers_do_the_same_with_a_key_as_without() {
+async fn handlers_behave_the_same_with_and_without_an_idempotency_key() {
     require!(PYTHON, JAVASCRIPT, "initdb");
     let (_cluster, mut pytest, _project) = start("test_sessions.py").await;
     succeeds(pytest.arg("clients/receipts/test_orms.py")).await;

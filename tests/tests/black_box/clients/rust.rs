@@ -203,7 +203,7 @@ async fn once_renews_its_lease_and_may_take_a_key_over() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn checks_have_costs_plans_and_leases_and_messages_have_ids() {
+async fn checks_support_costs_plans_and_leases_and_messages_support_ids() {
     let cluster = Cluster::builder().start().await;
     let (busy, _) = scripted_server(vec![(503, &[("retry-after", "3600")], "")]).await;
     let onceward = Onceward::new([busy].into_iter().chain(urls(&cluster))).unwrap().with_deadline(DEADLINE);
@@ -221,12 +221,12 @@ async fn checks_have_costs_plans_and_leases_and_messages_have_ids() {
     assert!(onceward.publish("shop/msg?", "order.paid", "order-1", &json!({})).await.is_err());
     let id = onceward.publish_message("shop", "order.paid", "order-1", &json!({})).await.unwrap();
     assert_eq!(cluster.api(2).get(&format!("/api/v1/app/shop/msg/{id}")).await.json()["eventId"], "order-1");
-    a_crowd_of_checks_gets_exactly_the_limit(&onceward).await;
+    concurrent_checks_admit_exactly_the_limit(&onceward).await;
     rust_leases::run_all(&onceward, cluster.api(1)).await;
 }
 
 /// The checks share batches, in which only the invalid ones fail. Their ids keep a retry from counting twice.
-async fn a_crowd_of_checks_gets_exactly_the_limit(onceward: &Onceward) {
+async fn concurrent_checks_admit_exactly_the_limit(onceward: &Onceward) {
     let policy =
         json!({ "rate": "1/day", "burst": 50, "on_unavailable": "deny", "timeout_ms": 2_000, "escrow": "off" });
     onceward.put_policy("crowd", &policy).await.unwrap();
@@ -245,7 +245,7 @@ async fn a_crowd_of_checks_gets_exactly_the_limit(onceward: &Onceward) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn keys_that_share_batches_get_their_own_results_also_if_they_are_large() {
+async fn batched_keys_each_get_their_own_result_even_if_it_is_large() {
     let cluster = Cluster::builder().start().await;
     let onceward = Onceward::new(urls(&cluster)).unwrap().with_deadline(DEADLINE);
     let result = |key: usize| format!("result {key}").repeat(if key.is_multiple_of(20) { 3_000 } else { 1 });
@@ -268,7 +268,7 @@ async fn a_check_has_a_request_id_only_if_the_caller_gives_one() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn once_gives_all_callers_the_same_value_and_never_forgets_that_work_was_done() {
+async fn once_returns_the_same_value_to_all_callers_and_never_reruns_finished_work() {
     #[derive(Debug, PartialEq, Serialize, Deserialize)]
     struct Receipt {
         #[serde(skip)]
@@ -295,7 +295,7 @@ async fn once_gives_all_callers_the_same_value_and_never_forgets_that_work_was_d
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_dropped_once_leaves_no_key_open() {
+async fn dropped_once_future_leaves_no_key_in_progress() {
     let cluster = Cluster::builder().start().await;
     for (operation, left) in [("begin", json!(null)), ("complete", json!("completed"))] {
         // The first `begin` stalls after it has reached the node, and the first completion before that.
@@ -325,7 +325,7 @@ async fn a_dropped_once_leaves_no_key_open() {
 }
 
 #[tokio::test]
-async fn each_retry_and_each_run_of_a_job_sends_the_callers_key_and_the_same_bytes() {
+async fn retries_and_reruns_send_the_same_idempotency_key_and_body() {
     let (url, requests) =
         scripted_server(vec![(503, &[], ""), (409, &[], ""), (429, &[], ""), (402, &[], "declined")]).await;
     for boundary in ["drawn-first", "drawn-second"] {
@@ -343,7 +343,7 @@ async fn each_retry_and_each_run_of_a_job_sends_the_callers_key_and_the_same_byt
 }
 
 #[tokio::test]
-async fn a_response_that_no_retry_changes_is_final() {
+async fn send_once_does_not_retry_replayed_or_indeterminate_responses() {
     const REPLAYED: &[(&str, &str)] = &[("idempotent-replayed", "true")];
     let finals: [Scripted; 3] = [(500, REPLAYED, ""), (429, REPLAYED, ""), (409, &[], r#"{"code": "indeterminate"}"#)];
     for last in finals {
@@ -356,7 +356,7 @@ async fn a_response_that_no_retry_changes_is_final() {
 }
 
 #[tokio::test]
-async fn the_callers_timeout_ends_each_try() {
+async fn callers_timeout_applies_to_each_attempt() {
     let is_first = Arc::new(Mutex::new(true));
     let handler = async move || {
         if std::mem::take(&mut *is_first.lock().unwrap()) {

@@ -179,7 +179,7 @@ async fn lost_responses_leak_no_slot(onceward: &Onceward, node: ApiClient) {
 }
 
 #[tokio::test]
-async fn a_degraded_admission_has_no_lease_to_wait_for() {
+async fn settling_a_degraded_reservation_does_not_wait_for_the_cluster() {
     const DEGRADED: &str = r#"{"results": [{"allowed": true, "degraded": "allowed"}]}"#;
     let (url, _) = scripted_server(vec![(200, &[], DEGRADED), (503, &[("retry-after", "3600")], "")]).await;
     let reservation = Onceward::new([url]).unwrap().reserve(&[Limit::new("slots", "ann")], HOUR).await.unwrap();
@@ -187,7 +187,7 @@ async fn a_degraded_admission_has_no_lease_to_wait_for() {
 }
 
 #[test]
-fn a_mistake_in_the_options_of_a_limit_is_told_at_once() {
+fn invalid_rate_limit_options_are_reported_immediately() {
     let onceward = Onceward::new(["http://127.0.0.1:1"]).unwrap();
     let (empty, rate) = (|| RateLimit::empty(&onceward), || RateLimit::new(&onceward, "1/s"));
     for (limit, message) in [

@@ -48,7 +48,7 @@ fn expect_refusal(shell: &Shell, line: &str, errors: &[&str]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_mistake_anywhere_changes_nothing_and_is_told_with_its_line() {
+async fn config_error_anywhere_changes_nothing_and_is_reported_with_its_line() {
     let cluster = start().await;
     let (mut shell, empty) = (Shell::new(&cluster), stored(&cluster).await);
     shell.set("LONG", &"4711\"".repeat(100));
@@ -95,7 +95,7 @@ async fn a_mistake_anywhere_changes_nothing_and_is_told_with_its_line() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_token_that_lacks_the_right_for_one_section_changes_no_other() {
+async fn token_without_permission_for_one_section_changes_no_section() {
     let tokens = json!([
         { "name": "admin", "secret": TOKEN, "role": "admin" },
         { "name": "limits", "secret": "the-token-for-policies", "rights": ["policies"] },

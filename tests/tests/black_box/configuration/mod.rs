@@ -164,7 +164,7 @@ async fn a_file_is_applied_edited_exported_and_pruned() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_host_moves_between_gates_and_a_gate_is_yaml_everywhere() {
+async fn host_can_move_between_gates_and_all_gate_commands_use_yaml() {
     let cluster = start().await;
     let shell = Shell::new(&cluster);
     let gate = |host: &str| {
@@ -197,7 +197,7 @@ async fn a_host_moves_between_gates_and_a_gate_is_yaml_everywhere() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_file_has_shadows_and_bans_and_leaves_a_key_banned() {
+async fn config_file_sets_shadows_and_bans_and_applying_it_keeps_a_key_banned() {
     let cluster = Cluster::builder().nodes(1).data_shards(1).start().await;
     let (shell, api) = (Shell::new(&cluster), cluster.api(1));
     let file = "policies: {new: {rate: 1/s, shadow: true}, login: {rate: 5/min, ban_ms: 900000, timeout_ms: 2000}}";
@@ -212,7 +212,7 @@ async fn a_file_has_shadows_and_bans_and_leaves_a_key_banned() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_file_has_the_options_of_an_operational_endpoint() {
+async fn config_file_sets_the_options_of_an_operational_endpoint() {
     let cluster = start().await;
     let mut shell = Shell::new(&cluster);
     let file = r#"

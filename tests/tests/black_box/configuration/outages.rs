@@ -20,7 +20,7 @@ fn file(burst: usize) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_interrupted_run_goes_on_and_loses_no_count() {
+async fn interrupted_apply_can_continue_and_loses_no_count() {
     let mut cluster = start().await;
     let (shell, api, is_over) = (Shell::new(&cluster), cluster.api(3), AtomicBool::new(false));
     let has = async |name: &str, burst: usize| {

@@ -5,7 +5,7 @@ use std::os::unix::fs::symlink;
 use super::*;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn neither_a_linked_folder_nor_a_bare_section_prunes_anything() {
+async fn symlinked_folder_or_empty_section_causes_no_pruning() {
     let cluster = Cluster::builder().nodes(1).data_shards(1).start().await;
     let shell = Shell::new(&cluster);
     shell.write("all/a.yaml", "policies: {a: {rate: 1/s}}");
@@ -26,7 +26,7 @@ async fn neither_a_linked_folder_nor_a_bare_section_prunes_anything() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_file_prunes_only_the_entries_of_its_owner() {
+async fn config_file_prunes_only_the_entries_of_its_owner() {
     let mut cluster = start().await;
     let shell = Shell::new(&cluster);
     shell.with(SHOP, "apply", 0);
@@ -74,7 +74,7 @@ async fn a_file_without_an_owner_warns_of_each_owned_entry_that_it_changes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_comparison_shows_every_field_and_says_if_it_may_lack_errors() {
+async fn diff_shows_every_field_and_says_when_it_may_have_missed_errors() {
     let cluster = start().await;
     let shell = Shell::new(&cluster);
     let file = |limit: &str| {
@@ -90,7 +90,7 @@ async fn a_comparison_shows_every_field_and_says_if_it_may_lack_errors() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn references_work_in_numbers_and_names_and_apply_warns_of_what_is_hardly_meant() {
+async fn variables_work_in_numbers_and_names_and_apply_warns_of_likely_mistakes() {
     let builder = Cluster::builder().data_shards(1).set("gates.upstreams", vec!["http://127.0.0.1:9"]);
     let cluster = builder.start().await;
     let mut shell = Shell::new(&cluster);
@@ -111,7 +111,7 @@ async fn references_work_in_numbers_and_names_and_apply_warns_of_what_is_hardly_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_successor_is_compared_and_exported_like_its_secret() {
+async fn successor_secret_is_diffed_and_exported_like_any_secret() {
     let cluster = Cluster::builder().nodes(1).data_shards(1).with_gates().start().await;
     let mut shell = Shell::new(&cluster);
     let file = |secret: &str, successor: &str| {
@@ -128,7 +128,7 @@ async fn a_successor_is_compared_and_exported_like_its_secret() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_token_that_only_reads_compares_and_one_that_applies_exports() {
+async fn read_only_token_can_diff_and_a_token_that_can_apply_can_export() {
     let token = |right: &str| json!({ "name": right, "secret": format!("the-token-for-{right}"), "rights": [right] });
     let admin = json!({ "name": "admin", "secret": TOKEN, "role": "admin" });
     let tokens = toml::Value::try_from([admin, token("diff"), token("limits"), token("policies")]).unwrap();
@@ -149,7 +149,7 @@ async fn a_token_that_only_reads_compares_and_one_that_applies_exports() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_has_one_meaning_is_the_same_as_its_clean_form() {
+async fn unambiguous_yaml_variants_equal_their_canonical_form() {
     let cluster = Cluster::builder().nodes(1).data_shards(1).with_gates().start().await;
     let shell = Shell::new(&cluster);
     let clean = "policies:\n  a: {rate: 1/s, burst: 2000, exempt: ['42', '1.10']}\n  b: {rate: 1/s, exempt: []}\n\

@@ -28,7 +28,7 @@ const NEWER: [(&str, &str); 12] = [
 ];
 
 #[tokio::test]
-async fn a_text_that_the_former_release_cannot_read_is_stored_once_the_upgrade_is_finished() {
+async fn envoy_config_unreadable_by_the_previous_release_is_stored_only_after_the_upgrade() {
     let mut cluster = Cluster::builder().nodes(1).data_shards(1).set("node.max_format", 2).start().await;
     let aliases: String = (0..200).map(|n| format!("\n- {{key: k{n}, rate_limit: *one}}")).collect();
     let aliases = format!("domain: d\ndescriptors:\n- {{key: k, rate_limit: &one {{unit: day}}}}{aliases}");
@@ -76,7 +76,7 @@ fn refusing(domain: &str, value: &str) -> String {
 }
 
 #[tokio::test]
-async fn files_of_any_name_are_loaded_and_merged_and_an_unknown_domain_is_reported() {
+async fn envoy_limit_files_of_any_name_are_merged_and_an_unknown_domain_is_reported() {
     require!("envoy");
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();

@@ -266,7 +266,7 @@ impl Envoy {
 }
 
 #[tokio::test]
-async fn envoy_is_answered_as_its_own_rate_limit_service_describes_it() {
+async fn envoy_gets_the_responses_documented_for_its_own_rate_limit_service() {
     require!("envoy");
     let api = Receiver::start().await;
     let configurations: Vec<&str> = include_str!("examples.yaml").split("---\n").collect();

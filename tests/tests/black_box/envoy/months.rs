@@ -9,7 +9,7 @@ use crate::attempts::{attempt, same, with_status};
 const LIMITS: &str = "{domain: d, descriptors: [{key: user, rate_limit: {unit: month, requests_per_unit: 2}}]}";
 
 #[tokio::test]
-async fn a_month_is_a_calendar_month_if_the_setting_says_so_and_the_format_allows_it() {
+async fn envoy_month_limit_uses_calendar_months_if_enabled_and_the_format_allows_it() {
     require!("envoy");
     let api = Receiver::start().await;
     for format in [3, 2] {

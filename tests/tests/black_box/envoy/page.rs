@@ -22,7 +22,7 @@ fn file(name: &str, changes: &[(&str, String)]) -> String {
 }
 
 #[tokio::test]
-async fn the_settings_of_the_page_let_nobody_pass_the_limit() {
+async fn documented_envoy_settings_cannot_be_bypassed() {
     require!("envoy");
     let (port, ports) = (free_port(), [free_port(), free_port(), free_port()]);
     let mut cluster = listening(Cluster::builder().data_shards(2), &ports).start().await;

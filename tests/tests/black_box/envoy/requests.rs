@@ -28,7 +28,7 @@ fn many(count: usize) -> Value {
 }
 
 #[tokio::test]
-async fn nothing_that_a_client_sends_turns_into_an_error() {
+async fn no_client_input_makes_the_rate_limit_service_return_an_error() {
     require!("envoy");
     let ports = [free_port()];
     let mut cluster = listening(Cluster::builder().data_shards(2), &ports).start().await;

@@ -24,7 +24,7 @@ x-webhooks:\r
 ";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn large_documents_yaml_and_names_like_paths_are_imported() {
+async fn import_accepts_large_documents_yaml_and_event_names_that_look_like_paths() {
     let (_cluster, api) = node().await;
     let filler = "An operation that has nothing to do with webhooks. ".repeat(8);
     let paths = (0..10_000).map(|number| (format!("/things/{number}"), json!({"get": {"summary": filler}})));

@@ -13,7 +13,7 @@ fn with_properties(properties: Value) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_the_document_does_not_state_stays() {
+async fn reimport_keeps_the_fields_that_the_document_does_not_set() {
     let (_cluster, api) = node().await;
     let first = with_properties(json!({"id": {"type": "integer"}}));
     import(&api, &first).await;

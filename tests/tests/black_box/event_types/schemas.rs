@@ -31,7 +31,7 @@ fn nested(depth: usize, leaf: Value) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn recursion_nullable_and_lookahead_validate_payloads() {
+async fn schemas_with_recursion_nullable_and_lookahead_validate_payloads() {
     let (_cluster, api) = node().await;
     let schema = json!({"$ref": "#/components/schemas/Node"});
     let webhooks = json!({"imported": webhook(json!({ "schema": schema }))});

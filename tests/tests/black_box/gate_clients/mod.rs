@@ -59,7 +59,7 @@ async fn the_official_sdks_of_openai_anthropic_and_stripe_work_with_only_their_a
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_official_sdks_of_providers_sign_what_gates_receive_and_verify_what_they_hand_on() {
+async fn the_official_sdks_of_providers_sign_incoming_webhooks_and_verify_forwarded_ones() {
     require!(PYTHON, JAVASCRIPT);
     let mut cluster = cluster().await;
     run("providers", &mut cluster, 1).await;
@@ -67,7 +67,7 @@ async fn the_official_sdks_of_providers_sign_what_gates_receive_and_verify_what_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_guide_to_a_paid_api_ends_in_the_export_of_what_the_official_sdk_has_used() {
+async fn paid_api_guide_exports_the_usage_of_the_official_sdk() {
     require!(JAVASCRIPT, "faketime");
     let clocks = WallClocks::new();
     (1..=3).for_each(|node| clocks.set(node, offset_s(0) + 3_600));
@@ -86,7 +86,7 @@ async fn web_pages_read_what_cors_allows_them_and_websockets_pass() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_export_agrees_with_the_books_of_the_api_while_everything_fails() {
+async fn the_export_matches_the_upstreams_own_ledger_under_injected_faults() {
     require!(JAVASCRIPT);
     let mut cluster = Cluster::builder().data_shards(3).with_gates().set("gates.stop_timeout_ms", 100).start().await;
     let calm = cluster.dir().join("calm");

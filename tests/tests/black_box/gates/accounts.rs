@@ -17,7 +17,7 @@ async fn look_up_account(gate: &TestGate, credential: &str, status: u16) -> Valu
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_kind_of_account_is_named_as_its_requests_are_counted() {
+async fn account_lookup_returns_the_account_that_requests_are_counted_under() {
     let mut site = GateCluster::start(cluster().set("http.trusted_proxies", vec!["127.0.0.0/8"])).await;
     let signer = Signer::new("one");
     let token = signer.token(json!({}));

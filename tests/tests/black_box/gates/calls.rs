@@ -44,7 +44,7 @@ async fn post(gate: &ApiClient, path: &str, key: &str, body: &str) -> Result<Api
 }
 
 #[tokio::test]
-async fn a_limit_holds_over_all_gates_and_the_api_sees_nothing_of_what_it_refuses() {
+async fn limit_is_shared_by_all_gates_and_refused_requests_never_reach_the_upstream() {
     let (cluster, api) = (cluster().start().await, Receiver::start().await);
     cluster.api(1).put_policy("login", fixed(5)).await.expect_status(201);
     put_gate(&cluster, &api, json!([{"path": "/login", "limits": [{"policy": "login", "key": "{client}"}]}])).await;
@@ -60,7 +60,7 @@ async fn a_limit_holds_over_all_gates_and_the_api_sees_nothing_of_what_it_refuse
 }
 
 #[tokio::test]
-async fn a_client_hangs_up_and_its_retry_gets_the_answer_of_the_one_call() {
+async fn a_client_hangs_up_and_its_retry_gets_the_response_of_the_only_upstream_call() {
     let (cluster, api) = (cluster().start().await, Receiver::start().await);
     put_gate(&cluster, &api, payments()).await;
     api.script("/payments", [Behaviour::Slow(Duration::from_secs(1), 201), paid(2)]);
@@ -103,7 +103,7 @@ async fn retries(gates: &[ApiClient], number: usize, key: &str) -> Vec<(u16, Str
 }
 
 #[tokio::test]
-async fn a_thousand_retries_through_three_gates_make_one_call_while_a_node_is_killed() {
+async fn a_thousand_retries_through_three_gates_make_one_upstream_call_while_a_node_is_killed() {
     let (mut cluster, api) = (cluster().start().await, Receiver::start().await);
     put_gate(&cluster, &api, payments()).await;
     let gates = cluster.gates();
@@ -127,7 +127,7 @@ async fn a_thousand_retries_through_three_gates_make_one_call_while_a_node_is_ki
 }
 
 #[tokio::test]
-async fn a_node_that_dies_during_its_call_leaves_an_indeterminate_key_and_never_a_second_call() {
+async fn node_killed_during_an_upstream_call_leaves_the_key_indeterminate_and_never_calls_twice() {
     let (mut cluster, api) = (cluster().start().await, Receiver::start().await);
     put_gate(&cluster, &api, payments()).await;
     api.behave("/payments", Behaviour::Hang);
@@ -149,7 +149,7 @@ async fn a_node_that_dies_during_its_call_leaves_an_indeterminate_key_and_never_
 }
 
 #[tokio::test]
-async fn an_event_of_the_api_arrives_signed_at_the_accounts_endpoint() {
+async fn upstream_event_arrives_signed_at_the_accounts_endpoint() {
     let (cluster, api) = (cluster().start().await, Receiver::start().await);
     put_gate(&cluster, &api, payments()).await;
     let request = json!({"method": "POST", "path": "/payments", "headers": {USER.0: USER.1}});
@@ -171,7 +171,7 @@ async fn an_event_of_the_api_arrives_signed_at_the_accounts_endpoint() {
 }
 
 #[tokio::test]
-async fn without_a_quorum_requests_pass_limits_follow_their_policies_and_keys_wait() {
+async fn without_a_quorum_plain_requests_pass_limits_use_on_unavailable_and_keys_fail_closed() {
     // If node 1 has proposed the key to its log, it tries to free it on shutdown until this timeout.
     let (mut cluster, api) = (cluster().set("gates.stop_timeout_ms", 1_000).start().await, Receiver::start().await);
     cluster.api(1).put_policy("all", json!({"rate": "1000/s", "on_unavailable": "allow"})).await.expect_status(201);
@@ -198,7 +198,7 @@ async fn without_a_quorum_requests_pass_limits_follow_their_policies_and_keys_wa
 }
 
 #[tokio::test]
-async fn a_node_that_stops_waits_for_its_calls() {
+async fn stopping_node_waits_for_its_upstream_calls() {
     let (mut cluster, api) = (cluster().start().await, Receiver::start().await);
     put_gate(&cluster, &api, payments()).await;
     api.behave("/payments", Behaviour::Slow(Duration::from_secs(6), 201));
@@ -216,7 +216,7 @@ async fn a_node_that_stops_waits_for_its_calls() {
 }
 
 #[tokio::test]
-async fn without_room_for_its_response_a_key_is_refused_before_the_call() {
+async fn idempotent_request_is_refused_before_the_upstream_call_if_the_buffer_is_full() {
     let cluster = cluster().nodes(1).set("gates.max_buffered_bytes", 256 << 10).start().await;
     let (upstream, gate) = (Upstream::start().await, cluster.gates().remove(0));
     let spec = json!({ "upstream": upstream.url, "account": "{header.x-api-key|hash}", "routes": payments() });

@@ -14,15 +14,15 @@ use crate::{command, fixed};
 
 pub fn cases(site: &GateCluster) -> Vec<Case<'_>> {
     cases![site:
-        only_the_named_header_has_the_key,
-        a_header_that_cannot_have_a_key_is_refused,
-        a_refusal_has_the_template_as_its_body_and_the_usual_headers,
-        a_template_with_a_mistake_is_refused,
-        both_options_come_from_a_file_and_go_back_into_one,
+        idempotency_key_is_read_only_from_the_configured_header,
+        unsuitable_key_header_name_is_rejected,
+        refusal_uses_the_configured_body_template_and_the_usual_headers,
+        invalid_refusal_template_is_rejected,
+        key_header_and_refusal_template_round_trip_through_apply_and_export,
     ]
 }
 
-async fn only_the_named_header_has_the_key(site: &GateCluster) {
+async fn idempotency_key_is_read_only_from_the_configured_header(site: &GateCluster) {
     let routes = [keyed_with("/strict", json!({"required": true})), keyed("/**")];
     let gate = site.gate("own-header", json!({"key_header": "X-Idempotency-Key", "routes": routes})).await;
     assert_eq!(gate.stored().await["key_header"], "X-Idempotency-Key");
@@ -51,7 +51,7 @@ async fn only_the_named_header_has_the_key(site: &GateCluster) {
     gate.retry("POST /pay", &[ANN, "x-request-id: own-header-1"], "1").await.expect_replay("1");
 }
 
-async fn a_header_that_cannot_have_a_key_is_refused(site: &GateCluster) {
+async fn unsuitable_key_header_name_is_rejected(site: &GateCluster) {
     let gate = site.draft("wrong-header").await;
     for (name, words) in [
         ("", "letters, digits and hyphens"),
@@ -69,7 +69,7 @@ async fn a_header_that_cannot_have_a_key_is_refused(site: &GateCluster) {
     }
 }
 
-async fn a_refusal_has_the_template_as_its_body_and_the_usual_headers(site: &GateCluster) {
+async fn refusal_uses_the_configured_body_template_and_the_usual_headers(site: &GateCluster) {
     site.policy("templated", json!({"rate": "1/h", "overrides": {"eve": "deny"}, "timeout_ms": 2000})).await;
     let refusal = json!({
         "errors": [{"code": 88, "limit": "{refusal.limit}", "text": "{refusal.policy}: wait {refusal.retry_after} s"}],
@@ -96,7 +96,7 @@ async fn a_refusal_has_the_template_as_its_body_and_the_usual_headers(site: &Gat
     gate.send("GET /a", &[], "").await.expect_problem(401, "unauthorized");
 }
 
-async fn a_template_with_a_mistake_is_refused(site: &GateCluster) {
+async fn invalid_refusal_template_is_rejected(site: &GateCluster) {
     let gate = site.draft("wrong-refusal").await;
     for (refusal, words) in [
         (json!({"wait": "{retry_after}"}), "{refusal.retry_after}"),
@@ -109,7 +109,7 @@ async fn a_template_with_a_mistake_is_refused(site: &GateCluster) {
     }
 }
 
-async fn both_options_come_from_a_file_and_go_back_into_one(site: &GateCluster) {
+async fn key_header_and_refusal_template_round_trip_through_apply_and_export(site: &GateCluster) {
     site.policy("filed", fixed(1)).await;
     let gate = site.draft("filed").await;
     let text = format!(
@@ -143,7 +143,7 @@ async fn both_options_come_from_a_file_and_go_back_into_one(site: &GateCluster) 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_gate_keeps_the_contract_after_all_nodes_are_killed() {
+async fn key_header_and_refusal_template_survive_a_kill_of_all_nodes() {
     let mut site = GateCluster::start(cluster().data_shards(1)).await;
     site.policy("none", json!({"rate": "1/h", "overrides": {"all": "deny"}, "timeout_ms": 2000})).await;
     let routes = [keyed("/pay"), limited("/**", "none", "all")];

@@ -20,10 +20,10 @@ const EXPOSE: &str = "access-control-expose-headers";
 pub fn cases(site: &GateCluster) -> Vec<Case<'_>> {
     cases![site:
         the_gate_does_cors_for_a_listed_origin,
-        a_wildcard_allows_the_origins_below_a_name,
+        wildcard_origin_allows_subdomains,
         a_star_allows_every_origin_without_credentials,
         a_preflight_reaches_an_upstream_that_does_cors,
-        a_replay_keeps_what_the_upstream_allowed_its_origin,
+        replay_keeps_the_upstreams_cors_headers_for_the_same_origin,
         exposed_headers_are_merged,
         forward_auth_does_cors,
     ]
@@ -78,7 +78,7 @@ async fn the_gate_does_cors_for_a_listed_origin(site: &GateCluster) {
     assert!(plain.lists("vary", "origin"), "{plain:?}");
 }
 
-async fn a_wildcard_allows_the_origins_below_a_name(site: &GateCluster) {
+async fn wildcard_origin_allows_subdomains(site: &GateCluster) {
     let gate = site.gate("previews", json!({"cors_origins": ["https://*.shop.test"]})).await;
     for (origin, is_allowed) in
         [("https://a.b.shop.test", true), (SHOP, false), ("https://myshop.test", false), ("http://a.shop.test", false)]
@@ -130,7 +130,7 @@ async fn a_preflight_reaches_an_upstream_that_does_cors(site: &GateCluster) {
     assert_eq!(said.get("status"), None, "{said}");
 }
 
-async fn a_replay_keeps_what_the_upstream_allowed_its_origin(site: &GateCluster) {
+async fn replay_keeps_the_upstreams_cors_headers_for_the_same_origin(site: &GateCluster) {
     let gate = site.gate("replays", json!({"routes": [keyed("/**")]})).await;
     let exposes = "access-control-expose-headers: X-Own";
     let own = ["access-control-allow-origin: https://shop.test", "access-control-allow-credentials: true", exposes];

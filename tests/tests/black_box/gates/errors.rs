@@ -11,7 +11,7 @@ use crate::fixed;
 
 pub fn cases(site: &GateCluster) -> Vec<Case<'_>> {
     cases![site:
-        errors_of_keys_say_whether_a_retry_can_help,
+        idempotency_errors_say_whether_a_retry_can_help,
         errors_of_the_gate_and_of_forward_auth_have_an_error_object,
     ]
 }
@@ -24,7 +24,7 @@ fn expect_error(answer: HttpMessage, status: u16, code: &str, kind: &str) -> Htt
     answer.expect_problem(status, code)
 }
 
-async fn errors_of_keys_say_whether_a_retry_can_help(site: &GateCluster) {
+async fn idempotency_errors_say_whether_a_retry_can_help(site: &GateCluster) {
     const KIND: &str = "idempotency_error";
     let gate = site.gate("hints", json!({"routes": [keyed("/**")]})).await;
     let headers = [ANN, &gate.key("k")];

@@ -9,10 +9,10 @@ use super::{
 
 pub fn cases(site: &GateCluster) -> Vec<Case<'_>> {
     cases![site:
-        one_gate_never_replays_the_answer_of_another,
-        hosts_differ_only_if_a_wildcard_matched_them,
-        a_multipart_boundary_is_no_part_of_the_request,
-        an_upstream_that_did_nothing_frees_the_key,
+        gate_never_replays_another_gates_response,
+        host_is_in_the_fingerprint_only_if_a_wildcard_matched_it,
+        multipart_boundary_is_not_part_of_the_fingerprint,
+        upstream_status_listed_in_frees_releases_the_key,
     ]
 }
 
@@ -23,7 +23,7 @@ pub fn form(boundary: &str, file: &str) -> (String, String) {
     (format!("content-type: multipart/form-data; boundary={boundary}"), body)
 }
 
-async fn one_gate_never_replays_the_answer_of_another(site: &GateCluster) {
+async fn gate_never_replays_another_gates_response(site: &GateCluster) {
     let spec = json!({"routes": [keyed("/pay")]});
     let (live, sandbox) = (site.gate("live", spec.clone()).await, site.gate("sandbox", spec.clone()).await);
     let headers = [ANN, &live.key("k")];
@@ -35,7 +35,7 @@ async fn one_gate_never_replays_the_answer_of_another(site: &GateCluster) {
     live.retry("POST /pay", &headers, "1").await.expect_replay("1");
 }
 
-async fn hosts_differ_only_if_a_wildcard_matched_them(site: &GateCluster) {
+async fn host_is_in_the_fingerprint_only_if_a_wildcard_matched_it(site: &GateCluster) {
     let hosts = ["*.tenants.test", "old.names.test", "new.names.test"];
     let gate = site.gate("tenants", json!({"hosts": hosts, "routes": [keyed("/pay")]})).await;
     let pay = async |host: &str, key: &str| {
@@ -48,7 +48,7 @@ async fn hosts_differ_only_if_a_wildcard_matched_them(site: &GateCluster) {
     pay("new.names.test", "l").await.expect_replay("2");
 }
 
-async fn a_multipart_boundary_is_no_part_of_the_request(site: &GateCluster) {
+async fn multipart_boundary_is_not_part_of_the_fingerprint(site: &GateCluster) {
     let gate = site.gate("forms", json!({"routes": [keyed("/files")]})).await;
     let upload = async |key: &str, (content_type, body): (String, String)| {
         gate.retry("POST /files", &[ANN, &gate.key(key), &content_type], &body).await
@@ -70,7 +70,7 @@ async fn a_multipart_boundary_is_no_part_of_the_request(site: &GateCluster) {
     upload("m", plain("two")).await.expect_problem(422, "fingerprint_mismatch");
 }
 
-async fn an_upstream_that_did_nothing_frees_the_key(site: &GateCluster) {
+async fn upstream_status_listed_in_frees_releases_the_key(site: &GateCluster) {
     let routes = [keyed("/usual"), keyed_with("/listed", json!({"frees": [503]}))];
     let gate = site.gate("frees", json!({"routes": routes})).await;
     assert_eq!(gate.stored().await["routes"][0]["idempotency"]["frees"], json!([401, 429]));

@@ -24,7 +24,7 @@ pub fn cases(site: &GateCluster) -> Vec<Case<'_>> {
         a_bare_line_feed_in_trailers_is_refused_at_a_gate,
         a_bare_line_feed_in_trailers_is_refused_at_the_api_port,
         a_chunked_body_arrives_with_every_method,
-        grpc_is_refused_in_a_way_that_its_clients_show,
+        grpc_is_rejected_with_a_status_that_grpc_clients_display,
     ]
 }
 
@@ -72,7 +72,7 @@ async fn a_chunked_body_arrives_with_every_method(site: &GateCluster) {
     }
 }
 
-async fn grpc_is_refused_in_a_way_that_its_clients_show(site: &GateCluster) {
+async fn grpc_is_rejected_with_a_status_that_grpc_clients_display(site: &GateCluster) {
     const METHOD: &str = "/shop.Orders/List";
     const EMPTY_MESSAGE: &str = "\0\0\0\0\0";
     let gate = site.gate("grpc", json!({"routes": [limited("/**", "many", "{account}")]})).await;

@@ -10,16 +10,16 @@ use crate::fixed;
 
 pub fn cases(site: &GateCluster) -> Vec<Case<'_>> {
     cases![site:
-        a_header_with_an_underscore_passes_unless_it_could_pose_as_another,
-        the_stricter_rate_limit_is_shown,
+        header_with_an_underscore_is_forwarded_unless_it_could_spoof_another,
+        stricter_of_the_gates_and_upstreams_rate_limit_headers_is_shown,
         upstream_gets_a_via_header,
-        headers_that_connection_names_are_removed,
-        an_old_upstream_does_not_change_the_version,
+        hop_by_hop_headers_listed_in_connection_are_removed,
+        http_1_0_upstream_does_not_downgrade_the_client_connection,
         max_forwards_is_counted_down,
     ]
 }
 
-async fn a_header_with_an_underscore_passes_unless_it_could_pose_as_another(site: &GateCluster) {
+async fn header_with_an_underscore_is_forwarded_unless_it_could_spoof_another(site: &GateCluster) {
     site.policy("underscores", fixed(1)).await;
     let routes = [
         limited_by_part("/counted", "underscores", "{header.api_key}"),
@@ -61,7 +61,7 @@ async fn a_header_with_an_underscore_passes_unless_it_could_pose_as_another(site
     passed("/pay", &[ANN, "x_api_key: bob"]).await.expect_header("x-api-key", "ann").expect_header("x_api_key", "");
 }
 
-async fn the_stricter_rate_limit_is_shown(site: &GateCluster) {
+async fn stricter_of_the_gates_and_upstreams_rate_limit_headers_is_shown(site: &GateCluster) {
     site.policy("ours", fixed(100)).await;
     let gate =
         site.gate("stricter", json!({"routes": [limited_by_part("/{n}", "ours", "{path.n}"), exempt("/")]})).await;
@@ -103,7 +103,7 @@ async fn upstream_gets_a_via_header(site: &GateCluster) {
     }
 }
 
-async fn headers_that_connection_names_are_removed(site: &GateCluster) {
+async fn hop_by_hop_headers_listed_in_connection_are_removed(site: &GateCluster) {
     site.policy("hops", fixed(1)).await;
     let routes = [limited_by_part("/counted", "hops", "{header.x-tenant}"), keyed("/pay"), exempt("/**")];
     let gate = site.gate("hops", json!({"routes": routes})).await;
@@ -138,7 +138,7 @@ async fn headers_that_connection_names_are_removed(site: &GateCluster) {
     }
 }
 
-async fn an_old_upstream_does_not_change_the_version(site: &GateCluster) {
+async fn http_1_0_upstream_does_not_downgrade_the_client_connection(site: &GateCluster) {
     let gate = site.gate("versions", json!({})).await;
     gate.upstream.answer("/sized", head("HTTP/1.0 200 OK", &["content-length: 3"]) + "old");
     gate.upstream.answer("/unsized", head("HTTP/1.0 200 OK", &[]) + "old");

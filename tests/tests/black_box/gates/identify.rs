@@ -43,7 +43,7 @@ async fn await_status(gate: &TestGate, key: &str, status: u16) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_api_says_who_calls() {
+async fn gate_identifies_callers_through_the_upstream() {
     let mut site = GateCluster::start(cluster()).await;
     run_cases(&site, &[cases]).await;
 
@@ -63,17 +63,17 @@ async fn the_api_says_who_calls() {
 
 fn cases(site: &GateCluster) -> Vec<Case<'_>> {
     cases![site:
-        all_keys_of_a_customer_share_the_count_and_the_plan,
-        a_revoked_key_stops_working_and_an_outage_stops_only_new_keys,
+        all_api_keys_of_a_customer_share_usage_and_plan,
+        revoked_api_key_stops_working_and_an_identify_outage_blocks_only_uncached_keys,
         concurrent_cache_misses_make_one_identify_call,
-        made_up_keys_are_limited_before_they_cause_a_call,
+        unknown_api_keys_are_rate_limited_before_the_identify_call,
         valid_api_keys_do_not_count_toward_unknown_rate,
-        an_upgrade_ends_a_refusal_at_once,
+        plan_upgrade_lifts_a_refusal_at_once,
         invalid_identify_settings_are_rejected,
     ]
 }
 
-async fn all_keys_of_a_customer_share_the_count_and_the_plan(site: &GateCluster) {
+async fn all_api_keys_of_a_customer_share_usage_and_plan(site: &GateCluster) {
     attempt("rotation", &site.cluster.apis(), async |number| {
         let gate = identifying_gate(site, &format!("rotate-{number}"), json!({})).await;
         set_identify_response(&gate, 200, json!({"account": "Zoë", "plan": "pro"}));
@@ -98,7 +98,7 @@ async fn all_keys_of_a_customer_share_the_count_and_the_plan(site: &GateCluster)
     .await;
 }
 
-async fn a_revoked_key_stops_working_and_an_outage_stops_only_new_keys(site: &GateCluster) {
+async fn revoked_api_key_stops_working_and_an_identify_outage_blocks_only_uncached_keys(site: &GateCluster) {
     let gate = identifying_gate(site, "revoke", json!({"cache_ms": 100})).await;
     set_identify_response(&gate, 200, json!({"account": "ann"}));
     await_status(&gate, "sk-ann", 200).await;
@@ -146,7 +146,7 @@ async fn concurrent_cache_misses_make_one_identify_call(site: &GateCluster) {
     .await;
 }
 
-async fn made_up_keys_are_limited_before_they_cause_a_call(site: &GateCluster) {
+async fn unknown_api_keys_are_rate_limited_before_the_identify_call(site: &GateCluster) {
     let gate = identifying_gate(site, "guess", json!({"unknown_rate": "20/d"})).await;
     set_identify_response(&gate, 200, json!({"account": "ann"}));
     for key in 0..25 {
@@ -188,7 +188,7 @@ async fn valid_api_keys_do_not_count_toward_unknown_rate(site: &GateCluster) {
     .await;
 }
 
-async fn an_upgrade_ends_a_refusal_at_once(site: &GateCluster) {
+async fn plan_upgrade_lifts_a_refusal_at_once(site: &GateCluster) {
     attempt("an upgrade", &site.cluster.apis(), async |number| {
         let gate = identifying_gate(site, &format!("upgrade-{number}"), json!({})).await;
         let quota = json!({"algorithm": "calendar", "rate": "1/month", "plans": {"pro": {"rate": "2/month"}}});

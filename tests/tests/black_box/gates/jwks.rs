@@ -16,9 +16,9 @@ use crate::until;
 
 pub fn cases(site: &GateCluster) -> Vec<Case<'_>> {
     cases![site:
-        a_known_key_does_not_wait_for_the_fetch_of_a_new_one,
-        keys_that_cannot_be_fetched_are_no_fault_of_the_token,
-        a_fetch_names_its_sender_and_skips_what_it_cannot_use,
+        cached_jwk_does_not_wait_for_the_fetch_of_a_new_one,
+        failed_jwks_fetch_is_not_reported_as_an_invalid_token,
+        jwks_fetch_sends_a_user_agent_and_skips_unusable_keys,
         a_fetch_follows_five_redirects_to_allowed_servers,
         a_fetch_trusts_the_private_ca,
     ]
@@ -33,7 +33,7 @@ async fn gate(site: &GateCluster, name: &str, server: &str) -> TestGate {
     site.gate(name, by_token(json!({"jwks_url": format!("{server}/keys")}))).await
 }
 
-async fn a_known_key_does_not_wait_for_the_fetch_of_a_new_one(site: &GateCluster) {
+async fn cached_jwk_does_not_wait_for_the_fetch_of_a_new_one(site: &GateCluster) {
     let (provider, old, new) = (Upstream::start().await, Signer::new("old"), Signer::new("new"));
     let (began, known, unknown) = (Instant::now(), old.bearer(), new.bearer());
     provider.answer("/keys", key_set(&[old.jwk(json!({}))]));
@@ -60,7 +60,7 @@ async fn a_known_key_does_not_wait_for_the_fetch_of_a_new_one(site: &GateCluster
     }
 }
 
-async fn keys_that_cannot_be_fetched_are_no_fault_of_the_token(site: &GateCluster) {
+async fn failed_jwks_fetch_is_not_reported_as_an_invalid_token(site: &GateCluster) {
     let (provider, signer) = (Upstream::start().await, Signer::new("k"));
     let (began, bearer) = (Instant::now(), signer.bearer());
     provider.answer("/keys", response(500, &["connection: close"], ""));
@@ -90,7 +90,7 @@ async fn keys_that_cannot_be_fetched_are_no_fault_of_the_token(site: &GateCluste
     failing.send("GET /", &[&Signer::new("unknown").bearer()], "").await.expect_status(401);
 }
 
-async fn a_fetch_names_its_sender_and_skips_what_it_cannot_use(site: &GateCluster) {
+async fn jwks_fetch_sends_a_user_agent_and_skips_unusable_keys(site: &GateCluster) {
     let (provider, signing, encrypting) = (Upstream::start().await, Signer::new("k"), Signer::new("k"));
     let own = vec![encrypting.jwk(json!({"use": "enc"})), signing.jwk(json!({}))];
     provider.answer("/keys", key_set(&[unusable_keys(), own].concat()));

@@ -19,7 +19,7 @@ use crate::{
 };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_way_out_of_a_call_frees_its_slot_and_settles_its_estimate() {
+async fn every_way_out_of_a_call_through_a_gate_frees_its_slot_and_settles_its_estimate() {
     let mut site = GateCluster::start(cluster().set("gates.stop_timeout_ms", 100)).await;
     run_cases(&site, &[cases, super::plans::cases, super::usage::cases]).await;
     plain_rate_checks_at_a_gate_skip_the_log(&site).await;
@@ -35,14 +35,14 @@ async fn every_way_out_of_a_call_frees_its_slot_and_settles_its_estimate() {
 
 fn cases(site: &GateCluster) -> Vec<Case<'_>> {
     cases![site:
-        a_call_is_settled_before_its_client_sees_its_end,
-        an_answer_without_a_usable_cost_costs_the_estimate,
+        call_is_settled_before_the_client_sees_the_end_of_the_response,
+        response_without_a_usable_cost_is_charged_the_estimate,
         a_call_that_is_cut_short_costs_the_estimate_or_more,
-        a_call_that_never_reached_the_api_costs_nothing,
-        a_keyed_call_goes_on_without_its_client_and_is_paid_once,
+        call_that_never_reached_the_upstream_costs_nothing,
+        idempotent_call_continues_after_a_client_disconnect_and_is_charged_once,
         a_websocket_keeps_its_slot_until_it_closes,
         only_the_statuses_in_counts_cost_something,
-        a_proxy_that_only_asks_gets_no_lease,
+        forward_auth_cannot_take_leases,
         a_client_cannot_guess_the_id_of_its_lease,
     ]
 }
@@ -65,7 +65,7 @@ async fn a_client_cannot_guess_the_id_of_its_lease(site: &GateCluster) {
     .await;
 }
 
-async fn a_call_is_settled_before_its_client_sees_its_end(site: &GateCluster) {
+async fn call_is_settled_before_the_client_sees_the_end_of_the_response(site: &GateCluster) {
     attempt("in turn", &site.cluster.apis(), async |number| {
         let paid = MeteredGate::new(site, format!("turn-{number}"), json!({}), json!({})).await;
         let large = format!(r#"{{"text":"{}","usage":{{"total_tokens":7}}}}"#, "a".repeat(3 << 20));
@@ -99,7 +99,7 @@ async fn a_call_is_settled_before_its_client_sees_its_end(site: &GateCluster) {
     .await;
 }
 
-async fn an_answer_without_a_usable_cost_costs_the_estimate(site: &GateCluster) {
+async fn response_without_a_usable_cost_is_charged_the_estimate(site: &GateCluster) {
     // No other case has responses with a missing or invalid cost.
     let counted = async || {
         let text = site.cluster.api(1).get("/metrics").await.body;
@@ -153,7 +153,7 @@ async fn a_call_that_is_cut_short_costs_the_estimate_or_more(site: &GateCluster)
     .await;
 }
 
-async fn a_call_that_never_reached_the_api_costs_nothing(site: &GateCluster) {
+async fn call_that_never_reached_the_upstream_costs_nothing(site: &GateCluster) {
     attempt("never sent", &site.cluster.apis(), async |number| {
         let paid = MeteredGate::new(site, format!("unsent-{number}"), json!({}), keyed("/**")).await;
         let routes = paid.gate.api.get(&format!("/v1/gates/{}", paid.gate.name)).await.json()["routes"].take();
@@ -170,7 +170,7 @@ async fn a_call_that_never_reached_the_api_costs_nothing(site: &GateCluster) {
     .await;
 }
 
-async fn a_keyed_call_goes_on_without_its_client_and_is_paid_once(site: &GateCluster) {
+async fn idempotent_call_continues_after_a_client_disconnect_and_is_charged_once(site: &GateCluster) {
     attempt("keyed", &site.cluster.apis(), async |number| {
         let route = merged(keyed("/**"), json!({"methods": ["GET", "POST"]}));
         let paid = MeteredGate::new(site, format!("keyed-{number}"), json!({}), route).await;
@@ -240,7 +240,7 @@ async fn only_the_statuses_in_counts_cost_something(site: &GateCluster) {
     .await;
 }
 
-async fn a_proxy_that_only_asks_gets_no_lease(site: &GateCluster) {
+async fn forward_auth_cannot_take_leases(site: &GateCluster) {
     attempt("forward-auth", &site.cluster.apis(), async |number| {
         let paid = MeteredGate::new(site, format!("asking-{number}"), json!({}), json!({})).await;
         let counts = json!({"path": "/counts", "limits": [{"policy": paid.tokens, "key": "ann", "counts": [401]}]});

@@ -17,7 +17,7 @@ use crate::{
 };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_write_waits_for_a_link_that_is_dialled_again() {
+async fn gate_write_waits_for_a_peer_link_to_reconnect() {
     let mut cluster = cluster().data_shards(1).network(NetworkKind::Proxies).start().await;
     attempt("the write reaches all nodes", &cluster.apis(), async |n| {
         cluster.wait_linked().await;
@@ -37,7 +37,7 @@ async fn a_write_waits_for_a_link_that_is_dialled_again() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_gates_own_503_refunds_a_quota_over_a_link_that_is_held_up() {
+async fn gates_own_503_refunds_the_quota_even_over_a_stalled_peer_link() {
     let mut site = GateCluster::start(cluster().data_shards(1).network(NetworkKind::Proxies)).await;
     site.cluster
         .api(1)

@@ -68,7 +68,7 @@ async fn gates_work_with_ordinary_clients_and_upstreams() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_guess_harms_an_ordinary_request() {
+async fn alternative_request_interpretations_never_harm_an_ordinary_request() {
     run_cases(&GateCluster::start(cluster()).await, &[readings::cases]).await;
 }
 

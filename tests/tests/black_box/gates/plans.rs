@@ -9,7 +9,7 @@ use super::{
 use crate::attempts::{attempt, same, strict};
 
 pub fn cases(site: &GateCluster) -> Vec<Case<'_>> {
-    cases![site: a_plan_comes_from_a_verified_claim_or_else_from_the_assignment, limits_that_cannot_work_are_refused]
+    cases![site: a_plan_comes_from_a_verified_claim_or_else_from_the_assignment, invalid_limit_options_are_rejected]
 }
 
 fn quota() -> Value {
@@ -48,7 +48,7 @@ async fn a_plan_comes_from_a_verified_claim_or_else_from_the_assignment(site: &G
     }
 }
 
-async fn limits_that_cannot_work_are_refused(site: &GateCluster) {
+async fn invalid_limit_options_are_rejected(site: &GateCluster) {
     let (api, gate) = (site.cluster.api(1), site.draft("fields").await);
     api.put_policy_until_in_force("sized", quota()).await;
     api.put_policy_until_in_force("seats", strict(json!({"algorithm": "concurrency", "limit": 1}))).await;

@@ -11,13 +11,13 @@ const GUESSED: &str = "the gate guessed";
 
 pub fn cases(site: &GateCluster) -> Vec<Case<'_>> {
     cases![site:
-        a_second_reading_of_a_key_meets_rates_and_blocks_but_no_quota,
-        a_name_with_a_dot_has_its_own_plan,
-        only_a_suffix_that_is_a_format_changes_the_bill,
-        an_override_passes_if_its_method_has_the_same_route,
+        alternative_reading_of_a_key_is_subject_to_rates_and_denials_but_not_quotas,
+        path_parameter_with_a_dot_keeps_its_own_limit,
+        only_a_format_suffix_changes_which_route_is_billed,
+        method_override_passes_if_both_methods_match_the_same_route,
         an_upload_with_bare_line_feeds_passes_unless_it_names_a_method,
-        a_body_is_not_searched_for_a_method_that_would_change_nothing,
-        a_refusal_names_its_guess_and_the_owner_can_turn_guesses_off,
+        body_is_not_searched_for_a_method_override_that_would_change_nothing,
+        refusal_explains_the_gates_guess_and_guessing_can_be_disabled,
     ]
 }
 
@@ -30,7 +30,7 @@ async fn used<const N: usize>(site: &GateCluster, policy: &str, keys: [&str; N])
     futures::future::join_all(keys.map(read)).await.into_iter().map(Option::unwrap).collect()
 }
 
-async fn a_second_reading_of_a_key_meets_rates_and_blocks_but_no_quota(site: &GateCluster) {
+async fn alternative_reading_of_a_key_is_subject_to_rates_and_denials_but_not_quotas(site: &GateCluster) {
     site.policy("billed", quota(json!({"overrides": {"eve": "deny"}, "plans": {"unpaid": "deny"}}))).await;
     let unpaid = json!({"plan": "unpaid"});
     site.cluster.api(1).try_json("PUT", "/v1/limits/billed/max", &unpaid).await.unwrap().expect_status(200);
@@ -85,7 +85,7 @@ async fn a_second_reading_of_a_key_meets_rates_and_blocks_but_no_quota(site: &Ga
     assert_eq!(used(site, "billed", ["fay", "max"]).await, [one + two + three, 0]);
 }
 
-async fn a_name_with_a_dot_has_its_own_plan(site: &GateCluster) {
+async fn path_parameter_with_a_dot_keeps_its_own_limit(site: &GateCluster) {
     let own = |rate: &str| json!({"overrides": {"acme.com": {"rate": rate}}});
     site.policy("small-quota", quota(merged(json!({"rate": "2/month"}), own("1000/month")))).await;
     site.policy("small-rate", merged(fixed(2), own("1000/h"))).await;
@@ -96,7 +96,7 @@ async fn a_name_with_a_dot_has_its_own_plan(site: &GateCluster) {
     }
 }
 
-async fn only_a_suffix_that_is_a_format_changes_the_bill(site: &GateCluster) {
+async fn only_a_format_suffix_changes_which_route_is_billed(site: &GateCluster) {
     site.policy("units", quota(json!({}))).await;
     site.policy("exports", quota(json!({}))).await;
     let costs =
@@ -137,7 +137,7 @@ async fn only_a_suffix_that_is_a_format_changes_the_bill(site: &GateCluster) {
     gate.refuses(json!({"paths": "rails", "guesses": false}), &["guesses", "rails"]).await;
 }
 
-async fn an_override_passes_if_its_method_has_the_same_route(site: &GateCluster) {
+async fn method_override_passes_if_both_methods_match_the_same_route(site: &GateCluster) {
     let only = |method: &str, path| merged(limited(path, "many", "{account}"), json!({"methods": [method]}));
     let (patch, put) = ("x-http-method-override: PATCH", "x-http-method-override: PUT");
     for paths in ["any", "exact"] {
@@ -179,7 +179,7 @@ async fn an_upload_with_bare_line_feeds_passes_unless_it_names_a_method(site: &G
 }
 
 /// A search for `_method` would refuse this body, as it does in the case above.
-async fn a_body_is_not_searched_for_a_method_that_would_change_nothing(site: &GateCluster) {
+async fn body_is_not_searched_for_a_method_override_that_would_change_nothing(site: &GateCluster) {
     let post = merged(limited("/upload", "many", "a"), json!({"methods": ["POST"]}));
     let body = "--b\nContent-Disposition: form-data; name=\"_method\"\n\nPUT\n--b--\n";
     for (name, routes) in [("alone", json!([post])), ("alike", json!([post, limited("/**", "many", "a")]))] {
@@ -188,7 +188,7 @@ async fn a_body_is_not_searched_for_a_method_that_would_change_nothing(site: &Ga
     }
 }
 
-async fn a_refusal_names_its_guess_and_the_owner_can_turn_guesses_off(site: &GateCluster) {
+async fn refusal_explains_the_gates_guess_and_guessing_can_be_disabled(site: &GateCluster) {
     site.policy("kept", fixed(2)).await;
     let routes = [
         limited("/app/**", "many", "{account}"),

@@ -14,18 +14,18 @@ use crate::fixed;
 
 pub fn cases(site: &GateCluster) -> Vec<Case<'_>> {
     cases![site:
-        an_offer_to_upgrade_is_ignored_with_a_key,
-        a_connection_that_one_user_authenticated_serves_no_other,
+        h2c_upgrade_offer_is_ignored_on_an_idempotent_request,
+        ntlm_or_negotiate_upstream_connection_is_never_reused_for_another_client,
         a_response_with_odd_or_many_headers_passes_and_is_replayed,
-        only_a_safe_request_is_repeated_if_an_idle_connection_closes,
-        a_cookie_counts_beside_one_that_is_not_ascii,
-        every_key_that_could_fit_a_token_is_tried,
+        only_a_safe_request_is_retried_if_an_idle_connection_closes,
+        cookie_is_read_even_next_to_a_non_ascii_cookie,
+        every_jwk_that_could_match_a_token_is_tried,
         an_early_refusal_of_an_upload_reaches_the_client,
     ]
 }
 
 /// envoyproxy/envoy#7973: Java's HttpClient offers h2c with every request.
-async fn an_offer_to_upgrade_is_ignored_with_a_key(site: &GateCluster) {
+async fn h2c_upgrade_offer_is_ignored_on_an_idempotent_request(site: &GateCluster) {
     let gate = site.gate("offers", json!({"routes": [keyed("/pay")]})).await;
     let key = gate.key("k");
     let offer = |upgrade| [ANN, &key, "connection: Upgrade, HTTP2-Settings", "http2-settings: AAMAAABk", upgrade];
@@ -36,7 +36,7 @@ async fn an_offer_to_upgrade_is_ignored_with_a_key(site: &GateCluster) {
 }
 
 /// Regression test for traefik/traefik#13902: NTLM and Negotiate authenticate a connection, not a request.
-async fn a_connection_that_one_user_authenticated_serves_no_other(site: &GateCluster) {
+async fn ntlm_or_negotiate_upstream_connection_is_never_reused_for_another_client(site: &GateCluster) {
     for (name, authorization) in [("ntlm", "authorization: NTLM AAAA"), ("negotiate", "authorization: negotiate AAAA")]
     {
         let gate = site.gate(name, json!({"routes": [keyed("/pay"), exempt("/**")]})).await;
@@ -85,7 +85,7 @@ async fn a_response_with_odd_or_many_headers_passes_and_is_replayed(site: &GateC
 }
 
 /// Regression test for caddyserver/caddy#6452.
-async fn only_a_safe_request_is_repeated_if_an_idle_connection_closes(site: &GateCluster) {
+async fn only_a_safe_request_is_retried_if_an_idle_connection_closes(site: &GateCluster) {
     for (name, request, status) in [("safe", "GET /next", 200), ("unsafe", "POST /next", 504)] {
         let gate = site.gate(name, json!({})).await;
         gate.upstream.hold("/first");
@@ -103,7 +103,7 @@ async fn only_a_safe_request_is_repeated_if_an_idle_connection_closes(site: &Gat
 }
 
 /// Regression test for aspnet/KestrelHttpServer#1076.
-async fn a_cookie_counts_beside_one_that_is_not_ascii(site: &GateCluster) {
+async fn cookie_is_read_even_next_to_a_non_ascii_cookie(site: &GateCluster) {
     site.policy("cookies", fixed(1)).await;
     let gate = site.gate("cookies", json!({"routes": [limited_by_part("/", "cookies", "{cookie.sid}")]})).await;
     for (cookie, status) in [("cookie: sid=a", 200), ("cookie: name=æ; sid=a", 429), ("cookie: name=æ; sid=b", 200)] {
@@ -112,7 +112,7 @@ async fn a_cookie_counts_beside_one_that_is_not_ascii(site: &GateCluster) {
 }
 
 /// Regression test for quarkusio/quarkus#41931, keycloak/keycloak#15114 and kjur/jsrsasign#591.
-async fn every_key_that_could_fit_a_token_is_tried(site: &GateCluster) {
+async fn every_jwk_that_could_match_a_token_is_tried(site: &GateCluster) {
     let (provider, first, twin) = (Upstream::start().await, Signer::new("same"), Signer::new("same"));
     let (mut anonymous, unnamed, rsa) = (Signer::new("named"), Signer::new("any"), Signer::rsa("rsa").await);
     let mut keys = [&first, &twin, &anonymous, &rsa].map(|signer| signer.jwk(json!({})));

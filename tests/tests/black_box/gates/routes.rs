@@ -9,8 +9,8 @@ use crate::fixed;
 pub fn cases(site: &GateCluster) -> Vec<Case<'_>> {
     cases![site:
         an_exact_host_wins_and_then_the_longest_wildcard,
-        what_could_never_match_is_refused,
-        a_gate_that_may_surprise_is_stored_with_warnings,
+        route_or_key_that_could_never_match_is_rejected,
+        suspicious_gate_configuration_is_stored_with_warnings,
         head_counts_as_get_unless_a_route_names_it,
         limits_read_nested_values_of_large_bodies,
         a_percent_sign_passes_unless_decoding_again_would_change_the_path,
@@ -53,7 +53,7 @@ async fn an_exact_host_wins_and_then_the_longest_wildcard(site: &GateCluster) {
     }
 }
 
-async fn what_could_never_match_is_refused(site: &GateCluster) {
+async fn route_or_key_that_could_never_match_is_rejected(site: &GateCluster) {
     let gate = site.draft("never").await;
     for path in ["/users/:id", "/users/:id/orders", "/users/<id>", "/users/<int:id>", "/users/[id]"] {
         gate.refuses(json!({"routes": [exempt(path)]}), &["routes[0].path", "{id}"]).await;
@@ -66,7 +66,7 @@ async fn what_could_never_match_is_refused(site: &GateCluster) {
     gate.send("POST /v1/items:batch", &[], "").await.expect_status(200);
 }
 
-async fn a_gate_that_may_surprise_is_stored_with_warnings(site: &GateCluster) {
+async fn suspicious_gate_configuration_is_stored_with_warnings(site: &GateCluster) {
     let gate = site.gate("warned", json!({})).await;
     let on = |method: &str, route: Value| merged(route, json!({"methods": [method]}));
     let counted = |path: &str| limited(path, "many", "{client}");

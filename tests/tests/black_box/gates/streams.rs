@@ -17,13 +17,13 @@ pub const EVENTS: &str = "text/event-stream";
 
 pub fn cases(site: &GateCluster) -> Vec<Case<'_>> {
     cases![site:
-        a_stream_is_passed_on_as_it_comes_and_replayed_at_once,
-        a_stream_that_ends_with_its_connection_is_replayed,
-        the_gate_reads_on_when_the_client_hangs_up,
-        a_stream_that_is_too_large_arrives_and_is_not_kept,
-        a_stream_that_breaks_off_does_so_for_the_client,
-        the_status_of_a_stream_decides_about_its_key,
-        a_streamed_answer_publishes_its_event,
+        stream_is_forwarded_chunk_by_chunk_and_replayed_in_one_piece,
+        stream_terminated_by_connection_close_is_replayed,
+        gate_keeps_reading_the_upstream_after_the_client_disconnects,
+        oversized_stream_is_delivered_but_not_stored,
+        broken_upstream_stream_is_also_broken_for_the_client,
+        streams_status_decides_whether_its_key_is_completed_or_freed,
+        streamed_response_publishes_its_event,
     ]
 }
 
@@ -45,7 +45,7 @@ pub async fn retry(gate: &TestGate, key: &str) -> HttpMessage {
     gate.retry(&format!("POST /{key}"), &[ANN, &gate.key(key)], "").await
 }
 
-async fn a_stream_is_passed_on_as_it_comes_and_replayed_at_once(site: &GateCluster) {
+async fn stream_is_forwarded_chunk_by_chunk_and_replayed_in_one_piece(site: &GateCluster) {
     let gate = site.gate("streams", json!({"routes": [keyed("/**")]})).await;
     for (key, kind) in [("a", "text/event-stream; charset=utf-8"), ("b", "application/x-ndjson"), ("c", "text/plain")] {
         let (mut client, mut call) = begin(&gate, key, &stream_head(200, kind, &["x-own: 1"])).await;
@@ -59,7 +59,7 @@ async fn a_stream_is_passed_on_as_it_comes_and_replayed_at_once(site: &GateClust
     }
 }
 
-async fn a_stream_that_ends_with_its_connection_is_replayed(site: &GateCluster) {
+async fn stream_terminated_by_connection_close_is_replayed(site: &GateCluster) {
     let gate = site.gate("unframed", json!({"routes": [keyed("/**")]})).await;
     gate.upstream.hold("/k");
     let mut client = gate.open(1, "POST /k", &[ANN, &gate.key("k")], "").await;
@@ -72,7 +72,7 @@ async fn a_stream_that_ends_with_its_connection_is_replayed(site: &GateCluster) 
     retry(&gate, "k").await.expect_replay("first");
 }
 
-async fn the_gate_reads_on_when_the_client_hangs_up(site: &GateCluster) {
+async fn gate_keeps_reading_the_upstream_after_the_client_disconnects(site: &GateCluster) {
     let gate = site.gate("left", json!({"routes": [keyed("/**")]})).await;
     for (key, chunks) in [("small", 100), ("large", 1_000)] {
         let (client, mut call) = begin(&gate, key, &stream_head(200, EVENTS, &[])).await;
@@ -89,7 +89,7 @@ async fn the_gate_reads_on_when_the_client_hangs_up(site: &GateCluster) {
     }
 }
 
-async fn a_stream_that_is_too_large_arrives_and_is_not_kept(site: &GateCluster) {
+async fn oversized_stream_is_delivered_but_not_stored(site: &GateCluster) {
     const KEPT_MAX: usize = 256 * 1024;
     let gate = site.gate("lengthy", json!({"routes": [keyed("/**")]})).await;
     for (key, bytes) in [("fits", KEPT_MAX), ("over", KEPT_MAX + 1), ("far", 4 << 20)] {
@@ -105,7 +105,7 @@ async fn a_stream_that_is_too_large_arrives_and_is_not_kept(site: &GateCluster) 
     }
 }
 
-async fn a_stream_that_breaks_off_does_so_for_the_client(site: &GateCluster) {
+async fn broken_upstream_stream_is_also_broken_for_the_client(site: &GateCluster) {
     let routes = [keyed("/hold"), keyed_with("/takeover", json!({"on_lease_expiry": "takeover"}))];
     let gate = site.gate("broken", json!({"routes": routes})).await;
     for key in ["hold", "takeover"] {
@@ -119,7 +119,7 @@ async fn a_stream_that_breaks_off_does_so_for_the_client(site: &GateCluster) {
     assert_eq!((gate.upstream.count("/hold"), gate.upstream.count("/takeover")), (1, 2));
 }
 
-async fn the_status_of_a_stream_decides_about_its_key(site: &GateCluster) {
+async fn streams_status_decides_whether_its_key_is_completed_or_freed(site: &GateCluster) {
     let gate = site.gate("statuses", json!({"routes": [keyed("/**")]})).await;
     for (status, first, second) in [(429, 429, 201), (502, 504, 409), (500, 500, 500)] {
         let (key, path) = (status.to_string(), format!("/{status}"));
@@ -130,7 +130,7 @@ async fn the_status_of_a_stream_decides_about_its_key(site: &GateCluster) {
     }
 }
 
-async fn a_streamed_answer_publishes_its_event(site: &GateCluster) {
+async fn streamed_response_publishes_its_event(site: &GateCluster) {
     let gate = site.gate("announcing", json!({"routes": [keyed_with("/**", json!({"events": ["paid"]}))]})).await;
     let headers = ["x-api-key: announcing", &gate.key("k")];
     let said = gate.explain(json!({"method": "POST", "path": "/k", "headers": {"x-api-key": "announcing"}})).await;

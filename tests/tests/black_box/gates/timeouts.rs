@@ -18,11 +18,11 @@ const LONG_MS: u64 = 4_000;
 
 pub fn cases(site: &GateCluster) -> Vec<Case<'_>> {
     cases![site:
-        a_timeout_bounds_each_silence_and_not_the_length,
-        a_body_may_be_silent_for_longer_than_its_head,
-        a_silent_stream_is_cut_off,
-        an_upstream_without_an_answer_gets_504,
-        an_upstream_that_does_not_connect_was_not_called,
+        timeout_limits_idle_time_not_total_duration,
+        response_body_may_pause_for_longer_than_the_header_timeout,
+        idle_stream_is_cut_off,
+        upstream_that_never_responds_causes_504,
+        connect_timeout_counts_as_never_sent,
         timeouts_have_bounds_and_defaults,
     ]
 }
@@ -41,7 +41,7 @@ async fn drip(wire: &mut RawConnection) {
     wire.write(LAST_CHUNK).await;
 }
 
-async fn a_timeout_bounds_each_silence_and_not_the_length(site: &GateCluster) {
+async fn timeout_limits_idle_time_not_total_duration(site: &GateCluster) {
     let routes = [
         keyed_with("/keyed", json!({"timeout_ms": LONG_MS})),
         with(exempt("/download"), "idle_timeout_ms", LONG_MS),
@@ -58,7 +58,7 @@ async fn a_timeout_bounds_each_silence_and_not_the_length(site: &GateCluster) {
     upload.message().await.unwrap().expect_status(200);
 }
 
-async fn a_body_may_be_silent_for_longer_than_its_head(site: &GateCluster) {
+async fn response_body_may_pause_for_longer_than_the_header_timeout(site: &GateCluster) {
     let gate = site.gate("quiet", json!({"routes": [with(exempt("/**"), "timeout_ms", LONG_MS)]})).await;
     let (mut client, mut call) = begin(&gate, "events", &stream_head(200, EVENTS, &[])).await;
     sleep(Duration::from_millis(LONG_MS + 500)).await;
@@ -66,7 +66,7 @@ async fn a_body_may_be_silent_for_longer_than_its_head(site: &GateCluster) {
     assert_eq!(client.chunks().await.unwrap(), b"late");
 }
 
-async fn a_silent_stream_is_cut_off(site: &GateCluster) {
+async fn idle_stream_is_cut_off(site: &GateCluster) {
     let routes = [
         with(exempt("/plain"), "idle_timeout_ms", LONG_MS),
         with(keyed_with("/idle", json!({"timeout_ms": 600_000})), "idle_timeout_ms", LONG_MS),
@@ -86,7 +86,7 @@ async fn a_silent_stream_is_cut_off(site: &GateCluster) {
     }
 }
 
-async fn an_upstream_without_an_answer_gets_504(site: &GateCluster) {
+async fn upstream_that_never_responds_causes_504(site: &GateCluster) {
     let routes = [with(keyed("/keyed"), "timeout_ms", LONG_MS), with(exempt("/plain"), "timeout_ms", LONG_MS)];
     let gate = site.gate("slow", json!({"routes": routes})).await;
     gate.upstream.hold("/keyed");
@@ -100,7 +100,7 @@ async fn an_upstream_without_an_answer_gets_504(site: &GateCluster) {
     assert!(stuck.body.contains(r#""request":"POST /keyed""#), "{stuck:?}");
 }
 
-async fn an_upstream_that_does_not_connect_was_not_called(site: &GateCluster) {
+async fn connect_timeout_counts_as_never_sent(site: &GateCluster) {
     let routes =
         [with(keyed("/keyed"), "connect_timeout_ms", SHORT_MS), with(exempt("/**"), "connect_timeout_ms", SHORT_MS)];
     let (gone, _port) = unresponsive().await;

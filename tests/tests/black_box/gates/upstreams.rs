@@ -14,11 +14,11 @@ use super::{
 
 pub fn cases(site: &GateCluster) -> Vec<Case<'_>> {
     cases![site:
-        requests_go_to_the_servers_in_turn,
+        requests_are_balanced_round_robin,
         the_next_server_is_tried_if_nothing_was_sent,
-        no_other_server_gets_what_one_may_have_done,
-        a_list_of_servers_is_checked_and_shown,
-        an_upstream_can_get_its_own_host,
+        request_that_may_have_been_processed_is_not_retried_on_another_server,
+        upstream_list_is_validated_and_shown,
+        upstream_can_get_its_own_host_header,
         a_private_ca_is_trusted_and_the_log_says_why_a_connection_failed,
     ]
 }
@@ -27,7 +27,7 @@ fn address(url: &str) -> &str {
     url.split_once("://").unwrap().1
 }
 
-async fn requests_go_to_the_servers_in_turn(site: &GateCluster) {
+async fn requests_are_balanced_round_robin(site: &GateCluster) {
     let servers = [Upstream::start().await, Upstream::start().await, Upstream::start().await];
     let spec =
         json!({"upstreams": servers.each_ref().map(|server| &server.url), "routes": [keyed("/pay"), exempt("/**")]});
@@ -71,7 +71,7 @@ async fn the_next_server_is_tried_if_nothing_was_sent(site: &GateCluster) {
     gate.retry("POST /pay", &headers, "").await.expect_status(200);
 }
 
-async fn no_other_server_gets_what_one_may_have_done(site: &GateCluster) {
+async fn request_that_may_have_been_processed_is_not_retried_on_another_server(site: &GateCluster) {
     let servers = [Upstream::start().await, Upstream::start().await];
     let spec =
         json!({"upstreams": servers.each_ref().map(|server| &server.url), "routes": [keyed("/pay"), exempt("/**")]});
@@ -83,7 +83,7 @@ async fn no_other_server_gets_what_one_may_have_done(site: &GateCluster) {
     }
 }
 
-async fn a_list_of_servers_is_checked_and_shown(site: &GateCluster) {
+async fn upstream_list_is_validated_and_shown(site: &GateCluster) {
     let urls: Vec<String> = (0..33).map(|_| dead()).collect();
     let gate = site.gate("lists", json!({"upstreams": urls[..32]})).await;
     let stored = gate.stored().await;
@@ -107,7 +107,7 @@ async fn a_list_of_servers_is_checked_and_shown(site: &GateCluster) {
     }
 }
 
-async fn an_upstream_can_get_its_own_host(site: &GateCluster) {
+async fn upstream_can_get_its_own_host_header(site: &GateCluster) {
     let gate = site.gate("hosted", json!({})).await;
     let (own, client) = (address(&gate.upstream.url), gate.host());
     for (number, (mut spec, host)) in [

@@ -12,21 +12,21 @@ use crate::attempts::{attempt, is_limited, same, strict};
 
 pub fn cases(site: &GateCluster) -> Vec<Case<'_>> {
     cases![site:
-        a_client_that_leaves_keeps_its_slot_and_pays_what_the_answer_reports,
-        the_gate_asks_for_the_usage_of_a_stream_and_keeps_it_to_itself,
-        a_route_that_reads_usage_takes_no_websocket,
+        disconnected_client_keeps_its_slot_and_pays_the_usage_in_the_response,
+        gate_requests_stream_usage_from_the_upstream_and_hides_it_from_the_client,
+        route_that_reads_usage_rejects_websockets,
         the_estimate_comes_from_the_request,
         the_gates_own_503_uses_up_no_quota,
-        only_a_client_that_avoids_the_usage_pays_its_ceiling,
-        a_call_that_is_not_read_to_its_end_pays_its_ceiling,
-        the_text_of_an_error_is_no_output,
+        only_a_client_that_evades_the_usage_report_pays_its_maximum_estimate,
+        call_that_is_not_read_to_its_end_pays_its_maximum_estimate,
+        error_response_body_is_not_billed_as_output,
         a_billed_quota_charges_no_replay,
-        every_spelling_of_a_credential_has_the_account_of_the_usual_one,
+        every_spelling_of_a_credential_maps_to_the_same_account,
         a_plan_below_the_estimate_gets_a_warning,
     ]
 }
 
-async fn a_client_that_leaves_keeps_its_slot_and_pays_what_the_answer_reports(site: &GateCluster) {
+async fn disconnected_client_keeps_its_slot_and_pays_the_usage_in_the_response(site: &GateCluster) {
     attempt("read on", &site.cluster.apis(), async |number| {
         let paid = MeteredGate::new(site, format!("leave-{number}"), json!({}), json!({})).await;
         let is_refused = async || is_limited(paid.call(1, &[], response(200, &[], "")).await.status());
@@ -56,7 +56,7 @@ async fn a_client_that_leaves_keeps_its_slot_and_pays_what_the_answer_reports(si
     .await;
 }
 
-async fn the_gate_asks_for_the_usage_of_a_stream_and_keeps_it_to_itself(site: &GateCluster) {
+async fn gate_requests_stream_usage_from_the_upstream_and_hides_it_from_the_client(site: &GateCluster) {
     const TEXT: &str = "data: {\"choices\":[{}]}\n\n";
     const USAGE: &str = "data: {\"choices\":[],\"usage\":{\"total_tokens\":7}}\n\n";
     let (asking, plain) = (json!({"stream": true, "stream_options": {"include_usage": true}}), json!({"stream": true}));
@@ -85,7 +85,7 @@ async fn the_gate_asks_for_the_usage_of_a_stream_and_keeps_it_to_itself(site: &G
     }
 }
 
-async fn a_route_that_reads_usage_takes_no_websocket(site: &GateCluster) {
+async fn route_that_reads_usage_rejects_websockets(site: &GateCluster) {
     for (row, limit) in [json!({}), json!({"settle": "header", "counts": [200]})].into_iter().enumerate() {
         let paid = MeteredGate::new(site, format!("no-socket-{row}"), limit, json!({})).await;
         let answer = paid.gate.send("GET /v1/realtime", &["connection: upgrade", "upgrade: websocket"], "").await;
@@ -132,7 +132,7 @@ async fn the_estimate_comes_from_the_request(site: &GateCluster) {
     }
 }
 
-async fn only_a_client_that_avoids_the_usage_pays_its_ceiling(site: &GateCluster) {
+async fn only_a_client_that_evades_the_usage_report_pays_its_maximum_estimate(site: &GateCluster) {
     attempt("ceilings", &site.cluster.apis(), async |number| {
         let limit = json!({"estimate": {"from": ["{header.x-max}"], "max": 9_000}});
         let paid = MeteredGate::new(site, format!("ceiling-{number}"), limit, json!({"read_on_ms": 0})).await;
@@ -150,7 +150,7 @@ async fn only_a_client_that_avoids_the_usage_pays_its_ceiling(site: &GateCluster
     .await;
 }
 
-async fn a_call_that_is_not_read_to_its_end_pays_its_ceiling(site: &GateCluster) {
+async fn call_that_is_not_read_to_its_end_pays_its_maximum_estimate(site: &GateCluster) {
     attempt("reading on", &site.cluster.apis(), async |number| {
         let limit = json!({"estimate": {"from": ["{header.x-max}"], "max": 9_000}});
         let paid = MeteredGate::new(site, format!("given-up-{number}"), limit, json!({"read_on_ms": 100})).await;
@@ -162,7 +162,7 @@ async fn a_call_that_is_not_read_to_its_end_pays_its_ceiling(site: &GateCluster)
     .await;
 }
 
-async fn the_text_of_an_error_is_no_output(site: &GateCluster) {
+async fn error_response_body_is_not_billed_as_output(site: &GateCluster) {
     attempt("echoes", &site.cluster.apis(), async |number| {
         let paid = MeteredGate::new(site, format!("echo-{number}"), json!({}), json!({})).await;
         let echo = json!({"detail": [{"input": {"content": "word".repeat(5_000)}}]}).to_string();
@@ -210,7 +210,7 @@ async fn the_gates_own_503_uses_up_no_quota(site: &GateCluster) {
     .await;
 }
 
-async fn every_spelling_of_a_credential_has_the_account_of_the_usual_one(site: &GateCluster) {
+async fn every_spelling_of_a_credential_maps_to_the_same_account(site: &GateCluster) {
     let gate = site.draft("spelling").await;
     let by = |account: &str| json!({"account": account, "routes": [keyed("/**")]});
     let account = async |value: &str| {

@@ -19,12 +19,12 @@ async fn an_option_without_effect_has_a_warning() {
 
 fn all(site: &GateCluster) -> Vec<Case<'_>> {
     cases![site:
-        either_write_warns_of_a_pair_that_does_not_fit,
-        a_gate_warns_of_what_it_never_reads,
-        a_named_key_has_a_warning_exactly_if_it_has_no_effect,
-        a_quota_warns_until_an_endpoint_gets_its_events,
-        an_exempt_address_behind_a_scope_is_reported,
-        an_ipv6_address_finds_the_key_of_its_network,
+        mismatched_gate_and_policy_cause_a_warning_whichever_is_written_last,
+        gate_warns_of_options_that_it_never_uses,
+        assignment_gets_a_warning_exactly_if_the_gate_never_produces_its_key,
+        quota_warns_until_an_endpoint_subscribes_to_its_events,
+        exempt_address_that_is_only_part_of_a_key_causes_a_warning,
+        search_for_an_ipv6_address_finds_the_key_of_its_network,
         a_shadow_lists_the_requests_that_would_get_an_error,
     ]
 }
@@ -34,7 +34,7 @@ fn warnings(answer: &ApiResponse) -> String {
     answer.json()["warnings"].as_array().into_iter().flatten().filter_map(Value::as_str).collect()
 }
 
-async fn either_write_warns_of_a_pair_that_does_not_fit(site: &GateCluster) {
+async fn mismatched_gate_and_policy_cause_a_warning_whichever_is_written_last(site: &GateCluster) {
     let by = |key: &str| json!({"key": key});
     // Each row has the policy's options, a limit that conflicts with them, a limit that doesn't, and words of the
     // warning.
@@ -84,7 +84,7 @@ async fn either_write_warns_of_a_pair_that_does_not_fit(site: &GateCluster) {
     }
 }
 
-async fn a_gate_warns_of_what_it_never_reads(site: &GateCluster) {
+async fn gate_warns_of_options_that_it_never_uses(site: &GateCluster) {
     site.policy("hasty", json!({"rate": "5/s"})).await;
     site.policy("tiers", merged(fixed(5), json!({"plans": {"pro": {"rate": "9/h"}}}))).await;
     let (gate, route) = (site.draft("unread").await, limited("/a", "many", "{account}"));
@@ -109,7 +109,7 @@ async fn a_gate_warns_of_what_it_never_reads(site: &GateCluster) {
 }
 
 /// The gate's own response shows whether each assignment has had an effect.
-async fn a_named_key_has_a_warning_exactly_if_it_has_no_effect(site: &GateCluster) {
+async fn assignment_gets_a_warning_exactly_if_the_gate_never_produces_its_key(site: &GateCluster) {
     let api = site.cluster.api(1);
     for (at, template) in ["{account}", "{client}", "user:{query.user}", "{route}:{client}"].into_iter().enumerate() {
         let name = format!("named-{at}");
@@ -155,7 +155,7 @@ async fn a_named_key_has_a_warning_exactly_if_it_has_no_effect(site: &GateCluste
     );
 }
 
-async fn a_quota_warns_until_an_endpoint_gets_its_events(site: &GateCluster) {
+async fn quota_warns_until_an_endpoint_subscribes_to_its_events(site: &GateCluster) {
     let (api, file) = (site.cluster.api(1), site.cluster.dir().join("quota.json"));
     let quota = json!({"algorithm": "calendar", "rate": "5/month", "notify_at": [80], "notify_below": 3});
     let diff = |configuration: Value| {
@@ -179,7 +179,7 @@ async fn a_quota_warns_until_an_endpoint_gets_its_events(site: &GateCluster) {
     }
 }
 
-async fn an_exempt_address_behind_a_scope_is_reported(site: &GateCluster) {
+async fn exempt_address_that_is_only_part_of_a_key_causes_a_warning(site: &GateCluster) {
     let (api, policy) = (site.cluster.api(1), merged(fixed(1), json!({"exempt": ["10.0.0.0/8"]})));
     assert_eq!(warnings(&api.put_policy("scoped", policy.clone()).await), "");
     for status in [200, 429] {
@@ -190,7 +190,7 @@ async fn an_exempt_address_behind_a_scope_is_reported(site: &GateCluster) {
     assert!(warnings(&site.cluster.api(3).put_policy("scoped", policy).await).contains("without a scope"));
 }
 
-async fn an_ipv6_address_finds_the_key_of_its_network(site: &GateCluster) {
+async fn search_for_an_ipv6_address_finds_the_key_of_its_network(site: &GateCluster) {
     let (api, address) = (site.cluster.api(1), "2001:db8:6::5");
     site.policy("six", fixed(1)).await;
     let keys = ["2001:db8:6::", "2001:db8:6::/64", "/a:2001%3Adb8%3A6%3A%3A"];

@@ -15,7 +15,7 @@ async fn expect(api: &ApiClient, (method, path): (&str, &str), body: Value, stat
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn bad_input_is_told_what_is_allowed_and_changes_nothing() {
+async fn invalid_plans_quotas_and_leases_are_rejected_with_a_hint_and_change_nothing() {
     let mut cluster = Cluster::builder().nodes(1).data_shards(2).set("node.max_format", 2).start().await;
     let api = cluster.api(1);
     let (policy, check) = (("PUT", "/v1/policies/p"), ("POST", "/v1/limits/check"));
@@ -104,7 +104,7 @@ async fn bad_input_is_told_what_is_allowed_and_changes_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn wrong_credits_and_periods_are_told_what_is_allowed_and_change_nothing() {
+async fn invalid_credit_and_period_requests_are_rejected_with_a_hint_and_change_nothing() {
     let cluster = Cluster::builder().nodes(1).data_shards(2).start().await;
     let api = cluster.api(1);
     let quota = |field: &str, value: Value| strict(json!({ "algorithm": "calendar", "rate": "9/month", field: value }));

@@ -106,7 +106,7 @@ async fn a_month_is_closed_once_for_each_key_and_its_export_never_changes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_final_export_of_an_idle_month_outlasts_a_restart_with_earlier_clocks() {
+async fn final_export_of_an_idle_month_survives_a_restart_with_clocks_set_back() {
     require!("faketime");
     let clocks = WallClocks::new();
     let set_before_february = |seconds| (1..=3).for_each(|node| clocks.set(node, offset_s(12) - seconds));
@@ -127,7 +127,7 @@ async fn the_final_export_of_an_idle_month_outlasts_a_restart_with_earlier_clock
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_deleted_policy_comes_back_whole_after_a_kill_of_all_nodes() {
+async fn deleted_policy_is_restored_with_all_its_data_after_a_kill_of_all_nodes() {
     require!("faketime");
     let clocks = WallClocks::new();
     let set_day = |days| (1..=3).for_each(|node| clocks.set(node, offset_s(days)));
@@ -192,7 +192,7 @@ async fn a_deleted_policy_comes_back_whole_after_a_kill_of_all_nodes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_export_is_final_only_with_all_that_was_charged_under_its_name() {
+async fn export_is_final_only_if_it_has_every_charge_made_under_the_policys_name() {
     require!("faketime");
     let clocks = WallClocks::new();
     let set_day = |days| (1..=3).for_each(|node| clocks.set(node, offset_s(days)));
@@ -234,7 +234,7 @@ async fn an_export_is_final_only_with_all_that_was_charged_under_its_name() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_reservation_outlasts_an_upgrade_a_revocation_and_kills() {
+async fn reservation_survives_an_upgrade_a_credit_revocation_and_kills() {
     let mut cluster = Cluster::builder().data_shards(1).set("node.max_format", 4).start().await;
     let api = cluster.api(1);
     let says = |line: &str, words: &str| {
@@ -271,7 +271,7 @@ async fn a_reservation_outlasts_an_upgrade_a_revocation_and_kills() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_month_that_is_not_kept_whole_is_not_exported_as_final() {
+async fn month_with_discarded_periods_is_not_exported_as_final() {
     require!("faketime");
     let clocks = WallClocks::new();
     let set_day = |days| (1..=3).for_each(|node| clocks.set(node, offset_s(days)));
@@ -291,7 +291,7 @@ async fn a_month_that_is_not_kept_whole_is_not_exported_as_final() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_calls_of_a_deleted_policy_end_although_its_successor_has_another_placement() {
+async fn deleted_policys_reservations_settle_even_if_its_replacement_is_sharded_differently() {
     let mut cluster = Cluster::builder().nodes(1).set("node.max_format", 2).start().await;
     let (api, keys) = (cluster.api(1), ["a", "b", "c", "d", "e", "f"]);
     api.put_policy_until_in_force("tokens", strict(json!({ "rate": "1/s" }))).await;

@@ -77,7 +77,7 @@ async fn is_taken(api: &ApiClient, check: &SentCheck) -> Result<bool, String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_count_is_what_was_acknowledged_or_one_whole_check_without_an_answer() {
+async fn every_count_is_what_was_acknowledged_and_unanswered_checks_are_all_or_nothing() {
     let mut cluster = Cluster::builder().start().await;
     let apis = cluster.apis();
     for (policy, spec) in [
@@ -133,7 +133,7 @@ async fn every_count_is_what_was_acknowledged_or_one_whole_check_without_an_answ
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_refund_right_after_the_answer_finds_every_part_of_the_check() {
+async fn refund_right_after_the_response_finds_every_part_of_a_multi_shard_check() {
     let cluster = Cluster::builder().start().await;
     let api = cluster.api(1);
     api.put_policy("monthly", json!({ "algorithm": "calendar", "rate": "10/month" })).await.expect_status(201);

@@ -26,7 +26,7 @@ async fn set_date(cluster: &Cluster, today: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn quotas_follow_a_leap_of_all_clocks_only_at_an_order_and_keep_their_counts() {
+async fn quotas_follow_a_jump_of_all_clocks_only_after_set_date_and_keep_their_counts() {
     require!("faketime");
     for nodes in [1, 3] {
         let clocks = WallClocks::new();
@@ -79,7 +79,7 @@ async fn quotas_follow_a_leap_of_all_clocks_only_at_an_order_and_keep_their_coun
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_order_whose_node_is_killed_is_repeated_and_changes_no_count() {
+async fn set_date_can_be_retried_after_its_node_is_killed_and_changes_no_count() {
     require!("faketime");
     let clocks = WallClocks::new();
     let set_day = |days| (1..=3).for_each(|node| clocks.set(node, offset_s(days) + 3_600));

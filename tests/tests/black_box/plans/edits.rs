@@ -11,7 +11,7 @@ use super::{
 use crate::attempts::strict;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_edit_keeps_the_count_of_a_key_that_nobody_asks_for_until_after_a_crash_and_midnight() {
+async fn quota_edit_keeps_the_count_of_a_key_that_stays_idle_through_a_crash_and_midnight() {
     require!("faketime");
     let clocks = WallClocks::new();
     let set_day = |days| (1..=3).for_each(|node| clocks.set(node, offset_s(days) + 3_600));
@@ -51,7 +51,7 @@ async fn an_edit_keeps_the_count_of_a_key_that_nobody_asks_for_until_after_a_cra
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_usage_has_the_count_of_a_denied_key_and_no_plan_that_the_key_lacks() {
+async fn usage_shows_a_denied_keys_count_and_never_a_plan_that_the_key_lacks() {
     let cluster = Cluster::builder().start().await;
     let api = cluster.api(1);
     let plans = |rate: &str| json!({ "pro": { "rate": rate }, "unpaid": "deny" });

@@ -10,7 +10,7 @@ use super::{assign, call, check, item};
 use crate::{WAIT_MAX, attempts::strict, until};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn periods_add_up_to_what_was_charged_and_a_final_one_outlasts_a_kill_of_all_nodes() {
+async fn period_totals_match_the_charges_and_a_final_period_survives_a_kill_of_all_nodes() {
     let mut cluster = Cluster::builder().data_shards(1).start().await;
     let api = cluster.api(1);
     api.put_policy_until_in_force(

@@ -56,7 +56,7 @@ fn with_other_shard(cluster: &Cluster, key: &str, cost: u64) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_quota_is_renewed_by_a_majority_of_clocks_and_tells_each_threshold_once() {
+async fn quota_renews_when_a_majority_of_clocks_agrees_and_fires_each_threshold_once() {
     require!("faketime");
     let (clocks, receiver) = (WallClocks::new(), Receiver::start().await);
     (1..=3).for_each(|node| clocks.set(node, offset_s(if node == 3 { 31 } else { 0 })));

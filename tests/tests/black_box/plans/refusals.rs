@@ -7,7 +7,7 @@ use serde_json::json;
 use super::{check, item, reserve, strict};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_refusal_names_the_limit_that_refuses_longest() {
+async fn refusal_names_the_limit_with_the_longest_wait() {
     let cluster = Cluster::builder().data_shards(2).start().await;
     let api = cluster.api(1);
     for (name, mut policy) in [

@@ -136,7 +136,7 @@ pub async fn run(site: &ProxyFixture, proxy: &Proxy) {
     site.record(proxy, "another client", another_client_has_its_own_limit(site, proxy).await);
     // With `auth_request`, nginx writes the body of a refusal itself.
     if (proxy.program, proxy.mode) != ("nginx", Mode::ForwardAuth) {
-        site.record(proxy, "the reason", a_refusal_says_what_ran_out(proxy).await);
+        site.record(proxy, "the reason", refusal_names_the_exhausted_limit(proxy).await);
     }
     if proxy.mode == Mode::Gate {
         site.record(proxy, "an idempotency key", a_retry_is_replayed(site, proxy).await);
@@ -218,7 +218,7 @@ pub async fn the_upstream_learns_the_account(site: &ProxyFixture, proxy: &Proxy)
     Ok(())
 }
 
-async fn a_refusal_says_what_ran_out(proxy: &Proxy) -> Result<(), String> {
+async fn refusal_names_the_exhausted_limit(proxy: &Proxy) -> Result<(), String> {
     let mut call = proxy.send("POST /login", &[]).await?;
     call.response().await?;
     call.receive(r#"the rate limit \"once\" of "#).await?;

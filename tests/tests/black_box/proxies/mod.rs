@@ -114,7 +114,7 @@ async fn put_gates(admin: &ApiClient) {
 }
 
 #[tokio::test]
-async fn every_recipe_holds_against_forged_headers_and_bad_paths() {
+async fn every_proxy_recipe_resists_forged_headers_and_bad_paths() {
     require!("nginx");
     if rerun_in_namespace() {
         return;
@@ -131,7 +131,7 @@ async fn every_recipe_holds_against_forged_headers_and_bad_paths() {
 }
 
 #[tokio::test]
-async fn every_recipe_outlasts_failing_nodes() {
+async fn every_proxy_recipe_outlasts_killed_stopped_and_frozen_nodes() {
     require!("nginx");
     if rerun_in_namespace() {
         return;

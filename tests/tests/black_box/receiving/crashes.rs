@@ -45,7 +45,7 @@ async fn with_the_app_down_for_a_minute_and_a_node_killed_the_app_gets_each_even
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_gate_waits_for_an_election_and_an_attempt_that_is_cut_off_is_made_again() {
+async fn receiving_gate_waits_out_an_election_and_retries_an_interrupted_delivery() {
     let (mut cluster, app) = (builder().start().await, Receiver::start().await);
     put_routes(&cluster, &app, json!([route("/hooks", json!({})), route("/slow", json!({}))])).await.expect_status(201);
     until_undisturbed("an event during an election", async |number| {

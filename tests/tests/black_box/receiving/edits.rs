@@ -168,7 +168,7 @@ async fn a_waiting_event_is_signed_only_for_its_own_handler_whatever_the_edits()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn format_5_tells_a_rotation_from_a_split_by_the_routes_as_they_are() {
+async fn format_5_distinguishes_a_secret_rotation_from_a_route_split_by_the_current_routes() {
     let cases: &[Case] = &[
         (&["/h/t* S,N", "/h/t/* N"], Some(("/h/t/", "N"))),
         (&["/h/t* S,D", "/h/t* N,D", "/v* N,D"], Some(("/v", "N"))),
@@ -181,7 +181,7 @@ async fn format_5_tells_a_rotation_from_a_split_by_the_routes_as_they_are() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_number_of_rotations_makes_a_route_forget_a_split() {
+async fn route_remembers_a_split_after_any_number_of_secret_rotations() {
     let rotations = Vec::from_iter(('A'..='R').map(|letter| format!("/h/t {letter}; /t S")));
     let writes = Vec::from_iter(["/h/t S,A"].into_iter().chain(rotations.iter().map(String::as_str)));
     check_all(builder(), &[(&writes, None)]).await;

@@ -45,7 +45,7 @@ async fn any_bytes_up_to_3_mib_arrive_and_a_larger_body_gets_413_and_a_metric() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_route_sets_the_rate_the_concurrency_and_the_order_and_an_edit_counts_for_waiting_events() {
+async fn route_sets_rate_concurrency_and_order_and_edits_apply_to_waiting_events() {
     let (cluster, app) = (builder().start().await, Receiver::start().await);
     let gate = &cluster.gates()[0];
     let routes = |paced: Value| {
@@ -75,7 +75,7 @@ async fn a_route_sets_the_rate_the_concurrency_and_the_order_and_an_edit_counts_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_route_that_is_flooded_and_whose_app_hangs_holds_up_no_other() {
+async fn flooded_route_with_a_hanging_app_does_not_delay_other_routes() {
     let builder = builder().data_shards(1).set("http.max_buffered_bytes", 16 << 20);
     let (cluster, app) = (builder.start().await, Receiver::start().await);
     let gate = &cluster.gates()[0];

@@ -123,7 +123,7 @@ async fn wait_for_output(cluster: &Cluster, arguments: &[&str], words: &str) -> 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_event_is_stored_once_and_handed_on_as_it_came_with_a_new_signature() {
+async fn an_event_is_stored_once_and_forwarded_unchanged_with_a_new_signature() {
     let (cluster, app) = (builder().start().await, Receiver::start().await);
     let (api, gates, target) = (cluster.api(2), cluster.gates(), "/hooks/stripe?site=eu%20west");
     put_routes(&cluster, &app, json!([route("/hooks/stripe", json!({}))])).await.expect_status(201);
@@ -176,7 +176,7 @@ async fn an_event_is_stored_once_and_handed_on_as_it_came_with_a_new_signature()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_request_that_is_not_verified_costs_no_entry_and_uses_up_no_id() {
+async fn unverified_webhook_writes_no_log_entry_and_does_not_claim_its_event_id() {
     let (cluster, app) = (builder().start().await, Receiver::start().await);
     let (api, gate, body) = (cluster.api(1), &cluster.gates()[0], event("evt_1"));
     put_routes(&cluster, &app, json!([route("/hooks", json!({}))])).await.expect_status(201);
@@ -203,7 +203,7 @@ async fn a_request_that_is_not_verified_costs_no_entry_and_uses_up_no_id() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_events_of_a_route_that_is_gone_fail_visibly_and_arrive_when_a_route_has_their_inbox_again() {
+async fn events_of_a_deleted_route_fail_visibly_and_resume_when_a_route_has_their_inbox_again() {
     let (cluster, mut app) = (builder().start().await, Receiver::start().await);
     let gate = &cluster.gates()[1];
     put_routes(&cluster, &app, json!([route("/old", json!({}))])).await.expect_status(201);

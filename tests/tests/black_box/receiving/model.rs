@@ -282,7 +282,7 @@ impl DeliveryScenario {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn each_delivery_reaches_its_handler_with_its_signature_and_no_copy_does() {
+async fn each_webhook_reaches_its_handler_correctly_signed_and_no_replayed_copy_does() {
     let mut cluster = builder().start().await;
     let mut stories = join_all((0..STORIES).map(|seed| DeliveryScenario::begin(&cluster, seed))).await;
     for step in 0..STEPS {

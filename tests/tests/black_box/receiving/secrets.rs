@@ -26,7 +26,7 @@ fn has_secret(path: &Path) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_secret_is_shown_nowhere_and_its_mask_keeps_it_through_a_rotation() {
+async fn route_secret_is_never_shown_and_writing_back_its_mask_keeps_it_during_rotation() {
     let (cluster, app) = (builder().set("webhooks.keys", keys(&[1])).start().await, Receiver::start().await);
     let (api, gate) = (cluster.api(2), &cluster.gates()[2]);
     let with = async |secrets: Value| {
@@ -73,7 +73,7 @@ async fn a_secret_is_shown_nowhere_and_its_mask_keeps_it_through_a_rotation() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_secret_is_reencrypted_and_a_backup_has_it_with_the_ids_and_the_waiting_events() {
+async fn route_secret_is_reencrypted_and_backed_up_with_event_ids_and_waiting_events() {
     let builder = || builder().nodes(1).set("storage.min_free_bytes", 0);
     let (mut old, mut app) = (builder().start().await, Receiver::start().await);
     put_routes(&old, &app, json!([route("/hooks", json!({}))])).await.expect_status(201);
@@ -112,7 +112,7 @@ async fn a_secret_is_reencrypted_and_a_backup_has_it_with_the_ids_and_the_waitin
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_token_reaches_the_app_after_a_crash_and_is_neither_stored_nor_shown_nor_logged() {
+async fn provider_token_reaches_the_app_after_a_crash_but_is_never_stored_shown_or_logged() {
     /// Basic credentials with the name `user` and the secret as the password.
     const BASIC: &str = "Basic dXNlcjp3aHNlY190aGUtZmlyc3Qtc2VjcmV0LW9mLXRoZS1yb3V0ZQ==";
     let builder = builder().set("webhooks.keys", keys(&[1])).set("log.level", "debug");

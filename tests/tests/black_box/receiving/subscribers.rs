@@ -18,7 +18,7 @@ fn accepted(app: &Receiver, path: &str) -> Vec<Delivery> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_subscriber_that_is_refused_blocks_no_other_and_keeps_its_order_through_a_rotation() {
+async fn failing_subscriber_blocks_no_other_and_keeps_its_order_through_a_secret_rotation() {
     let (cluster, app) = (builder().start().await, Receiver::start().await);
     let gate = &cluster.gates()[1];
     let with = async |mut more: Value| {
@@ -55,7 +55,7 @@ async fn a_subscriber_that_is_refused_blocks_no_other_and_keeps_its_order_throug
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_route_whose_only_secret_is_replaced_keeps_its_order_and_its_duplicates() {
+async fn replacing_a_routes_only_secret_keeps_event_order_and_deduplication() {
     let (mut cluster, app) = (builder().start().await, Receiver::start().await);
     let gate = cluster.gates().remove(1);
     let warns = async |cluster: &Cluster, mut more: Value| {
@@ -103,7 +103,7 @@ async fn a_route_whose_only_secret_is_replaced_keeps_its_order_and_its_duplicate
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_parameter_that_names_the_event_gives_it_no_queue_of_its_own() {
+async fn event_id_query_parameter_does_not_split_the_ordering_queue() {
     let (cluster, app) = (builder().nodes(1).start().await, Receiver::start().await);
     let in_host = json!({ "scheme": { "token": { "header": "Host" } }, "secrets": ["a"] });
     let refusal = put_routes(&cluster, &app, json!([{ "path": "/bot", "receive": in_host }])).await;
@@ -121,7 +121,7 @@ async fn a_parameter_that_names_the_event_gives_it_no_queue_of_its_own() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_split_gives_an_event_no_other_secret_than_a_successor() {
+async fn after_a_route_split_an_event_is_signed_only_with_its_secret_or_a_successor() {
     let (cluster, app) = (builder().start().await, Receiver::start().await);
     let (api, gate) = (cluster.api(1), &cluster.gates()[1]);
     app.behave_by_default(Behaviour::Answer(500));
@@ -157,7 +157,7 @@ async fn a_split_gives_an_event_no_other_secret_than_a_successor() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn at_format_5_an_event_follows_a_rename_with_a_rotation_and_no_split() {
+async fn format_5_event_follows_a_route_rename_with_a_rotation_but_not_a_split() {
     let (mut cluster, app) = (builder().set("node.max_format", 5).start().await, Receiver::start().await);
     app.behave_by_default(Behaviour::Answer(500));
     let with = |path: &str, secrets: &[&str]| route(path, json!({ "inbox": path[1..2], "secrets": secrets }));
@@ -180,7 +180,7 @@ async fn at_format_5_an_event_follows_a_rename_with_a_rotation_and_no_split() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_event_of_format_4_follows_a_move_and_no_split() {
+async fn format_4_event_follows_a_route_move_but_not_a_split() {
     let (cluster, app) = (builder().nodes(1).set("node.max_format", 4).start().await, Receiver::start().await);
     app.behave_by_default(Behaviour::Answer(404));
     put_routes(&cluster, &app, json!([route("/hooks/{name}", json!({})), route("/old", json!({}))])).await;
@@ -199,7 +199,7 @@ async fn an_event_of_format_4_follows_a_move_and_no_split() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_successor_counts_only_for_the_route_that_has_named_it() {
+async fn successor_secret_applies_only_to_the_route_that_names_it() {
     let (cluster, app) = (builder().nodes(1).start().await, Receiver::start().await);
     let gate = cluster.gates().remove(0);
     let named = json!({ "secrets": [SECRET, NEW], "successors": [{ "secret": SECRET, "successor": NEW }] });
@@ -215,7 +215,7 @@ async fn a_successor_counts_only_for_the_route_that_has_named_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_ids_of_format_5_stay_recognized_and_successors_wait_for_the_upgrade() {
+async fn format_5_event_ids_stay_deduplicated_and_successor_secrets_need_the_upgrade() {
     let (mut cluster, app) = (builder().nodes(1).set("node.max_format", 5).start().await, Receiver::start().await);
     let with = |successors: Value| {
         json!([route("/hooks", json!({ "provider": "paddle", "secrets": [SECRET, OTHER], "successors": successors }))])

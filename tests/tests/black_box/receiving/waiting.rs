@@ -17,7 +17,7 @@ async fn gauge(cluster: &mut Cluster, name: &str) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_flood_of_waiting_events_flows_by_itself_after_an_outage_and_goes_on_after_a_kill() {
+async fn a_flood_of_waiting_events_drains_automatically_after_an_outage_and_survives_a_kill() {
     const EVENTS: usize = 10_000;
     let (mut cluster, app) = (builder().data_shards(1).start().await, Receiver::start().await);
     let routes = |more| json!([route("/hooks", more), route("/other", json!({}))]);
@@ -48,7 +48,7 @@ async fn a_flood_of_waiting_events_flows_by_itself_after_an_outage_and_goes_on_a
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn events_follow_an_edit_of_the_path_and_deleting_the_gate_says_how_many_wait() {
+async fn waiting_events_follow_a_path_edit_and_deleting_the_gate_reports_their_number() {
     let (cluster, app) = (builder().start().await, Receiver::start().await);
     let gate = &cluster.gates()[1];
     app.behave("/hook?a", down_for_hours());
@@ -72,7 +72,7 @@ async fn events_follow_an_edit_of_the_path_and_deleting_the_gate_says_how_many_w
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_command_wakes_an_ordinary_endpoint_and_uses_up_none_of_its_attempts() {
+async fn wake_command_retries_an_ordinary_endpoint_without_using_up_its_attempts() {
     let builder = builder().set("webhooks.allow_private", vec!["127.0.0.0/8"]);
     let (cluster, receiver) = (builder.start().await, Receiver::start().await);
     let api = cluster.api(1);

@@ -3,7 +3,7 @@
 use super::*;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_wrong_route_is_refused_with_what_is_allowed() {
+async fn invalid_receiving_route_is_rejected_with_a_hint_at_what_is_allowed() {
     let (cluster, app) = (builder().nodes(1).start().await, Receiver::start().await);
     let with = |name: &str, value: Value| {
         let mut route = route("/hooks", json!({}));
@@ -52,7 +52,7 @@ async fn a_wrong_route_is_refused_with_what_is_allowed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_route_receives_only_after_the_upgrade() {
+async fn receiving_routes_are_rejected_until_the_format_upgrade() {
     let (cluster, app) = (builder().nodes(1).set("node.max_format", 3).start().await, Receiver::start().await);
     let refused = put_routes(&cluster, &app, json!([route("/hooks", json!({}))])).await.expect_status(409);
     assert!(refused.body.contains("onceward upgrade finish"), "{refused:?}");
@@ -61,7 +61,7 @@ async fn a_route_receives_only_after_the_upgrade() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_node_of_format_4_could_not_verify_waits_for_the_upgrade() {
+async fn schemes_and_providers_unknown_to_format_4_are_rejected_until_the_upgrade() {
     let (cluster, app) = (builder().nodes(1).set("node.max_format", 4).start().await, Receiver::start().await);
     let own = json!({ "path": "/hooks", "receive": { "scheme": { "token": "basic" }, "secrets": ["a:b"] } });
     let with = |more| route("/hooks", more);

@@ -22,7 +22,7 @@ async fn attempts() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_message_without_an_answer_is_being_sent_only_while_its_schedule_goes_on() {
+async fn message_without_a_response_is_shown_as_sending_only_while_retries_remain() {
     for (waits_ms, status) in [(&[600_000][..], 3), (&[], 2)] {
         let svix = SvixFixture::start(waits_ms).await;
         let app = svix.app().await;

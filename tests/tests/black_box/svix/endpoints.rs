@@ -9,7 +9,7 @@ const ED25519: &str = "6Xb/dCcHpPea21PS1N9VY/NZW723CEc77N4rJCubMbfVKIDij2HKpMKki
 const LONG: &str = "whsec_TUdfVE5UMnZlci1TeWxOYXQtX1ZlTW1kLTRtMFdhYmEwanIxdHJvenRCbmlTQ2hFdzBnbHhFbWdFaTJLdzQwSA==";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn endpoints() {
+async fn endpoint_api_is_compatible_with_svix() {
     // Nodes look up the names of endpoints, and some of these have public names.
     if rerun_in_namespace() {
         return;

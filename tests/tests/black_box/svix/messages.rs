@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use super::{SOON, SvixFixture, id};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn messages() {
+async fn message_api_is_compatible_with_svix() {
     let svix = SvixFixture::start(&[100, 100, 100]).await;
     message_contents_are_stored(&svix).await;
     invalid_or_conflicting_messages_are_rejected(&svix).await;

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::{SvixFixture, id};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn applications_and_event_types() {
+async fn application_and_event_type_apis_are_compatible_with_svix() {
     let svix = SvixFixture::start(&[]).await;
     applications_are_managed(&svix).await;
     application_uids_are_unique(&svix).await;

@@ -371,7 +371,7 @@ async fn restored(name: &str) -> ReleaseFixture {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_conversion_waits_for_room_and_two_nodes_serve_before_the_third_is_converted() {
+async fn conversion_waits_for_free_space_and_two_nodes_serve_before_the_third_is_converted() {
     require!("faketime");
     let mut stored = ReleaseFixture::unpack("format-1-killed");
     let cluster = &mut stored.cluster;
@@ -400,7 +400,7 @@ async fn a_conversion_waits_for_room_and_two_nodes_serve_before_the_third_is_con
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_counts_of_format_3_become_the_first_kept_periods() {
+async fn format_3_quota_counts_become_the_first_kept_periods() {
     require!("faketime");
     let mut stored = ReleaseFixture::unpack("format-3-killed");
     stored.cluster.start_all();

@@ -35,12 +35,12 @@ async fn restart(cluster: &mut Cluster, node: u16, max_format: i64) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nodes_of_the_last_release_are_upgraded_and_step_back_under_load_until_a_person_finishes() {
+async fn nodes_of_the_last_release_upgrade_and_roll_back_under_load_until_the_upgrade_is_final() {
     upgrade_from(LAST_RELEASED_FORMAT.into()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nodes_of_format_2_skip_the_releases_in_between() {
+async fn format_2_nodes_upgrade_directly_to_the_newest_format() {
     upgrade_from(2).await;
 }
 

@@ -67,7 +67,7 @@ fn with_token(api: &ApiClient, token: &str) -> ApiClient {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_account_has_an_application_that_gates_completions_and_its_tokens_reach() {
+async fn any_account_name_gets_an_application_reachable_by_gates_completions_and_tokens() {
     let bound = |number: usize| format!("secret-of-account-{number}-0123456789");
     let token = |name: String, secret: String, account: Option<&str>| {
         let fields = [("name", name), ("secret", secret)].into_iter();

@@ -412,7 +412,7 @@ async fn everything(api: &ApiClient) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_wrong_call_of_the_webhooks_api_is_told_in_svix_form_and_changes_no_shard() {
+async fn invalid_webhook_api_calls_get_svix_style_errors_and_change_no_shard() {
     if rerun_in_namespace() {
         return;
     }

@@ -47,7 +47,7 @@ async fn post(api: &ApiClient, body: &Value) -> ApiResponse {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_completion_stores_its_messages_with_it_or_refuses_all_and_names_which() {
+async fn a_completion_stores_its_messages_atomically_or_fails_and_names_the_invalid_one() {
     let cluster = cluster().start().await;
     let (receiver, apis) = (Receiver::start().await, cluster.apis());
     let api = &apis[0];
@@ -121,7 +121,7 @@ struct AttemptedCompletion {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_kill_at_any_instant_leaves_a_completion_without_its_messages_or_messages_without_it() {
+async fn completion_and_its_messages_stay_atomic_under_random_kills() {
     const ACCOUNTS: usize = 4;
     const WORKERS: usize = 8;
     let kills = if is_long() { 150 } else { 8 };

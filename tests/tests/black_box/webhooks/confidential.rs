@@ -46,7 +46,7 @@ async fn deliver(cluster: &Cluster, receiver: &Receiver, count: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_file_of_a_cluster_with_keys_contains_what_is_confidential() {
+async fn no_file_contains_a_plaintext_secret_when_encryption_keys_are_set() {
     for ids in [&[][..], &[1]] {
         let mut cluster = cluster().set("webhooks.keys", keys(ids)).start().await;
         let (receiver, api) = (Receiver::start().await, cluster.api(1));
@@ -77,7 +77,7 @@ async fn no_file_of_a_cluster_with_keys_contains_what_is_confidential() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn after_reencrypt_no_value_is_in_clear_and_none_needs_an_old_key() {
+async fn after_reencrypt_no_value_is_plaintext_and_none_needs_an_old_key() {
     async fn restart_with(cluster: &mut Cluster, ids: &[i64]) {
         cluster.kill_all();
         (1..=3).for_each(|node| cluster.set(node, "webhooks.keys", keys(ids)));

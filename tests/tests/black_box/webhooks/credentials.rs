@@ -40,7 +40,7 @@ pub async fn assert_both_credentials_are_refused(api: &ApiClient) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn credentials_in_a_url_and_an_authorization_header_are_refused_together_also_from_two_calls_at_once() {
+async fn url_credentials_plus_authorization_header_are_refused_even_from_concurrent_calls() {
     let cluster = cluster().nodes(1).data_shards(1).start().await;
     let api = cluster.api(1);
     assert_both_credentials_are_refused(&api).await;

@@ -74,7 +74,7 @@ async fn node() -> Cluster {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_receiver_that_says_410_gets_nothing_more_and_what_comes_then_is_kept_and_has_its_number() {
+async fn response_410_disables_the_endpoint_and_later_messages_are_kept_and_numbered() {
     let mut cluster = cluster().set("webhooks.retry_schedule_ms", schedule(&[200, 400])).start().await;
     let (receiver, api) = (Receiver::start().await, cluster.api(1));
     let secret = watch(&api, &receiver, "/ops").await;
@@ -122,7 +122,7 @@ async fn a_receiver_can_abort_a_message_or_disable_its_endpoint_with_a_header() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn deliveries_carry_their_signature_under_each_prefix_that_is_set() {
+async fn deliveries_carry_signature_headers_for_each_configured_prefix() {
     let cluster = cluster().set("webhooks.header_prefixes", vec!["webhook", "acme"]).start().await;
     let (receiver, api) = (Receiver::start().await, cluster.api(1));
     let endpoint = app(&api, "prefixes", &receiver, "/prefixes").await;
@@ -149,7 +149,7 @@ async fn a_redirect_is_a_failure_and_is_never_followed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_delivery_that_fails_on_and_on_is_given_up_when_its_schedule_is_over_visibly_and_with_a_notice() {
+async fn failing_delivery_is_marked_exhausted_with_an_event_when_its_schedule_ends() {
     let mut cluster = cluster().set("webhooks.retry_schedule_ms", schedule(&[200, 400])).start().await;
     let (receiver, api) = (Receiver::start().await, cluster.api(1));
     let secret = watch(&api, &receiver, "/ops").await;
@@ -175,7 +175,7 @@ async fn a_delivery_that_fails_on_and_on_is_given_up_when_its_schedule_is_over_v
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn retry_after_is_waited_out_where_it_is_longer_than_the_schedule() {
+async fn retry_after_is_respected_when_it_is_longer_than_the_scheduled_wait() {
     let cluster = node().await;
     let (receiver, api) = (Receiver::start().await, cluster.api(1));
     app(&api, "retry-after", &receiver, "/retry-after").await;
@@ -191,7 +191,7 @@ async fn retry_after_is_waited_out_where_it_is_longer_than_the_schedule() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_answer_is_kept_up_to_its_limit_and_cut_between_characters() {
+async fn stored_receiver_response_is_truncated_at_a_character_boundary() {
     let cluster = node().await;
     let (receiver, api) = (Receiver::start().await, cluster.api(1));
     app(&api, "cut", &receiver, "/cut").await;
@@ -206,7 +206,7 @@ async fn an_answer_is_kept_up_to_its_limit_and_cut_between_characters() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_receiver_that_hangs_or_drips_has_one_deadline_however_slowly_its_bytes_come() {
+async fn delivery_has_one_total_deadline_even_if_the_receiver_hangs_or_trickles_bytes() {
     let cluster = node().await;
     let (receiver, api) = (Receiver::start().await, cluster.api(1));
     let ways = [("hang", Behaviour::Hang), ("drip-head", Behaviour::DripHead), ("drip-body", Behaviour::DripBody)];
@@ -227,7 +227,7 @@ async fn a_receiver_that_hangs_or_drips_has_one_deadline_however_slowly_its_byte
 
 /// A single failed attempt after a quiet time must not disable an endpoint.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn messages_given_up_for_the_whole_period_disable_an_endpoint_and_failed_attempts_do_not() {
+async fn exhausted_messages_over_the_whole_period_disable_an_endpoint_but_failed_attempts_do_not() {
     const PERIOD: Duration = Duration::from_secs(3);
     let mut cluster = cluster()
         .set("webhooks.retry_schedule_ms", schedule(&[200]))
@@ -267,7 +267,7 @@ async fn messages_given_up_for_the_whole_period_disable_an_endpoint_and_failed_a
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_attempt_is_a_line_of_the_log_with_message_endpoint_and_outcome() {
+async fn every_attempt_is_logged_with_its_message_endpoint_and_outcome() {
     let node = cluster().nodes(1).set("log.level", "debug").set("webhooks.retry_schedule_ms", schedule(&[200]));
     let mut node = node.start().await;
     let (receiver, api) = (Receiver::start().await, node.api(1));
@@ -287,7 +287,7 @@ async fn every_attempt_is_a_line_of_the_log_with_message_endpoint_and_outcome() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_rotated_secret_and_a_new_url_hold_from_the_next_attempt_on_while_traffic_keeps_everything_warm() {
+async fn rotated_secret_and_new_url_apply_from_the_next_attempt_even_with_warm_caches() {
     const MESSAGES: usize = 60;
     const GRACE: Duration = Duration::from_secs(2);
     let cluster = cluster().set("webhooks.retry_schedule_ms", schedule(&[300; 10])).start().await;
@@ -331,7 +331,7 @@ async fn a_rotated_secret_and_a_new_url_hold_from_the_next_attempt_on_while_traf
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_throttle_is_kept_in_every_interval_and_headers_go_along_but_cannot_replace_ours() {
+async fn endpoint_rate_limit_holds_in_every_interval_and_custom_headers_cannot_replace_ours() {
     const RATE: u64 = 10;
     const MESSAGES: u64 = 35;
     let cluster = cluster().start().await;

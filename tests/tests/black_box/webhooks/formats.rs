@@ -12,7 +12,7 @@ use super::{
 use crate::{WAIT_MAX, command, until};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_older_nodes_would_not_understand_waits_for_format_3() {
+async fn webhook_features_unknown_to_older_nodes_wait_for_format_3() {
     let mut cluster = with_gates().nodes(1).data_shards(1).set("node.max_format", 2).prepare();
     let (receiver, api, gate) = (Receiver::start().await, cluster.api(1), cluster.gates().remove(0));
     // A node that doesn't serve yet can't tell whether the application exists.

@@ -49,7 +49,7 @@ async fn payloads_arrive_byte_for_byte_as_they_were_published() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_message_published_at_once_a_hundred_times_under_one_identity_is_one_message() {
+async fn concurrent_publishes_with_the_same_event_id_or_idempotency_key_create_one_message() {
     let cluster = cluster().start().await;
     let (receiver, apis) = (Receiver::start().await, cluster.apis());
     apis[0].create_app("shop").await;
@@ -93,7 +93,7 @@ async fn a_message_published_at_once_a_hundred_times_under_one_identity_is_one_m
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn endpoints_get_what_they_want_under_both_names_of_the_filter_from_the_moment_of_their_registration() {
+async fn endpoints_get_subscribed_types_via_either_filter_field_from_their_creation_on() {
     let mut cluster = cluster().start().await;
     let (receiver, apis) = (Receiver::start().await, cluster.apis());
     apis[0].create_app("shop").await;
@@ -137,7 +137,7 @@ async fn endpoints_get_what_they_want_under_both_names_of_the_filter_from_the_mo
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_token_of_an_account_sees_and_touches_its_own_application_alone() {
+async fn account_bound_token_can_access_only_its_own_application() {
     let secret = |name: &str| format!("secret-of-{name}-0123456789");
     let rights = |rights: &[&str]| toml::Value::from(rights.to_vec());
     let both = rights(&["publish", "webhooks"]);

@@ -69,7 +69,7 @@ fn latencies(deliveries: &[Delivery], accepted: &[(AcceptedMessage, Instant)]) -
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_healthy_endpoint_is_unmoved_by_twenty_that_hang_drip_refuse_reset_and_fail() {
+async fn healthy_endpoint_is_not_delayed_by_twenty_that_hang_trickle_refuse_reset_or_fail() {
     let length = Duration::from_secs(if is_long() { 60 } else { 10 });
     let mut cluster = cluster().start().await;
     let (receiver, apis) = (Receiver::start().await, cluster.apis());
@@ -168,7 +168,7 @@ async fn an_account_with_a_hundred_slow_receivers_and_large_messages_delays_no_o
 
 /// A log entry must also be limited by its work: sixteen messages to a hundred endpoints have few bytes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn others_come_between_the_calls_of_an_account_that_publishes_to_many_endpoints_in_each() {
+async fn account_with_large_fan_out_does_not_starve_other_accounts_commands() {
     const CALLS: usize = 24;
     // With sixteen messages, this is almost as much work as fits in one log entry, even with a slow build.
     const ENDPOINTS: usize = 30;

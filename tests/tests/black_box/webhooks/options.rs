@@ -94,7 +94,7 @@ async fn deliveries_pass_a_real_oauth_server_while_tokens_expire_and_the_leader_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_token_is_shared_renewed_once_and_never_stored() {
+async fn oauth_token_is_shared_between_deliveries_renewed_once_and_never_stored() {
     let cluster = cluster().nodes(1).data_shards(1).set("webhooks.retry_schedule_ms", schedule(&[])).start().await;
     let (api, receiver) = (cluster.api(1), Receiver::start().await);
     api.create_app("shop").await;
@@ -144,7 +144,7 @@ async fn a_token_is_shared_renewed_once_and_never_stored() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_receiver_that_refuses_every_token_costs_two_until_a_person_acts() {
+async fn receiver_that_rejects_every_oauth_token_causes_only_two_fetches_until_a_manual_action() {
     for refusal in [401, 403] {
         let cluster = cluster().nodes(1).data_shards(1).set("webhooks.retry_schedule_ms", schedule(&[])).start().await;
         let (api, receiver) = (cluster.api(1), Receiver::start().await);
@@ -182,7 +182,7 @@ async fn a_receiver_that_refuses_every_token_costs_two_until_a_person_acts() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_403_for_one_message_neither_loses_a_good_token_nor_keeps_a_revoked_one() {
+async fn single_403_neither_discards_a_valid_oauth_token_nor_keeps_a_revoked_one() {
     let cluster = cluster().nodes(1).data_shards(1).set("webhooks.retry_schedule_ms", schedule(&[])).start().await;
     let (api, receiver) = (cluster.api(1), Receiver::start().await);
     api.create_app("shop").await;
@@ -199,7 +199,7 @@ async fn a_403_for_one_message_neither_loses_a_good_token_nor_keeps_a_revoked_on
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_token_url_can_ask_for_a_pause_and_its_answer_has_a_limit() {
+async fn oauth_token_endpoint_may_send_retry_after_and_its_response_size_is_limited() {
     let cluster = cluster().nodes(1).data_shards(1).set("webhooks.retry_schedule_ms", schedule(&[1])).start().await;
     let (api, receiver) = (cluster.api(1), Receiver::start().await);
     api.create_app("shop").await;
@@ -215,7 +215,7 @@ async fn a_token_url_can_ask_for_a_pause_and_its_answer_has_a_limit() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_command_line_changes_only_what_it_names_and_can_list_all_that_is_accepted() {
+async fn cli_changes_only_the_named_endpoint_options_and_can_list_every_accepted_endpoint() {
     let cluster = cluster().nodes(1).data_shards(1).start().await;
     let (api, receiver) = (cluster.api(1), Receiver::start().await);
     let url = receiver.url("/");
@@ -250,7 +250,7 @@ async fn the_command_line_changes_only_what_it_names_and_can_list_all_that_is_ac
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_token_url_passes_the_guard_of_receivers() {
+async fn oauth_token_url_is_subject_to_the_private_address_guard() {
     let cluster = cluster().nodes(1).data_shards(1).set("webhooks.allow_private", vec!["127.0.0.1/32"]).start().await;
     cluster.api(1).create_app("shop").await;
     let oauth = json!({ "tokenUrl": "http://127.0.0.2:9/", "clientId": "id", "clientSecret": "s" });
@@ -260,7 +260,7 @@ async fn a_token_url_passes_the_guard_of_receivers() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_corrected_template_repairs_a_message_after_a_crash_and_an_sdk_leaves_it_alone() {
+async fn fixed_template_delivers_a_stuck_message_after_a_crash_and_sdk_updates_keep_it() {
     let mut cluster = cluster().data_shards(1).set("webhooks.retry_schedule_ms", schedule(&[300; 30])).start().await;
     let (api, receiver) = (cluster.api(1), Receiver::start().await);
     api.create_app("shop").await;
@@ -293,7 +293,7 @@ async fn a_corrected_template_repairs_a_message_after_a_crash_and_an_sdk_leaves_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_quotas_threshold_reaches_a_chat() {
+async fn quota_threshold_event_reaches_a_slack_endpoint() {
     let cluster = cluster().nodes(1).data_shards(1).start().await;
     let (api, receiver) = (cluster.api(1), Receiver::start().await);
     let chat = json!({ "url": receiver.url("/"), "preset": "slack", "filter": { "data": { "policy": "calls" } } });
@@ -310,7 +310,7 @@ async fn a_quotas_threshold_reaches_a_chat() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_node_says_that_a_chat_is_slowed_and_no_page_of_the_console_has_its_url() {
+async fn every_node_reports_a_throttled_chat_endpoint_and_the_console_never_shows_its_url() {
     let cluster = cluster().data_shards(1).start().await;
     let (api, receiver) = (cluster.api(1), Receiver::start().await);
     let app = api.webhooks("POST", "/app", &json!({ "name": "Shop", "uid": "shop" })).await.json();
@@ -338,7 +338,7 @@ async fn every_node_says_that_a_chat_is_slowed_and_no_page_of_the_console_has_it
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_setting_says_how_many_deliveries_an_endpoint_gets_at_once() {
+async fn endpoint_in_flight_max_limits_concurrent_deliveries() {
     let cluster = cluster().nodes(1).data_shards(1).set("webhooks.endpoint_in_flight_max", 50).start().await;
     let (api, receiver) = (cluster.api(1), Receiver::start().await);
     api.create_app("shop").await;
@@ -361,7 +361,7 @@ async fn the_options_of_endpoints_wait_for_the_end_of_the_upgrade() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn hookdecks_matcher_agrees_on_generated_filters() {
+async fn generated_filters_match_like_hookdecks_matcher() {
     require!(JAVASCRIPT);
     let mut script = Command::new("node");
     script.arg("sdk/filters.mjs").arg(installed(JAVASCRIPT));

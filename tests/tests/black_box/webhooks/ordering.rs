@@ -50,7 +50,7 @@ async fn messages_keep_their_order_although_the_receiver_fails_and_the_leader_di
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_message_that_fails_holds_up_its_own_key_until_it_is_skipped() {
+async fn failed_message_blocks_only_its_own_ordering_key_until_it_is_skipped() {
     let cluster = cluster().start().await;
     let (receiver, api) = (Receiver::start().await, cluster.api(1));
     let operations = json!({ "url": receiver.url("/operations"), "filterTypes": ["endpoint.blocked"] });
@@ -76,7 +76,7 @@ async fn a_message_that_fails_holds_up_its_own_key_until_it_is_skipped() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_receiver_that_polls_waits_for_messages_and_loses_none_if_it_dies() {
+async fn polling_consumer_can_wait_for_messages_and_loses_none_if_it_crashes() {
     let mut cluster = cluster().start().await;
     let api = cluster.api(1);
     api.create_app("shop").await;

@@ -100,7 +100,7 @@ impl Publishers {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leaders_killed_every_few_seconds_lose_no_accepted_message_and_keep_sequences_whole() {
+async fn leaders_killed_every_few_seconds_lose_no_accepted_message_and_leave_no_sequence_gap() {
     let length = Duration::from_secs(if is_long() { 120 } else { 18 });
     let mut cluster = cluster().set("webhooks.retry_schedule_ms", schedule(&[500; 20])).start().await;
     let receiver = Receiver::start().await;
@@ -171,7 +171,7 @@ fn fails(times: usize) -> impl Iterator<Item = Behaviour> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn deliveries_pending_in_every_state_of_the_schedule_go_on_at_their_due_time_after_all_nodes_died() {
+async fn pending_deliveries_at_every_retry_step_resume_on_schedule_after_all_nodes_die() {
     let mut cluster = cluster().set("webhooks.retry_schedule_ms", schedule(&SCHEDULE_MS)).start().await;
     for (round, graceful) in [false, true].into_iter().enumerate().take(if is_long() { 2 } else { 1 }) {
         restart_with_pending(&mut cluster, &format!("shop-{round}"), graceful).await;
@@ -248,7 +248,7 @@ fn assert_due(last: &Delivery, next: &Delivery, wait_ms: i64, outage: Duration) 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_message_stored_when_every_node_dies_is_sent_and_its_publish_repeated_is_answered_alike() {
+async fn a_message_stored_when_every_node_dies_is_delivered_and_its_retry_is_deduplicated() {
     const WORKERS: usize = 8;
     const MESSAGES: usize = 400;
     const BEFORE: usize = 100;

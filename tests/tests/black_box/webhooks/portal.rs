@@ -70,7 +70,7 @@ fn after<'p>(page: &'p ApiResponse, before: &str) -> &'p str {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_customer_learns_why_an_endpoint_may_get_fewer_messages_than_expected() {
+async fn portal_explains_why_an_endpoint_may_get_fewer_messages_than_expected() {
     let cluster = cluster().nodes(1).data_shards(1).start().await;
     let api = cluster.api(1);
     api.create_app("shop").await;
@@ -84,7 +84,7 @@ async fn a_customer_learns_why_an_endpoint_may_get_fewer_messages_than_expected(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_customer_gets_from_the_link_to_a_delivered_message_and_a_node_may_die_meanwhile() {
+async fn customer_goes_from_portal_link_to_delivered_message_even_if_a_node_dies() {
     // The customer tries a URL that must be refused.
     if rerun_in_namespace() {
         return;
@@ -143,7 +143,7 @@ async fn a_customer_gets_from_the_link_to_a_delivered_message_and_a_node_may_die
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_tab_of_one_customer_never_changes_another() {
+async fn portal_tab_of_one_customer_never_changes_another_customers_data() {
     require!(JAVASCRIPT, "chromium");
     let mut cluster = cluster().nodes(1).data_shards(2).start().await;
     let mut script = Command::new("node");
@@ -163,7 +163,7 @@ fn blocks(page: &ApiResponse) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn json_is_shown_as_it_was_sent() {
+async fn portal_shows_json_exactly_as_it_was_sent() {
     const SENT: &str = r#"{"z":100000000000000000001,"amount":10.10,"z":1E2,"a":[-0,{},"\u00e9\"<,"]}"#;
     let cluster = cluster().nodes(1).data_shards(1).start().await;
     let (receiver, api) = (Receiver::start().await, cluster.api(1));
@@ -193,7 +193,7 @@ async fn json_is_shown_as_it_was_sent() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_failing_endpoint_says_so_and_lists_the_messages_that_wait_for_a_retry() {
+async fn portal_marks_a_failing_endpoint_and_lists_the_messages_awaiting_a_retry() {
     let cluster = cluster().nodes(1).data_shards(1).set("webhooks.timeout_ms", 120_000).start().await;
     let (receiver, api) = (Receiver::start().await, cluster.api(1));
     api.create_app("shop").await;
@@ -265,7 +265,7 @@ async fn a_failing_endpoint_says_so_and_lists_the_messages_that_wait_for_a_retry
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_customer_sees_no_secret_header_and_only_the_limits_that_are_sold_to_them() {
+async fn portal_hides_secret_headers_and_shows_only_the_customers_own_limits() {
     let cluster = cluster().nodes(1).data_shards(1).with_gates().start().await;
     let (receiver, api) = (Receiver::start().await, cluster.api(1));
     api.create_app("ann").await;

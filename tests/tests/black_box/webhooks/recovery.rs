@@ -18,7 +18,7 @@ async fn messages_of(api: &ApiClient, endpoint: &str, query: &str) -> Vec<Value>
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_failed_message_is_seen_sent_again_and_forgotten() {
+async fn failed_message_can_be_listed_resent_and_expunged() {
     let cluster = cluster().set("webhooks.retry_schedule_ms", schedule(&[1])).start().await;
     let (receiver, api) = (Receiver::start().await, cluster.api(1));
     api.create_app("shop").await;
@@ -56,7 +56,7 @@ async fn a_failed_message_is_seen_sent_again_and_forgotten() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_job_sends_all_that_came_while_an_endpoint_was_disabled_although_its_leader_dies() {
+async fn a_job_sends_all_messages_missed_by_a_disabled_endpoint_even_if_its_leader_dies() {
     let mut cluster = cluster().start().await;
     let (receiver, api) = (Receiver::start().await, cluster.api(1));
     api.create_app("shop").await;
@@ -96,7 +96,7 @@ async fn a_job_sends_all_that_came_while_an_endpoint_was_disabled_although_its_l
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_message_does_not_wait_for_those_that_a_job_sends_to_the_same_endpoint() {
+async fn new_message_does_not_wait_behind_a_redelivery_job_to_the_same_endpoint() {
     const MISSED: usize = 300;
     let cluster = cluster().start().await;
     let (receiver, api) = (Receiver::start().await, cluster.api(1));
@@ -119,7 +119,7 @@ async fn a_new_message_does_not_wait_for_those_that_a_job_sends_to_the_same_endp
 
 /// Receivers that migrate from Svix may need Basic authentication, or have only a public key.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn deliveries_carry_the_credentials_of_their_url_and_a_signature_for_the_public_half_of_a_key() {
+async fn deliveries_carry_basic_auth_from_the_url_and_an_asymmetric_signature() {
     let cluster = cluster().nodes(1).start().await;
     let (receiver, api) = (Receiver::start().await, cluster.api(1));
     api.create_app("shop").await;
@@ -135,7 +135,7 @@ async fn deliveries_carry_the_credentials_of_their_url_and_a_signature_for_the_p
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_endpoint_gets_an_example_and_what_was_published_before_it_existed() {
+async fn new_endpoint_can_get_an_example_and_a_replay_of_earlier_messages() {
     let cluster = cluster().start().await;
     let (receiver, api) = (Receiver::start().await, cluster.api(1));
     api.create_app("shop").await;

@@ -54,7 +54,7 @@ async fn walk(api: &ApiClient, endpoint: &Endpoint, filter: &str) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn searches_that_find_nothing_end_and_a_neighbour_is_served_beside_them() {
+async fn searches_without_matches_terminate_and_do_not_block_other_accounts() {
     let mut cluster = cluster().data_shards(1).start().await;
     let (receiver, apis) = (Receiver::start().await, cluster.apis());
     apis[0].create_app("searched").await;

@@ -52,7 +52,7 @@ async fn the_libraries_of_stripe_and_github_verify_deliveries_after_a_crash() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_portals_token_and_an_sdk_leave_it_alone() {
+async fn second_signature_is_unchanged_by_portal_tokens_and_sdk_updates() {
     let cluster = cluster().nodes(1).data_shards(1).start().await;
     let (api, receiver) = (cluster.api(1), Receiver::start().await);
     api.create_app("shop").await;
@@ -94,7 +94,7 @@ async fn a_portals_token_and_an_sdk_leave_it_alone() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_signature_that_could_not_be_sent_as_given_is_refused() {
+async fn invalid_second_signature_settings_are_rejected() {
     let cluster = cluster().nodes(1).data_shards(1).set("webhooks.header_prefixes", vec!["acme"]).start().await;
     let api = cluster.api(1);
     api.create_app("shop").await;
@@ -121,7 +121,7 @@ async fn a_signature_that_could_not_be_sent_as_given_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_second_signature_and_a_resource_wait_for_the_end_of_the_upgrade() {
+async fn second_signature_and_oauth_resource_are_rejected_until_the_upgrade_is_finished() {
     let cluster = cluster().nodes(1).data_shards(1).set("node.max_format", 7).start().await;
     let (api, url) = (cluster.api(1), "http://127.0.0.1:9/");
     api.create_app("shop").await;

@@ -67,7 +67,7 @@ async fn a_field_without_effect_is_accepted_with_a_warning() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_put_gives_a_new_endpoint_its_secret_and_never_leaves_one_without_a_url() {
+async fn put_sets_a_new_endpoints_secret_and_never_leaves_an_endpoint_without_a_url() {
     let cluster = cluster().nodes(1).data_shards(1).start().await;
     let (api, path) = (cluster.api(1), format!("{OWN}/new"));
     api.create_app("ann").await;

@@ -6,7 +6,7 @@ fn seconds(seconds: u64) -> Duration {
 
 /// A seed that somebody has saved must give the same plan in later versions.
 #[test]
-fn a_seed_means_the_same_plan_for_ever() {
+fn plan_for_a_seed_matches_the_golden_file() {
     let in_turn = plan(&[NemesisKind::KillLeader, NemesisKind::SlowLinks], Order::InTurn, seconds(60), 7).to_string();
     assert_eq!(in_turn, include_str!("../golden/in-turn.txt"));
     // A list of names keeps its plan. `all` gets another one whenever a nemesis is added.
@@ -17,7 +17,7 @@ fn a_seed_means_the_same_plan_for_ever() {
 }
 
 #[test]
-fn in_turn_every_kind_acts_in_the_order_given_and_nothing_beside_it() {
+fn in_turn_plan_runs_each_nemesis_alone_in_the_given_order() {
     for seed in 0..200 {
         let rounds = plan(&NemesisKind::ALL, Order::InTurn, seconds(600), seed).rounds;
         assert!(rounds.iter().all(|round| round.steps.len() == 1 && round.steps[0].after.is_zero()));
@@ -30,7 +30,7 @@ fn in_turn_every_kind_acts_in_the_order_given_and_nothing_beside_it() {
 }
 
 #[test]
-fn in_turn_a_short_run_shortens_what_acts_but_leaves_nothing_out() {
+fn short_in_turn_plan_shortens_nemeses_but_omits_none() {
     let rounds = plan(&NemesisKind::ALL, Order::InTurn, seconds(10), 1).rounds;
     assert_eq!(rounds.len(), NemesisKind::ALL.len());
     for round in rounds {
@@ -41,7 +41,7 @@ fn in_turn_a_short_run_shortens_what_acts_but_leaves_nothing_out() {
 }
 
 #[test]
-fn combined_nothing_overlaps_that_must_not_and_everything_acts() {
+fn combined_plan_runs_every_nemesis_and_never_overlaps_incompatible_ones() {
     for seed in 0..200 {
         let mut acted = std::collections::BTreeSet::new();
         for round in plan(&NemesisKind::ALL, Order::Combined, seconds(900), seed).rounds {
@@ -62,7 +62,7 @@ fn combined_nothing_overlaps_that_must_not_and_everything_acts() {
 }
 
 #[test]
-fn combined_several_act_at_once() {
+fn combined_plan_overlaps_nemeses() {
     let rounds = plan(&NemesisKind::ALL, Order::Combined, seconds(600), 3).rounds;
     let together = rounds.iter().flat_map(|round| round.steps.windows(2));
     let overlapping = together.filter(|pair| pair[1].after < pair[0].after + pair[0].lasts).count();
@@ -70,7 +70,7 @@ fn combined_several_act_at_once() {
 }
 
 #[test]
-fn a_run_says_beforehand_which_nemeses_it_is_too_short_for() {
+fn too_short_run_warns_which_nemeses_would_be_left_out() {
     assert_eq!(too_short(plan, &NemesisKind::ALL, Order::InTurn, seconds(10), 1), None);
     assert_eq!(too_short(plan, &NemesisKind::ALL, Order::Combined, seconds(600), 1), None);
     let kinds = &NemesisKind::ALL[..21];
@@ -82,7 +82,7 @@ fn a_run_says_beforehand_which_nemeses_it_is_too_short_for() {
 }
 
 #[test]
-fn a_mixed_run_changes_builds_from_its_start_until_it_finishes_the_upgrade_and_then_goes_on() {
+fn mixed_plan_changes_builds_until_the_upgrade_is_finished_and_then_continues() {
     for (seed, order) in (0..50).flat_map(|seed| [(seed, Order::InTurn), (seed, Order::Combined)]) {
         let rounds = mixed_plan(&NemesisKind::ALL, order, seconds(1_800), seed).rounds;
         let kinds: Vec<NemesisKind> = rounds.iter().flat_map(|round| &round.steps).map(|step| step.kind).collect();
