@@ -113,7 +113,7 @@ mod tests {
 
     /// The no-op tracer records nothing, but still propagates the ids.
     #[test]
-    fn a_part_belongs_to_the_trace_that_runs_now_and_to_none_elsewhere() {
+    fn child_span_joins_the_current_trace_and_is_a_no_op_outside_one() {
         let part = || Span::child("part", SpanKind::Internal);
         assert!(!part().is_traced() && current().is_none());
         set_tracer(BoxedTracer::new(Box::new(NoopTracer::new())));
