@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn a_check_that_is_noted_late_ends_no_window() {
+    fn check_recorded_out_of_order_does_not_end_the_current_window() {
         let mut busiest = BusiestKeys::default();
         busiest.record("api", "first", CheckOutcome::Allowed, AT);
         busiest.record("api", "next", CheckOutcome::Allowed, AT + WINDOW_MS);

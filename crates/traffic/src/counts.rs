@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn slots_are_those_of_the_last_time_and_old_ones_are_empty_again() {
+    fn ring_keeps_the_most_recent_slots_and_clears_old_ones() {
         let mut counts = CountsRing::new(3, 10);
         let allowed =
             |counts: &CountsRing, now| counts.until(now).iter().map(|tally| tally.allowed).collect::<Vec<_>>();

@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn checks_are_noted_while_the_counts_are_locked_and_none_is_lost() {
+    fn checks_recorded_while_the_statistics_are_locked_are_not_lost() {
         let (traffic, at) = (TrafficStats::default(), 1_800_000_000_000);
         let note = |count: usize| {
             std::thread::scope(|scope| {
@@ -330,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn the_policies_that_were_checked_last_are_known() {
+    fn least_recently_checked_policy_is_evicted_at_the_limit() {
         let traffic = TrafficStats::default();
         (0..=POLICIES_MAX as u64)
             .for_each(|n| traffic.record([checked(&n.to_string(), "k", CheckOutcome::Allowed)], n));

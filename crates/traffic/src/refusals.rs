@@ -357,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn the_rows_of_two_nodes_add_up_and_last_for_a_day() {
+    fn refusals_of_two_nodes_are_merged_and_expire_after_a_day() {
         let (mut one, mut other, all) = (RefusalTable::default(), RefusalTable::default(), search(""));
         refuse(&mut one, "api", "ann", AT + 1);
         refuse(&mut one, "api", "ann", AT + 2);
@@ -376,12 +376,12 @@ mod tests {
     }
 
     #[test]
-    fn a_search_without_a_selection_has_the_bytes_of_format_7() {
+    fn search_without_a_filter_is_encoded_as_in_format_7() {
         assert_eq!(onceward_core::codec::encode(&search("a")), onceward_core::codec::encode(&("a", false)));
     }
 
     #[test]
-    fn a_customer_is_found_among_many_with_longer_ids() {
+    fn whole_segment_match_ranks_above_keys_that_only_contain_the_text() {
         let mut refusals = RefusalTable::default();
         refuse(&mut refusals, "=5/d", "View:cus_1", AT);
         (0..1_000).for_each(|n| refuse(&mut refusals, "=5/d", &format!("View:cus_1{n}"), AT + 1));
@@ -395,7 +395,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flood_under_one_limit_spares_the_others_and_stays_within_the_budget() {
+    fn flood_under_one_limit_evicts_no_other_limits_rows_and_stays_within_the_budget() {
         let mut refusals = RefusalTable::default();
         for (limit, key) in (1..LIMITS_MAX).flat_map(|limit| (0..100).map(move |key| (limit, key))) {
             refuse(&mut refusals, &format!("calm-{limit}"), &format!("{limit}:{key}"), AT);

@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn a_policy_is_judged_by_the_requests_of_the_last_hour() {
+    fn estimate_replays_the_requests_of_the_last_hour_against_a_policy() {
         let mut sample = KeySample::default();
         // One key makes ten requests per second for a minute, and another makes a single request.
         (0..600).for_each(|n| sample.record("busy", 1, AT + n * 100));
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_that_asks_all_the_time_stays_in_the_sample_and_later_there_is_room_for_others() {
+    fn constantly_active_key_stays_in_the_sample_and_new_keys_are_sampled_later() {
         let mut sample = KeySample::default();
         for second in 0..SAMPLE_S * 2 {
             (0..3).for_each(|key| sample.record(&format!("key-{key}"), 1, AT + second * 1_000));
