@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_is_as_late_as_its_stamp_is_behind() {
+    fn request_delay_is_how_far_its_timestamp_lags_the_estimated_caller_clock() {
         let start = Instant::now();
         let mut delays = DelayEstimator::new(start);
         assert_eq!(delays.delay(start + ms(60_000)), Duration::ZERO, "an older release sends no stamps");
@@ -110,13 +110,13 @@ mod tests {
     }
 
     #[test]
-    fn the_first_request_of_a_connection_can_be_late() {
+    fn delay_is_detected_on_the_first_request_of_a_connection() {
         let start = Instant::now();
         assert_eq!(DelayEstimator::new(start).record_stamp(5, start + ms(3_000)), Some(2_970));
     }
 
     #[test]
-    fn a_caller_whose_clock_has_stood_still_is_late_for_one_round_trip() {
+    fn caller_whose_clock_was_paused_appears_late_for_only_one_round_trip() {
         let start = Instant::now();
         let (mut stamps, mut delays) = (CallerClock::new(start), DelayEstimator::new(start));
         let (caller, listener) = (start + ms(100), start + ms(5_100));
@@ -127,7 +127,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_delay_is_overestimated_after_any_handshake_or_drift(
+        fn delay_is_never_overestimated_for_any_handshake_time_or_clock_drift(
             handshake_ms in 0..3_000_u64,
             rate in 0.991..1.01_f64,
             calls in prop::collection::vec((prop_oneof![0..3_u64, 0..100_000_000_u64], 0..5_000_u64), 1..50),

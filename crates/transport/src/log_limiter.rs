@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_subject_is_told_once_in_its_time_and_many_subjects_take_bounded_memory() {
+    fn each_subject_is_logged_once_per_interval_and_memory_is_bounded() {
         let limiter = LogLimiter::default();
         let now = Instant::now();
         let first = LogSubject::Unreachable(NodeId(1));
@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn texts_are_cut_at_a_character_and_lose_line_breaks() {
+    fn sanitize_truncates_at_a_char_boundary_and_removes_line_breaks() {
         assert_eq!(sanitize("no\nway"), "no way");
         let long = "é".repeat(REFUSAL_TEXT_BYTES_MAX);
         assert!(sanitize(&long).len() <= REFUSAL_TEXT_BYTES_MAX && sanitize(&long).ends_with('é'));

@@ -202,7 +202,7 @@ async fn eventually(what: &str, condition: impl Fn() -> bool) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_call_is_answered_on_every_lane_and_the_handler_knows_who_called() {
+async fn call_succeeds_in_every_traffic_class_and_the_handler_sees_the_caller() {
     let pair = connected_pair().await;
     for class in TrafficClass::ALL {
         assert_eq!(pair.call(class, ECHO, b"hi").await, Ok(Bytes::from_static(b"hi")));
@@ -219,7 +219,7 @@ async fn a_call_is_answered_on_every_lane_and_the_handler_knows_who_called() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bodies_up_to_the_bound_of_their_lane_pass_and_longer_ones_never_leave() {
+async fn body_at_the_size_limit_is_delivered_and_a_larger_one_is_not_sent() {
     use onceward_transport::frame::body_bytes_max;
     let pair = connected_pair().await;
     for class in TrafficClass::ALL {
@@ -233,7 +233,7 @@ async fn bodies_up_to_the_bound_of_their_lane_pass_and_longer_ones_never_leave()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_refusal_is_definite_and_a_dead_handler_is_unknown() {
+async fn refusal_is_definite_and_a_panicked_or_hung_handler_gives_an_unknown_outcome() {
     let pair = connected_pair().await;
     let refused = CallError::Refused { code: RefusalCode::WrongMember, message: "moved".to_owned() };
     assert_eq!(pair.call(TrafficClass::Data, REFUSE, b"").await, Err(refused));
@@ -245,7 +245,7 @@ async fn a_refusal_is_definite_and_a_dead_handler_is_unknown() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn more_requests_than_are_handled_at_once_are_refused_as_overload() {
+async fn requests_over_the_concurrency_limit_are_refused_as_overloaded() {
     let pair = connected_pair().await;
     let held: Vec<_> = (0..INBOUND_REQUESTS_MAX)
         .map(|_| tokio::spawn(pair.one.call(NodeId(2), request(TrafficClass::Data, HOLD, b"", WAIT_MAX))))
@@ -263,7 +263,7 @@ async fn more_requests_than_are_handled_at_once_are_refused_as_overload() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_part_comes_before_the_rest_and_what_waits_without_a_place_refuses_nobody() {
+async fn partial_response_arrives_early_and_released_permits_admit_further_requests() {
     const CALLS: usize = INBOUND_REQUESTS_MAX + 100;
     let pair = connected_pair().await;
     let parts = Arc::new(Mutex::new(Vec::new()));
@@ -292,7 +292,7 @@ async fn a_part_comes_before_the_rest_and_what_waits_without_a_place_refuses_nob
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_wrong_secret_keeps_a_node_out_and_it_is_told_so() {
+async fn node_with_a_wrong_secret_is_refused_and_gets_the_reason() {
     let (one, two) = (TestAuthorizer::new(1, 9, 1), TestAuthorizer::new(2, 9, 2));
     let pair = pair_of(one, two, secret(SECRET), secret("a secret of somebody else")).await;
     eventually("refused", || pair.one.last_refusal(NodeId(2)).is_some()).await;
@@ -304,7 +304,7 @@ async fn a_wrong_secret_keeps_a_node_out_and_it_is_told_so() {
 }
 
 #[tokio::test]
-async fn a_secret_that_could_be_guessed_is_refused_at_the_start() {
+async fn short_secret_is_rejected_at_startup() {
     let (listen, peers, security) = (any_port(), BTreeMap::new(), secret("short"));
     let config = TcpConfig { listen, peers, security, timing: LinkTiming::default() };
     let started = TcpLinks::start(config, TestAuthorizer::new(1, 9, 1), Arc::new(TestHandler(Arc::default()))).await;
@@ -312,7 +312,7 @@ async fn a_secret_that_could_be_guessed_is_refused_at_the_start() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_of_another_cluster_is_told_why_it_is_kept_out() {
+async fn node_of_another_cluster_is_refused_and_gets_the_reason() {
     let pair =
         pair_of(TestAuthorizer::new(1, 8, 1), TestAuthorizer::new(2, 9, 2), secret(SECRET), secret(SECRET)).await;
     let reason = || pair.one.last_refusal(NodeId(2));
@@ -323,7 +323,7 @@ async fn a_node_of_another_cluster_is_told_why_it_is_kept_out() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_doorkeeper_may_change_its_mind_in_both_directions() {
+async fn authorizer_can_revoke_and_restore_the_admission_of_a_peer() {
     let pair = connected_pair().await;
     // The listener consults its authorizer once more before it serves, and a response shows that it has.
     assert_eq!(pair.call(TrafficClass::Data, ECHO, b"").await, Ok(Bytes::new()));
@@ -340,7 +340,7 @@ async fn a_doorkeeper_may_change_its_mind_in_both_directions() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn calls_resume_when_a_peer_restarts_and_when_it_moves() {
+async fn calls_resume_after_a_peer_restarts_or_changes_its_address() {
     let pair = connected_pair().await;
     let address = pair.two.local_addr();
     pair.two.stop().await;
@@ -388,7 +388,7 @@ impl TestCa {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn certificates_of_one_authority_connect() {
+async fn nodes_with_certificates_from_the_same_ca_connect() {
     let authority = TestCa::new("ours");
     let (first, second) = (authority.node(1, &authority), authority.node(2, &authority));
     let pair = pair_of(TestAuthorizer::new(1, 9, 1), TestAuthorizer::new(2, 9, 2), first, second).await;
@@ -400,7 +400,7 @@ async fn certificates_of_one_authority_connect() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_certificate_of_another_authority_or_node_keeps_its_bearer_out() {
+async fn certificate_from_another_ca_or_for_another_node_is_refused() {
     let (authority, other) = (TestCa::new("ours"), TestCa::new("theirs"));
     let cases = [
         ("stranger dials", other.node(1, &authority), authority.node(2, &authority), "UnknownCA"),
@@ -420,7 +420,7 @@ async fn a_certificate_of_another_authority_or_node_keeps_its_bearer_out() {
 }
 
 #[tokio::test]
-async fn a_node_that_changes_during_a_handshake_is_known_by_what_it_became() {
+async fn node_whose_identity_changes_during_a_handshake_reconnects_with_the_new_one() {
     for dialler_changes in [true, false] {
         let methods = Arc::new(HandlerState::default());
         let (changing_one, changing_two) = (ChangingAuthorizer::new(1), ChangingAuthorizer::new(2));
@@ -476,7 +476,7 @@ async fn proxy(target: SocketAddr) -> (SocketAddr, Arc<RwLock<()>>) {
 }
 
 #[tokio::test]
-async fn a_delay_counts_against_the_timeout_of_a_call_but_not_on_the_lanes_of_raft() {
+async fn network_delay_counts_against_the_timeout_of_data_calls_but_not_raft_calls() {
     let (methods, began) = (Arc::new(HandlerState::default()), Instant::now());
     let two = start(&TestAuthorizer::new(2, 9, 2), &methods, secret(SECRET), any_port(), &[]).await;
     let (address, hold) = proxy(two.local_addr()).await;

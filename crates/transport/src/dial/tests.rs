@@ -116,7 +116,7 @@ async fn eventually(what: &str, condition: impl Fn() -> bool) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn control_and_log_pass_a_clogged_data_lane_and_a_break_tells_sent_from_not_sent() {
+async fn blocked_data_connection_delays_no_other_class_and_fails_calls_as_lost_or_not_sent() {
     let (address, mut peer) = fake_peer().await;
     let links = node(1, &[(2, address)], LinkTiming::default()).await;
     let (clogged, others) = accept_connections(&mut peer).await;
@@ -146,7 +146,7 @@ async fn control_and_log_pass_a_clogged_data_lane_and_a_break_tells_sent_from_no
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_peer_that_falls_silent_is_asked_for_a_sign_of_life_and_then_given_up() {
+async fn silent_peer_is_pinged_and_then_disconnected() {
     let (address, mut peer) = fake_peer().await;
     let brisk = Duration::from_millis(50);
     let timing = LinkTiming { ping_every: brisk, dead_after: 4 * brisk, ..LinkTiming::default() };
@@ -164,7 +164,7 @@ async fn a_peer_that_falls_silent_is_asked_for_a_sign_of_life_and_then_given_up(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_snapshot_lane_is_dialled_by_a_call_and_closed_when_idle() {
+async fn snapshot_connection_is_dialled_on_demand_and_closed_when_idle() {
     let (address, mut peer) = fake_peer().await;
     let timing = LinkTiming { snapshot_idle: Duration::from_secs(1), ..LinkTiming::default() };
     let links = node(1, &[(2, address)], timing).await;
@@ -194,7 +194,7 @@ async fn the_snapshot_lane_is_dialled_by_a_call_and_closed_when_idle() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn garbage_before_and_after_the_handshake_harms_nobody_else() {
+async fn garbage_before_or_after_the_handshake_does_not_affect_other_connections() {
     let one = node(1, &[], LinkTiming::default()).await;
     let address = one.local_addr().to_string();
     let two = node(2, &[(1, address.clone())], LinkTiming::default()).await;
@@ -226,7 +226,7 @@ async fn garbage_before_and_after_the_handshake_harms_nobody_else() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn strangers_who_say_nothing_are_bounded_and_cut_off() {
+async fn silent_unauthenticated_connections_are_limited_and_timed_out() {
     let timing = LinkTiming { handshake: Duration::from_millis(300), ..LinkTiming::default() };
     let one = node(1, &[], timing).await;
     let address = one.local_addr().to_string();
@@ -245,7 +245,7 @@ async fn strangers_who_say_nothing_are_bounded_and_cut_off() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn stopping_settles_every_call_as_what_it_is() {
+async fn stop_fails_sent_calls_as_lost_and_new_calls_as_not_sent() {
     let (address, mut peer) = fake_peer().await;
     let links = node(1, &[(2, address)], LinkTiming::default()).await;
     let (data, _others) = accept_connections(&mut peer).await;

@@ -11,7 +11,7 @@ fn encoded(frame: &Frame) -> Vec<u8> {
 }
 
 #[test]
-fn frames_keep_their_bytes() {
+fn frame_encoding_matches_the_golden_file() {
     let (body, message) = (Bytes::from_static(b"body"), Bytes::from_static(b"no"));
     let extremes = (u64::MAX, u8::MAX, ShardId(u16::MAX), u32::MAX);
     let request =
@@ -34,14 +34,14 @@ fn frames_keep_their_bytes() {
 }
 
 #[test]
-fn a_time_is_the_id_of_a_ping_or_a_pong_which_older_releases_ignore() {
+fn timestamps_are_encoded_as_pings_and_pongs_for_older_releases() {
     let head = |frame| encoded(&frame).split_off(PREFIX_BYTES + CHECKSUM_BYTES);
     assert_eq!(head(Frame::Stamp { ms: 7 }), [0x95, 7, 5, 0, 0, 0]);
     assert_eq!(head(Frame::Late { bound_ms: 7 }), [0x95, 7, 6, 0, 0, 0]);
 }
 
 #[test]
-fn the_longest_head_is_within_its_bound() {
+fn longest_frame_head_fits_the_size_limit() {
     let frame = Frame::Request {
         id: u64::MAX,
         method: 255,
@@ -53,7 +53,7 @@ fn the_longest_head_is_within_its_bound() {
 }
 
 #[test]
-fn a_frame_beyond_its_lane_is_refused_before_room_is_made_for_it() {
+fn oversized_frame_is_rejected_before_memory_is_allocated() {
     for class in TrafficClass::ALL {
         let length = u32::try_from(CHECKSUM_BYTES + HEAD_BYTES_MAX + body_bytes_max(class) + 1).unwrap();
         let mut received = BytesMut::from(&length.to_be_bytes()[..]);
@@ -110,7 +110,7 @@ fn decode_in_chunks(stream: &[u8], chunk: usize) -> (Vec<Frame>, Option<FrameErr
 
 proptest! {
     #[test]
-    fn frames_survive_a_stream_however_it_is_cut(sent in proptest::collection::vec(frames(), 1..8), chunk in 1..64usize) {
+    fn frames_round_trip_however_the_stream_is_chunked(sent in proptest::collection::vec(frames(), 1..8), chunk in 1..64usize) {
         let stream: Vec<u8> = sent.iter().flat_map(encoded).collect();
         let (found, error) = decode_in_chunks(&stream, chunk);
         prop_assert!(error.is_none());
@@ -118,7 +118,7 @@ proptest! {
     }
 
     #[test]
-    fn garbage_is_an_error_or_frames_within_it_and_never_a_panic(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
+    fn decoding_random_bytes_never_panics_or_yields_more_than_the_input(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
         let body_bytes = |frame: &Frame| frame.body().len();
         if let Ok(frame) = Frame::decode(Bytes::from(bytes.clone())) {
             prop_assert!(body_bytes(&frame) < bytes.len());
@@ -128,7 +128,7 @@ proptest! {
     }
 
     #[test]
-    fn a_flipped_bit_is_noticed_by_the_frame_that_it_is_in(
+    fn flipped_bit_is_detected_in_the_frame_that_contains_it(
         sent in proptest::collection::vec(frames(), 1..6), bit in any::<prop::sample::Index>(), cut in any::<prop::sample::Index>(),
     ) {
         let mut stream: Vec<u8> = sent.iter().flat_map(encoded).collect();

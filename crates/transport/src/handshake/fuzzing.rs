@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stranger_that_keeps_to_the_protocol_is_refused_for_its_proof_alone() {
+    fn well_formed_handshake_with_a_wrong_mac_is_refused() {
         let preamble = preamble(&PeerAuth::Hmac { secret: Vec::new(), accepted: None });
         let hello = Hello { node: NodeId(2), ..AdmitAll.hello() };
         let opening = Opening { hello, to: NodeId(1), lane: TrafficClass::Data, nonce: [0; 32] };

@@ -60,7 +60,7 @@ async fn run_handshake(
 }
 
 #[test]
-fn hello_and_preamble_keep_their_bytes() {
+fn hello_and_preamble_match_the_golden_file() {
     assert_wire("preamble_hmac", &preamble(&PeerAuth::Hmac { secret: Vec::new(), accepted: None }));
     for (name, hello) in [("hello_standby", Hello { cluster_id: None, ..hello(1) }), ("hello_member", hello(3))] {
         assert_wire(name, &encode(&hello));
@@ -69,7 +69,7 @@ fn hello_and_preamble_keep_their_bytes() {
 }
 
 #[test]
-fn proofs_keep_their_bytes_and_differ_by_role_and_refusal() {
+fn macs_match_the_golden_file_and_differ_by_role_and_refusal() {
     let transcript = Transcript { opening: b"opening", challenge: b"challenge" };
     let dialler = transcript.mac(&SECRET, DIALLER, None).unwrap();
     assert_wire("proof_dialler", &dialler);
@@ -79,7 +79,7 @@ fn proofs_keep_their_bytes_and_differ_by_role_and_refusal() {
 }
 
 #[tokio::test]
-async fn both_sides_learn_who_the_other_is() {
+async fn handshake_gives_each_side_the_identity_of_the_other() {
     let (one, two) = (TestAuthorizer::for_node(1), TestAuthorizer::for_node(2));
     let (dialled, accepted) = run_handshake(&one, &two, 2, (&SECRET, &SECRET)).await;
     assert_eq!(dialled.unwrap(), hello(2));
@@ -89,7 +89,7 @@ async fn both_sides_learn_who_the_other_is() {
 }
 
 #[tokio::test]
-async fn a_wrong_secret_is_refused_by_both_before_the_doorkeepers_are_asked() {
+async fn wrong_secret_fails_on_both_sides_before_authorization() {
     let (one, two) = (TestAuthorizer::for_node(1), TestAuthorizer::for_node(2));
     let (dialled, accepted) = run_handshake(&one, &two, 2, (&SECRET, &OTHER)).await;
     assert!(matches!(dialled, Err(HandshakeError::RefusedByPeer(text)) if text.contains("secrets")));
@@ -98,7 +98,7 @@ async fn a_wrong_secret_is_refused_by_both_before_the_doorkeepers_are_asked() {
 }
 
 #[tokio::test]
-async fn a_doorkeepers_refusal_is_told_to_the_other_side_whichever_side_it_is() {
+async fn refusal_by_either_side_is_reported_to_the_other() {
     let refusing =
         |node| TestAuthorizer { verdict: Err("another cluster\n".to_owned()), ..TestAuthorizer::for_node(node) };
     let (dialled, accepted) = run_handshake(&TestAuthorizer::for_node(1), &refusing(2), 2, (&SECRET, &SECRET)).await;
@@ -111,7 +111,7 @@ async fn a_doorkeepers_refusal_is_told_to_the_other_side_whichever_side_it_is() 
 }
 
 #[tokio::test]
-async fn a_node_that_was_not_meant_or_has_the_same_number_or_another_version_is_refused() {
+async fn peer_with_an_unexpected_id_a_duplicate_id_or_another_version_is_refused() {
     let (dialled, _) =
         run_handshake(&TestAuthorizer::for_node(1), &TestAuthorizer::for_node(3), 2, (&SECRET, &SECRET)).await;
     assert!(matches!(dialled, Err(HandshakeError::RefusedByPeer(text)) if text.contains("this is node 3, not node 2")));
@@ -130,7 +130,7 @@ async fn a_node_that_was_not_meant_or_has_the_same_number_or_another_version_is_
 
 /// A listener without the secret responds with the proof that the dialler itself sent.
 #[tokio::test]
-async fn a_reflected_proof_proves_nothing() {
+async fn reflected_proof_fails_authentication() {
     let (mut left, mut right) = duplex(HANDSHAKE_FRAME_BYTES_MAX);
     let one = TestAuthorizer::for_node(1);
     let attacker = async {
@@ -146,7 +146,7 @@ async fn a_reflected_proof_proves_nothing() {
 
 /// A client without the secret has recorded a complete handshake, and replays the dialler's messages.
 #[tokio::test]
-async fn a_replayed_handshake_proves_nothing() {
+async fn replayed_handshake_fails_authentication() {
     let (mut left, mut heard_left) = duplex(HANDSHAKE_FRAME_BYTES_MAX);
     let (mut right, mut heard_right) = duplex(HANDSHAKE_FRAME_BYTES_MAX);
     let (one, two) = (TestAuthorizer::for_node(1), TestAuthorizer::for_node(2));
@@ -185,7 +185,7 @@ async fn relay_frame(from: &mut DuplexStream, to: &mut DuplexStream) -> Vec<u8> 
 }
 
 #[tokio::test]
-async fn a_frame_too_long_for_a_handshake_is_refused_unread() {
+async fn oversized_handshake_frame_is_rejected_without_being_read() {
     let (mut left, mut right) = duplex(16);
     left.write_u32(HANDSHAKE_FRAME_BYTES_MAX as u32 + 1).await.unwrap();
     let accepted = accept(&mut right, &SECRET, &TestAuthorizer::for_node(2)).await;
@@ -193,7 +193,7 @@ async fn a_frame_too_long_for_a_handshake_is_refused_unread() {
 }
 
 #[tokio::test]
-async fn an_introduction_reaches_the_peer_and_a_reader_of_format_2_ignores_it() {
+async fn build_info_reaches_the_peer_and_is_ignored_by_the_format_2_release() {
     let build = crate::BuildInfo { version: [0, 2, 0], max_format: onceward_core::format::Format::THREE };
     let newer = Hello { introduction: Some(Introduction { build, start: 7, start_seen: None }), ..hello(1) };
     let (one, two) = (TestAuthorizer { hello: newer, ..TestAuthorizer::for_node(1) }, TestAuthorizer::for_node(2));

@@ -18,7 +18,7 @@ fn drain(outbox: &impl Outbox) -> Vec<Frame> {
 }
 
 #[tokio::test]
-async fn a_call_is_not_sent_while_it_waits_and_unknown_once_it_was_drained() {
+async fn failed_call_is_not_sent_if_still_queued_and_has_an_unknown_outcome_otherwise() {
     let calls = Arc::new(CallQueue::default());
     assert!(matches!(call(&calls, b"", Duration::ZERO).await, Err(CallError::NotSent(_))));
     assert!(drain(&*calls).is_empty(), "what timed out while waiting is never sent");
@@ -40,7 +40,7 @@ async fn a_call_is_not_sent_while_it_waits_and_unknown_once_it_was_drained() {
 }
 
 #[tokio::test]
-async fn a_dropped_call_frees_its_slot_and_is_not_sent_any_more() {
+async fn dropped_call_is_removed_from_the_queue_and_never_sent() {
     let calls = Arc::new(CallQueue::default());
     let mut waiting = call(&calls, b"xyz", LONG_TIMEOUT);
     assert!((&mut waiting).now_or_never().is_none());
@@ -76,7 +76,7 @@ async fn the_queue_is_bounded_by_count_and_by_bytes() {
 /// Timeouts, drops, the writer and the end of the connection race each other. Whichever wins, a call that is reported
 /// as not sent never reached the writer, and a call that the writer took is never reported as not sent.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn not_sent_is_told_of_exactly_the_calls_that_the_writer_never_took() {
+async fn not_sent_is_reported_for_exactly_the_calls_that_the_writer_never_took() {
     for _ in 0..20 {
         let calls = Arc::new(CallQueue::default());
         let callers: Vec<_> = (0..400_u64)
@@ -116,7 +116,7 @@ async fn not_sent_is_told_of_exactly_the_calls_that_the_writer_never_took() {
 }
 
 #[tokio::test]
-async fn answers_beyond_their_bound_end_the_connection() {
+async fn response_queue_overflow_closes_the_connection() {
     let responses = ResponseQueue::default();
     let body = Bytes::from(vec![0; 8 << 20]);
     for id in 0..8 {
