@@ -150,7 +150,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_wrong_secret_needs_attention_until_a_request_is_verified_and_a_scanner_beside_events_needs_none() {
+    fn wrong_secret_is_reported_until_a_request_verifies_and_scanner_noise_is_ignored() {
         let worries = |cause, [refused_ago, verified_ago]: [u64; 2]| {
             let at_ms = |minutes_ago: u64| (1_000 - minutes_ago) * 60_000;
             let refusals =

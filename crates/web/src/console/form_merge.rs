@@ -31,12 +31,7 @@ impl PolicySetting {
         match (self, [original, theirs].map(|all| all.iter().find(|it| it.is_version_of(self)))) {
             (PolicySetting::Plan(mine), [Some(PolicySetting::Plan(original)), Some(PolicySetting::Plan(theirs))]) => {
                 PolicySetting::Plan(array::from_fn(|at| {
-                    if mine[at] == original[at] {
-                        theirs
-                    } else {
-                        mine
-                    }
-                    [at].clone()
+                    if mine[at] == original[at] { theirs } else { mine }[at].clone()
                 }))
             }
             _ => self.clone(),
@@ -124,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn both_edits_are_kept_and_the_typed_one_wins() {
+    fn merge_keeps_both_edits_and_the_users_edit_wins_a_conflict() {
         let original = policy("5/s", &["a", "b"], &[("free", "1/s"), ("pro", "9/s")]);
         let stored = policy("6/s", &["b", "c"], &[("free", "2/s"), ("new", "3/s")]);
         let mut typed = from_policy(&policy("7/s", &["a", "d"], &[("free", "1/s"), ("pro", "9/s")]));

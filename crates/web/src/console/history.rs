@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_slot_has_what_the_counters_grew_by_and_old_slots_are_forgotten() {
+    fn time_slot_holds_the_counter_increase_and_old_slots_are_dropped() {
         let (history, at_ms) = (ActivityHistory::default(), 1_800_000_000_000);
         for (after_ms, delivered) in [(0, 2), (4_000, 3), (10_000, 10)] {
             history.record_totals(Activity { delivered, ..Activity::default() }, at_ms + after_ms);

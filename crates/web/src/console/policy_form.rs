@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn a_form_changes_what_it_shows_of_a_policy_and_nothing_else() {
+    fn policy_form_changes_only_the_fields_that_it_shows() {
         let stored = json!({
             "name": "api", "algorithm": "token_bucket", "rate": "5/s", "burst": 9, "timeout_ms": 70, "exempt": ["a*"],
             "overrides": { "vip": { "rate": "9/s" }, "bad": "deny" }, "plans": { "pro": { "rate": "50/s" } },
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn a_ban_is_shown_and_entered_with_a_unit() {
+    fn ban_duration_is_shown_and_entered_with_a_unit() {
         let stored = json!({ "algorithm": "token_bucket", "rate": "5/s", "ban_ms": 900_000 });
         assert_eq!(from_policy(&stored).one("ban_ms"), "15min");
         let saved = |ban| apply_form(&stored, &form(&[("algorithm", "token_bucket"), ("ban_ms", ban)]));
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn saving_keeps_the_periods_and_the_overages() {
+    fn saving_a_form_preserves_keep_periods_and_overages() {
         let plans = json!({ "pro": { "rate": "9/day", "overage": "unlimited" }, "prepaid": { "rate": "0/day" } });
         let stored = json!({ "algorithm": "calendar", "rate": "5/day", "overage": 3, "keep_periods": 12, "plans": plans,
             "notify_at": [], "exempt": [], "overrides": {} });
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn a_default_burst_follows_its_rate() {
+    fn default_burst_is_shown_as_an_empty_field() {
         let limit = json!({ "rate": "2/s", "burst": 2 });
         let shown =
             from_policy(&json!({ "algorithm": "token_bucket", "rate": "2/s", "burst": 2, "plans": { "pro": limit } }));
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn saving_changes_no_key() {
+    fn keys_with_special_characters_survive_a_form_round_trip() {
         let keys = ["eve ", "mallory\nann", "\"quoted\"", "a\rb", "\u{a0}", "17"];
         let denied: Map<_, _> = keys.iter().map(|key| ((*key).to_owned(), "deny".into())).collect();
         let stored = json!({ "algorithm": "token_bucket", "rate": "5/s", "exempt": keys, "overrides": denied });

@@ -140,7 +140,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cookie_becomes_a_bearer_token() {
+    fn session_cookie_is_converted_to_a_bearer_token() {
         let mut headers = HeaderMap::new();
         headers.insert("cookie", HeaderValue::from_static("a=b; onceward-console=secret; c=d"));
         let token = page::cookie(&headers, COOKIE_NAME).and_then(bearer);

@@ -29,7 +29,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_duration_needs_a_unit_and_is_read_as_it_is_written() {
+    fn form_duration_requires_a_unit_and_round_trips() {
         for text in ["15min", " 15 min ", "15 minutes", "15m", "900s", "0.25h", "14min 60s"] {
             assert_eq!(read_ban(text).ok(), Some(900_000), "{text}");
         }

@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_white_space_between_tokens_changes() {
+    fn pretty_printing_changes_only_the_white_space_between_tokens() {
         let sent = r#" {"z":1E400, "a" :[ 10.10,{ },[],-0 ],"z":"\u00e9 \\", "q":"\" {a, b: ["} "#;
         let shown = r#"{
   "z": 1E400,
@@ -68,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn json_that_would_grow_too_much_is_shown_as_it_is() {
+    fn json_is_not_indented_if_that_would_make_it_too_large() {
         let deep = format!("{}{}1{}", "[".repeat(120), "1,".repeat(20_000), "]".repeat(120));
         assert_eq!(json(deep.as_bytes()).into_string(), format!("<pre tabindex=\"0\">{deep}</pre>"));
     }

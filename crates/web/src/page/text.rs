@@ -101,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_time_says_how_far_it_is_from_now() {
+    fn times_are_shown_relative_to_now() {
         let now_ms = 1_000_000_000;
         let past = [0, 40_000, 185_000, 18_000_000, 259_200_000].map(|ms| relative_time_text(now_ms - ms, now_ms));
         assert_eq!(past, ["now", "40 s ago", "3 min ago", "5 h ago", "3 days ago"]);

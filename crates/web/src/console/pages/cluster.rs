@@ -261,7 +261,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nodes_that_come_or_go_are_named_and_so_are_replicas_that_move() {
+    fn cluster_page_lists_joining_and_draining_nodes_and_moving_replicas() {
         let entry = |id| NodeEntry {
             id: NodeId(id),
             generation: Generation(0),
