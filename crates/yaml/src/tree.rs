@@ -337,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn values_are_read_as_people_mean_them() {
+    fn ambiguous_scalars_and_unquoted_templates_are_parsed_as_intended() {
         for (text, meant) in [
             (
                 "{a: no, b: 0612, c: 1_000, 17: on, 1.10: 2026-01-01}",
@@ -355,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn a_path_leads_to_the_nearest_line() {
+    fn path_lookup_returns_the_line_of_the_deepest_existing_node() {
         let node = YamlNode::read("a:\n  b c:\n    - x: 1\n    - x: 2\n      y: 1.10\nab: 3").unwrap();
         let lines =
             [".a[\"b c\"][1].y", ".a[\"b c\"][1].missing", ".a.other", ".ab"].map(|path| node.nearest(path).line);
@@ -364,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn an_error_has_the_line_but_not_the_text() {
+    fn syntax_error_has_the_line_number_but_never_quotes_a_value() {
         for text in [
             "a: 1\nb: 'whsec_1",
             "a: 1\na: whsec_1",
@@ -380,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read_back() {
+    fn yaml_output_round_trips() {
         let long = "word  ".repeat(50);
         let texts = [
             "",
