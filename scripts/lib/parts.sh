@@ -7,17 +7,17 @@ SKIPPED=77
 
 # The debug build is too slow for the load of these tests, or is not the program that they are about.
 NEEDS_RELEASE='binary(black_box) & (
-  test(/^(clients::(the_middleware|receipts::(payments|handlers))|hostile_bodies|neighbours|outages::.*under_load|proxies::.*outlasts|released)/)
+  test(/^(clients::(the_middleware|receipts::(payments|handlers))|hostile_bodies|neighbours|outages::.*under_load|proxies::.*survives_killed|released)/)
   | test(/flood|a_thousand|hundreds|killing_or_freezing|a_coordinator_killed|the_benchmarks/)
 ) - default()'
 
 # These black-box tests take over half a minute each, which .ci/run has no time for.
 SLOW='test(/^(clients::(scenarios|packages::the_client_for|receipts::every)|docs::the_(examples|first|other)|openapi)/)
-  | test(/^(console::(a_person_(finds|creates)|only|overrides|the_audit)|languages::(a_gate|generated))/)
+  | test(/^(console::(operator_(finds|creates)|only|overrides|the_audit)|languages::(a_gate|generated))/)
   | test(/^(damage::(a_damaged_table|a_wrong_bit|recover_takes)|gate_clients::the_(export|official_sdks_of_providers))/)
   | test(/^healing::a_node_heals_itself_whether/)
   | test(/model::|configuration::outages|a_month_is_closed|with_the_app_down|the_space_of_expired|needs_only_the_keyboard/)
-  | test(/a_job_sends_all|all_nodes_ten_times|a_restore_keeps_to_a_pace|a_node_that_is_given_more/)'
+  | test(/a_job_sends_all|all_nodes_ten_times|restore_obeys_its_rate_limit|a_node_that_is_given_more/)'
 
 # A test belongs to the first part in PARTS whose set has it, so each test runs exactly once.
 declare -A TESTS=(

@@ -4,7 +4,8 @@
 //! definitely not applied, or unknown. This crate knows nothing about HTTP, JSON, openraft or RocksDB. Clocks,
 //! randomness, peer links and the store come in through traits.
 //!
-//! Each part uses only those below it in this list:
+//! Each part uses only those below it in this list, except that [`context`] holds the link map and the speeds that
+//! [`cluster`] measures:
 //!
 //! - [`Node`] implements [`Service`], the interface that the front ends call
 //! - [`peer_port`] serves the calls of other nodes

@@ -22,7 +22,7 @@ use crate::{
 };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_person_finds_a_limited_key_changes_its_policy_and_can_use_every_page_on_any_screen() {
+async fn operator_finds_a_limited_key_changes_its_policy_and_can_use_every_page_on_any_screen() {
     require!(JAVASCRIPT, "chromium");
     let mut cluster =
         Cluster::builder().with_gates().set("webhooks.allow_private", vec!["127.0.0.0/8".to_owned()]).start().await;
@@ -52,7 +52,7 @@ async fn overrides_warnings_and_failing_endpoints_are_readable_on_any_screen_siz
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_person_creates_policies_of_all_kinds_and_assigns_a_plan_whose_usage_the_customer_sees() {
+async fn operator_creates_policies_of_all_kinds_and_assigns_a_plan_whose_usage_the_customer_sees() {
     require!(JAVASCRIPT, "chromium");
     let builder = Cluster::builder().nodes(1).data_shards(2);
     let mut cluster = builder.set("webhooks.allow_private", vec!["127.0.0.0/8".to_owned()]).start().await;

@@ -141,7 +141,7 @@ async fn a_late_begin_does_not_take_a_key_that_was_freed_even_after_a_kill() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_answer_of_the_contract_is_returned_by_every_node() {
+async fn every_documented_idempotency_response_is_returned_by_every_node() {
     let cluster = Cluster::builder().start().await;
     let apis = cluster.apis();
     let other = |n: usize| &apis[(n + 1) % apis.len()];

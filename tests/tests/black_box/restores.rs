@@ -357,7 +357,7 @@ async fn recovery_from_two_of_five_directories_uses_the_most_advanced_replicas()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restore_keeps_to_a_pace_limit_shows_progress_and_resumes_after_a_kill() {
+async fn restore_obeys_its_rate_limit_shows_progress_and_resumes_after_a_kill() {
     let old = builder(1).start().await;
     let place = old.dir().join("backups");
     for key in 0..100 {

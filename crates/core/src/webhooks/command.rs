@@ -202,7 +202,7 @@ impl WebhookCommand {
         // A refused request changed nothing, so its reply is not stored, and it may be retried with the same key.
         if !matches!(reply, WebhookReply::Refused(_)) {
             let expires_at = tx.now.plus_us(REQUEST_TTL_US);
-            tx.file(&row, expires_at);
+            tx.schedule_expiry(&row, expires_at);
             tx.put(row, &RequestRow { fingerprint: request.fingerprint, expires_at, reply: reply.clone() });
         }
         Ok(reply)

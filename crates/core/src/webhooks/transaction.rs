@@ -118,7 +118,7 @@ impl<'a> WebhookTx<'a> {
 
     /// Schedules a row in the expiry table. The time is moved into the future if necessary, or the running `Expire`
     /// command would find the same row again and again.
-    pub(super) fn file(&mut self, row: &[u8], due: ShardTime) {
+    pub(super) fn schedule_expiry(&mut self, row: &[u8], due: ShardTime) {
         self.rows.put(Table::Expiry, keys::due(due.max(self.now.plus_us(1)), row), Bytes::new());
     }
 

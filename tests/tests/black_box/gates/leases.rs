@@ -19,7 +19,7 @@ use crate::{
 };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_way_out_of_a_call_through_a_gate_frees_its_slot_and_settles_its_estimate() {
+async fn slot_is_freed_and_estimate_settled_however_a_request_through_a_gate_ends() {
     let mut site = GateCluster::start(cluster().set("gates.stop_timeout_ms", 100)).await;
     run_cases(&site, &[cases, super::plans::cases, super::usage::cases]).await;
     plain_rate_checks_at_a_gate_skip_the_log(&site).await;

@@ -72,7 +72,7 @@ async fn restart(cluster: &mut Cluster) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_plan_counts_at_once_keeps_earlier_usage_and_survives_a_crash() {
+async fn assigned_plan_applies_immediately_keeps_earlier_usage_and_survives_a_crash() {
     let mut cluster = Cluster::builder().data_shards(3).start().await;
     let (api, other) = (cluster.api(1), cluster.api(2));
     let slow = |burst: u64| json!({ "rate": "1/d", "burst": burst });

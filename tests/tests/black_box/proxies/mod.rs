@@ -131,7 +131,7 @@ async fn every_proxy_recipe_resists_forged_headers_and_bad_paths() {
 }
 
 #[tokio::test]
-async fn every_proxy_recipe_outlasts_killed_stopped_and_frozen_nodes() {
+async fn every_proxy_recipe_survives_killed_stopped_and_frozen_nodes() {
     require!("nginx");
     if rerun_in_namespace() {
         return;

@@ -10,7 +10,7 @@ use tokio::time::sleep;
 use super::{SOON, SvixFixture, id};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn attempts() {
+async fn attempt_api_is_compatible_with_svix() {
     let svix = SvixFixture::start(&[50, 50]).await;
     endpoint_attempts_are_paginated(&svix).await;
     message_attempts_are_paginated(&svix).await;

@@ -18,7 +18,7 @@ async fn endpoint_api_is_compatible_with_svix() {
     endpoint_settings_are_stored(&svix).await;
     endpoint_uids_are_unique(&svix).await;
     endpoint_filters_are_validated_and_applied(&svix).await;
-    secrets(&svix).await;
+    endpoint_secrets_are_validated_and_rotated(&svix).await;
     deliveries_are_signed_with_each_secret(&svix).await;
     endpoint_headers_are_validated_and_stored(&svix).await;
     endpoint_events_reach_operational_endpoints(&svix).await;
@@ -106,7 +106,7 @@ async fn endpoint_filters_are_validated_and_applied(svix: &SvixFixture) {
     }
 }
 
-async fn secrets(svix: &SvixFixture) {
+async fn endpoint_secrets_are_validated_and_rotated(svix: &SvixFixture) {
     let app = svix.app().await;
     let list = format!("{app}/endpoint/");
     for wrong in [

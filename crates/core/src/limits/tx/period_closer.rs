@@ -87,7 +87,7 @@ impl LimitsTx<'_> {
                 let of_key = keys::period_of_key(of.policy, of.chain.created_revision, of.key, tally.first_epoch);
                 self.put(of_key, &tally.last_day);
                 self.put(row.clone(), &Some(&count));
-                self.file(count.kept_until_ms(keep_periods), &row)?;
+                self.schedule(count.kept_until_ms(keep_periods), &row)?;
                 let policy_id = (!self.view().ignores_earlier_generations()?).then_some(of.chain.created_revision);
                 self.state.notices.push(date.notice(date_ms, of, LimitEvent::PeriodClosed(count, policy_id)));
             }
@@ -118,10 +118,10 @@ impl LimitsTx<'_> {
         let Some((day, due_ms)) = filed.filter(|_| before != filed) else { return Ok(()) };
         let row = of.period_row(day, tally.first_epoch);
         self.put(row.clone(), &None::<PeriodCount>);
-        self.file(due_ms, &row)
+        self.schedule(due_ms, &row)
     }
 
-    fn file(&mut self, due_ms: u64, row: &[u8]) -> Result<(), RowsError> {
+    fn schedule(&mut self, due_ms: u64, row: &[u8]) -> Result<(), RowsError> {
         let filed = keys::due_period(due_ms, row);
         self.rows.put(Table::State, filed.clone(), Bytes::new());
         self.wake_closer(self.shard_time_at_date(due_ms)?, Some(just_before(&filed)))
@@ -207,7 +207,7 @@ impl LimitsTx<'_> {
         };
         match read::<Option<PeriodCount>>(self.rows, row)?.flatten() {
             Some(count) if count.kept_until_ms(of.spec().keep_periods()) > date_ms => {
-                self.file(count.kept_until_ms(of.spec().keep_periods()), row)?;
+                self.schedule(count.kept_until_ms(of.spec().keep_periods()), row)?;
             }
             Some(_) => {
                 self.rows.delete(Table::State, row.clone());

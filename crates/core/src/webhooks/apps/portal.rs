@@ -63,7 +63,7 @@ impl CreatePortalToken {
             feature_flags: self.feature_flags.clone(),
         };
         let row = keys::portal_token(id);
-        tx.file(&row, token.expires_at);
+        tx.schedule_expiry(&row, token.expires_at);
         tx.put(row, &token);
         Ok(WebhookReply::PortalToken(id))
     }

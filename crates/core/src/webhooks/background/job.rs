@@ -417,7 +417,7 @@ impl WebhookTx<'_> {
             self.delete(keys::job(id));
             return Ok(job);
         }
-        self.file(&keys::job(id), self.now.plus_us(ENDED_JOB_RETENTION_US));
+        self.schedule_expiry(&keys::job(id), self.now.plus_us(ENDED_JOB_RETENTION_US));
         self.put(keys::job(id), &job);
         Ok(job)
     }

@@ -308,7 +308,7 @@ impl DeleteEndpoint {
         tx.delete(keys::endpoint_state(found.key));
         if app.id != AppId::OPERATIONAL {
             let row = keys::deleted_endpoint(found.key);
-            tx.file(&row, tx.now.plus_us(DELETED_RETENTION_US));
+            tx.schedule_expiry(&row, tx.now.plus_us(DELETED_RETENTION_US));
             tx.put(row, &found.row.view(found.key.endpoint));
         }
         tx.endpoint_cache.invalidate(app.id);

@@ -229,7 +229,7 @@ impl NewMessage {
         }
         tx.rows.put(Table::State, keys::payload(app, id), self.payload.clone());
         let key = keys::message(app, id);
-        tx.file(&key, row.next_expiry());
+        tx.schedule_expiry(&key, row.next_expiry());
         tx.put(key, &row);
         tx.mark_first_counted(id)?;
         self.fan_out(tx, app, (id, &row), stamp, only)?;

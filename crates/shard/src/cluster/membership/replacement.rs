@@ -192,7 +192,7 @@ pub(crate) async fn run(router: Arc<Router>) {
         }
         while membership_changes.try_join_next().is_some() {}
         if membership_changes.is_empty() {
-            membership_changes.spawn(place(router.clone(), layout, records));
+            membership_changes.spawn(reconcile_members(router.clone(), layout, records));
         }
         sleep(if start.elapsed() < STARTUP_PERIOD { STARTUP_POLL_INTERVAL } else { POLL_INTERVAL }).await;
     }
@@ -201,7 +201,7 @@ pub(crate) async fn run(router: Arc<Router>) {
 /// Adds each connected node to the shards that this node leads and that it should hold, and records the replacements
 /// that are complete. Once a layout is stored, [`reconfiguration`](crate::cluster::layout::reconfiguration) adds the
 /// nodes instead.
-async fn place(router: Arc<Router>, layout: Layout, records: Vec<NodeRecord>) {
+async fn reconcile_members(router: Arc<Router>, layout: Layout, records: Vec<NodeRecord>) {
     for node in
         layout.nodes.values().filter(|node| !layout.is_stored() && is_connected_member(&router.context, &node.entry))
     {
