@@ -87,7 +87,7 @@ var BEGINS = ofKeys("begin");
 var COMPLETIONS = ofKeys("complete");
 
 // src/copies.js
-var NAME = "onceward-client 0.6.0";
+var NAME = "onceward-client 0.7.0";
 var values = (
   /** @type {any} */
   globalThis[Symbol.for(NAME)] ??= {}
