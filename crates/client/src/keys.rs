@@ -48,7 +48,7 @@ pub enum OnLeaseExpiry {
 #[derive(Debug)]
 pub enum Begun {
     /// The key is acquired. Do the work, then complete the key with this fencing token.
-    StartedBody {
+    Started {
         token: i64,
     },
     Completed(StoredResponse),
@@ -105,7 +105,7 @@ impl Onceward {
         let answer = self.call(&ApiCall::post(begin.account, BEGIN, &begin.body())).await?;
         let ErrorBody { code, retry_after_ms, .. } = answer.error_body();
         match (answer.status, code.as_str()) {
-            (201, _) => Ok(Begun::StartedBody { token: answer.token()? }),
+            (201, _) => Ok(Begun::Started { token: answer.token()? }),
             (200, _) => Ok(Begun::Completed(answer.parse::<ReplayBody>()?.response)),
             (409, "in_progress") => {
                 Ok(Begun::InProgress { retry_after: Duration::from_millis(retry_after_ms.unwrap_or(1_000)) })

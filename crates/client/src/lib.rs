@@ -278,7 +278,7 @@ mod tests {
         let (second, asked_second) = node(vec![(503, "{}"), (201, r#"{"state": "started", "token": 7}"#)]).await;
         let onceward = client(&["http://127.0.0.1:1", &first, &second]);
         let begun = onceward.begin(&BEGIN).await.unwrap();
-        assert!(matches!(begun, Begun::StartedBody { token: 7 }), "{begun:?}");
+        assert!(matches!(begun, Begun::Started { token: 7 }), "{begun:?}");
         let all = [asked_first.lock().unwrap().clone(), asked_second.lock().unwrap().clone()].concat();
         assert_eq!(all.len(), 4, "each once, then the first two again until the last answered: {all:?}");
         assert!(all.iter().all(|body| *body == all[0] && body.contains(r#""attempt_id":"a1""#)), "{all:?}");

@@ -47,7 +47,7 @@ struct ClassLink {
 #[derive(Clone)]
 enum LinkState {
     Down { reason: Arc<str>, failures: u64 },
-    ConnectedGuard { peer: Hello, calls: Arc<CallQueue> },
+    Up { peer: Hello, calls: Arc<CallQueue> },
 }
 
 impl PeerLinks {
@@ -89,7 +89,7 @@ impl PeerLinks {
 
     pub fn hello(&self) -> Option<Hello> {
         match &*self.link(TrafficClass::Data).state.borrow() {
-            LinkState::ConnectedGuard { peer, .. } => Some(*peer),
+            LinkState::Up { peer, .. } => Some(*peer),
             LinkState::Down { .. } => None,
         }
     }
@@ -143,7 +143,7 @@ impl PeerLinks {
 impl ClassLink {
     fn calls(&self) -> Result<Arc<CallQueue>, Arc<str>> {
         match &*self.state.borrow() {
-            LinkState::ConnectedGuard { calls, .. } => Ok(calls.clone()),
+            LinkState::Up { calls, .. } => Ok(calls.clone()),
             LinkState::Down { reason, .. } => Err(reason.clone()),
         }
     }
@@ -152,20 +152,20 @@ impl ClassLink {
     async fn calls_on_demand(&self, deadline: Instant) -> Result<Arc<CallQueue>, Arc<str>> {
         let mut state = self.state.subscribe();
         let failures_before = match &*state.borrow_and_update() {
-            LinkState::ConnectedGuard { calls, .. } if calls.is_open() => return Ok(calls.clone()),
+            LinkState::Up { calls, .. } if calls.is_open() => return Ok(calls.clone()),
             // The connection is about to go down, and its failure count then starts from zero.
-            LinkState::ConnectedGuard { .. } => 0,
+            LinkState::Up { .. } => 0,
             LinkState::Down { failures, .. } => *failures,
         };
         self.wanted.notify_one();
         let settled = state.wait_for(|state| match state {
-            LinkState::ConnectedGuard { calls, .. } => calls.is_open(),
+            LinkState::Up { calls, .. } => calls.is_open(),
             LinkState::Down { failures, .. } => *failures > failures_before,
         });
         let late = || Arc::from("the snapshot lane did not come up in time");
         let settled = timeout_at(deadline, settled).await.map_err(|_| late())?;
         match &*settled.map_err(|_| late())? {
-            LinkState::ConnectedGuard { calls, .. } => Ok(calls.clone()),
+            LinkState::Up { calls, .. } => Ok(calls.clone()),
             LinkState::Down { reason, .. } => Err(reason.clone()),
         }
     }
@@ -174,7 +174,7 @@ impl ClassLink {
         self.state.send_modify(|state| {
             let failures = match state {
                 LinkState::Down { failures, .. } => *failures,
-                LinkState::ConnectedGuard { .. } => 0,
+                LinkState::Up { .. } => 0,
             };
             *state = LinkState::Down { reason: reason.into(), failures: failures + u64::from(failed) };
         });
@@ -278,7 +278,7 @@ async fn run(
     let mut writer = shared.tasks.spawn(writer.run());
     // This guard fails the pending calls even if this future is dropped.
     let up = ConnectedGuard { link, calls: &calls };
-    link.state.send_replace(LinkState::ConnectedGuard { peer, calls: calls.clone() });
+    link.state.send_replace(LinkState::Up { peer, calls: calls.clone() });
     if !shared.is_handshake_still_valid(own, &peer) {
         calls.close("overtaken by a change of this node");
     }

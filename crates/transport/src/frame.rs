@@ -27,7 +27,7 @@ pub enum FrameError {
     #[error("a frame that changed on its way: its checksum is wrong")]
     Checksum,
     #[error("a frame without a readable head")]
-    FrameHead,
+    Head,
     #[error("a frame of unknown kind {0}")]
     Kind(u8),
     #[error("a refusal of unknown code {0}")]
@@ -138,7 +138,7 @@ impl Frame {
         let mut rest = &bytes[..bytes.len().min(HEAD_BYTES_MAX)];
         let available = rest.len();
         let head =
-            FrameHead::deserialize(&mut rmp_serde::Deserializer::new(&mut rest)).map_err(|_| FrameError::FrameHead)?;
+            FrameHead::deserialize(&mut rmp_serde::Deserializer::new(&mut rest)).map_err(|_| FrameError::Head)?;
         let body = bytes.slice(available - rest.len()..);
         let (id, kind, detail, shard, timeout_ms) = head;
         match kind {

@@ -60,7 +60,7 @@ impl Service {
 
     pub async fn pay(&self, call: Call) -> Result<Answer, Problem> {
         let token = match self.begin(&call).await {
-            Ok(Begun::StartedBody { token }) => token,
+            Ok(Begun::Started { token }) => token,
             Ok(Begun::Completed(response)) => return Ok(Answer { response, replayed: true }),
             Ok(Begun::InProgress { retry_after }) => return Err(Problem::in_progress(retry_after)),
             Ok(Begun::OtherRequest) => return Err(Problem::other_request()),

@@ -80,7 +80,7 @@ pub enum TemplateError {
         "has the part {0:?}; it must be account, client, method, route, or one of path, header, query, cookie, body and claim with a \
          name, like header.x-api-key"
     )]
-    KeyPart(String),
+    UnknownPart(String),
     #[error("has the filter {0:?}; it must be credential, hash, lower, nfkc, stem or trim, and each at most once")]
     Filter(String),
     #[error("must have credential as the first filter of its part, like {{header.authorization|credential|hash}}")]
@@ -245,7 +245,7 @@ impl KeyPlaceholder {
     fn parse(text: &str) -> Result<KeyPlaceholder, TemplateError> {
         let mut words = text.split('|').map(str::trim);
         let part = words.next().unwrap_or_default();
-        let part = KeyPart::parse(part).ok_or_else(|| TemplateError::KeyPart(part.to_owned()))?;
+        let part = KeyPart::parse(part).ok_or_else(|| TemplateError::UnknownPart(part.to_owned()))?;
         let mut filters = Vec::new();
         for word in words {
             match Filter::parse(word).filter(|filter| !filters.contains(filter)) {

@@ -31,12 +31,7 @@ impl PolicySetting {
         match (self, [original, theirs].map(|all| all.iter().find(|it| it.is_version_of(self)))) {
             (PolicySetting::Plan(mine), [Some(PolicySetting::Plan(original)), Some(PolicySetting::Plan(theirs))]) => {
                 PolicySetting::Plan(array::from_fn(|at| {
-                    if mine[at] == original[at] {
-                        theirs
-                    } else {
-                        mine
-                    }
-                    [at].clone()
+                    if mine[at] == original[at] { theirs[at].clone() } else { mine[at].clone() }
                 }))
             }
             _ => self.clone(),
