@@ -52,7 +52,8 @@ struct Replaced {
     name: Option<String>,
 }
 
-/// Checks a text that this build has accepted. The error says what the release of format 2 refuses in it.
+/// Checks that the release with format 2 can parse a text that this build has accepted. The error says what that
+/// release would reject.
 pub(crate) fn check(text: &str) -> Result<(), String> {
     let options = serde_saphyr::options! {
         with_snippet: false,

@@ -48,14 +48,14 @@ pub fn list<'h>(headers: &'h HeaderMap, name: &HeaderName) -> impl Iterator<Item
     values.flat_map(|value| value.split(',')).map(str::trim).filter(|element| !element.is_empty())
 }
 
-/// Returns the additional hop-by-hop headers that the `UpstreamConnection` header names.
+/// Returns the additional hop-by-hop headers that the `Connection` header names.
 fn named_by_connection(headers: &HeaderMap) -> Vec<HeaderName> {
     let named = list(headers, &header::CONNECTION).filter(|name| !name.eq_ignore_ascii_case("close"));
     let named = named.filter(|name| !HOP_BY_HOP.iter().any(|usual| name.eq_ignore_ascii_case(usual.as_str())));
     named.filter_map(|name| HeaderName::from_bytes(name.as_bytes()).ok()).collect()
 }
 
-/// Removes the request headers that `UpstreamConnection` names, and rejects unsupported transfer codings. This runs first, so
+/// Removes the request headers that `Connection` names, and rejects unsupported transfer codings. This runs first, so
 /// that the limits and the upstream see the same request.
 pub fn strip_connection_headers(headers: &mut HeaderMap) -> Result<(), Problem> {
     if list(headers, &header::TRANSFER_ENCODING).any(|coding| !coding.eq_ignore_ascii_case("chunked")) {

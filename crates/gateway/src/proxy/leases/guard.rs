@@ -1,5 +1,5 @@
-//! The request's side of its leases. The [`LeaseGuard`] travels with the upstream call, and the [`SettlementWait`]
-//! stays with the client's response.
+//! Ties a request's leases to its upstream call and its response. The [`LeaseGuard`] moves with the upstream call, and
+//! the [`SettlementWait`] stays with the client's response.
 
 use std::{
     pin::Pin,
