@@ -17,7 +17,7 @@ pub fn is_trusted(trusted: &[Cidr], address: IpAddr) -> bool {
 /// the forwarding headers are read from the right, and only as far as trusted proxies wrote them. The client may have
 /// forged the rest.
 ///
-/// Common proxies write either `ForwardResponse` or `X-Forwarded-For`, and pass the other one on unchanged. If the two
+/// Common proxies write either `Forwarded` or `X-Forwarded-For`, and pass the other one on unchanged. If the two
 /// disagree, either may be forged, so the proxy itself counts as the client.
 pub fn client_address(trusted: &[Cidr], peer: IpAddr, headers: &HeaderMap) -> IpAddr {
     let peer = peer.to_canonical();
@@ -52,7 +52,7 @@ fn last_untrusted(trusted: &[Cidr], peer: IpAddr, callers: impl Iterator<Item = 
     client
 }
 
-/// Parses the address in an element of `ForwardResponse` (RFC 7239), like `for="[2001:db8::1]:4711";proto=https`. Returns
+/// Parses the address in an element of `Forwarded` (RFC 7239), like `for="[2001:db8::1]:4711";proto=https`. Returns
 /// `None` if any part of the element is malformed, because a client may influence the parts other than `for`.
 fn forwarded_for(element: &str) -> Option<IpAddr> {
     let mut client = None;

@@ -100,8 +100,8 @@ pub(super) fn read(
     }
 }
 
-/// Checks that any JSON parser can read this text. A customer's JSON is embedded in the endpoint's, which the
-/// provider's programs must be able to parse.
+/// Checks that any JSON parser can read this text. A customer's JSON is embedded in the endpoint's JSON, which the
+/// webhook sender's own programs must be able to parse.
 fn check_portable_json(json: &str) -> Result<(), String> {
     serde_json::from_str::<Value>(json)
         .map(drop)

@@ -142,7 +142,8 @@ pub async fn set_caller(caller: &Caller, has_permission: bool) {
     }
 }
 
-/// Adds a named value that the path lacks to the current call's audit event. Never pass a secret.
+/// Adds a named value to the current call's audit event, for information that is not in the request's path. Never pass
+/// a secret.
 pub fn detail(name: &'static str, value: impl Display) {
     // Do nothing if the call is not audited.
     let _ = CURRENT_CALL.try_with(|call| {

@@ -11,8 +11,8 @@ const DEPTH_MAX: usize = 16;
 const CHARACTERS: &str =
     "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ1234567890_-.!@#$%&*+/:=?,;~^|()[]{}<>'\"\\` ";
 
-/// Returns strings that are likely to match `pattern` and have at least `min_chars` characters. Each `nth` gives
-/// different ones.
+/// Returns strings that are likely to match `pattern` and have at least `min_chars` characters. Different values of
+/// `nth` give different strings.
 pub fn candidates(pattern: &str, min_chars: usize, nth: usize) -> Vec<String> {
     let guess = |spare, writes_lookaheads| {
         MatchGenerator { pattern: pattern.chars().peekable(), spare, writes_lookaheads, nth }.alternatives(0)

@@ -27,7 +27,8 @@ const FORMATS: [(&[&str], &str); 14] = [
     (&["int32", "int64", "uint32", "uint64", "decimal"], "1"),
 ];
 
-/// Returns candidate values of a JSON type, the most natural first. Each `nth` gives different ones.
+/// Returns candidate values of a JSON type, the most natural first. Different values of `nth` give different
+/// candidates.
 pub fn candidates(kind: &str, schemas: &[&Value], nth: usize) -> Vec<Value> {
     match kind {
         "string" => strings(schemas, nth).into_iter().map(Value::String).collect(),
