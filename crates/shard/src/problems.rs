@@ -36,7 +36,8 @@ pub(crate) struct FailedBackup {
     pub last_good_ms: Option<u64>,
 }
 
-/// A shard's date for quotas that differs from the nodes' wall clocks and doesn't follow them.
+/// A mismatch between a shard's calendar date, which quotas use, and the nodes' wall clocks, which that date doesn't
+/// follow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct WrongDate {
     pub date_ms: u64,

@@ -249,7 +249,7 @@ fn export(group: &Group, bytes_per_s: u64, chunk_requests: &mpsc::Receiver<Chunk
     paced.map_err(|error| error.to_string())
 }
 
-/// Waits for the next request, and sends `response` to it. Fails if the reader has gone.
+/// Waits for the next chunk request, and responds to it. Fails if the reader has disconnected.
 fn send_next(
     chunk_requests: &mpsc::Receiver<ChunkRequest>,
     answer: Result<ExportResponse, String>,

@@ -135,7 +135,7 @@ impl Planner<'_> {
         }
     }
 
-    /// Records a stall if only full disks keep a move from starting.
+    /// Records, for the cluster's status, that a replica move is stalled if only full disks keep it from starting.
     fn record_full_disk_stall(&self, layout: &Layout, survey: &ClusterSurvey) {
         let ignoring_full_disks = ClusterSurvey { healthy: &survey.healthy | &survey.full, ..survey.clone() };
         if let Some(ReplicaMove { shard, to: Some(to), .. }) =

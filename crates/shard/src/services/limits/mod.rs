@@ -189,7 +189,7 @@ impl LimitService {
     }
 
     /// Passes the shards' results to this node's fallback buckets, which use them if a shard goes down. Returns the
-    /// answer unchanged.
+    /// decision unchanged.
     fn record_for_fallback(&self, items: &[CheckItem], answer: CheckDecision) -> CheckDecision {
         let results = items.iter().zip(&answer.decision.results).zip(&answer.degraded);
         // Exempt and blocked keys have no bucket, so their results say nothing about one.

@@ -53,8 +53,8 @@ use crate::{
 const BACKOFF_MIN: Duration = Duration::from_millis(2);
 
 impl LimitService {
-    /// Decides a check that spans several shards, that must read before it takes, or that its one shard could not
-    /// decide at once. In the last case, `reply` is what that shard has said.
+    /// Decides a check that spans several shards, that must read its buckets before it takes tokens, or that its one
+    /// shard could not decide at once. In the last case, `reply` is that shard's reply.
     pub(super) async fn decide_in_steps(
         self: &Arc<Self>,
         request: CheckRequest<'_>,
