@@ -132,12 +132,12 @@ pub struct Options {
 }
 
 impl Options {
-    /// How long a measurement takes.
+    /// Returns the duration of one measurement.
     pub fn length(&self) -> Duration {
         Duration::from_secs(self.seconds)
     }
 
-    /// How long the load runs before a measurement.
+    /// Returns how long the load runs before a measurement starts.
     pub fn warm_up(&self) -> Duration {
         WARM_UP.min(self.length() / 5)
     }
@@ -151,7 +151,7 @@ impl Options {
         distinct(if self.connections.is_empty() { default } else { &self.connections }.iter().copied())
     }
 
-    /// How many keys the checks of a scenario are drawn from.
+    /// Returns the number of keys from which a scenario's checks draw at random.
     pub fn scenario_keys(&self) -> u32 {
         self.keys.unwrap_or(100_000)
     }

@@ -167,7 +167,7 @@ impl TrialGroup {
     }
 }
 
-/// The workloads and the scenarios that the command line names.
+/// Returns the workloads and the scenarios that are selected on the command line.
 fn named(options: &Options) -> (Vec<Workload>, Vec<Scenario>) {
     let names =
         if options.names.contains(&BenchmarkName::All) { BenchmarkName::value_variants() } else { &options.names };

@@ -1,4 +1,5 @@
-//! Prints a node's warnings that a key is probably not the one that real requests use. They go to standard error.
+//! Prints a node's warnings that a rate-limit key is probably not the one that real requests use. They go to standard
+//! error.
 
 use std::net::Ipv6Addr;
 

@@ -22,8 +22,8 @@ impl Transport {
         )
     }
 
-    /// Waits until every URL is down, and returns the URLs with their reasons. Returns `None` as soon as the counter
-    /// differs from `liveness`.
+    /// Waits until every URL is down, and returns the URLs with their reasons. Returns `None` as soon as the liveness
+    /// counter differs from the given value.
     pub(crate) async fn outage(self: &Arc<Self>, signs: LivenessCounter) -> Option<String> {
         let transport = self.clone();
         self.run(async move {

@@ -19,8 +19,8 @@ const READ_CONCURRENCY: usize = 8;
 /// How long the webhook pages wait for the list of policies, which they need only for the navigation.
 const POLICIES_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Returns whether a policy may be sold: only those with plans or a calendar can have assignments, and a shadow policy
-/// limits nobody.
+/// Returns whether a policy can be part of what customers buy. It needs plans or a calendar, without which it can't
+/// have assignments. It must not be a shadow policy, which limits nobody.
 fn may_be_sold(Policy { spec, .. }: &Policy) -> bool {
     !spec.is_shadow && (!spec.plans.is_empty() || spec.kind.calendar().is_some())
 }

@@ -26,7 +26,7 @@ const WHEN_UNAVAILABLE: [(&str, &str); 4] = [
 /// The number of empty rows for new plans.
 const NEW_PLANS: usize = 2;
 
-/// The page that creates a policy.
+/// Renders the page that creates a policy.
 pub fn new(form: &Form, problem: Option<&Problem>) -> Markup {
     html! {
         (ui::back(POLICIES.address, POLICIES.name))
