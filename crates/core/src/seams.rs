@@ -7,7 +7,8 @@ use crate::time::Uptime;
 pub trait Clock: Send + Sync + 'static {
     /// Microseconds of a clock that never goes back and counts time in suspend (Linux: `CLOCK_BOOTTIME`).
     fn monotonic_us(&self) -> u64;
-    /// Milliseconds since the Unix epoch. It may jump; use it only for display times and [`crate::time::ClockPair`].
+    /// Returns the milliseconds since the Unix epoch. This clock may jump, so use it only for times that are displayed,
+    /// and for [`crate::time::ClockPair`].
     fn wall_ms(&self) -> u64;
     /// Returns how long the machine has been running, or `None` if the platform has no boot id.
     fn uptime(&self) -> Option<Uptime> {

@@ -212,8 +212,8 @@ impl<'g, 'r> RouteMatch<'g, 'r> {
         self.routes().any(RouteSpec::needs_account)
     }
 
-    /// Returns the key templates of all limits. Shadows are included, so that making a policy a shadow never opens a
-    /// route to callers without credentials.
+    /// Returns the key templates of all limits. Shadows are included, so that a route still requires credentials after
+    /// its policy becomes a shadow.
     fn templates(&self) -> impl Iterator<Item = &'g KeyTemplate> {
         self.routes().flat_map(|route| &route.limits).flat_map(LimitSpec::templates)
     }

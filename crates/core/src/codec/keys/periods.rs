@@ -1,4 +1,4 @@
-//! The keys of quotas: their periods, credits and reviews.
+//! The keys of quotas: their periods, their credits, and the background scans that refresh their rows (reviews).
 
 use bytes::Bytes;
 
@@ -98,13 +98,14 @@ pub fn review(policy: &str) -> Bytes {
     name_key(Kind::Review, policy)
 }
 
-/// Returns the key of the review row of a deleted policy, from format 6 on. It can't collide with [`review`], because
-/// policy names have no slash.
+/// Returns the key of the row that tracks a deleted policy's refresh scan, from format 6 on. It can't collide with
+/// [`review`], because policy names have no slash.
 pub fn review_of_deleted(policy: &str, created_revision: u64) -> Bytes {
     review(&format!("{policy}/{created_revision}"))
 }
 
-/// Parses the key of a review row into the policy's name and, for a deleted policy, the revision that created it.
+/// Parses the key of a refresh scan's row into the policy's name and, for a deleted policy, the revision that created
+/// it.
 pub fn parse_review(row: &[u8]) -> Option<(&str, Option<u64>)> {
     let name = str::from_utf8(row.get(1..)?).ok()?;
     Some(name.split_once('/').map_or((name, None), |(policy, created)| (policy, created.parse().ok())))

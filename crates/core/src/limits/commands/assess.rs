@@ -243,9 +243,9 @@ impl<'a> Assessment<'a> {
         self.counters.iter().map(verdict).fold(CheckVerdict::Fits, CheckVerdict::max)
     }
 
-    /// Guards the earlier admissions of this `request_id` against the tenant, for the items that ask for it. A tenant
-    /// may have used the id before a service did, and that cost then pays for the service's call. Returns whether a
-    /// lease has changed.
+    /// Protects the earlier admissions of this `request_id` from changes by the tenant, for the items that ask for it.
+    /// A tenant may have used the id before a service did, and that cost then pays for the service's call. Returns
+    /// whether a lease has changed.
     fn guard_earlier_admissions(&self, tx: &mut LimitsTx<'_>, id: &str) -> Result<bool, RowsError> {
         let mut has_changed = false;
         let retries = self.counters.iter().filter(|it| it.evaluation.is_err() && it.demand.item.options.is_guarded);

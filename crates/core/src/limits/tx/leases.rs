@@ -182,8 +182,8 @@ impl LimitsTx<'_> {
         Ok(leases.kept_until(self.now).map(|until| latest.map_or(until, |latest| until.min(latest))))
     }
 
-    /// Guards an existing lease against its tenant, and drops the expiry cost that the tenant named. Returns whether
-    /// the lease has changed.
+    /// Protects an existing lease from changes by its tenant, and drops the expiry cost that the tenant named. Returns
+    /// whether the lease has changed.
     pub(crate) fn guard_lease(&mut self, of: &LimitSubject<'_>, request_id: &str) -> Result<bool, RowsError> {
         let mut leases = self.view().leases(of.key, request_id)?;
         let lease = leases.value.position(of).map(|at| &mut leases.value.0[at]);

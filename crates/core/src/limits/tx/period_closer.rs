@@ -156,14 +156,14 @@ impl LimitsTx<'_> {
         self.wake_closer(self.shard_time_at_date(due_ms)?, None)
     }
 
-    /// Starts a review, which is a background scan that refreshes all rows of a quota. It follows an edit that changes
-    /// which periods are kept, when they end, or how they pay off a debt.
+    /// Starts a background scan that refreshes all rows of a quota, also called a review. It follows an edit that
+    /// changes which periods are kept, when they end, or how they pay off a debt.
     pub(crate) fn begin_review(&mut self, policy: &str, chain: &PolicyChain) -> Result<(), RowsError> {
         self.put(keys::review(policy), &chain.quota_row(policy, ""));
         self.wake_closer(self.now.plus_us(1), None)
     }
 
-    /// Moves the review of a policy that is being deleted to a key of its own, so that it continues.
+    /// Moves the refresh scan of a policy that is being deleted to a key of its own, so that the scan continues.
     pub(super) fn move_review_to_deleted(&mut self, policy: &str, chain: &PolicyChain) -> Result<(), RowsError> {
         if !self.view().ignores_earlier_generations()?
             && let Some(after) = self.rows.get(Table::State, &keys::review(policy))?
@@ -233,7 +233,7 @@ impl LimitsTx<'_> {
         Ok(())
     }
 
-    /// Refreshes the next batch of rows of a quota that is under review. Returns false if no review is pending.
+    /// Refreshes the next batch of rows in a quota's refresh scan. Returns false if no scan is pending.
     fn review_batch(&mut self) -> Result<bool, RowsError> {
         let Some((review, after)) = self.rows.scan(Table::State, &Kind::Review.prefix(), None, 1)?.pop() else {
             return Ok(false);

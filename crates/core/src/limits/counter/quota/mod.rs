@@ -262,8 +262,8 @@ impl Quota {
         (self.epoch..=self.last_epoch()).contains(&epoch)
     }
 
-    /// Returns whether the stored row was out of date and should be rewritten, so that the shard needs to remember
-    /// fewer edits.
+    /// Returns whether the stored row was out of date. It should then be rewritten, so that the shard has fewer policy
+    /// edits to remember.
     pub(crate) fn has_lagged(&self) -> bool {
         self.read.has_lagged
     }
