@@ -38,7 +38,7 @@ pub(crate) struct PeerLinks {
 }
 
 struct ClassLink {
-    lane: TrafficClass,
+    class: TrafficClass,
     state: watch::Sender<LinkState>,
     /// Notified by calls that find the snapshot connection down.
     wanted: Notify,
@@ -52,10 +52,10 @@ enum LinkState {
 
 impl PeerLinks {
     pub fn new(node: NodeId, address: String) -> PeerLinks {
-        let links = TrafficClass::ALL.map(|lane| {
+        let links = TrafficClass::ALL.map(|class| {
             let reason = format!("not yet connected to node {node}").into();
             ClassLink {
-                lane,
+                class,
                 state: watch::Sender::new(LinkState::Down { reason, failures: 0 }),
                 wanted: Notify::new(),
             }
@@ -69,9 +69,9 @@ impl PeerLinks {
         }
     }
 
-    fn link(&self, lane: TrafficClass) -> &ClassLink {
+    fn link(&self, class: TrafficClass) -> &ClassLink {
         let [data, control, snapshot, log] = &self.links;
-        match lane {
+        match class {
             TrafficClass::Data => data,
             TrafficClass::Control => control,
             TrafficClass::Snapshot => snapshot,
@@ -79,12 +79,12 @@ impl PeerLinks {
         }
     }
 
-    pub fn is_up(&self, lane: TrafficClass) -> bool {
-        self.link(lane).calls().is_ok_and(|calls| calls.is_open())
+    pub fn is_up(&self, class: TrafficClass) -> bool {
+        self.link(class).calls().is_ok_and(|calls| calls.is_open())
     }
 
-    pub fn bytes_completed(&self, lane: TrafficClass) -> u64 {
-        self.link(lane).calls().map_or(0, |calls| calls.bytes_completed())
+    pub fn bytes_completed(&self, class: TrafficClass) -> u64 {
+        self.link(class).calls().map_or(0, |calls| calls.bytes_completed())
     }
 
     pub fn hello(&self) -> Option<Hello> {
@@ -125,15 +125,15 @@ impl PeerLinks {
 
     pub async fn call(self: Arc<Self>, request: Request, on_part: Option<OnPart>) -> Result<Bytes, CallError> {
         let deadline = Instant::now() + request.timeout.min(CALL_TIMEOUT_MAX);
-        let Request { class: lane, method, shard, body, .. } = request;
-        let max = body_bytes_max(lane);
+        let Request { class, method, shard, body, .. } = request;
+        let max = body_bytes_max(class);
         if body.len() > max {
-            let text = format!("a body of {} bytes is over the {max} of the {lane} lane", body.len());
+            let text = format!("a body of {} bytes is over the {max} of the {class} lane", body.len());
             return Err(CallError::NotSent(text));
         }
-        let calls = match lane {
-            TrafficClass::Data | TrafficClass::Control | TrafficClass::Log => self.link(lane).calls(),
-            TrafficClass::Snapshot => self.link(lane).calls_on_demand(deadline).await,
+        let calls = match class {
+            TrafficClass::Data | TrafficClass::Control | TrafficClass::Log => self.link(class).calls(),
+            TrafficClass::Snapshot => self.link(class).calls_on_demand(deadline).await,
         };
         let calls = calls.map_err(|reason| CallError::NotSent(reason.to_string()))?;
         calls.call(method, shard, body, deadline, on_part).await
@@ -182,21 +182,21 @@ impl ClassLink {
 }
 
 /// Keeps the connection of one traffic class to a peer up, redialling it for as long as this future is polled.
-pub(crate) async fn maintain_connection(shared: Arc<LinkContext>, peer: Arc<PeerLinks>, lane: TrafficClass) {
-    let link = peer.link(lane);
+pub(crate) async fn maintain_connection(shared: Arc<LinkContext>, peer: Arc<PeerLinks>, class: TrafficClass) {
+    let link = peer.link(class);
     let timing = shared.timing;
     let mut backoff = timing.backoff_min;
     loop {
-        if lane == TrafficClass::Snapshot {
+        if class == TrafficClass::Snapshot {
             link.wanted.notified().await;
         }
         let began = Instant::now();
         let own = shared.authorizer.hello();
-        match connect(&shared, &peer, lane).await {
+        match connect(&shared, &peer, class).await {
             Ok((hello, reader, writer)) => {
                 peer.set_refusal(None);
                 let reason = run(&shared, link, &own, hello, began, reader, writer).await;
-                tracing::debug!(node = %peer.node, %lane, "connection over: {reason}");
+                tracing::debug!(node = %peer.node, lane = %class, "connection over: {reason}");
             }
             Err(error) => on_dial_failure(&shared, &peer, link, &error),
         }
@@ -230,7 +230,7 @@ fn on_dial_failure(shared: &LinkContext, peer: &PeerLinks, link: &ClassLink, err
 async fn connect(
     shared: &LinkContext,
     peer: &PeerLinks,
-    lane: TrafficClass,
+    class: TrafficClass,
 ) -> Result<(Hello, FrameReader, WriteHalf), HandshakeError> {
     let addresses = peer.address().resolve().await?;
     let attempt = async {
@@ -241,7 +241,7 @@ async fn connect(
         match &shared.security {
             PeerAuth::Hmac { secret, accepted } => {
                 let proofs = Credentials::Secret { secret, accepted: accepted.as_deref() };
-                let hello = handshake::dial(&mut stream, &proofs, authorizer, peer.node, lane).await?;
+                let hello = handshake::dial(&mut stream, &proofs, authorizer, peer.node, class).await?;
                 let (read, write) = stream.into_split();
                 Ok((hello, Box::new(read) as ReadHalf, Box::new(write) as WriteHalf))
             }
@@ -249,7 +249,7 @@ async fn connect(
                 let mut stream = tls.connector().connect(certificate_name(peer.node), stream).await?;
                 let certificate = handshake::certificate(stream.get_ref().1.peer_certificates())?;
                 let proofs = Credentials::Certificate(certificate);
-                let hello = handshake::dial(&mut stream, &proofs, authorizer, peer.node, lane).await?;
+                let hello = handshake::dial(&mut stream, &proofs, authorizer, peer.node, class).await?;
                 let (read, write) = tokio::io::split(stream);
                 Ok((hello, Box::new(read) as ReadHalf, Box::new(write) as WriteHalf))
             }
@@ -257,7 +257,7 @@ async fn connect(
     };
     let (hello, read, write) =
         timeout(shared.timing.handshake, attempt).await.unwrap_or(Err(HandshakeError::TimedOut))?;
-    Ok((hello, FrameReader::new(read, lane, shared.timing.dead_after), write))
+    Ok((hello, FrameReader::new(read, class, shared.timing.dead_after), write))
 }
 
 /// Carries calls until the connection ends. Returns why it ended.
@@ -271,7 +271,7 @@ async fn run(
     half: WriteHalf,
 ) -> String {
     // Only the data class gets timestamps. Raft's messages are useful however late they are, and do no harm.
-    let calls = Arc::new(CallQueue::new((link.lane == TrafficClass::Data).then(|| CallerClock::new(dialled))));
+    let calls = Arc::new(CallQueue::new((link.class == TrafficClass::Data).then(|| CallerClock::new(dialled))));
     let timing = shared.timing;
     let writer =
         FrameWriter { half, outbox: calls.clone(), ping_every: Some(timing.ping_every), dead_after: timing.dead_after };
@@ -282,7 +282,7 @@ async fn run(
     if !shared.is_handshake_still_valid(own, &peer) {
         calls.close("overtaken by a change of this node");
     }
-    let idle = match link.lane {
+    let idle = match link.class {
         TrafficClass::Snapshot => Some(timing.snapshot_idle),
         TrafficClass::Data | TrafficClass::Control | TrafficClass::Log => None,
     };

@@ -75,7 +75,7 @@ type MacTag = [u8; 32];
 struct Opening {
     hello: Hello,
     to: NodeId,
-    lane: TrafficClass,
+    class: TrafficClass,
     nonce: Nonce,
 }
 
@@ -163,11 +163,11 @@ pub(crate) async fn dial(
     credentials: &Credentials<'_>,
     authorizer: &dyn PeerAuthorizer,
     to: NodeId,
-    lane: TrafficClass,
+    class: TrafficClass,
 ) -> Result<Hello, HandshakeError> {
     let own = authorizer.hello();
     let opening =
-        encode_with_introduction(&Opening { hello: own, to, lane, nonce: nonce()? }, &own, authorizer.start_seen(to));
+        encode_with_introduction(&Opening { hello: own, to, class, nonce: nonce()? }, &own, authorizer.start_seen(to));
     send(stream, &opening).await?;
     let challenge_bytes = receive(stream).await?;
     let (mut challenge, introduction) = decode_with_introduction::<Challenge>(&challenge_bytes)?;
@@ -236,7 +236,7 @@ pub(crate) async fn accept(
     }
     let peer = opening.hello;
     authorizer.on_admitted(&peer).await.map_err(|reason| HandshakeError::RefusedHere { node: peer.node, reason })?;
-    Ok((peer, opening.lane))
+    Ok((peer, opening.class))
 }
 
 fn admit(peer: &Hello, authorizer: &dyn PeerAuthorizer) -> Result<(), String> {

@@ -63,10 +63,10 @@ async fn handle_connection(
     };
     drop(permit);
     match authenticated.unwrap_or(Err(HandshakeError::TimedOut)) {
-        Ok((hello, lane, read, write)) => {
-            let reader = FrameReader::new(read, lane, shared.timing.dead_after);
-            let reason = serve(&shared, &own, Peer { hello, address }, lane, reader, write).await;
-            tracing::debug!(node = %hello.node, peer = %address, %lane, "connection over: {reason}");
+        Ok((hello, class, read, write)) => {
+            let reader = FrameReader::new(read, class, shared.timing.dead_after);
+            let reason = serve(&shared, &own, Peer { hello, address }, class, reader, write).await;
+            tracing::debug!(node = %hello.node, peer = %address, lane = %class, "connection over: {reason}");
         }
         Err(error) if shared.log_limiter.should_log(LogSubject::Caller(address.ip())) => {
             tracing::warn!(peer = %address, "peer connection refused: {error}");
@@ -84,22 +84,22 @@ async fn authenticate(
     let authorizer = &*shared.authorizer;
     match &shared.security {
         PeerAuth::Hmac { secret, accepted } => {
-            let (hello, lane) = handshake::accept(
+            let (hello, class) = handshake::accept(
                 &mut stream,
                 &Credentials::Secret { secret, accepted: accepted.as_deref() },
                 authorizer,
             )
             .await?;
             let (read, write) = stream.into_split();
-            Ok((hello, lane, Box::new(read), Box::new(write)))
+            Ok((hello, class, Box::new(read), Box::new(write)))
         }
         PeerAuth::Mtls(tls) => {
             let mut stream = tls.acceptor().accept(stream).await?;
             let certificate = handshake::certificate(stream.get_ref().1.peer_certificates())?;
-            let (hello, lane) =
+            let (hello, class) =
                 handshake::accept(&mut stream, &Credentials::Certificate(certificate), authorizer).await?;
             let (read, write) = tokio::io::split(stream);
-            Ok((hello, lane, Box::new(read), Box::new(write)))
+            Ok((hello, class, Box::new(read), Box::new(write)))
         }
     }
 }
@@ -109,12 +109,12 @@ async fn serve(
     shared: &LinkContext,
     own: &Hello,
     peer: Peer,
-    lane: TrafficClass,
+    class: TrafficClass,
     reader: FrameReader,
     half: WriteHalf,
 ) -> String {
     let token = shared.stopped.child_token();
-    shared.inbound.register(peer.hello.node, lane, token.clone());
+    shared.inbound.register(peer.hello.node, class, token.clone());
     if !shared.is_handshake_still_valid(own, &peer.hello) {
         token.cancel();
     }
@@ -124,7 +124,7 @@ async fn serve(
     let mut writer = shared.tasks.spawn(writer.run());
     let service = InboundConnection {
         peer,
-        lane,
+        class,
         handler: shared.handler.clone(),
         responses: responses.clone(),
         requests: Arc::new(Semaphore::new(INBOUND_REQUESTS_MAX)),
@@ -148,7 +148,7 @@ async fn serve(
 
 struct InboundConnection {
     peer: Peer,
-    lane: TrafficClass,
+    class: TrafficClass,
     handler: Arc<dyn RequestHandler>,
     responses: Arc<ResponseQueue>,
     requests: Arc<Semaphore>,
@@ -199,12 +199,12 @@ impl InboundConnection {
         };
         let caller = Arc::new(RemoteCaller {
             id,
-            lane: self.lane,
+            class: self.class,
             responses: self.responses.clone(),
             permits: Some(permits).into(),
         });
         let responder = Responder { caller: caller.clone(), is_done: false };
-        let inbound = InboundRequest { from: self.peer, class: self.lane, method, shard, body, deadline, caller };
+        let inbound = InboundRequest { from: self.peer, class: self.class, method, shard, body, deadline, caller };
         tokio::spawn(handle(self.handler.clone(), inbound, responder));
     }
 
@@ -232,7 +232,7 @@ async fn handle(handler: Arc<dyn RequestHandler>, inbound: InboundRequest, respo
 /// The [`CallerHandle`] of a request that arrived over a TCP connection.
 struct RemoteCaller {
     id: u64,
-    lane: TrafficClass,
+    class: TrafficClass,
     responses: Arc<ResponseQueue>,
     /// The request's permits under the connection's limits. They are held until the writer takes the response.
     permits: Mutex<Option<RequestPermits>>,
@@ -244,9 +244,9 @@ impl RemoteCaller {
     }
 
     fn fits(&self, body: &Bytes) -> bool {
-        let fits = body.len() <= body_bytes_max(self.lane);
+        let fits = body.len() <= body_bytes_max(self.class);
         if !fits {
-            tracing::error!(lane = %self.lane, "an answer of {} bytes is too long for its lane", body.len());
+            tracing::error!(lane = %self.class, "an answer of {} bytes is too long for its lane", body.len());
         }
         fits
     }

@@ -95,7 +95,7 @@ mod tests {
     fn well_formed_handshake_with_a_wrong_mac_is_refused() {
         let preamble = preamble(&PeerAuth::Hmac { secret: Vec::new(), accepted: None });
         let hello = Hello { node: NodeId(2), ..AdmitAll.hello() };
-        let opening = Opening { hello, to: NodeId(1), lane: TrafficClass::Data, nonce: [0; 32] };
+        let opening = Opening { hello, to: NodeId(1), class: TrafficClass::Data, nonce: [0; 32] };
         let proof = Proof { mac: Some([0; 32]) };
         stranger_dials(&[&preamble[..], &framed(&opening), &framed(&proof)].concat());
         let challenge = Challenge { hello, nonce: [0; 32] };
