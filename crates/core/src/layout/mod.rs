@@ -70,7 +70,7 @@ pub struct Replica {
     /// a node, it doesn't reuse an id whose votes were deleted.
     pub serial: u16,
     /// The replica's election priority. Voters campaign in ascending order of this number.
-    pub place: u8,
+    pub election_rank: u8,
     pub role: ReplicaRole,
 }
 
@@ -111,10 +111,13 @@ impl ShardLayout {
         if !faults::active(Fault::ReuseReplicaName) {
             self.last_serial += 1;
         }
-        let is_free =
-            |place: &u8| self.replicas.iter().all(|other| other.place != *place || other.role == ReplicaRole::Leaving);
-        let place = (0..u8::MAX).find(is_free).expect("there are few replicas");
-        self.replicas.push(Replica { node, serial: self.last_serial, place, role });
+        let is_free = |election_rank: &u8| {
+            self.replicas
+                .iter()
+                .all(|other| other.election_rank != *election_rank || other.role == ReplicaRole::Leaving)
+        };
+        let election_rank = (0..u8::MAX).find(is_free).expect("there are few replicas");
+        self.replicas.push(Replica { node, serial: self.last_serial, election_rank, role });
     }
 
     fn has_serials_left(&self) -> bool {
@@ -127,10 +130,10 @@ impl Layout {
     pub fn initial(manifest: &Manifest) -> Layout {
         let shard = |id| {
             let voters = manifest.voters(id);
-            let replica = |(place, node)| Replica {
+            let replica = |(election_rank, node)| Replica {
                 node,
                 serial: 0,
-                place,
+                election_rank,
                 role: if voters.contains(&node) { ReplicaRole::Voter } else { ReplicaRole::Learner },
             };
             ShardLayout { replicas: (0..).zip(manifest.replica_nodes(id)).map(replica).collect(), last_serial: 0 }

@@ -162,7 +162,7 @@ pub(crate) struct DeliveryRow {
     /// The number of manual resends that have been requested.
     pub asked: u16,
     /// The delivery's position in an ordering queue. It is cleared once the next message of the queue may follow.
-    pub place: Option<QueuePosition>,
+    pub queue_position: Option<QueuePosition>,
     /// The trace context of the request that published the message, if it was traced.
     #[serde(default)]
     pub trace: Option<TraceContext>,
@@ -175,13 +175,13 @@ pub(crate) struct DeliveryRow {
 /// `resends` follows it.
 impl Serialize for DeliveryRow {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let DeliveryRow { sequence, tries, status, due, asked_from, asked, place, trace, resends } = self;
+        let DeliveryRow { sequence, tries, status, due, asked_from, asked, queue_position, trace, resends } = self;
         if *resends != ExtraAttempts::default() {
-            (sequence, tries, status, due, asked_from, asked, place, trace, resends).serialize(serializer)
+            (sequence, tries, status, due, asked_from, asked, queue_position, trace, resends).serialize(serializer)
         } else if trace.is_some() {
-            (sequence, tries, status, due, asked_from, asked, place, trace).serialize(serializer)
+            (sequence, tries, status, due, asked_from, asked, queue_position, trace).serialize(serializer)
         } else {
-            (sequence, tries, status, due, asked_from, asked, place).serialize(serializer)
+            (sequence, tries, status, due, asked_from, asked, queue_position).serialize(serializer)
         }
     }
 }
@@ -202,7 +202,17 @@ impl DeliveryRow {
     /// Creates a delivery with no attempts.
     pub(crate) fn new(sequence: u64, status: DeliveryStatus) -> DeliveryRow {
         let (trace, resends) = (None, ExtraAttempts::default());
-        DeliveryRow { sequence, tries: 0, status, due: None, asked_from: None, asked: 0, place: None, trace, resends }
+        DeliveryRow {
+            sequence,
+            tries: 0,
+            status,
+            due: None,
+            asked_from: None,
+            asked: 0,
+            queue_position: None,
+            trace,
+            resends,
+        }
     }
 
     /// Returns the delivery with any pending attempt cancelled, because it was skipped or because its endpoint or
@@ -212,12 +222,19 @@ impl DeliveryRow {
             true => self.final_status_before_resend().unwrap_or(DeliveryStatus::Failed),
             false => self.status,
         };
-        DeliveryRow { due: None, asked_from: None, place: None, status, resends: ExtraAttempts::default(), ..self }
+        DeliveryRow {
+            due: None,
+            asked_from: None,
+            queue_position: None,
+            status,
+            resends: ExtraAttempts::default(),
+            ..self
+        }
     }
 
     /// Returns whether this delivery blocks its ordering queue until a person intervenes.
     pub(crate) fn blocks(&self) -> bool {
-        self.place.is_some_and(|place| place.blocks)
+        self.queue_position.is_some_and(|queue_position| queue_position.blocks)
     }
 
     /// Returns the final status that the delivery had before a manual resend was requested. Returns `None` if it had

@@ -149,7 +149,7 @@ proptest! {
 prop_assert!(has_its_number);
             prop_assert!(!may_have_five || zones > 2 || voters.len() == 5);
             prop_assert_eq!(zones_of(&voters), zones.min(voters.len()));
-            let places: BTreeSet<u8> = layout.shard(shard).replicas.iter().map(|replica| replica.place).collect();
+            let places: BTreeSet<u8> = layout.shard(shard).replicas.iter().map(|replica| replica.election_rank).collect();
             prop_assert_eq!(places.len(), layout.shard(shard).replicas.len());
         }
         prop_assert_eq!(layout.shard(ShardId::SYSTEM).replicas.len(), nodes);

@@ -104,7 +104,7 @@ impl Replicas {
         let Replicas { config, context, .. } = self;
         let tuning = &context.tuning;
         let mut group = GroupConfig::new(id, context.me.with_serial(replica.serial));
-        group.voter_index = usize::from(replica.place) % VOTERS_MAX;
+        group.voter_index = usize::from(replica.election_rank) % VOTERS_MAX;
         group.data_shards = context.manifest.data_shards;
         group.timing = tuning.timing.clone();
         group.snapshot_every_entries = tuning.snapshot_every_entries;

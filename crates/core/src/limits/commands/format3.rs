@@ -74,7 +74,7 @@ impl LegacyHold {
         }
         let until = ExpiringAmounts::end(now, self.lease_us);
         let tentative =
-            TentativeCharge { place: item_index as u32, epoch: counter.epoch(), taken_at: now, until, is_leased };
+            TentativeCharge { item_index: item_index as u32, epoch: counter.epoch(), taken_at: now, until, is_leased };
         let claim = tentative.claim(cost);
         counter.ledger_for(&claim)?.add(&claim);
         Some(tentative)
@@ -159,7 +159,7 @@ impl EndLegacyHold {
         for (at, item) in first_item_per_counter(&held.items) {
             let Some(of) = &tx.subject(&item.policy, &item.key)? else { continue };
             let mut counter = tx.view().counter(of)?;
-            let tentative = held.tentative.iter().find(|tentative| tentative.place as usize == at);
+            let tentative = held.tentative.iter().find(|tentative| tentative.item_index as usize == at);
             let epoch = tentative.map_or(counter.value.epoch(), |tentative| tentative.epoch);
             if let Some(tentative) = tentative {
                 self.end(tx, of, &mut counter.value, tentative, held)?;
@@ -192,7 +192,7 @@ impl EndLegacyHold {
         tentative: &TentativeCharge,
         held: &OpenLegacyHold,
     ) -> Result<(), RowsError> {
-        let item = &held.items[tentative.place as usize];
+        let item = &held.items[tentative.item_index as usize];
         let cost = item.cost_among(&held.items);
         counter.remove_claim(&tentative.claim(cost));
         match held.request_id.as_deref().filter(|_| tentative.is_leased) {

@@ -51,7 +51,7 @@ pub(crate) struct OpenLegacyHold {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct TentativeCharge {
     /// The index of the first item that uses the counter.
-    pub(crate) place: u32,
+    pub(crate) item_index: u32,
     pub(crate) epoch: u64,
     pub(crate) taken_at: ShardTime,
     /// The time until which the counter's ledger lists the cost as held.
@@ -122,7 +122,7 @@ impl OpenLegacyHold {
     /// attempt must then be charged again.
     pub(crate) fn relies_on_refunded_admission(&self, view: LimitsView<'_>) -> Result<bool, RowsError> {
         let Some(request_id) = &self.request_id else { return Ok(false) };
-        for item in self.untaken.iter().filter_map(|&place| self.items.get(place as usize)) {
+        for item in self.untaken.iter().filter_map(|&item_index| self.items.get(item_index as usize)) {
             let earlier = view.admitted_id(item, request_id)?.value;
             if earlier.is_some_and(|earlier| earlier.refund.is_some()) {
                 return Ok(true);
@@ -132,8 +132,8 @@ impl OpenLegacyHold {
     }
 
     /// Returns whether the hold took anything for the item at this index.
-    pub(crate) fn took_for(&self, place: usize) -> bool {
-        !self.untaken.iter().any(|&untaken| untaken as usize == place)
+    pub(crate) fn took_for(&self, item_index: usize) -> bool {
+        !self.untaken.iter().any(|&untaken| untaken as usize == item_index)
     }
 
     /// Returns the refusal for another hold with the same id but different items, which reuses the `request_id`.

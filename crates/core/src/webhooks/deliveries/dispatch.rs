@@ -219,7 +219,7 @@ pub fn pending_delivery(
         tries: delivery.tries,
         scheduled_tries: scheduled.is_none().then(|| delivery.tries.saturating_sub(resent)),
         asked: delivery.asked_from.map(|_| delivery.asked),
-        is_ordered: delivery.place.is_some(),
+        is_ordered: delivery.queue_position.is_some(),
         payload,
         trace: delivery.trace,
     }))

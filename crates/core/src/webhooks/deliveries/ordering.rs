@@ -146,7 +146,9 @@ impl WebhookTx<'_> {
 
     /// Returns how many messages were queued behind this one, including any that were skipped since.
     pub(crate) fn queued_behind(&self, endpoint: EndpointKey, message: MessageId) -> Result<u64, RowsError> {
-        let Some(place) = self.delivery(endpoint, message)?.and_then(|delivery| delivery.place) else { return Ok(0) };
+        let Some(place) = self.delivery(endpoint, message)?.and_then(|delivery| delivery.queue_position) else {
+            return Ok(0);
+        };
         let queue: Option<QueueRow> = read(self.rows, &keys::queue(endpoint, &place.queue))?;
         Ok(queue.map_or(0, |queue| queue.last.saturating_sub(place.ticket)))
     }
@@ -168,7 +170,7 @@ impl WebhookTx<'_> {
         message: MessageId,
         delivery: DeliveryRow,
     ) -> Result<(), RowsError> {
-        let (due, place) = (delivery.due, delivery.place);
+        let (due, place) = (delivery.due, delivery.queue_position);
         if due.is_none() && place.is_none() {
             return Ok(());
         }

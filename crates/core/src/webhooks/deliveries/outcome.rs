@@ -178,14 +178,14 @@ impl RecordOutcomes {
             self.finish_or_retry(tx, endpoint, outcome, settled, &mut delivery)?;
         }
         let had_blocked = delivery.blocks();
-        let leaves = delivery.place.filter(|_| delivery.due.is_none());
+        let leaves = delivery.queue_position.filter(|_| delivery.due.is_none());
         if let Some(place) = leaves {
             let is_exhausted = settled.is_none() && outcome.verdict == DeliveryVerdict::Exhausted;
             let blocks = delivery.status == DeliveryStatus::Failed && (had_blocked || is_exhausted);
-            delivery.place = blocks.then_some(QueuePosition { blocks, ..place });
+            delivery.queue_position = blocks.then_some(QueuePosition { blocks, ..place });
         }
         tx.put_delivery((endpoint, outcome.message), before, &delivery)?;
-        if let Some(place) = leaves.filter(|_| delivery.place.is_none()) {
+        if let Some(place) = leaves.filter(|_| delivery.queue_position.is_none()) {
             tx.leave_queue(endpoint, place)?;
         }
         if delivery.blocks() && !had_blocked {
@@ -261,7 +261,7 @@ impl RecordOutcomes {
             DeliveryVerdict::Retry { after_us } => Some(after_us),
             // The endpoint is being disabled. Keep this delivery pending, so that its queue continues in order once the
             // endpoint is enabled again.
-            DeliveryVerdict::Gone if delivery.place.is_some() => Some(0),
+            DeliveryVerdict::Gone if delivery.queue_position.is_some() => Some(0),
             _ => None,
         };
         delivery.status = match again_after_us {

@@ -71,7 +71,7 @@ impl WebhookTx<'_> {
             state.sequence = state.sequence.saturating_add(1);
             DeliveryRow::new(state.sequence, DeliveryStatus::Withheld)
         });
-        let (due, place) = match delivery.place {
+        let (due, place) = match delivery.queue_position {
             // The message is already queued behind others, and will be sent when it reaches the head.
             Some(place) if delivery.due.is_none() && !place.blocks => return Ok(true),
             None if delivery.due.is_none() => {
@@ -91,7 +91,8 @@ impl WebhookTx<'_> {
             }
         };
         let (asked_from, asked) = (delivery.asked_from.or(Some(delivery.status)), delivery.asked.saturating_add(1));
-        let again = DeliveryRow { status: DeliveryStatus::Pending, due, place, asked_from, asked, ..delivery };
+        let again =
+            DeliveryRow { status: DeliveryStatus::Pending, due, queue_position: place, asked_from, asked, ..delivery };
         self.put_delivery((endpoint, message), counted, &again)?;
         Ok(true)
     }

@@ -278,7 +278,7 @@ impl NewMessage {
                 let queue = row.queue(spec.ordering);
                 let (due, place) =
                     tx.enqueue_delivery(endpoint, &mut state, id, queue, payload_bytes, stamp.wall_ms)?;
-                delivery = DeliveryRow { status: DeliveryStatus::Pending, due, place, ..delivery };
+                delivery = DeliveryRow { status: DeliveryStatus::Pending, due, queue_position: place, ..delivery };
             }
             tx.put(keys::endpoint_state(endpoint), &state);
             tx.put_delivery((endpoint, id), before, &delivery)?;
