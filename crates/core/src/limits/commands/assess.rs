@@ -176,7 +176,7 @@ impl<'a> CounterDemand<'a> {
             (None, Ok(effective_limit)) => effective_limit,
         };
         let mut counter = view.counter_with_plan(of, plan, assignment.anchor)?;
-        let has_credits = counter.value.quota().is_some_and(|quota| quota.books.has_credits());
+        let has_credits = counter.value.quota().is_some_and(|quota| quota.accounting.has_credits());
         if spec.never_admits(&effective_limit, self.cost) && !has_credits {
             let (cost, burst) = (self.cost, effective_limit.burst());
             return Err(LimitRefusal::CostExceedsBurst { policy: policy(), key: key(), cost, burst }.into());

@@ -95,7 +95,7 @@ impl AssignmentChange {
         tx.view().switch_plan(of, &mut found.value, plan.as_deref())?;
         match &mut found.value {
             Counter::Bucket(bucket) if is_denied && !tx.view().format()?.has_inexact_debits() => {
-                bucket.books.plan_state = PlanState::Withdrawn;
+                bucket.accounting.plan_state = PlanState::Withdrawn;
             }
             Counter::Quota(quota) => tx.view().catch_up_quota(of, quota, after.anchor, true)?,
             Counter::Bucket(_) | Counter::Slots(_) => {}

@@ -64,7 +64,7 @@ impl BanCommand {
             (BanCause::Person { for_us }, _) => for_us,
         };
         let ban = Ban { until: tx.now.plus_us(for_us), is_by_person: self.cause != BanCause::Refusal };
-        bucket.books.ban = Some(ban);
+        bucket.accounting.ban = Some(ban);
         tx.put_counter(of, found)?;
         tx.index_ban(of.policy, of.key, ban)?;
         Ok(BanReply::Banned { left_us: for_us })

@@ -165,7 +165,7 @@ fn preserve_debits(tx: &mut LimitsTx<'_>, chain: &Arc<PolicyChain>, next: &Polic
         let (of, known) = (subject(DEFAULT_KEY), spec.known_plan(plan));
         let (mut value, counted) = (tx.view().bucket_without_row(&of, known)?, of.counter_rule(known));
         if !value.is_full(counted) {
-            value.books.plan = plan.map(str::to_owned);
+            value.accounting.plan = plan.map(str::to_owned);
             let (row, due) = (keys::default_bucket(policy, plan), tx.bucket_due(&value, counted));
             tx.put_expiring(LoadedRow { exists: tx.has_row(&row)?, row, value }, due);
         }
@@ -192,11 +192,11 @@ fn preserve_key_debit(tx: &mut LimitsTx<'_>, of: &LimitSubject<'_>, next: &Polic
     let Some((_, _, plan)) = owing.into_iter().min() else { return Ok(()) };
     let stored: Option<Bucket> = read(view.rows, &keys::bucket(of.policy, of.key))?;
     let is_used = |bucket: Bucket| {
-        bucket.created_revision == of.chain.created_revision && bucket.books.plan_state != PlanState::Unknown
+        bucket.created_revision == of.chain.created_revision && bucket.accounting.plan_state != PlanState::Unknown
     };
     let mut found = view.bucket_with_plan(of, plan)?;
     if plans.len() > 1 && !stored.is_some_and(is_used) {
-        found.value.books.plan_state = PlanState::Unknown;
+        found.value.accounting.plan_state = PlanState::Unknown;
     }
     tx.put_bucket(of, found);
     Ok(())

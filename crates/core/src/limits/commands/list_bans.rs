@@ -80,7 +80,7 @@ fn active_ban(
         return Ok(None);
     }
     let bucket: Option<Bucket> = read(rows, &keys::bucket(policy, key))?;
-    let ban = bucket.filter(|it| it.created_revision == chain.created_revision).and_then(|it| it.books.ban);
+    let ban = bucket.filter(|it| it.created_revision == chain.created_revision).and_then(|it| it.accounting.ban);
     Ok(ban.filter(|ban| ban.until > now).map(|ban| ListedBan {
         policy: policy.to_owned(),
         key: key.to_owned(),

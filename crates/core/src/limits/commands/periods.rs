@@ -103,7 +103,7 @@ impl PeriodsReader<'_> {
 
     fn tallies(&self, key: &str) -> Result<Vec<PeriodTally>, RowsError> {
         Ok(match self.view.counter(&self.subject(key))?.value {
-            Counter::Quota(quota) => quota.books.tallies,
+            Counter::Quota(quota) => quota.accounting.tallies,
             Counter::Bucket(_) | Counter::Slots(_) => Vec::new(),
         })
     }

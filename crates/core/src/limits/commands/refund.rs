@@ -119,7 +119,7 @@ fn give_back(
     let result =
         effective_limit.map(|effective_limit| counter.value.report(&effective_limit, 0, true, at)).unwrap_or_default();
     // The refund may lower the charge of an ended period even if nothing reaches the current one.
-    if credited > 0 || counter.value.quota().is_some_and(|quota| !quota.books.tallies.is_empty()) {
+    if credited > 0 || counter.value.quota().is_some_and(|quota| !quota.accounting.tallies.is_empty()) {
         tx.put_counter(of, counter)?;
     }
     Ok(RefundRecord { cost, credited, limit: result.limit, remaining: result.remaining })

@@ -41,12 +41,12 @@ impl ResetCommand {
         }
         let mut counter = tx.view().counter(of)?;
         let kept = match &counter.value {
-            Counter::Bucket(bucket) => bucket.books.ban.filter(|ban| ban.is_by_person && self.only_rates),
+            Counter::Bucket(bucket) => bucket.accounting.ban.filter(|ban| ban.is_by_person && self.only_rates),
             Counter::Quota(_) | Counter::Slots(_) => None,
         };
         counter.value.reset(of.effective_limit(counter.value.plan()), tx.now);
         if let Counter::Bucket(bucket) = &mut counter.value {
-            bucket.books.ban = kept;
+            bucket.accounting.ban = kept;
         }
         tx.put_counter(of, counter)?;
         Ok(ResetReply::Done)

@@ -59,7 +59,7 @@ impl Counter {
     }
 
     pub(crate) fn has_lost_plan(&self) -> bool {
-        matches!(self, Counter::Bucket(bucket) if bucket.books.plan_state == PlanState::Withdrawn)
+        matches!(self, Counter::Bucket(bucket) if bucket.accounting.plan_state == PlanState::Withdrawn)
     }
 
     /// Returns the epoch for a cost that is taken now. A later refund or settlement uses it to find the count that was

@@ -107,7 +107,7 @@ impl LeaderBuckets {
         let bucket = match stored.filter(|bucket| bucket.created_revision == chain.created_revision) {
             // A row from the future was written by a newer leader, so this node must no longer answer.
             Some(bucket) if bucket.as_of > self.now => return None,
-            Some(bucket) if bucket.plan() != plan || bucket.books.plan_state != PlanState::InUse => return None,
+            Some(bucket) if bucket.plan() != plan || bucket.accounting.plan_state != PlanState::InUse => return None,
             Some(mut bucket) => {
                 bucket.catch_up(chain, &item.key, &self.succession, self.now);
                 bucket

@@ -241,7 +241,7 @@ impl LeaderBuckets {
             let (policy, key) = keys::parse_bucket(row).expect("only rows of buckets come in");
             cached.sent = cached.unlogged;
             let held = if faults::active(Fault::LogIgnoresHolds) { 0 } else { cached.bucket.held };
-            let (fill, plan) = (cached.bucket.fill.clone(), cached.bucket.books.plan.clone());
+            let (fill, plan) = (cached.bucket.fill.clone(), cached.bucket.accounting.plan.clone());
             Some(LeaderFill { policy: policy.to_owned(), key: key.to_owned(), fill, held, plan })
         };
         self.in_flight.iter().filter_map(fill).collect()

@@ -22,7 +22,7 @@ impl LimitsTx<'_> {
     pub(super) fn ban_indexed_until(&self, row: &Bytes) -> Result<Option<ShardTime>, RowsError> {
         let (policy, key) = keys::parse_counter(row).ok_or_else(|| corrupt(Table::State, row, "not a ban's key"))?;
         let bucket: Option<Bucket> = read(self.rows, &keys::bucket(policy, key))?;
-        Ok(bucket.and_then(|bucket| bucket.books.ban).map(|ban| self.index_due(ban)))
+        Ok(bucket.and_then(|bucket| bucket.accounting.ban).map(|ban| self.index_due(ban)))
     }
 
     /// Returns when expiry should check a ban's index row: at the ban's end, but within a day, because it may have been

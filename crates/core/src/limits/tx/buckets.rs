@@ -38,8 +38,9 @@ impl LimitsView<'_> {
         let exists = stored.is_some();
         let mut value = match stored.filter(|bucket| bucket.created_revision == of.chain.created_revision) {
             Some(mut bucket) => {
-                if bucket.books.plan_state == PlanState::Unknown {
-                    (bucket.books.plan, bucket.books.plan_state) = (plan.map(str::to_owned), PlanState::InUse);
+                if bucket.accounting.plan_state == PlanState::Unknown {
+                    (bucket.accounting.plan, bucket.accounting.plan_state) =
+                        (plan.map(str::to_owned), PlanState::InUse);
                 }
                 bucket.catch_up(&of.chain, of.key, self.succession, self.now);
                 bucket

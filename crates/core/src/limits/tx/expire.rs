@@ -48,7 +48,7 @@ impl LimitsTx<'_> {
                 Ok(Counter::Quota(quota).kept_until(self.now).max(last_epoch))
             }
             (Some(Kind::Quota), _) => {
-                let books = quota.map(|quota| quota.books).unwrap_or_default();
+                let books = quota.map(|quota| quota.accounting).unwrap_or_default();
                 if books.has_credits() {
                     return Ok(Some(self.now.plus_us(BUCKET_RECHECK_US)));
                 }
@@ -71,7 +71,7 @@ impl LimitsTx<'_> {
             return Ok(None);
         };
         // The key's plan is not known yet. Under its real plan the bucket may not be full, so keep the row.
-        if bucket.books.plan_state == PlanState::Unknown && bucket.as_of.plus_us(BUCKET_RECHECK_US) > self.now {
+        if bucket.accounting.plan_state == PlanState::Unknown && bucket.as_of.plus_us(BUCKET_RECHECK_US) > self.now {
             return Ok(Some(bucket.as_of.plus_us(BUCKET_RECHECK_US)));
         }
         let written_at = bucket.as_of;

@@ -52,7 +52,9 @@ impl LimitsTx<'_> {
         let after = read::<Option<Bytes>>(self.rows, &keys::BAN_BACKFILL)?.flatten();
         let found = self.rows.scan(Table::State, &Kind::Bucket.prefix(), after.as_deref(), BACKFILL_ROWS)?;
         for (row, value) in &found {
-            if let Some(((policy, key), ban)) = keys::parse_bucket(row).zip(decode::<Bucket>(row, value)?.books.ban) {
+            if let Some(((policy, key), ban)) =
+                keys::parse_bucket(row).zip(decode::<Bucket>(row, value)?.accounting.ban)
+            {
                 self.index_ban(policy, key, ban)?;
             }
         }

@@ -66,15 +66,15 @@ impl LimitsTx<'_> {
         let (keep_periods, now, mut has_changed) = (of.spec().keep_periods(), self.now, false);
         let is_final = |tally: &PeriodTally| tally.is_final(now);
         quota.trim_journal();
-        if keep_periods == 0 && !quota.books.tallies.is_empty() {
+        if keep_periods == 0 && !quota.accounting.tallies.is_empty() {
             self.update_losses((of.policy, &of.chain), |losses| {
-                for tally in &quota.books.tallies {
+                for tally in &quota.accounting.tallies {
                     if is_final(tally) { &mut losses.lost } else { &mut losses.unlisted }.add(tally.last_day);
                 }
             })?;
         }
         let (mut earlier_end_ms, shortest_ms) = (0, quota.shortest_period_ms());
-        for tally in &mut quota.books.tallies {
+        for tally in &mut quota.accounting.tallies {
             if keep_periods > 0 && tally.filed.is_none() && !self.view().has_inexact_billing()? {
                 tally.begin_after(earlier_end_ms.max(self.last_final_end_ms(of)?), date_ms, shortest_ms);
             }
@@ -92,7 +92,7 @@ impl LimitsTx<'_> {
                 self.state.notices.push(date.notice(date_ms, of, LimitEvent::PeriodClosed(count, policy_id)));
             }
         }
-        quota.books.tallies.retain(|tally| !is_final(tally));
+        quota.accounting.tallies.retain(|tally| !is_final(tally));
         Ok(has_changed)
     }
 
@@ -222,7 +222,7 @@ impl LimitsTx<'_> {
             // An open period's row is moved or closed through its tally. That may have happened already, with another
             // period of the same key.
             None => {
-                let tallies = self.refresh_quota(&of)?.map_or_else(Vec::new, |quota| quota.books.tallies);
+                let tallies = self.refresh_quota(&of)?.map_or_else(Vec::new, |quota| quota.accounting.tallies);
                 let is_open = tallies.iter().any(|tally| tally.first_epoch == epoch);
                 if !is_open && !self.has_row(&keys::period_of_key(policy, created_revision, key, epoch))? {
                     self.rows.delete(Table::State, row.clone());

@@ -16,7 +16,7 @@ pub(crate) struct Ban {
 impl Bucket {
     /// Returns the remaining microseconds of the key's ban, or `None` if it isn't banned.
     pub(crate) fn ban_left_us(&self) -> Option<u64> {
-        self.books.ban.map(|ban| ban.until.since_us(self.as_of))
+        self.accounting.ban.map(|ban| ban.until.since_us(self.as_of))
     }
 
     /// Returns whether `cost` is denied purely because of what the key has spent, which is the only kind of denial that

@@ -63,7 +63,7 @@ impl Bucket {
     /// Returns how many tokens would come back if all undecided multi-shard checks were aborted, counting only the
     /// estimates that the older storage format 3 has charged for them in advance.
     pub(super) fn listed_in_holds(&self) -> u64 {
-        self.books.listed.in_holds().saturating_sub(self.fill.debt(self.as_of, 0))
+        self.accounting.listed.in_holds().saturating_sub(self.fill.debt(self.as_of, 0))
     }
 
     pub(super) fn granted(&self) -> u64 {

@@ -70,7 +70,7 @@ pub struct Bucket {
     #[serde(default)]
     pub(crate) advance: Option<RowAdvance>,
     #[serde(default, skip_serializing_if = "codec::is_default")]
-    pub(crate) books: BucketAccounting,
+    pub(crate) accounting: BucketAccounting,
     /// A deduction that has yet to be made, for what a previous format 2 leader may have admitted from this row without
     /// logging it.
     #[serde(skip)]
@@ -204,7 +204,7 @@ impl Bucket {
             created_revision: chain.created_revision,
             revision: chain.revision(),
             as_of: paying.map_or(now, since).min(now),
-            books: BucketAccounting { plan: plan.map(str::to_owned), ..BucketAccounting::default() },
+            accounting: BucketAccounting { plan: plan.map(str::to_owned), ..BucketAccounting::default() },
             ..Bucket::default()
         };
         bucket.elapse(counted, chain, succession, now);
@@ -286,14 +286,14 @@ impl Bucket {
             }
         }
         self.elapse_between_debits(allowance, until);
-        self.books.listed.expire(until);
+        self.accounting.listed.expire(until);
         let is_forgotten = faults::active(Fault::ForgetBan)
             && allowance.effective_limit().is_some_and(|it| self.full_after_us(&it) == 0);
-        self.books.ban.take_if(|ban| ban.until <= self.as_of || is_forgotten);
+        self.accounting.ban.take_if(|ban| ban.until <= self.as_of || is_forgotten);
     }
 
     pub(crate) fn plan(&self) -> Option<&str> {
-        self.books.plan.as_deref()
+        self.accounting.plan.as_deref()
     }
 
     /// Moves the bucket to another plan. `without_row` is the state that an unused key has under that plan.
@@ -309,7 +309,7 @@ impl Bucket {
     ) {
         let (from, to) = (of.effective_limit(self.plan()), of.effective_limit(without_row.plan()));
         let is_alike = of.counter_rule(self.plan()) == of.counter_rule(without_row.plan());
-        (self.books.plan, self.books.plan_state) = (without_row.books.plan.clone(), PlanState::InUse);
+        (self.accounting.plan, self.accounting.plan_state) = (without_row.accounting.plan.clone(), PlanState::InUse);
         let held = std::mem::take(&mut self.held);
         self.charge(&from, held);
         if is_alike {
@@ -318,7 +318,8 @@ impl Bucket {
         // A crashed leader may have admitted unlogged tokens under either plan, so the key pays the deduction of both.
         // What it has paid is recorded, so that switching back and forth doesn't charge it again.
         let debit = succession.debits_after(ShardTime::ZERO).last().copied().filter(|_| !format.has_inexact_debits());
-        let before = self.books.paid_at_switches.filter(|(due, _)| Some(*due) == debit).map_or(0, |(_, tokens)| tokens);
+        let before =
+            self.accounting.paid_at_switches.filter(|(due, _)| Some(*due) == debit).map_or(0, |(_, tokens)| tokens);
         let pending_debits = self.pending_debits.map_or(0, |pending_debits| pending_debits.tokens);
         let mut paid = self.take_up_to(&from, pending_debits.saturating_sub(before));
         if faults::active(Fault::SwitchRefills) {
@@ -327,7 +328,7 @@ impl Bucket {
         self.convert_by_old_rules(&of.chain, &to);
         self.fill.switch_plan(&to, self.as_of, self.outstanding());
         paid += self.take_up_to(&to, without_row.deficit(&to).saturating_sub(before));
-        self.books.paid_at_switches =
+        self.accounting.paid_at_switches =
             debit.map(|due| (due, before.saturating_add(paid))).filter(|(_, tokens)| *tokens > 0);
         self.elapse(EffectiveRule::Limit(to), &of.chain, succession, self.as_of);
     }
@@ -368,17 +369,17 @@ impl Bucket {
     /// that a refill can reach, and count as spent once they expire.
     fn refill(&mut self, allowance: EffectiveRule, until: ShardTime) {
         loop {
-            let ends = [self.first_grant_end(), self.books.ledger.first_expiry()];
+            let ends = [self.first_grant_end(), self.accounting.ledger.first_expiry()];
             let next = ends.into_iter().flatten().fold(until, ShardTime::min).max(self.as_of);
             if let EffectiveRule::Limit(effective_limit) = allowance {
                 self.fill.refill(&effective_limit, (self.as_of, next), self.outstanding());
             }
             self.as_of = next;
             self.expire_grants();
-            if !self.books.ledger.is_empty() {
-                let before = self.books.ledger.total();
-                self.books.ledger.expire(next);
-                self.fill.spend_reserved(next, next, before - self.books.ledger.total());
+            if !self.accounting.ledger.is_empty() {
+                let before = self.accounting.ledger.total();
+                self.accounting.ledger.expire(next);
+                self.fill.spend_reserved(next, next, before - self.accounting.ledger.total());
             }
             if next >= until {
                 return;
@@ -388,12 +389,12 @@ impl Bucket {
 
     /// Returns the total of the tokens that the row reserves for leases and undecided checks.
     fn outstanding(&self) -> u64 {
-        self.granted().saturating_add(self.books.ledger.total())
+        self.granted().saturating_add(self.accounting.ledger.total())
     }
 
     /// Returns whether the row has no reserved tokens, and no pending deduction for a format 2 leader.
     fn is_settled(&self) -> bool {
-        self.grants.is_empty() && self.books.ledger.total() == 0 && self.row_debit.is_none()
+        self.grants.is_empty() && self.accounting.ledger.total() == 0 && self.row_debit.is_none()
     }
 
     /// Returns the tokens that no check may take, because a previous leader may have admitted them without logging.
@@ -419,7 +420,7 @@ impl Bucket {
 
     pub(crate) fn verdict(&self, effective_limit: &EffectiveLimit, cost: u64) -> CheckVerdict {
         match cost {
-            _ if self.books.ban.is_some() => CheckVerdict::Denied,
+            _ if self.accounting.ban.is_some() => CheckVerdict::Denied,
             _ if cost <= self.left(effective_limit) => CheckVerdict::Fits,
             _ if cost <= effective_limit.burst() && self.fits_without_holds(effective_limit, cost) => {
                 CheckVerdict::AwaitsHolds
@@ -431,7 +432,7 @@ impl Bucket {
     /// Returns whether `cost` would fit if all undecided multi-shard checks released their reservations.
     fn fits_without_holds(&self, effective_limit: &EffectiveLimit, cost: u64) -> bool {
         let cost = cost.saturating_sub(self.listed_in_holds());
-        let held = self.granted().saturating_add(self.books.ledger.in_holds()).min(self.outstanding());
+        let held = self.granted().saturating_add(self.accounting.ledger.in_holds()).min(self.outstanding());
         if self.grants.is_empty() && held == 0 {
             return cost <= self.left_with_held(effective_limit);
         }
@@ -443,7 +444,7 @@ impl Bucket {
     /// Returns the list of reservations that `claim` belongs in, or `None` if the key was reset or its row expired
     /// after the claim was made.
     pub(super) fn ledger_for(&mut self, claim: &Claim) -> Option<&mut Ledger> {
-        let BucketAccounting { listed, ledger, claims_since, .. } = &mut self.books;
+        let BucketAccounting { listed, ledger, claims_since, .. } = &mut self.accounting;
         let is_of_row = claim.is_listed || claims_since.is_some_and(|since| since <= claim.taken_at);
         (claim.epoch == self.epoch && is_of_row).then_some(if claim.is_listed { listed } else { ledger })
     }
@@ -453,7 +454,7 @@ impl Bucket {
         if claim.is_listed {
             return self.take(effective_limit, claim.tokens());
         }
-        self.books.claims_since.get_or_insert(self.as_of);
+        self.accounting.claims_since.get_or_insert(self.as_of);
         self.fill.reserve(effective_limit, self.as_of, claim.tokens());
     }
 
@@ -475,7 +476,9 @@ impl Bucket {
             // The reservation has expired and has counted as spent since. Refund only the unused tokens that the refill
             // hasn't replaced yet.
             let refilled = match effective_limit.algorithm() {
-                Algorithm::TokenBucket => self.books.claim_refill(effective_limit, claim.ends_at..self.as_of, unused),
+                Algorithm::TokenBucket => {
+                    self.accounting.claim_refill(effective_limit, claim.ends_at..self.as_of, unused)
+                }
                 Algorithm::SlidingWindow => 0,
             };
             self.refund(claim.epoch, claim.ends_at, unused.saturating_sub(refilled));
@@ -509,9 +512,9 @@ impl Bucket {
     /// checks have reserved as grants in formats 2 and 3.
     pub(crate) fn reset(&mut self, effective_limit: EffectiveLimit) {
         self.epoch = self.epoch.saturating_add(1);
-        self.books = BucketAccounting {
-            plan: self.books.plan.take(),
-            plan_state: self.books.plan_state,
+        self.accounting = BucketAccounting {
+            plan: self.accounting.plan.take(),
+            plan_state: self.accounting.plan_state,
             ..BucketAccounting::default()
         };
         self.refill_except_grants(&effective_limit);
@@ -522,7 +525,7 @@ impl Bucket {
     pub(crate) fn is_full(&self, allowance: EffectiveRule) -> bool {
         let is_at_capacity =
             || allowance.effective_limit().map_or(self.fill == Fill::Full, |it| self.full_after_us(&it) == 0);
-        let BucketAccounting { listed, ledger, ban, .. } = &self.books;
+        let BucketAccounting { listed, ledger, ban, .. } = &self.accounting;
         self.is_settled() && listed.is_empty() && ledger.is_empty() && ban.is_none() && is_at_capacity()
     }
 }

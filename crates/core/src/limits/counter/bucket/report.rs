@@ -32,7 +32,7 @@ impl Bucket {
 
     fn wait_without_owed_us(&self, effective_limit: &EffectiveLimit, tokens: u64) -> Option<u64> {
         let reserved = self.outstanding();
-        let leased = self.books.ledger.reserved.total();
+        let leased = self.accounting.ledger.reserved.total();
         // Leases usually last a while, so assume that they stay reserved, if the tokens can fit beside them. Otherwise
         // assume that all reservations are spent now.
         if leased > 0 && tokens.saturating_add(reserved) <= effective_limit.burst() {
@@ -48,7 +48,7 @@ impl Bucket {
     /// Returns the `Retry-After` of a denied check, in microseconds. If the cost can only fit after open leases are
     /// settled, which may happen at any time, it is at least a second.
     fn retry_after_us(&self, effective_limit: &EffectiveLimit, cost: u64) -> Option<u64> {
-        let needs_settlement = cost.saturating_add(self.books.ledger.reserved.total()) > effective_limit.burst();
+        let needs_settlement = cost.saturating_add(self.accounting.ledger.reserved.total()) > effective_limit.burst();
         self.wait_us(effective_limit, cost).map(|us| if needs_settlement { us.max(RESERVATION_RETRY_US) } else { us })
     }
 
@@ -87,14 +87,14 @@ impl Bucket {
     }
 
     fn usage(&self, effective_limit: &EffectiveLimit, remaining: u64, denied: Option<u64>) -> Option<Box<Usage>> {
-        let (debt, reserved) = (self.fill.debt(self.as_of, self.outstanding()), self.books.leased());
-        if self.books.is_plain() && debt == 0 {
+        let (debt, reserved) = (self.fill.debt(self.as_of, self.outstanding()), self.accounting.leased());
+        if self.accounting.is_plain() && debt == 0 {
             return None;
         }
         let used = (effective_limit.burst() - remaining).saturating_add(debt).saturating_sub(reserved);
-        let is_denied_by_reservations =
-            self.books.ban.is_none() && denied.is_some_and(|cost| used.saturating_add(cost) <= effective_limit.burst());
-        let plan = self.books.plan.clone();
+        let is_denied_by_reservations = self.accounting.ban.is_none()
+            && denied.is_some_and(|cost| used.saturating_add(cost) <= effective_limit.burst());
+        let plan = self.accounting.plan.clone();
         Some(Box::new(Usage { plan, used, reserved, debt, is_denied_by_reservations, ..Usage::default() }))
     }
 }

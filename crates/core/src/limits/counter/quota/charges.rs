@@ -31,7 +31,7 @@ impl Quota {
 
     /// Returns how many units of the current count were paid by the sources that `is_selected` accepts.
     pub(super) fn paid_by(&self, is_selected: fn(PaymentSource) -> bool) -> u64 {
-        self.books.tallies.last().filter(|it| !it.has_ended).map_or(0, |it| it.sources.sum(is_selected))
+        self.accounting.tallies.last().filter(|it| !it.has_ended).map_or(0, |it| it.sources.sum(is_selected))
     }
 
     /// Returns whether `cost` would fit if `coming_back` units were given back first.
@@ -59,12 +59,12 @@ impl Quota {
 
     /// Returns the key's balance of unexpired credits.
     pub(crate) fn credits(&self) -> u64 {
-        self.books.credits.balance(self.read.date_ms)
+        self.accounting.credits.balance(self.read.date_ms)
     }
 
     /// Returns the key's unexpired credits, as pairs of an expiry date and a number of units.
     pub(crate) fn credits_by_expiry(&self) -> &[(u64, u64)] {
-        self.books.credits.valid(self.read.date_ms)
+        self.accounting.credits.valid(self.read.date_ms)
     }
 
     /// Charges a cost even if it doesn't fit. The part that no source can pay becomes a debt.
@@ -96,7 +96,7 @@ impl Quota {
 
     /// Adds prepaid credits, which first pay off any debt.
     pub(crate) fn add_credits(&mut self, limit: u64, units: u64, expires_ms: u64) -> Result<(), CreditsRefusal> {
-        let (credits, date_ms) = (&self.books.credits, self.read.date_ms);
+        let (credits, date_ms) = (&self.accounting.credits, self.read.date_ms);
         match () {
             () if expires_ms <= date_ms => Err(CreditsRefusal::Expired),
             () if credits.balance(date_ms).saturating_add(units) > BURST_MAX => Err(CreditsRefusal::TooMany),
@@ -133,7 +133,7 @@ impl Quota {
             plan: BilledPlan { name: self.plan.clone(), limit },
         };
         if !self.lacks_journal() {
-            step.epoch = self.books.prepaid.journal.shared_epoch(&step).unwrap_or(self.next_epoch());
+            step.epoch = self.accounting.prepaid.journal.shared_epoch(&step).unwrap_or(self.next_epoch());
         }
         step
     }
@@ -143,17 +143,17 @@ impl Quota {
             return self.record_step_without_journal(step);
         }
         // A period without a tally is final as soon as it ends, so fix its payments now.
-        if matches!(step.change, BalanceChange::Renewal { .. }) && self.books.current_tally().is_none() {
-            self.books.prepaid.journal.fix_period(step.epoch);
+        if matches!(step.change, BalanceChange::Renewal { .. }) && self.accounting.current_tally().is_none() {
+            self.accounting.prepaid.journal.fix_period(step.epoch);
         }
         let (before, epoch, now) = (self.balance(), step.epoch, self.read.now);
         let step = self.apply_step(step);
-        let was_empty = self.books.prepaid.journal.is_empty();
-        self.books.prepaid.journal.push(before, step);
+        let was_empty = self.accounting.prepaid.journal.is_empty();
+        self.accounting.prepaid.journal.push(before, step);
         // Reservations that are older than the journal change the balance before its first step, so keep the steps
         // while those are open.
-        for tally in self.books.tallies.iter().filter(|_| was_empty) {
-            self.books.prepaid.journal.keep_until(epoch, now.plus_us(tally.may_change_for_us(now)));
+        for tally in self.accounting.tallies.iter().filter(|_| was_empty) {
+            self.accounting.prepaid.journal.keep_until(epoch, now.plus_us(tally.may_change_for_us(now)));
         }
     }
 
@@ -163,7 +163,7 @@ impl Quota {
         if step.change.starts_new_count() {
             self.ledger = Ledger::default();
         }
-        match (self.books.current_tally(), &step.change) {
+        match (self.accounting.current_tally(), &step.change) {
             (Some(tally), BalanceChange::Renewal { .. }) => tally.has_ended = true,
             (Some(tally), _) => tally.epoch = step.epoch,
             (None, _) => {}
@@ -173,14 +173,14 @@ impl Quota {
     }
 
     pub(super) fn balance(&self) -> QuotaBalance {
-        let present = self.books.tallies.last().filter(|tally| !tally.has_ended);
+        let present = self.accounting.tallies.last().filter(|tally| !tally.has_ended);
         QuotaBalance {
             epoch: self.epoch,
             limit: self.read.limit,
             taken: self.taken,
             debt: self.debt,
             carried: self.history.as_ref().map(|history| history.carried.clone()).unwrap_or_default(),
-            credits: self.books.credits.clone(),
+            credits: self.accounting.credits.clone(),
             sources: present.map_or_else(|| PaymentSources::from_debt(self.taken), |tally| tally.sources.clone()),
             before_reset: present.map(|tally| tally.before_reset.clone()).unwrap_or_default(),
             billed_plan: present.map(PeriodTally::billed_plan),
@@ -189,11 +189,11 @@ impl Quota {
 
     pub(super) fn set_balance(&mut self, balance: QuotaBalance) {
         let QuotaBalance { epoch, taken, debt, carried, credits, sources, before_reset, billed_plan, .. } = balance;
-        (self.epoch, self.taken, self.debt, self.books.credits) = (epoch, taken, debt, credits);
+        (self.epoch, self.taken, self.debt, self.accounting.credits) = (epoch, taken, debt, credits);
         if let Some(history) = &mut self.history {
             history.carried = carried;
         }
-        if let Some(tally) = self.books.current_tally() {
+        if let Some(tally) = self.accounting.current_tally() {
             (tally.sources, tally.before_reset) = (sources, before_reset);
             tally.bill_under(billed_plan);
         }
@@ -211,13 +211,14 @@ impl Quota {
             return 0;
         }
         let (counted, mut start) = (self.total_charged(), self.starting_balance());
-        let tally = if epoch >= self.epoch { self.books.current_tally() } else { self.books.tally_for_epoch(epoch) };
+        let tally =
+            if epoch >= self.epoch { self.accounting.current_tally() } else { self.accounting.tally_for_epoch(epoch) };
         tally.into_iter().for_each(|tally| tally.count.charged = tally.count.charged.saturating_sub(cost));
-        if epoch < self.next_epoch() && self.books.prepaid.journal.has_forgotten(epoch) {
+        if epoch < self.next_epoch() && self.accounting.prepaid.journal.has_forgotten(epoch) {
             self.give_back_before_journal(&mut start, (epoch, taken_at), cost);
         } else {
             let free =
-                start.remove_units(self.books.prepaid.journal.lower_cost(epoch, cost), PaymentSources::pop_latest);
+                start.remove_units(self.accounting.prepaid.journal.lower_cost(epoch, cost), PaymentSources::pop_latest);
             start.credits.restore(self.unrevoked_credits(&free, taken_at));
         }
         self.replay(start);
@@ -228,33 +229,33 @@ impl Quota {
     /// format 3, which has no tallies.
     pub(super) fn ensure_tally(&mut self, limit: u64) -> Option<&mut PeriodTally> {
         let (unit, anchor) = self.read.calendar.filter(|_| self.history.is_some())?;
-        if self.books.current_tally().is_none() {
+        if self.accounting.current_tally().is_none() {
             // After the policy's time zone has moved west, the start of the current period may still be in the future.
             let start_ms = self.period.start_ms.min(self.read.date_ms - self.read.date_ms % 1_000);
             let bounds = (unit, Period { start_ms, ..self.period }, unit.last_day(anchor, self.period.number));
             let mut tally = PeriodTally::new(self.epoch, bounds, self.taken);
             tally.count.carried_debt = if self.read.has_inexact_billing() { 0 } else { self.taken };
             (tally.count.plan, tally.count.limit) = (self.plan.clone(), limit);
-            self.books.tallies.push(tally);
+            self.accounting.tallies.push(tally);
         }
-        self.books.current_tally()
+        self.accounting.current_tally()
     }
 
     /// Keeps the period of `epoch` from becoming final for as long as a check that is admitted now can be refunded.
     pub(crate) fn keep_open_for_refund(&mut self, epoch: u64, now: ShardTime) {
         let until = now.plus_us(ADMITTED_ID_US);
-        self.books.tally_for_epoch(epoch).into_iter().for_each(|tally| tally.stay_open_until(until));
-        self.books.prepaid.journal.keep_until(epoch, until);
+        self.accounting.tally_for_epoch(epoch).into_iter().for_each(|tally| tally.stay_open_until(until));
+        self.accounting.prepaid.journal.keep_until(epoch, until);
     }
 
     /// Keeps the period of a claim from becoming final until [`Quota::end_claim`], or until the claim can no longer be
     /// settled.
     pub(crate) fn keep_open_for_claim(&mut self, claim: &Claim) {
-        self.books.tally_for_epoch(claim.epoch).into_iter().for_each(|tally| tally.keep_open_for_claim(claim));
-        self.books.prepaid.journal.keep_until(claim.epoch, settlement_deadline(claim));
+        self.accounting.tally_for_epoch(claim.epoch).into_iter().for_each(|tally| tally.keep_open_for_claim(claim));
+        self.accounting.prepaid.journal.keep_until(claim.epoch, settlement_deadline(claim));
     }
 
     pub(crate) fn end_claim(&mut self, claim: &Claim) {
-        self.books.tally_for_epoch(claim.epoch).into_iter().for_each(|tally| tally.end_claim(claim));
+        self.accounting.tally_for_epoch(claim.epoch).into_iter().for_each(|tally| tally.end_claim(claim));
     }
 }

@@ -154,7 +154,7 @@ impl Quota {
         free: &PaymentSources,
         taken_at: ShardTime,
     ) -> std::vec::IntoIter<(u64, u64)> {
-        let withheld = &mut self.books.prepaid.withheld;
+        let withheld = &mut self.accounting.prepaid.withheld;
         let left =
             free.credits().map(|(expires_ms, units)| (expires_ms, withheld.withhold(expires_ms, taken_at, units)));
         Vec::from_iter(left.filter(|(_, units)| *units > 0)).into_iter()
@@ -170,11 +170,12 @@ impl Quota {
         let (mut arriving, start_epoch) = (cost, start.epoch);
         if epoch < start.epoch {
             arriving = start.carried.period_containing(epoch).map_or(0, |first| start.carried.lower(first, cost));
-            for tally in self.books.tallies.iter_mut().filter(|it| (epoch + 1..=start.epoch).contains(&it.first_epoch))
+            for tally in
+                self.accounting.tallies.iter_mut().filter(|it| (epoch + 1..=start.epoch).contains(&it.first_epoch))
             {
                 tally.count.carried_debt = tally.count.carried_debt.saturating_sub(arriving);
             }
-            let free = self.books.tally_for_epoch(epoch).map(|tally| {
+            let free = self.accounting.tally_for_epoch(epoch).map(|tally| {
                 if !tally.contains_epoch(start.epoch) {
                     tally.join_counts();
                 }
@@ -189,7 +190,7 @@ impl Quota {
             });
             start.credits.restore(left);
         }
-        let free = start.remove_units(arriving, |sources, units| match self.books.tally_for_epoch(start_epoch) {
+        let free = start.remove_units(arriving, |sources, units| match self.accounting.tally_for_epoch(start_epoch) {
             Some(tally) => tally.runs.0.give_back_late(sources, taken_at, units),
             None => sources.pop_latest(units),
         });
@@ -208,13 +209,13 @@ impl Quota {
                 let (at, expires_ms, spent) = (self.read.now, it.expires_ms, it.units - it.revoked);
                 let valid = self.credits_by_expiry().iter().find(|(own, _)| *own == expires_ms);
                 let spent_of_later = it.later.saturating_sub(valid.map_or(0, |(_, units)| *units));
-                self.books.credits.remove(expires_ms, it.revoked);
-                let WithheldCredits(all) = &mut self.books.prepaid.withheld;
+                self.accounting.credits.remove(expires_ms, it.revoked);
+                let WithheldCredits(all) = &mut self.accounting.prepaid.withheld;
                 all.extend((spent > 0).then_some(Withholding { at, expires_ms, spent_of_later, spent }));
                 all.drain(..all.len().saturating_sub(CREDIT_EXPIRIES_MAX));
             }
             BalanceChange::Reset => {
-                self.books.current_tally().into_iter().for_each(PeriodTally::join_runs);
+                self.accounting.current_tally().into_iter().for_each(PeriodTally::join_runs);
                 self.apply_step(step);
             }
             BalanceChange::Purchase { .. } => _ = self.apply_step(step),
@@ -224,7 +225,7 @@ impl Quota {
 
     fn charge_without_journal(&mut self, limit: u64, cost: u64) {
         if let paid @ 1.. = self.debt(limit).min(self.credits_and_overage_left())
-            && let Some(tally) = self.books.current_tally()
+            && let Some(tally) = self.accounting.current_tally()
         {
             tally.sources.pop(paid, PaymentSource::is_allowance);
             (self.debt, self.taken) = (self.debt(limit) - paid, self.taken - paid);
@@ -240,7 +241,7 @@ impl Quota {
 
     /// Pays units with credits and then with overage. Returns how many are left unpaid.
     fn pay_with_credits_and_overage(&mut self, mut units: u64) -> u64 {
-        while let Some((expires_ms, spent)) = self.books.credits.spend(units, self.read.date_ms) {
+        while let Some((expires_ms, spent)) = self.accounting.credits.spend(units, self.read.date_ms) {
             self.pay(PaymentSource::Credits { expires_ms }, spent);
             units -= spent;
         }
@@ -250,7 +251,7 @@ impl Quota {
     }
 
     fn pay(&mut self, source: PaymentSource, units: u64) {
-        if let Some(tally) = self.books.current_tally().filter(|_| units > 0 && !self.read.has_inexact_billing()) {
+        if let Some(tally) = self.accounting.current_tally().filter(|_| units > 0 && !self.read.has_inexact_billing()) {
             tally.runs.0.start_run_if_cheaper(&tally.sources, source, self.read.now);
         }
         self.count(source, units);
@@ -260,14 +261,14 @@ impl Quota {
         if source.is_allowance() {
             self.taken = self.taken.saturating_add(units);
         }
-        self.books.current_tally().into_iter().for_each(|tally| tally.sources.push(source, units));
+        self.accounting.current_tally().into_iter().for_each(|tally| tally.sources.push(source, units));
     }
 
     /// Removes units that were taken at `taken_at` from the current count, and returns how many it removed. They first
     /// lower the debt.
     pub(super) fn remove_units_without_journal(&mut self, taken_at: ShardTime, units: u64) -> u64 {
         let debt = if self.read.has_inexact_billing() { 0 } else { self.debt(self.read.limit).min(units) };
-        let free = self.books.current_tally().map(|tally| {
+        let free = self.accounting.current_tally().map(|tally| {
             let forgiven = tally.sources.pop(debt, PaymentSource::is_allowance).sum(PaymentSource::is_any);
             (forgiven, tally.runs.0.give_back(&mut tally.sources, taken_at, units - forgiven))
         });
@@ -283,11 +284,11 @@ impl Quota {
     fn restore(&mut self, free: &PaymentSources, taken_at: ShardTime, is_earlier: bool) {
         for (expires_ms, mut units) in self.unrevoked_credits(free, taken_at) {
             let covers = is_earlier && !self.read.has_inexact_billing() && expires_ms > self.read.date_ms;
-            if let Some(tally) = self.books.current_tally().filter(|_| covers) {
+            if let Some(tally) = self.accounting.current_tally().filter(|_| covers) {
                 units -= tally.sources.cover_overage(PaymentSource::Credits { expires_ms }, units);
             }
             if units > 0 {
-                self.books.credits.add(expires_ms, units);
+                self.accounting.credits.add(expires_ms, units);
             }
         }
     }
@@ -296,10 +297,10 @@ impl Quota {
         let is_present = epoch == self.epoch;
         let arriving =
             if is_present { cost } else { self.history.as_mut().map_or(0, |it| it.carried.lower(epoch, cost)) };
-        for PeriodTally { count, .. } in self.books.tallies.iter_mut().filter(|tally| tally.first_epoch > epoch) {
+        for PeriodTally { count, .. } in self.accounting.tallies.iter_mut().filter(|tally| tally.first_epoch > epoch) {
             count.carried_debt = count.carried_debt.saturating_sub(arriving);
         }
-        if let Some(tally) = self.books.tally_for_epoch(epoch) {
+        if let Some(tally) = self.accounting.tally_for_epoch(epoch) {
             tally.count.charged = tally.count.charged.saturating_sub(cost);
             if !is_present {
                 let (sources, runs) = tally.sources_for_epoch(epoch);

@@ -186,36 +186,37 @@ impl Journal {
 impl Quota {
     /// Returns the balance before the first step.
     pub(super) fn starting_balance(&self) -> QuotaBalance {
-        self.books.prepaid.journal.start.as_deref().map_or_else(|| self.balance(), QuotaBalance::clone)
+        self.accounting.prepaid.journal.start.as_deref().map_or_else(|| self.balance(), QuotaBalance::clone)
     }
 
     /// Returns the time that a step's `open_until` must exceed for it to count as open. It is zero while a hold exists,
     /// because a hold has no known end.
     fn open_step_cutoff(&self) -> ShardTime {
-        if self.books.tallies.iter().any(PeriodTally::has_holds) { ShardTime::ZERO } else { self.read.now }
+        if self.accounting.tallies.iter().any(PeriodTally::has_holds) { ShardTime::ZERO } else { self.read.now }
     }
 
     /// Returns whether a replay may uncover a debt: an estimate may still be lowered, and the key has had a debt since
     /// the first step. Lower costs can leave more of that debt, because a cost beyond a larger limit replaces the debt
     /// under a smaller one.
     pub(super) fn may_reveal_debt(&self) -> bool {
-        let (journal, settled_until) = (&self.books.prepaid.journal, self.open_step_cutoff());
+        let (journal, settled_until) = (&self.accounting.prepaid.journal, self.open_step_cutoff());
         journal.steps.iter().any(|step| step.open_until > settled_until)
             && (journal.start.as_ref().is_some_and(|start| start.debt > 0) || journal.first_debt(0).is_some())
     }
 
     /// Replays all steps from `balance`, and stores the result in the current count and the tallies.
     pub(super) fn replay(&mut self, mut balance: QuotaBalance) {
-        let mut journal = std::mem::take(&mut self.books.prepaid.journal);
+        let mut journal = std::mem::take(&mut self.accounting.prepaid.journal);
         journal.start.iter_mut().for_each(|start| (**start).clone_from(&balance));
         for step in &mut journal.steps {
             let (before, is_renewal) = (step.change.clone(), matches!(step.change, BalanceChange::Renewal { .. }));
-            if let Some(ended) = self.books.tally_for_epoch(balance.epoch).filter(|_| is_renewal) {
+            if let Some(ended) = self.accounting.tally_for_epoch(balance.epoch).filter(|_| is_renewal) {
                 (ended.sources, ended.before_reset) = (balance.sources.clone(), balance.before_reset.clone());
                 ended.bill_under(balance.billed_plan.clone());
             }
             balance.apply_step(step);
-            if let Some(PeriodTally { count, .. }) = self.books.tally_for_epoch(step.epoch).filter(|_| is_renewal) {
+            if let Some(PeriodTally { count, .. }) = self.accounting.tally_for_epoch(step.epoch).filter(|_| is_renewal)
+            {
                 count.carried_debt = balance.taken;
             }
             if let BalanceChange::Revocation(revocation) = &step.change
@@ -224,7 +225,7 @@ impl Quota {
                 self.read.revised.push((**revocation).clone());
             }
         }
-        self.books.prepaid.journal = journal;
+        self.accounting.prepaid.journal = journal;
         self.ensure_tally_if_paid(&balance);
         self.set_balance(balance);
     }
@@ -235,7 +236,7 @@ impl Quota {
             sources.sum(is_selected).saturating_add(before_reset.sum(is_selected))
         };
         let (epoch, limit) = (self.last_epoch(), self.read.limit);
-        if self.books.current_tally().is_none()
+        if self.accounting.current_tally().is_none()
             && sum(|source| !source.is_allowance()) > 0
             && let Some(tally) = self.ensure_tally(limit)
         {
@@ -247,7 +248,7 @@ impl Quota {
     /// is about to remove.
     pub(crate) fn trim_journal(&mut self) {
         let settled_until = self.open_step_cutoff();
-        let (now, tallies, journal) = (self.read.now, &self.books.tallies, &mut self.books.prepaid.journal);
+        let (now, tallies, journal) = (self.read.now, &self.accounting.tallies, &mut self.accounting.prepaid.journal);
         let may_change = tallies.iter().any(|tally| tally.may_change_for_us(now) > 0);
         let is_needed = |step: &JournalStep| match &step.change {
             // Keep the revocation of a partly spent purchase until the count ends, because the spent part can be given

@@ -102,7 +102,7 @@ pub(crate) struct Quota {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     history: Option<QuotaHistory>,
     #[serde(default, skip_serializing_if = "codec::is_default")]
-    pub(crate) books: QuotaAccounting,
+    pub(crate) accounting: QuotaAccounting,
     #[serde(skip)]
     read: QuotaReadContext,
 }
@@ -221,7 +221,7 @@ impl Quota {
         self.read.limit = of.effective_limit(self.plan.as_deref()).limit();
         self.read.overage_cap = self.history.as_ref().map_or(0, |_| of.spec().overage(of.key, self.plan.as_deref()));
         if !self.lacks_journal() {
-            self.books.prepaid.journal.idle_overage = self.overage_in_unread_periods(of);
+            self.accounting.prepaid.journal.idle_overage = self.overage_in_unread_periods(of);
         }
     }
 
@@ -245,7 +245,7 @@ impl Quota {
 
     /// Returns the epoch of the latest step.
     pub(crate) fn last_epoch(&self) -> u64 {
-        self.epoch.max(self.books.prepaid.journal.last_epoch)
+        self.epoch.max(self.accounting.prepaid.journal.last_epoch)
     }
 
     fn next_epoch(&self) -> u64 {
@@ -281,11 +281,12 @@ impl Quota {
     pub(crate) fn needed_for_us(&self) -> Option<u64> {
         // The period closer handles kept periods in batches. Checking every row at its period's end would close them
         // all at once.
-        if self.books.has_credits() || self.books.tallies.iter().any(|tally| tally.filed.is_some()) {
+        if self.accounting.has_credits() || self.accounting.tallies.iter().any(|tally| tally.filed.is_some()) {
             return Some(BUCKET_RECHECK_US);
         }
         let most_us = if self.history.is_some() { BUCKET_RECHECK_US } else { u64::MAX };
-        (self.taken > 0 || self.told != 0 || !self.books.tallies.is_empty()).then(|| self.until_end_us().min(most_us))
+        (self.taken > 0 || self.told != 0 || !self.accounting.tallies.is_empty())
+            .then(|| self.until_end_us().min(most_us))
     }
 
     fn until_end_us(&self) -> u64 {

@@ -30,14 +30,14 @@ impl Quota {
     pub(crate) fn catch_up(&mut self, schedule: PeriodContext<'_>, has_new_anchor: bool) -> Result<(), RowsError> {
         let PeriodContext { calendar, rows, now, .. } = schedule;
         self.ledger.expire(now);
-        self.books.tallies.iter_mut().for_each(|tally| tally.expire(now));
+        self.accounting.tallies.iter_mut().for_each(|tally| tally.expire(now));
         let format = Format::of(rows)?;
         let lacks_journals = format5::lacks_journals(format);
         self.read = QuotaReadContext { now, lacks_journals, ..QuotaReadContext::default() };
         let Some(date) = ShardDate::of(rows)? else { return Ok(()) };
         let date_ms = date.now_ms(now);
         self.read.date_ms = date_ms;
-        self.books.credits.forget_expired(date_ms);
+        self.accounting.credits.forget_expired(date_ms);
         let zone = || read::<ZoneOffsets>(rows, &keys::zone(&calendar.time_zone));
         let set_back = date.set_back.unwrap_or_default();
         if self.history.is_none() && !self.catch_up_format3_row(schedule, date_ms, set_back, zone)? {
@@ -64,7 +64,7 @@ impl Quota {
             ..QuotaReadContext::default()
         };
         self.load_limits(schedule.of);
-        self.books.prepaid.withheld.expire(now);
+        self.accounting.prepaid.withheld.expire(now);
         self.track_unrecorded_credits();
         if self.read.overage_pays_debts() {
             self.read.has_lagged |= self.pay_debt(self.read.limit);
@@ -93,7 +93,7 @@ impl Quota {
         }
         // The policy chain doesn't store earlier overage caps. The row stores its own, and is revisited after each edit
         // that may change it.
-        let (mut reached_s, overage) = (None, self.books.prepaid.journal.idle_overage);
+        let (mut reached_s, overage) = (None, self.accounting.prepaid.journal.idle_overage);
         for (at, edit) in edits.iter().enumerate() {
             let local_s = if edit.revision <= set_back.revision { edit.local_s.min(back_to_s) } else { edit.local_s };
             let local_s = *reached_s.insert(reached_s.map_or(local_s, |before: i64| before.max(local_s)));
@@ -162,7 +162,7 @@ impl Quota {
     /// Updates the end of the current tally to that of its period in this calendar. If an edit has moved the end into
     /// the past, the period ends at the edit.
     fn update_tally_bounds(&mut self, unit: PeriodUnit, zone: &ZoneOffsets, anchor: Option<PeriodAnchor>) {
-        if let Some(tally) = self.books.current_tally() {
+        if let Some(tally) = self.accounting.current_tally() {
             let number = unit.bounded(anchor, self.period.number);
             let mut period = unit.period_by_number(zone, anchor, number);
             period.end_ms = period.end_ms.max(self.read.edited_ms);
@@ -175,7 +175,7 @@ impl Quota {
     pub(super) fn begin_period(&mut self, number: i64, (limit, overage_cap): (u64, u64), now: ShardTime) {
         let Ok(passed @ 1..) = u64::try_from(number.saturating_sub(self.period.number)) else { return };
         self.history.iter_mut().for_each(|history| history.told_under.clear());
-        self.books.prepaid.shortages.begin_period();
+        self.accounting.prepaid.shortages.begin_period();
         let renewal = BalanceChange::Renewal { skipped: passed - 1, forgiven: 0 };
         self.record_step(JournalStep { overage_cap, ..self.new_count_step(limit, renewal, now) });
         (self.told, self.period.number) = (0, number);

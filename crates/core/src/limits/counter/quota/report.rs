@@ -18,7 +18,7 @@ impl Quota {
         };
         // Count the credits only if none of them expires before then.
         let then_ms = self.read.date_ms.saturating_add(wait_us(self.credits())? / 1_000);
-        if self.books.credits.balance(then_ms) == self.credits() { wait_us(self.credits()) } else { wait_us(0) }
+        if self.accounting.credits.balance(then_ms) == self.credits() { wait_us(self.credits()) } else { wait_us(0) }
     }
 
     /// Returns the split into allowance, credits and overage, or `None` for a plain quota that has only an allowance.

@@ -47,14 +47,15 @@ impl Quota {
         if self.ignores_earlier_claims() {
             0
         } else {
-            self.books.tallies.iter().map(of_tally).fold(0, u64::saturating_add)
+            self.accounting.tallies.iter().map(of_tally).fold(0, u64::saturating_add)
         }
     }
 
     pub(super) fn record_purchase(&mut self) {
         if !self.read.lacks_shortage_events() {
             // Use at least 1, so that a purchase that went entirely into a debt is reported as exhausted at once.
-            let (funded, shortages) = (self.settled_credits_and_overage().0.max(1), &mut self.books.prepaid.shortages);
+            let (funded, shortages) =
+                (self.settled_credits_and_overage().0.max(1), &mut self.accounting.prepaid.shortages);
             (shortages.funded, shortages.is_end_told) = (funded, false);
         }
     }
@@ -62,7 +63,7 @@ impl Quota {
     /// Starts tracking credits that have no recorded purchase, as if they were just bought. They were given back, or
     /// predate the format that publishes shortages.
     pub(super) fn track_unrecorded_credits(&mut self) {
-        if self.books.prepaid.shortages.funded == 0 && self.credits() > 0 {
+        if self.accounting.prepaid.shortages.funded == 0 && self.credits() > 0 {
             self.record_purchase();
         }
     }
@@ -70,7 +71,8 @@ impl Quota {
     /// Returns whether denying `cost` must publish that the credits are exhausted, and whether it must publish that the
     /// overage is capped. A cost that could never fit triggers neither.
     pub(super) fn shortages_at_refusal(&self, cost: u64) -> [bool; 2] {
-        let (ShortageState { funded, is_end_told, told_cap, .. }, read) = (&self.books.prepaid.shortages, &self.read);
+        let (ShortageState { funded, is_end_told, told_cap, .. }, read) =
+            (&self.accounting.prepaid.shortages, &self.read);
         let unpublished = [*funded > 0 && !is_end_told, *told_cap < read.overage_cap];
         let is_short = unpublished.contains(&true)
             && !read.lacks_shortage_events()
@@ -83,14 +85,14 @@ impl Quota {
     /// just denied.
     pub(crate) fn take_shortage_events(&mut self, of: &LimitSubject<'_>, refused: Option<u64>) -> Vec<LimitNotice> {
         let (cap, has_overage) = (self.read.overage_cap, self.paid_by(PaymentSource::is_overage) > 0);
-        let may_be_short = self.books.prepaid.shortages.funded > 0 || has_overage || refused.is_some();
+        let may_be_short = self.accounting.prepaid.shortages.funded > 0 || has_overage || refused.is_some();
         if !may_be_short || self.read.lacks_shortage_events() {
             return Vec::new();
         }
         let [lacks_credits, lacks_overage] = refused.map_or([false; 2], |cost| self.shortages_at_refusal(cost));
         let ((credits, overage), threshold) = (self.settled_credits_and_overage(), of.spec().notify_below());
         let is_end_new = credits == 0 && !self.publishes_exhaustion_once();
-        let (known, mut events) = (&mut self.books.prepaid.shortages, Vec::new());
+        let (known, mut events) = (&mut self.accounting.prepaid.shortages, Vec::new());
         if known.funded > 0 {
             if !std::mem::replace(&mut known.is_low_told, credits < threshold) && credits < threshold {
                 events.push(LimitEvent::CreditsLow { credits, threshold });
