@@ -360,12 +360,12 @@ pub struct PolicyAnswerBody {
     overage: Option<Overage>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     #[schema(value_type = Object, required = false)]
-    plans: BTreeMap<String, OverrideAnswerBody>,
+    plans: BTreeMap<String, OverrideResponseBody>,
     on_unavailable: &'static str,
     timeout_ms: u32,
     exempt: Vec<String>,
     #[schema(value_type = Object)]
-    overrides: BTreeMap<String, OverrideAnswerBody>,
+    overrides: BTreeMap<String, OverrideResponseBody>,
     escrow: &'static str,
     #[serde(skip_serializing_if = "Option::is_none")]
     shadow: Option<bool>,
@@ -381,13 +381,13 @@ pub struct PolicyAnswerBody {
 
 #[derive(Serialize)]
 #[serde(untagged)]
-enum OverrideAnswerBody {
+enum OverrideResponseBody {
     Deny(&'static str),
-    Limit(LimitAnswerBody),
+    Limit(LimitResponseBody),
 }
 
 #[derive(Default, Serialize)]
-struct LimitAnswerBody {
+struct LimitResponseBody {
     #[serde(skip_serializing_if = "Option::is_none")]
     rate: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -408,7 +408,7 @@ pub struct PoliciesAnswerBody {
 pub fn policy_body(policy: Policy, pending_shards: &[ShardId]) -> PolicyAnswerBody {
     let Policy { name, revision, spec, .. } = policy;
     let billing = spec.billing().cloned().unwrap_or_default();
-    let limit_body = |rate, amount, overage: u64| LimitAnswerBody {
+    let limit_body = |rate, amount, overage: u64| LimitResponseBody {
         rate: spec.kind.rate_text(rate),
         burst: (spec.kind == PolicyKind::TokenBucket).then_some(amount),
         limit: (spec.kind == PolicyKind::Slots).then_some(amount),
@@ -416,15 +416,15 @@ pub fn policy_body(policy: Policy, pending_shards: &[ShardId]) -> PolicyAnswerBo
     };
     let by_name = |limits: &BTreeMap<String, Override>, overages: &BTreeMap<String, u64>| {
         let body = |name: &String, value: Override| match value {
-            Override::Deny => OverrideAnswerBody::Deny("deny"),
+            Override::Deny => OverrideResponseBody::Deny("deny"),
             Override::Limit { rate, burst } => {
-                OverrideAnswerBody::Limit(limit_body(rate, burst, overages.get(name).copied().unwrap_or(0)))
+                OverrideResponseBody::Limit(limit_body(rate, burst, overages.get(name).copied().unwrap_or(0)))
             }
         };
         limits.iter().map(|(name, value)| (name.clone(), body(name, *value))).collect()
     };
     let own = if spec.denies_default {
-        LimitAnswerBody::default()
+        LimitResponseBody::default()
     } else {
         limit_body(spec.rate, spec.burst, billing.overage)
     };

@@ -150,7 +150,7 @@ impl DispatchContext {
                 let (is_ordered, is_omitted) = (ready.found.delivery.is_ordered, ready.found.omits_failed_probes);
                 let (outcome, was_sent) = self.send(delivery, ready).await;
                 if outcome.verdict == DeliveryVerdict::Probed && (is_omitted || !was_sent) {
-                    return AttemptResult::ProbeFailed { was_sent, status: outcome.answer.status_code };
+                    return AttemptResult::ProbeFailed { was_sent, status: outcome.response.status_code };
                 }
                 let urgency = OutcomeUrgency::of(outcome.verdict, is_ordered);
                 AttemptResult::Completed(Box::new(outcome), urgency)
@@ -339,7 +339,7 @@ impl DispatchContext {
                 failure if is_probe && failure != DeliveryVerdict::Succeeded => DeliveryVerdict::Probed,
                 verdict => verdict,
             },
-            answer: stored_response(answered, started_wall_ms, target.url),
+            response: stored_response(answered, started_wall_ms, target.url),
         };
         log_attempt(&outcome);
         if span.is_traced() {
@@ -351,7 +351,10 @@ impl DispatchContext {
 }
 
 /// Records the delivery's ids and the attempt's result in its trace span.
-fn annotate_span(span: &Span, DeliveryOutcome { app, endpoint, message, tries_before, answer, .. }: &DeliveryOutcome) {
+fn annotate_span(
+    span: &Span,
+    DeliveryOutcome { app, endpoint, message, tries_before, response: answer, .. }: &DeliveryOutcome,
+) {
     span.set("onceward.app", app.to_string());
     span.set("onceward.endpoint", endpoint.to_string());
     span.set("onceward.message", message.to_string());
@@ -364,7 +367,9 @@ fn annotate_span(span: &Span, DeliveryOutcome { app, endpoint, message, tries_be
 
 /// Logs an attempt: at `info` if the delivery has failed for good, otherwise at `debug`, so that a busy node's log
 /// stays short.
-fn log_attempt(DeliveryOutcome { app, endpoint, message, tries_before, answer, verdict, .. }: &DeliveryOutcome) {
+fn log_attempt(
+    DeliveryOutcome { app, endpoint, message, tries_before, response: answer, verdict, .. }: &DeliveryOutcome,
+) {
     let (attempt, status, took_ms) = (tries_before.saturating_add(1), answer.status_code, answer.duration_ms);
     // A response body is the receiver's data and is not logged. If there was no response, `body` holds our own error
     // message.

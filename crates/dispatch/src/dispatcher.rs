@@ -519,7 +519,7 @@ impl Dispatcher {
         if let Some(queue) = self.scheduler.get(delivery.endpoint) {
             match outcome.verdict {
                 DeliveryVerdict::Probed => {
-                    queue.probes.back_off(outcome.message, outcome.answer.status_code, Instant::now())
+                    queue.probes.back_off(outcome.message, outcome.response.status_code, Instant::now())
                 }
                 DeliveryVerdict::Succeeded => {
                     queue.probes.record_success();

@@ -43,7 +43,7 @@ impl FailingEndpoints {
         if outcome.verdict == DeliveryVerdict::Succeeded {
             self.0.lock().remove(&endpoint);
         } else {
-            self.record_failure(endpoint, &outcome.answer);
+            self.record_failure(endpoint, &outcome.response);
         }
     }
 
@@ -120,7 +120,7 @@ mod tests {
             tries_before: 0,
             asked: None,
             nonce: [0; 6],
-            answer,
+            response: answer,
             verdict,
         }
     }

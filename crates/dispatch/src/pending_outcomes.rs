@@ -119,7 +119,7 @@ impl PendingOutcomes {
 }
 
 fn size(outcome: &DeliveryOutcome) -> usize {
-    OUTCOME_BYTES + outcome.answer.body.len() + outcome.answer.url.len()
+    OUTCOME_BYTES + outcome.response.body.len() + outcome.response.url.len()
 }
 
 fn weight(outcome: &DeliveryOutcome) -> usize {
@@ -158,7 +158,16 @@ mod tests {
         let verdict = DeliveryVerdict::Succeeded;
         (
             delivery,
-            DeliveryOutcome { app, endpoint, message, tries_before: 0, asked: None, nonce: [0; 6], answer, verdict },
+            DeliveryOutcome {
+                app,
+                endpoint,
+                message,
+                tries_before: 0,
+                asked: None,
+                nonce: [0; 6],
+                response: answer,
+                verdict,
+            },
         )
     }
 

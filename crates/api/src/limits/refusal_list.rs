@@ -126,7 +126,7 @@ pub fn selection(policy: &str, order: &str) -> Result<RefusalFilter, Problem> {
 }
 
 /// Handles a request from another node for this node's refusals. Returns `None` if the request is of another kind.
-pub fn answer(app: &App, request: &[u8]) -> Option<Bytes> {
+pub fn handle_peer_request(app: &App, request: &[u8]) -> Option<Bytes> {
     let search: RefusalSearch = codec::decode(request.strip_prefix(REQUEST_PREFIX)?).ok()?;
     Some(codec::encode(&local_refusals(app, &search)))
 }

@@ -247,7 +247,7 @@ impl Idempotency {
         }
     }
 
-    pub(super) async fn answer(self: Arc<Self>, request: Request, next: InnerService) -> Response {
+    pub(super) async fn handle_request(self: Arc<Self>, request: Request, next: InnerService) -> Response {
         let (head, body) = request.into_parts();
         let outer = admissions(&head.extensions);
         let refuse = |problem: Problem| {

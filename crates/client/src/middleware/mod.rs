@@ -83,8 +83,8 @@ where
             (self.guard.clone(), InnerService::new(self.inner.clone().map_response(IntoResponse::into_response)));
         Box::pin(async move {
             Ok(match guard {
-                LayerKind::RateLimit(limit) => limit.answer(request, next).await,
-                LayerKind::Idempotency(idempotency) => idempotency.answer(request, next).await,
+                LayerKind::RateLimit(limit) => limit.handle_request(request, next).await,
+                LayerKind::Idempotency(idempotency) => idempotency.handle_request(request, next).await,
             })
         })
     }

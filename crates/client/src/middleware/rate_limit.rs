@@ -223,7 +223,7 @@ impl RateLimit {
         }
     }
 
-    pub(super) async fn answer(self: Arc<Self>, request: Request, next: InnerService) -> Response {
+    pub(super) async fn handle_request(self: Arc<Self>, request: Request, next: InnerService) -> Response {
         let (mut head, body) = request.into_parts();
         for (policy, _) in &self.reserves {
             head.extensions.get_or_insert_default::<Cost>().register_policy(policy);

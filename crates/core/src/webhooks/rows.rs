@@ -282,7 +282,7 @@ pub(crate) struct AttemptRow {
     pub status: AttemptStatus,
     /// Whether the attempt was requested manually.
     pub is_asked: bool,
-    pub answer: ReceiverResponse,
+    pub response: ReceiverResponse,
 }
 
 /// The cursor of a bulk deletion: the rows up to and including this key have been deleted. It is `None` if no position

@@ -66,7 +66,12 @@ impl Leader {
     }
 
     fn answer(&mut self, key: &str, cost: u64) -> Option<CheckReply> {
-        self.memory.answer(&items_of(&[("api", key, cost)]), CheckMode::Enforce, self.leading(), &self.shard.rows)
+        self.memory.decide_from_memory(
+            &items_of(&[("api", key, cost)]),
+            CheckMode::Enforce,
+            self.leading(),
+            &self.shard.rows,
+        )
     }
 
     /// Returns whether a check is admitted, or `None` if it has to wait for its entry.
@@ -77,7 +82,7 @@ impl Leader {
     /// Returns the result of a check of the key `k`, if it can be answered from memory.
     fn answer_under(&mut self, plan: Option<&str>, cost: u64) -> Option<ItemResult> {
         self.memory
-            .answer(&[item(cost, plan, None)], CheckMode::Enforce, self.leading(), &self.shard.rows)
+            .decide_from_memory(&[item(cost, plan, None)], CheckMode::Enforce, self.leading(), &self.shard.rows)
             .map(result_of)
     }
 
@@ -219,7 +224,7 @@ proptest! {
                 log.apply(holding(number, 1, item(cost, None, None)));
                 held[at] = Some(number);
             }
-            let peeked = leader.memory.answer(&[item(0, None, None)], CheckMode::Peek, leader.leading(), &leader.shard.rows);
+            let peeked = leader.memory.decide_from_memory(&[item(0, None, None)], CheckMode::Peek, leader.leading(), &leader.shard.rows);
             prop_assert_eq!(result_of(peeked.unwrap()).remaining, log.tokens("k"));
         }
     }
@@ -313,7 +318,12 @@ fn switching_plans_after_a_crash_gives_a_key_without_a_row_no_extra_tokens() {
 #[test]
 fn peek_under_a_plan_does_not_switch_the_key_to_that_plan() {
     let mut leader = Leader::with(bucket("1/s:80", &[("pro", "100/s:160")]));
-    leader.memory.answer(&[item(0, Some("pro"), None)], CheckMode::Peek, leader.leading(), &leader.shard.rows);
+    leader.memory.decide_from_memory(
+        &[item(0, Some("pro"), None)],
+        CheckMode::Peek,
+        leader.leading(),
+        &leader.shard.rows,
+    );
     assert_eq!(leader.answer_under(None, 1).map(|result| result.limit), Some(80));
 }
 

@@ -67,13 +67,13 @@ fn shard_rejects_a_bucket_that_the_policys_placement_assigns_to_another_shard() 
         let peeked = peek.answer(&shard.rows, &mut shard.policies, Some(&memory), now).unwrap();
         assert_eq!(peeked, CheckReply::Refused(misplaced()));
         let leading = LeadershipProof { term: shard.term, now, renewed: now };
-        assert_eq!(memory.answer(&peek.items, CheckMode::Enforce, leading, &shard.rows), None);
+        assert_eq!(memory.decide_from_memory(&peek.items, CheckMode::Enforce, leading, &shard.rows), None);
         assert_eq!(
             memory.hold(HoldId(2), &peek.items, OtherShardsStatus::Unknown, leading, &shard.rows),
             MemoryHoldReply::AskTheLog
         );
 
-        assert!(memory.answer(&peek.items[..1], CheckMode::Enforce, leading, &shard.rows).is_some());
+        assert!(memory.decide_from_memory(&peek.items[..1], CheckMode::Enforce, leading, &shard.rows).is_some());
         assert!(shard.checks(&items[..1]).allowed);
     }
 }

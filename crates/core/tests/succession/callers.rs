@@ -218,7 +218,7 @@ impl World {
         }
         let cache = Cache { rows: &leader.replica.rows, is_cold: self.dice.one_in(self.plan.cache_misses) };
         let size = leader.memory.size();
-        let reply = leader.memory.answer(items, CheckMode::Enforce, leading, &cache);
+        let reply = leader.memory.decide_from_memory(items, CheckMode::Enforce, leading, &cache);
         self.story.tally.add(CoverageCase::Eviction, (leader.memory.size() < size).into());
         self.story.require(leader.memory.size() <= self.plan.room, "the memory has more buckets than it has room for");
         let CheckReply::Decided(decision) = reply? else {
@@ -319,7 +319,9 @@ impl World {
         let leader = self.leaders.last_mut().unwrap();
         let cache = Cache { rows: &leader.replica.rows, is_cold: self.dice.one_in(self.plan.cache_misses) };
         let leading = leader.leading(self.now_us, self.plan.lease_us);
-        let found = match leading.and_then(|leading| leader.memory.answer(&peeked, CheckMode::Peek, leading, &cache)) {
+        let found = match leading
+            .and_then(|leading| leader.memory.decide_from_memory(&peeked, CheckMode::Peek, leading, &cache))
+        {
             Some(CheckReply::Decided(mut decision)) => decision.results.pop(),
             _ => leader.replica.peek(
                 CheckItem { cost: 0, ..peeked[0].clone() },

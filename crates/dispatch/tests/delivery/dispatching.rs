@@ -45,7 +45,10 @@ async fn message_is_delivered_signed_numbered_and_unchanged_and_its_outcome_is_r
         let attempts = shard.attempts(message);
         assert_eq!(attempts.len(), 1);
         assert_eq!((attempts[0].endpoint, attempts[0].status), (endpoint, AttemptStatus::Succeeded));
-        assert_eq!((attempts[0].answer.status_code, attempts[0].answer.url.as_str()), (200, receiver.url().as_str()));
+        assert_eq!(
+            (attempts[0].response.status_code, attempts[0].response.url.as_str()),
+            (200, receiver.url().as_str())
+        );
     }
     let stats = dispatch.stats();
     assert_eq!((stats.attempts_2xx, stats.outcomes_recorded, stats.in_flight), (3, 3, 0));

@@ -86,7 +86,7 @@ pub(super) fn too_large() -> (RateLimitResponse, EnvoyOutcome) {
 
 impl EnvoyLimits {
     /// Decides a call and builds its response. If `is_overloaded`, every limit denies without being counted.
-    pub(super) async fn answer(
+    pub(super) async fn decide_request(
         &self,
         caller: &Caller,
         request: &RateLimitRequest,

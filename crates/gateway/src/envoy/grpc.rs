@@ -201,7 +201,7 @@ impl RateLimitService for EnvoyLimits {
         let deadline = call_info.at + time_to_decide(request.metadata());
         let answer = match call_info.is_too_large {
             true => Ok(too_large()),
-            false => self.answer(&call_info.caller, request.get_ref(), deadline, call_info.is_overloaded).await,
+            false => self.decide_request(&call_info.caller, request.get_ref(), deadline, call_info.is_overloaded).await,
         };
         let outcome = match answer {
             Ok((_, EnvoyOutcome::Ok)) => "ok",

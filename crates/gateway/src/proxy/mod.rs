@@ -186,7 +186,7 @@ impl Proxy {
         }
     }
 
-    pub async fn answer(&self, peer: IpAddr, request: Request<Body>) -> Response {
+    pub async fn handle_request(&self, peer: IpAddr, request: Request<Body>) -> Response {
         let started = Instant::now();
         let request_id = request_id_of(request.headers());
         let span = error_span!("request", request_id = request_id.to_str().unwrap_or_default());
@@ -228,7 +228,7 @@ impl Proxy {
 
 impl RequestHandler for Proxy {
     fn respond(&self, peer: IpAddr, request: Request<RequestBody>) -> BoxFuture<'_, Response> {
-        Box::pin(self.answer(peer, request.map(Body::new)))
+        Box::pin(self.handle_request(peer, request.map(Body::new)))
     }
 
     fn respond_overflow(

@@ -37,8 +37,9 @@ impl LeaderRows for Shard {
 impl Shard {
     /// Tries to decide a check that has no `request_id` from memory, without a log entry. Returns `None` if this node
     /// isn't the leader with a valid lease, or if the cache can't decide.
-    pub(crate) fn answer_ahead(&self, items: &[CheckItem], mode: CheckMode) -> Option<CheckReply> {
-        let reply = self.with_cache_if_leader(|memory, leading| memory.answer(items, mode, leading, self))??;
+    pub(crate) fn try_check_in_memory(&self, items: &[CheckItem], mode: CheckMode) -> Option<CheckReply> {
+        let reply =
+            self.with_cache_if_leader(|memory, leading| memory.decide_from_memory(items, mode, leading, self))??;
         self.context.stats.checks_answered_ahead.add((mode != CheckMode::Peek).into());
         Some(reply)
     }

@@ -261,7 +261,7 @@ impl Shard {
     }
 
     /// Queues `command` for this shard's log, and waits for its outcome until `deadline`. It is refused unless this
-    /// node leads the shard. For a rate-limit check, try [`Shard::answer_ahead`] first, which needs no log entry.
+    /// node leads the shard. For a rate-limit check, try [`Shard::try_check_in_memory`] first, which needs no log entry.
     pub(crate) async fn execute(&self, command: Command, deadline: Instant) -> CommandOutcome<Reply> {
         if let Err(why) = self.check_leader().and_then(|()| self.context.disk.admit(&command)) {
             return CommandOutcome::NotApplied(why);

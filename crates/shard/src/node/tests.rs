@@ -723,7 +723,7 @@ async fn dispatcher_is_notified_of_due_deliveries_and_records_their_outcomes() {
         tries_before: 0,
         asked: None,
         nonce: [0; 6],
-        answer,
+        response: answer,
         verdict: DeliveryVerdict::Succeeded,
     };
     let report = RecordOutcomes { outcomes: vec![outcome], disable_after_us: 1, retention_us: 1, wall_ms: 1 };

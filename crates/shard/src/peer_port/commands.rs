@@ -33,7 +33,7 @@ pub(crate) async fn execute(router: &Router, request: InboundRequest) -> Result<
         let deadline = sent + Duration::from_millis(remaining_ms.into());
         if deadline < now {
             outcomes.push((index, CommandOutcome::NotApplied(NotApplied::DeadlinePassed).into()));
-        } else if let Some(outcome) = answer_ahead(router, shard, &command) {
+        } else if let Some(outcome) = try_check_in_memory(router, shard, &command) {
             outcomes.push((index, outcome));
         } else {
             commands.push(async move { (index, execute_locally(router, shard, command, deadline).await.into()) });
@@ -53,10 +53,10 @@ pub(crate) async fn execute(router: &Router, request: InboundRequest) -> Result<
     Ok(wire::encode(&ForwardResponse { outcomes }))
 }
 
-pub(super) fn answer_ahead(router: &Router, shard: ShardId, command: &Command) -> Option<WireOutcome> {
+pub(super) fn try_check_in_memory(router: &Router, shard: ShardId, command: &Command) -> Option<WireOutcome> {
     let Command::Check(CheckCommand { items, request_id: None }) = command else { return None };
     let shard = router.local(shard).filter(|_| !faults::active(Fault::ApplyForwardedTwice))?;
-    Some(WireOutcome::Applied(Reply::Check(shard.answer_ahead(items, CheckMode::Enforce)?)))
+    Some(WireOutcome::Applied(Reply::Check(shard.try_check_in_memory(items, CheckMode::Enforce)?)))
 }
 
 pub(super) async fn execute_locally(

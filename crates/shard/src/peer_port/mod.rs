@@ -25,7 +25,7 @@ use tokio::time::Instant;
 
 use self::{
     admission::{adopt, hello},
-    commands::{answer_ahead, execute, execute_locally},
+    commands::{execute, execute_locally, try_check_in_memory},
 };
 use crate::{
     actor::clock,
@@ -69,7 +69,7 @@ impl RequestHandler for PeerPort {
         match method {
             Method::Ping => Some(Bytes::new()),
             Method::Check => {
-                Some(wire::encode(&answer_ahead(router, shard, &Command::Check(wire::decode(body).ok()?))?))
+                Some(wire::encode(&try_check_in_memory(router, shard, &Command::Check(wire::decode(body).ok()?))?))
             }
             Method::HoldAhead | Method::HoldAfterPrecheck => {
                 let others =

@@ -554,7 +554,7 @@ impl Backoff {
 pub(crate) async fn query_local(shard: &Shard, query: &Query) -> CommandOutcome<Answer> {
     if let Query::Peek(peek) = query
         && peek.request_id.is_none()
-        && let Some(reply) = shard.answer_ahead(&peek.items, CheckMode::Peek)
+        && let Some(reply) = shard.try_check_in_memory(&peek.items, CheckMode::Peek)
     {
         return CommandOutcome::Applied(Answer::Peek(reply));
     }

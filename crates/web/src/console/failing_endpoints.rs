@@ -114,7 +114,7 @@ async fn check(api: &App, report: &FailingEndpoint, deadline: Instant) -> Result
     let query = WebhookQuery::AttemptsOfEndpoint { app: app.clone(), endpoint, filter: AttemptFilter::default(), page };
     let last: ListPage<AttemptView> = run_query(api, query, deadline).await?;
     let has_recovered = last.items.first().is_some_and(|attempt| {
-        attempt.status == AttemptStatus::Succeeded && attempt.answer.started_wall_ms > report.last_wall_ms
+        attempt.status == AttemptStatus::Succeeded && attempt.response.started_wall_ms > report.last_wall_ms
     });
     if has_recovered || found.spec.url != report.url {
         return Ok(None);

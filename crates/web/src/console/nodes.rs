@@ -85,7 +85,8 @@ pub struct ResponseCache(Mutex<HashMap<Bytes, (Instant, NodeResponses)>>);
 
 /// Returns this node's response to a console's query. It is empty if the query is unknown.
 pub fn response(console: &Console, query: &[u8]) -> Bytes {
-    let answerers = [refusal_list::answer, slowed_endpoints::handle_peer_request, token_renewal::handle_peer_request];
+    let answerers =
+        [refusal_list::handle_peer_request, slowed_endpoints::handle_peer_request, token_renewal::handle_peer_request];
     if let Some(answer) = answerers.into_iter().find_map(|answer| answer(&console.api, query)) {
         return answer;
     }

@@ -86,7 +86,7 @@ impl DeliveryReader<'_> {
     /// Returns the endpoint's last attempt, unless that went to a previous URL.
     async fn last_attempt(self) -> Result<Option<AttemptView>, Problem> {
         let mut found = self.attempts(AttemptFilter::default(), newest(None, 1)).await?;
-        Ok(found.items.pop().filter(|attempt| attempt.answer.url == self.endpoint.spec.url))
+        Ok(found.items.pop().filter(|attempt| attempt.response.url == self.endpoint.spec.url))
     }
 
     /// Returns a page of the endpoint's attempts, newest first. `before` is the id of an attempt, or empty.
@@ -100,8 +100,8 @@ impl DeliveryReader<'_> {
 
     pub async fn stats(self) -> Result<EndpointStats, Problem> {
         let attempts = self.latest_attempts(ATTEMPTS_SAMPLED).await?;
-        let answered = attempts.iter().filter(|attempt| attempt.answer.status_code != 0);
-        let mut times: Vec<u32> = answered.map(|attempt| attempt.answer.duration_ms).collect();
+        let answered = attempts.iter().filter(|attempt| attempt.response.status_code != 0);
+        let mut times: Vec<u32> = answered.map(|attempt| attempt.response.duration_ms).collect();
         times.sort_unstable();
         let (mut messages, since_wall_ms) = (Tally::default(), now_ms().saturating_sub(DAY_MS));
         for _ in 0..QUERIES_MAX {
@@ -194,7 +194,7 @@ impl DeliveryReader<'_> {
         let ListPage { items: attempts, done, cursor } =
             self.attempts(filter, newest(before, MESSAGES_PER_PAGE)).await?;
         let mut items = Vec::new();
-        for attempt in attempts.into_iter().filter(|attempt| attempt.answer.status_code == code) {
+        for attempt in attempts.into_iter().filter(|attempt| attempt.response.status_code == code) {
             let delivery = self.find_delivery(MessageRef::Id(attempt.message)).await?;
             items
                 .extend(delivery.filter(|found| found.last_attempt.as_ref().is_some_and(|last| last.id == attempt.id)));

@@ -22,7 +22,7 @@ impl LeaderBuckets {
     ///
     /// Returns `None` if the cache can't decide. The caller must then send a check through the log, and a peek through
     /// a linearizable read.
-    pub fn answer(
+    pub fn decide_from_memory(
         &mut self,
         items: &[CheckItem],
         mode: CheckMode,

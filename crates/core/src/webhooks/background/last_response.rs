@@ -57,7 +57,7 @@ impl LastResponseFinder {
             for (key, value) in &chunk {
                 let attempt: AttemptRow = decode(key, value)?;
                 if attempt.endpoint == endpoint.endpoint {
-                    return Ok(LastResponse::StatusClass(attempt.answer.status_code / 100));
+                    return Ok(LastResponse::StatusClass(attempt.response.status_code / 100));
                 }
             }
             match chunk.get(CHUNK_ROWS - 1) {

@@ -256,10 +256,11 @@ pub fn last_failures(
         let id = keys::last_id(&key).ok_or_else(|| corrupt(Table::State, &key, "names no attempt"))?;
         let row = keys::attempt(endpoint.app, decode(&key, &value)?, DeliveryAttemptId(id));
         let continues_failure_streak = |attempt: &AttemptRow| {
-            attempt.status != AttemptStatus::Succeeded && failures.last().is_none_or(|it| it.url == attempt.answer.url)
+            attempt.status != AttemptStatus::Succeeded
+                && failures.last().is_none_or(|it| it.url == attempt.response.url)
         };
         let Some(attempt) = read(rows, &row)?.filter(continues_failure_streak) else { break };
-        failures.push(attempt.answer);
+        failures.push(attempt.response);
         before = Some(key);
     }
     Ok(failures)

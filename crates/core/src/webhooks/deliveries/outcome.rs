@@ -46,7 +46,7 @@ pub struct DeliveryOutcome {
     pub asked: Option<u16>,
     /// The random part of the attempt's id, and of the ids of operational events about it.
     pub nonce: Nonce,
-    pub answer: ReceiverResponse,
+    pub response: ReceiverResponse,
     pub verdict: DeliveryVerdict,
 }
 
@@ -126,7 +126,7 @@ pub struct AttemptView {
     pub status: AttemptStatus,
     /// Whether the attempt was requested manually, rather than made by the retry schedule.
     pub is_asked: bool,
-    pub answer: ReceiverResponse,
+    pub response: ReceiverResponse,
 }
 
 impl RecordOutcomes {
@@ -294,7 +294,7 @@ impl RecordOutcomes {
             .scan_back(Table::State, &keys::message_attempts_prefix(outcome.app, outcome.message), None, 1)?
             .pop();
         let last: Option<AttemptRow> = last.map(|(key, value)| decode(&key, &value)).transpose()?;
-        if last.is_some_and(|last| last.answer == outcome.answer) {
+        if last.is_some_and(|last| last.response == outcome.response) {
             return Ok(false);
         }
         self.record_attempt(tx, endpoint, outcome, false).map(|_| true)
@@ -317,8 +317,8 @@ impl RecordOutcomes {
             | DeliveryVerdict::Refused
             | DeliveryVerdict::Gone => AttemptStatus::Failed,
         };
-        let (is_asked, answer) = (outcome.asked.is_some(), outcome.answer.clone());
-        let attempt = AttemptRow { endpoint: outcome.endpoint, status, is_asked, answer };
+        let (is_asked, response) = (outcome.asked.is_some(), outcome.response.clone());
+        let attempt = AttemptRow { endpoint: outcome.endpoint, status, is_asked, response };
         tx.put(keys::attempt(outcome.app, outcome.message, id), &attempt);
         tx.put(keys::attempt_of_endpoint(endpoint, id), &outcome.message);
         Ok(id)
@@ -416,8 +416,8 @@ fn attempt_details(
         msg_event_id: message.and_then(|message| message.event_id),
         last_attempt: LastAttempt {
             id: attempt.to_string(),
-            response_status_code: outcome.answer.status_code,
-            timestamp: operational::rfc3339(outcome.answer.started_wall_ms),
+            response_status_code: outcome.response.status_code,
+            timestamp: operational::rfc3339(outcome.response.started_wall_ms),
         },
     })
 }
@@ -460,6 +460,6 @@ impl DeliveryOutcome {
 
     /// Returns an upper bound on the encoded size of the outcome's strings, without tags and lengths.
     pub(crate) fn bytes(&self) -> usize {
-        self.answer.body.len() + self.answer.url.len()
+        self.response.body.len() + self.response.url.len()
     }
 }

@@ -95,8 +95,8 @@ impl ExpungeAttempt {
         let (message, _) = find_message(tx.rows, app.id, &self.message)?.ok_or(WebhookRefusal::NoMessage)?;
         let row = keys::attempt(app.id, message, self.attempt);
         let mut attempt: AttemptRow = read(tx.rows, &row)?.ok_or(WebhookRefusal::NoAttempt)?;
-        attempt.answer.body = EXPUNGED.to_owned();
-        attempt.answer.truncated = false;
+        attempt.response.body = EXPUNGED.to_owned();
+        attempt.response.truncated = false;
         tx.put(row, &attempt);
         Ok(WebhookReply::Done)
     }

@@ -442,14 +442,14 @@ impl AttemptFilter {
         message: MessageId,
         attempt: &AttemptRow,
     ) -> Result<bool, RowsError> {
-        let class = attempt.answer.status_code / 100;
+        let class = attempt.response.status_code / 100;
         let matches_status = |status: AttemptStatus| match status {
             AttemptStatus::Failed => attempt.status != AttemptStatus::Succeeded,
             status => attempt.status == status,
         };
         let matches_attempt = self.status.is_none_or(matches_status)
             && self.status_code_class.is_none_or(|wanted| u16::from(wanted) == class)
-            && self.message.matches_time(attempt.answer.started_wall_ms);
+            && self.message.matches_time(attempt.response.started_wall_ms);
         if !matches_attempt || !self.message.has_message_conditions() {
             return Ok(matches_attempt);
         }
@@ -460,8 +460,8 @@ impl AttemptFilter {
 
 impl AttemptRow {
     fn view(self, message: MessageId, id: Id) -> AttemptView {
-        let AttemptRow { endpoint, status, is_asked, answer } = self;
-        AttemptView { id: DeliveryAttemptId(id), endpoint, message, status, is_asked, answer }
+        let AttemptRow { endpoint, status, is_asked, response: answer } = self;
+        AttemptView { id: DeliveryAttemptId(id), endpoint, message, status, is_asked, response: answer }
     }
 }
 

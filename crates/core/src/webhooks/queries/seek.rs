@@ -45,7 +45,7 @@ pub(crate) fn attempts(
     id_range_for_time(rows, &keys::endpoint_attempts_prefix(endpoint), time, |key, value| {
         let Some(id) = keys::last_id(key) else { return Ok(None) };
         let row = keys::attempt(endpoint.app, decode(key, value)?, DeliveryAttemptId(id));
-        let ended_ms = |it: AttemptRow| it.answer.started_wall_ms.saturating_add(it.answer.duration_ms.into());
+        let ended_ms = |it: AttemptRow| it.response.started_wall_ms.saturating_add(it.response.duration_ms.into());
         Ok(read(rows, &row)?.map(ended_ms))
     })
 }

@@ -458,7 +458,7 @@ pub fn answers() -> Vec<Answer> {
         message: message_id(),
         status,
         is_asked: status == AttemptStatus::Failed,
-        answer: answered(502),
+        response: answered(502),
     };
     let attempts = [AttemptStatus::Succeeded, AttemptStatus::Retrying, AttemptStatus::Failed].map(attempt);
     let delivery = |(status, endpoint): (DeliveryStatus, Option<EndpointView>)| DeliveryView {

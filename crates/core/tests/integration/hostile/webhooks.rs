@@ -199,7 +199,7 @@ fn any_outcome() -> impl Strategy<Value = DeliveryOutcome> {
         |((app, endpoint, message), tries_before, verdict, status_code, started_wall_ms)| {
             let key = EndpointKey { app, endpoint };
             let answer = ReceiverResponse { started_wall_ms, ..answered(status_code) };
-            DeliveryOutcome { answer, ..outcome(key, message, tries_before, verdict) }
+            DeliveryOutcome { response: answer, ..outcome(key, message, tries_before, verdict) }
         },
     )
 }
@@ -487,7 +487,7 @@ fn longest_outcome() -> DeliveryOutcome {
     };
     let key = EndpointKey { app: FIXTURE_IDS.apps[0], endpoint: longest };
     let verdict = DeliveryVerdict::Retry { after_us: u64::MAX };
-    DeliveryOutcome { answer, nonce: [255; 6], ..outcome(key, FIXTURE_IDS.messages[0], u16::MAX, verdict) }
+    DeliveryOutcome { response: answer, nonce: [255; 6], ..outcome(key, FIXTURE_IDS.messages[0], u16::MAX, verdict) }
 }
 
 #[test]
@@ -512,7 +512,7 @@ fn webhook_command_sizes_are_never_underestimated_and_the_largest_fit_a_log_entr
         Command::RecordOutcomes(RecordOutcomes { outcomes, disable_after_us, retention_us, wall_ms })
     };
     let many_small = DeliveryOutcome {
-        answer: ReceiverResponse { body: String::new(), url: String::new(), ..longest_outcome().answer },
+        response: ReceiverResponse { body: String::new(), url: String::new(), ..longest_outcome().response },
         ..longest_outcome()
     };
     let many_small = RecordOutcomes { outcomes: vec![many_small; OUTCOMES_MAX], ..shard().recording(vec![]) };

@@ -115,7 +115,7 @@ fn one_query_suffices_to_count_a_long_history_or_to_seek_by_time() {
             other => panic!("{other:?}"),
         });
         let answer = ReceiverResponse { started_wall_ms: shard.wall_ms(), ..answered(200) };
-        shard.report(published.map(|it| DeliveryOutcome { answer: answer.clone(), ..it }).collect());
+        shard.report(published.map(|it| DeliveryOutcome { response: answer.clone(), ..it }).collect());
         shard.now += HOUR_US;
     }
     assert_eq!(stats(&shard, endpoint, 0, u64::MAX), ([5_001, 0, 0, 0], 1));

@@ -157,7 +157,7 @@ fn failed_probe_is_listed_once_and_does_not_change_the_retry_schedule() {
         (shard.delivery(endpoint, event).unwrap().due, pending_delivery(&shard.rows, endpoint, event).unwrap())
     };
     let (before, mut probe) = (state(&shard), outcome(endpoint, event, 1, DeliveryVerdict::Probed));
-    probe.answer.started_wall_ms += 15_000;
+    probe.response.started_wall_ms += 15_000;
     shard.report(vec![probe.clone(), probe]);
     assert_eq!((state(&shard), shard.rows_of(Kind::Attempt)), (before, 2));
 }

@@ -111,7 +111,7 @@ fn job_finds_an_endpoints_last_response_behind_more_attempts_than_one_batch_read
         shard.report_one(endpoint, id, 0, RETRY);
         shard.report_one(endpoint, id, 1, last);
         let large = ReceiverResponse { body: "x".repeat(bounds::RESPONSE_BYTES_MAX), ..answered(404) };
-        let noise = |tries| DeliveryOutcome { answer: large.clone(), ..outcome(noisy, id, tries, RETRY) };
+        let noise = |tries| DeliveryOutcome { response: large.clone(), ..outcome(noisy, id, tries, RETRY) };
         assert_eq!(shard.report((0..150).map(noise).collect()), 150);
         id
     });
@@ -165,7 +165,7 @@ fn expunged_payload_is_no_longer_delivered() {
     assert_eq!(shard.refused(WebhookAction::Resend(again)), WebhookRefusal::NoPayload);
     let attempt = shard.attempts_of(id)[0].id;
     shard.act(WebhookAction::ExpungeAttempt(ExpungeAttempt { app: acme(), message: MessageRef::Id(id), attempt }));
-    assert_eq!(shard.attempts_of(id)[0].answer.body, "EXPUNGED");
+    assert_eq!(shard.attempts_of(id)[0].response.body, "EXPUNGED");
 }
 
 /// Reports success for every due delivery, as a dispatcher would, and returns their messages.

@@ -175,7 +175,7 @@ fn removal_resumes_at_its_cursor_and_reads_little_per_entry() {
         let message = shard.publish(NewMessage { payload: payload.clone(), ..message("") });
         for tries in 0..20 {
             let mut failed = outcome(busy, message, tries, RETRY);
-            failed.answer.body = "x".repeat(RESPONSE_BYTES_MAX);
+            failed.response.body = "x".repeat(RESPONSE_BYTES_MAX);
             assert_eq!(shard.report(vec![failed]), 1);
         }
         shard.report_one(other, message, 0, RETRY);

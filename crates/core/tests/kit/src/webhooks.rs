@@ -122,7 +122,7 @@ pub fn outcome(
         tries_before,
         asked: None,
         nonce: NONCE,
-        answer: answered(status_code),
+        response: answered(status_code),
         verdict,
     }
 }

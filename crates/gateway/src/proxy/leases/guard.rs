@@ -57,7 +57,7 @@ impl LeaseGuard {
         let answer = waiting.0.as_mut().expect("it was just made").1.as_mut().await;
         let (mut guard, _) = waiting.0.take().expect("only its drop takes it");
         match (guard.usage_asked.take(), guard.attach_to_response(answer)?) {
-            (Some(asked), answer) => asked.answer(answer),
+            (Some(asked), answer) => asked.filter_response(answer),
             (None, answer) => Ok(answer),
         }
     }

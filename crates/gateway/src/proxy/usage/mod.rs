@@ -47,15 +47,15 @@ impl UsageInjector {
 
     /// Removes the usage event from the response if the client didn't ask for it. Fails if the response is a stream but
     /// the request couldn't be parsed.
-    pub fn answer(&self, mut answer: Response) -> Result<Response, UpstreamError> {
-        let kind = answer.headers().get(header::CONTENT_TYPE).map(|kind| kind.as_bytes().to_ascii_lowercase());
+    pub fn filter_response(&self, mut filter_response: Response) -> Result<Response, UpstreamError> {
+        let kind = filter_response.headers().get(header::CONTENT_TYPE).map(|kind| kind.as_bytes().to_ascii_lowercase());
         match self.0.get() {
-            Some(true) if answer.status().is_success() => {
-                answer.headers_mut().remove(header::CONTENT_LENGTH);
-                Ok(answer.map(|body| Body::new(EditedBody::new(body, UsageFilter::default(), None))))
+            Some(true) if filter_response.status().is_success() => {
+                filter_response.headers_mut().remove(header::CONTENT_LENGTH);
+                Ok(filter_response.map(|body| Body::new(EditedBody::new(body, UsageFilter::default(), None))))
             }
             None if kind.is_some_and(|kind| kind.starts_with(b"text/event-stream")) => Err(UpstreamError::Unmetered),
-            _ => Ok(answer),
+            _ => Ok(filter_response),
         }
     }
 }
@@ -147,8 +147,8 @@ mod tests {
             assert_eq!(edit(text).await.1, None, "{text}");
         }
         let answer = |kind| Response::builder().header("content-type", kind).body(Body::empty()).expect("valid");
-        assert!(UsageInjector::default().answer(answer("text/event-stream")).is_err());
-        assert!(UsageInjector::default().answer(answer("application/json")).is_ok());
+        assert!(UsageInjector::default().filter_response(answer("text/event-stream")).is_err());
+        assert!(UsageInjector::default().filter_response(answer("application/json")).is_ok());
     }
 
     #[tokio::test]
@@ -165,7 +165,7 @@ mod tests {
             for (newline, size) in [("\n", 1), ("\r\n", 1), ("\r\n", 9), ("\r", 1 << 20)] {
                 let text = |usage: &str| format!("{kept}{usage}data: [DONE]\n\nrest").replace('\n', newline);
                 let asked = UsageInjector(Arc::new(true.into()));
-                let answer = asked.answer(Response::new(in_chunks(&text(usage), size))).expect("a stream");
+                let answer = asked.filter_response(Response::new(in_chunks(&text(usage), size))).expect("a stream");
                 assert!(text_of(answer.into_body()).await == text(""), "{usage} {newline:?} {size}");
             }
         }

@@ -13,7 +13,7 @@ async fn record(api: &TestApi, message: &str, tries_before: u16, status_code: u1
         tries_before,
         asked: None,
         nonce: [9; 6],
-        answer: ReceiverResponse {
+        response: ReceiverResponse {
             status_code,
             body: "said".to_owned(),
             truncated: false,

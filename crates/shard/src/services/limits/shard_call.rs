@@ -62,7 +62,10 @@ impl LimitService {
     /// Decides a check from this node's memory. Returns `None` if it doesn't lead the shard, or if the check needs a
     /// log entry.
     pub(super) fn decide_from_memory(&self, shard: ShardId, check: BorrowedCheck<'_>) -> Option<CheckReply> {
-        self.router.local(shard).filter(|_| check.request_id.is_none())?.answer_ahead(check.items, CheckMode::Enforce)
+        self.router
+            .local(shard)
+            .filter(|_| check.request_id.is_none())?
+            .try_check_in_memory(check.items, CheckMode::Enforce)
     }
 
     pub(super) async fn call_shard<R: Into<ShardReply>, F: Future<Output = CommandOutcome<R>>>(

@@ -86,7 +86,7 @@ impl EndpointPage<'_> {
                 td data-label="Event type" { (message.event_type.as_str()) }
                 td data-label="Status" { div { (messages::status(delivery)) } }
                 td data-label="Response" {
-                    @if let Some(attempt) = &delivery.last_attempt { (ui::status_code(attempt.answer.status_code)) } @else { (NONE) }
+                    @if let Some(attempt) = &delivery.last_attempt { (ui::status_code(attempt.response.status_code)) } @else { (NONE) }
                 }
                 td.quiet data-label="Created" { (time(message.created_wall_ms)) }
                 td.end {
@@ -111,7 +111,7 @@ impl EndpointPage<'_> {
                 table {
                     thead { tr { th { "Message ID" } th { "Response" } th.number { "Duration" } th { "Started" } } }
                     tbody {
-                        @for AttemptView { message, answer, .. } in &self.attempts.items {
+                        @for AttemptView { message, response: answer, .. } in &self.attempts.items {
                             tr {
                                 td.name.mono { (message.to_string()) }
                                 td data-label="Response" { (ui::status_code(answer.status_code)) }

@@ -115,7 +115,7 @@ impl InboxPage<'_> {
                 td data-label="Type" { (event.event_type.as_str()) }
                 td data-label="Status" { div { (messages::status(delivery)) } }
                 td data-label="Response" {
-                    @if let Some(attempt) = &delivery.last_attempt { (ui::status_code(attempt.answer.status_code)) } @else { (NONE) }
+                    @if let Some(attempt) = &delivery.last_attempt { (ui::status_code(attempt.response.status_code)) } @else { (NONE) }
                 }
                 td.quiet data-label="Received" { (time(event.created_wall_ms)) }
                 td.number data-label="Duplicates" { (number(event.arrivals.map_or(0, |it| it.duplicates.into()))) }

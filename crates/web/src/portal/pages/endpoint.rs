@@ -217,7 +217,7 @@ pub fn state(endpoint: &EndpointView, health: &EndpointHealth) -> Markup {
                 "They speed up while it accepts them, and no message is dropped for waiting."
             }))
         }
-        @if let Some(AttemptView { answer, message, .. }) = health.last_attempt.as_ref().filter(|attempt| has_failed(attempt)) {
+        @if let Some(AttemptView { response: answer, message, .. }) = health.last_attempt.as_ref().filter(|attempt| has_failed(attempt)) {
             (ui::notice(Tone::Bad, html! {
                 "The last attempt, " (time(answer.started_wall_ms)) ", got "
                 // If there was no response, the body holds the error message.

@@ -46,7 +46,7 @@ pub fn table(endpoints: &[EndpointView], health: &[EndpointHealth], link: impl F
                         td data-label="Status" { (status(endpoint, health)) }
                         td data-label="Event types" { (event_types(endpoint, TYPES_SHOWN)) }
                         td data-label="Last attempt" {
-                            @if let Some(AttemptView { answer, .. }) = &health.last_attempt {
+                            @if let Some(AttemptView { response: answer, .. }) = &health.last_attempt {
                                 span { (ui::status_code(answer.status_code)) " " span.quiet { (time(answer.started_wall_ms)) } }
                             } @else { (NONE) }
                         }

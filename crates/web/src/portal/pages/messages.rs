@@ -87,7 +87,7 @@ fn row(endpoint: EndpointId, delivery: &DeliveryRow) -> Markup {
             td data-label="Event type" { (message.event_type.as_str()) }
             td data-label="Status" { div { (status(delivery)) } }
             td data-label="Response" {
-                @if let Some(attempt) = &delivery.last_attempt { (ui::status_code(attempt.answer.status_code)) } @else { (NONE) }
+                @if let Some(attempt) = &delivery.last_attempt { (ui::status_code(attempt.response.status_code)) } @else { (NONE) }
             }
             td.quiet data-label="Created" { (time(message.created_wall_ms)) }
         }
@@ -128,11 +128,11 @@ pub fn payload_and_attempts(message: &MessageView, attempts: &ListPage<AttemptVi
                 details.fold {
                     summary {
                         @if has_failed(attempt) { (badge(Tone::Bad, "Failed")) } @else { (badge(Tone::Good, "Delivered")) }
-                        " " (ui::status_code(attempt.answer.status_code))
-                        " " span.quiet { (time(attempt.answer.started_wall_ms)) }
-                        " " span.quiet { (number(attempt.answer.duration_ms.into())) " ms" }
+                        " " (ui::status_code(attempt.response.status_code))
+                        " " span.quiet { (time(attempt.response.started_wall_ms)) }
+                        " " span.quiet { (number(attempt.response.duration_ms.into())) " ms" }
                     }
-                    pre tabindex="0" { (attempt.answer.body) }
+                    pre tabindex="0" { (attempt.response.body) }
                 }
             }
             (older_attempts(attempts, |last| format!("?before={last}")))

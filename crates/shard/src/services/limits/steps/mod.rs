@@ -250,7 +250,7 @@ impl Coordinator {
                 StepOutcome::AwaitsHolds | StepOutcome::Retry => {}
             }
             match verdict {
-                StepOutcome::Allowed => return Ok(self.answer()),
+                StepOutcome::Allowed => return Ok(self.into_decision()),
                 StepOutcome::Denied => return self.denied(),
                 StepOutcome::AwaitsHolds => self.awaiting = Some(self.results.clone()),
                 StepOutcome::Retry => {}
@@ -400,12 +400,12 @@ impl Coordinator {
 
     fn denied(self) -> Result<CheckDecision, CheckError> {
         if self.degraded.contains(&Some(Degraded::Denied)) && self.request.mode != CheckMode::Shadow {
-            return Err(client_error(self.is_all_released, CheckError::DeniedUnavailable(self.answer())));
+            return Err(client_error(self.is_all_released, CheckError::DeniedUnavailable(self.into_decision())));
         }
-        Ok(self.answer())
+        Ok(self.into_decision())
     }
 
-    fn answer(self) -> CheckDecision {
+    fn into_decision(self) -> CheckDecision {
         let results: Vec<ItemResult> =
             self.results.into_iter().map(|result| result.expect("every part was noted")).collect();
         let allowed = results.iter().all(|result| result.allowed);
