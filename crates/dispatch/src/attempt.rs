@@ -181,7 +181,7 @@ impl DispatchContext {
         })?;
         let due_at = Instant::now().checked_sub(Duration::from_micros(now.since_us(delivery.item.at)));
         let is_woken = found.delivery.scheduled_tries.is_none();
-        let asked_at = due_at.filter(|_| is_woken || found.delivery.asked.is_some());
+        let asked_at = due_at.filter(|_| is_woken || found.delivery.resends_requested.is_some());
         let renewal = RenewalContext { edited_wall_ms: found.target.updated_wall_ms, asked_at };
         Ok(PreparedAttempt { found, outgoing, is_probe: now < delivery.item.at, renewal, started_wall_ms })
     }
@@ -333,7 +333,7 @@ impl DispatchContext {
             endpoint: endpoint.endpoint,
             message: item.message,
             tries_before: delivery.tries,
-            asked: delivery.asked,
+            resends_requested: delivery.resends_requested,
             nonce: for_ids[..6].try_into().expect("six of eight bytes"),
             verdict: match verdict(&answered, tries, schedule, jitter) {
                 failure if is_probe && failure != DeliveryVerdict::Succeeded => DeliveryVerdict::Probed,

@@ -119,7 +119,7 @@ impl DispatchService {
     /// Stops starting attempts, and gives running ones [`STOP_TIMEOUT`] to finish and be recorded. The next leader
     /// retries the rest.
     pub async fn stop(&self) {
-        let asked: Vec<_> = self.actors.lock().values().filter_map(ask_to_stop).collect();
+        let asked: Vec<_> = self.actors.lock().values().filter_map(request_stop).collect();
         if timeout(STOP_TIMEOUT, join_all(asked)).await.is_err() {
             warn!("webhooks: some attempts did not end in time");
         }
@@ -128,7 +128,7 @@ impl DispatchService {
     }
 }
 
-fn ask_to_stop(actor: &ActorRef<dispatcher::DispatcherEvent>) -> Option<oneshot::Receiver<()>> {
+fn request_stop(actor: &ActorRef<dispatcher::DispatcherEvent>) -> Option<oneshot::Receiver<()>> {
     let (sender, stopped) = oneshot::channel();
     actor.cast(dispatcher::DispatcherEvent::Stop(sender)).ok().map(|()| stopped)
 }

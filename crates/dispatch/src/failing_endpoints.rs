@@ -118,7 +118,7 @@ mod tests {
             endpoint: EndpointId::parse(&format!("ep_{endpoint:027}")).unwrap(),
             message: MessageId::parse(&format!("msg_{:027}", 1)).unwrap(),
             tries_before: 0,
-            asked: None,
+            resends_requested: None,
             nonce: [0; 6],
             response: answer,
             verdict,

@@ -163,7 +163,7 @@ mod tests {
                 endpoint,
                 message,
                 tries_before: 0,
-                asked: None,
+                resends_requested: None,
                 nonce: [0; 6],
                 response: answer,
                 verdict,

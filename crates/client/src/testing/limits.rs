@@ -31,7 +31,12 @@ struct AdmittedCheck {
 impl FakeLimits {
     /// Handles a check (`settles` is `None`), a settlement (`true`) or an extension (`false`). Each shadow policy is
     /// evaluated separately, and its result is merged into the response for the other limits.
-    pub(super) fn ask(&mut self, policies: &FakePolicies, body: &Value, settles: Option<bool>) -> FakeResponse {
+    pub(super) fn handle_limit_call(
+        &mut self,
+        policies: &FakePolicies,
+        body: &Value,
+        settles: Option<bool>,
+    ) -> FakeResponse {
         let buckets: Vec<_> = list(&body["checks"]).iter().map(|item| policies.bucket(item)).collect();
         let mut ask = |shadow: Option<&BucketId>| {
             let items = list(&body["checks"]).iter().zip(&buckets);

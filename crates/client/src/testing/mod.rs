@@ -124,9 +124,9 @@ impl FakeState {
         let FakeState { policies, limits, keys, .. } = self;
         let bucket = |policy, key| policies.bucket(&json!({ "policy": policy, "key": key, "plan": body["plan"] }));
         match (method, path) {
-            ("POST", ["v1", "limits", "check"]) => limits.ask(policies, body, None),
+            ("POST", ["v1", "limits", "check"]) => limits.handle_limit_call(policies, body, None),
             ("POST", ["v1", "limits", call @ ("extend" | "settle")]) => {
-                limits.ask(policies, body, Some(*call == "settle"))
+                limits.handle_limit_call(policies, body, Some(*call == "settle"))
             }
             ("POST", ["v1", "limits", "refund"]) => limits.refund(&policies.bucket(body), body),
             ("POST", ["v1", "limits", "reset"]) => limits.reset(&policies.bucket(body)),

@@ -254,7 +254,7 @@ impl<'g, 'r> RouteMatch<'g, 'r> {
 
     /// Returns whether the gate asks OpenAI to include the usage in a stream. By default it does so only for
     /// completions: OpenAI's other streams always include it, and reject the option.
-    pub fn asks_for_usage(&self) -> bool {
+    pub fn requests_stream_usage(&self) -> bool {
         let name = self.path.segments.last().and_then(|last| last.split('.').next());
         let is_completion = name.is_some_and(|name| name.eq_ignore_ascii_case("completions"));
         let mut limits = self.limits().filter(|limit| limit.options.settle == Some(CostSource::OpenAi));

@@ -158,9 +158,9 @@ pub(crate) struct DeliveryRow {
     /// When the next attempt is due. It is `None` unless the delivery is pending and not queued behind another message.
     pub due: Option<DueTime>,
     /// The status before a manual resend was requested. It is set only until that attempt is recorded.
-    pub asked_from: Option<DeliveryStatus>,
+    pub status_before_resend: Option<DeliveryStatus>,
     /// The number of manual resends that have been requested.
-    pub asked: u16,
+    pub requested: u16,
     /// The delivery's position in an ordering queue. It is cleared once the next message of the queue may follow.
     pub queue_position: Option<QueuePosition>,
     /// The trace context of the request that published the message, if it was traced.
@@ -175,13 +175,24 @@ pub(crate) struct DeliveryRow {
 /// `resends` follows it.
 impl Serialize for DeliveryRow {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let DeliveryRow { sequence, tries, status, due, asked_from, asked, queue_position, trace, resends } = self;
+        let DeliveryRow {
+            sequence,
+            tries,
+            status,
+            due,
+            status_before_resend,
+            requested,
+            queue_position,
+            trace,
+            resends,
+        } = self;
         if *resends != ExtraAttempts::default() {
-            (sequence, tries, status, due, asked_from, asked, queue_position, trace, resends).serialize(serializer)
+            (sequence, tries, status, due, status_before_resend, requested, queue_position, trace, resends)
+                .serialize(serializer)
         } else if trace.is_some() {
-            (sequence, tries, status, due, asked_from, asked, queue_position, trace).serialize(serializer)
+            (sequence, tries, status, due, status_before_resend, requested, queue_position, trace).serialize(serializer)
         } else {
-            (sequence, tries, status, due, asked_from, asked, queue_position).serialize(serializer)
+            (sequence, tries, status, due, status_before_resend, requested, queue_position).serialize(serializer)
         }
     }
 }
@@ -207,8 +218,8 @@ impl DeliveryRow {
             tries: 0,
             status,
             due: None,
-            asked_from: None,
-            asked: 0,
+            status_before_resend: None,
+            requested: 0,
             queue_position: None,
             trace,
             resends,
@@ -224,7 +235,7 @@ impl DeliveryRow {
         };
         DeliveryRow {
             due: None,
-            asked_from: None,
+            status_before_resend: None,
             queue_position: None,
             status,
             resends: ExtraAttempts::default(),
@@ -240,7 +251,7 @@ impl DeliveryRow {
     /// Returns the final status that the delivery had before a manual resend was requested. Returns `None` if it had
     /// not succeeded or been exhausted by then.
     pub(crate) fn final_status_before_resend(&self) -> Option<DeliveryStatus> {
-        self.asked_from.filter(|status| matches!(status, DeliveryStatus::Succeeded | DeliveryStatus::Failed))
+        self.status_before_resend.filter(|status| matches!(status, DeliveryStatus::Succeeded | DeliveryStatus::Failed))
     }
 }
 

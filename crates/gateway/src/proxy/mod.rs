@@ -317,7 +317,7 @@ impl ProxyState {
         let text = read.as_deref().unwrap_or_default();
         let mut plan = context.plan(&matched, text).await?;
         context.record_unread_shadows(&plan);
-        if matched.refuses_background() && usage::may_ask_for_background(text) {
+        if matched.refuses_background() && usage::may_request_background_mode(text) {
             let problem = Problem::invalid("this API takes no calls with \"background\": true, and JSON only in UTF-8");
             return Err(with_guess_hint(!matched.without_guesses().refuses_background(), problem));
         }
@@ -421,7 +421,9 @@ impl ProxyState {
             headers.insert(header::ACCEPT_ENCODING, HeaderValue::from_static("identity"));
         }
         headers.extend(account.as_ref().and_then(headers::account_header));
-        if let Some(lease_guard) = lease_guard.as_mut().filter(|_| !body.is_end_stream() && matched.asks_for_usage()) {
+        if let Some(lease_guard) =
+            lease_guard.as_mut().filter(|_| !body.is_end_stream() && matched.requests_stream_usage())
+        {
             lease_guard.usage_asked = Some(UsageInjector::default());
         }
         let blame = |problem: Problem| {

@@ -721,7 +721,7 @@ async fn dispatcher_is_notified_of_due_deliveries_and_records_their_outcomes() {
         endpoint: endpoint.endpoint,
         message: message.id,
         tries_before: 0,
-        asked: None,
+        resends_requested: None,
         nonce: [0; 6],
         response: answer,
         verdict: DeliveryVerdict::Succeeded,

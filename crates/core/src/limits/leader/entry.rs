@@ -52,17 +52,17 @@ impl LeaderBuckets {
             self.flush_queue.push(row.clone());
         }
         if self.flush_queue.len() >= FLUSH_BATCH_MAX {
-            self.ask_for_entry(self.now);
+            self.request_entry_by(self.now);
         }
     }
 
     /// Queues a bucket's level for the log, and asks for an entry no later than `by`.
     pub(super) fn flush_by(&mut self, index: usize, by: ShardTime) {
         self.queue_flush(index);
-        self.ask_for_entry(by);
+        self.request_entry_by(by);
     }
 
-    fn ask_for_entry(&mut self, by: ShardTime) {
+    fn request_entry_by(&mut self, by: ShardTime) {
         self.flush_at = Some(self.flush_at.map_or(by, |flush_at| flush_at.min(by)));
     }
 

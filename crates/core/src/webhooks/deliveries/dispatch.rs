@@ -99,7 +99,7 @@ pub struct PendingDelivery {
     /// scheduled retry is already set.
     pub scheduled_tries: Option<u16>,
     /// See [`crate::webhooks::DeliveryOutcome::asked`].
-    pub asked: Option<u16>,
+    pub resends_requested: Option<u16>,
     /// Whether the delivery is the head of an ordering queue, so that the next message waits until its outcome is
     /// recorded.
     pub is_ordered: bool,
@@ -218,7 +218,7 @@ pub fn pending_delivery(
         skipped: gap_before(rows, endpoint, delivery.sequence)?,
         tries: delivery.tries,
         scheduled_tries: scheduled.is_none().then(|| delivery.tries.saturating_sub(resent)),
-        asked: delivery.asked_from.map(|_| delivery.asked),
+        resends_requested: delivery.status_before_resend.map(|_| delivery.requested),
         is_ordered: delivery.queue_position.is_some(),
         payload,
         trace: delivery.trace,

@@ -43,7 +43,7 @@ pub struct DeliveryOutcome {
     /// The number of earlier attempts as the dispatcher read it, so that a duplicate report counts only once.
     pub tries_before: u16,
     /// For a manually requested attempt, the number of manual resends that had been requested when it started.
-    pub asked: Option<u16>,
+    pub resends_requested: Option<u16>,
     /// The random part of the attempt's id, and of the ids of operational events about it.
     pub nonce: Nonce,
     pub response: ReceiverResponse,
@@ -150,8 +150,9 @@ impl RecordOutcomes {
             return self.record_probe(tx, endpoint, outcome);
         }
         // If a manual resend was requested while this attempt was running, this attempt doesn't count as that resend.
-        let is_superseded = delivery.asked_from.is_some() && outcome.asked != Some(delivery.asked);
-        let is_requested_resend = delivery.asked_from.is_some() && !is_superseded;
+        let is_superseded =
+            delivery.status_before_resend.is_some() && outcome.resends_requested != Some(delivery.requested);
+        let is_requested_resend = delivery.status_before_resend.is_some() && !is_superseded;
         // A previous leader may have made the same attempt concurrently. A success always counts, but a failure has
         // already been recorded.
         let is_duplicate = delivery.tries != outcome.tries_before && !is_requested_resend;
@@ -159,7 +160,7 @@ impl RecordOutcomes {
             return Ok(false);
         }
         // An extra attempt outside the retry schedule neither advances nor ends that schedule.
-        let is_extra = delivery.resends.scheduled.is_some() && (outcome.asked.is_some() || !is_superseded);
+        let is_extra = delivery.resends.scheduled.is_some() && (outcome.resends_requested.is_some() || !is_superseded);
         delivery.resends.woken_at.take_if(|_| !is_extra);
         let outcome = match outcome.verdict {
             DeliveryVerdict::Exhausted if is_extra => {
@@ -230,7 +231,7 @@ impl RecordOutcomes {
                 delivery.resends.scheduled = Some(self.next_retry_time(tx, after_us, scheduled));
             }
             DeliveryVerdict::Retry { .. } => {}
-            _ => delivery.asked_from = Some(settled.unwrap_or(verdict.status())),
+            _ => delivery.status_before_resend = Some(settled.unwrap_or(verdict.status())),
         }
         Ok(())
     }
@@ -254,7 +255,7 @@ impl RecordOutcomes {
     ) -> Result<(), RowsError> {
         let Some(due) = delivery.due.take() else { return Ok(()) };
         let due_row = keys::delivery_due(endpoint, DueItem { at: due.at, message: outcome.message });
-        delivery.asked_from = None;
+        delivery.status_before_resend = None;
         let scheduled = delivery.resends.scheduled.take();
         let again_after_us = match outcome.verdict {
             _ if settled.is_some() => None,
@@ -317,7 +318,7 @@ impl RecordOutcomes {
             | DeliveryVerdict::Refused
             | DeliveryVerdict::Gone => AttemptStatus::Failed,
         };
-        let (is_asked, response) = (outcome.asked.is_some(), outcome.response.clone());
+        let (is_asked, response) = (outcome.resends_requested.is_some(), outcome.response.clone());
         let attempt = AttemptRow { endpoint: outcome.endpoint, status, is_asked, response };
         tx.put(keys::attempt(outcome.app, outcome.message, id), &attempt);
         tx.put(keys::attempt_of_endpoint(endpoint, id), &outcome.message);

@@ -81,7 +81,7 @@ impl WebhookTx<'_> {
             place => {
                 if let Some(due) = delivery.due {
                     self.delete(keys::delivery_due(endpoint, DueItem { at: due.at, message }));
-                    if delivery.asked_from.is_none() && !format2::counts_resends_as_retries(self)? {
+                    if delivery.status_before_resend.is_none() && !format2::counts_resends_as_retries(self)? {
                         delivery.resends.scheduled.get_or_insert(due);
                     }
                 }
@@ -90,9 +90,16 @@ impl WebhookTx<'_> {
                 (Some(now), place)
             }
         };
-        let (asked_from, asked) = (delivery.asked_from.or(Some(delivery.status)), delivery.asked.saturating_add(1));
-        let again =
-            DeliveryRow { status: DeliveryStatus::Pending, due, queue_position: place, asked_from, asked, ..delivery };
+        let (asked_from, asked) =
+            (delivery.status_before_resend.or(Some(delivery.status)), delivery.requested.saturating_add(1));
+        let again = DeliveryRow {
+            status: DeliveryStatus::Pending,
+            due,
+            queue_position: place,
+            status_before_resend: asked_from,
+            requested: asked,
+            ..delivery
+        };
         self.put_delivery((endpoint, message), counted, &again)?;
         Ok(true)
     }

@@ -55,7 +55,7 @@ fn manual_resend_still_happens_if_an_earlier_attempt_ends_meanwhile() {
         let id = shard.publish(message("{}"));
         let running = outcome(endpoint, id, 0, first);
         resend(&mut shard, endpoint, id);
-        let asked = DeliveryOutcome { asked: Some(1), ..outcome(endpoint, id, 0, then) };
+        let asked = DeliveryOutcome { resends_requested: Some(1), ..outcome(endpoint, id, 0, then) };
         assert_eq!(shard.report(vec![running.clone()]), 1);
         assert_eq!(shard.report(vec![running]), 0, "repeated");
         assert_eq!((shard.due_now(endpoint), shard.status(endpoint, id)), (vec![id], Some(DeliveryStatus::Pending)));

@@ -120,7 +120,7 @@ pub fn outcome(
         endpoint: endpoint.endpoint,
         message,
         tries_before,
-        asked: None,
+        resends_requested: None,
         nonce: NONCE,
         response: answered(status_code),
         verdict,
@@ -347,8 +347,9 @@ impl Shard {
         tries_before: u16,
         verdict: DeliveryVerdict,
     ) {
-        let asked = pending_delivery(&self.rows, endpoint, message).unwrap().and_then(|pending| pending.asked);
-        let outcome = DeliveryOutcome { asked, ..outcome(endpoint, message, tries_before, verdict) };
+        let asked =
+            pending_delivery(&self.rows, endpoint, message).unwrap().and_then(|pending| pending.resends_requested);
+        let outcome = DeliveryOutcome { resends_requested: asked, ..outcome(endpoint, message, tries_before, verdict) };
         assert_eq!(self.report(vec![outcome]), 1);
     }
 

@@ -20,7 +20,7 @@ use axum::{
 use bytes::Bytes;
 use edited_body::{BodyEditor, EditedBody};
 use events::UsageFilter;
-pub use request::may_ask_for_background;
+pub use request::may_request_background_mode;
 use request::{GROWTH_BYTES_MAX, RequestEditor};
 
 use super::upstreams::UpstreamError;
@@ -121,10 +121,10 @@ mod tests {
         let utf_16: String = r#"{"background":true}"#.chars().flat_map(|letter| [letter, '\0']).collect();
         let twice = r#"{"background":false,"Bac\u212aground" : "yes"}"#;
         for text in [r#"{"background":true}"#, "\u{feff}{\"n\":NaN,\"background\":1}", twice, &utf_16] {
-            assert!(may_ask_for_background(text.as_bytes()), "{text}");
+            assert!(may_request_background_mode(text.as_bytes()), "{text}");
         }
         for text in ["", r#"{"background": false}"#, r#"{"background":"opaque"}"#, r#"{"a":{"background":true}}"#] {
-            assert!(!may_ask_for_background(text.as_bytes()), "{text}");
+            assert!(!may_request_background_mode(text.as_bytes()), "{text}");
         }
     }
 

@@ -57,7 +57,7 @@ fn is_named(name: &str, ours: &str) -> bool {
 
 /// Returns whether a server might read `"background": true` in this body. JSON in UTF-16 always counts, because some
 /// servers parse it and the gate doesn't.
-pub fn may_ask_for_background(body: &[u8]) -> bool {
+pub fn may_request_background_mode(body: &[u8]) -> bool {
     let mut editor = RequestEditor::new(Arc::default());
     body.chunks(USAGE_TEXT_BYTES_MAX).for_each(|chunk| editor.edit(chunk, &mut Vec::new()));
     let first = body.iter().find(|byte| !byte.is_ascii_whitespace() && ![0, 0xfe, 0xff].contains(byte));

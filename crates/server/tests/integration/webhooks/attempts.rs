@@ -11,7 +11,7 @@ async fn record(api: &TestApi, message: &str, tries_before: u16, status_code: u1
         endpoint: EndpointId::parse(id(&endpoint)).unwrap(),
         message: MessageId::parse(message).unwrap(),
         tries_before,
-        asked: None,
+        resends_requested: None,
         nonce: [9; 6],
         response: ReceiverResponse {
             status_code,
