@@ -92,7 +92,7 @@ impl Quota {
     ) {
         let (charged, limit) = (self.taken, of.chain.limit_under(of.key, self.plan.as_deref(), revision));
         let settled_by = self.ledger.reserved.last_expiry().unwrap_or(now).plus_us(LATE_SETTLE_US);
-        self.mark_published(self.told, limit);
+        self.mark_published(self.published_thresholds, limit);
         self.read.calendar = Some((unit, anchor));
         if charged > 0
             && let Some(tally) = self.ensure_tally(limit)

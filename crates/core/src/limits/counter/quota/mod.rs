@@ -96,7 +96,7 @@ pub(crate) struct Quota {
     /// into the next period.
     debt: u64,
     /// A bit set of the thresholds that were published in this period. Bit n stands for n %.
-    told: u128,
+    published_thresholds: u128,
     pub(crate) ledger: Ledger,
     /// The state that later formats keep across periods and policy edits. It is `None` at format 3.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -115,7 +115,7 @@ pub(super) struct QuotaHistory {
     /// How often the shard's date had been set back when the row was last brought up to date.
     set_backs: u32,
     /// For each threshold in `told`, the highest limit under which it was published.
-    told_under: Vec<(u8, u64)>,
+    published_under_limit: Vec<(u8, u64)>,
 }
 
 /// The accounting state that survives the end of a period: credits, tallies and the journal. It is empty in a row of
@@ -285,7 +285,7 @@ impl Quota {
             return Some(BUCKET_RECHECK_US);
         }
         let most_us = if self.history.is_some() { BUCKET_RECHECK_US } else { u64::MAX };
-        (self.taken > 0 || self.told != 0 || !self.accounting.tallies.is_empty())
+        (self.taken > 0 || self.published_thresholds != 0 || !self.accounting.tallies.is_empty())
             .then(|| self.until_end_us().min(most_us))
     }
 

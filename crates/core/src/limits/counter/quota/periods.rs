@@ -174,10 +174,10 @@ impl Quota {
     /// `limit` plus `overage_cap` of the debt.
     pub(super) fn begin_period(&mut self, number: i64, (limit, overage_cap): (u64, u64), now: ShardTime) {
         let Ok(passed @ 1..) = u64::try_from(number.saturating_sub(self.period.number)) else { return };
-        self.history.iter_mut().for_each(|history| history.told_under.clear());
+        self.history.iter_mut().for_each(|history| history.published_under_limit.clear());
         self.accounting.prepaid.shortages.begin_period();
         let renewal = BalanceChange::Renewal { skipped: passed - 1, forgiven: 0 };
         self.record_step(JournalStep { overage_cap, ..self.new_count_step(limit, renewal, now) });
-        (self.told, self.period.number) = (0, number);
+        (self.published_thresholds, self.period.number) = (0, number);
     }
 }

@@ -10,15 +10,15 @@ use crate::limits::{LimitEvent, LimitNotice, counter::LimitSubject};
 pub(super) struct ShortageState {
     /// The key's credit balance after its last purchase. It is 0 once the credits are used up.
     funded: u64,
-    is_low_told: bool,
-    is_end_told: bool,
+    is_low_published: bool,
+    is_exhaustion_published: bool,
     /// The overage cap for which an event was published in this period, or 0.
-    told_cap: u64,
+    published_cap: u64,
 }
 
 impl ShortageState {
     pub(super) fn begin_period(&mut self) {
-        self.told_cap = 0;
+        self.published_cap = 0;
     }
 }
 
@@ -56,7 +56,7 @@ impl Quota {
             // Use at least 1, so that a purchase that went entirely into a debt is reported as exhausted at once.
             let (funded, shortages) =
                 (self.settled_credits_and_overage().0.max(1), &mut self.accounting.prepaid.shortages);
-            (shortages.funded, shortages.is_end_told) = (funded, false);
+            (shortages.funded, shortages.is_exhaustion_published) = (funded, false);
         }
     }
 
@@ -71,9 +71,9 @@ impl Quota {
     /// Returns whether denying `cost` must publish that the credits are exhausted, and whether it must publish that the
     /// overage is capped. A cost that could never fit triggers neither.
     pub(super) fn shortages_at_refusal(&self, cost: u64) -> [bool; 2] {
-        let (ShortageState { funded, is_end_told, told_cap, .. }, read) =
+        let (ShortageState { funded, is_exhaustion_published, published_cap, .. }, read) =
             (&self.accounting.prepaid.shortages, &self.read);
-        let unpublished = [*funded > 0 && !is_end_told, *told_cap < read.overage_cap];
+        let unpublished = [*funded > 0 && !is_exhaustion_published, *published_cap < read.overage_cap];
         let is_short = unpublished.contains(&true)
             && !read.lacks_shortage_events()
             && cost <= read.limit.saturating_add(*funded).saturating_add(read.overage_cap)
@@ -94,16 +94,18 @@ impl Quota {
         let is_end_new = credits == 0 && !self.publishes_exhaustion_once();
         let (known, mut events) = (&mut self.accounting.prepaid.shortages, Vec::new());
         if known.funded > 0 {
-            if !std::mem::replace(&mut known.is_low_told, credits < threshold) && credits < threshold {
+            if !std::mem::replace(&mut known.is_low_published, credits < threshold) && credits < threshold {
                 events.push(LimitEvent::CreditsLow { credits, threshold });
             }
-            if (credits == 0 || lacks_credits) && (!std::mem::replace(&mut known.is_end_told, true) || is_end_new) {
+            if (credits == 0 || lacks_credits)
+                && (!std::mem::replace(&mut known.is_exhaustion_published, true) || is_end_new)
+            {
                 events.push(LimitEvent::CreditsExhausted { credits });
             }
             known.funded = if credits == 0 { 0 } else { known.funded };
         }
-        if known.told_cap < cap && (overage >= cap || lacks_overage) {
-            known.told_cap = cap;
+        if known.published_cap < cap && (overage >= cap || lacks_overage) {
+            known.published_cap = cap;
             events.push(LimitEvent::OverageCapped { plan: self.plan.clone(), cap, overage, period: self.period });
         }
         let notice = |event| Some(self.read.date.as_ref()?.notice(self.read.date_ms, of, event));

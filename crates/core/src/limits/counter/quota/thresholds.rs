@@ -8,16 +8,17 @@ impl Quota {
     /// Returns the policy's thresholds that can still be published under this limit, as a bit set in which bit n stands
     /// for n %.
     fn unpublished_thresholds(&self, limit: u64) -> u128 {
-        let under_less = self.history.iter().flat_map(|it| &it.told_under).filter(|(_, then)| *then < limit);
-        self.read.thresholds & under_less.fold(!self.told, |bits, (percent, _)| bits | 1 << percent.min(&100))
+        let under_less = self.history.iter().flat_map(|it| &it.published_under_limit).filter(|(_, then)| *then < limit);
+        self.read.thresholds
+            & under_less.fold(!self.published_thresholds, |bits, (percent, _)| bits | 1 << percent.min(&100))
     }
 
     /// Marks these thresholds as published under this limit.
     pub(super) fn mark_published(&mut self, thresholds: u128, limit: u64) {
-        self.told |= thresholds;
+        self.published_thresholds |= thresholds;
         if let Some(history) = &mut self.history {
-            history.told_under.retain(|(percent, _)| thresholds & 1 << percent.min(&100) == 0);
-            history.told_under.extend(percentages(thresholds).map(|percent| (percent, limit)));
+            history.published_under_limit.retain(|(percent, _)| thresholds & 1 << percent.min(&100) == 0);
+            history.published_under_limit.extend(percentages(thresholds).map(|percent| (percent, limit)));
         }
     }
 
