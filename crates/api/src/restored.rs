@@ -64,7 +64,7 @@ impl From<RestoreRecord> for RestoredBody {
         RestoredBody {
             restored: true,
             source: Some(restored.source),
-            former_cluster_id: Some(format!("{:032x}", restored.former_cluster_id)),
+            former_cluster_id: Some(format!("{:032x}", restored.previous_cluster_id)),
             lost_from: Some(Instant::from_wall_ms(restored.lost_from_wall_ms)),
             restored_at: Some(Instant::from_wall_ms(restored.restored_wall_ms)),
             indeterminate_keys: restored.indeterminate,

@@ -12,7 +12,7 @@ use crate::{
 pub struct RestoreRecord {
     /// A description of where the restored data came from, for display.
     pub source: String,
-    pub former_cluster_id: u128,
+    pub previous_cluster_id: u128,
     /// The wall-clock time from which the old cluster's writes may be missing, in Unix milliseconds. It is only for
     /// display.
     pub lost_from_wall_ms: u64,

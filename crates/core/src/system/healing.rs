@@ -75,7 +75,7 @@ pub struct GrantPermit {
     pub node: NodeId,
     /// The node's current incarnation as the sender read it from the registry. The command is refused if that has
     /// changed.
-    pub former: u128,
+    pub current_incarnation: u128,
     /// See [`HealingPermit::incarnation`].
     pub incarnation: u128,
     /// The minimum time between two healings of the node.
@@ -90,7 +90,7 @@ impl GrantPermit {
         let Some(found) = members.iter().find(|member| member.entry.id == self.node).cloned() else {
             return Ok(NodeReply::NotFound);
         };
-        if found.entry.incarnation != self.former
+        if found.entry.incarnation != self.current_incarnation
             || PermitRefusal::check(&found, &members, self.every_us, now).is_some()
         {
             return Ok(NodeReply::NotAwaited(found));

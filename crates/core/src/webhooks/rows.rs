@@ -56,7 +56,7 @@ pub(crate) struct EndpointRow {
     pub headers: Headers,
     pub secret: Secret,
     /// The previous signing secrets from rotations, newest first.
-    pub former: Vec<PreviousSecret>,
+    pub previous_secrets: Vec<PreviousSecret>,
     pub created_wall_ms: u64,
     pub updated_wall_ms: u64,
 }

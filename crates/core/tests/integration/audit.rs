@@ -112,7 +112,7 @@ fn restore_event_is_numbered_above_all_events_of_the_old_cluster() {
     append(&mut shard, command(AuditSection::Tenants, "/before", Some(200)));
     let restored = RestoreRecord {
         source: "backup 7".into(),
-        former_cluster_id: 1,
+        previous_cluster_id: 1,
         lost_from_wall_ms: 4,
         restored_wall_ms: 5,
         indeterminate: 0,

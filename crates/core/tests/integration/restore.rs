@@ -33,7 +33,7 @@ const FLOOR: u64 = RESTORED_MS * 1_000;
 fn restored_at(restored_wall_ms: u64) -> RestoreRecord {
     RestoreRecord {
         source: "the backup b".to_owned(),
-        former_cluster_id: 7,
+        previous_cluster_id: 7,
         lost_from_wall_ms: RESTORED_MS - 60_000,
         restored_wall_ms,
         indeterminate: 0,

@@ -235,7 +235,13 @@ pub fn permit(node: u16, former: u128, incarnation: u128) -> SystemCommand {
         about: Vec::new(),
         status: Some(200),
     });
-    SystemCommand::GrantPermit(GrantPermit { node: NodeId(node), former, incarnation, every_us: DAY_US, event })
+    SystemCommand::GrantPermit(GrantPermit {
+        node: NodeId(node),
+        current_incarnation: former,
+        incarnation,
+        every_us: DAY_US,
+        event,
+    })
 }
 
 #[test]

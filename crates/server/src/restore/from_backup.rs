@@ -139,7 +139,7 @@ async fn load(
     }
     let restored = RestoreRecord {
         source: format!("the backup {}", manifest.id),
-        former_cluster_id,
+        previous_cluster_id: former_cluster_id,
         lost_from_wall_ms: manifest.began_ms,
         restored_wall_ms: now_ms(manifest.ended_ms)?,
         indeterminate: 0,

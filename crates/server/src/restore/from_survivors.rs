@@ -143,7 +143,7 @@ fn load(
     };
     let restored = RestoreRecord {
         source: format!("the replicas of the old {}", format_nodes(&nodes)),
-        former_cluster_id: survivors.cluster_id,
+        previous_cluster_id: survivors.cluster_id,
         lost_from_wall_ms: lossy.map(lost_from_ms).min().unwrap_or(restored_wall_ms),
         restored_wall_ms,
         indeterminate: 0,

@@ -135,7 +135,7 @@ impl Shard {
         group.set_on_change(Box::new(move |moved| {
             if let StateChange::Limits { term, applied } = moved {
                 if changes.borrow().am_leader {
-                    stats.tokens_debited.add(applied.taken_for_former);
+                    stats.tokens_debited.add(applied.taken_by_debits);
                 }
                 let mut led = led.lock();
                 led.entry_applied(term, applied);

@@ -18,7 +18,7 @@ pub struct LeaderSuccession {
     pub(crate) term: u64,
     /// The time from which the previous leader can no longer answer from memory, or `None` if there was no previous
     /// leader.
-    pub(super) former_silent_at: Option<ShardTime>,
+    pub(super) predecessor_silent_at: Option<ShardTime>,
     /// The debits for crashed leaders. It is `None` until the shard is first opened for answers from memory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) debits: Option<Debits>,
@@ -40,7 +40,7 @@ impl LeaderSuccession {
     /// majority has acknowledged that entry, so the previous leader can't renew its lease any more.
     pub(crate) fn record_new_leader(&mut self, term: u64, now: ShardTime) {
         let silent_at = now.plus_us(PREVIOUS_LEADER_US);
-        self.former_silent_at = (self.term > 0).then_some(silent_at);
+        self.predecessor_silent_at = (self.term > 0).then_some(silent_at);
         self.term = term;
         if let Some(debits) = &mut self.debits
             && std::mem::take(&mut debits.is_open)
@@ -101,6 +101,6 @@ impl LeaderSuccession {
     /// Returns whether the previous leader may still be answering checks from its memory, by the policies that it
     /// knows.
     pub(crate) fn previous_leader_may_answer(&self, now: ShardTime) -> bool {
-        self.former_silent_at.is_some_and(|silent_at| now < silent_at)
+        self.predecessor_silent_at.is_some_and(|silent_at| now < silent_at)
     }
 }

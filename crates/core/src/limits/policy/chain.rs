@@ -62,9 +62,9 @@ pub(crate) struct QuotaEdit {
     pub(crate) local_s: i64,
     /// The local time in that zone to which the shard's date was last set back.
     pub(crate) set_back_s: i64,
-    pub(crate) former_unit: PeriodUnit,
+    pub(crate) previous_unit: PeriodUnit,
     /// The UTC offset of the time zone that applied before the edit.
-    pub(crate) former_offset_s: i32,
+    pub(crate) previous_offset_s: i32,
 }
 
 type NamedTimelines = BTreeMap<String, Timeline<Option<EffectiveRule>>>;
@@ -150,10 +150,10 @@ impl PolicyChain {
     /// local times of the edit and of the date's last set-back, and the zone's UTC offset.
     pub(crate) fn record_edit(&mut self, revision: u64, times_s: Option<([i64; 2], i32)>) {
         let edits = self.bucket_rules.quota_edits.get_or_insert_default();
-        if let (Some(calendar), Some(([local_s, set_back_s], former_offset_s))) =
+        if let (Some(calendar), Some(([local_s, set_back_s], previous_offset_s))) =
             (self.newest.spec.kind.calendar(), times_s)
         {
-            edits.push(QuotaEdit { revision, local_s, set_back_s, former_unit: calendar.unit, former_offset_s });
+            edits.push(QuotaEdit { revision, local_s, set_back_s, previous_unit: calendar.unit, previous_offset_s });
             edits.drain(..edits.len().saturating_sub(QUOTA_EDITS_MAX));
         }
     }

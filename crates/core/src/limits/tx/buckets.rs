@@ -74,8 +74,8 @@ impl LimitsTx<'_> {
         if let EffectiveRule::Limit(effective_limit) = allowance {
             bucket.set_row_advance(&effective_limit, chain.spec().escrow_in_effect(), &self.succession);
         }
-        let taken = &mut self.state.applied.taken_for_former;
-        *taken = taken.saturating_add(bucket.taken_for_former);
+        let taken = &mut self.state.applied.taken_by_debits;
+        *taken = taken.saturating_add(bucket.taken_by_debits);
     }
 
     /// Returns when expiry should next check whether a bucket's row can be deleted.

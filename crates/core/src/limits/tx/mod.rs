@@ -66,7 +66,7 @@ pub struct AppliedLimits {
     /// The shard's leader record, time and format after the entry. It is `None` on the system shard.
     pub(crate) shard: Option<(Arc<LeaderSuccession>, ShardTime, Format)>,
     /// The tokens that were deducted from rows for what a previous leader may have admitted without logging.
-    pub taken_for_former: u64,
+    pub taken_by_debits: u64,
 }
 
 /// A read-only view of the rows of limits at one instant.

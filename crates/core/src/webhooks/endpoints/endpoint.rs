@@ -356,12 +356,12 @@ impl RotateSecret {
         }
         let now = tx.now;
         let replaced = PreviousSecret { secret: found.row.secret, ends_at: now.plus_us(self.grace_us) };
-        let former = std::iter::once(replaced).chain(found.row.former);
+        let former = std::iter::once(replaced).chain(found.row.previous_secrets);
         let former: Vec<_> = former.filter(|former| now < former.ends_at && former.secret != self.secret).collect();
         if former.len() > PREVIOUS_SECRETS_MAX {
             return Err(WebhookRefusal::TooManySecrets.into());
         }
-        found.row.former = former;
+        found.row.previous_secrets = former;
         found.row.secret = self.secret.clone();
         found.row.updated_wall_ms = stamp.wall_ms;
         store(tx, &found)?;
@@ -383,7 +383,7 @@ fn new_row(
     secret: Secret,
 ) -> EndpointRow {
     let (created_wall_ms, updated_wall_ms) = (stamp.wall_ms, stamp.wall_ms);
-    EndpointRow { uid, spec, headers, secret, former: Vec::new(), created_wall_ms, updated_wall_ms }
+    EndpointRow { uid, spec, headers, secret, previous_secrets: Vec::new(), created_wall_ms, updated_wall_ms }
 }
 
 /// Publishes an operational event about an endpoint. Changes to the operational endpoints themselves are not reported.
@@ -496,7 +496,7 @@ fn store(tx: &mut WebhookTx<'_>, found: &StoredEndpoint) -> Result<(), RowsError
 impl EndpointRow {
     /// Returns the secrets that currently sign the endpoint's messages, newest first.
     pub(crate) fn valid_secrets(&self, now: ShardTime) -> Vec<Secret> {
-        let former = self.former.iter().filter(|former| now < former.ends_at).map(|former| &former.secret);
+        let former = self.previous_secrets.iter().filter(|former| now < former.ends_at).map(|former| &former.secret);
         std::iter::once(&self.secret).chain(former).cloned().collect()
     }
 

@@ -47,7 +47,7 @@ pub struct OperationalEndpoint {
     pub secret: Secret,
     /// The previous secrets, each with the microseconds for which it is still valid. That is a duration because each
     /// shard has its own clock.
-    pub former: Vec<(Secret, u64)>,
+    pub previous_secrets: Vec<(Secret, u64)>,
     pub created_wall_ms: u64,
     pub updated_wall_ms: u64,
 }
@@ -80,27 +80,35 @@ impl CopyOperational {
 
 impl OperationalEndpoint {
     fn from_row(id: EndpointId, row: EndpointRow, now: ShardTime) -> OperationalEndpoint {
-        let with_time_left = |former: PreviousSecret| (former.secret, former.ends_at.since_us(now));
+        let with_time_left =
+            |previous_secrets: PreviousSecret| (previous_secrets.secret, previous_secrets.ends_at.since_us(now));
         OperationalEndpoint {
             id,
             uid: row.uid,
             spec: row.spec,
             headers: row.headers,
             secret: row.secret,
-            former: row.former.into_iter().map(with_time_left).filter(|(_, left_us)| *left_us > 0).collect(),
+            previous_secrets: row
+                .previous_secrets
+                .into_iter()
+                .map(with_time_left)
+                .filter(|(_, left_us)| *left_us > 0)
+                .collect(),
             created_wall_ms: row.created_wall_ms,
             updated_wall_ms: row.updated_wall_ms,
         }
     }
 
     fn row(&self, now: ShardTime) -> EndpointRow {
-        let former = self.former.iter().cloned();
+        let previous_secrets = self.previous_secrets.iter().cloned();
         EndpointRow {
             uid: self.uid.clone(),
             spec: self.spec.clone(),
             headers: self.headers.clone(),
             secret: self.secret.clone(),
-            former: former.map(|(secret, left_us)| PreviousSecret { secret, ends_at: now.plus_us(left_us) }).collect(),
+            previous_secrets: previous_secrets
+                .map(|(secret, left_us)| PreviousSecret { secret, ends_at: now.plus_us(left_us) })
+                .collect(),
             created_wall_ms: self.created_wall_ms,
             updated_wall_ms: self.updated_wall_ms,
         }

@@ -71,7 +71,7 @@ impl SecretReplacement {
 
 fn secrets_mut(row: &mut EndpointRow) -> impl Iterator<Item = (SecretPurpose, &mut SealedSecret)> {
     let used = (!row.spec.is_inbox()).then_some(&mut row.secret);
-    let secrets = row.former.iter_mut().map(|former| &mut former.secret).chain(used);
+    let secrets = row.previous_secrets.iter_mut().map(|former| &mut former.secret).chain(used);
     let headers = row.headers.values_mut().map(|value| (SecretPurpose::Header, value));
     let password = row.spec.password.iter_mut().map(|value| (SecretPurpose::Password, value));
     let client = row.spec.options.oauth.iter_mut().flat_map(|oauth| &mut oauth.client_secret);

@@ -118,7 +118,10 @@ pub(crate) fn create(
     let (headers, former) = (Headers::new(), Vec::new());
     tx.put(keys::inbox(inbox.as_str()), &key);
     tx.put(keys::app(key.app), &app);
-    tx.put_endpoint(key, &EndpointRow { uid: None, spec, headers, secret, former, created_wall_ms, updated_wall_ms });
+    tx.put_endpoint(
+        key,
+        &EndpointRow { uid: None, spec, headers, secret, previous_secrets: former, created_wall_ms, updated_wall_ms },
+    );
     Ok(key)
 }
 

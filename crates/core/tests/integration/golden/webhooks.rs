@@ -276,7 +276,7 @@ fn operational_endpoint() -> OperationalEndpoint {
     OperationalEndpoint {
         uid: Some(name("ops")),
         headers: headers(),
-        former: vec![(secret(4), DAY_US)],
+        previous_secrets: vec![(secret(4), DAY_US)],
         ..operational(endpoint_id())
     }
 }

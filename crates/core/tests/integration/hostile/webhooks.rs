@@ -239,7 +239,7 @@ pub fn command() -> impl Strategy<Value = Command> {
     );
     let copied =
         (select(FIXTURE_IDS.endpoints.clone()), any_endpoint_spec(), number()).prop_map(|(id, spec, left_us)| {
-            OperationalEndpoint { spec, former: vec![(secret(3), left_us)], ..operational(id) }
+            OperationalEndpoint { spec, previous_secrets: vec![(secret(3), left_us)], ..operational(id) }
         });
     prop_oneof![
         8 => (action(), request, any::<Nonce>(), number()).prop_map(|(action, request, nonce, wall_ms)| {
@@ -541,7 +541,7 @@ fn webhook_command_sizes_are_never_underestimated_and_the_largest_fit_a_log_entr
     let copied = OperationalEndpoint {
         spec: spec.clone(),
         headers: headers.clone(),
-        former: vec![(secret(255), u64::MAX); PREVIOUS_SECRETS_MAX],
+        previous_secrets: vec![(secret(255), u64::MAX); PREVIOUS_SECRETS_MAX],
         ..operational(FIXTURE_IDS.endpoints[0])
     };
     let endpoints = vec![copied; OPERATIONAL_ENDPOINTS_MAX as usize];

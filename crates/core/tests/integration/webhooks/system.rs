@@ -25,7 +25,10 @@ fn copy_of_operational_endpoints_replaces_the_whole_set_only_if_newer() {
 
     let moved = EndpointSpec { url: "https://other.example".to_owned(), ..catch_all_endpoint() };
     let former = vec![(secret(8), HOUR_US)];
-    shard.copy_operational(7, vec![OperationalEndpoint { spec: moved, former, ..operational(told.endpoint) }]);
+    shard.copy_operational(
+        7,
+        vec![OperationalEndpoint { spec: moved, previous_secrets: former, ..operational(told.endpoint) }],
+    );
     assert_eq!(shard.query_webhooks(WebhookQuery::OperationalRevision), WebhookAnswer::OperationalRevision(7));
     let target = shard.target_of(told).unwrap();
     assert_eq!((target.url.as_str(), target.secrets), ("https://other.example", vec![secret(9), secret(8)]));
@@ -68,7 +71,7 @@ fn each_change_of_an_operational_endpoint_increments_the_revision() {
     assert_eq!((copy.revision, copy.endpoints.len()), (2, 1));
     let copied = &copy.endpoints[0];
     assert_eq!((copied.id, &copied.secret), (endpoint, &secret(2)));
-    assert_eq!(copied.former, [(secret(1), HOUR_US / 2)], "with the time that is left");
+    assert_eq!(copied.previous_secrets, [(secret(1), HOUR_US / 2)], "with the time that is left");
     let app = AppRef::Operational;
     let patch = EndpointPatch { uid: Some(None), disabled: Some(true), ..EndpointPatch::default() };
     let of = EndpointRef::Id(endpoint);

@@ -530,7 +530,7 @@ pub fn operational(id: EndpointId) -> OperationalEndpoint {
         spec: catch_all_endpoint(),
         headers: Headers::new(),
         secret: secret(9),
-        former: Vec::new(),
+        previous_secrets: Vec::new(),
         created_wall_ms: 1,
         updated_wall_ms: 1,
     }

@@ -165,7 +165,7 @@ impl HealingCandidate<'_> {
         });
         let permit = GrantPermit {
             node: id,
-            former: self.record.entry.incarnation,
+            current_incarnation: self.record.entry.incarnation,
             incarnation,
             every_us: self.every_us,
             event,

@@ -51,7 +51,7 @@ impl Bucket {
     /// no such allowance, and neither do its successors.
     pub(super) fn schedule_row_debit(&mut self, succession: &LeaderSuccession) {
         let first_open_term = succession.debits.as_ref().map_or(succession.term, |debits| debits.first_term);
-        let (used, silent_at) = (self.advance.filter(|it| it.term < first_open_term), succession.former_silent_at);
+        let (used, silent_at) = (self.advance.filter(|it| it.term < first_open_term), succession.predecessor_silent_at);
         self.row_debit =
             used.map(|advance| PendingDebit { tokens: advance.tokens, taken_at: silent_at.unwrap_or_default() });
     }
@@ -82,7 +82,7 @@ impl Bucket {
 }
 
 fn gives_row_advance(succession: &LeaderSuccession, now: ShardTime) -> bool {
-    let has_paused = succession.former_silent_at.is_none_or(|at| now >= at.plus_us(ROW_ADVANCE_PAUSE_US));
+    let has_paused = succession.predecessor_silent_at.is_none_or(|at| now >= at.plus_us(ROW_ADVANCE_PAUSE_US));
     succession.term > 0 && has_paused && !succession.was_ever_open()
 }
 

@@ -85,7 +85,7 @@ pub struct Bucket {
     pub(crate) held: u64,
     /// How many tokens have been deducted for crashed leaders since this row was loaded.
     #[serde(skip)]
-    pub(crate) taken_for_former: u64,
+    pub(crate) taken_by_debits: u64,
 }
 
 /// The optional parts of a bucket's row: its plan, its reservations and its ban. The row leaves them out while all have
@@ -361,7 +361,7 @@ impl Bucket {
         self.refill(EffectiveRule::Limit(*effective_limit), debit.taken_at);
         if !faults::active(Fault::ForgetAdvance) {
             self.take(effective_limit, debit.tokens);
-            self.taken_for_former = self.taken_for_former.saturating_add(debit.tokens);
+            self.taken_by_debits = self.taken_by_debits.saturating_add(debit.tokens);
         }
     }
 

@@ -68,7 +68,7 @@ impl Quota {
     fn try_upgrade_row(&mut self, schedule: PeriodContext<'_>) -> bool {
         let (PeriodContext { of, calendar, anchor, .. }, first_edit) =
             (schedule, schedule.of.chain.quota_edits().first());
-        let unit = first_edit.map_or(calendar.unit, |edit| edit.former_unit);
+        let unit = first_edit.map_or(calendar.unit, |edit| edit.previous_unit);
         let (own, utc) = (self.period, ZoneOffsets::fixed(0));
         let is_near = |other: Period| {
             own.start_ms.abs_diff(other.start_ms).max(own.end_ms.abs_diff(other.end_ms)) < ZONES_APART_MS

@@ -85,7 +85,7 @@ impl Quota {
         let edits = of.chain.quota_edits();
         let next_edit = edits.iter().find(|edit| edit.revision > set_back.revision);
         let back_to_s = next_edit.map_or_else(|| zone.reached_local_s(set_back.to_ms), |edit| edit.set_back_s);
-        let unit_at = |at: usize| edits.get(at).map_or(calendar.unit, |edit| edit.former_unit);
+        let unit_at = |at: usize| edits.get(at).map_or(calendar.unit, |edit| edit.previous_unit);
         let mut has_moved = std::mem::replace(&mut history.set_backs, set_back.count) != set_back.count;
         if has_moved {
             let unit = unit_at(edits.partition_point(|edit| edit.revision <= followed));
@@ -99,13 +99,13 @@ impl Quota {
             let local_s = *reached_s.insert(reached_s.map_or(local_s, |before: i64| before.max(local_s)));
             if edit.revision > followed {
                 if std::mem::replace(&mut has_moved, true) {
-                    self.update_tally_bounds(edit.former_unit, &ZoneOffsets::fixed(edit.former_offset_s), anchor);
+                    self.update_tally_bounds(edit.previous_unit, &ZoneOffsets::fixed(edit.previous_offset_s), anchor);
                 }
                 let limit = of.chain.limit_under(of.key, self.plan.as_deref(), edit.revision - 1);
-                self.begin_period(edit.former_unit.number_at(anchor, local_s), (limit, overage), now);
-                let edited_s = local_s.min(edit.local_s).saturating_sub(edit.former_offset_s.into());
+                self.begin_period(edit.previous_unit.number_at(anchor, local_s), (limit, overage), now);
+                let edited_s = local_s.min(edit.local_s).saturating_sub(edit.previous_offset_s.into());
                 self.read.edited_ms = u64::try_from(edited_s).map_or(0, |s| (s + 1).saturating_mul(1_000));
-                if unit_at(at + 1) != edit.former_unit {
+                if unit_at(at + 1) != edit.previous_unit {
                     self.period.number = unit_at(at + 1).number_at(anchor, local_s);
                 }
             }
