@@ -96,7 +96,7 @@ fn refund(body: &[u8]) {
 /// Parses a path `policy/key`, already decoded.
 fn reset(path: &str) {
     let (policy, key) = path.split_once('/').unwrap_or((path, ""));
-    let Some(reset) = accepted(reset::command(policy.to_owned(), key.to_owned())) else { return };
+    let Some(reset) = accepted(reset::build_reset_command(policy.to_owned(), key.to_owned())) else { return };
     assert_bucket(&reset.policy, &reset.key);
 }
 
@@ -183,7 +183,7 @@ fn endpoint(body: &[u8]) {
         assert_uid(patch.uid.as_ref().and_then(Option::as_ref));
         assert_round_trips(&patch);
     }
-    if let Some((_, grace_s)) = accepted(secret::parse(body)) {
+    if let Some((_, grace_s)) = accepted(secret::parse_rotate_request(body)) {
         assert!(grace_s <= GRACE_SECONDS_MAX);
     }
     if let Some(access) = accepted(portal_access::parse(body)) {

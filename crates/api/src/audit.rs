@@ -66,7 +66,7 @@ struct EventBody<'e> {
     request_id: &'e str,
 }
 
-fn json_line(AuditEntry { number, section, event }: &AuditEntry) -> String {
+fn format_json_line(AuditEntry { number, section, event }: &AuditEntry) -> String {
     let body = EventBody {
         number: *number,
         time: Instant::from_wall_ms(event.wall_ms),
@@ -95,7 +95,7 @@ fn json_line(AuditEntry { number, section, event }: &AuditEntry) -> String {
     line + "\n"
 }
 
-fn parse(parameters: &[(String, String)]) -> Result<AuditQuery, Problem> {
+fn parse_query(parameters: &[(String, String)]) -> Result<AuditQuery, Problem> {
     const _: () = assert!(PAGE_MAX == 250);
     let mut validator = Validator::default();
     let mut query = AuditQuery { section: None, from: AuditCursor::After(0), limit: PAGE_MAX };
@@ -142,7 +142,8 @@ async fn export_audit_log(
     Deadline(deadline): Deadline,
     Query(parameters): Query<Vec<(String, String)>>,
 ) -> Result<Response, Problem> {
-    let lines: String = read_page(&app, parse(&parameters)?, deadline).await?.iter().map(json_line).collect();
+    let lines: String =
+        read_page(&app, parse_query(&parameters)?, deadline).await?.iter().map(format_json_line).collect();
     Ok(([(CONTENT_TYPE, "application/x-ndjson")], lines).into_response())
 }
 

@@ -7,7 +7,7 @@ use onceward_http::problem::Problem;
 use crate::App;
 
 /// Returns an error if the cluster's format is older than `needed`. `what` names the feature in the message.
-pub(crate) fn check_format(app: &App, what: &str, needed: Format) -> Result<(), Problem> {
+pub(crate) fn require_cluster_format(app: &App, what: &str, needed: Format) -> Result<(), Problem> {
     if needed <= Format::TWO {
         return Ok(());
     }
@@ -25,5 +25,5 @@ pub(crate) fn check_format(app: &App, what: &str, needed: Format) -> Result<(), 
 
 /// Returns an error if the cluster's format is too old for plans, quotas, slots and leases.
 pub(crate) fn require_plans_capability(app: &App, what: &str) -> Result<(), Problem> {
-    check_format(app, what, Capability::Plans.format())
+    require_cluster_format(app, what, Capability::Plans.format())
 }

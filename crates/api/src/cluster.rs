@@ -192,7 +192,7 @@ fn replica_body(replica: &Replica) -> ReplicaBody {
 }
 
 /// Parses a node id from a path segment.
-pub(crate) fn node_id(text: &str) -> Result<NodeId, Problem> {
+pub(crate) fn parse_node_id(text: &str) -> Result<NodeId, Problem> {
     let id = text.parse::<u16>().ok().filter(|id| *id > 0 && !text.starts_with('+'));
     id.map(NodeId).ok_or_else(|| Problem::invalid("the node id must be a whole number from 1 to 65535"))
 }
@@ -249,7 +249,7 @@ pub async fn replace_node(
     Deadline(deadline): Deadline,
     PathSegments(id): PathSegments<String>,
 ) -> Result<Json<ReplacementBody>, Problem> {
-    let node = node_id(&id)?;
+    let node = parse_node_id(&id)?;
     let refused = |why| Problem::new(Code::Conflict, format!("node {node} must keep its data directory: {why}"));
     let body = replacement_body(node, app.service.replace(node, deadline).await?.map_err(refused)?)?;
     warn!(%node, "the node may come back with an empty data directory");
@@ -273,7 +273,7 @@ pub async fn cancel_replacement(
     Deadline(deadline): Deadline,
     PathSegments(id): PathSegments<String>,
 ) -> Result<Json<ReplacementBody>, Problem> {
-    let node = node_id(&id)?;
+    let node = parse_node_id(&id)?;
     replacement_body(node, app.service.cancel_replacement(node, deadline).await?)
 }
 

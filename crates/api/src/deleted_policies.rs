@@ -28,9 +28,9 @@ use utoipa::ToSchema;
 
 use crate::{
     App,
-    capabilities::check_format,
+    capabilities::require_cluster_format,
     instant,
-    policies::{PolicyAnswerBody, name, shard_numbers, stored_policy, write_response},
+    policies::{PolicyAnswerBody, parse_policy_name, put_outcome_response, shard_numbers, stored_policy},
     preconditions::{self, Precondition},
 };
 
@@ -68,7 +68,7 @@ pub struct DeletedPoliciesBody {
     deletions_are_final: bool,
 }
 
-pub(crate) async fn deleted(
+pub(crate) async fn deleted_generations(
     app: &App,
     name: &PolicyName,
     deadline: Instant,
@@ -91,7 +91,7 @@ pub(crate) async fn deleted(
 
 /// Returns the warning for a new policy that has the name of a deleted one.
 pub async fn reused_name_warning(app: &App, name: &PolicyName, deadline: Instant) -> Option<String> {
-    let last = deleted(app, name, deadline).await.ok()?.pop()?;
+    let last = deleted_generations(app, name, deadline).await.ok()?.pop()?;
     Some(format!(
         "this policy starts empty; the counts, credits, periods and assigned plans of the deleted one come back with \
          `onceward policy restore {name}`, until {}",
@@ -103,13 +103,13 @@ pub(crate) fn deleted_policy_not_found(policy: &str) -> Problem {
     Problem::not_found(format!("there is no such deleted policy {policy:?}: it had no data, or that is purged"))
 }
 
-async fn remove(
+async fn remove_policy(
     app: &App,
     policy: &str,
     removal: PolicyRemoval,
     deadline: Instant,
 ) -> Result<Option<Response>, Problem> {
-    let pending = app.service.delete_policy(name(policy)?, removal, deadline).await?;
+    let pending = app.service.delete_policy(parse_policy_name(policy)?, removal, deadline).await?;
     Ok(pending.inspect(|_| info!(policy, ?removal, "policy deleted")).map(|shards| match shards.is_empty() {
         true => StatusCode::NO_CONTENT.into_response(),
         false => {
@@ -161,7 +161,7 @@ pub async fn delete_policy(
     {
         return Err(preconditions::precondition_failed());
     }
-    remove(&app, &policy, removal, deadline).await?.ok_or_else(|| policy_not_found(&policy))
+    remove_policy(&app, &policy, removal, deadline).await?.ok_or_else(|| policy_not_found(&policy))
 }
 
 /// Lists the deleted policies of this name that can be restored.
@@ -175,7 +175,10 @@ pub async fn list_deleted_policies(
     PathSegments(policy): PathSegments<String>,
 ) -> Result<Json<DeletedPoliciesBody>, Problem> {
     let deletions_are_final = !app.service.format().has(Capability::DeletedPolicies);
-    Ok(Json(DeletedPoliciesBody { deleted: deleted(&app, &name(&policy)?, deadline).await?, deletions_are_final }))
+    Ok(Json(DeletedPoliciesBody {
+        deleted: deleted_generations(&app, &parse_policy_name(&policy)?, deadline).await?,
+        deletions_are_final,
+    }))
 }
 
 /// Restores a deleted policy, with its settings and its data.
@@ -201,11 +204,11 @@ pub async fn restore_policy(
     Deadline(deadline): Deadline,
     PathSegments((policy, id)): PathSegments<(String, String)>,
 ) -> Result<(StatusCode, Json<PolicyAnswerBody>), Problem> {
-    let (name, id) = (name(&policy)?, id.parse().map_err(|_| deleted_policy_not_found(&policy))?);
-    check_format(&app, "restoring a policy", Capability::DeletedPolicies.format())?;
+    let (name, id) = (parse_policy_name(&policy)?, id.parse().map_err(|_| deleted_policy_not_found(&policy))?);
+    require_cluster_format(&app, "restoring a policy", Capability::DeletedPolicies.format())?;
     let write =
         app.service.restore_policy(name, id, deadline).await?.ok_or_else(|| deleted_policy_not_found(&policy))?;
-    write_response(&app, write).await.map(|(status, body)| (status, Json(body)))
+    put_outcome_response(&app, write).await.map(|(status, body)| (status, Json(body)))
 }
 
 /// Removes the data of all deleted policies of this name.
@@ -228,8 +231,10 @@ pub async fn purge_deleted_policies(
     Deadline(deadline): Deadline,
     PathSegments(policy): PathSegments<String>,
 ) -> Result<Response, Problem> {
-    check_format(&app, "purging a deleted policy", Capability::DeletedPolicies.format())?;
-    remove(&app, &policy, PolicyRemoval::PurgeDeleted, deadline).await?.ok_or_else(|| deleted_policy_not_found(&policy))
+    require_cluster_format(&app, "purging a deleted policy", Capability::DeletedPolicies.format())?;
+    remove_policy(&app, &policy, PolicyRemoval::PurgeDeleted, deadline)
+        .await?
+        .ok_or_else(|| deleted_policy_not_found(&policy))
 }
 
 /// Removes the data of one deleted policy.
@@ -254,6 +259,8 @@ pub async fn purge_deleted_policy(
     PathSegments((policy, id)): PathSegments<(String, String)>,
 ) -> Result<Response, Problem> {
     let id = id.parse().map_err(|_| deleted_policy_not_found(&policy))?;
-    check_format(&app, "purging one of a name's deleted policies", Capability::Namesakes.format())?;
-    remove(&app, &policy, PolicyRemoval::PurgeOne(id), deadline).await?.ok_or_else(|| deleted_policy_not_found(&policy))
+    require_cluster_format(&app, "purging one of a name's deleted policies", Capability::Namesakes.format())?;
+    remove_policy(&app, &policy, PolicyRemoval::PurgeOne(id), deadline)
+        .await?
+        .ok_or_else(|| deleted_policy_not_found(&policy))
 }

@@ -19,7 +19,7 @@ use serde::Serialize;
 use tokio::time::Instant;
 use utoipa::ToSchema;
 
-use crate::{App, cluster::node_id};
+use crate::{App, cluster::parse_node_id};
 
 /// The length of the longest DNS name, plus a colon and a port.
 const ADDRESS_BYTES_MAX: usize = 259;
@@ -88,7 +88,7 @@ pub async fn join_node(
     JsonBody(body): JsonBody,
 ) -> Result<Json<StandingBody>, Problem> {
     const ALLOWED: &str = "host:port, like \"10.0.0.4:4101\"";
-    let node = node_id(&id)?;
+    let node = parse_node_id(&id)?;
     let mut validator = Validator::default();
     let body: JoinBody = read_object(&body, &mut validator)?;
     let address = validator.required(body.peer_address, || "peer_address".to_owned(), ALLOWED);
@@ -101,7 +101,10 @@ pub async fn join_node(
     }
     let peer_address = validator.finish(address)?;
     audit::detail("address", &peer_address);
-    Ok(Json(membership_body(node, &submit_order(&app, LayoutChange::Join { node, peer_address }, deadline).await?)))
+    Ok(Json(membership_body(
+        node,
+        &submit_layout_change(&app, LayoutChange::Join { node, peer_address }, deadline).await?,
+    )))
 }
 
 /// Moves all replicas off a node, then removes it from the cluster.
@@ -123,8 +126,11 @@ pub async fn drain_node(
     Deadline(deadline): Deadline,
     PathSegments(id): PathSegments<String>,
 ) -> Result<Json<StandingBody>, Problem> {
-    let node = node_id(&id)?;
-    Ok(Json(membership_body(node, &submit_order(&app, LayoutChange::Drain { nodes: vec![node] }, deadline).await?)))
+    let node = parse_node_id(&id)?;
+    Ok(Json(membership_body(
+        node,
+        &submit_layout_change(&app, LayoutChange::Drain { nodes: vec![node] }, deadline).await?,
+    )))
 }
 
 /// Drains several nodes, or none of them.
@@ -168,7 +174,7 @@ pub async fn drain_nodes(
         {
             Ok(layout) => return Ok(Json(named.into_iter().map(|id| membership_body(id, &layout)).collect())),
             Err(LayoutChangeError::WasDrained(id)) if members.remove(&id) => {}
-            Err(refusal) => return Err(order_problem(&refusal)),
+            Err(refusal) => return Err(layout_change_problem(&refusal)),
         }
     }
 }
@@ -200,15 +206,15 @@ pub async fn put_replicas(
     }
     let replicas = validator.finish(replicas)?;
     audit::detail("replicas", replicas);
-    let layout = submit_order(&app, LayoutChange::Replicas(replicas), deadline).await?;
+    let layout = submit_layout_change(&app, LayoutChange::Replicas(replicas), deadline).await?;
     Ok(Json(ReplicasAnswerBody { replicas: layout.replicas }))
 }
 
-async fn submit_order(app: &App, order: LayoutChange, deadline: Instant) -> Result<Layout, Problem> {
-    app.service.change_layout(order, deadline).await?.map_err(|refusal| order_problem(&refusal))
+async fn submit_layout_change(app: &App, order: LayoutChange, deadline: Instant) -> Result<Layout, Problem> {
+    app.service.change_layout(order, deadline).await?.map_err(|refusal| layout_change_problem(&refusal))
 }
 
-fn order_problem(refusal: &LayoutChangeError) -> Problem {
+fn layout_change_problem(refusal: &LayoutChangeError) -> Problem {
     match refusal {
         LayoutChangeError::NoSuchNode(_) | LayoutChangeError::WasDrained(_) => Problem::not_found(refusal.to_string()),
         _ => Problem::new(Code::Conflict, refusal.to_string()),

@@ -31,8 +31,8 @@ use std::{
     time::{SystemTime, UNIX_EPOCH},
 };
 
-use batches::permits::BatchPermits;
-use limits::{key_warnings::ExemptionLog, shadows::SHADOW_TASKS_MAX};
+use batches::permits::BatchLimiter;
+use limits::{key_warnings::ExemptDenialLogger, shadows::SHADOW_TASKS_MAX};
 use onceward_core::{
     format::Capability,
     limits::{CheckItem, CheckMode, DenialReason, ItemResult, PlanChoice},
@@ -58,11 +58,11 @@ pub struct ApiState {
     pub traffic: TrafficStats,
     /// When this node began to collect `traffic`, in milliseconds since 1970.
     started_ms: u64,
-    check_permits: BatchPermits,
+    check_permits: BatchLimiter,
     /// Batches of idempotency keys wait for the log, so they don't share permits with batches of checks.
-    key_permits: BatchPermits,
+    key_permits: BatchLimiter,
     shadow_tasks: Arc<Semaphore>,
-    exemption_log: ExemptionLog,
+    exemption_log: ExemptDenialLogger,
     pub webhooks: WebhookSettings,
     /// The JSON schemas against which the messages of some event types are validated.
     pub schemas: SchemaCache,
@@ -91,10 +91,10 @@ impl App {
             service,
             traffic: TrafficStats::default(),
             started_ms: now_ms(),
-            check_permits: BatchPermits::new(bounds::BATCH_CHECKS_IN_FLIGHT_MAX),
-            key_permits: BatchPermits::new(bounds::BATCH_KEYS_IN_FLIGHT_MAX),
+            check_permits: BatchLimiter::new(bounds::BATCH_CHECKS_IN_FLIGHT_MAX),
+            key_permits: BatchLimiter::new(bounds::BATCH_KEYS_IN_FLIGHT_MAX),
             shadow_tasks: Arc::new(Semaphore::new(SHADOW_TASKS_MAX)),
-            exemption_log: ExemptionLog::default(),
+            exemption_log: ExemptDenialLogger::default(),
             webhooks: settings.webhooks.clone(),
             schemas: SchemaCache::default(),
             dispatch: Arc::default(),
@@ -118,7 +118,7 @@ impl App {
             self.exemption_log.record_denial(self, item);
         }
         self.traffic
-            .record(own.map(|((item, result), degraded)| traffic_record(item, result, *degraded, mode)), now_ms());
+            .record(own.map(|((item, result), degraded)| to_traffic_item(item, result, *degraded, mode)), now_ms());
     }
 
     /// Records the result of a shadow policy's check. `answer` is `None` if its shard did not reply.
@@ -127,7 +127,7 @@ impl App {
         self.frontend.metrics.record_shadow_check(&item.policy, outcome);
         if let Some(CheckDecision { decision, degraded }) = answer {
             self.traffic.record_separate_item(
-                traffic_record(item, &decision.results[0], degraded[0], CheckMode::Shadow),
+                to_traffic_item(item, &decision.results[0], degraded[0], CheckMode::Shadow),
                 now_ms(),
             );
         }
@@ -135,7 +135,7 @@ impl App {
 
     /// Records a request that could not be checked as a denial by the shadow policy. Once the policy is enforced, such
     /// a request gets an error.
-    pub fn record_unchecked_shadow(&self, item: &CheckItem, reason: DenialReason) {
+    pub fn record_shadow_error_as_denial(&self, item: &CheckItem, reason: DenialReason) {
         // Older nodes can't read these reasons, so until the upgrade is finished the denial is recorded like an outage.
         let outcome =
             CheckOutcome::Denied(Some(reason).filter(|_| self.service.format().has(Capability::UncheckedShadows)));
@@ -151,7 +151,7 @@ impl App {
     }
 }
 
-fn traffic_record<'c>(
+fn to_traffic_item<'c>(
     item: &'c CheckItem,
     result: &'c ItemResult,
     degraded: Option<Degraded>,
@@ -159,7 +159,7 @@ fn traffic_record<'c>(
 ) -> CheckedItem<'c> {
     let outcome = match result.allowed {
         true => CheckOutcome::Allowed,
-        false => CheckOutcome::Denied(limits::result::reason(result, degraded)),
+        false => CheckOutcome::Denied(limits::result::denial_reason(result, degraded)),
     };
     let plan = result.usage.as_ref().and_then(|usage| usage.plan.as_deref());
     let (names_plan, is_shadow) =

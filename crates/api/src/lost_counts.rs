@@ -4,7 +4,7 @@
 use onceward_core::limits::{PolicyKind, PolicySpec};
 
 /// Returns the name of the field whose change discards counts, and a description of those counts.
-pub fn lost_by_edit(before: &PolicySpec, after: &PolicySpec) -> Option<(&'static str, String)> {
+pub fn describe_counts_lost_by_edit(before: &PolicySpec, after: &PolicySpec) -> Option<(&'static str, String)> {
     let counter = |spec: &PolicySpec| (spec.kind.calendar().is_some(), spec.kind == PolicyKind::Slots);
     match after.keep_periods() {
         _ if counter(before) != counter(after) => Some(("algorithm", describe_all_counts(before))),

@@ -32,9 +32,9 @@ use utoipa::ToSchema;
 
 use crate::{
     App,
-    capabilities::{check_format, require_plans_capability},
+    capabilities::{require_cluster_format, require_plans_capability},
     policy_warnings,
-    preconditions::{self, Precondition, etag},
+    preconditions::{self, Precondition, etag_header},
 };
 
 #[derive(ToSchema)]
@@ -226,13 +226,13 @@ pub fn parse(name: &PolicyName, body: &[u8]) -> Result<PolicySpec, Problem> {
             "\"local\", \"allow\" or \"deny\"",
         ),
         timeout_ms: validator.optional(body.timeout_ms, path("timeout_ms"), "a whole number from 10 to 2000"),
-        exempt: exempt(&mut validator, body.exempt),
-        overrides: limits(&mut validator, "overrides", body.overrides),
+        exempt: parse_exemptions(&mut validator, body.exempt),
+        overrides: parse_overrides_or_plans(&mut validator, "overrides", body.overrides),
         escrow: validator.optional(body.escrow, path("escrow"), "\"auto\" or \"off\""),
         limit: validator.optional(body.limit, path("limit"), AMOUNT),
-        time_zone: time_zone(&mut validator, body.time_zone),
-        notify_at: notify_at(&mut validator, body.notify_at),
-        plans: limits(&mut validator, "plans", body.plans),
+        time_zone: parse_time_zone(&mut validator, body.time_zone),
+        notify_at: parse_notify_at(&mut validator, body.notify_at),
+        plans: parse_overrides_or_plans(&mut validator, "plans", body.plans),
         default: validator.optional(body.default, path("default"), "\"deny\""),
         keep_periods: validator.optional(body.keep_periods, path("keep_periods"), "a whole number from 0 to 1000"),
         notify_below: validator.optional(body.notify_below, path("notify_below"), "a whole number of credits"),
@@ -243,7 +243,7 @@ pub fn parse(name: &PolicyName, body: &[u8]) -> Result<PolicySpec, Problem> {
     validator.finish(Some(draft))?.check().map_err(Problem::invalid_fields)
 }
 
-fn exempt(validator: &mut Validator, field: Field<ExemptIn>) -> Vec<String> {
+fn parse_exemptions(validator: &mut Validator, field: Field<ExemptIn>) -> Vec<String> {
     let list = validator.optional(field, || "exempt".to_owned(), "a list of keys").unwrap_or_default();
     let count = list.count;
     let Some(list) = list.all() else {
@@ -257,7 +257,7 @@ fn exempt(validator: &mut Validator, field: Field<ExemptIn>) -> Vec<String> {
     .collect()
 }
 
-fn time_zone(validator: &mut Validator, field: Field<String>) -> Option<String> {
+fn parse_time_zone(validator: &mut Validator, field: Field<String>) -> Option<String> {
     const ALLOWED: &str = "the name of a time zone, like \"Europe/Berlin\" or \"UTC\"";
     let text = validator.optional(field, || "time_zone".to_owned(), ALLOWED)?;
     let name = time_zones::name(text.trim());
@@ -267,7 +267,7 @@ fn time_zone(validator: &mut Validator, field: Field<String>) -> Option<String> 
     name
 }
 
-fn notify_at(validator: &mut Validator, field: Field<BoundedList<u64, THRESHOLDS_MAX>>) -> Vec<u64> {
+fn parse_notify_at(validator: &mut Validator, field: Field<BoundedList<u64, THRESHOLDS_MAX>>) -> Vec<u64> {
     let list = validator.optional(field, || "notify_at".to_owned(), "a list of percentages").unwrap_or_default();
     let Some(list) = list.all() else {
         validator.reject("notify_at", format!("has more than {THRESHOLDS_MAX} percentages"));
@@ -279,7 +279,11 @@ fn notify_at(validator: &mut Validator, field: Field<BoundedList<u64, THRESHOLDS
 }
 
 /// Parses the field `name`, which is either `overrides` or `plans`.
-fn limits(validator: &mut Validator, name: &str, field: Field<OverridesIn>) -> BTreeMap<String, OverrideDraft> {
+fn parse_overrides_or_plans(
+    validator: &mut Validator,
+    name: &str,
+    field: Field<OverridesIn>,
+) -> BTreeMap<String, OverrideDraft> {
     let (by, max) = if name == "plans" { ("name", PLANS_MAX) } else { ("key", OVERRIDES_MAX) };
     let given =
         validator.optional(field, || name.to_owned(), &format!("an object of {name} by {by}")).unwrap_or_default();
@@ -323,7 +327,7 @@ fn limits(validator: &mut Validator, name: &str, field: Field<OverridesIn>) -> B
     drafts
 }
 
-pub fn name(text: &str) -> Result<PolicyName, Problem> {
+pub fn parse_policy_name(text: &str) -> Result<PolicyName, Problem> {
     PolicyName::parse(text).map_err(|error| {
         Problem::invalid_fields(vec![FieldError { field: "policy".to_owned(), message: error.to_string() }])
     })
@@ -505,15 +509,15 @@ pub async fn put_policy(
     Precondition(condition): Precondition,
     JsonBody(body): JsonBody,
 ) -> Result<Response, Problem> {
-    let name = name(&policy)?;
+    let name = parse_policy_name(&policy)?;
     let spec = parse(&name, &body)?;
-    let (status, stored) = put(&app, name, spec, condition, deadline).await?;
-    Ok((status, etag(&app, stored.revision), Json(stored)).into_response())
+    let (status, stored) = store_policy(&app, name, spec, condition, deadline).await?;
+    Ok((status, etag_header(&app, stored.revision), Json(stored)).into_response())
 }
 
 /// Returns an error if the policy uses a feature that the cluster's format lacks. Exempt IP ranges are no error: until
 /// the format supports them, they are treated as literal keys.
-pub fn adapt_to_format(app: &App, spec: &mut PolicySpec) -> Result<(), Problem> {
+pub fn adapt_to_cluster_format(app: &App, spec: &mut PolicySpec) -> Result<(), Problem> {
     if app.service.format().has(Capability::ExemptRanges) {
         spec.exempt.enable_ranges();
     }
@@ -521,39 +525,39 @@ pub fn adapt_to_format(app: &App, spec: &mut PolicySpec) -> Result<(), Problem> 
         require_plans_capability(app, "a plan, a calendar or concurrency")?;
     }
     if spec.is_shadow {
-        check_format(app, "shadow", Capability::Shadows.format())?;
+        require_cluster_format(app, "shadow", Capability::Shadows.format())?;
     }
     if spec.ban_ms > 0 {
-        check_format(app, "ban_ms", Capability::Bans.format())?;
+        require_cluster_format(app, "ban_ms", Capability::Bans.format())?;
     }
     if spec.notify_below() > 0 {
-        check_format(app, "notify_below", Capability::Purchases.format())?;
+        require_cluster_format(app, "notify_below", Capability::Purchases.format())?;
     }
     if spec.uses_billing() {
-        check_format(app, "keep_periods, an overage or a quota of 0", Capability::Billing.format())?;
+        require_cluster_format(app, "keep_periods, an overage or a quota of 0", Capability::Billing.format())?;
     }
     Ok(())
 }
 
 /// Stores a policy. The returned status code tells whether it is new, and whether all shards have it yet.
-pub async fn put(
+pub async fn store_policy(
     app: &App,
     name: PolicyName,
     mut spec: PolicySpec,
     condition: Option<WriteCondition>,
     deadline: Instant,
 ) -> Result<(StatusCode, PolicyAnswerBody), Problem> {
-    adapt_to_format(app, &mut spec)?;
+    adapt_to_cluster_format(app, &mut spec)?;
     let write = app.service.put_policy(name.clone(), spec, condition, deadline).await?;
     let is_new = matches!(write, PutPolicyOutcome::Stored { created: true, .. });
-    let (status, mut body) = write_response(app, write).await?;
+    let (status, mut body) = put_outcome_response(app, write).await?;
     if is_new {
         body.warnings.extend(crate::deleted_policies::reused_name_warning(app, &name, deadline).await);
     }
     Ok((status, body))
 }
 
-pub(crate) async fn write_response(
+pub(crate) async fn put_outcome_response(
     app: &App,
     write: PutPolicyOutcome,
 ) -> Result<(StatusCode, PolicyAnswerBody), Problem> {
@@ -595,18 +599,18 @@ pub async fn get_policy(
     Deadline(deadline): Deadline,
     PathSegments(policy): PathSegments<String>,
 ) -> Result<Response, Problem> {
-    let found = get(&app, &policy, deadline).await?;
-    Ok((etag(&app, found.revision), Json(found)).into_response())
+    let found = fetch_policy_body(&app, &policy, deadline).await?;
+    Ok((etag_header(&app, found.revision), Json(found)).into_response())
 }
 
 /// Returns the named policy in its API representation, or a 404 error.
-pub async fn get(app: &App, policy: &str, deadline: Instant) -> Result<PolicyAnswerBody, Problem> {
+pub async fn fetch_policy_body(app: &App, policy: &str, deadline: Instant) -> Result<PolicyAnswerBody, Problem> {
     Ok(policy_body(stored_policy(app, policy, deadline).await?, &[]))
 }
 
 /// Returns the named policy, or a 404 error.
 pub async fn stored_policy(app: &App, policy: &str, deadline: Instant) -> Result<Policy, Problem> {
-    app.service.policy(name(policy)?, deadline).await?.ok_or_else(|| policy_not_found(policy))
+    app.service.policy(parse_policy_name(policy)?, deadline).await?.ok_or_else(|| policy_not_found(policy))
 }
 
 /// Lists all policies by name.

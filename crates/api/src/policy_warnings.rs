@@ -126,7 +126,8 @@ pub fn unmatchable_key_warnings(gates: &[&Gate], policy: &Policy) -> Vec<String>
 pub async fn denied_exemption_warning(app: &App, policy: &Policy) -> Option<String> {
     policy.spec.exempt.patterns().iter().find(|pattern| parse_range(pattern).is_some())?;
     let selection = RefusalFilter { policy: Some(policy.name.to_string()), ..RefusalFilter::default() };
-    let refusals = refusal_list::list(app, &RefusalSearch { selection, ..RefusalSearch::default() }).await.ok()?.data;
+    let refusals =
+        refusal_list::collect_refusals(app, &RefusalSearch { selection, ..RefusalSearch::default() }).await.ok()?.data;
     refusals.iter().find_map(|row| key_warnings::missed_exemption_warning(policy, &row.key))
 }
 

@@ -15,7 +15,7 @@ use onceward_http::{
     problem::{Code, Problem, RequestPart},
 };
 
-use crate::{App, capabilities::check_format};
+use crate::{App, capabilities::require_cluster_format};
 
 const TAGS_MAX: usize = 16;
 
@@ -33,7 +33,7 @@ impl FromRequestParts<App> for Precondition {
         let condition = parse(joined(IF_MATCH).as_deref(), joined(IF_NONE_MATCH).as_deref())
             .map_err(|why| Problem::invalid(why).in_part(RequestPart::Header))?;
         if condition.is_some() {
-            check_format(app, "If-Match or If-None-Match", Capability::ConditionalPolicies.format())?;
+            require_cluster_format(app, "If-Match or If-None-Match", Capability::ConditionalPolicies.format())?;
         }
         Ok(Precondition(condition))
     }
@@ -55,7 +55,7 @@ fn parse(if_match: Option<&str>, if_none_match: Option<&str>) -> Result<Option<W
 }
 
 /// Returns the `ETag` header, or no header if the cluster's format doesn't support conditional writes.
-pub(crate) fn etag(app: &App, revision: u64) -> AppendHeaders<Option<(HeaderName, HeaderValue)>> {
+pub(crate) fn etag_header(app: &App, revision: u64) -> AppendHeaders<Option<(HeaderName, HeaderValue)>> {
     let tag = HeaderValue::try_from(format!("\"{revision}\"")).ok();
     AppendHeaders(tag.filter(|_| app.service.format().has(Capability::ConditionalPolicies)).map(|tag| (ETAG, tag)))
 }

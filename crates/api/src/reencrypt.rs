@@ -58,7 +58,7 @@ pub async fn reencrypt(
     let parameters: Vec<_> = url::form_urlencoded::parse(query.as_deref().unwrap_or_default().as_bytes()).collect();
     let from = match &parameters[..] {
         [] => Some(ReencryptCursor { shard: ShardId::SYSTEM, after: None }),
-        [(name, cursor)] if name == "cursor" => parse(cursor),
+        [(name, cursor)] if name == "cursor" => parse_cursor(cursor),
         _ => None,
     };
     let from =
@@ -76,14 +76,14 @@ pub async fn reencrypt(
     };
     let ReencryptProgress { replaced, next } = app.service.reencrypt(from, &encrypt, deadline).await?;
     let unreadable = unreadable.load(Ordering::Relaxed);
-    Ok(Json(ReencryptedBody { key, encrypted: replaced, unreadable, next: next.map(text) }))
+    Ok(Json(ReencryptedBody { key, encrypted: replaced, unreadable, next: next.map(format_cursor) }))
 }
 
-fn text(ReencryptCursor { shard, after }: ReencryptCursor) -> String {
+fn format_cursor(ReencryptCursor { shard, after }: ReencryptCursor) -> String {
     after.map_or_else(|| shard.to_string(), |after| format!("{shard}.{}.{}", after.app, after.endpoint))
 }
 
-fn parse(text: &str) -> Option<ReencryptCursor> {
+fn parse_cursor(text: &str) -> Option<ReencryptCursor> {
     let (shard, after) = match text.split('.').collect::<Vec<_>>()[..] {
         [shard] => (shard, None),
         [shard, app, endpoint] => {

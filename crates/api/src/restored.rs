@@ -99,7 +99,7 @@ pub async fn release_deliveries(
     State(app): State<App>,
     Deadline(deadline): Deadline,
 ) -> Result<Json<RestoredBody>, Problem> {
-    resume(&app, Resume::Deliveries, deadline).await
+    resume_on_all_shards(&app, Resume::Deliveries, deadline).await
 }
 
 /// Lets a restored cluster begin idempotency keys of which it has no record.
@@ -118,7 +118,7 @@ pub async fn trust_unknown_keys(
     State(app): State<App>,
     Deadline(deadline): Deadline,
 ) -> Result<Json<RestoredBody>, Problem> {
-    resume(&app, Resume::UnknownKeys, deadline).await
+    resume_on_all_shards(&app, Resume::UnknownKeys, deadline).await
 }
 
 async fn read_restore_state(app: &App, deadline: tokio::time::Instant) -> Result<Option<RestoreRecord>, ServiceError> {
@@ -132,7 +132,11 @@ async fn read_restore_state(app: &App, deadline: tokio::time::Instant) -> Result
 
 /// Resumes `what` on all shards. The system shard comes last, so it reports `what` as blocked for as long as any shard
 /// may still block it.
-async fn resume(app: &App, what: Resume, deadline: tokio::time::Instant) -> Result<Json<RestoredBody>, Problem> {
+async fn resume_on_all_shards(
+    app: &App,
+    what: Resume,
+    deadline: tokio::time::Instant,
+) -> Result<Json<RestoredBody>, Problem> {
     if read_restore_state(app, deadline).await?.is_none() {
         return Err(Problem::new(Code::Conflict, "this cluster was never restored, so it holds nothing back"));
     }

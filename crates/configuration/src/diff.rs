@@ -6,7 +6,7 @@ use axum::{
     Json,
     extract::{FromRequest, FromRequestParts, Request, State},
 };
-use onceward_api::{App, webhooks::event_type_import::StepTimeout};
+use onceward_api::{App, webhooks::event_type_import::PerOperationTimeout};
 use onceward_gateway::Gateway;
 use onceward_http::{
     auth::{Access, Caller},
@@ -114,7 +114,7 @@ pub async fn diff_configuration(
         return Err(Problem::new(Code::Forbidden, "this token may change no section of a configuration"));
     }
     let (mut head, body) = request.into_parts();
-    let StepTimeout(timeout) = StepTimeout::from_request_parts(&mut head, &app).await?;
+    let PerOperationTimeout(timeout) = PerOperationTimeout::from_request_parts(&mut head, &app).await?;
     let JsonBody(body) = JsonBody::from_request(Request::from_parts(head, body), &()).await?;
     let _comparing = COMPARISON_LOCK.lock().await;
 

@@ -6,7 +6,7 @@ use onceward_api::{
     App,
     bounds::WEBHOOKS_BODY_BYTES_MAX,
     webhooks::{
-        confidential::{open_client_secret, open_header, open_secret},
+        confidential::{decrypt_client_secret, decrypt_header, decrypt_signing_key},
         endpoint::{
             self, ParsedEndpoint,
             warnings::{self, WriteKind},
@@ -80,9 +80,12 @@ pub async fn compare(
         if oauth.as_ref().is_some_and(|oauth| oauth.client_secret.is_none()) {
             report.refuse(&at, "oauth.clientSecret", "is missing");
         }
-        report.ok_or_record(&at, endpoint::prepare(app, &ResourceOwner(OWNER), &mut wanted.spec, deadline()).await)?;
+        report.ok_or_record(
+            &at,
+            endpoint::check_and_encrypt(app, &ResourceOwner(OWNER), &mut wanted.spec, deadline()).await,
+        )?;
         let write = (WriteKind::Post, entry.text().as_bytes());
-        report.warn(&at, warnings::write_warnings(app, &OWNER, write, &wanted.spec, deadline()).await);
+        report.warn(&at, warnings::warnings_for_write(app, &OWNER, write, &wanted.spec, deadline()).await);
         let (mut fields, id) = (None, stored.get(&name).map(|endpoint| endpoint.id.to_string()));
         if let Some(endpoint) = stored.get(&name) {
             let before = load_settings(app, endpoint, wanted.secret.is_some(), deadline()).await?;
@@ -118,12 +121,13 @@ async fn load_settings(
     let endpoint = EndpointRef::Id(stored.id);
     let sealed: Headers =
         run_query(app, WebhookQuery::Headers { app: OWNER, endpoint: endpoint.clone() }, deadline).await?;
-    let headers = sealed.into_iter().map(|(name, value)| Ok((name, open_header(app, &value)?)));
+    let headers = sealed.into_iter().map(|(name, value)| Ok((name, decrypt_header(app, &value)?)));
     let headers = headers.collect::<Result<_, Problem>>()?;
     let secret = match with_secret {
-        true => {
-            Some(open_secret(app, &run_query(app, WebhookQuery::Secret { app: OWNER, endpoint }, deadline).await?)?)
-        }
+        true => Some(decrypt_signing_key(
+            app,
+            &run_query(app, WebhookQuery::Secret { app: OWNER, endpoint }, deadline).await?,
+        )?),
         false => None,
     };
     let mut spec = stored.spec.clone();
@@ -141,7 +145,7 @@ fn settings(
 ) -> Result<Value, Problem> {
     let mut options = serde_json::to_value(OptionsOut::from(spec.options.clone())).unwrap_or_default();
     if let Some(sealed) = spec.options.oauth.as_ref().and_then(|oauth| oauth.client_secret.as_ref()) {
-        options["oauth"]["clientSecret"] = secret(&open_client_secret(app, sealed)?);
+        options["oauth"]["clientSecret"] = secret(&decrypt_client_secret(app, sealed)?);
     }
     Ok(json!({
         "url": if hides_url { secret(spec.url.as_bytes()) } else { json!(spec.url) },

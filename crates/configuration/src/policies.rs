@@ -104,9 +104,9 @@ pub async fn warn_of_unsubscribed_events(
 }
 
 fn read(app: &App, name: &str, entry: &RawObject) -> Result<Policy, Problem> {
-    let name = policies::name(name).map_err(entry_name_error)?;
+    let name = policies::parse_policy_name(name).map_err(entry_name_error)?;
     let mut spec = policies::parse(&name, check_size(entry.text(), POLICY_BODY_BYTES_MAX)?)?;
-    policies::adapt_to_format(app, &mut spec)?;
+    policies::adapt_to_cluster_format(app, &mut spec)?;
     Ok(Policy { name, revision: 0, created_revision: 0, spec, placement: Default::default() })
 }
 
@@ -141,7 +141,7 @@ fn check_edit(report: &mut DiffReport, at: &str, before: &PolicySpec, after: &Po
         report.refuse(at, "algorithm", message);
         return None;
     }
-    let (field, loses) = lost_counts::lost_by_edit(before, after)?;
+    let (field, loses) = lost_counts::describe_counts_lost_by_edit(before, after)?;
     if !report.prunes {
         report.refuse(at, field, format!("would lose {loses}; only a run with --prune does that"));
     }

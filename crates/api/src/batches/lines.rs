@@ -17,17 +17,17 @@ use tokio::{
 use tokio_util::task::AbortOnDropHandle;
 use tracing::Instrument;
 
-use super::permits::Permit;
+use super::permits::BatchPermit;
 use crate::bounds::BATCH_FIRST_LINES_DELAY_MAX;
 
 const NDJSON: HeaderValue = HeaderValue::from_static("application/x-ndjson");
 
 /// The permits that a batch holds: those for its requests, and the one for its body if that is large. A request's
 /// permit is released when its line is sent, and the body's when the last line is sent.
-type HeldPermits = (Permit, Option<OwnedSemaphorePermit>);
+type HeldPermits = (BatchPermit, Option<OwnedSemaphorePermit>);
 
 /// Returns a response with the lines that `decide` writes. `bytes` is an estimate of their total size.
-pub(crate) async fn respond<F>(
+pub(crate) async fn stream_lines<F>(
     bytes: usize,
     (permit, body_permit): HeldPermits,
     decide: impl FnOnce(LineWriter) -> F,
@@ -51,7 +51,7 @@ where
             // as it cancels a single call.
             let task = AbortOnDropHandle::new(tokio::spawn(deciding.in_current_span()));
             Body::from_stream(stream::unfold((lines, task), async |(lines, task)| {
-                Some((Ok::<_, Infallible>(lines.next().await?), (lines, task)))
+                Some((Ok::<_, Infallible>(lines.next_chunk().await?), (lines, task)))
             }))
         }
     };
@@ -79,7 +79,7 @@ struct LineBuffer {
     bytes: Vec<u8>,
     /// The number of lines in `bytes`.
     count: usize,
-    permit: Permit,
+    permit: BatchPermit,
     is_finished: bool,
     /// A scratch map that is reused for each line's headers, to avoid an allocation per line.
     headers: HeaderMap,
@@ -87,7 +87,7 @@ struct LineBuffer {
 
 impl SharedLines {
     /// Waits for further lines. Returns `None` after the last one.
-    async fn next(&self) -> Option<Vec<u8>> {
+    async fn next_chunk(&self) -> Option<Vec<u8>> {
         loop {
             match &mut *self.buffer.lock() {
                 LineBuffer { bytes, count: count @ 1.., permit, .. } => {
@@ -107,7 +107,7 @@ pub(crate) struct LineWriter(Arc<SharedLines>);
 
 impl LineWriter {
     /// Appends a line. `write` writes it without the newline, and may use the map as scratch space for its headers.
-    pub(crate) fn line(&self, write: impl FnOnce(&mut Vec<u8>, &mut HeaderMap)) {
+    pub(crate) fn write_line(&self, write: impl FnOnce(&mut Vec<u8>, &mut HeaderMap)) {
         let mut buffer = self.0.buffer.lock();
         let LineBuffer { bytes, count, headers, .. } = &mut *buffer;
         write(bytes, headers);

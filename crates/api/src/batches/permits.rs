@@ -15,25 +15,31 @@ use parking_lot::Mutex;
 
 use crate::App;
 
-pub(crate) struct BatchPermits {
+pub(crate) struct BatchLimiter {
     shares: Arc<Mutex<FairBudget<u64>>>,
     hasher: RandomState,
 }
 
 /// The permits of one batch, one for each request. Any that remain are released on drop.
-pub(crate) struct Permit {
+pub(crate) struct BatchPermit {
     shares: Arc<Mutex<FairBudget<u64>>>,
     caller: u64,
     count: usize,
 }
 
-impl BatchPermits {
-    pub(crate) fn new(count: usize) -> BatchPermits {
-        BatchPermits { shares: Arc::new(Mutex::new(FairBudget::new(count))), hasher: RandomState::new() }
+impl BatchLimiter {
+    pub(crate) fn new(count: usize) -> BatchLimiter {
+        BatchLimiter { shares: Arc::new(Mutex::new(FairBudget::new(count))), hasher: RandomState::new() }
     }
 
-    pub(crate) fn take(&self, app: &App, caller: &Caller, client: IpAddr, count: usize) -> Result<Permit, Problem> {
-        self.try_take(caller, client, count).ok_or_else(|| {
+    pub(crate) fn acquire(
+        &self,
+        app: &App,
+        caller: &Caller,
+        client: IpAddr,
+        count: usize,
+    ) -> Result<BatchPermit, Problem> {
+        self.try_acquire(caller, client, count).ok_or_else(|| {
             app.frontend.metrics.refused_in_flight.inc();
             Problem::unavailable("not applied: too many requests of batches are in flight on this node")
         })
@@ -41,17 +47,17 @@ impl BatchPermits {
 
     /// Takes `count` permits if the caller's fair share allows it. A caller is identified by the account that its API
     /// token is bound to, or else by its address.
-    fn try_take(&self, caller: &Caller, client: IpAddr, count: usize) -> Option<Permit> {
+    fn try_acquire(&self, caller: &Caller, client: IpAddr, count: usize) -> Option<BatchPermit> {
         let caller = self.hasher.hash_one(caller.bound_to().map(|account| account.as_str()).ok_or(network(client)));
         let mut shares = self.shares.lock();
         (shares.has_capacity(count) && shares.may_take(caller, count)).then(|| {
             shares.take(caller, count);
-            Permit { shares: self.shares.clone(), caller, count }
+            BatchPermit { shares: self.shares.clone(), caller, count }
         })
     }
 }
 
-impl Permit {
+impl BatchPermit {
     pub(super) fn release(&mut self, count: usize) {
         if count > 0 {
             self.count -= count;
@@ -60,7 +66,7 @@ impl Permit {
     }
 }
 
-impl Drop for Permit {
+impl Drop for BatchPermit {
     fn drop(&mut self) {
         self.release(self.count);
     }
@@ -72,9 +78,9 @@ mod tests {
 
     #[test]
     fn flooding_caller_gets_half_of_the_permits_and_leaves_some_for_others() {
-        let permits = BatchPermits::new(8_000);
-        let take = |client: &str| permits.try_take(&Caller::default(), client.parse().unwrap(), 1_000);
-        let flood: Vec<Permit> = (0..1_000).map_while(|_| take("192.0.2.1")).collect();
+        let permits = BatchLimiter::new(8_000);
+        let take = |client: &str| permits.try_acquire(&Caller::default(), client.parse().unwrap(), 1_000);
+        let flood: Vec<BatchPermit> = (0..1_000).map_while(|_| take("192.0.2.1")).collect();
         assert_eq!(flood.len(), 4);
         assert!(take("192.0.2.2").is_some());
         drop(flood);

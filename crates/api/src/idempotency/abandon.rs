@@ -12,7 +12,7 @@ use onceward_http::{
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::{KeyClaim, already_completed, claim, fenced};
+use super::{OwnershipProof, already_completed_problem, fenced_problem, parse_ownership_proof};
 use crate::App;
 
 #[derive(ToSchema)]
@@ -38,9 +38,14 @@ object!(AbandonBody { account, key, token, retire });
 pub fn parse(body: &[u8], caller: &Caller) -> Result<AbandonCommand, Problem> {
     let mut validator = Validator::default();
     let body: AbandonBody = read_object(body, &mut validator)?;
-    let claim = claim(&mut validator, caller, body.account, body.key, body.token)?;
+    let claim = parse_ownership_proof(&mut validator, caller, body.account, body.key, body.token)?;
     let retires = validator.optional(body.retire, || "retire".to_owned(), "true or false").unwrap_or(false);
-    validator.finish(claim.map(|KeyClaim { account, key, token }| AbandonCommand { account, key, token, retires }))
+    validator.finish(claim.map(|OwnershipProof { account, key, token }| AbandonCommand {
+        account,
+        key,
+        token,
+        retires,
+    }))
 }
 
 #[derive(Serialize, ToSchema)]
@@ -75,7 +80,9 @@ pub async fn abandon(
 ) -> Result<Json<AbandonedBody>, Problem> {
     match app.service.abandon(parse(&body, &caller)?, deadline).await? {
         AbandonReply::Abandoned => Ok(Json(AbandonedBody { state: "abandoned" })),
-        AbandonReply::Fenced => Err(fenced()),
-        AbandonReply::AlreadyCompleted => Err(already_completed("this key was completed and cannot be abandoned")),
+        AbandonReply::Fenced => Err(fenced_problem()),
+        AbandonReply::AlreadyCompleted => {
+            Err(already_completed_problem("this key was completed and cannot be abandoned"))
+        }
     }
 }

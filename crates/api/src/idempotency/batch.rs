@@ -98,10 +98,10 @@ fn parse(body: &[u8]) -> Result<Vec<Result<BatchItem, Problem>>, Problem> {
     let mut validator = Validator::default();
     let BatchBody { requests } = read_object(body, &mut validator)?;
     let requests = validator.list(requests, "requests", ALLOWED);
-    Ok(validator.finish(requests)?.into_iter().enumerate().map(read_item).collect())
+    Ok(validator.finish(requests)?.into_iter().enumerate().map(parse_item).collect())
 }
 
-fn read_item((at, item): (usize, Field<Object<ItemBody>>)) -> Result<BatchItem, Problem> {
+fn parse_item((at, item): (usize, Field<Object<ItemBody>>)) -> Result<BatchItem, Problem> {
     const ALLOWED: &str = "an object with either begin or complete, which is the body of that call";
     let (mut validator, path) = (Validator::default(), || format!("requests[{at}]"));
     let bytes = |body: RawObject| Bytes::copy_from_slice(body.text().as_bytes());
@@ -147,12 +147,13 @@ pub async fn batch(
     CountedBody { bytes, budget_permit }: CountedBody,
 ) -> Result<Response, Problem> {
     let (app, items) = (&handlers.0.0, parse(&bytes)?);
-    let permit = app.key_permits.take(app, &caller, context.client, items.len())?;
+    let permit = app.key_permits.acquire(app, &caller, context.client, items.len())?;
     let bytes = items.len() * LINE_BYTES;
-    Ok(lines::respond(bytes, (permit, budget_permit), |writer| decide(handlers, context, items, writer)).await)
+    Ok(lines::stream_lines(bytes, (permit, budget_permit), |writer| handle_items(handlers, context, items, writer))
+        .await)
 }
 
-async fn decide(
+async fn handle_items(
     handlers: BatchHandlers,
     context: Arc<RequestContext>,
     items: Vec<Result<BatchItem, Problem>>,
@@ -163,11 +164,11 @@ async fn decide(
         let (path, call, body) = match item {
             Ok(BatchItem::Begin(body)) => (BEGIN, begin, body),
             Ok(BatchItem::Complete(body)) => (COMPLETE, complete, body),
-            Err(problem) => return write(&writer, index, Problem::into_response(problem)).await,
+            Err(problem) => return write_response_line(&writer, index, Problem::into_response(problem)).await,
         };
         let response = reject_oversized_replay(call.call(context.clone(), body).await);
         app.frontend.metrics.record_batch_line(path, response.status());
-        write(&writer, index, response).await;
+        write_response_line(&writer, index, response).await;
     };
     let mut all = FuturesUnordered::new();
     for item in items.into_iter().enumerate() {
@@ -186,14 +187,14 @@ fn reject_oversized_replay(response: Response) -> Response {
     response
 }
 
-async fn write(writer: &LineWriter, index: usize, response: Response) {
+async fn write_response_line(writer: &LineWriter, index: usize, response: Response) {
     let (mut head, body) = response.into_parts();
     let body = to_bytes(body, usize::MAX).await.expect("these bodies are in memory");
     head.headers.remove(header::CONTENT_TYPE);
     // The body of an error response already contains its status.
     let status = Some(head.status).filter(StatusCode::is_success).map(|status| status.as_u16());
     let line = LineBody { index, status, headers: Some(&head.headers).filter(|headers| !headers.is_empty()) };
-    writer.line(|bytes, _| {
+    writer.write_line(|bytes, _| {
         serde_json::to_writer(&mut *bytes, &line).expect("strings and numbers are JSON");
         // Merge the two JSON objects. Neither is empty, so a comma replaces the closing brace of one and the opening
         // brace of the other.

@@ -26,7 +26,7 @@ use serde::Serialize;
 use tokio::time::Instant as Until;
 use utoipa::ToSchema;
 
-use super::{COMPLETED, Instant, LeaseBody, account, key, lease_ms, response::ResponseOut};
+use super::{COMPLETED, Instant, LeaseBody, parse_account, parse_key, parse_lease_ms, response::ResponseOut};
 use crate::App;
 
 #[derive(ToSchema)]
@@ -67,9 +67,9 @@ pub fn parse(body: &[u8], caller: &Caller, deadline: Until) -> Result<BeginReque
     const _: () = assert!(FINGERPRINT_BYTES_MAX == 128 && ATTEMPT_ID_BYTES_MAX == 64);
     let mut validator = Validator::default();
     let body: BeginBody = read_object(body, &mut validator)?;
-    let account = account(&mut validator, caller, body.account)?;
+    let account = parse_account(&mut validator, caller, body.account)?;
     let path = |name: &'static str| move || name.to_owned();
-    let key = key(&mut validator, body.key);
+    let key = parse_key(&mut validator, body.key);
     let fingerprint = "a string of 1 to 128 bytes";
     let fingerprint = validator.text(body.fingerprint, path("fingerprint"), FINGERPRINT_BYTES_MAX, fingerprint);
     let ttl_ms = match body.ttl_ms {
@@ -80,9 +80,9 @@ pub fn parse(body: &[u8], caller: &Caller, deadline: Until) -> Result<BeginReque
     };
     let lease_ms = match body.lease_ms {
         Field::Absent | Field::Null => Some(LEASE_MS_DEFAULT),
-        given => lease_ms(&mut validator, given),
+        given => parse_lease_ms(&mut validator, given),
     };
-    let on_lease_expiry = on_lease_expiry(&mut validator, body.on_lease_expiry);
+    let on_lease_expiry = parse_on_lease_expiry(&mut validator, body.on_lease_expiry);
     let attempt_id = match body.attempt_id {
         Field::Absent | Field::Null => None,
         given => validator.text(given, path("attempt_id"), ATTEMPT_ID_BYTES_MAX, "a string of 1 to 64 bytes"),
@@ -108,7 +108,7 @@ pub fn parse(body: &[u8], caller: &Caller, deadline: Until) -> Result<BeginReque
     validator.finish(request())
 }
 
-fn on_lease_expiry(validator: &mut Validator, field: Field<String>) -> OnLeaseExpiry {
+fn parse_on_lease_expiry(validator: &mut Validator, field: Field<String>) -> OnLeaseExpiry {
     const ALLOWED: &str = "\"takeover\" or \"hold\"";
     match validator.optional(field, || "on_lease_expiry".to_owned(), ALLOWED).as_deref() {
         None | Some("takeover") => OnLeaseExpiry::Takeover,

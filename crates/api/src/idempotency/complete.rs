@@ -18,9 +18,9 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::{
-    COMPLETED, KeyClaim, already_completed, claim, fenced,
+    COMPLETED, OwnershipProof, already_completed_problem, fenced_problem,
     messages::{self, InlineApplication, MessagesIn, PublishedOut, check_schemas, published_body},
-    response,
+    parse_ownership_proof, response,
     response::ResponseIn,
 };
 use crate::{App, instant::Instant, webhooks::message::MessageBody};
@@ -56,10 +56,10 @@ pub fn parse(
 ) -> Result<(CompleteCommand, Option<InlineApplication>), Problem> {
     let mut validator = Validator::default();
     let body: CompleteBody = read_object(body, &mut validator)?;
-    let claim = claim(&mut validator, caller, body.account, body.key, body.token)?;
-    let response = response::read(&mut validator, body.response, raw);
-    let (publishing, application) = messages::read(&mut validator, caller, body.messages, retention_us)?;
-    let command = claim.zip(response).map(|(KeyClaim { account, key, token }, response)| CompleteCommand {
+    let claim = parse_ownership_proof(&mut validator, caller, body.account, body.key, body.token)?;
+    let response = response::parse_response(&mut validator, body.response, raw);
+    let (publishing, application) = messages::parse_outbox(&mut validator, caller, body.messages, retention_us)?;
+    let command = claim.zip(response).map(|(OwnershipProof { account, key, token }, response)| CompleteCommand {
         account,
         key,
         token,
@@ -137,9 +137,9 @@ pub async fn complete(
             expires_at: Instant::from_wall_ms(expires_wall_ms),
             messages: messages.into_iter().map(published_body).collect(),
         })),
-        CompleteReply::Fenced => Err(fenced()),
+        CompleteReply::Fenced => Err(fenced_problem()),
         CompleteReply::AlreadyCompleted => {
-            Err(already_completed("this key was completed with another outcome, which stays"))
+            Err(already_completed_problem("this key was completed with another outcome, which stays"))
         }
         CompleteReply::MessageRefused { index, refusal } => Err(messages::message_problem(index, &refusal)),
     }

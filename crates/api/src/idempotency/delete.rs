@@ -11,7 +11,7 @@ use onceward_http::{
 use tokio::time::Instant;
 use tracing::info;
 
-use super::{account_and_key, not_found};
+use super::{key_not_found_problem, parse_account_and_key};
 use crate::App;
 
 /// Frees a key in any state.
@@ -38,24 +38,24 @@ pub async fn delete_key(
     PathSegments((account, key)): PathSegments<(String, String)>,
     Deadline(deadline): Deadline,
 ) -> Result<StatusCode, Problem> {
-    free_key(&app, &caller, account, key, deadline).await.map(|()| StatusCode::NO_CONTENT)
+    delete_key_record(&app, &caller, account, key, deadline).await.map(|()| StatusCode::NO_CONTENT)
 }
 
 /// Deletes the record of a key, whatever its state.
-pub async fn free_key(
+pub async fn delete_key_record(
     app: &App,
     caller: &Caller,
     account: String,
     key: String,
     deadline: Instant,
 ) -> Result<(), Problem> {
-    let (account, key) = account_and_key(caller, account, key)?;
+    let (account, key) = parse_account_and_key(caller, account, key)?;
     let command = DeleteRecordCommand { account: account.clone(), key: key.clone() };
     match app.service.delete_record(command, deadline).await? {
         DeleteRecordReply::Deleted => {
             info!(account = account.as_str(), key = key.as_str(), "idempotency key deleted");
             Ok(())
         }
-        DeleteRecordReply::NotFound => Err(not_found(&account, &key)),
+        DeleteRecordReply::NotFound => Err(key_not_found_problem(&account, &key)),
     }
 }

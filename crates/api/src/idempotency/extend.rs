@@ -11,7 +11,9 @@ use onceward_http::{
 };
 use utoipa::ToSchema;
 
-use super::{KeyClaim, LeaseBody, already_completed, claim, fenced, lease_ms};
+use super::{
+    LeaseBody, OwnershipProof, already_completed_problem, fenced_problem, parse_lease_ms, parse_ownership_proof,
+};
 use crate::App;
 
 #[derive(ToSchema)]
@@ -35,9 +37,9 @@ object!(ExtendBody { account, key, token, lease_ms });
 pub fn parse(body: &[u8], caller: &Caller) -> Result<ExtendCommand, Problem> {
     let mut validator = Validator::default();
     let body: ExtendBody = read_object(body, &mut validator)?;
-    let claim = claim(&mut validator, caller, body.account, body.key, body.token)?;
-    let lease_ms = lease_ms(&mut validator, body.lease_ms);
-    let command = claim.zip(lease_ms).map(|(KeyClaim { account, key, token }, lease_ms)| ExtendCommand {
+    let claim = parse_ownership_proof(&mut validator, caller, body.account, body.key, body.token)?;
+    let lease_ms = parse_lease_ms(&mut validator, body.lease_ms);
+    let command = claim.zip(lease_ms).map(|(OwnershipProof { account, key, token }, lease_ms)| ExtendCommand {
         account,
         key,
         token,
@@ -71,7 +73,9 @@ pub async fn extend(
 ) -> Result<Json<LeaseBody>, Problem> {
     match app.service.extend(parse(&body, &caller)?, deadline).await? {
         ExtendReply::Extended(lease) => Ok(Json(lease.into())),
-        ExtendReply::Fenced => Err(fenced()),
-        ExtendReply::AlreadyCompleted => Err(already_completed("this key was completed, so it has no lease any more")),
+        ExtendReply::Fenced => Err(fenced_problem()),
+        ExtendReply::AlreadyCompleted => {
+            Err(already_completed_problem("this key was completed, so it has no lease any more"))
+        }
     }
 }

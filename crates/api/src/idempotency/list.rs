@@ -20,7 +20,7 @@ use onceward_http::{
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::{COMPLETED, IN_PROGRESS, INDETERMINATE, Instant, account, state_name};
+use super::{COMPLETED, IN_PROGRESS, INDETERMINATE, Instant, parse_account, state_name};
 use crate::App;
 
 /// The version of the pagination cursor (`iterator`), stored in its first byte. Cursors of other versions are rejected.
@@ -35,7 +35,7 @@ struct KeyListParams {
 }
 
 /// Parses the query parameters.
-fn page(validator: &mut Validator, parameters: Vec<(String, String)>) -> KeyListParams {
+fn parse_list_params(validator: &mut Validator, parameters: Vec<(String, String)>) -> KeyListParams {
     let mut page = KeyListParams::default();
     let mut seen: Vec<&str> = Vec::new();
     for (name, value) in &parameters {
@@ -44,9 +44,9 @@ fn page(validator: &mut Validator, parameters: Vec<(String, String)>) -> KeyList
             continue;
         }
         match name.as_str() {
-            "state" => page.state = state(validator, value),
-            "limit" => page.limit = limit(validator, value),
-            "iterator" => page.after = after(validator, value),
+            "state" => page.state = parse_state(validator, value),
+            "limit" => page.limit = parse_limit(validator, value),
+            "iterator" => page.after = decode_cursor(validator, value),
             unknown => {
                 validator.reject(excerpt(unknown), "is unknown; expected one of: state, limit, iterator");
                 continue;
@@ -57,7 +57,7 @@ fn page(validator: &mut Validator, parameters: Vec<(String, String)>) -> KeyList
     page
 }
 
-fn state(validator: &mut Validator, value: &str) -> Option<RecordState> {
+fn parse_state(validator: &mut Validator, value: &str) -> Option<RecordState> {
     match value {
         IN_PROGRESS => return Some(RecordState::InProgress),
         COMPLETED => return Some(RecordState::Completed),
@@ -69,7 +69,7 @@ fn state(validator: &mut Validator, value: &str) -> Option<RecordState> {
     None
 }
 
-fn limit(validator: &mut Validator, value: &str) -> Option<u32> {
+fn parse_limit(validator: &mut Validator, value: &str) -> Option<u32> {
     const _: () = assert!(PAGE_MAX == 250);
     // `parse` would also accept a sign.
     let digits = value.bytes().all(|byte| byte.is_ascii_digit());
@@ -80,7 +80,7 @@ fn limit(validator: &mut Validator, value: &str) -> Option<u32> {
     limit
 }
 
-fn after(validator: &mut Validator, value: &str) -> Option<Key> {
+fn decode_cursor(validator: &mut Validator, value: &str) -> Option<Key> {
     let bytes = URL_SAFE_NO_PAD.decode(value).ok();
     let key = bytes.as_deref().and_then(|bytes| match bytes {
         [ITERATOR_VERSION, key @ ..] => std::str::from_utf8(key).ok(),
@@ -93,7 +93,7 @@ fn after(validator: &mut Validator, value: &str) -> Option<Key> {
     key
 }
 
-fn iterator(after: &Key) -> String {
+fn encode_cursor(after: &Key) -> String {
     URL_SAFE_NO_PAD.encode([&[ITERATOR_VERSION], after.to_string().as_bytes()].concat())
 }
 
@@ -134,7 +134,7 @@ pub struct RecordSummaryBody {
     request: Option<String>,
 }
 
-fn summary(record: RecordSummary) -> RecordSummaryBody {
+fn summary_body(record: RecordSummary) -> RecordSummaryBody {
     RecordSummaryBody {
         key: record.key.to_string(),
         state: state_name(record.state),
@@ -175,16 +175,16 @@ pub async fn list_keys(
     query: Result<Query<Vec<(String, String)>>, axum::extract::rejection::QueryRejection>,
 ) -> Result<Json<RecordsBody>, Problem> {
     let mut validator = Validator::default();
-    let account = account(&mut validator, &caller, Field::Given(name))?;
+    let account = parse_account(&mut validator, &caller, Field::Given(name))?;
     let Query(parameters) = query.map_err(|_| Problem::invalid("the query cannot be parsed"))?;
-    let page = page(&mut validator, parameters);
+    let page = parse_list_params(&mut validator, parameters);
     let account = validator.finish(account)?;
     let limit = page.limit.unwrap_or(PAGE_DEFAULT);
     let records = app.service.records(account, page.state, page.after, limit, deadline).await?;
     Ok(Json(RecordsBody {
-        iterator: records.next.as_ref().map(iterator),
+        iterator: records.next.as_ref().map(encode_cursor),
         done: records.next.is_none(),
-        data: records.records.into_iter().map(summary).collect(),
+        data: records.records.into_iter().map(summary_body).collect(),
     }))
 }
 

@@ -54,7 +54,7 @@ impl InlineApplication {
     }
 }
 
-pub(super) fn read(
+pub(super) fn parse_outbox(
     validator: &mut Validator,
     caller: &Caller,
     field: Field<MessagesIn>,
@@ -64,11 +64,11 @@ pub(super) fn read(
         caller.check_permission(Permission::Publish)?;
     }
     let mut application = None;
-    let messages = messages(validator, field, retention_us, &mut application);
+    let messages = parse_messages(validator, field, retention_us, &mut application);
     Ok((Outbox { messages, retention_us, ..Outbox::default() }, application))
 }
 
-fn messages(
+fn parse_messages(
     validator: &mut Validator,
     field: Field<MessagesIn>,
     retention_us: u64,
@@ -93,7 +93,7 @@ fn messages(
         if application.is_none() {
             *application = message.take_application().map(|field| InlineApplication { field, at: at.clone() });
         }
-        messages.extend(message::read(validator, message, &at, retention_us));
+        messages.extend(message::parse_message(validator, message, &at, retention_us));
     }
     let bytes: usize = messages.iter().map(|message| message.payload.len()).sum();
     if bytes > COMPLETION_PAYLOAD_BYTES_MAX {

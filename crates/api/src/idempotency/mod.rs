@@ -32,7 +32,7 @@ use crate::instant::Instant;
 
 /// Validates the `account` field. If the API token is bound to another account, this fails at once, regardless of other
 /// errors.
-fn account(validator: &mut Validator, caller: &Caller, field: Field<String>) -> Result<Option<Account>, Problem> {
+fn parse_account(validator: &mut Validator, caller: &Caller, field: Field<String>) -> Result<Option<Account>, Problem> {
     let Some(name) = validator.required(field.or_integer(), || "account".to_owned(), "a string of 1 to 255 bytes")
     else {
         return Ok(None);
@@ -41,7 +41,7 @@ fn account(validator: &mut Validator, caller: &Caller, field: Field<String>) -> 
     Ok(Account::parse(&name).map_err(|error| validator.reject("account", error.to_string())).ok())
 }
 
-fn key(validator: &mut Validator, field: Field<String>) -> Option<Key> {
+fn parse_key(validator: &mut Validator, field: Field<String>) -> Option<Key> {
     let name = validator.required(field.or_integer(), || "key".to_owned(), "a string of 1 to 255 bytes")?;
     match Key::parse(&name) {
         Ok(key) => return Some(key),
@@ -52,45 +52,45 @@ fn key(validator: &mut Validator, field: Field<String>) -> Option<Key> {
 }
 
 /// Validates an account and a key from the path.
-fn account_and_key(caller: &Caller, account: String, key: String) -> Result<(Account, Key), Problem> {
+fn parse_account_and_key(caller: &Caller, account: String, key: String) -> Result<(Account, Key), Problem> {
     let mut validator = Validator::default();
-    let account = self::account(&mut validator, caller, Field::Given(account))?;
-    let key = self::key(&mut validator, Field::Given(key));
+    let account = self::parse_account(&mut validator, caller, Field::Given(account))?;
+    let key = self::parse_key(&mut validator, Field::Given(key));
     validator.finish(account.zip(key))
 }
 
-fn token(validator: &mut Validator, field: Field<u64>) -> Option<u64> {
+fn parse_fencing_token(validator: &mut Validator, field: Field<u64>) -> Option<u64> {
     const _: () = assert!(TOKEN_MAX == 9_007_199_254_740_991);
     validator.number(field, || "token".to_owned(), 1..=TOKEN_MAX, "the whole number that begin returned, below 2^53")
 }
 
 /// The account, key and fencing token with which an attempt proves that it owns the key.
-struct KeyClaim {
+struct OwnershipProof {
     account: Account,
     key: Key,
     token: u64,
 }
 
-fn claim(
+fn parse_ownership_proof(
     validator: &mut Validator,
     caller: &Caller,
     account: Field<String>,
     key: Field<String>,
     token: Field<u64>,
-) -> Result<Option<KeyClaim>, Problem> {
-    let account = self::account(validator, caller, account)?;
-    let key = self::key(validator, key);
-    let token = self::token(validator, token);
-    Ok(account.zip(key).zip(token).map(|((account, key), token)| KeyClaim { account, key, token }))
+) -> Result<Option<OwnershipProof>, Problem> {
+    let account = self::parse_account(validator, caller, account)?;
+    let key = self::parse_key(validator, key);
+    let token = self::parse_fencing_token(validator, token);
+    Ok(account.zip(key).zip(token).map(|((account, key), token)| OwnershipProof { account, key, token }))
 }
 
-fn lease_ms(validator: &mut Validator, field: Field<u64>) -> Option<u64> {
+fn parse_lease_ms(validator: &mut Validator, field: Field<u64>) -> Option<u64> {
     const _: () = assert!(LEASE_MS_MIN == 100 && LEASE_MS_MAX == 3_600_000);
     let allowed = "a whole number from 100 to 3600000";
     validator.number(field, || "lease_ms".to_owned(), LEASE_MS_MIN..=LEASE_MS_MAX, allowed)
 }
 
-fn fenced() -> Problem {
+fn fenced_problem() -> Problem {
     Problem::new(
         Code::Fenced,
         "the token is not the newest of this key, or the key doesn't exist: another attempt took over, or the key was \
@@ -98,11 +98,11 @@ fn fenced() -> Problem {
     )
 }
 
-fn already_completed(detail: &str) -> Problem {
+fn already_completed_problem(detail: &str) -> Problem {
     Problem::new(Code::AlreadyCompleted, detail)
 }
 
-fn not_found(account: &Account, key: &Key) -> Problem {
+fn key_not_found_problem(account: &Account, key: &Key) -> Problem {
     let key = key.to_string();
     Problem::not_found(format!("account {:?} has no key {key:?}", account.as_str()))
 }

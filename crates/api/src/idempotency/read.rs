@@ -11,7 +11,7 @@ use onceward_http::{
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::{Instant, account_and_key, not_found, response::ResponseOut, state_name};
+use super::{Instant, key_not_found_problem, parse_account_and_key, response::ResponseOut, state_name};
 use crate::App;
 
 #[derive(Serialize, ToSchema)]
@@ -76,19 +76,19 @@ pub async fn read_key(
     PathSegments((account, key)): PathSegments<(String, String)>,
     Deadline(deadline): Deadline,
 ) -> Result<Json<RecordBody>, Problem> {
-    read(&app, &caller, account, key, deadline).await.map(Json)
+    fetch_record(&app, &caller, account, key, deadline).await.map(Json)
 }
 
-pub async fn read(
+pub async fn fetch_record(
     app: &App,
     caller: &Caller,
     account: String,
     key: String,
     deadline: tokio::time::Instant,
 ) -> Result<RecordBody, Problem> {
-    let (account, key) = account_and_key(caller, account, key)?;
+    let (account, key) = parse_account_and_key(caller, account, key)?;
     match app.service.record(account.clone(), key.clone(), deadline).await? {
         Some(record) => Ok(record_body(&account, &key, record)),
-        None => Err(not_found(&account, &key)),
+        None => Err(key_not_found_problem(&account, &key)),
     }
 }

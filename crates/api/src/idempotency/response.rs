@@ -86,35 +86,42 @@ impl<'de> FromJson<'de> for HeaderValueIn {
 }
 
 /// Parses the field `response`. `raw` is the response's body, if it was sent as raw bytes after the JSON.
-pub fn read(validator: &mut Validator, field: Field<Object<ResponseIn>>, raw: Option<Bytes>) -> Option<Response> {
+pub fn parse_response(
+    validator: &mut Validator,
+    field: Field<Object<ResponseIn>>,
+    raw: Option<Bytes>,
+) -> Option<Response> {
     let given = validator.required(field, || "response".to_owned(), "an object with status, headers and body")?;
     let given = validator.object(given, "response.");
-    let status = status(validator, given.status);
-    let headers = headers(validator, given.headers);
+    let status = parse_status(validator, given.status);
+    let headers = parse_headers(validator, given.headers);
     let body = match raw {
-        Some(raw) => raw_body(validator, raw, [("body", given.body), ("body_encoding", given.body_encoding)]),
-        None => body_in_json(validator, given.body, given.body_encoding),
+        Some(raw) => parse_raw_body(validator, raw, [("body", given.body), ("body_encoding", given.body_encoding)]),
+        None => parse_inline_body(validator, given.body, given.body_encoding),
     };
     let body = body.and_then(|body| {
-        Response::check_body(&body).map_err(|error| refuse(validator, "response.body", error)).ok().map(|()| body)
+        Response::check_body(&body)
+            .map_err(|error| report_response_error(validator, "response.body", error))
+            .ok()
+            .map(|()| body)
     });
     Some(Response { status: status?, headers: headers?, body: body? })
 }
 
-fn status(validator: &mut Validator, field: Field<u64>) -> Option<u16> {
+fn parse_status(validator: &mut Validator, field: Field<u64>) -> Option<u16> {
     let path = "response.status";
     let status = validator.required(field, || path.to_owned(), "a whole number from 100 to 599")?;
-    Response::check_status(status).map_err(|error| refuse(validator, path, error)).ok()
+    Response::check_status(status).map_err(|error| report_response_error(validator, path, error)).ok()
 }
 
-fn headers(validator: &mut Validator, field: Field<HeadersIn>) -> Option<Vec<(String, HeaderValues)>> {
+fn parse_headers(validator: &mut Validator, field: Field<HeadersIn>) -> Option<Vec<(String, HeaderValues)>> {
     let path = "response.headers";
     let given = match field {
         Field::Absent | Field::Null => return Some(Vec::new()),
         given => validator.required(given, || path.to_owned(), HeadersIn::WHAT)?,
     };
     if given.count > HEADERS_MAX {
-        refuse(validator, path, ResponseError::TooManyHeaders(given.count));
+        report_response_error(validator, path, ResponseError::TooManyHeaders(given.count));
         return None;
     }
     if given.values > HEADER_BYTES_MAX {
@@ -129,7 +136,7 @@ fn headers(validator: &mut Validator, field: Field<HeadersIn>) -> Option<Vec<(St
         let at = || format!("{path}[{:?}]", excerpt(&name));
         let value = match validator.required(value, at, HeaderValueIn::WHAT) {
             Some(HeaderValueIn::One(value)) => Some(HeaderValues::One(value)),
-            Some(HeaderValueIn::Many(values)) => header_value_list(validator, values.all().unwrap_or_default(), at),
+            Some(HeaderValueIn::Many(values)) => parse_header_values(validator, values.all().unwrap_or_default(), at),
             None => None,
         };
         match value {
@@ -138,13 +145,13 @@ fn headers(validator: &mut Validator, field: Field<HeadersIn>) -> Option<Vec<(St
         }
     }
     if let Err(error) = Response::check_headers(&headers) {
-        refuse(validator, path, error);
+        report_response_error(validator, path, error);
         return None;
     }
     complete.then_some(headers)
 }
 
-fn header_value_list(
+fn parse_header_values(
     validator: &mut Validator,
     values: Vec<Field<String>>,
     at: impl Fn() -> String,
@@ -157,7 +164,7 @@ fn header_value_list(
 }
 
 /// Converts a raw body, which is stored as text if it is valid UTF-8. The `excluded` fields must be absent.
-fn raw_body(validator: &mut Validator, raw: Bytes, excluded: [(&str, Field<String>); 2]) -> Option<Body> {
+fn parse_raw_body(validator: &mut Validator, raw: Bytes, excluded: [(&str, Field<String>); 2]) -> Option<Body> {
     if let Some((name, _)) = excluded.iter().find(|(_, field)| !matches!(field, Field::Absent | Field::Null)) {
         validator.reject(format!("response.{name}"), "must be left out, because the body follows the first line");
         return None;
@@ -165,7 +172,7 @@ fn raw_body(validator: &mut Validator, raw: Bytes, excluded: [(&str, Field<Strin
     Some(String::from_utf8(raw.into()).map_or_else(|error| Body::Binary(error.into_bytes().into()), Body::Text))
 }
 
-fn body_in_json(validator: &mut Validator, body: Field<String>, encoding: Field<String>) -> Option<Body> {
+fn parse_inline_body(validator: &mut Validator, body: Field<String>, encoding: Field<String>) -> Option<Body> {
     const ENCODING: &str = "\"base64\", or left out for text";
     let path = "response.body";
     let text = match body {
@@ -181,12 +188,12 @@ fn body_in_json(validator: &mut Validator, body: Field<String>, encoding: Field<
                 validator.reject(path, format!("must be {ENCODING}, not {:?}", excerpt(&encoding)));
                 return None;
             }
-            decode(validator, &text?)
+            decode_base64_body(validator, &text?)
         }
     }
 }
 
-fn decode(validator: &mut Validator, text: &str) -> Option<Body> {
+fn decode_base64_body(validator: &mut Validator, text: &str) -> Option<Body> {
     match STANDARD.decode(text) {
         Ok(bytes) => Some(Body::Binary(Bytes::from(bytes))),
         Err(error) => {
@@ -199,7 +206,7 @@ fn decode(validator: &mut Validator, text: &str) -> Option<Body> {
     }
 }
 
-fn refuse(validator: &mut Validator, path: &str, error: ResponseError) {
+fn report_response_error(validator: &mut Validator, path: &str, error: ResponseError) {
     let message: String = error.to_string().chars().take(2 * QUOTED_CHARS_MAX).collect();
     match error.is_too_large() {
         true => validator.reject_too_large(path, message),

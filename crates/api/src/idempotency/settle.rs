@@ -16,9 +16,9 @@ use tracing::info;
 use utoipa::ToSchema;
 
 use super::{
-    COMPLETED, Instant, account, already_completed, key,
+    COMPLETED, Instant, already_completed_problem, key_not_found_problem,
     messages::{self, InlineApplication, MessagesIn, PublishedOut, check_schemas, published_body},
-    not_found, response,
+    parse_account, parse_key, response,
     response::ResponseIn,
 };
 use crate::{App, webhooks::message::MessageBody};
@@ -48,10 +48,10 @@ pub fn parse(
 ) -> Result<(SettleRecordCommand, Option<InlineApplication>), Problem> {
     let mut validator = Validator::default();
     let body: SettleBody = read_object(body, &mut validator)?;
-    let account = account(&mut validator, caller, body.account)?;
-    let key = key(&mut validator, body.key);
-    let response = response::read(&mut validator, body.response, None);
-    let (publishing, application) = messages::read(&mut validator, caller, body.messages, retention_us)?;
+    let account = parse_account(&mut validator, caller, body.account)?;
+    let key = parse_key(&mut validator, body.key);
+    let response = response::parse_response(&mut validator, body.response, None);
+    let (publishing, application) = messages::parse_outbox(&mut validator, caller, body.messages, retention_us)?;
     let command = account.zip(key).zip(response);
     let ((account, key), response) = validator.finish(command)?;
     Ok((SettleRecordCommand { account, key, response, wall_ms: 0, publishing }, application))
@@ -144,9 +144,9 @@ pub async fn record_outcome(
             )
         }),
         SettleRecordReply::AlreadyCompleted => {
-            Err(already_completed("this key was completed with another outcome, which stays"))
+            Err(already_completed_problem("this key was completed with another outcome, which stays"))
         }
         SettleRecordReply::MessageRefused { index, refusal } => Err(messages::message_problem(index, &refusal)),
-        SettleRecordReply::NotFound => Err(not_found(&account, &key)),
+        SettleRecordReply::NotFound => Err(key_not_found_problem(&account, &key)),
     }
 }

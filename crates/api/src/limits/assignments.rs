@@ -27,7 +27,7 @@ use serde::Serialize;
 use tokio::time::Instant;
 use utoipa::ToSchema;
 
-use super::{data_shards, key_warnings, paging::Paging, shard_of};
+use super::{data_shard_count, key_warnings, paging::PaginationParams, shard_of};
 use crate::{App, capabilities::require_plans_capability, instant, policies};
 
 /// The maximum number of keys that get their own warning in the response to an import.
@@ -101,7 +101,7 @@ pub(super) fn check_plan_exists(policy: &Policy, plan: &str) -> Result<(), Strin
     Err(format!("the policy {:?} has no plan {:?}; it has {has}", policy.name.as_str(), excerpt(plan)))
 }
 
-fn read_anchor(policy: &Policy, text: &str) -> Result<PeriodAnchor, String> {
+fn parse_anchor(policy: &Policy, text: &str) -> Result<PeriodAnchor, String> {
     let Some(calendar) = policy.spec.kind.calendar() else {
         return Err("is only for a policy with the algorithm calendar".to_owned());
     };
@@ -111,8 +111,13 @@ fn read_anchor(policy: &Policy, text: &str) -> Result<PeriodAnchor, String> {
 }
 
 /// Parses one assignment. `at` is its JSON path: empty, or ending in a dot.
-fn change(validator: &mut Validator, policy: &Policy, body: AssignBody, at: &str) -> Option<AssignmentChange> {
-    fn field<T>(
+fn parse_assignment(
+    validator: &mut Validator,
+    policy: &Policy,
+    body: AssignBody,
+    at: &str,
+) -> Option<AssignmentChange> {
+    fn parse_field_update<T>(
         validator: &mut Validator,
         given: Field<String>,
         path: String,
@@ -127,12 +132,14 @@ fn change(validator: &mut Validator, policy: &Policy, body: AssignBody, at: &str
         }
         AssignmentUpdate::Remove
     }
-    let plan = field(validator, body.plan, format!("{at}plan"), |plan| check_plan_exists(policy, &plan).map(|()| plan));
-    let anchor = field(validator, body.anchor, format!("{at}anchor"), |text| read_anchor(policy, &text));
+    let plan = parse_field_update(validator, body.plan, format!("{at}plan"), |plan| {
+        check_plan_exists(policy, &plan).map(|()| plan)
+    });
+    let anchor = parse_field_update(validator, body.anchor, format!("{at}anchor"), |text| parse_anchor(policy, &text));
     if plan == AssignmentUpdate::Keep && anchor == AssignmentUpdate::Keep {
         validator.reject(format!("{at}plan"), "is missing; give a plan or an anchor, or null to remove one");
     }
-    Some(AssignmentChange { key: super::key(validator, body.key, || format!("{at}key"))?, plan, anchor })
+    Some(AssignmentChange { key: super::parse_key(validator, body.key, || format!("{at}key"))?, plan, anchor })
 }
 
 /// Gives a key a plan, or an anchor for its periods.
@@ -156,11 +163,17 @@ pub async fn assign(
     PathSegments((policy, key)): PathSegments<(String, String)>,
     JsonBody(body): JsonBody,
 ) -> Result<Json<StoredBody>, Problem> {
-    put(&app, &policy, key, &body, deadline).await.map(Json)
+    assign_key(&app, &policy, key, &body, deadline).await.map(Json)
 }
 
 /// Implements [`assign`] without the HTTP extractors, so that other front ends can call it.
-pub async fn put(app: &App, policy: &str, key: String, body: &[u8], deadline: Instant) -> Result<StoredBody, Problem> {
+pub async fn assign_key(
+    app: &App,
+    policy: &str,
+    key: String,
+    body: &[u8],
+    deadline: Instant,
+) -> Result<StoredBody, Problem> {
     let mut validator = Validator::default();
     let mut body: AssignBody = read_object(body, &mut validator)?;
     let named = std::mem::replace(&mut body.key, Field::Given(key.clone()));
@@ -168,8 +181,8 @@ pub async fn put(app: &App, policy: &str, key: String, body: &[u8], deadline: In
         validator.reject("key", "must be the key in the path, or left out");
     }
     let policy = policies::stored_policy(app, policy, deadline).await?;
-    let change = change(&mut validator, &policy, body, "");
-    store(app, &policy, vec![validator.finish(change)?], deadline).await
+    let change = parse_assignment(&mut validator, &policy, body, "");
+    store_assignments(app, &policy, vec![validator.finish(change)?], deadline).await
 }
 
 /// Assigns up to 1000 keys.
@@ -207,7 +220,7 @@ pub async fn import_assignments(
         let at = format!("assignments[{at}]");
         let Some(body) = validator.required(body, || at.clone(), Object::<AssignBody>::WHAT) else { continue };
         let body = validator.object(body, format_args!("{at}."));
-        let Some(change) = change(&mut validator, &policy, body, &format!("{at}.")) else { continue };
+        let Some(change) = parse_assignment(&mut validator, &policy, body, &format!("{at}.")) else { continue };
         if changes.insert(change.key.clone(), change).is_some() {
             validator.reject(format!("{at}.key"), "occurs more than once");
         }
@@ -221,7 +234,7 @@ pub async fn import_assignments(
         return require_plans_capability(&app, "an assignment")
             .map(|()| Json(StoredBody::new(&app, &policy, &changes)));
     }
-    store(&app, &policy, changes, deadline).await.map(Json)
+    store_assignments(&app, &policy, changes, deadline).await.map(Json)
 }
 
 impl StoredBody {
@@ -234,7 +247,7 @@ impl StoredBody {
                 (AssignmentUpdate::Set(_), _) if spec.overrides.contains_key(key) => takes_precedence("an override"),
                 (AssignmentUpdate::Set(_), _) if spec.exempt.contains(key) => takes_precedence("an exemption"),
                 (AssignmentUpdate::Set(_), _) | (_, AssignmentUpdate::Set(_)) => {
-                    key_warnings::warning(app, policy, key)
+                    key_warnings::unlikely_key_warning(app, policy, key)
                 }
                 _ => None,
             }
@@ -247,14 +260,14 @@ impl StoredBody {
     }
 }
 
-async fn store(
+async fn store_assignments(
     app: &App,
     policy: &Policy,
     all: Vec<AssignmentChange>,
     deadline: Instant,
 ) -> Result<StoredBody, Problem> {
     require_plans_capability(app, "an assignment")?;
-    let (stored, data_shards, name) = (StoredBody::new(app, policy, &all), data_shards(app), policy.name.as_str());
+    let (stored, data_shards, name) = (StoredBody::new(app, policy, &all), data_shard_count(app), policy.name.as_str());
     let mut parts: BTreeMap<ShardId, Vec<AssignmentChange>> = BTreeMap::new();
     for change in all {
         parts.entry(policy.placement.shard(name, &change.key, data_shards)).or_default().push(change);
@@ -277,7 +290,7 @@ async fn store(
     })
 }
 
-async fn read(
+async fn query_assignments(
     app: &App,
     shard: ShardId,
     policy: &Policy,
@@ -300,7 +313,9 @@ pub(super) async fn assignment_of_key(
     key: &str,
     deadline: Instant,
 ) -> Result<Option<AssignmentBody>, Problem> {
-    Ok(read(app, shard_of(app, policy, key), policy, AssignmentSelector::Key(key.to_owned()), deadline).await?.pop())
+    Ok(query_assignments(app, shard_of(app, policy, key), policy, AssignmentSelector::Key(key.to_owned()), deadline)
+        .await?
+        .pop())
 }
 
 /// Lists the assignments of a policy, in the order of their keys' bytes.
@@ -325,14 +340,15 @@ pub async fn list_assignments(
     Query(parameters): Query<Vec<(String, String)>>,
 ) -> Result<Json<PageBody>, Problem> {
     let mut validator = Validator::default();
-    let Paging { limit, after } = Paging::read(&mut validator, parameters, |bytes| String::from_utf8(bytes).ok(), None);
+    let PaginationParams { limit, after } =
+        PaginationParams::parse(&mut validator, parameters, |bytes| String::from_utf8(bytes).ok(), None);
     validator.finish(Some(()))?;
     let policy = policies::stored_policy(&app, &policy, deadline).await?;
-    page(&app, &policy, after, limit, deadline).await.map(Json)
+    list_page(&app, &policy, after, limit, deadline).await.map(Json)
 }
 
 /// Returns at most `limit` assignments whose keys sort after `after`.
-pub async fn page(
+pub async fn list_page(
     app: &App,
     policy: &Policy,
     after: Option<String>,
@@ -341,7 +357,8 @@ pub async fn page(
 ) -> Result<PageBody, Problem> {
     require_plans_capability(app, "an assignment")?;
     let which = AssignmentSelector::Page { after, limit: limit as u32 + 1 };
-    let shards = (1..=data_shards(app)).map(|shard| read(app, ShardId(shard), policy, which.clone(), deadline));
+    let shards = (1..=data_shard_count(app))
+        .map(|shard| query_assignments(app, ShardId(shard), policy, which.clone(), deadline));
     let mut data: Vec<AssignmentBody> = try_join_all(shards).await?.into_iter().flatten().collect();
     data.sort_unstable_by(|one, other| one.key.cmp(&other.key));
     let done = data.len() <= limit;

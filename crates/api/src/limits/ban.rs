@@ -20,8 +20,8 @@ use serde::Serialize;
 use tokio::time::Instant;
 use utoipa::ToSchema;
 
-use super::{key_warnings, reset, result::to_ms};
-use crate::{App, capabilities::check_format};
+use super::{key_warnings, reset, result::ceil_ms};
+use crate::{App, capabilities::require_cluster_format};
 
 #[derive(ToSchema)]
 #[schema(as = BanRequest)]
@@ -69,7 +69,7 @@ pub async fn ban_key(
     JsonBody(body): JsonBody,
 ) -> Result<Json<BanAnswerBody>, Problem> {
     const _: () = assert!(BAN_MS_MIN == 1_000 && BAN_MS_MAX == 31_536_000_000);
-    let ResetCommand { policy, key, .. } = reset::command(policy, key)?;
+    let ResetCommand { policy, key, .. } = reset::build_reset_command(policy, key)?;
     let mut validator = Validator::default();
     let body: BanBody = read_object(&body, &mut validator)?;
     let allowed = "a whole number from 1000 to 31536000000";
@@ -85,14 +85,15 @@ pub async fn ban(
     ban_ms: u64,
     deadline: Instant,
 ) -> Result<BanAnswerBody, Problem> {
-    check_format(app, "a ban", Capability::Bans.format())?;
+    require_cluster_format(app, "a ban", Capability::Bans.format())?;
     audit::detail("ban_ms", ban_ms);
-    let warnings =
-        Vec::from_iter(app.service.cached_policy(&policy).and_then(|it| key_warnings::warning(app, &it, &key)));
+    let warnings = Vec::from_iter(
+        app.service.cached_policy(&policy).and_then(|it| key_warnings::unlikely_key_warning(app, &it, &key)),
+    );
     let command = BanCommand { policy: policy.clone(), key, cause: BanCause::Person { for_us: ban_ms * 1_000 } };
     let no_effect_problem = |why: &str| Problem::new(Code::Conflict, format!("{why}, so a ban would refuse nothing"));
     Err(match app.service.ban(command, deadline).await? {
-        BanReply::Banned { left_us } => return Ok(BanAnswerBody { banned_for_ms: to_ms(left_us), warnings }),
+        BanReply::Banned { left_us } => return Ok(BanAnswerBody { banned_for_ms: ceil_ms(left_us), warnings }),
         BanReply::PolicyNotFound => policy_not_found(&policy),
         BanReply::Misplaced => policy_replaced_problem(&policy),
         BanReply::NotARate => Problem::invalid(format!(

@@ -20,8 +20,8 @@ use onceward_traffic::RefusalSearch;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::{data_shards, paging::Paging, reset, result::to_ms};
-use crate::{App, capabilities::check_format, instant::Instant, now_ms};
+use super::{data_shard_count, paging::PaginationParams, reset, result::ceil_ms};
+use crate::{App, capabilities::require_cluster_format, instant::Instant, now_ms};
 
 #[derive(Serialize, ToSchema)]
 #[schema(as = Bans)]
@@ -48,7 +48,7 @@ pub struct BannedBody {
 
 impl From<ListedBan> for BannedBody {
     fn from(ListedBan { policy, key, left_us, is_by_person }: ListedBan) -> BannedBody {
-        let (by, banned_for_ms) = (if is_by_person { "person" } else { "policy" }, to_ms(left_us));
+        let (by, banned_for_ms) = (if is_by_person { "person" } else { "policy" }, ceil_ms(left_us));
         BannedBody { policy, key, by, banned_for_ms, ends_at: Instant::from_wall_ms(now_ms() + banned_for_ms) }
     }
 }
@@ -77,11 +77,11 @@ pub async fn list_bans(
     Deadline(deadline): Deadline,
     Query(parameters): Query<Vec<(String, String)>>,
 ) -> Result<Json<BansBody>, Problem> {
-    page(&app, parameters, deadline).await.map(Json)
+    handle_list_request(&app, parameters, deadline).await.map(Json)
 }
 
 /// Implements [`list_bans`] without the HTTP extractors, so that other front ends can call it.
-pub async fn page(
+pub async fn handle_list_request(
     app: &App,
     mut parameters: Vec<(String, String)>,
     deadline: tokio::time::Instant,
@@ -92,22 +92,23 @@ pub async fn page(
     });
     let mut validator = Validator::default();
     let in_index = |row: Vec<u8>| (Kind::of(&row) == Some(Kind::Ban)).then(|| Bytes::from(row));
-    let Paging { limit, after } = Paging::read(&mut validator, parameters, in_index, Some("q, policy"));
+    let PaginationParams { limit, after } =
+        PaginationParams::parse(&mut validator, parameters, in_index, Some("q, policy"));
     if text.as_ref().is_some_and(|text| text.len() > KEY_BYTES_MAX) {
         validator.reject("q", format!("must have at most {KEY_BYTES_MAX} bytes, as a key has"));
     }
     validator.finish(Some(()))?;
-    let policy = reset::selected_policy(&policy.unwrap_or_default())?;
+    let policy = reset::parse_policy_filter(&policy.unwrap_or_default())?;
     if let Some(name) = &policy {
         reset::resolve_policy(app, name, deadline).await?;
     }
     let texts = text.map(|text| RefusalSearch { text, ..RefusalSearch::default() }.texts()).unwrap_or_default();
-    find(app, BansQuery { policy, texts, after, limit: limit as u32 }, deadline).await
+    find_bans(app, BansQuery { policy, texts, after, limit: limit as u32 }, deadline).await
 }
 
 /// Returns a page of matching bans. Every page but the last is filled to the query's limit.
-pub async fn find(app: &App, mut query: BansQuery, deadline: tokio::time::Instant) -> Result<BansBody, Problem> {
-    check_format(app, "the list of bans", Capability::ListedBans.format())?;
+pub async fn find_bans(app: &App, mut query: BansQuery, deadline: tokio::time::Instant) -> Result<BansBody, Problem> {
+    require_cluster_format(app, "the list of bans", Capability::ListedBans.format())?;
     let (limit, mut data) = (query.limit as usize, Vec::new());
     // A search may scan many bans without a match, so repeat the query until the page is full.
     loop {
@@ -131,5 +132,5 @@ async fn query_all_shards(
         let answer = app.service.query(ShardId(shard), query::Query::Bans(query.clone()), deadline).await?;
         answer.try_into().map_err(|_| ServiceError::Unknown)
     };
-    Ok(BansPage::merged(try_join_all((1..=data_shards(app)).map(read)).await?, query.limit as usize))
+    Ok(BansPage::merged(try_join_all((1..=data_shard_count(app)).map(read)).await?, query.limit as usize))
 }

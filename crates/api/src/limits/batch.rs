@@ -91,16 +91,16 @@ pub struct CheckBatch {
 pub fn parse(body: &[u8]) -> Result<CheckBatch, Problem> {
     let mut validator = Validator::default();
     if let Ok(BatchBody { requests, headers }) = read_object(body, &mut validator) {
-        let read = |request, mut validator: Validator| ParsedCheck::read(validator.object(request, ""), validator);
-        return read_requests(validator, requests, headers, read);
+        let read = |request, mut validator: Validator| ParsedCheck::from_body(validator.object(request, ""), validator);
+        return parse_requests(validator, requests, headers, read);
     }
     // A key with an unpaired surrogate makes the whole body fail to parse. Parse each request separately, so that only
     // that one fails.
     let RawBatchBody { requests, headers } = read_object(body, &mut validator)?;
-    read_requests(validator, requests, headers, |request, _| check::parse(request.text().as_bytes()))
+    parse_requests(validator, requests, headers, |request, _| check::parse(request.text().as_bytes()))
 }
 
-fn read_requests<T: for<'de> FromJson<'de>>(
+fn parse_requests<T: for<'de> FromJson<'de>>(
     mut validator: Validator,
     requests: Field<BoundedList<T, BATCH_REQUESTS_MAX>>,
     headers: Field<bool>,
@@ -146,13 +146,14 @@ pub async fn batch(
     CountedBody { bytes, budget_permit }: CountedBody,
 ) -> Result<Response, Problem> {
     let CheckBatch { requests, with_headers } = parse(&bytes)?;
-    let permit = app.check_permits.take(&app, &caller, context.client, requests.len())?;
+    let permit = app.check_permits.acquire(&app, &caller, context.client, requests.len())?;
     let bytes = requests.len() * LINE_BYTES * (1 + usize::from(with_headers));
-    let decide = |lines| decide(app.clone(), caller, requests, deadline, ResultWriter { app, lines, with_headers });
-    Ok(lines::respond(bytes, (permit, budget_permit), decide).await)
+    let decide =
+        |lines| decide_batch(app.clone(), caller, requests, deadline, ResultWriter { app, lines, with_headers });
+    Ok(lines::stream_lines(bytes, (permit, budget_permit), decide).await)
 }
 
-async fn decide(
+async fn decide_batch(
     app: App,
     caller: Caller,
     requests: Vec<Result<ParsedCheck, Problem>>,
@@ -168,24 +169,27 @@ async fn decide(
             Err(problem) => writer.write(index, Err(&problem)),
         }
     }
-    let with_shadows = Vec::from_iter(valid.extract_if(.., |(_, check)| app.has_shadow(&check.items)));
-    let requests: Vec<_> = valid.iter().map(|(_, check)| check.request(deadline)).collect();
+    let with_shadows = Vec::from_iter(valid.extract_if(.., |(_, check)| app.has_shadow_policy(&check.items)));
+    let requests: Vec<_> = valid.iter().map(|(_, check)| check.to_request(deadline)).collect();
     let again = Mutex::new(Vec::<usize>::new());
     let on_checked = |at: usize, checked: CheckResult| match is_denied_by_shadow(&checked) {
         true => again.lock().push(at),
         false => writer.write(valid[at].0, DecidedCheck::new(&app, &valid[at].1, checked).as_ref()),
     };
-    tokio::join!(app.service.check_batch(&requests, &on_checked), decide_each(&app, &with_shadows, deadline, &writer));
+    tokio::join!(
+        app.service.check_batch(&requests, &on_checked),
+        decide_individually(&app, &with_shadows, deadline, &writer)
+    );
     let again = Vec::from_iter(again.lock().iter().map(|&at| valid[at].clone()));
-    decide_each(&app, &again, deadline, &writer).await;
+    decide_individually(&app, &again, deadline, &writer).await;
 }
 
 /// Decides checks that involve a shadow policy. These are sent to their leaders individually, not batched.
-async fn decide_each(app: &App, checks: &[(usize, ParsedCheck)], deadline: Instant, writer: &ResultWriter) {
+async fn decide_individually(app: &App, checks: &[(usize, ParsedCheck)], deadline: Instant, writer: &ResultWriter) {
     let mut all = Vec::new();
     for (index, check) in checks {
         all.push(async move {
-            let checked = app.check(check.request(deadline)).await;
+            let checked = app.check(check.to_request(deadline)).await;
             writer.write(*index, DecidedCheck::new(app, check, checked).as_ref());
         });
     }
@@ -206,7 +210,7 @@ impl ResultWriter {
         };
         let status = problem.map_or(StatusCode::OK, |problem| problem.status);
         self.app.frontend.metrics.record_batch_line("/v1/limits/check", status);
-        self.lines.line(|bytes, headers| {
+        self.lines.write_line(|bytes, headers| {
             if self.with_headers {
                 headers.clear();
                 verdict.inspect(|verdict| verdict.write_headers(headers));

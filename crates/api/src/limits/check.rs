@@ -22,12 +22,12 @@ use tokio::time::Instant;
 use utoipa::ToSchema;
 
 use super::{
-    checks, cost, denial::denial_problem, headers, is_tenant, key, lease_us, plan, policy_or_rate, request_id,
-    result::CheckResultBody,
+    denial::denial_problem, headers, is_tenant, parse_check_list, parse_cost, parse_key, parse_lease_us,
+    parse_plan_name, parse_policy_or_rate, parse_request_id, result::CheckResultBody,
 };
 use crate::{
     App,
-    capabilities::{check_format, require_plans_capability},
+    capabilities::{require_cluster_format, require_plans_capability},
 };
 
 /// The validated body of a rate-limit check.
@@ -94,16 +94,16 @@ object!(CheckItemBody { policy, key, cost, rate, plan, reserve, cost_if_expired 
 /// Parses and validates the request body.
 pub fn parse(body: &[u8]) -> Result<ParsedCheck, Problem> {
     let mut validator = Validator::default();
-    ParsedCheck::read(read_object(body, &mut validator)?, validator)
+    ParsedCheck::from_body(read_object(body, &mut validator)?, validator)
 }
 
 impl ParsedCheck {
-    pub(super) fn read(body: CheckBody, mut validator: Validator) -> Result<ParsedCheck, Problem> {
-        let mode = mode(&mut validator, body.mode);
+    pub(super) fn from_body(body: CheckBody, mut validator: Validator) -> Result<ParsedCheck, Problem> {
+        let mode = parse_mode(&mut validator, body.mode);
         let lease = match body.lease_ms {
             Field::Absent | Field::Null => None,
             // If `lease_ms` is invalid, go on with a dummy value, so that the items can still be validated.
-            given => lease_us(&mut validator, given).or(Some(0)),
+            given => parse_lease_us(&mut validator, given).or(Some(0)),
         };
         let request_id = match body.request_id {
             Field::Absent | Field::Null if lease.is_some() => {
@@ -112,9 +112,9 @@ impl ParsedCheck {
                 None
             }
             Field::Absent | Field::Null => None,
-            given => request_id(&mut validator, given),
+            given => parse_request_id(&mut validator, given),
         };
-        let items = items(&mut validator, body.checks, mode, lease);
+        let items = parse_items(&mut validator, body.checks, mode, lease);
         validator.finish(items.map(|items| ParsedCheck { mode, items, request_id }))
     }
 
@@ -132,7 +132,7 @@ impl ParsedCheck {
             }
         }
         for CheckItem { policy, .. } in self.items.iter().filter(|item| item.options.expiry_cost.is_some()) {
-            check_format(app, "cost_if_expired", Capability::FailedCalls.format())?;
+            require_cluster_format(app, "cost_if_expired", Capability::FailedCalls.format())?;
             if app.service.cached_policy(policy).is_some_and(|policy| policy.spec.kind.calendar().is_none()) {
                 return Err(Problem::invalid(format!("cost_if_expired is only for quotas, and {policy:?} is none")));
             }
@@ -143,12 +143,12 @@ impl ParsedCheck {
         Ok(self)
     }
 
-    pub(super) fn request(&self, deadline: Instant) -> CheckRequest<'_> {
+    pub(super) fn to_request(&self, deadline: Instant) -> CheckRequest<'_> {
         CheckRequest { mode: self.mode, items: &self.items, request_id: self.request_id.as_deref(), deadline }
     }
 }
 
-fn mode(validator: &mut Validator, field: Field<String>) -> CheckMode {
+fn parse_mode(validator: &mut Validator, field: Field<String>) -> CheckMode {
     const ALLOWED: &str = "\"enforce\", \"peek\" or \"shadow\"";
     match validator.optional(field, || "mode".to_owned(), ALLOWED).as_deref() {
         None | Some("enforce") => CheckMode::Enforce,
@@ -161,16 +161,16 @@ fn mode(validator: &mut Validator, field: Field<String>) -> CheckMode {
     }
 }
 
-fn items(
+fn parse_items(
     validator: &mut Validator,
     field: Field<ChecksIn>,
     mode: CheckMode,
     lease: Option<u64>,
 ) -> Option<Vec<CheckItem>> {
-    let checks = checks(validator, field)?;
+    let checks = parse_check_list(validator, field)?;
     let mut items: Vec<CheckItem> = Vec::with_capacity(checks.len());
     for (at, check) in checks.into_iter().enumerate() {
-        let Some(item) = item(validator, at, check, mode, lease) else { continue };
+        let Some(item) = parse_item(validator, at, check, mode, lease) else { continue };
         if items.iter().any(|other| other.options != item.options && other.shares_counter_with(&item)) {
             validator.reject(
                 format!("checks[{at}]"),
@@ -182,7 +182,7 @@ fn items(
     Some(items)
 }
 
-fn item(
+fn parse_item(
     validator: &mut Validator,
     at: usize,
     check: Field<Object<CheckItemBody>>,
@@ -192,17 +192,17 @@ fn item(
     let check = validator.required(check, || format!("checks[{at}]"), Object::<CheckItemBody>::WHAT)?;
     let check = validator.object(check, format_args!("checks[{at}]."));
     let path = |name: &'static str| move || format!("checks[{at}].{name}");
-    let policy = policy_or_rate(validator, check.policy, check.rate, |name| format!("checks[{at}].{name}"));
-    let key = key(validator, check.key, path("key"));
+    let policy = parse_policy_or_rate(validator, check.policy, check.rate, |name| format!("checks[{at}].{name}"));
+    let key = parse_key(validator, check.key, path("key"));
     let (cost_min, cost_allowed) = match mode {
         CheckMode::Peek => (0, "a whole number from 0 to 1000000000000"),
         _ => (1, "a whole number from 1 to 1000000000000 (0 only with mode \"peek\")"),
     };
     let cost = match check.cost {
         Field::Absent | Field::Null => Some(1),
-        given => cost(validator, given, path("cost"), cost_min, cost_allowed),
+        given => parse_cost(validator, given, path("cost"), cost_min, cost_allowed),
     };
-    let plan = plan(validator, check.plan, path("plan")).map_or(PlanChoice::Assigned, PlanChoice::Named);
+    let plan = parse_plan_name(validator, check.plan, path("plan")).map_or(PlanChoice::Assigned, PlanChoice::Named);
     let reserve = validator.optional(check.reserve, path("reserve"), "true or false");
     if reserve == Some(true) && lease.is_none() {
         validator.reject(path("reserve")(), "needs lease_ms");
@@ -270,7 +270,7 @@ pub async fn check(
     JsonBody(body): JsonBody,
 ) -> Result<Response, Problem> {
     let check = parse(&body)?.authorize(&app, &caller)?;
-    let verdict = DecidedCheck::new(&app, &check, app.check(check.request(deadline)).await)?;
+    let verdict = DecidedCheck::new(&app, &check, app.check(check.to_request(deadline)).await)?;
     let (allowed, results) = (verdict.is_allowed(), verdict.results());
     let mut response = match &verdict.refusal {
         None => {
@@ -319,6 +319,12 @@ impl<'c> DecidedCheck<'c> {
     }
 
     pub fn write_headers(&self, headers: &mut HeaderMap) {
-        headers::write(headers, self.items, &self.answer.decision.results, self.refusal.is_some(), self.reset_format);
+        headers::write_rate_limit_headers(
+            headers,
+            self.items,
+            &self.answer.decision.results,
+            self.refusal.is_some(),
+            self.reset_format,
+        );
     }
 }

@@ -19,8 +19,8 @@ use onceward_shard::{ServiceError, time_zones};
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::{cost, key_warnings, reset, shard_of};
-use crate::{App, capabilities::check_format, policies};
+use super::{key_warnings, parse_cost, reset, shard_of};
+use crate::{App, capabilities::require_cluster_format, policies};
 
 /// The maximum length of a purchase id. It is longer than a request id, because Stripe's payment ids have up to 255
 /// characters.
@@ -53,13 +53,14 @@ pub struct CreditsAnswerBody {
     warnings: Vec<String>,
 }
 
-fn command(policy: &Policy, key: String, body: &[u8]) -> Result<AddCredits, Problem> {
+fn parse_command(policy: &Policy, key: String, body: &[u8]) -> Result<AddCredits, Problem> {
     const EXPIRY: &str = "an instant like \"2027-01-31T00:00:00Z\" or a date like \"2027-01-31\", from 1970 to 8999";
     let mut validator = Validator::default();
     let body: CreditsBody = read_object(body, &mut validator)?;
-    let zone = &policy.spec.kind.calendar().ok_or_else(|| not_added_problem(CreditsRefusal::NoQuota))?.time_zone;
+    let zone = &policy.spec.kind.calendar().ok_or_else(|| add_credits_problem(CreditsRefusal::NoQuota))?.time_zone;
     let id = validator.text(body.id, || "id".to_owned(), ID_BYTES_MAX, "a string of 1 to 255 bytes");
-    let units = cost(&mut validator, body.amount, || "amount".to_owned(), 1, "a whole number from 1 to 1000000000000");
+    let units =
+        parse_cost(&mut validator, body.amount, || "amount".to_owned(), 1, "a whole number from 1 to 1000000000000");
     let expires_ms = validator.optional(body.expires_at, || "expires_at".to_owned(), EXPIRY).and_then(|text| {
         let read = time_zones::anchor(text.trim(), zone);
         if read.is_none() {
@@ -71,7 +72,7 @@ fn command(policy: &Policy, key: String, body: &[u8]) -> Result<AddCredits, Prob
     validator.finish(id.zip(units).map(|(id, units)| AddCredits { policy, key, id, units, expires_ms }))
 }
 
-fn not_added_problem(refusal: CreditsRefusal) -> Problem {
+fn add_credits_problem(refusal: CreditsRefusal) -> Problem {
     let problem = credits_problem(refusal);
     Problem::new(problem.code, format!("{}; nothing was added", problem.detail))
 }
@@ -121,11 +122,11 @@ pub async fn add_credits(
     PathSegments((policy, key)): PathSegments<(String, String)>,
     JsonBody(body): JsonBody,
 ) -> Result<(StatusCode, Json<CreditsAnswerBody>), Problem> {
-    let ResetCommand { policy, key, .. } = reset::command(policy, key)?;
+    let ResetCommand { policy, key, .. } = reset::build_reset_command(policy, key)?;
     let policy = policies::stored_policy(&app, &policy, deadline).await?;
-    let warnings = Vec::from_iter(key_warnings::warning(&app, &policy, &key));
-    let command = command(&policy, key, &body)?;
-    check_format(&app, "credits", Capability::Billing.format())?;
+    let warnings = Vec::from_iter(key_warnings::unlikely_key_warning(&app, &policy, &key));
+    let command = parse_command(&policy, key, &body)?;
+    require_cluster_format(&app, "credits", Capability::Billing.format())?;
     audit::detail("id", &command.id);
     audit::detail("amount", command.units.to_string());
     match app.service.add_credits(shard_of(&app, &policy, &command.key), command, deadline).await? {
@@ -133,7 +134,7 @@ pub async fn add_credits(
             if is_new { StatusCode::CREATED } else { StatusCode::OK },
             Json(CreditsAnswerBody { credits, warnings }),
         )),
-        CreditsReply::NotAdded(refusal) => Err(not_added_problem(refusal)),
+        CreditsReply::NotAdded(refusal) => Err(add_credits_problem(refusal)),
         CreditsReply::Refused(refusal) => Err(refusal.into()),
         CreditsReply::Revoked { .. } => Err(ServiceError::Unknown.into()),
     }

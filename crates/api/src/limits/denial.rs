@@ -5,7 +5,7 @@ use onceward_core::limits::{CheckItem, DenialReason, ItemResult};
 use onceward_http::problem::{Code, Problem};
 use onceward_shard::CheckDecision;
 
-use super::result::{PeriodBody, to_ms};
+use super::result::{PeriodBody, ceil_ms};
 
 /// Returns the error for a denied check. The limit with the longest wait provides the reason.
 pub fn denial_problem(items: &[CheckItem], answer: &CheckDecision, unavailable: bool) -> Problem {
@@ -14,7 +14,7 @@ pub fn denial_problem(items: &[CheckItem], answer: &CheckDecision, unavailable: 
     let Some((item, result, reason)) = longest.filter(|_| !unavailable) else {
         return Problem::unavailable("not applied: a policy denies while its shard is unavailable");
     };
-    let retry_after_ms = result.retry_after_us.map(to_ms);
+    let retry_after_ms = result.retry_after_us.map(ceil_ms);
     let advice = retry_after_ms
         .map_or("asking again does not help".to_owned(), |ms| format!("ask again in {}", format_duration(ms)));
     let detail = format!("{}; {advice}", describe_cause(&item.policy, item.cost_among(items), result, reason));
@@ -47,11 +47,12 @@ fn describe_cause(policy: &str, cost: u64, result: &ItemResult, reason: DenialRe
         }
         DenialReason::Quota => format!("the quota {name:?} of {limit}"),
         DenialReason::Rate => {
-            format!("the rate limit {name:?} of {limit} in {}", format_duration(to_ms(result.window_us)))
+            format!("the rate limit {name:?} of {limit} in {}", format_duration(ceil_ms(result.window_us)))
         }
     };
-    let until =
-        usage.and_then(|usage| PeriodBody::from_metered(usage.metered)).map(|period| format!(" until {}", period.end));
+    let until = usage
+        .and_then(|usage| PeriodBody::from_usage_kind(usage.metered))
+        .map(|period| format!(" until {}", period.end));
     match (result.retry_after_us, result.remaining) {
         (None, _) => format!("a cost of {cost} never fits into {what}"),
         _ if usage.is_some_and(|usage| usage.is_denied_by_reservations) => {

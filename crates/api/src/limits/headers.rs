@@ -65,40 +65,40 @@ impl Modify for RateLimitHeaderDocs {
 }
 
 /// A comparison that chooses which of two results the headers describe. It returns true for the first.
-type Precedes = fn(&ItemResult, &ItemResult) -> bool;
+type ResultComparator = fn(&ItemResult, &ItemResult) -> bool;
 
 /// Adds the rate-limit headers. `results` are in the order of `items`. `is_denial` says whether the response denies the
 /// request.
-pub fn write(
+pub fn write_rate_limit_headers(
     headers: &mut HeaderMap,
     items: &[CheckItem],
     results: &[ItemResult],
     is_denial: bool,
     format: ResetFormat,
 ) {
-    let precedes: Precedes = if is_denial { has_longer_wait } else { is_nearer_to_limit };
-    let per_policy = one_per_policy(items, results, precedes);
+    let precedes: ResultComparator = if is_denial { has_longer_wait } else { is_nearer_to_limit };
+    let per_policy = one_result_per_policy(items, results, precedes);
     let Some((_, reported)) = per_policy.iter().copied().reduce(|a, b| if precedes(b.1, a.1) { b } else { a }) else {
         return;
     };
     let mut text = HeaderValueBuffer(BytesMut::with_capacity(32 + 96 * per_policy.len()));
-    headers.insert(LIMIT, text.number("", reported.limit).take_value());
-    headers.insert(REMAINING, text.number("", reported.remaining).take_value());
+    headers.insert(LIMIT, text.push_number("", reported.limit).take_value());
+    headers.insert(REMAINING, text.push_number("", reported.remaining).take_value());
     if !is_denied_by_override(reported) {
-        headers.insert(RESET, text.number("", reset(reported.reset_after_us, format)).take_value());
+        headers.insert(RESET, text.push_number("", reset_header_value(reported.reset_after_us, format)).take_value());
     }
     for (name, result) in &per_policy {
-        text.item(name).number(";q=", clamp_integer(result.limit));
+        text.begin_item(name).push_number(";q=", clamp_integer(result.limit));
         match result.usage.as_ref().is_some_and(|usage| usage.metered == UsageKind::Slots) {
             true => text.0.put_slice(b";qu=\"concurrent-requests\""),
-            false => _ = text.number(";w=", clamp_seconds(result.window_us)),
+            false => _ = text.push_number(";w=", clamp_seconds(result.window_us)),
         }
     }
     headers.insert(POLICY, text.take_value());
     for (name, result) in &per_policy {
-        text.item(name).number(";r=", clamp_integer(result.remaining));
+        text.begin_item(name).push_number(";r=", clamp_integer(result.remaining));
         if !is_denied_by_override(result) {
-            text.number(";t=", clamp_seconds(result.until_more_us()));
+            text.push_number(";t=", clamp_seconds(result.until_more_us()));
         }
     }
     headers.insert(RATE_LIMIT, text.take_value());
@@ -109,16 +109,16 @@ struct HeaderValueBuffer(BytesMut);
 
 impl HeaderValueBuffer {
     /// Begins an item of a structured list. Policy names contain no characters that need escaping.
-    fn item(&mut self, name: &str) -> &mut HeaderValueBuffer {
+    fn begin_item(&mut self, name: &str) -> &mut HeaderValueBuffer {
         self.0.put_slice(if self.0.is_empty() { b"\"" } else { b", \"" });
         self.0.put_slice(name.as_bytes());
         self.0.put_u8(b'"');
         self
     }
 
-    fn number(&mut self, before: &str, number: u64) -> &mut HeaderValueBuffer {
+    fn push_number(&mut self, before: &str, push_number: u64) -> &mut HeaderValueBuffer {
         self.0.put_slice(before.as_bytes());
-        self.0.put_slice(itoa::Buffer::new().format(number).as_bytes());
+        self.0.put_slice(itoa::Buffer::new().format(push_number).as_bytes());
         self
     }
 
@@ -131,10 +131,10 @@ impl HeaderValueBuffer {
 
 /// Picks one result for each policy, in the order of the items, and skips shadow policies. Several keys may be checked
 /// under the same policy.
-fn one_per_policy<'a>(
+fn one_result_per_policy<'a>(
     items: &'a [CheckItem],
     results: &'a [ItemResult],
-    precedes: Precedes,
+    precedes: ResultComparator,
 ) -> Vec<(&'a str, &'a ItemResult)> {
     let mut reported: Vec<(&str, &ItemResult)> = Vec::with_capacity(items.len());
     for (item, result) in items.iter().zip(results).filter(|(_, result)| !result.is_shadow_result()) {
@@ -172,18 +172,18 @@ fn is_nearer_to_limit(a: &ItemResult, b: &ItemResult) -> bool {
     a_left < b_left || (a_left == b_left && a.reset_after_us > b.reset_after_us)
 }
 
-fn reset(reset_after_us: u64, format: ResetFormat) -> u64 {
+fn reset_header_value(reset_after_us: u64, format: ResetFormat) -> u64 {
     let reset_s = match format {
-        ResetFormat::Delta => seconds(reset_after_us),
+        ResetFormat::Delta => ceil_seconds(reset_after_us),
         ResetFormat::Unix => {
             let now_us = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_micros() as u64);
-            seconds(now_us.saturating_add(reset_after_us))
+            ceil_seconds(now_us.saturating_add(reset_after_us))
         }
     };
     reset_s.min(RESET_S_MAX)
 }
 
-fn seconds(us: u64) -> u64 {
+fn ceil_seconds(us: u64) -> u64 {
     us.div_ceil(1_000_000)
 }
 
@@ -194,5 +194,5 @@ fn clamp_integer(number: u64) -> u64 {
 /// Converts microseconds to seconds for a structured field. `u64::MAX` stands for a time that overflowed, and is
 /// clamped like any other number that is too large.
 fn clamp_seconds(us: u64) -> u64 {
-    if us == u64::MAX { INTEGER_MAX } else { clamp_integer(seconds(us)) }
+    if us == u64::MAX { INTEGER_MAX } else { clamp_integer(ceil_seconds(us)) }
 }

@@ -18,7 +18,7 @@ use crate::{App, now_ms};
 const LOG_EVERY_MS: u64 = 600_000;
 
 /// Returns a warning with the reason and the remedy, if requests probably never have this key.
-pub fn warning(app: &App, policy: &Policy, key: &str) -> Option<String> {
+pub fn unlikely_key_warning(app: &App, policy: &Policy, key: &str) -> Option<String> {
     let gates = app.service.local_gates();
     let gates: Vec<_> = gates.iter().flat_map(|gates| gates.all()).map(Arc::as_ref).collect();
     let at_gate = unmatched_key_warning(&gates, policy.name.as_str(), EnteredKey::Key(key));
@@ -38,11 +38,11 @@ pub fn missed_exemption_warning(policy: &Policy, key: &str) -> Option<String> {
 /// Logs denials of exempt addresses, at a limited rate. These can't be detected when the policy is written, because the
 /// scope that middleware adds to a key only shows in checks.
 #[derive(Default)]
-pub(crate) struct ExemptionLog {
+pub(crate) struct ExemptDenialLogger {
     next_ms: AtomicU64,
 }
 
-impl ExemptionLog {
+impl ExemptDenialLogger {
     pub(crate) fn record_denial(&self, app: &App, item: &CheckItem) {
         if item.key.contains([':', ' '])
             && let Some(policy) =

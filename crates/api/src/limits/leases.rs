@@ -19,7 +19,8 @@ use tokio::time::Instant;
 use utoipa::ToSchema;
 
 use super::{
-    check::CheckAnswerBody, checks, cost, is_tenant, key, lease_us, policy_or_rate, request_id, result::CheckResultBody,
+    check::CheckAnswerBody, is_tenant, parse_check_list, parse_cost, parse_key, parse_lease_us, parse_policy_or_rate,
+    parse_request_id, result::CheckResultBody,
 };
 use crate::{App, capabilities::require_plans_capability};
 
@@ -66,19 +67,23 @@ object!(SettleBody { request_id, checks });
 object!(LeaseBody { policy, rate, key, cost });
 
 /// Parses the items of a `settle` call, or of an `extend` call if `extension` is set.
-fn items(validator: &mut Validator, field: Field<LeasesIn>, extension: Option<LeaseAction>) -> Option<Vec<LeaseItem>> {
+fn parse_lease_items(
+    validator: &mut Validator,
+    field: Field<LeasesIn>,
+    extension: Option<LeaseAction>,
+) -> Option<Vec<LeaseItem>> {
     let mut items: Vec<LeaseItem> = Vec::new();
-    for (at, lease) in checks(validator, field)?.into_iter().enumerate() {
+    for (at, lease) in parse_check_list(validator, field)?.into_iter().enumerate() {
         let path = |name: &str| format!("checks[{at}].{name}");
         let Some(lease) = validator.required(lease, || format!("checks[{at}]"), Object::<LeaseBody>::WHAT) else {
             continue;
         };
         let lease = validator.object(lease, format_args!("checks[{at}]."));
-        let policy = policy_or_rate(validator, lease.policy, lease.rate, path);
-        let key = key(validator, lease.key, || path("key"));
+        let policy = parse_policy_or_rate(validator, lease.policy, lease.rate, path);
+        let key = parse_key(validator, lease.key, || path("key"));
         let cost = match lease.cost {
             Field::Absent | Field::Null => None,
-            given => cost(validator, given, || path("cost"), 0, "a whole number from 0 to 1000000000000"),
+            given => parse_cost(validator, given, || path("cost"), 0, "a whole number from 0 to 1000000000000"),
         };
         if cost.is_some() && extension.is_some() {
             validator.reject(path("cost"), "is only for a settlement: an extension keeps the estimate");
@@ -116,11 +121,11 @@ pub async fn extend_leases(
 ) -> Result<Response, Problem> {
     let mut validator = Validator::default();
     let body: ExtendBody = read_object(&body, &mut validator)?;
-    let request_id = request_id(&mut validator, body.request_id);
-    let action = LeaseAction::Extend { lease_us: lease_us(&mut validator, body.lease_ms).unwrap_or_default() };
-    let items = items(&mut validator, body.checks, Some(action));
+    let request_id = parse_request_id(&mut validator, body.request_id);
+    let action = LeaseAction::Extend { lease_us: parse_lease_us(&mut validator, body.lease_ms).unwrap_or_default() };
+    let items = parse_lease_items(&mut validator, body.checks, Some(action));
     let (request_id, items) = validator.finish(request_id.zip(items))?;
-    submit(&app, &caller, LeaseCommand { request_id, items, by_tenant: false }, deadline).await
+    submit_lease_command(&app, &caller, LeaseCommand { request_id, items, by_tenant: false }, deadline).await
 }
 
 /// Replaces estimates with actual costs, and frees slots.
@@ -147,17 +152,22 @@ pub async fn settle_leases(
 ) -> Result<Response, Problem> {
     let mut validator = Validator::default();
     let body: SettleBody = read_object(&body, &mut validator)?;
-    let request_id = request_id(&mut validator, body.request_id);
-    let items = items(&mut validator, body.checks, None);
+    let request_id = parse_request_id(&mut validator, body.request_id);
+    let items = parse_lease_items(&mut validator, body.checks, None);
     let (request_id, items) = validator.finish(request_id.zip(items))?;
-    submit(&app, &caller, LeaseCommand { request_id, items, by_tenant: false }, deadline).await
+    submit_lease_command(&app, &caller, LeaseCommand { request_id, items, by_tenant: false }, deadline).await
 }
 
-async fn submit(app: &App, caller: &Caller, command: LeaseCommand, deadline: Instant) -> Result<Response, Problem> {
+async fn submit_lease_command(
+    app: &App,
+    caller: &Caller,
+    command: LeaseCommand,
+    deadline: Instant,
+) -> Result<Response, Problem> {
     command.items.iter().try_for_each(|item| caller.check_bucket(&item.policy, &item.key))?;
     require_plans_capability(app, "a lease")?;
     let command = LeaseCommand { by_tenant: is_tenant(app, caller) == Some(true), ..command };
-    let outcomes = app.lease(command.clone(), deadline).await?;
+    let outcomes = app.extend_or_settle_leases(command.clone(), deadline).await?;
     let mut results = Vec::with_capacity(outcomes.len());
     for (LeaseItem { policy, key, .. }, outcome) in command.items.iter().zip(&outcomes) {
         let on = || format!("policy {policy:?} and key {key:?}");

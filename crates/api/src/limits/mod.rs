@@ -38,12 +38,12 @@ use crate::App;
 
 /// Returns the number of data shards. Call it after reading a policy: a node that has returned one is serving, so it
 /// knows its shards.
-fn data_shards(app: &App) -> u16 {
+fn data_shard_count(app: &App) -> u16 {
     (app.service.shards().len() as u16).max(2) - 1
 }
 
 fn shard_of(app: &App, policy: &Policy, key: &str) -> ShardId {
-    policy.placement.shard(policy.name.as_str(), key, data_shards(app))
+    policy.placement.shard(policy.name.as_str(), key, data_shard_count(app))
 }
 
 /// Returns whether the caller is a tenant, that is, has an API token bound to one account. Returns `None` if the
@@ -53,7 +53,7 @@ fn is_tenant(app: &App, caller: &Caller) -> Option<bool> {
 }
 
 /// Validates the list `checks`, and returns its elements.
-fn checks<T>(validator: &mut Validator, field: Field<BoundedList<T, CHECKS_MAX>>) -> Option<Vec<Field<T>>>
+fn parse_check_list<T>(validator: &mut Validator, field: Field<BoundedList<T, CHECKS_MAX>>) -> Option<Vec<Field<T>>>
 where
     T: for<'de> FromJson<'de>,
 {
@@ -62,28 +62,28 @@ where
 }
 
 /// Reads `lease_ms`, and returns it in microseconds.
-fn lease_us(validator: &mut Validator, field: Field<u64>) -> Option<u64> {
+fn parse_lease_us(validator: &mut Validator, field: Field<u64>) -> Option<u64> {
     const _: () = assert!(LEASE_MS_MIN == 100 && LEASE_MS_MAX == 86_400_000);
     let allowed = "a whole number from 100 to 86400000";
     validator.number(field, || "lease_ms".to_owned(), LEASE_MS_MIN..=LEASE_MS_MAX, allowed).map(|ms| ms * 1_000)
 }
 
 /// Validates the syntax of a plan's name. The plan need not exist.
-fn plan(validator: &mut Validator, field: Field<String>, path: impl Fn() -> String) -> Option<String> {
+fn parse_plan_name(validator: &mut Validator, field: Field<String>, path: impl Fn() -> String) -> Option<String> {
     let name = validator.optional(field, &path, "the name of a plan")?;
     let parsed = PolicyName::parse(&name).map_err(|error| validator.reject(path(), error.to_string()));
     parsed.is_ok().then_some(name)
 }
 
 /// Validates the syntax of a policy's name. Whether the policy exists is found out later, when it is looked up.
-fn policy(validator: &mut Validator, field: Field<String>, path: impl Fn() -> String) -> Option<String> {
+fn parse_policy_name(validator: &mut Validator, field: Field<String>, path: impl Fn() -> String) -> Option<String> {
     let name = validator.required(field, &path, "the name of a policy")?;
     let parsed = PolicyName::parse(&name).map_err(|error| validator.reject(path(), error.to_string()));
     parsed.is_ok().then_some(name)
 }
 
 /// Parses an inline rate, and returns the name of the implicit policy for it: a sliding window that is never stored.
-fn rate(validator: &mut Validator, field: Field<String>, path: impl Fn() -> String) -> Option<String> {
+fn parse_inline_rate(validator: &mut Validator, field: Field<String>, path: impl Fn() -> String) -> Option<String> {
     let text = validator.required(field, &path, "a string like \"100/min\"")?;
     let rate: Rate = text.parse().map_err(|error| validator.reject(path(), format!("{error}"))).ok()?;
     if rate.amount > BURST_MAX {
@@ -95,7 +95,7 @@ fn rate(validator: &mut Validator, field: Field<String>, path: impl Fn() -> Stri
 
 /// Returns the name of the policy that an object specifies with exactly one of its fields `policy` and `rate`. `path`
 /// builds the JSON path of a field.
-fn policy_or_rate(
+fn parse_policy_or_rate(
     validator: &mut Validator,
     policy: Field<String>,
     rate: Field<String>,
@@ -105,25 +105,25 @@ fn policy_or_rate(
         (Field::Absent | Field::Null, Field::Absent | Field::Null) => {
             validator.reject(path("policy"), "is missing; name a policy, or give a rate like \"100/min\" instead");
         }
-        (policy, Field::Absent | Field::Null) => return self::policy(validator, policy, || path("policy")),
-        (Field::Absent | Field::Null, rate) => return self::rate(validator, rate, || path("rate")),
+        (policy, Field::Absent | Field::Null) => return self::parse_policy_name(validator, policy, || path("policy")),
+        (Field::Absent | Field::Null, rate) => return self::parse_inline_rate(validator, rate, || path("rate")),
         _ => validator.reject(path("rate"), "stands instead of policy: give one of them, not both"),
     }
     None
 }
 
-fn key(validator: &mut Validator, field: Field<String>, path: impl Fn() -> String) -> Option<String> {
+fn parse_key(validator: &mut Validator, field: Field<String>, path: impl Fn() -> String) -> Option<String> {
     const _: () = assert!(KEY_BYTES_MAX == 512);
     validator.text(field.or_integer(), path, KEY_BYTES_MAX, "a string of 1 to 512 bytes")
 }
 
-fn request_id(validator: &mut Validator, field: Field<String>) -> Option<String> {
+fn parse_request_id(validator: &mut Validator, field: Field<String>) -> Option<String> {
     const _: () = assert!(REQUEST_ID_BYTES_MAX == 64);
     validator.text(field.or_integer(), || "request_id".to_owned(), REQUEST_ID_BYTES_MAX, "a string of 1 to 64 bytes")
 }
 
 /// Validates a cost in tokens, which must be at least `min`. `allowed` describes the valid range for the error message.
-fn cost(
+fn parse_cost(
     validator: &mut Validator,
     field: Field<u64>,
     path: impl Fn() -> String,

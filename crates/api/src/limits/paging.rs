@@ -8,20 +8,20 @@ const PAGE_DEFAULT: usize = 100;
 const PAGE_MAX: usize = 1_000;
 const _: () = assert!(PAGE_MAX == ASSIGNMENTS_MAX && PAGE_MAX == PERIODS_MAX && PAGE_MAX == BANS_MAX);
 
-pub(super) struct Paging<T> {
+pub(super) struct PaginationParams<T> {
     pub limit: usize,
     pub after: Option<T>,
 }
 
-impl<T> Paging<T> {
+impl<T> PaginationParams<T> {
     /// Parses `limit` and `iterator`. `decode_cursor` decodes the bytes of an iterator. `own` names, for error
     /// messages, the parameters that the caller has already removed.
-    pub(super) fn read(
+    pub(super) fn parse(
         validator: &mut Validator,
         parameters: Vec<(String, String)>,
         decode_cursor: impl Fn(Vec<u8>) -> Option<T>,
         own: Option<&str>,
-    ) -> Paging<T> {
+    ) -> PaginationParams<T> {
         let (mut limit, mut after) = (None, None);
         for (name, value) in parameters {
             let fault = match name.as_str() {
@@ -40,6 +40,6 @@ impl<T> Paging<T> {
             };
             fault.into_iter().for_each(|fault| validator.reject(excerpt(&name), fault));
         }
-        Paging { limit: limit.unwrap_or(PAGE_DEFAULT), after }
+        PaginationParams { limit: limit.unwrap_or(PAGE_DEFAULT), after }
     }
 }

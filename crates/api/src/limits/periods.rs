@@ -29,8 +29,8 @@ use serde::Serialize;
 use tokio::time::Instant;
 use utoipa::ToSchema;
 
-use super::{data_shards, paging::Paging, reset, shard_of};
-use crate::{App, bounds::INTEGER_MAX, capabilities::check_format, deleted_policies, instant, policies};
+use super::{data_shard_count, paging::PaginationParams, reset, shard_of};
+use crate::{App, bounds::INTEGER_MAX, capabilities::require_cluster_format, deleted_policies, instant, policies};
 
 /// What a key was charged in one period.
 #[derive(Debug, Clone, Serialize, ToSchema)]
@@ -134,7 +134,7 @@ impl PeriodsBody {
     }
 }
 
-async fn policy_with_periods(app: &App, policy: &str, deadline: Instant) -> Result<Policy, Problem> {
+async fn require_policy_with_periods(app: &App, policy: &str, deadline: Instant) -> Result<Policy, Problem> {
     let policy = policies::stored_policy(app, policy, deadline).await?;
     if policy.spec.keep_periods() == 0 {
         let detail =
@@ -146,9 +146,9 @@ async fn policy_with_periods(app: &App, policy: &str, deadline: Instant) -> Resu
 
 /// Finds the policy of this name and id, which may be deleted.
 async fn find_generation(app: &App, policy: &str, id: u64, deadline: Instant) -> Result<PolicyGeneration, Problem> {
-    check_format(app, "the periods of one of a name's policies", Capability::Namesakes.format())?;
-    let name = policies::name(policy)?;
-    if deleted_policies::deleted(app, &name, deadline).await?.iter().any(|deleted| deleted.id == id) {
+    require_cluster_format(app, "the periods of one of a name's policies", Capability::Namesakes.format())?;
+    let name = policies::parse_policy_name(policy)?;
+    if deleted_policies::deleted_generations(app, &name, deadline).await?.iter().any(|deleted| deleted.id == id) {
         return Ok(PolicyGeneration { name, id, revision: 0 });
     }
     let live = app.service.policy(name, deadline).await?.filter(|live| live.created_revision == id);
@@ -172,17 +172,17 @@ async fn query_other_generations(
         OtherGenerations::try_from(app.service.query(ShardId(shard), query, deadline).await?)
             .map_err(|_| ServiceError::Unknown)
     };
-    Ok(try_join_all((1..=data_shards(app)).map(ask))
+    Ok(try_join_all((1..=data_shard_count(app)).map(ask))
         .await?
         .into_iter()
         .fold(OtherGenerations::default(), OtherGenerations::merge))
 }
 
-async fn read(
+async fn query_periods(
     app: &App,
     (policy, shard): (&PolicyGeneration, ShardId),
     which: PeriodSelector,
-    Paging { limit, after }: Paging<Bytes>,
+    PaginationParams { limit, after }: PaginationParams<Bytes>,
     deadline: Instant,
 ) -> Result<PeriodsPage, Problem> {
     let (revision, limit) = (policy.revision, limit as u32);
@@ -217,15 +217,15 @@ pub async fn list_periods_of_key(
     PathSegments((policy, key)): PathSegments<(String, String)>,
     Query(parameters): Query<Vec<(String, String)>>,
 ) -> Result<Json<PeriodsBody>, Problem> {
-    let ResetCommand { policy, key, .. } = reset::command(policy, key)?;
+    let ResetCommand { policy, key, .. } = reset::build_reset_command(policy, key)?;
     let mut validator = Validator::default();
     let epoch = |bytes: Vec<u8>| (bytes.len() == size_of::<u64>()).then(|| bytes.into());
-    let paging = Paging::read(&mut validator, parameters, epoch, None);
+    let paging = PaginationParams::parse(&mut validator, parameters, epoch, None);
     validator.finish(Some(()))?;
     caller.check_bucket(&policy, &key)?;
-    let policy = &policy_with_periods(&app, &policy, deadline).await?;
+    let policy = &require_policy_with_periods(&app, &policy, deadline).await?;
     let position = (&policy.into(), shard_of(&app, policy, &key));
-    let page = read(&app, position, PeriodSelector::OfKey(key), paging, deadline).await?;
+    let page = query_periods(&app, position, PeriodSelector::OfKey(key), paging, deadline).await?;
     Ok(Json(PeriodsBody::new(page.periods, page.next)))
 }
 
@@ -240,8 +240,8 @@ pub async fn latest_periods(
     if policy.spec.keep_periods() == 0 {
         return Ok(Vec::new());
     }
-    let (which, paging) = (PeriodSelector::OfKey(key.to_owned()), Paging { limit, after: None });
-    let page = read(app, (&policy.into(), shard_of(app, policy, key)), which, paging, deadline).await?;
+    let (which, paging) = (PeriodSelector::OfKey(key.to_owned()), PaginationParams { limit, after: None });
+    let page = query_periods(app, (&policy.into(), shard_of(app, policy, key)), which, paging, deadline).await?;
     Ok(page.periods.into_iter().map(KeyPeriodBody::from).collect())
 }
 
@@ -298,21 +298,22 @@ pub async fn list_periods(
     // The list walks the shards in order. An iterator holds a shard and a position in it.
     let position = |bytes: Vec<u8>| {
         let (shard, after) = bytes.split_first_chunk()?;
-        let shard = Some(u16::from_be_bytes(*shard)).filter(|shard| (1..=data_shards(&app)).contains(shard))?;
+        let shard = Some(u16::from_be_bytes(*shard)).filter(|shard| (1..=data_shard_count(&app)).contains(shard))?;
         Some((shard, Some(Bytes::copy_from_slice(after)).filter(|after| !after.is_empty())))
     };
-    let Paging { limit, after } = Paging::read(&mut validator, parameters, position, Some("period, id, accept_purged"));
+    let PaginationParams { limit, after } =
+        PaginationParams::parse(&mut validator, parameters, position, Some("period, id, accept_purged"));
     let span @ CalendarSpan { year, month, day } = validator.finish(span)?;
     let which = PeriodSelector::EndingIn { year, month, day };
     let policy = &match id {
         Some(id) => find_generation(&app, &policy, id, deadline).await?,
-        None => PolicyGeneration::from(&policy_with_periods(&app, &policy, deadline).await?),
+        None => PolicyGeneration::from(&require_policy_with_periods(&app, &policy, deadline).await?),
     };
     let ((mut shard, mut after), mut periods, mut is_complete) = (after.unwrap_or((1, None)), Vec::new(), true);
-    let (last_shard, mut truncated) = (data_shards(&app), false);
+    let (last_shard, mut truncated) = (data_shard_count(&app), false);
     while shard <= last_shard && periods.len() < limit {
-        let paging = Paging { limit: limit - periods.len(), after };
-        let page = read(&app, (policy, ShardId(shard)), which.clone(), paging, deadline).await?;
+        let paging = PaginationParams { limit: limit - periods.len(), after };
+        let page = query_periods(&app, (policy, ShardId(shard)), which.clone(), paging, deadline).await?;
         periods.extend(page.periods);
         truncated |= page.has_lost;
         (is_complete, after) = (is_complete && page.is_complete, page.next);

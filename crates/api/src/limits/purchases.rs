@@ -24,8 +24,8 @@ use onceward_shard::ServiceError;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::{credits::credits_problem, paging::Paging, reset, shard_of};
-use crate::{App, capabilities::check_format, instant::Instant, policies};
+use super::{credits::credits_problem, paging::PaginationParams, reset, shard_of};
+use crate::{App, capabilities::require_cluster_format, instant::Instant, policies};
 
 #[derive(Serialize, ToSchema)]
 #[schema(as = Purchase)]
@@ -100,13 +100,14 @@ pub async fn list_purchases(
     PathSegments((policy, key)): PathSegments<(String, String)>,
     Query(parameters): Query<Vec<(String, String)>>,
 ) -> Result<Json<PurchasesBody>, Problem> {
-    let ResetCommand { policy, key, .. } = reset::command(policy, key)?;
+    let ResetCommand { policy, key, .. } = reset::build_reset_command(policy, key)?;
     let mut validator = Validator::default();
-    let Paging { limit, after } = Paging::read(&mut validator, parameters, |id| String::from_utf8(id).ok(), None);
+    let PaginationParams { limit, after } =
+        PaginationParams::parse(&mut validator, parameters, |id| String::from_utf8(id).ok(), None);
     validator.finish(Some(()))?;
     caller.check_bucket(&policy, &key)?;
     let shard = shard_of(&app, &policies::stored_policy(&app, &policy, deadline).await?, &key);
-    check_format(&app, "a list of purchases", Capability::Purchases.format())?;
+    require_cluster_format(&app, "a list of purchases", Capability::Purchases.format())?;
     let query = query::Query::Purchases(PurchasesQuery { policy, key, after, limit: limit as u32 });
     let answer = app.service.query(shard, query, deadline).await?;
     let page: Result<PurchasesPage, CreditsRefusal> = answer.try_into().map_err(|_| ServiceError::Unknown)?;
@@ -145,9 +146,9 @@ pub async fn revoke_credits(
     Deadline(deadline): Deadline,
     PathSegments((policy, key, id)): PathSegments<(String, String, String)>,
 ) -> Result<Json<RevocationBody>, Problem> {
-    let ResetCommand { policy, key, .. } = reset::command(policy, key)?;
+    let ResetCommand { policy, key, .. } = reset::build_reset_command(policy, key)?;
     let shard = shard_of(&app, &policies::stored_policy(&app, &policy, deadline).await?, &key);
-    check_format(&app, "revoking credits", Capability::Purchases.format())?;
+    require_cluster_format(&app, "revoking credits", Capability::Purchases.format())?;
     match app.service.revoke_credits(shard, RevokeCredits { policy, key, id }, deadline).await? {
         CreditsReply::Revoked { credits, revoked, is_guessed } => {
             audit::detail("amount", revoked.to_string());

@@ -16,7 +16,7 @@ use onceward_http::{
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::{cost, is_tenant, key, policy_or_rate, request_id};
+use super::{is_tenant, parse_cost, parse_key, parse_policy_or_rate, parse_request_id};
 use crate::App;
 
 #[derive(ToSchema)]
@@ -43,10 +43,10 @@ object!(RefundBody { policy, key, cost, request_id, rate });
 pub fn parse(body: &[u8]) -> Result<RefundCommand, Problem> {
     let mut validator = Validator::default();
     let body: RefundBody = read_object(body, &mut validator)?;
-    let policy = policy_or_rate(&mut validator, body.policy, body.rate, str::to_owned);
-    let key = key(&mut validator, body.key, || "key".to_owned());
-    let cost = cost(&mut validator, body.cost, || "cost".to_owned(), 1, "a whole number from 1 to 1000000000000");
-    let request_id = request_id(&mut validator, body.request_id);
+    let policy = parse_policy_or_rate(&mut validator, body.policy, body.rate, str::to_owned);
+    let key = parse_key(&mut validator, body.key, || "key".to_owned());
+    let cost = parse_cost(&mut validator, body.cost, || "cost".to_owned(), 1, "a whole number from 1 to 1000000000000");
+    let request_id = parse_request_id(&mut validator, body.request_id);
     let command = policy.zip(key).zip(cost.zip(request_id));
     validator.finish(command.map(|((policy, key), (cost, request_id))| RefundCommand {
         policy,

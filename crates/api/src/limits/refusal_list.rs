@@ -113,16 +113,18 @@ pub async fn list_refusals(
         }
     }
     validator.finish(Some(()))?;
-    let selection = selection(&policy.unwrap_or_default(), &order.unwrap_or_default())?;
-    list(&app, &RefusalSearch { text: text.unwrap_or_default(), only_parts: false, selection }).await.map(Json)
+    let selection = parse_filter(&policy.unwrap_or_default(), &order.unwrap_or_default())?;
+    collect_refusals(&app, &RefusalSearch { text: text.unwrap_or_default(), only_parts: false, selection })
+        .await
+        .map(Json)
 }
 
 /// Parses the query parameters `policy` and `order`. An empty value means the default.
-pub fn selection(policy: &str, order: &str) -> Result<RefusalFilter, Problem> {
+pub fn parse_filter(policy: &str, order: &str) -> Result<RefusalFilter, Problem> {
     if !["", "latest", "count"].contains(&order) {
         return Err(Problem::invalid("order must be latest or count"));
     }
-    Ok(RefusalFilter { policy: reset::selected_policy(policy)?, by_count: order == "count", only_shadow: false })
+    Ok(RefusalFilter { policy: reset::parse_policy_filter(policy)?, by_count: order == "count", only_shadow: false })
 }
 
 /// Handles a request from another node for this node's refusals. Returns `None` if the request is of another kind.
@@ -135,7 +137,7 @@ fn local_refusals(app: &App, search: &RefusalSearch) -> NodeRefusals {
     NodeRefusals { list: app.traffic.refusals(search, now_ms()), started_ms: app.started_ms }
 }
 
-pub async fn list(app: &App, search: &RefusalSearch) -> Result<RefusalsBody, Problem> {
+pub async fn collect_refusals(app: &App, search: &RefusalSearch) -> Result<RefusalsBody, Problem> {
     if search.text.len() > KEY_BYTES_MAX {
         return Err(Problem::invalid(format!("a key has at most {KEY_BYTES_MAX} bytes, and so has the text to find")));
     }

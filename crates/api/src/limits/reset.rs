@@ -16,35 +16,35 @@ use utoipa::ToSchema;
 use crate::{App, capabilities::require_plans_capability, policies};
 
 /// Returns whether this is the name of an implicit policy for a calendar month, as Envoy's limits have.
-fn is_calendar_month(name: &str) -> bool {
+fn is_implicit_monthly_policy(name: &str) -> bool {
     Policy::from_rate_name(name).is_some_and(|policy| !policy.spec.is_plain_rate())
 }
 
 /// Parses the name of a policy, or a rate like `=100/min`.
-fn policy_name(validator: &mut Validator, policy: String) -> Option<String> {
+fn parse_policy_or_rate(validator: &mut Validator, policy: String) -> Option<String> {
     match Policy::rate_in_name(&policy) {
-        Some(_) if is_calendar_month(&policy) => Some(policy),
-        Some(rate) => super::rate(validator, Field::Given(rate.to_owned()), || "policy".to_owned()),
-        None => super::policy(validator, Field::Given(policy), || "policy".to_owned()),
+        Some(_) if is_implicit_monthly_policy(&policy) => Some(policy),
+        Some(rate) => super::parse_inline_rate(validator, Field::Given(rate.to_owned()), || "policy".to_owned()),
+        None => super::parse_policy_name(validator, Field::Given(policy), || "policy".to_owned()),
     }
 }
 
 /// Parses the `policy` parameter of a list request. The leading `=` of a rate is optional.
-pub(super) fn selected_policy(text: &str) -> Result<Option<String>, Problem> {
+pub(super) fn parse_policy_filter(text: &str) -> Result<Option<String>, Problem> {
     let (mut validator, text) = (Validator::default(), text.trim());
     if text.is_empty() {
         return Ok(None);
     }
     let name = if text.contains(['/', ' ']) && !text.starts_with('=') { format!("={text}") } else { text.to_owned() };
-    let name = policy_name(&mut validator, name);
+    let name = parse_policy_or_rate(&mut validator, name);
     validator.finish(name).map(Some)
 }
 
 /// Validates the policy and the key from the path, and builds the reset command.
-pub fn command(policy: String, key: String) -> Result<ResetCommand, Problem> {
+pub fn build_reset_command(policy: String, key: String) -> Result<ResetCommand, Problem> {
     let mut validator = Validator::default();
-    let policy = policy_name(&mut validator, policy);
-    let key = super::key(&mut validator, Field::Given(key), || "key".to_owned());
+    let policy = parse_policy_or_rate(&mut validator, policy);
+    let key = super::parse_key(&mut validator, Field::Given(key), || "key".to_owned());
     validator.finish(policy.zip(key).map(|(policy, key)| ResetCommand { policy, key, only_rates: false }))
 }
 
@@ -86,17 +86,17 @@ pub async fn reset_bucket(
     key: String,
     deadline: Instant,
 ) -> Result<(), Problem> {
-    if is_calendar_month(&policy) {
+    if is_implicit_monthly_policy(&policy) {
         require_plans_capability(app, "a calendar month")?;
     }
-    let command = command(policy, key)?;
+    let command = build_reset_command(policy, key)?;
     if caller.check_permission(Permission::Policies).is_err()
         && !resolve_policy(app, &command.policy, deadline).await?.spec.kind.is_rate()
     {
         let detail = "the right \"support\" resets only rates; a quota or slots need the right \"policies\"";
         return Err(Problem::new(Code::Forbidden, detail));
     }
-    submit(app, command, deadline).await
+    submit_reset(app, command, deadline).await
 }
 
 /// Returns the stored policy with this name, or the implicit policy if the name is a rate.
@@ -144,13 +144,13 @@ pub async fn reset_rate(
 ) -> Result<StatusCode, Problem> {
     let mut validator = Validator::default();
     let body: ResetBody = read_object(&body, &mut validator)?;
-    let policy = super::policy_or_rate(&mut validator, body.policy, body.rate, str::to_owned);
-    let key = super::key(&mut validator, body.key, || "key".to_owned());
+    let policy = super::parse_policy_or_rate(&mut validator, body.policy, body.rate, str::to_owned);
+    let key = super::parse_key(&mut validator, body.key, || "key".to_owned());
     let (policy, key) = validator.finish(policy.zip(key))?;
-    submit(&app, ResetCommand { policy, key, only_rates: true }, deadline).await.map(|()| StatusCode::NO_CONTENT)
+    submit_reset(&app, ResetCommand { policy, key, only_rates: true }, deadline).await.map(|()| StatusCode::NO_CONTENT)
 }
 
-pub async fn submit(app: &App, command: ResetCommand, deadline: Instant) -> Result<(), Problem> {
+pub async fn submit_reset(app: &App, command: ResetCommand, deadline: Instant) -> Result<(), Problem> {
     let policy = command.policy.clone();
     match app.service.reset(command, deadline).await? {
         ResetReply::NotARate => {

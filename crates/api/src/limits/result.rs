@@ -92,7 +92,7 @@ impl From<QuotaBreakdown> for BillingBody {
 }
 
 impl PeriodBody {
-    pub(super) fn from_metered(metered: UsageKind) -> Option<PeriodBody> {
+    pub(super) fn from_usage_kind(metered: UsageKind) -> Option<PeriodBody> {
         let UsageKind::Quota(Period { start_ms, end_ms, .. }) = metered else { return None };
         Some(PeriodBody { start: Instant::from_wall_ms(start_ms), end: Instant::from_wall_ms(end_ms) })
     }
@@ -108,17 +108,17 @@ impl<'a> CheckResultBody<'a> {
             allowed: result.allowed,
             limit: result.limit,
             remaining: result.remaining,
-            retry_after_ms: result.retry_after_us.map(to_ms),
-            reset_after_ms: to_ms(result.reset_after_us),
+            retry_after_ms: result.retry_after_us.map(ceil_ms),
+            reset_after_ms: ceil_ms(result.reset_after_us),
             degraded: degraded.map(Degraded::as_str),
             plan: usage.and_then(|usage| usage.plan.as_deref()),
             used: usage.map(|usage| usage.used.min(INTEGER_MAX)),
             reserved: usage.map(|usage| usage.reserved.min(INTEGER_MAX)),
             debt: usage.map(|usage| usage.debt.min(INTEGER_MAX)),
-            period: usage.and_then(|usage| PeriodBody::from_metered(usage.metered)),
+            period: usage.and_then(|usage| PeriodBody::from_usage_kind(usage.metered)),
             billing: usage.and_then(|usage| usage.beyond).map(BillingBody::from),
             denied_by: denied.map(|usage| if usage.is_denied_by_reservations { "reservations" } else { "usage" }),
-            reason: reason(result, degraded).map(DenialReason::as_str),
+            reason: denial_reason(result, degraded).map(DenialReason::as_str),
             shadow: result.is_shadow_result(),
             would_refuse: if let EnforcementMark::Shadow { would_refuse } = result.mark { would_refuse } else { None },
         }
@@ -126,11 +126,11 @@ impl<'a> CheckResultBody<'a> {
 }
 
 /// Returns which limit was exhausted, or `None` if the policy denied only because its shard is unavailable.
-pub(crate) fn reason(result: &ItemResult, degraded: Option<Degraded>) -> Option<DenialReason> {
+pub(crate) fn denial_reason(result: &ItemResult, degraded: Option<Degraded>) -> Option<DenialReason> {
     result.reason().filter(|_| degraded != Some(Degraded::Denied))
 }
 
 /// Converts microseconds to milliseconds. It rounds up, so that a client that waits this long is admitted.
-pub(super) fn to_ms(us: u64) -> u64 {
+pub(super) fn ceil_ms(us: u64) -> u64 {
     us.div_ceil(1_000).min(INTEGER_MAX)
 }

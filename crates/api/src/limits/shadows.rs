@@ -37,7 +37,7 @@ impl ShadowTask {
     }
 
     /// Returns a result that always allows. It includes the shadow's decision if that arrives before the deadline `by`.
-    async fn result(self, app: &App, policy: &str, by: Instant) -> ItemResult {
+    async fn result_until(self, app: &App, policy: &str, by: Instant) -> ItemResult {
         let shadow_result = match self.0 {
             Some(task) => timeout_at(by, task).await.ok().and_then(Result::ok).flatten(),
             None => None,
@@ -52,7 +52,7 @@ impl ShadowTask {
 }
 
 /// Returns the results of a check, including a denial caused by an unavailable shard.
-fn results_of(checked: &CheckResult) -> &[ItemResult] {
+fn item_results(checked: &CheckResult) -> &[ItemResult] {
     match checked {
         Ok(answer) | Err(CheckError::DeniedUnavailable(answer)) => &answer.decision.results,
         Err(CheckError::Refused(_) | CheckError::Service(_)) => &[],
@@ -62,13 +62,13 @@ fn results_of(checked: &CheckResult) -> &[ItemResult] {
 /// Returns whether a shadow policy has denied the check. That can happen while this node doesn't know yet that the
 /// policy is a shadow.
 pub(super) fn is_denied_by_shadow(checked: &CheckResult) -> bool {
-    results_of(checked).iter().any(ItemResult::is_shadow_result)
+    item_results(checked).iter().any(ItemResult::is_shadow_result)
 }
 
 impl App {
     /// Decides a rate-limit check. Every front end goes through this method or [`super::batch`].
     pub async fn check(&self, request: CheckRequest<'_>) -> CheckResult {
-        if !self.has_shadow(request.items) {
+        if !self.has_shadow_policy(request.items) {
             let checked = self.service.check(request).await;
             if !is_denied_by_shadow(&checked) {
                 return checked;
@@ -78,7 +78,7 @@ impl App {
         Box::pin(self.check_with_shadows(request)).await
     }
 
-    pub(super) fn has_shadow(&self, items: &[CheckItem]) -> bool {
+    pub(super) fn has_shadow_policy(&self, items: &[CheckItem]) -> bool {
         items.iter().any(|item| self.service.is_shadow(&item.policy))
     }
 
@@ -98,7 +98,7 @@ impl App {
                 true => Ok(Decision { allowed: true, results: Vec::new() }.into()),
                 false => self.service.check(CheckRequest { items: &enforced, ..request }).await,
             };
-            found = results_of(&checked).iter().map(ItemResult::is_shadow_result).collect();
+            found = item_results(&checked).iter().map(ItemResult::is_shadow_result).collect();
             if !found.contains(&true) {
                 break checked;
             }
@@ -110,7 +110,7 @@ impl App {
         };
         let (by, mut shadow_result) = (Instant::now() + SHADOW_GRACE_PERIOD, Vec::new());
         for (item, shadow) in shadows {
-            shadow_result.push((shadow.result(self, &item.policy, by).await, item));
+            shadow_result.push((shadow.result_until(self, &item.policy, by).await, item));
         }
         for (index, item) in request.items.iter().enumerate() {
             if let Some((result, _)) = shadow_result.iter().find(|(_, shadow)| shadow.shares_counter_with(item)) {
@@ -138,7 +138,7 @@ impl App {
                 Err(CheckError::Refused(LimitRefusal::PlanNotFound { .. })) => {
                     if mode != CheckMode::Peek {
                         app.frontend.metrics.record_shadow_check(&items[0].policy, "would_refuse");
-                        app.record_unchecked_shadow(&items[0], DenialReason::UnknownPlan);
+                        app.record_shadow_error_as_denial(&items[0], DenialReason::UnknownPlan);
                     }
                     return Some(ItemResult::default());
                 }
@@ -153,7 +153,11 @@ impl App {
 
     /// Extends or settles leases. Items of shadow policies always succeed, although a shadow has no lease if it would
     /// have denied the check.
-    pub async fn lease(&self, mut command: LeaseCommand, deadline: Instant) -> Result<Vec<LeaseOutcome>, ServiceError> {
+    pub async fn extend_or_settle_leases(
+        &self,
+        mut command: LeaseCommand,
+        deadline: Instant,
+    ) -> Result<Vec<LeaseOutcome>, ServiceError> {
         let mut shadows = Vec::new();
         for (index, item) in std::mem::take(&mut command.items).into_iter().enumerate() {
             if !self.service.is_shadow(&item.policy) {
@@ -176,7 +180,7 @@ impl App {
         };
         let by = Instant::now() + SHADOW_GRACE_PERIOD;
         for (index, policy, shadow) in shadows {
-            let result = shadow.result(self, &policy, by).await;
+            let result = shadow.result_until(self, &policy, by).await;
             let result = ItemResult { mark: EnforcementMark::Shadow { would_refuse: None }, ..result };
             outcomes.insert(index, LeaseOutcome::Done(result));
         }

@@ -19,7 +19,7 @@ use utoipa::ToSchema;
 use super::{
     assignments::{self, AssignmentBody},
     key_warnings, reset,
-    result::{BillingBody, PeriodBody, to_ms},
+    result::{BillingBody, PeriodBody, ceil_ms},
 };
 use crate::{App, bounds::INTEGER_MAX, capabilities::require_plans_capability};
 
@@ -91,18 +91,20 @@ pub async fn get_usage(
     PathSegments((policy, key)): PathSegments<(String, String)>,
     Query(parameters): Query<Vec<(String, String)>>,
 ) -> Result<Json<UsageBody>, Problem> {
-    let ResetCommand { policy, key, .. } = reset::command(policy, key)?;
+    let ResetCommand { policy, key, .. } = reset::build_reset_command(policy, key)?;
     let (mut validator, mut plan) = (Validator::default(), None);
     for (name, value) in parameters {
         match name.as_str() {
-            "plan" if plan.is_none() => plan = super::plan(&mut validator, Field::Given(value), || name.clone()),
+            "plan" if plan.is_none() => {
+                plan = super::parse_plan_name(&mut validator, Field::Given(value), || name.clone())
+            }
             _ => validator.reject(excerpt(&name), "is unknown or repeated; expected: plan"),
         }
     }
     validator.finish(Some(()))?;
     caller.check_bucket(&policy, &key)?;
     let policy = reset::resolve_policy(&app, &policy, deadline).await?;
-    let read = |choice| usage(&app, &policy, &key, choice, deadline);
+    let read = |choice| query_usage(&app, &policy, &key, choice, deadline);
     if caller.bound_to().is_some() && plan.is_some() && read(PlanChoice::LastUsed).await?.plan != plan {
         let detail = "this token is bound to one account, so it can name only the plan that the key has";
         return Err(Problem::new(Code::Forbidden, detail));
@@ -115,7 +117,7 @@ pub async fn get_usage(
 
 /// Returns the usage of a key, which must be valid. The result is never degraded: if the shard is unavailable, this
 /// fails.
-pub async fn usage(
+pub async fn query_usage(
     app: &App,
     policy: &Policy,
     key: &str,
@@ -161,12 +163,16 @@ pub async fn usage(
         remaining: result.remaining,
         reserved: usage.reserved.min(INTEGER_MAX),
         debt: usage.debt.min(INTEGER_MAX),
-        reset_after_ms: to_ms(result.reset_after_us),
-        banned_for_ms: if let EnforcementMark::Banned { left_us } = result.mark { Some(to_ms(left_us)) } else { None },
-        more_after_ms: result.more_after_us.map(to_ms),
-        period: PeriodBody::from_metered(usage.metered),
+        reset_after_ms: ceil_ms(result.reset_after_us),
+        banned_for_ms: if let EnforcementMark::Banned { left_us } = result.mark {
+            Some(ceil_ms(left_us))
+        } else {
+            None
+        },
+        more_after_ms: result.more_after_us.map(ceil_ms),
+        period: PeriodBody::from_usage_kind(usage.metered),
         billing: usage.beyond.map(BillingBody::from),
         assignment,
-        warnings: Vec::from_iter(key_warnings::warning(app, policy, key).filter(|_| is_unused)),
+        warnings: Vec::from_iter(key_warnings::unlikely_key_warning(app, policy, key).filter(|_| is_unused)),
     })
 }

@@ -26,11 +26,14 @@ use utoipa::ToSchema;
 use super::{
     app_filter::AppExclusions,
     fields,
-    fields::{BodyKind, MetadataIn, removable},
-    openapi_types::{AppPath, Invalid, InvalidOrMismatch, IteratorQuery, LimitQuery, NoApp, RepeatWithKey},
+    fields::{BodyKind, MetadataIn, parse_removable},
+    invalid_field_problem,
+    openapi_types::{
+        AppNotFoundResponse, AppPath, InvalidOrKeyMismatchResponse, InvalidRequestResponse, IteratorQuery, LimitQuery,
+        OutcomeUnknownResponse,
+    },
     page::{ListBody, QueryParameters},
     request::{ResourceOwner, WriteRequest, run_query, submit_action},
-    unprocessable,
 };
 use crate::{App, instant::Instant};
 
@@ -56,13 +59,16 @@ pub struct AppBody {
 object!(AppBody { name, uid, throttle_rate: "throttleRate", rate_limit: "rateLimit", metadata });
 
 /// Parses the fields of an application. `at` is its JSON path: empty, or ending in a dot.
-fn read(validator: &mut Validator, body: AppBody, body_kind: BodyKind, at: &str) -> AppPatch {
+fn parse_app_fields(validator: &mut Validator, body: AppBody, body_kind: BodyKind, at: &str) -> AppPatch {
     let path = |name: &str| format!("{at}{name}");
     AppPatch {
-        name: body_kind.required(body.name, |field| fields::text(validator, field, &path("name"), 1..=TITLE_BYTES_MAX)),
-        uid: removable(body.uid, |field| fields::app_uid(validator, field, &path("uid"))),
-        rate_limit: fields::throttle(validator, body.throttle_rate, body.rate_limit, at),
-        metadata: body_kind.optional(body.metadata, |field| fields::metadata(validator, field, &path("metadata"))),
+        name: body_kind.parse_required(body.name, |field| {
+            fields::parse_text(validator, field, &path("name"), 1..=TITLE_BYTES_MAX)
+        }),
+        uid: parse_removable(body.uid, |field| fields::parse_app_uid(validator, field, &path("uid"))),
+        rate_limit: fields::parse_throttle_fields(validator, body.throttle_rate, body.rate_limit, at),
+        metadata: body_kind
+            .parse_optional(body.metadata, |field| fields::parse_metadata(validator, field, &path("metadata"))),
     }
 }
 
@@ -78,13 +84,17 @@ pub(crate) fn parse_inline_app(
     };
     let at = format!("{at}application.");
     let object = validator.tolerant_object(object, &at);
-    let (uid, spec) = read_complete(validator, object, &at)?;
+    let (uid, spec) = parse_complete_app(validator, object, &at)?;
     Some(CreateApp { uid, spec, get_if_exists: true })
 }
 
 /// Parses a complete application. Returns `None` if one of its fields is invalid.
-pub(super) fn read_complete(validator: &mut Validator, body: AppBody, at: &str) -> Option<(Option<Name>, AppSpec)> {
-    let AppPatch { name, uid, rate_limit, metadata } = read(validator, body, BodyKind::Whole, at);
+pub(super) fn parse_complete_app(
+    validator: &mut Validator,
+    body: AppBody,
+    at: &str,
+) -> Option<(Option<Name>, AppSpec)> {
+    let AppPatch { name, uid, rate_limit, metadata } = parse_app_fields(validator, body, BodyKind::Whole, at);
     let spec = AppSpec { name: name?, rate_limit: rate_limit.flatten(), metadata: metadata.unwrap_or_default() };
     Some((uid.flatten(), spec))
 }
@@ -93,7 +103,7 @@ pub(super) fn read_complete(validator: &mut Validator, body: AppBody, at: &str) 
 pub fn parse(body: &[u8]) -> Result<(Option<Name>, AppSpec), Problem> {
     let mut validator = Validator::default();
     let body: AppBody = read_tolerantly(body, &mut validator)?;
-    let app = read_complete(&mut validator, body, "");
+    let app = parse_complete_app(&mut validator, body, "");
     validator.finish(app)
 }
 
@@ -101,7 +111,7 @@ pub fn parse(body: &[u8]) -> Result<(Option<Name>, AppSpec), Problem> {
 pub fn parse_patch(body: &[u8]) -> Result<AppPatch, Problem> {
     let mut validator = Validator::default();
     let body: AppBody = read_tolerantly(body, &mut validator)?;
-    let patch = read(&mut validator, body, BodyKind::Change, "");
+    let patch = parse_app_fields(&mut validator, body, BodyKind::Change, "");
     validator.finish(Some(patch))
 }
 
@@ -124,7 +134,7 @@ pub struct AppOut {
     updated_at: Instant,
 }
 
-fn out(app: AppView) -> AppOut {
+fn to_app_out(app: AppView) -> AppOut {
     AppOut {
         id: app.id.to_string(),
         uid: app.uid.map(|uid| uid.as_str().to_owned()),
@@ -137,9 +147,9 @@ fn out(app: AppView) -> AppOut {
     }
 }
 
-fn stored_response((app, created): (AppView, bool)) -> Response {
+fn upsert_response((app, created): (AppView, bool)) -> Response {
     let status = if created { StatusCode::CREATED } else { StatusCode::OK };
-    (status, Json(out(app))).into_response()
+    (status, Json(to_app_out(app))).into_response()
 }
 
 /// Lists all applications by age.
@@ -166,7 +176,7 @@ fn stored_response((app, created): (AppView, bool)) -> Response {
     ),
     responses(
         (status = 200, description = "a page of the list", body = ListBody<AppOut>),
-        Invalid,
+        InvalidRequestResponse,
         (status = 503, description = "unavailable: a shard has no quorum to read from"),
     )
 )]
@@ -175,14 +185,14 @@ pub async fn list_apps(
     Deadline(deadline): Deadline,
     mut parameters: QueryParameters,
 ) -> Result<Json<ListBody<AppOut>>, Problem> {
-    let descending = parameters.descending(false);
-    let page = parameters.page(descending, |text| AppId::parse(text).map(|id| id.0));
-    let excluded = AppExclusions::read(&mut parameters);
+    let descending = parameters.parse_is_descending(false);
+    let page = parameters.parse_page_request(descending, |text| AppId::parse(text).map(|id| id.0));
+    let excluded = AppExclusions::from_query(&mut parameters);
     let page = parameters.finish(page)?;
     let found = app.service.apps(page, deadline).await?;
     let mut excluded =
-        excluded.evaluate(&app, found.items.iter().map(|app| app.id).collect(), deadline).await?.into_iter();
-    let mut list = ListBody::new(found, page.backwards, |id| AppId(id).to_string(), |app| app.id.0, out);
+        excluded.excludes_each(&app, found.items.iter().map(|app| app.id).collect(), deadline).await?.into_iter();
+    let mut list = ListBody::new(found, page.backwards, |id| AppId(id).to_string(), |app| app.id.0, to_app_out);
     list.data.retain(|_| excluded.next() == Some(false));
     Ok(Json(list))
 }
@@ -206,9 +216,9 @@ pub async fn list_apps(
         (status = 200, description = "the application existed already", body = AppOut),
         (status = 201, description = "created", body = AppOut),
         (status = 409, description = "conflict: the uid is taken, or needs an upgrade that is not finished"),
-        InvalidOrMismatch,
+        InvalidOrKeyMismatchResponse,
         NotApplied,
-        RepeatWithKey,
+        OutcomeUnknownResponse,
     )
 )]
 pub async fn create_app(
@@ -226,13 +236,13 @@ pub async fn create_app(
     }
     caller.check_account(named)?;
     let (uid, spec) = parsed?;
-    let get_if_exists = parameters.flag("get_if_exists", false);
-    let get_if_exists = parameters.finish_tolerantly(get_if_exists)?;
-    let request = call.request(uid.as_ref().map_or("", Name::as_str));
+    let get_if_exists = parameters.parse_bool("get_if_exists", false);
+    let get_if_exists = parameters.finish_ignoring_unknown(get_if_exists)?;
+    let request = call.request_key(uid.as_ref().map_or("", Name::as_str));
     let action = WebhookAction::CreateApp(CreateApp { uid, spec, get_if_exists });
     let created: (AppView, bool) = submit_action(&app, action, request, deadline).await?;
     audit::detail("application", created.0.id);
-    Ok(stored_response(created))
+    Ok(upsert_response(created))
 }
 
 /// Returns an application.
@@ -241,7 +251,7 @@ pub async fn create_app(
     params(AppPath),
     responses(
         (status = 200, description = "the application", body = AppOut),
-        NoApp,
+        AppNotFoundResponse,
         NoQuorum,
     )
 )]
@@ -250,7 +260,7 @@ pub async fn get_app(
     ResourceOwner(named): ResourceOwner,
     Deadline(deadline): Deadline,
 ) -> Result<Json<AppOut>, Problem> {
-    Ok(Json(out(run_query(&app, WebhookQuery::App { app: named }, deadline).await?)))
+    Ok(Json(to_app_out(run_query(&app, WebhookQuery::App { app: named }, deadline).await?)))
 }
 
 /// Replaces an application, or creates it if the path names a new uid.
@@ -276,9 +286,9 @@ pub async fn put_app(
     if let AppRef::Uid(named) = &named
         && let Err(error) = Name::parse_app_uid(named.as_str())
     {
-        return Err(unprocessable(RequestPart::Path, ResourceOwner::SEGMENT, error.to_string()));
+        return Err(invalid_field_problem(RequestPart::Path, ResourceOwner::SEGMENT, error.to_string()));
     }
-    Ok(stored_response(
+    Ok(upsert_response(
         submit_action(&app, WebhookAction::PutApp(PutApp { app: named, uid, spec }), None, deadline).await?,
     ))
 }
@@ -290,7 +300,7 @@ pub async fn put_app(
     params(AppPath),
     responses(
         (status = 200, description = "changed", body = AppOut),
-        NoApp,
+        AppNotFoundResponse,
         (status = 422, description = "invalid_request, also if the body has another uid"),
         NotApplied,
         SafeToRepeat,
@@ -303,7 +313,7 @@ pub async fn patch_app(
     call: WriteRequest,
 ) -> Result<Response, Problem> {
     let patch = parse_patch(&call.body)?;
-    Ok(stored_response(
+    Ok(upsert_response(
         submit_action(&app, WebhookAction::PatchApp(PatchApp { app: named, patch }), None, deadline).await?,
     ))
 }
@@ -316,7 +326,7 @@ pub async fn patch_app(
     params(AppPath),
     responses(
         (status = 204, description = "deleted"),
-        NoApp,
+        AppNotFoundResponse,
         NotApplied,
         SafeToRepeat,
     )

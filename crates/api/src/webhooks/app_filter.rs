@@ -26,16 +26,16 @@ pub struct AppExclusions {
 }
 
 impl AppExclusions {
-    pub fn read(parameters: &mut QueryParameters) -> AppExclusions {
+    pub fn from_query(parameters: &mut QueryParameters) -> AppExclusions {
         AppExclusions {
-            without_endpoints: parameters.flag("exclude_apps_with_no_endpoints", false),
-            only_disabled: parameters.flag("exclude_apps_with_disabled_endpoints", false),
-            only_play: parameters.flag("exclude_apps_with_svix_play_endpoints", false),
+            without_endpoints: parameters.parse_bool("exclude_apps_with_no_endpoints", false),
+            only_disabled: parameters.parse_bool("exclude_apps_with_disabled_endpoints", false),
+            only_play: parameters.parse_bool("exclude_apps_with_svix_play_endpoints", false),
         }
     }
 
     /// Returns, for each application, whether the filters exclude it.
-    pub async fn evaluate(self, app: &App, ids: Vec<AppId>, deadline: Instant) -> Result<Vec<bool>, Problem> {
+    pub async fn excludes_each(self, app: &App, ids: Vec<AppId>, deadline: Instant) -> Result<Vec<bool>, Problem> {
         if self == AppExclusions::default() {
             return Ok(vec![false; ids.len()]);
         }

@@ -22,10 +22,10 @@ use super::{
     message,
     message::MessageOut,
     openapi_types::{
-        AppPath, EndpointPath, ExpandedStatusesQuery, Invalid, InvalidOrMismatch, IteratorQuery, LimitQuery,
-        MessagePath, NoEndpoint, RepeatWithKey,
+        AppPath, EndpointNotFoundResponse, EndpointPath, ExpandedStatusesQuery, InvalidOrKeyMismatchResponse,
+        InvalidRequestResponse, IteratorQuery, LimitQuery, MessagePath, OutcomeUnknownResponse,
     },
-    page::{ListBody, QueryParameters, number},
+    page::{ListBody, QueryParameters, parse_digits},
     request::{PathParam, ResourceOwner, WriteRequest, query_page, run_query, submit_action},
 };
 use crate::{App, instant::Instant};
@@ -60,7 +60,7 @@ pub struct AttemptOut {
     msg: Option<MessageOut>,
 }
 
-fn out(attempt: AttemptView, with_content: bool) -> AttemptOut {
+fn to_attempt_out(attempt: AttemptView, with_content: bool) -> AttemptOut {
     let status = match attempt.status {
         AttemptStatus::Succeeded => SvixStatus::SUCCESS,
         AttemptStatus::Retrying | AttemptStatus::Failed => SvixStatus::FAIL,
@@ -91,13 +91,18 @@ struct AttemptListQuery {
     matches_nothing: bool,
 }
 
-fn list_query(mut parameters: QueryParameters, endpoint: Option<EndpointRef>) -> Result<AttemptListQuery, Problem> {
-    let page = parameters.page(true, |text| DeliveryAttemptId::parse(text).map(|id| id.0));
-    let status = parameters.parsed("status", "0, 1, 2, 3 or 4", |value| number(value).filter(|status| *status <= 4));
-    let class = parameters
-        .parsed("status_code_class", STATUS_CODE_CLASS_ALLOWED, |value| status_code_class(number(value)?.into()));
+fn parse_list_query(
+    mut parameters: QueryParameters,
+    endpoint: Option<EndpointRef>,
+) -> Result<AttemptListQuery, Problem> {
+    let page = parameters.parse_page_request(true, |text| DeliveryAttemptId::parse(text).map(|id| id.0));
+    let status =
+        parameters.parse_with("status", "0, 1, 2, 3 or 4", |value| parse_digits(value).filter(|status| *status <= 4));
+    let class = parameters.parse_with("status_code_class", STATUS_CODE_CLASS_ALLOWED, |value| {
+        status_code_class(parse_digits(value)?.into())
+    });
     let filter = AttemptFilter {
-        message: parameters.message_filter(),
+        message: parameters.parse_message_filter(),
         status: match status {
             Some(0) => Some(AttemptStatus::Succeeded),
             Some(2) => Some(AttemptStatus::Failed),
@@ -106,14 +111,14 @@ fn list_query(mut parameters: QueryParameters, endpoint: Option<EndpointRef>) ->
         status_code_class: class,
         endpoint,
     };
-    let with_content = parameters.flag("with_content", true);
-    let with_msg = parameters.flag("with_msg", false);
-    parameters.expanded_statuses();
+    let with_content = parameters.parse_bool("with_content", true);
+    let with_msg = parameters.parse_bool("with_msg", false);
+    parameters.validate_expanded_statuses();
     let matches_nothing = matches!(status, Some(1 | 3 | 4));
     parameters.finish(AttemptListQuery { page, filter, with_content, with_msg, matches_nothing })
 }
 
-async fn list(
+async fn list_attempts(
     app: &App,
     query: impl Fn(AttemptFilter, PageRequest) -> WebhookQuery,
     list: AttemptListQuery,
@@ -128,7 +133,7 @@ async fn list(
     }
     let messages = match owner {
         Some(owner) => {
-            messages(app, &owner, found.items.iter().map(|attempt| attempt.message).collect(), deadline).await?
+            fetch_messages(app, &owner, found.items.iter().map(|attempt| attempt.message).collect(), deadline).await?
         }
         None => BTreeMap::new(),
     };
@@ -137,12 +142,15 @@ async fn list(
         list.page.backwards,
         |id| DeliveryAttemptId(id).to_string(),
         |attempt| attempt.id.0,
-        |attempt| AttemptOut { msg: messages.get(&attempt.message).cloned(), ..out(attempt, list.with_content) },
+        |attempt| AttemptOut {
+            msg: messages.get(&attempt.message).cloned(),
+            ..to_attempt_out(attempt, list.with_content)
+        },
     )))
 }
 
 /// Reads messages without their payloads. Messages that have been removed in the meantime are omitted.
-async fn messages(
+async fn fetch_messages(
     app: &App,
     owner: &AppRef,
     ids: BTreeSet<MessageId>,
@@ -155,7 +163,7 @@ async fn messages(
     let answers: Vec<WebhookAnswer> =
         stream::iter(ids).map(read).buffer_unordered(CONCURRENT_READS).try_collect().await?;
     let found = answers.into_iter().filter_map(|answer| match answer {
-        WebhookAnswer::Message(found) => Some((found.id, message::out(found, false))),
+        WebhookAnswer::Message(found) => Some((found.id, message::to_message_out(found, false))),
         _ => None,
     });
     Ok(found.collect())
@@ -185,7 +193,7 @@ async fn messages(
     responses(
         (status = 200, description = "a page of the list", body = ListBody<AttemptOut>),
         (status = 404, description = "not_found: no such application, message or endpoint"),
-        Invalid,
+        InvalidRequestResponse,
         NoQuorum,
     )
 )]
@@ -196,10 +204,11 @@ pub async fn list_attempts_of_message(
     deadline: Deadline,
     mut parameters: QueryParameters,
 ) -> Result<Json<ListBody<AttemptOut>>, Problem> {
-    let endpoint = parameters.parsed("endpoint_id", "an endpoint's id or uid", |value| EndpointRef::parse(value).ok());
+    let endpoint =
+        parameters.parse_with("endpoint_id", "an endpoint's id or uid", |value| EndpointRef::parse(value).ok());
     let query =
         |filter, page| WebhookQuery::AttemptsOfMessage { app: owner.clone(), message: message.clone(), filter, page };
-    list(&app, query, list_query(parameters, endpoint)?, deadline).await
+    list_attempts(&app, query, parse_list_query(parameters, endpoint)?, deadline).await
 }
 
 /// Lists the attempts to deliver messages to an endpoint, newest first.
@@ -224,8 +233,8 @@ pub async fn list_attempts_of_message(
     ),
     responses(
         (status = 200, description = "a page of the list", body = ListBody<AttemptOut>),
-        NoEndpoint,
-        Invalid,
+        EndpointNotFoundResponse,
+        InvalidRequestResponse,
         NoQuorum,
     )
 )]
@@ -242,7 +251,7 @@ pub async fn list_attempts_of_endpoint(
         filter,
         page,
     };
-    list(&app, query, list_query(parameters, None)?, deadline).await
+    list_attempts(&app, query, parse_list_query(parameters, None)?, deadline).await
 }
 
 /// Returns an attempt.
@@ -268,7 +277,7 @@ pub async fn get_attempt(
     Deadline(deadline): Deadline,
 ) -> Result<Json<AttemptOut>, Problem> {
     let found = run_query(&app, WebhookQuery::Attempt { app: owner, message, attempt }, deadline).await?;
-    Ok(Json(out(found, true)))
+    Ok(Json(to_attempt_out(found, true)))
 }
 
 /// Redelivers a message to an endpoint, whatever its delivery status.
@@ -291,9 +300,9 @@ pub async fn get_attempt(
         (status = 202, description = "it will be sent", body = EmptyOut),
         (status = 400, description = "missing_payload: the payload is no longer kept"),
         (status = 404, description = "not_found: no such application, message or endpoint"),
-        InvalidOrMismatch,
+        InvalidOrKeyMismatchResponse,
         NotApplied,
-        RepeatWithKey,
+        OutcomeUnknownResponse,
     )
 )]
 pub async fn resend(
@@ -304,7 +313,7 @@ pub async fn resend(
     Deadline(deadline): Deadline,
     call: WriteRequest,
 ) -> Result<(StatusCode, Json<EmptyOut>), Problem> {
-    let request = call.request(owner.scope());
+    let request = call.request_key(owner.idempotency_scope());
     let resend = Resend { app: owner.0, message, endpoint };
     submit_action::<()>(&app, WebhookAction::Resend(resend), request, deadline).await?;
     Ok((StatusCode::ACCEPTED, Json(EmptyOut {})))
@@ -321,7 +330,7 @@ pub async fn resend(
             status = 404,
             description = "not_found: no such application or endpoint, or the endpoint doesn't get this message"
         ),
-        Invalid,
+        InvalidRequestResponse,
         NotApplied,
         SafeToRepeat,
     )

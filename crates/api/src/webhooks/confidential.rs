@@ -13,32 +13,32 @@ use crate::App;
 
 /// Masks the password in a URL, and returns it encrypted. Returns `None` if the URL has no password, or an already
 /// masked one.
-pub fn seal_password(app: &App, url: &mut String) -> Option<SealedSecret> {
+pub fn encrypt_url_password(app: &App, url: &mut String) -> Option<SealedSecret> {
     let (shown, password) = split_password(url);
     let sealed = app.vault.seal(SecretPurpose::Password, password?.as_bytes());
     *url = shown.into_owned();
     Some(sealed)
 }
 
-pub fn seal_headers(app: &App, headers: BTreeMap<String, String>) -> Headers {
+pub fn encrypt_headers(app: &App, headers: BTreeMap<String, String>) -> Headers {
     headers.into_iter().map(|(name, value)| (name, app.vault.seal(SecretPurpose::Header, value.as_bytes()))).collect()
 }
 
-pub fn open_header(app: &App, value: &SealedSecret) -> Result<String, Problem> {
+pub fn decrypt_header(app: &App, value: &SealedSecret) -> Result<String, Problem> {
     let value = app.vault.open(SecretPurpose::Header, value).map_err(decryption_problem)?;
     Ok(String::from_utf8_lossy(&value).into_owned())
 }
 
-pub fn open_client_secret(app: &App, value: &SealedSecret) -> Result<Bytes, Problem> {
+pub fn decrypt_client_secret(app: &App, value: &SealedSecret) -> Result<Bytes, Problem> {
     app.vault.open(SecretPurpose::ClientSecret, value).map_err(decryption_problem)
 }
 
-pub fn seal_secret(app: &App, SigningKey { kind, key }: &SigningKey) -> Secret {
+pub fn encrypt_signing_key(app: &App, SigningKey { kind, key }: &SigningKey) -> Secret {
     Secret::new(*kind, app.vault.seal(SecretPurpose::Signing, key))
         .expect("the key was checked when it was read or drawn")
 }
 
-pub fn open_secret(app: &App, secret: &Secret) -> Result<SigningKey, Problem> {
+pub fn decrypt_signing_key(app: &App, secret: &Secret) -> Result<SigningKey, Problem> {
     let key = app.vault.open(SecretPurpose::Signing, secret.key()).map_err(decryption_problem)?;
     Ok(SigningKey { kind: secret.kind(), key })
 }

@@ -8,7 +8,7 @@ use onceward_core::webhooks::{AppRef, EndpointRef, WebhookAnswer, WebhookQuery, 
 use onceward_http::problem::{Problem, RequestPart};
 use tokio::time::Instant;
 
-use super::unprocessable;
+use super::invalid_field_problem;
 use crate::App;
 
 /// The error message for the conflict. It follows the field name `url` or `headers`.
@@ -16,11 +16,11 @@ pub const CONFLICT: &str =
     "would give the endpoint both credentials in its URL and an Authorization header; only one of them can be sent";
 
 pub fn conflict_problem(field: &str) -> Problem {
-    unprocessable(RequestPart::Body, field, CONFLICT)
+    invalid_field_problem(RequestPart::Body, field, CONFLICT)
 }
 
 /// Checks a new URL, with its password masked, against the stored headers. An unchanged URL is always accepted.
-pub async fn check_url(
+pub async fn check_url_against_headers(
     app: &App,
     (owner, endpoint): (&AppRef, &EndpointRef),
     url: &str,
@@ -40,7 +40,7 @@ pub async fn check_url(
 }
 
 /// Checks the names of new headers against the stored URL.
-pub async fn check_headers(
+pub async fn check_headers_against_url(
     app: &App,
     of: (&AppRef, &EndpointRef),
     names: impl IntoIterator<Item = &String>,

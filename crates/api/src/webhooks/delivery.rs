@@ -7,8 +7,8 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::{
-    endpoint::{EndpointCommonOut, common},
-    openapi_types::{AppPath, Invalid, IteratorQuery, LimitQuery, MessagePath},
+    endpoint::{EndpointCommonOut, to_common_out},
+    openapi_types::{AppPath, InvalidRequestResponse, IteratorQuery, LimitQuery, MessagePath},
     page::{ListBody, QueryParameters},
     request::{PathParam, ResourceOwner, run_query},
 };
@@ -62,7 +62,7 @@ pub struct DeliveryOut {
 
 /// Converts a delivery to its API representation. Returns `None` if its endpoint was deleted so long ago that nothing
 /// is known about it.
-fn out(delivery: DeliveryView) -> Option<DeliveryOut> {
+fn to_delivery_out(delivery: DeliveryView) -> Option<DeliveryOut> {
     let status = SvixStatus::from_delivery(delivery.status, delivery.next_attempt_wall_ms);
     Some(DeliveryOut {
         id: delivery.endpoint_id.to_string(),
@@ -70,7 +70,7 @@ fn out(delivery: DeliveryView) -> Option<DeliveryOut> {
         status_text: status.text,
         next_attempt: delivery.next_attempt_wall_ms.map(Instant::from_wall_ms),
         blocking: delivery.blocks,
-        common: common(delivery.endpoint?),
+        common: to_common_out(delivery.endpoint?),
     })
 }
 
@@ -85,7 +85,7 @@ fn out(delivery: DeliveryView) -> Option<DeliveryOut> {
     responses(
         (status = 200, description = "a page of the list", body = ListBody<DeliveryOut>),
         (status = 404, description = "not_found: no such application or message"),
-        Invalid,
+        InvalidRequestResponse,
         NoQuorum,
     )
 )]
@@ -96,12 +96,12 @@ pub async fn list_deliveries(
     Deadline(deadline): Deadline,
     mut parameters: QueryParameters,
 ) -> Result<Json<ListBody<DeliveryOut>>, Problem> {
-    let page = parameters.page(false, |text| EndpointId::parse(text).map(|id| id.0));
+    let page = parameters.parse_page_request(false, |text| EndpointId::parse(text).map(|id| id.0));
     let page = parameters.finish(page)?;
     let found: ListPage<DeliveryView> =
         run_query(&app, WebhookQuery::Deliveries { app: owner, message, page }, deadline).await?;
     let text = |id| EndpointId(id).to_string();
-    let list = ListBody::new(found, page.backwards, text, |delivery| delivery.endpoint_id.0, out);
+    let list = ListBody::new(found, page.backwards, text, |delivery| delivery.endpoint_id.0, to_delivery_out);
     Ok(Json(ListBody {
         data: list.data.into_iter().flatten().collect(),
         iterator: list.iterator,

@@ -35,15 +35,19 @@ use utoipa::ToSchema;
 
 use self::warnings::WriteKind;
 use super::{
-    confidential::{seal_headers, seal_password, seal_secret},
+    confidential::{encrypt_headers, encrypt_signing_key, encrypt_url_password},
     credentials, fields,
-    fields::{BodyKind, HeadersIn, MetadataIn, Removable, SetIn, removable},
-    openapi_types::{AppPath, EndpointPath, Invalid, IteratorQuery, LimitQuery, NoApp, NoEndpoint, RepeatWithKey},
+    fields::{BodyKind, HeadersIn, MetadataIn, RemovableFieldPatch, SetIn, parse_removable},
+    invalid_field_problem,
+    openapi_types::{
+        AppNotFoundResponse, AppPath, EndpointNotFoundResponse, EndpointPath, InvalidRequestResponse, IteratorQuery,
+        LimitQuery, OutcomeUnknownResponse,
+    },
     options::{self, OAuthBody, OptionsIn, OptionsOut},
     page::{ListBody, QueryParameters},
     request::{FromPathParam, PathParam, ResourceOwner, WriteRequest, run_query, submit_action},
     second_signature::{self, SecondSignatureBody},
-    secret, unprocessable,
+    secret,
 };
 use crate::{App, instant::Instant};
 
@@ -152,9 +156,15 @@ pub struct ParsedEndpoint {
 
 /// Parses and normalizes a URL: `HTTP://Example.com:80` becomes `http://example.com/`. Text that isn't a URL, or has
 /// spaces or control characters, is left unchanged for the URL guard to reject.
-pub(super) fn url(validator: &mut Validator, field: Field<String>, path: &str, body_kind: BodyKind) -> Option<String> {
+pub(super) fn parse_url(
+    validator: &mut Validator,
+    field: Field<String>,
+    path: &str,
+    body_kind: BodyKind,
+) -> Option<String> {
     const ALLOWED: &str = "a URL of 1 to 2048 bytes";
-    let text = body_kind.required(field, |field| validator.text(field, || path.to_owned(), URL_BYTES_MAX, ALLOWED))?;
+    let text =
+        body_kind.parse_required(field, |field| validator.text(field, || path.to_owned(), URL_BYTES_MAX, ALLOWED))?;
     let is_clean = !text.contains(|char: char| char.is_control() || char.is_whitespace());
     let normal = Url::parse(&text).ok().filter(|_| is_clean).map_or(text, String::from);
     if normal.len() > URL_BYTES_MAX {
@@ -165,19 +175,21 @@ pub(super) fn url(validator: &mut Validator, field: Field<String>, path: &str, b
 }
 
 /// Parses the fields of an endpoint, except the URL and those that only POST accepts.
-fn read(validator: &mut Validator, body: &mut EndpointBody, body_kind: BodyKind) -> EndpointPatch {
+fn parse_endpoint_fields(validator: &mut Validator, body: &mut EndpointBody, body_kind: BodyKind) -> EndpointPatch {
     let take = std::mem::take::<Field<String>>;
     let version = std::mem::take(&mut body.version);
-    body_kind.optional(version, |field| {
+    body_kind.parse_optional(version, |field| {
         validator.number(field, || "version".to_owned(), 1..=u64::from(u16::MAX), "a whole number from 1 to 65535")
     });
-    let description =
-        |validator: &mut Validator, field| fields::text(validator, field, "description", 0..=DESCRIPTION_BYTES_MAX);
+    let description = |validator: &mut Validator, field| {
+        fields::parse_text(validator, field, "description", 0..=DESCRIPTION_BYTES_MAX)
+    };
     let flag = |validator: &mut Validator, field| validator.required(field, || "disabled".to_owned(), "true or false");
-    let channels = |validator: &mut Validator, field| fields::labels(validator, field, "channels", check_channel);
-    let metadata = |validator: &mut Validator, field| fields::metadata(validator, field, "metadata");
+    let channels =
+        |validator: &mut Validator, field| fields::parse_label_set(validator, field, "channels", check_channel);
+    let metadata = |validator: &mut Validator, field| fields::parse_metadata(validator, field, "metadata");
     let retry_delays =
-        |validator: &mut Validator, field| fields::retry_delays(validator, field, "retryScheduleSeconds");
+        |validator: &mut Validator, field| fields::parse_retry_delays(validator, field, "retryScheduleSeconds");
     let options = OptionsIn {
         filter: std::mem::take(&mut body.filter),
         template: std::mem::take(&mut body.template),
@@ -186,31 +198,33 @@ fn read(validator: &mut Validator, body: &mut EndpointBody, body_kind: BodyKind)
         second_signature: std::mem::take(&mut body.second_signature),
     };
     EndpointPatch {
-        uid: removable(take(&mut body.uid), |field| fields::uid(validator, field, "uid")),
+        uid: parse_removable(take(&mut body.uid), |field| fields::parse_endpoint_uid(validator, field, "uid")),
         url: None,
         password: None,
-        description: body_kind.optional(take(&mut body.description), |field| description(validator, field)),
-        rate_limit: fields::throttle(
+        description: body_kind.parse_optional(take(&mut body.description), |field| description(validator, field)),
+        rate_limit: fields::parse_throttle_fields(
             validator,
             std::mem::take(&mut body.throttle_rate),
             std::mem::take(&mut body.rate_limit),
             "",
         ),
-        disabled: body_kind.optional(std::mem::take(&mut body.disabled), |field| flag(validator, field)),
-        event_types: event_types(
+        disabled: body_kind.parse_optional(std::mem::take(&mut body.disabled), |field| flag(validator, field)),
+        event_types: parse_event_types(
             validator,
             std::mem::take(&mut body.event_types),
             std::mem::take(&mut body.filter_types),
         ),
-        channels: removable(std::mem::take(&mut body.channels), |field| channels(validator, field)),
-        metadata: body_kind.optional(std::mem::take(&mut body.metadata), |field| metadata(validator, field)),
-        ordering: body_kind.optional(take(&mut body.ordering), |field| ordering(validator, field)),
-        retry_schedule_s: removable(std::mem::take(&mut body.retry_schedule), |field| retry_delays(validator, field)),
-        options: options::read(validator, options),
+        channels: parse_removable(std::mem::take(&mut body.channels), |field| channels(validator, field)),
+        metadata: body_kind.parse_optional(std::mem::take(&mut body.metadata), |field| metadata(validator, field)),
+        ordering: body_kind.parse_optional(take(&mut body.ordering), |field| parse_ordering(validator, field)),
+        retry_schedule_s: parse_removable(std::mem::take(&mut body.retry_schedule), |field| {
+            retry_delays(validator, field)
+        }),
+        options: options::parse_options(validator, options),
     }
 }
 
-fn ordering(validator: &mut Validator, field: Field<String>) -> Option<DeliveryOrder> {
+fn parse_ordering(validator: &mut Validator, field: Field<String>) -> Option<DeliveryOrder> {
     const ALLOWED: &str = "\"best_effort\", \"fifo\" or \"fifo_by_key\"";
     let text = validator.required(field, || "ordering".to_owned(), ALLOWED)?;
     let found = ORDERINGS.into_iter().find(|(name, _)| *name == text);
@@ -232,12 +246,12 @@ pub fn ordering_name(ordering: DeliveryOrder) -> &'static str {
 }
 
 /// Parses `eventTypes`, or its older name `filterTypes`. If both are given, they must be equal.
-fn event_types(
+fn parse_event_types(
     validator: &mut Validator,
     event_types: Field<SetIn<FILTER_MAX>>,
     filter_types: Field<SetIn<FILTER_MAX>>,
-) -> Removable<BTreeSet<Name>> {
-    let mut read = |field, path| removable(field, |field| fields::names(validator, field, path));
+) -> RemovableFieldPatch<BTreeSet<Name>> {
+    let mut read = |field, path| parse_removable(field, |field| fields::parse_name_set(validator, field, path));
     match (read(event_types, "eventTypes"), read(filter_types, "filterTypes")) {
         (Some(newer), Some(older)) if newer != older => {
             validator
@@ -258,16 +272,18 @@ fn parse_with_existing(body: &[u8], existing: Option<&EndpointSpec>) -> Result<P
     const _: () = assert!(URL_BYTES_MAX == 2_048 && FILTER_MAX == 100 && ENDPOINT_CHANNELS_MAX == 10);
     let mut validator = Validator::default();
     let mut body: EndpointBody = read_tolerantly(body, &mut validator)?;
-    let polled = BodyKind::Whole.optional(std::mem::take(&mut body.polling), |field| {
+    let polled = BodyKind::Whole.parse_optional(std::mem::take(&mut body.polling), |field| {
         validator.required(field, || "polling".to_owned(), "true or false")
     });
     let polled = polled.unwrap_or(existing.is_some_and(|existing| existing.polled));
     let given = std::mem::take(&mut body.url);
-    let url = if polled { Some(String::new()) } else { url(&mut validator, given, "url", BodyKind::Whole) };
-    let read = read(&mut validator, &mut body, BodyKind::Whole);
-    let headers = BodyKind::Whole.optional(body.headers, |field| fields::headers(&mut validator, field, "headers"));
-    check_credentials(&mut validator, url.as_deref(), headers.iter().flat_map(BTreeMap::keys));
-    let secret = BodyKind::Whole.optional(body.secret, |field| secret::read(&mut validator, field, "secret"));
+    let url = if polled { Some(String::new()) } else { parse_url(&mut validator, given, "url", BodyKind::Whole) };
+    let read = parse_endpoint_fields(&mut validator, &mut body, BodyKind::Whole);
+    let headers =
+        BodyKind::Whole.parse_optional(body.headers, |field| fields::parse_headers(&mut validator, field, "headers"));
+    check_credentials_conflict(&mut validator, url.as_deref(), headers.iter().flat_map(BTreeMap::keys));
+    let secret =
+        BodyKind::Whole.parse_optional(body.secret, |field| secret::parse_secret(&mut validator, field, "secret"));
     let parsed = url.map(|url| ParsedEndpoint {
         uid: read.uid.flatten(),
         spec: EndpointSpec {
@@ -294,15 +310,23 @@ fn parse_with_existing(body: &[u8], existing: Option<&EndpointSpec>) -> Result<P
 pub fn parse_patch(body: &[u8]) -> Result<EndpointPatch, Problem> {
     let mut validator = Validator::default();
     let mut body: EndpointBody = read_tolerantly(body, &mut validator)?;
-    let url = url(&mut validator, std::mem::take(&mut body.url), "url", BodyKind::Change);
-    let patch = read(&mut validator, &mut body, BodyKind::Change);
+    let url = parse_url(&mut validator, std::mem::take(&mut body.url), "url", BodyKind::Change);
+    let patch = parse_endpoint_fields(&mut validator, &mut body, BodyKind::Change);
     if let Field::Given(headers) = body.headers {
-        check_credentials(&mut validator, url.as_deref(), headers.all().iter().flatten().map(|(name, _)| name));
+        check_credentials_conflict(
+            &mut validator,
+            url.as_deref(),
+            headers.all().iter().flatten().map(|(name, _)| name),
+        );
     }
     validator.finish(Some(EndpointPatch { url, ..patch }))
 }
 
-fn check_credentials<'n>(validator: &mut Validator, url: Option<&str>, headers: impl Iterator<Item = &'n String>) {
+fn check_credentials_conflict<'n>(
+    validator: &mut Validator,
+    url: Option<&str>,
+    headers: impl Iterator<Item = &'n String>,
+) {
     if url.is_some_and(has_credentials) && has_authorization(headers) {
         validator.reject("url", credentials::CONFLICT);
     }
@@ -318,12 +342,12 @@ pub(super) async fn check_url_allowed(
 ) -> Result<(), Problem> {
     let wait_max = deadline.saturating_duration_since(tokio::time::Instant::now()) / 4;
     let checked = timeout(wait_max, app.url_guard.check(url)).await;
-    checked.unwrap_or(Ok(())).map_err(|reason| unprocessable(RequestPart::Body, path, reason))
+    checked.unwrap_or(Ok(())).map_err(|reason| invalid_field_problem(RequestPart::Body, path, reason))
 }
 
 /// Rejects unknown event types if `webhooks.strict_event_types` is set, because a misspelled type would never match a
 /// message.
-async fn check_types(
+async fn check_event_types_exist(
     app: &App,
     owner: &ResourceOwner,
     types: Option<&BTreeSet<Name>>,
@@ -340,7 +364,7 @@ async fn check_types(
     }
     let unknown: Vec<&str> = unknown.iter().map(Name::as_str).collect();
     let message = format!("has event types that don't exist: {}", excerpt(&unknown.join(", ")));
-    Err(unprocessable(RequestPart::Body, "eventTypes", message))
+    Err(invalid_field_problem(RequestPart::Body, "eventTypes", message))
 }
 
 /// An endpoint, without its secret.
@@ -389,7 +413,7 @@ pub struct EndpointCommonOut {
     updated_at: Instant,
 }
 
-pub(super) fn common(endpoint: EndpointView) -> EndpointCommonOut {
+pub(super) fn to_common_out(endpoint: EndpointView) -> EndpointCommonOut {
     let types = |types: &BTreeSet<Name>| types.iter().map(|name| name.as_str().to_owned()).collect::<Vec<_>>();
     let event_types = endpoint.spec.event_types.as_ref().map(types);
     EndpointCommonOut {
@@ -422,20 +446,20 @@ fn check_permissions(caller: &Caller, body: &[u8]) -> Result<(), Problem> {
     Ok(())
 }
 
-fn out(caller: &Caller, mut endpoint: EndpointView) -> EndpointOut {
+fn to_endpoint_out(caller: &Caller, mut endpoint: EndpointView) -> EndpointOut {
     endpoint.spec.options.second_signature.take_if(|_| caller.portal_token().is_some());
     EndpointOut {
         id: endpoint.id.to_string(),
         metadata: std::mem::take(&mut endpoint.spec.metadata),
         options: std::mem::take(&mut endpoint.spec.options).into(),
-        common: common(endpoint),
+        common: to_common_out(endpoint),
         warnings: Vec::new(),
     }
 }
 
-fn stored_response(caller: &Caller, (endpoint, created): (EndpointView, bool), warnings: Vec<String>) -> Response {
+fn upsert_response(caller: &Caller, (endpoint, created): (EndpointView, bool), warnings: Vec<String>) -> Response {
     let status = if created { StatusCode::CREATED } else { StatusCode::OK };
-    (status, Json(EndpointOut { warnings, ..out(caller, endpoint) })).into_response()
+    (status, Json(EndpointOut { warnings, ..to_endpoint_out(caller, endpoint) })).into_response()
 }
 
 /// Lists endpoints, newest first.
@@ -449,8 +473,8 @@ fn stored_response(caller: &Caller, (endpoint, created): (EndpointView, bool), w
     ),
     responses(
         (status = 200, description = "a page of the list", body = ListBody<EndpointOut>),
-        NoApp,
-        Invalid,
+        AppNotFoundResponse,
+        InvalidRequestResponse,
         NoQuorum,
     )
 )]
@@ -461,12 +485,12 @@ pub async fn list_endpoints(
     Deadline(deadline): Deadline,
     mut parameters: QueryParameters,
 ) -> Result<Json<ListBody<EndpointOut>>, Problem> {
-    let descending = parameters.descending(true);
-    let page = parameters.page(descending, |text| EndpointId::parse(text).map(|id| id.0));
+    let descending = parameters.parse_is_descending(true);
+    let page = parameters.parse_page_request(descending, |text| EndpointId::parse(text).map(|id| id.0));
     let page = parameters.finish(page)?;
     let found: ListPage<EndpointView> = run_query(&app, WebhookQuery::Endpoints { app: owner, page }, deadline).await?;
     let text = |id| EndpointId(id).to_string();
-    Ok(Json(ListBody::new(found, page.backwards, text, |endpoint| endpoint.id.0, |it| out(&caller, it))))
+    Ok(Json(ListBody::new(found, page.backwards, text, |endpoint| endpoint.id.0, |it| to_endpoint_out(&caller, it))))
 }
 
 /// Creates an endpoint.
@@ -483,14 +507,14 @@ pub async fn list_endpoints(
     responses(
         (status = 201, description = "created", body = EndpointOut),
         (status = 400, description = "limit_reached: no more can be created"),
-        NoApp,
+        AppNotFoundResponse,
         (status = 409, description = "conflict: the uid is taken"),
         (
             status = 422,
             description = "invalid_request, also for a URL that webhooks may not reach; fingerprint_mismatch"
         ),
         NotApplied,
-        RepeatWithKey,
+        OutcomeUnknownResponse,
     )
 )]
 pub async fn create_endpoint(
@@ -502,11 +526,11 @@ pub async fn create_endpoint(
 ) -> Result<Response, Problem> {
     check_permissions(&caller, &call.body)?;
     let parsed = parse(&call.body)?;
-    let request = call.request(owner.scope());
+    let request = call.request_key(owner.idempotency_scope());
     let result = create(&app, ResourceOwner(owner.0.clone()), parsed, request, deadline).await?;
     let warnings =
-        warnings::write_warnings(&app, &owner.0, (WriteKind::Post, &call.body), &result.0.spec, deadline).await;
-    Ok(stored_response(&caller, result, warnings))
+        warnings::warnings_for_write(&app, &owner.0, (WriteKind::Post, &call.body), &result.0.spec, deadline).await;
+    Ok(upsert_response(&caller, result, warnings))
 }
 
 /// Validates and stores a new endpoint.
@@ -517,8 +541,9 @@ pub async fn create(
     request: Option<RequestKey>,
     deadline: tokio::time::Instant,
 ) -> Result<(EndpointView, bool), Problem> {
-    prepare(app, &owner, &mut spec, deadline).await?;
-    let (headers, secret) = (seal_headers(app, headers), seal_secret(app, &secret.unwrap_or_else(secret::generate)));
+    check_and_encrypt(app, &owner, &mut spec, deadline).await?;
+    let (headers, secret) =
+        (encrypt_headers(app, headers), encrypt_signing_key(app, &secret.unwrap_or_else(secret::generate)));
     let retention_us = app.webhooks.retention_us();
     let create = CreateEndpoint { app: owner.0, uid, spec, headers, secret, retention_us };
     let result: (EndpointView, bool) =
@@ -528,7 +553,7 @@ pub async fn create(
 }
 
 /// Prepares an endpoint for storing: runs the checks that need the network, and encrypts its password.
-pub async fn prepare(
+pub async fn check_and_encrypt(
     app: &App,
     owner: &ResourceOwner,
     spec: &mut EndpointSpec,
@@ -538,17 +563,21 @@ pub async fn prepare(
     // because each shard sends its own.
     if owner.0 == AppRef::Operational {
         if spec.polled {
-            return Err(unprocessable(RequestPart::Body, "polling", "is only for applications; give a url instead"));
+            return Err(invalid_field_problem(
+                RequestPart::Body,
+                "polling",
+                "is only for applications; give a url instead",
+            ));
         }
         (spec.channels, spec.ordering) = (None, DeliveryOrder::BestEffort);
     }
     if !spec.polled {
         check_url_allowed(app, &spec.url, "url", deadline).await?;
     }
-    check_types(app, owner, spec.event_types.as_ref(), deadline).await?;
-    spec.password = seal_password(app, &mut spec.url);
-    second_signature::prepare(app, &owner.0, spec.options.second_signature.as_deref_mut())?;
-    options::prepare(app, spec.options.oauth.as_deref_mut(), deadline).await
+    check_event_types_exist(app, owner, spec.event_types.as_ref(), deadline).await?;
+    spec.password = encrypt_url_password(app, &mut spec.url);
+    second_signature::check_and_encrypt_signature(app, &owner.0, spec.options.second_signature.as_deref_mut())?;
+    options::check_and_encrypt_oauth(app, spec.options.oauth.as_deref_mut(), deadline).await
 }
 
 /// Returns an endpoint.
@@ -557,7 +586,7 @@ pub async fn prepare(
     params(AppPath, EndpointPath),
     responses(
         (status = 200, description = "the endpoint", body = EndpointOut),
-        NoEndpoint,
+        EndpointNotFoundResponse,
         NoQuorum,
     )
 )]
@@ -568,7 +597,10 @@ pub async fn get_endpoint(
     PathParam(endpoint): PathParam<EndpointRef>,
     Deadline(deadline): Deadline,
 ) -> Result<Json<EndpointOut>, Problem> {
-    Ok(Json(out(&caller, run_query(&app, WebhookQuery::Endpoint { app: owner, endpoint }, deadline).await?)))
+    Ok(Json(to_endpoint_out(
+        &caller,
+        run_query(&app, WebhookQuery::Endpoint { app: owner, endpoint }, deadline).await?,
+    )))
 }
 
 /// Replaces an endpoint, or creates it if the path names a new uid.
@@ -601,16 +633,16 @@ pub async fn put_endpoint(
 ) -> Result<Response, Problem> {
     check_permissions(&caller, &call.body)?;
     let query = WebhookQuery::Endpoint { app: owner.0.clone(), endpoint: endpoint.clone() };
-    let existing: Option<EndpointView> = call.existing_for_svix_sdk(&app, query.clone(), deadline).await?;
+    let existing: Option<EndpointView> = call.fetch_existing_if_svix_sdk(&app, query.clone(), deadline).await?;
     let ParsedEndpoint { uid, mut spec, secret, .. } =
         parse_with_existing(&call.body, existing.as_ref().map(|existing| &existing.spec))?;
     if let EndpointRef::Uid(named) = &endpoint
         && let Err(error) = Name::parse_uid(named.as_str())
     {
-        return Err(unprocessable(RequestPart::Path, EndpointRef::NAME, error.to_string()));
+        return Err(invalid_field_problem(RequestPart::Path, EndpointRef::NAME, error.to_string()));
     }
-    prepare(&app, &owner, &mut spec, deadline).await?;
-    credentials::check_url(&app, (&owner.0, &endpoint), &spec.url, deadline).await?;
+    check_and_encrypt(&app, &owner, &mut spec, deadline).await?;
+    credentials::check_url_against_headers(&app, (&owner.0, &endpoint), &spec.url, deadline).await?;
     let keeps_signature = !has_second_signature_field(&call.body)?;
     if (spec.polled || keeps_signature)
         && let WebhookAnswer::Endpoint(before) = app.service.webhook_query(query, deadline).await?
@@ -625,12 +657,12 @@ pub async fn put_endpoint(
         }
     }
     let (secret, retention_us) =
-        (seal_secret(&app, &secret.unwrap_or_else(secret::generate)), app.webhooks.retention_us());
+        (encrypt_signing_key(&app, &secret.unwrap_or_else(secret::generate)), app.webhooks.retention_us());
     let put = PutEndpoint { app: owner.0.clone(), endpoint, uid, spec, secret, retention_us };
     let result: (EndpointView, bool) = submit_action(&app, WebhookAction::PutEndpoint(put), None, deadline).await?;
     let write = if result.1 { WriteKind::PutOfNew } else { WriteKind::Change };
-    let warnings = warnings::write_warnings(&app, &owner.0, (write, &call.body), &result.0.spec, deadline).await;
-    Ok(stored_response(&caller, result, warnings))
+    let warnings = warnings::warnings_for_write(&app, &owner.0, (write, &call.body), &result.0.spec, deadline).await;
+    Ok(upsert_response(&caller, result, warnings))
 }
 
 /// Changes the given fields of an endpoint.
@@ -640,7 +672,7 @@ pub async fn put_endpoint(
     params(AppPath, EndpointPath),
     responses(
         (status = 200, description = "changed", body = EndpointOut),
-        NoEndpoint,
+        EndpointNotFoundResponse,
         (status = 409, description = "conflict: the uid is taken"),
         (status = 422, description = "invalid_request, also for a URL that webhooks may not reach"),
         NotApplied,
@@ -658,8 +690,8 @@ pub async fn patch_endpoint(
     check_permissions(&caller, &call.body)?;
     let result = patch(&app, ResourceOwner(owner.0.clone()), endpoint, parse_patch(&call.body)?, deadline).await?;
     let warnings =
-        warnings::write_warnings(&app, &owner.0, (WriteKind::Change, &call.body), &result.0.spec, deadline).await;
-    Ok(stored_response(&caller, result, warnings))
+        warnings::warnings_for_write(&app, &owner.0, (WriteKind::Change, &call.body), &result.0.spec, deadline).await;
+    Ok(upsert_response(&caller, result, warnings))
 }
 
 /// Validates and stores changes to an endpoint.
@@ -672,12 +704,17 @@ pub async fn patch(
 ) -> Result<(EndpointView, bool), Problem> {
     if let Some(url) = &mut patch.url {
         check_url_allowed(app, url, "url", deadline).await?;
-        patch.password = seal_password(app, url);
-        credentials::check_url(app, (&owner.0, &endpoint), url, deadline).await?;
+        patch.password = encrypt_url_password(app, url);
+        credentials::check_url_against_headers(app, (&owner.0, &endpoint), url, deadline).await?;
     }
-    check_types(app, &owner, patch.event_types.iter().flatten().next(), deadline).await?;
-    second_signature::prepare(app, &owner.0, patch.options.second_signature.as_mut().and_then(Option::as_deref_mut))?;
-    options::prepare(app, patch.options.oauth.as_mut().and_then(Option::as_deref_mut), deadline).await?;
+    check_event_types_exist(app, &owner, patch.event_types.iter().flatten().next(), deadline).await?;
+    second_signature::check_and_encrypt_signature(
+        app,
+        &owner.0,
+        patch.options.second_signature.as_mut().and_then(Option::as_deref_mut),
+    )?;
+    options::check_and_encrypt_oauth(app, patch.options.oauth.as_mut().and_then(Option::as_deref_mut), deadline)
+        .await?;
     if owner.0 == AppRef::Operational {
         (patch.channels, patch.ordering) = (None, None);
     }
@@ -691,7 +728,7 @@ pub async fn patch(
     params(AppPath, EndpointPath),
     responses(
         (status = 204, description = "deleted"),
-        NoEndpoint,
+        EndpointNotFoundResponse,
         NotApplied,
         SafeToRepeat,
     )

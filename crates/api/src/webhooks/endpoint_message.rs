@@ -25,14 +25,15 @@ use super::{
     delivery::SvixStatus,
     fields,
     fields::BodyKind,
-    message,
+    invalid_field_problem, message,
     message::MessageOut,
     openapi_types::{
-        AppPath, EndpointPath, ExpandedStatusesQuery, Invalid, IteratorQuery, LimitQuery, NoEndpoint, RepeatWithKey,
+        AppPath, EndpointNotFoundResponse, EndpointPath, ExpandedStatusesQuery, InvalidRequestResponse, IteratorQuery,
+        LimitQuery, OutcomeUnknownResponse,
     },
-    page::{ListBody, QueryParameters, days_ago_ms, number},
+    page::{ListBody, QueryParameters, days_ago_ms, parse_digits},
     request::{PathParam, ResourceOwner, WriteRequest, query_page, run_query, submit_action},
-    token_renewal, unprocessable,
+    token_renewal,
 };
 use crate::{App, instant::Instant, webhooks::schemas};
 
@@ -57,10 +58,10 @@ pub struct EndpointMessageOut {
     blocking: bool,
 }
 
-fn out(found: EndpointMessageView, with_content: bool) -> EndpointMessageOut {
+fn to_endpoint_message_out(found: EndpointMessageView, with_content: bool) -> EndpointMessageOut {
     let status = SvixStatus::from_delivery(found.status, found.next_attempt_wall_ms);
     EndpointMessageOut {
-        message: message::out(found.message, with_content),
+        message: message::to_message_out(found.message, with_content),
         status: status.number,
         status_text: status.text,
         next_attempt: found.next_attempt_wall_ms.map(Instant::from_wall_ms),
@@ -88,8 +89,8 @@ fn out(found: EndpointMessageView, with_content: bool) -> EndpointMessageOut {
     ),
     responses(
         (status = 200, description = "a page of the list", body = ListBody<EndpointMessageOut>),
-        NoEndpoint,
-        Invalid,
+        EndpointNotFoundResponse,
+        InvalidRequestResponse,
         NoQuorum,
     )
 )]
@@ -100,11 +101,12 @@ pub async fn list_endpoint_messages(
     Deadline(deadline): Deadline,
     mut parameters: QueryParameters,
 ) -> Result<Json<ListBody<EndpointMessageOut>>, Problem> {
-    let page = parameters.page(true, |text| MessageId::parse(text).map(|id| id.0));
-    let requested = parameters.parsed("status", "0, 1, 2 or 3", |value| number(value).filter(|status| *status <= 3));
-    let filter = parameters.message_filter();
-    let with_payload = parameters.flag("with_content", true);
-    parameters.expanded_statuses();
+    let page = parameters.parse_page_request(true, |text| MessageId::parse(text).map(|id| id.0));
+    let requested =
+        parameters.parse_with("status", "0, 1, 2 or 3", |value| parse_digits(value).filter(|status| *status <= 3));
+    let filter = parameters.parse_message_filter();
+    let with_payload = parameters.parse_bool("with_content", true);
+    parameters.validate_expanded_statuses();
     let (filter, with_payload) = parameters.finish((filter, with_payload))?;
     let status = requested.map(|status| match status {
         0 => DeliveryStatus::Succeeded,
@@ -124,7 +126,7 @@ pub async fn list_endpoint_messages(
         })
     });
     let text = |id| MessageId(id).to_string();
-    let out = |message| out(message, with_payload);
+    let out = |message| to_endpoint_message_out(message, with_payload);
     Ok(Json(ListBody::new(found, page.backwards, text, |found| found.message.id.0, out)))
 }
 
@@ -157,8 +159,8 @@ pub struct StatsOut {
     responses(
         (status = 200, description = "the numbers", body = StatsOut),
         (status = 400, description = "invalid_request: `since` is too long ago"),
-        NoEndpoint,
-        Invalid,
+        EndpointNotFoundResponse,
+        InvalidRequestResponse,
         (status = 503, description = "unavailable: no quorum to read from, or too many messages to count in time"),
     )
 )]
@@ -169,7 +171,7 @@ pub async fn get_stats(
     Deadline(deadline): Deadline,
     mut parameters: QueryParameters,
 ) -> Result<Json<StatsOut>, Problem> {
-    let times = (parameters.instant("since"), parameters.instant("until"));
+    let times = (parameters.parse_timestamp("since"), parameters.parse_timestamp("until"));
     let (since, until) = parameters.finish(times)?;
     if since.is_some_and(|since| since < days_ago_ms(STATS_DAYS_MAX)) {
         return Err(Problem::invalid("since must be at most 28 days ago"));
@@ -231,7 +233,7 @@ object!(ExampleBody { event_type: "eventType", example_index: "exampleIndex", pa
         (status = 404, description = "not_found: no such application, endpoint or event type"),
         (status = 422, description = "invalid_request, also if the event type has no example; fingerprint_mismatch"),
         NotApplied,
-        RepeatWithKey,
+        OutcomeUnknownResponse,
     )
 )]
 pub async fn send_example(
@@ -244,22 +246,26 @@ pub async fn send_example(
 ) -> Result<Json<MessageOut>, Problem> {
     let mut validator = Validator::default();
     let body: ExampleBody = read_tolerantly(&call.body, &mut validator)?;
-    let event_type = fields::name(&mut validator, body.event_type, "eventType");
+    let event_type = fields::parse_name(&mut validator, body.event_type, "eventType");
     let index = validator.optional(body.example_index, || "exampleIndex".to_owned(), "a whole number");
-    let payload = BodyKind::Whole.optional(body.payload, |field| message::payload(&mut validator, field, "payload"));
+    let payload =
+        BodyKind::Whole.parse_optional(body.payload, |field| message::parse_payload(&mut validator, field, "payload"));
     let event_type = validator.finish(event_type)?;
     let message = match payload {
         Some(payload) => {
             caller.check_permission(Permission::Publish)?;
             let message = new_message(event_type, payload);
             let checked = app.schemas.check(app.service.as_ref(), &message);
-            checked.map_err(|why| unprocessable(RequestPart::Body, "payload", why))?;
+            checked.map_err(|why| invalid_field_problem(RequestPart::Body, "payload", why))?;
             message
         }
         None => example_message(&app, event_type, index.unwrap_or(0), deadline).await?,
     };
-    let request = call.request(owner.scope());
-    Ok(Json(message::out(publish_to(&app, owner.0, endpoint, message, request, deadline).await?, true)))
+    let request = call.request_key(owner.idempotency_scope());
+    Ok(Json(message::to_message_out(
+        publish_to_endpoint(&app, owner.0, endpoint, message, request, deadline).await?,
+        true,
+    )))
 }
 
 /// Publishes the example of an event type to one endpoint.
@@ -272,18 +278,21 @@ pub async fn publish_example(
     deadline: Until,
 ) -> Result<MessageView, Problem> {
     let message = example_message(app, event_type, 0, deadline).await?;
-    publish_to(app, owner, endpoint, message, request, deadline).await
+    publish_to_endpoint(app, owner, endpoint, message, request, deadline).await
 }
 
 async fn example_message(app: &App, event_type: Name, index: u64, deadline: Until) -> Result<NewMessage, Problem> {
     let payload = match event_type.as_str() {
         PING => Bytes::from_static(br#"{"success":true}"#),
-        _ => example_at(run_query(app, WebhookQuery::EventType { name: event_type.clone() }, deadline).await?, index)?,
+        _ => example_payload_at(
+            run_query(app, WebhookQuery::EventType { name: event_type.clone() }, deadline).await?,
+            index,
+        )?,
     };
     Ok(new_message(event_type, payload))
 }
 
-async fn publish_to(
+async fn publish_to_endpoint(
     app: &App,
     owner: AppRef,
     endpoint: EndpointRef,
@@ -314,22 +323,22 @@ fn new_message(event_type: Name, payload: Bytes) -> NewMessage {
 }
 
 /// Returns the first example in the newest version of an event type's schema.
-pub fn example(event_type: EventTypeView) -> Result<Bytes, Problem> {
-    example_at(event_type, 0)
+pub fn first_example_payload(event_type: EventTypeView) -> Result<Bytes, Problem> {
+    example_payload_at(event_type, 0)
 }
 
-fn members(object: &str) -> BTreeMap<String, &RawValue> {
+fn parse_object_members(object: &str) -> BTreeMap<String, &RawValue> {
     serde_json::from_str(object).unwrap_or_default()
 }
 
 /// Returns the example at `index` in the schema's `examples`. As in Svix, `index` is ignored if the schema has a single
 /// `example`.
-fn example_at(event_type: EventTypeView, index: u64) -> Result<Bytes, Problem> {
+fn example_payload_at(event_type: EventTypeView, index: u64) -> Result<Bytes, Problem> {
     let schemas = event_type.spec.schemas.as_deref().unwrap_or_default();
     // Keep the example as text, because parsing would change its numbers and the order of its members.
-    let texts = members(schemas);
-    let found = schemas::versions(schemas).into_iter().find_map(|(version, _)| {
-        let schema = members(texts.get(&version)?.get());
+    let texts = parse_object_members(schemas);
+    let found = schemas::parse_schema_versions(schemas).into_iter().find_map(|(version, _)| {
+        let schema = parse_object_members(texts.get(&version)?.get());
         let listed = schema.get("examples").and_then(|list| serde_json::from_str::<Vec<&RawValue>>(list.get()).ok());
         let listed = listed.filter(|examples| !examples.is_empty());
         let first = listed.as_ref().map(|examples| examples[0]).or_else(|| schema.get("example").copied());
@@ -339,16 +348,16 @@ fn example_at(event_type: EventTypeView, index: u64) -> Result<Bytes, Problem> {
         Some((_, Some(listed))) => {
             usize::try_from(index).ok().and_then(|index| listed.get(index).copied()).ok_or_else(|| {
                 let message = format!("must be less than {}, the number of examples, not {index}", listed.len());
-                unprocessable(RequestPart::Body, "exampleIndex", message)
+                invalid_field_problem(RequestPart::Body, "exampleIndex", message)
             })?
         }
         Some((single, None)) => single,
         None => {
             let message = "has no example: add an object as the first of `examples` to its newest schema";
-            return Err(unprocessable(RequestPart::Body, "eventType", message));
+            return Err(invalid_field_problem(RequestPart::Body, "eventType", message));
         }
     };
     message::check_payload(example.get().as_bytes()).map_err(|error| {
-        unprocessable(RequestPart::Body, "eventType", format!("has an example that can't be sent: {error}"))
+        invalid_field_problem(RequestPart::Body, "eventType", format!("has an example that can't be sent: {error}"))
     })
 }

@@ -27,9 +27,11 @@ use utoipa::ToSchema;
 
 use super::{
     fields,
-    fields::{BodyKind, Removable, SetIn, removable},
-    missing,
-    openapi_types::{Invalid, InvalidOrMismatch, IteratorQuery, LimitQuery, RepeatWithKey},
+    fields::{BodyKind, RemovableFieldPatch, SetIn, parse_removable},
+    not_found_problem,
+    openapi_types::{
+        InvalidOrKeyMismatchResponse, InvalidRequestResponse, IteratorQuery, LimitQuery, OutcomeUnknownResponse,
+    },
     page::{ListBody, QueryParameters},
     refusal_problem,
     request::{EVENT_TYPE_SCOPE, PathParam, WriteRequest, run_query, submit_action},
@@ -76,24 +78,28 @@ object!(EventTypeBody {
 });
 
 /// Parses the fields of an event type, except its name.
-fn read(validator: &mut Validator, body: EventTypeBody, body_kind: BodyKind) -> EventTypePatch {
+fn parse_event_type_fields(validator: &mut Validator, body: EventTypeBody, body_kind: BodyKind) -> EventTypePatch {
     let flag =
         |validator: &mut Validator, field, path: &str| validator.required(field, || path.to_owned(), "true or false");
     EventTypePatch {
-        description: body_kind.required(body.description, |field| {
-            fields::text(validator, field, "description", 0..=DESCRIPTION_BYTES_MAX)
+        description: body_kind.parse_required(body.description, |field| {
+            fields::parse_text(validator, field, "description", 0..=DESCRIPTION_BYTES_MAX)
         }),
-        archived: body_kind.optional(body.archived, |field| flag(validator, field, "archived")),
-        deprecated: body_kind.optional(body.deprecated, |field| flag(validator, field, "deprecated")),
-        feature_flag: feature_flag(validator, body.feature_flag, body.feature_flags),
-        group_name: removable(body.group_name, |field| fields::name(validator, field, "groupName")),
-        schemas: removable(body.schemas, |field| read_schemas(validator, field)),
-        validates: body_kind.optional(body.validate_payloads, |field| flag(validator, field, "validatePayloads")),
+        archived: body_kind.parse_optional(body.archived, |field| flag(validator, field, "archived")),
+        deprecated: body_kind.parse_optional(body.deprecated, |field| flag(validator, field, "deprecated")),
+        feature_flag: parse_feature_flag(validator, body.feature_flag, body.feature_flags),
+        group_name: parse_removable(body.group_name, |field| fields::parse_name(validator, field, "groupName")),
+        schemas: parse_removable(body.schemas, |field| parse_schemas(validator, field)),
+        validates: body_kind.parse_optional(body.validate_payloads, |field| flag(validator, field, "validatePayloads")),
     }
 }
 
 /// Parses `featureFlags`, or its older form `featureFlag`. If both name a flag, `featureFlags` wins.
-fn feature_flag(validator: &mut Validator, one: Field<String>, list: Field<SetIn<1>>) -> Removable<Name> {
+fn parse_feature_flag(
+    validator: &mut Validator,
+    one: Field<String>,
+    list: Field<SetIn<1>>,
+) -> RemovableFieldPatch<Name> {
     match (list, one) {
         (Field::Given(list), _) if list.count > 1 => {
             validator.reject("featureFlags", format!("must be a list of at most one flag, not of {}", list.count));
@@ -105,12 +111,16 @@ fn feature_flag(validator: &mut Validator, one: Field<String>, list: Field<SetIn
         }
         (Field::Given(list), _) if list.count == 0 => Some(None),
         (Field::Null, Field::Absent) => Some(None),
-        (Field::Absent | Field::Null, one) => removable(one, |field| fields::name(validator, field, "featureFlag")),
-        (list, _) => removable(list, |field| fields::names(validator, field, "featureFlags")?.pop_first()),
+        (Field::Absent | Field::Null, one) => {
+            parse_removable(one, |field| fields::parse_name(validator, field, "featureFlag"))
+        }
+        (list, _) => {
+            parse_removable(list, |field| fields::parse_name_set(validator, field, "featureFlags")?.pop_first())
+        }
     }
 }
 
-fn read_schemas(validator: &mut Validator, field: Field<RawObject>) -> Option<String> {
+fn parse_schemas(validator: &mut Validator, field: Field<RawObject>) -> Option<String> {
     const _: () = assert!(SCHEMAS_BYTES_MAX == 65_536 && PAYLOAD_DEPTH_MAX == 128);
     let given = validator.required(field, || "schemas".to_owned(), "a JSON object, or null")?;
     let bytes = given.text().len();
@@ -128,14 +138,14 @@ fn read_schemas(validator: &mut Validator, field: Field<RawObject>) -> Option<St
 pub fn check_schemas(app: &App, schemas: Option<&str>, validates: bool) -> Result<(), Problem> {
     let mut validator = Validator::default();
     let checked = schemas.filter(|_| validates || app.webhooks.strict_event_types);
-    for (version, error) in checked.map(schemas::errors).unwrap_or_default() {
+    for (version, error) in checked.map(schemas::compile_errors).unwrap_or_default() {
         validator.reject(format!("schemas[{:?}]", excerpt(&version)), format!("is not a JSON schema: {error}"));
     }
     validator.finish(Some(()))
 }
 
-fn read_complete(validator: &mut Validator, body: EventTypeBody, validates: bool) -> Option<EventTypeSpec> {
-    let read = read(validator, body, BodyKind::Whole);
+fn parse_complete_event_type(validator: &mut Validator, body: EventTypeBody, validates: bool) -> Option<EventTypeSpec> {
+    let read = parse_event_type_fields(validator, body, BodyKind::Whole);
     Some(EventTypeSpec {
         description: read.description?,
         archived: read.archived.unwrap_or_default(),
@@ -151,8 +161,8 @@ fn read_complete(validator: &mut Validator, body: EventTypeBody, validates: bool
 pub fn parse(body: &[u8]) -> Result<(Name, EventTypeSpec), Problem> {
     let mut validator = Validator::default();
     let mut body: EventTypeBody = read_tolerantly(body, &mut validator)?;
-    let name = fields::name(&mut validator, std::mem::take(&mut body.name), "name");
-    let spec = read_complete(&mut validator, body, false);
+    let name = fields::parse_name(&mut validator, std::mem::take(&mut body.name), "name");
+    let spec = parse_complete_event_type(&mut validator, body, false);
     validator.finish(name.zip(spec))
 }
 
@@ -165,7 +175,7 @@ pub fn parse_put(body: &[u8]) -> Result<EventTypeSpec, Problem> {
 fn parse_with_default(body: &[u8], validates: bool) -> Result<EventTypeSpec, Problem> {
     let mut validator = Validator::default();
     let body: EventTypeBody = read_tolerantly(body, &mut validator)?;
-    let spec = read_complete(&mut validator, body, validates);
+    let spec = parse_complete_event_type(&mut validator, body, validates);
     validator.finish(spec)
 }
 
@@ -173,7 +183,7 @@ fn parse_with_default(body: &[u8], validates: bool) -> Result<EventTypeSpec, Pro
 pub fn parse_patch(body: &[u8]) -> Result<EventTypePatch, Problem> {
     let mut validator = Validator::default();
     let body: EventTypeBody = read_tolerantly(body, &mut validator)?;
-    let patch = read(&mut validator, body, BodyKind::Change);
+    let patch = parse_event_type_fields(&mut validator, body, BodyKind::Change);
     validator.finish(Some(patch))
 }
 
@@ -198,7 +208,7 @@ pub struct EventTypeOut {
     updated_at: Instant,
 }
 
-fn out(found: EventTypeView, with_content: bool) -> EventTypeOut {
+fn to_event_type_out(found: EventTypeView, with_content: bool) -> EventTypeOut {
     let EventTypeView { name, spec, created_wall_ms, updated_wall_ms } = found;
     let text = |name: Name| name.as_str().to_owned();
     let feature_flag = spec.feature_flag.map(text);
@@ -218,9 +228,9 @@ fn out(found: EventTypeView, with_content: bool) -> EventTypeOut {
     }
 }
 
-fn stored_response((event_type, created): (EventTypeView, bool)) -> Response {
+fn upsert_response((event_type, created): (EventTypeView, bool)) -> Response {
     let status = if created { StatusCode::CREATED } else { StatusCode::OK };
-    (status, Json(out(event_type, true))).into_response()
+    (status, Json(to_event_type_out(event_type, true))).into_response()
 }
 
 /// Lists event types by name.
@@ -235,7 +245,7 @@ fn stored_response((event_type, created): (EventTypeView, bool)) -> Response {
     ),
     responses(
         (status = 200, description = "a page of the list", body = ListBody<EventTypeOut>),
-        Invalid,
+        InvalidRequestResponse,
         NoQuorum,
     )
 )]
@@ -246,21 +256,21 @@ pub async fn list_event_types(
     mut parameters: QueryParameters,
 ) -> Result<Json<ListBody<EventTypeOut>>, Problem> {
     let (cursor, backwards) =
-        parameters.iterator(|text| Name::parse(text.strip_prefix(CURSOR_ESCAPE).unwrap_or(text)).ok());
-    let descending = parameters.descending(false);
-    let include_archived = parameters.flag("include_archived", false);
-    let with_content = parameters.flag("with_content", false);
-    let limit = parameters.limit();
+        parameters.parse_cursor(|text| Name::parse(text.strip_prefix(CURSOR_ESCAPE).unwrap_or(text)).ok());
+    let descending = parameters.parse_is_descending(false);
+    let include_archived = parameters.parse_bool("include_archived", false);
+    let with_content = parameters.parse_bool("with_content", false);
+    let limit = parameters.parse_limit();
     let query = WebhookQuery::EventTypes { cursor, backwards, descending, include_archived, limit };
     let mut found: ListPage<EventTypeView, Name> = run_query(&app, parameters.finish(query)?, deadline).await?;
     found.items.retain(|event_type| caller.may_see(&event_type.spec));
     let text = |name: Name| escape_cursor(name.as_str());
-    let out = |found| out(found, with_content);
+    let out = |found| to_event_type_out(found, with_content);
     Ok(Json(ListBody::new(found, backwards, text, |found| found.name.clone(), out)))
 }
 
 /// Applies the filter-map function `take` to every event type that isn't archived, in name order.
-pub async fn all<T>(
+pub async fn collect_unarchived<T>(
     app: &App,
     take: impl FnMut(EventTypeView) -> Option<T>,
     deadline: Until,
@@ -311,9 +321,9 @@ fn escape_cursor(name: &str) -> String {
         (status = 400, description = "limit_reached: no more can be created"),
         (status = 409, description = "event_type_exists"),
         (status = 413, description = "too_large: the schemas or the body"),
-        InvalidOrMismatch,
+        InvalidOrKeyMismatchResponse,
         NotApplied,
-        RepeatWithKey,
+        OutcomeUnknownResponse,
     )
 )]
 pub async fn create_event_type(
@@ -324,7 +334,7 @@ pub async fn create_event_type(
     let (name, spec) = parse(&call.body)?;
     audit::detail("name", name.as_str());
     check_schemas(&app, spec.schemas.as_deref(), spec.validates)?;
-    let request = call.request(EVENT_TYPE_SCOPE);
+    let request = call.request_key(EVENT_TYPE_SCOPE);
     let action = WebhookAction::EventType(EventTypeChange::Create { name, spec });
     match app.service.webhook(WebhookWrite { action, request }, deadline).await? {
         WebhookReply::Refused(WebhookRefusal::Taken) => {
@@ -333,7 +343,7 @@ pub async fn create_event_type(
         WebhookReply::Refused(refusal) => Err(refusal_problem(refusal)),
         reply => {
             let (event_type, _) = reply.try_into()?;
-            Ok((StatusCode::CREATED, Json(out(event_type, true))).into_response())
+            Ok((StatusCode::CREATED, Json(to_event_type_out(event_type, true))).into_response())
         }
     }
 }
@@ -356,8 +366,8 @@ pub async fn get_event_type(
 ) -> Result<Json<EventTypeOut>, Problem> {
     let found: EventTypeView = run_query(&app, WebhookQuery::EventType { name }, deadline).await?;
     match caller.may_see(&found.spec) {
-        true => Ok(Json(out(found, true))),
-        false => Err(missing(MissingObject::EventType)),
+        true => Ok(Json(to_event_type_out(found, true))),
+        false => Err(not_found_problem(MissingObject::EventType)),
     }
 }
 
@@ -372,7 +382,7 @@ pub async fn get_event_type(
         (status = 201, description = "created", body = EventTypeOut),
         (status = 400, description = "limit_reached: no more can be created"),
         (status = 413, description = "too_large: the schemas or the body"),
-        Invalid,
+        InvalidRequestResponse,
         NotApplied,
         SafeToRepeat,
     )
@@ -384,10 +394,10 @@ pub async fn put_event_type(
     call: WriteRequest,
 ) -> Result<Response, Problem> {
     let existing: Option<EventTypeView> =
-        call.existing_for_svix_sdk(&app, WebhookQuery::EventType { name: name.clone() }, deadline).await?;
+        call.fetch_existing_if_svix_sdk(&app, WebhookQuery::EventType { name: name.clone() }, deadline).await?;
     let spec = parse_with_default(&call.body, existing.is_some_and(|existing| existing.spec.validates))?;
     check_schemas(&app, spec.schemas.as_deref(), spec.validates)?;
-    Ok(stored_response(
+    Ok(upsert_response(
         submit_action(&app, WebhookAction::EventType(EventTypeChange::Put { name, spec }), None, deadline).await?,
     ))
 }
@@ -400,7 +410,7 @@ pub async fn put_event_type(
         (status = 200, description = "changed", body = EventTypeOut),
         (status = 404, description = "not_found: no such event type"),
         (status = 413, description = "too_large: the schemas or the body"),
-        Invalid,
+        InvalidRequestResponse,
         NotApplied,
         SafeToRepeat,
     )
@@ -422,7 +432,7 @@ pub async fn patch_event_type(
         }
         _ => {}
     }
-    Ok(stored_response(
+    Ok(upsert_response(
         submit_action(&app, WebhookAction::EventType(EventTypeChange::Patch { name, patch }), None, deadline).await?,
     ))
 }
@@ -437,7 +447,7 @@ pub async fn patch_event_type(
     responses(
         (status = 204, description = "archived or removed"),
         (status = 404, description = "not_found: no such event type"),
-        Invalid,
+        InvalidRequestResponse,
         NotApplied,
         SafeToRepeat,
     )
@@ -448,7 +458,7 @@ pub async fn delete_event_type(
     Deadline(deadline): Deadline,
     mut parameters: QueryParameters,
 ) -> Result<StatusCode, Problem> {
-    let expunge = parameters.flag("expunge", false);
+    let expunge = parameters.parse_bool("expunge", false);
     let expunge = parameters.finish(expunge)?;
     submit_action::<()>(&app, WebhookAction::EventType(EventTypeChange::Delete { name, expunge }), None, deadline)
         .await?;

@@ -33,13 +33,12 @@ use serde_json::value::RawValue;
 use tokio::{sync::Mutex, task::spawn_blocking, time::Instant};
 use utoipa::ToSchema;
 
-use self::{content::content, document::LazyDocument, webhook::DocumentError};
+use self::{content::take_schemas_and_examples, document::LazyDocument, webhook::DocumentError};
 use super::{
-    event_type,
-    openapi_types::InvalidOrMismatch,
+    event_type, invalid_field_problem,
+    openapi_types::InvalidOrKeyMismatchResponse,
     refusal_problem,
     request::{EVENT_TYPE_SCOPE, WriteRequest},
-    unprocessable,
 };
 use crate::App;
 
@@ -152,14 +151,14 @@ struct EventTypeWrite {
         (status = 200, description = "the event types that were written, or would be", body = ImportOut),
         (status = 400, description = "limit_reached: no more can be created"),
         (status = 413, description = "too_large: the body"),
-        InvalidOrMismatch,
+        InvalidOrKeyMismatchResponse,
         (status = 503, description = "unavailable: at least one event type was not written"),
         (status = 504, description = "outcome_unknown: some may have been written; retrying is safe"),
     )
 )]
 pub async fn import_openapi(
     State(app): State<App>,
-    StepTimeout(timeout): StepTimeout,
+    PerOperationTimeout(timeout): PerOperationTimeout,
     call: WriteRequest,
 ) -> Result<Json<ImportOut>, Problem> {
     let deadline = || Instant::now() + timeout;
@@ -168,17 +167,17 @@ pub async fn import_openapi(
     let body: ImportBody = read_tolerantly(&call.body, &mut validator)?;
     let mut flag = |field, name: &str| validator.optional(field, || name.to_owned(), "true or false") == Some(true);
     let (dry_run, replace_all) = (flag(body.dry_run, "dryRun"), flag(body.replace_all, "replaceAll"));
-    let source = source(&mut validator, body.spec, body.spec_raw);
+    let source = parse_raw_document(&mut validator, body.spec, body.spec_raw);
     let source = validator.finish(source)?;
 
     let by_name = |found: EventTypeView| Some((found.name, found.spec));
     let stored = BTreeMap::from_iter(event_type::collect_event_types(&app, true, by_name, deadline).await?);
     let (count, is_strict) = (stored.len(), app.webhooks.strict_event_types);
     // Move the lock into the blocking task, which keeps running even if the caller disconnects.
-    let planning = spawn_blocking(move || (source.plan(stored, is_strict, dry_run), importing));
+    let planning = spawn_blocking(move || (source.into_import_plan(stored, is_strict, dry_run), importing));
     let (plan, _importing) = planning.await.map_err(|_| Problem::unavailable("not applied: the import was stopped"))?;
     let ImportPlan { writes, others, warnings } =
-        plan.map_err(|(at, error)| unprocessable(RequestPart::Body, &at, error))?;
+        plan.map_err(|(at, error)| invalid_field_problem(RequestPart::Body, &at, error))?;
     if count + writes.iter().filter(|write| write.before.is_none()).count() > EVENT_TYPES_MAX as usize {
         return Err(refusal_problem(WebhookRefusal::TooMany { max: EVENT_TYPES_MAX }));
     }
@@ -191,7 +190,7 @@ pub async fn import_openapi(
 
     let modified = writes.iter().map(|write| write.name.as_str().to_owned()).collect();
     let send = |(at, write): (usize, EventTypeWrite)| {
-        write.send(&app, call.request(format!("{EVENT_TYPE_SCOPE}/{at}")), deadline)
+        write.create_or_patch(&app, call.request_key(format!("{EVENT_TYPE_SCOPE}/{at}")), deadline)
     };
     let mut writes = writes.into_iter().enumerate();
     // Send the first write alone, to find out whether the idempotency key was used for another document.
@@ -206,18 +205,22 @@ pub async fn import_openapi(
 
 /// An extractor for the request's timeout. Importing a large document takes longer, so the timeout applies to each read
 /// and each write separately.
-pub struct StepTimeout(pub Duration);
+pub struct PerOperationTimeout(pub Duration);
 
-impl FromRequestParts<App> for StepTimeout {
+impl FromRequestParts<App> for PerOperationTimeout {
     type Rejection = Problem;
 
-    async fn from_request_parts(parts: &mut Parts, app: &App) -> Result<StepTimeout, Problem> {
+    async fn from_request_parts(parts: &mut Parts, app: &App) -> Result<PerOperationTimeout, Problem> {
         let Deadline(deadline) = Deadline::from_request_parts(parts, app).await?;
-        Ok(StepTimeout(deadline.saturating_duration_since(Instant::now())))
+        Ok(PerOperationTimeout(deadline.saturating_duration_since(Instant::now())))
     }
 }
 
-fn source(validator: &mut Validator, spec: Field<RawObject>, spec_raw: Field<String>) -> Option<RawDocument> {
+fn parse_raw_document(
+    validator: &mut Validator,
+    spec: Field<RawObject>,
+    spec_raw: Field<String>,
+) -> Option<RawDocument> {
     match (spec, spec_raw) {
         (spec @ (Field::Given(_) | Field::Wrong(_)), Field::Absent | Field::Null) => {
             validator.required(spec, || "spec".to_owned(), "an OpenAPI document").map(RawDocument::Object)
@@ -233,7 +236,7 @@ fn source(validator: &mut Validator, spec: Field<RawObject>, spec_raw: Field<Str
 }
 
 impl RawDocument {
-    fn plan(
+    fn into_import_plan(
         self,
         stored: BTreeMap<Name, EventTypeSpec>,
         is_strict: bool,
@@ -256,7 +259,7 @@ impl RawDocument {
         };
         let document = LazyDocument::new(root);
         let plan = ImportPlan::new(&document, stored, is_strict, dry_run);
-        document.failure().map_or(plan, |why| Err(unreadable(why)))
+        document.parse_error().map_or(plan, |why| Err(unreadable(why)))
     }
 }
 
@@ -268,13 +271,14 @@ impl ImportPlan {
         dry_run: bool,
     ) -> Result<ImportPlan, DocumentError> {
         let (mut writes, mut warnings, mut bytes) = (Vec::new(), Vec::new(), 0);
-        for (name, item) in webhook::items(document)? {
+        for (name, item) in webhook::find_webhooks(document)? {
             let wrong = |error| (item.at.clone(), error);
-            let mut webhook = item.read(document).map_err(wrong)?;
+            let mut webhook = item.parse(document).map_err(wrong)?;
             let mut before = stored.remove(&name);
             let schemas_before = before.as_mut().and_then(|before| before.schemas.take());
             let must_compile = is_strict || before.as_ref().is_some_and(|before| before.validates);
-            let content = content(&mut webhook, schemas_before.as_deref(), must_compile).map_err(wrong)?;
+            let content =
+                take_schemas_and_examples(&mut webhook, schemas_before.as_deref(), must_compile).map_err(wrong)?;
             let (schema, schemas) = content.map(|content| (content.schema, content.schemas)).unzip();
             bytes += schemas.as_ref().map_or(0, String::len);
             if bytes > IMPORTED_BYTES_MAX {
@@ -304,7 +308,7 @@ impl ImportPlan {
 
 impl EventTypeWrite {
     /// Returns the event type as it will be after this write.
-    fn after(&self) -> EventTypeSpec {
+    fn resulting_spec(&self) -> EventTypeSpec {
         let (patch, before) = (self.patch.clone(), self.before.as_ref());
         EventTypeSpec {
             description: patch.description.or(before.map(|before| before.description.clone())).unwrap_or_default(),
@@ -318,7 +322,7 @@ impl EventTypeWrite {
     }
 
     fn preview(self) -> ImportedOut {
-        let EventTypeSpec { description, deprecated, feature_flag, group_name, .. } = self.after();
+        let EventTypeSpec { description, deprecated, feature_flag, group_name, .. } = self.resulting_spec();
         let text = |name: Name| name.as_str().to_owned();
         let feature_flag = feature_flag.map(text);
         ImportedOut {
@@ -334,13 +338,18 @@ impl EventTypeWrite {
 
     /// Creates or patches the event type. If another call has just created or expunged it, retries with the other
     /// operation.
-    async fn send(self, app: &App, request: Option<RequestKey>, deadline: impl Fn() -> Instant) -> Result<(), Problem> {
+    async fn create_or_patch(
+        self,
+        app: &App,
+        request: Option<RequestKey>,
+        deadline: impl Fn() -> Instant,
+    ) -> Result<(), Problem> {
         let mut exists = self.before.is_some();
         for _ in 0..2 {
             let name = self.name.clone();
             let change = match exists {
                 true => EventTypeChange::Patch { name, patch: self.patch.clone() },
-                false => EventTypeChange::Create { name, spec: self.after() },
+                false => EventTypeChange::Create { name, spec: self.resulting_spec() },
             };
             let call = WebhookWrite { action: WebhookAction::EventType(change), request: request.clone() };
             match app.service.webhook(call, deadline()).await? {

@@ -35,7 +35,7 @@ pub enum BodyKind {
 impl BodyKind {
     /// Reads a field that is required in a complete resource, and optional in a patch. `read` reports the error if it
     /// is missing.
-    pub fn required<T, U>(self, field: Field<T>, read: impl FnOnce(Field<T>) -> Option<U>) -> Option<U> {
+    pub fn parse_required<T, U>(self, field: Field<T>, read: impl FnOnce(Field<T>) -> Option<U>) -> Option<U> {
         match field {
             Field::Absent if self == BodyKind::Change => None,
             given => read(given),
@@ -44,7 +44,7 @@ impl BodyKind {
 
     /// Reads an optional field that has a default and cannot be removed. In a complete resource, `null` means the
     /// default.
-    pub fn optional<T, U>(self, field: Field<T>, read: impl FnOnce(Field<T>) -> Option<U>) -> Option<U> {
+    pub fn parse_optional<T, U>(self, field: Field<T>, read: impl FnOnce(Field<T>) -> Option<U>) -> Option<U> {
         match field {
             Field::Absent => None,
             Field::Null if self == BodyKind::Whole => None,
@@ -54,9 +54,9 @@ impl BodyKind {
 }
 
 /// A patch to a removable field: `None` if it is absent, and `Some(None)` if it is `null`.
-pub type Removable<T> = Option<Option<T>>;
+pub type RemovableFieldPatch<T> = Option<Option<T>>;
 
-pub fn removable<T, U>(field: Field<T>, read: impl FnOnce(Field<T>) -> Option<U>) -> Removable<U> {
+pub fn parse_removable<T, U>(field: Field<T>, read: impl FnOnce(Field<T>) -> Option<U>) -> RemovableFieldPatch<U> {
     match field {
         Field::Absent => None,
         Field::Null => Some(None),
@@ -66,7 +66,7 @@ pub fn removable<T, U>(field: Field<T>, read: impl FnOnce(Field<T>) -> Option<U>
 
 /// Validates a string whose length is in the range `bytes`. It may contain line breaks and tabs, but no other control
 /// characters.
-pub fn text(
+pub fn parse_text(
     validator: &mut Validator,
     field: Field<String>,
     path: &str,
@@ -85,16 +85,16 @@ pub fn text(
 }
 
 /// Validates the uid of an application, which is also the name of an account.
-pub fn app_uid(validator: &mut Validator, field: Field<String>, path: &str) -> Option<Name> {
+pub fn parse_app_uid(validator: &mut Validator, field: Field<String>, path: &str) -> Option<Name> {
     parse_name_with(validator, field, path, "1 to 255 bytes without control characters", Name::parse_app_uid)
 }
 
 /// Validates the uid of an endpoint.
-pub fn uid(validator: &mut Validator, field: Field<String>, path: &str) -> Option<Name> {
+pub fn parse_endpoint_uid(validator: &mut Validator, field: Field<String>, path: &str) -> Option<Name> {
     parse_name_with(validator, field, path, UID_ALLOWED, Name::parse_uid)
 }
 
-pub fn name(validator: &mut Validator, field: Field<String>, path: &str) -> Option<Name> {
+pub fn parse_name(validator: &mut Validator, field: Field<String>, path: &str) -> Option<Name> {
     parse_name_with(validator, field, path, NAME_ALLOWED, Name::parse)
 }
 
@@ -110,14 +110,14 @@ fn parse_name_with<E: Display>(
 }
 
 /// Parses `throttleRate`, or its older name `rateLimit`. If both are given, `throttleRate` wins, as in Svix.
-pub fn throttle(
+pub fn parse_throttle_fields(
     validator: &mut Validator,
     throttle_rate: Field<u64>,
     rate_limit: Field<u64>,
     at: &str,
-) -> Removable<u32> {
+) -> RemovableFieldPatch<u32> {
     let mut read =
-        |field, name| removable(field, |field| parse_throttle_rate(validator, field, &format!("{at}{name}")));
+        |field, name| parse_removable(field, |field| parse_throttle_rate(validator, field, &format!("{at}{name}")));
     let older = read(rate_limit, "rateLimit");
     read(throttle_rate, "throttleRate").or(older)
 }
@@ -128,7 +128,7 @@ fn parse_throttle_rate(validator: &mut Validator, field: Field<u64>, path: &str)
 }
 
 /// Parses the delays of a retry schedule, in seconds.
-pub fn retry_delays(
+pub fn parse_retry_delays(
     validator: &mut Validator,
     field: Field<BoundedList<u64, RETRIES_MAX>>,
     path: &str,
@@ -151,7 +151,7 @@ pub fn retry_delays(
 }
 
 /// Parses a non-empty set of names or labels.
-fn set<T: Ord, const MAX: usize>(
+fn parse_set<T: Ord, const MAX: usize>(
     validator: &mut Validator,
     field: Field<SetIn<MAX>>,
     path: &str,
@@ -174,26 +174,26 @@ fn set<T: Ord, const MAX: usize>(
     (read == count).then_some(set)
 }
 
-pub fn names<const MAX: usize>(
+pub fn parse_name_set<const MAX: usize>(
     validator: &mut Validator,
     field: Field<SetIn<MAX>>,
     path: &str,
 ) -> Option<BTreeSet<Name>> {
-    set(validator, field, path, |text| Name::parse(text).map_err(|error| error.to_string()))
+    parse_set(validator, field, path, |text| Name::parse(text).map_err(|error| error.to_string()))
 }
 
 /// Parses a set of channels or tags.
-pub fn labels<const MAX: usize>(
+pub fn parse_label_set<const MAX: usize>(
     validator: &mut Validator,
     field: Field<SetIn<MAX>>,
     path: &str,
     check: impl Fn(&str) -> Result<(), LabelError>,
 ) -> Option<BTreeSet<String>> {
-    set(validator, field, path, |text| check(text).map(|()| text.to_owned()).map_err(|error| error.to_string()))
+    parse_set(validator, field, path, |text| check(text).map(|()| text.to_owned()).map_err(|error| error.to_string()))
 }
 
 /// Parses a single channel or tag.
-pub fn label(
+pub fn parse_label(
     validator: &mut Validator,
     field: Field<String>,
     path: &str,
@@ -210,7 +210,7 @@ pub fn status_code_class(class: u64) -> Option<u8> {
 }
 
 /// Parses a timestamp, and returns it as wall-clock time in milliseconds since 1970.
-pub fn instant(validator: &mut Validator, field: Field<String>, path: &str) -> Option<u64> {
+pub fn parse_timestamp(validator: &mut Validator, field: Field<String>, path: &str) -> Option<u64> {
     let text = validator.required(field, || path.to_owned(), INSTANT_ALLOWED)?;
     let wall_ms = parse_wall_ms(&text);
     if wall_ms.is_none() {
@@ -220,11 +220,15 @@ pub fn instant(validator: &mut Validator, field: Field<String>, path: &str) -> O
 }
 
 /// Parses the field `metadata`, an object of strings.
-pub fn metadata(validator: &mut Validator, field: Field<MetadataIn>, path: &str) -> Option<BTreeMap<String, String>> {
+pub fn parse_metadata(
+    validator: &mut Validator,
+    field: Field<MetadataIn>,
+    path: &str,
+) -> Option<BTreeMap<String, String>> {
     const _: () = assert!(METADATA_MAX == 64 && METADATA_BYTES_MAX == 4_096);
     let allowed = "at most 64 entries, and 4096 bytes of keys and values in all";
     let given = validator.required(field, || path.to_owned(), MetadataIn::WHAT)?;
-    let entries = members(validator, given, path, "a string", allowed, |validator, value, at, allowed| {
+    let entries = parse_members(validator, given, path, "a string", allowed, |validator, value, at, allowed| {
         validator.required(value, || at.to_owned(), allowed)
     })?;
     let bytes: usize = entries.iter().map(|(name, value)| name.len() + value.len()).sum();
@@ -236,9 +240,13 @@ pub fn metadata(validator: &mut Validator, field: Field<MetadataIn>, path: &str)
 }
 
 /// Parses an endpoint's `headers`, the custom headers that are added to its deliveries.
-pub fn headers(validator: &mut Validator, field: Field<HeadersIn>, path: &str) -> Option<BTreeMap<String, String>> {
+pub fn parse_headers(
+    validator: &mut Validator,
+    field: Field<HeadersIn>,
+    path: &str,
+) -> Option<BTreeMap<String, String>> {
     let given = validator.required(field, || path.to_owned(), HeadersIn::WHAT)?;
-    let headers = header_members(validator, given, path, |validator, value, at, allowed| {
+    let headers = parse_header_members(validator, given, path, |validator, value, at, allowed| {
         let value = validator.required(value, || at.to_owned(), allowed)?;
         check_header_value(&value).map_err(|error| validator.reject(at, error)).ok()?;
         Some(value)
@@ -247,14 +255,14 @@ pub fn headers(validator: &mut Validator, field: Field<HeadersIn>, path: &str) -
     Some(headers)
 }
 
-/// Like [`headers`], but `null` removes a header.
-pub fn headers_patch(
+/// Like [`parse_headers`], but `null` removes a header.
+pub fn parse_headers_patch(
     validator: &mut Validator,
     field: Field<HeadersIn>,
     path: &str,
 ) -> Option<BTreeMap<String, Option<String>>> {
     let given = validator.required(field, || path.to_owned(), HeadersIn::WHAT)?;
-    let headers = header_members(validator, given, path, |validator, value, at, allowed| {
+    let headers = parse_header_members(validator, given, path, |validator, value, at, allowed| {
         let Field::Given(value) = value else {
             return match value {
                 Field::Null => Some(None),
@@ -278,14 +286,14 @@ fn check_headers_size(validator: &mut Validator, path: &str, bytes: usize) -> Op
     Some(())
 }
 
-fn header_members<T>(
+fn parse_header_members<T>(
     validator: &mut Validator,
     given: HeadersIn,
     path: &str,
     read: impl Fn(&mut Validator, Field<String>, &str, &str) -> Option<T>,
 ) -> Option<BTreeMap<String, T>> {
     let headers =
-        members(validator, given, path, "a string", "at most 32 headers", |validator, value, at, allowed| {
+        parse_members(validator, given, path, "a string", "at most 32 headers", |validator, value, at, allowed| {
             read(validator, value, at, allowed)
         })?;
     let mut seen = BTreeSet::new();
@@ -304,7 +312,7 @@ fn header_members<T>(
 }
 
 /// Parses the members of an object. Returns `None` if one of them is invalid, or if there are too many.
-fn members<T, const MAX: usize>(
+fn parse_members<T, const MAX: usize>(
     validator: &mut Validator,
     given: BoundedMap<String, MAX>,
     path: &str,

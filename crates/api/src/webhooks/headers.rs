@@ -17,10 +17,10 @@ use tokio::time::Instant;
 use utoipa::ToSchema;
 
 use super::{
-    confidential::{open_header, seal_headers},
+    confidential::{decrypt_header, encrypt_headers},
     credentials, fields,
     fields::HeadersIn,
-    openapi_types::{AppPath, EndpointPath, Invalid, NoEndpoint},
+    openapi_types::{AppPath, EndpointNotFoundResponse, EndpointPath, InvalidRequestResponse},
     request::{PathParam, ResourceOwner, WriteRequest, run_query, submit_action},
 };
 use crate::App;
@@ -54,7 +54,7 @@ object!(HeadersBody { headers, delete_headers: "deleteHeaders" });
 pub fn parse(body: &[u8]) -> Result<BTreeMap<String, Option<String>>, Problem> {
     let mut validator = Validator::default();
     let body: HeadersBody = read_tolerantly(body, &mut validator)?;
-    let headers = fields::headers(&mut validator, body.headers, "headers");
+    let headers = fields::parse_headers(&mut validator, body.headers, "headers");
     validator.finish(headers.map(|headers| headers.into_iter().map(|(name, value)| (name, Some(value))).collect()))
 }
 
@@ -62,7 +62,7 @@ pub fn parse(body: &[u8]) -> Result<BTreeMap<String, Option<String>>, Problem> {
 pub fn parse_patch(body: &[u8]) -> Result<BTreeMap<String, Option<String>>, Problem> {
     let mut validator = Validator::default();
     let body: HeadersBody = read_tolerantly(body, &mut validator)?;
-    let headers = fields::headers_patch(&mut validator, body.headers, "headers");
+    let headers = fields::parse_headers_patch(&mut validator, body.headers, "headers");
     let path = "deleteHeaders";
     let removed = validator.optional(body.delete_headers, || path.to_owned(), "a list of names").unwrap_or_default();
     let count = removed.count;
@@ -89,17 +89,22 @@ pub struct HeadersOut {
 }
 
 /// Returns the headers of an endpoint, without the values of credentials.
-pub async fn read(app: &App, owner: AppRef, endpoint: EndpointRef, deadline: Instant) -> Result<HeadersOut, Problem> {
+pub async fn fetch_headers(
+    app: &App,
+    owner: AppRef,
+    endpoint: EndpointRef,
+    deadline: Instant,
+) -> Result<HeadersOut, Problem> {
     let headers: Headers = run_query(app, WebhookQuery::Headers { app: owner, endpoint }, deadline).await?;
     let is_sensitive = |name: &str| SENSITIVE.iter().any(|sensitive| name.eq_ignore_ascii_case(sensitive));
     let (sensitive, headers): (Headers, Headers) = headers.into_iter().partition(|(name, _)| is_sensitive(name));
-    let headers = headers.into_iter().map(|(name, value)| Ok((name, open_header(app, &value)?)));
+    let headers = headers.into_iter().map(|(name, value)| Ok((name, decrypt_header(app, &value)?)));
     Ok(HeadersOut { headers: headers.collect::<Result<_, Problem>>()?, sensitive: sensitive.into_keys().collect() })
 }
 
 /// Sets the headers that have a value, and removes those that are `None`. Unless `patch` is true, all other stored
 /// headers are removed too.
-pub async fn set(
+pub async fn store_headers(
     app: &App,
     (owner, endpoint): (AppRef, EndpointRef),
     patch: bool,
@@ -108,9 +113,9 @@ pub async fn set(
 ) -> Result<StatusCode, Problem> {
     let (given, removed): (BTreeMap<_, _>, BTreeMap<_, _>) =
         headers.into_iter().partition(|(_, value)| value.is_some());
-    credentials::check_headers(app, (&owner, &endpoint), given.keys(), deadline).await?;
+    credentials::check_headers_against_url(app, (&owner, &endpoint), given.keys(), deadline).await?;
     let given = given.into_iter().filter_map(|(name, value)| Some((name, value?))).collect();
-    let given = seal_headers(app, given).into_iter().map(|(name, value)| (name, Some(value)));
+    let given = encrypt_headers(app, given).into_iter().map(|(name, value)| (name, Some(value)));
     let headers = removed.into_keys().map(|name| (name, None)).chain(given).collect();
     let set = SetHeaders { app: owner, endpoint, patch, headers };
     submit_action::<()>(app, WebhookAction::SetHeaders(set), None, deadline).await?;
@@ -124,7 +129,7 @@ pub async fn set(
     params(AppPath, EndpointPath),
     responses(
         (status = 200, description = "the headers", body = HeadersOut),
-        NoEndpoint,
+        EndpointNotFoundResponse,
         NoQuorum,
     )
 )]
@@ -134,7 +139,7 @@ pub async fn get_headers(
     PathParam(endpoint): PathParam<EndpointRef>,
     Deadline(deadline): Deadline,
 ) -> Result<Json<HeadersOut>, Problem> {
-    read(&app, owner, endpoint, deadline).await.map(Json)
+    fetch_headers(&app, owner, endpoint, deadline).await.map(Json)
 }
 
 /// Replaces all headers of an endpoint.
@@ -144,8 +149,8 @@ pub async fn get_headers(
     params(AppPath, EndpointPath),
     responses(
         (status = 204, description = "replaced"),
-        NoEndpoint,
-        Invalid,
+        EndpointNotFoundResponse,
+        InvalidRequestResponse,
         NotApplied,
         SafeToRepeat,
     )
@@ -157,7 +162,7 @@ pub async fn put_headers(
     Deadline(deadline): Deadline,
     call: WriteRequest,
 ) -> Result<StatusCode, Problem> {
-    set(&app, (owner, endpoint), false, parse(&call.body)?, deadline).await
+    store_headers(&app, (owner, endpoint), false, parse(&call.body)?, deadline).await
 }
 
 /// Sets or removes the given headers of an endpoint.
@@ -167,8 +172,8 @@ pub async fn put_headers(
     params(AppPath, EndpointPath),
     responses(
         (status = 204, description = "changed"),
-        NoEndpoint,
-        Invalid,
+        EndpointNotFoundResponse,
+        InvalidRequestResponse,
         NotApplied,
         SafeToRepeat,
     )
@@ -180,5 +185,5 @@ pub async fn patch_headers(
     Deadline(deadline): Deadline,
     call: WriteRequest,
 ) -> Result<StatusCode, Problem> {
-    set(&app, (owner, endpoint), true, parse_patch(&call.body)?, deadline).await
+    store_headers(&app, (owner, endpoint), true, parse_patch(&call.body)?, deadline).await
 }

@@ -22,9 +22,10 @@ use super::{
     fields,
     fields::{BodyKind, STATUS_CODE_CLASS_ALLOWED, SetIn},
     filter_names::is_meant_as_filter,
-    missing,
+    not_found_problem,
     openapi_types::{
-        AppPath, EndpointPath, Invalid, InvalidOrMismatch, IteratorQuery, LimitQuery, NoEndpoint, RepeatWithKey,
+        AppPath, EndpointNotFoundResponse, EndpointPath, InvalidOrKeyMismatchResponse, InvalidRequestResponse,
+        IteratorQuery, LimitQuery, OutcomeUnknownResponse,
     },
     page::{ListBody, QueryParameters, days_ago_ms},
     request::{FromPathParam, PathParam, ResourceOwner, WriteRequest, run_query, submit_action},
@@ -101,7 +102,7 @@ object!(BulkBody {
 pub fn parse(body: &[u8]) -> Result<MessageFilter, Problem> {
     let mut validator = Validator::default();
     let body: SinceBody = read_rejecting(body, &mut validator, is_meant_as_filter)?;
-    let filter = times(&mut validator, body.since, body.until);
+    let filter = parse_time_range(&mut validator, body.since, body.until);
     if filter.after_wall_ms.is_some_and(|since| since < days_ago_ms(DAYS_MAX)) {
         validator.reject("since", "must be at most 14 days ago; bulk-replay reaches back to the oldest message");
     }
@@ -112,13 +113,14 @@ pub fn parse(body: &[u8]) -> Result<MessageFilter, Problem> {
 pub fn parse_bulk(body: &[u8], format: Format) -> Result<(JobSelection, MessageFilter), Problem> {
     let mut validator = Validator::default();
     let body: BulkBody = read_rejecting(body, &mut validator, is_meant_as_filter)?;
-    let times = times(&mut validator, body.since, body.until);
+    let times = parse_time_range(&mut validator, body.since, body.until);
     let complete = BodyKind::Whole;
-    let event_types = complete.optional(body.event_types, |field| fields::names(&mut validator, field, "eventTypes"));
-    let channel =
-        complete.optional(body.channel, |field| fields::label(&mut validator, field, "channel", check_channel));
-    let tag = complete.optional(body.tag, |field| fields::label(&mut validator, field, "tag", check_tag));
-    let succeeded = complete.optional(body.status, |field| {
+    let event_types =
+        complete.parse_optional(body.event_types, |field| fields::parse_name_set(&mut validator, field, "eventTypes"));
+    let channel = complete
+        .parse_optional(body.channel, |field| fields::parse_label(&mut validator, field, "channel", check_channel));
+    let tag = complete.parse_optional(body.tag, |field| fields::parse_label(&mut validator, field, "tag", check_tag));
+    let succeeded = complete.parse_optional(body.status, |field| {
         let status = validator.number(field, || "status".to_owned(), 0..=2, "0 or 2")?;
         match status {
             0 => return Some(true),
@@ -127,7 +129,7 @@ pub fn parse_bulk(body: &[u8], format: Format) -> Result<(JobSelection, MessageF
         }
         None
     });
-    let status_code_class = complete.optional(body.status_code_class, |field| {
+    let status_code_class = complete.parse_optional(body.status_code_class, |field| {
         let given = validator.required(field, || "statusCodeClass".to_owned(), STATUS_CODE_CLASS_ALLOWED)?;
         let class = fields::status_code_class(given);
         if class.is_none() {
@@ -147,9 +149,10 @@ pub fn parse_bulk(body: &[u8], format: Format) -> Result<(JobSelection, MessageF
     validator.finish(Some((which, MessageFilter { event_types, channel, tag, ..times })))
 }
 
-fn times(validator: &mut Validator, since: Field<String>, until: Field<String>) -> MessageFilter {
-    let after_wall_ms = fields::instant(validator, since, "since");
-    let before_wall_ms = BodyKind::Whole.optional(until, |field| fields::instant(validator, field, "until"));
+fn parse_time_range(validator: &mut Validator, since: Field<String>, until: Field<String>) -> MessageFilter {
+    let after_wall_ms = fields::parse_timestamp(validator, since, "since");
+    let before_wall_ms =
+        BodyKind::Whole.parse_optional(until, |field| fields::parse_timestamp(validator, field, "until"));
     MessageFilter { after_wall_ms, before_wall_ms, ..MessageFilter::default() }
 }
 
@@ -184,7 +187,7 @@ pub struct JobData {
     created_at: Instant,
 }
 
-fn out(job: JobView) -> JobOut {
+fn to_job_out(job: JobView) -> JobOut {
     JobOut {
         id: job.id.to_string(),
         status: match job.state {
@@ -210,7 +213,7 @@ fn out(job: JobView) -> JobOut {
     }
 }
 
-async fn start(
+async fn start_job(
     app: &App,
     owner: ResourceOwner,
     endpoint: EndpointRef,
@@ -218,9 +221,12 @@ async fn start(
     call: &WriteRequest,
     deadline: Until,
 ) -> Result<(StatusCode, Json<JobOut>), Problem> {
-    let request = call.request(owner.scope());
+    let request = call.request_key(owner.idempotency_scope());
     let start = StartJob { app: owner.0, endpoint, which, filter };
-    Ok((StatusCode::ACCEPTED, Json(out(submit_action(app, WebhookAction::StartJob(start), request, deadline).await?))))
+    Ok((
+        StatusCode::ACCEPTED,
+        Json(to_job_out(submit_action(app, WebhookAction::StartJob(start), request, deadline).await?)),
+    ))
 }
 
 /// Redelivers an endpoint's failed messages.
@@ -242,10 +248,10 @@ async fn start(
     responses(
         (status = 202, description = "the job has begun", body = JobOut),
         (status = 400, description = "limit_reached: 8 jobs of this endpoint are running"),
-        NoEndpoint,
-        InvalidOrMismatch,
+        EndpointNotFoundResponse,
+        InvalidOrKeyMismatchResponse,
         NotApplied,
-        RepeatWithKey,
+        OutcomeUnknownResponse,
     )
 )]
 pub async fn recover(
@@ -256,7 +262,7 @@ pub async fn recover(
     call: WriteRequest,
 ) -> Result<(StatusCode, Json<JobOut>), Problem> {
     let filter = parse(&call.body)?;
-    start(&app, owner, endpoint, (JobSelection::Failed, filter), &call, deadline).await
+    start_job(&app, owner, endpoint, (JobSelection::Failed, filter), &call, deadline).await
 }
 
 /// Immediately retries the messages that are in backoff.
@@ -269,9 +275,9 @@ pub async fn recover(
     responses(
         (status = 202, description = "the job has begun", body = JobOut),
         (status = 400, description = "limit_reached: 8 jobs of this endpoint are running"),
-        NoEndpoint,
+        EndpointNotFoundResponse,
         (status = 409, description = "conflict: it needs an upgrade that is not finished"),
-        InvalidOrMismatch,
+        InvalidOrKeyMismatchResponse,
         NotApplied,
         SafeToRepeat,
     )
@@ -284,7 +290,7 @@ pub async fn wake(
     call: WriteRequest,
 ) -> Result<(StatusCode, Json<JobOut>), Problem> {
     let what = (JobSelection::Waiting(WakeTrigger::Person), MessageFilter::default());
-    start(&app, owner, endpoint, what, &call, deadline).await
+    start_job(&app, owner, endpoint, what, &call, deadline).await
 }
 
 /// Sends an endpoint the messages that it never got.
@@ -305,10 +311,10 @@ pub async fn wake(
     responses(
         (status = 202, description = "the job has begun", body = JobOut),
         (status = 400, description = "limit_reached: 8 jobs of this endpoint are running"),
-        NoEndpoint,
-        InvalidOrMismatch,
+        EndpointNotFoundResponse,
+        InvalidOrKeyMismatchResponse,
         NotApplied,
-        RepeatWithKey,
+        OutcomeUnknownResponse,
     )
 )]
 pub async fn replay_missing(
@@ -319,7 +325,7 @@ pub async fn replay_missing(
     call: WriteRequest,
 ) -> Result<(StatusCode, Json<JobOut>), Problem> {
     let filter = parse(&call.body)?;
-    start(&app, owner, endpoint, (JobSelection::Missing, filter), &call, deadline).await
+    start_job(&app, owner, endpoint, (JobSelection::Missing, filter), &call, deadline).await
 }
 
 /// Redelivers an endpoint's past messages, including successful ones.
@@ -337,11 +343,11 @@ pub async fn replay_missing(
     responses(
         (status = 202, description = "the job has begun", body = JobOut),
         (status = 400, description = "limit_reached: 8 jobs of this endpoint are running"),
-        NoEndpoint,
+        EndpointNotFoundResponse,
         (status = 409, description = "conflict: statusCodeClass needs an upgrade that is not finished"),
-        InvalidOrMismatch,
+        InvalidOrKeyMismatchResponse,
         NotApplied,
-        RepeatWithKey,
+        OutcomeUnknownResponse,
     )
 )]
 pub async fn bulk_replay(
@@ -352,14 +358,14 @@ pub async fn bulk_replay(
     call: WriteRequest,
 ) -> Result<(StatusCode, Json<JobOut>), Problem> {
     let what = parse_bulk(&call.body, app.service.format())?;
-    start(&app, owner, endpoint, what, &call, deadline).await
+    start_job(&app, owner, endpoint, what, &call, deadline).await
 }
 
 impl FromPathParam for JobId {
     const NAME: &'static str = "task_id";
 
     fn parse(text: &str) -> Result<JobId, Problem> {
-        JobId::parse(text).ok_or_else(|| missing(MissingObject::Job))
+        JobId::parse(text).ok_or_else(|| not_found_problem(MissingObject::Job))
     }
 }
 
@@ -377,7 +383,7 @@ impl FromPathParam for JobId {
     ),
     responses(
         (status = 200, description = "a page of the list", body = ListBody<JobOut>),
-        Invalid,
+        InvalidRequestResponse,
         NoQuorum,
     )
 )]
@@ -386,13 +392,13 @@ pub async fn list_jobs(
     Deadline(deadline): Deadline,
     mut parameters: QueryParameters,
 ) -> Result<Json<ListBody<JobOut>>, Problem> {
-    let descending = parameters.descending(true);
-    let page = parameters.page(descending, |text| JobId::parse(text).map(|id| id.0));
-    let status = parameters.one_of("status", &STATUSES);
-    let task = parameters.one_of("task", &TASKS);
+    let descending = parameters.parse_is_descending(true);
+    let page = parameters.parse_page_request(descending, |text| JobId::parse(text).map(|id| id.0));
+    let status = parameters.parse_choice("status", &STATUSES);
+    let task = parameters.parse_choice("task", &TASKS);
     let page = parameters.finish(page)?;
     let found: ListPage<JobView> = run_query(&app, WebhookQuery::Jobs { page }, deadline).await?;
-    let mut list = ListBody::new(found, page.backwards, |id| JobId(id).to_string(), |job| job.id.0, out);
+    let mut list = ListBody::new(found, page.backwards, |id| JobId(id).to_string(), |job| job.id.0, to_job_out);
     list.data
         .retain(|job| status.is_none_or(|status| job.status == status) && task.is_none_or(|task| job.task == task));
     Ok(Json(list))
@@ -413,7 +419,7 @@ pub async fn get_job(
     PathParam(job): PathParam<JobId>,
     Deadline(deadline): Deadline,
 ) -> Result<Json<JobOut>, Problem> {
-    Ok(Json(out(run_query(&app, WebhookQuery::Job { job }, deadline).await?)))
+    Ok(Json(to_job_out(run_query(&app, WebhookQuery::Job { job }, deadline).await?)))
 }
 
 /// Cancels a job. Messages that it has sent stay sent.
@@ -433,7 +439,7 @@ pub async fn cancel_job(
     Deadline(deadline): Deadline,
 ) -> Result<Json<JobOut>, Problem> {
     let action = WebhookAction::ChangeJob(ChangeJob { job, cancel: true });
-    Ok(Json(out(submit_action(&app, action, None, deadline).await?)))
+    Ok(Json(to_job_out(submit_action(&app, action, None, deadline).await?)))
 }
 
 /// Resumes a cancelled job.
@@ -454,5 +460,5 @@ pub async fn resume_job(
     Deadline(deadline): Deadline,
 ) -> Result<Json<JobOut>, Problem> {
     let action = WebhookAction::ChangeJob(ChangeJob { job, cancel: false });
-    Ok(Json(out(submit_action(&app, action, None, deadline).await?)))
+    Ok(Json(to_job_out(submit_action(&app, action, None, deadline).await?)))
 }

@@ -33,11 +33,14 @@ use super::{
     app::AppBody,
     fields,
     fields::SetIn,
-    openapi_types::{AppPath, Invalid, InvalidOrMismatch, IteratorQuery, LimitQuery, MessagePath, NoApp},
+    invalid_field_problem,
+    openapi_types::{
+        AppNotFoundResponse, AppPath, InvalidOrKeyMismatchResponse, InvalidRequestResponse, IteratorQuery, LimitQuery,
+        MessagePath,
+    },
     page::{ListBody, QueryParameters},
     refusal_problem,
     request::{PathParam, ResourceOwner, WriteRequest, query_page, run_query, submit_action},
-    unprocessable,
 };
 use crate::{App, bounds::PAYLOAD_DEPTH_MAX, instant::Instant};
 
@@ -107,30 +110,30 @@ object!(MessageBody {
 });
 
 /// Parses a message. `at` is its JSON path: empty, or ending in a dot. Messages are kept for `retention_us`.
-pub fn read(validator: &mut Validator, body: MessageBody, at: &str, retention_us: u64) -> Option<NewMessage> {
+pub fn parse_message(validator: &mut Validator, body: MessageBody, at: &str, retention_us: u64) -> Option<NewMessage> {
     const _: () = assert!(MESSAGE_CHANNELS_MAX == 5 && TAGS_MAX == 8);
     let path = |name: &str| format!("{at}{name}");
-    if given(body.deliver_at).is_some() {
+    if non_null_field(body.deliver_at).is_some() {
         validator.reject(path("deliverAt"), "is not supported by this version");
     }
-    let event_type = fields::name(validator, body.event_type, &path("eventType"));
-    let payload = match given(body.transformations_params) {
-        Some(params) => raw_payload(validator, params, &path("transformationsParams")),
-        None => match (body.payload, given(body.data)) {
-            (Field::Absent, Some(data)) => payload(validator, data, &path("data")),
-            (field, _) => payload(validator, field, &path("payload")),
+    let event_type = fields::parse_name(validator, body.event_type, &path("eventType"));
+    let payload = match non_null_field(body.transformations_params) {
+        Some(params) => parse_raw_payload(validator, params, &path("transformationsParams")),
+        None => match (body.payload, non_null_field(body.data)) {
+            (Field::Absent, Some(data)) => parse_payload(validator, data, &path("data")),
+            (field, _) => parse_payload(validator, field, &path("payload")),
         },
     };
-    let event_id = given(body.event_id).map(|field| fields::name(validator, field, &path("eventId")));
-    let channels =
-        given(body.channels).and_then(|field| fields::labels(validator, field, &path("channels"), check_channel));
+    let event_id = non_null_field(body.event_id).map(|field| fields::parse_name(validator, field, &path("eventId")));
+    let channels = non_null_field(body.channels)
+        .and_then(|field| fields::parse_label_set(validator, field, &path("channels"), check_channel));
     // An empty list of tags is allowed, unlike an empty list of channels.
-    let tags = given(body.tags)
+    let tags = non_null_field(body.tags)
         .filter(|field| !matches!(field, Field::Given(tags) if tags.count == 0))
-        .and_then(|field| fields::labels(validator, field, &path("tags"), check_tag));
-    let ordering_key = given(body.ordering_key)
-        .map(|field| fields::text(validator, field, &path("orderingKey"), 1..=ORDERING_KEY_BYTES_MAX));
-    let hours = retention_hours(validator, body.payload_retention_period, body.payload_retention_hours, at);
+        .and_then(|field| fields::parse_label_set(validator, field, &path("tags"), check_tag));
+    let ordering_key = non_null_field(body.ordering_key)
+        .map(|field| fields::parse_text(validator, field, &path("orderingKey"), 1..=ORDERING_KEY_BYTES_MAX));
+    let hours = parse_retention_hours(validator, body.payload_retention_period, body.payload_retention_hours, at);
     Some(NewMessage {
         event_type: event_type?,
         event_id: match event_id {
@@ -151,24 +154,24 @@ pub fn read(validator: &mut Validator, body: MessageBody, at: &str, retention_us
 
 /// Parses a payload from `transformationsParams.rawPayload`. Svix's Java SDK sends every payload this way, along with
 /// an empty `payload`.
-fn raw_payload(validator: &mut Validator, params: Field<RawObject>, path: &str) -> Option<Bytes> {
+fn parse_raw_payload(validator: &mut Validator, params: Field<RawObject>, path: &str) -> Option<Bytes> {
     #[derive(Deserialize)]
     #[serde(deny_unknown_fields)]
-    struct Params {
+    struct TransformationParams {
         #[serde(rename = "rawPayload")]
         text: String,
     }
     let params = validator.required(params, || path.to_owned(), "an object")?;
-    let Ok(Params { text }) = serde_json::from_str(params.text()) else {
+    let Ok(TransformationParams { text }) = serde_json::from_str(params.text()) else {
         validator.reject(path, "is not supported by this version, except for a string in rawPayload alone");
         return None;
     };
     let field = serde_json::from_str(&text).unwrap_or(Field::Wrong("a text that isn't JSON".into()));
-    payload(validator, field, &format!("{path}.rawPayload"))
+    parse_payload(validator, field, &format!("{path}.rawPayload"))
 }
 
 /// Returns the field unless it is absent or `null`.
-fn given<T>(field: Field<T>) -> Option<Field<T>> {
+fn non_null_field<T>(field: Field<T>) -> Option<Field<T>> {
     Some(field).filter(|field| !matches!(field, Field::Absent | Field::Null))
 }
 
@@ -176,11 +179,11 @@ fn given<T>(field: Field<T>) -> Option<Field<T>> {
 pub fn check_payload(body: &[u8]) -> Result<Bytes, String> {
     let Ok(field) = serde_json::from_slice(body) else { return Err("the body is not JSON".to_owned()) };
     let mut validator = Validator::default();
-    let payload = payload(&mut validator, field, "the body");
+    let payload = parse_payload(&mut validator, field, "the body");
     validator.finish(payload).map_err(|problem| problem.detail)
 }
 
-pub(super) fn payload(validator: &mut Validator, field: Field<RawObject>, path: &str) -> Option<Bytes> {
+pub(super) fn parse_payload(validator: &mut Validator, field: Field<RawObject>, path: &str) -> Option<Bytes> {
     const _: () = assert!(PAYLOAD_BYTES_MAX == 1_048_576 && PAYLOAD_DEPTH_MAX == 128);
     let payload = validator.required(field, || path.to_owned(), "a JSON object")?;
     let bytes = payload.text().len();
@@ -194,12 +197,12 @@ pub(super) fn payload(validator: &mut Validator, field: Field<RawObject>, path: 
     None
 }
 
-fn retention_hours(validator: &mut Validator, days: Field<u64>, hours: Field<u64>, at: &str) -> Option<u64> {
-    let days = given(days).and_then(|field| {
+fn parse_retention_hours(validator: &mut Validator, days: Field<u64>, hours: Field<u64>, at: &str) -> Option<u64> {
+    let days = non_null_field(days).and_then(|field| {
         let path = || format!("{at}payloadRetentionPeriod");
         validator.number(field, path, 1..=90, "a whole number of days from 1 to 90")
     });
-    let hours = given(hours).and_then(|field| {
+    let hours = non_null_field(hours).and_then(|field| {
         let path = || format!("{at}payloadRetentionHours");
         validator.number(field, path, 1..=90 * DAY_HOURS, "a whole number of hours from 1 to 2160")
     });
@@ -208,7 +211,7 @@ fn retention_hours(validator: &mut Validator, days: Field<u64>, hours: Field<u64
 
 impl MessageBody {
     pub(crate) fn take_application(&mut self) -> Option<Field<Object<AppBody>>> {
-        given(std::mem::take(&mut self.application))
+        non_null_field(std::mem::take(&mut self.application))
     }
 }
 
@@ -223,7 +226,7 @@ pub fn parse(body: &[u8], retention_us: u64) -> Result<PublishRequest, Problem> 
     let mut validator = Validator::default();
     let mut body: MessageBody = read_tolerantly(body, &mut validator)?;
     let application = app::parse_inline_app(&mut validator, std::mem::take(&mut body.application), "");
-    let message = read(&mut validator, body, "", retention_us);
+    let message = parse_message(&mut validator, body, "", retention_us);
     validator.finish(message.map(|message| PublishRequest { message, application }))
 }
 
@@ -255,7 +258,7 @@ impl MessageOut {
     }
 }
 
-pub(super) fn out(message: MessageView, with_content: bool) -> MessageOut {
+pub(super) fn to_message_out(message: MessageView, with_content: bool) -> MessageOut {
     let given = |list: Vec<String>| Some(list).filter(|list| !list.is_empty());
     let payload = match (with_content, &message.payload) {
         (false, _) => "{}",
@@ -291,10 +294,10 @@ pub(super) fn out(message: MessageView, with_content: bool) -> MessageOut {
     ),
     responses(
         (status = 202, description = "the message is stored and will be delivered", body = MessageOut),
-        NoApp,
+        AppNotFoundResponse,
         (status = 409, description = "conflict: the eventId was used with other content"),
         (status = 413, description = "too_large: the payload or the body"),
-        InvalidOrMismatch,
+        InvalidOrKeyMismatchResponse,
         NotApplied,
         (status = 504, description = "outcome_unknown: retry with the same eventId or idempotency-key"),
     )
@@ -311,10 +314,10 @@ pub async fn create_message(
     let PublishRequest { message, application } = parse(&call.body, retention_us)?;
     app.schemas
         .check(app.service.as_ref(), &message)
-        .map_err(|why| unprocessable(RequestPart::Body, "payload", why))?;
-    let with_content = parameters.flag("with_content", true);
-    let with_content = parameters.finish_tolerantly(with_content)?;
-    let request = call.request(owner.scope());
+        .map_err(|why| invalid_field_problem(RequestPart::Body, "payload", why))?;
+    let with_content = parameters.parse_bool("with_content", true);
+    let with_content = parameters.finish_ignoring_unknown(with_content)?;
+    let request = call.request_key(owner.idempotency_scope());
     let payload = with_content.then(|| message.payload.clone());
     let named = owner.0.clone();
     let publish = Publish { app: owner.0, message, retention_us, only: None };
@@ -332,7 +335,7 @@ pub async fn create_message(
         reply => {
             let (message, _): (MessageView, bool) = reply.try_into()?;
             let message = MessageView { payload, ..message };
-            Ok((StatusCode::ACCEPTED, Json(out(message, with_content))).into_response())
+            Ok((StatusCode::ACCEPTED, Json(to_message_out(message, with_content))).into_response())
         }
     }
 }
@@ -354,7 +357,7 @@ pub(super) async fn create_inline_application(
     deadline: Until,
 ) -> Result<(), Problem> {
     if create.uid.clone().map(AppRef::from).as_ref() != Some(named) {
-        return Err(unprocessable(RequestPart::Body, "application.uid", "must be the uid in the path"));
+        return Err(invalid_field_problem(RequestPart::Body, "application.uid", "must be the uid in the path"));
     }
     create_application(app, caller, create, deadline).await
 }
@@ -387,8 +390,8 @@ pub(crate) async fn create_application(
     ),
     responses(
         (status = 200, description = "a page of the list", body = ListBody<MessageOut>),
-        NoApp,
-        Invalid,
+        AppNotFoundResponse,
+        InvalidRequestResponse,
         NoQuorum,
     )
 )]
@@ -398,14 +401,14 @@ pub async fn list_messages(
     Deadline(deadline): Deadline,
     mut parameters: QueryParameters,
 ) -> Result<Json<ListBody<MessageOut>>, Problem> {
-    let page = parameters.page(true, |text| MessageId::parse(text).map(|id| id.0));
-    let filter = parameters.message_filter();
-    let with_payload = parameters.flag("with_content", true);
+    let page = parameters.parse_page_request(true, |text| MessageId::parse(text).map(|id| id.0));
+    let filter = parameters.parse_message_filter();
+    let with_payload = parameters.parse_bool("with_content", true);
     let (filter, with_payload) = parameters.finish((filter, with_payload))?;
     let query = |page| WebhookQuery::Messages { app: owner.clone(), filter: filter.clone(), with_payload, page };
     let found: ListPage<MessageView> = query_page(&app, page, query, deadline).await?;
     let text = |id| MessageId(id).to_string();
-    let out = |message| out(message, with_payload);
+    let out = |message| to_message_out(message, with_payload);
     Ok(Json(ListBody::new(found, page.backwards, text, |message| message.id.0, out)))
 }
 
@@ -420,7 +423,7 @@ pub async fn list_messages(
     responses(
         (status = 200, description = "the message", body = MessageOut),
         (status = 404, description = "not_found: no such application or message"),
-        Invalid,
+        InvalidRequestResponse,
         NoQuorum,
     )
 )]
@@ -431,10 +434,10 @@ pub async fn get_message(
     Deadline(deadline): Deadline,
     mut parameters: QueryParameters,
 ) -> Result<Json<MessageOut>, Problem> {
-    let with_payload = parameters.flag("with_content", true);
-    let with_payload = parameters.finish_tolerantly(with_payload)?;
+    let with_payload = parameters.parse_bool("with_content", true);
+    let with_payload = parameters.finish_ignoring_unknown(with_payload)?;
     let found = run_query(&app, WebhookQuery::Message { app: owner, message, with_payload }, deadline).await?;
-    Ok(Json(out(found, with_payload)))
+    Ok(Json(to_message_out(found, with_payload)))
 }
 
 /// Removes the payload of a message.

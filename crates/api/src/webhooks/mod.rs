@@ -44,8 +44,8 @@ pub(crate) use routes::routes;
 pub use url_guard::UrlGuard;
 
 /// Returns the 404 error for an object that a query did not find.
-fn missing(missing: MissingObject) -> Problem {
-    Problem::not_found(match missing {
+fn not_found_problem(not_found_problem: MissingObject) -> Problem {
+    Problem::not_found(match not_found_problem {
         MissingObject::App => "there is no such application",
         MissingObject::Endpoint => "there is no such endpoint",
         MissingObject::PolledEndpoint => {
@@ -62,17 +62,17 @@ fn missing(missing: MissingObject) -> Problem {
 /// Converts a shard's rejection of a command to an error response.
 fn refusal_problem(refusal: WebhookRefusal) -> Problem {
     match refusal {
-        WebhookRefusal::NoApp => missing(MissingObject::App),
-        WebhookRefusal::NoEndpoint => missing(MissingObject::Endpoint),
-        WebhookRefusal::NoEventType => missing(MissingObject::EventType),
-        WebhookRefusal::NoMessage => missing(MissingObject::Message),
-        WebhookRefusal::NoAttempt => missing(MissingObject::Attempt),
-        WebhookRefusal::NoJob => missing(MissingObject::Job),
+        WebhookRefusal::NoApp => not_found_problem(MissingObject::App),
+        WebhookRefusal::NoEndpoint => not_found_problem(MissingObject::Endpoint),
+        WebhookRefusal::NoEventType => not_found_problem(MissingObject::EventType),
+        WebhookRefusal::NoMessage => not_found_problem(MissingObject::Message),
+        WebhookRefusal::NoAttempt => not_found_problem(MissingObject::Attempt),
+        WebhookRefusal::NoJob => not_found_problem(MissingObject::Job),
         WebhookRefusal::NoPayload => {
             Problem::new(Code::MissingPayload, "the payload of this message is no longer kept")
         }
         WebhookRefusal::Taken => Problem::new(Code::Conflict, "this id or uid is taken"),
-        WebhookRefusal::UidFixed => unprocessable(
+        WebhookRefusal::UidFixed => invalid_field_problem(
             RequestPart::Body,
             "uid",
             "cannot be changed: an application's uid is the name of its account, which never changes",
@@ -80,14 +80,16 @@ fn refusal_problem(refusal: WebhookRefusal) -> Problem {
         WebhookRefusal::TooMany { max } => {
             Problem::new(Code::LimitReached, format!("at most {max} of these are allowed; nothing was stored"))
         }
-        WebhookRefusal::PasswordHidden => {
-            unprocessable(RequestPart::Body, "url", "has **** instead of its password; write the password again")
-        }
-        WebhookRefusal::NotPolled => missing(MissingObject::PolledEndpoint),
+        WebhookRefusal::PasswordHidden => invalid_field_problem(
+            RequestPart::Body,
+            "url",
+            "has **** instead of its password; write the password again",
+        ),
+        WebhookRefusal::NotPolled => not_found_problem(MissingObject::PolledEndpoint),
         WebhookRefusal::TooManyDeliveries { max } => {
             Problem::new(Code::LimitReached, format!("the messages would go to more than {max} endpoints in all"))
         }
-        WebhookRefusal::HeadersTooLarge => unprocessable(RequestPart::Body, "headers", fields::HEADERS_ALLOWED),
+        WebhookRefusal::HeadersTooLarge => invalid_field_problem(RequestPart::Body, "headers", fields::HEADERS_ALLOWED),
         WebhookRefusal::TooManySecrets => Problem::new(
             Code::LimitReached,
             "too many former secrets are still valid; wait until their grace periods end",
@@ -112,6 +114,6 @@ fn refusal_problem(refusal: WebhookRefusal) -> Problem {
 }
 
 /// Returns a validation error for a single field.
-fn unprocessable(part: RequestPart, field: &str, message: impl Into<String>) -> Problem {
+fn invalid_field_problem(part: RequestPart, field: &str, message: impl Into<String>) -> Problem {
     Problem::invalid_fields(vec![FieldError { field: field.to_owned(), message: message.into() }]).in_part(part)
 }

@@ -52,20 +52,20 @@ pub struct ExpandedStatusesQuery {
 
 #[derive(IntoResponses)]
 #[response(status = 422, description = "invalid_request")]
-pub struct Invalid;
+pub struct InvalidRequestResponse;
 
 #[derive(IntoResponses)]
 #[response(status = 422, description = "invalid_request, fingerprint_mismatch")]
-pub struct InvalidOrMismatch;
+pub struct InvalidOrKeyMismatchResponse;
 
 #[derive(IntoResponses)]
 #[response(status = 404, description = "not_found: no such application or endpoint")]
-pub struct NoEndpoint;
+pub struct EndpointNotFoundResponse;
 
 #[derive(IntoResponses)]
 #[response(status = 404, description = "not_found: no such application")]
-pub struct NoApp;
+pub struct AppNotFoundResponse;
 
 #[derive(IntoResponses)]
 #[response(status = 504, description = "outcome_unknown: retry with the same idempotency-key")]
-pub struct RepeatWithKey;
+pub struct OutcomeUnknownResponse;

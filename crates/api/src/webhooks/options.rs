@@ -17,10 +17,10 @@ use tokio::time::Instant;
 use utoipa::ToSchema;
 
 use super::{
-    endpoint::{check_url_allowed, url},
-    fields::{BodyKind, removable},
+    endpoint::{check_url_allowed, parse_url},
+    fields::{BodyKind, parse_removable},
+    invalid_field_problem,
     second_signature::{self, SecondSignatureBody, SecondSignatureOut},
-    unprocessable,
 };
 use crate::App;
 
@@ -70,32 +70,34 @@ pub(super) struct OptionsIn {
     pub second_signature: Field<Object<SecondSignatureBody>>,
 }
 
-/// Parses the options. An OAuth client secret stays in plaintext until [`prepare`] encrypts it.
-pub(super) fn read(
+/// Parses the options. An OAuth client secret stays in plaintext until [`check_and_encrypt_oauth`] encrypts it.
+pub(super) fn parse_options(
     validator: &mut Validator,
     OptionsIn { filter, template, preset, oauth, second_signature }: OptionsIn,
 ) -> OptionsPatch {
     OptionsPatch {
-        filter: removable(filter, |field| {
+        filter: parse_removable(filter, |field| {
             let filter = validator.required(field, || "filter".to_owned(), "an object")?;
             let parsed = Filter::parse(filter.text()).and_then(|_| check_portable_json(filter.text()));
             parsed.map_err(|why| validator.reject("filter", why)).ok().map(|()| filter.text().to_owned())
         }),
-        template: removable(template, |field| {
+        template: parse_removable(template, |field| {
             let template = validator.required(field, || "template".to_owned(), "an object or a list")?;
             let parsed = Template::parse(template.get()).and_then(|_| check_portable_json(template.get()));
             parsed.map_err(|why| validator.reject("template", why)).ok().map(|()| template.get().to_owned())
         }),
-        preset: removable(preset, |field| one_of(validator, field, "preset", &Preset::ALL.map(|it| (it.name(), it)))),
-        oauth: removable(oauth, |field| {
+        preset: parse_removable(preset, |field| {
+            parse_choice(validator, field, "preset", &Preset::ALL.map(|it| (it.name(), it)))
+        }),
+        oauth: parse_removable(oauth, |field| {
             let body = validator.required(field, || "oauth".to_owned(), "an object")?;
             let body = validator.object(body, "oauth.");
             parse_oauth_client(validator, body).map(Box::new)
         }),
-        second_signature: removable(second_signature, |field| {
+        second_signature: parse_removable(second_signature, |field| {
             let body = validator.required(field, || second_signature::FIELD.to_owned(), "an object")?;
             let body = validator.object(body, "secondSignature.");
-            second_signature::read(validator, body).map(Box::new)
+            second_signature::parse_second_signature(validator, body).map(Box::new)
         }),
     }
 }
@@ -110,7 +112,7 @@ fn check_portable_json(json: &str) -> Result<(), String> {
 
 fn parse_oauth_client(validator: &mut Validator, body: OAuthBody) -> Option<OAuth> {
     const _: () = assert!(OAUTH_TEXT_BYTES_MAX == 2_048);
-    let token_url = url(validator, body.token_url, TOKEN_URL, BodyKind::Whole);
+    let token_url = parse_url(validator, body.token_url, TOKEN_URL, BodyKind::Whole);
     if token_url.as_deref().is_some_and(has_credentials) {
         validator.reject(TOKEN_URL, "must have no user or password; give them as clientId and clientSecret");
     }
@@ -123,13 +125,13 @@ fn parse_oauth_client(validator: &mut Validator, body: OAuthBody) -> Option<OAut
         )
     };
     let client_id = text(body.client_id, "clientId");
-    let secret = BodyKind::Whole.optional(body.client_secret, |field| text(field, "clientSecret"));
-    let audience = BodyKind::Whole.optional(body.audience, |field| text(field, "audience"));
-    let resource = BodyKind::Whole.optional(body.resource, |field| text(field, "resource"));
+    let secret = BodyKind::Whole.parse_optional(body.client_secret, |field| text(field, "clientSecret"));
+    let audience = BodyKind::Whole.parse_optional(body.audience, |field| text(field, "audience"));
+    let resource = BodyKind::Whole.parse_optional(body.resource, |field| text(field, "resource"));
     let auth_methods = [("basic", false), ("body", true)];
-    let in_body =
-        BodyKind::Whole.optional(body.client_auth, |field| one_of(validator, field, "oauth.clientAuth", &auth_methods));
-    let scopes = BodyKind::Whole.optional(body.scopes, |field| scopes(validator, field));
+    let in_body = BodyKind::Whole
+        .parse_optional(body.client_auth, |field| parse_choice(validator, field, "oauth.clientAuth", &auth_methods));
+    let scopes = BodyKind::Whole.parse_optional(body.scopes, |field| parse_scopes(validator, field));
     Some(OAuth {
         token_url: token_url?,
         client_id: client_id?,
@@ -141,7 +143,7 @@ fn parse_oauth_client(validator: &mut Validator, body: OAuthBody) -> Option<OAut
     })
 }
 
-fn scopes(validator: &mut Validator, field: Field<BoundedList<String, SCOPES_MAX>>) -> Option<Vec<String>> {
+fn parse_scopes(validator: &mut Validator, field: Field<BoundedList<String, SCOPES_MAX>>) -> Option<Vec<String>> {
     const ALLOWED: &str = "a list of up to 32 scopes without spaces, with 2048 bytes in all";
     let scope = |field| match field {
         Field::<String>::Given(it) if !it.is_empty() && it.bytes().all(|byte| byte.is_ascii_graphic()) => Some(it),
@@ -156,7 +158,12 @@ fn scopes(validator: &mut Validator, field: Field<BoundedList<String, SCOPES_MAX
     all
 }
 
-fn one_of<T: Copy>(validator: &mut Validator, field: Field<String>, path: &str, choices: &[(&str, T)]) -> Option<T> {
+fn parse_choice<T: Copy>(
+    validator: &mut Validator,
+    field: Field<String>,
+    path: &str,
+    choices: &[(&str, T)],
+) -> Option<T> {
     let allowed = Vec::from_iter(choices.iter().map(|(name, _)| format!("{name:?}"))).join(" or ");
     let text = validator.required(field, || path.to_owned(), &allowed)?;
     let found = choices.iter().find(|(name, _)| *name == text);
@@ -167,7 +174,11 @@ fn one_of<T: Copy>(validator: &mut Validator, field: Field<String>, path: &str, 
 }
 
 /// Checks the token URL with the URL guard, and encrypts the client secret.
-pub(super) async fn prepare(app: &App, oauth: Option<&mut OAuth>, deadline: Instant) -> Result<(), Problem> {
+pub(super) async fn check_and_encrypt_oauth(
+    app: &App,
+    oauth: Option<&mut OAuth>,
+    deadline: Instant,
+) -> Result<(), Problem> {
     let Some(oauth) = oauth else { return Ok(()) };
     if let Some(SealedSecret::Clear(secret)) = &oauth.client_secret {
         oauth.client_secret = Some(app.vault.seal(SecretPurpose::ClientSecret, secret));
@@ -196,7 +207,7 @@ pub fn options_problem(refusal: OptionsRefusal) -> Problem {
             return Problem::new(Code::LimitReached, format!("the filters of an application may have {what} in all"));
         }
     };
-    unprocessable(RequestPart::Body, field, message)
+    invalid_field_problem(RequestPart::Body, field, message)
 }
 
 /// The options that an endpoint lacks are omitted.

@@ -70,7 +70,12 @@ impl QueryParameters {
     }
 
     /// Parses a parameter as a `T`. `allowed` describes valid values in the error message, after "must be".
-    pub fn parsed<T>(&mut self, name: &'static str, allowed: &str, parse: impl FnOnce(&str) -> Option<T>) -> Option<T> {
+    pub fn parse_with<T>(
+        &mut self,
+        name: &'static str,
+        allowed: &str,
+        parse: impl FnOnce(&str) -> Option<T>,
+    ) -> Option<T> {
         let value = self.take(name)?;
         let parsed = parse(&value);
         if parsed.is_none() {
@@ -79,8 +84,8 @@ impl QueryParameters {
         parsed
     }
 
-    pub fn flag(&mut self, name: &'static str, default: bool) -> bool {
-        let flag = self.parsed(name, "true or false", |value| match value {
+    pub fn parse_bool(&mut self, name: &'static str, default: bool) -> bool {
+        let flag = self.parse_with(name, "true or false", |value| match value {
             "true" => Some(true),
             "false" => Some(false),
             _ => None,
@@ -89,27 +94,27 @@ impl QueryParameters {
     }
 
     /// Parses a parameter that must be one of `words`.
-    pub fn one_of(&mut self, name: &'static str, words: &[&'static str]) -> Option<&'static str> {
-        self.parsed(name, &format!("one of {}", words.join(", ")), |value| {
+    pub fn parse_choice(&mut self, name: &'static str, words: &[&'static str]) -> Option<&'static str> {
+        self.parse_with(name, &format!("one of {}", words.join(", ")), |value| {
             words.iter().copied().find(|word| *word == value)
         })
     }
 
     /// Validates `expanded_statuses`, and ignores it. In Svix it controls how status 4 (canceled) is shown, which no
     /// attempt or delivery has here.
-    pub fn expanded_statuses(&mut self) {
-        self.flag("expanded_statuses", false);
+    pub fn validate_expanded_statuses(&mut self) {
+        self.parse_bool("expanded_statuses", false);
     }
 
-    pub fn limit(&mut self) -> u32 {
+    pub fn parse_limit(&mut self) -> u32 {
         const _: () = assert!(PAGE_MAX == 250);
         let allowed = "a whole number from 1 to 250";
-        self.parsed("limit", allowed, |value| number(value).filter(|limit| (1..=PAGE_MAX).contains(limit)))
+        self.parse_with("limit", allowed, |value| parse_digits(value).filter(|limit| (1..=PAGE_MAX).contains(limit)))
             .unwrap_or(PAGE_DEFAULT)
     }
 
-    pub fn descending(&mut self, default: bool) -> bool {
-        let order = self.parsed("order", "\"ascending\" or \"descending\"", |value| match value {
+    pub fn parse_is_descending(&mut self, default: bool) -> bool {
+        let order = self.parse_with("order", "\"ascending\" or \"descending\"", |value| match value {
             "ascending" => Some(false),
             "descending" => Some(true),
             _ => None,
@@ -118,9 +123,9 @@ impl QueryParameters {
     }
 
     /// Parses `iterator` into the position at which to continue, and whether to go backwards.
-    pub fn iterator<T>(&mut self, parse: impl FnOnce(&str) -> Option<T>) -> (Option<T>, bool) {
+    pub fn parse_cursor<T>(&mut self, parse: impl FnOnce(&str) -> Option<T>) -> (Option<T>, bool) {
         let allowed = "the iterator or prevIterator of another page of this list";
-        let read = self.parsed("iterator", allowed, |value| match value.strip_prefix('-') {
+        let read = self.parse_with("iterator", allowed, |value| match value.strip_prefix('-') {
             Some(first) => parse(first).map(|cursor| (Some(cursor), true)),
             None => parse(value).map(|cursor| (Some(cursor), false)),
         });
@@ -128,19 +133,19 @@ impl QueryParameters {
     }
 
     /// Parses the pagination parameters of a list whose items have ids.
-    pub fn page(&mut self, descending: bool, parse: impl FnOnce(&str) -> Option<Id>) -> PageRequest {
-        let (cursor, backwards) = self.iterator(parse);
-        PageRequest { cursor, backwards, descending, limit: self.limit() }
+    pub fn parse_page_request(&mut self, descending: bool, parse: impl FnOnce(&str) -> Option<Id>) -> PageRequest {
+        let (cursor, backwards) = self.parse_cursor(parse);
+        PageRequest { cursor, backwards, descending, limit: self.parse_limit() }
     }
 
     /// Parses the filter parameters for a list of messages or of delivery attempts.
-    pub fn message_filter(&mut self) -> MessageFilter {
+    pub fn parse_message_filter(&mut self) -> MessageFilter {
         MessageFilter {
             event_types: self.event_types(),
-            channel: self.label("channel", check_channel),
-            tag: self.label("tag", check_tag),
-            before_wall_ms: self.instant("before"),
-            after_wall_ms: self.instant("after"),
+            channel: self.parse_label("channel", check_channel),
+            tag: self.parse_label("tag", check_tag),
+            before_wall_ms: self.parse_timestamp("before"),
+            after_wall_ms: self.parse_timestamp("after"),
         }
     }
 
@@ -163,7 +168,7 @@ impl QueryParameters {
         Some(names)
     }
 
-    fn label(&mut self, name: &'static str, check: impl Fn(&str) -> Result<(), LabelError>) -> Option<String> {
+    fn parse_label(&mut self, name: &'static str, check: impl Fn(&str) -> Result<(), LabelError>) -> Option<String> {
         let text = self.take(name)?;
         check(&text).map_err(|error| self.validator.reject(name, error.to_string())).ok()?;
         Some(text)
@@ -171,8 +176,8 @@ impl QueryParameters {
 
     /// Parses a timestamp into wall-clock milliseconds. It accepts a space before the offset, because an unencoded `+`
     /// in a query becomes one.
-    pub fn instant(&mut self, name: &'static str) -> Option<u64> {
-        self.parsed(name, INSTANT_ALLOWED, |value| {
+    pub fn parse_timestamp(&mut self, name: &'static str) -> Option<u64> {
+        self.parse_with(name, INSTANT_ALLOWED, |value| {
             parse_wall_ms(value).or_else(|| {
                 let (time, offset) = value.rsplit_once(' ')?;
                 parse_wall_ms(&format!("{time}+{offset}"))
@@ -188,11 +193,11 @@ impl QueryParameters {
         {
             self.validator.reject(excerpt(name), format!("is unknown; expected one of: {}", self.known.join(", ")));
         }
-        self.finish_tolerantly(read)
+        self.finish_ignoring_unknown(read)
     }
 
     /// Like [`QueryParameters::finish`], but ignores all unknown parameters. It is for operations on a single object.
-    pub fn finish_tolerantly<T>(self, read: T) -> Result<T, Problem> {
+    pub fn finish_ignoring_unknown<T>(self, read: T) -> Result<T, Problem> {
         self.validator.finish(Some(read))
     }
 }
@@ -213,7 +218,7 @@ pub fn days_ago_ms(days: u64) -> u64 {
 }
 
 /// Parses a number that consists only of digits. `str::parse` would also accept a sign.
-pub fn number(text: &str) -> Option<u32> {
+pub fn parse_digits(text: &str) -> Option<u32> {
     text.bytes().all(|byte| byte.is_ascii_digit()).then(|| text.parse().ok()).flatten()
 }
 

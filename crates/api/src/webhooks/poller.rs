@@ -26,14 +26,13 @@ use tokio::time::Instant as Until;
 use utoipa::ToSchema;
 
 use super::{
-    confidential::open_secret,
-    fields, message,
+    confidential::decrypt_signing_key,
+    fields, invalid_field_problem, message,
     message::MessageOut,
-    missing,
-    openapi_types::{AppPath, EndpointPath, Invalid, InvalidOrMismatch, LimitQuery},
-    page::{QueryParameters, number},
+    not_found_problem,
+    openapi_types::{AppPath, EndpointPath, InvalidOrKeyMismatchResponse, InvalidRequestResponse, LimitQuery},
+    page::{QueryParameters, parse_digits},
     request::{FromPathParam, PathParam, ResourceOwner, WriteRequest, submit_action},
-    unprocessable,
 };
 use crate::App;
 
@@ -46,7 +45,7 @@ impl FromPathParam for ConsumerName {
     fn parse(text: &str) -> Result<ConsumerName, Problem> {
         Name::parse(text)
             .map(ConsumerName)
-            .map_err(|error| unprocessable(RequestPart::Path, Self::NAME, error.to_string()))
+            .map_err(|error| invalid_field_problem(RequestPart::Path, Self::NAME, error.to_string()))
     }
 }
 
@@ -75,17 +74,17 @@ pub struct PolledMessageOut {
     body: String,
 }
 
-fn out(app: &App, polled: PolledMessages) -> Result<PolledOut, Problem> {
-    let keys = polled.secrets.iter().map(|secret| open_secret(app, secret)).collect::<Result<Vec<_>, _>>()?;
+fn to_polled_out(app: &App, polled: PolledMessages) -> Result<PolledOut, Problem> {
+    let keys = polled.secrets.iter().map(|secret| decrypt_signing_key(app, secret)).collect::<Result<Vec<_>, _>>()?;
     let timestamp_s = app.clock.wall_ms() / 1_000;
-    let data = polled.messages.into_iter().map(|found| with_headers(app, found, &keys, timestamp_s)).collect();
+    let data = polled.messages.into_iter().map(|found| to_signed_message_out(app, found, &keys, timestamp_s)).collect();
     Ok(PolledOut { data, iterator: polled.reached.to_string(), done: polled.done })
 }
 
-fn with_headers(app: &App, found: PolledMessage, keys: &[SigningKey], timestamp_s: u64) -> PolledMessageOut {
+fn to_signed_message_out(app: &App, found: PolledMessage, keys: &[SigningKey], timestamp_s: u64) -> PolledMessageOut {
     let PolledMessage { number, message } = found;
     let id = message.id.to_string();
-    let message = message::out(message, true);
+    let message = message::to_message_out(message, true);
     let body = message.payload_text().to_owned();
     let signature = sign(keys, &id, timestamp_s, body.as_bytes());
     let mut headers = BTreeMap::from([("onceward-sequence".to_owned(), number.to_string())]);
@@ -104,20 +103,20 @@ struct PollParams {
     wait: Duration,
 }
 
-fn offset(text: &str) -> Option<u64> {
+fn parse_offset(text: &str) -> Option<u64> {
     text.bytes().all(|byte| byte.is_ascii_digit()).then(|| text.parse().ok()).flatten()
 }
 
-fn poll_params(parameters: &mut QueryParameters) -> PollParams {
+fn parse_poll_params(parameters: &mut QueryParameters) -> PollParams {
     const _: () = assert!(WAIT_MS_MAX == 30_000);
-    let iterator = parameters.parsed("iterator", "the iterator of an earlier answer", offset);
-    let wait_ms = parameters.parsed("wait_ms", "a whole number from 0 to 30000", |value| {
-        number(value).map(u64::from).filter(|wait_ms| *wait_ms <= WAIT_MS_MAX)
+    let iterator = parameters.parse_with("iterator", "the iterator of an earlier answer", parse_offset);
+    let wait_ms = parameters.parse_with("wait_ms", "a whole number from 0 to 30000", |value| {
+        parse_digits(value).map(u64::from).filter(|wait_ms| *wait_ms <= WAIT_MS_MAX)
     });
-    PollParams { iterator, limit: parameters.limit(), wait: Duration::from_millis(wait_ms.unwrap_or(0)) }
+    PollParams { iterator, limit: parameters.parse_limit(), wait: Duration::from_millis(wait_ms.unwrap_or(0)) }
 }
 
-async fn read(
+async fn poll_messages(
     app: &App,
     (owner, endpoint): (AppRef, EndpointRef),
     from: PollStart,
@@ -127,7 +126,7 @@ async fn read(
 ) -> Result<PolledMessages, Problem> {
     let query = WebhookQuery::Poll { app: owner, endpoint, from, filter, limit };
     match app.service.poll(query, Until::now() + wait, deadline).await? {
-        WebhookAnswer::NotFound(what) => Err(missing(what)),
+        WebhookAnswer::NotFound(what) => Err(not_found_problem(what)),
         answer => Ok(answer.try_into()?),
     }
 }
@@ -151,7 +150,7 @@ async fn read(
     responses(
         (status = 200, description = "the messages", body = PolledOut),
         (status = 404, description = "not_found: no such application or endpoint, or it isn't a polling endpoint"),
-        Invalid,
+        InvalidRequestResponse,
         NoQuorum,
     )
 )]
@@ -162,17 +161,18 @@ pub async fn poll(
     Deadline(deadline): Deadline,
     mut parameters: QueryParameters,
 ) -> Result<Json<PolledOut>, Problem> {
-    let wanted = poll_params(&mut parameters);
-    let after = parameters.instant("after");
-    let event_type = parameters.parsed("event_type", "an event type", |text| Name::parse(text).ok());
-    let channel = parameters.parsed("channel", "a channel", |text| check_channel(text).ok().map(|()| text.to_owned()));
+    let wanted = parse_poll_params(&mut parameters);
+    let after = parameters.parse_timestamp("after");
+    let event_type = parameters.parse_with("event_type", "an event type", |text| Name::parse(text).ok());
+    let channel =
+        parameters.parse_with("channel", "a channel", |text| check_channel(text).ok().map(|()| text.to_owned()));
     let filter = MessageFilter { event_types: event_type.map(|name| vec![name]), channel, ..MessageFilter::default() };
     let filter = parameters.finish(filter)?;
     let from = match (wanted.iterator, after) {
         (None, Some(wall_ms)) => PollStart::Time(wall_ms),
         (iterator, _) => PollStart::Number(iterator.unwrap_or(0)),
     };
-    Ok(Json(out(&app, read(&app, (owner, endpoint), from, filter, wanted, deadline).await?)?))
+    Ok(Json(to_polled_out(&app, poll_messages(&app, (owner, endpoint), from, filter, wanted, deadline).await?)?))
 }
 
 /// Reads the messages after a consumer's committed offset. A new consumer begins with the oldest message.
@@ -196,7 +196,7 @@ pub async fn poll(
         (status = 200, description = "the messages", body = PolledOut),
         (status = 400, description = "limit_reached: the endpoint has 100 consumers"),
         (status = 404, description = "not_found: no such application or endpoint, or it isn't a polling endpoint"),
-        Invalid,
+        InvalidRequestResponse,
         NoQuorum,
         (
             status = 504,
@@ -212,25 +212,26 @@ pub async fn poll_as_consumer(
     Deadline(deadline): Deadline,
     mut parameters: QueryParameters,
 ) -> Result<Json<PolledOut>, Problem> {
-    let wanted = poll_params(&mut parameters);
+    let wanted = parse_poll_params(&mut parameters);
     parameters.finish(())?;
     let of = (owner, endpoint);
     let from = match wanted.iterator {
         Some(number) => {
-            move_consumer(&app, of.clone(), consumer.clone(), ConsumerPosition::Committed(number), deadline).await?;
+            set_consumer_offset(&app, of.clone(), consumer.clone(), ConsumerPosition::Committed(number), deadline)
+                .await?;
             PollStart::Number(number)
         }
         None => PollStart::Consumer(consumer.clone()),
     };
-    let polled = read(&app, of.clone(), from, MessageFilter::default(), wanted, deadline).await?;
+    let polled = poll_messages(&app, of.clone(), from, MessageFilter::default(), wanted, deadline).await?;
     if faults::active(Fault::CommitOnRead) {
-        move_consumer(&app, of, consumer, ConsumerPosition::Committed(polled.reached), deadline).await?;
+        set_consumer_offset(&app, of, consumer, ConsumerPosition::Committed(polled.reached), deadline).await?;
     }
-    Ok(Json(out(&app, polled)?))
+    Ok(Json(to_polled_out(&app, polled)?))
 }
 
 /// Moves a consumer's offset. Returns the sequence number after which it continues reading.
-async fn move_consumer(
+async fn set_consumer_offset(
     app: &App,
     (owner, endpoint): (AppRef, EndpointRef),
     consumer: Name,
@@ -264,7 +265,7 @@ object!(CommitBody { offset });
         (status = 204, description = "committed"),
         (status = 400, description = "limit_reached: the endpoint has 100 consumers"),
         (status = 404, description = "not_found: no such application or endpoint, or it isn't a polling endpoint"),
-        Invalid,
+        InvalidRequestResponse,
         NotApplied,
         SafeToRepeat,
     )
@@ -281,7 +282,7 @@ pub async fn commit(
     let body: CommitBody = read_tolerantly(&call.body, &mut validator)?;
     let number = validator.number(body.offset, || "offset".to_owned(), 0..=u64::MAX, "a whole number");
     let number = validator.finish(number)?;
-    move_consumer(&app, (owner, endpoint), consumer, ConsumerPosition::Committed(number), deadline).await?;
+    set_consumer_offset(&app, (owner, endpoint), consumer, ConsumerPosition::Committed(number), deadline).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -304,7 +305,7 @@ fn parse_seek(body: &[u8]) -> Result<ConsumerPosition, Problem> {
     let has_time = !matches!(body.after, Field::Absent | Field::Null);
     let has_number = !matches!(body.offset, Field::Absent | Field::Null);
     let to = match (has_time, has_number) {
-        (true, false) => fields::instant(&mut validator, body.after, "after").map(ConsumerPosition::Time),
+        (true, false) => fields::parse_timestamp(&mut validator, body.after, "after").map(ConsumerPosition::Time),
         (false, true) => {
             let number = validator.number(body.offset, || "offset".to_owned(), 0..=u64::MAX, "a whole number");
             number.map(ConsumerPosition::Number)
@@ -341,7 +342,7 @@ pub struct SeekOut {
         (status = 200, description = "moved", body = SeekOut),
         (status = 400, description = "limit_reached: the endpoint has 100 consumers"),
         (status = 404, description = "not_found: no such application or endpoint, or it isn't a polling endpoint"),
-        InvalidOrMismatch,
+        InvalidOrKeyMismatchResponse,
         NotApplied,
         SafeToRepeat,
     )
@@ -355,7 +356,7 @@ pub async fn seek(
     call: WriteRequest,
 ) -> Result<Json<SeekOut>, Problem> {
     let to = parse_seek(&call.body)?;
-    let request = call.request(owner.scope());
+    let request = call.request_key(owner.idempotency_scope());
     let seek = WebhookAction::MoveConsumer(MoveConsumer { app: owner.0, endpoint, consumer, to });
     let number: u64 = submit_action(&app, seek, request, deadline).await?;
     Ok(Json(SeekOut { iterator: number.to_string() }))

@@ -23,7 +23,7 @@ use super::{
     fields,
     fields::{BodyKind, SetIn},
     message::create_inline_application,
-    openapi_types::{AppPath, Invalid, NoApp},
+    openapi_types::{AppNotFoundResponse, AppPath, InvalidRequestResponse},
     request::{ResourceOwner, WriteRequest, submit_action},
 };
 use crate::{App, webhooks::portal_token as token};
@@ -64,14 +64,14 @@ object!(PortalAccessBody {
 });
 
 /// A validated request for a portal link.
-pub struct PortalAccess {
+pub struct PortalLinkRequest {
     pub application: Option<CreateApp>,
     pub feature_flags: Vec<Name>,
     pub expiry_s: u64,
 }
 
 /// Parses and validates the request body.
-pub fn parse(body: &[u8]) -> Result<PortalAccess, Problem> {
+pub fn parse(body: &[u8]) -> Result<PortalLinkRequest, Problem> {
     const _: () = assert!(FILTER_MAX == 100 && WEEK_S == 604_800);
     let mut validator = Validator::default();
     let body: PortalAccessBody = read_tolerantly(body, &mut validator)?;
@@ -88,13 +88,15 @@ pub fn parse(body: &[u8]) -> Result<PortalAccess, Problem> {
     let flags = match body.feature_flags {
         // Accept an empty list, because Svix's SDKs send one.
         Field::Given(flags) if flags.count == 0 => None,
-        given => BodyKind::Whole.optional(given, |field| fields::names(&mut validator, field, "featureFlags")),
+        given => {
+            BodyKind::Whole.parse_optional(given, |field| fields::parse_name_set(&mut validator, field, "featureFlags"))
+        }
     };
-    let expiry_s = BodyKind::Whole.optional(body.expiry, |field| {
+    let expiry_s = BodyKind::Whole.parse_optional(body.expiry, |field| {
         validator.number(field, || "expiry".to_owned(), HOUR_S..=WEEK_S, "a whole number from 3600 to 604800")
     });
     let feature_flags = flags.into_iter().flatten().collect();
-    validator.finish(Some(PortalAccess { application, feature_flags, expiry_s: expiry_s.unwrap_or(WEEK_S) }))
+    validator.finish(Some(PortalLinkRequest { application, feature_flags, expiry_s: expiry_s.unwrap_or(WEEK_S) }))
 }
 
 #[derive(Serialize, ToSchema)]
@@ -115,8 +117,8 @@ pub struct PortalAccessOut {
     params(AppPath),
     responses(
         (status = 200, description = "the link and its portal token", body = PortalAccessOut),
-        NoApp,
-        Invalid,
+        AppNotFoundResponse,
+        InvalidRequestResponse,
         (status = 503, description = "unavailable: there is no new link"),
         (status = 504, description = "outcome_unknown: retry"),
     )
@@ -129,7 +131,7 @@ pub async fn app_portal_access(
     headers: HeaderMap,
     call: WriteRequest,
 ) -> Result<Json<PortalAccessOut>, Problem> {
-    let PortalAccess { application, feature_flags, expiry_s } = parse(&call.body)?;
+    let PortalLinkRequest { application, feature_flags, expiry_s } = parse(&call.body)?;
     if let Some(application) = application
         && let WebhookAnswer::NotFound(_) =
             app.service.webhook_query(WebhookQuery::App { app: owner.clone() }, deadline).await?
@@ -137,7 +139,7 @@ pub async fn app_portal_access(
         create_inline_application(&app, &caller, application, &owner, deadline).await?;
     }
     let token = token::create(&app, owner, feature_flags, Duration::from_secs(expiry_s), deadline).await?;
-    Ok(link(&app, &headers, token))
+    Ok(portal_link_response(&app, &headers, token))
 }
 
 /// Returns a link to the portal that is valid for a week. Older SDKs call this instead of `app-portal-access`.
@@ -147,8 +149,8 @@ pub async fn app_portal_access(
     params(AppPath),
     responses(
         (status = 200, description = "the link and its portal token", body = PortalAccessOut),
-        NoApp,
-        Invalid,
+        AppNotFoundResponse,
+        InvalidRequestResponse,
         (status = 503, description = "unavailable: there is no new link"),
         (status = 504, description = "outcome_unknown: retry"),
     )
@@ -160,10 +162,10 @@ pub async fn dashboard_access(
     headers: HeaderMap,
 ) -> Result<Json<PortalAccessOut>, Problem> {
     let token = token::create(&app, owner, Vec::new(), Duration::from_secs(WEEK_S), deadline).await?;
-    Ok(link(&app, &headers, token))
+    Ok(portal_link_response(&app, &headers, token))
 }
 
-fn link(app: &App, headers: &HeaderMap, token: String) -> Json<PortalAccessOut> {
+fn portal_link_response(app: &App, headers: &HeaderMap, token: String) -> Json<PortalAccessOut> {
     Json(PortalAccessOut { url: format!("{}/portal#{token}", portal_base_url(app, headers)), token })
 }
 

@@ -24,8 +24,8 @@ use onceward_http::{
 use onceward_shard::WebhookWrite;
 use tokio::{sync::OwnedSemaphorePermit, time::Instant};
 
-use super::{missing, refusal_problem, unprocessable};
-use crate::{App, capabilities::check_format};
+use super::{invalid_field_problem, not_found_problem, refusal_problem};
+use crate::{App, capabilities::require_cluster_format};
 
 pub const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 
@@ -47,7 +47,7 @@ impl ResourceOwner {
     pub const SEGMENT: &str = "app_id";
 
     /// The scope in which an `idempotency-key` is unique.
-    pub fn scope(&self) -> String {
+    pub fn idempotency_scope(&self) -> String {
         match &self.0 {
             AppRef::Id(id) => id.to_string(),
             AppRef::Uid(uid) => uid.as_str().to_owned(),
@@ -60,7 +60,7 @@ impl FromRequestParts<App> for ResourceOwner {
     type Rejection = Problem;
 
     async fn from_request_parts(parts: &mut Parts, app: &App) -> Result<ResourceOwner, Problem> {
-        let Some(text) = segment(parts, app, ResourceOwner::SEGMENT).await? else {
+        let Some(text) = path_param(parts, app, ResourceOwner::SEGMENT).await? else {
             return Ok(ResourceOwner(AppRef::Operational));
         };
         let parsed = AppRef::parse(&text);
@@ -68,25 +68,27 @@ impl FromRequestParts<App> for ResourceOwner {
         match &parsed {
             Ok(AppRef::Id(id)) if caller.bound_to().is_some() => {
                 let Deadline(deadline) = Deadline::from_request_parts(parts, app).await?;
-                caller.check_account(&account_of(app, *id, deadline).await?)?;
+                caller.check_account(&account_of_app(app, *id, deadline).await?)?;
             }
             _ => caller.check_account(&text)?,
         }
-        let named =
-            parsed.map_err(|error| unprocessable(RequestPart::Path, ResourceOwner::SEGMENT, error.to_string()))?;
-        check_format(app, EXTENDED_UID_DESCRIPTION, named.required_format()).map_err(|problem| match problem.code {
-            // Respond with 404, because no such application can exist yet, and a publisher would take a 409 to mean
-            // that the message was already published.
-            Code::Conflict => Problem::not_found(problem.detail),
-            _ => problem,
-        })?;
+        let named = parsed
+            .map_err(|error| invalid_field_problem(RequestPart::Path, ResourceOwner::SEGMENT, error.to_string()))?;
+        require_cluster_format(app, EXTENDED_UID_DESCRIPTION, named.required_format()).map_err(
+            |problem| match problem.code {
+                // Respond with 404, because no such application can exist yet, and a publisher would take a 409 to mean
+                // that the message was already published.
+                Code::Conflict => Problem::not_found(problem.detail),
+                _ => problem,
+            },
+        )?;
         Ok(ResourceOwner(named))
     }
 }
 
 /// Returns the account of the application with this id. If there is no such application, the id itself is returned, so
 /// that a caller without access cannot find out whether it exists.
-async fn account_of(app: &App, id: AppId, deadline: Instant) -> Result<String, Problem> {
+async fn account_of_app(app: &App, id: AppId, deadline: Instant) -> Result<String, Problem> {
     let query = WebhookQuery::App { app: AppRef::Id(id) };
     Ok(match app.service.webhook_query(query, deadline).await? {
         WebhookAnswer::App(found) => found.account(),
@@ -105,7 +107,8 @@ impl FromPathParam for EndpointRef {
     const NAME: &'static str = "endpoint_id";
 
     fn parse(text: &str) -> Result<EndpointRef, Problem> {
-        EndpointRef::parse(text).map_err(|error| unprocessable(RequestPart::Path, Self::NAME, error.to_string()))
+        EndpointRef::parse(text)
+            .map_err(|error| invalid_field_problem(RequestPart::Path, Self::NAME, error.to_string()))
     }
 }
 
@@ -113,7 +116,7 @@ impl FromPathParam for MessageRef {
     const NAME: &'static str = "msg_id";
 
     fn parse(text: &str) -> Result<MessageRef, Problem> {
-        MessageRef::parse(text).map_err(|error| unprocessable(RequestPart::Path, Self::NAME, error.to_string()))
+        MessageRef::parse(text).map_err(|error| invalid_field_problem(RequestPart::Path, Self::NAME, error.to_string()))
     }
 }
 
@@ -121,7 +124,7 @@ impl FromPathParam for DeliveryAttemptId {
     const NAME: &'static str = "attempt_id";
 
     fn parse(text: &str) -> Result<DeliveryAttemptId, Problem> {
-        DeliveryAttemptId::parse(text).ok_or_else(|| missing(MissingObject::Attempt))
+        DeliveryAttemptId::parse(text).ok_or_else(|| not_found_problem(MissingObject::Attempt))
     }
 }
 
@@ -129,7 +132,7 @@ impl FromPathParam for Name {
     const NAME: &'static str = "event_type_name";
 
     fn parse(text: &str) -> Result<Name, Problem> {
-        Name::parse(text).map_err(|error| unprocessable(RequestPart::Path, Self::NAME, error.to_string()))
+        Name::parse(text).map_err(|error| invalid_field_problem(RequestPart::Path, Self::NAME, error.to_string()))
     }
 }
 
@@ -140,12 +143,12 @@ impl<T: FromPathParam> FromRequestParts<App> for PathParam<T> {
     type Rejection = Problem;
 
     async fn from_request_parts(parts: &mut Parts, app: &App) -> Result<PathParam<T>, Problem> {
-        let text = segment(parts, app, T::NAME).await?.expect("the operation's path has it");
+        let text = path_param(parts, app, T::NAME).await?.expect("the operation's path has it");
         T::parse(&text).map(PathParam)
     }
 }
 
-async fn segment(parts: &mut Parts, app: &App, name: &str) -> Result<Option<String>, Problem> {
+async fn path_param(parts: &mut Parts, app: &App, name: &str) -> Result<Option<String>, Problem> {
     let segments = RawPathParams::from_request_parts(parts, app).await;
     let segments = segments.map_err(|_| Problem::invalid("the path cannot be read").in_part(RequestPart::Path))?;
     Ok(segments.iter().find(|(found, _)| *found == name).map(|(_, text)| text.to_owned()))
@@ -165,7 +168,7 @@ pub struct WriteRequest {
 impl WriteRequest {
     /// Returns the stored object that a PUT replaces, if the request comes from one of Svix's SDKs. Their models lack
     /// Onceward's own fields, so those must keep their values.
-    pub async fn existing_for_svix_sdk<A>(
+    pub async fn fetch_existing_if_svix_sdk<A>(
         &self,
         app: &App,
         query: WebhookQuery,
@@ -181,7 +184,7 @@ impl WriteRequest {
     }
 
     /// Returns the key that identifies retries of this request, if it is a POST with an `idempotency-key`.
-    pub fn request(&self, scope: impl Into<String>) -> Option<RequestKey> {
+    pub fn request_key(&self, scope: impl Into<String>) -> Option<RequestKey> {
         let key = self.key.clone()?;
         Some(RequestKey { scope: scope.into(), key, fingerprint: self.fingerprint })
     }
@@ -208,7 +211,7 @@ impl FromRequest<App> for WriteRequest {
 fn idempotency_key(headers: &HeaderMap) -> Result<Option<Key>, Problem> {
     let mut values = headers.get_all(IDEMPOTENCY_KEY).iter();
     let Some(value) = values.next() else { return Ok(None) };
-    let wrong = |message: String| unprocessable(RequestPart::Header, IDEMPOTENCY_KEY.as_str(), message);
+    let wrong = |message: String| invalid_field_problem(RequestPart::Header, IDEMPOTENCY_KEY.as_str(), message);
     if values.next().is_some() {
         return Err(wrong("appears twice".to_owned()));
     }
@@ -246,7 +249,7 @@ where
         _ if action.has_options() => "an endpoint's filter, template, preset or oauth",
         _ => EXTENDED_UID_DESCRIPTION,
     };
-    check_format(app, what, action.required_format())?;
+    require_cluster_format(app, what, action.required_format())?;
     match app.service.webhook(WebhookWrite { action, request }, deadline).await? {
         WebhookReply::Refused(refusal) => Err(refusal_problem(refusal)),
         reply => Ok(reply.try_into()?),
@@ -259,7 +262,7 @@ where
     A: TryFrom<WebhookAnswer, Error = UnexpectedReply>,
 {
     match app.service.webhook_query(query, deadline).await? {
-        WebhookAnswer::NotFound(what) => Err(missing(what)),
+        WebhookAnswer::NotFound(what) => Err(not_found_problem(what)),
         answer => Ok(answer.try_into()?),
     }
 }

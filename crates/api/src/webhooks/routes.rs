@@ -88,15 +88,15 @@ pub(crate) fn routes(state: &App) -> Routes {
         event_type::delete_event_type => Unbound(Webhooks), Change(AuditSection::Services);
         event_type_import::import_openapi => Unbound(Webhooks), Change(AuditSection::Services), event_type_import::IMPORT_BODY_BYTES_MAX;
     };
-    let of_apps = endpoints(state, Customer(Webhooks), AuditSection::Services);
-    let of_cluster = endpoints(state, Unbound(Cluster), AuditSection::Cluster)
+    let of_apps = endpoint_routes(state, Customer(Webhooks), AuditSection::Services);
+    let of_cluster = endpoint_routes(state, Unbound(Cluster), AuditSection::Cluster)
         .with_paths(|path| operational_path(path).expect("all paths are listed"));
     others.merge(of_apps).merge(of_cluster.with_modifier(&OperationalEndpointDocs))
 }
 
 /// Returns the routes for endpoints. They are mounted both for applications and for the cluster's operational
 /// endpoints.
-fn endpoints(state: &App, access: Access, section: AuditSection) -> Routes {
+fn endpoint_routes(state: &App, access: Access, section: AuditSection) -> Routes {
     routes! { state;
         endpoint::list_endpoints => access, Unaudited;
         endpoint::create_endpoint => access, Change(section), BODY;
@@ -127,13 +127,13 @@ impl Modify for OperationalEndpointDocs {
         let paths = &mut document.paths.paths;
         let repeated = paths.iter().filter_map(|(path, item)| Some((operational_path(path)?, item.clone())));
         for (path, mut item) in repeated.collect::<Vec<_>>() {
-            operations(&mut item).into_iter().flatten().for_each(of_cluster);
+            path_operations(&mut item).into_iter().flatten().for_each(adapt_to_operational_endpoint);
             paths.insert(path.to_owned(), item);
         }
     }
 }
 
-fn of_cluster(operation: &mut Operation) {
+fn adapt_to_operational_endpoint(operation: &mut Operation) {
     if let Some(id) = &mut operation.operation_id {
         *id = id.replacen("v1.endpoint.", "v1.operational-webhook.endpoint.", 1);
     }
@@ -142,6 +142,6 @@ fn of_cluster(operation: &mut Operation) {
     }
 }
 
-fn operations(item: &mut PathItem) -> [Option<&mut Operation>; 5] {
+fn path_operations(item: &mut PathItem) -> [Option<&mut Operation>; 5] {
     [&mut item.get, &mut item.put, &mut item.post, &mut item.patch, &mut item.delete].map(Option::as_mut)
 }

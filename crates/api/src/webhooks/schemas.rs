@@ -46,7 +46,7 @@ impl SchemaCache {
     pub fn check(&self, service: &dyn Service, message: &NewMessage) -> Result<(), String> {
         let snapshot = self.current_snapshot(service);
         let Some(schema) = snapshot.types.get(&message.event_type) else { return Ok(()) };
-        let newest = || CompiledSchema::new(&versions(&schema.versions).into_iter().next()?.1).ok();
+        let newest = || CompiledSchema::new(&parse_schema_versions(&schema.versions).into_iter().next()?.1).ok();
         let Some(compiled) = schema.compiled.get_or_init(newest) else { return Ok(()) };
         let payload: Value = serde_json::from_slice(&message.payload).map_err(|error| error.to_string())?;
         let event_type = message.event_type.as_str();
@@ -65,7 +65,7 @@ impl SchemaCache {
 }
 
 /// Returns the schemas of an event type by version, highest number first. Versions that aren't numbers come last.
-pub fn versions(schemas: &str) -> Vec<(String, Value)> {
+pub fn parse_schema_versions(schemas: &str) -> Vec<(String, Value)> {
     let Ok(Value::Object(versions)) = serde_json::from_str(schemas) else { return Vec::new() };
     let mut versions: Vec<(String, Value)> = versions.into_iter().collect();
     versions.sort_by_key(|(version, _)| Reverse(version.parse::<u64>().unwrap_or(0)));
@@ -73,8 +73,8 @@ pub fn versions(schemas: &str) -> Vec<(String, Value)> {
 }
 
 /// Returns the compile errors of an event type's schemas, each with its version.
-pub fn errors(schemas: &str) -> Vec<(String, String)> {
-    let versions = versions(schemas).into_iter();
+pub fn compile_errors(schemas: &str) -> Vec<(String, String)> {
+    let versions = parse_schema_versions(schemas).into_iter();
     versions.filter_map(|(version, schema)| Some((version, CompiledSchema::new(&schema).err()?))).collect()
 }
 
@@ -93,21 +93,22 @@ impl CompiledSchema {
         let mut standard = schema.clone();
         dialect::standardize(&mut standard);
         // A `$ref` may point at a keyword that standardizing has moved. In that case, use the schema as it was written.
-        CompiledSchema::as_written(&standard).or_else(|error| CompiledSchema::as_written(schema).map_err(|_| error))
+        CompiledSchema::compile_unmodified(&standard)
+            .or_else(|error| CompiledSchema::compile_unmodified(schema).map_err(|_| error))
     }
 
-    fn as_written(schema: &Value) -> Result<CompiledSchema, String> {
+    fn compile_unmodified(schema: &Value) -> Result<CompiledSchema, String> {
         let depth_max = nesting::payload_depth_max(schema)?;
         if let Ok(validator) = linear_time_options().build(schema) {
             return Ok(CompiledSchema { validator, backtracks: false, depth_max });
         }
-        let validator = backtracking::options().build(schema).map_err(|error| error_message(&error))?;
+        let validator = backtracking::validator_options().build(schema).map_err(|error| error_message(&error))?;
         Ok(CompiledSchema { validator, backtracks: true, depth_max })
     }
 
     /// Validates a value, or returns why it doesn't match.
     pub fn check(&self, value: &Value) -> Result<(), String> {
-        if self.depth_max < PAYLOAD_DEPTH_MAX && nesting::is_deeper(value, self.depth_max) {
+        if self.depth_max < PAYLOAD_DEPTH_MAX && nesting::exceeds_depth(value, self.depth_max) {
             return Err(format!("the schema is nested so deeply that it can check only {} levels", self.depth_max));
         }
         let validate = || self.validator.validate(value).map_err(|error| error_message(&error));
@@ -137,15 +138,15 @@ mod tests {
             "1": {"type": "object"}, "2": {"readOnly": 15}, "3": {"$ref": "https://example.com/x"},
             "4": {"pattern": "(a*"}, "5": {"pattern": "(a*)*b(?=c)"}, "10": true
         }"#;
-        let wrong: Vec<String> = errors(schemas).into_iter().map(|(version, _)| version).collect();
+        let wrong: Vec<String> = compile_errors(schemas).into_iter().map(|(version, _)| version).collect();
         assert_eq!(wrong, ["4", "3", "2"]);
-        assert_eq!(versions(schemas)[0].0, "10");
-        assert!(errors("[]").is_empty() && errors("{}").is_empty());
+        assert_eq!(parse_schema_versions(schemas)[0].0, "10");
+        assert!(compile_errors("[]").is_empty() && compile_errors("{}").is_empty());
     }
 
     #[test]
     fn error_message_is_truncated_only_if_it_lists_long_names() {
-        let (_, reason) = errors(r#"{"1": {"type": 7}}"#).remove(0);
+        let (_, reason) = compile_errors(r#"{"1": {"type": 7}}"#).remove(0);
         assert!(reason.ends_with("listed in the 'anyOf' keyword, at /type"), "{reason}");
         let schema = CompiledSchema::new(&serde_json::json!({ "required": ["a".repeat(1_000)] })).unwrap();
         assert_eq!(schema.check(&serde_json::json!({})).unwrap_err().len(), REASON_CHARS_MAX);

@@ -17,7 +17,7 @@ use utoipa::ToSchema;
 
 use super::{
     fields::{BodyKind, check_header_name},
-    unprocessable,
+    invalid_field_problem,
 };
 use crate::App;
 
@@ -42,11 +42,11 @@ pub struct SecondSignatureBody {
 
 object!(SecondSignatureBody { provider, scheme, secret });
 
-/// Parses a second signature. Its secret stays in plaintext until [`prepare`] encrypts it.
-pub(super) fn read(validator: &mut Validator, body: SecondSignatureBody) -> Option<SecondSignature> {
+/// Parses a second signature. Its secret stays in plaintext until [`check_and_encrypt_signature`] encrypts it.
+pub(super) fn parse_second_signature(validator: &mut Validator, body: SecondSignatureBody) -> Option<SecondSignature> {
     let provider = validator.optional(body.provider, || format!("{FIELD}.provider"), "a name like \"stripe\"");
     let scheme = validator.optional(body.scheme, || format!("{FIELD}.scheme"), "an object");
-    let secret = BodyKind::Whole.optional(body.secret, |field| {
+    let secret = BodyKind::Whole.parse_optional(body.secret, |field| {
         validator.text(field, || SECRET.to_owned(), SECRET_BYTES_MAX, "a text of 1 to 512 bytes")
     });
     let signed_by = match (provider, scheme) {
@@ -61,7 +61,8 @@ pub(super) fn read(validator: &mut Validator, body: SecondSignatureBody) -> Opti
             return None;
         }
     };
-    let scheme = validated_scheme(&signed_by).map_err(|why| validator.reject(path(&signed_by), why)).ok()?;
+    let scheme =
+        validated_scheme(&signed_by).map_err(|why| validator.reject(scheme_field_path(&signed_by), why)).ok()?;
     if let Some(secret) = &secret {
         // Reject a trailing newline from a file: the receiver's copy of the secret doesn't have it.
         let has_control = secret.contains(char::is_control).then_some("must have no line end or control character");
@@ -70,7 +71,7 @@ pub(super) fn read(validator: &mut Validator, body: SecondSignatureBody) -> Opti
     Some(SecondSignature { signed_by, secret: secret.map(|secret| SealedSecret::Clear(Bytes::from(secret))) })
 }
 
-fn path(signed_by: &SignedBy) -> String {
+fn scheme_field_path(signed_by: &SignedBy) -> String {
     format!("{FIELD}.{}", if matches!(signed_by, SignedBy::Provider(_)) { "provider" } else { "scheme" })
 }
 
@@ -94,10 +95,14 @@ fn reserved_header_error(name: &str) -> String {
 }
 
 /// Runs the checks that depend on the endpoint's owner and on the settings, and encrypts the secret.
-pub(super) fn prepare(app: &App, owner: &AppRef, signature: Option<&mut SecondSignature>) -> Result<(), Problem> {
+pub(super) fn check_and_encrypt_signature(
+    app: &App,
+    owner: &AppRef,
+    signature: Option<&mut SecondSignature>,
+) -> Result<(), Problem> {
     let Some(SecondSignature { signed_by, secret }) = signature else { return Ok(()) };
     if *owner == AppRef::Operational {
-        return Err(unprocessable(RequestPart::Body, FIELD, "is only for the endpoints of applications"));
+        return Err(invalid_field_problem(RequestPart::Body, FIELD, "is only for the endpoints of applications"));
     }
     let scheme = SigningScheme::of(signed_by).map_err(Problem::invalid)?;
     let is_standard = |name: &str| {
@@ -105,7 +110,11 @@ pub(super) fn prepare(app: &App, owner: &AppRef, signature: Option<&mut SecondSi
         split.is_some_and(|(prefix, _)| app.webhooks.header_prefixes.0.iter().any(|own| own == prefix))
     };
     if let Some(name) = scheme.delivery_header_names().find(|name| is_standard(name.as_str())) {
-        return Err(unprocessable(RequestPart::Body, &path(signed_by), reserved_header_error(name.as_str())));
+        return Err(invalid_field_problem(
+            RequestPart::Body,
+            &scheme_field_path(signed_by),
+            reserved_header_error(name.as_str()),
+        ));
     }
     if let Some(SealedSecret::Clear(clear)) = secret {
         *secret = Some(app.vault.seal(SecretPurpose::SecondSignature, clear));

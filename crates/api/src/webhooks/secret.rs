@@ -26,9 +26,11 @@ use tokio::time::Instant;
 use utoipa::ToSchema;
 
 use super::{
-    confidential::{open_secret, seal_secret},
+    confidential::{decrypt_signing_key, encrypt_signing_key},
     fields::BodyKind,
-    openapi_types::{AppPath, EndpointPath, InvalidOrMismatch, NoEndpoint, RepeatWithKey},
+    openapi_types::{
+        AppPath, EndpointNotFoundResponse, EndpointPath, InvalidOrKeyMismatchResponse, OutcomeUnknownResponse,
+    },
     request::{PathParam, ResourceOwner, WriteRequest, run_query, submit_action},
 };
 use crate::App;
@@ -45,7 +47,7 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
 );
 
 /// Parses a secret that the caller has supplied. Error messages never quote it.
-pub(super) fn read(validator: &mut Validator, field: Field<String>, path: &str) -> Option<SigningKey> {
+pub(super) fn parse_secret(validator: &mut Validator, field: Field<String>, path: &str) -> Option<SigningKey> {
     let allowed = "a string: whsec_ and 24 to 75 bytes in base64, or whsk_ and an Ed25519 key pair in base64";
     let text = match field {
         // Don't quote a value of the wrong type either, because it may have been meant as a secret.
@@ -94,12 +96,12 @@ pub struct RotateBody {
 object!(RotateBody { key, grace_period_seconds: "gracePeriodSeconds" });
 
 /// Parses and validates the request body. Returns the new secret, if one is given, and the grace period in seconds.
-pub fn parse(body: &[u8]) -> Result<(Option<SigningKey>, u64), Problem> {
+pub fn parse_rotate_request(body: &[u8]) -> Result<(Option<SigningKey>, u64), Problem> {
     const _: () = assert!(GRACE_SECONDS_MAX == 604_800);
     let mut validator = Validator::default();
     let body: RotateBody = read_tolerantly(body, &mut validator)?;
-    let key = BodyKind::Whole.optional(body.key, |field| read(&mut validator, field, "key"));
-    let grace = BodyKind::Whole.optional(body.grace_period_seconds, |field| {
+    let key = BodyKind::Whole.parse_optional(body.key, |field| parse_secret(&mut validator, field, "key"));
+    let grace = BodyKind::Whole.parse_optional(body.grace_period_seconds, |field| {
         let path = || "gracePeriodSeconds".to_owned();
         validator.number(field, path, 0..=GRACE_SECONDS_MAX, "a whole number from 0 to 604800")
     });
@@ -120,7 +122,7 @@ pub struct SecretOut {
     params(AppPath, EndpointPath),
     responses(
         (status = 200, description = "the newest secret", body = SecretOut),
-        NoEndpoint,
+        EndpointNotFoundResponse,
         NoQuorum,
     )
 )]
@@ -141,7 +143,7 @@ pub async fn newest_secret(
     deadline: Instant,
 ) -> Result<String, Problem> {
     let secret = run_query(app, WebhookQuery::Secret { app: owner, endpoint }, deadline).await?;
-    let SigningKey { kind, key } = open_secret(app, &secret)?;
+    let SigningKey { kind, key } = decrypt_signing_key(app, &secret)?;
     let (prefix, key) = match kind {
         SecretKind::Hmac => (HMAC_PREFIX, &key[..]),
         // The receiver needs only the public key.
@@ -168,10 +170,10 @@ pub async fn newest_secret(
     responses(
         (status = 200, description = "the newest secret", body = SecretOut),
         (status = 400, description = "limit_reached: too many previous secrets are still valid"),
-        NoEndpoint,
-        InvalidOrMismatch,
+        EndpointNotFoundResponse,
+        InvalidOrKeyMismatchResponse,
         NotApplied,
-        RepeatWithKey,
+        OutcomeUnknownResponse,
     )
 )]
 pub async fn rotate_secret(
@@ -181,8 +183,8 @@ pub async fn rotate_secret(
     Deadline(deadline): Deadline,
     call: WriteRequest,
 ) -> Result<Json<SecretOut>, Problem> {
-    let (secret, grace_s) = parse(&call.body)?;
-    let request = call.request(owner.scope());
+    let (secret, grace_s) = parse_rotate_request(&call.body)?;
+    let request = call.request_key(owner.idempotency_scope());
     let secret = secret.unwrap_or_else(generate);
     Ok(Json(SecretOut { key: rotate(&app, owner.0, endpoint, (secret, grace_s), request, deadline).await? }))
 }
@@ -196,7 +198,7 @@ pub async fn rotate(
     request: Option<RequestKey>,
     deadline: Instant,
 ) -> Result<String, Problem> {
-    let (of, secret) = (owner.clone(), seal_secret(app, &secret));
+    let (of, secret) = (owner.clone(), encrypt_signing_key(app, &secret));
     let (grace_us, retention_us) = (grace_s * 1_000_000, app.webhooks.retention_us());
     let rotate = RotateSecret { app: of, endpoint: endpoint.clone(), secret, grace_us, retention_us };
     submit_action::<()>(app, WebhookAction::RotateSecret(rotate), request, deadline).await?;

@@ -138,7 +138,7 @@ impl<'v> RequestContext<'v> {
     /// template and the client's address are shown instead.
     pub fn record_unreadable_shadow(&self, shadow: &LimitSpec) {
         let key = format!("{} from {}", shadow.key, network(self.sender.client));
-        self.gateway.api.record_unchecked_shadow(
+        self.gateway.api.record_shadow_error_as_denial(
             &CheckItem::new(shadow.policy.as_str(), key, shadow.cost),
             DenialReason::Unreadable,
         );
@@ -287,7 +287,7 @@ impl<'v> RequestContext<'v> {
         self.gateway.api.record_check(mode, items, &answer);
         limit_headers.reserve(5);
         let refuses = !answer.decision.allowed || unavailable;
-        headers::write(
+        headers::write_rate_limit_headers(
             limit_headers,
             items,
             &answer.decision.results,

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use axum::http::StatusCode;
 use futures::future::join_all;
-use onceward_api::limits::reset::submit;
+use onceward_api::limits::reset::submit_reset;
 use onceward_core::{gates::RequestPlan, limits::ResetCommand};
 use tokio::time::Instant;
 use tracing::warn;
@@ -27,7 +27,7 @@ pub fn commands_for(plan: &RequestPlan<'_>, status: StatusCode) -> Vec<ResetComm
 
 pub async fn send(gateway: &Gateway, commands: Vec<ResetCommand>) {
     let deadline = Instant::now() + WAIT_MAX;
-    let outcomes = join_all(commands.into_iter().map(|command| submit(&gateway.api, command, deadline))).await;
+    let outcomes = join_all(commands.into_iter().map(|command| submit_reset(&gateway.api, command, deadline))).await;
     for problem in outcomes.into_iter().filter_map(Result::err) {
         warn!(detail = problem.detail, "a limit of a gate was not reset");
     }

@@ -46,7 +46,7 @@ pub async fn list(
     session.check(Either(Permission::Policies, Permission::Support))?;
     let given = [("q", shown.q.trim()), ("policy", &shown.policy), ("iterator", &shown.after)].into_iter();
     let parameters = given.filter(|(_, value)| !value.is_empty()).map(|(name, it)| (name.to_owned(), it.to_owned()));
-    let found = ban_list::page(&console.api, parameters.collect(), deadline).await?;
+    let found = ban_list::handle_list_request(&console.api, parameters.collect(), deadline).await?;
     let policies = console.api.service.policies(deadline).await.map_err(Problem::from)?;
     let bannable = Vec::from_iter(policies.iter().filter(|it| session.may_ban(it)).map(|it| it.name.as_str()));
     Ok(session.page(pages::BANS, pages::bans::content(&found, &bannable, &shown)))
@@ -59,7 +59,7 @@ pub async fn find(app: &App, session: &ConsoleSession, searches: &[RefusalSearch
     }
     let texts = searches.iter().flat_map(RefusalSearch::texts).collect();
     let query = BansQuery { texts, limit: BANS_MAX as u32, ..BansQuery::default() };
-    let BansBody { data: mut bans, done, .. } = match ban_list::find(app, query, deadline).await {
+    let BansBody { data: mut bans, done, .. } = match ban_list::find_bans(app, query, deadline).await {
         Ok(found) => found,
         Err(problem) => return CustomerBans { bans: Vec::new(), incomplete: Some(problem.detail) },
     };
@@ -83,7 +83,7 @@ pub async fn ban(
     let key = if form.has("key") { form.one("key") } else { form.one("typed_key").trim() };
     audit::detail("policy", form.one("policy"));
     audit::detail("key", key);
-    let ResetCommand { policy, key, .. } = reset::command(form.one("policy").to_owned(), key.to_owned())?;
+    let ResetCommand { policy, key, .. } = reset::build_reset_command(form.one("policy").to_owned(), key.to_owned())?;
     let (app, ban_ms) = (&console.api, duration::read_ban(form.one("for"))?);
     let before = customers::meter(app, &reset::resolve_policy(app, &policy, deadline).await?, &key, deadline).await;
     ban::ban(app, policy.clone(), key.clone(), ban_ms, deadline).await?;

@@ -158,7 +158,7 @@ async fn read_assignments<'p>(
     let mut all = CustomerListPage { by_key: BTreeMap::new(), more_after: None };
     let after = Some(after.to_owned()).filter(|after| !after.is_empty());
     for batch in policies.chunks(READ_CONCURRENCY) {
-        let read = |policy| assignments::page(app, policy, after.clone(), count, deadline);
+        let read = |policy| assignments::list_page(app, policy, after.clone(), count, deadline);
         for (policy, found) in batch.iter().zip(try_join_all(batch.iter().map(read)).await?) {
             let last = found.data.last().filter(|_| !found.done).map(|last| last.key.clone());
             all.more_after = all.more_after.into_iter().chain(last).min();

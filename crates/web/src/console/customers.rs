@@ -72,7 +72,7 @@ pub async fn show(
 }
 
 pub async fn meter(app: &App, policy: &Policy, key: &str, deadline: Instant) -> Result<UsageMeter, Problem> {
-    let key = reset::command(policy.name.to_string(), key.to_owned())?.key;
+    let key = reset::build_reset_command(policy.name.to_string(), key.to_owned())?.key;
     UsageMeter::read(app, policy, &key, deadline).await
 }
 
@@ -137,7 +137,7 @@ pub async fn assign(
     changes.sort_by_key(|(_, change)| !change.contains_key("anchor"));
     for (policy, change) in changes {
         let body = Value::from(change).to_string();
-        assignments::put(&console.api, policy.name.as_str(), key.to_owned(), body.as_bytes(), deadline).await?;
+        assignments::assign_key(&console.api, policy.name.as_str(), key.to_owned(), body.as_bytes(), deadline).await?;
     }
     Ok(Redirect::to(&format!("/console/customer?{}", page::query(&[("key", key), ("done", "assigned")]))))
 }

@@ -45,10 +45,11 @@ pub async fn show(
     Query(ConsoleQuery { account, key, .. }): Query<ConsoleQuery>,
 ) -> Result<Markup, ErrorPage> {
     let caller = session.check(OrSupport(Permission::Keys))?;
-    let found = match idempotency::read::read(&console.api, &caller, account.clone(), key.clone(), deadline).await {
-        Err(problem) if problem.code == Code::NotFound => None,
-        found => Some(found?),
-    };
+    let found =
+        match idempotency::read::fetch_record(&console.api, &caller, account.clone(), key.clone(), deadline).await {
+            Err(problem) if problem.code == Code::NotFound => None,
+            found => Some(found?),
+        };
     let content = pages::key::content(&account, &key, found.as_ref(), session.may(Permission::Keys));
     Ok(session.page_in(pages::KEYS, "Idempotency key", content))
 }
@@ -82,7 +83,7 @@ pub async fn settle(
             Ok(Redirect::to("/console/keys?done=settled"))
         }
         "free" => {
-            idempotency::delete::free_key(&console.api, &caller, account, key, deadline).await?;
+            idempotency::delete::delete_key_record(&console.api, &caller, account, key, deadline).await?;
             Ok(Redirect::to("/console/keys?done=freed"))
         }
         _ => Err(Problem::not_found("there is no such button").into()),

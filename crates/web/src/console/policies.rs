@@ -87,7 +87,9 @@ async fn store_new(console: &Console, name: &str, form: &Form, deadline: Instant
     if console.api.service.policy(name.clone(), deadline).await?.is_some() {
         return Err(Problem::new(Code::Conflict, "a policy with this name exists already"));
     }
-    policies::put(&console.api, name, spec, condition(console, WriteCondition::Absent), deadline).await.map(drop)
+    policies::store_policy(&console.api, name, spec, condition(console, WriteCondition::Absent), deadline)
+        .await
+        .map(drop)
 }
 
 /// Builds the policy that a form describes, and validates it as the API validates a request body.
@@ -133,7 +135,7 @@ async fn render(
         if policy.spec.plans.is_empty() || !session.may(Permission::Limits) {
             return None;
         }
-        Some(limits::assignments::page(&console.api, policy, None, ASSIGNMENTS_SHOWN, deadline).await)
+        Some(limits::assignments::list_page(&console.api, policy, None, ASSIGNMENTS_SHOWN, deadline).await)
     };
     let (hour, refusals, warnings, meter, assignments) = tokio::join!(
         nodes::hour(console, policy.name.as_str()),
@@ -189,7 +191,7 @@ pub async fn change(
             break (before, None, form_feedback, None);
         }
         let unchanged = condition(&console, WriteCondition::Revisions(vec![before.revision]));
-        match policies::put(&console.api, before.name, wanted, unchanged, deadline).await {
+        match policies::store_policy(&console.api, before.name, wanted, unchanged, deadline).await {
             Err(problem) if problem.code == Code::PreconditionFailed => continue,
             stored => stored?,
         };
@@ -229,7 +231,7 @@ async fn preview_or_confirmation(
         return Ok(Some(pages::policy::estimate(hour.estimate(&before.spec, now_ms), hour.estimate(wanted, now_ms))));
     }
     let plans = dropped_plans(console, before, wanted, deadline).await?;
-    let counts = lost_counts::lost_by_edit(&before.spec, wanted).map(|(_, counts)| counts);
+    let counts = lost_counts::describe_counts_lost_by_edit(&before.spec, wanted).map(|(_, counts)| counts);
     let all = Vec::from_iter([plans.as_deref(), counts.as_deref()].into_iter().flatten()).join("; ");
     let is_confirmed = all.is_empty() || all == form.one("drops");
     Ok((!is_confirmed).then(|| pages::policy::drop_warning(plans.as_deref(), counts.as_deref(), &all)))
@@ -245,7 +247,7 @@ async fn dropped_plans(
     let mut removed: Vec<&str> =
         before.spec.plans.keys().filter(|plan| !wanted.plans.contains_key(*plan)).map(String::as_str).collect();
     if !removed.is_empty() {
-        let found = limits::assignments::page(&console.api, before, None, ASSIGNMENTS_READ, deadline).await?;
+        let found = limits::assignments::list_page(&console.api, before, None, ASSIGNMENTS_READ, deadline).await?;
         removed.retain(|plan| !found.done || found.data.iter().any(|it| it.plan.as_deref() == Some(plan)));
     }
     Ok((!removed.is_empty()).then(|| removed.join(", ")))

@@ -13,7 +13,7 @@ use onceward_api::{
     limits::{
         refusal_list::{self, RefusalsBody, RefusedBody},
         reset,
-        usage::usage,
+        usage::query_usage,
     },
 };
 use onceward_core::limits::{PlanChoice, Policy};
@@ -47,9 +47,10 @@ pub async fn list(
     Query(shown): Query<ConsoleQuery>,
 ) -> Result<Markup, ErrorPage> {
     session.check(Unbound(Permission::Support))?;
-    let selection = refusal_list::selection(&shown.policy, &shown.order)?;
+    let selection = refusal_list::parse_filter(&shown.policy, &shown.order)?;
     let search = RefusalSearch { text: shown.q.trim().to_owned(), only_parts: false, selection };
-    let table = table(&console.api, &session, refusal_list::list(&console.api, &search).await?, deadline).await;
+    let table =
+        table(&console.api, &session, refusal_list::collect_refusals(&console.api, &search).await?, deadline).await;
     Ok(session.page(pages::REFUSALS, pages::refusals::content(&table, &search, &shown.done)))
 }
 
@@ -68,7 +69,7 @@ pub async fn find(
     searches: &[RefusalSearch],
     deadline: Instant,
 ) -> Result<RefusalTable, Problem> {
-    let lists = try_join_all(searches.iter().map(|search| refusal_list::list(app, search))).await?;
+    let lists = try_join_all(searches.iter().map(|search| refusal_list::collect_refusals(app, search))).await?;
     let mut all = RefusalsBody::default();
     for RefusalsBody { data, incomplete, warnings } in lists {
         add_new(&mut all.data, data, |row| (row.policy.clone(), row.key.clone(), row.shadow));
@@ -93,7 +94,8 @@ pub async fn most_refused_keys(
     // For a shadow policy, leave out the real refusals from before it became one.
     let selection =
         RefusalFilter { policy: Some(policy.name.to_string()), by_count: true, only_shadow: policy.spec.is_shadow };
-    let mut found = refusal_list::list(app, &RefusalSearch { selection, ..RefusalSearch::default() }).await?;
+    let mut found =
+        refusal_list::collect_refusals(app, &RefusalSearch { selection, ..RefusalSearch::default() }).await?;
     let has_more = found.data.len() > POLICY_REFUSALS_SHOWN;
     found.data.truncate(POLICY_REFUSALS_SHOWN);
     // The policy's page already shows these among the policy's own warnings.
@@ -104,7 +106,8 @@ pub async fn most_refused_keys(
 /// Returns whether a limit has refused exactly this key in the last day.
 pub async fn has_refused(app: &App, policy: &str, key: &str) -> bool {
     let selection = RefusalFilter { policy: Some(policy.to_owned()), ..RefusalFilter::default() };
-    let found = refusal_list::list(app, &RefusalSearch { text: key.to_owned(), only_parts: true, selection }).await;
+    let found =
+        refusal_list::collect_refusals(app, &RefusalSearch { text: key.to_owned(), only_parts: true, selection }).await;
     found.is_ok_and(|found| found.data.iter().any(|row| row.key == key))
 }
 
@@ -121,7 +124,7 @@ async fn table(app: &App, session: &ConsoleSession, found: RefusalsBody, deadlin
 }
 
 async fn ban_of(app: &App, policy: &Policy, key: &str, deadline: Instant) -> BanState {
-    match usage(app, policy, key, PlanChoice::LastUsed, deadline).await.map(|usage| usage.banned_for_ms) {
+    match query_usage(app, policy, key, PlanChoice::LastUsed, deadline).await.map(|usage| usage.banned_for_ms) {
         Ok(Some(left_ms)) if !policy.spec.is_shadow => BanState::Running { left_ms },
         Ok(_) => BanState::Over,
         Err(_) => BanState::Unknown,

@@ -5,7 +5,7 @@ use onceward_api::{
     App,
     limits::{
         periods::{self, KeyPeriodBody},
-        usage::{UsageBody, usage},
+        usage::{UsageBody, query_usage},
     },
 };
 use onceward_core::{
@@ -76,7 +76,7 @@ impl UsageMeter {
         let plan =
             if app.service.format().has(Capability::Support) { PlanChoice::Counted } else { PlanChoice::LastUsed };
         let (usage, periods) = tokio::try_join!(
-            usage(app, policy, key, plan, deadline),
+            query_usage(app, policy, key, plan, deadline),
             periods::latest_periods(app, policy, key, PERIODS_MAX, deadline)
         )?;
         let (spec, overage_cap) = (&policy.spec, policy.spec.overage(key, usage.plan.as_deref()));

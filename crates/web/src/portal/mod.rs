@@ -107,7 +107,7 @@ async fn usage_page(
 
 /// Returns the event types that the customer may see, sorted by name.
 async fn catalogue(app: &App, session: &PortalSession, deadline: Instant) -> Result<Vec<EventTypeView>, Problem> {
-    event_type::all(app, |found| session.sees(&found.spec).then_some(found), deadline).await
+    event_type::collect_unarchived(app, |found| session.sees(&found.spec).then_some(found), deadline).await
 }
 
 async fn event_types(
@@ -313,14 +313,14 @@ async fn endpoint_page(
 ) -> Result<Markup, ErrorPage> {
     let found = fetch_endpoint(&app, &session, &endpoint, deadline).await?;
     let types = catalogue(&app, &session, deadline).await?;
-    let with_example = |event_type: &EventTypeView| endpoint_message::example(event_type.clone()).is_ok();
+    let with_example = |event_type: &EventTypeView| endpoint_message::first_example_payload(event_type.clone()).is_ok();
     let deliveries = DeliveryReader { app: &app, owner: session.app.id, endpoint: &found, deadline };
     let shown = EndpointPage {
         endpoint: &found,
         health: deliveries.health().await?,
         stats: deliveries.stats().await?,
         secret: secret::newest_secret(&app, session.owner(), EndpointRef::Id(found.id), deadline).await?,
-        headers: headers::read(&app, session.owner(), EndpointRef::Id(found.id), deadline).await?,
+        headers: headers::fetch_headers(&app, session.owner(), EndpointRef::Id(found.id), deadline).await?,
         messages: messages(&app, &session, &found, &shown, deadline).await?,
         examples: types.iter().filter(|found| with_example(found)).map(|found| found.name.as_str()).collect(),
         shown: &shown,
@@ -357,7 +357,7 @@ async fn endpoint_action(
             let (name, value) = (form.one("name").trim(), (action == "set-header").then(|| form.one("value").trim()));
             audit::detail("header", name);
             let patch = headers::parse_patch(json!({ "headers": { name: value } }).to_string().as_bytes())?;
-            headers::set(&app, (owner, endpoint), true, patch, deadline).await?;
+            headers::store_headers(&app, (owner, endpoint), true, patch, deadline).await?;
             "?done=headers".to_owned()
         }
         "example" => {

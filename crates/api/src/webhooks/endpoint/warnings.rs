@@ -29,7 +29,7 @@ pub enum WriteKind {
 }
 
 /// Returns warnings for an accepted write, by comparing its body with the resulting endpoint.
-pub async fn write_warnings(
+pub async fn warnings_for_write(
     app: &App,
     owner: &AppRef,
     (write, body): (WriteKind, &[u8]),
@@ -106,7 +106,7 @@ fn ignored_field_warnings(
 /// Warns about members that a valid filter names but a payload is unlikely to have.
 pub fn filter_warnings(filter: &str, is_operational: bool) -> Vec<String> {
     let (filter, mut members) = (serde_json::from_str(filter).unwrap_or_default(), BTreeSet::new());
-    add_members(&filter, true, &mut members);
+    collect_filter_members(&filter, true, &mut members);
     let warn = |(name, is_at_top): (&str, bool)| {
         let name = excerpt(name);
         if name.contains('.') {
@@ -121,14 +121,14 @@ pub fn filter_warnings(filter: &str, is_operational: bool) -> Vec<String> {
 }
 
 /// Collects the member names in a filter condition, each with whether it is at the top level of the payload.
-fn add_members<'f>(condition: &'f Value, is_at_top: bool, members: &mut BTreeSet<(&'f str, bool)>) {
+fn collect_filter_members<'f>(condition: &'f Value, is_at_top: bool, members: &mut BTreeSet<(&'f str, bool)>) {
     for element in condition.as_array().into_iter().flatten() {
-        add_members(element, is_at_top, members);
+        collect_filter_members(element, is_at_top, members);
     }
     for (name, inner) in condition.as_object().into_iter().flat_map(Map::iter) {
         let is_operator = name.starts_with('$');
         members.extend((!is_operator).then_some((name.as_str(), is_at_top)));
-        add_members(inner, is_at_top && is_operator, members);
+        collect_filter_members(inner, is_at_top && is_operator, members);
     }
 }
 

@@ -10,7 +10,7 @@ use serde_json::{Map, Value, json, value::RawValue};
 
 use super::{
     IMPORTED_SCHEMA_BYTES_MAX,
-    document::{LazyDocument, ValueId, compact, value_id},
+    document::{LazyDocument, ValueId, compact_json, value_id},
 };
 use crate::webhooks::schemas::dialect::{standardize, subschemas};
 
@@ -65,7 +65,7 @@ struct Bundler<'d, 'a> {
 
 impl<'d, 'a> Bundler<'d, 'a> {
     fn new(document: &'d LazyDocument<'a>, inlines_targets: bool) -> Bundler<'d, 'a> {
-        let version = document.read::<String>(document.root, "openapi");
+        let version = document.get_as::<String>(document.root, "openapi");
         Bundler {
             document,
             inlines_targets,
@@ -79,17 +79,17 @@ impl<'d, 'a> Bundler<'d, 'a> {
     }
 
     fn bundle(mut self, schema: &'a RawValue) -> Result<Value, String> {
-        let mut root = into_keywords(self.copy(ScopedSchema { schema, scope: schema }, 0)?);
+        let mut root = into_keywords(self.copy_resolved(ScopedSchema { schema, scope: schema }, 0)?);
         let mut definitions = Map::new();
         while let Some((name, source)) = self.pending.pop() {
-            definitions.insert(name, self.copy(source, 1)?);
+            definitions.insert(name, self.copy_resolved(source, 1)?);
         }
         if !definitions.is_empty() {
             root.insert("$defs".to_owned(), Value::Object(definitions));
         }
         // OpenAPI's own dialect only adds annotations to draft 2020-12, which is the default.
-        let named = [schema, self.document.follow(schema).unwrap_or(schema)];
-        let draft = named.into_iter().find_map(|schema| self.document.read::<String>(schema, "$schema"));
+        let named = [schema, self.document.follow_refs(schema).unwrap_or(schema)];
+        let draft = named.into_iter().find_map(|schema| self.document.get_as::<String>(schema, "$schema"));
         if let Some(draft) = draft.filter(|draft| draft.contains("//json-schema.org/draft")) {
             root.insert("$schema".to_owned(), Value::String(draft));
         }
@@ -98,8 +98,8 @@ impl<'d, 'a> Bundler<'d, 'a> {
         Ok(root)
     }
 
-    fn copy(&mut self, source: ScopedSchema<'a>, depth: usize) -> Result<Value, String> {
-        let text = compact(source.schema);
+    fn copy_resolved(&mut self, source: ScopedSchema<'a>, depth: usize) -> Result<Value, String> {
+        let text = compact_json(source.schema);
         // Charge a little for whitespace too, because skipping it takes time.
         let bytes = text.len().max(source.schema.get().len() / 16);
         self.bytes_left = self.bytes_left.checked_sub(bytes).ok_or_else(|| {
@@ -108,12 +108,12 @@ impl<'d, 'a> Bundler<'d, 'a> {
         let mut schema =
             serde_json::from_str(&text).map_err(|error| format!("has a schema that can't be read: {error}"))?;
         self.enclosing.push(value_id(source.schema));
-        self.resolve(&mut schema, source.scope, depth)?;
+        self.resolve_refs(&mut schema, source.scope, depth)?;
         self.enclosing.pop();
         Ok(schema)
     }
 
-    fn resolve(&mut self, schema: &mut Value, scope: &'a RawValue, depth: usize) -> Result<(), String> {
+    fn resolve_refs(&mut self, schema: &mut Value, scope: &'a RawValue, depth: usize) -> Result<(), String> {
         let Value::Object(keywords) = schema else { return Ok(()) };
         if self.inlines_targets && depth > INLINE_DEPTH_MAX {
             return Err("is too deep to copy what it refers to".to_owned());
@@ -130,17 +130,17 @@ impl<'d, 'a> Bundler<'d, 'a> {
             *examples = by_name.map(|(_, example)| example.get("value").cloned().unwrap_or(example)).collect();
         }
         for subschema in subschemas(keywords) {
-            self.resolve(subschema, scope, depth + 1)?;
+            self.resolve_refs(subschema, scope, depth + 1)?;
         }
         let Some(reference) = reference else { return Ok(()) };
-        let source = self.source(&reference, scope)?;
+        let source = self.find_ref_target(&reference, scope)?;
         let contains_itself = self.enclosing.contains(&value_id(source.schema));
         if contains_itself || !(self.inlines_targets || depth == 0) {
-            let name = self.define(&reference, source);
+            let name = self.register_definition(&reference, source);
             keywords.insert("$ref".to_owned(), Value::String(format!("#/$defs/{name}")));
             return Ok(());
         }
-        let target = self.copy(source, depth + 1)?;
+        let target = self.copy_resolved(source, depth + 1)?;
         if keywords.keys().all(|keyword| is_annotation(keyword)) {
             let mut merged = into_keywords(target);
             merged.append(keywords);
@@ -151,9 +151,9 @@ impl<'d, 'a> Bundler<'d, 'a> {
         Ok(())
     }
 
-    fn source(&self, reference: &str, scope: &'a RawValue) -> Result<ScopedSchema<'a>, String> {
-        let in_scope = || self.document.target(scope, reference).map(|schema| ScopedSchema { schema, scope });
-        match self.document.target(self.document.root, reference) {
+    fn find_ref_target(&self, reference: &str, scope: &'a RawValue) -> Result<ScopedSchema<'a>, String> {
+        let in_scope = || self.document.resolve_ref(scope, reference).map(|schema| ScopedSchema { schema, scope });
+        match self.document.resolve_ref(self.document.root, reference) {
             Ok(schema) if reference != "#" => Ok(ScopedSchema { schema, scope: schema }),
             _ => in_scope(),
         }
@@ -161,7 +161,7 @@ impl<'d, 'a> Bundler<'d, 'a> {
 
     /// Returns a target's name in `$defs`: the last segment of its reference, with a number appended if that name is
     /// taken.
-    fn define(&mut self, reference: &str, source: ScopedSchema<'a>) -> String {
+    fn register_definition(&mut self, reference: &str, source: ScopedSchema<'a>) -> String {
         let name = self.names.entry(value_id(source.schema)).or_insert_with(|| {
             let last = reference.rsplit('/').next().unwrap_or_default();
             let plain = last.chars().filter(|char| char.is_ascii_alphanumeric() || "-_.".contains(*char));

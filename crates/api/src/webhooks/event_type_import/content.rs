@@ -9,7 +9,7 @@ use serde_json::{Value, json, value::RawValue};
 
 use super::{
     IMPORTED_SCHEMA_BYTES_MAX,
-    sample::sample,
+    sample::generate_sample,
     webhook::{EXAMPLES_MAX, ParsedWebhook},
 };
 use crate::webhooks::{
@@ -29,7 +29,7 @@ pub struct ImportedSchemas {
 
 /// Serializes a schema with its examples, preserving their numbers and the order of their members.
 #[derive(Serialize)]
-struct WithExamples<'a> {
+struct SchemaWithExamples<'a> {
     #[serde(flatten)]
     schema: &'a Value,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -38,7 +38,7 @@ struct WithExamples<'a> {
 
 /// Takes the schema and the examples out of a webhook, and fills in what is missing from the `stored` schemas. Returns
 /// `None` if the webhook has neither. The error text continues a sentence that begins with "the webhook".
-pub fn content(
+pub fn take_schemas_and_examples(
     webhook: &mut ParsedWebhook,
     stored: Option<&str>,
     must_compile: bool,
@@ -72,13 +72,14 @@ pub fn content(
     };
     let examples = choose_examples(&schema, compiled.as_ref(), given, warnings);
 
-    let schema = serde_json::value::to_raw_value(&WithExamples { schema: &schema, examples }).expect("it is JSON");
+    let schema =
+        serde_json::value::to_raw_value(&SchemaWithExamples { schema: &schema, examples }).expect("it is JSON");
     versions.insert(VERSION.to_owned(), &schema);
     let schemas = serde_json::to_string(&versions).expect("it is JSON");
     if schemas.len() > IMPORTED_SCHEMA_BYTES_MAX {
         return Err(format!("has more than {IMPORTED_SCHEMA_BYTES_MAX} bytes of schemas and examples"));
     }
-    match schemas::versions(&schemas).first() {
+    match schemas::parse_schema_versions(&schemas).first() {
         None => {
             return Err(
                 "has a schema or an example that is nested too deeply; all together may have 127 levels".to_owned()
@@ -148,5 +149,5 @@ fn choose_examples(
 /// Generates an example that matches the schema, and keeps as much of `model` as possible.
 fn generate_example(schema: &Value, model: Option<&Value>) -> Option<Value> {
     let compiled = CompiledSchema::new(schema).ok()?;
-    sample(schema, model, |example| example.is_object() && compiled.check(example).is_ok())
+    generate_sample(schema, model, |example| example.is_object() && compiled.check(example).is_ok())
 }

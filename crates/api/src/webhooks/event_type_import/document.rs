@@ -51,7 +51,7 @@ impl<'a> LazyDocument<'a> {
 
     /// Returns the error if some part could not be parsed. That part was treated as empty, so nothing that was read can
     /// be trusted.
-    pub fn failure(&self) -> Option<&str> {
+    pub fn parse_error(&self) -> Option<&str> {
         self.failure.get().map(String::as_str)
     }
 
@@ -74,13 +74,13 @@ impl<'a> LazyDocument<'a> {
     }
 
     /// Returns a member, if it can be deserialized as a `T`.
-    pub fn read<T: Deserialize<'a>>(&self, value: &'a RawValue, name: &str) -> Option<T> {
+    pub fn get_as<T: Deserialize<'a>>(&self, value: &'a RawValue, name: &str) -> Option<T> {
         serde_json::from_str(self.get(value, name)?.get()).ok()
     }
 
     /// Resolves a reference like `#/a/b` relative to `base`. The error text continues a sentence that begins with "the
     /// webhook".
-    pub fn target(&self, base: &'a RawValue, reference: &str) -> Result<&'a RawValue, String> {
+    pub fn resolve_ref(&self, base: &'a RawValue, reference: &str) -> Result<&'a RawValue, String> {
         let Some(pointer) = reference.strip_prefix('#') else {
             return Err(format!("refers to {:?} in another file; bundle the files into one", excerpt(reference)));
         };
@@ -93,17 +93,17 @@ impl<'a> LazyDocument<'a> {
 
     /// Follows the value's `$ref`, if it has one, to the final target. The error text continues a sentence that begins
     /// with "the webhook".
-    pub fn follow(&self, mut value: &'a RawValue) -> Result<&'a RawValue, String> {
+    pub fn follow_refs(&self, mut value: &'a RawValue) -> Result<&'a RawValue, String> {
         for _ in 0..=HOPS_MAX {
-            let Some(reference) = self.read::<String>(value, "$ref") else { return Ok(value) };
-            value = self.target(self.root, &reference)?;
+            let Some(reference) = self.get_as::<String>(value, "$ref") else { return Ok(value) };
+            value = self.resolve_ref(self.root, &reference)?;
         }
         Err(format!("has references that form a circle, or a chain of more than {HOPS_MAX}"))
     }
 }
 
 /// Returns the text of a value without whitespace between its tokens. Numbers and the order of members are preserved.
-pub fn compact(value: &RawValue) -> String {
+pub fn compact_json(value: &RawValue) -> String {
     let (mut in_string, mut escaped) = (false, false);
     let mut bytes = value.get().as_bytes().to_vec();
     bytes.retain(|byte| {
@@ -123,7 +123,7 @@ struct MembersVisitor<'d> {
 }
 
 impl MembersVisitor<'_> {
-    fn count<E: Error>(&self) -> Result<(), E> {
+    fn count_member<E: Error>(&self) -> Result<(), E> {
         let too_many = || E::custom(format!("the parts that describe webhooks have more than {MEMBERS_MAX} members"));
         self.left.set(self.left.get().checked_sub(1).ok_or_else(too_many)?);
         Ok(())
@@ -140,7 +140,7 @@ impl<'a> Visitor<'a> for MembersVisitor<'_> {
     fn visit_map<A: MapAccess<'a>>(self, mut object: A) -> Result<Members<'a>, A::Error> {
         let mut members = Members::new();
         while let Some((name, member)) = object.next_entry()? {
-            self.count()?;
+            self.count_member()?;
             members.insert(name, member);
         }
         Ok(members)
@@ -149,7 +149,7 @@ impl<'a> Visitor<'a> for MembersVisitor<'_> {
     fn visit_seq<A: SeqAccess<'a>>(self, mut list: A) -> Result<Members<'a>, A::Error> {
         let mut members = Members::new();
         while let Some(element) = list.next_element()? {
-            self.count()?;
+            self.count_member()?;
             members.insert(members.len().to_string(), element);
         }
         Ok(members)

@@ -29,12 +29,14 @@ thread_local! {
 }
 
 /// Returns the validator options for a schema that the linear-time engine can't compile.
-pub fn options() -> ValidationOptions<'static> {
-    engine().with_keyword("pattern", |_, pattern, _| {
+pub fn validator_options() -> ValidationOptions<'static> {
+    regex_engine_options().with_keyword("pattern", |_, pattern, _| {
         let schema = json!({ "pattern": pattern });
         let (validator, backtracks) = match linear_time_options().build(&schema) {
             Ok(validator) => (validator, false),
-            Err(_) => (engine().build(&schema).map_err(|_| ValidationError::schema(INVALID_PATTERN))?, true),
+            Err(_) => {
+                (regex_engine_options().build(&schema).map_err(|_| ValidationError::schema(INVALID_PATTERN))?, true)
+            }
         };
         Ok(Box::new(PatternKeyword { validator, backtracks }))
     })
@@ -42,7 +44,7 @@ pub fn options() -> ValidationOptions<'static> {
 
 const INVALID_PATTERN: &str = "the pattern is not a regular expression, or is too large";
 
-fn engine() -> ValidationOptions<'static> {
+fn regex_engine_options() -> ValidationOptions<'static> {
     let patterns = PatternOptions::fancy_regex().backtrack_limit(STEPS_MAX).size_limit(PATTERN_BYTES_MAX);
     jsonschema::options().with_pattern_options(patterns).offline()
 }

@@ -31,14 +31,14 @@ pub fn subschemas(schema: &mut Map<String, Value>) -> Vec<&mut Value> {
 /// of `exclusiveMinimum`, `exclusiveMaximum` and `items` are rewritten in it too.
 pub fn standardize(schema: &mut Value) {
     let names_draft = schema.get("$schema").is_some();
-    rewrite(schema, names_draft);
+    standardize_recursively(schema, names_draft);
 }
 
-fn rewrite(schema: &mut Value, names_draft: bool) {
+fn standardize_recursively(schema: &mut Value, names_draft: bool) {
     let Value::Object(schema) = schema else { return };
     let names_draft = names_draft || schema.contains_key("$schema");
     for subschema in subschemas(schema) {
-        rewrite(subschema, names_draft);
+        standardize_recursively(subschema, names_draft);
     }
     if !names_draft {
         rewrite_exclusive_bound(schema, "exclusiveMinimum", "minimum");

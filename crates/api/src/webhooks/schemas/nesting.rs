@@ -21,7 +21,7 @@ pub fn payload_depth_max(root: &Value) -> Result<usize, String> {
     while let Some(value) = open.pop() {
         match value {
             Value::Object(members) => {
-                longest = longest.max(longest_chain(root, value, CHAIN_MAX, &mut lengths));
+                longest = longest.max(longest_schema_chain(root, value, CHAIN_MAX, &mut lengths));
                 open.extend(members.values());
             }
             Value::Array(elements) => open.extend(elements),
@@ -36,7 +36,12 @@ pub fn payload_depth_max(root: &Value) -> Result<usize, String> {
 
 /// Returns the length of the longest chain of schemas that begins at `schema`, following it for at most `left` more
 /// steps.
-fn longest_chain(root: &Value, schema: &Value, left: usize, lengths: &mut HashMap<*const Value, usize>) -> usize {
+fn longest_schema_chain(
+    root: &Value,
+    schema: &Value,
+    left: usize,
+    lengths: &mut HashMap<*const Value, usize>,
+) -> usize {
     let key = ptr::from_ref(schema);
     if let Some(length) = lengths.get(&key) {
         return *length;
@@ -53,17 +58,17 @@ fn longest_chain(root: &Value, schema: &Value, left: usize, lengths: &mut HashMa
     }
     let mut length = 1;
     for schema in inner {
-        length = length.max(1 + longest_chain(root, schema, left - 1, lengths));
+        length = length.max(1 + longest_schema_chain(root, schema, left - 1, lengths));
     }
     lengths.insert(key, length);
     length
 }
 
 /// Whether objects and lists are nested in the value more than `levels` deep.
-pub fn is_deeper(value: &Value, levels: usize) -> bool {
+pub fn exceeds_depth(value: &Value, levels: usize) -> bool {
     match value {
-        Value::Object(members) => levels == 0 || members.values().any(|member| is_deeper(member, levels - 1)),
-        Value::Array(elements) => levels == 0 || elements.iter().any(|element| is_deeper(element, levels - 1)),
+        Value::Object(members) => levels == 0 || members.values().any(|member| exceeds_depth(member, levels - 1)),
+        Value::Array(elements) => levels == 0 || elements.iter().any(|element| exceeds_depth(element, levels - 1)),
         _ => false,
     }
 }

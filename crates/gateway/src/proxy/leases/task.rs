@@ -123,7 +123,7 @@ impl LeaseTask {
                 )
             )
         };
-        let outcomes = self.gateway.api.lease(command, Instant::now() + DEADLINE).await;
+        let outcomes = self.gateway.api.extend_or_settle_leases(command, Instant::now() + DEADLINE).await;
         outcomes.ok().filter(|outcomes| !outcomes.iter().any(is_open))
     }
 }

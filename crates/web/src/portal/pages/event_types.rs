@@ -22,7 +22,7 @@ pub fn content(all: &[EventTypeView]) -> Markup {
                     @if event_type.spec.deprecated { (ui::badge(Tone::Warning, "Deprecated")) }
                 }
                 p.quiet { (event_type.spec.description) }
-                @if let Ok(example) = endpoint_message::example(event_type.clone()) {
+                @if let Ok(example) = endpoint_message::first_example_payload(event_type.clone()) {
                     details.fold { summary { "Example" } (json(&example)) }
                 }
                 @if let Some(schemas) = &event_type.spec.schemas {

@@ -13,9 +13,10 @@ const CHARACTERS: &str =
 
 /// Returns strings that are likely to match `pattern` and have at least `min_chars` characters. Different values of
 /// `nth` give different strings.
-pub fn candidates(pattern: &str, min_chars: usize, nth: usize) -> Vec<String> {
+pub fn candidate_strings(pattern: &str, min_chars: usize, nth: usize) -> Vec<String> {
     let guess = |spare, writes_lookaheads| {
-        MatchGenerator { pattern: pattern.chars().peekable(), spare, writes_lookaheads, nth }.alternatives(0)
+        MatchGenerator { pattern: pattern.chars().peekable(), spare, writes_lookaheads, nth }
+            .generate_first_alternative(0)
     };
     let mut found = Vec::new();
     for writes_lookaheads in [false, true] {
@@ -46,7 +47,7 @@ type CharClass = (Vec<(char, char)>, bool);
 
 impl MatchGenerator<'_> {
     /// Reads up to the end of the group, and returns a string for its first alternative.
-    fn alternatives(&mut self, depth: usize) -> Option<String> {
+    fn generate_first_alternative(&mut self, depth: usize) -> Option<String> {
         let (mut text, mut is_first) = (String::new(), true);
         while let Some(next) = self.pattern.next().filter(|next| *next != ')') {
             let spare = self.spare;
@@ -56,14 +57,14 @@ impl MatchGenerator<'_> {
                     continue;
                 }
                 '^' | '$' => continue,
-                '(' if depth < DEPTH_MAX => self.group(depth + 1)?,
+                '(' if depth < DEPTH_MAX => self.generate_group(depth + 1)?,
                 '(' => return None,
-                '.' => self.member(&(Vec::new(), true)),
-                '[' => self.class().map(|class| self.member(&class))?,
-                '\\' => self.escape().map(|class| self.member(&class))?,
+                '.' => self.pick_char(&(Vec::new(), true)),
+                '[' => self.parse_char_class().map(|class| self.pick_char(&class))?,
+                '\\' => self.parse_escape().map(|class| self.pick_char(&class))?,
                 literal => literal.to_string(),
             };
-            let count = self.repetitions(atom.chars().count())?;
+            let count = self.parse_quantifier(atom.chars().count())?;
             if !is_first {
                 self.spare = spare;
             } else if text.len().saturating_add(atom.len().saturating_mul(count)) > STRING_CHARS_MAX {
@@ -75,9 +76,9 @@ impl MatchGenerator<'_> {
         Some(text)
     }
 
-    fn group(&mut self, depth: usize) -> Option<String> {
+    fn generate_group(&mut self, depth: usize) -> Option<String> {
         if self.pattern.next_if_eq(&'?').is_none() {
-            return self.alternatives(depth);
+            return self.generate_first_alternative(depth);
         }
         let is_behind = self.pattern.next_if_eq(&'<').is_some();
         let kind = self.pattern.next()?;
@@ -86,16 +87,16 @@ impl MatchGenerator<'_> {
             if is_behind {
                 self.pattern.find(|next| *next == '>')?;
             }
-            return self.alternatives(depth);
+            return self.generate_first_alternative(depth);
         }
         let spare = std::mem::take(&mut self.spare);
-        let text = self.alternatives(depth)?;
+        let text = self.generate_first_alternative(depth)?;
         self.spare = spare;
         Some(if kind == '=' && self.writes_lookaheads { text } else { String::new() })
     }
 
     /// Parses a quantifier, if one follows, and returns how often to repeat an atom of `chars` characters.
-    fn repetitions(&mut self, chars: usize) -> Option<usize> {
+    fn parse_quantifier(&mut self, chars: usize) -> Option<usize> {
         let (min, max) = match self.pattern.next_if(|next| "?*+{".contains(*next)) {
             None => return Some(1),
             Some('?') => (0, 1),
@@ -113,22 +114,22 @@ impl MatchGenerator<'_> {
         Some(min + more)
     }
 
-    fn class(&mut self) -> Option<CharClass> {
+    fn parse_char_class(&mut self) -> Option<CharClass> {
         let is_negated = self.pattern.next_if_eq(&'^').is_some();
         let mut ranges: Vec<(char, char)> = Vec::new();
         loop {
             match self.pattern.next()? {
                 ']' => return Some((ranges, is_negated)),
                 '\\' => {
-                    let class = self.escape()?;
+                    let class = self.parse_escape()?;
                     match class {
                         (members, false) => ranges.extend(members),
-                        _ => ranges.extend(members(&class).map(|member| (member, member))),
+                        _ => ranges.extend(class_chars(&class).map(|member| (member, member))),
                     }
                 }
                 '-' if !ranges.is_empty() && self.pattern.peek() != Some(&']') => {
                     let end = match self.pattern.next()? {
-                        '\\' => self.escape()?.0.first()?.0,
+                        '\\' => self.parse_escape()?.0.first()?.0,
                         end => end,
                     };
                     ranges.last_mut()?.1 = end;
@@ -138,7 +139,7 @@ impl MatchGenerator<'_> {
         }
     }
 
-    fn escape(&mut self) -> Option<CharClass> {
+    fn parse_escape(&mut self) -> Option<CharClass> {
         let letter = self.pattern.next()?;
         let single = |char| Some((vec![(char, char)], false));
         let ranges = match letter {
@@ -164,13 +165,13 @@ impl MatchGenerator<'_> {
     }
 
     /// Returns one character of the class, or an empty string for the empty class that represents `\b`.
-    fn member(&self, class: &CharClass) -> String {
-        let common = members(class).cycle().nth(self.nth);
+    fn pick_char(&self, class: &CharClass) -> String {
+        let common = class_chars(class).cycle().nth(self.nth);
         common.or(class.0.first().map(|(first, _)| *first)).map(String::from).unwrap_or_default()
     }
 }
 
-fn members((ranges, is_negated): &CharClass) -> impl Iterator<Item = char> + Clone {
+fn class_chars((ranges, is_negated): &CharClass) -> impl Iterator<Item = char> + Clone {
     CHARACTERS
         .chars()
         .filter(move |char| ranges.iter().any(|(first, last)| (first..=last).contains(&char)) != *is_negated)

@@ -29,27 +29,27 @@ const FORMATS: [(&[&str], &str); 14] = [
 
 /// Returns candidate values of a JSON type, the most natural first. Different values of `nth` give different
 /// candidates.
-pub fn candidates(kind: &str, schemas: &[&Value], nth: usize) -> Vec<Value> {
+pub fn candidate_values(kind: &str, schemas: &[&Value], nth: usize) -> Vec<Value> {
     match kind {
-        "string" => strings(schemas, nth).into_iter().map(Value::String).collect(),
-        "integer" | "number" => numbers(schemas, nth),
+        "string" => candidate_strings(schemas, nth).into_iter().map(Value::String).collect(),
+        "integer" | "number" => candidate_numbers(schemas, nth),
         "boolean" => vec![json!(nth == 0), json!(nth != 0)],
         _ => vec![Value::Null],
     }
 }
 
-fn strings(schemas: &[&Value], nth: usize) -> Vec<String> {
+fn candidate_strings(schemas: &[&Value], nth: usize) -> Vec<String> {
     let texts = |keyword: &'static str| schemas.iter().filter_map(move |schema| schema[keyword].as_str());
     let (min, max) = (lower_bound(schemas, "minLength").min(STRING_CHARS_MAX), upper_bound(schemas, "maxLength"));
     let formatted = texts("format").filter_map(|format| FORMATS.iter().find(|(names, _)| names.contains(&format)));
     let mut strings: Vec<String> = formatted.filter(|_| nth == 0).map(|(_, text)| (*text).to_owned()).collect();
     let word = if nth == 0 { "string".to_owned() } else { format!("{nth}string") };
     strings.push(word.chars().cycle().take(word.len().max(min).min(max)).collect());
-    strings.extend(texts("pattern").flat_map(|source| pattern::candidates(source, min, nth)));
+    strings.extend(texts("pattern").flat_map(|source| pattern::candidate_strings(source, min, nth)));
     strings
 }
 
-fn numbers(schemas: &[&Value], nth: usize) -> Vec<Value> {
+fn candidate_numbers(schemas: &[&Value], nth: usize) -> Vec<Value> {
     let all = |keywords: &'static [&str]| {
         schemas.iter().flat_map(move |schema| keywords.iter().filter_map(|keyword| schema[keyword].as_f64()))
     };
