@@ -46,7 +46,7 @@ impl Location {
         if folders.is_empty() && contents.files.keys().any(|file| name::is_backup_file(file)) {
             folders.push(String::new());
         }
-        let reading: Vec<_> = folders.into_iter().map(|folder| self.listed(folder)).collect();
+        let reading: Vec<_> = folders.into_iter().map(|folder| self.read_entry(folder)).collect();
         let mut listed: Vec<CatalogEntry> = stream::iter(reading).buffered(CONCURRENT_MANIFEST_READS).collect().await;
         // The time in an id has a resolution of one second, so `began_ms` breaks ties.
         listed.sort_by_cached_key(|it| {
@@ -59,7 +59,7 @@ impl Location {
     /// Returns the backup with the given `id`, or without an `id` the cluster's newest complete backup. It never falls
     /// back to an older backup if that one is damaged. It fails if the location has backups of several clusters and
     /// neither argument selects one.
-    pub async fn choose(&self, id: Option<&str>, cluster_id: Option<&str>) -> Result<Backup, Error> {
+    pub async fn select_backup(&self, id: Option<&str>, cluster_id: Option<&str>) -> Result<Backup, Error> {
         let mut listed = self.list().await?;
         listed.retain(|it| id.is_none_or(|id| it.id() == id));
         // Full cluster ids are inserted after the prefixes, so that an error shows the full id if any manifest has it.
@@ -105,7 +105,7 @@ impl Location {
         }
     }
 
-    async fn listed(&self, folder: String) -> CatalogEntry {
+    async fn read_entry(&self, folder: String) -> CatalogEntry {
         CatalogEntry { manifest: self.manifest(&folder).await, folder }
     }
 

@@ -3,7 +3,7 @@
 //!
 //! A [`Location`] is a directory or an S3 bucket that holds such folders. [`take()`] copies the shards of a
 //! [`BackupSource`] into a new folder, and that trait is all that this crate knows about a cluster.
-//! [`Location::choose`] finds a [`Backup`] to read, and [`Location::prune`] deletes old backups.
+//! [`Location::select_backup`] finds a [`Backup`] to read, and [`Location::prune`] deletes old backups.
 
 mod catalog;
 mod error;
@@ -18,7 +18,7 @@ mod tests;
 
 pub use catalog::CatalogEntry;
 pub use error::Error;
-pub use location::{Location, S3};
+pub use location::{Location, S3Config};
 pub use manifest::{Manifest, ShardFile};
 pub use read::{Backup, ShardFileReader};
-pub use take::{BackupJob, BackupProgress, BackupSource, Cluster, ShardStream, take};
+pub use take::{BackupJob, BackupProgress, BackupSource, ClusterInfo, ShardStream, take_backup};

@@ -68,8 +68,8 @@ struct ManifestHeader {
 
 impl Manifest {
     /// Returns [`Manifest::began_ms`] as RFC 3339.
-    pub fn began(&self) -> String {
-        name::time(self.began_ms)
+    pub fn began_rfc3339(&self) -> String {
+        name::rfc3339_time(self.began_ms)
     }
 
     /// Returns the total size of the shard files.

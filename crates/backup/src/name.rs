@@ -32,10 +32,10 @@ pub(crate) fn parse_id(id: &str) -> Option<(&str, &str)> {
 
 /// Formats a time like `20270131T020000Z`. Such strings sort chronologically.
 pub(crate) fn compact_time(wall_ms: u64) -> String {
-    time(wall_ms).replace(['-', ':'], "")
+    rfc3339_time(wall_ms).replace(['-', ':'], "")
 }
 
 /// Formats a time as RFC 3339, in whole seconds.
-pub(crate) fn time(wall_ms: u64) -> String {
+pub(crate) fn rfc3339_time(wall_ms: u64) -> String {
     format!("{:.0}Z", utc(wall_ms).unwrap_or(UNIX_EPOCH_UTC))
 }

@@ -18,14 +18,14 @@ impl Backup {
     /// Reads all files, and checks their sizes, checksums and hashes.
     pub async fn verify(&self) -> Result<(), Error> {
         for file in &self.manifest.shards {
-            let mut pieces = self.chunks(file.shard).await?;
-            while pieces.next().await?.is_some() {}
+            let mut pieces = self.open_shard(file.shard).await?;
+            while pieces.next_chunk().await?.is_some() {}
         }
         Ok(())
     }
 
     /// Opens a shard's snapshot file for reading.
-    pub async fn chunks(&self, shard: ShardId) -> Result<ShardFileReader, Error> {
+    pub async fn open_shard(&self, shard: ShardId) -> Result<ShardFileReader, Error> {
         let (backup, name) = (self.location.display_path(&self.folder), name::shard_file(shard));
         let expected = self.manifest.shards.get(usize::from(shard.0)).cloned();
         let (Some(expected), Some(parts)) = (expected, self.location.files.read(&self.folder, &name).await?) else {
@@ -55,9 +55,9 @@ pub struct ShardFileReader {
 impl ShardFileReader {
     /// Returns the header, the chunks of rows, the footer and then `None`. The footer is returned only if the complete
     /// file matches the manifest.
-    pub async fn next(&mut self) -> Result<Option<Bytes>, Error> {
+    pub async fn next_chunk(&mut self) -> Result<Option<Bytes>, Error> {
         while self.reader.verified_totals().is_none() {
-            let Some(chunk) = self.reader.next_chunk(|_, _, _| Ok(())).map_err(|why| self.damaged(&why))? else {
+            let Some(chunk) = self.reader.next_chunk(|_, _, _| Ok(())).map_err(|why| self.damage_error(&why))? else {
                 if !self.read_more().await? {
                     return Err(self.truncation_error());
                 }
@@ -67,10 +67,10 @@ impl ShardFileReader {
                 self.read_more().await?;
                 let ShardFile { bytes, sha256, .. } = &self.expected;
                 if (self.bytes, &hex(&self.sha256.clone().finalize())) != (*bytes, sha256) {
-                    return Err(self.damaged("its size or checksum is not the one in the manifest"));
+                    return Err(self.damage_error("its size or checksum is not the one in the manifest"));
                 }
                 if (rows, &hash.to_string()) != (self.expected.rows, &self.expected.hash) {
-                    return Err(self.damaged("its rows are not those that the manifest names"));
+                    return Err(self.damage_error("its rows are not those that the manifest names"));
                 }
             }
             return Ok(Some(chunk));
@@ -90,13 +90,13 @@ impl ShardFileReader {
     fn truncation_error(&self) -> Error {
         let ShardFile { shard, bytes, .. } = self.expected;
         if self.bytes >= bytes {
-            return self.damaged("a piece is longer than the file");
+            return self.damage_error("a piece is longer than the file");
         }
         let detail = format!("{} has {} of its {bytes} bytes", name::shard_file(shard), self.bytes);
         Error::Incomplete { backup: self.backup.clone(), detail }
     }
 
-    fn damaged(&self, why: &str) -> Error {
+    fn damage_error(&self, why: &str) -> Error {
         let detail = format!("{}: {why}", name::shard_file(self.expected.shard));
         Error::Damaged { backup: self.backup.clone(), detail }
     }

@@ -28,7 +28,7 @@ const CLEAN_UP_TIMEOUT: Duration = Duration::from_secs(5);
 /// The cluster to back up. A call that fails with [`Error::Unavailable`] is retried.
 #[async_trait]
 pub trait BackupSource: Sync {
-    async fn cluster(&self) -> Result<Cluster, Error>;
+    async fn cluster(&self) -> Result<ClusterInfo, Error>;
     /// Starts to stream a shard's snapshot, which includes every write that was acknowledged before the call.
     async fn shard(&self, shard: ShardId) -> Result<ShardStream, Error>;
     /// Records in the cluster that this backup is complete.
@@ -36,7 +36,7 @@ pub trait BackupSource: Sync {
 }
 
 #[derive(Debug, Clone, serde::Deserialize)]
-pub struct Cluster {
+pub struct ClusterInfo {
     pub cluster_id: String,
     pub format: Format,
     pub data_shards: u16,
@@ -72,7 +72,7 @@ pub struct BackupJob<'a> {
 
 /// Takes a backup, which is cancelled if `stop` completes first. A backup that fails or is cancelled tries to remove
 /// its files.
-pub async fn take(plan: &BackupJob<'_>, stop: impl Future<Output = ()>) -> Result<Manifest, Error> {
+pub async fn take_backup(plan: &BackupJob<'_>, stop: impl Future<Output = ()>) -> Result<Manifest, Error> {
     let mut stop = std::pin::pin!(stop);
     let stopped = || Error::Refused("the backup was stopped before its end".to_owned());
     let cluster = tokio::select! {
@@ -83,7 +83,7 @@ pub async fn take(plan: &BackupJob<'_>, stop: impl Future<Output = ()>) -> Resul
     let random = getrandom::u32().map_err(|error| Error::Refused(format!("no random numbers: {error}")))?;
     let id = name::new_id(cluster.now_ms, &cluster.cluster_id, random);
     let written = tokio::select! {
-        written = plan.write(&cluster, &id) => written,
+        written = plan.write_backup(&cluster, &id) => written,
         () = &mut stop => Err(stopped()),
     };
     if written.is_err() {
@@ -101,7 +101,7 @@ pub async fn take(plan: &BackupJob<'_>, stop: impl Future<Output = ()>) -> Resul
     recorded.map(|()| manifest).map_err(|error| Error::Unavailable(not_recorded(error)))
 }
 
-fn validate_cluster(cluster: &Cluster) -> Result<(), Error> {
+fn validate_cluster(cluster: &ClusterInfo) -> Result<(), Error> {
     if cluster.format > Format::NEWEST {
         return Err(Error::Refused(format!(
             "the cluster has format {}, and this program knows formats up to {}: use the version that the nodes run",
@@ -114,7 +114,7 @@ fn validate_cluster(cluster: &Cluster) -> Result<(), Error> {
 }
 
 impl BackupJob<'_> {
-    async fn write(&self, cluster: &Cluster, id: &str) -> Result<Manifest, Error> {
+    async fn write_backup(&self, cluster: &ClusterInfo, id: &str) -> Result<Manifest, Error> {
         let began = Instant::now();
         // Fail before reading any shard if the location can't be listed. A location that only refuses deletions is
         // still usable.
@@ -124,7 +124,7 @@ impl BackupJob<'_> {
         }
         let (mut shards, mut secrets) = (Vec::new(), SecretsSummary::default());
         for shard in (1..=cluster.data_shards).chain([0]).map(ShardId) {
-            let (file, found) = self.with_retries(|| self.copy(cluster, id, shard)).await?;
+            let (file, found) = self.with_retries(|| self.copy_shard(cluster, id, shard)).await?;
             let (done, all) = (shards.len() + 1, usize::from(cluster.data_shards) + 1);
             (self.progress)(BackupProgress::Stored { file: &file, done, all });
             shards.push(file);
@@ -164,7 +164,12 @@ impl BackupJob<'_> {
 
     /// Copies a shard's snapshot into its file. Each chunk is verified as it passes, and the file is finished only if
     /// the snapshot is complete.
-    async fn copy(&self, cluster: &Cluster, id: &str, shard: ShardId) -> Result<(ShardFile, SecretsSummary), Error> {
+    async fn copy_shard(
+        &self,
+        cluster: &ClusterInfo,
+        id: &str,
+        shard: ShardId,
+    ) -> Result<(ShardFile, SecretsSummary), Error> {
         let ShardStream { cluster_id, term, index, mut parts } = self.source.shard(shard).await?;
         if cluster_id != cluster.cluster_id {
             return Err(Error::Refused("the nodes that were asked belong to different clusters".to_owned()));

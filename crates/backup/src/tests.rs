@@ -22,7 +22,7 @@ use tempfile::TempDir;
 use tokio::sync::Notify;
 
 use crate::location::{ByteStream, FileStore, FolderListing, NewFile};
-use crate::{BackupJob, BackupSource, Cluster, Error, Location, Manifest, S3, ShardStream, take};
+use crate::{BackupJob, BackupSource, ClusterInfo, Error, Location, Manifest, S3Config, ShardStream, take_backup};
 
 const HOUR_MS: u64 = 3_600_000;
 
@@ -55,9 +55,9 @@ fn chunks(shard: ShardId) -> Vec<Vec<u8>> {
 
 #[async_trait]
 impl BackupSource for FakeCluster {
-    async fn cluster(&self) -> Result<Cluster, Error> {
+    async fn cluster(&self) -> Result<ClusterInfo, Error> {
         let cluster_id = format!("{:032x}", self.cluster.reverse_bits());
-        Ok(Cluster { cluster_id, format: Format::THREE, data_shards: 2, now_ms: self.hour * HOUR_MS })
+        Ok(ClusterInfo { cluster_id, format: Format::THREE, data_shards: 2, now_ms: self.hour * HOUR_MS })
     }
 
     async fn shard(&self, shard: ShardId) -> Result<ShardStream, Error> {
@@ -103,7 +103,7 @@ impl TestLocation {
     }
 
     async fn take(&self, cluster: u128, hour: u64) -> Manifest {
-        take(&self.plan(&FakeCluster { cluster, hour, ..FakeCluster::default() }), pending()).await.unwrap()
+        take_backup(&self.plan(&FakeCluster { cluster, hour, ..FakeCluster::default() }), pending()).await.unwrap()
     }
 
     fn file(&self, of: &Manifest, name: &str) -> PathBuf {
@@ -115,7 +115,7 @@ impl TestLocation {
     }
 
     async fn verify(&self, id: Option<&str>) -> Result<Manifest, Error> {
-        let backup = self.location.choose(id, None).await?;
+        let backup = self.location.select_backup(id, None).await?;
         backup.verify().await.map(|()| backup.manifest)
     }
 
@@ -125,7 +125,7 @@ impl TestLocation {
 }
 
 fn open(dir: &Path) -> Location {
-    Location::open(dir.to_str().unwrap(), &S3::default()).unwrap()
+    Location::open(dir.to_str().unwrap(), &S3Config::default()).unwrap()
 }
 
 #[tokio::test(start_paused = true)]
@@ -133,18 +133,18 @@ async fn corrupt_shard_stream_is_retried_and_the_system_shard_is_copied_last() {
     let store = TestLocation::new();
     let faults = vec![StreamFault::EndsEarly, StreamFault::FlipsABit, StreamFault::LacksItsRows].into();
     let source = FakeCluster { faults, ..FakeCluster::default() };
-    let manifest = take(&store.plan(&source), pending()).await.unwrap();
+    let manifest = take_backup(&store.plan(&source), pending()).await.unwrap();
     assert_eq!(source.calls.lock().unwrap().join(" "), "1 2 2 2 2 0 note");
 
     // The backup's own folder can be opened as a location, too.
-    let backup = open(&store.dir.join(&manifest.id)).choose(None, None).await.unwrap();
+    let backup = open(&store.dir.join(&manifest.id)).select_backup(None, None).await.unwrap();
     assert_eq!(backup.manifest, manifest);
     for shard in (0..=2).map(ShardId) {
-        let mut read = backup.chunks(shard).await.unwrap();
+        let mut read = backup.open_shard(shard).await.unwrap();
         for piece in chunks(shard) {
-            assert_eq!(read.next().await.unwrap().unwrap(), piece);
+            assert_eq!(read.next_chunk().await.unwrap().unwrap(), piece);
         }
-        assert_eq!(read.next().await, Ok(None));
+        assert_eq!(read.next_chunk().await, Ok(None));
     }
     let mode = |name| fs::metadata(store.file(&manifest, name)).unwrap().permissions().mode() & 0o777;
     assert_eq!(["", "manifest.json", "shard-01.rows"].map(mode), [0o700, 0o600, 0o600]);
@@ -157,7 +157,8 @@ async fn failed_or_cancelled_backup_removes_only_its_own_files() {
         [(StreamFault::EndsEarly, "stopped sending"), (StreamFault::OtherCluster, "different clusters")]
     {
         let source = FakeCluster { faults: vec![fault].into(), ..FakeCluster::default() };
-        let error = take(&BackupJob { retry_for: Duration::ZERO, ..store.plan(&source) }, pending()).await.unwrap_err();
+        let error =
+            take_backup(&BackupJob { retry_for: Duration::ZERO, ..store.plan(&source) }, pending()).await.unwrap_err();
         assert!(error.to_string().contains(cause), "{error}");
         assert_eq!(source.calls.lock().unwrap().join(" "), "1 2");
         assert_eq!(fs::read_dir(&store.dir).unwrap().count(), 0);
@@ -170,7 +171,7 @@ async fn failed_or_cancelled_backup_removes_only_its_own_files() {
         other = Some(store.take(0, 0).await);
         assert_eq!(store.ids().await.len(), 2);
     };
-    assert!(take(&store.plan(&source), stop).await.unwrap_err().to_string().contains("stopped"));
+    assert!(take_backup(&store.plan(&source), stop).await.unwrap_err().to_string().contains("stopped"));
     assert_eq!(store.ids().await.len(), 1);
     assert_eq!(store.verify(None).await.ok(), other);
 }
@@ -224,7 +225,7 @@ async fn newest_complete_backup_is_chosen_unless_it_is_damaged_or_ambiguous() {
     assert!(store.verify_error(None).await.contains("is damaged"));
     let (other, newest) = (store.take(2, 4).await, store.take(1, 5).await);
     for of in [&other, &newest] {
-        assert_eq!(&store.location.choose(None, Some(&of.cluster_id)).await.unwrap().manifest, of);
+        assert_eq!(&store.location.select_backup(None, Some(&of.cluster_id)).await.unwrap().manifest, of);
         assert!(store.verify_error(None).await.contains(&of.cluster_id));
     }
     assert!(store.verify_error(None).await.contains("backups of 2 clusters"));
@@ -236,7 +237,7 @@ async fn retention_counts_only_complete_scheduled_backups_of_its_own_cluster() {
     let store = TestLocation::new();
     let (foreign, foreign_cut_off) = (store.take(2, 1).await, store.take(2, 2).await);
     let source = FakeCluster { cluster: 1, hour: 3, ..FakeCluster::default() };
-    let by_hand = take(&BackupJob { scheduled: false, ..store.plan(&source) }, pending()).await.unwrap();
+    let by_hand = take_backup(&BackupJob { scheduled: false, ..store.plan(&source) }, pending()).await.unwrap();
     let (killed, oldest, older) = (store.take(1, 4).await, store.take(1, 5).await, store.take(1, 6).await);
     let (broken, running) = (store.take(1, 7).await, store.take(1, 8).await);
     for backup in [&foreign_cut_off, &killed, &running] {

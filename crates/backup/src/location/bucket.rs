@@ -22,7 +22,7 @@ use onceward_dispatch::OutboundProxy;
 use tokio::runtime::Handle;
 use url::Url;
 
-use super::{ByteStream, FileStore, FolderListing, NewFile, http::Connector};
+use super::{ByteStream, FileStore, FolderListing, NewFile, http::S3HttpConnector};
 use crate::Error;
 
 /// Files are uploaded in parts of this size, one at a time. S3 allows 10,000 parts, so a shard's file can have up to
@@ -33,7 +33,7 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The connection settings for S3. They don't implement `Debug`, because they contain a secret.
 #[derive(Clone, Default)]
-pub struct S3 {
+pub struct S3Config {
     /// The URL of the S3 server. The default is Amazon's.
     pub endpoint: Option<String>,
     pub region: Option<String>,
@@ -51,13 +51,13 @@ pub struct S3 {
     pub virtual_hosted: bool,
 }
 
-impl S3 {
+impl S3Config {
     /// Reads the environment variables of the `backup.s3_*` settings, and falls back to the standard `AWS_*` variables.
-    pub fn from_env() -> S3 {
+    pub fn from_env() -> S3Config {
         // A value that comes from a file often ends with a line break.
         let read = |name: &&str| env::var(name).ok().map(|value| value.trim().to_owned()).filter(|it| !it.is_empty());
         let first = |names: &[&str]| names.iter().find_map(read);
-        S3 {
+        S3Config {
             endpoint: first(&["ONCEWARD_BACKUP__S3_ENDPOINT", "AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"]),
             region: first(&["ONCEWARD_BACKUP__S3_REGION", "AWS_REGION", "AWS_DEFAULT_REGION"]),
             ca: first(&["ONCEWARD_BACKUP__S3_CA", "AWS_CA_BUNDLE"]).map(PathBuf::from),
@@ -124,7 +124,7 @@ pub(super) struct Bucket {
 
 impl Bucket {
     /// Creates the clients for `location`, which is `bucket` or `bucket/prefix`.
-    pub(super) fn open(location: &str, s3: &S3) -> Result<Bucket, Error> {
+    pub(super) fn open(location: &str, s3: &S3Config) -> Result<Bucket, Error> {
         let refused = |why: &dyn std::fmt::Display| Error::Refused(format!("s3://{location}: {why}"));
         let (name, prefix) = location.split_once('/').unwrap_or((location, ""));
         if !is_valid_name(name) {
@@ -134,7 +134,7 @@ impl Bucket {
         let builder = s3.builder(name).map_err(|why| refused(&why))?;
         let no_proxy = || refused(&"the proxy must be like http://proxy.example:3128 or socks5://proxy.example:1080");
         let proxy = s3.proxy.as_deref().map(|url| OutboundProxy::parse(url).ok_or_else(no_proxy)).transpose()?;
-        let connector = Connector::new(s3.ca.as_deref(), proxy).map_err(|why| refused(&why))?;
+        let connector = S3HttpConnector::new(s3.ca.as_deref(), proxy).map_err(|why| refused(&why))?;
         let retry = RetryConfig { max_retries: 1_000, retry_timeout: RETRY_TIMEOUT, ..RetryConfig::default() };
         // Not every S3 server supports bulk deletes.
         let builder = builder.with_http_connector(connector).with_retry(retry).with_disable_bulk_delete(true);
@@ -170,9 +170,9 @@ impl Bucket {
         let options = GetOptions { range: (from > 0).then_some(GetRange::Offset(from)), ..GetOptions::default() };
         let (bucket, path) = (self.clone(), path.clone());
         match self.store.get_opts(&path, options).await {
-            Ok(object) => Ok(Some(object.into_stream().map_err(move |error| bucket.failed(&path, error)).boxed())),
+            Ok(object) => Ok(Some(object.into_stream().map_err(move |error| bucket.store_error(&path, error)).boxed())),
             Err(object_store::Error::NotFound { .. }) => Ok(None),
-            Err(error) => Err(self.failed(&path, error)),
+            Err(error) => Err(self.store_error(&path, error)),
         }
     }
 
@@ -180,7 +180,7 @@ impl Bucket {
         parts.iter().filter(|part| !part.is_empty()).fold(self.prefix.clone(), |path, part| path.join(*part))
     }
 
-    fn failed(&self, path: &Path, error: object_store::Error) -> Error {
+    fn store_error(&self, path: &Path, error: object_store::Error) -> Error {
         Error::Store { location: format!("s3://{}/{path}", self.name), detail: error.to_string() }
     }
 }
@@ -189,7 +189,8 @@ impl Bucket {
 impl FileStore for Bucket {
     async fn list(&self, folder: &str) -> Result<FolderListing, Error> {
         let path = self.path(&[folder]);
-        let listed = self.store.list_with_delimiter(Some(&path)).await.map_err(|error| self.failed(&path, error))?;
+        let listed =
+            self.store.list_with_delimiter(Some(&path)).await.map_err(|error| self.store_error(&path, error))?;
         let name = |path: &Path| path.filename().map(str::to_owned);
         Ok(FolderListing {
             folders: listed.common_prefixes.iter().filter_map(name).collect(),
@@ -201,7 +202,7 @@ impl FileStore for Bucket {
         let path = self.path(&[folder, name]);
         let Some(parts) = self.download(&path, 0).await? else { return Ok(None) };
         let download = ResumableDownload { bucket: self.clone(), path, parts, offset: 0, failures: 0 };
-        Ok(Some(stream::try_unfold(download, ResumableDownload::next).boxed()))
+        Ok(Some(stream::try_unfold(download, ResumableDownload::next_chunk).boxed()))
     }
 
     async fn create(&self, folder: &str, name: &str) -> Result<Box<dyn NewFile>, Error> {
@@ -211,7 +212,7 @@ impl FileStore for Bucket {
             path,
             unsent: Vec::new(),
             unsent_bytes: 0,
-            multipart: Multipart(None),
+            multipart: MultipartUploadGuard(None),
         }))
     }
 
@@ -219,7 +220,7 @@ impl FileStore for Bucket {
         let path = self.path(&[folder, name]);
         match self.store.delete(&path).await {
             Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
-            Err(error) => Err(self.failed(&path, error)),
+            Err(error) => Err(self.store_error(&path, error)),
         }
     }
 }
@@ -238,7 +239,7 @@ struct ResumableDownload {
 impl ResumableDownload {
     const FAILURES_MAX: u8 = 3;
 
-    async fn next(mut self) -> Result<Option<(Bytes, ResumableDownload)>, Error> {
+    async fn next_chunk(mut self) -> Result<Option<(Bytes, ResumableDownload)>, Error> {
         loop {
             match self.parts.try_next().await {
                 Ok(None) => return Ok(None),
@@ -262,11 +263,11 @@ struct Upload {
     unsent: Vec<Bytes>,
     unsent_bytes: usize,
     /// The multipart upload, which is started only once the file fills a part.
-    multipart: Multipart,
+    multipart: MultipartUploadGuard,
 }
 
 /// A multipart upload in progress, if there is one. It is aborted on drop.
-struct Multipart(Option<Box<dyn MultipartUpload>>);
+struct MultipartUploadGuard(Option<Box<dyn MultipartUpload>>);
 
 impl Upload {
     fn take_unsent(&mut self) -> PutPayload {
@@ -281,7 +282,7 @@ impl Upload {
         }
         let (path, part) = (&self.path, &part);
         let begin = |store: AmazonS3| async move {
-            let mut multipart = Multipart(None);
+            let mut multipart = MultipartUploadGuard(None);
             multipart.0.insert(store.put_multipart(path).await?).put_part(part.clone()).await?;
             Ok(multipart)
         };
@@ -289,7 +290,7 @@ impl Upload {
         Ok(())
     }
 
-    async fn send_rest(&mut self) -> object_store::Result<()> {
+    async fn finish_upload(&mut self) -> object_store::Result<()> {
         let (is_empty, rest) = (self.unsent_bytes == 0, self.take_unsent());
         let Some(upload) = &mut self.multipart.0 else {
             let (path, rest) = (&self.path, &rest);
@@ -316,18 +317,18 @@ impl NewFile for Upload {
             self.unsent_bytes += fitting.len();
             self.unsent.push(fitting);
             if self.unsent_bytes == PART_BYTES {
-                self.send_part().await.map_err(|error| self.bucket.failed(&self.path, error))?;
+                self.send_part().await.map_err(|error| self.bucket.store_error(&self.path, error))?;
             }
         }
         Ok(())
     }
 
     async fn finish(mut self: Box<Self>) -> Result<(), Error> {
-        self.send_rest().await.map_err(|error| self.bucket.failed(&self.path, error))
+        self.finish_upload().await.map_err(|error| self.bucket.store_error(&self.path, error))
     }
 }
 
-impl Drop for Multipart {
+impl Drop for MultipartUploadGuard {
     /// Aborts an unfinished upload, because S3 keeps its parts until it is completed or aborted.
     fn drop(&mut self) {
         if let (Some(mut multipart), Ok(runtime)) = (self.0.take(), Handle::try_current()) {

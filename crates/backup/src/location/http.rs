@@ -36,17 +36,19 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Clone)]
-pub(super) struct Connector(Client<HttpsConnector<Dialer>, HttpRequestBody>);
+pub(super) struct S3HttpConnector(Client<HttpsConnector<Dialer>, HttpRequestBody>);
 
-impl Connector {
+impl S3HttpConnector {
     /// Creates a client that trusts the default CAs and those in the file `ca`.
-    pub(super) fn new(ca: Option<&Path>, proxy: Option<OutboundProxy>) -> Result<Connector, String> {
+    pub(super) fn new(ca: Option<&Path>, proxy: Option<OutboundProxy>) -> Result<S3HttpConnector, String> {
         let tls = TrustRoots::WithDefaults.client_with_file("its CAs", ca)?;
         let mut tcp = connect::HttpConnector::new();
         tcp.enforce_http(false);
         tcp.set_nodelay(true);
         tcp.set_connect_timeout(Some(CONNECT_TIMEOUT));
-        Ok(Connector(Client::builder(TokioExecutor::new()).build(HttpsConnector::from((Dialer { tcp, proxy }, tls)))))
+        Ok(S3HttpConnector(
+            Client::builder(TokioExecutor::new()).build(HttpsConnector::from((Dialer { tcp, proxy }, tls))),
+        ))
     }
 }
 
@@ -87,14 +89,14 @@ fn is_metadata_address(host: &str) -> bool {
     }
 }
 
-impl HttpConnector for Connector {
+impl HttpConnector for S3HttpConnector {
     fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
         Ok(HttpClient::new(self.clone()))
     }
 }
 
 #[async_trait]
-impl HttpService for Connector {
+impl HttpService for S3HttpConnector {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let response = timeout(READ_TIMEOUT, self.0.request(request)).await;
         let response = response.map_err(|error| http_error(HttpErrorKind::Timeout, &error))?;

@@ -10,7 +10,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::BoxStream;
 
-pub use self::bucket::S3;
+pub use self::bucket::S3Config;
 use crate::Error;
 
 #[derive(Clone)]
@@ -53,7 +53,7 @@ pub(crate) trait NewFile: Send {
 
 impl Location {
     /// Opens the location `to`, which is a directory path or `s3://bucket/prefix`. Nothing is read or written yet.
-    pub fn open(to: &str, s3: &S3) -> Result<Location, Error> {
+    pub fn open(to: &str, s3: &S3Config) -> Result<Location, Error> {
         let files: Arc<dyn FileStore> = match to.strip_prefix("s3://") {
             Some(rest) => Arc::new(bucket::Bucket::open(rest, s3)?),
             None if to.is_empty() || to.contains("://") => {

@@ -9,7 +9,7 @@ use std::{
 };
 
 use clap::{Args, Subcommand};
-use onceward_backup::{BackupJob, BackupProgress, CatalogEntry, Error, Location, S3, take};
+use onceward_backup::{BackupJob, BackupProgress, CatalogEntry, Error, Location, S3Config, take_backup};
 use onceward_cli::{
     output::{print, table},
     target::ClusterOptions,
@@ -55,7 +55,7 @@ impl StoreArgs {
     fn open(self, location: &str) -> Result<Location, Error> {
         Location::open(
             location,
-            &self.config.map_or_else(S3::from_env, |file| super::s3_config(&load_file(file).backup)),
+            &self.config.map_or_else(S3Config::from_env, |file| super::s3_config(&load_file(file).backup)),
         )
     }
 }
@@ -121,8 +121,8 @@ async fn back_up(store: StoreArgs, to: &str, json: bool, target: ClusterOptions)
         retry_for: RETRY_TIMEOUT,
         progress: &progress,
     };
-    let manifest = take(&plan, signals.next()).await.map_err(failed)?;
-    let (location, began) = (location.display_path(&manifest.id), manifest.began());
+    let manifest = take_backup(&plan, signals.next()).await.map_err(failed)?;
+    let (location, began) = (location.display_path(&manifest.id), manifest.began_rfc3339());
     print_status(&format!("{location} has everything from before {began}, in {}.", format_size(manifest.bytes())));
     if !manifest.key_ids.is_empty() {
         let ids: Vec<String> = manifest.key_ids.iter().map(u32::to_string).collect();
@@ -160,7 +160,13 @@ async fn list(store: StoreArgs, from: &str, json: bool) -> Result<String, Error>
     let rows = listed.iter().map(|(it, state)| {
         let [began, size, taken] = it.manifest.as_ref().map_or_else(
             |_| Default::default(),
-            |it| [it.began(), format_size(it.bytes()), if it.scheduled { "schedule" } else { "command" }.to_owned()],
+            |it| {
+                [
+                    it.began_rfc3339(),
+                    format_size(it.bytes()),
+                    if it.scheduled { "schedule" } else { "command" }.to_owned(),
+                ]
+            },
         );
         [it.id().to_owned(), (*state).to_owned(), began, size, taken]
     });

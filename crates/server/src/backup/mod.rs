@@ -7,16 +7,16 @@ pub(crate) mod schedule;
 
 use std::time::Duration;
 
-use onceward_backup::{Manifest, S3};
+use onceward_backup::{Manifest, S3Config};
 use onceward_settings::BackupSettings;
 
 /// How long a backup retries an unavailable shard. An election takes a second or two.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Returns the S3 configuration from the settings, with the environment as a fallback for missing values.
-pub(crate) fn s3_config(settings: &BackupSettings) -> S3 {
-    let environment = S3::from_env();
-    S3 {
+pub(crate) fn s3_config(settings: &BackupSettings) -> S3Config {
+    let environment = S3Config::from_env();
+    S3Config {
         endpoint: settings.s3_endpoint.clone().or(environment.endpoint),
         region: settings.s3_region.clone().or(environment.region),
         ca: settings.s3_ca.clone().or(environment.ca),

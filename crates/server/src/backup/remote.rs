@@ -7,7 +7,7 @@ use std::{
 
 use axum::http::Method;
 use futures::{StreamExt, stream};
-use onceward_backup::{BackupSource, Cluster, Error, Manifest, ShardStream};
+use onceward_backup::{BackupSource, ClusterInfo, Error, Manifest, ShardStream};
 use onceward_cli::client::{ApiRequest, Client, StreamingResponse};
 use onceward_core::cluster::ShardId;
 use serde_json::json;
@@ -52,7 +52,7 @@ impl RemoteSource {
 
 #[async_trait::async_trait]
 impl BackupSource for RemoteSource {
-    async fn cluster(&self) -> Result<Cluster, Error> {
+    async fn cluster(&self) -> Result<ClusterInfo, Error> {
         let response = self.send(ApiRequest::get(&["v1", "cluster", "backup"])).await?;
         response
             .read_to_end()

@@ -4,7 +4,9 @@
 use std::{sync::Arc, time::Duration};
 
 use onceward_api::now_ms;
-use onceward_backup::{BackupJob, BackupProgress, BackupSource, Cluster, Error, Location, Manifest, ShardStream, take};
+use onceward_backup::{
+    BackupJob, BackupProgress, BackupSource, ClusterInfo, Error, Location, Manifest, ShardStream, take_backup,
+};
 use onceward_core::{
     backup::{BackupCommand, BackupReply, CompletedBackup},
     cluster::{NodeId, ShardId},
@@ -122,7 +124,7 @@ impl BackupScheduler {
         let location = &self.schedule.location;
         let plan = BackupJob { source: self, location, scheduled: true, retry_for: RETRY_TIMEOUT, progress: &progress };
         let stop = async { _ = self.frontend.stopping.run_until_cancelled(self.renew_lease()).await };
-        let manifest = take(&plan, stop).await?;
+        let manifest = take_backup(&plan, stop).await?;
         info!(backup = location.display_path(&manifest.id), bytes = manifest.bytes(), "a scheduled backup is stored");
         if let Some(warning) = clear_text_warning(&manifest) {
             warn!("{warning}");
@@ -160,11 +162,11 @@ fn unavailable(error: ServiceError) -> Error {
 
 #[async_trait::async_trait]
 impl BackupSource for BackupScheduler {
-    async fn cluster(&self) -> Result<Cluster, Error> {
+    async fn cluster(&self) -> Result<ClusterInfo, Error> {
         let BackupStatus { cluster_id, data_shards, .. } =
             self.service.backup_status(deadline()).await.map_err(unavailable)?;
         let cluster_id = format!("{cluster_id:032x}");
-        Ok(Cluster { cluster_id, format: self.service.format(), data_shards, now_ms: now_ms() })
+        Ok(ClusterInfo { cluster_id, format: self.service.format(), data_shards, now_ms: now_ms() })
     }
 
     async fn shard(&self, shard: ShardId) -> Result<ShardStream, Error> {

@@ -129,7 +129,7 @@ async fn load(
 ) -> Result<(Restoration, RestoreRecord), ProcessError> {
     let location = Location::open(&source.from, &crate::backup::s3_config(&settings.backup)).map_err(failed)?;
     let of_cluster = source.cluster_id.map(|id| format!("{id:032x}"));
-    let backup = location.choose(source.backup.as_deref(), of_cluster.as_deref()).await.map_err(failed)?;
+    let backup = location.select_backup(source.backup.as_deref(), of_cluster.as_deref()).await.map_err(failed)?;
     let manifest = &backup.manifest;
     let former_cluster_id =
         cluster_id(&manifest.cluster_id).map_err(|why| failed(format!("the backup is damaged: {why}")))?;

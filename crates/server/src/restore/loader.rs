@@ -55,8 +55,9 @@ async fn load_shard(
 ) -> Result<(), ProcessError> {
     let (manifest, shard) = (&backup.manifest, file.shard);
     let of_shard = |error| failed(format!("shard {shard} of the backup {}: {error}", manifest.id));
-    let (mut chunks, mut loading) = (backup.chunks(shard).await.map_err(failed)?, into.load(shard).map_err(failed)?);
-    while let Some(chunk) = chunks.next().await.map_err(failed)? {
+    let (mut chunks, mut loading) =
+        (backup.open_shard(shard).await.map_err(failed)?, into.load(shard).map_err(failed)?);
+    while let Some(chunk) = chunks.next_chunk().await.map_err(failed)? {
         loading.write_chunk(&chunk).map_err(of_shard)?;
         progress.add(chunk.len() as u64);
     }

@@ -9,19 +9,19 @@ use tokio::{
 };
 
 use super::Bucket;
-use crate::{Location, S3};
+use crate::{Location, S3Config};
 
 /// Starts a mock S3 server that passes each request's head, in lower case, to `respond`, and closes the connection
 /// after the response. Returns its location and the request heads that it receives.
 async fn mock_s3(respond: fn(&str) -> String) -> (Location, Arc<Mutex<Vec<String>>>) {
     let (listener, heads) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), Arc::new(Mutex::new(Vec::new())));
-    let s3 = S3 {
+    let s3 = S3Config {
         endpoint: Some("http://s3.invalid".to_owned()),
         access_key_id: Some("id".to_owned()),
         secret_access_key: Some("secret".to_owned()),
         proxy: Some(format!("http://{}", listener.local_addr().unwrap())),
         virtual_hosted: true,
-        ..S3::default()
+        ..S3Config::default()
     };
     let seen = heads.clone();
     tokio::spawn(async move {
@@ -93,17 +93,21 @@ async fn download_resumes_after_disconnects_as_long_as_it_makes_progress() {
 #[test]
 fn opening_a_bucket_fails_with_missing_credentials_or_invalid_settings() {
     let text = |text: &str| Some(text.to_owned());
-    let good = S3 { access_key_id: text("id"), secret_access_key: text("secret"), ..S3::default() };
+    let good = S3Config { access_key_id: text("id"), secret_access_key: text("secret"), ..S3Config::default() };
     assert!(Bucket::open("bucket/a/b/", &good).is_ok());
     for (location, s3, cause) in [
-        ("bucket", S3::default(), "there are no credentials"),
-        ("bucket", S3 { secret_access_key: None, role: true, ..good.clone() }, "there are no credentials"),
-        ("bucket", S3 { session_token: text("a\nb"), ..good.clone() }, "AWS_SESSION_TOKEN"),
-        ("bucket", S3 { region: text("a b"), ..good.clone() }, "region"),
-        ("bucket", S3 { endpoint: text("127.0.0.1:9000"), ..good.clone() }, "endpoint"),
-        ("bucket", S3 { ca: Some("no-such-file".into()), ..good.clone() }, "no-such-file"),
-        ("bucket", S3 { proxy: text("proxy.example:3128"), ..good.clone() }, "the proxy must be"),
-        ("bucket", S3 { endpoint: text("http://127.0.0.1"), virtual_hosted: true, ..good.clone() }, "with a name"),
+        ("bucket", S3Config::default(), "there are no credentials"),
+        ("bucket", S3Config { secret_access_key: None, role: true, ..good.clone() }, "there are no credentials"),
+        ("bucket", S3Config { session_token: text("a\nb"), ..good.clone() }, "AWS_SESSION_TOKEN"),
+        ("bucket", S3Config { region: text("a b"), ..good.clone() }, "region"),
+        ("bucket", S3Config { endpoint: text("127.0.0.1:9000"), ..good.clone() }, "endpoint"),
+        ("bucket", S3Config { ca: Some("no-such-file".into()), ..good.clone() }, "no-such-file"),
+        ("bucket", S3Config { proxy: text("proxy.example:3128"), ..good.clone() }, "the proxy must be"),
+        (
+            "bucket",
+            S3Config { endpoint: text("http://127.0.0.1"), virtual_hosted: true, ..good.clone() },
+            "with a name",
+        ),
         ("/prefix", good.clone(), "s3://bucket/prefix"),
         ("bucket/../other", good.clone(), "illegal"),
     ] {
