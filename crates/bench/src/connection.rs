@@ -94,11 +94,12 @@ impl Connection {
 /// Returns the status and the total length of an HTTP response, once its head or its last chunk has arrived.
 fn parse_http_response(bytes: &[u8]) -> io::Result<Option<(u16, usize)>> {
     let Some(start) = body_start(bytes) else { return Ok(None) };
-    let status = bytes.get(9..12).and_then(|digits| number(digits, 10)).ok_or_else(malformed)? as u16;
+    let status =
+        bytes.get(9..12).and_then(|digits| parse_number(digits, 10)).ok_or_else(malformed_response_error)? as u16;
     let length = match header(bytes, "content-length") {
-        Some(digits) => Some(number(digits, 10).ok_or_else(malformed)?),
+        Some(digits) => Some(parse_number(digits, 10).ok_or_else(malformed_response_error)?),
         None if is_chunked(bytes) => read_chunks(&bytes[start..], |_| {})?,
-        None => return Err(malformed()),
+        None => return Err(malformed_response_error()),
     };
     Ok(length.map(|length| (status, start + length)))
 }
@@ -136,7 +137,7 @@ fn is_chunked(answer: &[u8]) -> bool {
 fn read_chunks(bytes: &[u8], mut take: impl FnMut(&[u8])) -> io::Result<Option<usize>> {
     let mut rest = bytes;
     while let Some(end) = rest.iter().position(|byte| *byte == b'\n') {
-        let size = number(rest[..end].trim_ascii(), 16).ok_or_else(malformed)?;
+        let size = parse_number(rest[..end].trim_ascii(), 16).ok_or_else(malformed_response_error)?;
         let Some((chunk, after)) = rest[end + 1..].split_at_checked(size + 2) else { break };
         take(&chunk[..size]);
         rest = after;
@@ -147,28 +148,28 @@ fn read_chunks(bytes: &[u8], mut take: impl FnMut(&[u8])) -> io::Result<Option<u
     Ok(None)
 }
 
-fn number(digits: &[u8], radix: u32) -> Option<usize> {
+fn parse_number(digits: &[u8], radix: u32) -> Option<usize> {
     usize::from_str_radix(str::from_utf8(digits).ok()?, radix).ok()
 }
 
-fn malformed() -> io::Error {
+fn malformed_response_error() -> io::Error {
     io::Error::other("not an HTTP/1.1 answer with a length or with chunks")
 }
 
 /// Builds a POST request with a JSON body.
-pub fn post(path: &str, body: &str) -> Vec<u8> {
-    post_as("application/json", path, body)
+pub fn post_request(path: &str, body: &str) -> Vec<u8> {
+    post_request_with_media_type("application/json", path, body)
 }
 
-pub fn post_as(media_type: &str, path: &str, body: &str) -> Vec<u8> {
+pub fn post_request_with_media_type(media_type: &str, path: &str, body: &str) -> Vec<u8> {
     let length = body.len();
     format!("POST {path} HTTP/1.1\r\nhost: localhost\r\ncontent-type: {media_type}\r\ncontent-length: {length}\r\n\r\n{body}")
         .into_bytes()
 }
 
 /// Builds a rate-limit check request with the given JSON body.
-pub fn check_request(body: &str) -> Vec<u8> {
-    post("/v1/limits/check", body)
+pub fn build_check_request(body: &str) -> Vec<u8> {
+    post_request("/v1/limits/check", body)
 }
 
 #[cfg(test)]

@@ -80,20 +80,22 @@ impl Load {
         let local = LocalSet::new();
         let entered = local.enter();
         let connections = (addresses.iter().cycle().zip(requests))
-            .map(|(address, requests)| spawn_local(run(address.clone(), requests, phase.clone(), opened.clone())))
+            .map(|(address, requests)| {
+                spawn_local(run_connection(address.clone(), requests, phase.clone(), opened.clone()))
+            })
             .collect();
         drop(entered);
         Load { phase, opened, connections, local }
     }
 
     /// Waits until every connection is open. That can take a while, because some servers start a process for each.
-    pub async fn connected(&self) {
+    pub async fn wait_until_connected(&self) {
         let all_open = async {
             while self.opened.get() < self.connections.len() {
                 tokio::time::sleep(RECONNECT_DELAY).await;
             }
         };
-        self.during(all_open).await;
+        self.drive_until(all_open).await;
     }
 
     pub fn begin_measuring(&self) {
@@ -102,15 +104,15 @@ impl Load {
 
     /// Waits until the first operation has been measured. On a busy machine, one operation can take longer than a short
     /// measurement.
-    pub async fn first_result(&self) {
+    pub async fn wait_for_first_result(&self) {
         let end = Instant::now() + FIRST_RESULT_MAX;
         while self.phase.get() == LoadPhase::Await && !self.connections.is_empty() && Instant::now() < end {
-            self.during(tokio::time::sleep(RECONNECT_DELAY)).await;
+            self.drive_until(tokio::time::sleep(RECONNECT_DELAY)).await;
         }
     }
 
     /// Drives the load until the future `other` completes.
-    pub async fn during<T>(&self, other: impl Future<Output = T>) -> T {
+    pub async fn drive_until<T>(&self, other: impl Future<Output = T>) -> T {
         self.local.run_until(other).await
     }
 
@@ -120,7 +122,7 @@ impl Load {
         self.local
             .run_until(async {
                 for connection in self.connections {
-                    total.add(connection.await.expect("connections do not panic"));
+                    total.merge(connection.await.expect("connections do not panic"));
                 }
             })
             .await;
@@ -128,7 +130,7 @@ impl Load {
     }
 }
 
-async fn run(
+async fn run_connection(
     address: String,
     mut requests: impl RequestGenerator,
     phase: Rc<Cell<LoadPhase>>,
@@ -193,7 +195,7 @@ impl LoadStats {
         }
     }
 
-    pub fn add(&mut self, other: LoadStats) {
+    pub fn merge(&mut self, other: LoadStats) {
         self.latency_us.add(other.latency_us).expect("the same bounds");
         for (status, count) in other.statuses {
             *self.statuses.entry(status).or_default() += count;
@@ -203,22 +205,22 @@ impl LoadStats {
 
     pub fn sum(parts: Vec<LoadStats>) -> LoadStats {
         let mut total = LoadStats::new();
-        parts.into_iter().for_each(|part| total.add(part));
+        parts.into_iter().for_each(|part| total.merge(part));
         total
     }
 
     /// Returns the number of operations that got a decision (status 200, 201 or 429).
-    pub fn decided(&self) -> u64 {
+    pub fn decision_count(&self) -> u64 {
         self.latency_us.len()
     }
 
     /// Returns the latency in milliseconds at a quantile from 0 to 1.
-    pub fn ms(&self, quantile: f64) -> f64 {
+    pub fn latency_ms_at(&self, quantile: f64) -> f64 {
         self.latency_us.value_at_quantile(quantile) as f64 / 1_000.0
     }
 
     /// Formats the number of responses with each status, and of lost connections.
-    pub fn summary(&self) -> String {
+    pub fn status_summary(&self) -> String {
         let statuses = self.statuses.iter().map(|(status, count)| format!("{status}: {count}"));
         let lost = (self.lost > 0).then(|| format!("connection lost: {}", self.lost));
         statuses.chain(lost).collect::<Vec<_>>().join(", ")

@@ -70,8 +70,11 @@ impl PerformanceGoal {
             Some(rate) => (format!("p99 of {} at {rate}", self.workload.name()), "≤"),
             None => (self.workload.name().to_owned(), "≥"),
         };
-        let rival =
-            self.workload.framework().and_then(|framework| framework.usual_library()).unwrap_or(self.rival.name());
+        let rival = self
+            .workload
+            .framework()
+            .and_then(|framework| framework.baseline_limiter_name())
+            .unwrap_or(self.rival.name());
         let aim = self.ratios.iter().find(|(at, _)| *at == connections);
         let mut cells = vec![
             Some(connections.to_string()),

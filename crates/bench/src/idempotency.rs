@@ -8,7 +8,7 @@ use std::{
 
 use crate::{
     bodies,
-    connection::{post, post_as},
+    connection::{post_request, post_request_with_media_type},
     generator::{Load, RequestGenerator},
     keys::Xorshift,
     options::Options,
@@ -66,7 +66,7 @@ impl Record {
 
     /// Returns the response to store, as JSON.
     pub fn response(&self) -> String {
-        let body = bodies::escaped(self.number, self.body_bytes);
+        let body = bodies::escaped_invoice(self.number, self.body_bytes);
         format!("{{\"status\":201,\"headers\":{{\"content-type\":\"application/json\"}},\"body\":\"{body}\"}}")
     }
 
@@ -82,11 +82,11 @@ impl Record {
         format!("{{{},\"token\":{token},\"response\":{}}}", self.account_and_key_fields(), self.response())
     }
 
-    pub fn raw_completion(&self, token: u64) -> Vec<u8> {
+    pub fn raw_complete_request(&self, token: u64) -> Vec<u8> {
         let response = r#"{"status":201,"headers":{"content-type":"application/json"}}"#;
-        let (names, body) = (self.account_and_key_fields(), bodies::plain(self.number, self.body_bytes));
+        let (names, body) = (self.account_and_key_fields(), bodies::plain_invoice(self.number, self.body_bytes));
         let body = format!("{{{names},\"token\":{token},\"response\":{response}}}\n{body}");
-        post_as("application/octet-stream", "/v1/idempotency/complete", &body)
+        post_request_with_media_type("application/octet-stream", "/v1/idempotency/complete", &body)
     }
 }
 
@@ -96,14 +96,14 @@ pub fn random_text(number: u32, bytes: usize, alphabet: &[u8]) -> String {
     let letter = |byte| char::from(alphabet[(usize::from(byte) * alphabet.len()) >> 8]);
     let mut text = String::with_capacity(bytes + 4);
     while text.len() < bytes {
-        text.extend(draw.below(u32::MAX).to_le_bytes().map(letter));
+        text.extend(draw.next_below(u32::MAX).to_le_bytes().map(letter));
     }
     text.truncate(bytes);
     text
 }
 
 /// Extracts the fencing token from the response to a `begin` that acquired the key.
-fn token(response_bytes: &[u8]) -> Option<u64> {
+fn parse_fencing_token(response_bytes: &[u8]) -> Option<u64> {
     number_after("\"token\":", str::from_utf8(response_bytes).ok()?)
 }
 
@@ -133,9 +133,11 @@ impl<F: FnMut() -> Option<(u32, String)> + 'static> RequestGenerator for BeginCo
     fn next(&mut self) -> &[u8] {
         self.request = match self.token {
             Some(token) if self.run.takes_raw && self.run.body_bytes > JSON_BODY_BYTES_MAX => {
-                Record::new(self.run, self.number).raw_completion(token)
+                Record::new(self.run, self.number).raw_complete_request(token)
             }
-            Some(token) => post("/v1/idempotency/complete", &Record::new(self.run, self.number).complete_body(token)),
+            Some(token) => {
+                post_request("/v1/idempotency/complete", &Record::new(self.run, self.number).complete_body(token))
+            }
             None => {
                 let more = match (self.next)() {
                     Some((number, more)) => {
@@ -144,7 +146,7 @@ impl<F: FnMut() -> Option<(u32, String)> + 'static> RequestGenerator for BeginCo
                     }
                     None => String::new(),
                 };
-                post("/v1/idempotency/begin", &Record::new(self.run, self.number).begin_body(&more))
+                post_request("/v1/idempotency/begin", &Record::new(self.run, self.number).begin_body(&more))
             }
         };
         &self.request
@@ -152,7 +154,7 @@ impl<F: FnMut() -> Option<(u32, String)> + 'static> RequestGenerator for BeginCo
 
     fn on_response(&mut self, status: u16, response_bytes: &[u8]) -> bool {
         self.token = match status {
-            201 => token(response_bytes),
+            201 => parse_fencing_token(response_bytes),
             _ => None,
         };
         self.token.is_none()
@@ -160,7 +162,7 @@ impl<F: FnMut() -> Option<(u32, String)> + 'static> RequestGenerator for BeginCo
 }
 
 /// Creates a counter for all connections to share, so that each number is used once.
-pub fn counter() -> Rc<Cell<u32>> {
+pub fn new_shared_counter() -> Rc<Cell<u32>> {
     Rc::default()
 }
 
@@ -193,10 +195,10 @@ impl KeyPattern {
             })),
             KeyPattern::Completed { count, seed } => {
                 let mut draw = Xorshift::new(seed);
-                Box::new(BeginCompleteRequests::new(run, move || Some((draw.below(count), String::new()))))
+                Box::new(BeginCompleteRequests::new(run, move || Some((draw.next_below(count), String::new()))))
             }
             KeyPattern::Shared => {
-                let own = counter();
+                let own = new_shared_counter();
                 Box::new(BeginCompleteRequests::new(run, move || {
                     Some((next_number(&own), ",\"wait_ms\":10000".to_owned()))
                 }))
@@ -206,7 +208,7 @@ impl KeyPattern {
 }
 
 /// Returns a generator that begins and completes new keys, only for the accounts that `fits` accepts.
-pub fn pairs_for_accounts(
+pub fn begin_complete_requests_for_accounts(
     run: RecordSettings,
     numbers: Rc<Cell<u32>>,
     fits: impl Fn(&str) -> bool,
@@ -227,7 +229,7 @@ pub async fn create_records(
     count: u32,
     more: impl Fn(u32) -> String + Clone + 'static,
 ) {
-    let counter = counter();
+    let counter = new_shared_counter();
     let maker = |_| {
         let (counter, more) = (counter.clone(), more.clone());
         BeginCompleteRequests::new(run, move || {
@@ -236,7 +238,7 @@ pub async fn create_records(
         })
     };
     let load = Load::start(addresses, (0..SETUP_CONNECTIONS).map(maker));
-    load.during(async {
+    load.drive_until(async {
         while counter.get() < count + SETUP_CONNECTIONS as u32 {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }

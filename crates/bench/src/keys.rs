@@ -7,7 +7,7 @@ pub const KEYS_MAX: u32 = 1_000_000_000;
 /// The placeholder that marks where keys are written into a request.
 pub const KEY_PLACEHOLDER: &str = "k000000000";
 
-/// Writes the same bytes as [`key`] returns to the start of `into`.
+/// Writes the same bytes as [`format_key`] returns to the start of `into`.
 pub fn write_key(number: u32, into: &mut [u8]) {
     let mut rest = number;
     for digit in into[1..KEY_BYTES].iter_mut().rev() {
@@ -17,7 +17,7 @@ pub fn write_key(number: u32, into: &mut [u8]) {
     into[0] = b'k';
 }
 
-pub fn key(number: u32) -> String {
+pub fn format_key(number: u32) -> String {
     format!("k{number:09}")
 }
 
@@ -29,7 +29,7 @@ impl Xorshift {
         Xorshift(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1)
     }
 
-    pub fn below(&mut self, bound: u32) -> u32 {
+    pub fn next_below(&mut self, bound: u32) -> u32 {
         self.0 ^= self.0 << 13;
         self.0 ^= self.0 >> 7;
         self.0 ^= self.0 << 17;
@@ -37,8 +37,8 @@ impl Xorshift {
     }
 
     /// Returns a uniform random number from 0 up to but excluding 1.
-    fn unit(&mut self) -> f64 {
-        f64::from(self.below(u32::MAX)) / f64::from(u32::MAX)
+    fn next_unit_float(&mut self) -> f64 {
+        f64::from(self.next_below(u32::MAX)) / f64::from(u32::MAX)
     }
 }
 
@@ -64,17 +64,17 @@ impl Zipf {
     const SCATTER: u64 = 2_147_483_647;
 
     pub fn next(&mut self) -> u32 {
-        let scattered = u64::from(self.rank() - 1) * Zipf::SCATTER % u64::from(self.count);
+        let scattered = u64::from(self.next_rank() - 1) * Zipf::SCATTER % u64::from(self.count);
         scattered as u32
     }
 
     /// Draws a rank from 1 to `count`.
-    fn rank(&mut self) -> u32 {
+    fn next_rank(&mut self) -> u32 {
         // The area under 1/x from 1.5 on is ln(x / 1.5); before it stands the first column, which is 1 wide and 1 high.
         let least = 1.5_f64.ln() - 1.0;
         let most = (f64::from(self.count) + 0.5).ln();
         loop {
-            let area = least + self.draw.unit() * (most - least);
+            let area = least + self.draw.next_unit_float() * (most - least);
             let rank = area.exp().round().clamp(1.0, f64::from(self.count));
             if area >= (rank + 0.5).ln() - 1.0 / rank {
                 return rank as u32;
@@ -92,7 +92,7 @@ mod tests {
         for number in [0, 7, 123_456_789, 999_999_999] {
             let mut bytes = [0; KEY_BYTES];
             write_key(number, &mut bytes);
-            assert_eq!(bytes, key(number).as_bytes());
+            assert_eq!(bytes, format_key(number).as_bytes());
         }
     }
 
@@ -102,7 +102,7 @@ mod tests {
         const DRAWS: u32 = 1_000_000;
         let mut zipf = Zipf::new(COUNT, Xorshift::new(1));
         let mut drawn = vec![0_u32; COUNT as usize + 1];
-        (0..DRAWS).for_each(|_| drawn[zipf.rank() as usize] += 1);
+        (0..DRAWS).for_each(|_| drawn[zipf.next_rank() as usize] += 1);
         let first = f64::from(DRAWS) / (1..=COUNT).map(|rank| 1.0 / f64::from(rank)).sum::<f64>();
         for rank in [1, 2, 3, 10, 100] {
             let ratio = f64::from(drawn[rank as usize]) / (first / f64::from(rank));

@@ -50,12 +50,12 @@ async fn run(plan: &BenchmarkPlan, options: &Options) -> anyhow::Result<()> {
             _ = terminate.recv() => Err(anyhow!("interrupted")),
         }
     };
-    let (conditions, mut results) = (rounds::conditions(plan, options), BenchmarkResults::default());
+    let (conditions, mut results) = (rounds::describe_conditions(plan, options), BenchmarkResults::default());
     let outcome = tokio::select! {
         outcome = rounds::measure(plan, options, &mut results) => outcome,
         outcome = interrupted() => outcome,
     };
-    rounds::show(&conditions, &results, plan)?;
+    rounds::print_results(&conditions, &results, plan)?;
     outcome?;
     tokio::select! {
         outcome = scenarios::run(&plan.scenarios, options) => outcome,

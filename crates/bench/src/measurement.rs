@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::{
-    connection::{Protocol, check_request},
+    connection::{Protocol, build_check_request},
     generator::{Load, LoadStats, RequestGenerator},
     keys::{KEY_BYTES, KEY_PLACEHOLDER, Xorshift, write_key},
     systems::{onceward::check_body, running_system::Limit},
@@ -48,9 +48,9 @@ impl<F: FnMut(&mut [u32]) + 'static> RequestGenerator for RandomKeyRequests<F> {
 
 /// Returns a generator for each connection of a scenario's background load: checks of uniformly random keys.
 pub fn uniform_checks(limit: &Limit, keys: u32, connections: usize) -> Vec<impl RequestGenerator + use<>> {
-    let request = check_request(&check_body([(limit, KEY_PLACEHOLDER)]));
+    let request = build_check_request(&check_body([(limit, KEY_PLACEHOLDER)]));
     let connection = |mut draw: Xorshift| {
-        RandomKeyRequests::new(Protocol::HTTP, request.clone(), move |slots| slots[0] = draw.below(keys))
+        RandomKeyRequests::new(Protocol::HTTP, request.clone(), move |slots| slots[0] = draw.next_below(keys))
     };
     (1..=connections as u64).map(Xorshift::new).map(connection).collect()
 }
@@ -62,17 +62,17 @@ pub async fn measure(
     warm_up: Duration,
     meanwhile: impl Future<Output = ()>,
 ) -> (LoadStats, ResourceUsage) {
-    load.connected().await;
-    load.during(wait(warm_up)).await;
-    let before = load.during(meter.read()).await;
+    load.wait_until_connected().await;
+    load.drive_until(lazy_sleep(warm_up)).await;
+    let before = load.drive_until(meter.read()).await;
     load.begin_measuring();
-    load.during(meanwhile).await;
-    load.first_result().await;
-    let after = load.during(meter.read()).await;
-    (load.stop().await, before.until(&after))
+    load.drive_until(meanwhile).await;
+    load.wait_for_first_result().await;
+    let after = load.drive_until(meter.read()).await;
+    (load.stop().await, before.usage_until(&after))
 }
 
 /// Sleeps for `length`. Unlike tokio's `sleep`, it counts from its first poll.
-pub async fn wait(length: Duration) {
+pub async fn lazy_sleep(length: Duration) {
     tokio::time::sleep(length).await;
 }

@@ -93,10 +93,10 @@ impl RequestScheduler {
     /// Waits until a request is due. Returns `None` after the last request, or if the server doesn't keep up.
     async fn next(&self) -> Option<DueRequest> {
         self.due.acquire().await.ok()?.forget();
-        self.take(Instant::now())
+        self.take_due_request(Instant::now())
     }
 
-    fn take(&self, now: Instant) -> Option<DueRequest> {
+    fn take_due_request(&self, now: Instant) -> Option<DueRequest> {
         let number = self.next.get();
         if number == self.schedule.total {
             return None;
@@ -128,7 +128,7 @@ pub async fn measure<R: RequestGenerator>(
     length: Duration,
 ) -> io::Result<Option<LoadStats>> {
     let connections = connect(addresses, requests).await?;
-    let series = send(connections, Schedule::new(Instant::now(), rate_per_s, warm_up, length)).await?;
+    let series = send_on_schedule(connections, Schedule::new(Instant::now(), rate_per_s, warm_up, length)).await?;
     Ok(series.kept_up.then(|| LoadStats::sum(series.seconds)))
 }
 
@@ -142,7 +142,7 @@ pub async fn connect<R: RequestGenerator>(addresses: &[String], requests: Vec<R>
 }
 
 /// Sends each request at its scheduled time over an idle connection.
-pub async fn send<R: RequestGenerator>(
+pub async fn send_on_schedule<R: RequestGenerator>(
     connections: Vec<(Connection, R)>,
     schedule: Schedule,
 ) -> io::Result<PerSecondStats> {
@@ -153,8 +153,9 @@ pub async fn send<R: RequestGenerator>(
     let local = LocalSet::new();
     local
         .run_until(async {
-            let spawn =
-                |(connection, requests)| spawn_local(run(connection, requests, scheduler.clone(), seconds.clone()));
+            let spawn = |(connection, requests)| {
+                spawn_local(run_connection(connection, requests, scheduler.clone(), seconds.clone()))
+            };
             let running: Vec<_> = connections.into_iter().map(spawn).collect();
             for connection in running {
                 connection.await.expect("connections do not panic")?;
@@ -164,7 +165,7 @@ pub async fn send<R: RequestGenerator>(
         .await
 }
 
-async fn run(
+async fn run_connection(
     mut connection: Connection,
     mut requests: impl RequestGenerator,
     scheduler: Rc<RequestScheduler>,
@@ -190,7 +191,7 @@ mod tests {
         let began = Instant::now();
         let scheduler = RequestScheduler::new(Schedule::new(began, 100, WARM_UP, Duration::from_secs(2)));
         let late = began + Duration::from_millis(500);
-        let due: Vec<DueRequest> = std::iter::from_fn(|| scheduler.take(late)).collect();
+        let due: Vec<DueRequest> = std::iter::from_fn(|| scheduler.take_due_request(late)).collect();
         assert_eq!(due.len(), 300);
         for (number, due) in due.iter().enumerate() {
             assert_eq!(due.at, began + Duration::from_millis(10) * number as u32);
@@ -203,8 +204,8 @@ mod tests {
     fn a_server_that_falls_behind_ends_the_schedule() {
         let began = Instant::now();
         let scheduler = RequestScheduler::new(Schedule::new(began, 100, WARM_UP, Duration::from_secs(1)));
-        assert!(scheduler.take(began + LATE_MAX).is_some());
-        assert_eq!(scheduler.take(began + LATE_MAX + Duration::from_millis(11)), None);
+        assert!(scheduler.take_due_request(began + LATE_MAX).is_some());
+        assert_eq!(scheduler.take_due_request(began + LATE_MAX + Duration::from_millis(11)), None);
         assert!(!scheduler.kept_up.get());
         assert!(scheduler.due.is_closed(), "for all connections");
     }

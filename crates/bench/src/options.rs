@@ -133,13 +133,13 @@ pub struct Options {
 
 impl Options {
     /// Returns the duration of one measurement.
-    pub fn length(&self) -> Duration {
+    pub fn measurement_duration(&self) -> Duration {
         Duration::from_secs(self.seconds)
     }
 
     /// Returns how long the load runs before a measurement starts.
     pub fn warm_up(&self) -> Duration {
-        WARM_UP.min(self.length() / 5)
+        WARM_UP.min(self.measurement_duration() / 5)
     }
 
     pub fn rounds(&self) -> u16 {

@@ -70,7 +70,7 @@ impl BenchmarkPlan {
     /// Builds the plan and leaves out the systems that aren't installed. `is_installed` is called once for each system.
     pub fn new(options: &Options, is_installed: fn(System) -> bool) -> anyhow::Result<BenchmarkPlan> {
         let compare = options.compare || options.names.contains(&BenchmarkName::Compare);
-        let (workloads, scenarios) = named(options);
+        let (workloads, scenarios) = selected_benchmarks(options);
         if let Some(scenario) = scenarios.first() {
             ensure!(
                 !(compare || options.aims || options.other.is_some() || !options.systems.is_empty()),
@@ -168,7 +168,7 @@ impl TrialGroup {
 }
 
 /// Returns the workloads and the scenarios that are selected on the command line.
-fn named(options: &Options) -> (Vec<Workload>, Vec<Scenario>) {
+fn selected_benchmarks(options: &Options) -> (Vec<Workload>, Vec<Scenario>) {
     let names =
         if options.names.contains(&BenchmarkName::All) { BenchmarkName::value_variants() } else { &options.names };
     let (mut workloads, mut scenarios) = (Vec::new(), Vec::new());

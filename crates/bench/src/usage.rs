@@ -41,7 +41,7 @@ pub struct ResourceUsage {
 }
 
 impl ResourceMeter {
-    pub fn of(pids: impl IntoIterator<Item = u32>) -> ResourceMeter {
+    pub fn for_processes(pids: impl IntoIterator<Item = u32>) -> ResourceMeter {
         ResourceMeter { pids: pids.into_iter().collect(), ..ResourceMeter::default() }
     }
 
@@ -51,8 +51,8 @@ impl ResourceMeter {
             pages.push(api.try_get("/metrics").await.ok().filter(|response| response.status == 200));
         }
         let counted =
-            |name| sum(pages.iter().map(|page| page.as_ref().map_or(f64::NAN, |page| metric(&page.body, name))));
-        let cpu_us = |pids: &[u32]| sum(pids.iter().map(|pid| cpu_time_with_children(*pid).as_secs_f64() * 1e6));
+            |name| sum_or_nan(pages.iter().map(|page| page.as_ref().map_or(f64::NAN, |page| metric(&page.body, name))));
+        let cpu_us = |pids: &[u32]| sum_or_nan(pids.iter().map(|pid| cpu_time_with_children(*pid).as_secs_f64() * 1e6));
         let app_cpu_us = cpu_us(self.app.as_slice());
         let so_far = ResourceUsage {
             elapsed: Duration::ZERO,
@@ -68,12 +68,12 @@ impl ResourceMeter {
 }
 
 /// Returns the sum of the values, or NaN if there are none.
-fn sum(values: impl Iterator<Item = f64>) -> f64 {
+fn sum_or_nan(values: impl Iterator<Item = f64>) -> f64 {
     values.reduce(|sum, value| sum + value).unwrap_or(f64::NAN)
 }
 
 impl MeterReading {
-    pub fn until(&self, later: &MeterReading) -> ResourceUsage {
+    pub fn usage_until(&self, later: &MeterReading) -> ResourceUsage {
         let more = |of: fn(&ResourceUsage) -> f64| of(&later.so_far) - of(&self.so_far);
         ResourceUsage {
             elapsed: later.at - self.at,
@@ -89,5 +89,5 @@ impl MeterReading {
 
 /// The resident memory of each node in MiB, if they were started here.
 pub fn resident_mib(target: &TargetCluster) -> Option<Vec<u64>> {
-    target.own().map(|cluster| cluster.pids().into_iter().map(|pid| resident_bytes(pid) >> 20).collect())
+    target.local_cluster().map(|cluster| cluster.pids().into_iter().map(|pid| resident_bytes(pid) >> 20).collect())
 }

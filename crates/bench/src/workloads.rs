@@ -6,7 +6,7 @@ use clap::ValueEnum;
 
 use crate::{
     generator::RequestGenerator,
-    idempotency::{KeyPattern, RecordSettings, next_number, pairs_for_accounts},
+    idempotency::{KeyPattern, RecordSettings, begin_complete_requests_for_accounts, next_number},
     keys::{Xorshift, Zipf},
     measurement::RandomKeyRequests,
     options::Options,
@@ -118,7 +118,7 @@ impl Workload {
     }
 
     /// For a workload that is sent to the leaders, returns the equivalent workload that is sent to any node.
-    pub fn at_any_node(self) -> Option<Workload> {
+    pub fn any_node_variant(self) -> Option<Workload> {
         match self {
             Workload::SentToLeader => Some(Workload::ManyKeys),
             Workload::PairsToLeader => Some(Workload::Pairs),
@@ -127,7 +127,7 @@ impl Workload {
     }
 
     /// Returns how many keys the workload may use.
-    pub fn keys(self, options: &Options) -> u32 {
+    pub fn key_count(self, options: &Options) -> u32 {
         match self {
             Workload::TenMillionKeys => 10_000_000,
             Workload::AllDenied => DENIED_KEYS,
@@ -150,7 +150,7 @@ impl Workload {
     }
 
     /// Returns whether `status` is a valid response while this workload is measured.
-    pub fn expects(self, status: u16) -> bool {
+    pub fn expects_status(self, status: u16) -> bool {
         match self {
             Workload::AllDenied => status == 429,
             Workload::OneKey
@@ -166,7 +166,7 @@ impl Workload {
     }
 
     /// Returns whether the warm-up has sent enough requests for measuring to start.
-    pub fn is_prepared(self, keys: &WorkloadKeys, connections: usize) -> bool {
+    pub fn is_warmed_up(self, keys: &WorkloadKeys, connections: usize) -> bool {
         // Each connection may still have one of these checks in flight.
         self != Workload::AllDenied || keys.numbers.get() as usize > CHECKS_UNTIL_DENIED as usize + connections
     }
@@ -184,17 +184,17 @@ impl Workload {
             let seed = n as u64 + 1;
             let (mut draw, mut zipf) = (Xorshift::new(seed), Zipf::new(count, Xorshift::new(seed)));
             let mut many = move || first + zipf.next();
-            let both = || system.check_both([&TYPICAL_LIMIT, &SECOND_LIMIT]);
-            let idempotency = |pattern| system.idempotency(pattern, keys.run, keys.numbers.clone());
+            let both = || system.build_two_limit_check([&TYPICAL_LIMIT, &SECOND_LIMIT]);
+            let idempotency = |pattern| system.idempotency_requests(pattern, keys.run, keys.numbers.clone());
             // For each shard, whether this connection's node is its leader.
             let led: Vec<bool> = leaders.iter().map(|node| *node == leaders[n % leaders.len()]).collect();
             Some(match self {
-                Workload::SentToLeader if !leaders.is_empty() => checks(system, &TYPICAL_LIMIT, move || {
+                Workload::SentToLeader if !leaders.is_empty() => check_requests(system, &TYPICAL_LIMIT, move || {
                     draw_matching(&mut many, |key| led[shards.shard_of_key(&TYPICAL_LIMIT, key)])
                 }),
-                Workload::ManyKeys | Workload::SentToLeader => checks(system, &TYPICAL_LIMIT, many),
+                Workload::ManyKeys | Workload::SentToLeader => check_requests(system, &TYPICAL_LIMIT, many),
                 Workload::ColdKeys | Workload::TenMillionKeys => {
-                    checks(system, &TYPICAL_LIMIT, move || first + draw.below(count))
+                    check_requests(system, &TYPICAL_LIMIT, move || first + draw.next_below(count))
                 }
                 Workload::TwoLimits => random_key_requests(system, both()?, move |keys| keys.fill(many())),
                 Workload::TwoShards => random_key_requests(system, both()?, move |keys| {
@@ -204,20 +204,22 @@ impl Workload {
                         shards.count == 1 || shards.shard_of_key(&SECOND_LIMIT, key) != taken
                     });
                 }),
-                Workload::OneKey => checks(system, &UNREACHABLE_LIMIT, move || first),
+                Workload::OneKey => check_requests(system, &UNREACHABLE_LIMIT, move || first),
                 Workload::AllDenied => {
                     let used_up = keys.numbers.clone();
-                    checks(system, &SMALL_LIMIT, move || first + denied_key(&used_up, &mut draw))
+                    check_requests(system, &SMALL_LIMIT, move || first + next_denied_key(&used_up, &mut draw))
                 }
                 Workload::Batches => {
-                    let (protocol, request) = system.batch(&TYPICAL_LIMIT)?;
+                    let (protocol, request) = system.build_check_batch(&TYPICAL_LIMIT)?;
                     Box::new(RandomKeyRequests::new(protocol, request, move |keys| keys.fill_with(&mut many)))
                 }
                 Workload::PairsToLeader if !leaders.is_empty() => {
-                    pairs_for_accounts(keys.run, keys.numbers.clone(), |account| led[shards.shard_of_account(account)])
+                    begin_complete_requests_for_accounts(keys.run, keys.numbers.clone(), |account| {
+                        led[shards.shard_of_account(account)]
+                    })
                 }
                 Workload::Pairs | Workload::PairsToLeader => idempotency(KeyPattern::New)?,
-                Workload::PairBatches => system.pair_batches(keys.run, keys.numbers.clone())?,
+                Workload::PairBatches => system.begin_complete_batches(keys.run, keys.numbers.clone())?,
                 Workload::Replays => idempotency(KeyPattern::Completed { count, seed })?,
                 Workload::HotKey => idempotency(KeyPattern::Shared)?,
                 Workload::Fastapi
@@ -232,12 +234,12 @@ impl Workload {
     }
 }
 
-fn checks(
+fn check_requests(
     system: &dyn RunningSystem,
     limit: &Limit,
     mut key: impl FnMut() -> u32 + 'static,
 ) -> Box<dyn RequestGenerator> {
-    random_key_requests(system, system.check(limit), move |keys| keys[0] = key())
+    random_key_requests(system, system.build_check(limit), move |keys| keys[0] = key())
 }
 
 fn random_key_requests(
@@ -254,10 +256,10 @@ fn draw_matching(mut draw: impl FnMut() -> u32, fits: impl Fn(u32) -> bool) -> u
 }
 
 /// Returns the next key: round-robin until every key's limit is used up, and then uniformly at random.
-fn denied_key(used_up: &Rc<Cell<u32>>, draw: &mut Xorshift) -> u32 {
+fn next_denied_key(used_up: &Rc<Cell<u32>>, draw: &mut Xorshift) -> u32 {
     match next_number(used_up) {
         first if first < CHECKS_UNTIL_DENIED => first % DENIED_KEYS,
-        _ => draw.below(DENIED_KEYS),
+        _ => draw.next_below(DENIED_KEYS),
     }
 }
 
@@ -267,8 +269,8 @@ mod tests {
 
     use super::*;
     use crate::{
-        connection::Protocol, idempotency::counter, keys::KEY_PLACEHOLDER, systems::running_system::ShardMap,
-        usage::ResourceMeter,
+        connection::Protocol, idempotency::new_shared_counter, keys::KEY_PLACEHOLDER,
+        systems::running_system::ShardMap, usage::ResourceMeter,
     };
 
     /// A fake system whose requests consist only of their keys.
@@ -287,11 +289,11 @@ mod tests {
             Protocol::HTTP
         }
 
-        fn check(&self, _limit: &Limit) -> Vec<u8> {
+        fn build_check(&self, _limit: &Limit) -> Vec<u8> {
             KEY_PLACEHOLDER.into()
         }
 
-        fn check_both(&self, _limits: [&Limit; 2]) -> Option<Vec<u8>> {
+        fn build_two_limit_check(&self, _limits: [&Limit; 2]) -> Option<Vec<u8>> {
             Some(format!("{KEY_PLACEHOLDER} {KEY_PLACEHOLDER}").into())
         }
 
@@ -310,7 +312,7 @@ mod tests {
                     first: 1_000_000,
                     count: 1_000_000,
                     run,
-                    numbers: counter(),
+                    numbers: new_shared_counter(),
                     leaders: leaders.to_vec(),
                 };
                 let mut requests = workload.requests(&KeysOnlySystem(placement), &keys, 3).unwrap();
@@ -335,7 +337,7 @@ mod tests {
     fn pairs_to_leader_sends_new_keys_to_the_leader_of_their_account() {
         let (leaders, run) =
             (vec![1, 2, 3, 1, 2, 3, 1, 2], RecordSettings { id: 0, body_bytes: 0, accounts: 100, takes_raw: false });
-        let keys = WorkloadKeys { first: 0, count: 0, run, numbers: counter(), leaders: leaders.clone() };
+        let keys = WorkloadKeys { first: 0, count: 0, run, numbers: new_shared_counter(), leaders: leaders.clone() };
         let (system, mut seen) = (KeysOnlySystem(Placement::Key), std::collections::BTreeSet::new());
         for (at, mut requests) in Workload::PairsToLeader.requests(&system, &keys, 8).unwrap().into_iter().enumerate() {
             for _ in 0..100 {
@@ -349,9 +351,9 @@ mod tests {
 
     #[test]
     fn all_denied_workload_exhausts_every_key_before_drawing_at_random() {
-        let (used_up, mut draw) = (counter(), Xorshift::new(1));
+        let (used_up, mut draw) = (new_shared_counter(), Xorshift::new(1));
         let mut taken = [0; DENIED_KEYS as usize];
-        (0..CHECKS_UNTIL_DENIED).for_each(|_| taken[denied_key(&used_up, &mut draw) as usize] += 1);
+        (0..CHECKS_UNTIL_DENIED).for_each(|_| taken[next_denied_key(&used_up, &mut draw) as usize] += 1);
         assert_eq!(taken, [SMALL_LIMIT.burst; DENIED_KEYS as usize]);
     }
 }

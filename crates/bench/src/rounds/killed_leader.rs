@@ -46,7 +46,7 @@ pub async fn measure(
     requests: Vec<Box<dyn RequestGenerator>>,
 ) -> anyhow::Result<KillRecovery> {
     let (leaders, mut others) = (target.leaders().await?, target.addresses.clone());
-    let cluster = target.own_mut().context("this needs a cluster of its own")?;
+    let cluster = target.local_cluster_mut().context("this needs a cluster of its own")?;
     let led = |node: &u16| leaders.iter().filter(|index| **index + 1 == usize::from(*node)).count();
     let victim = cluster.ids().max_by_key(led).expect("a cluster has nodes");
     others.remove(usize::from(victim) - 1);
@@ -57,12 +57,13 @@ pub async fn measure(
         tokio::time::sleep(WARM_UP + Duration::from_secs(SECONDS_BEFORE as u64) + KILL_DELAY).await;
         cluster.node(victim).signal(Signal::KILL);
     };
-    let (series, ()) = tokio::join!(open_loop::send(connections, schedule), kill);
+    let (series, ()) = tokio::join!(open_loop::send_on_schedule(connections, schedule), kill);
     cluster.kill(victim);
     let mut seconds = series?.seconds;
     let after = seconds.split_off(SECONDS_BEFORE);
-    let after =
-        after.iter().map(|second| SecondStats { p99_ms: p99_ms(second), errors: u64::from(per_s) - second.decided() });
+    let after = after
+        .iter()
+        .map(|second| SecondStats { p99_ms: p99_ms(second), errors: u64::from(per_s) - second.decision_count() });
     Ok(KillRecovery {
         per_s,
         shards_led: led(&victim),
@@ -72,22 +73,22 @@ pub async fn measure(
 }
 
 fn p99_ms(measured: &LoadStats) -> f64 {
-    match measured.decided() {
+    match measured.decision_count() {
         0 => f64::INFINITY,
-        _ => measured.ms(0.99),
+        _ => measured.latency_ms_at(0.99),
     }
 }
 
 impl KillRecovery {
     /// Returns the seconds from the kill until the cluster recovered, or `None` if it didn't during the measurement.
-    fn seconds(&self) -> Option<usize> {
+    fn seconds_to_recover(&self) -> Option<usize> {
         let usual = |second: &SecondStats| second.errors == 0 && second.p99_ms <= NORMAL_P99_FACTOR * self.usual_p99_ms;
         self.after.windows(NORMAL_SECONDS).position(|seconds| seconds.iter().all(usual))
     }
 
-    fn cells(&self) -> Vec<Option<String>> {
+    fn table_cells(&self) -> Vec<Option<String>> {
         let ms = |ms: f64| ms.is_finite().then(|| format!("{ms:.1}"));
-        let back = self.seconds().map_or("not seen".to_owned(), |seconds| format!("{seconds} s"));
+        let back = self.seconds_to_recover().map_or("not seen".to_owned(), |seconds| format!("{seconds} s"));
         let load =
             [Some(format_thousands(self.per_s.into())), Some(self.shards_led.to_string()), ms(self.usual_p99_ms)];
         let after = self
@@ -102,7 +103,7 @@ impl KillRecovery {
 pub fn table(kills: &[(System, KillRecovery)]) -> Option<String> {
     let columns = ["checks/s", "shards led", "before"].map(str::to_owned).into_iter();
     let columns = columns.chain((1..=SECONDS_AFTER).map(|second| format!("second {second}")));
-    let rows = kills.iter().map(|(system, recovery)| (system.name(), recovery.cells()));
+    let rows = kills.iter().map(|(system, recovery)| (system.name(), recovery.table_cells()));
     let table =
         markdown_table("a leader is killed: p99 in ms (errors)", columns.chain(["usual after".to_owned()]), rows)?;
     Some(format!(
@@ -119,7 +120,7 @@ mod tests {
     fn a_cluster_has_recovered_when_three_seconds_in_a_row_are_fast_and_without_errors() {
         let seconds = |after: &[(f64, u64)]| {
             let after = after.iter().map(|&(p99_ms, errors)| SecondStats { p99_ms, errors }).collect();
-            KillRecovery { per_s: 100, shards_led: 3, usual_p99_ms: 2.0, after }.seconds()
+            KillRecovery { per_s: 100, shards_led: 3, usual_p99_ms: 2.0, after }.seconds_to_recover()
         };
         let (usual, slow, failing) = ((4.0, 0), (4.1, 0), (1.0, 1));
         assert_eq!(seconds(&[slow, failing, usual, usual, usual, slow]), Some(2));

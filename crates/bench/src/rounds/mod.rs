@@ -37,7 +37,7 @@ pub async fn measure(plan: &BenchmarkPlan, options: &Options, results: &mut Benc
 }
 
 /// Describes the conditions of the run: arguments, CPU, versions and load average. Call it before anything is started.
-pub fn conditions(plan: &BenchmarkPlan, options: &Options) -> String {
+pub fn describe_conditions(plan: &BenchmarkPlan, options: &Options) -> String {
     let processors = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     let model = processors.lines().find_map(|line| line.strip_prefix("model name")?.split_once(':'));
     let model = model.map_or("unknown", |(_, model)| model.trim());
@@ -57,11 +57,11 @@ pub fn conditions(plan: &BenchmarkPlan, options: &Options) -> String {
 }
 
 /// Prints the tables and draws the plot, if anything was measured.
-pub fn show(conditions: &str, results: &BenchmarkResults, plan: &BenchmarkPlan) -> anyhow::Result<()> {
+pub fn print_results(conditions: &str, results: &BenchmarkResults, plan: &BenchmarkPlan) -> anyhow::Result<()> {
     if results.is_empty() {
         return Ok(());
     }
-    println!("{conditions}\n\n{}", goals::table(&plan.aims, results).unwrap_or_else(|| results.tables()));
+    println!("{conditions}\n\n{}", goals::table(&plan.aims, results).unwrap_or_else(|| results.to_markdown()));
     if let Some(file) = &plan.plot {
         std::fs::write(file, plot::draw(results)).with_context(|| file.display().to_string())?;
         eprintln!("The plot is {}", file.display());

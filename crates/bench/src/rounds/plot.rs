@@ -27,8 +27,8 @@ struct Panel {
 /// Returns the plot as an SVG document.
 pub fn draw(results: &BenchmarkResults) -> String {
     let workloads: BTreeSet<Workload> = results.throughput.keys().map(|(workload, _)| *workload).collect();
-    let throughput = workloads.into_iter().map(|workload| throughput(results, workload));
-    let latency = results.latency.iter().map(|(rate, systems)| latency(*rate, systems));
+    let throughput = workloads.into_iter().map(|workload| throughput_panel(results, workload));
+    let latency = results.latency.iter().map(|(rate, systems)| latency_panel(*rate, systems));
     let mut height = 0.0;
     let panels = throughput.chain(latency).map(|panel| {
         let top = height;
@@ -46,7 +46,7 @@ pub fn draw(results: &BenchmarkResults) -> String {
     document.into_string()
 }
 
-fn throughput(results: &BenchmarkResults, workload: Workload) -> Panel {
+fn throughput_panel(results: &BenchmarkResults, workload: Workload) -> Panel {
     let by_connections: Vec<(usize, &SamplesBySystem)> = results
         .throughput
         .iter()
@@ -72,7 +72,7 @@ fn throughput(results: &BenchmarkResults, workload: Workload) -> Panel {
     };
     let title = format!("{}: operations/s", workload.name());
     let note = format!("from above: {} connections; lines show all rounds", connections.join(", "));
-    rows(&title, &note, systems, |system| {
+    panel_with_system_rows(&title, &note, systems, |system| {
         html! {
             @for (number, (_, systems)) in by_connections.iter().enumerate() {
                 @if let Some(samples) = systems.get(&system) { (bar(samples, number as f64 * thickness)) }
@@ -81,7 +81,7 @@ fn throughput(results: &BenchmarkResults, workload: Workload) -> Panel {
     })
 }
 
-fn latency(rate: Rate, systems: &SamplesBySystem) -> Panel {
+fn latency_panel(rate: Rate, systems: &SamplesBySystem) -> Panel {
     /// The logarithmic axis spans four powers of ten, from 0.1 ms to 1 s.
     const DECADES: f64 = 4.0;
     let place = |ms: f64| LEFT + (RIGHT - LEFT) * ((ms.max(0.1) * 10.0).log10() / DECADES).min(1.0);
@@ -99,7 +99,7 @@ fn latency(rate: Rate, systems: &SamplesBySystem) -> Panel {
     };
     let title = format!("many keys at {rate}: latency");
     let note = "median, 99 % and 99.9 %, from 0.1 ms to 1 s; lines mark 1, 10 and 100 ms";
-    let mut panel = rows(&title, note, systems.keys().copied(), |system| row(&systems[&system]));
+    let mut panel = panel_with_system_rows(&title, note, systems.keys().copied(), |system| row(&systems[&system]));
     let bottom = panel.height;
     panel.shapes = html! {
         @for ms in [1.0, 10.0, 100.0] { path .grid d={ "M" (round_to_tenth(place(ms))) " " (TITLE) "V" (bottom) } {} }
@@ -109,7 +109,12 @@ fn latency(rate: Rate, systems: &SamplesBySystem) -> Panel {
 }
 
 /// Builds a panel with a title and a row for each system.
-fn rows(title: &str, note: &str, systems: impl IntoIterator<Item = System>, row: impl Fn(System) -> Markup) -> Panel {
+fn panel_with_system_rows(
+    title: &str,
+    note: &str,
+    systems: impl IntoIterator<Item = System>,
+    row: impl Fn(System) -> Markup,
+) -> Panel {
     let systems: Vec<System> = systems.into_iter().collect();
     let shapes = html! {
         text .title x="0" y="16" { (title) }

@@ -54,7 +54,7 @@ pub struct BenchmarkResults {
 
 impl Sample {
     pub fn from_throughput(measured: &LoadStats, spent: &ResourceUsage) -> Sample {
-        let operations = measured.decided() as f64;
+        let operations = measured.decision_count() as f64;
         Sample {
             cpu_us: spent.cpu_us / operations,
             app_cpu_us: spent.app_cpu_us / operations,
@@ -68,7 +68,8 @@ impl Sample {
     }
 
     pub fn from_latency(per_s: f64, measured: &LoadStats) -> Sample {
-        let [p50_ms, p99_ms, p999_ms, max_ms] = [0.5, 0.99, 0.999, 1.0].map(|quantile| measured.ms(quantile));
+        let [p50_ms, p99_ms, p999_ms, max_ms] =
+            [0.5, 0.99, 0.999, 1.0].map(|quantile| measured.latency_ms_at(quantile));
         Sample { p50_ms, p99_ms, p999_ms, max_ms, ..Sample::too_slow(per_s) }
     }
 
@@ -107,27 +108,33 @@ impl BenchmarkResults {
     }
 
     /// Renders all result tables as Markdown.
-    pub fn tables(&self) -> String {
-        let connections = self.connections().iter().map(usize::to_string).collect::<Vec<_>>().join(" / ");
-        let operations =
-            self.table(&format!("operations/s at {connections} connections"), |workload, connections, system| {
+    pub fn to_markdown(&self) -> String {
+        let connections = self.connection_counts().iter().map(usize::to_string).collect::<Vec<_>>().join(" / ");
+        let operations = self.system_by_workload_table(
+            &format!("operations/s at {connections} connections"),
+            |workload, connections, system| {
                 Some(format_thousands(median(self.samples(workload, connections, system)?, |sample| sample.per_s)))
+            },
+        );
+        let ratios = self
+            .system_by_workload_table("Onceward's operations/s over theirs", |workload, connections, system| {
+                Some(self.throughput_ratio(workload, connections, system)?.to_string())
             });
-        let ratios = self.table("Onceward's operations/s over theirs", |workload, connections, system| {
-            Some(self.ratio(workload, connections, system)?.to_string())
-        });
         let medians = |what: &str, decimals: usize, of: fn(&Sample) -> f64| {
-            self.table(what, |workload, connections, system| {
+            self.system_by_workload_table(what, |workload, connections, system| {
                 let value = median(self.samples(workload, connections, system)?, of);
                 value.is_finite().then(|| format!("{value:.decimals$}"))
             })
         };
-        let under_load = self.table("p50, p99 and maximum in ms under this load", |workload, connections, system| {
-            let samples = self.samples(workload, connections, system)?;
-            let [p50, p99, max] =
-                [|s: &Sample| s.p50_ms, |s: &Sample| s.p99_ms, |s: &Sample| s.max_ms].map(|of| median(samples, of));
-            max.is_finite().then(|| format!("{p50:.1}, {p99:.1}, {max:.1}"))
-        });
+        let under_load = self.system_by_workload_table(
+            "p50, p99 and maximum in ms under this load",
+            |workload, connections, system| {
+                let samples = self.samples(workload, connections, system)?;
+                let [p50, p99, max] =
+                    [|s: &Sample| s.p50_ms, |s: &Sample| s.p99_ms, |s: &Sample| s.max_ms].map(|of| median(samples, of));
+                max.is_finite().then(|| format!("{p50:.1}, {p99:.1}, {max:.1}"))
+            },
+        );
         let tables = [
             operations,
             ratios,
@@ -152,7 +159,7 @@ impl BenchmarkResults {
     }
 
     /// Returns Onceward's throughput divided by that of `system`.
-    fn ratio(&self, workload: Workload, connections: usize, system: System) -> Option<Ratio> {
+    fn throughput_ratio(&self, workload: Workload, connections: usize, system: System) -> Option<Ratio> {
         let samples = |system| self.samples(workload, connections, system);
         Some(Ratio::from_throughput(
             samples(System::Onceward).filter(|_| system != System::Onceward)?,
@@ -160,7 +167,7 @@ impl BenchmarkResults {
         ))
     }
 
-    fn connections(&self) -> BTreeSet<usize> {
+    fn connection_counts(&self) -> BTreeSet<usize> {
         self.throughput.keys().map(|(_, connections)| *connections).collect()
     }
 
@@ -173,16 +180,20 @@ impl BenchmarkResults {
     }
 
     /// Formats a table cell with a value for each connection count. Returns `None` if all values are missing.
-    fn cell(&self, value: impl Fn(usize) -> Option<String>) -> Option<String> {
-        let values: Vec<Option<String>> = self.connections().into_iter().map(value).collect();
+    fn format_cell(&self, value: impl Fn(usize) -> Option<String>) -> Option<String> {
+        let values: Vec<Option<String>> = self.connection_counts().into_iter().map(value).collect();
         let known = values.iter().any(Option::is_some);
         known.then(|| values.into_iter().map(or_dash).collect::<Vec<_>>().join(" / "))
     }
 
     /// Renders a table with a row for each system and a column for each workload.
-    fn table(&self, what: &str, value: impl Fn(Workload, usize, System) -> Option<String>) -> Option<String> {
+    fn system_by_workload_table(
+        &self,
+        what: &str,
+        value: impl Fn(Workload, usize, System) -> Option<String>,
+    ) -> Option<String> {
         let workloads = self.workloads();
-        let cell = |workload, system| self.cell(|connections| value(workload, connections, system));
+        let cell = |workload, system| self.format_cell(|connections| value(workload, connections, system));
         let rows = self
             .systems()
             .into_iter()
@@ -197,7 +208,7 @@ impl BenchmarkResults {
             .filter(|(over, under)| workloads.contains(over) && workloads.contains(under))
             .collect();
         let cell = |(over, under): (Workload, Workload), system| {
-            self.cell(|connections| {
+            self.format_cell(|connections| {
                 let samples = |workload| self.samples(workload, connections, system);
                 Some(Ratio::from_throughput(samples(over)?, samples(under)?).to_string())
             })
@@ -310,7 +321,7 @@ mod tests {
             results.throughput.entry((workload, 64)).or_default().insert(System::Onceward, samples(&[per_s]));
         }
         let expected = "ten million keys over cold keys |\n|---|---|\n| Onceward | 0.90 |\n";
-        assert!(results.tables().contains(expected), "{}", results.tables());
+        assert!(results.to_markdown().contains(expected), "{}", results.to_markdown());
     }
 
     #[test]
@@ -328,7 +339,7 @@ mod tests {
         let of = results.latency.entry(Rate::HalfOfMaximum).or_default();
         of.insert(System::Onceward, samples(&[2_000.0]));
         assert_eq!(
-            results.tables(),
+            results.to_markdown(),
             "\
 | operations/s at 64 / 256 connections | one key | idempotency pairs |
 |---|---|---|

@@ -29,7 +29,7 @@ const BACKLOG_LAG_MIN: Duration = Duration::from_secs(86_400);
 
 pub async fn backlog(options: &Options, connections: usize) -> anyhow::Result<()> {
     let Options { messages, buckets, .. } = *options;
-    report::heading("backlog", &format!("{messages} messages or {buckets} buckets come due under full load"));
+    report::print_heading("backlog", &format!("{messages} messages or {buckets} buckets come due under full load"));
     println!("| of | added/s before | added/s meanwhile | expired/s |");
     println!("|---|---|---|---|");
     let measuring = async {
@@ -61,12 +61,12 @@ async fn add_while_expiring(
     count: u32,
     add: impl AsyncFn(&TargetCluster, u32, u32),
 ) -> anyhow::Result<String> {
-    target.own().context("it needs a cluster of its own, without --url")?;
+    target.local_cluster().context("it needs a cluster of its own, without --url")?;
     let began = Instant::now();
     add(&target, 0, count).await;
     let before = f64::from(count) / began.elapsed().as_secs_f64();
 
-    let (clocks, cluster) = (WallClocks::new(), target.own_mut().expect("it has one"));
+    let (clocks, cluster) = (WallClocks::new(), target.local_cluster_mut().expect("it has one"));
     ensure!(clocks.pass_days(cluster, CLOCK_JUMP_DAYS).await, "it needs faketime, and root or user namespaces");
     let sum = async |target: &TargetCluster, metric| {
         let mut sum = 0.0;
@@ -84,6 +84,6 @@ async fn add_while_expiring(
     ensure!(rows >= f64::from(count), "only {rows} rows have expired");
     // Discount the rows that had already expired before the nodes were ready.
     let expired = f64::from(count) * (1.0 - early_rows / rows);
-    target.own_mut().expect("it has one").kill_all();
+    target.local_cluster_mut().expect("it has one").kill_all();
     Ok(format!("{before:.0} | {:.0} | {:.0}", f64::from(added) / seconds, expired / seconds))
 }

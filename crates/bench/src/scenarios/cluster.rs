@@ -11,10 +11,10 @@ use onceward_tests::{failover as outage, process_stats::disk_bytes};
 
 use super::{records::live_bytes, report};
 use crate::{
-    connection::check_request,
+    connection::build_check_request,
     generator::Load,
     idempotency::{self, RecordSettings},
-    keys::key,
+    keys::format_key,
     measurement::{SETTLE_TIME, WARM_UP, uniform_checks},
     options::Options,
     systems::{
@@ -30,24 +30,25 @@ const KILLS: u16 = 10;
 /// The most items that one check may have. Full checks create the buckets with few requests.
 const ITEMS_MAX: usize = 16;
 
-pub async fn idle(target: &TargetCluster, options: &Options) {
-    report::heading("idle", &format!("{} s without requests", options.seconds));
+pub async fn run_idle(target: &TargetCluster, options: &Options) {
+    report::print_heading("idle", &format!("{} s without requests", options.seconds));
     tokio::time::sleep(SETTLE_TIME).await;
     let before = target.meter().read().await;
     let sent_before = loopback_bytes();
-    tokio::time::sleep(options.length()).await;
-    if let (Some(_), Some(before), Some(after)) = (target.own(), sent_before, loopback_bytes()) {
-        let each_kb = (after - before) as f64 / 1e3 / f64::from(options.nodes) / options.length().as_secs_f64();
-        report::line("kB/s on loopback, per node", format!("{each_kb:.1}"));
+    tokio::time::sleep(options.measurement_duration()).await;
+    if let (Some(_), Some(before), Some(after)) = (target.local_cluster(), sent_before, loopback_bytes()) {
+        let each_kb =
+            (after - before) as f64 / 1e3 / f64::from(options.nodes) / options.measurement_duration().as_secs_f64();
+        report::print_result("kB/s on loopback, per node", format!("{each_kb:.1}"));
     }
-    let spent = before.until(&target.meter().read().await);
+    let spent = before.usage_until(&target.meter().read().await);
     if spent.cpu_us.is_finite() {
         let percent = spent.cpu_us * 100.0 / spent.elapsed.as_micros() as f64;
-        report::line("% of a core, all nodes", format!("{percent:.1}"));
+        report::print_result("% of a core, all nodes", format!("{percent:.1}"));
     }
-    report::line("log entries", spent.entries);
-    report::line("fsyncs, all nodes", spent.fsyncs);
-    report::resident(resident_mib(target));
+    report::print_result("log entries", spent.entries);
+    report::print_result("fsyncs, all nodes", spent.fsyncs);
+    report::print_resident_memory(resident_mib(target));
 }
 
 /// Returns the bytes that all programs of this machine have sent over loopback.
@@ -58,26 +59,34 @@ fn loopback_bytes() -> Option<u64> {
 
 /// Runs the `buckets` scenario, which reports the disk space and memory that buckets take. Each request creates 16
 /// buckets on one shard with one command.
-pub async fn buckets(target: &TargetCluster, options: &Options) {
-    report::heading("buckets", &format!("{} buckets", options.buckets));
-    let Some(cluster) = target.own() else { return report::line("left out", "needs a cluster of its own") };
+pub async fn run_buckets(target: &TargetCluster, options: &Options) {
+    report::print_heading("buckets", &format!("{} buckets", options.buckets));
+    let Some(cluster) = target.local_cluster() else {
+        return report::print_result("left out", "needs a cluster of its own");
+    };
     let disk = || cluster.ids().map(|id| disk_bytes(&cluster.dir().join(id.to_string()))).collect::<Vec<u64>>();
     let (disk_before, resident_before) = (disk(), resident_mib(target));
-    report::resident(resident_before);
+    report::print_resident_memory(resident_before);
     let batches = batches_by_shard(target, 0..options.buckets);
     let total = batches.len();
     let began = Instant::now();
     let failed = make_buckets(target, batches).await;
-    report::line("made in", format!("{:.1} s, {failed} of {total} requests failed", began.elapsed().as_secs_f64()));
-    report::resident(resident_mib(target));
+    report::print_result(
+        "made in",
+        format!("{:.1} s, {failed} of {total} requests failed", began.elapsed().as_secs_f64()),
+    );
+    report::print_resident_memory(resident_mib(target));
     // Wait for the log to be truncated and the rows to be compacted in the background.
     tokio::time::sleep(SETTLE_TIME).await;
     for (id, (before, after)) in disk_before.into_iter().zip(disk()).enumerate() {
         let grown = after.saturating_sub(before);
         let each = grown / u64::from(options.buckets);
-        report::line(&format!("disk of node {}", id + 1), format!("{} MiB more, {each} bytes a bucket", grown >> 20));
+        report::print_result(
+            &format!("disk of node {}", id + 1),
+            format!("{} MiB more, {each} bytes a bucket", grown >> 20),
+        );
     }
-    report::resident(resident_mib(target));
+    report::print_resident_memory(resident_mib(target));
 }
 
 /// Groups the keys into batches that each belong to one shard. The batches of different shards are interleaved like the
@@ -108,7 +117,9 @@ pub async fn make_buckets(target: &TargetCluster, batches: Vec<Vec<u32>>) -> usi
             let mut failed = 0;
             loop {
                 let Some(batch) = shared.lock().expect("nobody panics with it").pop() else { return failed };
-                let request = check_request(&check_body(batch.iter().map(|number| (&NEVER_FULL_LIMIT, key(*number)))));
+                let request = build_check_request(&check_body(
+                    batch.iter().map(|number| (&NEVER_FULL_LIMIT, format_key(*number))),
+                ));
                 failed += usize::from(!matches!(connection.call(&request).await, Ok(200)));
             }
         });
@@ -116,18 +127,18 @@ pub async fn make_buckets(target: &TargetCluster, batches: Vec<Vec<u32>>) -> usi
     tasks.join_all().await.into_iter().sum()
 }
 
-pub async fn restart(target: &mut TargetCluster, options: &Options) {
-    report::heading("restart", &format!("{} buckets and {} records", options.buckets, options.records));
-    if target.own().is_none() {
-        return report::line("left out", "needs a cluster of its own");
+pub async fn run_restart(target: &mut TargetCluster, options: &Options) {
+    report::print_heading("restart", &format!("{} buckets and {} records", options.buckets, options.records));
+    if target.local_cluster().is_none() {
+        return report::print_result("left out", "needs a cluster of its own");
     }
     let failed = make_buckets(target, batches_by_shard(target, 0..options.buckets)).await;
     idempotency::create_records(&target.addresses, RecordSettings::new(options), options.records, |_| String::new())
         .await;
-    report::line("requests that failed", failed);
+    report::print_result("requests that failed", failed);
     let bytes = live_bytes(target).await / target.apis.len() as f64;
-    report::line("disk of each node, log excluded", format!("{:.0} MB", bytes / 1e6));
-    let Some(cluster) = target.own_mut() else { return };
+    report::print_result("disk of each node, log excluded", format!("{:.0} MB", bytes / 1e6));
+    let Some(cluster) = target.local_cluster_mut() else { return };
     for _ in 0..RESTARTS {
         cluster.kill_all();
         let began = Instant::now();
@@ -137,22 +148,24 @@ pub async fn restart(target: &mut TargetCluster, options: &Options) {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         }
-        report::line("every node is ready after", format!("{:.2} s", began.elapsed().as_secs_f64()));
+        report::print_result("every node is ready after", format!("{:.2} s", began.elapsed().as_secs_f64()));
         tokio::time::sleep(SETTLE_TIME).await;
     }
-    report::resident(resident_mib(target));
+    report::print_resident_memory(resident_mib(target));
 }
 
-pub async fn failover(target: &mut TargetCluster, options: &Options, connections: usize) {
+pub async fn run_failover(target: &mut TargetCluster, options: &Options, connections: usize) {
     let (kills, addresses) = (options.rounds.unwrap_or(KILLS), target.addresses.clone());
-    report::heading("failover", &format!("{kills} times, {connections} connections"));
-    let Some(cluster) = target.own_mut() else { return report::line("left out", "needs a cluster of its own") };
+    report::print_heading("failover", &format!("{kills} times, {connections} connections"));
+    let Some(cluster) = target.local_cluster_mut() else {
+        return report::print_result("left out", "needs a cluster of its own");
+    };
     let data_shards = cluster.key_on_every_shard(NEVER_FULL_LIMIT.name).len() as u16;
     let (mut outages, mut elections, mut shards_led, mut false_elections) = (Vec::new(), 0, 0, 0);
     for round in 0..kills {
         let load = Load::start(&addresses, uniform_checks(&NEVER_FULL_LIMIT, options.scenario_keys(), connections));
         let result = load
-            .during(async {
+            .drive_until(async {
                 tokio::time::sleep(WARM_UP).await;
                 let victim = cluster.leader_of_shard(1 + round % data_shards).await;
                 let result = outage::measure(cluster, NEVER_FULL_LIMIT.name, victim).await;
@@ -162,14 +175,17 @@ pub async fn failover(target: &mut TargetCluster, options: &Options, connections
             })
             .await;
         load.stop().await;
-        report::line(&format!("round {}", round + 1), format!("{:?}, {} shards led", result.outage, result.shards_led));
+        report::print_result(
+            &format!("round {}", round + 1),
+            format!("{:?}, {} shards led", result.outage, result.shards_led),
+        );
         outages.push(result.outage);
         elections += result.elections;
         shards_led += result.shards_led;
         false_elections += result.false_elections;
     }
     let (median, max) = outage::median_and_max(outages);
-    report::line("every shard serves after, median", format!("{median:?}"));
-    report::line("every shard serves after, max", format!("{max:?}"));
-    report::line("elections", format!("{elections} for {shards_led} shards led, {false_elections} false"));
+    report::print_result("every shard serves after, median", format!("{median:?}"));
+    report::print_result("every shard serves after, max", format!("{max:?}"));
+    report::print_result("elections", format!("{elections} for {shards_led} shards led, {false_elections} false"));
 }

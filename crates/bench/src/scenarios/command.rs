@@ -13,7 +13,7 @@ use tokio::time::sleep;
 use super::report;
 
 /// Runs a subcommand, reports its duration and peak memory, and returns its standard output.
-pub async fn run(what: &str, arguments: &[&str]) -> String {
+pub async fn run_and_measure(what: &str, arguments: &[&str]) -> String {
     let (began, mut peak_kib) = (Instant::now(), 0);
     let (mut file, mut printed) = (tempfile::tempfile().expect("a file can be made"), String::new());
     let stdout = file.try_clone().expect("a file can be shared");
@@ -27,7 +27,10 @@ pub async fn run(what: &str, arguments: &[&str]) -> String {
     }
     let output = child.wait_with_output().expect("the output can be read");
     assert!(output.status.success(), "{what}: {}", String::from_utf8_lossy(&output.stderr));
-    report::line(what, format!("{:.1} s, with at most {} MiB", began.elapsed().as_secs_f64(), peak_kib / 1024_u64));
+    report::print_result(
+        what,
+        format!("{:.1} s, with at most {} MiB", began.elapsed().as_secs_f64(), peak_kib / 1024_u64),
+    );
     file.rewind().and_then(|()| file.read_to_string(&mut printed)).expect("the output can be read");
     printed
 }

@@ -9,14 +9,14 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use super::{
-    envoy::{self, RateLimitCalls},
+    envoy::{self, GrpcRateLimitRequests},
     report,
 };
 use crate::{
     connection::Protocol,
     generator::{Load, RequestGenerator},
     keys::{KEY_PLACEHOLDER, KEYS_MAX},
-    measurement::{RandomKeyRequests, WARM_UP, measure, wait},
+    measurement::{RandomKeyRequests, WARM_UP, lazy_sleep, measure},
     open_loop,
     options::Options,
     rounds::{
@@ -34,7 +34,7 @@ use crate::{
 const NGINX: &str = "nginx";
 
 /// One way of reaching the upstream, and its samples.
-pub struct RequestPath {
+pub struct MeasuredRequestPath {
     pub name: &'static str,
     pub addresses: Vec<String>,
     /// The request template. It is empty if the load calls the Envoy rate limit service directly.
@@ -101,29 +101,30 @@ pub async fn edge(options: &Options, connections: usize) -> anyhow::Result<()> {
         None => eprintln!("Envoy is left out: it is not installed"),
     }
     let nodes = asked.map(|port| format!("127.0.0.1:{port}")).to_vec();
-    request_paths.push(RequestPath {
+    request_paths.push(MeasuredRequestPath {
         name: "questions as Envoy asks them",
         addresses: nodes,
         request: Vec::new(),
         rounds: Vec::new(),
     });
     let rounds = options.rounds();
-    report::heading("edge", &format!("{connections} connections, medians of {rounds} rounds"));
+    report::print_heading("edge", &format!("{connections} connections, medians of {rounds} rounds"));
     measure_in_rounds(&mut request_paths, options, connections).await?;
     print_table(&request_paths);
     let questions = request_paths.last().context("there are several ways")?;
-    let half = (questions.per_s() / 2.0) as u32;
+    let half = (questions.requests_per_s() / 2.0) as u32;
     let addresses = &questions.addresses;
-    let requests = (0..connections).map(|_| RateLimitCalls::new()).collect();
-    let measured = open_loop::measure(addresses, requests, half.max(1), WARM_UP, options.length()).await?;
-    let p99 = measured.map(|measured| measured.ms(0.99));
+    let requests = (0..connections).map(|_| GrpcRateLimitRequests::new()).collect();
+    let measured =
+        open_loop::measure(addresses, requests, half.max(1), WARM_UP, options.measurement_duration()).await?;
+    let p99 = measured.map(|measured| measured.latency_ms_at(0.99));
     let p99 = p99.map_or("more than a second".to_owned(), |ms| format!("{ms:.1} ms"));
     println!("\nOf {half} questions/s, half as many as possible, 99 % are answered within {p99}.");
     Ok(())
 }
 
 pub async fn measure_in_rounds(
-    request_paths: &mut [RequestPath],
+    request_paths: &mut [MeasuredRequestPath],
     options: &Options,
     connections: usize,
 ) -> anyhow::Result<()> {
@@ -149,22 +150,22 @@ async fn put_gate(cluster: &Cluster, host: &str, upstream: &str, route: Value) -
     Ok(())
 }
 
-fn request_path(name: &'static str, addresses: Vec<String>, host: &str, headers: &str) -> RequestPath {
+fn request_path(name: &'static str, addresses: Vec<String>, host: &str, headers: &str) -> MeasuredRequestPath {
     let body = "{}";
     let request = format!(
         "POST /{} HTTP/1.1\r\nhost: {host}\r\ncontent-type: application/json\r\ncontent-length: {}\r\n{headers}\r\n{body}",
         UNREACHABLE_LIMIT.name,
         body.len()
     );
-    RequestPath { name, addresses, request: request.into_bytes(), rounds: Vec::new() }
+    MeasuredRequestPath { name, addresses, request: request.into_bytes(), rounds: Vec::new() }
 }
 
-impl RequestPath {
+impl MeasuredRequestPath {
     /// Measures one round. If the request template has an idempotency key, each request gets a new one.
     async fn measure(&self, options: &Options, connections: usize, round: u32) -> anyhow::Result<Sample> {
         let requests = (0..connections).map(|n| -> Box<dyn RequestGenerator> {
             if self.request.is_empty() {
-                return Box::new(RateLimitCalls::new());
+                return Box::new(GrpcRateLimitRequests::new());
             }
             let mut numbers = (round * (KEYS_MAX / u32::from(options.rounds())) + n as u32..).step_by(connections);
             let next = move |keys: &mut [u32]| keys.fill(numbers.next().expect("the numbers never end"));
@@ -172,23 +173,25 @@ impl RequestPath {
         });
         let load = Load::start(&self.addresses, requests);
         let (measured, spent) =
-            measure(load, &ResourceMeter::default(), options.warm_up(), wait(options.length())).await;
-        ensure!(measured.statuses.keys().eq([&200]), "{}: answers by status: {}", self.name, measured.summary());
+            measure(load, &ResourceMeter::default(), options.warm_up(), lazy_sleep(options.measurement_duration()))
+                .await;
+        ensure!(measured.statuses.keys().eq([&200]), "{}: answers by status: {}", self.name, measured.status_summary());
         Ok(Sample::from_throughput(&measured, &spent))
     }
 
-    pub fn per_s(&self) -> f64 {
+    pub fn requests_per_s(&self) -> f64 {
         median(&self.rounds, |round| round.per_s)
     }
 }
 
-fn print_table(request_paths: &[RequestPath]) {
+fn print_table(request_paths: &[MeasuredRequestPath]) {
     println!(
         "\n| behind | requests/s | p50 / p99 in ms | requests/s over the API alone | over nginx |\n|---|---|---|---|---|"
     );
     let nginx = request_paths.iter().find(|way| way.name == NGINX);
     for way in request_paths {
-        let (per_s, p50, p99) = (way.per_s(), median(&way.rounds, |it| it.p50_ms), median(&way.rounds, |it| it.p99_ms));
+        let (per_s, p50, p99) =
+            (way.requests_per_s(), median(&way.rounds, |it| it.p50_ms), median(&way.rounds, |it| it.p99_ms));
         let over_nginx =
             nginx.map_or("–".to_owned(), |nginx| Ratio::from_throughput(&way.rounds, &nginx.rounds).to_string());
         let over_alone = Ratio::from_throughput(&way.rounds, &request_paths[0].rounds);

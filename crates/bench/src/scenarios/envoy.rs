@@ -61,38 +61,41 @@ impl EnvoyProcess {
 }
 
 /// A generator of sequential `ShouldRateLimit` calls on one HTTP/2 connection, each on a new stream.
-pub struct RateLimitCalls {
+pub struct GrpcRateLimitRequests {
     request: Vec<u8>,
     /// The offset of the DATA frame in `request`.
     data_at: usize,
     stream: u32,
 }
 
-impl RateLimitCalls {
-    pub fn new() -> RateLimitCalls {
+impl GrpcRateLimitRequests {
+    pub fn new() -> GrpcRateLimitRequests {
         let head = [
             // `:method: POST` and `:scheme: http`, by their indexes in the HPACK static table.
             vec![0x83, 0x86],
-            header(":path", "/envoy.service.ratelimit.v3.RateLimitService/ShouldRateLimit"),
-            header(":authority", "onceward"),
-            header("content-type", "application/grpc"),
-            header("te", "trailers"),
+            encode_hpack_header(":path", "/envoy.service.ratelimit.v3.RateLimitService/ShouldRateLimit"),
+            encode_hpack_header(":authority", "onceward"),
+            encode_hpack_header("content-type", "application/grpc"),
+            encode_hpack_header("te", "trailers"),
         ];
-        let entry = [field(1, b"k"), field(2, b"x")].concat();
-        let message = [field(1, DOMAIN.as_bytes()), field(2, &field(1, &entry))].concat();
+        let entry = [encode_protobuf_field(1, b"k"), encode_protobuf_field(2, b"x")].concat();
+        let message =
+            [encode_protobuf_field(1, DOMAIN.as_bytes()), encode_protobuf_field(2, &encode_protobuf_field(1, &entry))]
+                .concat();
         let body = [&[0], &(message.len() as u32).to_be_bytes()[..], &message].concat();
-        let mut request = frame(HEADERS, END_HEADERS, &head.concat());
+        let mut request = encode_http2_frame(HEADERS, END_HEADERS, &head.concat());
         let data_at = request.len();
-        request.extend(frame(DATA, END_STREAM, &body));
-        RateLimitCalls { request, data_at, stream: 1 }
+        request.extend(encode_http2_frame(DATA, END_STREAM, &body));
+        GrpcRateLimitRequests { request, data_at, stream: 1 }
     }
 }
 
-impl RequestGenerator for RateLimitCalls {
+impl RequestGenerator for GrpcRateLimitRequests {
     fn protocol(&self) -> Protocol {
         // Open the flow-control window as far as possible.
         let window = (i32::MAX as u32 - 65_535).to_be_bytes();
-        let greeting = [PREFACE, &frame(SETTINGS, 0, &[]), &frame(WINDOW_UPDATE, 0, &window)].concat();
+        let greeting =
+            [PREFACE, &encode_http2_frame(SETTINGS, 0, &[]), &encode_http2_frame(WINDOW_UPDATE, 0, &window)].concat();
         Protocol::new(vec![greeting], parse_response)
     }
 
@@ -106,16 +109,16 @@ impl RequestGenerator for RateLimitCalls {
 }
 
 /// Encodes a header as an HPACK literal, without indexing.
-fn header(name: &str, value: &str) -> Vec<u8> {
+fn encode_hpack_header(name: &str, value: &str) -> Vec<u8> {
     [&[0, name.len() as u8], name.as_bytes(), &[value.len() as u8], value.as_bytes()].concat()
 }
 
 /// Encodes a length-delimited protobuf field: bytes, a string or a nested message.
-fn field(number: u8, value: &[u8]) -> Vec<u8> {
+fn encode_protobuf_field(number: u8, value: &[u8]) -> Vec<u8> {
     [&[number << 3 | 2, value.len() as u8], value].concat()
 }
 
-fn frame(kind: u8, flags: u8, payload: &[u8]) -> Vec<u8> {
+fn encode_http2_frame(kind: u8, flags: u8, payload: &[u8]) -> Vec<u8> {
     let length = (payload.len() as u32).to_be_bytes();
     [&length[1..], &[kind, flags, 0, 0, 0, 0], payload].concat()
 }

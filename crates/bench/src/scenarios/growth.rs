@@ -32,9 +32,9 @@ pub const CLOCK_JUMP_DAYS: u64 = 3_700;
 const SETTLED_AFTER: u32 = 10;
 
 pub async fn growth(target: &mut TargetCluster, options: &Options, connections: usize) -> anyhow::Result<()> {
-    target.own().context("it needs a cluster of its own, without --url")?;
+    target.local_cluster().context("it needs a cluster of its own, without --url")?;
     let Options { messages, message_bytes, .. } = *options;
-    report::heading(
+    report::print_heading(
         "growth",
         &format!("{messages} messages of {message_bytes} bytes, each delivered; the most of any node"),
     );
@@ -49,20 +49,21 @@ pub async fn growth(target: &mut TargetCluster, options: &Options, connections: 
         for step in 1..=STEPS {
             println!("| {} | {} |", step * count, publish(target, connections, &apps, &tracker, count).await);
         }
-        let (clocks, cluster) = (WallClocks::new(), target.own_mut().expect("it has one"));
+        let (clocks, cluster) = (WallClocks::new(), target.local_cluster_mut().expect("it has one"));
         if !clocks.pass_days(cluster, CLOCK_JUMP_DAYS).await {
-            report::line("their expiry is left out", "it needs faketime, and root or user namespaces");
+            report::print_result("their expiry is left out", "it needs faketime, and root or user namespaces");
             return Ok(());
         }
-        let (expired, shrunk) = expire(cluster, STEPS * count, options.length() * SETTLED_AFTER).await;
-        let written_kb = max_of_nodes(cluster, written_bytes) as f64 / 1e3 / f64::from(STEPS * count);
+        let (expired, shrunk) =
+            measure_expiry(cluster, STEPS * count, options.measurement_duration() * SETTLED_AFTER).await;
+        let written_kb = max_over_nodes(cluster, written_bytes) as f64 / 1e3 / f64::from(STEPS * count);
         println!("| all expired | – | – | – | {written_kb:.1} | {} |", memory_and_disk_cells(cluster));
         println!("| {count} again | {} |", publish(target, connections, &apps, &tracker, count).await);
-        report::line(
+        report::print_result(
             "expired, disks settled",
             format!("after {:.0} s, {:.0} s", expired.as_secs_f64(), shrunk.as_secs_f64()),
         );
-        target.own_mut().expect("it has one").kill_all();
+        target.local_cluster_mut().expect("it has one").kill_all();
         Ok(())
     };
     LocalSet::new().run_until(measuring).await
@@ -76,7 +77,7 @@ pub async fn publish(
     tracker: &Rc<DeliveryTracker>,
     count: u32,
 ) -> String {
-    let cluster = target.own().expect("it has one");
+    let cluster = target.local_cluster().expect("it has one");
     let used =
         || Vec::from_iter(cluster.pids().into_iter().map(|pid| [cpu_time(pid).as_micros() as u64, written_bytes(pid)]));
     let latency_us = Rc::new(RefCell::new(Histogram::<u64>::new(3).expect("three digits are allowed")));
@@ -109,7 +110,7 @@ pub async fn publish(
 }
 
 /// Returns how long it took until the messages had expired, and until the disks shrank for the last time.
-async fn expire(cluster: &Cluster, messages: u32, settled_after: Duration) -> (Duration, Duration) {
+async fn measure_expiry(cluster: &Cluster, messages: u32, settled_after: Duration) -> (Duration, Duration) {
     let began = Instant::now();
     let (mut expired, mut shrunk) = ((0.0, Duration::ZERO), (u64::MAX, Duration::ZERO));
     while began.elapsed() < expired.1.max(shrunk.1) + settled_after {
@@ -125,17 +126,17 @@ async fn expire(cluster: &Cluster, messages: u32, settled_after: Duration) -> (D
         sleep(Duration::from_secs(1)).await;
     }
     if expired.0 < f64::from(messages) {
-        report::line("not counted as expired", f64::from(messages) - expired.0);
+        report::print_result("not counted as expired", f64::from(messages) - expired.0);
     }
     (expired.1, shrunk.1)
 }
 
 /// Returns the table cells for the peak memory and the disk space.
 pub fn memory_and_disk_cells(cluster: &Cluster) -> String {
-    format!("{} | {}", max_of_nodes(cluster, peak_resident_bytes) >> 20, disk_mb(cluster))
+    format!("{} | {}", max_over_nodes(cluster, peak_resident_bytes) >> 20, disk_mb(cluster))
 }
 
-fn max_of_nodes(cluster: &Cluster, of_process: fn(u32) -> u64) -> u64 {
+fn max_over_nodes(cluster: &Cluster, of_process: fn(u32) -> u64) -> u64 {
     cluster.pids().into_iter().map(of_process).max().unwrap_or(0)
 }
 

@@ -94,21 +94,21 @@ impl Scenario {
         match self {
             Scenario::Plans => plans::plans(&target().await?, options, connections).await?,
             Scenario::MonthEnd => month_end::month_end(&target().await?, options).await?,
-            Scenario::Idle => cluster::idle(&target().await?, options).await,
-            Scenario::Buckets => cluster::buckets(&target().await?, options).await,
-            Scenario::Failover => cluster::failover(&mut target().await?, options, connections).await,
+            Scenario::Idle => cluster::run_idle(&target().await?, options).await,
+            Scenario::Buckets => cluster::run_buckets(&target().await?, options).await,
+            Scenario::Failover => cluster::run_failover(&mut target().await?, options, connections).await,
             Scenario::SlowDisk => slow_disk::slow_disk(options).await?,
             Scenario::Receipts => receipts::receipts(options, connections).await?,
             Scenario::Records => records::records(&target().await?, options).await,
             Scenario::Sustained => sustained::sustained(options, connections).await?,
-            Scenario::Restart => cluster::restart(&mut target().await?, options).await,
+            Scenario::Restart => cluster::run_restart(&mut target().await?, options).await,
             Scenario::Backup => backup::backup(&mut target().await?, options).await,
             Scenario::Moves => moves::moves(&mut target().await?, options).await?,
             Scenario::Webhooks => webhooks::webhooks(&target().await?, options, connections).await,
-            Scenario::WebhooksPending => webhooks::pending(&target().await?, options, connections).await,
-            Scenario::WebhooksReplay => webhooks::replay(&target().await?, options, connections).await,
+            Scenario::WebhooksPending => webhooks::run_pending_deliveries(&target().await?, options, connections).await,
+            Scenario::WebhooksReplay => webhooks::run_redelivery_job(&target().await?, options, connections).await,
             Scenario::WebhooksReceived => {
-                webhooks::received(
+                webhooks::compare_received_with_published(
                     &TargetCluster::start_or_connect(options, ClusterVariant::WithGates).await?,
                     options,
                     connections,

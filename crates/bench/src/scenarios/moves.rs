@@ -21,18 +21,18 @@ const CONNECTIONS: usize = 64;
 const LATE_MAX: Duration = Duration::from_secs(10);
 
 pub async fn moves(target: &mut TargetCluster, options: &Options) -> anyhow::Result<()> {
-    report::heading("moves", &format!("{RATE_PER_S} checks/s, {} records", options.records));
+    report::print_heading("moves", &format!("{RATE_PER_S} checks/s, {} records", options.records));
     let addresses = target.addresses.clone();
-    let Some(cluster) = target.own_mut() else {
-        report::line("left out", "needs a cluster of its own");
+    let Some(cluster) = target.local_cluster_mut() else {
+        report::print_result("left out", "needs a cluster of its own");
         return Ok(());
     };
     create_records(&addresses, RecordSettings::new(options), options.records, |_| String::new()).await;
     sleep(SETTLE_TIME).await;
-    let (node, length) = (cluster.add_node(), options.length());
+    let (node, length) = (cluster.add_node(), options.measurement_duration());
     let (mut quiet, mut moving, mut cycles) = (LoadStats::new(), LoadStats::new(), 0);
     for _ in 0..options.rounds() {
-        quiet.add(checks(&addresses, options).await?);
+        quiet.merge(measure_checks(&addresses, options).await?);
         let until = Instant::now() + WARM_UP + length;
         let cycling = async {
             while Instant::now() < until {
@@ -41,20 +41,20 @@ pub async fn moves(target: &mut TargetCluster, options: &Options) -> anyhow::Res
             }
             anyhow::Ok(())
         };
-        moving.add(tokio::try_join!(checks(&addresses, options), cycling)?.0);
+        moving.merge(tokio::try_join!(measure_checks(&addresses, options), cycling)?.0);
     }
-    report::latency("while nothing moves", &quiet.latency_us);
-    report::latency("while replicas move", &moving.latency_us);
-    report::line("answers while replicas move", format!("{:?}", moving.statuses));
-    report::line("times that a node joined and was drained", cycles);
+    report::print_latency("while nothing moves", &quiet.latency_us);
+    report::print_latency("while replicas move", &moving.latency_us);
+    report::print_result("answers while replicas move", format!("{:?}", moving.statuses));
+    report::print_result("times that a node joined and was drained", cycles);
     Ok(())
 }
 
-async fn checks(addresses: &[String], options: &Options) -> anyhow::Result<LoadStats> {
+async fn measure_checks(addresses: &[String], options: &Options) -> anyhow::Result<LoadStats> {
     let connections =
         open_loop::connect(addresses, uniform_checks(&TYPICAL_LIMIT, options.scenario_keys(), CONNECTIONS)).await?;
-    let schedule = Schedule::new(Instant::now(), RATE_PER_S, WARM_UP, options.length());
-    Ok(LoadStats::sum(open_loop::send(connections, schedule.late_max(LATE_MAX)).await?.seconds))
+    let schedule = Schedule::new(Instant::now(), RATE_PER_S, WARM_UP, options.measurement_duration());
+    Ok(LoadStats::sum(open_loop::send_on_schedule(connections, schedule.late_max(LATE_MAX)).await?.seconds))
 }
 
 async fn join_and_drain(cluster: &mut Cluster, node: u16) -> anyhow::Result<()> {

@@ -26,7 +26,7 @@ impl NormalAccountStats {
         NormalAccountStats { calls: histogram(), arrivals: histogram(), wrong: 0 }
     }
 
-    async fn work(&mut self, normal: &NormalAccount, length: Duration) {
+    async fn run_and_record(&mut self, normal: &NormalAccount, length: Duration) {
         let orders = normal.work(length).await;
         for call in &orders.calls {
             self.calls.saturating_record(call.took.as_micros() as u64);
@@ -42,8 +42,8 @@ impl NormalAccountStats {
 }
 
 pub async fn neighbours(options: &Options) {
-    let (turns, turn) = (options.rounds(), options.length());
-    report::heading(
+    let (turns, turn) = (options.rounds(), options.measurement_duration());
+    report::print_heading(
         "neighbours",
         &format!("a normal account beside a harmless and a hostile one, {turns} turns of {turn:?} each"),
     );
@@ -63,18 +63,21 @@ pub async fn neighbours(options: &Options) {
         for _ in 0..turns {
             let other = hostile.clone();
             let harmless = runtime.spawn(async move { other.send_harmless_load(worst, turn).await });
-            beside_harmless.work(&normal, turn).await;
+            beside_harmless.run_and_record(&normal, turn).await;
             harmless.await.expect("it does not panic");
             let other = hostile.clone();
             let harm = runtime.spawn(async move { other.attack(worst, turn).await });
-            beside_hostile.work(&normal, turn).await;
+            beside_hostile.run_and_record(&normal, turn).await;
             harm.await.expect("it does not panic");
             tokio::time::sleep(COOLDOWN).await;
         }
-        compare(worst.name(), "calls", &beside_harmless.calls, &beside_hostile.calls);
-        compare("", "deliveries", &beside_harmless.arrivals, &beside_hostile.arrivals);
+        print_latency_comparison(worst.name(), "calls", &beside_harmless.calls, &beside_hostile.calls);
+        print_latency_comparison("", "deliveries", &beside_harmless.arrivals, &beside_hostile.arrivals);
         if beside_harmless.wrong + beside_hostile.wrong > 0 {
-            report::line("  refused or wrong", format!("{}, then {}", beside_harmless.wrong, beside_hostile.wrong));
+            report::print_result(
+                "  refused or wrong",
+                format!("{}, then {}", beside_harmless.wrong, beside_hostile.wrong),
+            );
         }
     }
     drop(hostile);
@@ -84,8 +87,8 @@ pub async fn neighbours(options: &Options) {
     }
 }
 
-fn compare(name: &str, what: &str, harmless: &Histogram<u64>, hostile: &Histogram<u64>) {
+fn print_latency_comparison(name: &str, what: &str, harmless: &Histogram<u64>, hostile: &Histogram<u64>) {
     let [before, beside] = [harmless, hostile].map(|latency| latency.value_at_quantile(0.99) as f64 / 1000.0);
     let ratio = beside / before.max(0.001);
-    report::line(name, format!("{what}: p99 {before:.1} ms, then {beside:.1} ms: {ratio:.1} times"));
+    report::print_result(name, format!("{what}: p99 {before:.1} ms, then {beside:.1} ms: {ratio:.1} times"));
 }

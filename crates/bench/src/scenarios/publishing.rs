@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{
     bodies,
-    connection::{Connection, post},
+    connection::{Connection, post_request},
     idempotency::{random_text, run_id},
     systems::onceward::TargetCluster,
 };
@@ -57,7 +57,7 @@ pub struct Publisher {
 }
 
 impl WebhookApps {
-    pub fn path(&self, turn: usize) -> String {
+    pub fn app_name(&self, turn: usize) -> String {
         format!("bench-{:x}-{}", self.run, turn as u32 % self.count)
     }
 
@@ -66,33 +66,33 @@ impl WebhookApps {
         let payload = random_text(1, PAYLOAD_BYTES, b"0123456789abcdefghijklmnopqrstuvwxyz");
         let mut apps = WebhookApps { run: run_id(), count, payload, invoice_bytes: None, leaders: Vec::new() };
         for turn in 0..count as usize {
-            let app = apps.path(turn);
-            setup_request(target, Method::POST, "/app", &json!({ "name": app, "uid": app })).await;
+            let app = apps.app_name(turn);
+            send_setup_request(target, Method::POST, "/app", &json!({ "name": app, "uid": app })).await;
             for copy in 0..endpoints {
                 let body = json!({ "url": format!("{url}{copy}") });
-                setup_request(target, Method::POST, &format!("/app/{app}/endpoint"), &body).await;
+                send_setup_request(target, Method::POST, &format!("/app/{app}/endpoint"), &body).await;
             }
             apps.leaders.push(leader_index(target, &app).await);
         }
         apps
     }
 
-    fn message(&self, number: usize, through: PublishRoute) -> Vec<u8> {
+    fn publish_request(&self, number: usize, through: PublishRoute) -> Vec<u8> {
         let (content, event_id) = match self.invoice_bytes {
-            Some(bytes) => (bodies::plain(number as u32, bytes), format!(",\"eventId\":\"evt_{number}\"")),
+            Some(bytes) => (bodies::plain_invoice(number as u32, bytes), format!(",\"eventId\":\"evt_{number}\"")),
             None => (format!("\"{}\"", self.payload), String::new()),
         };
         let payload = format!("{NUMBER_PREFIX}{number:09}\",\"text\":{content}}}");
         if through == PublishRoute::AnyGate {
             let event = format!("{{\"id\":\"evt_{number}\",\"type\":\"bench\",\"data\":{payload}}}");
             let now_s = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
-            let (host, signature) = (self.path(number), stripe(SECRET, now_s, event.as_bytes()));
+            let (host, signature) = (self.app_name(number), stripe(SECRET, now_s, event.as_bytes()));
             let headers = format!("host: {host}\r\nstripe-signature: {signature}\r\ncontent-type: application/json");
             return format!("POST /0 HTTP/1.1\r\n{headers}\r\ncontent-length: {}\r\n\r\n{event}", event.len())
                 .into_bytes();
         }
-        let path = format!("/api/v1/app/{}/msg", self.path(number));
-        post(&path, &format!("{{\"eventType\":\"bench\"{event_id},\"payload\":{payload}}}"))
+        let path = format!("/api/v1/app/{}/msg", self.app_name(number));
+        post_request(&path, &format!("{{\"eventType\":\"bench\"{event_id},\"payload\":{payload}}}"))
     }
 }
 
@@ -113,7 +113,7 @@ async fn connect(address: &str) -> (Connection, Instant) {
 
 impl Publisher {
     pub async fn open(target: &TargetCluster, through: PublishRoute) -> Publisher {
-        let addresses = match (through, target.own()) {
+        let addresses = match (through, target.local_cluster()) {
             (PublishRoute::AnyGate, Some(cluster)) => {
                 cluster.gates().iter().map(|gate| gate.url.trim_start_matches("http://").to_owned()).collect()
             }
@@ -128,7 +128,7 @@ impl Publisher {
 
     /// Publishes the next message, and returns whether it was accepted.
     pub async fn publish(&mut self, apps: &WebhookApps, tracker: &DeliveryTracker) -> bool {
-        let number = tracker.publish();
+        let number = tracker.record_publish();
         let index = match self.through {
             PublishRoute::Leader => apps.leaders[number % apps.leaders.len()],
             PublishRoute::AnyNode | PublishRoute::AnyGate => number % self.connections.len(),
@@ -138,16 +138,16 @@ impl Publisher {
         }
         let (connection, used) = &mut self.connections[index];
         *used = Instant::now();
-        let accepted = matches!(connection.call(&apps.message(number, self.through)).await, Ok(200 | 202));
+        let accepted = matches!(connection.call(&apps.publish_request(number, self.through)).await, Ok(200 | 202));
         if !accepted {
-            tracker.withdraw(number);
+            tracker.cancel_publish(number);
         }
         accepted
     }
 }
 
 /// Sends a setup request to the webhooks API, and panics if it fails.
-pub async fn setup_request(target: &TargetCluster, method: Method, path: &str, body: &Value) {
+pub async fn send_setup_request(target: &TargetCluster, method: Method, path: &str, body: &Value) {
     let response = target.client.request(method, &format!("/api/v1{path}"), Some(body)).await;
     response.and_then(|response| response.expect(&[200, 201, 202])).unwrap_or_else(|error| panic!("{path}: {error}"));
 }
@@ -164,7 +164,7 @@ pub async fn wait_for_deliveries(tracker: &DeliveryTracker) {
             }
         };
         if tokio::time::timeout(SILENCE_MAX, gets_less).await.is_err() {
-            return report::line("never delivered", tracker.outstanding());
+            return report::print_result("never delivered", tracker.outstanding());
         }
     }
 }

@@ -6,7 +6,7 @@ use onceward_tests::{cluster::Cluster, ports::free_port};
 use rustix::process::Signal;
 
 use super::{
-    edge::{RequestPath, measure_in_rounds},
+    edge::{MeasuredRequestPath, measure_in_rounds},
     report,
 };
 use crate::{
@@ -23,7 +23,7 @@ use crate::{
 };
 
 pub async fn receipts(options: &Options, connections: usize) -> anyhow::Result<()> {
-    let (database, cluster) = (postgres::standalone().await?, Cluster::builder().start().await);
+    let (database, cluster) = (postgres::start_standalone().await?, Cluster::builder().start().await);
     let (home, port) = (WorkDir::new()?, free_port().to_string());
     let mut server = home.command(Path::new("node"));
     server
@@ -41,15 +41,20 @@ pub async fn receipts(options: &Options, connections: usize) -> anyhow::Result<(
     let mut request_paths = kinds.map(|(name, path)| {
         let request =
             format!("POST /{path} HTTP/1.1\r\nhost: localhost\r\nidempotency-key: {path}{KEY_PLACEHOLDER}\r\n\r\n");
-        RequestPath { name, addresses: vec![address.clone()], request: request.into_bytes(), rounds: Vec::new() }
+        MeasuredRequestPath {
+            name,
+            addresses: vec![address.clone()],
+            request: request.into_bytes(),
+            rounds: Vec::new(),
+        }
     });
-    report::heading("receipts", &format!("{connections} connections, medians of {} rounds", options.rounds()));
+    report::print_heading("receipts", &format!("{connections} connections, medians of {} rounds", options.rounds()));
     measure_in_rounds(&mut request_paths, options, connections).await?;
     println!(
         "\n| with | payments/s | p50 in ms | payments/s over a table of keys | over one with an outbox |\n|---|---|---|---|---|"
     );
     for request_path in &request_paths {
-        let (per_s, p50) = (request_path.per_s(), median(&request_path.rounds, |round| round.p50_ms));
+        let (per_s, p50) = (request_path.requests_per_s(), median(&request_path.rounds, |round| round.p50_ms));
         let [plain, with_outbox] =
             [0, 1].map(|table| Ratio::from_throughput(&request_path.rounds, &request_paths[table].rounds));
         println!("| {} | {per_s:.0} | {p50:.1} | {plain} | {with_outbox} |", request_path.name);

@@ -61,7 +61,7 @@ impl DeliveryTracker {
     }
 
     /// Records the start of a publish, and returns the new message's number.
-    pub fn publish(&self) -> usize {
+    pub fn record_publish(&self) -> usize {
         let mut published = self.published.borrow_mut();
         published.push(PublishedMessage { at: Instant::now(), missing: u32::MAX >> (u32::BITS - self.copies) });
         self.outstanding.set(self.outstanding.get() + self.copies as usize);
@@ -69,7 +69,7 @@ impl DeliveryTracker {
     }
 
     /// Stops expecting a message whose publish was refused.
-    pub fn withdraw(&self, number: usize) {
+    pub fn cancel_publish(&self, number: usize) {
         let missing = std::mem::take(&mut self.published.borrow_mut()[number].missing);
         self.outstanding.set(self.outstanding.get() - missing.count_ones() as usize);
         self.progress.notify_one();
@@ -98,7 +98,7 @@ impl DeliveryTracker {
         self.progress.notify_waiters();
     }
 
-    pub fn measure(&self, measuring: bool) {
+    pub fn set_measuring(&self, measuring: bool) {
         self.measured_from.set(measuring.then(|| self.published.borrow().len()));
     }
 
@@ -110,7 +110,7 @@ impl DeliveryTracker {
         taken
     }
 
-    fn deliver(&self, number: usize, copy: u32, first_byte: Instant) {
+    fn record_delivery(&self, number: usize, copy: u32, first_byte: Instant) {
         let mut published = self.published.borrow_mut();
         let (message, bit) = (&mut published[number], 1 << copy);
         if message.missing & bit == 0 {
@@ -137,7 +137,7 @@ pub async fn listen(tracker: Rc<DeliveryTracker>) -> io::Result<String> {
             // An error means that the node has hung up.
             spawn_local({
                 let tracker = tracker.clone();
-                async move { drop(receive(stream, &tracker).await) }
+                async move { drop(serve_connection(stream, &tracker).await) }
             });
         }
     });
@@ -159,7 +159,7 @@ pub async fn listen_unresponsive() -> io::Result<String> {
     Ok(url)
 }
 
-async fn receive(mut stream: TcpStream, tracker: &DeliveryTracker) -> io::Result<()> {
+async fn serve_connection(mut stream: TcpStream, tracker: &DeliveryTracker) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let mut buffer = Vec::with_capacity(4 << 10);
     loop {
@@ -177,7 +177,7 @@ async fn receive(mut stream: TcpStream, tracker: &DeliveryTracker) -> io::Result
         };
         let (copy, number) = endpoint_and_message_numbers(&buffer[..length])
             .ok_or_else(|| io::Error::other("a delivery without a number"))?;
-        tracker.deliver(number, copy, first_byte.unwrap_or_else(Instant::now));
+        tracker.record_delivery(number, copy, first_byte.unwrap_or_else(Instant::now));
         buffer.drain(..length);
         stream.write_all(OK_RESPONSE).await?;
     }

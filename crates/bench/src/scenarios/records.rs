@@ -8,7 +8,7 @@ use super::report;
 use crate::{
     generator::{Load, LoadStats},
     idempotency::{RecordSettings, create_records},
-    measurement::{SETTLE_TIME, WARM_UP, measure, uniform_checks, wait},
+    measurement::{SETTLE_TIME, WARM_UP, lazy_sleep, measure, uniform_checks},
     options::Options,
     systems::{
         onceward::TargetCluster,
@@ -30,9 +30,9 @@ pub async fn live_bytes(target: &TargetCluster) -> f64 {
 
 pub async fn records(target: &TargetCluster, options: &Options) {
     let count = options.records;
-    report::heading("records", &format!("{count} completed records with bodies of {} bytes", options.body_bytes));
+    report::print_heading("records", &format!("{count} completed records with bodies of {} bytes", options.body_bytes));
     let before = live_bytes(target).await;
-    report::resident(resident_mib(target));
+    report::print_resident_memory(resident_mib(target));
     let (run, began) = (RecordSettings::new(options), Instant::now());
     // The lifetime is longer than creating the records takes, so that all exist before the first one expires.
     let lifetime = Duration::from_secs(60) + Duration::from_micros(250) * count;
@@ -40,29 +40,29 @@ pub async fn records(target: &TargetCluster, options: &Options) {
         format!(",\"ttl_ms\":{}", (lifetime.saturating_sub(began.elapsed())).as_millis().max(1_000))
     })
     .await;
-    report::line("made in", format!("{:.1} s", began.elapsed().as_secs_f64()));
+    report::print_result("made in", format!("{:.1} s", began.elapsed().as_secs_f64()));
     tokio::time::sleep(SETTLE_TIME).await;
     let bytes = (live_bytes(target).await - before) / target.apis.len() as f64;
-    report::line("disk a record and node, log excluded", format!("{:.0} bytes", bytes / f64::from(count)));
-    report::resident(resident_mib(target));
+    report::print_result("disk a record and node, log excluded", format!("{:.0} bytes", bytes / f64::from(count)));
+    report::print_resident_memory(resident_mib(target));
 
     let calm = lifetime.saturating_sub(began.elapsed()).saturating_sub(Duration::from_secs(options.seconds + 4));
     tokio::time::sleep(calm).await;
-    let (quiet, spent) = light_checks(target, options, wait(options.length())).await;
-    report::load("check", &quiet, &spent);
+    let (quiet, spent) = measure_light_check_load(target, options, lazy_sleep(options.measurement_duration())).await;
+    report::print_load_stats("check", &quiet, &spent);
     tokio::time::sleep(lifetime.saturating_sub(began.elapsed())).await;
-    let (expiring, spent) = light_checks(target, options, wait(options.length())).await;
-    report::load("check", &expiring, &spent);
-    report::line(
+    let (expiring, spent) = measure_light_check_load(target, options, lazy_sleep(options.measurement_duration())).await;
+    report::print_load_stats("check", &expiring, &spent);
+    report::print_result(
         "p99 ms of checks, before / while expiring",
-        format!("{:.1} / {:.1}", quiet.ms(0.99), expiring.ms(0.99)),
+        format!("{:.1} / {:.1}", quiet.latency_ms_at(0.99), expiring.latency_ms_at(0.99)),
     );
-    report::resident(resident_mib(target));
+    report::print_resident_memory(resident_mib(target));
 }
 
 /// Measures a light load of checks while `meanwhile` runs. It uses few connections, and stays far below the cluster's
 /// capacity.
-pub async fn light_checks(
+pub async fn measure_light_check_load(
     target: &TargetCluster,
     options: &Options,
     meanwhile: impl Future<Output = ()>,

@@ -16,7 +16,7 @@ use crate::{
     generator::LoadStats,
     idempotency::{Record, RecordSettings},
     options::Options,
-    systems::onceward::{ClusterVariant, builder},
+    systems::onceward::{ClusterVariant, cluster_builder},
 };
 
 const RATE_PER_S: u32 = 20;
@@ -31,19 +31,21 @@ pub async fn slow_disk(options: &Options) -> anyhow::Result<()> {
     let compiled = Command::new("cc").args(["-Wall", "-Werror", "-shared", "-fPIC", "-o", &library, &source]).status();
     ensure!(compiled.context("this needs a C compiler")?.success(), "slow_disk.c does not compile");
     for delay_ms in DELAYS_MS {
-        report::heading(
+        report::print_heading(
             "slow-disk",
             &format!("syncs of {delay_ms} ms; {RATE_PER_S} keys/s through a healthy node | the slow one"),
         );
         let delay_file = path(&delay_ms.to_string());
-        let builder = builder(options, ClusterVariant::Usual).env(1, "LD_PRELOAD", &library);
+        let builder = cluster_builder(options, ClusterVariant::Usual).env(1, "LD_PRELOAD", &library);
         let cluster = builder.env(1, "SYNC_DELAY_FILE", &delay_file).start().await;
         let measure = async |when: &str| {
             let (healthy, slow) =
                 tokio::join!(begin_keys(cluster.api(2), options), begin_keys(cluster.api(1), options));
-            report::line(
+            report::print_result(
                 when,
-                [healthy, slow].map(|it| format!("p90 {:.1} ms, {}", it.ms(0.9), it.summary())).join(" | "),
+                [healthy, slow]
+                    .map(|it| format!("p90 {:.1} ms, {}", it.latency_ms_at(0.9), it.status_summary()))
+                    .join(" | "),
             );
         };
         measure("before").await;
@@ -59,7 +61,7 @@ pub async fn slow_disk(options: &Options) -> anyhow::Result<()> {
 async fn begin_keys(api: ApiClient, options: &Options) -> LoadStats {
     let (run, mut ticks, mut calls) =
         (RecordSettings::new(options), interval(Duration::from_secs(1) / RATE_PER_S), JoinSet::new());
-    for number in 0..(options.length() * RATE_PER_S).as_secs() as u32 {
+    for number in 0..(options.measurement_duration() * RATE_PER_S).as_secs() as u32 {
         ticks.tick().await;
         let (api, Record { account, key, .. }) = (api.clone(), Record::new(run, number));
         let body = json!({ "account": account, "key": key + &api.url, "fingerprint": "f" });

@@ -45,7 +45,7 @@ pub enum AppMiddleware {
 }
 
 impl Framework {
-    pub fn usual_library(self) -> Option<&'static str> {
+    pub fn baseline_limiter_name(self) -> Option<&'static str> {
         match self {
             Framework::Fastapi => Some("slowapi on Redis"),
             Framework::Express => Some("express-rate-limit on Redis"),
@@ -54,7 +54,7 @@ impl Framework {
         }
     }
 
-    fn server(self, home: &WorkDir, port: &str) -> anyhow::Result<Command> {
+    fn server_command(self, home: &WorkDir, port: &str) -> anyhow::Result<Command> {
         let python = || {
             let mut python = home.command(Path::new(&dependencies_path("python")?));
             python.env("PYTHONPATH", format!("{APPS}:{PYTHON_CLIENT}")).args(["-B", "-m"]);
@@ -127,7 +127,7 @@ impl SampleApp {
             AppMiddleware::Redis => "redis",
             AppMiddleware::None => "none",
         };
-        let mut server = framework.server(&home, &port)?;
+        let mut server = framework.server_command(&home, &port)?;
         server.env("LIMITER", name).env("ADDRESSES", addresses.join(",")).env("RATE", RATE);
         let (address, mut process) = (format!("127.0.0.1:{port}"), home.start("app", &mut server, Signal::TERM)?);
         process.wait_ready(&address, &Protocol::HTTP, &request()).await?;
@@ -142,8 +142,9 @@ impl SampleApp {
     pub fn requests(&self, keys: &WorkloadKeys, connections: usize) -> Vec<Box<dyn RequestGenerator>> {
         let (first, count) = (keys.first, keys.count);
         let connection = |mut draw: Xorshift| -> Box<dyn RequestGenerator> {
-            let users =
-                RandomKeyRequests::new(Protocol::HTTP, request(), move |users| users[0] = first + draw.below(count));
+            let users = RandomKeyRequests::new(Protocol::HTTP, request(), move |users| {
+                users[0] = first + draw.next_below(count)
+            });
             Box::new(ValidatedRequests { requests: users, limiter: self.limiter, wrong: self.wrong.clone() })
         };
         (1..=connections as u64).map(Xorshift::new).map(connection).collect()
@@ -171,12 +172,12 @@ impl SampleApp {
     pub fn check_responses(&self, measured: &LoadStats) -> anyhow::Result<()> {
         let problem = match self.wrong.get() {
             Some(response) => format!("an answer is not 200, or lacks the limit's headers:\n{response}"),
-            None if measured.lost > 0 || measured.decided() == 0 => {
-                format!("answers are missing ({})", measured.summary())
+            None if measured.lost > 0 || measured.decision_count() == 0 => {
+                format!("answers are missing ({})", measured.status_summary())
             }
             None => return Ok(()),
         };
-        bail!("{problem}\nThe app's log ends with:\n{}", self.process.end_of_log())
+        bail!("{problem}\nThe app's log ends with:\n{}", self.process.log_tail())
     }
 }
 

@@ -81,9 +81,11 @@ impl System {
     pub fn version(self) -> Option<String> {
         let (name, program) = match self {
             System::Onceward | System::OncewardOther | System::OncewardLogged | System::Nothing => return None,
-            System::Redis | System::RedisReplicated => ("Redis", redis::program()),
-            System::Postgres | System::PostgresReplicated => ("PostgreSQL", postgres::program("postgres")),
-            System::Throttlecrab => ("throttlecrab", throttlecrab::program()),
+            System::Redis | System::RedisReplicated => ("Redis", redis::find_redis_server()),
+            System::Postgres | System::PostgresReplicated => {
+                ("PostgreSQL", postgres::find_postgres_program("postgres"))
+            }
+            System::Throttlecrab => ("throttlecrab", throttlecrab::find_executable()),
         };
         Some(format!("{name} {}", version(&program?)?))
     }
@@ -96,10 +98,10 @@ impl System {
                 Box::new(TargetCluster::start_or_connect(options, ClusterVariant::Other(program)).await?)
             }
             System::OncewardLogged => Box::new(TargetCluster::start_or_connect(options, ClusterVariant::Logged).await?),
-            System::Redis => Box::new(redis::in_memory().await?),
-            System::RedisReplicated => Box::new(redis::replicated().await?),
-            System::Postgres => Box::new(postgres::standalone().await?),
-            System::PostgresReplicated => Box::new(postgres::replicated().await?),
+            System::Redis => Box::new(redis::start_in_memory().await?),
+            System::RedisReplicated => Box::new(redis::start_replicated().await?),
+            System::Postgres => Box::new(postgres::start_standalone().await?),
+            System::PostgresReplicated => Box::new(postgres::start_replicated().await?),
             System::Throttlecrab => Box::new(throttlecrab::start().await?),
             System::Nothing => Box::new(nothing::start().await?),
         })

@@ -15,7 +15,7 @@ use super::{
     running_system::{Limit, RunningSystem, SMALL_LIMIT, TYPICAL_LIMIT, UNREACHABLE_LIMIT},
 };
 use crate::{
-    connection::{Protocol, post as post_request},
+    connection::{Protocol, post_request},
     keys::KEY_PLACEHOLDER,
     usage::ResourceMeter,
 };
@@ -67,18 +67,18 @@ impl RunningSystem for NoopServer {
     }
 
     fn meter(&self) -> ResourceMeter {
-        ResourceMeter::of([self.process.pid()])
+        ResourceMeter::for_processes([self.process.pid()])
     }
 
     fn protocol(&self) -> Protocol {
         Protocol::HTTP
     }
 
-    fn check(&self, limit: &Limit) -> Vec<u8> {
+    fn build_check(&self, limit: &Limit) -> Vec<u8> {
         post_request(&path(limit), &check_body([(limit, KEY_PLACEHOLDER)]))
     }
 
-    fn limiter(&self) -> Option<AppMiddleware> {
+    fn app_middleware(&self) -> Option<AppMiddleware> {
         Some(AppMiddleware::None)
     }
 }

@@ -25,7 +25,7 @@ use super::{
     },
 };
 use crate::{
-    connection::{Connection, Protocol, body, check_request, post},
+    connection::{Connection, Protocol, body, build_check_request, post_request},
     generator::RequestGenerator,
     idempotency::{KeyPattern, Record, RecordSettings, next_number, number_after},
     keys::KEY_PLACEHOLDER,
@@ -70,7 +70,11 @@ impl TargetCluster {
     /// Starts a cluster unless there is one at `--url`, and writes the policies.
     pub async fn start_or_connect(options: &Options, variant: ClusterVariant<'_>) -> anyhow::Result<TargetCluster> {
         let is_other = matches!(variant, ClusterVariant::Other(_));
-        let own = if options.url.is_empty() || is_other { Some(builder(options, variant).start().await) } else { None };
+        let own = if options.url.is_empty() || is_other {
+            Some(cluster_builder(options, variant).start().await)
+        } else {
+            None
+        };
         let apis = match &own {
             Some(cluster) => cluster.apis(),
             None => options.url.iter().map(|url| ApiClient::new(url.trim_end_matches('/').to_owned())).collect(),
@@ -93,8 +97,8 @@ impl TargetCluster {
         let count = apis[0].cluster().await.shards.len() as u16 - 1;
         let placement = if is_other && count > 1 { detect_placement(&apis[0], count).await? } else { Placement::Key };
         let has_batches = Connection::open(&addresses[0]).await?.call(&batch(&UNREACHABLE_LIMIT)).await? != 404;
-        let has_key_batches = Connection::open(&addresses[0]).await?.call(&post(KEY_BATCH, "{}")).await? != 404;
-        let fenced = Record::new(RecordSettings::new(options), 0).raw_completion(1);
+        let has_key_batches = Connection::open(&addresses[0]).await?.call(&post_request(KEY_BATCH, "{}")).await? != 404;
+        let fenced = Record::new(RecordSettings::new(options), 0).raw_complete_request(1);
         let takes_raw = Connection::open(&addresses[0]).await?.call(&fenced).await? != 415;
         let client = Onceward::new(apis.iter().map(|api| api.url.clone()))?;
         Ok(TargetCluster {
@@ -111,11 +115,11 @@ impl TargetCluster {
     }
 
     /// Returns the cluster if the benchmark started it, and `None` for a cluster at `--url`.
-    pub fn own(&self) -> Option<&Cluster> {
+    pub fn local_cluster(&self) -> Option<&Cluster> {
         self.own.as_ref()
     }
 
-    pub fn own_mut(&mut self) -> Option<&mut Cluster> {
+    pub fn local_cluster_mut(&mut self) -> Option<&mut Cluster> {
         self.own.as_mut()
     }
 
@@ -139,7 +143,7 @@ impl TargetCluster {
     }
 }
 
-pub fn builder(options: &Options, variant: ClusterVariant<'_>) -> Builder {
+pub fn cluster_builder(options: &Options, variant: ClusterVariant<'_>) -> Builder {
     let mut builder = Cluster::builder().nodes(options.nodes).data_shards(options.data_shards);
     if variant == ClusterVariant::WithGates {
         builder = builder.with_gates();
@@ -171,7 +175,7 @@ async fn detect_placement(api: &ApiClient, data_shards: u16) -> anyhow::Result<P
     let before = lead_of_first().await?;
     let mut connection = Connection::open(api.url.trim_start_matches("http://")).await?;
     for key in (0_u32..).map(|n| format!("probe-{n}")).filter(|key| shards(key) == [1, 2]).take(PROBES) {
-        connection.call(&check_request(&check_body([(&SMALL_LIMIT, key)]))).await?;
+        connection.call(&build_check_request(&check_body([(&SMALL_LIMIT, key)]))).await?;
     }
     let gained = lead_of_first().await? - before;
     ensure!(gained.unsigned_abs() as usize >= PROBES / 2, "the placement of its buckets is unknown");
@@ -187,11 +191,11 @@ pub fn check_body<'a>(buckets: impl IntoIterator<Item = (&'a Limit, impl AsRef<s
 
 fn batch(limit: &Limit) -> Vec<u8> {
     let requests = vec![check_body([(limit, KEY_PLACEHOLDER)]); BATCH].join(",");
-    post("/v1/limits/batch", &format!(r#"{{"requests":[{requests}]}}"#))
+    post_request("/v1/limits/batch", &format!(r#"{{"requests":[{requests}]}}"#))
 }
 
 /// Reads the status of each check from the lines of a batch response. A check without a line counts as failed.
-fn batch_statuses(status: u16, response: &[u8], statuses: &mut Vec<u16>) {
+fn parse_batch_statuses(status: u16, response: &[u8], statuses: &mut Vec<u16>) {
     if status == 200 {
         let body = body(response);
         let lines = str::from_utf8(&body).unwrap_or_default().lines();
@@ -212,7 +216,7 @@ struct BeginCompleteBatches {
 
 impl RequestGenerator for BeginCompleteBatches {
     fn protocol(&self) -> Protocol {
-        Protocol { statuses: batch_statuses, ..Protocol::HTTP }
+        Protocol { statuses: parse_batch_statuses, ..Protocol::HTTP }
     }
 
     fn next(&mut self) -> &[u8] {
@@ -226,7 +230,7 @@ impl RequestGenerator for BeginCompleteBatches {
                 self.records.iter().map(|record| format!(r#"{{"begin":{}}}"#, record.begin_body(""))).collect()
             }
         };
-        self.request = post(KEY_BATCH, &format!(r#"{{"requests":[{}]}}"#, requests.join(",")));
+        self.request = post_request(KEY_BATCH, &format!(r#"{{"requests":[{}]}}"#, requests.join(",")));
         &self.request
     }
 
@@ -250,34 +254,37 @@ impl RunningSystem for TargetCluster {
     }
 
     fn meter(&self) -> ResourceMeter {
-        ResourceMeter { nodes: self.apis.clone(), ..ResourceMeter::of(self.own.iter().flat_map(Cluster::pids)) }
+        ResourceMeter {
+            nodes: self.apis.clone(),
+            ..ResourceMeter::for_processes(self.own.iter().flat_map(Cluster::pids))
+        }
     }
 
     fn protocol(&self) -> Protocol {
         Protocol::HTTP
     }
 
-    fn check(&self, limit: &Limit) -> Vec<u8> {
-        check_request(&check_body([(limit, KEY_PLACEHOLDER)]))
+    fn build_check(&self, limit: &Limit) -> Vec<u8> {
+        build_check_request(&check_body([(limit, KEY_PLACEHOLDER)]))
     }
 
-    fn check_both(&self, limits: [&Limit; 2]) -> Option<Vec<u8>> {
-        Some(check_request(&check_body(limits.map(|limit| (limit, KEY_PLACEHOLDER)))))
+    fn build_two_limit_check(&self, limits: [&Limit; 2]) -> Option<Vec<u8>> {
+        Some(build_check_request(&check_body(limits.map(|limit| (limit, KEY_PLACEHOLDER)))))
     }
 
-    fn batch(&self, limit: &Limit) -> Option<(Protocol, Vec<u8>)> {
-        self.has_batches.then(|| (Protocol { statuses: batch_statuses, ..Protocol::HTTP }, batch(limit)))
+    fn build_check_batch(&self, limit: &Limit) -> Option<(Protocol, Vec<u8>)> {
+        self.has_batches.then(|| (Protocol { statuses: parse_batch_statuses, ..Protocol::HTTP }, batch(limit)))
     }
 
     fn shards(&self) -> ShardMap {
         self.shards
     }
 
-    fn onceward(&mut self) -> Option<&mut TargetCluster> {
+    fn as_onceward(&mut self) -> Option<&mut TargetCluster> {
         Some(self)
     }
 
-    fn idempotency(
+    fn idempotency_requests(
         &self,
         pattern: KeyPattern,
         run: RecordSettings,
@@ -286,13 +293,13 @@ impl RunningSystem for TargetCluster {
         Some(pattern.requests(run, numbers))
     }
 
-    fn pair_batches(&self, run: RecordSettings, numbers: Rc<Cell<u32>>) -> Option<Box<dyn RequestGenerator>> {
+    fn begin_complete_batches(&self, run: RecordSettings, numbers: Rc<Cell<u32>>) -> Option<Box<dyn RequestGenerator>> {
         let pairs = BeginCompleteBatches { run, numbers, records: Vec::new(), tokens: None, request: Vec::new() };
         self.has_key_batches.then(|| Box::new(pairs) as _)
     }
 
     /// The apps name a rate and no policy, so their checks can't be forced into the log.
-    fn limiter(&self) -> Option<AppMiddleware> {
+    fn app_middleware(&self) -> Option<AppMiddleware> {
         (!self.is_logged).then_some(AppMiddleware::Onceward)
     }
 }
@@ -305,7 +312,7 @@ mod tests {
     fn batched_check_without_a_response_line_counts_as_failed() {
         let statuses = |status, response: &str| {
             let mut statuses = Vec::new();
-            batch_statuses(status, response.as_bytes(), &mut statuses);
+            parse_batch_statuses(status, response.as_bytes(), &mut statuses);
             statuses
         };
         let chunks =

@@ -9,7 +9,7 @@ use onceward_tests::ports::free_port;
 use rustix::process::Signal;
 
 use super::{
-    postgres_protocol::{execute, protocol, query},
+    postgres_protocol::{encode_execute, encode_query, protocol},
     process::{Process, WorkDir, find_program},
     running_system::{BATCH, Limit, RunningSystem, SMALL_LIMIT, TYPICAL_LIMIT, UNREACHABLE_LIMIT},
 };
@@ -54,8 +54,8 @@ WHERE r.account = given.account AND r.key = given.key AND token = 1 AND complete
 
 /// Returns a statement that takes a token and returns a row, or returns no row if the check is denied. A bucket is
 /// stored as the time at which it will be full again. A check that the initial read denies writes and locks nothing.
-fn token_bucket(limit: &Limit) -> String {
-    let interval = format!("interval '{} us'", limit.interval_us());
+fn token_bucket_sql(limit: &Limit) -> String {
+    let interval = format!("interval '{} us'", limit.refill_interval_us());
     let enough = format!("full_at <= now() + {interval} * {}", limit.burst - 1);
     format!(
         "INSERT INTO buckets AS b (key, full_at)
@@ -71,7 +71,7 @@ pub struct Postgres {
     _home: WorkDir,
 }
 
-pub fn program(name: &str) -> Option<PathBuf> {
+pub fn find_postgres_program(name: &str) -> Option<PathBuf> {
     let versions = std::fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
     let mut versions: Vec<PathBuf> = versions.map(|version| version.path()).collect();
     versions.sort_by_key(|path| path.file_name().and_then(|name| name.to_str()?.parse::<u32>().ok()));
@@ -80,32 +80,32 @@ pub fn program(name: &str) -> Option<PathBuf> {
 }
 
 pub fn install_hint_if_missing() -> Option<&'static str> {
-    let all = ["initdb", "postgres", "pg_basebackup"].into_iter().all(|name| program(name).is_some());
+    let all = ["initdb", "postgres", "pg_basebackup"].into_iter().all(|name| find_postgres_program(name).is_some());
     (!all).then_some("sudo apt-get install postgresql (its service is not needed)")
 }
 
-pub async fn standalone() -> anyhow::Result<Postgres> {
+pub async fn start_standalone() -> anyhow::Result<Postgres> {
     start(0).await
 }
 
-pub async fn replicated() -> anyhow::Result<Postgres> {
+pub async fn start_replicated() -> anyhow::Result<Postgres> {
     start(2).await
 }
 
 async fn start(standbys: usize) -> anyhow::Result<Postgres> {
-    let find = |name| program(name).with_context(|| format!("there is no {name}"));
+    let find = |name| find_postgres_program(name).with_context(|| format!("there is no {name}"));
     let home = WorkDir::for_user("postgres")?;
     let port = free_port().to_string();
     let address = format!("127.0.0.1:{port}");
     let mut init = home.command(&find("initdb")?);
     home.run(init.args(["--username=postgres", "--auth=trust", "--encoding=UTF8", "--locale=C", "--pgdata=primary"]))?;
-    let mut primary = server(&home, &find("postgres")?, "primary", &port);
+    let mut primary = server_command(&home, &find("postgres")?, "primary", &port);
     if standbys > 0 {
         primary.args(["-c", "synchronous_standby_names=ANY 1 (*)"]);
     }
     let mut primary = home.start("primary", &mut primary, Signal::QUIT)?;
     let plain = protocol(&[]);
-    primary.wait_ready(&address, &plain, &query("SELECT 1")).await?;
+    primary.wait_ready(&address, &plain, &encode_query("SELECT 1")).await?;
     let mut processes = vec![primary];
     for number in 1..=standbys {
         let name = format!("standby-{number}");
@@ -114,20 +114,20 @@ async fn start(standbys: usize) -> anyhow::Result<Postgres> {
         home.run(copy.args(["--write-recovery-conf", "--pgdata", &name]))?;
         let standby_port = free_port().to_string();
         let mut standby =
-            home.start(&name, &mut server(&home, &find("postgres")?, &name, &standby_port), Signal::QUIT)?;
-        standby.wait_ready(&format!("127.0.0.1:{standby_port}"), &plain, &query("SELECT 1")).await?;
+            home.start(&name, &mut server_command(&home, &find("postgres")?, &name, &standby_port), Signal::QUIT)?;
+        standby.wait_ready(&format!("127.0.0.1:{standby_port}"), &plain, &encode_query("SELECT 1")).await?;
         processes.push(standby);
     }
     let following = format!("SELECT FROM pg_stat_replication WHERE state = 'streaming' HAVING count(*) = {standbys}");
-    processes[0].wait_ready(&address, &plain, &query(&following)).await?;
-    let made = Connection::open_with(&address, &plain).await?.call(&query(TABLES)).await?;
+    processes[0].wait_ready(&address, &plain, &encode_query(&following)).await?;
+    let made = Connection::open_with(&address, &plain).await?.call(&encode_query(TABLES)).await?;
     ensure!(made == 200, "the tables could not be made");
     Ok(Postgres { address, processes, _home: home })
 }
 
 /// Builds the server command. Its settings allow enough connections, cache a million rows, avoid checkpoints during a
 /// measurement, and use the faster compression.
-fn server(home: &WorkDir, program: &std::path::Path, data: &str, port: &str) -> Command {
+fn server_command(home: &WorkDir, program: &std::path::Path, data: &str, port: &str) -> Command {
     let mut server = home.command(program);
     server.args(["-D", data, "-p", port, "-h", "127.0.0.1", "-k", ""]);
     for setting in [
@@ -148,19 +148,19 @@ impl RunningSystem for Postgres {
     }
 
     fn meter(&self) -> ResourceMeter {
-        ResourceMeter::of(self.processes.iter().map(Process::pid))
+        ResourceMeter::for_processes(self.processes.iter().map(Process::pid))
     }
 
     fn protocol(&self) -> Protocol {
-        let [usual, ample, scarce] = [&TYPICAL_LIMIT, &UNREACHABLE_LIMIT, &SMALL_LIMIT].map(token_bucket);
+        let [usual, ample, scarce] = [&TYPICAL_LIMIT, &UNREACHABLE_LIMIT, &SMALL_LIMIT].map(token_bucket_sql);
         protocol(&[(TYPICAL_LIMIT.name, &usual), (UNREACHABLE_LIMIT.name, &ample), (SMALL_LIMIT.name, &scarce)])
     }
 
-    fn check(&self, limit: &Limit) -> Vec<u8> {
-        execute(limit.name, &[KEY_PLACEHOLDER])
+    fn build_check(&self, limit: &Limit) -> Vec<u8> {
+        encode_execute(limit.name, &[KEY_PLACEHOLDER])
     }
 
-    fn idempotency(
+    fn idempotency_requests(
         &self,
         pattern: KeyPattern,
         run: RecordSettings,
@@ -174,7 +174,7 @@ impl RunningSystem for Postgres {
         }
     }
 
-    fn pair_batches(&self, run: RecordSettings, numbers: Rc<Cell<u32>>) -> Option<Box<dyn RequestGenerator>> {
+    fn begin_complete_batches(&self, run: RecordSettings, numbers: Rc<Cell<u32>>) -> Option<Box<dyn RequestGenerator>> {
         Some(Box::new(BeginCompleteBatches { run, numbers, records: Vec::new(), begun: false, request: Vec::new() }))
     }
 }
@@ -200,9 +200,9 @@ impl RequestGenerator for BeginCompleteStatements {
         let record = Record::new(self.run, self.number);
         let (account, key) = (&record.account, &record.key);
         self.request = match self.begun {
-            false => execute("begin", &[account, key, &record.fingerprint()]),
+            false => encode_execute("begin", &[account, key, &record.fingerprint()]),
             // The first attempt of a key has token 1.
-            true => execute("complete", &[account, key, "1", &record.response()]),
+            true => encode_execute("complete", &[account, key, "1", &record.response()]),
         };
         &self.request
     }
@@ -227,7 +227,7 @@ impl RequestGenerator for BeginCompleteBatches {
         let mut protocol = protocol(&[("begin", BEGIN_MANY), ("complete", COMPLETE_MANY)]);
         protocol
             .greeting
-            .push(query("SET enable_seqscan = off; SET enable_hashjoin = off; SET enable_mergejoin = off"));
+            .push(encode_query("SET enable_seqscan = off; SET enable_hashjoin = off; SET enable_mergejoin = off"));
         Protocol { statuses: |status, _, statuses| statuses.resize(BATCH, status), ..protocol }
     }
 
@@ -238,8 +238,8 @@ impl RequestGenerator for BeginCompleteBatches {
         let lines = |value: fn(&Record) -> String| Vec::from_iter(self.records.iter().map(value)).join("\n");
         let (accounts, keys) = (lines(|it| it.account.clone()), lines(|it| it.key.clone()));
         self.request = match self.begun {
-            false => execute("begin", &[&accounts, &keys, &lines(Record::fingerprint)]),
-            true => execute("complete", &[&accounts, &keys, &lines(Record::response)]),
+            false => encode_execute("begin", &[&accounts, &keys, &lines(Record::fingerprint)]),
+            true => encode_execute("complete", &[&accounts, &keys, &lines(Record::response)]),
         };
         &self.request
     }

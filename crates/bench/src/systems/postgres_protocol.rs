@@ -14,38 +14,38 @@ const VERSION: i32 = 3 << 16;
 pub fn protocol(statements: &[(&str, &str)]) -> Protocol {
     let parameters = b"user\0postgres\0database\0postgres\0\0";
     // The startup message has no type byte.
-    let startup = message(b' ', &[&VERSION.to_be_bytes(), parameters]).split_off(1);
+    let startup = encode_message(b' ', &[&VERSION.to_be_bytes(), parameters]).split_off(1);
     let prepare = |(name, sql): &(&str, &str)| {
         let types = 0_i16.to_be_bytes();
-        [message(b'P', &[name.as_bytes(), b"\0", sql.as_bytes(), b"\0", &types]), sync()].concat()
+        [encode_message(b'P', &[name.as_bytes(), b"\0", sql.as_bytes(), b"\0", &types]), encode_sync()].concat()
     };
     let greeting = std::iter::once(startup).chain(statements.iter().map(prepare)).collect();
-    Protocol::new(greeting, status_and_length)
+    Protocol::new(greeting, parse_response)
 }
 
 /// Encodes a simple query, which has no parameters.
-pub fn query(sql: &str) -> Vec<u8> {
-    message(b'Q', &[sql.as_bytes(), b"\0"])
+pub fn encode_query(sql: &str) -> Vec<u8> {
+    encode_message(b'Q', &[sql.as_bytes(), b"\0"])
 }
 
 /// Encodes the execution of a prepared statement. Parameters and results use the text format.
-pub fn execute(statement: &str, parameters: &[&str]) -> Vec<u8> {
+pub fn encode_execute(statement: &str, parameters: &[&str]) -> Vec<u8> {
     let mut values = (parameters.len() as i16).to_be_bytes().to_vec();
     for value in parameters {
         values.extend((value.len() as i32).to_be_bytes());
         values.extend(value.as_bytes());
     }
     let all_text = 0_i16.to_be_bytes();
-    let bind = message(b'B', &[b"\0", statement.as_bytes(), b"\0", &all_text, &values, &all_text]);
+    let bind = encode_message(b'B', &[b"\0", statement.as_bytes(), b"\0", &all_text, &values, &all_text]);
     let every_row = 0_i32.to_be_bytes();
-    [bind, message(b'E', &[b"\0", &every_row]), sync()].concat()
+    [bind, encode_message(b'E', &[b"\0", &every_row]), encode_sync()].concat()
 }
 
-fn sync() -> Vec<u8> {
-    message(b'S', &[])
+fn encode_sync() -> Vec<u8> {
+    encode_message(b'S', &[])
 }
 
-fn message(kind: u8, parts: &[&[u8]]) -> Vec<u8> {
+fn encode_message(kind: u8, parts: &[&[u8]]) -> Vec<u8> {
     let body = parts.concat();
     let length = (body.len() as i32 + 4).to_be_bytes();
     [&[kind][..], &length, &body].concat()
@@ -53,7 +53,7 @@ fn message(kind: u8, parts: &[&[u8]]) -> Vec<u8> {
 
 /// Parses a response and maps it to an HTTP status: 500 for an error, 429 if no row was found or changed, and otherwise
 /// 200.
-fn status_and_length(bytes: &[u8]) -> io::Result<Option<(u16, usize)>> {
+fn parse_response(bytes: &[u8]) -> io::Result<Option<(u16, usize)>> {
     let (mut status, mut rest) = (200, bytes);
     while let Some((&[kind, a, b, c, d], after)) = rest.split_first_chunk::<5>() {
         let length = u32::from_be_bytes([a, b, c, d]) as usize;
@@ -76,28 +76,33 @@ mod tests {
 
     #[test]
     fn message_length_excludes_the_type_byte() {
-        assert_eq!(query("SELECT 1"), b"Q\0\0\0\x0dSELECT 1\0");
+        assert_eq!(encode_query("SELECT 1"), b"Q\0\0\0\x0dSELECT 1\0");
         assert_eq!(
-            execute("s", &["ab"]),
+            encode_execute("s", &["ab"]),
             b"B\0\0\0\x13\0s\0\0\0\0\x01\0\0\0\x02ab\0\0E\0\0\0\x09\0\0\0\0\0S\0\0\0\x04"
         );
     }
 
     #[test]
     fn postgres_response_ends_with_ready_for_query() {
-        let ready = message(b'Z', &[b"I"]);
-        let one_row = [message(b'2', &[]), message(b'D', &[b"Z"]), message(b'C', &[b"INSERT 0 1\0"]), ready.clone()];
-        let no_row = [message(b'C', &[b"UPDATE 0\0"]), ready.clone()];
-        let ten_rows = [message(b'C', &[b"SELECT 10\0"]), ready.clone()];
-        let error = [message(b'E', &[b"SERROR\0\0"]), ready];
+        let ready = encode_message(b'Z', &[b"I"]);
+        let one_row = [
+            encode_message(b'2', &[]),
+            encode_message(b'D', &[b"Z"]),
+            encode_message(b'C', &[b"INSERT 0 1\0"]),
+            ready.clone(),
+        ];
+        let no_row = [encode_message(b'C', &[b"UPDATE 0\0"]), ready.clone()];
+        let ten_rows = [encode_message(b'C', &[b"SELECT 10\0"]), ready.clone()];
+        let error = [encode_message(b'E', &[b"SERROR\0\0"]), ready];
         for (status, response) in
             [(200, one_row.concat()), (429, no_row.concat()), (200, ten_rows.concat()), (500, error.concat())]
         {
             for part in 0..response.len() {
-                assert_eq!(status_and_length(&response[..part]).unwrap(), None, "{part} bytes of {response:?}");
+                assert_eq!(parse_response(&response[..part]).unwrap(), None, "{part} bytes of {response:?}");
             }
-            assert_eq!(status_and_length(&response).unwrap(), Some((status, response.len())));
+            assert_eq!(parse_response(&response).unwrap(), Some((status, response.len())));
         }
-        assert!(status_and_length(b"*\0\0\0\0").is_err());
+        assert!(parse_response(b"*\0\0\0\0").is_err());
     }
 }

@@ -36,10 +36,10 @@ pub fn find_program(program: &str, more: &[PathBuf]) -> Option<PathBuf> {
 /// Returns the version number that a program prints for `--version`.
 pub fn version(program: &Path) -> Option<String> {
     let output = Command::new(program).arg("--version").output().ok()?;
-    version_in(&String::from_utf8_lossy(&output.stdout)).map(str::to_owned)
+    parse_version(&String::from_utf8_lossy(&output.stdout)).map(str::to_owned)
 }
 
-fn version_in(text: &str) -> Option<&str> {
+fn parse_version(text: &str) -> Option<&str> {
     let numbers = text.split_whitespace().map(|word| word.trim_start_matches(|char: char| !char.is_ascii_digit()));
     numbers.into_iter().find(|number| number.contains('.'))
 }
@@ -61,7 +61,7 @@ impl WorkDir {
     pub fn for_user(user: &str) -> anyhow::Result<WorkDir> {
         let mut home = WorkDir::new()?;
         if getuid().is_root() {
-            let owner = user_and_group(&fs::read_to_string("/etc/passwd")?, user);
+            let owner = parse_uid_and_gid(&fs::read_to_string("/etc/passwd")?, user);
             let owner = owner.with_context(|| format!("there is no user {user:?} to run as instead of root"))?;
             chown(home.dir.path(), Some(owner.0), Some(owner.1))?;
             home.owner = Some(owner);
@@ -100,7 +100,7 @@ impl WorkDir {
 }
 
 /// Looks up a user's uid and gid in the text of `/etc/passwd`.
-fn user_and_group(passwd: &str, user: &str) -> Option<(u32, u32)> {
+fn parse_uid_and_gid(passwd: &str, user: &str) -> Option<(u32, u32)> {
     let mut fields = passwd.lines().map(|line| line.split(':')).find(|fields| fields.clone().next() == Some(user))?;
     Some((fields.nth(2)?.parse().ok()?, fields.next()?.parse().ok()?))
 }
@@ -117,7 +117,7 @@ impl Process {
         self.child.id()
     }
 
-    pub fn end_of_log(&self) -> String {
+    pub fn log_tail(&self) -> String {
         let log = fs::read_to_string(&self.log).unwrap_or_default();
         let lines: Vec<&str> = log.lines().collect();
         lines[lines.len().saturating_sub(LOG_LINES_SHOWN)..].join("\n")
@@ -134,7 +134,7 @@ impl Process {
             }
             let ended = self.child.try_wait()?;
             if ended.is_some() || Instant::now() >= deadline {
-                bail!("the server did not get ready ({ended:?}):\n{}", self.end_of_log());
+                bail!("the server did not get ready ({ended:?}):\n{}", self.log_tail());
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
@@ -161,7 +161,7 @@ impl Drop for Process {
 
 /// Returns the CPU time of a process and its children, including those that have exited.
 pub fn cpu_time_with_children(pid: u32) -> Duration {
-    let of = |pid: u32| fs::read_to_string(format!("/proc/{pid}/stat")).ok().and_then(|stat| ticks(&stat));
+    let of = |pid: u32| fs::read_to_string(format!("/proc/{pid}/stat")).ok().and_then(|stat| parse_cpu_ticks(&stat));
     let children = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap_or_default();
     let children = children.split_whitespace().filter_map(|pid| pid.parse().ok());
     let ticks: u64 = std::iter::once(pid).chain(children).filter_map(of).sum();
@@ -169,7 +169,7 @@ pub fn cpu_time_with_children(pid: u32) -> Duration {
 }
 
 /// Returns the user and system time in clock ticks from `/proc/<pid>/stat`, including that of exited children.
-fn ticks(stat: &str) -> Option<u64> {
+fn parse_cpu_ticks(stat: &str) -> Option<u64> {
     // The second field is the command in parentheses, and may contain anything. The times are fields 14 to 17.
     let after_command = &stat[stat.rfind(')')? + 2..];
     after_command.split(' ').skip(11).take(4).map(|field| field.parse::<u64>().ok()).sum()
@@ -182,21 +182,21 @@ mod tests {
     #[test]
     fn passwd_lookup_matches_the_whole_user_name() {
         let passwd = "postgres-old:x:1:2::/:/bin/sh\npostgres:x:106:113:,,,:/var/lib/postgresql:/bin/bash\n";
-        assert_eq!(user_and_group(passwd, "postgres"), Some((106, 113)));
-        assert_eq!(user_and_group(passwd, "post"), None);
+        assert_eq!(parse_uid_and_gid(passwd, "postgres"), Some((106, 113)));
+        assert_eq!(parse_uid_and_gid(passwd, "post"), None);
     }
 
     #[test]
     fn version_is_parsed_from_the_output_of_each_program() {
-        assert_eq!(version_in("Redis server v=7.0.15 sha=00000000:0 malloc=jemalloc-5.3.0 bits=64"), Some("7.0.15"));
-        assert_eq!(version_in("postgres (PostgreSQL) 15.18 (Debian 15.18-0+deb12u1)"), Some("15.18"));
-        assert_eq!(version_in("throttlecrab-server 0.4.40"), Some("0.4.40"));
+        assert_eq!(parse_version("Redis server v=7.0.15 sha=00000000:0 malloc=jemalloc-5.3.0 bits=64"), Some("7.0.15"));
+        assert_eq!(parse_version("postgres (PostgreSQL) 15.18 (Debian 15.18-0+deb12u1)"), Some("15.18"));
+        assert_eq!(parse_version("throttlecrab-server 0.4.40"), Some("0.4.40"));
     }
 
     #[test]
     fn cpu_time_includes_exited_children() {
         let stat = "7 (a (strange) name) S 1 7 7 0 -1 4194560 1 2 3 4 100 20 3 4 20 0 1 0 55";
-        assert_eq!(ticks(stat), Some(127));
+        assert_eq!(parse_cpu_ticks(stat), Some(127));
     }
 
     #[test]

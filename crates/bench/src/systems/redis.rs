@@ -9,7 +9,7 @@ use rustix::process::Signal;
 use super::{
     apps::AppMiddleware,
     process::{Process, WorkDir, find_program},
-    resp::{PIPELINED, RESP, command},
+    resp::{PIPELINED, RESP, encode_command},
     running_system::{BATCH, Limit, RunningSystem},
 };
 use crate::{
@@ -61,24 +61,24 @@ pub struct Redis {
     _home: WorkDir,
 }
 
-pub fn program() -> Option<PathBuf> {
+pub fn find_redis_server() -> Option<PathBuf> {
     find_program("redis-server", &[])
 }
 
 pub fn install_hint_if_missing() -> Option<&'static str> {
-    program().is_none().then_some("sudo apt-get install redis-server (its service is not needed)")
+    find_redis_server().is_none().then_some("sudo apt-get install redis-server (its service is not needed)")
 }
 
-pub async fn in_memory() -> anyhow::Result<Redis> {
+pub async fn start_in_memory() -> anyhow::Result<Redis> {
     start(&["--save", "", "--appendonly", "no"], 0).await
 }
 
-pub async fn replicated() -> anyhow::Result<Redis> {
+pub async fn start_replicated() -> anyhow::Result<Redis> {
     start(&["--save", "", "--appendonly", "yes", "--appendfsync", "always"], 2).await
 }
 
 async fn start(options: &[&str], replicas: usize) -> anyhow::Result<Redis> {
-    let program = program().context("there is no redis-server")?;
+    let program = find_redis_server().context("there is no redis-server")?;
     let home = WorkDir::new()?;
     let primary_port = free_port().to_string();
     let address = format!("127.0.0.1:{primary_port}");
@@ -93,11 +93,11 @@ async fn start(options: &[&str], replicas: usize) -> anyhow::Result<Redis> {
             server.args(["--replicaof", "127.0.0.1", &primary_port]);
         }
         let mut process = home.start(&name, &mut server, Signal::TERM)?;
-        process.wait_ready(&format!("127.0.0.1:{port}"), &RESP, &command(&["PING"])).await?;
+        process.wait_ready(&format!("127.0.0.1:{port}"), &RESP, &encode_command(&["PING"])).await?;
         processes.push(process);
     }
     let mut connection = Connection::open_with(&address, &RESP).await?;
-    let in_time = connection.call(&command(&["WAIT", &replicas.to_string(), REPLICATED_MAX_MS])).await?;
+    let in_time = connection.call(&encode_command(&["WAIT", &replicas.to_string(), REPLICATED_MAX_MS])).await?;
     let replicating = String::from_utf8_lossy(connection.response());
     ensure!(in_time == 200 && replicating == format!(":{replicas}\r\n"), "replicas did not follow: {replicating}");
     let token_bucket = load_script(&mut connection, TOKEN_BUCKET).await?;
@@ -107,7 +107,7 @@ async fn start(options: &[&str], replicas: usize) -> anyhow::Result<Redis> {
 
 /// Loads a script, and returns the hash by which it is called.
 async fn load_script(connection: &mut Connection, script: &str) -> anyhow::Result<String> {
-    let loaded = connection.call(&command(&["SCRIPT", "LOAD", script])).await?;
+    let loaded = connection.call(&encode_command(&["SCRIPT", "LOAD", script])).await?;
     let response = String::from_utf8_lossy(connection.response());
     ensure!(loaded == 200, "the script was refused: {response}");
     Ok(response.lines().nth(1).context("an answer without the name of the script")?.to_owned())
@@ -119,31 +119,31 @@ impl RunningSystem for Redis {
     }
 
     fn meter(&self) -> ResourceMeter {
-        ResourceMeter::of(self.processes.iter().map(Process::pid))
+        ResourceMeter::for_processes(self.processes.iter().map(Process::pid))
     }
 
     fn protocol(&self) -> Protocol {
         RESP
     }
 
-    fn check(&self, limit: &Limit) -> Vec<u8> {
-        let (interval_us, burst) = (limit.interval_us().to_string(), limit.burst.to_string());
-        command(&["EVALSHA", &self.token_bucket, "1", KEY_PLACEHOLDER, &interval_us, &burst])
+    fn build_check(&self, limit: &Limit) -> Vec<u8> {
+        let (interval_us, burst) = (limit.refill_interval_us().to_string(), limit.burst.to_string());
+        encode_command(&["EVALSHA", &self.token_bucket, "1", KEY_PLACEHOLDER, &interval_us, &burst])
     }
 
-    fn check_both(&self, limits: [&Limit; 2]) -> Option<Vec<u8>> {
+    fn build_two_limit_check(&self, limits: [&Limit; 2]) -> Option<Vec<u8>> {
         let keys = limits.map(|limit| format!("{}:{KEY_PLACEHOLDER}", limit.name));
-        let numbers = limits.map(|limit| [limit.interval_us().to_string(), limit.burst.to_string()]);
+        let numbers = limits.map(|limit| [limit.refill_interval_us().to_string(), limit.burst.to_string()]);
         let mut words = vec!["EVALSHA", &self.all_or_nothing, "2"];
         words.extend(keys.iter().chain(numbers.as_flattened()).map(String::as_str));
-        Some(command(&words))
+        Some(encode_command(&words))
     }
 
-    fn batch(&self, limit: &Limit) -> Option<(Protocol, Vec<u8>)> {
-        Some((PIPELINED, self.check(limit).repeat(BATCH)))
+    fn build_check_batch(&self, limit: &Limit) -> Option<(Protocol, Vec<u8>)> {
+        Some((PIPELINED, self.build_check(limit).repeat(BATCH)))
     }
 
-    fn limiter(&self) -> Option<AppMiddleware> {
+    fn app_middleware(&self) -> Option<AppMiddleware> {
         Some(AppMiddleware::Redis)
     }
 }

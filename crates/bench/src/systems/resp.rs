@@ -5,7 +5,7 @@ use std::io;
 use super::running_system::BATCH;
 use crate::connection::Protocol;
 
-pub const RESP: Protocol = Protocol::new(Vec::new(), status_and_length);
+pub const RESP: Protocol = Protocol::new(Vec::new(), parse_reply);
 /// The pipelined protocol, in which each request is [`BATCH`] commands.
 pub const PIPELINED: Protocol = Protocol {
     greeting: Vec::new(),
@@ -16,7 +16,7 @@ pub const PIPELINED: Protocol = Protocol {
 };
 
 /// Encodes a command.
-pub fn command(words: &[&str]) -> Vec<u8> {
+pub fn encode_command(words: &[&str]) -> Vec<u8> {
     let mut command = format!("*{}\r\n", words.len());
     for word in words {
         command.push_str(&format!("${}\r\n{word}\r\n", word.len()));
@@ -26,11 +26,11 @@ pub fn command(words: &[&str]) -> Vec<u8> {
 
 /// Parses a reply and maps it to an HTTP status. An error is 500. An array that begins with 0 is 429, because the
 /// limiters return whether they allow the request first. Everything else is 200.
-fn status_and_length(bytes: &[u8]) -> io::Result<Option<(u16, usize)>> {
-    let Some(length) = length(bytes)? else { return Ok(None) };
+fn parse_reply(bytes: &[u8]) -> io::Result<Option<(u16, usize)>> {
+    let Some(length) = value_length(bytes)? else { return Ok(None) };
     let status = match bytes[0] {
         b'-' => 500,
-        b'*' if line(bytes).is_some_and(|(_, rest)| rest.starts_with(b":0\r\n")) => 429,
+        b'*' if split_first_line(bytes).is_some_and(|(_, rest)| rest.starts_with(b":0\r\n")) => 429,
         _ => 200,
     };
     Ok(Some((status, length)))
@@ -40,7 +40,7 @@ fn status_and_length(bytes: &[u8]) -> io::Result<Option<(u16, usize)>> {
 fn read_pipeline(bytes: &[u8], mut take: impl FnMut(u16)) -> io::Result<Option<usize>> {
     let mut read = 0;
     for _ in 0..BATCH {
-        let Some((status, length)) = status_and_length(&bytes[read..])? else { return Ok(None) };
+        let Some((status, length)) = parse_reply(&bytes[read..])? else { return Ok(None) };
         take(status);
         read += length;
     }
@@ -48,8 +48,8 @@ fn read_pipeline(bytes: &[u8], mut take: impl FnMut(u16)) -> io::Result<Option<u
 }
 
 /// Returns the length of the value at the start of `bytes`, once all of it has arrived.
-fn length(bytes: &[u8]) -> io::Result<Option<usize>> {
-    let Some((line, mut rest)) = line(bytes) else { return Ok(None) };
+fn value_length(bytes: &[u8]) -> io::Result<Option<usize>> {
+    let Some((line, mut rest)) = split_first_line(bytes) else { return Ok(None) };
     let malformed = || io::Error::other("not an answer in RESP");
     let (kind, text) = line.split_first().ok_or_else(malformed)?;
     let count = || std::str::from_utf8(text).ok().and_then(|text| text.parse::<i64>().ok()).ok_or_else(malformed);
@@ -63,7 +63,7 @@ fn length(bytes: &[u8]) -> io::Result<Option<usize>> {
         }
         b'*' => {
             for _ in 0..count()? {
-                let Some(length) = length(rest)? else { return Ok(None) };
+                let Some(length) = value_length(rest)? else { return Ok(None) };
                 rest = &rest[length..];
             }
         }
@@ -73,7 +73,7 @@ fn length(bytes: &[u8]) -> io::Result<Option<usize>> {
 }
 
 /// Splits off the first line, without its line ending.
-fn line(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+fn split_first_line(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     let end = bytes.windows(2).position(|window| window == b"\r\n")?;
     Some((&bytes[..end], &bytes[end + 2..]))
 }
@@ -84,7 +84,7 @@ mod tests {
 
     #[test]
     fn command_is_encoded_as_an_array_of_bulk_strings() {
-        assert_eq!(command(&["GET", "key"]), b"*2\r\n$3\r\nGET\r\n$3\r\nkey\r\n");
+        assert_eq!(encode_command(&["GET", "key"]), b"*2\r\n$3\r\nGET\r\n$3\r\nkey\r\n");
     }
 
     #[test]
@@ -111,11 +111,11 @@ mod tests {
         ];
         for (status, response) in responses {
             for part in 0..response.len() {
-                assert_eq!(status_and_length(&response[..part]).unwrap(), None, "{part} bytes of {response:?}");
+                assert_eq!(parse_reply(&response[..part]).unwrap(), None, "{part} bytes of {response:?}");
             }
             let with_the_next = [response, b":1\r\n"].concat();
-            assert_eq!(status_and_length(&with_the_next).unwrap(), Some((status, response.len())), "{response:?}");
+            assert_eq!(parse_reply(&with_the_next).unwrap(), Some((status, response.len())), "{response:?}");
         }
-        assert!(status_and_length(b"HTTP/1.1 200 OK\r\n").is_err());
+        assert!(parse_reply(b"HTTP/1.1 200 OK\r\n").is_err());
     }
 }

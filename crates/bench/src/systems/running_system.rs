@@ -39,7 +39,7 @@ pub const NEVER_FULL_LIMIT: Limit = Limit { name: "bench", burst: 1_000_000_000_
 
 impl Limit {
     /// Returns the time that it takes to refill one token.
-    pub fn interval_us(&self) -> u64 {
+    pub fn refill_interval_us(&self) -> u64 {
         self.period_s * 1_000_000 / self.tokens
     }
 }
@@ -78,17 +78,17 @@ pub trait RunningSystem {
 
     /// Returns a request that takes a token from the bucket of [`crate::keys::KEY_PLACEHOLDER`]. Its response is 200 or
     /// 429.
-    fn check(&self, limit: &Limit) -> Vec<u8>;
+    fn build_check(&self, limit: &Limit) -> Vec<u8>;
 
     /// Returns a request that takes a token from two buckets or from neither, with a key placeholder for each. Returns
     /// `None` if the system doesn't support that.
-    fn check_both(&self, _limits: [&Limit; 2]) -> Option<Vec<u8>> {
+    fn build_two_limit_check(&self, _limits: [&Limit; 2]) -> Option<Vec<u8>> {
         None
     }
 
     /// Returns a request with [`BATCH`] independent checks, and the protocol that parses its response. Returns `None`
     /// if the system doesn't support that.
-    fn batch(&self, _limit: &Limit) -> Option<(Protocol, Vec<u8>)> {
+    fn build_check_batch(&self, _limit: &Limit) -> Option<(Protocol, Vec<u8>)> {
         None
     }
 
@@ -98,13 +98,13 @@ pub trait RunningSystem {
     }
 
     /// Returns the cluster if the system is Onceward.
-    fn onceward(&mut self) -> Option<&mut TargetCluster> {
+    fn as_onceward(&mut self) -> Option<&mut TargetCluster> {
         None
     }
 
     /// Returns a generator that begins and completes idempotency keys. New keys get their numbers from the counter.
     /// Returns `None` if the system doesn't support the pattern.
-    fn idempotency(
+    fn idempotency_requests(
         &self,
         _pattern: KeyPattern,
         _run: RecordSettings,
@@ -114,12 +114,16 @@ pub trait RunningSystem {
     }
 
     /// Returns a generator that begins [`BATCH`] new keys in one request, and completes them in the next.
-    fn pair_batches(&self, _run: RecordSettings, _numbers: Rc<Cell<u32>>) -> Option<Box<dyn RequestGenerator>> {
+    fn begin_complete_batches(
+        &self,
+        _run: RecordSettings,
+        _numbers: Rc<Cell<u32>>,
+    ) -> Option<Box<dyn RequestGenerator>> {
         None
     }
 
     /// Returns the middleware with which a sample app uses this system, if there is one.
-    fn limiter(&self) -> Option<AppMiddleware> {
+    fn app_middleware(&self) -> Option<AppMiddleware> {
         None
     }
 }

@@ -9,7 +9,7 @@ use rustix::process::Signal;
 
 use super::{
     process::{Process, WorkDir, find_program},
-    resp::{RESP, command},
+    resp::{RESP, encode_command},
     running_system::{Limit, RunningSystem},
 };
 use crate::{connection::Protocol, keys::KEY_PLACEHOLDER, usage::ResourceMeter};
@@ -20,18 +20,18 @@ pub struct Throttlecrab {
     _home: WorkDir,
 }
 
-pub fn program() -> Option<PathBuf> {
+pub fn find_executable() -> Option<PathBuf> {
     find_program("throttlecrab-server", &[])
 }
 
 pub fn install_hint_if_missing() -> Option<&'static str> {
-    program()
+    find_executable()
         .is_none()
         .then_some("sudo apt-get install protobuf-compiler && cargo install --locked throttlecrab-server")
 }
 
 pub async fn start() -> anyhow::Result<Throttlecrab> {
-    let program = program().context("there is no throttlecrab-server")?;
+    let program = find_executable().context("there is no throttlecrab-server")?;
     let home = WorkDir::new()?;
     let port = free_port().to_string();
     let mut server = home.command(&program);
@@ -39,7 +39,7 @@ pub async fn start() -> anyhow::Result<Throttlecrab> {
     server.args(["--store", "adaptive"]);
     let address = format!("127.0.0.1:{port}");
     let mut process = home.start("throttlecrab", &mut server, Signal::TERM)?;
-    process.wait_ready(&address, &RESP, &command(&["PING"])).await?;
+    process.wait_ready(&address, &RESP, &encode_command(&["PING"])).await?;
     Ok(Throttlecrab { address, process, _home: home })
 }
 
@@ -49,15 +49,15 @@ impl RunningSystem for Throttlecrab {
     }
 
     fn meter(&self) -> ResourceMeter {
-        ResourceMeter::of([self.process.pid()])
+        ResourceMeter::for_processes([self.process.pid()])
     }
 
     fn protocol(&self) -> Protocol {
         RESP
     }
 
-    fn check(&self, limit: &Limit) -> Vec<u8> {
+    fn build_check(&self, limit: &Limit) -> Vec<u8> {
         let [burst, tokens, period_s] = [limit.burst, limit.tokens, limit.period_s].map(|number| number.to_string());
-        command(&["THROTTLE", KEY_PLACEHOLDER, &burst, &tokens, &period_s])
+        encode_command(&["THROTTLE", KEY_PLACEHOLDER, &burst, &tokens, &period_s])
     }
 }
