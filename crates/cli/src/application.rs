@@ -8,7 +8,7 @@ use serde::Deserialize;
 use crate::{
     client::{ApiRequest, ApiResponse},
     error::CliError,
-    output::{ReadOptions, table},
+    output::{ReadOptions, format_table},
     paging::{ListPage, PagingArgs, with_next_page_hint},
     target::ClusterOptions,
 };
@@ -37,18 +37,20 @@ struct Application {
 
 pub async fn run(command: ApplicationCommand) -> Result<ExitCode, CliError> {
     let ApplicationCommand::List { paging, reading, target } = command;
-    reading.show(&target.client()?, paging.apply_to(ApiRequest::get(&["api", "v1", "app"])), render_list).await
+    reading
+        .fetch_and_print(&target.client()?, paging.apply_to(ApiRequest::get(&["api", "v1", "app"])), render_list)
+        .await
 }
 
 fn render_list(response: &ApiResponse) -> Result<(String, ExitCode), CliError> {
     if !response.is_success() {
-        return Err(response.failure());
+        return Err(response.to_error());
     }
     let ListPage::<Application> { data, iterator, done } = response.parse()?;
     let rows =
         data.into_iter().map(|app| [app.uid.unwrap_or_else(|| app.id.clone()), app.name, app.id, app.created_at]);
     Ok((
-        with_next_page_hint(table(["ACCOUNT", "NAME", "ID", "CREATED"], rows), iterator.filter(|_| !done)),
+        with_next_page_hint(format_table(["ACCOUNT", "NAME", "ID", "CREATED"], rows), iterator.filter(|_| !done)),
         ExitCode::SUCCESS,
     ))
 }

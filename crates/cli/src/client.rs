@@ -121,7 +121,7 @@ impl ApiRequest {
         ApiRequest { body: Some(text.to_owned().into()), media_type: "application/yaml", ..self }
     }
 
-    pub fn only_if(self, condition: Option<(HeaderName, String)>) -> ApiRequest {
+    pub fn with_precondition(self, condition: Option<(HeaderName, String)>) -> ApiRequest {
         ApiRequest { condition, ..self }
     }
 
@@ -150,10 +150,10 @@ impl ApiResponse {
 
     /// Returns the response if its status is 2xx, and otherwise an error.
     pub fn error_for_status(self) -> Result<ApiResponse, CliError> {
-        if self.is_success() { Ok(self) } else { Err(self.failure()) }
+        if self.is_success() { Ok(self) } else { Err(self.to_error()) }
     }
 
-    pub fn failure(&self) -> CliError {
+    pub fn to_error(&self) -> CliError {
         CliError::from_response(self.status, &self.text)
     }
 
@@ -260,7 +260,7 @@ impl Client {
 
     async fn download_from(&self, node: &Uri, api_request: &ApiRequest) -> Result<StreamingResponse, SendError> {
         let read_timeout = RESPONSE_TIMEOUT + api_request.extra_timeout;
-        match timeout(read_timeout, self.http.request(self.request(node, api_request)?)).await {
+        match timeout(read_timeout, self.http.request(self.build_http_request(node, api_request)?)).await {
             Ok(Ok(response)) => Ok(StreamingResponse { response, read_timeout }),
             Ok(Err(error)) if error.is_connect() => Err(SendError::NotSent(root_cause(&error))),
             Ok(Err(error)) => Err(SendError::Lost(root_cause(&error))),
@@ -272,7 +272,7 @@ impl Client {
         self.download_from(node, api_request).await?.read_to_end().await.map_err(SendError::Lost)
     }
 
-    fn request(&self, node: &Uri, api_request: &ApiRequest) -> Result<Request<Full<Bytes>>, SendError> {
+    fn build_http_request(&self, node: &Uri, api_request: &ApiRequest) -> Result<Request<Full<Bytes>>, SendError> {
         let mut request =
             Request::builder().method(&api_request.method).uri(format!("{}{}", base_url(node), api_request.target));
         if let Some(token) = &self.token {

@@ -11,9 +11,9 @@ use crate::{
     client::{ApiRequest, Client},
     endpoint_options::{EndpointOptionFlags, RawFields, raw_json},
     error::CliError,
-    escape::shell_argument,
+    escape::quote_shell_argument,
     message::no_application_advice,
-    output::{ReadOptions, pairs, print, print_notice, table, warnings},
+    output::{ReadOptions, format_key_value_pairs, format_table, format_warnings, print, print_notice},
     paging::{ListPage, fetch_all_pages},
     resend,
     target::ClusterOptions,
@@ -109,7 +109,7 @@ pub async fn run(command: EndpointCommand) -> Result<ExitCode, CliError> {
             ]);
             add(&account, &fields, target).await
         }
-        EndpointCommand::Set { one, options, remove } => set(one, &options, &remove).await,
+        EndpointCommand::Set { one, options, remove } => update_endpoint(one, &options, &remove).await,
         EndpointCommand::List { account, reading, target } => {
             let client = target.client()?;
             reading.print_or_watch(async |json| Ok((list(&client, &account, json).await?, ExitCode::SUCCESS))).await
@@ -118,8 +118,8 @@ pub async fn run(command: EndpointCommand) -> Result<ExitCode, CliError> {
             let EndpointSelector { account, endpoint, .. } = &one;
             let resend = format!(
                 "onceward message resend-failed {} --since 1d --endpoint {}",
-                shell_argument(account),
-                shell_argument(endpoint)
+                quote_shell_argument(account),
+                quote_shell_argument(endpoint)
             );
             let done = format!("enabled the endpoint {endpoint}\nTo send what it has missed: {resend}");
             set_disabled(one, false, &done).await
@@ -128,7 +128,9 @@ pub async fn run(command: EndpointCommand) -> Result<ExitCode, CliError> {
             let done = format!("disabled the endpoint {}", one.endpoint);
             set_disabled(one, true, &done).await
         }
-        EndpointCommand::Wake(one) => resend::wake(&one.target.client()?, &one.account, &one.endpoint).await,
+        EndpointCommand::Wake(one) => {
+            resend::retry_waiting_messages(&one.target.client()?, &one.account, &one.endpoint).await
+        }
         EndpointCommand::Delete(EndpointSelector { account, endpoint, target }) => {
             let api_request = ApiRequest::delete(&["api", "v1", "app", &account, "endpoint", &endpoint]);
             target.client()?.send(&api_request).await?.error_for_status()?;
@@ -145,7 +147,11 @@ async fn set_disabled(one: EndpointSelector, disabled: bool, done: &str) -> Resu
     print(done).map(|()| ExitCode::SUCCESS)
 }
 
-async fn set(one: EndpointSelector, options: &EndpointOptionFlags, remove: &[String]) -> Result<ExitCode, CliError> {
+async fn update_endpoint(
+    one: EndpointSelector,
+    options: &EndpointOptionFlags,
+    remove: &[String],
+) -> Result<ExitCode, CliError> {
     let (client, path) = (one.target.client()?, ["api", "v1", "app", &one.account, "endpoint", &one.endpoint]);
     let stored: Endpoint = client.send(&ApiRequest::get(&path)).await?.error_for_status()?.parse()?;
     let mut fields = options.fields(stored.oauth)?;
@@ -159,7 +165,7 @@ async fn set(one: EndpointSelector, options: &EndpointOptionFlags, remove: &[Str
             "name what to change: --filter, --template, --preset, --oauth-…, --second-signature, --throttle-rate or --remove",
         ));
     }
-    write(&client, ApiRequest::new(Method::PATCH, &path, None), &fields).await?;
+    send_endpoint_fields(&client, ApiRequest::new(Method::PATCH, &path, None), &fields).await?;
     print(&format!("changed the endpoint {}", one.endpoint)).map(|()| ExitCode::SUCCESS)
 }
 
@@ -168,17 +174,18 @@ async fn add(account: &str, fields: &RawFields, target: ClusterOptions) -> Resul
     let application = ApiRequest::post(&["api", "v1", "app"], json!({ "name": account, "uid": account }));
     client.send(&application.query("get_if_exists", true)).await?.error_for_status()?;
     let endpoints = ["api", "v1", "app", account, "endpoint"];
-    let Endpoint { id, url, .. } = write(&client, ApiRequest::new(Method::POST, &endpoints, None), fields).await?;
+    let Endpoint { id, url, .. } =
+        send_endpoint_fields(&client, ApiRequest::new(Method::POST, &endpoints, None), fields).await?;
     let secret = ApiRequest::get(&["api", "v1", "app", account, "endpoint", &id, "secret"]);
     let Secret { key } = client.send(&secret).await?.error_for_status()?.parse()?;
-    print(&pairs([("endpoint", Some(id)), ("url", Some(url)), ("secret", Some(key))]))?;
+    print(&format_key_value_pairs([("endpoint", Some(id)), ("url", Some(url)), ("secret", Some(key))]))?;
     Ok(ExitCode::SUCCESS)
 }
 
 /// Sends the request with these fields as its body, and prints the node's warnings about them.
-async fn write(client: &Client, request: ApiRequest, fields: &RawFields) -> Result<Endpoint, CliError> {
+async fn send_endpoint_fields(client: &Client, request: ApiRequest, fields: &RawFields) -> Result<Endpoint, CliError> {
     let written: Endpoint = client.send(&request.with_body(fields)?).await?.error_for_status()?.parse()?;
-    warnings(&written.warnings).lines().for_each(print_notice);
+    format_warnings(&written.warnings).lines().for_each(print_notice);
     Ok(written)
 }
 
@@ -194,5 +201,5 @@ async fn list(client: &Client, account: &str, as_json: bool) -> Result<String, C
         let state = if endpoint.disabled { "disabled" } else { "enabled" };
         [endpoint.id, endpoint.url, state.to_owned(), types]
     });
-    Ok(table(["ID", "URL", "STATE", "TYPES"], rows))
+    Ok(format_table(["ID", "URL", "STATE", "TYPES"], rows))
 }

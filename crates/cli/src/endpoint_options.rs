@@ -65,13 +65,17 @@ impl EndpointOptionFlags {
         let mut fields = RawFields::new();
         for (name, given) in [("filter", &self.filter), ("template", &self.template)] {
             if let Some(given) = given {
-                fields.insert(name, json_or_file(given).map_err(|failure| failure.at(format_args!("--{name}")))?);
+                fields.insert(
+                    name,
+                    read_inline_json_or_file(given)
+                        .map_err(|failure| failure.with_location(format_args!("--{name}")))?,
+                );
             }
         }
         fields.extend(self.preset.as_ref().map(|preset| ("preset", raw_json(preset))));
         fields.extend(self.throttle_rate.map(|rate| ("throttleRate", raw_json(rate))));
         if let Some(given) = &self.second_signature {
-            let signature = second_signature(given).map_err(|failure| failure.at("--second-signature"))?;
+            let signature = second_signature(given).map_err(|failure| failure.with_location("--second-signature"))?;
             fields.insert("secondSignature", raw_json(signature));
         }
         let scopes = Vec::from_iter(self.oauth_scopes.iter().flat_map(|scopes| scopes.split_whitespace()));
@@ -100,7 +104,7 @@ fn second_signature(given: &str) -> Result<RawFields, CliError> {
     let secret = std::env::var(SIGNATURE_SECRET).ok().filter(|secret| !secret.is_empty());
     let secret = secret.ok_or_else(|| CliError::new(format!("set {SIGNATURE_SECRET} to the receiver's secret")))?;
     let signed_by = if given.trim_start().starts_with(['{', '@']) {
-        ("scheme", json_or_file(given)?)
+        ("scheme", read_inline_json_or_file(given)?)
     } else {
         ("provider", raw_json(given))
     };
@@ -111,7 +115,7 @@ pub fn raw_json(value: impl Serialize) -> Box<RawValue> {
     to_raw_value(&value).expect("it is JSON")
 }
 
-fn json_or_file(given: &str) -> Result<Box<RawValue>, CliError> {
+fn read_inline_json_or_file(given: &str) -> Result<Box<RawValue>, CliError> {
     match given.strip_prefix('@') {
         Some(path) => read_document(Path::new(path), |_| ()),
         None => serde_json::from_str(given).map_err(|error| CliError::new(format!("must be JSON or @FILE: {error}"))),

@@ -62,7 +62,7 @@ impl CliError {
     }
 
     /// Prefixes the message with a location, such as a file and line.
-    pub fn at(self, location: impl fmt::Display) -> CliError {
+    pub fn with_location(self, location: impl fmt::Display) -> CliError {
         CliError { message: format!("{location}: {}", self.message), ..self }
     }
 

@@ -8,7 +8,7 @@ fn is_terminal_control(character: char) -> bool {
     character.is_control() || matches!(character, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
-fn escaped(text: &str, kept: &[char], escape: impl Fn(char) -> String) -> String {
+fn escape_with(text: &str, kept: &[char], escape: impl Fn(char) -> String) -> String {
     let mut escaped = String::with_capacity(text.len());
     for character in text.chars() {
         match is_terminal_control(character) && !kept.contains(&character) {
@@ -21,25 +21,25 @@ fn escaped(text: &str, kept: &[char], escape: impl Fn(char) -> String) -> String
 
 /// Escapes control characters, except for newlines and tabs.
 pub fn escape_multiline(text: &str) -> String {
-    escaped(text, &['\n', '\t'], |character| character.escape_default().to_string())
+    escape_with(text, &['\n', '\t'], |character| character.escape_default().to_string())
 }
 
 /// Escapes all control characters, so that a value can't pass for another line or column of the output.
-pub fn line(text: &str) -> String {
-    escaped(text, &[], |character| character.escape_default().to_string())
+pub fn escape_single_line(text: &str) -> String {
+    escape_with(text, &[], |character| character.escape_default().to_string())
 }
 
 /// Escapes the control characters in JSON without changing its meaning. Of the first 32 characters, valid JSON can only
 /// contain white space.
-pub fn json(json: &str) -> String {
-    escaped(&json.replace('\r', ""), &['\n', '\t'], |character| format!("\\u{:04x}", u32::from(character)))
+pub fn escape_json(escape_json: &str) -> String {
+    escape_with(&escape_json.replace('\r', ""), &['\n', '\t'], |character| format!("\\u{:04x}", u32::from(character)))
 }
 
 /// Quotes an argument of a command that the user may copy into a shell.
-pub fn shell_argument(text: &str) -> Cow<'_, str> {
+pub fn quote_shell_argument(text: &str) -> Cow<'_, str> {
     let is_plain = |character: char| character.is_alphanumeric() || "-_.:/@".contains(character);
     match !text.is_empty() && text.chars().all(is_plain) {
         true => text.into(),
-        false => format!("'{}'", line(text).replace('\'', r"'\''")).into(),
+        false => format!("'{}'", escape_single_line(text).replace('\'', r"'\''")).into(),
     }
 }

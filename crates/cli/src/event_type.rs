@@ -13,7 +13,10 @@ use crate::{
     error::CliError,
     escape,
     input::{self, LineReader},
-    output::{OutputFormat, ReadOptions, joined, pluralize, print, print_notice, single_line_excerpt, table, warnings},
+    output::{
+        OutputFormat, ReadOptions, format_table, format_warnings, join_non_empty, pluralize, print, print_notice,
+        single_line_excerpt,
+    },
     paging::{ListPage, with_next_page_hint},
     target::ClusterOptions,
 };
@@ -126,7 +129,7 @@ pub async fn run(command: EventTypeCommand) -> Result<ExitCode, CliError> {
         EventTypeCommand::List { archived, limit, after, reading, target } => {
             let request = ApiRequest::get(&["api", "v1", "event-type"]).query("include_archived", archived);
             let request = after.iter().fold(request, |request, after| request.query("iterator", after));
-            reading.show(&target.client()?, request.query("limit", limit), render_list).await
+            reading.fetch_and_print(&target.client()?, request.query("limit", limit), render_list).await
         }
         EventTypeCommand::Create(args) => create(args).await,
         EventTypeCommand::Import(args) => import(args).await,
@@ -189,20 +192,22 @@ async fn import(ImportArgs { file, replace_all, dry_run, format, target }: Impor
     let ImportResponse { data } = response.parse()?;
     let written = data.to_modify.map_or(data.modified, |types| types.into_iter().map(|found| found.name).collect());
     let line = |verb: &str, names: &[String]| {
-        let list = joined(names, ", ").map(|list| format!(": {}", escape::line(&list))).unwrap_or_default();
+        let list = join_non_empty(names, ", ")
+            .map(|list| format!(": {}", escape::escape_single_line(&list)))
+            .unwrap_or_default();
         format!("{verb} {}{list}\n", pluralize(names.len() as u64, "event type"))
     };
     let mut text = line(if dry_run { "would write" } else { "wrote" }, &written);
     if replace_all {
         text += &line(if dry_run { "would archive" } else { "archived" }, &data.archived);
     }
-    format.print(&response, &(text + &warnings(&data.warnings)))?;
+    format.print(&response, &(text + &format_warnings(&data.warnings)))?;
     Ok(ExitCode::SUCCESS)
 }
 
 fn render_list(response: &ApiResponse) -> Result<(String, ExitCode), CliError> {
     if !response.is_success() {
-        return Err(response.failure());
+        return Err(response.to_error());
     }
     let ListPage::<EventType> { data, iterator, done } = response.parse()?;
     if data.is_empty() && done {
@@ -218,6 +223,6 @@ fn render_list(response: &ApiResponse) -> Result<(String, ExitCode), CliError> {
         let description = single_line_excerpt(&found.description, DESCRIPTION_CHARS_MAX);
         [found.name, found.group_name.unwrap_or_else(|| "–".to_owned()), state.to_owned(), description]
     });
-    let list = table(["NAME", "GROUP", "STATE", "DESCRIPTION"], rows);
+    let list = format_table(["NAME", "GROUP", "STATE", "DESCRIPTION"], rows);
     Ok((with_next_page_hint(list, iterator.filter(|_| !done)), ExitCode::SUCCESS))
 }

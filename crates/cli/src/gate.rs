@@ -17,7 +17,7 @@ use crate::{
     client::{ApiRequest, ApiResponse},
     error::CliError,
     inbox, input,
-    output::{OutputFormat, ReadOptions, joined, pairs, print, table, warnings},
+    output::{OutputFormat, ReadOptions, format_key_value_pairs, format_table, format_warnings, join_non_empty, print},
     target::ClusterOptions,
 };
 
@@ -85,7 +85,7 @@ pub struct ExplainArgs {
     #[arg(long, short = 'X', default_value = "GET")]
     method: String,
     /// Such as 'x-api-key: ann'. Can be repeated.
-    #[arg(long = "header", short = 'H', value_name = "NAME: VALUE", value_parser = header)]
+    #[arg(long = "header", short = 'H', value_name = "NAME: VALUE", value_parser = parse_header)]
     headers: Vec<(String, String)>,
     /// The request body, if a limit's key uses part of it.
     #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
@@ -180,7 +180,7 @@ struct MatchedRoute {
     path: String,
 }
 
-fn header(text: &str) -> Result<(String, String), String> {
+fn parse_header(text: &str) -> Result<(String, String), String> {
     let (name, value) = text.split_once(':').ok_or("it must be like 'x-api-key: ann'")?;
     Ok((name.trim().to_ascii_lowercase(), value.trim().to_owned()))
 }
@@ -188,11 +188,11 @@ fn header(text: &str) -> Result<(String, String), String> {
 pub async fn run(command: GateCommand) -> Result<ExitCode, CliError> {
     match command {
         GateCommand::List { reading, target } => {
-            reading.show(&target.client()?, ApiRequest::get(&["v1", "gates"]), render_list).await
+            reading.fetch_and_print(&target.client()?, ApiRequest::get(&["v1", "gates"]), render_list).await
         }
         GateCommand::Get { name, reading, target } => {
             let text = |response: &ApiResponse| Ok((render_gate(response)?, ExitCode::SUCCESS));
-            reading.show(&target.client()?, ApiRequest::get(&["v1", "gates", &name]), text).await
+            reading.fetch_and_print(&target.client()?, ApiRequest::get(&["v1", "gates", &name]), text).await
         }
         GateCommand::Put { name, file, format, target } => {
             let gate = input::read_document(&file, YamlNode::restore_templates)?;
@@ -204,7 +204,7 @@ pub async fn run(command: GateCommand) -> Result<ExitCode, CliError> {
         GateCommand::Delete { name, target } => {
             let client = target.client()?;
             let response = client.send(&ApiRequest::delete(&["v1", "gates", &name])).await?;
-            let pending = if check_status(&response)?.status == 202 {
+            let pending = if require_success(&response)?.status == 202 {
                 format!("; {PENDING_NODES_NOTICE}")
             } else {
                 String::new()
@@ -229,11 +229,11 @@ pub async fn run(command: GateCommand) -> Result<ExitCode, CliError> {
     }
 }
 
-fn check_status(response: &ApiResponse) -> Result<&ApiResponse, CliError> {
+fn require_success(response: &ApiResponse) -> Result<&ApiResponse, CliError> {
     if response.is_success() {
         Ok(response)
     } else {
-        Err(response.failure().with_advice_for_code("not_found", NOT_FOUND_ADVICE))
+        Err(response.to_error().with_advice_for_code("not_found", NOT_FOUND_ADVICE))
     }
 }
 
@@ -251,25 +251,29 @@ async fn explain(args: ExplainArgs) -> Result<ExitCode, CliError> {
     let request =
         json!({ "method": method.to_uppercase(), "path": path, "headers": headers, "body": body, "client": client });
     reading
-        .show(&target.client()?, ApiRequest::post(&["v1", "gates", &name, "explain"], request), render_explanation)
+        .fetch_and_print(
+            &target.client()?,
+            ApiRequest::post(&["v1", "gates", &name, "explain"], request),
+            render_explanation,
+        )
         .await
 }
 
 fn render_explanation(response: &ApiResponse) -> Result<(String, ExitCode), CliError> {
-    let said: Explanation = check_status(response)?.parse()?;
+    let said: Explanation = require_success(response)?.parse()?;
     let outcome = said.status.map(|status| format!("{status}: ")).unwrap_or_default() + &said.detail;
-    let text = pairs([
+    let text = format_key_value_pairs([
         ("route", said.route.map(|route| route.path)),
         ("account", said.account),
-        ("limits", joined(said.limits.iter().map(RouteLimit::text), "; ")),
+        ("limits", join_non_empty(said.limits.iter().map(RouteLimit::text), "; ")),
         ("outcome", Some(outcome)),
     ]);
     let is_refused = said.status.is_some_and(|status| status >= 400);
-    Ok((text + &warnings(&said.warnings), if is_refused { ExitCode::from(EXIT_NO) } else { ExitCode::SUCCESS }))
+    Ok((text + &format_warnings(&said.warnings), if is_refused { ExitCode::from(EXIT_NO) } else { ExitCode::SUCCESS }))
 }
 
 fn render_list(response: &ApiResponse) -> Result<(String, ExitCode), CliError> {
-    let GateList { gates } = check_status(response)?.parse()?;
+    let GateList { gates } = require_success(response)?.parse()?;
     if gates.is_empty() {
         return Ok((
             "there are no gates yet. Create one: onceward gate put shop gate.json".to_owned(),
@@ -280,30 +284,30 @@ fn render_list(response: &ApiResponse) -> Result<(String, ExitCode), CliError> {
         [
             gate.name.clone(),
             gate.hosts.join(", "),
-            gate.servers(),
+            gate.format_upstreams(),
             gate.routes.len().to_string(),
             gate.warnings.len().to_string(),
         ]
     });
-    Ok((table(["NAME", "HOSTS", "UPSTREAM", "ROUTES", "WARNINGS"], rows), ExitCode::SUCCESS))
+    Ok((format_table(["NAME", "HOSTS", "UPSTREAM", "ROUTES", "WARNINGS"], rows), ExitCode::SUCCESS))
 }
 
 fn render_gate(response: &ApiResponse) -> Result<String, CliError> {
-    let gate: Gate = check_status(response)?.parse()?;
-    let servers = gate.servers();
-    let head = pairs([
+    let gate: Gate = require_success(response)?.parse()?;
+    let servers = gate.format_upstreams();
+    let head = format_key_value_pairs([
         ("gate", Some(gate.name)),
-        ("hosts", joined(gate.hosts, ", ")),
+        ("hosts", join_non_empty(gate.hosts, ", ")),
         ("upstream", Some(servers)),
         ("account", gate.account),
         ("jwt keys", gate.jwt.map(|jwt| jwt.jwks_url.unwrap_or_else(|| "given in the gate".to_owned()))),
-        ("origins", joined(gate.cors_origins, ", ")),
+        ("origins", join_non_empty(gate.cors_origins, ", ")),
         ("key header", gate.key_header),
         ("refusal", gate.refusal.map(|template| template.to_string())),
         ("pending", (!gate.pending_nodes.is_empty()).then(|| PENDING_NODES_NOTICE.to_owned())),
     ]);
     let routes = gate.routes.into_iter().flat_map(|route| {
-        let methods = joined(route.methods, ", ").unwrap_or_else(|| "all".to_owned());
+        let methods = join_non_empty(route.methods, ", ").unwrap_or_else(|| "all".to_owned());
         let idempotency = route.idempotency.map_or("–", |keys| if keys.required { "required" } else { "optional" });
         let none = match route.receive {
             Some(ReceiveSettings { inbox }) => format!("receives into the inbox {inbox}"),
@@ -313,13 +317,13 @@ fn render_gate(response: &ApiResponse) -> Result<String, CliError> {
         let first = [route.path, methods, idempotency.to_owned(), limits.next().unwrap_or(none)];
         [first].into_iter().chain(limits.map(|limit| [String::new(), String::new(), String::new(), limit]))
     });
-    let routes = table(["PATH", "METHODS", "IDEMPOTENCY KEY", "LIMITS"], routes);
-    Ok(format!("{head}\n{routes}\n{}", warnings(&gate.warnings)))
+    let routes = format_table(["PATH", "METHODS", "IDEMPOTENCY KEY", "LIMITS"], routes);
+    Ok(format!("{head}\n{routes}\n{}", format_warnings(&gate.warnings)))
 }
 
 impl Gate {
-    fn servers(&self) -> String {
-        joined(&self.upstreams, ", ").unwrap_or_else(|| self.upstream.clone())
+    fn format_upstreams(&self) -> String {
+        join_non_empty(&self.upstreams, ", ").unwrap_or_else(|| self.upstream.clone())
     }
 }
 

@@ -8,8 +8,8 @@ use serde::Deserialize;
 use crate::{
     client::{ApiRequest, ApiResponse, Client},
     error::CliError,
-    escape::shell_argument,
-    output::{ReadOptions, pluralize, table},
+    escape::quote_shell_argument,
+    output::{ReadOptions, format_table, pluralize},
     paging::{ListPage, PagingArgs, with_next_page_hint},
     resend,
     target::ClusterOptions,
@@ -87,24 +87,24 @@ struct InboxEvent {
 pub async fn run(command: InboxCommand) -> Result<ExitCode, CliError> {
     match command {
         InboxCommand::List { gate, reading, target } => {
-            reading.show(&target.client()?, list_inboxes_request(&gate), inboxes).await
+            reading.fetch_and_print(&target.client()?, list_inboxes_request(&gate), inboxes).await
         }
         InboxCommand::Events { gate, inbox, paging, reading, target } => {
             let client = target.client()?;
-            let (app, endpoint) = find(&client, &gate, &inbox).await?;
+            let (app, endpoint) = find_inbox_ids(&client, &gate, &inbox).await?;
             let request = paging.apply_to(ApiRequest::get(&["api", "v1", "app", &app, "endpoint", &endpoint, "msg"]));
-            reading.show(&client, request, events).await
+            reading.fetch_and_print(&client, request, render_events).await
         }
         InboxCommand::Resend { gate, inbox, event, target } => {
             let client = target.client()?;
-            let (app, endpoint) = find(&client, &gate, &inbox).await?;
+            let (app, endpoint) = find_inbox_ids(&client, &gate, &inbox).await?;
             resend::resend_to_endpoint(&client, &app, &event, &endpoint).await?;
             Ok(ExitCode::SUCCESS)
         }
         InboxCommand::Wake { gate, inbox, target } => {
             let client = target.client()?;
-            let (app, endpoint) = find(&client, &gate, &inbox).await?;
-            resend::wake(&client, &app, &endpoint).await
+            let (app, endpoint) = find_inbox_ids(&client, &gate, &inbox).await?;
+            resend::retry_waiting_messages(&client, &app, &endpoint).await
         }
     }
 }
@@ -118,7 +118,7 @@ pub async fn undelivered_event_notices(client: &Client, gate: &str) -> Vec<Strin
     let Ok(InboxList { inboxes }) = listed else {
         return vec![format!(
             "its inboxes can't be read now. `onceward inbox list {}` shows what waits.",
-            shell_argument(gate)
+            quote_shell_argument(gate)
         )];
     };
     let describe = |Inbox { name, waiting, .. }| {
@@ -134,12 +134,12 @@ fn list_inboxes_request(gate: &str) -> ApiRequest {
 }
 
 /// Returns the ids of an inbox's application and endpoint.
-async fn find(client: &Client, gate: &str, name: &str) -> Result<(String, String), CliError> {
+async fn find_inbox_ids(client: &Client, gate: &str, name: &str) -> Result<(String, String), CliError> {
     let InboxList { inboxes } = client.send(&list_inboxes_request(gate)).await?.error_for_status()?.parse()?;
     let inbox = inboxes.into_iter().find(|inbox| inbox.name == name).ok_or_else(|| {
         CliError::new(format!(
             "there is no inbox {name}. `onceward inbox list {}` shows all inboxes.",
-            shell_argument(gate)
+            quote_shell_argument(gate)
         ))
     })?;
     inbox.app_id.zip(inbox.endpoint_id).ok_or_else(|| CliError::new(format!("the inbox {name} has no events yet")))
@@ -147,7 +147,7 @@ async fn find(client: &Client, gate: &str, name: &str) -> Result<(String, String
 
 fn inboxes(response: &ApiResponse) -> Result<(String, ExitCode), CliError> {
     if !response.is_success() {
-        return Err(response.failure());
+        return Err(response.to_error());
     }
     let InboxList { inboxes } = response.parse()?;
     if inboxes.is_empty() {
@@ -162,12 +162,12 @@ fn inboxes(response: &ApiResponse) -> Result<(String, ExitCode), CliError> {
             app_id.unwrap_or_default(),
         ]
     });
-    Ok((table(["INBOX", "PATH", "STORED", "WAITING", "APPLICATION"], rows), ExitCode::SUCCESS))
+    Ok((format_table(["INBOX", "PATH", "STORED", "WAITING", "APPLICATION"], rows), ExitCode::SUCCESS))
 }
 
-fn events(response: &ApiResponse) -> Result<(String, ExitCode), CliError> {
+fn render_events(response: &ApiResponse) -> Result<(String, ExitCode), CliError> {
     if !response.is_success() {
-        return Err(response.failure());
+        return Err(response.to_error());
     }
     let ListPage::<InboxEvent> { data, iterator, done } = response.parse()?;
     let rows = data.into_iter().map(|event| {
@@ -180,6 +180,6 @@ fn events(response: &ApiResponse) -> Result<(String, ExitCode), CliError> {
         };
         [event.event_id, event.event_type, event.timestamp, event.duplicates.to_string(), status]
     });
-    let list = table(["EVENT ID", "TYPE", "RECEIVED", "DUPLICATES", "STATUS"], rows);
+    let list = format_table(["EVENT ID", "TYPE", "RECEIVED", "DUPLICATES", "STATUS"], rows);
     Ok((with_next_page_hint(list, iterator.filter(|_| !done)), ExitCode::SUCCESS))
 }

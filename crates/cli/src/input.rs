@@ -19,7 +19,7 @@ const CR: u16 = 13;
 const LF: u16 = 10;
 
 /// Asks the user to type "yes". Returns `true` without asking if standard input is not a terminal.
-pub fn is_confirmed(question: &str) -> bool {
+pub fn ask_confirmation(question: &str) -> bool {
     if !io::stdin().is_terminal() {
         return true;
     }
@@ -33,7 +33,7 @@ fn open(path: &Path) -> Result<(String, Box<dyn Read>), CliError> {
         return Ok(("standard input".to_owned(), Box::new(io::stdin())));
     }
     let name = path.display().to_string();
-    let file = File::open(path).map_err(|error| CliError::new(error.to_string()).at(&name))?;
+    let file = File::open(path).map_err(|error| CliError::new(error.to_string()).with_location(&name))?;
     Ok((name, Box::new(file)))
 }
 
@@ -49,7 +49,7 @@ impl BufferedInput {
         source
             .take(bytes_max + 1)
             .read_to_end(&mut bytes)
-            .map_err(|error| CliError::new(error.to_string()).at(&name))?;
+            .map_err(|error| CliError::new(error.to_string()).with_location(&name))?;
         if bytes.len() as u64 > bytes_max {
             return Err(CliError::new(format!("{name} has more than {bytes_max} bytes, so split it")));
         }
@@ -82,7 +82,11 @@ impl LineReader {
 
     pub fn new(name: String, mut source: impl Read + 'static) -> Result<LineReader, CliError> {
         let mut start = Vec::new();
-        source.by_ref().take(2).read_to_end(&mut start).map_err(|error| CliError::new(error.to_string()).at(&name))?;
+        source
+            .by_ref()
+            .take(2)
+            .read_to_end(&mut start)
+            .map_err(|error| CliError::new(error.to_string()).with_location(&name))?;
         let decode_utf16: Option<fn([u8; 2]) -> u16> = match start[..] {
             [0xff, 0xfe] | [1..=255, 0] => Some(u16::from_le_bytes),
             [0xfe, 0xff] | [0, 1..=255] => Some(u16::from_be_bytes),
@@ -93,13 +97,14 @@ impl LineReader {
     }
 
     /// Returns an error that names this file and the given line.
-    pub fn failure(&self, line: u64, what: impl Display) -> CliError {
-        CliError::new(what.to_string()).at(format_args!("{}, line {line}", self.name))
+    pub fn error_at_line(&self, line: u64, what: impl Display) -> CliError {
+        CliError::new(what.to_string()).with_location(format_args!("{}, line {line}", self.name))
     }
 
     /// Returns the next line including its line ending, or `None` at the end of the input.
-    pub fn next(&mut self, length_max: usize) -> Result<Option<String>, CliError> {
-        let units = self.units(length_max).map_err(|error| self.failure(self.number + 1, error))?;
+    pub fn next_line(&mut self, length_max: usize) -> Result<Option<String>, CliError> {
+        let units =
+            self.read_line_code_units(length_max).map_err(|error| self.error_at_line(self.number + 1, error))?;
         if units.is_empty() {
             return Ok(None);
         }
@@ -108,14 +113,15 @@ impl LineReader {
             Some(_) => String::from_utf16(&units).ok(),
             None => String::from_utf8(units.into_iter().map(|unit| unit as u8).collect()).ok(),
         };
-        let line = line.ok_or_else(|| self.failure(self.number, "this is not UTF-8; save the file as UTF-8 text"))?;
+        let line =
+            line.ok_or_else(|| self.error_at_line(self.number, "this is not UTF-8; save the file as UTF-8 text"))?;
         // Concatenated files have byte order marks in the middle, too.
         Ok(Some(line.strip_prefix('\u{feff}').map(str::to_owned).unwrap_or(line)))
     }
 
-    fn units(&mut self, length_max: usize) -> io::Result<Vec<u16>> {
+    fn read_line_code_units(&mut self, length_max: usize) -> io::Result<Vec<u16>> {
         let mut units = Vec::new();
-        while let Some(unit) = self.unit()? {
+        while let Some(unit) = self.read_code_unit()? {
             if units.last() == Some(&CR) && unit != LF {
                 self.lookahead = Some(unit);
                 break;
@@ -131,7 +137,7 @@ impl LineReader {
         Ok(units)
     }
 
-    fn unit(&mut self) -> io::Result<Option<u16>> {
+    fn read_code_unit(&mut self) -> io::Result<Option<u16>> {
         if let Some(unit) = self.lookahead.take() {
             return Ok(Some(unit));
         }
@@ -145,7 +151,7 @@ impl LineReader {
     /// Reads all remaining text. Fails if it is blank or longer than [`DOCUMENT_BYTES_MAX`].
     pub fn read_to_end(&mut self) -> Result<String, CliError> {
         let mut text = String::new();
-        while let Some(line) = self.next(DOCUMENT_BYTES_MAX)? {
+        while let Some(line) = self.next_line(DOCUMENT_BYTES_MAX)? {
             text.push_str(&line);
             if text.len() > DOCUMENT_BYTES_MAX {
                 return Err(CliError::new(format!("{} has more than {DOCUMENT_BYTES_MAX} bytes", self.name)));

@@ -14,11 +14,11 @@ use crate::{
     EXIT_NO,
     client::{ApiRequest, ApiResponse},
     error::CliError,
-    escape::shell_argument,
-    output::{OutputFormat, ReadOptions, pairs, print, table},
+    escape::quote_shell_argument,
+    output::{OutputFormat, ReadOptions, format_key_value_pairs, format_table, print},
     paging::{ListPage, with_next_page_hint},
     target::ClusterOptions,
-    times::duration_within,
+    times::bounded_duration_parser,
 };
 
 #[derive(Subcommand)]
@@ -93,7 +93,7 @@ pub struct StoredResponseArgs {
     body: String,
     /// A message to publish atomically with the outcome, like {"eventType": "order.paid", "payload": {}}. Up to 16
     /// times.
-    #[arg(long, value_name = "JSON", value_parser = normalized)]
+    #[arg(long, value_name = "JSON", value_parser = normalize_json)]
     message: Vec<Box<RawValue>>,
 }
 
@@ -105,10 +105,10 @@ pub struct BeginArgs {
     #[arg(long, value_name = "HASH", default_value = "-", allow_hyphen_values = true)]
     fingerprint: String,
     /// How long the attempt owns the key, unless it extends this: from 1s to 1h.
-    #[arg(long, value_name = "DURATION", default_value = "30", value_parser = duration_within("1s", "1h"))]
+    #[arg(long, value_name = "DURATION", default_value = "30", value_parser = bounded_duration_parser("1s", "1h"))]
     lease: u64,
     /// How long to wait for the outcome of another attempt: up to 30s.
-    #[arg(long, value_name = "DURATION", default_value = "0", value_parser = duration_within("0s", "30s"))]
+    #[arg(long, value_name = "DURATION", default_value = "0", value_parser = bounded_duration_parser("0s", "30s"))]
     wait: u64,
     #[command(flatten)]
     format: OutputFormat,
@@ -202,16 +202,16 @@ impl StoredResponseArgs {
 
 /// Sorts the members of JSON objects and removes white space, so that a retry sends the same bytes. Numbers keep their
 /// digits.
-fn normalized(json: &str) -> serde_json::Result<Box<RawValue>> {
+fn normalize_json(json: &str) -> serde_json::Result<Box<RawValue>> {
     match serde_json::from_str(json)? {
         Value::Object(_) => {
             let members = serde_json::from_str::<BTreeMap<String, &RawValue>>(json)?.into_iter();
-            let members = members.map(|(name, value)| normalized(value.get()).map(|value| (name, value)));
+            let members = members.map(|(name, value)| normalize_json(value.get()).map(|value| (name, value)));
             to_raw_value(&members.collect::<Result<BTreeMap<_, _>, _>>()?)
         }
         Value::Array(_) => {
             let elements = serde_json::from_str::<Vec<&RawValue>>(json)?.into_iter();
-            to_raw_value(&elements.map(|element| normalized(element.get())).collect::<Result<Vec<_>, _>>()?)
+            to_raw_value(&elements.map(|element| normalize_json(element.get())).collect::<Result<Vec<_>, _>>()?)
         }
         Value::Number(_) => RawValue::from_string(json.to_owned()),
         other => to_raw_value(&other),
@@ -224,7 +224,7 @@ pub async fn run(command: KeyCommand) -> Result<ExitCode, CliError> {
         KeyCommand::List(args) => return list(args).await,
         KeyCommand::Get { key: AccountAndKey { account, key }, reading, target } => {
             let api_request = ApiRequest::get(&["v1", "idempotency", &account, &key]);
-            return reading.show(&target.client()?, api_request, render_record).await;
+            return reading.fetch_and_print(&target.client()?, api_request, render_record).await;
         }
         KeyCommand::Complete { key: AccountAndKey { account, key }, fencing_token, response, target } => {
             let fields = json!({ "account": account, "key": key, "token": fencing_token });
@@ -258,7 +258,7 @@ async fn begin(args: BeginArgs) -> Result<ExitCode, CliError> {
     let (text, code) = match api_response.status {
         200 | 201 => match api_response.parse()? {
             BeginResponse::Started { token } => {
-                let (account, key) = (shell_argument(&account), shell_argument(&key));
+                let (account, key) = (quote_shell_argument(&account), quote_shell_argument(&key));
                 (
                     format!(
                         "started: do the work. Then: onceward key complete {account} {key} --fencing-token {token}"
@@ -270,8 +270,8 @@ async fn begin(args: BeginArgs) -> Result<ExitCode, CliError> {
                 (format!("done already, with status {}\n{}", response.status, response.body), EXIT_NO)
             }
         },
-        409 => (api_response.failure().to_string(), EXIT_NO),
-        _ => return Err(api_response.failure()),
+        409 => (api_response.to_error().to_string(), EXIT_NO),
+        _ => return Err(api_response.to_error()),
     };
     format.print(&api_response, &text)?;
     Ok(ExitCode::from(code))
@@ -284,7 +284,7 @@ async fn list(args: ListArgs) -> Result<ExitCode, CliError> {
         }
         return args
             .reading
-            .show(&args.target.client()?, ApiRequest::get(&["v1", "idempotency"]), render_indeterminate_keys)
+            .fetch_and_print(&args.target.client()?, ApiRequest::get(&["v1", "idempotency"]), render_indeterminate_keys)
             .await;
     };
     let mut api_request = ApiRequest::get(&["v1", "idempotency", &account]).query("limit", args.limit);
@@ -299,24 +299,24 @@ async fn list(args: ListArgs) -> Result<ExitCode, CliError> {
     if let Some(after) = args.after {
         api_request = api_request.query("iterator", after);
     }
-    args.reading.show(&args.target.client()?, api_request, render_list).await
+    args.reading.fetch_and_print(&args.target.client()?, api_request, render_list).await
 }
 
 fn render_list(api_response: &ApiResponse) -> Result<(String, ExitCode), CliError> {
     if !api_response.is_success() {
-        return Err(api_response.failure());
+        return Err(api_response.to_error());
     }
     let KeyRecordPage { data, iterator } = api_response.parse()?;
     let rows = data.into_iter().map(|record| {
         let until = record.expires_at.or(record.lease_expires_at).unwrap_or_default();
         [record.key, record.state.replace('_', " "), record.created_at, until]
     });
-    Ok((with_next_page_hint(table(["KEY", "STATE", "BEGUN", "UNTIL"], rows), iterator), ExitCode::SUCCESS))
+    Ok((with_next_page_hint(format_table(["KEY", "STATE", "BEGUN", "UNTIL"], rows), iterator), ExitCode::SUCCESS))
 }
 
 fn render_indeterminate_keys(api_response: &ApiResponse) -> Result<(String, ExitCode), CliError> {
     if !api_response.is_success() {
-        return Err(api_response.failure());
+        return Err(api_response.to_error());
     }
     let ListPage::<Indeterminate> { data, done, .. } = api_response.parse()?;
     if data.is_empty() && done {
@@ -324,15 +324,15 @@ fn render_indeterminate_keys(api_response: &ApiResponse) -> Result<(String, Exit
     }
     let rows = data.into_iter().map(|found| [found.account, found.key, found.created_at, found.request]);
     let more = if done { "" } else { "\n\nThere may be more. They appear when these are settled or freed." };
-    Ok((table(["ACCOUNT", "KEY", "BEGUN", "REQUEST"], rows) + more, ExitCode::SUCCESS))
+    Ok((format_table(["ACCOUNT", "KEY", "BEGUN", "REQUEST"], rows) + more, ExitCode::SUCCESS))
 }
 
 fn render_record(api_response: &ApiResponse) -> Result<(String, ExitCode), CliError> {
     if !api_response.is_success() {
-        return Err(api_response.failure());
+        return Err(api_response.to_error());
     }
     let record: KeyRecord = api_response.parse()?;
-    let text = pairs([
+    let text = format_key_value_pairs([
         ("key", Some(record.key)),
         ("state", Some(record.state.replace('_', " "))),
         ("begun", Some(record.created_at)),

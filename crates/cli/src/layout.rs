@@ -12,7 +12,7 @@ use crate::{
     client::{ApiRequest, Client},
     error::CliError,
     output::print,
-    status::{ClusterStatus, layout_changes},
+    status::{ClusterStatus, describe_layout_changes},
     target::ClusterOptions,
 };
 
@@ -85,7 +85,7 @@ pub async fn join(JoinArgs { node, peer_address, asking }: JoinArgs) -> Result<E
             "Node {node} is a member. It gets its share of the replicas when node {down} is back, or is drained."
         ))
     };
-    wait(waits.then_some(&client), outcome).await
+    wait_for_layout(waits.then_some(&client), outcome).await
 }
 
 pub async fn drain(DrainArgs { nodes, asking }: DrainArgs) -> Result<ExitCode, CliError> {
@@ -118,7 +118,10 @@ pub async fn drain(DrainArgs { nodes, asking }: DrainArgs) -> Result<ExitCode, C
     }
     let list = members.iter().map(u16::to_string).collect::<Vec<_>>().join(", ");
     let done = || format!("Drained: {list}. Stop them, and delete their data directories.");
-    wait(waits.then_some(&client), |cluster| cluster.nodes.iter().all(|it| !nodes.contains(&it.id)).then(done)).await
+    wait_for_layout(waits.then_some(&client), |cluster| {
+        cluster.nodes.iter().all(|it| !nodes.contains(&it.id)).then(done)
+    })
+    .await
 }
 
 pub async fn replicas(ReplicasArgs { replicas, asking }: ReplicasArgs) -> Result<ExitCode, CliError> {
@@ -129,7 +132,10 @@ pub async fn replicas(ReplicasArgs { replicas, asking }: ReplicasArgs) -> Result
     )
     .await?;
     let done = || format!("Each data shard has {replicas} replicas, if there are that many nodes.");
-    wait(waits.then_some(&client), |cluster| (cluster.settled && cluster.replicas == Some(replicas)).then(done)).await
+    wait_for_layout(waits.then_some(&client), |cluster| {
+        (cluster.settled && cluster.replicas == Some(replicas)).then(done)
+    })
+    .await
 }
 
 async fn submit_change(client: &Client, request: ApiRequest) -> Result<(), CliError> {
@@ -144,16 +150,16 @@ async fn submit_change(client: &Client, request: ApiRequest) -> Result<(), CliEr
     match response.status {
         200 => Ok(()),
         404 if response.text.contains("it was drained") => Ok(()),
-        404 if response.text.contains("there is no node") => Err(response.failure()),
+        404 if response.text.contains("there is no node") => Err(response.to_error()),
         _ => Err(response
-            .failure()
+            .to_error()
             .with_advice_for_code("not_found", "The node that was asked has an older version. Upgrade it first.")),
     }
 }
 
 /// Polls the cluster and prints each change as it begins, until `outcome` returns a final message. Without a client, it
 /// returns at once.
-async fn wait(
+async fn wait_for_layout(
     client: Option<&Client>,
     outcome: impl Fn(&ClusterStatus) -> Option<String>,
 ) -> Result<ExitCode, CliError> {
@@ -169,7 +175,7 @@ async fn wait(
                 if let Some(outcome) = outcome(&cluster) {
                     return print(&outcome).map(|()| ExitCode::SUCCESS);
                 }
-                let now = layout_changes(&cluster);
+                let now = describe_layout_changes(&cluster);
                 now.iter().filter(|change| !printed.contains(*change)).try_for_each(|change| print(change))?;
                 (printed, silent) = (now, 0);
             }

@@ -28,7 +28,7 @@ pub struct LocalArgs {
     nodes: u16,
     /// The HTTP port of the first node. The others have the next ones, peers use ports that are 100 higher, gates 200,
     /// and the Envoy rate limit service 300.
-    #[arg(long, default_value_t = PORT, value_parser = port_range())]
+    #[arg(long, default_value_t = PORT, value_parser = first_port_parser())]
     port: u16,
 }
 
@@ -39,7 +39,7 @@ impl LocalArgs {
 }
 
 /// Returns the parser for the first node's port, which checks its range.
-pub fn port_range() -> clap::builder::RangedI64ValueParser<u16> {
+pub fn first_port_parser() -> clap::builder::RangedI64ValueParser<u16> {
     clap::value_parser!(u16).range(1024..=65_000)
 }
 
@@ -52,13 +52,13 @@ pub fn nodes(text: &str) -> Result<u16, String> {
 }
 
 /// The HTTP ports of a cluster.
-pub fn ports(nodes: u16, first: u16) -> impl Iterator<Item = u16> {
+pub fn http_ports(nodes: u16, first: u16) -> impl Iterator<Item = u16> {
     first..first + nodes
 }
 
 /// Returns a port that the cluster needs and that is already in use, if there is one.
 pub fn port_in_use(nodes: u16, first: u16) -> Option<u16> {
-    let needed = ports(nodes, first)
+    let needed = http_ports(nodes, first)
         .flat_map(|port| [0, PEER_PORT_OFFSET, GATE_PORT_OFFSET, ENVOY_PORT_OFFSET].map(|more| port + more));
     needed.into_iter().find(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).is_err())
 }
@@ -83,13 +83,13 @@ pub fn write(dir: &Path, nodes: u16, first: u16) -> Result<Vec<PathBuf>, CliErro
     let files = (1..=nodes).map(|node| {
         let file = settings_file(&dir, node);
         let mut out = fs::File::create(&file).map_err(|e| error(&e))?;
-        out.write_all(text(&dir, node, nodes, first, &secret).as_bytes()).map_err(|e| error(&e))?;
+        out.write_all(render_settings(&dir, node, nodes, first, &secret).as_bytes()).map_err(|e| error(&e))?;
         Ok(file)
     });
     files.collect()
 }
 
-fn text(dir: &Path, node: u16, nodes: u16, first: u16, secret: &str) -> String {
+fn render_settings(dir: &Path, node: u16, nodes: u16, first: u16, secret: &str) -> String {
     let port = first + node - 1;
     let data_dir = toml::Value::String(dir.join(format!("node-{node}")).display().to_string());
     let mut text = format!(
@@ -124,7 +124,7 @@ min_free_bytes = 0
         port + GATE_PORT_OFFSET,
         port + ENVOY_PORT_OFFSET
     );
-    for (node, port) in (1..).zip(ports(nodes, first)) {
+    for (node, port) in (1..).zip(http_ports(nodes, first)) {
         let peer_port = port + PEER_PORT_OFFSET;
         text.push_str(&format!(
             "\n[[cluster.nodes]]\nid = {node}\nhttp_address = \"127.0.0.1:{port}\"\n\

@@ -10,9 +10,9 @@ use serde_json::value::RawValue;
 use crate::{
     client::{ApiRequest, ApiResponse},
     error::CliError,
-    escape::shell_argument,
+    escape::quote_shell_argument,
     input::LineReader,
-    output::{OutputFormat, ReadOptions, duration, single_line_excerpt, table},
+    output::{OutputFormat, ReadOptions, format_duration, format_table, single_line_excerpt},
     paging::{ListPage, PagingArgs, fetch_all_pages, with_next_page_hint},
     resend,
     target::ClusterOptions,
@@ -104,7 +104,9 @@ pub async fn run(command: MessageCommand) -> Result<ExitCode, CliError> {
         MessageCommand::Send(args) => send(args).await,
         MessageCommand::List { account, paging, reading, target } => {
             let request = paging.apply_to(ApiRequest::get(&["api", "v1", "app", &account, "msg"]));
-            reading.show(&target.client()?, request, |api_response| render_messages(api_response, &account)).await
+            reading
+                .fetch_and_print(&target.client()?, request, |api_response| render_messages(api_response, &account))
+                .await
         }
         MessageCommand::Attempts { account, message, reading, target } => {
             let (client, path) = (target.client()?, ["api", "v1", "app", &account, "attempt", "msg", &message]);
@@ -121,7 +123,7 @@ pub async fn run(command: MessageCommand) -> Result<ExitCode, CliError> {
 
 /// Returns the advice for an account that has no application yet.
 pub fn no_application_advice(account: &str) -> String {
-    let account = shell_argument(account);
+    let account = quote_shell_argument(account);
     format!(
         "An account gets messages once it has an endpoint: onceward endpoint add {account} https://example.com/hook"
     )
@@ -145,7 +147,7 @@ async fn send(args: SendArgs) -> Result<ExitCode, CliError> {
     let Message { id, .. } = api_response.parse()?;
     let text = format!(
         "accepted: {id}\nTo see whether it arrived: onceward message attempts {} {id}",
-        shell_argument(&account)
+        quote_shell_argument(&account)
     );
     format.print(&api_response, &text)?;
     Ok(ExitCode::SUCCESS)
@@ -153,13 +155,13 @@ async fn send(args: SendArgs) -> Result<ExitCode, CliError> {
 
 fn render_messages(api_response: &ApiResponse, account: &str) -> Result<(String, ExitCode), CliError> {
     if !api_response.is_success() {
-        return Err(api_response.failure().with_advice_for_code("not_found", no_application_advice(account)));
+        return Err(api_response.to_error().with_advice_for_code("not_found", no_application_advice(account)));
     }
     let ListPage::<Message> { data, iterator, done } = api_response.parse()?;
     let rows = data
         .into_iter()
         .map(|message| [message.id, message.event_type, message.event_id.unwrap_or_default(), message.timestamp]);
-    let list = table(["ID", "TYPE", "EVENT ID", "PUBLISHED"], rows);
+    let list = format_table(["ID", "TYPE", "EVENT ID", "PUBLISHED"], rows);
     Ok((with_next_page_hint(list, iterator.filter(|_| !done)), ExitCode::SUCCESS))
 }
 
@@ -173,7 +175,7 @@ fn render_attempts(ListPage { data, .. }: ListPage<Attempt>) -> String {
             code => format!("{} ({code})", attempt.status_text),
         };
         let response = single_line_excerpt(&attempt.response, RESPONSE_CHARS_MAX);
-        [attempt.timestamp, attempt.url, status, duration(attempt.response_duration_ms), response]
+        [attempt.timestamp, attempt.url, status, format_duration(attempt.response_duration_ms), response]
     });
-    table(["SENT", "TO", "RESULT", "TOOK", "ANSWER"], rows)
+    format_table(["SENT", "TO", "RESULT", "TOOK", "ANSWER"], rows)
 }

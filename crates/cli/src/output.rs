@@ -13,8 +13,8 @@ use comfy_table::{Table, presets::NOTHING};
 use crate::{
     client::{ApiRequest, ApiResponse, Client},
     error::CliError,
-    escape::{self, escape_multiline, line},
-    times::duration_within,
+    escape::{self, escape_multiline, escape_single_line},
+    times::bounded_duration_parser,
 };
 
 #[derive(Args)]
@@ -31,21 +31,21 @@ pub struct ReadOptions {
     format: OutputFormat,
     /// Refreshes the output every DURATION, until Ctrl-C. Default: 2s.
     #[arg(long, value_name = "DURATION", num_args = 0..=1, require_equals = true, default_missing_value = "2")]
-    #[arg(value_parser = pause)]
+    #[arg(value_parser = parse_watch_interval)]
     watch: Option<Duration>,
 }
 
 /// Moves the cursor to the top left corner and clears the screen.
 const CLEAR_SCREEN: &str = "\x1b[H\x1b[2J";
 
-fn pause(text: &str) -> Result<Duration, String> {
-    duration_within("100ms", "1h")(text).map(Duration::from_millis)
+fn parse_watch_interval(text: &str) -> Result<Duration, String> {
+    bounded_duration_parser("100ms", "1h")(text).map(Duration::from_millis)
 }
 
 impl ReadOptions {
     /// Sends the request and prints the response, as JSON or as `text` renders it. The exit code is the one that `text`
     /// returns.
-    pub async fn show(
+    pub async fn fetch_and_print(
         &self,
         client: &Client,
         request: ApiRequest,
@@ -64,7 +64,7 @@ impl ReadOptions {
         &self,
         read: impl AsyncFn(bool) -> Result<(String, ExitCode), CliError>,
     ) -> Result<ExitCode, CliError> {
-        let escape = if self.format.json { escape::json } else { escape_multiline };
+        let escape = if self.format.json { escape::escape_json } else { escape_multiline };
         let read = async || read(self.format.json).await.map(|(text, code)| (escape(&text), code));
         let Some(pause) = self.watch else {
             let (text, code) = read().await?;
@@ -86,7 +86,7 @@ impl OutputFormat {
     /// `text`.
     pub fn print(&self, response: &ApiResponse, text: &str) -> Result<(), CliError> {
         if self.json && !response.text.is_empty() {
-            print_unescaped(&escape::json(&response.text))
+            print_unescaped(&escape::escape_json(&response.text))
         } else {
             print(text)
         }
@@ -138,7 +138,7 @@ impl ProgressCounter {
     }
 
     /// Erases the progress line, and returns the count.
-    pub fn end(&self) -> u64 {
+    pub fn finish(&self) -> u64 {
         if io::stderr().is_terminal() {
             let _ = write!(io::stderr(), "\x1b[K");
         }
@@ -147,12 +147,12 @@ impl ProgressCounter {
 }
 
 /// Formats a node's warnings, one on each line.
-pub fn warnings(warnings: &[String]) -> String {
-    warnings.iter().map(|warning| format!("warning: {}\n", line(warning))).collect()
+pub fn format_warnings(format_warnings: &[String]) -> String {
+    format_warnings.iter().map(|warning| format!("warning: {}\n", escape_single_line(warning))).collect()
 }
 
 /// Joins the items with a separator, or returns `None` if there are none.
-pub fn joined<T: ToString>(items: impl IntoIterator<Item = T>, separator: &str) -> Option<String> {
+pub fn join_non_empty<T: ToString>(items: impl IntoIterator<Item = T>, separator: &str) -> Option<String> {
     let items: Vec<String> = items.into_iter().map(|item| item.to_string()).collect();
     (!items.is_empty()).then(|| items.join(separator))
 }
@@ -173,10 +173,10 @@ pub fn pluralize(count: u64, noun: &str) -> String {
 }
 
 /// Formats a table with a header and aligned columns.
-pub fn table<const N: usize>(header: [&str; N], rows: impl IntoIterator<Item = [String; N]>) -> String {
+pub fn format_table<const N: usize>(header: [&str; N], rows: impl IntoIterator<Item = [String; N]>) -> String {
     let mut table = Table::new();
     table.load_style(NOTHING).set_header(header);
-    table.add_rows(rows.into_iter().map(|row| row.map(|cell| line(&cell))));
+    table.add_rows(rows.into_iter().map(|row| row.map(|cell| escape_single_line(&cell))));
     table.column_iter_mut().for_each(|column| {
         column.set_padding((0, 3));
     });
@@ -184,15 +184,17 @@ pub fn table<const N: usize>(header: [&str; N], rows: impl IntoIterator<Item = [
 }
 
 /// Formats names and values as two aligned columns. Pairs without a value are left out.
-pub fn pairs<const N: usize>(pairs: [(&str, Option<String>); N]) -> String {
-    let width = pairs.iter().map(|(name, _)| name.len()).max().unwrap_or_default();
-    let lines = pairs.iter().filter_map(|(name, value)| Some(format!("{name:width$}   {}\n", line(value.as_ref()?))));
+pub fn format_key_value_pairs<const N: usize>(format_key_value_pairs: [(&str, Option<String>); N]) -> String {
+    let width = format_key_value_pairs.iter().map(|(name, _)| name.len()).max().unwrap_or_default();
+    let lines = format_key_value_pairs
+        .iter()
+        .filter_map(|(name, value)| Some(format!("{name:width$}   {}\n", escape_single_line(value.as_ref()?))));
     lines.collect()
 }
 
 /// Formats a duration like `850 ms`, `5.2 s`, `12 min` or `3 h`. It rounds up, so that a user who waits that long
 /// doesn't retry too early.
-pub fn duration(ms: u64) -> String {
+pub fn format_duration(ms: u64) -> String {
     match ms {
         0..1_000 => format!("{ms} ms"),
         1_000..10_000 => format!("{}.{} s", ms.div_ceil(100) / 10, ms.div_ceil(100) % 10),
@@ -210,20 +212,23 @@ mod tests {
     #[test]
     fn table_columns_are_aligned_without_trailing_spaces() {
         let rows = [["1", "127.0.0.1:4001"], ["2", "up"]].map(|row| row.map(str::to_owned));
-        assert_eq!(table(["NODE", "HTTP"], rows), "NODE   HTTP\n1      127.0.0.1:4001\n2      up");
+        assert_eq!(format_table(["NODE", "HTTP"], rows), "NODE   HTTP\n1      127.0.0.1:4001\n2      up");
     }
 
     #[test]
     fn terminal_escape_sequences_in_table_cells_are_escaped() {
         let key = "\x1b]0;owned\x07 ü \u{9b}2J".to_owned();
-        let shown = table(["KEY"], [[key.clone()]]);
+        let shown = format_table(["KEY"], [[key.clone()]]);
         assert_eq!(shown, "KEY\n\\u{1b}]0;owned\\u{7} ü \\u{9b}2J");
-        assert_eq!(pairs([("key", Some(key)), ("body", None)]), "key    \\u{1b}]0;owned\\u{7} ü \\u{9b}2J\n");
+        assert_eq!(
+            format_key_value_pairs([("key", Some(key)), ("body", None)]),
+            "key    \\u{1b}]0;owned\\u{7} ü \\u{9b}2J\n"
+        );
     }
 
     #[test]
     fn durations_are_rounded_up() {
-        let shown = [999, 1_001, 9_999, 10_001, 119_001, 120_001, 7_200_001, 172_800_001].map(duration);
+        let shown = [999, 1_001, 9_999, 10_001, 119_001, 120_001, 7_200_001, 172_800_001].map(format_duration);
         assert_eq!(shown, ["999 ms", "1.1 s", "10.0 s", "11 s", "120 s", "3 min", "3 h", "3 days"]);
     }
 }

@@ -7,7 +7,7 @@ use serde::Deserialize;
 use serde_json::json;
 
 use crate::{
-    client::ApiRequest, error::CliError, output::OutputFormat, target::ClusterOptions, times::duration_within,
+    client::ApiRequest, error::CliError, output::OutputFormat, target::ClusterOptions, times::bounded_duration_parser,
 };
 
 #[derive(Subcommand)]
@@ -16,7 +16,7 @@ pub enum PortalCommand {
     Link {
         account: String,
         /// How long the link is valid, from 1h to 7d.
-        #[arg(long, value_name = "DURATION", default_value = "7d", value_parser = expiry_s)]
+        #[arg(long, value_name = "DURATION", default_value = "7d", value_parser = parse_expiry_s)]
         expiry: u64,
         /// Also shows the event types with this flag. Can be repeated.
         #[arg(long = "feature-flag", value_name = "FLAG")]
@@ -36,8 +36,8 @@ struct PortalLink {
     url: String,
 }
 
-fn expiry_s(text: &str) -> Result<u64, String> {
-    Ok(duration_within("1h", "7d")(text)? / 1_000)
+fn parse_expiry_s(text: &str) -> Result<u64, String> {
+    Ok(bounded_duration_parser("1h", "7d")(text)? / 1_000)
 }
 
 pub async fn run(command: PortalCommand) -> Result<ExitCode, CliError> {

@@ -101,8 +101,8 @@ pub async fn resend_to_endpoint(client: &Client, account: &str, message: &str, e
         .send(&ApiRequest::new(Method::POST, &path, None))
         .await?
         .error_for_status()
-        .map_err(|failure| failure.at(endpoint))?;
-    print(&escape::line(&format!("{endpoint}: queued {message} again")))
+        .map_err(|failure| failure.with_location(endpoint))?;
+    print(&escape::escape_single_line(&format!("{endpoint}: queued {message} again")))
 }
 
 pub async fn resend_failed(args: ResendFailedArgs) -> Result<ExitCode, CliError> {
@@ -122,14 +122,14 @@ pub async fn resend_failed(args: ResendFailedArgs) -> Result<ExitCode, CliError>
     for endpoint in endpoints {
         let recover =
             ApiRequest::post(&["api", "v1", "app", &account, "endpoint", &endpoint, "recover"], times.clone());
-        let sent = run_job(&client, &recover).await.map_err(|failure| failure.at(&endpoint))?;
-        print(&escape::line(&format!("{endpoint}: {sent}")))?;
+        let sent = run_job(&client, &recover).await.map_err(|failure| failure.with_location(&endpoint))?;
+        print(&escape::escape_single_line(&format!("{endpoint}: {sent}")))?;
     }
     Ok(ExitCode::SUCCESS)
 }
 
 /// Immediately retries an endpoint's messages that are in backoff.
-pub async fn wake(client: &Client, account: &str, endpoint: &str) -> Result<ExitCode, CliError> {
+pub async fn retry_waiting_messages(client: &Client, account: &str, endpoint: &str) -> Result<ExitCode, CliError> {
     let wake = ApiRequest::new(Method::POST, &["api", "v1", "app", account, "endpoint", endpoint, "wake"], None);
     print(&run_job(client, &wake).await?).map(|()| ExitCode::SUCCESS)
 }
@@ -163,7 +163,7 @@ async fn enabled_endpoints(
     let mut ids = Vec::new();
     for Endpoint { id, disabled, .. } in list_endpoints(client, &["api", "v1", "app", account, "endpoint"]).await? {
         match (is_chosen(&id), disabled) {
-            (true, true) => print(&escape::line(&format!("{id}: skipped, because it is disabled")))?,
+            (true, true) => print(&escape::escape_single_line(&format!("{id}: skipped, because it is disabled")))?,
             (true, false) => ids.push(id),
             (false, _) => {}
         }

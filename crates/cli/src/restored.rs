@@ -10,7 +10,7 @@ use serde::Deserialize;
 use crate::{
     client::ApiRequest,
     error::CliError,
-    output::{OutputFormat, pairs},
+    output::{OutputFormat, format_key_value_pairs},
     target::ClusterOptions,
 };
 
@@ -67,7 +67,7 @@ fn render_status(restored: RestoreStatus) -> String {
         true => "indeterminate until `onceward restored trust-unknown-keys`",
         false => "begin as new keys",
     };
-    pairs([
+    format_key_value_pairs([
         ("source", restored.source),
         ("former cluster", restored.former_cluster_id),
         ("lost from", restored.lost_from),

@@ -32,13 +32,13 @@ struct SetDateResponse {
 
 pub async fn run(SetDateArgs { today, reading, target }: SetDateArgs) -> Result<ExitCode, CliError> {
     let request = ApiRequest::new(Method::POST, &["v1", "cluster", "date"], Some(json!({ "today": today })));
-    reading.show(&target.client()?, request, render_date).await
+    reading.fetch_and_print(&target.client()?, request, render_date).await
 }
 
 fn render_date(response: &ApiResponse) -> Result<(String, ExitCode), CliError> {
     if !response.is_success() {
         return Err(response
-            .failure()
+            .to_error()
             .with_advice_for_code("not_found", "The node that was asked has an older version."));
     }
     Ok((format!("Quotas have the date {}.", response.parse::<SetDateResponse>()?.date), ExitCode::SUCCESS))

@@ -9,7 +9,7 @@ use crate::{
     EXIT_NO,
     client::{ApiRequest, ApiResponse},
     error::CliError,
-    output::{ReadOptions, table},
+    output::{ReadOptions, format_table},
     target::ClusterOptions,
 };
 
@@ -86,12 +86,12 @@ struct ShardStatus {
 
 pub async fn run(args: StatusArgs) -> Result<ExitCode, CliError> {
     let request = ApiRequest::get(&["v1", "cluster"]);
-    args.reading.show(&args.target.client()?, request, text).await
+    args.reading.fetch_and_print(&args.target.client()?, request, render_status).await
 }
 
-fn text(response: &ApiResponse) -> Result<(String, ExitCode), CliError> {
+fn render_status(response: &ApiResponse) -> Result<(String, ExitCode), CliError> {
     if !response.is_success() {
-        return Err(response.failure());
+        return Err(response.to_error());
     }
     let cluster: ClusterStatus = response.parse()?;
     if cluster.nodes.is_empty() {
@@ -108,13 +108,13 @@ fn text(response: &ApiResponse) -> Result<(String, ExitCode), CliError> {
         true => format!("all {} shards have a leader", cluster.shards.len()),
         false => format!("no leader for shards {}", leaderless.join(", ")),
     };
-    let rows = cluster.nodes.iter().map(|node| row(node, &cluster));
+    let rows = cluster.nodes.iter().map(|node| node_table_row(node, &cluster));
     let mut text = format!(
         "{up} of {} nodes are up, {shards} (seen from node {}, version {})\n\n{}",
         cluster.nodes.len(),
         cluster.node_id,
         cluster.version,
-        table(["NODE", "HTTP", "STATE", "LEADS", "CLOCK", "VERSION", "REPLICAS", "ZONE"], rows)
+        format_table(["NODE", "HTTP", "STATE", "LEADS", "CLOCK", "VERSION", "REPLICAS", "ZONE"], rows)
     );
     let not_ready = cluster
         .nodes
@@ -132,8 +132,11 @@ fn text(response: &ApiResponse) -> Result<(String, ExitCode), CliError> {
         .chain(cluster.broken_links.iter().cloned())
         .chain(cluster.warnings.iter().map(|warning| format!("Settings: {warning}.")))
         .collect();
-    let notes: Vec<String> =
-        describe_format(&cluster).into_iter().chain(layout_changes(&cluster)).chain(problems.iter().cloned()).collect();
+    let notes: Vec<String> = describe_format(&cluster)
+        .into_iter()
+        .chain(describe_layout_changes(&cluster))
+        .chain(problems.iter().cloned())
+        .collect();
     if !notes.is_empty() {
         text = format!("{}\n\n{}", text.trim_end(), notes.join("\n"));
     }
@@ -145,7 +148,7 @@ fn text(response: &ApiResponse) -> Result<(String, ExitCode), CliError> {
 
 /// Describes the layout changes in progress: nodes that are joining or draining, replicas that are moving, and anything
 /// that needs an operator.
-pub fn layout_changes(cluster: &ClusterStatus) -> Vec<String> {
+pub fn describe_layout_changes(cluster: &ClusterStatus) -> Vec<String> {
     let awaited =
         cluster.awaited.iter().map(|it| format!("Node {} is awaited at {}: {}.", it.id, it.peer_address, it.detail));
     let draining =
@@ -165,7 +168,7 @@ pub fn layout_changes(cluster: &ClusterStatus) -> Vec<String> {
     awaited.chain(draining).chain(moves).chain(down).chain(cluster.notices.iter().cloned()).collect()
 }
 
-fn replicas_on(node: u16, cluster: &ClusterStatus) -> usize {
+fn replica_count_on(node: u16, cluster: &ClusterStatus) -> usize {
     cluster.shards.iter().filter(|shard| shard.replicas.iter().any(|replica| replica.node == node)).count()
 }
 
@@ -183,7 +186,7 @@ fn describe_format(cluster: &ClusterStatus) -> Option<String> {
     })
 }
 
-fn row(node: &NodeStatus, cluster: &ClusterStatus) -> [String; 8] {
+fn node_table_row(node: &NodeStatus, cluster: &ClusterStatus) -> [String; 8] {
     let leads = cluster.shards.iter().filter(|shard| shard.leader == Some(node.id)).count();
     let clock = match node.wall_clock_offset_ms {
         _ if node.id == cluster.node_id => "–".to_owned(),
@@ -205,7 +208,7 @@ fn row(node: &NodeStatus, cluster: &ClusterStatus) -> [String; 8] {
         leads,
         clock,
         node.version.clone().unwrap_or_else(|| "unknown".to_owned()),
-        replicas_on(node.id, cluster).to_string(),
+        replica_count_on(node.id, cluster).to_string(),
         node.zone.clone().unwrap_or_else(|| "–".to_owned()),
     ]
 }
@@ -219,7 +222,7 @@ mod tests {
     #[test]
     fn status_names_each_problem_of_an_unhealthy_cluster() {
         let waiting = json!({ "node_id": 2, "version": "0.1.0", "nodes": [], "shards": [] });
-        let (shown, code) = text(&ApiResponse { status: 200, etag: None, text: waiting.to_string() }).unwrap();
+        let (shown, code) = render_status(&ApiResponse { status: 200, etag: None, text: waiting.to_string() }).unwrap();
         assert!(shown.starts_with("Node 2 is not a member") && code == ExitCode::from(EXIT_NO));
 
         let node = |id: u16, reachable: bool, offset: Option<i64>| {
@@ -229,7 +232,7 @@ mod tests {
         let body = json!({ "node_id": 1, "version": "0.1.0",
             "nodes": [node(1, true, Some(0)), node(2, true, Some(-3)), node(3, false, None)],
             "shards": [{ "id": 0, "leader": 2 }, { "id": 1, "leader": null }] });
-        let (text, code) = text(&ApiResponse { status: 200, etag: None, text: body.to_string() }).unwrap();
+        let (text, code) = render_status(&ApiResponse { status: 200, etag: None, text: body.to_string() }).unwrap();
         assert_eq!(code, ExitCode::from(EXIT_NO));
         let lines: Vec<&str> = text.lines().collect();
         assert_eq!(lines[0], "2 of 3 nodes are up, no leader for shards 1 (seen from node 1, version 0.1.0)");

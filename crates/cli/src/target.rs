@@ -7,8 +7,8 @@ use hyper::Uri;
 
 use crate::{
     client::{ApiRequest, Client},
-    dev_state,
     error::CliError,
+    state_file_path,
 };
 
 /// The default node URLs, which `scripts/cluster` and normally `onceward dev` use.
@@ -20,7 +20,7 @@ const DEFAULT_URLS: [&str; 3] = ["http://127.0.0.1:4001", "http://127.0.0.1:4002
 pub struct ClusterOptions {
     /// A node, such as http://10.0.0.1:4001. Can be repeated: the first node that responds is used. Default:
     /// ONCEWARD_URL (comma-separated), or else the nodes on this machine.
-    #[arg(long, value_name = "URL", value_parser = node_url)]
+    #[arg(long, value_name = "URL", value_parser = parse_node_url)]
     url: Vec<Uri>,
     /// The API token. Prefer ONCEWARD_TOKEN, because other users can see the command line.
     #[arg(long)]
@@ -40,7 +40,7 @@ impl ClusterOptions {
 
     /// Returns a client after checking that a node responds. Without that check, a retried call would fail only after
     /// its last attempt.
-    pub async fn checked_client(self) -> Result<Client, CliError> {
+    pub async fn connect(self) -> Result<Client, CliError> {
         let client = self.client()?;
         client.send(&ApiRequest::get(&["livez"])).await?;
         Ok(client)
@@ -51,17 +51,18 @@ impl ClusterOptions {
 /// other node.
 fn default_nodes() -> Result<(Vec<Uri>, Option<String>), CliError> {
     if let Ok(urls) = env::var("ONCEWARD_URL") {
-        let urls: Result<_, _> = urls.split(',').map(|url| node_url(url.trim())).collect();
+        let urls: Result<_, _> = urls.split(',').map(|url| parse_node_url(url.trim())).collect();
         return Ok((urls.map_err(|error| CliError::new(format!("ONCEWARD_URL: {error}")))?, None));
     }
-    let (running, token) = dev_state::cluster().map(|cluster| (cluster.urls, cluster.token)).unwrap_or_default();
+    let (running, token) =
+        state_file_path::running_cluster().map(|cluster| (cluster.urls, cluster.token)).unwrap_or_default();
     let local = DEFAULT_URLS.map(str::to_owned).into_iter().filter(|url| token.is_none() && !running.contains(url));
-    let nodes = running.iter().cloned().chain(local).filter_map(|url| node_url(&url).ok()).collect();
+    let nodes = running.iter().cloned().chain(local).filter_map(|url| parse_node_url(&url).ok()).collect();
     Ok((nodes, token))
 }
 
 /// Parses the URL of a node. The scheme defaults to `http`.
-pub fn node_url(text: &str) -> Result<Uri, String> {
+pub fn parse_node_url(text: &str) -> Result<Uri, String> {
     const ALLOWED: &str = "it must be like http://127.0.0.1:4001";
     let url = if text.contains("://") { text.to_owned() } else { format!("http://{text}") };
     let url: Uri = url.parse().map_err(|_| ALLOWED)?;
@@ -79,10 +80,10 @@ mod tests {
 
     #[test]
     fn node_url_may_omit_the_scheme_but_not_the_host() {
-        assert_eq!(node_url("localhost:4001").unwrap(), "http://localhost:4001/");
-        assert_eq!(node_url("https://[::1]:4001/limits").unwrap(), "https://[::1]:4001/limits");
+        assert_eq!(parse_node_url("localhost:4001").unwrap(), "http://localhost:4001/");
+        assert_eq!(parse_node_url("https://[::1]:4001/limits").unwrap(), "https://[::1]:4001/limits");
         for refused in ["", "http://", "ftp://localhost", "http://a b", "localhost?x=1"] {
-            assert!(node_url(refused).is_err(), "{refused}");
+            assert!(parse_node_url(refused).is_err(), "{refused}");
         }
     }
 }

@@ -3,7 +3,7 @@
 use jiff::{SignedDuration, Timestamp, civil::Date, tz::TimeZone};
 
 /// Parses a duration like `90s`, `1.5 h` or `3 days` into milliseconds. A bare number means seconds.
-fn duration_ms(text: &str) -> Option<u64> {
+fn parse_duration_ms(text: &str) -> Option<u64> {
     let (number, unit) = text.split_at(text.find(char::is_alphabetic).unwrap_or(text.len()));
     let unit_ms = match unit {
         "ms" => 1,
@@ -18,10 +18,13 @@ fn duration_ms(text: &str) -> Option<u64> {
 }
 
 /// Returns the parser of an option that takes a duration from `least` to `most`, as milliseconds.
-pub fn duration_within(least: &'static str, most: &'static str) -> impl Fn(&str) -> Result<u64, String> + Clone {
+pub fn bounded_duration_parser(
+    least: &'static str,
+    most: &'static str,
+) -> impl Fn(&str) -> Result<u64, String> + Clone {
     move |text| {
-        let ms = duration_ms(text).ok_or("it must be a number with a unit, like 500ms, 60s, 15min, 2h or 7d")?;
-        if (duration_ms(least)..=duration_ms(most)).contains(&Some(ms)) {
+        let ms = parse_duration_ms(text).ok_or("it must be a number with a unit, like 500ms, 60s, 15min, 2h or 7d")?;
+        if (parse_duration_ms(least)..=parse_duration_ms(most)).contains(&Some(ms)) {
             return Ok(ms);
         }
         let hint = if text.contains(char::is_alphabetic) { "" } else { ", and a number without a unit means seconds" };
@@ -34,7 +37,7 @@ pub fn parse_past_instant(text: &str) -> Result<Timestamp, String> {
     // Reject ambiguous input. A bare number could be a year or a Unix time, and a time without an offset could be in
     // any zone.
     let ago = || {
-        let ms = duration_ms(text).filter(|_| text.contains(char::is_alphabetic))?;
+        let ms = parse_duration_ms(text).filter(|_| text.contains(char::is_alphabetic))?;
         Timestamp::now().checked_sub(SignedDuration::from_millis(ms.try_into().ok()?)).ok()
     };
     let midnight = || {
@@ -52,16 +55,16 @@ mod tests {
     #[test]
     fn printed_durations_parse_back_to_the_same_value() {
         for ms in [850, 5_200, 11_000, 720_000, 10_800_000, 259_200_000] {
-            assert_eq!(duration_ms(&crate::output::duration(ms)), Some(ms));
+            assert_eq!(parse_duration_ms(&crate::output::format_duration(ms)), Some(ms));
         }
     }
 
     #[test]
     fn ambiguous_times_are_rejected() {
-        let read = ["500ms", "60", "60s", "15 min", "2h", "7d"].map(|text| duration_ms(text).unwrap());
+        let read = ["500ms", "60", "60s", "15 min", "2h", "7d"].map(|text| parse_duration_ms(text).unwrap());
         assert_eq!(read, [500, 60_000, 60_000, 900_000, 7_200_000, 604_800_000]);
         for wrong in ["", "h", "-1s", "1,5h", "1month", "99999999999999999d"] {
-            assert_eq!(duration_ms(wrong), None, "{wrong}");
+            assert_eq!(parse_duration_ms(wrong), None, "{wrong}");
         }
         for text in ["2026-12-24", "2026-12-24T01:00:00+01:00"] {
             assert_eq!(parse_past_instant(text).unwrap().to_string(), "2026-12-24T00:00:00Z");

@@ -33,13 +33,13 @@ struct UpgradeResponse {
 
 pub async fn run(UpgradeCommand::Finish { reading, target }: UpgradeCommand) -> Result<ExitCode, CliError> {
     let request = ApiRequest::new(Method::POST, &["v1", "cluster", "upgrade", "finish"], None);
-    reading.show(&target.client()?, request, text).await
+    reading.fetch_and_print(&target.client()?, request, render_upgrade_result).await
 }
 
-fn text(response: &ApiResponse) -> Result<(String, ExitCode), CliError> {
+fn render_upgrade_result(response: &ApiResponse) -> Result<(String, ExitCode), CliError> {
     if !response.is_success() {
         return Err(response
-            .failure()
+            .to_error()
             .with_advice_for_code("not_found", "The node that was asked has an older version. Upgrade it first."));
     }
     let UpgradeResponse { former_format, format } = response.parse()?;

@@ -23,7 +23,7 @@ pub async fn apply_change(
     configuration: &Configuration,
 ) -> Result<(), CliError> {
     if change.action == ChangeAction::Delete {
-        write(client, change, configuration).await?;
+        write_entry(client, change, configuration).await?;
     }
     if let Some(owner) = &change.owner {
         let path = ["v1", "configuration", "owners", change.section.name(), &change.name];
@@ -33,13 +33,13 @@ pub async fn apply_change(
             .error_for_status()?;
     }
     if change.action == ChangeAction::Create || change.fields.iter().any(|it| it.field != "owner") {
-        write(client, change, configuration).await?;
+        write_entry(client, change, configuration).await?;
     }
     Ok(())
 }
 
-async fn write(client: &Client, change: &EntryChange, configuration: &Configuration) -> Result<(), CliError> {
-    let path = change.section.path(&[change.id.as_ref().unwrap_or(&change.name)]);
+async fn write_entry(client: &Client, change: &EntryChange, configuration: &Configuration) -> Result<(), CliError> {
+    let path = change.section.api_path(&[change.id.as_ref().unwrap_or(&change.name)]);
     let put = ApiRequest::new(Method::PUT, &path, None);
     let response = match configuration.entry(change.section, &change.name).map(|entry| &entry.body) {
         None => client.send_with_retries(&ApiRequest::delete(&path)).await?,
@@ -64,7 +64,7 @@ async fn write(client: &Client, change: &EntryChange, configuration: &Configurat
 /// only a creation accepts inline.
 async fn write_endpoint(client: &Client, change: &EntryChange, entry: &YamlNode) -> Result<(), CliError> {
     let call = async |method: Method, below: &[&str], body: &YamlNode| {
-        client.send_with_retries(&ApiRequest::new(method, &change.section.path(below), None).with_body(body)?).await
+        client.send_with_retries(&ApiRequest::new(method, &change.section.api_path(below), None).with_body(body)?).await
     };
     let mut endpoint = entry.clone();
     endpoint.set("uid", YamlNode::text(&change.name));

@@ -18,7 +18,7 @@ const STRING_FIELDS: [&str; 8] =
 
 /// Converts a quoted number or boolean where the field takes no string, and a number to its text where the field takes
 /// a string. `at` is the field's path.
-pub fn convert(node: &mut YamlNode, at: &str) {
+pub fn coerce_to_field_type(node: &mut YamlNode, at: &str) {
     // A filter, a template and a gate's refusal are the user's own JSON.
     let is_users = |field: &str| at.contains(&format!(".{field}.")) || at.contains(&format!(".{field}["));
     let is_refusal = at.strip_prefix("gates.").is_some_and(|at| at.contains(".refusal.") || at.contains(".refusal["));
@@ -26,7 +26,7 @@ pub fn convert(node: &mut YamlNode, at: &str) {
         return;
     }
     let takes_string = || {
-        let is_own = STRING_FIELDS.contains(&field_of(at)) || field_of(at) == "key";
+        let is_own = STRING_FIELDS.contains(&last_field_name(at)) || last_field_name(at) == "key";
         let is_free = at.starts_with("operational_endpoints.") && FREE_FORM_FIELDS.iter().any(|free| at.contains(free));
         is_free
             || (is_own && !is_non_string_field(at) && !at.contains(".schemas.") && !at.starts_with("envoy_domains."))
@@ -54,12 +54,12 @@ pub fn fill_defaults(section: Section, entry: &mut YamlNode) {
     }
 }
 
-fn field_of(at: &str) -> &str {
+fn last_field_name(at: &str) -> &str {
     at.rsplit('.').next().and_then(|last| last.split('[').next()).unwrap_or(at)
 }
 
 fn is_non_string_field(at: &str) -> bool {
-    let field = field_of(at);
+    let field = last_field_name(at);
     // A route's `exempt` is a boolean, but a policy's is a list of keys.
     (at.ends_with(".exempt") || field.ends_with("_ms") || NON_STRING_FIELDS.split(' ').any(|name| name == field))
         && !FREE_FORM_FIELDS.iter().any(|free| at.contains(free))

@@ -16,8 +16,8 @@ use super::{
 use crate::{
     client::{ApiRequest, Client},
     error::CliError,
-    escape::line,
-    output::{joined, print, print_notice, truncate_chars},
+    escape::escape_single_line,
+    output::{join_non_empty, print, print_notice, truncate_chars},
 };
 
 /// The extra timeout for a comparison. A node may have to read a thousand event types and compile their schemas.
@@ -104,7 +104,7 @@ impl ConfigurationDiff {
         }
         let Ok(ValidationErrors { errors }) = response.parse() else {
             return Err(response
-                .failure()
+                .to_error()
                 .with_advice_for_code("not_found", "This node is older than the command. Upgrade it first."));
         };
         let more =
@@ -119,7 +119,7 @@ impl ConfigurationDiff {
         self.warnings
             .iter()
             .for_each(|warning| print_notice(&format!("warning: {}", warning.text(configuration, ": "))));
-        if let Some(titles) = joined(self.unlisted.iter().map(EntryChange::title), ", ") {
+        if let Some(titles) = join_non_empty(self.unlisted.iter().map(EntryChange::title), ", ") {
             print_notice(&format!("Only the cluster has these, and --prune would delete them: {titles}"));
         }
         self.changes.iter().try_for_each(|change| print(&change.text(configuration)))
@@ -128,10 +128,10 @@ impl ConfigurationDiff {
 
 impl EntryChange {
     pub fn title(&self) -> String {
-        format!("{} {}", self.section.noun(), line(&self.name))
+        format!("{} {}", self.section.entry_noun(), escape_single_line(&self.name))
     }
 
-    pub fn deletes(&self) -> bool {
+    pub fn is_deletion(&self) -> bool {
         self.action == ChangeAction::Delete || self.loses.is_some()
     }
 
@@ -155,7 +155,7 @@ impl EntryChange {
                 ),
                 None => "nothing".to_owned(),
             };
-            lines.push(line(&match is_secret || change.before == change.after {
+            lines.push(escape_single_line(&match is_secret || change.before == change.after {
                 true => format!("{field} changes"),
                 false => format!("{field}: {} -> {}", shown(&change.before), shown(&change.after)),
             }));
@@ -175,18 +175,21 @@ impl ValidationFinding {
         let found = entries.find_map(|(section, name, entry)| {
             Some((format!("{section}.{name}"), self.field.strip_prefix(&format!("{section}[{name:?}]"))?, entry))
         });
-        let Some((title, path, entry)) = found else { return line(&format!("{} {}", self.field, self.message)) };
+        let Some((title, path, entry)) = found else {
+            return escape_single_line(&format!("{} {}", self.field, self.message));
+        };
         let node = entry.written.nearest(path);
-        let (number, message) = line_in_domain(entry, &self.message).unwrap_or((node.line, &self.message));
+        let (number, message) =
+            source_line_of_domain_message(entry, &self.message).unwrap_or((node.line, &self.message));
         let (separator, message) =
             (if path.is_empty() { ": " } else { separator }, configuration.secrets.redact(message));
-        line(&format!("{}:{number}: {title}{path}{separator}{message}", entry.file))
+        escape_single_line(&format!("{}:{number}: {title}{path}{separator}{message}", entry.file))
     }
 }
 
 /// Maps the position at the end of a message about an Envoy domain back to the source file. Returns that line number,
 /// and the message without the position.
-fn line_in_domain<'m>(entry: &ConfigurationEntry, message: &'m str) -> Option<(u64, &'m str)> {
+fn source_line_of_domain_message<'m>(entry: &ConfigurationEntry, message: &'m str) -> Option<(u64, &'m str)> {
     let (message, position) = message.rsplit_once(" at line ")?;
     let number: usize = position.split(',').next()?.parse().ok()?;
     Some((*entry.domain_lines.get(number.checked_sub(1)?)?, message))

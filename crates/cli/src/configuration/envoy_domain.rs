@@ -18,7 +18,7 @@ impl DomainText {
         if domain.get("domain").is_none() {
             written.write("domain:", &YamlNode { line: domain.line, ..YamlNode::text(name) }, 0);
         }
-        domain.members().iter().for_each(|(name, member)| written.write(&key(name), member, 0));
+        domain.members().iter().for_each(|(name, member)| written.write(&format_yaml_key(name), member, 0));
         written
     }
 
@@ -35,11 +35,11 @@ impl DomainText {
         self.text.push('\n');
         self.lines.push(node.line);
         node.elements().iter().for_each(|element| self.write("-", element, indent + 2));
-        node.members().iter().for_each(|(name, member)| self.write(&key(name), member, indent + 2));
+        node.members().iter().for_each(|(name, member)| self.write(&format_yaml_key(name), member, indent + 2));
     }
 }
 
-fn key(name: &str) -> String {
+fn format_yaml_key(name: &str) -> String {
     let is_plain = !name.is_empty() && name.chars().all(|letter| letter.is_ascii_lowercase() || letter == '_');
     if is_plain { format!("{name}:") } else { format!("{}:", Value::from(name)) }
 }

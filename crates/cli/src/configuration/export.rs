@@ -10,8 +10,8 @@ use super::{references::escape, section::Section};
 use crate::{
     client::{ApiRequest, Client},
     error::CliError,
-    escape::json,
-    output::{joined, print_notice, print_unescaped},
+    escape::escape_json,
+    output::{join_non_empty, print_notice, print_unescaped},
     target::ClusterOptions,
 };
 
@@ -37,15 +37,14 @@ struct Exporter {
 }
 
 pub async fn run(ExportArgs { sections, json: as_json, target }: ExportArgs) -> Result<ExitCode, CliError> {
-    let (mut export, mut file) =
-        (Exporter { client: target.checked_client().await?, variables: Vec::new() }, Vec::new());
+    let (mut export, mut file) = (Exporter { client: target.connect().await?, variables: Vec::new() }, Vec::new());
     for section in Section::ALL.into_iter().filter(|section| sections.is_empty() || sections.contains(section)) {
-        let entries = export.section(section).await.map_err(|failure| failure.at(section.name()))?;
+        let entries = export.export_section(section).await.map_err(|failure| failure.with_location(section.name()))?;
         file.push((section.name().to_owned(), YamlNode::map(entries)));
     }
     let file = YamlNode::map(file);
     print_unescaped(&match as_json {
-        true => json(&serde_json::to_string_pretty(&file).expect("names are strings")),
+        true => escape_json(&serde_json::to_string_pretty(&file).expect("names are strings")),
         false => match file.to_yaml().map_err(CliError::new)? {
             // Printing trims trailing white space. Add YAML's end-of-document marker, so that the last value keeps its
             // own.
@@ -53,31 +52,31 @@ pub async fn run(ExportArgs { sections, json: as_json, target }: ExportArgs) -> 
             yaml => yaml,
         },
     })?;
-    if let Some(variables) = joined(&export.variables, ", ") {
+    if let Some(variables) = join_non_empty(&export.variables, ", ") {
         print_notice(&format!("Secrets are not exported. Set these variables before you apply the file: {variables}"));
     }
     Ok(ExitCode::SUCCESS)
 }
 
 impl Exporter {
-    async fn section(&mut self, section: Section) -> Result<Vec<(String, YamlNode)>, CliError> {
+    async fn export_section(&mut self, export_section: Section) -> Result<Vec<(String, YamlNode)>, CliError> {
         let mut entries = Vec::new();
-        for mut entry in self.list(section).await? {
+        for mut entry in self.fetch_entries(export_section).await? {
             let text = |name: &str| entry.get(name).and_then(YamlNode::as_text).map(str::to_owned);
             let id = text("id").unwrap_or_default();
             let name = entry.as_text().map(str::to_owned).or_else(|| text("name")).or_else(|| text("uid"));
             let name = name.unwrap_or_else(|| id.replace('_', "-"));
-            if section == Section::EnvoyDomains {
+            if export_section == Section::EnvoyDomains {
                 entry = YamlNode::text(
                     self.client
-                        .send_with_retries(&ApiRequest::get(&section.path(&[&name])))
+                        .send_with_retries(&ApiRequest::get(&export_section.api_path(&[&name])))
                         .await?
                         .error_for_status()?
                         .text,
                 );
             }
             escape(&mut entry);
-            match section {
+            match export_section {
                 Section::Policies => tidy_policy(&mut entry),
                 Section::Gates => self.tidy_gate(&name, &mut entry),
                 Section::EventTypes => tidy_event_type(&mut entry),
@@ -93,13 +92,14 @@ impl Exporter {
     async fn get(&self, request: &ApiRequest) -> Result<YamlNode, CliError> {
         let response = self.client.send_with_retries(request).await?.error_for_status()?;
         // Escape control characters, which JSON allows and YAML doesn't.
-        YamlNode::read(&json(&response.text)).map_err(|why| CliError::new(format!("cannot read the answer: {why}")))
+        YamlNode::read(&escape_json(&response.text))
+            .map_err(|why| CliError::new(format!("cannot read the answer: {why}")))
     }
 
-    async fn list(&self, section: Section) -> Result<Vec<YamlNode>, CliError> {
+    async fn fetch_entries(&self, section: Section) -> Result<Vec<YamlNode>, CliError> {
         let (mut all, mut iterator) = (Vec::new(), None::<String>);
         loop {
-            let request = ApiRequest::get(&section.path(&[]));
+            let request = ApiRequest::get(&section.api_path(&[]));
             let request = match section {
                 Section::EventTypes => request.query("with_content", true).query("limit", PAGE_LENGTH),
                 Section::OperationalEndpoints => request.query("limit", PAGE_LENGTH),
@@ -116,7 +116,7 @@ impl Exporter {
     }
 
     /// Returns a reference to a new variable, with a unique name built from these words.
-    fn variable(&mut self, words: &[&str]) -> String {
+    fn new_variable_reference(&mut self, words: &[&str]) -> String {
         let letter = |letter: char| if letter.is_ascii_alphanumeric() { letter.to_ascii_uppercase() } else { '_' };
         let stem: String = words.join("_").chars().map(letter).collect();
         let mut names = (1..).map(|number| if number == 1 { stem.clone() } else { format!("{stem}_{number}") });
@@ -145,7 +145,7 @@ impl Exporter {
             let inbox = receive.get("inbox").and_then(YamlNode::as_text).unwrap_or_default().to_owned();
             let mut references = Vec::new();
             for secret in receive.get_mut("secrets").map(YamlNode::children_mut).unwrap_or_default() {
-                let reference = self.variable(&["gate", name, &inbox, "secret"]);
+                let reference = self.new_variable_reference(&["gate", name, &inbox, "secret"]);
                 references.push((secret.as_text().map(str::to_owned), reference.clone()));
                 *secret = YamlNode::text(reference);
             }
@@ -156,7 +156,7 @@ impl Exporter {
                 }
             }
             if let Some(token) = receive.get_mut("verify_token") {
-                *token = YamlNode::text(self.variable(&["gate", name, &inbox, "verify_token"]));
+                *token = YamlNode::text(self.new_variable_reference(&["gate", name, &inbox, "verify_token"]));
             }
         }
     }
@@ -164,12 +164,15 @@ impl Exporter {
     async fn tidy_endpoint(&mut self, name: &str, id: &str, endpoint: &mut YamlNode) -> Result<(), CliError> {
         let response_only = ["id", "uid", "version", "createdAt", "updatedAt", "rateLimit", "filterTypes", "ordering"];
         remove_redundant_fields(endpoint, &response_only, &["description", "disabled", "metadata", "polling"]);
-        endpoint.set("secret", YamlNode::text(self.variable(&["endpoint", name, "secret"])));
+        endpoint.set("secret", YamlNode::text(self.new_variable_reference(&["endpoint", name, "secret"])));
         if let Some(oauth) = endpoint.get_mut("oauth") {
             remove_redundant_fields(oauth, &[], &["scopes"]);
-            oauth.set("clientSecret", YamlNode::text(self.variable(&["endpoint", name, "client", "secret"])));
+            oauth.set(
+                "clientSecret",
+                YamlNode::text(self.new_variable_reference(&["endpoint", name, "client", "secret"])),
+            );
         }
-        let response = self.get(&ApiRequest::get(&Section::OperationalEndpoints.path(&[id, "headers"]))).await?;
+        let response = self.get(&ApiRequest::get(&Section::OperationalEndpoints.api_path(&[id, "headers"]))).await?;
         let shown =
             response.get("headers").map(YamlNode::members).unwrap_or_default().iter().map(|(name, _)| name.as_str());
         let sensitive =
@@ -184,9 +187,11 @@ impl Exporter {
         }
         // The URL of a chat webhook is itself a secret.
         if endpoint.get("preset").or(endpoint.get("template")).is_some() {
-            endpoint.set("url", YamlNode::text(self.variable(&["endpoint", name, "url"])));
+            endpoint.set("url", YamlNode::text(self.new_variable_reference(&["endpoint", name, "url"])));
         }
-        let header = |header: &str| (header.to_owned(), YamlNode::text(self.variable(&["endpoint", name, header])));
+        let header = |header: &str| {
+            (header.to_owned(), YamlNode::text(self.new_variable_reference(&["endpoint", name, header])))
+        };
         let headers: Vec<_> = names.into_iter().map(header).collect();
         if !headers.is_empty() {
             endpoint.set("headers", YamlNode::map(headers));

@@ -12,7 +12,7 @@ use super::{
     coercion,
     envoy_domain::DomainText,
     folders::{EXTENSIONS, files_in},
-    references::{Secrets, find_misspelt_references},
+    references::{SecretResolver, find_misspelt_references},
     section::Section,
 };
 use crate::{
@@ -30,7 +30,7 @@ pub struct Configuration {
     pub(super) sections: BTreeMap<Section, BTreeMap<String, ConfigurationEntry>>,
     /// For each owner, the sections and entry names in its files. The empty name means no owner.
     pub(super) owners: BTreeMap<String, BTreeMap<Section, Vec<String>>>,
-    pub(super) secrets: Secrets,
+    pub(super) secrets: SecretResolver,
     /// The total bytes and the total number of values of the files read so far.
     size: (usize, usize),
     has_bare_section: bool,
@@ -60,14 +60,14 @@ impl Configuration {
             let bytes: u64 = files.iter().flat_map(fs::metadata).map(|metadata| metadata.len()).sum();
             // A UTF-16 file is twice as large as its text in UTF-8.
             if files.len() > 1 && bytes > 2 * DOCUMENT_BYTES_MAX as u64 {
-                return Err(too_large(path));
+                return Err(too_large_error(path));
             }
             for file in files {
                 if let Err(failure) = configuration.add_file(&file, &mut errors) {
                     errors.push(failure.to_string());
                 }
                 if configuration.is_too_large() {
-                    return Err(too_large(&file));
+                    return Err(too_large_error(&file));
                 }
             }
         }
@@ -89,21 +89,21 @@ impl Configuration {
             return Ok(());
         }
         let failure = |SyntaxError { line, message }| {
-            CliError::new(message).at(line.map_or(file.clone(), |line| format!("{file}:{line}")))
+            CliError::new(message).with_location(line.map_or(file.clone(), |line| format!("{file}:{line}")))
         };
         if let Some(space) = find_no_break_space(&text) {
             print_notice(&format!("warning: {}", failure(space)));
         }
         let documents = YamlNode::read_all(&text).map_err(failure)?;
         let mut refuse = |line: u64, what: String| errors.push(format!("{file}:{line}: {what}"));
-        self.size.1 += documents.iter().map(values_in).sum::<usize>();
+        self.size.1 += documents.iter().map(count_yaml_nodes).sum::<usize>();
         if self.is_too_large() {
             return Ok(());
         }
         let mut owner_in = |document: &YamlNode| {
             let node = document.get("owner")?;
             let text = node.as_text().filter(|text| !text.is_empty()).ok_or("must be a name, like billing".into());
-            let owner = text.and_then(|text| self.secrets.resolved(text, folder_of(path)));
+            let owner = text.and_then(|text| self.secrets.resolve_text(text, folder_of(path)));
             owner.map_err(|why| refuse(node.line, format!("owner: {why}"))).ok()
         };
         let named: Vec<_> = documents.iter().map(&mut owner_in).collect();
@@ -134,7 +134,7 @@ impl Configuration {
                 self.sections.entry(section).or_default();
                 let mut names = Vec::new();
                 for (name, written) in entries {
-                    match self.secrets.resolved(&name, folder_of(path)) {
+                    match self.secrets.resolve_text(&name, folder_of(path)) {
                         Ok(name) => {
                             self.add_entry((section, &name), written, (&file, path), &mut refuse);
                             names.push(name);
@@ -185,7 +185,7 @@ pub(super) fn invalid_configuration_error(errors: &[String]) -> CliError {
     CliError::new(format!("the configuration is refused, and nothing was changed:\n{}", errors.join("\n")))
 }
 
-fn too_large(path: &Path) -> CliError {
+fn too_large_error(path: &Path) -> CliError {
     let mib = DOCUMENT_BYTES_MAX >> 20;
     invalid_configuration_error(&[format!(
         "{}: all files together may have {mib} MiB and {VALUES_MAX} values",
@@ -197,9 +197,9 @@ fn folder_of(file: &Path) -> &Path {
     file.parent().unwrap_or(Path::new(""))
 }
 
-fn values_in(node: &YamlNode) -> usize {
+fn count_yaml_nodes(node: &YamlNode) -> usize {
     let children = node.elements().iter().chain(node.members().iter().map(|(_, member)| member));
-    1 + children.map(values_in).sum::<usize>()
+    1 + children.map(count_yaml_nodes).sum::<usize>()
 }
 
 fn section_names() -> String {

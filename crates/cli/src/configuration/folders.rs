@@ -18,7 +18,7 @@ const SCHEMA_ENDING: &str = ".schema.json";
 /// Returns the configuration files in a folder and its subfolders. Hidden entries are skipped, because Kubernetes keeps
 /// a second copy of each file in one. Symlinks are followed, and `seen` makes sure that each folder is visited once.
 pub fn files_in(folder: &Path, prunes: bool, seen: &mut BTreeSet<PathBuf>) -> Result<Vec<PathBuf>, CliError> {
-    let failure = |error: std::io::Error| CliError::new(error.to_string()).at(folder.display());
+    let failure = |error: std::io::Error| CliError::new(error.to_string()).with_location(folder.display());
     let mut files = Vec::new();
     if !seen.insert(folder.canonicalize().map_err(failure)?) {
         return Ok(files);
@@ -38,7 +38,7 @@ pub fn files_in(folder: &Path, prunes: bool, seen: &mut BTreeSet<PathBuf>) -> Re
             Ok(_) => {}
             Err(error) if prunes && !is_file => {
                 let why = format!("{error}; --prune would delete the entries of a folder that this link may stand for");
-                return Err(CliError::new(why).at(path.display()));
+                return Err(CliError::new(why).with_location(path.display()));
             }
             Err(error) => print_notice(&format!("warning: {} is left out: {error}", path.display())),
         }

@@ -28,7 +28,7 @@ use crate::{
     EXIT_NO,
     client::Client,
     error::CliError,
-    input::is_confirmed,
+    input::ask_confirmation,
     output::{pluralize, print},
     target::ClusterOptions,
 };
@@ -49,7 +49,7 @@ pub struct FileArgs {
 
 pub async fn diff(FileArgs { files, prune, target }: FileArgs) -> Result<ExitCode, CliError> {
     let configuration = Configuration::read(&files, prune)?;
-    let comparison = ConfigurationDiff::fetch(&target.checked_client().await?, &configuration, prune, true).await?;
+    let comparison = ConfigurationDiff::fetch(&target.connect().await?, &configuration, prune, true).await?;
     comparison.print(&configuration)?;
     if comparison.changes.is_empty() {
         print(NO_DIFFERENCE)?;
@@ -60,7 +60,7 @@ pub async fn diff(FileArgs { files, prune, target }: FileArgs) -> Result<ExitCod
 
 pub async fn run_apply(FileArgs { files, prune, target }: FileArgs) -> Result<ExitCode, CliError> {
     let configuration = Configuration::read(&files, prune)?;
-    apply(&target.checked_client().await?, &configuration, prune).await
+    apply(&target.connect().await?, &configuration, prune).await
 }
 
 pub async fn apply(client: &Client, configuration: &Configuration, prune: bool) -> Result<ExitCode, CliError> {
@@ -71,14 +71,15 @@ pub async fn apply(client: &Client, configuration: &Configuration, prune: bool) 
         print(NO_DIFFERENCE)?;
         return Ok(ExitCode::SUCCESS);
     }
-    if changes.iter().any(comparison::EntryChange::deletes) && !is_confirmed("Type yes to delete this:") {
+    if changes.iter().any(comparison::EntryChange::is_deletion) && !ask_confirmation("Type yes to delete this:") {
         print("Nothing was changed.")?;
         return Ok(ExitCode::from(EXIT_NO));
     }
     let all = pluralize(changes.len() as u64, "change");
     for (made, change) in changes.iter().enumerate() {
         apply_change::apply_change(client, change, configuration).await.map_err(|failure| {
-            let failure = CliError::new(configuration.secrets.redact(&failure.to_string())).at(change.title());
+            let failure =
+                CliError::new(configuration.secrets.redact(&failure.to_string())).with_location(change.title());
             failure
                 .with_progress_note(format_args!("This run has made {made} of {all}. The next one goes on from there."))
         })?;

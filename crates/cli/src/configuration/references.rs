@@ -17,19 +17,19 @@ const REDACTED_BYTES_MIN: usize = 4;
 const REDACTED_PREFIX_BYTES_MIN: usize = 24;
 
 #[derive(Default)]
-pub struct Secrets {
+pub struct SecretResolver {
     /// The references resolved so far, keyed by their values.
     references: BTreeMap<String, String>,
     /// The total size of the values that references have added to the files.
     pub bytes: usize,
 }
 
-impl Secrets {
+impl SecretResolver {
     /// Resolves the references in all names and strings of a node, and converts its values to their fields' types. File
     /// paths are relative to `folder`.
     pub fn resolve(&mut self, node: &mut YamlNode, at: &str, folder: &Path, refuse: &mut impl FnMut(u64, String)) {
         match &mut node.content {
-            NodeContent::Text(text) => match self.resolved(text, folder) {
+            NodeContent::Text(text) => match self.resolve_text(text, folder) {
                 Ok(resolved) => *text = resolved,
                 Err(why) => refuse(node.line, format!("{at}: {why}")),
             },
@@ -41,7 +41,7 @@ impl Secrets {
             NodeContent::Map(members) => {
                 for (name, member) in members {
                     let at = format!("{at}.{name}");
-                    match self.resolved(name, folder) {
+                    match self.resolve_text(name, folder) {
                         Ok(resolved) => *name = resolved,
                         Err(why) => refuse(member.line, format!("{at}: {why}")),
                     }
@@ -50,10 +50,10 @@ impl Secrets {
             }
             NodeContent::Scalar(..) => {}
         }
-        coercion::convert(node, at);
+        coercion::coerce_to_field_type(node, at);
     }
 
-    pub fn resolved(&mut self, mut rest: &str, folder: &Path) -> Result<String, String> {
+    pub fn resolve_text(&mut self, mut rest: &str, folder: &Path) -> Result<String, String> {
         let mut text = String::new();
         while let Some((before, behind)) = rest.split_once(OPENING) {
             if let Some(before) = before.strip_suffix('$') {
@@ -151,16 +151,16 @@ pub fn escape(node: &mut YamlNode) {
 fn references_are_resolved_once_and_escaped_text_stays() {
     let folder = tempfile::tempdir().unwrap();
     std::fs::write(folder.path().join("key"), "\u{feff}se${cret}\r\n").unwrap();
-    let mut secrets = Secrets::default();
-    assert_eq!(secrets.resolved("Bearer ${file:key}, $5", folder.path()).unwrap(), "Bearer se${cret}, $5");
+    let mut secrets = SecretResolver::default();
+    assert_eq!(secrets.resolve_text("Bearer ${file:key}, $5", folder.path()).unwrap(), "Bearer se${cret}, $5");
     assert_eq!(secrets.redact("it is se${cret}."), "it is ${file:key}.");
     for wrong in ["${", "${}", "${A:-b}", "${file:missing}", "${ONCEWARD_TEST_UNSET}"] {
-        assert!(secrets.resolved(wrong, folder.path()).is_err(), "{wrong}");
+        assert!(secrets.resolve_text(wrong, folder.path()).is_err(), "{wrong}");
     }
     for text in ["${a}", "$${a}", "$$${a} ${", "$$"] {
         let mut node = YamlNode::text(text);
         escape(&mut node);
         assert!(!has_reference(&node));
-        assert_eq!(secrets.resolved(node.as_text().unwrap(), folder.path()).unwrap(), text);
+        assert_eq!(secrets.resolve_text(node.as_text().unwrap(), folder.path()).unwrap(), text);
     }
 }

@@ -34,12 +34,12 @@ impl Section {
         self.names_and_path().0
     }
 
-    pub fn noun(self) -> &'static str {
+    pub fn entry_noun(self) -> &'static str {
         self.names_and_path().1
     }
 
     /// Returns the section's API path, followed by the segments `below`.
-    pub fn path<'p>(self, below: &[&'p str]) -> Vec<&'p str> {
+    pub fn api_path<'p>(self, below: &[&'p str]) -> Vec<&'p str> {
         [self.names_and_path().2, below].concat()
     }
 }

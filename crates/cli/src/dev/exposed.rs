@@ -39,7 +39,7 @@ impl ExposedAccess {
 
     /// Returns the options of `onceward start` for the node with this HTTP port. The settings file isn't changed, so a
     /// later run without `--expose` listens only on loopback. The peer port always stays on loopback.
-    pub fn options(&self, port: u16) -> Vec<String> {
+    pub fn start_arguments(&self, port: u16) -> Vec<String> {
         let file = toml::Value::from(self.file.as_str());
         vec![
             format!("--set=http.listen=0.0.0.0:{port}"),
@@ -50,7 +50,7 @@ impl ExposedAccess {
     }
 
     /// Returns a paragraph that tells the user about the token.
-    pub fn notice(&self) -> String {
+    pub fn token_notice(&self) -> String {
         let which = match self.is_chosen {
             true => "the token in ONCEWARD_TOKEN.".to_owned(),
             false => format!("this token:\n  export ONCEWARD_TOKEN='{}'", self.token.replace('\'', r"'\''")),

@@ -30,11 +30,11 @@ use crate::{
     DEBUG_BUILD_WARNING,
     client::{ApiRequest, Client},
     configuration::{self, Configuration},
-    dev_state::StateFileGuard,
     error::CliError,
     local,
     output::{print, print_notice},
-    target::node_url,
+    state_file_path::StateFileGuard,
+    target::parse_node_url,
 };
 
 /// How long to wait for the nodes to be ready. They need a second or two, even on a slow machine.
@@ -60,7 +60,7 @@ pub struct DevArgs {
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
     /// The HTTP port of the first node. The others have the next ones. Default: 4001, or higher if that is in use.
-    #[arg(long, value_parser = local::port_range())]
+    #[arg(long, value_parser = local::first_port_parser())]
     port: Option<u16>,
     /// Applies this file or folder, as `onceward apply` does, once the nodes are ready. Can be repeated.
     #[arg(long, value_name = "PATH")]
@@ -94,11 +94,13 @@ pub async fn run(args: DevArgs) -> Result<ExitCode, CliError> {
     let mut stop = StopSignals::new()?;
     let configuration = (!args.apply.is_empty()).then(|| Configuration::read(&args.apply, false)).transpose()?;
     let (is_exposed, restarts, settings) = (args.expose, !args.no_restart, args.set.clone());
-    if is_exposed && settings.iter().any(SettingOverride::is_about_tokens) {
+    if is_exposed && settings.iter().any(SettingOverride::is_api_token_setting) {
         let failure = CliError::new("--expose replaces auth.tokens with one token");
         return Err(failure.with_advice("Choose that with ONCEWARD_TOKEN, or leave out --expose."));
     }
-    settings::ignored_variables(&settings).iter().for_each(|warning| print_notice(&format!("warning: {warning}")));
+    settings::ignored_env_var_warnings(&settings)
+        .iter()
+        .for_each(|warning| print_notice(&format!("warning: {warning}")));
     let location = ClusterLocation::choose(args)?;
     let exposed = is_exposed.then(|| ExposedAccess::new(&location.dir)).transpose()?;
     let mut nodes = NodeProcesses::new(&location, exposed, settings)?;
@@ -157,7 +159,7 @@ impl ClusterLocation {
             let failure = CliError::new(format!("the cluster in {shown} has {nodes} nodes, from port {first}"));
             return Err(failure.with_advice("Leave out --nodes and --port, or choose another --data."));
         }
-        let reservation = reserve(nodes as u16, first).map_err(|port| {
+        let reservation = reserve_ports(nodes as u16, first).map_err(|port| {
             CliError::new(format!("the cluster in {shown} needs port {port}, but another program uses it"))
         })?;
         let bootstrapped = dir.join("node-1").exists();
@@ -173,19 +175,19 @@ impl ClusterLocation {
     ) -> Result<ClusterLocation, CliError> {
         let nodes = nodes.unwrap_or(3);
         let (first, reservation) = match port {
-            Some(port) => match reserve(nodes, port) {
+            Some(port) => match reserve_ports(nodes, port) {
                 Ok(reservation) => (port, reservation),
                 Err(taken) => return Err(CliError::new(format!("another program uses port {taken}"))),
             },
             None => (local::PORT..local::PORT + 100)
                 .step_by(PORT_STEP.into())
-                .find_map(|port| Some((port, reserve(nodes, port).ok()?)))
+                .find_map(|port| Some((port, reserve_ports(nodes, port).ok()?)))
                 .ok_or_else(|| {
                     CliError::new("all ports from 4001 are in use").with_advice("Choose others with --port.")
                 })?,
         };
         local::write(&dir, nodes, first)?;
-        let ports = local::ports(nodes, first).collect();
+        let ports = local::http_ports(nodes, first).collect();
         Ok(ClusterLocation { dir, temporary, ports, _reservation: reservation, bootstrapped: false })
     }
 
@@ -196,7 +198,7 @@ impl ClusterLocation {
 
 /// Reserves a cluster's ports, or returns one that another program uses. Two commands that start at the same moment
 /// would both find the TCP ports free, but only one of them can bind the UDP port, which no node uses.
-fn reserve(nodes: u16, first: u16) -> Result<UdpSocket, u16> {
+fn reserve_ports(nodes: u16, first: u16) -> Result<UdpSocket, u16> {
     let reservation = UdpSocket::bind((Ipv4Addr::LOCALHOST, first)).map_err(|_| first)?;
     local::port_in_use(nodes, first).map_or(Ok(reservation), Err)
 }
@@ -233,11 +235,11 @@ impl NodeProcesses {
     }
 
     fn command(&self, node: u16, args: &[&str]) -> Result<Command, CliError> {
-        let error = |error: io::Error| CliError::new(format!("{}: {error}", self.log(node).display()));
-        let log = File::options().create(true).append(true).open(self.log(node)).map_err(error)?;
+        let error = |error: io::Error| CliError::new(format!("{}: {error}", self.log_path(node).display()));
+        let log = File::options().create(true).append(true).open(self.log_path(node)).map_err(error)?;
         let mut command = Command::new(&self.program);
         command.args(args).arg("--config").arg(local::settings_file(&self.dir, node));
-        command.args(self.settings.iter().map(SettingOverride::option));
+        command.args(self.settings.iter().map(SettingOverride::to_cli_argument));
         // Don't pass on `ONCEWARD_*` variables, which may be meant for another node.
         for (name, _) in env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"ONCEWARD_")) {
             command.env_remove(name);
@@ -253,13 +255,14 @@ impl NodeProcesses {
         let bootstrapped = self.command(1, &["init"])?.status().await;
         match bootstrapped {
             Ok(status) if status.success() => Ok(()),
-            _ => Err(self.ended(1, "the cluster could not be founded")),
+            _ => Err(self.exit_error(1, "the cluster could not be founded")),
         }
     }
 
     fn start(&mut self, node: u16) -> Result<(), CliError> {
         let parent = std::process::id().to_string();
-        let options = self.exposed.iter().flat_map(|exposed| exposed.options(self.ports[usize::from(node) - 1]));
+        let options =
+            self.exposed.iter().flat_map(|exposed| exposed.start_arguments(self.ports[usize::from(node) - 1]));
         let spawned = self.command(node, &["start", "--parent", &parent])?.args(options).spawn();
         let mut process: Child =
             spawned.map_err(|error| CliError::new(format!("cannot start node {node}: {error}")))?;
@@ -270,7 +273,7 @@ impl NodeProcesses {
     }
 
     /// Waits until a node exits, and returns its id and exit status.
-    async fn next_exit(&mut self) -> (u16, Option<ExitStatus>) {
+    async fn wait_for_exit(&mut self) -> (u16, Option<ExitStatus>) {
         let (node, status) = match self.running.join_next().await {
             Some(Ok((node, status))) => (node, status.ok()),
             Some(Err(_)) => (0, None),
@@ -282,19 +285,19 @@ impl NodeProcesses {
 
     /// Waits until a node is killed or stopped by a signal, and returns its id. Returns an error if a node fails
     /// instead.
-    async fn next_kill(&mut self) -> Result<u16, CliError> {
-        match self.next_exit().await {
+    async fn wait_for_killed_node(&mut self) -> Result<u16, CliError> {
+        match self.wait_for_exit().await {
             (node, Some(status)) if status.code().is_none_or(|code| code == 0) => Ok(node),
-            (node, _) => Err(self.ended(node, &format!("node {node} has ended"))),
+            (node, _) => Err(self.exit_error(node, &format!("node {node} has ended"))),
         }
     }
 
     fn restart(&mut self, node: u16) -> Result<(), CliError> {
         self.start(node)?;
-        self.pids.last().map_or(Ok(()), |process| print(&self.describe(process)))
+        self.pids.last().map_or(Ok(()), |process| print(&self.describe_node(process)))
     }
 
-    fn describe(&self, &(node, pid): &(u16, Pid)) -> String {
+    fn describe_node(&self, &(node, pid): &(u16, Pid)) -> String {
         let port = self.ports[usize::from(node) - 1];
         format!("  Node {node}: API port {port}, gate port {}, process {pid}", port + local::GATE_PORT_OFFSET)
     }
@@ -310,13 +313,13 @@ impl NodeProcesses {
         self.running.shutdown().await;
     }
 
-    fn log(&self, node: u16) -> PathBuf {
+    fn log_path(&self, node: u16) -> PathBuf {
         self.dir.join(format!("node-{node}.log"))
     }
 
     /// Builds an error that includes the last lines of a node's log, because the log may be deleted soon.
-    fn ended(&self, node: u16, what: &str) -> CliError {
-        let log = fs::read_to_string(self.log(node)).unwrap_or_default();
+    fn exit_error(&self, node: u16, what: &str) -> CliError {
+        let log = fs::read_to_string(self.log_path(node)).unwrap_or_default();
         let lines: Vec<&str> = log.lines().collect();
         let last = lines[lines.len().saturating_sub(LOG_LINES)..].join("\n");
         CliError::new(format!("{what}. The last lines of its log:\n{last}"))
@@ -338,13 +341,13 @@ async fn serve(
     }
     let (urls, token) = (location.urls(), nodes.exposed.as_ref().map(|exposed| exposed.token.clone()));
     let own_token =
-        env::var("ONCEWARD_TOKEN").ok().filter(|_| nodes.settings.iter().any(SettingOverride::is_about_tokens));
-    let (client, settings) = (client_of(&urls[0], token.clone().or(own_token))?, nodes.settings.clone());
+        env::var("ONCEWARD_TOKEN").ok().filter(|_| nodes.settings.iter().any(SettingOverride::is_api_token_setting));
+    let (client, settings) = (client_for_url(&urls[0], token.clone().or(own_token))?, nodes.settings.clone());
     let ready = async {
         for url in &urls {
             wait_ready(url).await?;
         }
-        settings::check_shards(&settings, &client).await?;
+        settings::check_shard_count(&settings, &client).await?;
         if let Some(configuration) = configuration {
             configuration::apply(&client, configuration, false).await?;
         }
@@ -352,7 +355,7 @@ async fn serve(
     };
     tokio::select! {
         ready = ready => ready?,
-        (node, _) = nodes.next_exit() => return Err(nodes.ended(node, &format!("node {node} has ended"))),
+        (node, _) = nodes.wait_for_exit() => return Err(nodes.exit_error(node, &format!("node {node} has ended"))),
     }
     let _state_file = StateFileGuard::write(urls.clone(), token)?;
     print(&welcome_message(&urls, nodes, location.temporary.is_some()))?;
@@ -361,7 +364,7 @@ async fn serve(
 
 async fn restart_killed_nodes(nodes: &mut NodeProcesses) -> Result<Infallible, CliError> {
     loop {
-        let node = nodes.next_kill().await?;
+        let node = nodes.wait_for_killed_node().await?;
         print(&format!("Node {node} was killed. It starts again."))?;
         sleep(RESTART_DELAY).await;
         nodes.restart(node)?;
@@ -373,7 +376,7 @@ async fn restart_on_enter(nodes: &mut NodeProcesses) -> Result<Infallible, CliEr
     let mut down = Vec::new();
     loop {
         tokio::select! {
-            node = nodes.next_kill() => {
+            node = nodes.wait_for_killed_node() => {
                 let node = node?;
                 let next = if presses.is_closed() { "It stays down" } else { "Press Enter to start it again" };
                 print(&format!("Node {node} was killed. {next}."))?;
@@ -384,12 +387,12 @@ async fn restart_on_enter(nodes: &mut NodeProcesses) -> Result<Infallible, CliEr
     }
 }
 
-fn client_of(url: &str, token: Option<String>) -> Result<Client, CliError> {
-    Client::new(vec![node_url(url).map_err(CliError::new)?], token, None)
+fn client_for_url(url: &str, token: Option<String>) -> Result<Client, CliError> {
+    Client::new(vec![parse_node_url(url).map_err(CliError::new)?], token, None)
 }
 
 async fn wait_ready(url: &str) -> Result<(), CliError> {
-    let client = client_of(url, None)?;
+    let client = client_for_url(url, None)?;
     let end = Instant::now() + READY_MAX;
     while !client.send(&ApiRequest::get(&["readyz"])).await.is_ok_and(|response| response.is_success()) {
         if Instant::now() > end {
@@ -402,8 +405,8 @@ async fn wait_ready(url: &str) -> Result<(), CliError> {
 
 fn welcome_message(urls: &[String], nodes: &NodeProcesses, temporary: bool) -> String {
     let (dir, exposed) = (nodes.dir.display(), nodes.exposed.as_ref());
-    let processes: String = nodes.pids.iter().map(|process| nodes.describe(process) + "\n").collect();
-    let needs_token = exposed.is_some() || nodes.settings.iter().any(SettingOverride::is_about_tokens);
+    let processes: String = nodes.pids.iter().map(|process| nodes.describe_node(process) + "\n").collect();
+    let needs_token = exposed.is_some() || nodes.settings.iter().any(SettingOverride::is_api_token_setting);
     let (first, last) = (&urls[0], &urls[urls.len() - 1]);
     let nodes = if urls.len() == 1 { "node is" } else { "nodes are" };
     let end = if temporary {
@@ -411,7 +414,7 @@ fn welcome_message(urls: &[String], nodes: &NodeProcesses, temporary: bool) -> S
     } else {
         format!("Ctrl-C stops the nodes. Their data and logs are in {dir}.")
     };
-    let notice = exposed.map(ExposedAccess::notice).unwrap_or_default();
+    let notice = exposed.map(ExposedAccess::token_notice).unwrap_or_default();
     let curl = if needs_token { r#"curl --oauth2-bearer "$ONCEWARD_TOKEN""# } else { "curl" };
     let warning = DEBUG_BUILD_WARNING.map(|warning| format!("{warning}\n")).unwrap_or_default();
     format!(

@@ -7,7 +7,7 @@ use serde::{Deserialize, de::IgnoredAny};
 use crate::{
     client::{ApiRequest, Client},
     error::CliError,
-    escape::line,
+    escape::escape_single_line,
 };
 
 /// The variable and value that the container image sets for `onceward start`. The user didn't set it, so it gets no
@@ -29,11 +29,11 @@ impl SettingOverride {
     }
 
     /// Returns the option for `onceward init` and `onceward start`.
-    pub fn option(&self) -> String {
+    pub fn to_cli_argument(&self) -> String {
         format!("--set={}={}", self.name, self.value)
     }
 
-    pub fn is_about_tokens(&self) -> bool {
+    pub fn is_api_token_setting(&self) -> bool {
         self.name.starts_with("auth.tokens")
     }
 }
@@ -54,21 +54,24 @@ fn unsupported_reason(name: &str) -> Option<&'static str> {
 
 /// Returns a warning for each setting in the environment that `--set` doesn't override. The warnings omit the values,
 /// which may be secrets.
-pub fn ignored_variables(given: &[SettingOverride]) -> Vec<String> {
+pub fn ignored_env_var_warnings(given: &[SettingOverride]) -> Vec<String> {
     let variables = env::vars_os().filter(|(variable, value)| variable != SET_BY_IMAGE.0 || value != SET_BY_IMAGE.1);
     let warn = |variable: String| {
         let name =
             variable.strip_prefix("ONCEWARD_").filter(|rest| rest.contains("__"))?.to_lowercase().replace("__", ".");
         let remedy =
             unsupported_reason(&name).map_or_else(|| format!("pass --set {name}=\"${variable}\""), str::to_owned);
-        given.iter().all(|it| it.name != name).then(|| line(&format!("`onceward dev` ignores {variable}: {remedy}")))
+        given
+            .iter()
+            .all(|it| it.name != name)
+            .then(|| escape_single_line(&format!("`onceward dev` ignores {variable}: {remedy}")))
     };
     variables.filter_map(|(variable, _)| warn(variable.into_string().ok()?)).collect()
 }
 
 /// Fails if `--set` gives a different number of shards than the cluster has. A node reads that setting only to
 /// bootstrap a cluster.
-pub async fn check_shards(given: &[SettingOverride], client: &Client) -> Result<(), CliError> {
+pub async fn check_shard_count(given: &[SettingOverride], client: &Client) -> Result<(), CliError> {
     #[derive(Deserialize)]
     struct Cluster {
         shards: Vec<IgnoredAny>,

@@ -16,7 +16,7 @@ use crate::{
     client::{ApiRequest, Client},
     error::CliError,
     escape,
-    output::{joined, print, print_notice},
+    output::{join_non_empty, print, print_notice},
     policy::{self, Policy},
     target::ClusterOptions,
 };
@@ -95,12 +95,12 @@ pub async fn run(args: AssignArgs) -> Result<ExitCode, CliError> {
             Some(value) => format!("the {field} {value}"),
             None => format!("no {field}"),
         });
-        let done = format!("{policy}: {} has {}", assignment.key, joined(changes, " and ").unwrap_or_default());
+        let done = format!("{policy}: {} has {}", assignment.key, join_non_empty(changes, " and ").unwrap_or_default());
         let request = ApiRequest::new(Method::PUT, &["v1", "limits", &policy, &assignment.key], Some(fields.into()));
         let response = async { client.send_with_retries(&request).await?.error_for_status() }
             .await
-            .map_err(|failure| failure.at(&policy))?;
-        print(&escape::line(&done))?;
+            .map_err(|failure| failure.with_location(&policy))?;
+        print(&escape::escape_single_line(&done))?;
         warnings.extend(key_warnings::from_response(&response));
     }
     key_warnings::show(&Vec::from_iter(warnings));
@@ -119,7 +119,7 @@ impl FieldUpdate {
 
 impl Assignment {
     /// Validates the key up front, so that an assignment isn't stored in one policy and then rejected by the next.
-    fn check(&self) -> Result<(), String> {
+    fn validate_key(&self) -> Result<(), String> {
         if !(1..=KEY_BYTES_MAX).contains(&self.key.len()) {
             return Err(format!("a key has 1 to {KEY_BYTES_MAX} bytes, and this one has {}", self.key.len()));
         }
@@ -128,9 +128,9 @@ impl Assignment {
 }
 
 /// Converts an anchor to the ISO format that a node accepts.
-fn read_anchor(text: &str, order: Option<DateOrder>) -> Result<String, String> {
+fn normalize_anchor(text: &str, order: Option<DateOrder>) -> Result<String, String> {
     let read = |order| {
-        let iso = spreadsheet::iso_date(text, order);
+        let iso = spreadsheet::to_iso_date(text, order);
         (iso.parse::<Timestamp>().is_ok() || iso.parse::<DateTime>().is_ok()).then_some(iso)
     };
     read(order).ok_or_else(|| {
@@ -167,7 +167,7 @@ impl AssignablePolicies {
         order: Option<DateOrder>,
     ) -> Result<Vec<(String, AssignmentFields)>, String> {
         if let FieldUpdate::Set(anchor) = &mut assignment.anchor {
-            *anchor = read_anchor(anchor, order)?;
+            *anchor = normalize_anchor(anchor, order)?;
         }
         // Plan names are always lower case, so accept any capitalization.
         if let FieldUpdate::Set(plan) = &mut assignment.plan
@@ -175,11 +175,11 @@ impl AssignablePolicies {
         {
             plan.make_ascii_lowercase();
         }
-        assignment.check()?;
+        assignment.validate_key()?;
         let plan = if let FieldUpdate::Set(plan) = &assignment.plan { Some(plan) } else { None };
         if let Some(plan) = plan {
             self.require_plan(plan)?;
-            self.warn(plan, matches!(assignment.anchor, FieldUpdate::Set(_)));
+            self.warn_of_unchanged_policies(plan, matches!(assignment.anchor, FieldUpdate::Set(_)));
         }
         let chosen = self.all.iter().filter(|policy| plan.is_none_or(|plan| policy.plans.contains_key(plan)));
         let parts = chosen.filter_map(|policy| {
@@ -200,7 +200,7 @@ impl AssignablePolicies {
 
     fn require_plan(&self, plan: &str) -> Result<(), String> {
         let has_it = |policy: &&Policy| policy.plans.contains_key(plan);
-        let list = |plans: BTreeSet<&String>| joined(plans, ", ").unwrap_or_else(|| "none".to_owned());
+        let list = |plans: BTreeSet<&String>| join_non_empty(plans, ", ").unwrap_or_else(|| "none".to_owned());
         if let Some(policy) = self.all.iter().find(|policy| self.are_named && !has_it(policy)) {
             let plans = list(policy.plans.keys().collect());
             return Err(format!("the policy {} has no plan {plan:?}; it has {plans}", policy.name));
@@ -214,7 +214,7 @@ impl AssignablePolicies {
 
     /// Warns once for each plan about the policies that won't change. Otherwise a downgraded key could keep its old
     /// plan there unnoticed.
-    fn warn(&mut self, plan: &str, has_anchor: bool) {
+    fn warn_of_unchanged_policies(&mut self, plan: &str, has_anchor: bool) {
         let is_new = !self.seen.iter().any(|(seen, _)| seen == plan);
         if !self.seen.insert((plan.to_owned(), has_anchor)) {
             return;
@@ -222,7 +222,7 @@ impl AssignablePolicies {
         let (with, without): (Vec<_>, Vec<_>) = self.all.iter().partition(|policy| policy.plans.contains_key(plan));
         let is_shared = |other: &String| with.iter().any(|policy| policy.plans.contains_key(other));
         let related = without.iter().filter(|policy| policy.plans.keys().any(is_shared));
-        if let Some(names) = joined(related.map(|policy| &policy.name), ", ").filter(|_| is_new) {
+        if let Some(names) = join_non_empty(related.map(|policy| &policy.name), ", ").filter(|_| is_new) {
             print_notice(&format!(
                 "warning: there is no plan {plan} in {names}, so keys keep the plan that they had there"
             ));

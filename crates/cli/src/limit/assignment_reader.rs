@@ -55,7 +55,7 @@ impl AssignmentReader {
 
     /// Returns the next assignment, with the number of the line in which it begins.
     pub fn next(&mut self) -> Result<Option<(u64, Assignment)>, CliError> {
-        while let Some(line) = self.lines.next(ROW_BYTES_MAX)? {
+        while let Some(line) = self.lines.next_line(ROW_BYTES_MAX)? {
             let (number, text) = (self.lines.number, line.trim());
             if text.is_empty() {
                 continue;
@@ -63,14 +63,14 @@ impl AssignmentReader {
             let is_json = *self.is_json.get_or_insert_with(|| text.starts_with(['{', '[']));
             let read = match is_json {
                 true => self.parse_json_line(text).map(Some),
-                false => self.cells(line).map(|cells| self.parse_cells(cells))?,
+                false => self.read_row_cells(line).map(|cells| self.parse_cells(cells))?,
             };
-            match read.map_err(|why| self.lines.failure(number, why))? {
+            match read.map_err(|why| self.lines.error_at_line(number, why))? {
                 Some(Assignment { plan: FieldUpdate::Keep, anchor: FieldUpdate::Keep, key }) => {
                     let (start, remove) =
                         (key.chars().take(40).collect::<String>(), if is_json { "null" } else { "-" });
                     let why = format!("{start:?} has neither a plan nor an anchor; to remove a plan, write {remove}");
-                    return Err(self.lines.failure(number, why));
+                    return Err(self.lines.error_at_line(number, why));
                 }
                 Some(assignment) => return Ok(Some((number, assignment))),
                 None => {}
@@ -81,15 +81,15 @@ impl AssignmentReader {
 
     /// Builds the error for a bad assignment. For the first row of a file without a known header, it adds that the row
     /// may be an unrecognized header.
-    pub fn failure(&self, line: u64, why: String) -> CliError {
-        let failure = self.lines.failure(line, why);
+    pub fn error_at_line(&self, line: u64, why: String) -> CliError {
+        let failure = self.lines.error_at_line(line, why);
         match self.first_row == Some(line) {
             true => failure.with_advice("If this line is a header, name its columns key, plan and anchor."),
             false => failure,
         }
     }
 
-    fn ignore(&mut self, name: &str) {
+    fn warn_of_ignored_field(&mut self, name: &str) {
         if self.ignored.len() < WARNINGS_MAX && self.ignored.insert(name.to_owned()) {
             print_notice(&format!("warning: {name:?} is ignored, because only key, plan and anchor are read"));
         }
@@ -114,20 +114,21 @@ impl AssignmentReader {
             Some(_) => Err(format!("the {name} must be a string, or null to remove it")),
         };
         let assignment = Assignment { key, plan: change("plan")?, anchor: change("anchor")? };
-        fields.keys().for_each(|name| self.ignore(name));
+        fields.keys().for_each(|name| self.warn_of_ignored_field(name));
         Ok(assignment)
     }
 
     /// Splits the row that begins with this line. It reads more lines while a quote is open.
-    fn cells(&mut self, line: String) -> Result<Vec<String>, CliError> {
+    fn read_row_cells(&mut self, line: String) -> Result<Vec<String>, CliError> {
         // Excel names the separator in a first line like `sep=;`.
         if let (None, Some(named)) = (self.separator, line.strip_prefix("sep=")) {
             self.separator = named.chars().next();
             return Ok(Vec::new());
         }
-        let separator = *self.separator.get_or_insert_with(|| csv_cells::separator(&line));
+        let separator = *self.separator.get_or_insert_with(|| csv_cells::detect_separator(&line));
         let (number, lines) = (self.lines.number, &mut self.lines);
-        csv_cells::split(line, separator, || lines.next(ROW_BYTES_MAX))?.map_err(|why| self.lines.failure(number, why))
+        csv_cells::split_row(line, separator, || lines.next_line(ROW_BYTES_MAX))?
+            .map_err(|why| self.lines.error_at_line(number, why))
     }
 
     /// Converts a row's cells to an assignment. Returns `None` for the header and for an empty row.
@@ -155,13 +156,13 @@ impl AssignmentReader {
             "-" => FieldUpdate::Remove,
             text => FieldUpdate::Set(text.to_owned()),
         };
-        if spreadsheet::is_rounded(&key) {
+        if spreadsheet::is_rounded_number(&key) {
             return Err(format!(
                 "a spreadsheet has rounded the key {key}, so it may stand for several customers; load the keys into a \
                  column of text, and save the file again. If this is the exact key, write '{key}"
             ));
         }
-        let key = spreadsheet::key_of(&key).to_owned();
+        let key = spreadsheet::cell_to_key(&key).to_owned();
         Ok(Some(Assignment { key, plan: change(plan), anchor: change(anchor) }))
     }
 
@@ -189,7 +190,7 @@ impl AssignmentReader {
             if COLUMNS.contains(&name.as_str()) {
                 return Err(format!("the header has the column {name} twice"));
             }
-            self.ignore(&cells[at]);
+            self.warn_of_ignored_field(&cells[at]);
         }
         self.columns = Some(ColumnLayout { indexes, count: cells.len() });
         Ok(true)

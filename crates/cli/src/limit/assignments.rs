@@ -56,7 +56,7 @@ pub async fn run(AssignmentsArgs { policy, json, target }: AssignmentsArgs) -> R
     loop {
         let ListPage::<ListedAssignment> { data, iterator, done } = response.parse()?;
         let line = |listed: &ListedAssignment| {
-            if json { escape::json(&json!(listed).to_string()) } else { listed.csv(is_terminal) }
+            if json { escape::escape_json(&json!(listed).to_string()) } else { listed.to_csv_line(is_terminal) }
         };
         if !data.is_empty() {
             print_unescaped(&data.iter().map(line).collect::<Vec<_>>().join("\n"))?;
@@ -68,9 +68,9 @@ pub async fn run(AssignmentsArgs { policy, json, target }: AssignmentsArgs) -> R
 }
 
 impl ListedAssignment {
-    fn csv(&self, is_terminal: bool) -> String {
+    fn to_csv_line(&self, is_terminal: bool) -> String {
         let [plan, anchor] = [&self.plan, &self.anchor].map(|field| field.as_deref().unwrap_or_default());
-        spreadsheet::line(&self.key, &format!("{plan},{anchor}"), is_terminal)
+        spreadsheet::format_csv_line(&self.key, &format!("{plan},{anchor}"), is_terminal)
     }
 }
 
@@ -81,6 +81,6 @@ mod tests {
     #[test]
     fn control_characters_in_csv_keys_are_escaped_only_for_a_terminal() {
         let listed = ListedAssignment { key: "\x1b[2J".to_owned(), plan: Some("pro".to_owned()), anchor: None };
-        assert_eq!([listed.csv(true), listed.csv(false)], ["\"\\u{1b}[2J\",pro,", "\"\x1b[2J\",pro,"]);
+        assert_eq!([listed.to_csv_line(true), listed.to_csv_line(false)], ["\"\\u{1b}[2J\",pro,", "\"\x1b[2J\",pro,"]);
     }
 }

@@ -11,10 +11,10 @@ use crate::{
     client::ApiRequest,
     error::CliError,
     escape,
-    output::{duration, print},
+    output::{format_duration, print},
     policy,
     target::ClusterOptions,
-    times::duration_within,
+    times::bounded_duration_parser,
 };
 
 #[derive(Args)]
@@ -22,7 +22,7 @@ pub struct BanArgs {
     #[command(flatten)]
     bucket: PolicyAndKey,
     /// How long the ban lasts, from 1s to 365d. `onceward limit reset` lifts it earlier.
-    #[arg(long = "for", value_name = "DURATION", value_parser = duration_within("1s", "365d"))]
+    #[arg(long = "for", value_name = "DURATION", value_parser = bounded_duration_parser("1s", "365d"))]
     ban_ms: u64,
     #[command(flatten)]
     target: ClusterOptions,
@@ -39,7 +39,7 @@ pub async fn run(
     response
         .error_for_status()
         .map_err(|failure| failure.with_advice_for_code("not_found", policy::not_found_advice(&policy)))?;
-    print(&format!("{} is banned for {}", escape::line(&key), duration(ban_ms)))?;
+    print(&format!("{} is banned for {}", escape::escape_single_line(&key), format_duration(ban_ms)))?;
     if let Some(doubt) = before.and_then(|usage| usage.unused_key_warning(&key)) {
         print(&format!("But {doubt}"))?;
     }

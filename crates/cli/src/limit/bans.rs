@@ -8,7 +8,7 @@ use serde::Deserialize;
 use crate::{
     client::ApiRequest,
     error::CliError,
-    output::{ReadOptions, duration, table},
+    output::{ReadOptions, format_duration, format_table},
     paging::{self, ListPage},
     target::ClusterOptions,
 };
@@ -47,9 +47,11 @@ pub async fn run(BansArgs { text, policy, reading, target }: BansArgs) -> Result
 }
 
 fn render_bans(ListPage { data, .. }: ListPage<BannedKey>) -> String {
-    let row = |it: BannedKey| [it.policy.trim_start_matches('=').to_owned(), it.key, it.by, duration(it.banned_for_ms)];
+    let row = |it: BannedKey| {
+        [it.policy.trim_start_matches('=').to_owned(), it.key, it.by, format_duration(it.banned_for_ms)]
+    };
     match data.is_empty() {
         true => "no such key is banned".to_owned(),
-        false => table(["LIMIT", "KEY", "BY", "ENDS IN"], data.into_iter().map(row)),
+        false => format_table(["LIMIT", "KEY", "BY", "ENDS IN"], data.into_iter().map(row)),
     }
 }

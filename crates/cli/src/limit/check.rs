@@ -6,16 +6,16 @@ use clap::Args;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::{PolicyAndKey, is_rate, key_warnings};
+use super::{PolicyAndKey, is_inline_rate, key_warnings};
 use crate::{
     EXIT_NO,
     client::{ApiRequest, ApiResponse},
     error::CliError,
     escape,
-    output::{OutputFormat, ReadOptions, duration},
+    output::{OutputFormat, ReadOptions, format_duration},
     policy,
     target::ClusterOptions,
-    times::duration_within,
+    times::bounded_duration_parser,
 };
 
 /// The limits of one key that a call is about.
@@ -39,7 +39,7 @@ pub struct CheckArgs {
     #[arg(long, value_name = "NAME")]
     plan: Option<String>,
     /// Reserves the costs and holds slots for this long: 60s, 15min, 2h.
-    #[arg(long, value_name = "DURATION", value_parser = duration_within("100ms", "24h"), requires = "request_id")]
+    #[arg(long, value_name = "DURATION", value_parser = bounded_duration_parser("100ms", "24h"), requires = "request_id")]
     lease: Option<u64>,
     /// Your id for this check. A retry takes nothing more, and `extend` and `settle` find the lease by it.
     #[arg(long, value_name = "ID")]
@@ -71,7 +71,7 @@ pub struct ExtendArgs {
     #[arg(long, value_name = "ID")]
     request_id: String,
     /// How long the lease lasts from now: 60s, 15min, 2h.
-    #[arg(long, value_name = "DURATION", value_parser = duration_within("100ms", "24h"))]
+    #[arg(long, value_name = "DURATION", value_parser = bounded_duration_parser("100ms", "24h"))]
     lease: u64,
     #[command(flatten)]
     format: OutputFormat,
@@ -138,10 +138,10 @@ fn without_nulls(mut object: Value) -> Value {
 
 pub async fn check(args: CheckArgs) -> Result<ExitCode, CliError> {
     let CheckArgs { limits, cost, plan, lease, request_id, format, target } = args;
-    let checks = limits.items(Some(cost), plan.as_deref());
+    let checks = limits.to_request_items(Some(cost), plan.as_deref());
     let check = without_nulls(json!({ "checks": checks, "lease_ms": lease, "request_id": request_id }));
     let client = target.client()?;
-    key_warnings::before_check(&client, &limits.bucket.policy, &limits.bucket.key).await;
+    key_warnings::show_if_ipv6_key(&client, &limits.bucket.policy, &limits.bucket.key).await;
     let response = client.send(&ApiRequest::post(&["v1", "limits", "check"], check)).await?;
     let (text, code) = limits.render_check(&response, plan.is_some())?;
     format.print(&response, &text)?;
@@ -149,54 +149,65 @@ pub async fn check(args: CheckArgs) -> Result<ExitCode, CliError> {
 }
 
 pub async fn peek(PeekArgs { limits, plan, reading, target }: PeekArgs) -> Result<ExitCode, CliError> {
-    let check = json!({ "mode": "peek", "checks": limits.items(Some(1), plan.as_deref()) });
+    let check = json!({ "mode": "peek", "checks": limits.to_request_items(Some(1), plan.as_deref()) });
     let request = ApiRequest::post(&["v1", "limits", "check"], check);
     let client = target.client()?;
-    key_warnings::before_check(&client, &limits.bucket.policy, &limits.bucket.key).await;
-    reading.show(&client, request, |response| limits.render_check(response, plan.is_some())).await
+    key_warnings::show_if_ipv6_key(&client, &limits.bucket.policy, &limits.bucket.key).await;
+    reading.fetch_and_print(&client, request, |response| limits.render_check(response, plan.is_some())).await
 }
 
 pub async fn extend(
     ExtendArgs { limits, request_id, lease, format, target }: ExtendArgs,
 ) -> Result<ExitCode, CliError> {
-    let body = json!({ "request_id": request_id, "lease_ms": lease, "checks": limits.items(None, None) });
+    let body = json!({ "request_id": request_id, "lease_ms": lease, "checks": limits.to_request_items(None, None) });
     let response =
         target.client()?.send(&ApiRequest::post(&["v1", "limits", "extend"], body)).await?.error_for_status()?;
     let CheckResponse { results } = response.parse()?;
-    format.print(&response, &limits.lines(&results, |result| format!("extended: {}", result.left())))?;
+    format.print(
+        &response,
+        &limits.format_results(&results, |result| format!("extended: {}", result.format_remaining())),
+    )?;
     Ok(ExitCode::SUCCESS)
 }
 
 pub async fn settle(SettleArgs { limits, request_id, cost, format, target }: SettleArgs) -> Result<ExitCode, CliError> {
-    let body = json!({ "request_id": request_id, "checks": limits.items(cost, None) });
+    let body = json!({ "request_id": request_id, "checks": limits.to_request_items(cost, None) });
     let response =
         target.client()?.send(&ApiRequest::post(&["v1", "limits", "settle"], body)).await?.error_for_status()?;
     let CheckResponse { results } = response.parse()?;
-    format.print(&response, &limits.lines(&results, |result| format!("settled: {}", result.left())))?;
+    format.print(
+        &response,
+        &limits.format_results(&results, |result| format!("settled: {}", result.format_remaining())),
+    )?;
     Ok(ExitCode::SUCCESS)
 }
 
 impl LimitSelection {
     /// Returns each policy with its cost. `cost` applies to the first one.
-    fn policies(&self, cost: Option<u64>) -> impl Iterator<Item = (&String, Option<u64>)> {
+    fn policies_with_costs(&self, cost: Option<u64>) -> impl Iterator<Item = (&String, Option<u64>)> {
         [(&self.bucket.policy, cost)].into_iter().chain(self.and.iter().map(|(policy, cost)| (policy, *cost)))
     }
 
-    fn items(&self, cost: Option<u64>, plan: Option<&str>) -> Vec<Value> {
+    fn to_request_items(&self, cost: Option<u64>, plan: Option<&str>) -> Vec<Value> {
         let item = |(policy, cost): (&String, Option<u64>)| {
-            let field = if is_rate(policy) { "rate" } else { "policy" };
+            let field = if is_inline_rate(policy) { "rate" } else { "policy" };
             without_nulls(json!({ field: policy, "key": self.bucket.key, "cost": cost, "plan": plan }))
         };
-        self.policies(cost).map(item).collect()
+        self.policies_with_costs(cost).map(item).collect()
     }
 
     /// Formats one line for each result. If there are several, each line begins with its policy.
-    fn lines(&self, results: &[CheckResult], text: impl Fn(&CheckResult) -> String) -> String {
+    fn format_results(&self, results: &[CheckResult], text: impl Fn(&CheckResult) -> String) -> String {
         let line = |((policy, _), result)| match self.and.is_empty() {
             true => text(result),
             false => format!("{policy}: {}", text(result)),
         };
-        self.policies(None).zip(results).map(line).map(|line| escape::line(&line)).collect::<Vec<_>>().join("\n")
+        self.policies_with_costs(None)
+            .zip(results)
+            .map(line)
+            .map(|line| escape::escape_single_line(&line))
+            .collect::<Vec<_>>()
+            .join("\n")
     }
 
     fn render_check(&self, response: &ApiResponse, has_plan: bool) -> Result<(String, ExitCode), CliError> {
@@ -204,7 +215,7 @@ impl LimitSelection {
         if !response.is_success() && response.status != 429 {
             // With a plan or several policies, a 404 may not be about this policy, so the advice could mislead.
             let is_plain = self.and.is_empty() && !has_plan;
-            let failure = response.failure();
+            let failure = response.to_error();
             return Err(if is_plain {
                 failure.with_advice_for_code("not_found", policy::not_found_advice(&self.bucket.policy))
             } else {
@@ -213,7 +224,7 @@ impl LimitSelection {
         }
         let CheckResponse { results } = response.parse()?;
         let policy = if self.and.is_empty() { format!("the policy {}", self.bucket.policy) } else { "it".to_owned() };
-        let mut text = self.lines(&results, |result| result.decision(&policy, &self.bucket.key));
+        let mut text = self.format_results(&results, |result| result.format_decision(&policy, &self.bucket.key));
         if results.iter().all(|result| result.allowed) {
             return Ok((text, ExitCode::SUCCESS));
         }
@@ -225,7 +236,7 @@ impl LimitSelection {
 }
 
 impl CheckResult {
-    fn left(&self) -> String {
+    fn format_remaining(&self) -> String {
         let mut text = format!("{} of {} left", self.remaining, self.limit);
         if let Some(plan) = &self.plan {
             text.push_str(&format!(" on the plan {plan}"));
@@ -238,20 +249,20 @@ impl CheckResult {
         text
     }
 
-    fn decision(&self, policy: &str, key: &str) -> String {
-        let (left, reset) = (self.left(), duration(self.reset_after_ms));
+    fn format_decision(&self, policy: &str, key: &str) -> String {
+        let (left, reset) = (self.format_remaining(), format_duration(self.reset_after_ms));
         let mut text = match (self.allowed, self.retry_after_ms) {
             (true, _) if self.would_refuse == Some(true) => format!("allowed, but this shadow would refuse: {left}"),
             (false, Some(ms)) if self.reason.as_deref() == Some("banned") => {
-                format!("refused: {key} is banned, and allowed again in {}", duration(ms))
+                format!("refused: {key} is banned, and allowed again in {}", format_duration(ms))
             }
             (true, _) if self.reset_after_ms == 0 => format!("allowed: {left}"),
             (true, _) if self.period.is_some() => format!("allowed: {left}, renewed in {reset}"),
             (true, _) => format!("allowed: {left}, full again in {reset}"),
             (false, Some(ms)) if self.denied_by.as_deref() == Some("reservations") => {
-                format!("refused: {left}, and leases are in the way; try again in {}", duration(ms))
+                format!("refused: {left}, and leases are in the way; try again in {}", format_duration(ms))
             }
-            (false, Some(ms)) => format!("refused: {left}, allowed again in {}", duration(ms)),
+            (false, Some(ms)) => format!("refused: {left}, allowed again in {}", format_duration(ms)),
             (false, None) if self.billing.is_some() => format!("refused: {left}, and the cost needs more credits"),
             (false, None) if self.limit > 0 => format!("refused: {left}, and the cost is above the limit"),
             (false, None) => format!("refused: {policy} blocks {key}"),

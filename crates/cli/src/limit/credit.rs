@@ -55,7 +55,7 @@ pub async fn run(
     let CreditResponse { credits } = response.parse()?;
     format.print(
         &response,
-        &format!("{done} {}; {} has {credits} now", pluralize(amount, "credit"), escape::line(&key)),
+        &format!("{done} {}; {} has {credits} now", pluralize(amount, "credit"), escape::escape_single_line(&key)),
     )?;
     key_warnings::show(&key_warnings::from_response(&response));
     Ok(ExitCode::SUCCESS)

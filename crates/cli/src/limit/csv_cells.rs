@@ -16,14 +16,14 @@ const UNIT_SEPARATOR: char = '\u{1f}';
 
 /// Detects the separator from the first row. Tabs and semicolons win over commas, because such a file may have unquoted
 /// commas in its fields.
-pub fn separator(line: &str) -> char {
+pub fn detect_separator(line: &str) -> char {
     let is_outside_quotes = |separator: &char| line.trim().split('"').step_by(2).any(|part| part.contains(*separator));
     ['\t', ';'].into_iter().find(is_outside_quotes).unwrap_or(',')
 }
 
 /// Splits the row that begins with this line, and reads more lines while a quote is open. The inner error describes a
 /// malformed row.
-pub fn split(
+pub fn split_row(
     line: String,
     separator: char,
     mut next_line: impl FnMut() -> Result<Option<String>, CliError>,

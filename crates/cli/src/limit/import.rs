@@ -20,7 +20,7 @@ use crate::{
     client::{ApiRequest, Client},
     error::CliError,
     input::BufferedInput,
-    output::{ProgressCounter, joined, pluralize, print},
+    output::{ProgressCounter, join_non_empty, pluralize, print},
     target::ClusterOptions,
 };
 
@@ -96,16 +96,16 @@ pub async fn run(ImportArgs { file, only, date_order, dry_run, target }: ImportA
         warned: BTreeSet::new(),
     };
     let mut checked = ProgressCounter::new("checked row");
-    let outcome = import.check(&mut checked).await;
-    let checked = checked.end();
+    let outcome = import.validate_rows(&mut checked).await;
+    let checked = checked.finish();
     outcome.map_err(|failure| failure.with_progress_note("Nothing was stored."))?;
-    let counts = joined(import.by_policy.iter().map(|(policy, count)| format!("{count} in {policy}")), ", ");
+    let counts = join_non_empty(import.by_policy.iter().map(|(policy, count)| format!("{count} in {policy}")), ", ");
     let counts = counts.map(|counts| format!(": {counts}")).unwrap_or_default();
     if !dry_run {
         import.rows.restart(text.lines()?);
         let mut stored = ProgressCounter::new("assignment");
-        let outcome = import.store(&mut stored).await;
-        stored.end();
+        let outcome = import.store_rows(&mut stored).await;
+        stored.finish();
         outcome?;
     }
     let verb = if dry_run { "would store" } else { "stored" };
@@ -115,12 +115,12 @@ pub async fn run(ImportArgs { file, only, date_order, dry_run, target }: ImportA
 
 impl Importer {
     /// Validates all rows, locally and with a dry run on a node. The error names the first bad row.
-    async fn check(&mut self, checked: &mut ProgressCounter) -> Result<(), CliError> {
+    async fn validate_rows(&mut self, checked: &mut ProgressCounter) -> Result<(), CliError> {
         loop {
             let mut batch = ImportBatch::default();
-            let has_more = self.fill(&mut batch);
+            let has_more = self.fill_batch(&mut batch);
             // Send the batch before reporting a local error, because the node may reject an earlier row.
-            self.send(&batch, true).await?;
+            self.send_batch(&batch, true).await?;
             checked.add(batch.rows);
             if !has_more? {
                 return Ok(());
@@ -129,11 +129,11 @@ impl Importer {
     }
 
     /// Stores the validated rows. That can still fail if the cluster is unavailable, or if a policy changes.
-    async fn store(&mut self, stored: &mut ProgressCounter) -> Result<(), CliError> {
+    async fn store_rows(&mut self, stored: &mut ProgressCounter) -> Result<(), CliError> {
         loop {
             let mut batch = ImportBatch::default();
-            let has_more = self.fill(&mut batch)?;
-            if let Err(failure) = self.send(&batch, false).await {
+            let has_more = self.fill_batch(&mut batch)?;
+            if let Err(failure) = self.send_batch(&batch, false).await {
                 let (ImportBatch { first_line, last_line, .. }, stored) =
                     (batch, pluralize(stored.count, "assignment"));
                 return Err(failure.with_progress_note(format!(
@@ -149,13 +149,13 @@ impl Importer {
     }
 
     /// Reads rows until the batch is full, and returns whether more may follow.
-    fn fill(&mut self, batch: &mut ImportBatch) -> Result<bool, CliError> {
+    fn fill_batch(&mut self, batch: &mut ImportBatch) -> Result<bool, CliError> {
         while batch.rows < BATCH_ROWS_MAX && batch.key_bytes < BATCH_KEY_BYTES_MAX {
             let Some((line, mut assignment)) = self.rows.next()? else { return Ok(false) };
             let parts = self
                 .policies
                 .split_by_policy(&mut assignment, self.date_order)
-                .map_err(|why| self.rows.failure(line, why))?;
+                .map_err(|why| self.rows.error_at_line(line, why))?;
             for (policy, fields) in parts {
                 *self.by_policy.entry(policy.clone()).or_default() += 1;
                 let (last_line, all) =
@@ -173,7 +173,7 @@ impl Importer {
         Ok(true)
     }
 
-    async fn send(&mut self, batch: &ImportBatch, is_dry_run: bool) -> Result<(), CliError> {
+    async fn send_batch(&mut self, batch: &ImportBatch, is_dry_run: bool) -> Result<(), CliError> {
         for (policy, changes) in &batch.parts {
             let with_key = |(key, (_, fields)): (&String, &(u64, AssignmentFields))| {
                 fields
@@ -206,7 +206,7 @@ impl Importer {
             });
             return Err(by_line
                 .min()
-                .map_or_else(|| response.failure(), |(line, why)| self.rows.lines.failure(line, why)));
+                .map_or_else(|| response.to_error(), |(line, why)| self.rows.lines.error_at_line(line, why)));
         }
         Ok(())
     }

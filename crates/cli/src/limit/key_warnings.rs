@@ -8,7 +8,7 @@ use serde::Deserialize;
 use super::policy_path_segment;
 use crate::{
     client::{ApiRequest, ApiResponse, Client},
-    output::{print_notice, warnings},
+    output::{format_warnings, print_notice},
 };
 
 #[derive(Default, Deserialize)]
@@ -24,7 +24,7 @@ pub fn from_response(response: &ApiResponse) -> Vec<String> {
 
 pub fn show(found: &[String]) {
     if !found.is_empty() {
-        print_notice(warnings(found).trim_end());
+        print_notice(format_warnings(found).trim_end());
     }
 }
 
@@ -38,7 +38,7 @@ pub async fn fetch_and_show(client: &Client, policy: &str, key: &str) {
 
 /// Like [`fetch_and_show`], but only for a key that may contain an IPv6 address. Any other key needs no warning,
 /// because checking it makes it a key in use.
-pub async fn before_check(client: &Client, policy: &str, key: &str) {
+pub async fn show_if_ipv6_key(client: &Client, policy: &str, key: &str) {
     if key.contains("::") || key.parse::<Ipv6Addr>().is_ok() {
         fetch_and_show(client, policy, key).await;
     }

@@ -70,13 +70,13 @@ pub struct PolicyAndKey {
 }
 
 /// Returns whether the argument is an inline rate like `100/min`. A policy name never has a slash or a space.
-fn is_rate(policy: &str) -> bool {
+fn is_inline_rate(policy: &str) -> bool {
     policy.contains(['/', ' '])
 }
 
 /// Returns the URL path segment for a policy name or an inline rate.
 fn policy_path_segment(policy: &str) -> String {
-    if is_rate(policy) { format!("={policy}") } else { policy.to_owned() }
+    if is_inline_rate(policy) { format!("={policy}") } else { policy.to_owned() }
 }
 
 pub async fn run(command: LimitCommand) -> Result<ExitCode, CliError> {

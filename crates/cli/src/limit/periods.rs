@@ -14,7 +14,7 @@ use crate::{
     client::{ApiRequest, Client},
     error::CliError,
     escape,
-    output::{OutputFormat, ProgressCounter, pluralize, print, print_notice, print_unescaped, table},
+    output::{OutputFormat, ProgressCounter, format_table, pluralize, print, print_notice, print_unescaped},
     paging::{PagingArgs, with_next_page_hint},
     policy,
     target::ClusterOptions,
@@ -102,7 +102,7 @@ struct Period {
 
 impl Period {
     /// Returns the cells that follow the key. `no_plan` is the text for a key with the default plan.
-    fn cells(&self, no_plan: &str) -> [String; 9] {
+    fn table_cells(&self, no_plan: &str) -> [String; 9] {
         let [start, end] = [&self.start, &self.end].map(|instant| instant.replace(".000Z", "Z"));
         let [limit, charged, prepaid, overage] =
             [self.limit, self.charged, self.prepaid, self.overage].map(|it| it.to_string());
@@ -121,8 +121,8 @@ pub async fn history(HistoryArgs { policy, key, paging, format, target }: Histor
     let PeriodPage { data, iterator, .. } = response.parse()?;
     let header = ["START", "END", "PLAN", "LIMIT", "CHARGED", "PREPAID", "OVERAGE", "FINAL", "CARRIED DEBT"];
     let text = match data.is_empty() {
-        true => format!("{} was not charged in any period that is kept", escape::line(&key)),
-        false => table(header, data.iter().map(|period| period.cells("–"))),
+        true => format!("{} was not charged in any period that is kept", escape::escape_single_line(&key)),
+        false => format_table(header, data.iter().map(|period| period.table_cells("–"))),
     };
     format.print(&response, &with_next_page_hint(text, iterator))?;
     Ok(ExitCode::SUCCESS)
@@ -133,17 +133,17 @@ pub async fn export(ExportArgs { selection, json, target }: ExportArgs) -> Resul
     let (client, is_terminal) = (target.client()?, io::stdout().is_terminal());
     let mut response = match client.send_with_retries(&selection.request()).await?.error_for_status() {
         Ok(response) => response,
-        Err(failure) => return Err(selection.explain(failure, &client).await),
+        Err(failure) => return Err(selection.add_error_advice(failure, &client).await),
     };
     let line = |period: &Period| match json {
-        true => escape::json(&serde_json::to_string(period).expect("strings and numbers are JSON")),
-        false => spreadsheet::line(&period.key, &period.cells("").join(","), is_terminal),
+        true => escape::escape_json(&serde_json::to_string(period).expect("strings and numbers are JSON")),
+        false => spreadsheet::format_csv_line(&period.key, &period.table_cells("").join(","), is_terminal),
     };
     let (mut progress, mut open, mut is_complete) = (ProgressCounter::new("period"), 0, true);
     let (mut header, mut lack) = ((!json).then_some(COLUMNS), None);
     loop {
         let PeriodPage { data, iterator, complete, truncated, namesakes } = response.parse()?;
-        lack = lack.or(selection.missing_data(truncated, &namesakes));
+        lack = lack.or(selection.incomplete_export_reason(truncated, &namesakes));
         if let Some((why, advice)) = lack.take_if(|_| *must_be_final) {
             return Err(CliError::new(why).with_advice(advice));
         }
@@ -168,7 +168,7 @@ pub async fn export(ExportArgs { selection, json, target }: ExportArgs) -> Resul
     let doubt = lack.map(|(why, _)| why).or(not_final_reason(period, open, is_complete));
     print_notice(&format!(
         "exported {}; {}",
-        pluralize(progress.end(), "period"),
+        pluralize(progress.finish(), "period"),
         doubt.as_deref().unwrap_or("all are final")
     ));
     Ok(ExitCode::SUCCESS)
@@ -186,8 +186,9 @@ impl PeriodSelection {
     }
 
     /// Returns the export command for each of these policy ids, one on each line.
-    fn commands(&self, ids: impl IntoIterator<Item = u64>) -> String {
-        let (policy, period) = (escape::line(&self.policy), escape::line(self.period.trim()));
+    fn suggested_export_commands(&self, ids: impl IntoIterator<Item = u64>) -> String {
+        let (policy, period) =
+            (escape::escape_single_line(&self.policy), escape::escape_single_line(self.period.trim()));
         let flag = if self.must_be_final { " --final" } else { "" };
         let command = |id| format!("\n  onceward limit export {policy} --period {period}{flag} --id {id}");
         ids.into_iter().map(command).collect()
@@ -195,8 +196,8 @@ impl PeriodSelection {
 
     /// Adds advice to an error. If the name has no live policy that keeps periods, the advice lists its deleted
     /// policies.
-    async fn explain(&self, failure: CliError, client: &Client) -> CliError {
-        let commands = self.commands(policy::deleted_ids(client, &self.policy).await);
+    async fn add_error_advice(&self, failure: CliError, client: &Client) -> CliError {
+        let commands = self.suggested_export_commands(policy::deleted_ids(client, &self.policy).await);
         let advice = format!("These commands export the deleted policies of this name:{commands}");
         match (commands.is_empty(), self.id) {
             (true, None) => failure.with_advice_for_code("not_found", policy::not_found_advice(&self.policy)),
@@ -209,10 +210,11 @@ impl PeriodSelection {
     }
 
     /// If the export is permanently incomplete, returns the reason and advice.
-    fn missing_data(&self, is_truncated: bool, namesakes: &EarlierGenerations) -> Option<(String, String)> {
-        let (EarlierGenerations { policy_id, deleted, purged }, period) = (namesakes, escape::line(&self.period));
+    fn incomplete_export_reason(&self, is_truncated: bool, namesakes: &EarlierGenerations) -> Option<(String, String)> {
+        let (EarlierGenerations { policy_id, deleted, purged }, period) =
+            (namesakes, escape::escape_single_line(&self.period));
         if !deleted.is_empty() {
-            let commands = self.commands(deleted.iter().copied().chain([*policy_id]));
+            let commands = self.suggested_export_commands(deleted.iter().copied().chain([*policy_id]));
             let and_purged = if *purged { ", and so had one that is purged" } else { "" };
             let why = format!("a deleted policy of this name has periods in {period}{and_purged}");
             Some((why, format!("Export each policy's part, of which the last is the present one's:{commands}")))
@@ -233,7 +235,7 @@ fn not_final_reason(period: &str, open: u64, is_complete: bool) -> Option<String
     match open {
         _ if !is_complete => Some(format!(
             "{} is not over, or its policy was just edited or keeps too few periods, so the list may not be complete",
-            escape::line(period)
+            escape::escape_single_line(period)
         )),
         0 => None,
         _ => Some("some counts are not final yet".to_owned()),

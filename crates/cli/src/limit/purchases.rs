@@ -10,7 +10,7 @@ use crate::{
     client::ApiRequest,
     error::CliError,
     escape,
-    output::{OutputFormat, pluralize, print_notice, table},
+    output::{OutputFormat, format_table, pluralize, print_notice},
     paging::{ListPage, PagingArgs, with_next_page_hint},
     target::ClusterOptions,
 };
@@ -70,8 +70,8 @@ pub async fn list(ListArgs { policy, key, paging, format, target }: ListArgs) ->
         [it.id, it.amount.to_string(), it.left.to_string(), revoked, expires, added]
     };
     let text = match data.is_empty() {
-        true => format!("{} has bought no credits", escape::line(&key)),
-        false => table(["ID", "AMOUNT", "LEFT", "REVOKED", "EXPIRES", "ADDED"], data.into_iter().map(row)),
+        true => format!("{} has bought no credits", escape::escape_single_line(&key)),
+        false => format_table(["ID", "AMOUNT", "LEFT", "REVOKED", "EXPIRES", "ADDED"], data.into_iter().map(row)),
     };
     format.print(&response, &with_next_page_hint(text, iterator))?;
     Ok(ExitCode::SUCCESS)
@@ -79,7 +79,7 @@ pub async fn list(ListArgs { policy, key, paging, format, target }: ListArgs) ->
 
 pub async fn revoke(RevokeArgs { policy, key, id, format, target }: RevokeArgs) -> Result<ExitCode, CliError> {
     let request = ApiRequest::delete(&["v1", "limits", &policy, &key, "credits", &id]);
-    let response = target.checked_client().await?.send_with_retries(&request).await?.error_for_status()?;
+    let response = target.connect().await?.send_with_retries(&request).await?.error_for_status()?;
     let Revocation { revoked, credits, guessed } = response.parse()?;
     if guessed {
         print_notice(
@@ -88,7 +88,7 @@ pub async fn revoke(RevokeArgs { policy, key, id, format, target }: RevokeArgs) 
     }
     format.print(
         &response,
-        &format!("took back {}; {} has {credits} now", pluralize(revoked, "credit"), escape::line(&key)),
+        &format!("took back {}; {} has {credits} now", pluralize(revoked, "credit"), escape::escape_single_line(&key)),
     )?;
     Ok(ExitCode::SUCCESS)
 }

@@ -9,7 +9,7 @@ use crate::{
     client::ApiRequest,
     error::CliError,
     escape,
-    output::{self, ReadOptions, table},
+    output::{self, ReadOptions, format_table},
     target::ClusterOptions,
 };
 
@@ -70,8 +70,9 @@ fn render_refusals(RefusedKeyList { data, incomplete, warnings }: RefusedKeyList
     };
     let rows = match data.is_empty() {
         true => "no such key was refused in the last 24 hours".to_owned(),
-        false => table(["LIMIT", "KEY", "PLAN", "REASON", "COUNT", "FIRST", "LAST"], data.into_iter().map(row)),
+        false => format_table(["LIMIT", "KEY", "PLAN", "REASON", "COUNT", "FIRST", "LAST"], data.into_iter().map(row)),
     };
-    let text = incomplete.iter().fold(rows, |text, why| format!("{text}\nincomplete: {}", escape::line(why)));
-    format!("{text}\n{}", output::warnings(&warnings))
+    let text =
+        incomplete.iter().fold(rows, |text, why| format!("{text}\nincomplete: {}", escape::escape_single_line(why)));
+    format!("{text}\n{}", output::format_warnings(&warnings))
 }

@@ -43,10 +43,12 @@ impl KeyUsage {
 
     /// If the key is unused, returns a warning that it is probably not the key that real requests use.
     pub(super) fn unused_key_warning(&self, key: &str) -> Option<String> {
-        let (shown, argument) = (escape::line(key), escape::shell_argument(key));
+        let (shown, argument) = (escape::escape_single_line(key), escape::quote_shell_argument(key));
         matches!(self, KeyUsage { used: 0, reserved: 0, banned_for_ms: None, .. }).then(|| {
-            let why =
-                self.warnings.first().map_or("middleware may add a prefix to it".to_owned(), |it| escape::line(it));
+            let why = self
+                .warnings
+                .first()
+                .map_or("middleware may add a prefix to it".to_owned(), |it| escape::escape_single_line(it));
             format!(
                 "the key {shown} had no usage under this limit: {why}. To find the key that was refused, run: onceward \
                  limit refused {argument}"
@@ -62,7 +64,7 @@ pub async fn run(ResetArgs { bucket: PolicyAndKey { policy, key }, target }: Res
     response
         .error_for_status()
         .map_err(|failure| failure.with_advice_for_code("not_found", policy::not_found_advice(&policy)))?;
-    let shown = escape::line(&key);
+    let shown = escape::escape_single_line(&key);
     print(&match before {
         Some(KeyUsage { banned_for_ms: Some(_), .. }) => {
             format!("the ban of {shown} is lifted, and its bucket is full again")

@@ -7,7 +7,7 @@ use crate::escape;
 
 /// Returns whether the cell is a long number that a spreadsheet has rounded, like `1.23457E+11`. Its other digits are
 /// lost.
-pub fn is_rounded(cell: &str) -> bool {
+pub fn is_rounded_number(cell: &str) -> bool {
     let is_number = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
     let Some((digits, exponent)) = cell.split_once("E+").or_else(|| cell.split_once("e+")) else { return false };
     let (first, rest) = digits.split_once(['.', ',']).unwrap_or((digits, "0"));
@@ -18,24 +18,24 @@ pub fn is_rounded(cell: &str) -> bool {
 /// apostrophes are ignored here, so that no two keys get the same cell.
 fn needs_apostrophe(key: &str) -> bool {
     let key = key.trim_start_matches('\'');
-    key.trim_start().starts_with(['=', '+', '-', '@', '＝', '＋', '－', '＠']) || is_rounded(key)
+    key.trim_start().starts_with(['=', '+', '-', '@', '＝', '＋', '－', '＠']) || is_rounded_number(key)
 }
 
 /// Formats a CSV line that begins with a key. Control characters are escaped only for a terminal. CSV has no escapes,
 /// so a file gets the exact key.
-pub fn line(key: &str, other_cells: &str, is_terminal: bool) -> String {
+pub fn format_csv_line(key: &str, other_cells: &str, is_terminal: bool) -> String {
     let is_special = |letter: char| letter.is_control() || letter.is_whitespace() || ",;\"\u{feff}".contains(letter);
-    let cell = cell_of(key);
+    let cell = key_to_cell(key);
     let key = if cell.contains(is_special) { format!("\"{}\"", cell.replace('"', "\"\"")) } else { cell };
     let line = format!("{key},{other_cells}");
-    if is_terminal { escape::line(&line) } else { line }
+    if is_terminal { escape::escape_single_line(&line) } else { line }
 }
 
-fn cell_of(key: &str) -> String {
+fn key_to_cell(key: &str) -> String {
     if needs_apostrophe(key) { format!("'{key}") } else { key.to_owned() }
 }
 
-pub fn key_of(cell: &str) -> &str {
+pub fn cell_to_key(cell: &str) -> &str {
     cell.strip_prefix('\'').filter(|key| needs_apostrophe(key)).unwrap_or(cell)
 }
 
@@ -63,7 +63,7 @@ pub enum DateOrder {
 
 /// Converts an unambiguous date to ISO 8601: `15 Mar 2026 9:30` becomes `2026-03-15 09:30`, and ` UTC` becomes `Z`.
 /// Other text is returned unchanged, such as `03/04/2026` without an `order`.
-pub fn iso_date(text: &str, order: Option<DateOrder>) -> String {
+pub fn to_iso_date(text: &str, order: Option<DateOrder>) -> String {
     let converted = || {
         let end = text.find(':').map_or(Some(text.len()), |colon| text[..colon].rfind([' ', 'T']))?;
         let (date, time) = text.split_at(end);
@@ -96,10 +96,13 @@ fn parse_date_parts(date: &str, order: Option<DateOrder>) -> Option<[usize; 3]> 
 fn only_unambiguous_dates_are_converted() {
     for text in ["15.03.2026", "15. 3. 2026", "15 Mar 2026", "15-MAR-2026", "March 15, 2026", "3/15/2026", "2026/3/15"]
     {
-        assert_eq!([iso_date(text, None), iso_date(&format!("{text} 9:30"), None)], ["2026-03-15", "2026-03-15 09:30"]);
+        assert_eq!(
+            [to_iso_date(text, None), to_iso_date(&format!("{text} 9:30"), None)],
+            ["2026-03-15", "2026-03-15 09:30"]
+        );
     }
     for text in ["03/04/2026", "15.03.26", "15 Ma 2026", "46096", "2026-03-15T09"] {
-        assert_eq!(iso_date(text, None), text);
+        assert_eq!(to_iso_date(text, None), text);
     }
 }
 
@@ -107,17 +110,17 @@ fn only_unambiguous_dates_are_converted() {
 fn explicit_date_order_parses_every_day_and_never_swaps_day_and_month() {
     for day in jiff::civil::date(2028, 1, 1).series(jiff::Span::new().days(1)).take(366) {
         for (form, order) in [("%d/%m/%Y", DateOrder::DayFirst), ("%-m.%-d.%Y", DateOrder::MonthFirst)] {
-            assert_eq!(iso_date(&day.strftime(form).to_string(), Some(order)), day.to_string());
-            assert_eq!(iso_date(&day.to_string(), Some(order)), day.to_string());
+            assert_eq!(to_iso_date(&day.strftime(form).to_string(), Some(order)), day.to_string());
+            assert_eq!(to_iso_date(&day.to_string(), Some(order)), day.to_string());
         }
     }
-    assert_eq!(iso_date("31/01/2026", Some(DateOrder::MonthFirst)), "31/01/2026");
+    assert_eq!(to_iso_date("31/01/2026", Some(DateOrder::MonthFirst)), "31/01/2026");
 }
 
 #[test]
 fn database_timestamp_formats_parse_as_instants() {
     for end in ["00:00:00 UTC", "0:00:00.000 GMT", "00:00:00+00", "01:00:00 +0100", "00:00:00 +0000 UTC"] {
-        let instant = iso_date(&format!("2026-03-15 {end}"), None).parse::<jiff::Timestamp>();
+        let instant = to_iso_date(&format!("2026-03-15 {end}"), None).parse::<jiff::Timestamp>();
         assert_eq!(instant.unwrap().to_string(), "2026-03-15T00:00:00Z");
     }
 }

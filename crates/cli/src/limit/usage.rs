@@ -10,7 +10,7 @@ use super::{key_warnings, policy_path_segment};
 use crate::{
     client::{ApiRequest, Client},
     error::CliError,
-    output::{ReadOptions, duration, table, warnings},
+    output::{ReadOptions, format_duration, format_table, format_warnings},
     policy,
     target::ClusterOptions,
 };
@@ -111,22 +111,23 @@ pub async fn run(UsageArgs { key, policies, plan, reading, target }: UsageArgs) 
                     &format!("\n{policy}: {credits} credits left, {prepaid} spent in this period, {overage} overage");
             }
             if let Some(ms) = usage.banned_for_ms {
-                parts += &format!("\n{policy}: banned for another {}", duration(ms));
+                parts += &format!("\n{policy}: banned for another {}", format_duration(ms));
             }
             is_unsure |= usage.lacks_plan() && !usage.exempt;
-            rows.push(row(usage));
+            rows.push(table_row(usage));
         }
         if is_unsure {
             parts +=
                 "\nThe key has no plan where it is denied. If its checks or identify name one, give that with --plan.";
         }
         if !is_used {
-            parts += &format!("\n{}", warnings(&Vec::from_iter(unused_key_warnings)));
+            parts += &format!("\n{}", format_warnings(&Vec::from_iter(unused_key_warnings)));
         }
         let text = match as_json {
             true => json!({ "usage": responses }).to_string(),
             false => {
-                table(["POLICY", "PLAN", "LIMIT", "USED", "RESERVED", "DEBT", "REMAINING", "RESETS"], rows) + &parts
+                format_table(["POLICY", "PLAN", "LIMIT", "USED", "RESERVED", "DEBT", "REMAINING", "RESETS"], rows)
+                    + &parts
             }
         };
         Ok((text, ExitCode::SUCCESS))
@@ -144,7 +145,7 @@ async fn policies_with_plan(client: &Client, plan: Option<&str>) -> Result<Vec<S
     }
 }
 
-fn row(usage: PolicyUsage) -> [String; 8] {
+fn table_row(usage: PolicyUsage) -> [String; 8] {
     let has_billing = usage.billing.is_some();
     let limit = match (usage.billing.and_then(|billing| billing.allowance), usage.limit) {
         _ if usage.exempt => "exempt".to_owned(),
@@ -152,9 +153,9 @@ fn row(usage: PolicyUsage) -> [String; 8] {
         (Some(limit), _) | (None, limit) => limit.to_string(),
     };
     let resets = match (usage.period, usage.reset_after_ms) {
-        (Some(Period { end }), ms) => format!("in {} ({})", duration(ms), end.replace(".000Z", "Z")),
+        (Some(Period { end }), ms) => format!("in {} ({})", format_duration(ms), end.replace(".000Z", "Z")),
         (None, 0) => "–".to_owned(),
-        (None, ms) => format!("in {}", duration(ms)),
+        (None, ms) => format!("in {}", format_duration(ms)),
     };
     let [used, reserved, debt, remaining] =
         [usage.used, usage.reserved, usage.debt, usage.remaining].map(|amount| amount.to_string());

@@ -3,7 +3,7 @@
 use clap::{Args, ValueEnum};
 use serde_json::{Map, Value, json};
 
-use crate::times::duration_within;
+use crate::times::bounded_duration_parser;
 
 /// What to change in a policy.
 #[derive(Args, Clone, Default)]
@@ -35,7 +35,7 @@ pub struct PolicyChange {
     #[arg(long, value_name = "ZONE")]
     time_zone: Option<String>,
     /// For a calendar: sends an operational event when a key has used these percentages of its quota, such as 80,100.
-    #[arg(long, value_name = "PERCENT", value_delimiter = ',', value_parser = percent)]
+    #[arg(long, value_name = "PERCENT", value_delimiter = ',', value_parser = parse_percent)]
     notify_at: Vec<u8>,
     /// Undoes --notify-at.
     #[arg(long, conflicts_with = "notify_at")]
@@ -57,7 +57,7 @@ pub struct PolicyChange {
     #[arg(long, conflicts_with = "shadow")]
     no_shadow: bool,
     /// For a rate: a key that it refuses stays refused for this long, from 1s to 365d.
-    #[arg(long, value_name = "DURATION", value_parser = duration_within("1s", "365d"))]
+    #[arg(long, value_name = "DURATION", value_parser = bounded_duration_parser("1s", "365d"))]
     ban: Option<u64>,
     /// Undoes --ban. Bans that have begun go on.
     #[arg(long, conflicts_with = "ban")]
@@ -67,7 +67,7 @@ pub struct PolicyChange {
     #[arg(long, value_enum)]
     on_unavailable: Option<OnUnavailable>,
     /// How long a check waits for the shard before --on-unavailable decides, from 10ms to 2s. Default: 250ms.
-    #[arg(long, value_name = "DURATION", value_parser = duration_within("10ms", "2s"))]
+    #[arg(long, value_name = "DURATION", value_parser = bounded_duration_parser("10ms", "2s"))]
     timeout: Option<u64>,
     /// Always allows this key, or all keys with this prefix if it ends in *. Can be repeated.
     #[arg(long, value_name = "KEY")]
@@ -104,7 +104,7 @@ enum OnUnavailable {
     Deny,
 }
 
-fn percent(text: &str) -> Result<u8, &'static str> {
+fn parse_percent(text: &str) -> Result<u8, &'static str> {
     text.trim_matches([' ', '%']).parse().map_err(|_| "it must be a whole number from 1 to 100")
 }
 
@@ -151,10 +151,10 @@ impl PolicyChange {
             policy.remove("burst");
         }
         if self.has_limit() {
-            remove(policy, &["rate", "limit", "default"]);
+            remove_fields(policy, &["rate", "limit", "default"]);
         }
         if self.default.is_some() {
-            remove(policy, &["burst", "overage"]);
+            remove_fields(policy, &["burst", "overage"]);
         }
         for (is_undone, field) in [(self.no_notify, "notify_at"), (self.no_shadow, "shadow"), (self.no_ban, "ban_ms")] {
             if is_undone {
@@ -214,7 +214,7 @@ fn prepare_for_algorithm(algorithm: &str, policy: &mut Map<String, Value>) {
         }
     }
     if algorithm != "calendar" {
-        remove(policy, &["time_zone", "notify_at", "notify_below", "keep_periods"]);
+        remove_fields(policy, &["time_zone", "notify_at", "notify_below", "keep_periods"]);
         remove_from_limits(policy, "overage");
     }
     if algorithm != "token_bucket" {
@@ -227,11 +227,11 @@ fn remove_from_limits(policy: &mut Map<String, Value>, field: &str) {
     policy.remove(field);
     for list in ["plans", "overrides"] {
         let limits = policy.get_mut(list).and_then(Value::as_object_mut).into_iter().flat_map(Map::values_mut);
-        limits.filter_map(Value::as_object_mut).for_each(|limit| remove(limit, &[field]));
+        limits.filter_map(Value::as_object_mut).for_each(|limit| remove_fields(limit, &[field]));
     }
 }
 
-fn remove(object: &mut Map<String, Value>, fields: &[&str]) {
+fn remove_fields(object: &mut Map<String, Value>, fields: &[&str]) {
     object.retain(|field, _| !fields.contains(&field.as_str()));
 }
 

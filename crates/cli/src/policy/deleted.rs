@@ -10,7 +10,7 @@ use super::{not_found_advice, render::render_policy};
 use crate::{
     client::{ApiRequest, ApiResponse, Client},
     error::CliError,
-    output::{OutputFormat, print, print_notice, table},
+    output::{OutputFormat, format_table, print, print_notice},
     target::ClusterOptions,
 };
 
@@ -106,20 +106,23 @@ async fn purge_deleted(client: &Client, name: &str, id: Option<u64>) -> Result<A
             let advice = format!(
                 "Until `onceward upgrade finish`, only DELETE /v1/policies/{name}/deleted purges them, all at once."
             );
-            if response.status == 409 { Err(response.failure().with_advice(advice)) } else { Ok(response) }
+            if response.status == 409 { Err(response.to_error().with_advice(advice)) } else { Ok(response) }
         }
         (_, 0) if id.is_some() => Err(CliError::new(format!("nothing was purged: {name} has no deleted policy"))),
         (_, 0) => Err(CliError::new(format!("there is no policy {name}")).with_advice(not_found_advice(name))),
         _ => {
             let why =
                 id.map_or("is known to be the last that had the name".to_owned(), |id| format!("has the id {id}"));
-            Err(CliError::new(format!("nothing was purged: no deleted policy {name} {why}; {}", choice(&all))))
+            Err(CliError::new(format!(
+                "nothing was purged: no deleted policy {name} {why}; {}",
+                choose_id_advice(&all)
+            )))
         }
     }
 }
 
 pub async fn restore(RestoreArgs { name, id, format, target }: RestoreArgs) -> Result<ExitCode, CliError> {
-    let client = target.checked_client().await?;
+    let client = target.connect().await?;
     let before = list(&client, &name).await?.deleted;
     let id = id.map_or_else(|| sole_restore_candidate(&name, &before), Ok)?.to_string();
     let path = ["v1", "policies", &name, "deleted", &id, "restore"];
@@ -143,11 +146,11 @@ fn sole_restore_candidate(name: &str, all: &[DeletedPolicy]) -> Result<u64, CliE
         _ if all.is_empty() => {
             Err(CliError::new(format!("no deleted policy {name} can be restored: it had no data, or that is purged")))
         }
-        _ => Err(CliError::new(choice(all))),
+        _ => Err(CliError::new(choose_id_advice(all))),
     }
 }
 
-fn choice(all: &[DeletedPolicy]) -> String {
+fn choose_id_advice(all: &[DeletedPolicy]) -> String {
     let rows = all.iter().map(|it| [it.id.to_string(), it.deleted_at.clone(), it.restorable_until.clone()]);
-    format!("choose one with --id:\n{}", table(["ID", "DELETED", "RESTORABLE UNTIL"], rows))
+    format!("choose one with --id:\n{}", format_table(["ID", "DELETED", "RESTORABLE UNTIL"], rows))
 }

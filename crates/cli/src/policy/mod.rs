@@ -17,7 +17,7 @@ use self::render::{render_list, render_policy};
 use crate::{
     client::{ApiRequest, ApiResponse, Client},
     error::CliError,
-    escape::shell_argument,
+    escape::quote_shell_argument,
     output::ReadOptions,
     target::ClusterOptions,
 };
@@ -108,14 +108,14 @@ pub async fn fetch_all(client: &Client) -> Result<Vec<Policy>, CliError> {
 pub async fn run(command: PolicyCommand) -> Result<ExitCode, CliError> {
     match command {
         PolicyCommand::List { reading, target } => {
-            reading.show(&target.client()?, ApiRequest::get(&["v1", "policies"]), render_list).await
+            reading.fetch_and_print(&target.client()?, ApiRequest::get(&["v1", "policies"]), render_list).await
         }
         PolicyCommand::Get { name, reading, target } => {
             let text = |response: &ApiResponse| match response.is_success() {
                 true => Ok((render_policy(response)?, ExitCode::SUCCESS)),
-                false => Err(response.failure().with_advice_for_code("not_found", not_found_advice(&name))),
+                false => Err(response.to_error().with_advice_for_code("not_found", not_found_advice(&name))),
             };
-            reading.show(&target.client()?, ApiRequest::get(&["v1", "policies", &name]), text).await
+            reading.fetch_and_print(&target.client()?, ApiRequest::get(&["v1", "policies", &name]), text).await
         }
         PolicyCommand::Set(args) => set::run(*args).await,
         PolicyCommand::Delete(args) => deleted::delete(args).await,
@@ -127,6 +127,6 @@ pub async fn run(command: PolicyCommand) -> Result<ExitCode, CliError> {
 pub fn not_found_advice(name: &str) -> String {
     format!(
         "`onceward policy list` shows all policies. To create this one: onceward policy set {} 10/min",
-        shell_argument(name)
+        quote_shell_argument(name)
     )
 }

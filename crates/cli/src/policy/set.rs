@@ -15,8 +15,8 @@ use crate::{
     EXIT_NO,
     client::{ApiRequest, ApiResponse, Client},
     error::CliError,
-    escape::shell_argument,
-    input::is_confirmed,
+    escape::quote_shell_argument,
+    input::ask_confirmation,
     output::{OutputFormat, print_notice},
     target::ClusterOptions,
 };
@@ -48,19 +48,19 @@ pub async fn run(SetArgs { name, change, format, target }: SetArgs) -> Result<Ex
             _ => stored.error_for_status().and_then(|stored| Ok((stored.parse()?, stored.etag)))?,
         };
         if before.is_empty() && !change.has_limit() {
-            let example = format!("onceward policy set {} 10/min --burst 20", shell_argument(&name));
+            let example = format!("onceward policy set {} 10/min --burst 20", quote_shell_argument(&name));
             return Err(CliError::new(format!("the policy {name} is new and needs a rate")).with_advice(example));
         }
         let mut after = before.clone();
         change.clone().apply(&mut after);
-        if let Some(lost) = lost_counts(&before, &after).filter(|lost| confirmed.as_ref() != Some(lost)) {
-            if !is_confirmed(&format!("This loses {lost}. Type yes to go on:")) {
+        if let Some(lost) = describe_lost_counts(&before, &after).filter(|lost| confirmed.as_ref() != Some(lost)) {
+            if !ask_confirmation(&format!("This loses {lost}. Type yes to go on:")) {
                 print_notice("Nothing was changed.");
                 return Ok(ExitCode::from(EXIT_NO));
             }
             confirmed = Some(lost);
         }
-        let response = write(&client, &path, after, etag, before.is_empty()).await?;
+        let response = write_if_unchanged(&client, &path, after, etag, before.is_empty()).await?;
         tries += 1;
         if response.status != 412 || tries == TRIES_MAX {
             break response.error_for_status()?;
@@ -74,7 +74,7 @@ pub async fn run(SetArgs { name, change, format, target }: SetArgs) -> Result<Ex
 
 /// Writes the policy on the condition that it hasn't changed. Until its upgrade is finished, a cluster sends no `ETag`,
 /// and rejects conditional requests with 409.
-async fn write(
+async fn write_if_unchanged(
     client: &Client,
     path: &[&str],
     policy: Map<String, Value>,
@@ -82,15 +82,15 @@ async fn write(
     is_new: bool,
 ) -> Result<ApiResponse, CliError> {
     let condition = if is_new { Some((IF_NONE_MATCH, "*".to_owned())) } else { etag.map(|etag| (IF_MATCH, etag)) };
-    let put = ApiRequest::new(Method::PUT, path, Some(policy.into())).only_if(condition);
+    let put = ApiRequest::new(Method::PUT, path, Some(policy.into())).with_precondition(condition);
     match client.send(&put).await? {
-        response if is_new && response.status == 409 => client.send(&put.only_if(None)).await,
+        response if is_new && response.status == 409 => client.send(&put.with_precondition(None)).await,
         response => Ok(response),
     }
 }
 
 /// Describes the counts that an edit would lose, if any. Switching between token bucket and sliding window loses none.
-fn lost_counts(before: &Map<String, Value>, after: &Map<String, Value>) -> Option<String> {
+fn describe_lost_counts(before: &Map<String, Value>, after: &Map<String, Value>) -> Option<String> {
     let counts = |policy: &Map<String, Value>| match policy.get("algorithm")?.as_str()? {
         "calendar" => Some("each key's credits and its count in this period"),
         "concurrency" => Some("the slots that keys hold"),

@@ -11,7 +11,7 @@ use std::{
 use clap::{Args, Subcommand};
 use onceward_backup::{BackupJob, BackupProgress, CatalogEntry, Error, Location, S3Config, take_backup};
 use onceward_cli::{
-    output::{print, table},
+    output::{format_table, print},
     target::ClusterOptions,
 };
 use serde_json::{Value, json};
@@ -170,7 +170,7 @@ async fn list(store: StoreArgs, from: &str, json: bool) -> Result<String, Error>
         );
         [it.id().to_owned(), (*state).to_owned(), began, size, taken]
     });
-    Ok(table(["ID", "STATE", "BEGAN", "SIZE", "TAKEN BY"], rows))
+    Ok(format_table(["ID", "STATE", "BEGAN", "SIZE", "TAKEN BY"], rows))
 }
 
 fn format_size(bytes: u64) -> String {

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, path::PathBuf, process::ExitCode, sync::Arc};
 
 use clap::Args;
 use onceward_api::instant::Instant;
-use onceward_cli::{EXIT_NO, output::table};
+use onceward_cli::{EXIT_NO, output::format_table};
 use onceward_core::{cluster::NodeId, restore::RestoreRecord};
 use onceward_settings::Settings;
 use onceward_shard::{LostRows, OldDirectory, Restoration, RestoreError, ShardSurvivors, Survivors};
@@ -190,8 +190,10 @@ fn report(survivors: &Survivors) -> String {
         let best = shard.best.map(|best| format!("node {}, entry {} of term {}", best.node, best.index, best.term));
         [id.to_string(), best.unwrap_or_else(|| "none".to_owned()), format_nodes(&shard.missing), may_lack]
     };
-    let shards =
-        table(["SHARD", "BEST REPLICA", "MISSING VOTERS", "MAY LACK"], survivors.shards.iter().enumerate().map(row));
+    let shards = format_table(
+        ["SHARD", "BEST REPLICA", "MISSING VOTERS", "MAY LACK"],
+        survivors.shards.iter().enumerate().map(row),
+    );
     format!(
         "This is left of the cluster {:032x}. Shard 0 has the policies, gates and event types.\n{shards}",
         survivors.cluster_id

@@ -32,7 +32,7 @@ fn read() -> Option<DevCluster> {
 }
 
 /// Returns the cluster of the most recently started `onceward dev`, if that is still running.
-pub fn cluster() -> Option<DevCluster> {
+pub fn running_cluster() -> Option<DevCluster> {
     let runs = |recorded: &DevCluster| Pid::from_raw(recorded.pid).is_some_and(|pid| test_kill_process(pid).is_ok());
     read().filter(runs)
 }
