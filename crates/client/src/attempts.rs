@@ -35,7 +35,7 @@ const OVERFLOW_POLL_INTERVAL: Duration = Duration::from_millis(500);
 pub(crate) const NOT_KEPT_HEADER: &str = "onceward-answer-not-kept";
 
 /// Returns the placeholder to store for work whose result can't be kept.
-pub(crate) fn not_kept_placeholder(status: u16) -> Value {
+pub(crate) fn unstorable_result_placeholder(status: u16) -> Value {
     json!({ "status": status, "headers": { NOT_KEPT_HEADER: "true" } })
 }
 
@@ -105,7 +105,7 @@ impl Onceward {
         }
     }
 
-    pub(crate) fn held(&self, begin: &Begin<'_>, token: i64) -> HeldKey {
+    pub(crate) fn to_held_key(&self, begin: &Begin<'_>, token: i64) -> HeldKey {
         HeldKey { onceward: self.clone(), account: begin.account.to_owned(), key: begin.key.to_owned(), token }
     }
 }
@@ -122,7 +122,7 @@ impl Drop for RenewalGuard {
 impl HeldKey {
     /// Renews the lease at every third of its length, so that one renewal may fail. It stops after `time`. Without a
     /// `time`, it logs a warning after [`RENEW_MAX`] and continues.
-    pub(crate) fn renew(&self, lease: Duration, time: Option<Duration>) -> RenewalGuard {
+    pub(crate) fn spawn_lease_renewal(&self, lease: Duration, time: Option<Duration>) -> RenewalGuard {
         let (held, started) = (self.clone(), Instant::now());
         RenewalGuard(self.onceward.transport.spawn(async move {
             let mut end = time.unwrap_or(RENEW_MAX);
@@ -165,7 +165,7 @@ impl HeldKey {
         let body = json!({ "account": account, "key": key, "token": token, "retire": true });
         let answer = onceward.call(&ApiCall::post(account, "/v1/idempotency/abandon", &body)).await?;
         let is_older_cluster = answer.status == 400 || answer.error_body().code == "conflict";
-        if is_older_cluster { onceward.abandon(account, key, *token).await } else { answer.ended() }
+        if is_older_cluster { onceward.abandon(account, key, *token).await } else { answer.parse_ended() }
     }
 
     /// Runs `step` in its own task. If the nodes don't respond in time, the caller gets the error, and the task keeps
@@ -199,7 +199,7 @@ impl HeldKey {
             json!({ "account": account, "key": key, "token": token, "response": response, "messages": messages });
         loop {
             let answer = onceward.send_completion(&account, &body).await?;
-            let error = match answer.ended() {
+            let error = match answer.parse_ended() {
                 Ok(Ended::Done) => return Ok(completed),
                 Ok(Ended::Fenced) => return Ok(CompletionOutcome::Fenced),
                 Err(error) => error,
@@ -211,7 +211,7 @@ impl HeldKey {
             } else if completed == CompletionOutcome::Stored && matches!(answer.status, 400 | 413) {
                 warn!(account, key, %error, "the response of an idempotency key is not kept");
                 let status = status.filter(|status| *status < 600).unwrap_or(500);
-                (body["response"], completed) = (not_kept_placeholder(status), CompletionOutcome::NotKept);
+                (body["response"], completed) = (unstorable_result_placeholder(status), CompletionOutcome::NotKept);
             } else {
                 return Err(error);
             }

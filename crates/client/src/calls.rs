@@ -80,7 +80,7 @@ impl<'a> ApiCall<'a> {
     }
 
     /// Appends raw text to the JSON body, after a newline.
-    pub(crate) fn append(self, raw: &str) -> ApiCall<'a> {
+    pub(crate) fn with_raw_body_suffix(self, raw: &str) -> ApiCall<'a> {
         ApiCall { body: self.body.map(|json| [&json, "\n", raw].concat()), content_type: RAW_CONTENT_TYPE, ..self }
     }
 
@@ -90,7 +90,7 @@ impl<'a> ApiCall<'a> {
     }
 
     /// Returns the kind of batch that the call can join, or `None` if it must be sent alone.
-    fn kind(&self) -> Option<BatchKind> {
+    fn batch_kind(&self) -> Option<BatchKind> {
         match self.path {
             // A call from `Onceward::request` has no routing key. It isn't batched, so that the user gets the node's
             // response unchanged.
@@ -112,7 +112,7 @@ impl<'a> ApiCall<'a> {
         }
     }
 
-    fn set_unclear(&self, is_unclear: bool) -> bool {
+    fn set_outcome_unknown(&self, is_unclear: bool) -> bool {
         self.tracker.is_some_and(|tracker| tracker.is_unclear.swap(is_unclear, Relaxed))
     }
 }
@@ -128,22 +128,23 @@ impl Onceward {
             RetryState::new(self.deadline.saturating_add(call.wait), NODE_BACKOFF_MAX, self.transport.node_count());
         let mut last_node = None;
         loop {
-            let was_unclear = call.set_unclear(true);
+            let was_unclear = call.set_outcome_unknown(true);
             // Only requests with the same timeout share a batch, so a batchable call's timeout doesn't shrink as its
             // deadline approaches.
-            let left = if call.kind().is_some() { self.deadline } else { tries.left().saturating_sub(call.wait) };
-            let tried = self.try_next(&mut last_node, call, left.min(TRY_TIMEOUT));
-            let failed = match self.transport.timeout_after(tries.left(), tried).await {
+            let left =
+                if call.batch_kind().is_some() { self.deadline } else { tries.time_left().saturating_sub(call.wait) };
+            let tried = self.try_next_node(&mut last_node, call, left.min(TRY_TIMEOUT));
+            let failed = match self.transport.timeout_after(tries.time_left(), tried).await {
                 Some(Ok(Ok(answer))) if answer.status < 500 => {
-                    call.set_unclear(false);
+                    call.set_outcome_unknown(false);
                     return Ok(answer);
                 }
                 Some(Ok(Ok(answer))) => {
-                    call.set_unclear(was_unclear || answer.status != 503);
+                    call.set_outcome_unknown(was_unclear || answer.status != 503);
                     RetryableError::from(&answer)
                 }
                 Some(Ok(Err(failure))) => {
-                    call.set_unclear(was_unclear || failure.may_have_arrived);
+                    call.set_outcome_unknown(was_unclear || failure.may_have_arrived);
                     failure.failed
                 }
                 Some(Err(Overloaded)) => return Err(Error::Unavailable("too many checks are waiting".to_owned())),
@@ -155,7 +156,7 @@ impl Onceward {
 
     /// Makes one try of the call. The first try goes to the known leader, and each later one to the node after
     /// `last_node`.
-    pub(crate) async fn try_next(
+    pub(crate) async fn try_next_node(
         &self,
         last_node: &mut Option<usize>,
         call: &ApiCall<'_>,
@@ -163,11 +164,11 @@ impl Onceward {
     ) -> Result<Result<Answer, TransportFailure>, Overloaded> {
         let (nodes, terms) = (self.transport.node_count(), self.call_options(timeout));
         let route = match *last_node {
-            None => NodeChoice::Preferably(self.leaders().first(call.routing_key, nodes)),
+            None => NodeChoice::Preferably(self.leaders().preferred_node(call.routing_key, nodes)),
             Some(last) => NodeChoice::Exactly((last + 1) % nodes),
         };
         call.tries.fetch_add(1, Relaxed);
-        let tried = match (call.kind(), &call.body) {
+        let tried = match (call.batch_kind(), &call.body) {
             (Some(kind), Some(body)) => {
                 let _in_flight = call.tracker.map(|tracker| tracker.in_flight.subscribe());
                 let request = BatchableRequest {
@@ -181,12 +182,12 @@ impl Onceward {
                 match self.transport.enqueue(request).await {
                     // A large stored response doesn't fit into a line of a batch, so fetch it with a single call.
                     Some((node, Ok(Answer { status: 413, .. }))) if kind == BatchKind::Begin => {
-                        Some(self.send_alone(node, call, timeout).await)
+                        Some(self.send_unbatched(node, call, timeout).await)
                     }
                     tried => tried,
                 }
             }
-            _ => Some(self.send_alone(self.transport.node_of(route), call, timeout).await),
+            _ => Some(self.send_unbatched(self.transport.choose_node(route), call, timeout).await),
         };
         if matches!(tried, None | Some((_, Err(TransportFailure { may_have_arrived: false, .. })))) {
             call.tries.fetch_sub(1, Relaxed);
@@ -194,12 +195,12 @@ impl Onceward {
         let (node, outcome) = tried.ok_or(Overloaded)?;
         *last_node = Some(node);
         if let Ok(answer @ Answer { status: ..500, .. }) = &outcome {
-            self.leaders().learn(call.routing_key, node, &answer.headers);
+            self.leaders().update_from_headers(call.routing_key, node, &answer.headers);
         }
         Ok(outcome)
     }
 
-    async fn send_alone(&self, node: usize, call: &ApiCall<'_>, timeout: Duration) -> TryOutcome {
+    async fn send_unbatched(&self, node: usize, call: &ApiCall<'_>, timeout: Duration) -> TryOutcome {
         let mut request = self.transport.request(node, call.method.clone(), call.path, &self.call_options(timeout));
         if let Some(body) = call.body.clone() {
             request = request.header(CONTENT_TYPE, call.content_type).body(body);
@@ -232,7 +233,7 @@ impl RetryState {
         RetryState { number: 0, end: Instant::now() + deadline, backoff: BACKOFF_FIRST, backoff_max, servers }
     }
 
-    pub(crate) fn left(&self) -> Duration {
+    pub(crate) fn time_left(&self) -> Duration {
         self.end.saturating_duration_since(Instant::now())
     }
 
@@ -245,7 +246,7 @@ impl RetryState {
             delay = failed.retry_after + random_below(self.backoff.max(failed.retry_after));
             self.backoff = (self.backoff * 2).min(self.backoff_max);
         }
-        if delay >= self.left() {
+        if delay >= self.time_left() {
             return Err(Error::Unavailable(failed.reason));
         }
         tokio::time::sleep(delay).await;

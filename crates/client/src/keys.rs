@@ -119,7 +119,7 @@ impl Onceward {
     /// Renews the lease, so that it ends `lease` from now.
     pub async fn extend(&self, account: &str, key: &str, token: i64, lease: Duration) -> Result<Ended, Error> {
         let body = json!({ "account": account, "key": key, "token": token, "lease_ms": lease.as_millis() as u64 });
-        self.call(&ApiCall::post(account, "/v1/idempotency/extend", &body)).await?.ended()
+        self.call(&ApiCall::post(account, "/v1/idempotency/extend", &body)).await?.parse_ended()
     }
 
     /// Stores the response and publishes the message to the account's endpoints. Either both happen or neither does.
@@ -134,7 +134,7 @@ impl Onceward {
         let messages = Vec::from_iter(message);
         let body =
             json!({ "account": account, "key": key, "token": token, "response": response, "messages": messages });
-        self.send_completion(account, &body).await?.ended()
+        self.send_completion(account, &body).await?.parse_ended()
     }
 
     /// Sends a completion. If it has the account's first message, this creates the account's application and sends it
@@ -157,9 +157,9 @@ impl Onceward {
             && response["body_encoding"].is_null()
             && lock(&self.raw_refused_at).is_none_or(|at| at.elapsed() >= RETRY_RAW_AFTER)
         {
-            let mut head = without(body, "response");
-            head["response"] = without(response, "body");
-            let answer = self.call(&ApiCall::post(account, COMPLETE, &head).append(text)).await?;
+            let mut head = without_member(body, "response");
+            head["response"] = without_member(response, "body");
+            let answer = self.call(&ApiCall::post(account, COMPLETE, &head).with_raw_body_suffix(text)).await?;
             if answer.status < 400 || (answer.headers.contains_key("onceward-node") && answer.status != 415) {
                 return Ok(answer);
             }
@@ -171,12 +171,12 @@ impl Onceward {
     /// Frees the key, because the work was certainly not done.
     pub async fn abandon(&self, account: &str, key: &str, token: i64) -> Result<Ended, Error> {
         let body = json!({ "account": account, "key": key, "token": token });
-        self.call(&ApiCall::post(account, "/v1/idempotency/abandon", &body)).await?.ended()
+        self.call(&ApiCall::post(account, "/v1/idempotency/abandon", &body)).await?.parse_ended()
     }
 }
 
 /// Copies an object without one of its members.
-fn without(object: &Value, name: &str) -> Value {
+fn without_member(object: &Value, name: &str) -> Value {
     let members = object.as_object().into_iter().flatten().filter(|member| member.0 != name);
     members.map(|(name, value)| (name.clone(), value.clone())).collect()
 }
@@ -192,7 +192,7 @@ impl Answer {
     }
 
     /// Interprets the response to a `complete`, `abandon` or `extend` call.
-    pub(crate) fn ended(&self) -> Result<Ended, Error> {
+    pub(crate) fn parse_ended(&self) -> Result<Ended, Error> {
         match (self.status, self.error_body().code.as_str()) {
             (200, _) => Ok(Ended::Done),
             (409, "fenced" | "already_completed") => Ok(Ended::Fenced),

@@ -20,14 +20,14 @@ pub(crate) struct LeaderCache {
 
 impl LeaderCache {
     /// Returns the index of the node to call first. `nodes` is the number of URLs.
-    pub(crate) fn first(&self, routing_key: &str, nodes: usize) -> usize {
+    pub(crate) fn preferred_node(&self, routing_key: &str, nodes: usize) -> usize {
         let Some(leader) = self.known.get(routing_key) else { return self.last };
         // If the leader's index is unknown, it must be one of the nodes that haven't responded yet.
         let is_new = |index: &usize| !self.indexes.values().any(|known| known == index);
         self.indexes.get(leader).copied().or_else(|| (0..nodes).find(is_new)).unwrap_or(self.last)
     }
 
-    pub(crate) fn learn(&mut self, routing_key: &str, index: usize, headers: &HeaderMap) {
+    pub(crate) fn update_from_headers(&mut self, routing_key: &str, index: usize, headers: &HeaderMap) {
         self.last = index;
         let number = |name| headers.get(name).and_then(|value| value.to_str().ok()).map(str::to_owned);
         let Some(own) = number("onceward-node") else { return };
@@ -58,20 +58,23 @@ mod tests {
     #[test]
     fn leader_is_discovered_from_headers_and_then_called_first() {
         let mut leaders = LeaderCache::default();
-        assert_eq!(leaders.first("a", 3), 0);
-        leaders.learn("a", 0, &response_headers("7", Some("9")));
-        assert_eq!(leaders.first("a", 3), 1, "9 is another node");
-        leaders.learn("a", 1, &response_headers("8", Some("9")));
-        assert_eq!(leaders.first("a", 3), 2);
-        leaders.learn("a", 2, &response_headers("9", None));
-        leaders.learn("b", 0, &response_headers("7", None));
-        assert_eq!((leaders.first("a", 3), leaders.first("b", 3), leaders.first("c", 3)), (2, 0, 0));
+        assert_eq!(leaders.preferred_node("a", 3), 0);
+        leaders.update_from_headers("a", 0, &response_headers("7", Some("9")));
+        assert_eq!(leaders.preferred_node("a", 3), 1, "9 is another node");
+        leaders.update_from_headers("a", 1, &response_headers("8", Some("9")));
+        assert_eq!(leaders.preferred_node("a", 3), 2);
+        leaders.update_from_headers("a", 2, &response_headers("9", None));
+        leaders.update_from_headers("b", 0, &response_headers("7", None));
+        assert_eq!(
+            (leaders.preferred_node("a", 3), leaders.preferred_node("b", 3), leaders.preferred_node("c", 3)),
+            (2, 0, 0)
+        );
     }
 
     #[test]
     fn single_load_balancer_url_is_used_whichever_node_leads() {
         let mut leaders = LeaderCache::default();
-        leaders.learn("a", 0, &response_headers("7", Some("9")));
-        assert_eq!(leaders.first("a", 1), 0);
+        leaders.update_from_headers("a", 0, &response_headers("7", Some("9")));
+        assert_eq!(leaders.preferred_node("a", 1), 0);
     }
 }

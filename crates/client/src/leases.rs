@@ -68,13 +68,13 @@ impl CheckLease {
 
     /// Returns the lease if the check was admitted, and renews it for up to `renew_for`. Otherwise, anything that may
     /// have been taken is released.
-    pub(crate) fn admitted(
+    pub(crate) fn keep_if_admitted(
         mut self,
         check: &ApiCall<'_>,
         answer: Option<&Answer>,
         renew_for: Duration,
     ) -> Option<CheckLease> {
-        let results = answer.and_then(Answer::decision).map(|decision| decision.results).unwrap_or_default();
+        let results = answer.and_then(Answer::parse_decision).map(|decision| decision.results).unwrap_or_default();
         if answer.is_none_or(|answer| answer.status != 200) {
             let is_clear = answer.is_some() && results.iter().all(|result| result.degraded.is_none());
             if check.tries() == 0 || (check.tries() == 1 && is_clear) {
@@ -86,7 +86,7 @@ impl CheckLease {
         (self.held, self.unconfirmed) = take(&mut self.unconfirmed).into_iter().partition(is_held);
         if !self.held.is_empty() {
             let (onceward, request_id) = (self.onceward.clone(), self.request_id.clone());
-            let renewal = renew(onceward, request_id, self.held.clone(), self.length, renew_for);
+            let renewal = renew_periodically(onceward, request_id, self.held.clone(), self.length, renew_for);
             self.renewal = Some(self.onceward.transport.spawn(renewal).abort_handle());
         }
         Some(self)
@@ -136,7 +136,13 @@ impl LeasedItem {
 
 /// Renews the lease at every third of its length. It continues after an error, because the node renews each item
 /// independently.
-async fn renew(onceward: Onceward, request_id: String, items: Vec<LeasedItem>, length: Duration, renew_for: Duration) {
+async fn renew_periodically(
+    onceward: Onceward,
+    request_id: String,
+    items: Vec<LeasedItem>,
+    length: Duration,
+    renew_for: Duration,
+) {
     let (started, limits) = (Instant::now(), items.iter().map(LeasedItem::limit).collect::<Vec<_>>());
     while started.elapsed() < renew_for {
         sleep(length / 3).await;

@@ -68,7 +68,7 @@ pub struct Onceward {
 impl fmt::Debug for Onceward {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Onceward")
-            .field("nodes", &self.transport.names())
+            .field("nodes", &self.transport.node_names())
             .field("deadline", &self.deadline)
             .finish_non_exhaustive()
     }

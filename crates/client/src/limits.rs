@@ -153,38 +153,49 @@ impl<'a> Limit<'a> {
         Limit { reserve, ..self }
     }
 
-    pub(crate) fn bucket(&self) -> Value {
-        let field = if is_rate(self.policy) { "rate" } else { "policy" };
+    pub(crate) fn bucket_json(&self) -> Value {
+        let field = if is_inline_rate(self.policy) { "rate" } else { "policy" };
         json!({ field: self.policy, "key": self.key })
     }
 }
 
 /// Returns whether `name` is an inline rate like `100/min`. A policy name never has a slash or a space.
-pub(crate) fn is_rate(name: &str) -> bool {
+pub(crate) fn is_inline_rate(name: &str) -> bool {
     name.contains(|letter: char| letter == '/' || letter.is_whitespace())
 }
 
 /// Returns the routing key and the body of a check.
 pub(crate) fn check_body(limits: &[Limit<'_>], request_id: Option<&str>, lease: Option<Duration>) -> (String, Value) {
     let item = |limit: &Limit<'_>| {
-        let item = with_optional_field(limit.bucket(), "cost", limit.cost.or(Some(1)));
+        let item = with_optional_field(limit.bucket_json(), "cost", limit.cost.or(Some(1)));
         with_optional_field(
             with_optional_field(item, "plan", limit.plan),
             "reserve",
             (lease.is_some() && !limit.reserve).then_some(false),
         )
     };
-    body(limits, limits.iter().map(item).collect(), request_id, lease)
+    routing_key_and_body(limits, limits.iter().map(item).collect(), request_id, lease)
 }
 
 /// Returns the routing key and the body of a call that extends a lease by `extension`, or settles it if that is `None`.
 pub(crate) fn lease_body(limits: &[Limit<'_>], request_id: &str, extension: Option<Duration>) -> (String, Value) {
-    let item =
-        |limit: &Limit<'_>| with_optional_field(limit.bucket(), "cost", limit.cost.filter(|_| extension.is_none()));
-    body(limits, limits.iter().filter(|limit| limit.reserve).map(item).collect(), Some(request_id), extension)
+    let item = |limit: &Limit<'_>| {
+        with_optional_field(limit.bucket_json(), "cost", limit.cost.filter(|_| extension.is_none()))
+    };
+    routing_key_and_body(
+        limits,
+        limits.iter().filter(|limit| limit.reserve).map(item).collect(),
+        Some(request_id),
+        extension,
+    )
 }
 
-fn body(limits: &[Limit<'_>], checks: Value, request_id: Option<&str>, lease: Option<Duration>) -> (String, Value) {
+fn routing_key_and_body(
+    limits: &[Limit<'_>],
+    checks: Value,
+    request_id: Option<&str>,
+    lease: Option<Duration>,
+) -> (String, Value) {
     let lease_ms = lease.map(|lease| u64::try_from(lease.as_millis()).unwrap_or(u64::MAX));
     let body = with_optional_field(
         with_optional_field(json!({ "checks": checks }), "request_id", request_id),
@@ -216,7 +227,7 @@ impl Onceward {
 
     /// Takes tokens from up to 16 limits atomically: from all of them, or from none.
     pub async fn check_all(&self, limits: &[Limit<'_>], request_id: Option<&str>) -> Result<Decision, Error> {
-        self.decide(CHECK, check_body(limits, request_id, None)).await
+        self.request_decision(CHECK, check_body(limits, request_id, None)).await
     }
 
     /// Like [`Onceward::check_all`], but takes reservations and slots under a lease, which you extend and settle
@@ -227,7 +238,7 @@ impl Onceward {
         request_id: &str,
         lease: Duration,
     ) -> Result<Decision, Error> {
-        self.decide(CHECK, check_body(limits, Some(request_id), Some(lease))).await
+        self.request_decision(CHECK, check_body(limits, Some(request_id), Some(lease))).await
     }
 
     /// Extends the reservations and slots of a check, so that they last for `lease` from now.
@@ -237,23 +248,23 @@ impl Onceward {
         request_id: &str,
         lease: Duration,
     ) -> Result<Decision, Error> {
-        self.decide(EXTEND, lease_body(limits, request_id, Some(lease))).await
+        self.request_decision(EXTEND, lease_body(limits, request_id, Some(lease))).await
     }
 
     /// Frees the slots of a check, and replaces its estimates with the costs in `limits`.
     pub async fn settle_lease(&self, limits: &[Limit<'_>], request_id: &str) -> Result<Decision, Error> {
-        self.decide(SETTLE, lease_body(limits, request_id, None)).await
+        self.request_decision(SETTLE, lease_body(limits, request_id, None)).await
     }
 
-    async fn decide(&self, path: &str, (routing_key, body): (String, Value)) -> Result<Decision, Error> {
+    async fn request_decision(&self, path: &str, (routing_key, body): (String, Value)) -> Result<Decision, Error> {
         let answer = self.call(&ApiCall::post(&routing_key, path, &body)).await?;
-        answer.decision().ok_or_else(|| answer.to_error())
+        answer.parse_decision().ok_or_else(|| answer.to_error())
     }
 }
 
 impl Answer {
     /// Parses the response to a check. Returns `None` if it contains no decision.
-    pub(crate) fn decision(&self) -> Option<Decision> {
+    pub(crate) fn parse_decision(&self) -> Option<Decision> {
         #[derive(Deserialize)]
         struct CheckResponse {
             results: Vec<LimitResult>,

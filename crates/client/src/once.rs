@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::{
     Answer, Begin, Error, OnLeaseExpiry, Onceward, StoredResponse,
-    attempts::{CompletionOutcome, HeldKey, NOT_KEPT_HEADER, not_kept_placeholder},
+    attempts::{CompletionOutcome, HeldKey, NOT_KEPT_HEADER, unstorable_result_placeholder},
     new_id,
 };
 
@@ -87,7 +87,7 @@ impl Onceward {
         T: Serialize + DeserializeOwned,
         W: Future<Output = Result<T, E>>,
     {
-        self.attempt(account, key, options, work, &mut None).await
+        self.run_attempt(account, key, options, work, &mut None).await
     }
 
     /// Like [`Onceward::once_or_free`], but runs in a task that continues if this future is dropped, for example when
@@ -127,7 +127,7 @@ impl Onceward {
         W: Future<Output = Result<T, E>>,
     {
         let mut failed = None;
-        let outcome = self.attempt(account, key, options, work, &mut failed).await;
+        let outcome = self.run_attempt(account, key, options, work, &mut failed).await;
         if let Some(held) =
             failed.filter(|_| if let Err(OnceError::Work(error)) = &outcome { not_done(error) } else { false })
         {
@@ -138,7 +138,7 @@ impl Onceward {
 
     /// Runs one attempt. If the work fails, its key is stored in `failed`. Nothing is awaited after that, so the error
     /// need not be `Send`.
-    async fn attempt<T, E, W>(
+    async fn run_attempt<T, E, W>(
         &self,
         account: &str,
         key: &str,
@@ -155,24 +155,24 @@ impl Onceward {
         let begin = Begin { account, key, fingerprint, attempt_id, lease, ttl, on_lease_expiry };
         let answer = self.acquire(&begin, Duration::MAX).await?;
         let held = match (answer.status, answer.error_body().code.as_str()) {
-            (201, _) => self.held(&begin, answer.token()?),
-            (200, _) => return Ok(Outcome { value: replay(&answer)?, replayed: true }),
+            (201, _) => self.to_held_key(&begin, answer.token()?),
+            (200, _) => return Ok(Outcome { value: parse_replayed_result(&answer)?, replayed: true }),
             (409, "indeterminate") => return Err(OnceError::Indeterminate),
             (422, "fingerprint_mismatch") => return Err(OnceError::OtherRequest),
             _ => return Err(answer.to_error().into()),
         };
-        let _renewal = held.renew(lease, renew_for);
+        let _renewal = held.spawn_lease_renewal(lease, renew_for);
         let written = serde_json::to_string(&work().await.map_err(|error| {
             *failed = Some(held.clone());
             OnceError::Work(error)
         })?);
         let (response, value) = match written.and_then(|body| Ok((serde_json::from_str(&body)?, body))) {
             Ok((value, body)) => (json!(StoredResponse::new(200, "application/json", body)), Ok(value)),
-            Err(error) => (not_kept_placeholder(200), Err(error)),
+            Err(error) => (unstorable_result_placeholder(200), Err(error)),
         };
         match (held.complete(response, Vec::new()).await?, value) {
             (CompletionOutcome::Fenced, _) => Err(OnceError::Fenced),
-            (CompletionOutcome::NotKept, _) => Err(result_not_kept().into()),
+            (CompletionOutcome::NotKept, _) => Err(result_not_stored_error().into()),
             (CompletionOutcome::Stored, Ok(value)) => Ok(Outcome { value, replayed: false }),
             (CompletionOutcome::Stored, Err(error)) => {
                 let detail = format!("the work is done, but its result can't be stored as JSON: {error}");
@@ -182,16 +182,16 @@ impl Onceward {
     }
 }
 
-fn replay<T: DeserializeOwned>(answer: &Answer) -> Result<T, Error> {
+fn parse_replayed_result<T: DeserializeOwned>(answer: &Answer) -> Result<T, Error> {
     let response = &answer.parse::<Value>()?["response"];
     if response["headers"].get(NOT_KEPT_HEADER).is_some() {
-        return Err(result_not_kept());
+        return Err(result_not_stored_error());
     }
     let body = response["body"].as_str().unwrap_or_default().to_owned();
     Answer { status: 200, headers: Default::default(), body }.parse()
 }
 
-fn result_not_kept() -> Error {
+fn result_not_stored_error() -> Error {
     let detail = "the work is done, but its result was not kept: it must be JSON of at most 256 KiB".to_owned();
     Error::Refused { status: 409, code: "answer_not_kept".to_owned(), detail }
 }

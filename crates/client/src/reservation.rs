@@ -66,8 +66,8 @@ impl Onceward {
         let (lease, routing_key, body) = CheckLease::new(self, limits, lease);
         let call = ApiCall::post(&routing_key, CHECK, &body);
         let answer = self.call(&call).await?;
-        let lease = lease.admitted(&call, Some(&answer), Duration::MAX);
-        let decision = answer.decision().ok_or_else(|| answer.to_error())?;
+        let lease = lease.keep_if_admitted(&call, Some(&answer), Duration::MAX);
+        let decision = answer.parse_decision().ok_or_else(|| answer.to_error())?;
         let Some(lease) = lease else { return Err(ReserveError::RateLimited(Box::new(decision))) };
         let cost = Cost::default();
         limits.iter().filter(|limit| limit.reserve).for_each(|limit| cost.register_policy(limit.policy));
@@ -117,11 +117,11 @@ impl Cost {
 
     /// Registers a policy under which something is reserved.
     pub(crate) fn register_policy(&self, policy: &str) {
-        self.amounts().by_policy.entry(policy.to_owned()).or_default();
+        self.lock_costs().by_policy.entry(policy.to_owned()).or_default();
     }
 
     pub(crate) fn settle(&self, policy: &str, estimate: u64) -> u64 {
-        let mut amounts = self.amounts();
+        let mut amounts = self.lock_costs();
         amounts.is_settled = true;
         amounts.by_policy.get(policy).copied().flatten().or(amounts.default_cost).unwrap_or(estimate)
     }
@@ -130,14 +130,14 @@ impl Cost {
         if cost > COST_MAX {
             return Err(InvalidCost::TooLarge(cost));
         }
-        let amounts = self.amounts();
+        let amounts = self.lock_costs();
         if amounts.is_settled {
             warn!(cost, "a cost comes too late: its reservation is settled");
         }
         Ok(amounts)
     }
 
-    fn amounts(&self) -> MutexGuard<'_, ReportedCosts> {
+    fn lock_costs(&self) -> MutexGuard<'_, ReportedCosts> {
         lock(&self.0)
     }
 }

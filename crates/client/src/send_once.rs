@@ -30,7 +30,7 @@ pub struct BinaryAnswer {
 ///
 /// The response body is decoded as text, and a warning is logged if that loses bytes. [`send_once_binary`] keeps them.
 pub async fn send_once(http: &reqwest::Client, request: Request, deadline: Duration) -> Result<Answer, Error> {
-    let (text, bytes) = send(http, request, deadline).await?;
+    let (text, bytes) = send_with_retries(http, request, deadline).await?;
     if text.body.contains(char::REPLACEMENT_CHARACTER) && text.body.as_bytes() != bytes {
         tracing::warn!("the body of an answer is no text, so send_once has changed it: use send_once_binary");
     }
@@ -43,18 +43,22 @@ pub async fn send_once_binary(
     request: Request,
     deadline: Duration,
 ) -> Result<BinaryAnswer, Error> {
-    let (Answer { status, headers, .. }, body) = send(http, request, deadline).await?;
+    let (Answer { status, headers, .. }, body) = send_with_retries(http, request, deadline).await?;
     Ok(BinaryAnswer { status, headers, body })
 }
 
 /// Returns the response as reqwest decodes it to text, and the raw bytes of its body.
-async fn read(response: Response) -> reqwest::Result<(Answer, Vec<u8>)> {
+async fn read_response(response: Response) -> reqwest::Result<(Answer, Vec<u8>)> {
     let (head, body) = hyper::Response::from(response).into_parts();
     let bytes = body.collect().await?.to_bytes();
     Ok((Answer::read(hyper::Response::from_parts(head, bytes.clone()).into()).await?, bytes.into()))
 }
 
-async fn send(http: &reqwest::Client, mut request: Request, deadline: Duration) -> Result<(Answer, Vec<u8>), Error> {
+async fn send_with_retries(
+    http: &reqwest::Client,
+    mut request: Request,
+    deadline: Duration,
+) -> Result<(Answer, Vec<u8>), Error> {
     let key = HeaderValue::from_str(&new_id()).expect("hex digits are a header");
     request.headers_mut().entry("idempotency-key").or_insert(key);
     buffer_body(&mut request).await?;
@@ -62,9 +66,9 @@ async fn send(http: &reqwest::Client, mut request: Request, deadline: Duration) 
     let mut tries = RetryState::new(deadline, BACKOFF_MAX, 1);
     loop {
         let request = request.try_clone().expect("the body is in memory");
-        let exchange = async { read(http.execute(request).await?).await };
-        let failed = match tokio::time::timeout(tries.left().min(timeout), exchange).await {
-            Ok(Ok(answer)) if is_final(&answer.0) => return Ok(answer),
+        let exchange = async { read_response(http.execute(request).await?).await };
+        let failed = match tokio::time::timeout(tries.time_left().min(timeout), exchange).await {
+            Ok(Ok(answer)) if is_final_response(&answer.0) => return Ok(answer),
             Ok(Ok((answer, _))) => RetryableError::from(&answer),
             Ok(Err(error)) => RetryableError::try_from(error)?,
             Err(_) => RetryableError { retry_after: Duration::ZERO, reason: "no answer in time".to_owned() },
@@ -73,7 +77,7 @@ async fn send(http: &reqwest::Client, mut request: Request, deadline: Duration) 
     }
 }
 
-fn is_final(answer: &Answer) -> bool {
+fn is_final_response(answer: &Answer) -> bool {
     let is_replay = answer.headers.get("idempotent-replayed").is_some_and(|value| value != "false");
     is_replay
         || match answer.status {

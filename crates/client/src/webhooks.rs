@@ -121,11 +121,11 @@ impl Onceward {
         };
         let answer = self.acquire(&begin, Duration::MAX).await?;
         let held = match answer.status {
-            201 => self.held(&begin, answer.token()?),
+            201 => self.to_held_key(&begin, answer.token()?),
             200 => return Ok(false),
             _ => return Err(answer.to_error().into()),
         };
-        let _renewal = held.renew(webhook.lease, Some(webhook.renew_for));
+        let _renewal = held.spawn_lease_renewal(webhook.lease, Some(webhook.renew_for));
         if let Err(error) = handler(event).await {
             held.abandon().await;
             return Err(WebhookError::Handler(error));

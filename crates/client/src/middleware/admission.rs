@@ -39,7 +39,7 @@ pub(super) struct Admission {
 struct OuterAdmissions(Vec<Weak<Admission>>);
 
 /// Returns the admissions of a request. Their slots stay taken for as long as the caller keeps them.
-pub(super) fn admissions(extensions: &Extensions) -> Vec<Arc<Admission>> {
+pub(super) fn request_admissions(extensions: &Extensions) -> Vec<Arc<Admission>> {
     extensions.get::<OuterAdmissions>().iter().flat_map(|outer| &outer.0).filter_map(Weak::upgrade).collect()
 }
 
@@ -55,14 +55,14 @@ impl Admission {
     }
 
     /// Runs the handler. The response body keeps the admission alive.
-    pub(super) async fn run(self: Arc<Self>, next: InnerService, mut request: Request) -> Response {
+    pub(super) async fn run_handler(self: Arc<Self>, next: InnerService, mut request: Request) -> Response {
         request.extensions_mut().get_or_insert_default::<OuterAdmissions>().0.push(Arc::downgrade(&self));
         let is_head = request.method() == Method::HEAD;
         let (mut head, body) = match AssertUnwindSafe(call_inner(next, request)).catch_unwind().await {
             Ok(response) => response.into_parts(),
             Err(panic) => {
                 self.status.get_or_init(|| StatusCode::INTERNAL_SERVER_ERROR);
-                let _ = self.end(true).await;
+                let _ = self.settle_lease(true).await;
                 resume_unwind(panic)
             }
         };
@@ -71,7 +71,7 @@ impl Admission {
             head.headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse::<u64>().ok());
         let length = declared_length.or(body.size_hint().exact());
         if is_head || length == Some(0) || matches!(status, 100..200 | 204 | 304) {
-            let _ = self.end(true).await;
+            let _ = self.settle_lease(true).await;
             return Response::from_parts(head, body);
         }
         // Set `Content-Length` explicitly, because the wrapped body has no size hint.
@@ -91,7 +91,7 @@ impl Admission {
             };
             if is_last {
                 let is_complete = !matches!(frame, Some(Err(_)));
-                let _ = admission.end(is_complete).await;
+                let _ = admission.settle_lease(is_complete).await;
             }
             Some((frame?, (admission, body, left)))
         });
@@ -99,7 +99,7 @@ impl Admission {
     }
 
     /// Settles the lease, and logs a failure. An incomplete response costs at least its estimate.
-    fn end(&self, is_complete: bool) -> impl Future<Output = Result<(), Error>> + use<> {
+    fn settle_lease(&self, is_complete: bool) -> impl Future<Output = Result<(), Error>> + use<> {
         let RateLimit { slots, reserves, counts, timeout, .. } = &*self.limit;
         // A request without a response status counts. Otherwise a client could guess for free by disconnecting.
         let is_counted =
@@ -123,6 +123,6 @@ impl Admission {
 
 impl Drop for Admission {
     fn drop(&mut self) {
-        drop(self.end(false));
+        drop(self.settle_lease(false));
     }
 }

@@ -75,7 +75,7 @@ impl LimitChecker {
         let mut call = ApiCall::post(&routing_key, CHECK, &body);
         let checked = self.send_check(&mut call, timeout).await;
         let answer = if let CheckOutcome::Answered(answer) = &checked { Some(answer) } else { None };
-        *lease = asked.admitted(&call, answer, RENEW_MAX);
+        *lease = asked.keep_if_admitted(&call, answer, RENEW_MAX);
         checked
     }
 
@@ -83,7 +83,8 @@ impl LimitChecker {
     pub(super) async fn reset(&self, policies: &[String], key: &str, timeout: Duration) {
         let onceward = self.onceward.clone().with_deadline(timeout);
         for policy in policies {
-            let answer = onceward.call(&ApiCall::post("", "/v1/limits/reset", &Limit::new(policy, key).bucket())).await;
+            let answer =
+                onceward.call(&ApiCall::post("", "/v1/limits/reset", &Limit::new(policy, key).bucket_json())).await;
             if let Err(error) = answer.and_then(|answer| answer.expect(&[204])) {
                 warn!(%error, "a limit was not reset");
             }
@@ -95,21 +96,21 @@ impl LimitChecker {
     async fn send_check(&self, call: &mut ApiCall<'_>, timeout: Duration) -> CheckOutcome {
         call.skips_silent = true;
         let (transport, mut reason) = (&self.onceward.transport, String::new());
-        let liveness = transport.liveness();
+        let liveness = transport.liveness_counter();
         for _ in 0..ROUNDS_MAX {
             let (mut last_node, mut is_busy, mut has_retry_after, mut denial) = (None, false, false, None);
             for _ in 0..transport.node_count() {
-                match self.onceward.try_next(&mut last_node, call, timeout).await {
+                match self.onceward.try_next_node(&mut last_node, call, timeout).await {
                     Ok(Ok(answer)) if answer.status < 500 => return CheckOutcome::Answered(answer),
                     // The policy fails closed, and this node has no quorum. Another node may still reach one.
-                    Ok(Ok(answer)) if answer.decision().is_some() => denial = Some(answer),
+                    Ok(Ok(answer)) if answer.parse_decision().is_some() => denial = Some(answer),
                     Ok(Ok(answer)) => (is_busy, reason) = (true, answer.to_error().to_string()),
                     Ok(Err(failure)) if !is_busy => {
                         has_retry_after |= !failure.failed.retry_after.is_zero();
                         reason = failure.failed.reason;
                     }
                     Ok(Err(_)) => {}
-                    Err(Overloaded) => return self.undecided("too many checks are waiting"),
+                    Err(Overloaded) => return self.report_undecided("too many checks are waiting"),
                 }
             }
             if let Some(denial) = denial {
@@ -118,7 +119,7 @@ impl LimitChecker {
             if is_busy {
                 break;
             }
-            if let Some(nodes) = transport.outage(liveness).await {
+            if let Some(nodes) = transport.wait_for_total_outage(liveness).await {
                 if self.outages.is_due() {
                     warn!(nodes, "no node of Onceward answers, so requests pass unchecked unless fail_open is off");
                 }
@@ -128,10 +129,10 @@ impl LimitChecker {
                 break;
             }
         }
-        self.undecided(&reason)
+        self.report_undecided(&reason)
     }
 
-    fn undecided(&self, reason: &str) -> CheckOutcome {
+    fn report_undecided(&self, reason: &str) -> CheckOutcome {
         if self.overloads.is_due() {
             warn!(reason, "no node of Onceward decides about a limit, so requests get 503");
         }
@@ -139,7 +140,7 @@ impl LimitChecker {
     }
 
     /// Logs a misconfigured limit and returns a 503. A limit that can never be checked must not let everything pass.
-    pub(super) fn misconfigured(&self, reason: &str) -> Problem {
+    pub(super) fn report_misconfigured(&self, reason: &str) -> Problem {
         if self.mistakes.is_due() {
             error!(reason, "a limit can't be checked");
         }

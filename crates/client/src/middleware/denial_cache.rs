@@ -35,8 +35,9 @@ impl DenialCache {
 
     /// Records a node's response to a check that was sent at `sent_at`.
     pub(super) fn record(&mut self, check: String, answer: &Answer, sent_at: Instant, now: Instant) {
-        let decision =
-            (answer.status == 429 && !answer.headers.contains_key(FAKE_HEADER)).then(|| answer.decision()).flatten();
+        let decision = (answer.status == 429 && !answer.headers.contains_key(FAKE_HEADER))
+            .then(|| answer.parse_decision())
+            .flatten();
         let Some(decision) = decision.filter(|it| it.results.iter().all(|result| result.degraded.is_none())) else {
             self.0.remove(&check);
             return;

@@ -20,14 +20,14 @@ use tracing::{error, warn};
 
 use super::{
     InnerService, RequestFn,
-    admission::{Admission, admissions, waive_estimates},
-    call_inner, is_status,
+    admission::{Admission, request_admissions, waive_estimates},
+    call_inner, is_valid_status_code,
     problem::Problem,
     stored_response,
 };
 use crate::{
     Answer, Begin, Error, OnLeaseExpiry, Onceward,
-    attempts::{CompletionOutcome, HeldKey, RENEW_MAX, not_kept_placeholder},
+    attempts::{CompletionOutcome, HeldKey, RENEW_MAX, unstorable_result_placeholder},
     lock, multipart, new_id,
 };
 
@@ -198,7 +198,7 @@ impl Idempotency {
     #[track_caller]
     pub fn frees(self, statuses: impl IntoIterator<Item = u16>) -> Idempotency {
         let frees: Vec<u16> = statuses.into_iter().collect();
-        assert!(frees.iter().all(is_status), "frees must be a list of statuses, like [401, 429]");
+        assert!(frees.iter().all(is_valid_status_code), "frees must be a list of statuses, like [401, 429]");
         Idempotency { frees, ..self.mark_option_set("frees") }
     }
 
@@ -249,17 +249,17 @@ impl Idempotency {
 
     pub(super) async fn handle_request(self: Arc<Self>, request: Request, next: InnerService) -> Response {
         let (head, body) = request.into_parts();
-        let outer = admissions(&head.extensions);
+        let outer = request_admissions(&head.extensions);
         let refuse = |problem: Problem| {
             waive_estimates(&outer);
             problem.into_response()
         };
-        let (account, key) = match self.names(&head) {
+        let (account, key) = match self.account_and_key(&head) {
             Ok(Some(names)) => names,
             Ok(None) => return call_inner(next, Request::from_parts(head, body)).await,
             Err(problem) => return refuse(problem),
         };
-        let body = match self.read(body).await {
+        let body = match self.read_body(body).await {
             Ok(body) => body,
             Err(problem) => return refuse(problem),
         };
@@ -270,7 +270,7 @@ impl Idempotency {
     }
 
     /// Returns the account and the key of a request, or `None` if the layer should just pass it on.
-    fn names(&self, head: &Parts) -> Result<Option<(String, String)>, Problem> {
+    fn account_and_key(&self, head: &Parts) -> Result<Option<(String, String)>, Problem> {
         if head.method.is_safe() || !(self.when)(head) {
             return Ok(None);
         }
@@ -297,7 +297,7 @@ impl Idempotency {
         Ok(Some((account.ok_or_else(nobody)?, key.to_owned())))
     }
 
-    async fn read(&self, body: Body) -> Result<Bytes, Problem> {
+    async fn read_body(&self, body: Body) -> Result<Bytes, Problem> {
         match Limited::new(body, self.max_body_bytes).collect().await {
             Ok(body) => Ok(body.to_bytes()),
             Err(error) if error.is::<LengthLimitError>() => {
@@ -341,15 +341,15 @@ impl Idempotency {
         if !answer.as_ref().is_ok_and(|answer| answer.status == 201) {
             waive_estimates(outer);
         }
-        let answer = answer.map_err(begin_failed)?;
+        let answer = answer.map_err(begin_error_to_problem)?;
         if answer.status == 200 {
             return Ok(stored_response::replay(
-                &answer.parse::<Value>().map_err(begin_failed)?["response"],
+                &answer.parse::<Value>().map_err(begin_error_to_problem)?["response"],
                 &head.headers,
             ));
         }
-        let held = self.onceward.held(&begin, answer.token().map_err(|_| refusal(&answer))?);
-        let renewal = held.renew(lease, Some(RENEW_MAX));
+        let held = self.onceward.to_held_key(&begin, answer.token().map_err(|_| begin_refusal_to_problem(&answer))?);
+        let renewal = held.spawn_lease_renewal(lease, Some(RENEW_MAX));
         let attempt = Attempt { held, layer: self.clone(), state: Arc::default() };
         head.extensions.insert(attempt.clone());
         // Ask for an uncompressed response, because a retry may come from a client that can't decompress it.
@@ -362,10 +362,12 @@ impl Idempotency {
             outcome => {
                 panic = outcome.err();
                 let failed = || Problem::handler_failed().into_response();
-                stored_response::capture(failed()).await.unwrap_or_else(|_| (not_kept_placeholder(500), failed()))
+                stored_response::capture(failed())
+                    .await
+                    .unwrap_or_else(|_| (unstorable_result_placeholder(500), failed()))
             }
         };
-        let finished = self.finish(attempt, response.status(), stored).await;
+        let finished = self.complete_or_free_key(attempt, response.status(), stored).await;
         drop(renewal);
         if let Some(panic) = panic {
             resume_unwind(panic);
@@ -375,7 +377,7 @@ impl Idempotency {
 
     /// Completes or frees the key. The client gets the handler's response only afterwards, so that no retry can get a
     /// different one.
-    async fn finish(&self, attempt: Attempt, status: StatusCode, stored: Value) -> Result<(), Problem> {
+    async fn complete_or_free_key(&self, attempt: Attempt, status: StatusCode, stored: Value) -> Result<(), Problem> {
         let ended = AttemptState { has_ended: true, ..AttemptState::default() };
         let AttemptState { mut messages, is_released, .. } = std::mem::replace(&mut *attempt.state(), ended);
         // After these redirects, a client sends the same request with the same key to another target.
@@ -402,13 +404,13 @@ impl Idempotency {
     }
 }
 
-fn begin_failed(error: Error) -> Problem {
+fn begin_error_to_problem(error: Error) -> Problem {
     error!(%error, "an idempotency key can't be checked");
     Problem::unavailable("the Idempotency-Key can't be checked now")
 }
 
 /// Converts the response to a `begin` that didn't acquire the key into an error response for the client.
-fn refusal(answer: &Answer) -> Problem {
+fn begin_refusal_to_problem(answer: &Answer) -> Problem {
     let refusal = answer.error_body();
     match refusal.code.as_str() {
         "in_progress" => Problem::in_progress(),
@@ -426,6 +428,6 @@ fn refusal(answer: &Answer) -> Problem {
         _ if refusal.errors.iter().any(|error| matches!(error.field.as_str(), "key" | "account")) => {
             Problem::invalid("Idempotency-Key and account must each be 1 to 255 bytes without control characters")
         }
-        _ => begin_failed(answer.to_error()),
+        _ => begin_error_to_problem(answer.to_error()),
     }
 }

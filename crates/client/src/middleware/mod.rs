@@ -49,7 +49,7 @@ impl<S> Layer<S> for RateLimit {
     type Service = Guarded<S>;
 
     fn layer(&self, inner: S) -> Guarded<S> {
-        self.check_setup();
+        self.assert_valid_config();
         Guarded { guard: LayerKind::RateLimit(Arc::new(self.clone())), inner }
     }
 }
@@ -95,6 +95,6 @@ async fn call_inner(next: InnerService, request: Request) -> Response {
     response
 }
 
-fn is_status(status: &u16) -> bool {
+fn is_valid_status_code(status: &u16) -> bool {
     (100..600).contains(status)
 }

@@ -26,11 +26,11 @@ pub(super) fn parse_list(text: &str) -> Vec<String> {
     if parts.len() > 1 && parts.iter().all(|part| is_valid_rate(part)) {
         return parts.into_iter().map(str::to_owned).collect();
     }
-    vec![validated(text.to_owned())]
+    vec![assert_valid_policy(text.to_owned())]
 }
 
 #[track_caller]
-pub(super) fn validated(text: String) -> String {
+pub(super) fn assert_valid_policy(text: String) -> String {
     assert!(
         is_valid_name(&text) || is_valid_rate(&text),
         "{text:?} is neither the name of a policy (1 to 63 of a-z, 0-9, '_', '.' and '-') nor a rate like 2/s, 100/min, 1000 \
@@ -48,31 +48,32 @@ fn is_valid_rate(text: &str) -> bool {
     // `M` may mean a minute or a month.
     let is_ambiguous = text.trim_end().strip_suffix('M').is_some_and(|rest| !rest.ends_with(char::is_alphabetic));
     !is_ambiguous
-        && read_rate(&text.to_ascii_lowercase()).is_some_and(|(amount, window_ms)| {
+        && parse_rate(&text.to_ascii_lowercase()).is_some_and(|(amount, window_ms)| {
             (1..=365 * DAY_MS).contains(&window_ms)
                 && (1..=AMOUNT_MAX.min(AMOUNT_PER_MS_MAX * window_ms)).contains(&amount)
         })
 }
 
 /// Parses a rate into a whole number of tokens and their window in milliseconds.
-fn read_rate(text: &str) -> Option<(u128, u128)> {
+fn parse_rate(text: &str) -> Option<(u128, u128)> {
     let (amount, window) = text.split_once('/').or_else(|| text.split_once("per"))?;
-    let ((amount, noun), (every, word)) = (number_and_word(amount), number_and_word(window));
+    let ((amount, noun), (every, word)) = (split_number_and_unit(amount), split_number_and_unit(window));
     let &(_, units, unit_ms) = PERIODS.iter().find(|(words, ..)| words.split(' ').any(|known| known == word))?;
-    let (amount, windows) = fraction(amount).filter(|_| ["", "r", "req", "request", "requests"].contains(&noun))?;
+    let (amount, windows) =
+        parse_decimal_fraction(amount).filter(|_| ["", "r", "req", "request", "requests"].contains(&noun))?;
     let every = if every.is_empty() { 1 } else { every.parse::<u32>().ok()? };
     let units = u32::try_from(u128::from(every) * u128::from(windows) * units).ok()?;
     Some((amount.into(), u128::from(units) * unit_ms))
 }
 
-fn number_and_word(text: &str) -> (&str, &str) {
+fn split_number_and_unit(text: &str) -> (&str, &str) {
     let text = text.trim();
     let word = text.trim_start_matches(|letter: char| letter.is_ascii_digit() || letter == '.');
     (&text[..text.len() - word.len()], word.trim_start())
 }
 
 /// Parses a decimal number into a reduced fraction.
-fn fraction(number: &str) -> Option<(u64, u64)> {
+fn parse_decimal_fraction(number: &str) -> Option<(u64, u64)> {
     let (whole, decimals) = number.split_once('.').unwrap_or((number, ""));
     // Reject `1.500` as ambiguous, because it may mean fifteen hundred.
     if decimals.len() == 3 && (1..=3).contains(&whole.len()) && !whole.starts_with('0') {

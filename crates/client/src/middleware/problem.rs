@@ -43,7 +43,7 @@ impl Problem {
             _ => "too many requests".to_owned(),
         };
         let retry_after_ms = decision.retry_after.map(|wait| wait.as_millis() as u64);
-        let detail = format!("{cause}; {}", advice(retry_after_ms));
+        let detail = format!("{cause}; {}", retry_advice(retry_after_ms));
         Problem { retry_after_ms, reason, ..Problem::new(StatusCode::TOO_MANY_REQUESTS, "rate_limited", detail) }
     }
 
@@ -57,7 +57,7 @@ impl Problem {
     }
 }
 
-fn advice(wait_ms: Option<u64>) -> String {
+fn retry_advice(wait_ms: Option<u64>) -> String {
     let Some(ms) = wait_ms else { return "asking again does not help".to_owned() };
     let units = [(86_400_000, "days"), (3_600_000, "hours"), (60_000, "minutes"), (1_000, "seconds")];
     match units.into_iter().find(|(unit_ms, _)| ms >= 2 * unit_ms) {

@@ -16,13 +16,13 @@ use tracing::warn;
 use super::{
     Attempt, InnerService, RequestFn,
     address::key_of_address,
-    admission::{Admission, admissions, waive_estimates},
+    admission::{Admission, request_admissions, waive_estimates},
     call_inner,
     checker::{CheckOutcome, LimitChecker},
-    is_status, policies,
+    is_valid_status_code, policies,
     problem::Problem,
 };
-use crate::{Cost, Decision, Limit, Onceward, leases::CheckLease, limits::is_rate, multipart::digest};
+use crate::{Cost, Decision, Limit, Onceward, leases::CheckLease, limits::is_inline_rate, multipart::digest};
 
 /// The longest key of a bucket. A longer one is replaced by its hash.
 const KEY_BYTES_MAX: usize = 512;
@@ -149,7 +149,7 @@ impl RateLimit {
     /// Makes each request hold one slot of this policy until its response ends.
     #[track_caller]
     pub fn slots(mut self, policy: impl Into<String>) -> RateLimit {
-        self.slots.push(policies::validated(policy.into()));
+        self.slots.push(policies::assert_valid_policy(policy.into()));
         self
     }
 
@@ -161,7 +161,7 @@ impl RateLimit {
         policy: impl Into<String>,
         estimate: impl Fn(&Parts) -> u64 + Send + Sync + 'static,
     ) -> RateLimit {
-        self.reserves.push((policies::validated(policy.into()), Arc::new(estimate)));
+        self.reserves.push((policies::assert_valid_policy(policy.into()), Arc::new(estimate)));
         self
     }
 
@@ -184,7 +184,7 @@ impl RateLimit {
         RateLimit { lease: Some(lease), ..self }
     }
 
-    pub(super) fn check_setup(&self) {
+    pub(super) fn assert_valid_config(&self) {
         let reserved = self.reserves.iter().map(|(policy, _)| policy);
         let names: Vec<&String> = self.policies.iter().chain(&self.slots).chain(reserved).collect();
         let has_leases = names.len() > self.policies.len() || self.counts.is_some();
@@ -193,17 +193,20 @@ impl RateLimit {
             (1..=CHECKS_MAX).contains(&names.len()) && !repeats,
             "name 1 to {CHECKS_MAX} policies, each of them once"
         );
-        assert!(!self.slots.iter().any(|name| is_rate(name)), "slots needs a policy with the algorithm concurrency");
-        assert!(self.plan.is_none() || !names.iter().all(|name| is_rate(name)), "plan needs a stored policy");
+        assert!(
+            !self.slots.iter().any(|name| is_inline_rate(name)),
+            "slots needs a policy with the algorithm concurrency"
+        );
+        assert!(self.plan.is_none() || !names.iter().all(|name| is_inline_rate(name)), "plan needs a stored policy");
         assert!(self.cost.is_none() || !self.policies.is_empty(), "cost needs a policy from `new` or `and`");
         if let Some(statuses) = &self.counts {
-            let are_statuses = !statuses.is_empty() && statuses.iter().all(is_status);
+            let are_statuses = !statuses.is_empty() && statuses.iter().all(is_valid_status_code);
             assert!(are_statuses, "counts must be a list of statuses, like [401, 403]");
             assert!(names.len() > self.slots.len(), "counts needs more than slots, which are freed with every status");
         }
         if let Some(statuses) = &self.resets {
             assert!(
-                !statuses.is_empty() && statuses.iter().all(is_status),
+                !statuses.is_empty() && statuses.iter().all(is_valid_status_code),
                 "resets must be a list of statuses, like [302]"
             );
             assert!(self.key.is_some() && !has_leases, "resets needs a key, and no counts, slots or reserve");
@@ -212,7 +215,7 @@ impl RateLimit {
             assert!((100..=86_400_000).contains(&lease.as_millis()), "lease must be 100 ms to 24 hours");
             assert!(has_leases, "lease needs slots, reserve or counts");
         }
-        if self.scope.is_some() && self.key.is_none() && !names.iter().all(|name| is_rate(name)) {
+        if self.scope.is_some() && self.key.is_none() && !names.iter().all(|name| is_inline_rate(name)) {
             self.warning.call_once(|| {
                 warn!(
                     ?names,
@@ -229,7 +232,7 @@ impl RateLimit {
             head.extensions.get_or_insert_default::<Cost>().register_policy(policy);
         }
         let mut lease = None;
-        let decision = match self.decide(&head, &mut lease).await {
+        let decision = match self.check_limits(&head, &mut lease).await {
             Ok(Some(decision)) if !decision.allowed => {
                 notify_outer_layers_of_rejection(&head);
                 let mut response = (self.refusal)(&head, &decision);
@@ -244,12 +247,12 @@ impl RateLimit {
             }
         };
         let resets = self.resets.as_ref().filter(|_| decision.is_some());
-        let resettable = resets.and_then(|_| self.own_key(&head)).and_then(|_| self.key_of(&head).ok());
+        let resettable = resets.and_then(|_| self.custom_key(&head)).and_then(|_| self.request_key(&head).ok());
         let mut response = match lease {
             None => call_inner(next, Request::from_parts(head, body)).await,
             Some(lease) => {
                 let cost = head.extensions.get::<Cost>().cloned().unwrap_or_default();
-                Admission::new(self.clone(), lease, cost).run(next, Request::from_parts(head, body)).await
+                Admission::new(self.clone(), lease, cost).run_handler(next, Request::from_parts(head, body)).await
             }
         };
         if resets.is_some_and(|statuses| statuses.contains(&response.status().as_u16())) {
@@ -272,7 +275,7 @@ impl RateLimit {
     }
 
     /// Returns the policies to check for a request, each with its cost and whether that is a reservation.
-    fn costs(&self, head: &Parts) -> Vec<(&str, u64, bool)> {
+    fn policy_costs(&self, head: &Parts) -> Vec<(&str, u64, bool)> {
         if !(self.when)(head) {
             return Vec::new();
         }
@@ -287,16 +290,16 @@ impl RateLimit {
 
     /// Checks the request's limits. Returns `None` if it passes unchecked. If it is admitted with something to settle,
     /// `lease` is set.
-    async fn decide(&self, head: &Parts, lease: &mut Option<CheckLease>) -> Result<Option<Decision>, Problem> {
-        let costs = self.costs(head);
+    async fn check_limits(&self, head: &Parts, lease: &mut Option<CheckLease>) -> Result<Option<Decision>, Problem> {
+        let costs = self.policy_costs(head);
         if costs.is_empty() {
             return Ok(None);
         }
-        let key = self.key_of(head)?;
+        let key = self.request_key(head)?;
         let plan = self.plan.as_ref().and_then(|plan| plan(head)).filter(|plan| !plan.is_empty());
         let mut limits = Vec::with_capacity(costs.len());
         for (policy, cost, reserve) in costs {
-            let plan = plan.as_deref().filter(|_| !is_rate(policy));
+            let plan = plan.as_deref().filter(|_| !is_inline_rate(policy));
             limits.push(Limit::new(policy, &key).cost(cost).plan(plan).reserve(reserve));
         }
         let checked = if limits.iter().any(|limit| limit.reserve) {
@@ -311,27 +314,28 @@ impl RateLimit {
                 return Err(Problem::unavailable("the limit can't be checked now"));
             }
         };
-        match answer.decision() {
+        match answer.parse_decision() {
             Some(_) if answer.status == 503 => {
                 Err(Problem::unavailable("a policy denies while its shard is unavailable"))
             }
             Some(decision) => Ok(Some(decision)),
-            None => Err(self.checker.misconfigured(&answer.to_error().to_string())),
+            None => Err(self.checker.report_misconfigured(&answer.to_error().to_string())),
         }
     }
 
-    fn own_key(&self, head: &Parts) -> Option<String> {
+    fn custom_key(&self, head: &Parts) -> Option<String> {
         self.key.as_ref()?(head).filter(|key| !key.is_empty())
     }
 
-    fn key_of(&self, head: &Parts) -> Result<String, Problem> {
+    fn request_key(&self, head: &Parts) -> Result<String, Problem> {
         let client = || {
             let real = head.extensions.get::<ConnectInfo<SocketAddr>>().map(|client| client.0);
             Some(key_of_address(real.or_else(|| Some(head.extensions.get::<MockConnectInfo<SocketAddr>>()?.0))?.ip()))
         };
-        let key = self.own_key(head).or_else(client).ok_or_else(|| {
-            self.checker
-                .misconfigured("the request has no key: serve with into_make_service_with_connect_info::<SocketAddr>()")
+        let key = self.custom_key(head).or_else(client).ok_or_else(|| {
+            self.checker.report_misconfigured(
+                "the request has no key: serve with into_make_service_with_connect_info::<SocketAddr>()",
+            )
         })?;
         let key = self.scope.as_ref().map_or_else(|| key.clone(), |scope| format!("{scope}:{key}"));
         Ok(if key.len() > KEY_BYTES_MAX { digest(&[key.as_bytes()]) } else { key })
@@ -340,6 +344,6 @@ impl RateLimit {
 
 /// Notifies the outer layers that the request won't reach its handler.
 fn notify_outer_layers_of_rejection(head: &Parts) {
-    waive_estimates(&admissions(&head.extensions));
+    waive_estimates(&request_admissions(&head.extensions));
     head.extensions.get::<Attempt>().inspect(|attempt| attempt.release());
 }

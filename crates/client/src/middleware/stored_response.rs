@@ -12,7 +12,7 @@ use hyper::body::Frame;
 use serde_json::{Map, Value, json};
 
 use super::problem::Problem;
-use crate::attempts::{NOT_KEPT_HEADER, not_kept_placeholder};
+use crate::attempts::{NOT_KEPT_HEADER, unstorable_result_placeholder};
 
 /// The largest response body that a cluster stores.
 const BODY_BYTES_MAX: usize = 256 << 10;
@@ -47,11 +47,14 @@ pub(super) async fn capture(response: Response) -> Result<(Value, Response), axu
             Err(other) => trailers = other.into_trailers().ok(),
         }
         if first.len() > BODY_BYTES_MAX {
-            return Ok((not_kept_placeholder(status), Response::from_parts(head, prepend_to_stream(first, rest))));
+            return Ok((
+                unstorable_result_placeholder(status),
+                Response::from_parts(head, prepend_to_stream(first, rest)),
+            ));
         }
     }
-    let stored = match (kept_headers(&head.headers), str::from_utf8(&first)) {
-        (None, _) => not_kept_placeholder(status),
+    let stored = match (headers_to_store(&head.headers), str::from_utf8(&first)) {
+        (None, _) => unstorable_result_placeholder(status),
         (Some(headers), Ok(text)) => json!({ "status": status, "headers": headers, "body": text }),
         (Some(headers), Err(_)) => {
             json!({ "status": status, "headers": headers, "body": STANDARD.encode(&first), "body_encoding": "base64" })
@@ -74,7 +77,7 @@ fn prepend_to_stream(
 }
 
 /// Returns the headers to store, or `None` if a value is not UTF-8.
-fn kept_headers(headers: &HeaderMap) -> Option<Map<String, Value>> {
+fn headers_to_store(headers: &HeaderMap) -> Option<Map<String, Value>> {
     let bytes: usize = headers.iter().map(|(name, value)| name.as_str().len() + value.len()).sum();
     // Drop the CORS headers if they might exceed the limits. A replay without them is better than no replay.
     let keeps_cors = headers.len() <= HEADERS_MAX && bytes <= HEADER_BYTES_MAX;
@@ -134,7 +137,7 @@ mod tests {
             let other = |n| (format!("x-{n}").parse().unwrap(), "a".repeat(length).parse().unwrap());
             let mut headers: HeaderMap = (0..others).map(other).collect();
             headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, HeaderValue::from_static("*"));
-            assert_eq!(kept_headers(&headers).unwrap().len(), kept);
+            assert_eq!(headers_to_store(&headers).unwrap().len(), kept);
         }
     }
 }

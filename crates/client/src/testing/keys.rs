@@ -7,7 +7,7 @@ use std::{
 
 use serde_json::{Value, json};
 
-use super::{FakeResponse, list, problem, text};
+use super::{FakeResponse, array_or_empty, problem_response, str_or_empty};
 
 #[derive(Default)]
 pub(super) struct FakeKeys {
@@ -24,26 +24,26 @@ struct KeyRecord {
 
 impl FakeKeys {
     pub(super) fn begin(&mut self, body: &Value) -> FakeResponse {
-        let (name, now) = (name(text(&body["account"]), text(&body["key"])), Instant::now());
+        let (name, now) = (record_key(str_or_empty(&body["account"]), str_or_empty(&body["key"])), Instant::now());
         let token = self.tokens.entry(name.clone()).or_default();
         match self.records.get(&name).filter(|known| known.completion.is_none() || now < known.ends_at) {
             Some(known) if known.begin["fingerprint"] != body["fingerprint"] => {
-                return problem(422, "fingerprint_mismatch", "the key was used for another request");
+                return problem_response(422, "fingerprint_mismatch", "the key was used for another request");
             }
             Some(KeyRecord { completion: Some(completion), .. }) => {
                 return (200, json!({ "state": "completed", "response": completion["response"] }));
             }
             Some(known) if now < known.ends_at => {
                 if body["attempt_id"].is_null() || known.begin["attempt_id"] != body["attempt_id"] {
-                    return problem(409, "in_progress", "another attempt holds the key");
+                    return problem_response(409, "in_progress", "another attempt holds the key");
                 }
             }
             Some(known) if known.begin["on_lease_expiry"] == "hold" => {
-                return problem(409, "indeterminate", "an earlier attempt ended without an outcome");
+                return problem_response(409, "indeterminate", "an earlier attempt ended without an outcome");
             }
             _ => {
                 *token += 1;
-                let ends_at = after(&body["lease_ms"], 30_000);
+                let ends_at = expiry_instant(&body["lease_ms"], 30_000);
                 self.records.insert(name, KeyRecord { begin: body.clone(), completion: None, ends_at });
             }
         }
@@ -51,21 +51,22 @@ impl FakeKeys {
     }
 
     /// Handles `extend`, `abandon` or `complete`. Returns the response, and the messages to publish.
-    pub(super) fn end<'b>(&mut self, call: &str, body: &'b Value) -> (FakeResponse, &'b [Value]) {
-        let name = name(text(&body["account"]), text(&body["key"]));
+    pub(super) fn handle_attempt_call<'b>(&mut self, call: &str, body: &'b Value) -> (FakeResponse, &'b [Value]) {
+        let name = record_key(str_or_empty(&body["account"]), str_or_empty(&body["key"]));
         let Some(known) = self.records.get_mut(&name).filter(|_| body["token"] == self.tokens[&name]) else {
-            return (problem(409, "fenced", "this token doesn't hold the key"), &[]);
+            return (problem_response(409, "fenced", "this token doesn't hold the key"), &[]);
         };
         let completed = (200, json!({ "state": "completed" }));
         let reply = match (call, &known.completion) {
             (_, Some(completion)) if completion == body => completed,
-            (_, Some(_)) => problem(409, "already_completed", "the key has another response"),
+            (_, Some(_)) => problem_response(409, "already_completed", "the key has another response"),
             ("complete", None) => {
-                (known.completion, known.ends_at) = (Some(body.clone()), after(&known.begin["ttl_ms"], 86_400_000));
-                return (completed, list(&body["messages"]));
+                (known.completion, known.ends_at) =
+                    (Some(body.clone()), expiry_instant(&known.begin["ttl_ms"], 86_400_000));
+                return (completed, array_or_empty(&body["messages"]));
             }
             ("extend", None) => {
-                known.ends_at = after(&body["lease_ms"], 30_000);
+                known.ends_at = expiry_instant(&body["lease_ms"], 30_000);
                 (200, json!({}))
             }
             _ => {
@@ -77,16 +78,16 @@ impl FakeKeys {
     }
 
     pub(super) fn delete(&mut self, account: &str, key: &str) -> FakeResponse {
-        self.records.remove(&name(account, key));
+        self.records.remove(&record_key(account, key));
         (204, Value::Null)
     }
 }
 
 /// Returns the map key for an account and an idempotency key. Quotes around the key are ignored.
-fn name(account: &str, key: &str) -> (String, String) {
+fn record_key(account: &str, key: &str) -> (String, String) {
     (account.to_owned(), key.strip_prefix('"').and_then(|key| key.strip_suffix('"')).unwrap_or(key).to_owned())
 }
 
-fn after(ms: &Value, default: u64) -> Instant {
+fn expiry_instant(ms: &Value, default: u64) -> Instant {
     Instant::now() + Duration::from_millis(ms.as_u64().unwrap_or(default))
 }

@@ -5,9 +5,9 @@ use std::collections::HashMap;
 use serde_json::{Value, json};
 
 use super::{
-    FakeResponse, list, number,
+    FakeResponse, array_or_empty,
     policies::{BucketId, FakePolicies, ResolvedBucket},
-    problem,
+    problem_response, u64_or_zero,
 };
 
 #[derive(Default)]
@@ -37,14 +37,15 @@ impl FakeLimits {
         body: &Value,
         settles: Option<bool>,
     ) -> FakeResponse {
-        let buckets: Vec<_> = list(&body["checks"]).iter().map(|item| policies.bucket(item)).collect();
+        let buckets: Vec<_> =
+            array_or_empty(&body["checks"]).iter().map(|item| policies.resolve_bucket(item)).collect();
         let mut ask = |shadow: Option<&BucketId>| {
-            let items = list(&body["checks"]).iter().zip(&buckets);
+            let items = array_or_empty(&body["checks"]).iter().zip(&buckets);
             let mut part = body.clone();
             part["checks"] =
                 items.filter(|(_, it)| it.is_shadow.then_some(&it.name) == shadow).map(|it| it.0.clone()).collect();
             match settles {
-                Some(settles) => self.lease(policies, &part, settles),
+                Some(settles) => self.extend_or_settle_lease(policies, &part, settles),
                 None => self.check(policies, &part),
             }
         };
@@ -71,16 +72,17 @@ impl FakeLimits {
 
     fn check(&mut self, policies: &FakePolicies, body: &Value) -> FakeResponse {
         let has_lease = !body["lease_ms"].is_null();
-        let read =
-            |it: &Value| (policies.bucket(it), it["cost"].as_u64().unwrap_or(1), has_lease && it["reserve"] != false);
-        let items: Vec<_> = list(&body["checks"]).iter().map(read).collect();
+        let read = |it: &Value| {
+            (policies.resolve_bucket(it), it["cost"].as_u64().unwrap_or(1), has_lease && it["reserve"] != false)
+        };
+        let items: Vec<_> = array_or_empty(&body["checks"]).iter().map(read).collect();
         let total = |of: &ResolvedBucket| {
             items.iter().filter(|it| it.0.name == of.name).fold(0, |sum, it| it.1.saturating_add(sum))
         };
         let mut results = HashMap::new();
         for (bucket, _, is_leased) in &items {
-            match self.known(bucket, body, *is_leased) {
-                Some(known) if known.cost != total(bucket) => return mismatch(),
+            match self.find_admitted_check(bucket, body, *is_leased) {
+                Some(known) if known.cost != total(bucket) => return cost_mismatch_response(),
                 Some(known) if *is_leased && known.ended.is_some() => return ended(),
                 known => results.extend(known.map(|known| (&bucket.name, known.result.clone()))),
             }
@@ -88,23 +90,25 @@ impl FakeLimits {
         let peek = |it: &ResolvedBucket| {
             results.get(&it.name).cloned().unwrap_or_else(|| self.result(it, Some(total(it)), has_lease))
         };
-        let peeked = decision(items.iter().map(|item| peek(&item.0)));
+        let peeked = decision_response(items.iter().map(|item| peek(&item.0)));
         if body["mode"] == "peek" {
             return peeked;
         }
         if peeked.0 != 200 {
-            let reported = items.iter().zip(list(&peeked.1["results"]));
-            return decision(reported.map(|((bucket, ..), result)| self.ban(bucket, total(bucket), result.clone())));
+            let reported = items.iter().zip(array_or_empty(&peeked.1["results"]));
+            return decision_response(
+                reported.map(|((bucket, ..), result)| self.ban_if_due(bucket, total(bucket), result.clone())),
+            );
         }
-        decision(items.iter().map(|(bucket, _, is_leased)| {
+        decision_response(items.iter().map(|(bucket, _, is_leased)| {
             results.entry(&bucket.name).or_insert_with(|| self.admit(bucket, body, total(bucket), *is_leased)).clone()
         }))
     }
 
     /// Bans the key if its own spending caused this denial, and returns the updated result.
-    fn ban(&mut self, bucket: &ResolvedBucket, cost: u64, mut result: Value) -> Value {
+    fn ban_if_due(&mut self, bucket: &ResolvedBucket, cost: u64, mut result: Value) -> Value {
         let spent = self.used.get(&bucket.name).copied().unwrap_or(0);
-        let is_used_up = number(&result["limit"]).checked_sub(cost).is_some_and(|spare| spare < spent);
+        let is_used_up = u64_or_zero(&result["limit"]).checked_sub(cost).is_some_and(|spare| spare < spent);
         if is_used_up && result["reason"] == "rate" && bucket.ban_ms > 0 && !bucket.is_shadow {
             self.bans.insert(bucket.name.clone(), bucket.ban_ms);
             mark_banned(&mut result, bucket.ban_ms);
@@ -119,16 +123,17 @@ impl FakeLimits {
             self.admitted.entry(bucket.name.clone()).or_default().insert((id.to_owned(), is_leased), admitted);
         }
         let result = self.result(bucket, None, !body["lease_ms"].is_null());
-        if let Some(known) = self.known(bucket, body, is_leased) {
+        if let Some(known) = self.find_admitted_check(bucket, body, is_leased) {
             known.result = result.clone();
         }
         result
     }
 
     /// Creates or replaces a policy. The keys of a token bucket keep their remaining tokens.
-    pub(super) fn put(&mut self, policies: &mut FakePolicies, policy: &str, spec: &Value) -> FakeResponse {
-        let bucket =
-            |policies: &FakePolicies, name: &BucketId| policies.bucket(&json!({ "policy": policy, "key": name.1 }));
+    pub(super) fn put_policy(&mut self, policies: &mut FakePolicies, policy: &str, spec: &Value) -> FakeResponse {
+        let bucket = |policies: &FakePolicies, name: &BucketId| {
+            policies.resolve_bucket(&json!({ "policy": policy, "key": name.1 }))
+        };
         let used = self.used.iter_mut().filter(|(name, used)| name.0 == policy && **used > 0);
         let before: Vec<_> = used.map(|(name, used)| (bucket(policies, name), used)).collect();
         let status = policies.specs.insert(policy.to_owned(), spec.clone()).map_or(201, |_| 200);
@@ -141,18 +146,18 @@ impl FakeLimits {
         (status, spec.clone())
     }
 
-    fn lease(&mut self, policies: &FakePolicies, body: &Value, settles: bool) -> FakeResponse {
+    fn extend_or_settle_lease(&mut self, policies: &FakePolicies, body: &Value, settles: bool) -> FakeResponse {
         let (mut refusal, mut results) = (None, Vec::new());
-        for item in list(&body["checks"]) {
-            let bucket = policies.bucket(item);
-            let Some(known) = self.known(&bucket, body, true) else {
-                refusal = Some(problem(404, "not_found", "this request_id has no lease"));
+        for item in array_or_empty(&body["checks"]) {
+            let bucket = policies.resolve_bucket(item);
+            let Some(known) = self.find_admitted_check(&bucket, body, true) else {
+                refusal = Some(problem_response(404, "not_found", "this request_id has no lease"));
                 continue;
             };
             let cost = if bucket.algorithm == "concurrency" { 0 } else { item["cost"].as_u64().unwrap_or(known.cost) };
             match (known.ended, settles) {
                 (Some(_), false) => refusal = Some(ended()),
-                (Some(settled), true) if settled != cost => refusal = Some(mismatch()),
+                (Some(settled), true) if settled != cost => refusal = Some(cost_mismatch_response()),
                 (None, true) => {
                     known.ended = Some(cost);
                     self.charge(&bucket, cost);
@@ -161,13 +166,13 @@ impl FakeLimits {
             }
             results.push(self.result(&bucket, None, false));
         }
-        refusal.unwrap_or_else(|| decision(results.into_iter()))
+        refusal.unwrap_or_else(|| decision_response(results.into_iter()))
     }
 
     pub(super) fn refund(&mut self, bucket: &ResolvedBucket, body: &Value) -> FakeResponse {
         let mut of_shadow = bucket.is_shadow.then(AdmittedCheck::default);
-        let Some(known) = self.known(bucket, body, false).or(of_shadow.as_mut()) else {
-            return problem(404, "not_found", "no check with this request_id was admitted");
+        let Some(known) = self.find_admitted_check(bucket, body, false).or(of_shadow.as_mut()) else {
+            return problem_response(404, "not_found", "no check with this request_id was admitted");
         };
         let is_new = known.ended.is_none();
         let credited = *known.ended.get_or_insert(body["cost"].as_u64().unwrap_or(1).min(known.cost));
@@ -199,7 +204,12 @@ impl FakeLimits {
         })
     }
 
-    fn known(&mut self, bucket: &ResolvedBucket, body: &Value, is_leased: bool) -> Option<&mut AdmittedCheck> {
+    fn find_admitted_check(
+        &mut self,
+        bucket: &ResolvedBucket,
+        body: &Value,
+        is_leased: bool,
+    ) -> Option<&mut AdmittedCheck> {
         self.admitted.get_mut(&bucket.name)?.get_mut(&(body["request_id"].as_str()?.to_owned(), is_leased))
     }
 
@@ -211,7 +221,7 @@ impl FakeLimits {
     /// Builds the result for one bucket. With a `cost`, the result says whether that fits.
     fn result(&self, bucket: &ResolvedBucket, cost: Option<u64>, has_lease: bool) -> Value {
         let usage = self.usage(bucket);
-        let [limit, remaining, used] = ["limit", "remaining", "used"].map(|name| number(&usage[name]));
+        let [limit, remaining, used] = ["limit", "remaining", "used"].map(|name| u64_or_zero(&usage[name]));
         let refused = cost.filter(|cost| !bucket.is_exempt && (*cost > remaining || bucket.limit.is_none()));
         let mut result = json!({
             "policy": bucket.name.0, "key": bucket.name.1, "allowed": refused.is_none(), "limit": limit,
@@ -250,7 +260,7 @@ fn mark_banned(result: &mut Value, ban_ms: u64) {
     (result["reason"], result["retry_after_ms"]) = ("banned".into(), ban_ms.into());
 }
 
-fn decision(results: impl Iterator<Item = Value>) -> FakeResponse {
+fn decision_response(results: impl Iterator<Item = Value>) -> FakeResponse {
     let results: Vec<_> = results.collect();
     match results.iter().find_map(|result| result.get("reason")) {
         Some(reason) => {
@@ -260,10 +270,10 @@ fn decision(results: impl Iterator<Item = Value>) -> FakeResponse {
     }
 }
 
-fn mismatch() -> FakeResponse {
-    problem(422, "fingerprint_mismatch", "this request_id was used with other costs")
+fn cost_mismatch_response() -> FakeResponse {
+    problem_response(422, "fingerprint_mismatch", "this request_id was used with other costs")
 }
 
 fn ended() -> FakeResponse {
-    problem(409, "conflict", "the lease of this request_id has ended")
+    problem_response(409, "conflict", "the lease of this request_id has ended")
 }

@@ -99,20 +99,20 @@ async fn handle_request(
     let path: Vec<&str> = decoded.iter().map(AsRef::as_ref).collect();
     let body = serde_json::from_slice(&body).ok().filter(Value::is_object).unwrap_or_else(|| json!(query));
     let mut state = lock(&state);
-    let mistake = validation::find(&state, method.as_str(), &path, &body);
+    let mistake = validation::find_broken_rule(&state, method.as_str(), &path, &body);
     let (status, body) = state.handle_request(method.as_str(), &path, &body);
     let mut headers = vec![(crate::FAKE_HEADER, 1)];
     if let Some(mistake) = mistake {
         eprintln!("onceward: a real node would refuse {method} {uri}: {mistake}");
         headers.push(("onceward-warning", 1));
     }
-    let enforced = list(&body["results"]).iter().filter(|it| it["shadow"] != true);
-    if let Some(reported) = enforced.min_by_key(|it| (it["allowed"] == true, number(&it["remaining"]))) {
+    let enforced = array_or_empty(&body["results"]).iter().filter(|it| it["shadow"] != true);
+    if let Some(reported) = enforced.min_by_key(|it| (it["allowed"] == true, u64_or_zero(&it["remaining"]))) {
         headers.extend([
-            ("ratelimit-limit", number(&reported["limit"])),
-            ("ratelimit-remaining", number(&reported["remaining"])),
+            ("ratelimit-limit", u64_or_zero(&reported["limit"])),
+            ("ratelimit-remaining", u64_or_zero(&reported["remaining"])),
         ]);
-        let wait_s = number(&reported["retry_after_ms"]).div_ceil(1_000);
+        let wait_s = u64_or_zero(&reported["retry_after_ms"]).div_ceil(1_000);
         headers.extend((wait_s > 0).then_some(("retry-after", wait_s)));
     }
     (StatusCode::from_u16(status).unwrap_or_default(), axum::response::AppendHeaders(headers), Json(body))
@@ -122,35 +122,38 @@ async fn handle_request(
 impl FakeState {
     fn handle_request(&mut self, method: &str, path: &[&str], body: &Value) -> FakeResponse {
         let FakeState { policies, limits, keys, .. } = self;
-        let bucket = |policy, key| policies.bucket(&json!({ "policy": policy, "key": key, "plan": body["plan"] }));
+        let bucket =
+            |policy, key| policies.resolve_bucket(&json!({ "policy": policy, "key": key, "plan": body["plan"] }));
         match (method, path) {
             ("POST", ["v1", "limits", "check"]) => limits.handle_limit_call(policies, body, None),
             ("POST", ["v1", "limits", call @ ("extend" | "settle")]) => {
                 limits.handle_limit_call(policies, body, Some(*call == "settle"))
             }
-            ("POST", ["v1", "limits", "refund"]) => limits.refund(&policies.bucket(body), body),
-            ("POST", ["v1", "limits", "reset"]) => limits.reset(&policies.bucket(body)),
+            ("POST", ["v1", "limits", "refund"]) => limits.refund(&policies.resolve_bucket(body), body),
+            ("POST", ["v1", "limits", "reset"]) => limits.reset(&policies.resolve_bucket(body)),
             ("DELETE", ["v1", "limits", policy, key]) => limits.reset(&bucket(policy, key)),
             ("GET", ["v1", "limits", policy, key]) => (200, limits.usage(&bucket(policy, key))),
-            ("POST", ["v1", "policies", policy, "assignments"]) => policies.assign(policy, list(&body["assignments"])),
-            ("PUT", ["v1", "policies", policy]) => limits.put(policies, policy, body),
+            ("POST", ["v1", "policies", policy, "assignments"]) => {
+                policies.assign(policy, array_or_empty(&body["assignments"]))
+            }
+            ("PUT", ["v1", "policies", policy]) => limits.put_policy(policies, policy, body),
             ("POST", ["v1", "idempotency", "begin"]) => keys.begin(body),
             ("POST", ["v1", "idempotency", call @ ("extend" | "abandon" | "complete")]) => {
-                let (reply, messages) = keys.end(call, body);
+                let (reply, messages) = keys.handle_attempt_call(call, body);
                 for message in messages {
                     // The client libraries create the application when a completion has messages, so do that here too.
-                    self.apps.insert(text(&body["account"]).to_owned());
-                    self.publish(text(&body["account"]), message);
+                    self.apps.insert(str_or_empty(&body["account"]).to_owned());
+                    self.publish(str_or_empty(&body["account"]), message);
                 }
                 reply
             }
             ("DELETE", ["v1", "idempotency", account, key]) => keys.delete(account, key),
             ("POST", ["api", "v1", "app"]) => {
-                let id = body["uid"].as_str().unwrap_or(text(&body["name"]));
+                let id = body["uid"].as_str().unwrap_or(str_or_empty(&body["name"]));
                 (if self.apps.insert(id.to_owned()) { 201 } else { 200 }, json!({ "id": id }))
             }
             ("POST", ["api", "v1", "app", app, "msg"]) => self.publish(app, body),
-            _ => problem(404, "not_found", "the fake cluster doesn't know this call"),
+            _ => problem_response(404, "not_found", "the fake cluster doesn't know this call"),
         }
     }
 
@@ -162,25 +165,25 @@ impl FakeState {
             self.messages.len() - 1
         });
         if self.messages[index].1 != *message {
-            return problem(409, "conflict", "another message has this eventId");
+            return problem_response(409, "conflict", "another message has this eventId");
         }
         (202, json!({ "id": format!("msg_{}", index + 1) }))
     }
 }
 
-fn problem(status: u16, code: &str, detail: &str) -> FakeResponse {
+fn problem_response(status: u16, code: &str, detail: &str) -> FakeResponse {
     (status, json!({ "status": status, "code": code, "detail": detail }))
 }
 
-fn text(value: &Value) -> &str {
+fn str_or_empty(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
 }
 
-fn number(value: &Value) -> u64 {
+fn u64_or_zero(value: &Value) -> u64 {
     value.as_u64().unwrap_or_default()
 }
 
-fn list(value: &Value) -> &[Value] {
+fn array_or_empty(value: &Value) -> &[Value] {
     value.as_array().map_or(&[], Vec::as_slice)
 }
 

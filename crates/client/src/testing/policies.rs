@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use serde_json::{Value, json};
 
-use super::{FakeResponse, list, number, text};
+use super::{FakeResponse, array_or_empty, str_or_empty, u64_or_zero};
 
 /// Identifies a bucket: a policy name or a rate, and a key.
 pub(super) type BucketId = (String, String);
@@ -31,9 +31,10 @@ pub(super) struct ResolvedBucket {
 }
 
 impl FakePolicies {
-    pub(super) fn bucket(&self, item: &Value) -> ResolvedBucket {
-        let (key, given) = (text(&item["key"]), item["rate"].as_str());
-        let policy = given.map_or(text(&item["policy"]).to_owned(), |it| rate(it).map_or(it.to_owned(), |rate| rate.1));
+    pub(super) fn resolve_bucket(&self, item: &Value) -> ResolvedBucket {
+        let (key, given) = (str_or_empty(&item["key"]), item["rate"].as_str());
+        let policy = given
+            .map_or(str_or_empty(&item["policy"]).to_owned(), |it| parse_rate(it).map_or(it.to_owned(), |rate| rate.1));
         let spec = if given.is_some() { item } else { self.specs.get(&policy).unwrap_or(&Value::Null) };
         let name = (policy, key.to_owned());
         let assignment = self.assignments.get(&name).cloned();
@@ -44,20 +45,20 @@ impl FakePolicies {
         let limit = effective_limit["burst"]
             .as_u64()
             .or(effective_limit["limit"].as_u64())
-            .or(rate(text(&effective_limit["rate"])).map(|it| it.0));
+            .or(parse_rate(str_or_empty(&effective_limit["rate"])).map(|it| it.0));
         let limit = limit.or((effective_limit != "deny" && effective_limit["default"] != "deny").then_some(u64::MAX));
-        let fits = |it: &Value| text(it).strip_suffix('*').map_or(it == key, |start| key.starts_with(start));
-        let is_exempt = own.is_none_or(|own| own != "deny") && list(&spec["exempt"]).iter().any(fits);
+        let fits = |it: &Value| str_or_empty(it).strip_suffix('*').map_or(it == key, |start| key.starts_with(start));
+        let is_exempt = own.is_none_or(|own| own != "deny") && array_or_empty(&spec["exempt"]).iter().any(fits);
         let algorithm = spec["algorithm"].as_str().unwrap_or("token_bucket").to_owned();
         let is_plain = ["plans", "keep_periods", "overage"].iter().all(|field| spec[field].is_null());
-        let (is_shadow, ban_ms) = (spec["shadow"] == true, number(&spec["ban_ms"]));
+        let (is_shadow, ban_ms) = (spec["shadow"] == true, u64_or_zero(&spec["ban_ms"]));
         let is_refused = is_plain && !is_exempt && !is_shadow && limit > Some(0) && item["cost"].as_u64() > limit;
         ResolvedBucket { name, algorithm, limit, plan, is_exempt, assignment, is_refused, is_shadow, ban_ms }
     }
 
     pub(super) fn assign(&mut self, policy: &str, changes: &[Value]) -> FakeResponse {
         for change in changes {
-            let name = (policy.to_owned(), text(&change["key"]).to_owned());
+            let name = (policy.to_owned(), str_or_empty(&change["key"]).to_owned());
             let old = self.assignments.remove(&name).unwrap_or_default();
             let [plan, anchor] = ["plan", "anchor"].map(|field| change.get(field).unwrap_or(&old[field]));
             if !(plan.is_null() && anchor.is_null()) {
@@ -69,7 +70,7 @@ impl FakePolicies {
 }
 
 /// Parses a rate into its number of tokens, and a canonical name that is the same for its usual spellings.
-pub(super) fn rate(text: &str) -> Option<(u64, String)> {
+pub(super) fn parse_rate(text: &str) -> Option<(u64, String)> {
     let text = text.to_lowercase().replace(' ', "").replace("per", "/");
     let (amount, window) = text.split_once('/')?;
     let amount: f64 = amount.split('r').next()?.parse().ok()?;

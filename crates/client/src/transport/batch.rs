@@ -36,7 +36,7 @@ impl BatchKind {
     }
 
     /// Returns the path and the body of the call for these requests.
-    fn call(self, bodies: &[&str]) -> (&'static str, String) {
+    fn path_and_body(self, bodies: &[&str]) -> (&'static str, String) {
         let of_keys = |name: &str| {
             let items = bodies.join(&format!(r#"}},{{"{name}":"#));
             ("/v1/idempotency-batch", format!(r#"{{"requests":[{{"{name}":{items}}}]}}"#))
@@ -75,18 +75,18 @@ struct BatchLine {
 pub(super) async fn send(transport: Arc<Transport>, node: usize, batch: Vec<QueuedRequest>) -> Option<RejectedBatch> {
     let (call_options, is_single) = (batch[0].request.call_options.clone(), batch.len() == 1);
     let bodies: Vec<_> = batch.iter().map(|waiting| waiting.request.body.as_str()).collect();
-    let (path, body) = batch[0].request.kind.call(&bodies);
+    let (path, body) = batch[0].request.kind.path_and_body(&bodies);
     let request =
         transport.request(node, Method::POST, path, &call_options).header(CONTENT_TYPE, "application/json").body(body);
     let mut open: Vec<_> = batch.into_iter().map(Some).collect();
     let exchange = async {
         if is_single {
-            transport.nodes[node].exchange(request).await
+            transport.nodes[node].send_and_read_body(request).await
         } else {
             dispatch_response_lines(&transport, node, request, &mut open).await
         }
     };
-    let outcome = transport.nodes[node].supervise(call_options.timeout, exchange).await;
+    let outcome = transport.nodes[node].run_with_health_tracking(call_options.timeout, exchange).await;
     let batch = open.into_iter().flatten();
     match outcome {
         Ok(Answer { status: status @ ..500, .. }) if !is_single && status != 200 => {
@@ -114,7 +114,9 @@ async fn dispatch_response_lines(
         transport.nodes[node].health().record_activity();
         unread.extend_from_slice(&chunk);
         let complete_bytes = unread.iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1);
-        for (index, answer) in String::from_utf8_lossy(&unread[..complete_bytes]).lines().filter_map(read_line) {
+        for (index, answer) in
+            String::from_utf8_lossy(&unread[..complete_bytes]).lines().filter_map(parse_response_line)
+        {
             if let Some(waiting) = open.get_mut(index).and_then(Option::take) {
                 let _ = waiting.caller.send((node, Ok(answer)));
             }
@@ -127,7 +129,7 @@ async fn dispatch_response_lines(
     Ok(Answer { status: 200, headers: Default::default(), body: String::new() })
 }
 
-fn read_line(text: &str) -> Option<(usize, Answer)> {
+fn parse_response_line(text: &str) -> Option<(usize, Answer)> {
     let BatchLine { index, status, headers } = serde_json::from_str(text).ok()?;
     let header = |(name, value): (String, String)| Some((HeaderName::try_from(name).ok()?, value.try_into().ok()?));
     Some((index, Answer { status, headers: headers.into_iter().filter_map(header).collect(), body: text.to_owned() }))

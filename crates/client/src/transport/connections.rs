@@ -22,7 +22,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// flood of new connections.
 const SWITCH_INTERVAL_MIN: Duration = Duration::from_secs(1);
 
-pub(super) struct Connections {
+pub(super) struct ConnectionPool {
     /// A client without a pool, which opens a connection for each request and rotates through the addresses. If the
     /// user supplied a client, it is that one.
     pub fresh: Client,
@@ -38,29 +38,29 @@ struct Pool {
     closed_at: Option<Instant>,
 }
 
-impl Connections {
-    pub(super) fn for_url(url: &Url) -> reqwest::Result<Connections> {
+impl ConnectionPool {
+    pub(super) fn for_url(url: &Url) -> reqwest::Result<ConnectionPool> {
         let (addresses, is_tls) = (DnsCache::for_host(url.host_str().unwrap_or_default()), url.scheme() == "https");
-        Ok(Connections {
-            fresh: client(&addresses, is_tls, true)?,
+        Ok(ConnectionPool {
+            fresh: build_client(&addresses, is_tls, true)?,
             addresses: Some(addresses),
             is_tls,
             pool: Mutex::default(),
         })
     }
 
-    pub(super) fn from_client(http: Client) -> Connections {
-        Connections { fresh: http, addresses: None, is_tls: false, pool: Mutex::default() }
+    pub(super) fn from_client(http: Client) -> ConnectionPool {
+        ConnectionPool { fresh: http, addresses: None, is_tls: false, pool: Mutex::default() }
     }
 
     /// Returns the client that pools its connections.
-    pub(super) fn pooled(&self) -> reqwest::Result<Client> {
+    pub(super) fn pooled_client(&self) -> reqwest::Result<Client> {
         let Some(addresses) = &self.addresses else { return Ok(self.fresh.clone()) };
         let http = &mut lock(&self.pool).http;
         if let Some(http) = http {
             return Ok(http.clone());
         }
-        Ok(http.insert(client(addresses, self.is_tls, false)?).clone())
+        Ok(http.insert(build_client(addresses, self.is_tls, false)?).clone())
     }
 
     pub(super) fn close(&self) {
@@ -76,24 +76,29 @@ impl Connections {
         }
     }
 
-    /// Like [`Connections::switch_address`], for an address that has responded with an error. It switches at most once
+    /// Like [`ConnectionPool::switch_address`], for an address that has responded with an error. It switches at most once
     /// in [`SWITCH_INTERVAL_MIN`].
     pub(super) fn try_another_address(&self, sent: Instant) {
         let has_stayed = lock(&self.pool).closed_at.is_none_or(|at| at.elapsed() >= SWITCH_INTERVAL_MIN);
-        if has_stayed && self.addresses.as_ref().is_some_and(|addresses| addresses.count() > 1) {
+        if has_stayed && self.addresses.as_ref().is_some_and(|addresses| addresses.address_count() > 1) {
             self.switch_address(sent);
         }
     }
 
     /// Sends later calls to the address at which a probe succeeded.
-    pub(super) fn prefer(&self, address: Option<SocketAddr>) {
-        if self.addresses.as_ref().zip(address).is_some_and(|(addresses, address)| addresses.prefer(address.ip())) {
+    pub(super) fn prefer_address(&self, address: Option<SocketAddr>) {
+        if self
+            .addresses
+            .as_ref()
+            .zip(address)
+            .is_some_and(|(addresses, address)| addresses.move_to_front(address.ip()))
+        {
             self.close();
         }
     }
 }
 
-fn client(addresses: &Arc<DnsCache>, is_tls: bool, is_fresh: bool) -> reqwest::Result<Client> {
+fn build_client(addresses: &Arc<DnsCache>, is_tls: bool, is_fresh: bool) -> reqwest::Result<Client> {
     let builder = || {
         Client::builder()
             .no_proxy()
@@ -111,10 +116,10 @@ fn client(addresses: &Arc<DnsCache>, is_tls: bool, is_fresh: bool) -> reqwest::R
 /// A no-op fallback for when reqwest is built without TLS. If any crate of the program enables reqwest's TLS, its
 /// inherent method of this name takes precedence.
 #[allow(dead_code)]
-trait WithoutTls: Sized {
+trait NoTlsFallback: Sized {
     fn tls_certs_only(self, _: [(); 0]) -> Self {
         self
     }
 }
 
-impl WithoutTls for ClientBuilder {}
+impl NoTlsFallback for ClientBuilder {}

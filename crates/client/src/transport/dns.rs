@@ -52,7 +52,7 @@ impl DnsCache {
         Arc::new(DnsCache { host: host.to_owned(), known: Mutex::default() })
     }
 
-    pub(super) fn count(&self) -> usize {
+    pub(super) fn address_count(&self) -> usize {
         lock(&self.known).addresses.len()
     }
 
@@ -61,7 +61,7 @@ impl DnsCache {
     }
 
     /// Moves `address` to the front. Returns whether that changed the order.
-    pub(super) fn prefer(&self, address: IpAddr) -> bool {
+    pub(super) fn move_to_front(&self, address: IpAddr) -> bool {
         let addresses = &mut lock(&self.known).addresses;
         let index = addresses.iter().position(|known| *known == address).unwrap_or(0);
         rotate(addresses, index);
@@ -71,7 +71,7 @@ impl DnsCache {
     async fn refresh(self: &Arc<Self>) -> io::Result<()> {
         let PendingLookup { begun, mut ended } =
             lock(&self.known).lookup.get_or_insert_with(|| self.begin_lookup()).clone();
-        if self.count() > 0 {
+        if self.address_count() > 0 {
             let _ = timeout_at(begun + LOOKUP_WAIT_MAX, ended.changed()).await;
             return Ok(());
         }
@@ -100,7 +100,7 @@ impl DnsCache {
 }
 
 impl CachingResolver {
-    async fn find(&self, host: &str) -> io::Result<Vec<IpAddr>> {
+    async fn resolve_addresses(&self, host: &str) -> io::Result<Vec<IpAddr>> {
         // A redirect may lead to another host.
         if host != self.addresses.host {
             return look_up(host).await;
@@ -120,7 +120,7 @@ impl Resolve for CachingResolver {
     fn resolve(&self, name: Name) -> Resolving {
         let this = self.clone();
         Box::pin(async move {
-            let found = this.find(name.as_str()).await?;
+            let found = this.resolve_addresses(name.as_str()).await?;
             Ok(Box::new(found.into_iter().map(|address| SocketAddr::new(address, 0))) as Addrs)
         })
     }

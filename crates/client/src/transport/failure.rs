@@ -52,7 +52,7 @@ impl TransportFailure {
         TransportFailure { cause: FailureCause::Proxy, failed, may_have_arrived: answer.status != 503 }
     }
 
-    pub(super) fn at(mut self, node: &str) -> TransportFailure {
+    pub(super) fn with_node_name(mut self, node: &str) -> TransportFailure {
         self.failed.reason = format!("{node}: {}", self.failed.reason);
         self
     }

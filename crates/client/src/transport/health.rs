@@ -74,7 +74,7 @@ impl UrlHealth {
         self.misses >= MISSES_MIN && self.has_failed_within(MISSES_KEPT_FOR + self.silence)
     }
 
-    pub(super) fn is_avoided(&mut self) -> bool {
+    pub(super) fn should_avoid(&mut self) -> bool {
         self.used_at = Some(Instant::now());
         self.is_probed || self.has_failed_within(AVOID_FOR)
     }
@@ -85,7 +85,7 @@ impl UrlHealth {
 
     /// Records a failed probe, and returns whether to keep probing. A URL that is down and fails immediately needs no
     /// probes, because checks notice when it is back.
-    fn record_miss(&mut self, failure: &TransportFailure) -> bool {
+    fn record_failed_probe(&mut self, failure: &TransportFailure) -> bool {
         self.record_failure(failure);
         self.misses = self.misses.saturating_add(match failure.cause {
             FailureCause::Own => return false,
@@ -126,12 +126,12 @@ impl Node {
 
     /// Returns a timeout error if the URL is being probed and has already been silent for `timeout`, so that a call
     /// needn't wait again.
-    pub(super) fn known_silence(&self, timeout: Duration) -> Option<TransportFailure> {
+    pub(super) fn timeout_error_if_silent(&self, timeout: Duration) -> Option<TransportFailure> {
         let health = self.health();
         let is_silent = health.is_probed && health.silence >= timeout;
         is_silent.then(|| TransportFailure {
             may_have_arrived: false,
-            ..TransportFailure::timed_out(timeout).at(&self.name)
+            ..TransportFailure::timed_out(timeout).with_node_name(&self.name)
         })
     }
 
@@ -159,7 +159,7 @@ impl Node {
             // success.
             if let Some(first) = probes.front_mut().filter(|first| first.is_finished()) {
                 match first.await {
-                    Ok(Err(failure)) if self.health().record_miss(&failure) => probes.pop_front(),
+                    Ok(Err(failure)) if self.health().record_failed_probe(&failure) => probes.pop_front(),
                     _ => return,
                 };
                 continue;

@@ -54,7 +54,7 @@ impl Transport {
     pub(crate) fn new(nodes: &[String]) -> Result<Arc<Transport>, Error> {
         let runtime =
             runtime().map_err(|error| Error::Unavailable(format!("the client's thread can't start: {error}")))?;
-        let nodes = nodes.iter().map(|node| Node::shared(node)).collect::<Result<_, _>>()?;
+        let nodes = nodes.iter().map(|node| Node::shared_for_url(node)).collect::<Result<_, _>>()?;
         Ok(Arc::new(Transport { runtime, nodes, queues: Default::default() }))
     }
 
@@ -68,7 +68,7 @@ impl Transport {
         self.nodes.iter().for_each(|node| node.connections.close());
     }
 
-    pub(crate) fn names(&self) -> Vec<&str> {
+    pub(crate) fn node_names(&self) -> Vec<&str> {
         self.nodes.iter().map(|node| node.name.as_str()).collect()
     }
 
@@ -94,7 +94,7 @@ impl Transport {
         timeout: Duration,
         traffic_class: TrafficClass,
     ) -> Result<Answer, TransportFailure> {
-        self.run(self.nodes[node].clone().call(request, timeout, traffic_class)).await
+        self.run_on_client_thread(self.nodes[node].clone().call(request, timeout, traffic_class)).await
     }
 
     /// Spawns the future on the client's thread, where it continues even if the caller's runtime shuts down.
@@ -103,7 +103,7 @@ impl Transport {
     }
 
     /// Runs the future on the client's thread. It is cancelled if the caller stops waiting.
-    async fn run<T: Send + 'static>(&self, future: impl Future<Output = T> + Send + 'static) -> T {
+    async fn run_on_client_thread<T: Send + 'static>(&self, future: impl Future<Output = T> + Send + 'static) -> T {
         let mut task = JoinSet::new();
         task.spawn_on(future, &self.runtime);
         task.join_all().await.pop().expect("the set has one task")

@@ -15,7 +15,7 @@ use tokio::sync::Semaphore;
 
 use super::{
     CallOptions, FailureCause, TransportFailure,
-    connections::Connections,
+    connections::ConnectionPool,
     health::{UrlHealth, stall_tolerant_sleep},
 };
 use crate::{Answer, Error, lock};
@@ -33,7 +33,7 @@ pub(super) struct Node {
     /// The URL without a password, for messages.
     pub name: String,
     pub health: Mutex<UrlHealth>,
-    pub connections: Connections,
+    pub connections: ConnectionPool,
     class_permits: [Semaphore; 4],
 }
 
@@ -51,25 +51,25 @@ pub(crate) enum TrafficClass {
 
 impl Node {
     /// Returns the node that all clients of this process use for a URL.
-    pub(super) fn shared(text: &str) -> Result<Arc<Node>, Error> {
+    pub(super) fn shared_for_url(text: &str) -> Result<Arc<Node>, Error> {
         static SHARED: Mutex<BTreeMap<Url, Arc<Node>>> = Mutex::new(BTreeMap::new());
-        let (url, mut shared) = (parse(text)?, lock(&SHARED));
+        let (url, mut shared) = (parse_node_url(text)?, lock(&SHARED));
         if let Some(node) = shared.get(&url) {
             return Ok(node.clone());
         }
         if shared.len() >= SHARED_MAX {
             shared.retain(|_, node| Arc::strong_count(node) > 1);
         }
-        let connections = Connections::for_url(&url)?;
+        let connections = ConnectionPool::for_url(&url)?;
         let node = Node::new(url.as_str().trim_end_matches('/'), url.origin().ascii_serialization(), connections);
         Ok(shared.entry(url).or_insert(node).clone())
     }
 
     pub(super) fn with_http(&self, http: reqwest::Client) -> Arc<Node> {
-        Node::new(&self.url, self.name.clone(), Connections::from_client(http))
+        Node::new(&self.url, self.name.clone(), ConnectionPool::from_client(http))
     }
 
-    fn new(url: &str, name: String, connections: Connections) -> Arc<Node> {
+    fn new(url: &str, name: String, connections: ConnectionPool) -> Arc<Node> {
         let class_permits = std::array::from_fn(|_| Semaphore::new(CALLS_MAX));
         Arc::new(Node { url: url.to_owned(), name, health: Mutex::default(), connections, class_permits })
     }
@@ -100,18 +100,18 @@ impl Node {
         let _permit = self.class_permits[traffic_class as usize].acquire().await;
         if self.health().silences != silences {
             return Err(TransportFailure::new(FailureCause::Own, "the calls before this one got no answer", false)
-                .at(&self.name));
+                .with_node_name(&self.name));
         }
-        self.supervise(timeout, self.exchange(request)).await
+        self.run_with_health_tracking(timeout, self.send_and_read_body(request)).await
     }
 
-    pub(super) async fn exchange(&self, request: RequestBuilder) -> Result<Answer, TransportFailure> {
+    pub(super) async fn send_and_read_body(&self, request: RequestBuilder) -> Result<Answer, TransportFailure> {
         Ok(Answer::read(self.send(request).await?).await?)
     }
 
     /// Sends the request, and returns the response as soon as its head has arrived.
     pub(super) async fn send(&self, request: RequestBuilder) -> Result<Response, TransportFailure> {
-        let (http, sent) = (self.connections.pooled()?, Instant::now());
+        let (http, sent) = (self.connections.pooled_client()?, Instant::now());
         let response = http.execute(request.build()?).await?;
         if response.status().is_server_error() {
             self.connections.try_another_address(sent);
@@ -123,7 +123,7 @@ impl Node {
     pub(super) async fn probe(self: Arc<Self>, timeout: Duration) -> Result<(), TransportFailure> {
         let asking = async {
             let response = self.request(Method::GET, "/livez", &CallOptions { token: None, timeout }).send().await?;
-            self.connections.prefer(self.record_response(response).await?.remote_addr());
+            self.connections.prefer_address(self.record_response(response).await?.remote_addr());
             Ok(())
         };
         tokio::select! {
@@ -143,7 +143,7 @@ impl Node {
     }
 
     /// Runs an exchange with a timeout, starts probing if the node stays silent, and records any failure.
-    pub(super) async fn supervise<T>(
+    pub(super) async fn run_with_health_tracking<T>(
         self: &Arc<Self>,
         timeout: Duration,
         exchange: impl Future<Output = Result<T, TransportFailure>>,
@@ -173,12 +173,12 @@ impl Node {
             self.health().record_silence(timeout);
         }
         self.health().record_failure(&failure);
-        Err(failure.at(&self.name))
+        Err(failure.with_node_name(&self.name))
     }
 }
 
 /// Parses a node's URL. The scheme defaults to `http://`.
-fn parse(text: &str) -> Result<Url, Error> {
+fn parse_node_url(text: &str) -> Result<Url, Error> {
     let given = text.trim();
     // A URL parser would accept a bare number as an IP address, but the user most likely means a port.
     let is_host = !given.contains(":/") && !given.bytes().all(|byte| byte.is_ascii_digit());

@@ -16,7 +16,7 @@ const POLL_INTERVAL_MAX: Duration = Duration::from_millis(250);
 pub(crate) struct LivenessCounter(u64);
 
 impl Transport {
-    pub(crate) fn liveness(&self) -> LivenessCounter {
+    pub(crate) fn liveness_counter(&self) -> LivenessCounter {
         LivenessCounter(
             self.nodes.iter().map(|node| node.health()).map(|health| health.activity_count + health.own_failures).sum(),
         )
@@ -24,14 +24,14 @@ impl Transport {
 
     /// Waits until every URL is down, and returns the URLs with their reasons. Returns `None` as soon as the liveness
     /// counter differs from the given value.
-    pub(crate) async fn outage(self: &Arc<Self>, signs: LivenessCounter) -> Option<String> {
+    pub(crate) async fn wait_for_total_outage(self: &Arc<Self>, signs: LivenessCounter) -> Option<String> {
         let transport = self.clone();
-        self.run(async move {
+        self.run_on_client_thread(async move {
             let mut interval = POLL_INTERVAL_FIRST;
-            while transport.liveness() == signs {
+            while transport.liveness_counter() == signs {
                 let open: Vec<_> = transport.nodes.iter().filter(|node| !node.health().is_down()).collect();
                 if open.is_empty() {
-                    return Some(transport.reasons());
+                    return Some(transport.describe_node_failures());
                 }
                 open.into_iter().for_each(|node| node.start_probing());
                 sleep(interval).await;
@@ -42,8 +42,9 @@ impl Transport {
         .await
     }
 
-    fn reasons(&self) -> String {
-        let failures = self.nodes.iter().filter_map(|node| Some(node.health().failure.clone()?.0.at(&node.name)));
+    fn describe_node_failures(&self) -> String {
+        let failures =
+            self.nodes.iter().filter_map(|node| Some(node.health().failure.clone()?.0.with_node_name(&node.name)));
         failures.map(|failure| failure.failed.reason).collect::<Vec<_>>().join("; ")
     }
 }

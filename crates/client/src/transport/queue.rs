@@ -82,7 +82,7 @@ impl Transport {
     pub(crate) async fn enqueue(self: &Arc<Self>, request: BatchableRequest) -> Option<TryOutcome> {
         let queue = self.queues[request.kind as usize].get_or_init(|| {
             let (sender, receiver) = mpsc::unbounded_channel();
-            self.runtime.spawn(dispatch(receiver));
+            self.runtime.spawn(run_dispatcher(receiver));
             BatchQueue { sender, capacity: Arc::new(Semaphore::new(WAITING_MAX)) }
         });
         let (node, permit) = match request.route {
@@ -105,11 +105,11 @@ impl Transport {
         )
     }
 
-    pub(crate) fn node_of(&self, route: NodeChoice) -> usize {
+    pub(crate) fn choose_node(&self, route: NodeChoice) -> usize {
         match route {
             NodeChoice::Preferably(node) => {
                 let mut in_turn = (node..self.nodes.len()).chain(0..node);
-                in_turn.find(|node| !self.nodes[*node].health().is_avoided()).unwrap_or(node)
+                in_turn.find(|node| !self.nodes[*node].health().should_avoid()).unwrap_or(node)
             }
             NodeChoice::Exactly(node) => node,
         }
@@ -118,7 +118,7 @@ impl Transport {
 
 /// Runs the dispatcher of one queue. It holds the transport only while it has work, so it exits when the client is
 /// dropped.
-async fn dispatch(mut arrivals: mpsc::UnboundedReceiver<(Arc<Transport>, QueuedRequest)>) {
+async fn run_dispatcher(mut arrivals: mpsc::UnboundedReceiver<(Arc<Transport>, QueuedRequest)>) {
     let mut dispatcher = BatchDispatcher::default();
     while let Some((transport, first)) = arrivals.recv().await {
         dispatcher.waiting.push_back(first);
@@ -151,14 +151,14 @@ impl BatchDispatcher {
             if first.caller.is_closed() {
                 continue;
             }
-            let node = transport.node_of(first.request.route);
+            let node = transport.choose_node(first.request.route);
             if first.request.skips_silent
-                && let Some(failure) = transport.nodes[node].known_silence(first.request.call_options.timeout)
+                && let Some(failure) = transport.nodes[node].timeout_error_if_silent(first.request.call_options.timeout)
             {
                 let _ = first.caller.send((node, Err(failure)));
                 continue;
             }
-            let requests_max = if first.goes_alone { 1 } else { self.requests_max(node) };
+            let requests_max = if first.goes_alone { 1 } else { self.max_batch_size(node) };
             let (in_flight, in_flight_max) = (self.calls.len() as u32, first.request.kind.in_flight_max());
             // Don't linger for a request that was already queued when the newest call began. It didn't fit, and has
             // waited long enough.
@@ -168,20 +168,20 @@ impl BatchDispatcher {
                 self.waiting.push_front(first);
                 return due.filter(|_| in_flight < in_flight_max);
             }
-            let batch = self.batch_with(first, requests_max);
+            let batch = self.take_batch_with(first, requests_max);
             let call = self.calls.spawn(batch::send(transport.clone(), node, batch));
             self.begun.insert(call.id(), Instant::now());
         }
         None
     }
 
-    fn requests_max(&self, node: usize) -> usize {
+    fn max_batch_size(&self, node: usize) -> usize {
         let known = self.batch_max.get(&node).filter(|(_, since)| since.elapsed() < BATCH_LIMIT_TTL);
         known.map_or(batch::REQUESTS_MAX, |(requests_max, _)| *requests_max)
     }
 
     /// Removes the requests that can share a call with `first` from the queue, and returns the batch.
-    fn batch_with(&mut self, first: QueuedRequest, requests_max: usize) -> Vec<QueuedRequest> {
+    fn take_batch_with(&mut self, first: QueuedRequest, requests_max: usize) -> Vec<QueuedRequest> {
         let item_bytes = |request: &BatchableRequest| request.body.len() + batch::WRAPPING_BYTES_MAX;
         let (mut bytes, mut batch, mut others) = (item_bytes(&first.request), vec![first], Vec::new());
         while batch.len() < requests_max
@@ -208,7 +208,7 @@ impl BatchDispatcher {
     fn requeue_rejected(&mut self, RejectedBatch { node, status, batch }: RejectedBatch) {
         let requests_max = match status {
             404 | 405 => Some(1),
-            413 => Some(self.requests_max(node).min(batch.len() / 2)),
+            413 => Some(self.max_batch_size(node).min(batch.len() / 2)),
             // The error may only concern the API token of these requests, so don't limit the node's batch size.
             _ => None,
         };
